@@ -331,11 +331,12 @@ type finding struct {
 // examine looks at this replica's own state. The error is Retry.
 func (s *Store) examine(c Claim) (f finding, err error) {
 	f.before, _ = s.machine.progress()
-	var stone, lives bool
+	var buried bool
 	if c.Kind == proof.DeadIncarnation {
-		err = s.readState(func(t *tx) {
-			_, stone = t.tombstone(c.Incarnation)
-			_, lives = t.topic(c.Incarnation)
+		buried, err = look(s.machine.db, func(t *tx) bool {
+			_, stone := t.tombstone(c.Incarnation)
+			_, lives := t.topic(c.Incarnation)
+			return stone && !lives
 		})
 	}
 	m := s.machine
@@ -344,7 +345,7 @@ func (s *Store) examine(c Claim) (f finding, err error) {
 	known := m.mu.catalog
 	switch c.Kind {
 	case proof.DeadIncarnation:
-		f.says = stone && !lives && known.topics[c.Incarnation] == nil
+		f.says = buried && known.topics[c.Incarnation] == nil
 	case proof.RemovedReplica:
 		f.says = known.replicaDead(raftlog.GroupID(c.Group), raftlog.ReplicaID(c.Replica))
 	}

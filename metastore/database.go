@@ -104,8 +104,8 @@ func syncAbove(fs vfs.FS, dir string) error {
 }
 
 // run calls f, which alone may use Pebble, and returns its error; or, as soon
-// as the database has failed, why. f then may never end, and must not touch
-// what its caller goes on using.
+// as the database has failed, why. f then may go on, or never end, and must not
+// touch what its caller goes on using: who wants a result calls query.
 func (d *database) run(f func() error) error {
 	d.mu.Lock()
 	if d.mu.err != nil || d.mu.closed {
@@ -121,6 +121,20 @@ func (d *database) run(f func() error) error {
 		defer d.running.Done()
 		return f()
 	})
+}
+
+// query is run for an f that has a result. With an error that is the zero value: f
+// may still be making it.
+func query[T any](d *database, f func() (T, error)) (T, error) {
+	var result, none T
+	err := d.run(func() (err error) {
+		result, err = f()
+		return err
+	})
+	if err != nil {
+		return none, err
+	}
+	return result, nil
 }
 
 func (d *database) start(f func() error) error {

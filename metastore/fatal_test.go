@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/proof"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -25,14 +26,17 @@ const fatalChild = "STELE_METASTORE_FATAL"
 // Property: L1 (red: Fatalf exited as Pebble's own logger does; start waited for its goroutine; failed writes returned to Pebble; raft's panics are in raftlog)
 func TestPebblesFatalErrorsFailTheStoreAlone(t *testing.T) {
 	for _, fault := range []string{"write", "sync", "create", "manifest", "table", "corruption"} {
-		t.Run(fault, func(t *testing.T) {
-			cmd := exec.Command(os.Args[0], "-test.run=^TestFatalChild$", "-test.v")
-			cmd.Env = append(os.Environ(), fatalChild+"="+fault)
-			out, err := cmd.CombinedOutput()
-			require.NoError(t, err, "%s", out)
-			require.Contains(t, string(out), "alive")
-		})
+		t.Run(fault, func(t *testing.T) { inChild(t, "TestFatalChild", fault) })
 	}
+}
+
+// inChild runs a test in a process of its own, which has to say that it is alive.
+func inChild(t *testing.T, test, fault string) {
+	cmd := exec.Command(os.Args[0], "-test.run=^"+test+"$", "-test.v", "-test.timeout=5m")
+	cmd.Env = append(os.Environ(), fatalChild+"="+fault)
+	out, err := cmd.CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "alive")
 }
 
 func TestFatalChild(t *testing.T) {
@@ -134,4 +138,48 @@ func canceled(t *testing.T) context.Context {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	return ctx
+}
+
+// A call that the failure of the database ends leaves its work behind, which goes on.
+// That they share nothing is for the race detector to see.
+//
+// Property: L1 (red: the work wrote the results of its caller, with -race)
+func TestACallThatAFailureEndsSharesNothingWithItsWork(t *testing.T) {
+	if os.Getenv(fatalChild) == "" {
+		inChild(t, t.Name(), "any")
+		return
+	}
+	for name, call := range map[string]func(*Store) error{
+		"Setting":     func(s *Store) error { _, _, err := s.Setting("key"); return err },
+		"Tombstone":   func(s *Store) error { _, _, err := s.Tombstone(raftlog.Nonce{1}); return err },
+		"TombstoneOf": func(s *Store) error { _, _, err := s.TombstoneOf(1); return err },
+		"Load":        func(s *Store) error { _, _, err := s.Load(1); return err },
+		"a question": func(s *Store) error {
+			_, err := s.examine(Claim{Kind: proof.DeadIncarnation, Incarnation: inc(1)})
+			return err
+		},
+		"a snapshot's check": func(s *Store) error {
+			_, err := (&staging{m: s.machine, generation: 1, at: s.machine.applied()}).check()
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for range 10 {
+				c := newFakeCluster(t, 1)
+				s := c.start(1, simfs.New(1)).store
+				delete(c.nodes, 1)
+				db := s.machine.db
+				err := call(s)
+				require.NoError(t, err)
+				go db.fail(syscall.EIO)
+				for err == nil {
+					err = call(s)
+				}
+				require.ErrorIs(t, err, syscall.EIO)
+				require.ErrorIs(t, s.Close(), syscall.EIO)
+				db.running.Wait()
+			}
+		})
+	}
+	fmt.Println("alive")
 }

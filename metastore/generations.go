@@ -194,18 +194,22 @@ func (d *database) commit(sync *pebble.WriteOptions, fill func(*pebble.Batch) er
 	return nil
 }
 
-// look calls f with the state as it is now, and again if a snapshot took its
-// place meanwhile: f may have seen half of it.
-func (d *database) look(f func(view) error) error {
-	return d.run(func() error {
+// look returns what f finds in the state as it is now. It calls f again if a snapshot
+// took the state's place meanwhile: f may have seen half of it. The error is Retry.
+func look[T any](d *database, f func(*tx) T) (T, error) {
+	found, err := query(d, func() (T, error) {
 		for {
 			g := d.generation()
-			err := f(stateView{d.pebble, g})
-			if d.generation() == g {
-				return err
+			t := newTx(stateView{d.pebble, g})
+			if found := f(t); d.generation() == g {
+				return found, t.err
 			}
 		}
 	})
+	if err != nil {
+		err = retriable(err)
+	}
+	return found, err
 }
 
 // sync makes durable what was written before the call.

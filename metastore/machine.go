@@ -121,11 +121,10 @@ func (m *machine) seed(g Genesis) error {
 	if err != nil {
 		return err
 	}
-	var c cluster
-	err = m.db.run(func() error {
+	c, err := query(m.db, func() (cluster, error) {
 		t := newTx(m.db.newest())
-		c = t.cluster()
-		return t.err
+		c := t.cluster()
+		return c, t.err
 	})
 	// After a recovery the state may be of the epoch before: the entry that ends
 	// that is in the log, committed, and is applied before anything is answered.

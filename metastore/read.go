@@ -76,13 +76,17 @@ func (s *Store) TopicByIncarnation(i raftlog.Incarnation) (Topic, error) {
 	if t != nil {
 		return *t, nil
 	}
-	var name string
-	var dead bool
-	if err := s.readState(func(t *tx) { name, dead = t.tombstone(i) }); err != nil {
+	t, err := look(s.machine.db, func(t *tx) *Topic {
+		if name, dead := t.tombstone(i); dead {
+			return &Topic{Name: name, Incarnation: i, State: TopicDeleted}
+		}
+		return nil
+	})
+	if err != nil {
 		return Topic{}, err
 	}
-	if dead {
-		return Topic{Name: name, Incarnation: i, State: TopicDeleted}, nil
+	if t != nil {
+		return *t, nil
 	}
 	return Topic{}, s.absent(i.String())
 }
@@ -126,34 +130,33 @@ func (s *Store) Member(node raftlog.NodeID) (m Member, ok bool) {
 // Tombstone returns what remains of a life that was removed or refused, as this
 // node knows it (stale). That there is none proves nothing.
 func (s *Store) Tombstone(nonce raftlog.Nonce) (stone Tombstone, ok bool, err error) {
-	err = s.readState(func(t *tx) {
-		var node raftlog.NodeID
-		if node, ok = t.out(nonce); ok {
-			stone = Tombstone{Node: node, Nonce: nonce, Refused: node == 0}
+	return lookFor(s.machine.db, func(t *tx) *Tombstone {
+		node, out := t.out(nonce)
+		switch {
+		case !out:
+			return nil
+		case node == 0:
+			return &Tombstone{Nonce: nonce, Refused: true}
 		}
-		if node != 0 {
-			stone.Name = must(t, keyNode(tableRemoved, node), (*decoder).removal).Name
-		}
+		return &Tombstone{Node: node, Nonce: nonce, Name: must(t, keyNode(tableRemoved, node), (*decoder).removal).Name}
 	})
-	return stone, ok, err
 }
 
 // TombstoneOf is Tombstone by node id.
 func (s *Store) TombstoneOf(node raftlog.NodeID) (stone Tombstone, ok bool, err error) {
-	err = s.readState(func(t *tx) {
-		var r removal
-		if r, ok = t.removed(node); ok {
-			stone = Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
+	return lookFor(s.machine.db, func(t *tx) *Tombstone {
+		if r, removed := t.removed(node); removed {
+			return &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
 		}
+		return nil
 	})
-	return stone, ok, err
 }
 
 // TombstoneNamed returns the tombstone of the newest life that had a name, as this
 // node knows it (stale). It reads those of all nodes that ever left.
 func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error) {
-	err = s.machine.db.look(func(v view) error {
-		return v.scan([]byte{tableRemoved}, func(key, value []byte) error {
+	return lookFor(s.machine.db, func(t *tx) (newest *Tombstone) {
+		t.fail(t.scan([]byte{tableRemoved}, func(key, value []byte) error {
 			if len(key) != len(keyNode(tableRemoved, 0)) {
 				return fmt.Errorf("metastore: a tombstone under %x", key)
 			}
@@ -163,27 +166,21 @@ func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error
 			if err := d.end(); err != nil {
 				return err
 			}
-			if r.Name == name && node >= stone.Node {
-				stone, ok = Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}, true
+			if r.Name == name { // node ids ascend
+				newest = &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
 			}
 			return nil
-		})
+		}))
+		return newest
 	})
-	if err != nil {
-		return Tombstone{}, false, retriable(err)
-	}
-	return stone, ok, nil
 }
 
 // Load returns how many replicas a member has to hold, those that moves bring in
 // included, and of how many partitions it is the preferred leader, as this node
 // knows it (stale).
 func (s *Store) Load(node raftlog.NodeID) (replicas, leads uint64, err error) {
-	err = s.readState(func(t *tx) {
-		l := t.load(node)
-		replicas, leads = l.Replicas, l.Leads
-	})
-	return replicas, leads, err
+	l, err := look(s.machine.db, func(t *tx) load { return t.load(node) })
+	return l.Replicas, l.Leads, err
 }
 
 // Orphans returns how many replicas are assigned to nodes that are no members,
@@ -228,30 +225,23 @@ func (s *Store) ReplicaDead(group raftlog.GroupID, replica raftlog.ReplicaID) (d
 	return dead
 }
 
-// readState calls f with the state as it is now.
-func (s *Store) readState(f func(*tx)) error {
-	err := s.machine.db.look(func(v view) error {
-		t := newTx(v)
-		f(t)
-		return t.err
-	})
-	if err != nil {
-		return retriable(err)
+// lookFor is look for what may not be there, in which case f returns nil.
+func lookFor[T any](d *database, f func(*tx) *T) (value T, ok bool, err error) {
+	found, err := look(d, f)
+	if found == nil {
+		return value, false, err
 	}
-	return nil
+	return *found, true, nil
 }
 
 // Setting returns a cluster-wide setting, as this node knows it (stale).
 func (s *Store) Setting(key string) (value string, ok bool, err error) {
-	err = s.machine.db.look(func(v view) error {
-		b, err := v.get(keyString(tableSetting, key))
-		value, ok = string(b), b != nil
-		return err
+	b, err := look(s.machine.db, func(t *tx) []byte {
+		b, err := t.get(keyString(tableSetting, key))
+		t.fail(err)
+		return b
 	})
-	if err != nil {
-		return "", false, retriable(err)
-	}
-	return value, ok, nil
+	return string(b), b != nil, err
 }
 
 // ListAssignments returns what node has to hold, by topic name and partition,

@@ -54,27 +54,24 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 		return offlineOver(config, emptyView{}, err)
 	}
 	d := &database{log: zap.NewNop(), failed: make(chan struct{})}
-	var o *Offline
-	err := d.run(func() (err error) {
+	o, err := query(d, func() (_ *Offline, err error) {
 		// Nothing of it may end the process, as with a database in use.
 		if d.pebble, err = pebble.Open(config.Dir, &pebble.Options{
 			FS: config.FS, ReadOnly: true, Logger: pebbleLogger{d}, MaxOpenFiles: 64,
 		}); err != nil {
-			return fmt.Errorf("metastore: open %s: %w", config.Dir, err)
+			return nil, fmt.Errorf("metastore: open %s: %w", config.Dir, err)
 		}
 		if err := d.mayBeUsed(); err != nil {
-			o = new(Offline)
-			if errors.As(err, &o.Diverged) {
-				return nil
+			if o := new(Offline); errors.As(err, &o.Diverged) {
+				return o, nil
 			}
-			return err
+			return nil, err
 		}
 		generation, err := generationOf(d, config.Reset)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		o, err = offlineOver(config, stateView{d.pebble, generation}, nil)
-		return err
+		return offlineOver(config, stateView{d.pebble, generation}, nil)
 	})
 	return o, errors.Join(err, d.close())
 }

@@ -47,13 +47,7 @@ type source struct {
 
 // source holds the state as it is now. It may run beside Apply, whose later
 // effects it does not have.
-func (m *machine) source() (s *source, err error) {
-	err = m.db.run(func() (err error) {
-		s, err = m.sourceHere()
-		return err
-	})
-	return s, err
-}
+func (m *machine) source() (*source, error) { return query(m.db, m.sourceHere) }
 
 // sourceHere is source for who is in Pebble.
 func (m *machine) sourceHere() (*source, error) {
@@ -94,7 +88,7 @@ type chunk struct {
 // next returns the pairs behind a key, nil: from the first on; none at the end.
 func (s *source) next(behind []byte) (*chunk, error) {
 	c := &chunk{last: bytes.Clone(behind)}
-	err := s.db.run(func() error {
+	return query(s.db, func() (*chunk, error) {
 		first := stateKey(s.of, c.last)
 		if c.last != nil {
 			first = append(first, 0)
@@ -114,9 +108,8 @@ func (s *source) next(behind []byte) (*chunk, error) {
 		if err == errEnough {
 			err = nil
 		}
-		return err
+		return c, err
 	})
-	return c, err
 }
 
 // write writes the state behind a key: sorted keys and values in checksummed

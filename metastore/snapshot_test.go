@@ -60,6 +60,31 @@ func (m *machine) snapshot(w io.Writer) (applied, error) {
 	return s.at, errors.Join(err, s.close())
 }
 
+// restore replaces the state by that of a snapshot, which must be ahead of it;
+// one that is late, broken or cut changes nothing. It must not run beside Apply.
+// It is all that a store does but for the log's part of it.
+func (m *machine) restore(r io.Reader) error {
+	st, err := m.stage()
+	if err != nil {
+		return err
+	}
+	err = st.receive(&chunkReader{r: r})
+	var c *catalog
+	if err == nil {
+		c, err = st.check()
+	}
+	if err == nil {
+		err = st.mark(1)
+	}
+	if err == nil {
+		err = st.use(c)
+	}
+	if err != nil {
+		err = errors.Join(err, st.discard())
+	}
+	return err
+}
+
 func TestASnapshotOfManyChunksRestores(t *testing.T) {
 	g := testGenesis(3)
 	log := []raftlog.Entry{{Index: 2, Term: 1, Data: encodeCommand(createTopic{inc(1), "big", TopicConfig{Partitions: 3_000, Replicas: 3}})}}

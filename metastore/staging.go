@@ -3,7 +3,6 @@ package metastore
 import (
 	"errors"
 	"fmt"
-	"io"
 
 	"github.com/cockroachdb/pebble/v2"
 
@@ -28,10 +27,9 @@ type pair struct{ key, value []byte }
 
 // stage begins anew: what there was of an earlier snapshot is removed.
 func (m *machine) stage() (*staging, error) {
-	st := &staging{m: m}
-	return st, m.db.run(func() error {
-		st.generation = m.db.generation() + 1
-		return m.db.clear(st.generation)
+	return query(m.db, func() (*staging, error) {
+		st := &staging{m: m, generation: m.db.generation() + 1}
+		return st, m.db.clear(st.generation)
 	})
 }
 
@@ -95,21 +93,19 @@ func (st *staging) flush() error {
 }
 
 // check reads the whole state that was received, and returns its catalog.
-func (st *staging) check() (c *catalog, err error) {
-	generation := st.generation
-	err = st.m.db.run(func() error {
+func (st *staging) check() (*catalog, error) {
+	generation, index := st.generation, st.at.Index
+	return query(st.m.db, func() (*catalog, error) {
 		v := stateView{st.m.db.pebble, generation}
 		at, loaded, err := loadState(v, st.m.newest)
 		if err == nil {
 			err = checkInvariants(v)
 		}
-		if err == nil && at.Index != st.at.Index {
-			err = damaged("a snapshot at %d has the state of %d", st.at.Index, at.Index)
+		if err == nil && at.Index != index {
+			err = damaged("a snapshot at %d has the state of %d", index, at.Index)
 		}
-		c = loaded
-		return err
+		return loaded, err
 	})
-	return c, err
 }
 
 // discard removes what was received.
@@ -140,31 +136,6 @@ func (st *staging) use(c *catalog) error {
 		st.m.publishLocked(at, true)
 		return nil
 	})
-}
-
-// restore replaces the state by that of a snapshot, which must be ahead of it;
-// one that is late, broken or cut changes nothing. It must not run beside Apply.
-// It is all that a store does but for the log's part of it.
-func (m *machine) restore(r io.Reader) error {
-	st, err := m.stage()
-	if err != nil {
-		return err
-	}
-	err = st.receive(&chunkReader{r: r})
-	var c *catalog
-	if err == nil {
-		c, err = st.check()
-	}
-	if err == nil {
-		err = st.mark(1)
-	}
-	if err == nil {
-		err = st.use(c)
-	}
-	if err != nil {
-		err = errors.Join(err, st.discard())
-	}
-	return err
 }
 
 // of refuses a state of another cluster, or of another recovery of it: a damaged
