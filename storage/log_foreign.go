@@ -25,7 +25,8 @@ import (
 var ErrLogClosed = errors.New("storage: the log was closed: its directory is not what was made here")
 
 // ErrLogLost is matched by the *DamageError of opening a log of which nothing is
-// there, though there should be. It has to come from another replica as a whole.
+// there, though there should be, or not its first segment. It has to come from another
+// replica as a whole.
 var ErrLogLost = errors.New("the log is lost")
 
 // LogClosedError is the error of all calls of a log that was disowned. It matches

@@ -30,6 +30,10 @@ func (l *Log) cut(pos LogPosition) (names []string, err error) {
 		return nil, &DamageError{Path: l.dir, Reason: err.Error()}
 	}
 	if pos.Exists {
+		// Only its name said with which offset the log begins, so it cannot be made again.
+		if first := plan.segments[0].index; first != pos.StartIndex+1 {
+			return nil, lostError(l.dir, fmt.Sprintf("the first segment begins with entry %d, not %d", first, pos.StartIndex+1), nil)
+		}
 		if err := l.cutActive(pos); err != nil {
 			return nil, err
 		}
@@ -196,9 +200,6 @@ func (plan *cutPlan) check(pos LogPosition) error {
 	n := len(plan.segments)
 	if n == 0 || plan.segments[n-1].index != pos.SegIndex || plan.segments[n-1].offset != pos.SegOffset {
 		return fmt.Errorf("the segment %s is missing", segmentName(pos.SegIndex, pos.SegOffset))
-	}
-	if first := plan.segments[0]; first.index != pos.StartIndex+1 {
-		return fmt.Errorf("the first segment begins with entry %d, not %d", first.index, pos.StartIndex+1)
 	}
 	for i := 1; i < n; i++ {
 		if a, b := plan.segments[i-1], plan.segments[i]; a.index >= b.index || a.offset > b.offset {

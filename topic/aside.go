@@ -30,6 +30,9 @@ const born = 1
 // sendAside answers a question for a side file.
 func (m *Manager) sendAside(ctx context.Context, r *replica, q fillRequest, w io.Writer) error {
 	data, err := r.group.Log().ReadAux(q.next)
+	if err != nil && q.next < r.group.Log().Position().AuxIndex {
+		return fmt.Errorf("topic: producer state of %v at entry %d: %w", r.address, q.next, errLetGo)
+	}
 	if err != nil {
 		return raftlog.Retry(fmt.Errorf("topic: producer state of %v at entry %d: %w", r.address, q.next, err))
 	}
@@ -128,7 +131,7 @@ func (m *Manager) asideFrom(ctx context.Context, p patient, i storage.Index) ([]
 		}
 		switch {
 		case err != nil:
-			last = err
+			last = weightier(last, err)
 		case state.index != i:
 			last = malformed("the producer state of entry %d, not %d", state.index, i)
 		case answer == nil:

@@ -61,6 +61,7 @@ func NewClosing(kind Kind, incarnation storage.Incarnation, number uint64, now t
 var (
 	ErrPassed = errPassed
 	ErrNotYet = errNotYet
+	ErrLetGo  = errLetGo
 )
 
 // NewLogStart returns a log start.

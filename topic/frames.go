@@ -35,6 +35,8 @@ func (m *Manager) sendRange(ctx context.Context, r *replica, q fillRequest, w io
 		}
 	}
 	switch {
+	case errors.Is(err, storage.ErrCompacted):
+		return fmt.Errorf("topic: entry %d of %v: %w", q.next, r.address, errLetGo)
 	case err != nil:
 		return raftlog.Retry(fmt.Errorf("topic: entry %d of %v: %w", q.next, r.address, err))
 	case len(frames) == 0:
@@ -86,7 +88,7 @@ func (m *Manager) vouched(ctx context.Context, p patient, v *storage.Verifier) (
 			err = v.Fits(frames)
 		}
 		if err != nil {
-			last = err
+			last = weightier(last, err)
 			continue
 		}
 		if p.agreed {
@@ -107,6 +109,15 @@ func (m *Manager) vouched(ctx context.Context, p patient, v *storage.Verifier) (
 		return answers[0], nil
 	}
 	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas have it, each something else: a person has to look", v.Next(), p.address, len(answers))
+}
+
+// weightier returns which of two refusals counts: the later one, unless the earlier one
+// says that it is of no use to ask again.
+func weightier(earlier, later error) error {
+	if errors.Is(earlier, errLetGo) {
+		return earlier
+	}
+	return later
 }
 
 // framesFrom gets frames of a replica's log, from an entry on, from another node.

@@ -17,6 +17,9 @@ var (
 	// errNotYet answers for a topic that was deleted with a grace, as far as this node
 	// knows, and is being brought back, or was.
 	errNotYet = raftlog.Retry(errors.New("topic: the topic is being brought back"))
+	// errLetGo answers a replica that asks for a piece of a log which is not kept any
+	// more: entries that retention took, a side file that a newer one replaced.
+	errLetGo = raftlog.Refused(errors.New("topic: it is not kept any more"))
 	// ErrNoReplica answers for a partition that this node does not hold, or has
 	// not opened yet. Retry, elsewhere.
 	ErrNoReplica = raftlog.Retry(errors.New("topic: this node has no open replica of the partition"))

@@ -13,17 +13,19 @@ import (
 // mending is a replica that cannot be open since what it has to read of its own log is
 // damaged: the segment that is written last is not whole, or the newest side file, or an
 // entry behind it, which the producers' state is made of. A goroutine of its own gets it from
-// the other replicas.
+// the other replicas. If they have let it go meanwhile, the log is as good as lost: see
+// restoring.
 type mending struct {
 	done chan struct{} // closed when nobody mends any more
 	got  int64         // bytes; then the reconciler's
+	err  error         // why it is not repaired; likewise
 
 	pause time.Duration
 	again time.Time // not before, if nothing came
 }
 
-// lastMend is the longest pause between two tries that were of no help: the start of a
-// log is not to be had from others, and each try reads a segment.
+// lastMend is the longest pause between two tries that were of no help: each reads a
+// segment.
 const lastMend = 10 * time.Minute
 
 // mend begins to repair the log of a replica that is closed, if it was refused or
@@ -33,18 +35,21 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 	if !errors.As(refused, &damage) {
 		return
 	}
-	if errors.Is(refused, storage.ErrLogLost) {
+	last := rc.mends[at]
+	if last == nil {
+		rc.stats.damages.Add(1)
+	}
+	if errors.Is(refused, storage.ErrLogLost) || last != nil && errors.Is(last.err, errLetGo) {
+		delete(rc.mends, at)
 		rc.restore(topic, place, at, replica, refused)
 		return
 	}
 	d := &mending{done: make(chan struct{})}
-	if last := rc.mends[at]; last != nil {
+	if last != nil {
 		if rc.cfg.Clock.Now().Before(last.again) {
 			return
 		}
 		d.pause = last.pause
-	} else {
-		rc.stats.damages.Add(1)
 	}
 	d.pause = min(max(2*d.pause, firstRetry), lastMend)
 	d.again = rc.cfg.Clock.Now().Add(d.pause)
@@ -55,13 +60,13 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 	rc.running.Go(func() {
 		defer rc.broke.flash()
 		defer close(d.done)
-		err := rc.cfg.Host.RepairLog(p.group, p.replica, func(l *storage.Log) (err error) {
+		d.err = rc.cfg.Host.RepairLog(p.group, p.replica, func(l *storage.Log) (err error) {
 			d.got, err = rc.mendLog(p, l)
 			return err
 		})
-		if err != nil && rc.life.Err() == nil {
-			log.Error("a replica's log could not be repaired", zap.Error(err), zap.Int64("bytes", d.got))
-		} else if err == nil {
+		if d.err != nil && rc.life.Err() == nil {
+			log.Error("a replica's log could not be repaired", zap.Error(d.err), zap.Int64("bytes", d.got))
+		} else if d.err == nil {
 			log.Info("a replica's log was repaired; it is opened again", zap.Int64("bytes", d.got))
 		}
 	})

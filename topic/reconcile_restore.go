@@ -13,9 +13,10 @@ import (
 )
 
 // restoring is a replica that has lost its log: nothing of it is there, though there
-// should be. It stays closed, so that it vouches for nothing that it has not, while a
-// fill brings it a copy of another replica's. What it promised beyond that is in the
-// journal, and stays: see raftlog.CheckRestore.
+// should be, or what is damaged cannot be had piece by piece. It stays closed, so that
+// it vouches for nothing that it has not, while a fill brings it a copy of another
+// replica's. What it promised beyond that is in the journal, and stays: see
+// raftlog.CheckRestore.
 //
 // The copy has to reach what is known here to be committed. Where the others cannot
 // get there without this replica (it is one of two), it waits for a person.
@@ -35,7 +36,6 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 	r.place.Store(&place)
 	r.lead.Store(&leadership{})
 	rc.restores[at] = &restoring{r: r}
-	rc.stats.damages.Add(1)
 	rc.cfg.Logger.Error("a replica has lost its log: it stays closed until it has a copy of another one's",
 		zap.String("topic", topic), zap.Uint32("partition", at.partition), zap.Stringer("replica", id), zap.Error(lost))
 }

@@ -33,6 +33,7 @@ const (
 	codeRetired     byte = 11
 	codePassed      byte = 12
 	codeNotYet      byte = 13
+	codeLetGo       byte = 14
 
 	codeTooLarge   byte = 32
 	codeOutOfRange byte = 33
@@ -74,6 +75,8 @@ func sentinel(code byte) error {
 		return errPassed
 	case codeNotYet:
 		return errNotYet
+	case codeLetGo:
+		return errLetGo
 	}
 	return nil
 }
@@ -116,7 +119,7 @@ func classify(err error) (byte, []uint64) {
 	case errors.As(err, &diskFull):
 		return codeDiskFull, []uint64{uint64(diskFull.Left), uint64(diskFull.Reserve)}
 	}
-	for code := codeIncarnation; code <= codeNotYet; code++ {
+	for code := codeIncarnation; code <= codeLetGo; code++ {
 		if errors.Is(err, sentinel(code)) {
 			return code, nil
 		}
