@@ -384,3 +384,15 @@ func TestWhatAFullDiskTakesIn(t *testing.T) {
 		require.Equal(t, !brings, essential(encodeCommand(c)), fmt.Sprintf("%T", c))
 	}
 }
+
+// A replica of the metadata that is told of its removal has nobody else to ask, and
+// stops. So a record that damage took is not enough to say it.
+//
+// Property: X5 (red: the configuration was not looked at)
+func TestALostRecordRemovesNoVoter(t *testing.T) {
+	c := newFakeCluster(t, 3)
+	s := c.start(1, simfs.New(1)).store
+	require.NoError(t, Damage(s, func(_ map[string][]byte, set func(string, []byte)) { set(KeyOfMember(2), nil) }))
+	require.Len(t, s.Members(), 2)
+	require.False(t, s.ReplicaDead(raftlog.MetadataGroup, c.genesis.Members[1].Replica))
+}

@@ -220,9 +220,12 @@ func (s *Store) Moves() (all []Move) {
 // ReplicaDead reports whether a replica's stint in its group is over, for good:
 // its id was given out, and nobody has it. It is never true of one that takes
 // part or will, however old this node's state is. It is quick.
+//
+// A replica of the metadata that is told so has nobody else to ask. So two records
+// have to say it, the members and the configuration: damage may have taken one.
 func (s *Store) ReplicaDead(group raftlog.GroupID, replica raftlog.ReplicaID) (dead bool) {
 	s.machine.read(func(c *catalog) { dead = c.replicaDead(group, replica) })
-	return dead
+	return dead && (group != raftlog.MetadataGroup || !inConf(s.machine.applied().Conf, replica))
 }
 
 // lookFor is look for what may not be there, in which case f returns nil.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/stelelog/stele/raftlog"
 )
@@ -152,19 +151,10 @@ func (f serveFacts) refusal() error {
 		return fmt.Errorf("its metadata failed: %w", f.Failed)
 	case f.At.Index <= f.Above:
 		return fmt.Errorf("its state is at %d, more than %d is asked for", f.At.Index, f.Above)
-	case !lists(f.At.Conf, f.Replica):
+	case !inConf(f.At.Conf, f.Replica):
 		return fmt.Errorf("as of %d %v has no part in the group", f.At.Index, f.Replica)
 	}
 	return nil
-}
-
-func lists(c raftlog.ConfState, r raftlog.ReplicaID) bool {
-	for _, ids := range [...][]raftlog.ReplicaID{c.Voters, c.Learners, c.VotersOutgoing, c.LearnersNext} {
-		if slices.Contains(ids, r) {
-			return true
-		}
-	}
-	return false
 }
 
 // refused is the error of a refusal.
