@@ -54,10 +54,7 @@ func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 	if late && rc.stockAt.IsZero() {
 		return rc.skipStock("the metadata had not caught up in time", nil)
 	}
-	assigned, err := rc.sweep(ctx)
-	if err == nil {
-		err = rc.retire(ctx, assigned)
-	}
+	err := rc.sweep(ctx)
 	switch {
 	case err == nil:
 		rc.swept = true
@@ -77,19 +74,19 @@ func (rc *reconciler) skipStock(why string, err error) (time.Duration, error) {
 }
 
 // sweep takes stock of the directories and replicas that earlier processes left.
-// What is unknown after a linearizable read was not made since. It returns what
-// that read found.
-func (rc *reconciler) sweep(ctx context.Context) ([]metastore.NodeAssignment, error) {
+// What is unknown after a linearizable read was not made since. What has moved away is
+// left to the pass: a copy that cannot be written out holds nothing else up.
+func (rc *reconciler) sweep(ctx context.Context) error {
 	found, err := rc.cfg.Store.TopicDirs()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if err := rc.cfg.Meta.Barrier(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	assigned, err := rc.cfg.Meta.ListAssignments(rc.cfg.Node)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	lives := map[string]storage.Incarnation{} // by directory, of topics that are to be here
 	named := map[storage.Incarnation]string{}
@@ -106,7 +103,7 @@ func (rc *reconciler) sweep(ctx context.Context) ([]metastore.NodeAssignment, er
 			lives[t.Dir] = t.Incarnation
 		case ok || t.Name == "": // no replica can have been opened in it
 			if err := rc.quarantine(t, storage.ReasonMisnamed, "its name is not that of a topic"); err != nil {
-				return nil, err
+				return err
 			}
 		default:
 			rc.dir(t)
@@ -114,7 +111,7 @@ func (rc *reconciler) sweep(ctx context.Context) ([]metastore.NodeAssignment, er
 	}
 	states := rc.cfg.Host.Replicas()
 	if states == nil { // and nothing may be moved whose replicas are not known
-		return nil, raftlog.Retry(raftlog.ErrClosed)
+		return raftlog.Retry(raftlog.ErrClosed)
 	}
 	for _, st := range states {
 		if st.Status != storage.ReplicaLive {
@@ -130,7 +127,7 @@ func (rc *reconciler) sweep(ctx context.Context) ([]metastore.NodeAssignment, er
 			}
 		}
 	}
-	return assigned, nil
+	return nil
 }
 
 // below reports whether a replica's directory is in a topic's.

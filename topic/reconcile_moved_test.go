@@ -1,0 +1,69 @@
+package topic_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+)
+
+// movedWhileDown makes "orders", kills a node whose journal alone has its records, and
+// moves the replica away from there.
+func (c *cluster) movedWhileDown(t *testing.T) (from, to raftlog.NodeID, old storage.ReplicaID) {
+	c.create("orders", 1)
+	p := producer(t, c.node(1), topic.ProducerConfig{})
+	for range 5 {
+		_, err := p.ProduceTo(t.Context(), "orders", 0, record("x"))
+		require.NoError(t, err)
+		pass(100 * time.Millisecond)
+	}
+	require.NoError(t, p.Close(t.Context()))
+	a := c.partition("orders", 0).Replicas[2]
+	from, to, old = a.Node, c.off("orders", 0), a.Replica
+	c.crash(from, simfs.Kill)
+	require.NoError(t, c.running()[0].topics.MoveReplica(t.Context(), at("orders", 0), from, to))
+	c.moved("orders", 0)
+	return from, to, old
+}
+
+// keepsLive reports whether a replica is in a node's journal, and not set aside.
+func (n *node) keepsLive(id storage.ReplicaID) bool {
+	return slices.ContainsFunc(n.host.Replicas(), func(st storage.ReplicaState) bool {
+		return st.Replica == id && st.Status == storage.ReplicaLive
+	})
+}
+
+// A copy that moved away and cannot be written out waits for the next start. The node
+// opens its other replicas at once, and reclaims what is deleted.
+//
+// Property: R27, S5 (red: no stock was taken until all that moved away was set aside)
+func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := startSwept(t, 4, 68, nil)
+		c.create("others", 4)
+		from, _, old := c.movedWhileDown(t)
+		var failed atomic.Int32
+		c.disks[from].SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", old)) && failed.Add(1) == 1 {
+				return errors.New("the disk says no")
+			}
+			return nil
+		})
+		n := c.start(from)
+		settle(t, "the others are opened", func() bool { s := n.topics.Status(); return len(s) > 0 && s[0].Role != 0 })
+		require.NoError(t, n.topics.DeleteTopic(t.Context(), "others"))
+		settle(t, "reclaimed", func() bool { return len(n.dirs()) == 1 && n.clean() })
+		require.True(t, n.keepsLive(old))
+	})
+}
