@@ -34,6 +34,9 @@ func (rc *reconciler) retire(ctx context.Context, assigned []metastore.NodeAssig
 	for _, a := range assigned {
 		wanted[a.Replica] = true
 	}
+	if !rc.swept {
+		rc.holdEarlier(assigned)
+	}
 	dead := make(map[storage.ReplicaID]*replica) // open, or nil
 	for id, h := range rc.held {
 		if !wanted[id] && rc.cfg.Meta.ReplicaDead(h.group, id) {
@@ -76,6 +79,20 @@ func (rc *reconciler) retire(ctx context.Context, assigned []metastore.NodeAssig
 		rc.cfg.Logger.Info("a replica whose place is elsewhere now was set aside", zap.Stringer("replica", id))
 	}
 	return <-errs
+}
+
+// holdEarlier notes what earlier processes left of the groups that are assigned here,
+// while no stock is taken: a copy cannot be written out beside the one that follows it.
+func (rc *reconciler) holdEarlier(assigned []metastore.NodeAssignment) {
+	groups := make(map[storage.GroupID]storage.Incarnation, len(assigned))
+	for _, a := range assigned {
+		groups[a.Partition.Group] = a.Topic.Incarnation
+	}
+	for _, st := range rc.cfg.Host.Replicas() {
+		if inc, ok := groups[st.Group]; ok && st.Status == storage.ReplicaLive {
+			rc.hold(st.Replica, inc, st.Group)
+		}
+	}
 }
 
 // noteUnwritten notes which of the replicas are, or may be, unwritten. One that was

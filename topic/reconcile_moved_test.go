@@ -67,3 +67,25 @@ func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
 		require.True(t, n.keepsLive(old))
 	})
 }
+
+// A partition comes back to a node that has left its stock for later. The old copy is
+// written out first: it cannot be opened beside the new one.
+//
+// Property: M5 (red: retire knew of no replica of an earlier process before stock was taken)
+func TestAPartitionComesBackBeforeStockIsTaken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := startSwept(t, 4, 69, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
+		from, to, old := c.movedWhileDown(t)
+		c.isolate(from, true)
+		n := c.start(from)
+		pass(61 * time.Second)
+		c.isolate(from, false)
+		<-n.meta.CaughtUp()
+		require.NoError(t, n.topics.MoveReplica(t.Context(), at("orders", 0), to, from))
+		c.moved("orders", 0)
+		pass(5 * time.Minute)
+		require.False(t, n.keepsLive(old), "it is set aside")
+		require.Empty(t, n.replicaDir(old), "and reclaimed")
+		require.Len(t, n.dump("orders", 0), 5)
+	})
+}
