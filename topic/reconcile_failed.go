@@ -74,6 +74,10 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 		return
 	}
 	log.Error("a replica failed; it is opened again", zap.Error(r.failed()), zap.Duration("in", last.pause))
+	if h, ok := rc.held[r.id]; ok { // its log may end where no sync has reached
+		h.unwritten = true
+		rc.held[r.id] = h
+	}
 	rc.mu.Lock()
 	delete(rc.mu.replicas, r.address)
 	rc.mu.failures[r.address] = r.failed()

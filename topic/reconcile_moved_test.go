@@ -89,3 +89,42 @@ func TestAPartitionComesBackBeforeStockIsTaken(t *testing.T) {
 		require.Len(t, n.dump("orders", 0), 5)
 	})
 }
+
+// A replica whose log could not be synced at a checkpoint is closed, and then moves away.
+// It has applied all that is committed, but only the journal has that for sure.
+//
+// Property: M5, S5 (red: a replica that failed and was closed counted as written out)
+func TestACopyThatFailedBeforeItMovedIsWrittenOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, _ := startSwept(t, 4, 70, nil)
+		made := c.create("orders", 1)
+		c.create("others", 4)
+		a := c.partition("orders", 0).Replicas[2]
+		p := producer(t, c.node(1), topic.ProducerConfig{})
+		_, err := p.ProduceTo(t.Context(), "orders", 0, record("x"))
+		require.NoError(t, err)
+		pass(time.Second)
+		var failed atomic.Int32
+		c.disks[a.Node].SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", a.Replica)) && failed.Add(1) == 1 {
+				return errors.New("the disk says no")
+			}
+			return nil
+		})
+		settle(t, "a checkpoint has closed it", func() bool {
+			for i := range uint32(4) {
+				_, err := p.ProduceTo(t.Context(), "others", i, record(strings.Repeat("x", 32<<10)))
+				require.NoError(t, err)
+			}
+			return c.node(a.Node).topics.OpenGroup(made.Incarnation, 0) == nil
+		})
+		require.NoError(t, p.Close(t.Context()))
+		require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), a.Node, c.off("orders", 0)))
+		c.moved("orders", 0)
+		pass(time.Minute)
+		require.True(t, c.node(a.Node).keepsLive(a.Replica), "the journal has it until the next start")
+		c.crash(a.Node, simfs.Strict)
+		n := c.start(a.Node)
+		settle(t, "reclaimed", func() bool { return !n.keepsLive(a.Replica) && n.clean() })
+	})
+}
