@@ -62,3 +62,12 @@ func (n *Node) Tell(ctx context.Context, t Topic, partition uint32, kind topic.K
 	}
 	return response[1], nil
 }
+
+// ReadMetadataLog reads this node's log of the metadata, as a leader does for a follower
+// that is behind.
+func (n *Node) ReadMetadataLog() error {
+	log := n.net.parts.Load().meta.Group().Log()
+	at := log.Position()
+	_, _, err := log.Frames(at.StartIndex+1, at.LastIndex+1, 1<<20, nil)
+	return err
+}

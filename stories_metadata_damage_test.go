@@ -222,3 +222,26 @@ func TestAMetadataLogThatNobodyCanRepair(t *testing.T) {
 		require.Contains(t, c.Node(0).Readiness().Reason, "move the directory away")
 	})
 }
+
+// A snapshot gives a member another log. Damage that a read meets in that one is repaired
+// at once, too, and not by the next round.
+//
+// Property: S4 (red: the scrubber heard of reads of the log before the snapshot alone)
+func TestAMetadataLogIsDamagedAfterASnapshot(t *testing.T) {
+	var d metadataDamage
+	testcluster.Run(t, d.watching(78, nil), func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		joined, began := c.Add(), time.Now()
+		c.Start(joined)
+		c.WaitReady()
+		busy(c, 5)
+		require.Positive(t, spoilMetadata(t, c.Member(joined).FS, 512))
+		c.Damaged(joined)
+		require.ErrorAs(t, c.Node(joined).ReadMetadataLog(), new(*stele.DamageError))
+		c.Sleep(5 * time.Second)
+		require.Less(t, time.Since(began), time.Minute, "no round has begun")
+		require.NoError(t, c.Node(joined).ReadMetadataLog())
+	})
+}

@@ -86,9 +86,10 @@ func (m *Manager) suspect(r *replica, first storage.Index) {
 }
 
 func (s *scrubber) run() {
-	s.metadata() // so that it is told of reads from now on
 	s.due = s.cfg.Clock.Now().Add(firstRound)
 	for s.life.Err() == nil {
+		_, reopened := s.cfg.Meta.Leader() // closed when a snapshot has replaced the log, too
+		s.metadata()                       // so that it is told of reads from now on
 		suspected := s.suspected.wait()
 		s.admit()
 		wait := min(s.heal(), s.verify())
@@ -98,6 +99,7 @@ func (s *scrubber) run() {
 		timer := s.cfg.Clock.NewTimer(wait)
 		select {
 		case <-suspected:
+		case <-reopened:
 		case <-timer.C():
 		case <-s.life.Done():
 		}
