@@ -240,6 +240,10 @@ func (l *loop) lookAt(g *Group) {
 	if hook := l.h.cfg.StepHook; hook != nil && l.h.failed.Load() == nil {
 		hook(core, e)
 	}
+	if e.Status != nil { // before anybody is answered, who may look at it next
+		full := core.Status()
+		g.status.Store(&full)
+	}
 	if e.Append != nil {
 		l.journal.add(g, e.Append)
 	}
@@ -394,8 +398,6 @@ func (l *loop) applied(a applyDone) {
 }
 
 func (l *loop) statusChanged(g *Group, s *Status) {
-	full := g.loop.core.Status()
-	g.status.Store(&full)
 	if leads := s.Role.IsLeader(); leads != g.loop.leading {
 		g.loop.leading = leads
 		if leads {
@@ -410,7 +412,7 @@ func (l *loop) statusChanged(g *Group, s *Status) {
 	var err error
 	func() {
 		defer recoverInto(&err, "OnStatus")
-		g.onStatus(full)
+		g.onStatus(*g.status.Load())
 	}()
 	if err != nil {
 		l.failGroup(g, err)

@@ -3,6 +3,7 @@ package raftlog_test
 import (
 	"context"
 	"path"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -169,16 +170,35 @@ func TestChangeMembersOutcomes(t *testing.T) {
 		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(err))
 		c.net.isolate(lead.id, false)
 
+		// The removal has come about if the old leader was elected again.
 		lead = c.leader(1)
-		ended, last := make(chan error, 1), replicaOf(1, c.follower(1).id)
+		c.until("a change is pending", func() bool { return !lead.group(1).Status().ConfPending })
+		third := c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n != lead && n != other })]
+		ended, last := make(chan error, 1), replicaOf(1, third.id)
 		for _, n := range c.nodes {
 			c.net.isolate(n.id, true)
 		}
 		go func() { ended <- lead.group(1).ChangeMembers(ctx, removal(4, last)) }()
 		time.Sleep(tick)
 		lead.host.Abort()
-		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(<-ended))
+		err = <-ended
+		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(err), "%v", err)
 		require.ErrorIs(t, lead.group(1).ChangeMembers(ctx, removal(5, 1)), raftlog.ErrClosed)
+	})
+}
+
+// Who is told that the leadership was lost does not find a leader in the status.
+//
+// Property: R14, R29 (red: the status was published after the answers)
+func TestTheStatusIsAsNewAsAnAnswer(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, 3, 1)
+		defer c.stopAll()
+		lead := c.leader(1)
+		c.net.isolate(lead.id, true)
+		g, then := lead.group(1), make(chan raftlog.Role, 1)
+		g.Propose([]byte("x"), func(raftlog.Proposal) { then <- g.Status().Role })
+		require.False(t, (<-then).IsLeader())
 	})
 }
 
