@@ -67,3 +67,52 @@ func TestARecoveryDoesNotGoOnFromDamagedMetadata(t *testing.T) {
 		}
 	})
 }
+
+// Property: R33, X1, S1 (red: a replica of a topic that no record names was set aside as its files were)
+//
+// The metadata that a recovery goes on from never heard of a topic. Another survivor has
+// its records, after the loss of power in its journal alone: all are in quarantine.
+func TestATopicThatARecoveryLosesIsWholeInQuarantine(t *testing.T) {
+	const stale, bad = 4, 1
+	config := func(cfg *stele.Config) { cfg.MetadataCheckInterval = 10 * time.Second }
+	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 8, Config: config}, func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		c.Eventually(func() bool { return version(c, stale) == metastore.NewestVersion }, "the version is raised")
+		buried := created(c, "buried")
+		c.Close(stale)
+		late, err := c.Node(0).CreateTopic(t.Context(), "late", stele.TopicConfig{Partitions: 2, Replicas: 5})
+		require.NoError(t, err)
+		c.Sleep(time.Second)
+		c.Close(bad) // what is to be damaged is on its disk
+		c.Start(bad)
+		c.WaitReady()
+		produceMany(c, "late", 40)
+		c.Sleep(5 * time.Second)
+		c.Kill(bad)
+		c.Damaged(bad)
+		bury(t, c.Member(bad).FS, buried.Incarnation, "buried")
+		c.Start(bad)
+		c.EventuallyLong(func() bool { return c.Node(bad).Readiness().Code == stele.Failed }, "it has stopped")
+		c.PowerLossAll()
+
+		recoverFrom(c, stale, bad)
+		c.Start(stale)
+		c.Start(bad)
+		c.WaitReady()
+		restore := stele.RestoreConfig{Topic: "back", Config: stele.TopicConfig{Partitions: 2, Replicas: 1}}
+		c.Eventually(func() bool {
+			all, err := c.Node(bad).Quarantine(t.Context())
+			require.NoError(t, err)
+			for _, q := range all {
+				if q.Incarnation == late.Incarnation {
+					restore.Dirs = []string{q.Dir}
+				}
+			}
+			return restore.Dirs != nil
+		}, "it is in quarantine")
+		done, err := c.Node(bad).RestoreQuarantined(t.Context(), restore)
+		require.NoError(t, err)
+		require.EqualValues(t, 40, done.Records)
+	})
+}

@@ -43,6 +43,12 @@ func (rc *reconciler) retire(ctx context.Context, assigned []metastore.NodeAssig
 			dead[id] = rc.replicaOf(id)
 		}
 	}
+	return rc.setAsideWhole(ctx, dead)
+}
+
+// setAsideWhole sets replicas aside, open ones and others (nil), each once its files hold
+// what it knows to be committed.
+func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.ReplicaID]*replica) error {
 	if len(dead) == 0 {
 		return nil
 	}
@@ -140,7 +146,9 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 // to be committed. It reaches nobody, and nobody reaches it through this node.
 func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldReplica) error {
 	t, err := rc.cfg.Meta.TopicByIncarnation(h.incarnation)
-	if err != nil {
+	if errors.Is(err, metastore.ErrTopicNotFound) { // a forced recovery has lost it
+		t.Name = h.incarnation.String()
+	} else if err != nil {
 		return err
 	}
 	part, err := NewPartition(PartitionConfig{Topic: t.Name, Incarnation: h.incarnation, Clock: rc.cfg.Clock, Builders: &rc.builders})
@@ -176,6 +184,17 @@ func (m *Manager) replicaOf(id storage.ReplicaID) *replica {
 // hold notes a replica that is, or may be, in the node's journal.
 func (rc *reconciler) hold(id storage.ReplicaID, i storage.Incarnation, g storage.GroupID) {
 	rc.held[id] = heldReplica{i, g, rc.held[id].unwritten}
+}
+
+// heldOf returns the replicas of a topic that are held: open, or nil.
+func (rc *reconciler) heldOf(i storage.Incarnation) map[storage.ReplicaID]*replica {
+	all := map[storage.ReplicaID]*replica{}
+	for id, h := range rc.held {
+		if h.incarnation == i {
+			all[id] = rc.replicaOf(id)
+		}
+	}
+	return all
 }
 
 // letGo forgets the replicas of a topic that is gone.

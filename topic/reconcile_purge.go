@@ -148,6 +148,10 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 		return false, nil
 	case !errors.Is(err, metastore.ErrTopicNotFound):
 		return false, err
+	default: // nobody has deleted it: its files may be all that is left of its records
+		if err := rc.setAsideWhole(ctx, rc.heldOf(d.Incarnation)); err != nil {
+			return false, err
+		}
 	}
 	if err := rc.setAside(ctx, d); err != nil {
 		return false, err
