@@ -235,23 +235,34 @@ func TestTCPStuckPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
 		const budget, size, count = 100_000, 10_000, 100
-		a, b := p.tcp(t, "a:1", func(c *transport.TCPConfig) { c.QueueBytes.Append = budget }), p.tcp(t, "b:1")
+		// A frame that left before the others were queued would fit the peer's buffer.
+		queued := make(chan struct{})
+		a, b := p.tcp(t, "a:1", func(c *transport.TCPConfig) {
+			c.QueueBytes.Append = budget
+			dial := c.Dialer
+			c.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
+				<-queued
+				return dial(ctx, network, addr)
+			}
+		}), p.tcp(t, "b:1")
 		var got atomic.Int64 // connections may overlap
-		release := make(chan struct{})
+		stuck, release := context.WithCancel(t.Context())
+		defer release()
 		start(t, a, "a", &host{})
 		start(t, b, "b", &host{frame: func(transport.Peer, transport.Class, []byte) {
-			<-release
+			<-stuck.Done()
 			got.Add(1)
 		}})
 		for range count {
 			a.Send("b:1", transport.Append, make([]byte, size))
 		}
+		close(queued)
 		dropped := a.Stats().Classes[transport.Append].FramesDropped
 		require.GreaterOrEqual(t, dropped, uint64(count-budget/size))
 		a.Send("b:1", transport.Control, nil)
 		pass(time.Minute) // it is stuck, and dropped after PeerTimeout
 		require.Equal(t, uint64(count), a.Stats().Classes[transport.Append].FramesDropped, "all lost, all counted")
-		close(release)
+		release()
 		pass(time.Minute)
 		got.Store(0)
 		a.Send("b:1", transport.Append, nil)
