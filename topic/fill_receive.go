@@ -80,8 +80,7 @@ func (f *fill) run(ctx context.Context, leader storage.NodeID) error {
 		var last error
 		for _, node := range f.senders(leader) {
 			err := f.from(ctx, node)
-			var marker *storage.MarkerError
-			if err == nil || errors.Is(err, errNoFill) || errors.As(err, &marker) && marker.Kind != "" {
+			if err == nil || errors.Is(err, errNoFill) || foreignMarker(err) != nil {
 				return err // of the last, whoever sends: the directory is another one
 			}
 			if ctx.Err() != nil {

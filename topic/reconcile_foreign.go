@@ -37,11 +37,19 @@ type stranger struct {
 	under       *replica // whose log was open in it, or nil
 }
 
+// foreignMarker returns what in an error says that a directory is another one, or nil.
+func foreignMarker(err error) *storage.MarkerError {
+	if marker, ok := errors.AsType[*storage.MarkerError](err); ok && marker.Kind != "" {
+		return marker
+	}
+	return nil
+}
+
 // noteForeign notes that the directory of a topic is another one. It is called by
 // whoever notices.
 func (rc *reconciler) noteForeign(i storage.Incarnation, under *replica, err error) {
-	var marker *storage.MarkerError
-	if !errors.As(err, &marker) || marker.Kind == "" {
+	marker := foreignMarker(err)
+	if marker == nil {
 		return
 	}
 	rc.foreign.Lock()
@@ -67,8 +75,12 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 			continue
 		}
 		open := met.under != nil && rc.replica(met.under.address) == met.under
-		if !open && rc.cfg.Store.CheckTopicDir(d.Dir) == nil {
-			continue
+		if !open {
+			// If the marker cannot be read now, whoever opens a log there next meets it.
+			if err := rc.cfg.Store.CheckTopicDir(d.Dir); foreignMarker(err) == nil {
+				errs = append(errs, err)
+				continue
+			}
 		}
 		if err := rc.setDirAside(ctx, d, met.marker); err != nil {
 			errs = append(errs, fmt.Errorf("topic: set %s aside: %w", d.Dir, err))
@@ -131,8 +143,7 @@ func (rc *reconciler) makeDir(ctx context.Context, t *metastore.Topic) (*topicDi
 		return d, nil
 	}
 	dir, err := rc.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)
-	var marker *storage.MarkerError
-	if errors.As(err, &marker) && marker.Kind != "" {
+	if marker := foreignMarker(err); marker != nil {
 		d = rc.dir(storage.TopicDir{Dir: marker.Dir, Name: t.Name, Incarnation: t.Incarnation})
 		if err := rc.setDirAside(ctx, d, marker); err != nil {
 			return nil, err

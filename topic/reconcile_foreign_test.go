@@ -2,6 +2,7 @@ package topic
 
 import (
 	"path"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,7 +17,7 @@ import (
 // Whoever meets a directory that is another one says so, and the last of them may come
 // when it has been replaced already, by one that is in use.
 //
-// Property: I3 (red: the directory was not looked at again)
+// Property: I3 (red: the directory was not looked at again; any error of that look was a finding)
 func TestALateFindingSetsNoFreshDirectoryAside(t *testing.T) {
 	fs := simfs.New(1)
 	store, err := storage.Open(storage.Config{FS: fs, Dir: "data"})
@@ -43,6 +44,14 @@ func TestALateFindingSetsNoFreshDirectoryAside(t *testing.T) {
 	require.NoError(t, err)
 
 	rc.noteForeign(life.Incarnation, nil, met) // late
+	fs.SetHook(func(op simfs.Op) error {
+		if path.Base(op.Path) == "INCARNATION" {
+			return syscall.EIO
+		}
+		return nil
+	})
+	require.ErrorIs(t, rc.tendForeign(t.Context()), syscall.EIO, "a marker that cannot be read says nothing")
+	fs.SetHook(nil)
 	require.NoError(t, rc.tendForeign(t.Context()))
 	require.False(t, d.gone)
 	require.NoError(t, store.CheckTopicDir(d.Dir))

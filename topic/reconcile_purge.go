@@ -156,8 +156,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 	if err := rc.setAside(ctx, d); err != nil {
 		return false, err
 	}
-	var marker *storage.MarkerError
-	if errors.As(rc.cfg.Store.CheckTopicDir(d.Dir), &marker) && marker.Kind != "" && !d.gone {
+	if marker := foreignMarker(rc.cfg.Store.CheckTopicDir(d.Dir)); marker != nil && !d.gone {
 		kind, text = marker.Kind, text+", and "+marker.Error()
 	}
 	return true, rc.quarantine(d.TopicDir, kind, text)
