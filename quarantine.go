@@ -76,6 +76,7 @@ const (
 	RestoreNothing     = topic.RestoreNothing     // there is no log
 	RestoreMixed       = topic.RestoreMixed       // of more than one life of a topic
 	RestoreLost        = topic.RestoreLost        // damaged or missing, and not Partial
+	RestoreUncounted   = topic.RestoreUncounted   // give Config.Partitions, or Partial
 	RestoreDiffers     = topic.RestoreDiffers     // the topic holds something else
 	RestoreInterrupted = topic.RestoreInterrupted // go on with Resume
 )
@@ -118,6 +119,8 @@ func (n *Node) ReadQuarantined(ctx context.Context, from QuarantineSource) (*Qua
 // each partition in order, with keys, values, headers and timestamps, replicated as
 // whatever is produced. The directories stay. What was done is said with an error,
 // too; with RestoreInterrupted (Unknown), RestoreConfig.Resume goes on.
+// Of a topic that was deleted, or that the metadata never knew, the number of
+// partitions has to be given, or Partial (RestoreUncounted).
 //
 //	Refused  *RestoreError, ErrNotQuarantined, ErrTopicExists, *InvalidError
 //	Retry    nothing was made: what the disk says, ctx ended

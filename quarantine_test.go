@@ -98,7 +98,14 @@ func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
 		require.ErrorAs(t, err, &held)
 		require.Equal(t, stele.OutcomeRetry, stele.OutcomeOf(err))
 
-		done, err := n.RestoreQuarantined(ctx, stele.RestoreConfig{Dirs: []string{own}, Topic: "orders"})
+		restore := stele.RestoreConfig{Dirs: []string{own}, Topic: "orders"}
+		_, err = n.RestoreQuarantined(ctx, restore)
+		var uncounted *stele.RestoreError
+		require.ErrorAs(t, err, &uncounted, "other nodes may have had more partitions")
+		require.Equal(t, stele.RestoreUncounted, uncounted.Reason)
+		require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err))
+		restore.Config.Partitions = 2
+		done, err := n.RestoreQuarantined(ctx, restore)
 		require.NoError(t, err)
 		require.Equal(t, made.Incarnation, done.Incarnation)
 		require.NotEqual(t, made.Incarnation, done.Topic.Incarnation)

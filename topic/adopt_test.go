@@ -92,7 +92,11 @@ func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 			part uint32
 			all  []topic.Record
 		}{"orders-back": {lost.Dir, 1, copies(one)}, "bills-back": {found.Dir, 0, mine}} {
-			done, err := n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{want.dir}, Topic: name})
+			restore := topic.RestoreConfig{Dirs: []string{want.dir}, Topic: name}
+			if want.dir == lost.Dir { // of the other one the metadata know it
+				restore.Config.Partitions = 2
+			}
+			done, err := n.topics.RestoreQuarantined(t.Context(), restore)
 			require.NoError(t, err, name)
 			require.NotEqual(t, top.Incarnation, done.Topic.Incarnation)
 			got := n.records(name, want.part)

@@ -26,7 +26,9 @@ import (
 // none of the topic's records, and is none of these. The directories stay.
 //
 // All logs are read once before anything is made, so that what is damaged or missing
-// is known: without RestoreConfig.Partial the call is refused then.
+// is known: without RestoreConfig.Partial the call is refused then. So it is if the
+// number of partitions is neither given nor known: the directories do not say whether
+// other nodes had more.
 //
 // # Going on
 //
@@ -48,12 +50,15 @@ type RestoreConfig struct {
 	Dirs []string
 	// Topic is the name of the topic that is made.
 	Topic string
-	// Config is what the topic is made with. Partitions: by default as many as are
-	// known of the old one, or as the highest partition in Dirs asks for. Keys keep
-	// their partitions only if it is the number that the old one had.
+	// Config is what the topic is made with. Partitions: by default as many as the
+	// old one has. Of one that was deleted, or that the metadata never knew, that is
+	// not known: give it, or Partial (RestoreUncounted). Keys keep their partitions
+	// only if it is the number that the old one had.
 	Config metastore.TopicConfig
 	// Partial accepts that some partitions are not in Dirs, or damaged: what can be
-	// read is restored, and the answer says what was lost.
+	// read is restored, and the answer says what was lost. If the number of partitions
+	// is neither given nor known, the highest one in Dirs is the last: of any behind
+	// it the answer can say nothing.
 	Partial bool
 	// Resume goes on with a restore that did not come to its end. If there is no
 	// such topic it is made.
@@ -96,6 +101,7 @@ const (
 	RestoreNothing     RestoreReason = "nothing"     // no log in the directories
 	RestoreMixed       RestoreReason = "mixed"       // the directories are of more than one life of a topic
 	RestoreLost        RestoreReason = "lost"        // damaged or missing; see RestoreConfig.Partial
+	RestoreUncounted   RestoreReason = "uncounted"   // how many partitions there were is not known; see RestoreConfig.Config
 	RestoreDiffers     RestoreReason = "differs"     // the topic holds what was not restored to it
 	RestoreInterrupted RestoreReason = "interrupted" // it was begun; see RestoreConfig.Resume
 )
@@ -168,6 +174,7 @@ type restore struct {
 	m        *Manager
 	cfg      RestoreConfig
 	sources  map[uint32]QuarantineSource
+	counted  bool // the number of partitions was given or is known, and is no guess
 	done     Restored
 	producer *Producer
 	view     *topicView
@@ -208,14 +215,13 @@ func (rs *restore) survey(ctx context.Context) error {
 	rs.sources = map[uint32]QuarantineSource{}
 	partitions := max(rs.cfg.Config.Partitions, 1)
 	named := rs.cfg.Config.Partitions
+	var life storage.Incarnation // as the directories are named
 	for _, dir := range rs.cfg.Dirs {
 		e, err := rs.m.describe(dir)
 		if err != nil {
 			return err
 		}
-		if t, err := rs.m.cfg.Meta.TopicByIncarnation(e.Incarnation); err == nil && named == 0 {
-			partitions = max(partitions, uint32(len(t.Partitions)))
-		}
+		life = cmp.Or(life, e.Incarnation)
 		for _, l := range e.Logs {
 			source := QuarantineSource{Dir: e.Dir, Partition: l.Partition, Replica: l.Replica}
 			p, err := rs.look(ctx, source)
@@ -233,6 +239,11 @@ func (rs *restore) survey(ctx context.Context) error {
 	}
 	if len(best) == 0 {
 		return rs.fail(RestoreNothing, -1, nil, "there is no log of a partition in %q", rs.cfg.Dirs)
+	}
+	rs.counted = named != 0
+	life = cmp.Or(rs.done.Incarnation, life) // a name may be wrong; the records are not
+	if t, err := rs.m.cfg.Meta.TopicByIncarnation(life); err == nil && named == 0 {
+		partitions, rs.counted = max(partitions, uint32(len(t.Partitions))), len(t.Partitions) > 0
 	}
 	for i := range partitions {
 		p := best[i]
@@ -295,7 +306,7 @@ func (r *QuarantineReader) recordOrLost(ctx context.Context) (ReadRecord, *LostR
 	return record, lost, nil
 }
 
-// checkLost refuses what is not whole, unless it was asked for.
+// checkLost refuses what is not known to be whole, unless it was asked for.
 func (rs *restore) checkLost() error {
 	if rs.cfg.Partial {
 		return nil
@@ -307,6 +318,10 @@ func (rs *restore) checkLost() error {
 		case len(p.Lost) > 0:
 			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; a partial restore (Partial) brings what can be read", textOf(p.Lost[0].Err))
 		}
+	}
+	if !rs.counted {
+		return rs.fail(RestoreUncounted, -1, nil, "it is not known how many partitions the old topic had, and other nodes may hold more than the %d here; "+
+			"give the number (Config.Partitions), or a partial restore (Partial) brings what is here", len(rs.done.Partitions))
 	}
 	return nil
 }

@@ -313,7 +313,7 @@ func TestARestoreGoesOn(t *testing.T) {
 			want[i][0].Value = slices.Repeat([]byte("large "), 4_000)
 		}
 		dir := n.leave("orders", strange, leftover{0, 7, want})
-		cfg := topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Config: metastore.TopicConfig{MaxBatchBytes: 64 << 10}}
+		cfg := topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Config: metastore.TopicConfig{Partitions: 1, MaxBatchBytes: 64 << 10}}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		stop := make(chan struct{})
@@ -574,7 +574,7 @@ func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 		pass(11 * time.Minute)
 		told(first)
 		require.Equal(t, total, n.topics.QuarantineTotals())
-		_, err := n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{first}, Topic: "back"})
+		_, err := n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{first}, Topic: "back", Partial: true})
 		require.NoError(t, err)
 		require.Len(t, restored, 1)
 		require.EqualValues(t, 9, restored[0].Records)

@@ -145,7 +145,8 @@
 //	./cluster quarantine reclaim -http H -entry NAME            destroy it, if the cluster confirms that it is over
 //
 // -http names the one node whose it is. Of a stopped node list and show read the
-// directory that -dir names.
+// directory that -dir names. To restore a topic that is gone, say how many -partitions
+// it had, or take what this node has of it with -partial.
 //
 // Of some directories nobody can prove that they are over: those of a life of a topic
 // that the cluster does not know, and those without a name. No call of the library

@@ -48,7 +48,9 @@ const quarantineRestoreAbout = `
 Restore makes a new topic of the records of directories in quarantine on one node:
 keys, values, headers and timestamps, in order, each partition to the one of its
 number, with new offsets from 0. The directories stay. What is damaged, or of which
-there is no log, is refused without -partial. After an interruption repeat it with
+there is no log, is refused without -partial. Of a topic that was deleted, or that the
+cluster never knew, it is not known how many partitions it had: say it with
+-partitions, or take what is here with -partial. After an interruption repeat it with
 -resume: it goes on behind what is there.
 `
 
@@ -344,7 +346,7 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 	f := newFlags("quarantine restore", quarantineRestoreAbout, io)
 	entries := f.String("entry", "", "`names` of directories, all of one life of a topic: a,b,c")
 	name := f.String("topic", "", "`name` of the new topic")
-	partitions := f.Uint("partitions", 0, "how many partitions it gets; 0: as many as are known of the old one. Keys keep\ntheir partitions only if it is the number that that one had")
+	partitions := f.Uint("partitions", 0, "how many partitions it gets; 0: as many as the old one, if that is known. Keys keep\ntheir partitions only if it is the number that that one had")
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
 	partial := f.Bool("partial", false, "restore what there is, although partitions are missing or damaged")
 	resume := f.Bool("resume", false, "go on with a restore that was interrupted")
