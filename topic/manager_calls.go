@@ -99,7 +99,10 @@ type callError struct {
 	err  error
 }
 
-func (e *callError) Error() string { return "topic: " + e.what + ": " + textOf(e.err) }
+func (e *callError) Error() string {
+	what := e.what + ": " // which err may say itself
+	return "topic: " + what + strings.TrimPrefix(textOf(e.err), what)
+}
 
 func (e *callError) Unwrap() error { return e.err }
 

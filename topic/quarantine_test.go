@@ -287,6 +287,7 @@ func TestDamageInQuarantineIsToldAndRestoredAround(t *testing.T) {
 		require.ErrorAs(t, err, &failed)
 		require.Equal(t, topic.RestoreLost, failed.Reason)
 		require.ErrorAs(t, err, &damage)
+		require.Equal(t, 1, strings.Count(err.Error(), "restore to"), err)
 		cfg.Partial = true
 		done, err := n.topics.RestoreQuarantined(t.Context(), cfg)
 		require.NoError(t, err)
