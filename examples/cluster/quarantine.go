@@ -371,7 +371,7 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 		}
 		var a restoreAnswer
 		if err := c.callJSON(ctx, http.MethodPost, "/quarantine/restore", nil, request, &a); err != nil {
-			return err
+			return errors.New(withRestoreFlags(err.Error()))
 		}
 		if *asJSON {
 			if err := writeIndented(io.out, a); err != nil {
@@ -385,6 +385,11 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 		}
 		return nil
 	})
+}
+
+// withRestoreFlags names flags where the library names the fields that they fill.
+func withRestoreFlags(text string) string {
+	return strings.NewReplacer("(Partial)", "(-partial)", "(Config.Partitions)", "(-partitions)").Replace(text)
 }
 
 func (a *restoreAnswer) print(out io.Writer) {

@@ -64,6 +64,7 @@ func TestQuarantineCommands(t *testing.T) {
 		{"reclaim -entry x -yes -http " + http, 2, "-yes goes with -dir"},
 		{"restore -entry " + entry + " -topic lines -http " + http, 1, "exists"},
 		{"restore -entry " + entry + " -topic back -partitions 0 -http a:1,b:2", 2, "the one node"},
+		{"restore -entry " + entry + " -topic back -partitions 2 -http " + http, 1, "a partial restore (-partial)"},
 		{"list -dir " + l.dir, 1, "stop its node first"},
 		{"frobnicate", 2, "want list, show, restore, reclaim or adopt"},
 	} {

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -115,6 +116,22 @@ func TestOneProcessIsLeft(t *testing.T) {
 	require.ElementsMatch(t, want, consumed())
 	require.Regexp(t, `(?m)^recovery epoch 1, plan [0-9a-f]{32} of .*: left behind 2 nodes; 3 partitions went on from one replica, 0 lost; what was set aside is held: recover end-hold -epoch 1$`,
 		mustRun(t, "", "members", "-http", c.http))
+
+	// What is deleted now is held too, so that no sweeper takes it meanwhile.
+	mustRun(t, "", "create", "-topic", "late", "-partitions", "1", "-replicas", "1", "-http", c.http)
+	mustRun(t, "one\n", "produce", "-topic", "late", "-http", c.http)
+	mustRun(t, "", "delete", "-topic", "late", "-http", c.http)
+	var entry string
+	require.Eventually(t, func() bool {
+		_, list, _ := runHere(t.Context(), nil, "quarantine", "list", "-http", c.http)
+		if m := regexp.MustCompile(`deleted +(late@\w+~1)\s`).FindStringSubmatch(list); m != nil {
+			entry = m[1]
+		}
+		return entry != ""
+	}, 20*time.Second, 50*time.Millisecond)
+	code, _, errs = runHere(t.Context(), nil, "quarantine", "restore", "-entry", entry, "-topic", "back", "-http", c.http)
+	require.Equal(t, exitFailed, code)
+	require.Contains(t, errs, "give the number (-partitions), or a partial restore (-partial)")
 
 	require.NoError(t, os.Rename(away, b.dir))
 	b.start()
