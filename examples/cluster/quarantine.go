@@ -34,7 +34,8 @@ did not destroy. Its steps:
 
 const quarantineListAbout = `
 List prints what is in quarantine on each of the nodes that -http names, or in the
-directory of a stopped node (-dir). What a deleted topic left goes by itself.
+directory of a stopped node (-dir). What a deleted topic left goes by itself, unless a
+forced recovery holds it.
 `
 
 const quarantineShowAbout = `
@@ -177,8 +178,8 @@ func (q *quarantinedInfo) name() string {
 	return q.Dir
 }
 
-// show tells a person all of it, and what may be done.
-func (q *quarantinedInfo) show(out io.Writer) {
+// show tells a person all of it, and what may be done; held is as of heldBy.
+func (q *quarantinedInfo) show(out io.Writer, held uint64) {
 	fmt.Fprintf(out, "%s\n  why: %s (%s), since %s\n", q.name(), q.Reason, orDash(q.Kind), q.since())
 	if q.Topic != "" {
 		fmt.Fprintf(out, "  topic %s, incarnation %s\n", q.Topic, q.Incarnation)
@@ -193,11 +194,11 @@ func (q *quarantinedInfo) show(out io.Writer) {
 	if q.Kept != "" {
 		fmt.Fprintf(out, "  not reclaimed when that was tried last: %s\n", q.Kept)
 	}
-	fmt.Fprintf(out, "  %s\n", q.advice())
+	fmt.Fprintf(out, "  %s\n", q.advice(held))
 }
 
 // advice is what may be done with it.
-func (q *quarantinedInfo) advice() string {
+func (q *quarantinedInfo) advice(held uint64) string {
 	const giveUp = "nobody can prove that it is over, so that only a person can give it up, with the node stopped: reclaim -dir"
 	byHand := "it can be read and restored; " + giveUp
 	if len(q.Logs) == 0 {
@@ -205,11 +206,17 @@ func (q *quarantinedInfo) advice() string {
 	}
 	switch stele.Fate(q.Fate) {
 	case stele.FateDeleted:
+		if held != 0 {
+			return "its topic was deleted, and it can be restored: " + heldUntil(held)
+		}
 		if storage.ReasonKind(q.Kind).HeldForPerson() {
 			return "its topic was deleted; it waits for a person: restore or reclaim"
 		}
 		return "its topic was deleted: it goes by itself when a majority confirms that; until then it can be restored"
 	case stele.FateLives:
+		if held != 0 {
+			return "its topic lives, and it can be read and restored: " + heldUntil(held)
+		}
 		return "its topic lives: what a replica had here that was removed can be reclaimed, all else only be read and restored"
 	case stele.FateUnknown:
 		return "the cluster knows no such life of a topic: " + byHand
@@ -266,11 +273,12 @@ func runQuarantineShow(ctx context.Context, args []string, io console) error {
 
 func showEntry(ctx context.Context, c *client, dir, entry string, asJSON bool, out io.Writer) error {
 	var a quarantineAnswer
+	var status statusAnswer
 	var err error
 	if dir != "" {
 		a, err = offlineQuarantine(dir)
-	} else {
-		err = c.callJSON(ctx, http.MethodGet, "/quarantine", nil, nil, &a)
+	} else if err = c.callJSON(ctx, http.MethodGet, "/quarantine", nil, nil, &a); err == nil {
+		err = c.callJSON(ctx, http.MethodGet, "/status", nil, nil, &status)
 	}
 	if err != nil {
 		return err
@@ -282,7 +290,7 @@ func showEntry(ctx context.Context, c *client, dir, entry string, asJSON bool, o
 		case asJSON:
 			return writeIndented(out, q)
 		default:
-			q.show(out)
+			q.show(out, heldBy(status.Recoveries))
 			return nil
 		}
 	}

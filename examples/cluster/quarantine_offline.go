@@ -46,7 +46,7 @@ func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 			return err
 		}
 		q := quarantinedOf(&stele.Quarantined{QuarantineEntry: e})
-		q.show(out)
+		q.show(out, 0)
 		path := filepath.Join(dir, "quarantine", q.Dir)
 		if info, err := os.Lstat(path); err != nil || !info.IsDir() {
 			return errors.Join(err, fmt.Errorf("%s is no directory", path))

@@ -49,6 +49,9 @@ func TestOneProcessIsLeft(t *testing.T) {
 		return strings.Split(strings.TrimSuffix(mustRun(t, "", "consume", "-topic", "lines", "-http", c.http), "\n"), "\n")
 	}
 	produce(300)
+	require.Eventually(t, func() bool {
+		return membersOf(t, c.http).Version == metastore.NewestVersion
+	}, 30*time.Second, 50*time.Millisecond, "the cluster's version is raised, as reclaim needs it")
 	c.waitFor(a)
 	code, _, errs := runHere(t.Context(), nil, "recover", "-dirs", c.dir)
 	require.Equal(t, exitFailed, code)
@@ -132,6 +135,12 @@ func TestOneProcessIsLeft(t *testing.T) {
 	code, _, errs = runHere(t.Context(), nil, "quarantine", "restore", "-entry", entry, "-topic", "back", "-http", c.http)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, errs, "give the number (-partitions), or a partial restore (-partial)")
+	for step, want := range map[string]int{"reclaim": exitFailed, "show": exitOK} {
+		code, out, errs = runHere(t.Context(), nil, "quarantine", step, "-entry", entry, "-http", c.http)
+		require.Equal(t, want, code, errs)
+		require.Contains(t, out+errs, "recover end-hold -epoch 1")
+		require.NotRegexp(t, "EndHold|goes by itself", out+errs)
+	}
 
 	require.NoError(t, os.Rename(away, b.dir))
 	b.start()

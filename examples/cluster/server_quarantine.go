@@ -59,13 +59,21 @@ func quarantinedOf(q *stele.Quarantined) quarantinedInfo {
 			info.Marker = q.Foreign.Error()
 		}
 	}
-	if q.Kept != nil {
+	if isHeld(q.Kept) {
+		info.Kept = "a forced recovery held it"
+	} else if q.Kept != nil {
 		info.Kept = q.Kept.Error()
 	}
 	for _, l := range q.Logs {
 		info.Logs = append(info.Logs, quarantinedLogInfo{l.Partition, uint64(l.Replica), l.Bytes, int64(l.Start)})
 	}
 	return info
+}
+
+// isHeld reports whether something was not reclaimed for a forced recovery.
+func isHeld(err error) bool {
+	var unconfirmed *stele.ConfirmError
+	return errors.As(err, &unconfirmed) && unconfirmed.Reason == stele.ConfirmHeld
 }
 
 func (s *server) listQuarantine(w http.ResponseWriter, r *http.Request) error {
@@ -217,6 +225,9 @@ func (s *server) reclaimQuarantined(w http.ResponseWriter, r *http.Request) erro
 		return p.err
 	}
 	got, err := s.node.ReclaimQuarantined(ctx, r.PathValue("dir"))
+	if epoch := heldBy(recoveriesOf(s.node.Status().Recoveries)); epoch != 0 && isHeld(err) {
+		return &requestError{http.StatusConflict, outcomeOf(err), r.PathValue("dir") + " was not reclaimed: " + heldUntil(epoch)}
+	}
 	if err != nil {
 		return err
 	}

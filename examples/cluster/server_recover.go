@@ -37,6 +37,21 @@ func recoveriesOf(recoveries []stele.Recovery) (all []recoveryInfo) {
 	return all
 }
 
+// heldBy is the epoch of the newest recovery that holds what was set aside; 0: none does.
+func heldBy(recoveries []recoveryInfo) (epoch uint64) {
+	for _, r := range recoveries {
+		if r.Held {
+			epoch = r.Epoch
+		}
+	}
+	return epoch
+}
+
+// heldUntil says of a directory what ends its hold.
+func heldUntil(epoch uint64) string {
+	return fmt.Sprintf("a forced recovery holds it, with all that is set aside, until `cluster recover end-hold -epoch %d`", epoch)
+}
+
 // printRecovery says of the newest recovery what it was, and what is held still.
 func (a *clusterAnswer) printRecovery(out io.Writer) {
 	if len(a.Recoveries) == 0 {
@@ -44,10 +59,8 @@ func (a *clusterAnswer) printRecovery(out io.Writer) {
 	}
 	r := a.Recoveries[len(a.Recoveries)-1]
 	held := "nothing is held"
-	for _, r := range a.Recoveries {
-		if r.Held {
-			held = fmt.Sprintf("what was set aside is held: recover end-hold -epoch %d", r.Epoch)
-		}
+	if epoch := heldBy(a.Recoveries); epoch != 0 {
+		held = fmt.Sprintf("what was set aside is held: recover end-hold -epoch %d", epoch)
 	}
 	fmt.Fprintf(out, "recovery epoch %d, plan %s of %s: left behind %s; %s from one replica, %d lost; %s\n", r.Epoch, r.Plan, r.Planned.Format(time.RFC3339),
 		plural(len(r.LeftBehind), "node", "nodes"), plural(r.Forced, "partition went on", "partitions went on"), r.Lost, held)
