@@ -149,7 +149,10 @@ func TestOneProcessIsLeft(t *testing.T) {
 	text, err := os.ReadFile(b.log.Name())
 	require.NoError(t, err)
 	require.Contains(t, string(text), "fenced: the cluster went on in recovery epoch 1")
-	mustRun(t, "", "recover", "end-hold", "-epoch", "1", "-http", b.http+","+c.http)
+	for _, did := range []string{"ended the hold of", "no hold was left of"} {
+		require.Equal(t, did+" recoveries up to epoch 1; nothing is held: what was set aside may be destroyed\n",
+			mustRun(t, "", "recover", "end-hold", "-epoch", "1", "-http", b.http+","+c.http))
+	}
 	require.Contains(t, mustRun(t, "", "members", "-http", b.http+","+c.http), "nothing is held")
 	produce(100)
 	require.ElementsMatch(t, want, consumed())
@@ -285,4 +288,6 @@ The others must not meet these nodes: keep their machines off. Destroy their dir
 	out.Reset()
 	a.printRecovery(&out)
 	require.Equal(t, "recovery epoch 2, plan "+strings.Repeat("0", 32)+" of 1970-01-01T00:00:00Z: left behind 1 node; 0 partitions went on from one replica, 0 lost; what was set aside is held: recover end-hold -epoch 1\n", out.String())
+	a.Recoveries[1].Held = true
+	require.Equal(t, "ended the hold of recoveries up to epoch 1; a later one still holds all that was set aside: recover end-hold -epoch 2", holdEnded(a.Recoveries, 1))
 }

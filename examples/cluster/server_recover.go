@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -72,5 +73,21 @@ func (s *server) endHold(ctx context.Context, r *http.Request, _ *params) (strin
 	if err != nil || epoch == 0 {
 		return "", badRequest("epoch %q: want a number above 0", text)
 	}
-	return "nothing is held for recoveries up to epoch " + text, s.node.EndHold(ctx, epoch)
+	before, err := s.node.DescribeCluster(ctx)
+	if err != nil {
+		return "", err
+	}
+	return holdEnded(recoveriesOf(before.Recoveries), epoch), s.node.EndHold(ctx, epoch)
+}
+
+// holdEnded says what ending the holds up to an epoch did, and what is held still.
+func holdEnded(before []recoveryInfo, epoch uint64) string {
+	did, left := "no hold was left of", "nothing is held: what was set aside may be destroyed"
+	if slices.ContainsFunc(before, func(r recoveryInfo) bool { return r.Held && r.Epoch <= epoch }) {
+		did = "ended the hold of"
+	}
+	if later := heldBy(before); later > epoch {
+		left = fmt.Sprintf("a later one still holds all that was set aside: recover end-hold -epoch %d", later)
+	}
+	return fmt.Sprintf("%s recoveries up to epoch %d; %s", did, epoch, left)
 }
