@@ -138,7 +138,7 @@
 // What a node may not serve any more it moves aside, into its directory quarantine.
 // What a deleted topic left goes by itself; all else waits for a person:
 //
-//	./cluster quarantine list                                   on all nodes: what, why, since when
+//	./cluster quarantine list                                   on the nodes of -http: what, why, since when
 //	./cluster quarantine show -http H -entry NAME               one directory, and what may be done
 //	./cluster quarantine show -http H -entry NAME -partition 0  its records
 //	./cluster quarantine restore -http H -entry NAME -topic new its records as a new topic

@@ -10,6 +10,7 @@ import (
 	"math"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -35,7 +36,7 @@ did not destroy. Its steps:
 const quarantineListAbout = `
 List prints what is in quarantine on each of the nodes that -http names, or in the
 directory of a stopped node (-dir). What a deleted topic left goes by itself, unless a
-forced recovery holds it.
+forced recovery holds it. Members that were not asked are named on standard error.
 `
 
 const quarantineShowAbout = `
@@ -113,20 +114,25 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 			nodes = append(nodes, a)
 		}
 		var failed error
+		var members []memberAnswer
 		for _, addr := range c.addrs {
 			if *dir != "" {
 				break
 			}
 			var a quarantineAnswer
+			var status statusAnswer
 			asked, cancel := context.WithTimeout(ctx, c.timeout)
 			err := c.jsonFrom(asked, addr, http.MethodGet, "/quarantine", nil, nil, &a)
+			if err == nil {
+				err = c.jsonFrom(asked, addr, http.MethodGet, "/status", nil, nil, &status)
+			}
 			cancel()
 			if err != nil {
 				fmt.Fprintf(io.err, "cluster quarantine list: %s: %v\n", addr, err)
 				failed = errors.New("not all nodes answered")
 				continue
 			}
-			nodes = append(nodes, a)
+			nodes, members = append(nodes, a), append(members, status.Members...)
 		}
 		for i := range nodes {
 			if *asJSON {
@@ -137,8 +143,27 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 				return err
 			}
 		}
+		if names := unlisted(members, nodes); names != "" {
+			how := "were not asked"
+			if failed != nil { // whose address that was is not known
+				how += ", or did not answer"
+			}
+			fmt.Fprintf(io.err, "cluster quarantine list: members that %s: %s; give their addresses in -http\n", how, names)
+		}
 		return failed
 	})
+}
+
+// unlisted names the members of which there is no answer, each once.
+func unlisted(members []memberAnswer, answers []quarantineAnswer) string {
+	var names []string
+	for _, m := range members {
+		if !slices.ContainsFunc(answers, func(a quarantineAnswer) bool { return a.Node == m.Name }) {
+			names = append(names, m.Name)
+		}
+	}
+	slices.Sort(names)
+	return strings.Join(slices.Compact(names), ", ")
 }
 
 func (a *quarantineAnswer) print(out io.Writer) error {

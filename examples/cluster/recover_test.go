@@ -53,7 +53,10 @@ func TestOneProcessIsLeft(t *testing.T) {
 		return membersOf(t, c.http).Version == metastore.NewestVersion
 	}, 30*time.Second, 50*time.Millisecond, "the cluster's version is raised, as reclaim needs it")
 	c.waitFor(a)
-	code, _, errs := runHere(t.Context(), nil, "recover", "-dirs", c.dir)
+	code, _, errs := runHere(t.Context(), nil, "quarantine", "list", "-http", a.http+","+c.http)
+	require.Zero(t, code, errs)
+	require.Equal(t, "cluster quarantine list: members that were not asked: b; give their addresses in -http\n", errs)
+	code, _, errs = runHere(t.Context(), nil, "recover", "-dirs", c.dir)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, errs, "stop its node first")
 	kill := func(nodes ...*process) {
