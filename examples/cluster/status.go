@@ -351,6 +351,9 @@ func (v *view) printGroups(out io.Writer) error {
 func (v *view) cell(g *groupView, node string) string {
 	r, ok := g.on[node]
 	behind := g.watermark - r.HighWatermark
+	if r.Role == "observer" { // raft's word; to a user that is a node that never votes
+		r.Role = "learner"
+	}
 	switch {
 	case v.node(node) == nil && (len(g.known.On) == 0 || slices.Contains(g.known.On, node)):
 		return "?"

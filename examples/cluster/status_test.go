@@ -57,6 +57,9 @@ lines/3 is lost: a forced recovery left no replica of it; copy the other partiti
 b leaves; next: move its partitions
 b waits to leave: add a node
 `, out.String())
+
+	g := &groupView{on: map[string]groupAnswer{"a": {Role: "observer", Readable: true}}}
+	require.Equal(t, "learner", v.cell(g, "a"), "as members calls it")
 }
 
 // Nodes of two clusters are told apart, and not shown as one: by the id, or by the plan
