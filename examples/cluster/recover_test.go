@@ -285,6 +285,9 @@ Without -join they join only if one of their -peers goes on; else they found a s
 The others must not meet these nodes: keep their machines off. Destroy their directories last, when the new cluster was looked at and nothing of them is needed.
 
 `, "ID", strings.Repeat("0", 32)), out.String())
+	out.Reset()
+	printPlan(&out, &stele.RecoveryPlan{Kept: 4})
+	require.NotContains(t, out.String(), "no replica is left")
 	a := describeMembers(stele.Cluster{Recoveries: []stele.Recovery{
 		{Epoch: 1, DestructionHeld: true}, {Epoch: 2, Stamp: metastore.Stamp(time.Unix(0, 0).UnixMilli()), LeftBehind: []stele.NodeID{1}},
 	}}, nil, nil)

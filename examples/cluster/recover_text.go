@@ -60,16 +60,17 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 	if p.Kept > 0 {
 		line("%s as before, by the majority that is left", plural(p.Kept, "partition goes on", "partitions go on"))
 	}
-	line("\nLost, with all records: no replica is left. Copy the other partitions of their topics elsewhere, then delete them")
+	if len(p.Lost) == 0 {
+		line("\nLost: none of the %s that the metadata know", plural(p.Partitions(), "partition", "partitions"))
+	} else {
+		line("\nLost, with all records: no replica is left. Copy the other partitions of their topics elsewhere, then delete them")
+	}
 	for _, g := range p.Lost {
 		since := ""
 		if g.Before {
 			since = ", since an earlier recovery"
 		}
 		line("  %s/%d%s", g.Topic, g.Partition, since)
-	}
-	if len(p.Lost) == 0 {
-		line("  none of the %s that the metadata know", plural(p.Partitions(), "partition", "partitions"))
 	}
 	line("\nWhat cannot be known:")
 	line("  what only lost nodes had is gone, acknowledged or not: records, topics, members. Nobody can list it")
