@@ -143,6 +143,11 @@ func TestAPI(t *testing.T) {
 		require.Equal(t, c.status, status, "%s: %.300s", c.request, text)
 		require.Contains(t, text, c.want, c.request)
 	}
+	web := strings.TrimPrefix(l.url, "http://")
+	mustRun(t, "", "create", "-topic", "brief", "-http", web)
+	require.Regexp(t, "^deleted brief; until 2\\S+Z `cluster undelete -topic brief` brings it back\n$",
+		mustRun(t, "", "delete", "-topic", "brief", "-grace", "72h", "-http", web))
+	require.Equal(t, "deleted brief\n", mustRun(t, "", "delete", "-topic", "brief", "-http", web))
 	l.endLife()
 	for _, request := range []string{"GET /ready", "POST /topics/lines/records"} {
 		method, path, _ := strings.Cut(request, " ")

@@ -93,7 +93,15 @@ func runDelete(ctx context.Context, args []string, io console) error {
 		if err := c.callJSON(ctx, http.MethodDelete, topicPath(*topic, ""), q, nil, nil); err != nil {
 			return err
 		}
-		fmt.Fprintf(io.out, "deleted %s\n", *topic)
+		var t topicAnswer // is asked for, as the grace may be the node's
+		back := ""
+		switch err := c.callJSON(ctx, http.MethodGet, topicPath(*topic, ""), nil, nil, &t); {
+		case t.Until != "":
+			back = fmt.Sprintf("; until %s `cluster undelete -topic %s` brings it back", t.Until, *topic)
+		case err != nil && remoteOutcome(err) != stele.OutcomeRefused:
+			back = "; `cluster topics` says whether it can be brought back"
+		}
+		fmt.Fprintf(io.out, "deleted %s%s\n", *topic, back)
 		return nil
 	})
 }
