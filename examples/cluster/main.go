@@ -131,10 +131,14 @@ func newFlags(name, about string, out console) *flags {
 	f := &flags{flag.NewFlagSet(name, flag.ContinueOnError), out}
 	f.SetOutput(io.Discard) // errors are told by run
 	f.Usage = func() {
-		fmt.Fprintf(out.err, "%s\n\nFlags of `cluster %s`:\n\n", strings.TrimSpace(about), name)
-		f.SetOutput(out.err)
+		var list strings.Builder
+		f.SetOutput(&list)
 		f.PrintDefaults()
 		f.SetOutput(io.Discard)
+		fmt.Fprintln(out.err, strings.TrimSpace(about))
+		if list.Len() > 0 {
+			fmt.Fprintf(out.err, "\nFlags of `cluster %s`:\n\n%s", name, &list)
+		}
 	}
 	return f
 }

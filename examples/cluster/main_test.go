@@ -84,6 +84,7 @@ func TestUsage(t *testing.T) {
 		{"consume -topic x -n -1", 2, "want a number from 0"},
 		{"status -http 127.0.0.1:1", 1, "connection refused"},
 		{"topics -http 127.0.0.1:1 -timeout 100ms", 1, "connection refused"},
+		{"quarantine -h", 0, "explains each"},
 		{"recover -h", 0, "cluster recover survey -dir DIR"},
 		{"recover", 2, "-dirs is missing"},
 		{"recover -yes", 2, "-dirs is missing"},
@@ -106,6 +107,7 @@ func TestUsage(t *testing.T) {
 		code, out, errs := runHere(t.Context(), strings.NewReader(""), strings.Fields(c.args)...)
 		require.Equal(t, c.code, code, "%q: %s", c.args, errs)
 		require.Contains(t, out+errs, c.want, "%q", c.args)
+		require.NotRegexp(t, `Flags of .*\s*$`, errs, "%q: a heading of nothing", c.args)
 	}
 	require.NoDirExists(t, "x")
 }
