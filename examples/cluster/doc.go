@@ -129,7 +129,7 @@
 // A node that took the metadata of another one keeps its own in quarantine/meta~1 for
 // ever: with the node stopped,
 //
-//	./cluster quarantine reclaim -dir cluster-data/b -entry meta~1 -yes
+//	./cluster quarantine reclaim -dir cluster-data/d -entry meta~1 -yes
 //
 // removes it.
 //
