@@ -248,14 +248,14 @@ func TestAPeerThatCannotBeResolved(t *testing.T) {
 	defer node.Abort()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	for !strings.Contains(node.Readiness().Reason, "no such host") {
+	r := node.Readiness() // the dial has failed a moment before the round of questions ends
+	for ; !strings.Contains(r.Reason, "no such host") || !strings.Contains(r.Reason, "no answer"); r = node.Readiness() {
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-ctx.Done():
 			t.Fatalf("%v", node.Readiness())
 		}
 	}
-	r := node.Readiness()
 	require.Equal(t, stele.WaitingForMembers, r.Code)
 	require.Contains(t, r.Reason, "b (nowhere.invalid:7942) no answer")
 	require.Contains(t, r.Reason, "lookup nowhere.invalid: no such host")
