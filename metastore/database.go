@@ -57,7 +57,7 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 	defer cache.Unref()
 	var armed atomic.Bool
 	opts := &pebble.Options{
-		FS:                 failStopFS{fs, d, &armed},
+		FS:                 orderedFS{failStopFS{fs, d, &armed}},
 		Cache:              cache,
 		FormatMajorVersion: pebble.FormatNewest,
 		Logger:             pebbleLogger{d},
@@ -92,12 +92,8 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 func syncAbove(fs vfs.FS, dir string) error {
 	for range 2 {
 		dir = fs.PathDir(dir)
-		d, err := fs.OpenDir(dir)
-		if err == nil {
-			err = errors.Join(d.Sync(), d.Close())
-		}
-		if err != nil {
-			return fmt.Errorf("metastore: sync %s: %w", dir, err)
+		if err := syncDir(fs, dir); err != nil {
+			return err
 		}
 	}
 	return nil

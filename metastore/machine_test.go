@@ -127,6 +127,32 @@ func TestACrashAtAnyOperationAppliesNothingTwice(t *testing.T) {
 	require.Greater(t, len(seen), 4, "crashes at many indices")
 }
 
+// Pebble changes over to another manifest whenever it is opened.
+//
+// Property: S12, C6 (red: the directory was not synced before a file was made; nor before one was removed)
+func TestACrashDuringOpenLosesNothing(t *testing.T) {
+	g := testGenesis(3)
+	log := script(6, 3, 20)
+	want := history(t, log, g)[21]
+	fs := simfs.New(6)
+	m := mustOpenMachine(t, fs, g)
+	applyTo(t, m, rand.New(rand.NewPCG(1, 1)), log, 21)
+	require.NoError(t, m.db.close())
+	require.NoError(t, mustOpenMachine(t, fs, g).db.close()) // its log goes: only the manifest leads to the state
+
+	var images []*simfs.FS
+	fs.SetHook(imagesOf(fs, &images))
+	require.NoError(t, mustOpenMachine(t, fs, g).db.close())
+	require.Greater(t, len(images), 20)
+	for i, image := range images {
+		m, err := openTestMachine(image, g)
+		require.NoError(t, err, "crash %d", i)
+		have := m.hash(t)
+		require.NoError(t, m.db.close())
+		require.Equal(t, want, have, "crash %d: index %d", i, m.applied().Index)
+	}
+}
+
 // imagesOf collects what crashes before each operation leave. Before a sync
 // there is much that can be kept or lost, so there are many.
 func imagesOf(fs *simfs.FS, images *[]*simfs.FS) simfs.Hook {
@@ -141,7 +167,7 @@ func imagesOf(fs *simfs.FS, images *[]*simfs.FS) simfs.Hook {
 		if op.Seq == 0 {
 			return nil
 		}
-		if op.Kind == simfs.OpSync {
+		if op.Kind == simfs.OpSync || op.Kind == simfs.OpSyncDir {
 			for range many {
 				*images = append(*images, fs.Image(simfs.Random))
 			}
