@@ -25,10 +25,13 @@ func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
 		late := &lateClock{Clock: clock.System()}
-		c.config = func(cfg *topic.Config) { cfg.Clock, cfg.CallTimeout = late, 2*time.Second }
+		c.config = func(cfg *topic.Config) { cfg.Clock, cfg.CallTimeout, cfg.NoHandBack = late, 2*time.Second, true }
 		c.startAll()
-		c.create("orders", 12)
-		n, part := c.leaderWithoutMetadata("orders", 12)
+		const part = 0
+		top := c.create("orders", 1)
+		metadata, _ := c.node(1).meta.Leader()
+		n := c.node(metadata%3 + 1) // it leads the partition, and has to ask another node for an identity
+		c.transfer(top, n.id)
 		produce := func(p *topic.Producer, value string) error {
 			_, err := p.ProduceTo(t.Context(), "orders", part, record(value))
 			return err
@@ -63,19 +66,6 @@ func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
 		require.Equal(t, []string{"0", "1", "2", "other", "later", "kept"}, n.dump("orders", part))
 		require.Equal(t, topic.ProducerBatch{ID: n.producerOf(at("orders", part), 0).ID, Epoch: 1}, n.producerOf(at("orders", part), 5))
 	})
-}
-
-// leaderWithoutMetadata returns a node that leads a partition, and not the
-// metadata.
-func (c *cluster) leaderWithoutMetadata(name string, partitions uint32) (*node, uint32) {
-	for part := range partitions {
-		n := c.leader(name, part)
-		if leader, _ := n.meta.Leader(); leader != n.id {
-			return n, part
-		}
-	}
-	require.FailNow(c.t, "one node leads everything")
-	return nil, 0
 }
 
 // producerOf returns who wrote the batch that holds an offset.
