@@ -65,7 +65,7 @@ func (h deafHandler) HandleCall(ctx context.Context, from transport.Peer, method
 // without a vote that falls silent meanwhile is marked. When it hears again that is
 // over; and said again when it comes back.
 //
-// Property: H5 (red: no breaker; voters marked all the same; those without a vote not marked; told in every pass; the gauge not set)
+// Property: H5 (red: no breaker; voters marked all the same; those without a vote not marked; told in every pass; the gauge not set; who fell silent first marked)
 func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
 	heard := &deaf{}
 	told := &chronicle{
@@ -92,6 +92,8 @@ func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
 			}
 		}
 		for streak := range 2 {
+			heard.to(voters[:1+streak]...)
+			c.Sleep(5 * time.Second) // their last heartbeats are one apart: nodes do not beat in step
 			heard.to(voters[:3]...)
 			if streak == 0 {
 				c.PowerLoss(5)
@@ -103,6 +105,7 @@ func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
 				c.Eventually(func() bool { return slices.Equal(deadAt(c, leader), []string{c.Member(5).Name}) }, "who has no vote is marked")
 			}
 			dead := deadAt(c, leader)
+			require.Subset(t, []string{c.Member(5).Name}, dead, "no voter")
 			for range 10 {
 				c.Sleep(2 * time.Second)
 				require.Equal(t, dead, deadAt(c, leader), "nobody else, ever")

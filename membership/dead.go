@@ -23,12 +23,17 @@ type Judgement struct {
 // joint), no voter is marked in this pass: more likely this leader hears badly,
 // and a majority that is dead cannot be helped by marks (H5). Members that do
 // not vote are judged as usual.
+//
+// Members do not beat in step: to a leader that turns deaf they fall silent one
+// after the other, and the first would be marked while the last still count as
+// alive. So the mark of a voter waits until a majority was heard well after it,
+// by half of DeadAfter. A leader that hears does not wait at all.
 func MarkDead(f *Facts) Judgement {
 	var j Judgement
 	if !f.Leads || f.LedFor < f.Rules.DeadAfter {
 		return j
 	}
-	var voters, others []metastore.DeadMark
+	deaf := !f.quorum(f.Conf, f.alive)
 	for i := range f.Members {
 		k := &f.Members[i]
 		if k.Seat == SeatVoter {
@@ -40,20 +45,14 @@ func MarkDead(f *Facts) Judgement {
 		if k.Liveness.Dead || f.alive(k) || k.Pending {
 			continue
 		}
-		m := metastore.DeadMark{Node: k.Node, Judged: k.Liveness.Stamp}
-		if k.Seat == SeatVoter {
-			voters = append(voters, m)
-		} else {
-			others = append(others, m)
+		outlived := func(o *Known) bool { return o.Self || f.alive(o) && o.Silent <= k.Silent-f.Rules.DeadAfter/2 }
+		switch {
+		case k.Seat != SeatVoter || f.quorum(f.Conf, outlived):
+			j.Marks = append(j.Marks, metastore.DeadMark{Node: k.Node, Judged: k.Liveness.Stamp})
+		case deaf:
+			j.Spared = append(j.Spared, k.Node)
 		}
 	}
-	if !f.quorum(f.Conf, f.alive) {
-		for _, m := range voters {
-			j.Spared = append(j.Spared, m.Node)
-		}
-		voters = nil
-	}
-	j.Marks = append(voters, others...)
 	return j
 }
 

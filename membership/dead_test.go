@@ -12,14 +12,15 @@ import (
 
 // Property: H2, H4, H5 (red: a new leader judged at once; the mark without the stamp; no breaker)
 func TestMarkDead(t *testing.T) {
-	silent := func(nodes ...int) func(f *Facts) {
+	quiet := func(d time.Duration, nodes ...int) func(f *Facts) {
 		return func(f *Facts) {
 			for _, n := range nodes {
-				f.Members[n-1].Silent = 30 * time.Second
+				f.Members[n-1].Silent = d
 				f.Members[n-1].Liveness.Stamp = metastore.Stamp(1000 + n)
 			}
 		}
 	}
+	silent := func(nodes ...int) func(f *Facts) { return quiet(30*time.Second, nodes...) }
 	nodes := func(ns ...raftlog.NodeID) []raftlog.NodeID { return ns }
 	for _, c := range []struct {
 		name   string
@@ -37,6 +38,10 @@ func TestMarkDead(t *testing.T) {
 		{"the leader is never silent", factsOf(3, 3).with(silent(1)), nil, nil},
 		{"two of five", factsOf(5, 5).with(silent(4, 5)), nodes(4, 5), nil},
 		{"three of five: nobody", factsOf(5, 5).with(silent(3, 4, 5)), nil, nodes(3, 4, 5)},
+		{"the first of three that fell silent together", factsOf(5, 5).with(silent(3)).with(quiet(25*time.Second, 4, 5)), nil, nil},
+		{"one that fell silent 15 s before two more", factsOf(5, 5).with(silent(3)).with(quiet(15*time.Second, 4, 5)), nodes(3), nil},
+		{"the first of two of five", factsOf(5, 5).with(silent(3)).with(quiet(25*time.Second, 4)), nodes(3), nil},
+		{"a learner before all voters", factsOf(4, 3).with(silent(4)).with(quiet(25*time.Second, 2, 3)), nodes(4), nil},
 		{"two of three: nobody", factsOf(3, 3).with(silent(2, 3)), nil, nodes(2, 3)},
 		{"a third after two were marked", factsOf(5, 5).with(silent(3)).with(func(f *Facts) { dead(&f.Members[3]); dead(&f.Members[4]) }), nil, nodes(3)},
 		{"learners all the same", factsOf(5, 3).with(silent(2, 3, 4, 5)), nodes(4, 5), nodes(2, 3)},
