@@ -432,12 +432,17 @@ func (p *Producer) allLanes() []*lane {
 
 // fence ends a producer whose name a newer one has taken.
 func (p *Producer) fence(err error) {
+	p.refuseCalls(err)
+	p.failLanes(err)
+}
+
+// refuseCalls has all calls that begin from now on fail.
+func (p *Producer) refuseCalls(err error) {
 	p.mu.Lock()
+	defer p.mu.Unlock()
 	if p.mu.failed == nil {
 		p.mu.failed = err
 	}
-	p.mu.Unlock()
-	p.failLanes(err)
 }
 
 // spawn starts a goroutine that Close waits for; false after it.

@@ -429,6 +429,7 @@ func (l *lane) failedLocked(out []ending, b *batch, err error) []ending {
 		l.p.doubt(l)
 		return l.endLocked(out, err)
 	case errors.As(err, &fenced):
+		l.p.refuseCalls(err) // before anybody is told, who might write elsewhere next
 		return l.endLocked(out, err)
 	case l.p.cfg.Anonymous:
 		if outcome != raftlog.OutcomeRetry {
