@@ -74,7 +74,7 @@ func TestTopLevel(t *testing.T) {
 
 // beyondTheClock are the directories that are no part of a node: programs that
 // watch real ones, tests, and the clock itself.
-var beyondTheClock = []string{"internal/clock/", "internal/deptest/", "internal/testcluster/", "internal/campaign/", "internal/versus/", "examples/"}
+var beyondTheClock = []string{"internal/clock/", "internal/deptest/", "internal/testcluster/", "internal/campaign/", "internal/shake/", "internal/versus/", "examples/"}
 
 // TestClock keeps the wall clock behind its seam.
 func TestClock(t *testing.T) {
