@@ -355,7 +355,8 @@ func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
 	default:
 		group.Before = len(places) == 0 // only a recovery leaves a partition no replica
 		p.Lost = append(p.Lost, group)
-		p.force(ends, of, -1)
+		// Copies that have no place are not set aside here, where their files may lack what
+		// the journal has. Their nodes write them out, as all that has moved away.
 	}
 }
 

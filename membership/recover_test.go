@@ -81,7 +81,7 @@ func TestPlanOfARecovery(t *testing.T) {
 	require.Equal(t, []ForcedReplica{{2, 10, 7, 2, 6, 0, 2 + 1<<32}}, first.Forced)
 	require.True(t, second.GoesOn)
 	require.Equal(t, raftlog.ReplicaID(2), second.Replica)
-	require.Equal(t, []raftlog.ReplicaID{20}, second.SetAside, "of group 9")
+	require.Empty(t, second.SetAside, "the copy of group 9, which is lost, is its node's to write out")
 	require.Equal(t, []ForcedReplica{{1, 2, 30, 2, 29, 0, 2 + 1<<32}, {4, 20, 9, 2, 8, 0, 2 + 1<<32}}, second.Forced)
 
 	s := plan.State(State{Joined: &Joined{Node: 2}}, &second)

@@ -21,7 +21,8 @@ const versionOfLeft = 3
 // LongerCopyError keeps the copy of a replica that moved away: it has committed entries
 // that the partition's group, asked by a linearizable read, does not have. So the group
 // has lost what was acknowledged, or the copy is not what it should be; a person has to
-// look at both. It matches raftlog.ErrRetry.
+// look at both. A partition that a forced recovery has lost has no entries. It
+// matches raftlog.ErrRetry.
 type LongerCopyError struct {
 	TopicPartition
 	Replica storage.ReplicaID
@@ -62,6 +63,10 @@ func (m *Manager) hasLeft(ctx context.Context, what remains) error {
 		return raftlog.Retry(fmt.Errorf("topic: partition %d of %q is not that of %v", what.partition, t.Name, what.group))
 	}
 	a, p := address{what.incarnation, what.partition}, t.Partitions[what.partition]
+	longer := &LongerCopyError{TopicPartition{t.Name, what.partition}, what.replica, what.end.last, what.end.term, what.end.commit}
+	if len(p.Replicas) == 0 { // a forced recovery has lost the partition: the copy is all that is left
+		return longer
+	}
 	failed := raftlog.Retry(fmt.Errorf("topic: no replica of %s/%d can be asked", t.Name, what.partition))
 	for _, node := range m.whoHolds(a, p) {
 		var word leftWord
@@ -74,7 +79,7 @@ func (m *Manager) hasLeft(ctx context.Context, what remains) error {
 		case err == nil && word == leftListed:
 			return errListed
 		case err == nil && word == leftLonger:
-			return &LongerCopyError{TopicPartition{t.Name, what.partition}, what.replica, what.end.last, what.end.term, what.end.commit}
+			return longer
 		case err == nil:
 			return nil
 		}
