@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stelelog/stele/internal/simfs"
@@ -61,6 +62,7 @@ func TestStateMachineFails(t *testing.T) {
 				require.Equal(t, replicaOf(1, 1), failed.Replica)
 				require.NoError(t, sick.host.Failed())
 
+				synctest.Wait() // what comes before the loop has heard of it is appended, and unknown too
 				p = sick.propose(1, "more")
 				require.ErrorAs(t, p.Err, &failed)
 				require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(p.Err))
