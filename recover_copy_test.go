@@ -14,6 +14,22 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
+// awaitQuarantine waits until member i has something of a topic in quarantine.
+func awaitQuarantine(c *testcluster.Cluster, i int, of stele.Topic) (found stele.Quarantined) {
+	c.T.Helper()
+	c.Eventually(func() bool {
+		all, err := c.Node(i).Quarantine(c.T.Context())
+		require.NoError(c.T, err)
+		for _, found = range all {
+			if found.Incarnation == of.Incarnation {
+				return true
+			}
+		}
+		return false
+	}, "it is in quarantine")
+	return found
+}
+
 // A node is down while its replica is moved elsewhere; then all replicas of the partition
 // are lost. The old copy cannot go on, but it is all that is left of the records: it is
 // held in quarantine, with what its journal alone had, also when the topic is deleted.
@@ -55,18 +71,9 @@ func TestAnOldCopyOfALostPartitionIsHeld(t *testing.T) {
 		c.Start(old)
 		c.Start(witness)
 		c.WaitReady()
-		restore := stele.RestoreConfig{Topic: "back", Config: stele.TopicConfig{Partitions: 1, Replicas: 1}}
-		c.Eventually(func() bool {
-			all, err := c.Node(old).Quarantine(ctx)
-			require.NoError(t, err)
-			for _, q := range all {
-				if q.Incarnation == orders.Incarnation {
-					require.Equal(t, storage.ReasonLonger, q.Reason.Kind)
-					restore.Dirs = []string{q.Dir}
-				}
-			}
-			return restore.Dirs != nil
-		}, "it is in quarantine")
+		held := awaitQuarantine(c, old, orders)
+		require.Equal(t, storage.ReasonLonger, held.Reason.Kind)
+		restore := stele.RestoreConfig{Dirs: []string{held.Dir}, Topic: "back", Config: stele.TopicConfig{Partitions: 1, Replicas: 1}}
 		require.NoError(t, c.Node(witness).EndHold(ctx, 1))
 		require.NoError(t, c.Node(witness).DeleteTopic(ctx, "orders"))
 		c.Sleep(2 * time.Minute)

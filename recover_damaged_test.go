@@ -101,16 +101,7 @@ func TestATopicThatARecoveryLosesIsWholeInQuarantine(t *testing.T) {
 		c.Start(bad)
 		c.WaitReady()
 		restore := stele.RestoreConfig{Topic: "back", Config: stele.TopicConfig{Partitions: 2, Replicas: 1}}
-		c.Eventually(func() bool {
-			all, err := c.Node(bad).Quarantine(t.Context())
-			require.NoError(t, err)
-			for _, q := range all {
-				if q.Incarnation == late.Incarnation {
-					restore.Dirs = []string{q.Dir}
-				}
-			}
-			return restore.Dirs != nil
-		}, "it is in quarantine")
+		restore.Dirs = []string{awaitQuarantine(c, bad, late).Dir}
 		done, err := c.Node(bad).RestoreQuarantined(t.Context(), restore)
 		require.NoError(t, err)
 		require.EqualValues(t, 40, done.Records)

@@ -269,7 +269,15 @@ func TestARecoveryHoldsWhatIsDeleted(t *testing.T) {
 		name := c.Member(2).Name
 		c.Eventually(func() bool { return slices.Contains(s.reasons(name), stele.ConfirmHeld) }, "held")
 		c.Sleep(5 * time.Minute)
-		require.Positive(t, segments(t, c.Member(2).FS, made.Incarnation))
+		c.Kill(2)
+		c.Member(2).FS = c.Member(2).FS.Image(simfs.Strict) // power is lost, and all that was not synced
+		c.Start(2)
+		c.WaitReady()
+		done, err := c.Node(2).RestoreQuarantined(t.Context(), stele.RestoreConfig{
+			Dirs: []string{awaitQuarantine(c, 2, made).Dir}, Topic: "back", Config: stele.TopicConfig{Partitions: 2, Replicas: 1},
+		})
+		require.NoError(t, err)
+		require.EqualValues(t, 40, done.Records)
 		require.Zero(t, s.reclaimed(name))
 		require.NoError(t, c.Node(2).EndHold(t.Context(), 1))
 		c.Eventually(func() bool { return segments(t, c.Member(2).FS, made.Incarnation) == 0 }, "given back")
