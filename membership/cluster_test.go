@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -363,11 +364,8 @@ func (w *town) ask(name, method string, req []byte) Reply {
 func (w *town) await(d time.Duration, ok func() bool, what string) time.Duration {
 	w.t.Helper()
 	began := time.Now()
-	for !ok() {
-		if time.Since(began) > d {
-			w.t.Fatalf("not within %v: %s", d, what)
-		}
-		time.Sleep(100 * time.Millisecond)
+	if !virtual.Until(d, 100*time.Millisecond, ok) {
+		w.t.Fatalf("not within %v: %s", d, what)
 	}
 	return time.Since(began)
 }

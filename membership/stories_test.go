@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap/zapcore"
 
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -28,7 +29,7 @@ func TestANodeJoinsAndVotes(t *testing.T) {
 		// It is restarted, and is what it was.
 		d.stop()
 		w.start("d", d.disk)
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		require.Equal(t, d.place.Node, w.house("d").place.Node)
 		require.Equal(t, []string{"a", "b", "c", "d"}, w.voters())
 		require.Len(t, w.Members(), 4)
@@ -49,7 +50,7 @@ func TestPromotionWaitsForALeaderOfTwelveSeconds(t *testing.T) {
 		// Leaders change every 11.9 s.
 		for i := range 10 {
 			w.lead(raftlog.NodeID(1 + i%3))
-			time.Sleep(11900 * time.Millisecond)
+			virtual.Sleep(11900 * time.Millisecond)
 			require.Equal(t, []string{"d"}, w.learners(), "round %d", i)
 		}
 		w.await(20*time.Second, func() bool { return slices.Contains(w.voters(), "d") }, "one stays")
@@ -84,7 +85,7 @@ func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
 		w.await(5*time.Second, func() bool { return slices.Contains(w.learners(), "d") }, "d is staged")
 		for range 120 {
 			before := w.member("a").Liveness.Stamp
-			time.Sleep(6 * time.Second)
+			virtual.Sleep(6 * time.Second)
 			require.Greater(t, w.member("a").Liveness.Stamp, before, "the two go on committing")
 			d := w.member("d")
 			r := w.ask("a", MethodPromote, MemberRequest{Node: d.Node, Nonce: d.Nonce, Newest: 19}.Encode())
@@ -94,7 +95,7 @@ func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
 		// It can be removed: a learner counts to no floor. It cannot be asked what it
 		// has not answered, so it must be forced.
 		require.NoError(t, w.drain("d", metastore.Drains))
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		require.Len(t, w.Members(), 4)
 		require.NoError(t, w.drain("d", metastore.DrainsForced))
 		w.await(time.Minute, func() bool { return len(w.Members()) == 3 }, "d is removed")
@@ -117,7 +118,7 @@ func TestAnObserverStaysOne(t *testing.T) {
 		w.mu.Unlock()
 		// A voter is dead for longer than its vote waits for it: no observer is a standby.
 		w.house("c").stop()
-		time.Sleep(11 * time.Minute)
+		virtual.Sleep(11 * time.Minute)
 		require.True(t, w.member("c").Liveness.Dead)
 		require.Equal(t, []string{"a", "b", "c"}, w.voters())
 		require.Len(t, w.Members(), 5, "nothing removes one by itself")
@@ -132,7 +133,7 @@ func TestOfEightFiveVote(t *testing.T) {
 			w.start(name, &disk{nonce: raftlog.Nonce{byte(10 + i)}})
 		}
 		w.await(time.Minute, func() bool { return len(w.voters()) == 5 }, "five vote")
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		require.Len(t, w.voters(), 5)
 		require.Len(t, w.learners(), 3)
 
@@ -144,7 +145,7 @@ func TestOfEightFiveVote(t *testing.T) {
 		require.Len(t, w.voters(), 5)
 		require.Contains(t, w.learners(), dead, "demoted, not removed")
 		w.start(dead, w.house(dead).disk)
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		require.Contains(t, w.learners(), dead, "it stands by now")
 
 		// Another one is decommissioned: a standby takes its vote in the same change.
@@ -160,15 +161,15 @@ func TestNobodyDiesOfALeaderlessStretch(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		for i, jump := range []time.Duration{0, time.Hour, -2 * time.Hour} {
 			w.lead(0)
-			time.Sleep(5 * time.Minute)
+			virtual.Sleep(5 * time.Minute)
 			w.mu.Lock()
 			w.clockOff += jump // the wall clock of the next leader
 			w.mu.Unlock()
 			w.lead(raftlog.NodeID(1 + i%3))
-			time.Sleep(5 * time.Minute)
+			virtual.Sleep(5 * time.Minute)
 		}
 		require.Zero(t, w.happened(EventDead)+w.happened(EventSpared))
 
@@ -187,14 +188,14 @@ func TestTheBreaker(t *testing.T) {
 	in(t, 5, func(t *testing.T, w *town) {
 		w.ready()
 		w.start("o", &disk{nonce: raftlog.Nonce{9}}, func(h *house) { h.observer = true })
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		leader := w.house("a")
 		// Three voters and the observer live, but a does not hear their heartbeats.
 		deaf := []string{"c", "d", "e", "o"}
 		for _, n := range deaf {
 			w.house(n).end() // their drivers; raft goes on
 		}
-		time.Sleep(5 * time.Minute)
+		virtual.Sleep(5 * time.Minute)
 		require.True(t, w.member("o").Liveness.Dead, "who does not vote is judged as usual")
 		for _, n := range deaf[:3] {
 			require.False(t, w.member(n).Liveness.Dead)
@@ -218,7 +219,7 @@ func TestAWipedDiskIsANewNode(t *testing.T) {
 		t.Run(wiped, func(t *testing.T) {
 			in(t, 3, func(t *testing.T, w *town) {
 				w.ready()
-				time.Sleep(time.Minute)
+				virtual.Sleep(time.Minute)
 				old := w.member(wiped)
 				w.house(wiped).stop()
 				w.mu.Lock()
@@ -256,7 +257,7 @@ func TestAWipedDiskIsANewNode(t *testing.T) {
 func TestTwoOfFiveAreWipedAtOnce(t *testing.T) {
 	in(t, 5, func(t *testing.T, w *town) {
 		w.ready()
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		for i, name := range []string{"d", "e"} {
 			w.house(name).stop()
 			w.start(name, &disk{nonce: raftlog.Nonce{byte(40 + i)}})
@@ -277,7 +278,7 @@ func (w *town) stonesNow() map[raftlog.Nonce]metastore.Tombstone {
 func TestAMistypedNameEvictsNobody(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		twin := &disk{nonce: raftlog.Nonce{66}}
 		x := w.start("x", twin, func(h *house) { h.peer = Peer{"c", "x:1"} })
 		w.await(15*time.Second, func() bool { return w.stonesNow()[twin.nonce].Refused }, "refused for good")
@@ -286,9 +287,9 @@ func TestAMistypedNameEvictsNobody(t *testing.T) {
 		node := c.place.Node
 		c.stop()
 		w.lead(2)
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		w.start("c", c.disk)
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		require.Equal(t, node, w.member("c").Node)
 		require.Len(t, w.Members(), 3)
 		var removed *RemovedError
@@ -302,7 +303,7 @@ func TestAnOldBuildIsNotTakenIn(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}}, func(h *house) { h.newest = 9 })
-		time.Sleep(10 * time.Minute)
+		virtual.Sleep(10 * time.Minute)
 		require.Len(t, w.Members(), 3)
 		lines := w.logs.FilterMessage("a node with an older build asks to join").Len()
 		require.LessOrEqual(t, lines, 11, "at most once a minute")
@@ -325,7 +326,7 @@ func TestABuildIsTooOldWhenItIsAdmitted(t *testing.T) {
 		w.needs = 22
 		w.mu.Unlock()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
-		time.Sleep(9 * time.Minute)
+		virtual.Sleep(9 * time.Minute)
 		require.Len(t, w.Members(), 3)
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -348,7 +349,7 @@ func TestTheVersionWaitsForAllMembers(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.house("c").stop()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
-		time.Sleep(9 * time.Minute)
+		virtual.Sleep(9 * time.Minute)
 		require.Equal(t, uint64(1), w.house("a").ClusterVersion())
 		require.Len(t, w.Members(), 3, "nobody can be recorded yet")
 		w.start("c", w.house("c").disk)
@@ -364,7 +365,7 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 		t.Run(fmt.Sprint(nth), func(t *testing.T) {
 			in(t, 5, func(t *testing.T, w *town) {
 				w.ready()
-				time.Sleep(time.Minute)
+				virtual.Sleep(time.Minute)
 				w.mu.Lock()
 				base := w.changes
 				// All that changes from here on is the decommission, and heartbeats.
@@ -408,7 +409,7 @@ func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 	for nth := range 8 { // the cancel comes right after that change
 		in(t, 4, func(t *testing.T, w *town) {
 			w.ready()
-			time.Sleep(time.Minute)
+			virtual.Sleep(time.Minute)
 			var err error
 			w.mu.Lock()
 			base, d := w.changes, w.members[3]
@@ -420,7 +421,7 @@ func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 			}
 			w.mu.Unlock()
 			require.NoError(t, w.drain("d", metastore.Drains))
-			time.Sleep(2 * time.Minute)
+			virtual.Sleep(2 * time.Minute)
 			w.mu.Lock()
 			cancelled := err
 			w.mu.Unlock()
@@ -442,14 +443,14 @@ func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 func TestAnUnansweredQuestionWaits(t *testing.T) {
 	in(t, 4, func(t *testing.T, w *town) {
 		w.ready()
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		d := w.house("d")
 		knows, count := false, uint64(5)
 		d.drains = func() (bool, uint64) { w.mu.Lock(); defer w.mu.Unlock(); return knows, count }
 		require.NoError(t, w.drain("d", metastore.Drains))
 		stays := func(why string) {
 			t.Helper()
-			time.Sleep(5 * time.Minute)
+			virtual.Sleep(5 * time.Minute)
 			require.Contains(t, w.voters(), "d", why)
 			require.Equal(t, metastore.Drains, w.member("d").Liveness.Departure, why)
 		}
@@ -473,17 +474,17 @@ func TestAnUnansweredQuestionWaits(t *testing.T) {
 func TestAnAnswerIsOfItsOwnDecommission(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		count := uint64(0)
 		w.house("c").drains = func() (bool, uint64) { w.mu.Lock(); defer w.mu.Unlock(); return true, count }
 		require.NoError(t, w.drain("c", metastore.Drains))
-		time.Sleep(time.Minute) // it answered, and is kept by the floor
+		virtual.Sleep(time.Minute) // it answered, and is kept by the floor
 		require.NoError(t, w.drain("c", metastore.Stays))
 		w.mu.Lock()
 		count = 5 // its door was open for a moment
 		w.mu.Unlock()
 		require.NoError(t, w.drain("c", metastore.DrainsForced))
-		time.Sleep(5 * time.Minute)
+		virtual.Sleep(5 * time.Minute)
 		require.Equal(t, metastore.DrainsForced, w.member("c").Liveness.Departure)
 		require.Contains(t, w.voters(), "c")
 	})
@@ -496,7 +497,7 @@ func TestAnAnswerIsOfItsOwnDecommission(t *testing.T) {
 func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		asked, late := make(chan struct{}), make(chan struct{})
 		first := true
 		w.house("c").drains = func() (bool, uint64) {
@@ -514,11 +515,11 @@ func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
 		require.NoError(t, w.drain("c", metastore.DrainsForced))
 		<-asked
 		w.lead(2)
-		time.Sleep(time.Second) // c stays, takes records in, and is to leave again
+		virtual.Sleep(time.Second) // c stays, takes records in, and is to leave again
 		w.lead(1)
-		time.Sleep(2 * time.Second) // which counts from now on
+		virtual.Sleep(2 * time.Second) // which counts from now on
 		close(late)
-		time.Sleep(5 * time.Minute)
+		virtual.Sleep(5 * time.Minute)
 		require.Equal(t, metastore.DrainsForced, w.member("c").Liveness.Departure)
 		require.Contains(t, w.voters(), "c")
 	})
@@ -545,7 +546,7 @@ func TestAStandbyDiesAfterTheMark(t *testing.T) {
 				d := w.start("d", &disk{nonce: raftlog.Nonce{4}})
 				w.await(time.Minute, func() bool { return slices.Contains(w.learners(), "d") }, "it learns")
 				w.lead(2) // who lets nobody vote for 12 s
-				time.Sleep(time.Second)
+				virtual.Sleep(time.Second)
 				w.mu.Lock()
 				marked, learns := false, false
 				w.crash = func(int) bool {
@@ -567,7 +568,7 @@ func TestAStandbyDiesAfterTheMark(t *testing.T) {
 				require.True(t, learns, "its vote was to come in the same change")
 				w.start("b", second.disk)
 				if helps != nil {
-					time.Sleep(5 * time.Minute)
+					virtual.Sleep(5 * time.Minute)
 					require.Equal(t, []string{"a", "b", "c"}, w.voters())
 					require.Equal(t, metastore.Leaves, w.member("c").Liveness.Departure)
 					require.Equal(t, 1, w.happened(EventBlocked), "it is said, once")
@@ -584,11 +585,11 @@ func TestAStandbyDiesAfterTheMark(t *testing.T) {
 func TestNeverBelowThreeVoters(t *testing.T) {
 	in(t, 5, func(t *testing.T, w *town) {
 		w.ready()
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		for _, name := range []string{"c", "d", "e"} { // three at once
 			require.NoError(t, w.drain(name, metastore.Drains))
 		}
-		time.Sleep(10 * time.Minute)
+		virtual.Sleep(10 * time.Minute)
 		require.Len(t, w.voters(), 3)
 		require.Len(t, w.Members(), 3)
 		left := w.voters()[2]

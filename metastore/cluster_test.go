@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -169,7 +170,7 @@ func (c *cluster) cut(id raftlog.NodeID, away bool) {
 	c.away = map[raftlog.NodeID]bool{id: away}
 }
 
-func pass(d time.Duration) { <-clock.System().NewTimer(d).C() }
+func pass(d time.Duration) { virtual.Sleep(d) }
 
 func TestOneNodeIsACluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

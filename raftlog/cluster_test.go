@@ -12,10 +12,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stretchr/testify/require"
 )
 
 const (
@@ -330,7 +332,7 @@ func (c *cluster) leader(g raftlog.GroupID) *node {
 				return n
 			}
 		}
-		time.Sleep(tick / 5)
+		virtual.Sleep(tick / 5)
 	}
 	require.FailNow(c.t, "no leader", "group %v", g)
 	return nil
@@ -351,7 +353,7 @@ func (c *cluster) must(g raftlog.GroupID, data string) raftlog.Proposal {
 			return p
 		}
 		require.Equal(c.t, raftlog.OutcomeRetry, raftlog.OutcomeOf(p.Err), "%v", p.Err)
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 	}
 	require.FailNow(c.t, "never acknowledged", data)
 	return raftlog.Proposal{}
@@ -375,7 +377,7 @@ func (c *cluster) settle(g raftlog.GroupID) []string {
 		if equal {
 			return got
 		}
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 	}
 	for _, n := range c.nodes {
 		if n.host != nil {

@@ -9,9 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/simfs"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/raftlog"
 )
 
 func seeds(full, short int) int {
@@ -82,7 +84,7 @@ func (c *cluster) load(acked *acknowledged, stop <-chan struct{}, wg *sync.WaitG
 					n := c.nodes[(i+worker)%len(c.nodes)]
 					group := n.group(g)
 					if group == nil {
-						time.Sleep(tick)
+						virtual.Sleep(tick)
 						continue
 					}
 					done := make(chan raftlog.Proposal, 1)
@@ -92,7 +94,7 @@ func (c *cluster) load(acked *acknowledged, stop <-chan struct{}, wg *sync.WaitG
 					} else {
 						c.outcome(p.Err)
 					}
-					time.Sleep(3 * time.Millisecond)
+					virtual.Sleep(3 * time.Millisecond)
 				}
 			})
 		}
@@ -104,7 +106,7 @@ func (c *cluster) load(acked *acknowledged, stop <-chan struct{}, wg *sync.WaitG
 func slowSyncs(hook simfs.Hook) simfs.Hook {
 	return func(op simfs.Op) error {
 		if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
-			time.Sleep(time.Duration(op.Seq%9) * time.Millisecond)
+			virtual.Sleep(time.Duration(op.Seq%9) * time.Millisecond)
 		}
 		return hook(op)
 	}
@@ -141,7 +143,7 @@ func losePower(t *testing.T, seed uint64) {
 		}
 		if running {
 			c.load(acked, stop, &wg)
-			time.Sleep(time.Duration(rng.IntN(4000)) * time.Millisecond)
+			virtual.Sleep(time.Duration(rng.IntN(4000)) * time.Millisecond)
 		}
 		close(stop)
 		how := simfs.Survival(rng.IntN(4))
@@ -171,9 +173,9 @@ func TestNodesCrashInTurn(t *testing.T) {
 				for range 6 {
 					n := c.nodes[rng.IntN(len(c.nodes))]
 					n.disk.SetHook(slowSyncs(simfs.CrashAt(n.disk.Ops() + rng.Int64N(300))))
-					time.Sleep(time.Duration(200+rng.IntN(1000)) * time.Millisecond)
+					virtual.Sleep(time.Duration(200+rng.IntN(1000)) * time.Millisecond)
 					c.crash(n, simfs.Survival(rng.IntN(4)))
-					time.Sleep(time.Duration(rng.IntN(800)) * time.Millisecond)
+					virtual.Sleep(time.Duration(rng.IntN(800)) * time.Millisecond)
 					require.NoError(t, c.start(n), "seed %d", seed)
 				}
 				close(stop)
@@ -194,7 +196,7 @@ func TestKilledBeforeTheSync(t *testing.T) {
 		defer c.stopAll()
 		c.must(1, "before")
 		c.settle(1)
-		time.Sleep(election) // the journals have written all they had
+		virtual.Sleep(election) // the journals have written all they had
 		leader := c.leader(1)
 		follower, away := c.nodes[int(leader.id)%3], c.nodes[(int(leader.id)+1)%3]
 		c.stop(away)
@@ -206,7 +208,7 @@ func TestKilledBeforeTheSync(t *testing.T) {
 		})
 		done := make(chan raftlog.Proposal, 1)
 		leader.groups[1].Propose([]byte("vouched for"), func(p raftlog.Proposal) { done <- p })
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		require.Empty(t, done)
 		c.crash(follower, simfs.Kill)
 		require.NoError(t, c.start(follower))
@@ -242,7 +244,7 @@ func TestKillThenPowerLoss(t *testing.T) {
 					}
 					if running {
 						c.load(acked, stop, &wg)
-						time.Sleep(3 * time.Second)
+						virtual.Sleep(3 * time.Second)
 					}
 					close(stop)
 					for _, n := range c.nodes {

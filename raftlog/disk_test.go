@@ -7,9 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/simfs"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/raftlog"
 )
 
 const stallTimeout = 2 * time.Second // the default
@@ -39,10 +41,10 @@ func TestAStalledDiskMovesLeadership(t *testing.T) {
 		ended := make(chan raftlog.Proposal, 4)
 		for _, g := range c.groups {
 			sick.groups[g].Propose([]byte("while it stalls"), func(p raftlog.Proposal) { ended <- p })
-			time.Sleep(time.Millisecond)
+			virtual.Sleep(time.Millisecond)
 			sick.groups[g].Propose([]byte("behind it"), func(p raftlog.Proposal) { ended <- p })
 		}
-		time.Sleep(stallTimeout + election)
+		virtual.Sleep(stallTimeout + election)
 		require.Len(t, ended, 4)
 		for range 4 {
 			p := <-ended
@@ -57,7 +59,7 @@ func TestAStalledDiskMovesLeadership(t *testing.T) {
 		for _, g := range c.groups {
 			c.must(g, "the others go on")
 		}
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		for _, g := range c.groups {
 			require.NotEqual(t, sick, c.leader(g))
 		}
@@ -88,7 +90,7 @@ func (c *cluster) latencies(n int) (took []time.Duration) {
 func takeForSyncs(n *node, d time.Duration) {
 	n.disk.SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
-			time.Sleep(d)
+			virtual.Sleep(d)
 		}
 		return nil
 	})
@@ -114,7 +116,7 @@ func TestAStalledFollowerCostsNoTime(t *testing.T) {
 			}
 			took = c.latencies(400)
 			if stall {
-				time.Sleep(3 * time.Second)
+				virtual.Sleep(3 * time.Second)
 				require.NotZero(t, follower.host.Stalled())
 			}
 			took = append(took, c.latencies(100)...)
@@ -199,14 +201,14 @@ func TestAFullDiskMovesLeadership(t *testing.T) {
 		c.must(1, "x")
 		full := c.leader(1)
 		full.host.SetDiskFull(&raftlog.DiskFullError{Left: 900, Reserve: 1000})
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		require.NotEqual(t, full, c.leader(1))
 		c.must(1, "y")
-		time.Sleep(time.Second)
+		virtual.Sleep(time.Second)
 		require.Equal(t, []string{"x", "y"}, full.ledgers[1].snapshot(), "it follows")
 		full.host.SetDiskFull(&raftlog.DiskFullError{Left: 200, Reserve: 1000})
 		c.must(1, "z")
-		time.Sleep(time.Second)
+		virtual.Sleep(time.Second)
 		require.Equal(t, []string{"x", "y"}, full.ledgers[1].snapshot(), "it stands still")
 		full.host.SetDiskFull(nil)
 		require.Equal(t, []string{"x", "y", "z"}, c.settle(1))

@@ -10,9 +10,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/simfs"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // stallSyncs makes the journal syncs of a node wait until they are released.
@@ -70,7 +72,7 @@ func TestStateMachineFails(t *testing.T) {
 				defer cancel()
 				_, err := sick.groups[1].ReadIndex(ctx)
 				require.ErrorAs(t, err, &failed)
-				time.Sleep(tick)
+				virtual.Sleep(tick)
 				status := sick.groups[1].Status()
 				require.Equal(t, raftlog.RoleResigned, status.Role)
 				require.ErrorAs(t, status.Failed, &failed)
@@ -113,7 +115,7 @@ func TestCallbackPanics(t *testing.T) {
 		defer c.stopAll()
 		n := c.nodes[0]
 		n.groups[1].Propose([]byte("x"), func(raftlog.Proposal) { panic("a bug") })
-		time.Sleep(time.Second)
+		virtual.Sleep(time.Second)
 		require.Equal(t, raftlog.RoleResigned, n.groups[1].Status().Role)
 		c.must(2, "x")
 		// The same where a proposal is refused, by the loop.
@@ -121,7 +123,7 @@ func TestCallbackPanics(t *testing.T) {
 			require.ErrorIs(t, p.Err, raftlog.ErrEmptyProposal)
 			panic("a bug")
 		})
-		time.Sleep(time.Second)
+		virtual.Sleep(time.Second)
 		require.Equal(t, raftlog.RoleResigned, n.groups[2].Status().Role)
 		require.NoError(t, n.host.Failed())
 	})
@@ -156,13 +158,13 @@ func TestHookPanics(t *testing.T) {
 			}
 		}
 		propose()
-		time.Sleep(tick / 2)
+		virtual.Sleep(tick / 2)
 		require.Empty(t, ended)
 		boom.Store(true)
 		release()
 		for range 20 { // inboxes are exchanged
 			propose()
-			time.Sleep(tick)
+			virtual.Sleep(tick)
 		}
 		require.Len(t, ended, 63)
 		for range 63 {
@@ -201,7 +203,7 @@ func TestJournalFails(t *testing.T) {
 		require.ErrorIs(t, p.Err, errDisk)
 		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(p.Err))
 		require.ErrorIs(t, sick.host.Failed(), errDisk)
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		for _, g := range c.groups {
 			require.ErrorIs(t, sick.groups[g].Status().Failed, errDisk)
 			p = sick.propose(g, "z")
@@ -236,7 +238,7 @@ func TestLogFails(t *testing.T) {
 			c.must(1, fmt.Sprint(i, strings.Repeat("x", 1000)))
 			c.must(2, fmt.Sprint(i))
 		}
-		time.Sleep(time.Second)
+		virtual.Sleep(time.Second)
 		require.Equal(t, raftlog.RoleResigned, sick.groups[1].Status().Role)
 		require.NoError(t, sick.host.Failed())
 		require.NotZero(t, sick.host.Stats().Rotations)
@@ -301,7 +303,7 @@ func TestRotationsFollowWhatIsWritten(t *testing.T) {
 		require.Error(t, n.propose(1, strings.Repeat("z", 300<<10)).Err)
 		for range 20 { // idle, but for marks
 			n.propose(2, "a")
-			time.Sleep(time.Second)
+			virtual.Sleep(time.Second)
 		}
 		rotations := n.host.Stats().Rotations
 		require.LessOrEqual(t, rotations, uint64(2))
@@ -333,7 +335,7 @@ func TestAcknowledgedMeansQuorum(t *testing.T) {
 		defer freeToo()
 		done := make(chan raftlog.Proposal, 1)
 		leader.groups[1].Propose([]byte("two journals are stuck"), func(p raftlog.Proposal) { done <- p })
-		time.Sleep(election / 2)
+		virtual.Sleep(election / 2)
 		require.Empty(t, done)
 		freeToo()
 		require.NoError(t, (<-done).Err)

@@ -7,10 +7,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stretchr/testify/require"
 )
 
 // replaced is a cluster of one group whose state machines keep states of their
@@ -93,14 +95,14 @@ func (r *replaced) agree() {
 	p := r.leader(1).propose(1, "agreed")
 	for i := 0; p.Err != nil; i++ { // a replica in a later term unseats the leader
 		require.Less(r.t, i, 40, "%v", p.Err)
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		p = r.leader(1).propose(1, "agreed")
 	}
 	last := p.Index
 	for _, n := range r.nodes {
 		for i := 0; n.groups[1].Status().Applied < last; i++ {
 			require.Less(r.t, i, 400, "%v does not get there: %+v", n.id, n.groups[1].Status())
-			time.Sleep(tick)
+			virtual.Sleep(tick)
 		}
 		require.Equal(r.t, r.registers[0].upTo(last), r.registers[n.id-1].upTo(last), "%v", n.id)
 	}
@@ -221,7 +223,7 @@ func TestAResetAndOthers(t *testing.T) {
 		require.ErrorIs(t, r.openReset(), raftlog.ErrReplicaOpen)
 		aside := make(chan error, 1)
 		go func() { aside <- r.away.host.SetAside(ctx, id) }()
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		release()
 		require.NoError(t, <-aside)
 		require.Equal(t, uint64(7), r.replica().Log.Reset, "first the one, then the other")

@@ -8,10 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stretchr/testify/require"
 )
 
 // rotate proposes to g until the journal of n has rotated a few times.
@@ -57,7 +59,7 @@ func TestSetAsideByMany(t *testing.T) {
 				}
 			})
 		}
-		time.Sleep(time.Second)
+		virtual.Sleep(time.Second)
 		_, err := n.host.OpenGroup(c.options(n, 2, &ledger{}))
 		require.ErrorIs(t, err, raftlog.ErrReplicaOpen)
 		release()
@@ -91,7 +93,7 @@ func TestLeavingWhileOpening(t *testing.T) {
 			require.ErrorIs(t, err, raftlog.ErrReplicaOpen)
 			require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
 			go func() { closed <- n.host.CloseGroup(ctx, replicaOf(1, 1)) }()
-			time.Sleep(tick)
+			virtual.Sleep(tick)
 			return l.recover(log)
 		}
 		g, err := n.host.OpenGroup(o)
@@ -171,10 +173,10 @@ func TestAReplicaIsFlushed(t *testing.T) {
 			n.ledgers[g].close(gate)
 			group = n.groups[g]
 			group.Propose([]byte(data), func(raftlog.Proposal) {})
-			time.Sleep(time.Second)
+			virtual.Sleep(time.Second)
 			flushed = make(chan error, 1)
 			go func() { flushed <- group.Flush(ctx) }()
-			time.Sleep(time.Second)
+			virtual.Sleep(time.Second)
 			require.Empty(t, flushed, "it is not in the log")
 			return group, open, flushed
 		}

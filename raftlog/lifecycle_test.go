@@ -9,10 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stretchr/testify/require"
 )
 
 func TestTransferLeadership(t *testing.T) {
@@ -61,7 +63,7 @@ func TestContexts(t *testing.T) {
 		n.ledgers[1].close(gate)
 		done := make(chan raftlog.Proposal, 1)
 		n.groups[1].Propose([]byte("y"), func(p raftlog.Proposal) { done <- p })
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		c.net.isolate(n.id, true)
 
 		for _, c := range []struct {
@@ -108,7 +110,7 @@ func TestCloseAndAbort(t *testing.T) {
 				var wg sync.WaitGroup
 				stop := make(chan struct{})
 				c.load(acked, stop, &wg)
-				time.Sleep(time.Duration(i*i) * 5 * time.Millisecond)
+				virtual.Sleep(time.Duration(i*i) * 5 * time.Millisecond)
 				n := c.nodes[i%3]
 				disk := n.disk
 				ctx, cancel := withTimeout(time.Duration(i%4) * time.Second)
@@ -137,7 +139,7 @@ func TestCloseAndAbort(t *testing.T) {
 					require.ErrorIs(t, n.groups[g].TransferLeadership(context.Background(), 0), raftlog.ErrClosed)
 				}
 				n.host.HandleFrame(2, []byte("late"))
-				time.Sleep(election)
+				virtual.Sleep(election)
 				require.Equal(t, ops, disk.Ops(), "something was written after the end")
 				n.host.Abort()
 				require.NoError(t, n.host.Close(ctx))
@@ -233,7 +235,7 @@ func TestCloseOfAFailingNode(t *testing.T) {
 		c.net.isolate(n.id, true) // nobody takes over
 		closed := make(chan error, 1)
 		go func() { closed <- n.host.Close(context.Background()) }()
-		time.Sleep(2 * tick)
+		virtual.Sleep(2 * tick)
 		n.disk.SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
 				return errDisk
@@ -260,7 +262,7 @@ func TestCloseTwiceBehindAStuckSync(t *testing.T) {
 		release := stallSyncs(n)
 		defer release()
 		n.groups[1].Propose([]byte("y"), func(raftlog.Proposal) {})
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		var wg sync.WaitGroup
 		ended := make(chan struct{})
 		for range 2 {
@@ -272,7 +274,7 @@ func TestCloseTwiceBehindAStuckSync(t *testing.T) {
 			})
 		}
 		go func() { wg.Wait(); close(ended) }()
-		time.Sleep(time.Minute)
+		virtual.Sleep(time.Minute)
 		select {
 		case <-ended:
 			require.FailNow(t, "closed before the sync ended")

@@ -8,8 +8,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // An isolated leader stops within two election timeouts, and says of what it
@@ -37,7 +39,7 @@ func TestIsolatedLeader(t *testing.T) {
 				})
 				require.LessOrEqual(t, time.Since(began), 2*election+tick, "it still leads")
 			}
-			time.Sleep(tick / 2)
+			virtual.Sleep(tick / 2)
 		}
 		require.NotEmpty(t, accepted)
 		unknown := 0
@@ -98,16 +100,16 @@ func TestOverload(t *testing.T) {
 			}
 		}
 		flood(1)
-		time.Sleep(time.Millisecond) // no time-out helps: less than a tick
+		virtual.Sleep(time.Millisecond) // no time-out helps: less than a tick
 		require.EqualValues(t, 200-15, overloaded.Load())
 		require.LessOrEqual(t, n.host.Stats().UncommittedBytes, int64(64<<10))
 		flood(2) // the node's budget is shared
-		time.Sleep(time.Millisecond)
+		virtual.Sleep(time.Millisecond)
 		require.EqualValues(t, 400-15-8, overloaded.Load(), "the node's budget")
 		require.LessOrEqual(t, n.host.Stats().UncommittedBytes, int64(96<<10))
 		require.EqualValues(t, 400-15-8, n.host.Stats().Overloads)
 
-		time.Sleep(3 * election) // it steps down
+		virtual.Sleep(3 * election) // it steps down
 		require.EqualValues(t, 400, overloaded.Load()+other.Load())
 		require.Zero(t, n.host.Stats().UncommittedBytes)
 		c.net.isolate(n.id, false)

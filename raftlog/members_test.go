@@ -8,10 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stretchr/testify/require"
 )
 
 // follower returns a node that does not lead.
@@ -27,13 +29,7 @@ func (c *cluster) follower(g raftlog.GroupID) *node {
 
 // until waits, for up to 20 s of virtual time.
 func (c *cluster) until(what string, is func() bool) {
-	for range 400 {
-		if is() {
-			return
-		}
-		time.Sleep(tick)
-	}
-	require.FailNow(c.t, what)
+	require.True(c.t, virtual.Until(400*tick, tick, is), what)
 }
 
 func removal(n byte, r raftlog.ReplicaID) raftlog.Change {
@@ -61,7 +57,7 @@ func TestARemovedReplicaLearnsOfIt(t *testing.T) {
 		c.must(2, "before")
 		out := c.follower(1)
 		c.net.isolate(out.id, true)
-		time.Sleep(3 * election)
+		virtual.Sleep(3 * election)
 		lead := c.leader(1)
 		term := lead.group(1).Status().Term
 		require.NoError(t, lead.group(1).ChangeMembers(context.Background(), removal(1, replicaOf(1, out.id))))
@@ -69,7 +65,7 @@ func TestARemovedReplicaLearnsOfIt(t *testing.T) {
 		require.NotContains(t, s.Conf.Voters, replicaOf(1, out.id))
 		require.True(t, s.ConfSafe)
 		c.net.isolate(out.id, false)
-		time.Sleep(5 * time.Second)
+		virtual.Sleep(5 * time.Second)
 		require.NotEqual(t, raftlog.RoleRemoved, out.group(1).Status().Role, "nobody knows yet")
 		require.NotZero(t, asked.Load())
 		require.LessOrEqual(t, asked.Load(), int64(2*10), "about once a second, by each")
@@ -126,7 +122,7 @@ func TestAJoinerIsToldThatItIsBehind(t *testing.T) {
 		require.Equal(t, []raftlog.ReplicaID{104}, lead.group(1).Status().Conf.Learners)
 		c.until("it is never told", func() bool { return len(told) > 0 })
 		require.Equal(t, lead.id, <-told)
-		time.Sleep(10 * time.Second)
+		virtual.Sleep(10 * time.Second)
 		require.InDelta(t, 10, len(told), 2)
 		s := g.Status()
 		require.Equal(t, raftlog.RoleObserver, s.Role)
@@ -135,7 +131,7 @@ func TestAJoinerIsToldThatItIsBehind(t *testing.T) {
 
 		// Its leader goes, and it notices.
 		c.net.isolate(4, true)
-		time.Sleep(3 * election)
+		virtual.Sleep(3 * election)
 		require.Zero(t, g.Status().Leader)
 		require.GreaterOrEqual(t, g.Status().SinceLeader, 20)
 		require.Equal(t, raftlog.RoleObserver, g.Status().Role)
@@ -179,7 +175,7 @@ func TestChangeMembersOutcomes(t *testing.T) {
 			c.net.isolate(n.id, true)
 		}
 		go func() { ended <- lead.group(1).ChangeMembers(ctx, removal(4, last)) }()
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		lead.host.Abort()
 		err = <-ended
 		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(err), "%v", err)
@@ -221,7 +217,7 @@ func TestResign(t *testing.T) {
 		c.net.isolate(to.id, true)
 		ended := make(chan error, 1)
 		go func() { ended <- to.group(1).Resign(ctx) }()
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		require.ErrorIs(t, to.propose(1, "y").Err, raftlog.ErrTransferring)
 		require.NoError(t, <-ended)
 		require.False(t, to.group(1).Status().Role.IsLeader())

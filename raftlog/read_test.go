@@ -9,9 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/simfs"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // Whatever moves leadership about, a read on any node that began after a write
@@ -42,7 +44,7 @@ func readUnderFaults(t *testing.T, seed uint64) {
 				default:
 				}
 				f(c.nodes[i%3])
-				time.Sleep(3 * time.Millisecond)
+				virtual.Sleep(3 * time.Millisecond)
 			}
 		})
 	}
@@ -88,9 +90,9 @@ func readUnderFaults(t *testing.T, seed uint64) {
 		case 1:
 			c.net.isolate(n.id, true)
 		}
-		time.Sleep(time.Duration(rng.IntN(1500)) * time.Millisecond)
+		virtual.Sleep(time.Duration(rng.IntN(1500)) * time.Millisecond)
 		c.net.isolate(n.id, false)
-		time.Sleep(time.Duration(rng.IntN(500)) * time.Millisecond)
+		virtual.Sleep(time.Duration(rng.IntN(500)) * time.Millisecond)
 	}
 	close(stop)
 	wg.Wait()
@@ -146,7 +148,7 @@ func TestPausedLeaderAnswersNoReads(t *testing.T) {
 		c.net.isolate(old.id, true)
 		var written raftlog.Proposal
 		for i := 0; i < 400 && written.Index == 0; i++ { // votes may split
-			time.Sleep(tick)
+			virtual.Sleep(tick)
 			for _, n := range c.nodes {
 				if n != old && n.groups[1].Status().Role == raftlog.RoleLeaderActive {
 					if p := n.propose(1, "while it was paused"); p.Err == nil {
@@ -164,10 +166,10 @@ func TestPausedLeaderAnswersNoReads(t *testing.T) {
 			at, _ := old.groups[1].ReadIndex(ctx)
 			read <- at
 		}()
-		time.Sleep(time.Millisecond)
+		virtual.Sleep(time.Millisecond)
 		open()
 		paused[old.id].Store(nil)
-		time.Sleep(election)
+		virtual.Sleep(election)
 		c.net.isolate(old.id, false)
 		if at := <-read; at != 0 {
 			require.GreaterOrEqual(t, at, written.Index)
@@ -221,7 +223,7 @@ func TestReadWaitsForTheStateMachineToShow(t *testing.T) {
 		defer open()
 		follower.ledgers[1].draw(curtain)
 		p := c.must(1, "behind the curtain")
-		time.Sleep(tick)
+		virtual.Sleep(tick)
 		require.Contains(t, follower.ledgers[1].snapshot(), "behind the curtain")
 		at, _ := follower.groups[1].Readable()
 		require.Less(t, at, p.Index)
@@ -245,7 +247,7 @@ func TestReadWaitsForTheStateMachineToShow(t *testing.T) {
 		leader.ledgers[1].draw(curtain)
 		done := make(chan raftlog.Proposal, 1)
 		leader.groups[1].Propose([]byte("y"), func(p raftlog.Proposal) { done <- p })
-		time.Sleep(time.Second)
+		virtual.Sleep(time.Second)
 		require.Empty(t, done)
 		open()
 		require.NoError(t, (<-done).Err)
@@ -269,7 +271,7 @@ func TestReadable(t *testing.T) {
 		c.crash(follower, simfs.Strict)
 		c.net.isolate(follower.id, true)
 		require.NoError(t, c.start(follower))
-		time.Sleep(4 * election)
+		virtual.Sleep(4 * election)
 		_, ok = follower.groups[1].Readable()
 		require.False(t, ok)
 		c.net.isolate(follower.id, false)

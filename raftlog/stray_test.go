@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -50,7 +51,7 @@ func TestMessagesForOthersAreDropped(t *testing.T) {
 			}
 		}
 		require.Equal(t, 12, kinds, "a kind that travels has been added: is it dropped, too?")
-		time.Sleep(3 * time.Second)
+		virtual.Sleep(3 * time.Second)
 		require.Equal(t, before.Term, group.Status().Term)
 		c.must(1, "y")
 	})

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -248,7 +249,7 @@ func travel(ctx context.Context) {
 	}
 }
 
-func pass(d time.Duration) { <-clock.System().NewTimer(d).C() }
+func pass(d time.Duration) { virtual.Sleep(d) }
 
 // create creates a topic, from whatever node can.
 func (c *cluster) create(name string, partitions uint32) metastore.Topic {

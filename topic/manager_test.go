@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -27,13 +28,7 @@ func at(name string, partition uint32) topic.TopicPartition {
 // settle waits until a condition holds.
 func settle(t *testing.T, what string, holds func() bool) {
 	t.Helper()
-	for range 600 {
-		if holds() {
-			return
-		}
-		pass(50 * time.Millisecond)
-	}
-	require.FailNow(t, "never", what)
+	require.True(t, virtual.Until(30*time.Second, 50*time.Millisecond, holds), "never: %s", what)
 }
 
 func (n *node) dirs() (names []string) {

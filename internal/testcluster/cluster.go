@@ -31,6 +31,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )
@@ -410,19 +411,11 @@ func (c *Cluster) EventuallyLong(cond func() bool, what string) {
 
 func (c *Cluster) within(d, every time.Duration, cond func() bool, what string) {
 	c.T.Helper()
-	deadline := time.Now().Add(d)
-	for !cond() {
-		require.True(c.T, time.Now().Before(deadline), "seed %d: not within %v: %s", c.opts.Seed, d, what)
-		c.Sleep(every)
-	}
+	require.True(c.T, virtual.Until(d, every, cond), "seed %d: not within %v: %s", c.opts.Seed, d, what)
 }
 
-// Sleep lets virtual time pass.
-func (c *Cluster) Sleep(d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	<-timer.C
-}
+// Sleep lets virtual time pass, and all that is due by then be done.
+func (c *Cluster) Sleep(d time.Duration) { virtual.Sleep(d) }
 
 // MetadataLeader returns the running member that leads the metadata, or -1.
 func (c *Cluster) MetadataLeader() int {
