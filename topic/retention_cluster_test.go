@@ -278,6 +278,8 @@ func TestRetentionByAgeWaitsForTheClock(t *testing.T) {
 		c.crash(ahead, simfs.Kill)
 		off[ahead] = time.Hour
 		c.start(ahead)
+		// It may have led the metadata, without which a producer does not begin.
+		require.NoError(t, sound.meta.Barrier(t.Context()))
 		began := time.Now()
 		load := sound.produceSteadily(t, "orders", 0, 8000)
 		pass(time.Second)
