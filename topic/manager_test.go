@@ -68,7 +68,18 @@ func TestManyPartitionsOpenQuickly(t *testing.T) {
 		<-c.node(1).meta.CaughtUp()
 		begun := time.Now()
 		c.create("orders", 300)
-		require.Less(t, time.Since(begun), 3*time.Second) // virtual: elections, not one by one
+		took := time.Since(begun) // virtual
+		// An election takes up to a second. Of so many some split their votes, now and then thrice.
+		most, atOnce := 0, 0
+		for _, s := range c.node(1).topics.Status() {
+			elections := int(s.Term) - 1
+			most = max(most, elections)
+			if elections == 1 {
+				atOnce++
+			}
+		}
+		require.Greater(t, atOnce, 240)
+		require.Less(t, took, time.Duration(most)*time.Second+time.Second/2, "side by side, not one by one")
 		c.crash(3, simfs.Strict)
 		n := c.start(3)
 		<-n.meta.CaughtUp()
