@@ -597,7 +597,8 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 		work.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				value := fmt.Sprint(n.id, "/", time.Now().UnixMilli(), "/", i)
-				at, err := p.Produce(ctx, "orders", record(value))
+				// Not with ctx: what is given up at the end may be appended while the logs are compared.
+				at, err := p.Produce(t.Context(), "orders", record(value))
 				if errors.Is(err, raftlog.ErrClosed) {
 					return
 				}
