@@ -372,10 +372,12 @@ func TestNothingIsOpenedBeforeStockIsTaken(t *testing.T) {
 				pass(2 * time.Minute)
 			}
 			settle(t, "opened", open)
-			settle(t, "the life that is gone is reclaimed", func() bool { return len(n.dirs()) == 1 })
-			dirs, err := n.store.Quarantined()
-			require.NoError(t, err)
-			require.Len(t, dirs, 1, "the stray needs a person")
+			settle(t, "the life that is gone is reclaimed", func() bool {
+				dirs, _ := n.quarantined() // through which it goes
+				return len(n.dirs()) == 1 && len(dirs) <= 1
+			})
+			dirs, _ := n.quarantined()
+			require.Equal(t, []string{"quarantine/a-stray~1"}, dirs, "the stray needs a person")
 		})
 	}
 }
