@@ -57,6 +57,7 @@ func TestLogsNameTheirNode(t *testing.T) {
 		c.PowerLoss(victim)
 		c.Start(victim)
 		c.WaitReady()
+		c.Eventually(func() bool { return holds(c, victim, "orders") == 2 }, "its replicas are open")
 		failFiles(c, victim, "/topics/")
 		c.Eventually(func() bool {
 			return logs[c.Member(victim).Name].Filter(func(e observer.LoggedEntry) bool { return e.LoggerName == "topic" && e.Level == zapcore.ErrorLevel }).Len() > 0
