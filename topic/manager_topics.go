@@ -149,7 +149,9 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			if err == nil {
 				return nil
 			}
-			patience = min(2*patience, m.cfg.CallTimeout)
+			if unanswered(err) {
+				patience = min(2*patience, m.cfg.CallTimeout)
+			}
 			var other *raftlog.NotLeaderError
 			errors.As(err, &other)
 			m.routes.failed(a, p, node, m.cfg.Clock.Now(), unanswered(err), other)
