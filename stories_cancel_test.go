@@ -161,7 +161,8 @@ func TestTheFloorHoldsAfterTheMark(t *testing.T) {
 }
 
 // floorAfterMark reports false if the fourth got its vote before the mark: it asks for
-// it every two seconds, and the leader looks every second.
+// it every two seconds, and the leader looks every second. Or if the leader has proposed
+// that vote already, which it does a round trip after the mark.
 func floorAfterMark(t *testing.T, seed uint64, opts stele.DecommissionOptions, helps func(*testcluster.Cluster, int)) (tried bool) {
 	testcluster.Run(t, testcluster.Options{Seed: seed}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -179,7 +180,8 @@ func floorAfterMark(t *testing.T, seed uint64, opts stele.DecommissionOptions, h
 		for begun := time.Now(); departure(c, leads, node) < stele.Leaves; c.Sleep(time.Millisecond) {
 			require.Less(t, time.Since(begun), time.Minute, "it is marked")
 		}
-		if tried = seat(c, leads, fourth) == stele.SeatLearner && seat(c, leads, leaver) == stele.SeatVoter; !tried {
+		changing := c.Node(leads).Status().Metadata.ConfPending // what is in its log outlives its power
+		if tried = !changing && seat(c, leads, fourth) == stele.SeatLearner && seat(c, leads, leaver) == stele.SeatVoter; !tried {
 			return
 		}
 		c.PowerLoss(fourth)
