@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testcluster"
+	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -36,7 +37,10 @@ func departure(c *testcluster.Cluster, at int, node stele.NodeID) stele.Departur
 //
 // Property: D1, D3 (red: the door of a node that is called back stayed shut; a dead node that was not asked counted as one that has answered)
 func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
-	testcluster.Run(t, testcluster.Options{Seed: 113}, func(c *testcluster.Cluster) {
+	// A leader that knows the backlog marks the node in its next pass, which may come right
+	// after the last move. If it hears of the backlog last, that pass is a second away.
+	backlog := &deaf{method: membership.MethodBacklog}
+	testcluster.Run(t, testcluster.Options{Seed: 113, Config: backlog.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		fourth, l, load := grown(c)
 		load.Stop()
@@ -79,6 +83,8 @@ func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
 				}
 			}},
 			{"its removal is next", false, func(d *stele.Decommission, _ int) {
+				progresses(c, d, func(at stele.Progress) bool { return at.Replicas == 0 })
+				backlog.to()
 				progresses(c, d, func(at stele.Progress) bool { return at.Step == stele.StepMark })
 			}},
 		} {
@@ -86,6 +92,7 @@ func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
 			asked := (leaver + 1) % c.Size()
 			if !step.leads {
 				asked, leaver = leaver, asked
+				backlog.to(c.Member(asked).Name)
 			}
 			node := c.Node(leaver).Status().Node
 			d := decommission(t.Context(), c, asked, leaver, stele.DecommissionOptions{})
@@ -93,6 +100,7 @@ func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
 			require.Equal(t, stele.Drains, departure(c, asked, node), step.name)
 			require.NoError(t, d.Cancel(t.Context()), step.name)
 			require.ErrorIs(t, d.Wait(t.Context()), stele.ErrDecommissionCancelled, step.name)
+			backlog.to()
 			if c.Node(leaver) == nil {
 				c.Start(leaver)
 			}

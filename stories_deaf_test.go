@@ -17,9 +17,11 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// deaf are the nodes whose heartbeats nobody hears: their calls are refused where
+// deaf are the nodes whose calls of one method nobody hears: they are refused where
 // they arrive, and everything else passes.
 type deaf struct {
+	method string
+
 	mu      sync.Mutex
 	silent  []string // names
 	refused int      // calls
@@ -49,7 +51,7 @@ type deafHandler struct {
 
 func (h deafHandler) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
 	h.deaf.mu.Lock()
-	refused := method == membership.MethodHeartbeat && slices.Contains(h.deaf.silent, from.Name)
+	refused := method == h.deaf.method && slices.Contains(h.deaf.silent, from.Name)
 	if refused {
 		h.deaf.refused++
 	}
@@ -67,7 +69,7 @@ func (h deafHandler) HandleCall(ctx context.Context, from transport.Peer, method
 //
 // Property: H5 (red: no breaker; voters marked all the same; those without a vote not marked; told in every pass; the gauge not set; who fell silent first marked)
 func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
-	heard := &deaf{}
+	heard := &deaf{method: membership.MethodHeartbeat}
 	told := &chronicle{
 		changes: map[string]map[string][]stele.MemberChangeKind{}, notices: map[stele.NoticeKind][]stele.MembershipNotice{},
 		told: map[string]int{}, moves: map[stele.MovePhase]int{},
