@@ -49,8 +49,9 @@ func TestAMembersJournalIsDamaged(t *testing.T) {
 	for what, spoil := range map[string]func(t *testing.T, fs *simfs.FS){
 		"the journal": func(t *testing.T, fs *simfs.FS) {
 			for name, content := range files(t, fs, "/data/journal", ".journal") {
-				if len(strings.Trim(content, "\x00")) > 0 {
-					require.NoError(t, fs.Flip(name, 200, 2), name)
+				// In its first round, which may be short: nobody reads the zeros behind it.
+				if round := strings.TrimRight(content[:min(len(content), 200)], "\x00"); round != "" {
+					require.NoError(t, fs.Flip(name, int64(len(round)-1), 2), name)
 				}
 			}
 		},
