@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -60,12 +61,23 @@ func startProcesses(t *testing.T) []*process {
 // freeAddr is an address that nobody listens on now.
 func freeAddr(t *testing.T) string { return freeAddrs(t, 1)[0] }
 
+// Nodes get ports below those that systems give to whoever asks for any: while a node
+// does not run, a test of another package could be given its port.
+const firstPort, ports = 20_000, 10_000
+
+// portsTried counts, so that none is given twice.
+var portsTried atomic.Int64
+
 // freeAddrs are several, all different.
 func freeAddrs(t *testing.T, n int) (addrs []string) {
-	for range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		defer l.Close()
+	begin := int64(os.Getpid()) * 101 // away from another run of these tests
+	for tries := 0; len(addrs) < n; tries++ {
+		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", firstPort+(begin+portsTried.Add(1))%ports))
+		if err != nil {
+			require.Less(t, tries, ports, "no port is free: %v", err)
+			continue
+		}
+		require.NoError(t, l.Close())
 		addrs = append(addrs, l.Addr().String())
 	}
 	return addrs
