@@ -77,6 +77,7 @@ func (h *hunt) try(ctx context.Context) error {
 	oneOf := func(values ...string) string { return values[rand.IntN(len(values))] }
 	env := []string{
 		"SHAKE_YIELD=" + oneOf("5", "20", "20", "200"), "SHAKE_EXTREMES=" + oneOf("0", "30", "60"),
+		"SHAKE_LINKS=" + oneOf("0", fmt.Sprint(rand.Uint64())),
 		// On one processor who stands back is overtaken, and virtual time costs half.
 		"GOMAXPROCS=1", "GOGC=400", "GORACE=atexit_sleep_ms=0",
 	}

@@ -5,15 +5,17 @@
 //
 // The seed of a test in virtual time fixes its faults. It does not fix the order of
 // goroutines, nor raft's election timeouts, and what goes wrong by those once in a
-// thousand runs is not found by repeating. So the tests are built with a few lines of
-// the standard library replaced (go build -overlay; the installation is not touched):
+// thousand runs is not found by repeating. So the tests are built with a few lines
+// replaced, most of the standard library (go build -overlay; no source is touched):
 //
 //	SHAKE_YIELD=n     at one in n operations on a mutex or a channel the goroutine
 //	                  stands back while the others go on
 //	SHAKE_EXTREMES=p  p percent of the election timeouts are the shortest or the
 //	                  longest there is: votes split, and elections come early or late
+//	SHAKE_LINKS=seed  each link of the memory network is as fast or as slow as it
+//	                  may be, for a while; 0: not
 //
-// Both are drawn for each process. Nothing happens that could not happen without them:
+// All are drawn for each process. Nothing happens that could not happen without them:
 // a failure is a defect, of the product or of the test. Its output is kept in
 // DIR/failed, under the command that made it; that command repeats the odds, not the
 // run. DIR/tally.json counts runs and failures, and a later call goes on from there.
@@ -99,7 +101,11 @@ func build(out string, packages []string) (tests []test, err error) {
 	if err != nil {
 		return nil, err
 	}
-	overlay, err := writeOverlay(goroot, out)
+	module, err := output("go", "list", "-m", "-f", "{{.Dir}}")
+	if err != nil {
+		return nil, err
+	}
+	overlay, err := writeOverlay(goroot, module, out)
 	if err != nil {
 		return nil, err
 	}

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// patches are what is changed in the standard library, for one build. The text before
-// must stand in its file exactly once; none: the file is new.
+// patches are what is changed for one build, in the standard library and (./) in this
+// module. The text before must stand in its file exactly once; none: the file is new.
 var patches = []struct{ file, before, after string }{
 	{"runtime/shake.go", "", yield},
 	{"runtime/proc.go", "const randomizeScheduler = raceenabled", "const randomizeScheduler = true"},
@@ -23,6 +23,9 @@ var patches = []struct{ file, before, after string }{
 	{"sync/mutex.go", "\tm.mu.Unlock()\n", "\tm.mu.Unlock(); runtime.Shake()\n"},
 	{"crypto/rand/util.go", "import (\n", "import (\"runtime\"\n"},
 	{"crypto/rand/util.go", "\tif max.Sign() <= 0 {\n", extremes + "\tif max.Sign() <= 0 {\n"},
+	{"./transport/shake.go", "", moods},
+	{"./transport/network.go", "type simLink struct {\n", "type simLink struct { mood uint64\n"},
+	{"./transport/network.go", "return f.MinLatency + time.Duration(", "f = l.shake(f); return f.MinLatency + time.Duration("},
 }
 
 // yield has a goroutine stand back, as when the system takes its processor away: for
@@ -64,30 +67,63 @@ const extremes = `	if end, ok := runtime.ShakeExtreme(); ok && max.Sign() > 0 &&
 	}
 `
 
-// writeOverlay writes the changed files of goroot into dir, which is absolute, and
+// moods has a link of the memory network keep to one end of its latencies for some
+// hundred deliveries. They still follow from the seed, within one process.
+const moods = `package transport
+
+import (
+	"os"
+	"strconv"
+)
+
+var shakeLinks, _ = strconv.ParseUint(os.Getenv("SHAKE_LINKS"), 10, 64)
+
+func (l *simLink) shake(f Faults) Faults {
+	if shakeLinks == 0 {
+		return f
+	}
+	if l.mood == 0 || l.rng.IntN(200) == 0 {
+		l.mood = 1 + (l.rng.Uint64()^shakeLinks)%5
+	}
+	if narrow := (f.MaxLatency - f.MinLatency) / 32; l.mood > 2 {
+		f.MaxLatency = f.MinLatency + narrow
+	} else {
+		f.MinLatency = f.MaxLatency - narrow
+	}
+	return f
+}
+`
+
+// writeOverlay writes the changed files into dir. All three are absolute. It
 // returns the argument for go build -overlay.
-func writeOverlay(goroot, dir string) (string, error) {
+func writeOverlay(goroot, module, dir string) (string, error) {
+	source := func(file string) string {
+		if strings.HasPrefix(file, "./") {
+			return filepath.Join(module, file)
+		}
+		return filepath.Join(goroot, "src", file)
+	}
 	texts := map[string]string{}
 	for _, p := range patches {
 		if _, read := texts[p.file]; !read && p.before != "" {
-			text, err := os.ReadFile(filepath.Join(goroot, "src", p.file))
+			text, err := os.ReadFile(source(p.file))
 			if err != nil {
 				return "", err
 			}
 			texts[p.file] = string(text)
 		}
 		if n := strings.Count(texts[p.file], p.before); n != 1 {
-			return "", fmt.Errorf("%s of this Go has %q %d times, want once: the patches are for Go 1.26", p.file, p.before, n)
+			return "", fmt.Errorf("%s has %q %d times, want once: the patches are for Go 1.26", p.file, p.before, n)
 		}
 		texts[p.file] = strings.Replace(texts[p.file], p.before, p.after, 1)
 	}
 	replace := map[string]string{}
 	for file, text := range texts {
-		changed := filepath.Join(dir, flat(file)+".txt")
+		changed := filepath.Join(dir, flat(strings.TrimPrefix(file, "./"))+".txt")
 		if err := os.WriteFile(changed, []byte(text), 0o644); err != nil {
 			return "", err
 		}
-		replace[filepath.Join(goroot, "src", file)] = changed
+		replace[source(file)] = changed
 	}
 	path := filepath.Join(dir, "overlay.json")
 	return path, writeJSON(path, map[string]any{"Replace": replace})

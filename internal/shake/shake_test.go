@@ -37,6 +37,6 @@ func TestAnotherGoIsRefused(t *testing.T) {
 	goroot := t.TempDir()
 	require.NoError(t, os.MkdirAll(filepath.Join(goroot, "src", "runtime"), 0o755))
 	require.NoError(t, os.WriteFile(filepath.Join(goroot, "src", "runtime", "proc.go"), []byte("package runtime\n"), 0o644))
-	_, err := writeOverlay(goroot, t.TempDir())
-	require.ErrorContains(t, err, "runtime/proc.go of this Go")
+	_, err := writeOverlay(goroot, t.TempDir(), t.TempDir())
+	require.ErrorContains(t, err, "runtime/proc.go has")
 }
