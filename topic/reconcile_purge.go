@@ -52,7 +52,7 @@ func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 	}
 	late := !now.Before(rc.startBy)
 	if late && rc.stockAt.IsZero() {
-		return rc.skipStock("the metadata had not caught up in time", nil)
+		return rc.skipStock("the metadata had not caught up in time, or it failed until then", nil)
 	}
 	err := rc.sweep(ctx)
 	switch {
