@@ -399,7 +399,7 @@ func TestRecoveryIsInterrupted(t *testing.T) {
 		plan := planFrom(c, 0, 1)
 		for _, i := range []int{0, 1} {
 			cuts := 0
-			for at := int64(1 + i); ; at += 7 {
+			for at := int64(1 + i); ; at += 5 {
 				fs := c.Member(i).FS
 				from := fs.Ops()
 				fs.SetHook(simfs.CrashAt(from + at))

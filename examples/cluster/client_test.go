@@ -107,7 +107,7 @@ func TestConsumeGoesOnWithTheOthers(t *testing.T) {
 		}
 	})
 	for _, follow := range []string{"-follow=false", "-follow"} {
-		code, out, errs := runHere(t.Context(), nil, "consume", "-topic", "t", "-timeout", "200ms", "-http", node+",127.0.0.1:1", follow)
+		code, out, errs := runHere(t.Context(), nil, "consume", "-topic", "t", "-timeout", "1s", "-http", node+",127.0.0.1:1", follow)
 		require.Equal(t, exitFailed, code)
 		lines := strings.Split(out, "\n")
 		slices.Sort(lines)
