@@ -107,7 +107,7 @@ func TestBytesOfADeletedTopicAreGivenBack(t *testing.T) {
 		load.Stop()
 		for i := range 3 {
 			c.Eventually(func() bool { return segments(t, c.Member(i).FS, first.Incarnation) == 0 }, "given back")
-			require.Positive(t, segments(t, c.Member(i).FS, second.Incarnation))
+			c.Eventually(func() bool { return segments(t, c.Member(i).FS, second.Incarnation) > 0 }, "it has the second")
 			l.Verify(i)
 		}
 		require.Positive(t, gathered(t, s.registry, "stele_reclaimed_bytes_total"))

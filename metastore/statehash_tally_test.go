@@ -224,6 +224,9 @@ func TestWhatVotersAgreeOn(t *testing.T) {
 func hashingFakes(t *testing.T, n int) *fakeCluster {
 	c := newFakeCluster(t, n)
 	c.startAll()
+	for _, n := range c.nodes {
+		<-n.store.CaughtUp() // until then its gate reads, and a fake that is read applies all
+	}
 	c.append(setVersion{3})
 	c.catchUpAll(t)
 	return c

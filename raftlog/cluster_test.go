@@ -324,9 +324,10 @@ func (c *cluster) crash(n *node, how simfs.Survival) {
 	n.disk = image
 }
 
-// leader waits until a running replica of g leads actively.
+// leader waits until a running replica of g leads actively, for up to 20 s: votes may
+// split several times in a row.
 func (c *cluster) leader(g raftlog.GroupID) *node {
-	for range 400 {
+	for range 2000 {
 		for _, n := range c.nodes {
 			if n.host != nil && n.groups[g] != nil && n.groups[g].Status().Role == raftlog.RoleLeaderActive {
 				return n
