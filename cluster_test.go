@@ -363,6 +363,7 @@ func TestOpenRefuses(t *testing.T) {
 			{"SegmentBytes", func(cfg *stele.Config) { cfg.SegmentBytes = 1 }},
 			{"UncommittedBytes", func(cfg *stele.Config) { cfg.UncommittedBytes = 1 }},
 			{"ContactTimeout", func(cfg *stele.Config) { cfg.ContactTimeout = 1 }},
+			{"ContactTimeout", func(cfg *stele.Config) { cfg.ContactTimeout = 25 * time.Hour }},
 			{"CallTimeout", func(cfg *stele.Config) { cfg.CallTimeout = 1 }},
 		} {
 			cfg := good

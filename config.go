@@ -140,9 +140,10 @@ type Config struct {
 	// half of ElectionTicks.
 	HeartbeatTicks int
 	// ContactTimeout: a node whose metadata leader was silent for this long is
-	// not ready. Default 5 s, at least twice the election timeout.
+	// not ready. Default 5 s, 100 ms to 24 h, and at least twice the election timeout.
 	ContactTimeout time.Duration
 	// CallTimeout bounds one call between nodes. Default 10 s, 100 ms to 10 min.
+	// Whether a learner can be reached is judged after 10 s at most.
 	CallTimeout time.Duration
 
 	// JournalBytes is the size of one journal file; two are in use, more while
@@ -207,8 +208,9 @@ const (
 	maxJoin    = 64
 	maxAddr    = 261
 
-	defaultSegment = 64 << 20
-	defaultTick    = 50 * time.Millisecond
+	defaultCallTimeout = 10 * time.Second
+	defaultSegment     = 64 << 20
+	defaultTick        = 50 * time.Millisecond
 )
 
 func (c Config) withDefaults() Config {
@@ -219,7 +221,7 @@ func (c Config) withDefaults() Config {
 	}
 	orDuration(&c.Tick, defaultTick)
 	orDuration(&c.ContactTimeout, 5*time.Second)
-	orDuration(&c.CallTimeout, 10*time.Second)
+	orDuration(&c.CallTimeout, defaultCallTimeout)
 	orInt := func(v *int, d int) {
 		if *v == 0 {
 			*v = d
@@ -506,6 +508,7 @@ func (c *Config) validateRanges() error {
 		{"ElectionTicks", c.ElectionTicks, c.ElectionTicks >= 3 && c.ElectionTicks <= 1000, "3 to 1000"},
 		{"HeartbeatTicks", c.HeartbeatTicks, c.HeartbeatTicks >= 1 && c.HeartbeatTicks <= c.ElectionTicks/2, "1 to half of ElectionTicks"},
 		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 2*election, fmt.Sprintf("at least two election timeouts (%v)", 2*election)},
+		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 100*time.Millisecond && c.ContactTimeout <= 24*time.Hour, "100ms to 24h"},
 		{"CallTimeout", c.CallTimeout, c.CallTimeout >= 100*time.Millisecond && c.CallTimeout <= 10*time.Minute, "100ms to 10m"},
 		{"JournalBytes", c.JournalBytes, c.JournalBytes >= 16<<10 && c.JournalBytes <= 1<<30, "16 KiB to 1 GiB"},
 		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30, "4 KiB to 1 GiB"},

@@ -134,8 +134,11 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 		Place: place, Nonce: n.store.Identity().Nonce, Newest: metastore.NewestOf(n.cfg.MaxVersion),
 		Meta: p.meta, Group: metaGroup{p.meta}, Caller: n.net, Backlog: p.backlog(place.Node),
 		Clock: n.clock, Logger: n.log.Named("membership"), Tick: n.cfg.Tick,
-		Random:  func(b []byte) { _, _ = rand.Read(b) }, // never fails: the runtime ends the process instead
-		Rules:   membership.Rules{CallTimeout: n.cfg.CallTimeout},
+		Random: func(b []byte) { _, _ = rand.Read(b) }, // never fails: the runtime ends the process instead
+		Rules: membership.Rules{
+			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // known to have failed before anybody is promoted
+			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // which raft counts in ticks
+		},
 		OnEvent: n.events.onMembership(), Stuck: p.stuck,
 		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.addr(node); return addr },
 		Out:  func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },

@@ -315,7 +315,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		Host: p.host, FS: n.store.FS(), Dir: n.cfg.FS.PathJoin(metaDir, "db"),
 		Node: id.Node, Replica: place.Replica, Genesis: genesis, Caller: n.net, Streamer: metaStreams{n.net}, Clock: n.clock,
 		ContactTimeout: n.cfg.ContactTimeout, ProposeTimeout: n.cfg.CallTimeout,
-		AttemptTimeout: max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick),
+		AttemptTimeout: min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
 		Logger:         n.log.Named("metastore"),
 		Newest:         metastore.NewestOf(n.cfg.MaxVersion), Behind: n.behind,
 		StateHashInterval: n.cfg.MetadataCheckInterval, OnStateSplit: n.events.onMetadataSplit(),

@@ -59,7 +59,7 @@ type Config struct {
 	Behind func() []string
 
 	// ContactTimeout is how long ago the leader may have been heard when this
-	// node counts as caught up: 100 ms to 1 min, default 5 s.
+	// node counts as caught up: 100 ms to 24 h, default 5 s.
 	ContactTimeout time.Duration
 	// BarrierTimeout bounds a linearizable read: 100 ms to 1 min, default 5 s.
 	BarrierTimeout time.Duration
@@ -135,7 +135,7 @@ func (c Config) validate() error {
 		value  time.Duration
 		lo, hi time.Duration
 	}{
-		{"ContactTimeout", c.ContactTimeout, 100 * time.Millisecond, time.Minute},
+		{"ContactTimeout", c.ContactTimeout, 100 * time.Millisecond, 24 * time.Hour},
 		{"BarrierTimeout", c.BarrierTimeout, 100 * time.Millisecond, time.Minute},
 		{"ProposeTimeout", c.ProposeTimeout, 100 * time.Millisecond, 10 * time.Minute},
 		{"AttemptTimeout", c.AttemptTimeout, 10 * time.Millisecond, 10 * time.Minute},
