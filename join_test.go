@@ -156,10 +156,12 @@ func TestANodeIsClosedWhileItJoins(t *testing.T) {
 
 // Topics are made while a node that is to hold replicas of them has just been cut off. Who
 // makes them holds none of some of the partitions, and asks others who leads; it waits for
-// the one that is cut off no longer than for an election at first. Far away from each
+// the one that is cut off a tenth of CallTimeout at first. Far away from each
 // other they wait longer with each try that is not answered.
 func TestTopicsAreMadeBesideANodeThatIsCutOff(t *testing.T) {
-	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 171}, func(c *testcluster.Cluster) {
+	const patience = 6 * time.Second // beside which split votes are short
+	patient := func(cfg *stele.Config) { cfg.CallTimeout = 10 * patience }
+	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 171, Config: patient}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
 		c.WaitReady()
@@ -171,11 +173,11 @@ func TestTopicsAreMadeBesideANodeThatIsCutOff(t *testing.T) {
 		c.Isolate(apart)
 		began := time.Now()
 		mustCreate(c, 0, "orders", 20)
-		require.Less(t, time.Since(began), 6*time.Second)
+		require.Less(t, time.Since(began), 4*patience)
 		began = time.Now()
 		_, err := c.Node(0).CreateTopic(t.Context(), "wide", stele.TopicConfig{Partitions: 5, Replicas: 4})
 		require.NoError(t, err)
-		require.Less(t, time.Since(began), 8*time.Second, "three have answered before it is asked")
+		require.Less(t, time.Since(began), 4*patience, "three have answered before it is asked")
 	})
 	config := func(cfg *stele.Config) { cfg.CallTimeout = time.Second }
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 172, Config: config}, func(c *testcluster.Cluster) {
