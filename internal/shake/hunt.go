@@ -43,11 +43,12 @@ type hunt struct {
 
 	mu             sync.Mutex
 	tallies        map[string]tally
-	runs, failures int // since it was made
+	running        map[test]int // beside itself only if there is no other: it may need a port
+	runs, failures int          // since it was made
 }
 
 func newHunt(dir string, tests []test) (*hunt, error) {
-	h := &hunt{dir: dir, tests: tests, tallies: map[string]tally{}}
+	h := &hunt{dir: dir, tests: tests, tallies: map[string]tally{}, running: map[test]int{}}
 	text, err := os.ReadFile(filepath.Join(dir, "tally.json"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return h, nil
@@ -63,8 +64,9 @@ func (h *hunt) next() (t test, count int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t = slices.MinFunc(h.tests, func(a, b test) int {
-		return cmp.Compare(h.tallies[a.String()].served(), h.tallies[b.String()].served())
+		return cmp.Or(cmp.Compare(h.running[a], h.running[b]), cmp.Compare(h.tallies[a.String()].served(), h.tallies[b.String()].served()))
 	})
+	h.running[t]++
 	if was := h.tallies[t.String()]; was.Runs > 0 {
 		return t, 1 + int(0.3/max(was.cost(), 0.01))
 	}
@@ -95,6 +97,7 @@ func (h *hunt) try(ctx context.Context) error {
 
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.running[t]--
 	now := h.tallies[t.String()]
 	now.Runs, now.Seconds, h.runs = now.Runs+count, now.Seconds+time.Since(begun).Seconds(), h.runs+count
 	if err != nil {
