@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -368,6 +369,7 @@ func TestFramesAreReadBesideTheWriter(t *testing.T) {
 					return
 				}
 				at = next
+				runtime.Gosched() // on one processor the writer needs its turn
 			}
 		})
 	}

@@ -103,6 +103,7 @@ func TestTCPCloneElsewhereGoes(t *testing.T) {
 		member(t, real, 1, 11, &host{})
 		_, err = b.Call(t.Context(), "a:1", "m", nil)
 		require.NoError(t, err)
+		synctest.Wait() // a call that meets the end of its connection is interrupted
 		for range 200 {
 			_, err = clone.Call(t.Context(), "b:1", "m", nil)
 			require.ErrorIs(t, err, transport.ErrUnreachable)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -75,8 +76,9 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 		for i, err := range errs {
 			if errors.Is(err, transport.ErrUnreachable) {
 				unreachable++
-				// Whoever sees it first says what it was: the writer, or the reader.
-				require.True(t, errors.Is(err, errSnapped) || errors.Is(err, io.ErrClosedPipe), "%v", err)
+				// Whoever sees it first says what it was: the writer, or the reader, which may
+				// find both ends of the pipe closed.
+				require.True(t, errors.Is(err, errSnapped) || errors.Is(err, io.ErrClosedPipe) || strings.HasSuffix(err.Error(), "peer hung up"), "%v", err)
 				require.False(t, executed[uint64(i)], i)
 			} else if err != nil {
 				require.ErrorIs(t, err, transport.ErrInterrupted)
