@@ -31,7 +31,7 @@ func TestGoldenFormats(t *testing.T) {
 		"IDENTITY.2":   storage.EncodeIdentity(recovering),
 		"frame.hex":    storage.EncodeFrame(3, goldenFrame()),
 		"waypoint.hex": storage.EncodeWaypoints(3, 17, 1000, 65536),
-		"aux.hex":      storage.EncodeAux(3, 17, []byte("what it knows")),
+		"sidefile.hex": storage.EncodeAux(3, 17, []byte("what it knows")),
 		"IDENTITY":     storage.EncodeIdentity(id),
 		"INCARNATION":  storage.EncodeMarker("orders", testIncarnation),
 		"REASON":       storage.EncodeReason("orders@00", because("no record\nnames it")),
