@@ -31,22 +31,36 @@ var allowed = map[string][]string{
 	"transport":  {},
 }
 
+// sources returns the non-test Go files of a top-level package and of its
+// sub-packages, except test support. For the root it returns its own files only.
+func sources(t *testing.T, root, pkg string) (files []string) {
+	top := filepath.Join(root, pkg)
+	require.NoError(t, filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && path != top && (pkg == "" || d.Name() == pkg+"test" || d.Name() == "testdata"):
+			return filepath.SkipDir
+		case strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go"):
+			files = append(files, path)
+		}
+		return nil
+	}))
+	require.NotEmpty(t, files, pkg)
+	return files
+}
+
 func TestImports(t *testing.T) {
 	root := filepath.Join("..", "..")
 	for pkg, may := range allowed {
-		files, err := filepath.Glob(filepath.Join(root, pkg, "*.go"))
-		require.NoError(t, err)
-		for _, file := range files {
-			if strings.HasSuffix(file, "_test.go") {
-				continue
-			}
+		for _, file := range sources(t, root, pkg) {
 			parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
 			require.NoError(t, err)
 			for _, imp := range parsed.Imports {
 				path, err := strconv.Unquote(imp.Path.Value)
 				require.NoError(t, err)
 				rel, ours := strings.CutPrefix(path, module+"/")
-				if !ours || strings.HasPrefix(rel, "internal/") || slices.Contains(may, rel) {
+				if !ours || strings.HasPrefix(rel, "internal/") || strings.HasPrefix(rel, pkg+"/internal/") || slices.Contains(may, rel) {
 					continue
 				}
 				t.Errorf("%s imports %s: package %q may import only %v of this module; declare the interface it needs and let the root join them",
@@ -61,20 +75,20 @@ func TestImports(t *testing.T) {
 func TestTopLevel(t *testing.T) {
 	entries, err := os.ReadDir(filepath.Join("..", ".."))
 	require.NoError(t, err)
-	may := []string{"raftlog", "metastore", "topic", "storage", "membership", "transport", "examples", "internal",
+	may := []string{"raftlog", "metastore", "topic", "storage", "membership", "transport", "examples", "internal", "docs",
 		"doc.go", "README.md", "go.mod", "go.sum", "LICENSE", "CHANGELOG.md"}
 	for _, e := range entries {
 		name := e.Name()
 		if strings.HasPrefix(name, ".") || slices.Contains(may, name) || (!e.IsDir() && strings.HasSuffix(name, ".go")) {
 			continue
 		}
-		t.Errorf("%s does not belong at the top level: results and long texts live beside what they speak of", name)
+		t.Errorf("%s does not belong at the top level: documentation lives in docs", name)
 	}
 }
 
 // beyondTheClock are the directories that are no part of a node: programs that
 // watch real ones, tests, and the clock itself.
-var beyondTheClock = []string{"internal/clock/", "internal/deptest/", "internal/testcluster/", "internal/campaign/", "internal/shake/", "internal/versus/", "examples/"}
+var beyondTheClock = []string{"internal/clock/", "internal/deptest/", "internal/testcluster/", "internal/campaign/", "internal/shake/", "internal/versus/", "internal/release/", "topic/topictest/", "examples/"}
 
 // TestClock keeps the wall clock behind its seam.
 func TestClock(t *testing.T) {

@@ -115,11 +115,9 @@ func isList(x ast.Expr) bool {
 func TestWhoRemoves(t *testing.T) {
 	root := filepath.Join("..", "..")
 	for pkg := range allowed {
-		files, err := filepath.Glob(filepath.Join(root, pkg, "*.go"))
-		require.NoError(t, err)
-		for _, file := range files {
+		for _, file := range sources(t, root, pkg) {
 			rel, _ := filepath.Rel(root, file)
-			if _, may := removers[filepath.ToSlash(rel)]; may || strings.HasSuffix(file, "_test.go") {
+			if _, may := removers[filepath.ToSlash(rel)]; may {
 				continue
 			}
 			parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.SkipObjectResolution)

@@ -1,0 +1,18 @@
+package stele
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func TestMetadataLag(t *testing.T) {
+	require.EqualValues(t, 2, metadataLag(raftlog.Status{Commit: 7, Applied: 5}))
+	require.Zero(t, metadataLag(raftlog.Status{Commit: 7, Applied: 7}))
+	require.Zero(t, metadataLag(raftlog.Status{Commit: 7, Applied: 8}), "it was applied in between")
+}
