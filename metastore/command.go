@@ -56,7 +56,7 @@ func decodeCommand(b []byte, newest CommandType) (command, error) {
 }
 
 // unassigned: there is no such command.
-func (c CommandType) unassigned() bool { return c == typeConfirms }
+func (c CommandType) unassigned() bool { return c == typeConfirms || c == typeVersion4 }
 
 func (d *decoder) command(kind CommandType) command {
 	switch kind {

@@ -54,6 +54,7 @@ package metastore
 //	28 hash state      nonce:id                         every replica hashes its state as of this command
 //	29 state agreed    index nonce:id hash(32) n {replica}
 //	                   index and nonce of a command 28; who has the hash, ascending
+//	30                 reserved, never in a log: a build announces it to support version 4
 //
 //	stamp  = milliseconds since 1970 by the clock of the leader that proposed
 //	member = node replica nonce:id name:str addr:str
@@ -233,8 +234,10 @@ const (
 	typeStepTopic      CommandType = 27
 	typeHashState      CommandType = 28
 	typeStateAgreed    CommandType = 29
+	// typeVersion4 is not a command. Announcing it declares support for version 4.
+	typeVersion4 CommandType = 30
 )
 
 // NewestCommand is the newest command that this build applies: what a node
 // announces when it joins and with its heartbeats.
-const NewestCommand = typeStateAgreed
+const NewestCommand = typeVersion4

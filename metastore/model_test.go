@@ -217,6 +217,9 @@ func (m *model) needs() CommandType {
 	if m.version < 3 {
 		return max(m.newest, typeEndHold)
 	}
+	if m.version == 3 {
+		return typeStateAgreed
+	}
 	return NewestCommand
 }
 

@@ -131,7 +131,7 @@ func (p *program) draw(kind CommandType) command {
 		}
 		return c
 	case typeSetVersion:
-		return setVersion{uint64(rapid.IntRange(1, 3).Draw(p.T, "version"))}
+		return setVersion{uint64(rapid.IntRange(1, NewestVersion).Draw(p.T, "version"))}
 	case typeAdmit:
 		holder := p.node(anyMember)
 		name := fmt.Sprint("node-", holder)

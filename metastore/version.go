@@ -12,6 +12,7 @@ import (
 //	2  types up to 21   members, moves, seed, recovery
 //	3  types up to 29   proofs: every member answers questions of Confirm; retention;
 //	                    states are agreed on; deletions that can be taken back
+//	4  types up to 30   partition entries that expire records and correct append times
 //
 // A command of a version that the cluster does not have is not proposed. One
 // that is in the log all the same is refused where it is applied; but then no
@@ -25,7 +26,7 @@ const (
 
 	// NewestVersion is the highest version of a cluster that this build can be part
 	// of.
-	NewestVersion = 3
+	NewestVersion = 4
 )
 
 // VersionOf returns the highest version of a cluster that a build can be part
@@ -33,6 +34,8 @@ const (
 func VersionOf(newest CommandType) uint64 {
 	switch {
 	case newest >= NewestCommand:
+		return 4
+	case newest >= typeStateAgreed:
 		return 3
 	case newest >= typeEndHold:
 		return 2
@@ -48,6 +51,8 @@ func NewestOf(version uint64) CommandType {
 		return typeCreateLimited
 	case version == 2:
 		return typeEndHold
+	case version == 3:
+		return typeStateAgreed
 	}
 	return NewestCommand
 }
@@ -61,8 +66,10 @@ func (c CommandType) needs() uint64 {
 		return firstVersion
 	case c <= typeEndHold:
 		return 2
+	case c <= typeStateAgreed:
+		return 3
 	}
-	return 3
+	return 4
 }
 
 // allowedAt refuses a command to a cluster of a lower version than it needs.

@@ -73,7 +73,7 @@ func startChurn(t *testing.T, dir string) *churnCluster {
 	c.until("the version", func() bool {
 		at, err := c.nodes[0].DescribeCluster(t.Context())
 		require.NoError(t, err)
-		return at.Version == 3
+		return at.Version == 4
 	})
 	return c
 }

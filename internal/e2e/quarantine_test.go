@@ -41,7 +41,7 @@ func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
 		t := c.T
 		ctx := t.Context()
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		made := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Sleep(5 * time.Second)

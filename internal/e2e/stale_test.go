@@ -99,7 +99,7 @@ func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 151, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		created(c, "orders")
 		produceMany(c, "orders", 40)
 		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders"))
@@ -147,7 +147,7 @@ func freshLeader(t *testing.T, seed uint64) (elected bool) {
 	testcluster.Run(t, testcluster.Options{Seed: seed, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		created(c, "orders")
 		produceMany(c, "orders", 40)
 		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders"))
@@ -205,7 +205,7 @@ func TestACopyThatMovedAwayAndBackIsKept(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 190, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		made, err := c.Node(0).CreateTopic(t.Context(), "orders", stele.TopicConfig{Partitions: 1})
 		require.NoError(t, err)
 		l := c.NewLedger("orders")
@@ -289,7 +289,7 @@ func TestANodeThatMissedALifeShowsNothingOfIt(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 191, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		first := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Eventually(func() bool { return segments(t, c.Member(2).FS, first.Incarnation) > 0 }, "written")

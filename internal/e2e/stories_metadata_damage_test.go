@@ -232,7 +232,7 @@ func TestAMetadataLogIsDamagedAfterASnapshot(t *testing.T) {
 	testcluster.Run(t, d.watching(78, nil), func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		joined, began := c.Add(), time.Now()
 		c.Start(joined)
 		c.WaitReady()

@@ -91,7 +91,7 @@ func TestBytesOfADeletedTopicAreGivenBack(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 141, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		first := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Eventually(func() bool { return segments(t, c.Member(2).FS, first.Incarnation) > 0 }, "written")
@@ -144,7 +144,7 @@ func TestALeaderThatIsCutOffDestroysNothing(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 142, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		first := created(c, "orders")
 		produceMany(c, "orders", 40)
 		old := c.MetadataLeader()
@@ -179,7 +179,7 @@ func TestDamagedMetadataDestroyNothing(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 143, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		made := created(c, "orders")
 		produceMany(c, "orders", 40)
 		const bad = 1
@@ -257,7 +257,7 @@ func TestARecoveryHoldsWhatIsDeleted(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 144, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 3 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
 		made := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Sleep(5 * time.Second)
