@@ -92,7 +92,7 @@ func (n *Node) CreateTopic(ctx context.Context, name string, cfg TopicConfig) (T
 	if err != nil {
 		return Topic{}, err
 	}
-	return p.topics.CreateTopic(ctx, name, cfg)
+	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.CreateTopic(ctx, name, cfg) })
 }
 
 // DescribeTopic returns a topic. That there is none is answered only after a
@@ -147,7 +147,7 @@ func (n *Node) DeleteTopic(ctx context.Context, name string, opts ...DeleteOptio
 	if err != nil {
 		return err
 	}
-	return p.topics.DeleteTopic(ctx, name, opts...)
+	return n.awaitVersion(ctx, p, func() error { return p.topics.DeleteTopic(ctx, name, opts...) })
 }
 
 // WithGrace has DeleteTopic keep the topic for a time in which it can be brought back:
@@ -185,7 +185,7 @@ func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topi
 	if err != nil {
 		return Topic{}, err
 	}
-	return p.topics.SetRetention(ctx, name, r)
+	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.SetRetention(ctx, name, r) })
 }
 
 // NewProducer returns a producer. Records that it acknowledges are synced on a

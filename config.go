@@ -33,17 +33,23 @@ type Peer struct {
 }
 
 // Config says what a node is and where it lives. The zero value of a field
-// means its default; Cluster, Name, Dir, and InitialMembers or Join have none.
+// means its default. Only Dir is required.
+//
+// Without InitialMembers and Join the node is a cluster of one. It opens no port
+// unless it is given an address; reopen it with Listen to let other nodes join.
+// A Config that sets both Cluster and Name must also set InitialMembers or Join,
+// so that a missing member list cannot start a second cluster by accident.
 //
 // A Config is copied by Open; what it points to (Logger, TLS, Transport, ...)
 // must not be changed while the node runs.
 type Config struct {
 	// Cluster is the name of the cluster, in every handshake: nodes of
 	// differently named clusters refuse each other. 1 to 179 letters, digits,
-	// '.', '_' or '-'.
+	// '.', '_' or '-'. The default is "stele".
 	Cluster string
 	// Name is what the host calls this node, unlike every other member: with
-	// InitialMembers it is one of them. Same rule as Cluster.
+	// InitialMembers it is one of them. Same rule as Cluster. It is required
+	// with InitialMembers or Join; otherwise the default is "node-1".
 	Name string
 	// Dir is the node's data directory, made if missing and locked while the
 	// node is open. Each node has its own.
@@ -213,7 +219,42 @@ const (
 	defaultTick        = 50 * time.Millisecond
 )
 
+const (
+	defaultCluster = "stele"
+	defaultName    = "node-1"
+	localAddr      = "local" // the address of a node without a network
+)
+
+// single reports whether c, before defaults are applied, describes a node that
+// forms a cluster by itself.
+func (c *Config) single() bool {
+	return len(c.InitialMembers) == 0 && len(c.Join) == 0 && (c.Cluster == "" || c.Name == "")
+}
+
+// asSingle makes the node its own only initial member. A node without an address
+// gets a private in-memory network. Defaults must have been applied.
+func (c Config) asSingle() (Config, error) {
+	switch {
+	case c.Transport != nil:
+		c.Advertise = c.Transport.Addr()
+	case c.Advertise != "":
+		if !c.checkAddr(c.Advertise) {
+			return c, &ConfigError{"Advertise", c.Advertise, dialableRule}
+		}
+	case c.TLS != nil || c.Secret != nil || c.ServerTLS != nil || c.ClientTLS != nil:
+		return c, &ConfigError{"Listen", c.Listen, "host:port when TLS or Secret is set"}
+	default:
+		c.Transport = transport.NewNetwork(0, nil).Transport(localAddr)
+	}
+	c.InitialMembers = []Peer{{Name: c.Name, Addr: cmp.Or(c.Advertise, localAddr)}}
+	return c, nil
+}
+
 func (c Config) withDefaults() Config {
+	if c.single() {
+		c.Name = cmp.Or(c.Name, defaultName)
+	}
+	c.Cluster = cmp.Or(c.Cluster, defaultCluster)
 	orDuration := func(v *time.Duration, d time.Duration) {
 		if *v == 0 {
 			*v = d
@@ -427,7 +468,7 @@ func (c *Config) validateMembers() error {
 		return c.validateJoin()
 	}
 	if n := len(c.InitialMembers); n < 1 || n > maxMembers {
-		return &ConfigError{"InitialMembers", n, fmt.Sprintf("1 to %d members, or Join", maxMembers)}
+		return &ConfigError{"InitialMembers", n, fmt.Sprintf("1 to %d members, or Join; for a single node, leave Cluster or Name empty", maxMembers)}
 	}
 	names, addrs := map[string]string{}, map[string]bool{}
 	for i, p := range c.InitialMembers {

@@ -281,7 +281,7 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 	if err != nil {
 		return nil, err
 	}
-	if err := p.meta.Require(versionOfMembers); err != nil {
+	if err := n.awaitVersion(ctx, p, func() error { return p.meta.Require(versionOfMembers) }); err != nil {
 		return nil, err
 	}
 	if m.Liveness.Departure == Stays && !opts.WhenPossible {

@@ -73,10 +73,29 @@ func (n *Node) joiner(p *parts) *membership.Joiner {
 	}
 	if p != nil {
 		cfg.Leader = p.meta.Leader
-		cfg.Out = func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved }
+		cfg.Out = func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.addressesChanged(p) }
 		cfg.Known = n.net.roster.Load().addrs
 	}
 	return membership.NewJoiner(cfg)
+}
+
+// addressesChanged reports whether a starting node is configured with addresses
+// that differ from those in its metadata. Either may be stale, so the joiner
+// contacts both at once, which tells the other members where this node is.
+func (n *Node) addressesChanged(p *parts) bool {
+	if p.meta.AppliedCaughtUp() {
+		return false
+	}
+	for _, m := range p.meta.Members() {
+		addr, configured := n.cfg.addrOf(m.Name)
+		if m.Name == n.cfg.Name {
+			addr, configured = n.Addr(), true
+		}
+		if configured && addr != m.Addr {
+			return true
+		}
+	}
+	return false
 }
 
 // joinCaller counts what a joiner asks.

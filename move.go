@@ -45,5 +45,5 @@ func (n *Node) MoveReplica(ctx context.Context, of TopicPartition, from, to stri
 	if err != nil {
 		return err
 	}
-	return p.topics.MoveReplica(ctx, topic.TopicPartition(of), source.Node, target.Node)
+	return n.awaitVersion(ctx, p, func() error { return p.topics.MoveReplica(ctx, topic.TopicPartition(of), source.Node, target.Node) })
 }

@@ -28,6 +28,7 @@ import (
 // concurrent use.
 type Node struct {
 	cfg     Config
+	single  bool // configured without InitialMembers and Join
 	clock   clock.Clock
 	log     *zap.Logger
 	store   *storage.Store
@@ -78,6 +79,11 @@ func (p *parts) failure() error { return errors.Join(p.host.Failed(), p.meta.Fai
 // WaitReady. ctx bounds opening, not the node's life. The caller must end the
 // node with Close or Abort.
 //
+// Methods that take a context wait for the node to join its cluster and catch
+// up, and for the cluster version that they need. They wait until the context
+// ends, or for 30 seconds if it has no deadline, and then return ErrNotReady or
+// a *ClusterVersionError.
+//
 // Errors: *NilContextError, *ConfigError, ErrLocked, *IdentityError, *ForeignError, *FormatError, *DamageError,
 // and what the network says of the address. After an error nothing runs and
 // nothing is locked.
@@ -85,7 +91,14 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := needs(ctx, "Open"); err != nil {
 		return nil, err
 	}
+	single := cfg.single()
 	cfg = cfg.withDefaults()
+	if single {
+		var err error
+		if cfg, err = cfg.asSingle(); err != nil {
+			return nil, err
+		}
+	}
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
@@ -102,7 +115,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, refusedUnless(err)
 	}
-	n := &Node{cfg: cfg, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, net: &network{fence: newFence(cfg.Logger)}, closed: make(chan struct{})}
+	n := &Node{cfg: cfg, single: single, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, net: &network{fence: newFence(cfg.Logger)}, closed: make(chan struct{})}
 	if c := invariant.From(ctx).Clock; c != nil {
 		n.clock = c
 	}
@@ -149,11 +162,21 @@ func (n *Node) start(ctx context.Context) error {
 	if n.net.transport, err = n.cfg.transport(n.net.nameAt); err != nil {
 		return err
 	}
+	var caller membership.Caller = n.net
+	if n.single {
+		caller = localGenesis{n}
+	}
 	n.genesis = membership.NewGenesis(membership.GenesisConfig{
 		Cluster: n.cfg.terms(), Name: n.cfg.Name, Peers: n.cfg.peers(), Nonce: id.Nonce, State: state,
-		Save: n.saveGenesis, Caller: n.net, Clock: n.clock, Logger: n.log.Named("membership"),
+		Save: n.saveGenesis, Caller: caller, Clock: n.clock, Logger: n.log.Named("membership"),
 		Random: func(p []byte) { _, _ = rand.Read(p) }, // never fails: the runtime ends the process instead
 	})
+	if n.single && !state.Belongs() {
+		if _, err := n.genesis.Run(ctx); err != nil {
+			return errors.Join(err, n.net.transport.Close())
+		}
+		state = n.genesis.State()
+	}
 	n.net.genesis = n.genesis
 	n.net.process = newProcess()
 	identity := transport.Identity{Cluster: n.cfg.Cluster, Name: n.cfg.Name, Process: n.net.process}
@@ -181,6 +204,14 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	n.running.Go(n.form)
 	return nil
+}
+
+// localGenesis delivers a single node's genesis requests to the node itself, so
+// that Open can form the cluster without the network.
+type localGenesis struct{ node *Node }
+
+func (g localGenesis) CallAddr(ctx context.Context, _, _ string, req []byte) ([]byte, error) {
+	return g.node.genesis.HandleCall(ctx, req)
 }
 
 // identity is what a node says of itself that is part of a cluster.
@@ -322,6 +353,9 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}); err != nil {
 		return fail(err)
 	}
+	if n.single && n.Addr() == localAddr && len(p.meta.Members()) != 1 {
+		return fail(&ConfigError{"Listen", "", "host:port, because the cluster in " + n.cfg.Dir + " has other members"})
+	}
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: topicStreams{n.net}, Clock: n.clock,
 		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace,
@@ -357,14 +391,6 @@ func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *
 		a(c, e)
 		b(c, e)
 	}
-}
-
-// serving is ready for a call that has a context.
-func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
-	if err := needs(ctx, call); err != nil {
-		return nil, err
-	}
-	return n.ready()
 }
 
 // ready returns the parts, or why there are none.
@@ -447,5 +473,6 @@ func (n *Node) endAll(endHost func(*parts) error) error {
 // Name is what the host calls the node.
 func (n *Node) Name() string { return n.cfg.Name }
 
-// Addr is the address at which peers reach the node.
+// Addr is the address at which peers reach the node. It is "local" for a single
+// node that was given no address.
 func (n *Node) Addr() string { return n.net.transport.Addr() }

@@ -95,7 +95,7 @@ var ErrNotQuarantined = storage.ErrNotQuarantined
 // (RestoreQuarantined), or give it up (ReclaimQuarantined). go doc of package topic
 // has more.
 func (n *Node) Quarantine(ctx context.Context) ([]Quarantined, error) {
-	p, err := n.serving(ctx, "Node.Quarantine")
+	p, err := n.servingLocally(ctx, "Node.Quarantine")
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func (n *Node) Quarantine(ctx context.Context) ([]Quarantined, error) {
 // open the directory is not reclaimed: close it. Errors: ErrNotQuarantined (Refused);
 // what the disk says (Retry).
 func (n *Node) ReadQuarantined(ctx context.Context, from QuarantineSource) (*QuarantineReader, error) {
-	p, err := n.serving(ctx, "Node.ReadQuarantined")
+	p, err := n.servingLocally(ctx, "Node.ReadQuarantined")
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (n *Node) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Resto
 	if err != nil {
 		return Restored{}, err
 	}
-	return p.topics.RestoreQuarantined(ctx, cfg)
+	return withVersion(ctx, n, p, func() (Restored, error) { return p.topics.RestoreQuarantined(ctx, cfg) })
 }
 
 // ReclaimQuarantined destroys one directory in quarantine, named in full, for ever:
@@ -145,11 +145,11 @@ func (n *Node) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Resto
 // Errors: *ReclaimError, Retry or Refused; ErrNotQuarantined (Refused); what the disk
 // says (Retry).
 func (n *Node) ReclaimQuarantined(ctx context.Context, dir string) (Reclaimed, error) {
-	p, err := n.serving(ctx, "Node.ReclaimQuarantined")
+	p, err := n.servingLocally(ctx, "Node.ReclaimQuarantined")
 	if err != nil {
 		return Reclaimed{}, err
 	}
-	return p.topics.ReclaimQuarantined(ctx, dir)
+	return withVersion(ctx, n, p, func() (Reclaimed, error) { return p.topics.ReclaimQuarantined(ctx, dir) })
 }
 
 // Adopt gives a directory without a marker, which is on a node that does not run, the one

@@ -208,6 +208,76 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	}
 }
 
+// defaultWait limits await if the context has no deadline. A member that never
+// starts or is never upgraded must not block such a call forever.
+const defaultWait = 30 * time.Second
+
+// A condition returns an error while it is not met, and a channel that is closed
+// when that may have changed.
+type condition func(*parts) (changed <-chan struct{}, unmet error)
+
+// await waits until the node is part of a cluster and cond is met. It returns
+// early if the node closes or fails.
+func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
+	var limit <-chan time.Time
+	if _, ok := ctx.Deadline(); !ok {
+		timer := n.clock.NewTimer(defaultWait)
+		defer timer.Stop()
+		limit = timer.C()
+	}
+	for expired := false; ; {
+		n.mu.Lock()
+		nodeChanged := n.mu.changed
+		n.mu.Unlock()
+		var changed, leaderChanged <-chan struct{}
+		p, err := n.ready()
+		if err == nil {
+			_, leaderChanged = p.meta.Leader() // also signals a failure
+			if changed, err = cond(p); err == nil || p.failure() != nil {
+				return p, nil // a failed part reports its own error
+			}
+		} else if !errors.Is(err, ErrNotReady) {
+			return nil, err
+		}
+		if ctx.Err() != nil {
+			return nil, fmt.Errorf("%w: %w", err, ctx.Err())
+		}
+		if expired {
+			return nil, err
+		}
+		select {
+		case <-changed:
+		case <-nodeChanged:
+		case <-leaderChanged:
+		case <-n.life.Done():
+		case <-ctx.Done():
+		case <-limit:
+			expired = true
+		}
+	}
+}
+
+// serving returns the node's parts once its metadata has caught up.
+func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
+	if err := needs(ctx, call); err != nil {
+		return nil, err
+	}
+	return n.await(ctx, func(p *parts) (<-chan struct{}, error) {
+		if p.meta.AppliedCaughtUp() {
+			return nil, nil
+		}
+		return p.meta.CaughtUp(), fmt.Errorf("%w: %v: %w", ErrNotReady, n.Readiness(), ErrUnavailable)
+	})
+}
+
+// servingLocally is serving for calls that work without a quorum.
+func (n *Node) servingLocally(ctx context.Context, call string) (*parts, error) {
+	if err := needs(ctx, call); err != nil {
+		return nil, err
+	}
+	return n.await(ctx, func(*parts) (<-chan struct{}, error) { return nil, nil })
+}
+
 // ReadinessChanges returns a channel that has the readiness of now, and then each
 // with another code. It holds one: a newer one takes the place of one that nobody
 // took. The channel is closed after Closed, or when ctx ends. A goroutine of the

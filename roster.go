@@ -122,6 +122,11 @@ func (r *roster) heardOf(node raftlog.NodeID, addr string) {
 		r.makeLocked()
 		return
 	}
+	// A leader that has just moved may have reported its own previous address.
+	if p, ok := r.mu.told[node]; ok {
+		r.mu.told[node] = Peer{Name: p.Name, Addr: addr}
+		r.makeLocked()
+	}
 }
 
 // unknownAt takes the address of a node that says that it is of this cluster, and

@@ -1,10 +1,17 @@
 package stele
 
-import "github.com/stelelog/stele/metastore"
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/metastore"
+)
 
 // ClusterVersionError refuses what needs a higher version of the cluster than all
 // of its members can be part of, and names those that cannot. It is Retry: once
 // they run a newer build, or have no lower Config.MaxVersion, the version is raised.
+// Calls wait for that before they return this error; see Open.
 type ClusterVersionError = metastore.ClusterVersionError
 
 // versionOfMembers is the cluster version at which members come and go.
@@ -22,4 +29,32 @@ func (n *Node) behind() []string {
 		return h.Behind()
 	}
 	return nil
+}
+
+// awaitVersion calls op. If op needs a higher cluster version, awaitVersion waits
+// for that version and calls op again.
+func (n *Node) awaitVersion(ctx context.Context, p *parts, op func() error) error {
+	for awaited := uint64(0); ; {
+		err := op()
+		var low *ClusterVersionError
+		if !errors.As(err, &low) || OutcomeOf(err) != OutcomeRetry || low.Needs > n.cfg.MaxVersion || low.Needs <= awaited {
+			return err
+		}
+		awaited = low.Needs
+		if _, err := n.await(ctx, func(*parts) (<-chan struct{}, error) {
+			_, changed := p.meta.Watch()
+			return changed, p.meta.Require(awaited)
+		}); err != nil {
+			return fmt.Errorf("stele: wait for the cluster version: %w", err)
+		}
+	}
+}
+
+// withVersion is awaitVersion for an operation with a result.
+func withVersion[T any](ctx context.Context, n *Node, p *parts, op func() (T, error)) (result T, err error) {
+	err = n.awaitVersion(ctx, p, func() (err error) {
+		result, err = op()
+		return err
+	})
+	return result, err
 }

@@ -182,7 +182,8 @@ func TestConfigsThatCannotBe(t *testing.T) {
 		change func(*stele.Config)
 		says   string
 	}{
-		{"nothing set", func(cfg *stele.Config) { *cfg = stele.Config{} }, `Config.Cluster = "": want 1 to 179 letters`},
+		{"nothing set", func(cfg *stele.Config) { *cfg = stele.Config{} }, `Config.Dir = "": want a directory`},
+		{"invalid cluster name", func(cfg *stele.Config) { cfg.Cluster = "a b" }, `Config.Cluster = "a b": want 1 to 179 letters`},
 		{"no name", func(cfg *stele.Config) { cfg.Name = "" }, `Config.Name = "": want 1 to 179 letters`},
 		{"no directory", func(cfg *stele.Config) { cfg.Dir = "" }, `Config.Dir = "": want a directory`},
 		{"nobody", func(cfg *stele.Config) { cfg.InitialMembers = nil }, "Config.InitialMembers = 0: want 1 to 5 members"},

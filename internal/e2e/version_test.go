@@ -129,7 +129,9 @@ func holdsBack(t *testing.T, older *firstRelease) {
 			if i == 1 && older != nil {
 				continue // it does not know what a decommission is
 			}
-			_, err := c.Node(i).Decommission(t.Context(), "node-3", stele.DecommissionOptions{})
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			_, err := c.Node(i).Decommission(ctx, "node-3", stele.DecommissionOptions{})
+			cancel()
 			var behind *stele.ClusterVersionError
 			require.ErrorAs(t, err, &behind)
 			require.Equal(t, &stele.ClusterVersionError{Needs: 2, Has: 1, Behind: []string{"node-2"}}, behind)
