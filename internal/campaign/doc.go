@@ -70,7 +70,7 @@
 //	          goes back to the earlier release; then each is replaced by this build, one
 //	          after the other, one of them by kill -9, one of them twice, because it went
 //	          back. Through every node a topic is created after each step. Only with the
-//	          last one the cluster's version rises, and a fourth can join
+//	          last one the cluster's version rises, and a fourth joins
 //
 // Each step tells how long it took, and the longest pause between two records that
 // were acknowledged, of each partition. For that, records are written to each

@@ -14,8 +14,9 @@ import (
 
 const (
 	upgradeName = "upgrade"
-	// oldCommit is the last one of which all that nodes say is of version 1.
-	oldCommit = "aeefb80"
+	// oldCommit is the last release, and oldVersion its newest cluster version.
+	oldCommit  = "0cd4e86"
+	oldVersion = 3
 )
 
 // buildOld builds the program of an earlier release from the history of the
@@ -55,11 +56,11 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 	u := &upgrade{c, 0}
 	old, now := c.old, c.cluster.binary
 	steps := []struct {
-		what      string
-		node      int
-		kill      bool
-		from, to  string
-		mustStay1 bool // a node of the earlier release is there
+		what     string
+		node     int
+		kill     bool
+		from, to string
+		mixed    bool // a node of the earlier release is there
 	}{
 		{"back to the earlier release: c", 2, false, now, old, false},
 		{"upgrade a", 0, false, old, now, true},
@@ -78,8 +79,8 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 			if err := u.createOnEach(ctx); err != nil {
 				return err
 			}
-			if s.mustStay1 {
-				return u.staysAtOne(ctx)
+			if s.mixed {
+				return u.versionHeld(ctx)
 			}
 			return nil
 		})
@@ -87,7 +88,7 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 			return err
 		}
 	}
-	if err := c.stepUntil(ctx, "the cluster's version rises", func(s *clusterState) bool { return s.Version > 1 }); err != nil {
+	if err := c.stepUntil(ctx, "the cluster's version rises", func(s *clusterState) bool { return s.Version > oldVersion }); err != nil {
 		return err
 	}
 	fourth := c.cluster.outsiders()[0]
@@ -129,19 +130,19 @@ func (u *upgrade) createOnEach(ctx context.Context) error {
 	return nil
 }
 
-// staysAtOne checks that the cluster's version is what the earlier release can
+// versionHeld checks that the cluster's version is what the earlier release can
 // be part of, and says who leads.
-func (u *upgrade) staysAtOne(ctx context.Context) error {
+func (u *upgrade) versionHeld(ctx context.Context) error {
 	for _, i := range u.cluster.members() {
 		var s clusterState
 		if u.cluster.get(ctx, i, "/members", &s) != nil {
-			continue // the earlier release does not have it
+			continue
 		}
 		fmt.Printf("         %s leads the metadata\n", s.Leader)
-		if s.Version != 1 {
+		if s.Version > oldVersion {
 			return fmt.Errorf("the cluster's version is %d while a node of the earlier release is in it", s.Version)
 		}
 		return nil
 	}
-	return errors.New("no node of this build answers")
+	return errors.New("no node answers")
 }
