@@ -482,16 +482,46 @@ func TestCallsBesideTheEnd(t *testing.T) {
 			defer c.stopAll()
 			n := c.nodes[0]
 			var wg sync.WaitGroup
+			var setAside, opened [12]error
+			returned := make(chan struct{}, 24)
 			for i := range 12 {
 				wg.Go(func() {
-					_ = n.host.SetAside(context.Background(), replicaOf(raftlog.GroupID(1+i%3), 1))
+					defer func() { returned <- struct{}{} }()
+					setAside[i] = n.host.SetAside(context.Background(), replicaOf(raftlog.GroupID(1+i%3), 1))
 				})
 				wg.Go(func() {
-					_, _ = n.host.OpenGroup(c.options(n, raftlog.GroupID(10+i), &ledger{}))
+					defer func() { returned <- struct{}{} }()
+					_, opened[i] = n.host.OpenGroup(c.options(n, raftlog.GroupID(10+i), &ledger{}))
 				})
 			}
-			_ = n.host.Close(context.Background())
+			for range seed % 24 {
+				<-returned
+			}
+			require.NoError(t, n.host.Close(context.Background()))
 			wg.Wait()
+
+			// A call either failed with ErrClosed, or its effect survives a restart.
+			c.stop(n)
+			c.groups = nil
+			require.NoError(t, c.start(n))
+			reopen := func(g int) error {
+				o := c.options(n, raftlog.GroupID(g), &ledger{})
+				o.Create = nil
+				_, err := n.host.OpenGroup(o)
+				return err
+			}
+			for i := range 12 {
+				if setAside[i] == nil {
+					require.ErrorIs(t, reopen(1+i%3), raftlog.ErrSetAside)
+				} else {
+					require.ErrorIs(t, setAside[i], raftlog.ErrClosed)
+				}
+				if opened[i] == nil {
+					require.NoError(t, reopen(10+i))
+				} else {
+					require.ErrorIs(t, opened[i], raftlog.ErrClosed)
+				}
+			}
 		})
 	}
 }

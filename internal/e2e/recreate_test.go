@@ -116,4 +116,7 @@ func TestRecreate(t *testing.T) {
 		})
 	}
 	t.Logf("stories that came to their moment:\n%v", counts)
+	if len(counts) == 0 {
+		t.Errorf("none of %d seeds reached its fault point", n)
+	}
 }
