@@ -45,7 +45,7 @@ func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 	run(heartbeater.Run)
 	if !n.cfg.Observer {
 		run(membership.NewPromoter(membership.PromoterConfig{
-			ToLeader: leader, Says: says, Replica: place.Replica, Logger: log,
+			ToLeader: leader, Says: says, Replica: place.Replica, Logger: log, Every: n.membershipInterval(),
 			Conf: func() raftlog.ConfState { return p.meta.GroupStatus().Conf },
 		}).Run)
 	}
@@ -69,7 +69,7 @@ func (n *Node) joiner(p *parts) *membership.Joiner {
 	cfg := membership.JoinerConfig{
 		Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion),
 		Observer: n.cfg.Observer, SegmentBytes: n.cfg.SegmentBytes, Peers: n.cfg.joinPeers(), Caller: joinCaller{n}, CheckAddr: n.cfg.checkAddr,
-		Reached: n.net.reach, Clock: n.clock, Logger: n.log.Named("membership"),
+		Reached: n.net.reach, Every: n.membershipInterval(), Clock: n.clock, Logger: n.log.Named("membership"),
 	}
 	if p != nil {
 		cfg.Leader = p.meta.Leader
@@ -152,12 +152,12 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 	return membership.StewardConfig{
 		Place: place, Nonce: n.store.Identity().Nonce, Newest: metastore.NewestOf(n.cfg.MaxVersion),
 		Meta: p.meta, Group: metaGroup{p.meta}, Caller: n.net, Backlog: p.backlog(place.Node),
-		Clock: n.clock, Logger: n.log.Named("membership"), Tick: n.cfg.Tick,
+		Clock: n.clock, Logger: n.log.Named("membership"), Tick: n.cfg.Tick, Every: n.membershipInterval(),
 		Random: func(b []byte) { _, _ = rand.Read(b) }, // never fails: the runtime ends the process instead
-		Rules: membership.Rules{
+		Rules: n.membershipRules(membership.Rules{
 			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // known to have failed before anybody is promoted
 			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // which raft counts in ticks
-		},
+		}),
 		OnEvent: n.events.onMembership(), Stuck: p.stuck,
 		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.addr(node); return addr },
 		Out:  func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },

@@ -20,6 +20,9 @@ import (
 type Watch struct {
 	// Clock, if it is not nil, is what the node takes for the machine's.
 	Clock clock.Clock
+	// FastMembership shortens the delays before a node is admitted, replaced or
+	// promoted, for tests that run in real time.
+	FastMembership bool
 	// Step sees every look at a raft group's core, before anything of it is
 	// carried out (raftlog.Config.StepHook).
 	Step func(*raftlog.Core, *raftlog.Effects)

@@ -42,6 +42,8 @@ type Options struct {
 	Seed   uint64 // of file systems and network
 	Faults transport.Faults
 	Logger *zap.Logger
+	// Name returns the name of member i. If nil, names are node-1, node-2, and so on.
+	Name func(i int) string
 	// Config changes the configuration of every node.
 	Config func(*stele.Config)
 	// Applied, if it is not nil, is told of each entry that a member is about to
@@ -84,23 +86,31 @@ type Member struct {
 // Dir is the data directory of every member, on its own file system.
 const Dir = "data"
 
+// New returns a cluster whose members are not started. Methods that can fail a
+// test need T to be set.
+func New(opts Options) *Cluster {
+	if opts.Nodes == 0 {
+		opts.Nodes = 3
+	}
+	if opts.Faults == (transport.Faults{}) {
+		opts.Faults = transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 2 * time.Millisecond}
+	}
+	c := &Cluster{Net: transport.NewNetwork(opts.Seed, clock.System()), opts: opts, history: newHistory(), begun: time.Now()}
+	c.Net.SetFaults(opts.Faults)
+	c.mu.down = map[int]bool{}
+	for i := range opts.Nodes {
+		m := c.add(i)
+		c.peers = append(c.peers, stele.Peer{Name: m.Name, Addr: m.Addr})
+	}
+	return c
+}
+
 // Run runs f in a bubble. It ends whatever f leaves running.
 func Run(t *testing.T, opts Options, f func(c *Cluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		if opts.Nodes == 0 {
-			opts.Nodes = 3
-		}
-		if opts.Faults == (transport.Faults{}) {
-			opts.Faults = transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 2 * time.Millisecond}
-		}
-		c := &Cluster{T: t, Net: transport.NewNetwork(opts.Seed, clock.System()), opts: opts, history: newHistory(), begun: time.Now()}
-		c.Net.SetFaults(opts.Faults)
-		c.mu.down = map[int]bool{}
-		for i := range opts.Nodes {
-			m := c.add(i)
-			c.peers = append(c.peers, stele.Peer{Name: m.Name, Addr: m.Addr})
-		}
+		c := New(opts)
+		c.T = t
 		defer func() {
 			c.stopAll()
 			for _, v := range c.Violations() {
@@ -113,6 +123,9 @@ func Run(t *testing.T, opts Options, f func(c *Cluster)) {
 
 func (c *Cluster) add(i int) *Member {
 	m := &Member{Name: fmt.Sprintf("node-%d", i+1), Addr: fmt.Sprintf("host-%d:7942", i+1)}
+	if c.opts.Name != nil {
+		m.Name = c.opts.Name(i)
+	}
 	m.FS, m.history = simfs.New(c.opts.Seed*1_000_003+uint64(i)), c.history
 	c.members = append(c.members, m)
 	return m
@@ -179,10 +192,16 @@ func (c *Cluster) StartWith(i int, change func(*stele.Config)) {
 func (c *Cluster) Open(i int) error { return c.open(i, c.Config(i)) }
 
 func (c *Cluster) open(i int, cfg stele.Config) error {
+	return c.OpenContext(invariant.With(c.T.Context(), c.watch(i)), i, cfg)
+}
+
+// OpenContext starts member i with the invariant.Watch that ctx carries, if any,
+// instead of the cluster's own checks.
+func (c *Cluster) OpenContext(ctx context.Context, i int, cfg stele.Config) error {
 	c.mu.Lock()
 	delete(c.mu.down, i)
 	c.mu.Unlock()
-	node, err := stele.Open(invariant.With(c.T.Context(), c.watch(i)), cfg)
+	node, err := stele.Open(ctx, cfg)
 	if err != nil {
 		return err
 	}
