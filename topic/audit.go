@@ -136,7 +136,27 @@ func (m *Manager) serveSums(_ context.Context, r *replica, _ byte, body []byte) 
 	return append(responseHead(sumSize*len(all)), encodeSums(all)...), nil
 }
 
-// sumsOf asks another node for the digests of its replica.
+// collectSums calls page until it has returned the digests of the segments that
+// start at entries first through last. On error it also returns the earlier pages.
+func collectSums(first, last storage.Index, page func(first storage.Index) ([]storage.SegmentSum, error)) ([]storage.SegmentSum, error) {
+	var all []storage.SegmentSum
+	for {
+		sums, err := page(first)
+		if err != nil {
+			return all, err
+		}
+		if len(sums) > 0 && sums[0].First < first {
+			return all, malformed("digests from entry %d, requested from %d", sums[0].First, first)
+		}
+		all = append(all, sums...)
+		if len(sums) < maxSums || sums[len(sums)-1].Last >= last {
+			return all, nil
+		}
+		first = sums[len(sums)-1].Last + 1
+	}
+}
+
+// sumsOf requests up to maxSums digests from a remote replica.
 func (s *scrubber) sumsOf(node raftlog.NodeID, r *replica, first storage.Index) ([]storage.SegmentSum, error) {
 	request := r.address.append(nil, 0)
 	request = binary.LittleEndian.AppendUint64(request, uint64(first))
@@ -161,10 +181,11 @@ func (s *scrubber) audit(r *replica) {
 	}
 	known := map[storage.Index]map[raftlog.NodeID]storage.SegmentSum{}
 	for _, node := range s.others(place, 0) {
-		theirs, err := s.sumsOf(node, r, mine[0].First)
+		theirs, err := collectSums(mine[0].First, mine[len(mine)-1].First, func(first storage.Index) ([]storage.SegmentSum, error) {
+			return s.sumsOf(node, r, first)
+		})
 		if err != nil {
 			s.log(r).Debug("digests are not compared with another replica's in this round", zap.Stringer("other", node), zap.Error(err))
-			continue
 		}
 		for _, sum := range theirs {
 			if known[sum.First] == nil {

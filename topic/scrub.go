@@ -322,7 +322,9 @@ func (s *scrubber) has(r *replica) bool {
 // verifier reads a replica's log from a segment on, and notes the digests.
 func (s *scrubber) verifier(r *replica, first storage.Index) *storage.Verifier {
 	v := r.group.Log().Verify(first)
-	v.OnSealed = r.sums.note
+	if !r.isMetadata() { // only the audit uses and prunes digests, and it skips the metadata log
+		v.OnSealed = r.sums.note
+	}
 	return v
 }
 
