@@ -119,6 +119,9 @@ type FencedError struct {
 }
 
 func (e *FencedError) Error() string {
+	if e.Epoch == e.Current { // it was replaced before it had an epoch
+		return fmt.Sprintf("topic: producer %d is fenced: a newer producer holds its name with epoch %d", e.Producer, e.Current)
+	}
 	return fmt.Sprintf("topic: producer %d is fenced: epoch %d was replaced by %d", e.Producer, e.Epoch, e.Current)
 }
 

@@ -15,6 +15,8 @@ import (
 type ProducerConfig struct {
 	// Name makes the producer keep its identity across restarts: a newer
 	// producer of that name fences this one where it writes. Up to 249 bytes.
+	// On one node, the producer created last is the newer one. Across nodes it is
+	// the last to claim the name, with Producer.Claim or its first write.
 	// Default: none, each producer has a new identity.
 	Name string
 	// Anonymous switches idempotence off: nothing is deduplicated, one batch of
@@ -31,7 +33,8 @@ type ProducerConfig struct {
 	// MaxBufferedBytes bounds the records that wait in the producer or are on
 	// their way, as they count against MaxBatchBytes; beyond it calls wait for
 	// room, in the order in which they came. A larger call is accepted when there
-	// is nothing else. 1 KiB to 1 GiB. Default 64 MiB.
+	// is nothing else. A call is accepted or rejected as a whole. For ProduceAsync,
+	// records also count until their callback starts. 1 KiB to 1 GiB. Default 64 MiB.
 	MaxBufferedBytes int
 	// FailWhenFull makes calls that would have to wait for room fail at once,
 	// with a *BufferFullError.
@@ -90,21 +93,26 @@ type Producer struct {
 	life    context.Context // ends when the producer is closed
 	stop    context.CancelFunc
 	running sync.WaitGroup
-	room    budget
+	room    budget // records without a result
+	backlog budget // asynchronous records whose callback has not started
+	name    *producerName
+	rank    int    // creation order within name, from 1
+	claimed beacon // mu.identity or mu.failed changed
 	calls   callPool
 
 	mu struct {
 		sync.Mutex
-		views    map[string]*topicView
-		lanes    map[address]*lane    // that have not ended
-		telling  map[*lane]bool       // that are calling back
-		quiet    chan struct{}        // closed when none is any more; nil: nobody waits
-		spent    map[address]identity // of lanes that have ended
-		identity identity
-		asking   []*lane // for an identity
-		failed   error   // a newer producer of the name was met
-		closing  bool    // no more calls
-		closed   bool    // no more goroutines
+		views       map[string]*topicView
+		lanes       map[address]*lane    // that have not ended
+		telling     map[*lane]bool       // that are calling back
+		quiet       chan struct{}        // closed when none is any more; nil: nobody waits
+		spent       map[address]identity // of lanes that have ended
+		identity    identity
+		asking      []*lane // for an identity
+		identifying bool    // identify is running
+		failed      error   // a newer producer of the name was met
+		closing     bool    // no more calls
+		closed      bool    // no more goroutines
 	}
 }
 
@@ -117,6 +125,7 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	}
 	p := &Producer{m: m, cfg: cfg}
 	p.room.max, p.room.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
+	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
 	p.life, p.stop = context.WithCancel(context.Background())
 	p.mu.views, p.mu.lanes, p.mu.spent = map[string]*topicView{}, map[address]*lane{}, map[address]identity{}
 	p.mu.telling = map[*lane]bool{}
@@ -126,6 +135,7 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 		p.stop()
 		return nil, explain(p.life, raftlog.Retry(ErrClosed), "new producer")
 	}
+	m.rankLocked(p)
 	m.mu.producers[p] = true
 	return p, nil
 }
@@ -134,6 +144,9 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 // They are durable on a quorum then. A record with a key goes to the partition
 // that PartitionOf names, one without to any that has a leader; those without
 // keys of one call stay together. Nothing of records is kept after the return.
+//
+// A call that fails leaves no hole: each partition appends a prefix, possibly
+// empty, of the call's records for it.
 //
 // It waits, through changes of leaders, until ctx ends, or until CallTimeout of
 // the manager if no leader took the records. A nil or empty records is no call.
@@ -269,126 +282,28 @@ func (p *Producer) produce(ctx context.Context, l *lane, records []Record) ([]Po
 		}
 		return positions, nil
 	}
-	var g gathering
-	for len(records) > 0 {
-		n, size := fitting(records, l.limit)
-		g.begin(ctx, p, l, records[:n], size, nil)
-		records = records[n:]
-	}
-	return g.wait(ctx)
-}
-
-// scatter appends records to the partitions of their keys.
-func (p *Producer) scatter(ctx context.Context, v *topicView, records []Record) ([]Position, error) {
-	var keyless *lane
-	of := make(map[*lane][]int)
-	var order []*lane
-	for i := range records {
-		l := keyless
-		if l == nil || records[i].Key != nil {
-			l = p.choose(v, records[i].Key)
-		}
-		if records[i].Key == nil {
-			keyless = l
-		}
-		if of[l] == nil {
-			order = append(order, l)
-		}
-		of[l] = append(of[l], i)
-	}
-	g := gathering{total: len(records)}
-	for _, l := range order {
-		places := of[l]
-		mine := make([]Record, len(places))
-		for i, at := range places {
-			mine[i] = records[at]
-		}
-		for len(mine) > 0 {
-			n, size := fitting(mine, l.limit)
-			g.begin(ctx, p, l, mine[:n], size, places[:n])
-			mine, places = mine[n:], places[n:]
-		}
-	}
-	return g.wait(ctx)
-}
-
-// gathering is a call that became several.
-type gathering struct {
-	total int
-	parts []part
-}
-
-type part struct {
-	call   *call
-	lane   *lane
-	count  int
-	places []int // of its records in the whole; nil: they follow the last part's
-	err    error // it was not begun
-}
-
-func (g *gathering) begin(ctx context.Context, p *Producer, l *lane, records []Record, size int, places []int) {
-	c := p.calls.get(records, size)
-	err := p.begin(ctx, l, c)
-	g.parts = append(g.parts, part{call: c, lane: l, count: len(records), places: places, err: err})
-	if places == nil {
-		g.total += len(records)
-	}
-}
-
-func (g *gathering) wait(ctx context.Context) ([]Position, error) {
-	positions := make([]Position, g.total)
-	var first error
-	failed, at := 0, 0
-	for _, part := range g.parts {
-		base, err := NoOffset, part.err
-		if err == nil {
-			base, err = part.call.wait(ctx)
-		}
-		if err != nil {
-			base = NoOffset
-			failed += part.count
-			if first == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
-				first = err
-			}
-		}
-		for i := range part.count {
-			place := at + i
-			if part.places != nil {
-				place = part.places[i]
-			}
-			positions[place] = Position{Partition: part.lane.partition, Offset: NoOffset}
-			if base != NoOffset {
-				positions[place].Offset = base + storage.Offset(i)
-			}
-		}
-		at += part.count
-	}
-	switch {
-	case first == nil:
-		return positions, nil
-	case failed == g.total && len(g.parts) == 1:
-		return nil, first
-	}
-	return positions, &PartialError{Failed: failed, Err: first}
+	return p.produceSplit(ctx, l, records)
 }
 
 // begin takes room for a call and queues it.
 func (p *Producer) begin(ctx context.Context, l *lane, c *call) error {
-	if c.size == 0 {
-		_, c.size = fitting(c.records, l.limit)
-	}
-	c.since = p.m.cfg.Clock.Now()
-	if p.m.cfg.Trace != nil {
-		c.values = ctx
-	}
-	if err := p.room.take(ctx, p.life, c.size); err != nil {
+	since := p.m.cfg.Clock.Now()
+	if err := p.reserve(ctx, c.size); err != nil {
 		return l.about(err)
 	}
-	if p.m.draining.Load() { // after the room was taken: Drain counts it, or is seen here
-		p.room.give(c.size)
-		return l.about(ErrDraining)
+	l.enqueue(ctx, since, c)
+	return nil
+}
+
+// reserve takes size bytes of the buffer.
+func (p *Producer) reserve(ctx context.Context, size int) error {
+	if err := p.room.take(ctx, p.life, size); err != nil {
+		return err
 	}
-	l.enqueue(ctx, c)
+	if p.m.draining.Load() { // after the room was taken: Drain counts it, or is seen here
+		p.room.give(size)
+		return ErrDraining
+	}
 	return nil
 }
 
@@ -442,6 +357,7 @@ func (p *Producer) refuseCalls(err error) {
 	defer p.mu.Unlock()
 	if p.mu.failed == nil {
 		p.mu.failed = err
+		p.claimed.flash()
 	}
 }
 

@@ -17,10 +17,11 @@ import (
 // included. Only a record whose ctx ends is told of that at once, before those
 // that it waited behind.
 //
-// Callbacks may call the producer, all but Close and Flush, and wait, but that
-// holds up the callbacks behind them, which pile up: nothing else slows down
-// those who produce. One that panics is logged, with its stack, and harms
-// nothing else.
+// A record counts against MaxBufferedBytes until its callback starts, so slow
+// callbacks make ProduceAsync wait, or fail with FailWhenFull. A callback must
+// therefore not wait for a goroutine that calls ProduceAsync. It may itself call
+// any method of the producer except Close and Flush; such calls do not wait for
+// other callbacks. A panic in a callback is recovered and logged with its stack.
 //
 // ProduceAsync itself waits for room in the producer, and where Produce would to
 // find the topic, until ctx ends. The record must not change until done is
@@ -50,7 +51,13 @@ func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition u
 }
 
 func (p *Producer) beginAsync(ctx context.Context, l *lane, c *call) {
+	_, c.size = fitting(c.records, l.limit)
+	if err := p.reserveCallback(ctx, c.size); err != nil {
+		p.refuse(c, Position{Partition: l.partition, Offset: NoOffset}, l.about(err))
+		return
+	}
 	if err := p.begin(ctx, l, c); err != nil {
+		p.backlog.give(c.size)
 		p.refuse(c, Position{Partition: l.partition, Offset: NoOffset}, err)
 	}
 }
@@ -131,7 +138,9 @@ type outbox struct {
 }
 
 // callBack calls the callbacks of the calls that have ended, until there are no
-// more.
+// more. inCallback looks for its stack frame.
+//
+//go:noinline
 func (l *lane) callBack() {
 	finished := false
 	defer func() {
@@ -170,6 +179,7 @@ func (l *lane) callBackOne(e ending) {
 		return
 	}
 	done := e.call.done
+	l.p.backlog.give(e.call.size)
 	e.call.free()
 	l.p.tell(done, Position{Partition: l.partition, Offset: e.base}, e.err)
 }

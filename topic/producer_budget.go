@@ -81,6 +81,24 @@ func (b *budget) take(ctx, life context.Context, n int) error {
 	}
 }
 
+// tryTake takes n bytes if that needs no wait.
+func (b *budget) tryTake(n int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.mu.waiting) > 0 || !b.fitsLocked(n) {
+		return false
+	}
+	b.mu.used += n
+	return true
+}
+
+// overdraw takes n bytes regardless of the limit.
+func (b *budget) overdraw(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.used += n
+}
+
 func (b *budget) fitsLocked(n int) bool { return b.mu.used == 0 || b.mu.used+n <= b.max }
 
 // leave ends a wait in vain.

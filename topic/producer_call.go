@@ -20,6 +20,7 @@ type call struct {
 	size    int // taken of the producer's room
 	since   time.Time
 	values  context.Context // of an operation that is traced; else nil
+	share   *share          // set if the call is one of several pieces for its partition
 	// Of the lane's lock:
 	state callState
 	batch *batch // that it was claimed for
@@ -88,7 +89,7 @@ func (c *call) wait(ctx context.Context) (storage.Offset, error) {
 // nor its batch do once it has ended, and contexts only know lanes.
 func (c *call) free() {
 	c.lane, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
-	c.async, c.done, c.one[0] = false, nil, Record{}
+	c.async, c.done, c.one[0], c.share = false, nil, Record{}, nil
 	c.pool.pool.Put(c)
 }
 
@@ -116,6 +117,9 @@ type batch struct {
 	unknown  bool      // an attempt may have appended it
 	renewed  int       // how often it was given another identity
 	away     int       // how often it was sent to another node
+
+	share     *share // of its last call
+	abandoned error  // why an earlier piece of share failed
 }
 
 // end ends what is left of the batch's calls, all of them with err or else from

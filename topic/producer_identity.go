@@ -46,10 +46,16 @@ func (p *Producer) ask(l *lane) (identity, bool) {
 		return known, true
 	}
 	p.mu.asking = append(p.mu.asking, l)
-	if len(p.mu.asking) == 1 && !p.mu.closed {
+	p.requestIdentityLocked()
+	return identity{}, false
+}
+
+// requestIdentityLocked starts identify unless it is running.
+func (p *Producer) requestIdentityLocked() {
+	if !p.mu.identifying && !p.mu.closed {
+		p.mu.identifying = true
 		p.running.Go(p.identify)
 	}
-	return identity{}, false
 }
 
 // identify gets an identity from the metadata for all lanes that ask.
@@ -65,11 +71,14 @@ func (p *Producer) identify() {
 	}
 	last := p.mu.identity
 	p.mu.Unlock()
-	request := metastore.ProducerRequest{Name: p.cfg.Name, Token: last.token, Held: uint32(last.epoch), Holds: last.id != 0}
+	if !p.awaitTurn() {
+		return
+	}
+	defer func() { <-p.name.turn }()
 	for p.life.Err() == nil {
-		id, epoch, err := p.m.cfg.Meta.AllocateProducer(p.life, request)
+		next, err := p.allocate(last)
 		if err == nil {
-			p.identified(identity{id: ProducerID(id), epoch: ProducerEpoch(epoch), token: last.token})
+			p.identified(next)
 			return
 		}
 		var fenced *metastore.ProducerFencedError
@@ -80,19 +89,41 @@ func (p *Producer) identify() {
 			p.fence(err)
 			return
 		}
-		p.mu.Lock()
-		lanes := append([]*lane(nil), p.mu.asking...)
-		p.mu.Unlock()
-		for _, l := range lanes {
-			l.waitingFor(err)
-		}
+		p.expireAsking(err)
 		b.wait(p.life, p.m.cfg.Clock, nil)
+	}
+}
+
+// awaitTurn acquires p.name.turn. It reports false if the producer is closed first.
+func (p *Producer) awaitTurn() bool {
+	ticker := p.m.cfg.Clock.NewTicker(lastBackoff)
+	defer ticker.Stop()
+	for {
+		select {
+		case p.name.turn <- struct{}{}:
+			return true
+		case <-ticker.C():
+			p.expireAsking(errors.New("another producer of this name is waiting for an epoch"))
+		case <-p.life.Done():
+			return false
+		}
+	}
+}
+
+// expireAsking reports err to the lanes that wait for an identity.
+func (p *Producer) expireAsking(err error) {
+	p.mu.Lock()
+	lanes := append([]*lane(nil), p.mu.asking...)
+	p.mu.Unlock()
+	for _, l := range lanes {
+		l.waitingFor(err)
 	}
 }
 
 func (p *Producer) identified(now identity) {
 	p.mu.Lock()
-	p.mu.identity = now
+	p.mu.identity, p.mu.identifying = now, false
+	p.claimed.flash()
 	lanes := p.mu.asking
 	p.mu.asking = nil
 	p.mu.Unlock()

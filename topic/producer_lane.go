@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -91,28 +92,33 @@ func (l *lane) leaderless() bool {
 	return !l.p.m.leaderOf(l.address, l.place).sure
 }
 
-// enqueue queues a call, which holds its size of the producer's room. A call
-// that nobody waits for ends with ctx.
-func (l *lane) enqueue(ctx context.Context, c *call) {
+// enqueue queues the pieces of a call that began at since. They hold their sizes
+// of the producer's room. A call that nobody waits for ends with ctx.
+func (l *lane) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 	var done <-chan struct{}
-	if c.async {
+	if pieces[0].async {
 		done = ctx.Done()
 	}
 	l.mu.Lock()
 	var out []ending
-	if err := l.mu.ended; err != nil {
-		c.lane, c.state = l, callEnded
-		l.p.room.give(c.size)
-		out = append(out, ending{c, ended{NoOffset, notSent(err)}})
-	} else {
+	for _, c := range pieces {
+		if err := l.mu.ended; err != nil {
+			c.lane, c.state = l, callEnded
+			l.p.room.give(c.size)
+			out = append(out, ending{c, ended{NoOffset, notSent(err)}})
+			continue
+		}
+		c.since = since
+		if l.p.m.cfg.Trace != nil {
+			c.values = ctx
+		}
 		if done != nil {
 			l.watchLocked(ctx, done, c)
 		}
 		l.queueLocked(c)
 		l.waiting.Add(int64(c.size))
-		out = l.pumpSoonLocked(nil)
 	}
-	l.unlock(out)
+	l.unlock(l.pumpSoonLocked(out))
 }
 
 func (l *lane) queueLocked(c *call) {
@@ -290,6 +296,8 @@ claiming:
 			b.after = append(b.after, ending{call: c})
 		case b.size > 0 && b.size+c.size > l.limit:
 			break claiming
+		case b.share != nil: // it may be abandoned, which must not affect other calls
+			break claiming
 		default:
 			if b.size == 0 && c.values != nil {
 				b.values = context.WithoutCancel(c.values)
@@ -299,6 +307,7 @@ claiming:
 			}
 			c.state, c.batch, c.place = callClaimed, b, len(b.calls)
 			b.calls, b.counts = append(b.calls, c), append(b.counts, len(c.records))
+			b.share = c.share
 			b.size += c.size
 			b.count += len(c.records)
 			c.records = nil
@@ -398,6 +407,9 @@ func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err err
 // for those of the batches before it.
 func (l *lane) removeLocked(out []ending, b *batch, base storage.Offset, err error) []ending {
 	i := slices.Index(l.mu.flight, b)
+	if err != nil {
+		out = l.abandonLocked(out, i, err)
+	}
 	l.mu.flight = slices.Delete(l.mu.flight, i, i+1)
 	l.p.room.give(b.size)
 	if i == 0 {

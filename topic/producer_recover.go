@@ -1,6 +1,9 @@
 package topic
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // recoverLocked begins to send again what failed, once all is answered.
 func (l *lane) recoverLocked() {
@@ -63,8 +66,8 @@ func (l *lane) rest(d time.Duration) {
 func (l *lane) settleLocked(out []ending) []ending {
 	if l.mu.renew {
 		for i := 0; i < len(l.mu.flight); {
-			if b := l.mu.flight[i]; b.unknown {
-				out = l.removeLocked(out, b, NoOffset, l.mu.last)
+			if b := l.mu.flight[i]; b.unknown || b.abandoned != nil {
+				out = l.removeLocked(out, b, NoOffset, cmp.Or(b.abandoned, l.mu.last))
 			} else {
 				i++
 			}
@@ -124,7 +127,7 @@ func (l *lane) expireFlightLocked(out []ending, limit time.Time, err error) []en
 	if b := l.mu.flight[0]; b.numbered { // else all of flight begins at next
 		first = b.first
 	}
-	for len(l.mu.flight) > 0 && l.mu.flight[0].since.Before(limit) {
+	for len(l.mu.flight) > 0 && (l.mu.flight[0].since.Before(limit) || l.mu.flight[0].abandoned != nil) {
 		out = l.removeLocked(out, l.mu.flight[0], NoOffset, err)
 	}
 	if l.mu.identity.id != 0 {

@@ -85,6 +85,8 @@ func (p *Producer) see(found metastore.Topic) (*topicView, bool) {
 	old := p.mu.views[t.Name]
 	if old != nil && old.topic.Incarnation == t.Incarnation {
 		v.current, old = old.current, nil
+	} else {
+		v.current.Store(uint32(p.m.cfg.Rand())) // spreads short-lived producers
 	}
 	p.mu.views[t.Name] = v
 	p.mu.Unlock()

@@ -1,0 +1,54 @@
+package topic_test
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/topic"
+)
+
+func TestCallbackBacklogIsBounded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1, 1)
+		c.create("orders", 1)
+		p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 16 << 10})
+		var pending atomic.Int64
+		var peak int64
+		for range 200 {
+			p.ProduceAsync(t.Context(), "orders", topic.Record{Value: make([]byte, 1<<10)}, func(topic.Position, error) {
+				pending.Add(-1)
+				pass(5 * time.Millisecond)
+			})
+			peak = max(peak, pending.Add(1))
+		}
+		require.NoError(t, p.Close(t.Context()))
+		require.LessOrEqual(t, peak, int64(16))
+	})
+}
+
+func TestCallbackBacklogRejectsOnlyAsyncCalls(t *testing.T) {
+	for _, failWhenFull := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := startCluster(t, 1, 1)
+			c.create("orders", 1)
+			p := producer(t, c.node(1), topic.ProducerConfig{MaxBufferedBytes: 1 << 10, FailWhenFull: failWhenFull})
+			large := topic.Record{Value: make([]byte, 900)}
+			for range 2 { // one callback runs, one is pending
+				p.ProduceAsync(t.Context(), "orders", large, func(topic.Position, error) { <-t.Context().Done() })
+				pass(time.Second)
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			var err error
+			p.ProduceAsync(ctx, "orders", large, func(_ topic.Position, e error) { err = e })
+			require.ErrorAs(t, err, new(*topic.BufferFullError))
+			_, err = p.Produce(t.Context(), "orders", large)
+			require.NoError(t, err)
+		})
+	}
+}

@@ -1,0 +1,32 @@
+package topic_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
+)
+
+func TestShortLivedProducersSpreadRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1)
+		_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 6, Replicas: 1})
+		require.NoError(t, err)
+		pass(time.Second)
+		var counts [6]int
+		for range 300 {
+			p := producer(t, c.node(2), topic.ProducerConfig{Anonymous: true})
+			at, err := p.Produce(t.Context(), "orders", record("x"))
+			require.NoError(t, err)
+			require.NoError(t, p.Close(t.Context()))
+			counts[at[0].Partition]++
+		}
+		for _, n := range counts {
+			require.InDelta(t, 50, n, 42, "%v", counts) // 6.5 standard deviations
+		}
+	})
+}
