@@ -42,6 +42,9 @@ type (
 	ProducerConfig = topic.ProducerConfig
 	// Reader reads one partition; see Node.NewReader.
 	Reader = topic.Reader
+	// View iterates over the records returned by Reader.Fetch without copying them.
+	// It is valid until the reader's next Fetch or Records call.
+	View = topic.View
 	// Start is where a Reader begins.
 	Start = topic.Start
 	// Operation is what Config.Trace is told of.
@@ -67,6 +70,15 @@ const (
 	CodecS2   Codec = topic.CodecS2
 	CodecZstd Codec = topic.CodecZstd
 )
+
+// NoOffset marks the positions returned with a [PartialError] whose records were not,
+// or may not have been, appended.
+const NoOffset Offset = topic.NoOffset
+
+// PartitionOf returns the partition that producers choose for key in a topic with n
+// partitions. The mapping matches Kafka's default and never changes. An n of 0 means
+// one partition, as in [TopicConfig].
+func PartitionOf(key []byte, n uint32) uint32 { return topic.PartitionOf(key, max(n, 1)) }
 
 // FromStart begins at the first record that there is.
 func FromStart() Start { return topic.FromStart() }

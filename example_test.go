@@ -1,0 +1,277 @@
+package stele_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"time"
+
+	"github.com/stelelog/stele"
+)
+
+// Open a single node, write a record and read it back.
+func Example() {
+	ctx := context.Background()
+	dir, err := os.MkdirTemp("", "stele")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+
+	node, err := stele.Open(ctx, stele.Config{Dir: dir})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer node.Close(ctx)
+	_, err = node.CreateTopic(ctx, "greetings", stele.TopicConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	_, err = producer.Produce(ctx, "greetings", stele.Record{Value: []byte("hello")})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "greetings"}, stele.FromStart())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer reader.Close()
+	view, err := reader.Fetch(ctx, 1<<20)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for view.Next() {
+		fmt.Printf("%d: %s\n", view.Offset(), view.Record().Value)
+	}
+	if err := view.Err(); err != nil {
+		log.Fatal(err)
+	}
+	// Output: 0: hello
+}
+
+// Records with the same key go to the same partition, in order.
+func ExampleProducer() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	_, err := node.CreateTopic(ctx, "payments", stele.TopicConfig{Partitions: 3})
+	if err != nil {
+		log.Fatal(err)
+	}
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+
+	key := []byte("customer-7")
+	positions, err := producer.Produce(ctx, "payments",
+		stele.Record{Key: key, Value: []byte("authorized")},
+		stele.Record{Key: key, Value: []byte("captured")},
+	)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, pos := range positions {
+		fmt.Println(pos.Offset, pos.Partition == stele.PartitionOf(key, 3))
+	}
+	// Output:
+	// 0 true
+	// 1 true
+}
+
+// ProduceAsync reports each result to a callback, and Flush waits for the callbacks.
+func ExampleProducer_async() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+
+	for _, value := range []string{"placed", "paid"} {
+		producer.ProduceAsync(ctx, "orders", stele.Record{Value: []byte(value)}, func(pos stele.Position, err error) {
+			fmt.Println(value, pos.Offset, err)
+		})
+	}
+	if err := producer.Flush(ctx); err != nil {
+		log.Fatal(err)
+	}
+	// Output:
+	// placed 0 <nil>
+	// paid 1 <nil>
+}
+
+// Resume reading from a saved offset.
+func ExampleReader() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx, "placed", "paid", "shipped")
+	defer cleanup()
+
+	saved := stele.Offset(1)
+	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "orders"}, stele.FromOffset(saved))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer reader.Close()
+
+	for record, err := range reader.Records(ctx) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("%d: %s\n", record.Offset, record.Value)
+		if string(record.Value) == "shipped" {
+			break // Records would wait for more
+		}
+	}
+	fmt.Println("resume at", reader.Offset())
+	// Output:
+	// 1: paid
+	// 2: shipped
+	// resume at 3
+}
+
+// Read to the current end of a partition without copying the records.
+func ExampleView() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx, "placed", "paid")
+	defer cleanup()
+
+	partition := stele.TopicPartition{Topic: "orders"}
+	tail, err := node.NewReader(ctx, partition, stele.FromEnd())
+	if err != nil {
+		log.Fatal(err)
+	}
+	end := tail.Offset()
+	tail.Close()
+
+	reader, err := node.NewReader(ctx, partition, stele.FromStart())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer reader.Close()
+	for reader.Offset() < end {
+		view, err := reader.Fetch(ctx, 1<<20)
+		if err != nil {
+			log.Fatal(err)
+		}
+		for view.Next() {
+			fmt.Printf("%d: %s\n", view.Offset(), view.Record().Value)
+		}
+		if err := view.Err(); err != nil {
+			log.Fatal(err)
+		}
+	}
+	// Output:
+	// 0: placed
+	// 1: paid
+}
+
+func ExampleOutcomeOf() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	if _, err := node.CreateTopic(ctx, "orders", stele.TopicConfig{}); err != nil {
+		switch stele.OutcomeOf(err) {
+		case stele.OutcomeRetry:
+			fmt.Println("nothing happened; try again")
+		case stele.OutcomeRefused:
+			fmt.Println("refused; topic exists:", errors.Is(err, stele.ErrTopicExists))
+		case stele.OutcomeUnknown:
+			fmt.Println("the topic may have been created")
+		}
+	}
+	// Output: refused; topic exists: true
+}
+
+func ExampleNode_SetRetention() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	orders, err := node.SetRetention(ctx, "orders", stele.Retention{Age: 24 * time.Hour, Bytes: 10 << 30})
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(orders.Config.Retention.Age)
+	// Output: 24h0m0s
+}
+
+func ExampleNode_UndeleteTopic() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx, "placed")
+	defer cleanup()
+
+	if err := node.DeleteTopic(ctx, "orders", stele.WithGrace(72*time.Hour)); err != nil {
+		log.Fatal(err)
+	}
+	orders, err := node.UndeleteTopic(ctx, "orders")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(orders.Name, orders.State)
+	// Output: orders active
+}
+
+func ExampleNode_ReadyHandler() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	mux := http.NewServeMux()
+	mux.Handle("GET /ready", node.ReadyHandler())
+
+	response := httptest.NewRecorder()
+	mux.ServeHTTP(response, httptest.NewRequestWithContext(ctx, "GET", "/ready", nil))
+	fmt.Println(response.Code)
+	// Output: 200
+}
+
+// openOrders opens a temporary node whose topic "orders" has one partition with the
+// given values.
+func openOrders(ctx context.Context, values ...string) (node *stele.Node, cleanup func()) {
+	dir, err := os.MkdirTemp("", "stele")
+	if err != nil {
+		log.Fatal(err)
+	}
+	node, err = stele.Open(ctx, stele.Config{Dir: dir, Tick: 5 * time.Millisecond, JournalBytes: 1 << 20, DiskReserve: 1 << 20})
+	if err != nil {
+		log.Fatal(err)
+	}
+	_, err = node.CreateTopic(ctx, "orders", stele.TopicConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	for _, value := range values {
+		_, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte(value)})
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+	return node, func() {
+		if err := errors.Join(node.Close(ctx), os.RemoveAll(dir)); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
