@@ -3,9 +3,12 @@
 //
 // # The way of a record
 //
-//	Append ──► open batch ──► entry ──► raft group ──► Apply ──► partition log ──► Fetch
-//	(many      (no timer)     (one      (quorum,       (offset,   (committed        (whole
-//	 callers)                  batch)    synced)        verdict)   entries only)     batches)
+//	Produce ──► batch ───────► leader ───► raft group ──► Apply ──► partition log ──► Fetch
+//	(many       (built by the  (local or   (quorum,       (offset,  (committed        (whole
+//	 callers)    producer)      remote)     synced)        verdict)  entries only)     batches)
+//
+// A [Producer] encodes its own batches. [Partition.Append] is for programs that
+// use a partition without a [Manager].
 //
 // One batch is one raft entry, and its bytes stay the same everywhere: in the
 // journal, between nodes, in the partition log and in a reader's buffer
@@ -144,7 +147,7 @@
 //
 // # Producing
 //
-//	call ─► queue ─► batch ─► leader here   : Append, up to MaxInFlight at once
+//	call ─► queue ─► batch ─► leader here   : proposed, up to MaxInFlight at once
 //	       (lane: one          or elsewhere : topic.produce, one at a time
 //	        per partition)
 //

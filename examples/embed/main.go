@@ -5,34 +5,35 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 
 	"github.com/stelelog/stele"
 )
 
 func main() {
 	ctx := context.Background()
-	node := must(stele.Open(ctx, stele.Config{
-		Cluster: "hello", Name: "a", Dir: "hello-data",
-		InitialMembers: []stele.Peer{{Name: "a", Addr: "127.0.0.1:7942"}},
-	}))
+	node, err := stele.Open(ctx, stele.Config{Dir: "hello-data"})
+	check(err)
 	defer node.Close(ctx)
-	must(0, node.WaitReady(ctx))
 	if _, err := node.CreateTopic(ctx, "greetings", stele.TopicConfig{}); !errors.Is(err, stele.ErrTopicExists) {
-		must(0, err)
+		check(err)
 	}
-	producer := must(node.NewProducer(stele.ProducerConfig{}))
-	at := must(producer.Produce(ctx, "greetings", stele.Record{Value: []byte("hello")})) // synced on return
-	reader := must(node.NewReader(ctx, stele.TopicPartition{Topic: "greetings"}, stele.FromOffset(at[0].Offset)))
-	batch := must(reader.Fetch(ctx, 1<<20))
-	for batch.Next() {
-		fmt.Printf("%d: %s\n", batch.Offset(), batch.Record().Value)
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	check(err)
+	pos, err := producer.Produce(ctx, "greetings", stele.Record{Value: []byte("hello")}) // synced on return
+	check(err)
+	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "greetings"}, stele.FromOffset(pos[0].Offset))
+	check(err)
+	view, err := reader.Fetch(ctx, 1<<20)
+	check(err)
+	for view.Next() {
+		fmt.Printf("%d: %s\n", view.Offset(), view.Record().Value)
 	}
-	must(0, batch.Err())
+	check(view.Err())
 }
 
-func must[T any](v T, err error) T {
+func check(err error) {
 	if err != nil {
-		panic(err)
+		log.Fatal(err)
 	}
-	return v
 }

@@ -26,7 +26,7 @@
 // their cores. The faults of a run are themselves drawn: some runs have many kinds,
 // some one, because faults that are always on hide one another.
 //
-// The checker (checker.go and its neighbours) keeps the history of every group
+// The checker (checks.go and history.go) keeps the history of every group
 // and states each property where it is checked, by its id: R1 to R14, R16 to
 // R22, R24 to R26, R29, R30. All checks are incremental; logs are compared by
 // chained hashes, so a step costs the same however long the logs are.

@@ -1,7 +1,6 @@
-package stele_test
+package doctest
 
 import (
-	"os"
 	"reflect"
 	"regexp"
 	"slices"
@@ -15,34 +14,11 @@ import (
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
-// table returns the lines of the table in the package documentation that begins
-// with a line of these words.
-func table(t *testing.T, header string) (lines []string) {
-	t.Helper()
-	text, err := os.ReadFile("doc.go")
-	require.NoError(t, err)
-	in := false
-	for line := range strings.Lines(string(text)) {
-		line, indented := strings.CutPrefix(line, "//\t")
-		switch {
-		case !indented:
-			in = false
-		case in:
-			lines = append(lines, strings.TrimSpace(line))
-		}
-		if indented && strings.HasPrefix(strings.Join(strings.Fields(line), " "), header) {
-			in = true
-		}
-	}
-	require.NotEmpty(t, lines, "no table %q in doc.go", header)
-	return lines
-}
-
-func TestTheTableOfMetrics(t *testing.T) {
+func TestMetricsTable(t *testing.T) {
 	var documented []string
-	for _, line := range table(t, "metric kind labels what") {
-		f := strings.Fields(line)
-		require.Greater(t, len(f), 3, "says nothing: %s", line)
+	for _, f := range table(t, "docs/metrics.md", "Metric") {
+		require.Len(t, f, 4)
+		require.NotEmpty(t, f[3], "%s has no description", f[0])
 		documented = append(documented, strings.Join(f[:3], " "))
 	}
 	registry := prometheus.NewRegistry()
@@ -79,26 +55,37 @@ func TestTheTableOfMetrics(t *testing.T) {
 	})
 	slices.Sort(documented)
 	slices.Sort(gathered)
-	require.Equal(t, gathered, documented, "doc.go and what a registry gathers")
+	require.Equal(t, gathered, documented, "docs/metrics.md and what a registry gathers")
 	require.ElementsMatch(t, fieldsOf(stele.Events{}), events)
 
 	known := map[string]bool{}
 	for _, d := range documented {
 		known[strings.Fields(d)[0]] = true
 	}
-	text, err := os.ReadFile("doc.go")
-	require.NoError(t, err)
-	for _, name := range regexp.MustCompile(`stele_[a-z_]+`).FindAllString(string(text), -1) {
-		require.True(t, known[strings.TrimSuffix(name, "_bucket")], "%s in doc.go is no metric", name)
+	for _, page := range append(pages(t), "doc.go") {
+		for _, name := range regexp.MustCompile(`stele_[a-z_]+`).FindAllString(read(t, page), -1) {
+			require.True(t, known[strings.TrimSuffix(name, "_bucket")], "%s mentions unknown metric %s", page, name)
+		}
 	}
 }
 
-func TestTheTableOfEvents(t *testing.T) {
+func TestEventsTable(t *testing.T) {
 	var documented []string
-	for _, line := range table(t, "event told when") {
-		documented = append(documented, strings.Fields(line)[0])
+	for _, row := range table(t, "docs/metrics.md", "Event") {
+		documented = append(documented, row[0])
 	}
 	require.Equal(t, fieldsOf(stele.Events{}), documented)
+}
+
+func TestConfigFields(t *testing.T) {
+	text := read(t, "docs/configuration.md")
+	for _, config := range []any{stele.Config{}, stele.TopicConfig{}, stele.ProducerConfig{}} {
+		for f := range reflect.TypeOf(config).Fields() {
+			if f.IsExported() && !strings.Contains(text, "`"+f.Name+"`") {
+				t.Errorf("docs/configuration.md does not mention %T.%s", config, f.Name)
+			}
+		}
+	}
 }
 
 func fieldsOf(v any) (names []string) {
