@@ -168,12 +168,18 @@ type Config struct {
 	// Default 8 MiB, 64 KiB to 1 GiB.
 	UncommittedBytes int64
 
+	// MaxOpenFiles is the number of segment files the node keeps open, 8 to
+	// 1,048,576. The default is a quarter of RLIMIT_NOFILE, at most 16,384, or 1024
+	// on Windows. The journal, the metadata database, connections and files being
+	// read or written at the moment need descriptors in addition. Lower it if the
+	// process runs more than three nodes.
+	MaxOpenFiles int
 	// DiskReserve is how many bytes of the disk are not for records. Half of it
 	// the node holds in files of its own (<Dir>/reserve), which it gives back when
 	// its writes find no room, so that a disk that others fill up does not end it.
 	// When less than the reserve is left producers and new topics are refused
 	// with *DiskFullError until there is room again; see DiskStatus.Full. Default
-	// 256 MiB, 1 MiB to 1 TiB; negative: none, and the disk must never be full.
+	// 256 MiB, 1 MiB to 1 TiB; negative: none, and a full disk stalls the node.
 	// What one second's records and a checkpoint need should fit.
 	DiskReserve int64
 	// DiskStallTimeout is how long a write and sync of the journal may take before
@@ -553,6 +559,7 @@ func (c *Config) validateRanges() error {
 		{"CallTimeout", c.CallTimeout, c.CallTimeout >= 100*time.Millisecond && c.CallTimeout <= 10*time.Minute, "100ms to 10m"},
 		{"JournalBytes", c.JournalBytes, c.JournalBytes >= 16<<10 && c.JournalBytes <= 1<<30, "16 KiB to 1 GiB"},
 		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30, "4 KiB to 1 GiB"},
+		{"MaxOpenFiles", c.MaxOpenFiles, c.MaxOpenFiles == 0 || c.MaxOpenFiles >= 8 && c.MaxOpenFiles <= 1<<20, "8 to 1048576"},
 		{"DiskReserve", c.DiskReserve, c.DiskReserve < 0 || c.DiskReserve >= 1<<20 && c.DiskReserve <= 1<<40, "1 MiB to 1 TiB, or negative for none"},
 		{"DiskStallTimeout", c.DiskStallTimeout, c.DiskStallTimeout >= 100*time.Millisecond && c.DiskStallTimeout <= time.Hour, "100ms to 1h"},
 		{"DeleteGrace", c.DeleteGrace, c.DeleteGrace == 0 || c.DeleteGrace >= metastore.MinDeleteGrace && c.DeleteGrace <= metastore.MaxDeleteGrace, "0, or 1s to 87600h"},

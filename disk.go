@@ -2,6 +2,9 @@ package stele
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -19,11 +22,12 @@ type DiskStatus struct {
 	Reserve int64 // Config.DiskReserve in bytes; 0: none
 	// Full: Free and Ballast together are below Reserve. Producers and new
 	// topics are refused here with *DiskFullError; reads and elections go on,
-	// and so does replication down to a quarter of the reserve. It ends by
+	// and so does replication until 3/8 of the reserve is left. It ends by
 	// itself, an eighth above Reserve.
 	Full bool
 	// Stalled: for how long the journal's write and sync under way has not
-	// returned; 0 if no longer than Config.DiskStallTimeout. The node leads
+	// returned, or writes have waited for file descriptors or space;
+	// 0 if no longer than Config.DiskStallTimeout. The node leads
 	// nothing meanwhile, and is not ready. It ends by itself.
 	Stalled time.Duration
 	// Err is why Free is not known any more; the last that was known stands.
@@ -82,14 +86,13 @@ func (n *Node) diskStatus() (s DiskStatus) {
 // watchDisk is a goroutine: it keeps the ballast, and tells the host when the
 // disk is full and when there is room again.
 func (n *Node) watchDisk(ctx context.Context) {
-	var told *raftlog.Host // who was told that the disk is full
-	var last DiskStatus    // of what was told
+	wasFull := false // as the host was told
 	for ctx.Err() == nil {
 		space, err := n.store.Space()
 		n.noteSpace(space, err)
 		s := n.diskStatus()
-		if p := n.net.parts.Load(); p != nil && (p.host != told && s.Full || s.Full != last.Full || n.worthTelling(s, last)) {
-			told, last = p.host, s
+		if p := n.net.parts.Load(); p != nil && (s.Full || wasFull) {
+			wasFull = s.Full
 			p.host.SetDiskFull(fullError(s))
 		}
 		every := diskPoll
@@ -106,10 +109,28 @@ func (n *Node) watchDisk(ctx context.Context) {
 	}
 }
 
-// worthTelling: what is left of a full disk has changed by a bit of the reserve.
-func (n *Node) worthTelling(s, last DiskStatus) bool {
-	d := s.left() - last.left()
-	return s.Full && (d > s.Reserve/32 || -d > s.Reserve/32)
+// degraded describes what is wrong with the storage of a node that can still
+// serve, or returns "".
+func (n *Node) degraded(p *parts) string {
+	var problems []string
+	if full := fullError(n.diskStatus()); full != nil {
+		problems = append(problems, full.Error())
+	}
+	if err := n.store.Shortage(); err != nil {
+		problems = append(problems, shortageReason(err))
+	}
+	if p.topics.HasFailedReplicas() {
+		failed := slices.DeleteFunc(p.topics.Status(), func(s PartitionStatus) bool { return s.Err == nil })
+		if len(failed) > 0 {
+			problems = append(problems, fmt.Sprintf("retrying %d failed replica(s); %s/%d: %v",
+				len(failed), failed[0].Topic, failed[0].Partition, failed[0].Err))
+		}
+	}
+	return strings.Join(problems, "; ")
+}
+
+func shortageReason(err error) string {
+	return "waiting for file descriptors or disk space: " + err.Error()
 }
 
 func fullError(s DiskStatus) *DiskFullError {

@@ -9,13 +9,13 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -110,7 +110,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	store, err := storage.Open(storage.Config{
 		FS: cfg.FS, Dir: cfg.Dir, Name: cfg.Name, Cluster: cfg.Cluster,
 		JournalFileSize: cfg.JournalBytes, SegmentSize: cmp.Or(cfg.SegmentBytes, defaultSegment), Logger: cfg.Logger.Named("storage"),
-		Reserve: max(0, cfg.DiskReserve), OnFull: disk.noRoom,
+		Reserve: max(0, cfg.DiskReserve), OnFull: disk.noRoom, MaxOpenFiles: cfg.MaxOpenFiles,
 	})
 	if err != nil {
 		return nil, refusedUnless(err)
@@ -135,13 +135,13 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 
 // refusedUnless gives an error of opening its outcome: nothing happened, and
 // the same call would meet the same, unless it is about what another process
-// may give up any moment: the directory's lock, the address, space on the disk.
+// may give up any moment: the directory's lock, the address, disk space, descriptors.
 func refusedUnless(err error) error {
 	var network *net.OpError
 	switch {
 	case errors.Is(err, ErrRetry) || errors.Is(err, ErrRefused):
 		return err
-	case errors.Is(err, ErrLocked), errors.As(err, &network), errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+	case errors.Is(err, ErrLocked), errors.As(err, &network), shortage.Is(err):
 		return raftlog.Retry(err)
 	}
 	var damage *DamageError
@@ -202,6 +202,7 @@ func (n *Node) start(ctx context.Context) error {
 		}
 		return nil
 	}
+	n.store.RetryShortages(n.life.Done())
 	n.running.Go(n.form)
 	return nil
 }
@@ -356,6 +357,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if n.single && n.Addr() == localAddr && len(p.meta.Members()) != 1 {
 		return fail(&ConfigError{"Listen", "", "host:port, because the cluster in " + n.cfg.Dir + " has other members"})
 	}
+	n.store.RetryShortages(n.life.Done()) // not earlier: Open reports a shortage instead of waiting
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: topicStreams{n.net}, Clock: n.clock,
 		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace,

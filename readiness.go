@@ -24,7 +24,7 @@ const (
 	NoLeader          ReadinessCode = "no-leader"           // the metadata group has none in view
 	LeaderSilent      ReadinessCode = "leader-silent"       // the metadata's leader was not heard for ContactTimeout
 	CatchingUp        ReadinessCode = "catching-up"         // this node's metadata may be old
-	DiskStalled       ReadinessCode = "disk-stalled"        // its disk does not answer; it leads nothing
+	DiskStalled       ReadinessCode = "disk-stalled"        // its disk does not answer, or it lacks descriptors or space; it leads nothing
 	Removed           ReadinessCode = "removed"             // it is no member any more; see RemovedError
 	Fenced            ReadinessCode = "fenced"              // a forced recovery left it behind; see EpochFencedError
 	NotRecovered      ReadinessCode = "not-recovered"       // the plan of a forced recovery, which includes it, is to be applied to its directory; see EpochFencedError
@@ -37,7 +37,7 @@ type Readiness struct {
 	Code ReadinessCode
 	// Reason is a sentence for a person. It is empty if the node is ready and
 	// nothing is wrong with it. A node whose disk is full is ready, since it
-	// serves all reads, and says so here.
+	// serves all reads, and says so here. So does a node with failed replicas.
 	Reason string
 }
 
@@ -105,6 +105,9 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		return Readiness{Failed, refusedUnless(err).Error()}, on
 	}
 	if late := p.host.Stalled(); late > 0 {
+		if err := n.store.Shortage(); err != nil {
+			return Readiness{DiskStalled, shortageReason(err)}, on
+		}
 		return Readiness{DiskStalled, fmt.Sprintf("the journal's disk has not answered for %v", late)}, on
 	}
 	group := p.meta.GroupStatus()
@@ -126,10 +129,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		on.caughtUp = p.meta.CaughtUp()
 		return Readiness{CatchingUp, p.meta.CatchingUp()}, on
 	}
-	if full := fullError(n.diskStatus()); full != nil {
-		return Readiness{Ready, full.Error()}, on
-	}
-	return Readiness{Code: Ready}, on
+	return Readiness{Ready, n.degraded(p)}, on
 }
 
 // joins reports whether the node waits for a running cluster to take it in: it
@@ -161,6 +161,9 @@ func (n *Node) unled() string {
 // waiting says what keeps the cluster from being formed, and why who does not
 // answer cannot be reached.
 func (n *Node) waiting() string {
+	if err := n.store.Shortage(); err != nil {
+		return shortageReason(err)
+	}
 	text := n.genesis.Waiting()
 	if text == "" {
 		return "opening what belongs to the cluster"

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -84,18 +85,19 @@ type Genesis struct {
 	adopted chan struct{} // closed when a genesis is adopted
 
 	mu struct {
-		sync.Mutex
-		member    *Member
-		broken    error // Save failed: nothing may be said any more
-		notListed bool
-		others    []string // addresses in a genesis that does not list this life
-		obstacles []Obstacle
+		shortage.Mutex // held across Save
+		member         *Member
+		broken         error // Save failed: nothing may be said any more
+		notListed      bool
+		others         []string // addresses in a genesis that does not list this life
+		obstacles      []Obstacle
 	}
-	// waiting is Waiting's answer as of the last change. It is taken under mu or
+	// waiting holds the results of Waiting and State. It is taken under mu or
 	// alone, and never held while anything is saved: a disk may take its time.
 	waiting struct {
 		sync.Mutex
-		text string
+		text  string
+		state State
 	}
 }
 
@@ -118,9 +120,9 @@ func NewGenesis(cfg GenesisConfig) *Genesis {
 
 // State returns what this life remembers, as saved last.
 func (g *Genesis) State() State {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.mu.member.State
+	g.waiting.Lock()
+	defer g.waiting.Unlock()
+	return g.waiting.state
 }
 
 // Join makes this life part of a cluster that took it in, durably. It returns
@@ -162,7 +164,7 @@ func (g *Genesis) noteLocked() {
 	text := g.reasonLocked()
 	g.waiting.Lock()
 	defer g.waiting.Unlock()
-	g.waiting.text = text
+	g.waiting.text, g.waiting.state = text, g.mu.member.State
 }
 
 func (g *Genesis) reasonLocked() string {
@@ -209,6 +211,7 @@ func (g *Genesis) saved(change func(m *Member) (changed bool)) error {
 		return g.mu.broken
 	}
 	if before.Adopted == nil && g.mu.member.State.Adopted != nil {
+		g.noteLocked() // before anyone is woken
 		close(g.adopted)
 	}
 	return nil

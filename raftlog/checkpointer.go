@@ -30,6 +30,7 @@ func (l *loop) checkpointDone(err error) {
 				l.failGroup(g, logs.Errs[i])
 			}
 		}
+		l.rewindLogs()
 	case err != nil:
 		l.h.cfg.Logger.Error("no checkpoint: the journal cannot be cut", zap.Error(err))
 		return

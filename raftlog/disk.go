@@ -25,23 +25,50 @@ func (e *DiskFullError) Unwrap() error { return ErrRetry }
 // scarce: so little is left that appends of other nodes are not taken in either.
 func (e *DiskFullError) scarce() bool { return e != nil && e.Left < e.Reserve/4 }
 
+// smallAppend is the size up to which an append may hold only control entries,
+// such as those that delete a topic.
+const smallAppend = 512
+
+// hasDiskRoom reports whether a follower may accept size bytes of entries, and
+// counts them if so. Catch-up can fill a disk between two polls, so bytes that
+// were accepted but not yet measured count too: once for the journal and once
+// for the log. Records stop early to leave room for what frees space.
+func (g *Group) hasDiskRoom(size int64) bool {
+	h := g.host
+	full := h.full.Load()
+	if full == nil || g.id == MetadataGroup || size <= smallAppend {
+		return !full.scarce()
+	}
+	pending := 2*(h.admitted.Load()+h.stats.unwritten.Load()) + h.stats.unapplied.Load()
+	if full.Left-pending-2*size < full.Reserve/8*3 {
+		return false
+	}
+	h.admitted.Add(size)
+	return true
+}
+
 // SetDiskFull tells the host that less than a reserve is left on the node's
 // disk, or with nil that there is room again. It does not block; who polls the
-// disk calls it at each change.
+// disk calls it after each poll.
 //
 // While it is full, groups refuse proposals with that error, but for those that
 // GroupOptions.Essential lets through; each leadership is handed over to a
 // voter that has room, if one is found; all else goes on: reads, elections,
-// what other leaders send. Below a quarter of the reserve entries of other
-// leaders are dropped too: a follower then stands still, and goes on by itself
-// when there is room, while a node that fills its disk to the end fails.
+// what other leaders send. A follower pauses before less than three eighths of
+// the reserve are left (a quarter for metadata and small entries), and resumes
+// when there is room.
 func (h *Host) SetDiskFull(full *DiskFullError) {
-	h.full.Store(full)
+	last := h.full.Swap(full)
+	h.admitted.Store(0)
+	if last != nil && full != nil && *last == *full {
+		return
+	}
 	h.mailbox.post(func(in *inbox) { in.calls = append(in.calls, h.loop.diskChanged) })
 }
 
 // Stalled returns for how long, at least, the round of the journal that is
-// under way has not returned: 0 if it is not longer than Config.StallTimeout.
+// under way has not returned, or the store has waited for descriptors or space:
+// 0 if it is not longer than Config.StallTimeout.
 func (h *Host) Stalled() time.Duration { return time.Duration(h.stalled.Load()) }
 
 // watchJournal is called at each tick: a round that is under way for too long
@@ -49,18 +76,27 @@ func (h *Host) Stalled() time.Duration { return time.Duration(h.stalled.Load()) 
 // stopped does not blame its disk.
 func (l *loop) watchJournal() {
 	q := &l.journal
-	if !q.flying {
-		return
+	if q.flying {
+		q.flyingTicks++
 	}
-	q.flyingTicks++
-	late := time.Duration(q.flyingTicks) * l.h.cfg.Tick
+	l.shortageTicks++
+	if l.h.cfg.Store.Shortage() == nil {
+		l.shortageTicks = 0
+	}
+	l.updateStall()
+}
+
+// updateStall begins or ends a stall according to the tick counts.
+func (l *loop) updateStall() {
+	late := time.Duration(max(l.journal.flyingTicks, l.shortageTicks)) * l.h.cfg.Tick
 	if late < l.h.cfg.StallTimeout {
+		l.endStall()
 		return
 	}
 	first := l.h.stalled.Swap(int64(late)) == 0
 	if first {
 		l.h.stats.stalls.Add(1)
-		l.h.cfg.Logger.Warn("the journal's disk does not answer: the node hands its leaderships over", zap.Duration("for", late))
+		l.h.cfg.Logger.Warn("the journal's disk does not answer: the node hands its leaderships over", zap.Duration("for", late), zap.Error(l.h.cfg.Store.Shortage()))
 		l.diskChanged()
 	}
 }
@@ -68,6 +104,10 @@ func (l *loop) watchJournal() {
 // journalAnswers is called when a round returned.
 func (l *loop) journalAnswers() {
 	l.journal.flyingTicks = 0
+	l.updateStall()
+}
+
+func (l *loop) endStall() {
 	if late := l.h.stalled.Swap(0); late != 0 {
 		l.h.cfg.Logger.Info("the journal's disk answers again", zap.Duration("after", time.Duration(late)))
 		l.diskChanged()

@@ -26,6 +26,7 @@ type Host struct {
 	wg       sync.WaitGroup
 	failed   atomic.Pointer[HostFailedError]
 	full     atomic.Pointer[DiskFullError] // nil: there is room
+	admitted atomic.Int64                  // bytes of entries accepted since full was last set
 	stalled  atomic.Int64                  // nanoseconds that a round is late; 0: it is not
 
 	ending  atomic.Bool   // somebody ends the host
@@ -148,7 +149,7 @@ func (g *Group) admit(size int64) bool {
 	cfg, stats := &g.host.cfg, &g.host.stats
 	unapplied := g.unapplied.Load()
 	mine, all := g.unwritten.Load()+unapplied, stats.unwritten.Load()
-	if g.host.full.Load().scarce() {
+	if !g.hasDiskRoom(size) {
 		return false
 	}
 	if mine > 0 && mine+size > cfg.MaxUnwrittenBytes || all > 0 && all+size > cfg.MaxUnwrittenBytesPerNode {

@@ -69,6 +69,8 @@ func (o *GroupOptions) validate() error {
 // it creates the replica, and reads only what the log's open does. It fails
 // with Refused: ErrUnknownReplica, ErrReplicaOpen, ErrSetAside; with a
 // *StateError if something promised is gone; or with the log's own errors.
+// After storage.ErrLogFailed, call it again later: the host recovers the log from
+// the journal in the background.
 func (h *Host) OpenGroup(o GroupOptions) (*Group, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -80,7 +82,13 @@ func (h *Host) OpenGroup(o GroupOptions) (*Group, error) {
 	g, err := h.prepare(&o, st)
 	ctx := context.Background()
 	if err != nil {
-		_ = h.call(ctx, func() { delete(h.loop.opening, o.Replica) })
+		logFailed := errors.Is(err, storage.ErrLogFailed)
+		_ = h.call(ctx, func() {
+			delete(h.loop.opening, o.Replica)
+			if logFailed {
+				h.loop.requestRewind(o.Replica)
+			}
+		})
 		return nil, err
 	}
 	if e := h.call(ctx, func() { err = h.loop.install(g) }); e != nil {

@@ -24,6 +24,9 @@ type loop struct {
 	effects Effects
 	journal journalQueue
 	disk    DiskState // as the cores were told
+	rewinds rewinds
+
+	shortageTicks int // for which the store has lacked descriptors or space
 
 	groups  []*Group // open
 	dirty   []*Group // to be looked at

@@ -5,6 +5,8 @@ import (
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/shortage"
 )
 
 // handles keeps the files of all segments of a store that were used last open,
@@ -48,11 +50,19 @@ func newHandles(fsys FS, max int) *handles {
 
 // pin returns the open file of the segment for reading, and never syncs; the
 // caller must unpin it.
-func (h *handles) pin(s *segment) (*handle, error) { return h.pinFor(s, false) }
+func (h *handles) pin(s *segment) (*handle, error) {
+	hd, err := h.pinFor(s, false)
+	if err != nil && shortage.OfDescriptors(err) && h.closeIdle() {
+		return h.pinFor(s, false)
+	}
+	return hd, err
+}
 
 // pinWriter returns the open file of the segment for writing or for a sync, and
-// may sync other files; the caller must unpin it.
-func (h *handles) pinWriter(s *segment) (*handle, error) { return h.pinFor(s, true) }
+// may sync other files or wait for a descriptor; the caller must unpin it.
+func (h *handles) pinWriter(s *segment) (*handle, error) {
+	return shortage.Get(s.log.logs.retrier, func() (*handle, error) { return h.pinFor(s, true) })
+}
 
 func (h *handles) pinFor(s *segment, maySync bool) (*handle, error) {
 	if hd, err := h.kept(s); hd != nil || err != nil {

@@ -190,7 +190,10 @@ func (s *Store) Fresh() bool { return s.home.fresh }
 // durable on return. The nonce and the names cannot change (*IdentityError).
 // After another error the old one or the new one is on the disk, and Identity
 // still returns the old one. Safe for concurrent use.
-func (s *Store) SetIdentity(id Identity) error { return s.home.set(id) }
+func (s *Store) SetIdentity(id Identity) error {
+	// Each attempt writes a new file, so none relies on the sync of an earlier one.
+	return s.logs.retrier.Do(func() error { return s.home.set(id) })
+}
 
 func (h *home) current() Identity {
 	h.mu.Lock()

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/shortage"
 )
 
 // Log is the partition log of one replica: its committed and applied entries,
@@ -25,10 +27,10 @@ type Log struct {
 	rel     string // its directory, as in ReplicaState.Dir
 	dir     string // its directory in the file system
 
-	writing sync.Mutex // held by Append and WriteAux; guards writer
+	writing shortage.Mutex // held by Append and WriteAux; guards writer
 	writer  writer
-	syncing sync.Mutex // held by Sync
-	named   bool       // guarded by syncing: the directory's own name is durable
+	syncing shortage.Mutex // held by Sync
+	named   bool           // guarded by syncing: the directory's own name is durable
 
 	abandoned atomic.Bool // closed without a sync
 	ended     atomic.Bool // mu.err is set: no sync claims anything any more
@@ -77,7 +79,13 @@ func (l *Log) view() (view, error) {
 // Logs of the replica that st.Log.Reset does not name are unlinked: those that a
 // reset replaced, and those that were staged for one that did not come.
 // Safe for concurrent use.
-func (s *Store) OpenLog(st ReplicaState) (*Log, error) { return s.logs.openLog(st, false) }
+func (s *Store) OpenLog(st ReplicaState) (*Log, error) {
+	open := func() (*Log, error) { return s.logs.openLog(st, false) }
+	if _, _, ok := topicOf(st.Dir); ok {
+		return open()
+	}
+	return shortage.Get(s.logs.retrier, open) // the node cannot run without its metadata log
+}
 
 // OpenDamagedLog opens a log that OpenLog refuses because the segment that is written
 // last is missing or ends too early: what is missing is damage that a Verifier finds.
@@ -178,7 +186,7 @@ func (l *Log) fail(err error) error {
 
 // Close syncs what was appended and closes the files, once no reader uses them.
 // Every later call fails with ErrClosed. After a failed Close the log cannot
-// be opened again by this Store: what its files hold is not known.
+// be opened again before RewindLog: what its files hold is not known.
 func (l *Log) Close() error {
 	err := l.Sync()
 	l.abandon()

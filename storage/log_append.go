@@ -139,10 +139,10 @@ func (w *writer) roll() error {
 // makeDir makes the log's directory. The one that it is in is there: a topic's
 // directory that was moved away must not come back without its marker.
 func (l *Log) makeDir() error {
-	if err := l.own(); err != nil {
+	if err := l.logs.retrier.Do(l.own); err != nil {
 		return err
 	}
-	return l.logs.fs.MkdirAll(l.dir, 0o755)
+	return l.logs.retrying().MkdirAll(l.dir, 0o755)
 }
 
 // flush writes the frames that end at the position.
@@ -156,7 +156,7 @@ func (w *writer) flush(frames []byte) error {
 		return err
 	}
 	defer w.log.logs.files.unpin(hd)
-	n, err := hd.file.WriteAt(frames, w.pos.SegBytes-int64(len(frames)))
+	n, err := retryFile{hd.file, w.log.logs.retrier}.WriteAt(frames, w.pos.SegBytes-int64(len(frames)))
 	if err == nil && n < len(frames) {
 		err = io.ErrShortWrite
 	}

@@ -43,7 +43,7 @@ func (l *Log) writeAux(i Index, data []byte) error {
 	if err := l.makeDir(); err != nil { // a log without entries has no files
 		return err
 	}
-	f, err := l.logs.fs.Create(l.auxPath(i)+tempSuffix, vfs.WriteCategoryUnspecified)
+	f, err := l.logs.retrying().Create(l.auxPath(i)+tempSuffix, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
@@ -56,14 +56,14 @@ func (l *Log) auxPath(i Index) string { return l.logs.fs.PathJoin(l.dir, auxName
 // settleAux syncs a side file and gives it its name, which is not durable yet.
 func (l *Log) settleAux(i Index) error {
 	temp := l.auxPath(i) + tempSuffix
-	f, err := l.logs.fs.OpenReadWrite(temp, vfs.WriteCategoryUnspecified)
+	f, err := l.logs.retrying().OpenReadWrite(temp, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
 	if err := errors.Join(f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	return l.logs.fs.Rename(temp, l.auxPath(i))
+	return l.logs.retrying().Rename(temp, l.auxPath(i))
 }
 
 // RewriteAux writes the side file that the position names again, for one that is
@@ -88,7 +88,7 @@ func (l *Log) RewriteAux(i Index, data []byte) error {
 		err = l.settleAux(i)
 	}
 	if err == nil {
-		err = syncDir(l.logs.fs, l.dir)
+		err = syncDir(l.logs.retrying(), l.dir)
 	}
 	if err != nil {
 		return l.fail(fmt.Errorf("storage: write aside in %s: %w", l.dir, err))

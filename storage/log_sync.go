@@ -44,13 +44,13 @@ func (l *Log) syncAll(segments []*segment, names bool, aux []Index) error {
 	if !names && len(aux) == 0 {
 		return nil
 	}
-	if err := syncDir(l.logs.fs, l.dir); err != nil {
+	if err := syncDir(l.logs.retrying(), l.dir); err != nil {
 		return err
 	}
 	if l.named {
 		return nil
 	}
-	err := l.logs.nameDurable(l.dir)
+	err := l.logs.syncNames(l.logs.retrying(), l.dir)
 	l.named = err == nil
 	return err
 }

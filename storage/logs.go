@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+
+	"github.com/stelelog/stele/internal/shortage"
 )
 
 // logSet is what the partition logs of a store share: their file handles, their
@@ -20,6 +22,7 @@ type logSet struct {
 	root        string // the node's directory
 	segmentSize int64
 	files       *handles
+	retrier     *shortage.Retrier
 	buffers     sync.Pool // of *[]byte
 
 	// topics is held for writing while a topic directory is made or moved, and
@@ -48,7 +51,7 @@ type failedLog struct {
 }
 
 func newLogSet(fsys FS, root string, segmentSize int64, maxOpenFiles int) *logSet {
-	s := &logSet{fs: fsys, root: root, segmentSize: segmentSize, files: newHandles(fsys, maxOpenFiles)}
+	s := &logSet{fs: fsys, root: root, segmentSize: segmentSize, files: newHandles(fsys, maxOpenFiles), retrier: new(shortage.Retrier)}
 	s.mu.open = map[ReplicaID]*Log{}
 	s.mu.staged = map[ReplicaID]*Log{}
 	s.mu.failed = map[ReplicaID]failedLog{}
@@ -155,7 +158,7 @@ func (s *logSet) register(l *Log, reset uint64) error {
 		if err := s.mu.failed[l.replica].err; errors.Is(err, ErrLogLost) {
 			return err
 		}
-		return fmt.Errorf("storage: log of %v failed in this process: %w", l.replica, s.mu.failed[l.replica].err)
+		return fmt.Errorf("storage: log of %v %w: %w", l.replica, ErrLogFailed, s.mu.failed[l.replica].err)
 	case s.mu.open[l.replica] != nil:
 		return fmt.Errorf("storage: log of %v is open already", l.replica)
 	}
@@ -216,7 +219,10 @@ func (s *logSet) openBelow(rel string) *Log {
 
 // nameDurable makes the name of the directory durable, and those of its
 // parents up to the node's directory, unless this process did so before.
-func (s *logSet) nameDurable(dir string) error {
+func (s *logSet) nameDurable(dir string) error { return s.syncNames(s.fs, dir) }
+
+// syncNames is nameDurable through the given file system.
+func (s *logSet) syncNames(fsys FS, dir string) error {
 	for ; dir != s.root; dir = s.fs.PathDir(dir) {
 		s.mu.Lock()
 		done := s.mu.durable[dir]
@@ -224,7 +230,7 @@ func (s *logSet) nameDurable(dir string) error {
 		if done {
 			continue
 		}
-		if err := syncDir(s.fs, s.fs.PathDir(dir)); err != nil {
+		if err := syncDir(fsys, s.fs.PathDir(dir)); err != nil {
 			return err
 		}
 		s.mu.Lock()

@@ -9,8 +9,8 @@ import (
 // LogsFailedError is what Checkpoint returns if it made a checkpoint though
 // some partition logs cannot be synced. It is as good as one without an error:
 // journal files are let go as ever. But the logs stay failed, and what is above
-// their last proven position is carried from table to table until the node is
-// opened again.
+// their last proven position is carried from table to table until RewindLog is
+// called or the node is opened again.
 type LogsFailedError struct {
 	Replicas []ReplicaID // whose logs failed, by replica
 	Errs     []error     // of the logs, in that order

@@ -12,6 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/shortage"
 )
 
 // The reserve is the last bytes of the disk, which are for the node's own needs.
@@ -141,7 +143,7 @@ func (r *reserve) giveBack() bool {
 }
 
 // findLocked finds the ballast of an earlier process. Pieces that a crash left
-// half made, or that are of another size, are removed.
+// half made, that are sparse or of another size, are removed.
 func (r *reserve) findLocked() {
 	if r.mu.found {
 		return
@@ -151,7 +153,7 @@ func (r *reserve) findLocked() {
 		info, err := r.fs.Stat(r.path(i))
 		switch {
 		case err != nil:
-		case info.Size() == r.piece:
+		case info.Size() == r.piece && !isSparse(info, r.piece):
 			r.mu.pieces = append(r.mu.pieces, i)
 		default:
 			_ = r.fs.Remove(r.path(i)) // else it is written over
@@ -205,7 +207,7 @@ func (r *reserve) addLocked() error {
 func (r *reserve) fill(f vfs.File, piece int) error {
 	if runtime.GOOS == "linux" {
 		err := f.Preallocate(0, r.piece)
-		if err == nil {
+		if err == nil && isAllocated(f, r.piece) {
 			return r.fs.Truncate(r.path(piece), r.piece)
 		}
 		if isNoSpace(err) {
@@ -230,10 +232,31 @@ func (r *reserve) fill(f vfs.File, piece int) error {
 	return nil
 }
 
+// isAllocated reports whether f occupies size bytes. On ZFS, fallocate succeeds
+// without allocating anything.
+func isAllocated(f vfs.File, size int64) bool {
+	info, err := f.Stat()
+	return err == nil && !isSparse(info, size)
+}
+
+// checkRoom returns ENOSPC if writing size bytes is known to use the reserve.
+func (r *reserve) checkRoom(size int64) error {
+	if r.size == 0 {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	free, err := r.free()
+	if left := free + int64(len(r.mu.pieces))*r.piece; err == nil && left-size < r.size {
+		return fmt.Errorf("%d bytes are left and %d are reserved: %w", left, r.size, syscall.ENOSPC)
+	}
+	return nil
+}
+
 // isNoSpace reports whether err says that there is no room on the disk, or none
 // of the owner's quota.
 func isNoSpace(err error) bool {
-	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, errQuota)
+	return shortage.OfSpace(err)
 }
 
 // reserveFS is a file system whose writes get room from the reserve. Whoever
@@ -300,6 +323,9 @@ type reserveFile struct {
 
 // unreserved is f for writes that may find no room.
 func unreserved(f vfs.File) vfs.File {
+	if r, ok := f.(retryFile); ok {
+		f = r.File
+	}
 	if r, ok := f.(reserveFile); ok {
 		return r.File
 	}

@@ -49,6 +49,7 @@ func (l *Log) Start() LogStart {
 // goroutine at a time uses it, beside whoever uses the replica's own log.
 type StagedLog struct {
 	log      *Log
+	reserve  *reserve
 	next     waypoint // of the frame that continues it
 	unsynced int      // bytes
 }
@@ -62,6 +63,7 @@ func (s *Store) StageLog(st ReplicaState, reset uint64, start LogStart) (*Staged
 	if err != nil {
 		return nil, fmt.Errorf("storage: stage a log of %v: %w", st.Replica, err)
 	}
+	g.reserve = s.reserve
 	return g, nil
 }
 
@@ -140,9 +142,13 @@ func (g *StagedLog) Next() Index { return g.next.index }
 // log. Every checksum is verified, and group, index, term and offset of each
 // frame are compared with where it goes: a frame that is not right is an error
 // after which nothing of this call was appended, and the right ones may follow.
-// An error of the disk is final.
+// The same holds for ENOSPC when the frames would use the reserve. Any other
+// error of the disk is final.
 func (g *StagedLog) Append(frames []byte) error {
 	entries, next, err := g.decode(frames)
+	if err == nil {
+		err = g.reserve.checkRoom(int64(len(frames)))
+	}
 	if err != nil {
 		return fmt.Errorf("storage: staged frames of %v: %w", g.log.replica, err)
 	}

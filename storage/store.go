@@ -32,7 +32,8 @@ type Config struct {
 	// have the same.
 	SegmentSize int64
 	// MaxOpenFiles bounds the open segment files of all partition logs
-	// together: 8 to 1,048,576. Default 1024.
+	// together: 8 to 1,048,576. The default is a quarter of RLIMIT_NOFILE, at
+	// most 16,384, or 1024 on systems without that limit.
 	MaxOpenFiles int
 	// Reserve is how many bytes of the disk are kept for what keeps the node
 	// alive: half of it in ballast files below Dir, which are made by Space, and
@@ -64,7 +65,7 @@ func (c Config) withDefaults() Config {
 		c.SegmentSize = 64 << 20
 	}
 	if c.MaxOpenFiles == 0 {
-		c.MaxOpenFiles = 1024
+		c.MaxOpenFiles = defaultOpenFiles(fileLimit())
 	}
 	if c.Logger == nil {
 		c.Logger = zap.NewNop()
@@ -159,12 +160,13 @@ func Open(cfg Config) (*Store, error) {
 	if err := id.Unfinished(cfg.Dir); err != nil && !cfg.Recover {
 		return nil, errors.Join(err, h.close())
 	}
+	logs := newLogSet(cfg.FS, cfg.Dir, cfg.SegmentSize, cfg.MaxOpenFiles)
+	cfg.FS = logs.retrying()
 	j, replicas, err := openJournal(cfg, id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil)
 	if err != nil {
 		return nil, errors.Join(err, h.close())
 	}
-	s := &Store{home: h, fs: cfg.FS, reserve: spare, journal: j}
-	s.logs = newLogSet(cfg.FS, cfg.Dir, cfg.SegmentSize, cfg.MaxOpenFiles)
+	s := &Store{home: h, fs: logs.fs, reserve: spare, journal: j, logs: logs}
 	s.logs.clearUnfinished()
 	s.logs.checkpointed(replicas)
 	s.mu.replicas = replicas
@@ -188,7 +190,7 @@ func (s *Store) SetSegmentSize(bytes int64) error {
 
 // FS is the file system through which whoever else writes below Dir has to go,
 // so that its writes too find room in the reserve.
-func (s *Store) FS() FS { return s.fs }
+func (s *Store) FS() FS { return s.logs.retrying() }
 
 // Space says what is left of the disk. Call it every second or so, and more often
 // when it says Low: it also gives ballast back when the disk is nearly full, and
@@ -258,7 +260,7 @@ func (s *Store) Rotate(states []ReplicaState, frames []Frame) (generation uint64
 // opened again gets them in Tail, and its log is cut and written again from
 // them. The error is then a *LogsFailedError, and the checkpoint is made. It
 // costs the space of these entries, in memory and in each table, until the
-// replica ends or the node is opened again; they are at most what the journal
+// replica ends, is rewound (RewindLog) or the node is opened again; they are at most what the journal
 // held when the log failed. Should the journal not be readable, the error is
 // another, the table stays as it was, and a later checkpoint may be tried.
 //

@@ -173,6 +173,9 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 			h.violate("R8", "%s: begins in term %d and spoke in %d", who, s.Term, r.hard.Term)
 		}
 	}
+	if r.core != core && r.core != nil && r.core.Failed() != nil {
+		r.applied = min(r.applied, s.Applied) // a new state machine resumes at the end of the rewound log
+	}
 	if r.core != core || r.log == nil {
 		r.core, r.log = core, map[raftlog.Index]raftlog.Term{}
 	}

@@ -1,0 +1,9 @@
+//go:build !unix
+
+package storage
+
+import "io/fs"
+
+func fileLimit() uint64 { return assumedFileLimit }
+
+func isSparse(fs.FileInfo, int64) bool { return false }

@@ -1,7 +1,0 @@
-//go:build unix
-
-package storage
-
-import "syscall"
-
-const errQuota = syscall.EDQUOT
