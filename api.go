@@ -14,6 +14,8 @@ import (
 // github.com/stelelog/stele/topic.Producer or .../metastore.TopicConfig.
 type (
 	// Record is one record: key, value, headers and a timestamp.
+	//
+	// Methods: [topic.Record.Size].
 	Record = topic.Record
 	// Header is one header of a record.
 	Header = topic.Header
@@ -26,10 +28,16 @@ type (
 	// TopicConfig is what a topic's creator decides.
 	TopicConfig = metastore.TopicConfig
 	// Retention says how much of each partition of a topic is kept.
+	//
+	// Methods: [metastore.Retention.IsZero].
 	Retention = metastore.Retention
 	// Topic is a topic with its partitions and their replicas.
+	//
+	// Methods: [metastore.Topic.Refusal].
 	Topic = metastore.Topic
 	// TopicState is where a topic is in its life: Topic.State.
+	//
+	// Methods: [metastore.TopicState.Kept].
 	TopicState = metastore.TopicState
 	// Deletion is when a topic was deleted with a grace, and until when it can be
 	// brought back: Topic.Deletion.
@@ -37,13 +45,23 @@ type (
 	// DeleteOption is an option of Node.DeleteTopic: see WithGrace.
 	DeleteOption = topic.DeleteOption
 	// Producer appends records to topics; see Node.NewProducer.
+	//
+	// Methods: [topic.Producer.Claim], [topic.Producer.Close], [topic.Producer.Flush],
+	// [topic.Producer.Produce], [topic.Producer.ProduceAsync], [topic.Producer.ProduceTo],
+	// [topic.Producer.ProduceToAsync].
 	Producer = topic.Producer
 	// ProducerConfig configures a Producer.
 	ProducerConfig = topic.ProducerConfig
 	// Reader reads one partition; see Node.NewReader.
+	//
+	// Methods: [topic.Reader.Close], [topic.Reader.Fetch], [topic.Reader.HighWatermark],
+	// [topic.Reader.Offset], [topic.Reader.Records].
 	Reader = topic.Reader
 	// View iterates over the records returned by Reader.Fetch without copying them.
 	// It is valid until the reader's next Fetch or Records call.
+	//
+	// Methods: [topic.View.Bytes], [topic.View.End], [topic.View.Err], [topic.View.Next],
+	// [topic.View.Offset], [topic.View.Record].
 	View = topic.View
 	// Start is where a Reader begins.
 	Start = topic.Start

@@ -152,7 +152,7 @@ type Config struct {
 	// Whether a learner can be reached is judged after 10 s at most.
 	CallTimeout time.Duration
 
-	// JournalBytes is the size of one journal file; two are in use, more while
+	// JournalBytes is the size of one journal file; three are in use, more while
 	// a checkpoint is behind. Default 128 MiB, 16 KiB to 1 GiB.
 	JournalBytes int64
 	// SegmentBytes is the size at which a partition log begins a new file. It is

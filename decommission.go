@@ -24,6 +24,8 @@ var ErrDraining = topic.ErrDraining
 var ErrDecommissionCancelled = raftlog.Refused(errors.New("stele: the decommission was taken back"))
 
 // Departure is how far a member is on its way out of the cluster.
+//
+// Methods: [metastore.Departure.Forced].
 type Departure = metastore.Departure
 
 // How far a member is on its way out.

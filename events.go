@@ -8,7 +8,7 @@ import (
 )
 
 // Events are functions of the host that a node calls when something happened
-// to it; a nil one is not called. Package documentation has the table.
+// to it; a nil one is not called. docs/metrics.md lists them.
 //
 // They are called by one goroutine of the node, one after the other, so that
 // what is told is in order and no function runs beside another. They may take

@@ -29,6 +29,8 @@ const (
 )
 
 // Liveness is what the cluster knows of a member's life.
+//
+// Methods: [metastore.Liveness.Draining], [metastore.Liveness.Leaving].
 type Liveness = metastore.Liveness
 
 // Move is a replica of a partition on its way to another node.

@@ -12,10 +12,14 @@ import (
 // The nouns of the quarantine: see Node.Quarantine.
 type (
 	// Quarantined is a directory in quarantine.
+	//
+	// Methods: [storage.QuarantinedDir.Held].
 	Quarantined = topic.Quarantined
 	// QuarantineReason is why, and since when, a directory is in quarantine.
 	QuarantineReason = storage.Reason
 	// QuarantineKind is what kind of reason that is.
+	//
+	// Methods: [storage.ReasonKind.HeldForPerson].
 	QuarantineKind = storage.ReasonKind
 	// QuarantinedLog is a partition's log in a directory in quarantine.
 	QuarantinedLog = storage.QuarantinedLog
@@ -24,8 +28,14 @@ type (
 	// QuarantineSource names a log in quarantine.
 	QuarantineSource = topic.QuarantineSource
 	// QuarantineReader reads the records of a log in quarantine.
+	//
+	// Methods: [topic.QuarantineReader.Close], [topic.QuarantineReader.Incarnation],
+	// [topic.QuarantineReader.Offset], [topic.QuarantineReader.Records],
+	// [topic.QuarantineReader.Skip], [topic.QuarantineReader.Source].
 	QuarantineReader = topic.QuarantineReader
 	// ReadRecord is a record and its offset.
+	//
+	// Methods: [topic.Record.Size].
 	ReadRecord = topic.ReadRecord
 	// AdoptConfig says what a directory without a marker is: see Adopt.
 	AdoptConfig = topic.AdoptConfig

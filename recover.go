@@ -21,6 +21,10 @@ type (
 	// Survey is what a stopped node's directory holds.
 	Survey = membership.Survey
 	// RecoveryPlan is what a forced recovery will do.
+	//
+	// Methods: [membership.RecoveryPlan.Check], [membership.RecoveryPlan.Command],
+	// [membership.RecoveryPlan.Of], [membership.RecoveryPlan.Partitions],
+	// [membership.RecoveryPlan.State].
 	RecoveryPlan = membership.RecoveryPlan
 	// RecoveryError: a forced recovery was refused, and nothing was changed.
 	RecoveryError = membership.RecoveryError

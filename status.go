@@ -10,6 +10,8 @@ import (
 type NodeID = storage.NodeID
 
 // ClusterID names a cluster, for all time.
+//
+// Methods: [storage.ClusterID.IsZero].
 type ClusterID = storage.ClusterID
 
 // GroupStatus is one replica's view of its raft group.

@@ -39,7 +39,7 @@
 //	              process, for a million records
 //	written/B     bytes that were written to files for a byte of the values. Each
 //	              of three nodes writes a record to its journal and to the
-//	              partition's log, so 6 is the floor. It is 9 until both files of
+//	              partition's log, so 6 is the floor. It is 9 until all three files of
 //	              a node's journal were filled once: they are made with zeros
 //	allocs        heap objects for a record, the load generator's included
 //	rec/batch     records that share a batch; a batch is an entry of raft's log

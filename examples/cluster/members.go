@@ -53,7 +53,7 @@ func runMembers(ctx context.Context, args []string, io console) error {
 }
 
 // unledHint says what to do about metadata without a leader.
-const unledHint = "Start the nodes of a majority of the voters. If they are lost for good see `cluster recover -h`, and \"When a majority is lost\" in the README"
+const unledHint = "Start the nodes of a majority of the voters. If they are lost for good see `cluster recover -h`, and \"Forced recovery\" in docs/recovery.md"
 
 // leaderPatience is how long a leader is looked for before a node is asked what it knows.
 const leaderPatience = 10 * time.Second

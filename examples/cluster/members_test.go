@@ -277,7 +277,7 @@ func TestMembersAPI(t *testing.T) {
 }
 
 // Forget asks for the replica that it is given, and says what came of it. Only a fake
-// has one: see TestAStrayIsForgotten of the root package for a real one.
+// has one: see TestAStrayIsForgotten in internal/e2e for a real one.
 func TestForget(t *testing.T) {
 	var asked string
 	node, _ := fake(t, func(w http.ResponseWriter, r *http.Request) {

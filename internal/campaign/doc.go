@@ -79,5 +79,5 @@
 //
 // A violation ends the campaign with status 1; the directories and the nodes'
 // logs stay. Kill -9 keeps what the operating system holds, so this shows
-// nothing of a power loss: see TestWholeClusterPowerLoss of the root package.
+// nothing of a power loss: see TestWholeClusterPowerLoss in internal/e2e.
 package main
