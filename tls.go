@@ -3,6 +3,7 @@ package stele
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/textfile"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -19,7 +20,11 @@ type TLSError = transport.TLSError
 // validateTrust checks what decides who may connect.
 func (c *Config) validateTrust() error {
 	if (c.ServerTLS == nil) != (c.ClientTLS == nil) {
-		return &ConfigError{"ServerTLS", c.ServerTLS, "set together with ClientTLS, or neither"}
+		value := "set" // never the tls.Config, which holds private keys
+		if c.ServerTLS == nil {
+			value = "unset"
+		}
+		return &ConfigError{"ServerTLS", value, "set together with ClientTLS, or neither"}
 	}
 	const none = "none beside Transport, which has its own ways"
 	switch n := len(c.Secret); {
@@ -37,6 +42,9 @@ func (c *Config) validateTrust() error {
 	for _, f := range []struct{ field, path string }{
 		{"TLS.CertFile", c.TLS.CertFile}, {"TLS.KeyFile", c.TLS.KeyFile}, {"TLS.CAFile", c.TLS.CAFile},
 	} {
+		if textfile.IsKeyMaterial(f.path) {
+			return &ConfigError{f.field, "(redacted)", "a file path, not the file's contents"}
+		}
 		if c.TLS.Load == nil && f.path == "" {
 			return &ConfigError{f.field, f.path, "a file, or TLS.Load"}
 		}

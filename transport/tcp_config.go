@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/textfile"
 )
 
 // DefaultDialTimeout bounds dialling with its handshakes.
@@ -209,6 +210,9 @@ func (c TCPConfig) validateTrust(bad func(field string, value any, want string) 
 		return bad("TLS", "set", "none beside ServerTLS and ClientTLS")
 	}
 	for _, f := range c.TLS.files() {
+		if textfile.IsKeyMaterial(f.path) {
+			return bad("TLS."+f.field, "(redacted)", "a file path, not the file's contents")
+		}
 		if c.TLS.Load != nil && f.path != "" {
 			return bad("TLS."+f.field, fmt.Sprintf("%q", f.path), "none beside Load")
 		}

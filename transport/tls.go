@@ -7,13 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/textfile"
 )
 
 // TLS is mutual TLS between the nodes of a cluster, version 1.3 or later: each
@@ -33,10 +34,13 @@ import (
 // certificate, one of another node, one that has expired) is logged as an error
 // once a minute, and what was there before stays in use. Connections live on
 // with what they were made with: to cut off who is no longer trusted, restart.
+//
+// A renewal is also rejected while it is not yet valid, if it lacks one of the
+// key usages, or if it no longer verifies against the node's own authorities.
 type TLS struct {
 	// CertFile and KeyFile are the node's certificate, with intermediates if
 	// there are any, and its key; CAFile has the certificates of the
-	// authorities that may sign those of peers. PEM.
+	// authorities that may sign those of peers. PEM, in UTF-8 or UTF-16.
 	CertFile, KeyFile, CAFile string
 	// Load replaces the files, for a host that has its certificates from
 	// elsewhere. It is called by one goroutine at a time, which waits for it;
@@ -139,11 +143,11 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 		if old != nil && slices.EqualFunc(old.cert.Certificate, c.cert.Certificate, bytes.Equal) && old.roots.Equal(c.roots) {
 			return old, nil
 		}
-		return c, k.check(c, "Load", "a function", name)
+		return c, k.check(c, old, "Load", "a function", name)
 	}
 	for i, f := range k.cfg.files() {
 		var err error
-		if c.files[i], err = os.ReadFile(f.path); err != nil {
+		if c.files[i], err = textfile.ReadPEM(f.path); err != nil {
 			return nil, &TLSError{f.field, f.path, err}
 		}
 	}
@@ -158,7 +162,7 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 	if !c.roots.AppendCertsFromPEM(c.files[2]) {
 		return nil, &TLSError{"CAFile", k.cfg.CAFile, errors.New("no certificate in it")}
 	}
-	return c, k.check(c, "CertFile", k.cfg.CertFile, name)
+	return c, k.check(c, old, "CertFile", k.cfg.CertFile, name)
 }
 
 type tlsFile struct{ field, path string }
@@ -181,8 +185,9 @@ func (k *keyring) ask() (cert tls.Certificate, roots *x509.CertPool, err error) 
 	return cert, roots, err
 }
 
-// check refuses a certificate with which no peer would accept this node.
-func (k *keyring) check(c *credentials, field, value, name string) error {
+// check refuses a certificate with which no peer would accept this node. old is
+// nil at startup.
+func (k *keyring) check(c, old *credentials, field, value, name string) error {
 	if c.cert.Leaf == nil { // a host's, or GODEBUG=x509keypairleaf=0
 		var err error
 		if c.cert.Leaf, err = x509.ParseCertificate(c.cert.Certificate[0]); err != nil {
@@ -194,6 +199,17 @@ func (k *keyring) check(c *credentials, field, value, name string) error {
 		return &TLSError{field, value, fmt.Errorf("the certificate is for the DNS names %q, want %q among them, the name of this node", leaf.DNSNames, name)}
 	case k.t.cfg.Clock.Now().After(leaf.NotAfter):
 		return &TLSError{field, value, fmt.Errorf("the certificate expired at %v", leaf.NotAfter)}
+	}
+	now := k.t.cfg.Clock.Now()
+	err := c.checkUsage()
+	if err == nil && old != nil {
+		err = c.checkRenewal(old, now)
+	}
+	if err != nil {
+		return &TLSError{field, value, err}
+	}
+	if from := c.cert.Leaf.NotBefore; now.Before(from) {
+		k.t.cfg.Logger.Warn("certificate is not valid yet; peers reject it until then", zap.Time("not_before", from))
 	}
 	return nil
 }

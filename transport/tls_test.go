@@ -36,7 +36,9 @@ func newAuthority(t *testing.T) *authority {
 
 func (a *authority) sign(t *testing.T, c *x509.Certificate, key *ecdsa.PrivateKey) *x509.Certificate {
 	c.SerialNumber = big.NewInt(1)
-	c.NotBefore = time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC) // before virtual time begins
+	if c.NotBefore.IsZero() {
+		c.NotBefore = time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC) // before virtual time begins
+	}
 	if c.NotAfter.IsZero() {
 		c.NotAfter = time.Date(2099, 1, 1, 0, 0, 0, 0, time.UTC)
 	}
