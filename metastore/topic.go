@@ -101,13 +101,13 @@ type TopicConfig struct {
 }
 
 // Retention says how much of each partition is kept. Records are removed when
-// either is passed; a zero value keeps all. They go in whole segments, oldest
-// first, and never those of the segment that is written to: a partition that is
-// written slowly keeps up to one segment (stele.Config.SegmentBytes) of older
-// records.
+// either is passed; a zero value keeps all. Records older than Age stop being
+// served within seconds, and their disk space is freed later. Bytes removes whole
+// segments (stele.Config.SegmentBytes), oldest first and never the active one; so
+// does Age below cluster version 4.
 type Retention struct {
-	// Age is how long records are kept at least, by the clocks of the leaders that
-	// appended them: 1 s to 100 years (of 365 days), in whole milliseconds; more
+	// Age is how long records are kept at least, by the clocks of a majority of
+	// the nodes: 1 s to 100 years (of 365 days), in whole milliseconds; more
 	// precise ones are rounded up. 0: for ever.
 	Age time.Duration
 	// Bytes is how much of a partition's log is kept at least, on each replica, in

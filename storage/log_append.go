@@ -60,7 +60,7 @@ func (w *writer) append(entries []LogEntry) error {
 			return err
 		}
 		size := int64(frameHeader + len(f.Payload))
-		if !w.pos.Exists || w.pos.SegBytes+size > w.log.logs.segmentSize {
+		if !w.pos.Exists || f.startsSegment(w.log.logs.segmentSize-w.pos.SegBytes) {
 			if err := w.flush(buf); err != nil {
 				return err
 			}

@@ -284,8 +284,14 @@ func (v *Verifier) repair(frames []byte) error {
 // Fits reports why frames do not continue what is before entry Next; nil: they do, so
 // that Repair would take the first of them.
 func (v *Verifier) Fits(frames []byte) error {
-	first, _, err := fitting(frames, v.log.group, v.at, math.MaxUint64, math.MaxInt64)
-	if err == nil && len(first) == 0 {
+	var err error
+	for rest, at := frames, v.at; len(rest) > 0 && err == nil; {
+		var segment []byte
+		at.pos = 0 // the frames may span segments
+		segment, at, err = fitting(rest, v.log.group, at, math.MaxUint64, math.MaxInt64)
+		rest = rest[len(segment):]
+	}
+	if len(frames) == 0 {
 		err = fmt.Errorf("no frame of entry %d", v.at.index)
 	}
 	if err != nil {
@@ -328,7 +334,7 @@ func fitting(b []byte, g GroupID, at waypoint, last Index, room int64) ([]byte, 
 		if err != nil {
 			return nil, at, err
 		}
-		if at.pos > 0 && at.pos+int64(frameHeader+size) > room {
+		if at.pos > 0 && f.startsSegment(room-at.pos) {
 			break
 		}
 		rest = rest[frameHeader+size:]

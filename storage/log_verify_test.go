@@ -36,6 +36,7 @@ func verify(t require.TestingT, l, other *storage.Log, chunk int) (damages int) 
 		if lo := v.Next(); lo <= last {
 			frames, _, err = other.Frames(lo, last+1, chunk, nil)
 			require.NoError(t, err)
+			require.NoError(t, v.Fits(frames))
 		}
 		require.NoError(t, v.Repair(frames), "%v", damage)
 	}
@@ -95,6 +96,11 @@ func damageFile(t require.TestingT, fs *simfs.FS, rng *rand.Rand, path string) s
 // it was from another replica's, which it is then to the byte, also after a crash.
 func TestVerifyRepairsWhateverIsDamaged(t *testing.T) {
 	entries := history(5, 300, 900)
+	for i := range entries {
+		if entries[i].Count == 0 && i%3 == 0 {
+			entries[i].Verdict = storage.VerdictBoundary
+		}
+	}
 	good := openLog(t, openStore(t, simfs.New(1)), emptyPosition())
 	require.NoError(t, good.Append(entries))
 	base := simfs.New(2)

@@ -32,8 +32,8 @@ import (
 // disk returns from another log would pass all other checks.
 //
 // Where a segment ends is a function of the entries and the segment size alone:
-// before the frame that would pass the size, never empty. So the segments of
-// two replicas can be compared byte by byte.
+// before the frame that would pass the size or that has VerdictBoundary, never
+// empty. So the segments of two replicas can be compared byte by byte.
 //
 // Beside a segment lies an index of waypoints (.idx) that is only ever a hint:
 // it is not synced and not missed. Each record is one place where a frame
@@ -84,12 +84,18 @@ type FrameView struct {
 // NextOffset is the offset behind the frame.
 func (f *FrameView) NextOffset() Offset { return f.BaseOffset + Offset(f.Count) }
 
+// startsSegment reports whether f must start a new segment when the current one
+// has room bytes left.
+func (f *FrameView) startsSegment(room int64) bool {
+	return f.Verdict == VerdictBoundary || int64(frameHeader+len(f.Payload)) > room
+}
+
 // checkShape refuses what no state machine decides and no disk should hold.
 func (f *FrameView) checkShape() error {
 	switch {
 	case f.Kind > EntryConfChangeV2:
 		return fmt.Errorf("entry kind %d", f.Kind)
-	case f.Verdict < VerdictData || f.Verdict > VerdictControl:
+	case f.Verdict < VerdictData || f.Verdict > VerdictBoundary:
 		return fmt.Errorf("verdict %d", f.Verdict)
 	case (f.Verdict == VerdictData) != (f.Count > 0):
 		return fmt.Errorf("verdict %d with %d offsets", f.Verdict, f.Count)

@@ -148,6 +148,7 @@ const (
 	VerdictConfig    Verdict = 4
 	VerdictRefused   Verdict = 5 // refused at apply (other incarnation, sealed, out of order): no offsets
 	VerdictControl   Verdict = 6 // the state machine's own entry (seal): no offsets
+	VerdictBoundary  Verdict = 7 // like VerdictControl, and the entry starts a new segment
 )
 
 // LogEntry is one committed entry as a partition log holds it.

@@ -84,7 +84,7 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 // applied as that topic's. What was refused may well be another life's.
 func tellsIncarnation(f *storage.FrameView, inc storage.Incarnation) (told bool, err error) {
 	switch f.Verdict {
-	case storage.VerdictData, storage.VerdictDuplicate, storage.VerdictControl:
+	case storage.VerdictData, storage.VerdictDuplicate, storage.VerdictControl, storage.VerdictBoundary:
 	default:
 		return false, nil
 	}
@@ -92,7 +92,7 @@ func tellsIncarnation(f *storage.FrameView, inc storage.Incarnation) (told bool,
 	switch {
 	case err != nil:
 		return false, err
-	case len(rest) > 0 || (b.Kind() == KindData) != (f.Verdict != storage.VerdictControl) || f.Verdict == storage.VerdictData && b.Count() != f.Count:
+	case len(rest) > 0 || (b.Kind() == KindData) != (f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate) || f.Verdict == storage.VerdictData && b.Count() != f.Count:
 		return false, corrupt("%d records of kind %d and %d bytes more, in a frame of %d", b.Count(), b.Kind(), len(rest), f.Count)
 	case b.Incarnation() != inc:
 		return false, fmt.Errorf("topic: its batch is of incarnation %v", b.Incarnation())

@@ -73,6 +73,8 @@ func (b Batch) checkHeader() error {
 		return nil
 	case b.Kind() == KindRetire, b.Kind() == KindRestore:
 		return b.checkClosing()
+	case b.Kind() == KindExpire, b.Kind() == KindRewind:
+		return b.checkTimeEntry()
 	case b.Kind() != KindData:
 		return corrupt("unknown kind %d", b.Kind())
 	case b.Codec() > newestCodec:
@@ -170,5 +172,5 @@ func isEssential(entry []byte) bool {
 		return false
 	}
 	kind := Kind(entry[offKind])
-	return kind == KindSeal || kind == KindRetire || kind == KindLogStart
+	return kind == KindSeal || kind == KindRetire || kind == KindLogStart || kind == KindExpire || kind == KindRewind
 }

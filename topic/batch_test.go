@@ -443,6 +443,8 @@ func FuzzBatch(f *testing.F) {
 		f.Add(encode(topic.BatchInfo{Codec: codec}, someTime, make([]topic.Record, 100)...))
 	}
 	f.Add(topic.NewSeal(someIncarnation, someTime))
+	spoil(f, topic.NewExpire(someIncarnation, 9, true, someTime))
+	spoil(f, topic.NewRewind(someIncarnation, true, someTime))
 	spoil(f, topic.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 9}, someTime))
 	spoil(f, topic.NewClosing(topic.KindRetire, someIncarnation, 3, someTime))
 	spoil(f, topic.NewClosing(topic.KindRestore, someIncarnation, 3, someTime))

@@ -36,7 +36,8 @@ type proposer interface {
 //   - Closed batches are proposed in the order in which they were closed, up
 //     to a number and a size at once; whoever proposes encodes them.
 //   - Their append stamps never step back: an entry that would be stamped before
-//     what was applied, or proposed, gets that stamp.
+//     what was applied, or proposed, gets that stamp. The exception is a rewind;
+//     later entries wait for it, or they would inherit the stamp it corrects.
 //
 // The naive way, a batch per call, costs a raft entry per record; two open
 // anonymous batches at once were measured to gain nothing.
@@ -56,17 +57,18 @@ type batcher struct {
 
 	mu struct {
 		sync.Mutex
-		group    proposer // nil: not bound yet
-		open     *BatchBuilder
-		joined   []joined // calls in the open batch
-		openSize int      // their bytes
-		queue    []*entry // closed, not proposed yet
-		bytes    int      // of records that wait for an answer
-		inFlight int      // entries proposed and not answered
-		flying   int      // their bytes
-		shared   int      // anonymous batches of callers, closed and not answered
-		busy     bool     // somebody is proposing
-		closed   bool
+		group     proposer // nil: not bound yet
+		open      *BatchBuilder
+		joined    []joined // calls in the open batch
+		openSize  int      // their bytes
+		queue     []*entry // closed, not proposed yet
+		bytes     int      // of records that wait for an answer
+		inFlight  int      // entries proposed and not answered
+		flying    int      // their bytes
+		shared    int      // anonymous batches of callers, closed and not answered
+		busy      bool     // somebody is proposing
+		rewinding bool     // the last entry proposed is a rewind
+		closed    bool
 	}
 }
 
@@ -230,11 +232,19 @@ func (b *batcher) proposeAndUnlock() {
 		e := b.mu.queue[0]
 		b.mu.queue[0] = nil
 		b.mu.queue = b.mu.queue[1:]
+		if b.mu.inFlight == 0 {
+			b.proposed = 0 // latest covers what was appended, and may have been rewound
+		}
+		rewind := e.builder == nil && Batch{e.data}.Kind() == KindRewind
+		b.mu.rewinding = rewind
 		b.mu.inFlight++
 		b.mu.flying += e.size
 		group := b.mu.group
 		b.mu.Unlock()
 		b.proposed = max(b.proposed, b.latest.Load())
+		if rewind {
+			b.proposed = b.clock.Now().UnixMilli()
+		}
 		if e.builder != nil {
 			e.builder.stamp = max(e.builder.stamp, b.proposed)
 			e.data = e.builder.Build(BatchInfo{Incarnation: b.incarnation, Codec: b.codec})
@@ -252,7 +262,7 @@ func (b *batcher) proposeAndUnlock() {
 }
 
 func (b *batcher) mayFlyLocked(e *entry) bool {
-	return b.mu.inFlight == 0 || b.mu.inFlight < b.maxInFlight && b.mu.flying+e.size <= b.maxFlying
+	return b.mu.inFlight == 0 || !b.mu.rewinding && b.mu.inFlight < b.maxInFlight && b.mu.flying+e.size <= b.maxFlying
 }
 
 // proposed is called by the group when the outcome of an entry is known.

@@ -64,6 +64,17 @@ var (
 	ErrLetGo  = errLetGo
 )
 
+// Constructors of the entries of cluster version 4.
+var (
+	NewExpire = newExpire
+	NewRewind = newRewind
+)
+
+// Enqueue proposes a control entry.
+func (p *Partition) Enqueue(entry []byte) error {
+	return p.batches.enqueue(entry, len(entry), joined{done: func(Ack) {}})
+}
+
 // NewLogStart returns a log start.
 func NewLogStart(incarnation storage.Incarnation, start storage.LogStart, now time.Time) []byte {
 	return newLogStart(incarnation, start, now)

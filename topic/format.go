@@ -9,7 +9,8 @@ package topic
 //	     8    4  length             of the whole batch, in bytes
 //	    12    4  crc32c             of [8, 12) and [16, length): the base offset is outside
 //	    16    1  format             1
-//	    17    1  kind               1 data, 2 seal, 3 log start, 4 retire, 5 restore
+//	    17    1  kind               1 data, 2 seal, 3 log start, 4 retire, 5 restore,
+//	                                6 expire, 7 rewind
 //	    18    1  codec              of the records: 0 none, 1 s2 block, 2 zstd frame, with a
 //	                                window of at most 1 MiB
 //	    19    1  0
@@ -19,7 +20,7 @@ package topic
 //	    36    4  records size       in bytes, decompressed
 //	    40    8  first sequence     of the producer in this partition and epoch
 //	    48    8  append stamp       the leader's clock, ms since 1970 UTC; not before
-//	                                that of the batch before it
+//	                                that of the batch before it, unless a rewind is between
 //	    56    8  max timestamp      of its records, ms since 1970 UTC
 //	    64   16  incarnation        of the topic
 //	    80       records            as the codec left them
@@ -34,6 +35,15 @@ package topic
 // So are a retire and a restore; behind the header of theirs:
 //
 //	80    8  deletion           its number, not 0
+//
+// Expire and rewind need cluster version 4 and have no records. An expire has:
+//
+//	80    1  roll               1 if the entry starts a new segment, else 0
+//	81    8  first offset       that has not expired
+//
+// A rewind sets the append time back to its own append stamp, and has:
+//
+//	80    1  provisional        1 if no second clock confirmed the time, else 0
 //
 // A kind or a format that a build does not know, under a checksum that is right,
 // was written by a newer one: the replica stops, since the others decide
@@ -81,6 +91,11 @@ const (
 	offDeletion = 80
 	closingSize = 88
 
+	offFlag         = 80
+	offExpireOffset = 81
+	expireSize      = 89
+	rewindSize      = 81
+
 	batchFormat = 1
 
 	// minRecordSize is a record without key, value and headers.
@@ -108,7 +123,12 @@ const (
 	KindRetire  Kind = 4
 	KindRestore Kind = 5
 
-	newestKind = KindRestore
+	// KindExpire stops the records below an offset from being served.
+	KindExpire Kind = 6
+	// KindRewind sets back an append time that is in the future.
+	KindRewind Kind = 7
+
+	newestKind = KindRewind
 )
 
 // Codec is how the records of a batch are compressed. The values are on disk.

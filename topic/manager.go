@@ -225,6 +225,8 @@ type Manager struct {
 	stocked  chan struct{} // closed when the reconciler has taken stock
 	led      beacon        // a replica began to lead, or its group's configuration changed
 	stats    counters
+	// stampClock is the clock of the partitions.
+	stampClock clusterClock
 	// suspected has what reads met; the scrubber looks at it.
 	suspected   suspects
 	metadataLog metadataLog
@@ -263,6 +265,7 @@ func Open(cfg Config) (*Manager, error) {
 		fillIn:  &pacer{clock: cfg.Clock, rate: cfg.FillBytesPerSecond},
 		fillOut: &pacer{clock: cfg.Clock, rate: cfg.FillBytesPerSecond},
 	}
+	m.stampClock.Clock = cfg.Clock
 	m.life, m.stop = context.WithCancel(context.Background())
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
@@ -387,7 +390,7 @@ func (m *Manager) Status() []PartitionStatus {
 		if r := m.replica(at); r != nil {
 			s.Role, s.Term = r.lead.Load().role, r.lead.Load().term
 			s.Leader, _ = r.leader()
-			s.Start = r.group.Log().StartOffset()
+			s.Start = r.part.knownStart()
 			hw, err := r.part.HighWatermark()
 			s.HighWatermark, s.Readable = hw, err == nil
 			r.followers(&s)

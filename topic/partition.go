@@ -3,6 +3,7 @@ package topic
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
@@ -92,6 +93,9 @@ type Partition struct {
 	cfg     PartitionConfig
 	batches batcher
 	applied applier
+	expiry  expiryState
+
+	published atomic.Pointer[timeline] // nil until applied or read from the log
 
 	bound  chan struct{} // closed by Bind: group is set
 	closed chan struct{} // closed by Close

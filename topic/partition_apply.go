@@ -83,7 +83,7 @@ func (a *applier) apply(index storage.Index, kind storage.EntryKind, data []byte
 	}
 	// What goes is not to be needed to make the state again: it is written aside
 	// as of the very entry that says so, whatever the log begins with here.
-	if a.since >= a.every || d.start.Index != 0 {
+	if a.since >= a.every || d.start.Index != 0 || d.snapshot {
 		a.snapshot, a.snapshotIndex = a.state.appendSnapshot(nil), index
 		a.restart(len(a.snapshot))
 	}
@@ -108,6 +108,7 @@ func (p *Partition) Applied(storage.Index) {
 		return
 	}
 	p.mu.Lock()
+	p.publishTimeline(a.state.timeline)
 	p.mu.hw = a.state.next
 	p.wakeLocked()
 	p.mu.Unlock()

@@ -103,14 +103,16 @@ func (p *Partition) fetchError(err error, from, hw storage.Offset) error {
 	return raftlog.Retry(fmt.Errorf("topic: read %s/%d here: %w", p.cfg.Topic, p.cfg.Partition, err))
 }
 
-// bounds returns the first offset that the log holds and the high watermark. In
+// bounds returns the first offset that is served and the high watermark. In
 // this order: the log begins later only once its records were shown.
 func (p *Partition) bounds() (start, hw storage.Offset, err error) {
 	p.mu.Lock()
-	bound := p.mu.isBound
+	bound := p.mu.isBound && !p.mu.isClosed
 	p.mu.Unlock()
 	if bound {
-		start = p.group.Log().StartOffset()
+		if start, err = p.firstOffset(); err != nil {
+			return 0, 0, err
+		}
 	}
 	hw, err = p.HighWatermark()
 	return start, hw, err

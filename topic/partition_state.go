@@ -13,21 +13,24 @@ import (
 //     where none begins the log later either: what is deleted with a grace is kept.
 //   - The append stamps of entries with VerdictData never step back, whichever
 //     leaders' clocks they are of, so that an offset can be found by its stamp.
+//     The exceptions are the corrections in the timeline.
 type partitionState struct {
 	incarnation storage.Incarnation
 	index       storage.Index  // of the last entry
 	next        storage.Offset // that the next record gets
 	closing     closing
 	producers   *Producers
+	timeline    timeline
 }
 
 // decision is what applying an entry decided.
 type decision struct {
-	verdict storage.Verdict
-	base    storage.Offset // of the records; of a duplicate, those of the first time
-	count   uint32
-	err     error            // why it was refused
-	start   storage.LogStart // of a log start: what the log begins with from now on
+	verdict  storage.Verdict
+	base     storage.Offset // of the records; of a duplicate, those of the first time
+	count    uint32
+	err      error            // why it was refused
+	start    storage.LogStart // of a log start: what the log begins with from now on
+	snapshot bool             // a side file must be written at this entry
 }
 
 func newPartitionState(incarnation storage.Incarnation) *partitionState {
@@ -59,6 +62,10 @@ func (s *partitionState) apply(index storage.Index, kind storage.EntryKind, data
 		return s.applyStart(b.LogStart())
 	case b.Kind() == KindRetire, b.Kind() == KindRestore:
 		return s.applyClosing(b)
+	case b.Kind() == KindExpire:
+		return s.applyExpire(b)
+	case b.Kind() == KindRewind:
+		return s.applyRewind(b)
 	}
 	if err := s.closing.refuses(); err != nil {
 		return s.refuse(err)
@@ -92,6 +99,9 @@ func (s *partitionState) applyStart(start storage.LogStart) decision {
 	}
 	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
 		return s.refuse(err)
+	}
+	if !s.timeline.isZero() { // a zero timeline keeps the side file in its older format
+		s.timeline.advance(start.Offset)
 	}
 	return decision{verdict: storage.VerdictControl, base: s.next, start: start}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // A partition is searched for a time by the append stamps of its batches, which
-// never step back (see partitionState): by halves, over the offsets that can be
+// are sorted between corrections: by halves, over the offsets that can be
 // read, as one searches a sorted slice. There is no index of times, and so
 // nothing to keep, to rebuild or to read at opening; a search reads one frame for
 // each half, log2 of the number of batches of them. Record timestamps are
@@ -60,11 +60,18 @@ func firstData(frames []storage.FrameView) *storage.FrameView {
 // since fills in the first offset that was appended at the stamp or later, of
 // what a replica shows: its end if there is none.
 func (r *replica) since(o *offsets, stamp int64) error {
-	at, err := r.part.offsetSince(stamp, o.start, o.end)
+	t, err := r.part.timeline()
+	if err != nil {
+		return r.part.fetchError(err, o.start, o.end)
+	}
+	// A single clock that reaches the stamps it corrected may have been behind.
+	now := r.part.cfg.Clock.Now().UnixMilli()
+	trusted := func(c correction) bool { return !c.provisional || now < c.from }
+	at, err := t.search(stamp, o.start, o.end, trusted, r.part.offsetSince)
 	var gone *OutOfRangeError
 	if errors.As(err, &gone) { // removed since, and so is all before it
-		o.start = min(r.group.Log().StartOffset(), o.end)
-		at, err = r.part.offsetSince(stamp, o.start, o.end)
+		o.start = min(r.part.knownStart(), o.end)
+		at, err = t.search(stamp, o.start, o.end, trusted, r.part.offsetSince)
 	}
 	o.at = at
 	return err

@@ -103,6 +103,15 @@ func (p *Producers) Advance(stamp int64) {
 	}
 }
 
+// Rewind applies a KindRewind batch: it sets the time back to stamp, in Unix
+// milliseconds, so that producers expire again. A later stamp has no effect.
+func (p *Producers) Rewind(stamp int64) {
+	p.now = min(p.now, max(stamp, 0))
+	for x := p.newest; x != nil && x.lastAppend > p.now; x = x.older {
+		x.lastAppend = p.now
+	}
+}
+
 // Check decides about a batch of count records: append it (duplicate false,
 // then call Appended), it is a duplicate of the batch at base, or it is
 // refused with err. It changes nothing.

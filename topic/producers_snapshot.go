@@ -12,13 +12,19 @@ import (
 // The producer state as a side file of the partition log holds it. The file
 // speaks of the log exactly up to an index; storage checks its checksum.
 //
-//	byte     format               1, or 2
+//	byte     format               1, 2 or 3
 //	uvarint  index                of the last entry that is in it
 //	uvarint  next offset          of the partition
 //	byte     sealed               0 or 1
-//	uvarint  last deletion        with a grace, that the partition heard of: not 0; of
-//	                              format 2 alone
-//	byte     open                 1: that one was taken back, else 0; of format 2 alone
+//	uvarint  last deletion        with a grace, that the partition heard of; from
+//	                              format 2, where it is not 0
+//	byte     open                 1: that one was taken back, else 0; from format 2
+//	uvarint  first offset         that has not expired; format 3
+//	uvarint  number of corrections (format 3), and for each, oldest first
+//	           uvarint  end offset
+//	           uvarint  append time before, ms
+//	           uvarint  append time after, ms
+//	           byte     provisional, 0 or 1
 //	uvarint  latest append stamp  ms
 //	uvarint  highest forgotten producer id
 //	uvarint  highest forgotten producer epoch
@@ -31,8 +37,9 @@ import (
 //	                      uvarint  count
 //	                      uvarint  base offset
 const (
-	snapshotFormat  = 1
-	snapshotRetired = 2 // of a partition that was once closed for a deletion with a grace
+	snapshotFormat   = 1
+	snapshotRetired  = 2 // of a partition that was once closed for a deletion with a grace
+	snapshotTimeline = 3 // of a partition with a non-zero timeline; cluster version 4
 
 	// minProducerSize is a producer with one batch, in bytes.
 	minProducerSize = 7
@@ -46,12 +53,18 @@ func (s *partitionState) appendSnapshot(buf []byte) []byte {
 	if s.closing.last > 0 {
 		format = snapshotRetired
 	}
+	if !s.timeline.isZero() {
+		format = snapshotTimeline
+	}
 	buf = append(buf, format)
 	buf = binary.AppendUvarint(buf, uint64(s.index))
 	buf = binary.AppendUvarint(buf, uint64(s.next))
 	buf = appendFlag(buf, s.closing.sealed)
-	if format == snapshotRetired {
+	if format >= snapshotRetired {
 		buf = appendFlag(binary.AppendUvarint(buf, s.closing.last), s.closing.open)
+	}
+	if format == snapshotTimeline {
+		buf = s.timeline.append(buf)
 	}
 	p := s.producers
 	buf = binary.AppendUvarint(buf, uint64(p.now))
@@ -81,7 +94,7 @@ func appendFlag(buf []byte, is bool) []byte {
 
 // readSnapshot decodes a state of the given incarnation.
 func readSnapshot(data []byte, incarnation storage.Incarnation) (*partitionState, error) {
-	if len(data) == 0 || data[0] != snapshotFormat && data[0] != snapshotRetired {
+	if len(data) == 0 || data[0] < snapshotFormat || data[0] > snapshotTimeline {
 		return nil, fmt.Errorf("%w: unknown format", errCorruptSnapshot)
 	}
 	c := cursor{in: data[1:]}
@@ -89,10 +102,13 @@ func readSnapshot(data []byte, incarnation storage.Incarnation) (*partitionState
 	s.index = storage.Index(c.uvarint())
 	s.next = c.offset()
 	s.closing.sealed = c.upTo(1) == 1
-	if data[0] == snapshotRetired {
+	if data[0] >= snapshotRetired {
 		s.closing.last = c.uvarint()
 		s.closing.open = c.upTo(1) == 1
-		c.bad = c.bad || s.closing.last == 0
+		c.bad = c.bad || s.closing.last == 0 && (data[0] == snapshotRetired || s.closing.open)
+	}
+	if data[0] == snapshotTimeline {
+		s.timeline = c.timeline(s.next)
 	}
 	s.producers.now = int64(c.upTo(math.MaxInt64))
 	s.producers.forgottenID = ProducerID(c.uvarint())

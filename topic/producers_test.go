@@ -373,6 +373,7 @@ func FuzzSnapshot(f *testing.F) {
 		m.send(i%4, 0, i/4, 1)
 	}
 	spoil(f, m.state.Snapshot())
+	spoil(f, rewoundMachine().state.Snapshot())
 	f.Fuzz(func(t *testing.T, data []byte) {
 		state, err := topic.ReadSnapshot(data, someIncarnation)
 		if err != nil {

@@ -274,7 +274,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	r := &replica{address: addressOf(a), name: a.Topic.Name, id: a.Replica}
 	part, err := NewPartition(PartitionConfig{
 		Topic: a.Topic.Name, Partition: a.Partition.Index, Incarnation: a.Topic.Incarnation,
-		MaxPendingBytes: rc.cfg.MaxPendingBytes, Clock: rc.cfg.Clock, Builders: &rc.builders,
+		MaxPendingBytes: rc.cfg.MaxPendingBytes, Clock: &rc.stampClock, Builders: &rc.builders,
 		OnLogStart: func(start storage.LogStart, bytes int64) { rc.noteLogStart(r, start, bytes) },
 	})
 	if err != nil {

@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -50,6 +51,7 @@ type retainer struct {
 	waiting time.Time            // since when files wait to be removed, or since the journal was asked; zero: none do
 	bytes   int64                // that waited when it was asked
 	asked   int                  // how often in vain: a replica that has failed may keep what it let go
+	repaid  time.Time            // when past requests will average one per freeEvery
 }
 
 // clockWord is how far a node's clock was ahead of this one's, and when it said so.
@@ -70,12 +72,17 @@ func (rt *retainer) run() {
 	case <-rt.life.Done():
 		return
 	}
-	ticker := rt.cfg.Clock.NewTicker(retainEvery)
+	ticker := rt.cfg.Clock.NewTicker(expireEvery)
 	defer ticker.Stop()
-	for {
+	if rt.cfg.Meta.ClusterVersion() >= versionOfExpiry {
+		_, _ = rt.syncClock() // ahead of the first stamps; each pass retries and reports
+	}
+	for tick := time.Duration(1); ; tick++ {
 		select {
 		case <-ticker.C():
-			rt.pass()
+			if full := tick%(retainEvery/expireEvery) == 0; full || rt.cfg.Meta.ClusterVersion() >= versionOfExpiry {
+				rt.pass(full)
+			}
 			rt.free()
 		case <-rt.life.Done():
 			return
@@ -83,30 +90,81 @@ func (rt *retainer) run() {
 	}
 }
 
+// retentionPass is the state of one pass over the replicas.
+type retentionPass struct {
+	full     bool // whole segments are checked too
+	expires  bool // the cluster has versionOfExpiry
+	clocks   *clockReading
+	clockErr error // why clocks is nil although expires is set
+	seen     map[segmentKey]int64
+}
+
 // pass looks at every partition that this node leads.
-func (rt *retainer) pass() {
+func (rt *retainer) pass(full bool) {
+	p := retentionPass{full: full, expires: rt.cfg.Meta.ClusterVersion() >= versionOfExpiry, seen: map[segmentKey]int64{}}
+	if p.expires {
+		p.clocks, p.clockErr = rt.syncClock()
+	}
 	ctx, cancel := within(rt.life, rt.cfg.Clock, retainEvery)
 	defer cancel()
-	seen := map[segmentKey]int64{}
 	var asked sync.WaitGroup
+	inspected := 0
 	for _, r := range rt.allReplicas() {
+		if rt.life.Err() != nil {
+			break
+		}
 		t, err := rt.cfg.Meta.TopicByIncarnation(r.incarnation)
-		if err != nil || t.State != metastore.TopicActive || t.Config.Retention.IsZero() || r.lead.Load().role != raftlog.RoleLeaderActive {
+		leads := err == nil && t.State == metastore.TopicActive && r.lead.Load().role == raftlog.RoleLeaderActive
+		unread := !r.part.expiry.inspected && r.part.batches.latest.Load() == 0
+		if p.expires && unread && (leads || t.Config.Retention.Age > 0) && inspected < inspectPerPass {
+			inspected++
+			r.part.inspect()
+		}
+		if !leads {
 			r.retains.Store(nil)
 			continue
 		}
-		start, why, err := rt.due(ctx, r, t.Config.Retention, seen)
+		entries, why := rt.entriesDue(ctx, r, t.Config.Retention, &p)
+		if why != "" || full {
+			r.noteRetention(why)
+		}
+		for _, entry := range entries {
+			asked.Go(func() { rt.propose(ctx, r, entry) })
+		}
+	}
+	rt.stamps = p.seen
+	asked.Wait()
+}
+
+// entriesDue returns the entries that a leader should propose, in any order, and
+// the reason if retention is held up.
+func (rt *retainer) entriesDue(ctx context.Context, r *replica, keep metastore.Retention, p *retentionPass) (entries [][]byte, why string) {
+	add := func(entry []byte, err error) {
+		if entry != nil {
+			entries = append(entries, entry)
+		}
 		if err != nil {
 			why = err.Error()
 		}
-		r.noteRetention(why)
-		if err != nil || start.Index == 0 {
-			continue
-		}
-		asked.Go(func() { rt.raise(ctx, r, start) })
 	}
-	rt.stamps = seen
-	asked.Wait()
+	now := monotonicNow()
+	if p.clocks != nil {
+		add(r.part.rewindDue(p.clocks, now))
+		add(r.part.expireDue(keep.Age, p.clocks, now))
+	} else if keep.Age > 0 {
+		add(nil, p.clockErr)
+	}
+	if p.expires {
+		keep.Age = 0 // segments follow the expired records
+	}
+	if p.full && (!keep.IsZero() || r.part.knownStart() > r.group.Log().StartOffset()) {
+		start, doubt, err := rt.due(ctx, r, keep, p.seen)
+		why = cmp.Or(doubt, why)
+		if add(nil, err); err == nil && start.Index != 0 {
+			add(newLogStart(r.incarnation, start, rt.stampClock.Now()), nil)
+		}
+	}
+	return entries, why
 }
 
 // allReplicas returns the open replicas.
@@ -151,7 +209,7 @@ func (rt *retainer) due(ctx context.Context, r *replica, keep metastore.Retentio
 	if err != nil {
 		return start, "", err
 	}
-	n := keptBytes(segments, keep.Bytes)
+	n := max(keptBytes(segments, keep.Bytes), expiredSegments(segments, r.part.knownStart()))
 	if keep.Age > 0 {
 		now := rt.cfg.Clock.Now()
 		old := passed(segments, now.Add(-keep.Age).UnixMilli(), func(i int) (int64, bool) {
@@ -181,15 +239,18 @@ func (rt *retainer) due(ctx context.Context, r *replica, keep metastore.Retentio
 	return start, why, err
 }
 
-// raise proposes a log start and waits for what becomes of it.
-func (rt *retainer) raise(ctx context.Context, r *replica, start storage.LogStart) {
-	done := make(chan error, 1)
-	err := r.part.SetLogStart(start, func(err error) { done <- err })
+// propose proposes a control entry and waits for the outcome.
+func (rt *retainer) propose(ctx context.Context, r *replica, entry []byte) {
+	done, rewind := make(chan error, 1), Batch{entry}.Kind() == KindRewind
+	err := r.part.batches.enqueue(entry, len(entry), joined{done: func(a Ack) { done <- a.Err }})
 	if err == nil {
 		err = rt.reopen(r, await(ctx, done))
 	}
 	if err != nil && rt.life.Err() == nil {
-		rt.logOf(r).Debug("a partition does not begin later yet; it is tried again", zap.Error(err))
+		rt.logOf(r).Debug("retention entry failed and will be retried", zap.Error(err))
+	}
+	if err == nil && rewind {
+		rt.logOf(r).Warn("corrected append times that were in the future; check the clocks of the nodes")
 	}
 }
 
@@ -266,7 +327,7 @@ func decodeClock(resp []byte) (time.Time, error) {
 
 // free asks the journal for a new generation as long as files wait to be removed.
 func (rt *retainer) free() {
-	now := rt.cfg.Clock.Now()
+	now := monotonicNow()
 	bytes := rt.cfg.Store.TrimmedBytes()
 	if bytes != rt.bytes {
 		rt.bytes, rt.asked = bytes, 0
@@ -276,7 +337,8 @@ func (rt *retainer) free() {
 		rt.waiting = time.Time{}
 	case rt.waiting.IsZero():
 		rt.waiting = now
-	case now.Sub(rt.waiting) >= freeAfter && rt.asked < askAtMost:
+	case now.Sub(rt.waiting) >= freeAfter && rt.asked < askAtMost && rt.repaid.Sub(now) <= (askAtMost-1)*freeEvery:
+		rt.repaid = now.Add(max(rt.repaid.Sub(now), 0) + freeEvery)
 		rt.waiting, rt.asked = now, rt.asked+1
 		rt.cfg.Host.CutJournal()
 	}

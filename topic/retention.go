@@ -49,7 +49,7 @@ import (
 //     below the commit index. A follower that lacks what the leader has removed is
 //     filled anew, as one is that a move brings.
 //
-// An idle node writes no checkpoints. So where bytes have waited for a minute the
+// An idle node writes no checkpoints. So where bytes have waited for freeAfter the
 // journal is asked to begin a new generation, twice at most.
 //
 // # What readers see
@@ -60,7 +60,9 @@ import (
 // FromTime there at the earliest. A replica that has not applied a log start yet
 // may show what others have removed.
 //
-// # Age, and clocks
+// # Age below cluster version 4
+//
+// From version 4, expiry.go replaces this section.
 //
 // A segment's age is that of its last record, by its append stamp: the clock of the
 // leader that appended it, which never steps back along a partition. (What
@@ -85,7 +87,10 @@ const (
 	clockGood = time.Minute
 	// freeAfter is how long files that are not needed any more wait for the journal's
 	// own pace.
-	freeAfter = time.Minute
+	freeAfter = 3 * time.Second
+	// freeEvery limits requests for a checkpoint to one per interval on average, in
+	// bursts of up to askAtMost.
+	freeEvery = time.Minute
 	// askAtMost is how often the journal is asked for the same bytes. Twice is
 	// enough, unless a checkpoint fails.
 	askAtMost = 4

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/binary"
 	"fmt"
 
 	"github.com/stelelog/stele/storage"
@@ -34,6 +35,15 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 	case topic.KindLogStart:
 		start := b.LogStart()
 		fits = start.Index < r.index && start.Offset <= r.next && (r.sealed || !r.closed())
+	case topic.KindExpire:
+		body := b.Bytes()[80:] // a roll flag and an offset follow the batch header
+		fits = binary.LittleEndian.Uint64(body[1:]) <= uint64(r.next) && (r.sealed || !r.closed())
+		if fits && body[0] == 1 {
+			return storage.VerdictBoundary
+		}
+	case topic.KindRewind:
+		r.latest = min(r.latest, max(b.Stamp(), 0))
+		r.producers.Rewind(b.Stamp())
 	case topic.KindRetire:
 		if fits = n() > r.deletion || n() == r.deletion && !r.restored; fits {
 			r.deletion, r.restored = n(), false

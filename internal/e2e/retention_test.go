@@ -34,6 +34,9 @@ func TestTopicsKeepWhatTheyAreTold(t *testing.T) {
 		require.NoError(t, err)
 		defer p.Close(t.Context())
 		for i := range 60 {
+			if i == 57 {
+				c.Sleep(age / 2) // the last records outlive the others
+			}
 			_, err := p.Produce(t.Context(), "orders", stele.Record{Value: fmt.Appendf(nil, "%d %s", i, bytes.Repeat([]byte("."), 10_000))})
 			require.NoError(t, err)
 		}
@@ -45,16 +48,19 @@ func TestTopicsKeepWhatTheyAreTold(t *testing.T) {
 			}
 			return stele.PartitionStatus{}
 		}
-		c.Sleep(age / 2)
 		for i := range 3 {
 			require.Zero(t, orders(i).Start, "not before")
 			require.Greater(t, len(segmentsOf(c, i, "orders")), 5)
 		}
 		c.Eventually(func() bool { return orders(0).Start > 0 && orders(1).Start > 0 && orders(2).Start > 0 }, "what is older goes")
+		_, err = c.Node(0).SetRetention(t.Context(), "orders", stele.Retention{Age: time.Hour})
+		require.NoError(t, err)
+		c.Sleep(12 * time.Second)
 		start := orders(0).Start
+		require.EqualValues(t, 57, start)
 		check := func(i int) {
 			t.Helper()
-			c.Eventually(func() bool { return orders(i).Readable }, "it can be read")
+			c.Eventually(func() bool { return orders(i).Readable && orders(i).Start >= start }, "it can be read")
 			require.Equal(t, start, orders(i).Start)
 			require.Less(t, orders(i).LogBytes, int64(64<<10))
 			_, err := c.Node(i).NewReader(t.Context(), stele.TopicPartition{Topic: "orders"}, stele.FromOffset(0))
@@ -80,7 +86,7 @@ func TestTopicsKeepWhatTheyAreTold(t *testing.T) {
 		require.Positive(t, gathered(t, registry, "stele_removed_bytes_total"))
 		c.Sleep(3 * time.Minute)
 		for i := range 3 {
-			require.Len(t, segmentsOf(c, i, "orders"), 1)
+			require.Len(t, segmentsOf(c, i, "orders"), 2, "the one with the last records, and the one that expiry started")
 		}
 		require.Zero(t, gathered(t, registry, "stele_removing_bytes"))
 

@@ -1,0 +1,160 @@
+package topic
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+)
+
+// From cluster version 4, a leader enforces Retention.Age with three entries:
+//
+//	expire      records below an offset are no longer served; may start a segment
+//	log start   segments that hold only expired records are removed
+//	rewind      the append time is in the future and is set back
+//
+// Replicas apply them without reading a clock. Each needs a record to act on, so a
+// partition whose records have all expired writes nothing more.
+//
+// The active segment is rolled when its first record has expired, at most once per
+// rollEvery. A slowly written partition therefore keeps about two segments, each
+// spanning the longer of Age and rollEvery.
+//
+// Records with future stamps count as appended at the rewind, which is never
+// earlier than the truth if the clocks were right then. In case they were not,
+// expiry goes back to the original stamps once the clocks reach those.
+const (
+	versionOfExpiry = 4
+
+	// expireEvery is the interval of the retainer's passes.
+	expireEvery = 2 * time.Second
+	// rollEvery is the minimum interval at which a leader rolls a segment early.
+	rollEvery = time.Minute
+	// maxCorrections bounds the corrections in a timeline.
+	maxCorrections = 4096
+	// inspectPerPass bounds the idle replicas that one pass reads after a restart.
+	inspectPerPass = 128
+)
+
+// expiryState is what the retainer's goroutine remembers about a partition.
+type expiryState struct {
+	expired, rolled time.Time // monotonic times of the last proposals
+
+	inspected bool  // lastStamp was read
+	lastStamp int64 // of the last uncorrected batch in the log as opened, or 0
+
+	firstStamp int64          // of the first batch that has not expired
+	firstEnd   storage.Offset // of that batch; 0 if unknown
+}
+
+// inspect reads the timeline and last stamp of a partition that has applied no
+// records since it was opened. After a read error the next pass tries again.
+func (p *Partition) inspect() {
+	t, err := p.timeline()
+	if end := p.group.Log().NextOffset(); err == nil && end > max(t.lastRun(), p.knownStart()) {
+		p.expiry.lastStamp, _, err = p.stampAt(end - 1)
+	}
+	p.expiry.inspected = err == nil
+}
+
+// rewindDue returns a rewind entry if the append time is in the future, else nil.
+func (p *Partition) rewindDue(clocks *clockReading, mono time.Time) ([]byte, error) {
+	now, latest := clocks.timeAt(mono).latest, p.batches.latest.Load()
+	if latest == 0 {
+		latest = p.expiry.lastStamp
+	}
+	if now <= 0 || latest <= now+maxClockOffset.Milliseconds() {
+		return nil, nil
+	}
+	t, err := p.timeline()
+	if err != nil {
+		return nil, err
+	}
+	if len(t.corrections) >= maxCorrections {
+		return nil, fmt.Errorf("the append time is in the future and has already been corrected %d times", maxCorrections)
+	}
+	return newRewind(p.cfg.Incarnation, clocks.alone, time.UnixMilli(now)), nil
+}
+
+// expireDue returns an expire entry if records have expired or the active segment
+// is to be rolled, else nil. It may return an entry together with the read error
+// that kept it from expiring more.
+func (p *Partition) expireDue(age time.Duration, clocks *clockReading, mono time.Time) (entry []byte, err error) {
+	e := &p.expiry
+	if mono.Sub(e.expired) < min(age/10, retainEvery) {
+		return nil, nil
+	}
+	var start storage.Offset
+	if age > 0 {
+		start, err = p.firstUnexpired(clocks.cutoff(mono, age), clocks.timeAt(mono).latest)
+	}
+	served := p.knownStart()
+	start = max(start, served)
+	active := p.group.Log().Position()
+	roll := active.Exists && start > active.SegOffset && mono.Sub(e.rolled) >= rollEvery
+	if start == served && !roll {
+		return nil, err
+	}
+	if e.expired = mono; roll {
+		e.rolled = mono
+	}
+	return newExpire(p.cfg.Incarnation, start, roll, p.cfg.Clock.Now()), err
+}
+
+// firstUnexpired returns the first offset appended at or after cutoff, or with an
+// error a lower bound of it.
+func (p *Partition) firstUnexpired(cutoff, now int64) (storage.Offset, error) {
+	start, end, err := p.bounds()
+	if err != nil || start >= end {
+		return 0, err
+	}
+	t, err := p.timeline()
+	if err != nil {
+		return 0, err
+	}
+	e := &p.expiry
+	if start >= e.firstEnd {
+		e.firstStamp, e.firstEnd, err = p.stampAt(start)
+	}
+	trusted := func(c correction) bool { return c.to < cutoff && now < c.from }
+	if err == nil && e.firstStamp >= cutoff && !slices.ContainsFunc(t.corrections, trusted) {
+		return start, nil
+	}
+	return t.search(cutoff, start, end, trusted, p.searchFront)
+}
+
+// searchFront is a runSearch for a result near start. It first advances by whole
+// segments, which also passes corrupt ones that precede an expired batch.
+func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage.Offset, error) {
+	segments, err := p.group.Log().Segments()
+	if err != nil {
+		return start, err
+	}
+	for _, s := range append(segments, storage.SegmentInfo{Offset: end - 1}) {
+		if s.Offset < start || s.Offset >= end {
+			continue
+		}
+		switch found, next, err := p.stampAt(s.Offset); {
+		case err != nil: // reported below if the result depends on this batch
+		case found < stamp:
+			start = next
+		default:
+			end = s.Offset
+		}
+	}
+	at, err := p.offsetSince(stamp, start, end)
+	return max(at, start), err
+}
+
+// expiredSegments returns how many leading segments can be removed when records
+// below start have expired. It is 0 unless that removes a record.
+func expiredSegments(segments []storage.SegmentInfo, start storage.Offset) (n int) {
+	for n+1 < len(segments) && segments[n+1].Offset <= start {
+		n++
+	}
+	if n > 0 && segments[n].Offset == segments[0].Offset {
+		return 0
+	}
+	return n
+}
