@@ -42,8 +42,8 @@ type eventLoop struct {
 
 	told       [numEvents]atomic.Uint64
 	panics     atomic.Uint64
-	superseded atomic.Uint64 // leaders, and what leaders told
-	busySince  atomic.Int64  // when the function that runs was called, in Unix nanoseconds; 0: none runs
+	superseded atomic.Uint64             // leaders, and what leaders told
+	busySince  atomic.Pointer[time.Time] // start of the running callback, or nil
 
 	mu struct {
 		sync.Mutex
@@ -389,8 +389,9 @@ func (l *eventLoop) tell(e event, call func()) {
 		return
 	}
 	l.told[e].Add(1)
-	l.busySince.Store(clock.System().Now().UnixNano())
-	defer l.busySince.Store(0)
+	now := clock.System().Now()
+	l.busySince.Store(&now)
+	defer l.busySince.Store(nil)
 	defer func() {
 		if r := recover(); r != nil {
 			l.panics.Add(1)
@@ -403,10 +404,10 @@ func (l *eventLoop) tell(e event, call func()) {
 // busy is how long the function that runs has run; 0: none runs.
 func (l *eventLoop) busy() time.Duration {
 	since := l.busySince.Load()
-	if since == 0 {
+	if since == nil {
 		return 0
 	}
-	return clock.System().Now().Sub(time.Unix(0, since))
+	return clock.System().Now().Sub(*since)
 }
 
 // wait returns when no function of Events runs any more, or ctx has ended. It
