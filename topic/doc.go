@@ -59,13 +59,16 @@
 // stamp. Along a partition stamps never step back: a leader gives no batch an
 // earlier one than it knows of, and what a leader stamped that did not know all
 // yet is refused where it is applied, and sent again. So the first record since
-// a time (FromTime) is the same on all replicas, and is found by halves.
+// a time (FromTime) is the same on all replicas, and is found by binary search.
+//
+// From cluster version 4, a leader adjusts its clock to that of the majority, and
+// a KindRewind entry sets back an append time that is in the future. The records
+// before that entry count as appended no later than it.
 //
 // # Retention
 //
-// A topic may say how long, and how much of each partition, is kept. Whole segments
-// go, alike on all replicas, because an entry of the partition says so; retention.go
-// has who decides, when, and why nothing is missing after a crash.
+// A topic can limit the age and size of its partitions. Committed entries remove
+// the same records on all replicas; see retention.go and expiry.go.
 //
 // # Managers
 //
