@@ -215,6 +215,7 @@ func (g *groupLoop) stateWithoutTail() storage.ReplicaState {
 // write is the writer goroutine: it writes the rounds, one at a time.
 func (h *Host) write(rounds <-chan *round) {
 	store := h.cfg.Store
+	endSynced := h.cfg.Clock.Now()
 	for r := range rounds {
 		start := h.cfg.Clock.Now()
 		if r.rotate {
@@ -224,9 +225,17 @@ func (h *Host) write(rounds <-chan *round) {
 		}
 		r.took = h.cfg.Clock.Now().Sub(start)
 		r.full = r.err == nil && store.NeedsRotation()
+		idle := !r.urgent
 		h.mailbox.post(func(in *inbox) { in.round = r })
+		if idle || start.Sub(endSynced).Abs() >= syncEndEvery {
+			store.SyncEnd()
+			endSynced = h.cfg.Clock.Now()
+		}
 	}
 }
+
+// syncEndEvery is how often a busy journal syncs the record of its end.
+const syncEndEvery = time.Second
 
 // roundDone releases what waited for a round.
 func (l *loop) roundDone(r *round) {

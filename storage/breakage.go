@@ -22,4 +22,6 @@ type breakage struct {
 	sameGeneration    bool // generation numbers and salts come again
 	noSearch          bool // nothing is looked for behind the first bad round
 	closedMayEndShort bool // a closed generation may end before its proven end
+	endBeforeSync     bool // the synced end is recorded before the round is synced
+	noSyncedEnd       bool // open ignores the recorded synced end
 }

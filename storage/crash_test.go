@@ -247,7 +247,7 @@ func damaged(seed uint64, cfg storage.Config) error {
 	if err != nil {
 		return err
 	}
-	w.fs.Crash(simfs.Strict)
+	w.fs.Crash(simfs.Strict) // SYNCED is as old as the Open: the journal alone must show the damage
 	for _, name := range names {
 		for at := int64(0); at < 128<<10; at += 512 {
 			f := w.fork(simfs.Strict, seed)
@@ -365,6 +365,7 @@ func TestMutants(t *testing.T) {
 		"closed generation may end short": {20, damaged},
 		"directory not synced":            {0, randomly},
 		"durable copy is written first":   {7, openTwice},
+		"end recorded before sync":        {0, randomly},
 		"failed logs trusted":             {160, randomly},
 		"free behind the newer copy":      {0, damaged},
 		"killed opens pin files":          {0, killedOpens},
@@ -378,6 +379,7 @@ func TestMutants(t *testing.T) {
 		"repeated generation numbers":     {0, randomly},
 		"retry a failed sync":             {0, randomly},
 		"reuse a file above the proven":   {0, randomly},
+		"synced end ignored":              {0, lostTails},
 		"table not synced":                {0, randomly},
 	}
 	for _, rule := range storage.Rules() {

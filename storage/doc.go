@@ -43,7 +43,7 @@
 // (destroy.go). One without a marker is nobody's, until a person says whose it is, with
 // the node stopped (Adopt).
 //
-//	<dir>/LOCK  FORMAT  IDENTITY
+//	<dir>/LOCK  FORMAT  IDENTITY  SYNCED
 //	<dir>/journal/<number>.journal  checkpoint.0  checkpoint.1
 //	<dir>/topics/<name>@<incarnation>/INCARNATION
 //	<dir>/topics/<name>@<incarnation>/<partition>.<replica>/   the partition logs
@@ -83,6 +83,10 @@
 //
 // A sync that returns has made the file's content and size durable; a sector is
 // written whole or not at all; nobody restores an old copy of the directory or
-// changes it beside the Store. Damage behind the journal's last mark (a
-// WriteRound without frames, which an idle node writes) looks like a torn tail.
+// changes it beside the Store.
+//
+// Open detects a truncated, zeroed or deleted journal tail by comparing the
+// journal with the SYNCED file. After a process crash this covers every
+// acknowledged round. After a power loss it covers the rounds up to the last
+// [Store.SyncEnd]; the loss of later ones looks like a torn tail.
 package storage

@@ -101,6 +101,8 @@ func rules(b *breakage) map[string]*bool {
 		"closed generation may end short": &b.closedMayEndShort,
 		"killed opens pin files":          &b.neverProveNewest,
 		"durable copy is written first":   &b.durableFirst,
+		"end recorded before sync":        &b.endBeforeSync,
+		"synced end ignored":              &b.noSyncedEnd,
 	}
 }
 
@@ -109,4 +111,16 @@ func (s *Store) DurableNames() int {
 	s.logs.mu.Lock()
 	defer s.logs.mu.Unlock()
 	return len(s.logs.mu.durable)
+}
+
+// RecodeSyncedEnd parses a SYNCED record with the key of EncodeTable and encodes
+// it again. It returns nil if the record is invalid.
+func RecodeSyncedEnd(b []byte) []byte {
+	end, ok := parseSyncedEnd(b, 3)
+	if !ok {
+		return nil
+	}
+	var out [headerSize]byte
+	putSyncedEnd(&out, 3, end)
+	return out[:]
 }

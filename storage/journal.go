@@ -47,6 +47,8 @@ type journal struct {
 		at   position // end of the last synced round
 		size int64    // of the file
 		buf  []byte
+
+		synced syncedEnd
 	}
 	// checkpointing is held for the length of a checkpoint. It guards rescued:
 	// what the rows of the newest copy have of failed logs.
@@ -234,10 +236,15 @@ func (j *journal) putRound(h roundHeader) error {
 	if _, err := w.file.WriteAt(w.buf, h.offset); err != nil {
 		return fmt.Errorf("storage: write the journal: %w", err)
 	}
+	end := position{generation: h.generation, salt: h.salt, offset: h.end()}
+	if j.broken.endBeforeSync {
+		j.recordSyncedEnd(end)
+	}
 	if err := j.syncRound(); err != nil {
 		return fmt.Errorf("storage: sync the journal: %w", err)
 	}
-	w.at = position{generation: h.generation, salt: h.salt, offset: h.end()}
+	w.at = end
+	j.recordSyncedEnd(end)
 	if cap(w.buf) > keepBuffer {
 		w.buf = nil
 	}
@@ -358,5 +365,5 @@ func (j *journal) close() error {
 	if f == nil {
 		return nil
 	}
-	return f.Close()
+	return errors.Join(f.Close(), j.writing.synced.close())
 }

@@ -59,8 +59,8 @@ import (
 //     in a later generation, other than as a first round, which open may have
 //     written on a lesser proof), then the bad round had been synced, and it is
 //     damage. A predecessor that ends short of its proven end is damage too.
-//     Else the tail is torn and is cut. What is behind the last mark cannot be
-//     told apart.
+//     So is a journal that ends before the recorded synced end (synced_end.go).
+//     Else the tail is torn and is cut.
 //
 // # Resets
 //
@@ -130,10 +130,28 @@ func openJournal(cfg Config, adopted bool) (*journal, []ReplicaState, error) {
 	}
 	j.logger.Info("journal recovered", zap.Int("replicas", len(r.states)),
 		zap.Uint64("generation", r.end.generation), zap.Int64("end", r.end.offset), zap.Int64("proven", r.proven.offset))
+	j.logRepairs(r)
 	if err := j.settle(r); err != nil {
 		return nil, nil, errors.Join(err, j.close())
 	}
+	if err := j.openSyncedEnd(); err != nil {
+		return nil, nil, errors.Join(err, j.close())
+	}
 	return j, r.states, nil
+}
+
+// logRepairs logs the redundant files that were unusable and will be rewritten.
+func (j *journal) logRepairs(r *recovered) {
+	for slot, err := range r.torn {
+		if err != nil {
+			j.logger.Warn("checkpoint copy is corrupt or missing; repairing it from the other copy (check the disk unless the node crashed)",
+				zap.String("file", j.path(tableName(slot))), zap.Error(err))
+		}
+	}
+	if r.syncedEndCorrupt {
+		j.logger.Warn("record of the synced end is corrupt; rewriting it without checking for a lost journal tail",
+			zap.String("file", syncedEndPath(j.fs, j.dir)))
+	}
 }
 
 // settle makes durable what was read, on new ground.

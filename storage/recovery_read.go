@@ -23,6 +23,8 @@ type recovered struct {
 	states   []ReplicaState // as of the end
 
 	destroyed destroyedIDs // in what was replayed
+
+	syncedEndCorrupt bool // the SYNCED file exists and holds no valid record
 }
 
 // link is a generation that is replayed, from its beginning to end; the newest
@@ -51,6 +53,9 @@ func readJournal(fsys FS, dir string, broken breakage) (*recovered, error) {
 	err = r.readFiles(s)
 	if cerr := s.close(); err == nil && cerr != nil {
 		err = cerr
+	}
+	if err == nil && !broken.noSyncedEnd {
+		err = r.checkSyncedEnd(fsys, dir)
 	}
 	if err != nil {
 		return nil, err

@@ -119,6 +119,8 @@ func TestAMembersJournalIsAnOlderCopy(t *testing.T) {
 			_, err := vfs.Clone(older, fs, dir, dir, vfs.CloneSync)
 			require.NoError(t, err)
 		}
+		require.ErrorContains(t, c.Open(hit), "synced data is missing")
+		require.NoError(t, fs.Remove("/data/SYNCED")) // the metadata alone show it too
 		for range 2 {
 			err := c.Open(hit)
 			require.ErrorIs(t, err, metastore.ErrLogLost)
