@@ -308,7 +308,7 @@ func TestANodeThatMissedALifeShowsNothingOfIt(t *testing.T) {
 		c.Start(2)
 		c.Eventually(func() bool { return knows(c, 2, first.Incarnation.String()) }, "it replays")
 		for p := range uint32(2) {
-			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 			r, err := c.Node(2).NewReader(ctx, stele.TopicPartition{Topic: "orders", Partition: p}, stele.FromStart())
 			for err == nil {
 				view, failed := r.Fetch(ctx, 64<<10)
