@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -24,17 +25,35 @@ type client struct {
 	timeout time.Duration // of a call, all attempts together
 	http    *http.Client
 	at      int // the address that is tried first
+	creds   credentials
+}
+
+// credentials secure a client's requests.
+type credentials struct {
+	tls   *tls.Config // if nil, requests use plain HTTP
+	token []byte      // if nil, no token is sent
+}
+
+// newClient returns a client for the nodes at addrs.
+func newClient(addrs []string, timeout time.Duration, creds credentials) *client {
+	return &client{addrs: addrs, timeout: timeout, creds: creds, http: &http.Client{Transport: &http.Transport{
+		DialContext:     (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
+		TLSClientConfig: creds.tls, TLSHandshakeTimeout: 5 * time.Second,
+		MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true,
+	}}}
 }
 
 // clientFlags adds the flags that all clients have.
 func clientFlags(f *flags) (finish func() (*client, error)) {
 	addrs := f.String("http", defaultHTTP, "HTTP `addresses` of nodes, a,b,c: if one cannot serve the next one is asked\n")
 	timeout := f.Duration("timeout", 30*time.Second, "how long to try")
+	secure := clientSecurityFlags(f)
 	return func() (*client, error) {
-		c := &client{addrs: splitAddrs(*addrs), timeout: *timeout, http: &http.Client{Transport: &http.Transport{
-			DialContext:         (&net.Dialer{Timeout: 2 * time.Second}).DialContext,
-			MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute, DisableCompression: true,
-		}}}
+		creds, err := secure()
+		if err != nil {
+			return nil, err
+		}
+		c := newClient(splitAddrs(*addrs), *timeout, creds)
 		switch {
 		case len(c.addrs) == 0:
 			return nil, &usageError{"-http is empty: want host:port,..."}
@@ -101,7 +120,7 @@ func hasAnswered(err error) bool {
 
 // fork is a client for another goroutine.
 func (c *client) fork() *client {
-	return &client{addrs: c.addrs, timeout: c.timeout, http: c.http, at: c.at}
+	return &client{addrs: c.addrs, timeout: c.timeout, http: c.http, at: c.at, creds: c.creds}
 }
 
 // goOn makes the next address the first.
@@ -167,6 +186,9 @@ func (c *client) do(ctx context.Context, addr, method, path string, query url.Va
 		query.Set("timeout", min(left, maxTimeout).String())
 	}
 	u := url.URL{Scheme: "http", Host: addr, Path: path, RawQuery: query.Encode()}
+	if c.creds.tls != nil {
+		u.Scheme = "https"
+	}
 	var content io.Reader
 	if body != nil {
 		content = bytes.NewReader(body)
@@ -175,11 +197,17 @@ func (c *client) do(ctx context.Context, addr, method, path string, query url.Va
 	if err != nil {
 		return nil, &remoteError{stele.OutcomeRefused, err.Error(), false}
 	}
+	if c.creds.token != nil {
+		req.Header.Set("Authorization", "Bearer "+string(c.creds.token))
+	}
 	answer, err := c.http.Do(req)
 	if err != nil {
 		outcome := stele.OutcomeUnknown
 		if !reached || method == http.MethodGet {
 			outcome = stele.OutcomeRetry
+		}
+		if errors.As(err, new(*tls.CertificateVerificationError)) && len(c.addrs) == 1 {
+			outcome = stele.OutcomeRefused // there is no other node to try
 		}
 		return nil, &remoteError{outcome, describeError(ctx, addr, err), false}
 	}

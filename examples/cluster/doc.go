@@ -51,8 +51,23 @@
 //	./cluster node -name a -dir /var/lib/cluster -peers $PEERS
 //	./cluster status -http 10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100
 //
-// Nobody is asked who they are, neither by nodes nor by the HTTP API: both belong
-// into a network of their own.
+// # Security
+//
+// By default nothing is authenticated or encrypted. Outside a private network,
+// give the nodes these flags:
+//
+//	-tls-cert F -tls-key F -tls-ca F   mutual TLS between nodes
+//	-secret-file F                     a secret that connecting nodes must prove
+//	-http-cert F -http-key F           HTTPS for the API
+//	-api-token-file F                  a bearer token for all routes but /ready
+//
+// Clients take -api-token-file, and -https or -http-ca. A secret or token is one
+// line of 16 to 1024 ASCII characters. Only the -tls files are reloaded without a
+// restart.
+//
+// The API rejects cross-origin browser requests that change anything. The Host
+// header must be an IP address, a name without a dot, the machine's name, or a
+// name in -http, -peers, -advertise or -http-hosts.
 //
 // # Growing and shrinking
 //
@@ -82,7 +97,7 @@
 // could not come to its end is refused, unless -when-possible, and says what helps:
 // a node that is lost for good, say, is decommissioned with -force, from any other.
 // The exit status of -plan is 5 if something is in the way, unless -when-possible goes
-// with it. In the first seconds of a cluster it may have to be tried again.
+// with it.
 //
 // members says how long ago each node was heard. One that was killed is alive until
 // that is 30 s; status asks the nodes themselves, and knows at once. While the metadata
@@ -211,7 +226,8 @@
 //	GET    /topics/T/records?partition=N    consume
 //
 // A request that waits for other nodes takes ?timeout=, 10s if it is not given, 5m
-// at most.
+// at most. Except on /ready and /metrics, malformed, unknown and repeated parameters
+// are rejected with status 400. So are empty ones in a request that changes anything.
 //
 // An error is an answer of 400 or more with {"error": ..., "outcome": ...}. The
 // outcome says what it means for the request: retry (nothing happened, here or

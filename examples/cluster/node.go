@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -42,6 +43,7 @@ type nodeFlags struct {
 	config stele.Config
 	peers  []peer
 	http   string
+	access access
 	level  zapcore.Level
 	stop   time.Duration
 }
@@ -61,6 +63,7 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 	level := f.String("log", "info", "`level` of the log: debug, info, warn or error")
 	f.DurationVar(&n.config.DeleteGrace, "delete-grace", 0, "how long a topic that is deleted through this node can be brought back, unless delete -grace says otherwise; 0: it cannot")
 	f.DurationVar(&n.stop, "stop-timeout", 10*time.Second, "how long a clean stop may take before it becomes an abort")
+	secure := nodeSecurityFlags(f)
 	if err := f.parse(args, false); err != nil {
 		return nil, err
 	}
@@ -70,6 +73,9 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 	var err error
 	if n.level, err = zapcore.ParseLevel(*level); err != nil {
 		return nil, &usageError{fmt.Sprintf("-log %q: want debug, info, warn or error", *level)}
+	}
+	if n.access, err = secure(&n.config); err != nil {
+		return nil, err
 	}
 	if n.config.Join = splitAddrs(*join); len(n.config.Join) > 0 {
 		if f.given("peers") {
@@ -164,6 +170,9 @@ func runNode(ctx context.Context, args []string, io console) error {
 	listener, err := net.Listen("tcp", n.http)
 	if err != nil {
 		return fmt.Errorf("-http: %w", err)
+	}
+	if n.access.tls != nil {
+		listener = tls.NewListener(listener, n.access.tls)
 	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))

@@ -17,6 +17,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/textfile"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -305,7 +306,7 @@ func writeIndented(out io.Writer, v any) error {
 // readValue reads a survey or a plan strictly, so that neither is taken for the
 // other, and half of one for all of it.
 func readValue(file string, v any) error {
-	text, err := os.ReadFile(file)
+	text, err := textfile.Read(file)
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/textfile"
 )
 
 const (
@@ -89,7 +90,11 @@ func newServer(node *stele.Node, flags *nodeFlags, registry *prometheus.Registry
 				}
 				defer s.desk.leave()
 			}
-			if err := handle(w, r); err != nil {
+			err := s.precheck(w, r)
+			if err == nil {
+				err = handle(w, r)
+			}
+			if err != nil {
 				s.lastOfConnection(w)
 				if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
 					err = noted(err, leaderless(s.node.Status(), r.PathValue("topic")))
@@ -99,9 +104,28 @@ func newServer(node *stele.Node, flags *nodeFlags, registry *prometheus.Registry
 		})
 	}
 	s.http = &http.Server{
-		Handler: mux, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10,
+		Handler: s.guard(mux), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10,
 	}
 	return s
+}
+
+// precheck rejects a request before its handler runs.
+func (s *server) precheck(w http.ResponseWriter, r *http.Request) error {
+	switch r.Pattern {
+	case "GET /ready", "GET /metrics", "GET /status":
+		return nil
+	case "POST /topics/{topic}", "POST /topics/{topic}/records", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
+	default:
+		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
+		if readJSON(w, r, &struct{}{}) != nil {
+			return badRequest("%s takes no body: put parameters in the URL", r.Pattern)
+		}
+	}
+	// The library would wait for the node to join; the client can try another node.
+	if at := s.node.Readiness(); (at.Code == stele.Joining || at.Code == stele.WaitingForMembers) && !r.URL.Query().Has("local") {
+		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, fmt.Sprintf("%v: %s", stele.ErrNotReady, at.Reason)}
+	}
+	return nil
 }
 
 // limitTime bounds how long a client may take to send a body and to take an
@@ -254,10 +278,13 @@ func readJSON(w http.ResponseWriter, r *http.Request, v any) error {
 	if err != nil || len(body) == 0 {
 		return err
 	}
-	dec := json.NewDecoder(bytes.NewReader(body))
+	dec := json.NewDecoder(bytes.NewReader(textfile.Decode(body)))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(v); err != nil {
 		return badRequest("the body: %v", err)
+	}
+	if _, err := dec.Token(); err != io.EOF {
+		return badRequest("the body: unexpected data after the JSON value")
 	}
 	return nil
 }
@@ -270,11 +297,20 @@ type params struct {
 }
 
 func newParams(r *http.Request, known ...string) *params {
-	p := &params{values: r.URL.Query()}
+	values, err := url.ParseQuery(r.URL.RawQuery)
+	p := &params{values: values}
+	if err != nil {
+		p.fail("malformed query: %v; separate parameters with & and percent-encode their values", err)
+	}
 	known = append(known, "timeout")
-	for name := range p.values {
-		if !slices.Contains(known, name) {
+	for name, given := range p.values {
+		switch {
+		case !slices.Contains(known, name):
 			p.fail("unknown parameter %q: there are %q", name, known)
+		case len(given) > 1:
+			p.fail("parameter %q is given %d times: want it once", name, len(given))
+		case given[0] == "" && r.Method != http.MethodGet && name != "key-separator":
+			p.fail("parameter %q is empty: give it a value or omit it", name)
 		}
 	}
 	return p

@@ -1,0 +1,76 @@
+package main
+
+import (
+	"crypto/subtle"
+	"crypto/tls"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele"
+)
+
+// access controls who may use the API.
+type access struct {
+	tls   *tls.Config // if nil, the API is plain HTTP
+	token []byte      // if nil, no token is required
+	hosts []string    // accepted in addition to the node's own names
+}
+
+// guard rejects requests for a foreign host, cross-site browser requests and
+// requests without the token.
+func (s *server) guard(next http.Handler) http.Handler {
+	hosts, token := s.flags.hostNames(), s.flags.access.token
+	origins := http.NewCrossOriginProtection()
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		reject := func(status int, text string) {
+			limitTime(w, r)
+			writeError(w, &requestError{status, stele.OutcomeRefused, text})
+		}
+		switch host := hostName(r.Host); {
+		case !hostAllowed(host, hosts):
+			reject(http.StatusForbidden, fmt.Sprintf("host %.255q is not served: add it to the node's -http-hosts", host))
+		case origins.Check(r) != nil:
+			reject(http.StatusForbidden, "cross-origin browser requests are not served")
+		case token != nil && r.URL.Path != "/ready" && !hasToken(r, token):
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			reject(http.StatusUnauthorized, "missing or wrong API token: use -api-token-file, or send Authorization: Bearer TOKEN")
+		default:
+			next.ServeHTTP(w, r)
+		}
+	})
+}
+
+func hasToken(r *http.Request, want []byte) bool {
+	scheme, got, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return strings.EqualFold(scheme, "Bearer") && subtle.ConstantTimeCompare([]byte(got), want) == 1
+}
+
+// hostAllowed prevents DNS rebinding, in which a web page points its own domain
+// at this server. IP addresses and names without a dot are not such domains.
+func hostAllowed(host string, known []string) bool {
+	_, err := netip.ParseAddr(host)
+	return err == nil || !strings.Contains(host, ".") || slices.Contains(known, host)
+}
+
+// hostNames returns the machine's name and all host names in the configuration.
+func (n *nodeFlags) hostNames() []string {
+	machine, _ := os.Hostname() // empty if unknown
+	names := append([]string{machine, n.http}, n.access.hosts...)
+	for _, p := range n.peers {
+		names = append(names, p.Addr, p.http)
+	}
+	for i, name := range names {
+		names[i] = hostName(name)
+	}
+	return names
+}
+
+// hostName returns the canonical host of host[:port].
+func hostName(addr string) string {
+	return strings.ToLower(strings.TrimSuffix((&url.URL{Host: addr}).Hostname(), "."))
+}
