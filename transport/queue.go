@@ -229,6 +229,13 @@ func (q *sendQueue) rest() bool {
 	return true
 }
 
+// active reports whether a goroutine serves the queue.
+func (q *sendQueue) active() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.running
+}
+
 // close refuses everything from now on and wakes all that wait.
 func (q *sendQueue) close() {
 	q.mu.Lock()

@@ -227,6 +227,7 @@ func (t *TCP) watch() {
 		for _, c := range t.openConns() {
 			c.tick()
 		}
+		t.pruneLinks()
 	}
 }
 

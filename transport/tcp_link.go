@@ -25,7 +25,8 @@ type linkTo struct {
 type link struct {
 	t *TCP
 	linkTo
-	q sendQueue
+	q    sendQueue
+	idle atomic.Int64 // keep-alive intervals without use or connection
 
 	mu    sync.Mutex
 	calls map[uint64]*call // begun and not finished
@@ -63,6 +64,9 @@ func (t *TCP) link(addr string, l lane) *link {
 	key := linkTo{addr, l}
 	t.links.RLock()
 	k := t.links.m[key]
+	if k != nil {
+		k.idle.Store(0)
+	}
 	t.links.RUnlock()
 	if k != nil {
 		return k
@@ -76,6 +80,21 @@ func (t *TCP) link(addr string, l lane) *link {
 		t.links.m[key] = k
 	}
 	return k
+}
+
+// pruneLinks forgets the links that have had no connection and no use for
+// IdleTimeout, once their back-off is over. It is called once per KeepAlive.
+func (t *TCP) pruneLinks() {
+	limit := int64(max(t.cfg.IdleTimeout, t.cfg.Backoff.Max)/t.cfg.KeepAlive) + 1
+	t.links.Lock()
+	defer t.links.Unlock()
+	for key, l := range t.links.m {
+		if l.q.active() || l.busy() {
+			l.idle.Store(0)
+		} else if l.idle.Add(1) > limit {
+			delete(t.links.m, key)
+		}
+	}
 }
 
 // offer queues an item and sees to it that somebody sends it.
