@@ -15,6 +15,7 @@ func newReplay(rows []ReplicaState) *replay {
 	r := &replay{states: make(map[ReplicaID]*ReplicaState, len(rows))}
 	for i := range rows {
 		st := rows[i]
+		st.Tail = slices.Clip(st.Tail)
 		r.states[st.Replica] = &st
 	}
 	return r
@@ -128,10 +129,12 @@ func (st *ReplicaState) append(hard HardState, entries []Entry) error {
 		if first > st.lastIndex()+1 {
 			return fmt.Errorf("entry %d follows %d", first, st.lastIndex())
 		}
-		// The capacity is cut: a copy of this state that was taken before may
-		// share the array.
-		keep := int(first - st.Log.LastIndex - 1)
-		st.Tail = append(st.Tail[:keep:keep], entries...)
+		// An earlier capture may share the array, so replacing entries copies it.
+		// Extending it does not, or replay would take quadratic time.
+		if keep := int(first - st.Log.LastIndex - 1); keep < len(st.Tail) {
+			st.Tail = st.Tail[:keep:keep]
+		}
+		st.Tail = append(st.Tail, entries...)
 	}
 	if hard.Term < st.Hard.Term {
 		return fmt.Errorf("term %d follows %d", hard.Term, st.Hard.Term)
