@@ -97,6 +97,15 @@ type Config struct {
 	// KeepBytes is how many bytes of applied entries each group keeps in memory
 	// for followers that are a bit behind. At least 1 KiB. Default 64 KiB.
 	KeepBytes int64
+	// KeepBytesPerNode limits the same for all groups together; each gets an equal
+	// share. Applied entries are also released after at most eight election
+	// timeouts. At least 1 KiB. The default is 256 times KeepBytes.
+	KeepBytesPerNode int64
+	// MaxCatchUpBytes limits the entries that were read from the logs for lagging
+	// followers and are not yet acknowledged, over all groups. One node gets at
+	// most half of it, which it can exceed by one read. At least 1 KiB. The default
+	// is 16 MiB.
+	MaxCatchUpBytes int64
 	// MaxFrameBytes bounds a frame; a larger message travels alone. At least
 	// 1 KiB. Default 1 MiB.
 	MaxFrameBytes int
@@ -124,6 +133,8 @@ func (c Config) withDefaults() Config {
 	setDefault(&c.MaxInflightBytes, max(8<<20, c.MaxMessageBytes))
 	setDefault(&c.MaxApplyBytes, 4<<20)
 	setDefault(&c.KeepBytes, 64<<10)
+	setDefault(&c.KeepBytesPerNode, 256*min(c.KeepBytes, 1<<40))
+	setDefault(&c.MaxCatchUpBytes, 16<<20)
 	setDefault(&c.MaxFrameBytes, 1<<20)
 	return c
 }
@@ -167,6 +178,8 @@ func (c Config) validate() error {
 		{"MaxMessageBytes", c.MaxMessageBytes},
 		{"MaxApplyBytes", c.MaxApplyBytes},
 		{"KeepBytes", c.KeepBytes},
+		{"KeepBytesPerNode", c.KeepBytesPerNode},
+		{"MaxCatchUpBytes", c.MaxCatchUpBytes},
 		{"MaxFrameBytes", int64(c.MaxFrameBytes)},
 	} {
 		if f.value < 1<<10 {

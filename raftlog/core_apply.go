@@ -102,6 +102,7 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 			Term: new(uint64(0)), Entries: done,
 		})
 	})
+	clear(done) // c.applying still references the array
 	c.tend()
 }
 

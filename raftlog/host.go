@@ -17,6 +17,7 @@ import (
 //	writer        Open               the round that is written     when the loop ended
 //	checkpointer  a rotation         the captured states           when the table is written
 //	apply         a group with work  the batch that is applied     when there is none left
+//	catch-up      a lagging node     one batch of log reads        when the batch is read
 type Host struct {
 	cfg      Config
 	stats    counters

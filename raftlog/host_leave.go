@@ -79,6 +79,7 @@ func (l *loop) park(r ReplicaID) *Group {
 	l.groups[end] = nil
 	l.groups = l.groups[:end]
 	l.parked[r] = g
+	l.catchUp.update(g)
 	l.h.mu.Lock()
 	delete(l.h.mu.groups, r)
 	l.h.mu.Unlock()

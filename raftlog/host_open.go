@@ -278,6 +278,7 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		_ = log.Close()
 		return nil, fmt.Errorf("raftlog: open %v: %w", o.Replica, err)
 	}
+	core.tail.deferred = true
 	g.loop.core = core
 	g.applied.Store(uint64(applied))
 	s := core.Status()

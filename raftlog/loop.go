@@ -13,7 +13,7 @@ import (
 // one frame to each peer and, if the journal is free, hands it everything that
 // waits to be written: work that arrives while the journal syncs shares the
 // next sync, without any timer. Nothing in a turn waits for a disk, except for
-// bounded reads of entries that a follower far behind needs.
+// the replay, after opening, of a state machine that is behind its own log.
 type loop struct {
 	h       *Host
 	ticker  clock.Ticker
@@ -23,6 +23,7 @@ type loop struct {
 	out     *outbox
 	effects Effects
 	journal journalQueue
+	catchUp catchUp
 	disk    DiskState // as the cores were told
 	rewinds rewinds
 
@@ -61,6 +62,7 @@ type groupLoop struct {
 	flushes      []flush
 	changes      map[ProposalID]*changeCall
 	leading      bool
+	lagging      []*follower // see catchUp
 
 	// Where the last frame of this group is, if it is in round number round.
 	round      uint64
@@ -75,6 +77,7 @@ func newLoop(h *Host) *loop {
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
 		leaving: map[ReplicaID]*leaving{},
 	}
+	l.catchUp.loop = l
 	for _, st := range h.cfg.Store.Replicas() {
 		l.dormant[st.Replica] = st
 	}
@@ -115,6 +118,10 @@ func (l *loop) safely(f func()) {
 	l.h.mailbox.wake()
 }
 
+// keepElections is how long applied entries may stay in memory: between this many
+// election timeouts and twice as many.
+const keepElections = 4
+
 func (l *loop) tick() {
 	if l.h.failed.Load() != nil {
 		return
@@ -122,9 +129,16 @@ func (l *loop) tick() {
 	l.ticks++
 	l.journal.idleTicks++
 	l.watchJournal()
+	expire := l.ticks%(keepElections*l.h.cfg.ElectionTicks) == 0
+	if expire {
+		l.out.prune()
+	}
 	for _, g := range l.groups {
+		if expire {
+			g.loop.core.tail.expire()
+		}
 		g.loop.core.Tick()
-		if g.loop.core.HasEffects() || len(g.loop.transfers) > 0 {
+		if g.loop.core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
 			l.touch(g)
 		}
 		if g.wanted.Swap(false) {
@@ -154,6 +168,7 @@ func (l *loop) turn() {
 	l.look()
 	if l.h.failed.Load() == nil {
 		l.out.flush()
+		l.catchUp.schedule()
 	}
 	l.startRound()
 }
@@ -207,6 +222,7 @@ func (l *loop) message(m inboundMessage) {
 	m.group.holdUnwritten(-m.size)
 	if m.group.loop.open(l) {
 		m.group.loop.core.Step(m.m)
+		l.catchUp.observe(m.group, m.m)
 		l.touch(m.group)
 		if from := ReplicaID(m.m.GetFrom()); l.h.cfg.Removed != nil && !m.group.loop.core.lists(from) {
 			l.stranger(m.node, notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from})
@@ -273,6 +289,7 @@ func (l *loop) lookAt(g *Group) {
 	for _, r := range e.Behind {
 		l.behind(g, r)
 	}
+	l.catchUp.update(g)
 	if e.OlderErr != nil {
 		g.logger().Warn("a follower that is behind cannot be served", zap.Error(e.OlderErr))
 	}
@@ -392,6 +409,7 @@ func (l *loop) answerReads(g *Group) {
 
 func (l *loop) applied(a applyDone) {
 	g := a.group
+	g.loop.core.tail.keep = int(min(l.h.cfg.KeepBytes, l.h.cfg.KeepBytesPerNode/int64(max(1, len(l.groups)))))
 	g.loop.core.Applied(a.last, a.log)
 	l.answerReads(g)
 	l.answerFlushes(g)

@@ -19,6 +19,7 @@ type outbox struct {
 type peerFrames struct {
 	node   NodeID
 	queued bool // in dirty
+	used   bool // since the last prune
 	frames [numClasses][]byte
 }
 
@@ -55,7 +56,7 @@ func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 	}
 	p.frames[class] = frame
 	if !p.queued {
-		p.queued = true
+		p.queued, p.used = true, true
 		o.dirty = append(o.dirty, p)
 	}
 	o.stats.messagesSent.Add(1)
@@ -84,6 +85,16 @@ func (o *outbox) flush() {
 		o.dirty[i] = nil
 	}
 	o.dirty = o.dirty[:0]
+}
+
+// prune releases the buffers of nodes that were sent nothing since the last call.
+func (o *outbox) prune() {
+	for node, p := range o.peers {
+		if !p.used && !p.queued {
+			delete(o.peers, node)
+		}
+		p.used = false
+	}
 }
 
 func (o *outbox) send(to NodeID, class uint8, frame []byte) {

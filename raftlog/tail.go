@@ -36,6 +36,15 @@ type tail struct {
 	prevTrm Term  // its term
 	below   int   // bytes of the entries at or below floor
 	keep    int   // of which this many may stay
+	pinned  int   // further bytes that may stay while a catch-up read runs
+	aged    Index // floor at the last call of expire
+
+	// If deferred is set, raft is told that evicted entries are unavailable, and
+	// catchUp reads them outside the loop.
+	deferred bool
+	missed   bool      // raft asked for an evicted entry; reset by catchUp
+	loaded   *logSlice // set during Core.sendSlice
+	run      termRun   // lets raft skip a follower's divergent entries
 
 	asked    bool // raft wanted a snapshot for a follower, until looked at
 	older    OlderLog
@@ -67,8 +76,23 @@ func (t *tail) applied(index Index) {
 			t.below += entrySize(t.entries[i-t.prev-1])
 		}
 	}
+	t.evict(t.keep+t.pinned, t.floor)
+}
+
+// expire evicts the entries that were already applied at the previous call. Even
+// a small entry can keep a large network or journal buffer alive.
+func (t *tail) expire() {
+	t.evict(0, t.aged)
+	t.aged = t.floor
+}
+
+// evicted reports whether entry i is applied and only in the log.
+func (t *tail) evicted(i Index) bool { return t.start < i && i <= min(t.prev, t.floor) }
+
+// evict drops applied entries up to last until at most keep bytes of them remain.
+func (t *tail) evict(keep int, last Index) {
 	n := 0
-	for t.below > t.keep && t.prev+Index(n) < t.floor {
+	for t.below > keep && t.prev+Index(n) < last {
 		t.below -= entrySize(t.entries[n])
 		n++
 	}
@@ -78,7 +102,9 @@ func (t *tail) applied(index Index) {
 	t.prevTrm = Term(t.entries[n-1].GetTerm())
 	t.prev += Index(n)
 	clear(t.entries[:n]) // nobody else sees this array: Entries copies
-	t.entries = t.entries[n:]
+	if t.entries = t.entries[n:]; len(t.entries) == 0 {
+		t.entries = nil
+	}
 }
 
 // trimmed notes that the log begins after start now: what is at or below is not
@@ -112,10 +138,21 @@ func (t *tail) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	if Index(hi) > t.last()+1 || lo >= hi {
 		return nil, raft.ErrUnavailable
 	}
+	if t.deferred && t.evicted(Index(lo)) {
+		if entries := t.loaded.take(Index(lo), maxSize); entries != nil {
+			return entries, nil
+		}
+		t.missed = true
+		return nil, raft.ErrCompacted
+	}
 	if Index(lo) <= t.prev {
 		return t.readOlder(Index(lo), min(Index(hi), t.prev+1), maxSize)
 	}
-	from := t.entries[Index(lo)-t.prev-1 : Index(hi)-t.prev-1]
+	return copyEntries(t.entries[Index(lo)-t.prev-1:Index(hi)-t.prev-1], maxSize), nil
+}
+
+// copyEntries copies the first entry and those after it that fit in maxSize bytes.
+func copyEntries(from []*pb.Entry, maxSize uint64) []*pb.Entry {
 	n, size := 1, uint64(entrySize(from[0]))
 	for ; n < len(from); n++ {
 		if size += uint64(entrySize(from[n])); size > maxSize {
@@ -124,7 +161,7 @@ func (t *tail) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	}
 	out := make([]*pb.Entry, n)
 	copy(out, from)
-	return out, nil
+	return out
 }
 
 func (t *tail) readOlder(lo, hi Index, maxSize uint64) ([]*pb.Entry, error) {
@@ -152,6 +189,14 @@ func (t *tail) Term(i uint64) (uint64, error) {
 	case index == t.start:
 		return uint64(t.startTerm), nil
 	case index < t.start:
+		return 0, raft.ErrCompacted
+	case t.run.first <= index && index <= t.run.last:
+		return uint64(t.run.term), nil
+	case t.deferred && t.evicted(index+1):
+		if term, ok := t.loaded.term(index); ok {
+			return uint64(term), nil
+		}
+		t.missed = true
 		return 0, raft.ErrCompacted
 	default:
 		term, err := t.older.Term(index)

@@ -1,0 +1,290 @@
+package raftlog
+
+import (
+	"slices"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+)
+
+const (
+	// maxBatchReads is the most followers that one batch of reads serves.
+	maxBatchReads = 64
+	// batchesPerWindow lets reading, sending and the follower's sync overlap.
+	batchesPerWindow = 4
+	// probeAfterHeartbeats is how long a flight may stay unacknowledged before the
+	// follower is asked whether it arrived.
+	probeAfterHeartbeats = 2
+)
+
+// catchUp sends entries that have left memory to the followers that need them.
+// It belongs to the loop.
+//
+// Raft's flow control is per group, so on its own it would read and send a full
+// window for every group at once when a node returns. Instead the tail tells raft
+// that such entries are unavailable, and the follower joins a queue for its node.
+// One goroutine per node reads for the head of the queue while the bytes in flight
+// to that node are within its share of Config.MaxCatchUpBytes.
+type catchUp struct {
+	loop  *loop
+	peers []*catchUpPeer
+}
+
+// catchUpPeer is a node with lagging followers.
+type catchUpPeer struct {
+	node      NodeID
+	followers int
+	queue     []*follower // waiting for a read, served round-robin
+	reading   bool        // a batch is being read
+	inflight  int         // bytes in the flights of its followers
+}
+
+// follower is a lagging replica of a group that this node leads.
+type follower struct {
+	group     *Group
+	replica   ReplicaID
+	peer      *catchUpPeer
+	flights   []flight
+	queued    bool // in peer.queue or in the batch being read
+	diverged  bool // it rejected the last flight
+	notBefore int  // tick of the next attempt after a read that sent nothing
+}
+
+// flight is the range of entries (prev, last], sent and not yet acknowledged. An
+// empty flight is a probe.
+//
+// A flight does not time out while the follower responds: on a slow link that
+// would fill the transport's queue. A probe sent behind it reveals a loss.
+type flight struct {
+	prev, last Index
+	lastTerm   Term
+	bytes      int
+	sent       int // tick of the flight or of its last probe
+}
+
+// catchUpStep is what a lagging follower is sent next.
+type catchUpStep uint8
+
+const (
+	stepWait    catchUpStep = iota
+	stepProbe               // an empty append: earlier appends may have been lost
+	stepMessage             // one message: the end of its log is not confirmed
+	stepStream              // as much as the window allows
+)
+
+func nextCatchUpStep(pr tracker.Progress, flights []flight) catchUpStep {
+	replicating := pr.State == tracker.StateReplicate
+	switch {
+	case !pr.RecentActive || pr.IsPaused():
+		return stepWait
+	case len(flights) > 0:
+		if f := flights[len(flights)-1]; replicating && f.bytes > 0 && f.last+1 == Index(pr.Next) {
+			return stepStream
+		}
+		return stepWait
+	case !replicating:
+		return stepMessage
+	case pr.Match+1 < pr.Next:
+		return stepProbe
+	}
+	return stepStream
+}
+
+// nextRead returns the read that f needs now, if any, of about share bytes.
+func (f *follower) nextRead(l *loop, share int) (logRead, bool) {
+	core := f.group.loop.core
+	pr, ok := core.followerProgress(f.replica)
+	if !ok || !f.group.loop.open(l) || !core.tail.evicted(Index(pr.Next)) || l.ticks < f.notBefore {
+		return logRead{}, false
+	}
+	r := logRead{log: f.group.log, lo: Index(pr.Next), hi: core.tail.prev + 1}
+	switch nextCatchUpStep(pr, f.flights) {
+	case stepProbe:
+		return r, true
+	case stepMessage:
+		r.maxBytes, r.findRun = core.opts.MaxMessageBytes, f.diverged
+	case stepStream:
+		room := core.opts.MaxInflightBytes
+		for _, fl := range f.flights {
+			room -= fl.bytes
+		}
+		r.maxBytes = min(room, max(share, core.opts.MaxMessageBytes))
+	}
+	return r, r.maxBytes > 0
+}
+
+// release ends the flights for which done returns true.
+func (f *follower) release(done func(flight) bool) {
+	f.flights = slices.DeleteFunc(f.flights, func(fl flight) bool {
+		if !done(fl) {
+			return false
+		}
+		f.peer.inflight -= fl.bytes
+		return true
+	})
+}
+
+func (g *groupLoop) follower(r ReplicaID) *follower {
+	for _, f := range g.lagging {
+		if f.replica == r {
+			return f
+		}
+	}
+	return nil
+}
+
+func (c *catchUp) peer(node NodeID) *catchUpPeer {
+	for _, p := range c.peers {
+		if p.node == node {
+			return p
+		}
+	}
+	c.peers = append(c.peers, &catchUpPeer{node: node})
+	return c.peers[len(c.peers)-1]
+}
+
+// update finds the lagging followers of g, queues those that need a read, and
+// forgets those that have caught up or gone silent.
+func (c *catchUp) update(g *Group) {
+	if core := g.loop.core; core.tail.missed {
+		core.tail.missed = false
+		core.visitFollowers(func(r ReplicaID, pr tracker.Progress) {
+			if core.tail.evicted(Index(pr.Next)) && g.loop.follower(r) == nil && g.node(r) != 0 {
+				p := c.peer(g.node(r))
+				p.followers++
+				g.loop.lagging = append(g.loop.lagging, &follower{group: g, replica: r, peer: p})
+			}
+		})
+	}
+	if len(g.loop.lagging) > 0 {
+		g.loop.lagging = slices.DeleteFunc(g.loop.lagging, c.updateFollower)
+	}
+}
+
+// updateFollower reports whether f is to be forgotten.
+func (c *catchUp) updateFollower(f *follower) bool {
+	l, p, core := c.loop, f.peer, f.group.loop.core
+	pr, ok := core.followerProgress(f.replica)
+	ok = ok && f.group.loop.open(l)
+	f.release(func(fl flight) bool { return !ok || fl.last <= Index(pr.Match) })
+	for i := range f.flights {
+		if fl := &f.flights[i]; l.ticks-fl.sent >= probeAfterHeartbeats*core.opts.HeartbeatTicks {
+			fl.sent = l.ticks
+			core.sendProbe(f.replica, fl.last, fl.lastTerm)
+		}
+	}
+	if f.queued {
+		return false
+	}
+	if !ok || len(f.flights) == 0 && !core.tail.evicted(Index(pr.Next)) {
+		p.followers--
+		return true
+	}
+	if _, f.queued = f.nextRead(l, 0); f.queued {
+		at := len(p.queue)
+		if f.group.id == MetadataGroup { // the node is not ready without it
+			at = 0
+		}
+		p.queue = slices.Insert(p.queue, at, f)
+	}
+	return false
+}
+
+// observe ends the flights that m rejects.
+func (c *catchUp) observe(g *Group, m *pb.Message) {
+	if m.GetType() != pb.MsgAppResp || !m.GetReject() {
+		return
+	}
+	if f, index := g.loop.follower(ReplicaID(m.GetFrom())), Index(m.GetIndex()); f != nil {
+		f.release(func(fl flight) bool {
+			f.diverged = f.diverged || fl.bytes > 0 && index == fl.prev
+			return index == fl.prev || index == fl.last
+		})
+	}
+}
+
+// schedule starts a batch of reads for each node that has room for one.
+func (c *catchUp) schedule() {
+	window := int(c.loop.h.cfg.MaxCatchUpBytes) / max(2, len(c.peers))
+	limit := window / batchesPerWindow
+	for _, p := range c.peers {
+		if !p.reading && len(p.queue) > 0 && p.inflight+limit <= window {
+			c.startBatch(p, limit)
+		}
+	}
+	c.peers = slices.DeleteFunc(c.peers, func(p *catchUpPeer) bool { return p.followers == 0 })
+}
+
+func (c *catchUp) startBatch(p *catchUpPeer, limit int) {
+	var followers []*follower
+	var reads []logRead
+	share := limit / min(len(p.queue), maxBatchReads)
+	for len(p.queue) > 0 && len(reads) < maxBatchReads {
+		f := p.queue[0]
+		p.queue[0], p.queue = nil, p.queue[1:]
+		r, ok := f.nextRead(c.loop, share)
+		if !ok {
+			f.queued = false
+			c.update(f.group)
+			continue
+		}
+		// Under load the tail would move on during every read, and the follower
+		// would never reach it.
+		f.group.loop.core.tail.pinned += share * batchesPerWindow
+		followers, reads = append(followers, f), append(reads, r)
+	}
+	if len(reads) == 0 {
+		return
+	}
+	p.reading = true
+	h := c.loop.h
+	h.wg.Go(func() {
+		done := readBatch(reads, limit)
+		h.mailbox.post(func(in *inbox) {
+			in.calls = append(in.calls, func() { c.finishBatch(p, followers, done, share*batchesPerWindow) })
+		})
+	})
+}
+
+// finishBatch sends what was read. Followers that were not served keep their place.
+func (c *catchUp) finishBatch(p *catchUpPeer, followers []*follower, done []logRead, pinned int) {
+	p.reading = false
+	p.queue = slices.Insert(p.queue, 0, followers[len(done):]...)
+	for _, f := range followers {
+		f.group.loop.core.tail.pinned -= pinned
+	}
+	for i, f := range followers[:len(done)] {
+		f.queued = false
+		if f.group.loop.open(c.loop) {
+			c.send(f, &done[i])
+			c.loop.touch(f.group)
+		}
+		c.update(f.group)
+	}
+}
+
+func (c *catchUp) send(f *follower, r *logRead) {
+	core, s, now := f.group.loop.core, &r.slice, c.loop.ticks
+	if _, ok := core.followerProgress(f.replica); !ok {
+		return
+	}
+	if r.err != nil {
+		core.tail.failed(r.lo, r.err)
+		f.notBefore = now + core.opts.HeartbeatTicks
+		return
+	}
+	n := 0
+	if r.maxBytes == 0 {
+		core.sendProbe(f.replica, s.prev, s.prevTerm)
+	} else if n = core.sendSlice(f.replica, s); n == 0 {
+		f.notBefore = now + 1
+		return
+	}
+	if r.findRun {
+		core.tail.run, f.diverged = r.run, false
+	}
+	fl := flight{prev: s.prev, last: s.prev + Index(n), bytes: entriesSize(s.entries[:n]), sent: now}
+	fl.lastTerm, _ = s.term(fl.last)
+	f.flights = append(f.flights, fl)
+	f.peer.inflight += fl.bytes
+}
