@@ -1,0 +1,179 @@
+package membench
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+)
+
+const (
+	// journalFill is written before the node is killed, so that it restarts with a
+	// large journal to replay.
+	journalFill  = 100 << 20
+	baselineTime = 5 * time.Second
+	pollInterval = 250 * time.Millisecond
+	catchUpLimit = 8 * time.Minute
+)
+
+// BenchmarkCatchUp kills one of three nodes, writes a backlog, and restarts the
+// node under a steady load. It reports:
+//
+//	peak-RSS-MiB  the highest peak of any node over the whole run
+//	elections     terms started during catch-up, except transfers to the restarted node
+//	p99-ratio     produce latency from restart until caught up, over that of the healthy cluster
+//	dropped       append frames and messages dropped once the node is back
+func BenchmarkCatchUp(b *testing.B) {
+	for _, s := range []struct{ partitions, mib int }{{200, 8}, {32, 32}, {200, 80}, {32, 320}} {
+		b.Run(fmt.Sprintf("%dx%dMiB", s.partitions, s.mib), func(b *testing.B) {
+			for range b.N {
+				catchUp(b, s.partitions, s.mib<<20)
+			}
+		})
+	}
+}
+
+func catchUp(b *testing.B, partitions, backlog int) {
+	nodes := startCluster(b)
+	writer, other, lagging := nodes[0], nodes[1], nodes[2]
+	for _, n := range nodes {
+		defer n.kill()
+	}
+	writer.call(request{Op: opCreate, Partitions: partitions})
+	writer.call(request{Op: opFill, Partitions: partitions, Bytes: journalFill / partitions})
+	syscall.Sync()
+	writer.call(request{Op: opStartLoad, Partitions: partitions})
+	time.Sleep(baselineTime)
+	baseline := writer.call(request{Op: opStopLoad}).P99
+
+	lagging.kill()
+	writer.call(request{Op: opFill, Partitions: partitions, Bytes: backlog})
+	syscall.Sync()
+	before := writer.status()
+	b.Logf("peak RSS after writing the backlog: %d and %d MiB", before.PeakRSS>>20, other.status().PeakRSS>>20)
+
+	writer.call(request{Op: opStartLoad, Partitions: partitions})
+	start := time.Now()
+	lagging.start(listen(b, lagging.addr))
+	after := lagging.status()
+	b.Logf("restart: %v, peak RSS %d MiB", time.Since(start).Round(time.Millisecond), after.PeakRSS>>20)
+	dropped := -writer.status().Dropped - other.status().Dropped
+	for ; !caughtUp(before, after); after = lagging.status() {
+		require.Less(b, time.Since(start), catchUpLimit, "the node does not catch up")
+		time.Sleep(pollInterval)
+	}
+	elapsed := time.Since(start)
+	p99 := writer.call(request{Op: opStopLoad}).P99
+
+	var peak int64
+	for _, n := range nodes {
+		s := n.status()
+		b.Logf("peak RSS of %s: %d MiB", n.spec.Name, s.PeakRSS>>20)
+		peak, dropped = max(peak, s.PeakRSS), dropped+s.Dropped
+	}
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(float64(peak>>20), "peak-RSS-MiB")
+	b.ReportMetric(float64(elections(before, after)), "elections")
+	b.ReportMetric(dropped, "dropped")
+	b.ReportMetric(baseline.Seconds()*1000, "baseline-p99-ms")
+	b.ReportMetric(float64(p99)/float64(baseline), "p99-ratio")
+	b.ReportMetric(float64(partitions)*float64(backlog>>20)/elapsed.Seconds(), "MiB/s")
+}
+
+func caughtUp(target, now response) bool {
+	for i, want := range target.Partitions {
+		if p := now.Partitions[i]; p.Leaderless || p.End < want.End {
+			return false
+		}
+	}
+	return true
+}
+
+// elections counts new terms. Leader balancing starts one for each partition
+// that it moves to the restarted node, which is not counted.
+func elections(before, restarted response) int {
+	n := restarted.MetadataTerm - before.MetadataTerm
+	for i, p := range restarted.Partitions {
+		n += p.Term - before.Partitions[i].Term
+		if p.Leads {
+			n--
+		}
+	}
+	return n
+}
+
+// process is a node in a child process.
+type process struct {
+	b    *testing.B
+	spec nodeSpec
+	addr string
+	cmd  *exec.Cmd
+	in   *json.Encoder
+	out  *json.Decoder
+}
+
+func startCluster(b *testing.B) []*process {
+	var listeners []*net.TCPListener
+	var members []stele.Peer
+	for _, name := range []string{"writer", "other", "lagging"} {
+		l := listen(b, "127.0.0.1:0")
+		listeners, members = append(listeners, l), append(members, stele.Peer{Name: name, Addr: l.Addr().String()})
+	}
+	var nodes []*process
+	for i, m := range members {
+		p := &process{b: b, addr: m.Addr, spec: nodeSpec{Name: m.Name, Dir: b.TempDir(), Members: members}}
+		p.start(listeners[i])
+		nodes = append(nodes, p)
+	}
+	for _, p := range nodes {
+		p.status() // waits until the node is ready
+	}
+	return nodes
+}
+
+func listen(b *testing.B, addr string) *net.TCPListener {
+	l, err := net.Listen("tcp", addr)
+	require.NoError(b, err)
+	return l.(*net.TCPListener)
+}
+
+// start starts the process, which takes over the listener.
+func (p *process) start(l *net.TCPListener) {
+	defer l.Close()
+	socket, err := l.File()
+	require.NoError(p.b, err)
+	defer socket.Close()
+	spec, err := json.Marshal(p.spec)
+	require.NoError(p.b, err)
+	p.cmd = exec.Command(os.Args[0])
+	p.cmd.Env = append(os.Environ(), nodeEnv+"="+string(spec))
+	p.cmd.ExtraFiles, p.cmd.Stderr = []*os.File{socket}, os.Stderr
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	in, err := p.cmd.StdinPipe()
+	require.NoError(p.b, err)
+	out, err := p.cmd.StdoutPipe()
+	require.NoError(p.b, err)
+	p.in, p.out = json.NewEncoder(in), json.NewDecoder(out)
+	require.NoError(p.b, p.cmd.Start())
+}
+
+func (p *process) kill() {
+	_ = p.cmd.Process.Kill() // it may have exited
+	_ = p.cmd.Wait()
+}
+
+func (p *process) call(req request) (resp response) {
+	require.NoError(p.b, p.in.Encode(req))
+	require.NoError(p.b, p.out.Decode(&resp))
+	return resp
+}
+
+func (p *process) status() response { return p.call(request{Op: opStatus}) }
