@@ -283,6 +283,9 @@ func (d *decoder) error() error {
 	switch {
 	case outcome == raftlog.OutcomeRetry && code == codeOther:
 		e.is = raftlog.ErrRetry
+		if full := parseDiskFull(e.text); full != nil {
+			e.is = full
+		}
 	case outcome == raftlog.OutcomeRefused && code == codeOther:
 		e.is = raftlog.ErrRefused
 	default:

@@ -69,6 +69,7 @@ type ProducerRequest struct {
 // name, a new id with epoch 0. After any error but a refusal the same request
 // may be made again, and is granted once.
 //
+// It returns *raftlog.DiskFullError without waiting for space.
 // *ProducerFencedError for an epoch that follows one which another producer of
 // the name took over; *InvalidError.
 func (s *Store) AllocateProducer(ctx context.Context, r ProducerRequest) (ProducerID, uint32, error) {
@@ -133,6 +134,7 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	bounded, cancel := withTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
 	var maybe error // of an attempt whose outcome is unknown
+	var full error  // of an attempt that a full disk rejected
 	var hint raftlog.NodeID
 	for {
 		changed := s.leaderChange()
@@ -152,9 +154,17 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 			if a.index > 0 { // the state machine's answer, which will not change soon
 				return nil, unlessUnknown(maybe, a.err)
 			}
+			if isDiskFull(a.err) {
+				if full = a.err; c.kind() == typeAllocateProducer { // the producer retries, and tells its callers why
+					return nil, unlessUnknown(maybe, full)
+				}
+			}
 		}
 		hint = a.leader
 		if err := s.pause(bounded, changed); err != nil {
+			if full != nil && maybe == nil {
+				return nil, raftlog.Retry(fmt.Errorf("%w: %w", full, err))
+			}
 			return nil, s.ended(ctx, unlessUnknown(maybe, a.err))
 		}
 	}

@@ -120,6 +120,7 @@ type batch struct {
 
 	share     *share // of its last call
 	abandoned error  // why an earlier piece of share failed
+	withdrawn []bool // by call; nil if data holds no withdrawn records
 }
 
 // end ends what is left of the batch's calls, all of them with err or else from

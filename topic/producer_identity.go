@@ -138,5 +138,6 @@ func (p *Producer) identified(now identity) {
 func (l *lane) waitingFor(err error) {
 	l.mu.Lock()
 	l.mu.last = raftlog.Retry(fmt.Errorf("%w: %w", metastore.ErrUnavailable, withoutOutcome{err}))
+	l.noteDiskFullLocked(err)
 	l.unlock(l.expireLocked(nil))
 }

@@ -62,6 +62,7 @@ type lane struct {
 		renew      bool // the identity is of no use any more
 		pause      backoff
 		last       error // of the last attempt
+		rejection  diskRejection
 		ended      error
 		due        bool // turn will be called
 		watches    watches
@@ -158,7 +159,9 @@ func (l *lane) notTakenLocked(end error) error {
 	case last == nil:
 		return raftlog.Retry(&callError{fmt.Sprintf("the records for %v were not sent yet", l.at()), end})
 	case end == nil:
-		end = notSent(last)
+		end = l.withDiskFullLocked(notSent(last))
+	case l.diskFullLocked():
+		end = raftlog.Retry(l.withDiskFullLocked(end))
 	default:
 		end = raftlog.Retry(because(end, last))
 	}
@@ -191,7 +194,11 @@ func (l *lane) giveUpLocked(out []ending, ctx context.Context, c *call) []ending
 		err = l.notTakenLocked(ctx.Err())
 	case callClaimed:
 		c.batch.calls[c.place] = nil
-		err = &callError{fmt.Sprintf("the records for %v were sent and not answered", l.at()), raftlog.UnknownCause(ctx)}
+		if l.withdrawLocked(c) {
+			err = l.notTakenLocked(ctx.Err())
+			break
+		}
+		err = &callError{fmt.Sprintf("the records for %v were sent and not answered", l.at()), l.withDiskFullLocked(raftlog.UnknownCause(ctx))}
 	default:
 		return out
 	}
@@ -386,7 +393,7 @@ func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err err
 	l.mu.out--
 	b.flying = false
 	if err == nil {
-		l.mu.pause, l.mu.last = backoff{}, nil
+		l.mu.pause, l.mu.last, l.mu.rejection = backoff{}, nil, diskRejection{}
 		l.trouble.Store(0)
 		s := &l.p.m.stats
 		s.batches.Add(1)
@@ -395,6 +402,7 @@ func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err err
 		out = l.removeLocked(out, b, base, nil)
 	} else {
 		l.mu.last = err
+		l.noteDiskFullLocked(err)
 		out = l.failedLocked(out, b, err)
 	}
 	if l.mu.recovering && l.mu.ended == nil {

@@ -76,7 +76,7 @@ func (l *lane) settleLocked(out []ending) []ending {
 		l.mu.renew = false
 		l.mu.identity.used = true
 	}
-	return l.expireLocked(out)
+	return l.expireLocked(l.dropWithdrawnLocked(out))
 }
 
 // renumberLocked has all of flight numbered anew when it is sent.

@@ -28,6 +28,7 @@ type share struct {
 	indexes []int   // of its records in the call
 	pieces  []*call // each fits in one batch
 	counts  []int   // records in each piece
+	inDoubt bool    // under the lane's lock: a canceled piece may be appended, so earlier ones must stay
 }
 
 // scatter appends records to the partitions of their keys.
