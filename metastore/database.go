@@ -25,13 +25,13 @@ import (
 // holds, and so may be any that waits for it. One whose write failed is parked
 // in the write (see failStopFS). Their callers do not wait: run returns as
 // soon as the database has failed. A failed database is abandoned: it is not
-// closed, and keeps its goroutines, its open files and the lock of its
-// directory until the process ends. Going on after such an error, in any way,
-// is what Pebble is not made for.
+// closed, and keeps its goroutines and memory until the process ends. close
+// takes its files and the lock of its directory away (see revocableFS).
 //
 // The write-ahead log is not synced by commits (see write).
 type database struct {
 	pebble *pebble.DB
+	fs     *revocableFS
 	log    *zap.Logger
 	failed chan struct{} // closed when err is set
 
@@ -49,35 +49,39 @@ const (
 	prefixLocal = 'L'
 )
 
+// pebbleFormat is part of the directory format. Pebble upgrades a database
+// irreversibly, so following FormatNewest would let a dependency update in the
+// host program prevent a rollback.
+const pebbleFormat = pebble.FormatValueSeparation
+
 // openDatabase opens or makes the database in dir. If ctx has ended by then it
 // closes it again.
 func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (*database, error) {
-	d := &database{log: log, failed: make(chan struct{})}
+	d := &database{fs: newRevocableFS(fs), log: log, failed: make(chan struct{})}
 	cache := pebble.NewCache(4 << 20)
 	defer cache.Unref()
 	var armed atomic.Bool
 	opts := &pebble.Options{
-		FS:                 orderedFS{failStopFS{fs, d, &armed}},
+		FS:                 orderedFS{failStopFS{d.fs, d, &armed}},
 		Cache:              cache,
-		FormatMajorVersion: pebble.FormatNewest,
+		FormatMajorVersion: pebbleFormat,
 		Logger:             pebbleLogger{d},
 		MemTableSize:       1 << 20, // metadata is small, and embedded in somebody's process
 		MaxOpenFiles:       64,
-		EventListener: &pebble.EventListener{
-			BackgroundError: func(err error) { log.Error("pebble: a background job failed and is tried again", zap.Error(err)) },
-		},
+		EventListener:      d.events(),
 	}
 	err := d.run(func() (err error) {
 		if d.pebble, err = pebble.Open(dir, opts); err != nil {
-			return fmt.Errorf("metastore: open %s: %w", dir, err)
+			return openError(dir, err)
 		}
 		if err := syncAbove(fs, dir); err != nil {
-			return errors.Join(err, d.pebble.Close())
+			return err
 		}
 		armed.Store(true)
 		return d.readGeneration()
 	})
 	if err != nil {
+		_ = d.close() // unlocks the directory; err is the cause
 		return nil, err
 	}
 	if ctx.Err() != nil {
@@ -172,6 +176,11 @@ func (d *database) failure() error {
 // close waits for running calls and closes Pebble. A failed database is
 // abandoned instead; the error says why it failed. Later calls do nothing.
 func (d *database) close() error {
+	defer func() {
+		if d.failure() != nil {
+			d.fs.revoke()
+		}
+	}()
 	d.mu.Lock()
 	if d.mu.err != nil || d.mu.closed {
 		defer d.mu.Unlock()

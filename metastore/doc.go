@@ -166,10 +166,9 @@
 // damaged. Then the store stops (Failed) and its raft group fails, as the group
 // may also do by itself. A store that stopped does not know what it misses: it
 // sees no leader, and answers ErrUnavailable. Nothing else of the process is
-// concerned. What Pebble was
-// doing is left where it was: its goroutines, open files and directory lock stay
-// until the process ends. This is the one case in which Close gives nothing
-// back; Pebble cannot be used, nor closed, after such an error.
+// concerned. Close releases the files and the directory lock, so the store can be
+// opened again. Pebble itself cannot be closed after such an error: its blocked
+// goroutines and their memory stay until the process ends.
 //
 // Streams that are served run in goroutines of the transport; Close ends them and
 // waits.

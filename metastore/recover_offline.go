@@ -53,13 +53,13 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 	if there, err := isDatabase(config.FS, config.Dir); err != nil || !there {
 		return offlineOver(config, emptyView{}, err)
 	}
-	d := &database{log: zap.NewNop(), failed: make(chan struct{})}
+	d := &database{fs: newRevocableFS(config.FS), log: zap.NewNop(), failed: make(chan struct{})}
 	o, err := query(d, func() (_ *Offline, err error) {
 		// Nothing of it may end the process, as with a database in use.
 		if d.pebble, err = pebble.Open(config.Dir, &pebble.Options{
-			FS: config.FS, ReadOnly: true, Logger: pebbleLogger{d}, MaxOpenFiles: 64,
+			FS: d.fs, ReadOnly: true, EventListener: d.events(), Logger: pebbleLogger{d}, MaxOpenFiles: 64,
 		}); err != nil {
-			return nil, fmt.Errorf("metastore: open %s: %w", config.Dir, err)
+			return nil, openError(config.Dir, err)
 		}
 		if err := d.mayBeUsed(); err != nil {
 			if o := new(Offline); errors.As(err, &o.Diverged) {

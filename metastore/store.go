@@ -77,7 +77,10 @@ func open(ctx context.Context, config Config, openGroup openGroup) (*Store, erro
 	}
 	s, err := openOn(ctx, db, config, openGroup)
 	if err != nil {
-		return nil, errors.Join(err, db.close())
+		if closing := db.close(); closing != nil && !errors.Is(err, closing) {
+			err = errors.Join(err, closing)
+		}
+		return nil, err
 	}
 	return s, nil
 }
@@ -206,8 +209,8 @@ func (s *Store) noteStatus(st raftlog.Status) {
 
 // Close ends what runs and closes the database. The raft group must have been
 // closed before (with its host): entries that it applies afterwards fail it.
-// The error is why the database failed, if it did; it is then abandoned, with
-// its goroutines, open files and directory lock (see the package comment).
+// The error is why the database failed, if it did; the directory can be opened
+// again all the same (see the package comment).
 func (s *Store) Close() error {
 	s.stop(ErrClosed)
 	s.running.Wait()

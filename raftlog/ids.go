@@ -20,6 +20,7 @@ type (
 	EntryKind   = storage.EntryKind
 
 	ReplicaState = storage.ReplicaState
+	DamageError  = storage.DamageError
 )
 
 // MetadataGroup is the group of the metadata log.
