@@ -179,12 +179,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	}
 	old := w.file
 	w.file, w.name, w.size = f, name, taken.size
-	w.buf = emptyRound(w.buf)
-	if !j.broken.noCarry {
-		w.buf = appendCarries(w.buf, states)
-	}
-	w.buf = appendBody(w.buf, frames)
-	if err := j.putRound(roundHeader{generation: generation, salt: salt, prev: prev}); err != nil {
+	if err := j.putFirstRound(roundHeader{generation: generation, salt: salt, prev: prev}, states, frames); err != nil {
 		if old != nil {
 			err = errors.Join(err, old.Close())
 		}
@@ -236,6 +231,12 @@ func (j *journal) putRound(h roundHeader) error {
 	if _, err := w.file.WriteAt(w.buf, h.offset); err != nil {
 		return fmt.Errorf("storage: write the journal: %w", err)
 	}
+	return j.finishRound(h)
+}
+
+// finishRound syncs the round that was just written. The caller holds writing.
+func (j *journal) finishRound(h roundHeader) error {
+	w := &j.writing
 	end := position{generation: h.generation, salt: h.salt, offset: h.end()}
 	if j.broken.endBeforeSync {
 		j.recordSyncedEnd(end)

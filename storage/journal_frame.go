@@ -11,9 +11,7 @@ func appendJournalFrame(b []byte, f *Frame) []byte {
 	if kind == FrameReset && f.Begin.Log != nil {
 		kind = frameStaged
 	}
-	b = binary.AppendUvarint(b, uint64(kind))
-	b = binary.AppendUvarint(b, uint64(f.Group))
-	b = binary.AppendUvarint(b, uint64(f.Replica))
+	b = appendFrameHead(b, kind, f.Group, f.Replica)
 	switch kind {
 	case FrameAppend, FrameCarry:
 		b = appendHardState(b, f.Hard)
@@ -24,6 +22,12 @@ func appendJournalFrame(b []byte, f *Frame) []byte {
 		b = appendStaged(appendBegin(b, f.Begin), f.Begin.Log)
 	}
 	return b
+}
+
+func appendFrameHead(b []byte, kind FrameKind, group GroupID, replica ReplicaID) []byte {
+	b = binary.AppendUvarint(b, uint64(kind))
+	b = binary.AppendUvarint(b, uint64(group))
+	return binary.AppendUvarint(b, uint64(replica))
 }
 
 // appendStaged appends what a Begin does not say of a log.
@@ -42,19 +46,25 @@ func appendHardState(b []byte, h HardState) []byte {
 }
 
 func appendEntries(b []byte, entries []Entry) []byte {
+	b = appendEntriesHead(b, entries)
+	for i := range entries {
+		b = append(appendEntryHead(b, &entries[i]), entries[i].Data...)
+	}
+	return b
+}
+
+func appendEntriesHead(b []byte, entries []Entry) []byte {
 	if len(entries) == 0 {
 		return append(b, 0, 0)
 	}
 	b = binary.AppendUvarint(b, uint64(entries[0].Index))
-	b = binary.AppendUvarint(b, uint64(len(entries)))
-	for i := range entries {
-		e := &entries[i]
-		b = binary.AppendUvarint(b, uint64(e.Term))
-		b = append(b, byte(e.Kind))
-		b = binary.AppendUvarint(b, uint64(len(e.Data)))
-		b = append(b, e.Data...)
-	}
-	return b
+	return binary.AppendUvarint(b, uint64(len(entries)))
+}
+
+func appendEntryHead(b []byte, e *Entry) []byte {
+	b = binary.AppendUvarint(b, uint64(e.Term))
+	b = append(b, byte(e.Kind))
+	return binary.AppendUvarint(b, uint64(len(e.Data)))
 }
 
 func appendBegin(b []byte, g *Begin) []byte {
