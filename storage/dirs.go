@@ -265,6 +265,9 @@ func subdirs(fsys FS, dir string) ([]string, error) {
 	}
 	var dirs []string
 	for _, name := range names {
+		if isPlatformEntry(name) {
+			continue
+		}
 		info, err := fsys.Stat(fsys.PathJoin(dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // renamed away just now

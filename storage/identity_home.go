@@ -124,7 +124,7 @@ func isEmpty(fsys FS, dir string) (bool, error) {
 
 // isReliable reports whether something of the name can have been relied on.
 func isReliable(name string) bool {
-	return name != lockFile && strings.TrimSuffix(name, tempSuffix) != formatFile && name != identityFile+tempSuffix
+	return !ignoredInHome(name) && name != lockFile && strings.TrimSuffix(name, tempSuffix) != formatFile && name != identityFile+tempSuffix
 }
 
 // checkForeign returns a *ForeignError if there is something in the directory

@@ -290,7 +290,7 @@ func (j *journal) ensure(home string, adopted bool) error {
 		return fmt.Errorf("storage: list %s: %w", home, err)
 	}
 	for _, n := range names {
-		known := n == lockFile || n == formatFile || n == identityFile || strings.HasSuffix(n, tempSuffix)
+		known := ignoredInHome(n) || n == lockFile || n == formatFile || n == identityFile || strings.HasSuffix(n, tempSuffix)
 		if adopted || !known {
 			return &DamageError{Path: j.dir, Reason: "is missing"}
 		}
