@@ -8,6 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -300,7 +301,7 @@ type Event struct {
 
 func (s *Steward) tell(e Event) {
 	if s.cfg.OnEvent != nil {
-		s.cfg.OnEvent(e)
+		hostcall.Callback(s.cfg.Logger, "OnEvent", s.cfg.OnEvent)(e)
 	}
 }
 

@@ -196,6 +196,9 @@ func (s *Store) ended(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return raftlog.UnknownCause(ctx)
 	}
+	if s.life.Err() != nil && !errors.Is(err, raftlog.ErrClosed) {
+		return fmt.Errorf("%w: %w", raftlog.ErrClosed, err)
+	}
 	return err
 }
 

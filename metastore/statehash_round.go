@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -204,7 +205,7 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 		if t.isOdd() {
 			s.handOver("it does not find all voters")
 		} else if outcome == StateHashSplit && s.config.OnStateSplit != nil {
-			s.config.OnStateSplit(StateSplit{q.Index, said})
+			hostcall.Callback(s.config.Logger, "OnStateSplit", s.config.OnStateSplit)(StateSplit{q.Index, said})
 		}
 		return outcome, said
 	}

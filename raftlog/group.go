@@ -172,7 +172,8 @@ func (g *Group) ReadIndex(ctx context.Context) (Index, error) {
 }
 
 // Status is a snapshot. Role, term, leader and Applied are fresh; what raft
-// knows of other replicas may be a tick old, more if nobody asked lately.
+// knows of other replicas may be a tick old. In an idle group, times since last
+// contact may be up to an election timeout old.
 // Slices in it are not to be changed.
 func (g *Group) Status() Status {
 	g.wanted.Store(true)

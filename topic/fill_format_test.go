@@ -163,3 +163,12 @@ func TestRounds(t *testing.T) {
 	require.False(t, see(time.Second, 9900, 20000), "it fell back")
 	require.False(t, see(time.Second, 0, 20000), "another term has begun")
 }
+
+func TestRoundsFollowElectionTimeout(t *testing.T) {
+	for election, want := range map[time.Duration]bool{time.Second: false, 3 * time.Second: true} {
+		r := rounds{election: election}
+		r.observe(time.Unix(100, 0), 50, 100)
+		r.observe(time.Unix(102, 0), 100, 150)
+		require.Equal(t, want, r.close(), "a round of 2s with an election timeout of %v", election)
+	}
+}

@@ -83,7 +83,7 @@ func (mv *mover) foreign() []ledPartition {
 		}
 		p := ledPartition{
 			address: r.address, led: now.Sub(lead.since), preferred: first.Replica, stays: true,
-			sinceContact: -1, sinceCaughtUp: -1,
+			sinceContact: -1, sinceCaughtUp: -1, presentTicks: mv.presentTicks(),
 			busy: place.Target != nil || lead.learners || r.ending.Load(),
 		}
 		if at, ok := mv.failed[r.address]; ok {
@@ -115,17 +115,21 @@ func (p *ledPartition) know(s raftlog.Status) {
 }
 
 // followers notes what the leader here knows of the others.
-func (r *replica) followers(of *PartitionStatus) {
+func (r *replica) followers(of *PartitionStatus, presentTicks int) {
 	if !r.leads() {
 		return
 	}
 	place := r.where()
 	s := r.group.Status()
+	var end storage.Index // not s.Last, which may be a tick newer than s.Progress
+	for _, p := range s.Progress {
+		end = max(end, p.Match)
+	}
 	for _, p := range s.Progress {
 		if p.Replica == r.id {
 			continue
 		}
-		of.Lag = max(of.Lag, s.Last-min(p.Match, s.Last))
+		of.Lag = max(of.Lag, end-p.Match)
 		if p.SinceContact < 0 || p.SinceContact > presentTicks {
 			if node := nodeOf(place, p.Replica); node != 0 {
 				of.Silent = append(of.Silent, node)

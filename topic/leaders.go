@@ -23,10 +23,14 @@ const (
 	// handBackAgain is how long a partition is left alone after the other one did
 	// not take over.
 	handBackAgain = time.Minute
-	// presentTicks is how recently the other one has to have answered and to have
-	// had everything, in ticks.
-	presentTicks = 20
 )
+
+// presentTicks is the number of ticks after which a replica that has not
+// responded counts as silent: two election timeouts.
+func (m *Manager) presentTicks() int {
+	_, ticks := m.cfg.Host.ElectionTimeout()
+	return 2 * ticks
+}
 
 // ledPartition is a partition that this node leads.
 type ledPartition struct {
@@ -38,6 +42,7 @@ type ledPartition struct {
 	voter         bool // it votes
 	sinceContact  int  // ticks; negative: never
 	sinceCaughtUp int
+	presentTicks  int           // limit for both
 	busy          bool          // a move, a change of configuration or a transfer is under way, or the topic ends
 	failed        time.Duration // since the last attempt that failed; 0: none
 }
@@ -45,7 +50,7 @@ type ledPartition struct {
 // handsBack reports whether the leadership belongs to another one that can take
 // it.
 func (p *ledPartition) handsBack() bool {
-	present := func(ticks int) bool { return ticks >= 0 && ticks <= presentTicks }
+	present := func(ticks int) bool { return ticks >= 0 && ticks <= p.presentTicks }
 	return !p.here && p.stays && p.voter && !p.busy && p.led >= ledFor &&
 		present(p.sinceContact) && present(p.sinceCaughtUp) && (p.failed == 0 || p.failed >= handBackAgain)
 }

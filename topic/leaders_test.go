@@ -9,7 +9,7 @@ import (
 
 // TestHandBacks has all that speaks against handing a leadership back.
 func TestHandBacks(t *testing.T) {
-	ready := ledPartition{led: time.Minute, preferred: 7, stays: true, voter: true, sinceContact: 1, sinceCaughtUp: 20}
+	ready := ledPartition{led: time.Minute, preferred: 7, stays: true, voter: true, sinceContact: 1, sinceCaughtUp: 20, presentTicks: 20}
 	for name, c := range map[string]struct {
 		change func(*ledPartition)
 		want   bool

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -131,6 +132,18 @@ func (c Config) withDefaults() Config {
 	if c.Rand == nil {
 		c.Rand = systemRand
 	}
+	return c
+}
+
+// guarded returns c with panics in its callbacks recovered and logged.
+func (c Config) guarded() Config {
+	c.OnMove = hostcall.Callback(c.Logger, "OnMove", c.OnMove)
+	c.OnDamage = hostcall.Callback(c.Logger, "OnDamage", c.OnDamage)
+	c.OnReclaimed = hostcall.Callback(c.Logger, "OnReclaimed", c.OnReclaimed)
+	c.OnReclaimRefused = hostcall.Callback(c.Logger, "OnReclaimRefused", c.OnReclaimRefused)
+	c.OnQuarantined = hostcall.Callback(c.Logger, "OnQuarantined", c.OnQuarantined)
+	c.OnRestored = hostcall.Callback(c.Logger, "OnRestored", c.OnRestored)
+	c.Trace = hostcall.Trace[Operation](hostcall.NewSite(c.Logger, "Trace"), c.Trace)
 	return c
 }
 
@@ -259,7 +272,7 @@ func Open(cfg Config) (*Manager, error) {
 		return nil, raftlog.Refused(err)
 	}
 	m := &Manager{
-		cfg:     cfg,
+		cfg:     cfg.guarded(),
 		stocked: make(chan struct{}),
 		filling: make(chan struct{}, fillsServed),
 		fillIn:  &pacer{clock: cfg.Clock, rate: cfg.FillBytesPerSecond},
@@ -290,11 +303,19 @@ func Open(cfg Config) (*Manager, error) {
 }
 
 // Close ends everything that runs, producers and readers included; their calls
-// end with ErrClosed and an outcome. It waits for callbacks of ProduceAsync, and
-// so is not for them. It is idempotent. The groups are the
+// end with ErrClosed and an outcome. It waits for callbacks of ProduceAsync,
+// unless it is called from one. It is idempotent. The groups are the
 // host's to close, before or after: until it is closed it may still call the
 // state machines.
-func (m *Manager) Close() error {
+func (m *Manager) Close() error { return m.Shutdown(context.Background()) }
+
+// Shutdown is like Close, but waits for ProduceAsync callbacks only until ctx
+// ends. It then returns an error that matches ctx.Err(); the manager is closed
+// regardless, and the remaining callbacks still run.
+func (m *Manager) Shutdown(ctx context.Context) error {
+	if ctx == nil {
+		return ErrNoContext
+	}
 	m.stop()
 	m.mu.Lock()
 	m.mu.closed = true
@@ -306,9 +327,6 @@ func (m *Manager) Close() error {
 	for _, p := range producers {
 		p.abort(ErrClosed)
 	}
-	for _, p := range producers {
-		_ = p.awaitCallbacks(context.Background())
-	}
 	m.running.Wait()
 	m.mu.Lock()
 	replicas := m.mu.replicas
@@ -316,6 +334,14 @@ func (m *Manager) Close() error {
 	m.mu.Unlock()
 	for _, r := range replicas {
 		r.part.Close()
+	}
+	if inCallback() {
+		return nil
+	}
+	for _, p := range producers {
+		if err := p.awaitCallbacks(ctx); err != nil {
+			return fmt.Errorf("topic: closed, but a ProduceAsync callback has not returned: %w", err)
+		}
 	}
 	return nil
 }
@@ -393,7 +419,7 @@ func (m *Manager) Status() []PartitionStatus {
 			s.Start = r.part.knownStart()
 			hw, err := r.part.HighWatermark()
 			s.HighWatermark, s.Readable = hw, err == nil
-			r.followers(&s)
+			r.followers(&s, m.presentTicks())
 			r.retention(&s)
 			s.Err = r.failed()
 			if d := r.damage.Load(); d != nil {

@@ -262,6 +262,8 @@ func (mv *mover) facts(w *moveWork, now time.Time) *moveFacts {
 	f.destination = mv.destination(place.Target.Add.Node)
 	to, _ := mv.cfg.Meta.Member(place.Target.Add.Node)
 	f.ousts = to.Liveness.Replaces != 0 && to.Liveness.Replaces == nodeOf(place, place.Target.Remove)
+	presentTicks := mv.presentTicks()
+	w.follow.election, _ = mv.cfg.Host.ElectionTimeout()
 	for _, p := range s.Progress {
 		if p.Replica == place.Target.Remove && p.SinceContact >= 0 && p.SinceContact <= presentTicks {
 			f.contested = f.ousts
@@ -334,30 +336,31 @@ func (m *Manager) logOf(r *replica) *zap.Logger {
 // election timeout, or nearly (section 4.2.1 of the Raft thesis). That it has all
 // would never be true under load.
 type rounds struct {
-	goal    storage.Index // of this round; 0: none has begun
-	since   time.Time
-	took    time.Duration // the last whole round
-	whole   bool          // there was one
-	missing storage.Index
+	election time.Duration // the configured election timeout
+	goal     storage.Index // of this round; 0: none has begun
+	since    time.Time
+	took     time.Duration // the last whole round
+	whole    bool          // there was one
+	missing  storage.Index
 }
 
-// roundLimit is how long a round of one that keeps up takes at most, as it is
+// limit is how long a round of one that keeps up takes at most, as it is
 // seen: a leader looks every moveEvery.
-const roundLimit = 500*time.Millisecond + moveEvery
+func (r *rounds) limit() time.Duration { return max(r.election, 500*time.Millisecond) + moveEvery }
 
 // observe notes what the replica has and where the log ends now.
 func (r *rounds) observe(now time.Time, match, last storage.Index) {
 	r.missing = last - min(match, last)
 	switch {
 	case r.goal == 0 || match == 0:
-		*r = rounds{goal: last, since: now, missing: r.missing}
+		*r = rounds{election: r.election, goal: last, since: now, missing: r.missing}
 	case match >= r.goal:
 		r.took, r.whole = now.Sub(r.since), true
 		r.goal, r.since = last, now
-	case now.Sub(r.since) > roundLimit:
+	case now.Sub(r.since) > r.limit():
 		r.whole = false
 	}
 }
 
 // close reports whether the replica keeps up.
-func (r *rounds) close() bool { return r.whole && r.took <= roundLimit }
+func (r *rounds) close() bool { return r.whole && r.took <= r.limit() }

@@ -31,6 +31,7 @@ type QuarantineSource struct {
 type QuarantineReader struct {
 	frames *storage.QuarantineReader
 	life   context.Context
+	closed bool
 	next   storage.Offset
 	it     BatchRecords
 	of     storage.Incarnation // that all batches are of; zero: none was read
@@ -127,6 +128,12 @@ func (r *QuarantineReader) Records(ctx context.Context) iter.Seq2[ReadRecord, er
 
 // record returns the next record. io.EOF: there is none.
 func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
+	if r.closed {
+		return ReadRecord{}, raftlog.Retry(fmt.Errorf("%w (%w)", ErrClosed, storage.ErrClosed))
+	}
+	if err := interrupted(ctx, r.life); err != nil {
+		return ReadRecord{}, err
+	}
 	for {
 		if r.ended {
 			return ReadRecord{}, io.EOF
@@ -157,13 +164,8 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 // bytes are nobody else's. io.EOF: there is none.
 func (r *QuarantineReader) batch(ctx context.Context) (Batch, error) {
 	for {
-		switch {
-		case ctx == nil:
-			return Batch{}, ErrNoContext
-		case ctx.Err() != nil:
-			return Batch{}, raftlog.Retry(ctx.Err())
-		case r.life.Err() != nil:
-			return Batch{}, raftlog.Retry(ErrClosed)
+		if err := interrupted(ctx, r.life); err != nil {
+			return Batch{}, err
 		}
 		f, err := r.frames.Read()
 		var damage *storage.DamageError
@@ -225,4 +227,7 @@ func (r *QuarantineReader) Skip() bool {
 }
 
 // Close ends the reader. It is idempotent.
-func (r *QuarantineReader) Close() { r.frames.Close() }
+func (r *QuarantineReader) Close() {
+	r.closed = true
+	r.frames.Close()
+}

@@ -176,7 +176,8 @@ const readBytes = 1 << 20
 // *OutOfRangeError, ErrClosed. Breaking out of the loop is not an error; the
 // reader's offset is then behind the last record that was yielded.
 //
-// Records are the caller's to keep.
+// No record is yielded after ctx has ended or the reader was closed. Records are
+// the caller's to keep.
 func (r *Reader) Records(ctx context.Context) iter.Seq2[ReadRecord, error] {
 	return func(yield func(ReadRecord, error) bool) {
 		for {
@@ -185,7 +186,7 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[ReadRecord, error] {
 				yield(ReadRecord{}, err)
 				return
 			}
-			if !r.yieldAll(slices.Clone(f.Data), yield) {
+			if !r.yieldAll(ctx, slices.Clone(f.Data), yield) {
 				return
 			}
 		}
@@ -193,13 +194,17 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[ReadRecord, error] {
 }
 
 // yieldAll yields the records of batches that nobody else uses.
-func (r *Reader) yieldAll(data []byte, yield func(ReadRecord, error) bool) bool {
+func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecord, error) bool) bool {
 	for len(data) > 0 {
 		b, rest := splitBatch(data)
 		r.it.scratch = nil // the last batch's records are the caller's
 		for r.it.Reset(b); r.it.Next(); {
 			if r.it.Offset() < r.next {
 				continue
+			}
+			if err := interrupted(ctx, r.life); err != nil {
+				yield(ReadRecord{}, explain(ctx, err, "read %v from offset %d on", r, r.next))
+				return false
 			}
 			record := ReadRecord{Record: *r.it.Record(), Offset: r.it.Offset()}
 			record.Headers = slices.Clone(record.Headers)
@@ -315,13 +320,23 @@ func checkFetched(f Fetched, from storage.Offset) error {
 // String names the partition.
 func (r *Reader) String() string { return TopicPartition{r.name, r.partition}.String() }
 
-// closed returns why the reader can go on no more, or nil.
-func (r *Reader) closed(ctx context.Context) error {
+// interrupted returns an error if ctx or the life of a reader has ended.
+func interrupted(ctx, life context.Context) error {
 	switch {
-	case r.life.Err() != nil:
+	case ctx == nil:
+		return ErrNoContext
+	case life.Err() != nil:
 		return raftlog.Retry(ErrClosed)
 	case ctx.Err() != nil:
 		return raftlog.Retry(ctx.Err())
+	}
+	return nil
+}
+
+// closed returns why the reader can go on no more, or nil.
+func (r *Reader) closed(ctx context.Context) error {
+	if err := interrupted(ctx, r.life); err != nil {
+		return err
 	}
 	t, err := r.m.cfg.Meta.TopicByIncarnation(r.incarnation)
 	if err == nil && isOver(t.State) {

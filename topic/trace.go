@@ -48,6 +48,7 @@ const (
 //
 // Both functions are called from many goroutines, some of which hold locks or
 // are needed by others. They return at once and call nothing of this library.
+// A panic in either is recovered and logged, and the operation continues.
 type Trace func(ctx context.Context, op Operation) (context.Context, func(err error))
 
 // begin tells of an operation, if anybody wants to know.

@@ -116,13 +116,19 @@ func described(p Peer) error {
 	return fmt.Errorf("it says it is %q of cluster %q", p.Name, p.Cluster)
 }
 
+// handshakeTLS fails the handshake if a callback of the host's tls.Config panics.
+func (t *TCP) handshakeTLS(ctx context.Context, tc *tls.Conn) (err error) {
+	defer guarded{log: t.cfg.Logger}.recovered("TLS handshake", &err)
+	return tc.HandshakeContext(ctx)
+}
+
 // greetInbound reads who dialled and answers. Whoever does not speak this
 // protocol gets no answer.
 func (t *TCP) greetInbound(under net.Conn) (*conn, error) {
 	c := t.newConn(under, under)
 	if cfg := t.serverTLS(); cfg != nil {
 		tc := tls.Server(under, cfg)
-		if err := tc.HandshakeContext(t.ctx); err != nil {
+		if err := t.handshakeTLS(t.ctx, tc); err != nil {
 			c.cancel(err)
 			return nil, fmt.Errorf("TLS: %w", err)
 		}
@@ -202,7 +208,7 @@ func (t *TCP) greetOutbound(ctx context.Context, under net.Conn, addr string, l 
 func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 	if cfg := c.t.clientTLS(addr, c.expected); cfg != nil {
 		tc := tls.Client(c.under, cfg)
-		if err := tc.HandshakeContext(ctx); err != nil {
+		if err := c.t.handshakeTLS(ctx, tc); err != nil {
 			if ctx.Err() != nil || errors.Is(err, io.EOF) {
 				return err
 			}
