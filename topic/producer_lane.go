@@ -41,11 +41,11 @@ type lane struct {
 	place metastore.Partition
 	limit int // bytes of a batch's records
 
-	waiting atomic.Int64 // bytes in queue
-	trouble atomic.Int64 // when it last failed, ns since 1970; 0: not since it last succeeded
-	over    atomic.Bool  // ended
-	outbox  outbox       // of the goroutine that calls back
-	onTurn  func()       // turn
+	waiting atomic.Int64              // bytes in queue
+	trouble atomic.Pointer[time.Time] // when it last failed; nil: not since it last succeeded
+	over    atomic.Bool               // ended
+	outbox  outbox                    // of the goroutine that calls back
+	onTurn  func()                    // turn
 
 	mu struct {
 		sync.Mutex
@@ -87,7 +87,7 @@ const avoided = 2 * lastBackoff
 
 // leaderless reports whether records for the partition would have to wait.
 func (l *lane) leaderless() bool {
-	if at := l.trouble.Load(); at != 0 && l.p.m.cfg.Clock.Now().UnixNano()-at < int64(avoided) {
+	if at := l.trouble.Load(); at != nil && l.p.m.cfg.Clock.Now().Sub(*at) < avoided {
 		return true
 	}
 	return !l.p.m.leaderOf(l.address, l.place).sure
@@ -394,7 +394,7 @@ func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err err
 	b.flying = false
 	if err == nil {
 		l.mu.pause, l.mu.last, l.mu.rejection = backoff{}, nil, diskRejection{}
-		l.trouble.Store(0)
+		l.trouble.Store(nil)
 		s := &l.p.m.stats
 		s.batches.Add(1)
 		s.records.Add(uint64(b.count))

@@ -8,7 +8,8 @@ import (
 // recoverLocked begins to send again what failed, once all is answered.
 func (l *lane) recoverLocked() {
 	l.mu.recovering = true
-	l.trouble.Store(l.p.m.cfg.Clock.Now().UnixNano())
+	now := l.p.m.cfg.Clock.Now()
+	l.trouble.Store(&now)
 	if l.mu.out > 0 || l.mu.running {
 		return
 	}
