@@ -74,6 +74,10 @@ type (
 	RemovedError = membership.RemovedError
 	// DamageError: bytes that were durable are not what was written.
 	DamageError = storage.DamageError
+	// HistoryError reports that a node's directory was rolled back, or that its
+	// committed history conflicts with its leader's (field Conflict). The node
+	// stops, keeps its data and does not open again; see docs/recovery.md.
+	HistoryError = storage.HistoryError
 	// IdentityError: the directory is another node's.
 	IdentityError = storage.IdentityError
 	// FormatError: the directory is of a newer release.

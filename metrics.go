@@ -127,6 +127,7 @@ func hostNumbers() []number {
 	}
 	return []number{
 		gauge("groups", "Raft groups that run on the node.", func(s *raftlog.Stats) int64 { return int64(s.Groups) }),
+		counter("history_errors_total", "Times this node or a follower of it halted with a rolled-back or conflicting history.", func(s *raftlog.Stats) uint64 { return s.HistoryErrors }),
 		gauge("groups_failed", "Raft groups that stopped on the node.", func(s *raftlog.Stats) int64 { return int64(s.GroupsFailed) }),
 		gauge("uncommitted_bytes", "Bytes of proposals that wait for a quorum.", func(s *raftlog.Stats) int64 { return s.UncommittedBytes }),
 		counter("journal_rounds_total", "Writes and syncs of the journal.", func(s *raftlog.Stats) uint64 { return s.Rounds }),

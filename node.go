@@ -85,7 +85,7 @@ func (p *parts) failure() error { return errors.Join(p.host.Failed(), p.meta.Fai
 // a *ClusterVersionError.
 //
 // Errors: *NilContextError, *ConfigError, ErrLocked, *IdentityError, *ForeignError, *FormatError, *DamageError,
-// and what the network says of the address. After an error nothing runs and
+// *HistoryError, and what the network says of the address. After an error nothing runs and
 // nothing is locked.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := needs(ctx, "Open"); err != nil {
@@ -408,6 +408,9 @@ func (n *Node) ready() (*parts, error) {
 	case p == nil:
 		return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNotReady, n.waiting()))
 	default:
+		if cause, ok := errors.AsType[*HistoryError](p.host.Failed()); ok {
+			return nil, raftlog.Refused(cause)
+		}
 		return p, nil
 	}
 }

@@ -325,9 +325,14 @@ func (c *Core) Tick() {
 }
 
 // Step takes in a message from another replica. Messages that are not for
-// this replica, or that no replica may send, are dropped.
+// this replica, or that no replica may send, are dropped. One that contradicts
+// the local log fails the Core with a *storage.HistoryError.
 func (c *Core) Step(m *pb.Message) {
-	if c.failed != nil || c.retired || !c.admits(m) {
+	if c.failed != nil || c.retired || !c.admits(m) || c.acksUnknownEntry(m) {
+		return
+	}
+	if err := c.checkHistory(m); err != nil {
+		c.Fail(err)
 		return
 	}
 	c.guard("step", func() error {

@@ -34,12 +34,16 @@ import (
 // own, which builds that do not know it drop as a whole:
 //
 //	frame    version 2 | notice ...
-//	notice   kind 1 | length v | group v | from v | to v | term v | start v
+//	notice   kind 1 | length v | group v | from v | to v | term v | start v | [sum v]
 //
 // The length is that of what follows it. Kind 1, "behind": the leader from says
 // in term that to needs a snapshot, as its own log holds entries above start.
 // Kind 2, "removed": from was addressed by to, which is in its group no more;
-// term and start are 0. Notices of other kinds are skipped,
+// term and start are 0. Kinds 3 to 5 are about the committed entry at index start
+// (see history.go); term is 0. Kind 3, "checksum", alone has sum: the IEEE CRC-32
+// of the entry's data, seeded with its term. Kind 4, "conflict": the leader from
+// does not have that entry. Kind 5, "halted": from has stopped because of it.
+// Notices of other kinds are skipped,
 // as are further fields of known ones.
 const (
 	frameVersion  = 1
@@ -384,8 +388,11 @@ func (r *frameReader) bytes(n uint64) ([]byte, bool) {
 type noticeKind byte
 
 const (
-	noticeBehind  noticeKind = 1
-	noticeRemoved noticeKind = 2
+	noticeBehind   noticeKind = 1
+	noticeRemoved  noticeKind = 2
+	noticeChecksum noticeKind = 3
+	noticeConflict noticeKind = 4
+	noticeHalted   noticeKind = 5
 )
 
 // notice is what a node tells another one about a replica there.
@@ -395,6 +402,7 @@ type notice struct {
 	from, to ReplicaID
 	term     Term
 	start    Index
+	sum      uint32
 }
 
 // isNotices tells frames with notices from frames with messages.
@@ -402,10 +410,13 @@ func isNotices(frame []byte) bool { return len(frame) > 0 && frame[0] == noticeV
 
 // appendNotice appends n to a frame, which begins with noticeVersion.
 func appendNotice(frame []byte, n notice) []byte {
-	var body [5 * binary.MaxVarintLen64]byte
+	var body [6 * binary.MaxVarintLen64]byte
 	b := body[:0]
 	for _, v := range [...]uint64{uint64(n.group), uint64(n.from), uint64(n.to), uint64(n.term), uint64(n.start)} {
 		b = binary.AppendUvarint(b, v)
+	}
+	if n.kind == noticeChecksum {
+		b = binary.AppendUvarint(b, uint64(n.sum))
 	}
 	frame = binary.AppendUvarint(append(frame, byte(n.kind)), uint64(len(b)))
 	return append(frame, b...)
@@ -430,14 +441,15 @@ func readNotices(frame []byte) ([]notice, error) {
 		if !ok {
 			return out, fmt.Errorf("%w: notice", errFrame)
 		}
-		if kind != noticeBehind && kind != noticeRemoved {
+		if kind < noticeBehind || kind > noticeHalted {
 			continue
 		}
-		var group, from, to, term, start uint64
-		if fields := (frameReader{rest: body}); !fields.uvarints(&group, &from, &to, &term, &start) {
+		var group, from, to, term, start, sum uint64
+		fields := frameReader{rest: body}
+		if !fields.uvarints(&group, &from, &to, &term, &start) || kind == noticeChecksum && !fields.uvarints(&sum) {
 			return out, fmt.Errorf("%w: notice %d", errFrame, kind)
 		}
-		out = append(out, notice{kind, GroupID(group), ReplicaID(from), ReplicaID(to), Term(term), Index(start)})
+		out = append(out, notice{kind, GroupID(group), ReplicaID(from), ReplicaID(to), Term(term), Index(start), uint32(sum)})
 	}
 	return out, nil
 }

@@ -39,6 +39,8 @@ type loop struct {
 	opening map[ReplicaID]GroupID // claimed by an OpenGroup
 	leaving map[ReplicaID]*leaving
 	rest    *inbox // what came too late
+
+	checksumReads []checksumRead // the first is in progress
 }
 
 // groupLoop is what the loop alone knows of a group.
@@ -62,6 +64,7 @@ type groupLoop struct {
 	flushes      []flush
 	changes      map[ProposalID]*changeCall
 	leading      bool
+	nextChecksum int         // earliest tick for another noticeChecksum
 	lagging      []*follower // see catchUp
 
 	// Where the last frame of this group is, if it is in round number round.
@@ -221,7 +224,7 @@ func (l *loop) takeIn(in *inbox) {
 func (l *loop) message(m inboundMessage) {
 	m.group.holdUnwritten(-m.size)
 	if m.group.loop.open(l) {
-		m.group.loop.core.Step(m.m)
+		l.step(m)
 		l.catchUp.observe(m.group, m.m)
 		l.touch(m.group)
 		if from := ReplicaID(m.m.GetFrom()); l.h.cfg.Removed != nil && !m.group.loop.core.lists(from) {

@@ -105,6 +105,8 @@ func (l *loop) notice(n inboundNotice) {
 		return
 	}
 	switch core := g.loop.core; {
+	case n.kind == noticeChecksum, n.kind == noticeConflict, n.kind == noticeHalted:
+		l.historyNotice(n)
 	case n.kind == noticeBehind:
 		l.touch(g)
 		if !core.NeedsSnapshot(n.from, n.term, n.start) || g.onBehind == nil {

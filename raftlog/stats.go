@@ -40,6 +40,7 @@ type Stats struct {
 
 	ElectionsWon   uint64 // times that a group of this host became the leader
 	LeadershipLost uint64 // times that one ceased to be
+	HistoryErrors  uint64 // times this node, or a follower of it, halted with a *storage.HistoryError
 
 	FramesSent       uint64
 	BytesSent        uint64
@@ -61,7 +62,7 @@ type Stats struct {
 // counters are the live numbers behind Stats.
 type counters struct {
 	rounds, roundBytes, roundFrames, rotations, checkpoints atomic.Uint64
-	stalls                                                  atomic.Uint64
+	stalls, historyErrors                                   atomic.Uint64
 	proposals, proposalsFailed, overloads                   atomic.Uint64
 	reads, entriesApplied, applyBatches                     atomic.Uint64
 	electionsWon, leadershipLost                            atomic.Uint64
@@ -94,6 +95,7 @@ func (c *counters) snapshot() Stats {
 		MessagesSent: c.messagesSent.Load(), MessagesUnsent: c.messagesUnsent.Load(),
 		FramesReceived: c.framesReceived.Load(), FramesMalformed: c.framesMalformed.Load(),
 		MessagesReceived: c.messagesReceived.Load(), MessagesStray: c.messagesStray.Load(),
+		HistoryErrors:   c.historyErrors.Load(),
 		MessagesDropped: c.messagesDropped.Load(),
 		Groups:          int(c.groups.Load()), GroupsFailed: int(c.groupsFailed.Load()),
 		UncommittedBytes: c.uncommitted.Load(), UnwrittenBytes: c.unwritten.Load(), UnappliedBytes: c.unapplied.Load(),

@@ -137,7 +137,7 @@ type Store struct {
 //
 // Errors: ErrLocked; *ForeignError, if the directory holds something else;
 // *FormatError, of a newer release; *IdentityError, if it is another node's;
-// *RecoveringError, if a forced recovery has begun and not ended;
+// *RecoveringError, if a forced recovery has begun and not ended; *HistoryError, after Halt;
 // *DamageError, if what was durable is not what was written. After any error nothing stays locked, and trying again is harmless.
 func Open(cfg Config) (*Store, error) {
 	cfg = cfg.withDefaults()
@@ -162,6 +162,9 @@ func Open(cfg Config) (*Store, error) {
 	}
 	logs := newLogSet(cfg.FS, cfg.Dir, cfg.SegmentSize, cfg.MaxOpenFiles)
 	cfg.FS = logs.retrying()
+	if err := checkHalted(cfg.FS, cfg.Dir, id.Epoch); err != nil && !cfg.Recover {
+		return nil, errors.Join(err, h.close())
+	}
 	j, replicas, err := openJournal(cfg, id.Node != 0 || !id.ClusterID.IsZero() || id.Genesis != nil)
 	if err != nil {
 		return nil, errors.Join(err, h.close())

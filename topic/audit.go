@@ -214,6 +214,15 @@ func (s *scrubber) audit(r *replica) {
 func (s *scrubber) replace(r *replica, mine, agreed storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum) bool {
 	reason := fmt.Errorf("topic: the entries %d to %d of %v are not what a majority of its replicas has", mine.First, mine.Last, r.address)
 	s.damaged(r, mine.First, reason)
+	kept, err := r.group.Log().Preserve(mine)
+	if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
+		return true
+	} else if err != nil {
+		s.log(r).Error("segment conflicts with the majority and cannot be copied; leaving it unchanged", zap.Error(errors.Join(reason, err)))
+		r.group.SetDamaged(true)
+		return false
+	}
+	s.log(r).Error("segment conflicts with the majority; replacing it and keeping a copy", zap.String("copy", kept), zap.Error(reason))
 	p := patient{address: r.address, group: r.where().Group, replica: r.id, agreed: true}
 	for node, sum := range others {
 		if sum == agreed {

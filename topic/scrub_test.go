@@ -371,10 +371,16 @@ func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 		want := d.content(1)
 		for id := raftlog.NodeID(1); id <= 3; id++ {
 			d.forge(id, 1, 4)
+			forged := d.content(id)[1][1:] // name and bytes
 			require.False(t, d.equal())
 			pass(11 * time.Minute) // each has verified twice
 			settle(t, "it is what the others have", d.equal)
 			require.True(t, slices.Equal(want, d.content(id)), "not the other way round")
+			conflicts := d.disks[id].PathJoin(d.segments(id)[1], "../../../../conflicts")
+			kept, err := d.disks[id].List(conflicts)
+			require.NoError(t, err)
+			require.Len(t, kept, 1)
+			require.True(t, strings.HasSuffix(d.read(id, []string{conflicts + "/" + kept[0]})[0], forged), "the replaced segment is kept")
 			require.NoError(t, d.status(id).Damage)
 			require.Positive(t, d.node(id).topics.Stats().Repaired)
 		}

@@ -1,0 +1,83 @@
+package raftlog
+
+import (
+	"github.com/stelelog/stele/storage"
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// Raft assumes that disks keep what was synced. If one does not, raft panics or
+// silently joins two different logs. The checks in this file recognize messages
+// that are impossible under that assumption before raft sees them. They do no I/O.
+
+// entryID identifies a log entry.
+type entryID struct {
+	index Index
+	term  Term
+}
+
+// compatible reports whether one log can hold both entries: terms never decrease.
+func (a entryID) compatible(b entryID) bool {
+	switch {
+	case a.index < b.index:
+		return a.term <= b.term
+	case a.index > b.index:
+		return a.term >= b.term
+	}
+	return a.term == b.term
+}
+
+// cached returns durable entry i if it is in memory, or nil.
+func (t *tail) cached(i Index) *pb.Entry {
+	if i <= t.prev || i > t.last() {
+		return nil
+	}
+	return t.entries[i-t.prev-1]
+}
+
+// lastCommitted returns the last entry durably known to be committed. Every
+// leader of the current or a later term must have it.
+func (c *Core) lastCommitted() entryID {
+	if e := c.tail.cached(c.vouchable()); e != nil {
+		return entryID{Index(e.GetIndex()), Term(e.GetTerm())}
+	}
+	return entryID{c.tail.prev, c.tail.prevTrm}
+}
+
+// checkHistory returns an error if m, from a leader, contradicts the local log.
+func (c *Core) checkHistory(m *pb.Message) *storage.HistoryError {
+	term := Term(m.GetTerm())
+	if term < c.hard.Term {
+		return nil // raft ignores a deposed leader
+	}
+	switch m.GetType() {
+	case pb.MsgHeartbeat:
+		// The commit index of a heartbeat is at most what this replica has
+		// acknowledged in that term, so both the entry and the term were synced.
+		if acked := Index(m.GetCommit()); acked > c.last || acked > c.hard.Commit && term > c.hard.Term {
+			return &storage.HistoryError{Group: c.state.Group, Index: acked}
+		}
+	case pb.MsgApp:
+		if local := c.lastCommitted(); !appendCompatible(m, local) {
+			return &storage.HistoryError{Conflict: true, Group: c.state.Group, Index: local.index}
+		}
+	}
+	return nil
+}
+
+// appendCompatible reports whether the log that m was taken from can hold committed.
+func appendCompatible(m *pb.Message, committed entryID) bool {
+	// Only the entry closest to committed matters, since terms never decrease.
+	remote := entryID{Index(m.GetIndex()), Term(m.GetLogTerm())}
+	if entries := m.GetEntries(); remote.index < committed.index && len(entries) > 0 {
+		e := entries[min(committed.index-remote.index, Index(len(entries)))-1]
+		remote = entryID{Index(e.GetIndex()), Term(e.GetTerm())}
+	}
+	return remote.compatible(committed)
+}
+
+// acksUnknownEntry reports whether m acknowledges an entry past the end of this
+// leader's log. Raft would count the sender as holding entries not yet written.
+func (c *Core) acksUnknownEntry(m *pb.Message) bool {
+	return m.GetType() == pb.MsgAppResp && !m.GetReject() && Index(m.GetIndex()) > c.last &&
+		c.isLeader() && Term(m.GetTerm()) == c.hard.Term
+}
