@@ -1,0 +1,62 @@
+package api
+
+import (
+	"fmt"
+	"strconv"
+	"unicode/utf8"
+
+	"github.com/stelelog/stele"
+)
+
+// RecordLine is a record as it travels. A key or value that is not UTF-8 goes
+// as base64 instead; one that is null goes not at all.
+type RecordLine struct {
+	Partition uint32  `json:"partition"`
+	Offset    int64   `json:"offset"`
+	Timestamp int64   `json:"timestamp"` // ms since 1970 UTC
+	Key       *string `json:"key,omitempty"`
+	Key64     []byte  `json:"key64,omitempty"`
+	Value     *string `json:"value,omitempty"`
+	Value64   []byte  `json:"value64,omitempty"`
+}
+
+// LastLine ends an answer of records.
+type LastLine struct {
+	Next    *int64 `json:"next"` // the offset to go on from
+	Error   string `json:"error,omitempty"`
+	Outcome string `json:"outcome,omitempty"`
+}
+
+// Result is what became of one record.
+type Result struct {
+	At  stele.Position
+	Err error
+}
+
+func TextOrBytes(b []byte) (*string, []byte) {
+	if b == nil {
+		return nil, nil
+	}
+	if s := string(b); utf8.ValidString(s) {
+		return &s, nil
+	}
+	return nil, b
+}
+
+// OffsetHeader says where an answer of records begins.
+const OffsetHeader = "Stele-Offset"
+
+// ParseFrom reads start, end or an offset.
+func ParseFrom(s string) (stele.Start, error) {
+	switch s {
+	case "", "start":
+		return stele.FromStart(), nil
+	case "end":
+		return stele.FromEnd(), nil
+	}
+	n, err := strconv.ParseInt(s, 10, 64)
+	if err != nil || n < 0 {
+		return stele.Start{}, fmt.Errorf("from %q: want start, end or an offset from 0", s)
+	}
+	return stele.FromOffset(stele.Offset(n)), nil
+}

@@ -1,0 +1,57 @@
+package commands
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/examples/cluster/internal/client"
+)
+
+// clientFlags adds the flags that all clients have.
+func clientFlags(f *flags) (finish func() (*client.Client, error)) {
+	addrs := f.String("http", defaultHTTP, "HTTP `addresses` of nodes, a,b,c: if one cannot serve the next one is asked\n")
+	timeout := f.Duration("timeout", 30*time.Second, "how long to try")
+	secure := clientSecurityFlags(f)
+	return func() (*client.Client, error) {
+		creds, err := secure()
+		if err != nil {
+			return nil, err
+		}
+		c := client.New(splitAddrs(*addrs), *timeout, creds)
+		switch {
+		case len(c.Addrs) == 0:
+			return nil, &usageError{"-http is empty: want host:port,..."}
+		case c.Timeout <= 0:
+			return nil, &usageError{fmt.Sprintf("-timeout %v: want more than 0", c.Timeout)}
+		}
+		return c, nil
+	}
+}
+
+// ask is a command that asks nodes: it parses the arguments, refuses those that wrong
+// has words against, and calls do. It is called when all flags are defined.
+func (f *flags) ask(args []string, wrong func() string, do func(c *client.Client) error) error {
+	finish := clientFlags(f)
+	if err := f.parse(args, false); err != nil {
+		return err
+	}
+	c, err := finish()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if text := wrong(); text != "" {
+		return &usageError{text}
+	}
+	return do(c)
+}
+
+// missing is what is wrong with a flag that has to be given.
+func missing(flag string, is bool) string {
+	if is {
+		return flag + " is missing"
+	}
+	return ""
+}
+
+func nothing() string { return "" }

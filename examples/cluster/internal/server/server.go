@@ -1,0 +1,231 @@
+// Package server serves the cluster example's HTTP API for one node.
+package server
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/stelelog/stele"
+)
+
+const (
+	maxBodies = 256 << 20 // of all produce requests together
+
+	bodyTimeout    = 30 * time.Second // to receive a request
+	writeTimeout   = 30 * time.Second // to take a piece of an answer
+	defaultTimeout = 10 * time.Second // of a call, if ?timeout= says nothing
+)
+
+// Server is the HTTP API of one node. Command cluster documents it.
+type Server struct {
+	node     *stele.Node
+	config   *Config
+	http     *http.Server
+	life     context.Context // ends when the node is to stop
+	endLife  context.CancelFunc
+	bodies   budget
+	desk     desk
+	producer struct {
+		sync.Mutex
+		*stele.Producer // nil before the first record
+	}
+}
+
+// New returns the API of a node. It serves nothing until Serve is called.
+func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Server {
+	s := &Server{node: node, config: config}
+	s.bodies.left = maxBodies
+	s.life, s.endLife = context.WithCancel(context.Background())
+	mux := http.NewServeMux()
+	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	for pattern, handle := range map[string]func(http.ResponseWriter, *http.Request) error{
+		"GET /metrics":                          func(w http.ResponseWriter, r *http.Request) error { metrics.ServeHTTP(w, r); return nil },
+		"GET /ready":                            s.ready,
+		"GET /status":                           s.status,
+		"GET /topics":                           s.listTopics,
+		"GET /topics/{topic}":                   s.describeTopic,
+		"POST /topics/{topic}":                  s.createTopic,
+		"DELETE /topics/{topic}":                s.deleteTopic,
+		"POST /topics/{topic}/undelete":         s.undeleteTopic,
+		"PUT /topics/{topic}/retention":         s.setRetention,
+		"GET /members":                          s.members,
+		"POST /members/{member}/decommission":   s.decommission,
+		"DELETE /members/{member}/decommission": s.cancelDecommission,
+		"GET /members/{member}/decommission":    s.planDecommission,
+		"POST /members/{member}/promote":        order(s.promote),
+		"DELETE /strays/{replica}":              order(s.forget),
+		"DELETE /recoveries/{epoch}/hold":       order(s.endHold),
+		"GET /quarantine":                       s.listQuarantine,
+		"GET /quarantine/{dir}/records":         s.readQuarantined,
+		"DELETE /quarantine/{dir}":              s.reclaimQuarantined,
+		"POST /quarantine/restore":              s.restoreQuarantined,
+		"POST /metadata/leader":                 order(s.transferMetadata, "to"),
+		"POST /topics/{topic}/leader":           order(s.transferPartition, "to", "partition"),
+		"POST /topics/{topic}/records":          s.produce,
+		"GET /topics/{topic}/records":           s.consume,
+	} {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+			limitTime(w, r)
+			s.lastOfConnection(w)
+			if pattern != "GET /ready" { // which says that the node stops
+				if !s.desk.enter() {
+					writeError(w, errStopping)
+					return
+				}
+				defer s.desk.leave()
+			}
+			err := s.precheck(w, r)
+			if err == nil {
+				err = handle(w, r)
+			}
+			if err != nil {
+				s.lastOfConnection(w)
+				if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, stele.ErrPartitionLost) {
+					err = noted(err, leaderless(s.node.Status(), r.PathValue("topic")))
+				}
+				writeError(w, err)
+			}
+		})
+	}
+	s.http = &http.Server{
+		Handler: s.guard(mux), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10,
+	}
+	return s
+}
+
+// Serve accepts requests on l until Stop is called.
+func (s *Server) Serve(l net.Listener) error { return s.http.Serve(l) }
+
+// precheck rejects a request before its handler runs.
+func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
+	switch r.Pattern {
+	case "GET /ready", "GET /metrics", "GET /status":
+		return nil
+	case "POST /topics/{topic}", "POST /topics/{topic}/records", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
+	default:
+		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
+		if readJSON(w, r, &struct{}{}) != nil {
+			return badRequest("%s takes no body: put parameters in the URL", r.Pattern)
+		}
+	}
+	// The library would wait for the node to join; the client can try another node.
+	if at := s.node.Readiness(); (at.Code == stele.Joining || at.Code == stele.WaitingForMembers) && !r.URL.Query().Has("local") {
+		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, fmt.Sprintf("%v: %s", stele.ErrNotReady, at.Reason)}
+	}
+	return nil
+}
+
+// limitTime bounds how long a client may take to send a body and to take an
+// answer. Handlers that wait in between move the second limit.
+func limitTime(w http.ResponseWriter, r *http.Request) {
+	control := http.NewResponseController(w)
+	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout)) // a connection that has no deadlines has broken
+	if r.ContentLength != 0 {
+		_ = control.SetReadDeadline(time.Now().Add(bodyTimeout))
+	}
+}
+
+// readAll reads a body of at most so many bytes. Behind it nothing limits how
+// long the connection is silent: the answer may take its time.
+func readAll(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error) {
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, most))
+	var large *http.MaxBytesError
+	switch {
+	case errors.As(err, &large):
+		return nil, &requestError{http.StatusRequestEntityTooLarge, stele.OutcomeRefused, fmt.Sprintf("the body has more than %d bytes", most)}
+	case err != nil:
+		return nil, &requestError{http.StatusBadRequest, stele.OutcomeRetry, fmt.Sprintf("the body did not arrive: %v", err)}
+	}
+	_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
+	return body, nil
+}
+
+// budget bounds bytes that are held at the same time.
+type budget struct {
+	sync.Mutex
+	left int64
+}
+
+func (b *budget) take(n int64) bool {
+	b.Lock()
+	defer b.Unlock()
+	if b.left < n {
+		return false
+	}
+	b.left -= n
+	return true
+}
+
+func (b *budget) give(n int64) {
+	b.Lock()
+	defer b.Unlock()
+	b.left += n
+}
+
+// theProducer is the one that all requests share, so that what they bring for
+// the same partition travels together.
+func (s *Server) theProducer() (*stele.Producer, error) {
+	s.producer.Lock()
+	defer s.producer.Unlock()
+	if s.life.Err() != nil {
+		return nil, &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "the node is stopping"}
+	}
+	if s.producer.Producer == nil {
+		p, err := s.node.NewProducer(stele.ProducerConfig{})
+		if err != nil {
+			return nil, err
+		}
+		s.producer.Producer = p
+	}
+	return s.producer.Producer, nil
+}
+
+// closeProducer waits until what was produced is answered.
+func (s *Server) closeProducer(timeout time.Duration) error {
+	s.producer.Lock()
+	p := s.producer.Producer
+	s.producer.Unlock()
+	if p == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return p.Close(ctx)
+}
+
+func writeJSON(w http.ResponseWriter, status int, v any) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(writeTimeout))
+	w.WriteHeader(status)
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	_ = enc.Encode(v) // a client that went away needs no answer
+}
+
+// ready answers 200 if the node can serve, else 503, and why.
+func (s *Server) ready(w http.ResponseWriter, _ *http.Request) error {
+	r := s.node.Readiness()
+	answer := struct {
+		Code   stele.ReadinessCode `json:"code"`
+		Reason string              `json:"reason,omitempty"`
+	}{r.Code, r.Reason}
+	status := http.StatusOK
+	if !r.Ready() {
+		status = http.StatusServiceUnavailable
+	}
+	if s.life.Err() != nil {
+		status, answer.Code, answer.Reason = http.StatusServiceUnavailable, stele.Closed, "the node is stopping"
+	}
+	writeJSON(w, status, answer)
+	return nil
+}
