@@ -38,7 +38,7 @@ type eventLoop struct {
 	events    Events
 	wake      chan struct{}
 	done      chan struct{} // closed when run has ended
-	goroutine atomic.Uint64 // of run
+	goroutine atomic.Uint64 // of the function that runs
 
 	told       [numEvents]atomic.Uint64
 	panics     atomic.Uint64
@@ -191,7 +191,6 @@ func (l *eventLoop) start() {
 // run tells until the node is closed.
 func (l *eventLoop) run() {
 	defer close(l.done)
-	l.goroutine.Store(goroutineID())
 	timer := clock.System().NewTimer(lookAgain)
 	defer timer.Stop()
 	for l.node.life.Err() == nil {
@@ -392,6 +391,13 @@ func (l *eventLoop) tell(e event, call func()) {
 	now := clock.System().Now()
 	l.busySince.Store(&now)
 	defer l.busySince.Store(nil)
+	var running sync.WaitGroup // a separate goroutine contains runtime.Goexit
+	running.Go(func() { l.invoke(e, call) })
+	running.Wait()
+}
+
+func (l *eventLoop) invoke(e event, call func()) {
+	l.goroutine.Store(goroutineID())
 	defer func() {
 		if r := recover(); r != nil {
 			l.panics.Add(1)

@@ -14,6 +14,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/electionlog"
+	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/membership"
@@ -37,6 +40,7 @@ type Node struct {
 	metrics *metrics
 	disk    *diskWatch
 	events  *eventLoop
+	guard   *hostcall.Guard
 
 	asked      atomic.Uint64 // questions to peers, to be taken in
 	leaderless leaderless
@@ -103,6 +107,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		return nil, err
 	}
 	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name)) // of every part's lines, once
+	guard := cfg.guardHostCode()
 	if err := ctx.Err(); err != nil {
 		return nil, raftlog.Retry(err)
 	}
@@ -115,7 +120,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, refusedUnless(err)
 	}
-	n := &Node{cfg: cfg, single: single, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, net: &network{fence: newFence(cfg.Logger)}, closed: make(chan struct{})}
+	n := &Node{cfg: cfg, guard: guard, single: single, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, net: &network{fence: newFence(cfg.Logger)}, closed: make(chan struct{})}
 	if c := invariant.From(ctx).Clock; c != nil {
 		n.clock = c
 	}
@@ -131,6 +136,19 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.running.Go(func() { n.watchDisk(n.life) })
 	n.events.start()
 	return n, nil
+}
+
+// guardHostCode wraps the host code in c that runs on the node's goroutines.
+// Events have their own goroutine, and FS is treated as the disk.
+func (c *Config) guardHostCode() (g *hostcall.Guard) {
+	g, c.Logger = hostcall.New(c.Logger)
+	c.Trace = hostcall.Trace[Operation](g.Site("Trace"), c.Trace)
+	c.Dialer = wrap.Dialer(g.Site("Dialer"), c.Dialer)
+	c.Listener = wrap.Listener(g.Site("Listener"), c.Listener)
+	c.TLS = wrap.TLS(g.Site("TLS.Load"), c.TLS)
+	c.Transport = wrap.Transport(g.Site("Transport"), c.Transport)
+	c.Metrics = wrap.Registerer(g.Site("Metrics"), c.Metrics)
+	return g
 }
 
 // refusedUnless gives an error of opening its outcome: nothing happened, and
@@ -334,6 +352,8 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	groups := n.cfg.raftlog(id.Node, n.store, n.net)
 	groups.StepHook = stepHooks(n.events.stepHook(), invariant.From(ctx).Step)
+	elections := electionlog.New(n.log.Named("raftlog"))
+	groups.StepHook = stepHooks(groups.StepHook, elections.Observe)
 	groups.Clock = n.clock
 	groups.Removed = func(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 		open := n.net.parts.Load()
@@ -347,6 +367,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		Host: p.host, FS: n.store.FS(), Dir: n.cfg.FS.PathJoin(metaDir, "db"),
 		Node: id.Node, Replica: place.Replica, Genesis: genesis, Caller: n.net, Streamer: metaStreams{n.net}, Clock: n.clock,
 		ContactTimeout: n.cfg.ContactTimeout, ProposeTimeout: n.cfg.CallTimeout,
+		BarrierTimeout: min(max(5*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), time.Minute),
 		AttemptTimeout: min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
 		Logger:         n.log.Named("metastore"),
 		Newest:         metastore.NewestOf(n.cfg.MaxVersion), Behind: n.behind,
@@ -376,6 +397,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	p.orders = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
 	n.events.know(p.meta.Topics(), n.members(p))
 	n.net.parts.Store(p)
+	n.running.Go(func() { elections.Run(n.life, p.meta) })
 	n.live(p, place, state.Joined != nil || state.Recovered != nil)
 	n.log.Info("the node is part of its cluster", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
 	return nil
@@ -419,15 +441,25 @@ func (n *Node) ready() (*parts, error) {
 // once, what waits is written, everything is closed. Calls that are under way
 // end with ErrClosed and an outcome. It keeps to ctx as far as disks allow: a
 // sync that hangs is waited for, because the directory must not be unlocked
-// below it. So is a function of Events that still runs, until ctx ends. Close is
-// idempotent; later calls return the first one's result, and after Abort it does
-// nothing.
+// below it.
+//
+// Close waits for host code only until ctx ends, and then returns an error that
+// matches ctx.Err(). Behind a blocked Events function or ProduceAsync callback,
+// the node is closed regardless; both may call Close themselves. Behind other
+// host code, such as the logger or Trace, shutdown continues in the background
+// and the directory stays locked until that code returns.
+//
+// Close is idempotent. A later call waits again and returns the result of the
+// shutdown; after Abort it does nothing.
 func (n *Node) Close(ctx context.Context) error {
 	if err := needs(ctx, "Node.Close"); err != nil {
 		return err
 	}
 	n.shut(func(p *parts) error { return p.host.Close(ctx) })
-	return errors.Join(n.result, n.events.wait(ctx))
+	if err := n.guard.Wait(ctx, n.closed); err != nil {
+		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
+	}
+	return errors.Join(n.result, n.awaitCallbacks(ctx))
 }
 
 // Abort ends the node at once, as a crash would: nothing is handed over and
@@ -439,7 +471,18 @@ func (n *Node) Abort() {
 		_ = abort(p) // a Close that is under way need not hand over any more
 	}
 	n.shut(abort)
-	_ = n.events.wait(context.Background())
+	<-n.closed
+	_ = n.awaitCallbacks(context.Background())
+}
+
+// awaitCallbacks waits, after shutdown, for the Events functions and ProduceAsync
+// callbacks that still run. An Events function waits for neither, because a
+// callback that also closes the node waits for it.
+func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
+	if p := n.net.parts.Load(); p != nil && !n.events.inside() {
+		err = p.topics.Shutdown(ctx)
+	}
+	return errors.Join(err, n.events.wait(ctx))
 }
 
 func (n *Node) isClosed() bool {
@@ -448,17 +491,18 @@ func (n *Node) isClosed() bool {
 	return n.mu.closed
 }
 
-// shut ends the node, once; whoever comes later waits for it.
+// shut starts the shutdown, once. n.closed is closed when it is complete.
 func (n *Node) shut(endHost func(*parts) error) {
 	n.mu.Lock()
 	first := !n.mu.closed
 	n.mu.closed = true
 	n.mu.Unlock()
 	if first {
-		n.result = n.endAll(endHost)
-		close(n.closed)
+		go func() {
+			defer close(n.closed)
+			n.result = n.endAll(endHost)
+		}()
 	}
-	<-n.closed
 }
 
 func (n *Node) endAll(endHost func(*parts) error) error {
@@ -468,7 +512,9 @@ func (n *Node) endAll(endHost func(*parts) error) error {
 	n.metrics.unregister()
 	var errs []error
 	if p := n.net.parts.Load(); p != nil {
-		errs = append(errs, endHost(p), p.topics.Close(), n.net.transport.Close(), p.meta.Close())
+		errs = append(errs, endHost(p))
+		_ = p.topics.Shutdown(n.life) // life has ended: callbacks are left to awaitCallbacks
+		errs = append(errs, n.net.transport.Close(), p.meta.Close())
 	} else {
 		errs = append(errs, n.net.transport.Close())
 	}

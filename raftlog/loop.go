@@ -144,7 +144,7 @@ func (l *loop) tick() {
 		if g.loop.core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
 			l.touch(g)
 		}
-		if g.wanted.Swap(false) {
+		if g.wanted.Swap(false) || l.statusStale(g) {
 			s := g.loop.core.Status()
 			g.status.Store(&s)
 		}

@@ -8,6 +8,8 @@ import (
 	"crypto/x509"
 	"net"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/transport"
 )
@@ -110,3 +112,25 @@ func (t *guardedTransport) Stats() (stats transport.Stats) {
 }
 
 func (t *guardedTransport) Close() error { return t.site.Do(t.host.Close) }
+
+// Registerer guards r.
+func Registerer(s *hostcall.Site, r prometheus.Registerer) prometheus.Registerer {
+	if r == nil {
+		return nil
+	}
+	return guardedRegisterer{r, s}
+}
+
+type guardedRegisterer struct {
+	prometheus.Registerer
+	site *hostcall.Site
+}
+
+func (r guardedRegisterer) Register(c prometheus.Collector) error {
+	return r.site.Do(func() error { return r.Registerer.Register(c) })
+}
+
+func (r guardedRegisterer) Unregister(c prometheus.Collector) (ok bool) {
+	r.site.Run(func() { ok = r.Registerer.Unregister(c) })
+	return ok
+}

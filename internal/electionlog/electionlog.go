@@ -1,0 +1,165 @@
+// Package electionlog logs the leader changes that a node observes. It writes
+// from its own goroutine, so that a slow logger cannot delay raft, and
+// summarizes when many partitions change at once.
+package electionlog
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+)
+
+const (
+	// delay lets a burst of changes gather; interval separates two reports.
+	delay    = 100 * time.Millisecond
+	interval = time.Second
+	// maxLines is the number of partitions above which a report is summarized.
+	maxLines = 8
+)
+
+// Log holds at most one unreported change for each group.
+type Log struct {
+	log      *zap.Logger
+	wake     chan struct{}
+	reported map[raftlog.GroupID]leadership // owned by Run
+
+	mu      sync.Mutex
+	pending map[raftlog.GroupID]leadership
+}
+
+// leadership is a group's leader and term. The zero value means no leader.
+type leadership struct {
+	leader raftlog.ReplicaID
+	term   raftlog.Term
+}
+
+// change is a new leadership, with names.
+type change struct {
+	leadership
+	group, node string
+}
+
+// New returns a Log that writes to log at INFO level.
+func New(log *zap.Logger) *Log {
+	return &Log{log: log, wake: make(chan struct{}, 1), pending: map[raftlog.GroupID]leadership{}}
+}
+
+// Observe is a raftlog.Config.StepHook. It does not block.
+func (l *Log) Observe(_ *raftlog.Core, e *raftlog.Effects) {
+	if e.Status == nil {
+		return
+	}
+	var now leadership
+	if e.Status.Leader != 0 {
+		now = leadership{e.Status.Leader, e.Status.Term}
+	}
+	l.mu.Lock()
+	l.pending[e.Status.Group] = now
+	l.mu.Unlock()
+	select {
+	case l.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run reports changes until ctx ends.
+func (l *Log) Run(ctx context.Context, meta *metastore.Store) {
+	for ctx.Err() == nil {
+		select {
+		case <-l.wake:
+		case <-ctx.Done():
+		}
+		sleep(ctx, delay)
+		l.report(meta)
+		sleep(ctx, interval-delay)
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) {
+	timer := clock.System().NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C():
+	case <-ctx.Done():
+	}
+}
+
+func (l *Log) report(meta *metastore.Store) {
+	l.mu.Lock()
+	pending := maps.Clone(l.pending)
+	clear(l.pending)
+	l.mu.Unlock()
+
+	members, previous := meta.Members(), l.reported
+	l.reported = map[raftlog.GroupID]leadership{} // rebuilt without deleted topics
+	update := func(group raftlog.GroupID) (now leadership, changed bool) {
+		now, ok := pending[group]
+		if !ok {
+			now = previous[group]
+		}
+		if now.leader != 0 {
+			l.reported[group] = now
+		}
+		return now, now != previous[group]
+	}
+	name := func(leader raftlog.ReplicaID, replicas []metastore.Assignment) string {
+		for _, m := range members {
+			if m.Replica == leader || slices.Contains(replicas, metastore.Assignment{Replica: leader, Node: m.Node}) {
+				return m.Name
+			}
+		}
+		return leader.String()
+	}
+
+	if now, changed := update(raftlog.MetadataGroup); changed {
+		l.write(change{now, "metadata", name(now.leader, nil)})
+	}
+	var changes []change
+	for _, t := range meta.Topics() { // read after pending, so it has every live group in it
+		for _, p := range t.Partitions {
+			if now, changed := update(p.Group); changed {
+				replicas := p.Replicas
+				if p.Target != nil {
+					replicas = append(slices.Clone(replicas), p.Target.Add)
+				}
+				changes = append(changes, change{now, fmt.Sprintf("%s/%d", t.Name, p.Index), name(now.leader, replicas)})
+			}
+		}
+	}
+	if len(changes) > maxLines {
+		l.summarize(changes)
+		return
+	}
+	for _, c := range changes {
+		l.write(c)
+	}
+}
+
+func (l *Log) write(c change) {
+	if c.leader == 0 {
+		l.log.Info("leader lost", zap.String("group", c.group))
+		return
+	}
+	l.log.Info("leader elected", zap.String("group", c.group), zap.String("leader", c.node), zap.Uint64("term", uint64(c.term)))
+}
+
+func (l *Log) summarize(changes []change) {
+	elected, lost := map[string]int{}, 0
+	for _, c := range changes {
+		if c.leader == 0 {
+			lost++
+		} else {
+			elected[c.node]++
+		}
+	}
+	l.log.Info("partition leaders changed", zap.Int("partitions", len(changes)), zap.Any("elected", elected), zap.Int("lost", lost))
+}
