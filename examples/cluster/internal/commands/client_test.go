@@ -101,6 +101,7 @@ func TestConsumeGoesOn(t *testing.T) {
 // Of several partitions one that cannot be read is named, and the others are printed;
 // what a node answered is told rather than that another one is not there.
 func TestConsumeGoesOnWithTheOthers(t *testing.T) {
+	t.Parallel()
 	node, _ := fake(t, func(w http.ResponseWriter, r *http.Request) {
 		switch q := r.URL.Query(); {
 		case q.Get("partition") == "":

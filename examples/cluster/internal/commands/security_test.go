@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
 )
 
 // saveUTF16 writes ASCII text as Windows PowerShell does and returns the path.
@@ -37,8 +39,23 @@ func selfSigned(t *testing.T) (certFile, keyFile string) {
 		saveUTF16(t, string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})))
 }
 
+func TestNodeSecurityFlags(t *testing.T) {
+	secret := rand.Text()
+	args := strings.Fields("-name a -tls-cert cert -tls-key key -tls-ca ca -http-hosts a.example,b.example -secret-file")
+	n, err := parseNode(append(args, saveUTF16(t, secret+"\n")), console{})
+	require.NoError(t, err)
+	require.Equal(t, &stele.TLS{CertFile: "cert", KeyFile: "key", CAFile: "ca"}, n.config.TLS)
+	require.Equal(t, secret, string(n.config.Secret))
+	require.Equal(t, []string{"a.example", "b.example"}, n.access.Hosts)
+
+	for _, flag := range []string{"-tls-cert", "-tls-key", "-tls-ca", "-http-cert", "-http-key"} {
+		_, err := parseNode([]string{"-name", "a", flag, "file"}, console{})
+		require.ErrorContains(t, err, "must be given together", flag)
+	}
+}
+
+// Not parallel: a forked child briefly holds the directory locks of other tests.
 func TestSecuredProcess(t *testing.T) {
-	t.Parallel()
 	cert, key := selfSigned(t)
 	secret, token := rand.Text(), rand.Text()
 	tokenFile := saveUTF16(t, token+"\n")

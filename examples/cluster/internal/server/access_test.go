@@ -58,3 +58,10 @@ func TestHostAndOriginChecks(t *testing.T) {
 		require.Equal(t, want, resp.StatusCode, header)
 	}
 }
+
+func TestConfiguredHostsAreAllowed(t *testing.T) {
+	config := Config{HTTP: "api.example:8101", Peers: []Peer{{HTTP: "peer.example:8101"}}, Access: Access{Hosts: []string{"Proxy.example"}}}
+	for host, want := range map[string]bool{"api.example": true, "peer.example.:80": true, "proxy.example:443": true, "x.api.example": false} {
+		require.Equal(t, want, hostAllowed(hostName(host), config.hostNames()), host)
+	}
+}
