@@ -1,6 +1,8 @@
 package stele
 
 import (
+	"fmt"
+
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
@@ -243,3 +245,6 @@ type ReplicaFailure struct {
 	TopicPartition
 	Err error
 }
+
+// String returns the partition and the error.
+func (f ReplicaFailure) String() string { return fmt.Sprintf("%v: %v", f.TopicPartition, f.Err) }

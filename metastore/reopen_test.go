@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -36,6 +37,31 @@ func TestPebbleFormatIsPinned(t *testing.T) {
 	d, err := openDatabase(t.Context(), simfs.New(1), "db", zap.NewNop())
 	require.NoError(t, err)
 	require.EqualValues(t, 24, d.pebble.FormatMajorVersion(), "the format of the first release")
+	require.NoError(t, d.close())
+}
+
+func TestPebbleOutlastsShortages(t *testing.T) {
+	disk := simfs.New(1)
+	store, err := storage.Open(storage.Config{FS: disk, Dir: "node", Name: "n", Cluster: "c"})
+	require.NoError(t, err)
+	defer store.Close()
+	store.RetryShortages(t.Context().Done())
+	d, err := openDatabase(t.Context(), store.FS(), "node/db", zap.NewNop())
+	require.NoError(t, err)
+	errs := map[simfs.OpKind]error{simfs.OpOpen: syscall.EMFILE, simfs.OpCreate: syscall.EMFILE, simfs.OpWrite: syscall.ENOSPC}
+	var attempts atomic.Int64
+	disk.SetHook(func(op simfs.Op) error {
+		if errs[op.Kind] != nil && attempts.Add(1)%2 == 1 {
+			return errs[op.Kind]
+		}
+		return nil
+	})
+	for range 5 { // enough to recycle a WAL and to compact
+		require.NoError(t, flushKey(d))
+		value, err := readKey(d)
+		require.NoError(t, err)
+		require.Equal(t, "value", string(value))
+	}
 	require.NoError(t, d.close())
 }
 

@@ -118,7 +118,10 @@
 //	StallTimeout               nor takes over until the round returns; then it goes on (S7)
 //	less than a reserve is     leaders refuse what is not essential, and hand over to a
 //	left (SetDiskFull)         voter that has room; all else goes on (S6)
-//	less than a quarter of it  followers drop entries: they stand still instead of failing
+//	less than 3/8 of it        followers drop entries: they stand still instead of failing
+//	the store waits for        as for a slow round
+//	descriptors or space
+//	a log fails                its group fails; reopening it rebuilds the log from the journal
 //
 // A stalled leader has to act itself. It needs no disk to send heartbeats, and
 // as long as they come nobody elects another. Nor does a hand-over need one: of

@@ -67,7 +67,7 @@
 //	a frame that recovery would refuse    the same: the caller's idea of what is durable
 //	                                      is wrong
 //	a write or sync of a partition log    that log; Checkpoint reports it, and carries
-//	                                      what the log lacks to the next Open
+//	                                      what the log lacks to RewindLog or the next Open
 //	damage of journal or table            Open returns a *DamageError and changes nothing
 //	damage of a partition log             the reader of that range gets a *DamageError,
 //	                                      until a Verifier has written it again from
@@ -76,8 +76,9 @@
 //	                                      and what they had is lost here (log_foreign.go)
 //	a torn tail                           is cut: nothing was promised of it
 //	no room for a write                   nothing, while there is ballast to give back; then
-//	                                      as any failed write. Zeros that are written ahead
-//	                                      into a journal file may find no room
+//	                                      it waits (RetryShortages) or fails as any write
+//	no descriptor for an open             a writer waits (RetryShortages) or fails; a reader
+//	                                      gets the error
 //
 // # What is assumed
 //

@@ -104,5 +104,14 @@ func TestPebbleChild(t *testing.T) {
 	require.NoError(t, closing.Err(), "within its context")
 	require.ErrorIs(t, err, syscall.EIO)
 	require.True(t, well.Readiness().Ready())
+
+	disks[0].SetHook(nil)
+	reopened, reopenErr := stele.Open(ctx, stele.Config{
+		Cluster: "c", Name: peers[0].Name, Dir: "data", InitialMembers: peers, Transport: network.Transport(peers[0].Addr),
+		FS: disks[0], Tick: 10 * time.Millisecond,
+	})
+	require.NoError(t, reopenErr)
+	defer reopened.Abort()
+	require.NoError(t, reopened.WaitReady(ctx))
 	fmt.Println("alive and well, after", created, "topics:", err)
 }

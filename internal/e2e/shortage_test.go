@@ -2,6 +2,8 @@ package e2e
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -203,4 +205,55 @@ func TestFailedReplicaIsRebuilt(t *testing.T) {
 			})
 		})
 	}
+}
+
+// After a restart no segment is open, so reads and the first write need descriptors.
+func TestCallsOutlastDescriptorShortage(t *testing.T) {
+	config := func(cfg *stele.Config) { cfg.MaxOpenFiles = 8 }
+	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: config}, func(c *testcluster.Cluster) {
+		produce := func(topic string) {
+			p, err := c.Node(0).NewProducer(stele.ProducerConfig{})
+			require.NoError(c.T, err)
+			_, err = p.Produce(c.T.Context(), topic, stele.Record{Value: make([]byte, 70<<10)})
+			require.NoError(c.T, err)
+		}
+		create := func(topic string) {
+			_, err := c.Node(0).CreateTopic(c.T.Context(), topic, stele.TopicConfig{Partitions: 1, Replicas: 1})
+			require.NoError(c.T, err)
+			produce(topic)
+		}
+		c.StartAll()
+		create("orders")
+		for _, call := range []func(){
+			func() { produce("orders") },
+			func() { require.Len(c.T, c.ReadAll(c.T.Context(), 0, stele.TopicPartition{Topic: "orders"}), 2) },
+			func() { create("more") },
+		} {
+			c.Sleep(time.Second)
+			c.Close(0)
+			c.StartAll()
+			c.Sleep(time.Second)
+			fs := c.Member(0).FS
+			hit := exhaustDescriptors(fs, "/")
+			time.AfterFunc(2*time.Second, func() { fs.SetHook(nil) })
+			call()
+			require.True(c.T, hit())
+			waitHealthy(c, 0)
+		}
+	})
+}
+
+func TestMaxOpenFilesRange(t *testing.T) {
+	for _, n := range []int{-1, 7, 1<<20 + 1} {
+		_, err := stele.Open(t.Context(), stele.Config{Dir: "data", FS: simfs.New(1), MaxOpenFiles: n})
+		var invalid *stele.ConfigError
+		require.ErrorAs(t, err, &invalid)
+		require.Equal(t, "MaxOpenFiles", invalid.Field)
+	}
+}
+
+func TestFailureEventsPrintTheirError(t *testing.T) {
+	at, err := stele.TopicPartition{Topic: "orders", Partition: 3}, errors.New("cause")
+	require.Equal(t, "orders/3: cause", fmt.Sprint(stele.ReplicaFailure{TopicPartition: at, Err: err}))
+	require.Equal(t, "orders/3: corrupt at entry 7: cause", fmt.Sprint(stele.DamageChange{TopicPartition: at, Entry: 7, Reason: err}))
 }
