@@ -225,6 +225,9 @@ func (n *Node) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	if err != nil {
 		return nil, err
 	}
+	if cfg.MaxBufferedBytes == 0 {
+		cfg.MaxBufferedBytes = n.cfg.limits().Producer
+	}
 	return p.topics.NewProducer(cfg)
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/membudget"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -152,8 +153,17 @@ type Config struct {
 	// Whether a learner can be reached is judged after 10 s at most.
 	CallTimeout time.Duration
 
+	// MemoryBytes is the memory budget of the node. It sizes the replication
+	// buffers, which all partitions share, the send queues of the built-in
+	// transport, and the defaults of JournalBytes and
+	// ProducerConfig.MaxBufferedBytes. Fields that are set explicitly take
+	// precedence. It allows for one busy producer and for garbage collection at
+	// GOGC=100. It is not a hard limit and does not configure the Go runtime.
+	// Default 512 MiB, 128 MiB to 1 TiB.
+	MemoryBytes int64
 	// JournalBytes is the size of one journal file; three are in use, more while
-	// a checkpoint is behind. Default 128 MiB, 16 KiB to 1 GiB.
+	// a checkpoint is behind. A restart reads the newest into memory. 16 KiB to
+	// 1 GiB. The default is a quarter of MemoryBytes, at most 128 MiB.
 	JournalBytes int64
 	// SegmentBytes is the size at which a partition log begins a new file. It is
 	// equal on all nodes of a cluster, and a directory keeps the one that it began
@@ -282,7 +292,8 @@ func (c Config) withDefaults() Config {
 		}
 	}
 	c.MaxVersion = cmp.Or(c.MaxVersion, metastore.NewestVersion)
-	orInt64(&c.JournalBytes, 128<<20)
+	orInt64(&c.MemoryBytes, membudget.Default)
+	orInt64(&c.JournalBytes, c.limits().Journal)
 	orInt64(&c.UncommittedBytes, 8<<20)
 	orInt64(&c.DiskReserve, 256<<20)
 	orDuration(&c.DiskStallTimeout, 2*time.Second)
@@ -314,6 +325,8 @@ func (c Config) withDefaults() Config {
 	}
 	return c
 }
+
+func (c *Config) limits() membudget.Limits { return membudget.Derive(c.MemoryBytes) }
 
 // self is this node in InitialMembers, or the zero Peer.
 func (c *Config) self() Peer {
@@ -444,19 +457,25 @@ func (c *Config) transport(nameAt func(addr string) string) (transport.Transport
 	if c.Transport != nil {
 		return c.Transport, nil
 	}
+	queue := c.limits().SendQueue
 	return transport.NewTCP(transport.TCPConfig{
 		Listen: c.Listen, Advertise: c.Advertise, Listener: c.Listener, Dialer: c.Dialer,
 		TLS: c.TLS, Secret: c.Secret, PeerName: nameAt, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS,
-		Logger: c.Logger.Named("transport"),
+		Logger:     c.Logger.Named("transport"),
+		QueueBytes: transport.QueueBytes{Control: queue / 4, Append: queue, Bulk: queue, Calls: queue, Answers: queue},
 	})
 }
 
 // raftlog is the configuration of the node's raft groups.
 func (c *Config) raftlog(node raftlog.NodeID, store *storage.Store, sender raftlog.Sender) raftlog.Config {
+	limits := c.limits()
 	return raftlog.Config{
 		Node: node, Store: store, Sender: sender, Logger: c.Logger.Named("raftlog"),
 		Tick: c.Tick, ElectionTicks: c.ElectionTicks, HeartbeatTicks: c.HeartbeatTicks,
 		MaxUncommittedBytes: c.UncommittedBytes, StallTimeout: c.DiskStallTimeout,
+		MaxUncommittedBytesPerNode: max(limits.Uncommitted, c.UncommittedBytes),
+		MaxUnwrittenBytesPerNode:   max(limits.Unwritten, c.UncommittedBytes),
+		MaxCatchUpBytes:            limits.CatchUp, KeepBytesPerNode: limits.Keep,
 	}
 }
 
@@ -557,6 +576,7 @@ func (c *Config) validateRanges() error {
 		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 2*election, fmt.Sprintf("at least two election timeouts (%v)", 2*election)},
 		{"ContactTimeout", c.ContactTimeout, c.ContactTimeout >= 100*time.Millisecond && c.ContactTimeout <= 24*time.Hour, "100ms to 24h"},
 		{"CallTimeout", c.CallTimeout, c.CallTimeout >= 100*time.Millisecond && c.CallTimeout <= 10*time.Minute, "100ms to 10m"},
+		{"MemoryBytes", c.MemoryBytes, c.MemoryBytes >= membudget.Min && c.MemoryBytes <= membudget.Max, "128 MiB to 1 TiB"},
 		{"JournalBytes", c.JournalBytes, c.JournalBytes >= 16<<10 && c.JournalBytes <= 1<<30, "16 KiB to 1 GiB"},
 		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30, "4 KiB to 1 GiB"},
 		{"MaxOpenFiles", c.MaxOpenFiles, c.MaxOpenFiles == 0 || c.MaxOpenFiles >= 8 && c.MaxOpenFiles <= 1<<20, "8 to 1048576"},

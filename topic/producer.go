@@ -34,7 +34,8 @@ type ProducerConfig struct {
 	// their way, as they count against MaxBatchBytes; beyond it calls wait for
 	// room, in the order in which they came. A larger call is accepted when there
 	// is nothing else. A call is accepted or rejected as a whole. For ProduceAsync,
-	// records also count until their callback starts. 1 KiB to 1 GiB. Default 64 MiB.
+	// records also count until their callback starts. 1 KiB to 1 GiB. Default 64 MiB;
+	// on a stele.Node, an eighth of Config.MemoryBytes.
 	MaxBufferedBytes int
 	// FailWhenFull makes calls that would have to wait for room fail at once,
 	// with a *BufferFullError.
