@@ -55,13 +55,16 @@ func catchUp(b *testing.B, partitions, backlog int) {
 	baseline := writer.call(request{Op: opStopLoad}).P99
 
 	lagging.kill()
+	writer.call(request{Op: opFill, Partitions: partitions, Bytes: fillRecordBytes}) // waits for new leaders
+	failedOver, start := writer.status(), time.Now()
 	writer.call(request{Op: opFill, Partitions: partitions, Bytes: backlog})
 	syscall.Sync()
 	before := writer.status()
-	b.Logf("peak RSS after writing the backlog: %d and %d MiB", before.PeakRSS>>20, other.status().PeakRSS>>20)
+	b.Logf("backlog: %v, %d elections, peak RSS %d and %d MiB",
+		time.Since(start).Round(time.Millisecond), newTerms(failedOver, before), before.PeakRSS>>20, other.status().PeakRSS>>20)
 
 	writer.call(request{Op: opStartLoad, Partitions: partitions})
-	start := time.Now()
+	start = time.Now()
 	lagging.start(listen(b, lagging.addr))
 	after := lagging.status()
 	b.Logf("restart: %v, peak RSS %d MiB", time.Since(start).Round(time.Millisecond), after.PeakRSS>>20)
@@ -97,12 +100,19 @@ func caughtUp(target, now response) bool {
 	return true
 }
 
+func newTerms(before, after response) int {
+	n := after.MetadataTerm - before.MetadataTerm
+	for i, p := range after.Partitions {
+		n += p.Term - before.Partitions[i].Term
+	}
+	return n
+}
+
 // elections counts new terms. Leader balancing starts one for each partition
 // that it moves to the restarted node, which is not counted.
 func elections(before, restarted response) int {
-	n := restarted.MetadataTerm - before.MetadataTerm
-	for i, p := range restarted.Partitions {
-		n += p.Term - before.Partitions[i].Term
+	n := newTerms(before, restarted)
+	for _, p := range restarted.Partitions {
 		if p.Leads {
 			n--
 		}
