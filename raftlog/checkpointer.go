@@ -9,6 +9,9 @@ import (
 
 // checkpoint is the checkpointer goroutine.
 func (h *Host) checkpoint(generation uint64, states []storage.ReplicaState) {
+	for i := range states {
+		states[i].Tail = nil // not needed, and a checkpoint can take seconds
+	}
 	err := h.cfg.Store.Checkpoint(generation, states)
 	h.mailbox.post(func(in *inbox) {
 		in.calls = append(in.calls, func() { h.loop.checkpointDone(err) })

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -48,6 +49,7 @@ type journal struct {
 		size int64    // of the file
 		buf  []byte
 
+		stream *bufio.Writer // for large rounds; nil before the first
 		synced syncedEnd
 	}
 	// checkpointing is held for the length of a checkpoint. It guards rescued:
@@ -125,9 +127,8 @@ func (j *journal) writeRound(frames []Frame) error {
 	if err := w.gate.admit(frames); err != nil {
 		return j.fail(err)
 	}
-	w.buf = appendBody(emptyRound(w.buf), frames)
 	h := roundHeader{generation: w.at.generation, salt: w.at.salt, offset: w.at.offset}
-	if err := j.putRound(h); err != nil {
+	if err := j.putFrames(h, frames); err != nil {
 		return j.fail(err)
 	}
 	j.noteSwitched(frames)
@@ -179,7 +180,10 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	}
 	old := w.file
 	w.file, w.name, w.size = f, name, taken.size
-	if err := j.putFirstRound(roundHeader{generation: generation, salt: salt, prev: prev}, states, frames); err != nil {
+	if !j.broken.noCarry {
+		frames = append(carryFrames(states), frames...)
+	}
+	if err := j.putFrames(roundHeader{generation: generation, salt: salt, prev: prev}, frames); err != nil {
 		if old != nil {
 			err = errors.Join(err, old.Close())
 		}
@@ -204,14 +208,15 @@ func appendBody(b []byte, frames []Frame) []byte {
 	return b
 }
 
-func appendCarries(b []byte, states []ReplicaState) []byte {
+func carryFrames(states []ReplicaState) []Frame {
+	frames := make([]Frame, len(states))
 	for i := range states {
 		st := &states[i]
-		b = appendJournalFrame(b, &Frame{
+		frames[i] = Frame{
 			Kind: FrameCarry, Group: st.Group, Replica: st.Replica, Hard: st.Hard, Entries: st.Tail,
-		})
+		}
 	}
-	return b
+	return frames
 }
 
 // putRound seals the round in buf, writes it at h.offset and syncs it. The

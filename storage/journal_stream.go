@@ -6,39 +6,43 @@ import (
 	"hash/crc32"
 	"io"
 	"math"
+	"slices"
 )
 
 const (
-	// streamAbove is the size of the carried entries above which a generation's first
-	// round is written in pieces. After a restart they can fill a journal file, and
-	// encoding them in one buffer would double the memory that recovery needs.
+	// streamAbove is the size of entry data above which a round is written in pieces
+	// instead of being encoded in one buffer. A round can hold everything that the
+	// node has in flight, and after a restart a whole journal file.
 	streamAbove = 1 << 20
 	streamPiece = 256 << 10
 )
 
-func carriedBytes(states []ReplicaState) (size int64) {
-	for i := range states {
-		for _, e := range states[i].Tail {
-			size += int64(len(e.Data))
+func entryBytes(frames []Frame) (size int64) {
+	for i := range frames {
+		for k := range frames[i].Entries {
+			size += int64(len(frames[i].Entries[k].Data))
 		}
 	}
 	return size
 }
 
-// putFirstRound writes and syncs the first round of a generation. The caller holds
-// writing.
-func (j *journal) putFirstRound(h roundHeader, states []ReplicaState, frames []Frame) error {
+// putFrames writes frames as the round h and syncs it. The caller holds writing.
+func (j *journal) putFrames(h roundHeader, frames []Frame) error {
 	w := &j.writing
-	if j.broken.noCarry {
-		states = nil
-	}
-	if carriedBytes(states) <= streamAbove {
-		w.buf = appendBody(appendCarries(emptyRound(w.buf), states), frames)
+	w.buf = emptyRound(w.buf)
+	if entryBytes(frames) <= streamAbove {
+		w.buf = appendBody(w.buf, frames)
 		return j.putRound(h)
 	}
-	w.buf = appendBody(w.buf[:0], frames)
+	return j.streamRound(h, frames)
+}
+
+// streamRound writes the same bytes as putRound, in the same order. It encodes the
+// frames twice, first for the length and checksum in the header.
+func (j *journal) streamRound(h roundHeader, frames []Frame) error {
+	w := &j.writing
 	var size int64
-	encodeFirstRound(states, w.buf, func(b []byte) {
+	emitBody(frames, func(b []byte) {
 		size += int64(len(b))
 		h.bodyCRC = crc32.Update(h.bodyCRC, castagnoli, b)
 	})
@@ -46,36 +50,48 @@ func (j *journal) putFirstRound(h roundHeader, states []ReplicaState, frames []F
 		return fmt.Errorf("storage: a round of %d bytes is too large for the journal", size)
 	}
 	h.bodyLen = uint32(size)
-	header := emptyRound(nil)
-	putRoundHeader(header, j.key, h)
+	putRoundHeader(w.buf, j.key, h)
 	if err := j.growFile(h.end()); err != nil {
 		return fmt.Errorf("storage: grow the journal: %w", err)
 	}
-	out := bufio.NewWriterSize(io.NewOffsetWriter(w.file, h.offset), streamPiece)
-	write := func(b []byte) { _, _ = out.Write(b) } // Flush returns the first error
-	write(header)
-	encodeFirstRound(states, w.buf, write)
+	if w.stream == nil {
+		w.stream = bufio.NewWriterSize(nil, streamPiece)
+	}
+	w.stream.Reset(io.NewOffsetWriter(w.file, h.offset))
+	write := func(b []byte) {
+		// A larger write would bypass the buffer and end inside a page, which the
+		// kernel may then have to read first.
+		for piece := range slices.Chunk(b, streamPiece) {
+			_, _ = w.stream.Write(piece) // Flush returns the first error
+		}
+	}
+	write(w.buf)
+	emitBody(frames, write)
 	write(make([]byte, h.end()-h.offset-headerSize-size))
-	if err := out.Flush(); err != nil {
+	if err := w.stream.Flush(); err != nil {
 		return fmt.Errorf("storage: write the journal: %w", err)
 	}
 	return j.finishRound(h)
 }
 
-// encodeFirstRound passes to emit the bytes that appendCarries produces, without
-// copying entry data, followed by rest. emit must not retain its argument.
-func encodeFirstRound(states []ReplicaState, rest []byte, emit func([]byte)) {
+// emitBody passes to emit the bytes that appendBody produces, without copying entry
+// data. emit must not retain its argument.
+func emitBody(frames []Frame, emit func([]byte)) {
 	var b []byte
-	for i := range states {
-		st := &states[i]
-		b = appendFrameHead(b[:0], FrameCarry, st.Group, st.Replica)
-		b = appendEntriesHead(appendHardState(b, st.Hard), st.Tail)
-		emit(b)
-		for k := range st.Tail {
-			b = appendEntryHead(b[:0], &st.Tail[k])
+	for i := range frames {
+		f := &frames[i]
+		if f.Kind != FrameAppend && f.Kind != FrameCarry {
+			b = appendJournalFrame(b[:0], f)
 			emit(b)
-			emit(st.Tail[k].Data)
+			continue
+		}
+		b = appendFrameHead(b[:0], f.Kind, f.Group, f.Replica)
+		b = appendEntriesHead(appendHardState(b, f.Hard), f.Entries)
+		emit(b)
+		for k := range f.Entries {
+			b = appendEntryHead(b[:0], &f.Entries[k])
+			emit(b)
+			emit(f.Entries[k].Data)
 		}
 	}
-	emit(rest)
 }
