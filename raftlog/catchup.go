@@ -2,6 +2,8 @@ package raftlog
 
 import (
 	"slices"
+	"sort"
+	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
@@ -28,6 +30,7 @@ const (
 type catchUp struct {
 	loop  *loop
 	peers []*catchUpPeer
+	pacer pacer
 }
 
 // catchUpPeer is a node with lagging followers.
@@ -46,6 +49,7 @@ type follower struct {
 	peer      *catchUpPeer
 	flights   []flight
 	queued    bool // in peer.queue or in the batch being read
+	urgent    bool // it is served first and not paced
 	diverged  bool // it rejected the last flight
 	notBefore int  // tick of the next attempt after a read that sent nothing
 }
@@ -111,6 +115,11 @@ func (f *follower) nextRead(l *loop, share int) (logRead, bool) {
 		r.maxBytes = min(room, max(share, core.opts.MaxMessageBytes))
 	}
 	return r, r.maxBytes > 0
+}
+
+// urgentQueued returns the number of urgent followers, which head the queue.
+func (p *catchUpPeer) urgentQueued() int {
+	return sort.Search(len(p.queue), func(i int) bool { return !p.queue[i].urgent })
 }
 
 // release ends the flights for which done returns true.
@@ -182,8 +191,10 @@ func (c *catchUp) updateFollower(f *follower) bool {
 	}
 	if _, f.queued = f.nextRead(l, 0); f.queued {
 		at := len(p.queue)
-		if f.group.id == MetadataGroup { // the node is not ready without it
-			at = 0
+		// A node is not ready without the metadata, and a group without a quorum
+		// takes no writes.
+		if f.urgent = f.group.id == MetadataGroup || core.quorumLags(); f.urgent {
+			at = p.urgentQueued()
 		}
 		p.queue = slices.Insert(p.queue, at, f)
 	}
@@ -203,19 +214,37 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 	}
 }
 
+// noteWrite tells the pacer about entries that go to the journal.
+func (c *catchUp) noteWrite(g *Group, a *Append) {
+	if len(c.peers) > 0 && len(a.Frame.Entries) > 0 && g.id != MetadataGroup {
+		c.pacer.wrote(c.loop.h.cfg.Clock.Now(), int(frameSize(a.Frame.Entries)))
+	}
+}
+
 // schedule starts a batch of reads for each node that has room for one.
 func (c *catchUp) schedule() {
-	window := int(c.loop.h.cfg.MaxCatchUpBytes) / max(2, len(c.peers))
+	if len(c.peers) == 0 {
+		return
+	}
+	cfg := &c.loop.h.cfg
+	now := cfg.Clock.Now()
+	window := int(cfg.MaxCatchUpBytes) / max(2, len(c.peers))
 	limit := window / batchesPerWindow
+	if c.pacer.active(now) {
+		limit = min(limit, max(c.pacer.credit, int(cfg.MaxMessageBytes)/2)) // avoid bursts
+	}
 	for _, p := range c.peers {
-		if !p.reading && len(p.queue) > 0 && p.inflight+limit <= window {
-			c.startBatch(p, limit)
+		if p.reading || len(p.queue) == 0 || p.inflight+limit > window {
+			continue
+		}
+		if !now.Before(c.pacer.next) || p.queue[0].urgent {
+			c.startBatch(p, limit, now)
 		}
 	}
 	c.peers = slices.DeleteFunc(c.peers, func(p *catchUpPeer) bool { return p.followers == 0 })
 }
 
-func (c *catchUp) startBatch(p *catchUpPeer, limit int) {
+func (c *catchUp) startBatch(p *catchUpPeer, limit int, now time.Time) {
 	var followers []*follower
 	var reads []logRead
 	share := limit / min(len(p.queue), maxBatchReads)
@@ -241,15 +270,31 @@ func (c *catchUp) startBatch(p *catchUpPeer, limit int) {
 	h.wg.Go(func() {
 		done := readBatch(reads, limit)
 		h.mailbox.post(func(in *inbox) {
-			in.calls = append(in.calls, func() { c.finishBatch(p, followers, done, share*batchesPerWindow) })
+			in.calls = append(in.calls, func() {
+				c.pace(now, followers, done)
+				c.finishBatch(p, followers, done, share*batchesPerWindow)
+			})
 		})
 	})
+}
+
+// pace delays the next batch according to the size of this one.
+func (c *catchUp) pace(started time.Time, followers []*follower, done []logRead) {
+	for i := range done {
+		if !followers[i].urgent {
+			c.pacer.sent(started, entriesSize(done[i].slice.entries))
+		}
+	}
+	h := c.loop.h
+	if wait := c.pacer.next.Sub(h.cfg.Clock.Now()); wait > 0 && wait < h.cfg.Tick {
+		h.cfg.Clock.AfterFunc(wait, h.mailbox.wake)
+	}
 }
 
 // finishBatch sends what was read. Followers that were not served keep their place.
 func (c *catchUp) finishBatch(p *catchUpPeer, followers []*follower, done []logRead, pinned int) {
 	p.reading = false
-	p.queue = slices.Insert(p.queue, 0, followers[len(done):]...)
+	p.queue = slices.Insert(p.queue, p.urgentQueued(), followers[len(done):]...)
 	for _, f := range followers {
 		f.group.loop.core.tail.pinned -= pinned
 	}

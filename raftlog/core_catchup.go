@@ -65,3 +65,14 @@ func (c *Core) sendProbe(to ReplicaID, index Index, term Term) {
 		Index: new(uint64(index)), LogTerm: new(uint64(term)), Commit: new(uint64(c.hard.Commit)),
 	})
 }
+
+// quorumLags reports whether too few voters are up to date for the group to commit.
+func (c *Core) quorumLags() bool {
+	current := 1
+	c.visitFollowers(func(_ ReplicaID, pr tracker.Progress) {
+		if !pr.IsLearner && Index(pr.Next) > c.tail.prev {
+			current++
+		}
+	})
+	return current <= len(c.conf.Voters)/2
+}

@@ -80,7 +80,7 @@ func newLoop(h *Host) *loop {
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
 		leaving: map[ReplicaID]*leaving{},
 	}
-	l.catchUp.loop = l
+	l.catchUp = catchUp{loop: l, pacer: pacer{window: int(h.cfg.MaxCatchUpBytes)}}
 	for _, st := range h.cfg.Store.Replicas() {
 		l.dormant[st.Replica] = st
 	}
@@ -268,6 +268,7 @@ func (l *loop) lookAt(g *Group) {
 	}
 	if e.Append != nil {
 		l.journal.add(g, e.Append)
+		l.catchUp.noteWrite(g, e.Append)
 	}
 	for _, m := range e.Send {
 		if node := g.node(ReplicaID(m.GetTo())); node != 0 {
