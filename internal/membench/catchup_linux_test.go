@@ -20,6 +20,7 @@ const (
 	// large journal to replay.
 	journalFill  = 100 << 20
 	baselineTime = 5 * time.Second
+	settleTime   = time.Second
 	pollInterval = 250 * time.Millisecond
 	catchUpLimit = 8 * time.Minute
 )
@@ -28,7 +29,7 @@ const (
 // node under a steady load. It reports:
 //
 //	peak-RSS-MiB  the highest peak of any node over the whole run
-//	elections     terms started during catch-up, except transfers to the restarted node
+//	elections     terms started during catch-up, except by leader balancing
 //	p99-ratio     produce latency from restart until caught up, over that of the healthy cluster
 //	dropped       append frames and messages dropped once the node is back
 func BenchmarkCatchUp(b *testing.B) {
@@ -59,9 +60,12 @@ func catchUp(b *testing.B, partitions, backlog int) {
 	failedOver, start := writer.status(), time.Now()
 	writer.call(request{Op: opFill, Partitions: partitions, Bytes: backlog})
 	syscall.Sync()
+	time.Sleep(settleTime)
+	writer.call(request{Op: opFill, Partitions: partitions, Bytes: fillRecordBytes}) // starts a checkpoint that is due
+	time.Sleep(settleTime)
 	before := writer.status()
 	b.Logf("backlog: %v, %d elections, peak RSS %d and %d MiB",
-		time.Since(start).Round(time.Millisecond), newTerms(failedOver, before), before.PeakRSS>>20, other.status().PeakRSS>>20)
+		time.Since(start).Round(time.Millisecond), elections(failedOver, before), before.PeakRSS>>20, other.status().PeakRSS>>20)
 
 	writer.call(request{Op: opStartLoad, Partitions: partitions})
 	start = time.Now()
@@ -93,27 +97,21 @@ func catchUp(b *testing.B, partitions, backlog int) {
 
 func caughtUp(target, now response) bool {
 	for i, want := range target.Partitions {
-		if p := now.Partitions[i]; p.Leaderless || p.End < want.End {
+		if p := now.Partitions[i]; p.Leader == 0 || p.End < want.End {
 			return false
 		}
 	}
 	return true
 }
 
-func newTerms(before, after response) int {
+// elections counts new terms. Leader balancing starts one when it moves a partition
+// to its preferred leader, which is not counted.
+func elections(before, after response) int {
 	n := after.MetadataTerm - before.MetadataTerm
 	for i, p := range after.Partitions {
-		n += p.Term - before.Partitions[i].Term
-	}
-	return n
-}
-
-// elections counts new terms. Leader balancing starts one for each partition
-// that it moves to the restarted node, which is not counted.
-func elections(before, restarted response) int {
-	n := newTerms(before, restarted)
-	for _, p := range restarted.Partitions {
-		if p.Leads {
+		old := before.Partitions[i]
+		n += p.Term - old.Term
+		if p.Term > old.Term && p.Leader == p.Preferred && old.Leader != p.Preferred {
 			n--
 		}
 	}

@@ -58,10 +58,9 @@ type response struct {
 }
 
 type partitionState struct {
-	Term       int
-	End        int64
-	Leads      bool
-	Leaderless bool
+	Term              int
+	End               int64
+	Leader, Preferred stele.NodeID
 }
 
 func TestMain(m *testing.M) {
@@ -126,7 +125,7 @@ func runNode(encoded string) error {
 func (s *server) serve(ctx context.Context, req request) (resp response, err error) {
 	switch req.Op {
 	case opStatus:
-		return s.status()
+		return s.status(ctx)
 	case opCreate:
 		_, err = s.node.CreateTopic(ctx, topicName, stele.TopicConfig{Partitions: uint32(req.Partitions), Replicas: 3})
 	case opFill:
@@ -192,12 +191,17 @@ func (s *server) startLoad(ctx context.Context, partitions int) {
 	}
 }
 
-func (s *server) status() (resp response, err error) {
+func (s *server) status(ctx context.Context) (resp response, err error) {
 	status := s.node.Status()
+	info, err := s.node.DescribeTopic(ctx, topicName)
+	if err != nil && len(status.Partitions) > 0 {
+		return resp, err
+	}
 	resp.MetadataTerm, resp.Partitions = int(status.Metadata.Term), map[uint32]partitionState{}
 	for _, p := range status.Partitions {
 		resp.Partitions[p.Partition] = partitionState{
-			Term: int(p.Term), End: int64(p.HighWatermark), Leads: p.Role.IsLeader(), Leaderless: p.Leader == 0,
+			Term: int(p.Term), End: int64(p.HighWatermark), Leader: p.Leader,
+			Preferred: info.Partitions[p.Partition].Replicas[0].Node,
 		}
 	}
 	if resp.Dropped, err = s.dropped(); err != nil {
