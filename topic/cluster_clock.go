@@ -132,7 +132,7 @@ func (m *Manager) syncClock() (*clockReading, error) {
 			return last, nil
 		}
 	}
-	ctx, cancel := within(m.life, m.cfg.Clock, clockWait)
+	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, clockWait)
 	defer cancel()
 	next, err := m.readClocks(ctx)
 	if err != nil {

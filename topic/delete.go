@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -90,7 +92,7 @@ func (m *Manager) finishDelete(ctx context.Context, t *metastore.Topic) error {
 // which a forced recovery left no replica needs none: nothing can be appended to
 // it, and its group never comes back.
 func (m *Manager) seal(ctx context.Context, name string, a address, p metastore.Partition) error {
-	var b backoff
+	var b backoff.Request
 	for {
 		if len(m.current(a, p).Replicas) == 0 {
 			return nil
@@ -99,7 +101,7 @@ func (m *Manager) seal(ctx context.Context, name string, a address, p metastore.
 		if err == nil || errors.Is(err, ErrTopicDeleted) || !m.alive(a.incarnation) {
 			return nil // perhaps another node has finished the deletion
 		}
-		if b.wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
+		if b.Wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
 			return fmt.Errorf("seal %s/%d: %w (%w)", name, p.Index, raftlog.UnknownCause(ctx), withoutOutcome{err})
 		}
 	}
@@ -140,34 +142,17 @@ const (
 // died. Every node does so; whoever is first wins, and the others find nothing
 // left to do.
 func (m *Manager) finish() {
-	select {
-	case <-m.cfg.Meta.CaughtUp():
-	case <-m.life.Done():
-		return
-	}
-	timer := m.cfg.Clock.NewTimer(0)
-	defer timer.Stop()
 	seen := map[unfinished]*retry{}
-	for {
+	clock.Loop(m.life, m.cfg.Clock, m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := m.cfg.Meta.Watch()
-		waiting, grace := m.finishDue(seen)
-		var again <-chan time.Time
-		switch {
+		switch waiting, grace := m.finishDue(seen); {
 		case waiting:
-			timer.Reset(finishEvery)
-			again = timer.C()
-			changed = nil // all is looked at again soon
+			return clock.Wake{After: finishEvery} // all is looked at again soon
 		case grace:
-			timer.Reset(graceEvery)
-			again = timer.C()
+			return clock.Wake{After: graceEvery, On: changed}
 		}
-		select {
-		case <-changed:
-		case <-again:
-		case <-m.life.Done():
-			return
-		}
-	}
+		return clock.Wake{On: changed}
+	})
 }
 
 // finishDue tries what has been waiting long enough, side by side and each
@@ -200,7 +185,7 @@ func (m *Manager) finishDue(seen map[unfinished]*retry) (waiting, grace bool) {
 		group.Go(func() {
 			defer func() { <-slots }()
 			m.tryFinish(&t)
-			due.pause = min(2*due.pause, finishRarely)
+			due.pause = backoff.Next(due.pause, finishEvery, finishRarely)
 			due.at = m.cfg.Clock.Now().Add(due.pause)
 		})
 	}

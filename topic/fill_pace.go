@@ -27,14 +27,7 @@ func (b *pacer) take(ctx context.Context, n int) error {
 	if wait <= paceSlack {
 		return ctx.Err()
 	}
-	timer := b.clock.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	return clock.Sleep(ctx, b.clock, wait, nil)
 }
 
 // due takes n bytes and returns how long it is until they are paid for.

@@ -9,6 +9,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -53,7 +55,7 @@ func (m *Manager) startFill(r *replica, leader storage.NodeID) *fill {
 	f := &fill{m: m, r: r, cancel: cancel, done: make(chan struct{})}
 	m.running.Go(func() {
 		defer cancel()
-		defer m.broke.flash()
+		defer m.broke.Broadcast()
 		defer close(f.done)
 		f.err = f.run(ctx, leader)
 	})
@@ -61,19 +63,12 @@ func (m *Manager) startFill(r *replica, leader storage.NodeID) *fill {
 }
 
 // ended reports whether the fill has come to its end.
-func (f *fill) ended() bool {
-	select {
-	case <-f.done:
-		return true
-	default:
-		return false
-	}
-}
+func (f *fill) ended() bool { return notify.Closed(f.done) }
 
 // run asks the leader's node, then those of the other replicas, round after
 // round, as long as bytes come.
 func (f *fill) run(ctx context.Context, leader storage.NodeID) error {
-	var b backoff
+	var b backoff.Request
 	since := f.m.cfg.Clock.Now()
 	got := int64(0)
 	for {
@@ -96,7 +91,7 @@ func (f *fill) run(ctx context.Context, leader storage.NodeID) error {
 		if now.Sub(since) >= fillFutile {
 			return raftlog.Retry(fmt.Errorf("topic: nothing came for %v: %w", fillFutile, cmpError(last)))
 		}
-		b.wait(ctx, f.m.cfg.Clock, nil)
+		b.Wait(ctx, f.m.cfg.Clock, nil)
 	}
 }
 

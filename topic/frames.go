@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -148,7 +149,7 @@ func (m *Manager) ask(ctx context.Context, node raftlog.NodeID, method string, p
 	if m.cfg.Streamer == nil {
 		return ErrNoReplica
 	}
-	ctx, cancel := within(ctx, m.cfg.Clock, limit)
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, limit)
 	defer cancel()
 	s, err := m.cfg.Streamer.OpenStream(ctx, node, method)
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -33,7 +34,7 @@ func (mv *mover) handBack() time.Duration {
 	var group sync.WaitGroup
 	for i, p := range chosen {
 		group.Go(func() {
-			ctx, cancel := within(mv.life, mv.cfg.Clock, moveTry)
+			ctx, cancel := clock.WithTimeout(mv.life, mv.cfg.Clock, moveTry)
 			defer cancel()
 			errs[i] = mv.handTo(ctx, p)
 		})

@@ -2,41 +2,14 @@ package topic
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
-
-// beacon tells any number of waiters that something changed. Take the channel
-// before looking:
-//
-//	for { changed := b.wait(); if what is wanted is there { return }; <-changed }
-type beacon struct {
-	mu sync.Mutex
-	ch chan struct{} // nil: nobody waits
-}
-
-func (b *beacon) wait() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.ch == nil {
-		b.ch = make(chan struct{})
-	}
-	return b.ch
-}
-
-func (b *beacon) flash() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.ch != nil {
-		close(b.ch)
-		b.ch = nil
-	}
-}
 
 // replica is a replica of a partition that is open on this node.
 type replica struct {
@@ -48,7 +21,7 @@ type replica struct {
 	group *raftlog.Group // set before anybody else sees the replica
 
 	lead    atomic.Pointer[leadership]
-	changed beacon // lead, ending or shut changed
+	changed notify.Signal // lead, ending or shut changed
 	// ending: the topic is being deleted. Records are neither taken nor shown.
 	ending atomic.Bool
 	// shut: the topic was deleted with a grace, and was not brought back yet. Records
@@ -84,7 +57,7 @@ type leadership struct {
 // noteStatus is called by the host's loop.
 func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	if s.Failed != nil {
-		defer m.broke.flash()
+		defer m.broke.Broadcast()
 	}
 	last, now := r.lead.Load(), &leadership{
 		role: s.Role, term: s.Term, leader: s.Leader, failed: s.Failed, conf: s.ConfIndex,
@@ -95,16 +68,16 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	}
 	r.lead.Store(now)
 	r.part.Wake()
-	r.changed.flash()
+	r.changed.Broadcast()
 	if now.role.IsLeader() && (now.role != last.role || now.term != last.term || now.conf != last.conf) {
-		m.led.flash()
+		m.led.Broadcast()
 	}
 }
 
 // noteBehind is called by the host's loop.
 func (m *Manager) noteBehind(r *replica, leader storage.NodeID) {
 	if m.cfg.Streamer != nil && r.behind.Swap(uint64(leader)) == 0 {
-		m.broke.flash()
+		m.broke.Broadcast()
 	}
 }
 
@@ -134,7 +107,7 @@ func peersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
 func (r *replica) end() {
 	if !r.ending.Swap(true) {
 		r.part.Wake()
-		r.changed.flash()
+		r.changed.Broadcast()
 	}
 }
 
@@ -145,7 +118,7 @@ func (r *replica) follow(s metastore.TopicState) {
 	}
 	if shut := s != metastore.TopicActive; r.shut.Swap(shut) != shut {
 		r.part.Wake()
-		r.changed.flash()
+		r.changed.Broadcast()
 	}
 }
 

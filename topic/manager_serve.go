@@ -77,16 +77,6 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	return response, nil
 }
 
-// within is a context that also ends after d on the manager's clock.
-func within(ctx context.Context, c clock.Clock, d time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	timer := c.AfterFunc(d, func() { cancel(context.DeadlineExceeded) })
-	return ctx, func() {
-		timer.Stop()
-		cancel(context.Canceled)
-	}
-}
-
 // serving returns the open replica of a partition, or why there is none.
 func (m *Manager) serving(a address) (*replica, error) {
 	if r := m.replica(a); r != nil {
@@ -145,7 +135,7 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 		return nil, err
 	}
 	wait := min(time.Duration(call.waitMillis)*time.Millisecond, m.cfg.FetchWait)
-	ctx, cancel := within(ctx, m.cfg.Clock, wait)
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, wait)
 	defer cancel()
 	buf := m.borrow()
 	defer m.giveBack(buf)
@@ -219,7 +209,7 @@ func (m *Manager) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) (
 // call makes a call to another node and returns its response, the head of which
 // is not read yet. It takes no longer than CallTimeout and extra.
 func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, request []byte, extra time.Duration) ([]byte, error) {
-	ctx, cancel := within(ctx, m.cfg.Clock, m.cfg.CallTimeout+extra)
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout+extra)
 	defer cancel()
 	response, err := m.cfg.Caller.Call(ctx, to, method, request)
 	if err == nil {

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -113,9 +115,9 @@ func (m *Manager) awaitLeaders(ctx context.Context, t *metastore.Topic) error {
 func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partition) error {
 	_, mine := p.On(m.cfg.Node)
 	patience := m.cfg.CallTimeout / 10 // who is asked first may be the one that cannot be reached
-	var b backoff
+	var b backoff.Request
 	for {
-		opened := m.opened.wait()
+		opened := m.opened.Wait()
 		_, known := m.cfg.Meta.Watch()
 		if t, err := m.cfg.Meta.TopicByIncarnation(a.incarnation); err == nil && isOver(t.State) {
 			return raftlog.Unknown(withoutOutcome{ErrTopicDeleted}) // it was created
@@ -123,7 +125,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 		r := m.replica(a)
 		switch {
 		case r != nil:
-			changed := r.changed.wait()
+			changed := r.changed.Wait()
 			if lead := r.lead.Load(); lead.leader != 0 && lead.role != raftlog.RoleLeaderStarting {
 				return nil
 			}
@@ -150,12 +152,12 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 				return nil
 			}
 			if unanswered(err) {
-				patience = min(2*patience, m.cfg.CallTimeout)
+				patience = backoff.Next(patience, 0, m.cfg.CallTimeout)
 			}
 			var other *raftlog.NotLeaderError
 			errors.As(err, &other)
 			m.routes.failed(a, p, node, m.cfg.Clock.Now(), unanswered(err), other)
-			b.wait(ctx, m.cfg.Clock, known)
+			b.Wait(ctx, m.cfg.Clock, known)
 		}
 		if ctx.Err() != nil {
 			return raftlog.UnknownCause(ctx)
@@ -165,7 +167,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 
 // leads returns nil if a node says within patience that it leads a partition.
 func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, patience time.Duration) error {
-	ctx, cancel := within(ctx, m.cfg.Clock, patience)
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, patience)
 	defer cancel()
 	response, err := m.call(ctx, node, methodOffsets, a.append(nil, 0), 0)
 	if err == nil {

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -57,30 +58,11 @@ type moveWork struct {
 }
 
 func (mv *mover) run() {
-	select {
-	case <-mv.cfg.Meta.CaughtUp():
-	case <-mv.life.Done():
-		return
-	}
-	timer := mv.cfg.Clock.NewTimer(0)
-	defer timer.Stop()
-	for {
+	clock.Loop(mv.life, mv.cfg.Clock, mv.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := mv.cfg.Meta.Watch()
-		led := mv.led.wait()
-		next := mv.pass()
-		var again <-chan time.Time
-		if next > 0 {
-			timer.Reset(next)
-			again = timer.C()
-		}
-		select {
-		case <-changed:
-		case <-led:
-		case <-again:
-		case <-mv.life.Done():
-			return
-		}
-	}
+		led := mv.led.Wait()
+		return clock.Wake{After: mv.pass(), On: changed, Or: led}
+	})
 }
 
 // pass takes one step of every partition that needs one, and returns when to
@@ -168,7 +150,7 @@ func (mv *mover) noteDead() {
 // again after a linearizable read: what was decided on may have been finished,
 // or cancelled, by another leader whose word this node had not heard yet.
 func (mv *mover) step(w *moveWork) {
-	ctx, cancel := within(mv.life, mv.cfg.Clock, moveTry)
+	ctx, cancel := clock.WithTimeout(mv.life, mv.cfg.Clock, moveTry)
 	defer cancel()
 	now := mv.cfg.Clock.Now()
 	next := stepOf(mv.facts(w, now))

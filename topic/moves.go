@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -154,38 +155,21 @@ const (
 // metadata. It looks when the metadata change, and after each change that it
 // makes.
 func (m *Manager) planMoves() {
-	select {
-	case <-m.cfg.Meta.CaughtUp():
-	case <-m.life.Done():
-		return
-	}
-	timer := m.cfg.Clock.NewTimer(0)
-	defer timer.Stop()
-	for {
-		timer.Reset(planAfter)
-		select {
-		case <-timer.C():
-		case <-m.life.Done():
-			return
+	clock.Loop(m.life, m.cfg.Clock, m.cfg.Meta.CaughtUp(), func() clock.Wake {
+		if clock.Sleep(m.life, m.cfg.Clock, planAfter, nil) != nil {
+			return clock.Wake{}
 		}
 		_, changed := m.cfg.Meta.Watch()
 		leader, elected := m.cfg.Meta.Leader()
-		var again <-chan time.Time
+		wake := clock.Wake{On: changed, Or: elected}
 		if leader == m.cfg.Node {
 			if err := m.plan(); err != nil && m.life.Err() == nil {
 				m.cfg.Logger.Debug("a move did not begin", zap.Error(err))
-				timer.Reset(planEvery)
-				again = timer.C()
+				wake.After = planEvery
 			}
 		}
-		select {
-		case <-changed:
-		case <-elected:
-		case <-again:
-		case <-m.life.Done():
-			return
-		}
-	}
+		return wake
+	})
 }
 
 // plan begins what is planned now. What is refused because the metadata have
@@ -194,7 +178,7 @@ func (m *Manager) plan() error {
 	if m.cfg.Meta.ClusterVersion() < 2 {
 		return nil
 	}
-	ctx, cancel := within(m.life, m.cfg.Clock, m.cfg.CallTimeout)
+	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
 	if len(m.planned()) == 0 { // most often
 		return nil

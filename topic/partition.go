@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -104,7 +105,7 @@ type Partition struct {
 	mu struct {
 		sync.Mutex
 		hw       storage.Offset
-		changed  chan struct{} // nil: nobody waits
+		changed  notify.Signal
 		isBound  bool
 		isClosed bool
 	}
@@ -156,7 +157,7 @@ func (p *Partition) Close() {
 	}
 	p.mu.isClosed = true
 	close(p.closed)
-	p.wakeLocked()
+	p.mu.changed.Broadcast()
 	p.mu.Unlock()
 	p.batches.close()
 }

@@ -110,7 +110,7 @@ func (p *Partition) Applied(storage.Index) {
 	p.mu.Lock()
 	p.publishTimeline(a.state.timeline)
 	p.mu.hw = a.state.next
-	p.wakeLocked()
+	p.mu.changed.Broadcast()
 	p.mu.Unlock()
 	if a.err == nil && a.start.Index != 0 {
 		a.err = p.begin(a.start)

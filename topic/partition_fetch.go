@@ -147,10 +147,7 @@ func (p *Partition) Changed() <-chan struct{} {
 	if p.mu.isClosed {
 		return p.closed
 	}
-	if p.mu.changed == nil {
-		p.mu.changed = make(chan struct{})
-	}
-	return p.mu.changed
+	return p.mu.changed.Wait()
 }
 
 // Wake closes the channel of Changed: call it when the group's status changes.
@@ -158,12 +155,5 @@ func (p *Partition) Changed() <-chan struct{} {
 func (p *Partition) Wake() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.wakeLocked()
-}
-
-func (p *Partition) wakeLocked() {
-	if p.mu.changed != nil {
-		close(p.mu.changed)
-		p.mu.changed = nil
-	}
+	p.mu.changed.Broadcast()
 }

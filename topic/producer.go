@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -97,8 +98,8 @@ type Producer struct {
 	room    budget // records without a result
 	backlog budget // asynchronous records whose callback has not started
 	name    *producerName
-	rank    int    // creation order within name, from 1
-	claimed beacon // mu.identity or mu.failed changed
+	rank    int           // creation order within name, from 1
+	claimed notify.Signal // mu.identity or mu.failed changed
 	calls   callPool
 
 	mu struct {
@@ -106,7 +107,7 @@ type Producer struct {
 		views       map[string]*topicView
 		lanes       map[address]*lane    // that have not ended
 		telling     map[*lane]bool       // that are calling back
-		quiet       chan struct{}        // closed when none is any more; nil: nobody waits
+		quiet       notify.Signal        // none is any more
 		spent       map[address]identity // of lanes that have ended
 		identity    identity
 		asking      []*lane // for an identity
@@ -358,7 +359,7 @@ func (p *Producer) refuseCalls(err error) {
 	defer p.mu.Unlock()
 	if p.mu.failed == nil {
 		p.mu.failed = err
-		p.claimed.flash()
+		p.claimed.Broadcast()
 	}
 }
 

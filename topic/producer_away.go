@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -24,7 +25,7 @@ var errLeaderChanged = errors.New("topic: the leader changed")
 func (l *lane) sendAway(b *batch, to target) {
 	m := l.p.m
 	request := encodeProduce(l.address, to.term, b.data)
-	patience := min(m.cfg.CallTimeout, firstAttempt<<min(b.away, 10))
+	patience := backoff.Nth(min(b.away, 10), firstAttempt, m.cfg.CallTimeout)
 	op := l.operation(OpForward, b, to.node)
 	l.p.spawn(func() {
 		m.stats.forwarded.Add(1)
@@ -80,7 +81,7 @@ func (l *lane) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc, 
 		var changed <-chan struct{}
 		expired := timer.C()
 		if r := l.p.m.informed(l.address); r != nil {
-			changed, expired = r.changed.wait(), nil
+			changed, expired = r.changed.Wait(), nil
 			if node, term := r.leader(); node != to.node || term != to.term && to.term != 0 {
 				giveUp(errLeaderChanged)
 				return

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -41,8 +42,8 @@ type budget struct {
 	mu   struct {
 		sync.Mutex
 		used    int
-		waiting []*claim      // none as long as there is room for the first of them
-		emptied chan struct{} // nil: nobody waits for that
+		waiting []*claim // none as long as there is room for the first of them
+		emptied notify.Signal
 	}
 }
 
@@ -127,9 +128,8 @@ func (b *budget) grantLocked() {
 		close(b.mu.waiting[n].granted)
 	}
 	b.mu.waiting = slices.Delete(b.mu.waiting, 0, n)
-	if b.mu.used == 0 && b.mu.emptied != nil {
-		close(b.mu.emptied)
-		b.mu.emptied = nil
+	if b.mu.used == 0 {
+		b.mu.emptied.Broadcast()
 	}
 }
 
@@ -141,10 +141,7 @@ func (b *budget) empty(ctx, life context.Context) error {
 			b.mu.Unlock()
 			return nil
 		}
-		if b.mu.emptied == nil {
-			b.mu.emptied = make(chan struct{})
-		}
-		emptied := b.mu.emptied
+		emptied := b.mu.emptied.Wait()
 		b.mu.Unlock()
 		select {
 		case <-emptied:

@@ -89,10 +89,7 @@ func (p *Producer) awaitCallbacks(ctx context.Context) error {
 			p.mu.Unlock()
 			return nil
 		}
-		if p.mu.quiet == nil {
-			p.mu.quiet = make(chan struct{})
-		}
-		quiet := p.mu.quiet
+		quiet := p.mu.quiet.Wait()
 		p.mu.Unlock()
 		select {
 		case <-quiet:
@@ -111,8 +108,7 @@ func (p *Producer) tells(l *lane, begins bool) {
 		return
 	}
 	delete(p.mu.telling, l)
-	if len(p.mu.telling) == 0 && p.mu.quiet != nil {
-		close(p.mu.quiet)
-		p.mu.quiet = nil
+	if len(p.mu.telling) == 0 {
+		p.mu.quiet.Broadcast()
 	}
 }

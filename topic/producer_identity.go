@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -64,7 +65,7 @@ func (p *Producer) requestIdentityLocked() {
 // producer has taken the name over, it gets none and must not fence that one.
 // Asking again, after an answer that was lost, grants nothing twice.
 func (p *Producer) identify() {
-	var b backoff
+	var b backoff.Request
 	p.mu.Lock()
 	if p.mu.identity.token == [16]byte{} {
 		_, _ = rand.Read(p.mu.identity.token[:]) // never fails: the runtime ends the process instead
@@ -90,13 +91,13 @@ func (p *Producer) identify() {
 			return
 		}
 		p.expireAsking(err)
-		b.wait(p.life, p.m.cfg.Clock, nil)
+		b.Wait(p.life, p.m.cfg.Clock, nil)
 	}
 }
 
 // awaitTurn acquires p.name.turn. It reports false if the producer is closed first.
 func (p *Producer) awaitTurn() bool {
-	ticker := p.m.cfg.Clock.NewTicker(lastBackoff)
+	ticker := p.m.cfg.Clock.NewTicker(backoff.MaxRequest)
 	defer ticker.Stop()
 	for {
 		select {
@@ -123,7 +124,7 @@ func (p *Producer) expireAsking(err error) {
 func (p *Producer) identified(now identity) {
 	p.mu.Lock()
 	p.mu.identity, p.mu.identifying = now, false
-	p.claimed.flash()
+	p.claimed.Broadcast()
 	lanes := p.mu.asking
 	p.mu.asking = nil
 	p.mu.Unlock()

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -60,7 +61,7 @@ type lane struct {
 		recovering bool
 		running    bool // recover is
 		renew      bool // the identity is of no use any more
-		pause      backoff
+		pause      backoff.Request
 		last       error // of the last attempt
 		rejection  diskRejection
 		ended      error
@@ -83,7 +84,7 @@ func newLane(p *Producer, v *topicView, partition uint32) *lane {
 
 // avoided is how long records that may go anywhere stay away from a partition
 // after a failure: longer than the longest pause between two attempts.
-const avoided = 2 * lastBackoff
+const avoided = 2 * backoff.MaxRequest
 
 // leaderless reports whether records for the partition would have to wait.
 func (l *lane) leaderless() bool {
@@ -393,7 +394,7 @@ func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err err
 	l.mu.out--
 	b.flying = false
 	if err == nil {
-		l.mu.pause, l.mu.last, l.mu.rejection = backoff{}, nil, diskRejection{}
+		l.mu.pause, l.mu.last, l.mu.rejection = backoff.Request{}, nil, diskRejection{}
 		l.trouble.Store(nil)
 		s := &l.p.m.stats
 		s.batches.Add(1)

@@ -70,7 +70,7 @@ func (p *Producer) claim(ctx context.Context) error {
 		return err
 	}
 	for {
-		changed := p.claimed.wait()
+		changed := p.claimed.Wait()
 		p.mu.Lock()
 		held, err := p.mu.identity, p.mu.failed
 		if err == nil && held.id == 0 {

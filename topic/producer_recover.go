@@ -3,6 +3,8 @@ package topic
 import (
 	"cmp"
 	"time"
+
+	"github.com/stelelog/stele/internal/clock"
 )
 
 // recoverLocked begins to send again what failed, once all is answered.
@@ -21,7 +23,7 @@ func (l *lane) recoverLocked() {
 func (l *lane) recover() {
 	for {
 		l.mu.Lock()
-		pause := l.mu.pause.next()
+		pause := l.mu.pause.Next()
 		l.mu.Unlock()
 		l.rest(pause)
 		l.mu.Lock()
@@ -48,18 +50,12 @@ func (l *lane) recover() {
 func (l *lane) rest(d time.Duration) {
 	var changed <-chan struct{}
 	if r := l.p.m.replica(l.address); r != nil {
-		changed = r.changed.wait()
+		changed = r.changed.Wait()
 		if r.leads() {
 			changed = nil // it refused for another reason
 		}
 	}
-	timer := l.p.m.cfg.Clock.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-changed:
-	case <-timer.C():
-	case <-l.p.life.Done():
-	}
+	_ = clock.Sleep(l.p.life, l.p.m.cfg.Clock, d, changed)
 }
 
 // settleLocked does what can be done only while nothing is on its way: it ends

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -152,7 +153,7 @@ func (m *Manager) caughtUp(ctx context.Context) error {
 		return nil
 	default:
 	}
-	bounded, cancel := within(ctx, m.cfg.Clock, m.cfg.CallTimeout)
+	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
 	select {
 	case <-m.cfg.Meta.CaughtUp():

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -27,7 +28,7 @@ func (l *lane) noteDiskFullLocked(err error) {
 // diskFullLocked reports whether a full disk is what holds the lane up.
 func (l *lane) diskFullLocked() bool {
 	r := l.mu.rejection
-	return r.err != nil && l.p.m.cfg.Clock.Now().Sub(r.at) < max(l.p.m.cfg.CallTimeout, 2*lastBackoff)
+	return r.err != nil && l.p.m.cfg.Clock.Now().Sub(r.at) < max(l.p.m.cfg.CallTimeout, 2*backoff.MaxRequest)
 }
 
 // withDiskFullLocked adds the lane's *DiskFullError, if any, to err without

@@ -217,7 +217,7 @@ func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 	got.Dirs, got.Bytes = done.Dirs, done.Bytes
 	m.noteReclaimed(got)
 	if len(got.Dirs) > 0 {
-		m.aside.flash() // what the journal says of its replicas goes next
+		m.aside.Broadcast() // what the journal says of its replicas goes next
 	}
 	switch {
 	case err != nil:

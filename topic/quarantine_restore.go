@@ -11,6 +11,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -357,7 +359,7 @@ func (rs *restore) appendAll(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { // ctx may have ended; what is on its way gets an answer or is given up
-		closing, cancel := within(context.WithoutCancel(ctx), rs.m.cfg.Clock, rs.m.cfg.CallTimeout)
+		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), rs.m.cfg.Clock, rs.m.cfg.CallTimeout)
 		defer cancel()
 		_ = rs.producer.Close(closing)
 	}()
@@ -486,7 +488,7 @@ func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []R
 	if err := tooLarge(records, int(rs.view.topic.Config.MaxRecordBytes)); err != nil {
 		return err
 	}
-	var pause backoff
+	var pause backoff.Request
 	for {
 		at, err := rs.producer.produce(ctx, rs.producer.lane(rs.view, p.Partition), records)
 		switch {
@@ -498,6 +500,6 @@ func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []R
 		case raftlog.OutcomeOf(err) != raftlog.OutcomeRetry || ctx.Err() != nil || rs.m.life.Err() != nil:
 			return err
 		}
-		pause.wait(ctx, rs.m.cfg.Clock, nil)
+		pause.Wait(ctx, rs.m.cfg.Clock, nil)
 	}
 }

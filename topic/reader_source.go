@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -30,7 +32,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (Fetched, error) {
 }
 
 func (r *Reader) await(ctx context.Context, maxBytes int) (Fetched, error) {
-	var b backoff
+	var b backoff.Request
 	var last error
 	for {
 		if err := r.closed(ctx); err != nil {
@@ -63,7 +65,7 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (Fetched, error) {
 			if ctx.Err() == nil {
 				last = r.m.orLost(r.place, err)
 			}
-			b.wait(ctx, r.m.cfg.Clock, nil)
+			b.Wait(ctx, r.m.cfg.Clock, nil)
 		}
 	}
 }
@@ -111,7 +113,7 @@ func (r *Reader) fetchHere(ctx context.Context, req FetchRequest) (Fetched, erro
 	}
 	timer := r.m.cfg.Clock.NewTimer(patience)
 	defer timer.Stop()
-	ctx, cancel := within(ctx, r.m.cfg.Clock, r.m.cfg.FetchWait)
+	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, r.m.cfg.FetchWait)
 	defer cancel()
 	for {
 		changed := replica.part.Changed()
@@ -213,7 +215,7 @@ func (q query) request(a address) (method string, request []byte, decode func([]
 func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	ctx, cancel := until(ctx, r.life)
 	defer cancel()
-	var b backoff
+	var b backoff.Request
 	var last error
 	for {
 		if err := r.closed(ctx); err != nil {
@@ -241,7 +243,7 @@ func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 		if ctx.Err() == nil {
 			last = r.m.orLost(r.place, err)
 		}
-		b.wait(ctx, r.m.cfg.Clock, nil)
+		b.Wait(ctx, r.m.cfg.Clock, nil)
 	}
 }
 
@@ -255,7 +257,7 @@ func (r *Reader) offsetsHere(ctx context.Context, q query) (offsets, error) {
 	case replica.shut.Load():
 		return offsets{}, errNotYet
 	}
-	ctx, cancel := within(ctx, r.m.cfg.Clock, r.m.cfg.CallTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, r.m.cfg.CallTimeout)
 	defer cancel()
 	o, err := replica.offsets(ctx, q.linearizable)
 	if err == nil && q.searches {

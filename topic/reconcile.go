@@ -9,6 +9,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -63,16 +65,9 @@ type topicDir struct {
 // metadata has caught up: an old list must not make anything.
 func (rc *reconciler) run() {
 	rc.startBy = rc.cfg.Clock.Now().Add(rc.cfg.StartupSweepWait)
-	select {
-	case <-rc.cfg.Meta.CaughtUp():
-	case <-rc.life.Done():
-		return
-	}
-	timer := rc.cfg.Clock.NewTimer(0)
-	defer timer.Stop()
-	for {
+	clock.Loop(rc.life, rc.cfg.Clock, rc.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := rc.cfg.Meta.Watch()
-		failed := rc.broke.wait()
+		failed := rc.broke.Wait()
 		next, err := rc.pass(rc.life)
 		if err != nil && rc.life.Err() == nil {
 			rc.pause = nextPause(rc.pause)
@@ -81,23 +76,12 @@ func (rc *reconciler) run() {
 		} else {
 			rc.pause = 0
 		}
-		var again <-chan time.Time
-		if next > 0 {
-			timer.Reset(next)
-			again = timer.C()
-		}
-		select {
-		case <-changed:
-		case <-failed:
-		case <-again:
-		case <-rc.life.Done():
-			return
-		}
-	}
+		return clock.Wake{After: next, On: changed, Or: failed}
+	})
 }
 
 func nextPause(last time.Duration) time.Duration {
-	return min(max(2*last, firstRetry), lastRetry)
+	return backoff.Next(last, firstRetry, lastRetry)
 }
 
 // pass compares once. It returns when the next one is due whatever happens;
@@ -222,7 +206,7 @@ func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssig
 		rc.mend(a.Topic.Name, a.Partition, addressOf(a), a.Replica, errs[i])
 	}
 	if len(due) > 0 {
-		rc.opened.flash()
+		rc.opened.Broadcast()
 	}
 	return rc.nextRetry()
 }

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -39,7 +40,7 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
-			ctx, cancel := within(ctx, rc.cfg.Clock, closeWait)
+			ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, closeWait)
 			defer cancel()
 			errs[i] = rc.cfg.Host.CloseGroup(ctx, r.id)
 		})
@@ -83,7 +84,7 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 	rc.mu.failures[r.address] = r.failed()
 	rc.mu.Unlock()
 	r.part.Close()
-	rc.opened.flash()
-	r.changed.flash()
+	rc.opened.Broadcast()
+	r.changed.Broadcast()
 	rc.mend(r.name, r.where(), r.address, r.id, r.failed())
 }

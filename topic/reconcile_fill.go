@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -77,7 +78,7 @@ func (rc *reconciler) endFills(i storage.Incarnation) {
 // install gives a replica the log that was staged for it, by a reset, and has it
 // opened again in this pass. It reports whether the fill is of no more use.
 func (rc *reconciler) install(ctx context.Context, f *fill) bool {
-	ctx, cancel := within(ctx, rc.cfg.Clock, installWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, installWait)
 	defer cancel()
 	if !f.given {
 		err := rc.cfg.Host.ResetGroup(ctx, f.r.id, f.begin, f.cut.term)
@@ -124,6 +125,6 @@ func (rc *reconciler) forget(r *replica) {
 	}
 	rc.mu.Unlock()
 	r.part.Close()
-	rc.opened.flash()
-	r.changed.flash()
+	rc.opened.Broadcast()
+	r.changed.Broadcast()
 }

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -55,7 +56,7 @@ func (rc *reconciler) noteForeign(i storage.Incarnation, under *replica, err err
 	rc.foreign.Lock()
 	rc.foreign.all = append(rc.foreign.all, stranger{i, marker, under})
 	rc.foreign.Unlock()
-	rc.broke.flash()
+	rc.broke.Broadcast()
 }
 
 // tendForeign moves the directories aside that were found to be others. All logs of one
@@ -108,7 +109,7 @@ func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *stor
 		rc.forget(r)
 	}
 	rc.endFills(d.Incarnation)
-	ctx, cancel := within(ctx, rc.cfg.Clock, installWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, installWait)
 	defer cancel()
 	var group sync.WaitGroup
 	errs := make(chan error, len(d.replicas))
@@ -131,7 +132,7 @@ func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *stor
 		return err
 	}
 	d.gone = true
-	rc.aside.flash()
+	rc.aside.Broadcast()
 	return nil
 }
 

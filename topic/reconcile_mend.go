@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -51,14 +52,14 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 		}
 		d.pause = last.pause
 	}
-	d.pause = min(max(2*d.pause, firstRetry), lastMend)
+	d.pause = backoff.Next(d.pause, firstRetry, lastMend)
 	d.again = rc.cfg.Clock.Now().Add(d.pause)
 	rc.mends[at] = d
 	p := patient{address: at, group: place.Group, replica: replica, others: rc.others(place, 0)}
 	log := rc.cfg.Logger.With(zap.String("topic", topic), zap.Uint32("partition", at.partition), zap.Stringer("replica", replica))
 	log.Warn("a replica's log is damaged where it has to be read: getting it from another replica", zap.Error(damage))
 	rc.running.Go(func() {
-		defer rc.broke.flash()
+		defer rc.broke.Broadcast()
 		defer close(d.done)
 		d.err = rc.cfg.Host.RepairLog(p.group, p.replica, func(l *storage.Log) (err error) {
 			d.got, err = rc.mendLog(p, l)

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -78,7 +79,7 @@ func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.Replic
 	close(gone)
 	close(errs)
 	if len(gone) > 0 {
-		rc.aside.flash()
+		rc.aside.Broadcast()
 	}
 	for id := range gone {
 		delete(rc.held, id)
@@ -118,7 +119,7 @@ func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 // has its files hold all that it knows to be committed: the journal lets go of its
 // entries once it is set aside. After an error they are in the journal as before.
 func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h heldReplica, r *replica) error {
-	ctx, cancel := within(ctx, rc.cfg.Clock, closeWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, closeWait)
 	defer cancel()
 	if r != nil {
 		err := r.group.Flush(ctx)

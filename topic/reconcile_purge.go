@@ -32,7 +32,7 @@ func (rc *reconciler) purge(ctx context.Context, wanted map[storage.Incarnation]
 			delete(rc.dirs, inc)
 			rc.letGo(inc)
 			rc.keep(rc.alive) // what came to be known of it since this pass began
-			rc.aside.flash()
+			rc.aside.Broadcast()
 		}
 	}
 	return errors.Join(errs...)

@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -97,7 +98,7 @@ func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
 		s.end()
 		return false
 	}
-	ctx, cancel := within(ctx, rc.cfg.Clock, installWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, installWait)
 	defer cancel()
 	has := func() bool {
 		return slices.ContainsFunc(rc.cfg.Host.Replicas(), func(st storage.ReplicaState) bool {

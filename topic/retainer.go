@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -67,27 +68,20 @@ type segmentKey struct {
 }
 
 func (rt *retainer) run() {
-	select {
-	case <-rt.cfg.Meta.CaughtUp():
-	case <-rt.life.Done():
-		return
-	}
-	ticker := rt.cfg.Clock.NewTicker(expireEvery)
-	defer ticker.Stop()
-	if rt.cfg.Meta.ClusterVersion() >= versionOfExpiry {
-		_, _ = rt.syncClock() // ahead of the first stamps; each pass retries and reports
-	}
-	for tick := time.Duration(1); ; tick++ {
-		select {
-		case <-ticker.C():
-			if full := tick%(retainEvery/expireEvery) == 0; full || rt.cfg.Meta.ClusterVersion() >= versionOfExpiry {
+	var tick time.Duration
+	clock.Loop(rt.life, rt.cfg.Clock, rt.cfg.Meta.CaughtUp(), func() clock.Wake {
+		began, expires := monotonicNow(), rt.cfg.Meta.ClusterVersion() >= versionOfExpiry
+		if tick > 0 {
+			if full := tick%(retainEvery/expireEvery) == 0; full || expires {
 				rt.pass(full)
 			}
 			rt.free()
-		case <-rt.life.Done():
-			return
+		} else if expires {
+			_, _ = rt.syncClock() // ahead of the first stamps; each pass retries and reports
 		}
-	}
+		tick++
+		return clock.Wake{After: max(expireEvery-monotonicNow().Sub(began), 1)}
+	})
 }
 
 // retentionPass is the state of one pass over the replicas.
@@ -105,7 +99,7 @@ func (rt *retainer) pass(full bool) {
 	if p.expires {
 		p.clocks, p.clockErr = rt.syncClock()
 	}
-	ctx, cancel := within(rt.life, rt.cfg.Clock, retainEvery)
+	ctx, cancel := clock.WithTimeout(rt.life, rt.cfg.Clock, retainEvery)
 	defer cancel()
 	var asked sync.WaitGroup
 	inspected := 0

@@ -1,12 +1,10 @@
 package topic
 
 import (
-	"context"
 	"errors"
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -185,30 +183,5 @@ func (m *Manager) noteRoute(a address, p metastore.Partition, node storage.NodeI
 		m.routes.failed(a, p, node, m.cfg.Clock.Now(), false, notLeader)
 	case raftlog.OutcomeOf(err) != raftlog.OutcomeRefused:
 		m.routes.failed(a, p, node, m.cfg.Clock.Now(), unanswered(err), nil)
-	}
-}
-
-// backoff waits longer from time to time.
-type backoff struct{ last time.Duration }
-
-const (
-	firstBackoff = 10 * time.Millisecond
-	lastBackoff  = 500 * time.Millisecond
-)
-
-// next returns how long to wait now.
-func (b *backoff) next() time.Duration {
-	b.last = min(max(2*b.last, firstBackoff), lastBackoff)
-	return b.last
-}
-
-// wait waits, or until ctx ends or the channel is closed, which may be nil.
-func (b *backoff) wait(ctx context.Context, c clock.Clock, sooner <-chan struct{}) {
-	timer := c.NewTimer(b.next())
-	defer timer.Stop()
-	select {
-	case <-sooner:
-	case <-timer.C():
-	case <-ctx.Done():
 	}
 }

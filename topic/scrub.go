@@ -9,6 +9,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -50,7 +53,7 @@ type illness struct {
 // suspects are replicas of which a read was refused, with the first entries of the
 // segments.
 type suspects struct {
-	beacon
+	notify.Signal
 	lock sync.Mutex
 	all  map[*replica][]storage.Index
 }
@@ -82,29 +85,23 @@ func (m *Manager) suspect(r *replica, first storage.Index) {
 		s.all[r] = append(s.all[r], first)
 	}
 	s.lock.Unlock()
-	s.flash()
+	s.Broadcast()
 }
 
 func (s *scrubber) run() {
 	s.due = s.cfg.Clock.Now().Add(firstRound)
-	for s.life.Err() == nil {
-		_, reopened := s.cfg.Meta.Leader() // closed when a snapshot has replaced the log, too
-		s.metadata()                       // so that it is told of reads from now on
-		suspected := s.suspected.wait()
-		s.admit()
-		wait := min(s.heal(), s.verify())
-		if wait <= 0 {
-			continue
+	clock.Loop(s.life, s.cfg.Clock, nil, func() clock.Wake {
+		for s.life.Err() == nil {
+			_, reopened := s.cfg.Meta.Leader() // closed when a snapshot has replaced the log, too
+			s.metadata()                       // so that it is told of reads from now on
+			suspected := s.suspected.Wait()
+			s.admit()
+			if wait := min(s.heal(), s.verify()); wait > 0 {
+				return clock.Wake{After: wait, On: suspected, Or: reopened}
+			}
 		}
-		timer := s.cfg.Clock.NewTimer(wait)
-		select {
-		case <-suspected:
-		case <-reopened:
-		case <-timer.C():
-		case <-s.life.Done():
-		}
-		timer.Stop()
-	}
+		return clock.Wake{}
+	})
 }
 
 // admit takes over what readers met.
@@ -153,7 +150,7 @@ func (s *scrubber) heal() time.Duration {
 			delete(s.ill, r)
 			continue
 		}
-		i.pause = min(max(2*i.pause, firstRetry), lastHeal)
+		i.pause = backoff.Next(i.pause, firstRetry, lastHeal)
 		i.at = s.cfg.Clock.Now().Add(i.pause)
 		next = min(next, i.pause)
 	}

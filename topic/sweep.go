@@ -8,6 +8,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -152,34 +155,18 @@ type sweeper struct {
 // stock of what earlier processes left.
 func (sw *sweeper) run() {
 	sw.survey()
-	select {
-	case <-sw.stocked:
-	case <-sw.life.Done():
-		return
-	}
-	timer := sw.cfg.Clock.NewTimer(0)
-	defer timer.Stop()
-	news := false
-	for {
-		put := sw.aside.wait()
-		_, changed := sw.cfg.Meta.Watch()
+	var changed <-chan struct{}
+	clock.Loop(sw.life, sw.cfg.Clock, sw.stocked, func() clock.Wake {
+		news, put := notify.Closed(changed), sw.aside.Wait()
+		_, changed = sw.cfg.Meta.Watch()
 		sw.survey()
 		again, waiting := sw.pass(sw.life, news)
 		sw.survey()
 		if !waiting {
 			changed = nil
 		}
-		timer.Reset(again)
-		news = false
-		select {
-		case <-put:
-		case <-changed:
-			news = true
-		case <-timer.C():
-		case <-sw.life.Done():
-			return
-		}
-	}
+		return clock.Wake{After: again, On: put, Or: changed}
+	})
 }
 
 // pass goes through what is here once; news: the metadata have changed. It returns
@@ -225,7 +212,7 @@ func (sw *sweeper) pass(ctx context.Context, news bool) (again time.Duration, wa
 
 // later is the pause after a pass that got stuck.
 func (sw *sweeper) later() time.Duration {
-	sw.wait = min(max(2*sw.wait, firstSweepWait), lastSweepWait)
+	sw.wait = backoff.Next(sw.wait, firstSweepWait, lastSweepWait)
 	return min(sw.wait, sw.cfg.SweepInterval)
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -176,7 +177,7 @@ func (m *Manager) serveLeft(ctx context.Context, r *replica, _ byte, body []byte
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := within(ctx, m.cfg.Clock, m.cfg.CallTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
 	word, err := r.left(ctx, g, id, end)
 	if err != nil {

@@ -3,6 +3,8 @@ package topic
 import (
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // turns are those of what could not be reclaimed so far.
@@ -62,7 +64,7 @@ func (t turns) refused(what remains, now time.Time, own bool) {
 	turn := t.of(what)
 	turn.at = now
 	if own {
-		turn.pause = min(max(2*turn.pause, firstSweepWait), lastSweepWait)
+		turn.pause = backoff.Next(turn.pause, firstSweepWait, lastSweepWait)
 	}
 }
 

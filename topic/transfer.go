@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -50,16 +52,16 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 	if err != nil {
 		return err
 	}
-	bounded, cancel := within(ctx, m.cfg.Clock, m.cfg.CallTimeout)
+	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
-	var b backoff
+	var b backoff.Request
 	for {
 		err := m.tryTransfer(bounded, a, p, r)
 		var notLeader *raftlog.NotLeaderError
 		if err == nil || !errors.As(err, &notLeader) && !errors.Is(err, ErrNoReplica) {
 			return err
 		}
-		if b.wait(bounded, m.cfg.Clock, nil); bounded.Err() != nil {
+		if b.Wait(bounded, m.cfg.Clock, nil); bounded.Err() != nil {
 			return raftlog.Retry(withoutOutcome{fmt.Errorf("no leader of %v: %w (%w)", at, context.Cause(bounded), err)})
 		}
 	}
@@ -116,7 +118,7 @@ func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
 		return err
 	}
 	for {
-		changed := r.changed.wait()
+		changed := r.changed.Wait()
 		switch now := r.lead.Load(); {
 		case now.failed != nil:
 			return raftlog.Unknown(withoutOutcome{now.failed})

@@ -10,6 +10,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -322,7 +324,7 @@ func (m *Manager) ended(ctx context.Context, i storage.Incarnation) error {
 func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
 	body := encodeClose(kind, number)
 	return eachPartition(t, func(a address, p metastore.Partition) error {
-		var b backoff
+		var b backoff.Request
 		for len(m.current(a, p).Replicas) > 0 {
 			err := m.askLeader(ctx, a, p, methodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
 			if err == nil {
@@ -338,7 +340,7 @@ func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 					return why
 				}
 			}
-			if b.wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
+			if b.Wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
 				return fmt.Errorf("%s/%d: %w (%w)", t.Name, p.Index, raftlog.UnknownCause(ctx), withoutOutcome{err})
 			}
 		}
@@ -403,7 +405,7 @@ const clockWait = 2 * time.Second
 
 // soundClock returns this node's time, or why it is not to be relied on.
 func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
-	bounded, cancel := within(ctx, m.cfg.Clock, clockWait)
+	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, clockWait)
 	defer cancel()
 	began := m.cfg.Clock.Now().Round(0) // by the clock that can be set, as the answers are
 	var (
@@ -469,7 +471,7 @@ type unfinished struct {
 
 // tryFinish takes the next step of a topic that is on its way.
 func (m *Manager) tryFinish(t *metastore.Topic) {
-	ctx, cancel := within(m.life, m.cfg.Clock, finishTry)
+	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, finishTry)
 	defer cancel()
 	var err error
 	switch t.State {

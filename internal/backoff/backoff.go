@@ -1,0 +1,43 @@
+// Package backoff computes exponentially growing delays.
+package backoff
+
+import (
+	"context"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+)
+
+// Next returns the delay that follows last: twice as long, at least first and at
+// most limit. Pass 0 as last to get the first delay.
+func Next(last, first, limit time.Duration) time.Duration {
+	if last > limit/2 {
+		return limit
+	}
+	return min(max(2*last, first), limit)
+}
+
+// Nth returns first doubled n times, at most limit.
+func Nth(n int, first, limit time.Duration) time.Duration {
+	if first > limit>>n {
+		return limit
+	}
+	return first << n
+}
+
+// MaxRequest is the longest delay of a Request.
+const MaxRequest = 500 * time.Millisecond
+
+// Request spaces the attempts of one request. The zero value is ready to use.
+type Request struct{ last time.Duration }
+
+// Next returns the next delay, starting at 10 ms.
+func (r *Request) Next() time.Duration {
+	r.last = Next(r.last, 10*time.Millisecond, MaxRequest)
+	return r.last
+}
+
+// Wait sleeps for the next delay, or until ctx ends or wake, if not nil, is closed.
+func (r *Request) Wait(ctx context.Context, c clock.Clock, wake <-chan struct{}) {
+	_ = clock.Sleep(ctx, c, r.Next(), wake)
+}
