@@ -5,12 +5,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"io/fs"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -28,14 +28,12 @@ const (
 	maxSettings     = 4 << 10 // bytes that are read of the file
 )
 
-var settingsSum = crc32.MakeTable(crc32.Castagnoli)
-
 // settings are what a directory keeps from its first day.
 type settings struct{ segmentBytes int64 }
 
 func (s settings) encode() []byte {
 	b := fmt.Appendf(nil, "stele settings %d\nsegment-bytes %d\n", settingsVersion, s.segmentBytes)
-	return fmt.Appendf(b, "crc32c %08x\n", crc32.Checksum(b, settingsSum))
+	return fmt.Appendf(b, "crc32c %08x\n", codec.Checksum(b))
 }
 
 // decodeSettings reads the text of the file at path. *storage.FormatError if it

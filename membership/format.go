@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -106,25 +107,21 @@ var (
 	errNewer  = errors.New("membership: of a newer release")
 )
 
-func appendString(b []byte, s string) []byte {
-	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
-}
-
 func appendFounding(b []byte, f *Founding) []byte {
 	b = append(b, f.ClusterID[:]...)
 	b = append(b, f.Founder[:]...)
 	b = binary.AppendUvarint(b, uint64(len(f.Members)))
 	for _, m := range f.Members {
-		b = appendString(b, m.Name)
+		b = codec.AppendBytes(b, m.Name)
 		b = append(b, m.Nonce[:]...)
-		b = appendString(b, m.Addr)
+		b = codec.AppendBytes(b, m.Addr)
 	}
 	return b
 }
 
 func appendHead(b []byte, form, kind byte, name string, nonce raftlog.Nonce, hash [32]byte, process, round uint64, f *Founding) []byte {
 	b = append(b, form, kind)
-	b = appendString(b, name)
+	b = codec.AppendBytes(b, name)
 	b = append(b, nonce[:]...)
 	b = append(b, hash[:]...)
 	b = binary.AppendUvarint(b, process)
@@ -147,32 +144,32 @@ func (a Answer) Encode() []byte {
 
 // DecodeAsk reads what Ask.Encode wrote, or wrote at cluster version 1.
 func DecodeAsk(b []byte) (a Ask, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	var kind byte
 	kind, a.Name, a.Nonce, a.Hash, a.Process, a.Round = r.head(askForm)
 	a.Kind = AskKind(kind)
 	if a.Kind < AskGenesis || a.Kind > AskOffer {
-		r.fail("ask of kind %d", kind)
+		r.Failf("ask of kind %d", kind)
 	}
 	if a.Kind == AskShow || a.Kind == AskOffer {
 		a.Founding = r.founding()
 	}
-	return a, r.end()
+	return a, r.End()
 }
 
 // DecodeAnswer reads what Answer.Encode wrote.
 func DecodeAnswer(b []byte) (a Answer, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	var kind byte
 	kind, a.Name, a.Nonce, a.Hash, a.Process, a.Round = r.head(formatVersion)
 	a.Kind = AnswerKind(kind)
 	if a.Kind < AnswerUnconfigured || a.Kind > AnswerMember {
-		r.fail("answer of kind %d", kind)
+		r.Failf("answer of kind %d", kind)
 	}
 	if a.Kind == AnswerGenesis {
 		a.Founding = r.founding()
 	}
-	return a, r.end()
+	return a, r.End()
 }
 
 // Encode returns the state as IDENTITY carries it.
@@ -220,21 +217,21 @@ func DecodeState(b []byte) (s State, err error) {
 	if len(b) == 0 {
 		return State{}, nil
 	}
-	r := reader{b: b}
-	version, flags := r.byte(), r.byte()
+	r := newReader(b)
+	version, flags := r.Byte(), r.Byte()
 	switch {
 	case version == formatVersion && flags&^(flagRenounced|flagAdopted) == 0:
 	case version == joinedVersion && flags&^flagRenounced == flagJoined:
 	case version == recoveredVersion && (flags&^flagRenounced == flagJoined || flags&^flagRenounced == flagAdopted):
 	default:
-		r.fail("state of version %d with flags %#x, this build knows version %d", version, flags, recoveredVersion)
+		r.Failf("state of version %d with flags %#x, this build knows version %d", version, flags, recoveredVersion)
 	}
 	s.Renounced = flags&flagRenounced != 0
-	r.take(s.Bound[:])
-	n := r.count(maxLeft, len(raftlog.Nonce{}))
+	r.Fill(s.Bound[:])
+	n := r.CountMax(maxLeft, len(raftlog.Nonce{}))
 	for range n {
 		var nonce raftlog.Nonce
-		r.take(nonce[:])
+		r.Fill(nonce[:])
 		s.Left = append(s.Left, nonce)
 	}
 	if flags&flagAdopted != 0 {
@@ -246,101 +243,45 @@ func DecodeState(b []byte) (s State, err error) {
 	if version == recoveredVersion {
 		s.Recovered = r.recovered()
 	}
-	return s, r.end()
+	return s, r.End()
 }
 
-// reader decodes; the first error stays.
-type reader struct {
-	b   []byte
-	err error
-}
+// reader decodes membership messages and state.
+type reader struct{ codec.Decoder }
 
-func (r *reader) fail(format string, args ...any) {
-	if r.err == nil {
-		r.err = fmt.Errorf("%w: %s", errFormat, fmt.Sprintf(format, args...))
-		r.b = nil
-	}
-}
+func newReader(b []byte) reader { return reader{codec.NewLenientDecoder(b, errFormat)} }
 
-func (r *reader) take(dst []byte) {
-	if len(r.b) < len(dst) {
-		r.fail("too short")
-		return
-	}
-	copy(dst, r.b)
-	r.b = r.b[len(dst):]
-}
-
-func (r *reader) byte() byte {
-	var b [1]byte
-	r.take(b[:])
-	return b[0]
-}
-
-func (r *reader) uvarint() uint64 {
-	v, n := binary.Uvarint(r.b)
-	if n <= 0 {
-		r.fail("bad number")
-		return 0
-	}
-	r.b = r.b[n:]
-	return v
-}
-
-// count reads a number of items of at least size bytes each.
-func (r *reader) count(limit, size int) int {
-	n := r.uvarint()
-	if n > uint64(limit) || n > uint64(len(r.b)/size) {
-		r.fail("%d items", n)
-		return 0
-	}
-	return int(n)
-}
-
-func (r *reader) string() string {
-	n := r.count(maxString, 1)
-	s := string(r.b[:n])
-	r.b = r.b[n:]
-	return s
-}
+func (r *reader) string() string { return r.String(maxString) }
 
 func (r *reader) version() { r.versionUpTo(formatVersion) }
 
 func (r *reader) versionUpTo(newest byte) {
-	switch v := r.byte(); {
-	case r.err == nil && v > newest:
-		r.err = fmt.Errorf("%w: version %d, this build knows %d", errNewer, v, newest)
-		r.b = nil
+	switch v := r.Byte(); {
+	case v > newest:
+		r.Fail(fmt.Errorf("%w: version %d, this build knows %d", errNewer, v, newest))
 	case v == 0:
-		r.fail("version 0")
+		r.Failf("version 0")
 	}
 }
 
 func (r *reader) head(newest byte) (kind byte, name string, nonce raftlog.Nonce, hash [32]byte, process, round uint64) {
 	r.versionUpTo(newest)
-	kind = r.byte()
+	kind = r.Byte()
 	name = r.string()
-	r.take(nonce[:])
-	r.take(hash[:])
-	return kind, name, nonce, hash, r.uvarint(), r.uvarint()
+	r.Fill(nonce[:])
+	r.Fill(hash[:])
+	return kind, name, nonce, hash, r.Uvarint(), r.Uvarint()
 }
 
 func (r *reader) founding() *Founding {
 	var f Founding
-	r.take(f.ClusterID[:])
-	r.take(f.Founder[:])
-	for range r.count(maxMembers, 18) {
+	r.Fill(f.ClusterID[:])
+	r.Fill(f.Founder[:])
+	for range r.CountMax(maxMembers, 18) {
 		m := FoundingMember{Name: r.string()}
-		r.take(m.Nonce[:])
+		r.Fill(m.Nonce[:])
 		m.Addr = r.string()
 		f.Members = append(f.Members, m)
 	}
 	return &f
-}
-
-func (r *reader) end() error {
-	if r.err == nil && len(r.b) > 0 {
-		r.fail("%d bytes too many", len(r.b))
-	}
-	return r.err
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -24,44 +25,44 @@ func flagOf(on bool) byte {
 
 // Encode returns the request as it travels.
 func (j JoinRequest) Encode() []byte {
-	b := appendString([]byte{formatVersion, flagOf(j.Observer)}, j.Name)
-	b = appendString(append(b, j.Nonce[:]...), j.Addr)
+	b := codec.AppendBytes([]byte{formatVersion, flagOf(j.Observer)}, j.Name)
+	b = codec.AppendBytes(append(b, j.Nonce[:]...), j.Addr)
 	b = binary.AppendUvarint(b, uint64(j.Newest))
 	return binary.AppendUvarint(b, uint64(j.SegmentBytes))
 }
 
 // DecodeJoinRequest reads what JoinRequest.Encode wrote.
 func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	r.version()
-	j.Observer = r.flag()
+	j.Observer = r.Bool()
 	j.Name = r.string()
-	r.take(j.Nonce[:])
+	r.Fill(j.Nonce[:])
 	j.Addr = r.string()
 	j.Newest = r.commandType()
 	j.SegmentBytes = r.size()
 	if len(j.Name) == 0 || j.Nonce.IsZero() {
-		r.fail("a join without a name or a nonce")
+		r.Failf("a join without a name or a nonce")
 	}
-	return j, r.end()
+	return j, r.End()
 }
 
 // Encode returns the request as it travels.
 func (m MemberRequest) Encode() []byte {
 	b := binary.AppendUvarint([]byte{formatVersion}, uint64(m.Node))
-	b = appendString(append(b, m.Nonce[:]...), m.Addr)
+	b = codec.AppendBytes(append(b, m.Nonce[:]...), m.Addr)
 	return binary.AppendUvarint(b, uint64(m.Newest))
 }
 
 // DecodeMemberRequest reads what MemberRequest.Encode wrote.
 func DecodeMemberRequest(b []byte) (m MemberRequest, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	r.version()
-	m.Node = raftlog.NodeID(r.uvarint())
-	r.take(m.Nonce[:])
+	m.Node = raftlog.NodeID(r.Uvarint())
+	r.Fill(m.Nonce[:])
 	m.Addr = r.string()
 	m.Newest = r.commandType()
-	return m, r.end()
+	return m, r.End()
 }
 
 // Encode returns the request as it travels.
@@ -72,12 +73,12 @@ func (q BacklogRequest) Encode() []byte {
 
 // DecodeBacklogRequest reads what BacklogRequest.Encode wrote.
 func DecodeBacklogRequest(b []byte) (q BacklogRequest, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	r.version()
-	q.Draining = r.flag()
-	q.Node = raftlog.NodeID(r.uvarint())
-	r.take(q.Nonce[:])
-	return q, r.end()
+	q.Draining = r.Bool()
+	q.Node = raftlog.NodeID(r.Uvarint())
+	r.Fill(q.Nonce[:])
+	return q, r.End()
 }
 
 // Encode returns the answer as it travels.
@@ -88,69 +89,69 @@ func (a BacklogAnswer) Encode() []byte {
 
 // DecodeBacklogAnswer reads what BacklogAnswer.Encode wrote.
 func DecodeBacklogAnswer(b []byte) (a BacklogAnswer, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	r.version()
-	a.Draining = r.flag()
-	a.Node = raftlog.NodeID(r.uvarint())
-	r.take(a.Nonce[:])
-	a.Count = r.uvarint()
-	return a, r.end()
+	a.Draining = r.Bool()
+	a.Node = raftlog.NodeID(r.Uvarint())
+	r.Fill(a.Nonce[:])
+	a.Count = r.Uvarint()
+	return a, r.End()
 }
 
 // Encode returns the answer as it travels; a reason that is too long is cut.
 func (p Reply) Encode() []byte {
-	b := appendString([]byte{formatVersion, byte(p.Kind), byte(p.Status)}, p.Reason[:min(len(p.Reason), maxReasonText)])
+	b := codec.AppendBytes([]byte{formatVersion, byte(p.Kind), byte(p.Status)}, p.Reason[:min(len(p.Reason), maxReasonText)])
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.Node)), uint64(p.Replica))
 	b = binary.AppendUvarint(append(b, p.ClusterID[:]...), p.Epoch)
 	b = binary.AppendUvarint(b, uint64(len(p.Members)))
 	for _, m := range p.Members {
 		b = binary.AppendUvarint(b, uint64(m.Node))
 		b = binary.AppendUvarint(b, uint64(m.Replica))
-		b = appendString(appendString(b, m.Name), m.Addr)
+		b = codec.AppendBytes(codec.AppendBytes(b, m.Name), m.Addr)
 	}
-	b = appendString(binary.AppendUvarint(b, uint64(p.Leader)), p.Addr)
+	b = codec.AppendBytes(binary.AppendUvarint(b, uint64(p.Leader)), p.Addr)
 	b = binary.AppendUvarint(append(b, p.Nonce[:]...), uint64(p.Need))
 	b = binary.AppendUvarint(b, uint64(p.SegmentBytes))
 	b = binary.AppendUvarint(b, uint64(len(p.Behind)))
 	for _, name := range p.Behind {
-		b = appendString(b, name)
+		b = codec.AppendBytes(b, name)
 	}
 	return b
 }
 
 // DecodeReply reads what Reply.Encode wrote.
 func DecodeReply(b []byte) (p Reply, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	r.version()
-	p.Kind, p.Status = ReplyKind(r.byte()), Status(r.byte())
+	p.Kind, p.Status = ReplyKind(r.Byte()), Status(r.Byte())
 	if p.Kind < ReplyAccepted || p.Kind > ReplyOtherSettings {
-		r.fail("reply of kind %d", p.Kind)
+		r.Failf("reply of kind %d", p.Kind)
 	}
 	if accepted := p.Kind == ReplyAccepted; accepted != (p.Status != 0) || p.Status > StatusVoter {
-		r.fail("reply of kind %v with status %d", p.Kind, p.Status)
+		r.Failf("reply of kind %v with status %d", p.Kind, p.Status)
 	}
 	p.Reason = r.string()
-	p.Node, p.Replica = raftlog.NodeID(r.uvarint()), raftlog.ReplicaID(r.uvarint())
-	r.take(p.ClusterID[:])
-	p.Epoch = r.uvarint()
-	for range r.count(maxReached, minReached) {
+	p.Node, p.Replica = raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
+	r.Fill(p.ClusterID[:])
+	p.Epoch = r.Uvarint()
+	for range r.CountMax(maxReached, minReached) {
 		p.Members = append(p.Members, r.reached())
 	}
-	p.Leader, p.Addr = raftlog.NodeID(r.uvarint()), r.string()
-	r.take(p.Nonce[:])
+	p.Leader, p.Addr = raftlog.NodeID(r.Uvarint()), r.string()
+	r.Fill(p.Nonce[:])
 	p.Need = r.commandType()
 	p.SegmentBytes = r.size()
-	for range r.count(maxReached, 1) {
+	for range r.CountMax(maxReached, 1) {
 		p.Behind = append(p.Behind, r.string())
 	}
 	if (p.Node == 0) != (p.Replica == 0) || (p.Node == 0) != p.ClusterID.IsZero() {
-		r.fail("reply with half a place")
+		r.Failf("reply with half a place")
 	}
-	return p, r.end()
+	return p, r.End()
 }
 
 func (r *reader) reached() Reached {
-	return Reached{Node: raftlog.NodeID(r.uvarint()), Replica: raftlog.ReplicaID(r.uvarint()), Name: r.string(), Addr: r.string()}
+	return Reached{Node: raftlog.NodeID(r.Uvarint()), Replica: raftlog.ReplicaID(r.Uvarint()), Name: r.string(), Addr: r.string()}
 }
 
 func appendJoined(b []byte, j *Joined) []byte {
@@ -163,37 +164,29 @@ func appendJoined(b []byte, j *Joined) []byte {
 
 func (r *reader) joined() *Joined {
 	var j Joined
-	r.take(j.ClusterID[:])
-	j.Epoch, j.Node, j.Replica = r.uvarint(), raftlog.NodeID(r.uvarint()), raftlog.ReplicaID(r.uvarint())
+	r.Fill(j.ClusterID[:])
+	j.Epoch, j.Node, j.Replica = r.Uvarint(), raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
 	j.SegmentBytes = r.size()
 	if j.ClusterID.IsZero() || j.Node == 0 || j.Replica == 0 {
-		r.fail("joined without a place")
+		r.Failf("joined without a place")
 	}
 	return &j
 }
 
 // size reads a number of bytes.
 func (r *reader) size() int64 {
-	n := r.uvarint()
+	n := r.Uvarint()
 	if n > math.MaxInt64 {
-		r.fail("a size of %d bytes", n)
+		r.Failf("a size of %d bytes", n)
 		return 0
 	}
 	return int64(n)
 }
 
-func (r *reader) flag() bool {
-	b := r.byte()
-	if b > 1 {
-		r.fail("flags %#x", b)
-	}
-	return b == 1
-}
-
 func (r *reader) commandType() metastore.CommandType {
-	n := r.uvarint()
+	n := r.Uvarint()
 	if n > 1<<16-1 {
-		r.fail("command type %d", n)
+		r.Failf("command type %d", n)
 	}
 	return metastore.CommandType(n)
 }

@@ -3,6 +3,7 @@ package membership
 import (
 	"encoding/binary"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -17,38 +18,38 @@ func (o Order) Encode() []byte {
 
 // DecodeOrder reads what Order.Encode wrote.
 func DecodeOrder(b []byte) (o Order, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	r.version()
-	o.Kind = OrderKind(r.byte())
-	r.take(o.ClusterID[:])
-	o.Epoch, o.Node, o.Replica = r.uvarint(), raftlog.NodeID(r.uvarint()), raftlog.ReplicaID(r.uvarint())
+	o.Kind = OrderKind(r.Byte())
+	r.Fill(o.ClusterID[:])
+	o.Epoch, o.Node, o.Replica = r.Uvarint(), raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
 	switch forgets := o.Kind == OrderForget; {
 	case o.Kind < OrderPromote || o.Kind > OrderTransfer:
-		r.fail("order of kind %d", o.Kind)
+		r.Failf("order of kind %d", o.Kind)
 	case forgets != (o.Replica != 0) || forgets != (o.Node == 0):
-		r.fail("order of kind %d about %v and %v", o.Kind, o.Node, o.Replica)
+		r.Failf("order of kind %d about %v and %v", o.Kind, o.Node, o.Replica)
 	}
-	return o, r.end()
+	return o, r.End()
 }
 
 // Encode returns the answer as it travels; a reason that is too long is cut.
 func (a OrderAnswer) Encode() []byte {
-	b := appendString([]byte{formatVersion, byte(a.Kind), byte(a.Why)}, a.Reason[:min(len(a.Reason), maxReasonText)])
+	b := codec.AppendBytes([]byte{formatVersion, byte(a.Kind), byte(a.Why)}, a.Reason[:min(len(a.Reason), maxReasonText)])
 	return binary.AppendUvarint(b, uint64(a.Leader))
 }
 
 // DecodeOrderAnswer reads what OrderAnswer.Encode wrote.
 func DecodeOrderAnswer(b []byte) (a OrderAnswer, err error) {
-	r := reader{b: b}
+	r := newReader(b)
 	r.version()
-	a.Kind, a.Why = OrderAnswerKind(r.byte()), Deferral(r.byte())
+	a.Kind, a.Why = OrderAnswerKind(r.Byte()), Deferral(r.Byte())
 	a.Reason = r.string()
-	a.Leader = raftlog.NodeID(r.uvarint())
+	a.Leader = raftlog.NodeID(r.Uvarint())
 	switch {
 	case a.Kind < OrderDone || a.Kind > OrderRefused:
-		r.fail("answer of kind %d", a.Kind)
+		r.Failf("answer of kind %d", a.Kind)
 	case (a.Kind == OrderDeferred) != (a.Why != 0):
-		r.fail("answer of kind %d with deferral %d", a.Kind, a.Why)
+		r.Failf("answer of kind %d with deferral %d", a.Kind, a.Why)
 	}
-	return a, r.end()
+	return a, r.End()
 }

@@ -1,6 +1,10 @@
 package membership
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"github.com/stelelog/stele/internal/codec"
+)
 
 // Recovered is where a forced recovery brought a life: the same node, in another
 // recovery epoch, with the replica of group 1 that it has there. Members are those
@@ -16,20 +20,20 @@ func appendRecovered(b []byte, r *Recovered) []byte {
 	b = binary.AppendUvarint(b, uint64(len(r.Members)))
 	for _, m := range r.Members {
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(m.Node)), uint64(m.Replica))
-		b = appendString(appendString(b, m.Name), m.Addr)
+		b = codec.AppendBytes(codec.AppendBytes(b, m.Name), m.Addr)
 	}
 	return b
 }
 
 func (r *reader) recovered() *Recovered {
 	var to Recovered
-	r.take(to.Plan[:])
+	r.Fill(to.Plan[:])
 	to.Joined = *r.joined()
-	for range r.count(maxReached, minReached) {
+	for range r.CountMax(maxReached, minReached) {
 		to.Members = append(to.Members, r.reached())
 	}
 	if to.Epoch == 0 {
-		r.fail("recovered to epoch 0")
+		r.Failf("recovered to epoch 0")
 	}
 	return &to
 }

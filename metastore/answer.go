@@ -3,6 +3,7 @@ package metastore
 import (
 	"errors"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -132,7 +133,7 @@ func encodeAnswer(a answer) []byte {
 	case Partition:
 		return appendPartition(appendUint(append(b, resultMove), uint64(v.Index)), v)
 	case bool:
-		return appendFlag(append(b, resultFlag), v)
+		return codec.AppendBool(append(b, resultFlag), v)
 	}
 	return append(b, resultNone)
 }
@@ -140,18 +141,18 @@ func encodeAnswer(a answer) []byte {
 // decodeAnswer reads what encodeAnswer wrote. What cannot be read says nothing
 // of what happened.
 func decodeAnswer(b []byte) (a answer) {
-	d := decoder{b: b}
-	d.version(answerVersion)
-	a.index = raftlog.Index(d.uint())
-	a.leader = raftlog.NodeID(d.uint())
-	switch kind := d.byte(); kind {
+	d := newDecoder(b)
+	d.Version(answerVersion)
+	a.index = raftlog.Index(d.Uvarint())
+	a.leader = raftlog.NodeID(d.Uvarint())
+	switch kind := d.Byte(); kind {
 	case resultNone:
 	case resultTopic:
 		a.value = d.topic((*decoder).topicHead)
 	case resultRetired:
 		a.value = d.topic((*decoder).topicRecord)
-		if t := a.value.(*Topic); d.err == nil && t.Deletion.Number == 0 {
-			d.fail("a topic that was never deleted")
+		if t := a.value.(*Topic); d.Err() == nil && t.Deletion.Number == 0 {
+			d.Failf("a topic that was never deleted")
 		}
 	case resultProducer:
 		a.value = d.producer()
@@ -164,13 +165,13 @@ func decodeAnswer(b []byte) (a answer) {
 	case resultEach:
 		a.value = d.each()
 	case resultMove:
-		a.value = d.partition(d.uint32())
+		a.value = d.partition(d.Uvarint32())
 	case resultFlag:
-		a.value = d.flag()
+		a.value = d.Bool()
 	default:
-		d.fail("result of kind %d", kind)
+		d.Failf("result of kind %d", kind)
 	}
-	if err := d.end(); err != nil {
+	if err := d.End(); err != nil {
 		return answer{err: raftlog.Unknown(err)}
 	}
 	return a
@@ -194,7 +195,7 @@ func (d *decoder) topic(readHead func(*decoder) topicHead) *Topic {
 	t := &Topic{Incarnation: d.id16()}
 	head := readHead(d)
 	t.State, t.Name, t.Config, t.Deletion = head.State, head.Name, head.Config, head.Deletion
-	for i := range d.count(3) {
+	for i := range d.Count(3) {
 		t.Partitions = append(t.Partitions, d.partition(uint32(i)))
 	}
 	return t
@@ -204,7 +205,7 @@ func (d *decoder) topic(readHead func(*decoder) topicHead) *Topic {
 func appendEach(b []byte, each []error) []byte {
 	b = appendUint(b, uint64(len(each)))
 	for _, err := range each {
-		if b = appendFlag(b, err != nil); err != nil {
+		if b = codec.AppendBool(b, err != nil); err != nil {
 			b = appendError(b, err)
 		}
 	}
@@ -212,9 +213,9 @@ func appendEach(b []byte, each []error) []byte {
 }
 
 func (d *decoder) each() []error {
-	each := make([]error, d.count(1))
+	each := make([]error, d.Count(1))
 	for i := range each {
-		if d.flag() {
+		if d.Bool() {
 			each[i] = d.error()
 		}
 	}
@@ -238,45 +239,45 @@ func appendError(b []byte, err error) []byte {
 	switch {
 	case errors.As(err, &invalid):
 		b = append(b, codeInvalid, outcome)
-		return appendString(appendString(appendString(b, invalid.Field), invalid.Value), invalid.Allowed)
+		return codec.AppendBytes(codec.AppendBytes(codec.AppendBytes(b, invalid.Field), invalid.Value), invalid.Allowed)
 	case errors.As(err, &fenced):
-		b = appendString(append(b, codeFenced, outcome), fenced.Name)
+		b = codec.AppendBytes(append(b, codeFenced, outcome), fenced.Name)
 		return appendUint(appendUint(b, uint64(fenced.Held)), uint64(fenced.Epoch))
 	case errors.As(err, &removed):
-		return appendString(appendUint(append(b, codeRemoved, outcome), uint64(removed.Node)), removed.Name)
+		return codec.AppendBytes(appendUint(append(b, codeRemoved, outcome), uint64(removed.Node)), removed.Name)
 	case errors.As(err, &version):
 		return appendUint(appendUint(append(b, codeClusterVersion, outcome), version.Needs), version.Has)
 	case errors.As(err, &older):
 		return appendUint(appendUint(append(b, codeOlderRelease, outcome), uint64(older.Newest)), uint64(older.Needs))
 	}
 	if errors.As(err, &retired) {
-		b = appendString(append(b, codeRetired, outcome), retired.Name)
+		b = codec.AppendBytes(append(b, codeRetired, outcome), retired.Name)
 		return appendUint(appendUint(append(b, retired.Incarnation[:]...), uint64(retired.At)), uint64(retired.Until))
 	}
 	text := err.Error()
-	return appendString(append(b, code, outcome), text[:min(len(text), maxErrorText)])
+	return codec.AppendBytes(append(b, code, outcome), text[:min(len(text), maxErrorText)])
 }
 
 // maxErrorText bounds each text of an error that travels, in bytes.
 const maxErrorText = 1 << 12
 
 func (d *decoder) error() error {
-	code, outcome := d.byte(), raftlog.Outcome(d.byte())
+	code, outcome := d.Byte(), raftlog.Outcome(d.Byte())
 	switch code {
 	case codeInvalid:
-		return &InvalidError{d.string(maxErrorText), d.string(maxErrorText), d.string(maxErrorText)}
+		return &InvalidError{d.String(maxErrorText), d.String(maxErrorText), d.String(maxErrorText)}
 	case codeFenced:
-		return &ProducerFencedError{d.string(maxProducerName), d.uint32(), d.uint32()}
+		return &ProducerFencedError{d.String(maxProducerName), d.Uvarint32(), d.Uvarint32()}
 	case codeRemoved:
-		return &RemovedError{raftlog.NodeID(d.uint()), d.string(maxMemberName)}
+		return &RemovedError{raftlog.NodeID(d.Uvarint()), d.String(maxMemberName)}
 	case codeClusterVersion:
-		return &ClusterVersionError{Needs: d.uint(), Has: d.uint()}
+		return &ClusterVersionError{Needs: d.Uvarint(), Has: d.Uvarint()}
 	case codeOlderRelease:
 		return &OlderReleaseError{d.commandType(), d.commandType()}
 	case codeRetired:
-		return &TopicRetiredError{d.string(maxNameBytes), d.id16(), Stamp(d.uint()), Stamp(d.uint())}
+		return &TopicRetiredError{d.String(maxNameBytes), d.id16(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}
 	}
-	e := &peerError{text: d.string(maxErrorText), is: sentinel(code)}
+	e := &peerError{text: d.String(maxErrorText), is: sentinel(code)}
 	if e.is != nil {
 		return e // it has an outcome
 	}

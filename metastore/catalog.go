@@ -40,9 +40,9 @@ func loadCatalog(v view) (*catalog, error) {
 		return nil, t.err
 	}
 	err := v.scan([]byte{tableTopic}, func(key, value []byte) error {
-		d := decoder{b: value}
+		d := newDecoder(value)
 		head := d.topicRecord()
-		if err := errors.Join(d.end(), wantLength(key, 1+16)); err != nil {
+		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
 		topic := &Topic{Name: head.Name, Incarnation: [16]byte(key[1:]), State: head.State, Config: head.Config, Deletion: head.Deletion}
@@ -81,9 +81,9 @@ func (c *catalog) loadPartition(key, value []byte) error {
 	if topic == nil || int(index) != len(topic.Partitions) {
 		return damaged("key %q: a partition that no topic has", key)
 	}
-	d := decoder{b: value}
+	d := newDecoder(value)
 	topic.Partitions = append(topic.Partitions, d.partition(index))
-	if err := d.end(); err != nil {
+	if err := d.End(); err != nil {
 		return damaged("key %q: %w", key, err)
 	}
 	return nil

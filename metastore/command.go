@@ -3,6 +3,7 @@ package metastore
 import (
 	"encoding/binary"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -42,17 +43,17 @@ func essential(command []byte) bool {
 // decodeCommand reads what encodeCommand wrote. Of a command above newest it
 // returns an *UnknownCommandError.
 func decodeCommand(b []byte, newest CommandType) (command, error) {
-	d := decoder{b: b}
-	head := d.bytes(3)
-	if d.err != nil {
-		return nil, d.err
+	d := newDecoder(b)
+	head := d.Take(3)
+	if d.Err() != nil {
+		return nil, d.Err()
 	}
 	kind, version := CommandType(binary.BigEndian.Uint16(head)), head[2]
 	if kind == 0 || kind > newest || kind.unassigned() || version == 0 || version > commandVersion {
 		return nil, &UnknownCommandError{uint16(kind), version}
 	}
 	c := d.command(kind)
-	return c, d.end()
+	return c, d.End()
 }
 
 // unassigned: there is no such command.
@@ -71,11 +72,11 @@ func (d *decoder) command(kind CommandType) command {
 	case typeAllocateProducer:
 		return d.allocateProducer()
 	case typeSetAddress:
-		return setAddress{raftlog.NodeID(d.uint()), d.id16(), d.string(maxAddr)}
+		return setAddress{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxAddr)}
 	case typeSetSetting:
 		return d.setSetting()
 	case typeSetVersion:
-		return setVersion{d.uint()}
+		return setVersion{d.Uvarint()}
 	}
 	return d.memberCommand(kind)
 }
@@ -90,9 +91,9 @@ func (d *decoder) memberCommand(kind CommandType) command {
 	case typeMarkDead:
 		return d.markDead()
 	case typeSetDeparture:
-		return setDeparture{raftlog.NodeID(d.uint()), d.id16(), d.departure()}
+		return setDeparture{raftlog.NodeID(d.Uvarint()), d.id16(), d.departure()}
 	case typeRemoveMember:
-		return removeMember{raftlog.NodeID(d.uint())}
+		return removeMember{raftlog.NodeID(d.Uvarint())}
 	case typeStartMove:
 		return d.startMove()
 	case typeFinishMove:
@@ -110,7 +111,7 @@ func (d *decoder) memberCommand(kind CommandType) command {
 	case typeRecover:
 		return d.recovery()
 	case typeEndHold:
-		return endHold{d.uintMax(maxEpoch)}
+		return endHold{d.UvarintMax(maxEpoch)}
 	case typeHashState:
 		return hashState{d.id16()}
 	case typeStateAgreed:
@@ -151,18 +152,18 @@ func (c createTopic) kind() CommandType {
 
 func (d *decoder) createTopic(kind CommandType) createTopic {
 	c := d.createTopicBody()
-	if d.err == nil && c.kind() != kind {
-		d.fail("a config %+v in a command of type %d", c.Config, kind)
+	if d.Err() == nil && c.kind() != kind {
+		d.Failf("a config %+v in a command of type %d", c.Config, kind)
 	}
 	return c
 }
 
 func (d *decoder) createTopicBody() createTopic {
-	return createTopic{Incarnation: d.id16(), Name: d.string(maxNameBytes), Config: d.config()}
+	return createTopic{Incarnation: d.id16(), Name: d.String(maxNameBytes), Config: d.config()}
 }
 
 func (c createTopic) appendBody(b []byte) []byte {
-	return appendConfig(appendString(append(b, c.Incarnation[:]...), c.Name), c.Config)
+	return appendConfig(codec.AppendBytes(append(b, c.Incarnation[:]...), c.Name), c.Config)
 }
 
 func (c createTopic) check() error {
@@ -200,7 +201,7 @@ const maxProducerName = 255
 func (allocateProducer) kind() CommandType { return typeAllocateProducer }
 
 func (c allocateProducer) appendBody(b []byte) []byte {
-	b = append(appendString(b, c.Name), c.Token[:]...)
+	b = append(codec.AppendBytes(b, c.Name), c.Token[:]...)
 	if !c.Holds {
 		return append(b, 0)
 	}
@@ -208,9 +209,9 @@ func (c allocateProducer) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) allocateProducer() (c allocateProducer) {
-	c.Name, c.Token, c.Holds = d.string(maxProducerName), d.id16(), d.flag()
+	c.Name, c.Token, c.Holds = d.String(maxProducerName), d.id16(), d.Bool()
 	if c.Holds {
-		c.Held = d.uint32()
+		c.Held = d.Uvarint32()
 	}
 	return c
 }
@@ -237,7 +238,7 @@ func (setAddress) kind() CommandType { return typeSetAddress }
 func (c setAddress) check() error    { return checkAddr(c.Addr) }
 
 func (c setAddress) appendBody(b []byte) []byte {
-	return appendString(append(appendUint(b, uint64(c.Node)), c.Nonce[:]...), c.Addr)
+	return codec.AppendBytes(append(appendUint(b, uint64(c.Node)), c.Nonce[:]...), c.Addr)
 }
 
 // setSetting changes a cluster-wide setting.
@@ -246,11 +247,11 @@ type setSetting struct{ Key, Value string }
 func (setSetting) kind() CommandType { return typeSetSetting }
 
 func (c setSetting) appendBody(b []byte) []byte {
-	return appendString(appendString(b, c.Key), c.Value)
+	return codec.AppendBytes(codec.AppendBytes(b, c.Key), c.Value)
 }
 
 func (d *decoder) setSetting() setSetting {
-	return setSetting{d.string(maxSettingKey), d.string(maxSettingValue)}
+	return setSetting{d.String(maxSettingKey), d.String(maxSettingValue)}
 }
 
 func (c setSetting) check() error {
@@ -276,8 +277,8 @@ func (g Genesis) appendBody(b []byte) []byte {
 
 func (d *decoder) genesis() (g Genesis) {
 	g.ClusterID = d.id16()
-	g.Epoch = d.uint()
-	for range d.count(minMemberBytes) {
+	g.Epoch = d.Uvarint()
+	for range d.Count(minMemberBytes) {
 		g.Members = append(g.Members, d.member())
 	}
 	return g

@@ -33,21 +33,21 @@ func decodeQuestion(b []byte) (q question, err error) {
 	if len(b) > 0 && b[0] > confirmVersion {
 		return q, fmt.Errorf("%w: question of version %d, this build knows %d", errNewerForm, b[0], confirmVersion)
 	}
-	d := decoder{b: b}
-	d.version(confirmVersion)
-	q.Nonce, q.Epoch, q.Replica, q.Index = d.id16(), d.uintMax(maxEpoch), raftlog.ReplicaID(d.uint()), raftlog.Index(d.uint())
+	d := newDecoder(b)
+	d.Version(confirmVersion)
+	q.Nonce, q.Epoch, q.Replica, q.Index = d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())
 	q.Voters, q.Outgoing = d.replicas(), d.replicas()
-	switch q.Claim.Kind = proof.Kind(d.byte()); q.Claim.Kind {
+	switch q.Claim.Kind = proof.Kind(d.Byte()); q.Claim.Kind {
 	case proof.DeadIncarnation:
 		q.Claim.Incarnation = d.id16()
 	case proof.RemovedReplica:
-		q.Claim.Group, q.Claim.Replica = d.uint(), d.uint()
+		q.Claim.Group, q.Claim.Replica = d.Uvarint(), d.Uvarint()
 	default:
-		if d.err == nil {
+		if d.Err() == nil {
 			return q, fmt.Errorf("%w: a claim of kind %d", errNewerForm, q.Claim.Kind)
 		}
 	}
-	if err := d.end(); err != nil {
+	if err := d.End(); err != nil {
 		return question{}, err
 	}
 	return q, checkClaim(q.Claim)
@@ -60,13 +60,13 @@ func (a testimony) encode() []byte {
 }
 
 func decodeTestimony(b []byte) (a testimony, err error) {
-	d := decoder{b: b}
-	d.version(confirmVersion)
-	a = testimony{d.id16(), d.uintMax(maxEpoch), raftlog.ReplicaID(d.uint()), raftlog.Index(d.uint()), says(d.byte())}
-	if d.err == nil && (a.Says < saysYes || a.Says > newestSays) {
-		d.fail("a replica that says %d", a.Says)
+	d := newDecoder(b)
+	d.Version(confirmVersion)
+	a = testimony{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint()), says(d.Byte())}
+	if d.Err() == nil && (a.Says < saysYes || a.Says > newestSays) {
+		d.Failf("a replica that says %d", a.Says)
 	}
-	if err := d.end(); err != nil {
+	if err := d.End(); err != nil {
 		return testimony{}, err
 	}
 	return a, nil

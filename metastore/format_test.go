@@ -373,7 +373,7 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(10), removal{raftlog.Nonce{3}, "node-3"}.encode())
 	f.Add(byte(11), encodeOut(3))
 	f.Fuzz(func(t *testing.T, which byte, b []byte) {
-		d := decoder{b: b}
+		d := newDecoder(b)
 		var again func() []byte
 		switch which % 12 {
 		case 0:
@@ -413,7 +413,7 @@ func FuzzRecords(f *testing.F) {
 			v := d.out()
 			again = func() []byte { return encodeOut(v) }
 		}
-		if d.end() == nil {
+		if d.End() == nil {
 			require.Equal(t, b, again())
 		}
 	})

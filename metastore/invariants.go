@@ -48,7 +48,7 @@ func checkInvariants(v view) error {
 		groups: map[raftlog.GroupID]bool{}, replicas: map[raftlog.ReplicaID]bool{}, next: map[counter]uint64{}}
 	epoch := c.tx.cluster().Epoch
 	for _, of := range []counter{counterNode, counterGroup, counterReplica} {
-		c.next[of] = makeID(epoch, must(c.tx, []byte{tableCounter, byte(of)}, (*decoder).uint))
+		c.next[of] = makeID(epoch, must(c.tx, []byte{tableCounter, byte(of)}, (*decoder).Uvarint))
 	}
 	catalog, err := loadCatalog(v)
 	if err != nil {

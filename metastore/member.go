@@ -3,6 +3,7 @@ package metastore
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -115,22 +116,22 @@ const minMemberBytes = 1 + 1 + 16 + 1 + 1
 func appendMember(b []byte, m Member) []byte {
 	b = appendUint(appendUint(b, uint64(m.Node)), uint64(m.Replica))
 	b = append(b, m.Nonce[:]...)
-	return appendString(appendString(b, m.Name), m.Addr)
+	return codec.AppendBytes(codec.AppendBytes(b, m.Name), m.Addr)
 }
 
 func (d *decoder) member() (m Member) {
-	m.Node = raftlog.NodeID(d.uint())
-	m.Replica = raftlog.ReplicaID(d.uint())
+	m.Node = raftlog.NodeID(d.Uvarint())
+	m.Replica = raftlog.ReplicaID(d.Uvarint())
 	m.Nonce = d.id16()
-	m.Name = d.string(maxMemberName)
-	m.Addr = d.string(maxAddr)
+	m.Name = d.String(maxMemberName)
+	m.Addr = d.String(maxAddr)
 	return m
 }
 
 func encodeMember(m Member) []byte { return appendMember([]byte{recordVersion}, m) }
 
 func (d *decoder) memberRecord() Member {
-	d.version(recordVersion)
+	d.Version(recordVersion)
 	return d.member()
 }
 
@@ -153,26 +154,26 @@ func appendLiveness(b []byte, l Liveness) []byte {
 }
 
 func (d *decoder) liveness() Liveness {
-	d.version(recordVersion)
-	flags := d.byte()
+	d.Version(recordVersion)
+	flags := d.Byte()
 	if flags > flagDead|flagObserver {
-		d.fail("liveness with flags %#x", flags)
+		d.Failf("liveness with flags %#x", flags)
 	}
 	return Liveness{
 		Dead: flags&flagDead != 0, Observer: flags&flagObserver != 0, Departure: d.departure(),
-		Stamp: Stamp(d.uint()), Newest: d.commandType(), Replaces: raftlog.NodeID(d.uint()),
+		Stamp: Stamp(d.Uvarint()), Newest: d.commandType(), Replaces: raftlog.NodeID(d.Uvarint()),
 	}
 }
 
 func (d *decoder) departure() Departure {
-	v := Departure(d.byte())
+	v := Departure(d.Byte())
 	if v > LeavesForced {
-		d.fail("departure %d", v)
+		d.Failf("departure %d", v)
 	}
 	return v
 }
 
-func (d *decoder) commandType() CommandType { return CommandType(d.uintMax(1<<16 - 1)) }
+func (d *decoder) commandType() CommandType { return CommandType(d.UvarintMax(1<<16 - 1)) }
 
 // removal is the record of a node that was removed.
 type removal struct {
@@ -181,20 +182,20 @@ type removal struct {
 }
 
 func (r removal) encode() []byte {
-	return appendString(append([]byte{recordVersion}, r.Nonce[:]...), r.Name)
+	return codec.AppendBytes(append([]byte{recordVersion}, r.Nonce[:]...), r.Name)
 }
 
 func (d *decoder) removal() removal {
-	d.version(recordVersion)
-	return removal{d.id16(), d.string(maxMemberName)}
+	d.Version(recordVersion)
+	return removal{d.id16(), d.String(maxMemberName)}
 }
 
 // encodeOut is the record of a nonce that may not come in any more.
 func encodeOut(node raftlog.NodeID) []byte { return appendUint([]byte{recordVersion}, uint64(node)) }
 
 func (d *decoder) out() raftlog.NodeID {
-	d.version(recordVersion)
-	return raftlog.NodeID(d.uint())
+	d.Version(recordVersion)
+	return raftlog.NodeID(d.Uvarint())
 }
 
 func keyNonce(table byte, n raftlog.Nonce) []byte { return append([]byte{table}, n[:]...) }

@@ -3,6 +3,7 @@ package metastore
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -29,16 +30,16 @@ type admit struct {
 func (admit) kind() CommandType { return typeAdmit }
 
 func (c admit) appendBody(b []byte) []byte {
-	b = append(appendString(b, c.Name), c.Nonce[:]...)
-	b = appendUint(appendString(b, c.Addr), uint64(c.Newest))
-	b = appendUint(appendFlag(b, c.Observer), uint64(c.Stamp))
+	b = append(codec.AppendBytes(b, c.Name), c.Nonce[:]...)
+	b = appendUint(codec.AppendBytes(b, c.Addr), uint64(c.Newest))
+	b = appendUint(codec.AppendBool(b, c.Observer), uint64(c.Stamp))
 	return appendUint(appendUint(b, uint64(c.Replaces)), uint64(c.Seen))
 }
 
 func (d *decoder) admit() (c admit) {
-	c.Name, c.Nonce, c.Addr = d.string(maxMemberName), d.id16(), d.string(maxAddr)
-	c.Newest, c.Observer, c.Stamp = d.commandType(), d.flag(), Stamp(d.uint())
-	c.Replaces, c.Seen = raftlog.NodeID(d.uint()), Stamp(d.uint())
+	c.Name, c.Nonce, c.Addr = d.String(maxMemberName), d.id16(), d.String(maxAddr)
+	c.Newest, c.Observer, c.Stamp = d.commandType(), d.Bool(), Stamp(d.Uvarint())
+	c.Replaces, c.Seen = raftlog.NodeID(d.Uvarint()), Stamp(d.Uvarint())
 	return c
 }
 
@@ -145,9 +146,9 @@ func (c heartbeats) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) heartbeats() (c heartbeats) {
-	for range d.count(minBeatBytes) {
-		node, nonce := raftlog.NodeID(d.uint()), d.id16()
-		stamp := Stamp(d.uint())
+	for range d.Count(minBeatBytes) {
+		node, nonce := raftlog.NodeID(d.Uvarint()), d.id16()
+		stamp := Stamp(d.Uvarint())
 		c = append(c, stampedHeartbeat{Heartbeat{node, nonce, d.commandType()}, stamp})
 	}
 	return c
@@ -200,8 +201,8 @@ func (c markDead) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) markDead() (c markDead) {
-	for range d.count(2) {
-		c = append(c, DeadMark{raftlog.NodeID(d.uint()), Stamp(d.uint())})
+	for range d.Count(2) {
+		c = append(c, DeadMark{raftlog.NodeID(d.Uvarint()), Stamp(d.Uvarint())})
 	}
 	return c
 }

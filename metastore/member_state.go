@@ -17,9 +17,9 @@ func (t *tx) members() (all []Member) {
 		return nil
 	}
 	err := t.scan([]byte{tableMember}, func(key, value []byte) error {
-		d := decoder{b: value}
+		d := newDecoder(value)
 		all = append(all, d.memberRecord())
-		if err := d.end(); err != nil {
+		if err := d.End(); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
 		return nil

@@ -54,8 +54,8 @@ func (c startMove) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) startMove() (c startMove) {
-	c.Incarnation, c.Partition, c.Generation = d.id16(), d.uint32(), d.uint()
-	c.To, c.Remove, c.Stamp = raftlog.NodeID(d.uint()), raftlog.ReplicaID(d.uint()), Stamp(d.uint())
+	c.Incarnation, c.Partition, c.Generation = d.id16(), d.Uvarint32(), d.Uvarint()
+	c.To, c.Remove, c.Stamp = raftlog.NodeID(d.Uvarint()), raftlog.ReplicaID(d.Uvarint()), Stamp(d.Uvarint())
 	return c
 }
 
@@ -124,7 +124,7 @@ func (c endMove) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) endMove() endMove {
-	return endMove{d.id16(), d.uint32(), d.uint(), raftlog.ReplicaID(d.uint())}
+	return endMove{d.id16(), d.Uvarint32(), d.Uvarint(), raftlog.ReplicaID(d.Uvarint())}
 }
 
 // under returns the partition whose move this is, with the move under way; or
@@ -234,7 +234,7 @@ func (t *tx) charge(n raftlog.NodeID, replicas, leads int) {
 
 // moves counts the moves under way.
 func (t *tx) moves() uint64 {
-	n, _ := record(t, []byte{tableMoves}, (*decoder).uint)
+	n, _ := record(t, []byte{tableMoves}, (*decoder).Uvarint)
 	return n
 }
 

@@ -161,9 +161,9 @@ func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error
 				return fmt.Errorf("metastore: a tombstone under %x", key)
 			}
 			node := raftlog.NodeID(binary.BigEndian.Uint64(key[1:]))
-			d := decoder{b: value}
+			d := newDecoder(value)
 			r := d.removal()
-			if err := d.end(); err != nil {
+			if err := d.End(); err != nil {
 				return err
 			}
 			if r.Name == name { // node ids ascend

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -69,7 +70,7 @@ func (a applied) encode() []byte {
 }
 
 func (d *decoder) applied() applied {
-	return applied{raftlog.Index(d.uint()), raftlog.Term(d.uint()), d.conf()}
+	return applied{raftlog.Index(d.Uvarint()), raftlog.Term(d.Uvarint()), d.conf()}
 }
 
 // format says what a build must know to read the state and to go on from it.
@@ -83,7 +84,7 @@ func (f format) encode() []byte {
 }
 
 func (d *decoder) format() format {
-	return format{d.uint(), d.commandType()}
+	return format{d.Uvarint(), d.commandType()}
 }
 
 // know refuses what a newer build than one that applies commands up to newest
@@ -111,8 +112,8 @@ func (c cluster) encode() []byte {
 }
 
 func (d *decoder) cluster() (c cluster) {
-	d.version(recordVersion)
-	return cluster{d.id16(), d.uintMax(maxEpoch), d.uint()}
+	d.Version(recordVersion)
+	return cluster{d.id16(), d.UvarintMax(maxEpoch), d.Uvarint()}
 }
 
 // load counts what a member holds of all topics.
@@ -120,7 +121,7 @@ type load struct{ Replicas, Leads uint64 }
 
 func (l load) encode() []byte { return appendUint(appendUint(nil, l.Replicas), l.Leads) }
 
-func (d *decoder) load() load { return load{d.uint(), d.uint()} }
+func (d *decoder) load() load { return load{d.Uvarint(), d.Uvarint()} }
 
 // limitsRecords reports whether records are to be smaller than any topic's.
 func (c TopicConfig) limitsRecords() bool {
@@ -151,19 +152,19 @@ func appendConfig(b []byte, c TopicConfig) []byte {
 
 func (d *decoder) config() (c TopicConfig) {
 	last := uint64(0)
-	for range d.count(3) { // of at least so many bytes
-		id := d.uint()
-		value := decoder{b: d.bytes(int(d.uintMax(binary.MaxVarintLen64)))}
-		v := value.uintMax(MaxRetentionBytes)
-		if err := value.end(); err != nil && d.err == nil {
-			d.fail("config field %d: %v", id, err)
+	for range d.Count(3) { // of at least so many bytes
+		id := d.Uvarint()
+		value := newDecoder(d.Bytes(binary.MaxVarintLen64))
+		v := value.UvarintMax(MaxRetentionBytes)
+		if err := value.End(); err != nil && d.Err() == nil {
+			d.Failf("config field %d: %v", id, err)
 		}
 		if id <= last || v == 0 {
-			d.fail("config field %d is out of order or zero", id)
+			d.Failf("config field %d is out of order or zero", id)
 		}
 		last = id
 		if id < 5 && v > math.MaxUint32 {
-			d.fail("config field %d is %d", id, v)
+			d.Failf("config field %d is %d", id, v)
 		}
 		switch id {
 		case 1:
@@ -174,17 +175,17 @@ func (d *decoder) config() (c TopicConfig) {
 			c.MaxBatchBytes = uint32(v)
 		case 4:
 			if c.MaxRecordBytes = uint32(v); !c.limitsRecords() {
-				d.fail("config field %d is its default", id)
+				d.Failf("config field %d is its default", id)
 			}
 		case 5:
 			if v > uint64(MaxRetentionAge.Milliseconds()) {
-				d.fail("config field %d is %d", id, v)
+				d.Failf("config field %d is %d", id, v)
 			}
 			c.Retention.Age = time.Duration(v) * time.Millisecond
 		case 6:
 			c.Retention.Bytes = int64(v)
 		default:
-			d.fail("config field %d is not known", id)
+			d.Failf("config field %d is not known", id)
 		}
 	}
 	return c
@@ -199,15 +200,15 @@ type topicHead struct {
 }
 
 func appendTopicHead(b []byte, t topicHead) []byte {
-	return appendConfig(appendString(append(b, byte(t.State)), t.Name), t.Config)
+	return appendConfig(codec.AppendBytes(append(b, byte(t.State)), t.Name), t.Config)
 }
 
 func (d *decoder) topicHead() (t topicHead) {
-	t.State = TopicState(d.byte())
-	if d.err == nil && (t.State < TopicActive || t.State > newestState) {
-		d.fail("topic state %d", t.State)
+	t.State = TopicState(d.Byte())
+	if d.Err() == nil && (t.State < TopicActive || t.State > newestState) {
+		d.Failf("topic state %d", t.State)
 	}
-	t.Name = d.string(maxNameBytes)
+	t.Name = d.String(maxNameBytes)
 	if t.Config = d.config(); t.Config.MaxRecordBytes == 0 {
 		t.Config.MaxRecordBytes = MaxRecordBytes
 	}
@@ -225,14 +226,14 @@ func (t topicHead) encode() []byte {
 }
 
 func (d *decoder) topicRecord() (t topicHead) {
-	version := d.versionUpTo(topicVersion)
+	version := d.Version(topicVersion)
 	t = d.topicHead()
 	if version == 2 {
-		if t.Deletion = (Deletion{d.uint(), d.uint(), Stamp(d.uint()), Stamp(d.uint())}); t.Deletion.Number == 0 {
-			d.fail("a topic of version 2 that was never deleted")
+		if t.Deletion = (Deletion{d.Uvarint(), d.Uvarint(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}); t.Deletion.Number == 0 {
+			d.Failf("a topic of version 2 that was never deleted")
 		}
 	} else if t.State > TopicDeleted {
-		d.fail("topic state %d in version 1", t.State)
+		d.Failf("topic state %d in version 1", t.State)
 	}
 	return t
 }
@@ -265,14 +266,14 @@ func appendAssignment(b []byte, a Assignment) []byte {
 }
 
 func (d *decoder) assignment() Assignment {
-	return Assignment{raftlog.ReplicaID(d.uint()), raftlog.NodeID(d.uint())}
+	return Assignment{raftlog.ReplicaID(d.Uvarint()), raftlog.NodeID(d.Uvarint())}
 }
 
 // partition reads a partition's value; its index is in the key.
 func (d *decoder) partition(index uint32) Partition {
-	version := d.versionUpTo(partitionVersion)
-	p := Partition{Index: index, Group: raftlog.GroupID(d.uint())}
-	if n := d.count(2); n > 0 {
+	version := d.Version(partitionVersion)
+	p := Partition{Index: index, Group: raftlog.GroupID(d.Uvarint())}
+	if n := d.Count(2); n > 0 {
 		p.Replicas = make([]Assignment, n)
 	}
 	for i := range p.Replicas {
@@ -281,21 +282,21 @@ func (d *decoder) partition(index uint32) Partition {
 	if version < 2 {
 		return p
 	}
-	if p.Generation = d.uint(); p.Generation == 0 {
-		d.fail("a partition of version 2 that was never moved")
+	if p.Generation = d.Uvarint(); p.Generation == 0 {
+		d.Failf("a partition of version 2 that was never moved")
 	}
 	p.first = d.replicas()
-	if d.flag() {
-		p.Target = &Target{d.assignment(), raftlog.ReplicaID(d.uint()), Stamp(d.uint())}
+	if d.Bool() {
+		p.Target = &Target{d.assignment(), raftlog.ReplicaID(d.Uvarint()), Stamp(d.Uvarint())}
 	}
 	return p
 }
 
-func encodeTombstone(name string) []byte { return appendString([]byte{recordVersion}, name) }
+func encodeTombstone(name string) []byte { return codec.AppendBytes([]byte{recordVersion}, name) }
 
 func (d *decoder) tombstone() string {
-	d.version(recordVersion)
-	return d.string(maxNameBytes)
+	d.Version(recordVersion)
+	return d.String(maxNameBytes)
 }
 
 // producer is what a producer writes with.
@@ -308,7 +309,7 @@ func appendProducer(b []byte, p producer) []byte {
 	return appendUint(appendUint(b, uint64(p.ID)), uint64(p.Epoch))
 }
 
-func (d *decoder) producer() producer { return producer{ProducerID(d.uint()), d.uint32()} }
+func (d *decoder) producer() producer { return producer{ProducerID(d.Uvarint()), d.Uvarint32()} }
 
 // namedProducer is a producer's name: what was given out last, and to whom.
 type namedProducer struct {
@@ -321,6 +322,6 @@ func (n namedProducer) encode() []byte {
 }
 
 func (d *decoder) namedProducer() namedProducer {
-	d.version(recordVersion)
+	d.Version(recordVersion)
 	return namedProducer{d.producer(), d.id16()}
 }

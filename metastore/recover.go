@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -109,9 +110,9 @@ func (c recovery) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) recovery() (c recovery) {
-	c.Epoch, c.Plan, c.Stamp = d.uintMax(maxEpoch), d.id16(), Stamp(d.uint())
-	for range d.count(1 + 16 + 1) {
-		c.Left = append(c.Left, RecoveredMember{raftlog.NodeID(d.uint()), d.id16(), raftlog.ReplicaID(d.uint())})
+	c.Epoch, c.Plan, c.Stamp = d.UvarintMax(maxEpoch), d.id16(), Stamp(d.Uvarint())
+	for range d.Count(1 + 16 + 1) {
+		c.Left = append(c.Left, RecoveredMember{raftlog.NodeID(d.Uvarint()), d.id16(), raftlog.ReplicaID(d.Uvarint())})
 	}
 	c.Forced, c.Lost = d.groups()
 	return c
@@ -130,11 +131,11 @@ func appendGroups(b []byte, forced []ForcedGroup, lost []raftlog.GroupID) []byte
 }
 
 func (d *decoder) groups() (forced []ForcedGroup, lost []raftlog.GroupID) {
-	for range d.count(2) {
-		forced = append(forced, ForcedGroup{raftlog.GroupID(d.uint()), raftlog.ReplicaID(d.uint())})
+	for range d.Count(2) {
+		forced = append(forced, ForcedGroup{raftlog.GroupID(d.Uvarint()), raftlog.ReplicaID(d.Uvarint())})
 	}
-	for range d.count(1) {
-		lost = append(lost, raftlog.GroupID(d.uint()))
+	for range d.Count(1) {
+		lost = append(lost, raftlog.GroupID(d.Uvarint()))
 	}
 	return forced, lost
 }
@@ -190,7 +191,7 @@ func (c recovery) apply(t *tx) (any, error) {
 
 // settleMembers says of each member whether it is left, and returns who is not.
 func (c recovery) settleMembers(t *tx) (behind []raftlog.NodeID) {
-	next := must(t, []byte{tableCounter, byte(counterReplica)}, (*decoder).uint)
+	next := must(t, []byte{tableCounter, byte(counterReplica)}, (*decoder).Uvarint)
 	for _, m := range t.members() {
 		i := slices.IndexFunc(c.Left, func(l RecoveredMember) bool { return l.Node == m.Node && l.Nonce == m.Nonce })
 		if i < 0 {
@@ -233,9 +234,9 @@ func (c recovery) settleTopics(t *tx) error {
 		if err := wantLength(key, 1+16+4); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
-		d := decoder{b: value}
+		d := newDecoder(value)
 		p := d.partition(binary.BigEndian.Uint32(key[17:]))
-		if err := d.end(); err != nil {
+		if err := d.End(); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
 		if r, ok := goesOn[p.Group]; ok {
@@ -283,7 +284,7 @@ func keyRecovery(epoch uint64) []byte {
 }
 
 func (t *tx) putRecovery(r Recovery) {
-	b := append(appendFlag([]byte{recordVersion}, r.DestructionHeld), r.Plan[:]...)
+	b := append(codec.AppendBool([]byte{recordVersion}, r.DestructionHeld), r.Plan[:]...)
 	b = appendUint(appendUint(b, uint64(r.Stamp)), uint64(len(r.LeftBehind)))
 	for _, n := range r.LeftBehind {
 		b = appendUint(b, uint64(n))
@@ -293,10 +294,10 @@ func (t *tx) putRecovery(r Recovery) {
 
 // recoveryRecord reads a recovery's value; its epoch is in the key.
 func (d *decoder) recoveryRecord() (r Recovery) {
-	d.version(recordVersion)
-	r.DestructionHeld, r.Plan, r.Stamp = d.flag(), d.id16(), Stamp(d.uint())
-	for range d.count(1) {
-		r.LeftBehind = append(r.LeftBehind, raftlog.NodeID(d.uint()))
+	d.Version(recordVersion)
+	r.DestructionHeld, r.Plan, r.Stamp = d.Bool(), d.id16(), Stamp(d.Uvarint())
+	for range d.Count(1) {
+		r.LeftBehind = append(r.LeftBehind, raftlog.NodeID(d.Uvarint()))
 	}
 	r.Forced, r.Lost = d.groups()
 	return r
@@ -311,9 +312,9 @@ func (t *tx) recoveries() (all []Recovery) {
 		if err := wantLength(key, 1+8); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
-		d := decoder{b: value}
+		d := newDecoder(value)
 		r := d.recoveryRecord()
-		if err := d.end(); err != nil {
+		if err := d.End(); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
 		r.Epoch = binary.BigEndian.Uint64(key[1:])

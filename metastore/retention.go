@@ -23,7 +23,7 @@ func (c setRetention) appendBody(b []byte) []byte {
 
 func (d *decoder) setRetention() setRetention {
 	return setRetention{d.id16(), Retention{
-		Age: time.Duration(d.uintMax(uint64(MaxRetentionAge.Milliseconds()))) * time.Millisecond, Bytes: int64(d.uintMax(MaxRetentionBytes)),
+		Age: time.Duration(d.UvarintMax(uint64(MaxRetentionAge.Milliseconds()))) * time.Millisecond, Bytes: int64(d.UvarintMax(MaxRetentionBytes)),
 	}}
 }
 

@@ -130,7 +130,7 @@ func (c retireTopic) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) retireTopic() retireTopic {
-	return retireTopic{d.id16(), d.uint(), Stamp(d.uint()), Stamp(d.uint())}
+	return retireTopic{d.id16(), d.Uvarint(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}
 }
 
 // apply may be applied twice. It is to name the next deletion, or, where that has
@@ -200,7 +200,7 @@ func (c stepTopic) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) stepTopic() stepTopic {
-	return stepTopic{d.id16(), d.uint(), TopicState(d.byte()), Stamp(d.uint())}
+	return stepTopic{d.id16(), d.Uvarint(), TopicState(d.Byte()), Stamp(d.Uvarint())}
 }
 
 // apply may be applied twice: where the topic is as asked, or has gone on from there
@@ -244,9 +244,9 @@ func (c stepTopic) apply(t *tx) (any, error) {
 // of the new epoch.
 func (c recovery) settleDeletions(t *tx) error {
 	return t.scan([]byte{tableTopic}, func(key, value []byte) error {
-		d := decoder{b: value}
+		d := newDecoder(value)
 		head := d.topicRecord()
-		if err := errors.Join(d.end(), wantLength(key, 1+16)); err != nil {
+		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
 		switch head.State {

@@ -46,14 +46,14 @@ func (c seed) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) seed(kind CommandType) (c seed) {
-	for range d.count(2) {
+	for range d.Count(2) {
 		c.Settings = append(c.Settings, d.setSetting())
 	}
-	for range d.count(16 + 2) {
+	for range d.Count(16 + 2) {
 		c.Topics = append(c.Topics, d.createTopicBody())
 	}
-	if d.err == nil && c.kind() != kind {
-		d.fail("a seed in a command of type %d", kind)
+	if d.Err() == nil && c.kind() != kind {
+		d.Failf("a seed in a command of type %d", kind)
 	}
 	return c
 }
@@ -86,7 +86,7 @@ func (c seed) check() error {
 // apply is all or nothing. A topic or a setting that somebody made before is
 // left as it is.
 func (c seed) apply(t *tx) (any, error) {
-	if _, done := record(t, []byte{tableSeeded}, func(d *decoder) bool { d.version(recordVersion); return true }); done {
+	if _, done := record(t, []byte{tableSeeded}, func(d *decoder) bool { d.Version(recordVersion); return true }); done {
 		return false, nil
 	}
 	for _, s := range c.Settings {

@@ -5,11 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -26,8 +26,6 @@ const (
 	chunkTarget = 64 << 10 // bytes after which the next pair opens a new chunk
 	maxChunk    = chunkTarget + maxCommandBytes + 1<<16
 )
-
-var crcTable = crc32.MakeTable(crc32.Castagnoli)
 
 // errSnapshotOld refuses a snapshot that is not ahead of the state.
 var errSnapshotOld = raftlog.Refused(errors.New("metastore: the snapshot is not ahead of the state"))
@@ -97,7 +95,7 @@ func (s *source) next(behind []byte) (*chunk, error) {
 			if inHeader(key) {
 				return nil
 			}
-			c.body = appendString(appendString(c.body, string(key)), string(value))
+			c.body = codec.AppendBytes(codec.AppendBytes(c.body, string(key)), string(value))
 			c.pairs++
 			c.last = append(c.last[:0], key...)
 			if len(c.body) >= chunkTarget {
@@ -165,8 +163,8 @@ func (c *chunkWriter) header(f format, at applied) {
 }
 
 func chunkSum(n uint32, kind byte, body []byte) uint32 {
-	sum := crc32.Checksum(append(binary.BigEndian.AppendUint32(nil, n), kind), crcTable)
-	return crc32.Update(sum, crcTable, body)
+	sum := codec.Checksum(append(binary.BigEndian.AppendUint32(nil, n), kind))
+	return codec.UpdateChecksum(sum, body)
 }
 
 // chunkReader reads what chunkWriter wrote.
@@ -218,16 +216,16 @@ func readState(in *chunkReader, header func(format, applied) (last []byte, err e
 	if kind != chunkHeader {
 		return fmt.Errorf("%w: snapshot without a header", errMalformed)
 	}
-	d := decoder{b: body}
-	if v := d.uint(); d.err == nil && v > snapshotVersion {
+	d := newDecoder(body)
+	if v := d.Uvarint(); d.Err() == nil && v > snapshotVersion {
 		return &NewerStateError{"snapshot version", v, snapshotVersion}
 	}
 	f := d.format()
-	if err := f.know(NewestCommand); d.err == nil && err != nil {
+	if err := f.know(NewestCommand); d.Err() == nil && err != nil {
 		return err // of the version that it is, the rest may mean something else
 	}
 	at := d.applied()
-	if err := d.end(); err != nil {
+	if err := d.End(); err != nil {
 		return err
 	}
 	last, err := header(f, at)
@@ -244,23 +242,23 @@ func readPairs(in *chunkReader, last []byte, put func(key, value []byte) error) 
 		if err != nil {
 			return err
 		}
-		d := decoder{b: body}
+		d := newDecoder(body)
 		if kind == chunkEnd {
-			if n := d.uint(); d.err == nil && n != pairs {
-				d.fail("the end counts %d pairs, there were %d", n, pairs)
+			if n := d.Uvarint(); d.Err() == nil && n != pairs {
+				d.Failf("the end counts %d pairs, there were %d", n, pairs)
 			}
-			return d.end()
+			return d.End()
 		}
 		if kind != chunkPairs {
 			return fmt.Errorf("%w: snapshot chunk of kind %d", errMalformed, kind)
 		}
-		for d.err == nil && len(d.b) > 0 {
-			key := d.bytes(int(d.uintMax(maxChunk)))
-			value := d.bytes(int(d.uintMax(maxChunk)))
-			if d.err == nil && (len(key) == 0 || bytes.Compare(last, key) >= 0 || inHeader(key)) {
-				d.fail("key %q follows %q", key, last)
+		for d.Err() == nil && d.Len() > 0 {
+			key := d.Bytes(maxChunk)
+			value := d.Bytes(maxChunk)
+			if d.Err() == nil && (len(key) == 0 || bytes.Compare(last, key) >= 0 || inHeader(key)) {
+				d.Failf("key %q follows %q", key, last)
 			}
-			if d.err != nil {
+			if d.Err() != nil {
 				break
 			}
 			if err := put(key, value); err != nil {
@@ -269,8 +267,8 @@ func readPairs(in *chunkReader, last []byte, put func(key, value []byte) error) 
 			last = append(last[:0], key...)
 			pairs++
 		}
-		if d.err != nil {
-			return d.err
+		if d.Err() != nil {
+			return d.Err()
 		}
 	}
 }

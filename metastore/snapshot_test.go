@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -33,7 +34,7 @@ func writeSnapshot(w io.Writer, v view, f format, at applied) error {
 	var pairs uint64
 	err := v.scan(nil, func(key, value []byte) error {
 		if !inHeader(key) {
-			body = appendString(appendString(body, string(key)), string(value))
+			body = codec.AppendBytes(codec.AppendBytes(body, string(key)), string(value))
 			pairs++
 		}
 		return nil

@@ -72,7 +72,7 @@ const (
 // ClusterAt returns the cluster's record with another version, FormatAt that of the
 // format with another command.
 func ClusterAt(record []byte, version uint64) []byte {
-	d := decoder{b: record}
+	d := newDecoder(record)
 	c := d.cluster()
 	c.Version = version
 	return c.encode()
@@ -80,7 +80,7 @@ func ClusterAt(record []byte, version uint64) []byte {
 
 // ClusterOf returns the cluster's record with another recovery epoch.
 func ClusterOf(record []byte, epoch uint64) []byte {
-	d := decoder{b: record}
+	d := newDecoder(record)
 	c := d.cluster()
 	c.Epoch = epoch
 	return c.encode()
@@ -91,7 +91,7 @@ func KeyOfMember(n raftlog.NodeID) string { return string(keyNode(tableMember, n
 
 // AppliedBy returns the record of what was applied with other voters.
 func AppliedBy(record []byte, voters ...raftlog.ReplicaID) []byte {
-	d := decoder{b: record}
+	d := newDecoder(record)
 	at := d.applied()
 	at.Conf = raftlog.ConfState{Voters: voters}
 	return at.encode()

@@ -42,11 +42,11 @@ func (c stateAgreed) appendBody(b []byte) []byte {
 }
 
 func (d *decoder) stateAgreed() stateAgreed {
-	return stateAgreed{raftlog.Index(d.uint()), d.id16(), d.digest(), d.replicas()}
+	return stateAgreed{raftlog.Index(d.Uvarint()), d.id16(), d.digest(), d.replicas()}
 }
 
 func (d *decoder) digest() (sum digest) {
-	copy(sum[:], d.bytes(len(sum)))
+	d.Fill(sum[:])
 	return sum
 }
 
@@ -89,10 +89,10 @@ func decodeHashQuestion(b []byte) (q hashQuestion, err error) {
 	if len(b) > 0 && b[0] > stateHashVersion {
 		return q, fmt.Errorf("%w: question of version %d, this build knows %d", errNewerForm, b[0], stateHashVersion)
 	}
-	d := decoder{b: b}
-	d.version(stateHashVersion)
-	q = hashQuestion{d.id16(), d.uintMax(maxEpoch), raftlog.ReplicaID(d.uint()), raftlog.Index(d.uint())}
-	if err := d.end(); err != nil {
+	d := newDecoder(b)
+	d.Version(stateHashVersion)
+	q = hashQuestion{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
+	if err := d.End(); err != nil {
 		return hashQuestion{}, err
 	}
 	return q, nil
@@ -137,16 +137,16 @@ func (a hashAnswer) encode() []byte {
 }
 
 func decodeHashAnswer(b []byte) (a hashAnswer, err error) {
-	d := decoder{b: b}
-	d.version(stateHashVersion)
-	a.hashQuestion = hashQuestion{d.id16(), d.uintMax(maxEpoch), raftlog.ReplicaID(d.uint()), raftlog.Index(d.uint())}
-	if a.Has = hasHash(d.byte()); d.err == nil && (a.Has < hashHere || a.Has > newestHasHash) {
-		d.fail("a replica that says %d", a.Has)
+	d := newDecoder(b)
+	d.Version(stateHashVersion)
+	a.hashQuestion = hashQuestion{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
+	if a.Has = hasHash(d.Byte()); d.Err() == nil && (a.Has < hashHere || a.Has > newestHasHash) {
+		d.Failf("a replica that says %d", a.Has)
 	}
 	if a.Has == hashHere {
 		a.Hash = d.digest()
 	}
-	if err := d.end(); err != nil {
+	if err := d.End(); err != nil {
 		return hashAnswer{}, err
 	}
 	return a, nil

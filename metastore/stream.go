@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -46,23 +47,23 @@ func (r snapshotRequest) encode() []byte {
 	for _, v := range [...]uint64{uint64(r.replica), uint64(r.above), uint64(r.index), uint64(r.term)} {
 		b = appendUint(b, v)
 	}
-	return appendString(b, string(r.behind))
+	return codec.AppendBytes(b, string(r.behind))
 }
 
 func decodeSnapshotRequest(body []byte) (r snapshotRequest, err error) {
-	d := decoder{b: body}
-	d.version(streamVersion)
-	r.replica = raftlog.ReplicaID(d.uint())
-	r.above = raftlog.Index(d.uint())
-	r.index = raftlog.Index(d.uint())
-	r.term = raftlog.Term(d.uint())
-	if key := d.bytes(int(d.uintMax(maxChunk))); len(key) > 0 {
+	d := newDecoder(body)
+	d.Version(streamVersion)
+	r.replica = raftlog.ReplicaID(d.Uvarint())
+	r.above = raftlog.Index(d.Uvarint())
+	r.index = raftlog.Index(d.Uvarint())
+	r.term = raftlog.Term(d.Uvarint())
+	if key := d.Bytes(maxChunk); len(key) > 0 {
 		r.behind = key
 	}
 	if r.index == 0 && (r.term != 0 || r.behind != nil) {
-		d.fail("the rest of nothing")
+		d.Failf("the rest of nothing")
 	}
-	return r, d.end()
+	return r, d.End()
 }
 
 // Kinds of answers.
@@ -86,7 +87,7 @@ type snapshotAnswer struct {
 func (a snapshotAnswer) encode() []byte {
 	b := []byte{streamVersion, a.kind}
 	if a.kind == answerRefused {
-		return appendString(b, a.reason[:min(len(a.reason), maxErrorText)])
+		return codec.AppendBytes(b, a.reason[:min(len(a.reason), maxErrorText)])
 	}
 	if b = appendUint(b, uint64(a.term)); a.hash != nil {
 		b = append(b, a.hash[:]...)
@@ -95,21 +96,21 @@ func (a snapshotAnswer) encode() []byte {
 }
 
 func decodeSnapshotAnswer(body []byte) (a snapshotAnswer, err error) {
-	d := decoder{b: body}
-	d.version(streamVersion)
-	switch a.kind = d.byte(); a.kind {
+	d := newDecoder(body)
+	d.Version(streamVersion)
+	switch a.kind = d.Byte(); a.kind {
 	case answerWhole, answerRest:
-		a.term = raftlog.Term(d.uint())
+		a.term = raftlog.Term(d.Uvarint())
 	case answerAgreed, answerAgreedRest:
-		a.term = raftlog.Term(d.uint())
+		a.term = raftlog.Term(d.Uvarint())
 		sum := d.digest()
 		a.hash = &sum
 	case answerRefused:
-		a.reason = d.string(maxErrorText)
+		a.reason = d.String(maxErrorText)
 	default:
-		d.fail("answer of kind %d", a.kind)
+		d.Failf("answer of kind %d", a.kind)
 	}
-	return a, d.end()
+	return a, d.End()
 }
 
 func (a snapshotAnswer) isRest() bool { return a.kind == answerRest || a.kind == answerAgreedRest }

@@ -111,9 +111,9 @@ func record[T any](t *tx, key []byte, decode func(*decoder) T) (v T, ok bool) {
 	if err != nil || b == nil {
 		return v, false
 	}
-	d := decoder{b: b}
+	d := newDecoder(b)
 	got := decode(&d)
-	if err := d.end(); err != nil {
+	if err := d.End(); err != nil {
 		t.fail(damaged("key %q: %w", key, err))
 		return v, false
 	}
@@ -164,7 +164,7 @@ func (t *tx) format() format { return must(t, []byte{tableFormat}, (*decoder).fo
 // next returns the next id of a sequence.
 func (t *tx) next(c counter) uint64 {
 	key := []byte{tableCounter, byte(c)}
-	n := must(t, key, (*decoder).uint)
+	n := must(t, key, (*decoder).Uvarint)
 	if n > maxCounter {
 		t.fail(damaged("counter %q is used up", byte(c)))
 	}
@@ -207,7 +207,7 @@ func (t *tx) news() (n news) {
 	n.cluster, _ = record(t, []byte{tableCluster}, (*decoder).cluster) // none: the state is empty
 	f, _ := record(t, []byte{tableFormat}, (*decoder).format)
 	n.newest = f.Newest
-	n.nextReplica, _ = record(t, []byte{tableCounter, byte(counterReplica)}, (*decoder).uint)
+	n.nextReplica, _ = record(t, []byte{tableCounter, byte(counterReplica)}, (*decoder).Uvarint)
 	return n
 }
 

@@ -2,8 +2,9 @@ package storage
 
 import (
 	"encoding/binary"
-	"hash/crc32"
 	"slices"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // DecodeFrames reads the body of a round.
@@ -30,7 +31,7 @@ func EncodeTable(rows []ReplicaState) []byte {
 func SealTable(b []byte) []byte {
 	if len(b) >= headerSize {
 		size := min(uint64(len(b)-headerSize), binary.LittleEndian.Uint64(b[32:]))
-		binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:headerSize+size], castagnoli))
+		binary.LittleEndian.PutUint32(b, codec.Checksum(b[4:headerSize+size]))
 	}
 	return b
 }
@@ -42,7 +43,7 @@ func SealRounds(b []byte) []byte {
 		h := b[at:]
 		size := binary.LittleEndian.Uint32(h[56:])
 		if uint64(size) <= uint64(len(h)-headerSize) {
-			binary.LittleEndian.PutUint32(h[60:], crc32.Checksum(h[headerSize:headerSize+size], castagnoli))
+			binary.LittleEndian.PutUint32(h[60:], codec.Checksum(h[headerSize:headerSize+size]))
 		}
 		binary.LittleEndian.PutUint32(h, headerCRC(3, h))
 	}

@@ -4,8 +4,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"math"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // The formats of the journal and of the checkpoint table. Integers in headers
@@ -123,7 +124,7 @@ func pageAlign(n int64) int64 { return (n + pageSize - 1) &^ (pageSize - 1) }
 
 // headerCRC is the checksum of a round's header by the directory's key.
 func headerCRC(key uint64, header []byte) uint32 {
-	return crc32.Update(uint32(key)^uint32(key>>32), castagnoli, header[4:headerSize])
+	return codec.UpdateChecksum(uint32(key)^uint32(key>>32), header[4:headerSize])
 }
 
 // putRoundHeader writes h over the first 64 bytes of b.
@@ -163,67 +164,16 @@ func parseRoundHeader(b []byte, key uint64) (h roundHeader, ok bool) {
 	return h, h.offset >= 0 && h.offset <= math.MaxInt64-2*math.MaxUint32 && h.prev.offset >= 0
 }
 
-// decoder reads the values of a unit that has passed its checksum. After the
-// first error it reads zeros; take care of err before what was read is used.
-type decoder struct {
-	b   []byte
-	err error
-}
+// decoder reads the values of a unit that has passed its checksum.
+type decoder struct{ codec.Decoder }
 
-func (d *decoder) uvarint() uint64 {
-	v, n := binary.Uvarint(d.b)
-	if n <= 0 {
-		d.fail(errTruncated)
-		return 0
-	}
-	d.b = d.b[n:]
-	return v
-}
-
-func (d *decoder) byte() byte {
-	if len(d.b) == 0 {
-		d.fail(errTruncated)
-		return 0
-	}
-	v := d.b[0]
-	d.b = d.b[1:]
-	return v
-}
-
-// bytes returns the next n bytes of the input itself, without room to grow.
-func (d *decoder) bytes(n uint64) []byte {
-	if n > uint64(len(d.b)) {
-		d.fail(errTruncated)
-		return nil
-	}
-	v := d.b[:n:n]
-	d.b = d.b[n:]
-	return v
-}
-
-// count reads the number of elements to come, each of at least size bytes: so
-// an allocation for them is never larger than the input justifies.
-func (d *decoder) count(size int) int {
-	n := d.uvarint()
-	if n > uint64(len(d.b)/size) {
-		d.fail(errTruncated)
-		return 0
-	}
-	return int(n)
-}
+func newDecoder(b []byte) decoder { return decoder{codec.NewLenientDecoder(b, errTruncated)} }
 
 // bool refuses what is neither 0 nor 1.
 func (d *decoder) bool() bool {
-	v := d.byte()
+	v := d.Byte()
 	if v > 1 {
-		d.fail(fmt.Errorf("flag %d %w", v, errUnknown))
+		d.Fail(fmt.Errorf("flag %d %w", v, errUnknown))
 	}
 	return v == 1
-}
-
-func (d *decoder) fail(err error) {
-	if d.err == nil {
-		d.err = err
-	}
-	d.b = nil
 }

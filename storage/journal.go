@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"math"
 	"strconv"
 	"strings"
@@ -12,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 const (
@@ -227,7 +228,7 @@ func (j *journal) putRound(h roundHeader) error {
 	if body > math.MaxUint32 {
 		return fmt.Errorf("storage: a round of %d bytes is larger than a journal's round can be", body)
 	}
-	h.bodyLen, h.bodyCRC = uint32(body), crc32.Checksum(w.buf[headerSize:], castagnoli)
+	h.bodyLen, h.bodyCRC = uint32(body), codec.Checksum(w.buf[headerSize:])
 	putRoundHeader(w.buf, j.key, h)
 	w.buf = padPage(w.buf)
 	if err := j.growFile(h.end()); err != nil {

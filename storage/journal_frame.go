@@ -3,6 +3,8 @@ package storage
 import (
 	"encoding/binary"
 	"fmt"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // appendJournalFrame appends the encoded frame to b.
@@ -68,17 +70,12 @@ func appendEntryHead(b []byte, e *Entry) []byte {
 }
 
 func appendBegin(b []byte, g *Begin) []byte {
-	b = appendString(b, g.Dir)
+	b = codec.AppendBytes(b, g.Dir)
 	b = binary.AppendUvarint(b, g.Reset)
 	b = binary.AppendUvarint(b, uint64(g.Index))
 	b = binary.AppendUvarint(b, uint64(g.Term))
 	b = binary.AppendUvarint(b, uint64(g.NextOffset))
 	return appendConf(b, &g.Conf)
-}
-
-func appendString(b []byte, s string) []byte {
-	b = binary.AppendUvarint(b, uint64(len(s)))
-	return append(b, s...)
 }
 
 func appendConf(b []byte, c *ConfState) []byte {
@@ -88,24 +85,17 @@ func appendConf(b []byte, c *ConfState) []byte {
 			b = binary.AppendUvarint(b, uint64(id))
 		}
 	}
-	return appendBool(b, c.AutoLeave)
-}
-
-func appendBool(b []byte, v bool) []byte {
-	if v {
-		return append(b, 1)
-	}
-	return append(b, 0)
+	return codec.AppendBool(b, c.AutoLeave)
 }
 
 // decodeFrames reads the body of a round. The data of the entries aliases it.
 func decodeFrames(body []byte) ([]Frame, error) {
 	var frames []Frame
-	d := decoder{b: body}
-	for len(d.b) > 0 {
+	d := newDecoder(body)
+	for d.Len() > 0 {
 		f := d.frame()
-		if d.err != nil {
-			return nil, fmt.Errorf("frame %d of the round: %w", len(frames), d.err)
+		if d.Err() != nil {
+			return nil, fmt.Errorf("frame %d of the round: %w", len(frames), d.Err())
 		}
 		frames = append(frames, f)
 	}
@@ -113,13 +103,13 @@ func decodeFrames(body []byte) ([]Frame, error) {
 }
 
 func (d *decoder) frame() Frame {
-	kind := d.uvarint()
-	f := Frame{Group: GroupID(d.uvarint()), Replica: ReplicaID(d.uvarint())}
+	kind := d.Uvarint()
+	f := Frame{Group: GroupID(d.Uvarint()), Replica: ReplicaID(d.Uvarint())}
 	switch {
-	case d.err != nil:
+	case d.Err() != nil:
 		return f
 	case kind < uint64(FrameAppend) || kind > uint64(frameStaged):
-		d.fail(fmt.Errorf("kind %d %w", kind, errUnknown))
+		d.Fail(fmt.Errorf("kind %d %w", kind, errUnknown))
 		return f
 	}
 	f.Kind = FrameKind(kind)
@@ -140,41 +130,41 @@ func (d *decoder) frame() Frame {
 func (d *decoder) staged(g *Begin) *LogPosition {
 	p := &LogPosition{
 		Reset: g.Reset, LastIndex: g.Index, LastTerm: g.Term, NextOffset: g.NextOffset, Exists: true,
-		StartIndex: Index(d.uvarint()),
-		StartTerm:  Term(d.uvarint()),
-		SegIndex:   Index(d.uvarint()),
+		StartIndex: Index(d.Uvarint()),
+		StartTerm:  Term(d.Uvarint()),
+		SegIndex:   Index(d.Uvarint()),
 		SegOffset:  d.offset(),
 		SegBytes:   int64(d.offset()),
-		AuxIndex:   Index(d.uvarint()),
+		AuxIndex:   Index(d.Uvarint()),
 	}
-	if err := checkPosition(*p); d.err == nil && err != nil {
-		d.fail(err)
+	if err := checkPosition(*p); d.Err() == nil && err != nil {
+		d.Fail(err)
 	}
 	return p
 }
 
 func (d *decoder) hardState() HardState {
-	return HardState{Term: Term(d.uvarint()), Vote: ReplicaID(d.uvarint()), Commit: Index(d.uvarint())}
+	return HardState{Term: Term(d.Uvarint()), Vote: ReplicaID(d.Uvarint()), Commit: Index(d.Uvarint())}
 }
 
 func (d *decoder) entries() []Entry {
-	index := Index(d.uvarint())
-	n := d.count(3)
-	if n == 0 || d.err != nil {
+	index := Index(d.Uvarint())
+	n := d.Count(3)
+	if n == 0 || d.Err() != nil {
 		return nil
 	}
 	entries := make([]Entry, n)
 	for i := range entries {
 		e := &entries[i]
 		e.Index = index + Index(i)
-		e.Term = Term(d.uvarint())
-		kind := d.byte()
+		e.Term = Term(d.Uvarint())
+		kind := d.Byte()
 		if kind > byte(EntryConfChangeV2) {
-			d.fail(fmt.Errorf("entry kind %d %w", kind, errUnknown))
+			d.Fail(fmt.Errorf("entry kind %d %w", kind, errUnknown))
 		}
 		e.Kind = EntryKind(kind)
-		if size := d.uvarint(); size > 0 {
-			e.Data = d.bytes(size)
+		if size := d.Uvarint(); size > 0 {
+			e.Data = d.Take(size)
 		}
 	}
 	return entries
@@ -183,20 +173,20 @@ func (d *decoder) entries() []Entry {
 func (d *decoder) begin() *Begin {
 	return &Begin{
 		Dir:        d.string(),
-		Reset:      d.uvarint(),
-		Index:      Index(d.uvarint()),
-		Term:       Term(d.uvarint()),
+		Reset:      d.Uvarint(),
+		Index:      Index(d.Uvarint()),
+		Term:       Term(d.Uvarint()),
 		NextOffset: d.offset(),
 		Conf:       d.conf(),
 	}
 }
 
-func (d *decoder) string() string { return string(d.bytes(d.uvarint())) }
+func (d *decoder) string() string { return string(d.Take(d.Uvarint())) }
 
 func (d *decoder) offset() Offset {
-	v := Offset(d.uvarint())
+	v := Offset(d.Uvarint())
 	if v < 0 {
-		d.fail(fmt.Errorf("offset %d is negative", v))
+		d.Fail(fmt.Errorf("offset %d is negative", v))
 	}
 	return v
 }
@@ -212,13 +202,13 @@ func (d *decoder) conf() ConfState {
 }
 
 func (d *decoder) ids() []ReplicaID {
-	n := d.count(1)
+	n := d.Count(1)
 	if n == 0 {
 		return nil
 	}
 	ids := make([]ReplicaID, n)
 	for i := range ids {
-		ids[i] = ReplicaID(d.uvarint())
+		ids[i] = ReplicaID(d.Uvarint())
 	}
 	return ids
 }

@@ -3,10 +3,11 @@ package storage
 import (
 	"bufio"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"math"
 	"slices"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 const (
@@ -44,7 +45,7 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 	var size int64
 	emitBody(frames, func(b []byte) {
 		size += int64(len(b))
-		h.bodyCRC = crc32.Update(h.bodyCRC, castagnoli, b)
+		h.bodyCRC = codec.UpdateChecksum(h.bodyCRC, b)
 	})
 	if size > math.MaxUint32 {
 		return fmt.Errorf("storage: a round of %d bytes is too large for the journal", size)

@@ -3,8 +3,9 @@ package storage
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"slices"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // EncodeWaypoints makes an index file of one waypoint, with good checksums.
@@ -52,7 +53,7 @@ func DecodeReason(b []byte) (string, Reason, error) { return decodeReason(b) }
 
 func SealFrame(b []byte) []byte {
 	if len(b) >= frameHeader {
-		binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:frameHeader], castagnoli))
+		binary.LittleEndian.PutUint32(b, codec.Checksum(b[4:frameHeader]))
 	}
 	return b
 }
@@ -66,11 +67,11 @@ func SealWaypoints(b []byte, g GroupID) []byte {
 
 func SealAux(b []byte) []byte {
 	if len(b) >= 4 {
-		binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
+		binary.LittleEndian.PutUint32(b, codec.Checksum(b[4:]))
 	}
 	return b
 }
 
 func SealText(b []byte) []byte {
-	return fmt.Appendf(slices.Clone(b), "crc32c %08x\n", crc32.Checksum(b, castagnoli))
+	return fmt.Appendf(slices.Clone(b), "crc32c %08x\n", codec.Checksum(b))
 }

@@ -3,10 +3,11 @@ package storage
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"math"
 	"strconv"
 	"strings"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // The partition log on the disk.
@@ -119,8 +120,8 @@ func appendFrame(b []byte, g GroupID, f *FrameView) []byte {
 	b = binary.LittleEndian.AppendUint64(b, uint64(f.BaseOffset))
 	b = binary.LittleEndian.AppendUint32(b, f.Count)
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(f.Payload)))
-	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(f.Payload, castagnoli))
-	binary.LittleEndian.PutUint32(b[at:], crc32.Checksum(b[at+4:], castagnoli))
+	b = binary.LittleEndian.AppendUint32(b, codec.Checksum(f.Payload))
+	binary.LittleEndian.PutUint32(b[at:], codec.Checksum(b[at+4:]))
 	return append(b, f.Payload...)
 }
 
@@ -131,7 +132,7 @@ func decodeHeader(b []byte, g GroupID) (f FrameView, size int, err error) {
 		return f, 0, fmt.Errorf("a frame header is cut off after %d bytes", len(b))
 	}
 	h := b[:frameHeader]
-	if binary.LittleEndian.Uint32(h) != crc32.Checksum(h[4:], castagnoli) {
+	if binary.LittleEndian.Uint32(h) != codec.Checksum(h[4:]) {
 		return f, 0, fmt.Errorf("the checksum of a frame header differs")
 	}
 	if h[4] != frameFormat || h[7] != 0 {
@@ -168,7 +169,7 @@ func payloadSize(b []byte) int {
 // b holds all of it.
 func (f *FrameView) setPayload(b []byte, size int) error {
 	f.Payload = b[frameHeader : frameHeader+size : frameHeader+size]
-	if binary.LittleEndian.Uint32(b[48:]) != crc32.Checksum(f.Payload, castagnoli) {
+	if binary.LittleEndian.Uint32(b[48:]) != codec.Checksum(f.Payload) {
 		return fmt.Errorf("the checksum of the payload of entry %d differs", f.Index)
 	}
 	return nil
@@ -202,7 +203,7 @@ func appendWaypoint(b []byte, g GroupID, p waypoint) []byte {
 func waypointChecksum(b []byte, g GroupID) uint32 {
 	var group [8]byte
 	binary.LittleEndian.PutUint64(group[:], uint64(g))
-	return crc32.Update(crc32.Checksum(b, castagnoli), castagnoli, group[:])
+	return codec.UpdateChecksum(codec.Checksum(b), group[:])
 }
 
 // decodeWaypoints returns the waypoints of an index file. What is not whole, or
@@ -230,7 +231,7 @@ func encodeAux(g GroupID, i Index, data []byte) []byte {
 	binary.LittleEndian.PutUint64(b[8:], uint64(g))
 	binary.LittleEndian.PutUint64(b[16:], uint64(i))
 	b = append(b, data...)
-	binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
+	binary.LittleEndian.PutUint32(b, codec.Checksum(b[4:]))
 	return b
 }
 
@@ -239,7 +240,7 @@ func decodeAux(b []byte, g GroupID, i Index) ([]byte, error) {
 	switch {
 	case len(b) < auxHeader:
 		return nil, fmt.Errorf("cut off after %d bytes", len(b))
-	case binary.LittleEndian.Uint32(b) != crc32.Checksum(b[4:], castagnoli):
+	case binary.LittleEndian.Uint32(b) != codec.Checksum(b[4:]):
 		return nil, fmt.Errorf("the checksum differs")
 	case b[4] != auxFormat || b[5]|b[6]|b[7] != 0:
 		return nil, fmt.Errorf("unknown format %d", b[4])

@@ -4,11 +4,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // A log in quarantine is never opened as a log: it is read, and nothing about it is
@@ -376,7 +377,7 @@ func (r *QuarantineReader) frame() (FrameView, error) {
 
 // groupOf is the group that a whole frame header names; 0: it is none.
 func groupOf(b []byte) GroupID {
-	if len(b) < frameHeader || binary.LittleEndian.Uint32(b) != crc32.Checksum(b[4:frameHeader], castagnoli) {
+	if len(b) < frameHeader || binary.LittleEndian.Uint32(b) != codec.Checksum(b[4:frameHeader]) {
 		return 0
 	}
 	return GroupID(binary.LittleEndian.Uint64(b[8:]))

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // scan is a journal's files as they are read, never written.
@@ -152,7 +153,7 @@ func (f *scannedFile) body(h roundHeader) ([]byte, error) {
 	if err := f.read(body, at); err != nil {
 		return nil, err
 	}
-	if crc32.Checksum(body, castagnoli) != h.bodyCRC {
+	if codec.Checksum(body) != h.bodyCRC {
 		return nil, nil
 	}
 	return body, nil

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"io/fs"
 	"slices"
@@ -12,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // The small files of a node's directory (FORMAT, IDENTITY, the markers and
@@ -25,9 +26,6 @@ import (
 //
 // A reader looks at the version first: another version may look different from
 // the second line on.
-
-// castagnoli is the polynomial of every checksum in this package.
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // maxSealedText bounds what is read of a sealed text. A genesis is the largest
 // value, some hundred bytes for each initial member.
@@ -43,7 +41,7 @@ func encodeSealed(kind string, version int, fields []field) []byte {
 	for _, f := range fields {
 		fmt.Fprintf(&b, "%s %s\n", f.key, f.value)
 	}
-	fmt.Fprintf(&b, "crc32c %08x\n", crc32.Checksum(b.Bytes(), castagnoli))
+	fmt.Fprintf(&b, "crc32c %08x\n", codec.Checksum(b.Bytes()))
 	return b.Bytes()
 }
 
@@ -69,7 +67,7 @@ const sealSize = len("crc32c 00000000\n")
 // sealHolds reports whether a text's last line is the checksum of what is before it.
 func sealHolds(text []byte) bool {
 	n := len(text) - sealSize
-	return n >= 0 && string(text[n:]) == fmt.Sprintf("crc32c %08x\n", crc32.Checksum(text[:n], castagnoli))
+	return n >= 0 && string(text[n:]) == fmt.Sprintf("crc32c %08x\n", codec.Checksum(text[:n]))
 }
 
 // decodeSealed checks the seal and returns the values of the keys, which are

@@ -3,7 +3,8 @@ package storage
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // tableCopy is one copy of the checkpoint table: what all replicas were at the
@@ -32,7 +33,7 @@ func encodeTable(b []byte, t *tableCopy) []byte {
 	le.PutUint64(b[24:], t.key)
 	le.PutUint64(b[32:], uint64(len(b)-headerSize))
 	le.PutUint64(b[40:], uint64(len(t.rows)))
-	le.PutUint32(b, crc32.Checksum(b[4:], castagnoli))
+	le.PutUint32(b, codec.Checksum(b[4:]))
 	return b
 }
 
@@ -44,7 +45,7 @@ func appendRow(b []byte, r *ReplicaState) []byte {
 	b = append(b, status)
 	b = binary.AppendUvarint(b, uint64(r.Group))
 	b = binary.AppendUvarint(b, uint64(r.Replica))
-	b = appendString(b, r.Dir)
+	b = codec.AppendBytes(b, r.Dir)
 	b = appendHardState(b, r.Hard)
 	b = appendConf(b, &r.Conf)
 	p := &r.Log
@@ -54,7 +55,7 @@ func appendRow(b []byte, r *ReplicaState) []byte {
 	} {
 		b = binary.AppendUvarint(b, v)
 	}
-	b = appendBool(b, p.Exists)
+	b = codec.AppendBool(b, p.Exists)
 	if status == rowTail {
 		b = appendEntries(b, r.Tail)
 	}
@@ -77,7 +78,7 @@ func decodeTable(b []byte) (*tableCopy, error) {
 		return nil, errTruncated
 	}
 	b = b[:headerSize+size]
-	if crc32.Checksum(b[4:], castagnoli) != le.Uint32(b) {
+	if codec.Checksum(b[4:]) != le.Uint32(b) {
 		return nil, fmt.Errorf("checksum differs")
 	}
 	if magic != tableMagic {
@@ -89,53 +90,53 @@ func decodeTable(b []byte) (*tableCopy, error) {
 		return nil, errTruncated
 	}
 	t.rows = make([]ReplicaState, n)
-	d := decoder{b: b[headerSize:]}
+	d := newDecoder(b[headerSize:])
 	for i := range t.rows {
 		t.rows[i] = d.row()
 		switch {
-		case d.err != nil:
-			return nil, fmt.Errorf("row %d: %w", i, d.err)
+		case d.Err() != nil:
+			return nil, fmt.Errorf("row %d: %w", i, d.Err())
 		case i > 0 && t.rows[i].Replica <= t.rows[i-1].Replica:
 			return nil, fmt.Errorf("row %d: %v follows %v", i, t.rows[i].Replica, t.rows[i-1].Replica)
 		}
 	}
-	if len(d.b) > 0 {
-		return nil, fmt.Errorf("%d bytes follow the last row", len(d.b))
+	if d.Len() > 0 {
+		return nil, fmt.Errorf("%d bytes follow the last row", d.Len())
 	}
 	return t, nil
 }
 
 func (d *decoder) row() ReplicaState {
-	status := d.byte()
+	status := d.Byte()
 	if status < byte(ReplicaLive) || status > rowTail {
-		d.fail(fmt.Errorf("status %d %w", status, errUnknown))
+		d.Fail(fmt.Errorf("status %d %w", status, errUnknown))
 	}
 	r := ReplicaState{
 		Status:  ReplicaStatus(status),
-		Group:   GroupID(d.uvarint()),
-		Replica: ReplicaID(d.uvarint()),
+		Group:   GroupID(d.Uvarint()),
+		Replica: ReplicaID(d.Uvarint()),
 		Dir:     d.string(),
 		Hard:    d.hardState(),
 		Conf:    d.conf(),
 	}
 	r.Log = LogPosition{
-		Reset:      d.uvarint(),
-		StartIndex: Index(d.uvarint()),
-		StartTerm:  Term(d.uvarint()),
-		LastIndex:  Index(d.uvarint()),
-		LastTerm:   Term(d.uvarint()),
+		Reset:      d.Uvarint(),
+		StartIndex: Index(d.Uvarint()),
+		StartTerm:  Term(d.Uvarint()),
+		LastIndex:  Index(d.Uvarint()),
+		LastTerm:   Term(d.Uvarint()),
 		NextOffset: d.offset(),
-		SegIndex:   Index(d.uvarint()),
+		SegIndex:   Index(d.Uvarint()),
 		SegOffset:  d.offset(),
 		SegBytes:   int64(d.offset()),
-		AuxIndex:   Index(d.uvarint()),
+		AuxIndex:   Index(d.Uvarint()),
 		Exists:     d.bool(),
 	}
 	if status == rowTail {
 		r.Status = ReplicaLive
 		r.Tail = d.entries()
-		if d.err == nil && (len(r.Tail) == 0 || r.Tail[0].Index != r.Log.LastIndex+1) {
-			d.fail(fmt.Errorf("the entries do not follow entry %d", r.Log.LastIndex))
+		if d.Err() == nil && (len(r.Tail) == 0 || r.Tail[0].Index != r.Log.LastIndex+1) {
+			d.Fail(fmt.Errorf("the entries do not follow entry %d", r.Log.LastIndex))
 		}
 	}
 	return r

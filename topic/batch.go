@@ -3,9 +3,9 @@ package topic
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"math"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -158,11 +158,9 @@ func (b Batch) setStamp(ms int64) {
 func (b Batch) sign() { binary.LittleEndian.PutUint32(b.data[offCRC:], b.checksum()) }
 
 func (b Batch) checksum() uint32 {
-	sum := crc32.Checksum(b.data[offLength:offCRC], castagnoli)
-	return crc32.Update(sum, castagnoli, b.data[offFormat:])
+	sum := codec.Checksum(b.data[offLength:offCRC])
+	return codec.UpdateChecksum(sum, b.data[offFormat:])
 }
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // isEssential reports whether an entry is taken in on a full disk too: one that
 // ends or closes its partition, since it is what deleting a topic takes, and one

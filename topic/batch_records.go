@@ -1,9 +1,10 @@
 package topic
 
 import (
-	"encoding/binary"
+	"errors"
 	"time"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -52,35 +53,35 @@ func (it *BatchRecords) Next() bool {
 	if it.err != nil || len(it.in) == 0 {
 		return false
 	}
-	c := cursor{in: it.in}
-	it.delta = c.uvarint()
-	it.last += c.varint()
+	c := newCursor(it.in)
+	it.delta = c.Uvarint()
+	it.last += c.Varint()
 	it.record.Timestamp = time.UnixMilli(it.last)
 	it.record.Key = c.nullable()
 	it.record.Value = c.nullable()
 	it.record.Headers = it.readHeaders(&c)
-	if c.bad || it.delta < it.next || it.delta >= it.count {
+	if c.Failed() || it.delta < it.next || it.delta >= it.count {
 		it.err = corrupt("record after offset delta %d", it.next)
 		return false
 	}
-	it.in, it.next = c.in, it.delta+1
+	it.in, it.next = c.Rest(), it.delta+1
 	return true
 }
 
 func (it *BatchRecords) readHeaders(c *cursor) []Header {
-	n := c.uvarint()
+	n := c.Uvarint()
 	if n == 0 {
 		return nil
 	}
-	if n > uint64(len(c.in)/2) { // a header has two bytes at least
-		c.bad = true
+	if n > uint64(c.Len()/2) { // a header has two bytes at least
+		c.Fail(errInvalidField)
 		return nil
 	}
 	it.headers = it.headers[:0]
 	for range n {
-		key := it.intern(c.take(c.uvarint()))
+		key := it.intern(c.Take(c.Uvarint()))
 		it.headers = append(it.headers, Header{Key: key, Value: c.nullable()})
-		if c.bad {
+		if c.Failed() {
 			return nil
 		}
 	}
@@ -113,49 +114,19 @@ func (it *BatchRecords) Record() *Record { return &it.record }
 // Err is what ended the walk early, nil at the end. It matches ErrCorruptBatch.
 func (it *BatchRecords) Err() error { return it.err }
 
-// cursor reads primitive values and remembers that one was malformed.
-type cursor struct {
-	in  []byte
-	bad bool
-}
+var errInvalidField = errors.New("topic: invalid field")
 
-func (c *cursor) uvarint() uint64 {
-	if len(c.in) > 0 && c.in[0] < 0x80 {
-		v := c.in[0]
-		c.in = c.in[1:]
-		return uint64(v)
-	}
-	v, n := binary.Uvarint(c.in)
-	if n <= 0 {
-		c.bad, c.in = true, nil
-		return 0
-	}
-	c.in = c.in[n:]
-	return v
-}
+// cursor reads the fields of records and snapshots.
+type cursor struct{ codec.Decoder }
 
-func (c *cursor) varint() int64 {
-	u := c.uvarint()
-	return int64(u>>1) ^ -int64(u&1)
-}
-
-// take returns the next n bytes, borrowed.
-func (c *cursor) take(n uint64) []byte {
-	if n > uint64(len(c.in)) {
-		c.bad, c.in = true, nil
-		return nil
-	}
-	b := c.in[:n:n]
-	c.in = c.in[n:]
-	return b
-}
+func newCursor(b []byte) cursor { return cursor{codec.NewLenientDecoder(b, errInvalidField)} }
 
 func (c *cursor) nullable() []byte {
-	n := c.uvarint()
+	n := c.Uvarint()
 	if n == 0 {
 		return nil
 	}
-	return c.take(n - 1)
+	return c.Take(n - 1)
 }
 
 // checkProposal reports whether an encoded batch that was not made here is one

@@ -3,9 +3,9 @@ package topic
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"io"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -72,8 +72,6 @@ const (
 	maxFillConf = 64
 )
 
-var fillTable = crc32.MakeTable(crc32.Castagnoli)
-
 // fillRequest asks for a log.
 type fillRequest struct {
 	address
@@ -90,7 +88,7 @@ func (q fillRequest) encode() []byte {
 	b = binary.LittleEndian.AppendUint64(b, uint64(q.group))
 	b = binary.LittleEndian.AppendUint64(b, uint64(q.replica))
 	b = binary.LittleEndian.AppendUint64(b, uint64(q.next))
-	binary.LittleEndian.PutUint32(b, crc32.Checksum(b[4:], fillTable))
+	binary.LittleEndian.PutUint32(b, codec.Checksum(b[4:]))
 	return b
 }
 
@@ -98,7 +96,7 @@ func decodeFillRequest(b []byte) (q fillRequest, err error) {
 	switch {
 	case len(b) != fillRequestSize:
 		return q, malformed("fill of %d bytes", len(b))
-	case binary.LittleEndian.Uint32(b) != crc32.Checksum(b[4:], fillTable):
+	case binary.LittleEndian.Uint32(b) != codec.Checksum(b[4:]):
 		return q, malformed("fill whose checksum differs")
 	case b[4] != fillVersion || b[5] != 0:
 		return q, malformed("fill of version %d.%d, this build knows %d", b[4], b[5], fillVersion)
@@ -145,21 +143,21 @@ func (c *fillCut) encode() []byte {
 }
 
 func decodeFillCut(b []byte) (fillCut, error) {
-	in := cursor{in: b}
+	in := newCursor(b)
 	c := fillCut{
-		replica: storage.ReplicaID(in.uvarint()), term: storage.Term(in.uvarint()),
-		start: storage.LogStart{Index: storage.Index(in.uvarint()), Term: storage.Term(in.uvarint()), Offset: in.offset()},
-		last:  storage.Index(in.uvarint()), lastIn: storage.Term(in.uvarint()), next: in.offset(),
-		aux: storage.Index(in.uvarint()), first: storage.Index(in.uvarint()),
+		replica: storage.ReplicaID(in.Uvarint()), term: storage.Term(in.Uvarint()),
+		start: storage.LogStart{Index: storage.Index(in.Uvarint()), Term: storage.Term(in.Uvarint()), Offset: in.offset()},
+		last:  storage.Index(in.Uvarint()), lastIn: storage.Term(in.Uvarint()), next: in.offset(),
+		aux: storage.Index(in.Uvarint()), first: storage.Index(in.Uvarint()),
 	}
 	for _, list := range [...]*[]storage.ReplicaID{&c.conf.Voters, &c.conf.Learners, &c.conf.VotersOutgoing, &c.conf.LearnersNext} {
-		for range in.upTo(maxFillConf) {
-			*list = append(*list, storage.ReplicaID(in.uvarint()))
+		for range in.UvarintMax(maxFillConf) {
+			*list = append(*list, storage.ReplicaID(in.Uvarint()))
 		}
 	}
-	c.conf.AutoLeave = in.upTo(1) == 1
+	c.conf.AutoLeave = in.UvarintMax(1) == 1
 	switch {
-	case in.bad || len(in.in) != 0:
+	case in.Failed() || in.Len() != 0:
 		return c, malformed("the cut of a fill of %d bytes", len(b))
 	case c.last < c.start.Index || c.lastIn < c.start.Term || c.term < c.lastIn || c.next < c.start.Offset ||
 		c.aux > c.last || c.first <= c.start.Index || c.first > c.last+1:
@@ -173,7 +171,7 @@ func writeFill(w io.Writer, kind byte, body []byte) error {
 	head := make([]byte, fillHead)
 	head[4] = kind
 	binary.LittleEndian.PutUint32(head[5:], uint32(len(body)))
-	crc := crc32.Update(crc32.Checksum(head[4:], fillTable), fillTable, body)
+	crc := codec.UpdateChecksum(codec.Checksum(head[4:]), body)
 	binary.LittleEndian.PutUint32(head, crc)
 	if _, err := w.Write(head); err != nil {
 		return err
@@ -204,7 +202,7 @@ func readFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 			return 0, body, err
 		}
 	}
-	crc := crc32.Update(crc32.Checksum(head[4:], fillTable), fillTable, body)
+	crc := codec.UpdateChecksum(codec.Checksum(head[4:]), body)
 	if crc != binary.LittleEndian.Uint32(head[:]) {
 		return 0, body, malformed("a fill's message whose checksum differs")
 	}

@@ -97,29 +97,31 @@ func readSnapshot(data []byte, incarnation storage.Incarnation) (*partitionState
 	if len(data) == 0 || data[0] < snapshotFormat || data[0] > snapshotTimeline {
 		return nil, fmt.Errorf("%w: unknown format", errCorruptSnapshot)
 	}
-	c := cursor{in: data[1:]}
+	c := newCursor(data[1:])
 	s := newPartitionState(incarnation)
-	s.index = storage.Index(c.uvarint())
+	s.index = storage.Index(c.Uvarint())
 	s.next = c.offset()
-	s.closing.sealed = c.upTo(1) == 1
+	s.closing.sealed = c.UvarintMax(1) == 1
 	if data[0] >= snapshotRetired {
-		s.closing.last = c.uvarint()
-		s.closing.open = c.upTo(1) == 1
-		c.bad = c.bad || s.closing.last == 0 && (data[0] == snapshotRetired || s.closing.open)
+		s.closing.last = c.Uvarint()
+		s.closing.open = c.UvarintMax(1) == 1
+		if s.closing.last == 0 && (data[0] == snapshotRetired || s.closing.open) {
+			c.Fail(errInvalidField)
+		}
 	}
 	if data[0] == snapshotTimeline {
 		s.timeline = c.timeline(s.next)
 	}
-	s.producers.now = int64(c.upTo(math.MaxInt64))
-	s.producers.forgottenID = ProducerID(c.uvarint())
-	s.producers.forgottenEpoch = ProducerEpoch(c.upTo(math.MaxUint32))
-	n := c.upTo(MaxProducers)
-	if c.bad || n > uint64(len(c.in))/minProducerSize {
+	s.producers.now = int64(c.UvarintMax(math.MaxInt64))
+	s.producers.forgottenID = ProducerID(c.Uvarint())
+	s.producers.forgottenEpoch = ProducerEpoch(c.UvarintMax(math.MaxUint32))
+	n := c.UvarintMax(MaxProducers)
+	if c.Failed() || n > uint64(c.Len())/minProducerSize {
 		return nil, fmt.Errorf("%w: head", errCorruptSnapshot)
 	}
 	for i := range n {
 		x := c.producer(s.producers.now, s.next)
-		if c.bad || s.producers.byID[x.id] != nil {
+		if c.Failed() || s.producers.byID[x.id] != nil {
 			return nil, fmt.Errorf("%w: producer %d of %d", errCorruptSnapshot, i, n)
 		}
 		if last := s.producers.newest; last != nil && last.lastAppend > x.lastAppend {
@@ -128,48 +130,38 @@ func readSnapshot(data []byte, incarnation storage.Incarnation) (*partitionState
 		s.producers.byID[x.id] = x
 		s.producers.pushNewest(x)
 	}
-	if len(c.in) != 0 {
-		return nil, fmt.Errorf("%w: %d bytes too many", errCorruptSnapshot, len(c.in))
+	if c.Len() != 0 {
+		return nil, fmt.Errorf("%w: %d bytes too many", errCorruptSnapshot, c.Len())
 	}
 	return s, nil
 }
 
 func (c *cursor) producer(now int64, next storage.Offset) *producer {
 	x := &producer{
-		id:         ProducerID(c.uvarint()),
-		epoch:      ProducerEpoch(c.upTo(math.MaxUint32)),
-		lastAppend: now - int64(c.uvarint()),
-		next:       Sequence(c.upTo(math.MaxInt64)),
-		n:          int(c.upTo(RememberedBatches)),
+		id:         ProducerID(c.Uvarint()),
+		epoch:      ProducerEpoch(c.UvarintMax(math.MaxUint32)),
+		lastAppend: now - int64(c.Uvarint()),
+		next:       Sequence(c.UvarintMax(math.MaxInt64)),
+		n:          int(c.UvarintMax(RememberedBatches)),
 	}
 	if x.n == 0 || x.id == 0 || x.lastAppend > now {
-		c.bad = true
+		c.Fail(errInvalidField)
 		return x
 	}
 	var known uint64
 	for i := range x.n {
 		b := &x.batches[i]
-		b.count = uint32(c.upTo(math.MaxUint32))
+		b.count = uint32(c.UvarintMax(math.MaxUint32))
 		b.base = c.offset()
 		known += uint64(b.count)
 		if b.count == 0 || b.base > next {
-			c.bad = true
+			c.Fail(errInvalidField)
 		}
 	}
 	if known > uint64(x.next) {
-		c.bad = true
+		c.Fail(errInvalidField)
 	}
 	return x
 }
 
-func (c *cursor) offset() storage.Offset { return storage.Offset(c.upTo(math.MaxInt64)) }
-
-// upTo reads a value that is not above limit.
-func (c *cursor) upTo(limit uint64) uint64 {
-	v := c.uvarint()
-	if v > limit {
-		c.bad = true
-		return 0
-	}
-	return v
-}
+func (c *cursor) offset() storage.Offset { return storage.Offset(c.UvarintMax(math.MaxInt64)) }

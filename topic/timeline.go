@@ -144,11 +144,15 @@ func (t timeline) append(buf []byte) []byte {
 // timeline decodes the non-zero timeline of a partition that ends at next.
 func (c *cursor) timeline(next storage.Offset) timeline {
 	t := timeline{start: c.offset()}
-	for n := c.uvarint(); n > 0 && !c.bad; n-- {
-		x := correction{end: c.offset(), from: int64(c.upTo(math.MaxInt64)), to: int64(c.upTo(math.MaxInt64)), provisional: c.upTo(1) == 1}
-		c.bad = c.bad || x.end <= t.lastRun() || x.to >= x.from
+	for n := c.Uvarint(); n > 0 && !c.Failed(); n-- {
+		x := correction{end: c.offset(), from: int64(c.UvarintMax(math.MaxInt64)), to: int64(c.UvarintMax(math.MaxInt64)), provisional: c.UvarintMax(1) == 1}
+		if x.end <= t.lastRun() || x.to >= x.from {
+			c.Fail(errInvalidField)
+		}
 		t.corrections = append(t.corrections, x)
 	}
-	c.bad = c.bad || t.isZero() || t.lastRun() > next
+	if t.isZero() || t.lastRun() > next {
+		c.Fail(errInvalidField)
+	}
 	return t
 }

@@ -4,9 +4,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"time"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // The wire, all integers little endian.
@@ -51,8 +52,6 @@ const (
 	requestFields = 8 + 8 + 1 + maxShort
 )
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
 // errFormat is the root of all decoding errors; errChecksum is one.
 var (
 	errFormat   = errors.New("transport: malformed")
@@ -83,9 +82,9 @@ func appendFrameHeader(dst []byte, kind frameKind, prefix, body []byte) []byte {
 	start := len(dst)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(prefix)+len(body)))
 	dst = append(dst, byte(kind))
-	sum := crc32.Checksum(dst[start:], castagnoli)
-	sum = crc32.Update(sum, castagnoli, prefix)
-	sum = crc32.Update(sum, castagnoli, body)
+	sum := codec.Checksum(dst[start:])
+	sum = codec.UpdateChecksum(sum, prefix)
+	sum = codec.UpdateChecksum(sum, body)
 	return binary.LittleEndian.AppendUint32(dst, sum)
 }
 
@@ -107,7 +106,7 @@ func parseFrameHeader(h []byte, limit int) (frameKind, int, error) {
 }
 
 func frameChecksumOK(h, payload []byte) bool {
-	sum := crc32.Update(crc32.Checksum(h[:5], castagnoli), castagnoli, payload)
+	sum := codec.UpdateChecksum(codec.Checksum(h[:5]), payload)
 	return sum == binary.LittleEndian.Uint32(h[5:])
 }
 
@@ -186,10 +185,10 @@ type request struct {
 }
 
 func decodeRequest(b []byte) (request, error) {
-	d := decoder{b: b}
-	r := request{id: d.u64(), timeout: d.micros(), method: d.short()}
-	r.body = d.rest()
-	return r, d.end()
+	d := newDecoder(b)
+	r := request{id: d.Fixed64(), timeout: d.micros(), method: d.short()}
+	r.body = d.Rest()
+	return r, d.End()
 }
 
 // appendOpen rounds a timeout up, because 0 means none.
@@ -200,18 +199,18 @@ func appendOpen(dst []byte, timeout time.Duration, method string) []byte {
 }
 
 func decodeOpen(b []byte) (timeout time.Duration, method string, err error) {
-	d := decoder{b: b}
+	d := newDecoder(b)
 	timeout, method = d.micros(), d.short()
-	return timeout, method, d.end()
+	return timeout, method, d.End()
 }
 
 func appendID(dst []byte, id uint64) []byte { return binary.LittleEndian.AppendUint64(dst, id) }
 
 // decodeID splits a payload that starts with the id of a call.
 func decodeID(b []byte) (id uint64, rest []byte, err error) {
-	d := decoder{b: b}
-	id, rest = d.u64(), d.rest()
-	return id, rest, d.end()
+	d := newDecoder(b)
+	id, rest = d.Fixed64(), d.Rest()
+	return id, rest, d.End()
 }
 
 type verdict uint8
@@ -255,16 +254,16 @@ func appendOutcome(dst []byte, o outcome) []byte {
 }
 
 func decodeOutcome(b []byte) (outcome, error) {
-	d := decoder{b: b}
+	d := newDecoder(b)
 	var o outcome
-	if v := d.bytes(1); v != nil {
+	if v := d.Take(1); v != nil {
 		o.verdict = verdict(v[0])
 	}
-	o.code, o.message = d.short(), string(d.rest())
+	o.code, o.message = d.short(), string(d.Rest())
 	if o.verdict > verdictNotExecuted {
 		return o, fmt.Errorf("%w: verdict %d", errFormat, o.verdict)
 	}
-	return o, d.end()
+	return o, d.End()
 }
 
 // appendShort cuts what is too long: callers that care have checked before.
@@ -274,51 +273,19 @@ func appendShort(dst []byte, s string) []byte {
 	return append(dst, s...)
 }
 
-// decoder reads fields; after a short read it returns zeros and remembers.
-type decoder struct {
-	b   []byte
-	bad bool
-}
+// decoder reads the fields of a frame.
+type decoder struct{ codec.Decoder }
 
-func (d *decoder) bytes(n int) []byte {
-	if d.bad || n > len(d.b) {
-		d.bad = true
-		return nil
-	}
-	b := d.b[:n]
-	d.b = d.b[n:]
-	return b
-}
-
-func (d *decoder) u64() uint64 {
-	if b := d.bytes(8); b != nil {
-		return binary.LittleEndian.Uint64(b)
-	}
-	return 0
-}
+func newDecoder(b []byte) decoder { return decoder{codec.NewDecoder(b, errFormat)} }
 
 // micros reads a timeout; what a Duration cannot hold is malformed.
 func (d *decoder) micros() time.Duration {
-	n := d.u64()
+	n := d.Fixed64()
 	if n > uint64(1<<63-1)/uint64(time.Microsecond) {
-		d.bad = true
+		d.Failf("timeout of %d microseconds", n)
 		return 0
 	}
 	return time.Duration(n) * time.Microsecond
 }
 
-func (d *decoder) short() string {
-	if n := d.bytes(1); n != nil {
-		return string(d.bytes(int(n[0])))
-	}
-	return ""
-}
-
-func (d *decoder) rest() []byte { return d.bytes(len(d.b)) }
-
-func (d *decoder) end() error {
-	if d.bad || len(d.b) > 0 {
-		return fmt.Errorf("%w: fields do not fit", errFormat)
-	}
-	return nil
-}
+func (d *decoder) short() string { return string(d.Take(uint64(d.Byte()))) }

@@ -3,8 +3,9 @@ package transport
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"io"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // A connection starts with greetings, the dialler first, all integers little
@@ -108,7 +109,7 @@ func appendGreeting(dst []byte, kind greetingKind, l lane, body []byte) []byte {
 	dst = append(dst, magic[:]...)
 	dst = append(dst, protocolVersion, protocolVersion, byte(kind), byte(l))
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(body)))
-	sum := crc32.Update(crc32.Checksum(dst[start:], castagnoli), castagnoli, body)
+	sum := codec.UpdateChecksum(codec.Checksum(dst[start:]), body)
 	dst = binary.LittleEndian.AppendUint32(dst, sum)
 	return append(dst, body...)
 }
@@ -163,7 +164,7 @@ func readGreeting(r io.Reader) (greeting, []byte, error) {
 	if _, err := io.ReadFull(r, body); err != nil {
 		return g, nil, err
 	}
-	if crc32.Update(crc32.Checksum(h[:10], castagnoli), castagnoli, body) != g.crc {
+	if codec.UpdateChecksum(codec.Checksum(h[:10]), body) != g.crc {
 		return g, nil, errChecksum
 	}
 	return g, body, nil
@@ -180,10 +181,10 @@ func appendPeer(dst []byte, p Peer) []byte {
 }
 
 func decodePeer(b []byte) (Peer, error) {
-	d := decoder{b: b}
+	d := newDecoder(b)
 	var p Peer
-	copy(p.ClusterID[:], d.bytes(16))
-	p.Node, p.Epoch, p.Process = d.u64(), d.u64(), d.u64()
+	copy(p.ClusterID[:], d.Take(16))
+	p.Node, p.Epoch, p.Process = d.Fixed64(), d.Fixed64(), d.Fixed64()
 	p.Cluster, p.Name, p.Addr = d.short(), d.short(), d.short()
-	return p, d.end()
+	return p, d.End()
 }
