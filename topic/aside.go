@@ -85,6 +85,7 @@ func remade(log *storage.Log, at storage.LogPosition, incarnation storage.Incarn
 			return nil, fmt.Errorf("topic: replay entry %d: %w", i, err)
 		}
 		for _, e := range entries {
+			state.term = e.Term
 			state.apply(e.Index, e.Kind, e.Data)
 		}
 		i += storage.Index(len(entries))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // Batch is a view of a valid batch: its header makes sense and its checksum is
@@ -41,8 +42,9 @@ func newerEntry(data []byte) error {
 		return nil
 	}
 	b := Batch{data}
+	unknownFeature := b.feature() != 0 && machineDecoder(b.feature()) == nil
 	switch sum := binary.LittleEndian.Uint32(data[offCRC:]); {
-	case data[offFormat] == batchFormat && b.Kind() >= KindData && b.Kind() <= newestKind, b.checksum() != sum:
+	case data[offFormat] == batchFormat && b.Kind() >= KindData && b.Kind() <= newestKind && !unknownFeature, b.checksum() != sum:
 		return nil
 	}
 	return fmt.Errorf("%w: format %d, kind %d", ErrNewerEntry, data[offFormat], b.Kind())
@@ -75,6 +77,8 @@ func (b Batch) checkHeader() error {
 		return b.checkClosing()
 	case b.Kind() == KindExpire, b.Kind() == KindRewind:
 		return b.checkTimeEntry()
+	case b.Kind() == kindCommand:
+		return b.checkCommand()
 	case b.Kind() != KindData:
 		return corrupt("unknown kind %d", b.Kind())
 	case b.Codec() > newestCodec:
@@ -170,5 +174,8 @@ func isEssential(entry []byte) bool {
 		return false
 	}
 	kind := Kind(entry[offKind])
+	if kind == kindCommand { // consumers must be able to drain a full disk
+		return Batch{entry}.feature() != ext.Compaction
+	}
 	return kind == KindSeal || kind == KindRetire || kind == KindLogStart || kind == KindExpire || kind == KindRewind
 }

@@ -90,6 +90,9 @@ func (p *Partition) expireDue(age time.Duration, clocks *clockReading, mono time
 		start, err = p.firstUnexpired(clocks.cutoff(mono, age), clocks.timeAt(mono).latest)
 	}
 	served := p.knownStart()
+	if start > served {
+		start = min(start, p.knownHold())
+	}
 	start = max(start, served)
 	active := p.group.Log().Position()
 	roll := active.Exists && start > active.SegOffset && mono.Sub(e.rolled) >= rollEvery

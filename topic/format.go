@@ -10,7 +10,7 @@ package topic
 //	    12    4  crc32c             of [8, 12) and [16, length): the base offset is outside
 //	    16    1  format             1
 //	    17    1  kind               1 data, 2 seal, 3 log start, 4 retire, 5 restore,
-//	                                6 expire, 7 rewind
+//	                                6 expire, 7 rewind, 8 command
 //	    18    1  codec              of the records: 0 none, 1 s2 block, 2 zstd frame, with a
 //	                                window of at most 1 MiB
 //	    19    1  0
@@ -45,7 +45,12 @@ package topic
 //
 //	80    1  provisional        1 if no second clock confirmed the time, else 0
 //
-// A kind or a format that a build does not know, under a checksum that is right,
+// A command needs cluster version 4, has no records, and changes a feature's state:
+//
+//	80    1  feature            see package ext
+//	81       command            in the feature's format
+//
+// A kind, feature or format that a build does not know, under a checksum that is right,
 // was written by a newer one: the replica stops, since the others decide
 // something that it cannot.
 //
@@ -96,6 +101,8 @@ const (
 	expireSize      = 89
 	rewindSize      = 81
 
+	offFeature = 80
+
 	batchFormat = 1
 
 	// minRecordSize is a record without key, value and headers.
@@ -128,7 +135,9 @@ const (
 	// KindRewind sets back an append time that is in the future.
 	KindRewind Kind = 7
 
-	newestKind = KindRewind
+	kindCommand Kind = 8
+
+	newestKind = kindCommand
 )
 
 // Codec is how the records of a batch are compressed. The values are on disk.

@@ -57,6 +57,7 @@ type Manager struct {
 	builders Builders
 	buffers  sync.Pool // of *fetchBuffer
 	routes   routes
+	ext      extServers
 	opened   notify.Signal // replicas or failures changed
 	broke    notify.Signal // an open replica takes no part any more, or its log cannot be continued
 	aside    notify.Signal // the reconciler set replicas aside, or moved a directory to quarantine

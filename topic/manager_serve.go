@@ -20,6 +20,7 @@ func Calls() map[string]uint64 {
 		methodProduce: 1, methodFetch: 1, methodOffsets: 1, methodSince: 1, methodSeal: 1,
 		methodFill: 2, methodTransfer: 2, methodLeft: versionOfLeft,
 		methodClock: 3, methodFrames: 3, methodAside: 3, methodSums: 3, methodClose: 3, methodTime: 3,
+		methodFeature: 4,
 	}
 }
 
@@ -39,6 +40,7 @@ func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byt
 		methodClock:    m.serveClock,
 		methodSums:     m.serveSums,
 		methodClose:    m.serveClose,
+		methodFeature:  m.serveFeature,
 	}
 }
 

@@ -3,6 +3,7 @@ package topic
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -19,8 +20,12 @@ const (
 	replayBytes = 1 << 20 // of entries read at once
 )
 
-// applier is what Apply and Applied share. They are called one at a time.
+// applier is what Apply and Applied share. They are called one at a time, and
+// hold the lock because features read the state too.
 type applier struct {
+	shortage.Mutex
+	plain bool // the side file was found to have no feature state
+
 	state *partitionState // nil: not read from the log yet
 	since int             // bytes of entries since the last snapshot
 	every int             // bytes after which the next one is due
@@ -36,6 +41,8 @@ type applier struct {
 // records that a reopened replica is given make it read the end of its log.
 func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) error {
 	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
 	if a.err != nil {
 		return a.err
 	}
@@ -54,7 +61,7 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 		if err := newerEntry(e.Data); err != nil && e.Kind == storage.EntryNormal {
 			return fmt.Errorf("topic: entry %d of %s/%d: %w", e.Index, p.cfg.Topic, p.cfg.Partition, err)
 		}
-		results[i] = result(a.apply(e.Index, e.Kind, e.Data))
+		results[i] = result(a.apply(e.Term, e.Index, e.Kind, e.Data))
 	}
 	if a.state != nil {
 		p.batches.latest.Store(a.state.producers.now)
@@ -64,7 +71,7 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 
 // result is what the log and the proposer get of a decision.
 func result(d decision) raftlog.Result {
-	r := raftlog.Result{Verdict: d.verdict, BaseOffset: d.base, Count: d.count, Err: d.err}
+	r := raftlog.Result{Verdict: d.verdict, BaseOffset: d.base, Count: d.count, Value: d.value, Err: d.err}
 	if d.verdict == storage.VerdictDuplicate {
 		// In the log a duplicate has no offsets; its proposer gets the first ones.
 		r.BaseOffset, r.Count, r.Value = 0, 0, d.base
@@ -73,7 +80,8 @@ func result(d decision) raftlog.Result {
 }
 
 // apply applies one entry and takes a snapshot where one is due.
-func (a *applier) apply(index storage.Index, kind storage.EntryKind, data []byte) decision {
+func (a *applier) apply(term storage.Term, index storage.Index, kind storage.EntryKind, data []byte) decision {
+	a.state.term = term
 	d := a.state.apply(index, kind, data)
 	if kind == storage.EntryNormal {
 		a.since += len(data)
@@ -99,6 +107,8 @@ func (a *applier) restart(size int) {
 // and wakes readers; see raftlog.StateMachine.
 func (p *Partition) Applied(storage.Index) {
 	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
 	if a.snapshot != nil {
 		a.err = p.group.Log().WriteAux(a.snapshotIndex, a.snapshot)
 		a.snapshot = nil
@@ -146,14 +156,19 @@ func (p *Partition) waitBound() bool {
 
 // load makes the state of all entries before next: from the side file that the
 // log names, and the entries behind it. Both are bounded by snapshotEvery,
-// however long the log is.
-func (p *Partition) load(next storage.Index) error {
+// however long the log is. If next is 0, it loads the whole log.
+func (p *Partition) load(next storage.Index) (err error) {
+	defer func() {
+		if err != nil {
+			p.applied.state, p.applied.snapshot, p.applied.start = nil, nil, storage.LogStart{}
+		}
+	}()
 	if !p.waitBound() {
 		return ErrPartitionClosed
 	}
 	a, log := &p.applied, p.group.Log()
 	at := log.Position()
-	if at.LastIndex+1 != next {
+	if next != 0 && at.LastIndex+1 != next {
 		return fmt.Errorf("topic: the log of %s/%d ends at entry %d, and entry %d is to be applied", p.cfg.Topic, p.cfg.Partition, at.LastIndex, next)
 	}
 	size, err := p.loadSnapshot(at)
@@ -167,7 +182,7 @@ func (p *Partition) load(next storage.Index) error {
 			return fmt.Errorf("topic: replay entry %d: %w", i, err)
 		}
 		for _, e := range entries {
-			a.apply(e.Index, e.Kind, e.Data)
+			a.apply(e.Term, e.Index, e.Kind, e.Data)
 		}
 		i += storage.Index(len(entries))
 	}

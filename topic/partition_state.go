@@ -21,6 +21,8 @@ type partitionState struct {
 	closing     closing
 	producers   *Producers
 	timeline    timeline
+	machines    machines
+	term        storage.Term // of the entry being applied; set by the caller of apply
 }
 
 // decision is what applying an entry decided.
@@ -31,6 +33,7 @@ type decision struct {
 	err      error            // why it was refused
 	start    storage.LogStart // of a log start: what the log begins with from now on
 	snapshot bool             // a side file must be written at this entry
+	value    any              // a command's result
 }
 
 func newPartitionState(incarnation storage.Incarnation) *partitionState {
@@ -62,6 +65,8 @@ func (s *partitionState) apply(index storage.Index, kind storage.EntryKind, data
 		return s.applyStart(b.LogStart())
 	case b.Kind() == KindRetire, b.Kind() == KindRestore:
 		return s.applyClosing(b)
+	case b.Kind() == kindCommand:
+		return s.applyCommand(b)
 	case b.Kind() == KindExpire:
 		return s.applyExpire(b)
 	case b.Kind() == KindRewind:

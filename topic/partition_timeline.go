@@ -49,6 +49,7 @@ func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, 
 			return state.timeline, err
 		}
 		for _, e := range entries {
+			state.term = e.Term
 			state.apply(e.Index, e.Kind, e.Data)
 		}
 	}

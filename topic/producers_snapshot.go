@@ -12,7 +12,7 @@ import (
 // The producer state as a side file of the partition log holds it. The file
 // speaks of the log exactly up to an index; storage checks its checksum.
 //
-//	byte     format               1, 2 or 3
+//	byte     format               1, 2 or 3; for 4, see snapshotMachines
 //	uvarint  index                of the last entry that is in it
 //	uvarint  next offset          of the partition
 //	byte     sealed               0 or 1
@@ -56,7 +56,7 @@ func (s *partitionState) appendSnapshot(buf []byte) []byte {
 	if !s.timeline.isZero() {
 		format = snapshotTimeline
 	}
-	buf = append(buf, format)
+	buf = append(s.machines.append(buf), format)
 	buf = binary.AppendUvarint(buf, uint64(s.index))
 	buf = binary.AppendUvarint(buf, uint64(s.next))
 	buf = appendFlag(buf, s.closing.sealed)
@@ -94,11 +94,16 @@ func appendFlag(buf []byte, is bool) []byte {
 
 // readSnapshot decodes a state of the given incarnation.
 func readSnapshot(data []byte, incarnation storage.Incarnation) (*partitionState, error) {
+	machines, data, err := readMachines(data)
+	if err != nil {
+		return nil, err
+	}
 	if len(data) == 0 || data[0] < snapshotFormat || data[0] > snapshotTimeline {
 		return nil, fmt.Errorf("%w: unknown format", errCorruptSnapshot)
 	}
 	c := newCursor(data[1:])
 	s := newPartitionState(incarnation)
+	s.machines = machines
 	s.index = storage.Index(c.Uvarint())
 	s.next = c.offset()
 	s.closing.sealed = c.UvarintMax(1) == 1

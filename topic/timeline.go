@@ -109,7 +109,7 @@ func (s *partitionState) applyExpire(b Batch) decision {
 	}
 	// Only the first expiry writes a side file; see readTimeline.
 	d := decision{verdict: storage.VerdictControl, base: s.next, snapshot: s.timeline.start == 0}
-	s.timeline.advance(storage.Offset(start))
+	s.timeline.advance(min(storage.Offset(start), s.holdOffset()))
 	if b.data[offFlag] == 1 {
 		d.verdict = storage.VerdictBoundary
 	}

@@ -129,6 +129,8 @@ func ForeignRequest(method string, i storage.Incarnation, partition uint32, g st
 		return EncodeFetch(i, partition, 0), nil
 	case methodOffsets, methodSeal, methodClock:
 		return a.append(nil, 0), nil
+	case methodFeature:
+		return append(a.append(nil, 0), make([]byte, 12)...), nil
 	case methodSince:
 		return encodeSince(a, 0), nil
 	case methodClose:

@@ -1,0 +1,208 @@
+package topic
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// methodFeature carries an ext.Request. The flags byte of the address is the
+// feature id, and the body follows. After the response head:
+//
+//	2    1  code   0, or that of an ext.Refusal
+//	3              the response, or the refusal's text
+const methodFeature = "topic.request"
+
+var errNoServer = raftlog.Retry(errors.New("topic: the partition's leader does not serve this feature"))
+
+func init() {
+	ext.HostOf = func(manager any) ext.Host { return extHost{manager.(*Manager)} }
+}
+
+// extServers holds a manager's feature servers.
+type extServers struct {
+	running sync.Map // serverKey to *extLeader
+
+	shortage.Mutex // guards newServer and starting a server
+	newServer      map[ext.ID]func(ext.Leader) ext.Server
+}
+
+// extHost implements ext.Host.
+type extHost struct{ m *Manager }
+
+func (h extHost) Env() ext.Env {
+	c := &h.m.cfg
+	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout}
+}
+
+func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {
+	x := &h.m.ext
+	x.Lock()
+	defer x.Unlock()
+	if x.newServer == nil {
+		x.newServer = map[ext.ID]func(ext.Leader) ext.Server{}
+		h.Go(h.supervise)
+	}
+	x.newServer[id] = newServer
+}
+
+func (h extHost) Go(f func()) bool {
+	h.m.mu.RLock()
+	defer h.m.mu.RUnlock()
+	if !h.m.mu.closed {
+		h.m.running.Go(f)
+	}
+	return !h.m.mu.closed
+}
+
+func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
+	m := h.m
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	if err != nil {
+		return nil, err
+	}
+	if err := m.cfg.Meta.Require(ext.Version); err != nil {
+		return nil, err
+	}
+	_, patient := ctx.Deadline()
+	var (
+		began = monotonicNow()
+		mark  = raftlog.Retry
+		pause backoff.Request
+	)
+	for {
+		response, err := h.attempt(ctx, q)
+		switch {
+		case errors.Is(err, ErrSealed), errors.Is(err, ErrRetired):
+			return nil, ErrTopicDeleted
+		case err == nil, raftlog.OutcomeOf(err) == raftlog.OutcomeRefused, errors.Is(err, ErrLost):
+			return response, err
+		case unanswered(err):
+			mark = raftlog.Unknown
+		}
+		again := (q.Idempotent || !unanswered(err)) && (patient || monotonicNow().Sub(began) < m.cfg.CallTimeout+q.Timeout)
+		if again {
+			pause.Wait(ctx, m.cfg.Clock, nil)
+		}
+		switch {
+		case m.life.Err() != nil:
+			return nil, mark(ErrClosed)
+		case ctx.Err() != nil:
+			return nil, mark(because(ctx.Err(), err))
+		case !again:
+			return nil, mark(err)
+		}
+	}
+}
+
+// locate returns the metadata of a partition. It reports a missing one only after
+// a linearizable read.
+func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, error) {
+	for current := false; ; current = true {
+		t, err := h.m.cfg.Meta.TopicByIncarnation(a.incarnation)
+		if err == nil && isOver(t.State) || errors.Is(err, metastore.ErrTopicNotFound) {
+			err = ErrTopicDeleted
+		} else if err == nil {
+			err = checkPartition(&t, a.partition)
+		}
+		if err == nil {
+			return t.Partitions[a.partition], nil
+		}
+		if !current {
+			err = h.m.barrier(ctx)
+		}
+		if err != nil {
+			return metastore.Partition{}, readError(err)
+		}
+	}
+}
+
+func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
+	m, a := h.m, address{q.To.Incarnation, q.To.Index}
+	p, err := h.locate(ctx, a)
+	if err != nil {
+		return nil, err
+	}
+	to := m.leaderOf(a, p)
+	switch {
+	case to.here != nil:
+		return h.handle(ctx, to.here, q.Feature, q.Body)
+	case to.node == 0:
+		return nil, m.orLost(p, &raftlog.NotLeaderError{Group: p.Group})
+	}
+	attempt, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if r := m.informed(a); r != nil {
+		go func() { r.awaitOtherLeader(attempt, to); cancel() }()
+	}
+	request := append(a.append(make([]byte, 0, wireAddress+len(q.Body)), byte(q.Feature)), q.Body...)
+	response, err := m.call(attempt, to.node, methodFeature, request, cmp.Or(q.Timeout, m.cfg.CallTimeout)-m.cfg.CallTimeout)
+	if err == nil {
+		response, err = decodeResponse(response)
+	}
+	if ctx.Err() == nil {
+		m.noteRoute(a, p, to.node, err)
+	}
+	switch {
+	case err != nil && ctx.Err() == nil && errors.Is(err, context.Canceled):
+		return nil, raftlog.Unknown(raftlog.ErrLeadershipLost)
+	case err != nil:
+		return nil, err
+	case len(response) == 0:
+		return nil, raftlog.Unknown(malformed("empty response"))
+	case response[0] != 0:
+		return nil, &ext.Refusal{Code: response[0], Text: string(response[1:])}
+	}
+	return response[1:], nil
+}
+
+// awaitOtherLeader waits until r knows a leader that replaced old, or ctx ends.
+func (r *replica) awaitOtherLeader(ctx context.Context, old target) {
+	for {
+		changed := r.changed.Wait()
+		if node, term := r.leader(); node != 0 && term > old.term {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []byte) ([]byte, error) {
+	if err := h.m.refusal(ctx, r); err != nil {
+		return nil, err
+	}
+	if id == featureResume {
+		return r.serveResume(request)
+	}
+	if id > ext.MaxID {
+		return nil, malformed("unknown feature %d", id)
+	}
+	l, err := h.leader(r, id)
+	if err != nil {
+		return nil, err
+	}
+	return l.handle(ctx, request)
+}
+
+func (m *Manager) serveFeature(ctx context.Context, r *replica, id byte, request []byte) ([]byte, error) {
+	response, err := extHost{m}.handle(ctx, r, ext.ID(id), request)
+	var code byte
+	if refusal := (*ext.Refusal)(nil); errors.As(err, &refusal) && refusal.Code != 0 {
+		code, response = refusal.Code, []byte(refusal.Text)
+	} else if err != nil {
+		return nil, err
+	}
+	return append(append(responseHead(1+len(response)), code), response...), nil
+}

@@ -1,0 +1,218 @@
+package topic
+
+import (
+	"context"
+	"time"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+const (
+	// superviseEvery is the interval at which leaders start missing servers and
+	// trim logs of commands.
+	superviseEvery = 2 * time.Second
+	// commandSegment is the size at which a segment of commands is rolled, in bytes.
+	commandSegment = 4 << 20
+)
+
+// A serverKey identifies a feature's server in one term.
+type serverKey struct {
+	replica *replica
+	term    storage.Term
+	id      ext.ID
+}
+
+// extLeader implements ext.Leader.
+type extLeader struct {
+	serverKey
+	m      *Manager
+	life   context.Context // ends with the leadership
+	server ext.Server
+}
+
+// activeTerm returns the term in which r leads and has applied all earlier entries.
+func (r *replica) activeTerm() (storage.Term, error) {
+	lead := r.lead.Load()
+	if !lead.role.IsLeader() {
+		return 0, &raftlog.NotLeaderError{Group: r.where().Group, Leader: lead.leader, Node: nodeOf(r.where(), lead.leader)}
+	}
+	if lead.role == raftlog.RoleLeaderStarting {
+		return 0, ErrNotReadable
+	}
+	_, err := r.part.HighWatermark()
+	return lead.term, err
+}
+
+// leader returns a feature's server on r, starting it if necessary.
+func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
+	term, err := r.activeTerm()
+	if err != nil {
+		return nil, err
+	}
+	key, x := serverKey{r, term, id}, &h.m.ext
+	if l, ok := x.running.Load(key); ok {
+		return l.(*extLeader), nil
+	}
+	if err := h.m.cfg.Meta.Require(ext.Version); err != nil {
+		return nil, raftlog.Retry(err) // the caller's metadata is ahead
+	}
+	if err := r.part.viewState(func(*partitionState) {}); err != nil {
+		return nil, err
+	}
+	x.Lock()
+	defer x.Unlock()
+	if l, ok := x.running.Load(key); ok {
+		return l.(*extLeader), nil
+	}
+	if x.newServer[id] == nil {
+		return nil, errNoServer
+	}
+	life, cancel := context.WithCancel(h.m.life)
+	l := &extLeader{serverKey: key, m: h.m, life: life}
+	l.server = x.newServer[id](l)
+	x.running.Store(key, l)
+	started := h.Go(func() {
+		defer x.running.Delete(key)
+		h.Go(func() { l.awaitEnd(); cancel() })
+		l.server.Run(life)
+		<-life.Done()
+	})
+	if !started {
+		cancel()
+	}
+	return l, nil
+}
+
+func (l *extLeader) awaitEnd() {
+	for r := l.replica; ; {
+		changed := r.changed.Wait()
+		if lead := r.lead.Load(); !lead.role.IsLeader() || lead.term != l.term || r.shut.Load() || r.ending.Load() {
+			return
+		}
+		select {
+		case <-changed:
+		case <-r.part.closed:
+			return
+		case <-l.life.Done():
+			return
+		}
+	}
+}
+
+func (l *extLeader) handle(ctx context.Context, request []byte) ([]byte, error) {
+	if l.life.Err() != nil {
+		return nil, raftlog.ErrLeadershipLost
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(l.life, cancel)()
+	response, err := l.server.Handle(ctx, request)
+	if err == nil || l.life.Err() == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+		return response, err
+	}
+	if unanswered(err) { // the caller did not cancel, and must not be told so
+		return nil, raftlog.Unknown(raftlog.ErrLeadershipLost)
+	}
+	return nil, raftlog.ErrLeadershipLost
+}
+
+func (l *extLeader) Partition() ext.Partition {
+	return ext.Partition{Incarnation: l.replica.incarnation, Index: l.replica.partition}
+}
+
+func (l *extLeader) Term() storage.Term { return l.term }
+
+func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
+	if limit := MaxBatchSize - offFeature - 1; len(command) > limit {
+		return nil, &TooLargeError{Record: -1, Size: len(command), Max: limit}
+	}
+	if ctx.Err() != nil {
+		return nil, raftlog.Retry(ctx.Err())
+	}
+	done := make(chan raftlog.Proposal, 1)
+	entry := newCommand(l.replica.incarnation, l.id, command, l.m.stampClock.Now())
+	l.replica.group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
+	select {
+	case p := <-done:
+		if p.Err != nil {
+			return nil, p.Err
+		}
+		return p.Result.Value, l.m.reopen(l.replica, p.Result.Err)
+	case <-ctx.Done():
+		return nil, raftlog.UnknownCause(ctx)
+	}
+}
+
+func (l *extLeader) Barrier(ctx context.Context) error {
+	if _, err := l.replica.group.ReadIndex(ctx); err != nil {
+		return readError(err)
+	}
+	if s := l.replica.group.Status(); s.Term != l.term || !s.Role.IsLeader() {
+		return raftlog.ErrLeadershipLost // a follower's read succeeds too
+	}
+	return nil
+}
+
+func (l *extLeader) View(f func(ext.Machine)) {
+	_ = l.replica.part.viewState(func(s *partitionState) { f(s.machine(l.id)) }) // already loaded
+}
+
+func (l *extLeader) Changed() <-chan struct{} { return l.replica.part.Changed() }
+
+func (l *extLeader) Bounds() (start, end storage.Offset, err error) { return l.replica.part.bounds() }
+
+func (l *extLeader) Fetch(from storage.Offset, maxBytes int) ([]byte, error) {
+	f, err := l.replica.part.Fetch(FetchRequest{From: from, MaxBytes: maxBytes}, nil)
+	return f.Data, err
+}
+
+// supervise starts the servers that no request has started. The next pass retries
+// whatever fails.
+func (h extHost) supervise() {
+	ticker := h.m.cfg.Clock.NewTicker(superviseEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C():
+		case <-h.m.life.Done():
+			return
+		}
+		for _, r := range h.m.allReplicas() {
+			if !r.leads() || r.shut.Load() || h.m.life.Err() != nil {
+				continue
+			}
+			ids, _ := r.part.features()
+			for _, id := range ids {
+				_, _ = h.leader(r, id)
+			}
+			if len(ids) == 0 {
+				continue
+			}
+			if entry := r.part.trimDue(); entry != nil {
+				_ = r.part.batches.enqueue(entry, len(entry), joined{done: func(Ack) {}})
+			}
+		}
+	}
+}
+
+// trimDue returns the next entry that shortens a log without records, or nil. One
+// closed segment stays, so that a slow follower needs no fill.
+func (p *Partition) trimDue() []byte {
+	log := p.group.Log()
+	segments, err := log.Segments()
+	n := len(segments)
+	if err != nil || n == 0 || log.NextOffset() != 0 {
+		return nil
+	}
+	if n > 2 {
+		if start, err := log.SegmentStart(segments[n-2]); err == nil {
+			return newLogStart(p.cfg.Incarnation, start, p.cfg.Clock.Now())
+		}
+	}
+	if segments[n-1].Bytes >= commandSegment {
+		return newExpire(p.cfg.Incarnation, 0, true, p.cfg.Clock.Now())
+	}
+	return nil
+}

@@ -1,0 +1,185 @@
+// Package ext defines how a feature keeps replicated state inside a partition.
+//
+// A feature has three parts:
+//
+//	Machine   deterministic state on every replica, changed by commands
+//	Server    requests and timers on the leader, for one term
+//	client    code on any node that reaches the Server through Host.Call
+//
+// Commands are log entries that take no offsets. The state is saved in the
+// partition's side file, so restarts, moves, repair and forced recovery keep it.
+// The log of a partition that has never held a record is trimmed automatically.
+//
+// Package topic lists the machines statically, because every replica must apply
+// every command. A machine's package therefore cannot import topic; a server's can.
+package ext
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+)
+
+// An ID identifies a feature. The values are on disk.
+type ID uint8
+
+// The features.
+const (
+	Queues     ID = 1
+	Groups     ID = 2
+	Compaction ID = 3 // its commands are refused on a full disk; the others' are not
+	Relay      ID = 4
+
+	MaxID = Relay
+)
+
+const (
+	// Version is the cluster version that commands and calls require.
+	Version = 4
+	// MaxState bounds a machine's encoding, in bytes. Apply must refuse an object
+	// whose worst case would exceed it.
+	MaxState = 16 << 20
+	// NoHold is the hold of a machine that needs no records.
+	NoHold storage.Offset = math.MaxInt64
+)
+
+// A Machine is a feature's state in one partition. It is a pure function of its
+// commands and reads no clock, metadata or file. Calls are serialized.
+type Machine interface {
+	// Apply executes a command, which may be malformed and is only borrowed. The
+	// proposer receives the results; the value must not alias mutable state.
+	Apply(e Entry, command []byte) (any, error)
+	// Append encodes the state. Equal states have equal, non-empty encodings.
+	Append(buf []byte) []byte
+	// Hold returns the first offset that Retention.Age must keep, or NoHold.
+	// Retention.Bytes ignores holds.
+	Hold() storage.Offset
+}
+
+// A Decoder restores a Machine from borrowed bytes. Given none, it returns the
+// initial state.
+type Decoder func(state []byte) (Machine, error)
+
+// An Entry describes the log entry of a command. Term and Index together are
+// never reused, even after a forced recovery.
+type Entry struct {
+	Term  storage.Term
+	Index storage.Index
+	Next  storage.Offset // offset of the partition's next record
+	Stamp int64          // leader's clock in Unix ms; may step back
+}
+
+// A Server is a feature's active part on a partition's leader. It is created at
+// the first request of a term, or within seconds if the machine has state.
+type Server interface {
+	// Run does background work. ctx ends with the leadership.
+	Run(ctx context.Context)
+	// Handle answers a request, which it must not modify. It is called
+	// concurrently, possibly before Run. ctx also ends with the leadership.
+	Handle(ctx context.Context, request []byte) ([]byte, error)
+}
+
+// A Leader is one term of leadership of a partition. The entries of all earlier
+// terms have been applied. Its methods are safe for concurrent use.
+type Leader interface {
+	Partition() Partition
+	Term() storage.Term
+	// Propose commits a command in this term and returns the results of Apply.
+	// If the outcome is unknown, the command may still be applied later.
+	Propose(ctx context.Context, command []byte) (any, error)
+	// Barrier confirms the leadership with a quorum. A following View is
+	// linearizable.
+	Barrier(ctx context.Context) error
+	// View calls f with the committed state. f must not change it, keep it, block
+	// or call the Leader.
+	View(f func(Machine))
+	// Changed returns a channel that is closed after the next entry is applied.
+	Changed() <-chan struct{}
+	// Bounds returns the first offset served and the high watermark.
+	Bounds() (start, end storage.Offset, err error)
+	// Fetch returns about maxBytes of batches, from the one that contains from.
+	// The caller owns them.
+	Fetch(from storage.Offset, maxBytes int) ([]byte, error)
+}
+
+// A Partition identifies a partition of one incarnation of a topic.
+type Partition struct {
+	Incarnation storage.Incarnation
+	Index       uint32
+}
+
+// A Request is sent to a feature's Server.
+type Request struct {
+	To      Partition
+	Feature ID
+	Body    []byte
+	// Idempotent allows another attempt after an unknown outcome.
+	Idempotent bool
+	// Timeout bounds each remote attempt. If zero, it is Env.CallTimeout.
+	Timeout time.Duration
+}
+
+// A Mark is a position that can be stored outside its partition. A forced
+// recovery may reuse offsets, but only in a higher epoch. It stops every node, so
+// a partition's epoch is constant while a Host is open.
+type Mark struct {
+	Epoch  uint32
+	Offset storage.Offset // of the next record to read
+}
+
+// EpochOf returns the epoch of a term; see [raftlog.RecoveryTerm].
+func EpochOf(term storage.Term) uint32 { return uint32(term / raftlog.RecoveryTerm(0)) }
+
+// Env holds what a feature shares with its node.
+type Env struct {
+	Life        context.Context // ends when the node closes
+	Node        storage.NodeID
+	Meta        *metastore.Store
+	Clock       clock.Clock
+	Logger      *zap.Logger
+	Rand        func() uint64
+	CallTimeout time.Duration
+}
+
+// A Host connects features to a node's partitions. It is safe for concurrent use.
+type Host interface {
+	Env() Env
+	// Serve registers a feature's server. newServer must not block.
+	Serve(id ID, newServer func(Leader) Server)
+	// Go runs f in a goroutine that closing the node waits for. It returns false
+	// without running f if the node is closed.
+	Go(f func()) bool
+	// Call sends a request to the partition's leader. It retries errors with the
+	// outcome Retry until ctx ends, or for Env.CallTimeout if ctx has no deadline.
+	// A remote error keeps its text and outcome, and its type if that is *Refusal
+	// or belongs to package topic. A deleted topic gives topic.ErrTopicDeleted.
+	Call(ctx context.Context, r Request) ([]byte, error)
+	// Resume converts a mark to the partition's current epoch, lowering the offset
+	// so that it skips no record written since. The zero Mark yields the epoch.
+	Resume(ctx context.Context, p Partition, m Mark) (Mark, error)
+}
+
+// HostOf returns the Host of a *topic.Manager. Package topic sets it, which keeps
+// these types out of its API.
+var HostOf func(manager any) Host
+
+// A Refusal is a feature's own error. Its outcome is Refused.
+type Refusal struct {
+	Code uint8 // defined by the feature; not 0
+	Text string
+}
+
+func (e *Refusal) Error() string { return e.Text }
+
+// Is matches raftlog.ErrRefused and any Refusal with the same code.
+func (e *Refusal) Is(target error) bool {
+	other, ok := target.(*Refusal)
+	return target == raftlog.ErrRefused || ok && other.Code == e.Code
+}
