@@ -37,10 +37,11 @@ type Node struct {
 	store   *storage.Store
 	net     *network
 	genesis *membership.Genesis
-	metrics *metrics
 	disk    *diskWatch
 	events  *eventLoop
 	guard   *hostcall.Guard
+
+	unregisterMetrics func()
 
 	asked      atomic.Uint64 // questions to peers, to be taken in
 	leaderless leaderless
@@ -204,7 +205,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.net.transport.Start(identity, n.net); err != nil {
 		return fmt.Errorf("stele: start the network: %w", err)
 	}
-	if n.metrics, err = newMetrics(n); err != nil {
+	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
 		return errors.Join(err, n.net.transport.Close())
 	}
 	n.running.Go(n.keepFence)
@@ -215,7 +216,7 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	if state.Belongs() {
 		if err := n.assemble(ctx, state); err != nil {
-			n.metrics.unregister()
+			n.unregisterMetrics()
 			return errors.Join(err, n.net.transport.Close())
 		}
 		return nil
@@ -509,7 +510,7 @@ func (n *Node) endAll(endHost func(*parts) error) error {
 	n.end()
 	n.running.Wait()
 	n.noteChange()
-	n.metrics.unregister()
+	n.unregisterMetrics()
 	var errs []error
 	if p := n.net.parts.Load(); p != nil {
 		errs = append(errs, endHost(p))

@@ -186,9 +186,3 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (Adopted, error) {
 	}
 	return topic.Adopt(ctx, cfg)
 }
-
-// quarantineKinds are the kinds that have series of metrics; others count as other.
-var quarantineKinds = [...]QuarantineKind{
-	storage.ReasonOther, storage.ReasonDeleted, storage.ReasonUnknown, storage.ReasonMovedAway, storage.ReasonLonger,
-	storage.ReasonMisnamed, storage.ReasonUnmarked, storage.ReasonForeign, storage.ReasonDamaged, storage.ReasonAdopted, storage.ReasonRecovery,
-}

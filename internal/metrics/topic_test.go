@@ -1,15 +1,12 @@
-package stele
+package metrics
 
 import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/raftlog"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func TestMetadataLag(t *testing.T) {
 	require.EqualValues(t, 2, metadataLag(raftlog.Status{Commit: 7, Applied: 5}))

@@ -1,0 +1,46 @@
+package metrics
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+// Raft covers the raft groups and the journal.
+var Raft = Table[raftlog.Stats]{
+	Gauge("groups", "Raft groups that run on the node.", func(s raftlog.Stats) int64 { return int64(s.Groups) }),
+	Counter("history_errors_total", "Times this node or a follower of it halted with a rolled-back or conflicting history.", func(s raftlog.Stats) uint64 { return s.HistoryErrors }),
+	Gauge("groups_failed", "Raft groups that stopped on the node.", func(s raftlog.Stats) int64 { return int64(s.GroupsFailed) }),
+	Gauge("uncommitted_bytes", "Bytes of proposals that wait for a quorum.", func(s raftlog.Stats) int64 { return s.UncommittedBytes }),
+	Counter("journal_rounds_total", "Writes and syncs of the journal.", func(s raftlog.Stats) uint64 { return s.Rounds }),
+	Counter("journal_bytes_total", "Bytes of entries written to the journal.", func(s raftlog.Stats) uint64 { return s.RoundBytes }),
+	Counter("journal_rotations_total", "Generations of the journal that were begun.", func(s raftlog.Stats) uint64 { return s.Rotations }),
+	Counter("journal_stalls_total", "Rounds of the journal that took longer than the stall timeout.", func(s raftlog.Stats) uint64 { return s.Stalls }),
+	Counter("checkpoints_total", "Checkpoint tables that were written.", func(s raftlog.Stats) uint64 { return s.Checkpoints }),
+	Counter("proposals_total", "Proposals accepted by a leader's log.", func(s raftlog.Stats) uint64 { return s.Proposals }),
+	Counter("proposals_failed_total", "Proposals refused or of unknown outcome.", func(s raftlog.Stats) uint64 { return s.ProposalsFailed }),
+	Counter("proposals_overloaded_total", "Proposals refused because too many bytes wait.", func(s raftlog.Stats) uint64 { return s.Overloads }),
+	Counter("linearizable_reads_total", "Linearizable reads confirmed by a leader.", func(s raftlog.Stats) uint64 { return s.Reads }),
+	Counter("entries_applied_total", "Raft entries applied.", func(s raftlog.Stats) uint64 { return s.EntriesApplied }),
+	Counter("elections_won_total", "Times that a group of the node became the leader.", func(s raftlog.Stats) uint64 { return s.ElectionsWon }),
+	Counter("leadership_lost_total", "Times that a group of the node ceased to lead.", func(s raftlog.Stats) uint64 { return s.LeadershipLost }),
+	CounterVec("messages_total", "Raft messages by way.", func(s raftlog.Stats, emit Emit) {
+		emit(float64(s.MessagesSent), "sent")
+		emit(float64(s.MessagesReceived), "received")
+		emit(float64(s.MessagesStray), "stray")
+		emit(float64(s.MessagesDropped), "dropped")
+	}, "way"),
+	{name: "journal_sync_seconds", help: "Write and sync of a journal round.", collect: syncLatency},
+}
+
+func syncLatency(s raftlog.Stats, desc *prometheus.Desc, out chan<- prometheus.Metric) {
+	buckets := map[float64]uint64{}
+	var count uint64
+	for i, n := range s.SyncLatency.Counts {
+		count += n
+		if i < len(s.SyncLatency.Bounds) {
+			buckets[s.SyncLatency.Bounds[i].Seconds()] = count
+		}
+	}
+	out <- prometheus.MustNewConstHistogram(desc, count, s.SyncLatency.Sum.Seconds(), buckets)
+}
