@@ -158,7 +158,7 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // known to have failed before anybody is promoted
 			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // which raft counts in ticks
 		}),
-		OnEvent: n.events.onMembership(), Stuck: p.stuck,
+		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.stuck,
 		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.addr(node); return addr },
 		Out:  func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
 	}

@@ -372,7 +372,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		AttemptTimeout: min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
 		Logger:         n.log.Named("metastore"),
 		Newest:         metastore.NewestOf(n.cfg.MaxVersion), Behind: n.behind,
-		StateHashInterval: n.cfg.MetadataCheckInterval, OnStateSplit: n.events.onMetadataSplit(),
+		StateHashInterval: n.cfg.MetadataCheckInterval, OnStateSplit: queued(n.events, metadataSplit, n.cfg.Events.MetadataSplit),
 	}); err != nil {
 		return fail(err)
 	}
@@ -383,11 +383,11 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: topicStreams{n.net}, Clock: n.clock,
 		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace,
-		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: n.events.onMove(),
+		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
 		DeleteGrace: n.cfg.DeleteGrace, MaxPendingBytes: n.cfg.limits().Pending,
-		OnDamage: n.events.onDamage(), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
-		OnReclaimed: n.events.onReclaimed(), OnReclaimRefused: n.events.onReclaimRefused(),
-		OnQuarantined: n.events.onQuarantined(), OnRestored: n.events.onRestored(),
+		OnDamage: queued(n.events, damageChanged, n.cfg.Events.DamageChanged), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
+		OnReclaimed: queued(n.events, reclaimed, n.cfg.Events.Reclaimed), OnReclaimRefused: queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
+		OnQuarantined: queued(n.events, quarantined, n.cfg.Events.Quarantined), OnRestored: queued(n.events, restored, n.cfg.Events.Restored),
 		StartupSweepWait: n.cfg.StartupSweepWait, SweepInterval: n.cfg.SweepInterval,
 	}); err != nil {
 		return fail(err)
