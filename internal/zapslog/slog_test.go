@@ -1,8 +1,7 @@
-package stele_test
+package zapslog
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,9 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
-
-	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testcluster"
 )
 
 // object is one that marshals itself.
@@ -85,7 +81,7 @@ func TestSlogFields(t *testing.T) {
 	} {
 		for _, how := range []string{"with", "write"} {
 			var out bytes.Buffer
-			log := zap.New(stele.NewSlogCore(slog.NewTextHandler(&out, &slog.HandlerOptions{ReplaceAttr: fieldsOnly})))
+			log := zap.New(NewCore(slog.NewTextHandler(&out, &slog.HandlerOptions{ReplaceAttr: fieldsOnly})))
 			if how == "with" {
 				log.With(f.field).Info("hello")
 			} else {
@@ -134,7 +130,7 @@ func TestSlogIsWhatZapSays(t *testing.T) {
 	}
 	var want, got bytes.Buffer
 	use(zap.New(zapcore.NewCore(zapcore.NewJSONEncoder(config), zapcore.AddSync(&want), zapcore.InfoLevel)))
-	use(zap.New(stele.NewSlogCore(slog.NewJSONHandler(&got, &slog.HandlerOptions{ReplaceAttr: noTime}))))
+	use(zap.New(NewCore(slog.NewJSONHandler(&got, &slog.HandlerOptions{ReplaceAttr: noTime}))))
 	wantLines, gotLines := strings.Split(strings.TrimSpace(want.String()), "\n"), strings.Split(strings.TrimSpace(got.String()), "\n")
 	require.Len(t, gotLines, len(wantLines))
 	for i := range wantLines {
@@ -146,7 +142,7 @@ func TestSlogIsWhatZapSays(t *testing.T) {
 func TestSlogLevels(t *testing.T) {
 	var level slog.LevelVar
 	var out bytes.Buffer
-	core := stele.NewSlogCore(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: &level}))
+	core := NewCore(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: &level}))
 	for zapLevel, want := range map[zapcore.Level]slog.Level{
 		zap.DebugLevel: slog.LevelDebug, zap.InfoLevel: slog.LevelInfo, zap.WarnLevel: slog.LevelWarn, zap.ErrorLevel: slog.LevelError,
 		zap.DPanicLevel: slog.LevelError + 4, zap.PanicLevel: slog.LevelError + 8, zap.FatalLevel: slog.LevelError + 12,
@@ -163,7 +159,7 @@ func TestSlogLevels(t *testing.T) {
 
 func TestSlogSource(t *testing.T) {
 	var out bytes.Buffer
-	log := zap.New(stele.NewSlogCore(slog.NewJSONHandler(&out, &slog.HandlerOptions{AddSource: true})), zap.AddCaller(), zap.AddStacktrace(zap.ErrorLevel))
+	log := zap.New(NewCore(slog.NewJSONHandler(&out, &slog.HandlerOptions{AddSource: true})), zap.AddCaller(), zap.AddStacktrace(zap.ErrorLevel))
 	_, _, line, _ := runtime.Caller(0)
 	log.Error("here")
 	var entry struct {
@@ -195,27 +191,11 @@ func (s times) String() string { *s.n++; return fmt.Sprint(*s.n) }
 
 func TestSlogWithIsDoneOnce(t *testing.T) {
 	var given, texts int
-	log := zap.New(stele.NewSlogCore(counting{slog.NewTextHandler(&bytes.Buffer{}, nil), &given}))
+	log := zap.New(NewCore(counting{slog.NewTextHandler(&bytes.Buffer{}, nil), &given}))
 	log = log.With(zap.Stringer("a", times{&texts}), zap.Namespace("n"), zap.Stringer("b", times{&texts}))
 	for range 3 {
 		log.Info("x")
 	}
 	require.Equal(t, 1, given)
 	require.Equal(t, 2, texts)
-}
-
-func TestANodeLogsToSlog(t *testing.T) {
-	var out bytes.Buffer
-	config := func(cfg *stele.Config) {
-		cfg.LogHandler = slog.NewJSONHandler(&out, &slog.HandlerOptions{AddSource: true})
-	}
-	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: config}, func(c *testcluster.Cluster) {
-		c.StartAll()
-		cfg := c.Config(0)
-		cfg.Logger = zap.NewNop()
-		_, err := stele.Open(context.Background(), cfg)
-		require.ErrorContains(c.T, err, "Config.LogHandler = \"*slog.JSONHandler\": want nil beside Logger")
-	})
-	require.Contains(t, out.String(), `"msg":"founded the cluster","node":"node-1","logger":"membership"`)
-	require.Contains(t, out.String(), `genesis.go`)
 }
