@@ -151,7 +151,7 @@ func (n *Node) ListTopics(ctx context.Context) ([]Topic, error) {
 // none. It is empty until the node has got the metadata. What it points to must not be
 // changed.
 func (n *Node) Topics() []Topic {
-	p := n.net.parts.Load()
+	p := n.parts.Load()
 	if p == nil {
 		return nil
 	}

@@ -312,7 +312,7 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 // Decommissions returns where each decommission that is under way stands, as this
 // node knows it, by node id.
 func (n *Node) Decommissions() []Progress {
-	p := n.net.parts.Load()
+	p := n.parts.Load()
 	if p == nil {
 		return nil
 	}

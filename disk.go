@@ -77,7 +77,7 @@ func (n *Node) diskStatus() (s DiskStatus) {
 	if err := n.disk.err.Load(); err != nil {
 		s.Err = *err
 	}
-	if p := n.net.parts.Load(); p != nil {
+	if p := n.parts.Load(); p != nil {
 		s.Stalled = p.host.Stalled()
 	}
 	return s
@@ -91,7 +91,7 @@ func (n *Node) watchDisk(ctx context.Context) {
 		space, err := n.store.Space()
 		n.noteSpace(space, err)
 		s := n.diskStatus()
-		if p := n.net.parts.Load(); p != nil && (s.Full || wasFull) {
+		if p := n.parts.Load(); p != nil && (s.Full || wasFull) {
 			wasFull = s.Full
 			p.host.SetDiskFull(fullError(s))
 		}

@@ -195,7 +195,7 @@ func (l *eventLoop) run() {
 	defer timer.Stop()
 	for l.node.life.Err() == nil {
 		readiness, on := l.node.readiness()
-		parts := l.node.net.parts.Load()
+		parts := l.node.parts.Load()
 		var topics <-chan struct{}
 		var changes uint64
 		if parts != nil {

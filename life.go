@@ -69,12 +69,12 @@ func (n *Node) joiner(p *parts) *membership.Joiner {
 	cfg := membership.JoinerConfig{
 		Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion),
 		Observer: n.cfg.Observer, SegmentBytes: n.cfg.SegmentBytes, Peers: n.cfg.joinPeers(), Caller: joinCaller{n}, CheckAddr: n.cfg.checkAddr,
-		Reached: n.net.reach, Every: n.membershipInterval(), Clock: n.clock, Logger: n.log.Named("membership"),
+		Reached: n.net.Reach, Every: n.membershipInterval(), Clock: n.clock, Logger: n.log.Named("membership"),
 	}
 	if p != nil {
 		cfg.Leader = p.meta.Leader
 		cfg.Out = func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.addressesChanged(p) }
-		cfg.Known = n.net.roster.Load().addrs
+		cfg.Known = n.net.Addrs
 	}
 	return membership.NewJoiner(cfg)
 }
@@ -159,7 +159,7 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // which raft counts in ticks
 		}),
 		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.stuck,
-		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.addr(node); return addr },
+		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
 		Out:  func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
 	}
 }
@@ -237,8 +237,8 @@ func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 	for {
 		_, changed := meta.Watch()
 		if members := meta.Members(); len(members) > 0 {
-			n.net.roster.Load().agreed(members)
-			n.findWay(meta.Recoveries())
+			n.net.SetMembers(members)
+			n.net.FindWay(meta.Recoveries(), n.identity)
 		}
 		p.door.follow(meta, p.topics, self)
 		select {

@@ -56,7 +56,7 @@ type Cluster struct {
 // a local snapshot, empty until the node is part of a cluster and has got the
 // metadata. The addresses are those that this node uses.
 func (n *Node) Members() []Member {
-	p := n.net.parts.Load()
+	p := n.parts.Load()
 	if p == nil {
 		return nil
 	}
@@ -68,7 +68,7 @@ func (n *Node) members(p *parts) []Member {
 	members := make([]Member, len(known))
 	conf := p.meta.GroupStatus().Conf
 	for i, m := range known {
-		if addr, ok := n.net.addr(m.Node); ok {
+		if addr, ok := n.net.Addr(m.Node); ok {
 			m.Addr = addr
 		}
 		members[i] = Member{Member: m, Seat: membership.SeatOf(conf, m.Replica)}

@@ -15,7 +15,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 	}
 	return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name,
 		metrics.Node.From(n.nodeStats),
-		metrics.Transport.From(func() (transport.Stats, bool) { return n.net.transport.Stats(), true }),
+		metrics.Transport.From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
 		onceJoined(n, metrics.Raft, func(p *parts) raftlog.Stats { return p.host.Stats() }),
 		onceJoined(n, metrics.Topics, func(p *parts) topic.Stats { return p.topics.Stats() }),
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),
@@ -30,7 +30,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 // onceJoined binds a table that is omitted until the node is part of a cluster.
 func onceJoined[S any](n *Node, t metrics.Table[S], snapshot func(*parts) S) metrics.Source {
 	return t.From(func() (s S, ok bool) {
-		if p := n.net.parts.Load(); p != nil {
+		if p := n.parts.Load(); p != nil {
 			return snapshot(p), true
 		}
 		return s, false
@@ -42,9 +42,9 @@ func (n *Node) nodeStats() (metrics.NodeStats, bool) {
 	for e, name := range eventNames {
 		events[name] = n.events.told[e].Load()
 	}
-	older, rivals := n.net.fence.peers.Load(), n.net.fence.rivals.Load()
+	older, rivals := n.net.Rejected()
 	return metrics.NodeStats{
-		Ready: ready, JoinAttempts: n.asked.Load(), Fenced: n.net.fence.now() != nil, FencedPeers: older, RivalPeers: rivals,
+		Ready: ready, JoinAttempts: n.asked.Load(), Fenced: n.net.Fenced() != nil, FencedPeers: older, RivalPeers: rivals,
 		DiskFree: disk.Free, DiskBallast: disk.Ballast, DiskFull: disk.Full, DiskStalled: disk.Stalled > 0,
 		Events: events, EventsSuperseded: n.events.superseded.Load(), EventsPanicked: n.events.panics.Load(), EventRunning: n.events.busy(),
 	}, true

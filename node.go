@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/peers"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -35,7 +36,9 @@ type Node struct {
 	clock   clock.Clock
 	log     *zap.Logger
 	store   *storage.Store
-	net     *network
+	net     *peers.Network
+	parts   atomic.Pointer[parts] // nil until the node is part of a cluster
+	process uint64                // random
 	genesis *membership.Genesis
 	disk    *diskWatch
 	events  *eventLoop
@@ -121,14 +124,14 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err != nil {
 		return nil, refusedUnless(err)
 	}
-	n := &Node{cfg: cfg, guard: guard, single: single, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, net: &network{fence: newFence(cfg.Logger)}, closed: make(chan struct{})}
+	n := &Node{cfg: cfg, guard: guard, single: single, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, closed: make(chan struct{})}
 	if c := invariant.From(ctx).Clock; c != nil {
 		n.clock = c
 	}
 	n.life, n.end = context.WithCancel(context.WithoutCancel(ctx))
 	n.mu.changed = make(chan struct{})
 	n.events = newEventLoop(n)
-	n.net.fence.seen = n.events.peerFenced
+	n.net = n.newNetwork()
 	if err := n.start(ctx); err != nil {
 		n.end()
 		n.running.Wait()
@@ -177,8 +180,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("stele: the genesis in %s: %w", n.cfg.Dir, err)
 	}
-	n.net.cluster, n.net.nonce, n.net.initial, n.net.checkAddr = n.cfg.Cluster, id.Nonce, n.cfg.InitialMembers, n.cfg.checkAddr
-	if n.net.transport, err = n.cfg.transport(n.net.nameAt); err != nil {
+	if n.net.Transport, err = n.cfg.transport(n.net.NameAt); err != nil {
 		return err
 	}
 	var caller membership.Caller = n.net
@@ -192,32 +194,32 @@ func (n *Node) start(ctx context.Context) error {
 	})
 	if n.single && !state.Belongs() {
 		if _, err := n.genesis.Run(ctx); err != nil {
-			return errors.Join(err, n.net.transport.Close())
+			return errors.Join(err, n.net.Transport.Close())
 		}
 		state = n.genesis.State()
 	}
-	n.net.genesis = n.genesis
-	n.net.process = newProcess()
-	identity := transport.Identity{Cluster: n.cfg.Cluster, Name: n.cfg.Name, Process: n.net.process}
+	n.net.Genesis = n.genesis
+	n.process = newProcess()
+	identity := transport.Identity{Cluster: n.cfg.Cluster, Name: n.cfg.Name, Process: n.process}
 	if state.Belongs() {
-		identity = n.identity(wayOf(state))
+		identity = n.identity(peers.WayOf(state))
 	}
-	if err := n.net.transport.Start(identity, n.net); err != nil {
+	if err := n.net.Transport.Start(identity, n.net); err != nil {
 		return fmt.Errorf("stele: start the network: %w", err)
 	}
 	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
-		return errors.Join(err, n.net.transport.Close())
+		return errors.Join(err, n.net.Transport.Close())
 	}
 	n.running.Go(n.keepFence)
 	if id.Fenced > id.Epoch {
-		n.net.fence.trip(&EpochFencedError{Epoch: id.Epoch, Current: id.Fenced})
-		n.fail(n.net.fence.now())
+		n.net.Fence(peers.Fencing{Epoch: id.Epoch, Current: id.Fenced}, "")
+		n.fail(n.net.Fenced())
 		return nil
 	}
 	if state.Belongs() {
 		if err := n.assemble(ctx, state); err != nil {
 			n.unregisterMetrics()
-			return errors.Join(err, n.net.transport.Close())
+			return errors.Join(err, n.net.Transport.Close())
 		}
 		return nil
 	}
@@ -239,7 +241,7 @@ func (n *Node) identity(way uint64) transport.Identity {
 	id := n.store.Identity()
 	return transport.Identity{
 		Cluster: n.cfg.Cluster, Name: n.cfg.Name, ClusterID: id.ClusterID,
-		Node: uint64(id.Node), Epoch: wireEpoch(id.Epoch, way), Process: n.net.process,
+		Node: uint64(id.Node), Epoch: peers.WireEpoch(id.Epoch, way), Process: n.process,
 	}
 }
 
@@ -256,7 +258,7 @@ func (n *Node) form() {
 		err = cmp.Or(settings{other.Want}.fit(&n.cfg, "which the cluster has"), err)
 	}
 	if err == nil {
-		n.net.transport.SetIdentity(n.identity(wayOf(state)))
+		n.net.Transport.SetIdentity(n.identity(peers.WayOf(state)))
 		err = n.assemble(n.life, state)
 	}
 	n.fail(err)
@@ -311,12 +313,6 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	id := n.store.Identity()
 	place, _ := state.Place(n.cfg.Name, id.Nonce)
 	genesis := genesisOf(state, n.cfg.Name, id.Nonce)
-	founded := map[raftlog.NodeID]string{}
-	if f := state.Adopted; f != nil {
-		for i, m := range f.Members {
-			founded[raftlog.NodeID(i+1)] = m.Addr
-		}
-	}
 	metaDir := n.cfg.FS.PathJoin(n.store.Dir(), metaName)
 	if err := n.store.FS().MkdirAll(metaDir, 0o755); err != nil {
 		return fmt.Errorf("stele: make %s: %w", metaDir, err)
@@ -329,14 +325,11 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		return fmt.Errorf("stele: settings in %s: %w", metaDir, err)
 	}
 	place.SegmentBytes = kept.segmentBytes
-	roster := newRoster(place.ClusterID, place.Epoch, &n.cfg, founded)
-	roster.agreed(genesis.Members)
+	members := [][]metastore.Member{genesis.Members}
 	if r := state.Recovered; r != nil { // its own metadata may be empty, or old
-		roster.agreed(membersOf(r))
+		members = append(members, membersOf(r))
 	}
-	roster.way.Store(wayOf(state))
-	roster.came = state.Recovered
-	n.net.roster.Store(roster)
+	n.net.Join(place, state, members)
 
 	p := &parts{}
 	fail := func(err error) error {
@@ -357,7 +350,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	groups.StepHook = stepHooks(groups.StepHook, elections.Observe)
 	groups.Clock = n.clock
 	groups.Removed = func(g raftlog.GroupID, r raftlog.ReplicaID) bool {
-		open := n.net.parts.Load()
+		open := n.parts.Load()
 		return open != nil && open.meta.ReplicaDead(g, r)
 	}
 	groups.OnDisk = n.noteChange
@@ -366,7 +359,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	if p.meta, err = metastore.Open(ctx, metastore.Config{
 		Host: p.host, FS: n.store.FS(), Dir: n.cfg.FS.PathJoin(metaDir, "db"),
-		Node: id.Node, Replica: place.Replica, Genesis: genesis, Caller: n.net, Streamer: metaStreams{n.net}, Clock: n.clock,
+		Node: id.Node, Replica: place.Replica, Genesis: genesis, Caller: n.net, Streamer: peers.MetaStreams{Net: n.net}, Clock: n.clock,
 		ContactTimeout: n.cfg.ContactTimeout, ProposeTimeout: n.cfg.CallTimeout,
 		BarrierTimeout: min(max(5*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), time.Minute),
 		AttemptTimeout: min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
@@ -381,7 +374,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	n.store.RetryShortages(n.life.Done()) // not earlier: Open reports a shortage instead of waiting
 	if p.topics, err = topic.Open(topic.Config{
-		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: topicStreams{n.net}, Clock: n.clock,
+		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
 		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace,
 		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
 		DeleteGrace: n.cfg.DeleteGrace, MaxPendingBytes: n.cfg.limits().Pending,
@@ -397,7 +390,8 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	p.orders = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
 	n.events.know(p.meta.Topics(), n.members(p))
-	n.net.parts.Store(p)
+	n.parts.Store(p)
+	n.net.Attach(peers.Parts{Host: p.host, Meta: p.meta, Topics: p.topics, Steward: p.steward})
 	n.running.Go(func() { elections.Run(n.life, p.meta) })
 	n.live(p, place, state.Joined != nil || state.Recovered != nil)
 	n.log.Info("the node is part of its cluster", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
@@ -423,7 +417,7 @@ func (n *Node) ready() (*parts, error) {
 	n.mu.Lock()
 	closed, failed := n.mu.closed, n.mu.failed
 	n.mu.Unlock()
-	switch p := n.net.parts.Load(); {
+	switch p := n.parts.Load(); {
 	case closed:
 		return nil, raftlog.Retry(ErrClosed)
 	case failed != nil:
@@ -468,7 +462,7 @@ func (n *Node) Close(ctx context.Context) error {
 // idempotent; beside a Close that is under way it cuts that short.
 func (n *Node) Abort() {
 	abort := func(p *parts) error { p.host.Abort(); return nil }
-	if p := n.net.parts.Load(); p != nil && n.isClosed() {
+	if p := n.parts.Load(); p != nil && n.isClosed() {
 		_ = abort(p) // a Close that is under way need not hand over any more
 	}
 	n.shut(abort)
@@ -480,7 +474,7 @@ func (n *Node) Abort() {
 // callbacks that still run. An Events function waits for neither, because a
 // callback that also closes the node waits for it.
 func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
-	if p := n.net.parts.Load(); p != nil && !n.events.inside() {
+	if p := n.parts.Load(); p != nil && !n.events.inside() {
 		err = p.topics.Shutdown(ctx)
 	}
 	return errors.Join(err, n.events.wait(ctx))
@@ -512,12 +506,12 @@ func (n *Node) endAll(endHost func(*parts) error) error {
 	n.noteChange()
 	n.unregisterMetrics()
 	var errs []error
-	if p := n.net.parts.Load(); p != nil {
+	if p := n.parts.Load(); p != nil {
 		errs = append(errs, endHost(p))
 		_ = p.topics.Shutdown(n.life) // life has ended: callbacks are left to awaitCallbacks
-		errs = append(errs, n.net.transport.Close(), p.meta.Close())
+		errs = append(errs, n.net.Transport.Close(), p.meta.Close())
 	} else {
-		errs = append(errs, n.net.transport.Close())
+		errs = append(errs, n.net.Transport.Close())
 	}
 	return errors.Join(append(errs, n.store.Close())...)
 }
@@ -527,4 +521,4 @@ func (n *Node) Name() string { return n.cfg.Name }
 
 // Addr is the address at which peers reach the node. It is "local" for a single
 // node that was given no address.
-func (n *Node) Addr() string { return n.net.transport.Addr() }
+func (n *Node) Addr() string { return n.net.Transport.Addr() }

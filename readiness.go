@@ -80,7 +80,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	closed, failed := n.mu.closed, n.mu.failed
 	on.own = n.mu.changed
 	n.mu.Unlock()
-	p := n.net.parts.Load()
+	p := n.parts.Load()
 	var removed *RemovedError
 	var fenced *EpochFencedError
 	switch {
@@ -172,7 +172,7 @@ func (n *Node) waiting() string {
 		text += ": " + j.Waiting().Error()
 	}
 	for _, p := range n.cfg.InitialMembers {
-		if err := n.net.asked.failure(p.Addr); err != nil {
+		if err := n.net.GenesisError(p.Addr); err != nil {
 			text += fmt.Sprintf("; %s was last asked in vain: %v", p.Name, err)
 		}
 	}
@@ -355,7 +355,7 @@ func (n *Node) failure() error {
 	n.mu.Lock()
 	err := n.mu.failed
 	n.mu.Unlock()
-	if p := n.net.parts.Load(); err == nil && p != nil {
+	if p := n.parts.Load(); err == nil && p != nil {
 		err = p.failure()
 	}
 	if err == nil || errors.Is(err, ErrRefused) {

@@ -48,7 +48,7 @@ type Status struct {
 func (n *Node) Status() Status {
 	id := n.store.Identity()
 	s := Status{Name: n.cfg.Name, Addr: n.Addr(), Node: id.Node, ClusterID: id.ClusterID, Readiness: n.Readiness(), Disk: n.diskStatus()}
-	if p := n.net.parts.Load(); p != nil {
+	if p := n.parts.Load(); p != nil {
 		s.MetadataLeader, _ = p.meta.Leader()
 		s.Metadata, s.MetadataDamage = p.meta.GroupStatus(), p.topics.MetadataDamage()
 		s.Partitions = p.topics.Status()

@@ -12,7 +12,7 @@ func init() {
 	testhook.Of = func(node any) testhook.Components {
 		n := node.(*Node)
 		c := testhook.Components{Joiner: n.entering.Load()}
-		if p := n.net.parts.Load(); p != nil {
+		if p := n.parts.Load(); p != nil {
 			c.Meta, c.Topics = p.meta, p.topics
 		}
 		return c

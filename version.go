@@ -20,7 +20,7 @@ const versionOfMembers = 2
 // behind names the members that hold the cluster's version back: as this node sees
 // them if it leads the metadata, else as the leader told it last.
 func (n *Node) behind() []string {
-	if p := n.net.parts.Load(); p != nil {
+	if p := n.parts.Load(); p != nil {
 		if names, ok := p.steward.Behind(); ok {
 			return names
 		}

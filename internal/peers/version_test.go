@@ -1,4 +1,4 @@
-package stele
+package peers
 
 import (
 	"context"
@@ -24,6 +24,10 @@ func allCalls() map[string]uint64 {
 	maps.Copy(all, metastore.Calls())
 	maps.Copy(all, topic.Calls())
 	return all
+}
+
+func newNetwork() *Network {
+	return New(Config{ErrNotReady: errors.New("not ready"), FencedEpoch: func(error) (uint64, bool) { return 0, false }})
 }
 
 // olderNode answers what a node of version 1 knows, and the rest with refusal.
@@ -52,15 +56,16 @@ func (o *olderNode) HandleCall(_ context.Context, _ transport.Peer, method strin
 // Property: J15 (red: no second attempt; a plain refusal ended the attempt)
 func TestEveryCallOfAnOlderNode(t *testing.T) {
 	for _, refusal := range []error{
-		codedError{raftlog.Refused(errors.New("membership: malformed: version 2, this build knows 1"))}, // version 1 itself
-		codedError{&metastore.UnsupportedError{Call: "any"}},
+		newNetwork().coded(raftlog.Refused(errors.New("membership: malformed: version 2, this build knows 1"))), // version 1 itself
+		newNetwork().coded(&metastore.UnsupportedError{Call: "any"}),
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			net := transport.NewNetwork(1, clock.System())
 			old := &olderNode{refusal: refusal}
-			n := &network{transport: net.Transport("new:1")}
+			n := newNetwork()
+			n.Transport = net.Transport("new:1")
 			there := net.Transport("old:1")
-			for tr, h := range map[transport.Transport]transport.Handler{n.transport: &olderNode{}, there: old} {
+			for tr, h := range map[transport.Transport]transport.Handler{n.Transport: &olderNode{}, there: old} {
 				require.NoError(t, tr.Start(transport.Identity{Cluster: "test", Name: "a", Process: 1}, h))
 				defer tr.Close()
 			}
@@ -77,7 +82,7 @@ func TestEveryCallOfAnOlderNode(t *testing.T) {
 					require.Equal(t, attempts, old.asked, method)
 					continue
 				}
-				require.ErrorIs(t, err, ErrRefused, method)
+				require.ErrorIs(t, err, raftlog.ErrRefused, method)
 				var unsupported *metastore.UnsupportedError
 				require.Equal(t, refusal.(codedError).ErrorCode() == codeUnsupported, errors.As(err, &unsupported), "%s: %v", method, err)
 			}
@@ -109,15 +114,15 @@ func TestPartsKnowTheirCalls(t *testing.T) {
 		var e *metastore.UnsupportedError
 		return errors.As(err, &e)
 	}
-	n := &network{}
-	n.genesis = membership.NewGenesis(membership.GenesisConfig{Random: func([]byte) {}})
+	n := newNetwork()
+	n.Genesis = membership.NewGenesis(membership.GenesisConfig{Random: func([]byte) {}})
 	for _, method := range []string{"", "genesi", "consumer.join"} {
 		_, err := n.route(t.Context(), transport.Peer{}, method, nil)
-		require.True(t, unsupported(err) || errors.Is(err, ErrNotReady), "%q: %v", method, err)
+		require.True(t, unsupported(err) || errors.Is(err, n.cfg.ErrNotReady), "%q: %v", method, err)
 	}
 	_, err := n.route(t.Context(), transport.Peer{}, membership.Method, []byte{9, 1})
 	require.True(t, unsupported(err), "%v", err)
-	require.Equal(t, codeUnsupported, codedError{err}.ErrorCode())
+	require.Equal(t, codeUnsupported, n.coded(err).ErrorCode())
 	_, err = n.route(t.Context(), transport.Peer{}, membership.Method, []byte{1, 1})
 	require.False(t, unsupported(err), "of a form that it knows: %v", err)
 }

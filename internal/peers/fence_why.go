@@ -1,4 +1,4 @@
-package stele
+package peers
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -32,7 +33,7 @@ const (
 )
 
 // standing is what this node knows of one of an older epoch, and the plan.
-func (n *network) standing(from transport.Peer) (said byte, plan [16]byte) {
+func (n *Network) standing(from transport.Peer) (said byte, plan [16]byte) {
 	r := n.roster.Load()
 	epoch, _ := epochOf(from)
 	switch {
@@ -53,13 +54,13 @@ func (n *network) standing(from transport.Peer) (said byte, plan [16]byte) {
 	if p == nil {
 		return standsUnknown, plan
 	}
-	for _, past := range p.meta.Recoveries() {
+	for _, past := range p.Meta.Recoveries() {
 		if past.Epoch != r.epoch {
 			continue
 		}
 		// Who was a member then and was not left behind came along.
-		behind := slices.Contains(past.LeftBehind, NodeID(from.Node))
-		if !behind && slices.ContainsFunc(p.meta.Members(), func(m metastore.Member) bool { return uint64(m.Node) == from.Node }) {
+		behind := slices.Contains(past.LeftBehind, raftlog.NodeID(from.Node))
+		if !behind && slices.ContainsFunc(p.Meta.Members(), func(m metastore.Member) bool { return uint64(m.Node) == from.Node }) {
 			return standsIncluded, past.Plan
 		}
 		return standsLeft, plan
@@ -67,7 +68,7 @@ func (n *network) standing(from transport.Peer) (said byte, plan [16]byte) {
 	return standsUnknown, plan
 }
 
-func (n *network) answerWhy(from transport.Peer) ([]byte, error) {
+func (n *Network) answerWhy(from transport.Peer) ([]byte, error) {
 	var epoch uint64
 	said, plan := n.standing(from)
 	if said != standsUnknown {
@@ -77,13 +78,13 @@ func (n *network) answerWhy(from transport.Peer) ([]byte, error) {
 	return append(append(binary.BigEndian.AppendUint64(nil, epoch), said), plan[:]...), nil
 }
 
-// askWhy asks why this node is fenced, and returns what it is to say: err, or that
+// askWhy asks why this node is fenced, and returns what it is to say: f, or that
 // it is in the plan. The first that knows counts. A node that does not answer, or is
 // of a release without the call, does not know.
-func (n *Node) askWhy(err *EpochFencedError) *EpochFencedError {
-	r := n.net.roster.Load()
+func (n *Network) askWhy(ctx context.Context, f *fenced) Fencing {
+	r := n.roster.Load()
 	if r == nil {
-		return err
+		return f.Fencing
 	}
 	addrs := map[string]string{} // and names
 	for _, peer := range *r.peers.Load() {
@@ -91,26 +92,26 @@ func (n *Node) askWhy(err *EpochFencedError) *EpochFencedError {
 			addrs[peer.Addr] = peer.Name
 		}
 	}
-	if err.at != "" {
-		addrs[err.at] = err.By
+	if f.at != "" {
+		addrs[f.at] = f.By
 	}
-	ctx, cancel := context.WithCancel(n.life)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
 	var mu sync.Mutex
-	found := err
+	found := f.Fencing
 	var asking sync.WaitGroup
 	for addr, name := range addrs {
 		asking.Go(func() {
-			answer, failed := n.net.transport.Call(ctx, addr, whyMethod, nil)
+			answer, failed := n.Transport.Call(ctx, addr, whyMethod, nil)
 			if failed != nil || len(answer) != 8+1+16 || answer[8] == standsUnknown {
 				return
 			}
 			epoch := binary.BigEndian.Uint64(answer)
 			mu.Lock()
 			defer mu.Unlock()
-			if answer[8] == standsIncluded && epoch == err.Current && found == err {
-				found = &EpochFencedError{Epoch: err.Epoch, Current: epoch, By: name, Plan: [16]byte(answer[9:])}
+			if answer[8] == standsIncluded && epoch == f.Current && found == f.Fencing {
+				found = Fencing{Epoch: f.Epoch, Current: epoch, By: name, Plan: [16]byte(answer[9:])}
 			}
 			cancel()
 		})

@@ -1,4 +1,4 @@
-package stele
+package peers
 
 import (
 	"maps"
@@ -53,14 +53,27 @@ const maxUnknown = 8
 // the metadata had for it then.
 type heardAddr struct{ addr, over string }
 
-func newRoster(cluster raftlog.ClusterID, epoch uint64, cfg *Config, genesis map[raftlog.NodeID]string) *roster {
-	r := &roster{cluster: cluster, epoch: epoch, cfg: cfg, genesis: genesis}
+// Join records the node's place in its cluster. history holds the member lists known
+// without the metadata, oldest first, and must not be empty.
+func (n *Network) Join(place membership.Joined, state membership.State, history [][]metastore.Member) {
+	r := &roster{cluster: place.ClusterID, epoch: place.Epoch, came: state.Recovered, cfg: &n.cfg, genesis: map[raftlog.NodeID]string{}}
+	if f := state.Adopted; f != nil {
+		for i, m := range f.Members {
+			r.genesis[raftlog.NodeID(i+1)] = m.Addr
+		}
+	}
 	r.mu.first = map[raftlog.NodeID]string{}
 	r.mu.told = map[raftlog.NodeID]Peer{}
 	r.mu.heard = map[raftlog.NodeID]heardAddr{}
-	r.peers.Store(&map[raftlog.NodeID]Peer{})
-	return r
+	for _, members := range history {
+		r.agreed(members)
+	}
+	r.way.Store(WayOf(state))
+	n.roster.Store(r)
 }
+
+// SetMembers records the members in the metadata. Join must have been called.
+func (n *Network) SetMembers(members []metastore.Member) { n.roster.Load().agreed(members) }
 
 // peer returns a member, if it is known.
 func (r *roster) peer(node raftlog.NodeID) (Peer, bool) {
@@ -142,8 +155,10 @@ func (r *roster) unknownAt(addr string) {
 	r.mu.unknown = now[:min(len(now), maxUnknown)]
 }
 
-// addrs are where members are, or may be: who is out of touch asks there.
-func (r *roster) addrs() (all []string) {
+// Addrs are where members are, or may be: who is out of touch asks there.
+// Join must have been called.
+func (n *Network) Addrs() (all []string) {
+	r := n.roster.Load()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, m := range r.mu.members {
@@ -166,10 +181,10 @@ func (r *roster) addrLocked(m metastore.Member) string {
 		return h.addr
 	}
 	founded, ok := r.genesis[m.Node]
-	configured, listed := r.cfg.addrOf(m.Name)
+	i := slices.IndexFunc(r.cfg.Initial, func(p Peer) bool { return p.Name == m.Name })
 	moved := m.Addr != r.mu.first[m.Node]
-	if !ok || !listed || moved || configured == founded {
+	if !ok || i < 0 || moved || r.cfg.Initial[i].Addr == founded {
 		return m.Addr
 	}
-	return configured
+	return r.cfg.Initial[i].Addr
 }

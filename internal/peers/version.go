@@ -1,4 +1,4 @@
-package stele
+package peers
 
 import (
 	"context"
@@ -61,25 +61,25 @@ func forms(announced func() uint64, method string, req []byte) (first, then []by
 
 // callInForm makes a call in a form that the node at the address knows, if there
 // is one.
-func (n *network) callInForm(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
+func (n *Network) callInForm(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
 	first, then := forms(func() uint64 { return n.announced(addr) }, method, req) // before the transport owns req
-	answer, err := n.transport.Call(ctx, addr, method, first)
+	answer, err := n.Transport.Call(ctx, addr, method, first)
 	var remote *transport.RemoteError
 	if then != nil && errors.As(err, &remote) && (remote.Code == codeUnsupported || remote.Code == raftlog.OutcomeRefused.String()) {
-		return n.transport.Call(ctx, addr, method, then)
+		return n.Transport.Call(ctx, addr, method, then)
 	}
 	return answer, err
 }
 
 // announced is the version that the member at an address said it can be part of;
 // 0: it said nothing, or is not known.
-func (n *network) announced(addr string) uint64 {
+func (n *Network) announced(addr string) uint64 {
 	p := n.parts.Load()
 	if p == nil {
 		return 0
 	}
-	for _, m := range p.meta.Members() {
-		if at, ok := n.addr(m.Node); ok && at == addr && m.Liveness.Newest > 0 {
+	for _, m := range p.Meta.Members() {
+		if at, ok := n.Addr(m.Node); ok && at == addr && m.Liveness.Newest > 0 {
 			return metastore.VersionOf(m.Liveness.Newest)
 		}
 	}

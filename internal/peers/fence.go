@@ -1,0 +1,268 @@
+package peers
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/transport"
+)
+
+// Fencing has the fields of stele.EpochFencedError.
+type Fencing struct {
+	Epoch, Current uint64
+	By             string
+	Plan           [16]byte
+}
+
+// FencedPeer has the fields of stele.FencedPeer.
+type FencedPeer struct {
+	Name, Addr string
+	Node       raftlog.NodeID
+	Epoch      uint64
+	Included   bool
+}
+
+// fenced records why this node is fenced.
+type fenced struct {
+	Fencing
+	at  string // address of By, if known
+	err error
+}
+
+// fence keeps nodes of different recovery epochs apart. Whoever says anything is
+// compared before anything else is done with it: one of an older epoch gets
+// nothing but to be told so, and one of a newer epoch fences this node.
+type fence struct {
+	fenced  atomic.Pointer[fenced] // this node; for good
+	tripped chan struct{}          // closed when it is
+	tell    chan string            // addresses of nodes of an older epoch
+	log     *zap.Logger
+	seen    func(FencedPeer) // told of each node of an older epoch, when it is logged
+	peers   atomic.Uint64    // how often that was
+
+	rivals atomic.Uint64 // how often a node of another recovery to the same epoch was logged
+
+	mu     sync.Mutex
+	logged map[spoke]time.Time // when it was said last that a node is kept out
+}
+
+// spoke is a node that is kept out, and why: a node that is behind may come back as
+// one of another recovery a moment later.
+type spoke struct {
+	node  uint64
+	rival bool
+}
+
+const (
+	// fenceEvery is how often a node of an older epoch is logged, and told.
+	fenceEvery = time.Minute
+	// maxFenced bounds what is remembered of them.
+	maxFenced = 1024
+	// fenceMethod is the call that tells a node of a recovery epoch: u64.
+	fenceMethod = "fence.epoch"
+	// fenceCode begins the code of an error that says so; the epoch follows.
+	fenceCode = "fenced "
+	fenceCall = 2 * time.Second
+)
+
+func newFence(log *zap.Logger, seen func(FencedPeer)) *fence {
+	return &fence{log: log, seen: seen, tripped: make(chan struct{}), tell: make(chan string, 16), logged: map[spoke]time.Time{}}
+}
+
+// Fenced returns why this node is fenced, or nil.
+func (n *Network) Fenced() error {
+	if f := n.fence.fenced.Load(); f != nil {
+		return f.err
+	}
+	return nil
+}
+
+// Rejected counts the logged contacts by nodes of older epochs and of rival recoveries.
+func (n *Network) Rejected() (older, rivals uint64) {
+	return n.fence.peers.Load(), n.fence.rivals.Load()
+}
+
+// Fence fences this node, once. at is the address that reported the epoch, if any.
+func (n *Network) Fence(f Fencing, at string) {
+	if n.fence.fenced.CompareAndSwap(nil, &fenced{f, at, n.cfg.FencedError(f)}) {
+		close(n.fence.tripped)
+	}
+}
+
+// compare returns why nothing is to be done with what a peer says, nil if its
+// epoch is this node's, or it is not of this cluster yet.
+func (n *Network) compare(from transport.Peer) error {
+	if err := n.Fenced(); err != nil {
+		return err
+	}
+	r := n.roster.Load()
+	if r == nil || from.ClusterID != [16]byte(r.cluster) {
+		return nil
+	}
+	switch epoch, way := epochOf(from); {
+	case epoch > r.epoch:
+		n.Fence(Fencing{Epoch: r.epoch, Current: epoch, By: from.Name}, from.Addr)
+		return n.Fenced()
+	case epoch < r.epoch:
+		said, _ := n.standing(from)
+		n.fence.behind(from, r.epoch, said == standsIncluded)
+		return n.cfg.FencedError(Fencing{Epoch: epoch, Current: r.epoch})
+	case way != 0 && r.way.Load() != 0 && way != r.way.Load():
+		n.fence.rival(from, r.epoch)
+		return raftlog.Refused(fmt.Errorf("stele: %q went through another forced recovery to epoch %d than %q did", r.cfg.Name, epoch, from.Name))
+	}
+	return nil
+}
+
+// Two plans that were made of the same epoch, of different directories, lead to the
+// same next epoch, and to two clusters of one id: neither is behind the other. So
+// what travels as a node's recovery epoch says beside it which way led there.
+//
+//	bits 0 to 15     the epoch
+//	bits 16 to 63    bits of the plan's id; 0: epoch 0, or the node has joined since
+//	                 and has not read in the metadata which plan it was
+
+const wayBits = 48
+
+// wayTo is what travels of a plan.
+func wayTo(plan [16]byte) uint64 { return max(1, binary.BigEndian.Uint64(plan[:])>>(64-wayBits)) }
+
+// WayOf is that of a life that a recovery took along.
+func WayOf(state membership.State) uint64 {
+	if state.Recovered == nil {
+		return 0
+	}
+	return wayTo(state.Recovered.Plan)
+}
+
+// WireEpoch returns the value for transport.Identity.Epoch.
+func WireEpoch(epoch, way uint64) uint64 { return way<<(64-wayBits) | epoch }
+
+func epochOf(from transport.Peer) (epoch, way uint64) {
+	return from.Epoch & (1<<(64-wayBits) - 1), from.Epoch >> (64 - wayBits)
+}
+
+// FindWay takes the way to this node's epoch from the metadata, and says it from
+// then on.
+func (n *Network) FindWay(recoveries []metastore.Recovery, identity func(way uint64) transport.Identity) {
+	r := n.roster.Load()
+	for _, past := range recoveries {
+		if past.Epoch == r.epoch && r.way.CompareAndSwap(0, wayTo(past.Plan)) {
+			n.Transport.SetIdentity(identity(r.way.Load()))
+		}
+	}
+}
+
+// due reports whether it is to be said that a peer is kept out.
+func (f *fence) due(by spoke) bool {
+	now := clock.System().Now()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	last, known := f.logged[by]
+	due := (!known || now.Sub(last) >= fenceEvery) && (known || len(f.logged) < maxFenced)
+	if due {
+		f.logged[by] = now
+	}
+	return due
+}
+
+// rival notes that a peer of another recovery to the same epoch speaks.
+func (f *fence) rival(from transport.Peer, epoch uint64) {
+	if f.due(spoke{from.Node, true}) {
+		f.rivals.Add(1)
+		f.log.Error("a node of another forced recovery to the same epoch is kept out: there are two clusters, and one has to be given up",
+			zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("epoch", epoch))
+	}
+}
+
+// behind notes that a peer of an older epoch speaks; included: the plan of the
+// recovery to this epoch is about it.
+func (f *fence) behind(from transport.Peer, epoch uint64, included bool) {
+	if !f.due(spoke{from.Node, false}) {
+		return
+	}
+	its, _ := epochOf(from)
+	what := "a node that a forced recovery left behind is kept out"
+	if included {
+		what = "a node is kept out until the plan of the forced recovery, which includes it, is applied to its directory: do not empty that"
+	}
+	f.log.Warn(what, zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("its_epoch", its), zap.Uint64("epoch", epoch))
+	f.peers.Add(1)
+	f.seen(FencedPeer{Name: from.Name, Addr: from.Addr, Node: raftlog.NodeID(from.Node), Epoch: its, Included: included})
+	select {
+	case f.tell <- from.Addr:
+	default: // it is told in a minute, or when it calls
+	}
+}
+
+// told takes the answer of a peer that said that this node is fenced.
+func (n *Network) told(addr, code string) {
+	epoch, err := strconv.ParseUint(strings.TrimPrefix(code, fenceCode), 10, 64)
+	if r := n.roster.Load(); err == nil && r != nil && epoch > r.epoch {
+		n.Fence(Fencing{Epoch: r.epoch, Current: epoch}, addr)
+	}
+}
+
+// answerFence takes the call by which a node is told of an epoch.
+func (n *Network) answerFence(from transport.Peer, req []byte) ([]byte, error) {
+	r := n.roster.Load()
+	if len(req) != 8 || r == nil || from.ClusterID != [16]byte(r.cluster) {
+		return nil, raftlog.Refused(fmt.Errorf("stele: %s of %q is malformed", fenceMethod, from.Name))
+	}
+	if epoch := binary.BigEndian.Uint64(req); epoch > r.epoch {
+		n.Fence(Fencing{Epoch: r.epoch, Current: epoch, By: from.Name}, from.Addr)
+	}
+	return nil, nil
+}
+
+// WaitFenced notifies nodes of older epochs until this node is itself fenced, and
+// returns why. It reports false if ctx ends first.
+func (n *Network) WaitFenced(ctx context.Context) (Fencing, bool) {
+	for {
+		select {
+		case addr := <-n.fence.tell:
+			if r := n.roster.Load(); r != nil {
+				n.tellEpoch(ctx, addr, r.epoch)
+			}
+		case <-n.fence.tripped:
+			return n.askWhy(ctx, n.fence.fenced.Load()), true
+		case <-ctx.Done():
+			return Fencing{}, false
+		}
+	}
+}
+
+func (n *Network) tellEpoch(ctx context.Context, addr string, epoch uint64) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
+	_, err := n.Transport.Call(ctx, addr, fenceMethod, binary.BigEndian.AppendUint64(nil, epoch))
+	if err != nil {
+		n.cfg.Logger.Debug("a node could not be told of the recovery epoch", zap.String("addr", addr), zap.Error(err))
+	}
+}
+
+// AnnounceEpoch notifies all other members of a newer recovery epoch.
+func (n *Network) AnnounceEpoch(ctx context.Context, epoch uint64) {
+	var telling sync.WaitGroup
+	if r := n.roster.Load(); r != nil {
+		for _, peer := range *r.peers.Load() {
+			if peer.Name != n.cfg.Name {
+				telling.Go(func() { n.tellEpoch(ctx, peer.Addr, epoch) })
+			}
+		}
+	}
+	telling.Wait()
+}

@@ -1,0 +1,343 @@
+// Package peers connects a node's components to its transport. It resolves node IDs
+// to addresses, routes incoming frames, calls and streams, adapts calls to older
+// releases, and keeps nodes of different recovery epochs apart.
+package peers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/transport"
+)
+
+// Config describes the local node. All fields are required.
+type Config struct {
+	Cluster, Name string
+	Nonce         raftlog.Nonce
+	Initial       []Peer // configured initial members
+	CheckAddr     func(addr string) bool
+	Logger        *zap.Logger
+
+	// The root package declares the public errors and events.
+	ErrNotReady  error
+	FencedError  func(Fencing) error
+	FencedEpoch  func(error) (current uint64, ok bool) // recognizes a FencedError
+	OnFencedPeer func(FencedPeer)
+}
+
+// Peer is a node's name and address.
+type Peer = membership.Peer
+
+// Parts are the components that serve requests once the node is in a cluster.
+type Parts struct {
+	Host    *raftlog.Host
+	Meta    *metastore.Store
+	Topics  *topic.Manager
+	Steward *membership.Steward
+}
+
+// Network is a node's transport.Handler and its client for other nodes. Set the
+// exported fields before starting the transport. It is then safe for concurrent use.
+type Network struct {
+	Transport transport.Transport
+	Genesis   *membership.Genesis
+
+	cfg    Config
+	roster atomic.Pointer[roster] // nil before Join
+	parts  atomic.Pointer[Parts]  // nil before Attach
+	asked  asked
+	fence  *fence
+}
+
+// New returns the Network of a node that is not yet in a cluster.
+func New(cfg Config) *Network {
+	return &Network{cfg: cfg, fence: newFence(cfg.Logger, cfg.OnFencedPeer)}
+}
+
+// Attach starts routing requests to p.
+func (n *Network) Attach(p Parts) { n.parts.Store(&p) }
+
+// asked remembers why initial members could not be asked, for who waits for
+// them. There are as many as were configured.
+type asked struct {
+	sync.Mutex
+	failed map[string]error // by address
+}
+
+func (a *asked) note(addr string, err error) {
+	a.Lock()
+	defer a.Unlock()
+	if a.failed == nil {
+		a.failed = map[string]error{}
+	}
+	a.failed[addr] = err
+}
+
+// GenesisError returns the error of the last genesis request to addr, if any.
+func (n *Network) GenesisError(addr string) error {
+	n.asked.Lock()
+	defer n.asked.Unlock()
+	return n.asked.failed[addr]
+}
+
+// Send carries a frame of raft messages.
+func (n *Network) Send(to raftlog.NodeID, class uint8, frame []byte) {
+	if addr, ok := n.Addr(to); ok {
+		n.Transport.Send(addr, transport.Class(class), frame)
+	}
+}
+
+// Addr returns the address of a member. It reports false if this node is fenced.
+func (n *Network) Addr(node raftlog.NodeID) (string, bool) {
+	r := n.roster.Load()
+	if r == nil || n.Fenced() != nil {
+		return "", false
+	}
+	peer, ok := r.peer(node)
+	return peer.Addr, ok
+}
+
+// NameAt is the name of the node that should be at an address, "" if none is
+// known there.
+func (n *Network) NameAt(addr string) string {
+	if r := n.roster.Load(); r != nil {
+		return r.nameAt(addr)
+	}
+	for _, p := range n.cfg.Initial {
+		if p.Addr == addr {
+			return p.Name
+		}
+	}
+	return ""
+}
+
+// Reach tells the roster where a leader says that members are.
+func (n *Network) Reach(members []membership.Reached) {
+	r := n.roster.Load()
+	if r == nil {
+		return // it joined a moment ago, and asks again when it is open
+	}
+	told := make(map[raftlog.NodeID]Peer, len(members))
+	for _, m := range members {
+		told[m.Node] = Peer{Name: m.Name, Addr: m.Addr}
+	}
+	r.hear(told)
+}
+
+// Call asks a node; errors carry an outcome.
+func (n *Network) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	addr, ok := n.Addr(to)
+	if !ok {
+		return nil, raftlog.Retry(fmt.Errorf("stele: no address is known of %v", to))
+	}
+	return n.CallAddr(ctx, addr, method, req)
+}
+
+// CallAddr asks whoever lives at an address; errors carry an outcome.
+func (n *Network) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
+	if err := n.Fenced(); err != nil {
+		return nil, err
+	}
+	answer, err := n.callInForm(ctx, addr, method, req)
+	if method == membership.Method || method == membership.MethodJoin {
+		err = explained(ctx, n.cfg.Cluster, addr, err)
+	}
+	if method == membership.Method {
+		n.asked.note(addr, err)
+	}
+	if err == nil {
+		return answer, nil
+	}
+	var remote *transport.RemoteError
+	var large *transport.TooLargeError
+	switch {
+	case errors.As(err, &remote) && strings.HasPrefix(remote.Code, fenceCode):
+		n.told(addr, remote.Code)
+		return nil, raftlog.Refused(err)
+	case unsupported(err):
+		return nil, &metastore.UnsupportedError{Call: method, Cause: err}
+	case errors.As(err, &remote) && remote.Code == raftlog.OutcomeRetry.String():
+		return nil, raftlog.Retry(err)
+	case errors.As(err, &remote) && remote.Code == raftlog.OutcomeRefused.String():
+		return nil, raftlog.Refused(err)
+	case errors.As(err, &large):
+		return nil, raftlog.Refused(err)
+	case errors.Is(err, transport.ErrUnreachable):
+		return nil, raftlog.Retry(err)
+	}
+	return nil, raftlog.Unknown(err)
+}
+
+// codedError lets an outcome travel with an error of a call.
+type codedError struct {
+	error
+	code string
+}
+
+func (e codedError) Unwrap() error { return e.error }
+
+func (e codedError) ErrorCode() string { return e.code }
+
+func (n *Network) coded(err error) codedError {
+	if epoch, ok := n.cfg.FencedEpoch(err); ok {
+		return codedError{err, fmt.Sprint(fenceCode, epoch)}
+	}
+	return codedError{err, codeOf(err)}
+}
+
+// HandleFrame implements transport.Handler: all frames are raft's.
+func (n *Network) HandleFrame(from transport.Peer, _ transport.Class, frame []byte) {
+	if n.compare(from) != nil {
+		return
+	}
+	switch p := n.parts.Load(); {
+	case p == nil:
+		n.met(from)
+	case n.known(from):
+		p.Host.HandleFrame(raftlog.NodeID(from.Node), frame)
+	}
+}
+
+// met tells genesis, while this node is in no cluster, that a member of one wants
+// something of it, whatever that is: frames of raft come soonest, from who knew an
+// earlier life of this node.
+func (n *Network) met(from transport.Peer) {
+	if from.ClusterID != [16]byte{} && n.cfg.CheckAddr(from.Addr) {
+		n.Genesis.Meet(from.Name, from.Addr)
+	}
+}
+
+// known reports whether a peer is a member of this cluster, and of the same
+// recovery of it: its name, which is what certificates vouch for, must be the
+// one of the node id that it says it has. Where that one is reached now it says
+// itself.
+func (n *Network) known(from transport.Peer) bool {
+	r := n.roster.Load()
+	if epoch, _ := epochOf(from); r == nil || from.ClusterID != [16]byte(r.cluster) || epoch != r.epoch {
+		return false
+	}
+	member, ok := r.peer(raftlog.NodeID(from.Node))
+	switch {
+	case ok && member.Name != from.Name:
+		return false
+	case from.Addr == member.Addr || !n.cfg.CheckAddr(from.Addr):
+	case ok:
+		r.heardOf(raftlog.NodeID(from.Node), from.Addr)
+	default:
+		r.unknownAt(from.Addr)
+	}
+	return ok
+}
+
+// HandleCall implements transport.Handler: the prefix of a method names the
+// part that answers.
+func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
+	answer, err := n.route(ctx, from, method, req)
+	if err != nil {
+		return nil, n.coded(err)
+	}
+	return answer, nil
+}
+
+func (n *Network) route(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
+	if method == whyMethod { // of nodes that compare turns away
+		return n.answerWhy(from)
+	}
+	if err := n.compare(from); err != nil {
+		return nil, err
+	}
+	if method == fenceMethod {
+		return n.answerFence(from, req)
+	}
+	if method == membership.Method {
+		return n.Genesis.HandleCall(ctx, req)
+	}
+	prefix, _, _ := strings.Cut(method, ".")
+	p := n.parts.Load()
+	switch {
+	case prefix == "member" && p == nil:
+		n.met(from)
+		return membership.Unconfigured(n.cfg.Nonce), nil
+	case prefix == "member":
+		n.known(from)                                 // for what it says of where it is
+		return p.Steward.HandleCall(ctx, method, req) // of who wants to be a member, too
+	case p == nil:
+		n.met(from)
+		return nil, raftlog.Retry(n.cfg.ErrNotReady)
+	case !n.known(from):
+		return nil, raftlog.Retry(n.cfg.ErrNotReady)
+	}
+	node := raftlog.NodeID(from.Node)
+	switch prefix {
+	case "meta":
+		return p.Meta.HandleCall(ctx, node, method, req)
+	case "topic":
+		return p.Topics.HandleCall(ctx, node, method, req)
+	}
+	return nil, &metastore.UnsupportedError{Call: method}
+}
+
+// openStream opens a stream to a node; errors carry an outcome.
+func (n *Network) openStream(ctx context.Context, to raftlog.NodeID, method string) (transport.Stream, error) {
+	addr, ok := n.Addr(to)
+	if !ok {
+		return nil, raftlog.Retry(fmt.Errorf("stele: no address is known of %v", to))
+	}
+	s, err := n.Transport.OpenStream(ctx, addr, method)
+	if err != nil {
+		return nil, raftlog.Retry(err)
+	}
+	return s, nil
+}
+
+// MetaStreams and TopicStreams are openStream for the parts, each of which has a
+// name of its own for a stream.
+type (
+	MetaStreams  struct{ Net *Network }
+	TopicStreams struct{ Net *Network }
+)
+
+func (s MetaStreams) OpenStream(ctx context.Context, to raftlog.NodeID, method string) (metastore.Stream, error) {
+	return s.Net.openStream(ctx, to, method)
+}
+
+func (s TopicStreams) OpenStream(ctx context.Context, to raftlog.NodeID, method string) (topic.Stream, error) {
+	return s.Net.openStream(ctx, to, method)
+}
+
+// HandleStream implements transport.Handler: the prefix of a method names the
+// part that answers.
+func (n *Network) HandleStream(ctx context.Context, from transport.Peer, method string, s transport.Stream) error {
+	if err := n.serve(ctx, from, method, s); err != nil {
+		return n.coded(err)
+	}
+	return nil
+}
+
+func (n *Network) serve(ctx context.Context, from transport.Peer, method string, s transport.Stream) error {
+	if err := n.compare(from); err != nil {
+		return err
+	}
+	p := n.parts.Load()
+	if p == nil || !n.known(from) {
+		return raftlog.Retry(n.cfg.ErrNotReady)
+	}
+	node := raftlog.NodeID(from.Node)
+	switch prefix, _, _ := strings.Cut(method, "."); prefix {
+	case "meta":
+		return p.Meta.HandleStream(ctx, node, method, s)
+	case "topic":
+		return p.Topics.HandleStream(ctx, node, method, s)
+	}
+	return &metastore.UnsupportedError{Call: method}
+}
