@@ -22,7 +22,7 @@ func ReadBatch(data []byte) (b Batch, rest []byte, err error) {
 		return Batch{}, nil, corrupt("%d bytes, less than a header", len(data))
 	}
 	length := int64(binary.LittleEndian.Uint32(data[offLength:]))
-	if length < batchHeader || length > MaxBatchSize || length > int64(len(data)) {
+	if length < batchHeader || length > (Batch{data}).maxSize() || length > int64(len(data)) {
 		return Batch{}, nil, corrupt("length %d in %d bytes", length, len(data))
 	}
 	b, rest = Batch{data[:length:length]}, data[length:]
@@ -44,7 +44,7 @@ func newerEntry(data []byte) error {
 	b := Batch{data}
 	unknownFeature := b.feature() != 0 && machineDecoder(b.feature()) == nil
 	switch sum := binary.LittleEndian.Uint32(data[offCRC:]); {
-	case data[offFormat] == batchFormat && b.Kind() >= KindData && b.Kind() <= newestKind && !unknownFeature, b.checksum() != sum:
+	case b.knownFormat() && b.Kind() >= KindData && b.Kind() <= newestKind && !unknownFeature, b.checksum() != sum:
 		return nil
 	}
 	return fmt.Errorf("%w: format %d, kind %d", ErrNewerEntry, data[offFormat], b.Kind())
@@ -54,11 +54,9 @@ func newerEntry(data []byte) error {
 func (b Batch) checkHeader() error {
 	size := int64(binary.LittleEndian.Uint32(b.data[offRecordsSize:]))
 	count := int64(b.Count())
-	switch {
-	case b.data[offFormat] != batchFormat:
-		return corrupt("unknown format %d", b.data[offFormat])
-	case b.data[offReserved] != 0:
-		return corrupt("reserved byte %d", b.data[offReserved])
+	switch err := b.checkFormat(); {
+	case err != nil:
+		return err
 	case b.Kind() == KindSeal:
 		if count != 0 || len(b.data) != batchHeader {
 			return corrupt("a seal with records")
@@ -85,8 +83,8 @@ func (b Batch) checkHeader() error {
 		return corrupt("unknown codec %d", b.Codec())
 	case size > maxRecordsSize:
 		return corrupt("records of %d bytes, the limit is %d", size, maxRecordsSize)
-	case b.Codec() == CodecNone && size != int64(len(b.data)-batchHeader):
-		return corrupt("%d bytes of records, %d declared", len(b.data)-batchHeader, size)
+	case b.Codec() == CodecNone && size != int64(len(b.records())):
+		return corrupt("%d bytes of records, %d declared", len(b.records()), size)
 	case count == 0 || count > size/minRecordSize:
 		return corrupt("%d records in %d bytes", count, size)
 	case binary.LittleEndian.Uint64(b.data[offSequence:]) > math.MaxInt64-uint64(count):
@@ -134,7 +132,7 @@ func (b Batch) Incarnation() storage.Incarnation {
 }
 
 // records are its records as the codec left them.
-func (b Batch) records() []byte { return b.data[batchHeader:] }
+func (b Batch) records() []byte { return b.data[b.clausesEnd():] }
 
 func (b Batch) recordsSize() int { return int(binary.LittleEndian.Uint32(b.data[offRecordsSize:])) }
 

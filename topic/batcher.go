@@ -128,7 +128,7 @@ func (b *batcher) append(producer ProducerBatch, records []Record, done func(Ack
 // on. See Partition.AppendBatch.
 func (b *batcher) appendBatch(batch Batch, records *BatchRecords, done func(Ack)) error {
 	size, call := len(batch.data), joined{count: int(batch.Count()), done: done}
-	if batch.Producer().ID != 0 || batch.recordsSize() > maxMerged {
+	if batch.Producer().ID != 0 || batch.hasClauses() || batch.recordsSize() > maxMerged {
 		batch.setStamp(b.clock.Now().UnixMilli())
 		return b.enqueue(batch.data, size, call)
 	}

@@ -8,7 +8,7 @@ package topic
 //	     0    8  base offset        of its first record; 0 until the batch is applied
 //	     8    4  length             of the whole batch, in bytes
 //	    12    4  crc32c             of [8, 12) and [16, length): the base offset is outside
-//	    16    1  format             1
+//	    16    1  format             1; for 2, see clause_format.go
 //	    17    1  kind               1 data, 2 seal, 3 log start, 4 retire, 5 restore,
 //	                                6 expire, 7 rewind, 8 command
 //	    18    1  codec              of the records: 0 none, 1 s2 block, 2 zstd frame, with a
@@ -110,7 +110,8 @@ const (
 	// maxRecordsSize is the largest decompressed size of a batch's records: a
 	// record of MaxRecordSize that travels alone.
 	maxRecordsSize = MaxRecordSize + recordOverhead
-	// MaxBatchSize bounds a batch, in bytes.
+	// MaxBatchSize bounds a batch, in bytes. A batch that was relayed or compacted
+	// may be up to 512 bytes larger.
 	MaxBatchSize = batchHeader + maxRecordsSize
 )
 

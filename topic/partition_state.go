@@ -86,12 +86,18 @@ func (s *partitionState) applyData(b Batch) decision {
 	case err != nil:
 		return s.refuse(err)
 	case duplicate:
+		if err := b.conflict(base); err != nil {
+			return s.refuse(err)
+		}
 		return decision{verdict: storage.VerdictDuplicate, base: base, count: b.Count()}
 	case b.Stamp() < latest:
 		return s.refuse(errStampBehind)
 	}
 	d := decision{verdict: storage.VerdictData, base: s.next, count: b.Count()}
 	s.producers.Appended(b.Producer(), b.Count(), s.next)
+	if err := b.conflict(s.next); err != nil {
+		return s.refuse(err)
+	}
 	s.next += storage.Offset(b.Count())
 	return d
 }

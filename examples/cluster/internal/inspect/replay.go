@@ -86,9 +86,9 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	behind := b.Stamp() < r.latest
 	r.latest = max(r.latest, b.Stamp())
 	r.producers.Advance(b.Stamp())
-	_, duplicate, err := r.producers.Check(b.Producer(), b.Count())
+	first, duplicate, err := r.producers.Check(b.Producer(), b.Count())
 	switch {
-	case err != nil:
+	case err != nil, duplicate && conflicts(b, first):
 		return storage.VerdictRefused, none, r.next
 	case duplicate:
 		return storage.VerdictDuplicate, none, r.next
@@ -97,8 +97,18 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	}
 	base := r.next
 	r.producers.Appended(b.Producer(), b.Count(), base)
+	if conflicts(b, base) {
+		return storage.VerdictRefused, none, r.next
+	}
 	r.next += storage.Offset(b.Count())
 	return storage.VerdictData, b, base
+}
+
+// conflicts reports whether b has a condition that names another offset than next.
+// A condition is clause 1, and so the first after the header of format 2.
+func conflicts(b topic.Batch, next storage.Offset) bool {
+	data := b.Bytes()
+	return data[16] == 2 && data[80] == 1 && binary.LittleEndian.Uint64(data[82:]) != uint64(next)
 }
 
 // check holds what the log says of an entry against what was decided.
