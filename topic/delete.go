@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // The end of a topic's life:
@@ -72,7 +73,7 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 		return explain(ctx, err, "delete %q", name)
 	}
 	if err := m.finishDelete(ctx, &t); err != nil {
-		return raftlog.Unknown(withoutOutcome{explain(ctx, err, "delete %q: it is finished later", name)})
+		return raftlog.Unknown(wire.WithoutOutcome(explain(ctx, err, "delete %q: it is finished later", name)))
 	}
 	return nil
 }
@@ -98,17 +99,17 @@ func (m *Manager) seal(ctx context.Context, name string, a address, p metastore.
 			return nil
 		}
 		err := m.trySeal(ctx, a, p)
-		if err == nil || errors.Is(err, ErrTopicDeleted) || !m.alive(a.incarnation) {
+		if err == nil || errors.Is(err, ErrTopicDeleted) || !m.alive(a.Incarnation) {
 			return nil // perhaps another node has finished the deletion
 		}
 		if b.Wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
-			return fmt.Errorf("seal %s/%d: %w (%w)", name, p.Index, raftlog.UnknownCause(ctx), withoutOutcome{err})
+			return fmt.Errorf("seal %s/%d: %w (%w)", name, p.Index, raftlog.UnknownCause(ctx), wire.WithoutOutcome(err))
 		}
 	}
 }
 
 func (m *Manager) trySeal(ctx context.Context, a address, p metastore.Partition) error {
-	return m.askLeader(ctx, a, p, methodSeal, nil, func(r *replica) error { return r.seal(ctx) })
+	return m.askLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return r.seal(ctx) })
 }
 
 // askLeader has the leader of a partition do something, here or elsewhere, once.
@@ -120,7 +121,7 @@ func (m *Manager) askLeader(ctx context.Context, a address, p metastore.Partitio
 	case to.node == 0:
 		return raftlog.Retry(&raftlog.NotLeaderError{Group: p.Group})
 	}
-	response, err := m.call(ctx, to.node, method, append(a.append(nil, 0), body...), 0)
+	response, err := m.call(ctx, to.node, method, append(a.Append(nil, 0), body...), 0)
 	if err == nil {
 		_, err = decodeResponse(response)
 	}

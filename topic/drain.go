@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/local"
 )
 
 // PlannedDrain says where the replicas of a node go when it is taken out of the
@@ -29,7 +30,7 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 		if pp.part.Target == nil {
 			continue
 		}
-		if from := nodeOf(*pp.part, pp.part.Target.Remove); from == node {
+		if from := local.NodeOf(*pp.part, pp.part.Target.Remove); from == node {
 			of.Moves = append(of.Moves, PlannedMove{
 				MoveRequest: metastore.MoveRequest{
 					Incarnation: pp.topic.Incarnation, Partition: pp.part.Index, Generation: pp.part.Generation,

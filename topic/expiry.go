@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/retention"
 )
 
 // From cluster version 4, a leader enforces Retention.Age with three entries:
@@ -25,16 +26,10 @@ import (
 // earlier than the truth if the clocks were right then. In case they were not,
 // expiry goes back to the original stamps once the clocks reach those.
 const (
-	versionOfExpiry = 4
-
-	// expireEvery is the interval of the retainer's passes.
-	expireEvery = 2 * time.Second
 	// rollEvery is the minimum interval at which a leader rolls a segment early.
 	rollEvery = time.Minute
 	// maxCorrections bounds the corrections in a timeline.
 	maxCorrections = 4096
-	// inspectPerPass bounds the idle replicas that one pass reads after a restart.
-	inspectPerPass = 128
 )
 
 // expiryState is what the retainer's goroutine remembers about a partition.
@@ -59,12 +54,12 @@ func (p *Partition) inspect() {
 }
 
 // rewindDue returns a rewind entry if the append time is in the future, else nil.
-func (p *Partition) rewindDue(clocks *clockReading, mono time.Time) ([]byte, error) {
-	now, latest := clocks.timeAt(mono).latest, p.batches.latest.Load()
+func (p *Partition) rewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
+	now, latest := clocks.TimeAt(mono).Latest, p.batches.latest.Load()
 	if latest == 0 {
 		latest = p.expiry.lastStamp
 	}
-	if now <= 0 || latest <= now+maxClockOffset.Milliseconds() {
+	if now <= 0 || latest <= now+retention.MaxClockOffset.Milliseconds() {
 		return nil, nil
 	}
 	t, err := p.timeline()
@@ -74,20 +69,20 @@ func (p *Partition) rewindDue(clocks *clockReading, mono time.Time) ([]byte, err
 	if len(t.corrections) >= maxCorrections {
 		return nil, fmt.Errorf("the append time is in the future and has already been corrected %d times", maxCorrections)
 	}
-	return newRewind(p.cfg.Incarnation, clocks.alone, time.UnixMilli(now)), nil
+	return newRewind(p.cfg.Incarnation, clocks.Alone, time.UnixMilli(now)), nil
 }
 
 // expireDue returns an expire entry if records have expired or the active segment
 // is to be rolled, else nil. It may return an entry together with the read error
 // that kept it from expiring more.
-func (p *Partition) expireDue(age time.Duration, clocks *clockReading, mono time.Time) (entry []byte, err error) {
+func (p *Partition) expireDue(age time.Duration, clocks *retention.ClockReading, mono time.Time) (entry []byte, err error) {
 	e := &p.expiry
-	if mono.Sub(e.expired) < min(age/10, retainEvery) {
+	if mono.Sub(e.expired) < min(age/10, retention.Interval) {
 		return nil, nil
 	}
 	var start storage.Offset
 	if age > 0 {
-		start, err = p.firstUnexpired(clocks.cutoff(mono, age), clocks.timeAt(mono).latest)
+		start, err = p.firstUnexpired(clocks.Cutoff(mono, age), clocks.TimeAt(mono).Latest)
 	}
 	served := p.knownStart()
 	if start > served {
@@ -148,16 +143,4 @@ func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage
 	}
 	at, err := p.offsetSince(stamp, start, end)
 	return max(at, start), err
-}
-
-// expiredSegments returns how many leading segments can be removed when records
-// below start have expired. It is 0 unless that removes a record.
-func expiredSegments(segments []storage.SegmentInfo, start storage.Offset) (n int) {
-	for n+1 < len(segments) && segments[n+1].Offset <= start {
-		n++
-	}
-	if n > 0 && segments[n].Offset == segments[0].Offset {
-		return 0
-	}
-	return n
 }

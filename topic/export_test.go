@@ -9,6 +9,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/gc"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // What the tests of the pure parts see of them.
@@ -61,7 +63,7 @@ func NewClosing(kind Kind, incarnation storage.Incarnation, number uint64, now t
 var (
 	ErrPassed = errPassed
 	ErrNotYet = errNotYet
-	ErrLetGo  = errLetGo
+	ErrLetGo  = wire.ErrLetGo
 )
 
 // Constructors of the entries of cluster version 4.
@@ -127,25 +129,25 @@ func (p *Producer) Remembers() int {
 
 // OpenGroup is Group, or nil if the replica is not open.
 func (m *Manager) OpenGroup(i storage.Incarnation, partition uint32) *raftlog.Group {
-	if r := m.replica(address{i, partition}); r != nil {
-		return r.group
+	if r := m.replica(address{Incarnation: i, Partition: partition}); r != nil {
+		return r.Group
 	}
 	return nil
 }
 
 // Group is the raft group of a replica on this node.
 func (m *Manager) Group(i storage.Incarnation, partition uint32) *raftlog.Group {
-	return m.replica(address{i, partition}).group
+	return m.replica(address{Incarnation: i, Partition: partition}).Group
 }
 
 // HasLeft asks a partition's group whether a replica has left it.
 func (m *Manager) HasLeft(ctx context.Context, i storage.Incarnation, partition uint32, g storage.GroupID, r storage.ReplicaID) error {
-	return m.hasLeft(ctx, remains{incarnation: i, replica: r, group: g, partition: partition})
+	return m.hasLeft(ctx, gc.Remains{Incarnation: i, Replica: r, Group: g, Partition: partition})
 }
 
 // HasLeftWith is HasLeft with what the replica's copy has.
 func (m *Manager) HasLeftWith(ctx context.Context, i storage.Incarnation, g storage.GroupID, last storage.Index, term storage.Term, commit storage.Index) error {
-	return m.hasLeft(ctx, remains{incarnation: i, replica: 999, group: g, end: copyEnd{last, term, commit}})
+	return m.hasLeft(ctx, gc.Remains{Incarnation: i, Replica: 999, Group: g, End: wire.CopyEnd{Last: last, Term: term, Commit: commit}})
 }
 
 // ChangeFill is a writer of a fill's messages that changes the entry of which the cut
@@ -165,24 +167,27 @@ func (f *fillChanger) Write(b []byte) (int, error) {
 	f.buf = append(f.buf, b...)
 	for {
 		in := bytes.NewReader(f.buf)
-		kind, body, err := readFill(in, nil)
+		kind, body, err := wire.ReadFill(in, nil)
 		if err != nil {
 			return len(b), nil // the rest of it comes
 		}
 		f.buf = f.buf[len(f.buf)-in.Len():]
-		if kind == fillIsCut {
-			cut, err := decodeFillCut(body)
+		if kind == wire.FillIsCut {
+			cut, err := wire.DecodeFillCut(body)
 			if err != nil {
 				return 0, err
 			}
-			f.change(&cut.aux)
-			body = cut.encode()
+			f.change(&cut.Aux)
+			body = cut.Encode()
 		}
-		if err := writeFill(f.w, kind, body); err != nil {
+		if err := wire.WriteFill(f.w, kind, body); err != nil {
 			return 0, err
 		}
-		if kind == fillEnd {
+		if kind == wire.FillEnd {
 			f.ended()
 		}
 	}
 }
+
+// MetadataDigests returns how many digests of the metadata log are in memory.
+func (m *Manager) MetadataDigests() int { return len(m.repairer.Metadata().Sums.From(0, 0)) }

@@ -7,10 +7,12 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // methodFeature carries an ext.Request. The flags byte of the address is the
@@ -74,7 +76,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 	}
 	_, patient := ctx.Deadline()
 	var (
-		began = monotonicNow()
+		began = clock.System().Now()
 		mark  = raftlog.Retry
 		pause backoff.Request
 	)
@@ -88,7 +90,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 		case unanswered(err):
 			mark = raftlog.Unknown
 		}
-		again := (q.Idempotent || !unanswered(err)) && (patient || monotonicNow().Sub(began) < m.cfg.CallTimeout+q.Timeout)
+		again := (q.Idempotent || !unanswered(err)) && (patient || clock.System().Now().Sub(began) < m.cfg.CallTimeout+q.Timeout)
 		if again {
 			pause.Wait(ctx, m.cfg.Clock, nil)
 		}
@@ -107,14 +109,14 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 // a linearizable read.
 func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, error) {
 	for current := false; ; current = true {
-		t, err := h.m.cfg.Meta.TopicByIncarnation(a.incarnation)
+		t, err := h.m.cfg.Meta.TopicByIncarnation(a.Incarnation)
 		if err == nil && isOver(t.State) || errors.Is(err, metastore.ErrTopicNotFound) {
 			err = ErrTopicDeleted
 		} else if err == nil {
-			err = checkPartition(&t, a.partition)
+			err = checkPartition(&t, a.Partition)
 		}
 		if err == nil {
-			return t.Partitions[a.partition], nil
+			return t.Partitions[a.Partition], nil
 		}
 		if !current {
 			err = h.m.barrier(ctx)
@@ -126,7 +128,7 @@ func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, er
 }
 
 func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
-	m, a := h.m, address{q.To.Incarnation, q.To.Index}
+	m, a := h.m, address{Incarnation: q.To.Incarnation, Partition: q.To.Index}
 	p, err := h.locate(ctx, a)
 	if err != nil {
 		return nil, err
@@ -143,7 +145,7 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	if r := m.informed(a); r != nil {
 		go func() { r.awaitOtherLeader(attempt, to); cancel() }()
 	}
-	request := append(a.append(make([]byte, 0, wireAddress+len(q.Body)), byte(q.Feature)), q.Body...)
+	request := append(a.Append(make([]byte, 0, wire.AddressSize+len(q.Body)), byte(q.Feature)), q.Body...)
 	response, err := m.call(attempt, to.node, methodFeature, request, cmp.Or(q.Timeout, m.cfg.CallTimeout)-m.cfg.CallTimeout)
 	if err == nil {
 		response, err = decodeResponse(response)
@@ -157,7 +159,7 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	case len(response) == 0:
-		return nil, raftlog.Unknown(malformed("empty response"))
+		return nil, raftlog.Unknown(wire.Malformed("empty response"))
 	case response[0] != 0:
 		return nil, &ext.Refusal{Code: response[0], Text: string(response[1:])}
 	}
@@ -167,8 +169,8 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 // awaitOtherLeader waits until r knows a leader that replaced old, or ctx ends.
 func (r *replica) awaitOtherLeader(ctx context.Context, old target) {
 	for {
-		changed := r.changed.Wait()
-		if node, term := r.leader(); node != 0 && term > old.term {
+		changed := r.Changed.Wait()
+		if node, term := r.Leader(); node != 0 && term > old.term {
 			return
 		}
 		select {
@@ -187,7 +189,7 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 		return r.serveResume(request)
 	}
 	if id > ext.MaxID {
-		return nil, malformed("unknown feature %d", id)
+		return nil, wire.Malformed("unknown feature %d", id)
 	}
 	l, err := h.leader(r, id)
 	if err != nil {
@@ -204,5 +206,5 @@ func (m *Manager) serveFeature(ctx context.Context, r *replica, id byte, request
 	} else if err != nil {
 		return nil, err
 	}
-	return append(append(responseHead(1+len(response)), code), response...), nil
+	return append(append(wire.ResponseHead(1+len(response)), code), response...), nil
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/local"
 )
 
 const (
@@ -34,15 +35,15 @@ type extLeader struct {
 
 // activeTerm returns the term in which r leads and has applied all earlier entries.
 func (r *replica) activeTerm() (storage.Term, error) {
-	lead := r.lead.Load()
-	if !lead.role.IsLeader() {
-		return 0, &raftlog.NotLeaderError{Group: r.where().Group, Leader: lead.leader, Node: nodeOf(r.where(), lead.leader)}
+	lead := r.Lead.Load()
+	if !lead.Role.IsLeader() {
+		return 0, &raftlog.NotLeaderError{Group: r.Where().Group, Leader: lead.Leader, Node: local.NodeOf(r.Where(), lead.Leader)}
 	}
-	if lead.role == raftlog.RoleLeaderStarting {
+	if lead.Role == raftlog.RoleLeaderStarting {
 		return 0, ErrNotReadable
 	}
 	_, err := r.part.HighWatermark()
-	return lead.term, err
+	return lead.Term, err
 }
 
 // leader returns a feature's server on r, starting it if necessary.
@@ -87,8 +88,8 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 
 func (l *extLeader) awaitEnd() {
 	for r := l.replica; ; {
-		changed := r.changed.Wait()
-		if lead := r.lead.Load(); !lead.role.IsLeader() || lead.term != l.term || r.shut.Load() || r.ending.Load() {
+		changed := r.Changed.Wait()
+		if lead := r.Lead.Load(); !lead.Role.IsLeader() || lead.Term != l.term || r.shut.Load() || r.Ending.Load() {
 			return
 		}
 		select {
@@ -119,7 +120,7 @@ func (l *extLeader) handle(ctx context.Context, request []byte) ([]byte, error) 
 }
 
 func (l *extLeader) Partition() ext.Partition {
-	return ext.Partition{Incarnation: l.replica.incarnation, Index: l.replica.partition}
+	return ext.Partition{Incarnation: l.replica.Incarnation, Index: l.replica.Partition}
 }
 
 func (l *extLeader) Term() storage.Term { return l.term }
@@ -132,8 +133,8 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 		return nil, raftlog.Retry(ctx.Err())
 	}
 	done := make(chan raftlog.Proposal, 1)
-	entry := newCommand(l.replica.incarnation, l.id, command, l.m.stampClock.Now())
-	l.replica.group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
+	entry := newCommand(l.replica.Incarnation, l.id, command, l.m.stampClock.Now())
+	l.replica.Group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
 	select {
 	case p := <-done:
 		if p.Err != nil {
@@ -146,10 +147,10 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 }
 
 func (l *extLeader) Barrier(ctx context.Context) error {
-	if _, err := l.replica.group.ReadIndex(ctx); err != nil {
+	if _, err := l.replica.Group.ReadIndex(ctx); err != nil {
 		return readError(err)
 	}
-	if s := l.replica.group.Status(); s.Term != l.term || !s.Role.IsLeader() {
+	if s := l.replica.Group.Status(); s.Term != l.term || !s.Role.IsLeader() {
 		return raftlog.ErrLeadershipLost // a follower's read succeeds too
 	}
 	return nil
@@ -180,7 +181,7 @@ func (h extHost) supervise() {
 			return
 		}
 		for _, r := range h.m.allReplicas() {
-			if !r.leads() || r.shut.Load() || h.m.life.Err() != nil {
+			if !r.Leads() || r.shut.Load() || h.m.life.Err() != nil {
 				continue
 			}
 			ids, _ := r.part.features()

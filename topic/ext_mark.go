@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // featureResume addresses the partition itself. Request and response are a mark:
@@ -15,14 +16,14 @@ import (
 const featureResume ext.ID = 0
 
 func encodeMark(m ext.Mark) []byte {
-	return appendOffset(binary.LittleEndian.AppendUint32(nil, m.Epoch), m.Offset)
+	return wire.AppendOffset(binary.LittleEndian.AppendUint32(nil, m.Epoch), m.Offset)
 }
 
 func decodeMark(b []byte) (ext.Mark, error) {
-	if len(b) != 12 || readOffset(b[4:]) < 0 {
-		return ext.Mark{}, malformed("mark of %d bytes", len(b))
+	if len(b) != 12 || wire.ReadOffset(b[4:]) < 0 {
+		return ext.Mark{}, wire.Malformed("mark of %d bytes", len(b))
 	}
-	return ext.Mark{Epoch: binary.LittleEndian.Uint32(b), Offset: readOffset(b[4:])}, nil
+	return ext.Mark{Epoch: binary.LittleEndian.Uint32(b), Offset: wire.ReadOffset(b[4:])}, nil
 }
 
 func (h extHost) Resume(ctx context.Context, p ext.Partition, m ext.Mark) (ext.Mark, error) {
@@ -44,7 +45,7 @@ func (r *replica) serveResume(request []byte) ([]byte, error) {
 	}
 	if epoch := ext.EpochOf(term); epoch != m.Epoch {
 		if m.Offset, err = r.part.resume(m); err != nil {
-			return nil, readError(withoutOutcome{err})
+			return nil, readError(wire.WithoutOutcome(err))
 		}
 		m.Epoch = epoch
 	}

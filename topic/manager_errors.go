@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 var (
@@ -17,12 +18,9 @@ var (
 	// errNotYet answers for a topic that was deleted with a grace, as far as this node
 	// knows, and is being brought back, or was.
 	errNotYet = raftlog.Retry(errors.New("topic: the topic is being brought back"))
-	// errLetGo answers a replica that asks for a piece of a log which is not kept any
-	// more: entries that retention took, a side file that a newer one replaced.
-	errLetGo = raftlog.Refused(errors.New("topic: it is not kept any more"))
 	// ErrNoReplica answers for a partition that this node does not hold, or has
 	// not opened yet. Retry, elsewhere.
-	ErrNoReplica = raftlog.Retry(errors.New("topic: this node has no open replica of the partition"))
+	ErrNoReplica = wire.ErrNoReplica
 	// ErrEnoughReplicas refuses one more replica of a partition that has as many as
 	// its topic is to have (metastore.TopicConfig.Replicas): nothing would ever take
 	// it away again, and a node that holds it might find nobody to leave it to.
@@ -74,7 +72,7 @@ func (e *PartialError) Error() string {
 func (e *PartialError) Is(target error) bool { return target == raftlog.ErrOutcomeUnknown }
 
 // Unwrap gives the error of the first part that failed, without its outcome.
-func (e *PartialError) Unwrap() error { return withoutOutcome{e.Err} }
+func (e *PartialError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
 
 // NoOffset is the offset of a record that has none.
 const NoOffset storage.Offset = -1
@@ -85,23 +83,5 @@ func readError(err error) error {
 	if err == nil || raftlog.OutcomeOf(err) != raftlog.OutcomeUnknown {
 		return err
 	}
-	return raftlog.Retry(withoutOutcome{err})
+	return raftlog.Retry(wire.WithoutOutcome(err))
 }
-
-// withoutOutcome is an error that matches no outcome, whatever it wraps, so that
-// it can be given one.
-type withoutOutcome struct{ err error }
-
-func (e withoutOutcome) Error() string { return e.err.Error() }
-
-// Is matches what the error matches, but outcomes.
-func (e withoutOutcome) Is(target error) bool {
-	switch target {
-	case raftlog.ErrOutcomeUnknown, raftlog.ErrRetry, raftlog.ErrRefused:
-		return false
-	}
-	return errors.Is(e.err, target)
-}
-
-// As finds the types that the error wraps.
-func (e withoutOutcome) As(target any) bool { return errors.As(e.err, target) }

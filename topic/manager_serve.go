@@ -11,15 +11,16 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Calls are the calls and streams of this package, by the version of the cluster
 // that they came with.
 func Calls() map[string]uint64 {
 	return map[string]uint64{
-		methodProduce: 1, methodFetch: 1, methodOffsets: 1, methodSince: 1, methodSeal: 1,
-		methodFill: 2, methodTransfer: 2, methodLeft: versionOfLeft,
-		methodClock: 3, methodFrames: 3, methodAside: 3, methodSums: 3, methodClose: 3, methodTime: 3,
+		wire.MethodProduce: 1, wire.MethodFetch: 1, wire.MethodOffsets: 1, wire.MethodSince: 1, wire.MethodSeal: 1,
+		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
+		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
 		methodFeature: 4,
 	}
 }
@@ -30,17 +31,17 @@ const maxFetchBytes = 4 << 20
 
 func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
 	return map[string]func(context.Context, *replica, byte, []byte) ([]byte, error){
-		methodProduce:  m.serveProduce,
-		methodFetch:    m.serveFetch,
-		methodOffsets:  m.serveOffsets,
-		methodSince:    m.serveSince,
-		methodSeal:     m.serveSeal,
-		methodTransfer: m.serveTransfer,
-		methodLeft:     m.serveLeft,
-		methodClock:    m.serveClock,
-		methodSums:     m.serveSums,
-		methodClose:    m.serveClose,
-		methodFeature:  m.serveFeature,
+		wire.MethodProduce:  m.serveProduce,
+		wire.MethodFetch:    m.serveFetch,
+		wire.MethodOffsets:  m.serveOffsets,
+		wire.MethodSince:    m.serveSince,
+		wire.MethodSeal:     m.serveSeal,
+		wire.MethodTransfer: m.serveTransfer,
+		wire.MethodLeft:     m.serveLeft,
+		wire.MethodClock:    m.serveClock,
+		wire.MethodSums:     m.serveSums,
+		wire.MethodClose:    m.serveClose,
+		methodFeature:       m.serveFeature,
 	}
 }
 
@@ -50,21 +51,21 @@ func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byt
 // build (*metastore.UnsupportedError). The manager owns request.
 func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	serve := m.calls()[method]
-	if serve == nil && method != methodTime {
+	if serve == nil && method != wire.MethodTime {
 		return nil, &metastore.UnsupportedError{Call: method}
 	}
-	if len(request) > 0 && request[0] > wireVersion {
-		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", request[0], wireVersion)}
+	if len(request) > 0 && request[0] > wire.Version {
+		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", request[0], wire.Version)}
 	}
-	a, flags, body, err := decodeAddress(request)
+	a, flags, body, err := wire.DecodeAddress(request)
 	if err != nil {
 		return nil, fmt.Errorf("call of %v: %w", from, err)
 	}
 	if ctx == nil {
 		return nil, fmt.Errorf("call of %v: %w", from, ErrNoContext)
 	}
-	if method == methodTime {
-		return encodeClock(m.cfg.Clock.Now()), nil
+	if method == wire.MethodTime {
+		return wire.EncodeClock(m.cfg.Clock.Now()), nil
 	}
 	ctx, cancel := until(ctx, m.life)
 	defer cancel()
@@ -84,11 +85,11 @@ func (m *Manager) serving(a address) (*replica, error) {
 	if r := m.replica(a); r != nil {
 		return r, nil
 	}
-	t, err := m.cfg.Meta.TopicByIncarnation(a.incarnation)
+	t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation)
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
 		return nil, ErrTopicDeleted
-	case err == nil && int(a.partition) < len(t.Partitions):
+	case err == nil && int(a.Partition) < len(t.Partitions):
 		if failed := m.failure(a); failed != nil {
 			return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNoReplica, failed.Error()))
 		}
@@ -97,16 +98,16 @@ func (m *Manager) serving(a address) (*replica, error) {
 }
 
 func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
-	term, batch, err := decodeProduce(body)
+	term, batch, err := wire.DecodeProduce(body)
 	if err != nil {
 		return nil, err
 	}
 	if err := m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
-	if lead := r.lead.Load(); lead.term < term {
+	if lead := r.Lead.Load(); lead.Term < term {
 		// The caller has heard of a newer leader than this replica has.
-		return nil, &raftlog.NotLeaderError{Group: r.where().Group}
+		return nil, &raftlog.NotLeaderError{Group: r.Where().Group}
 	}
 	m.stats.served.Add(1)
 	ctx, end := m.traceCommit(ctx, r, batch)
@@ -116,7 +117,7 @@ func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []b
 	if err != nil {
 		return nil, err
 	}
-	return encodeProduced(base), nil
+	return wire.EncodeProduced(base), nil
 }
 
 // traceCommit tells of a batch that another node has sent.
@@ -139,10 +140,10 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 	wait := min(time.Duration(call.waitMillis)*time.Millisecond, m.cfg.FetchWait)
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, wait)
 	defer cancel()
-	buf := m.borrow()
-	defer m.giveBack(buf)
-	f, err := r.fetch(ctx, call.FetchRequest, buf.bytes)
-	buf.bytes = f.Buf
+	buf := m.buffers.Get()
+	defer m.buffers.Put(buf)
+	f, err := r.fetch(ctx, call.FetchRequest, buf.Bytes)
+	buf.Bytes = f.Buf
 	if errors.Is(err, errNotYet) {
 		err = cmp.Or(m.refusal(ctx, r), err)
 	}
@@ -155,36 +156,19 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 	return response, nil
 }
 
-// fetchBuffer is where batches are read into before their size is known.
-type fetchBuffer struct{ bytes []byte }
-
-func (m *Manager) borrow() *fetchBuffer {
-	if b, ok := m.buffers.Get().(*fetchBuffer); ok {
-		return b
-	}
-	return new(fetchBuffer)
-}
-
-// giveBack keeps a buffer, unless a lonely large batch has blown it up.
-func (m *Manager) giveBack(b *fetchBuffer) {
-	if cap(b.bytes) <= 2*maxFetchBytes {
-		m.buffers.Put(b)
-	}
-}
-
 func (m *Manager) serveOffsets(ctx context.Context, r *replica, flags byte, _ []byte) ([]byte, error) {
 	if err := m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
-	o, err := r.offsets(ctx, flags&flagLinearizable != 0)
+	o, err := r.offsets(ctx, flags&wire.FlagLinearizable != 0)
 	if err != nil {
 		return nil, err
 	}
-	return encodeOffsets(o), nil
+	return wire.EncodeOffsets(o), nil
 }
 
 func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
-	stamp, err := decodeSince(body)
+	stamp, err := wire.DecodeSince(body)
 	if err != nil {
 		return nil, err
 	}
@@ -198,14 +182,14 @@ func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byt
 	if err != nil {
 		return nil, err
 	}
-	return encodeSinceIs(o), nil
+	return wire.EncodeSinceIs(o), nil
 }
 
 func (m *Manager) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) ([]byte, error) {
 	if err := r.seal(ctx); err != nil {
 		return nil, err
 	}
-	return responseHead(0), nil
+	return wire.ResponseHead(0), nil
 }
 
 // call makes a call to another node and returns its response, the head of which

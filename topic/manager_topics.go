@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // CreateTopic creates a topic and returns when it is usable from this node:
@@ -90,7 +91,7 @@ func eachPartition(t *metastore.Topic, f func(address, metastore.Partition) erro
 		case slots <- struct{}{}:
 			group.Go(func() {
 				defer func() { <-slots }()
-				if err := f(address{t.Incarnation, p.Index}, p); err != nil {
+				if err := f(address{Incarnation: t.Incarnation, Partition: p.Index}, p); err != nil {
 					once.Do(func() { first = err; close(failed) })
 				}
 			})
@@ -119,14 +120,14 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 	for {
 		opened := m.opened.Wait()
 		_, known := m.cfg.Meta.Watch()
-		if t, err := m.cfg.Meta.TopicByIncarnation(a.incarnation); err == nil && isOver(t.State) {
-			return raftlog.Unknown(withoutOutcome{ErrTopicDeleted}) // it was created
+		if t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation); err == nil && isOver(t.State) {
+			return raftlog.Unknown(wire.WithoutOutcome(ErrTopicDeleted)) // it was created
 		}
 		r := m.replica(a)
 		switch {
 		case r != nil:
-			changed := r.changed.Wait()
-			if lead := r.lead.Load(); lead.leader != 0 && lead.role != raftlog.RoleLeaderStarting {
+			changed := r.Changed.Wait()
+			if lead := r.Lead.Load(); lead.Leader != 0 && lead.Role != raftlog.RoleLeaderStarting {
 				return nil
 			}
 			select {
@@ -169,9 +170,9 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, patience time.Duration) error {
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, patience)
 	defer cancel()
-	response, err := m.call(ctx, node, methodOffsets, a.append(nil, 0), 0)
+	response, err := m.call(ctx, node, wire.MethodOffsets, a.Append(nil, 0), 0)
 	if err == nil {
-		_, err = decodeOffsets(response)
+		_, err = decodeWith(wire.DecodeOffsets, response)
 	}
 	return err
 }

@@ -13,7 +13,28 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/move"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
+
+// MovePhase is how far a move is.
+type MovePhase uint8
+
+const (
+	// MoveStarted: it is wanted, and the new replica is not part of the group.
+	MoveStarted MovePhase = 1
+	// MoveFills: the new replica learns, and gets what the others have.
+	MoveFills MovePhase = 2
+	// MoveSwaps: it has all, and takes the old one's place.
+	MoveSwaps MovePhase = 3
+	// MoveFinished: it has it, and the old one is set aside.
+	MoveFinished MovePhase = 4
+	// MoveCancelled: the new replica is taken out of the group again, or was.
+	MoveCancelled MovePhase = 5
+)
+
+func (p MovePhase) String() string { return move.Phase(p).String() }
 
 // MoveProgress is how far a move is, as the partition's leader on this node sees
 // it.
@@ -54,7 +75,7 @@ func (m *Manager) Moves() []MoveStatus {
 		}
 		s := MoveStatus{MoveProgress: progressOf(&t, &mv), Group: mv.Group, Replica: mv.Target.Add.Replica, Started: mv.Target.Started.Time()}
 		m.moves.mu.Lock()
-		if p, ok := m.moves.known[address{mv.Incarnation, mv.Partition}]; ok && p.To == s.To {
+		if p, ok := m.moves.known[address{Incarnation: mv.Incarnation, Partition: mv.Partition}]; ok && p.To == s.To {
 			s.MoveProgress = p
 		}
 		m.moves.mu.Unlock()
@@ -69,9 +90,31 @@ func progressOf(t *metastore.Topic, mv *metastore.Move) MoveProgress {
 		TopicPartition: TopicPartition{t.Name, mv.Partition}, Incarnation: mv.Incarnation, To: mv.Target.Add.Node,
 	}
 	if int(mv.Partition) < len(t.Partitions) {
-		p.From = nodeOf(t.Partitions[mv.Partition], mv.Target.Remove)
+		p.From = local.NodeOf(t.Partitions[mv.Partition], mv.Target.Remove)
 	}
 	return p
+}
+
+// noteMove says how far a move is, if it is farther than it was.
+func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missing storage.Index) {
+	place := r.Where()
+	if place.Target == nil || phase == 0 {
+		return
+	}
+	p := MoveProgress{
+		TopicPartition: TopicPartition{r.Name, r.Partition}, Incarnation: r.Incarnation,
+		From: local.NodeOf(place, place.Target.Remove), To: place.Target.Add.Node,
+		Phase: MovePhase(phase), Why: why, Missing: missing,
+	}
+	if !m.moves.note(r.Address, p) {
+		return
+	}
+	r.Logger(m.cfg.Logger).Debug("a move goes on", zap.Stringer("phase", p.Phase), zap.Stringer("to", p.To), zap.String("why", p.Why))
+	if m.cfg.OnMove != nil {
+		m.moves.telling.Lock()
+		defer m.moves.telling.Unlock()
+		m.cfg.OnMove(p)
+	}
 }
 
 // note notes how far a move is, and reports whether it is another phase.
@@ -134,7 +177,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 		}
 	}
 	if from != 0 && request.Remove == 0 {
-		return raftlog.Refused(withoutOutcome{fmt.Errorf("%w: %v holds none of %v", ErrNoReplica, from, at)})
+		return raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v holds none of %v", ErrNoReplica, from, at)))
 	}
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)

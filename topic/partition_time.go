@@ -62,17 +62,17 @@ func firstData(frames []storage.FrameView) *storage.FrameView {
 func (r *replica) since(o *offsets, stamp int64) error {
 	t, err := r.part.timeline()
 	if err != nil {
-		return r.part.fetchError(err, o.start, o.end)
+		return r.part.fetchError(err, o.Start, o.End)
 	}
 	// A single clock that reaches the stamps it corrected may have been behind.
 	now := r.part.cfg.Clock.Now().UnixMilli()
 	trusted := func(c correction) bool { return !c.provisional || now < c.from }
-	at, err := t.search(stamp, o.start, o.end, trusted, r.part.offsetSince)
+	at, err := t.search(stamp, o.Start, o.End, trusted, r.part.offsetSince)
 	var gone *OutOfRangeError
 	if errors.As(err, &gone) { // removed since, and so is all before it
-		o.start = min(r.part.knownStart(), o.end)
-		at, err = t.search(stamp, o.start, o.end, trusted, r.part.offsetSince)
+		o.Start = min(r.part.knownStart(), o.End)
+		at, err = t.search(stamp, o.Start, o.End, trusted, r.part.offsetSince)
 	}
-	o.at = at
+	o.At = at
 	return err
 }

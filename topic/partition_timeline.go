@@ -89,3 +89,20 @@ func (p *Partition) stampAt(at storage.Offset) (stamp int64, next storage.Offset
 	}
 	return Batch{frame.Payload}.Stamp(), frame.NextOffset(), nil
 }
+
+// stampBefore returns the append stamp of the record before an offset, or, if that
+// one is damaged, of the next one that can be read: which is not older.
+func (p *Partition) stampBefore(end storage.Offset) (stamp int64, known bool) {
+	for _, at := range []storage.Offset{end - 1, end} {
+		read, err := p.group.Log().ReadAt(at, 1, nil)
+		var damage *storage.DamageError
+		if errors.As(err, &damage) {
+			continue
+		}
+		if frame := firstData(read.Frames); err == nil && frame != nil {
+			return Batch{frame.Payload}.Stamp(), true
+		}
+		break
+	}
+	return 0, false
+}

@@ -280,7 +280,7 @@ func (p *Producer) produce(ctx context.Context, l *lane, records []Record) ([]Po
 		}
 		positions := make([]Position, n)
 		for i := range positions {
-			positions[i] = Position{Partition: l.partition, Offset: base + storage.Offset(i)}
+			positions[i] = Position{Partition: l.Partition, Offset: base + storage.Offset(i)}
 		}
 		return positions, nil
 	}

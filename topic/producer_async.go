@@ -53,12 +53,12 @@ func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition u
 func (p *Producer) beginAsync(ctx context.Context, l *lane, c *call) {
 	_, c.size = fitting(c.records, l.limit)
 	if err := p.reserveCallback(ctx, c.size); err != nil {
-		p.refuse(c, Position{Partition: l.partition, Offset: NoOffset}, l.about(err))
+		p.refuse(c, Position{Partition: l.Partition, Offset: NoOffset}, l.about(err))
 		return
 	}
 	if err := p.begin(ctx, l, c); err != nil {
 		p.backlog.give(c.size)
-		p.refuse(c, Position{Partition: l.partition, Offset: NoOffset}, err)
+		p.refuse(c, Position{Partition: l.Partition, Offset: NoOffset}, err)
 	}
 }
 
@@ -181,7 +181,7 @@ func (l *lane) callBackOne(e ending) {
 	done := e.call.done
 	l.p.backlog.give(e.call.size)
 	e.call.free()
-	l.p.tell(done, Position{Partition: l.partition, Offset: e.base}, e.err)
+	l.p.tell(done, Position{Partition: l.Partition, Offset: e.base}, e.err)
 }
 
 // mark has passed called when all calls that the lane has now were told what

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // firstAttempt is how long a batch's first attempt elsewhere may take if no
@@ -24,7 +25,7 @@ var errLeaderChanged = errors.New("topic: the leader changed")
 // sendAway sends a batch to the leader's node.
 func (l *lane) sendAway(b *batch, to target) {
 	m := l.p.m
-	request := encodeProduce(l.address, to.term, b.data)
+	request := wire.EncodeProduce(l.address, to.term, b.data)
 	patience := backoff.Nth(min(b.away, 10), firstAttempt, m.cfg.CallTimeout)
 	op := l.operation(OpForward, b, to.node)
 	l.p.spawn(func() {
@@ -33,7 +34,7 @@ func (l *lane) sendAway(b *batch, to target) {
 		response, err := l.callLeader(values, to, request, patience)
 		var base storage.Offset
 		if err == nil {
-			base, err = decodeProduced(response)
+			base, err = decodeWith(wire.DecodeProduced, response)
 		}
 		end(err)
 		if unanswered(err) {
@@ -61,12 +62,12 @@ func (l *lane) callLeader(values context.Context, to target, request []byte, pat
 		life = valued{life, values}
 	}
 	if l.p.cfg.Anonymous {
-		return l.p.m.call(life, to.node, methodProduce, request, 0)
+		return l.p.m.call(life, to.node, wire.MethodProduce, request, 0)
 	}
 	ctx, cancel := context.WithCancelCause(life)
 	var watch sync.WaitGroup
 	watch.Go(func() { l.watchLeader(ctx, cancel, to, patience) })
-	response, err := l.p.m.call(ctx, to.node, methodProduce, request, 0)
+	response, err := l.p.m.call(ctx, to.node, wire.MethodProduce, request, 0)
 	cancel(nil)
 	watch.Wait()
 	return response, err
@@ -81,8 +82,8 @@ func (l *lane) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc, 
 		var changed <-chan struct{}
 		expired := timer.C()
 		if r := l.p.m.informed(l.address); r != nil {
-			changed, expired = r.changed.Wait(), nil
-			if node, term := r.leader(); node != to.node || term != to.term && to.term != 0 {
+			changed, expired = r.Changed.Wait(), nil
+			if node, term := r.Leader(); node != to.node || term != to.term && to.term != 0 {
 				giveUp(errLeaderChanged)
 				return
 			}

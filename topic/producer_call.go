@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // call is records that wait to be appended to one partition, together. Its
@@ -127,7 +128,7 @@ type batch struct {
 // base on.
 func (b *batch) end(out []ending, base storage.Offset, err error) []ending {
 	if err != nil && b.unknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
-		err = raftlog.Unknown(withoutOutcome{&callError{"the records may have been appended", err}})
+		err = raftlog.Unknown(wire.WithoutOutcome(&callError{"the records may have been appended", err}))
 	}
 	for i, c := range b.calls {
 		if c != nil {

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // identity is who a producer is in one lane: its batches there are numbered
@@ -138,7 +139,7 @@ func (p *Producer) identified(now identity) {
 // waitingFor ends calls that have waited too long for an identity.
 func (l *lane) waitingFor(err error) {
 	l.mu.Lock()
-	l.mu.last = raftlog.Retry(fmt.Errorf("%w: %w", metastore.ErrUnavailable, withoutOutcome{err}))
+	l.mu.last = raftlog.Retry(fmt.Errorf("%w: %w", metastore.ErrUnavailable, wire.WithoutOutcome(err)))
 	l.noteDiskFullLocked(err)
 	l.unlock(l.expireLocked(nil))
 }

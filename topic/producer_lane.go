@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // lane is a producer's way to one partition, in one life of the topic.
@@ -74,7 +75,7 @@ type lane struct {
 
 func newLane(p *Producer, v *topicView, partition uint32) *lane {
 	l := &lane{
-		address: address{v.topic.Incarnation, partition}, p: p, topic: v.topic.Name,
+		address: address{Incarnation: v.topic.Incarnation, Partition: partition}, p: p, topic: v.topic.Name,
 		place: v.topic.Partitions[partition],
 		limit: min(p.cfg.MaxBatchBytes, int(v.topic.Config.MaxBatchBytes)),
 	}
@@ -130,7 +131,7 @@ func (l *lane) queueLocked(c *call) {
 }
 
 // at names the partition.
-func (l *lane) at() TopicPartition { return TopicPartition{l.topic, l.partition} }
+func (l *lane) at() TopicPartition { return TopicPartition{l.topic, l.Partition} }
 
 // about says of an error which records it is about, once; nil stays nil.
 func (l *lane) about(err error) error {
@@ -146,7 +147,7 @@ func (l *lane) about(err error) error {
 // that could lead here why it does not.
 func (l *lane) noLeader() error {
 	if err := l.p.m.failure(l.address); err != nil {
-		return raftlog.Retry(fmt.Errorf("the replica on this node failed: %w", withoutOutcome{err}))
+		return raftlog.Retry(fmt.Errorf("the replica on this node failed: %w", wire.WithoutOutcome(err)))
 	}
 	return l.p.m.orLost(l.place, raftlog.Retry(errors.New("none is known")))
 }
@@ -167,7 +168,7 @@ func (l *lane) notTakenLocked(end error) error {
 		end = raftlog.Retry(because(end, last))
 	}
 	if l.mu.asking {
-		return raftlog.Retry(&callError{fmt.Sprintf("the records for %v wait for the producer's identity", l.at()), withoutOutcome{end}})
+		return raftlog.Retry(&callError{fmt.Sprintf("the records for %v wait for the producer's identity", l.at()), wire.WithoutOutcome(end)})
 	}
 	return raftlog.Retry(&NoLeaderError{l.at(), end})
 }
@@ -175,7 +176,7 @@ func (l *lane) notTakenLocked(end error) error {
 // notSent gives the error that ended a lane to a call that was not sent.
 func notSent(err error) error {
 	if raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
-		return raftlog.Retry(withoutOutcome{err})
+		return raftlog.Retry(wire.WithoutOutcome(err))
 	}
 	return err
 }
@@ -325,7 +326,7 @@ claiming:
 	l.dequeueLocked(n)
 	l.waiting.Add(-int64(b.size))
 	b.data = builder.Build(BatchInfo{
-		Incarnation: l.incarnation, Codec: l.p.cfg.Codec,
+		Incarnation: l.Incarnation, Codec: l.p.cfg.Codec,
 		Producer: ProducerBatch{ID: l.mu.identity.id, Epoch: l.mu.identity.epoch, First: l.mu.next},
 	})
 	builders.put(builder)

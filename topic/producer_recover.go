@@ -50,8 +50,8 @@ func (l *lane) recover() {
 func (l *lane) rest(d time.Duration) {
 	var changed <-chan struct{}
 	if r := l.p.m.replica(l.address); r != nil {
-		changed = r.changed.Wait()
-		if r.leads() {
+		changed = r.Changed.Wait()
+		if r.Leads() {
 			changed = nil // it refused for another reason
 		}
 	}

@@ -44,10 +44,10 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []Record) 
 		if records[i].Key == nil {
 			keyless = l
 		}
-		sh := byPartition[l.partition]
+		sh := byPartition[l.Partition]
 		if sh == nil {
 			sh = &share{lane: l}
-			byPartition[l.partition] = sh
+			byPartition[l.Partition] = sh
 			s.shares = append(s.shares, sh)
 		}
 		sh.indexes = append(sh.indexes, i)
@@ -118,7 +118,7 @@ func (s *splitCall) wait(ctx context.Context) ([]Position, error) {
 				}
 			}
 			for i, index := range indexes[:count] {
-				positions[index] = Position{Partition: sh.lane.partition, Offset: NoOffset}
+				positions[index] = Position{Partition: sh.lane.Partition, Offset: NoOffset}
 				if result.err == nil {
 					positions[index].Offset = result.base + storage.Offset(i)
 				}

@@ -18,7 +18,7 @@ func (l *lane) pumpSoonLocked(out []ending) []ending {
 	if l.mu.due || l.fullLocked() || len(l.mu.queue) == 0 && l.unsentLocked() == nil {
 		return out
 	}
-	if to := l.p.m.leaderOf(l.address, l.place); to.here != nil && to.here.group.OnTurn(l.onTurn) {
+	if to := l.p.m.leaderOf(l.address, l.place); to.here != nil && to.here.Group.OnTurn(l.onTurn) {
 		l.mu.due = true
 		return out
 	}

@@ -121,7 +121,7 @@ func (p *Producer) keep(alive func(storage.Incarnation) bool) {
 		}
 	}
 	for a := range p.mu.spent {
-		if !alive(a.incarnation) { // and so nothing can be numbered there any more
+		if !alive(a.Incarnation) { // and so nothing can be numbered there any more
 			delete(p.mu.spent, a)
 		}
 	}
@@ -130,7 +130,7 @@ func (p *Producer) keep(alive func(storage.Incarnation) bool) {
 // end ends what waits for lives of topics that are over.
 func (p *Producer) end(over func(storage.Incarnation) bool) {
 	for _, l := range p.allLanes() {
-		if over(l.incarnation) {
+		if over(l.Incarnation) {
 			l.fail(ErrTopicDeleted)
 		}
 	}
@@ -140,7 +140,7 @@ func (p *Producer) end(over func(storage.Incarnation) bool) {
 func (p *Producer) doubt(l *lane) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if v := p.mu.views[l.topic]; v != nil && v.topic.Incarnation == l.incarnation {
+	if v := p.mu.views[l.topic]; v != nil && v.topic.Incarnation == l.Incarnation {
 		v.suspect.Store(true)
 	}
 }
@@ -176,7 +176,7 @@ func (p *Producer) lane(v *topicView, partition uint32) *lane {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at := address{v.topic.Incarnation, partition}
+	at := address{Incarnation: v.topic.Incarnation, Partition: partition}
 	l := p.mu.lanes[at]
 	if l == nil {
 		l = newLane(p, v, partition)
@@ -185,7 +185,7 @@ func (p *Producer) lane(v *topicView, partition uint32) *lane {
 			l.mu.ended = p.mu.failed
 		case p.mu.closed:
 			l.mu.ended = l.about(ErrClosed)
-		case !p.m.alive(at.incarnation):
+		case !p.m.alive(at.Incarnation):
 			l.mu.ended = l.about(ErrTopicDeleted)
 		default:
 			l.mu.identity = p.mu.spent[at]

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // diskRejection is a lane's last rejection by a full disk. It outlives the error
@@ -37,7 +38,7 @@ func (l *lane) withDiskFullLocked(err error) error {
 	if !l.diskFullLocked() || errors.As(err, new(*raftlog.DiskFullError)) {
 		return err
 	}
-	return fmt.Errorf("%w: %w", err, withoutOutcome{l.mu.rejection.err})
+	return fmt.Errorf("%w: %w", err, wire.WithoutOutcome(l.mu.rejection.err))
 }
 
 // withdrawLocked takes a canceled call out of a batch that waits for disk space,
@@ -103,7 +104,7 @@ func (l *lane) reencode(b *batch) error {
 			b.counts[i] = 0
 		}
 	}
-	b.data = builder.Build(BatchInfo{Incarnation: l.incarnation, Codec: l.p.cfg.Codec, Producer: old.Producer()})
+	b.data = builder.Build(BatchInfo{Incarnation: l.Incarnation, Codec: l.p.cfg.Codec, Producer: old.Producer()})
 	b.withdrawn, b.given = nil, false
 	return records.Err()
 }

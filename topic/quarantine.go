@@ -10,6 +10,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/gc"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // # Quarantine
@@ -174,7 +176,7 @@ func (e *ReclaimError) Unwrap() error {
 	if e.Err == nil {
 		return nil
 	}
-	return withoutOutcome{e.Err}
+	return wire.WithoutOutcome(e.Err)
 }
 
 // ReclaimQuarantined destroys one directory in quarantine, which is named in full,
@@ -203,17 +205,17 @@ func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 	if err != nil {
 		return Reclaimed{}, err
 	}
-	if what.replica != 0 {
+	if what.Replica != 0 {
 		if err := m.hasLeft(ctx, what); err != nil {
 			return Reclaimed{}, unconfirmed(&e, err)
 		}
 	}
-	p, err := m.cfg.Meta.Confirm(ctx, what.claim())
+	p, err := m.cfg.Meta.Confirm(ctx, what.Claim())
 	if err != nil {
 		return Reclaimed{}, unconfirmed(&e, err)
 	}
-	got := Reclaimed{Incarnation: e.Incarnation, Replica: what.replica}
-	done, err := m.cfg.Store.DestroyQuarantined(p, e.Dir, what.group)
+	got := Reclaimed{Incarnation: e.Incarnation, Replica: what.Replica}
+	done, err := m.cfg.Store.DestroyQuarantined(p, e.Dir, what.Group)
 	got.Dirs, got.Bytes = done.Dirs, done.Bytes
 	m.noteReclaimed(got)
 	if len(got.Dirs) > 0 {
@@ -221,7 +223,7 @@ func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 	}
 	switch {
 	case err != nil:
-		return got, raftlog.Retry(withoutOutcome{err})
+		return got, raftlog.Retry(wire.WithoutOutcome(err))
 	case len(done.Kept) > 0:
 		refused := &ReclaimError{Dir: e.Dir, Reason: QuarantineForeign, Detail: done.Kept[0].Reason}
 		if done.Kept[0].Busy {
@@ -250,9 +252,9 @@ func (m *Manager) describe(dir string) (storage.QuarantineEntry, error) {
 
 // reclaimable returns what has to be confirmed before a directory goes, after a
 // linearizable read.
-func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (remains, error) {
-	refuse := func(why QuarantineReason, format string, args ...any) (remains, error) {
-		return remains{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
+func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (gc.Remains, error) {
+	refuse := func(why QuarantineReason, format string, args ...any) (gc.Remains, error) {
+		return gc.Remains{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
 	}
 	if e.Incarnation.IsZero() {
 		return refuse(QuarantineNameless, "its name is not that of a topic's life, about which the cluster could be asked")
@@ -261,22 +263,22 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 		return refuse(QuarantineForeign, "%v", e.Foreign)
 	}
 	if err := m.barrier(ctx); err != nil {
-		return remains{}, unconfirmed(e, err)
+		return gc.Remains{}, unconfirmed(e, err)
 	}
 	t, err := m.cfg.Meta.TopicByIncarnation(e.Incarnation)
 	switch {
 	case errors.Is(err, metastore.ErrTopicNotFound):
 		return refuse(QuarantineUnknown, "the metadata know no topic of the incarnation %v, so that nobody can prove that it is dead", e.Incarnation)
 	case err != nil:
-		return remains{}, unconfirmed(e, err)
+		return gc.Remains{}, unconfirmed(e, err)
 	case t.State == metastore.TopicDeleted:
-		return remains{incarnation: e.Incarnation}, nil
+		return gc.Remains{Incarnation: e.Incarnation}, nil
 	case !e.OfReplica:
 		return refuse(QuarantineLives, "the topic %q lives, and the directory is not that of one replica", t.Name)
 	case int(e.Partition) >= len(t.Partitions):
 		return refuse(QuarantineUnknown, "the topic %q has no partition %d", t.Name, e.Partition)
 	}
-	return remains{incarnation: e.Incarnation, replica: e.Replica, group: t.Partitions[e.Partition].Group, partition: e.Partition}, nil
+	return gc.Remains{Incarnation: e.Incarnation, Replica: e.Replica, Group: t.Partitions[e.Partition].Group, Partition: e.Partition}, nil
 }
 
 // noteReclaimed tells of what was reclaimed, by the sweeper or by a call.

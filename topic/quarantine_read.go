@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // QuarantineSource names a log in quarantine.
@@ -57,7 +58,7 @@ func (e *QuarantineDamageError) Error() string {
 func (e *QuarantineDamageError) Is(target error) bool { return target == raftlog.ErrRefused }
 
 // Unwrap gives what is wrong.
-func (e *QuarantineDamageError) Unwrap() error { return withoutOutcome{e.Err} }
+func (e *QuarantineDamageError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
 
 // ReadQuarantined opens a log in quarantine, to look at its records. Nothing is
 // asked, and nothing changed. Errors: storage.ErrNotQuarantined (Refused), also if

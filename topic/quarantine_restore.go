@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // # Restoring
@@ -140,7 +141,7 @@ func (e *RestoreError) Unwrap() error {
 	if e.Err == nil {
 		return nil
 	}
-	return withoutOutcome{e.Err}
+	return wire.WithoutOutcome(e.Err)
 }
 
 // restoresAtOnce is how many partitions are restored side by side.
@@ -438,7 +439,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 		return err
 	}
 	defer there.Close()
-	if there.incarnation != rs.done.Topic.Incarnation || end.incarnation != there.incarnation {
+	if there.Incarnation != rs.done.Topic.Incarnation || end.Incarnation != there.Incarnation {
 		return fmt.Errorf("topic: %q is another topic by now", rs.cfg.Topic)
 	}
 	if there.Offset() != 0 {

@@ -22,8 +22,6 @@ type keptKey struct {
 	replica     storage.ReplicaID
 }
 
-func (r remains) key() keptKey { return keptKey{r.incarnation, r.replica} }
-
 // keptBoard is what the sweeper knows of the quarantine, for others to see.
 type keptBoard struct {
 	telling sync.Mutex // held while OnQuarantined, OnReclaimed, OnReclaimRefused or OnRestored is called
@@ -68,12 +66,12 @@ func (m *Manager) QuarantineTotals() map[storage.ReasonKind]QuarantineTotal {
 
 // survey counts what is in quarantine, and tells of what was not there before. What
 // it cannot look at it leaves to the next time.
-func (sw *sweeper) survey() {
-	dirs, err := sw.cfg.Store.Quarantined()
+func (m *Manager) survey() {
+	dirs, err := m.cfg.Store.Quarantined()
 	if err != nil {
 		return // the pass that follows says so
 	}
-	b := &sw.kept
+	b := &m.kept
 	seen := map[string]int64{}
 	totals := map[storage.ReasonKind]QuarantineTotal{}
 	for _, d := range dirs {
@@ -81,16 +79,16 @@ func (sw *sweeper) survey() {
 		bytes, known := b.bytes[d.Dir]
 		b.mu.Unlock()
 		if !known {
-			e, err := sw.cfg.Store.Describe(d.Dir)
+			e, err := m.cfg.Store.Describe(d.Dir)
 			if errors.Is(err, storage.ErrNotQuarantined) {
 				continue
 			}
 			if err != nil {
-				sw.cfg.Logger.Warn("a directory in quarantine cannot be looked at", zap.String("dir", d.Dir), zap.Error(err))
+				m.cfg.Logger.Warn("a directory in quarantine cannot be looked at", zap.String("dir", d.Dir), zap.Error(err))
 				continue
 			}
 			bytes = e.Bytes
-			sw.tellQuarantined(Quarantined{QuarantineEntry: e, Fate: sw.fateOf(&e)})
+			m.tellQuarantined(Quarantined{QuarantineEntry: e, Fate: m.fateOf(&e)})
 		}
 		seen[d.Dir] = bytes
 		t := totals[d.Reason.Kind]
@@ -102,11 +100,11 @@ func (sw *sweeper) survey() {
 	b.bytes, b.totals = seen, totals
 }
 
-func (sw *sweeper) tellQuarantined(q Quarantined) {
-	if sw.cfg.OnQuarantined == nil {
+func (m *Manager) tellQuarantined(q Quarantined) {
+	if m.cfg.OnQuarantined == nil {
 		return
 	}
-	sw.kept.telling.Lock()
-	defer sw.kept.telling.Unlock()
-	sw.cfg.OnQuarantined(q)
+	m.kept.telling.Lock()
+	defer m.kept.telling.Unlock()
+	m.cfg.OnQuarantined(q)
 }

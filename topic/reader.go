@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Start says where a reader begins.
@@ -118,7 +119,7 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 	if err != nil {
 		return nil, err
 	}
-	r := &Reader{address: address{t.Incarnation, p.Partition}, m: m, name: p.Topic, place: t.Partitions[p.Partition]}
+	r := &Reader{address: address{Incarnation: t.Incarnation, Partition: p.Partition}, m: m, name: p.Topic, place: t.Partitions[p.Partition]}
 	r.life, r.close = context.WithCancel(m.life)
 	if err := r.start(ctx, start); err != nil {
 		r.close()
@@ -132,7 +133,7 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 func (r *Reader) start(ctx context.Context, at Start) error {
 	q := query{linearizable: at.kind == startEnd || at.kind == startTime, searches: at.kind == startTime, stamp: at.stamp}
 	o, err := r.offsets(ctx, q)
-	if err == nil && at.kind == startOffset && (at.offset < o.start || at.offset > o.end) {
+	if err == nil && at.kind == startOffset && (at.offset < o.Start || at.offset > o.End) {
 		o, err = r.offsets(ctx, query{linearizable: true})
 	}
 	if err != nil {
@@ -140,18 +141,18 @@ func (r *Reader) start(ctx context.Context, at Start) error {
 	}
 	switch at.kind {
 	case startFirst:
-		r.next = o.start
+		r.next = o.Start
 	case startEnd:
-		r.next = o.end
+		r.next = o.End
 	case startTime:
-		r.next = o.at
+		r.next = o.At
 	case startOffset:
-		if at.offset < o.start || at.offset > o.end {
-			return r.outOfRange(at.offset, o.start, o.end)
+		if at.offset < o.Start || at.offset > o.End {
+			return r.outOfRange(at.offset, o.Start, o.End)
 		}
 		r.next = at.offset
 	}
-	r.seen.Store(int64(o.end))
+	r.seen.Store(int64(o.End))
 	return nil
 }
 
@@ -303,7 +304,7 @@ func checkFetched(f Fetched, from storage.Offset) error {
 	for data := f.Data; len(data) > 0; {
 		b, rest, err := ReadBatch(data)
 		if err != nil {
-			return raftlog.Retry(withoutOutcome{err})
+			return raftlog.Retry(wire.WithoutOutcome(err))
 		}
 		end := b.BaseOffset() + storage.Offset(b.Count())
 		if b.Kind() != KindData || b.BaseOffset() > next || end <= next {
@@ -318,7 +319,7 @@ func checkFetched(f Fetched, from storage.Offset) error {
 }
 
 // String names the partition.
-func (r *Reader) String() string { return TopicPartition{r.name, r.partition}.String() }
+func (r *Reader) String() string { return TopicPartition{r.name, r.Partition}.String() }
 
 // interrupted returns an error if ctx or the life of a reader has ended.
 func interrupted(ctx, life context.Context) error {
@@ -338,7 +339,7 @@ func (r *Reader) closed(ctx context.Context) error {
 	if err := interrupted(ctx, r.life); err != nil {
 		return err
 	}
-	t, err := r.m.cfg.Meta.TopicByIncarnation(r.incarnation)
+	t, err := r.m.cfg.Meta.TopicByIncarnation(r.Incarnation)
 	if err == nil && isOver(t.State) {
 		return ErrTopicDeleted
 	}
@@ -346,7 +347,7 @@ func (r *Reader) closed(ctx context.Context) error {
 }
 
 func (r *Reader) outOfRange(at, start, end storage.Offset) error {
-	return &OutOfRangeError{Topic: r.name, Partition: r.partition, Offset: at, Start: start, End: end}
+	return &OutOfRangeError{Topic: r.name, Partition: r.Partition, Offset: at, Start: start, End: end}
 }
 
 // final reports whether no replica will answer otherwise.

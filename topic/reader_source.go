@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // patience is how long a reader waits for the replica on this node to answer,
@@ -22,7 +23,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (Fetched, error) {
 	if ctx == nil {
 		return Fetched{}, explain(ctx, ErrNoContext, "read %v", r)
 	}
-	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.partition), Bytes: maxBytes})
+	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.Partition), Bytes: maxBytes})
 	ctx, cancel := until(ctx, r.life)
 	defer cancel()
 	f, err := r.await(ctx, maxBytes)
@@ -159,7 +160,7 @@ func (r *Reader) fetchFrom(ctx context.Context, req FetchRequest, wait time.Dura
 		return Fetched{}, ErrNoReplica
 	}
 	request := encodeFetch(r.address, fetchCall{req, uint32(wait.Milliseconds())})
-	response, err := r.m.call(ctx, node, methodFetch, request, wait)
+	response, err := r.m.call(ctx, node, wire.MethodFetch, request, wait)
 	var f Fetched
 	if err == nil {
 		f, err = decodeFetched(response)
@@ -204,11 +205,11 @@ type query struct {
 func (q query) request(a address) (method string, request []byte, decode func([]byte) (offsets, error)) {
 	switch {
 	case q.searches:
-		return methodSince, encodeSince(a, q.stamp), decodeSinceIs
+		return wire.MethodSince, wire.EncodeSince(a, q.stamp), wire.DecodeSinceIs
 	case q.linearizable:
-		return methodOffsets, a.append(nil, flagLinearizable), decodeOffsets
+		return wire.MethodOffsets, a.Append(nil, wire.FlagLinearizable), wire.DecodeOffsets
 	}
-	return methodOffsets, a.append(nil, 0), decodeOffsets
+	return wire.MethodOffsets, a.Append(nil, 0), wire.DecodeOffsets
 }
 
 // offsets returns what a replica shows, until ctx ends.
@@ -252,7 +253,7 @@ func (r *Reader) offsetsHere(ctx context.Context, q query) (offsets, error) {
 	switch {
 	case replica == nil:
 		return offsets{}, ErrNoReplica
-	case replica.ending.Load():
+	case replica.Ending.Load():
 		return offsets{}, ErrTopicDeleted
 	case replica.shut.Load():
 		return offsets{}, errNotYet

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
 )
 
 const (
@@ -32,7 +33,7 @@ const (
 // It is the only one to open and to end replicas; its own fields belong to its
 // goroutine.
 type reconciler struct {
-	*Manager
+	m       *Manager
 	retries map[address]*retry
 	lapses  map[address]*retry // of replicas that were open: what was waited after the last one, until when
 	dirs    map[storage.Incarnation]*topicDir
@@ -64,15 +65,15 @@ type topicDir struct {
 // run reconciles until the manager is closed. Nothing is opened before the
 // metadata has caught up: an old list must not make anything.
 func (rc *reconciler) run() {
-	rc.startBy = rc.cfg.Clock.Now().Add(rc.cfg.StartupSweepWait)
-	clock.Loop(rc.life, rc.cfg.Clock, rc.cfg.Meta.CaughtUp(), func() clock.Wake {
-		_, changed := rc.cfg.Meta.Watch()
-		failed := rc.broke.Wait()
-		next, err := rc.pass(rc.life)
-		if err != nil && rc.life.Err() == nil {
+	rc.startBy = rc.m.cfg.Clock.Now().Add(rc.m.cfg.StartupSweepWait)
+	clock.Loop(rc.m.life, rc.m.cfg.Clock, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
+		_, changed := rc.m.cfg.Meta.Watch()
+		failed := rc.m.broke.Wait()
+		next, err := rc.pass(rc.m.life)
+		if err != nil && rc.m.life.Err() == nil {
 			rc.pause = nextPause(rc.pause)
 			next = rc.pause
-			rc.cfg.Logger.Warn("topics could not be reconciled with the metadata", zap.Error(err), zap.Duration("again_in", next))
+			rc.m.cfg.Logger.Warn("topics could not be reconciled with the metadata", zap.Error(err), zap.Duration("again_in", next))
 		} else {
 			rc.pause = 0
 		}
@@ -91,7 +92,7 @@ func (rc *reconciler) pass(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return 0, err // and nothing is opened
 	}
-	assigned, err := rc.cfg.Meta.ListAssignments(rc.cfg.Node)
+	assigned, err := rc.m.cfg.Meta.ListAssignments(rc.m.cfg.Node)
 	if err != nil {
 		return 0, err
 	}
@@ -104,33 +105,33 @@ func (rc *reconciler) pass(ctx context.Context) (time.Duration, error) {
 	restore := rc.tendRestores(ctx, assigned)
 	for _, a := range assigned {
 		wanted[a.Topic.Incarnation] = true
-		r := rc.replica(addressOf(a))
+		r := rc.m.replica(addressOf(a))
 		if r == nil {
 			missing = append(missing, a)
 			continue
 		}
-		if r.id != a.Replica {
+		if r.ID != a.Replica {
 			continue // its own stint here has to end first
 		}
-		r.relocate(&a.Partition)
+		r.Relocate(&a.Partition)
 		r.follow(a.Topic.State)
 	}
 	for at := range rc.retries {
-		if !wanted[at.incarnation] {
+		if !wanted[at.Incarnation] {
 			rc.forgive(at)
 		}
 	}
 	for at := range rc.mends {
-		if !wanted[at.incarnation] && rc.mended(at) {
+		if !wanted[at.Incarnation] && rc.mended(at) {
 			delete(rc.mends, at)
 		}
 	}
 	for at := range rc.lapses {
-		if !wanted[at.incarnation] {
+		if !wanted[at.Incarnation] {
 			delete(rc.lapses, at)
 		}
 	}
-	rc.keep(rc.alive)
+	rc.m.keep(rc.m.alive)
 	next := rc.openAll(ctx, missing)
 	if len(rc.restores) > 0 && restore == 0 { // since this pass opened what has lost its log
 		restore = firstRetry
@@ -167,12 +168,12 @@ func (m *Manager) alive(i storage.Incarnation) bool {
 }
 
 func addressOf(a metastore.NodeAssignment) address {
-	return address{a.Topic.Incarnation, a.Partition.Index}
+	return address{Incarnation: a.Topic.Incarnation, Partition: a.Partition.Index}
 }
 
 // openAll opens replicas side by side, and returns when the next one is due.
 func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssignment) time.Duration {
-	now := rc.cfg.Clock.Now()
+	now := rc.m.cfg.Clock.Now()
 	var due []metastore.NodeAssignment
 	for _, a := range missing {
 		if !rc.mended(addressOf(a)) {
@@ -206,7 +207,7 @@ func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssig
 		rc.mend(a.Topic.Name, a.Partition, addressOf(a), a.Replica, errs[i])
 	}
 	if len(due) > 0 {
-		rc.opened.Broadcast()
+		rc.m.opened.Broadcast()
 	}
 	return rc.nextRetry()
 }
@@ -255,37 +256,37 @@ func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 
 // open opens one replica.
 func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
-	r := &replica{address: addressOf(a), name: a.Topic.Name, id: a.Replica}
+	r := &replica{Replica: local.Replica{Address: addressOf(a), Name: a.Topic.Name, ID: a.Replica}}
 	part, err := NewPartition(PartitionConfig{
 		Topic: a.Topic.Name, Partition: a.Partition.Index, Incarnation: a.Topic.Incarnation,
-		MaxPendingBytes: rc.cfg.MaxPendingBytes, Clock: &rc.stampClock, Builders: &rc.builders,
-		OnLogStart: func(start storage.LogStart, bytes int64) { rc.noteLogStart(r, start, bytes) },
+		MaxPendingBytes: rc.m.cfg.MaxPendingBytes, Clock: &rc.m.stampClock, Builders: &rc.m.builders,
+		OnLogStart: func(start storage.LogStart, bytes int64) { rc.m.noteLogStart(r, start, bytes) },
 	})
 	if err != nil {
 		return err
 	}
 	r.part = part
-	r.place.Store(&a.Partition)
-	r.lead.Store(&leadership{})
-	r.ending.Store(a.Topic.State == metastore.TopicDeleting)
+	r.Place.Store(&a.Partition)
+	r.Lead.Store(&local.Leadership{})
+	r.Ending.Store(a.Topic.State == metastore.TopicDeleting)
 	r.shut.Store(a.Topic.State != metastore.TopicActive)
 	begin := beginOf(a, dir)
-	r.group, err = rc.cfg.Host.OpenGroup(raftlog.GroupOptions{
-		Group: a.Partition.Group, Replica: a.Replica, Peers: peersOf(&a.Partition), Create: &begin, Machine: part,
-		OnStatus:  func(s raftlog.Status) { rc.noteStatus(r, s) },
-		OnBehind:  func(leader storage.NodeID) { rc.noteBehind(r, leader) },
+	r.Group, err = rc.m.cfg.Host.OpenGroup(raftlog.GroupOptions{
+		Group: a.Partition.Group, Replica: a.Replica, Peers: local.PeersOf(&a.Partition), Create: &begin, Machine: part,
+		OnStatus:  func(s raftlog.Status) { rc.m.noteStatus(r, s) },
+		OnBehind:  func(leader storage.NodeID) { rc.m.noteBehind(r, leader) },
 		Essential: isEssential,
 	})
 	if err != nil {
 		part.Close()
 		return err
 	}
-	part.Bind(r.group)
-	r.group.Log().OnForeign(func(err error) { rc.noteForeign(r.incarnation, r, err) })
-	r.group.Log().OnDamage(func(first storage.Index) { rc.suspect(r, first) })
-	rc.mu.Lock()
-	rc.mu.replicas[r.address] = r
-	rc.mu.Unlock()
+	part.Bind(r.Group)
+	r.Group.Log().OnForeign(func(err error) { rc.noteForeign(r.Incarnation, r, err) })
+	r.Group.Log().OnDamage(func(first storage.Index) { rc.m.repairer.Suspect(&r.Replica, first) })
+	rc.m.mu.Lock()
+	rc.m.mu.replicas[r.Address] = r
+	rc.m.mu.Unlock()
 	return nil
 }
 
@@ -303,13 +304,13 @@ func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 		rc.retries[at] = r
 	}
 	r.pause = nextPause(r.pause)
-	r.at = rc.cfg.Clock.Now().Add(r.pause)
-	rc.mu.Lock()
-	known := rc.mu.failures[at]
-	rc.mu.failures[at] = err
-	rc.mu.Unlock()
+	r.at = rc.m.cfg.Clock.Now().Add(r.pause)
+	rc.m.mu.Lock()
+	known := rc.m.mu.failures[at]
+	rc.m.mu.failures[at] = err
+	rc.m.mu.Unlock()
 	if known == nil || known.Error() != err.Error() {
-		rc.cfg.Logger.Error("a replica cannot be opened; it is tried again",
+		rc.m.cfg.Logger.Error("a replica cannot be opened; it is tried again",
 			zap.String("topic", a.Topic.Name), zap.Uint32("partition", a.Partition.Index),
 			zap.Stringer("replica", a.Replica), zap.Error(err))
 	}
@@ -318,15 +319,15 @@ func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 // forgive forgets that a replica could not be opened.
 func (rc *reconciler) forgive(at address) {
 	delete(rc.retries, at)
-	rc.mu.Lock()
-	defer rc.mu.Unlock()
-	delete(rc.mu.failures, at)
+	rc.m.mu.Lock()
+	defer rc.m.mu.Unlock()
+	delete(rc.m.mu.failures, at)
 }
 
 // nextRetry returns how long until a replica is to be tried again, 0: none is.
 func (rc *reconciler) nextRetry() time.Duration {
 	var next time.Duration
-	now := rc.cfg.Clock.Now()
+	now := rc.m.cfg.Clock.Now()
 	for _, r := range rc.retries {
 		if wait := max(r.at.Sub(now), time.Millisecond); next == 0 || wait < next {
 			next = wait

@@ -24,12 +24,12 @@ const (
 // side: they are missing then, and are opened again after a pause, which is
 // longer if they fail again soon.
 func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.NodeAssignment) {
-	if rc.cfg.Host.Failed() != nil {
+	if rc.m.cfg.Host.Failed() != nil {
 		return // nothing can be opened on this node any more
 	}
 	var failed []*replica
 	for _, a := range assigned {
-		if r := rc.replica(addressOf(a)); r != nil && r.failed() != nil && rc.due(r.address) {
+		if r := rc.m.replica(addressOf(a)); r != nil && r.Failed() != nil && rc.due(r.Address) {
 			failed = append(failed, r)
 		}
 	}
@@ -40,9 +40,9 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
-			ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, closeWait)
+			ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, closeWait)
 			defer cancel()
-			errs[i] = rc.cfg.Host.CloseGroup(ctx, r.id)
+			errs[i] = rc.m.cfg.Host.CloseGroup(ctx, r.ID)
 		})
 	}
 	group.Wait()
@@ -54,37 +54,37 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 // due reports whether a replica that failed is not to be left alone for now.
 func (rc *reconciler) due(at address) bool {
 	r := rc.retries[at]
-	return r == nil || !rc.cfg.Clock.Now().Before(r.at)
+	return r == nil || !rc.m.cfg.Clock.Now().Before(r.at)
 }
 
 // noteFailed has a replica that failed opened again, or if it could not be
 // closed, closed.
 func (rc *reconciler) noteFailed(r *replica, closing error) {
-	now := rc.cfg.Clock.Now()
-	last := rc.lapses[r.address]
+	now := rc.m.cfg.Clock.Now()
+	last := rc.lapses[r.Address]
 	if last == nil || now.Sub(last.at) > soundAfter {
 		last = &retry{}
-		rc.lapses[r.address] = last
+		rc.lapses[r.Address] = last
 	}
 	last.pause = nextPause(last.pause)
 	last.at = now.Add(last.pause)
-	rc.retries[r.address] = &retry{pause: last.pause, at: last.at}
-	log := rc.cfg.Logger.With(zap.String("topic", r.name), zap.Uint32("partition", r.partition), zap.Stringer("replica", r.id))
+	rc.retries[r.Address] = &retry{pause: last.pause, at: last.at}
+	log := rc.m.cfg.Logger.With(zap.String("topic", r.Name), zap.Uint32("partition", r.Partition), zap.Stringer("replica", r.ID))
 	if closing != nil {
 		log.Warn("a replica that failed could not be closed; it is tried again", zap.Error(closing))
 		return
 	}
-	log.Error("a replica failed; it is opened again", zap.Error(r.failed()), zap.Duration("in", last.pause))
-	if h, ok := rc.held[r.id]; ok { // its log may end where no sync has reached
+	log.Error("a replica failed; it is opened again", zap.Error(r.Failed()), zap.Duration("in", last.pause))
+	if h, ok := rc.held[r.ID]; ok { // its log may end where no sync has reached
 		h.unwritten = true
-		rc.held[r.id] = h
+		rc.held[r.ID] = h
 	}
-	rc.mu.Lock()
-	delete(rc.mu.replicas, r.address)
-	rc.mu.failures[r.address] = r.failed()
-	rc.mu.Unlock()
+	rc.m.mu.Lock()
+	delete(rc.m.mu.replicas, r.Address)
+	rc.m.mu.failures[r.Address] = r.Failed()
+	rc.m.mu.Unlock()
 	r.part.Close()
-	rc.opened.Broadcast()
-	r.changed.Broadcast()
-	rc.mend(r.name, r.where(), r.address, r.id, r.failed())
+	rc.m.opened.Broadcast()
+	r.Changed.Broadcast()
+	rc.mend(r.Name, r.Where(), r.Address, r.ID, r.Failed())
 }

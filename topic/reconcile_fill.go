@@ -8,8 +8,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/bootstrap"
 )
 
 const (
@@ -21,6 +23,32 @@ const (
 	installWait = 10 * time.Second
 )
 
+// fill runs a bootstrap.Fill in a goroutine. The reconciler owns the result once
+// done is closed.
+type fill struct {
+	*bootstrap.Fill
+	r      *replica
+	cancel context.CancelFunc
+	done   chan struct{}
+	err    error
+}
+
+// startFill begins to fill a replica that has nothing its leader could continue.
+func (m *Manager) startFill(r *replica, leader storage.NodeID) *fill {
+	ctx, cancel := context.WithCancel(m.life)
+	f := &fill{Fill: m.bootstrap.NewFill(&r.Replica), r: r, cancel: cancel, done: make(chan struct{})}
+	m.running.Go(func() {
+		defer cancel()
+		defer m.broke.Broadcast()
+		defer close(f.done)
+		f.err = f.Run(ctx, leader)
+	})
+	return f
+}
+
+// ended reports whether the fill has come to its end.
+func (f *fill) ended() bool { return notify.Closed(f.done) }
+
 // tendFills begins fills of open replicas that need them, ends those whose
 // replica is gone, and gives a replica the log that a fill brought. It belongs
 // to the reconciler, which alone opens and ends replicas: so a topic that is
@@ -29,7 +57,7 @@ const (
 func (rc *reconciler) tendFills(ctx context.Context) {
 	for id, f := range rc.fills {
 		switch {
-		case rc.replica(f.r.address) != f.r || f.r.ending.Load():
+		case rc.m.replica(f.r.Address) != f.r || f.r.Ending.Load():
 			f.cancel()
 			<-f.done
 		case !f.ended():
@@ -38,27 +66,27 @@ func (rc *reconciler) tendFills(ctx context.Context) {
 			if !rc.install(ctx, f) {
 				continue // another pass
 			}
-		case rc.life.Err() == nil && !errors.Is(f.err, errNoFill):
-			f.log().Warn("a replica was not filled; its leader asks again", zap.Error(f.err))
+		case rc.m.life.Err() == nil && !errors.Is(f.err, bootstrap.ErrNoFill):
+			f.Log().Warn("a replica was not filled; its leader asks again", zap.Error(f.err))
 		}
-		f.drop()
+		f.Drop()
 		f.r.behind.Store(0)
 		delete(rc.fills, id)
 	}
-	rc.mu.RLock()
+	rc.m.mu.RLock()
 	var behind []*replica
-	for _, r := range rc.mu.replicas {
-		if r.behind.Load() != 0 && rc.fills[r.id] == nil && !r.ending.Load() && r.failed() == nil {
+	for _, r := range rc.m.mu.replicas {
+		if r.behind.Load() != 0 && rc.fills[r.ID] == nil && !r.Ending.Load() && r.Failed() == nil {
 			behind = append(behind, r)
 		}
 	}
-	rc.mu.RUnlock()
+	rc.m.mu.RUnlock()
 	for _, r := range behind {
 		if len(rc.fills) >= fillsAtOnce {
 			r.behind.Store(0)
 			continue
 		}
-		rc.fills[r.id] = rc.startFill(r, raftlog.NodeID(r.behind.Load()))
+		rc.fills[r.ID] = rc.m.startFill(r, raftlog.NodeID(r.behind.Load()))
 	}
 }
 
@@ -66,10 +94,10 @@ func (rc *reconciler) tendFills(ctx context.Context) {
 func (rc *reconciler) endFills(i storage.Incarnation) {
 	rc.endRestores(i)
 	for id, f := range rc.fills {
-		if f.r.incarnation == i {
+		if f.r.Incarnation == i {
 			f.cancel()
 			<-f.done
-			f.drop()
+			f.Drop()
 			delete(rc.fills, id)
 		}
 	}
@@ -78,28 +106,28 @@ func (rc *reconciler) endFills(i storage.Incarnation) {
 // install gives a replica the log that was staged for it, by a reset, and has it
 // opened again in this pass. It reports whether the fill is of no more use.
 func (rc *reconciler) install(ctx context.Context, f *fill) bool {
-	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, installWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
-	if !f.given {
-		err := rc.cfg.Host.ResetGroup(ctx, f.r.id, f.begin, f.cut.term)
-		f.given = err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
+	if !f.Given {
+		err := rc.m.cfg.Host.ResetGroup(ctx, f.r.ID, f.Begin, f.Cut.Term)
+		f.Given = err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
 		switch {
 		case err == nil:
-			f.log().Info("a replica was filled", zap.Uint64("up_to", uint64(f.begin.Index)), zap.Int64("bytes", f.got.Load()))
-			rc.stats.fills.Add(1)
-		case f.given || raftlog.OutcomeOf(err) == raftlog.OutcomeRetry:
-			f.log().Warn("a replica's new log is not in its place yet", zap.Error(err))
+			f.Log().Info("a replica was filled", zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
+			rc.m.stats.fills.Add(1)
+		case f.Given || raftlog.OutcomeOf(err) == raftlog.OutcomeRetry:
+			f.Log().Warn("a replica's new log is not in its place yet", zap.Error(err))
 		default:
-			f.log().Info("a replica's new log was not needed", zap.Error(err))
+			f.Log().Info("a replica's new log was not needed", zap.Error(err))
 		}
-		if err != nil && !f.given && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry {
-			rc.later(f.r.address)
+		if err != nil && !f.Given && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry {
+			rc.later(f.r.Address)
 			return false
 		}
 	}
-	if err := rc.cfg.Host.CloseGroup(ctx, f.r.id); err != nil {
-		f.log().Warn("a replica that is to have a new log could not be closed", zap.Error(err))
-		rc.later(f.r.address)
+	if err := rc.m.cfg.Host.CloseGroup(ctx, f.r.ID); err != nil {
+		f.Log().Warn("a replica that is to have a new log could not be closed", zap.Error(err))
+		rc.later(f.r.Address)
 		return false
 	}
 	rc.forget(f.r)
@@ -114,17 +142,17 @@ func (rc *reconciler) later(at address) {
 		rc.retries[at] = r
 	}
 	r.pause = nextPause(r.pause)
-	r.at = rc.cfg.Clock.Now().Add(r.pause)
+	r.at = rc.m.cfg.Clock.Now().Add(r.pause)
 }
 
 // forget drops a replica that was closed; whoever waits for it looks again.
 func (rc *reconciler) forget(r *replica) {
-	rc.mu.Lock()
-	if rc.mu.replicas[r.address] == r {
-		delete(rc.mu.replicas, r.address)
+	rc.m.mu.Lock()
+	if rc.m.mu.replicas[r.Address] == r {
+		delete(rc.m.mu.replicas, r.Address)
 	}
-	rc.mu.Unlock()
+	rc.m.mu.Unlock()
 	r.part.Close()
-	rc.opened.Broadcast()
-	r.changed.Broadcast()
+	rc.m.opened.Broadcast()
+	r.Changed.Broadcast()
 }

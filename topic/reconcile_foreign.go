@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
 )
 
 // A topic's directory on this node may turn out to be another one: copied, restored,
@@ -38,25 +39,17 @@ type stranger struct {
 	under       *replica // whose log was open in it, or nil
 }
 
-// foreignMarker returns what in an error says that a directory is another one, or nil.
-func foreignMarker(err error) *storage.MarkerError {
-	if marker, ok := errors.AsType[*storage.MarkerError](err); ok && marker.Kind != "" {
-		return marker
-	}
-	return nil
-}
-
 // noteForeign notes that the directory of a topic is another one. It is called by
 // whoever notices.
 func (rc *reconciler) noteForeign(i storage.Incarnation, under *replica, err error) {
-	marker := foreignMarker(err)
+	marker := local.ForeignMarker(err)
 	if marker == nil {
 		return
 	}
 	rc.foreign.Lock()
 	rc.foreign.all = append(rc.foreign.all, stranger{i, marker, under})
 	rc.foreign.Unlock()
-	rc.broke.Broadcast()
+	rc.m.broke.Broadcast()
 }
 
 // tendForeign moves the directories aside that were found to be others. All logs of one
@@ -75,10 +68,10 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 		if d == nil || d.gone {
 			continue
 		}
-		open := met.under != nil && rc.replica(met.under.address) == met.under
+		open := met.under != nil && rc.m.replica(met.under.Address) == met.under
 		if !open {
 			// If the marker cannot be read now, whoever opens a log there next meets it.
-			if err := rc.cfg.Store.CheckTopicDir(d.Dir); foreignMarker(err) == nil {
+			if err := rc.m.cfg.Store.CheckTopicDir(d.Dir); local.ForeignMarker(err) == nil {
 				errs = append(errs, err)
 				continue
 			}
@@ -94,22 +87,22 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 // setDirAside closes what is open in a directory that is another one, and moves it to
 // quarantine.
 func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *storage.MarkerError) error {
-	rc.cfg.Logger.Error("a topic's directory is not what was made here: it is moved to quarantine, and its replicas get copies of others",
+	rc.m.cfg.Logger.Error("a topic's directory is not what was made here: it is moved to quarantine, and its replicas get copies of others",
 		zap.String("dir", d.Dir), zap.Error(marker))
-	rc.mu.Lock()
+	rc.m.mu.Lock()
 	var open []*replica
-	for at, r := range rc.mu.replicas {
-		if at.incarnation == d.Incarnation {
+	for at, r := range rc.m.mu.replicas {
+		if at.Incarnation == d.Incarnation {
 			open = append(open, r)
-			rc.mu.failures[at] = marker
+			rc.m.mu.failures[at] = marker
 		}
 	}
-	rc.mu.Unlock()
+	rc.m.mu.Unlock()
 	for _, r := range open {
 		rc.forget(r)
 	}
 	rc.endFills(d.Incarnation)
-	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, installWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
 	var group sync.WaitGroup
 	errs := make(chan error, len(d.replicas))
@@ -118,7 +111,7 @@ func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *stor
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
-			if err := rc.cfg.Host.CloseGroup(ctx, id); err != nil {
+			if err := rc.m.cfg.Host.CloseGroup(ctx, id); err != nil {
 				errs <- err
 			}
 		})
@@ -132,7 +125,7 @@ func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *stor
 		return err
 	}
 	d.gone = true
-	rc.aside.Broadcast()
+	rc.m.aside.Broadcast()
 	return nil
 }
 
@@ -143,13 +136,13 @@ func (rc *reconciler) makeDir(ctx context.Context, t *metastore.Topic) (*topicDi
 	if d != nil && !d.gone {
 		return d, nil
 	}
-	dir, err := rc.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)
-	if marker := foreignMarker(err); marker != nil {
+	dir, err := rc.m.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)
+	if marker := local.ForeignMarker(err); marker != nil {
 		d = rc.dir(storage.TopicDir{Dir: marker.Dir, Name: t.Name, Incarnation: t.Incarnation})
 		if err := rc.setDirAside(ctx, d, marker); err != nil {
 			return nil, err
 		}
-		dir, err = rc.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)
+		dir, err = rc.m.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)
 	}
 	if err != nil {
 		return nil, err

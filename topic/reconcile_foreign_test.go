@@ -24,10 +24,10 @@ func TestALateFindingSetsNoFreshDirectoryAside(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { require.NoError(t, store.Close()) }()
 	rc := &reconciler{
-		Manager: &Manager{cfg: Config{Store: store, Clock: clock.System(), Logger: zap.NewNop()}},
-		dirs:    map[storage.Incarnation]*topicDir{},
+		m:    &Manager{cfg: Config{Store: store, Clock: clock.System(), Logger: zap.NewNop()}},
+		dirs: map[storage.Incarnation]*topicDir{},
 	}
-	rc.mu.failures = map[address]error{}
+	rc.m.mu.failures = map[address]error{}
 	life := &metastore.Topic{Name: "orders", Incarnation: storage.Incarnation{1}}
 	d, err := rc.makeDir(t.Context(), life)
 	require.NoError(t, err)

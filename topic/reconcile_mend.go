@@ -9,6 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/repair"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // mending is a replica that cannot be open since what it has to read of its own log is
@@ -38,65 +40,39 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 	}
 	last := rc.mends[at]
 	if last == nil {
-		rc.stats.damages.Add(1)
+		rc.m.repairer.Damages.Add(1)
 	}
-	if errors.Is(refused, storage.ErrLogLost) || last != nil && errors.Is(last.err, errLetGo) {
+	if errors.Is(refused, storage.ErrLogLost) || last != nil && errors.Is(last.err, wire.ErrLetGo) {
 		delete(rc.mends, at)
 		rc.restore(topic, place, at, replica, refused)
 		return
 	}
 	d := &mending{done: make(chan struct{})}
 	if last != nil {
-		if rc.cfg.Clock.Now().Before(last.again) {
+		if rc.m.cfg.Clock.Now().Before(last.again) {
 			return
 		}
 		d.pause = last.pause
 	}
 	d.pause = backoff.Next(d.pause, firstRetry, lastMend)
-	d.again = rc.cfg.Clock.Now().Add(d.pause)
+	d.again = rc.m.cfg.Clock.Now().Add(d.pause)
 	rc.mends[at] = d
-	p := patient{address: at, group: place.Group, replica: replica, others: rc.others(place, 0)}
-	log := rc.cfg.Logger.With(zap.String("topic", topic), zap.Uint32("partition", at.partition), zap.Stringer("replica", replica))
+	p := repair.Target{Address: at, Group: place.Group, Replica: replica, Others: rc.m.env.Others(place, 0)}
+	log := rc.m.cfg.Logger.With(zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", replica))
 	log.Warn("a replica's log is damaged where it has to be read: getting it from another replica", zap.Error(damage))
-	rc.running.Go(func() {
-		defer rc.broke.Broadcast()
+	rc.m.running.Go(func() {
+		defer rc.m.broke.Broadcast()
 		defer close(d.done)
-		d.err = rc.cfg.Host.RepairLog(p.group, p.replica, func(l *storage.Log) (err error) {
-			d.got, err = rc.mendLog(p, l)
+		d.err = rc.m.cfg.Host.RepairLog(p.Group, p.Replica, func(l *storage.Log) (err error) {
+			d.got, err = rc.m.repairer.MendLog(p, l)
 			return err
 		})
-		if d.err != nil && rc.life.Err() == nil {
+		if d.err != nil && rc.m.life.Err() == nil {
 			log.Error("a replica's log could not be repaired", zap.Error(d.err), zap.Int64("bytes", d.got))
 		} else if d.err == nil {
 			log.Info("a replica's log was repaired; it is opened again", zap.Int64("bytes", d.got))
 		}
 	})
-}
-
-// mendLog verifies what an open reads of a log, and repairs it.
-func (m *Manager) mendLog(p patient, log *storage.Log) (got int64, err error) {
-	if got, err = m.mendAside(m.life, p, log); err != nil {
-		return got, err
-	}
-	v, last := log.Verify(log.Position().AuxIndex), storage.Index(0)
-	for m.life.Err() == nil {
-		n, err := v.Step(scrubStep)
-		m.stats.verified.Add(uint64(n))
-		switch {
-		case errors.As(err, new(*storage.DamageError)):
-			if v.Next() == last {
-				return got, err // it was written, and is not there
-			}
-			last = v.Next()
-			n, err = m.repair(m.life, p, log, v)
-			if got += n; err != nil {
-				return got, err
-			}
-		case err != nil || n == 0:
-			return got, err
-		}
-	}
-	return got, ErrClosed
 }
 
 // mended reports whether a replica is not being repaired. One that was is due at once.

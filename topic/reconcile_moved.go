@@ -40,8 +40,8 @@ func (rc *reconciler) retire(ctx context.Context, assigned []metastore.NodeAssig
 	}
 	dead := make(map[storage.ReplicaID]*replica) // open, or nil
 	for id, h := range rc.held {
-		if !wanted[id] && rc.cfg.Meta.ReplicaDead(h.group, id) {
-			dead[id] = rc.replicaOf(id)
+		if !wanted[id] && rc.m.cfg.Meta.ReplicaDead(h.group, id) {
+			dead[id] = rc.m.replicaOf(id)
 		}
 	}
 	return rc.setAsideWhole(ctx, dead)
@@ -65,7 +65,7 @@ func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.Replic
 			defer func() { <-slots }()
 			err := rc.writeOut(ctx, id, h, r)
 			if err == nil {
-				err = rc.cfg.Host.SetAside(ctx, id)
+				err = rc.m.cfg.Host.SetAside(ctx, id)
 			}
 			switch {
 			case err == nil || errors.Is(err, raftlog.ErrUnknownReplica):
@@ -79,11 +79,11 @@ func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.Replic
 	close(gone)
 	close(errs)
 	if len(gone) > 0 {
-		rc.aside.Broadcast()
+		rc.m.aside.Broadcast()
 	}
 	for id := range gone {
 		delete(rc.held, id)
-		rc.cfg.Logger.Info("a replica whose place is elsewhere now was set aside", zap.Stringer("replica", id))
+		rc.m.cfg.Logger.Info("a replica whose place is elsewhere now was set aside", zap.Stringer("replica", id))
 	}
 	return <-errs
 }
@@ -95,7 +95,7 @@ func (rc *reconciler) holdEarlier(assigned []metastore.NodeAssignment) {
 	for _, a := range assigned {
 		groups[a.Partition.Group] = a.Topic.Incarnation
 	}
-	for _, st := range rc.cfg.Host.Replicas() {
+	for _, st := range rc.m.cfg.Host.Replicas() {
 		if inc, ok := groups[st.Group]; ok && st.Status == storage.ReplicaLive {
 			rc.hold(st.Replica, inc, st.Group)
 		}
@@ -106,7 +106,7 @@ func (rc *reconciler) holdEarlier(assigned []metastore.NodeAssignment) {
 // stays so: a log that failed says of itself where it ended, not what of it is durable,
 // and is opened again by the next process only.
 func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
-	for _, st := range rc.cfg.Host.Replicas() {
+	for _, st := range rc.m.cfg.Host.Replicas() {
 		if r, is := dead[st.Replica]; is && (r != nil || st.Hard.Commit > st.Log.LastIndex) {
 			h := rc.held[st.Replica]
 			h.unwritten = true
@@ -119,10 +119,10 @@ func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 // has its files hold all that it knows to be committed: the journal lets go of its
 // entries once it is set aside. After an error they are in the journal as before.
 func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h heldReplica, r *replica) error {
-	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, closeWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, closeWait)
 	defer cancel()
 	if r != nil {
-		err := r.group.Flush(ctx)
+		err := r.Group.Flush(ctx)
 		if err != nil && ctx.Err() != nil {
 			return err
 		}
@@ -137,7 +137,7 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 	var marker *storage.MarkerError
 	var state *raftlog.StateError
 	if errors.As(err, &damage) || errors.As(err, &marker) || errors.As(err, &state) {
-		rc.cfg.Logger.Error("a replica whose place is elsewhere now is set aside without what its journal alone had", zap.Stringer("replica", id), zap.Error(err))
+		rc.m.cfg.Logger.Error("a replica whose place is elsewhere now is set aside without what its journal alone had", zap.Stringer("replica", id), zap.Error(err))
 		return nil
 	}
 	return err
@@ -146,21 +146,21 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 // replay opens a replica for as long as it takes to write to its files what it knows
 // to be committed. It reaches nobody, and nobody reaches it through this node.
 func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldReplica) error {
-	t, err := rc.cfg.Meta.TopicByIncarnation(h.incarnation)
+	t, err := rc.m.cfg.Meta.TopicByIncarnation(h.incarnation)
 	if errors.Is(err, metastore.ErrTopicNotFound) { // a forced recovery has lost it
 		t.Name = h.incarnation.String()
 	} else if err != nil {
 		return err
 	}
-	part, err := NewPartition(PartitionConfig{Topic: t.Name, Incarnation: h.incarnation, Clock: rc.cfg.Clock, Builders: &rc.builders})
+	part, err := NewPartition(PartitionConfig{Topic: t.Name, Incarnation: h.incarnation, Clock: rc.m.cfg.Clock, Builders: &rc.m.builders})
 	if err != nil {
 		return err
 	}
 	defer part.Close()
-	if err := rc.cfg.Host.CloseGroup(ctx, id); err != nil { // an earlier attempt may have left it open
+	if err := rc.m.cfg.Host.CloseGroup(ctx, id); err != nil { // an earlier attempt may have left it open
 		return err
 	}
-	g, err := rc.cfg.Host.OpenGroup(raftlog.GroupOptions{Group: h.group, Replica: id, Machine: part})
+	g, err := rc.m.cfg.Host.OpenGroup(raftlog.GroupOptions{Group: h.group, Replica: id, Machine: part})
 	if errors.Is(err, raftlog.ErrUnknownReplica) {
 		return nil
 	} else if err != nil {
@@ -175,7 +175,7 @@ func (m *Manager) replicaOf(id storage.ReplicaID) *replica {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	for _, r := range m.mu.replicas {
-		if r.id == id {
+		if r.ID == id {
 			return r
 		}
 	}
@@ -192,7 +192,7 @@ func (rc *reconciler) heldOf(i storage.Incarnation) map[storage.ReplicaID]*repli
 	all := map[storage.ReplicaID]*replica{}
 	for id, h := range rc.held {
 		if h.incarnation == i {
-			all[id] = rc.replicaOf(id)
+			all[id] = rc.m.replicaOf(id)
 		}
 	}
 	return all

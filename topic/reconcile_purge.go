@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
 )
 
 // purge ends what no record of the metadata names any more: replicas are set
@@ -31,8 +32,8 @@ func (rc *reconciler) purge(ctx context.Context, wanted map[storage.Incarnation]
 		case gone:
 			delete(rc.dirs, inc)
 			rc.letGo(inc)
-			rc.keep(rc.alive) // what came to be known of it since this pass began
-			rc.aside.Broadcast()
+			rc.m.keep(rc.m.alive) // what came to be known of it since this pass began
+			rc.m.aside.Broadcast()
 		}
 	}
 	return errors.Join(errs...)
@@ -46,7 +47,7 @@ func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 	if rc.swept {
 		return 0, nil
 	}
-	now := rc.cfg.Clock.Now()
+	now := rc.m.cfg.Clock.Now()
 	if wait := rc.stockAt.Sub(now); wait > 0 {
 		return wait, nil
 	}
@@ -58,7 +59,7 @@ func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 	switch {
 	case err == nil:
 		rc.swept = true
-		close(rc.stocked)
+		close(rc.m.stocked)
 		return 0, nil
 	case late:
 		return rc.skipStock("it failed", err)
@@ -67,24 +68,24 @@ func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 }
 
 func (rc *reconciler) skipStock(why string, err error) (time.Duration, error) {
-	rc.cfg.Logger.Warn("what earlier processes left is looked at later: "+why,
-		zap.Duration("in", rc.cfg.SweepInterval), zap.Error(err))
-	rc.stockAt = rc.cfg.Clock.Now().Add(rc.cfg.SweepInterval)
-	return rc.cfg.SweepInterval, nil
+	rc.m.cfg.Logger.Warn("what earlier processes left is looked at later: "+why,
+		zap.Duration("in", rc.m.cfg.SweepInterval), zap.Error(err))
+	rc.stockAt = rc.m.cfg.Clock.Now().Add(rc.m.cfg.SweepInterval)
+	return rc.m.cfg.SweepInterval, nil
 }
 
 // sweep takes stock of the directories and replicas that earlier processes left.
 // What is unknown after a linearizable read was not made since. What has moved away is
 // left to the pass: a copy that cannot be written out holds nothing else up.
 func (rc *reconciler) sweep(ctx context.Context) error {
-	found, err := rc.cfg.Store.TopicDirs()
+	found, err := rc.m.cfg.Store.TopicDirs()
 	if err != nil {
 		return err
 	}
-	if err := rc.cfg.Meta.Barrier(ctx); err != nil {
+	if err := rc.m.cfg.Meta.Barrier(ctx); err != nil {
 		return err
 	}
-	assigned, err := rc.cfg.Meta.ListAssignments(rc.cfg.Node)
+	assigned, err := rc.m.cfg.Meta.ListAssignments(rc.m.cfg.Node)
 	if err != nil {
 		return err
 	}
@@ -98,7 +99,7 @@ func (rc *reconciler) sweep(ctx context.Context) error {
 		switch {
 		case ok && name == t.Name:
 			if t.Foreign != nil {
-				rc.cfg.Logger.Error("a topic's directory is not what its name says", zap.String("dir", t.Dir), zap.Error(t.Foreign))
+				rc.m.cfg.Logger.Error("a topic's directory is not what its name says", zap.String("dir", t.Dir), zap.Error(t.Foreign))
 			}
 			lives[t.Dir] = t.Incarnation
 		case ok || t.Name == "": // no replica can have been opened in it
@@ -109,7 +110,7 @@ func (rc *reconciler) sweep(ctx context.Context) error {
 			rc.dir(t)
 		}
 	}
-	states := rc.cfg.Host.Replicas()
+	states := rc.m.cfg.Host.Replicas()
 	if states == nil { // and nothing may be moved whose replicas are not known
 		return raftlog.Retry(raftlog.ErrClosed)
 	}
@@ -139,7 +140,7 @@ func below(replica, topic string) bool {
 // the topic lives. Its replicas that were here may all be elsewhere now: then
 // their directory waits for the topic's end.
 func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, err error) {
-	t, err := rc.cfg.Meta.TopicByIncarnation(d.Incarnation)
+	t, err := rc.m.cfg.Meta.TopicByIncarnation(d.Incarnation)
 	kind, text := storage.ReasonUnknown, "no record of the metadata names it"
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
@@ -156,19 +157,19 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 	if err := rc.setAside(ctx, d); err != nil {
 		return false, err
 	}
-	if marker := foreignMarker(rc.cfg.Store.CheckTopicDir(d.Dir)); marker != nil && !d.gone {
+	if marker := local.ForeignMarker(rc.m.cfg.Store.CheckTopicDir(d.Dir)); marker != nil && !d.gone {
 		kind, text = marker.Kind, text+", and "+marker.Error()
 	}
 	return true, rc.quarantine(d.TopicDir, kind, text)
 }
 
 func (rc *reconciler) quarantine(t storage.TopicDir, kind storage.ReasonKind, text string) error {
-	err := rc.cfg.Store.QuarantineTopic(t, storage.Reason{Kind: kind, Text: text, At: rc.cfg.Clock.Now()})
+	err := rc.m.cfg.Store.QuarantineTopic(t, storage.Reason{Kind: kind, Text: text, At: rc.m.cfg.Clock.Now()})
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // an attempt that failed later on has moved it
 	}
 	if err == nil {
-		rc.cfg.Logger.Info("a topic's directory was moved to quarantine", zap.String("dir", t.Dir), zap.String("kind", string(kind)), zap.String("reason", text))
+		rc.m.cfg.Logger.Info("a topic's directory was moved to quarantine", zap.String("dir", t.Dir), zap.String("kind", string(kind)), zap.String("reason", text))
 	}
 	return err
 }
@@ -184,7 +185,7 @@ func (rc *reconciler) setAside(ctx context.Context, d *topicDir) error {
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
-			err := rc.cfg.Host.SetAside(ctx, id)
+			err := rc.m.cfg.Host.SetAside(ctx, id)
 			if err != nil && !errors.Is(err, raftlog.ErrUnknownReplica) {
 				errs <- err
 			}
@@ -198,14 +199,14 @@ func (rc *reconciler) setAside(ctx context.Context, d *topicDir) error {
 // drop ends the calls of a topic's replicas and forgets them.
 func (rc *reconciler) drop(i storage.Incarnation) {
 	var gone []*replica
-	rc.mu.Lock()
-	for a, r := range rc.mu.replicas {
-		if a.incarnation == i {
+	rc.m.mu.Lock()
+	for a, r := range rc.m.mu.replicas {
+		if a.Incarnation == i {
 			gone = append(gone, r)
-			delete(rc.mu.replicas, a)
+			delete(rc.m.mu.replicas, a)
 		}
 	}
-	rc.mu.Unlock()
+	rc.m.mu.Unlock()
 	for _, r := range gone {
 		r.end()
 		r.part.Close()

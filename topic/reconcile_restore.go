@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
 )
 
 // restoring is a replica that has lost its log: nothing of it is there, though there
@@ -33,12 +34,12 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 	if rc.restores[at] != nil {
 		return
 	}
-	r := &replica{address: at, name: topic, id: id}
-	r.place.Store(&place)
-	r.lead.Store(&leadership{})
+	r := &replica{Replica: local.Replica{Address: at, Name: topic, ID: id}}
+	r.Place.Store(&place)
+	r.Lead.Store(&local.Leadership{})
 	rc.restores[at] = &restoring{r: r}
-	rc.cfg.Logger.Error("a replica has lost its log: it stays closed until it has a copy of another one's",
-		zap.String("topic", topic), zap.Uint32("partition", at.partition), zap.Stringer("replica", id), zap.Error(lost))
+	rc.m.cfg.Logger.Error("a replica has lost its log: it stays closed until it has a copy of another one's",
+		zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", id), zap.Error(lost))
 }
 
 // tendRestores begins, ends and installs what replicas without a log are to get. It
@@ -51,7 +52,7 @@ func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.Nod
 	for i := range assigned {
 		wanted[addressOf(assigned[i])] = &assigned[i]
 	}
-	now := rc.cfg.Clock.Now()
+	now := rc.m.cfg.Clock.Now()
 	busy := len(rc.fills)
 	for _, s := range rc.restores {
 		if s.fill != nil {
@@ -60,12 +61,12 @@ func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.Nod
 	}
 	for at, s := range rc.restores {
 		a := wanted[at]
-		if a == nil || a.Replica != s.r.id || a.Topic.State == metastore.TopicDeleting {
+		if a == nil || a.Replica != s.r.ID || a.Topic.State == metastore.TopicDeleting {
 			s.end()
 			delete(rc.restores, at)
 			continue
 		}
-		s.r.place.Store(&a.Partition)
+		s.r.Place.Store(&a.Partition)
 		if s.fill != nil && s.fill.ended() {
 			if rc.restored(ctx, s) {
 				delete(rc.restores, at)
@@ -76,7 +77,7 @@ func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.Nod
 			s.again = now.Add(s.pause)
 		}
 		if s.fill == nil && !now.Before(s.again) && busy < fillsAtOnce {
-			s.fill = rc.startFill(s.r, 0)
+			s.fill = rc.m.startFill(s.r, 0)
 			busy++
 		}
 		if wait := max(s.again.Sub(now), firstRetry); (s.fill == nil || s.fill.ended()) && (next == 0 || wait < next) {
@@ -91,31 +92,31 @@ func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.Nod
 func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
 	f := s.fill
 	if f.err != nil {
-		if rc.life.Err() == nil {
-			f.log().Warn("a replica that lost its log was not filled; it is tried again", zap.Error(f.err))
+		if rc.m.life.Err() == nil {
+			f.Log().Warn("a replica that lost its log was not filled; it is tried again", zap.Error(f.err))
 		}
-		rc.noteForeign(s.r.incarnation, nil, f.err)
+		rc.noteForeign(s.r.Incarnation, nil, f.err)
 		s.end()
 		return false
 	}
-	ctx, cancel := clock.WithTimeout(ctx, rc.cfg.Clock, installWait)
+	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
 	has := func() bool {
-		return slices.ContainsFunc(rc.cfg.Host.Replicas(), func(st storage.ReplicaState) bool {
-			return st.Replica == s.r.id && st.Log.Reset == f.begin.Reset
+		return slices.ContainsFunc(rc.m.cfg.Host.Replicas(), func(st storage.ReplicaState) bool {
+			return st.Replica == s.r.ID && st.Log.Reset == f.Begin.Reset
 		})
 	}
-	err := rc.cfg.Host.RestoreLog(ctx, s.r.id, f.begin, f.cut.term)
-	if err == nil || f.given && has() {
-		f.log().Info("a replica that lost its log has a copy of another one's",
-			zap.Uint64("up_to", uint64(f.begin.Index)), zap.Int64("bytes", f.got.Load()))
-		rc.stats.fills.Add(1)
+	err := rc.m.cfg.Host.RestoreLog(ctx, s.r.ID, f.Begin, f.Cut.Term)
+	if err == nil || f.Given && has() {
+		f.Log().Info("a replica that lost its log has a copy of another one's",
+			zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
+		rc.m.stats.fills.Add(1)
 		return true
 	}
-	f.log().Warn("the copy for a replica that lost its log is not in its place yet", zap.Error(err))
+	f.Log().Warn("the copy for a replica that lost its log is not in its place yet", zap.Error(err))
 	switch raftlog.OutcomeOf(err) {
 	case raftlog.OutcomeUnknown:
-		f.given = true
+		f.Given = true
 	case raftlog.OutcomeRefused:
 		s.end()
 	}
@@ -129,14 +130,14 @@ func (s *restoring) end() {
 	}
 	s.fill.cancel()
 	<-s.fill.done
-	s.fill.drop()
+	s.fill.Drop()
 	s.fill = nil
 }
 
 // endRestores ends what a topic's replicas are to get.
 func (rc *reconciler) endRestores(i storage.Incarnation) {
 	for at, s := range rc.restores {
-		if at.incarnation == i {
+		if at.Incarnation == i {
 			s.end()
 			delete(rc.restores, at)
 		}

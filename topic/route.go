@@ -107,7 +107,7 @@ func (r *routes) keep(alive func(storage.Incarnation) bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for a := range r.hints {
-		if !alive(a.incarnation) {
+		if !alive(a.Incarnation) {
 			delete(r.hints, a)
 		}
 	}
@@ -124,10 +124,10 @@ type target struct {
 // leaderOf returns where the leader of a partition is believed to be.
 func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 	if r := m.informed(a); r != nil {
-		if r.leads() {
+		if r.Leads() {
 			return target{here: r, sure: true}
 		}
-		if node, term := r.leader(); node != m.cfg.Node {
+		if node, term := r.Leader(); node != m.cfg.Node {
 			return target{node: node, term: term, sure: node != 0}
 		}
 		return target{}
@@ -152,7 +152,7 @@ func (m *Manager) informed(a address) *replica {
 	if r == nil {
 		return nil
 	}
-	switch r.lead.Load().role {
+	switch r.Lead.Load().Role {
 	case raftlog.RoleResigned, raftlog.RoleRemoved:
 		return nil
 	}
@@ -162,11 +162,11 @@ func (m *Manager) informed(a address) *replica {
 // current returns where the replicas of a partition are as the metadata here say
 // now: whoever knew it as p may have known it for long.
 func (m *Manager) current(a address, p metastore.Partition) metastore.Partition {
-	t, err := m.cfg.Meta.TopicByIncarnation(a.incarnation)
-	if err != nil || int(a.partition) >= len(t.Partitions) {
+	t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation)
+	if err != nil || int(a.Partition) >= len(t.Partitions) {
 		return p
 	}
-	return t.Partitions[a.partition]
+	return t.Partitions[a.Partition]
 }
 
 // noteRoute notes how a call to a partition's leader ended.

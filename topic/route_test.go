@@ -14,7 +14,7 @@ import (
 // A node that did not answer is left out for a while, also if others name it, and is then
 // asked again: it may lead, and be far away.
 func TestASilentNodeIsAskedAgain(t *testing.T) {
-	a := address{incarnation: storage.Incarnation{1}}
+	a := address{Incarnation: storage.Incarnation{1}}
 	p := metastore.Partition{Replicas: []metastore.Assignment{{Replica: 11, Node: 1}, {Replica: 12, Node: 2}, {Replica: 13, Node: 3}}}
 	began := time.Unix(0, 0)
 	for name, says := range map[string]*raftlog.NotLeaderError{"nobody names it": nil, "others name it": {Node: 1}} {

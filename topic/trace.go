@@ -83,7 +83,7 @@ func (v valued) Value(key any) any {
 
 // operation is what is done to a batch.
 func (l *lane) operation(name string, b *batch, leader raftlog.NodeID) Operation {
-	return Operation{Name: name, Topic: l.topic, Partition: int(l.partition), Records: b.count, Bytes: len(b.data), Leader: leader}
+	return Operation{Name: name, Topic: l.topic, Partition: int(l.Partition), Records: b.count, Bytes: len(b.data), Leader: leader}
 }
 
 // sizeOf returns the bytes of records.

@@ -2,7 +2,6 @@ package topic
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 
@@ -11,6 +10,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // TransferLeadership has the leader of a partition, wherever it is, hand over to
@@ -46,7 +47,7 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 	if err != nil {
 		return err
 	}
-	a := address{t.Incarnation, at.Partition}
+	a := address{Incarnation: t.Incarnation, Partition: at.Partition}
 	p := m.current(a, t.Partitions[at.Partition])
 	r, err := successor(p, at, to)
 	if err != nil {
@@ -62,7 +63,7 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 			return err
 		}
 		if b.Wait(bounded, m.cfg.Clock, nil); bounded.Err() != nil {
-			return raftlog.Retry(withoutOutcome{fmt.Errorf("no leader of %v: %w (%w)", at, context.Cause(bounded), err)})
+			return raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("no leader of %v: %w (%w)", at, context.Cause(bounded), err)))
 		}
 	}
 }
@@ -77,7 +78,7 @@ func successor(p metastore.Partition, at TopicPartition, to raftlog.NodeID) (sto
 	if p.Target != nil && p.Target.Add.Node == to {
 		return 0, raftlog.Retry(fmt.Errorf("topic: the replica of %v on %v is still being filled", at, to))
 	}
-	return 0, raftlog.Refused(withoutOutcome{fmt.Errorf("%w: %v holds none of %v", ErrNoReplica, to, at)})
+	return 0, raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v holds none of %v", ErrNoReplica, to, at)))
 }
 
 // tryTransfer asks the node that is believed to lead.
@@ -89,12 +90,12 @@ func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partit
 	case to.node == 0:
 		return &raftlog.NotLeaderError{Group: p.Group}
 	}
-	response, err := m.call(ctx, to.node, methodTransfer, encodeTransfer(a, r), 0)
+	response, err := m.call(ctx, to.node, wire.MethodTransfer, wire.EncodeTransfer(a, r), 0)
 	if err == nil {
 		_, err = decodeResponse(response)
 	}
 	if err == nil {
-		m.noteRoute(a, p, nodeOf(p, r), nil)
+		m.noteRoute(a, p, local.NodeOf(p, r), nil)
 		return nil
 	}
 	m.noteRoute(a, p, to.node, err)
@@ -103,29 +104,29 @@ func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partit
 
 // handOver hands leadership to another replica and waits until that one leads.
 func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
-	before := r.lead.Load()
-	if !before.role.IsLeader() {
-		return &raftlog.NotLeaderError{Group: r.where().Group, Leader: before.leader, Node: nodeOf(r.where(), before.leader)}
+	before := r.Lead.Load()
+	if !before.Role.IsLeader() {
+		return &raftlog.NotLeaderError{Group: r.Where().Group, Leader: before.Leader, Node: local.NodeOf(r.Where(), before.Leader)}
 	}
-	if r.id == to {
+	if r.ID == to {
 		return nil
 	}
-	err := r.group.TransferLeadership(ctx, to)
+	err := r.Group.TransferLeadership(ctx, to)
 	switch {
 	case errors.Is(err, raftlog.ErrTransferFailed), errors.Is(err, raftlog.ErrNoTarget):
-		return raftlog.Retry(fmt.Errorf("%w: %w", ErrNotTransferred, withoutOutcome{err}))
+		return raftlog.Retry(fmt.Errorf("%w: %w", ErrNotTransferred, wire.WithoutOutcome(err)))
 	case err != nil:
 		return err
 	}
 	for {
-		changed := r.changed.Wait()
-		switch now := r.lead.Load(); {
-		case now.failed != nil:
-			return raftlog.Unknown(withoutOutcome{now.failed})
-		case now.leader == to && now.term > before.term:
+		changed := r.Changed.Wait()
+		switch now := r.Lead.Load(); {
+		case now.Failed != nil:
+			return raftlog.Unknown(wire.WithoutOutcome(now.Failed))
+		case now.Leader == to && now.Term > before.Term:
 			return nil
-		case now.leader != 0 && now.term > before.term:
-			return fmt.Errorf("%w: %v did", ErrNotTransferred, now.leader)
+		case now.Leader != 0 && now.Term > before.Term:
+			return fmt.Errorf("%w: %v did", ErrNotTransferred, now.Leader)
 		}
 		select {
 		case <-changed:
@@ -136,27 +137,12 @@ func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
 }
 
 func (m *Manager) serveTransfer(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
-	to, err := decodeTransfer(body)
+	to, err := wire.DecodeTransfer(body)
 	if err == nil {
 		err = r.handOver(ctx, to)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return responseHead(0), nil
-}
-
-func encodeTransfer(a address, to storage.ReplicaID) []byte {
-	return binary.LittleEndian.AppendUint64(a.append(make([]byte, 0, wireAddress+8), 0), uint64(to))
-}
-
-func decodeTransfer(body []byte) (storage.ReplicaID, error) {
-	if len(body) != 8 {
-		return 0, malformed("transfer of %d bytes", len(body))
-	}
-	to := storage.ReplicaID(binary.LittleEndian.Uint64(body))
-	if to == 0 {
-		return 0, malformed("transfer to no replica")
-	}
-	return to, nil
+	return wire.ResponseHead(0), nil
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // # Deletions that can be taken back
@@ -70,7 +72,7 @@ import (
 // called on. A node that leads the metadata purges when its own clock has passed it.
 // Both clocks may be wrong, so neither call nor purge happens while the clock is more
 // than a minute off the median of those of the members that are not dead, or fewer
-// than a majority of them say what theirs is. (clockDoubt; they are asked when there
+// than a majority of them say what theirs is. (retention.ClockDoubt; they are asked when there
 // is something to decide, for two seconds at most.) A clock that is set back later
 // makes the grace longer, never shorter.
 
@@ -92,12 +94,12 @@ func isOver(s metastore.TopicState) bool {
 // knows; nil: it does both.
 func (m *Manager) refuses(r *replica) error {
 	switch {
-	case r.ending.Load():
+	case r.Ending.Load():
 		return ErrTopicDeleted
 	case !r.shut.Load():
 		return nil
 	}
-	if t, err := m.cfg.Meta.TopicByIncarnation(r.incarnation); err == nil && isOver(t.State) {
+	if t, err := m.cfg.Meta.TopicByIncarnation(r.Incarnation); err == nil && isOver(t.State) {
 		return ErrTopicDeleted
 	}
 	return errNotYet
@@ -106,11 +108,11 @@ func (m *Manager) refuses(r *replica) error {
 // refusal is refuses for who asks from another node: that a topic with a grace is
 // deleted ends them, and is said only after a linearizable read.
 func (m *Manager) refusal(ctx context.Context, r *replica) error {
-	if err := m.refuses(r); err == nil || r.ending.Load() {
+	if err := m.refuses(r); err == nil || r.Ending.Load() {
 		return err
 	}
 	if err := m.cfg.Meta.Barrier(ctx); err != nil {
-		return raftlog.Retry(fmt.Errorf("%w: %w", errNotYet, withoutOutcome{err}))
+		return raftlog.Retry(fmt.Errorf("%w: %w", errNotYet, wire.WithoutOutcome(err)))
 	}
 	if err := m.refuses(r); err != nil {
 		return err
@@ -142,7 +144,7 @@ func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 		return explain(ctx, err, "delete %q", name)
 	}
 	if err := m.awaitRetired(ctx, &got); err != nil {
-		return raftlog.Unknown(withoutOutcome{explain(ctx, err, "delete %q: it is finished later", name)})
+		return raftlog.Unknown(wire.WithoutOutcome(explain(ctx, err, "delete %q: it is finished later", name)))
 	}
 	return nil
 }
@@ -212,7 +214,7 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	if err := m.finishRestore(ctx, &t); errors.Is(err, errEnded) {
 		return metastore.Topic{}, explain(ctx, err, "undelete %q", name)
 	} else if err != nil {
-		return metastore.Topic{}, raftlog.Unknown(withoutOutcome{explain(ctx, err, "undelete %q: it is finished later", name)})
+		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(explain(ctx, err, "undelete %q: it is finished later", name)))
 	}
 	if now, err := m.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil {
 		t = now
@@ -230,7 +232,7 @@ func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errEnded) {
 		return explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
 	} else if err != nil {
-		return raftlog.Retry(withoutOutcome{explain(ctx, err, "undelete %q: it is not deleted, but of its partitions some may be closed", t.Name)})
+		return raftlog.Retry(wire.WithoutOutcome(explain(ctx, err, "undelete %q: it is not deleted, but of its partitions some may be closed", t.Name)))
 	}
 	return nil
 }
@@ -242,7 +244,7 @@ func (m *Manager) reopen(r *replica, err error) error {
 	if err == nil || !errors.As(err, &closed) {
 		return err
 	}
-	number := m.cfg.Meta.TakenBack(r.incarnation)
+	number := m.cfg.Meta.TakenBack(r.Incarnation)
 	if number < closed.number {
 		return err
 	}
@@ -326,7 +328,7 @@ func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 	return eachPartition(t, func(a address, p metastore.Partition) error {
 		var b backoff.Request
 		for len(m.current(a, p).Replicas) > 0 {
-			err := m.askLeader(ctx, a, p, methodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
+			err := m.askLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
 			if err == nil {
 				return nil
 			}
@@ -341,7 +343,7 @@ func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 				}
 			}
 			if b.Wait(ctx, m.cfg.Clock, nil); ctx.Err() != nil {
-				return fmt.Errorf("%s/%d: %w (%w)", t.Name, p.Index, raftlog.UnknownCause(ctx), withoutOutcome{err})
+				return fmt.Errorf("%s/%d: %w (%w)", t.Name, p.Index, raftlog.UnknownCause(ctx), wire.WithoutOutcome(err))
 			}
 		}
 		return nil
@@ -386,7 +388,7 @@ func (m *Manager) serveClose(ctx context.Context, r *replica, _ byte, body []byt
 	if err != nil {
 		return nil, err
 	}
-	return responseHead(0), nil
+	return wire.ResponseHead(0), nil
 }
 
 func encodeClose(kind Kind, number uint64) []byte {
@@ -395,17 +397,14 @@ func encodeClose(kind Kind, number uint64) []byte {
 
 func decodeClose(body []byte) (Kind, uint64, error) {
 	if len(body) != 9 || Kind(body[0]) != KindRetire && Kind(body[0]) != KindRestore {
-		return 0, 0, malformed("a close of %d bytes", len(body))
+		return 0, 0, wire.Malformed("a close of %d bytes", len(body))
 	}
 	return Kind(body[0]), binary.LittleEndian.Uint64(body[1:]), nil
 }
 
-// clockWait bounds how long the members are waited for that say what their clocks are.
-const clockWait = 2 * time.Second
-
 // soundClock returns this node's time, or why it is not to be relied on.
 func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
-	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, clockWait)
+	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, retention.ClockWait)
 	defer cancel()
 	began := m.cfg.Clock.Now().Round(0) // by the clock that can be set, as the answers are
 	var (
@@ -420,7 +419,7 @@ func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
 		}
 		nodes++
 		asked.Go(func() {
-			if d, err := m.askTime(bounded, member.Node, methodTime, address{}); err == nil {
+			if d, err := m.retainer.AskTime(bounded, member.Node, wire.MethodTime, address{}); err == nil {
 				mu.Lock()
 				ahead = append(ahead, d)
 				mu.Unlock()
@@ -431,11 +430,11 @@ func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
 	if ctx.Err() != nil {
 		return time.Time{}, ctx.Err()
 	}
-	if why := clockDoubt(ahead, nodes); why != "" {
+	if why := retention.ClockDoubt(ahead, nodes); why != "" {
 		return time.Time{}, errors.New("topic: the end of a grace: " + why)
 	}
 	now := m.cfg.Clock.Now().Round(0)
-	if took := now.Sub(began); took < -maxClockOffset || took > clockWait+maxClockOffset {
+	if took := now.Sub(began); took < -retention.MaxClockOffset || took > retention.ClockWait+retention.MaxClockOffset {
 		return time.Time{}, errors.New("topic: the end of a grace: this node's clock was set while the others were asked for theirs")
 	}
 	return now, nil

@@ -3,9 +3,11 @@ package topic
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // An error in a response, after its code:
@@ -19,7 +21,6 @@ import (
 // What is decoded has the type (or is the sentinel), the outcome and the text
 // of what was encoded. An error of another type keeps outcome and text.
 const (
-	codeNone        byte = 0
 	codeOther       byte = 1
 	codeIncarnation byte = 2
 	codeSealed      byte = 3
@@ -76,7 +77,7 @@ func sentinel(code byte) error {
 	case codeNotYet:
 		return errNotYet
 	case codeLetGo:
-		return errLetGo
+		return wire.ErrLetGo
 	}
 	return nil
 }
@@ -84,7 +85,7 @@ func sentinel(code byte) error {
 // encodeError makes the response that says err.
 func encodeError(err error) []byte {
 	code, fields := classify(err)
-	b := []byte{wireVersion, code, byte(raftlog.OutcomeOf(err)), byte(len(fields))}
+	b := []byte{wire.Version, code, byte(raftlog.OutcomeOf(err)), byte(len(fields))}
 	for _, f := range fields {
 		b = binary.LittleEndian.AppendUint64(b, f)
 	}
@@ -130,7 +131,7 @@ func classify(err error) (byte, []uint64) {
 // decodeError is encodeError's inverse. It never returns nil.
 func decodeError(code byte, body []byte) error {
 	if len(body) < 2 || int(body[1]) > maxErrorFields || len(body) < 2+8*int(body[1]) {
-		return raftlog.Unknown(malformed("an error of %d bytes", len(body)))
+		return raftlog.Unknown(wire.Malformed("an error of %d bytes", len(body)))
 	}
 	var f [maxErrorFields]uint64
 	for i := range int(body[1]) {
@@ -146,7 +147,7 @@ func decodeError(code byte, body []byte) error {
 		return e
 	}
 	if e.is != nil {
-		e.is = withoutOutcome{e.is} // another one was laid over it
+		e.is = wire.WithoutOutcome(e.is) // another one was laid over it
 	}
 	switch outcome {
 	case raftlog.OutcomeRetry:
@@ -189,3 +190,23 @@ func (e *peerError) Error() string { return e.text }
 
 // Unwrap gives the type, and with it the outcome.
 func (e *peerError) Unwrap() error { return e.is }
+
+// decodeResponse returns the body of a response, or the error it carries.
+func decodeResponse(resp []byte) ([]byte, error) { return wire.DecodeResponse(resp, decodeError) }
+
+// decodeWith applies decode to the body of a successful response.
+func decodeWith[T any](decode func(body []byte) (T, error), resp []byte) (v T, err error) {
+	body, err := decodeResponse(resp)
+	if err != nil {
+		return v, err
+	}
+	return decode(body)
+}
+
+// fillError is the error in a refusal.
+func fillError(body []byte) error {
+	if _, err := decodeResponse(body); err != nil {
+		return err
+	}
+	return raftlog.Unknown(fmt.Errorf("topic: a fill was refused without a reason"))
+}

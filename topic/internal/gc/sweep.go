@@ -1,0 +1,347 @@
+// Package gc frees the disk space of deleted topics and of replicas that moved away.
+package gc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// # What is reclaimed
+//
+// The reconciler sets aside what no place of the metadata belongs to any more: the
+// replicas of deleted topics, whose directories it moves to quarantine, and copies
+// that moved elsewhere, whose files stay where they were. The sweeper gives their
+// bytes back to the disk.
+//
+//	what is here                          claim to confirm             and before that
+//	a directory in quarantine, or a       the incarnation is dead
+//	replica, of a topic that the
+//	metadata here say was deleted
+//	a replica that was set aside, of a    the replica is removed       a linearizable read of
+//	topic that lives                                                   its own group, which no
+//	                                                                   longer lists it, and has
+//	                                                                   all that the copy has
+//
+// What the metadata here say only chooses what is asked. Whether anything may go
+// is for Confirm of package metastore to say, for a majority of its voters, and
+// what goes is for package storage to compare with the proof. What nobody has
+// deleted stays: an incarnation that the metadata do not know may be that of a
+// topic that a forced recovery lost. A copy that moved away and has committed entries
+// that its group has not, or others in their place, tells of a loss: it is moved to
+// quarantine and held there for a person, as is all whose reason says so
+// (storage.QuarantinedDir.Held).
+//
+// It is level-triggered. A pass looks at all that is here, one claim after the
+// other, and up to claimsAtOnce of them: first what was not tried yet, then what was
+// tried longest ago. One that is refused for what it is itself has a pause of its
+// own, which doubles, so that it takes no turn from others. Passes follow when the
+// reconciler has put something aside, when such a pause is over, when the metadata
+// change while something waits, after a pause that doubles while nothing can be
+// confirmed, and every Config.SweepInterval.
+const (
+	claimsAtOnce   = 64
+	sweepPause     = time.Second // between two passes of which the first was cut
+	firstSweepWait = time.Second
+	lastSweepWait  = time.Minute
+)
+
+// Remains is something that the sweeper may reclaim.
+type Remains struct {
+	Incarnation storage.Incarnation
+	// Replica is the one to go; 0: everything of the incarnation, which is dead.
+	Replica   storage.ReplicaID
+	Group     storage.GroupID
+	Partition uint32
+	End       wire.CopyEnd // of that one
+}
+
+// Claim is what has to be confirmed before they go.
+func (m Remains) Claim() metastore.Claim {
+	if m.Replica != 0 {
+		return metastore.ReplicaRemoved(m.Group, m.Replica)
+	}
+	return metastore.IncarnationDead(m.Incarnation)
+}
+
+// sweepFacts is what a choice of remains rests on.
+type sweepFacts struct {
+	quarantined []storage.QuarantinedDir
+	replicas    []storage.ReplicaState
+	dead        func(storage.Incarnation) bool // a topic that was deleted
+	lives       func(storage.Incarnation) bool
+	removed     func(storage.GroupID, storage.ReplicaID) bool
+}
+
+// chooseRemains returns what may be reclaimed, as far as this node knows: dead
+// incarnations first. It is pure.
+func chooseRemains(f sweepFacts) (all []Remains) {
+	asked := map[storage.Incarnation]bool{}
+	bury := func(i storage.Incarnation, ok bool) {
+		if ok && !asked[i] {
+			asked[i] = true
+			if f.dead(i) {
+				all = append(all, Remains{Incarnation: i})
+			}
+		}
+	}
+	held := map[storage.ReplicaID]bool{}
+	for _, d := range f.quarantined {
+		if r, ok := d.Replica(); ok && d.Held() {
+			held[r] = true
+		}
+		if !d.Held() {
+			bury(d.Incarnation())
+		}
+	}
+	var moved []Remains
+	for i := range f.replicas {
+		st := &f.replicas[i]
+		inc, ok := st.Incarnation()
+		if st.Status != storage.ReplicaSetAside || !ok {
+			continue
+		}
+		bury(inc, true)
+		if f.lives(inc) && f.removed(st.Group, st.Replica) && !held[st.Replica] {
+			partition, _ := st.Partition()
+			end := wire.CopyEnd{Last: st.Log.LastIndex, Term: st.Log.LastTerm, Commit: max(st.Hard.Commit, st.Log.LastIndex)}
+			moved = append(moved, Remains{inc, st.Replica, st.Group, partition, end})
+		}
+	}
+	return append(all, moved...)
+}
+
+// Owner is the manager that a Collector works for.
+type Owner interface {
+	// HasLeft returns a nil error if a replica's group no longer needs it. With an
+	// error, longer reports that the local copy has entries which the group lacks.
+	HasLeft(context.Context, Remains) (longer bool, err error)
+	// Scan is called before and after each pass.
+	Scan()
+	// Kept records why data was not removed. A nil error clears the record.
+	Kept(Remains, error)
+	// Refused is called once for each distinct reason to keep data.
+	Refused(Remains, metastore.ConfirmReason, error)
+	Reclaimed(Remains, storage.Destroyed)
+}
+
+// Collector reclaims. Its fields belong to its goroutine.
+type Collector struct {
+	Env      *local.Env
+	Owner    Owner
+	Interval time.Duration   // maximum time between passes
+	Stocked  <-chan struct{} // closed when the first pass may run
+	Aside    *notify.Signal  // there may be new garbage
+
+	turns turns         // of what was refused
+	wait  time.Duration // after a pass in which nothing could be confirmed
+}
+
+// Run runs until the manager is closed. It begins when the reconciler has taken
+// stock of what earlier processes left.
+func (sw *Collector) Run() {
+	sw.turns = turns{}
+	sw.Owner.Scan()
+	var changed <-chan struct{}
+	clock.Loop(sw.Env.Life, sw.Env.Clock, sw.Stocked, func() clock.Wake {
+		news, put := notify.Closed(changed), sw.Aside.Wait()
+		_, changed = sw.Env.Meta.Watch()
+		sw.Owner.Scan()
+		again, waiting := sw.pass(sw.Env.Life, news)
+		sw.Owner.Scan()
+		if !waiting {
+			changed = nil
+		}
+		return clock.Wake{After: again, On: put, Or: changed}
+	})
+}
+
+// pass goes through what is here once; news: the metadata have changed. It returns
+// when the next pass is due, and whether something waits for what others may change.
+func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
+	all, err := sw.look()
+	if err != nil {
+		if sw.Env.Life.Err() == nil {
+			sw.Env.Logger.Warn("what could be reclaimed cannot be listed", zap.Error(err))
+		}
+		return sw.later(), false
+	}
+	for _, gone := range sw.turns.keep(all) {
+		sw.Owner.Kept(gone, nil)
+	}
+	for n, what := range sw.turns.due(all, sw.Env.Clock.Now(), news) {
+		if n == claimsAtOnce {
+			return sweepPause, false
+		}
+		err := sw.reclaim(ctx, what)
+		if sw.Env.Life.Err() != nil {
+			return lastSweepWait, false
+		}
+		if err == nil {
+			delete(sw.turns, what)
+			sw.wait = 0
+			continue
+		}
+		sw.note(what, err)
+		own := ownTrouble(err)
+		sw.turns.refused(what, sw.Env.Clock.Now(), own)
+		if !own {
+			return sw.later(), true // of all others it would say the same
+		}
+	}
+	sw.wait = 0
+	next, waiting := sw.turns.next(sw.Env.Clock.Now())
+	if !waiting {
+		next = sw.Interval
+	}
+	return min(next, sw.Interval), waiting
+}
+
+// later is the pause after a pass that got stuck.
+func (sw *Collector) later() time.Duration {
+	sw.wait = backoff.Next(sw.wait, firstSweepWait, lastSweepWait)
+	return min(sw.wait, sw.Interval)
+}
+
+// ownTrouble reports whether an error is of what was to be reclaimed, and not of
+// this node or the metadata.
+func ownTrouble(err error) bool {
+	var refused *metastore.ConfirmError
+	if errors.As(err, &refused) {
+		return refused.Reason == metastore.ConfirmNotSo || refused.Reason == metastore.ConfirmDissent
+	}
+	var version *metastore.ClusterVersionError
+	return !errors.As(err, &version) && !errors.Is(err, metastore.ErrUnavailable) && !errors.Is(err, storage.ErrClosed)
+}
+
+// look lists what may be reclaimed.
+func (sw *Collector) look() ([]Remains, error) {
+	dirs, err := sw.Env.Store.Quarantined()
+	if err != nil {
+		return nil, err
+	}
+	states := sw.Env.Host.Replicas()
+	if states == nil {
+		return nil, raftlog.Retry(raftlog.ErrClosed)
+	}
+	state := func(i storage.Incarnation) metastore.TopicState {
+		t, err := sw.Env.Meta.TopicByIncarnation(i)
+		if err != nil {
+			return 0
+		}
+		return t.State
+	}
+	return chooseRemains(sweepFacts{
+		quarantined: dirs, replicas: states, removed: sw.Env.Meta.ReplicaDead,
+		dead: func(i storage.Incarnation) bool { return state(i) == metastore.TopicDeleted },
+		lives: func(i storage.Incarnation) bool {
+			s := state(i)
+			return s.Kept() || s == metastore.TopicDeleting
+		},
+	}), nil
+}
+
+// reclaim asks for a proof, and destroys what it proves.
+func (sw *Collector) reclaim(ctx context.Context, what Remains) error {
+	if what.Replica != 0 {
+		longer, err := sw.Owner.HasLeft(ctx, what)
+		if longer {
+			return sw.holdCopy(what, err)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	p, err := sw.Env.Meta.Confirm(ctx, what.Claim())
+	if err != nil {
+		return err
+	}
+	var got storage.Destroyed
+	add := func(d storage.Destroyed) {
+		got.Dirs, got.Bytes = append(got.Dirs, d.Dirs...), got.Bytes+d.Bytes
+		for _, k := range d.Kept {
+			err = errors.Join(err, fmt.Errorf("%s is kept: %s", k.Dir, k.Reason))
+		}
+	}
+	ids := []storage.ReplicaID{what.Replica}
+	if what.Replica == 0 {
+		d, e := sw.Env.Store.DestroyTopic(p)
+		add(d)
+		err = errors.Join(err, e)
+		ids = sw.asideOf(what.Incarnation)
+	}
+	for _, id := range ids {
+		d, e := sw.Env.Host.Destroy(ctx, id, p)
+		add(d)
+		if !errors.Is(e, raftlog.ErrUnknownReplica) {
+			err = errors.Join(err, e)
+		}
+	}
+	sw.turns.of(what).told = ""
+	sw.Owner.Kept(what, nil)
+	sw.Owner.Reclaimed(what, got)
+	if err != nil {
+		return raftlog.Retry(wire.WithoutOutcome(err))
+	}
+	return nil
+}
+
+// asideOf returns the replicas of an incarnation that were set aside here.
+func (sw *Collector) asideOf(i storage.Incarnation) (ids []storage.ReplicaID) {
+	for _, st := range sw.Env.Host.Replicas() {
+		if inc, ok := st.Incarnation(); ok && inc == i && st.Status == storage.ReplicaSetAside {
+			ids = append(ids, st.Replica)
+		}
+	}
+	return ids
+}
+
+// note tells why something stays, once for each reason.
+func (sw *Collector) note(what Remains, err error) {
+	sw.Owner.Kept(what, err)
+	var reason metastore.ConfirmReason
+	key := err.Error()
+	var refused *metastore.ConfirmError
+	if errors.As(err, &refused) {
+		reason = refused.Reason
+		key = string(refused.Reason)
+	}
+	var version *metastore.ClusterVersionError
+	if errors.As(err, &version) {
+		key = "version"
+	}
+	turn := sw.turns.of(what)
+	if turn.told == key {
+		return
+	}
+	turn.told = key
+	sw.Env.Logger.Info("what was set aside is kept for now", zap.Stringer("claim", what.Claim()), zap.Error(err))
+	sw.Owner.Refused(what, reason, err)
+}
+
+// holdCopy moves a copy that has more than its group to quarantine, where it is held.
+func (sw *Collector) holdCopy(what Remains, longer error) error {
+	for _, st := range sw.Env.Host.Replicas() {
+		if st.Replica != what.Replica {
+			continue
+		}
+		why := storage.Reason{Kind: storage.ReasonLonger, Text: longer.Error(), At: sw.Env.Clock.Now()}
+		if err := sw.Env.Store.QuarantineReplica(st, why); err != nil {
+			return raftlog.Retry(wire.WithoutOutcome(errors.Join(longer, err)))
+		}
+		sw.Env.Logger.Error("a copy that moved away has more than its group: it is held in quarantine", zap.Error(longer))
+	}
+	return longer
+}

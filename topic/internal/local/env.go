@@ -1,0 +1,67 @@
+// Package local holds what the background workers of package topic share: the state
+// of the local replicas and the interfaces to the rest of the node.
+package local
+
+import (
+	"context"
+	"io"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// Env is a worker's view of its node. See topic.Config for the fields they share.
+type Env struct {
+	Meta     *metastore.Store
+	Host     *raftlog.Host
+	Store    *storage.Store
+	Node     raftlog.NodeID
+	Clock    clock.Clock
+	Logger   *zap.Logger
+	Rand     func() uint64
+	Life     context.Context // ends when the manager is closed
+	Replicas Set
+	Peers    Peers
+}
+
+// Set is the set of open replicas.
+type Set interface {
+	Get(wire.Address) *Replica // nil if it is not open
+	All() []*Replica
+}
+
+// Peers reaches the managers of other nodes.
+type Peers interface {
+	// Call returns the body of the response, or the error it carries.
+	Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error)
+	OpenStream(ctx context.Context, to raftlog.NodeID, method string) (io.ReadWriteCloser, error)
+	// StreamError decodes the body of a wire.FillRefused message.
+	StreamError(body []byte) error
+}
+
+// PresentTicks is the number of ticks after which a replica that has not
+// responded counts as silent: two election timeouts.
+func (e *Env) PresentTicks() int {
+	_, ticks := e.Host.ElectionTimeout()
+	return 2 * ticks
+}
+
+// Others are the nodes of a partition's replicas but for this one, the leader's first.
+func (e *Env) Others(p metastore.Partition, leader raftlog.NodeID) (nodes []raftlog.NodeID) {
+	for _, a := range p.Replicas {
+		switch a.Node {
+		case e.Node:
+		case leader:
+			nodes = slices.Insert(nodes, 0, a.Node)
+		default:
+			nodes = append(nodes, a.Node)
+		}
+	}
+	return nodes
+}

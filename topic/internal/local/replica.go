@@ -1,0 +1,133 @@
+package local
+
+import (
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// Replica is the state of a local replica, apart from its state machine.
+type Replica struct {
+	wire.Address
+	Name  string // of the topic
+	Place atomic.Pointer[metastore.Partition]
+	ID    storage.ReplicaID
+	Group *raftlog.Group // set before anybody else sees the replica
+
+	Lead    atomic.Pointer[Leadership]
+	Changed notify.Signal // Lead or the topic's state changed
+	Ending  atomic.Bool   // the topic is being deleted; appends and reads are refused
+
+	Damage   atomic.Pointer[Damage] // nil if no corruption is known
+	Repaired atomic.Int64           // bytes received to repair it
+	Sums     Sums
+	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil
+}
+
+// Damage describes corruption in a log.
+type Damage struct {
+	Reason error
+	Entry  storage.Index
+}
+
+// Logger returns log with the fields that identify r.
+func (r *Replica) Logger(log *zap.Logger) *zap.Logger {
+	if r.IsMetadata() {
+		return log.With(zap.Stringer("group", raftlog.MetadataGroup), zap.Stringer("replica", r.ID))
+	}
+	return log.With(zap.String("topic", r.Name), zap.Uint32("partition", r.Partition), zap.Stringer("replica", r.ID))
+}
+
+// Leadership is what a replica knows of its group's leader.
+type Leadership struct {
+	Role   raftlog.Role
+	Term   storage.Term
+	Leader storage.ReplicaID // 0: none is known
+	Failed error             // why the replica takes no part any more
+	Conf   storage.Index     // of the entry that made the configuration
+	Since  time.Time         // that it is role, in that term
+	// Learners: the configuration is joint, or has learners.
+	Learners bool
+}
+
+// Where is where the partition's replicas are.
+func (r *Replica) Where() metastore.Partition { return *r.Place.Load() }
+
+// Relocate notes where the partition's replicas are now.
+func (r *Replica) Relocate(p *metastore.Partition) {
+	if last := r.Place.Swap(p); last == nil || last.Generation != p.Generation {
+		r.Group.UpdatePeers(PeersOf(p))
+	}
+}
+
+// PeersOf says where each replica of a partition is, the one to come too.
+func PeersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
+	peers := make(map[storage.ReplicaID]storage.NodeID, len(p.Replicas)+1)
+	for _, a := range p.Replicas {
+		peers[a.Replica] = a.Node
+	}
+	if p.Target != nil {
+		peers[p.Target.Add.Replica] = p.Target.Add.Node
+	}
+	return peers
+}
+
+// Leads reports whether this replica takes records.
+func (r *Replica) Leads() bool { return r.Lead.Load().Role.IsLeader() }
+
+// Failed returns why the replica takes no part any more, or nil.
+func (r *Replica) Failed() error { return r.Lead.Load().Failed }
+
+// Leader returns where the leader is, 0 if that is not known, and its term.
+func (r *Replica) Leader() (storage.NodeID, storage.Term) {
+	l := r.Lead.Load()
+	return NodeOf(r.Where(), l.Leader), l.Term
+}
+
+// NodeOf returns the node that holds a replica of the partition, or is to hold
+// it, or 0.
+func NodeOf(p metastore.Partition, id storage.ReplicaID) storage.NodeID {
+	for _, a := range p.Replicas {
+		if a.Replica == id {
+			return a.Node
+		}
+	}
+	if p.Target != nil && p.Target.Add.Replica == id {
+		return p.Target.Add.Node
+	}
+	return 0
+}
+
+// IsMetadata reports whether it is the replica of the metadata.
+func (r *Replica) IsMetadata() bool { return r.Address == wire.Address{} }
+
+// NoteRetention notes why nothing is removed though it may be due; "": it is not.
+func (r *Replica) NoteRetention(why string) {
+	if why == "" {
+		r.Retains.Store(nil)
+	} else if old := r.Retains.Load(); old == nil || *old != why {
+		r.Retains.Store(&why)
+	}
+}
+
+// ListsReplica reports whether a configuration lists a replica.
+func ListsReplica(c *storage.ConfState, r storage.ReplicaID) bool {
+	return slices.Contains(slices.Concat(c.Voters, c.Learners, c.VotersOutgoing, c.LearnersNext), r)
+}
+
+// ForeignMarker returns what in an error says that a directory is another one, or nil.
+func ForeignMarker(err error) *storage.MarkerError {
+	if marker, ok := errors.AsType[*storage.MarkerError](err); ok && marker.Kind != "" {
+		return marker
+	}
+	return nil
+}

@@ -1,0 +1,117 @@
+package move
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// handBack gives leaderships to whom they belong, a few at a time, and returns
+// when to look again; 0: none that this node leads belongs to another one.
+func (mv *Mover) handBack() time.Duration {
+	if mv.NoHandBack {
+		return 0
+	}
+	now := mv.Env.Clock.Now()
+	if wait := handBackEvery - now.Sub(mv.lastHandBack); wait > 0 && !mv.lastHandBack.IsZero() {
+		return wait
+	}
+	foreign := mv.foreign()
+	if len(foreign) == 0 {
+		return 0
+	}
+	mv.lastHandBack = now
+	chosen := handBacks(foreign, handBackAtOnce)
+	errs := make([]error, len(chosen))
+	var group sync.WaitGroup
+	for i, p := range chosen {
+		group.Go(func() {
+			ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
+			defer cancel()
+			errs[i] = mv.handTo(ctx, p)
+		})
+	}
+	group.Wait()
+	for i, p := range chosen {
+		if errs[i] == nil {
+			delete(mv.failed, p.Address)
+			mv.HandedBack.Add(1)
+		} else if mv.Env.Life.Err() == nil {
+			mv.failed[p.Address] = mv.Env.Clock.Now()
+		}
+	}
+	return handBackEvery
+}
+
+func (mv *Mover) handTo(ctx context.Context, p ledPartition) error {
+	r := mv.Env.Replicas.Get(p.Address)
+	if r == nil {
+		return nil
+	}
+	err := r.Group.TransferLeadership(ctx, p.preferred)
+	if err != nil {
+		r.Logger(mv.Env.Logger).Debug("the preferred leader did not take over", zap.Stringer("preferred", p.preferred), zap.Error(err))
+	}
+	return err
+}
+
+// foreign returns what is known of the partitions that this node leads in
+// another one's place, as far as the metadata alone do not speak against it:
+// only of those more has to be known.
+func (mv *Mover) foreign() []ledPartition {
+	stays := map[storage.NodeID]bool{}
+	for _, m := range mv.Env.Meta.Members() {
+		stays[m.Node] = !m.Liveness.Dead && !m.Liveness.Draining()
+	}
+	now := mv.Env.Clock.Now()
+	var all []ledPartition
+	for _, r := range mv.leading() {
+		place, lead := r.Where(), r.Lead.Load()
+		if len(place.Replicas) == 0 {
+			continue
+		}
+		first := place.Replicas[0]
+		if first.Node == mv.Env.Node || !stays[first.Node] {
+			continue
+		}
+		p := ledPartition{
+			Address: r.Address, led: now.Sub(lead.Since), preferred: first.Replica, stays: true,
+			sinceContact: -1, sinceCaughtUp: -1, presentTicks: mv.Env.PresentTicks(),
+			busy: place.Target != nil || lead.Learners || r.Ending.Load(),
+		}
+		if at, ok := mv.failed[r.Address]; ok {
+			p.failed = max(now.Sub(at), 1)
+		}
+		if !p.busy && p.led >= ledFor {
+			p.know(r.Group.Status())
+		}
+		all = append(all, p)
+	}
+	maps.DeleteFunc(mv.failed, func(a wire.Address, _ time.Time) bool {
+		return !slices.ContainsFunc(all, func(p ledPartition) bool { return p.Address == a })
+	})
+	return all
+}
+
+// know takes in what the leader knows of the preferred one.
+func (p *ledPartition) know(s raftlog.Status) {
+	p.busy = p.busy || s.Transferee != 0 || s.Role != raftlog.RoleLeaderActive
+	p.voter = slices.Contains(s.Conf.Voters, p.preferred)
+	for _, of := range s.Progress {
+		if of.Replica == p.preferred {
+			p.sinceContact, p.sinceCaughtUp = of.SinceContact, of.SinceCaughtUp
+			if of.Match >= s.Last { // where nothing comes nothing is acknowledged
+				p.sinceCaughtUp = 0
+			}
+		}
+	}
+}

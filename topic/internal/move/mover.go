@@ -1,0 +1,302 @@
+// Package move carries out replica moves and transfers to preferred leaders.
+package move
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+const (
+	// moveEvery is how often a leader looks at a move that waits for something.
+	moveEvery = 200 * time.Millisecond
+	// moveTry bounds one step.
+	moveTry = 10 * time.Second
+	// lostAfter is how long a destination may be dead before the move is given up.
+	// It is counted by this process's clock from when it saw the mark, so that
+	// neither a jump of the wall clock nor a new leader shortens it. A process that
+	// was paused counts anew: it did not see who came back meanwhile.
+	lostAfter = 2 * time.Minute
+	// deadEvery is how often a process looks at the marks of the dead at least, and
+	// pausedAfter how late it does if it was paused. A pass may take moveTry twice.
+	deadEvery   = 5 * time.Second
+	pausedAfter = 2*moveTry + 2*deadEvery
+)
+
+// Mover carries out moves: on each node, for the partitions that it leads. It is
+// level-triggered: each pass looks at what the metadata want and at what the
+// group's configuration is, and takes one step (stepOf) of each partition, all
+// side by side. Its unexported fields belong to its goroutine, those of a moveWork to
+// whoever takes the step.
+type Mover struct {
+	Env        *local.Env
+	NoHandBack bool           // disables transfers to preferred leaders
+	Led        *notify.Signal // a replica became leader, or its configuration changed
+	// OnProgress is called before each step, concurrently for different partitions.
+	OnProgress func(r *local.Replica, phase Phase, why string, missing storage.Index)
+	// OnPass is called after each pass with the partitions that it worked on.
+	OnPass func(led map[wire.Address]bool)
+
+	Moved, MovesCancelled, HandedBack atomic.Uint64
+
+	works  map[wire.Address]*moveWork
+	dead   map[storage.NodeID]time.Time // since when this process knows
+	looked time.Time                    // at the marks of the dead
+	failed map[wire.Address]time.Time   // when a hand-back failed last
+
+	lastHandBack time.Time
+}
+
+// moveWork is what a leader remembers between two steps of one partition.
+// Nothing of it is needed; it keeps a wish's id, and knows how fast the new
+// replica follows.
+type moveWork struct {
+	r      *local.Replica
+	follow rounds
+	wish   string
+	id     raftlog.ChangeID
+	err    string // of the last step that failed
+}
+
+// Run runs until the manager is closed.
+func (mv *Mover) Run() {
+	mv.works, mv.failed = map[wire.Address]*moveWork{}, map[wire.Address]time.Time{}
+	clock.Loop(mv.Env.Life, mv.Env.Clock, mv.Env.Meta.CaughtUp(), func() clock.Wake {
+		_, changed := mv.Env.Meta.Watch()
+		led := mv.Led.Wait()
+		return clock.Wake{After: mv.pass(), On: changed, Or: led}
+	})
+}
+
+// pass takes one step of every partition that needs one, and returns when to
+// look again whatever happens; 0: not.
+func (mv *Mover) pass() time.Duration {
+	mv.noteDead()
+	var next time.Duration
+	led := map[wire.Address]bool{}
+	var steps sync.WaitGroup
+	for _, r := range mv.leading() {
+		if r.Where().Target == nil && !r.Lead.Load().Learners {
+			continue
+		}
+		led[r.Address] = true
+		w := mv.works[r.Address]
+		if w == nil || w.r != r {
+			w = &moveWork{r: r}
+			mv.works[r.Address] = w
+		}
+		steps.Go(func() { mv.step(w) })
+		next = moveEvery
+	}
+	steps.Wait()
+	for a := range mv.works {
+		if !led[a] {
+			delete(mv.works, a)
+		}
+	}
+	mv.OnPass(led)
+	if due := mv.handBack(); due > 0 && (next == 0 || due < next) {
+		next = due
+	}
+	if len(mv.dead) > 0 && (next == 0 || deadEvery < next) {
+		next = deadEvery
+	}
+	return next
+}
+
+// leading returns the open replicas that lead and whose topic lives, and sees to
+// it that they know where the others are.
+func (mv *Mover) leading() []*local.Replica {
+	var all []*local.Replica
+	for _, r := range mv.Env.Replicas.All() {
+		if r.Lead.Load().Role == raftlog.RoleLeaderActive && !r.Ending.Load() {
+			all = append(all, r)
+		}
+	}
+	return slices.DeleteFunc(all, func(r *local.Replica) bool { return !mv.refresh(r) })
+}
+
+// refresh has a replica know what the metadata say of its partition; false: the
+// topic is no more.
+func (mv *Mover) refresh(r *local.Replica) bool {
+	t, err := mv.Env.Meta.TopicByIncarnation(r.Incarnation)
+	if err != nil || !t.State.Kept() || int(r.Partition) >= len(t.Partitions) {
+		return false
+	}
+	r.Relocate(&t.Partitions[r.Partition])
+	return true
+}
+
+// noteDead notes since when this process has known that nodes are dead, without a
+// break.
+func (mv *Mover) noteDead() {
+	now := mv.Env.Clock.Now()
+	if now.Sub(mv.looked) > pausedAfter {
+		mv.dead = nil
+	}
+	mv.looked = now
+	dead := map[storage.NodeID]time.Time{}
+	for _, m := range mv.Env.Meta.Members() {
+		if !m.Liveness.Dead {
+			continue
+		}
+		if dead[m.Node] = mv.dead[m.Node]; dead[m.Node].IsZero() {
+			dead[m.Node] = now
+		}
+	}
+	mv.dead = dead
+}
+
+// step takes the next step of one partition. What changes anything is decided
+// again after a linearizable read: what was decided on may have been finished,
+// or cancelled, by another leader whose word this node had not heard yet.
+func (mv *Mover) step(w *moveWork) {
+	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
+	defer cancel()
+	now := mv.Env.Clock.Now()
+	next := stepOf(mv.facts(w, now))
+	if next.step == stepNone {
+		return
+	}
+	mv.OnProgress(w.r, next.phase, next.why, w.follow.missing)
+	if next.step == stepWait {
+		return
+	}
+	err := mv.Env.Meta.Barrier(ctx)
+	if err == nil && mv.refresh(w.r) && w.r.Leads() {
+		if again := stepOf(mv.facts(w, now)); again.step == next.step {
+			err = mv.take(ctx, w, again)
+		}
+	}
+	text := ""
+	if err != nil {
+		text = err.Error()
+	}
+	if err != nil && text != w.err && mv.Env.Life.Err() == nil {
+		w.r.Logger(mv.Env.Logger).Info("a step of a move failed; it is tried again", zap.Stringer("step", next.step), zap.String("why", next.why), zap.Error(err))
+	}
+	w.err = text
+}
+
+// take carries a step out.
+func (mv *Mover) take(ctx context.Context, w *moveWork, next nextStep) error {
+	place := w.r.Where()
+	switch next.step {
+	case stepChange:
+		next.change.ID = w.wishFor(&next.change, mv.Env.Rand)
+		return w.r.Group.ChangeMembers(ctx, next.change)
+	case stepTransfer:
+		return w.r.Group.TransferLeadership(ctx, next.to)
+	}
+	move := metastore.Move{
+		Incarnation: w.r.Incarnation, Partition: w.r.Partition, Group: place.Group, Generation: place.Generation, Target: *place.Target,
+	}
+	var err error
+	count := &mv.Moved
+	if next.step == stepFinish {
+		err = mv.Env.Meta.FinishMove(ctx, move)
+	} else {
+		count = &mv.MovesCancelled
+		err = mv.Env.Meta.CancelMove(ctx, move)
+	}
+	if err == nil {
+		count.Add(1)
+		w.r.Logger(mv.Env.Logger).Info("a move has ended", zap.Stringer("to", place.Target.Add.Node), zap.Stringer("how", next.phase), zap.String("why", next.why))
+	}
+	return err
+}
+
+// wishFor returns the id of a wish: the same one as long as the wish is.
+func (w *moveWork) wishFor(ch *raftlog.Change, rand func() uint64) raftlog.ChangeID {
+	if wish := fmt.Sprint(ch.Learners, ch.Voters, ch.Remove); wish != w.wish {
+		w.wish = wish
+		for i := 0; i < len(w.id); i += 8 {
+			for k, v := 0, rand(); k < 8; k, v = k+1, v>>8 {
+				w.id[i+k] = byte(v)
+			}
+		}
+	}
+	return w.id
+}
+
+// facts looks at a partition.
+func (mv *Mover) facts(w *moveWork, now time.Time) *moveFacts {
+	s := w.r.Group.Status()
+	place := w.r.Where()
+	f := &moveFacts{
+		self: s.Replica, conf: s.Conf, safe: s.ConfSafe && !s.ConfPending, target: place.Target,
+	}
+	for _, r := range s.Unsettled {
+		if !mv.givenUp(local.NodeOf(place, r)) {
+			f.unsettled = append(f.unsettled, r)
+		}
+	}
+	if !s.Role.IsLeader() {
+		return &moveFacts{self: s.Replica, safe: true}
+	}
+	for _, r := range s.Conf.Learners {
+		if (place.Target == nil || place.Target.Add.Replica != r) && mv.Env.Meta.ReplicaDead(place.Group, r) {
+			f.orphans = append(f.orphans, r)
+		}
+	}
+	if place.Target == nil {
+		return f
+	}
+	f.destination = mv.destination(place.Target.Add.Node)
+	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
+	f.ousts = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
+	presentTicks := mv.Env.PresentTicks()
+	w.follow.election, _ = mv.Env.Host.ElectionTimeout()
+	for _, p := range s.Progress {
+		if p.Replica == place.Target.Remove && p.SinceContact >= 0 && p.SinceContact <= presentTicks {
+			f.contested = f.ousts
+		}
+		switch p.Replica {
+		case place.Target.Add.Replica:
+			w.follow.observe(now, p.Match, s.Last)
+			f.caughtUp = w.follow.close() && p.SinceContact >= 0 && p.SinceContact <= presentTicks
+		case s.Replica:
+		default:
+			if slices.Contains(s.Conf.Voters, p.Replica) && p.SinceContact >= 0 && p.SinceContact <= presentTicks {
+				f.successor = true
+			}
+		}
+	}
+	return f
+}
+
+// givenUp reports whether a node is given up: it is silent, and on its way out. It
+// may have lost its disk, then it never knows of a change; who waited for it
+// would wait for ever, and with it the move that takes its own replica away. It
+// counts as the one disk that may be lost.
+func (mv *Mover) givenUp(node storage.NodeID) bool {
+	m, ok := mv.Env.Meta.Member(node)
+	return ok && m.Liveness.Dead && m.Liveness.Draining()
+}
+
+// destination says what the metadata say of a node, and since when, as of this pass.
+func (mv *Mover) destination(node storage.NodeID) destination {
+	m, ok := mv.Env.Meta.Member(node)
+	switch {
+	case !ok || m.Liveness.Draining():
+		return destinationLeaving
+	case !m.Liveness.Dead:
+		return destinationLives
+	case mv.dead[node].IsZero() || mv.looked.Sub(mv.dead[node]) < lostAfter:
+		return destinationDead
+	}
+	return destinationLost
+}

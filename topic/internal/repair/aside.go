@@ -1,0 +1,119 @@
+package repair
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/bootstrap"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// The side file of a replica's log, with the producers' state, is a function of the
+// entries up to its own. One that is damaged or missing is made again: of an older one
+// and the entries behind that, of all entries if the log still has the first, or it is
+// another replica's, whose side files are of the same entries.
+
+// SendAside answers a question for a side file.
+func (rp *Repairer) SendAside(ctx context.Context, r *local.Replica, q wire.FillRequest, w io.Writer) error {
+	data, err := r.Group.Log().ReadAux(q.Next)
+	if err != nil && q.Next < r.Group.Log().Position().AuxIndex {
+		return fmt.Errorf("topic: producer state of %v at entry %d: %w", r.Address, q.Next, wire.ErrLetGo)
+	}
+	if err != nil {
+		return raftlog.Retry(fmt.Errorf("topic: producer state of %v at entry %d: %w", r.Address, q.Next, err))
+	}
+	for part := range slices.Chunk(data, wire.FillChunk) {
+		if err := rp.Transfer.Out.Take(ctx, len(part)); err != nil {
+			return raftlog.Retry(err)
+		}
+		if err := wire.WriteFill(w, wire.FillState, part); err != nil {
+			return err
+		}
+		rp.Transfer.FilledOut.Add(uint64(len(part)))
+	}
+	return wire.WriteFill(w, wire.FillEnd, nil)
+}
+
+// mendAside makes the newest side file of a log again if it is damaged, and returns
+// how many bytes it has then.
+func (rp *Repairer) mendAside(ctx context.Context, p Target, log *storage.Log) (int64, error) {
+	at := log.Position()
+	if at.AuxIndex == 0 {
+		return 0, nil
+	}
+	_, damage := log.ReadAux(at.AuxIndex)
+	if !errors.As(damage, new(*storage.DamageError)) {
+		return 0, damage
+	}
+	data, err := rp.RebuildSnapshot(log, at, p.Incarnation)
+	if err != nil {
+		var e error
+		if data, e = rp.asideFrom(ctx, p, at.AuxIndex); e != nil {
+			return 0, fmt.Errorf("%w; it cannot be made of the log (%w), and no other replica has given it: %w", damage, err, e)
+		}
+	}
+	if err := log.RewriteAux(at.AuxIndex, data); err != nil {
+		return 0, err
+	}
+	rp.Repaired.Add(uint64(len(data)))
+	return int64(len(data)), nil
+}
+
+// asideFrom gets a side file's data that two other replicas have, or the only one that
+// can be asked and has it: see vouched.
+func (rp *Repairer) asideFrom(ctx context.Context, p Target, i storage.Index) ([]byte, error) {
+	var answer []byte
+	last := error(wire.ErrNoReplica)
+	for _, node := range p.Others {
+		var data []byte
+		err := rp.ask(ctx, node, wire.MethodAside, p, i, bootstrap.FillFutile, func(s io.Reader) error { return rp.readAside(ctx, s, &data) })
+		var index storage.Index
+		if err == nil {
+			index, err = rp.Transfer.CheckSnapshot(data, p.Incarnation)
+		}
+		switch {
+		case err != nil:
+			last = weightier(last, err)
+		case index != i:
+			last = wire.Malformed("the producer state of entry %d, not %d", index, i)
+		case answer == nil:
+			answer = data
+		case bytes.Equal(answer, data):
+			return data, nil
+		default:
+			return nil, fmt.Errorf("topic: producer state of %v at entry %d: two other replicas have it, each something else: a person has to look", p.Address, i)
+		}
+	}
+	if answer == nil {
+		return nil, last
+	}
+	return answer, nil
+}
+
+func (rp *Repairer) readAside(ctx context.Context, s io.Reader, data *[]byte) error {
+	for {
+		kind, body, err := wire.ReadFill(s, nil)
+		switch {
+		case err != nil:
+			return err
+		case kind == wire.FillRefused:
+			return rp.Env.Peers.StreamError(body)
+		case kind == wire.FillEnd:
+			return nil
+		case kind != wire.FillState || len(*data)+len(body) > storage.MaxAux:
+			return wire.Malformed("a producer state, %d bytes of it, as a message of kind %d with %d", len(*data), kind, len(body))
+		}
+		*data = append(*data, body...)
+		rp.Transfer.FilledIn.Add(uint64(len(body)))
+		if err := rp.Transfer.In.Take(ctx, len(body)); err != nil {
+			return err
+		}
+	}
+}

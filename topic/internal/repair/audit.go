@@ -1,0 +1,181 @@
+package repair
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// # The audit
+//
+// Checksums tell bytes that are not what this node wrote. That it wrote what the
+// others did, they do not: memory may have changed before the checksum was made, and
+// a bug may decide otherwise here than there. So replicas compare the digests of
+// their sealed segments, which are functions of the entries alone, when one of them
+// has verified its log. One that differs from what a majority of the partition's
+// replicas agree upon is damaged, and gets that segment from them. Without such a
+// majority nothing is changed, and a person is told.
+
+// audited is what the comparison of one segment says.
+type audited int
+
+const (
+	agrees    audited = iota // or too few are known to tell
+	minority                 // a majority of the replicas has something else
+	undecided                // all are known, and no majority has one of them
+)
+
+// audit judges a segment of this replica, one of so many, by what others have that
+// begins at the same entry; agreed is what the majority has. It is pure.
+func audit(mine storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum, replicas int) (result audited, agreed storage.SegmentSum) {
+	count := map[storage.SegmentSum]int{mine: 1}
+	for _, sum := range others {
+		count[sum]++
+	}
+	for sum, n := range count {
+		if n > replicas/2 {
+			if sum == mine {
+				return agrees, mine
+			}
+			return minority, sum
+		}
+	}
+	if len(count) > 1 && len(others)+1 == replicas {
+		return undecided, storage.SegmentSum{}
+	}
+	return agrees, mine
+}
+
+// ServeSums responds to a request for the digests of r.
+func ServeSums(r *local.Replica, body []byte) ([]byte, error) {
+	if len(body) != 8 {
+		return nil, wire.Malformed("sums with %d bytes", len(body))
+	}
+	all := r.Sums.From(storage.Index(binary.LittleEndian.Uint64(body)), r.Group.Log().Start().Index)
+	all = all[:min(len(all), wire.MaxSums)]
+	return append(wire.ResponseHead(wire.SumSize*len(all)), wire.EncodeSums(all)...), nil
+}
+
+// collectSums calls page until it has returned the digests of the segments that
+// start at entries first through last. On error it also returns the earlier pages.
+func collectSums(first, last storage.Index, page func(first storage.Index) ([]storage.SegmentSum, error)) ([]storage.SegmentSum, error) {
+	var all []storage.SegmentSum
+	for {
+		sums, err := page(first)
+		if err != nil {
+			return all, err
+		}
+		if len(sums) > 0 && sums[0].First < first {
+			return all, wire.Malformed("digests from entry %d, requested from %d", sums[0].First, first)
+		}
+		all = append(all, sums...)
+		if len(sums) < wire.MaxSums || sums[len(sums)-1].Last >= last {
+			return all, nil
+		}
+		first = sums[len(sums)-1].Last + 1
+	}
+}
+
+// sumsOf requests up to wire.MaxSums digests from a remote replica.
+func (s *scrubber) sumsOf(node raftlog.NodeID, r *local.Replica, first storage.Index) ([]storage.SegmentSum, error) {
+	request := r.Address.Append(nil, 0)
+	request = binary.LittleEndian.AppendUint64(request, uint64(first))
+	body, err := s.Env.Peers.Call(s.Env.Life, node, wire.MethodSums, request)
+	if err != nil {
+		return nil, err
+	}
+	return wire.DecodeSums(body)
+}
+
+// audit compares the digests of a replica whose log was just verified with those of
+// the others. What they are to give it is for heal.
+func (s *scrubber) audit(r *local.Replica) {
+	mine := r.Sums.From(0, r.Group.Log().Start().Index)
+	place := r.Where()
+	if len(mine) == 0 || len(place.Replicas) < 3 {
+		return // of two that differ nobody can say which is right
+	}
+	known := map[storage.Index]map[raftlog.NodeID]storage.SegmentSum{}
+	for _, node := range s.Env.Others(place, 0) {
+		theirs, err := collectSums(mine[0].First, mine[len(mine)-1].First, func(first storage.Index) ([]storage.SegmentSum, error) {
+			return s.sumsOf(node, r, first)
+		})
+		if err != nil {
+			r.Logger(s.Env.Logger).Debug("digests are not compared with another replica's in this round", zap.Stringer("other", node), zap.Error(err))
+		}
+		for _, sum := range theirs {
+			if known[sum.First] == nil {
+				known[sum.First] = map[raftlog.NodeID]storage.SegmentSum{}
+			}
+			known[sum.First][node] = sum
+		}
+	}
+	wrong := false
+	for _, sum := range mine {
+		switch result, agreed := audit(sum, known[sum.First], len(place.Replicas)); result {
+		case minority:
+			wrong = !s.replace(r, sum, agreed, known[sum.First]) || wrong
+		case undecided:
+			wrong = true
+			s.damaged(r, sum.First, fmt.Errorf("topic: the replicas of %v differ in the entries %d to %d, and no majority agrees: a person has to look", r.Address, sum.First, sum.Last))
+		}
+	}
+	if !wrong && s.ill[r] == nil {
+		s.sound(r)
+	}
+}
+
+// replace gets a segment from nodes that have what the majority agrees upon, and
+// reports whether it is that now, or no longer of the log.
+func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum) bool {
+	reason := fmt.Errorf("topic: the entries %d to %d of %v are not what a majority of its replicas has", mine.First, mine.Last, r.Address)
+	s.damaged(r, mine.First, reason)
+	kept, err := r.Group.Log().Preserve(mine)
+	if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
+		return true
+	} else if err != nil {
+		r.Logger(s.Env.Logger).Error("segment conflicts with the majority and cannot be copied; leaving it unchanged", zap.Error(errors.Join(reason, err)))
+		r.Group.SetDamaged(true)
+		return false
+	}
+	r.Logger(s.Env.Logger).Error("segment conflicts with the majority; replacing it and keeping a copy", zap.String("copy", kept), zap.Error(reason))
+	p := Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, agreed: true}
+	for node, sum := range others {
+		if sum == agreed {
+			p.Others = append(p.Others, node)
+		}
+	}
+	slices.Sort(p.Others)
+	v := s.verifier(r, mine.First)
+	for v.Segment() == mine.First && s.Env.Life.Err() == nil {
+		last := v.Next()
+		n, err := s.Repairer.repair(s.Env.Life, p, r.Group.Log(), v)
+		r.Repaired.Add(n)
+		if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
+			return true
+		}
+		if err == nil {
+			_, err = v.Reread()
+		}
+		if err == nil && v.Segment() == mine.First && v.Next() > agreed.Last {
+			_, err = v.Step(1) // what was too much is cut
+		}
+		if err == nil && v.Segment() == mine.First && v.Next() == last {
+			err = errors.New("what was written is not there")
+		}
+		if err != nil {
+			s.damaged(r, last, fmt.Errorf("%w; got from those, it is not right: %w", reason, err))
+			r.Group.SetDamaged(true)
+			return false // the next round tries again
+		}
+	}
+	return r.Sums.Has(agreed)
+}

@@ -1,0 +1,183 @@
+package retention
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+const (
+	// clockSyncEvery is how often a node reads the clocks of the other members.
+	clockSyncEvery = 30 * time.Second
+	// clockToleranceMs is the error up to which the local clock is used unadjusted.
+	clockToleranceMs = 500
+	// maxClockSteps bounds the steps that a ClockReading remembers separately.
+	maxClockSteps = 16
+)
+
+// ClockWait bounds how long the members are waited for that say what their clocks are.
+const ClockWait = 2 * time.Second
+
+// A TimeRange bounds a time, in Unix ms.
+type TimeRange struct{ Earliest, Latest int64 }
+
+func (r TimeRange) add(d time.Duration) TimeRange {
+	return TimeRange{r.Earliest + d.Milliseconds(), r.Latest + d.Milliseconds()}
+}
+
+// majorityTime returns the time that a majority of nodes has reached and the time
+// that a majority has not passed. The true time is between them if a majority of
+// the clocks is correct.
+func majorityTime(clocks []TimeRange, nodes int) (TimeRange, error) {
+	majority := nodes/2 + 1
+	if len(clocks) < majority {
+		return TimeRange{}, fmt.Errorf("the clocks of %d of %d nodes are known", len(clocks), nodes)
+	}
+	var earliest, latest []int64
+	for _, c := range clocks {
+		earliest, latest = append(earliest, c.Earliest), append(latest, c.Latest)
+	}
+	slices.Sort(earliest)
+	slices.Sort(latest)
+	r := TimeRange{earliest[len(clocks)-majority], latest[majority-1]}
+	if spread := r.Latest - r.Earliest; spread > MaxClockOffset.Milliseconds() {
+		return TimeRange{}, fmt.Errorf("the clocks of the nodes differ by %d s and no majority agrees", spread/1000)
+	}
+	return r, nil
+}
+
+// A ClockReading is an immutable measurement of the majority's time. It is
+// extrapolated with the monotonic clock, so setting the wall clock cannot move it.
+type ClockReading struct {
+	at       time.Time // monotonic
+	majority TimeRange
+	local    int64       // the local wall clock, Unix ms
+	Alone    bool        // there was no other clock to read
+	steps    []clockStep // oldest first
+}
+
+// A clockStep is a jump of the majority's time relative to the monotonic clock.
+type clockStep struct {
+	at time.Time // monotonic
+	ms int64
+}
+
+func (r *ClockReading) TimeAt(mono time.Time) TimeRange { return r.majority.add(mono.Sub(r.at)) }
+
+// stepsUntil returns the steps of r, including any between r and next.
+func (r *ClockReading) stepsUntil(next *ClockReading) []clockStep {
+	ms := next.majority.Earliest - r.TimeAt(next.at).Earliest
+	if max(ms, -ms) <= clockToleranceMs {
+		return r.steps
+	}
+	steps := append(slices.Clone(r.steps), clockStep{next.at, ms})
+	if len(steps) > maxClockSteps {
+		steps[1].ms += max(steps[0].ms, 0)
+		steps = steps[1:]
+	}
+	return steps
+}
+
+// Cutoff returns the stamp below which records are at least age old. Time that
+// the clocks skipped within the last age does not count: it may not have passed.
+func (r *ClockReading) Cutoff(mono time.Time, age time.Duration) int64 {
+	var skipped int64
+	for _, s := range r.steps {
+		if mono.Sub(s.at) < age {
+			skipped = max(skipped+s.ms, 0)
+		}
+	}
+	return r.TimeAt(mono).Earliest - skipped - age.Milliseconds() - clockToleranceMs
+}
+
+// adjust corrects a value of the local clock. When in doubt the result is late: a
+// late stamp can be corrected, while an early one would expire its records early.
+func (r *ClockReading) adjust(wall, mono time.Time) time.Time {
+	if ahead := r.local - r.majority.Latest; ahead > clockToleranceMs {
+		wall = time.UnixMilli(wall.UnixMilli() - ahead)
+	}
+	if now := r.TimeAt(mono); wall.UnixMilli() < now.Earliest-clockToleranceMs {
+		return time.UnixMilli(now.Latest)
+	}
+	return wall
+}
+
+// A ClusterClock stamps batches. It is the local clock, adjusted if that disagrees
+// with the majority of the members. It is safe for concurrent use.
+type ClusterClock struct {
+	clock.Clock
+	reading atomic.Pointer[ClockReading] // nil before the first
+}
+
+// monotonicNow returns a time that is only used to measure intervals.
+func monotonicNow() time.Time { return clock.System().Now() }
+
+func (c *ClusterClock) Now() time.Time {
+	if r := c.reading.Load(); r != nil {
+		return r.adjust(c.Clock.Now(), monotonicNow())
+	}
+	return c.Clock.Now()
+}
+
+// syncClock returns a recent reading. It takes a new one if the last is old or
+// the local clock has been set since. Only the retainer calls it.
+func (rt *Retainer) syncClock() (*ClockReading, error) {
+	last := rt.StampClock.reading.Load()
+	if last != nil {
+		age := monotonicNow().Sub(last.at)
+		step := rt.Env.Clock.Now().UnixMilli() - last.local - age.Milliseconds()
+		if age < clockSyncEvery && max(step, -step) <= clockToleranceMs {
+			return last, nil
+		}
+	}
+	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, ClockWait)
+	defer cancel()
+	next, err := rt.readClocks(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if last != nil {
+		next.steps = last.stepsUntil(next)
+	}
+	rt.StampClock.reading.Store(next)
+	return next, nil
+}
+
+// readClocks reads the clocks of all members that are not dead.
+func (rt *Retainer) readClocks(ctx context.Context) (*ClockReading, error) {
+	r := &ClockReading{local: rt.Env.Clock.Now().UnixMilli(), at: monotonicNow()}
+	var (
+		calls  sync.WaitGroup
+		mu     sync.Mutex
+		clocks = []TimeRange{{r.local, r.local}} // as of r.at
+		nodes  = 1
+	)
+	for _, member := range rt.Env.Meta.Members() {
+		if member.Node == rt.Env.Node || member.Liveness.Dead {
+			continue
+		}
+		nodes++
+		calls.Go(func() {
+			response, err := rt.Env.Peers.Call(ctx, member.Node, wire.MethodTime, wire.Address{}.Append(nil, 0))
+			if err != nil {
+				return
+			}
+			if remote, err := wire.DecodeClock(response); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				clocks = append(clocks, TimeRange{remote.Add(r.at.Sub(monotonicNow())).UnixMilli(), remote.UnixMilli()})
+			}
+		})
+	}
+	calls.Wait()
+	var err error
+	r.Alone = nodes == 1
+	r.majority, err = majorityTime(clocks, nodes)
+	return r, err
+}

@@ -1,0 +1,269 @@
+package retention
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// versionOfRetention is the version of a cluster from which on log starts are
+// proposed, and clocks asked for.
+const versionOfRetention = 3
+
+// Partition is the state machine of a local replica.
+type Partition interface {
+	Replica() *local.Replica
+	// Start returns the first offset that is served, without I/O.
+	Start() storage.Offset
+	// StampBefore returns the append stamp of the record before end.
+	StampBefore(end storage.Offset) (stamp int64, known bool)
+	// Inspect loads the state of an idle partition and reports whether it had to.
+	Inspect() bool
+	// RewindDue and ExpireDue return the entry to propose, or nil.
+	RewindDue(clocks *ClockReading, mono time.Time) ([]byte, error)
+	ExpireDue(age time.Duration, clocks *ClockReading, mono time.Time) ([]byte, error)
+	LogStartEntry(storage.LogStart) []byte
+	// Propose proposes an entry, waits for the outcome and logs a failure.
+	Propose(ctx context.Context, entry []byte)
+}
+
+// Retainer has partitions that this node leads begin later when something is due,
+// and sees to it that files that are of no more use are removed. Its fields belong
+// to its goroutine.
+type Retainer struct {
+	Env        *local.Env
+	StampClock *ClusterClock      // kept synchronized by Run
+	Partitions func() []Partition // returns the open replicas
+
+	clocks  map[storage.NodeID]clockWord
+	stamps  map[segmentKey]int64 // of the last record, as far as they were read
+	waiting time.Time            // since when files wait to be removed, or since the journal was asked; zero: none do
+	bytes   int64                // that waited when it was asked
+	asked   int                  // how often in vain: a replica that has failed may keep what it let go
+	repaid  time.Time            // when past requests will average one per freeEvery
+}
+
+// clockWord is how far a node's clock was ahead of this one's, and when it said so.
+type clockWord struct {
+	ahead time.Duration
+	at    time.Time
+}
+
+// segmentKey names a segment of a replica.
+type segmentKey struct {
+	replica storage.ReplicaID
+	first   storage.Index
+}
+
+// Run runs until the manager is closed.
+func (rt *Retainer) Run() {
+	rt.clocks = map[storage.NodeID]clockWord{}
+	var tick time.Duration
+	clock.Loop(rt.Env.Life, rt.Env.Clock, rt.Env.Meta.CaughtUp(), func() clock.Wake {
+		began, expires := monotonicNow(), rt.Env.Meta.ClusterVersion() >= VersionOfExpiry
+		if tick > 0 {
+			if full := tick%(Interval/expireEvery) == 0; full || expires {
+				rt.pass(full)
+			}
+			rt.free()
+		} else if expires {
+			_, _ = rt.syncClock() // ahead of the first stamps; each pass retries and reports
+		}
+		tick++
+		return clock.Wake{After: max(expireEvery-monotonicNow().Sub(began), 1)}
+	})
+}
+
+// retentionPass is the state of one pass over the replicas.
+type retentionPass struct {
+	full     bool // whole segments are checked too
+	expires  bool // the cluster has VersionOfExpiry
+	clocks   *ClockReading
+	clockErr error // why clocks is nil although expires is set
+	seen     map[segmentKey]int64
+}
+
+// pass looks at every partition that this node leads.
+func (rt *Retainer) pass(full bool) {
+	p := retentionPass{full: full, expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry, seen: map[segmentKey]int64{}}
+	if p.expires {
+		p.clocks, p.clockErr = rt.syncClock()
+	}
+	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, Interval)
+	defer cancel()
+	var asked sync.WaitGroup
+	inspected := 0
+	for _, part := range rt.Partitions() {
+		r := part.Replica()
+		if rt.Env.Life.Err() != nil {
+			break
+		}
+		t, err := rt.Env.Meta.TopicByIncarnation(r.Incarnation)
+		leads := err == nil && t.State == metastore.TopicActive && r.Lead.Load().Role == raftlog.RoleLeaderActive
+		if p.expires && (leads || t.Config.Retention.Age > 0) && inspected < inspectPerPass && part.Inspect() {
+			inspected++
+		}
+		if !leads {
+			r.Retains.Store(nil)
+			continue
+		}
+		entries, why := rt.entriesDue(ctx, part, t.Config.Retention, &p)
+		if why != "" || full {
+			r.NoteRetention(why)
+		}
+		for _, entry := range entries {
+			asked.Go(func() { part.Propose(ctx, entry) })
+		}
+	}
+	rt.stamps = p.seen
+	asked.Wait()
+}
+
+// entriesDue returns the entries that a leader should propose, in any order, and
+// the reason if retention is held up.
+func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metastore.Retention, p *retentionPass) (entries [][]byte, why string) {
+	add := func(entry []byte, err error) {
+		if entry != nil {
+			entries = append(entries, entry)
+		}
+		if err != nil {
+			why = err.Error()
+		}
+	}
+	now := monotonicNow()
+	if p.clocks != nil {
+		add(part.RewindDue(p.clocks, now))
+		add(part.ExpireDue(keep.Age, p.clocks, now))
+	} else if keep.Age > 0 {
+		add(nil, p.clockErr)
+	}
+	if p.expires {
+		keep.Age = 0 // segments follow the expired records
+	}
+	if p.full && (!keep.IsZero() || part.Start() > part.Replica().Group.Log().StartOffset()) {
+		start, doubt, err := rt.due(ctx, part, keep, p.seen)
+		why = cmp.Or(doubt, why)
+		if add(nil, err); err == nil && start.Index != 0 {
+			add(part.LogStartEntry(start), nil)
+		}
+	}
+	return entries, why
+}
+
+// due returns where the log is to begin, the zero start if nothing goes, and why
+// something that may be due does not. seen takes the stamps that it looked at.
+func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Retention, seen map[segmentKey]int64) (start storage.LogStart, why string, err error) {
+	r := part.Replica()
+	log := r.Group.Log()
+	segments, err := log.Segments()
+	if err != nil {
+		return start, "", err
+	}
+	n := max(keptBytes(segments, keep.Bytes), expiredSegments(segments, part.Start()))
+	if keep.Age > 0 {
+		now := rt.Env.Clock.Now()
+		old := passed(segments, now.Add(-keep.Age).UnixMilli(), func(i int) (int64, bool) {
+			key := segmentKey{r.ID, segments[i].First}
+			stamp, known := rt.stamps[key]
+			if !known {
+				stamp, known = part.StampBefore(segments[i+1].Offset)
+			}
+			if known {
+				seen[key] = stamp
+			}
+			return stamp, known
+		})
+		if old > n {
+			if why = rt.clockDoubt(ctx, r, now); why == "" {
+				n = old
+			}
+		}
+	}
+	if n == 0 {
+		return start, why, nil
+	}
+	if err := rt.Env.Meta.Require(versionOfRetention); err != nil {
+		return start, "", err
+	}
+	start, err = log.SegmentStart(segments[n])
+	return start, why, err
+}
+
+// ClockDoubt returns why this node's clock is not to be relied on for a partition,
+// "" if it is, after asking those nodes that have not said what theirs is lately.
+func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.Time) string {
+	var (
+		others  = r.Where().Replicas
+		answers = make([]clockWord, len(others))
+		asked   sync.WaitGroup
+		nodes   = 0
+	)
+	// Of the wall's time: if that was set meanwhile, what was asked before is of another.
+	now = now.Round(0)
+	for i, a := range others {
+		nodes++
+		answers[i] = rt.clocks[a.Node]
+		age := now.Sub(answers[i].at)
+		if a.Node != rt.Env.Node && (answers[i].at.IsZero() || age < 0 || age >= clockGood) {
+			answers[i] = clockWord{}
+			asked.Go(func() {
+				if ahead, err := rt.AskTime(ctx, a.Node, wire.MethodClock, r.Address); err == nil {
+					answers[i] = clockWord{ahead, now}
+				}
+			})
+		}
+	}
+	asked.Wait()
+	var known []time.Duration
+	for i, a := range others {
+		if a.Node == rt.Env.Node || answers[i].at.IsZero() {
+			continue
+		}
+		rt.clocks[a.Node] = answers[i]
+		known = append(known, answers[i].ahead)
+	}
+	return ClockDoubt(known, nodes)
+}
+
+// AskTime returns how far a node's clock is ahead of this one's. It takes the
+// answer for that of the middle of the call.
+func (rt *Retainer) AskTime(ctx context.Context, node storage.NodeID, method string, a wire.Address) (time.Duration, error) {
+	before := rt.Env.Clock.Now()
+	response, err := rt.Env.Peers.Call(ctx, node, method, a.Append(nil, 0))
+	if err != nil {
+		return 0, err
+	}
+	there, err := wire.DecodeClock(response)
+	if err != nil {
+		return 0, err
+	}
+	took := rt.Env.Clock.Now().Sub(before)
+	return there.Sub(before.Add(took / 2)), nil
+}
+
+// free asks the journal for a new generation as long as files wait to be removed.
+func (rt *Retainer) free() {
+	now := monotonicNow()
+	bytes := rt.Env.Store.TrimmedBytes()
+	if bytes != rt.bytes {
+		rt.bytes, rt.asked = bytes, 0
+	}
+	switch {
+	case bytes == 0:
+		rt.waiting = time.Time{}
+	case rt.waiting.IsZero():
+		rt.waiting = now
+	case now.Sub(rt.waiting) >= freeAfter && rt.asked < askAtMost && rt.repaid.Sub(now) <= (askAtMost-1)*freeEvery:
+		rt.repaid = now.Add(max(rt.repaid.Sub(now), 0) + freeEvery)
+		rt.waiting, rt.asked = now, rt.asked+1
+		rt.Env.Host.CutJournal()
+	}
+}

@@ -1,0 +1,113 @@
+package topic
+
+import (
+	"context"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// SetRetention changes what a topic keeps, and returns the topic. When it returns
+// nil the change is durable on a quorum of the metadata; what is due by it is
+// removed soon after, and what a longer retention would have kept, but the shorter
+// one before it removed, does not come back.
+//
+// Errors: metastore.ErrTopicNotFound, after a linearizable read;
+// metastore.ErrTopicDeleting; *metastore.InvalidError; a
+// *metastore.ClusterVersionError before version 3. If ctx ends the outcome is
+// unknown: it may be repeated.
+func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Retention) (metastore.Topic, error) {
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	var t metastore.Topic
+	if err == nil {
+		t, err = m.active(ctx, name)
+	}
+	if err == nil {
+		t, err = m.cfg.Meta.SetRetention(ctx, t.Incarnation, r)
+	}
+	return t, explain(ctx, err, "set the retention of %q", name)
+}
+
+// retention fills in what a replica's status says of it.
+func (r *replica) retention(s *PartitionStatus) {
+	segments, err := r.Group.Log().Segments()
+	if err != nil {
+		return
+	}
+	for i := range segments {
+		s.LogBytes += segments[i].Bytes
+	}
+	if why := r.Retains.Load(); why != nil && r.Leads() {
+		s.RetentionWaits = *why
+	}
+}
+
+func (m *Manager) serveClock(context.Context, *replica, byte, []byte) ([]byte, error) {
+	return wire.EncodeClock(m.cfg.Clock.Now()), nil
+}
+
+// noteLogStart is called by a group when this replica's log begins later.
+func (m *Manager) noteLogStart(r *replica, start storage.LogStart, bytes int64) {
+	m.stats.removed.Add(uint64(bytes))
+	r.Logger(m.cfg.Logger).Info("the front of a partition was removed",
+		zap.Int64("start", int64(start.Offset)), zap.Int64("bytes", bytes))
+}
+
+// retained implements retention.Partition.
+type retained struct {
+	m *Manager
+	r *replica
+}
+
+func (m *Manager) retained() (all []retention.Partition) {
+	for _, r := range m.allReplicas() {
+		all = append(all, retained{m, r})
+	}
+	return all
+}
+
+func (p retained) Replica() *local.Replica                      { return &p.r.Replica }
+func (p retained) Start() storage.Offset                        { return p.r.part.knownStart() }
+func (p retained) StampBefore(end storage.Offset) (int64, bool) { return p.r.part.stampBefore(end) }
+
+func (p retained) Inspect() bool {
+	unread := !p.r.part.expiry.inspected && p.r.part.batches.latest.Load() == 0
+	if unread {
+		p.r.part.inspect()
+	}
+	return unread
+}
+
+func (p retained) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
+	return p.r.part.rewindDue(clocks, mono)
+}
+
+func (p retained) ExpireDue(age time.Duration, clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
+	return p.r.part.expireDue(age, clocks, mono)
+}
+
+func (p retained) LogStartEntry(start storage.LogStart) []byte {
+	return newLogStart(p.r.Incarnation, start, p.m.stampClock.Now())
+}
+
+func (p retained) Propose(ctx context.Context, entry []byte) {
+	m, r := p.m, p.r
+	done, rewind := make(chan error, 1), Batch{entry}.Kind() == KindRewind
+	err := r.part.batches.enqueue(entry, len(entry), joined{done: func(a Ack) { done <- a.Err }})
+	if err == nil {
+		err = m.reopen(r, await(ctx, done))
+	}
+	if err != nil && m.life.Err() == nil {
+		r.Logger(m.cfg.Logger).Debug("retention entry failed and will be retried", zap.Error(err))
+	}
+	if err == nil && rewind {
+		r.Logger(m.cfg.Logger).Warn("corrected append times that were in the future; check the clocks of the nodes")
+	}
+}

@@ -1,0 +1,117 @@
+package topic
+
+import (
+	"sync/atomic"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+)
+
+// PartitionStatus is a replica that this node holds, or has to hold.
+type PartitionStatus struct {
+	Topic         string
+	Partition     uint32
+	Incarnation   storage.Incarnation
+	Group         storage.GroupID
+	Replica       storage.ReplicaID
+	Role          raftlog.Role // 0 while the replica is not open
+	Term          storage.Term
+	Leader        raftlog.NodeID // 0: none is known
+	Readable      bool
+	Start         storage.Offset // of the first record that this replica has
+	HighWatermark storage.Offset // the first offset that may not be read yet, if Readable
+	Target        bool           // a move brings this replica here; until it ends it does not count
+	// Silent lists, if this replica leads, the nodes whose replicas it has not
+	// heard from for two election timeouts: the partition has fewer copies that
+	// keep up than it should have.
+	Silent []raftlog.NodeID
+	// Unsettled lists, if this replica leads, the nodes that do not durably know
+	// yet that the partition's replicas changed. Until it is empty none of its nodes
+	// should lose its disk.
+	Unsettled []raftlog.NodeID
+	// Lag is, if this replica leads, how many entries the one furthest behind does
+	// not have yet.
+	Lag storage.Index
+	// Damage is why some of the replica's log cannot be read, while it cannot: it is
+	// being repaired from another replica. All else is served.
+	Damage error
+	// LogBytes is how many bytes of log the replica has.
+	LogBytes int64
+	// RetentionWaits is, if this replica leads, why it does not remove what may be
+	// due by the topic's retention; empty: nothing is, or it does.
+	RetentionWaits string
+	Err            error // why the replica is not open, or takes no part any more; it is opened again
+}
+
+// Status returns the replicas of this node, by topic and partition. It is a
+// local snapshot; nil before the metadata has caught up.
+func (m *Manager) Status() []PartitionStatus {
+	assigned, err := m.cfg.Meta.ListAssignments(m.cfg.Node)
+	if err != nil {
+		return nil
+	}
+	all := make([]PartitionStatus, 0, len(assigned))
+	for _, a := range assigned {
+		s := PartitionStatus{
+			Topic: a.Topic.Name, Partition: a.Partition.Index,
+			Incarnation: a.Topic.Incarnation, Group: a.Partition.Group, Replica: a.Replica, Target: a.Target,
+		}
+		at := addressOf(a)
+		if r := m.replica(at); r != nil {
+			s.Role, s.Term = r.Lead.Load().Role, r.Lead.Load().Term
+			s.Leader, _ = r.Leader()
+			s.Start = r.part.knownStart()
+			hw, err := r.part.HighWatermark()
+			s.HighWatermark, s.Readable = hw, err == nil
+			r.followers(&s, m.env.PresentTicks())
+			r.retention(&s)
+			s.Err = r.Failed()
+			if d := r.Damage.Load(); d != nil {
+				s.Damage = d.Reason
+			}
+		} else {
+			s.Err = m.failure(at)
+		}
+		all = append(all, s)
+	}
+	return all
+}
+
+// Stats are counters since Open.
+type Stats struct {
+	Records, Batches, Bytes   uint64 // of this node's producers, acknowledged; encoded bytes
+	Forwarded                 uint64 // batches sent to a leader elsewhere
+	Served                    uint64 // batches taken in for other nodes
+	Retries                   uint64 // batches sent again
+	FetchedLocal, FetchedAway uint64 // answers with records to this node's readers
+	Fills                     uint64 // replicas here that were given a copy of the log
+	FilledIn, FilledOut       uint64 // bytes that came for fills here, and were sent for others
+	Moved, MovesCancelled     uint64 // moves that this node's leaders ended
+	ReclaimedDirs             uint64 // directories that were destroyed, against proofs
+	ReclaimedBytes            uint64 // of the files in them
+	HandedBack                uint64 // leaderships that were given to the preferred leader
+	Verified, Repaired        uint64 // bytes of logs here that were checked, and that were got from another replica
+	Damages                   uint64 // replicas here of whose log some was found to be damaged
+	Removed                   uint64 // bytes of replicas here that retention let go
+	Restored                  uint64 // records that were appended from quarantine here
+}
+
+type counters struct {
+	records, batches, bytes, forwarded, served, retries, fetchedLocal, fetchedAway atomic.Uint64
+	fills, reclaimedDirs, reclaimedBytes, removed, restored                        atomic.Uint64
+}
+
+// Stats returns the counters; it is cheap.
+func (m *Manager) Stats() Stats {
+	c := &m.stats
+	return Stats{
+		Records: c.records.Load(), Batches: c.batches.Load(), Bytes: c.bytes.Load(),
+		Forwarded: c.forwarded.Load(), Served: c.served.Load(), Retries: c.retries.Load(),
+		FetchedLocal: c.fetchedLocal.Load(), FetchedAway: c.fetchedAway.Load(),
+		Fills: c.fills.Load(), FilledIn: m.bootstrap.FilledIn.Load(), FilledOut: m.bootstrap.FilledOut.Load(),
+		Moved: m.mover.Moved.Load(), MovesCancelled: m.mover.MovesCancelled.Load(), HandedBack: m.mover.HandedBack.Load(),
+		Verified: m.repairer.Verified.Load(), Repaired: m.repairer.Repaired.Load(), Damages: m.repairer.Damages.Load(),
+		ReclaimedDirs: c.reclaimedDirs.Load(), ReclaimedBytes: c.reclaimedBytes.Load(),
+		Removed: c.removed.Load(), Restored: c.restored.Load(),
+	}
+}
