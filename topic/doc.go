@@ -68,7 +68,7 @@
 // # Retention
 //
 // A topic can limit the age and size of its partitions. Committed entries remove
-// the same records on all replicas; see retention.go and expiry.go.
+// the same records on all replicas; see internal/retention and expiry.go.
 //
 // # Managers
 //
@@ -113,10 +113,10 @@
 //
 // The metadata hold the wish, as the partition's target; the partition's group
 // holds its configuration; whoever leads the group brings the one to the other,
-// a step at a time (move_step.go has the table). A new replica begins with
+// a step at a time (see internal/move/step.go). A new replica begins with
 // nothing. It gets the log of another one up to what that has applied, whole
 // segments, with the configuration and the producers' memory as of exactly that
-// entry (fill_format.go); raft brings the rest. Entries are the same on all
+// entry (internal/bootstrap); raft brings the rest. Entries are the same on all
 // replicas, so a copy that was interrupted goes on from another one. Then it
 // takes the old one's place by one joint change. The old one is set aside only
 // when a quorum of the new configuration knows of it, and its files stay.
@@ -140,7 +140,7 @@
 // death of the topic's incarnation or of the removal of the replica from its group,
 // and for a copy that moved away it asks that group itself, too. With the proof the
 // directory is unlinked, and the journal forgets the replica; without it everything
-// stays, and is tried again (sweep.go). Config.OnReclaimed and OnReclaimRefused
+// stays, and is tried again (internal/gc). Config.OnReclaimed and OnReclaimRefused
 // tell. When a node starts it takes stock of what earlier processes left before it
 // opens anything.
 //
@@ -208,6 +208,8 @@
 // Those of a Manager and of its producers are in the table at Manager. Between
 // Open and Close it always has seven: the reconciler, the mover, the planner, the
 // scrubber, the sweeper, the retainer, and the finisher of deletions that others began.
+// The mover, scrubber, sweeper and retainer are in the packages move, repair, gc and
+// retention under internal.
 //
 // A Partition has none. It runs in the goroutines of its callers and of its
 // group: Apply, Applied and the answers of Append come from the group.

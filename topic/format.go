@@ -123,7 +123,7 @@ const (
 	KindData Kind = 1
 	// KindSeal ends a partition: nothing is appended after it.
 	KindSeal Kind = 2
-	// KindLogStart removes the front of the log: see retention.go.
+	// KindLogStart removes the front of the log: see internal/retention.
 	KindLogStart Kind = 3
 
 	// KindRetire closes a partition for a deletion with a grace, and KindRestore opens

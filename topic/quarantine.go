@@ -17,7 +17,7 @@ import (
 // # Quarantine
 //
 // What may not be served is moved to quarantine, and what is over is reclaimed from
-// there by itself (sweep.go). What stays waits for something, or for a person, who
+// there by itself (internal/gc). What stays waits for something, or for a person, who
 // asks four things:
 //
 //	what is it?              Quarantine: why and since when it is there, how large it

@@ -298,13 +298,7 @@ func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 		rc.forgive(at)
 		return
 	}
-	r := rc.retries[at]
-	if r == nil {
-		r = &retry{}
-		rc.retries[at] = r
-	}
-	r.pause = nextPause(r.pause)
-	r.at = rc.m.cfg.Clock.Now().Add(r.pause)
+	rc.later(at)
 	rc.m.mu.Lock()
 	known := rc.m.mu.failures[at]
 	rc.m.mu.failures[at] = err

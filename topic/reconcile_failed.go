@@ -69,7 +69,7 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 	last.pause = nextPause(last.pause)
 	last.at = now.Add(last.pause)
 	rc.retries[r.Address] = &retry{pause: last.pause, at: last.at}
-	log := rc.m.cfg.Logger.With(zap.String("topic", r.Name), zap.Uint32("partition", r.Partition), zap.Stringer("replica", r.ID))
+	log := r.Logger(rc.m.cfg.Logger)
 	if closing != nil {
 		log.Warn("a replica that failed could not be closed; it is tried again", zap.Error(closing))
 		return

@@ -104,21 +104,7 @@ func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *stor
 	rc.endFills(d.Incarnation)
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
-	var group sync.WaitGroup
-	errs := make(chan error, len(d.replicas))
-	slots := make(chan struct{}, openAtOnce)
-	for id := range d.replicas {
-		slots <- struct{}{}
-		group.Go(func() {
-			defer func() { <-slots }()
-			if err := rc.m.cfg.Host.CloseGroup(ctx, id); err != nil {
-				errs <- err
-			}
-		})
-	}
-	group.Wait()
-	close(errs)
-	if err := <-errs; err != nil {
+	if err := d.eachReplica(func(id storage.ReplicaID) error { return rc.m.cfg.Host.CloseGroup(ctx, id) }); err != nil {
 		return err
 	}
 	if err := rc.quarantine(d.TopicDir, marker.Kind, marker.Error()); err != nil {

@@ -178,6 +178,16 @@ func (rc *reconciler) quarantine(t storage.TopicDir, kind storage.ReasonKind, te
 func (rc *reconciler) setAside(ctx context.Context, d *topicDir) error {
 	rc.drop(d.Incarnation)
 	rc.endFills(d.Incarnation)
+	return d.eachReplica(func(id storage.ReplicaID) error {
+		if err := rc.m.cfg.Host.SetAside(ctx, id); !errors.Is(err, raftlog.ErrUnknownReplica) {
+			return err
+		}
+		return nil
+	})
+}
+
+// eachReplica calls f concurrently for all replicas and returns the first error.
+func (d *topicDir) eachReplica(f func(storage.ReplicaID) error) error {
 	var group sync.WaitGroup
 	errs := make(chan error, len(d.replicas))
 	slots := make(chan struct{}, openAtOnce)
@@ -185,8 +195,7 @@ func (rc *reconciler) setAside(ctx context.Context, d *topicDir) error {
 		slots <- struct{}{}
 		group.Go(func() {
 			defer func() { <-slots }()
-			err := rc.m.cfg.Host.SetAside(ctx, id)
-			if err != nil && !errors.Is(err, raftlog.ErrUnknownReplica) {
+			if err := f(id); err != nil {
 				errs <- err
 			}
 		})
