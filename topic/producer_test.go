@@ -31,6 +31,7 @@ func TestKeysGoWhereKafkaPutsThem(t *testing.T) {
 		for _, n := range []uint32{1, 2, 7, 128} {
 			require.Equal(t, uint32(hash)&0x7fffffff%n, topic.PartitionOf([]byte(key), n), "%s of %d", key, n)
 		}
+		require.Zero(t, topic.PartitionOf([]byte(key), 0), key)
 	}
 }
 

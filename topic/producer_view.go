@@ -224,8 +224,9 @@ func (p *Producer) choose(v *topicView, key []byte) *lane {
 
 // PartitionOf returns the partition, of a topic with n, for records with the
 // key: the 31 low bits of MurmurHash2 of the key, seed 0x9747b28c, modulo n. It
-// is the choice that Kafka's own producers make, and never changes.
-func PartitionOf(key []byte, n uint32) uint32 { return murmur2(key) & 0x7fffffff % n }
+// is the choice that Kafka's own producers make, and never changes. An n of 0
+// means one partition.
+func PartitionOf(key []byte, n uint32) uint32 { return murmur2(key) & 0x7fffffff % max(n, 1) }
 
 func murmur2(key []byte) uint32 {
 	const (
