@@ -152,7 +152,7 @@ func (p *Builders) walk() *BatchRecords {
 }
 
 func (p *Builders) endWalk(it *BatchRecords) {
-	it.in, it.record = nil, Record{}
+	it.in, it.record = cursor{}, Record{}
 	clear(it.headers)
 	if cap(it.scratch) <= 2*TargetBatchSize {
 		p.walks.Put(it)

@@ -20,7 +20,7 @@ import (
 type BatchRecords struct {
 	unpacker
 	scratch []byte // of the codec
-	in      []byte // not read yet
+	in      cursor // not read yet; a field because building one per record is slow
 	base    storage.Offset
 	count   uint64
 	next    uint64 // smallest offset delta allowed
@@ -42,29 +42,30 @@ const (
 func (it *BatchRecords) Reset(b Batch) {
 	it.base, it.count = b.BaseOffset(), uint64(b.Count())
 	it.next, it.delta, it.last = 0, 0, 0
-	it.in, it.err = it.decompress(b.Codec(), it.scratch, b.records(), b.recordsSize())
+	in, err := it.decompress(b.Codec(), it.scratch, b.records(), b.recordsSize())
+	it.in, it.err = newCursor(in), err
 	if b.Codec() != CodecNone && it.err == nil {
-		it.scratch = it.in
+		it.scratch = in
 	}
 }
 
 // Next goes to the next record. It reports false at the end and on an error.
 func (it *BatchRecords) Next() bool {
-	if it.err != nil || len(it.in) == 0 {
+	if it.err != nil || it.in.Len() == 0 {
 		return false
 	}
-	c := newCursor(it.in)
+	c := &it.in
 	it.delta = c.Uvarint()
 	it.last += c.Varint()
 	it.record.Timestamp = time.UnixMilli(it.last)
 	it.record.Key = c.nullable()
 	it.record.Value = c.nullable()
-	it.record.Headers = it.readHeaders(&c)
+	it.record.Headers = it.readHeaders(c)
 	if c.Failed() || it.delta < it.next || it.delta >= it.count {
 		it.err = corrupt("record after offset delta %d", it.next)
 		return false
 	}
-	it.in, it.next = c.Rest(), it.delta+1
+	it.next = it.delta + 1
 	return true
 }
 

@@ -219,7 +219,7 @@ func (r *QuarantineReader) damaged(entry storage.Index, err error) error {
 // lost. What it leaves out is a batch, or the rest of a segment.
 func (r *QuarantineReader) Skip() bool {
 	if r.inside {
-		r.inside, r.it.in, r.it.err = false, nil, nil
+		r.inside, r.it.in, r.it.err = false, cursor{}, nil
 	} else if !r.frames.Skip() {
 		return false
 	}

@@ -255,7 +255,7 @@ type View struct {
 
 func (v *View) reset(data []byte, from, end storage.Offset) {
 	v.data, v.rest, v.from, v.end = data, data, from, end
-	v.it.in, v.it.err = nil, nil
+	v.it.in, v.it.err = cursor{}, nil
 }
 
 // Next goes to the next record. It reports false behind the last one, and on an
