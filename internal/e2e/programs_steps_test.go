@@ -37,6 +37,9 @@ var programSteps = []programStep{
 	{"be born again", 3, func(p *program) bool { return len(p.outs()) > 0 && len(p.members(p.any)) < 7 }, (*program).reborn},
 	{"create a topic", 2, func(p *program) bool { return len(p.topics) < 4 }, (*program).createTopic},
 	{"delete a topic", 1, func(p *program) bool { return len(p.topics) > 0 }, (*program).deleteTopic},
+	{"fail opens", 4, func(p *program) bool { return len(p.members(p.well)) > 0 }, (*program).failOpens},
+	{"jump a clock", 3, (*program).always, (*program).jumpClock},
+	{"damage a file", 7, func(p *program) bool { return len(p.members(p.any)) >= 3 && len(p.members(p.ill)) == 0 }, (*program).damageWhileLagging},
 }
 
 func (p *program) step(n int) {
@@ -122,6 +125,17 @@ func (p *program) powerLossAll() {
 // wipe takes one member's disk, as soon as all that was wiped before is settled:
 // more is not promised.
 func (p *program) wipe() {
+	if !p.settles() {
+		return
+	}
+	i := pick(p.rng, p.members(p.well))
+	p.note("    %s loses its disk", p.name(i))
+	p.c.PowerLoss(i)
+	p.replaceDisk(i)
+}
+
+// settles waits until the cluster can afford to lose a disk, and reports whether it can.
+func (p *program) settles() bool {
 	deadline := time.Now().Add(3 * time.Minute)
 	why := p.unsettled()
 	for ; why != "" && time.Now().Before(deadline); why = p.unsettled() {
@@ -129,11 +143,13 @@ func (p *program) wipe() {
 	}
 	if why != "" || len(p.leaving()) > 0 {
 		p.note("    nobody: %s", why)
-		return
+		return false
 	}
-	i := pick(p.rng, p.members(p.well))
-	p.note("    %s loses its disk", p.name(i))
-	p.c.PowerLoss(i)
+	return true
+}
+
+// replaceDisk starts member i, which is down, with an empty disk.
+func (p *program) replaceDisk(i int) {
 	p.c.Wipe(i)
 	p.over = append(p.over, p.ids[i])
 	delete(p.ids, i)

@@ -32,7 +32,9 @@ var (
 // random programs under load: nodes join, lose power, are killed, closed, wiped
 // and moved to other addresses, leave, are called back, return with the disk of
 // a life that is over; networks break in one direction or both; topics come and
-// go. All the while what every node does in every group is held against what all
+// go; opens fail, clocks jump, and files are damaged while another replica lags.
+// The configuration is drawn too.
+// All the while what every node does in every group is held against what all
 // did before (testcluster's history), and at the end, when all is healed, the
 // members are those that the program says, each votes or stands by, nothing that
 // was acknowledged is lost on any node, and the files are equal.
@@ -87,6 +89,7 @@ func runProgram(t *testing.T, seed uint64) {
 	if rng.IntN(3) == 0 {
 		opts.Faults.Loss, opts.Faults.Duplicate, opts.Faults.Reorder, opts.Faults.CallLoss = 0.01, 0.02, 0.05, 0.005
 	}
+	opts.Config = func(cfg *stele.Config) { drawConfig(seed, cfg) }
 	steps := chosenSteps(t, 10+rng.IntN(10))
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 		p := &program{
@@ -98,6 +101,7 @@ func runProgram(t *testing.T, seed uint64) {
 				c.T.Logf("the program of seed %d:\n%s", seed, strings.Join(p.script, "\n"))
 			}
 		}()
+		p.note("%s", drawConfig(seed, new(stele.Config)))
 		c.StartAll()
 		mustCreate(c, 0, "orders", partitionsUnderLoad)
 		p.l = c.NewLedger("orders")
