@@ -44,6 +44,7 @@
 // the node stopped (Adopt).
 //
 //	<dir>/LOCK  FORMAT  IDENTITY  SYNCED
+//	<dir>/HALTED  conflicts/    after a contradiction with other replicas: history.go
 //	<dir>/journal/<number>.journal  checkpoint.0  checkpoint.1
 //	<dir>/topics/<name>@<incarnation>/INCARNATION
 //	<dir>/topics/<name>@<incarnation>/<partition>.<replica>/   the partition logs

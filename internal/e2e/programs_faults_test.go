@@ -36,10 +36,11 @@ func drawConfig(seed uint64, cfg *stele.Config) string {
 	cfg.SweepInterval = drawFrom(rng, 5*time.Second, 0)
 	cfg.MetadataCheckInterval = drawFrom(rng, 10*time.Second, 0)
 	cfg.NoRebalance, cfg.NoLeaderRebalance = rng.IntN(4) == 0, rng.IntN(4) == 0
+	cfg.MemoryBytes = drawFrom[int64](rng, 128<<20, 0)
 	return fmt.Sprintf("journal %d, segment %d, uncommitted %d, files %d, tick %v (election %d, heartbeat %d), "+
-		"verify %v, sweep %v, metadata check %v, no rebalance %v, no leader rebalance %v",
+		"verify %v, sweep %v, metadata check %v, no rebalance %v, no leader rebalance %v, memory %d",
 		cfg.JournalBytes, cfg.SegmentBytes, cfg.UncommittedBytes, cfg.MaxOpenFiles, cfg.Tick, cfg.ElectionTicks, cfg.HeartbeatTicks,
-		cfg.VerifyInterval, cfg.SweepInterval, cfg.MetadataCheckInterval, cfg.NoRebalance, cfg.NoLeaderRebalance)
+		cfg.VerifyInterval, cfg.SweepInterval, cfg.MetadataCheckInterval, cfg.NoRebalance, cfg.NoLeaderRebalance, cfg.MemoryBytes)
 }
 
 // failOpens makes one member's file opens fail for a while. It must recover by itself.
