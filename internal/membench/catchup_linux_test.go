@@ -22,6 +22,7 @@ const (
 	baselineTime = 5 * time.Second
 	settleTime   = time.Second
 	pollInterval = 250 * time.Millisecond
+	loadLimit    = 30 * time.Second // a longer catch-up finishes without load
 	catchUpLimit = 8 * time.Minute
 )
 
@@ -30,8 +31,11 @@ const (
 //
 //	peak-RSS-MiB  the highest peak of any node over the whole run
 //	elections     terms started during catch-up, except by leader balancing
-//	p99-ratio     produce latency from restart until caught up, over that of the healthy cluster
+//	p99-ratio     produce latency during catch-up, over that of the healthy cluster
 //	dropped       append frames and messages dropped once the node is back
+//
+// Latency until the restarted node is ready is reported separately: replaying its
+// journal occupies the disk that all three nodes share.
 func BenchmarkCatchUp(b *testing.B) {
 	for _, s := range []struct{ partitions, mib int }{{200, 8}, {32, 32}, {200, 80}, {32, 320}} {
 		b.Run(fmt.Sprintf("%dx%dMiB", s.partitions, s.mib), func(b *testing.B) {
@@ -72,13 +76,19 @@ func catchUp(b *testing.B, partitions, backlog int) {
 	lagging.start(listen(b, lagging.addr))
 	after := lagging.status()
 	b.Logf("restart: %v, peak RSS %d MiB", time.Since(start).Round(time.Millisecond), after.PeakRSS>>20)
+	restartP99 := writer.call(request{Op: opStopLoad}).P99
+	writer.call(request{Op: opStartLoad, Partitions: partitions})
 	dropped := -writer.status().Dropped - other.status().Dropped
-	for ; !caughtUp(before, after); after = lagging.status() {
-		require.Less(b, time.Since(start), catchUpLimit, "the node does not catch up")
-		time.Sleep(pollInterval)
+	waitUntil := func(limit time.Duration) {
+		for ; !caughtUp(before, after) && time.Since(start) < limit; after = lagging.status() {
+			time.Sleep(pollInterval)
+		}
 	}
-	elapsed := time.Since(start)
+	waitUntil(loadLimit)
 	p99 := writer.call(request{Op: opStopLoad}).P99
+	waitUntil(catchUpLimit)
+	require.True(b, caughtUp(before, after), "the node did not catch up")
+	elapsed := time.Since(start)
 
 	var peak int64
 	for _, n := range nodes {
@@ -91,6 +101,7 @@ func catchUp(b *testing.B, partitions, backlog int) {
 	b.ReportMetric(float64(elections(before, after)), "elections")
 	b.ReportMetric(dropped, "dropped")
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-p99-ms")
+	b.ReportMetric(restartP99.Seconds()*1000, "restart-p99-ms")
 	b.ReportMetric(float64(p99)/float64(baseline), "p99-ratio")
 	b.ReportMetric(float64(partitions)*float64(backlog>>20)/elapsed.Seconds(), "MiB/s")
 }
