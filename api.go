@@ -2,6 +2,7 @@ package stele
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/metastore"
@@ -33,7 +34,7 @@ type (
 	Retention = metastore.Retention
 	// Topic is a topic with its partitions and their replicas.
 	//
-	// Methods: [metastore.Topic.Refusal].
+	// Methods: [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
 	Topic = metastore.Topic
 	// TopicState is where a topic is in its life: Topic.State.
 	//
@@ -155,7 +156,7 @@ func (n *Node) Topics() []Topic {
 	if p == nil {
 		return nil
 	}
-	return p.meta.Topics()
+	return slices.DeleteFunc(p.meta.Topics(), Topic.IsSystem)
 }
 
 // DeleteTopic deletes a topic. When it returns nil, nothing will ever be

@@ -171,7 +171,7 @@ func (l *eventLoop) note(t Topic) {
 	}
 	for _, p := range t.Partitions {
 		replicas := p.Replicas
-		if p.Target != nil {
+		if p.Target.Adds() {
 			replicas = append(slices.Clone(replicas), p.Target.Add)
 		}
 		l.groups[p.Group] = place{TopicPartition{Topic: t.Name, Partition: p.Index}, replicas}
@@ -288,7 +288,7 @@ func (l *eventLoop) tellTopics(now []Topic) {
 	for _, t := range now {
 		last, known := l.topics[t.Incarnation]
 		l.note(t)
-		if f := l.events.TopicCreated; !known && f != nil {
+		if f := l.events.TopicCreated; !known && f != nil && !t.IsSystem() {
 			l.tell(topicCreated, func() { f(t) })
 		}
 		was, is := isRetired(last.State), isRetired(t.State)

@@ -151,8 +151,8 @@ func decodeAnswer(b []byte) (a answer) {
 		a.value = d.topic((*decoder).topicHead)
 	case resultRetired:
 		a.value = d.topic((*decoder).topicRecord)
-		if t := a.value.(*Topic); d.Err() == nil && t.Deletion.Number == 0 {
-			d.Failf("a topic that was never deleted")
+		if t := a.value.(*Topic); d.Err() == nil && t.head().version() == 1 {
+			d.Failf("a topic of version 1")
 		}
 	case resultProducer:
 		a.value = d.producer()
@@ -178,8 +178,8 @@ func decodeAnswer(b []byte) (a answer) {
 }
 
 func appendTopic(b []byte, t *Topic) []byte {
-	head := topicHead{t.State, t.Name, t.Config, t.Deletion}
-	if t.Deletion.Number == 0 {
+	head := t.head()
+	if head.version() == 1 {
 		b = appendTopicHead(append(append(b, resultTopic), t.Incarnation[:]...), head)
 	} else {
 		b = append(append(append(b, resultRetired), t.Incarnation[:]...), head.encode()...)
@@ -192,9 +192,8 @@ func appendTopic(b []byte, t *Topic) []byte {
 }
 
 func (d *decoder) topic(readHead func(*decoder) topicHead) *Topic {
-	t := &Topic{Incarnation: d.id16()}
-	head := readHead(d)
-	t.State, t.Name, t.Config, t.Deletion = head.State, head.Name, head.Config, head.Deletion
+	incarnation := d.id16()
+	t := readHead(d).topic(incarnation)
 	for i := range d.Count(3) {
 		t.Partitions = append(t.Partitions, d.partition(uint32(i)))
 	}

@@ -22,6 +22,9 @@ func decide(t *tx, c command) (value any, refusal, err error) {
 	if refusal == nil {
 		value, refusal = c.apply(one)
 	}
+	if refusal == nil {
+		one.followCluster(c.kind())
+	}
 	if one.err != nil {
 		return nil, nil, one.err
 	}
@@ -56,6 +59,7 @@ func (g Genesis) apply(t *tx) (any, error) {
 	t.put([]byte{tableCluster}, cluster{g.ClusterID, g.Epoch, firstVersion}.encode())
 	next := map[counter]uint64{counterNode: 1, counterReplica: 1, counterGroup: firstGroup, counterProducer: 1}
 	for _, m := range g.Members {
+		m.Zone = "" // not part of version 1
 		t.put(keyNode(tableMember, m.Node), encodeMember(m))
 		t.putLoad(m.Node, load{})
 		_, node := splitID(uint64(m.Node))
@@ -83,7 +87,9 @@ func (c createTopic) apply(t *tx) (any, error) {
 	}
 	members := t.members()
 	staying := stayingOf(members)
-	config := c.Config.withDefaults(countOf(members))
+	head := topicHead{State: TopicActive, Name: c.Name, Config: c.Config}
+	head.applyDefaults(members, t.cluster().Version)
+	config := head.Config
 	if err := config.validate(max(len(staying), countOf(members))); err != nil {
 		return nil, err
 	}
@@ -94,9 +100,9 @@ func (c createTopic) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	topic := &Topic{Name: c.Name, Incarnation: c.Incarnation, State: TopicActive, Config: config}
+	topic := head.topic(c.Incarnation)
 	topic.Partitions = placePartitions(t, nodes, config)
-	t.put(keyIncarnation(tableTopic, c.Incarnation), topicHead{State: TopicActive, Name: c.Name, Config: config}.encode())
+	t.put(keyIncarnation(tableTopic, c.Incarnation), head.encode())
 	t.put(keyName(c.Name), c.Incarnation[:])
 	for _, p := range topic.Partitions {
 		t.put(keyPartition(c.Incarnation, p.Index), appendPartition(nil, p))
@@ -112,11 +118,7 @@ func again(t *tx, c createTopic, head topicHead) (any, error) {
 	if head.Name != c.Name {
 		return nil, invalid("TopicSpec.Incarnation", c.Incarnation, "one that no other topic has")
 	}
-	topic := &Topic{Name: head.Name, Incarnation: c.Incarnation, State: head.State, Config: head.Config, Deletion: head.Deletion}
-	for i := range head.Config.Partitions {
-		topic.Partitions = append(topic.Partitions, t.partition(c.Incarnation, i))
-	}
-	return topic, nil
+	return t.readPartitions(head.topic(c.Incarnation)), nil
 }
 
 // roomFor refuses what would be too many partitions of all topics together: each
@@ -174,6 +176,9 @@ func (c topicDeleting) apply(t *tx) (any, error) {
 		}
 		return nil, ErrTopicNotFound
 	}
+	if err := head.refuseSystem(); err != nil {
+		return nil, err
+	}
 	if head.State != TopicDeleting {
 		head.State = TopicDeleting
 		t.putHead(c.Incarnation, head)
@@ -201,8 +206,10 @@ func (c topicDeleted) apply(t *tx) (any, error) {
 			}
 			t.charge(a.Node, -1, -leads)
 		}
-		if p.Target != nil {
+		if p.Target.Adds() {
 			t.charge(p.Target.Add.Node, -1, 0)
+		}
+		if p.Target != nil {
 			t.putMoves(t.moves() - 1)
 		}
 		t.remove(keyPartition(c.Incarnation, i))

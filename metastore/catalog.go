@@ -23,11 +23,11 @@ type catalog struct {
 	news
 }
 
-// groupRange is the groups of a topic's partitions, which were numbered one
-// after the other when it was created.
+// groupRange is a run of a topic's partitions with consecutive group IDs.
 type groupRange struct {
 	first raftlog.GroupID
 	of    raftlog.Incarnation
+	index int // of the first partition
 }
 
 // loadCatalog reads the catalog of a state.
@@ -45,7 +45,7 @@ func loadCatalog(v view) (*catalog, error) {
 		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
 			return damaged("key %q: %w", key, err)
 		}
-		topic := &Topic{Name: head.Name, Incarnation: [16]byte(key[1:]), State: head.State, Config: head.Config, Deletion: head.Deletion}
+		topic := head.topic([16]byte(key[1:]))
 		if head.Config.Partitions > MaxPartitions {
 			return damaged("topic %q has %d partitions", head.Name, head.Config.Partitions)
 		}
@@ -104,8 +104,11 @@ func (c *catalog) show(t *Topic) {
 
 // number makes the groups of a new topic known.
 func (c *catalog) number(t *Topic) {
-	if len(t.Partitions) > 0 {
-		r := groupRange{t.Partitions[0].Group, t.Incarnation}
+	for i, p := range t.Partitions {
+		if i > 0 && p.Group == t.Partitions[i-1].Group+1 {
+			continue
+		}
+		r := groupRange{p.Group, t.Incarnation, i}
 		at, _ := slices.BinarySearchFunc(c.groups, r.first, groupRange.compare)
 		c.groups = slices.Insert(c.groups, at, r)
 	}
@@ -154,6 +157,13 @@ func (c *catalog) follow(changes []change, now news) error {
 		case ch.created != nil:
 			c.show(ch.created)
 			c.number(ch.created)
+		case ch.replaced != nil:
+			c.drop(ch.replaced)
+			c.show(ch.replaced)
+			c.number(ch.replaced)
+			for _, p := range ch.replaced.Partitions {
+				c.follows(ch.replaced.Incarnation, p)
+			}
 		default:
 			topic := c.topics[ch.of]
 			if topic == nil {
@@ -166,7 +176,7 @@ func (c *catalog) follow(changes []change, now news) error {
 			changed := *topic
 			switch {
 			case ch.config != nil:
-				changed.Config = *ch.config
+				changed.Config, changed.MinReplicas = ch.config.Config, ch.config.MinReplicas
 			case ch.moved != nil:
 				changed.Partitions = slices.Clone(topic.Partitions)
 				changed.Partitions[ch.moved.Index] = *ch.moved
@@ -206,7 +216,7 @@ func (c *catalog) assignments(node raftlog.NodeID) (all []NodeAssignment) {
 // nothing.
 func assignmentOn(t *Topic, p Partition, node raftlog.NodeID) NodeAssignment {
 	r, _ := p.On(node)
-	return NodeAssignment{t, p, r, p.Target != nil && p.Target.Add.Replica == r}
+	return NodeAssignment{t, p, r, p.Target.Adds() && p.Target.Add.Replica == r}
 }
 
 // replicaDead: ids are given out in ascending order, each with its place, and a
@@ -234,7 +244,7 @@ func (c *catalog) partition(g raftlog.GroupID) Partition {
 		return Partition{}
 	}
 	r := c.groups[at]
-	if all := c.topics[r.of].Partitions; g-r.first < raftlog.GroupID(len(all)) {
+	if all := c.topics[r.of].Partitions[r.index:]; g-r.first < raftlog.GroupID(len(all)) && all[g-r.first].Group == g {
 		return all[g-r.first]
 	}
 	return Partition{}

@@ -34,7 +34,8 @@ func essential(command []byte) bool {
 		return false
 	}
 	switch CommandType(binary.BigEndian.Uint16(command)) {
-	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained:
+	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained,
+		typeCreateExtended, typeSeedExtended, typeAddPartitions:
 		return false
 	}
 	return true
@@ -63,7 +64,7 @@ func (d *decoder) command(kind CommandType) command {
 	switch kind {
 	case typeGenesis:
 		return d.genesis()
-	case typeCreateTopic, typeCreateLimited, typeCreateRetained:
+	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeCreateExtended:
 		return d.createTopic(kind)
 	case typeTopicDeleting:
 		return topicDeleting{d.id16()}
@@ -100,7 +101,7 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return finishMove{d.endMove()}
 	case typeCancelMove:
 		return cancelMove{d.endMove()}
-	case typeSeed, typeSeedRetained:
+	case typeSeed, typeSeedRetained, typeSeedExtended:
 		return d.seed(kind)
 	case typeSetRetention:
 		return d.setRetention()
@@ -116,6 +117,14 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return hashState{d.id16()}
 	case typeStateAgreed:
 		return d.stateAgreed()
+	case typeAddPartitions:
+		return addPartitions{d.id16(), d.Uvarint32()}
+	case typeSetReplicas:
+		return setReplicas{d.id16(), d.Uvarint32()}
+	case typeFinishRemoval:
+		return finishRemoval{d.endMove()}
+	case typeSetZone:
+		return setZone{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxZoneBytes)}
 	}
 	return noop{}
 }
@@ -142,6 +151,8 @@ type createTopic struct {
 // builds can apply.
 func (c createTopic) kind() CommandType {
 	switch {
+	case c.Config.Compact || c.Config.TombstoneAge != 0 || isSystemName(c.Name):
+		return typeCreateExtended
 	case !c.Config.Retention.IsZero():
 		return typeCreateRetained
 	case c.Config.limitsRecords():
@@ -170,7 +181,7 @@ func (c createTopic) check() error {
 	if c.Incarnation.IsZero() {
 		return invalid("TopicSpec.Incarnation", c.Incarnation, "not zero")
 	}
-	if err := checkTopicName(c.Name); err != nil {
+	if err := checkStoredName(c.Name); err != nil {
 		return err
 	}
 	return c.Config.check()

@@ -54,7 +54,13 @@ package metastore
 //	28 hash state      nonce:id                         every replica hashes its state as of this command
 //	29 state agreed    index nonce:id hash(32) n {replica}
 //	                   index and nonce of a command 28; who has the hash, ascending
-//	30                 reserved, never in a log: a build announces it to support version 4
+//	30                 reserved, never in a log; later types are of version 4
+//	31 create topic    as 23, with fields 7 and 8 of config, or a name that starts with "+"
+//	32 seed            as 25, with fields 7 and 8 of some config
+//	33 add partitions  incarnation:id total
+//	34 set replicas    incarnation:id replicas          0: the default
+//	35 finish removal  incarnation:id index generation removed      ends a command 16 with node 0
+//	36 set zone        node nonce:id zone:str
 //
 //	stamp  = milliseconds since 1970 by the clock of the leader that proposed
 //	member = node replica nonce:id name:str addr:str
@@ -65,6 +71,7 @@ package metastore
 //	           they wrote
 //	         5 retention age, ms  6 retention bytes: in commands of types 23 and 25, and
 //	           in what 23 to 25 wrote
+//	         7 compact, always 1  8 tombstone age, ms: from version 4
 //
 // The state: sorted keys, the first byte of each says what it is. On Pebble
 // they stand behind 'S' and the generation (u32), so that a restored state is
@@ -82,18 +89,21 @@ package metastore
 //	'k'                        cluster        1 cluster-id:id epoch cluster-version
 //	'l' node(u64)              load           replicas leads            of all partitions
 //	'm' node(u64)              member         1 member
+//	                                          2 member zone:str                 if it has a zone
 //	'n' name in lower case     name           incarnation:id
 //	'o' nonce                  out            1 node            of the life that was removed; 0: refused for good
 //	'p' incarnation index(u32) partition      1 group n {replica node}  preferred leader first
 //	                                          2 group n {replica node} generation n {replica} move(1) [replica node remove stamp]
 //	                                          1 until the first move, 2 from then on, when generation is above 0;
 //	                                          the second list is the group's first configuration; move 1: one is under way
+//	                                          (replica and node 0: it only removes)
 //	'r' node(u64)              removed        1 nonce:id name:str
 //	's' key                    setting        value
 //	't' incarnation            topic          1 state(1) name:str config
 //	                                          2 state(1) name:str config number first stamp until
+//	                                          3 as 2, then min-replicas         if that is not 0
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
-//	                                          6 restoring in 2 only, which is from the first deletion with a grace on
+//	                                          6 restoring only from the first deletion with a grace on
 //	'v'                        moves          how many are under way; none: 0
 //	'x' epoch(u64)             recovery       1 held(1) plan:id stamp n {node} n {group replica} n {group}
 //	                                          the nodes that it left behind; partitions as in the command
@@ -153,7 +163,7 @@ package metastore
 //	      5 each      n { 0 or 1, error as above }      0: done
 //	      6 move      index partition-value
 //	      7 flag      0 or 1
-//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2
+//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 or 3
 //
 // A call "meta.confirm", of version 3: the request is
 //
@@ -187,7 +197,8 @@ const (
 	snapshotVersion  = 1
 	recordVersion    = 1
 	partitionVersion = 2 // newest of a partition's record
-	topicVersion     = 2 // and of a topic's
+	topicVersion     = 3 // and of a topic's
+	memberVersion    = 2 // and of a member's
 	commandVersion   = 1
 	answerVersion    = 1
 )
@@ -234,10 +245,16 @@ const (
 	typeStepTopic      CommandType = 27
 	typeHashState      CommandType = 28
 	typeStateAgreed    CommandType = 29
-	// typeVersion4 is not a command. Announcing it declares support for version 4.
-	typeVersion4 CommandType = 30
+	// typeVersion4 is not a command. The types above it require version 4.
+	typeVersion4       CommandType = 30
+	typeCreateExtended CommandType = 31
+	typeSeedExtended   CommandType = 32
+	typeAddPartitions  CommandType = 33
+	typeSetReplicas    CommandType = 34
+	typeFinishRemoval  CommandType = 35
+	typeSetZone        CommandType = 36
 )
 
 // NewestCommand is the newest command that this build applies: what a node
 // announces when it joins and with its heartbeats.
-const NewestCommand = typeVersion4
+const NewestCommand = typeSetZone

@@ -67,6 +67,13 @@ func goldenCommands() []command {
 		stepTopic{inc(7), 300, TopicDeleting, 5000},
 		hashState{[16]byte{7}},
 		stateAgreed{300, [16]byte{7}, digest{8, 9}, []raftlog.ReplicaID{11, 12, 300}},
+		createTopic{inc(7), "table", TopicConfig{Compact: true, TombstoneAge: time.Hour}},
+		createTopic{inc(8), "+coord", TopicConfig{Partitions: 16}},
+		seed{nil, []createTopic{{inc(9), "table", TopicConfig{Compact: true}}}},
+		addPartitions{inc(7), 300},
+		setReplicas{inc(7), 5},
+		finishRemoval{endMove{inc(7), 3, 1, 300}},
+		setZone{1, raftlog.Nonce{1}, "east"},
 	}
 }
 
@@ -80,7 +87,7 @@ func movedPartition() Partition {
 }
 
 func goldenAnswers() []answer {
-	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}}
+	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0}
 	retired := *topic
 	retired.State, retired.Deletion = TopicRetired, Deletion{300, 298, 1000, 61_000}
 	return []answer{
@@ -90,7 +97,7 @@ func goldenAnswers() []answer {
 		{index: 8, err: named(ErrTopicExists, "Orders")},
 		{index: 9, err: invalid("TopicConfig.Replicas", 4, "1 to 3")},
 		{index: 10, err: &ProducerFencedError{"billing", 3, 300}},
-		{index: 11, value: Member{4, "node-4", raftlog.Nonce{4}, 300, "host:4", Liveness{1000, typeSeed, true, true, Drains, 3}}},
+		{index: 11, value: Member{4, "node-4", raftlog.Nonce{4}, 300, "host:4", Liveness{1000, typeSeed, true, true, Drains, 3}, ""}},
 		{index: 12, value: []error{nil, ErrStale, &RemovedError{3, "node-3"}}},
 		{index: 13, value: movedPartition()},
 		{index: 14, value: true},
@@ -242,6 +249,7 @@ func TestGoldenState(t *testing.T) {
 	}{
 		"state.v1": {goldenState(t), len(tables) - len(tablesOfTwo)},
 		"state.v2": {goldenStateOfTwo(t), len(tables)},
+		"state.v4": {goldenStateOfFour(t), len(tables) - len(tablesOfTwo) + 1},
 		"state.v3": {goldenStateOfThree(t), len(tables) - len(tablesOfTwo) + 1},
 	} {
 		seen := map[byte]bool{}
@@ -363,8 +371,10 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(0), append([]byte{5, 1}, huge...))
 	f.Add(byte(6), append([]byte{recordVersion, 7}, huge...))
 	f.Add(byte(3), encodeMember(testGenesis(1).Members[0]))
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}}, Deletion{}}.encode())
-	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0}, Deletion{}, 0}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1}.encode())
+	f.Add(byte(3), encodeMember(Member{Name: "node-1", Zone: "east"}))
+	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0}.encode())
 	f.Add(byte(8), namedProducer{producer{9, 2}, [16]byte{7}}.encode())
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))

@@ -20,7 +20,8 @@ import (
 //
 //  3. A topic has the partitions that its config says, each on Replicas distinct
 //     members or, once it was moved, on more or, since a recovery, on fewer; their groups are numbered one after
-//     the other; no group or replica id is given twice.
+//     the other; no group or replica id is given twice. From version 4, which resizes
+//     topics, neither replica counts (here and in 6) nor consecutive groups are required.
 //
 //  4. Every id that is in use is below its counter.
 //
@@ -130,9 +131,13 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 		c.tx.fail(damaged("topic %v lives and has a tombstone", t.Incarnation))
 	}
 	c.deletion(t, catalog)
+	fixed := catalog.cluster.Version < versionOfResizing
+	if fixed && (t.MinReplicas != 0 || t.Config.Compact || t.IsSystem()) {
+		c.tx.fail(damaged("topic %q is too new for a cluster of version %d", t.Name, catalog.cluster.Version))
+	}
 	for i, p := range t.Partitions {
 		c.id(counterGroup, uint64(p.Group))
-		if p.Group != t.Partitions[0].Group+raftlog.GroupID(i) {
+		if fixed && p.Group != t.Partitions[0].Group+raftlog.GroupID(i) {
 			c.tx.fail(damaged("%v is partition %d of a topic that begins with %v", p.Group, i, t.Partitions[0].Group))
 		}
 		if c.groups[p.Group] || p.Group == raftlog.MetadataGroup {
@@ -140,10 +145,11 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 		}
 		c.groups[p.Group] = true
 		fewer := catalog.cluster.Epoch > 0 && p.Generation > 0
-		if n := len(p.Replicas); n < int(t.Config.Replicas) && !fewer || p.Generation == 0 && n > int(t.Config.Replicas) {
+		if n := len(p.Replicas); n == 0 && !fewer ||
+			fixed && (n < int(t.Config.Replicas) && !fewer || p.Generation == 0 && n > int(t.Config.Replicas)) {
 			c.tx.fail(damaged("%v has %d replicas of %d", p.Group, len(p.Replicas), t.Config.Replicas))
 		}
-		if first := p.FirstReplicas(); len(first) != int(t.Config.Replicas) {
+		if first := p.FirstReplicas(); len(first) == 0 || fixed && len(first) != int(t.Config.Replicas) {
 			c.tx.fail(damaged("%v began with %d replicas of %d", p.Group, len(first), t.Config.Replicas))
 		}
 		nodes := map[raftlog.NodeID]bool{}
@@ -193,6 +199,12 @@ func (c *checker) deletion(t *Topic, catalog *catalog) {
 
 // target checks the move of a partition that is under way.
 func (c *checker) target(p Partition, catalog *catalog) {
+	if p.Target.Add == (Assignment{}) && catalog.cluster.Version >= versionOfResizing {
+		if len(p.Replicas) < 2 || p.place(p.Target.Remove) < 0 {
+			c.tx.fail(damaged("%v cannot be removed from %v", p.Target.Remove, p.Group))
+		}
+		return
+	}
 	to := p.Target.Add.Node
 	c.replica(p.Target.Add.Replica)
 	if slices.Contains(p.first, p.Target.Add.Replica) {

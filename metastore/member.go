@@ -16,6 +16,8 @@ type Member struct {
 	Addr    string
 	// Liveness is what changes while the member lives. A genesis has none of it.
 	Liveness Liveness
+	// Zone is the failure domain of the node, or empty; see Store.SetZone.
+	Zone string
 }
 
 // Stamp is a moment, in milliseconds since 1970, by the clock of the leader that
@@ -128,11 +130,22 @@ func (d *decoder) member() (m Member) {
 	return m
 }
 
-func encodeMember(m Member) []byte { return appendMember([]byte{recordVersion}, m) }
+func encodeMember(m Member) []byte {
+	if m.Zone == "" {
+		return appendMember([]byte{1}, m)
+	}
+	return codec.AppendBytes(appendMember([]byte{2}, m), m.Zone)
+}
 
 func (d *decoder) memberRecord() Member {
-	d.Version(recordVersion)
-	return d.member()
+	version := d.Version(memberVersion)
+	m := d.member()
+	if version == 2 {
+		if m.Zone = d.String(maxZoneBytes); m.Zone == "" {
+			d.Failf("a member of version 2 without a zone")
+		}
+	}
+	return m
 }
 
 // Flags of a liveness record.

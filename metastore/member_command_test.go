@@ -102,7 +102,7 @@ func TestWhatABuildCanBePartOf(t *testing.T) {
 func TestALifeGetsOneNodeID(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	first := v.do(t, joins(4)).(Member)
-	require.Equal(t, Member{4, "node-4", raftlog.Nonce{4}, 14, "node-4:7942", Liveness{Stamp: 400, Newest: NewestCommand}}, first)
+	require.Equal(t, Member{4, "node-4", raftlog.Nonce{4}, 14, "node-4:7942", Liveness{Stamp: 400, Newest: NewestCommand}, ""}, first)
 	moved := joins(4)
 	moved.Addr, moved.Observer, moved.Stamp, moved.Newest = "elsewhere:1", true, 900, typeNoop
 	require.Equal(t, first, v.do(t, moved), "as it is")
@@ -110,7 +110,7 @@ func TestALifeGetsOneNodeID(t *testing.T) {
 	again := v.do(t, joins(4)).(Member)
 	require.Equal(t, "elsewhere:1", again.Addr, "a copy that comes late takes nothing back")
 	require.Equal(t, Drains, again.Liveness.Departure)
-	require.Equal(t, Member{5, "node-5", raftlog.Nonce{5}, 15, "node-5:7942", Liveness{Stamp: 500, Newest: NewestCommand}}, v.do(t, joins(5)))
+	require.Equal(t, Member{5, "node-5", raftlog.Nonce{5}, 15, "node-5:7942", Liveness{Stamp: 500, Newest: NewestCommand}, ""}, v.do(t, joins(5)))
 
 	renamed := joins(4)
 	renamed.Name = "other"

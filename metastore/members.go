@@ -116,11 +116,16 @@ func (s *Store) StartMove(ctx context.Context, r MoveRequest) (Move, error) {
 
 // FinishMove ends a move that has come about: the partition's group has applied
 // the end of the change that brought Add in and Remove out. The caller leads the
-// group and has seen that. A move that was finished is nil.
+// group and has seen that. A move that was finished is nil. For a move that only
+// removes, m.Target.Remove is the replica that left, which need not be the planned one.
 //
 // ErrStale if the move is not under way; ErrTopicNotFound.
 func (s *Store) FinishMove(ctx context.Context, m Move) error {
-	_, err := s.propose(ctx, finishMove{m.end()})
+	var c command = finishMove{m.end()}
+	if !m.Target.Adds() && m.Target.Remove != 0 {
+		c = finishRemoval{endMove{m.Incarnation, m.Partition, m.Generation, m.Target.Remove}}
+	}
+	_, err := s.propose(ctx, c)
 	return err
 }
 

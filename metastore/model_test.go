@@ -205,7 +205,7 @@ func (m *model) admit(c admit) (any, error) {
 		m.refused[c.Nonce] = true
 		return nil, ErrNonceRefused
 	}
-	is := Member{m.node, c.Name, c.Nonce, m.replica, c.Addr, Liveness{c.Stamp, c.Newest, false, c.Observer, Stays, holder.Node}}
+	is := Member{m.node, c.Name, c.Nonce, m.replica, c.Addr, Liveness{c.Stamp, c.Newest, false, c.Observer, Stays, holder.Node}, ""}
 	m.members[is.Node] = is
 	m.node++
 	m.replica++

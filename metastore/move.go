@@ -15,8 +15,8 @@ const MaxMoves = 8
 type MoveRequest struct {
 	Incarnation raftlog.Incarnation
 	Partition   uint32
-	Generation  uint64 // of the partition, as the caller saw it
-	To          raftlog.NodeID
+	Generation  uint64            // of the partition, as the caller saw it
+	To          raftlog.NodeID    // 0 only removes a surplus replica; requires cluster version 4
 	Remove      raftlog.ReplicaID // goes in exchange; 0: none
 }
 
@@ -86,6 +86,8 @@ func (c startMove) apply(t *tx) (any, error) {
 		return nil, stale(head, p, c.Generation)
 	case c.Remove != 0 && p.place(c.Remove) < 0:
 		return nil, fmt.Errorf("%w: %s/%d has no %v", ErrStale, head.Name, p.Index, c.Remove)
+	case c.To == 0 && c.Remove != 0 && t.cluster().Version >= versionOfResizing:
+		return c.startRemoval(t, head, p)
 	case !known:
 		return nil, t.noMember(c.To)
 	case holds:
@@ -137,7 +139,7 @@ func (c endMove) under(t *tx) (p Partition, ended, in bool, err error) {
 	if p.Generation == c.Generation+1 && p.Target == nil {
 		return p, true, p.place(c.Add) >= 0, nil
 	}
-	if p.Generation != c.Generation || p.Target == nil || p.Target.Add.Replica != c.Add {
+	if p.Generation != c.Generation || !p.Target.Adds() || p.Target.Add.Replica != c.Add {
 		return p, false, false, stale(head, p, c.Generation)
 	}
 	return p, false, false, nil

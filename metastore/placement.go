@@ -13,6 +13,7 @@ type candidate struct {
 	Node raftlog.NodeID
 	load
 	Dead bool
+	Zone string
 }
 
 // stayingOf returns the members that are not on their way out.
@@ -45,7 +46,7 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	}
 	var nodes, dead []candidate
 	for _, m := range members {
-		c := candidate{m.Node, t.load(m.Node), m.Liveness.Dead}
+		c := candidate{m.Node, t.load(m.Node), m.Liveness.Dead, m.Zone}
 		if c.Dead {
 			dead = append(dead, c)
 		} else {
@@ -71,6 +72,7 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 // those that hold least, then lead most (the next partitions will be led by
 // others). Ties go round from the leader on, one further with each partition
 // that it leads, so that more than one node takes over from one that fails.
+// Spreading the followers over zones takes precedence over load.
 func place(nodes []candidate, partitions, replicas int) [][]raftlog.NodeID {
 	places := make([][]raftlog.NodeID, partitions)
 	order := make([]int, len(nodes))
@@ -93,6 +95,7 @@ func place(nodes []candidate, partitions, replicas int) [][]raftlog.NodeID {
 				cmp.Compare(nodes[a].Replicas, nodes[b].Replicas),
 				cmp.Compare(nodes[b].Leads, nodes[a].Leads))
 		})
+		spreadZones(nodes, order, replicas)
 		places[p] = make([]raftlog.NodeID, replicas)
 		for i, n := range order[:replicas] {
 			places[p][i] = nodes[n].Node

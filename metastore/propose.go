@@ -19,6 +19,13 @@ import (
 // After an Unknown outcome ask again with the same Incarnation: it is created
 // once.
 func (s *Store) CreateTopic(ctx context.Context, spec TopicSpec) (Topic, error) {
+	if err := checkTopicName(spec.Name); err != nil {
+		return Topic{}, err
+	}
+	return s.create(ctx, spec)
+}
+
+func (s *Store) create(ctx context.Context, spec TopicSpec) (Topic, error) {
 	c := createTopic{spec.Incarnation, spec.Name, spec.Config}
 	if c.Incarnation.IsZero() {
 		var err error
@@ -26,15 +33,7 @@ func (s *Store) CreateTopic(ctx context.Context, spec TopicSpec) (Topic, error) 
 			return Topic{}, err
 		}
 	}
-	v, err := s.propose(ctx, c)
-	if err != nil {
-		return Topic{}, err
-	}
-	t, ok := v.(*Topic)
-	if !ok {
-		return Topic{}, errNoValue
-	}
-	return *t, nil
+	return s.proposeTopic(ctx, c)
 }
 
 // SetTopicDeleting begins the end of a topic; nothing can stop it. Of a topic
@@ -175,7 +174,7 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 // changed since.
 func mayRepeat(c command) bool {
 	switch c.kind() {
-	case typeSetAddress, typeSetSetting, typeSetDeparture:
+	case typeSetAddress, typeSetSetting, typeSetDeparture, typeSetReplicas, typeSetZone:
 		return false
 	}
 	return true

@@ -52,7 +52,8 @@ func (s *Store) FindTopic(ctx context.Context, name string) (Topic, error) {
 	return Topic{}, named(ErrTopicNotFound, name)
 }
 
-// Topics returns all topics by name, as this node knows them (stale).
+// Topics returns all topics by name, as this node knows them (stale), including
+// system topics.
 func (s *Store) Topics() []Topic {
 	var all []Topic
 	s.machine.read(func(c *catalog) {
@@ -202,7 +203,7 @@ func (s *Store) Orphans() (n uint64, err error) {
 				for _, a := range p.Replicas {
 					orphan(a)
 				}
-				if p.Target != nil {
+				if p.Target.Adds() {
 					orphan(p.Target.Add)
 				}
 			}

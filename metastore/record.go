@@ -130,7 +130,11 @@ func (c TopicConfig) limitsRecords() bool {
 
 func appendConfig(b []byte, c TopicConfig) []byte {
 	fields := [...]uint64{uint64(c.Partitions), uint64(c.Replicas), uint64(c.MaxBatchBytes), 0,
-		uint64(c.Retention.rounded().Age.Milliseconds()), uint64(c.Retention.Bytes)}
+		uint64(c.Retention.rounded().Age.Milliseconds()), uint64(c.Retention.Bytes),
+		0, uint64((c.TombstoneAge + time.Millisecond - 1).Milliseconds())}
+	if c.Compact {
+		fields[6] = 1
+	}
 	if c.limitsRecords() {
 		fields[3] = uint64(c.MaxRecordBytes)
 	}
@@ -184,6 +188,15 @@ func (d *decoder) config() (c TopicConfig) {
 			c.Retention.Age = time.Duration(v) * time.Millisecond
 		case 6:
 			c.Retention.Bytes = int64(v)
+		case 7:
+			if c.Compact = true; v != 1 {
+				d.Failf("config field %d is %d", id, v)
+			}
+		case 8:
+			if v > uint64(MaxRetentionAge.Milliseconds()) {
+				d.Failf("config field %d is %d", id, v)
+			}
+			c.TombstoneAge = time.Duration(v) * time.Millisecond
 		default:
 			d.Failf("config field %d is not known", id)
 		}
@@ -193,10 +206,31 @@ func (d *decoder) config() (c TopicConfig) {
 
 // topicHead is a topic without its partitions, which have keys of their own.
 type topicHead struct {
-	State    TopicState
-	Name     string
-	Config   TopicConfig
-	Deletion Deletion
+	State       TopicState
+	Name        string
+	Config      TopicConfig
+	Deletion    Deletion
+	MinReplicas uint32
+}
+
+func (t Topic) head() topicHead {
+	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas}
+}
+
+// topic returns the topic without its partitions.
+func (t topicHead) topic(i raftlog.Incarnation) *Topic {
+	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas}
+}
+
+// version returns the oldest record version that can hold t.
+func (t topicHead) version() byte {
+	switch {
+	case t.MinReplicas != 0:
+		return 3
+	case t.Deletion.Number != 0:
+		return 2
+	}
+	return 1
 }
 
 func appendTopicHead(b []byte, t topicHead) []byte {
@@ -215,25 +249,33 @@ func (d *decoder) topicHead() (t topicHead) {
 	return t
 }
 
-// encode: until its first deletion with a grace a topic is what the first release
-// writes.
 func (t topicHead) encode() []byte {
-	if t.Deletion.Number == 0 {
-		return appendTopicHead([]byte{1}, t)
+	version := t.version()
+	b := appendTopicHead([]byte{version}, t)
+	if version >= 2 {
+		b = appendUint(appendUint(b, t.Deletion.Number), t.Deletion.First)
+		b = appendUint(appendUint(b, uint64(t.Deletion.At)), uint64(t.Deletion.Until))
 	}
-	b := appendUint(appendUint(appendTopicHead([]byte{2}, t), t.Deletion.Number), t.Deletion.First)
-	return appendUint(appendUint(b, uint64(t.Deletion.At)), uint64(t.Deletion.Until))
+	if version >= 3 {
+		b = appendUint(b, uint64(t.MinReplicas))
+	}
+	return b
 }
 
 func (d *decoder) topicRecord() (t topicHead) {
 	version := d.Version(topicVersion)
 	t = d.topicHead()
-	if version == 2 {
-		if t.Deletion = (Deletion{d.Uvarint(), d.Uvarint(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}); t.Deletion.Number == 0 {
-			d.Failf("a topic of version 2 that was never deleted")
-		}
-	} else if t.State > TopicDeleted {
-		d.Failf("topic state %d in version 1", t.State)
+	if version >= 2 {
+		t.Deletion = Deletion{d.Uvarint(), d.Uvarint(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}
+	}
+	if version >= 3 {
+		t.MinReplicas = d.Uvarint32()
+	}
+	if version != t.version() {
+		d.Failf("a topic of version %d is encoded as version %d", t.version(), version)
+	}
+	if t.Deletion.Number == 0 && t.State > TopicDeleted {
+		d.Failf("topic state %d without a deletion", t.State)
 	}
 	return t
 }

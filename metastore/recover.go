@@ -265,10 +265,12 @@ func (t *tx) leave(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 		t.charge(a.Node, 0, 1-leads)
 	}
 	if p.Target != nil {
-		if add := p.Target.Add; add.Replica == r {
+		switch add := p.Target.Add; add.Replica {
+		case 0: // a removal
+		case r:
 			left = []Assignment{add}
 			t.charge(add.Node, 0, 1)
-		} else {
+		default:
 			t.charge(add.Node, -1, 0)
 		}
 		p.Target = nil
@@ -352,12 +354,16 @@ func (c endHold) apply(t *tx) (any, error) {
 			t.changes = append(t.changes, change{cluster: true})
 		}
 	}
+	if c.Epoch == t.cluster().Epoch {
+		return nil, t.replaceLostSystemPartitions()
+	}
 	return nil, nil
 }
 
 // EndHold ends the hold on destruction that forced recoveries up to an epoch left:
 // a person has looked at what was set aside, and needs no more of it. It may be
 // called again. *InvalidError for an epoch that the cluster has not reached.
+// Ending the latest hold replaces lost partitions of system topics with empty ones.
 func (s *Store) EndHold(ctx context.Context, epoch uint64) error {
 	_, err := s.propose(ctx, endHold{epoch})
 	return err

@@ -30,17 +30,16 @@ func (d *decoder) setRetention() setRetention {
 // apply may be applied twice. What partitions do about it is theirs: here it is but
 // a wish.
 func (c setRetention) apply(t *tx) (any, error) {
-	head, ok := t.topic(c.Incarnation)
-	switch {
-	case !ok:
-		return nil, ErrTopicNotFound
-	case head.State != TopicActive:
-		return nil, refusedBy(c.Incarnation, head)
+	head, err := t.changeable(c.Incarnation)
+	if err != nil {
+		return nil, err
 	}
 	if head.Config.Retention != c.Retention {
 		head.Config.Retention = c.Retention
-		t.put(keyIncarnation(tableTopic, c.Incarnation), head.encode())
-		t.changes = append(t.changes, change{of: c.Incarnation, config: &head.Config})
+		if err := head.Config.checkCompaction(); err != nil {
+			return nil, err
+		}
+		t.putConfig(c.Incarnation, head)
 	}
 	return again(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
 }
@@ -55,13 +54,5 @@ func (s *Store) SetRetention(ctx context.Context, i raftlog.Incarnation, r Reten
 	if err := r.check(); err != nil {
 		return Topic{}, err
 	}
-	v, err := s.propose(ctx, setRetention{i, r.rounded()})
-	if err != nil {
-		return Topic{}, err
-	}
-	t, ok := v.(*Topic)
-	if !ok {
-		return Topic{}, errNoValue
-	}
-	return *t, nil
+	return s.proposeTopic(ctx, setRetention{i, r.rounded()})
 }

@@ -147,6 +147,9 @@ func (c retireTopic) apply(t *tx) (any, error) {
 	if !ok {
 		return nil, ErrTopicNotFound
 	}
+	if err := head.refuseSystem(); err != nil {
+		return nil, err
+	}
 	last, retired := head.Deletion, head.State == TopicRetiring || head.State == TopicRetired
 	switch {
 	case head.State == TopicDeleting:
@@ -305,7 +308,7 @@ func (t *Topic) Refusal() error {
 	if t.State == TopicActive {
 		return nil
 	}
-	return refusedBy(t.Incarnation, topicHead{t.State, t.Name, t.Config, t.Deletion})
+	return refusedBy(t.Incarnation, t.head())
 }
 
 // TopicRetiredError refuses what needs a topic, or its name, of one that was

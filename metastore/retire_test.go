@@ -99,7 +99,7 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 					require.Equal(t, before.Deletion, after.Deletion, "%v, %T %+v", state, c, c)
 				}
 				if topic, ok := got.(*Topic); ok {
-					require.Equal(t, after, topicHead{topic.State, topic.Name, topic.Config, topic.Deletion})
+					require.Equal(t, after, topic.head())
 					require.Len(t, topic.Partitions, 2)
 				}
 			}

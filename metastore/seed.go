@@ -1,6 +1,7 @@
 package metastore
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -25,6 +26,9 @@ type seed struct {
 }
 
 func (c seed) kind() CommandType {
+	if slices.ContainsFunc(c.Topics, func(t createTopic) bool { return t.kind() == typeCreateExtended }) {
+		return typeSeedExtended
+	}
 	for i := range c.Topics {
 		if !c.Topics[i].Config.Retention.IsZero() {
 			return typeSeedRetained
@@ -69,7 +73,7 @@ func (c seed) check() error {
 	}
 	names, incarnations := map[string]bool{}, map[raftlog.Incarnation]bool{}
 	for _, t := range c.Topics {
-		if err := t.check(); err != nil {
+		if err := cmp.Or(checkTopicName(t.Name), t.check()); err != nil {
 			return err
 		}
 		if name := foldName(t.Name); names[name] || incarnations[t.Incarnation] {

@@ -76,6 +76,8 @@ const (
 	maxBatchBytes     = 16 << 20
 	defaultBatchBytes = 1 << 20
 	defaultReplicas   = 3
+
+	defaultTombstoneAge = 24 * time.Hour
 )
 
 // TopicConfig is what a topic's creator decides. The zero value of a field
@@ -87,6 +89,7 @@ type TopicConfig struct {
 	// Replicas is how many nodes hold each partition: 1 to the number of
 	// members. Default 3, or the number of members if that is smaller. If too few of
 	// them are not on their way out, a creation is refused with ErrTooFewNodes.
+	// A default below 3 rises as members join; see Topic.MinReplicas.
 	Replicas uint32
 	// MaxBatchBytes bounds a batch of records as it is stored, in bytes:
 	// 1 KiB to 16 MiB. Default 1 MiB.
@@ -98,6 +101,14 @@ type TopicConfig struct {
 	// Retention says what is removed of the topic's front. Default: nothing is. It
 	// can be changed: see Store.SetRetention. It needs version 3 of the cluster.
 	Retention Retention
+	// Compact keeps only the latest record of each key. Every record needs a key. It
+	// is fixed at creation, excludes Retention and adding partitions, and requires
+	// cluster version 4.
+	Compact bool
+	// TombstoneAge is how long a compacted topic keeps a tombstone after removing the
+	// earlier records of its key: 1 s to 100 years, rounded up to milliseconds. It
+	// requires Compact. Default 24 h.
+	TombstoneAge time.Duration
 }
 
 // Retention says how much of each partition is kept. Records are removed when
@@ -150,6 +161,9 @@ func (c TopicConfig) withDefaults(members int) TopicConfig {
 	if c.MaxRecordBytes == 0 {
 		c.MaxRecordBytes = MaxRecordBytes
 	}
+	if c.Compact && c.TombstoneAge == 0 {
+		c.TombstoneAge = defaultTombstoneAge
+	}
 	return c
 }
 
@@ -167,7 +181,22 @@ func (c TopicConfig) validate(members int) error {
 	if c.MaxRecordBytes < 1 || c.MaxRecordBytes > MaxRecordBytes {
 		return invalid("TopicConfig.MaxRecordBytes", c.MaxRecordBytes, "1 to %d", MaxRecordBytes)
 	}
+	if err := c.checkCompaction(); err != nil {
+		return err
+	}
 	return c.Retention.check()
+}
+
+func (c TopicConfig) checkCompaction() error {
+	switch {
+	case !c.Compact && c.TombstoneAge != 0:
+		return invalid("TopicConfig.TombstoneAge", c.TombstoneAge, "0 unless Compact is set")
+	case c.Compact && (c.TombstoneAge < MinRetentionAge || c.TombstoneAge > MaxRetentionAge):
+		return invalid("TopicConfig.TombstoneAge", c.TombstoneAge, "%v to %v (100 years)", MinRetentionAge, MaxRetentionAge)
+	case c.Compact && !c.Retention.IsZero():
+		return invalid("TopicConfig.Retention", c.Retention, "none in a compacted topic")
+	}
+	return nil
 }
 
 // check is validate for one who does not know the members.
@@ -194,6 +223,11 @@ type Topic struct {
 	Config      TopicConfig // defaults filled in
 	Partitions  []Partition // by index; none if deleted
 	Deletion    Deletion    // the last one with a grace
+	// MinReplicas is nonzero if Config.Replicas follows the number of members that
+	// are not draining, between MinReplicas and 3. From cluster version 4, a topic
+	// created with default replicas on one or two members does, and MinReplicas is
+	// the number it started with.
+	MinReplicas uint32
 }
 
 // Partition is one partition and the replicas that hold it.
@@ -218,7 +252,7 @@ type Assignment struct {
 
 // Target is what a move brings about: Add comes in, Remove goes.
 type Target struct {
-	Add     Assignment        // with a replica id of its own, which was never used
+	Add     Assignment        // with a replica id of its own, which was never used; zero if the move only removes
 	Remove  raftlog.ReplicaID // one of the partition's Replicas; 0: none goes
 	Started Stamp
 }
@@ -246,7 +280,7 @@ func (p Partition) On(node raftlog.NodeID) (raftlog.ReplicaID, bool) {
 			return a.Replica, true
 		}
 	}
-	if p.Target != nil && p.Target.Add.Node == node {
+	if p.Target.Adds() && p.Target.Add.Node == node {
 		return p.Target.Add.Replica, true
 	}
 	return 0, false

@@ -174,12 +174,13 @@ func (t *tx) next(c counter) uint64 {
 
 // change is what readers of topics and members have to follow.
 type change struct {
-	created *Topic
-	state   TopicState // of incarnation, which becomes this; TopicDeleted: it goes
+	created  *Topic
+	replaced *Topic     // an existing topic with new raft groups
+	state    TopicState // of incarnation, which becomes this; TopicDeleted: it goes
 	// deletion goes with state.
 	deletion Deletion
 	moved    *Partition          // of incarnation, which becomes this
-	config   *TopicConfig        // of incarnation, which becomes this
+	config   *topicHead          // the new Config and MinReplicas of incarnation
 	of       raftlog.Incarnation // of state, moved and config
 	members  bool                // some member's record or liveness
 	departs  bool                // with members: how far one is on its way out

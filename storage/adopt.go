@@ -173,7 +173,7 @@ func (a *adoption) validate() error {
 		return a.refuse("Dir", strconv.Quote(a.Dir), "the directory of a node", err)
 	}
 	a.Dir = dir
-	if err := ValidateName(a.Topic); err != nil {
+	if err := validateStoredName(a.Topic); err != nil {
 		return a.refuse("Topic", fmt.Sprintf("%.80q", a.Topic), "the name of a topic", err)
 	}
 	if a.Incarnation.IsZero() {

@@ -63,6 +63,15 @@ func ValidateName(name string) error {
 	return nil
 }
 
+// validateStoredName is ValidateName, but also accepts the leading "+" of a system
+// topic.
+func validateStoredName(name string) error {
+	if rest, ok := strings.CutPrefix(name, "+"); ok && len(name) <= MaxNameLength && ValidateName(rest) == nil {
+		return nil
+	}
+	return ValidateName(name)
+}
+
 // MarkerError says that a topic directory is not what its name says.
 type MarkerError struct {
 	Dir string // relative to the node's
@@ -103,7 +112,7 @@ func topicBase(name string, inc Incarnation) string { return name + "@" + inc.St
 func parseTopicBase(base string) (name string, inc Incarnation, ok bool) {
 	name, hex, found := strings.Cut(base, "@")
 	inc, err := ParseIncarnation(hex)
-	if !found || err != nil || ValidateName(name) != nil || topicBase(name, inc) != base {
+	if !found || err != nil || validateStoredName(name) != nil || topicBase(name, inc) != base {
 		return "", Incarnation{}, false
 	}
 	return name, inc, true
@@ -190,7 +199,7 @@ func (s *Store) CreateTopicDir(name string, inc Incarnation) (relDir string, err
 }
 
 func (s *logSet) createTopicDir(name string, inc Incarnation) (string, error) {
-	if err := ValidateName(name); err != nil {
+	if err := validateStoredName(name); err != nil {
 		return "", err
 	}
 	base := topicBase(name, inc)

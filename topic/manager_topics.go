@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -68,7 +69,7 @@ func (m *Manager) ListTopics(ctx context.Context) ([]metastore.Topic, error) {
 	if err != nil {
 		return nil, explain(ctx, err, "list topics")
 	}
-	return m.cfg.Meta.Topics(), nil
+	return slices.DeleteFunc(m.cfg.Meta.Topics(), metastore.Topic.IsSystem), nil
 }
 
 // partitionsAtOnce is how many partitions of a topic are waited for, or sealed,

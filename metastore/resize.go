@@ -1,0 +1,199 @@
+package metastore
+
+import (
+	"context"
+	"errors"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+// versionOfResizing is the cluster version from which a topic's numbers of
+// partitions and replicas can change.
+const versionOfResizing = 4
+
+// AddPartitions raises a topic's number of partitions to total and returns the topic.
+// If it has that many already, nothing changes, so the call may be repeated.
+//
+// Errors: *InvalidError for a smaller total or a compacted topic, ErrTooFewNodes,
+// ErrTopicNotFound, those of Topic.Refusal, and *ClusterVersionError below version 4.
+func (s *Store) AddPartitions(ctx context.Context, i raftlog.Incarnation, total uint32) (Topic, error) {
+	return s.proposeTopic(ctx, addPartitions{i, total})
+}
+
+// SetReplicas sets a topic's Config.Replicas and returns the topic. Zero selects the
+// default, as in TopicConfig. The partitions change afterwards, through StartMove.
+//
+// Errors: *InvalidError, ErrTopicNotFound, those of Topic.Refusal,
+// and *ClusterVersionError below version 4.
+func (s *Store) SetReplicas(ctx context.Context, i raftlog.Incarnation, replicas uint32) (Topic, error) {
+	return s.proposeTopic(ctx, setReplicas{i, replicas})
+}
+
+func (s *Store) proposeTopic(ctx context.Context, c command) (Topic, error) {
+	v, err := s.propose(ctx, c)
+	if err != nil {
+		return Topic{}, err
+	}
+	t, ok := v.(*Topic)
+	if !ok {
+		return Topic{}, errNoValue
+	}
+	return *t, nil
+}
+
+// changeable returns a topic whose configuration an application may change.
+func (t *tx) changeable(i raftlog.Incarnation) (topicHead, error) {
+	head, ok := t.topic(i)
+	switch {
+	case !ok:
+		return head, ErrTopicNotFound
+	case head.State != TopicActive:
+		return head, refusedBy(i, head)
+	}
+	return head, head.refuseSystem()
+}
+
+// putConfig stores a change of a topic's Config or MinReplicas.
+func (t *tx) putConfig(i raftlog.Incarnation, head topicHead) {
+	t.put(keyIncarnation(tableTopic, i), head.encode())
+	t.changes = append(t.changes, change{of: i, config: &head})
+}
+
+// readPartitions fills in the partitions of topic and returns it.
+func (t *tx) readPartitions(topic *Topic) *Topic {
+	for i := range topic.Config.Partitions {
+		topic.Partitions = append(topic.Partitions, t.partition(topic.Incarnation, i))
+	}
+	return topic
+}
+
+// addPartitions carries a total, not a difference, so a duplicate has no effect.
+type addPartitions struct {
+	Incarnation raftlog.Incarnation
+	Total       uint32
+}
+
+func (addPartitions) kind() CommandType { return typeAddPartitions }
+
+func (c addPartitions) appendBody(b []byte) []byte {
+	return appendUint(append(b, c.Incarnation[:]...), uint64(c.Total))
+}
+
+func (c addPartitions) check() error {
+	if c.Total < 1 || c.Total > MaxPartitions {
+		return invalid("TopicConfig.Partitions", c.Total, "the current number to %d", MaxPartitions)
+	}
+	return nil
+}
+
+func (c addPartitions) apply(t *tx) (any, error) {
+	head, err := t.changeable(c.Incarnation)
+	if err != nil {
+		return nil, err
+	}
+	topic, have := t.readPartitions(head.topic(c.Incarnation)), head.Config.Partitions
+	switch {
+	case c.Total == have:
+		return topic, nil
+	case head.Config.Compact:
+		return nil, invalid("TopicConfig.Partitions", c.Total, "%d: the keys of a compacted topic cannot change partition", have)
+	case c.Total < have:
+		return nil, invalid("TopicConfig.Partitions", c.Total, "%d to %d: partitions cannot be removed", have, MaxPartitions)
+	}
+	members := t.members()
+	if err := roomFor(t, members, c.Total-have); err != nil {
+		return nil, err
+	}
+	nodes, err := candidatesOf(t, stayingOf(members), int(head.Config.Replicas))
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range placePartitions(t, nodes, TopicConfig{Partitions: c.Total - have, Replicas: head.Config.Replicas}) {
+		p.Index += have
+		topic.Partitions = append(topic.Partitions, p)
+		t.put(keyPartition(c.Incarnation, p.Index), appendPartition(nil, p))
+	}
+	topic.Config.Partitions = c.Total
+	t.put(keyIncarnation(tableTopic, c.Incarnation), topic.head().encode())
+	t.changes = append(t.changes, change{replaced: topic})
+	return topic, nil
+}
+
+type setReplicas struct {
+	Incarnation raftlog.Incarnation
+	Replicas    uint32 // 0 selects the default
+}
+
+func (setReplicas) kind() CommandType { return typeSetReplicas }
+func (setReplicas) check() error      { return nil }
+
+func (c setReplicas) appendBody(b []byte) []byte {
+	return appendUint(append(b, c.Incarnation[:]...), uint64(c.Replicas))
+}
+
+func (c setReplicas) apply(t *tx) (any, error) {
+	head, err := t.changeable(c.Incarnation)
+	if err != nil {
+		return nil, err
+	}
+	if c.Replicas != 0 || head.MinReplicas == 0 {
+		members := t.members()
+		head.Config.Replicas = c.Replicas
+		head.applyDefaults(members, t.cluster().Version)
+		if err := head.Config.validate(max(len(stayingOf(members)), countOf(members))); err != nil {
+			return nil, err
+		}
+		t.putConfig(c.Incarnation, head)
+	}
+	return t.readPartitions(head.topic(c.Incarnation)), nil
+}
+
+// applyDefaults fills in the configuration and decides whether the topic follows
+// the size of the cluster.
+func (t *topicHead) applyDefaults(members []Member, version uint64) {
+	follows := t.Config.Replicas == 0 && version >= versionOfResizing
+	t.Config, t.MinReplicas = t.Config.withDefaults(countOf(members)), 0
+	switch {
+	case isSystemName(t.Name):
+		t.Config.Replicas, t.MinReplicas = followedReplicas(1, members), 1
+	case follows && t.Config.Replicas < defaultReplicas:
+		t.MinReplicas = t.Config.Replicas
+	}
+}
+
+// followedReplicas returns the replica count of a topic that follows the cluster.
+// Dead members count: an outage must not lower it.
+func followedReplicas(minimum uint32, members []Member) uint32 {
+	return max(minimum, uint32(min(defaultReplicas, countOf(stayingOf(members)))))
+}
+
+// followCluster updates the topics that follow the cluster, after a command that may
+// have changed its size. There are none below version 4.
+func (t *tx) followCluster(after CommandType) {
+	if after != typeAdmit && after != typeSetDeparture && after != typeRecover {
+		return
+	}
+	members := t.members()
+	for _, topic := range t.followingTopics() {
+		if n := followedReplicas(topic.MinReplicas, members); n != topic.Config.Replicas {
+			topic.Config.Replicas = n
+			t.putConfig(topic.Incarnation, topic.head())
+		}
+	}
+}
+
+// followingTopics returns the topics that follow the cluster, without partitions.
+func (t *tx) followingTopics() (topics []*Topic) {
+	t.fail(t.scan([]byte{tableTopic}, func(key, value []byte) error {
+		d := newDecoder(value)
+		head := d.topicRecord()
+		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
+			return damaged("key %q: %w", key, err)
+		}
+		if head.MinReplicas != 0 {
+			topics = append(topics, head.topic(raftlog.Incarnation(key[1:])))
+		}
+		return nil
+	}))
+	return topics
+}
