@@ -174,19 +174,8 @@ func (r *reader) joined() *Joined {
 }
 
 // size reads a number of bytes.
-func (r *reader) size() int64 {
-	n := r.Uvarint()
-	if n > math.MaxInt64 {
-		r.Failf("a size of %d bytes", n)
-		return 0
-	}
-	return int64(n)
-}
+func (r *reader) size() int64 { return int64(r.UvarintMax(math.MaxInt64)) }
 
 func (r *reader) commandType() metastore.CommandType {
-	n := r.Uvarint()
-	if n > 1<<16-1 {
-		r.Failf("command type %d", n)
-	}
-	return metastore.CommandType(n)
+	return metastore.CommandType(r.UvarintMax(math.MaxUint16))
 }
