@@ -55,7 +55,7 @@ type Network struct {
 	cfg    Config
 	roster atomic.Pointer[roster] // nil before Join
 	parts  atomic.Pointer[Parts]  // nil before Attach
-	asked  asked
+	asked  sync.Map               // initial member's address -> error of the last genesis request
 	fence  *fence
 }
 
@@ -67,27 +67,11 @@ func New(cfg Config) *Network {
 // Attach starts routing requests to p.
 func (n *Network) Attach(p Parts) { n.parts.Store(&p) }
 
-// asked remembers why initial members could not be asked, for who waits for
-// them. There are as many as were configured.
-type asked struct {
-	sync.Mutex
-	failed map[string]error // by address
-}
-
-func (a *asked) note(addr string, err error) {
-	a.Lock()
-	defer a.Unlock()
-	if a.failed == nil {
-		a.failed = map[string]error{}
-	}
-	a.failed[addr] = err
-}
-
 // GenesisError returns the error of the last genesis request to addr, if any.
 func (n *Network) GenesisError(addr string) error {
-	n.asked.Lock()
-	defer n.asked.Unlock()
-	return n.asked.failed[addr]
+	v, _ := n.asked.Load(addr)
+	err, _ := v.(error)
+	return err
 }
 
 // Send carries a frame of raft messages.
@@ -121,19 +105,6 @@ func (n *Network) NameAt(addr string) string {
 	return ""
 }
 
-// Reach tells the roster where a leader says that members are.
-func (n *Network) Reach(members []membership.Reached) {
-	r := n.roster.Load()
-	if r == nil {
-		return // it joined a moment ago, and asks again when it is open
-	}
-	told := make(map[raftlog.NodeID]Peer, len(members))
-	for _, m := range members {
-		told[m.Node] = Peer{Name: m.Name, Addr: m.Addr}
-	}
-	r.hear(told)
-}
-
 // Call asks a node; errors carry an outcome.
 func (n *Network) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
 	addr, ok := n.Addr(to)
@@ -153,7 +124,7 @@ func (n *Network) CallAddr(ctx context.Context, addr, method string, req []byte)
 		err = explained(ctx, n.cfg.Cluster, addr, err)
 	}
 	if method == membership.Method {
-		n.asked.note(addr, err)
+		n.asked.Store(addr, err)
 	}
 	if err == nil {
 		return answer, nil
@@ -164,7 +135,7 @@ func (n *Network) CallAddr(ctx context.Context, addr, method string, req []byte)
 	case errors.As(err, &remote) && strings.HasPrefix(remote.Code, fenceCode):
 		n.told(addr, remote.Code)
 		return nil, raftlog.Refused(err)
-	case unsupported(err):
+	case errors.As(err, &remote) && remote.Code == codeUnsupported:
 		return nil, &metastore.UnsupportedError{Call: method, Cause: err}
 	case errors.As(err, &remote) && remote.Code == raftlog.OutcomeRetry.String():
 		return nil, raftlog.Retry(err)

@@ -109,11 +109,17 @@ func (r *roster) agreed(members []metastore.Member) {
 	r.makeLocked()
 }
 
-// hear takes what a leader said of members.
-func (r *roster) hear(told map[raftlog.NodeID]Peer) {
+// Reach tells the roster where a leader says that members are.
+func (n *Network) Reach(members []membership.Reached) {
+	r := n.roster.Load()
+	if r == nil {
+		return // it joined a moment ago, and asks again when it is open
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.Copy(r.mu.told, told)
+	for _, m := range members {
+		r.mu.told[m.Node] = Peer{Name: m.Name, Addr: m.Addr}
+	}
 	r.makeLocked()
 }
 

@@ -36,11 +36,6 @@ func codeOf(err error) string {
 	return raftlog.OutcomeOf(err).String()
 }
 
-func unsupported(err error) bool {
-	var remote *transport.RemoteError
-	return errors.As(err, &remote) && remote.Code == codeUnsupported
-}
-
 // firstVersion is that of a cluster of the first release; no later one has brought
 // another form of a call.
 const firstVersion = 1
