@@ -17,6 +17,7 @@ import (
 // The bodies are:
 //
 //	1 condition   8  offset that the first record must get
+//	2 relay          a span; see package relay
 //
 // An unknown type stops the replica, as an unknown kind does.
 const (
@@ -32,11 +33,14 @@ type clauseType uint8
 
 const (
 	clauseCondition clauseType = 1
+	clauseRelay     clauseType = 2
 )
 
 // sizes returns the range of a body's length, or zeros for an unknown type.
 func (t clauseType) sizes() (least, most int) {
 	switch t {
+	case clauseRelay:
+		return 22, 64
 	case clauseCondition:
 		return 8, 8
 	}

@@ -90,7 +90,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 		case unanswered(err):
 			mark = raftlog.Unknown
 		}
-		again := (q.Idempotent || !unanswered(err)) && (patient || clock.System().Now().Sub(began) < m.cfg.CallTimeout+q.Timeout)
+		again := !q.Once && (q.Idempotent || !unanswered(err)) && (patient || clock.System().Now().Sub(began) < m.cfg.CallTimeout+q.Timeout)
 		if again {
 			pause.Wait(ctx, m.cfg.Clock, nil)
 		}

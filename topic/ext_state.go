@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
 )
 
@@ -15,6 +16,8 @@ import (
 // does not have the feature.
 func machineDecoder(id ext.ID) ext.Decoder {
 	switch id {
+	case ext.Queues:
+		return lease.Decode
 	case ext.Relay:
 		return relay.Decode
 	}

@@ -98,6 +98,9 @@ func (s *partitionState) applyData(b Batch) decision {
 	if err := b.conflict(s.next); err != nil {
 		return s.refuse(err)
 	}
+	if err := s.admitRelayed(b, &d); err != nil {
+		return s.refuse(err)
+	}
 	s.next += storage.Offset(b.Count())
 	return d
 }

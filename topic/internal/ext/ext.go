@@ -109,6 +109,14 @@ type Leader interface {
 	Fetch(from storage.Offset, maxBytes int) ([]byte, error)
 }
 
+// An Appender is a Leader that can append relayed records. Package topic's
+// leaders implement it.
+type Appender interface {
+	Leader
+	// Append commits an encoded batch if the Relay machine admits span.
+	Append(ctx context.Context, batch, span []byte) error
+}
+
 // A Partition identifies a partition of one incarnation of a topic.
 type Partition struct {
 	Incarnation storage.Incarnation
@@ -122,6 +130,8 @@ type Request struct {
 	Body    []byte
 	// Idempotent allows another attempt after an unknown outcome.
 	Idempotent bool
+	// Once limits the call to a single attempt.
+	Once bool
 	// Timeout bounds each remote attempt. If zero, it is Env.CallTimeout.
 	Timeout time.Duration
 }

@@ -15,6 +15,7 @@ import (
 type replay struct {
 	incarnation storage.Incarnation
 	producers   *topic.Producers
+	relayed     relayMarks
 	index       storage.Index // of the entry
 	next        storage.Offset
 	latest      int64 // stamp
@@ -60,7 +61,7 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 }
 
 func newReplay(incarnation storage.Incarnation) *replay {
-	return &replay{incarnation: incarnation, producers: topic.NewProducers()}
+	return &replay{incarnation: incarnation, producers: topic.NewProducers(), relayed: relayMarks{}}
 }
 
 // apply decides about the next entry, and returns the batch if it has offsets,
@@ -97,7 +98,7 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	}
 	base := r.next
 	r.producers.Appended(b.Producer(), b.Count(), base)
-	if conflicts(b, base) {
+	if conflicts(b, base) || !r.relayed.admit(b) {
 		return storage.VerdictRefused, none, r.next
 	}
 	r.next += storage.Offset(b.Count())
