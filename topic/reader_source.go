@@ -231,7 +231,7 @@ func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 			var response []byte
 			response, err = r.m.call(ctx, node, method, request, 0)
 			if err == nil {
-				o, err = decode(response)
+				o, err = decodeWith(decode, response)
 			}
 			if err == nil {
 				return o, nil
