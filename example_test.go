@@ -243,6 +243,36 @@ func ExampleNode_ReadyHandler() {
 	// Output: 200
 }
 
+// Read all partitions of a topic, stop early, and continue from a cursor.
+func ExampleNode_NewTopicReader() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx, "placed", "paid", "shipped")
+	defer cleanup()
+
+	var saved stele.Cursor
+	for run := range 2 {
+		reader, err := node.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"orders"}, Cursor: saved, StopAtEnd: true})
+		if err != nil {
+			log.Fatal(err)
+		}
+		for record, err := range reader.Records(ctx) {
+			if err != nil {
+				log.Fatal(err)
+			}
+			fmt.Printf("run %d: %s\n", run, record.Value)
+			if string(record.Value) == "paid" {
+				break
+			}
+		}
+		saved = reader.Cursor()
+		reader.Close()
+	}
+	// Output:
+	// run 0: placed
+	// run 0: paid
+	// run 1: shipped
+}
+
 // openOrders opens a temporary node whose topic "orders" has one partition with the
 // given values.
 func openOrders(ctx context.Context, values ...string) (node *stele.Node, cleanup func()) {

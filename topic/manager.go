@@ -70,7 +70,8 @@ type Manager struct {
 	stats    counters
 	// stampClock is the clock of the partitions.
 	stampClock retention.ClusterClock
-	draining   atomic.Bool // see Drain
+	draining   atomic.Bool  // see Drain
+	fetchers   atomic.Int64 // that share the read-ahead budget
 
 	filling chan struct{} // a place for each replica elsewhere that is filled from here
 	moves   moveBoard

@@ -21,7 +21,7 @@ func Calls() map[string]uint64 {
 		wire.MethodProduce: 1, wire.MethodFetch: 1, wire.MethodOffsets: 1, wire.MethodSince: 1, wire.MethodSeal: 1,
 		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
 		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
-		methodFeature: 4,
+		methodFeature: 4, methodAwait: 4,
 	}
 }
 
@@ -42,6 +42,7 @@ func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byt
 		wire.MethodSums:     m.serveSums,
 		wire.MethodClose:    m.serveClose,
 		methodFeature:       m.serveFeature,
+		methodAwait:         m.serveAwait,
 	}
 }
 

@@ -132,7 +132,7 @@ func ForeignRequest(method string, i storage.Incarnation, partition uint32, g st
 		return EncodeFetch(i, partition, 0), nil
 	case wire.MethodOffsets, wire.MethodSeal, wire.MethodClock:
 		return a.Append(nil, 0), nil
-	case methodFeature:
+	case methodFeature, methodAwait:
 		return append(a.Append(nil, 0), make([]byte, 12)...), nil
 	case wire.MethodSince:
 		return wire.EncodeSince(a, 0), nil

@@ -60,7 +60,8 @@ func TestImports(t *testing.T) {
 				path, err := strconv.Unquote(imp.Path.Value)
 				require.NoError(t, err)
 				rel, ours := strings.CutPrefix(path, module+"/")
-				if !ours || strings.HasPrefix(rel, "internal/") || strings.HasPrefix(rel, pkg+"/internal/") || slices.Contains(may, rel) {
+				top, _, _ := strings.Cut(rel, "/")
+				if !ours || top == "internal" || (top == pkg || slices.Contains(may, top)) && rel != top+"/"+top+"test" {
 					continue
 				}
 				t.Errorf("%s imports %s: package %q may import only %v of this module; declare the interface it needs and let the root join them",

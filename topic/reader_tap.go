@@ -1,0 +1,246 @@
+package topic
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// methodAwait waits until a replica ends after an offset. The response is that of
+// wire.MethodOffsets. After the address:
+//
+//	22    8  offset
+//	30    4  longest wait, in ms
+const methodAwait = "topic.await"
+
+func init() {
+	tap.Of = func(manager any) tap.Source { return tapSource{extHost{manager.(*Manager)}} }
+}
+
+// tapSource implements tap.Source.
+type tapSource struct{ extHost }
+
+func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Topic, error) {
+	ctx, cancel, err := s.m.whileOpen(ctx)
+	defer cancel()
+	if err == nil {
+		err = s.m.caughtUp(ctx)
+	}
+	if err == nil {
+		err = s.m.barrier(ctx)
+	}
+	if err == nil {
+		err = s.m.cfg.Meta.Require(ext.Version)
+	}
+	topics := make([]metastore.Topic, len(names))
+	for i := 0; i < len(names) && err == nil; i++ {
+		topics[i], err = s.m.active(ctx, names[i])
+	}
+	return topics, readError(endOf(ctx, err))
+}
+
+func (s tapSource) Open(t *metastore.Topic, partition uint32) tap.Log {
+	return &tapLog{r: Reader{address: address{Incarnation: t.Incarnation, Partition: partition}, m: s.m, name: t.Name, place: t.Partitions[partition], life: s.m.life}}
+}
+
+func (s tapSource) Share(delta int) int {
+	return s.m.cfg.MaxPendingBytes / int(max(s.m.fetchers.Add(int64(delta)), 1))
+}
+
+// tapLog implements tap.Log.
+type tapLog struct {
+	r         Reader
+	remote    storage.NodeID // of the last read, if it was remote and succeeded
+	remoteEnd storage.Offset // its high watermark
+	skipLocal bool           // the last read was local and failed
+}
+
+func (l *tapLog) Locate(ctx context.Context, start any) (p tap.Position, err error) {
+	err = l.r.start(ctx, start.(Start))
+	p.Offset = l.r.next
+	return p, explain(ctx, err, "find the position in %v", &l.r)
+}
+
+func (l *tapLog) Bounds(ctx context.Context) (start, end storage.Offset, err error) {
+	o, err := l.r.offsets(ctx, query{linearizable: true})
+	l.r.seen.Store(int64(max(l.r.HighWatermark(), o.End)))
+	return o.Start, o.End, explain(ctx, err, "get the offsets of %v", &l.r)
+}
+
+func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (storage.NodeID, error) {
+	r := &l.r
+	var pause backoff.Request
+	for {
+		if err := r.closed(ctx); err != nil {
+			return 0, err
+		}
+		local, remoteWait := r.m.replica(r.address), r.m.cfg.FetchWait
+		if l.skipLocal {
+			local, l.skipLocal = nil, false
+		}
+		if local != nil {
+			o, err := r.m.awaitEnd(ctx, local, offset, l.localWait(offset))
+			if o.End > offset {
+				return r.m.cfg.Node, nil
+			}
+			if err == nil && l.remote == 0 {
+				remoteWait = 0 // only check that the local replica is not cut off
+			}
+		}
+		if l.remote != 0 && l.remoteEnd > offset {
+			return l.remote, nil
+		}
+		node, err := l.awaitRemote(ctx, local, offset, remoteWait)
+		if node != 0 || final(err) {
+			return node, err
+		}
+		l.remote = 0
+		r.away++
+		if err != nil && remoteWait > 0 {
+			pause.Wait(ctx, r.m.cfg.Clock, nil)
+		}
+	}
+}
+
+// localWait returns how long to wait for the local replica before asking another.
+func (l *tapLog) localWait(offset storage.Offset) time.Duration {
+	switch {
+	case l.remote != 0:
+		return 0
+	case l.r.HighWatermark() > offset:
+		return patience
+	}
+	return l.r.m.cfg.FetchWait
+}
+
+// awaitRemote waits on one remote replica, and on local unless that is nil. It
+// returns the node that has records, or 0.
+func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage.Offset, wait time.Duration) (storage.NodeID, error) {
+	m, node := l.r.m, l.r.elsewhere()
+	if node == 0 || ctx.Err() != nil {
+		return 0, ErrNoReplica
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var watch sync.WaitGroup
+	var localEnd, remoteEnd offsets
+	if local != nil {
+		watch.Go(func() {
+			if localEnd, _ = m.awaitEnd(ctx, local, offset, wait+m.cfg.CallTimeout); localEnd.End > offset {
+				cancel()
+			}
+		})
+	}
+	request := binary.LittleEndian.AppendUint32(wire.AppendOffset(l.r.address.Append(nil, 0), offset), uint32(wait.Milliseconds()))
+	response, err := m.call(ctx, node, methodAwait, request, wait)
+	cancel()
+	watch.Wait()
+	if err == nil {
+		remoteEnd, err = decodeWith(wire.DecodeOffsets, response)
+	}
+	switch {
+	case localEnd.End > offset:
+		return m.cfg.Node, nil
+	case err == nil && remoteEnd.End > offset:
+		return node, nil
+	}
+	return 0, err
+}
+
+// awaitEnd returns the offsets of r once it ends after offset, or after wait.
+func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offset, wait time.Duration) (offsets, error) {
+	timer := m.cfg.Clock.NewTimer(wait)
+	defer timer.Stop()
+	for {
+		changed := r.part.Changed()
+		if r.Ending.Load() || r.shut.Load() {
+			return offsets{}, errNotYet // the caller's metadata decides whether it is deleted
+		}
+		o, err := r.offsets(ctx, false)
+		if err != nil || o.End > offset {
+			return o, err
+		}
+		select {
+		case <-changed:
+		case <-timer.C():
+			return o, nil
+		case <-ctx.Done():
+			return offsets{}, readError(ctx.Err())
+		}
+	}
+}
+
+func (m *Manager) serveAwait(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	if len(body) != 12 {
+		return nil, wire.Malformed("await of %d bytes", len(body))
+	}
+	wait := time.Duration(binary.LittleEndian.Uint32(body[8:])) * time.Millisecond
+	o, err := m.awaitEnd(ctx, r, wire.ReadOffset(body), min(wait, m.cfg.FetchWait))
+	if err != nil {
+		return nil, cmp.Or(m.refusal(ctx, r), err)
+	}
+	return wire.EncodeOffsets(o), nil
+}
+
+func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Position, maxBytes int) ([]byte, tap.Position, error) {
+	r := &l.r
+	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
+	f, err := l.fetch(ctx, node, FetchRequest{From: from.Offset, MaxBytes: maxBytes, Seen: from.Offset + 1})
+	if err == nil {
+		err = checkFetched(f, from.Offset)
+	}
+	end(err)
+	l.remote = 0
+	var out *OutOfRangeError
+	switch local := node == r.m.cfg.Node; {
+	case errors.As(err, &out):
+		return nil, from, r.outOfRange(out.Offset, out.Start, out.End)
+	case final(err):
+		return nil, from, err
+	case err != nil:
+		if l.skipLocal = local; !local {
+			r.away++
+		}
+		return nil, from, raftlog.Retry(err)
+	case local:
+		r.m.stats.fetchedLocal.Add(1)
+	default:
+		r.m.stats.fetchedAway.Add(1)
+		l.remote, l.remoteEnd = node, f.HighWatermark
+	}
+	from.Offset = f.Next
+	return f.Data, from, nil
+}
+
+func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req FetchRequest) (Fetched, error) {
+	m := l.r.m
+	if node != m.cfg.Node {
+		response, err := m.call(ctx, node, wire.MethodFetch, encodeFetch(l.r.address, fetchCall{FetchRequest: req}), 0)
+		if err != nil {
+			return Fetched{}, err
+		}
+		return decodeFetched(response)
+	}
+	local := m.replica(l.r.address)
+	if local == nil {
+		return Fetched{}, ErrNoReplica
+	}
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, patience)
+	defer cancel()
+	buf := m.buffers.Get()
+	defer m.buffers.Put(buf)
+	f, err := local.fetch(ctx, req, buf.Bytes)
+	buf.Bytes, f.Data = f.Buf, append([]byte(nil), f.Data...)
+	return f, err
+}

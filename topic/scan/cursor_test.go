@@ -1,0 +1,48 @@
+package scan
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+func TestCursorFormat(t *testing.T) {
+	topics := []*progress{
+		{"a", storage.Incarnation{1}, []tap.Position{tap.Oldest(), {Mark: ext.Mark{Epoch: 2, Offset: 300}, Clean: 7}}},
+		{"b", storage.Incarnation{2}, []tap.Position{{}}},
+	}
+	text, err := os.ReadFile("testdata/cursor-v1.golden")
+	require.NoError(t, err)
+	golden := Cursor(strings.TrimSpace(string(text)))
+	require.Equal(t, golden, formatCursor(topics))
+	got, err := parseCursor(golden)
+	require.NoError(t, err)
+	require.Equal(t, topics, got)
+	for i := 1; i < len(golden); i++ {
+		for _, bad := range []Cursor{golden[:i], golden[:i] + Cursor(rune(golden[i]^1)) + golden[i+1:]} {
+			_, err := parseCursor(bad)
+			require.ErrorIs(t, err, raftlog.ErrRefused, bad)
+		}
+	}
+}
+
+func FuzzCursor(f *testing.F) {
+	f.Add([]byte("\x01a0123456789abcdef\x01\x05\x00\x00"))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		b = binary.LittleEndian.AppendUint32(b[:len(b):len(b)], codec.Checksum(b))
+		c := Cursor(cursorPrefix + base64.RawURLEncoding.EncodeToString(b))
+		if topics, err := parseCursor(c); err == nil {
+			require.Equal(t, c, formatCursor(topics))
+		}
+	})
+}

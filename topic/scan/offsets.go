@@ -1,0 +1,36 @@
+package scan
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// A Range holds the offsets of a partition.
+type Range struct {
+	Start storage.Offset // the lowest that can be read
+	End   storage.Offset // that the next record will get
+}
+
+// Offsets returns the range of each partition of a topic, indexed by partition. It
+// includes every record acknowledged before the call. Offsets waits for unavailable
+// partitions until ctx ends.
+func Offsets(ctx context.Context, m *topic.Manager, name string) ([]Range, error) {
+	source := tap.Of(m)
+	topics, err := source.Topics(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	ranges := make([]Range, len(topics[0].Partitions))
+	err = fetch.Each(ctx, len(ranges), func(ctx context.Context, i int) (err error) {
+		ranges[i].Start, ranges[i].End, err = source.Open(&topics[0], uint32(i)).Bounds(ctx)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return ranges, nil
+}

@@ -1,0 +1,270 @@
+// Package scan reads all partitions of one or more topics through one iterator.
+// Most programs reach it through stele.Node.NewTopicReader.
+//
+// A Reader stores nothing in the cluster. To continue later, save its [Cursor]. To
+// share partitions between processes, use a consumer group.
+//
+// A Reader runs one goroutine per partition until it or its node is closed. It
+// buffers one read per node that it reads from, whatever the number of partitions.
+package scan
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// endWait is how long NewReader waits for the ends of unavailable partitions.
+const endWait = 2 * time.Second
+
+// Config configures a Reader.
+type Config struct {
+	// Topics lists the topics to read. It is required.
+	Topics []string
+	// Start is the position in each partition of a topic that Cursor does not cover.
+	// The default is FromStart; any other value needs all partitions to be available.
+	// Partitions added later are always read from their start.
+	Start topic.Start
+	// Cursor, if not empty, continues where an earlier reader stopped. It must cover
+	// at least one of Topics.
+	Cursor Cursor
+	// StopAtEnd ends the iteration after the records acknowledged before the reader
+	// was opened. A partition that is unavailable at that time is read up to the end
+	// it has when it returns.
+	StopAtEnd bool
+	// SkipRemoved continues at the oldest record, with a logged warning, when
+	// retention has passed the reader. By default that is a *topic.OutOfRangeError.
+	SkipRemoved bool
+}
+
+// A Record is a record and its location.
+type Record struct {
+	topic.Record
+	Topic     string
+	Partition uint32
+	Offset    storage.Offset
+}
+
+// A Reader reads whole topics. Only Close may be called concurrently with its
+// other methods.
+type Reader struct {
+	cfg     Config
+	source  tap.Source
+	fetcher *fetch.Fetcher
+	life    context.Context
+	close   context.CancelCauseFunc
+
+	topics   []*progress
+	streams  map[*fetch.Stream]*progress // not finished
+	walker   fetch.Walker
+	metadata <-chan struct{} // closed when partitions may have been added
+	lost     error           // reported after all other partitions
+}
+
+// NewReader opens a Reader, which must be closed. ctx bounds only the call.
+//
+// Errors include *metastore.InvalidError, metastore.ErrTopicNotFound,
+// *StaleCursorError and, for an offset in cfg.Start, *topic.OutOfRangeError.
+func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, error) {
+	if err := fetch.CheckTopics("TopicReaderConfig.Topics", cfg.Topics, metastore.MaxClusterPartitions); err != nil {
+		return nil, err
+	}
+	saved, err := parseCursor(cfg.Cursor)
+	if err != nil {
+		return nil, err
+	}
+	if saved != nil && !slices.ContainsFunc(saved, func(p *progress) bool { return slices.Contains(cfg.Topics, p.name) }) {
+		return nil, cfg.Cursor.invalid(fmt.Sprintf("a cursor of one of Topics, not of %.80q", saved[0].name))
+	}
+	r := &Reader{cfg: cfg, source: tap.Of(m), streams: map[*fetch.Stream]*progress{}}
+	if !cfg.StopAtEnd {
+		_, r.metadata = r.source.Env().Meta.Watch()
+	}
+	topics, err := r.source.Topics(ctx, cfg.Topics...)
+	if err != nil {
+		return nil, err
+	}
+	for i := range topics {
+		p, err := r.locate(ctx, &topics[i], saved)
+		if err != nil {
+			return nil, err
+		}
+		r.topics = append(r.topics, p)
+	}
+	r.life, r.close = context.WithCancelCause(r.source.Env().Life)
+	r.fetcher = fetch.New(r.life, r.source)
+	r.startAll(ctx, topics)
+	if err := r.interrupted(ctx); err != nil {
+		r.Close()
+		return nil, err
+	}
+	return r, nil
+}
+
+// locate returns the first position in t.
+func (r *Reader) locate(ctx context.Context, t *metastore.Topic, saved []*progress) (*progress, error) {
+	p := &progress{t.Name, t.Incarnation, slices.Repeat([]tap.Position{tap.Oldest()}, len(t.Partitions))}
+	if i := slices.IndexFunc(saved, func(s *progress) bool { return s.name == t.Name }); i >= 0 {
+		if saved[i].incarnation != t.Incarnation {
+			return nil, &StaleCursorError{Topic: t.Name, Cursor: saved[i].incarnation, Current: t.Incarnation}
+		}
+		copy(p.positions, saved[i].positions)
+		return p, nil
+	}
+	return p, fetch.Each(ctx, len(p.positions), func(ctx context.Context, i int) (err error) {
+		p.positions[i], err = fetch.Locate(ctx, r.source, t, uint32(i), r.cfg.Start)
+		return err
+	})
+}
+
+// startAll starts all streams. With StopAtEnd it waits until they know their ends.
+func (r *Reader) startAll(ctx context.Context, topics []metastore.Topic) {
+	ctx, cancel := clock.WithTimeout(ctx, r.source.Env().Clock, endWait)
+	defer cancel()
+	var unknown atomic.Int64
+	var bounded func()
+	if r.cfg.StopAtEnd {
+		for _, p := range r.topics {
+			unknown.Add(int64(len(p.positions)))
+		}
+		bounded = func() {
+			if unknown.Add(-1) == 0 {
+				cancel()
+			}
+		}
+	}
+	for i, p := range r.topics {
+		for index := range p.positions {
+			r.start(p, &topics[i], index, bounded)
+		}
+	}
+	if r.cfg.StopAtEnd {
+		<-ctx.Done()
+	}
+}
+
+func (r *Reader) start(p *progress, t *metastore.Topic, index int, bounded func()) {
+	s := &fetch.Stream{Topic: t, Index: uint32(index), From: p.positions[index], SkipRemoved: r.cfg.SkipRemoved, Bounded: bounded}
+	r.streams[s] = p
+	r.fetcher.Start(r.life, s)
+}
+
+// startAdded starts streams for added partitions.
+func (r *Reader) startAdded() {
+	meta := r.source.Env().Meta
+	_, r.metadata = meta.Watch()
+	for _, p := range r.topics {
+		t, _ := meta.TopicByIncarnation(p.incarnation) // the streams report a deletion
+		for index := len(p.positions); index < len(t.Partitions); index++ {
+			p.positions = append(p.positions, tap.Oldest())
+			r.start(p, &t, index, nil)
+		}
+	}
+}
+
+// Records returns an iterator over the remaining records, which the caller may
+// keep. Each partition's records are in order; partitions are interleaved. Without
+// Config.StopAtEnd it waits for new records.
+//
+// An error ends the iteration. After ctx ends or the loop breaks, another call
+// continues with the next record. Other errors are permanent, such as
+// topic.ErrTopicDeleted, *topic.OutOfRangeError and topic.ErrClosed.
+func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		for {
+			if err := r.interrupted(ctx); err != nil {
+				yield(Record{}, err)
+				return
+			}
+			var record Record
+			after, ok := r.walker.Record(&record.Record)
+			switch s := r.walker.Stream; {
+			case ok:
+				r.streams[s].positions[s.Index] = after
+				record.Topic, record.Partition, record.Offset = s.Topic.Name, s.Index, after.Offset-1
+				if !yield(record, nil) {
+					return
+				}
+			case s != nil:
+				r.finishChunk()
+			case len(r.streams) > 0:
+				r.receive(ctx)
+			case r.lost != nil:
+				r.close(r.lost)
+			default:
+				return
+			}
+		}
+	}
+}
+
+func (r *Reader) receive(ctx context.Context) {
+	select {
+	case c := <-r.fetcher.Chunks():
+		r.walker.Reset(c)
+	case <-r.metadata:
+		r.startAdded()
+	case <-ctx.Done():
+	case <-r.life.Done():
+	}
+}
+
+func (r *Reader) finishChunk() {
+	c, log := r.walker.Chunk, r.source.Env().Logger
+	r.walker.Reset(fetch.Chunk{})
+	if c.Skipped > 0 {
+		log.Warn("reader skipped removed records", zap.Stringer("partition", c.Stream.Name()), zap.Int64("records", c.Skipped))
+	}
+	switch {
+	case errors.Is(c.Err, topic.ErrLost):
+		log.Warn("reader skipped a lost partition", zap.Stringer("partition", c.Stream.Name()))
+		r.lost = fmt.Errorf("read %v: %w", c.Stream.Name(), c.Err)
+		delete(r.streams, c.Stream)
+	case c.Err != nil:
+		r.close(fmt.Errorf("read %v: %w", c.Stream.Name(), c.Err))
+	case c.Last:
+		delete(r.streams, c.Stream)
+	default:
+		r.streams[c.Stream].positions[c.Stream.Index] = c.Next
+	}
+}
+
+func (r *Reader) interrupted(ctx context.Context) error {
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case r.life.Err() != nil:
+		if err := context.Cause(r.life); err != context.Canceled {
+			return err
+		}
+		return raftlog.Retry(topic.ErrClosed)
+	case ctx.Err() == nil:
+		return nil
+	case r.cfg.StopAtEnd:
+		for s := range r.streams {
+			return raftlog.Retry(fmt.Errorf("topic: %d partitions are unfinished, including %v: %w", len(r.streams), s.Name(), ctx.Err()))
+		}
+	}
+	return raftlog.Retry(ctx.Err())
+}
+
+// Cursor returns the position after the last record yielded. It may be called inside
+// the loop, after an error and after Close.
+func (r *Reader) Cursor() Cursor { return formatCursor(r.topics) }
+
+// Close releases the reader and interrupts Records. It is idempotent.
+func (r *Reader) Close() { r.close(nil) }

@@ -1,0 +1,219 @@
+package scan_test
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+type fixture struct {
+	*topictest.Cluster
+	t       *testing.T
+	ctx     context.Context
+	written int
+}
+
+var orders = []string{"orders"}
+
+func run(t *testing.T, nodes int, cfg stele.TopicConfig, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		f := &fixture{Cluster: topictest.Start(t, nodes, configure...), t: t, ctx: ctx}
+		f.create("orders", cfg)
+		_, err := f.Node(0).Offsets(ctx, "orders") // waits for the cluster version
+		require.NoError(t, err)
+		test(t, f)
+	})
+}
+
+func (f *fixture) create(name string, cfg stele.TopicConfig) {
+	_, err := f.Node(0).CreateTopic(f.ctx, name, cfg)
+	require.NoError(f.t, err)
+}
+
+// write appends a compressed batch of n unique values to each of the partitions.
+func (f *fixture) write(name string, n int, partitions ...uint32) (values []string) {
+	p, err := f.Node(0).NewProducer(stele.ProducerConfig{Codec: stele.CodecS2})
+	require.NoError(f.t, err)
+	defer p.Close(f.ctx)
+	for _, partition := range partitions {
+		var records []stele.Record
+		for range n {
+			f.written++
+			v := fmt.Sprintf("%0100d", f.written)
+			values, records = append(values, v), append(records, stele.Record{Key: []byte(v), Value: []byte(v)})
+		}
+		_, err := p.ProduceTo(f.ctx, name, partition, records...)
+		require.NoError(f.t, err)
+	}
+	return values
+}
+
+func (f *fixture) open(cfg stele.TopicReaderConfig) *stele.TopicReader {
+	r, err := f.Node(0).NewTopicReader(f.ctx, cfg)
+	require.NoError(f.t, err)
+	return r
+}
+
+// read returns the next n values, or all if n is negative.
+func (f *fixture) read(r *stele.TopicReader, n int) (values []string) {
+	f.t.Helper()
+	var kept []stele.TopicRecord
+	for record, err := range r.Records(f.ctx) {
+		require.NoError(f.t, err)
+		if kept = append(kept, record); len(kept) == n {
+			break
+		}
+	}
+	next := map[stele.TopicPartition]stele.Offset{}
+	for _, record := range kept {
+		p := stele.TopicPartition{Topic: record.Topic, Partition: record.Partition}
+		require.GreaterOrEqual(f.t, record.Offset, next[p])
+		next[p], values = record.Offset+1, append(values, string(record.Value))
+	}
+	return values
+}
+
+func firstError(ctx context.Context, r *stele.TopicReader) error {
+	for _, err := range r.Records(ctx) {
+		return err
+	}
+	return nil
+}
+
+func TestStopAtEndAndResume(t *testing.T) {
+	run(t, 3, stele.TopicConfig{Partitions: 4, Replicas: 1}, func(t *testing.T, f *fixture) {
+		f.create("other", stele.TopicConfig{})
+		want := append(f.write("orders", 10, 0, 1, 2, 0), f.write("other", 10, 0)...)
+		ranges, err := f.Node(1).Offsets(f.ctx, "orders")
+		require.NoError(t, err)
+		require.Equal(t, []stele.OffsetRange{{End: 20}, {End: 10}, {End: 10}, {}}, ranges)
+
+		cfg := stele.TopicReaderConfig{Topics: []string{"orders", "other"}, StopAtEnd: true}
+		whole, tail := f.open(cfg), f.open(stele.TopicReaderConfig{Topics: orders, Start: stele.FromEnd()})
+		later := f.write("orders", 3, 0, 1, 2, 3)
+		require.ElementsMatch(t, want, append(f.read(whole, 3), f.read(whole, -1)...))
+		require.ElementsMatch(t, later, f.read(tail, len(later)))
+
+		var got []string
+		for range 10 {
+			r := f.open(cfg)
+			got = append(got, f.read(r, 7)...)
+			r.Close()
+			cfg.Cursor = r.Cursor()
+			require.ErrorIs(t, firstError(f.ctx, r), stele.ErrClosed)
+		}
+		require.ElementsMatch(t, append(want, later...), got)
+		f.Kill(0)
+		require.ErrorIs(t, firstError(f.ctx, tail), stele.ErrClosed)
+	})
+}
+
+func TestRefusals(t *testing.T) {
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		f.write("orders", 5, 0)
+		r := f.open(stele.TopicReaderConfig{Topics: orders})
+		f.read(r, 5)
+		require.NoError(t, f.Node(0).DeleteTopic(f.ctx, "orders"))
+		require.ErrorIs(t, firstError(f.ctx, r), stele.ErrTopicDeleted)
+		_, err := f.Node(0).Offsets(f.ctx, "orders")
+		require.ErrorIs(t, err, stele.ErrTopicNotFound)
+		f.create("orders", stele.TopicConfig{})
+		f.write("orders", 9, 0)
+		for _, c := range []struct {
+			cfg  stele.TopicReaderConfig
+			want any
+		}{
+			{stele.TopicReaderConfig{Topics: orders, Cursor: r.Cursor()}, new(*stele.StaleCursorError)},
+			{stele.TopicReaderConfig{Topics: orders, Start: stele.FromOffset(10)}, new(*stele.OutOfRangeError)},
+			{stele.TopicReaderConfig{Topics: orders, Cursor: "5"}, new(*stele.InvalidError)},
+			{stele.TopicReaderConfig{Topics: []string{"other"}, Cursor: r.Cursor()}, new(*stele.InvalidError)},
+			{stele.TopicReaderConfig{Topics: []string{"orders", "orders"}}, new(*stele.InvalidError)},
+			{stele.TopicReaderConfig{Topics: []string{"a b"}}, new(*stele.InvalidError)},
+			{stele.TopicReaderConfig{}, new(*stele.InvalidError)},
+		} {
+			_, err := f.Node(0).NewTopicReader(f.ctx, c.cfg)
+			require.ErrorAs(t, err, c.want)
+			require.ErrorIs(t, err, stele.ErrRefused)
+		}
+	})
+}
+
+func TestUnavailablePartitionDoesNotStallOthers(t *testing.T) {
+	run(t, 3, stele.TopicConfig{Partitions: 9, Replicas: 1}, func(t *testing.T, f *fixture) {
+		var up, down []string
+		for p := range uint32(9) {
+			if values := f.write("orders", 2, p); f.Leader("orders", p) == 2 {
+				down = append(down, values...)
+			} else {
+				up = append(up, values...)
+			}
+		}
+		require.NotEmpty(t, down)
+		f.Partition(2)
+		f.MetadataLeader()
+		r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
+		began := time.Now()
+		require.ElementsMatch(t, up, f.read(r, len(up)))
+		require.Less(t, time.Since(began), time.Second)
+		short, cancel := context.WithTimeout(f.ctx, time.Second)
+		defer cancel()
+		require.ErrorIs(t, firstError(short, r), context.DeadlineExceeded)
+		f.Heal()
+		require.ElementsMatch(t, down, f.read(r, -1))
+	})
+}
+
+func TestReadAheadIsIndependentOfPartitionCount(t *testing.T) {
+	var reads atomic.Int64
+	run(t, 1, stele.TopicConfig{Partitions: 40}, func(t *testing.T, f *fixture) {
+		for p := range uint32(40) {
+			f.write("orders", 2, p)
+		}
+		r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
+		f.read(r, 1)
+		synctest.Wait()
+		require.EqualValues(t, 2, reads.Load())
+		require.Len(t, f.read(r, -1), 79)
+	}, func(cfg *stele.Config) {
+		cfg.Trace = func(ctx context.Context, op stele.Operation) (context.Context, func(error)) {
+			if op.Name == topic.OpFetch {
+				reads.Add(1)
+			}
+			return ctx, func(error) {}
+		}
+	})
+}
+
+func TestRetentionPassesReader(t *testing.T) {
+	run(t, 1, stele.TopicConfig{Partitions: 3, Retention: stele.Retention{Age: 5 * time.Second}}, func(t *testing.T, f *fixture) {
+		f.write("orders", 4, 0, 1, 2)
+		cfg := stele.TopicReaderConfig{Topics: orders, StopAtEnd: true}
+		unread, partial := f.open(cfg), f.open(cfg)
+		f.read(partial, 1)
+		time.Sleep(20 * time.Second)
+		want := f.write("orders", 1, 0, 1, 2)
+
+		cfg.Cursor = unread.Cursor()
+		require.Len(t, f.read(unread, -1), 4, "only what was read ahead")
+		require.ElementsMatch(t, want, f.read(f.open(cfg), -1))
+
+		cfg.Cursor = partial.Cursor()
+		var err error
+		for _, err = range f.open(cfg).Records(f.ctx) {
+		}
+		require.ErrorAs(t, err, new(*stele.OutOfRangeError))
+		cfg.SkipRemoved = true
+		require.ElementsMatch(t, want, f.read(f.open(cfg), -1))
+	})
+}
