@@ -273,6 +273,31 @@ func ExampleNode_NewTopicReader() {
 	// run 1: shipped
 }
 
+func ExampleNode_CreateQueue() {
+	node, cleanup := openOrders(context.Background(), "tea", "coffee")
+	defer cleanup()
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+
+	q, err := node.CreateQueue(ctx, "orders", "shipping", stele.QueueConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	err = q.Run(ctx, func(_ context.Context, m stele.QueueMessage) error {
+		fmt.Printf("ship %s\n", m.Value)
+		if m.Offset == 1 {
+			stop()
+		}
+		return nil // acknowledges the record; an error retries it
+	})
+	if !errors.Is(err, context.Canceled) {
+		log.Fatal(err)
+	}
+	// Output:
+	// ship tea
+	// ship coffee
+}
+
 // openOrders opens a temporary node whose topic "orders" has one partition with the
 // given values.
 func openOrders(ctx context.Context, values ...string) (node *stele.Node, cleanup func()) {

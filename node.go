@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -73,6 +74,7 @@ type parts struct {
 	host    *raftlog.Host
 	meta    *metastore.Store
 	topics  *topic.Manager
+	queues  *queue.Service
 	steward *membership.Steward
 	orders  *membership.Orders
 	drains  drains
@@ -385,6 +387,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}); err != nil {
 		return fail(err)
 	}
+	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
 	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
 		return fail(err)
 	}

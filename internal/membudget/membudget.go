@@ -24,6 +24,7 @@ type Limits struct {
 	Pending     int   // records queued at the leader, per partition
 	SendQueue   int   // frames or calls, per peer and traffic class
 	Producer    int   // buffered records, per producer
+	QueueCache  int   // records decoded for work queues
 }
 
 // Derive returns the limits for a budget between Min and Max.
@@ -37,6 +38,7 @@ func Derive(budget int64) Limits {
 		Keep:        share(32),
 		Pending:     int(share(16)),
 		SendQueue:   int(share(8)),
+		QueueCache:  int(share(32)),
 		Producer:    int(share(8)),
 	}
 }

@@ -1,0 +1,214 @@
+package lease
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
+
+// A partition applies commands to a state and to a copy restored before each one.
+type partition struct {
+	testing.TB
+	*State
+	entry   ext.Entry
+	command Command
+}
+
+func newPartition(t testing.TB, records storage.Offset) *partition {
+	return &partition{TB: t, State: new(State), entry: ext.Entry{Term: 2, Next: records}}
+}
+
+func (p *partition) do(op Op) OpResult {
+	restored, err := Decode(p.Append(nil))
+	require.NoError(p, err)
+	p.command.Ops = []Op{op}
+	got, err := p.Apply(p.entry, p.command.Encode())
+	require.NoError(p, err)
+	again, _ := restored.Apply(p.entry, p.command.Encode())
+	require.Equal(p, got, again)
+	require.Equal(p, p.Append(nil), restored.Append(nil))
+	return got.(Result).Ops[0]
+}
+
+func (p *partition) create(name string, starts ...ext.Mark) *Queue {
+	def := Definition{Settings: Settings{name, "dead", 100, 3}, Starts: starts}
+	q, err := p.Queue(p.do(Op{Kind: Create, Definitions: []Definition{def}}).Token)
+	require.NoError(p, err)
+	return q
+}
+
+func (p *partition) lease(q *Queue, offsets ...storage.Offset) (granted []Item) {
+	op := Op{Kind: Lease, Queue: q.ID}
+	for _, o := range offsets {
+		op.Items = append(op.Items, Item{Offset: o})
+	}
+	r := p.do(op)
+	for i, attempt := range r.Attempts {
+		if attempt > 0 {
+			granted = append(granted, Item{offsets[i], r.Token})
+		}
+	}
+	return granted
+}
+
+func (p *partition) receive(q *Queue, n int) []Item {
+	return p.lease(q, q.Candidates(p.command.Start, p.entry.Next, n)...)
+}
+
+// Property: Q1, Q2, Q3 (red: leases were not compared; an ack left the record ready; attempts were not limited)
+func TestRandomCommands(t *testing.T) {
+	for seed := range longtest.Pick[uint64](20, 2000) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomCommands(t, rand.New(rand.NewPCG(seed, 0))) })
+	}
+}
+
+func randomCommands(t *testing.T, rng *rand.Rand) {
+	var model [40]struct {
+		lease    Token
+		hidden   Millis // until then
+		attempts int
+		done     bool
+	}
+	p := newPartition(t, storage.Offset(len(model)))
+	q, now := p.create("q"), &p.command.Now
+	var receipts []Item
+	var acked uint64
+	for step := 0; q.Counts(p.entry.Next).Depth > 0; step++ {
+		require.Less(t, step, 5000, "the queue does not drain")
+		*now += Millis(rng.IntN(15))
+		switch roll := rng.IntN(100); {
+		case roll < 30 || receipts == nil:
+			offsets := append(q.Candidates(p.command.Start, p.entry.Next, 2), storage.Offset(rng.IntN(len(model)+2)))
+			for _, item := range p.lease(q, offsets...) {
+				m := &model[item.Offset]
+				require.True(t, !m.done && m.hidden <= *now && m.attempts < 3, "leased %+v at %d", m, *now)
+				m.lease, m.hidden, m.attempts = item.Lease, *now+100, m.attempts+1
+				receipts = append(receipts, item)
+			}
+		case roll < 90:
+			item := receipts[len(receipts)-1-rng.IntN(min(len(receipts), 8))]
+			op := Op{Kind: Ack + Kind(rng.IntN(5)), Queue: q.ID, Wait: Millis(rng.IntN(3) * 70), Items: []Item{item}}
+			m := &model[item.Offset]
+			valid := m.lease == item.Lease && *now < m.hidden
+			require.Equal(t, valid, p.do(op).Verdicts[0] == Valid, "%+v on %+v at %d", op, m, *now)
+			switch {
+			case !valid:
+			case op.Kind == Extend:
+				m.hidden = max(m.hidden, *now+op.Wait)
+			case op.Kind == Nack:
+				m.lease, m.hidden = Token{}, *now+op.Wait
+			case op.Kind == Release:
+				m.lease, m.hidden, m.attempts = Token{}, 0, m.attempts-1
+			case op.Kind == Ack:
+				acked++
+				fallthrough
+			default:
+				m.lease, m.done = Token{}, true
+			}
+		case roll == 99:
+			p.command.Start += storage.Offset(rng.IntN(10))
+		case len(q.Failed) > 0:
+			f := q.Failed[0]
+			require.True(t, f.Rejected || model[f.Offset].attempts == 3)
+			require.LessOrEqual(t, p.Hold(), f.Offset)
+			p.do(Op{Kind: Confirm, Queue: q.ID, Token: f.Mark})
+		}
+	}
+	require.Equal(t, acked, q.Acked)
+	require.EqualValues(t, len(model), q.Acked+q.DeadLettered+q.Removed)
+	require.LessOrEqual(t, q.Removed, uint64(p.command.Start))
+}
+
+// Property: Q4 (red: leases were granted beyond the limit)
+func TestUnsettledRecordsAreBounded(t *testing.T) {
+	p := newPartition(t, 10_000_000)
+	q := p.create("q")
+	require.Len(t, p.receive(q, 1), 1) // never settled
+	for range 3 {
+		items := p.receive(q, MaxUnsettled)
+		require.Len(t, items, MaxUnsettled-1)
+		require.Empty(t, p.lease(q, q.next))
+		require.Less(t, len(p.Append(nil)), ext.MaxState/MaxQueues/2)
+		p.do(Op{Kind: Ack, Queue: q.ID, Items: items})
+	}
+	require.Less(t, len(p.Append(nil)), 100)
+	require.Zero(t, p.Hold())
+}
+
+func TestCatalogSync(t *testing.T) {
+	home, other := newPartition(t, 10), newPartition(t, 10)
+	current := func() Op { return Op{Kind: Sync, Token: home.Revision, Definitions: home.Catalog(1)} }
+	q := home.create("q", ext.Mark{Offset: 3}, ext.Mark{Offset: 7})
+	_, err := other.Queue(q.ID)
+	require.ErrorIs(t, err, raftlog.ErrRetry)
+	created := current()
+	other.do(created)
+	require.EqualValues(t, 7, other.Hold())
+
+	home.do(Op{Kind: Delete, Queue: q.ID})
+	other.do(current())
+	other.do(created)
+	_, err = other.Queue(q.ID)
+	require.ErrorIs(t, err, ErrNotFound, "a delayed copy must not undo the deletion")
+
+	recovered := newPartition(t, 10)
+	recovered.entry.Term = raftlog.RecoveryTerm(2)
+	recovered.do(created)
+	require.Zero(t, recovered.Hold(), "offsets below the start may have been reused")
+}
+
+func sample(t testing.TB) (state, command []byte) {
+	p := newPartition(t, 1000)
+	p.command.Now, p.command.Start = 500, 2
+	q := p.create("q", ext.Mark{Offset: 200}, ext.Mark{Epoch: 1, Offset: 7})
+	items := p.receive(q, 5)
+	for i, kind := range []Kind{Ack, Nack, Extend, Reject, Release} {
+		p.do(Op{Kind: kind, Queue: q.ID, Wait: 300, Items: items[i : i+1]})
+	}
+	p.command.Ops = append(p.command.Ops, Op{Kind: Sync, Token: Token{Epoch: 1}, Definitions: p.Catalog(1)})
+	return p.Append(nil), p.command.Encode()
+}
+
+func TestGolden(t *testing.T) {
+	state, command := sample(t)
+	for name, got := range map[string][]byte{"testdata/state-v1.golden": state, "testdata/command-v1.golden": command} {
+		if *rewrite {
+			require.NoError(t, os.WriteFile(name, got, 0o644))
+		}
+		want, err := os.ReadFile(name)
+		require.NoError(t, err)
+		require.Equal(t, want, got, name)
+	}
+}
+
+// Whatever a command holds, the resulting state can be restored.
+func FuzzApply(f *testing.F) {
+	state, command := sample(f)
+	for i := range command {
+		damaged := slices.Clone(command)
+		damaged[i]++
+		f.Add(state, damaged)
+	}
+	f.Fuzz(func(t *testing.T, state, command []byte) {
+		m, err := Decode(state)
+		if err != nil {
+			return
+		}
+		_, _ = m.Apply(ext.Entry{Next: 1000}, command)
+		restored, err := Decode(m.Append(nil))
+		require.NoError(t, err)
+		require.Equal(t, m.Append(nil), restored.Append(nil))
+	})
+}

@@ -1,0 +1,20 @@
+// Package queue shares the records of a topic among any number of workers.
+//
+// A worker receives a record under a lease and acknowledges it when the work is
+// done. If the lease ends first, the record is delivered again. Delivery is at
+// least once and unordered. Leases and acknowledgements are synced on a quorum of
+// the record's partition, so they survive the same failures as the record.
+//
+// Applications reach queues through stele.Node:
+//
+//	q, err := node.CreateQueue(ctx, "emails", "sender", stele.QueueConfig{})
+//	...
+//	err = q.Run(ctx, func(ctx context.Context, m stele.QueueMessage) error {
+//		return send(ctx, m.Value)
+//	})
+//
+// The leader of a partition with queues runs one goroutine that commits requests
+// and one that relays dead letters; on partition 0, a third distributes the
+// definitions. They end with the leadership. A node with waiting workers runs one
+// long poll per queue and partition.
+package queue

@@ -1,0 +1,184 @@
+package queue_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/internal/testcluster"
+	"github.com/stelelog/stele/transport"
+)
+
+var seeds = flag.Uint64("seeds", longtest.Pick[uint64](1, 20), "number of seeds for TestFaults")
+
+// lossy drops every seventh response of a partition's leader.
+type lossy struct {
+	transport.Transport
+	calls atomic.Int64
+}
+
+func (l *lossy) Call(ctx context.Context, addr, method string, request []byte) ([]byte, error) {
+	response, err := l.Transport.Call(ctx, addr, method, request)
+	if method == "topic.request" && l.calls.Add(1)%7 == 0 {
+		return nil, errors.New("response lost")
+	}
+	return response, err
+}
+
+const (
+	faultVisibility = time.Second
+	faultAttempts   = 3
+)
+
+// A delivery is what one worker saw of one lease.
+type delivery struct {
+	attempt   int
+	received  time.Time
+	heldUntil time.Time // confirmed by Extend, and not given up earlier
+	asked     time.Time // when Receive was called
+	settled   time.Time // when Ack returned nil
+	acked     bool      // that was certainly within the lease
+	mayBeAck  bool
+}
+
+type history struct {
+	sync.Mutex
+	byTask map[int][]delivery
+}
+
+// work handles messages in random ways until the node or ctx ends.
+func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng *rand.Rand) {
+	q, err := node.OpenQueue(ctx, "tasks", "q")
+	for err != nil {
+		if ctx.Err() != nil || node.Readiness().Code == stele.Closed || !assert.NotEqual(t, stele.OutcomeRefused, stele.OutcomeOf(err), "%v", err) {
+			return
+		}
+		time.Sleep(100 * time.Millisecond)
+		q, err = node.OpenQueue(ctx, "tasks", "q")
+	}
+	for {
+		asked := time.Now()
+		messages, err := q.Receive(ctx, 1+rng.IntN(4))
+		if err != nil {
+			assert.True(t, ctx.Err() != nil || errors.Is(err, stele.ErrClosed), "%v", err)
+			return
+		}
+		d := delivery{asked: asked, received: time.Now()}
+		time.Sleep(time.Duration(rng.IntN(1200)) * time.Millisecond)
+		switch now := time.Now(); rng.IntN(6) {
+		case 0:
+			_ = q.Reject(ctx, messages...)
+		case 1:
+			_ = q.Nack(ctx, 200*time.Millisecond, messages...)
+		case 2:
+			if q.Extend(ctx, 2*time.Second, messages...) == nil {
+				d.heldUntil = now.Add(2*time.Second - time.Millisecond)
+			}
+		default:
+			err := q.Ack(ctx, messages...)
+			if err == nil {
+				d.settled, d.acked = time.Now(), time.Since(asked) < faultVisibility-time.Millisecond
+			}
+			d.mayBeAck = err == nil || stele.OutcomeOf(err) == stele.OutcomeUnknown
+		}
+		h.Lock()
+		for _, m := range messages {
+			task, _ := strconv.Atoi(string(m.Value))
+			d.attempt = m.Attempt
+			h.byTask[task] = append(h.byTask[task], d)
+		}
+		h.Unlock()
+	}
+}
+
+func (h *history) check(f *fixture, tasks int) {
+	letters, dead := f.deadLetters(), map[int]int{}
+	for _, r := range letters {
+		task, _ := strconv.Atoi(string(r.Value))
+		dead[task]++
+	}
+	for task := range tasks {
+		all, settled := h.byTask[task], dead[task] > 0
+		require.LessOrEqual(f, dead[task], 1, "dead letters of task %d", task)
+		for i, d := range all {
+			settled = settled || d.mayBeAck
+			require.LessOrEqual(f, d.attempt, faultAttempts)
+			require.False(f, d.acked && dead[task] > 0, "task %d was acked and dead-lettered: %+v", task, all)
+			for j, later := range all {
+				if i != j && later.attempt >= d.attempt {
+					require.False(f, d.acked || !d.settled.IsZero() && later.asked.After(d.settled), "task %d was delivered after its ack: %+v", task, all)
+					require.False(f, later.attempt == d.attempt || later.received.Before(d.heldUntil), "task %d had two leases: %+v", task, all)
+				}
+			}
+		}
+		require.True(f, settled, "task %d was lost: %+v", task, all)
+	}
+	s := f.status()
+	require.Equal(f, stele.QueueStatus{Config: s.Config, Acked: int64(tasks - len(letters)), DeadLettered: int64(len(letters))}, s)
+}
+
+// Property: Q1, Q2, Q3 (red: the relay admitted repeated batches)
+func TestFaults(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			lose := func(cfg *stele.Config) { cfg.Transport = &lossy{Transport: cfg.Transport} }
+			testcluster.Run(t, testcluster.Options{Nodes: 3 + int(seed%2), Seed: seed, Config: lose}, func(c *testcluster.Cluster) {
+				runFaults(c, rand.New(rand.NewPCG(seed, 0)))
+			})
+		})
+	}
+}
+
+func runFaults(c *testcluster.Cluster, rng *rand.Rand) {
+	const partitions, each = 3, 80
+	c.StartAll()
+	f := newFixture(c.T, c.Node(0), stele.TopicConfig{Partitions: partitions},
+		stele.QueueConfig{Visibility: faultVisibility, MaxAttempts: faultAttempts, DeadLetter: "dead"})
+	for p := range partitions {
+		f.produce(uint32(p), numbered(p*each, each)...)
+	}
+	h := history{byTask: map[int][]delivery{}}
+	ctx, stop := context.WithCancel(f.ctx)
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	defer stop()
+	employ := func(i int) {
+		for range 2 {
+			node, rng := c.Node(i), rand.New(rand.NewPCG(rng.Uint64(), 0))
+			workers.Go(func() { h.work(ctx, c.T, node, rng) })
+		}
+	}
+	for i := range c.Size() {
+		employ(i)
+	}
+	pause := func() { c.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond) }
+	for range 6 {
+		pause()
+		i, fault := rng.IntN(c.Size()), rng.IntN(4)
+		[]func(int){c.Isolate, c.Kill, c.PowerLoss, c.Close}[fault](i)
+		if pause(); fault == 0 {
+			c.Rejoin(i)
+		} else {
+			c.Start(i)
+			employ(i)
+		}
+	}
+	c.WaitReady()
+	f.use(c.Node(0))
+	f.drained()
+	stop()
+	workers.Wait()
+	h.check(f, partitions*each)
+}

@@ -1,0 +1,59 @@
+package queue
+
+import (
+	"encoding/base64"
+	"fmt"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/relay"
+)
+
+// A Message is one delivery of a record. The caller owns it.
+type Message struct {
+	topic.Record
+	Partition uint32
+	Offset    storage.Offset
+	// Attempt counts the record's deliveries from 1, including any that were lost
+	// on the way to a worker.
+	Attempt int
+	// Receipt is the only field that Ack, Nack, Extend and Reject use.
+	Receipt Receipt
+}
+
+// A Receipt identifies a lease. It is valid on every node until the lease ends.
+type Receipt struct {
+	partition ext.Partition
+	item      lease.Item
+}
+
+// MarshalText returns an opaque, URL-safe encoding.
+func (r Receipt) MarshalText() ([]byte, error) {
+	b := append([]byte{version}, r.partition.Incarnation[:]...)
+	b = r.item.Lease.Append(lease.AppendUints(b, uint64(r.partition.Index), uint64(r.item.Offset)))
+	return base64.RawURLEncoding.AppendEncode(nil, b), nil
+}
+
+// UnmarshalText decodes the result of MarshalText. For malformed text it returns
+// a *metastore.InvalidError.
+func (r *Receipt) UnmarshalText(text []byte) error {
+	b, err := base64.RawURLEncoding.AppendDecode(nil, text)
+	d := newDecoder(b)
+	d.Version(version)
+	var got Receipt
+	d.Fill(got.partition.Incarnation[:])
+	got.partition.Index, got.item.Offset, got.item.Lease = d.Uvarint32(), lease.ReadOffset(d), relay.ReadMark(d)
+	if err != nil || d.End() != nil {
+		return invalid("Receipt", fmt.Sprintf("%.80q", text), "the text of a message's receipt")
+	}
+	*r = got
+	return nil
+}
+
+func newDecoder(b []byte) *codec.Decoder {
+	d := codec.NewDecoder(b, lease.ErrMalformed)
+	return &d
+}

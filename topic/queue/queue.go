@@ -1,0 +1,96 @@
+package queue
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
+)
+
+// A Queue is a handle on a work queue. It is safe for concurrent use and needs no
+// closing. After the queue or its topic is deleted, methods return ErrNotFound or
+// topic.ErrTopicDeleted, even if the name is used again.
+type Queue struct {
+	identity
+	service  *Service
+	topic    string
+	settings lease.Settings
+	poller   poller
+}
+
+type identity struct {
+	home ext.Partition
+	id   lease.Token
+}
+
+func (q *Queue) partition(p uint32) ext.Partition {
+	return ext.Partition{Incarnation: q.home.Incarnation, Index: p}
+}
+
+func (q *Queue) annotate(err *error, action string) { annotate(err, action, q.topic, q.settings.Name) }
+
+// Status describes a queue. A record is settled once it is acknowledged,
+// dead-lettered or removed.
+type Status struct {
+	Config Config // with defaults filled in, and without Start
+
+	Depth     int64         // unsettled records, including the next three counts
+	Leased    int64         // held by workers
+	Delayed   int64         // waiting after a Nack
+	Failed    int64         // waiting to be copied to the dead-letter topic
+	OldestAge time.Duration // since the oldest unsettled record was appended
+
+	// Totals since the queue was created.
+	Acked        int64
+	DeadLettered int64
+	Removed      int64 // deleted from the topic first, as by Retention.Bytes
+}
+
+// Status returns the sum of a linearizable read of each partition.
+func (q *Queue) Status(ctx context.Context) (s Status, err error) {
+	defer q.annotate(&err, "describe")
+	n, err := q.service.partitions(ctx, q.home)
+	if err != nil {
+		return Status{}, err
+	}
+	s.Config = Config{Visibility: duration(q.settings.Visibility), DeadLetter: q.settings.DeadLetter, MaxAttempts: int(q.settings.MaxAttempts)}
+	var mu sync.Mutex
+	err = eachPartition(n, func(p uint32) error {
+		response, err := q.service.call(ctx, q.partition(p), lease.Op{Kind: kindStatus, Queue: q.id})
+		if err != nil {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		d := newDecoder(response)
+		for _, sum := range []*int64{&s.Depth, &s.Leased, &s.Delayed, &s.Failed, &s.Acked, &s.DeadLettered, &s.Removed} {
+			*sum += int64(d.Uvarint())
+		}
+		s.OldestAge = max(s.OldestAge, duration(lease.Millis(d.Uvarint())))
+		return d.End()
+	})
+	if err != nil {
+		return Status{}, unchanged(err)
+	}
+	return s, nil
+}
+
+// Replay restarts the queue at a position in every partition. Records from there
+// on are delivered again from attempt 1, even if they were acknowledged; earlier
+// ones are skipped, so topic.FromEnd empties the queue. All leases end.
+func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
+	defer q.annotate(&err, "replay")
+	starts, err := q.service.resolve(ctx, metastore.Topic{Name: q.topic, Incarnation: q.home.Incarnation}, from)
+	if err != nil {
+		return err
+	}
+	op := lease.Op{Kind: lease.Replay, Queue: q.id, Definitions: []lease.Definition{{Starts: starts}}}
+	if _, err := q.service.host.Call(ctx, newRequest(q.home, 0, op)); err != nil {
+		return err
+	}
+	return q.service.awaitSynced(ctx, q.home)
+}

@@ -1,0 +1,96 @@
+package queue_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testcluster"
+	"github.com/stelelog/stele/internal/testhook"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+func TestForcedRecovery(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		f := newFixture(c.T, c.Node(1), stele.TopicConfig{Partitions: 2}, stele.QueueConfig{DeadLetter: "dead"})
+		f.produce(1, numbered(0, 2)...)
+		require.NoError(f, f.q.Reject(f.ctx, f.receive(2)...))
+		f.drained()
+		c.Sleep(time.Second)
+		c.Close(0)
+		f.produce(1, numbered(2, 3)...)
+		lost := f.receive(3)
+		c.Kill(1)
+		c.Kill(2)
+
+		survey, err := stele.SurveyDir(c.Config(0))
+		require.NoError(f, err)
+		plan, err := stele.PlanRecovery(survey)
+		require.NoError(f, err)
+		require.NoError(f, stele.ApplyRecovery(c.Config(0), plan))
+		c.Recovered(0)
+		c.Start(0)
+		f.use(c.Node(0))
+		f.produce(1, numbered(10, 4)...)
+		fresh := f.receive(4)
+		require.Equal(f, lost[0].Offset, fresh[0].Offset)
+		require.ErrorIs(f, f.q.Ack(f.ctx, lost...), stele.ErrStaleReceipt)
+		require.NoError(f, f.q.Reject(f.ctx, fresh...))
+		f.drained()
+		require.Len(f, f.deadLetters(), 6)
+
+		tasks, err := f.node.DescribeTopic(f.ctx, "tasks")
+		require.NoError(f, err)
+		for stored, want := range map[ext.Mark]stele.Offset{{Offset: 1}: 1, {Offset: 5}: 2, {Offset: 99}: 2, {Epoch: 1, Offset: 5}: 5} {
+			got, err := ext.HostOf(testhook.Of(f.node).Topics).Resume(f.ctx, ext.Partition{Incarnation: tasks.Incarnation, Index: 1}, stored)
+			require.NoError(f, err)
+			require.Equal(f, ext.Mark{Epoch: 1, Offset: want}, got)
+		}
+	})
+}
+
+func TestLeasesMoveWithTheirPartition(t *testing.T) {
+	withNode(t, stele.TopicConfig{Partitions: 2, Replicas: 1}, stele.QueueConfig{Visibility: time.Hour}, func(f *fixture, c *topictest.Cluster) {
+		f.produce(0, numbered(0, 2)...)
+		f.produce(1, numbered(2, 2)...)
+		held := append(f.receive(2), f.receive(2)...)
+		f.use(c.Node(c.Add()))
+		for c.Leader("tasks", 0)+c.Leader("tasks", 1) == 0 {
+			require.NoError(f, f.ctx.Err())
+			time.Sleep(time.Second)
+		}
+		require.NoError(f, f.q.Ack(f.ctx, held...))
+		require.Zero(f, f.status().Depth)
+	})
+}
+
+func TestLogOfCommandsIsTrimmed(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, c *topictest.Cluster) {
+		tasks, err := f.node.DescribeTopic(f.ctx, "tasks")
+		require.NoError(f, err)
+		host := ext.HostOf(testhook.Of(f.node).Topics)
+		host.Serve(ext.Relay, func(l ext.Leader) ext.Server { return proposer{l} })
+		for range 8 {
+			_, err := host.Call(f.ctx, ext.Request{To: ext.Partition{Incarnation: tasks.Incarnation}, Feature: ext.Relay, Body: make([]byte, 600<<10)})
+			require.ErrorContains(f, err, "malformed")
+		}
+		time.Sleep(5 * time.Second)
+		require.Less(f, f.logBytes(), int64(3<<20))
+		c.Restart(0)
+		f.use(c.Node(0))
+	})
+}
+
+// A proposer commits each request as a command.
+type proposer struct{ ext.Leader }
+
+func (proposer) Run(context.Context) {}
+
+func (p proposer) Handle(ctx context.Context, request []byte) ([]byte, error) {
+	return nil, errOf(p.Propose(ctx, request))
+}

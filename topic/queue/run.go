@@ -1,0 +1,92 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/lease"
+)
+
+// maxHandling is how long Run extends a lease, so that a handler that hangs does
+// not keep its record for ever.
+const maxHandling = time.Hour
+
+// Run is one worker: it calls handle for one message at a time, on the calling
+// goroutine. Call it from several goroutines or nodes for more workers.
+//
+// If handle returns nil, the message is acknowledged. If it returns an error or
+// panics, that is logged and the message is retried after a delay that doubles
+// from 1 second to 1 minute. handle may instead call Nack or Reject and return nil.
+//
+// Run extends the lease while handle runs, for an hour or Config.Visibility,
+// whichever is longer. handle's context ends after that time, when the lease is
+// found to be lost, when ctx ends and when the node closes. An error returned
+// after ctx has ended does not count as an attempt.
+//
+// Run finishes the current message and returns when Receive would fail, with that
+// error. If ctx ended, the error matches ctx.Err().
+func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) error) error {
+	if handle == nil {
+		return invalid("handle", nil, "a function")
+	}
+	for {
+		messages, err := q.Receive(ctx, 1)
+		if err != nil {
+			return err
+		}
+		q.finish(ctx, messages[0], q.process(ctx, messages[0], handle))
+	}
+}
+
+func (q *Queue) process(ctx context.Context, m Message, handle func(context.Context, Message) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	running, stop := context.WithCancel(q.service.env.Life)
+	defer stop()
+	if !q.service.host.Go(func() { cancel(q.keepAlive(running, m)) }) {
+		return topic.ErrClosed
+	}
+	return q.service.handler.Do(func() error { return handle(ctx, m) })
+}
+
+// keepAlive extends m's lease and returns the reason it stopped.
+func (q *Queue) keepAlive(ctx context.Context, m Message) error {
+	c, visibility := q.service.env.Clock, duration(q.settings.Visibility)
+	ctx, cancel := clock.WithTimeout(ctx, c, max(maxHandling, visibility))
+	defer cancel()
+	for clock.Sleep(ctx, c, visibility/3, nil) == nil {
+		if err := q.Extend(ctx, visibility, m); refused(err) {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// finish settles m according to its handler's result.
+func (q *Queue) finish(ctx context.Context, m Message, failure error) {
+	env := &q.service.env
+	warn := func(text string, err error) {
+		if env.Life.Err() == nil {
+			env.Logger.Warn(text, zap.String("topic", q.topic), zap.String("queue", q.settings.Name), zap.Uint32("partition", m.Partition),
+				zap.Int64("offset", int64(m.Offset)), zap.Int("attempt", m.Attempt), zap.Error(err))
+		}
+	}
+	kind, delay := lease.Ack, time.Duration(0)
+	if failure != nil && ctx.Err() != nil {
+		kind = lease.Release
+	} else if failure != nil {
+		kind, delay = lease.Nack, backoff.Nth(min(m.Attempt-1, 6), time.Second, time.Minute)
+		warn("queue handler failed", failure)
+	}
+	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), env.Clock, env.CallTimeout)
+	defer cancel()
+	if err := q.settle(ctx, kind, delay, []Message{m}); err != nil && !errors.Is(err, ErrStaleReceipt) {
+		warn("could not settle a queue message; it may be delivered again", err)
+	}
+}

@@ -1,0 +1,95 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
+)
+
+var errSpreading = raftlog.Retry(errors.New("a partition is unavailable"))
+
+// revisionOf returns the revision under which the catalog is sent. After a forced
+// recovery it supersedes any that partition 0 has lost.
+func (s *server) revisionOf(st *lease.State) lease.Token {
+	if epoch := ext.EpochOf(s.leader.Term()); epoch > st.Revision.Epoch {
+		return lease.Token{Epoch: epoch}
+	}
+	return st.Revision
+}
+
+// spreadCatalog keeps the catalog of the other partitions current, including
+// partitions that are added later.
+func (s *server) spreadCatalog(ctx context.Context) {
+	var stored []lease.Token // by partition
+	var pause backoff.Request
+	for ctx.Err() == nil {
+		revised := s.revised.Wait()
+		_, resized := s.env.Meta.Watch()
+		for n := s.knownPartitions(s.leader.Partition()); len(stored) < n; {
+			stored = append(stored, lease.Token{})
+		}
+		var revision lease.Token
+		s.view(func(st *lease.State) { revision = s.revisionOf(st) })
+		stored[0] = revision
+		behind := func(t lease.Token) bool { return t != revision }
+		if slices.ContainsFunc(stored, behind) {
+			_ = eachPartition(len(stored), func(p uint32) error {
+				if behind(stored[p]) && s.sendCatalog(ctx, p) {
+					stored[p] = revision
+				}
+				return nil
+			})
+		}
+		if slices.ContainsFunc(stored, behind) {
+			pause.Wait(ctx, s.env.Clock, nil)
+			continue
+		}
+		pause = backoff.Request{}
+		s.spread.Store(&revision)
+		s.synced.Broadcast()
+		select {
+		case <-revised:
+		case <-resized:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// sendCatalog reports whether a partition needs no further attempt.
+func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
+	op := lease.Op{Kind: lease.Sync}
+	s.view(func(st *lease.State) { op.Token, op.Definitions = s.revisionOf(st), st.Catalog(int(p)) })
+	request := newRequest(ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, 0, op)
+	request.Once = true
+	_, err := s.host.Call(ctx, request)
+	return err == nil || errors.Is(err, topic.ErrLost)
+}
+
+// awaitSpread waits until every partition has the current catalog or a later one.
+func (s *server) awaitSpread(ctx context.Context) error {
+	if err := s.leader.Barrier(ctx); err != nil {
+		return err
+	}
+	var revision lease.Token
+	s.view(func(st *lease.State) { revision = st.Revision })
+	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout/2)
+	defer cancel()
+	for {
+		synced := s.synced.Wait()
+		if t := s.spread.Load(); t != nil && t.Compare(revision) >= 0 {
+			return nil
+		}
+		select {
+		case <-synced:
+		case <-ctx.Done():
+			return errSpreading
+		}
+	}
+}

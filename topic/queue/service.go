@@ -1,0 +1,299 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/relay"
+)
+
+const (
+	// maxShared bounds the handles that a Service keeps for reuse.
+	maxShared = 1024
+	// fanOut bounds the concurrent requests of an operation on all partitions.
+	fanOut = 32
+)
+
+// A Service is a node's part in all queues. It is safe for concurrent use and
+// stops with its topic.Manager. A stele.Node has one built in.
+type Service struct {
+	topics  *topic.Manager
+	host    ext.Host
+	env     ext.Env
+	handler *hostcall.Site
+	cache   cache
+
+	mu     sync.Mutex
+	stats  Stats
+	shared map[identity]*Queue // so that a node polls each queue once
+}
+
+// Stats describes the work of the partitions that a node leads or has led.
+type Stats struct {
+	Delivered    uint64 // leases granted
+	Expired      uint64 // leases that timed out
+	Acked        uint64
+	DeadLettered uint64
+	Removed      uint64 // records deleted from their topic before they were settled
+	Depth        uint64 // unsettled records now; a few seconds out of date at most
+}
+
+// NewService starts serving queues. Every node of a cluster must call it once.
+// cacheBytes bounds the decoded records that the node keeps for delivery.
+func NewService(topics *topic.Manager, cacheBytes int) *Service {
+	host := ext.HostOf(topics)
+	s := &Service{topics: topics, host: host, env: host.Env(), cache: cache{limit: cacheBytes}}
+	s.handler = hostcall.NewSite(s.env.Logger, "queue handler")
+	host.Serve(ext.Queues, s.newServer)
+	relay.Serve(host)
+	return s
+}
+
+// Stats returns the node's statistics.
+func (s *Service) Stats() Stats {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stats
+}
+
+// Create creates a queue on a topic and returns once every partition has stored
+// it. If the queue exists with the same configuration, ignoring Start, Create
+// opens it, so it is safe to repeat.
+//
+// Errors include ErrExists, ErrTooMany, metastore.ErrTopicNotFound and
+// *metastore.InvalidError. Neither topic may be compacted.
+func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config) (q *Queue, err error) {
+	defer annotate(&err, "create", topicName, name)
+	settings, err := cfg.settings(topicName, name)
+	if err != nil {
+		return nil, err
+	}
+	t, q, err := s.open(ctx, topicName, name)
+	if err == nil && q.settings != settings {
+		return nil, ErrExists
+	}
+	if !errors.Is(err, ErrNotFound) {
+		return q, err
+	}
+	if t.Config.Compact {
+		return nil, invalid("topic", topicName, "a topic that is not compacted")
+	}
+	if cfg.DeadLetter != "" {
+		if _, err := s.deadLetterTarget(ctx, cfg.DeadLetter); err != nil {
+			return nil, err
+		}
+	}
+	def := lease.Definition{Settings: settings}
+	if def.Starts, err = s.resolve(ctx, t, cfg.Start); err != nil {
+		return nil, err
+	}
+	response, err := s.call(ctx, home(t), lease.Op{Kind: lease.Create, Definitions: []lease.Definition{def}})
+	if err != nil {
+		return nil, err
+	}
+	if err := s.awaitSynced(ctx, home(t)); err != nil {
+		return nil, err
+	}
+	def.ID = relay.ReadMark(newDecoder(response))
+	return s.handle(t, def), nil
+}
+
+// Open returns an existing queue, or ErrNotFound.
+func (s *Service) Open(ctx context.Context, topicName, name string) (q *Queue, err error) {
+	defer annotate(&err, "open", topicName, name)
+	_, q, err = s.open(ctx, topicName, name)
+	return q, err
+}
+
+// List returns the sorted names of a topic's queues.
+func (s *Service) List(ctx context.Context, topicName string) (names []string, err error) {
+	_, catalog, err := s.catalog(ctx, topicName)
+	if err != nil {
+		return nil, fmt.Errorf("queue: list %.80q: %w", topicName, err)
+	}
+	for _, def := range catalog {
+		names = append(names, def.Name)
+	}
+	slices.Sort(names)
+	return names, nil
+}
+
+// Delete deletes a queue and its progress, or returns ErrNotFound. The topic keeps
+// its records. Dead letters that were not copied yet are not copied.
+func (s *Service) Delete(ctx context.Context, topicName, name string) (err error) {
+	defer annotate(&err, "delete", topicName, name)
+	_, q, err := s.open(ctx, topicName, name)
+	if err != nil {
+		return err
+	}
+	if _, err := s.call(ctx, q.home, lease.Op{Kind: lease.Delete, Queue: q.id}); err != nil && !errors.Is(err, ErrNotFound) {
+		return err
+	}
+	return s.awaitSynced(ctx, q.home)
+}
+
+func (s *Service) open(ctx context.Context, topicName, name string) (t metastore.Topic, q *Queue, err error) {
+	if err := checkName("Queue.Name", name); err != nil {
+		return t, nil, err
+	}
+	t, catalog, err := s.catalog(ctx, topicName)
+	if err != nil {
+		return t, nil, err
+	}
+	for _, def := range catalog {
+		if def.Name == name {
+			return t, s.handle(t, def), nil
+		}
+	}
+	return t, nil, ErrNotFound
+}
+
+func (s *Service) catalog(ctx context.Context, topicName string) (t metastore.Topic, catalog []lease.Definition, err error) {
+	var response []byte
+	for range 2 { // the first lookup may find an earlier topic of that name
+		if t, err = s.topics.DescribeTopic(ctx, topicName); err == nil {
+			response, err = s.call(ctx, home(t), lease.Op{Kind: kindList})
+		}
+		if !errors.Is(err, topic.ErrTopicDeleted) || s.env.Meta.Barrier(ctx) != nil {
+			break
+		}
+	}
+	if err != nil {
+		return t, nil, unchanged(err)
+	}
+	d := newDecoder(response)
+	catalog = lease.ReadDefinitions(d)
+	return t, catalog, d.End()
+}
+
+func (s *Service) handle(t metastore.Topic, def lease.Definition) *Queue {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	key := identity{home(t), def.ID}
+	if s.shared[key] == nil {
+		if s.shared == nil || len(s.shared) >= maxShared {
+			s.shared = map[identity]*Queue{}
+		}
+		s.shared[key] = &Queue{identity: key, service: s, topic: t.Name, settings: def.Settings}
+	}
+	return s.shared[key]
+}
+
+// resolve returns the position of start in each partition.
+func (s *Service) resolve(ctx context.Context, t metastore.Topic, start topic.Start) ([]ext.Mark, error) {
+	n, err := s.partitions(ctx, home(t))
+	if err != nil {
+		return nil, err
+	}
+	marks := make([]ext.Mark, n)
+	return marks, eachPartition(n, func(p uint32) (err error) {
+		if marks[p], err = s.host.Resume(ctx, ext.Partition{Incarnation: t.Incarnation, Index: p}, ext.Mark{}); err != nil {
+			return err
+		}
+		r, err := s.topics.NewReader(ctx, topic.TopicPartition{Topic: t.Name, Partition: p}, start)
+		if err != nil {
+			return err
+		}
+		defer r.Close()
+		marks[p].Offset = r.Offset()
+		return nil
+	})
+}
+
+// partitions returns a topic's number of partitions after a linearizable read.
+func (s *Service) partitions(ctx context.Context, home ext.Partition) (int, error) {
+	if err := s.check(ctx); err != nil {
+		return 0, err
+	}
+	if err := s.env.Meta.Barrier(ctx); err != nil {
+		return 0, unchanged(err)
+	}
+	return s.knownPartitions(home), nil
+}
+
+// knownPartitions is at least 1, so that a request reports a deleted topic.
+func (s *Service) knownPartitions(home ext.Partition) int {
+	t, _ := s.env.Meta.TopicByIncarnation(home.Incarnation)
+	return max(len(t.Partitions), 1)
+}
+
+// check returns the reason that a call cannot start.
+func (s *Service) check(ctx context.Context) error {
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case s.env.Life.Err() != nil:
+		return raftlog.Retry(topic.ErrClosed)
+	case ctx.Err() != nil:
+		return raftlog.Retry(ctx.Err())
+	}
+	return nil
+}
+
+// call sends an idempotent request.
+func (s *Service) call(ctx context.Context, to ext.Partition, op lease.Op) ([]byte, error) {
+	request := newRequest(to, 0, op)
+	request.Idempotent = true
+	return s.host.Call(ctx, request)
+}
+
+func (s *Service) awaitSynced(ctx context.Context, home ext.Partition) error {
+	if _, err := s.call(ctx, home, lease.Op{Kind: kindSynced}); err != nil {
+		return raftlog.Unknown(fmt.Errorf("the change is stored and will reach the other partitions later: %w", err))
+	}
+	return nil
+}
+
+// home returns the partition that holds a topic's catalog.
+func home(t metastore.Topic) ext.Partition { return ext.Partition{Incarnation: t.Incarnation} }
+
+// eachPartition calls f concurrently and stops at the first error.
+func eachPartition(n int, f func(partition uint32) error) error {
+	var (
+		workers sync.WaitGroup
+		next    atomic.Uint32
+		first   atomic.Pointer[error]
+	)
+	for range min(n, fanOut) {
+		workers.Go(func() {
+			for p := next.Add(1) - 1; int(p) < n && first.Load() == nil; p = next.Add(1) - 1 {
+				if err := f(p); err != nil {
+					first.CompareAndSwap(nil, &err)
+				}
+			}
+		})
+	}
+	workers.Wait()
+	if err := first.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// unchanged gives a failed read the outcome Retry instead of Unknown.
+func unchanged(err error) error {
+	if unknown(err) {
+		return raftlog.Retry(err)
+	}
+	return err
+}
+
+func unknown(err error) bool { return err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown }
+
+func refused(err error) bool { return err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused }
+
+func annotate(err *error, action, topicName, name string) {
+	if *err != nil {
+		*err = fmt.Errorf("queue: %s %.80q of topic %.80q: %w", action, name, topicName, *err)
+	}
+}

@@ -1,0 +1,122 @@
+package queue
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/lease"
+)
+
+// Ack marks messages as done. When it returns nil, a quorum has synced that they
+// are settled, and only Replay delivers them again. If a response was lost, Ack
+// accepts a record that it then finds settled, even by another worker.
+//
+// Ack, Nack, Extend and Reject skip messages whose lease has ended, act on the
+// others, and then return ErrStaleReceipt. They retry across changes of leader
+// until ctx ends, or for about the node's CallTimeout if it has no deadline.
+func (q *Queue) Ack(ctx context.Context, messages ...Message) (err error) {
+	defer q.annotate(&err, "ack in")
+	return q.settle(ctx, lease.Ack, 0, messages)
+}
+
+// Nack returns messages to the queue, to be delivered again after delay, from 0
+// to 7 days. A message on its last attempt is dead-lettered at once.
+func (q *Queue) Nack(ctx context.Context, delay time.Duration, messages ...Message) (err error) {
+	defer q.annotate(&err, "nack in")
+	if err := checkWait("delay", delay, 0); err != nil {
+		return err
+	}
+	return q.settle(ctx, lease.Nack, delay, messages)
+}
+
+// Extend makes the messages' leases last at least d from now, from 100 ms to 7 days.
+func (q *Queue) Extend(ctx context.Context, d time.Duration, messages ...Message) (err error) {
+	defer q.annotate(&err, "extend in")
+	if err := checkWait("extension", d, minVisibility); err != nil {
+		return err
+	}
+	return q.settle(ctx, lease.Extend, d, messages)
+}
+
+// Reject gives up on messages. They appear in the dead-letter topic shortly after.
+// If the queue has none, Reject returns a *metastore.InvalidError.
+func (q *Queue) Reject(ctx context.Context, messages ...Message) (err error) {
+	defer q.annotate(&err, "reject in")
+	if q.settings.DeadLetter == "" {
+		return invalid("QueueConfig.DeadLetter", `""`, "a topic for rejected records")
+	}
+	return q.settle(ctx, lease.Reject, 0, messages)
+}
+
+func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration, messages []Message) error {
+	if err := q.service.check(ctx); err != nil {
+		return err
+	}
+	items := map[uint32][]lease.Item{}
+	for i := range messages {
+		r := &messages[i].Receipt
+		if r.partition.Incarnation != q.home.Incarnation {
+			return invalid(fmt.Sprintf("messages[%d].Receipt", i), "empty or of another topic", "a receipt from this queue")
+		}
+		items[r.partition.Index] = append(items[r.partition.Index], r.item)
+	}
+	var stale, changed atomic.Int64
+	partitions := slices.Collect(maps.Keys(items))
+	err := eachPartition(len(partitions), func(i uint32) error {
+		for chunk := range slices.Chunk(items[partitions[i]], lease.MaxUnsettled) {
+			n, err := q.settleIn(ctx, partitions[i], lease.Op{Kind: kind, Queue: q.id, Wait: millis(wait), Items: chunk})
+			if err == nil || unknown(err) {
+				changed.Add(1)
+			}
+			if err != nil {
+				return err
+			}
+			stale.Add(n)
+		}
+		return nil
+	})
+	switch {
+	case err != nil && changed.Load() > 0:
+		return raftlog.Unknown(err)
+	case err == nil && stale.Load() > 0:
+		return fmt.Errorf("%w for %d of %d messages", ErrStaleReceipt, stale.Load(), len(messages))
+	}
+	return err
+}
+
+// settleIn sends op to one partition and returns the number of stale receipts.
+func (q *Queue) settleIn(ctx context.Context, p uint32, op lease.Op) (stale int64, err error) {
+	verdicts, err := q.service.host.Call(ctx, newRequest(q.partition(p), 0, op))
+	repeated := unknown(err)
+	if repeated {
+		if verdicts, err = q.service.call(ctx, q.partition(p), op); err != nil {
+			err = raftlog.Unknown(err)
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	for _, v := range verdicts {
+		if v != lease.Valid && !(repeated && achieved(op.Kind, v)) {
+			stale++
+		}
+	}
+	return stale, nil
+}
+
+// achieved reports whether a verdict is what an operation's own earlier attempt
+// would have left behind.
+func achieved(kind lease.Kind, verdict byte) bool {
+	switch kind {
+	case lease.Ack:
+		return verdict == lease.Gone
+	case lease.Reject:
+		return verdict != lease.Stale
+	}
+	return kind != lease.Extend
+}

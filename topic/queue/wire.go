@@ -1,0 +1,112 @@
+package queue
+
+import (
+	"encoding/binary"
+	"math"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/relay"
+)
+
+// In the notation of package lease:
+//
+//	request   version (byte: 1), max messages, op
+//	receipt   version (byte: 1), incarnation (16 bytes), partition, offset, lease token
+//	record    timestamp in ms (varint), key, value, [name, value]; keys and values
+//	          start with their length plus 1, or 0 if nil
+//
+// The response depends on the op's kind:
+//
+//	Lease       records still available, lease token, [offset, attempt, record]
+//	Create      id token
+//	kindWatch   records available
+//	kindList    [definition]
+//	kindStatus  depth, leased, delayed, failed, acked, dead-lettered, removed, age in ms
+//	others      one verdict byte per item
+const version = 1
+
+// These kinds are answered without a command.
+const (
+	kindWatch  lease.Kind = 128 // wait until records are available
+	kindList   lease.Kind = 129
+	kindStatus lease.Kind = 130
+	kindSynced lease.Kind = 131 // wait until every partition has the catalog
+)
+
+func newRequest(to ext.Partition, limit int, op lease.Op) ext.Request {
+	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(lease.AppendUints([]byte{version}, uint64(limit)))}
+}
+
+func decodeRequest(b []byte) (limit int, op lease.Op, err error) {
+	d := newDecoder(b)
+	d.Version(version)
+	limit, op = int(d.UvarintMax(lease.MaxUnsettled)), lease.ReadOp(d)
+	return limit, op, d.End()
+}
+
+func encodeMessages(available int, items []lease.Item, records [][]byte, r lease.OpResult) []byte {
+	n, size := 0, 32
+	for i, attempt := range r.Attempts {
+		if attempt > 0 {
+			n, size = n+1, size+len(records[i])+8
+		}
+	}
+	b := r.Token.Append(lease.AppendUints(make([]byte, 0, size), uint64(available)))
+	b = lease.AppendUints(b, uint64(n))
+	for i, attempt := range r.Attempts {
+		if attempt > 0 {
+			b = append(lease.AppendUints(b, uint64(items[i].Offset), uint64(attempt)), records[i]...)
+		}
+	}
+	return b
+}
+
+func decodeMessages(from ext.Partition, b []byte) (messages []Message, available int, err error) {
+	d := newDecoder(b)
+	available, token := int(d.UvarintMax(lease.MaxUnsettled)), relay.ReadMark(d)
+	messages = make([]Message, d.CountMax(lease.MaxUnsettled, 6))
+	for i := range messages {
+		m := &messages[i]
+		m.Partition, m.Offset, m.Attempt, m.Record = from.Index, lease.ReadOffset(d), int(d.UvarintMax(math.MaxInt32)), readRecord(d)
+		m.Receipt = Receipt{from, lease.Item{Offset: m.Offset, Lease: token}}
+	}
+	if err := d.End(); err != nil {
+		return nil, 0, err
+	}
+	return messages, available, nil
+}
+
+func appendRecord(b []byte, r *topic.Record) []byte {
+	b = appendNullable(appendNullable(binary.AppendVarint(b, r.Timestamp.UnixMilli()), r.Key), r.Value)
+	b = binary.AppendUvarint(b, uint64(len(r.Headers)))
+	for _, h := range r.Headers {
+		b = appendNullable(codec.AppendBytes(b, h.Key), h.Value)
+	}
+	return b
+}
+
+func readRecord(d *codec.Decoder) topic.Record {
+	r := topic.Record{Timestamp: time.UnixMilli(d.Varint()), Key: readNullable(d), Value: readNullable(d)}
+	for range d.Count(2) {
+		r.Headers = append(r.Headers, topic.Header{Key: d.String(topic.MaxRecordSize), Value: readNullable(d)})
+	}
+	return r
+}
+
+func appendNullable(b, v []byte) []byte {
+	if v == nil {
+		return append(b, 0)
+	}
+	return append(binary.AppendUvarint(b, uint64(len(v))+1), v...)
+}
+
+func readNullable(d *codec.Decoder) []byte {
+	if n := d.Uvarint(); n > 0 {
+		return d.Take(n - 1)
+	}
+	return nil
+}
