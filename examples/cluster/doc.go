@@ -51,6 +51,15 @@
 //	./cluster node -name a -dir /var/lib/cluster -peers $PEERS
 //	./cluster status -http 10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100
 //
+// # Work queues
+//
+//	./cluster queue create -topic lines -name work -visibility 5m
+//	./cluster queue receive -topic lines -name work -max 10
+//	./cluster queue ack -topic lines -name work -receipts RECEIPT,...
+//	./cluster queue list -topic lines
+//
+// Over HTTP, the flags other than -topic and -name are URL parameters.
+//
 // # Security
 //
 // By default nothing is authenticated or encrypted. Outside a private network,
@@ -224,6 +233,10 @@
 //	POST   /topics/T/leader?to=NAME         hand a partition's leadership over: [&partition=N]
 //	POST   /topics/T/records                produce
 //	GET    /topics/T/records?partition=N    consume
+//	GET    /topics/T/queues                 the status of each work queue
+//	POST   /topics/T/queues/Q               create a queue
+//	DELETE /topics/T/queues/Q               delete it
+//	POST   /topics/T/queues/Q/ACTION        receive, ack, nack, extend, reject or replay
 //
 // A request that waits for other nodes takes ?timeout=, 10s if it is not given, 5m
 // at most. Except on /ready and /metrics, malformed, unknown and repeated parameters

@@ -33,6 +33,7 @@ func commands() []command {
 		{"topics", "", "list the topics", runTopics},
 		{"produce", "-topic T", "append the lines of standard input", runProduce},
 		{"consume", "-topic T [-from X] [-follow]", "print records", runConsume},
+		{"queue", "ACTION -topic T -name Q", "manage and consume work queues", runQueue},
 		{"status", "", "who leads what, and who is behind", runStatus},
 		{"members", "", "who is in the cluster, and how it is", runMembers},
 		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},

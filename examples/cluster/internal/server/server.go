@@ -73,6 +73,11 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		"POST /topics/{topic}/leader":           order(s.transferPartition, "to", "partition"),
 		"POST /topics/{topic}/records":          s.produce,
 		"GET /topics/{topic}/records":           s.consume,
+
+		"GET /topics/{topic}/queues":                   queueRoute(s.listQueues),
+		"POST /topics/{topic}/queues/{queue}":          queueRoute(s.createQueue, "from", "visibility", "dead-letter", "max-attempts"),
+		"DELETE /topics/{topic}/queues/{queue}":        queueRoute(s.deleteQueue),
+		"POST /topics/{topic}/queues/{queue}/{action}": s.useQueue,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			limitTime(w, r)
