@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/peers"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/membership"
@@ -65,7 +66,7 @@ type Node struct {
 		sync.Mutex
 		closed  bool
 		failed  error         // why the node can never serve
-		changed chan struct{} // closed and replaced when readiness may have changed
+		changed notify.Signal // broadcast when readiness may have changed
 	}
 }
 
@@ -131,7 +132,6 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		n.clock = c
 	}
 	n.life, n.end = context.WithCancel(context.WithoutCancel(ctx))
-	n.mu.changed = make(chan struct{})
 	n.events = newEventLoop(n)
 	n.net = n.newNetwork()
 	if err := n.start(ctx); err != nil {
@@ -289,8 +289,7 @@ func (n *Node) fail(err error) {
 func (n *Node) noteChange() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	close(n.mu.changed)
-	n.mu.changed = make(chan struct{})
+	n.mu.changed.Broadcast()
 }
 
 // saveGenesis makes the state of genesis durable in IDENTITY.

@@ -78,7 +78,7 @@ func (s signals) wait(again <-chan time.Time, ended ...<-chan struct{}) {
 func (n *Node) readiness() (r Readiness, on signals) {
 	n.mu.Lock()
 	closed, failed := n.mu.closed, n.mu.failed
-	on.own = n.mu.changed
+	on.own = n.mu.changed.Wait()
 	n.mu.Unlock()
 	p := n.parts.Load()
 	var removed *RemovedError
@@ -230,7 +230,7 @@ func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 	}
 	for expired := false; ; {
 		n.mu.Lock()
-		nodeChanged := n.mu.changed
+		nodeChanged := n.mu.changed.Wait()
 		n.mu.Unlock()
 		var changed, leaderChanged <-chan struct{}
 		p, err := n.ready()

@@ -52,7 +52,7 @@ func (h *house) Status() raftlog.Status {
 }
 
 func (h *house) Barrier(ctx context.Context) error {
-	if err := rest(ctx, clock.System(), time.Millisecond, nil); err != nil {
+	if err := clock.Sleep(ctx, clock.System(), time.Millisecond, nil); err != nil {
 		return raftlog.Retry(err)
 	}
 	h.town.mu.Lock()
@@ -299,7 +299,7 @@ func (h *house) SetVersion(_ context.Context, v uint64) error {
 }
 
 func (h *house) ChangeMembers(ctx context.Context, c raftlog.Change) error {
-	if err := rest(ctx, clock.System(), 10*time.Millisecond, nil); err != nil {
+	if err := clock.Sleep(ctx, clock.System(), 10*time.Millisecond, nil); err != nil {
 		return raftlog.Unknown(err)
 	}
 	return h.change(func() error {

@@ -271,7 +271,7 @@ func (h *house) CallAddr(ctx context.Context, addr, method string, req []byte) (
 		<-ctx.Done()
 		return nil, raftlog.Unknown(ctx.Err())
 	}
-	if err := rest(ctx, clock.System(), time.Millisecond, nil); err != nil {
+	if err := clock.Sleep(ctx, clock.System(), time.Millisecond, nil); err != nil {
 		return nil, raftlog.Unknown(err)
 	}
 	h.town.mu.Lock()

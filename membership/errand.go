@@ -56,17 +56,3 @@ func (l *ToLeader) askOne(ctx context.Context, to raftlog.NodeID, method string,
 	}
 	return l.Caller.Call(ctx, to, method, req)
 }
-
-// rest waits for d, or until woken is closed. It returns the cause of ctx if that
-// ends first.
-func rest(ctx context.Context, c clock.Clock, d time.Duration, woken <-chan struct{}) error {
-	timer := c.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-	case <-woken:
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	return nil
-}

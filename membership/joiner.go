@@ -299,7 +299,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			next = j.cfg.Clock.Now().Add(j.cfg.Every)
 			continue
 		}
-		if err := rest(ctx, j.cfg.Clock, wait, changed); err != nil {
+		if err := clock.Sleep(ctx, j.cfg.Clock, wait, changed); err != nil {
 			return err
 		}
 	}
@@ -364,7 +364,7 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 		if g.look(ctx); g.State().Belongs() {
 			return g.State(), nil
 		}
-		if err := rest(ctx, j.cfg.Clock, j.cfg.Every, g.adopted); err != nil {
+		if err := clock.Sleep(ctx, j.cfg.Clock, j.cfg.Every, g.adopted); err != nil {
 			return g.State(), err
 		}
 	}

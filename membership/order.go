@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -149,7 +150,7 @@ func (o *Orders) give(ctx context.Context, order Order) error {
 		if !errors.Is(err, ErrNoLeader) {
 			return err
 		}
-		if end := rest(ctx, o.Clock, orderAgain, changed); end != nil {
+		if end := clock.Sleep(ctx, o.Clock, orderAgain, changed); end != nil {
 			return raftlog.Retry(fmt.Errorf("%w: %w", ErrNoLeader, end))
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -59,7 +60,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 				p.report(reply)
 			}
 		}
-		if err := rest(ctx, p.cfg.Clock, p.cfg.Every, nil); err != nil {
+		if err := clock.Sleep(ctx, p.cfg.Clock, p.cfg.Every, nil); err != nil {
 			return err
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -246,7 +247,7 @@ func (s *Steward) visit(ctx context.Context, f *Facts, running *sync.WaitGroup) 
 			s.noteBacklog(node, b, of)
 			s.endCall(node, !reached)
 			if reached {
-				_ = rest(ctx, s.cfg.Clock, visitEvery, nil)
+				_ = clock.Sleep(ctx, s.cfg.Clock, visitEvery, nil)
 			} // else again at once: the memory of a failure must not end before the next one
 			s.mu.Lock()
 			defer s.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/proof"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -249,7 +250,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (finding, *Con
 // ask brings the answers of the voters, of all or until no more of them are
 // waited for.
 func (s *Store) ask(ctx context.Context, t *tally) {
-	ctx, cancel := withTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 	defer cancel()
 	type heard struct {
 		from raftlog.ReplicaID
@@ -361,7 +362,7 @@ func (s *Store) examine(c Claim) (f finding, err error) {
 // error is Retry.
 func (s *Store) answerQuestion(ctx context.Context, q question) (testimony, error) {
 	a := testimony{Nonce: q.Nonce, Replica: s.config.Replica}
-	ctx, cancel := withTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 	defer cancel()
 	waited := s.waitApplied(ctx, q.Index)
 	if s.Failed() != nil {

@@ -56,7 +56,7 @@ func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
 // try makes one round and waits, as long as it is good, for the state machine
 // to cover it.
 func (g *gate) try(ctx context.Context) bool {
-	ctx, cancel := withTimeout(ctx, g.clock, g.barrier)
+	ctx, cancel := clock.WithTimeout(ctx, g.clock, g.barrier)
 	defer cancel()
 	before := g.group.Status()
 	f := caughtUpFacts{Role: before.Role, Term: before.Term, Leader: before.Leader}
@@ -108,15 +108,4 @@ func (g *gate) missing() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.missing
-}
-
-// withTimeout is context.WithTimeout on a given clock. What it ends ends with
-// context.DeadlineExceeded as its cause.
-func withTimeout(ctx context.Context, c clock.Clock, d time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	timer := c.AfterFunc(d, func() { cancel(context.DeadlineExceeded) })
-	return ctx, func() {
-		timer.Stop()
-		cancel(context.Canceled)
-	}
 }

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -130,7 +131,7 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 		return nil, err
 	}
 	data := encodeCommand(c)
-	bounded, cancel := withTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
+	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
 	var maybe error // of an attempt whose outcome is unknown
 	var full error  // of an attempt that a full disk rejected
@@ -225,7 +226,7 @@ func (s *Store) noteSession(ctx context.Context, a answer) {
 	s.mu.Lock()
 	s.mu.last = max(s.mu.last, a.index)
 	s.mu.Unlock()
-	ctx, cancel := withTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
 	defer cancel()
 	_ = s.waitApplied(ctx, a.index)
 }
@@ -355,7 +356,7 @@ func (s *Store) leadBy(ctx context.Context, c command, propose func(context.Cont
 	if s.Failed() != nil {
 		return answer{err: s.unavailable()}
 	}
-	bounded, cancel := withTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
+	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
 	a := propose(bounded, encodeCommand(c))
 	s.noteSession(bounded, a)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -290,7 +291,7 @@ func (s *Store) CatchingUp() string { return s.gate.missing() }
 // anywhere before the call. It tries again while there is no leader, until ctx
 // or the BarrierTimeout ends. Every error is Retry: a read changes nothing.
 func (s *Store) Barrier(ctx context.Context) error {
-	bounded, cancel := withTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
+	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
 	defer cancel()
 	for {
 		changed := s.leaderChange()

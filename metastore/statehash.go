@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -211,7 +212,7 @@ type hashes struct {
 		sync.Mutex
 		candidates []*stateAt    // oldest first, at most maxCandidates
 		agreed     *stateAt      // nil: none since this store was opened
-		changed    chan struct{} // closed and replaced when any of it has changed
+		changed    notify.Signal // broadcast when any of it has changed
 		asked      time.Time     // when a command to hash was applied last, or a round begun
 		idle       time.Time     // on demand no round begins before
 		trims      int           // of the log, held back by agreed since it is
@@ -224,7 +225,6 @@ const maxCandidates = 2
 
 func newHashes(s *Store) *hashes {
 	h := &hashes{store: s, work: make(chan struct{}, 1), want: make(chan struct{}, 1)}
-	h.mu.changed = make(chan struct{})
 	// The first round comes soon.
 	h.mu.asked = s.config.Clock.Now().Add(-s.config.StateHashInterval + s.config.StateHashInterval/10)
 	h.mu.stats.Rounds = map[StateHashOutcome]uint64{}
@@ -232,8 +232,7 @@ func newHashes(s *Store) *hashes {
 }
 
 func (h *hashes) changedLocked() {
-	close(h.mu.changed)
-	h.mu.changed = make(chan struct{})
+	h.mu.changed.Broadcast()
 }
 
 // begin takes the state behind a command that asks to hash it, which was just
@@ -496,10 +495,10 @@ func (h *hashes) find(index raftlog.Index, nonce [16]byte) (*stateAt, <-chan str
 	defer h.mu.Unlock()
 	for _, c := range append(slices.Clone(h.mu.candidates), h.mu.agreed) {
 		if c != nil && c.is(index, nonce) {
-			return c, h.mu.changed
+			return c, h.mu.changed.Wait()
 		}
 	}
-	return nil, h.mu.changed
+	return nil, h.mu.changed.Wait()
 }
 
 // newest returns the newest agreed state, nil if there is none, and a channel that
@@ -507,7 +506,7 @@ func (h *hashes) find(index raftlog.Index, nonce [16]byte) (*stateAt, <-chan str
 func (h *hashes) newest() (*stateAt, <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.mu.agreed, h.mu.changed
+	return h.mu.agreed, h.mu.changed.Wait()
 }
 
 // maxHeldBack is how often the newest agreed state may keep the log from being

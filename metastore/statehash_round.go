@@ -12,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -174,7 +175,7 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 
 // hashRound runs one round.
 func (s *Store) hashRound() (StateHashOutcome, string) {
-	ctx, cancel := withTimeout(s.life, s.config.Clock, hashRound)
+	ctx, cancel := clock.WithTimeout(s.life, s.config.Clock, hashRound)
 	defer cancel()
 	q := hashQuestion{Epoch: s.epoch()}
 	if _, err := io.ReadFull(s.config.Rand, q.Nonce[:]); err != nil {
@@ -226,7 +227,7 @@ func (s *Store) knowsVoters(ctx context.Context, c *stateAt) (knows, changed boo
 		if same(now, c.at.Conf) {
 			return true, false
 		}
-		if same(now, s.machine.applied().Conf) || !s.sleep(ctx, hashAgain) {
+		if same(now, s.machine.applied().Conf) || clock.Sleep(ctx, s.config.Clock, hashAgain, nil) != nil {
 			return false, true
 		}
 	}
@@ -241,7 +242,7 @@ func (s *Store) handOver(why string) {
 		return
 	}
 	s.config.Logger.Warn("this node hands the metadata over, as its own may be damaged", zap.String("why", why))
-	ctx, cancel := withTimeout(s.life, s.config.Clock, hashRound)
+	ctx, cancel := clock.WithTimeout(s.life, s.config.Clock, hashRound)
 	defer cancel()
 	if err := g.Resign(ctx); err != nil {
 		s.config.Logger.Warn("nobody else leads the metadata", zap.Error(err))
@@ -319,7 +320,7 @@ func (s *Store) askHashes(ctx context.Context, t *hashTally) {
 				case <-ctx.Done():
 					return
 				}
-				if <-last || !s.sleep(ctx, hashAgain) {
+				if <-last || clock.Sleep(ctx, s.config.Clock, hashAgain, nil) != nil {
 					return
 				}
 			}
@@ -349,18 +350,6 @@ func (s *Store) askHashes(ctx context.Context, t *hashTally) {
 	}
 }
 
-// sleep reports false if ctx ended meanwhile.
-func (s *Store) sleep(ctx context.Context, d time.Duration) bool {
-	timer := s.config.Clock.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 var errNowhere = errors.New("metastore: no member has this replica")
 
 func (s *Store) askHash(ctx context.Context, q hashQuestion) (hashAnswer, error) {
@@ -369,7 +358,7 @@ func (s *Store) askHash(ctx context.Context, q hashQuestion) (hashAnswer, error)
 	if node == 0 {
 		return hashAnswer{}, errNowhere
 	}
-	ctx, cancel := withTimeout(ctx, s.config.Clock, 2*s.config.AttemptTimeout)
+	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, 2*s.config.AttemptTimeout)
 	defer cancel()
 	response, err := s.config.Caller.Call(ctx, node, MethodStateHash, q.encode())
 	if err != nil {
@@ -399,7 +388,7 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 	case q.Epoch != a.Epoch:
 		a.Has = hashEpoch
 	default:
-		ctx, cancel := withTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
+		ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 		defer cancel()
 		var c *stateAt
 		if c, a.Has = s.awaitHash(ctx, q); a.Has == hashHere {
@@ -429,7 +418,7 @@ func (s *Store) nameHashes(t *hashTally) string {
 // that a majority agreed on, or a newer one that it agrees on soon.
 func (h *hashes) give(ctx context.Context, r snapshotRequest) (*heldSource, error) {
 	s := h.store
-	ctx, cancel := withTimeout(ctx, s.config.Clock, hashWait)
+	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, hashWait)
 	defer cancel()
 	for {
 		c, changed := h.newest()

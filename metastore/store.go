@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -35,7 +36,7 @@ type Store struct {
 	mu struct {
 		sync.Mutex
 		last   raftlog.Index // of this store's own last successful change
-		leader chan struct{} // closed and replaced when the leader may have changed, or none will be seen any more
+		leader notify.Signal // broadcast when the leader may have changed, or none will be seen any more
 		err    error         // why failed is closed
 	}
 }
@@ -109,7 +110,6 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 		kick: make(chan struct{}, 1), behind: make(chan raftlog.NodeID, 1),
 	}
 	s.life, s.stop = context.WithCancelCause(context.Background())
-	s.mu.leader = make(chan struct{})
 	s.sources = newSources(s)
 	s.hashes = newHashes(s)
 	m.hashes = s.hashes
@@ -257,12 +257,11 @@ func (s *Store) watchDatabase() {
 func (s *Store) leaderMayHaveChanged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	close(s.mu.leader)
-	s.mu.leader = make(chan struct{})
+	s.mu.leader.Broadcast()
 }
 
 func (s *Store) leaderChange() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.mu.leader
+	return s.mu.leader.Wait()
 }

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 const (
@@ -33,7 +35,7 @@ func (w *rewinds) request(r ReplicaID, now time.Time) bool {
 	if now.Sub(w.next) > maxRewindPause {
 		w.pause = 0
 	}
-	w.pause = min(max(2*w.pause, minRewindPause), maxRewindPause)
+	w.pause = backoff.Next(w.pause, minRewindPause, maxRewindPause)
 	w.next = now.Add(w.pause)
 	return true
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 )
 
 // Faults describe a link in one direction. Probabilities are 0 to 1. The zero
@@ -39,7 +40,7 @@ type Network struct {
 		cuts    map[direction]bool
 		links   map[linkKey]*simLink
 		streams map[*memConn]struct{}
-		changed chan struct{} // closed and replaced by every Heal
+		changed notify.Signal // broadcast by every Heal
 	}
 }
 
@@ -67,7 +68,6 @@ func NewNetwork(seed uint64, clk clock.Clock) *Network {
 	n.mu.cuts = make(map[direction]bool)
 	n.mu.links = make(map[linkKey]*simLink)
 	n.mu.streams = make(map[*memConn]struct{})
-	n.mu.changed = make(chan struct{})
 	return n
 }
 
@@ -114,15 +114,14 @@ func (n *Network) HealAll() {
 }
 
 func (n *Network) announceLocked() {
-	close(n.mu.changed)
-	n.mu.changed = make(chan struct{})
+	n.mu.changed.Broadcast()
 }
 
 // isCut also returns a channel that is closed at the next Heal.
 func (n *Network) isCut(from, to string) (bool, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.mu.cuts[direction{from, to}], n.mu.changed
+	return n.mu.cuts[direction{from, to}], n.mu.changed.Wait()
 }
 
 func (n *Network) register(m *Memory) error {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 const (
@@ -41,7 +43,7 @@ func (t *TCP) accept(ln net.Listener) {
 		if !sleep(t.ctx, t.ctx, t.cfg.Clock, pause) {
 			return
 		}
-		pause = min(2*pause, maxAcceptPause)
+		pause = backoff.Next(pause, minAcceptPause, maxAcceptPause)
 	}
 }
 

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 type linkTo struct {
@@ -200,11 +202,7 @@ func (l *link) connect() (*conn, error) {
 
 // backOff sets when the next attempt may be made.
 func (l *link) backOff() {
-	b := l.t.cfg.Backoff
-	d := b.Max
-	if l.failures < 30 {
-		d = min(b.Min<<l.failures, b.Max)
-	}
+	d := backoff.Nth(l.failures, l.t.cfg.Backoff.Min, l.t.cfg.Backoff.Max)
 	l.failures++
 	l.notBefore = l.t.cfg.Clock.Now().Add(l.t.jitter(d))
 }

@@ -78,18 +78,9 @@ func (l *Log) Run(ctx context.Context, meta *metastore.Store) {
 		case <-l.wake:
 		case <-ctx.Done():
 		}
-		sleep(ctx, delay)
+		_ = clock.Sleep(ctx, clock.System(), delay, nil)
 		l.report(meta)
-		sleep(ctx, interval-delay)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	timer := clock.System().NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-	case <-ctx.Done():
+		_ = clock.Sleep(ctx, clock.System(), interval-delay, nil)
 	}
 }
 

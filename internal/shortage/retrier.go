@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 )
 
@@ -56,7 +57,7 @@ func (r *Retrier) Do(op func() error) error {
 			return op()
 		case <-timer.C():
 		}
-		pause = min(2*pause, maxPause)
+		pause = backoff.Next(pause, minPause, maxPause)
 		timer.Reset(pause)
 	}
 	return err
