@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
@@ -85,7 +86,7 @@ func (b Batch) checkHeader() error {
 		return corrupt("records of %d bytes, the limit is %d", size, maxRecordsSize)
 	case b.Codec() == CodecNone && size != int64(len(b.records())):
 		return corrupt("%d bytes of records, %d declared", len(b.records()), size)
-	case count == 0 || count > size/minRecordSize:
+	case count == 0 || count > size/minRecordSize && !b.isCompacted():
 		return corrupt("%d records in %d bytes", count, size)
 	case binary.LittleEndian.Uint64(b.data[offSequence:]) > math.MaxInt64-uint64(count):
 		return corrupt("sequence overflow")
@@ -173,7 +174,7 @@ func isEssential(entry []byte) bool {
 	}
 	kind := Kind(entry[offKind])
 	if kind == kindCommand { // consumers must be able to drain a full disk
-		return Batch{entry}.feature() != ext.Compaction
+		return Batch{entry}.feature() != ext.Compaction || compactionOf(entry).Op == compact.OpFinish
 	}
 	return kind == KindSeal || kind == KindRetire || kind == KindLogStart || kind == KindExpire || kind == KindRewind
 }

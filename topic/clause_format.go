@@ -18,6 +18,8 @@ import (
 //
 //	1 condition   8  offset that the first record must get
 //	2 relay          a span; see package relay
+//	3 compacted      compact.Origin of the pass that wrote the batch; its offsets may
+//	                 have holes, and it appears in logs only inside Keep commands
 //
 // An unknown type stops the replica, as an unknown kind does.
 const (
@@ -34,6 +36,7 @@ type clauseType uint8
 const (
 	clauseCondition clauseType = 1
 	clauseRelay     clauseType = 2
+	clauseCompacted clauseType = 3
 )
 
 // sizes returns the range of a body's length, or zeros for an unknown type.
@@ -43,6 +46,8 @@ func (t clauseType) sizes() (least, most int) {
 		return 22, 64
 	case clauseCondition:
 		return 8, 8
+	case clauseCompacted:
+		return 2, 18
 	}
 	return 0, 0
 }

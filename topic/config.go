@@ -76,7 +76,8 @@ type Config struct {
 	// 10 ms to 1 min. Default 5 s.
 	FetchWait time.Duration
 	// MaxPendingBytes bounds the records of a partition that wait for a quorum,
-	// in bytes: see PartitionConfig. Default 32 MiB.
+	// in bytes: see PartitionConfig. Default 32 MiB. Compaction uses up to twice
+	// as much for its key map, once per node.
 	MaxPendingBytes int
 	// StartupSweepWait is how long a node that starts waits, before it opens any
 	// replica, until its metadata have caught up and it has taken stock of what

@@ -188,6 +188,9 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 	if id == featureResume {
 		return r.serveResume(request)
 	}
+	if id == ext.Compaction {
+		return h.m.serveCleanup(ctx, r, request)
+	}
 	if id > ext.MaxID {
 		return nil, wire.Malformed("unknown feature %d", id)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
@@ -16,6 +17,8 @@ import (
 // does not have the feature.
 func machineDecoder(id ext.ID) ext.Decoder {
 	switch id {
+	case ext.Compaction:
+		return compact.Decode
 	case ext.Queues:
 		return lease.Decode
 	case ext.Relay:

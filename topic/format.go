@@ -68,8 +68,8 @@ package topic
 //	           uvarint  value length + 1   0: null
 //	                    value
 //
-// What a producer proposes has one record for each offset. Readers accept
-// gaps, which leaves room for compaction by key.
+// What a producer proposes has one record for each offset. A compacted batch
+// may have gaps, but has records at its first and last offsets.
 const (
 	offBaseOffset  = 0
 	offLength      = 8

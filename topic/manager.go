@@ -82,6 +82,7 @@ type Manager struct {
 	retainer  *retention.Retainer
 	bootstrap *bootstrap.Service
 	repairer  *repair.Repairer
+	compactor compactor
 
 	life    context.Context // ends when the manager is closed
 	stop    context.CancelFunc

@@ -19,7 +19,8 @@ type (
 // replica is a replica of a partition that is open on this node.
 type replica struct {
 	local.Replica
-	part *Partition
+	part       *Partition
+	compaction *compactedLog // nil unless the topic is compacted
 
 	// shut: the topic was deleted with a grace, and was not brought back yet. Records
 	// are neither taken nor shown; all else goes on.

@@ -47,6 +47,9 @@ func (r *replica) retention(s *PartitionStatus) {
 	if why := r.Retains.Load(); why != nil && r.Leads() {
 		s.RetentionWaits = *why
 	}
+	if err := r.compaction.failure(); err != nil {
+		s.RetentionWaits = "compaction: " + err.Error()
+	}
 }
 
 func (m *Manager) serveClock(context.Context, *replica, byte, []byte) ([]byte, error) {
@@ -99,11 +102,8 @@ func (p retained) LogStartEntry(start storage.LogStart) []byte {
 
 func (p retained) Propose(ctx context.Context, entry []byte) {
 	m, r := p.m, p.r
-	done, rewind := make(chan error, 1), Batch{entry}.Kind() == KindRewind
-	err := r.part.batches.enqueue(entry, len(entry), joined{done: func(a Ack) { done <- a.Err }})
-	if err == nil {
-		err = m.reopen(r, await(ctx, done))
-	}
+	rewind := Batch{entry}.Kind() == KindRewind
+	err := m.commit(ctx, r, entry)
 	if err != nil && m.life.Err() == nil {
 		r.Logger(m.cfg.Logger).Debug("retention entry failed and will be retried", zap.Error(err))
 	}

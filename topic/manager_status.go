@@ -38,7 +38,7 @@ type PartitionStatus struct {
 	// LogBytes is how many bytes of log the replica has.
 	LogBytes int64
 	// RetentionWaits is, if this replica leads, why it does not remove what may be
-	// due by the topic's retention; empty: nothing is, or it does.
+	// due by the topic's retention or compaction; empty: nothing is, or it does.
 	RetentionWaits string
 	Err            error // why the replica is not open, or takes no part any more; it is opened again
 }
@@ -94,11 +94,16 @@ type Stats struct {
 	Damages                   uint64 // replicas here of whose log some was found to be damaged
 	Removed                   uint64 // bytes of replicas here that retention let go
 	Restored                  uint64 // records that were appended from quarantine here
+
+	Conflicts          uint64 // conditional appends of this node's producers that were refused
+	Compactions        uint64 // compaction passes finished by this node's leaders
+	CompactionFailures uint64 // attempts that failed and will be retried
+	CompactionBytes    uint64 // bytes of surviving records that were copied
 }
 
 type counters struct {
 	records, batches, bytes, forwarded, served, retries, fetchedLocal, fetchedAway atomic.Uint64
-	fills, reclaimedDirs, reclaimedBytes, removed, restored                        atomic.Uint64
+	fills, reclaimedDirs, reclaimedBytes, removed, restored, conflicts             atomic.Uint64
 }
 
 // Stats returns the counters; it is cheap.
@@ -112,6 +117,7 @@ func (m *Manager) Stats() Stats {
 		Moved: m.mover.Moved.Load(), MovesCancelled: m.mover.MovesCancelled.Load(), HandedBack: m.mover.HandedBack.Load(),
 		Verified: m.repairer.Verified.Load(), Repaired: m.repairer.Repaired.Load(), Damages: m.repairer.Damages.Load(),
 		ReclaimedDirs: c.reclaimedDirs.Load(), ReclaimedBytes: c.reclaimedBytes.Load(),
-		Removed: c.removed.Load(), Restored: c.restored.Load(),
+		Removed: c.removed.Load(), Restored: c.restored.Load(), Conflicts: c.conflicts.Load(),
+		Compactions: m.compactor.Passes.Load(), CompactionFailures: m.compactor.Failures.Load(), CompactionBytes: m.compactor.Copied.Load(),
 	}
 }

@@ -96,6 +96,7 @@ type Partition struct {
 	applied applier
 	expiry  expiryState
 
+	compacted bool                     // records below the log's start are in Keep entries; set before Bind
 	published atomic.Pointer[timeline] // nil until applied or read from the log
 
 	bound  chan struct{} // closed by Bind: group is set
@@ -199,7 +200,7 @@ func (p *Partition) AppendBatch(data []byte, done func(Ack)) error {
 	switch {
 	case err != nil:
 		return err
-	case len(rest) != 0 || batch.Kind() != KindData:
+	case len(rest) != 0 || batch.Kind() != KindData || batch.isCompacted():
 		return corrupt("not one batch of records")
 	case batch.Incarnation() != p.cfg.Incarnation:
 		return ErrTopicIncarnationMismatch

@@ -22,6 +22,7 @@ type FetchRequest struct {
 type Fetched struct {
 	// Data are whole batches back to back, from the one that holds From on,
 	// with their base offsets: see ReadBatch. The first may begin below From.
+	// On a compacted topic, offsets may be missing before and within batches.
 	// It lies in the buffer that the caller gave or in its successor.
 	Data []byte
 	// Buf is the buffer to give to the next Fetch, once Data is not used any
@@ -46,7 +47,6 @@ func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 	if err != nil {
 		return Fetched{Buf: buf}, err
 	}
-	log := p.group.Log()
 	f := Fetched{Buf: buf, Start: start, HighWatermark: hw, Next: req.From}
 	switch {
 	case req.Seen > hw:
@@ -56,15 +56,27 @@ func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 	case req.From == hw:
 		return f, nil
 	}
-	read, err := log.ReadAt(req.From, req.MaxBytes, buf[:0])
-	f.Buf = read.Buf
+	if p.compacted {
+		err = p.readCompacted(&f, req.MaxBytes)
+	} else {
+		err = p.readLog(&f, req.MaxBytes)
+	}
 	if err != nil {
 		return f, p.fetchError(err, req.From, hw)
 	}
-	if f.compact(read.Frames); len(f.Data) == 0 {
-		return f, p.fetchError(fmt.Errorf("no records at offset %d, below the high watermark %d", req.From, hw), req.From, hw)
-	}
 	return f, nil
+}
+
+// readLog reads at least one batch from f.Next into f, and advances f.Next.
+func (p *Partition) readLog(f *Fetched, maxBytes int) error {
+	read, err := p.group.Log().ReadAt(f.Next, maxBytes, f.Buf[:0])
+	if f.Buf = read.Buf; err != nil {
+		return err
+	}
+	if f.compact(read.Frames); len(f.Data) == 0 {
+		return fmt.Errorf("no records at offset %d, below the high watermark %d", f.Next, f.HighWatermark)
+	}
+	return nil
 }
 
 // compact moves the batches of records that may be read to the front of the

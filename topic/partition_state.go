@@ -2,6 +2,7 @@ package topic
 
 import (
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 )
 
 // partitionState is what the entries of a partition's group amount to. It is a
@@ -65,6 +66,8 @@ func (s *partitionState) apply(index storage.Index, kind storage.EntryKind, data
 		return s.applyStart(b.LogStart())
 	case b.Kind() == KindRetire, b.Kind() == KindRestore:
 		return s.applyClosing(b)
+	case b.feature() == ext.Compaction:
+		return s.applyCompaction(b)
 	case b.Kind() == kindCommand:
 		return s.applyCommand(b)
 	case b.Kind() == KindExpire:
@@ -113,6 +116,9 @@ func (s *partitionState) applyStart(start storage.LogStart) decision {
 	}
 	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
 		return s.refuse(err)
+	}
+	if s.machines[ext.Compaction] != nil {
+		return s.refuse(corrupt("a log start in a compacted partition"))
 	}
 	if !s.timeline.isZero() { // a zero timeline keeps the side file in its older format
 		s.timeline.advance(start.Offset)

@@ -27,6 +27,9 @@ func stampOf(t time.Time) int64 {
 // offsetSince returns the first offset from start to before end that was
 // appended at the stamp or later; end if there is none.
 func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage.Offset, error) {
+	if p.compacted {
+		return p.searchCompacted(stamp, start, end)
+	}
 	var buf []byte
 	for start < end {
 		middle := start + (end-start)/2

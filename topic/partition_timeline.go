@@ -8,8 +8,8 @@ import (
 
 // publishTimeline makes the applied timeline visible to readers.
 func (p *Partition) publishTimeline(t timeline) {
-	if old := p.published.Load(); old == nil || old.start != t.start || old.lastRun() != t.lastRun() {
-		p.published.Store(&timeline{t.start, t.corrections})
+	if old := p.published.Load(); old == nil || old.start != t.start || old.lastRun() != t.lastRun() || old.compacted != t.compacted {
+		p.published.Store(&timeline{t.start, t.corrections, t.compacted})
 	}
 }
 
@@ -59,6 +59,9 @@ func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, 
 // knownStart returns the first offset that is served, as far as it is known
 // without I/O.
 func (p *Partition) knownStart() storage.Offset {
+	if p.compacted {
+		return 0
+	}
 	start := p.group.Log().StartOffset()
 	if t := p.published.Load(); t != nil {
 		start = max(start, t.start)
@@ -69,6 +72,9 @@ func (p *Partition) knownStart() storage.Offset {
 // firstOffset returns the first offset that is served. Corruption may hide the
 // latest expiry until it is repaired, but does not block reads of intact records.
 func (p *Partition) firstOffset() (storage.Offset, error) {
+	if p.compacted {
+		return 0, nil
+	}
 	t, err := p.timeline()
 	if err != nil && !errors.As(err, new(*storage.DamageError)) {
 		return 0, p.fetchError(err, 0, 0)
@@ -79,6 +85,13 @@ func (p *Partition) firstOffset() (storage.Offset, error) {
 // stampAt returns the stamp of the batch that contains an offset, and the offset
 // that follows the batch.
 func (p *Partition) stampAt(at storage.Offset) (stamp int64, next storage.Offset, err error) {
+	if p.compacted {
+		b, err := p.batchFrom(at)
+		if err != nil {
+			return 0, 0, err
+		}
+		return b.Stamp(), b.end(), nil
+	}
 	read, err := p.group.Log().ReadAt(at, 1, nil)
 	if err != nil {
 		return 0, 0, err

@@ -153,7 +153,7 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 // It waits, through changes of leaders, until ctx ends, or until CallTimeout of
 // the manager if no leader took the records. A nil or empty records is no call.
 //
-// Errors: *TooLargeError, metastore.ErrTopicNotFound (after a linearizable
+// Errors: *TooLargeError, ErrKeyRequired, metastore.ErrTopicNotFound (after a linearizable
 // read), metastore.ErrTopicDeleting, ErrTopicDeleted, ErrTopicIncarnationMismatch,
 // *FencedError, *NoLeaderError, *BufferFullError, metastore.ErrUnavailable,
 // ErrClosed; *PartialError if the call's records went to several batches and only some of
@@ -214,7 +214,7 @@ func (p *Producer) prepare(ctx context.Context, topic string, records []Record) 
 	}
 	v, err := p.view(ctx, topic)
 	if err == nil {
-		err = tooLarge(records, int(v.topic.Config.MaxRecordBytes))
+		err = cmp.Or(tooLarge(records, int(v.topic.Config.MaxRecordBytes)), requireKeys(&v.topic, records))
 	}
 	return v, err
 }

@@ -22,6 +22,9 @@ type call struct {
 	since   time.Time
 	values  context.Context // of an operation that is traced; else nil
 	share   *share          // set if the call is one of several pieces for its partition
+
+	condition *storage.Offset // see ProduceIf; such a call has a batch to itself
+
 	// Of the lane's lock:
 	state callState
 	batch *batch // that it was claimed for
@@ -91,6 +94,7 @@ func (c *call) wait(ctx context.Context) (storage.Offset, error) {
 func (c *call) free() {
 	c.lane, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
 	c.async, c.done, c.one[0], c.share = false, nil, Record{}, nil
+	c.condition = nil
 	c.pool.pool.Put(c)
 }
 

@@ -296,6 +296,7 @@ func (l *lane) claimLocked() *batch {
 	n, room := 0, min(len(l.mu.queue), 128)
 	b.values = l.p.life
 	b.calls, b.counts = make([]*call, 0, room), make([]int, 0, room)
+	var condition *storage.Offset
 claiming:
 	for _, c := range l.mu.queue {
 		switch {
@@ -303,7 +304,7 @@ claiming:
 		case c.isMark():
 			c.state = callEnded
 			b.after = append(b.after, ending{call: c})
-		case b.size > 0 && b.size+c.size > l.limit:
+		case b.size > 0 && (b.size+c.size > l.limit || c.condition != nil || condition != nil):
 			break claiming
 		case b.share != nil: // it may be abandoned, which must not affect other calls
 			break claiming
@@ -316,7 +317,7 @@ claiming:
 			}
 			c.state, c.batch, c.place = callClaimed, b, len(b.calls)
 			b.calls, b.counts = append(b.calls, c), append(b.counts, len(c.records))
-			b.share = c.share
+			b.share, condition = c.share, c.condition
 			b.size += c.size
 			b.count += len(c.records)
 			c.records = nil
@@ -330,6 +331,9 @@ claiming:
 		Producer: ProducerBatch{ID: l.mu.identity.id, Epoch: l.mu.identity.epoch, First: l.mu.next},
 	})
 	builders.put(builder)
+	if condition != nil {
+		b.data = Batch{b.data}.withCondition(*condition).data
+	}
 	b.first, b.numbered = l.mu.next, true
 	if l.mu.identity.id != 0 {
 		l.mu.next += Sequence(b.count)
@@ -394,9 +398,16 @@ func (l *lane) answered(b *batch, base storage.Offset, err error) {
 func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err error) []ending {
 	l.mu.out--
 	b.flying = false
-	if err == nil {
+	_, conflict := errors.AsType[*ConflictError](err)
+	if err == nil || conflict {
 		l.mu.pause, l.mu.last, l.mu.rejection = backoff.Request{}, nil, diskRejection{}
 		l.trouble.Store(nil)
+	}
+	if conflict { // final for every copy of the batch, and leaves no gap in the sequence
+		b.unknown = false
+		l.p.m.stats.conflicts.Add(1)
+		out = l.removeLocked(out, b, NoOffset, err)
+	} else if err == nil {
 		s := &l.p.m.stats
 		s.batches.Add(1)
 		s.records.Add(uint64(b.count))

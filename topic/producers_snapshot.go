@@ -138,6 +138,7 @@ func readSnapshot(data []byte, incarnation storage.Incarnation) (*partitionState
 	if c.Len() != 0 {
 		return nil, fmt.Errorf("%w: %d bytes too many", errCorruptSnapshot, c.Len())
 	}
+	s.noteGeneration()
 	return s, nil
 }
 

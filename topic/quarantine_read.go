@@ -38,6 +38,8 @@ type QuarantineReader struct {
 	of     storage.Incarnation // that all batches are of; zero: none was read
 	ended  bool                // behind damage to the log's end; see recordOrLost
 	inside bool                // what ended the last call is wrong inside of a frame that is right
+
+	survivors *survivors // nil unless compacted records may remain to be read
 }
 
 // QuarantineDamageError says from where on a log in quarantine cannot be read. What
@@ -93,6 +95,7 @@ func NewQuarantineReader(frames *storage.QuarantineReader, from storage.Offset) 
 		frames.Seek(from)
 	}
 	r.next = max(from, frames.Log().Start)
+	r.detectCompaction(from)
 	return r
 }
 
@@ -164,6 +167,11 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 // batch returns the next batch with records at or behind the reader's offset, whose
 // bytes are nobody else's. io.EOF: there is none.
 func (r *QuarantineReader) batch(ctx context.Context) (Batch, error) {
+	if r.survivors != nil {
+		if b, err := r.survivorBatch(ctx); err != io.EOF {
+			return b, err
+		}
+	}
 	for {
 		if err := interrupted(ctx, r.life); err != nil {
 			return Batch{}, err
@@ -218,6 +226,11 @@ func (r *QuarantineReader) damaged(entry storage.Index, err error) error {
 // whether there is more; Offset is then that of the next record: those before it are
 // lost. What it leaves out is a batch, or the rest of a segment.
 func (r *QuarantineReader) Skip() bool {
+	if r.survivors != nil {
+		r.inside, r.it.in, r.it.err = false, cursor{}, nil
+		r.next = max(r.next, r.survivors.keep.From)
+		return true
+	}
 	if r.inside {
 		r.inside, r.it.in, r.it.err = false, cursor{}, nil
 	} else if !r.frames.Skip() {

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -60,7 +61,7 @@ type ReadRecord struct {
 // Reader reads one partition, in one life of its topic: from the replica on
 // this node if there is one and it can answer, else from another node's. The
 // high watermark that it has seen never goes back, whichever replicas it meets,
-// and it meets no gap.
+// and it meets no gap other than those left by compaction.
 //
 // A Reader is for one goroutine; only Close and HighWatermark may be called from
 // others.
@@ -80,6 +81,8 @@ type Reader struct {
 	buf    []byte
 	view   View
 	it     BatchRecords // of Records
+
+	deletes compact.Guard
 }
 
 // NewReader opens a reader. It takes the topic that has the name now; when that
@@ -173,7 +176,7 @@ const readBytes = 1 << 20
 
 // Records returns the records from the reader's offset on; at the end of the
 // partition it waits for more. It ends with an error, the only one and the last
-// that it yields: one that matches ctx.Err() when ctx ended, ErrTopicDeleted,
+// that it yields: one that matches ctx.Err() when ctx ended, ErrTopicDeleted, ErrMissedDelete,
 // *OutOfRangeError, ErrClosed. Breaking out of the loop is not an error; the
 // reader's offset is then behind the last record that was yielded.
 //
@@ -307,7 +310,7 @@ func checkFetched(f Fetched, from storage.Offset) error {
 			return raftlog.Retry(wire.WithoutOutcome(err))
 		}
 		end := b.BaseOffset() + storage.Offset(b.Count())
-		if b.Kind() != KindData || b.BaseOffset() > next || end <= next {
+		if b.Kind() != KindData || b.BaseOffset() > next && !b.isCompacted() || end <= next {
 			return raftlog.Retry(fmt.Errorf("topic: a batch of [%d, %d) was answered for offset %d", b.BaseOffset(), end, next))
 		}
 		next, data = end, rest
@@ -353,5 +356,5 @@ func (r *Reader) outOfRange(at, start, end storage.Offset) error {
 // final reports whether no replica will answer otherwise.
 func final(err error) bool {
 	var outOfRange *OutOfRangeError
-	return errors.As(err, &outOfRange) || errors.Is(err, ErrTopicDeleted)
+	return errors.As(err, &outOfRange) || errors.Is(err, ErrTopicDeleted) || errors.Is(err, ErrMissedDelete)
 }

@@ -50,6 +50,9 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (Fetched, error) {
 		if err == nil {
 			err = checkFetched(f, r.next)
 		}
+		if err == nil {
+			err = checkDeletes(&r.deletes, r.next, f.Data)
+		}
 		switch {
 		case err == nil:
 			r.seen.Store(int64(max(r.HighWatermark(), f.HighWatermark)))

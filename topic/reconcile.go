@@ -266,6 +266,9 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		return err
 	}
 	r.part = part
+	if a.Topic.Config.Compact {
+		rc.m.enableCompaction(r, a.Topic.Config.TombstoneAge)
+	}
 	r.Place.Store(&a.Partition)
 	r.Lead.Store(&local.Leadership{})
 	r.Ending.Store(a.Topic.State == metastore.TopicDeleting)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
 )
 
 // A timeline is the part of a partition's state that readers need: which records
@@ -15,6 +16,8 @@ import (
 type timeline struct {
 	start       storage.Offset // records below it have expired
 	corrections []correction   // by strictly increasing end, all above start
+
+	compacted *compact.Generation // nil before the first pass; saved with the compaction state
 }
 
 // A correction records that a partition's append time was set back because it

@@ -43,6 +43,7 @@ const (
 	codeOutOfOrder byte = 36
 	codeNotLeader  byte = 37
 	codeDiskFull   byte = 38
+	codeConflict   byte = 39
 
 	maxErrorText   = 1 << 12
 	maxErrorFields = 4
@@ -102,6 +103,7 @@ func classify(err error) (byte, []uint64) {
 		fenced     *FencedError
 		outOfOrder *OutOfOrderError
 		notLeader  *raftlog.NotLeaderError
+		conflict   *ConflictError
 		diskFull   *raftlog.DiskFullError
 	)
 	switch {
@@ -117,6 +119,8 @@ func classify(err error) (byte, []uint64) {
 		return codeOutOfOrder, []uint64{uint64(outOfOrder.Producer), uint64(outOfOrder.Epoch), uint64(outOfOrder.First), uint64(outOfOrder.Next)}
 	case errors.As(err, &notLeader):
 		return codeNotLeader, []uint64{uint64(notLeader.Group), uint64(notLeader.Leader), uint64(notLeader.Node)}
+	case errors.As(err, &conflict):
+		return codeConflict, []uint64{uint64(conflict.Expected), uint64(conflict.Next)}
 	case errors.As(err, &diskFull):
 		return codeDiskFull, []uint64{uint64(diskFull.Left), uint64(diskFull.Reserve)}
 	}
@@ -174,6 +178,8 @@ func typed(code byte, f [maxErrorFields]uint64) error {
 		return &OutOfOrderError{Producer: ProducerID(f[0]), Epoch: ProducerEpoch(f[1]), First: Sequence(f[2]), Next: Sequence(f[3])}
 	case codeNotLeader:
 		return &raftlog.NotLeaderError{Group: storage.GroupID(f[0]), Leader: storage.ReplicaID(f[1]), Node: storage.NodeID(f[2])}
+	case codeConflict:
+		return &ConflictError{Expected: storage.Offset(f[0]), Next: storage.Offset(f[1])}
 	case codeDiskFull:
 		return &raftlog.DiskFullError{Left: int64(f[0]), Reserve: int64(f[1])}
 	}

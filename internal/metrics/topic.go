@@ -25,6 +25,10 @@ var Topics = Table[topic.Stats]{
 	Counter("reclaimed_bytes_total", "Bytes of the files in them.", func(s topic.Stats) uint64 { return s.ReclaimedBytes }),
 	Counter("restored_records_total", "Records appended again from quarantine on the node.", func(s topic.Stats) uint64 { return s.Restored }),
 	Counter("removed_bytes_total", "Bytes of log of the node's replicas that retention let go.", func(s topic.Stats) uint64 { return s.Removed }),
+	Counter("append_conflicts_total", "Conditional appends that were refused.", func(s topic.Stats) uint64 { return s.Conflicts }),
+	Counter("compactions_total", "Compaction passes finished.", func(s topic.Stats) uint64 { return s.Compactions }),
+	Counter("compaction_failures_total", "Compaction attempts that failed and will be retried.", func(s topic.Stats) uint64 { return s.CompactionFailures }),
+	Counter("compaction_copied_bytes_total", "Bytes of surviving records copied by compaction.", func(s topic.Stats) uint64 { return s.CompactionBytes }),
 	CounterVec("moves_ended_total", "Moves of partitions led by the node that have ended.", func(s topic.Stats, emit Emit) {
 		emit(float64(s.Moved), "finished")
 		emit(float64(s.MovesCancelled), "cancelled")

@@ -77,7 +77,7 @@ func (all *Inspection) Compare() {
 func compareGroups(groups []*group) *comparison {
 	longest := slices.MaxFunc(groups, func(a, b *group) int { return cmp.Compare(a.HighWatermark, b.HighWatermark) })
 	c := &comparison{End: longest.HighWatermark, Result: ResultEqual}
-	begun, broken, starts := 0, 0, 0
+	begun, broken, starts, passes := 0, 0, 0, 0
 	for _, g := range groups {
 		r := &comparedReplica{Start: g.Start, HighWatermark: g.HighWatermark, Broken: g.Broken, Same: true}
 		c.Replicas = append(c.Replicas, r)
@@ -90,6 +90,10 @@ func compareGroups(groups []*group) *comparison {
 		begun++
 		if g.Start != longest.Start {
 			starts++
+			continue
+		}
+		if g.Compaction != longest.Compaction {
+			passes++
 			continue
 		}
 		sum, ok := longest.sumAt(g.HighWatermark)
@@ -106,6 +110,8 @@ func compareGroups(groups []*group) *comparison {
 		c.Result = resultPartly
 	case starts > 0:
 		c.Result, c.Why = resultNotCompared, "they begin at different offsets"
+	case passes > 0:
+		c.Result, c.Why = resultNotCompared, "they begin at different compaction passes"
 	case begun == 1:
 		c.Result, c.Why = resultNotCompared, "only one replica has records"
 	}

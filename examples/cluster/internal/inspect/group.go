@@ -49,6 +49,11 @@ const firstIndex = 1
 
 // readFrames reads what is in the files.
 func (s *groupScan) readFrames(off *storage.Offline) error {
+	if s.Topic != "" && s.replay == nil {
+		if err := s.readSurvivors(off); err != nil {
+			return err
+		}
+	}
 	for frame, err := range off.Frames(s.st.Replica) {
 		if err != nil {
 			return err

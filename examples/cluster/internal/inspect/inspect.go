@@ -98,6 +98,11 @@ type group struct {
 	Tail        uint64 `json:"tail_entries"`
 	TailRecords uint64 `json:"tail_records"`
 
+	// In a compacted log, the records below CompactedBelow are the survivors of the
+	// pass that began at entry Compaction.
+	Compaction     uint64 `json:"compaction_entry,omitempty"`
+	CompactedBelow int64  `json:"compacted_below,omitempty"`
+
 	// The records up to Commit are those of offsets Start to before HighWatermark,
 	// of which those before Proven are in files that the checkpoint table vouches
 	// for.

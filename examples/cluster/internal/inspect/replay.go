@@ -29,6 +29,9 @@ func (r *replay) closed() bool { return r.sealed || r.deletion > 0 && !r.restore
 
 // control decides about an entry that is for the partition itself.
 func (r *replay) control(b topic.Batch) storage.Verdict {
+	if op, _ := compactionOp(b.Bytes()); op == compactionBegin {
+		return storage.VerdictBoundary
+	}
 	fits := true
 	switch n := b.Deletion; b.Kind() {
 	case topic.KindSeal:

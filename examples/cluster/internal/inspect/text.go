@@ -93,6 +93,9 @@ func (d *directory) printJournal(out io.Writer) {
 // remark is what is unusual about a replica.
 func (g *group) remark() string {
 	var parts []string
+	if g.Compaction > 0 {
+		parts = append(parts, fmt.Sprintf("compacted below offset %d", g.CompactedBelow))
+	}
 	if g.JournalOnly > 0 {
 		parts = append(parts, fmt.Sprintf("%d entries only in the journal", g.JournalOnly))
 	}

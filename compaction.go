@@ -1,0 +1,52 @@
+package stele
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/topic"
+)
+
+// ConflictError reports that Producer.ProduceIf found the partition's end at
+// another offset (field Next). Nothing was appended. The outcome is Refused.
+type ConflictError = topic.ConflictError
+
+var (
+	// ErrKeyRequired rejects a record with a nil key on a compacted topic. The
+	// outcome is Refused.
+	ErrKeyRequired = topic.ErrKeyRequired
+	// ErrMissedDelete ends a reader of a compacted topic that has fallen more than
+	// TopicConfig.TombstoneAge behind and may have missed a tombstone. Discard what
+	// was read and read again from the start. The outcome is Refused.
+	ErrMissedDelete = topic.ErrMissedDelete
+	// ErrRecordsHeld rejects the deletion of records that a work queue still needs.
+	// The outcome is Retry.
+	ErrRecordsHeld = topic.ErrRecordsHeld
+)
+
+// DeleteRecords permanently deletes the records of a partition below an offset,
+// which may be the partition's end. Later records keep their offsets. When it
+// returns nil, the deletion is durable on a quorum; disk space is freed later, in
+// whole segments. The call is idempotent.
+//
+// It fails with *OutOfRangeError if before is beyond the end, with ErrRecordsHeld,
+// and with *InvalidError if before is negative or the topic is compacted.
+func (n *Node) DeleteRecords(ctx context.Context, tp TopicPartition, before Offset) error {
+	p, err := n.serving(ctx, "Node.DeleteRecords")
+	if err != nil {
+		return err
+	}
+	return n.awaitVersion(ctx, p, func() error { return p.topics.DeleteRecords(ctx, tp, before) })
+}
+
+// CompactTopic compacts a topic now instead of waiting for automatic compaction.
+// It returns when no key has more than one record among those acknowledged before
+// the call. If ctx ends first, a pass that has begun continues.
+//
+// It fails with *InvalidError unless the topic has TopicConfig.Compact.
+func (n *Node) CompactTopic(ctx context.Context, name string) error {
+	p, err := n.serving(ctx, "Node.CompactTopic")
+	if err != nil {
+		return err
+	}
+	return n.awaitVersion(ctx, p, func() error { return p.topics.CompactTopic(ctx, name) })
+}

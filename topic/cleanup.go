@@ -1,0 +1,229 @@
+package topic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+var (
+	// ErrKeyRequired rejects a record with a nil key on a compacted topic. No
+	// record of the call is appended. The outcome is Refused.
+	ErrKeyRequired = raftlog.Refused(errors.New("topic: a compacted topic requires a key"))
+	// ErrMissedDelete ends a reader of a compacted topic that has fallen so far
+	// behind that a tombstone it needs may have been removed. Discard what was read
+	// and read again from the start. The outcome is Refused.
+	ErrMissedDelete = raftlog.Refused(errors.New("topic: compaction removed tombstones that the reader has not read"))
+	// ErrRecordsHeld rejects the deletion of records that a work queue still needs.
+	// The outcome is Retry.
+	ErrRecordsHeld = raftlog.Retry(errors.New("topic: a queue still needs the records"))
+)
+
+// requireKeys returns ErrKeyRequired if t is compacted and a record has no key.
+func requireKeys(t *metastore.Topic, records []Record) error {
+	for i := 0; t.Config.Compact && i < len(records); i++ {
+		if records[i].Key == nil {
+			return fmt.Errorf("%w: record %d has none", ErrKeyRequired, i)
+		}
+	}
+	return nil
+}
+
+// DeleteRecords permanently deletes the records of a partition below an offset,
+// which may be the partition's end. When it returns nil, the deletion is durable
+// on a quorum. It is idempotent.
+//
+// It fails with *OutOfRangeError if before is beyond the end, with ErrRecordsHeld,
+// and with *metastore.InvalidError if before is negative or the topic is compacted.
+func (m *Manager) DeleteRecords(ctx context.Context, p TopicPartition, before storage.Offset) error {
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	if err == nil {
+		err = m.deleteRecords(ctx, p, before)
+	}
+	return explain(ctx, err, "delete the records of %v before offset %d", p, before)
+}
+
+func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before storage.Offset) error {
+	t, err := m.cleanupTarget(ctx, p.Topic)
+	switch {
+	case err != nil:
+		return err
+	case before < 0:
+		return &metastore.InvalidError{Field: "before", Value: fmt.Sprint(before), Allowed: "0 to the end of the partition"}
+	case t.Config.Compact:
+		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "true", Allowed: "false; write tombstones to a compacted topic"}
+	}
+	a := address{Incarnation: t.Incarnation, Partition: p.Partition}
+	possible, err := m.requestCleanup(ctx, a, cleanupDelete, before)
+	if out, ok := errors.AsType[*OutOfRangeError](err); ok {
+		out.Topic, out.Partition = p.Topic, p.Partition
+	}
+	switch {
+	case err != nil:
+		return err
+	case possible < before:
+		return fmt.Errorf("%w from offset %d", ErrRecordsHeld, possible)
+	}
+	m.syncReplica(ctx, a)
+	return nil
+}
+
+// CompactTopic compacts a topic now. It returns when no key has more than one
+// record among those acknowledged before the call. If ctx ends first, a pass that
+// has begun continues.
+//
+// It fails with *metastore.InvalidError if the topic is not compacted.
+func (m *Manager) CompactTopic(ctx context.Context, name string) error {
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	if err == nil {
+		err = m.compactTopic(ctx, name)
+	}
+	return explain(ctx, err, "compact %q", name)
+}
+
+func (m *Manager) compactTopic(ctx context.Context, name string) error {
+	t, err := m.cleanupTarget(ctx, name)
+	if err != nil {
+		return err
+	}
+	if !t.Config.Compact {
+		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "false", Allowed: "true"}
+	}
+	for _, p := range t.Partitions {
+		a := address{Incarnation: t.Incarnation, Partition: p.Index}
+		for target := storage.Offset(math.MaxInt64); target > 0; {
+			if target, err = m.requestCleanup(ctx, a, cleanupCompact, target); err != nil {
+				return err
+			}
+		}
+		m.syncReplica(ctx, a)
+	}
+	return nil
+}
+
+// cleanupTarget looks a topic up linearizably.
+func (m *Manager) cleanupTarget(ctx context.Context, name string) (metastore.Topic, error) {
+	if err := m.barrier(ctx); err != nil {
+		return metastore.Topic{}, err
+	}
+	return m.active(ctx, name)
+}
+
+// syncReplica gives the local replica, if any, a moment to apply what the leader
+// has, so that the caller's next read sees it.
+func (m *Manager) syncReplica(ctx context.Context, a address) {
+	if r := m.replica(a); r != nil {
+		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, firstAttempt)
+		defer cancel()
+		_, _ = r.Group.ReadIndex(ctx)
+	}
+}
+
+// A request to the feature ext.Compaction is an operation (1 byte) and an offset
+// (8). The response is an offset.
+//
+//	1 delete    below the offset; returns a lower one if records from there are held
+//	2 compact   up to the offset; returns 0 when done, else the offset to ask for again
+type cleanupOp uint8
+
+const (
+	cleanupDelete  cleanupOp = 1
+	cleanupCompact cleanupOp = 2
+)
+
+func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, at storage.Offset) (storage.Offset, error) {
+	response, err := extHost{m}.Call(ctx, ext.Request{
+		To: ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}, Feature: ext.Compaction,
+		Body: wire.AppendOffset([]byte{byte(op)}, at), Idempotent: true,
+	})
+	switch {
+	case err != nil:
+		return 0, err
+	case len(response) != 8:
+		return 0, raftlog.Unknown(wire.Malformed("cleanup response of %d bytes", len(response)))
+	}
+	return wire.ReadOffset(response), nil
+}
+
+func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) ([]byte, error) {
+	op, serve := cleanupDelete, m.serveDelete
+	if r.compaction != nil {
+		op, serve = cleanupCompact, m.serveCompact
+	}
+	if len(request) != 9 || cleanupOp(request[0]) != op || wire.ReadOffset(request[1:]) < 0 {
+		return nil, wire.Malformed("invalid cleanup request of %d bytes", len(request))
+	}
+	if _, err := r.activeTerm(); err != nil {
+		return nil, err
+	}
+	o, err := r.offsets(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	result, err := serve(ctx, r, o, wire.ReadOffset(request[1:]))
+	return wire.AppendOffset(nil, result), err
+}
+
+func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before storage.Offset) (storage.Offset, error) {
+	switch {
+	case before > o.End:
+		return 0, r.part.outOfRange(before, o.Start, o.End)
+	case before <= o.Start:
+		return before, nil
+	}
+	var hold storage.Offset
+	if err := r.part.viewState(func(s *partitionState) { hold = s.holdOffset() }); err != nil || hold < before {
+		return hold, err
+	}
+	err := m.commit(ctx, r, newExpire(r.Incarnation, before, false, m.stampClock.Now()))
+	if err == nil && r.part.knownStart() < before { // a hold has appeared since
+		err = raftlog.Unknown(wire.WithoutOutcome(ErrRecordsHeld))
+	}
+	return before, err
+}
+
+func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, target storage.Offset) (storage.Offset, error) {
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, firstAttempt))
+	defer cancel()
+	for {
+		changed := r.part.Changed()
+		var clean storage.Offset
+		err := r.part.viewState(func(s *partitionState) {
+			clean, target = s.compaction().Current.Clean, min(target, o.End, s.holdOffset())
+			if wanted := &r.compaction.job.Wanted; wanted.Load() < int64(target) {
+				wanted.Store(int64(target))
+				m.compactor.Wake.Broadcast()
+			}
+		})
+		if err == nil {
+			_, err = r.activeTerm()
+		}
+		if err != nil || clean >= target {
+			return 0, err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return target, readError(r.compaction.failure())
+		}
+	}
+}
+
+// commit proposes a control entry and waits for its result.
+func (m *Manager) commit(ctx context.Context, r *replica, entry []byte) error {
+	done := make(chan error, 1)
+	if err := r.part.batches.enqueue(entry, len(entry), joined{done: func(a Ack) { done <- a.Err }}); err != nil {
+		return err
+	}
+	return m.reopen(r, await(ctx, done))
+}

@@ -1,0 +1,131 @@
+package compact
+
+import (
+	"context"
+	"crypto/sha256"
+
+	"github.com/stelelog/stele/storage"
+)
+
+// A Record is what a pass needs to know of a record. Key is borrowed.
+type Record struct {
+	Offset    storage.Offset
+	Key       []byte
+	Tombstone bool
+}
+
+// A Range is the records in [From, To) as of a generation.
+type Range struct {
+	In       *Generation
+	From, To storage.Offset
+}
+
+// A Log is a partition as its leader sees it.
+type Log interface {
+	Facts() (Facts, error)
+	// Scan calls visit for each record until it returns false.
+	Scan(ctx context.Context, r Range, visit func(Record) bool) error
+	// Filter encodes the records that keep accepts, and calls emit for each batch
+	// with the offset that follows its last record.
+	Filter(ctx context.Context, r Range, o Origin, keep func(Record) bool, emit func(batch []byte, end storage.Offset) error) error
+	// Propose commits a command. It does not retain c.Batches.
+	Propose(ctx context.Context, c Command) error
+}
+
+// Limits bound the memory of a pass.
+type Limits struct {
+	Keys      int // distinct keys cleaned in one pass
+	KeepBytes int // of a Keep command with more than one batch
+}
+
+// LimitsFor returns the limits that keep the key map within a number of bytes.
+func LimitsFor(memory int64) Limits {
+	const bytesPerKey = 64 // a 25-byte map slot at the lowest load factor
+	return Limits{Keys: int(max(memory/bytesPerKey, 1)), KeepBytes: 256 << 10}
+}
+
+// A digest stands for a key, so that memory does not depend on the size of keys.
+type digest [16]byte
+
+func digestOf(key []byte) digest {
+	sum := sha256.Sum256(key)
+	return digest(sum[:16])
+}
+
+// advance takes the next step towards a pass that is ready to finish. It reports
+// false if there is nothing to do.
+func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
+	p := &f.Pending
+	begin := Command{Op: OpBegin, Revision: f.Revision, Horizon: f.horizon()}
+	switch {
+	case p.Begin == 0 && f.due():
+		return true, log.Propose(ctx, begin)
+	case p.Covered() == p.Cut, f.Hold < p.Clean:
+		return false, nil
+	case len(p.Extents) >= maxExtents:
+		return false, errIndexFull
+	}
+	resumed, dirty := p.Covered() > 0, Range{&f.Current, f.Current.Clean, min(p.Cut, f.Hold)}
+	if resumed {
+		dirty.To = p.Clean
+	}
+	latest, clean, err := l.latestOffsets(ctx, log, dirty)
+	switch {
+	case err != nil:
+		return false, err
+	case resumed && clean != p.Clean: // the previous leader had more memory
+		return true, log.Propose(ctx, begin)
+	}
+	return true, l.copySurvivors(ctx, log, &f.State, latest, clean)
+}
+
+// latestOffsets returns the last offset of each key in as much of r as fits, and
+// the end of that part.
+func (l Limits) latestOffsets(ctx context.Context, log Log, r Range) (map[digest]storage.Offset, storage.Offset, error) {
+	latest, end := map[digest]storage.Offset{}, r.To
+	err := log.Scan(ctx, r, func(r Record) bool {
+		if r.Key == nil {
+			return true
+		}
+		key := digestOf(r.Key)
+		if len(latest) >= l.Keys {
+			if _, known := latest[key]; !known {
+				end = r.Offset
+				return false
+			}
+		}
+		latest[key] = r.Offset
+		return true
+	})
+	return latest, end, err
+}
+
+// copySurvivors proposes the Keep commands that the pending pass still lacks.
+func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, latest map[digest]storage.Offset, clean storage.Offset) error {
+	p := &s.Pending
+	c := Command{Op: OpKeep, Revision: p.Begin, From: p.Covered(), Clean: clean}
+	keep := func(r Record) bool {
+		switch {
+		case r.Key == nil || r.Offset >= clean:
+		case r.Tombstone && r.Offset < p.Horizon, latest[digestOf(r.Key)] > r.Offset:
+			return false
+		case r.Tombstone && r.Offset >= s.Current.Clean:
+			c.Tombstones = r.Offset + 1
+		}
+		return true
+	}
+	emit := func(batch []byte, end storage.Offset) error {
+		if len(c.Batches) > 0 && len(c.Batches)+len(batch) > l.KeepBytes {
+			if err := log.Propose(ctx, c); err != nil {
+				return err
+			}
+			c.From, c.Batches = c.To, c.Batches[:0]
+		}
+		c.To, c.Batches = end, append(c.Batches, batch...)
+		return nil
+	}
+	if err := log.Filter(ctx, Range{&s.Current, c.From, p.Cut}, Origin{clean, p.Horizon}, keep, emit); err != nil {
+		return err
+	}
+	return log.Propose(ctx, c)
+}

@@ -1,0 +1,118 @@
+package compact
+
+import (
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+)
+
+const (
+	checkEvery = 2 * time.Second
+	minPause   = 20 * time.Millisecond
+	// followerPatience is how long Finish waits for a replica that still needs the
+	// segments it removes. Without the wait, copying a busy partition's log to a
+	// new replica could restart with every pass.
+	followerPatience = 10 * time.Minute
+)
+
+// A Job is the worker's memory of one replica. The zero value is ready to use.
+type Job struct {
+	Wanted  atomic.Int64          // see Facts.Wanted
+	Failure atomic.Pointer[error] // of the last attempt, or nil
+
+	waitingFor   storage.Index // the pass that waits for followers
+	waitingSince time.Time
+}
+
+// A Partition is a compacted partition that this node leads.
+type Partition struct {
+	Log
+	*Job
+	Replica *local.Replica
+}
+
+// A Worker compacts a node's partitions, one at a time.
+type Worker struct {
+	Env        *local.Env
+	Limits     Limits
+	Partitions func() []Partition
+	Sending    func() bool   // reports whether this node is sending a log to another
+	Wake       notify.Signal // a Job.Wanted has risen
+
+	Passes, Failures, Copied atomic.Uint64
+}
+
+// Run works until Env.Life ends.
+func (w *Worker) Run() {
+	for w.Env.Life.Err() == nil {
+		woken, pause := w.Wake.Wait(), checkEvery
+		for _, p := range w.Partitions() {
+			again, err := w.compact(p)
+			w.report(p, err)
+			if err == nil {
+				pause = min(pause, again)
+			}
+		}
+		_ = clock.Sleep(w.Env.Life, w.Env.Clock, max(pause, minPause), woken)
+	}
+}
+
+// compact finishes at most one pass, and returns when to look at p again.
+func (w *Worker) compact(p Partition) (again time.Duration, err error) {
+	var f Facts
+	for more := true; more; {
+		if f, err = p.Facts(); err == nil {
+			more, err = w.Limits.advance(w.Env.Life, p, &f)
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	pass := &f.Pending
+	if pass.Begin == 0 || f.Hold < pass.Clean {
+		return checkEvery, nil
+	}
+	now := clock.System().Now()
+	if p.waitingFor != pass.Begin {
+		p.waitingFor, p.waitingSince = pass.Begin, now
+	}
+	if waited := now.Sub(p.waitingSince); waited < followerPatience && w.catchingUp(p.Replica, pass.Begin) {
+		return waited, nil
+	}
+	term, err := p.Replica.Group.Log().Term(pass.Begin - 1)
+	if err == nil {
+		err = p.Propose(w.Env.Life, Command{Op: OpFinish, Revision: pass.Begin, To: pass.Cut, Term: term})
+	}
+	if err == nil {
+		w.Passes.Add(1)
+	}
+	return 0, err
+}
+
+// catchingUp reports whether a replica that seems alive has yet to reach an entry.
+func (w *Worker) catchingUp(r *local.Replica, entry storage.Index) bool {
+	return slices.ContainsFunc(r.Group.Status().Progress, func(p raftlog.Progress) bool {
+		responsive := p.SinceContact >= 0 && p.SinceContact <= w.Env.PresentTicks()
+		return p.Replica != r.ID && p.Match < entry && (responsive || p.Learner || w.Sending())
+	})
+}
+
+func (w *Worker) report(p Partition, err error) {
+	if err == nil || errors.Is(err, ErrStale) || !p.Replica.Leads() || w.Env.Life.Err() != nil {
+		p.Failure.Store(nil)
+		return
+	}
+	w.Failures.Add(1)
+	if p.Failure.Swap(&err) == nil {
+		p.Replica.Logger(w.Env.Logger).Warn("compaction failed and will be retried", zap.Error(err))
+	}
+}

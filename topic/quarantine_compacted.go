@@ -1,0 +1,124 @@
+package topic
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
+)
+
+// survivors reads the records below the start of a compacted log in quarantine.
+// They are in the Keep entries of a finished pass, between newer records.
+type survivors struct {
+	from   storage.Offset // requested by the caller
+	pass   storage.Index  // its Begin entry; 0 until located
+	cut    storage.Offset
+	keep   compact.Command // with the batches not read yet
+	damage error           // the last that was skipped
+}
+
+// detectCompaction prepares r to read survivors if the log may have any. Each pass
+// begins a segment, so only the first frame of each segment is read.
+func (r *QuarantineReader) detectCompaction(from storage.Offset) {
+	start := r.frames.Offset()
+	if max(from, 0) >= start {
+		return
+	}
+	defer r.frames.Seek(NoOffset)
+	for more := true; more; more = r.frames.Skip() {
+		f, err := r.frames.Read()
+		begins := compactionOf(f.Payload).Op == compact.OpBegin
+		if begins || err != nil && err != io.EOF {
+			r.survivors = &survivors{from: max(from, 0), cut: start}
+		}
+		if begins {
+			r.next = r.survivors.from
+			return
+		}
+	}
+}
+
+// nextCommand returns the next compaction command that can be read, or io.EOF.
+func (r *QuarantineReader) nextCommand(ctx context.Context) (compact.Command, error) {
+	for {
+		if err := interrupted(ctx, r.life); err != nil {
+			return compact.Command{}, err
+		}
+		switch f, err := r.frames.Read(); {
+		case errors.Is(err, storage.ErrNotQuarantined):
+			return compact.Command{}, raftlog.Refused(err)
+		case errors.As(err, new(*storage.DamageError)):
+			if r.survivors.damage = err; !r.frames.Skip() {
+				return compact.Command{}, io.EOF
+			}
+		case err == io.EOF:
+			return compact.Command{}, err
+		case err != nil:
+			return compact.Command{}, raftlog.Retry(err)
+		default:
+			if c := compactionOf(f.Payload); c.Op != 0 {
+				return c, nil
+			}
+		}
+	}
+}
+
+// locatePass chooses the first pass that begins and finishes in the log. If
+// corruption hides it, the pass that begins the log is used.
+func (r *QuarantineReader) locatePass(ctx context.Context) error {
+	s := r.survivors
+	r.frames.Seek(NoOffset)
+	defer r.frames.Seek(NoOffset)
+	for first := r.frames.Next(); s.pass == 0; {
+		switch c, err := r.nextCommand(ctx); {
+		case err == io.EOF:
+			s.pass = first
+		case err != nil:
+			return err
+		case c.Op == compact.OpFinish && c.Revision >= first:
+			s.pass, s.cut = c.Revision, c.To
+			fallthrough
+		default:
+			r.next = s.from
+		}
+	}
+	return nil
+}
+
+// survivorBatch returns the next batch of survivors, or io.EOF after the last.
+func (r *QuarantineReader) survivorBatch(ctx context.Context) (Batch, error) {
+	s := r.survivors
+	if s.pass == 0 {
+		if err := r.locatePass(ctx); err != nil {
+			return Batch{}, err
+		}
+	}
+	for r.next < s.cut {
+		if s.keep.From > r.next { // Skip continues there
+			return Batch{}, r.damaged(r.frames.Next(), cmp.Or(s.damage, corrupt("compacted records are missing")))
+		}
+		if len(s.keep.Batches) > 0 {
+			b, rest, err := ReadBatch(s.keep.Batches)
+			if s.keep.Batches = rest; err == nil {
+				r.of = b.Incarnation()
+				return b, nil
+			}
+		}
+		switch c, err := r.nextCommand(ctx); {
+		case err == io.EOF:
+			s.keep.From = s.cut
+		case err != nil:
+			return Batch{}, err
+		case c.Op == compact.OpKeep && c.Revision == s.pass && c.To > r.next:
+			s.keep = compact.Command{From: c.From, Batches: slices.Clone(c.Batches)}
+		}
+	}
+	r.survivors = nil
+	r.frames.Seek(s.cut)
+	return Batch{}, io.EOF
+}
