@@ -439,7 +439,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 		return err
 	}
 	defer there.Close()
-	if there.Incarnation != rs.done.Topic.Incarnation || end.Incarnation != there.Incarnation {
+	if there.address.Incarnation != rs.done.Topic.Incarnation || end.address.Incarnation != there.address.Incarnation {
 		return fmt.Errorf("topic: %q is another topic by now", rs.cfg.Topic)
 	}
 	if there.Offset() != 0 {

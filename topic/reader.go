@@ -66,10 +66,10 @@ type ReadRecord struct {
 // A Reader is for one goroutine; only Close and HighWatermark may be called from
 // others.
 type Reader struct {
-	address
-	m     *Manager
-	name  string
-	place metastore.Partition
+	address address // not embedded: that would export its fields and methods
+	m       *Manager
+	name    string
+	place   metastore.Partition
 
 	life  context.Context
 	close context.CancelFunc
@@ -322,7 +322,7 @@ func checkFetched(f Fetched, from storage.Offset) error {
 }
 
 // String names the partition.
-func (r *Reader) String() string { return TopicPartition{r.name, r.Partition}.String() }
+func (r *Reader) String() string { return TopicPartition{r.name, r.address.Partition}.String() }
 
 // interrupted returns an error if ctx or the life of a reader has ended.
 func interrupted(ctx, life context.Context) error {
@@ -342,7 +342,7 @@ func (r *Reader) closed(ctx context.Context) error {
 	if err := interrupted(ctx, r.life); err != nil {
 		return err
 	}
-	t, err := r.m.cfg.Meta.TopicByIncarnation(r.Incarnation)
+	t, err := r.m.cfg.Meta.TopicByIncarnation(r.address.Incarnation)
 	if err == nil && isOver(t.State) {
 		return ErrTopicDeleted
 	}
@@ -350,7 +350,7 @@ func (r *Reader) closed(ctx context.Context) error {
 }
 
 func (r *Reader) outOfRange(at, start, end storage.Offset) error {
-	return &OutOfRangeError{Topic: r.name, Partition: r.Partition, Offset: at, Start: start, End: end}
+	return &OutOfRangeError{Topic: r.name, Partition: r.address.Partition, Offset: at, Start: start, End: end}
 }
 
 // final reports whether no replica will answer otherwise.

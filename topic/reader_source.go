@@ -23,7 +23,7 @@ func (r *Reader) fetch(ctx context.Context, maxBytes int) (Fetched, error) {
 	if ctx == nil {
 		return Fetched{}, explain(ctx, ErrNoContext, "read %v", r)
 	}
-	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.Partition), Bytes: maxBytes})
+	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
 	ctx, cancel := until(ctx, r.life)
 	defer cancel()
 	f, err := r.await(ctx, maxBytes)
