@@ -3,6 +3,7 @@ package stele
 import (
 	"context"
 
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/scan"
 )
 
@@ -45,4 +46,90 @@ func (n *Node) Offsets(ctx context.Context, topic string) ([]OffsetRange, error)
 		return nil, err
 	}
 	return withVersion(ctx, n, p, func() ([]OffsetRange, error) { return scan.Offsets(ctx, p.topics, topic) })
+}
+
+// Types for consumer groups. Package [group] documents their fields and methods.
+type (
+	// Consumer is a member of a consumer group; see [Node.NewConsumer].
+	//
+	// Methods: [group.Consumer.Assignment], [group.Consumer.Close], [group.Consumer.Commit],
+	// [group.Consumer.CommitRecords], [group.Consumer.Pause], [group.Consumer.Poll],
+	// [group.Consumer.Resume], [group.Consumer.Run].
+	Consumer = group.Consumer
+	// ConsumerConfig configures a Consumer.
+	ConsumerConfig = group.Config
+	// ConsumerRecord is a record delivered to a Consumer.
+	ConsumerRecord = group.Record
+	// GroupInfo describes a consumer group.
+	GroupInfo = group.Info
+	// GroupMember describes a member of a consumer group.
+	GroupMember = group.Member
+	// GroupPartition describes a consumer group's progress in a partition.
+	GroupPartition = group.Partition
+)
+
+var (
+	// ErrGroupNotFound reports that a consumer group does not exist. It is Refused.
+	ErrGroupNotFound = group.ErrNotFound
+	// ErrGroupActive refuses to reset or delete a consumer group that has members.
+	ErrGroupActive = group.ErrActive
+	// ErrGroupLimit refuses too many members, topics or stored offsets.
+	ErrGroupLimit = group.ErrLimit
+	// ErrRevoked reports a commit for a partition that the consumer no longer owns. The
+	// consumer remains usable, and the next owner repeats what was not committed.
+	ErrRevoked = group.ErrRevoked
+)
+
+// NewConsumer joins a consumer group, whose members share the partitions of cfg.Topics
+// and store their offsets in the cluster. ctx bounds only the call. Close the consumer
+// before the node. Consumer groups need cluster version 4.
+//
+// Errors include *InvalidError, ErrTopicNotFound and ErrGroupLimit.
+func (n *Node) NewConsumer(ctx context.Context, cfg ConsumerConfig) (*Consumer, error) {
+	p, err := n.serving(ctx, "Node.NewConsumer")
+	if err != nil {
+		return nil, err
+	}
+	return withVersion(ctx, n, p, func() (*Consumer, error) { return p.groups.NewConsumer(ctx, cfg) })
+}
+
+// ListGroups returns the sorted names of all consumer groups.
+func (n *Node) ListGroups(ctx context.Context) ([]string, error) {
+	p, err := n.serving(ctx, "Node.ListGroups")
+	if err != nil {
+		return nil, err
+	}
+	return withVersion(ctx, n, p, func() ([]string, error) { return p.groups.List(ctx) })
+}
+
+// DescribeGroup returns a consumer group's members, offsets and lag, or
+// ErrGroupNotFound. It reflects every commit acknowledged before the call.
+func (n *Node) DescribeGroup(ctx context.Context, name string) (GroupInfo, error) {
+	p, err := n.serving(ctx, "Node.DescribeGroup")
+	if err != nil {
+		return GroupInfo{}, err
+	}
+	return withVersion(ctx, n, p, func() (GroupInfo, error) { return p.groups.Describe(ctx, name) })
+}
+
+// ResetGroup sets a consumer group's offsets in the given partitions of a topic, or in
+// all if none are given, atomically and durably. It creates the group if necessary.
+//
+// Errors include ErrGroupActive, ErrTopicNotFound, *NoPartitionError and *OutOfRangeError.
+func (n *Node) ResetGroup(ctx context.Context, name, topic string, to Start, partitions ...uint32) error {
+	p, err := n.serving(ctx, "Node.ResetGroup")
+	if err != nil {
+		return err
+	}
+	return n.awaitVersion(ctx, p, func() error { return p.groups.Reset(ctx, name, topic, to, partitions...) })
+}
+
+// DeleteGroup removes a consumer group and its offsets. Errors include ErrGroupNotFound
+// and ErrGroupActive.
+func (n *Node) DeleteGroup(ctx context.Context, name string) error {
+	p, err := n.serving(ctx, "Node.DeleteGroup")
+	if err != nil {
+		return err
+	}
+	return n.awaitVersion(ctx, p, func() error { return p.groups.Delete(ctx, name) })
 }

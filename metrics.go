@@ -5,6 +5,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/transport"
 )
@@ -20,6 +21,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		onceJoined(n, metrics.Raft, func(p *parts) raftlog.Stats { return p.host.Stats() }),
 		onceJoined(n, metrics.Topics, func(p *parts) topic.Stats { return p.topics.Stats() }),
 		onceJoined(n, metrics.Queues, func(p *parts) queue.Stats { return p.queues.Stats() }),
+		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),
 		onceJoined(n, metrics.Metadata, func(p *parts) *metastore.Store { return p.meta }),
 		onceJoined(n, metrics.Replicas, func(p *parts) metrics.ReplicaStats {

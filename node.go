@@ -26,6 +26,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/transport"
 )
@@ -75,6 +76,7 @@ type parts struct {
 	host    *raftlog.Host
 	meta    *metastore.Store
 	topics  *topic.Manager
+	groups  *group.Service
 	queues  *queue.Service
 	steward *membership.Steward
 	orders  *membership.Orders
@@ -387,6 +389,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		return fail(err)
 	}
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
+	p.groups = group.NewService(p.topics)
 	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
 		return fail(err)
 	}

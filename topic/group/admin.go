@@ -1,0 +1,219 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// boundsWait is how long Describe waits for an unavailable partition.
+const boundsWait = 2 * time.Second
+
+// Info describes a group.
+type Info struct {
+	Name        string
+	Members     []Member    // in order of joining
+	Partitions  []Partition // by topic name and index
+	Lag         int64       // sum over Partitions
+	Rebalancing bool        // a partition waits to be released by its owner
+}
+
+// Member describes a consumer in a group.
+type Member struct {
+	ID   uint64 // changes when the consumer rejoins after its session expired
+	Name string
+	Node storage.NodeID
+}
+
+// Partition describes a group's progress in one partition.
+type Partition struct {
+	Topic     string
+	Partition uint32
+	// Member is the ID of the owner, or 0.
+	Member uint64
+	// Offset is the next offset to consume, or topic.NoOffset for the oldest record.
+	// It is below Start if retention has passed it.
+	Offset storage.Offset
+	// Start and End are the partition's range. If it is unavailable, both are
+	// topic.NoOffset and Lag is 0.
+	Start, End storage.Offset
+	// Lag counts the offsets left to consume, including holes in a compacted topic.
+	Lag int64
+}
+
+// List returns the sorted names of all groups.
+func (s *Service) List(ctx context.Context) ([]string, error) {
+	t, err := s.coordinators(ctx, false)
+	if errors.Is(err, metastore.ErrTopicNotFound) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	names := make([][]string, len(t.Partitions))
+	err = fetch.Each(ctx, len(names), func(ctx context.Context, i int) error {
+		c := client{host: s.source, to: ext.Partition{Incarnation: t.Incarnation, Index: uint32(i)}}
+		r, err := c.call(ctx, groupstate.Request{Op: groupstate.OpList})
+		names[i] = r.Names
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return slices.Sorted(slices.Values(slices.Concat(names...))), nil
+}
+
+// Describe returns a group's members, offsets and lag, or ErrNotFound. It reflects
+// every commit acknowledged before the call, and omits deleted topics.
+func (s *Service) Describe(ctx context.Context, group string) (Info, error) {
+	c, err := s.client(ctx, group, false)
+	var g *groupstate.Group
+	if err == nil {
+		g, err = c.describe(ctx)
+	}
+	if err == nil && g == nil {
+		err = ErrNotFound
+	}
+	if err == nil {
+		_, err = s.source.Topics(ctx) // catch up with the metadata that g refers to
+	}
+	if err != nil {
+		return Info{}, wrap(err, "describe", group)
+	}
+	info := s.info(ctx, g)
+	if ctx.Err() != nil {
+		return Info{}, wrap(raftlog.Retry(ctx.Err()), "describe", group)
+	}
+	return info, nil
+}
+
+func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
+	info := Info{Name: g.Name}
+	for _, m := range g.Members {
+		info.Members = append(info.Members, Member{ID: uint64(m.ID), Name: m.Name, Node: m.Node})
+	}
+	var topics []*metastore.Topic
+	var slots []groupstate.Slot
+	for _, stored := range g.Topics {
+		t, err := s.env.Meta.TopicByIncarnation(stored.Incarnation)
+		if err != nil || t.State != metastore.TopicActive {
+			continue
+		}
+		for i := range t.Partitions {
+			slot := groupstate.Slot{Index: uint32(i), Position: tap.Oldest()}
+			if i < len(stored.Slots) {
+				slot = stored.Slots[i]
+			}
+			topics, slots = append(topics, &t), append(slots, slot)
+			info.Rebalancing = info.Rebalancing || slot.Owner != slot.Target
+		}
+	}
+	info.Partitions = make([]Partition, len(slots))
+	_ = fetch.Each(ctx, len(slots), func(ctx context.Context, i int) error {
+		info.Partitions[i] = s.progress(ctx, topics[i], slots[i])
+		return nil
+	})
+	slices.SortStableFunc(info.Partitions, func(a, b Partition) int { return cmp.Compare(a.Topic, b.Topic) })
+	for _, p := range info.Partitions {
+		info.Lag += p.Lag
+	}
+	return info
+}
+
+func (s *Service) progress(ctx context.Context, t *metastore.Topic, slot groupstate.Slot) Partition {
+	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, boundsWait)
+	defer cancel()
+	at, err := fetch.Resume(ctx, s.source, ext.Partition{Incarnation: t.Incarnation, Index: slot.Index}, slot.Position)
+	p := Partition{Topic: t.Name, Partition: slot.Index, Member: uint64(slot.Owner), Offset: at.Offset}
+	if err == nil {
+		p.Start, p.End, err = s.source.Open(t, slot.Index).Bounds(ctx)
+	}
+	if err != nil {
+		p.Start, p.End = topic.NoOffset, topic.NoOffset
+	}
+	p.Lag = int64(max(p.End-max(p.Offset, p.Start), 0))
+	return p
+}
+
+// Reset sets a group's offsets in the given partitions of a topic, or in all if none
+// are given, atomically and durably. It creates the group if necessary. If the topic is
+// new to the group, its other partitions begin at their start.
+//
+// Errors include ErrActive, metastore.ErrTopicNotFound, *topic.NoPartitionError and
+// *topic.OutOfRangeError.
+func (s *Service) Reset(ctx context.Context, group, name string, to topic.Start, partitions ...uint32) (err error) {
+	defer func() { err = wrap(err, "reset", group) }()
+	topics, err := s.source.Topics(ctx, name)
+	if err != nil {
+		return err
+	}
+	positions, err := s.locate(ctx, &topics[0], to, partitions)
+	if err != nil {
+		return err
+	}
+	c, err := s.client(ctx, group, true)
+	if err != nil {
+		return err
+	}
+	return c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
+		return groupstate.Request{Op: groupstate.OpReset, Topics: []groupstate.Topic{positions}}, s.evictCrashed(ctx, c, g)
+	})
+}
+
+// locate returns the position of start in some partitions of t, or in all.
+func (s *Service) locate(ctx context.Context, t *metastore.Topic, start topic.Start, partitions []uint32) (groupstate.Topic, error) {
+	out, n := groupstate.Topic{Incarnation: t.Incarnation}, uint32(len(t.Partitions))
+	if len(partitions) > 0 && slices.Max(partitions) >= n {
+		return out, &topic.NoPartitionError{Topic: t.Name, Partition: slices.Max(partitions), Partitions: n}
+	}
+	for i := range n {
+		if len(partitions) == 0 || slices.Contains(partitions, i) {
+			out.Slots = append(out.Slots, groupstate.Slot{Index: i})
+		}
+	}
+	return out, fetch.Each(ctx, len(out.Slots), func(ctx context.Context, i int) (err error) {
+		out.Slots[i].Position, err = fetch.Locate(ctx, s.source, t, out.Slots[i].Index, start)
+		return err
+	})
+}
+
+// Delete removes a group and its offsets. Errors include ErrNotFound and ErrActive.
+func (s *Service) Delete(ctx context.Context, group string) error {
+	c, err := s.client(ctx, group, false)
+	if err == nil {
+		err = c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
+			if g == nil {
+				return groupstate.Request{}, ErrNotFound
+			}
+			return groupstate.Request{Op: groupstate.OpDelete}, s.evictCrashed(ctx, c, g)
+		})
+	}
+	return wrap(err, "delete", group)
+}
+
+// evictCrashed removes the members of this node's earlier processes without waiting
+// for their sessions. The lock on the data directory proves that they have stopped.
+func (s *Service) evictCrashed(ctx context.Context, c client, g *groupstate.Group) error {
+	if g == nil {
+		return nil
+	}
+	for _, m := range g.Members {
+		if m.Node == s.env.Node && m.Process != s.process {
+			if _, err := c.call(ctx, groupstate.Request{Op: groupstate.OpLeave, ID: m.ID}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

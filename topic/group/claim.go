@@ -1,0 +1,186 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// A claim is a consumer's side of one grant. It stays in Consumer.mu.claims until a
+// heartbeat omits the grant, so that a late response cannot revive it.
+type claim struct {
+	consumer *Consumer
+	topic    *metastore.Topic
+	index    uint32
+	member   groupstate.MemberID
+	grant    groupstate.Revision
+	life     context.Context // ends with the ownership
+	endLife  context.CancelFunc
+
+	// Guarded by consumer.mu.
+	revoking   bool          // delivers nothing more
+	lost       bool          // ended without the application's consent
+	released   bool          // the coordinator has ended the grant
+	stream     *fetch.Stream // nil unless fetching
+	stopStream context.CancelFunc
+	last       storage.Offset // of the last record delivered
+
+	committed, processed, delivered tap.Position // in ascending order
+}
+
+func (k *claim) owned() bool { return k.life.Err() == nil }
+
+func (k *claim) partition() ext.Partition {
+	return ext.Partition{Incarnation: k.topic.Incarnation, Index: k.index}
+}
+
+func (k *claim) name() topic.TopicPartition {
+	return topic.TopicPartition{Topic: k.topic.Name, Partition: k.index}
+}
+
+func (k *claim) stopFetching() {
+	if k.stream != nil {
+		k.stopStream()
+		k.stream = nil
+	}
+}
+
+func namesOf(claims []*claim) (names []topic.TopicPartition) {
+	for _, k := range claims {
+		names = append(names, k.name())
+	}
+	slices.SortFunc(names, comparePartitions)
+	return names
+}
+
+func comparePartitions(a, b topic.TopicPartition) int {
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+}
+
+func (c *Consumer) claimsLocked(match func(*claim) bool) (claims []*claim) {
+	for _, k := range c.mu.claims {
+		if match(k) {
+			claims = append(claims, k)
+		}
+	}
+	return claims
+}
+
+// adoptLocked makes the claims match an assignment. topics has the metadata of each of
+// its topics.
+func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore.Topic) {
+	old := c.mu.claims
+	c.mu.claims = make(map[ext.Partition]*claim, len(old))
+	for i, t := range assignment {
+		for _, s := range t.Slots {
+			if int(s.Index) >= len(topics[i].Partitions) {
+				continue // deleted, or undone by a forced recovery
+			}
+			id := ext.Partition{Incarnation: t.Incarnation, Index: s.Index}
+			k := old[id]
+			if k != nil && k.grant == s.Grant {
+				delete(old, id)
+			} else {
+				k = &claim{
+					consumer: c, topic: &topics[i], index: s.Index, member: s.Owner, grant: s.Grant,
+					committed: s.Position, processed: s.Position, delivered: s.Position,
+				}
+				k.life, k.endLife = context.WithCancel(c.life)
+			}
+			c.mu.claims[id] = k
+			if s.Target != s.Owner {
+				c.revokeLocked(k)
+			}
+			c.updateStreamLocked(k)
+		}
+	}
+	for _, k := range old {
+		if k.owned() {
+			c.loseLocked(k)
+		}
+		k.released = true
+	}
+	c.settled.Broadcast()
+}
+
+// updateStreamLocked starts or stops fetching, as the state of k requires.
+func (c *Consumer) updateStreamLocked(k *claim) {
+	if k.revoking || !k.owned() || c.mu.pausedAll != c.mu.except[k.name()] {
+		k.stopFetching()
+	} else if k.stream == nil {
+		ctx, stop := context.WithCancel(k.life)
+		k.stream, k.stopStream = &fetch.Stream{Topic: k.topic, Index: k.index, From: k.delivered, SkipRemoved: c.cfg.SkipRemoved}, stop
+		c.fetcher.Start(ctx, k.stream)
+	}
+}
+
+// revokeLocked begins a handover. It involves the application only if that has
+// unfinished records or a callback.
+func (c *Consumer) revokeLocked(k *claim) {
+	if k.revoking || !k.owned() {
+		return
+	}
+	k.revoking = true
+	if c.releaseIfIdleLocked(k); !k.owned() {
+		return
+	}
+	c.poller.revoke.set()
+	timer := c.service.env.Clock.AfterFunc(c.cfg.RevokeTimeout, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if k.owned() {
+			c.loseLocked(k)
+		}
+	})
+	context.AfterFunc(k.life, func() { timer.Stop() })
+}
+
+func (c *Consumer) releaseIfIdleLocked(k *claim) {
+	if k.revoking && c.cfg.OnRevoke == nil && !k.processed.Before(k.delivered) {
+		c.releaseLocked(k)
+	}
+}
+
+// releaseLocked ends a handover. The committer tells the coordinator.
+func (c *Consumer) releaseLocked(k *claim) {
+	if k.owned() {
+		c.service.revoked.Add(1)
+		k.endLife()
+		k.stopFetching()
+		c.committer.urgent.set()
+	}
+}
+
+// loseLocked ends a claim at once. It is still released if the session survives.
+func (c *Consumer) loseLocked(k *claim) {
+	if k.owned() {
+		c.service.lost.Add(1)
+		c.mu.lost[k.name()] = c.mu.lost[k.name()] || k.committed.Before(k.delivered)
+		k.endLife()
+		k.stopFetching()
+		c.poller.revoke.set()
+		c.committer.urgent.set()
+	}
+	if !k.lost {
+		k.lost = true
+		c.settled.Broadcast()
+	}
+}
+
+// checkLeaseLocked loses all claims if the lease has ended. A timer calls it too, but
+// may be late in a process that was suspended.
+func (c *Consumer) checkLeaseLocked() {
+	if !now().Before(c.mu.lease) {
+		for _, k := range c.mu.claims {
+			c.loseLocked(k)
+		}
+	}
+}

@@ -1,0 +1,213 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// A committer is the state of the goroutine that sends all commits and releases, one
+// request at a time.
+type committer struct {
+	dirty   flag // send within CommitInterval
+	urgent  flag // send now
+	sending bool // guarded by Consumer.mu
+}
+
+// Commit stores the position after all records delivered so far. When it returns nil,
+// the offsets are synced on a majority. Offsets never move back.
+//
+// If a partition was lost since the last Poll, Commit commits the others and returns
+// ErrRevoked. If ctx ends, the commit continues in the background.
+func (c *Consumer) Commit(ctx context.Context) error {
+	return c.commit(ctx, func(want map[*claim]tap.Position) (err error) {
+		for _, k := range c.mu.claims {
+			if k.owned() {
+				want[k] = k.delivered
+			} else if !k.lost && !k.released {
+				want[k] = k.processed
+			}
+		}
+		for name, missed := range c.mu.lost {
+			if missed {
+				err = revoked(name)
+			}
+		}
+		return err
+	})
+}
+
+// CommitRecords is like Commit, but commits only the given records and those before
+// them in their partitions. The records must have come from this consumer.
+func (c *Consumer) CommitRecords(ctx context.Context, records ...Record) error {
+	for i := range records {
+		if k := records[i].claim; k == nil || k.consumer != c {
+			return invalid(fmt.Sprintf("records[%d]", i), "from elsewhere", "a record that this consumer delivered")
+		}
+	}
+	return c.commit(ctx, func(want map[*claim]tap.Position) (err error) {
+		for i := range records {
+			k, at := records[i].claim, records[i].after
+			if k.owned() && at.Offset-1 == k.last && at.Before(k.delivered) {
+				at = k.delivered // include the hole that follows
+			}
+			if !k.owned() && k.processed.Before(at) {
+				err = revoked(k.name())
+			} else if want[k].Before(at) {
+				want[k] = at
+			}
+		}
+		return err
+	})
+}
+
+// flush waits until everything processed is committed or its partition is lost.
+func (c *Consumer) flush(ctx context.Context) error {
+	want := map[*claim]tap.Position{}
+	c.mu.Lock()
+	for _, k := range c.mu.claims {
+		want[k] = k.processed
+	}
+	c.mu.Unlock()
+	return c.await(ctx, want)
+}
+
+func revoked(p topic.TopicPartition) error { return fmt.Errorf("%v: %w", p, ErrRevoked) }
+
+// commit stores the positions that choose adds to want. choose is called with c.mu
+// held, and returns an error if it had to omit any.
+func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]tap.Position) error) error {
+	if err := interrupted(ctx, c.life); err != nil {
+		return wrap(err, "commit", c.cfg.Group)
+	}
+	want, outcome := map[*claim]tap.Position{}, raftlog.Refused
+	c.mu.Lock()
+	c.checkLeaseLocked()
+	omitted := choose(want)
+	for k, at := range want {
+		if k.committed.Before(at) {
+			outcome = raftlog.Unknown
+		}
+		c.markLocked(k, at)
+	}
+	closed := c.life.Err() != nil // then choose saw no claim as owned
+	c.mu.Unlock()
+	err := c.await(ctx, want)
+	if err == nil && closed {
+		err = raftlog.Unknown(topic.ErrClosed)
+	} else if err == nil && omitted != nil {
+		err = outcome(omitted)
+	}
+	return wrap(err, "commit", c.cfg.Group)
+}
+
+// markLocked records that the application has processed k up to at.
+func (c *Consumer) markLocked(k *claim, at tap.Position) {
+	if k.processed.Before(at) && k.owned() {
+		k.processed = at
+		c.committer.dirty.set()
+		c.releaseIfIdleLocked(k)
+	}
+}
+
+// await waits until each position is committed or no longer can be.
+func (c *Consumer) await(ctx context.Context, want map[*claim]tap.Position) (err error) {
+	c.committer.urgent.set()
+	for {
+		settled := c.settled.Wait()
+		c.mu.Lock()
+		for k, at := range want {
+			// A heartbeat may report a release before the response to it arrives.
+			if !k.committed.Before(at) {
+				delete(want, k)
+			} else if k.lost || k.released && !c.committer.sending {
+				err = raftlog.Unknown(revoked(k.name()))
+				delete(want, k)
+			}
+		}
+		c.mu.Unlock()
+		if len(want) == 0 {
+			return err
+		}
+		select {
+		case <-settled:
+		case <-ctx.Done():
+			return unknown(ctx, "the coordinator has not answered")
+		case <-c.life.Done():
+			return raftlog.Unknown(topic.ErrClosed)
+		}
+	}
+}
+
+func (c *Consumer) commitLoop() {
+	clk := c.service.env.Clock
+	for c.life.Err() == nil {
+		select {
+		case <-c.committer.dirty:
+			_ = clock.Sleep(c.life, clk, c.cfg.CommitInterval, c.committer.urgent)
+		case <-c.committer.urgent:
+		case <-c.life.Done():
+		}
+		var pause backoff.Request
+		for c.life.Err() == nil && c.sendCommits() != nil {
+			pause.Wait(c.life, clk, nil)
+		}
+	}
+}
+
+// sendCommits sends all pending positions and releases.
+func (c *Consumer) sendCommits() error {
+	r := groupstate.Request{Op: groupstate.OpCommit}
+	c.mu.Lock()
+	claims := c.claimsLocked(func(k *claim) bool { return !k.released && (!k.owned() || k.committed.Before(k.processed)) })
+	for _, k := range claims {
+		r.ID = k.member // the same for all
+		r.Commits = append(r.Commits, groupstate.Commit{Partition: k.partition(), Grant: k.grant, Position: k.processed, Release: !k.owned()})
+	}
+	c.committer.sending = len(claims) > 0
+	c.mu.Unlock()
+	if len(claims) == 0 {
+		return nil
+	}
+	response, err := c.client.call(c.life, r)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer c.settled.Broadcast()
+	c.committer.sending = false
+	if err != nil {
+		return err
+	}
+	c.service.commits.Add(1)
+	for i, k := range claims {
+		if fenced := response.Fenced; len(fenced) > 0 && fenced[0] == uint32(i) {
+			response.Fenced, k.released = fenced[1:], true
+			c.loseLocked(k)
+		} else {
+			k.committed, k.released = r.Commits[i].Position, k.released || r.Commits[i].Release
+		}
+	}
+	return nil
+}
+
+// interrupted returns an error if ctx or life has ended.
+func interrupted(ctx, life context.Context) error {
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case life.Err() != nil:
+		if err := context.Cause(life); !errors.Is(err, context.Canceled) {
+			return err
+		}
+		return errClosed
+	case ctx.Err() != nil:
+		return raftlog.Retry(ctx.Err())
+	}
+	return nil
+}

@@ -1,0 +1,80 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+)
+
+// Config configures a Consumer. Group and Topics are required.
+type Config struct {
+	// Group names the group, which is created on first use. The rules for topic names
+	// apply.
+	Group string
+	// Topics lists 1 to 256 topics. Members of a group may list different ones.
+	Topics []string
+	// Name labels the member in descriptions, in at most 179 bytes. It need not be
+	// unique. The default is the node's name.
+	Name string
+	// Start is the position in each partition of a topic that the group has no offsets
+	// for. It is stored before NewConsumer returns. The default is FromStart.
+	// Partitions added later are always consumed from their start.
+	Start topic.Start
+	// SkipRemoved continues at the oldest record, with a logged warning, when retention
+	// has passed the group's offset. By default Poll and Run return a
+	// *topic.OutOfRangeError until the partition is paused or the group is reset.
+	SkipRemoved bool
+
+	// AutoCommit makes each Poll treat the records of earlier polls as processed and
+	// commit them in the background. Run always commits.
+	AutoCommit bool
+	// CommitInterval is the delay of background commits, from 1 ms to 1 h. The default
+	// is 100 ms.
+	CommitInterval time.Duration
+	// MaxPollRecords bounds the result of Poll, from 1 to 100,000. The default is 1,000.
+	MaxPollRecords int
+
+	// SessionTimeout is how long a member that has crashed or is cut off keeps its
+	// partitions, from 1 s to 1 h. The default is 10 s. Slow processing does not count.
+	SessionTimeout time.Duration
+	// RevokeTimeout is how long a partition that must move waits for the next Poll or
+	// for the handler to return, from 10 ms to 24 h. After that it is lost. The default
+	// is 30 s.
+	RevokeTimeout time.Duration
+	// OnRevoke, if not nil, is called by Poll, Run and Close before partitions are
+	// given up, and may commit. If lost is true, they are already gone and commits
+	// fail. A panic is returned as the error of the calling method.
+	OnRevoke func(ctx context.Context, partitions []topic.TopicPartition, lost bool)
+}
+
+func (c Config) withDefaults() Config {
+	c.CommitInterval = cmp.Or(c.CommitInterval, 100*time.Millisecond)
+	c.MaxPollRecords = cmp.Or(c.MaxPollRecords, 1000)
+	c.SessionTimeout = cmp.Or(c.SessionTimeout, 10*time.Second)
+	c.RevokeTimeout = cmp.Or(c.RevokeTimeout, 30*time.Second)
+	return c
+}
+
+func (c Config) validate() error {
+	return cmp.Or(
+		checkName("ConsumerConfig.Group", c.Group),
+		fetch.CheckTopics("ConsumerConfig.Topics", c.Topics, groupstate.MaxTopics),
+		checkRange("len(ConsumerConfig.Name)", len(c.Name), 0, groupstate.MaxName),
+		checkRange("ConsumerConfig.CommitInterval", c.CommitInterval, time.Millisecond, time.Hour),
+		checkRange("ConsumerConfig.MaxPollRecords", c.MaxPollRecords, 1, 100_000),
+		checkRange("ConsumerConfig.SessionTimeout", c.SessionTimeout, time.Second, time.Hour),
+		checkRange("ConsumerConfig.RevokeTimeout", c.RevokeTimeout, 10*time.Millisecond, 24*time.Hour),
+	)
+}
+
+func checkRange[T cmp.Ordered](field string, v, lo, hi T) error {
+	if v < lo || v > hi {
+		return invalid(field, v, fmt.Sprintf("%v to %v", lo, hi))
+	}
+	return nil
+}

@@ -1,0 +1,215 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+)
+
+// exitGrace is how long Run and Close keep trying to commit after their context has
+// ended, which is how most programs shut down.
+const exitGrace = 2 * time.Second
+
+// A Consumer is a member of a group. Only one call of Poll or Run may be in progress;
+// its other methods are safe for concurrent use. For parallelism, open more consumers.
+type Consumer struct {
+	service *Service
+	cfg     Config
+	client  client
+	topics  []metastore.Topic
+	fetcher *fetch.Fetcher
+	log     *zap.Logger
+
+	life    context.Context // of the membership
+	endLife context.CancelFunc
+	open    context.Context // of deliveries; ends first
+	fail    context.CancelCauseFunc
+	running sync.WaitGroup
+
+	poller    poller
+	committer committer
+	member    groupstate.MemberID // owned by the heartbeat goroutine while it runs
+
+	mu struct {
+		sync.Mutex
+		lease     time.Time // when the claims are lost
+		claims    map[ext.Partition]*claim
+		lost      map[topic.TopicPartition]bool // since the last poll; true if a commit was missed
+		pausedAll bool
+		except    map[topic.TopicPartition]bool // to pausedAll
+		closing   bool
+	}
+	settled notify.Signal // a commit was answered or a claim was lost
+}
+
+// NewConsumer joins a group. The consumer must be closed; ctx bounds only the call.
+// Errors include *metastore.InvalidError, metastore.ErrTopicNotFound and ErrLimit.
+func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err error) {
+	cfg = cfg.withDefaults()
+	if err := cfg.validate(); err != nil {
+		return nil, err
+	}
+	defer func() { err = wrap(err, "join", cfg.Group) }()
+	if self, ok := s.env.Meta.Member(s.env.Node); ok {
+		cfg.Name = cmp.Or(cfg.Name, self.Name)
+	}
+	c := &Consumer{
+		service: s, cfg: cfg, log: s.env.Logger.With(zap.String("group", cfg.Group)), member: s.newMemberID(),
+		poller:    poller{turn: make(chan struct{}, 1), revoke: newFlag()},
+		committer: committer{dirty: newFlag(), urgent: newFlag()},
+	}
+	if c.topics, err = s.source.Topics(ctx, cfg.Topics...); err != nil {
+		return nil, err
+	}
+	if c.client, err = s.client(ctx, cfg.Group, true); err != nil {
+		return nil, err
+	}
+	c.client.timeout = min(2*cfg.SessionTimeout/heartbeatsPerSession, s.env.CallTimeout)
+	c.mu.claims, c.mu.lost, c.mu.except = map[ext.Partition]*claim{}, map[topic.TopicPartition]bool{}, map[topic.TopicPartition]bool{}
+	c.life, c.endLife = context.WithCancel(s.env.Life)
+	c.open, c.fail = context.WithCancelCause(c.life)
+	c.fetcher = fetch.New(c.life, s.source)
+	if err := c.join(ctx); err != nil {
+		c.endLife()
+		s.source.Go(func() { _ = c.leave(s.env.Life) }) // in case the join took effect
+		return nil, err
+	}
+	revision, _ := c.heartbeat(ctx, 0) // repeated in the background if it fails
+	s.consumers.Add(1)
+	c.spawn(func() { c.keepSession(revision) })
+	c.spawn(c.commitLoop)
+	return c, nil
+}
+
+func (c *Consumer) spawn(f func()) {
+	c.running.Add(1)
+	if !c.service.source.Go(func() { defer c.running.Done(); f() }) {
+		c.running.Done()
+	}
+}
+
+// Assignment returns the partitions that the consumer owns, sorted.
+func (c *Consumer) Assignment() []topic.TopicPartition {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.checkLeaseLocked()
+	return namesOf(c.claimsLocked((*claim).owned))
+}
+
+// Pause stops deliveries from the given partitions, or from all if none are given.
+// The consumer keeps them. The setting also applies to partitions assigned later. It is
+// an error to name a partition that the consumer's topics do not have.
+func (c *Consumer) Pause(partitions ...topic.TopicPartition) error {
+	return c.setPaused(true, partitions)
+}
+
+// Resume undoes Pause for the given partitions, or for all if none are given.
+func (c *Consumer) Resume(partitions ...topic.TopicPartition) error {
+	return c.setPaused(false, partitions)
+}
+
+func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) error {
+	for _, p := range partitions {
+		i := slices.IndexFunc(c.topics, func(t metastore.Topic) bool { return t.Name == p.Topic })
+		if i < 0 {
+			return invalid("TopicPartition.Topic", fmt.Sprintf("%.80q", p.Topic), "one of ConsumerConfig.Topics")
+		}
+		t, _ := c.service.env.Meta.TopicByIncarnation(c.topics[i].Incarnation)
+		if n := uint32(max(len(t.Partitions), len(c.topics[i].Partitions))); p.Partition >= n {
+			return &topic.NoPartitionError{Topic: p.Topic, Partition: p.Partition, Partitions: n}
+		}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(partitions) == 0 {
+		c.mu.pausedAll = paused
+		clear(c.mu.except)
+	}
+	for _, p := range partitions {
+		c.mu.except[p] = paused != c.mu.pausedAll
+	}
+	for _, k := range c.mu.claims {
+		c.updateStreamLocked(k)
+	}
+	return nil
+}
+
+// Close interrupts Poll and Run, waits for a running handler, calls OnRevoke, finishes
+// pending commits and leaves the group. It does not commit the result of the last Poll.
+// Close consumers before their node, or their partitions wait for the session timeout.
+//
+// Close waits at most RevokeTimeout for the handler, and so should not be called from
+// it. If ctx has ended, Close still tries for two seconds per step. The consumer is
+// closed even if Close fails; further calls return nil.
+func (c *Consumer) Close(ctx context.Context) (err error) {
+	if ctx == nil {
+		return topic.ErrNoContext
+	}
+	c.mu.Lock()
+	again := c.mu.closing
+	c.mu.closing = true
+	c.mu.Unlock()
+	if again {
+		return nil
+	}
+	defer c.service.consumers.Add(-1)
+	c.fail(errClosed)
+	err = c.revokeAll(ctx)
+	ctx, cancel := c.withGrace(ctx, c.cfg.SessionTimeout)
+	defer cancel()
+	err = cmp.Or(err, c.flush(ctx))
+	c.endLife()
+	c.running.Wait()
+	return wrap(cmp.Or(err, c.leave(ctx)), "close", c.cfg.Group)
+}
+
+// revokeAll waits for Poll or Run to return, and calls OnRevoke for all partitions.
+func (c *Consumer) revokeAll(ctx context.Context) error {
+	ctx, cancel := c.withGrace(ctx, c.cfg.RevokeTimeout)
+	defer cancel()
+	select {
+	case c.poller.turn <- struct{}{}:
+		defer func() { <-c.poller.turn }()
+		c.poller.walker = fetch.Walker{}
+		return cmp.Or(c.reportLost(ctx), c.onRevoke(ctx, c.Assignment(), false))
+	case <-ctx.Done():
+		return unknown(ctx, "the handler has not returned")
+	}
+}
+
+// withGrace returns a context that ends exitGrace after ctx, or after limit.
+func (c *Consumer) withGrace(ctx context.Context, limit time.Duration) (context.Context, context.CancelFunc) {
+	clk := c.service.env.Clock
+	detached, expire := context.WithCancelCause(context.WithoutCancel(ctx))
+	graceful, cancel := clock.WithTimeout(detached, clk, limit)
+	stop := context.AfterFunc(ctx, func() {
+		_ = clock.Sleep(graceful, clk, exitGrace, nil)
+		expire(ctx.Err())
+	})
+	return graceful, func() { stop(); cancel(); expire(nil) }
+}
+
+// A flag wakes one goroutine, and stays set until that receives from it.
+type flag chan struct{}
+
+func newFlag() flag { return make(flag, 1) }
+
+func (f flag) set() {
+	select {
+	case f <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,133 @@
+package group_test
+
+import (
+	"bytes"
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/transport"
+)
+
+// Property: G3, I4 (red: a topic new to the group inherited the offsets of the previous one)
+func TestRecreatedTopicHasNoOffsets(t *testing.T) {
+	run(t, 3, 1, func(t *testing.T, f *fixture) {
+		f.write(3, 0)
+		f.consume(3)
+		old := f.join(stele.ConsumerConfig{})
+		f.Kill(2)
+		f.MetadataLeader()
+		require.NoError(t, f.node().DeleteTopic(f.ctx, "orders"))
+		f.create(stele.TopicConfig{Replicas: 2})
+		f.write(10, 0)
+		_, err := old.Poll(f.ctx)
+		require.ErrorIs(t, err, stele.ErrTopicDeleted)
+		f.Restart(2)
+		f.via = 2
+		f.requireOffsets()
+		f.consume(10)
+	})
+}
+
+// Property: X6 (red: offsets were forgotten for a topic that could still be undeleted)
+func TestOffsetsSurviveUndelete(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(3, 0)
+		f.consume(3)
+		require.NoError(t, f.node().DeleteTopic(f.ctx, "orders", stele.WithGrace(time.Hour)))
+		time.Sleep(time.Second)
+		_, err := f.node().UndeleteTopic(f.ctx, "orders")
+		require.NoError(t, err)
+		f.requireOffsets(3)
+	})
+}
+
+func TestIsolatedNodeDoesNotReportMissingGroup(t *testing.T) {
+	run(t, 3, 1, func(t *testing.T, f *fixture) {
+		f.join(stele.ConsumerConfig{Group: "other"})
+		f.write(3, 0)
+		f.Partition(2)
+		f.MetadataLeader()
+		f.consume(3)
+		ctx, cancel := context.WithTimeout(f.ctx, time.Second)
+		defer cancel()
+		_, err := f.Node(2).DescribeGroup(ctx, "g")
+		require.ErrorIs(t, err, stele.ErrRetry)
+	})
+}
+
+// Property: G5 (red: the first node was lost before the coordinators had grown)
+func TestOffsetsFollowClusterGrowth(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(3, 0)
+		f.consume(3)
+		f.Add()
+		f.Add()
+		time.Sleep(30 * time.Second)
+		f.Kill(0)
+		f.via = f.MetadataLeader()
+		f.requireOffsets(3)
+	})
+}
+
+var doomed = []byte("doomed")
+
+// A lossyTransport keeps doomed records from one address.
+type lossyTransport struct {
+	transport.Transport
+	addr string
+}
+
+func (l lossyTransport) Send(to string, class transport.Class, frame []byte) {
+	if to != l.addr || !bytes.Contains(frame, doomed) {
+		l.Transport.Send(to, class, frame)
+	}
+}
+
+// The survivor has the group's offset, but not all the records below it.
+//
+// Property: G4 (red: stored positions were resumed without regard to their epoch)
+func TestForcedRecoverySkipsNothing(t *testing.T) {
+	beforeStart := func(stele.Config) {}
+	run(t, 3, 1, func(t *testing.T, f *fixture) {
+		require.NoError(t, f.node().TransferLeadership(f.ctx, orders(0), "node-0"))
+		f.write(3, 0)
+		f.consume(3)
+		f.value = doomed
+		f.write(4, 0)
+		f.consume(4)
+		reader, err := f.node().NewTopicReader(f.ctx, stele.TopicReaderConfig{Topics: []string{"orders"}, Start: stele.FromEnd()})
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		for i := range 3 {
+			f.Kill(i)
+		}
+		beforeStart = func(survivor stele.Config) {
+			survey, err := stele.SurveyDir(survivor)
+			require.NoError(t, err)
+			plan, err := stele.PlanRecovery(survey)
+			require.NoError(t, err)
+			require.NoError(t, stele.ApplyRecovery(survivor, plan))
+		}
+		f.Restart(2)
+		f.WaitReady()
+		f.via = 2
+		f.write(10, 0)
+		require.EqualValues(t, 3, f.consume(10)[0].Offset)
+		f.consume(0)
+
+		reader, err = f.node().NewTopicReader(f.ctx, stele.TopicReaderConfig{Topics: []string{"orders"}, Cursor: reader.Cursor()})
+		require.NoError(t, err)
+		for r, err := range reader.Records(f.ctx) {
+			require.NoError(t, err)
+			require.EqualValues(t, 3, r.Offset)
+			break
+		}
+	}, func(cfg *stele.Config) {
+		cfg.NoLeaderRebalance, cfg.Transport = true, lossyTransport{cfg.Transport, cfg.InitialMembers[2].Addr}
+		beforeStart(*cfg)
+	})
+}

@@ -1,0 +1,118 @@
+package group_test
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+// A fixture is a cluster with the topic "orders". Its methods use the group "g".
+type fixture struct {
+	*topictest.Cluster
+	t     *testing.T
+	ctx   context.Context
+	via   int    // the node that methods call
+	value []byte // of the records written
+}
+
+func run(t *testing.T, nodes int, partitions uint32, test func(*testing.T, *fixture), configure ...func(*stele.Config)) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		f := &fixture{Cluster: topictest.Start(t, nodes, configure...), t: t, ctx: ctx}
+		f.create(stele.TopicConfig{Partitions: partitions})
+		test(t, f)
+	})
+}
+
+func (f *fixture) node() *stele.Node { return f.Node(f.via) }
+
+func (f *fixture) create(cfg stele.TopicConfig) {
+	_, err := f.node().CreateTopic(f.ctx, "orders", cfg)
+	require.NoError(f.t, err)
+}
+
+func (f *fixture) write(n int, partitions ...uint32) {
+	f.t.Helper()
+	p, err := f.node().NewProducer(stele.ProducerConfig{})
+	require.NoError(f.t, err)
+	defer p.Close(f.ctx)
+	for _, partition := range partitions {
+		_, err := p.ProduceTo(f.ctx, "orders", partition, slices.Repeat([]stele.Record{{Value: f.value}}, n)...)
+		require.NoError(f.t, err)
+	}
+}
+
+func (f *fixture) join(cfg stele.ConsumerConfig) *stele.Consumer {
+	f.t.Helper()
+	cfg.Group, cfg.Topics = cmp.Or(cfg.Group, "g"), []string{"orders"}
+	c, err := f.node().NewConsumer(f.ctx, cfg)
+	require.NoError(f.t, err)
+	return c
+}
+
+func (f *fixture) poll(c *stele.Consumer, n int) (all []stele.ConsumerRecord) {
+	f.t.Helper()
+	for len(all) < n {
+		records, err := c.Poll(f.ctx)
+		require.NoError(f.t, err)
+		all = append(all, records...)
+	}
+	require.Equal(f.t, n, len(all))
+	return all
+}
+
+func (f *fixture) pollNothing(c *stele.Consumer) {
+	f.t.Helper()
+	ctx, cancel := context.WithTimeout(f.ctx, 300*time.Millisecond)
+	defer cancel()
+	_, err := c.Poll(ctx)
+	require.ErrorIs(f.t, err, context.DeadlineExceeded)
+}
+
+// consume joins, commits exactly n records and leaves.
+func (f *fixture) consume(n int) []stele.ConsumerRecord {
+	f.t.Helper()
+	c := f.join(stele.ConsumerConfig{})
+	records := f.poll(c, n)
+	f.pollNothing(c)
+	require.NoError(f.t, c.Commit(f.ctx))
+	require.NoError(f.t, c.Close(f.ctx))
+	return records
+}
+
+func (f *fixture) describe() stele.GroupInfo {
+	f.t.Helper()
+	info, err := f.node().DescribeGroup(f.ctx, "g")
+	require.NoError(f.t, err)
+	return info
+}
+
+func (f *fixture) requireOffsets(want ...stele.Offset) {
+	f.t.Helper()
+	var got []stele.Offset
+	for _, p := range f.describe().Partitions {
+		got = append(got, p.Offset)
+	}
+	require.Equal(f.t, want, got)
+}
+
+func (f *fixture) await(what string, done func() bool) {
+	f.t.Helper()
+	for !done() {
+		require.NoError(f.t, f.ctx.Err(), what)
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+func orders(partition uint32) stele.TopicPartition {
+	return stele.TopicPartition{Topic: "orders", Partition: partition}
+}

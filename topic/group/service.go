@@ -1,0 +1,146 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// A Service is a node's part in consumer groups. Its methods are safe for
+// concurrent use and need cluster version 4.
+type Service struct {
+	source  tap.Source
+	env     ext.Env
+	process uint64
+
+	consumers                                          atomic.Int64
+	records, commits, skipped, revoked, lost, expelled atomic.Uint64
+}
+
+// NewService returns the Service of a manager, which ends when the manager is
+// closed. Every node of the cluster must have exactly one.
+func NewService(m *topic.Manager) *Service {
+	source := tap.Of(m)
+	s := &Service{source: source, env: source.Env(), process: source.Env().Rand()}
+	source.Serve(ext.Groups, func(l ext.Leader) ext.Server {
+		return &coordinator{Service: s, leader: l, sessions: map[sessionKey]session{}}
+	})
+	return s
+}
+
+// Stats holds a node's counters.
+type Stats struct {
+	Consumers int    // open now
+	Records   uint64 // delivered
+	Commits   uint64 // commit requests answered
+	Skipped   uint64 // offsets passed over under Config.SkipRemoved
+	Revoked   uint64 // partitions handed over in a rebalance
+	Lost      uint64 // partitions taken away after a timeout
+	Expelled  uint64 // members whose session this node ended as coordinator
+}
+
+// Stats returns the node's counters.
+func (s *Service) Stats() Stats {
+	return Stats{
+		Consumers: int(s.consumers.Load()), Records: s.records.Load(), Commits: s.commits.Load(), Skipped: s.skipped.Load(),
+		Revoked: s.revoked.Load(), Lost: s.lost.Load(), Expelled: s.expelled.Load(),
+	}
+}
+
+// now measures leases, which must not follow steps of the node's wall clock.
+func now() time.Time { return clock.System().Now() }
+
+// The system topic whose partitions hold the groups.
+const (
+	systemTopic      = "+coord"
+	systemPartitions = 16
+)
+
+// coordinators returns the system topic. It reports a missing one only after a
+// linearizable read.
+func (s *Service) coordinators(ctx context.Context, create bool) (metastore.Topic, error) {
+	if t, err := s.env.Meta.Topic(systemTopic); err == nil && ctx != nil {
+		return t, nil
+	}
+	if _, err := s.source.Topics(ctx); err != nil {
+		return metastore.Topic{}, err
+	}
+	if create {
+		return s.env.Meta.SystemTopic(ctx, systemTopic, systemPartitions)
+	}
+	return s.env.Meta.FindTopic(ctx, systemTopic)
+}
+
+// A client sends requests to the coordinator of one group.
+type client struct {
+	host    ext.Host
+	to      ext.Partition
+	group   string
+	timeout time.Duration // of one attempt; 0 for the node's default
+}
+
+// client finds a group's coordinator. If the cluster has never had a group, it
+// creates the hidden topic or returns ErrNotFound.
+func (s *Service) client(ctx context.Context, group string, create bool) (client, error) {
+	if err := checkName("group", group); err != nil {
+		return client{}, err
+	}
+	t, err := s.coordinators(ctx, create)
+	if errors.Is(err, metastore.ErrTopicNotFound) {
+		err = ErrNotFound
+	}
+	if err != nil {
+		return client{}, err
+	}
+	index := topic.PartitionOf([]byte(group), uint32(len(t.Partitions)))
+	return client{host: s.source, to: ext.Partition{Incarnation: t.Incarnation, Index: index}, group: group}, nil
+}
+
+// call sends a request. Every operation may be repeated.
+func (c client) call(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {
+	r.Group = c.group
+	b, err := c.host.Call(ctx, ext.Request{To: c.to, Feature: ext.Groups, Body: r.Encode(), Idempotent: true, Timeout: c.timeout})
+	if err == nil {
+		return groupstate.DecodeResponse(b)
+	}
+	if r.Op >= groupstate.OpHeartbeat && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
+		err = raftlog.Retry(err)
+	}
+	return groupstate.Response{}, err
+}
+
+// describe returns the group's current state, or nil if it does not exist.
+func (c client) describe(ctx context.Context) (*groupstate.Group, error) {
+	r, err := c.call(ctx, groupstate.Request{Op: groupstate.OpDescribe})
+	return r.Group, err
+}
+
+// update sends the command that build derives from the group's state, and starts
+// over if that state changed in between.
+func (c client) update(ctx context.Context, build func(*groupstate.Group) (groupstate.Request, error)) error {
+	for {
+		g, err := c.describe(ctx)
+		if err != nil {
+			return err
+		}
+		r, err := build(g)
+		if err != nil {
+			return err
+		}
+		if g != nil {
+			r.Revision = g.Revision
+		}
+		if _, err := c.call(ctx, r); !errors.Is(err, groupstate.ErrChanged) {
+			return err
+		}
+	}
+}

@@ -1,0 +1,157 @@
+package group
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+)
+
+func (s *Service) newMemberID() groupstate.MemberID {
+	return groupstate.MemberID(s.env.Rand()>>12) + 1 // exact as a JSON number
+}
+
+func (c *Consumer) join(ctx context.Context) error {
+	s := c.service
+	return c.client.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
+		r := groupstate.Request{Op: groupstate.OpJoin, Member: groupstate.Member{
+			ID: c.member, Name: c.cfg.Name, Node: s.env.Node, Process: s.process, Timeout: c.cfg.SessionTimeout,
+		}}
+		for i, t := range c.topics {
+			r.Member.Topics = append(r.Member.Topics, t.Incarnation)
+			if g.Topic(t.Incarnation) == nil {
+				start, err := s.locate(ctx, &c.topics[i], c.cfg.Start, nil)
+				if err != nil {
+					return r, err
+				}
+				r.Topics = append(r.Topics, start)
+			}
+		}
+		return r, s.evictCrashed(ctx, c.client, g)
+	})
+}
+
+func (c *Consumer) leave(ctx context.Context) error {
+	_, err := c.client.call(ctx, groupstate.Request{Op: groupstate.OpLeave, ID: c.member})
+	return err
+}
+
+// keepSession sends heartbeats, and rejoins when the session has expired.
+func (c *Consumer) keepSession(known groupstate.Revision) {
+	var pause backoff.Request
+	for joined := true; c.life.Err() == nil; {
+		var err error
+		timer := c.watchLease()
+		if joined {
+			known, err = c.heartbeat(c.life, known)
+		} else {
+			err = c.join(c.life)
+			joined = err == nil
+		}
+		switch {
+		case err == nil:
+			pause = backoff.Request{}
+		case errors.Is(err, groupstate.ErrNotMember):
+			c.mu.Lock()
+			c.adoptLocked(nil, nil)
+			c.mu.Unlock()
+			c.log.Warn("consumer is rejoining its group", zap.Error(err))
+			c.member, joined = c.service.newMemberID(), false
+		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused:
+			c.fail(err)
+			<-c.life.Done() // the timer still has to end the lease
+		default:
+			pause.Wait(c.life, c.service.env.Clock, nil)
+		}
+		timer.Stop()
+		c.checkTopics()
+	}
+}
+
+func (c *Consumer) watchLease() clock.Stopper {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.service.env.Clock.AfterFunc(c.mu.lease.Sub(now()), func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.checkLeaseLocked()
+	})
+}
+
+// checkTopics reports a deletion even to a consumer that is not fetching the topic.
+func (c *Consumer) checkTopics() {
+	for _, old := range c.topics {
+		t, err := c.service.env.Meta.TopicByIncarnation(old.Incarnation)
+		if err == nil && t.State != metastore.TopicActive {
+			c.fail(fmt.Errorf("%s: %w", old.Name, topic.ErrTopicDeleted))
+		}
+	}
+}
+
+// heartbeat renews the lease and adopts a changed assignment. It returns the revision
+// now known. After an error that is 0, which the coordinator answers without delay.
+func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (groupstate.Revision, error) {
+	interval := c.cfg.SessionTimeout / heartbeatsPerSession
+	q := ext.Request{
+		To: c.client.to, Feature: ext.Groups, Timeout: interval,
+		Body: groupstate.Request{Op: groupstate.OpHeartbeat, Group: c.cfg.Group, ID: c.member, Revision: known}.Encode(),
+	}
+	if known != 0 {
+		q.Timeout += interval
+	}
+	// The attempt must time out before ctx, so that the next one tries another node.
+	ctx, cancel := clock.WithTimeout(ctx, c.service.env.Clock, q.Timeout+interval/4)
+	defer cancel()
+	sent := now()
+	b, err := c.client.host.Call(ctx, q)
+	if err != nil {
+		return 0, err
+	}
+	r, err := groupstate.DecodeResponse(b)
+	var topics []metastore.Topic
+	if err == nil && r.Group != nil {
+		topics, err = c.metadataOf(ctx, r.Group.Topics)
+	}
+	if err != nil {
+		return 0, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.checkLeaseLocked()
+	c.mu.lease = sent.Add(c.cfg.SessionTimeout)
+	if r.Group != nil {
+		c.adoptLocked(r.Group.Topics, topics)
+		known = r.Group.Revision
+	}
+	return known, nil
+}
+
+// metadataOf looks up the topics of an assignment, which may have partitions that
+// this node has not heard of yet.
+func (c *Consumer) metadataOf(ctx context.Context, assignment []groupstate.Topic) (_ []metastore.Topic, err error) {
+	meta, topics := c.service.env.Meta, make([]metastore.Topic, len(assignment))
+	for i, t := range assignment {
+		if len(t.Slots) == 0 {
+			continue
+		}
+		topics[i], err = meta.TopicByIncarnation(t.Incarnation)
+		if int(t.Slots[len(t.Slots)-1].Index) >= len(topics[i].Partitions) {
+			if err = meta.Barrier(ctx); err == nil {
+				topics[i], err = meta.TopicByIncarnation(t.Incarnation)
+			}
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return topics, nil
+}

@@ -1,0 +1,218 @@
+package groupstate
+
+import (
+	"encoding/binary"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// Formats. A size in parentheses is in bytes, other numbers are uvarints, and names
+// and [lists] begin with their length. See package tap for a position.
+//
+//	state      version(1) | revision | [group], by name
+//	group      name | revision | [member] | [topic]
+//	member     id | name | node | process | timeout in ns | [incarnation(16)]
+//	topic      incarnation(16) | [index | owner | target | grant | position]
+//
+//	request    version(1) | op(1) | group name | body
+//	  join       member | [topic]
+//	  leave      id
+//	  commit     id | [incarnation(16) | index | grant | position | release(1)]
+//	  reset      revision | [topic]
+//	  delete     revision
+//	  resize     incarnation(16) | partitions
+//	  heartbeat  id | revision
+//
+//	response   version(1) | has group(1) | group, if so | [fenced] | [name]
+const version = 1
+
+func appendUint[T ~uint32 | ~uint64](b []byte, v T) []byte { return binary.AppendUvarint(b, uint64(v)) }
+
+func appendList[T any](b []byte, list []T, item func([]byte, T) []byte) []byte {
+	b = binary.AppendUvarint(b, uint64(len(list)))
+	for _, v := range list {
+		b = item(b, v)
+	}
+	return b
+}
+
+func readList[T any](d *codec.Decoder, item func(*codec.Decoder) T) (list []T) {
+	for n := d.Count(1); n > 0 && !d.Failed(); n-- {
+		list = append(list, item(d))
+	}
+	return list
+}
+
+func appendIncarnation(b []byte, id storage.Incarnation) []byte { return append(b, id[:]...) }
+
+func readIncarnation(d *codec.Decoder) (id storage.Incarnation) {
+	d.Fill(id[:])
+	return id
+}
+
+func readName(d *codec.Decoder) string { return d.String(MaxName) }
+
+func readIndex(d *codec.Decoder) uint32 { return uint32(d.UvarintMax(metastore.MaxPartitions - 1)) }
+
+func readID(d *codec.Decoder) MemberID {
+	id := MemberID(d.Uvarint())
+	if id == 0 {
+		d.Failf("member 0")
+	}
+	return id
+}
+
+func appendMember(b []byte, m Member) []byte {
+	b = codec.AppendBytes(appendUint(b, m.ID), m.Name)
+	b = appendUint(appendUint(appendUint(b, m.Node), m.Process), uint64(m.Timeout))
+	return appendList(b, m.Topics, appendIncarnation)
+}
+
+func readMember(d *codec.Decoder) Member {
+	return Member{
+		ID: readID(d), Name: readName(d), Node: storage.NodeID(d.Uvarint()), Process: d.Uvarint(),
+		Timeout: time.Duration(d.UvarintMax(math.MaxInt64)), Topics: readList(d, readIncarnation),
+	}
+}
+
+func appendSlot(b []byte, s Slot) []byte {
+	b = appendUint(appendUint(appendUint(b, s.Index), s.Owner), s.Target)
+	return tap.AppendPosition(appendUint(b, s.Grant), s.Position)
+}
+
+func readSlot(d *codec.Decoder) Slot {
+	return Slot{readIndex(d), MemberID(d.Uvarint()), MemberID(d.Uvarint()), Revision(d.Uvarint()), tap.ReadPosition(d)}
+}
+
+func appendTopic(b []byte, t Topic) []byte {
+	return appendList(appendIncarnation(b, t.Incarnation), t.Slots, appendSlot)
+}
+
+func readTopic(d *codec.Decoder) Topic { return Topic{readIncarnation(d), readList(d, readSlot)} }
+
+func appendGroup(b []byte, g *Group) []byte {
+	b = appendUint(codec.AppendBytes(b, g.Name), g.Revision)
+	return appendList(appendList(b, g.Members, appendMember), g.Topics, appendTopic)
+}
+
+func readGroup(d *codec.Decoder) *Group {
+	return &Group{readName(d), Revision(d.Uvarint()), readList(d, readMember), readList(d, readTopic)}
+}
+
+func appendCommit(b []byte, c Commit) []byte {
+	b = appendUint(appendIncarnation(b, c.Partition.Incarnation), c.Partition.Index)
+	return codec.AppendBool(tap.AppendPosition(appendUint(b, c.Grant), c.Position), c.Release)
+}
+
+func readCommit(d *codec.Decoder) Commit {
+	p := ext.Partition{Incarnation: readIncarnation(d), Index: readIndex(d)}
+	return Commit{p, Revision(d.Uvarint()), tap.ReadPosition(d), d.Bool()}
+}
+
+// Append implements ext.Machine.
+func (s *State) Append(b []byte) []byte {
+	b = appendUint(append(b, version), s.revision)
+	return appendList(b, slices.Sorted(maps.Keys(s.groups)), func(b []byte, name string) []byte {
+		return appendGroup(b, s.groups[name])
+	})
+}
+
+// Decode is the ext.Decoder of a *State.
+func Decode(b []byte) (ext.Machine, error) {
+	s := &State{groups: map[string]*Group{}}
+	if len(b) == 0 {
+		return s, nil
+	}
+	d := codec.NewDecoder(b, ErrMalformed)
+	d.Version(version)
+	s.revision = Revision(d.Uvarint())
+	groups := readList(&d, readGroup)
+	for i, g := range groups {
+		if i > 0 && groups[i-1].Name >= g.Name {
+			d.Failf("group %q is out of order", g.Name)
+		}
+		s.groups[g.Name] = g
+		s.size += g.size()
+	}
+	return s, d.End()
+}
+
+// Encode returns the encoding of r.
+func (r Request) Encode() []byte {
+	b := codec.AppendBytes([]byte{version, byte(r.Op)}, r.Group)
+	switch r.Op {
+	case OpJoin:
+		b = appendList(appendMember(b, r.Member), r.Topics, appendTopic)
+	case OpLeave:
+		b = appendUint(b, r.ID)
+	case OpCommit:
+		b = appendList(appendUint(b, r.ID), r.Commits, appendCommit)
+	case OpReset:
+		b = appendList(appendUint(b, r.Revision), r.Topics, appendTopic)
+	case OpDelete:
+		b = appendUint(b, r.Revision)
+	case OpResize:
+		b = appendUint(appendIncarnation(b, r.Topic), r.Partitions)
+	case OpHeartbeat:
+		b = appendUint(appendUint(b, r.ID), r.Revision)
+	}
+	return b
+}
+
+// DecodeRequest reverses Request.Encode.
+func DecodeRequest(b []byte) (Request, error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	d.Version(version)
+	r := Request{Op: Op(d.Byte()), Group: readName(&d)}
+	switch r.Op {
+	case OpJoin:
+		r.Member, r.Topics = readMember(&d), readList(&d, readTopic)
+	case OpLeave:
+		r.ID = readID(&d)
+	case OpCommit:
+		r.ID, r.Commits = readID(&d), readList(&d, readCommit)
+	case OpReset:
+		r.Revision, r.Topics = Revision(d.Uvarint()), readList(&d, readTopic)
+	case OpDelete:
+		r.Revision = Revision(d.Uvarint())
+	case OpResize:
+		r.Topic, r.Partitions = readIncarnation(&d), uint32(d.UvarintMax(metastore.MaxPartitions))
+	case OpHeartbeat:
+		r.ID, r.Revision = readID(&d), Revision(d.Uvarint())
+	case OpDescribe, OpList:
+	default:
+		d.Failf("operation %d", r.Op)
+	}
+	if len(r.Topics) > MaxTopics {
+		d.Failf("%d topics", len(r.Topics))
+	}
+	return r, d.End()
+}
+
+// Encode returns the encoding of r.
+func (r Response) Encode() []byte {
+	b := codec.AppendBool([]byte{version}, r.Group != nil)
+	if r.Group != nil {
+		b = appendGroup(b, r.Group)
+	}
+	return appendList(appendList(b, r.Fenced, appendUint), r.Names, codec.AppendBytes)
+}
+
+// DecodeResponse reverses Response.Encode.
+func DecodeResponse(b []byte) (r Response, err error) {
+	d := codec.NewDecoder(b, ErrMalformed)
+	d.Version(version)
+	if d.Bool() {
+		r.Group = readGroup(&d)
+	}
+	r.Fenced, r.Names = readList(&d, (*codec.Decoder).Uvarint32), readList(&d, readName)
+	return r, d.End()
+}

@@ -1,0 +1,142 @@
+// Package groupstate is the replicated state machine of consumer groups.
+//
+// Each partition has a target, the member that should consume it, and an owner,
+// the member that may. Membership changes move only targets. A partition is granted
+// to its target once it has no owner, that is, after the owner released it or left.
+// Every grant has a number that is never reused, and a commit must quote it.
+package groupstate
+
+import (
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// Limits. Replicas must agree on them, so changing one needs a cluster version.
+const (
+	MaxMembers = 1000 // per group
+	MaxTopics  = 256  // per group
+	MaxName    = 179  // bytes
+
+	// maxSize bounds the sum of Group.size in one State. Members and added
+	// partitions of existing groups may take as much again.
+	maxSize = 4 << 20
+)
+
+// A MemberID identifies one session of a consumer. Zero means none.
+type MemberID uint64
+
+// A Revision numbers the membership and ownership changes of a State.
+type Revision uint64
+
+// A Group is a consumer group. Members and Topics are in order of arrival.
+type Group struct {
+	Name     string
+	Revision Revision // of the last change other than a plain commit
+	Members  []Member
+	Topics   []Topic
+}
+
+// A Member is a consumer in a group. It is immutable.
+type Member struct {
+	ID      MemberID
+	Name    string
+	Node    storage.NodeID
+	Process uint64 // distinguishes restarts of Node
+	Timeout time.Duration
+	Topics  []storage.Incarnation
+}
+
+// A Topic is a group's state for one incarnation of a topic.
+type Topic struct {
+	Incarnation storage.Incarnation
+	Slots       []Slot // by index; a subset in requests and assignments
+}
+
+// A Slot is a group's state for one partition.
+type Slot struct {
+	Index         uint32
+	Owner, Target MemberID
+	Grant         Revision // when Owner received the partition; 0 without an owner
+	Position      tap.Position
+}
+
+// Member returns a member, or nil. g may be nil.
+func (g *Group) Member(id MemberID) *Member {
+	if g != nil {
+		for i := range g.Members {
+			if g.Members[i].ID == id {
+				return &g.Members[i]
+			}
+		}
+	}
+	return nil
+}
+
+// Topic returns a topic, or nil. g may be nil.
+func (g *Group) Topic(id storage.Incarnation) *Topic {
+	if g != nil {
+		for i := range g.Topics {
+			if g.Topics[i].Incarnation == id {
+				return &g.Topics[i]
+			}
+		}
+	}
+	return nil
+}
+
+// Assignment returns a copy of g with no members and only the slots that id owns.
+func (g *Group) Assignment(id MemberID) *Group {
+	a := &Group{Revision: g.Revision}
+	for _, t := range g.Topics {
+		owned := Topic{Incarnation: t.Incarnation}
+		for _, s := range t.Slots {
+			if s.Owner == id {
+				owned.Slots = append(owned.Slots, s)
+			}
+		}
+		a.Topics = append(a.Topics, owned)
+	}
+	return a
+}
+
+func (g *Group) clone() *Group {
+	c := &Group{g.Name, g.Revision, slices.Clone(g.Members), slices.Clone(g.Topics)}
+	for i := range c.Topics {
+		c.Topics[i].Slots = slices.Clone(c.Topics[i].Slots)
+	}
+	return c
+}
+
+// size bounds the encoding of g, whatever is committed later, and approximates its
+// memory. g may be nil.
+func (g *Group) size() int {
+	if g == nil {
+		return 0
+	}
+	n := 128 + len(g.Name)
+	for _, m := range g.Members {
+		n += 80 + len(m.Name) + 16*len(m.Topics)
+	}
+	for _, t := range g.Topics {
+		n += 40 + 64*len(t.Slots)
+	}
+	return n
+}
+
+// grow extends t to n partitions. New ones are consumed from their start.
+func (t *Topic) grow(n uint32) {
+	for i := uint32(len(t.Slots)); i < n; i++ {
+		t.Slots = append(t.Slots, Slot{Index: i, Position: tap.Oldest()})
+	}
+}
+
+// grant gives s to its target, if it has one, and ends the previous grant.
+func (s *Slot) grant(r Revision) {
+	s.Owner, s.Grant = s.Target, 0
+	if s.Owner != 0 {
+		s.Grant = r
+	}
+}

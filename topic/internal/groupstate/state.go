@@ -1,0 +1,267 @@
+package groupstate
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// Refusals. A refused command changes nothing.
+var (
+	ErrNotFound  = &ext.Refusal{Code: 1, Text: "consumer group not found"}
+	ErrActive    = &ext.Refusal{Code: 2, Text: "consumer group has members"}
+	ErrLimit     = &ext.Refusal{Code: 3, Text: "consumer group limit exceeded"}
+	ErrNotMember = &ext.Refusal{Code: 4, Text: "not a member of the consumer group"}
+	ErrChanged   = &ext.Refusal{Code: 5, Text: "consumer group changed concurrently"}
+	ErrMalformed = &ext.Refusal{Code: 6, Text: "malformed consumer group data"}
+)
+
+// An Op is the kind of a Request.
+type Op uint8
+
+// Commands, which are logged, followed by queries.
+const (
+	OpJoin   Op = 1 // add Member; Topics holds the start of topics new to the group
+	OpLeave  Op = 2 // remove member ID
+	OpCommit Op = 3 // store Commits of member ID
+	OpReset  Op = 4 // store the positions in Topics, if the group is at Revision
+	OpDelete Op = 5 // delete the group, if it is at Revision
+	OpResize Op = 6 // extend Topic to Partitions, or forget it if that is 0
+
+	OpHeartbeat Op = 7 // return the assignment of ID once it differs from Revision
+	OpDescribe  Op = 8 // return the group
+	OpList      Op = 9 // return all group names
+)
+
+// A Request is a command or query. Op determines which fields are used.
+type Request struct {
+	Op         Op
+	Group      string
+	ID         MemberID
+	Revision   Revision
+	Member     Member
+	Topics     []Topic
+	Commits    []Commit
+	Topic      storage.Incarnation
+	Partitions uint32
+}
+
+// A Commit stores a position under a grant, and optionally ends the grant.
+type Commit struct {
+	Partition ext.Partition
+	Grant     Revision
+	Position  tap.Position
+	Release   bool
+}
+
+// A Response answers a Request.
+type Response struct {
+	Group  *Group   // nil if unknown (OpDescribe) or unchanged (OpHeartbeat)
+	Fenced []uint32 // indices of the Commits whose grant had ended
+	Names  []string
+}
+
+// State holds the groups of one coordinator partition.
+type State struct {
+	revision Revision
+	groups   map[string]*Group
+	size     int
+}
+
+// Group returns a group, or nil. The caller must not change it.
+func (s *State) Group(name string) *Group { return s.groups[name] }
+
+// Groups returns all groups in no particular order.
+func (s *State) Groups() iter.Seq[*Group] { return maps.Values(s.groups) }
+
+// Hold implements ext.Machine. Groups do not delay retention.
+func (s *State) Hold() storage.Offset { return ext.NoHold }
+
+// Apply implements ext.Machine. The result is a Response.
+func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
+	r, err := DecodeRequest(command)
+	if err != nil {
+		return Response{}, err
+	}
+	switch r.Op {
+	case OpCommit:
+		return Response{Fenced: s.commit(r)}, nil
+	case OpJoin:
+		err = s.join(r)
+	case OpLeave:
+		err = s.leave(r)
+	case OpReset:
+		err = s.reset(r)
+	case OpDelete:
+		err = s.delete(r)
+	case OpResize:
+		err = s.resize(r)
+	default:
+		err = ErrMalformed
+	}
+	return Response{}, err
+}
+
+// draft returns a copy of a group, or a new one, to be changed and stored.
+func (s *State) draft(name string) *Group {
+	if g := s.groups[name]; g != nil {
+		return g.clone()
+	}
+	return &Group{Name: name}
+}
+
+// store rebalances and installs a draft, unless it exceeds a limit.
+func (s *State) store(g *Group, limit int) error {
+	size := s.size - s.groups[g.Name].size() + g.size()
+	switch {
+	case len(g.Members) > MaxMembers:
+		return exceeded("members", len(g.Members), MaxMembers)
+	case len(g.Topics) > MaxTopics:
+		return exceeded("topics", len(g.Topics), MaxTopics)
+	case size > limit && size > s.size:
+		return exceeded("bytes of coordinator state", size, limit)
+	}
+	s.groups[g.Name], s.size = g, size
+	s.revise(g)
+	g.assign()
+	members := make(map[MemberID]bool, len(g.Members))
+	for _, m := range g.Members {
+		members[m.ID] = true
+	}
+	for _, t := range g.Topics {
+		for i := range t.Slots {
+			if slot := &t.Slots[i]; !members[slot.Owner] {
+				slot.grant(g.Revision)
+			}
+		}
+	}
+	return nil
+}
+
+func (s *State) revise(g *Group) {
+	s.revision++
+	g.Revision = s.revision
+}
+
+func exceeded(what string, n, limit int) error {
+	return &ext.Refusal{Code: ErrLimit.Code, Text: fmt.Sprintf("%v: %d %s, want at most %d", ErrLimit, n, what, limit)}
+}
+
+func (s *State) join(r Request) error {
+	if s.groups[r.Group].Member(r.Member.ID) != nil {
+		return nil
+	}
+	g := s.draft(r.Group)
+	for _, t := range r.Topics {
+		if g.Topic(t.Incarnation) == nil {
+			g.setPositions(t)
+		}
+	}
+	for _, id := range r.Member.Topics {
+		if g.Topic(id) == nil {
+			return ErrChanged
+		}
+	}
+	g.Members = append(g.Members, r.Member)
+	limit := maxSize
+	if old := s.groups[r.Group]; old != nil && len(old.Topics) == len(g.Topics) {
+		limit = 2 * maxSize // a full coordinator must not lock out restarting consumers
+	}
+	return s.store(g, limit)
+}
+
+func (g *Group) setPositions(from Topic) {
+	if g.Topic(from.Incarnation) == nil {
+		g.Topics = append(g.Topics, Topic{Incarnation: from.Incarnation})
+	}
+	t := g.Topic(from.Incarnation)
+	for _, s := range from.Slots {
+		t.grow(s.Index + 1)
+		t.Slots[s.Index].Position = s.Position
+	}
+}
+
+func (s *State) leave(r Request) error {
+	if s.groups[r.Group].Member(r.ID) == nil {
+		return nil
+	}
+	g := s.draft(r.Group)
+	g.Members = slices.DeleteFunc(g.Members, func(m Member) bool { return m.ID == r.ID })
+	return s.store(g, maxSize)
+}
+
+func (s *State) commit(r Request) (fenced []uint32) {
+	g := s.groups[r.Group]
+	for i, c := range r.Commits {
+		var slot *Slot
+		if t := g.Topic(c.Partition.Incarnation); t != nil && c.Partition.Index < uint32(len(t.Slots)) {
+			slot = &t.Slots[c.Partition.Index]
+		}
+		if slot == nil || slot.Owner != r.ID || slot.Grant != c.Grant {
+			fenced = append(fenced, uint32(i))
+			continue
+		}
+		if slot.Position.Before(c.Position) {
+			slot.Position = c.Position
+		}
+		if c.Release {
+			s.revise(g)
+			slot.grant(g.Revision)
+		}
+	}
+	return fenced
+}
+
+// idle checks the precondition of OpReset and OpDelete. The revision keeps a
+// delayed duplicate from undoing later progress.
+func (g *Group) idle(at Revision) error {
+	switch {
+	case len(g.Members) > 0:
+		return ErrActive
+	case g.Revision != at:
+		return ErrChanged
+	}
+	return nil
+}
+
+func (s *State) reset(r Request) error {
+	g := s.draft(r.Group)
+	if err := g.idle(r.Revision); err != nil {
+		return err
+	}
+	for _, t := range r.Topics {
+		g.setPositions(t)
+	}
+	return s.store(g, maxSize)
+}
+
+func (s *State) delete(r Request) error {
+	g := s.groups[r.Group]
+	if g == nil {
+		return nil
+	}
+	if err := g.idle(r.Revision); err != nil {
+		return err
+	}
+	s.size -= g.size()
+	delete(s.groups, r.Group)
+	return nil
+}
+
+func (s *State) resize(r Request) error {
+	if s.groups[r.Group].Topic(r.Topic) == nil {
+		return nil
+	}
+	g := s.draft(r.Group)
+	if r.Partitions == 0 {
+		g.Topics = slices.DeleteFunc(g.Topics, func(t Topic) bool { return t.Incarnation == r.Topic })
+	} else {
+		g.Topic(r.Topic).grow(r.Partitions)
+	}
+	return s.store(g, 2*maxSize)
+}
