@@ -226,13 +226,18 @@
 //	GET    /topics                          all topics
 //	GET    /topics/T                        one topic
 //	POST   /topics/T                        create: {"partitions": 6, "replicas": 3, "keep_age": "168h",
-//	                                        "keep_bytes": 1073741824}, all optional
+//	                                        "keep_bytes": 1073741824}, all optional; instead of keep_*:
+//	                                        "compact": true, "tombstone_age": "24h"
 //	PUT    /topics/T/retention              what it keeps: {"keep_age": "168h", "keep_bytes": 0}; none: all
 //	DELETE /topics/T                        delete: [?grace=168h], in which it can be brought back
 //	POST   /topics/T/undelete               bring it back
 //	POST   /topics/T/leader?to=NAME         hand a partition's leadership over: [&partition=N]
 //	POST   /topics/T/records                produce
 //	GET    /topics/T/records?partition=N    consume
+//	DELETE /topics/T/records?partition=N    delete the records below an offset: &before=X
+//	POST   /topics/T/put                    append one record: {"key": "k", "value": "v", "if_next": 7};
+//	                                        a null value is a tombstone, and if_next is optional
+//	POST   /topics/T/compact                compact now
 //	GET    /topics/T/queues                 the status of each work queue
 //	POST   /topics/T/queues/Q               create a queue
 //	DELETE /topics/T/queues/Q               delete it

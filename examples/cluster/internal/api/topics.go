@@ -16,6 +16,7 @@ type TopicAnswer struct {
 	Replicas    uint32 `json:"replicas"`
 	Until       string `json:"until,omitempty"` // when the grace of a deletion ends
 	KeepRequest
+	Compaction
 }
 
 // UndeleteAnswer is a topic that was brought back.
@@ -36,6 +37,7 @@ type CreateRequest struct {
 	Replicas      uint32 `json:"replicas"`
 	MaxBatchBytes uint32 `json:"max_batch_bytes"`
 	KeepRequest
+	Compaction
 }
 
 func Keeps(r stele.Retention) (k KeepRequest) {
@@ -50,7 +52,11 @@ func AnswerOf(t stele.Topic) TopicAnswer {
 	if t.State == stele.TopicRetiring || t.State == stele.TopicRetired {
 		until = t.Deletion.Until.Time().UTC().Format(time.RFC3339)
 	}
-	return TopicAnswer{t.Name, t.Incarnation.String(), t.State.String(), t.Config.Partitions, t.Config.Replicas, until, Keeps(t.Config.Retention)}
+	var compaction Compaction
+	if t.Config.Compact {
+		compaction = Compaction{true, t.Config.TombstoneAge.String()}
+	}
+	return TopicAnswer{t.Name, t.Incarnation.String(), t.State.String(), t.Config.Partitions, t.Config.Replicas, until, Keeps(t.Config.Retention), compaction}
 }
 
 func (k KeepRequest) String() string {

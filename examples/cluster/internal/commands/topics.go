@@ -18,7 +18,7 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	topic := f.String("topic", "", "`name`: 1 to 179 of A-Z a-z 0-9 . _ -")
 	partitions := f.Uint("partitions", 3, "how many partitions: 1 to 10000")
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
-	keep := keepFlags(f)
+	keep, compaction := keepFlags(f), compactionFlags(f)
 	return f.ask(args, func() string {
 		switch {
 		case *topic == "":
@@ -31,7 +31,7 @@ func runCreate(ctx context.Context, args []string, io console) error {
 		return ""
 	}, func(c *client.Client) error {
 		var t api.TopicAnswer
-		request := api.CreateRequest{Partitions: uint32(*partitions), Replicas: uint32(*replicas), KeepRequest: keep()}
+		request := api.CreateRequest{Partitions: uint32(*partitions), Replicas: uint32(*replicas), KeepRequest: keep(), Compaction: *compaction}
 		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, ""), nil, request, &t); err != nil {
 			return err
 		}
@@ -133,11 +133,14 @@ func runTopics(ctx context.Context, args []string, io console) error {
 		w := tabwriter.NewWriter(io.out, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(w, "TOPIC\tPARTITIONS\tREPLICAS\tSTATE\tKEEPS\tINCARNATION")
 		for _, t := range topics {
-			state := t.State
+			state, keeps := t.State, t.KeepRequest.String()
+			if t.Compact {
+				keeps = "latest per key"
+			}
 			if t.Until != "" {
 				state += " until " + t.Until
 			}
-			fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, t.Replicas, state, t.KeepRequest, t.Incarnation)
+			fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%s\t%s\n", t.Name, t.Partitions, t.Replicas, state, keeps, t.Incarnation)
 		}
 		return w.Flush()
 	})

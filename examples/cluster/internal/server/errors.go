@@ -52,6 +52,8 @@ func writeError(w http.ResponseWriter, err error) {
 		status = http.StatusNotFound
 	case errors.Is(err, stele.ErrTopicExists), errors.As(err, &blocked), errors.As(err, &noVote), errors.As(err, &stays), errors.As(err, &restore), errors.As(err, &retired):
 		status = http.StatusConflict
+	case errors.As(err, new(*stele.ConflictError)):
+		status = http.StatusConflict
 	case outcome == stele.OutcomeRefused:
 		status = http.StatusBadRequest
 	case outcome == stele.OutcomeRetry:

@@ -73,6 +73,9 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		"POST /topics/{topic}/leader":           order(s.transferPartition, "to", "partition"),
 		"POST /topics/{topic}/records":          s.produce,
 		"GET /topics/{topic}/records":           s.consume,
+		"DELETE /topics/{topic}/records":        s.deleteRecords,
+		"POST /topics/{topic}/compact":          s.compactTopic,
+		"POST /topics/{topic}/put":              s.put,
 
 		"GET /topics/{topic}/queues":                   queueRoute(s.listQueues),
 		"POST /topics/{topic}/queues/{queue}":          queueRoute(s.createQueue, "from", "visibility", "dead-letter", "max-attempts"),
@@ -116,7 +119,7 @@ func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
 	switch r.Pattern {
 	case "GET /ready", "GET /metrics", "GET /status":
 		return nil
-	case "POST /topics/{topic}", "POST /topics/{topic}/records", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
+	case "POST /topics/{topic}", "POST /topics/{topic}/records", "POST /topics/{topic}/put", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
 	default:
 		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
 		if readJSON(w, r, &struct{}{}) != nil {

@@ -66,8 +66,13 @@ func (s *Server) createTopic(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	tombstoneAge, err := tombstoneAgeOf(c.Compaction)
+	if err != nil {
+		return err
+	}
 	t, err := s.node.CreateTopic(ctx, r.PathValue("topic"), stele.TopicConfig{
 		Partitions: c.Partitions, Replicas: c.Replicas, MaxBatchBytes: c.MaxBatchBytes, Retention: keep,
+		Compact: c.Compact, TombstoneAge: tombstoneAge,
 	})
 	if err != nil {
 		return err
