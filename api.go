@@ -20,7 +20,7 @@ type (
 	Record = topic.Record
 	// Header is one header of a record.
 	Header = topic.Header
-	// Offset is a record's position in its partition, gapless from 0.
+	// Offset is a record's position in its partition, gapless from 0 unless compacted.
 	Offset = storage.Offset
 	// Position is where a record was appended.
 	Position = topic.Position
@@ -48,8 +48,8 @@ type (
 	// Producer appends records to topics; see Node.NewProducer.
 	//
 	// Methods: [topic.Producer.Claim], [topic.Producer.Close], [topic.Producer.Flush],
-	// [topic.Producer.Produce], [topic.Producer.ProduceAsync], [topic.Producer.ProduceTo],
-	// [topic.Producer.ProduceToAsync].
+	// [topic.Producer.Produce], [topic.Producer.ProduceAsync], [topic.Producer.ProduceIf],
+	// [topic.Producer.ProduceTo], [topic.Producer.ProduceToAsync].
 	Producer = topic.Producer
 	// ProducerConfig configures a Producer.
 	ProducerConfig = topic.ProducerConfig

@@ -298,6 +298,77 @@ func ExampleNode_CreateQueue() {
 	// ship coffee
 }
 
+func ExampleNode_CompactTopic() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	if _, err := node.CreateTopic(ctx, "prices", stele.TopicConfig{Compact: true}); err != nil {
+		log.Fatal(err)
+	}
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, price := range []string{"3", "4", "5"} {
+		if _, err := producer.Produce(ctx, "prices", stele.Record{Key: []byte("tea"), Value: []byte(price)}); err != nil {
+			log.Fatal(err)
+		}
+	}
+	if err := node.CompactTopic(ctx, "prices"); err != nil { // otherwise done in the background
+		log.Fatal(err)
+	}
+	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "prices"}, stele.FromStart())
+	if err != nil {
+		log.Fatal(err)
+	}
+	view, err := reader.Fetch(ctx, 1<<20)
+	if err != nil {
+		log.Fatal(err)
+	}
+	for view.Next() {
+		fmt.Printf("%d: %s=%s\n", view.Offset(), view.Record().Key, view.Record().Value)
+	}
+	// Output: 2: tea=5
+}
+
+func ExampleConflictError() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx, "placed")
+	defer cleanup()
+
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for _, event := range []string{"shipped", "canceled"} { // both were decided after reading offset 0
+		err := producer.ProduceIf(ctx, stele.TopicPartition{Topic: "orders"}, 1, stele.Record{Value: []byte(event)})
+		if conflict, ok := errors.AsType[*stele.ConflictError](err); ok {
+			fmt.Println(event, "lost; the next offset is", conflict.Next)
+		} else if err != nil {
+			log.Fatal(err)
+		}
+	}
+	// Output: canceled lost; the next offset is 2
+}
+
+func ExampleNode_DeleteRecords() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx, "placed", "paid", "shipped")
+	defer cleanup()
+
+	orders := stele.TopicPartition{Topic: "orders"}
+	if err := node.DeleteRecords(ctx, orders, 2); err != nil {
+		log.Fatal(err)
+	}
+	reader, err := node.NewReader(ctx, orders, stele.FromStart())
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(reader.Offset())
+	// Output: 2
+}
+
 // openOrders opens a temporary node whose topic "orders" has one partition with the
 // given values.
 func openOrders(ctx context.Context, values ...string) (node *stele.Node, cleanup func()) {

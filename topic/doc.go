@@ -69,6 +69,8 @@
 //
 // A topic can limit the age and size of its partitions. Committed entries remove
 // the same records on all replicas; see internal/retention and expiry.go.
+// A compacted topic instead keeps the latest record of each key, and its readers
+// see holes in the offsets; see internal/compact.
 //
 // # Managers
 //
@@ -209,7 +211,8 @@
 // Open and Close it always has seven: the reconciler, the mover, the planner, the
 // scrubber, the sweeper, the retainer, and the finisher of deletions that others began.
 // The mover, scrubber, sweeper and retainer are in the packages move, repair, gc and
-// retention under internal.
+// retention under internal. The first replica of a compacted topic starts one more,
+// the compaction worker.
 //
 // A Partition has none. It runs in the goroutines of its callers and of its
 // group: Apply, Applied and the answers of Append come from the group.

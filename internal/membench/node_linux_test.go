@@ -41,6 +41,8 @@ const (
 	opFill
 	opStartLoad
 	opStopLoad
+	opWriteKeys
+	opCheckKeys
 )
 
 type request struct {
@@ -61,6 +63,7 @@ type partitionState struct {
 	Term              int
 	End               int64
 	Leader, Preferred stele.NodeID
+	Leads             bool
 }
 
 func TestMain(m *testing.M) {
@@ -132,6 +135,10 @@ func (s *server) serve(ctx context.Context, req request) (resp response, err err
 		err = s.fill(ctx, req.Partitions, req.Bytes)
 	case opStartLoad:
 		s.startLoad(ctx, req.Partitions)
+	case opWriteKeys:
+		err = s.writeKeys(ctx)
+	case opCheckKeys:
+		err = s.checkKeys(ctx)
 	case opStopLoad:
 		resp.P99, err = s.stopLoad()
 	}
@@ -200,7 +207,7 @@ func (s *server) status(ctx context.Context) (resp response, err error) {
 	resp.MetadataTerm, resp.Partitions = int(status.Metadata.Term), map[uint32]partitionState{}
 	for _, p := range status.Partitions {
 		resp.Partitions[p.Partition] = partitionState{
-			Term: int(p.Term), End: int64(p.HighWatermark), Leader: p.Leader,
+			Term: int(p.Term), End: int64(p.HighWatermark), Leader: p.Leader, Leads: p.Role.IsLeader(),
 			Preferred: info.Partitions[p.Partition].Replicas[0].Node,
 		}
 	}

@@ -176,6 +176,9 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 	if r.core != core && r.core != nil && r.core.Failed() != nil {
 		r.applied = min(r.applied, s.Applied) // a new state machine resumes at the end of the rewound log
 	}
+	if r.core != core && r.core != nil && s.LogStart > r.applied {
+		r.applied = s.Applied // it fell behind the leader's log start and was given a copy
+	}
 	if r.core != core || r.log == nil {
 		r.core, r.log = core, map[raftlog.Index]raftlog.Term{}
 	}
