@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -193,26 +194,29 @@ func (m *Manager) serveAwait(ctx context.Context, r *replica, _ byte, body []byt
 	return wire.EncodeOffsets(o), nil
 }
 
-func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Position, maxBytes int) ([]byte, tap.Position, error) {
+func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Position, maxBytes int) (tap.Read, error) {
 	r := &l.r
 	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
 	f, err := l.fetch(ctx, node, FetchRequest{From: from.Offset, MaxBytes: maxBytes, Seen: from.Offset + 1})
 	if err == nil {
 		err = checkFetched(f, from.Offset)
 	}
+	if err == nil {
+		err = checkDeletes(&from.Guard, from.Offset, f.Data)
+	}
 	end(err)
 	l.remote = 0
 	var out *OutOfRangeError
 	switch local := node == r.m.cfg.Node; {
 	case errors.As(err, &out):
-		return nil, from, r.outOfRange(out.Offset, out.Start, out.End)
+		return tap.Read{}, r.outOfRange(out.Offset, out.Start, out.End)
 	case final(err):
-		return nil, from, err
+		return tap.Read{}, err
 	case err != nil:
 		if l.skipLocal = local; !local {
 			r.away++
 		}
-		return nil, from, raftlog.Retry(err)
+		return tap.Read{}, raftlog.Retry(err)
 	case local:
 		r.m.stats.fetchedLocal.Add(1)
 	default:
@@ -220,7 +224,11 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Positio
 		l.remote, l.remoteEnd = node, f.HighWatermark
 	}
 	from.Offset = f.Next
-	return f.Data, from, nil
+	var origin compact.Origin
+	if len(f.Data) > 0 {
+		origin, err = compact.DecodeOrigin(Batch{f.Data}.clause(clauseCompacted))
+	}
+	return tap.Read{Batches: f.Data, Next: from, Clean: origin.Clean}, err
 }
 
 func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req FetchRequest) (Fetched, error) {

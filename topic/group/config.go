@@ -27,7 +27,8 @@ type Config struct {
 	Start topic.Start
 	// SkipRemoved continues at the oldest record, with a logged warning, when retention
 	// has passed the group's offset. By default Poll and Run return a
-	// *topic.OutOfRangeError until the partition is paused or the group is reset.
+	// *topic.OutOfRangeError until the partition is paused or the group is reset. The
+	// same applies to topic.ErrMissedDelete.
 	SkipRemoved bool
 
 	// AutoCommit makes each Poll treat the records of earlier polls as processed and

@@ -186,3 +186,15 @@ func TestRetentionPassesOffset(t *testing.T) {
 		f.poll(f.join(stele.ConsumerConfig{SkipRemoved: true}), 2)
 	})
 }
+
+func TestCompactedTopic(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		require.NoError(t, f.node().DeleteTopic(f.ctx, "orders"))
+		f.create(stele.TopicConfig{Compact: true})
+		f.value = []byte("v")
+		f.write(5, 0, 0)
+		require.NoError(t, f.node().CompactTopic(f.ctx, "orders"))
+		require.EqualValues(t, 9, f.consume(1)[0].Offset)
+		require.Zero(t, f.describe().Lag)
+	})
+}

@@ -46,7 +46,7 @@ func (f *fixture) write(n int, partitions ...uint32) {
 	require.NoError(f.t, err)
 	defer p.Close(f.ctx)
 	for _, partition := range partitions {
-		_, err := p.ProduceTo(f.ctx, "orders", partition, slices.Repeat([]stele.Record{{Value: f.value}}, n)...)
+		_, err := p.ProduceTo(f.ctx, "orders", partition, slices.Repeat([]stele.Record{{Key: []byte("k"), Value: f.value}}, n)...)
 		require.NoError(f.t, err)
 	}
 }

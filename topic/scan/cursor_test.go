@@ -18,7 +18,7 @@ import (
 
 func TestCursorFormat(t *testing.T) {
 	topics := []*progress{
-		{"a", storage.Incarnation{1}, []tap.Position{tap.Oldest(), {Mark: ext.Mark{Epoch: 2, Offset: 300}, Clean: 7}}},
+		{"a", storage.Incarnation{1}, []tap.Position{tap.Oldest(), {Mark: ext.Mark{Epoch: 2, Offset: 300}, Guard: 7}}},
 		{"b", storage.Incarnation{2}, []tap.Position{{}}},
 	}
 	text, err := os.ReadFile("testdata/cursor-v1.golden")

@@ -44,10 +44,12 @@ type Config struct {
 	Cursor Cursor
 	// StopAtEnd ends the iteration after the records acknowledged before the reader
 	// was opened. A partition that is unavailable at that time is read up to the end
-	// it has when it returns.
+	// it has when it returns. If compaction replaces unread records meanwhile, the end
+	// moves to include their replacements.
 	StopAtEnd bool
 	// SkipRemoved continues at the oldest record, with a logged warning, when
 	// retention has passed the reader. By default that is a *topic.OutOfRangeError.
+	// It suppresses topic.ErrMissedDelete in the same way.
 	SkipRemoved bool
 }
 

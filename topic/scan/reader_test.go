@@ -3,6 +3,7 @@ package scan_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -160,7 +161,15 @@ func TestUnavailablePartitionDoesNotStallOthers(t *testing.T) {
 			}
 		}
 		require.NotEmpty(t, down)
+		early, missing, cut := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true}), len(up), time.Now()
+		synctest.Wait()
 		f.Partition(2)
+		for missing > 0 {
+			if slices.Contains(up, f.read(early, 1)[0]) {
+				missing--
+			}
+		}
+		require.Less(t, time.Since(cut), time.Second)
 		f.MetadataLeader()
 		r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
 		began := time.Now()
@@ -215,5 +224,46 @@ func TestRetentionPassesReader(t *testing.T) {
 		require.ErrorAs(t, err, new(*stele.OutOfRangeError))
 		cfg.SkipRemoved = true
 		require.ElementsMatch(t, want, f.read(f.open(cfg), -1))
+	})
+}
+
+func (f *fixture) put(key string, value []byte) {
+	p, err := f.Node(0).NewProducer(stele.ProducerConfig{})
+	require.NoError(f.t, err)
+	defer p.Close(f.ctx)
+	_, err = p.Produce(f.ctx, "orders", stele.Record{Key: []byte(key), Value: value})
+	require.NoError(f.t, err)
+}
+
+func TestCompactionLeavesHoleAtEnd(t *testing.T) {
+	run(t, 1, stele.TopicConfig{Compact: true}, func(t *testing.T, f *fixture) {
+		f.put("fills the read-ahead", make([]byte, 600<<10))
+		f.put("a", []byte("a1"))
+		f.put("b", []byte("b1"))
+		f.put("a", []byte("a2"))
+		r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
+		synctest.Wait()
+		f.put("a", []byte("a3"))
+		require.NoError(t, f.Node(0).CompactTopic(f.ctx, "orders"))
+		f.put("c", []byte("c1"))
+		require.Equal(t, []string{"b1", "a3"}, f.read(r, -1)[1:])
+	})
+}
+
+func TestCursorDetectsMissedDelete(t *testing.T) {
+	run(t, 1, stele.TopicConfig{Compact: true, TombstoneAge: time.Second}, func(t *testing.T, f *fixture) {
+		f.put("a", []byte("a1"))
+		cfg := stele.TopicReaderConfig{Topics: orders, StopAtEnd: true}
+		r := f.open(cfg)
+		f.read(r, -1)
+		f.put("a", nil)
+		f.put("b", []byte("b1"))
+		for len(f.read(f.open(cfg), -1)) > 1 {
+			time.Sleep(time.Second)
+		}
+		cfg.Cursor = r.Cursor()
+		require.ErrorIs(t, firstError(f.ctx, f.open(cfg)), stele.ErrMissedDelete)
+		cfg.SkipRemoved = true
+		require.Equal(t, []string{"b1"}, f.read(f.open(cfg), -1))
 	})
 }

@@ -11,6 +11,8 @@ import (
 	"errors"
 	"sync"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
@@ -67,7 +69,7 @@ type Stream struct {
 	Topic *metastore.Topic
 	Index uint32
 	From  tap.Position
-	// SkipRemoved continues at the oldest record if retention passes the stream.
+	// SkipRemoved continues when retention or tombstone removal passes the stream.
 	SkipRemoved bool
 	// Bounded, if not nil, stops the stream at the partition's current end. It is
 	// called once, when that end is known or the stream has failed.
@@ -176,19 +178,25 @@ func (r *run) step(ctx context.Context) error {
 func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	_, size := r.gate(node)
 	from := r.at.Offset
-	batches, next, err := r.log.Read(ctx, node, r.at, size)
+	got, err := r.log.Read(ctx, node, r.at, size)
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {
 		if r.at.Offset = out.Start; !r.fresh {
 			r.send(ctx, Chunk{Next: r.at, Skipped: int64(out.Start - from)})
 		}
 		return nil
 	}
+	if errors.Is(err, topic.ErrMissedDelete) && r.SkipRemoved {
+		r.source.Env().Logger.Warn("reader skipped removed tombstones", zap.Stringer("partition", r.Name()))
+		r.at.Guard = 0
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	next.Offset = min(next.Offset, r.end)
-	r.at, r.fresh = next, false
-	r.send(ctx, Chunk{Next: next, from: from, batches: batches})
+	r.end = max(r.end, got.Clean) // or a key rewritten after the end would be missing
+	r.at, r.fresh = got.Next, false
+	r.at.Offset = min(r.at.Offset, r.end)
+	r.send(ctx, Chunk{Next: r.at, from: from, batches: got.Batches})
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
@@ -38,17 +39,23 @@ type Log interface {
 	Bounds(ctx context.Context) (start, end storage.Offset, err error)
 	// Await returns a node whose replica ends after offset, once there is one.
 	Await(ctx context.Context, offset storage.Offset) (storage.NodeID, error)
-	// Read makes one attempt to read about maxBytes of verified batches, which the
-	// caller owns. It may advance over a hole without returning any.
-	Read(ctx context.Context, node storage.NodeID, from Position, maxBytes int) (batches []byte, next Position, err error)
+	// Read makes one attempt to read about maxBytes.
+	Read(ctx context.Context, node storage.NodeID, from Position, maxBytes int) (Read, error)
+}
+
+// A Read is the result of Log.Read.
+type Read struct {
+	Batches []byte // verified, and owned by the caller
+	Next    Position
+	// Clean is 0, or the offset below which compaction kept one record per key. The
+	// replacement of a record missing from Batches lies below it.
+	Clean storage.Offset
 }
 
 // A Position is a reader's place in a partition, in a form that can be stored.
 type Position struct {
 	ext.Mark
-	// Clean is what the reader must remember to detect that compaction removed a
-	// tombstone it needed.
-	Clean storage.Offset
+	Guard compact.Guard
 }
 
 // Oldest returns the position of a reader that has read nothing. It stands for the
@@ -67,15 +74,15 @@ func (p Position) Before(q Position) bool {
 //
 //	uvarint  offset + 1
 //	uvarint  epoch
-//	varint   clean
+//	varint   guard
 func AppendPosition(b []byte, p Position) []byte {
 	b = binary.AppendUvarint(b, uint64(p.Offset+1))
-	return binary.AppendVarint(binary.AppendUvarint(b, uint64(p.Epoch)), int64(p.Clean))
+	return binary.AppendVarint(binary.AppendUvarint(b, uint64(p.Epoch)), int64(p.Guard))
 }
 
 // ReadPosition reverses AppendPosition.
 func ReadPosition(d *codec.Decoder) (p Position) {
 	p.Offset = storage.Offset(d.UvarintMax(1<<62)) - 1
-	p.Epoch, p.Clean = d.Uvarint32(), storage.Offset(d.Varint())
+	p.Epoch, p.Guard = d.Uvarint32(), compact.Guard(d.Varint())
 	return p
 }
