@@ -51,6 +51,12 @@
 //	./cluster node -name a -dir /var/lib/cluster -peers $PEERS
 //	./cluster status -http 10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100
 //
+// # Consumer groups
+//
+//	./cluster group consume -group count -topic lines -n 10
+//	./cluster group describe -group count
+//	./cluster group reset -group count -topic lines -to start
+//
 // # Work queues
 //
 //	./cluster queue create -topic lines -name work -visibility 5m
@@ -238,6 +244,13 @@
 //	POST   /topics/T/put                    append one record: {"key": "k", "value": "v", "if_next": 7};
 //	                                        a null value is a tombstone, and if_next is optional
 //	POST   /topics/T/compact                compact now
+//	GET    /topics/T/offsets                start and end of each partition
+//	GET    /topics/T/scan[?cursor=C]        a page of all partitions: records, cursor and more
+//	GET    /groups                          the names of all consumer groups
+//	GET    /groups/G                        members, offsets and lag
+//	DELETE /groups/G                        delete a group
+//	POST   /groups/G/reset?topic=T&to=X     to start, end, an offset or a time: [&partition=N]
+//	POST   /groups/G/records?topic=T        consume as a member, committing what was sent: [&n=MAX]
 //	GET    /topics/T/queues                 the status of each work queue
 //	POST   /topics/T/queues/Q               create a queue
 //	DELETE /topics/T/queues/Q               delete it
