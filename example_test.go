@@ -243,6 +243,40 @@ func ExampleNode_ReadyHandler() {
 	// Output: 200
 }
 
+// Process records in a consumer group, which stores its offsets in the cluster.
+func ExampleNode_NewConsumer() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx, "placed", "paid", "shipped")
+	defer cleanup()
+
+	consumer, err := node.NewConsumer(ctx, stele.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer consumer.Close(ctx)
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	err = consumer.Run(running, func(_ context.Context, record stele.ConsumerRecord) error {
+		fmt.Printf("%s\n", record.Value)
+		if string(record.Value) == "paid" {
+			stop()
+		}
+		return nil
+	})
+	if !errors.Is(err, context.Canceled) {
+		log.Fatal(err)
+	}
+	info, err := node.DescribeGroup(ctx, "billing")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("lag:", info.Lag)
+	// Output:
+	// placed
+	// paid
+	// lag: 1
+}
+
 // Read all partitions of a topic, stop early, and continue from a cursor.
 func ExampleNode_NewTopicReader() {
 	ctx := context.Background()
