@@ -123,6 +123,7 @@ func (n *Node) CreateTopic(ctx context.Context, name string, cfg TopicConfig) (T
 	if err != nil {
 		return Topic{}, err
 	}
+	n.awaitPlacement(ctx, p, cfg)
 	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.CreateTopic(ctx, name, cfg) })
 }
 

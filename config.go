@@ -86,7 +86,18 @@ type Config struct {
 	// NoRebalance leaves replicas where they are, unless their node is taken out of
 	// the cluster. Else they are spread evenly, also over a node that joins. It is
 	// heeded by the node that leads the metadata: set it on all nodes or on none.
+	// It also disables RebuildAfter and moves between zones. Replicas are still added
+	// and removed to match a topic's replica count.
 	NoRebalance bool
+	// RebuildAfter is how long a node is marked dead before its replicas are rebuilt on
+	// spare nodes, at most eight at a time: 1 s or more, or negative to disable it. The
+	// metadata leader's value applies. It requires cluster version 4. Default 15 min.
+	RebuildAfter time.Duration
+	// Zone names the node's failure domain, such as a rack or an availability zone, with
+	// the same characters as Name. The replicas of a partition are spread over as many
+	// zones as possible. It may change at a restart and takes effect at cluster version
+	// 4. If empty, the node shares a zone with no other.
+	Zone string
 	// NoLeaderRebalance leaves the leaderships of partitions where they are. Else a
 	// node that leads in the place of a partition's preferred leader (the first of
 	// its Replicas) hands over to that one, a few partitions at a time, once it has
@@ -365,6 +376,9 @@ func (c *Config) validate() error {
 			return &ConfigError{f.field, f.value, nameRule}
 		}
 	}
+	if c.Zone != "" && storage.ValidateName(c.Zone) != nil {
+		return &ConfigError{"Zone", c.Zone, "empty, or " + nameRule}
+	}
 	if c.Dir == "" {
 		return &ConfigError{"Dir", c.Dir, "a directory"}
 	}
@@ -586,6 +600,7 @@ func (c *Config) validateRanges() error {
 		{"VerifyInterval", c.VerifyInterval, c.VerifyInterval >= time.Minute && c.VerifyInterval <= 10_000*time.Hour, "1m to 10000h"},
 		{"VerifyBytesPerSecond", c.VerifyBytesPerSecond, c.VerifyBytesPerSecond >= 64<<10 && c.VerifyBytesPerSecond <= 64<<30, "64 KiB to 64 GiB"},
 		{"StartupSweepWait", c.StartupSweepWait, c.StartupSweepWait >= time.Second && c.StartupSweepWait <= 10*time.Minute, "1s to 10m"},
+		{"RebuildAfter", c.RebuildAfter, c.RebuildAfter <= 0 || c.RebuildAfter >= time.Second, "1s or more, or negative to disable it"},
 		{"SweepInterval", c.SweepInterval, c.SweepInterval >= time.Second && c.SweepInterval <= 24*time.Hour, "1s to 24h"},
 		{"MetadataCheckInterval", c.MetadataCheckInterval, c.MetadataCheckInterval >= time.Second && c.MetadataCheckInterval <= 24*time.Hour, "1s to 24h"},
 		{"MaxVersion", c.MaxVersion, c.MaxVersion >= 1 && c.MaxVersion <= metastore.NewestVersion, fmt.Sprintf("1 to %d", metastore.NewestVersion)},

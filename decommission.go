@@ -107,10 +107,15 @@ const (
 // ReplicaMove is a replica of a partition that goes to another node.
 type ReplicaMove struct {
 	TopicPartition
-	To NodeID
+	To NodeID // 0 if the replica is removed without a replacement
 }
 
-func (m ReplicaMove) String() string { return fmt.Sprintf("%v to %v", m.TopicPartition, m.To) }
+func (m ReplicaMove) String() string {
+	if m.To == 0 {
+		return fmt.Sprintf("%v removed", m.TopicPartition)
+	}
+	return fmt.Sprintf("%v to %v", m.TopicPartition, m.To)
+}
 
 // DecommissionPlan is what a decommission would do.
 type DecommissionPlan struct {

@@ -200,6 +200,19 @@ func ExampleOutcomeOf() {
 	// Output: refused; topic exists: true
 }
 
+func ExampleNode_AddPartitions() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	orders, err := node.AddPartitions(ctx, "orders", 4)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(len(orders.Partitions))
+	// Output: 4
+}
+
 func ExampleNode_SetRetention() {
 	ctx := context.Background()
 	node, cleanup := openOrders(ctx)

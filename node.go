@@ -82,6 +82,8 @@ type parts struct {
 	orders  *membership.Orders
 	drains  drains
 	door    door
+
+	versionHeld atomic.Bool // awaitPlacement has timed out
 }
 
 // failure is why the parts stopped, or nil.
@@ -380,7 +382,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
 		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace,
 		NoBalance: n.cfg.NoRebalance, NoHandBack: n.cfg.NoLeaderRebalance, OnMove: queued(n.events, moveChanged, n.cfg.Events.MoveChanged),
-		DeleteGrace: n.cfg.DeleteGrace, MaxPendingBytes: n.cfg.limits().Pending,
+		DeleteGrace: n.cfg.DeleteGrace, RebuildAfter: n.cfg.RebuildAfter, MaxPendingBytes: n.cfg.limits().Pending,
 		OnDamage: queued(n.events, damageChanged, n.cfg.Events.DamageChanged), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
 		OnReclaimed: queued(n.events, reclaimed, n.cfg.Events.Reclaimed), OnReclaimRefused: queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
 		OnQuarantined: queued(n.events, quarantined, n.cfg.Events.Quarantined), OnRestored: queued(n.events, restored, n.cfg.Events.Restored),
@@ -398,6 +400,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	n.parts.Store(p)
 	n.net.Attach(peers.Parts{Host: p.host, Meta: p.meta, Topics: p.topics, Steward: p.steward})
 	n.running.Go(func() { elections.Run(n.life, p.meta) })
+	n.running.Go(func() { n.announceZone(p.meta, id.Node) })
 	n.live(p, place, state.Joined != nil || state.Recovered != nil)
 	n.log.Info("the node is part of its cluster", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
 	return nil

@@ -105,7 +105,7 @@ func surveyedPartition(p metastore.Partition) SurveyedPartition {
 	for _, a := range p.Replicas {
 		s.Replicas = append(s.Replicas, SurveyedReplica{Replica: a.Replica, Node: a.Node})
 	}
-	if p.Target != nil {
+	if p.Target.Adds() {
 		s.Replicas = append(s.Replicas, SurveyedReplica{p.Target.Add.Replica, p.Target.Add.Node, true})
 	}
 	return s

@@ -131,6 +131,9 @@ func (s *Steward) Run(ctx context.Context) error {
 	}
 }
 
+// Wake starts the next pass without waiting for the interval. It does not block.
+func (s *Steward) Wake() { s.wake() }
+
 // wake has the next pass come at once.
 func (s *Steward) wake() {
 	select {

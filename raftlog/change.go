@@ -32,6 +32,9 @@ type Change struct {
 	Learners []ReplicaID // to be added, or voters to be demoted
 	Voters   []ReplicaID // learners to be promoted: nobody votes who did not learn first
 	Remove   []ReplicaID // voters or learners
+	// MinVoters refuses the change if it would leave fewer voters. It is checked
+	// by the leader and not logged.
+	MinVoters int
 }
 
 // ChangeError refuses a change of the configuration for good, as long as the
@@ -102,6 +105,9 @@ func (ch *Change) check(group GroupID, conf ConfState, leader ReplicaID) error {
 	}
 	if left <= 0 {
 		return refuse(0, "it would leave no voter")
+	}
+	if left < ch.MinVoters {
+		return refuse(0, fmt.Sprintf("it leaves %d voters, the minimum is %d", left, ch.MinVoters))
 	}
 	return nil
 }

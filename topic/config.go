@@ -105,6 +105,9 @@ type Config struct {
 	// are spread over a node that joins. It is heeded by the node that leads the
 	// metadata.
 	NoBalance bool
+	// RebuildAfter is how long a node is marked dead before its replicas are rebuilt
+	// on other nodes. A negative value or NoBalance disables that. Default 15 min.
+	RebuildAfter time.Duration
 	// NoHandBack keeps leaderships where they are, unless a move needs another
 	// leader. Else this node hands back, a few at a time, those that belong to
 	// another node (see Manager).
@@ -128,6 +131,7 @@ func (c Config) withDefaults() Config {
 	c.VerifyBytesPerSecond = cmp.Or(c.VerifyBytesPerSecond, 8<<20)
 	c.StartupSweepWait = cmp.Or(c.StartupSweepWait, time.Minute)
 	c.SweepInterval = cmp.Or(c.SweepInterval, 10*time.Minute)
+	c.RebuildAfter = cmp.Or(c.RebuildAfter, 15*time.Minute)
 	if c.Rand == nil {
 		c.Rand = systemRand
 	}

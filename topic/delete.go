@@ -81,7 +81,15 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 // finishDelete seals all partitions and frees the name. It may be done by many
 // at once.
 func (m *Manager) finishDelete(ctx context.Context, t *metastore.Topic) error {
-	err := eachPartition(t, func(a address, p metastore.Partition) error { return m.seal(ctx, t.Name, a, p) })
+	// Partitions may have been added between reading t and the start of the deletion.
+	if err := m.cfg.Meta.Session(ctx); err != nil {
+		return err
+	}
+	final, err := m.cfg.Meta.TopicByIncarnation(t.Incarnation)
+	if err != nil {
+		return err
+	}
+	err = eachPartition(&final, func(a address, p metastore.Partition) error { return m.seal(ctx, t.Name, a, p) })
 	if err != nil {
 		return err
 	}

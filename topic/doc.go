@@ -125,8 +125,8 @@
 //
 // A destination that is to leave, or has been dead for two minutes, is taken out
 // of the group again and the wish is cancelled. What a dead node holds stays its
-// own: PartitionStatus.Silent says that copies lag. A topic that is deleted ends
-// its moves.
+// own until Config.RebuildAfter: PartitionStatus.Silent says that copies lag. A topic
+// that is deleted ends its moves.
 //
 // The first replica of a partition is its preferred leader. Who leads in another's
 // place for a while hands the leadership back when that one is there again and

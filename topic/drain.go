@@ -23,6 +23,7 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 		}
 	}
 	p := newPlanner(drained, withoutMovesTo(topics, node))
+	p.shrink(math.MaxInt)
 	p.drain(math.MaxInt)
 	var of Plan
 	for i := range p.parts {

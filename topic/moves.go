@@ -42,7 +42,7 @@ type MoveProgress struct {
 	TopicPartition
 	Incarnation storage.Incarnation
 	From        raftlog.NodeID // 0: the partition gets one more replica
-	To          raftlog.NodeID
+	To          raftlog.NodeID // 0: the replica is removed without a replacement
 	Phase       MovePhase
 	Why         string        // what comes next, or what is waited for
 	Missing     storage.Index // entries that the new replica does not have yet
@@ -206,6 +206,7 @@ func (m *Manager) planMoves() {
 		leader, elected := m.cfg.Meta.Leader()
 		wake := clock.Wake{On: changed, Or: elected}
 		if leader == m.cfg.Node {
+			_, wake.After = m.lostNodes(m.cfg.Meta.Members())
 			if err := m.plan(); err != nil && m.life.Err() == nil {
 				m.cfg.Logger.Debug("a move did not begin", zap.Error(err))
 				wake.After = planEvery
@@ -243,13 +244,8 @@ func (m *Manager) plan() error {
 }
 
 func (m *Manager) planned() []PlannedMove {
-	moves := Planned(m.cfg.Meta.Members(), m.cfg.Meta.Topics(), metastore.MaxMoves).Moves
-	if m.cfg.NoBalance {
-		for i, p := range moves {
-			if p.Reason == ForBalance { // they come last
-				return moves[:i]
-			}
-		}
-	}
-	return moves
+	members := m.cfg.Meta.Members()
+	policy := planPolicy{shrink: m.cfg.Meta.ClusterVersion() >= versionOfResizing, balance: !m.cfg.NoBalance}
+	policy.lost, _ = m.lostNodes(members)
+	return newPlanner(members, m.cfg.Meta.Topics()).run(metastore.MaxMoves, policy).Moves
 }

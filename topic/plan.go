@@ -16,9 +16,11 @@ const (
 	ForDrain PlanReason = 1
 	// ForBalance gives a node that holds little a part of what another one holds.
 	ForBalance PlanReason = 2
-	// ForRepair gives a partition a replica that it should have and has not, since
-	// a forced recovery left it with fewer.
+	// ForRepair gives a partition a replica that it should have and has not: after a
+	// forced recovery, a raised replica count, or the loss of a node.
 	ForRepair PlanReason = 3
+	// ForShrink removes a surplus replica.
+	ForShrink PlanReason = 4
 )
 
 func (r PlanReason) String() string {
@@ -29,6 +31,8 @@ func (r PlanReason) String() string {
 		return "balance"
 	case ForRepair:
 		return "repair"
+	case ForShrink:
+		return "shrink"
 	}
 	return "invalid"
 }
@@ -61,8 +65,11 @@ type Plan struct {
 //   - at most limit moves are under way, those included, and one of a partition;
 //   - partitions that have fewer replicas than their topic wants get more first,
 //     one at a time, on the nodes that hold least;
+//   - then partitions that have too many lose one, by a move whose To is 0;
 //   - then nodes that drain are emptied: each replica goes to the node that
 //     replaces theirs, if it has one, or to the one that holds least;
+//   - then replicas that share a zone are spread; in every choice of a node, zones
+//     take precedence over load;
 //   - then replicas go from the node that holds most to the one that holds
 //     least while they differ by two or more, so that no move is made in vain,
 //     and none that would have to be undone. Of what could go the topic that is
@@ -70,16 +77,12 @@ type Plan struct {
 //     the source has more of those;
 //   - nothing goes to a node that is dead, drains, or holds the partition;
 //   - what a dead node holds stays its own: it may return, and its bytes with it.
+//     A Manager rebuilds it after Config.RebuildAfter.
 //
 // So what has been planned and begun is not planned again, and when all moves
 // have ended nothing more is planned.
 func Planned(members []metastore.Member, topics []metastore.Topic, limit int) Plan {
-	p := newPlanner(members, topics)
-	p.repair(limit)
-	p.drain(limit)
-	for len(p.plan.Moves)+p.underWay < limit && p.balance() {
-	}
-	return p.plan
+	return newPlanner(members, topics).run(limit, planPolicy{shrink: true, balance: true})
 }
 
 // planner is the state as if all that is under way or planned had ended.
@@ -88,12 +91,15 @@ type planner struct {
 	byID     map[raftlog.NodeID]*planNode
 	parts    []planPartition // by topic name, incarnation and index
 	underWay int
+	staying  uint32 // members that do not drain
 	plan     Plan
 }
 
 type planNode struct {
 	id         raftlog.NodeID
 	drains     bool
+	dead       bool
+	zone       string
 	open       bool           // it may be given replicas
 	successor  raftlog.NodeID // a new life of its name; 0: none
 	holds      int
@@ -114,6 +120,10 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 		m := &members[i]
 		p.node(m.Node).drains = m.Liveness.Draining()
 		p.node(m.Node).open = !m.Liveness.Draining() && !m.Liveness.Dead
+		p.node(m.Node).dead, p.node(m.Node).zone = m.Liveness.Dead, m.Zone
+		if !m.Liveness.Draining() {
+			p.staying++
+		}
 	}
 	for i := range members {
 		if old := members[i].Liveness.Replaces; old != 0 && p.byID[old] != nil {
@@ -151,7 +161,9 @@ func (p *planner) add(t *metastore.Topic, part *metastore.Partition) {
 	if part.Target != nil {
 		p.underWay++
 		pp.busy = true
-		if i := slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Replica == part.Target.Remove }); i >= 0 {
+		if i := slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Replica == part.Target.Remove }); i >= 0 && part.Target.Add.Node == 0 {
+			pp.places = slices.Delete(pp.places, i, i+1)
+		} else if i >= 0 {
 			pp.places[i] = part.Target.Add
 		} else {
 			pp.places = append(pp.places, part.Target.Add)
@@ -198,7 +210,7 @@ func (p *planner) move(pp *planPartition, place int, to raftlog.NodeID, why Plan
 func (p *planner) repair(limit int) {
 	for i := range p.parts {
 		pp := &p.parts[i]
-		if pp.busy || len(pp.places) == 0 || len(pp.places) >= int(pp.topic.Config.Replicas) || len(p.plan.Moves)+p.underWay >= limit {
+		if len(pp.places) >= int(pp.topic.Config.Replicas) || !p.mayStart(pp, limit) {
 			continue
 		}
 		to := p.refuge(pp, nil)
@@ -224,13 +236,19 @@ func (p *planner) drain(limit int) {
 		if !pp.topic.State.Kept() {
 			continue
 		}
-		for place := range pp.places {
+		for place := 0; place < len(pp.places); place++ {
 			from := p.node(pp.places[place].Node)
 			if !from.drains {
 				continue
 			}
 			to := p.refuge(pp, from)
 			switch {
+			case to == nil && p.hasSurplus(pp): // shrink removes it in its turn
+			case to == nil && p.expendable(pp, place):
+				if p.mayStart(pp, limit) {
+					p.remove(pp, place, ForDrain)
+					place--
+				}
 			case to == nil:
 				at := TopicPartition{pp.topic.Name, pp.part.Index}
 				p.plan.Blocked = append(p.plan.Blocked, BlockedReplica{at, from.id})
@@ -252,7 +270,10 @@ func (p *planner) refuge(pp *planPartition, from *planNode) *planNode {
 	}
 	var best *planNode
 	for _, n := range p.nodes {
-		if n.open && pp.on(n.id) < 0 && (best == nil || n.holds < best.holds) {
+		if !n.open || pp.on(n.id) >= 0 {
+			continue
+		}
+		if best == nil || cmp.Or(p.crowding(pp, n, from)-p.crowding(pp, best, from), n.holds-best.holds) < 0 {
 			best = n
 		}
 	}
@@ -300,7 +321,7 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 	for i := range p.parts {
 		pp := &p.parts[i]
 		at := pp.on(from.id)
-		if pp.busy || at < 0 || pp.on(to.id) >= 0 {
+		if pp.busy || at < 0 || pp.on(to.id) >= 0 || p.crowding(pp, to, from) > p.crowding(pp, from, from) {
 			continue
 		}
 		if best == nil || rank(pp, at) > rank(best, place) {

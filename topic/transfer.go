@@ -38,11 +38,14 @@ var ErrNotTransferred = raftlog.Retry(errors.New("topic: the chosen replica did 
 
 func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to raftlog.NodeID) error {
 	t, err := m.active(ctx, at.Topic)
-	if err == nil {
-		err = checkPartition(&t, at.Partition)
-	}
 	if err == nil { // who asks knows of a move that this node may not know of yet
 		err = m.barrier(ctx)
+	}
+	if err == nil {
+		t, err = m.active(ctx, at.Topic)
+	}
+	if err == nil {
+		err = checkPartition(&t, at.Partition)
 	}
 	if err != nil {
 		return err

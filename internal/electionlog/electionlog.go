@@ -119,7 +119,7 @@ func (l *Log) report(meta *metastore.Store) {
 		for _, p := range t.Partitions {
 			if now, changed := update(p.Group); changed {
 				replicas := p.Replicas
-				if p.Target != nil {
+				if p.Target.Adds() {
 					replicas = append(slices.Clone(replicas), p.Target.Add)
 				}
 				changes = append(changes, change{now, fmt.Sprintf("%s/%d", t.Name, p.Index), name(now.leader, replicas)})

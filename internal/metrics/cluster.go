@@ -33,6 +33,7 @@ var Cluster = Table[ClusterStats]{
 
 // Metadata covers the metadata store.
 var Metadata = Table[*metastore.Store]{
+	Gauge("partitions_under_replicated", "Partitions in the cluster with too few replicas on live nodes.", underReplicated),
 	Gauge("moves", "Replicas of partitions on their way to another node.", func(s *metastore.Store) int { return len(s.Moves()) }),
 	CounterVec("metadata_checks_total", "Comparisons of all nodes' metadata that the node led, by what came of them.", func(s *metastore.Store, emit Emit) { emitAll(emit, s.StateHashStats().Rounds) }, "result"),
 	CounterVec("confirmations_total", "Questions of the node to the voters whether something is over, by what came of them.", func(s *metastore.Store, emit Emit) {

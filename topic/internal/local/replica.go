@@ -75,7 +75,7 @@ func PeersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
 	for _, a := range p.Replicas {
 		peers[a.Replica] = a.Node
 	}
-	if p.Target != nil {
+	if p.Target.Adds() {
 		peers[p.Target.Add.Replica] = p.Target.Add.Node
 	}
 	return peers

@@ -58,6 +58,8 @@ type Mover struct {
 	failed map[wire.Address]time.Time   // when a hand-back failed last
 
 	lastHandBack time.Time
+
+	deadFor atomic.Pointer[map[storage.NodeID]time.Duration] // dead, published for DeadFor
 }
 
 // moveWork is what a leader remembers between two steps of one partition.
@@ -66,6 +68,7 @@ type Mover struct {
 type moveWork struct {
 	r      *local.Replica
 	follow rounds
+	commit storage.Index // commit index at the previous step
 	wish   string
 	id     raftlog.ChangeID
 	err    string // of the last step that failed
@@ -95,7 +98,7 @@ func (mv *Mover) pass() time.Duration {
 		led[r.Address] = true
 		w := mv.works[r.Address]
 		if w == nil || w.r != r {
-			w = &moveWork{r: r}
+			w = &moveWork{r: r, commit: r.Group.Status().Commit}
 			mv.works[r.Address] = w
 		}
 		steps.Go(func() { mv.step(w) })
@@ -158,6 +161,20 @@ func (mv *Mover) noteDead() {
 		}
 	}
 	mv.dead = dead
+	deadFor := make(map[storage.NodeID]time.Duration, len(dead))
+	for node, since := range dead {
+		deadFor[node] = now.Sub(since)
+	}
+	mv.deadFor.Store(&deadFor)
+}
+
+// DeadFor returns how long this process has continuously seen a node marked dead, as
+// of the last pass. It is safe for concurrent use.
+func (mv *Mover) DeadFor(node storage.NodeID) time.Duration {
+	if known := mv.deadFor.Load(); known != nil {
+		return (*known)[node]
+	}
+	return 0
 }
 
 // step takes the next step of one partition. What changes anything is decided
@@ -167,7 +184,8 @@ func (mv *Mover) step(w *moveWork) {
 	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
 	defer cancel()
 	now := mv.Env.Clock.Now()
-	next := stepOf(mv.facts(w, now))
+	defer func() { w.commit = w.r.Group.Status().Commit }()
+	next := stepOf(mv.facts(w, w.r.Where(), now))
 	if next.step == stepNone {
 		return
 	}
@@ -177,8 +195,13 @@ func (mv *Mover) step(w *moveWork) {
 	}
 	err := mv.Env.Meta.Barrier(ctx)
 	if err == nil && mv.refresh(w.r) && w.r.Leads() {
-		if again := stepOf(mv.facts(w, now)); again.step == next.step {
-			err = mv.take(ctx, w, again)
+		place := w.r.Where()
+		if place.Target != nil && !place.Target.Adds() {
+			// A deposed leader would take a replica added since for the removed one.
+			_, err = w.r.Group.ReadIndex(ctx)
+		}
+		if again := stepOf(mv.facts(w, place, now)); err == nil && again.step == next.step {
+			err = mv.take(ctx, w, place, again)
 		}
 	}
 	text := ""
@@ -192,8 +215,7 @@ func (mv *Mover) step(w *moveWork) {
 }
 
 // take carries a step out.
-func (mv *Mover) take(ctx context.Context, w *moveWork, next nextStep) error {
-	place := w.r.Where()
+func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partition, next nextStep) error {
 	switch next.step {
 	case stepChange:
 		next.change.ID = w.wishFor(&next.change, mv.Env.Rand)
@@ -203,6 +225,9 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, next nextStep) error {
 	}
 	move := metastore.Move{
 		Incarnation: w.r.Incarnation, Partition: w.r.Partition, Group: place.Group, Generation: place.Generation, Target: *place.Target,
+	}
+	if next.removed != 0 {
+		move.Target.Remove = next.removed
 	}
 	var err error
 	count := &mv.Moved
@@ -233,9 +258,8 @@ func (w *moveWork) wishFor(ch *raftlog.Change, rand func() uint64) raftlog.Chang
 }
 
 // facts looks at a partition.
-func (mv *Mover) facts(w *moveWork, now time.Time) *moveFacts {
+func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *moveFacts {
 	s := w.r.Group.Status()
-	place := w.r.Where()
 	f := &moveFacts{
 		self: s.Replica, conf: s.Conf, safe: s.ConfSafe && !s.ConfPending, target: place.Target,
 	}
@@ -253,6 +277,10 @@ func (mv *Mover) facts(w *moveWork, now time.Time) *moveFacts {
 		}
 	}
 	if place.Target == nil {
+		return f
+	}
+	if !place.Target.Adds() {
+		f.removal = mv.removalFacts(w, place, &s)
 		return f
 	}
 	f.destination = mv.destination(place.Target.Add.Node)

@@ -72,6 +72,7 @@ type moveFacts struct {
 	successor   bool // a voter that is neither self nor the target's lives
 	ousts       bool // the new replica's node is a new life of the old one's, whose disk is lost
 	contested   bool // ousts, and the old one was heard from
+	removal     removalFacts
 }
 
 // moveStep is what a leader does next.
@@ -96,11 +97,12 @@ func (s moveStep) String() string {
 
 // nextStep is a step with all that it needs.
 type nextStep struct {
-	step   moveStep
-	phase  Phase
-	change raftlog.Change    // without an id
-	to     storage.ReplicaID // of a transfer; 0: the best prepared
-	why    string
+	step    moveStep
+	phase   Phase
+	change  raftlog.Change    // without an id
+	to      storage.ReplicaID // of a transfer; 0: the best prepared
+	removed storage.ReplicaID // by a removal that finishes
+	why     string
 }
 
 // stepOf decides.
@@ -114,6 +116,8 @@ func stepOf(f *moveFacts) nextStep {
 		return nextStep{step: stepChange, change: raftlog.Change{Remove: f.orphans}, why: "learners that are no longer wanted"}
 	case f.target == nil:
 		return nextStep{}
+	case !f.target.Adds():
+		return f.stepOfRemoval()
 	case slices.Contains(f.conf.Voters, f.target.Add.Replica):
 		return f.stepOfVoter()
 	case slices.Contains(f.conf.Learners, f.target.Add.Replica):

@@ -1,0 +1,97 @@
+package stele
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+)
+
+// versionOfResizing is the cluster version that resizing and zones require.
+const versionOfResizing = 4
+
+// AddPartitions raises a topic's number of partitions to total. It returns when the
+// change is durable on a quorum and the new partitions have leaders. If the topic has
+// that many already, it does nothing, so it may be repeated after any error.
+//
+// Open producers use the new partitions as soon as their node learns of them. Existing
+// records stay where they are, but most keys map to a different partition, so the
+// records of a key are not ordered across the change.
+//
+// A smaller total and a compacted topic are refused with an *InvalidError. Other errors
+// are [ErrTopicNotFound], [ErrTooFewNodes] and, below version 4, *ClusterVersionError.
+func (n *Node) AddPartitions(ctx context.Context, name string, total uint32) (Topic, error) {
+	p, err := n.serving(ctx, "Node.AddPartitions")
+	if err != nil {
+		return Topic{}, err
+	}
+	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.AddPartitions(ctx, name, total) })
+}
+
+// SetReplicas sets how many nodes hold each partition of a topic: 1 to the number of
+// members, or 0 for the default, which follows the cluster up to three.
+//
+// It returns when the setting is durable on a quorum. Replicas are then added or
+// removed in the background while the topic stays available; [Node.DescribeTopic]
+// shows the progress. It may be repeated after any error.
+//
+// Errors are *InvalidError, [ErrTopicNotFound] and, below version 4,
+// *ClusterVersionError.
+func (n *Node) SetReplicas(ctx context.Context, name string, replicas uint32) (Topic, error) {
+	p, err := n.serving(ctx, "Node.SetReplicas")
+	if err != nil {
+		return Topic{}, err
+	}
+	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.SetReplicas(ctx, name, replicas) })
+}
+
+// announceZone keeps the node's zone in the metadata equal to Config.Zone.
+func (n *Node) announceZone(meta *metastore.Store, self NodeID) {
+	clock.Loop(n.life, n.clock, meta.CaughtUp(), func() clock.Wake {
+		_, changed := meta.Watch()
+		m, ok := meta.Member(self)
+		if ok && m.Zone != n.cfg.Zone && meta.ClusterVersion() >= versionOfResizing {
+			if err := meta.SetZone(n.life, self, m.Nonce, n.cfg.Zone); err != nil {
+				n.log.Debug("cannot record the zone; retrying", zap.Error(err))
+				return clock.Wake{After: time.Second}
+			}
+		}
+		return clock.Wake{On: changed}
+	})
+}
+
+// placementWait bounds awaitPlacement.
+const placementWait = 10 * time.Second
+
+// awaitPlacement delays a creation in a new cluster until it has agreed on its version.
+// A topic created earlier would ignore zones and never follow the cluster. Creation does
+// not require that, so the wait takes at most half of the caller's time, and is not
+// repeated once it has run out in full.
+func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
+	matters := n.cfg.Zone != "" || cfg.Replicas == 0 && len(p.meta.Members()) < 3
+	if !matters || p.meta.ClusterVersion() > 1 || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
+		return
+	}
+	wait := placementWait
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, deadline.Sub(clock.System().Now())/2)
+	}
+	bounded, cancel := clock.WithTimeout(ctx, n.clock, wait)
+	defer cancel()
+	p.steward.Wake()
+	zonePending := func(m metastore.Member) bool { return n.cfg.Zone != "" && m.Zone == "" }
+	_, err := n.await(bounded, func(*parts) (<-chan struct{}, error) {
+		_, changed := p.meta.Watch()
+		if v := p.meta.ClusterVersion(); v <= 1 || v >= versionOfResizing && slices.ContainsFunc(p.meta.Members(), zonePending) {
+			return changed, ErrNotReady
+		}
+		return nil, nil
+	})
+	if err != nil && ctx.Err() == nil && wait == placementWait {
+		p.versionHeld.Store(true)
+	}
+}

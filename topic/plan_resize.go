@@ -1,0 +1,159 @@
+package topic
+
+import (
+	"slices"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// planPolicy selects the optional parts of a plan.
+type planPolicy struct {
+	shrink  bool             // remove surplus replicas
+	balance bool             // spread replicas over zones and nodes
+	lost    []raftlog.NodeID // dead nodes whose replicas are rebuilt
+}
+
+// run plans up to limit moves, the most urgent first.
+func (p *planner) run(limit int, policy planPolicy) Plan {
+	p.repair(limit)
+	if policy.shrink {
+		p.shrink(limit)
+	}
+	p.drain(limit)
+	p.rebuild(limit, policy.lost)
+	if policy.balance {
+		p.spread(limit)
+		for len(p.plan.Moves)+p.underWay < limit && p.balance() {
+		}
+	}
+	return p.plan
+}
+
+// mayStart reports whether a move of pp can begin and make progress. Without a
+// quorum it would only occupy one of the limited slots.
+func (p *planner) mayStart(pp *planPartition, limit int) bool {
+	return !pp.busy && len(p.plan.Moves)+p.underWay < limit && p.hasQuorum(pp, -1)
+}
+
+// hasQuorum reports whether most replicas, ignoring one place, are on live nodes.
+func (p *planner) hasQuorum(pp *planPartition, ignore int) bool {
+	margin := 0
+	for i, a := range pp.places {
+		switch {
+		case i == ignore:
+		case p.byID[a.Node].dead:
+			margin--
+		default:
+			margin++
+		}
+	}
+	return margin > 0
+}
+
+// crowding counts the replicas in n's zone, except the one on the node leaving.
+func (p *planner) crowding(pp *planPartition, n, leaving *planNode) (count int) {
+	if n.zone == "" {
+		return 0
+	}
+	for _, a := range pp.places {
+		if a.Node != leaving.id && p.byID[a.Node].zone == n.zone {
+			count++
+		}
+	}
+	return count
+}
+
+// hasSurplus reports whether pp has more replicas than its topic needs. It anticipates
+// the count of a topic that follows the cluster, for a drain that has not begun.
+func (p *planner) hasSurplus(pp *planPartition) bool {
+	want := pp.topic.Config.Replicas
+	if least := pp.topic.MinReplicas; least != 0 {
+		want = max(least, min(want, p.staying))
+	}
+	return want > 0 && len(pp.places) > int(want)
+}
+
+// expendable reports whether a draining replica that has nowhere to go can be removed
+// although it is not surplus. That happens when the only spare node is dead.
+func (p *planner) expendable(pp *planPartition, place int) bool {
+	return pp.topic.MinReplicas != 0 && len(pp.places) > 2 && p.hasQuorum(pp, place)
+}
+
+// shrink plans the removal of one replica from each partition with a surplus.
+func (p *planner) shrink(limit int) {
+	for i := range p.parts {
+		pp := &p.parts[i]
+		if !p.hasSurplus(pp) || !p.mayStart(pp, limit) {
+			continue
+		}
+		worst := 0
+		for place := range pp.places {
+			if slices.Compare(p.removalRank(pp, place), p.removalRank(pp, worst)) > 0 {
+				worst = place
+			}
+		}
+		p.remove(pp, worst, ForShrink)
+	}
+}
+
+// removalRank orders replicas for removal: dead, draining, in a crowded zone, not
+// the preferred leader, on a full node.
+func (p *planner) removalRank(pp *planPartition, place int) []int {
+	n, state := p.byID[pp.places[place].Node], 0
+	if n.dead {
+		state += 2
+	}
+	if n.drains {
+		state++
+	}
+	return []int{state, p.crowding(pp, n, n), min(place, 1), n.holds}
+}
+
+// remove plans a move that only removes the replica at place.
+func (p *planner) remove(pp *planPartition, place int, why PlanReason) {
+	from := pp.places[place]
+	p.plan.Moves = append(p.plan.Moves, PlannedMove{
+		MoveRequest: metastore.MoveRequest{
+			Incarnation: pp.topic.Incarnation, Partition: pp.part.Index, Generation: pp.part.Generation, Remove: from.Replica,
+		},
+		Topic: pp.topic.Name, From: from.Node, Reason: why,
+	})
+	p.count(pp.topic, from.Node, place, -1)
+	pp.places, pp.busy = slices.Delete(pp.places, place, place+1), true
+	if place == 0 {
+		p.byID[pp.places[0].Node].leads++
+	}
+}
+
+// rebuild plans copies on spare nodes of the replicas on lost nodes.
+func (p *planner) rebuild(limit int, lost []raftlog.NodeID) {
+	for _, id := range lost {
+		for i := range p.parts {
+			pp := &p.parts[i]
+			if place := pp.on(id); place >= 0 && p.mayStart(pp, limit) {
+				if to := p.refuge(pp, p.byID[id]); to != nil {
+					p.move(pp, place, to.id, ForRepair)
+				}
+			}
+		}
+	}
+}
+
+// spread plans moves from crowded zones to less crowded ones. Each lowers the number
+// of replica pairs that share a zone, and balance never raises it, so planning ends.
+func (p *planner) spread(limit int) {
+	for i := range p.parts {
+		pp := &p.parts[i]
+		for place, a := range slices.Backward(pp.places) {
+			from := p.byID[a.Node]
+			crowding := p.crowding(pp, from, from)
+			if crowding == 0 || !from.open || !p.mayStart(pp, limit) {
+				continue
+			}
+			if to := p.refuge(pp, from); to != nil && p.crowding(pp, to, from) < crowding {
+				p.move(pp, place, to.id, ForBalance)
+			}
+		}
+	}
+}

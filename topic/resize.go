@@ -1,0 +1,69 @@
+package topic
+
+import (
+	"context"
+	"time"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// versionOfResizing is the cluster version from which the planner removes surplus
+// replicas and rebuilds those of dead nodes.
+const versionOfResizing = 4
+
+// AddPartitions raises a topic's number of partitions to total and waits until the
+// new ones have leaders. See [metastore.Store.AddPartitions] for errors. If ctx ends,
+// the outcome is unknown and the call may be repeated.
+func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) (metastore.Topic, error) {
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	var t metastore.Topic
+	if err == nil {
+		t, err = m.findNow(ctx, name)
+	}
+	before := len(t.Partitions)
+	if err == nil {
+		t, err = m.cfg.Meta.AddPartitions(ctx, t.Incarnation, total)
+	}
+	if err != nil {
+		return metastore.Topic{}, explain(ctx, err, "add partitions to %q", name)
+	}
+	added := t
+	added.Partitions = t.Partitions[before:]
+	return t, explain(ctx, m.awaitLeaders(ctx, &added), "partitions were added to %q; wait for their leaders", name)
+}
+
+// SetReplicas sets a topic's number of replicas. They are added or removed in the
+// background. See [metastore.Store.SetReplicas] for errors.
+func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32) (metastore.Topic, error) {
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	var t metastore.Topic
+	if err == nil {
+		t, err = m.findNow(ctx, name)
+	}
+	if err == nil {
+		t, err = m.cfg.Meta.SetReplicas(ctx, t.Incarnation, replicas)
+	}
+	return t, explain(ctx, err, "set the replicas of %q", name)
+}
+
+// lostNodes returns the members that have been dead for RebuildAfter, and how long
+// to wait for the next one, or 0 if there is none.
+func (m *Manager) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, next time.Duration) {
+	if m.cfg.NoBalance || m.cfg.RebuildAfter < 0 || m.cfg.Meta.ClusterVersion() < versionOfResizing {
+		return nil, 0
+	}
+	for _, member := range members {
+		if !member.Liveness.Dead {
+			continue
+		}
+		if left := m.cfg.RebuildAfter - m.mover.DeadFor(member.Node); left <= 0 {
+			lost = append(lost, member.Node)
+		} else if next == 0 || left < next {
+			next = max(left, planEvery)
+		}
+	}
+	return lost, next
+}
