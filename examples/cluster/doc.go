@@ -25,6 +25,7 @@
 // A topic keeps everything, unless it is told how much:
 //
 //	./cluster create -topic events -keep-age 168h -keep-bytes 10737418240
+//	./cluster resize -topic lines -partitions 12
 //	./cluster retain -topic lines -keep-bytes 1073741824
 //	./cluster status                               START is the first offset that is left
 //
@@ -234,6 +235,7 @@
 //	POST   /topics/T                        create: {"partitions": 6, "replicas": 3, "keep_age": "168h",
 //	                                        "keep_bytes": 1073741824}, all optional; instead of keep_*:
 //	                                        "compact": true, "tombstone_age": "24h"
+//	PUT    /topics/T/size                   resize it: {"partitions": 12} or {"replicas": 3}
 //	PUT    /topics/T/retention              what it keeps: {"keep_age": "168h", "keep_bytes": 0}; none: all
 //	DELETE /topics/T                        delete: [?grace=168h], in which it can be brought back
 //	POST   /topics/T/undelete               bring it back

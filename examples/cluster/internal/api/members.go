@@ -36,6 +36,7 @@ type MemberInfo struct {
 	State     string    `json:"state"` // see stateOf
 	Heard     time.Time `json:"heard"` // last, by the clock of whoever led the metadata then
 	Addr      string    `json:"addr"`
+	Zone      string    `json:"zone,omitempty"`
 	Replicas  int       `json:"replicas"`  // of partitions
 	MovesIn   int       `json:"moves_in"`  // replicas that it is getting
 	MovesOut  int       `json:"moves_out"` // replicas that are to go when others have them
@@ -127,7 +128,7 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 		at[m.Node] = i
 		info := MemberInfo{
 			Name: m.Name, ID: uint64(m.Node), Seat: seatOf(m.Seat), Observer: m.Liveness.Observer,
-			State: stateOf(m.Liveness, successor[m.Node]), Heard: m.Liveness.Stamp.Time(), Addr: m.Addr,
+			State: stateOf(m.Liveness, successor[m.Node]), Heard: m.Liveness.Stamp.Time(), Addr: m.Addr, Zone: m.Zone,
 		}
 		if m.Liveness.Draining() {
 			info.Departure = m.Liveness.Departure.String()

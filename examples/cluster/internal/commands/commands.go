@@ -27,6 +27,7 @@ func commands() []command {
 		{"node", "-name NAME [-peers ...]", "run one node of a cluster, until SIGTERM or Ctrl-C", runNode},
 		{"join", "-name NAME -join ADDR,...", "the same as node, for one that joins a running cluster", runJoin},
 		{"create", "-topic T [-partitions N]", "create a topic", runCreate},
+		{"resize", "-topic T -partitions N | -replicas N", "add partitions or change the replica count", runResize},
 		{"retain", "-topic T [-keep-age D] [-keep-bytes N]", "change what a topic keeps", runRetain},
 		{"delete", "-topic T [-grace D]", "delete a topic", runDelete},
 		{"undelete", "-topic T", "bring back a topic that was deleted with a grace", runUndelete},

@@ -93,6 +93,10 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 		return err
 	}
 	for _, m := range a.Moves {
+		if m.To == "" {
+			fmt.Fprintf(out, "%s/%d drops its replica on %s\n", m.Topic, m.Partition, m.From)
+			continue
+		}
 		instead := ""
 		if m.From != "" {
 			instead = ", instead of " + m.From
@@ -254,6 +258,10 @@ func printDecommissionPlan(a *api.PlanAnswer, out io.Writer) {
 		fmt.Fprintf(out, "%3d  %s\n", i+1, step)
 	}
 	for _, m := range a.Moves {
+		if m.To == "" {
+			fmt.Fprintf(out, "%s/%d drops its replica on %s\n", m.Topic, m.Partition, m.From)
+			continue
+		}
 		fmt.Fprintf(out, "%s/%d goes to %s\n", m.Topic, m.Partition, m.To)
 	}
 	for _, b := range a.Blocked {

@@ -63,6 +63,8 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 	peers := f.String("peers", defaultPeers, "all initial `members`, this one too, equal on all: name=addr[@http-addr],...\n")
 	level := f.String("log", "info", "`level` of the log: debug, info, warn or error")
 	f.DurationVar(&n.config.DeleteGrace, "delete-grace", 0, "how long a topic that is deleted through this node can be brought back, unless delete -grace says otherwise; 0: it cannot")
+	f.StringVar(&n.config.Zone, "zone", "", "`name` of this node's rack or availability zone; replicas are spread over zones")
+	f.DurationVar(&n.config.RebuildAfter, "rebuild-after", 15*time.Minute, "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
 	f.DurationVar(&n.stop, "stop-timeout", 10*time.Second, "how long a clean stop may take before it becomes an abort")
 	secure := nodeSecurityFlags(f)
 	if err := f.parse(args, false); err != nil {

@@ -57,6 +57,7 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		"POST /topics/{topic}":                  s.createTopic,
 		"DELETE /topics/{topic}":                s.deleteTopic,
 		"POST /topics/{topic}/undelete":         s.undeleteTopic,
+		"PUT /topics/{topic}/size":              s.resizeTopic,
 		"PUT /topics/{topic}/retention":         s.setRetention,
 		"GET /topics/{topic}/offsets":           lookup(s.offsets),
 		"GET /topics/{topic}/scan":              lookup(s.scan, "cursor"),
@@ -126,7 +127,7 @@ func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
 	switch r.Pattern {
 	case "GET /ready", "GET /metrics", "GET /status":
 		return nil
-	case "POST /topics/{topic}", "POST /topics/{topic}/records", "POST /topics/{topic}/put", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
+	case "POST /topics/{topic}", "POST /topics/{topic}/records", "POST /topics/{topic}/put", "PUT /topics/{topic}/size", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
 	default:
 		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
 		if readJSON(w, r, &struct{}{}) != nil {
