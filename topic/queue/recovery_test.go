@@ -94,3 +94,16 @@ func (proposer) Run(context.Context) {}
 func (p proposer) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	return nil, errOf(p.Propose(ctx, request))
 }
+
+func TestFullDiskDrains(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		f := newFixture(c.T, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{})
+		f.produce(0, numbered(0, 3)...)
+		usage, err := c.Member(0).FS.GetDiskUsage("")
+		require.NoError(f, err)
+		c.Member(0).FS.SetSize(int64(usage.UsedBytes) + 64<<20)
+		c.Eventually(func() bool { return f.node.Status().Disk.Full }, "the disk is full")
+		require.NoError(f, f.q.Ack(f.ctx, f.receive(3)...))
+	})
+}
