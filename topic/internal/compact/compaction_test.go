@@ -139,7 +139,9 @@ func TestInterruptedPasses(t *testing.T) {
 						f.Start(victim)
 					}
 					f.awaitReplica(victim, other)
+					f.Isolate(victim) // its reader cannot fall back on another replica
 					require.Equal(t, f.latest(), f.read(victim, stele.FromStart()))
+					f.Rejoin(victim)
 				}
 				f.PowerLossAll()
 				f.CompareOffline()
@@ -176,12 +178,14 @@ func TestRepairCompactedReplica(t *testing.T) {
 		f.write(f.producer(0, smallBatches), f.random(300))
 		f.compact(0)
 		f.Sleep(15 * time.Second) // old segments are removed
-		for suffix, position := range map[string]int64{".seg": 10_000, ".aux": 40} {
+		for _, suffix := range []string{".aux", ".seg"} {
 			f.Close(0)
 			f.Damaged(0)
-			require.NoError(t, f.Member(0).FS.Flip(f.files(0, topics, suffix)[0], position, 0))
 			f.Start(0)
-			f.WaitReady()
+			f.Eventually(func() bool { return f.status(0).Readable }, "the replica opens")
+			for _, file := range f.files(0, topics, suffix) {
+				require.NoError(t, f.Member(0).FS.Flip(file, 40, 0))
+			}
 			require.Equal(t, f.latest(), f.read(0, stele.FromStart()), suffix)
 		}
 		f.Sleep(130 * time.Second) // verification and audit
