@@ -129,9 +129,11 @@ func (r *readRounds) settle(c *Core) {
 }
 
 // tick asks again and gives up. A leader never asks itself twice: its round is
-// in every heartbeat already, and raft would keep each try.
+// in every heartbeat already, and raft would keep each try. The exception is a
+// leader that has become the only voter: no heartbeat response will end its round.
 func (r *readRounds) tick(c *Core) {
-	if r.active && !c.isLeader() && c.ticks-r.asked >= readRetryTicks {
+	soleVoter := len(c.conf.Voters) == 1 && len(c.conf.VotersOutgoing) == 0
+	if r.active && (!c.isLeader() || soleVoter) && c.ticks-r.asked >= readRetryTicks {
 		r.active = false
 		r.queued = append(r.inRound, r.queued...)
 		r.inRound = nil

@@ -191,3 +191,20 @@ func TestAStartingLeaderAnswersNoReads(t *testing.T) {
 	require.Equal(t, ReadEvent{ID: 2, Index: 2}, b.cores[2].reads[2])
 	require.True(t, leader.core.Status().Readable)
 }
+
+func TestReadSurvivesRemovalOfLastFollower(t *testing.T) {
+	b := newBench(t, CoreOptions{}, 1, 2)
+	leader := b.elect(1)
+	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgHeartbeatResp }
+	leader.core.Read(1)
+	b.settle()
+	leader.core.Change(1, Change{ID: wish(1), Remove: []ReplicaID{2}})
+	b.settle()
+	require.Equal(t, []ReplicaID{1}, leader.core.Status().Conf.Voters)
+	leader.core.Read(2)
+	b.tick(1, readRetryTicks+1)
+	require.Len(t, leader.reads, 2)
+	for _, read := range leader.reads {
+		require.NoError(t, read.Err)
+	}
+}
