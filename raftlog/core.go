@@ -315,6 +315,9 @@ func (c *Core) Tick() {
 	if !c.retired && (c.disk != DiskStalled || c.isLeader()) {
 		c.guard("tick", func() error {
 			c.node.Tick()
+			if c.ticks == 1 && c.soleVoter() {
+				return c.node.Campaign() // no other replica can lead, so do not wait for one
+			}
 			return nil
 		})
 	}
@@ -322,6 +325,10 @@ func (c *Core) Tick() {
 	c.yield()
 	c.tend()
 	c.reads.tick(c)
+}
+
+func (c *Core) soleVoter() bool {
+	return len(c.conf.Voters) == 1 && c.conf.Voters[0] == c.self && len(c.conf.VotersOutgoing) == 0
 }
 
 // Step takes in a message from another replica. Messages that are not for

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stelelog/stele/internal/longtest"
 )
 
 // kill is how a mutant is to be found: by one of some properties, within a
@@ -44,8 +46,8 @@ var killList = []kill{
 	{mutant: MutantReply, by: "R14", storm: true, seeds: 40},
 	{mutant: MutantSameStint, by: "R1 R2 R5 R6 R7 R8 R12 R15 R20 R21 R22", members: true, seeds: 20},
 	{mutant: MutantAnySnapshot, by: "R8 R24", members: true, seeds: 20},
-	{mutant: MutantAnySnapshot, by: "R5 R6 R7 R15", ignore: "R3 R8 R20 R21 R22 R23 R24", members: true, seeds: 20},
-	{mutant: MutantLateConf, by: "R11 R22", members: true, seeds: 20},
+	{mutant: MutantAnySnapshot, by: "R5 R6 R7 R15", ignore: "R3 R8 R20 R21 R22 R23 R24 R29", members: true, seeds: 20},
+	{mutant: MutantLateConf, by: "R11 R22", members: true, seeds: 200},
 	{mutant: MutantNotTold, by: "R20", members: true, seeds: 40},
 }
 
@@ -58,7 +60,7 @@ func TestMutantsAreFound(t *testing.T) {
 	}
 	for _, k := range killList {
 		t.Run(strings.TrimSpace(string(k.mutant)+" "+k.ignore), func(t *testing.T) {
-			if testing.Short() && k.seeds > 20 {
+			if longtest.Quick() && k.seeds > 20 {
 				t.Skip("may take many seeds")
 			}
 			for seed := uint64(1); seed <= uint64(k.seeds); seed++ {
