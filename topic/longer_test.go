@@ -72,7 +72,8 @@ func TestALongerCopyIsHeld(t *testing.T) {
 		require.NoError(t, s.Close())
 		var failed atomic.Int32
 		fs.SetHook(func(op simfs.Op) error {
-			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", old)) && failed.Add(1) == 1 {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", old)) {
+				failed.Add(1)
 				return errors.New("the disk says no")
 			}
 			return nil
@@ -82,7 +83,11 @@ func TestALongerCopyIsHeld(t *testing.T) {
 		pass(time.Minute)
 		require.True(t, slices.ContainsFunc(c.node(from).host.Replicas(), func(st storage.ReplicaState) bool {
 			return st.Replica == old && st.Status == storage.ReplicaLive
-		}), "a sync that failed is not tried again")
+		}), "the journal keeps it while syncs fail")
+		// A retried sync would succeed without the bytes, which the power loss would show.
+		fs.SetHook(nil)
+		pass(5 * time.Minute)
+		require.False(t, c.node(from).keepsLive(old), "it is rebuilt from the journal and set aside")
 		c.crash(from, simfs.Strict)
 		c.start(from)
 		held := func() []storage.QuarantinedDir {

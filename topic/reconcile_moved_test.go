@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -44,7 +43,7 @@ func (n *node) keepsLive(id storage.ReplicaID) bool {
 	})
 }
 
-// A copy that moved away and cannot be written out waits for the next start. The node
+// A copy that moved away and cannot be written out stays in the journal. The node
 // opens its other replicas at once, and reclaims what is deleted.
 //
 // Property: R27, S5 (red: no stock was taken until all that moved away was set aside)
@@ -53,9 +52,8 @@ func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
 		c, _ := startSwept(t, 4, 68, nil)
 		c.create("others", 4)
 		from, _, old := c.movedWhileDown(t)
-		var failed atomic.Int32
 		c.disks[from].SetHook(func(op simfs.Op) error {
-			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", old)) && failed.Add(1) == 1 {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", old)) {
 				return errors.New("the disk says no")
 			}
 			return nil
@@ -104,9 +102,8 @@ func TestACopyThatFailedBeforeItMovedIsWrittenOut(t *testing.T) {
 		_, err := p.ProduceTo(t.Context(), "orders", 0, record("x"))
 		require.NoError(t, err)
 		pass(time.Second)
-		var failed atomic.Int32
 		c.disks[a.Node].SetHook(func(op simfs.Op) error {
-			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", a.Replica)) && failed.Add(1) == 1 {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, fmt.Sprintf("/0.%d/", a.Replica)) {
 				return errors.New("the disk says no")
 			}
 			return nil
@@ -122,7 +119,7 @@ func TestACopyThatFailedBeforeItMovedIsWrittenOut(t *testing.T) {
 		require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), a.Node, c.off("orders", 0)))
 		c.moved("orders", 0)
 		pass(time.Minute)
-		require.True(t, c.node(a.Node).keepsLive(a.Replica), "the journal has it until the next start")
+		require.True(t, c.node(a.Node).keepsLive(a.Replica), "the journal has it while syncs fail")
 		c.crash(a.Node, simfs.Strict)
 		n := c.start(a.Node)
 		settle(t, "reclaimed", func() bool { return !n.keepsLive(a.Replica) && n.clean() })

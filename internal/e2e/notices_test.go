@@ -93,7 +93,7 @@ func TestNoticesOfMembers(t *testing.T) {
 		}
 		c.StartAll()
 		mustCreate(c, 0, "orders", 2)
-		told(stele.NoticeVersion, stele.MembershipNotice{Reason: "3"})
+		told(stele.NoticeVersion, stele.MembershipNotice{Reason: "4"})
 		numbers("3 voter 0 learner 0 none 0 dead 0 leaving 0 stray")
 
 		older := c.Add()
@@ -176,6 +176,7 @@ func TestLagsHaveNumbers(t *testing.T) {
 			_, err := p.ProduceTo(t.Context(), "orders", 0, stele.Record{Value: fmt.Append(nil, i)})
 			require.NoError(t, err)
 		}
+		c.Sleep(50 * time.Millisecond) // status is published once per tick
 		require.EqualValues(t, 50, lag())
 		c.Start(away)
 		c.WaitReady()
