@@ -8,10 +8,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/raftlog"
 )
 
-var genesisSeeds = flag.Uint64("genesis.seeds", 2000, "how many orders of events to try")
+var genesisSeeds = flag.Uint64("genesis.seeds", longtest.Pick[uint64](500, 2000), "how many orders of events to try")
 
 // world is a set of initial members whose messages and crashes a seed orders.
 // Saves are atomic and precede what is said, as Genesis does it.

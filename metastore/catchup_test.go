@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -261,7 +262,7 @@ func TestARestartAtAnyMomentOfASnapshot(t *testing.T) {
 		var images []*simfs.FS
 		disk := c.disks[4]
 		stride := int64(9)
-		if testing.Short() {
+		if longtest.Quick() {
 			stride = 40
 		}
 		disk.SetHook(func(op simfs.Op) error {

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/metastore"
@@ -196,7 +197,7 @@ func TestOneNodeIsACluster(t *testing.T) {
 // Property: R25 (red: Barrier returned at once; pauses and transfers: TestSeeds in internal/sim, of a core that asks no clock)
 func TestNothingIsLostOrDoneTwiceThroughCrashes(t *testing.T) {
 	runs := uint64(8)
-	if testing.Short() {
+	if longtest.Quick() {
 		runs = 2
 	}
 	for seed := range runs {

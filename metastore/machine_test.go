@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -158,7 +159,7 @@ func TestACrashDuringOpenLosesNothing(t *testing.T) {
 func imagesOf(fs *simfs.FS, images *[]*simfs.FS) simfs.Hook {
 	var mu sync.Mutex
 	stride, many := int64(1), 20
-	if testing.Short() {
+	if longtest.Quick() {
 		stride, many = 5, 3
 	}
 	return func(op simfs.Op) error {

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/internal/longtest"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
@@ -20,7 +22,7 @@ func TestMain(m *testing.M) {
 
 // seeds returns how many seeds a randomised test runs.
 func seeds(full int) uint64 {
-	if testing.Short() {
+	if longtest.Quick() {
 		return uint64(max(full/10, 2))
 	}
 	return uint64(full)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -117,7 +118,7 @@ func TestALateBrokenOrCutSnapshotChangesNothing(t *testing.T) {
 		require.Error(t, m.restore(bytes.NewReader(b)), append([]any{why}, args...)...)
 	}
 	stride := 1
-	if testing.Short() {
+	if longtest.Quick() {
 		stride = 7
 	}
 	for cut := r.IntN(stride); cut < len(snapshot); cut += stride {

@@ -11,13 +11,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/virtual"
 	"github.com/stelelog/stele/raftlog"
 )
 
 func seeds(full, short int) int {
-	if testing.Short() {
+	if longtest.Quick() {
 		return short
 	}
 	return full

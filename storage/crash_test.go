@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/storage"
 )
@@ -302,7 +303,7 @@ func TestDamageIsFoundInFilesOfOddSizes(t *testing.T) {
 }
 
 func seeds(n uint64) uint64 {
-	if testing.Short() {
+	if longtest.Quick() {
 		return n/5 + 1
 	}
 	return n
@@ -323,7 +324,7 @@ func TestCrashesAtRandom(t *testing.T) {
 // Property: S8 (red: the new journal's name was not synced)
 func TestCrashesEverywhere(t *testing.T) {
 	every := int64(1)
-	if testing.Short() {
+	if longtest.Quick() {
 		every = 5
 	}
 	require.NoError(t, everywhere(1, testConfig(nil), every))
@@ -354,6 +355,7 @@ func TestDamageIsNoTornTail(t *testing.T) {
 //
 // Property: S12 (red: every one of them)
 func TestMutants(t *testing.T) {
+	longtest.Skip(t)
 	sparsely := func(seed uint64, cfg storage.Config) error { return everywhere(seed, cfg, 5) }
 	// Seeds begin a little before the one that finds it, to be quick.
 	mutants := map[string]struct {

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/storage"
 )
@@ -118,7 +119,7 @@ func writeFile(t require.TestingT, fs storage.FS, path string, b []byte) {
 // later, and never other entries.
 func TestDamageIsNeverRead(t *testing.T) {
 	seeds := uint64(300)
-	if testing.Short() {
+	if longtest.Quick() {
 		seeds = 60
 	}
 	entries := history(7, 60, 600)

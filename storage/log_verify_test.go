@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/storage"
 )
@@ -112,7 +113,7 @@ func TestVerifyRepairsWhateverIsDamaged(t *testing.T) {
 	require.NoError(t, s.Close())
 	want := segmentBytes(t, base)
 	seeds := uint64(100)
-	if testing.Short() {
+	if longtest.Quick() {
 		seeds = 20
 	}
 	for seed := range seeds {

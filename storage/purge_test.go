@@ -12,11 +12,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/storage"
 )
 
-var purges = flag.Int("purges", 1000, "how many interleavings TestPurgeBesideOpen goes through; 10000 for all that is promised")
+var purges = flag.Int("purges", longtest.Pick(200, 1000), "how many interleavings TestPurgeBesideOpen goes through; 10000 for all that is promised")
 
 var purgeSeed = flag.Uint64("purges.seed", 0, "the first of their seeds")
 

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -82,6 +83,7 @@ func contents(t *testing.T, fs storage.FS, dir string) map[string]string {
 //
 // Property: I3 (red: the reconciler left foreign directories where they were; it was not told of those of open logs; a copy was refused because the journal's tail has its last entry)
 func TestADirectoryThatIsAnothersIsReplaced(t *testing.T) {
+	longtest.Skip(t)
 	type swap struct {
 		kinds map[string]storage.ReasonKind // by the topic's name
 		do    func(t *testing.T, fs *simfs.FS, orders, bills metastore.Topic)

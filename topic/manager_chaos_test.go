@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -229,7 +230,7 @@ func (x *chaos) verify() int {
 }
 
 func runs(full int) uint64 {
-	if testing.Short() {
+	if longtest.Quick() {
 		return uint64(max(full/5, 1))
 	}
 	return uint64(full)

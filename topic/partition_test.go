@@ -9,13 +9,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 )
 
 func seeds(n int) int {
-	if testing.Short() {
+	if longtest.Quick() {
 		return max(1, n/5)
 	}
 	return n

@@ -23,6 +23,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -97,7 +98,7 @@ func TestTCPFlood(t *testing.T) {
 		"secret, from this host": {"127.0.0.1", func(string) func(*transport.TCPConfig) { return withSecret }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if testing.Short() && name != "secret" {
+			if longtest.Quick() && name != "secret" {
 				t.Skip("one kind is enough")
 			}
 			core, logs := observer.New(zap.WarnLevel)

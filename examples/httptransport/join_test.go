@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -20,7 +21,7 @@ import (
 //
 // Property: J12 (red: who is in no cluster answered that somebody else leads; a life that is refused was told to wait)
 func TestWhoAsksToJoinIsAnswered(t *testing.T) {
-	if testing.Short() {
+	if longtest.Quick() {
 		t.Skip("real time: a node joins")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -5,12 +5,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/longtest"
 )
 
 // The whole program: a cluster on the hosts' servers, a crash, nothing lost,
 // and the hosts' own pages on the same addresses.
 func TestProgram(t *testing.T) {
-	if testing.Short() {
+	if longtest.Quick() {
 		t.Skip("real time: a crash")
 	}
 	var out bytes.Buffer

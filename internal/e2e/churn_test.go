@@ -20,6 +20,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/transport"
 )
@@ -176,6 +177,7 @@ func (c *churnCluster) files(r *churnRow) *churnRow {
 //
 // Property: I10 (red: nothing was reclaimed; with 10,000 of them: the directories of replicas were remembered)
 func TestChurn(t *testing.T) {
+	longtest.Skip(t)
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		c := startChurn(t, dir)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -19,15 +20,19 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/transport"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400) // heaps are small, so the default collects too often
+	goleak.VerifyTestMain(m)
+}
 
 var (
-	crashSeeds = flag.Uint64("crash.seeds", 24, "whole-cluster crashes to try")
+	crashSeeds = flag.Uint64("crash.seeds", longtest.Pick[uint64](4, 24), "whole-cluster crashes to try")
 	crashFrom  = flag.Uint64("crash.from", 1, "first seed")
 )
 

@@ -17,13 +17,14 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/transport"
 )
 
 // smallMount mounts a file system of so many bytes in memory. It skips the test
 // where that is not allowed.
 func smallMount(t *testing.T, size int64) string {
-	if testing.Short() {
+	if longtest.Quick() {
 		t.Skip("takes seconds")
 	}
 	dir := t.TempDir()

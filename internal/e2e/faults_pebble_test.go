@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/transport"
 )
@@ -30,7 +31,7 @@ const pebbleChild = "STELE_PEBBLE_FAULT"
 //
 // Property: L1 (red: errors below Pebble returned to it; a failed metadata store not counted as the node's failure)
 func TestPebbleFailsTheNodeAlone(t *testing.T) {
-	if testing.Short() {
+	if longtest.Quick() {
 		t.Skip("takes seconds")
 	}
 	cmd := exec.Command(os.Args[0], "-test.run=^TestPebbleChild$", "-test.v", "-test.timeout=60s")

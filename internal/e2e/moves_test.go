@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
@@ -66,6 +67,7 @@ func deadFor(c *testcluster.Cluster, at int, node stele.NodeID) bool {
 // planned any more, whoever leads. It dies for good: what it holds stays its own
 // until somebody says that it will not return.
 func TestANodeDiesWhilePartitionsMoveToIt(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 41}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/transport"
 )
@@ -117,7 +118,7 @@ func pause(ctx context.Context, d time.Duration) {
 func TestEveryErrorHasOneOutcome(t *testing.T) {
 	var seen errorsSeen
 	runs := uint64(6)
-	if testing.Short() {
+	if longtest.Quick() {
 		runs = 1
 	}
 	for seed := uint64(1); seed <= runs; seed++ {

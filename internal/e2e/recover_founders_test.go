@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
@@ -19,6 +20,7 @@ import (
 //
 // Property: J4 (red: who may found was not told of a member that calls; it was told, and did not keep it; frames of raft told it nothing)
 func TestAllFoundersAreWiped(t *testing.T) {
+	longtest.Skip(t)
 	t.Run("they run on", func(t *testing.T) { foundersAreWiped(t, 181, false, false) })
 	t.Run("they are started anew", func(t *testing.T) { foundersAreWiped(t, 182, true, false) })
 	t.Run("they are back soon", func(t *testing.T) { foundersAreWiped(t, 183, false, true) })

@@ -6,11 +6,12 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
 var (
-	recreate     = flag.Uint64("recreate", 5, "stories of a topic that is made again to run")
+	recreate     = flag.Uint64("recreate", longtest.Pick[uint64](3, 5), "stories of a topic that is made again to run")
 	recreateSeed = flag.Uint64("recreate.seed", 1, "of the first of them; the next one has the next seed")
 )
 

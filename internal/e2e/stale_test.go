@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/storage"
@@ -95,6 +96,7 @@ func endsInCreate(c *testcluster.Cluster, members ...int) (life string) {
 //
 // Property: X1, X4, C1 (red: the gate open at once, and the sweep at the start without its barrier; each alone holds)
 func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
+	longtest.Skip(t)
 	s := newSweeps()
 	testcluster.Run(t, testcluster.Options{Seed: 151, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -200,6 +202,7 @@ func wholeAgain(c *testcluster.Cluster) {
 //
 // Property: M5, X1, X5 (red: reclaim by its own word alone: neither hasLeft nor the tally of Confirm; each alone holds)
 func TestACopyThatMovedAwayAndBackIsKept(t *testing.T) {
+	longtest.Skip(t)
 	s := newSweeps()
 	config := func(cfg *stele.Config) { s.config(cfg); cfg.MetadataCheckInterval = 24 * time.Hour }
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 190, Config: config}, func(c *testcluster.Cluster) {

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
@@ -162,7 +163,7 @@ func TestTwoOfFiveAreMarkedDead(t *testing.T) {
 //
 // Property: J18 (red: nobody takes the vote of a dead one, or of one that leaves)
 func TestAStandbyTakesAVote(t *testing.T) {
-	if testing.Short() {
+	if longtest.Quick() {
 		t.Skip("eleven minutes of seven nodes")
 	}
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 103}, func(c *testcluster.Cluster) {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
@@ -37,6 +38,7 @@ func departure(c *testcluster.Cluster, at int, node stele.NodeID) stele.Departur
 //
 // Property: D1, D3 (red: the door of a node that is called back stayed shut; a dead node that was not asked counted as one that has answered)
 func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
+	longtest.Skip(t)
 	// A leader that knows the backlog marks the node in its next pass, which may come right
 	// after the last move. If it hears of the backlog last, that pass is a second away.
 	backlog := &deaf{method: membership.MethodBacklog}
@@ -148,6 +150,7 @@ func progresses(c *testcluster.Cluster, d *stele.Decommission, is func(stele.Pro
 //
 // Property: D2 (red: the leave of a marked one always forced; that it was forced forgotten)
 func TestTheFloorHoldsAfterTheMark(t *testing.T) {
+	longtest.Skip(t)
 	for _, c := range []struct {
 		name  string
 		seed  uint64

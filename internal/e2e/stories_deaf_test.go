@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/transport"
@@ -69,6 +70,7 @@ func (h deafHandler) HandleCall(ctx context.Context, from transport.Peer, method
 //
 // Property: H5 (red: no breaker; voters marked all the same; those without a vote not marked; told in every pass; the gauge not set; who fell silent first marked)
 func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
+	longtest.Skip(t)
 	heard := &deaf{method: membership.MethodHeartbeat}
 	told := &chronicle{
 		changes: map[string]map[string][]stele.MemberChangeKind{}, notices: map[stele.NoticeKind][]stele.MembershipNotice{},

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
@@ -227,6 +228,7 @@ func TestANodeDiesDuringARollingRestart(t *testing.T) {
 //
 // Property: R21 (red: a new life that does not take over the vote of the old one)
 func TestTwoOfFiveLoseTheirDisks(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 76}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -10,11 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
 var (
-	starts     = flag.Uint64("starts", 9, "first starts to try")
+	starts     = flag.Uint64("starts", longtest.Pick[uint64](3, 9), "first starts to try")
 	startsFrom = flag.Uint64("starts.from", 1, "seed of the first")
 )
 

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
@@ -86,6 +87,7 @@ func TestLearnersAreNoQuorum(t *testing.T) {
 //
 // Property: R32 (red: a replica that moved here begins with the configuration of the creation)
 func TestReplicasBeginLate(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 112, Config: func(cfg *stele.Config) { cfg.NoRebalance = true }}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

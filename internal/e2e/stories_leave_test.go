@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -69,6 +70,7 @@ func TestTwoNodesLeaveAtOnce(t *testing.T) {
 //
 // Property: D3 (red: a node that does not answer counted as one with nothing to answer)
 func TestANodeDiesWhileItLeaves(t *testing.T) {
+	longtest.Skip(t)
 	ofFive(t, 92, func(ctx context.Context, c *testcluster.Cluster) {
 		const leaver = 4
 		d := decommission(ctx, c, 0, leaver, stele.DecommissionOptions{})
@@ -87,6 +89,7 @@ func TestANodeDiesWhileItLeaves(t *testing.T) {
 
 // A node that is dead, and will not come back, is taken out by force.
 func TestADeadNodeIsTakenOutByForce(t *testing.T) {
+	longtest.Skip(t)
 	ofFive(t, 93, func(ctx context.Context, c *testcluster.Cluster) {
 		const dead = 2
 		c.PowerLoss(dead)
@@ -138,6 +141,7 @@ func terms(c *testcluster.Cluster, but int) map[stele.TopicPartition]leadership 
 //
 // Property: D5, R20 (red: who was removed told by nobody, and admitted again; frames of strangers let in, and raft without pre-vote and check of the quorum; its replicas not told what the node was told; only one of them told)
 func TestARemovedNodeDisturbsNobody(t *testing.T) {
+	longtest.Skip(t)
 	ofFive(t, 98, func(ctx context.Context, c *testcluster.Cluster) {
 		removed := (c.MetadataLeader() + 1) % 5
 		asked := c.MetadataLeader()
@@ -170,6 +174,7 @@ func TestARemovedNodeDisturbsNobody(t *testing.T) {
 //
 // Property: R20 (red: replicas were opened by metadata that had not caught up)
 func TestReplicasThatMovedAwayWhileTheirNodeWasDown(t *testing.T) {
+	longtest.Skip(t)
 	config := func(cfg *stele.Config) { cfg.NoRebalance, cfg.NoLeaderRebalance = true, true }
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 99, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -249,6 +254,7 @@ func TestAnObserverLeaves(t *testing.T) {
 //
 // Property: D7 (red: tombstones not looked at, neither by who is asked nor when a life is admitted)
 func TestTheLeaderRestartsAfterARemoval(t *testing.T) {
+	longtest.Skip(t)
 	ofFive(t, 95, func(ctx context.Context, c *testcluster.Cluster) {
 		leader := c.MetadataLeader()
 		leaver, asked := (leader+1)%5, (leader+2)%5

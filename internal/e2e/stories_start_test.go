@@ -12,12 +12,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
 var (
-	reopens     = flag.Uint64("reopens", 12, "series of starts that a crash ends")
+	reopens     = flag.Uint64("reopens", longtest.Pick[uint64](2, 12), "series of starts that a crash ends")
 	reopensFrom = flag.Uint64("reopens.from", 1, "seed of the first")
 )
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
@@ -96,6 +97,7 @@ func threeFiveThree(t *testing.T, seed uint64) {
 //
 // Property: J9 (red: who joins was staged as a voter)
 func TestAnUnreachableJoiner(t *testing.T) {
+	longtest.Skip(t)
 	const bin = 200 * time.Millisecond
 	testcluster.Run(t, testcluster.Options{Seed: 42}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
@@ -26,6 +27,7 @@ func lives(c *testcluster.Cluster, at, i int) (ids []stele.NodeID) {
 //
 // Property: R21 (red: a move that waits until the lost replica knows of the last change)
 func TestADiskIsLostWhilePartitionsMove(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 62}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/storage"
@@ -173,6 +174,7 @@ func TestALeaderThatIsCutOffDestroysNothing(t *testing.T) {
 //
 // Property: X5 (red: neither a majority nor a dissent counted; a dissent was no reason)
 func TestDamagedMetadataDestroyNothing(t *testing.T) {
+	longtest.Skip(t)
 	s := newSweeps()
 	// That they are damaged is not looked for: it shows when they are acted upon.
 	config := func(cfg *stele.Config) { s.config(cfg); cfg.MetadataCheckInterval = 24 * time.Hour }

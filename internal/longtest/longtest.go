@@ -11,6 +11,10 @@ import (
 // Enabled reports whether long tests run.
 func Enabled() bool { return os.Getenv("STELE_LONG") == "1" }
 
+// Quick reports whether a sweep should use its reduced size: long tests are
+// disabled, or -short is set.
+func Quick() bool { return !Enabled() || testing.Short() }
+
 // Skip skips the test unless long tests are enabled.
 func Skip(t testing.TB) {
 	t.Helper()

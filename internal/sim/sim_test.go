@@ -7,12 +7,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/stelelog/stele/internal/longtest"
 )
 
 var (
-	seeds   = flag.Int("sim.seeds", 30, "how many seeds to run; with -short a few, of less time")
+	seeds   = flag.Int("sim.seeds", longtest.Pick(15, 30), "how many seeds to run; with -short a few, of less time")
 	from    = flag.Uint64("sim.from", 1, "the first seed")
-	seconds = flag.Int("sim.seconds", 60, "virtual seconds per seed")
+	seconds = flag.Int("sim.seconds", longtest.Pick(20, 60), "virtual seconds per seed")
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

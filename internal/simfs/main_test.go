@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 )
 
@@ -20,7 +21,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // seeds yields n seeds, a tenth of them with -short.
 func seeds(t *testing.T, n uint64) iter.Seq[uint64] {
 	t.Helper()
-	if testing.Short() {
+	if longtest.Quick() {
 		n = max(1, n/10)
 	}
 	return func(yield func(uint64) bool) {
