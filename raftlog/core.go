@@ -154,6 +154,7 @@ type Core struct {
 	behind    behind
 	disk      DiskState
 	yielding  yielding
+	voteDelay voteDelay
 
 	// Whether the applied index may be shown, see now.
 	taught bool  // a leader of this life vouched for it
@@ -312,7 +313,7 @@ func (c *Core) guard(what string, f func() error) {
 // once the disk is back.
 func (c *Core) Tick() {
 	c.ticks++
-	if !c.retired && (c.disk != DiskStalled || c.isLeader()) {
+	if !c.voteDelay.skipTick(c) && !c.retired && (c.disk != DiskStalled || c.isLeader()) {
 		c.guard("tick", func() error {
 			c.node.Tick()
 			if c.ticks == 1 && c.soleVoter() {
