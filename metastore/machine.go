@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -40,8 +41,8 @@ type machine struct {
 		catalog    *catalog
 		changes    uint64        // of the catalog, but for heartbeats
 		departures uint64        // changes of how far members are on their way out
-		progress   chan struct{} // closed and replaced when at moves
-		changed    chan struct{} // closed and replaced when changes moves
+		progress   notify.Signal // broadcast when at moves
+		changed    notify.Signal // broadcast when changes moves
 		err        error         // why the machine stopped
 	}
 }
@@ -49,8 +50,6 @@ type machine struct {
 // openMachine reads what the database holds.
 func openMachine(db *database, newest CommandType, log *zap.Logger) (*machine, error) {
 	m := &machine{db: db, newest: newest, log: log}
-	m.mu.progress = make(chan struct{})
-	m.mu.changed = make(chan struct{})
 	var at applied
 	var c *catalog
 	err := db.run(func() (err error) {
@@ -338,12 +337,10 @@ func (m *machine) step(f func(*tx) error, then func() error) error {
 
 func (m *machine) publishLocked(at applied, changed bool) {
 	m.mu.at = at
-	close(m.mu.progress)
-	m.mu.progress = make(chan struct{})
+	m.mu.progress.Broadcast()
 	if changed {
 		m.mu.changes++
-		close(m.mu.changed)
-		m.mu.changed = make(chan struct{})
+		m.mu.changed.Broadcast()
 	}
 }
 
@@ -387,5 +384,5 @@ func (m *machine) read(f func(*catalog)) {
 func (m *machine) progress() (raftlog.Index, <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.mu.at.Index, m.mu.progress
+	return m.mu.at.Index, m.mu.progress.Wait()
 }

@@ -348,7 +348,7 @@ func (s *Store) Watch() (changes uint64, next <-chan struct{}) {
 	m := s.machine
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.mu.changes, m.mu.changed
+	return m.mu.changes, m.mu.changed.Wait()
 }
 
 // Departures counts the changes of how far members are on their way out, since this

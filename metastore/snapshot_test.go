@@ -94,7 +94,7 @@ func TestASnapshotOfManyChunksRestores(t *testing.T) {
 	snapshot := snapshotAt(t, g, log, 2)
 	require.Greater(t, len(snapshot), chunkTarget)
 	m := mustOpenMachine(t, simfs.New(2), g)
-	before, next, departures := m.mu.changes, m.mu.changed, m.mu.departures
+	before, next, departures := m.mu.changes, m.mu.changed.Wait(), m.mu.departures
 	require.NoError(t, m.restore(bytes.NewReader(snapshot)))
 	require.Equal(t, want[2], m.hash(t))
 	m.requireCatalog(t)
