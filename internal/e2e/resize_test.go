@@ -262,3 +262,20 @@ func TestResizeUnderFaults(t *testing.T) {
 		})
 	}
 }
+
+// A replica that was to stay dies as the removal begins. Removing the planned one
+// would leave the partition without a quorum.
+func TestResizeRemovesTheReplicaThatDied(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		mustCreate(c, 0, "orders", 1)
+		c.Eventually(func() bool { return internalsOf(c.Node(0)).Meta.ClusterVersion() >= 4 }, "version 4")
+		dead := partitions(c, 0, "orders")[0].Replicas[0].Node
+		alive := int(dead) % 3
+		c.Kill(int(dead) - 1)
+		c.Sleep(5 * time.Second)
+		_, err := c.Node(alive).SetReplicas(c.T.Context(), "orders", 2)
+		require.NoError(c.T, err)
+		awaitPlaced(c, alive, 2, func(p metastore.Partition) bool { _, on := p.On(dead); return !on })
+	})
+}
