@@ -247,6 +247,12 @@ func TestDeleteRecords(t *testing.T) {
 		var out *stele.OutOfRangeError
 		require.ErrorAs(t, f.Node(remote).DeleteRecords(f.ctx, tp, 101), &out)
 		require.Equal(t, stele.OutOfRangeError{Topic: "t", Offset: 101, End: 100}, *out)
+		_, err := f.Node(0).CreateQueue(f.ctx, tp.Topic, "q", stele.QueueConfig{Start: stele.FromOffset(50)})
+		require.NoError(t, err)
+		require.ErrorIs(t, f.Node(remote).DeleteRecords(f.ctx, tp, 51), stele.ErrRecordsHeld)
+		require.Zero(t, f.status(f.leader()).Start)
+		require.NoError(t, f.Node(0).DeleteQueue(f.ctx, tp.Topic, "q"))
+		f.Eventually(func() bool { return f.Node(remote).DeleteRecords(f.ctx, tp, 51) == nil }, "the hold ends")
 		for _, before := range []stele.Offset{98, 98, 3} {
 			require.NoError(t, f.Node(remote).DeleteRecords(f.ctx, tp, before))
 			require.Equal(t, []int{98, 99}, f.read(remote, stele.FromStart()))

@@ -303,6 +303,9 @@ func (o *recordWriter) copy(ctx context.Context, reader *stele.Reader, end stele
 			return next, err
 		}
 		for next < end && limit > 0 && view.Next() {
+			if view.Offset() > next { // compacted: what replaced the missing records may lie beyond end
+				end = max(end, reader.HighWatermark())
+			}
 			o.record(view.Offset(), view.Record())
 			next = view.Offset() + 1
 			limit--
