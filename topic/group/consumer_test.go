@@ -198,3 +198,15 @@ func TestCompactedTopic(t *testing.T) {
 		require.Zero(t, f.describe().Lag)
 	})
 }
+
+func TestAddedPartitionsStartAtZero(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(5, 0)
+		c := f.join(stele.ConsumerConfig{Start: stele.FromEnd()})
+		f.requireOffsets(5)
+		_, err := f.node().AddPartitions(f.ctx, "orders", 3)
+		require.NoError(t, err)
+		f.write(2, 0, 1, 2)
+		f.poll(c, 6)
+	})
+}

@@ -59,17 +59,21 @@ func TestIsolatedNodeDoesNotReportMissingGroup(t *testing.T) {
 	})
 }
 
-// Property: G5 (red: the first node was lost before the coordinators had grown)
+// Property: G5 (red: groups were stored in a topic fixed at one replica)
 func TestOffsetsFollowClusterGrowth(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		f.write(3, 0)
 		f.consume(3)
 		f.Add()
 		f.Add()
-		time.Sleep(30 * time.Second)
-		f.Kill(0)
-		f.via = f.MetadataLeader()
-		f.requireOffsets(3)
+		time.Sleep(20 * time.Second)
+		for i := range 3 {
+			f.Kill(i)
+			f.via = f.MetadataLeader()
+			f.requireOffsets(3)
+			f.Restart(i)
+			f.WaitReady()
+		}
 	})
 }
 

@@ -3,7 +3,6 @@ package scan_test
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -14,6 +13,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/topictest"
+	"github.com/stelelog/stele/transport"
 )
 
 type fixture struct {
@@ -150,26 +150,44 @@ func TestRefusals(t *testing.T) {
 	})
 }
 
+// A hangingTransport never answers fetches sent to addr while hang is set.
+type hangingTransport struct {
+	transport.Transport
+	addr string
+	hang *atomic.Bool
+}
+
+func (h hangingTransport) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
+	if to == h.addr && method == "topic.fetch" && h.hang.Load() {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return h.Transport.Call(ctx, to, method, req)
+}
+
 func TestUnavailablePartitionDoesNotStallOthers(t *testing.T) {
+	var hang atomic.Bool
 	run(t, 3, stele.TopicConfig{Partitions: 9, Replicas: 1}, func(t *testing.T, f *fixture) {
 		var up, down []string
+		var healthy uint32
 		for p := range uint32(9) {
 			if values := f.write("orders", 2, p); f.Leader("orders", p) == 2 {
 				down = append(down, values...)
 			} else {
-				up = append(up, values...)
+				up, healthy = append(up, values...), p
 			}
 		}
 		require.NotEmpty(t, down)
-		early, missing, cut := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true}), len(up), time.Now()
-		synctest.Wait()
+		hang.Store(true)
+		early, opened := f.open(stele.TopicReaderConfig{Topics: orders}), time.Now()
+		require.ElementsMatch(t, up, f.read(early, len(up)))
+		more := f.write("orders", 1, healthy)
+		require.Equal(t, more, f.read(early, 1))
+		require.Less(t, time.Since(opened), time.Second)
+		up = append(up, more...)
+		hang.Store(false)
+
 		f.Partition(2)
-		for missing > 0 {
-			if slices.Contains(up, f.read(early, 1)[0]) {
-				missing--
-			}
-		}
-		require.Less(t, time.Since(cut), time.Second)
 		f.MetadataLeader()
 		r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
 		began := time.Now()
@@ -180,6 +198,9 @@ func TestUnavailablePartitionDoesNotStallOthers(t *testing.T) {
 		require.ErrorIs(t, firstError(short, r), context.DeadlineExceeded)
 		f.Heal()
 		require.ElementsMatch(t, down, f.read(r, -1))
+		require.ElementsMatch(t, down, f.read(early, len(down)))
+	}, func(cfg *stele.Config) {
+		cfg.Transport = hangingTransport{cfg.Transport, cfg.InitialMembers[2].Addr, &hang}
 	})
 }
 
@@ -265,5 +286,19 @@ func TestCursorDetectsMissedDelete(t *testing.T) {
 		require.ErrorIs(t, firstError(f.ctx, f.open(cfg)), stele.ErrMissedDelete)
 		cfg.SkipRemoved = true
 		require.Equal(t, []string{"b1"}, f.read(f.open(cfg), -1))
+	})
+}
+
+func TestAddedPartitions(t *testing.T) {
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		f.write("orders", 2, 0)
+		cfg := stele.TopicReaderConfig{Topics: orders, Start: stele.FromEnd()}
+		r := f.open(cfg)
+		cfg.Cursor, cfg.StopAtEnd = r.Cursor(), true
+		_, err := f.Node(0).AddPartitions(f.ctx, "orders", 3)
+		require.NoError(t, err)
+		want := f.write("orders", 2, 0, 1, 2)
+		require.ElementsMatch(t, want, f.read(r, 6))
+		require.ElementsMatch(t, want, f.read(f.open(cfg), -1))
 	})
 }

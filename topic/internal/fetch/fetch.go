@@ -61,7 +61,9 @@ func (f *Fetcher) gate(node storage.NodeID) (*gate, int) {
 	if f.gates[node] == nil {
 		f.gates[node] = &gate{turn: make(chan struct{}, 1)}
 	}
-	return f.gates[node], min(max(f.source.Share(0)/(len(f.gates)+1), minRead), maxRead)
+	// A stalled fetcher keeps what it read when shares were larger; leave room for that.
+	share := f.source.Share(0) / 4
+	return f.gates[node], min(max(share/(len(f.gates)+1), minRead), maxRead)
 }
 
 // A Stream describes the reading of one partition. It is immutable once started.
