@@ -16,6 +16,8 @@ type (
 	// TopicReaderConfig configures a TopicReader.
 	TopicReaderConfig = scan.Config
 	// TopicRecord is a record with its topic, partition and offset.
+	//
+	// Methods: [topic.Record.Size].
 	TopicRecord = scan.Record
 	// Cursor is a TopicReader's position, as text that can be stored anywhere.
 	Cursor = scan.Cursor
@@ -59,6 +61,8 @@ type (
 	// ConsumerConfig configures a Consumer.
 	ConsumerConfig = group.Config
 	// ConsumerRecord is a record delivered to a Consumer.
+	//
+	// Methods: [topic.Record.Size].
 	ConsumerRecord = group.Record
 	// GroupInfo describes a consumer group.
 	GroupInfo = group.Info
