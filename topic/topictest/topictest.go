@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/testcluster"
+	"github.com/stelelog/stele/metastore"
 )
 
 const (
@@ -59,6 +60,7 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 	}
 	founders := min(n, maxFounders)
 	c := &Cluster{t: t, nodes: make([]*stele.Node, founders)}
+	version := uint64(metastore.NewestVersion)
 	c.sim = testcluster.New(testcluster.Options{
 		Nodes: founders,
 		Name:  func(i int) string { return fmt.Sprint("node-", i) },
@@ -66,6 +68,9 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 			cfg.Tick, cfg.JournalBytes, cfg.SegmentBytes = 20*time.Millisecond, 1<<20, 1<<20
 			for _, f := range configure {
 				f(cfg)
+			}
+			if cfg.MaxVersion != 0 {
+				version = min(version, cfg.MaxVersion)
 			}
 		},
 	})
@@ -79,6 +84,7 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 		c.open(i)
 	}
 	c.WaitReady()
+	c.waitVersion(version)
 	for c.Len() < n {
 		c.Add()
 	}
@@ -172,6 +178,20 @@ func (c *Cluster) WaitReady(nodes ...int) {
 			c.t.Fatalf("topictest: node %d: %v", i, err)
 		}
 	}
+}
+
+// waitVersion waits until the cluster version has risen. That needs every node,
+// so a Kill right after Start would otherwise disable the newer features.
+func (c *Cluster) waitVersion(want uint64) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
+	defer cancel()
+	for ; ctx.Err() == nil; time.Sleep(pollInterval) {
+		if info, err := c.Node(0).DescribeCluster(ctx); err == nil && info.Version >= want {
+			return
+		}
+	}
+	c.t.Fatalf("topictest: the cluster did not reach version %d within %v", want, waitLimit)
 }
 
 func (c *Cluster) open(i int) {

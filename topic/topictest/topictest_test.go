@@ -95,6 +95,16 @@ func TestPartition(t *testing.T) {
 	})
 }
 
+func TestKillRightAfterStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := topictest.Start(t, 3)
+		c.Kill(c.MetadataLeader())
+		cfg := stele.TopicConfig{Replicas: 3, Retention: stele.Retention{Age: time.Hour}}
+		_, err := c.Node(c.MetadataLeader()).CreateTopic(t.Context(), "orders", cfg)
+		require.NoError(t, err)
+	})
+}
+
 func TestRestartAll(t *testing.T) {
 	for _, n := range []int{1, 6} {
 		synctest.Test(t, func(t *testing.T) {
