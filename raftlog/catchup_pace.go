@@ -5,7 +5,7 @@ import "time"
 const (
 	// pacedWindowsPerSecond times Config.MaxCatchUpBytes is the base rate of
 	// catch-up on a node that also takes new writes.
-	pacedWindowsPerSecond = 2
+	pacedWindowsPerSecond = 1
 	// liveWriteFactor is how many further bytes each newly written byte allows, so
 	// that followers gain on the leader at any load.
 	liveWriteFactor = 3

@@ -246,14 +246,14 @@ func TestAppliedEntriesAreBoundedPerNode(t *testing.T) {
 }
 
 // Writes slow catch-up down, but the follower still overtakes them, even when they
-// exceed the base rate of 32 KiB/s.
+// exceed the base rate of 16 KiB/s.
 func TestCatchUpIsPacedByWrites(t *testing.T) {
 	for name, test := range map[string]struct {
 		writeBytes      int // every 10 ms
 		atLeast, atMost time.Duration
 	}{
 		"idle":  {0, 0, election},
-		"light": {1, election, 3 * time.Second},
+		"light": {1, 2 * election, 6 * time.Second},
 		"heavy": {2 << 10, 0, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {

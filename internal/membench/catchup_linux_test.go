@@ -19,7 +19,7 @@ const (
 	// journalFill is written before the node is killed, so that it restarts with a
 	// large journal to replay.
 	journalFill  = 100 << 20
-	baselineTime = 5 * time.Second
+	baselineTime = 10 * time.Second
 	settleTime   = time.Second
 	pollInterval = 250 * time.Millisecond
 	loadLimit    = 30 * time.Second // a longer catch-up finishes without load
