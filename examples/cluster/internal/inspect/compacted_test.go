@@ -12,7 +12,9 @@ import (
 )
 
 func TestCompactedLog(t *testing.T) {
-	testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {
+	// The journal is large enough not to rotate, which would cause a checkpoint.
+	large := func(cfg *stele.Config) { cfg.JournalBytes = 1 << 20 }
+	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: large}, func(c *testcluster.Cluster) {
 		c.StartAll()
 		t, ctx, tp := c.T, c.T.Context(), stele.TopicPartition{Topic: "t"}
 		inspect := func() *group {
