@@ -11,10 +11,13 @@
 //   - [Node.NewProducer] returns a [Producer]. Share it among goroutines, so that
 //     their records are batched together.
 //   - [Node.NewReader] returns a [Reader] of one partition, for one goroutine.
+//     [Node.NewTopicReader] reads whole topics.
+//   - [Node.NewConsumer] joins a consumer group, which shares partitions and stores
+//     offsets. [Node.CreateQueue] hands single records to any number of workers.
 //   - [Node.Members], [Node.Status] and [Node.Decommission] inspect and change the
 //     cluster. New nodes join through Config.Join.
 //
-// To shut down, close producers, then readers, then the node. [Node.Close] transfers
+// To shut down, close producers, then consumers and readers, then the node. [Node.Close] transfers
 // leadership to other nodes. A process that dies without it loses no acknowledged
 // record, but its partitions wait for an election.
 //

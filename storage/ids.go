@@ -28,7 +28,7 @@ type Term uint64
 // creating command lists is 2: index 1 of term 1 stands for its creation.
 type Index uint64
 
-// Offset is a record's position in a partition, gapless from 0.
+// Offset is a record's position in a partition, assigned without gaps from 0.
 type Offset int64
 
 // Incarnation names one life of a topic name: 128 random bits chosen by the

@@ -193,7 +193,8 @@
 // which hold the question up to FetchWait. After waiting that long in vain at
 // its own replica it asks another one, and reads there as long as its own,
 // perhaps stalled, is behind. Failures are repeated until ctx ends. Offsets
-// ascend without gaps or repetitions, whichever replicas answer.
+// ascend without repetitions, and without gaps unless the topic is compacted,
+// whichever replicas answer.
 //
 // # Traces
 //

@@ -173,7 +173,7 @@ func (c *churnCluster) files(r *churnRow) *churnRow {
 // any node but what the metadata remember: no goroutine, no metric, no file, no row of a
 // journal, and no memory. What 100,000 left is in internal/testcluster/churn.jsonl.
 //
-//	go test ./internal/e2e -run TestChurn -churn=100000 -churn.every=5000 -timeout 0 -v
+//	STELE_LONG=1 go test ./internal/e2e -run TestChurn -churn=100000 -churn.every=5000 -timeout 0 -v
 //
 // Property: I10 (red: nothing was reclaimed; with 10,000 of them: the directories of replicas were remembered)
 func TestChurn(t *testing.T) {
