@@ -243,3 +243,21 @@ func TestExpiryWaitsWithoutClockMajority(t *testing.T) {
 		require.Contains(t, c.node(1).status().RetentionWaits, "no majority agrees")
 	})
 }
+
+// A reopened leader does not know the last stamp when it proposes its first batch.
+func TestExpiryAfterRestartWithSlowClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newAgingCluster(t, 3, 3, 2*time.Minute)
+		c.writeRecords(1)
+		pass(80 * time.Second)
+		c.writeRecords(10)
+		c.powerCycle()
+		c.transfer(c.top, 1)
+		c.skew(-year)
+		c.writeRecords(1)
+		c.skew(0)
+		c.upgradeTo(4)
+		pass(55 * time.Second)
+		c.requireOffset(topic.FromStart(), 1)
+	})
+}
