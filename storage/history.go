@@ -43,14 +43,15 @@ type HistoryError struct {
 }
 
 func (e *HistoryError) Error() string {
+	const noDowngrade = "; do not start an older release on this directory (see docs/recovery.md)"
 	if e.Conflict {
 		return fmt.Sprintf("storage: conflicting committed histories: entry %d of %v is different or missing on leader %v, "+
 			"so some node lost synced data; do not delete this directory, which may hold the only copy of acknowledged records: "+
-			"move it away and start the node with an empty one to follow the leader's history (see docs/recovery.md)",
+			"move it away and start the node with an empty one to follow the leader's history"+noDowngrade,
 			e.Index, e.Group, e.Peer)
 	}
 	return fmt.Sprintf("storage: data directory was rolled back: it lacks entry %d of %v, which it acknowledged to leader %v "+
-		"(restored snapshot or backup?); move the directory away and start the node with an empty one to rejoin",
+		"(restored snapshot or backup?); move the directory away and start the node with an empty one to rejoin"+noDowngrade,
 		e.Index, e.Group, e.Peer)
 }
 
@@ -89,10 +90,12 @@ func decodeHalted(text []byte) (epoch uint64, _ *HistoryError, err error) {
 
 // Halt durably marks the directory so that Open fails with cause until a forced
 // recovery is applied to it. ReadOffline still reads it. Halt does not affect the
-// open Store, and must not be called concurrently with itself or Close.
+// open Store, and must not be called concurrently with itself or Close. After
+// RetryShortages, it waits for file descriptors and disk space.
 func (s *Store) Halt(cause *HistoryError) error {
 	path := s.fs.PathJoin(s.Dir(), haltedFile)
-	if err := replaceFile(s.fs, path, encodeHalted(s.Identity().Epoch, cause)); err != nil {
+	text := encodeHalted(s.Identity().Epoch, cause)
+	if err := s.logs.retrier.Do(func() error { return replaceFile(s.fs, path, text) }); err != nil {
 		return fmt.Errorf("storage: write %s: %w", path, err)
 	}
 	return nil

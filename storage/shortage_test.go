@@ -136,3 +136,21 @@ func TestStagedLogLeavesTheReserve(t *testing.T) {
 	fs.SetSize(0)
 	require.NoError(t, staged.Append(frames))
 }
+
+func TestHaltOutlastsShortage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs := simfs.New(1)
+		s, _ := openRetrying(t, fs)
+		until := time.Now().Add(time.Second)
+		fs.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpCreate && time.Now().Before(until) {
+				return syscall.EMFILE
+			}
+			return nil
+		})
+		require.NoError(t, s.Halt(&storage.HistoryError{Group: 2, Index: 9, Peer: 3}))
+		_, err := storage.Open(testConfig(fs.Image(simfs.Strict)))
+		require.ErrorAs(t, err, new(*storage.HistoryError))
+		require.ErrorContains(t, err, "older release")
+	})
+}
