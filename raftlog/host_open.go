@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -66,7 +67,8 @@ func (o *GroupOptions) validate() error {
 }
 
 // OpenGroup opens a replica: it takes part from now on. It waits for a sync if
-// it creates the replica, and reads only what the log's open does. It fails
+// it creates the replica, and reads only what the log's open does and the
+// entries that GroupOptions.State lacks. It fails
 // with Refused: ErrUnknownReplica, ErrReplicaOpen, ErrSetAside; with a
 // *StateError if something promised is gone; or with the log's own errors.
 // After storage.ErrLogFailed, call it again later: the host recovers the log from
@@ -273,6 +275,12 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		core, err = NewCore(CoreConfig{
 			State: st, Machine: machine, Older: log, ReadNonce: h.cfg.Rand(), Options: h.cfg.coreOptions(),
 		})
+	}
+	if err == nil {
+		// Other errors, such as corruption, fail the group when raft reads the entry.
+		if e := core.tail.preload(); shortage.Is(e) {
+			err = Retry(e)
+		}
 	}
 	if err != nil {
 		_ = log.Close()

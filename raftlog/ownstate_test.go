@@ -5,10 +5,13 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 )
 
@@ -117,4 +120,44 @@ func restartOwnState(t *testing.T, seed uint64) {
 		}
 		c.crash(n, []simfs.Survival{simfs.Strict, simfs.Kill, simfs.Random}[rng.IntN(3)])
 	}
+}
+
+func TestReplayDuringDescriptorShortage(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, 1, 1)
+		defer c.stopAll()
+		n := c.nodes[0]
+		var last raftlog.Index
+		for range 100 { // several segments
+			last = c.must(1, strings.Repeat("x", 2000)).Index
+		}
+		n.host.CutJournal()
+		time.Sleep(time.Second)
+		c.crash(n, simfs.Strict)
+		c.groups = nil
+		require.NoError(t, c.start(n))
+
+		r := &register{t: t}
+		o := c.options(n, 1, &ledger{})
+		o.Machine, o.State = r, r.crash()
+		o.Recover = func(*storage.Log) error {
+			n.disk.SetHook(func(op simfs.Op) error {
+				if op.Kind == simfs.OpOpen {
+					return syscall.EMFILE
+				}
+				return nil
+			})
+			return nil
+		}
+		_, err := n.host.OpenGroup(o)
+		require.ErrorIs(t, err, syscall.EMFILE)
+
+		n.disk.SetHook(nil)
+		o.Recover = nil
+		group, err := n.host.OpenGroup(o)
+		require.NoError(t, err)
+		n.setGroup(1, group)
+		c.must(1, "after")
+		require.Len(t, r.upTo(last)[last-2], 2000)
+	})
 }
