@@ -156,6 +156,8 @@ type Core struct {
 	yielding  yielding
 	voteDelay voteDelay
 
+	unjournaled unjournaledCommit
+
 	// Whether the applied index may be shown, see now.
 	taught bool  // a leader of this life vouched for it
 	doubt  Index // end of the log at the start, but for what a leader cut off
@@ -232,6 +234,9 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 		reads:   readRounds{nonce: cfg.ReadNonce},
 	}
 	c.state.Tail = nil
+	if journaled := max(cfg.State.Hard.Commit, log.LastIndex); journaled < commit {
+		c.unjournaled = unjournaledCommit{after: c.tail.idOrPrev(journaled), last: commit}
+	}
 	if err := c.start(); err != nil {
 		return nil, err
 	}
@@ -341,6 +346,9 @@ func (c *Core) Step(m *pb.Message) {
 	}
 	if err := c.checkHistory(m); err != nil {
 		c.Fail(err)
+		return
+	}
+	if c.contradictsUnjournaled(m) {
 		return
 	}
 	c.guard("step", func() error {

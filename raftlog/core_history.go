@@ -37,10 +37,35 @@ func (t *tail) cached(i Index) *pb.Entry {
 // lastCommitted returns the last entry durably known to be committed. Every
 // leader of the current or a later term must have it.
 func (c *Core) lastCommitted() entryID {
-	if e := c.tail.cached(c.vouchable()); e != nil {
-		return entryID{Index(e.GetIndex()), Term(e.GetTerm())}
+	if c.unjournaled.contains(c.vouchable()) {
+		return c.unjournaled.after
 	}
-	return entryID{c.tail.prev, c.tail.prevTrm}
+	return c.tail.idOrPrev(c.vouchable())
+}
+
+// idOrPrev identifies entry i if it is in memory, else the last evicted entry.
+func (t *tail) idOrPrev(i Index) entryID {
+	if e := t.cached(i); e != nil {
+		return entryID{i, Term(e.GetTerm())}
+	}
+	return entryID{t.prev, t.prevTrm}
+}
+
+// unjournaledCommit is the range of entries that only the state machine knew to be
+// committed at startup. The crash may also have lost the term that committed them,
+// so a deposed leader that lacks them can appear to be current.
+type unjournaledCommit struct {
+	after entryID
+	last  Index
+}
+
+func (u unjournaledCommit) contains(i Index) bool { return u.after.index < i && i <= u.last }
+
+// contradictsUnjournaled reports whether m is an append from such a deposed leader.
+func (c *Core) contradictsUnjournaled(m *pb.Message) bool {
+	i := c.vouchable()
+	return c.unjournaled.contains(i) && m.GetType() == pb.MsgApp && Term(m.GetTerm()) >= c.hard.Term &&
+		!appendCompatible(m, c.tail.idOrPrev(i))
 }
 
 // checkHistory returns an error if m, from a leader, contradicts the local log.

@@ -77,6 +77,9 @@ func (l *loop) historyNotice(n inboundNotice) {
 			}
 		})
 	case noticeConflict:
+		if core.unjournaled.contains(n.start) {
+			return // the sender may be a deposed leader with a shorter log
+		}
 		l.halt(g, n.node, n.from, &storage.HistoryError{Conflict: true, Group: g.id, Index: n.start})
 	case noticeHalted:
 		l.h.stats.historyErrors.Add(1)

@@ -74,3 +74,33 @@ func TestHistoryNoticesGolden(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, all, got)
 }
+
+// The follower applied entry 3 in term 4 and crashed before it journaled that term.
+func TestHistoryWithUnjournaledCommit(t *testing.T) {
+	open := func() *Core {
+		st := created(7, 1, 1, 2, 3)
+		st.Hard = storage.HardState{Term: 2, Commit: 2}
+		st.Tail = []storage.Entry{{Index: 2, Term: 2}, {Index: 3, Term: 2}}
+		return emptyBench(t, 1).openWith(st, &memoryLog{}, CoreOptions{}, &AppliedState{Index: 3, Conf: st.Conf}).core
+	}
+	step := func(c *Core, term, prev, prevTerm, commit uint64) {
+		c.Step(&pb.Message{
+			Type: pb.MsgApp.Enum(), From: new(uint64(2)), To: new(uint64(1)), Term: &term, Index: &prev, LogTerm: &prevTerm,
+			Commit: &commit, Entries: []*pb.Entry{{Index: new(prev + 1), Term: &term}},
+		})
+		c.Effects(new(Effects))
+		c.Appended(c.seq)
+	}
+	c := open()
+	step(c, 3, 2, 2, 2)
+	require.NoError(t, c.Failed())
+	require.Equal(t, Term(2), c.hard.Term, "the deposed leader's append is dropped")
+	step(c, 4, 3, 2, 4)
+	require.NoError(t, c.Failed())
+	step(c, 5, 2, 2, 2)
+	require.ErrorAs(t, c.Failed(), new(*storage.HistoryError), "entry 4 is journaled as committed")
+
+	c = open()
+	step(c, 3, 1, 1, 1)
+	require.ErrorAs(t, c.Failed(), new(*storage.HistoryError), "entry 2 is journaled as committed")
+}
