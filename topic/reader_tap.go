@@ -3,7 +3,6 @@ package topic
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"sync"
 	"time"
@@ -19,11 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// methodAwait waits until a replica ends after an offset. The response is that of
-// wire.MethodOffsets. After the address:
-//
-//	22    8  offset
-//	30    4  longest wait, in ms
+// methodAwait waits until a replica ends after an offset. See wire.EncodeAwait.
 const methodAwait = "topic.await"
 
 func init() {
@@ -143,7 +138,7 @@ func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage
 			}
 		})
 	}
-	request := binary.LittleEndian.AppendUint32(wire.AppendOffset(l.r.address.Append(nil, 0), offset), uint32(wait.Milliseconds()))
+	request := wire.EncodeAwait(l.r.address, offset, wait)
 	response, err := m.call(ctx, node, methodAwait, request, wait)
 	cancel()
 	watch.Wait()
@@ -183,11 +178,11 @@ func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offse
 }
 
 func (m *Manager) serveAwait(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
-	if len(body) != 12 {
-		return nil, wire.Malformed("await of %d bytes", len(body))
+	offset, wait, err := wire.DecodeAwait(body)
+	if err != nil {
+		return nil, err
 	}
-	wait := time.Duration(binary.LittleEndian.Uint32(body[8:])) * time.Millisecond
-	o, err := m.awaitEnd(ctx, r, wire.ReadOffset(body), min(wait, m.cfg.FetchWait))
+	o, err := m.awaitEnd(ctx, r, offset, min(wait, m.cfg.FetchWait))
 	if err != nil {
 		return nil, cmp.Or(m.refusal(ctx, r), err)
 	}
