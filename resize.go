@@ -15,8 +15,9 @@ import (
 const versionOfResizing = 4
 
 // AddPartitions raises a topic's number of partitions to total. It returns when the
-// change is durable on a quorum and the new partitions have leaders. If the topic has
-// that many already, it does nothing, so it may be repeated after any error.
+// change is durable on a quorum, the new partitions have leaders and the topic's queues
+// cover them, for which partition 0 must be available. If the topic has that many
+// already, it changes nothing, so it may be repeated after any error.
 //
 // Open producers use the new partitions as soon as their node learns of them. Existing
 // records stay where they are, but most keys map to a different partition, so the

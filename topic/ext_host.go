@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
@@ -30,7 +31,8 @@ func init() {
 
 // extServers holds a manager's feature servers.
 type extServers struct {
-	running sync.Map // serverKey to *extLeader
+	running  sync.Map // serverKey to *extLeader
+	afterAdd atomic.Pointer[func(context.Context, metastore.Topic) error]
 
 	shortage.Mutex // guards newServer and starting a server
 	newServer      map[ext.ID]func(ext.Leader) ext.Server
@@ -54,6 +56,8 @@ func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {
 	}
 	x.newServer[id] = newServer
 }
+
+func (h extHost) AfterAdd(f func(context.Context, metastore.Topic) error) { h.m.ext.afterAdd.Store(&f) }
 
 func (h extHost) Go(f func()) bool {
 	h.m.mu.RLock()

@@ -52,13 +52,14 @@ func (r *replica) serveResume(request []byte) ([]byte, error) {
 	return encodeMark(m), nil
 }
 
-// resume returns the lower of m.Offset and the offset at which m's epoch ended.
+// resume returns the lower of m.Offset and the offset at which m's epoch ended. If
+// that was trimmed, unread records may be gone, and the result is out of range.
 func (p *Partition) resume(m ext.Mark) (storage.Offset, error) {
 	first, end, err := p.bounds()
 	log := p.group.Log()
 	start := log.Start()
 	if err != nil || ext.EpochOf(start.Term) > m.Epoch {
-		return min(m.Offset, first), err
+		return min(m.Offset, max(first-1, 0)), err
 	}
 	lo, hi := start.Offset, min(m.Offset, end)
 	for lo < hi {

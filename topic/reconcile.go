@@ -249,7 +249,7 @@ func (rc *reconciler) dir(t storage.TopicDir) *topicDir {
 func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 	begin := storage.Begin{Dir: storage.ReplicaDir(dir, a.Partition.Index, a.Replica)}
 	if first := a.Partition.FirstReplicas(); slices.Contains(first, a.Replica) {
-		begin.Index, begin.Term, begin.Conf.Voters = 1, 1, first
+		begin.Index, begin.Term, begin.Conf.Voters = 1, firstTerm(a), first
 	}
 	return begin
 }

@@ -13,8 +13,8 @@ import (
 const versionOfResizing = 4
 
 // AddPartitions raises a topic's number of partitions to total and waits until the
-// new ones have leaders. See [metastore.Store.AddPartitions] for errors. If ctx ends,
-// the outcome is unknown and the call may be repeated.
+// new ones have leaders and the topic's queues. See [metastore.Store.AddPartitions] for
+// errors. If ctx ends, the outcome is unknown and the call may be repeated.
 func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -31,7 +31,29 @@ func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) 
 	}
 	added := t
 	added.Partitions = t.Partitions[before:]
-	return t, explain(ctx, m.awaitLeaders(ctx, &added), "partitions were added to %q; wait for their leaders", name)
+	if err := m.awaitLeaders(ctx, &added); err != nil {
+		return t, explain(ctx, err, "partitions were added to %q; wait for their leaders", name)
+	}
+	if cover := m.ext.afterAdd.Load(); cover != nil {
+		if err := (*cover)(ctx, t); err != nil {
+			return t, raftlog.Unknown(explain(ctx, err, "partitions were added to %q; wait for its queues", name))
+		}
+	}
+	return t, nil
+}
+
+// firstTerm returns the term in which a partition's log begins. A partition added in a
+// later recovery epoch than its topic may replace one that the recovery lost, so it
+// begins above every term of that one.
+//
+// All replicas must agree. Group IDs never change, except in system topics.
+func firstTerm(a metastore.NodeAssignment) raftlog.Term {
+	epochOf := func(p metastore.Partition) uint64 { return uint64(p.Group) / metastore.RecoveryID(1, 0) }
+	epoch := epochOf(a.Partition)
+	if epoch == 0 || a.Topic.IsSystem() || epoch == epochOf(a.Topic.Partitions[0]) {
+		return 1
+	}
+	return raftlog.Term(epoch)*raftlog.RecoveryTerm(0) + 1
 }
 
 // SetReplicas sets a topic's number of replicas. They are added or removed in the

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
@@ -22,9 +23,12 @@ func TestForcedRecovery(t *testing.T) {
 		require.NoError(f, f.q.Reject(f.ctx, f.receive(2)...))
 		f.drained()
 		c.Sleep(time.Second)
+		tasks, err := f.node.DescribeTopic(f.ctx, "tasks")
+		require.NoError(f, err)
 		c.Close(0)
 		f.produce(1, numbered(2, 3)...)
 		lost := f.receive(3)
+		f.ok(testhook.Of(f.node).Meta.AddPartitions(f.ctx, tasks.Incarnation, 3))
 		c.Kill(1)
 		c.Kill(2)
 
@@ -44,14 +48,32 @@ func TestForcedRecovery(t *testing.T) {
 		f.drained()
 		require.Len(f, f.deadLetters(), 6)
 
-		tasks, err := f.node.DescribeTopic(f.ctx, "tasks")
-		require.NoError(f, err)
 		for stored, want := range map[ext.Mark]stele.Offset{{Offset: 1}: 1, {Offset: 5}: 2, {Offset: 99}: 2, {Epoch: 1, Offset: 5}: 5} {
 			got, err := ext.HostOf(testhook.Of(f.node).Topics).Resume(f.ctx, ext.Partition{Incarnation: tasks.Incarnation, Index: 1}, stored)
 			require.NoError(f, err)
 			require.Equal(f, ext.Mark{Epoch: 1, Offset: want}, got)
 		}
+
+		f.ok(f.node.SetReplicas(f.ctx, "tasks", 1))
+		f.rejectInAddedPartition()
+		resume := func(partition uint32, offset stele.Offset) ext.Mark {
+			m, err := ext.HostOf(testhook.Of(f.node).Topics).Resume(f.ctx, ext.Partition{Incarnation: tasks.Incarnation, Index: partition}, ext.Mark{Offset: offset})
+			require.NoError(f, err)
+			return m
+		}
+		assert.Equal(f, ext.Mark{Epoch: 1}, resume(2, 1), "a partition that was added again")
+
+		f.ok(f.node.SetRetention(f.ctx, "tasks", stele.Retention{Age: time.Second}))
+		c.Eventually(func() bool { return resume(1, 99).Offset != 2 }, "the log is trimmed")
+		require.EqualValues(f, 5, resume(1, 99).Offset, "below the start, so that reading fails")
 	})
+}
+
+func (f *fixture) rejectInAddedPartition() {
+	f.Helper()
+	f.ok(f.node.AddPartitions(f.ctx, "tasks", 3))
+	f.produce(2, numbered(20, 1)...)
+	require.NoError(f, f.q.Reject(f.ctx, f.receive(1)...))
 }
 
 func TestLeasesMoveWithTheirPartition(t *testing.T) {

@@ -28,10 +28,10 @@ type server struct {
 	leader   ext.Leader
 	requests chan *request
 
-	failed  notify.Signal               // there are dead letters to relay
-	revised notify.Signal               // the catalog changed
-	synced  notify.Signal               // spread changed
-	spread  atomic.Pointer[lease.Token] // the revision that all partitions have
+	failed  notify.Signal // there are dead letters to relay
+	revised notify.Signal // the catalog changed
+	synced  notify.Signal // spread changed
+	spread  atomic.Pointer[coverage]
 }
 
 func (s *Service) newServer(l ext.Leader) ext.Server {
@@ -63,6 +63,8 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return s.status(ctx, op.Queue)
 	case kindSynced:
 		return nil, s.awaitSpread(ctx)
+	case kindCover:
+		return nil, s.awaitCover(ctx)
 	case kindList:
 		err = s.leader.Barrier(ctx)
 		s.view(func(st *lease.State) { response = lease.AppendDefinitions(nil, st.Catalog(0)) })

@@ -15,6 +15,12 @@ import (
 
 var errSpreading = raftlog.Retry(errors.New("a partition is unavailable"))
 
+// A coverage is a revision of the catalog and the number of partitions that have it.
+type coverage struct {
+	revision   lease.Token
+	partitions int
+}
+
 // revisionOf returns the revision under which the catalog is sent. After a forced
 // recovery it supersedes any that partition 0 has lost.
 func (s *server) revisionOf(st *lease.State) lease.Token {
@@ -52,7 +58,7 @@ func (s *server) spreadCatalog(ctx context.Context) {
 			continue
 		}
 		pause = backoff.Request{}
-		s.spread.Store(&revision)
+		s.spread.Store(&coverage{revision, len(stored)})
 		s.synced.Broadcast()
 		select {
 		case <-revised:
@@ -72,6 +78,21 @@ func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
 	return err == nil || errors.Is(err, topic.ErrLost)
 }
 
+// awaitCover is awaitSpread with current metadata. Without queues it does not wait.
+func (s *server) awaitCover(ctx context.Context) error {
+	if err := s.env.Meta.Barrier(ctx); err != nil {
+		return raftlog.Retry(err)
+	}
+	if err := s.leader.Barrier(ctx); err != nil {
+		return err
+	}
+	var queues int
+	if s.view(func(st *lease.State) { queues = len(st.Queues) }); queues == 0 {
+		return nil
+	}
+	return s.awaitSpread(ctx)
+}
+
 // awaitSpread waits until every partition has the current catalog or a later one.
 func (s *server) awaitSpread(ctx context.Context) error {
 	if err := s.leader.Barrier(ctx); err != nil {
@@ -79,11 +100,12 @@ func (s *server) awaitSpread(ctx context.Context) error {
 	}
 	var revision lease.Token
 	s.view(func(st *lease.State) { revision = st.Revision })
+	partitions := s.knownPartitions(s.leader.Partition())
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout/2)
 	defer cancel()
 	for {
 		synced := s.synced.Wait()
-		if t := s.spread.Load(); t != nil && t.Compare(revision) >= 0 {
+		if t := s.spread.Load(); t != nil && t.revision.Compare(revision) >= 0 && t.partitions >= partitions {
 			return nil
 		}
 		select {

@@ -55,6 +55,7 @@ func NewService(topics *topic.Manager, cacheBytes int) *Service {
 	s := &Service{topics: topics, host: host, env: host.Env(), cache: cache{limit: cacheBytes}}
 	s.handler = hostcall.NewSite(s.env.Logger, "queue handler")
 	host.Serve(ext.Queues, s.newServer)
+	host.AfterAdd(s.cover)
 	relay.Serve(host)
 	return s
 }
@@ -252,6 +253,18 @@ func (s *Service) awaitSynced(ctx context.Context, home ext.Partition) error {
 		return raftlog.Unknown(fmt.Errorf("the change is stored and will reach the other partitions later: %w", err))
 	}
 	return nil
+}
+
+// cover waits until all partitions of t hold their records for its queues.
+func (s *Service) cover(ctx context.Context, t metastore.Topic) error {
+	if t.Config.Compact {
+		return nil
+	}
+	_, err := s.call(ctx, home(t), lease.Op{Kind: kindCover})
+	if errors.Is(err, topic.ErrLost) {
+		return nil // the catalog is lost too
+	}
+	return err
 }
 
 // home returns the partition that holds a topic's catalog.

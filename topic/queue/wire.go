@@ -35,6 +35,7 @@ const (
 	kindList   lease.Kind = 129
 	kindStatus lease.Kind = 130
 	kindSynced lease.Kind = 131 // wait until every partition has the catalog
+	kindCover  lease.Kind = 132 // like kindSynced, including partitions that were just added
 )
 
 func newRequest(to ext.Partition, limit int, op lease.Op) ext.Request {

@@ -163,6 +163,8 @@ type Host interface {
 	Env() Env
 	// Serve registers a feature's server. newServer must not block.
 	Serve(id ID, newServer func(Leader) Server)
+	// AfterAdd sets the function that must succeed before AddPartitions does.
+	AfterAdd(f func(context.Context, metastore.Topic) error)
 	// Go runs f in a goroutine that closing the node waits for. It returns false
 	// without running f if the node is closed.
 	Go(f func()) bool
