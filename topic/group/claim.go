@@ -79,12 +79,14 @@ func (c *Consumer) claimsLocked(match func(*claim) bool) (claims []*claim) {
 func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore.Topic) {
 	old := c.mu.claims
 	c.mu.claims = make(map[ext.Partition]*claim, len(old))
+	c.mu.missing = nil
 	for i, t := range assignment {
 		for _, s := range t.Slots {
+			id := ext.Partition{Incarnation: t.Incarnation, Index: s.Index}
 			if int(s.Index) >= len(topics[i].Partitions) {
+				c.mu.missing = append(c.mu.missing, id)
 				continue // deleted, or undone by a forced recovery
 			}
-			id := ext.Partition{Incarnation: t.Incarnation, Index: s.Index}
 			k := old[id]
 			if k != nil && k.grant == s.Grant {
 				delete(old, id)

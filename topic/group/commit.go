@@ -22,14 +22,15 @@ type committer struct {
 }
 
 // Commit stores the position after all records delivered so far. When it returns nil,
-// the offsets are synced on a majority. Offsets never move back.
+// the offsets are synced on a majority. Offsets never move back. During Run, it stores
+// only the records for which the handler has returned nil.
 //
 // If a partition was lost since the last Poll, Commit commits the others and returns
 // ErrRevoked. If ctx ends, the commit continues in the background.
 func (c *Consumer) Commit(ctx context.Context) error {
 	return c.commit(ctx, func(want map[*claim]tap.Position) (err error) {
 		for _, k := range c.mu.claims {
-			if k.owned() {
+			if k.owned() && !c.mu.inRun {
 				want[k] = k.delivered
 			} else if !k.lost && !k.released {
 				want[k] = k.processed

@@ -51,6 +51,8 @@ type Consumer struct {
 		pausedAll bool
 		except    map[topic.TopicPartition]bool // to pausedAll
 		closing   bool
+		inRun     bool
+		missing   []ext.Partition // assigned, but not in the metadata
 	}
 	settled notify.Signal // a commit was answered or a claim was lost
 }

@@ -106,6 +106,7 @@ func TestGracefulRebalance(t *testing.T) {
 
 func TestSlowMemberLosesOnlyMovingPartitions(t *testing.T) {
 	run(t, 1, 2, func(t *testing.T, f *fixture) {
+		f.write(2, 0, 1)
 		var gone []stele.TopicPartition
 		a := f.join(stele.ConsumerConfig{RevokeTimeout: time.Second, OnRevoke: func(_ context.Context, p []stele.TopicPartition, lost bool) {
 			if lost {
@@ -113,7 +114,6 @@ func TestSlowMemberLosesOnlyMovingPartitions(t *testing.T) {
 			}
 			panic("boom")
 		}})
-		f.write(2, 0, 1)
 		records := f.poll(a, 4)
 		f.poll(f.join(stele.ConsumerConfig{}), 2)
 		require.ErrorIs(t, a.Commit(f.ctx), stele.ErrRevoked)
@@ -170,6 +170,7 @@ func TestRetentionPassesOffset(t *testing.T) {
 	run(t, 1, 2, func(t *testing.T, f *fixture) {
 		f.write(1, 0)
 		f.consume(1)
+		require.NoError(t, f.node().ResetGroup(f.ctx, "g", "orders", stele.FromStart(), 1))
 		f.write(2, 0, 1)
 		_, err := f.node().SetRetention(f.ctx, "orders", stele.Retention{Age: 3 * time.Second})
 		require.NoError(t, err)
@@ -208,5 +209,33 @@ func TestAddedPartitionsStartAtZero(t *testing.T) {
 		require.NoError(t, err)
 		f.write(2, 0, 1, 2)
 		f.poll(c, 6)
+	})
+}
+
+func TestRemovalFromOnceEmptyPartitionIsReported(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.consume(0)
+		f.write(3, 0)
+		require.NoError(t, f.node().DeleteRecords(f.ctx, orders(0), 2))
+		_, err := f.join(stele.ConsumerConfig{}).Poll(f.ctx)
+		require.ErrorAs(t, err, new(*stele.OutOfRangeError))
+	})
+}
+
+func TestCommitDuringRunOmitsRecordInHandler(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(2, 0)
+		c, failure := f.join(stele.ConsumerConfig{}), errors.New("failure")
+		require.ErrorIs(t, c.Run(f.ctx, func(ctx context.Context, r stele.ConsumerRecord) error {
+			if r.Offset == 0 {
+				return nil
+			}
+			require.NoError(t, c.Commit(ctx))
+			return failure
+		}), failure)
+		f.requireOffsets(1)
+		f.poll(c, 1)
+		require.NoError(t, c.Commit(f.ctx))
+		f.requireOffsets(2)
 	})
 }

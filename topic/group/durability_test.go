@@ -109,13 +109,7 @@ func TestForcedRecoverySkipsNothing(t *testing.T) {
 		for i := range 3 {
 			f.Kill(i)
 		}
-		beforeStart = func(survivor stele.Config) {
-			survey, err := stele.SurveyDir(survivor)
-			require.NoError(t, err)
-			plan, err := stele.PlanRecovery(survey)
-			require.NoError(t, err)
-			require.NoError(t, stele.ApplyRecovery(survivor, plan))
-		}
+		beforeStart = func(survivor stele.Config) { recoverAlone(t, survivor) }
 		f.Restart(2)
 		f.WaitReady()
 		f.via = 2

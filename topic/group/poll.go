@@ -101,6 +101,8 @@ func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record
 		return wrap(err, "run", c.cfg.Group)
 	}
 	defer func() { <-c.poller.turn }()
+	c.setInRun(true)
+	defer c.setInRun(false)
 	site := hostcall.NewSite(c.log, "handler")
 	var r Record
 	err := c.next(ctx, &r)
@@ -117,6 +119,12 @@ func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record
 		}
 	}
 	return wrap(err, "run", c.cfg.Group)
+}
+
+func (c *Consumer) setInRun(inRun bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.inRun = inRun
 }
 
 // runPartition handles *r and its successors, until *r belongs to another claim.

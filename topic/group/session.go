@@ -132,6 +132,11 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 		c.adoptLocked(r.Group.Topics, topics)
 		known = r.Group.Revision
 	}
+	for _, p := range c.mu.missing {
+		if t, _ := c.service.env.Meta.TopicByIncarnation(p.Incarnation); int(p.Index) < len(t.Partitions) {
+			return 0, nil // added again; request the assignment anew
+		}
+	}
 	return known, nil
 }
 

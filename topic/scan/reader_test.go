@@ -302,3 +302,15 @@ func TestAddedPartitions(t *testing.T) {
 		require.ElementsMatch(t, want, f.read(f.open(cfg), -1))
 	})
 }
+
+func TestRemovalFromOnceEmptyPartitionIsReported(t *testing.T) {
+	run(t, 1, stele.TopicConfig{}, func(t *testing.T, f *fixture) {
+		cfg := stele.TopicReaderConfig{Topics: orders, StopAtEnd: true}
+		r := f.open(cfg)
+		require.Empty(t, f.read(r, -1))
+		f.write("orders", 3, 0)
+		require.NoError(t, f.Node(0).DeleteRecords(f.ctx, stele.TopicPartition{Topic: "orders"}, 2))
+		cfg.Cursor = r.Cursor()
+		require.ErrorAs(t, firstError(f.ctx, f.open(cfg)), new(*stele.OutOfRangeError))
+	})
+}

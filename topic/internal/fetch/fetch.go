@@ -125,7 +125,7 @@ type run struct {
 	log   tap.Log
 	at    tap.Position
 	end   storage.Offset
-	fresh bool // began at tap.Oldest and has read nothing
+	fresh bool // began at tap.Oldest and has no position yet
 	pause backoff.Request
 }
 
@@ -139,10 +139,20 @@ func (r *run) begin(ctx context.Context) (err error) {
 		}
 		r.pause.Wait(ctx, r.source.Env().Clock, nil)
 	}
-	if err == nil && r.Bounded != nil {
-		_, r.end, err = r.log.Bounds(ctx)
+	if err != nil || r.Bounded == nil && !r.fresh {
+		return err
 	}
-	return err
+	start, end, err := r.log.Bounds(ctx)
+	if err != nil {
+		return err
+	}
+	if r.Bounded != nil {
+		r.end = end
+	}
+	if r.fresh && start == end { // later records must not be removed unnoticed
+		r.at.Offset, r.fresh = end, false
+	}
+	return nil
 }
 
 func transient(err error) bool {
@@ -184,6 +194,9 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {
 		if r.at.Offset = out.Start; !r.fresh {
 			r.send(ctx, Chunk{Next: r.at, Skipped: int64(out.Start - from)})
+		} else if out.Start == out.End { // empty, as in begin
+			r.fresh = false
+			r.send(ctx, Chunk{Next: r.at})
 		}
 		return nil
 	}
