@@ -287,6 +287,9 @@ func (l *loop) lookAt(g *Group) {
 	for _, r := range e.Reads {
 		l.readEvent(g, r)
 	}
+	if core.retired {
+		l.answerReads(g)
+	}
 	for _, ev := range e.Changes {
 		l.changeEvent(g, ev)
 	}
@@ -403,6 +406,8 @@ func (l *loop) answerReads(g *Group) {
 		case r.index <= applied:
 			l.h.stats.reads.Add(1)
 			r.end(r.index, nil)
+		case g.loop.core.retired: // it may never receive that index
+			r.end(0, Retry(ErrRemoved))
 		default:
 			kept = append(kept, r)
 		}

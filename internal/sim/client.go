@@ -133,11 +133,11 @@ func (w *world) readEvent(r *replica, ev raftlog.ReadEvent) {
 	}
 }
 
-// answerReads ends confirmed reads whose index is applied.
+// answerReads ends confirmed reads whose index is applied or whose replica was removed.
 func (w *world) answerReads(r *replica) {
 	kept := r.waiting[:0]
 	for _, id := range r.waiting {
-		if c := &w.reads[id-1]; r.applied >= c.at {
+		if c := &w.reads[id-1]; r.applied >= c.at || r.status.Role == raftlog.RoleRemoved {
 			c.done = true
 		} else {
 			kept = append(kept, id)

@@ -270,6 +270,7 @@ func (w *world) effects(r *replica) {
 	for _, ev := range fx.Reads {
 		w.readEvent(r, ev)
 	}
+	w.answerReads(r)
 	for _, ev := range fx.Changes {
 		w.changeEvent(r, ev)
 	}
