@@ -255,6 +255,7 @@ func TestASnapshotsSenderDies(t *testing.T) {
 //
 // The node that gets a snapshot loses power at every moment of it.
 func TestARestartAtAnyMomentOfASnapshot(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newJoin(t, 4)
 		c.fill(1, 10)
@@ -362,6 +363,7 @@ func TestAFollowerBehindTheStartOfTheLog(t *testing.T) {
 //
 // Who configures nothing has the log cut past 64 MiB of it, and a quarter of that stays.
 func TestTheLogIsCutPast64MiB(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 7)
 		c.start(1)

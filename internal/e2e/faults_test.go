@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 )
@@ -88,6 +89,7 @@ func verifyAll(c *testcluster.Cluster, l *testcluster.Ledger, load *testcluster.
 //
 // Property: S5, P7 (red: the error of a round taken for a success; a failed sync tried again)
 func TestJournalFailsOnTheLeader(t *testing.T) {
+	longtest.Skip(t)
 	for seed, kind := range []simfs.OpKind{simfs.OpWrite, simfs.OpSync} {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			testcluster.Run(t, testcluster.Options{Seed: uint64(seed)}, func(c *testcluster.Cluster) {
@@ -191,6 +193,7 @@ func stallJournal(c *testcluster.Cluster, i int) (release func()) {
 //
 // Property: S7, P7 (red: rounds under way not watched; a stalled node that is ready)
 func TestTheDiskOfALeaderStalls(t *testing.T) {
+	longtest.Skip(t)
 	registry := prometheus.NewRegistry()
 	testcluster.Run(t, testcluster.Options{Seed: 3, Config: func(cfg *stele.Config) { cfg.Metrics = registry }}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -232,6 +235,7 @@ func TestTheDiskOfALeaderStalls(t *testing.T) {
 //
 // Property: S2 (red: the sync of the journal skipped)
 func TestPowerLossInTurn(t *testing.T) {
+	longtest.Skip(t)
 	from, to := seeds(t)
 	acked := 0
 	for seed := from; seed < from+(to-from+11)/12; seed++ {
@@ -420,6 +424,7 @@ func TestAllDisksAreFull(t *testing.T) {
 //
 // Property: S6, P7 (red: a node with a full disk that goes on leading)
 func TestOneDiskIsFull(t *testing.T) {
+	longtest.Skip(t)
 	smallDisks(t, 5, func(c *testcluster.Cluster) {
 		t := c.T
 		mustCreate(c, 0, "orders", 3)

@@ -135,6 +135,7 @@ func TestANodeDiesWhilePartitionsMoveToIt(t *testing.T) {
 //
 // Property: D1, R21 (red: each move waited until all voters knew of the last change)
 func TestANodeLeavesWhileAnotherOneIsDown(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 43}, func(c *testcluster.Cluster) {
 		t := c.T
 		_, l, load := grown(c)
@@ -164,6 +165,7 @@ func TestANodeLeavesWhileAnotherOneIsDown(t *testing.T) {
 //
 // Property: M2 (red: a move from a node that is dead was refused)
 func TestAReplicaOfADeadNodeIsMovedByAPerson(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 44, Config: func(cfg *stele.Config) { cfg.NoRebalance = true }}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/metastore"
@@ -118,6 +119,7 @@ func TestARecoveryAfterARecovery(t *testing.T) {
 //
 // Property: R33 (red: the plan was not compared; a node that joined did not say by which plan; nor did its survey; those of the other cluster who spoke not counted)
 func TestTwoRecoveriesOfOneCluster(t *testing.T) {
+	longtest.Skip(t)
 	core, logs := observer.New(zap.ErrorLevel)
 	registry := prometheus.NewRegistry()
 	config := func(cfg *stele.Config) { cfg.Metrics = registry }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 )
@@ -180,6 +181,7 @@ func TestOneOfThreeIsLeft(t *testing.T) {
 //
 // Property: R33 (red: epochs were not compared)
 func TestTwoOfFiveAreLeft(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 2}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -336,6 +338,7 @@ func isLost(plan *stele.RecoveryPlan, partition uint32) bool {
 //
 // Property: R33 (red: a majority of the metadata was enough to refuse)
 func TestAPartitionLosesItsMajority(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 4}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

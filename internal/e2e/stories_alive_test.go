@@ -79,6 +79,7 @@ func TestNobodyIsDeadAfterAStretchWithoutLeader(t *testing.T) {
 //
 // Property: H1, H2 (red: silence measured by the time of day; each replica stored its own time of day for a heartbeat)
 func TestClocksJump(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 104}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 )
 
@@ -17,6 +18,7 @@ import (
 //
 // Property: J1 (red: who joins founded a cluster of its own)
 func TestNodesThatJoinAreAloneForHours(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 112}, func(c *testcluster.Cluster) {
 		t := c.T
 		alone := []int{c.Add(), c.Add()}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/metastore"
@@ -46,6 +47,7 @@ func files(t *testing.T, fs *simfs.FS, dir, suffix string) map[string]string {
 //
 // Property: S4 (red: the error gave no advice)
 func TestAMembersJournalIsDamaged(t *testing.T) {
+	longtest.Skip(t)
 	for what, spoil := range map[string]func(t *testing.T, fs *simfs.FS){
 		"the journal": func(t *testing.T, fs *simfs.FS) {
 			for name, content := range files(t, fs, "/data/journal", ".journal") {

@@ -95,6 +95,7 @@ func underLoad(t *testing.T, seed uint64, story func(c *loaded)) {
 
 // Property: P7 (red: the journal was not synced)
 func TestAFollowerThatLeadsPartitionsDies(t *testing.T) {
+	longtest.Skip(t)
 	underLoad(t, 71, func(c *loaded) {
 		victim := (c.MetadataLeader() + 1) % 3
 		c.Eventually(func() bool { return leads(c.Cluster, victim) > 0 }, "it leads partitions")

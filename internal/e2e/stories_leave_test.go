@@ -329,6 +329,7 @@ func TestLeadersDieWhileANodeLeaves(t *testing.T) {
 //
 // Property: M3, H2 (red: a destination that is dead for long waited for as one that has just died; the two minutes measured by the time of day)
 func TestAMoveToADeadNodeIsGivenUp(t *testing.T) {
+	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 96}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/transport"
 )
@@ -258,6 +259,7 @@ func hangsUpWith(t *testing.T, says string) string {
 //
 // Property: J16, J12 (red: what was tried is not in the reason)
 func TestANodeSaysWhatToCheck(t *testing.T) {
+	longtest.Skip(t)
 	secret := []byte("0123456789abcdef, at random")
 	nodes := overTCP(t, func(c *stele.Config) { c.Secret = secret })
 	other := hangsUpWith(t, "HTTP/1.1 400 Bad Request\r\n\r\n")

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/transport"
@@ -100,6 +101,7 @@ func (refusedCall) ErrorCode() string { return "refused" }
 //
 // Property: C9, J15 (red: the newest announcement decided; heartbeats were not told who holds it back; a plain refusal ended the attempt)
 func TestAMemberHoldsTheVersionBack(t *testing.T) {
+	longtest.Skip(t)
 	t.Run("which announces that", func(t *testing.T) { holdsBack(t, nil) })
 	t.Run("of the first release", func(t *testing.T) { holdsBack(t, new(firstRelease)) })
 }

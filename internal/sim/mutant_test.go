@@ -53,6 +53,7 @@ var killList = []kill{
 
 // Property: L6, R1, R2, R3, R5, R6, R7, R8, R11, R14, R25 (red: each mutant; one that breaks nothing survives)
 func TestMutantsAreFound(t *testing.T) {
+	longtest.Skip(t)
 	for _, m := range Mutants() {
 		if !slices.ContainsFunc(killList, func(k kill) bool { return k.mutant == m }) {
 			t.Errorf("nothing looks for the mutant %q", m)
