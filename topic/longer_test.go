@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -24,6 +25,7 @@ import (
 //
 // Property: M5, S5 (red: left without its look at the commit; destroy without its look at what is held; a node that was down at the move did not set its copy aside; the files were not synced; it was set aside without what its journal alone had; after a sync of it had failed)
 func TestALongerCopyIsHeld(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, told := startSwept(t, 4, 66, nil)
 		made := c.create("orders", 1)

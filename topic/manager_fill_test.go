@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -90,6 +91,7 @@ func TestAFillGoesOnElsewhere(t *testing.T) {
 // is just in its place: it is filled again, has everything, and nothing is left of
 // the first attempt.
 func TestAFillOfANodeThatLosesPower(t *testing.T) {
+	longtest.Skip(t)
 	for _, at := range []int64{1, 1_000_000, 3_000_000, -1} {
 		t.Run(fmt.Sprint("after ", at, " bytes"), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

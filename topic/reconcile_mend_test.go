@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -23,6 +24,7 @@ import (
 // its log began, or retention has taken those entries from the others meanwhile. The
 // replica gets a copy of a whole log, and counts again.
 func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
+	longtest.Skip(t)
 	remove := func(d *damaged, paths []string) (err error) {
 		require.NotEmpty(d.t, paths)
 		for _, path := range paths {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -165,6 +166,7 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 // What nobody reads is found by the next round. The damage is of every kind, one at a
 // time.
 func TestARoundFindsWhatNobodyReads(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 2, 1)
 		disk, paths := d.disks[2], d.segments(2)
@@ -366,6 +368,7 @@ func (d *damaged) forge(id raftlog.NodeID, k int, bit byte) {
 // it gets the segment from them. If all three differ nothing is changed, and it is
 // shown.
 func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 7, 4) // segments are longer than what is got at a time
 		want := d.content(1)

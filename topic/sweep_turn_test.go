@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/metastore"
 )
 
@@ -17,6 +18,7 @@ import (
 //
 // Property: I4, X2 (red: passes in the order of the directories, without pauses of their own: what came behind never went; no pauses: 12,224 tries instead of 350)
 func TestWhatCannotGoTakesNoTurns(t *testing.T) {
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 3, 68, nil)
 		n := c.node(3)
