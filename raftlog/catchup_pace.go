@@ -22,8 +22,16 @@ type pacer struct {
 	next      time.Time // no batch starts earlier
 }
 
+// wrote accounts for a new write. Its credit first ends a pending delay: otherwise
+// the credit would overflow during the delay, and followers would lose ground.
 func (p *pacer) wrote(now time.Time, bytes int) {
-	p.lastWrite, p.credit = now, min(p.credit+liveWriteFactor*bytes, p.window)
+	credit := p.credit + liveWriteFactor*bytes
+	if p.next.After(now) {
+		if owed := int(p.next.Sub(now).Seconds() * float64(p.window) * pacedWindowsPerSecond); credit >= owed {
+			credit, p.next = credit-owed, now
+		}
+	}
+	p.lastWrite, p.credit = now, min(credit, p.window)
 }
 
 func (p *pacer) active(now time.Time) bool { return now.Sub(p.lastWrite) < paceAfterWrite }

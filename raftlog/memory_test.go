@@ -254,7 +254,7 @@ func TestCatchUpIsPacedByWrites(t *testing.T) {
 	}{
 		"idle":  {0, 0, election},
 		"light": {1, 2 * election, 6 * time.Second},
-		"heavy": {2 << 10, 0, 2 * time.Second},
+		"heavy": {2 << 10, 0, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
