@@ -145,6 +145,10 @@ type Config struct {
 	// Trace is told of the beginning and end of operations, for a host that makes
 	// spans of them: see Operation. Default: nobody is, at no cost.
 	Trace topic.Trace
+	// Validate is called for each record written through this node, before it is
+	// accepted. An error fails the whole call with a *ValidationError. Set it on
+	// every node that produces. If nil, all records are valid.
+	Validate topic.Validator
 	// Metrics is where the node registers its metrics, with the labels cluster
 	// and node; they are unregistered by Close and Abort. Default: nowhere.
 	Metrics prometheus.Registerer

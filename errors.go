@@ -91,6 +91,8 @@ type (
 	TopicRetiredError = metastore.TopicRetiredError
 	// TooLargeError: a record is over the limit.
 	TooLargeError = topic.TooLargeError
+	// ValidationError reports that Config.Validate rejected a record.
+	ValidationError = topic.ValidationError
 	// OutOfRangeError: there is no such offset.
 	OutOfRangeError = topic.OutOfRangeError
 	// FencedError: a newer producer has this one's name.

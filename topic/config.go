@@ -63,6 +63,8 @@ type Config struct {
 	OnRestored    func(Restored)
 	// Trace is told of operations. Default: nobody is, and nothing is spent on it.
 	Trace Trace
+	// Validate checks records before they are accepted. If nil, all are valid.
+	Validate Validator
 	// Clock is what timeouts are measured with. Default: the machine's.
 	Clock clock.Clock
 	// Logger; default: none.
@@ -146,6 +148,7 @@ func (c Config) guarded() Config {
 	c.OnReclaimRefused = hostcall.Callback(c.Logger, "OnReclaimRefused", c.OnReclaimRefused)
 	c.OnQuarantined = hostcall.Callback(c.Logger, "OnQuarantined", c.OnQuarantined)
 	c.OnRestored = hostcall.Callback(c.Logger, "OnRestored", c.OnRestored)
+	c.Validate = c.Validate.guarded(c.Logger)
 	c.Trace = hostcall.Trace[Operation](hostcall.NewSite(c.Logger, "Trace"), c.Trace)
 	return c
 }

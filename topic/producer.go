@@ -101,6 +101,7 @@ type Producer struct {
 	rank    int           // creation order within name, from 1
 	claimed notify.Signal // mu.identity or mu.failed changed
 	calls   callPool
+	copying bool // its records were accepted before, so Config.Validate does not apply
 
 	mu struct {
 		sync.Mutex
@@ -155,7 +156,7 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 //
 // Errors: *TooLargeError, ErrKeyRequired, metastore.ErrTopicNotFound (after a linearizable
 // read), metastore.ErrTopicDeleting, ErrTopicDeleted, ErrTopicIncarnationMismatch,
-// *FencedError, *NoLeaderError, *BufferFullError, metastore.ErrUnavailable,
+// *ValidationError, *FencedError, *NoLeaderError, *BufferFullError, metastore.ErrUnavailable,
 // ErrClosed; *PartialError if the call's records went to several batches and only some of
 // them arrived. When ctx ends the error matches ctx.Err(); it is Retry if the
 // records were not on their way yet, else unknown: they may be appended later.
@@ -215,6 +216,9 @@ func (p *Producer) prepare(ctx context.Context, topic string, records []Record) 
 	v, err := p.view(ctx, topic)
 	if err == nil {
 		err = cmp.Or(tooLarge(records, int(v.topic.Config.MaxRecordBytes)), requireKeys(&v.topic, records))
+	}
+	if err == nil && !p.copying {
+		err = p.m.Validate(ctx, topic, records...)
 	}
 	return v, err
 }

@@ -359,6 +359,7 @@ func (rs *restore) appendAll(ctx context.Context) (err error) {
 	if rs.producer, err = rs.m.NewProducer(ProducerConfig{}); err != nil {
 		return err
 	}
+	rs.producer.copying = true
 	defer func() { // ctx may have ended; what is on its way gets an answer or is given up
 		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), rs.m.cfg.Clock, rs.m.cfg.CallTimeout)
 		defer cancel()

@@ -1,0 +1,64 @@
+package topic_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+)
+
+func TestValidateRejectsTheWholeCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, errSchema := t.Context(), errors.New("wrong schema")
+		interrupted, interrupt := context.WithCancel(ctx)
+		defer interrupt()
+		c := newCluster(t, 1, 1)
+		c.config = func(cfg *topic.Config) {
+			cfg.Validate = func(ctx context.Context, _ string, r topic.Record) error {
+				switch string(r.Value) {
+				case "bad":
+					return raftlog.Unknown(errSchema) // this outcome must not show
+				case "panic":
+					panic("boom")
+				case "slow":
+					interrupt()
+					return ctx.Err()
+				}
+				return nil
+			}
+		}
+		c.startAll()
+		c.create("orders", 1)
+		p := producer(t, c.node(1), topic.ProducerConfig{})
+		rejected := func(err error, index int) {
+			t.Helper()
+			var invalid *topic.ValidationError
+			require.ErrorAs(t, err, &invalid)
+			require.Equal(t, "orders", invalid.Topic)
+			require.Equal(t, index, invalid.Record)
+			require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
+			oneOutcome(t, err)
+		}
+
+		_, err := p.Produce(ctx, "orders", record("a"), record("bad"))
+		rejected(err, 1)
+		require.ErrorIs(t, err, errSchema)
+		_, err = p.ProduceTo(ctx, "orders", 0, record("b"), record("c"), record("panic"))
+		rejected(err, 2)
+		p.ProduceAsync(ctx, "orders", record("bad"), func(_ topic.Position, e error) { err = e })
+		rejected(err, 0)
+		rejected(p.ProduceIf(ctx, topic.TopicPartition{Topic: "orders"}, 0, record("bad")), 0)
+		_, err = p.Produce(interrupted, "orders", record("slow"))
+		require.ErrorIs(t, err, context.Canceled)
+		require.ErrorIs(t, err, raftlog.ErrRetry)
+
+		_, err = p.Produce(ctx, "orders", record("good"))
+		require.NoError(t, err)
+		require.Equal(t, []string{"good"}, c.node(1).dump("orders", 0))
+	})
+}
