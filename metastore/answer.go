@@ -69,8 +69,10 @@ const (
 	codeTooFewNodes    byte = 22
 	codeRestoring      byte = 23
 	codeRetired        byte = 24
+	codeAttachCycle    byte = 25
+	codeAttachConflict byte = 26
 
-	newestCode = codeRetired
+	newestCode = codeAttachConflict
 )
 
 // sentinel returns the error that a code stands for, nil for the others.
@@ -110,6 +112,10 @@ func sentinel(code byte) error {
 		return ErrReplicaExists
 	case codeTooFewNodes:
 		return ErrTooFewNodes
+	case codeAttachCycle:
+		return ErrAttachCycle
+	case codeAttachConflict:
+		return ErrAttachConflict
 	case codeRestoring:
 		return ErrTopicRestoring
 	}

@@ -214,6 +214,9 @@ func (c topicDeleted) apply(t *tx) (any, error) {
 		}
 		t.remove(keyPartition(c.Incarnation, i))
 	}
+	for _, a := range head.links.all {
+		t.unlink(a)
+	}
 	t.remove(keyIncarnation(tableTopic, c.Incarnation))
 	t.remove(keyName(head.Name))
 	t.put(keyIncarnation(tableTombstone, c.Incarnation), encodeTombstone(head.Name))

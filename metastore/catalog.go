@@ -176,7 +176,7 @@ func (c *catalog) follow(changes []change, now news) error {
 			changed := *topic
 			switch {
 			case ch.config != nil:
-				changed.Config, changed.MinReplicas = ch.config.Config, ch.config.MinReplicas
+				changed.Config, changed.MinReplicas, changed.links = ch.config.Config, ch.config.MinReplicas, ch.config.links
 			case ch.moved != nil:
 				changed.Partitions = slices.Clone(topic.Partitions)
 				changed.Partitions[ch.moved.Index] = *ch.moved

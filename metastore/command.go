@@ -35,7 +35,7 @@ func essential(command []byte) bool {
 	}
 	switch CommandType(binary.BigEndian.Uint16(command)) {
 	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained,
-		typeCreateExtended, typeSeedExtended, typeAddPartitions:
+		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach:
 		return false
 	}
 	return true
@@ -123,6 +123,10 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return setReplicas{d.id16(), d.Uvarint32()}
 	case typeFinishRemoval:
 		return finishRemoval{d.endMove()}
+	case typeAttach:
+		return attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}
+	case typeDetach:
+		return detach{d.id16(), d.Uvarint()}
 	case typeSetZone:
 		return setZone{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxZoneBytes)}
 	}

@@ -61,6 +61,8 @@ package metastore
 //	34 set replicas    incarnation:id replicas          0: the default
 //	35 finish removal  incarnation:id index generation removed      ends a command 16 with node 0
 //	36 set zone        node nonce:id zone:str
+//	37 attach          parent:id child:id delay seen    delay: ms; seen: the child's revision
+//	38 detach          child:id epoch
 //
 //	stamp  = milliseconds since 1970 by the clock of the leader that proposed
 //	member = node replica nonce:id name:str addr:str
@@ -102,6 +104,8 @@ package metastore
 //	't' incarnation            topic          1 state(1) name:str config
 //	                                          2 state(1) name:str config number first stamp until
 //	                                          3 as 2, then min-replicas         if that is not 0
+//	                                          4 as 3, then revision n {parent:id child:id epoch delay partitions}
+//	                                            from the topic's first attachment on
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
 //	                                          6 restoring only from the first deletion with a grace on
 //	'v'                        moves          how many are under way; none: 0
@@ -163,7 +167,7 @@ package metastore
 //	      5 each      n { 0 or 1, error as above }      0: done
 //	      6 move      index partition-value
 //	      7 flag      0 or 1
-//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 or 3
+//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 4
 //
 // A call "meta.confirm", of version 3: the request is
 //
@@ -197,7 +201,7 @@ const (
 	snapshotVersion  = 1
 	recordVersion    = 1
 	partitionVersion = 2 // newest of a partition's record
-	topicVersion     = 3 // and of a topic's
+	topicVersion     = 4 // and of a topic's
 	memberVersion    = 2 // and of a member's
 	commandVersion   = 1
 	answerVersion    = 1
@@ -253,8 +257,10 @@ const (
 	typeSetReplicas    CommandType = 34
 	typeFinishRemoval  CommandType = 35
 	typeSetZone        CommandType = 36
+	typeAttach         CommandType = 37
+	typeDetach         CommandType = 38
 )
 
 // NewestCommand is the newest command that this build applies: what a node
 // announces when it joins and with its heartbeats.
-const NewestCommand = typeSetZone
+const NewestCommand = typeDetach

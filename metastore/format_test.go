@@ -74,6 +74,8 @@ func goldenCommands() []command {
 		setReplicas{inc(7), 5},
 		finishRemoval{endMove{inc(7), 3, 1, 300}},
 		setZone{1, raftlog.Nonce{1}, "east"},
+		attach{inc(7), inc(8), time.Hour, 300},
+		detach{inc(8), 301},
 	}
 }
 
@@ -87,7 +89,7 @@ func movedPartition() Partition {
 }
 
 func goldenAnswers() []answer {
-	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0}
+	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}}
 	retired := *topic
 	retired.State, retired.Deletion = TopicRetired, Deletion{300, 298, 1000, 61_000}
 	return []answer{
@@ -114,6 +116,8 @@ func goldenAnswers() []answer {
 		{index: 31, value: &retired},
 		{index: 32, err: &TopicRetiredError{"orders", inc(7), 1000, 61_000}},
 		{index: 33, err: named(ErrTopicRestoring, "orders")},
+		{index: 34, err: ErrAttachCycle}, {index: 35, err: ErrAttachConflict},
+		{index: 36, value: attachedHead().topic(inc(7))},
 	}
 }
 
@@ -371,10 +375,11 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(0), append([]byte{5, 1}, huge...))
 	f.Add(byte(6), append([]byte{recordVersion, 7}, huge...))
 	f.Add(byte(3), encodeMember(testGenesis(1).Members[0]))
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0}, Deletion{}, 0}.encode())
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0}, Deletion{}, 0, links{}}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1, links{}}.encode())
+	f.Add(byte(5), attachedHead().encode())
 	f.Add(byte(3), encodeMember(Member{Name: "node-1", Zone: "east"}))
-	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0}.encode())
+	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0, links{}}.encode())
 	f.Add(byte(8), namedProducer{producer{9, 2}, [16]byte{7}}.encode())
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))

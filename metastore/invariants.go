@@ -131,8 +131,9 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 		c.tx.fail(damaged("topic %v lives and has a tombstone", t.Incarnation))
 	}
 	c.deletion(t, catalog)
+	c.links(t, catalog)
 	fixed := catalog.cluster.Version < versionOfResizing
-	if fixed && (t.MinReplicas != 0 || t.Config.Compact || t.IsSystem()) {
+	if fixed && (t.MinReplicas != 0 || t.links.revision != 0 || t.Config.Compact || t.IsSystem()) {
 		c.tx.fail(damaged("topic %q is too new for a cluster of version %d", t.Name, catalog.cluster.Version))
 	}
 	for i, p := range t.Partitions {

@@ -211,20 +211,23 @@ type topicHead struct {
 	Config      TopicConfig
 	Deletion    Deletion
 	MinReplicas uint32
+	links       links
 }
 
 func (t Topic) head() topicHead {
-	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas}
+	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas, t.links}
 }
 
 // topic returns the topic without its partitions.
 func (t topicHead) topic(i raftlog.Incarnation) *Topic {
-	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas}
+	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links}
 }
 
 // version returns the oldest record version that can hold t.
 func (t topicHead) version() byte {
 	switch {
+	case t.links.revision != 0:
+		return 4
 	case t.MinReplicas != 0:
 		return 3
 	case t.Deletion.Number != 0:
@@ -259,6 +262,9 @@ func (t topicHead) encode() []byte {
 	if version >= 3 {
 		b = appendUint(b, uint64(t.MinReplicas))
 	}
+	if version >= 4 {
+		b = t.links.append(b)
+	}
 	return b
 }
 
@@ -270,6 +276,9 @@ func (d *decoder) topicRecord() (t topicHead) {
 	}
 	if version >= 3 {
 		t.MinReplicas = d.Uvarint32()
+	}
+	if version >= 4 {
+		t.links = d.links()
 	}
 	if version != t.version() {
 		d.Failf("a topic of version %d is encoded as version %d", t.version(), version)

@@ -13,8 +13,9 @@ const versionOfResizing = 4
 
 // AddPartitions raises a topic's number of partitions to total and returns the topic.
 // If it has that many already, nothing changes, so the call may be repeated.
+// Attached children grow in the same step.
 //
-// Errors: *InvalidError for a smaller total or a compacted topic, ErrTooFewNodes,
+// Errors: *InvalidError for a smaller total, a child or a compacted topic, ErrTooFewNodes,
 // ErrTopicNotFound, those of Topic.Refusal, and *ClusterVersionError below version 4.
 func (s *Store) AddPartitions(ctx context.Context, i raftlog.Incarnation, total uint32) (Topic, error) {
 	return s.proposeTopic(ctx, addPartitions{i, total})
@@ -53,7 +54,7 @@ func (t *tx) changeable(i raftlog.Incarnation) (topicHead, error) {
 	return head, head.refuseSystem()
 }
 
-// putConfig stores a change of a topic's Config or MinReplicas.
+// putConfig stores a change of a topic's Config, MinReplicas or links.
 func (t *tx) putConfig(i raftlog.Incarnation, head topicHead) {
 	t.put(keyIncarnation(tableTopic, i), head.encode())
 	t.changes = append(t.changes, change{of: i, config: &head})
@@ -100,23 +101,34 @@ func (c addPartitions) apply(t *tx) (any, error) {
 	case c.Total < have:
 		return nil, invalid("TopicConfig.Partitions", c.Total, "%d to %d: partitions cannot be removed", have, MaxPartitions)
 	}
-	members := t.members()
-	if err := roomFor(t, members, c.Total-have); err != nil {
+	if err := t.growChildren(topic, c.Total); err != nil {
 		return nil, err
 	}
-	nodes, err := candidatesOf(t, stayingOf(members), int(head.Config.Replicas))
+	if err := t.grow(topic, c.Total); err != nil {
+		return nil, err
+	}
+	return topic, nil
+}
+
+// grow adds partitions to topic until it has total.
+func (t *tx) grow(topic *Topic, total uint32) error {
+	members, have := t.members(), topic.Config.Partitions
+	if err := roomFor(t, members, total-have); err != nil {
+		return err
+	}
+	nodes, err := candidatesOf(t, stayingOf(members), int(topic.Config.Replicas))
 	if err != nil {
-		return nil, err
+		return err
 	}
-	for _, p := range placePartitions(t, nodes, TopicConfig{Partitions: c.Total - have, Replicas: head.Config.Replicas}) {
+	for _, p := range placePartitions(t, nodes, TopicConfig{Partitions: total - have, Replicas: topic.Config.Replicas}) {
 		p.Index += have
 		topic.Partitions = append(topic.Partitions, p)
-		t.put(keyPartition(c.Incarnation, p.Index), appendPartition(nil, p))
+		t.put(keyPartition(topic.Incarnation, p.Index), appendPartition(nil, p))
 	}
-	topic.Config.Partitions = c.Total
-	t.put(keyIncarnation(tableTopic, c.Incarnation), topic.head().encode())
+	topic.Config.Partitions = total
+	t.put(keyIncarnation(tableTopic, topic.Incarnation), topic.head().encode())
 	t.changes = append(t.changes, change{replaced: topic})
-	return topic, nil
+	return nil
 }
 
 type setReplicas struct {

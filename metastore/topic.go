@@ -228,6 +228,8 @@ type Topic struct {
 	// created with default replicas on one or two members does, and MinReplicas is
 	// the number it started with.
 	MinReplicas uint32
+
+	links links
 }
 
 // Partition is one partition and the replicas that hold it.

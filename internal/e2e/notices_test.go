@@ -98,7 +98,7 @@ func TestNoticesOfMembers(t *testing.T) {
 
 		older := c.Add()
 		c.Start(older)
-		const needs = "it applies command types up to 9, the cluster needs 36: start a newer build"
+		const needs = "it applies command types up to 9, the cluster needs 38: start a newer build"
 		told(stele.NoticeOlder, stele.MembershipNotice{Name: "node-4", Reason: needs})
 		c.Close(older)
 

@@ -1,0 +1,102 @@
+package metastore
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+const (
+	// MaxChildren is the number of topics that can be attached to one parent.
+	MaxChildren = 128
+
+	maxDelay = 365 * 24 * time.Hour
+)
+
+// Errors of attachments. Their outcome is Refused.
+var (
+	// ErrAttachCycle means that a topic would receive its own records.
+	ErrAttachCycle = raftlog.Refused(errors.New("metastore: the attachment would form a cycle"))
+	// ErrAttachConflict means that an existing attachment excludes the new one.
+	ErrAttachConflict = raftlog.Refused(errors.New("metastore: conflicting attachment"))
+	// ErrDelayedTopic rejects a write to a topic that is attached with a delay.
+	ErrDelayedTopic = raftlog.Refused(errors.New("metastore: a delayed topic accepts records only from its parent"))
+)
+
+// An Attachment makes a child topic receive the records of a parent.
+type Attachment struct {
+	Parent, Child raftlog.Incarnation
+	// Epoch is the revision of both topics at which the attachment was made.
+	Epoch uint64
+	Delay time.Duration
+	// Partitions is the number of partitions that both topics had then.
+	Partitions uint32
+}
+
+// links are the attachments of one topic. Both ends store each attachment.
+type links struct {
+	revision uint64       // an ID that rises with every change; 0 before the first
+	all      []Attachment // by rising epoch; never modified in place
+}
+
+// inbound returns the attachment in which topic i is the child.
+func (l links) inbound(i raftlog.Incarnation) (Attachment, bool) {
+	if len(l.all) == 1 && l.all[0].Child == i {
+		return l.all[0], true
+	}
+	return Attachment{}, false
+}
+
+// CheckWritable returns ErrDelayedTopic if the topic is attached with a delay.
+func (t Topic) CheckWritable() error {
+	if a, _ := t.links.inbound(t.Incarnation); a.Delay > 0 {
+		return named(ErrDelayedTopic, t.Name)
+	}
+	return nil
+}
+
+// Attachments returns the attachments in which a topic is parent or child, by rising
+// epoch, from local metadata. The slice must not be modified. The revision rises with
+// every change and every forced recovery, so it orders the results of different nodes.
+// It is 0 for an unknown topic.
+func (s *Store) Attachments(i raftlog.Incarnation) (revision uint64, all []Attachment) {
+	if s.Failed() != nil {
+		return 0, nil
+	}
+	s.machine.read(func(c *catalog) {
+		if t := c.topics[i]; t != nil {
+			revision, all = max(t.links.revision, makeID(c.cluster.Epoch, 0)), t.links.all
+		}
+	})
+	return revision, all
+}
+
+// Attach stores an attachment, unless it exists with the same delay. The delay is
+// rounded up to milliseconds. Package topic/fanout copies the records.
+//
+// Errors: ErrAttachCycle, ErrAttachConflict, *InvalidError, ErrTopicNotFound, those of
+// Topic.Refusal, and *ClusterVersionError below version 4.
+func (s *Store) Attach(ctx context.Context, parent, child raftlog.Incarnation, delay time.Duration) error {
+	c := attach{Parent: parent, Child: child, Delay: delay}
+	if err := c.check(); err != nil {
+		return err
+	}
+	c.Delay = (delay + time.Millisecond - 1).Truncate(time.Millisecond)
+	for {
+		c.Seen, _ = s.Attachments(child)
+		if _, err := s.propose(ctx, c); !errors.Is(err, ErrStale) {
+			return err
+		}
+		if err := s.Barrier(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// Detach removes an attachment if it still exists.
+func (s *Store) Detach(ctx context.Context, a Attachment) error {
+	_, err := s.propose(ctx, detach{a.Child, a.Epoch})
+	return err
+}

@@ -1,0 +1,173 @@
+package metastore
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+type attach struct {
+	Parent, Child raftlog.Incarnation
+	Delay         time.Duration
+	Seen          uint64 // the child's revision, so that a late duplicate cannot undo a detach
+}
+
+func (attach) kind() CommandType { return typeAttach }
+
+func (c attach) appendBody(b []byte) []byte {
+	b = append(append(b, c.Parent[:]...), c.Child[:]...)
+	return appendUint(appendUint(b, uint64(c.Delay.Milliseconds())), c.Seen)
+}
+
+func (c attach) check() error {
+	if c.Delay < 0 || c.Delay > maxDelay {
+		return invalid("AttachConfig.Delay", c.Delay, "0 to %v (365 days)", maxDelay)
+	}
+	return nil
+}
+
+func (c attach) apply(t *tx) (any, error) {
+	parent, parentErr := t.changeable(c.Parent)
+	child, childErr := t.changeable(c.Child)
+	if err := cmp.Or(parentErr, childErr); err != nil {
+		return nil, err
+	}
+	if a, _ := child.links.inbound(c.Child); a.Parent == c.Parent && a.Delay == c.Delay {
+		return nil, nil
+	}
+	if err := cmp.Or(c.checkLinks(parent, child), checkChildConfig(parent.Config, child.Config)); err != nil {
+		return nil, err
+	}
+	if c.Seen < child.links.revision {
+		return nil, ErrStale
+	}
+	epoch := t.revisionAfter(max(parent.links.revision, child.links.revision))
+	a := Attachment{c.Parent, c.Child, epoch, c.Delay, parent.Config.Partitions}
+	parent.links = links{epoch, append(parent.links.all, a)}
+	child.links = links{epoch, []Attachment{a}}
+	t.putConfig(c.Parent, parent)
+	t.putConfig(c.Child, child)
+	return nil, nil
+}
+
+// checkLinks enforces that a child has one parent and no children.
+func (c attach) checkLinks(parent, child topicHead) error {
+	above, nested := parent.links.inbound(c.Parent)
+	current, attached := child.links.inbound(c.Child)
+	switch {
+	case c.Parent == c.Child, above.Parent == c.Child:
+		return ErrAttachCycle
+	case current.Parent == c.Parent:
+		return fmt.Errorf("%w: %q is already attached with a delay of %v", ErrAttachConflict, child.Name, current.Delay)
+	case attached:
+		return fmt.Errorf("%w: %q has another parent", ErrAttachConflict, child.Name)
+	case nested:
+		return fmt.Errorf("%w: %q is a child and cannot have children", ErrAttachConflict, parent.Name)
+	case len(child.links.all) > 0:
+		return fmt.Errorf("%w: %q has children and cannot be a child", ErrAttachConflict, child.Name)
+	case len(parent.links.all) >= MaxChildren:
+		return invalid("children", len(parent.links.all)+1, "up to %d per topic", MaxChildren)
+	}
+	return nil
+}
+
+// checkChildConfig ensures that the child can store whatever the parent accepts.
+func checkChildConfig(parent, child TopicConfig) error {
+	switch {
+	case child.Partitions != parent.Partitions:
+		return invalid("TopicConfig.Partitions", child.Partitions, "%d, as in the parent", parent.Partitions)
+	case child.MaxRecordBytes < parent.MaxRecordBytes:
+		return invalid("TopicConfig.MaxRecordBytes", child.MaxRecordBytes, "at least the parent's %d", parent.MaxRecordBytes)
+	case child.MaxBatchBytes < parent.MaxBatchBytes:
+		return invalid("TopicConfig.MaxBatchBytes", child.MaxBatchBytes, "at least the parent's %d", parent.MaxBatchBytes)
+	case child.Compact && !parent.Compact:
+		return invalid("TopicConfig.Compact", true, "false, because the parent accepts records without a key")
+	}
+	return nil
+}
+
+func (t *tx) revisionAfter(last uint64) uint64 { return max(last, makeID(t.cluster().Epoch, 0)) + 1 }
+
+type detach struct {
+	Child raftlog.Incarnation
+	Epoch uint64
+}
+
+func (detach) kind() CommandType { return typeDetach }
+func (detach) check() error      { return nil }
+
+func (c detach) appendBody(b []byte) []byte { return appendUint(append(b, c.Child[:]...), c.Epoch) }
+
+func (c detach) apply(t *tx) (any, error) {
+	child, _ := t.topic(c.Child)
+	if a, ok := child.links.inbound(c.Child); ok && a.Epoch == c.Epoch {
+		t.unlink(a)
+	}
+	return nil, nil
+}
+
+// unlink removes an attachment from both of its topics.
+func (t *tx) unlink(a Attachment) {
+	for _, i := range []raftlog.Incarnation{a.Parent, a.Child} {
+		head := must(t, keyIncarnation(tableTopic, i), (*decoder).topicRecord)
+		head.links = links{t.revisionAfter(head.links.revision), without(head.links.all, func(b Attachment) bool { return b == a })}
+		t.putConfig(i, head)
+	}
+}
+
+// growChildren gives the children of a topic the same number of partitions.
+func (t *tx) growChildren(parent *Topic, total uint32) error {
+	for _, a := range parent.links.all {
+		if a.Child == parent.Incarnation {
+			return invalid("TopicConfig.Partitions", total, "%d: an attached topic grows with its parent", parent.Config.Partitions)
+		}
+		child, err := t.changeable(a.Child)
+		if child.State == TopicDeleting {
+			continue
+		}
+		if err == nil {
+			err = t.grow(t.readPartitions(child.topic(a.Child)), total)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (l links) append(b []byte) []byte {
+	b = appendUint(appendUint(b, l.revision), uint64(len(l.all)))
+	for _, a := range l.all {
+		b = appendUint(append(append(b, a.Parent[:]...), a.Child[:]...), a.Epoch)
+		b = appendUint(appendUint(b, uint64(a.Delay.Milliseconds())), uint64(a.Partitions))
+	}
+	return b
+}
+
+func (d *decoder) links() links {
+	l := links{revision: d.Uvarint()}
+	for range d.CountMax(MaxChildren, 35) {
+		l.all = append(l.all, Attachment{d.id16(), d.id16(), d.UvarintMax(l.revision), d.delay(), d.Uvarint32()})
+	}
+	return l
+}
+
+func (d *decoder) delay() time.Duration {
+	return time.Duration(d.UvarintMax(uint64(maxDelay.Milliseconds()))) * time.Millisecond
+}
+
+// links checks that both ends agree on each attachment of t.
+func (c *checker) links(t *Topic, catalog *catalog) {
+	for _, a := range t.links.all {
+		parent, child := catalog.topics[a.Parent], catalog.topics[a.Child]
+		switch {
+		case parent == nil, child == nil, !slices.Contains(parent.links.all, a), !slices.Equal(child.links.all, []Attachment{a}):
+			c.tx.fail(damaged("attachment %d of topic %q is not stored at both ends", a.Epoch, t.Name))
+		case child.State != TopicDeleting && len(child.Partitions) != len(parent.Partitions):
+			c.tx.fail(damaged("topic %q and its child %q differ in partitions", parent.Name, child.Name))
+		}
+	}
+}
