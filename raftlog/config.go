@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Sender carries frames to other nodes. It is called by the loop of the host:
+// Sender carries frames to other nodes. The host makes one call at a time:
 // it must not block, it may lose frames, and it owns them. It may deliver
 // late, twice and out of order.
 type Sender interface {
@@ -53,6 +53,12 @@ type Config struct {
 	// called by the loop: it must not block, and may not wait for the host.
 	// Default: none.
 	OnDisk func()
+
+	// Sleep reports whether idle groups may stop sending heartbeats; see Sleep in
+	// the package documentation. The loop calls it on each tick until it returns
+	// true, so it must not block. Releases without this field log the frames that
+	// it enables as malformed. If nil, groups never sleep.
+	Sleep func() bool
 
 	// StallTimeout is how long a write and sync of the journal may take before
 	// the disk counts as stalled: the node's leaderships are then handed over,

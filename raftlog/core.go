@@ -327,6 +327,10 @@ func (c *Core) Tick() {
 			return nil
 		})
 	}
+	c.afterTick()
+}
+
+func (c *Core) afterTick() {
 	c.forgetLeader()
 	c.yield()
 	c.tend()

@@ -13,6 +13,7 @@ type contact struct {
 	heard    int
 	caughtUp int   // -1: not yet
 	match    Index // durable there, as it said in this term
+	indirect bool  // it has not responded since the leader woke
 }
 
 func (k *contacts) reset() { k.peers = k.peers[:0] }
@@ -41,7 +42,7 @@ func (k *contacts) heard(c *Core, m *pb.Message) {
 		k.peers = append(k.peers, contact{replica: from, caughtUp: -1})
 		p = &k.peers[len(k.peers)-1]
 	}
-	p.heard = c.ticks
+	p.heard, p.indirect = c.ticks, false
 	if !ack || m.GetReject() {
 		return
 	}
@@ -82,7 +83,7 @@ func (c *Core) forgetLeader() {
 		c.ticks-c.leaderHeard <= forgetAfter*c.opts.ElectionTicks {
 		return
 	}
-	c.guard("forget leader", func() error { return c.node.ForgetLeader() })
+	c.dropLeader()
 }
 
 // since returns the ticks since a replica was heard from and was caught up; -1

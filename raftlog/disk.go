@@ -122,11 +122,19 @@ func (g *Group) SetDamaged(damaged bool) {
 	g.host.mailbox.post(func(in *inbox) {
 		in.calls = append(in.calls, func() {
 			if g.loop.damaged = damaged; g.loop.open(l) {
-				g.loop.core.SetDisk(l.diskOf(g))
-				l.touch(g)
+				l.setDisk(g)
 			}
 		})
 	})
+}
+
+// setDisk passes the disk state to the core. Only a leader acts on it at once.
+func (l *loop) setDisk(g *Group) {
+	if g.loop.leading {
+		l.wake(g)
+	}
+	g.loop.core.SetDisk(l.diskOf(g))
+	l.mark(g)
 }
 
 // diskOf is what a group's core is told.
@@ -154,8 +162,7 @@ func (l *loop) diskChanged() {
 	if now := l.diskState(); now != l.disk {
 		l.disk = now
 		for _, g := range l.groups {
-			g.loop.core.SetDisk(l.diskOf(g))
-			l.touch(g)
+			l.setDisk(g)
 		}
 	}
 	if f := l.h.cfg.OnDisk; f != nil {

@@ -103,6 +103,33 @@
 // answers only after it has committed in its own term. "I am the leader" is
 // never a reason to trust what is here.
 //
+// # Sleep
+//
+// With Config.Sleep, hosts ping each other once per heartbeat interval, and an idle
+// group is neither ticked nor sends messages. The metadata group never sleeps. Sleep
+// affects only when elections start: commits and reads still need a quorum.
+//
+// A leader sleeps once its log has not grown for half an election timeout, nothing is
+// in progress, and every follower either has the whole log or is on a silent node. It
+// sends its followers a sleep record. A proposal, a read or a message wakes a replica.
+// One that wakes, fails, closes or cannot sleep sends a wake record. Records travel in
+// pings and are numbered, so the next ping reveals a loss.
+//
+//	event                            reaction
+//	a record is lost                 the groups that the two nodes share wake
+//	the leader's node is silent for  followers forget the leader and campaign, one
+//	an election timeout, restarts,   after the other in an order they all compute
+//	or stops hearing this node
+//	the same for a follower's node   the leader stays asleep if it still reaches a
+//	                                 quorum, and otherwise steps down
+//	a node returns                   leaders wake and bring it up to date
+//	a node's loop is late            its pings say so for up to StallTimeout, and
+//	                                 election timers that wait for it pause
+//
+// At most 256 leaders and 256 followers per host react in one tick. A group stays
+// awake while it has no leader, while its leader's disk is full or damaged, and while
+// a replica on a reachable node does not respond.
+//
 // # Failure
 //
 // A panic in raft, an error of a state machine or of a log fails one group on

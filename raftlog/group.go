@@ -27,7 +27,7 @@ type Group struct {
 	log       *storage.Log
 
 	peers   atomic.Pointer[[]place] // few, and asked for each message: not a map
-	status  atomic.Pointer[Status]
+	status  atomic.Pointer[publishedStatus]
 	wanted  atomic.Bool   // somebody looked at status: refresh it at the next tick
 	applied atomic.Uint64 // Index: applied, in the log and readable
 
@@ -173,11 +173,11 @@ func (g *Group) ReadIndex(ctx context.Context) (Index, error) {
 
 // Status is a snapshot. Role, term, leader and Applied are fresh; what raft
 // knows of other replicas may be a tick old. In an idle group, times since last
-// contact may be up to an election timeout old.
+// contact may be up to an election timeout old. It does not wake a sleeping group.
 // Slices in it are not to be changed.
 func (g *Group) Status() Status {
 	g.wanted.Store(true)
-	s := *g.status.Load()
+	s := g.loadStatus()
 	s.Applied = Index(g.applied.Load())
 	s.Commit, s.Durable, s.Last = max(s.Commit, s.Applied), max(s.Durable, s.Applied), max(s.Last, s.Applied)
 	return s

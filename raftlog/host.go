@@ -18,6 +18,7 @@ import (
 //	checkpointer  a rotation         the captured states           when the table is written
 //	apply         a group with work  the batch that is applied     when there is none left
 //	catch-up      a lagging node     one batch of log reads        when the batch is read
+//	busy pings    Config.Sleep       nothing                       Close, Abort
 type Host struct {
 	cfg      Config
 	stats    counters
@@ -29,6 +30,7 @@ type Host struct {
 	full     atomic.Pointer[DiskFullError] // nil: there is room
 	admitted atomic.Int64                  // bytes of entries accepted since full was last set
 	stalled  atomic.Int64                  // nanoseconds that a round is late; 0: it is not
+	ticks    atomic.Int64                  // loop.ticks, for other goroutines
 
 	ending  atomic.Bool   // somebody ends the host
 	stop    chan struct{} // closed to end the loop
@@ -78,6 +80,10 @@ func (h *Host) Stats() Stats { return h.stats.snapshot() }
 // than their sender lives on, or for which there is no room.
 func (h *Host) HandleFrame(from NodeID, frame []byte) {
 	h.stats.framesReceived.Add(1)
+	if isPing(frame) {
+		h.handlePing(from, frame)
+		return
+	}
 	if isNotices(frame) {
 		h.handleNotices(from, frame)
 		return

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/stelelog/stele/storage"
 	"go.uber.org/zap"
@@ -69,11 +68,13 @@ func (h *Host) Retire() {
 
 // park takes a group out of all work. It returns nil if it is not open.
 func (l *loop) park(r ReplicaID) *Group {
-	at := slices.IndexFunc(l.groups, func(g *Group) bool { return g.replica == r })
-	if at < 0 {
+	g := l.h.group(r)
+	if g == nil {
 		return l.parked[r]
 	}
-	g, end := l.groups[at], len(l.groups)-1
+	l.wake(g)
+	delete(l.byID, g.id)
+	at, end := g.loop.place, len(l.groups)-1
 	l.groups[at] = l.groups[end]
 	l.groups[at].loop.place = at
 	l.groups[end] = nil
@@ -137,7 +138,7 @@ func (l *loop) settle(r ReplicaID, forEver bool, done func(error)) {
 }
 
 func (l *loop) isOpen(r ReplicaID) bool {
-	return slices.ContainsFunc(l.groups, func(g *Group) bool { return g.replica == r })
+	return l.h.group(r) != nil
 }
 
 // leave writes that a replica is set aside, if it is, and waits for what is on

@@ -208,7 +208,7 @@ func (l *loop) busy(o *GroupOptions) bool {
 	if l.parked[o.Replica] != nil || l.leaving[o.Replica] != nil {
 		return true
 	}
-	return slices.ContainsFunc(l.groups, func(g *Group) bool { return g.replica == o.Replica || g.id == o.Group })
+	return l.isOpen(o.Replica) || l.byID[o.Group] != nil
 }
 
 // create makes the replica durable.
@@ -289,8 +289,7 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 	core.tail.deferred = true
 	g.loop.core = core
 	g.applied.Store(uint64(applied))
-	s := core.Status()
-	g.status.Store(&s)
+	g.status.Store(&publishedStatus{Status: core.Status()})
 	return g, nil
 }
 
@@ -306,6 +305,8 @@ func (l *loop) install(g *Group) error {
 	delete(l.dormant, g.replica)
 	g.loop.place = len(l.groups)
 	l.groups = append(l.groups, g)
+	l.byID[g.id] = g
+	l.listAwake(g)
 	l.h.stats.groups.Add(1)
 	l.h.mu.Lock()
 	l.h.mu.groups[g.replica] = g

@@ -2,6 +2,7 @@ package raftlog
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
@@ -41,6 +42,12 @@ type loop struct {
 	rest    *inbox // what came too late
 
 	checksumReads []checksumRead // the first is in progress
+
+	byID    map[GroupID]*Group // open
+	links   links
+	awake   []*Group // ticked; each tick drops those that have closed or fallen asleep
+	reviews []*Group // affected by a link change, in order of reviewAt
+	naps    uint64   // last nap id
 }
 
 // groupLoop is what the loop alone knows of a group.
@@ -48,6 +55,7 @@ type groupLoop struct {
 	core  *Core
 	place int // in loop.groups
 	dirty bool
+	sleep groupSleep
 	// frozen is the durable state of a group that failed: its core follows no
 	// more, but frames of it may still be on their way to the disk.
 	frozen *storage.ReplicaState
@@ -78,7 +86,7 @@ func newLoop(h *Host) *loop {
 		out:     newOutbox(h.cfg.Sender, h.cfg.MaxFrameBytes, &h.stats),
 		journal: newJournalQueue(), asked: map[ReplicaID]int{},
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
-		leaving: map[ReplicaID]*leaving{},
+		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{},
 	}
 	l.catchUp = catchUp{loop: l, pacer: pacer{window: int(h.cfg.MaxCatchUpBytes)}}
 	for _, st := range h.cfg.Store.Replicas() {
@@ -130,29 +138,51 @@ func (l *loop) tick() {
 		return
 	}
 	l.ticks++
+	l.h.ticks.Store(int64(l.ticks))
 	l.journal.idleTicks++
 	l.watchJournal()
 	expire := l.ticks%(keepElections*l.h.cfg.ElectionTicks) == 0
 	if expire {
 		l.out.prune()
 	}
-	for _, g := range l.groups {
-		if expire {
-			g.loop.core.tail.expire()
+	l.checkLinks()
+	l.awake = slices.DeleteFunc(l.awake, func(g *Group) bool {
+		s := &g.loop.sleep
+		if s.listed = g.loop.open(l) && s.nap == nil && !l.trySleep(g); s.listed {
+			l.tickGroup(g, expire)
 		}
-		g.loop.core.Tick()
-		if g.loop.core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
-			l.touch(g)
-		}
-		if g.wanted.Swap(false) || l.statusStale(g) {
-			s := g.loop.core.Status()
-			g.status.Store(&s)
-		}
+		return !s.listed
+	})
+	l.runReviews()
+	l.sendPings()
+}
+
+func (l *loop) tickGroup(g *Group, expire bool) {
+	core := g.loop.core
+	if expire {
+		core.tail.expire()
+	}
+	if l.waitsForBusyNode(g) {
+		core.tickPaused()
+	} else {
+		core.Tick()
+	}
+	if core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
+		l.mark(g)
+	}
+	if g.wanted.Swap(false) || l.statusStale(g) {
+		l.publishStatus(g)
 	}
 }
 
-// touch has the group looked at in this turn.
+// touch wakes the group and has it looked at in this turn.
 func (l *loop) touch(g *Group) {
+	l.wake(g)
+	l.mark(g)
+}
+
+// mark has the group looked at in this turn without waking it.
+func (l *loop) mark(g *Group) {
 	if !g.loop.dirty {
 		g.loop.dirty = true
 		l.dirty = append(l.dirty, g)
@@ -224,9 +254,11 @@ func (l *loop) takeIn(in *inbox) {
 func (l *loop) message(m inboundMessage) {
 	m.group.holdUnwritten(-m.size)
 	if m.group.loop.open(l) {
-		l.step(m)
-		l.catchUp.observe(m.group, m.m)
-		l.touch(m.group)
+		if !m.group.loop.sleepsThrough(m.m) {
+			l.touch(m.group)
+			l.step(m)
+			l.catchUp.observe(m.group, m.m)
+		}
 		if from := ReplicaID(m.m.GetFrom()); l.h.cfg.Removed != nil && !m.group.loop.core.lists(from) {
 			l.stranger(m.node, notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from})
 		}
@@ -263,8 +295,7 @@ func (l *loop) lookAt(g *Group) {
 		hook(core, e)
 	}
 	if e.Status != nil { // before anybody is answered, who may look at it next
-		full := core.Status()
-		g.status.Store(&full)
+		l.publishStatus(g)
 	}
 	if e.Append != nil {
 		l.journal.add(g, e.Append)
@@ -307,9 +338,10 @@ func (l *loop) lookAt(g *Group) {
 		l.checkTransfers(g)
 	}
 	if err := core.Failed(); err != nil && !g.loop.ended {
+		l.wake(g)
 		l.groupFailed(g, err)
 	} else if core.HasEffects() {
-		l.touch(g)
+		l.mark(g)
 	}
 }
 
@@ -378,8 +410,8 @@ func (l *loop) read(r *read) {
 	}
 	g.loop.lastRead++
 	g.loop.reads[g.loop.lastRead] = r
-	g.loop.core.Read(g.loop.lastRead)
 	l.touch(g)
+	g.loop.core.Read(g.loop.lastRead)
 }
 
 func (l *loop) readEvent(g *Group, e ReadEvent) {
@@ -442,7 +474,7 @@ func (l *loop) statusChanged(g *Group, s *Status) {
 	var err error
 	func() {
 		defer recoverInto(&err, "OnStatus")
-		g.onStatus(*g.status.Load())
+		g.onStatus(g.loadStatus())
 	}()
 	if err != nil {
 		l.failGroup(g, err)

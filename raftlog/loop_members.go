@@ -13,6 +13,7 @@ func (l *loop) transfer(g *Group, to ReplicaID, t *transfer) {
 		t.done <- Retry(ErrClosed)
 		return
 	}
+	l.wake(g)
 	if err := g.loop.core.Transfer(to); err != nil {
 		t.done <- l.withNode(g, err)
 		return
@@ -27,6 +28,7 @@ func (l *loop) resign(g *Group, successors []ReplicaID, t *transfer) {
 		t.done <- Retry(ErrClosed)
 		return
 	}
+	l.wake(g)
 	if err := g.loop.core.Resign(successors...); err != nil {
 		t.done <- l.withNode(g, err)
 		return

@@ -1,12 +1,15 @@
 package raftlog
 
 import (
+	"sync"
+
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
 // outbox collects the messages of one turn of the loop, of all groups, into
-// one frame for each peer and class. Only the loop touches it.
+// one frame for each peer and class. Only the loop touches it, except for send.
 type outbox struct {
+	sending  sync.Mutex // serializes calls of sender
 	sender   Sender
 	maxFrame int
 	stats    *counters
@@ -100,5 +103,7 @@ func (o *outbox) prune() {
 func (o *outbox) send(to NodeID, class uint8, frame []byte) {
 	o.stats.framesSent.Add(1)
 	o.stats.bytesSent.Add(uint64(len(frame)))
+	o.sending.Lock()
+	defer o.sending.Unlock()
 	o.sender.Send(to, class, append(make([]byte, 0, len(frame)), frame...))
 }

@@ -53,6 +53,7 @@ type Stats struct {
 	MessagesDropped  uint64 // appends over the budget of unwritten and unapplied bytes
 
 	Groups           int   // gauge: open and not failed
+	GroupsAsleep     int   // gauge: part of Groups
 	GroupsFailed     int   // gauge
 	UncommittedBytes int64 // gauge: of proposals that wait
 	UnwrittenBytes   int64 // gauge: of entries that wait for the journal
@@ -71,7 +72,7 @@ type counters struct {
 	messagesReceived, messagesStray, messagesDropped        atomic.Uint64
 	syncSum                                                 atomic.Int64
 	syncCounts                                              [len(syncBounds) + 1]atomic.Uint64
-	groups, groupsFailed                                    atomic.Int64
+	groups, groupsFailed, groupsAsleep                      atomic.Int64
 	uncommitted, unwritten, unapplied                       atomic.Int64
 }
 
@@ -97,7 +98,7 @@ func (c *counters) snapshot() Stats {
 		MessagesReceived: c.messagesReceived.Load(), MessagesStray: c.messagesStray.Load(),
 		HistoryErrors:   c.historyErrors.Load(),
 		MessagesDropped: c.messagesDropped.Load(),
-		Groups:          int(c.groups.Load()), GroupsFailed: int(c.groupsFailed.Load()),
+		Groups:          int(c.groups.Load()), GroupsFailed: int(c.groupsFailed.Load()), GroupsAsleep: int(c.groupsAsleep.Load()),
 		UncommittedBytes: c.uncommitted.Load(), UnwrittenBytes: c.unwritten.Load(), UnappliedBytes: c.unapplied.Load(),
 	}
 	s.SyncLatency = Histogram{Bounds: append([]time.Duration(nil), syncBounds[:]...), Sum: time.Duration(c.syncSum.Load())}

@@ -20,3 +20,23 @@ func (l *loop) statusStale(g *Group) bool {
 	return (l.ticks+g.loop.place)%l.h.cfg.ElectionTicks == 0 || s.Last != g.loop.core.last ||
 		slices.ContainsFunc(s.Progress, func(p Progress) bool { return p.Match < s.Last })
 }
+
+// publishedStatus is a status as stored by the loop for other goroutines.
+type publishedStatus struct {
+	Status
+	nap *nap // nil if the replica was awake
+}
+
+func (l *loop) publishStatus(g *Group) {
+	g.status.Store(&publishedStatus{g.loop.core.Status(), g.loop.sleep.nap})
+}
+
+// loadStatus returns the published status, adjusted for the time spent asleep.
+func (g *Group) loadStatus() Status {
+	p := g.status.Load()
+	s := p.Status
+	if p.nap != nil {
+		p.nap.age(&s, int(g.host.ticks.Load()))
+	}
+	return s
+}

@@ -278,7 +278,7 @@ func (l *loop) durable(a ack, frames []storage.Frame) {
 	lg.core.Appended(a.seq)
 	if lg.core.Failed() == nil {
 		if lg.open(l) {
-			l.touch(a.group)
+			l.mark(a.group)
 		}
 		return
 	}

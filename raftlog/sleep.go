@@ -1,0 +1,184 @@
+package raftlog
+
+import (
+	"slices"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// groupSleep is the loop's sleep state for one group. The package documentation
+// describes the protocol.
+type groupSleep struct {
+	nap    *nap  // nil while awake
+	listed bool  // in loop.awake
+	last   Index // end of the log at the last tick
+	quiet  int   // ticks since the log grew or the replica woke
+
+	reviewAt int  // tick of the pending review, or 0
+	lostTerm Term // term whose leader was lost, until the review
+}
+
+// nap is one period of sleep of a replica. It is immutable.
+type nap struct {
+	id       uint64 // chosen by the leader, so that a late wake record ends no later nap
+	began    int    // the last tick that the core counted
+	partners []partner
+}
+
+// partner is a follower of a sleeping leader, or the leader of a sleeping follower.
+type partner struct {
+	replica ReplicaID
+	link    *link
+	session *session // in which the nap began; nil if the link was down
+}
+
+// connected reports whether the partner is asleep or its wake record will arrive.
+func (p partner) connected() bool { return p.session != nil && p.session == p.link.session }
+
+func (p partner) send(r sleepRecord) {
+	if p.connected() {
+		r.to = p.replica
+		p.session.unsent = append(p.session.unsent, r)
+	}
+}
+
+// trySleep is called on each tick of an awake group. If the replica is a leader that
+// has been idle for half an election timeout, it puts the group to sleep.
+func (l *loop) trySleep(g *Group) bool {
+	s, core := &g.loop.sleep, g.loop.core
+	if s.quiet++; s.last != core.last {
+		s.last, s.quiet = core.last, 0
+	}
+	if !l.links.enabled || g.id == MetadataGroup || s.quiet <= l.h.cfg.ElectionTicks/2 ||
+		len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 ||
+		!core.leaderMaySleep(func(r ReplicaID) bool { return l.links.find(g.node(r)).up() }) {
+		return false
+	}
+	l.naps++
+	n := &nap{id: l.naps, began: l.ticks - 1}
+	for _, r := range slices.Concat(core.conf.Voters, core.conf.Learners) {
+		if r == g.replica {
+			continue
+		}
+		node := g.node(r)
+		if node == 0 {
+			return false
+		}
+		k := l.link(node)
+		n.partners = append(n.partners, partner{r, k, k.session})
+	}
+	for _, p := range n.partners {
+		p.send(sleepRecord{kind: recordSleep, group: g.id, from: g.replica, nap: n.id, term: core.hard.Term, index: core.last})
+	}
+	l.sleep(g, n)
+	return true
+}
+
+func (l *loop) sleep(g *Group, n *nap) {
+	g.loop.sleep.nap = n
+	for _, p := range n.partners {
+		p.link.sleepers++
+	}
+	t := g.loop.core.tail
+	t.evict(0, t.floor)
+	l.publishStatus(g)
+	l.h.stats.groupsAsleep.Add(1)
+}
+
+// wake resumes ticking g if it is asleep, and tells its partners.
+func (l *loop) wake(g *Group) {
+	s, core := &g.loop.sleep, g.loop.core
+	n := s.nap
+	if n == nil {
+		return
+	}
+	s.nap, s.quiet = nil, 0
+	core.ticks += l.ticks - n.began
+	for _, p := range n.partners {
+		p.link.sleepers--
+		p.send(sleepRecord{kind: recordWake, group: g.id, from: g.replica, nap: n.id})
+		if p.session != nil {
+			core.heardWhileAsleep(p.replica, l.ticks-int(p.session.heard.Load()))
+		}
+	}
+	l.listAwake(g)
+	l.publishStatus(g)
+	l.h.stats.groupsAsleep.Add(-1)
+}
+
+func (l *loop) listAwake(g *Group) {
+	if s := &g.loop.sleep; !s.listed {
+		s.listed = true
+		l.awake = append(l.awake, g)
+	}
+}
+
+// sleepsThrough reports whether g is asleep and can ignore m.
+func (g *groupLoop) sleepsThrough(m *pb.Message) bool {
+	n, from := g.sleep.nap, ReplicaID(m.GetFrom())
+	switch {
+	case n == nil:
+		return false
+	case g.leading: // a response to the last heartbeat
+		return m.GetType() == pb.MsgHeartbeatResp && Term(m.GetTerm()) == g.core.hard.Term &&
+			slices.ContainsFunc(n.partners, func(p partner) bool { return p.replica == from && p.connected() })
+	default: // raft ignores a pre-vote while it has a leader
+		return m.GetType() == pb.MsgPreVote && n.partners[0].connected() && n.partners[0].replica != from
+	}
+}
+
+func (l *loop) receiveSleepRecord(k *link, r sleepRecord) {
+	g := l.byID[r.group]
+	known := g != nil && g.replica == r.to && g.node(r.from) == k.node
+	switch r.kind {
+	case recordWake:
+		if known && g.loop.sleep.nap != nil && g.loop.sleep.nap.id == r.nap {
+			l.wake(g)
+		}
+	case recordSleep:
+		leader := partner{r.from, k, k.session}
+		if known {
+			l.wake(g)
+			l.lookNow(g)
+		}
+		if known && g.loop.core.followerMaySleep(r.from, r.term, r.index) {
+			l.sleep(g, &nap{id: r.nap, began: l.ticks, partners: []partner{leader}})
+		} else {
+			leader.send(sleepRecord{kind: recordWake, group: r.group, from: r.to, nap: r.nap})
+		}
+	}
+}
+
+// lookNow handles the effects of messages stepped earlier in this turn.
+func (l *loop) lookNow(g *Group) {
+	if g.loop.dirty {
+		l.lookAt(g)
+	}
+}
+
+// age advances a status published during the nap to tick now. A ping from a
+// partner's node counts as contact with the partner.
+func (n *nap) age(s *Status, now int) {
+	slept := now - n.began
+	older := func(since int) int {
+		if since < 0 {
+			return since
+		}
+		return since + slept
+	}
+	contact := func(since int, p partner) int {
+		if p.session == nil {
+			return older(since)
+		}
+		return max(0, min(since+slept, now-int(p.session.heard.Load())))
+	}
+	s.Progress = slices.Clone(s.Progress)
+	for _, p := range n.partners {
+		if !s.Role.IsLeader() {
+			s.SinceLeader = contact(s.SinceLeader, p)
+		} else if i := slices.IndexFunc(s.Progress, func(pr Progress) bool { return pr.Replica == p.replica }); i >= 0 {
+			pr := &s.Progress[i]
+			pr.SinceContact, pr.SinceCaughtUp = contact(pr.SinceContact, p), older(pr.SinceCaughtUp)
+		}
+	}
+}
