@@ -46,13 +46,14 @@ const proposalOverhead = 64
 // proposal is a call of Propose on its way. One owner at a time: the mailbox,
 // the loop, a batch that is applied. Whoever owns it ends it.
 type proposal struct {
-	group *Group
-	data  []byte
-	term  Term  // in which this replica has to lead; 0: in any
-	size  int64 // reserved in the budgets
-	done  func(Proposal)
-	err   error          // refused before it reached the loop
-	full  *DiskFullError // refused if this replica leads: the disk is full
+	group  *Group
+	data   []byte
+	term   Term  // in which this replica has to lead; 0: in any
+	size   int64 // reserved in the budgets
+	done   func(Proposal)
+	synced func()         // see ProposeSynced; may be nil
+	err    error          // refused before it reached the loop
+	full   *DiskFullError // refused if this replica leads: the disk is full
 }
 
 // end tells the proposer and gives the bytes back.
@@ -100,7 +101,26 @@ func (g *Group) Propose(data []byte, done func(Proposal)) { g.ProposeIn(0, data,
 // any other term it ends with ErrLeadershipLost (Retry), and nothing happened. Term 0
 // is any.
 func (g *Group) ProposeIn(term Term, data []byte, done func(Proposal)) {
-	p := &proposal{group: g, data: data, term: term, done: done}
+	g.submit(&proposal{group: g, data: data, term: term, done: done})
+}
+
+// ProposeSynced is like Propose, and also calls synced at most once, when the entry is
+// durable in the leader's journal. The entry may still be lost if the leader changes.
+// synced is never called for a refused proposal, may be called after done, and must
+// not block.
+func (g *Group) ProposeSynced(data []byte, synced func(), done func(Proposal)) {
+	g.submit(&proposal{group: g, data: data, synced: synced, done: done})
+}
+
+// roundDone is called when the journal round that holds the entry has ended.
+func (p *proposal) roundDone(err error) {
+	if err == nil {
+		p.group.host.loop.callOne(dueCall{p.group, p.synced})
+	}
+}
+
+func (g *Group) submit(p *proposal) {
+	data := p.data
 	size := int64(len(data) + proposalOverhead)
 	p.err = checkSize(data)
 	if full := g.host.full.Load(); p.err == nil && full != nil && (g.essential == nil || !g.essential(data)) {

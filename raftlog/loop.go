@@ -383,6 +383,10 @@ func (l *loop) propose(p *proposal) {
 func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
 	if e.State == ProposalPlaced {
 		l.h.stats.proposals.Add(1)
+		// A core that failed in this look has not handed the entry to the journal.
+		if p := g.loop.proposals[e.ID]; p != nil && p.synced != nil && g.loop.core.Failed() == nil {
+			l.afterAll(p.roundDone)
+		}
 		return
 	}
 	p := g.loop.proposals[e.ID]
