@@ -39,6 +39,7 @@ type machine struct {
 		sync.Mutex
 		at         applied // zero: the state is empty
 		catalog    *catalog
+		changeLog  changeLog
 		changes    uint64        // of the catalog, but for heartbeats
 		departures uint64        // changes of how far members are on their way out
 		progress   notify.Signal // broadcast when at moves
@@ -329,6 +330,7 @@ func (m *machine) step(f func(*tx) error, then func() error) error {
 		if err := m.mu.catalog.follow(t.changes, now); err != nil {
 			return err
 		}
+		m.mu.changeLog.add(t.changes)
 		m.mu.departures += t.departures()
 		m.publishLocked(at, t.loud())
 		return nil
