@@ -54,6 +54,8 @@ type eventLoop struct {
 	readiness Readiness
 	failed    bool // told
 	changes   uint64
+	cursor    metastore.TopicCursor
+	following bool // cursor was used
 	topics    map[storage.Incarnation]metastore.Topic
 	groups    map[raftlog.GroupID]place
 	leaders   map[raftlog.GroupID]groupNews // told
@@ -249,8 +251,8 @@ func (l *eventLoop) tellParts(p *parts, changes uint64) {
 	if _, placed := l.groups[raftlog.MetadataGroup]; !placed || changes != l.changes {
 		l.changes = changes
 		l.placeMetadata(p.meta.Members())
-		l.tellTopics(p.meta.Topics())
 	}
+	l.tellTopics(l.changedTopics(p.meta))
 	if l.events.MemberChanged != nil {
 		l.tellMembers(l.node.members(p))
 	}
@@ -260,24 +262,32 @@ func (l *eventLoop) tellParts(p *parts, changes uint64) {
 			l.tellGroup(id, at, news[id])
 		}
 	}
-	if l.events.ReplicaFailed != nil && p.failure() == nil {
+	if l.events.ReplicaFailed != nil && p.failure() == nil && (len(l.failures) > 0 || p.topics.HasFailedReplicas()) {
 		for _, s := range p.topics.Status() {
 			l.tellFailure(s.Group, TopicPartition{Topic: s.Topic, Partition: s.Partition}, s.Err)
 		}
 	}
 }
 
-func (l *eventLoop) tellTopics(now []Topic) {
-	alive := make(map[storage.Incarnation]bool, len(now))
-	for _, t := range now {
-		alive[t.Incarnation] = true
+// changedTopics returns the topics that were deleted, and those that may have changed.
+func (l *eventLoop) changedTopics(meta *metastore.Store) (gone, now []Topic) {
+	deleted := map[storage.Incarnation]Topic{}
+	if !l.following { // the cursor has not seen the topics that know recorded
+		l.following, deleted = true, maps.Clone(l.topics)
 	}
-	var gone []Topic
-	for id, t := range l.topics {
-		if !alive[id] {
-			gone = append(gone, t)
+	changes, _ := meta.TopicChanges(&l.cursor)
+	for _, c := range changes {
+		if c.New != nil {
+			delete(deleted, c.Incarnation)
+			now = append(now, *c.New)
+		} else if c.Old != nil {
+			deleted[c.Incarnation] = *c.Old
 		}
 	}
+	return slices.Collect(maps.Values(deleted)), now
+}
+
+func (l *eventLoop) tellTopics(gone, now []Topic) {
 	slices.SortFunc(gone, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) })
 	for _, t := range gone {
 		l.forget(t)

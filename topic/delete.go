@@ -152,9 +152,18 @@ const (
 // left to do.
 func (m *Manager) finish() {
 	seen := map[unfinished]*retry{}
+	inactive := map[raftlog.Incarnation]metastore.Topic{}
+	var cursor metastore.TopicCursor
 	clock.Loop(m.life, m.cfg.Clock, m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := m.cfg.Meta.Watch()
-		switch waiting, grace := m.finishDue(seen); {
+		changes, _ := m.cfg.Meta.TopicChanges(&cursor)
+		for _, c := range changes {
+			delete(inactive, c.Incarnation)
+			if c.New != nil && c.New.State != metastore.TopicActive {
+				inactive[c.Incarnation] = *c.New
+			}
+		}
+		switch waiting, grace := m.finishDue(inactive, seen); {
 		case waiting:
 			return clock.Wake{After: finishEvery} // all is looked at again soon
 		case grace:
@@ -167,15 +176,12 @@ func (m *Manager) finish() {
 // finishDue tries what has been waiting long enough, side by side and each
 // topic less often the longer it waits, and reports whether anything is waiting, and
 // whether a grace lasts.
-func (m *Manager) finishDue(seen map[unfinished]*retry) (waiting, grace bool) {
+func (m *Manager) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
 	now := m.cfg.Clock.Now()
 	deleting := map[unfinished]bool{}
 	var group sync.WaitGroup
 	slots := make(chan struct{}, finishAtOnce)
-	for _, t := range m.cfg.Meta.Topics() {
-		if t.State == metastore.TopicActive {
-			continue
-		}
+	for _, t := range inactive {
 		if t.State == metastore.TopicRetired && !m.graceOver(&t) {
 			grace = true
 			continue

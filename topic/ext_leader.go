@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -14,6 +15,9 @@ const (
 	// superviseEvery is the interval at which leaders start missing servers and
 	// trim logs of commands.
 	superviseEvery = 2 * time.Second
+	// superviseAll is the number of passes after which partitions without features
+	// are checked again although no leadership has changed.
+	superviseAll = 5
 	// commandSegment is the size at which a segment of commands is rolled, in bytes.
 	commandSegment = 4 << 20
 )
@@ -174,28 +178,36 @@ func (l *extLeader) Fetch(from storage.Offset, maxBytes int) ([]byte, error) {
 func (h extHost) supervise() {
 	ticker := h.m.cfg.Clock.NewTicker(superviseEvery)
 	defer ticker.Stop()
-	for {
+	var rota local.Rota[*replica]
+	var led <-chan struct{}
+	for pass := 0; ; pass++ {
 		select {
 		case <-ticker.C():
 		case <-h.m.life.Done():
 			return
 		}
-		for _, r := range h.m.allReplicas() {
-			if !r.Leads() || r.shut.Load() || h.m.life.Err() != nil {
-				continue
-			}
-			ids, _ := r.part.features()
-			for _, id := range ids {
-				_, _ = h.leader(r, id)
-			}
-			if len(ids) == 0 {
-				continue
-			}
-			if entry := r.part.trimDue(); entry != nil {
-				_ = r.part.batches.enqueue(entry, len(entry), joined{done: func(Ack) {}})
-			}
-		}
+		previous := led
+		led = h.m.led.Wait()
+		rota.Pass(pass%superviseAll == 0 || notify.Closed(previous), h.m.allReplicas, h.superviseReplica)
 	}
+}
+
+// superviseReplica reports whether r is a leader that has, or may have, features.
+func (h extHost) superviseReplica(r *replica) bool {
+	if !r.Leads() || r.shut.Load() || h.m.life.Err() != nil || notify.Closed(r.part.closed) {
+		return false
+	}
+	ids, err := r.part.features()
+	if len(ids) == 0 {
+		return err != nil
+	}
+	for _, id := range ids {
+		_, _ = h.leader(r, id)
+	}
+	if entry := r.part.trimDue(); entry != nil {
+		_ = r.part.batches.enqueue(entry, len(entry), joined{done: func(Ack) {}})
+	}
+	return true
 }
 
 // trimDue returns the next entry that shortens a log without records, or nil. One

@@ -49,6 +49,7 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	r.Changed.Broadcast()
 	if now.Role.IsLeader() && (now.Role != last.Role || now.Term != last.Term || now.Conf != last.Conf) {
 		m.led.Broadcast()
+		m.mover.Check(&r.Replica)
 	}
 }
 

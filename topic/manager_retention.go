@@ -70,8 +70,12 @@ type retained struct {
 }
 
 func (m *Manager) retained() (all []retention.Partition) {
-	for _, r := range m.allReplicas() {
-		all = append(all, retained{m, r})
+	replicas := m.allReplicas()
+	parts := make([]retained, len(replicas))
+	all = make([]retention.Partition, len(replicas))
+	for i, r := range replicas {
+		parts[i] = retained{m, r}
+		all[i] = &parts[i]
 	}
 	return all
 }
@@ -85,7 +89,7 @@ func (p retained) Inspect() bool {
 	if unread {
 		p.r.part.inspect()
 	}
-	return unread
+	return unread && p.r.Group.Log().NextOffset() > 0 // an empty log costs no read
 }
 
 func (p retained) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {

@@ -20,7 +20,7 @@ func (m *Manager) startWorkers() {
 		Meta: c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
 		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m},
 	}
-	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, Led: &m.led, OnProgress: m.noteMove, OnPass: m.moves.keep}
+	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.noteMove, OnPass: m.moves.keep}
 	m.retainer = &retention.Retainer{Env: m.env, StampClock: &m.stampClock, Partitions: m.retained}
 	m.bootstrap = &bootstrap.Service{
 		Env: m.env, Buffers: &m.buffers, CheckSnapshot: checkSnapshot,

@@ -190,7 +190,7 @@ const (
 	// planEvery is how long the planner waits after what it wanted was refused.
 	planEvery = time.Second
 	// planAfter is how long it lets changes of the metadata pass before it looks:
-	// there may be many at once, and a look is at all partitions.
+	// there may be many at once, and a look may be at all partitions.
 	planAfter = 200 * time.Millisecond
 )
 
@@ -198,6 +198,7 @@ const (
 // metadata. It looks when the metadata change, and after each change that it
 // makes.
 func (m *Manager) planMoves() {
+	var memo planMemo
 	clock.Loop(m.life, m.cfg.Clock, m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		if clock.Sleep(m.life, m.cfg.Clock, planAfter, nil) != nil {
 			return clock.Wake{}
@@ -207,10 +208,12 @@ func (m *Manager) planMoves() {
 		wake := clock.Wake{On: changed, Or: elected}
 		if leader == m.cfg.Node {
 			_, wake.After = m.lostNodes(m.cfg.Meta.Members())
-			if err := m.plan(); err != nil && m.life.Err() == nil {
+			if err := m.plan(&memo); err != nil && m.life.Err() == nil {
 				m.cfg.Logger.Debug("a move did not begin", zap.Error(err))
 				wake.After = planEvery
 			}
+		} else {
+			memo = planMemo{}
 		}
 		return wake
 	})
@@ -218,19 +221,19 @@ func (m *Manager) planMoves() {
 
 // plan begins what is planned now. What is refused because the metadata have
 // changed is planned anew when this node hears of that.
-func (m *Manager) plan() error {
+func (m *Manager) plan(memo *planMemo) error {
 	if m.cfg.Meta.ClusterVersion() < 2 {
 		return nil
 	}
 	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
-	if len(m.planned()) == 0 { // most often
+	if len(m.planned(memo)) == 0 { // most often
 		return nil
 	}
 	if err := m.cfg.Meta.Barrier(ctx); err != nil {
 		return err
 	}
-	for _, p := range m.planned() {
+	for _, p := range m.planned(memo) {
 		_, err := m.cfg.Meta.StartMove(ctx, p.MoveRequest)
 		if err != nil && !errors.Is(err, metastore.ErrStale) {
 			return fmt.Errorf("topic: move %s/%d from %v to %v: %w", p.Topic, p.Partition, p.From, p.To, err)
@@ -241,11 +244,4 @@ func (m *Manager) plan() error {
 		}
 	}
 	return nil
-}
-
-func (m *Manager) planned() []PlannedMove {
-	members := m.cfg.Meta.Members()
-	policy := planPolicy{shrink: m.cfg.Meta.ClusterVersion() >= versionOfResizing, balance: !m.cfg.NoBalance}
-	policy.lost, _ = m.lostNodes(members)
-	return newPlanner(members, m.cfg.Meta.Topics()).run(metastore.MaxMoves, policy).Moves
 }

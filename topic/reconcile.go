@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -27,17 +28,19 @@ const (
 )
 
 // reconciler makes this node hold what the metadata assigns to it. It is
-// level-triggered: each pass looks at everything, whatever happened since the
-// last one, and what fails is tried again later and holds up nothing else.
+// level-triggered: a pass examines the topics that changed, or all of them after a
+// failure. What fails is tried again later and holds up nothing else.
 //
 // It is the only one to open and to end replicas; its own fields belong to its
 // goroutine.
 type reconciler struct {
 	m       *Manager
+	cursor  metastore.TopicCursor
 	retries map[address]*retry
 	lapses  map[address]*retry // of replicas that were open: what was waited after the last one, until when
 	dirs    map[storage.Incarnation]*topicDir
 	held    map[storage.ReplicaID]heldReplica
+	heldIDs map[storage.Incarnation]map[storage.ReplicaID]bool // index of held
 	fills   map[storage.ReplicaID]*fill
 	mends   map[address]*mending
 	// restores are replicas that have lost their logs.
@@ -66,10 +69,13 @@ type topicDir struct {
 // metadata has caught up: an old list must not make anything.
 func (rc *reconciler) run() {
 	rc.startBy = rc.m.cfg.Clock.Now().Add(rc.m.cfg.StartupSweepWait)
+	rc.heldIDs = map[storage.Incarnation]map[storage.ReplicaID]bool{}
+	var failed <-chan struct{}
 	clock.Loop(rc.m.life, rc.m.cfg.Clock, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := rc.m.cfg.Meta.Watch()
-		failed := rc.m.broke.Wait()
-		next, err := rc.pass(rc.m.life)
+		previous := failed
+		failed = rc.m.broke.Wait()
+		next, err := rc.pass(rc.m.life, notify.Closed(previous) || rc.pause > 0 || !rc.swept)
 		if err != nil && rc.m.life.Err() == nil {
 			rc.pause = nextPause(rc.pause)
 			next = rc.pause
@@ -87,24 +93,25 @@ func nextPause(last time.Duration) time.Duration {
 
 // pass compares once. It returns when the next one is due whatever happens;
 // 0: none.
-func (rc *reconciler) pass(ctx context.Context) (time.Duration, error) {
+func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error) {
 	stock, err := rc.takeStock(ctx)
 	if err != nil {
 		return 0, err // and nothing is opened
 	}
-	assigned, err := rc.m.cfg.Meta.ListAssignments(rc.m.cfg.Node)
+	s, err := rc.nextScope(all)
 	if err != nil {
 		return 0, err
 	}
-	wanted := make(map[storage.Incarnation]bool)
+	assigned := s.assigned
 	var missing []metastore.NodeAssignment
 	strange := rc.tendForeign(ctx)
 	rc.closeFailed(ctx, assigned)
-	moved := rc.retire(ctx, assigned)
-	rc.tendFills(ctx)
+	moved := rc.retire(ctx, &s)
+	if s.all {
+		rc.tendFills(ctx)
+	}
 	restore := rc.tendRestores(ctx, assigned)
 	for _, a := range assigned {
-		wanted[a.Topic.Incarnation] = true
 		r := rc.m.replica(addressOf(a))
 		if r == nil {
 			missing = append(missing, a)
@@ -113,25 +120,28 @@ func (rc *reconciler) pass(ctx context.Context) (time.Duration, error) {
 		if r.ID != a.Replica {
 			continue // its own stint here has to end first
 		}
-		r.Relocate(&a.Partition)
+		r.Relocate(&a.Topic.Partitions[a.Partition.Index])
+		rc.m.mover.Check(&r.Replica)
 		r.follow(a.Topic.State)
 	}
 	for at := range rc.retries {
-		if !wanted[at.Incarnation] {
+		if s.unassigned(at.Incarnation) {
 			rc.forgive(at)
 		}
 	}
 	for at := range rc.mends {
-		if !wanted[at.Incarnation] && rc.mended(at) {
+		if s.unassigned(at.Incarnation) && rc.mended(at) {
 			delete(rc.mends, at)
 		}
 	}
 	for at := range rc.lapses {
-		if !wanted[at.Incarnation] {
+		if s.unassigned(at.Incarnation) {
 			delete(rc.lapses, at)
 		}
 	}
-	rc.m.keep(rc.m.alive)
+	if s.deleted {
+		rc.m.keep(rc.m.alive)
+	}
 	next := rc.openAll(ctx, missing)
 	if len(rc.restores) > 0 && restore == 0 { // since this pass opened what has lost its log
 		restore = firstRetry
@@ -141,14 +151,21 @@ func (rc *reconciler) pass(ctx context.Context) (time.Duration, error) {
 			next = wait
 		}
 	}
-	if err := errors.Join(strange, moved, rc.purge(ctx, wanted)); err != nil {
+	if err := errors.Join(strange, moved, rc.purge(ctx, &s)); err != nil {
 		return 0, err
 	}
 	return next, nil
 }
 
 // keep forgets what is remembered of topics that are gone.
-func (m *Manager) keep(alive func(storage.Incarnation) bool) {
+func (m *Manager) keep(lookUp func(storage.Incarnation) bool) {
+	known := map[storage.Incarnation]bool{} // looking up a deleted topic reads the database
+	alive := func(i storage.Incarnation) bool {
+		if _, ok := known[i]; !ok {
+			known[i] = lookUp(i)
+		}
+		return known[i]
+	}
 	m.routes.keep(alive)
 	m.mu.RLock()
 	producers := make([]*Producer, 0, len(m.mu.producers))
@@ -228,7 +245,7 @@ func (rc *reconciler) makeDirs(ctx context.Context, due []metastore.NodeAssignme
 			continue
 		}
 		d.replicas[a.Replica] = true
-		rc.hold(a.Replica, inc, a.Partition.Group)
+		rc.holdAssigned(a)
 		dirs[i] = d.Dir
 	}
 	return dirs
@@ -269,7 +286,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	if a.Topic.Config.Compact {
 		rc.m.enableCompaction(r, a.Topic.Config.TombstoneAge)
 	}
-	r.Place.Store(&a.Partition)
+	r.Place.Store(&a.Topic.Partitions[a.Partition.Index])
 	r.Lead.Store(&local.Leadership{})
 	r.Ending.Store(a.Topic.State == metastore.TopicDeleting)
 	r.shut.Store(a.Topic.State != metastore.TopicActive)
@@ -290,6 +307,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	rc.m.mu.Lock()
 	rc.m.mu.replicas[r.Address] = r
 	rc.m.mu.Unlock()
+	rc.m.mover.Check(&r.Replica)
 	return nil
 }
 

@@ -17,6 +17,7 @@ import (
 type heldReplica struct {
 	incarnation storage.Incarnation
 	group       storage.GroupID
+	partition   uint32 // set if this process has tried to open it
 	// unwritten: its files may lack something that it knows to be committed, which the
 	// journal has.
 	unwritten bool
@@ -30,7 +31,8 @@ type heldReplica struct {
 // to its files: should the group turn out to have less, they are what is left of it
 // (property M5). They stay where they are until the sweeper has had it confirmed
 // that they may go.
-func (rc *reconciler) retire(ctx context.Context, assigned []metastore.NodeAssignment) error {
+func (rc *reconciler) retire(ctx context.Context, s *scope) error {
+	assigned := s.assigned
 	wanted := make(map[storage.ReplicaID]bool, len(assigned))
 	for _, a := range assigned {
 		wanted[a.Replica] = true
@@ -39,9 +41,11 @@ func (rc *reconciler) retire(ctx context.Context, assigned []metastore.NodeAssig
 		rc.holdEarlier(assigned)
 	}
 	dead := make(map[storage.ReplicaID]*replica) // open, or nil
-	for id, h := range rc.held {
-		if !wanted[id] && rc.m.cfg.Meta.ReplicaDead(h.group, id) {
-			dead[id] = rc.m.replicaOf(id)
+	for _, ids := range within(s, rc.heldIDs) {
+		for id := range ids {
+			if !wanted[id] && rc.m.cfg.Meta.ReplicaDead(rc.held[id].group, id) {
+				dead[id] = rc.replicaOf(id)
+			}
 		}
 	}
 	return rc.setAsideWhole(ctx, dead)
@@ -82,6 +86,7 @@ func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.Replic
 		rc.m.aside.Broadcast()
 	}
 	for id := range gone {
+		delete(rc.heldIDs[rc.held[id].incarnation], id)
 		delete(rc.held, id)
 		rc.m.cfg.Logger.Info("a replica whose place is elsewhere now was set aside", zap.Stringer("replica", id))
 	}
@@ -106,11 +111,24 @@ func (rc *reconciler) holdEarlier(assigned []metastore.NodeAssignment) {
 // stays so: a log that failed says of itself where it ended, not what of it is durable,
 // and is opened again by the next process only.
 func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
+	mark := func(id storage.ReplicaID) {
+		h := rc.held[id]
+		h.unwritten = true
+		rc.held[id] = h
+	}
+	open := 0
+	for id, r := range dead {
+		if r != nil {
+			mark(id)
+			open++
+		}
+	}
+	if open == len(dead) {
+		return
+	}
 	for _, st := range rc.m.cfg.Host.Replicas() {
-		if r, is := dead[st.Replica]; is && (r != nil || st.Hard.Commit > st.Log.LastIndex) {
-			h := rc.held[st.Replica]
-			h.unwritten = true
-			rc.held[st.Replica] = h
+		if _, is := dead[st.Replica]; is && st.Hard.Commit > st.Log.LastIndex {
+			mark(st.Replica)
 		}
 	}
 }
@@ -171,38 +189,46 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 }
 
 // replicaOf returns the open replica with the id, or nil.
-func (m *Manager) replicaOf(id storage.ReplicaID) *replica {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	for _, r := range m.mu.replicas {
-		if r.ID == id {
-			return r
-		}
+func (rc *reconciler) replicaOf(id storage.ReplicaID) *replica {
+	h := rc.held[id]
+	if r := rc.m.replica(address{Incarnation: h.incarnation, Partition: h.partition}); r != nil && r.ID == id {
+		return r
 	}
 	return nil
 }
 
 // hold notes a replica that is, or may be, in the node's journal.
 func (rc *reconciler) hold(id storage.ReplicaID, i storage.Incarnation, g storage.GroupID) {
-	rc.held[id] = heldReplica{i, g, rc.held[id].unwritten}
+	h := rc.held[id]
+	h.incarnation, h.group = i, g
+	rc.held[id] = h
+	if rc.heldIDs[i] == nil {
+		rc.heldIDs[i] = map[storage.ReplicaID]bool{}
+	}
+	rc.heldIDs[i][id] = true
+}
+
+// holdAssigned is hold for a replica that is about to be opened.
+func (rc *reconciler) holdAssigned(a metastore.NodeAssignment) {
+	rc.hold(a.Replica, a.Topic.Incarnation, a.Partition.Group)
+	h := rc.held[a.Replica]
+	h.partition = a.Partition.Index
+	rc.held[a.Replica] = h
 }
 
 // heldOf returns the replicas of a topic that are held: open, or nil.
 func (rc *reconciler) heldOf(i storage.Incarnation) map[storage.ReplicaID]*replica {
 	all := map[storage.ReplicaID]*replica{}
-	for id, h := range rc.held {
-		if h.incarnation == i {
-			all[id] = rc.m.replicaOf(id)
-		}
+	for id := range rc.heldIDs[i] {
+		all[id] = rc.replicaOf(id)
 	}
 	return all
 }
 
 // letGo forgets the replicas of a topic that is gone.
 func (rc *reconciler) letGo(i storage.Incarnation) {
-	for id, h := range rc.held {
-		if h.incarnation == i {
-			delete(rc.held, id)
-		}
+	for id := range rc.heldIDs[i] {
+		delete(rc.held, id)
 	}
+	delete(rc.heldIDs, i)
 }

@@ -20,10 +20,11 @@ import (
 // purge ends what no record of the metadata names any more: replicas are set
 // aside, for good and durably, and their directory is moved to quarantine.
 // Nothing is removed: that is the sweeper's, and needs a proof.
-func (rc *reconciler) purge(ctx context.Context, wanted map[storage.Incarnation]bool) error {
+func (rc *reconciler) purge(ctx context.Context, s *scope) error {
 	var errs []error
-	for inc, d := range rc.dirs {
-		if wanted[inc] {
+	purged := false
+	for inc, d := range within(s, rc.dirs) {
+		if !s.unassigned(inc) {
 			continue
 		}
 		switch gone, err := rc.purgeTopic(ctx, d); {
@@ -32,9 +33,12 @@ func (rc *reconciler) purge(ctx context.Context, wanted map[storage.Incarnation]
 		case gone:
 			delete(rc.dirs, inc)
 			rc.letGo(inc)
-			rc.m.keep(rc.m.alive) // what came to be known of it since this pass began
+			purged = true
 			rc.m.aside.Broadcast()
 		}
+	}
+	if purged {
+		rc.m.keep(rc.m.alive) // what came to be known since this pass began
 	}
 	return errors.Join(errs...)
 }
@@ -207,16 +211,13 @@ func (d *topicDir) eachReplica(f func(storage.ReplicaID) error) error {
 
 // drop ends the calls of a topic's replicas and forgets them.
 func (rc *reconciler) drop(i storage.Incarnation) {
-	var gone []*replica
-	rc.m.mu.Lock()
-	for a, r := range rc.m.mu.replicas {
-		if a.Incarnation == i {
-			gone = append(gone, r)
-			delete(rc.m.mu.replicas, a)
+	for _, r := range rc.heldOf(i) {
+		if r == nil {
+			continue
 		}
-	}
-	rc.m.mu.Unlock()
-	for _, r := range gone {
+		rc.m.mu.Lock()
+		delete(rc.m.mu.replicas, r.Address)
+		rc.m.mu.Unlock()
 		r.end()
 		r.part.Close()
 	}

@@ -28,9 +28,13 @@ const (
 
 // Log holds at most one unreported change for each group.
 type Log struct {
-	log      *zap.Logger
-	wake     chan struct{}
-	reported map[raftlog.GroupID]leadership // owned by Run
+	log  *zap.Logger
+	wake chan struct{}
+
+	// Owned by Run.
+	reported map[raftlog.GroupID]leadership
+	cursor   metastore.TopicCursor
+	groups   map[raftlog.GroupID]partition
 
 	mu      sync.Mutex
 	pending map[raftlog.GroupID]leadership
@@ -42,6 +46,11 @@ type leadership struct {
 	term   raftlog.Term
 }
 
+type partition struct {
+	topic *metastore.Topic
+	*metastore.Partition
+}
+
 // change is a new leadership, with names.
 type change struct {
 	leadership
@@ -50,7 +59,10 @@ type change struct {
 
 // New returns a Log that writes to log at INFO level.
 func New(log *zap.Logger) *Log {
-	return &Log{log: log, wake: make(chan struct{}, 1), pending: map[raftlog.GroupID]leadership{}}
+	return &Log{
+		log: log, wake: make(chan struct{}, 1), pending: map[raftlog.GroupID]leadership{},
+		reported: map[raftlog.GroupID]leadership{}, groups: map[raftlog.GroupID]partition{},
+	}
 }
 
 // Observe is a raftlog.Config.StepHook. It does not block.
@@ -86,21 +98,18 @@ func (l *Log) Run(ctx context.Context, meta *metastore.Store) {
 
 func (l *Log) report(meta *metastore.Store) {
 	l.mu.Lock()
-	pending := maps.Clone(l.pending)
-	clear(l.pending)
+	pending := l.pending
+	l.pending = map[raftlog.GroupID]leadership{}
 	l.mu.Unlock()
 
-	members, previous := meta.Members(), l.reported
-	l.reported = map[raftlog.GroupID]leadership{} // rebuilt without deleted topics
+	l.follow(meta) // after taking pending, so groups has every live group in it
+	members := meta.Members()
 	update := func(group raftlog.GroupID) (now leadership, changed bool) {
 		now, ok := pending[group]
-		if !ok {
-			now = previous[group]
-		}
-		if now.leader != 0 {
+		if changed = ok && now != l.reported[group]; changed {
 			l.reported[group] = now
 		}
-		return now, now != previous[group]
+		return now, changed
 	}
 	name := func(leader raftlog.ReplicaID, replicas []metastore.Assignment) string {
 		for _, m := range members {
@@ -115,14 +124,14 @@ func (l *Log) report(meta *metastore.Store) {
 		l.write(change{now, "metadata", name(now.leader, nil)})
 	}
 	var changes []change
-	for _, t := range meta.Topics() { // read after pending, so it has every live group in it
-		for _, p := range t.Partitions {
+	for _, group := range slices.Sorted(maps.Keys(pending)) {
+		if p, ok := l.groups[group]; ok {
 			if now, changed := update(p.Group); changed {
 				replicas := p.Replicas
 				if p.Target.Adds() {
 					replicas = append(slices.Clone(replicas), p.Target.Add)
 				}
-				changes = append(changes, change{now, fmt.Sprintf("%s/%d", t.Name, p.Index), name(now.leader, replicas)})
+				changes = append(changes, change{now, fmt.Sprintf("%s/%d", p.topic.Name, p.Index), name(now.leader, replicas)})
 			}
 		}
 	}
@@ -132,6 +141,23 @@ func (l *Log) report(meta *metastore.Store) {
 	}
 	for _, c := range changes {
 		l.write(c)
+	}
+}
+
+// follow brings groups up to date, and forgets the leaders of deleted topics.
+func (l *Log) follow(meta *metastore.Store) {
+	changes, _ := meta.TopicChanges(&l.cursor)
+	for _, c := range changes {
+		for i := 0; c.New != nil && i < len(c.New.Partitions); i++ {
+			p := &c.New.Partitions[i]
+			l.groups[p.Group] = partition{c.New, p}
+		}
+		for i := 0; c.Old != nil && i < len(c.Old.Partitions); i++ {
+			if group := c.Old.Partitions[i].Group; l.groups[group].topic == c.Old {
+				delete(l.groups, group)
+				delete(l.reported, group)
+			}
+		}
 	}
 }
 

@@ -3,6 +3,7 @@ package local
 import (
 	"errors"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,6 +32,8 @@ type Replica struct {
 	Repaired atomic.Int64           // bytes received to repair it
 	Sums     Sums
 	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil
+
+	relocating sync.Mutex
 }
 
 // Damage describes corruption in a log.
@@ -62,8 +65,14 @@ type Leadership struct {
 // Where is where the partition's replicas are.
 func (r *Replica) Where() metastore.Partition { return *r.Place.Load() }
 
-// Relocate notes where the partition's replicas are now.
+// Relocate notes where the partition's replicas are now. It ignores an older
+// generation, since callers read the metadata at different times.
 func (r *Replica) Relocate(p *metastore.Partition) {
+	r.relocating.Lock()
+	defer r.relocating.Unlock()
+	if last := r.Place.Load(); last != nil && last.Group == p.Group && last.Generation > p.Generation {
+		return
+	}
 	if last := r.Place.Swap(p); last == nil || last.Generation != p.Generation {
 		r.Group.UpdatePeers(PeersOf(p))
 	}

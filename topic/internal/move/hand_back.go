@@ -30,7 +30,7 @@ func (mv *Mover) handBack() time.Duration {
 		return 0
 	}
 	mv.lastHandBack = now
-	chosen := handBacks(foreign, handBackAtOnce)
+	chosen := handBacks(foreign, max(handBackAtOnce, min(len(foreign)/handBackShare, maxHandBacks)))
 	errs := make([]error, len(chosen))
 	var group sync.WaitGroup
 	for i, p := range chosen {

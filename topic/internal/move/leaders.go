@@ -15,8 +15,12 @@ import (
 // whoever leads in another's place hands the leadership back, when that one is
 // there again for good, a few at a time.
 const (
-	handBackEvery  = 2 * time.Second
-	handBackAtOnce = 4 // by one node: so a node of 1,000 partitions has them back after some minutes
+	handBackEvery = 2 * time.Second
+	// Each time, a node transfers one in handBackShare of the leaderships that are
+	// not its own, but at least handBackAtOnce and at most maxHandBacks.
+	handBackAtOnce = 4
+	handBackShare  = 8
+	maxHandBacks   = 256
 
 	// ledFor is how long this node has to lead before: whoever just lost or got
 	// the leadership may still be finding its place.

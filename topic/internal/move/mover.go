@@ -12,7 +12,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -43,8 +42,7 @@ const (
 // whoever takes the step.
 type Mover struct {
 	Env        *local.Env
-	NoHandBack bool           // disables transfers to preferred leaders
-	Led        *notify.Signal // a replica became leader, or its configuration changed
+	NoHandBack bool // disables transfers to preferred leaders
 	// OnProgress is called before each step, concurrently for different partitions.
 	OnProgress func(r *local.Replica, phase Phase, why string, missing storage.Index)
 	// OnPass is called after each pass with the partitions that it worked on.
@@ -58,6 +56,8 @@ type Mover struct {
 	failed map[wire.Address]time.Time   // when a hand-back failed last
 
 	lastHandBack time.Time
+
+	watch watchList
 
 	deadFor atomic.Pointer[map[storage.NodeID]time.Duration] // dead, published for DeadFor
 }
@@ -79,7 +79,7 @@ func (mv *Mover) Run() {
 	mv.works, mv.failed = map[wire.Address]*moveWork{}, map[wire.Address]time.Time{}
 	clock.Loop(mv.Env.Life, mv.Env.Clock, mv.Env.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := mv.Env.Meta.Watch()
-		led := mv.Led.Wait()
+		led := mv.watch.changed.Wait()
 		return clock.Wake{After: mv.pass(), On: changed, Or: led}
 	})
 }
@@ -120,11 +120,11 @@ func (mv *Mover) pass() time.Duration {
 	return next
 }
 
-// leading returns the open replicas that lead and whose topic lives, and sees to
+// leading returns the watched replicas that lead and whose topic lives, and sees to
 // it that they know where the others are.
 func (mv *Mover) leading() []*local.Replica {
 	var all []*local.Replica
-	for _, r := range mv.Env.Replicas.All() {
+	for _, r := range mv.watched() {
 		if r.Lead.Load().Role == raftlog.RoleLeaderActive && !r.Ending.Load() {
 			all = append(all, r)
 		}

@@ -42,6 +42,9 @@ type scrubber struct {
 	r     *local.Replica    // that is being verified
 	v     *storage.Verifier // of it
 	due   time.Time         // of the next round
+	rest  time.Duration     // after each scrubBatch logs of this round
+	wake  time.Time         // end of the current rest
+	batch int               // logs started since the last rest
 	pace  *bootstrap.Pacer
 	ill   map[*local.Replica]*illness
 }
@@ -63,6 +66,10 @@ type suspects struct {
 
 // scrubStep is about how much is read at a time.
 const scrubStep = 128 << 10
+
+// A small log costs more to open than to read. A round therefore rests after every
+// scrubBatch logs, for at most maxRest and at most a quarter of its interval in total.
+const scrubBatch, maxRest = 32, 10 * time.Second
 
 // firstRound is when the first round begins, behind what a start has to do.
 const firstRound = time.Minute
@@ -232,6 +239,12 @@ func (s *scrubber) patient(r *local.Replica) Target {
 // verify reads on in the round, and returns when it is to be called again.
 func (s *scrubber) verify() time.Duration {
 	now := s.Env.Clock.Now()
+	if s.v == nil && s.batch >= scrubBatch {
+		s.batch, s.wake = 0, now.Add(s.rest)
+	}
+	if wait := s.wake.Sub(now); wait > 0 && wait <= s.rest {
+		return wait
+	}
 	if s.v == nil && !s.pick(now) {
 		return max(s.due.Sub(now), time.Millisecond)
 	}
@@ -278,11 +291,13 @@ func (s *scrubber) pick(now time.Time) bool {
 			s.round = append(s.round, r)
 		}
 		s.round = append(s.round, s.Env.Replicas.All()...)
+		s.batch, s.rest = 0, min(maxRest, s.every/4/time.Duration(1+len(s.round)/scrubBatch))
 	}
 	for len(s.round) > 0 {
 		s.r, s.round = s.round[0], s.round[1:]
 		if s.has(s.r) {
 			s.v = s.verifier(s.r, 0)
+			s.batch++
 			return true
 		}
 	}

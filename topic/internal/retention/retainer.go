@@ -43,6 +43,7 @@ type Retainer struct {
 	StampClock *ClusterClock      // kept synchronized by Run
 	Partitions func() []Partition // returns the open replicas
 
+	rota    local.Rota[Partition]
 	clocks  map[storage.NodeID]clockWord
 	stamps  map[segmentKey]int64 // of the last record, as far as they were read
 	waiting time.Time            // since when files wait to be removed, or since the journal was asked; zero: none do
@@ -91,7 +92,8 @@ type retentionPass struct {
 	seen     map[segmentKey]int64
 }
 
-// pass looks at every partition that this node leads.
+// pass looks at the partitions that this node leads. Between full passes it may skip
+// those whose retention age is long compared with Interval.
 func (rt *Retainer) pass(full bool) {
 	p := retentionPass{full: full, expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry, seen: map[segmentKey]int64{}}
 	if p.expires {
@@ -101,19 +103,21 @@ func (rt *Retainer) pass(full bool) {
 	defer cancel()
 	var asked sync.WaitGroup
 	inspected := 0
-	for _, part := range rt.Partitions() {
+	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
 		r := part.Replica()
-		if rt.Env.Life.Err() != nil {
-			break
+		if rt.Env.Life.Err() != nil || !full && rt.Env.Replicas.Get(r.Address) != r {
+			return false
 		}
 		t, err := rt.Env.Meta.TopicByIncarnation(r.Incarnation)
 		leads := err == nil && t.State == metastore.TopicActive && r.Lead.Load().Role == raftlog.RoleLeaderActive
 		if p.expires && (leads || t.Config.Retention.Age > 0) && inspected < inspectPerPass && part.Inspect() {
 			inspected++
 		}
+		age := t.Config.Retention.Age
+		urgent = inspected == inspectPerPass || age > 0 && age/10 < Interval
 		if !leads {
 			r.Retains.Store(nil)
-			continue
+			return urgent
 		}
 		entries, why := rt.entriesDue(ctx, part, t.Config.Retention, &p)
 		if why != "" || full {
@@ -122,7 +126,8 @@ func (rt *Retainer) pass(full bool) {
 		for _, entry := range entries {
 			asked.Go(func() { part.Propose(ctx, entry) })
 		}
-	}
+		return urgent
+	})
 	rt.stamps = p.seen
 	asked.Wait()
 }

@@ -1,0 +1,61 @@
+package move
+
+import (
+	"sync"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// A watchList holds the partitions that may need a step or a transfer.
+type watchList struct {
+	changed notify.Signal
+
+	mu  sync.Mutex
+	set map[wire.Address]bool
+}
+
+// Check schedules a pass if r needs one. It must be called after r is opened, is
+// relocated, becomes leader or changes its configuration. It is safe for concurrent use.
+func (mv *Mover) Check(r *local.Replica) {
+	if !mv.needsWork(r) {
+		return
+	}
+	w := &mv.watch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.set == nil {
+		w.set = map[wire.Address]bool{}
+	}
+	w.set[r.Address] = true
+	w.changed.Broadcast()
+}
+
+func (mv *Mover) needsWork(r *local.Replica) bool {
+	lead, place := r.Lead.Load(), r.Place.Load()
+	misplaced := !mv.NoHandBack && len(place.Replicas) > 0 && place.Replicas[0].Node != mv.Env.Node
+	return lead.Role.IsLeader() && (place.Target != nil || lead.Learners || misplaced)
+}
+
+// watched returns the replicas that need work, and stops watching the others.
+func (mv *Mover) watched() (all []*local.Replica) {
+	moves := mv.Env.Meta.Moves() // the reconciler may not have relocated these yet
+	w := &mv.watch
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for a := range w.set {
+		if r := mv.Env.Replicas.Get(a); r != nil && mv.needsWork(r) {
+			all = append(all, r)
+		} else {
+			delete(w.set, a)
+		}
+	}
+	for _, m := range moves {
+		a := wire.Address{Incarnation: m.Incarnation, Partition: m.Partition}
+		if r := mv.Env.Replicas.Get(a); r != nil && !w.set[a] {
+			all = append(all, r)
+		}
+	}
+	return all
+}
