@@ -11,7 +11,7 @@ func (n *Node) newNetwork() *peers.Network {
 	onFenced := queued(n.events, peerFenced, n.cfg.Events.PeerFenced)
 	return peers.New(peers.Config{
 		Cluster: n.cfg.Cluster, Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Initial: n.cfg.peers(),
-		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady,
+		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady, Report: n.report,
 		FencedError: func(f peers.Fencing) error { return (*EpochFencedError)(&f) },
 		FencedEpoch: func(err error) (uint64, bool) {
 			if e, ok := errors.AsType[*EpochFencedError](err); ok {

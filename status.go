@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -55,6 +56,28 @@ func (n *Node) Status() Status {
 		s.Lost, s.Recoveries = p.lost(), p.meta.Recoveries()
 	}
 	return s
+}
+
+func init() {
+	status.SourceOf = func(node any) status.Source {
+		n := node.(*Node)
+		s := status.Source{Cluster: n.cfg.Cluster, Node: n.store.Identity().Node, Local: n.report, Call: n.net.Call}
+		if p := n.parts.Load(); p != nil {
+			s.Topics = p.meta.Topics()
+		}
+		return s
+	}
+}
+
+// report describes the node for the status page of any member.
+func (n *Node) report() (r status.Report) {
+	ready := n.Readiness()
+	if p := n.parts.Load(); p != nil {
+		r = status.OfTopics(p.topics)
+		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
+	}
+	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
+	return r
 }
 
 // lost are the partitions of which a forced recovery left no replica.

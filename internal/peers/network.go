@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -27,6 +28,7 @@ type Config struct {
 	Initial       []Peer // configured initial members
 	CheckAddr     func(addr string) bool
 	Logger        *zap.Logger
+	Report        func() status.Report
 
 	// The root package declares the public errors and events.
 	ErrNotReady  error
@@ -247,6 +249,8 @@ func (n *Network) route(ctx context.Context, from transport.Peer, method string,
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	case !n.known(from):
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
+	case method == status.Method:
+		return n.cfg.Report().Encode()
 	}
 	node := raftlog.NodeID(from.Node)
 	switch prefix {

@@ -1,0 +1,34 @@
+package status
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+)
+
+// Method requests a node's Report. Releases before cluster version 4 refuse it as
+// unsupported. The request is empty, and the response is:
+//
+//	offset  size
+//	0       1     version, 1
+//	1             the Report as JSON; unknown fields are ignored
+const Method = "status.report"
+
+const version = 1
+
+// Encode returns the response that carries r.
+func (r Report) Encode() ([]byte, error) {
+	body, err := json.Marshal(r)
+	return append([]byte{version}, body...), err
+}
+
+// Decode parses a response.
+func Decode(b []byte) (r Report, err error) {
+	if len(b) == 0 || b[0] != version {
+		return Report{}, errors.New("status: unknown report format")
+	}
+	if err := json.Unmarshal(b[1:], &r); err != nil {
+		return Report{}, fmt.Errorf("status: malformed report: %w", err)
+	}
+	return r, nil
+}

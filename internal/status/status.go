@@ -1,0 +1,101 @@
+// Package status defines the report that nodes exchange for the status page. A node
+// builds it from memory: it needs no quorum and wakes no sleeping partition.
+package status
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+)
+
+// A Report is a node's description of itself. The field names of Report and its
+// parts are part of the wire format.
+type Report struct {
+	Readiness, Reason string
+	LeadsMetadata     bool
+	Replicas          int
+	LogBytes          int64
+	DiskFree          int64
+	Leaders           []Leader
+	Following         []storage.GroupID // partitions with a known remote leader
+	Faults            []Fault
+	Moves             []Move
+	Quarantine        []Quarantine
+}
+
+// A Leader describes a partition that the node leads.
+type Leader struct {
+	Group      storage.GroupID
+	Term       storage.Term
+	Start, End storage.Offset   `json:",omitempty"`
+	Starting   bool             `json:",omitempty"` // End is not known yet
+	Bytes      int64            `json:",omitempty"`
+	Lag        storage.Index    `json:",omitempty"` // of the slowest replica
+	Silent     []storage.NodeID `json:",omitempty"`
+	Queues     []Queue          `json:",omitempty"`
+	Consumers  []ConsumerGroup  `json:",omitempty"`
+}
+
+// A Queue holds the counts of a work queue in one partition.
+type Queue struct {
+	Name                                        string
+	Depth, Leased, Delayed, Acked, DeadLettered uint64 `json:",omitempty"`
+}
+
+// A ConsumerGroup describes a consumer group that a partition coordinates.
+type ConsumerGroup struct {
+	Name        string
+	Members     int
+	Rebalancing bool
+	Topics      []Positions
+}
+
+// Positions are a consumer group's next offsets in a topic, by partition. A negative
+// one stands for the oldest record. Offsets is empty if the report had no room.
+type Positions struct {
+	Topic   storage.Incarnation
+	Offsets []storage.Offset
+}
+
+// A Fault is a problem with a local replica.
+type Fault struct {
+	Group storage.GroupID
+	Text  string
+}
+
+// A Move is the progress of a replica move in a partition that the node leads.
+type Move struct {
+	Group   storage.GroupID
+	Step    string
+	Missing storage.Index
+}
+
+// Quarantine sums the quarantined directories of one kind.
+type Quarantine struct {
+	Kind  storage.ReasonKind
+	Dirs  int
+	Bytes int64
+}
+
+// A Reporter is a feature's server that adds its state to its partition's report.
+type Reporter interface {
+	Report(*Leader)
+}
+
+// A Source is a node's access to the state of its cluster.
+type Source struct {
+	Cluster string
+	Node    storage.NodeID
+	Topics  []metastore.Topic // including system topics
+	Local   func() Report
+	Call    func(ctx context.Context, to storage.NodeID, method string, request []byte) ([]byte, error)
+}
+
+// These functions keep reports out of the public API. They are set during initialization.
+var (
+	// SourceOf returns the current Source of a *stele.Node.
+	SourceOf func(node any) Source
+	// OfTopics returns the part of a report that a *topic.Manager knows.
+	OfTopics func(manager any) Report
+)

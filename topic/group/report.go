@@ -1,0 +1,31 @@
+package group
+
+import (
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+)
+
+// maxReported bounds the offsets in one coordinator's report.
+const maxReported = 50_000
+
+// Report implements status.Reporter.
+func (c *coordinator) Report(l *status.Leader) {
+	room := maxReported
+	c.view(func(s *groupstate.State) {
+		for g := range s.Groups() {
+			group := status.ConsumerGroup{Name: g.Name, Members: len(g.Members)}
+			for _, t := range g.Topics {
+				positions := status.Positions{Topic: t.Incarnation}
+				room -= len(t.Slots)
+				for _, slot := range t.Slots {
+					group.Rebalancing = group.Rebalancing || slot.Owner != slot.Target
+					if room >= 0 {
+						positions.Offsets = append(positions.Offsets, slot.Position.Offset)
+					}
+				}
+				group.Topics = append(group.Topics, positions)
+			}
+			l.Consumers = append(l.Consumers, group)
+		}
+	})
+}

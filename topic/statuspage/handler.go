@@ -1,0 +1,89 @@
+// Package statuspage serves a read-only web page about a Stele cluster: its health,
+// members, partitions, consumer groups, queues, moves, quarantine and throughput.
+//
+//	mux.Handle("/debug/stele", statuspage.Handler(node))
+//
+// The page covers the whole cluster, whichever node serves it. It needs no quorum:
+// it shows what the reachable members report, and names those that did not.
+//
+// The handler does not authenticate requests. The page shows names, addresses and
+// error messages, but no records.
+package statuspage
+
+import (
+	"bytes"
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+)
+
+// maxAge is how long requests share one snapshot.
+const maxAge = time.Second
+
+// Handler returns a handler that serves the status page for GET and HEAD requests.
+//
+// The page is a single self-contained document, so the handler works at any path. It
+// is safe for concurrent use, does nothing between requests, and queries the other
+// members at most once a second. If node is nil, it responds with status 503.
+func Handler(node *stele.Node) http.Handler {
+	return &handler{node: node, lock: make(chan struct{}, 1)}
+}
+
+type handler struct {
+	node *stele.Node
+
+	lock    chan struct{} // guards the fields below
+	last    *snapshot
+	expires time.Time
+	meter   meter
+}
+
+func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Cache-Control", "no-store")
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		w.Header().Set("Allow", "GET, HEAD")
+		http.Error(w, "statuspage: want GET or HEAD", http.StatusMethodNotAllowed)
+		return
+	}
+	if h.node == nil {
+		http.Error(w, "statuspage: the node is nil", http.StatusServiceUnavailable)
+		return
+	}
+	q, err := parseQuery(r.URL.Query())
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	var body bytes.Buffer
+	s, err := h.snapshot(r.Context())
+	if err == nil {
+		err = render(&body, s, q)
+	}
+	if err != nil {
+		http.Error(w, "statuspage: "+err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.Header().Set("Content-Security-Policy", securityPolicy())
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	_, _ = body.WriteTo(w) // the client may have gone
+}
+
+// snapshot returns a recent snapshot.
+func (h *handler) snapshot(ctx context.Context) (*snapshot, error) {
+	select {
+	case h.lock <- struct{}{}:
+		defer func() { <-h.lock }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if now := clock.System().Now(); !now.Before(h.expires) {
+		s := summarize(gather(context.WithoutCancel(ctx), h.node)) // other requests will use it
+		s.Time, s.Chart = now.UTC(), h.meter.observe(now, s.Partitions)
+		h.last, h.expires = s, clock.System().Now().Add(maxAge)
+	}
+	return h.last, nil
+}

@@ -1,0 +1,271 @@
+package statuspage
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+)
+
+// A snapshot is everything that the page can show. It is immutable once published.
+type snapshot struct {
+	Cluster, Self string
+	Time          time.Time
+	Health        condition
+	Problems      []problem
+	Chart         chart
+
+	Ready, InSync int // members and partitions
+	Bytes         int64
+
+	Members    []*member
+	Topics     []*topicRow
+	Partitions []*partition
+	Groups     []groupRow
+	Queues     []*queueRow
+	Moves      []moveRow
+	Quarantine []quarantineRow
+}
+
+type member struct {
+	response
+	State  condition
+	Detail string
+}
+
+type topicRow struct {
+	*stele.Topic
+	Health     condition // of its worst partition
+	Affected   int       // partitions in that condition
+	Records    storage.Offset
+	Bytes      int64
+	Incomplete bool // some leader did not report
+	partitions []*partition
+}
+
+type partition struct {
+	Topic    *stele.Topic
+	Index    uint32
+	State    condition
+	Leader   string
+	Replicas []condition    // labeled with the node's name
+	Report   *status.Leader // nil if no leader reported
+	Faults   []string
+
+	place    *metastore.Partition
+	followed bool // some replica knows a leader
+	move     status.Move
+}
+
+// Known reports whether the partition's offsets are known.
+func (p *partition) Known() bool { return p.Report != nil && !p.Report.Starting }
+
+type groupRow struct {
+	status.ConsumerGroup
+	TopicNames, Coordinator string
+	Lag                     storage.Offset
+	Incomplete              bool
+}
+
+type queueRow struct {
+	status.Queue
+	Topic   string
+	Missing int // partitions that are not counted
+}
+
+type moveRow struct {
+	status.Move
+	Partition *partition
+	From, To  string
+	Started   time.Time
+}
+
+type quarantineRow struct {
+	status.Quarantine
+	Node string
+}
+
+// Held reports whether the data stays until an operator decides.
+func (q quarantineRow) Held() bool {
+	return q.Kind != storage.ReasonDeleted && q.Kind != storage.ReasonMovedAway
+}
+
+// A builder joins the reports of a survey with its metadata.
+type builder struct {
+	*snapshot
+	members    map[storage.NodeID]*member
+	topics     map[storage.Incarnation]*topicRow
+	partitions map[storage.GroupID]*partition
+}
+
+// summarize is a pure function. It sorts each table so that trouble comes first.
+func summarize(in survey) *snapshot {
+	s := &snapshot{Cluster: in.cluster, Self: in.self}
+	b := builder{s, map[storage.NodeID]*member{}, map[storage.Incarnation]*topicRow{}, map[storage.GroupID]*partition{}}
+	// System topics go last.
+	for _, system := range []bool{false, true} {
+		for i := range in.topics {
+			if in.topics[i].IsSystem() == system {
+				b.addTopic(&in.topics[i])
+			}
+		}
+	}
+	for _, r := range in.responses {
+		b.addMember(r)
+	}
+	for _, t := range s.Topics {
+		for _, p := range t.partitions {
+			b.assess(p)
+			t.add(p)
+			b.addMove(p)
+			b.addGroups(p)
+		}
+		b.addQueues(t)
+	}
+	slices.SortStableFunc(s.Members, func(a, b *member) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortStableFunc(s.Topics, func(a, b *topicRow) int { return cmp.Compare(b.Health.Level, a.Health.Level) })
+	slices.SortStableFunc(s.Partitions, func(a, b *partition) int { return cmp.Compare(b.State.Level, a.State.Level) })
+	slices.SortFunc(s.Groups, func(a, b groupRow) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Name, b.Name)) })
+	slices.SortStableFunc(s.Queues, func(a, b *queueRow) int { return cmp.Compare(b.Depth, a.Depth) })
+	s.diagnose()
+	return s
+}
+
+func (b builder) addTopic(t *stele.Topic) {
+	row := &topicRow{Topic: t, Health: inSync}
+	for i := range t.Partitions {
+		p := &partition{Topic: t, Index: uint32(i), place: &t.Partitions[i]}
+		b.partitions[p.place.Group], row.partitions = p, append(row.partitions, p)
+	}
+	b.topics[t.Incarnation] = row
+	b.Topics, b.Partitions = append(b.Topics, row), append(b.Partitions, row.partitions...)
+}
+
+func (b builder) addMember(r response) {
+	m := &member{response: r}
+	m.State, m.Detail = memberState(&r)
+	b.members[m.Node], b.Members = m, append(b.Members, m)
+	b.Bytes += r.LogBytes
+	for i, l := range r.Leaders {
+		if p := b.partition(l.Group); p.Report == nil || p.Report.Term < l.Term {
+			p.Leader, p.Report = m.Name, &r.Leaders[i]
+		}
+	}
+	for _, g := range r.Following {
+		b.partition(g).followed = true
+	}
+	for _, f := range r.Faults {
+		p := b.partition(f.Group)
+		p.Faults = append(p.Faults, m.Name+": "+f.Text)
+	}
+	for _, mv := range r.Moves {
+		b.partition(mv.Group).move = mv
+	}
+	for _, q := range r.Quarantine {
+		b.Quarantine = append(b.Quarantine, quarantineRow{q, m.Name})
+	}
+}
+
+// partition returns a placeholder for a group that the local metadata lacks.
+func (b builder) partition(g storage.GroupID) *partition {
+	if p := b.partitions[g]; p != nil {
+		return p
+	}
+	return &partition{}
+}
+
+// member returns a placeholder for a node that the local metadata lacks.
+func (b builder) member(id storage.NodeID) *member {
+	m := b.members[id]
+	if m == nil {
+		m = &member{State: unreachable}
+		m.Name = id.String()
+	}
+	return m
+}
+
+func (t *topicRow) add(p *partition) {
+	if p.State.Level > t.Health.Level {
+		t.Health, t.Affected = p.State, 0
+	}
+	if p.State == t.Health {
+		t.Affected++
+	}
+	if !p.Known() {
+		t.Incomplete = true
+		return
+	}
+	t.Records += max(p.Report.End-p.Report.Start, 0)
+	t.Bytes += p.Report.Bytes
+}
+
+func (b builder) addMove(p *partition) {
+	target := p.place.Target
+	if target == nil {
+		return
+	}
+	row := moveRow{Move: p.move, Partition: p, Started: target.Started.Time().UTC()}
+	if target.Adds() {
+		row.To = b.member(target.Add.Node).Name
+	}
+	for _, a := range p.place.Replicas {
+		if a.Replica == target.Remove {
+			row.From = b.member(a.Node).Name
+		}
+	}
+	b.Moves = append(b.Moves, row)
+}
+
+func (b builder) addGroups(coordinator *partition) {
+	if coordinator.Report == nil {
+		return
+	}
+	for _, g := range coordinator.Report.Consumers {
+		row := groupRow{ConsumerGroup: g, Coordinator: coordinator.Leader}
+		var names []string
+		for _, positions := range g.Topics {
+			t := b.topics[positions.Topic]
+			if t == nil || t.State != stele.TopicActive {
+				continue
+			}
+			names = append(names, t.Name)
+			for i, p := range t.partitions {
+				if p.Known() && i < len(positions.Offsets) {
+					row.Lag += max(p.Report.End-max(positions.Offsets[i], p.Report.Start), 0)
+				} else {
+					row.Incomplete = true
+				}
+			}
+		}
+		slices.Sort(names)
+		row.TopicNames = strings.Join(names, ", ")
+		b.Groups = append(b.Groups, row)
+	}
+}
+
+func (b builder) addQueues(t *topicRow) {
+	rows := map[string]*queueRow{}
+	for _, p := range t.partitions {
+		if !p.Known() {
+			continue
+		}
+		for _, q := range p.Report.Queues {
+			row := rows[q.Name]
+			if row == nil {
+				row = &queueRow{status.Queue{Name: q.Name}, t.Name, len(t.partitions)}
+				rows[q.Name], b.Queues = row, append(b.Queues, row)
+			}
+			row.Missing--
+			row.Depth += q.Depth
+			row.Leased += q.Leased
+			row.Delayed += q.Delayed
+			row.Acked += q.Acked
+			row.DeadLettered += q.DeadLettered
+		}
+	}
+}

@@ -1,0 +1,119 @@
+package statuspage
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+)
+
+const (
+	firstGroup = 100
+	hostile    = `"><img id=injected src=x>`
+)
+
+// healthySurvey has nodes a, b and c, and a topic t whose partitions a leads.
+func healthySurvey(partitions int) survey {
+	s := survey{topics: []stele.Topic{{Name: "t", State: stele.TopicActive, Config: stele.TopicConfig{Replicas: 3}}}, responses: make([]response, 3)}
+	var replicas []metastore.Assignment
+	for i := range s.responses {
+		r := &s.responses[i]
+		r.Node, r.Name, r.Readiness = storage.NodeID(i+1), "abc"[i:i+1], "ready"
+		replicas = append(replicas, metastore.Assignment{Replica: storage.ReplicaID(i + 1), Node: r.Node})
+	}
+	for i := range partitions {
+		g := storage.GroupID(firstGroup + i)
+		s.topics[0].Partitions = append(s.topics[0].Partitions, metastore.Partition{Index: uint32(i), Group: g, Replicas: replicas})
+		s.responses[0].Leaders = append(s.responses[0].Leaders, status.Leader{Group: g, Term: 2, Start: 10, End: 50})
+	}
+	return s
+}
+
+func rendered(t *testing.T, s survey, q query) string {
+	var page strings.Builder
+	require.NoError(t, render(&page, summarize(s), q))
+	return page.String()
+}
+
+func TestDiagnosis(t *testing.T) {
+	var (
+		a, b  *response
+		place *metastore.Partition
+	)
+	fail := func(r *response, err error) { r.Report, r.err = status.Report{}, err }
+	for _, test := range []struct {
+		health, section, text string
+		change                func()
+	}{
+		{"Healthy", "partitions", "t/0 in sync a a b c 0 10 50", func() {}},
+		{"Healthy", "partitions", "t/0 in sync a ", func() { b.Leaders = []status.Leader{{Group: firstGroup, Term: 1}, {Group: 999}} }},
+		{"Degraded", "partitions", "in sync", func() { fail(b, errors.New("cut")) }},
+		{"Degraded", "partitions", "under-replicated", func() { place.Replicas = place.Replicas[:2] }},
+		{"Degraded", "partitions", "lagging", func() { a.Leaders[0].Lag = maxLag + 1 }},
+		{"Degraded", "partitions", "impaired b: corrupt", func() { b.Faults = []status.Fault{{Group: firstGroup, Text: "corrupt"}} }},
+		{"Degraded", "health", "metadata log: corrupt", func() { b.Faults = []status.Fault{{Group: raftlog.MetadataGroup, Text: "corrupt"}} }},
+		{"Degraded", "health", "Node b: degraded disk full", func() { b.Reason = "disk full" }},
+		{"Degraded", "partitions", "not reported", func() { fail(a, &metastore.UnsupportedError{}) }},
+		{"Degraded", "partitions", "not reported", func() { fail(a, errors.New("cut")); b.Following = []storage.GroupID{firstGroup} }},
+		{"Critical", "topics", "offline 1 of 1 1 3 ≥ 0", func() { a.Leaders = nil }},
+		{"Critical", "partitions", "offline", func() { a.Leaders[0].Silent = []storage.NodeID{2, 3} }},
+		{"Critical", "health", "1 partition lost In t.", func() { place.Replicas = nil }},
+		{"Healthy", "quarantine", "b deleted 2 1.5 KiB", func() { b.Quarantine = []status.Quarantine{{Kind: storage.ReasonDeleted, Dirs: 2, Bytes: 1536}} }},
+		{"Degraded", "quarantine", "b foreign", func() { b.Quarantine = []status.Quarantine{{Kind: storage.ReasonForeign}} }},
+		{"Healthy", "moves", "t/0 c – Jan 1 00:00 copying 1,234", func() {
+			place.Target = &metastore.Target{Remove: 3, Started: 1}
+			a.Moves = []status.Move{{Group: firstGroup, Step: "copying", Missing: 1234}}
+		}},
+		{"Healthy", "groups", "new t a 0 40 large t a 0 ≥ 0", func() {
+			a.Leaders[0].Consumers = []status.ConsumerGroup{
+				{Name: "large", Topics: []status.Positions{{}}},
+				{Name: "new", Topics: []status.Positions{{Offsets: []storage.Offset{-1}}}},
+			}
+		}},
+	} {
+		s := healthySurvey(1)
+		a, b, place = &s.responses[0], &s.responses[1], &s.topics[0].Partitions[0]
+		test.change()
+		page := rendered(t, s, query{})
+		require.Contains(t, section(t, page, "health"), test.health, test.text)
+		require.Contains(t, section(t, page, test.section), test.text)
+	}
+}
+
+func TestTenThousandPartitions(t *testing.T) {
+	s := healthySurvey(10_000)
+	s.responses[0].Leaders[7777].Silent = []storage.NodeID{3}
+	rows := func(q query) string {
+		page := rendered(t, s, q)
+		require.Less(t, len(page), 32<<10)
+		_, text, _ := strings.Cut(section(t, page, "partitions"), "Size ")
+		return text
+	}
+	require.Regexp(t, `^t/7777 under-replicated .* 1–25 of 10,000 Next$`, rows(query{}))
+	require.Regexp(t, `^t/9975 .* 9,976–10,000 of 10,000 Previous$`, rows(query{table: "partitions", page: 999}))
+	require.Regexp(t, `^t/42 [^/]*$`, rows(query{Search: "T/42"}))
+	require.Regexp(t, `^t/7777 [^/]*$`, rows(query{State: "under-replicated"}))
+	require.Empty(t, rows(query{Search: "other"}))
+}
+
+func TestTextIsEscaped(t *testing.T) {
+	s := healthySurvey(1)
+	a := &s.responses[0]
+	for _, text := range []*string{&s.cluster, &s.self, &s.topics[0].Name, &a.Name, &a.Addr, &a.Zone, &a.Reason} {
+		*text = hostile
+	}
+	a.Faults = []status.Fault{{Group: firstGroup, Text: hostile}}
+	a.Leaders[0].Queues, a.Leaders[0].Consumers = []status.Queue{{Name: hostile}}, []status.ConsumerGroup{{Name: hostile}}
+	page := rendered(t, s, query{Search: hostile})
+	require.NotContains(t, page, "<img")
+	for _, id := range []string{"health", "members", "topics", "groups", "queues", "partitions"} {
+		require.Contains(t, section(t, page, id), hostile)
+	}
+}
