@@ -213,6 +213,7 @@
 //
 //	GET    /ready                           200 or 503, and why: {"code": ..., "reason": ...}
 //	GET    /metrics                         for Prometheus
+//	GET    /ui                              the status page; the API token is its password
 //	GET    /status[?topic=T]                what this node knows of itself and its replicas
 //	GET    /members[?local=true]            the cluster: who is in it, and what is on its way; local:
 //	                                        what this node knows, asking nobody
@@ -259,7 +260,7 @@
 //	POST   /topics/T/queues/Q/ACTION        receive, ack, nack, extend, reject or replay
 //
 // A request that waits for other nodes takes ?timeout=, 10s if it is not given, 5m
-// at most. Except on /ready and /metrics, malformed, unknown and repeated parameters
+// at most. Except on /ready, /metrics and /ui, malformed, unknown and repeated parameters
 // are rejected with status 400. So are empty ones in a request that changes anything.
 //
 // An error is an answer of 400 or more with {"error": ..., "outcome": ...}. The

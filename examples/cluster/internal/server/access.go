@@ -38,6 +38,9 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			reject(http.StatusForbidden, "cross-origin browser requests are not served")
 		case token != nil && r.URL.Path != "/ready" && !hasToken(r, token):
 			w.Header().Set("WWW-Authenticate", "Bearer")
+			if r.URL.Path == pagePath {
+				w.Header().Set("WWW-Authenticate", `Basic realm="stele"`)
+			}
 			reject(http.StatusUnauthorized, "missing or wrong API token: use -api-token-file, or send Authorization: Bearer TOKEN")
 		default:
 			next.ServeHTTP(w, r)
@@ -46,6 +49,11 @@ func (s *Server) guard(next http.Handler) http.Handler {
 }
 
 func hasToken(r *http.Request, want []byte) bool {
+	// Browsers cannot send a bearer token. They resend a password unasked, so only the
+	// read-only page accepts one.
+	if _, password, ok := r.BasicAuth(); ok && r.URL.Path == pagePath {
+		return subtle.ConstantTimeCompare([]byte(password), want) == 1
+	}
 	scheme, got, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	return strings.EqualFold(scheme, "Bearer") && subtle.ConstantTimeCompare([]byte(got), want) == 1
 }

@@ -113,6 +113,7 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 			}
 		})
 	}
+	mux.Handle("GET "+pagePath, s.statusPage())
 	s.http = &http.Server{
 		Handler: s.guard(mux), ReadHeaderTimeout: 5 * time.Second, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10,
 	}
