@@ -127,6 +127,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		FS: cfg.FS, Dir: cfg.Dir, Name: cfg.Name, Cluster: cfg.Cluster,
 		JournalFileSize: cfg.JournalBytes, SegmentSize: cmp.Or(cfg.SegmentBytes, defaultSegment), Logger: cfg.Logger.Named("storage"),
 		Reserve: max(0, cfg.DiskReserve), OnFull: disk.noRoom, MaxOpenFiles: cfg.MaxOpenFiles,
+		LogBufferSize: cfg.limits().LogBuffer,
 	})
 	if err != nil {
 		return nil, refusedUnless(err)

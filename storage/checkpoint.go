@@ -10,7 +10,7 @@ import (
 // checkpoint writes the table at the start of a generation, and returns its
 // rows if it did: with a *LogsFailedError too.
 func (j *journal) checkpoint(
-	generation uint64, states []ReplicaState, syncLog func(ReplicaID) error,
+	generation uint64, states []ReplicaState, syncRows func([]*ReplicaState) []error,
 ) (rows []ReplicaState, err error) {
 	j.checkpointing.Lock()
 	defer j.checkpointing.Unlock()
@@ -25,8 +25,8 @@ func (j *journal) checkpoint(
 	if newest := j.newestNamed(); generation <= newest {
 		return nil, fmt.Errorf("storage: a checkpoint at generation %d after one at %d", generation, newest)
 	}
-	failed := j.syncLogs(states, syncLog)
 	rows = rowsOf(states)
+	failed := j.syncLogs(rows, syncRows)
 	if err := j.rescue(rows, failed.Replicas, tableAt{generation, salt}); err != nil {
 		return nil, fmt.Errorf("storage: checkpoint: logs failed (%w), and what they lack cannot be had: %w", failed.Errs[0], err)
 	}
@@ -42,16 +42,18 @@ func (j *journal) checkpoint(
 }
 
 // syncLogs syncs the logs of the live replicas and returns those that failed.
-func (j *journal) syncLogs(states []ReplicaState, syncLog func(ReplicaID) error) *LogsFailedError {
+func (j *journal) syncLogs(rows []ReplicaState, syncRows func([]*ReplicaState) []error) *LogsFailedError {
 	failed := &LogsFailedError{}
-	for i := range states {
-		st := &states[i]
-		if st.Status != ReplicaLive || j.isSwitched(st) || j.broken.logsNotSynced {
-			continue
+	var live []*ReplicaState
+	for i := range rows {
+		if st := &rows[i]; st.Status == ReplicaLive && !j.isSwitched(st) && !j.broken.logsNotSynced {
+			live = append(live, st)
 		}
+	}
+	for i, err := range syncRows(live) {
 		// A log that ended meanwhile is not missed: the frame that ended it is
 		// durable, and lies behind the generation's start.
-		if err := syncLog(st.Replica); err != nil && !j.isSwitched(st) && !j.broken.failedLogsTrusted {
+		if st := live[i]; err != nil && !j.isSwitched(st) && !j.broken.failedLogsTrusted {
 			failed.Replicas = append(failed.Replicas, st.Replica)
 			failed.Errs = append(failed.Errs, fmt.Errorf("log of %v in %v: %w", st.Replica, st.Group, err))
 		}

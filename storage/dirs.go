@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"strconv"
 	"strings"
+
+	"github.com/stelelog/stele/internal/codec"
 )
 
 // A topic's directory is named after the topic and its incarnation, and holds
@@ -205,8 +207,11 @@ func (s *logSet) createTopicDir(name string, inc Incarnation) (string, error) {
 	base := topicBase(name, inc)
 	rel := topicsDir + "/" + base
 	path := s.fs.PathJoin(s.root, topicsDir, base)
-	s.topics.Lock()
-	defer s.topics.Unlock()
+	creating := &s.creating[codec.Checksum([]byte(base))%uint32(len(s.creating))]
+	creating.Lock()
+	defer creating.Unlock()
+	s.topics.RLock()
+	defer s.topics.RUnlock()
 	found, err := exists(s.fs, path)
 	if err == nil && found {
 		err = s.own(rel)

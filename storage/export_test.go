@@ -125,3 +125,12 @@ func RecodeSyncedEnd(b []byte) []byte {
 	putSyncedEnd(&out, 3, end)
 	return out[:]
 }
+
+// WithLogBuffer returns a Config whose logs buffer without starting goroutines.
+func WithLogBuffer(c Config, size int64) Config {
+	c.LogBufferSize, c.foreground = size, true
+	return c
+}
+
+// BufferedBytes returns the memory used by log buffers.
+func (s *Store) BufferedBytes() int64 { return s.logs.pool.used.Load() }

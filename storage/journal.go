@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"math"
@@ -13,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/directio"
 )
 
 const (
@@ -23,6 +23,9 @@ const (
 	// rounds: a round that overwrites syncs in half the time of one that makes
 	// the file longer.
 	growBy = 4 << 20
+	// largeRound is the average round size above which writing the zeros costs more
+	// than it saves.
+	largeRound = 32 << 10
 	// keepBuffer is the largest buffer that is kept for the next round.
 	keepBuffer = 16 << 20
 	// spareFiles is how many free files are kept to be written again.
@@ -33,6 +36,7 @@ const (
 // and in which order, is what recovery.go argues from.
 type journal struct {
 	fs     FS
+	direct DirectFS // may be nil
 	dir    string
 	target int64 // file size
 	key    uint64
@@ -50,8 +54,9 @@ type journal struct {
 		size int64    // of the file
 		buf  []byte
 
-		stream *bufio.Writer // for large rounds; nil before the first
-		synced syncedEnd
+		direct  directWriter // of file
+		average int64        // moving average of the round size
+		synced  syncedEnd
 	}
 	// checkpointing is held for the length of a checkpoint. It guards rescued:
 	// what the rows of the newest copy have of failed logs.
@@ -181,6 +186,8 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	}
 	old := w.file
 	w.file, w.name, w.size = f, name, taken.size
+	w.direct.close()
+	w.direct = openDirect(j.direct, j.path(name))
 	if !j.broken.noCarry {
 		frames = append(carryFrames(states), frames...)
 	}
@@ -231,10 +238,13 @@ func (j *journal) putRound(h roundHeader) error {
 	h.bodyLen, h.bodyCRC = uint32(body), codec.Checksum(w.buf[headerSize:])
 	putRoundHeader(w.buf, j.key, h)
 	w.buf = padPage(w.buf)
+	if !directio.Aligned(w.buf) {
+		w.buf = append(directio.Alloc(cap(w.buf))[:0], w.buf...)
+	}
 	if err := j.growFile(h.end()); err != nil {
 		return fmt.Errorf("storage: grow the journal: %w", err)
 	}
-	if _, err := w.file.WriteAt(w.buf, h.offset); err != nil {
+	if err := w.direct.write(w.file, w.buf, h.offset); err != nil {
 		return fmt.Errorf("storage: write the journal: %w", err)
 	}
 	return j.finishRound(h)
@@ -251,6 +261,7 @@ func (j *journal) finishRound(h roundHeader) error {
 		return fmt.Errorf("storage: sync the journal: %w", err)
 	}
 	w.at = end
+	w.average += (h.end() - h.offset - w.average) / 16
 	j.recordSyncedEnd(end)
 	if cap(w.buf) > keepBuffer {
 		w.buf = nil
@@ -278,7 +289,7 @@ func padPage(b []byte) []byte {
 
 // growFile makes the file longer than a round that ends at end, if it is
 // shorter, by zeros behind that round. The round's own sync makes the size
-// durable. On a full disk it does without the zeros.
+// durable. On a full disk, or if rounds are large, it does without the zeros.
 func (j *journal) growFile(end int64) error {
 	w := &j.writing
 	f := unreserved(w.file) // zeros are worth no ballast
@@ -286,13 +297,13 @@ func (j *journal) growFile(end int64) error {
 		return nil
 	}
 	size := end
-	if end < j.target {
+	if end < j.target && w.average <= largeRound {
 		size = min(j.target, (end+growBy-1)/growBy*growBy)
 	}
-	zeros := make([]byte, min(size-end, 1<<20))
+	zeros := directio.Alloc(int(min(size-end, 1<<20)))
 	for at := end; at < size; {
 		n := min(size-at, int64(len(zeros)))
-		if _, err := f.WriteAt(zeros[:n], at); isNoSpace(err) {
+		if err := w.direct.write(f, zeros[:n], at); isNoSpace(err) {
 			size = at // nothing was promised of the zeros: the round itself may find room
 			break
 		} else if err != nil {
@@ -369,6 +380,7 @@ func (j *journal) close() error {
 	defer j.writing.Unlock()
 	f := j.writing.file
 	j.writing.file = nil
+	j.writing.direct.close()
 	if f == nil {
 		return nil
 	}

@@ -1,13 +1,11 @@
 package storage
 
 import (
-	"bufio"
 	"fmt"
-	"io"
 	"math"
-	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/directio"
 )
 
 const (
@@ -15,7 +13,7 @@ const (
 	// instead of being encoded in one buffer. A round can hold everything that the
 	// node has in flight, and after a restart a whole journal file.
 	streamAbove = 1 << 20
-	streamPiece = 256 << 10
+	streamPiece = 1 << 20
 )
 
 func entryBytes(frames []Frame) (size int64) {
@@ -55,21 +53,27 @@ func (j *journal) streamRound(h roundHeader, frames []Frame) error {
 	if err := j.growFile(h.end()); err != nil {
 		return fmt.Errorf("storage: grow the journal: %w", err)
 	}
-	if w.stream == nil {
-		w.stream = bufio.NewWriterSize(nil, streamPiece)
+	if cap(w.buf) < streamPiece || !directio.Aligned(w.buf) {
+		w.buf = append(directio.Alloc(streamPiece)[:0], w.buf...)
 	}
-	w.stream.Reset(io.NewOffsetWriter(w.file, h.offset))
-	write := func(b []byte) {
-		// A larger write would bypass the buffer and end inside a page, which the
-		// kernel may then have to read first.
-		for piece := range slices.Chunk(b, streamPiece) {
-			_, _ = w.stream.Write(piece) // Flush returns the first error
+	var err error
+	at := h.offset
+	flush := func() {
+		if err == nil {
+			err = w.direct.write(w.file, padPage(w.buf), at)
 		}
+		at, w.buf = at+streamPiece, w.buf[:0]
 	}
-	write(w.buf)
-	emitBody(frames, write)
-	write(make([]byte, h.end()-h.offset-headerSize-size))
-	if err := w.stream.Flush(); err != nil {
+	emitBody(frames, func(b []byte) {
+		for len(b) > 0 {
+			n := min(len(b), streamPiece-len(w.buf))
+			w.buf, b = append(w.buf, b[:n]...), b[n:]
+			if len(w.buf) == streamPiece {
+				flush()
+			}
+		}
+	})
+	if flush(); err != nil {
 		return fmt.Errorf("storage: write the journal: %w", err)
 	}
 	return j.finishRound(h)

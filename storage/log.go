@@ -11,8 +11,8 @@ import (
 )
 
 // Log is the partition log of one replica: its committed and applied entries,
-// and nothing else, so it is only ever appended to. What is appended is in the
-// files but not durable before Sync: after a crash a log is cut at the position
+// and nothing else, so it is only ever appended to. What is appended is
+// readable but not durable before Sync: after a crash a log is cut at the position
 // in the checkpoint table and written again from the journal.
 //
 // One writer at a time, and any number of readers, which never see half a
@@ -31,6 +31,12 @@ type Log struct {
 	writer  writer
 	syncing shortage.Mutex // held by Sync
 	named   bool           // guarded by syncing: the directory's own name is durable
+
+	flushing shortage.Mutex // held while buffered frames are written
+	buffer   logBuffer
+	stream   logStream
+	hasDir   atomic.Bool // dir is known to exist
+	linked   atomic.Bool // the entry for dir in its parent is durable
 
 	abandoned atomic.Bool // closed without a sync
 	ended     atomic.Bool // mu.err is set: no sync claims anything any more
@@ -75,7 +81,7 @@ func (l *Log) view() (view, error) {
 // beyond it is cut. No frame is read, whatever the log's size, and no side file:
 // one that is missing is for who reads it. A log that is shorter, or missing though it exists, is a *DamageError; a topic directory
 // without the marker of its name a *MarkerError. A replica's log can be open
-// once. Files and directories are made by the first Append that needs them.
+// once. Files and directories are made by the first write that needs them.
 // Logs of the replica that st.Log.Reset does not name are unlinked: those that a
 // reset replaced, and those that were staged for one that did not come.
 // Safe for concurrent use.
@@ -100,7 +106,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir}
+	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir, buffer: logBuffer{pool: &s.pool}}
 	s.topics.RLock()
 	defer s.topics.RUnlock()
 	// Once it is registered a checkpoint may sync it: not before it is made.
@@ -198,8 +204,14 @@ func (l *Log) abandon() {
 	l.abandoned.Store(true)
 	l.writing.Lock() // no Append is under way, and no later one begins
 	defer l.writing.Unlock()
+	l.flushing.Lock()
 	l.logs.unregister(l)
 	_ = l.fail(ErrClosed)
+	l.buffer.discard()
+	l.closeDirectLocked()
+	l.flushing.Unlock()
+	l.stream.signal()
+	l.stream.exited.Wait()
 	l.mu.RLock()
 	segments := slices.Concat(l.mu.trimmed, l.mu.segments, l.writer.sealed) // the last of a failed Append
 	l.mu.RUnlock()

@@ -1,9 +1,6 @@
 package storage
 
-import (
-	"fmt"
-	"io"
-)
+import "fmt"
 
 // maxPending is how many encoded bytes an Append holds before it writes them.
 const maxPending = 1 << 20
@@ -48,9 +45,10 @@ func (l *Log) publish() {
 }
 
 func (w *writer) append(entries []LogEntry) error {
-	b := w.log.logs.borrow(0)
+	b := w.log.logs.borrow(frameHeader)
 	defer func() { w.log.logs.giveBack(b) }()
-	buf := *b
+	buf := (*b)[:0]
+	stream := w.log.shouldStream(entries)
 	defer func() { *b = buf[:0] }()
 	for i := range entries {
 		e := &entries[i]
@@ -70,6 +68,12 @@ func (w *writer) append(entries []LogEntry) error {
 			}
 		}
 		w.place(&f, size)
+		if stream {
+			if err := w.streamFrame(&f, buf); err != nil {
+				return err
+			}
+			continue
+		}
 		buf = appendFrame(buf, w.log.group, &f)
 		if len(buf) >= maxPending {
 			if err := w.flush(buf); err != nil {
@@ -119,11 +123,10 @@ func (w *writer) place(f *FrameView, size int64) {
 
 // roll seals the active segment and begins the next one.
 func (w *writer) roll() error {
-	if !w.pos.Exists {
-		if err := w.log.makeDir(); err != nil {
+	if w.pos.Exists {
+		if err := w.log.flush(); err != nil {
 			return err
 		}
-	} else {
 		w.active().size.Store(w.pos.SegBytes)
 	}
 	first := w.next()
@@ -142,28 +145,23 @@ func (l *Log) makeDir() error {
 	if err := l.logs.retrier.Do(l.own); err != nil {
 		return err
 	}
-	return l.logs.retrying().MkdirAll(l.dir, 0o755)
+	if err := l.logs.retrying().MkdirAll(l.dir, 0o755); err != nil {
+		return err
+	}
+	l.hasDir.Store(true)
+	return nil
 }
 
-// flush writes the frames that end at the position.
+// flush writes or holds the frames that end at the position.
 func (w *writer) flush(frames []byte) error {
 	if len(frames) == 0 {
 		return nil
 	}
-	s := w.active()
-	hd, err := w.log.logs.files.pinWriter(s)
-	if err != nil {
-		return err
+	s, pos := w.active(), w.pos.SegBytes-int64(len(frames))
+	if w.shouldHold(s) && w.log.buffer.hold(s, pos, frames) {
+		return nil
 	}
-	defer w.log.logs.files.unpin(hd)
-	n, err := retryFile{hd.file, w.log.logs.retrier}.WriteAt(frames, w.pos.SegBytes-int64(len(frames)))
-	if err == nil && n < len(frames) {
-		err = io.ErrShortWrite
-	}
-	if err == nil {
-		w.log.noteWrite(s, w.pos.SegBytes)
-	}
-	return err
+	return w.log.writeThrough(s, pos, frames)
 }
 
 // noteWrite notes what the next Sync has to do, while the file is still pinned:

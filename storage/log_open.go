@@ -111,6 +111,8 @@ func (l *Log) cutActive(pos LogPosition) error {
 
 // begin sets the state of a log whose files are at pos.
 func (l *Log) begin(pos LogPosition, plan cutPlan) {
+	l.mu.Lock() // a checkpoint can already find the log
+	defer l.mu.Unlock()
 	l.mu.start = waypoint{index: pos.StartIndex + 1, offset: pos.NextOffset, termBefore: pos.StartTerm}
 	for i, first := range plan.segments {
 		if i == 0 {
@@ -137,6 +139,7 @@ func (l *Log) begin(pos LogPosition, plan cutPlan) {
 	if !pos.Exists {
 		pos.SegIndex, pos.SegOffset, pos.SegBytes = 0, 0, 0
 	}
+	l.hasDir.Store(pos.Exists)
 	l.mu.pos = pos
 	l.mu.newNames = len(plan.remove) > 0
 	l.writer = writer{log: l, pos: pos}

@@ -131,18 +131,18 @@ func (r *reading) readSegment(k int, after func(waypoint) bool) error {
 	if err != nil {
 		return err
 	}
-	defer r.log.logs.files.unpin(hd)
+	defer hd.close()
 	at, exact := r.log.hints.take(s, r.skipTo, r.from)
 	if !exact {
 		at = s.lookup(after, end)
 		if at.index != r.from && (r.from != 0 || at.offset != r.skipTo) {
-			if at, err = s.walk(hd.file, at, end, r.before); err != nil {
+			if at, err = s.walk(&hd, at, end, r.before); err != nil {
 				return err
 			}
 		}
 	}
 	for len(r.frames) == 0 && at.pos < end && at.index < r.limit {
-		if at, err = r.readChunk(hd, at, end); err != nil {
+		if at, err = r.readChunk(&hd, at, end); err != nil {
 			return err
 		}
 	}
@@ -153,21 +153,18 @@ func (r *reading) readSegment(k int, after func(waypoint) bool) error {
 	return nil
 }
 
-// pin returns the open file of segment k, to be unpinned, and where its frames end.
-func (r *reading) pin(k int) (hd *handle, end int64, err error) {
-	s := r.segments[k]
-	if hd, err = r.log.logs.files.pin(s); err != nil {
-		if errors.Is(err, ErrClosed) && !errors.Is(err, ErrLogClosed) && !r.log.abandoned.Load() {
-			err = ErrCompacted // trimmed since the view was taken, and its file is gone
-		}
-		return nil, 0, err
-	}
+// pin returns a reader of segment k, to be closed, and where its frames end.
+func (r *reading) pin(k int) (hd segmentReader, end int64, err error) {
+	hd.seg = r.segments[k]
 	if k+1 == len(r.segments) {
 		return hd, r.pos.SegBytes, nil
 	}
-	if end, err = s.end(hd.file); err != nil {
-		r.log.logs.files.unpin(hd)
-		return nil, 0, err
+	if err := hd.openFile(); err != nil {
+		return segmentReader{}, 0, err
+	}
+	if end, err = hd.seg.end(hd.handle.file); err != nil {
+		hd.close()
+		return segmentReader{}, 0, err
 	}
 	return hd, end, nil
 }
@@ -177,11 +174,11 @@ const minRead = 4 << 10
 
 // readChunk reads frames at the place at, at least one, and returns the place
 // behind the last one.
-func (r *reading) readChunk(hd *handle, at waypoint, end int64) (waypoint, error) {
+func (r *reading) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint, error) {
 	base := len(r.buf)
 	size := min(max(r.maxBytes, minRead), r.boundary(hd.seg, at, end)-at.pos)
 	r.buf = grow(r.buf, size)
-	if err := hd.seg.readAt(hd.file, r.buf[base:], at.pos); err != nil {
+	if err := hd.readAt(r.buf[base:], at.pos); err != nil {
 		return at, err
 	}
 	first, payload, err := decodeHeader(r.buf[base:], r.log.group)
@@ -193,7 +190,7 @@ func (r *reading) readChunk(hd *handle, at waypoint, end int64) (waypoint, error
 			return at, hd.seg.damage(at.pos, fmt.Errorf("entry %d is cut off", first.Index))
 		}
 		r.buf = grow(r.buf, need-size)
-		if err := hd.seg.readAt(hd.file, r.buf[base+int(size):], at.pos+size); err != nil {
+		if err := hd.readAt(r.buf[base+int(size):], at.pos+size); err != nil {
 			return at, err
 		}
 	}

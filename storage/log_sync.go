@@ -12,6 +12,10 @@ import (
 func (l *Log) Sync() error {
 	l.syncing.Lock()
 	defer l.syncing.Unlock()
+	if err := l.flush(); err != nil {
+		return err
+	}
+	l.stream.load.Add(-l.stream.load.Load() / 2)
 	l.mu.Lock()
 	err := l.mu.err
 	segments := slices.Clone(l.mu.unsynced)
@@ -50,8 +54,13 @@ func (l *Log) syncAll(segments []*segment, names bool, aux []Index) error {
 	if l.named {
 		return nil
 	}
-	err := l.logs.syncNames(l.logs.retrying(), l.dir)
+	dir := l.dir
+	if l.linked.Load() {
+		dir = l.logs.fs.PathDir(dir)
+	}
+	err := l.logs.syncNames(l.logs.retrying(), dir)
 	l.named = err == nil
+	l.linked.Store(l.named)
 	return err
 }
 

@@ -57,9 +57,9 @@ func (r *reading) termOnce(k int) (term Term, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer r.log.logs.files.unpin(hd)
+	defer hd.close()
 	at := s.lookup(func(p waypoint) bool { return p.index > r.from }, end)
-	at, err = s.walk(hd.file, at, end, func(f *FrameView) bool {
+	at, err = s.walk(&hd, at, end, func(f *FrameView) bool {
 		term = f.Term
 		return f.Index < r.from
 	})

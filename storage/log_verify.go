@@ -156,25 +156,23 @@ func (v *Verifier) segment(r *reading, k int, last Index) (n int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer r.log.logs.files.unpin(hd)
-	// What others remember of the file's size, or have open, is not what is there.
-	size, err := hd.seg.fileSize()
-	switch {
-	case err != nil:
-		return 0, &DamageError{Path: hd.seg.path, Reason: "its size cannot be read", Err: err}
-	case size < 0 && hd.seg.isRetired():
-		return 0, ErrCompacted
-	case size < 0:
-		return 0, &DamageError{Path: hd.seg.path, Reason: "is missing"}
-	case k+1 < len(r.segments):
-		end = size
+	defer hd.close()
+	hd.uncached = true
+	if sealed := k+1 < len(r.segments); sealed || hd.seg.written.Load() > 0 {
+		size, err := hd.currentSize()
+		if err != nil {
+			return 0, err
+		}
+		if sealed {
+			end = size
+		}
 	}
 	for v.at.pos < end && v.at.index < r.limit {
 		if n >= r.maxBytes {
 			return n, nil
 		}
 		r.buf = r.buf[:0]
-		next, err := r.readChunk(hd, v.at, end)
+		next, err := r.readChunk(&hd, v.at, end)
 		right := next.pos - v.at.pos
 		v.sum.Write(r.buf[:cap(r.buf)][:right])
 		n, v.at = n+right, next
@@ -218,6 +216,9 @@ func (v *Verifier) Repair(frames []byte) error {
 		return err
 	}
 	if err := l.own(); err != nil {
+		return err
+	}
+	if err := l.drain(); err != nil {
 		return err
 	}
 	err := v.repair(frames)

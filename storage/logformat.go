@@ -112,6 +112,10 @@ func (f *FrameView) checkShape() error {
 
 // appendFrame appends the encoded frame to b.
 func appendFrame(b []byte, g GroupID, f *FrameView) []byte {
+	return append(appendFrameHeader(b, g, f), f.Payload...)
+}
+
+func appendFrameHeader(b []byte, g GroupID, f *FrameView) []byte {
 	at := len(b)
 	b = append(b, 0, 0, 0, 0, frameFormat, byte(f.Kind), byte(f.Verdict), 0)
 	b = binary.LittleEndian.AppendUint64(b, uint64(g))
@@ -122,7 +126,7 @@ func appendFrame(b []byte, g GroupID, f *FrameView) []byte {
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(f.Payload)))
 	b = binary.LittleEndian.AppendUint32(b, codec.Checksum(f.Payload))
 	binary.LittleEndian.PutUint32(b[at:], codec.Checksum(b[at+4:]))
-	return append(b, f.Payload...)
+	return b
 }
 
 // decodeHeader reads the header at the start of b, which may end anywhere. The

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/shortage"
 )
@@ -15,8 +16,8 @@ import (
 // logSet is what the partition logs of a store share: their file handles, their
 // buffers, and who is open.
 //
-// Lock order: destroying, topics, Log.writing, Log.syncing, then any of the small ones (mu
-// of logSet, Log, segment, handles), which are leaves.
+// Lock order: destroying, creating, topics, Log.writing, Log.syncing, Log.flushing, then any of the
+// small ones (mu of logSet, Log, logBuffer, logStream, segment, handles), which are leaves.
 type logSet struct {
 	fs          FS
 	root        string // the node's directory
@@ -25,9 +26,17 @@ type logSet struct {
 	retrier     *shortage.Retrier
 	buffers     sync.Pool // of *[]byte
 
-	// topics is held for writing while a topic directory is made or moved, and
-	// for reading while a log in one is opened.
+	pool        bufferPool
+	streamAt    int64        // see streamThreshold
+	foreground  bool         // see Config
+	direct      DirectFS     // may be nil
+	directFiles atomic.Int64 // open direct handles
+
+	// topics is held for writing while a topic directory is moved, and for reading
+	// while one is made or a log in one is opened.
 	topics sync.RWMutex
+	// creating serializes the creation of a topic directory, by hash of its name.
+	creating [64]shortage.Mutex
 	// destroying is held while something in quarantine is unlinked. It is taken
 	// before all others.
 	destroying sync.Mutex
@@ -273,7 +282,18 @@ func (s *logSet) close() {
 		open = append(open, l)
 	}
 	s.mu.Unlock()
+	// Buffered records are written for tools that read the files. Those logs come
+	// last, so that opening their files does not evict and sync others.
+	var buffered []*Log
 	for _, l := range open {
+		if l.holdsRecords() {
+			buffered = append(buffered, l)
+		} else {
+			l.abandon()
+		}
+	}
+	for _, l := range buffered {
+		_ = l.flush() // the journal has the records
 		l.abandon()
 	}
 }

@@ -109,7 +109,7 @@ import (
 //   - A first round may be larger than the file size that was asked for; the
 //     file grows. A file is never written over while it is needed, so where
 //     its end lies is of no meaning to the above.
-//   - Files grow by zeros ahead of the rounds. Zeros are no round, and what is
+//   - Files grow by zeros ahead of small rounds. Zeros are no round, and what is
 //     behind the last round is of no meaning.
 //   - A set-aside frame keeps the replica's row and drops its entries: nothing
 //     is promised by it any more, and its directory may be gone.
@@ -119,7 +119,7 @@ import (
 func openJournal(cfg Config, adopted bool) (*journal, []ReplicaState, error) {
 	j := &journal{
 		fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, journalDir), target: cfg.JournalFileSize,
-		rand: cfg.Rand, logger: cfg.Logger, broken: cfg.broken,
+		rand: cfg.Rand, logger: cfg.Logger, broken: cfg.broken, direct: cfg.direct,
 	}
 	if err := j.ensure(cfg.Dir, adopted); err != nil {
 		return nil, nil, err

@@ -139,7 +139,7 @@ const walkChunk = 32 << 10
 
 // walk goes from header to header, from the waypoint p up to end, until visit
 // returns false. It returns the frame's place where it stopped.
-func (s *segment) walk(f io.ReaderAt, p waypoint, end int64, visit func(*FrameView) bool) (waypoint, error) {
+func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*FrameView) bool) (waypoint, error) {
 	chunk := s.log.logs.borrow(walkChunk)
 	defer s.log.logs.giveBack(chunk)
 	var b []byte // what is left of the chunk: the bytes at p.pos
@@ -147,7 +147,7 @@ func (s *segment) walk(f io.ReaderAt, p waypoint, end int64, visit func(*FrameVi
 	for p.pos < end {
 		if len(b) < frameHeader {
 			b = (*chunk)[:min(walkChunk, end-p.pos)]
-			if err := s.readAt(f, b, p.pos); err != nil {
+			if err := r.readAt(b, p.pos); err != nil {
 				return p, err
 			}
 		}

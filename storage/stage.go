@@ -84,7 +84,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 	if err != nil {
 		return nil, err
 	}
-	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir}
+	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir, buffer: logBuffer{pool: &s.pool}}
 	l.begin(st.Log, cutPlan{})
 	s.topics.RLock()
 	defer s.topics.RUnlock()

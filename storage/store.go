@@ -35,6 +35,12 @@ type Config struct {
 	// together: 8 to 1,048,576. The default is a quarter of RLIMIT_NOFILE, at
 	// most 16,384, or 1024 on systems without that limit.
 	MaxOpenFiles int
+	// LogBufferSize is the memory, in bytes, in which all logs together may keep
+	// their newest entries: 0 to 1 GiB. With it, a topic's log needs no file before
+	// its first record, logs beyond MaxOpenFiles batch their writes, and busy logs
+	// write in the background. If Reserve is set, at most a quarter of that is
+	// used. If zero, every Append writes to the log's file.
+	LogBufferSize int64
 	// Reserve is how many bytes of the disk are kept for what keeps the node
 	// alive: half of it in ballast files below Dir, which are made by Space, and
 	// given back when a write finds no room. 1 MiB to 1 TiB. Default: none.
@@ -51,13 +57,16 @@ type Config struct {
 	// finish it. Else that is a *RecoveringError.
 	Recover bool
 
-	broken breakage // rules that a test breaks
+	direct     DirectFS // FS before it is wrapped; nil if it is no DirectFS
+	foreground bool     // logs start no goroutines, for deterministic tests
+	broken     breakage // rules that a test breaks
 }
 
 func (c Config) withDefaults() Config {
 	if c.FS == nil {
 		c.FS = DiskFS()
 	}
+	c.direct, _ = c.FS.(DirectFS)
 	if c.JournalFileSize == 0 {
 		c.JournalFileSize = 128 << 20
 	}
@@ -87,6 +96,7 @@ func (c Config) validate() error {
 		{"JournalFileSize", c.JournalFileSize, 16 << 10, 1 << 30},
 		{"SegmentSize", c.SegmentSize, minSegment, maxSegment},
 		{"MaxOpenFiles", int64(c.MaxOpenFiles), 8, 1 << 20},
+		{"LogBufferSize", c.LogBufferSize, 0, 1 << 30},
 	} {
 		if f.value < f.lo || f.value > f.hi {
 			return outOfRange(f.name, f.value, f.lo, f.hi)
@@ -151,6 +161,8 @@ func Open(cfg Config) (*Store, error) {
 	spare := newReserve(cfg)
 	if cfg.Reserve > 0 {
 		cfg.FS = reserveFS{cfg.FS, spare}
+		// A checkpoint must be able to write the buffers when the disk is full.
+		cfg.LogBufferSize = min(cfg.LogBufferSize, cfg.Reserve/4)
 	}
 	h, err := openHome(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Rand)
 	if err != nil {
@@ -161,6 +173,8 @@ func Open(cfg Config) (*Store, error) {
 		return nil, errors.Join(err, h.close())
 	}
 	logs := newLogSet(cfg.FS, cfg.Dir, cfg.SegmentSize, cfg.MaxOpenFiles)
+	logs.pool.limit, logs.streamAt = cfg.LogBufferSize, streamThreshold(cfg.JournalFileSize)
+	logs.direct, logs.foreground = cfg.direct, cfg.foreground
 	cfg.FS = logs.retrying()
 	if err := checkHalted(cfg.FS, cfg.Dir, id.Epoch); err != nil && !cfg.Recover {
 		return nil, errors.Join(err, h.close())
@@ -269,7 +283,7 @@ func (s *Store) Rotate(states []ReplicaState, frames []Frame) (generation uint64
 //
 // If the table fails, the Store has failed as with WriteRound.
 func (s *Store) Checkpoint(generation uint64, states []ReplicaState) error {
-	rows, err := s.journal.checkpoint(generation, states, s.logs.sync)
+	rows, err := s.journal.checkpoint(generation, states, s.logs.syncRows)
 	if rows != nil {
 		s.logs.checkpointed(rows)
 	}

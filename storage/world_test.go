@@ -49,6 +49,9 @@ const (
 func newWorld(seed uint64, cfg storage.Config, replicas int) *world {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	cfg.Rand = rng.Uint64
+	if seed%4 < 2 {
+		cfg = storage.WithLogBuffer(cfg, 32<<10)
+	}
 	return &world{cfg: cfg, rng: rng, fs: simfs.New(seed), promised: model{}, replicas: replicas}
 }
 

@@ -128,6 +128,26 @@ func (c *countingFS) ReuseForWrite(from, to string, category vfs.DiskWriteCatego
 	return c.count(c.FS.ReuseForWrite(from, to, category))
 }
 
+// OpenDirect implements storage.DirectFS, so that counting does not turn off direct I/O.
+func (c *countingFS) OpenDirect(name string) (storage.DirectFile, error) {
+	f, err := c.FS.(storage.DirectFS).OpenDirect(name)
+	if err != nil {
+		return nil, err
+	}
+	return countingDirectFile{f, c}, nil
+}
+
+type countingDirectFile struct {
+	storage.DirectFile
+	fs *countingFS
+}
+
+func (f countingDirectFile) WriteAt(p []byte, at int64) (int, error) {
+	n, err := f.DirectFile.WriteAt(p, at)
+	f.fs.written.Add(int64(n))
+	return n, err
+}
+
 func (f countingFile) Write(p []byte) (int, error) {
 	n, err := f.File.Write(p)
 	f.fs.written.Add(int64(n))

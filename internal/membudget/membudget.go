@@ -21,6 +21,7 @@ type Limits struct {
 	Unwritten   int64 // entries that wait for the journal, and those that wait to be applied
 	CatchUp     int64 // entries in flight to lagging followers
 	Keep        int64 // applied entries cached for followers
+	LogBuffer   int64 // the newest entries of partition logs
 	Pending     int   // records queued at the leader, per partition
 	SendQueue   int   // frames or calls, per peer and traffic class
 	Producer    int   // buffered records, per producer
@@ -36,6 +37,7 @@ func Derive(budget int64) Limits {
 		Unwritten:   share(8),
 		CatchUp:     share(32),
 		Keep:        share(32),
+		LogBuffer:   share(16),
 		Pending:     int(share(16)),
 		SendQueue:   int(share(8)),
 		QueueCache:  int(share(32)),

@@ -7,6 +7,7 @@ type Counts struct {
 	Reads, BytesRead     int64
 	Writes, BytesWritten int64
 	Syncs, BytesSynced   int64 // BytesSynced: whole sectors
+	BytesDirect          int64 // the part of BytesWritten that bypassed the page cache
 }
 
 func (c *Counts) add(o Counts) {
@@ -14,6 +15,7 @@ func (c *Counts) add(o Counts) {
 	c.BytesRead += o.BytesRead
 	c.Writes += o.Writes
 	c.BytesWritten += o.BytesWritten
+	c.BytesDirect += o.BytesDirect
 	c.Syncs += o.Syncs
 	c.BytesSynced += o.BytesSynced
 }

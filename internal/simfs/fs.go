@@ -71,6 +71,7 @@ type FS struct {
 	ops     int64
 	ticks   int64
 	crashed bool
+	direct  bool  // OpenDirect is supported
 	size    int64 // of the disk, bytes; 0: 1 TiB, and nobody counts
 }
 
@@ -81,6 +82,7 @@ func New(seed uint64) *FS {
 	return &FS{
 		rng:    rand.New(rand.NewPCG(seed, 0)),
 		root:   newDir(),
+		direct: seed%2 == 1,
 		locks:  map[string]bool{},
 		counts: map[string]*Counts{},
 	}

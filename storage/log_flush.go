@@ -1,0 +1,123 @@
+package storage
+
+import "fmt"
+
+// Appended frames reach their file in one of three ways. The journal has them
+// until the next checkpoint, so the choice does not affect durability.
+//
+//   - Normally Append writes them to the page cache.
+//   - They are held in memory if the log has no record yet, or if opening the file
+//     is expensive. A full buffer, Sync or closing the store writes them.
+//   - A busy log streams them: see log_stream.go.
+
+const (
+	// maxRecordless is how many bytes a log without records holds before it gets a
+	// file. Each leader adds one empty frame.
+	maxRecordless = 4 << 10
+	// eagerFiles is the number of open files above which new ones are created lazily.
+	eagerFiles = 256
+)
+
+// shouldHold reports whether to keep frames of the active segment s in memory.
+func (w *writer) shouldHold(s *segment) bool {
+	l := w.log
+	if _, _, inTopic := topicOf(l.rel); !inTopic || l.buffer.pool.limit == 0 {
+		return false
+	}
+	return !l.hasDir.Load() && w.pos.recordless() || l.logs.files.costly(s)
+}
+
+// recordless reports whether the log is one short segment without records.
+func (p *LogPosition) recordless() bool {
+	return p.Exists && p.SegIndex == p.StartIndex+1 && p.NextOffset == p.SegOffset &&
+		p.AuxIndex == 0 && p.SegBytes <= maxRecordless
+}
+
+// costly reports whether writing to s would evict another file, which may need a
+// sync, or create one of many files.
+func (h *handles) costly(s *segment) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	open := h.mu.used.Len()
+	return s.handle == nil && (open >= h.max || open >= eagerFiles && !s.log.hasDir.Load())
+}
+
+// writeThrough empties the buffer and writes p. The caller holds writing.
+func (l *Log) writeThrough(s *segment, pos int64, p []byte) error {
+	if !l.buffer.empty() {
+		if err := l.drain(); err != nil {
+			return err
+		}
+	}
+	return l.writeFile(s, pos, p, false)
+}
+
+// flush writes everything that was appended before the call.
+func (l *Log) flush() error {
+	if len(l.buffer.pending()) == 0 {
+		return nil
+	}
+	l.flushing.Lock()
+	defer l.flushing.Unlock()
+	return l.writeBlocksLocked(l.buffer.pending())
+}
+
+// drain is like flush, but also releases the memory and the direct handle.
+func (l *Log) drain() error {
+	l.flushing.Lock()
+	defer l.flushing.Unlock()
+	err := l.writeBlocksLocked(l.buffer.pending())
+	l.buffer.shrink(0)
+	l.closeDirectLocked()
+	return err
+}
+
+// writeBlocksLocked fails the log on error. Unwritten blocks stay readable.
+func (l *Log) writeBlocksLocked(blocks []block) error {
+	for _, k := range blocks {
+		if err := l.failed(); err != nil {
+			return err
+		}
+		p := k.unwritten()
+		if err := l.writeFile(k.seg, k.end()-int64(len(p)), p, k.mem != nil); err != nil {
+			return l.fail(fmt.Errorf("storage: write %s: %w", k.seg.path, err))
+		}
+	}
+	keep := 0
+	if l.stream.read.Load() {
+		keep = maxCached
+	}
+	l.buffer.shrink(keep)
+	return nil
+}
+
+// writeFile appends p to the file of s, creating it if necessary. If direct is
+// true, the caller holds flushing.
+func (l *Log) writeFile(s *segment, pos int64, p []byte, direct bool) error {
+	if !l.hasDir.Load() {
+		if err := l.makeDir(); err != nil {
+			return err
+		}
+	}
+	hd, err := l.logs.files.pinWriter(s)
+	if err != nil {
+		return err
+	}
+	defer l.logs.files.unpin(hd)
+	f := retryFile{hd.file, l.logs.retrier}
+	if direct {
+		err = l.writeDirectLocked(s, f, p, pos)
+	} else {
+		err = writeFull(f, p, pos)
+	}
+	if err == nil {
+		l.noteWrite(s, pos+int64(len(p)))
+	}
+	return err
+}
+
+// holdsRecords reports whether there are unwritten frames that warrant a file.
+func (l *Log) holdsRecords() bool {
+	pos := l.Position()
+	return len(l.buffer.pending()) > 0 && (l.hasDir.Load() || !pos.recordless())
+}

@@ -1,0 +1,189 @@
+package storage
+
+import (
+	"io"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+)
+
+// A busy log streams: Append copies frames into aligned blocks, and a goroutine
+// writes each full block with direct I/O. Through the page cache the same bytes
+// cost several times the CPU, and pile up until a checkpoint syncs them all at
+// once and stalls the journal. Readers at the end of the log read the blocks.
+
+const (
+	// streamIdle is the pause in appends after which a log stops streaming.
+	streamIdle = 200 * time.Millisecond
+	// loadPerBlock is the ratio of a log's load to its block size. The loads of all
+	// logs add up to one or two journal files, which bounds the open blocks too.
+	loadPerBlock = 12
+)
+
+// streamThreshold returns the load at which a log starts streaming.
+func streamThreshold(journalSize int64) int64 { return min(768<<10, journalSize/16) }
+
+// logStream is the state of a log's background writer.
+type logStream struct {
+	load   atomic.Int64 // bytes appended; halved by each Sync
+	read   atomic.Bool  // the log has readers, so written blocks are worth keeping
+	exited sync.WaitGroup
+
+	// Guarded by Log.flushing.
+	direct    directWriter
+	directSeg *segment // that direct is for; counted in logSet.directFiles unless nil
+
+	mu struct {
+		sync.Mutex
+		wake     chan struct{} // nil unless the goroutine is running
+		appended bool          // since the goroutine last checked
+	}
+}
+
+// shouldStream adds entries to the log's load and reports whether to stream them.
+func (l *Log) shouldStream(entries []LogEntry) bool {
+	size := 0
+	for i := range entries {
+		size += frameHeader + len(entries[i].Data)
+	}
+	pool := l.buffer.pool
+	return l.stream.load.Add(int64(size)) >= l.logs.streamAt &&
+		(pool.used.Load()+pageSize<<l.blockClass() <= pool.limit || !l.buffer.empty())
+}
+
+func (l *Log) blockClass() int {
+	return blockClass(min(l.stream.load.Load()/loadPerBlock, l.buffer.pool.limit/8, l.logs.segmentSize))
+}
+
+// streamFrame appends the frame that ends at the writer's position. scratch has
+// room for its header.
+func (w *writer) streamFrame(f *FrameView, scratch []byte) error {
+	l, s, pos := w.log, w.active(), w.pos.SegBytes-int64(len(f.Payload))
+	if err := l.streamBytes(s, pos-frameHeader, appendFrameHeader(scratch, l.group, f)); err != nil {
+		return err
+	}
+	return l.streamBytes(s, pos, f.Payload)
+}
+
+func (l *Log) streamBytes(s *segment, pos int64, p []byte) error {
+	for class := l.blockClass(); len(p) > 0; {
+		n, full := l.buffer.fill(s, pos, p, class)
+		if n == 0 {
+			if err := l.flush(); err != nil {
+				return err
+			}
+			if n, full = l.buffer.fill(s, pos, p, class); n == 0 {
+				return l.writeThrough(s, pos, p)
+			}
+		}
+		l.keepStreaming(full)
+		pos, p = pos+int64(n), p[n:]
+	}
+	return nil
+}
+
+// keepStreaming starts the background writer if necessary, and wakes it if a block
+// is full. The caller holds writing.
+func (l *Log) keepStreaming(full bool) {
+	if l.logs.foreground {
+		l.writeFullBlocks()
+		return
+	}
+	st := &l.stream
+	st.mu.Lock()
+	st.mu.appended = true
+	if st.mu.wake == nil {
+		wake := make(chan struct{}, 1)
+		st.mu.wake = wake
+		st.exited.Go(func() { l.runStream(wake) })
+	}
+	st.mu.Unlock()
+	if full {
+		st.signal()
+	}
+}
+
+func (st *logStream) signal() {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	select {
+	case st.mu.wake <- struct{}{}:
+	default:
+	}
+}
+
+// stopIfIdle marks the writer as stopped if nothing was streamed since the last call.
+func (st *logStream) stopIfIdle() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.mu.appended {
+		st.mu.appended = false
+		return false
+	}
+	st.mu.wake = nil
+	st.load.Store(0)
+	st.read.Store(false)
+	return true
+}
+
+// runStream writes blocks until the log is idle, closed or failed. The next Append
+// or Sync reports a failure.
+func (l *Log) runStream(wake <-chan struct{}) {
+	timer := clock.System().NewTimer(streamIdle)
+	defer timer.Stop()
+	for !l.ended.Load() {
+		select {
+		case <-wake:
+			l.writeFullBlocks()
+		case <-timer.C():
+			if l.stream.stopIfIdle() {
+				_ = l.drain()
+				return
+			}
+			timer.Reset(streamIdle)
+		}
+	}
+}
+
+func (l *Log) writeFullBlocks() {
+	l.flushing.Lock()
+	defer l.flushing.Unlock()
+	blocks := l.buffer.pending()
+	if n := len(blocks); n > 0 && !blocks[n-1].full() {
+		blocks = blocks[:n-1]
+	}
+	_ = l.writeBlocksLocked(blocks) // recorded in the log
+}
+
+// writeDirectLocked writes p to s, directly if a handle is available.
+func (l *Log) writeDirectLocked(s *segment, buffered io.WriterAt, p []byte, pos int64) error {
+	if l.stream.directSeg != s {
+		l.closeDirectLocked()
+		l.openDirectLocked(s)
+	}
+	if err := l.failed(); err != nil { // opening may have disowned the log
+		return err
+	}
+	return l.stream.direct.write(buffered, p, pos)
+}
+
+// openDirectLocked opens a direct handle, unless they number an eighth of
+// MaxOpenFiles already.
+func (l *Log) openDirectLocked(s *segment) {
+	set := l.logs
+	if set.directFiles.Add(1) > int64(set.files.max/8) || set.direct == nil || l.own() != nil {
+		set.directFiles.Add(-1)
+		return
+	}
+	l.stream.direct, l.stream.directSeg = openDirect(set.direct, s.path), s
+}
+
+func (l *Log) closeDirectLocked() {
+	if l.stream.directSeg != nil {
+		l.stream.direct.close()
+		l.stream.directSeg = nil
+		l.logs.directFiles.Add(-1)
+	}
+}
