@@ -207,6 +207,9 @@ type Config struct {
 	// 256 MiB, 1 MiB to 1 TiB; negative: none, and a full disk stalls the node.
 	// What one second's records and a checkpoint need should fit.
 	DiskReserve int64
+	// IngressBytes bounds the records that [Node.Accept] has stored but not delivered.
+	// One partition may use a quarter. The default is 256 MiB, the range 1 MiB to 16 GiB.
+	IngressBytes int64
 	// DiskStallTimeout is how long a write and sync of the journal may take before
 	// the disk counts as stalled, and the node hands its leaderships over.
 	// Default 2 s, 100 ms to 1 h. It should be longer than the slowest sync of a
@@ -310,6 +313,7 @@ func (c Config) withDefaults() Config {
 	orInt64(&c.MemoryBytes, membudget.Default)
 	orInt64(&c.JournalBytes, c.limits().Journal)
 	orInt64(&c.UncommittedBytes, 8<<20)
+	orInt64(&c.IngressBytes, 256<<20)
 	orInt64(&c.DiskReserve, 256<<20)
 	orDuration(&c.DiskStallTimeout, 2*time.Second)
 	orDuration(&c.VerifyInterval, 24*time.Hour)
@@ -599,6 +603,7 @@ func (c *Config) validateRanges() error {
 		{"SegmentBytes", c.SegmentBytes, c.SegmentBytes == 0 || c.SegmentBytes >= 4<<10 && c.SegmentBytes <= 1<<30, "4 KiB to 1 GiB"},
 		{"MaxOpenFiles", c.MaxOpenFiles, c.MaxOpenFiles == 0 || c.MaxOpenFiles >= 8 && c.MaxOpenFiles <= 1<<20, "8 to 1048576"},
 		{"DiskReserve", c.DiskReserve, c.DiskReserve < 0 || c.DiskReserve >= 1<<20 && c.DiskReserve <= 1<<40, "1 MiB to 1 TiB, or negative for none"},
+		{"IngressBytes", c.IngressBytes, c.IngressBytes >= 1<<20 && c.IngressBytes <= 16<<30, "1 MiB to 16 GiB"},
 		{"DiskStallTimeout", c.DiskStallTimeout, c.DiskStallTimeout >= 100*time.Millisecond && c.DiskStallTimeout <= time.Hour, "100ms to 1h"},
 		{"DeleteGrace", c.DeleteGrace, c.DeleteGrace == 0 || c.DeleteGrace >= metastore.MinDeleteGrace && c.DeleteGrace <= metastore.MaxDeleteGrace, "0, or 1s to 87600h"},
 		{"VerifyInterval", c.VerifyInterval, c.VerifyInterval >= time.Minute && c.VerifyInterval <= 10_000*time.Hour, "1m to 10000h"},

@@ -191,9 +191,15 @@ func (g metaGroup) TransferLeadership(ctx context.Context, to raftlog.ReplicaID)
 }
 
 // backlog says whether this node knows that it is draining, and how many
-// bytes of records it accepted before that and has not answered.
+// bytes of records it accepted before that and has not answered or delivered.
 func (p *parts) backlog(self raftlog.NodeID) func() (draining bool, count uint64) {
-	return func() (bool, uint64) { return p.door.backlog(p.meta, p.topics, self) }
+	return func() (bool, uint64) {
+		draining, bytes := p.door.backlog(p.meta, p.topics, self)
+		if draining {
+			bytes += p.ingress.Drain()
+		}
+		return draining, bytes
+	}
 }
 
 // door is that of the producers. What it is to be is read, and done, as one: what was

@@ -6,7 +6,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/ingress"
 	"github.com/stelelog/stele/topic/queue"
+	"github.com/stelelog/stele/topic/txn"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -23,6 +25,8 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		onceJoined(n, metrics.Queues, func(p *parts) queue.Stats { return p.queues.Stats() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),
+		onceJoined(n, metrics.Transactions, func(p *parts) txn.Stats { return p.txns.Stats() }),
+		onceJoined(n, metrics.Ingress, func(p *parts) ingress.Stats { return p.ingress.Stats() }),
 		onceJoined(n, metrics.Metadata, func(p *parts) *metastore.Store { return p.meta }),
 		onceJoined(n, metrics.Replicas, func(p *parts) metrics.ReplicaStats {
 			return metrics.ReadReplicas(n.store, p.meta.GroupStatus(), p.topics)

@@ -27,7 +27,9 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/ingress"
 	"github.com/stelelog/stele/topic/queue"
+	"github.com/stelelog/stele/topic/txn"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -78,6 +80,8 @@ type parts struct {
 	topics  *topic.Manager
 	groups  *group.Service
 	queues  *queue.Service
+	txns    *txn.Service
+	ingress *ingress.Service
 	steward *membership.Steward
 	orders  *membership.Orders
 	drains  drains
@@ -393,6 +397,9 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
 	p.groups = group.NewService(p.topics)
+	if err := n.openPipelines(p); err != nil {
+		return fail(err)
+	}
 	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
 		return fail(err)
 	}

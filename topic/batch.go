@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/txnstate"
 )
 
 // Batch is a view of a valid batch: its header makes sense and its checksum is
@@ -174,6 +175,9 @@ func isEssential(entry []byte) bool {
 	}
 	kind := Kind(entry[offKind])
 	if kind == kindCommand { // consumers must be able to drain a full disk
+		if (Batch{entry}).feature() == ext.Transactions {
+			return !txnstate.IsCommit(entry[offFeature+1:])
+		}
 		return Batch{entry}.feature() != ext.Compaction || compactionOf(entry).Op == compact.OpFinish
 	}
 	return kind == KindSeal || kind == KindRetire || kind == KindLogStart || kind == KindExpire || kind == KindRewind

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/txnstate"
 )
 
 // machineDecoder returns the decoder of a feature's state, or nil if this build
@@ -20,6 +21,8 @@ func machineDecoder(id ext.ID) ext.Decoder {
 	switch id {
 	case ext.Groups:
 		return groupstate.Decode
+	case ext.Transactions:
+		return txnstate.Decode
 	case ext.Compaction:
 		return compact.Decode
 	case ext.Queues:
@@ -131,7 +134,7 @@ func (s *partitionState) applyCommand(b Batch) decision {
 	id := b.feature()
 	d.snapshot = s.machines.count() == 0
 	s.machines[id] = s.machine(id)
-	e := ext.Entry{Term: s.term, Index: s.index, Next: s.next, Stamp: b.Stamp()}
+	e := ext.Entry{Term: s.term, Index: s.index, Next: s.next, Stamp: b.Stamp(), Groups: s.machines[ext.Groups]}
 	d.value, d.err = s.machines[id].Apply(e, b.data[offFeature+1:])
 	return d
 }

@@ -31,7 +31,7 @@ type claim struct {
 	released   bool          // the coordinator has ended the grant
 	stream     *fetch.Stream // nil unless fetching
 	stopStream context.CancelFunc
-	last       storage.Offset // of the last record delivered
+	last       storage.Offset // of the last record delivered, or -1
 
 	committed, processed, delivered tap.Position // in ascending order
 }
@@ -93,7 +93,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 			} else {
 				k = &claim{
 					consumer: c, topic: &topics[i], index: s.Index, member: s.Owner, grant: s.Grant,
-					committed: s.Position, processed: s.Position, delivered: s.Position,
+					committed: s.Position, processed: s.Position, delivered: s.Position, last: -1,
 				}
 				k.life, k.endLife = context.WithCancel(c.life)
 			}

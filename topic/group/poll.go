@@ -28,8 +28,9 @@ type Record struct {
 	Partition uint32
 	Offset    storage.Offset
 
-	claim *claim
-	after tap.Position
+	claim    *claim
+	after    tap.Position
+	previous storage.Offset // of the record delivered before it, or -1
 }
 
 // A poller is the state of Poll and Run. The holder of turn owns the fields below revoke.
@@ -220,7 +221,7 @@ func (c *Consumer) tryNext(r *Record) bool {
 		c.mu.Lock()
 		current := k.stream == p.walker.Stream
 		if current && ok {
-			k.delivered, k.last = after, after.Offset-1
+			r.previous, k.delivered, k.last = k.last, after, after.Offset-1
 		} else if current && p.walker.Err == nil {
 			idle := !k.processed.Before(k.delivered)
 			if k.delivered = p.walker.Next; idle {

@@ -32,12 +32,13 @@ type ID uint8
 
 // The features.
 const (
-	Queues     ID = 1
-	Groups     ID = 2
-	Compaction ID = 3 // its commands are refused on a full disk; the others' are not
-	Relay      ID = 4
+	Queues       ID = 1
+	Groups       ID = 2
+	Compaction   ID = 3 // its commands are refused on a full disk; the others' are not
+	Relay        ID = 4
+	Transactions ID = 5 // its commits are refused on a full disk too
 
-	MaxID = Relay
+	MaxID = Transactions
 )
 
 const (
@@ -74,6 +75,8 @@ type Entry struct {
 	Index storage.Index
 	Next  storage.Offset // offset of the partition's next record
 	Stamp int64          // leader's clock in Unix ms; may step back
+	// Groups is the state of feature Groups, or nil. A transaction changes it too.
+	Groups Machine
 }
 
 // A Server is a feature's active part on a partition's leader. It is created at

@@ -1,0 +1,230 @@
+// Package ingress accepts records with one local sync and delivers them in the
+// background, exactly once and in order per node and partition. Applications reach it
+// through stele.Node.Accept.
+//
+// Accepting needs no leader and no other node. The price is that an undelivered record
+// lives on one disk: it waits while its node is down, and is lost with that disk.
+//
+// The first record starts a goroutine that writes, and sleeps while there is nothing to
+// write. Each partition with undelivered records has another.
+package ingress
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/outbox"
+	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/spool"
+)
+
+const (
+	defaultMaxBytes = 256 << 20
+	segmentBytes    = 4 << 20
+	// startupGrace is how long a starting node looks for a metadata leader before it
+	// trusts its stored metadata, in which a topic may since have been replaced.
+	startupGrace = 3 * time.Second
+)
+
+// ErrBacklogFull reports that too many records await delivery. Its outcome is Retry.
+var ErrBacklogFull = outbox.ErrFull
+
+// Config configures a Service.
+type Config struct {
+	// FS and Dir locate the backlog, and are required. The directory is created on first
+	// use. The caller must keep other processes out of it.
+	FS  storage.FS
+	Dir string
+	// MaxBytes bounds the backlog. One partition may use a quarter. The default is 256 MiB.
+	MaxBytes int64
+}
+
+// A Service is a node's ingress. Its methods are safe for concurrent use.
+type Service struct {
+	host       ext.Host
+	env        ext.Env
+	router     *outbox.Router
+	spool      *spool.Spool
+	dispatcher outbox.Dispatcher
+	gate       gate
+	opened     time.Time
+	start      func()
+
+	accepted, full atomic.Uint64
+}
+
+// Open recovers the backlog and resumes its delivery. The Service ends when the manager
+// is closed. Every node of the cluster must have exactly one.
+func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
+	if cfg.FS == nil || cfg.Dir == "" || cfg.MaxBytes < 0 {
+		value := fmt.Sprintf("FS %T, Dir %q, MaxBytes %d", cfg.FS, cfg.Dir, cfg.MaxBytes)
+		return nil, &metastore.InvalidError{Field: "ingress.Config", Value: value, Allowed: "an FS, a Dir and MaxBytes of at least 0"}
+	}
+	host := ext.HostOf(m)
+	s := &Service{host: host, env: host.Env(), router: outbox.NewRouter(m), opened: clock.System().Now()}
+	log := s.env.Logger.Named("ingress")
+	s.spool, err = spool.Open(spool.Config{
+		FS: cfg.FS, Dir: cfg.Dir, Limit: cmp.Or(cfg.MaxBytes, defaultMaxBytes), SegmentBytes: segmentBytes,
+		Clock: s.env.Clock, Logger: log, Rand: s.env.Rand, OnAppend: s.dispatcher.Wake,
+	})
+	if err = cmp.Or(err, s.openGate(cfg)); err != nil {
+		return nil, fmt.Errorf("ingress: open: %w", err)
+	}
+	s.dispatcher = outbox.Dispatcher{Life: s.env.Life, Host: host, Store: s.spool, Counters: new(outbox.Counters), Waiters: new(outbox.Waiters), Logger: log}
+	s.start = sync.OnceFunc(func() { host.Go(func() { s.spool.Run(s.env.Life) }) })
+	relay.Serve(host)
+	targets, _ := s.spool.Targets()
+	for _, to := range targets {
+		s.start()
+		s.dispatcher.Wake(to)
+	}
+	return s, nil
+}
+
+// Accept stores all of the records or none, and returns when they are synced to the
+// local disk. It needs cluster version 4. See stele.Node.Accept for details.
+func (s *Service) Accept(ctx context.Context, topic string, records ...topic.Record) (Delivery, error) {
+	return s.accept(ctx, topic, nil, records)
+}
+
+// AcceptTo is like Accept for a given partition.
+func (s *Service) AcceptTo(ctx context.Context, topic string, partition uint32, records ...topic.Record) (Delivery, error) {
+	return s.accept(ctx, topic, &partition, records)
+}
+
+func (s *Service) accept(ctx context.Context, name string, partition *uint32, records []topic.Record) (_ Delivery, err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("ingress: accept for %.179q: %w", name, err)
+		}
+	}()
+	if err := s.awaitMetadata(ctx); err != nil {
+		return Delivery{}, err
+	}
+	buffer := s.router.NewBuffer(topic.MaxRecordSize + outbox.RecordOverhead)
+	if err := buffer.Add(ctx, name, partition, records); err != nil || len(records) == 0 {
+		return Delivery{}, err
+	}
+	items := buffer.Items()
+	targets := outbox.Targets(items)
+	w, err := s.admit(items)
+	if err != nil {
+		if errors.Is(err, ErrBacklogFull) {
+			s.full.Add(1)
+		}
+		return Delivery{}, err
+	}
+	s.start()
+	select {
+	case err = <-w.Done:
+	case <-ctx.Done():
+		err = raftlog.UnknownCause(ctx)
+	case <-s.env.Life.Done():
+		err = raftlog.Unknown(topic.ErrClosed)
+	}
+	if err != nil {
+		return Delivery{}, err
+	}
+	s.accepted.Add(uint64(len(records)))
+	return Delivery{s, targets, w.Sequence}, nil
+}
+
+// awaitMetadata lets a starting node catch up, unless it appears to be cut off.
+func (s *Service) awaitMetadata(ctx context.Context) error {
+	if ctx == nil {
+		return topic.ErrNoContext
+	}
+	meta := s.env.Meta
+	for ctx.Err() == nil {
+		if s.env.Life.Err() != nil {
+			return raftlog.Retry(topic.ErrClosed)
+		}
+		if notify.Closed(meta.CaughtUp()) {
+			return meta.Require(ext.Version)
+		}
+		waited := clock.System().Now().Sub(s.opened) - startupGrace
+		if leader, _ := meta.Leader(); waited >= 0 && leader == 0 || waited >= s.env.CallTimeout {
+			return meta.Require(ext.Version)
+		}
+		_ = clock.Sleep(ctx, s.env.Clock, startupGrace/30, meta.CaughtUp()) // the loop checks ctx
+	}
+	return raftlog.Retry(ctx.Err())
+}
+
+// A Delivery follows the records of one call of Accept. It may be ignored. The zero
+// Delivery has no records.
+type Delivery struct {
+	service  *Service
+	targets  []ext.Partition
+	sequence uint64
+}
+
+// Wait waits until the records are in their partitions, synced on a majority. It returns
+// topic.ErrTopicDeleted if they may have been discarded because the topic was deleted.
+// If ctx ends or the node closes, the outcome is Unknown and the records stay in the
+// backlog: do not accept them again.
+func (d Delivery) Wait(ctx context.Context) error {
+	s := d.service
+	if ctx == nil {
+		return topic.ErrNoContext
+	}
+	if s == nil {
+		return nil
+	}
+	discarded, err := s.wait(ctx, d.targets, d.sequence)
+	if discarded {
+		return outbox.CheckTargets(s.env.Meta, d.targets[0])
+	}
+	return err
+}
+
+// Flush waits until every record accepted before the call, also before a restart, has
+// been delivered or discarded.
+func (s *Service) Flush(ctx context.Context) error {
+	if ctx == nil {
+		return topic.ErrNoContext
+	}
+	targets, sequence := s.spool.Targets()
+	if _, err := s.wait(ctx, targets, sequence); err != nil {
+		return fmt.Errorf("ingress: %d bytes await delivery: %w", s.spool.Backlog(), err)
+	}
+	return nil
+}
+
+func (s *Service) wait(ctx context.Context, targets []ext.Partition, through uint64) (discarded bool, err error) {
+	s.dispatcher.Waiters.Add()
+	defer s.dispatcher.Waiters.Done()
+	return s.spool.Wait(ctx, s.env.Life, targets, through)
+}
+
+// Stats holds a node's counters.
+type Stats struct {
+	Accepted     uint64 // records
+	Delivered    uint64 // records
+	Discarded    uint64 // records whose topic was deleted
+	Failures     uint64 // delivery attempts
+	Full         uint64 // calls that returned ErrBacklogFull
+	BacklogBytes int64  // counted against Config.MaxBytes now
+	CorruptFiles int    // found at startup
+}
+
+// Stats returns the node's counters.
+func (s *Service) Stats() Stats {
+	d := s.dispatcher.Counters
+	return Stats{
+		Accepted: s.accepted.Load(), Delivered: d.Delivered.Load(), Discarded: d.Discarded.Load(), Failures: d.Failures.Load(),
+		Full: s.full.Load(), BacklogBytes: s.spool.Backlog(), CorruptFiles: s.spool.Corrupt(),
+	}
+}

@@ -1,0 +1,297 @@
+// Package txnstate is the replicated state machine of transactions.
+//
+// A transaction is one command in a coordinator partition. Applying it checks the
+// session, advances the group's offsets and queues the output, or does none of that.
+// The output stays in the state until the leader reports it delivered. It is not read
+// back from the log, so a stuck target does not keep the log from being trimmed.
+package txnstate
+
+import (
+	"bytes"
+	"iter"
+	"slices"
+	"sort"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/relay"
+)
+
+// Limits. Replicas must agree on them, so changing one needs a cluster version.
+const (
+	// MaxBacklog bounds the Size of all queued items. Sessions take the rest of
+	// ext.MaxState.
+	MaxBacklog = 14 << 20
+	// TargetBacklog is the Size at which a target gets no more items.
+	TargetBacklog = 2 << 20
+
+	maxSessions  = 4096
+	itemOverhead = 64
+)
+
+// An Op is the kind of a Request.
+type Op uint8
+
+// Commands, which are logged, followed by a query.
+const (
+	OpOpen    Op = 1 // open a session for Nonce; fence those of Group and Name up to Session
+	OpClose   Op = 2 // forget Session
+	OpCommit  Op = 3 // decide Sequence of Session, with Ranges and Items
+	OpDecline Op = 4 // decide Sequence of Session as Full
+	OpSettle  Op = 5 // drop output through the marks of Items; some through Mark was discarded
+	OpWait    Op = 6 // wait until the transaction with Mark is settled
+)
+
+// A SessionID identifies a transactor. IDs rise and are not reused.
+type SessionID uint64
+
+// A Request is a command or query. Op determines which fields are used.
+type Request struct {
+	Op          Op
+	Session     SessionID
+	Sequence    uint64
+	Nonce       uint64
+	Group, Name string
+	Mark        relay.Mark
+	Ranges      []groupstate.Range
+	Items       []relay.Item // by rising target
+}
+
+// A Status is the result of a Request.
+type Status uint8
+
+// The statuses.
+const (
+	OK        Status = 0
+	Again     Status = 1 // repeat OpWait, or OpOpen with Response.Session
+	Fenced    Status = 2 // not committed: the name has a newer session
+	Conflict  Status = 3 // not committed: a range was refused
+	Full      Status = 4 // not committed: there is no room
+	Forgotten Status = 5 // the session or sequence is no longer known
+	Discarded Status = 6 // settled, but perhaps discarded for a deleted topic
+)
+
+// A Response answers a Request.
+type Response struct {
+	Status  Status
+	Session SessionID  // of OpOpen
+	Mark    relay.Mark // of a committed transaction
+}
+
+// A session remembers its last decision, even a refusal, so that a repeated request
+// gets the same one.
+type session struct {
+	id          SessionID
+	nonce       uint64
+	group, name string
+	fenced      bool
+	sequence    uint64
+	status      Status
+	used        relay.Mark // of the opening or last decision
+}
+
+type queue struct {
+	items []relay.Item // by rising mark; not empty
+	size  int
+}
+
+// after returns the index of the first item after a mark.
+func (q *queue) after(m relay.Mark) int {
+	return sort.Search(len(q.items), func(i int) bool { return q.items[i].Mark.Compare(m) > 0 })
+}
+
+// State holds the transactions of one coordinator partition.
+type State struct {
+	// channel is the first session's nonce. A lost partition is replaced by an empty
+	// one whose marks start over, which must not continue the old relay streams.
+	channel         uint64
+	opened          SessionID
+	last, discarded relay.Mark
+	sessions        []session // by rising id
+	queues          map[ext.Partition]*queue
+	size            int
+}
+
+// Size returns what items count against the limits. It bounds their encoding.
+func Size(items ...relay.Item) (n int) {
+	for i := range items {
+		n += len(items[i].Batch) + itemOverhead
+	}
+	return n
+}
+
+// Hold implements ext.Machine.
+func (s *State) Hold() storage.Offset { return ext.NoHold }
+
+// Apply implements ext.Machine. The result is a Response.
+func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
+	r, err := DecodeRequest(command)
+	if err != nil {
+		return Response{}, err
+	}
+	at := relay.Mark{Epoch: ext.EpochOf(e.Term), Sequence: uint64(e.Index)}
+	switch r.Op {
+	case OpOpen:
+		return s.open(at, &r), nil
+	case OpCommit, OpDecline:
+		groups, _ := e.Groups.(*groupstate.State)
+		return s.decide(at, &r, groups), nil
+	case OpClose:
+		s.sessions = slices.DeleteFunc(s.sessions, func(o session) bool { return o.id == r.Session })
+	case OpSettle:
+		s.settle(&r)
+	default:
+		err = errMalformed
+	}
+	return Response{}, err
+}
+
+func (s *State) open(at relay.Mark, r *Request) Response {
+	var holder *session
+	for i := range s.sessions {
+		o := &s.sessions[i]
+		if o.nonce == r.Nonce {
+			return Response{Session: o.id}
+		}
+		if r.Name != "" && o.name == r.Name && o.group == r.Group {
+			holder = o
+		}
+	}
+	if holder != nil {
+		if holder.id > r.Session { // a delayed request must not fence its successor
+			return Response{Status: Again, Session: s.opened}
+		}
+		holder.fenced = true
+	}
+	if len(s.sessions) >= maxSessions {
+		s.evict()
+	}
+	if s.opened++; s.opened == 1 {
+		s.channel = r.Nonce
+	}
+	s.sessions = append(s.sessions, session{id: s.opened, nonce: r.Nonce, group: r.Group, name: r.Name, status: Forgotten, used: at})
+	return Response{Session: s.opened}
+}
+
+// evict forgets the oldest fenced session, or else the least recently used.
+func (s *State) evict() {
+	victim := 0
+	for i := 1; i < len(s.sessions) && !s.sessions[victim].fenced; i++ {
+		if o := &s.sessions[i]; o.fenced || o.used.Compare(s.sessions[victim].used) < 0 {
+			victim = i
+		}
+	}
+	s.sessions = slices.Delete(s.sessions, victim, victim+1)
+}
+
+func (s *State) decide(at relay.Mark, r *Request, groups *groupstate.State) Response {
+	i := sort.Search(len(s.sessions), func(i int) bool { return s.sessions[i].id >= r.Session })
+	if i == len(s.sessions) || s.sessions[i].id != r.Session || r.Sequence < s.sessions[i].sequence {
+		return Response{Status: Forgotten}
+	}
+	o := &s.sessions[i]
+	switch {
+	case r.Sequence == o.sequence:
+		return Response{Status: o.status, Mark: o.used}
+	case o.fenced:
+		o.status = Fenced
+	case r.Op == OpDecline || !s.Fits(r.Items):
+		o.status = Full
+	case !groups.Advance(o.group, r.Ranges):
+		o.status = Conflict
+	default:
+		o.status, s.last = OK, at
+		for _, item := range r.Items {
+			item.Mark = at
+			s.push(item)
+		}
+	}
+	o.sequence, o.used = r.Sequence, at
+	return Response{Status: o.status, Mark: at}
+}
+
+func (s *State) push(item relay.Item) {
+	q := s.queues[item.To]
+	if q == nil {
+		q = new(queue)
+		s.queues[item.To] = q
+	}
+	item.Batch = bytes.Clone(item.Batch)
+	q.items = append(q.items, item)
+	q.size += Size(item)
+	s.size += Size(item)
+}
+
+func (s *State) settle(r *Request) {
+	if r.Mark.Compare(s.discarded) > 0 {
+		s.discarded = r.Mark
+	}
+	for _, through := range r.Items {
+		q := s.queues[through.To]
+		if q == nil {
+			continue
+		}
+		n := q.after(through.Mark)
+		freed := Size(q.items[:n]...)
+		q.items, q.size, s.size = slices.Delete(q.items, 0, n), q.size-freed, s.size-freed
+		if len(q.items) == 0 {
+			delete(s.queues, through.To)
+		}
+	}
+}
+
+// Fits reports whether there is room for items.
+func (s *State) Fits(items []relay.Item) bool {
+	return s.size+Size(items...) <= MaxBacklog && !slices.ContainsFunc(items, func(it relay.Item) bool {
+		q := s.queues[it.To]
+		return q != nil && q.size >= TargetBacklog
+	})
+}
+
+// Backlog returns the Size of all queued items.
+func (s *State) Backlog() int { return s.size }
+
+// Channel returns the channel of the partition's relay streams.
+func (s *State) Channel() uint64 { return s.channel }
+
+// Targets returns each target that has items, with the mark of its newest.
+func (s *State) Targets() iter.Seq2[ext.Partition, relay.Mark] {
+	return func(yield func(ext.Partition, relay.Mark) bool) {
+		for to, q := range s.queues {
+			if !yield(to, q.items[len(q.items)-1].Mark) {
+				return
+			}
+		}
+	}
+}
+
+// Oldest returns a target's first items after a mark: one, or up to maxBytes. The
+// caller may keep their batches, but not change them.
+func (s *State) Oldest(to ext.Partition, after relay.Mark, maxBytes int) (items []relay.Item) {
+	if q := s.queues[to]; q != nil {
+		for _, item := range q.items[q.after(after):] {
+			if maxBytes -= len(item.Batch); maxBytes < 0 && len(items) > 0 {
+				break
+			}
+			items = append(items, item)
+		}
+	}
+	return items
+}
+
+// Progress returns Again, OK or Discarded for a committed transaction.
+func (s *State) Progress(m relay.Mark) Status {
+	if s.last.Compare(m) < 0 { // it has no items because it has not been applied here
+		return Again
+	}
+	for _, q := range s.queues {
+		if i := q.after(m); i > 0 && q.items[i-1].Mark == m {
+			return Again
+		}
+	}
+	if m.Compare(s.discarded) <= 0 {
+		return Discarded
+	}
+	return OK
+}

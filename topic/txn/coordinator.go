@@ -1,0 +1,184 @@
+package txn
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/outbox"
+	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/txnstate"
+)
+
+const (
+	// settleDelay is how long deliveries stay unlogged while no request waits for them.
+	settleDelay = 200 * time.Millisecond
+	// maxHold bounds how long a request waits for room or for delivery.
+	maxHold = 2 * time.Second
+)
+
+// A coordinator serves the transactions of one partition for one term. It implements
+// ext.Server and outbox.Store.
+type coordinator struct {
+	*Service
+	leader     ext.Leader
+	waiters    outbox.Waiters
+	progressed notify.Signal // sent has changed
+
+	mu        sync.Mutex
+	sent      map[ext.Partition]relay.Mark // settled, but not yet in the log
+	discarded relay.Mark
+}
+
+func (s *Service) newCoordinator(l ext.Leader) ext.Server {
+	return &coordinator{Service: s, leader: l, sent: map[ext.Partition]relay.Mark{}}
+}
+
+func (c *coordinator) view(f func(*txnstate.State)) {
+	c.leader.View(func(m ext.Machine) { f(m.(*txnstate.State)) })
+}
+
+func (c *coordinator) Handle(ctx context.Context, request []byte) ([]byte, error) {
+	r, err := txnstate.DecodeRequest(request)
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Op == txnstate.OpCommit:
+		return c.commit(ctx, &r, request)
+	case r.Op != txnstate.OpWait:
+		return c.propose(ctx, request)
+	}
+	var out txnstate.Response
+	c.await(ctx, func(s *txnstate.State) bool {
+		out.Status = s.Progress(r.Mark)
+		return out.Status != txnstate.Again
+	})
+	return out.Encode(), nil
+}
+
+func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request []byte) ([]byte, error) {
+	for _, item := range r.Items { // a corrupt batch would block its target for ever
+		if _, _, err := topic.ReadBatch(item.Batch); err != nil {
+			return nil, err
+		}
+	}
+	if c.await(ctx, func(s *txnstate.State) bool { return s.Fits(r.Items) }) {
+		response, err := c.propose(ctx, request)
+		if _, full := errors.AsType[*raftlog.DiskFullError](err); !full {
+			return response, err
+		}
+	}
+	// Only the log can refuse: another copy of the request may have been committed.
+	return c.propose(ctx, txnstate.Request{Op: txnstate.OpDecline, Session: r.Session, Sequence: r.Sequence}.Encode())
+}
+
+func (c *coordinator) propose(ctx context.Context, command []byte) ([]byte, error) {
+	result, err := c.leader.Propose(ctx, command)
+	if err != nil {
+		return nil, err
+	}
+	return result.(txnstate.Response).Encode(), nil
+}
+
+// await reports whether deliveries make a condition true within maxHold.
+func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State) bool) (ok bool) {
+	check := func(s *txnstate.State) { ok = condition(s) }
+	if c.view(check); ok {
+		return true
+	}
+	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, min(maxHold, c.env.CallTimeout/2))
+	defer cancel()
+	c.waiters.Add()
+	defer c.waiters.Done()
+	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
+		changed := c.leader.Changed()
+		if c.view(check); ok {
+			cancel()
+		}
+		return clock.Wake{On: changed}
+	})
+	return ok
+}
+
+// Run delivers committed transactions.
+func (c *coordinator) Run(ctx context.Context) {
+	c.host.Go(func() { clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake { return c.logProgress(ctx) }) })
+	d := outbox.Dispatcher{Life: ctx, Host: c.host, Store: c, Counters: &c.deliveries, Waiters: &c.waiters, Logger: c.env.Logger.Named("txn")}
+	var seen relay.Mark
+	var backlog int64
+	clock.Loop(ctx, c.env.Clock, nil, func() clock.Wake {
+		changed, since := c.leader.Changed(), seen
+		var targets []ext.Partition
+		c.view(func(s *txnstate.State) {
+			c.backlog.Add(int64(s.Backlog()) - backlog)
+			backlog = int64(s.Backlog())
+			for to, newest := range s.Targets() {
+				if newest.Compare(since) > 0 {
+					targets, seen = append(targets, to), later(seen, newest)
+				}
+			}
+		})
+		for _, to := range targets {
+			d.Wake(to)
+		}
+		return clock.Wake{On: changed}
+	})
+	c.backlog.Add(-backlog)
+}
+
+func later(a, b relay.Mark) relay.Mark {
+	if a.Compare(b) > 0 {
+		return a
+	}
+	return b
+}
+
+func (c *coordinator) Oldest(to ext.Partition, maxBytes int) (stream relay.Stream, items []relay.Item, err error) {
+	c.mu.Lock()
+	sent := c.sent[to]
+	c.mu.Unlock()
+	stream.Source = c.leader.Partition()
+	c.view(func(s *txnstate.State) { stream.Channel, items = s.Channel(), s.Oldest(to, sent, maxBytes) })
+	return stream, items, nil
+}
+
+func (c *coordinator) Settle(to ext.Partition, through relay.Mark, discarded bool) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sent[to] = through; discarded {
+		c.discarded = later(c.discarded, through)
+	}
+	c.progressed.Broadcast()
+	return nil
+}
+
+// logProgress removes settled output from the replicated state.
+func (c *coordinator) logProgress(ctx context.Context) clock.Wake {
+	c.waiters.Linger(ctx, c.env.Clock, settleDelay)
+	c.mu.Lock()
+	next, r := clock.Wake{On: c.progressed.Wait()}, txnstate.Request{Op: txnstate.OpSettle, Mark: c.discarded}
+	for to, mark := range c.sent {
+		r.Items = append(r.Items, relay.Item{To: to, Mark: mark})
+	}
+	c.mu.Unlock()
+	if len(r.Items) == 0 {
+		return next
+	}
+	if _, err := c.leader.Propose(ctx, r.Encode()); err != nil {
+		return clock.Wake{After: settleDelay}
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, item := range r.Items {
+		if c.sent[item.To] == item.Mark {
+			delete(c.sent, item.To)
+		}
+	}
+	return next
+}

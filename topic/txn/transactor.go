@@ -1,0 +1,176 @@
+package txn
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/txnstate"
+)
+
+// Config configures a Transactor. All fields are optional.
+type Config struct {
+	// Name makes the transactor exclusive: once NewTransactor returns, no earlier
+	// transactor with the same name and consumer group (or none) can commit. The rules
+	// for topic names apply. Exactly-once processing does not need a name.
+	Name string
+	// Consumer is the consumer whose offsets the transactions commit. It must belong
+	// to the same node. Do not use its AutoCommit, Commit, CommitRecords or Run.
+	Consumer *group.Consumer
+}
+
+// A Transactor commits transactions, one at a time. Each partition receives them in
+// the order of their commits. It is safe for concurrent use; for parallel commits,
+// open several.
+type Transactor struct {
+	service  *Service
+	consumer *group.Consumer
+	home     ext.Partition
+	session  txnstate.SessionID
+	life     context.Context
+	endLife  context.CancelFunc
+
+	turn     chan struct{} // held until a commit is decided
+	sequence uint64        // guarded by turn
+}
+
+// NewTransactor opens a transactor, which must be closed. ctx bounds only the call.
+// An invalid configuration gives a *metastore.InvalidError.
+func (s *Service) NewTransactor(ctx context.Context, cfg Config) (_ *Transactor, err error) {
+	t := &Transactor{service: s, consumer: cfg.Consumer, turn: make(chan struct{}, 1)}
+	r := txnstate.Request{Op: txnstate.OpOpen, Name: cfg.Name, Nonce: s.env.Rand()}
+	t.home, r.Group, err = txnstate.HomeOf(ctx, s.groups, cfg.Consumer, cmp.Or(cfg.Name, fmt.Sprint(r.Nonce)))
+	response := txnstate.Response{Status: txnstate.Again}
+	for err == nil && response.Status == txnstate.Again {
+		r.Session = response.Session
+		response, err = t.call(ctx, r.Encode())
+	}
+	if err != nil {
+		return nil, fmt.Errorf("txn: open transactor: %w", err)
+	}
+	t.session = response.Session
+	t.life, t.endLife = context.WithCancel(s.env.Life)
+	return t, nil
+}
+
+// Begin starts a transaction. It does no I/O. End it with Commit or Abort.
+func (t *Transactor) Begin() *Tx {
+	tx := &Tx{t: t, output: t.service.router.NewBuffer(MaxSize), input: noInput{}}
+	if t.consumer != nil {
+		tx.input = txnstate.NewInput(t.consumer)
+	}
+	return tx
+}
+
+// Close waits for a commit in progress and closes the transactor, but not its consumer.
+// If ctx ends first, the transactor is closed anyway and the error is Unknown, as is
+// that commit. Committed transactions are still delivered. Further calls return nil.
+func (t *Transactor) Close(ctx context.Context) error {
+	if ctx == nil {
+		return topic.ErrNoContext
+	}
+	err := t.takeTurn(ctx)
+	if err == nil {
+		defer t.endTurn()
+	}
+	if t.life.Err() != nil {
+		return nil
+	}
+	t.endLife()
+	t.service.host.Go(func() { // if this fails, the session is evicted in time
+		_, _ = t.call(t.service.env.Life, txnstate.Request{Op: txnstate.OpClose, Session: t.session}.Encode())
+	})
+	if err != nil {
+		return fmt.Errorf("txn: close during a commit: %w", raftlog.UnknownCause(ctx))
+	}
+	return nil
+}
+
+// takeTurn succeeds if the turn is free, even if ctx has ended.
+func (t *Transactor) takeTurn(ctx context.Context) error {
+	select {
+	case t.turn <- struct{}{}:
+		return nil
+	default:
+	}
+	select {
+	case t.turn <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return raftlog.Retry(ctx.Err())
+	}
+}
+
+func (t *Transactor) endTurn() { <-t.turn }
+
+func (t *Transactor) interrupted(ctx context.Context) error {
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case t.life.Err() != nil:
+		return errClosed
+	case ctx.Err() != nil:
+		return raftlog.Retry(ctx.Err())
+	}
+	return nil
+}
+
+func (t *Transactor) call(ctx context.Context, request []byte) (txnstate.Response, error) {
+	b, err := t.service.host.Call(ctx, ext.Request{To: t.home, Feature: ext.Transactions, Body: request, Idempotent: true})
+	if err != nil {
+		return txnstate.Response{}, err
+	}
+	return txnstate.DecodeResponse(b)
+}
+
+// insist repeats a request until it has a final response, is refused, or ctx or the
+// node ends.
+func (t *Transactor) insist(ctx context.Context, request []byte) (txnstate.Response, error) {
+	env := &t.service.env
+	for pause := new(backoff.Request); ; {
+		r, err := t.call(ctx, request)
+		switch {
+		case err == nil && r.Status != txnstate.Again:
+			return r, nil
+		case ctx.Err() != nil:
+			return r, ctx.Err()
+		case env.Life.Err() != nil:
+			return r, topic.ErrClosed
+		case err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused:
+			return r, err
+		case err != nil:
+			pause.Wait(ctx, env.Clock, nil)
+		}
+	}
+}
+
+// awaitReplicas waits, in a growing cluster, until the coordinator is as durable as the
+// targets or has all of its replicas.
+func (t *Transactor) awaitReplicas(ctx context.Context, targets []ext.Partition) error {
+	env := &t.service.env
+	for {
+		home, err := env.Meta.TopicByIncarnation(t.home.Incarnation)
+		if err != nil {
+			return err
+		}
+		have, want := len(home.Partitions[t.home.Index].Replicas), 0
+		for i := 0; have < int(home.Config.Replicas) && i < len(targets); i++ {
+			if target, _ := env.Meta.TopicByIncarnation(targets[i].Incarnation); int(targets[i].Index) < len(target.Partitions) {
+				want = max(want, len(target.Partitions[targets[i].Index].Replicas))
+			}
+		}
+		if have >= want {
+			return nil
+		}
+		_ = clock.Sleep(ctx, env.Clock, backoff.MaxRequest, t.life.Done())
+		if err := t.interrupted(ctx); err != nil {
+			return fmt.Errorf("the coordinator has %d of %d replicas: %w", have, home.Config.Replicas, err)
+		}
+	}
+}

@@ -1,0 +1,261 @@
+package txn
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/outbox"
+	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/txnstate"
+)
+
+// A Tx is a transaction. It is not safe for concurrent use.
+type Tx struct {
+	t       *Transactor
+	input   txnstate.Input
+	output  *outbox.Buffer // nil once the transaction has ended
+	attempt *attempt       // nil unless a commit is in progress or decided
+	failure error          // why it was aborted
+}
+
+// An attempt is one commit request, repeated until the coordinator decides it.
+type attempt struct {
+	targets []ext.Partition
+	done    chan struct{}
+	// abandoned ends if Abort is called before Commit has returned the result.
+	abandoned context.Context
+	abandon   context.CancelFunc
+
+	// Valid once done is closed.
+	mark relay.Mark
+	err  error
+}
+
+// Produce adds records to the transaction, which copies them. A key selects the same
+// partition as for a Producer. Records without one go to a single partition.
+//
+// After an error nothing was added and the transaction remains usable. Errors include
+// metastore.ErrTopicNotFound, *topic.TooLargeError, *topic.ValidationError,
+// topic.ErrKeyRequired and ErrDone.
+func (tx *Tx) Produce(ctx context.Context, topic string, records ...topic.Record) error {
+	return tx.produce(ctx, topic, nil, records)
+}
+
+// ProduceTo is like Produce for a given partition.
+func (tx *Tx) ProduceTo(ctx context.Context, topic string, partition uint32, records ...topic.Record) error {
+	return tx.produce(ctx, topic, &partition, records)
+}
+
+func (tx *Tx) produce(ctx context.Context, name string, partition *uint32, records []topic.Record) error {
+	if err := cmp.Or(tx.checkOpen(), tx.t.interrupted(ctx)); err != nil {
+		return err
+	}
+	return tx.output.Add(ctx, name, partition, records)
+}
+
+func (tx *Tx) checkOpen() error {
+	if tx.output == nil || tx.attempt != nil {
+		return ErrDone
+	}
+	return nil
+}
+
+// Consumed makes the transaction commit the offsets of records from the transactor's
+// consumer. Every record must be consumed once, in the order of its partition.
+// Otherwise Consumed or Commit aborts and returns a *metastore.InvalidError.
+func (tx *Tx) Consumed(records ...group.Record) error {
+	if err := tx.checkOpen(); err != nil {
+		return err
+	}
+	for i := range records {
+		if err := tx.input.Add(&records[i]); err != nil {
+			tx.abort(err)
+			return err
+		}
+	}
+	return nil
+}
+
+// Abort discards the transaction, and makes the consumer deliver all of its uncommitted
+// records again. It cannot undo a commit, even one whose outcome is unknown, and may
+// be deferred.
+func (tx *Tx) Abort() {
+	if tx.checkOpen() == nil {
+		tx.abort(ErrDone)
+	} else if tx.attempt != nil {
+		tx.attempt.abandon()
+	}
+}
+
+func (tx *Tx) abort(cause error) {
+	tx.output, tx.failure = nil, cause
+	tx.t.service.aborted.Add(1)
+	tx.input.Rewind()
+}
+
+// Commit commits the records and offsets atomically. When it returns nil, they are
+// synced on a majority of the coordinator's replicas, and the records will be delivered
+// even if this node fails. They may not be readable yet; see Wait.
+//
+// The outcome of an error tells what to do:
+//
+//	Refused  The transaction is aborted: ErrFenced, group.ErrRevoked, topic.ErrTopicDeleted.
+//	Retry    It is still open: ErrBacklogFull. Call Commit again, or Abort.
+//	Unknown  If ctx ended, the commit continues. Call Commit again for the result.
+//
+// Repeating Commit never repeats the transaction.
+func (tx *Tx) Commit(ctx context.Context) error {
+	if err := tx.commit(ctx); err != nil {
+		return fmt.Errorf("txn: commit: %w", err)
+	}
+	return nil
+}
+
+func (tx *Tx) commit(ctx context.Context) error {
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case tx.failure != nil:
+		return tx.failure
+	case tx.attempt == nil:
+		if err := tx.start(ctx); err != nil {
+			if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+				tx.abort(err)
+			}
+			return err
+		}
+	}
+	a := tx.attempt
+	select {
+	case <-a.done:
+	case <-ctx.Done():
+	}
+	switch {
+	case !notify.Closed(a.done):
+		return raftlog.UnknownCause(ctx)
+	case a.err != ErrBacklogFull:
+		tx.output = nil
+	case a.abandoned.Err() != nil:
+		return ErrDone
+	default:
+		tx.attempt = nil
+	}
+	return a.err
+}
+
+// start begins an attempt, which outlives ctx.
+func (tx *Tx) start(ctx context.Context) (err error) {
+	t := tx.t
+	r := txnstate.Request{Op: txnstate.OpCommit, Session: t.session, Items: tx.output.Items()}
+	if size := txnstate.Size(r.Items...); size > txnstate.MaxBacklog { // tens of thousands of partitions
+		return &topic.TooLargeError{Record: -1, Size: size, Max: txnstate.MaxBacklog}
+	}
+	a := &attempt{targets: outbox.Targets(r.Items), done: make(chan struct{})}
+	if err := t.takeTurn(ctx); err != nil {
+		return err
+	}
+	if r.Ranges, err = tx.prepare(ctx, a.targets); err != nil {
+		t.endTurn()
+		return err
+	}
+	t.sequence++
+	r.Sequence = t.sequence
+	a.abandoned, a.abandon = context.WithCancel(context.Background())
+	started := t.service.host.Go(func() {
+		a.mark, a.err = t.decide(r.Encode(), tx.input, a.abandoned)
+		t.endTurn()
+		close(a.done)
+	})
+	if !started {
+		t.endTurn()
+		return errClosed
+	}
+	tx.attempt = a
+	return nil
+}
+
+// prepare makes the checks that need no coordinator, and returns the consumed ranges.
+func (tx *Tx) prepare(ctx context.Context, targets []ext.Partition) ([]groupstate.Range, error) {
+	if err := tx.t.interrupted(ctx); err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(tx.t.awaitReplicas(ctx, targets), outbox.CheckTargets(tx.t.service.env.Meta, targets...)); err != nil {
+		return nil, err
+	}
+	return tx.input.Ranges()
+}
+
+// decide sends a commit and brings the consumer in line with its result.
+func (t *Transactor) decide(request []byte, input txnstate.Input, abandoned context.Context) (relay.Mark, error) {
+	rollBack := func() {
+		t.service.aborted.Add(1)
+		input.Rewind()
+	}
+	r, err := t.insist(t.life, request)
+	switch {
+	case err != nil || r.Status == txnstate.Forgotten:
+		input.Abandon()
+		input.Rewind()
+		if t.life.Err() != nil {
+			err = topic.ErrClosed
+		}
+		return r.Mark, raftlog.Unknown(cmp.Or(err, ErrFenced))
+	case r.Status == txnstate.OK:
+		t.service.committed.Add(1)
+		input.Committed()
+		return r.Mark, nil
+	case r.Status == txnstate.Full:
+		context.AfterFunc(abandoned, rollBack)
+		return r.Mark, ErrBacklogFull
+	case r.Status == txnstate.Conflict:
+		input.Abandon()
+		err = group.ErrRevoked
+	}
+	rollBack()
+	return r.Mark, raftlog.Refused(cmp.Or(err, ErrFenced))
+}
+
+// Wait waits until all records of a committed transaction are in their partitions. It
+// returns topic.ErrTopicDeleted if some may have been discarded because their topic was
+// deleted; the others are delivered. Any other error does not affect the delivery, and
+// Wait may be called again.
+func (tx *Tx) Wait(ctx context.Context) error {
+	a, meta := tx.attempt, tx.t.service.env.Meta
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case a == nil || !notify.Closed(a.done) || a.err != nil:
+		return errNotCommitted
+	}
+	r, err := tx.t.insist(ctx, txnstate.Request{Op: txnstate.OpWait, Mark: a.mark}.Encode())
+	if err == nil && r.Status == txnstate.Discarded {
+		if err = meta.Barrier(ctx); err == nil {
+			return outbox.CheckTargets(meta, a.targets...)
+		}
+	}
+	if err != nil {
+		return raftlog.Unknown(fmt.Errorf("txn: wait for delivery: %w", err))
+	}
+	return nil
+}
+
+func noConsumer() error {
+	return &metastore.InvalidError{Field: "TransactorConfig.Consumer", Value: "nil", Allowed: "the consumer of the records"}
+}
+
+// noInput is the input of a transactor without a consumer.
+type noInput struct{}
+
+func (noInput) Add(any) error                       { return noConsumer() }
+func (noInput) Ranges() ([]groupstate.Range, error) { return nil, nil }
+func (noInput) Committed()                          {}
+func (noInput) Rewind()                             {}
+func (noInput) Abandon()                            {}
