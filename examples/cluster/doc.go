@@ -52,6 +52,12 @@
 //	./cluster node -name a -dir /var/lib/cluster -peers $PEERS
 //	./cluster status -http 10.0.0.1:8100,10.0.0.2:8100,10.0.0.3:8100
 //
+// # Transactions and ingress
+//
+//	./cluster transact -record debits:a=10 -record credits:b=10 -wait
+//	./cluster accept -record lines=hello
+//	./cluster flush
+//
 // # Consumer groups
 //
 //	./cluster group consume -group count -topic lines -n 10
@@ -249,6 +255,9 @@
 //	POST   /topics/T/compact                compact now
 //	GET    /topics/T/offsets                start and end of each partition
 //	GET    /topics/T/scan[?cursor=C]        a page of all partitions: records, cursor and more
+//	POST   /transactions                    {"records": [{"topic": T, "key": K, "value": V}], "wait": true}
+//	POST   /ingress                         the same for one topic, stored on this node
+//	POST   /ingress/flush                   wait until this node has delivered them
 //	GET    /groups                          the names of all consumer groups
 //	GET    /groups/G                        members, offsets and lag
 //	DELETE /groups/G                        delete a group
