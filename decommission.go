@@ -42,7 +42,8 @@ type DecommissionOptions struct {
 	// Force goes on where a decommission would wait for a person: when fewer than
 	// three voters would be left, and when the node is dead and cannot say whether it
 	// has answered all records that it took in. Nothing that was acknowledged is
-	// lost by it. One that is under way can be forced at any time.
+	// lost by it, except records from [Node.Accept] that the node has not delivered.
+	// One that is under way can be forced at any time.
 	Force bool
 	// WhenPossible begins a decommission that something blocks, too. It then does
 	// what can be done, and goes on when the block is gone, such as when another node

@@ -174,6 +174,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} has an event callback that blocks all later events."
+      - alert: SteleIngressStuck
+        expr: increase(stele_ingress_delivery_failures_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} cannot deliver accepted records, which exist only on its disk."
+      - alert: SteleTransactionsStuck
+        expr: increase(stele_transaction_delivery_failures_total[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} cannot deliver committed transactions."
+      - alert: SteleIngressCorrupt
+        expr: stele_ingress_corrupt_files > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} has corrupt ingress files and may have lost accepted records."
       - alert: SteleQueueLostRecords
         expr: increase(stele_queue_removed_total[1h]) > 0
         labels: {severity: warning}

@@ -69,6 +69,12 @@ tests:
       - {series: 'stele_events_panicked_total{cluster="good"}', values: 5x70}
       - {series: 'stele_events_running_seconds{cluster="bad"}', values: 61x70}
       - {series: 'stele_events_running_seconds{cluster="good"}', values: 60x70}
+      - {series: 'stele_ingress_delivery_failures_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_ingress_delivery_failures_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_transaction_delivery_failures_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_transaction_delivery_failures_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_ingress_corrupt_files{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_ingress_corrupt_files{cluster="good"}', values: 0x70}
       - {series: 'stele_queue_removed_total{cluster="bad"}', values: 0+1x70}
       - {series: 'stele_queue_removed_total{cluster="good"}', values: 5x70}
     promql_expr_test:
@@ -106,4 +112,7 @@ tests:
           - {labels: '{alertname="SteleNetworkCorruption",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleCallbackPanicked",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleCallbackBlocked",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleIngressStuck",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleTransactionsStuck",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleIngressCorrupt",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleQueueLostRecords",cluster="bad"}', value: 1}
