@@ -101,6 +101,9 @@ var removers = map[string]string{
 	"storage/reserve.go":       "ballast",
 	"storage/stage.go":         "a log that was staged in vain",
 	"storage/unfinished.go":    "topics' directories that were being made, with nothing but a marker",
+
+	"topic/ingress/drain.go":        "the empty marker of a cancelled decommission",
+	"topic/internal/spool/write.go": "ingress files whose records were delivered, copied, or discarded against a proof",
 }
 
 // isList reports whether it is a list in memory that something is removed from.
