@@ -58,7 +58,12 @@ func TestModes(t *testing.T) {
 	require.Greater(t, r.WrittenPerByte, 6.0)                     // three journals and three logs
 	require.GreaterOrEqual(t, r.PerBatch, 1.0)
 	require.True(t, 0 < r.P50 && r.P50 <= r.P99 && r.P99 <= r.P999)
-	before := r.ReadBack
+	before, last := r.ReadBack, k.sent[2].records.Load()
+	k.Via = "keyed"
+	r = run("consume")
+	require.Equal(t, before+1000, r.ReadBack)
+	require.InDelta(t, 333, k.sent[2].records.Load()-last, 100)
+	k.Via, before = "leader", r.ReadBack
 	r = run("failover")
 	require.GreaterOrEqual(t, r.ReadBack, before+3)
 	require.True(t, 0 < r.Outage && r.Outage <= r.WorstOutage)

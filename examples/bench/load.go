@@ -64,10 +64,14 @@ func lanes(partitions, inflight int) (ls []lane) {
 func startPump(ctx context.Context, k *cluster, inflight int, limit int64) *pump {
 	p := &pump{k: k, limit: limit}
 	ways := k.ways()
-	for _, l := range lanes(k.Partitions, inflight) {
+	shares := lanes(k.Partitions, inflight)
+	if k.Via == "keyed" {
+		shares = []lane{{window: inflight}}
+	}
+	for _, l := range shares {
 		p.running.Go(func() {
 			own := new(latencies)
-			if l.window == 1 {
+			if l.window == 1 && k.Via != "keyed" {
 				p.one(ctx, ways, l, own)
 			} else {
 				p.many(ctx, ways, l, own)
@@ -143,8 +147,8 @@ func (p *pump) many(ctx context.Context, ways []*member, l lane, own *latencies)
 	free := make(chan *slot, l.window)
 	for range l.window {
 		s := &slot{value: newValue(p.k.ValueSize), partition: -1}
-		s.done = func(_ stele.Position, err error) {
-			s.took, s.err = time.Since(s.began), err
+		s.done = func(at stele.Position, err error) {
+			s.partition, s.took, s.err = int(at.Partition), time.Since(s.began), err
 			free <- s // there is room for all of them
 		}
 		free <- s
@@ -161,10 +165,15 @@ func (p *pump) many(ctx context.Context, ways []*member, l lane, own *latencies)
 			out--
 			continue
 		}
-		s.number, s.partition = number, l.partitions[i%len(l.partitions)]
+		s.number = number
 		binary.LittleEndian.PutUint64(s.value, number)
 		s.began = time.Now()
-		ways[s.partition].producer.ProduceToAsync(ctx, topicName, uint32(s.partition), stele.Record{Value: s.value}, s.done)
+		if p.k.Via == "keyed" {
+			ways[0].producer.ProduceAsync(ctx, topicName, stele.Record{Key: s.value[:8], Value: s.value}, s.done)
+			continue
+		}
+		partition := l.partitions[i%len(l.partitions)]
+		ways[partition].producer.ProduceToAsync(ctx, topicName, uint32(partition), stele.Record{Value: s.value}, s.done)
 	}
 }
 

@@ -26,7 +26,9 @@
 //	restart   -load bytes are produced, then all nodes are closed and opened again
 //
 // Records are sent through the node that leads their partition, or, with
-// -via other, through one that does not and has to pass them on. At the end all is
+// -via other, through one that does not and has to pass them on. With -via keyed,
+// they have distinct keys and share one window and one producer, on a node that
+// does not lead partition 0, as in a typical service. At the end all is
 // read back: each partition must hold what was acknowledged, by count and by
 // the sum of the numbers in the values, or bench exits with status 1.
 //
@@ -116,7 +118,7 @@ func parse(args []string) (o options, err error) {
 	f := flag.NewFlagSet("bench", flag.ExitOnError)
 	f.StringVar(&o.mode, "mode", "produce", "produce, consume, idle, failover or restart")
 	f.StringVar(&o.dir, "dir", os.TempDir(), "where the clusters' directories are made, and removed again")
-	f.StringVar(&o.via, "via", "leader", "produce through the partition's leader, or through an other node")
+	f.StringVar(&o.via, "via", "leader", "produce through each partition's leader, through an other node, or keyed through one node")
 	partitions := f.String("partitions", "16", "a list: partitions of the topic")
 	sizes := f.String("value-size", "1024", "a list: bytes of a value, at least 8")
 	inflight := f.String("inflight", "512", "a list: records on their way at once, over all partitions")
@@ -150,8 +152,8 @@ func (o options) validate() error {
 	switch {
 	case modes[o.mode] == nil:
 		return fmt.Errorf("-mode %s: want produce, consume, idle, failover or restart", o.mode)
-	case o.via != "leader" && o.via != "other":
-		return fmt.Errorf("-via %s: want leader or other", o.via)
+	case o.via != "leader" && o.via != "other" && o.via != "keyed":
+		return fmt.Errorf("-via %s: want leader, other or keyed", o.via)
 	case o.nodes < 1 || o.nodes > 5:
 		return fmt.Errorf("-nodes %d: want 1 to 5", o.nodes)
 	case o.mode == "failover" && o.nodes < 3, o.via == "other" && o.nodes < 2:
