@@ -72,6 +72,15 @@ type (
 	BufferFullError = topic.BufferFullError
 	// Codec compresses batches of records.
 	Codec = topic.Codec
+	// Acks selects when a producer reports success.
+	Acks = topic.Acks
+)
+
+// Acknowledgement levels; see [topic.Acks].
+const (
+	AcksQuorum Acks = topic.AcksQuorum // synced by a majority; the default
+	AcksLeader Acks = topic.AcksLeader // synced by the leader
+	AcksNone   Acks = topic.AcksNone   // buffered by the producer
 )
 
 // Where a topic is in its life. One that is gone is not found any more.
@@ -91,7 +100,7 @@ const (
 )
 
 // NoOffset marks the positions returned with a [PartialError] whose records were not,
-// or may not have been, appended.
+// or may not have been, appended. With [AcksLeader] and [AcksNone], all positions have it.
 const NoOffset Offset = topic.NoOffset
 
 // PartitionOf returns the partition that producers choose for key in a topic with n
@@ -221,7 +230,8 @@ func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topi
 }
 
 // NewProducer returns a producer. Records that it acknowledges are synced on a
-// quorum; what it retries is appended once. Close it to flush it.
+// quorum, unless cfg.Acks asks for less; what it retries is appended once.
+// Close it to flush it.
 func (n *Node) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	p, err := n.ready()
 	if err != nil {

@@ -18,6 +18,8 @@ type BatchBuilder struct {
 	stamp   int64
 	last    int64 // timestamp of the last record, ms
 	max     int64
+	final   []byte // if not nil, the batch that records is part of; see reserve
+	scratch []byte // the reusable buffer, while final is set
 }
 
 // BatchInfo is what a batch says besides its records.
@@ -31,6 +33,13 @@ type BatchInfo struct {
 func (b *BatchBuilder) Reset(now time.Time) {
 	b.records, b.count, b.last = b.records[:0], 0, 0
 	b.stamp = now.UnixMilli()
+}
+
+// reserve makes an empty builder encode into the slice that Build will return, which
+// saves a copy. The records should take at most size bytes and not be compressed.
+func (b *BatchBuilder) reserve(size int) {
+	b.final = make([]byte, batchHeader, batchHeader+size)
+	b.scratch, b.records = b.records, b.final[batchHeader:]
 }
 
 // Count is the number of records appended since Reset.
@@ -71,13 +80,21 @@ func (b *BatchBuilder) Build(info BatchInfo) []byte {
 		return nil
 	}
 	packed, codec := b.compress(info.Codec, b.records)
-	out := newBatch(KindData, info, packed)
+	var out Batch
+	if size := batchHeader + len(packed); codec == CodecNone && size <= cap(b.final) {
+		out = initBatch(b.final[:size:size], KindData, info)
+	} else {
+		out = newBatch(KindData, info, packed)
+	}
 	out.data[offCodec] = byte(codec)
 	binary.LittleEndian.PutUint32(out.data[offCount:], b.count)
 	binary.LittleEndian.PutUint32(out.data[offRecordsSize:], uint32(len(b.records)))
 	binary.LittleEndian.PutUint64(out.data[offStamp:], uint64(b.stamp))
 	binary.LittleEndian.PutUint64(out.data[offMaxTime:], uint64(b.max))
 	out.sign()
+	if b.final != nil {
+		b.records, b.final, b.scratch = b.scratch, nil, nil
+	}
 	return out.data
 }
 
@@ -102,6 +119,11 @@ func newLogStart(incarnation storage.Incarnation, start storage.LogStart, now ti
 func newBatch(kind Kind, info BatchInfo, records []byte) Batch {
 	data := make([]byte, batchHeader+len(records))
 	copy(data[batchHeader:], records)
+	return initBatch(data, kind, info)
+}
+
+// initBatch writes kind and info into the zeroed header of data.
+func initBatch(data []byte, kind Kind, info BatchInfo) Batch {
 	binary.LittleEndian.PutUint32(data[offLength:], uint32(len(data)))
 	data[offFormat], data[offKind] = batchFormat, byte(kind)
 	binary.LittleEndian.PutUint64(data[offProducer:], uint64(info.Producer.ID))

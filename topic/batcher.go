@@ -25,6 +25,11 @@ type proposer interface {
 	Propose(data []byte, done func(raftlog.Proposal))
 }
 
+// syncProposer is a proposer that can report when an entry is in the local journal.
+type syncProposer interface {
+	ProposeSynced(data []byte, synced func(), done func(raftlog.Proposal))
+}
+
 // batcher turns calls into entries of a partition's group. There is no timer:
 //
 //   - Records of anonymous callers join the open batch. It is closed when it
@@ -78,9 +83,10 @@ const maxMerged = TargetBatchSize / 16
 
 // joined is one call in a batch.
 type joined struct {
-	first int // of its records in the batch
-	count int
-	done  func(Ack)
+	first  int // of its records in the batch
+	count  int
+	done   func(Ack)
+	synced func() // if not nil, called when the batch is in the local journal
 }
 
 // entry is one closed batch.
@@ -91,6 +97,7 @@ type entry struct {
 	size    int           // as counted in the budgets
 	shared  bool
 	calls   []joined
+	one     [1]joined // backs calls if the entry is not shared
 }
 
 // append accepts records that fit one batch. See Partition.Append.
@@ -126,10 +133,13 @@ func (b *batcher) append(producer ProducerBatch, records []Record, done func(Ack
 
 // appendBatch accepts an encoded batch that is valid, which it owns from now
 // on. See Partition.AppendBatch.
-func (b *batcher) appendBatch(batch Batch, records *BatchRecords, done func(Ack)) error {
-	size, call := len(batch.data), joined{count: int(batch.Count()), done: done}
-	if batch.Producer().ID != 0 || batch.hasClauses() || batch.recordsSize() > maxMerged {
-		batch.setStamp(b.clock.Now().UnixMilli())
+func (b *batcher) appendBatch(batch Batch, records *BatchRecords, call joined) error {
+	size := len(batch.data)
+	call.count = int(batch.Count())
+	if call.synced != nil || batch.Producer().ID != 0 || batch.hasClauses() || batch.recordsSize() > maxMerged {
+		if now := b.clock.Now().UnixMilli(); batch.Stamp() != now {
+			batch.setStamp(now)
+		}
 		return b.enqueue(batch.data, size, call)
 	}
 	size = batch.recordsSize() + call.count*recordOverhead
@@ -215,7 +225,9 @@ func (b *batcher) enqueue(data []byte, size int, call joined) error {
 	if b.mu.open != nil {
 		b.closeOpenLocked()
 	}
-	b.mu.queue = append(b.mu.queue, &entry{owner: b, data: data, size: size, calls: []joined{call}})
+	e := &entry{owner: b, data: data, size: size, one: [1]joined{call}}
+	e.calls = e.one[:]
+	b.mu.queue = append(b.mu.queue, e)
 	b.proposeAndUnlock()
 	return nil
 }
@@ -231,7 +243,11 @@ func (b *batcher) proposeAndUnlock() {
 	for len(b.mu.queue) > 0 && b.mayFlyLocked(b.mu.queue[0]) {
 		e := b.mu.queue[0]
 		b.mu.queue[0] = nil
-		b.mu.queue = b.mu.queue[1:]
+		if len(b.mu.queue) == 1 {
+			b.mu.queue = b.mu.queue[:0] // keeps its capacity
+		} else {
+			b.mu.queue = b.mu.queue[1:]
+		}
 		if b.mu.inFlight == 0 {
 			b.proposed = 0 // latest covers what was appended, and may have been rewound
 		}
@@ -255,7 +271,11 @@ func (b *batcher) proposeAndUnlock() {
 			batch.setStamp(b.proposed)
 		}
 		b.proposed = Batch{e.data}.Stamp()
-		group.Propose(e.data, e.proposed)
+		if g, ok := group.(syncProposer); ok && e.one[0].synced != nil {
+			g.ProposeSynced(e.data, e.one[0].synced, e.proposed)
+		} else {
+			group.Propose(e.data, e.proposed)
+		}
 		b.mu.Lock()
 	}
 	b.mu.busy = false

@@ -153,13 +153,13 @@
 // # Producing
 //
 //	call ─► queue ─► batch ─► leader here   : proposed, up to MaxInFlight at once
-//	       (lane: one          or elsewhere : topic.produce, one at a time
+//	       (lane: one          or elsewhere : one request for all lanes to a node
 //	        per partition)
 //
 // A producer has a lane for each partition that it writes to, and no goroutine
 // while all goes well with a leader on this node: whoever calls, or brings an
-// answer of the group, sends what waits. There are two goroutines for a batch on
-// its way to another node, one of which looks out for another leader, one for a
+// answer of the group, sends what waits. There is a goroutine for each request
+// to another node (two for each batch below cluster version 4), one for a
 // lane that pauses after a failure, one that calls callbacks, and one that asks
 // the metadata for an identity. Close waits for all of them.
 //

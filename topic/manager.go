@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/bootstrap"
+	"github.com/stelelog/stele/topic/internal/forward"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/move"
 	"github.com/stelelog/stele/topic/internal/repair"
@@ -51,7 +52,7 @@ type Position struct {
 //	                            stream and its watchdog          use, Close
 //	restore      Restore-       some partitions, up to eight     with the call
 //	             Quarantined
-//	forward      a producer     one batch on its way elsewhere   with its answer, Close
+//	forward      a producer     one request to another node      with its answer, Close
 //	leader watch a producer     giving such an attempt up        with it
 //	recovery     a producer     a partition's batches that wait  when they are sent, Close
 //	identity     a producer     the question for an identity     when it is answered, Close
@@ -82,6 +83,7 @@ type Manager struct {
 	retainer  *retention.Retainer
 	bootstrap *bootstrap.Service
 	repairer  *repair.Repairer
+	forwarded *forward.Server
 	compactor compactor
 
 	life    context.Context // ends when the manager is closed
@@ -115,6 +117,7 @@ func Open(cfg Config) (*Manager, error) {
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
 	m.mu.producers = map[*Producer]bool{}
+	m.forwarded = m.newForwardServer()
 	rc := &reconciler{
 		m: m, retries: map[address]*retry{}, lapses: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},
 		held: map[storage.ReplicaID]heldReplica{}, fills: map[storage.ReplicaID]*fill{}, mends: map[address]*mending{},

@@ -243,6 +243,9 @@ func TestNodesFailUnderLoad(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				x := newChaos(t, seed)
+				if seed%2 == 1 {
+					x.upgradeTo(4) // forward requests instead of a call per batch
+				}
 				rng := rand.New(rand.NewPCG(seed, 3))
 				x.loss = 0.02
 				for _, n := range x.running() {

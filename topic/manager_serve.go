@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/forward"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -21,7 +22,7 @@ func Calls() map[string]uint64 {
 		wire.MethodProduce: 1, wire.MethodFetch: 1, wire.MethodOffsets: 1, wire.MethodSince: 1, wire.MethodSeal: 1,
 		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
 		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
-		methodFeature: 4, methodAwait: 4,
+		methodFeature: 4, methodAwait: 4, forward.MethodForward: 4, forward.MethodCollect: 4,
 	}
 }
 
@@ -49,21 +50,27 @@ func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byt
 // HandleCall answers a call of another node's manager ("topic.*"). It calls no
 // further node. What became of the call, errors included, is in the response;
 // an error means that the call itself was wrong (Refused), or is not known to this
-// build (*metastore.UnsupportedError). The manager owns request.
+// build (*metastore.UnsupportedError), or that forwarded batches have no result yet
+// (Unknown). The manager owns request.
 func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method string, request []byte) ([]byte, error) {
+	if len(request) > 0 && request[0] > wire.Version {
+		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", request[0], wire.Version)}
+	}
+	switch {
+	case ctx == nil:
+		return nil, fmt.Errorf("call of %v: %w", from, ErrNoContext)
+	case method == forward.MethodForward:
+		return m.forwarded.Forward(ctx, from, request)
+	case method == forward.MethodCollect:
+		return m.forwarded.Collect(ctx, from, request)
+	}
 	serve := m.calls()[method]
 	if serve == nil && method != wire.MethodTime {
 		return nil, &metastore.UnsupportedError{Call: method}
 	}
-	if len(request) > 0 && request[0] > wire.Version {
-		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", request[0], wire.Version)}
-	}
 	a, flags, body, err := wire.DecodeAddress(request)
 	if err != nil {
 		return nil, fmt.Errorf("call of %v: %w", from, err)
-	}
-	if ctx == nil {
-		return nil, fmt.Errorf("call of %v: %w", from, ErrNoContext)
 	}
 	if method == wire.MethodTime {
 		return wire.EncodeClock(m.cfg.Clock.Now()), nil

@@ -81,6 +81,8 @@ func (m *Manager) Status() []PartitionStatus {
 type Stats struct {
 	Records, Batches, Bytes   uint64 // of this node's producers, acknowledged; encoded bytes
 	Forwarded                 uint64 // batches sent to a leader elsewhere
+	ForwardCalls              uint64 // calls that carried them or collected their results
+	Lost                      uint64 // records that failed after AcksLeader or AcksNone acknowledged them
 	Served                    uint64 // batches taken in for other nodes
 	Retries                   uint64 // batches sent again
 	FetchedLocal, FetchedAway uint64 // answers with records to this node's readers
@@ -102,6 +104,7 @@ type Stats struct {
 }
 
 type counters struct {
+	forwardCalls, lost                                                             atomic.Uint64
 	records, batches, bytes, forwarded, served, retries, fetchedLocal, fetchedAway atomic.Uint64
 	fills, reclaimedDirs, reclaimedBytes, removed, restored, conflicts             atomic.Uint64
 }
@@ -111,6 +114,7 @@ func (m *Manager) Stats() Stats {
 	c := &m.stats
 	return Stats{
 		Records: c.records.Load(), Batches: c.batches.Load(), Bytes: c.bytes.Load(),
+		ForwardCalls: c.forwardCalls.Load(), Lost: c.lost.Load(),
 		Forwarded: c.forwarded.Load(), Served: c.served.Load(), Retries: c.retries.Load(),
 		FetchedLocal: c.fetchedLocal.Load(), FetchedAway: c.fetchedAway.Load(),
 		Fills: c.fills.Load(), FilledIn: m.bootstrap.FilledIn.Load(), FilledOut: m.bootstrap.FilledOut.Load(),

@@ -196,6 +196,10 @@ func (p *Partition) Append(producer ProducerBatch, records []Record, done func(A
 // Errors, besides those of Append: ErrCorruptBatch,
 // ErrTopicIncarnationMismatch.
 func (p *Partition) AppendBatch(data []byte, done func(Ack)) error {
+	return p.appendEncoded(data, joined{done: done})
+}
+
+func (p *Partition) appendEncoded(data []byte, call joined) error {
 	batch, rest, err := ReadBatch(data)
 	switch {
 	case err != nil:
@@ -210,7 +214,7 @@ func (p *Partition) AppendBatch(data []byte, done func(Ack)) error {
 	if err := records.checkProposal(batch); err != nil {
 		return err
 	}
-	return p.batches.appendBatch(batch, records, done)
+	return p.batches.appendBatch(batch, records, call)
 }
 
 // SetLogStart has the partition begin at start on all replicas, where a segment

@@ -5,8 +5,10 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -41,17 +43,20 @@ type ProducerConfig struct {
 	// FailWhenFull makes calls that would have to wait for room fail at once,
 	// with a *BufferFullError.
 	FailWhenFull bool
-	// MaxInFlight is how many batches of a partition may be on their way at
-	// once to a leader on this node: 1 to 5. To another node it is one. Default 2:
-	// one is written while the next one fills. With one partition and 512 records
-	// on their way, 1, 2 and 5 were measured to put 410, 310 and 290 records into a
-	// batch, with 16 and 128 partitions equally many.
+	// MaxInFlight is how many batches of a partition may await a quorum at once:
+	// 1 to 5. Below cluster version 4, it is 1 for a remote leader. The default is 2,
+	// so that one is written while the next fills, or 5 with AcksLeader.
 	MaxInFlight int
+	// Acks selects when records are acknowledged. The default is AcksQuorum.
+	Acks Acks
 }
 
 func (c ProducerConfig) withDefaults() ProducerConfig {
 	c.MaxBatchBytes = cmp.Or(c.MaxBatchBytes, TargetBatchSize)
 	c.MaxBufferedBytes = cmp.Or(c.MaxBufferedBytes, 64<<20)
+	if c.Acks == AcksLeader {
+		c.MaxInFlight = cmp.Or(c.MaxInFlight, maxInFlight)
+	}
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 2)
 	if c.Anonymous {
 		c.MaxInFlight = 1 // a repeated batch must not overtake
@@ -65,6 +70,8 @@ func (c ProducerConfig) validate() error {
 		return fmt.Errorf("topic: ProducerConfig.Name is %q: an anonymous producer has none", c.Name)
 	case len(c.Name) > 249:
 		return fmt.Errorf("topic: ProducerConfig.Name has %d bytes: want up to 249", len(c.Name))
+	case c.Acks > AcksNone:
+		return &metastore.InvalidError{Field: "ProducerConfig.Acks", Value: fmt.Sprint(uint8(c.Acks)), Allowed: "AcksQuorum, AcksLeader or AcksNone"}
 	case c.Codec > newestCodec:
 		return fmt.Errorf("topic: ProducerConfig.Codec is %d: want %s", c.Codec, codecRange)
 	case c.MaxBatchBytes < 1<<10 || c.MaxBatchBytes > TargetBatchSize:
@@ -85,8 +92,8 @@ var _ = [RememberedBatches - maxInFlight]struct{}{}
 
 // Producer writes records to topics. Its methods are safe for concurrent use.
 //
-// Records of calls that wait for the same partition travel together; there is
-// no timer. What nobody answered is repeated, with the same sequence numbers
+// Records of calls that wait for the same partition travel together; an idle
+// producer sends at once. What nobody answered is repeated, with the same sequence numbers
 // and so without duplicates, until it is answered or the producer is closed.
 // Calls to one partition that follow each other are appended in that order.
 type Producer struct {
@@ -103,8 +110,13 @@ type Producer struct {
 	calls   callPool
 	copying bool // its records were accepted before, so Config.Validate does not apply
 
+	forwards atomic.Bool   // see canForward
+	lost     atomic.Uint64 // acknowledged records that failed
+	gate     gate
+
 	mu struct {
 		sync.Mutex
+		links       map[storage.NodeID]*link
 		views       map[string]*topicView
 		lanes       map[address]*lane    // that have not ended
 		telling     map[*lane]bool       // that are calling back
@@ -131,7 +143,8 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
 	p.life, p.stop = context.WithCancel(context.Background())
 	p.mu.views, p.mu.lanes, p.mu.spent = map[string]*topicView{}, map[address]*lane{}, map[address]identity{}
-	p.mu.telling = map[*lane]bool{}
+	p.mu.telling, p.mu.links = map[*lane]bool{}, map[storage.NodeID]*link{}
+	p.gate.p = p
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.mu.closed {
@@ -144,7 +157,8 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 }
 
 // Produce appends records and returns where they are, in the order of records.
-// They are durable on a quorum then. A record with a key goes to the partition
+// They are durable on a quorum then, unless ProducerConfig.Acks asks for less.
+// A record with a key goes to the partition
 // that PartitionOf names, one without to any that has a leader; those without
 // keys of one call stay together. Nothing of records is kept after the return.
 //
@@ -215,7 +229,7 @@ func (p *Producer) prepare(ctx context.Context, topic string, records []Record) 
 	}
 	v, err := p.view(ctx, topic)
 	if err == nil {
-		err = cmp.Or(tooLarge(records, int(v.topic.Config.MaxRecordBytes)), requireKeys(&v.topic, records))
+		err = cmp.Or(v.topic.CheckWritable(), tooLarge(records, int(v.topic.Config.MaxRecordBytes)), requireKeys(&v.topic, records))
 	}
 	if err == nil && !p.copying {
 		err = p.m.Validate(ctx, topic, records...)
@@ -284,7 +298,7 @@ func (p *Producer) produce(ctx context.Context, l *lane, records []Record) ([]Po
 		}
 		positions := make([]Position, n)
 		for i := range positions {
-			positions[i] = Position{Partition: l.Partition, Offset: base + storage.Offset(i)}
+			positions[i] = l.position(base, i)
 		}
 		return positions, nil
 	}

@@ -111,6 +111,8 @@ func (l *lane) unlock(out []ending) {
 		if e.call.async {
 			l.unwatchLocked(e.call)
 			l.mu.untold = append(l.mu.untold, e)
+		} else if e.call.acked > 0 {
+			l.endAcked(e)
 		} else {
 			waiting = append(waiting, e)
 		}
@@ -181,7 +183,7 @@ func (l *lane) callBackOne(e ending) {
 	done := e.call.done
 	l.p.backlog.give(e.call.size)
 	e.call.free()
-	l.p.tell(done, Position{Partition: l.Partition, Offset: e.base}, e.err)
+	l.p.tell(done, l.position(e.base, 0), e.err)
 }
 
 // mark has passed called when all calls that the lane has now were told what

@@ -25,11 +25,16 @@ var errLeaderChanged = errors.New("topic: the leader changed")
 // sendAway sends a batch to the leader's node.
 func (l *lane) sendAway(b *batch, to target) {
 	m := l.p.m
-	request := wire.EncodeProduce(l.address, to.term, b.data)
 	patience := backoff.Nth(min(b.away, 10), firstAttempt, m.cfg.CallTimeout)
+	if !l.mu.serial {
+		l.linkLocked(to.node).send(attempt{lane: l, batch: b, data: b.data, term: to.term, patience: patience})
+		return
+	}
+	request := wire.EncodeProduce(l.address, to.term, b.data)
 	op := l.operation(OpForward, b, to.node)
 	l.p.spawn(func() {
 		m.stats.forwarded.Add(1)
+		m.stats.forwardCalls.Add(1)
 		values, end := m.cfg.Trace.begin(b.values, op)
 		response, err := l.callLeader(values, to, request, patience)
 		var base storage.Offset
@@ -37,12 +42,17 @@ func (l *lane) sendAway(b *batch, to target) {
 			base, err = decodeWith(wire.DecodeProduced, response)
 		}
 		end(err)
-		if unanswered(err) {
-			b.away++ // it is this attempt's alone until answered
-		}
-		m.noteRoute(l.address, l.place, to.node, err)
-		l.answered(b, base, err)
+		l.answeredBy(to.node, b, base, err)
 	})
+}
+
+// answeredBy takes in the result of an attempt at a remote node.
+func (l *lane) answeredBy(node storage.NodeID, b *batch, base storage.Offset, err error) {
+	if unanswered(err) {
+		b.away++ // it is this attempt's alone until answered
+	}
+	l.p.m.noteRoute(l.address, l.place, node, err)
+	l.answered(b, base, err)
 }
 
 // unanswered reports whether a call ended with nothing said of what became of it.

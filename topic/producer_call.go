@@ -3,6 +3,7 @@ package topic
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -24,6 +25,7 @@ type call struct {
 	share   *share          // set if the call is one of several pieces for its partition
 
 	condition *storage.Offset // see ProduceIf; such a call has a batch to itself
+	acked     int             // if not 0, the call stands for this many records that were acknowledged early
 
 	// Of the lane's lock:
 	state callState
@@ -94,7 +96,7 @@ func (c *call) wait(ctx context.Context) (storage.Offset, error) {
 func (c *call) free() {
 	c.lane, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
 	c.async, c.done, c.one[0], c.share = false, nil, Record{}, nil
-	c.condition = nil
+	c.condition, c.acked = nil, 0
 	c.pool.pool.Put(c)
 }
 
@@ -122,6 +124,10 @@ type batch struct {
 	unknown  bool      // an attempt may have appended it
 	renewed  int       // how often it was given another identity
 	away     int       // how often it was sent to another node
+	ordinal  int       // among the lane's batches
+	ticket   ticket    // while flying
+	behind   bool      // when last sent, an earlier batch was unanswered
+	synced   bool      // a leader has had it in its journal; only with AcksLeader
 
 	share     *share // of its last call
 	abandoned error  // why an earlier piece of share failed
@@ -134,6 +140,7 @@ func (b *batch) end(out []ending, base storage.Offset, err error) []ending {
 	if err != nil && b.unknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
 		err = raftlog.Unknown(wire.WithoutOutcome(&callError{"the records may have been appended", err}))
 	}
+	out = slices.Grow(out, len(b.calls)+len(b.after))
 	for i, c := range b.calls {
 		if c != nil {
 			c.state = callEnded

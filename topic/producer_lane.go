@@ -29,8 +29,10 @@ import (
 //   - A batch is sent when all before it in flight are on their way, so a
 //     partition meets them in order; one that it meets too early is refused as
 //     out of order and sent again.
-//   - Calls to another node may overtake each other, so one batch is on its way
-//     there at a time.
+//   - All batches on their way go to one node. Forward requests keep their order;
+//     the older calls do not, so they carry one batch at a time.
+//   - Flight spans at most maxInFlight batches, counting answered ones, so that the
+//     partition still remembers the first.
 //   - After a failure nothing is sent before all that is on its way was
 //     answered; then flight is sent again from its front (recover).
 //   - Only a batch that certainly was not appended, with no other of flight in
@@ -54,8 +56,13 @@ type lane struct {
 		queue      []*call // nil for those that gave up, but for the first
 		gone       int     // how many have left the queue's front
 		flight     []*batch
-		out        int  // of flight on their way
-		away       bool // to another node
+		out        int    // of flight on their way
+		to         target // of the last attempt
+		serial     bool   // it went in a topic.produce call
+		link       *link  // last used
+		claimed    int    // batches so far
+		held       bool   // at the gate
+		failures   int    // since the last success
 		identity   identity
 		asking     bool // for an identity
 		next       Sequence
@@ -111,6 +118,10 @@ func (l *lane) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 			out = append(out, ending{c, ended{NoOffset, notSent(err)}})
 			continue
 		}
+		if l.p.cfg.Acks == AcksNone && c.condition == nil {
+			out = append(out, ending{c, ended{base: NoOffset}})
+			c, done = c.detach(l), nil
+		}
 		c.since = since
 		if l.p.m.cfg.Trace != nil {
 			c.values = ctx
@@ -135,9 +146,12 @@ func (l *lane) at() TopicPartition { return TopicPartition{l.topic, l.Partition}
 
 // about says of an error which records it is about, once; nil stays nil.
 func (l *lane) about(err error) error {
+	if err == nil {
+		return nil
+	}
 	var noLeader *NoLeaderError
 	var said *callError
-	if err == nil || errors.As(err, &noLeader) || errors.As(err, &said) {
+	if errors.As(err, &noLeader) || errors.As(err, &said) {
 		return err
 	}
 	return &callError{fmt.Sprintf("records for %v", l.at()), err}
@@ -244,9 +258,10 @@ func (l *lane) pumpLocked(out []ending) []ending {
 			return out
 		}
 		to := l.p.m.leaderOf(l.address, l.place)
-		if l.mu.out > 0 && to.here == nil {
+		if l.mu.out > 0 && (to.here != l.mu.to.here || to.node != l.mu.to.node) {
 			return out
 		}
+		l.mu.to = to
 		if to.here == nil && to.node == 0 {
 			l.mu.last = l.noLeader()
 			l.recoverLocked()
@@ -259,14 +274,13 @@ func (l *lane) pumpLocked(out []ending) []ending {
 		if b.sent {
 			l.p.m.stats.retries.Add(1)
 		}
-		b.flying, b.sent = true, true
+		b.flying, b.sent, b.behind = true, true, l.mu.out > 0
+		b.ticket = l.p.gate.enter()
 		l.mu.out++
-		l.mu.away = to.here == nil
-		if l.mu.away {
+		l.mu.serial = to.here == nil && !l.p.canForward()
+		if to.here == nil {
 			l.sendAway(b, to)
-			return out
-		}
-		if err := l.sendHere(b, to.here); err != nil {
+		} else if err := l.sendHere(b, to.here); err != nil {
 			out = l.answerLocked(out, b, 0, err)
 		}
 	}
@@ -275,8 +289,26 @@ func (l *lane) pumpLocked(out []ending) []ending {
 
 // fullLocked reports whether as much as may be is on its way.
 func (l *lane) fullLocked() bool {
-	return l.mu.out > 0 && (l.mu.away || l.mu.out >= l.p.cfg.MaxInFlight)
+	switch {
+	case l.mu.out == 0:
+		return false
+	case l.mu.serial || l.mu.out >= l.p.cfg.MaxInFlight:
+		return true
+	case l.mu.out < len(l.mu.flight): // the next batch is already formed
+		return false
+	case l.mu.claimed-l.mu.flight[0].ordinal >= maxInFlight:
+		return true
+	}
+	// A small batch for a remote leader fills until the one before it is answered,
+	// or acknowledged early.
+	return l.mu.to.here == nil && !l.hasLargeBatch() && !l.mu.flight[l.mu.out-1].synced
 }
+
+// largeBatch is the size in bytes from which the fixed cost of an entry is negligible.
+const largeBatch = 64 << 10
+
+// hasLargeBatch reports whether the next batch would gain little by waiting.
+func (l *lane) hasLargeBatch() bool { return l.waiting.Load() >= min(largeBatch, int64(l.limit)) }
 
 // unsentLocked returns the first batch of flight that is not on its way.
 func (l *lane) unsentLocked() *batch {
@@ -290,10 +322,14 @@ func (l *lane) unsentLocked() *batch {
 
 // claimLocked encodes waiting calls into a new batch at the end of flight.
 func (l *lane) claimLocked() *batch {
-	b := &batch{since: l.mu.queue[0].since}
+	b := &batch{since: l.mu.queue[0].since, ordinal: l.mu.claimed}
+	l.mu.claimed++
 	builders := &l.p.m.builders
 	builder := builders.get(l.p.m.cfg.Clock.Now())
-	n, room := 0, min(len(l.mu.queue), 128)
+	if size := l.inPlaceSizeLocked(); size > 0 {
+		builder.reserve(size)
+	}
+	n, room := 0, min(len(l.mu.queue), 1024, l.limit/recordOverhead)
 	b.values = l.p.life
 	b.calls, b.counts = make([]*call, 0, room), make([]int, 0, room)
 	var condition *storage.Offset
@@ -342,6 +378,31 @@ claiming:
 	return b
 }
 
+// inPlaceSizeLocked bounds the size of the next batch's records if it is worth
+// building in place, and returns 0 otherwise. The bound is loose for small records.
+func (l *lane) inPlaceSizeLocked() int {
+	if l.p.cfg.Codec != CodecNone {
+		return 0
+	}
+	size, count := 0, 0
+	for _, c := range l.mu.queue {
+		if c == nil {
+			continue
+		}
+		if c.condition != nil || size > 0 && size+c.size > l.limit {
+			break
+		}
+		size, count = size+c.size, count+len(c.records)
+		if c.share != nil {
+			break
+		}
+	}
+	if size < 10*recordOverhead*count {
+		return 0
+	}
+	return size
+}
+
 // numberLocked gives a batch its numbers, again if it had others.
 func (l *lane) numberLocked(b *batch) {
 	if b.sent && b.given {
@@ -365,15 +426,16 @@ func (l *lane) sendHere(b *batch, r *replica) error {
 		return err
 	}
 	b.given = true
-	if l.p.m.cfg.Trace == nil {
-		return r.part.appendOwn(Batch{b.data}, func(a Ack) { l.answered(b, a.Base, l.p.m.reopen(r, a.Err)) })
-	}
 	_, end := l.p.m.cfg.Trace.begin(b.values, l.operation(OpCommit, b, l.p.m.cfg.Node))
-	err := r.part.appendOwn(Batch{b.data}, func(a Ack) {
+	call := joined{done: func(a Ack) {
 		a.Err = l.p.m.reopen(r, a.Err)
 		end(a.Err)
 		l.answered(b, a.Base, a.Err)
-	})
+	}}
+	if l.p.cfg.Acks == AcksLeader {
+		call.synced = func() { l.p.spawn(func() { l.synced(b) }) } // the raft loop must not wait for the lane
+	}
+	err := r.part.appendChecked(Batch{b.data}, call)
 	if err != nil {
 		end(err)
 	}
@@ -388,9 +450,8 @@ func (l *lane) answered(b *batch, base storage.Offset, err error) {
 		return
 	}
 	out := l.answerLocked(nil, b, base, err)
-	l.unlock(l.pumpSoonLocked(out))
-	var fenced *FencedError
-	if errors.As(err, &fenced) {
+	l.unlock(l.pumpSoonLocked(l.ackSyncedLocked(out)))
+	if _, fenced := errors.AsType[*FencedError](err); fenced {
 		l.p.fence(err)
 	}
 }
@@ -398,9 +459,11 @@ func (l *lane) answered(b *batch, base storage.Offset, err error) {
 func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err error) []ending {
 	l.mu.out--
 	b.flying = false
+	b.ticket.leave()
 	_, conflict := errors.AsType[*ConflictError](err)
 	if err == nil || conflict {
 		l.mu.pause, l.mu.last, l.mu.rejection = backoff.Request{}, nil, diskRejection{}
+		l.mu.failures = 0
 		l.trouble.Store(nil)
 	}
 	if conflict { // final for every copy of the batch, and leaves no gap in the sequence
@@ -496,7 +559,7 @@ func (l *lane) hopelessLocked(b *batch, err error) bool {
 		return false
 	}
 	// A gap closes when those before are appended, unless there are none.
-	return order.First < order.Next || l.mu.flight[0] == b
+	return order.First < order.Next || l.mu.flight[0] == b && !b.behind
 }
 
 // fail ends the lane and everything that waits in it.
@@ -513,6 +576,9 @@ func (l *lane) endLocked(out []ending, err error) []ending {
 	err = l.about(err)
 	l.mu.ended = err
 	for _, b := range l.mu.flight {
+		if b.flying {
+			b.ticket.leave()
+		}
 		e := err
 		if b.unknown = b.unknown || b.flying; !b.unknown {
 			e = notSent(err)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
 )
 
 // recoverLocked begins to send again what failed, once all is answered.
@@ -23,9 +24,9 @@ func (l *lane) recoverLocked() {
 func (l *lane) recover() {
 	for {
 		l.mu.Lock()
-		pause := l.mu.pause.Next()
+		pause, tried := l.pauseLocked(), l.mu.to
 		l.mu.Unlock()
-		l.rest(pause)
+		l.rest(pause, tried)
 		l.mu.Lock()
 		if l.mu.ended != nil || l.p.life.Err() != nil {
 			l.mu.running = false
@@ -46,13 +47,26 @@ func (l *lane) recover() {
 	}
 }
 
-// rest waits, or until this node hears of a change of leader.
-func (l *lane) rest(d time.Duration) {
+// quickRetries is how often a lane without a local replica retries after a
+// millisecond. Only its own attempts tell it when a leader transfer is over.
+const quickRetries = 4
+
+// pauseLocked returns the delay before the next attempt.
+func (l *lane) pauseLocked() time.Duration {
+	l.mu.failures++
+	if l.mu.failures <= quickRetries && raftlog.OutcomeOf(l.mu.last) == raftlog.OutcomeRetry && l.p.m.informed(l.address) == nil {
+		return time.Millisecond
+	}
+	return l.mu.pause.Next()
+}
+
+// rest waits for d, or until the local replica's leader differs from the one tried.
+func (l *lane) rest(d time.Duration, tried target) {
 	var changed <-chan struct{}
 	if r := l.p.m.replica(l.address); r != nil {
 		changed = r.Changed.Wait()
-		if r.Leads() {
-			changed = nil // it refused for another reason
+		if l.p.m.informed(l.address) != nil && l.p.m.leaderOf(l.address, l.place) != tried {
+			return
 		}
 	}
 	_ = clock.Sleep(l.p.life, l.p.m.cfg.Clock, d, changed)

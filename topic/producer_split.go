@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/storage"
 )
 
 // splitCall is a Produce call that needs more than one batch. Whatever fails,
@@ -120,7 +119,7 @@ func (s *splitCall) wait(ctx context.Context) ([]Position, error) {
 			for i, index := range indexes[:count] {
 				positions[index] = Position{Partition: sh.lane.Partition, Offset: NoOffset}
 				if result.err == nil {
-					positions[index].Offset = result.base + storage.Offset(i)
+					positions[index] = sh.lane.position(result.base, i)
 				}
 			}
 			indexes = indexes[count:]

@@ -8,21 +8,39 @@ package topic
 // have: a half to a quarter as many records each, it was measured, with 512 in
 // flight over 1, 16 and 128 partitions.
 //
-// To another node a batch is sent at once: there is one on its way at a time, and
-// the next one fills behind it.
+// A batch for another node is formed with the next request to it. Either may first
+// wait at the producer's gate.
 func (l *lane) pumpSoonLocked(out []ending) []ending {
+	return l.scheduleLocked(out, !l.hasLargeBatch())
+}
+
+// release is called when the gate that held the lane opens.
+func (l *lane) release() {
+	l.mu.Lock()
+	l.mu.held = false
+	l.unlock(l.scheduleLocked(nil, false))
+}
+
+func (l *lane) scheduleLocked(out []ending, gated bool) []ending {
 	if l.mu.ended != nil || l.mu.recovering {
 		return out // the end has told all, and recover pumps
 	}
 	out = l.passLocked(out)
-	if l.mu.due || l.fullLocked() || len(l.mu.queue) == 0 && l.unsentLocked() == nil {
+	if l.mu.due || gated && l.mu.held || l.fullLocked() || len(l.mu.queue) == 0 && l.unsentLocked() == nil {
 		return out
 	}
-	if to := l.p.m.leaderOf(l.address, l.place); to.here != nil && to.here.Group.OnTurn(l.onTurn) {
+	switch to := l.p.m.leaderOf(l.address, l.place); {
+	case gated && to.sure && l.p.gate.hold(l):
+		l.mu.held = true
+	case to.here != nil && to.here.Group.OnTurn(l.onTurn):
 		l.mu.due = true
-		return out
+	case to.node != 0 && l.p.canForward():
+		l.mu.due = true
+		l.linkLocked(to.node).schedule(l)
+	default:
+		return l.pumpLocked(out)
 	}
-	return l.pumpLocked(out)
+	return out
 }
 
 // turn is called by the loop, which must not wait until a batch is compressed,

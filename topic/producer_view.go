@@ -82,12 +82,15 @@ func (p *Producer) see(found metastore.Topic) (*topicView, bool) {
 		p.mu.Unlock()
 		return nil, false
 	}
-	v := &topicView{topic: t, stale: stale, current: new(atomic.Uint32), lanes: make([]atomic.Pointer[lane], len(t.Partitions))}
+	v := &topicView{topic: t, stale: stale, current: new(atomic.Uint32)}
 	old := p.mu.views[t.Name]
 	if old != nil && old.topic.Incarnation == t.Incarnation {
-		v.current, old = old.current, nil
+		v.current, v.lanes, old = old.current, old.lanes, nil
 	} else {
 		v.current.Store(uint32(p.m.cfg.Rand())) // spreads short-lived producers
+	}
+	if len(v.lanes) != len(t.Partitions) {
+		v.lanes = make([]atomic.Pointer[lane], len(t.Partitions))
 	}
 	p.mu.views[t.Name] = v
 	p.mu.Unlock()

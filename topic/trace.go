@@ -19,7 +19,8 @@ import (
 //
 // A batch of several calls is inside of the first one's operation. What is sent
 // again is forwarded, or committed, again. A commit at another node is inside of
-// a forward as far as the host's network carries the context's values.
+// a forward as far as the host's network carries the context's values. Batches
+// that share a request carry the values of the first.
 type Operation struct {
 	Name      string
 	Topic     string

@@ -116,7 +116,7 @@ func (h hookedTransport) Send(to string, class transport.Class, frame []byte) {
 }
 
 func (h hookedTransport) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
-	if method == "topic.produce" {
+	if method == "topic.produce" || method == "topic.forward" {
 		h.hook("Call")
 	}
 	return h.Transport.Call(ctx, to, method, req)

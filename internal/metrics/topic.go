@@ -15,6 +15,8 @@ var Topics = Table[topic.Stats]{
 	Counter("produced_batches_total", "Batches that they travelled in.", func(s topic.Stats) uint64 { return s.Batches }),
 	Counter("produce_retries_total", "Batches that were sent again.", func(s topic.Stats) uint64 { return s.Retries }),
 	Counter("produce_forwarded_total", "Batches sent to a leader on another node.", func(s topic.Stats) uint64 { return s.Forwarded }),
+	Counter("produce_forward_calls_total", "Calls that carried forwarded batches or collected their results.", func(s topic.Stats) uint64 { return s.ForwardCalls }),
+	Counter("produce_lost_records_total", "Records that failed after AcksLeader or AcksNone acknowledged them.", func(s topic.Stats) uint64 { return s.Lost }),
 	Counter("produce_served_total", "Batches taken in for other nodes.", func(s topic.Stats) uint64 { return s.Served }),
 	Counter("fetched_local_total", "Fetches answered by a replica of this node.", func(s topic.Stats) uint64 { return s.FetchedLocal }),
 	Counter("fetched_away_total", "Fetches answered by another node.", func(s topic.Stats) uint64 { return s.FetchedAway }),
