@@ -284,7 +284,7 @@
 //
 // # Produce
 //
-//	POST /topics/T/records[?partition=N][&key-separator=S]
+//	POST /topics/T/records[?partition=N][&key-separator=S][&acks=quorum|leader|none]
 //
 // The body has a record in each line, of any bytes but the line feed; the last
 // line feed may be missing. It has at most 17 MiB and 100,000 lines. With a
@@ -301,10 +301,12 @@
 //	unknown COUNT SENTENCE        perhaps appended, now or later
 //	end TOTAL
 //
-// ok means synced by a majority of the replicas. Nothing is answered before all
+// ok means synced by a majority of the replicas. With acks=leader it means synced by
+// the leader, with acks=none buffered, and OFFSET is -1. Nothing is answered before all
 // of the request's records are. Records of one request for one partition are
 // appended in their order; without keys none behind one that failed is sent.
-// All requests of a node share one idempotent producer, so what it repeats is
+// All requests of a node with the same acks share one idempotent producer,
+// so what it repeats is
 // appended once; but what a client sends again is another record.
 //
 // # Consume

@@ -39,7 +39,9 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 			}
 			for range count {
 				results = append(results, api.Result{At: at})
-				at.Offset++
+				if at.Offset != stele.NoOffset {
+					at.Offset++
+				}
 			}
 		default:
 			err := &RemoteError{ParseOutcome(string(word)), string(rest), true}

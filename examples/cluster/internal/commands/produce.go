@@ -38,6 +38,7 @@ type producing struct {
 	partition   int64 // -1: any
 	separator   string
 	atLeastOnce bool
+	acks        stele.Acks
 
 	lines   int64 // read
 	acked   int64
@@ -58,11 +59,15 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1: by key, and without one any")
 	f.StringVar(&p.separator, "key-separator", "", "what is before the first `separator` of a line is its key (default none: lines have no keys)")
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "send again what may have been appended; it may be there twice then")
+	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, or leader or none, which can lose records")
 	finish := clientFlags(f)
 	if err := f.parse(args, false); err != nil {
 		return err
 	}
 	var err error
+	if p.acks, err = api.ParseAcks(*acks); err != nil {
+		return &usageError{"-" + err.Error()}
+	}
 	if p.client, err = finish(); err != nil {
 		return err
 	}
@@ -240,6 +245,9 @@ func (p *producing) request(ctx context.Context, batch []line) (results []api.Re
 	}
 	if p.separator != "" {
 		q.Set("key-separator", p.separator)
+	}
+	if p.acks != stele.AcksQuorum {
+		q.Set("acks", p.acks.String())
 	}
 	var body []byte
 	for _, l := range batch {

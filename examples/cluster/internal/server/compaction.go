@@ -82,7 +82,7 @@ func (s *Server) appendKeyed(ctx context.Context, name string, request api.PutRe
 	if err != nil {
 		return at, err
 	}
-	producer, err := s.theProducer()
+	producer, err := s.theProducer(stele.AcksQuorum)
 	if err != nil {
 		return at, err
 	}

@@ -22,7 +22,11 @@ import (
 // Nothing is written before all are answered, so an answer that is cut off, or
 // none, means unknown.
 func (s *Server) produce(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "partition", "key-separator")
+	p := newParams(r, "partition", "key-separator", "acks")
+	acks, err := api.ParseAcks(p.values.Get("acks"))
+	if err != nil {
+		p.fail("%v", err)
+	}
 	partition := p.number("partition", math.MaxUint32, -1)
 	separator := p.values.Get("key-separator")
 	if p.err == nil && r.ContentLength > api.MaxBody {
@@ -46,7 +50,7 @@ func (s *Server) produce(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	producer, err := s.theProducer()
+	producer, err := s.theProducer(acks)
 	if err != nil {
 		return err
 	}
@@ -226,6 +230,9 @@ func encodeResults(results []api.Result) []byte {
 
 // follows reports whether r is the n-th of a run that begins with first.
 func follows(r *api.Result, first api.Result, n int) bool {
+	if first.Err == nil && first.At.Offset == stele.NoOffset {
+		return r.Err == nil && r.At == first.At
+	}
 	if first.Err == nil {
 		return r.Err == nil && r.At.Partition == first.At.Partition && r.At.Offset == first.At.Offset+stele.Offset(n)
 	}

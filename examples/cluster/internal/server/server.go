@@ -37,7 +37,7 @@ type Server struct {
 	desk     desk
 	producer struct {
 		sync.Mutex
-		*stele.Producer // nil before the first record
+		byAcks [stele.AcksNone + 1]*stele.Producer // nil before the first record
 	}
 }
 
@@ -193,35 +193,38 @@ func (b *budget) give(n int64) {
 	b.left += n
 }
 
-// theProducer is the one that all requests share, so that what they bring for
+// theProducer is the one that all requests with these acks share, so that what they bring for
 // the same partition travels together.
-func (s *Server) theProducer() (*stele.Producer, error) {
+func (s *Server) theProducer(acks stele.Acks) (*stele.Producer, error) {
 	s.producer.Lock()
 	defer s.producer.Unlock()
 	if s.life.Err() != nil {
 		return nil, &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "the node is stopping"}
 	}
-	if s.producer.Producer == nil {
-		p, err := s.node.NewProducer(stele.ProducerConfig{})
+	if s.producer.byAcks[acks] == nil {
+		p, err := s.node.NewProducer(stele.ProducerConfig{Acks: acks})
 		if err != nil {
 			return nil, err
 		}
-		s.producer.Producer = p
+		s.producer.byAcks[acks] = p
 	}
-	return s.producer.Producer, nil
+	return s.producer.byAcks[acks], nil
 }
 
 // closeProducer waits until what was produced is answered.
 func (s *Server) closeProducer(timeout time.Duration) error {
 	s.producer.Lock()
-	p := s.producer.Producer
+	producers := s.producer.byAcks
 	s.producer.Unlock()
-	if p == nil {
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	return p.Close(ctx)
+	var err error
+	for _, p := range producers {
+		if p != nil {
+			err = errors.Join(err, p.Close(ctx))
+		}
+	}
+	return err
 }
 
 func writeJSON(w http.ResponseWriter, status int, v any) {
