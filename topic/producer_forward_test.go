@@ -216,3 +216,58 @@ func TestKeyedProductionCounts(t *testing.T) {
 		require.Zero(t, s.Retries)
 	})
 }
+
+// One of the pipelined requests of a call is refused, or the call is canceled.
+func TestPipelinedCallLeavesNoHole(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newForwardCluster(t, 1, 2)
+		_, n, _ := c.roles()
+		records, values := sequentialRecords(20, 900)
+		for round := range int64(12) {
+			start := len(n.dump("orders", 0))
+			ctx, cancel := context.WithCancel(t.Context())
+			var requests atomic.Int64
+			c.intercept(func(_ context.Context, _ string, next func() ([]byte, error)) ([]byte, error) {
+				if requests.Add(1) == 1+round/2 {
+					if round%2 == 0 {
+						return nil, raftlog.Refused(errors.New("injected"))
+					}
+					cancel()
+				}
+				return next()
+			})
+			p := producer(t, n, topic.ProducerConfig{MaxBatchBytes: 1024, MaxInFlight: 3})
+			positions, err := p.Produce(ctx, "orders", records...)
+			cancel()
+			require.Error(t, err)
+			require.NoError(t, p.Close(t.Context()))
+			got := append([]string{}, n.dump("orders", 0)[start:]...)
+			require.Equal(t, values[:len(got)], got)
+			for i := 0; round%2 == 0 && i < len(positions); i++ {
+				require.Equal(t, i < len(got), positions[i].Offset != topic.NoOffset)
+			}
+		}
+	})
+}
+
+// A failed collect call says nothing about the batch, so an anonymous producer must
+// not send it again.
+func TestFailedCollectIsUnknown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newForwardCluster(t, 1, 2)
+		_, n, _ := c.roles()
+		var failed atomic.Bool
+		c.intercept(func(_ context.Context, method string, next func() ([]byte, error)) ([]byte, error) {
+			if method == "topic.collect" && !failed.Swap(true) {
+				return nil, raftlog.Retry(errors.New("not sent"))
+			}
+			return next()
+		})
+		p := producer(t, n, topic.ProducerConfig{Anonymous: true, Acks: topic.AcksLeader})
+		p.ProduceAsync(t.Context(), "orders", record("once"), noError(t))
+		require.NoError(t, p.Close(t.Context()))
+		pass(100 * time.Millisecond)
+		require.Equal(t, []string{"once"}, n.dump("orders", 0))
+		require.EqualValues(t, 1, n.topics.Stats().Lost)
+	})
+}
