@@ -78,7 +78,7 @@ func noError(t *testing.T) func(topic.Position, error) {
 	}
 }
 
-// Property: P4
+// Property: P4 (red: later batches ran ahead of an unanswered one without limit)
 func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 	for seed := range *forwardSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

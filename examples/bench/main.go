@@ -212,6 +212,9 @@ func measure(ctx context.Context, c cell) (r result, err error) {
 			err = e
 		}
 	}()
+	if err := k.waitVersion(ctx); err != nil {
+		return r, err
+	}
 	return modes[c.Mode](ctx, c, k)
 }
 
