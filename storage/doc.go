@@ -55,7 +55,11 @@
 //
 // # Who may do what at the same time
 //
-// The package starts no goroutine. One goroutine at a time writes rounds and
+// With [Config.LogBufferSize], a busy log has a goroutine that writes its buffer
+// until the log is idle or closed (log_stream.go). A checkpoint of many logs syncs
+// them on several goroutines and waits for those.
+//
+// One goroutine at a time writes rounds and
 // rotates; one runs a checkpoint beside it; each log has one writer and any
 // number of readers; all else is safe for concurrent use. Blocking is that of
 // the file system. Lock order: journal.checkpointing, then the logs' locks (see

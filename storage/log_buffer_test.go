@@ -296,6 +296,22 @@ func TestStreamingLogServesReadersFromMemory(t *testing.T) {
 	})
 }
 
+func TestLaggingConsumerKeepsPageCache(t *testing.T) {
+	const size, lag = 100_000, 8
+	fs := simfs.New(1)
+	s := openTopicStore(t, storage.WithLogBuffer(bufferConfig(fs), 256<<10), 1, batches(30, size))
+	s.commitToAll(t, 1+lag)
+	before := logCounts(fs).BytesDirect
+	for offset := range storage.Offset(10) {
+		_, err := s.logs[0].ReadAt(offset, 1, nil)
+		require.NoError(t, err)
+		s.commitToAll(t, 1)
+	}
+	require.Less(t, logCounts(fs).BytesDirect-before, int64(size))
+	s.commitToAll(t, 10)
+	require.Greater(t, logCounts(fs).BytesDirect-before, int64(8*size), "direct writes resume without the consumer")
+}
+
 func TestBackgroundWriteErrors(t *testing.T) {
 	for _, errno := range []error{syscall.EIO, syscall.EINVAL, syscall.ENOSPC} {
 		synctest.Test(t, func(t *testing.T) {

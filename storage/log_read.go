@@ -149,6 +149,9 @@ func (r *reading) readSegment(k int, after func(waypoint) bool) error {
 	if err := r.checkEnd(k, at, end); err != nil {
 		return err
 	}
+	if byOffset := r.from == 0; byOffset && k+2 >= len(r.segments) {
+		r.log.stream.noteLaggingRead(hd.fromFile)
+	}
 	r.log.hints.add(s, at)
 	return nil
 }

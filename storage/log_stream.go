@@ -29,6 +29,7 @@ func streamThreshold(journalSize int64) int64 { return min(768<<10, journalSize/
 type logStream struct {
 	load   atomic.Int64 // bytes appended; halved by each Sync
 	read   atomic.Bool  // the log has readers, so written blocks are worth keeping
+	credit atomic.Int64 // bytes to write through the page cache; see noteLaggingRead
 	exited sync.WaitGroup
 
 	// Guarded by Log.flushing.
@@ -157,8 +158,21 @@ func (l *Log) writeFullBlocks() {
 	_ = l.writeBlocksLocked(blocks) // recorded in the log
 }
 
-// writeDirectLocked writes p to s, directly if a handle is available.
+// noteLaggingRead records that a consumer read n recent bytes from a file. It will
+// probably miss the blocks again, so as many new bytes go through the page cache.
+func (st *logStream) noteLaggingRead(n int64) {
+	if n > 0 && st.credit.Load() < maxCached {
+		st.credit.Add(n)
+	}
+}
+
+// writeDirectLocked writes p to s, directly unless a consumer lags or no handle is
+// available.
 func (l *Log) writeDirectLocked(s *segment, buffered io.WriterAt, p []byte, pos int64) error {
+	if l.stream.credit.Load() > 0 {
+		l.stream.credit.Add(-int64(len(p)))
+		return writeFull(buffered, p, pos)
+	}
 	if l.stream.directSeg != s {
 		l.closeDirectLocked()
 		l.openDirectLocked(s)

@@ -7,7 +7,8 @@ import "errors"
 type segmentReader struct {
 	seg      *segment
 	handle   *handle
-	uncached bool // read written bytes from the file even if they are in memory
+	fromFile int64 // bytes read from the file
+	uncached bool  // read written bytes from the file even if they are in memory
 }
 
 func (r *segmentReader) openFile() (err error) {
@@ -37,6 +38,7 @@ func (r *segmentReader) readAt(b []byte, pos int64) error {
 	if err := r.openFile(); err != nil {
 		return err
 	}
+	r.fromFile += int64(n)
 	return s.readAt(r.handle.file, b[:n], pos)
 }
 

@@ -291,7 +291,8 @@ func (s *Store) Checkpoint(generation uint64, states []ReplicaState) error {
 }
 
 // Close waits for the round and the checkpoint that run, closes what is open
-// and unlocks the directory. It syncs nothing: what was promised is durable, and
+// and unlocks the directory. It writes buffered records to their files, ignoring
+// errors, and syncs nothing: what was promised is durable, and
 // the next Open starts from that. Later calls do nothing and return nil; other
 // methods fail with ErrClosed from then on.
 func (s *Store) Close() error {

@@ -13,11 +13,11 @@ type tableCopy struct {
 	generation uint64
 	salt       uint64
 	key        uint64
-	rows       []ReplicaState // by replica; Tail only of a log that failed
+	rows       []ReplicaState // by replica; Tail only of a log that failed or has no files
 }
 
-// rowTail is the status of a row of a live replica whose log failed: the
-// entries follow that it applied and its log does not have for sure.
+// rowTail is the status of a row of a live replica whose log failed or has no files:
+// the entries follow that it applied and its log does not have for sure.
 const rowTail = 3
 
 // encodeTable appends the encoded copy to b, which is empty.
