@@ -34,7 +34,7 @@ type (
 	Retention = metastore.Retention
 	// Topic is a topic with its partitions and their replicas.
 	//
-	// Methods: [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
+	// Methods: [metastore.Topic.CheckWritable], [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
 	Topic = metastore.Topic
 	// TopicState is where a topic is in its life: Topic.State.
 	//

@@ -18,7 +18,7 @@ var (
 	// TopicConfig.TombstoneAge behind and may have missed a tombstone. Discard what
 	// was read and read again from the start. The outcome is Refused.
 	ErrMissedDelete = topic.ErrMissedDelete
-	// ErrRecordsHeld rejects the deletion of records that a work queue still needs.
+	// ErrRecordsHeld rejects the deletion of records that a queue or child topic needs.
 	// The outcome is Retry.
 	ErrRecordsHeld = topic.ErrRecordsHeld
 )

@@ -345,6 +345,41 @@ func ExampleNode_CreateQueue() {
 	// ship coffee
 }
 
+func ExampleNode_Attach() {
+	ctx := context.Background()
+	node, cleanup := openOrders(ctx)
+	defer cleanup()
+
+	if _, err := node.CreateTopic(ctx, "reminders", stele.TopicConfig{}); err != nil {
+		log.Fatal(err)
+	}
+	if err := node.Attach(ctx, "orders", "reminders", stele.AttachConfig{Delay: 50 * time.Millisecond}); err != nil {
+		log.Fatal(err)
+	}
+	producer, err := node.NewProducer(stele.ProducerConfig{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer producer.Close(ctx)
+	if _, err := producer.Produce(ctx, "orders", stele.Record{Value: []byte("tea")}); err != nil {
+		log.Fatal(err)
+	}
+
+	reader, err := node.NewReader(ctx, stele.TopicPartition{Topic: "reminders"}, stele.FromStart())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer reader.Close()
+	for r, err := range reader.Records(ctx) {
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Printf("How was your %s?\n", r.Value)
+		break
+	}
+	// Output: How was your tea?
+}
+
 func ExampleNode_CompactTopic() {
 	ctx := context.Background()
 	node, cleanup := openOrders(ctx)

@@ -5,6 +5,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/fanout"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/ingress"
 	"github.com/stelelog/stele/topic/queue"
@@ -22,6 +23,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		metrics.Transport.From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
 		onceJoined(n, metrics.Raft, func(p *parts) raftlog.Stats { return p.host.Stats() }),
 		onceJoined(n, metrics.Topics, func(p *parts) topic.Stats { return p.topics.Stats() }),
+		onceJoined(n, metrics.Fanout, func(p *parts) fanout.Stats { return p.fanout.Stats() }),
 		onceJoined(n, metrics.Queues, func(p *parts) queue.Stats { return p.queues.Stats() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),

@@ -26,6 +26,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/fanout"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/ingress"
 	"github.com/stelelog/stele/topic/queue"
@@ -80,6 +81,7 @@ type parts struct {
 	topics  *topic.Manager
 	groups  *group.Service
 	queues  *queue.Service
+	fanout  *fanout.Service
 	txns    *txn.Service
 	ingress *ingress.Service
 	steward *membership.Steward
@@ -396,6 +398,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		return fail(err)
 	}
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
+	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
 	p.groups = group.NewService(p.topics)
 	if err := n.openPipelines(p); err != nil {
 		return fail(err)

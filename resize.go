@@ -21,9 +21,9 @@ const versionOfResizing = 4
 //
 // Open producers use the new partitions as soon as their node learns of them. Existing
 // records stay where they are, but most keys map to a different partition, so the
-// records of a key are not ordered across the change.
+// records of a key are not ordered across the change. Attached children grow too.
 //
-// A smaller total and a compacted topic are refused with an *InvalidError. Other errors
+// A smaller total, a child and a compacted topic give an *InvalidError. Other errors
 // are [ErrTopicNotFound], [ErrTooFewNodes] and, below version 4, *ClusterVersionError.
 func (n *Node) AddPartitions(ctx context.Context, name string, total uint32) (Topic, error) {
 	p, err := n.serving(ctx, "Node.AddPartitions")

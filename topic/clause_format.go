@@ -20,6 +20,7 @@ import (
 //	2 relay          a span; see package relay
 //	3 compacted      compact.Origin of the pass that wrote the batch; its offsets may
 //	                 have holes, and it appears in logs only inside Keep commands
+//	4 fan-out        a span; see package fanstate
 //
 // An unknown type stops the replica, as an unknown kind does.
 const (
@@ -37,6 +38,7 @@ const (
 	clauseCondition clauseType = 1
 	clauseRelay     clauseType = 2
 	clauseCompacted clauseType = 3
+	clauseFanout    clauseType = 4
 )
 
 // sizes returns the range of a body's length, or zeros for an unknown type.
@@ -48,6 +50,8 @@ func (t clauseType) sizes() (least, most int) {
 		return 8, 8
 	case clauseCompacted:
 		return 2, 18
+	case clauseFanout:
+		return 7, 58
 	}
 	return 0, 0
 }

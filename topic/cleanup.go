@@ -22,9 +22,9 @@ var (
 	// behind that a tombstone it needs may have been removed. Discard what was read
 	// and read again from the start. The outcome is Refused.
 	ErrMissedDelete = raftlog.Refused(errors.New("topic: compaction removed tombstones that the reader has not read"))
-	// ErrRecordsHeld rejects the deletion of records that a work queue still needs.
-	// The outcome is Retry.
-	ErrRecordsHeld = raftlog.Retry(errors.New("topic: a queue still needs the records"))
+	// ErrRecordsHeld rejects the deletion of records that a work queue or a child topic
+	// still needs. The outcome is Retry.
+	ErrRecordsHeld = raftlog.Retry(errors.New("topic: a queue or child topic still needs the records"))
 )
 
 // requireKeys returns ErrKeyRequired if t is compacted and a record has no key.

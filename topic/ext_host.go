@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
@@ -31,10 +30,10 @@ func init() {
 
 // extServers holds a manager's feature servers.
 type extServers struct {
-	running  sync.Map // serverKey to *extLeader
-	afterAdd atomic.Pointer[func(context.Context, metastore.Topic) error]
+	running sync.Map // serverKey to *extLeader
 
-	shortage.Mutex // guards newServer and starting a server
+	shortage.Mutex // guards the following, and starting a server
+	afterAdd       []func(context.Context, metastore.Topic) error
 	newServer      map[ext.ID]func(ext.Leader) ext.Server
 }
 
@@ -43,7 +42,8 @@ type extHost struct{ m *Manager }
 
 func (h extHost) Env() ext.Env {
 	c := &h.m.cfg
-	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout}
+	return ext.Env{Life: h.m.life, Node: c.Node, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout,
+		MajorityTime: h.m.stampClock.Reached}
 }
 
 func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {
@@ -57,7 +57,12 @@ func (h extHost) Serve(id ext.ID, newServer func(ext.Leader) ext.Server) {
 	x.newServer[id] = newServer
 }
 
-func (h extHost) AfterAdd(f func(context.Context, metastore.Topic) error) { h.m.ext.afterAdd.Store(&f) }
+func (h extHost) AfterAdd(f func(context.Context, metastore.Topic) error) {
+	x := &h.m.ext
+	x.Lock()
+	defer x.Unlock()
+	x.afterAdd = append(x.afterAdd, f)
+}
 
 func (h extHost) Go(f func()) bool {
 	h.m.mu.RLock()

@@ -198,7 +198,7 @@ func (h extHost) superviseReplica(r *replica) bool {
 		return false
 	}
 	ids, err := r.part.features()
-	if len(ids) == 0 {
+	if ids = h.m.withFanout(r, ids); len(ids) == 0 {
 		return err != nil
 	}
 	for _, id := range ids {

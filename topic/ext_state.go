@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fanstate"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
@@ -19,6 +20,8 @@ import (
 // does not have the feature.
 func machineDecoder(id ext.ID) ext.Decoder {
 	switch id {
+	case ext.Fanout:
+		return fanstate.Decode
 	case ext.Groups:
 		return groupstate.Decode
 	case ext.Transactions:

@@ -34,12 +34,35 @@ func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) 
 	if err := m.awaitLeaders(ctx, &added); err != nil {
 		return t, explain(ctx, err, "partitions were added to %q; wait for their leaders", name)
 	}
-	if cover := m.ext.afterAdd.Load(); cover != nil {
-		if err := (*cover)(ctx, t); err != nil {
-			return t, raftlog.Unknown(explain(ctx, err, "partitions were added to %q; wait for its queues", name))
-		}
+	if err := m.coverAdded(ctx, t); err != nil {
+		return t, raftlog.Unknown(explain(ctx, err, "partitions were added to %q; wait for its queues and children", name))
 	}
 	return t, nil
+}
+
+// coverAdded calls the AfterAdd functions for t and the children that grew with it.
+func (m *Manager) coverAdded(ctx context.Context, t metastore.Topic) error {
+	if err := m.cfg.Meta.Session(ctx); err != nil {
+		return err
+	}
+	grown := []metastore.Topic{t}
+	_, attachments := m.cfg.Meta.Attachments(t.Incarnation)
+	for _, a := range attachments {
+		if child, _ := m.cfg.Meta.TopicByIncarnation(a.Child); a.Parent == t.Incarnation && child.State == metastore.TopicActive {
+			grown = append(grown, child)
+		}
+	}
+	m.ext.Lock()
+	covers := m.ext.afterAdd
+	m.ext.Unlock()
+	for _, topic := range grown {
+		for _, cover := range covers {
+			if err := cover(ctx, topic); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // firstTerm returns the term in which a partition's log begins. A partition added in a

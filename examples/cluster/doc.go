@@ -64,6 +64,12 @@
 //	./cluster group describe -group count
 //	./cluster group reset -group count -topic lines -to start
 //
+// # Fan-out and delay
+//
+//	./cluster attach -topic lines -child later -delay 1m
+//	./cluster attachments -topic lines
+//	./cluster detach -topic lines -child later
+//
 // # Work queues
 //
 //	./cluster queue create -topic lines -name work -visibility 5m
@@ -243,6 +249,9 @@
 //	                                        "keep_bytes": 1073741824}, all optional; instead of keep_*:
 //	                                        "compact": true, "tombstone_age": "24h"
 //	PUT    /topics/T/size                   resize it: {"partitions": 12} or {"replicas": 3}
+//	GET    /topics/T/attachments            its parent or children, with lag
+//	PUT    /topics/T/attachments/C          attach child C; optionally ?delay=1m
+//	DELETE /topics/T/attachments/C          detach child C
 //	PUT    /topics/T/retention              what it keeps: {"keep_age": "168h", "keep_bytes": 0}; none: all
 //	DELETE /topics/T                        delete: [?grace=168h], in which it can be brought back
 //	POST   /topics/T/undelete               bring it back

@@ -43,6 +43,8 @@ const (
 	opStopLoad
 	opWriteKeys
 	opCheckKeys
+	opWriteDelayed
+	opCheckDelayed
 )
 
 type request struct {
@@ -139,6 +141,10 @@ func (s *server) serve(ctx context.Context, req request) (resp response, err err
 		err = s.writeKeys(ctx)
 	case opCheckKeys:
 		err = s.checkKeys(ctx)
+	case opWriteDelayed:
+		err = s.writeDelayed(ctx)
+	case opCheckDelayed:
+		err = s.checkDelayed(ctx)
 	case opStopLoad:
 		resp.P99, err = s.stopLoad()
 	}

@@ -26,6 +26,7 @@ type Limits struct {
 	SendQueue   int   // frames or calls, per peer and traffic class
 	Producer    int   // buffered records, per producer
 	QueueCache  int   // records decoded for work queues
+	Fanout      int   // batches in flight to child topics
 }
 
 // Derive returns the limits for a budget between Min and Max.
@@ -40,6 +41,7 @@ func Derive(budget int64) Limits {
 		LogBuffer:   share(16),
 		Pending:     int(share(16)),
 		SendQueue:   int(share(8)),
+		Fanout:      int(share(64)),
 		QueueCache:  int(share(32)),
 		Producer:    int(share(8)),
 	}

@@ -28,6 +28,8 @@ func (s *Service) deadLetterTarget(ctx context.Context, name string) (ext.Partit
 	t, err := s.topics.DescribeTopic(ctx, name)
 	if err == nil && t.State != metastore.TopicActive {
 		err = t.Refusal()
+	} else if err == nil {
+		err = t.CheckWritable()
 	}
 	if err != nil {
 		return ext.Partition{}, fmt.Errorf("dead-letter topic: %w", err)

@@ -37,8 +37,9 @@ const (
 	Compaction   ID = 3 // its commands are refused on a full disk; the others' are not
 	Relay        ID = 4
 	Transactions ID = 5 // its commits are refused on a full disk too
+	Fanout       ID = 6
 
-	MaxID = Transactions
+	MaxID = Fanout
 )
 
 const (
@@ -116,7 +117,7 @@ type Leader interface {
 // leaders implement it.
 type Appender interface {
 	Leader
-	// Append commits an encoded batch if the Relay machine admits span.
+	// Append commits an encoded batch if the machine, Relay or Fanout, admits span.
 	Append(ctx context.Context, batch, span []byte) error
 }
 
@@ -159,6 +160,10 @@ type Env struct {
 	Logger      *zap.Logger
 	Rand        func() uint64
 	CallTimeout time.Duration
+
+	// MajorityTime returns a time that the local clock and those of a majority of the
+	// nodes have reached, or false if they have not been compared yet.
+	MajorityTime func() (time.Time, bool)
 }
 
 // A Host connects features to a node's partitions. It is safe for concurrent use.
@@ -166,7 +171,8 @@ type Host interface {
 	Env() Env
 	// Serve registers a feature's server. newServer must not block.
 	Serve(id ID, newServer func(Leader) Server)
-	// AfterAdd sets the function that must succeed before AddPartitions does.
+	// AfterAdd adds a function that must succeed, for each topic that grew, before
+	// AddPartitions does.
 	AfterAdd(f func(context.Context, metastore.Topic) error)
 	// Go runs f in a goroutine that closing the node waits for. It returns false
 	// without running f if the node is closed.

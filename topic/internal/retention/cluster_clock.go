@@ -125,6 +125,16 @@ func (c *ClusterClock) Now() time.Time {
 	return c.Clock.Now()
 }
 
+// Reached is Now, but never ahead of the majority, even just after the local clock has
+// jumped. It reports false before the first reading.
+func (c *ClusterClock) Reached() (time.Time, bool) {
+	r := c.reading.Load()
+	if r == nil {
+		return time.Time{}, false
+	}
+	return time.UnixMilli(min(c.Now().UnixMilli(), r.TimeAt(monotonicNow()).Earliest)), true
+}
+
 // syncClock returns a recent reading. It takes a new one if the last is old or
 // the local clock has been set since. Only the retainer calls it.
 func (rt *Retainer) syncClock() (*ClockReading, error) {

@@ -16,6 +16,7 @@ type replay struct {
 	incarnation storage.Incarnation
 	producers   *topic.Producers
 	relayed     relayMarks
+	attachment  attachment
 	index       storage.Index // of the entry
 	next        storage.Offset
 	latest      int64 // stamp
@@ -31,6 +32,9 @@ func (r *replay) closed() bool { return r.sealed || r.deletion > 0 && !r.restore
 func (r *replay) control(b topic.Batch) storage.Verdict {
 	if op, _ := compactionOp(b.Bytes()); op == compactionBegin {
 		return storage.VerdictBoundary
+	}
+	if !r.closed() {
+		r.attachment.command(b.Bytes())
 	}
 	fits := true
 	switch n := b.Deletion; b.Kind() {
@@ -101,7 +105,7 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	}
 	base := r.next
 	r.producers.Appended(b.Producer(), b.Count(), base)
-	if conflicts(b, base) || !r.relayed.admit(b) {
+	if conflicts(b, base) || !r.relayed.admit(b) || !r.attachment.admit(b.Bytes()) {
 		return storage.VerdictRefused, none, r.next
 	}
 	r.next += storage.Offset(b.Count())

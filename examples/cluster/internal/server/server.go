@@ -88,6 +88,10 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		"POST /topics/{topic}/compact":          s.compactTopic,
 		"POST /topics/{topic}/put":              s.put,
 
+		"GET /topics/{topic}/attachments":            lookup(s.listAttachments),
+		"PUT /topics/{topic}/attachments/{child}":    order(s.attach, "delay"),
+		"DELETE /topics/{topic}/attachments/{child}": order(s.detach),
+
 		"GET /topics/{topic}/queues":                   queueRoute(s.listQueues),
 		"POST /topics/{topic}/queues/{queue}":          queueRoute(s.createQueue, "from", "visibility", "dead-letter", "max-attempts"),
 		"DELETE /topics/{topic}/queues/{queue}":        queueRoute(s.deleteQueue),

@@ -1,0 +1,71 @@
+package stele
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/fanout"
+)
+
+type (
+	// AttachConfig configures an attachment; see Node.Attach.
+	AttachConfig = fanout.Config
+	// Attachment describes a child topic and its lag; see Node.ListAttachments.
+	Attachment = fanout.Attachment
+	// AttachmentPartition is an Attachment's progress in one partition.
+	AttachmentPartition = fanout.Partition
+)
+
+// Errors of attachments. Their outcome is Refused.
+var (
+	// ErrAttachCycle means that a topic would receive its own records.
+	ErrAttachCycle = metastore.ErrAttachCycle
+	// ErrAttachConflict means that the child has another parent or another delay, or
+	// that a topic would be both a parent and a child.
+	ErrAttachConflict = metastore.ErrAttachConflict
+	// ErrNotAttached means that the child is not attached to the parent.
+	ErrNotAttached = fanout.ErrNotAttached
+	// ErrDelayedTopic rejects a write to a topic that is attached with a delay.
+	ErrDelayedTopic = metastore.ErrDelayedTopic
+)
+
+// Attach makes the topic child receive the records of the topic parent. Every record
+// appended after it returns nil is copied exactly once and in order, to the partition
+// with the same number. The attachment is durable and lasts until Detach or until
+// either topic is deleted. Repeating the call changes nothing, so every node can make
+// it at startup.
+//
+// The topics must have the same number of partitions, and the child must accept any
+// record that the parent does. A parent can have 128 children; a child has one parent
+// and no children. Attachments need cluster version 4.
+//
+// Errors include ErrAttachCycle, ErrAttachConflict, ErrTopicNotFound and *InvalidError.
+func (n *Node) Attach(ctx context.Context, parent, child string, cfg AttachConfig) error {
+	p, err := n.serving(ctx, "Node.Attach")
+	if err != nil {
+		return err
+	}
+	return n.awaitVersion(ctx, p, func() error { return p.fanout.Attach(ctx, parent, child, cfg) })
+}
+
+// Detach ends an attachment. The child keeps the records it has and does not get those
+// that were still waiting. None arrives after Detach returns nil or ErrNotAttached.
+// It may be repeated after any error.
+func (n *Node) Detach(ctx context.Context, parent, child string) error {
+	p, err := n.serving(ctx, "Node.Detach")
+	if err != nil {
+		return err
+	}
+	return p.fanout.Detach(ctx, parent, child)
+}
+
+// ListAttachments returns the attachments in which a topic is parent or child, sorted
+// by child. A lag of zero means that every record acknowledged before the call has been
+// copied or is counted as lost. Only the parent's partitions need to be available.
+func (n *Node) ListAttachments(ctx context.Context, topic string) ([]Attachment, error) {
+	p, err := n.serving(ctx, "Node.ListAttachments")
+	if err != nil {
+		return nil, err
+	}
+	return p.fanout.List(ctx, topic)
+}

@@ -1,0 +1,85 @@
+package fanout
+
+import (
+	"errors"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+)
+
+// batchMargin exceeds a batch's header and clause plus one record's framing, in bytes.
+const batchMargin = 256
+
+var errNoClusterTime = errors.New("the time is not confirmed by a majority of the nodes")
+
+// A batch holds the next records for a child.
+type batch struct {
+	data    []byte
+	records int
+	next    storage.Offset // in the parent, after the records
+	wait    time.Duration  // if positive, nothing is due yet
+}
+
+// An encoder holds the reusable buffers for building a batch.
+type encoder struct {
+	in  topic.BatchRecords
+	out topic.BatchBuilder
+}
+
+// read merges the parent's due batches from an offset. The first is never split, and
+// sets the codec.
+func (s *sender) read(from, end storage.Offset) (batch, error) {
+	now, confirmed := s.env.MajorityTime()
+	if !confirmed && s.link.Delay > 0 {
+		return batch{}, errNoClusterTime
+	}
+	data, err := s.leader.Fetch(from, s.readBytes)
+	if err != nil {
+		return batch{}, err
+	}
+	source, rest, err := topic.ReadBatch(data)
+	if err != nil {
+		return batch{}, err
+	}
+	at := moment{now, clock.System().Now(), end}
+	if wait := s.schedule.wait(source.BaseOffset(), source.Stamp(), at); wait > 0 {
+		s.readBytes = minRead
+		return batch{wait: wait}, nil
+	}
+	e := s.encoders.Get().(*encoder)
+	e.out.Reset(time.Time{}) // the child stamps the batch
+	info := topic.BatchInfo{Incarnation: s.link.Child, Codec: source.Codec()}
+	limit := min(int(s.describe(s.link.Parent).Config.MaxBatchBytes), topic.TargetBatchSize)
+	next, whole := e.add(source, from, 2*topic.MaxBatchSize)
+	for whole && len(rest) > 0 {
+		if source, rest, err = topic.ReadBatch(rest); err != nil {
+			return batch{}, err
+		}
+		if s.schedule.wait(source.BaseOffset(), source.Stamp(), at) > 0 {
+			break
+		}
+		next, whole = e.add(source, next, limit)
+	}
+	s.readBytes = max(min(2*(len(data)-len(rest)), limit), minRead)
+	if e.out.Size() <= topic.TargetBatchSize {
+		defer s.encoders.Put(e)
+	}
+	return batch{data: e.out.Build(info), records: e.out.Count(), next: next}, e.in.Err()
+}
+
+// add appends the records of source from an offset while the batch stays within limit
+// bytes. It returns the offset to continue at, and whether all of them fit.
+func (e *encoder) add(source topic.Batch, from storage.Offset, limit int) (next storage.Offset, whole bool) {
+	for e.in.Reset(source); e.in.Next(); {
+		if e.in.Offset() < from {
+			continue
+		}
+		if e.out.Size()+e.in.Record().Size()+batchMargin > limit {
+			return e.in.Offset(), false
+		}
+		e.out.Append(e.in.Record())
+	}
+	return source.BaseOffset() + storage.Offset(source.Count()), e.in.Err() == nil
+}

@@ -1,0 +1,103 @@
+package fanout
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/internal/fanstate"
+)
+
+// saveAfter is how long progress accumulates before the parent logs it.
+const saveAfter = time.Second
+
+func (s *server) Run(ctx context.Context) {
+	s.servers.Store(s, nil)
+	defer s.servers.Delete(s)
+	var (
+		workers sync.WaitGroup
+		senders = map[uint64]context.CancelFunc{} // by attach epoch
+		last    fanstate.Status                   // in case the partition closes before Run ends
+	)
+	observe := func() {
+		if status, err := s.status(); err == nil {
+			last = status
+		}
+	}
+	workers.Go(func() { s.saveProgress(ctx) })
+	clock.Loop(ctx, s.env.Clock, s.env.Meta.CaughtUp(), func() (wake clock.Wake) {
+		_, wake.On = s.env.Meta.Watch()
+		if s.sync(ctx, 0) != nil {
+			wake.After = backoff.MaxRequest
+		}
+		s.updateSenders(ctx, senders, &workers)
+		observe()
+		return wake
+	})
+	observe()
+	workers.Wait()
+	s.reportDeletion(backlog(last))
+}
+
+// updateSenders runs a sender for each cursor that the local metadata describes.
+func (s *server) updateSenders(ctx context.Context, senders map[uint64]context.CancelFunc, workers *sync.WaitGroup) {
+	cursors, _ := s.cursors()
+	find := func(epoch uint64) int {
+		return slices.IndexFunc(cursors, func(c fanstate.Cursor) bool { return c.Epoch == epoch })
+	}
+	for epoch, stop := range senders {
+		if find(epoch) < 0 {
+			stop()
+			delete(senders, epoch)
+		}
+	}
+	_, all := s.env.Meta.Attachments(s.leader.Partition().Incarnation)
+	for _, a := range all {
+		if i := find(a.Epoch); i >= 0 && senders[a.Epoch] == nil {
+			life, stop := context.WithCancel(ctx)
+			senders[a.Epoch] = stop
+			workers.Go(func() {
+				s.newSender(a, cursors[i].Anchor).run(life)
+				if ctx.Err() == nil {
+					s.confirmed.Delete(a.Epoch)
+				}
+			})
+		}
+	}
+}
+
+// saveProgress releases copied records to retention and compaction.
+func (s *server) saveProgress(ctx context.Context) {
+	for ctx.Err() == nil {
+		moved := s.moved.Wait()
+		if _, unsaved := s.cursors(); !unsaved {
+			select {
+			case <-moved:
+			case <-ctx.Done():
+			}
+		} else if clock.Sleep(ctx, s.env.Clock, saveAfter, nil) == nil {
+			cursors, _ := s.cursors()
+			_, _ = s.leader.Propose(ctx, fanstate.Progress(cursors).Command()) // still unsaved if it fails
+		}
+	}
+}
+
+// reportDeletion reports the backlog if the server ends because its topic was deleted.
+func (s *server) reportDeletion(records uint64) {
+	if records == 0 || s.env.Life.Err() != nil {
+		return
+	}
+	switch s.describe(s.leader.Partition().Incarnation).State {
+	case metastore.TopicDeleting, metastore.TopicDeleted:
+		s.lost.Add(records)
+		fallthrough
+	case metastore.TopicRetiring, metastore.TopicRetired:
+		s.log().Warn("topic was deleted before its children received all records", zap.Uint64("records", records))
+	}
+}

@@ -1,0 +1,178 @@
+// Package fanstate is the state machine behind package fanout.
+//
+// A partition learns its topic's attachments from [Sync] commands, which it accepts
+// only in order of revision. A node with stale metadata therefore cannot close,
+// reopen or re-anchor anything.
+//
+// A child partition stores its position in the parent. Each batch carries a [Span]
+// that compares and swaps this position in the entry that appends the records. The
+// parent's [Cursor] trails it, and only keeps the backlog from being removed.
+package fanstate
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// Errors of commands and batches.
+var (
+	ErrMalformed = raftlog.Refused(errors.New("fanout: malformed data"))
+	ErrDetached  = raftlog.Refused(errors.New("fanout: the attachment has ended"))
+	ErrMoved     = raftlog.Refused(errors.New("fanout: the child is at another position"))
+)
+
+// A Position is a child's progress through a parent partition. It is zero until the
+// child has accepted its first span.
+type Position struct {
+	ext.Mark
+	Lost uint64 // records that the parent removed before they were copied
+}
+
+// A Span moves a child from one position to a later one.
+type Span struct {
+	Epoch    uint64 // of the attachment
+	From, To Position
+}
+
+// A Cursor is a parent partition's record of one attachment.
+type Cursor struct {
+	Epoch    uint64
+	Anchor   ext.Mark
+	Position Position // confirmed by the child, or the anchor
+}
+
+// State is a partition's ext.Machine.
+type State struct {
+	Revision uint64
+	Cursors  []Cursor
+
+	// The latest attachment to a parent. Its position outlives a detach, which a
+	// forced recovery of the metadata may undo.
+	inbound  uint64
+	open     bool
+	position Position
+}
+
+// A Sync replaces the attachments of a partition.
+type Sync struct {
+	Revision uint64
+	Inbound  uint64 // epoch of the attachment to a parent, or 0
+	Children []Child
+}
+
+// A Child is an outgoing attachment.
+type Child struct {
+	Epoch     uint64
+	FromStart bool // the partition is newer than the attachment
+}
+
+// Progress records the positions of existing cursors.
+type Progress []Cursor
+
+// Apply implements ext.Machine.
+func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
+	c, err := decodeCommand(command)
+	if err != nil {
+		return nil, err
+	}
+	switch c := c.(type) {
+	case Sync:
+		s.sync(e, c)
+	case Span:
+		err = s.advance(c)
+	case Progress:
+		for _, reported := range c {
+			if cursor := s.cursor(reported.Epoch); cursor != nil {
+				cursor.Position = reported.Position
+			}
+		}
+	}
+	return nil, err
+}
+
+func (s *State) sync(e ext.Entry, c Sync) {
+	if c.Revision <= s.Revision {
+		return
+	}
+	var cursors []Cursor
+	for _, child := range c.Children {
+		if existing := s.cursor(child.Epoch); existing != nil {
+			cursors = append(cursors, *existing)
+			continue
+		}
+		anchor := child.anchor(e, c.Revision)
+		cursors = append(cursors, Cursor{child.Epoch, anchor, Position{Mark: anchor}})
+	}
+	s.Revision, s.Cursors, s.open = c.Revision, cursors, c.Inbound != 0
+	if s.open && c.Inbound != s.inbound {
+		s.inbound, s.position = c.Inbound, Position{}
+	}
+}
+
+// anchor returns where a new cursor starts. An attachment that predates a forced
+// recovery may have lost its anchor. It gets a mark of the previous recovery epoch,
+// which resumes before the first record written since.
+func (c Child) anchor(e ext.Entry, revision uint64) ext.Mark {
+	m, perRecovery := ext.Mark{Epoch: ext.EpochOf(e.Term), Offset: e.Next}, metastore.RecoveryID(1, 0)
+	if c.FromStart {
+		m.Offset = 0
+	} else if m.Epoch > 0 && c.Epoch/perRecovery < revision/perRecovery {
+		m.Epoch--
+	}
+	return m
+}
+
+func (s *State) cursor(epoch uint64) *Cursor {
+	for i := range s.Cursors {
+		if s.Cursors[i].Epoch == epoch {
+			return &s.Cursors[i]
+		}
+	}
+	return nil
+}
+
+// Position returns the partition's position in its parent, or ErrDetached.
+func (s *State) Position(epoch uint64) (Position, error) {
+	if !s.open || epoch != s.inbound {
+		return Position{}, ErrDetached
+	}
+	return s.position, nil
+}
+
+// Admit checks a batch with the given encoded Span. If it returns nil, the batch must
+// be appended.
+func (s *State) Admit(span []byte) error {
+	d := NewDecoder(span)
+	decoded := ReadSpan(d)
+	if err := d.End(); err != nil {
+		return err
+	}
+	return s.advance(decoded)
+}
+
+func (s *State) advance(span Span) error {
+	switch at, err := s.Position(span.Epoch); {
+	case err != nil:
+		return err
+	case at != span.From:
+		return ErrMoved
+	case cmp.Or(cmp.Compare(span.To.Epoch, at.Epoch), cmp.Compare(span.To.Offset, at.Offset)) <= 0:
+		return ErrMalformed
+	}
+	s.position = span.To
+	return nil
+}
+
+// Hold implements ext.Machine.
+func (s *State) Hold() storage.Offset {
+	hold := ext.NoHold
+	for _, c := range s.Cursors {
+		hold = min(hold, c.Position.Offset)
+	}
+	return hold
+}
