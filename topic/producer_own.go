@@ -2,13 +2,8 @@ package topic
 
 import "encoding/binary"
 
-// appendOwn is AppendBatch for a batch of records that this process has built
-// for this partition: it is not decoded again.
-func (p *Partition) appendOwn(b Batch, done func(Ack)) error {
-	return p.appendChecked(b, joined{done: done})
-}
-
-// appendChecked is appendOwn with all of a call's callbacks.
+// appendChecked is AppendBatch for a batch that this process built for this
+// partition, and which is therefore not decoded again.
 func (p *Partition) appendChecked(b Batch, call joined) error {
 	call.count = int(b.Count())
 	if now := p.cfg.Clock.Now().UnixMilli(); b.Stamp() != now { // it was signed with the one that it has
