@@ -317,6 +317,9 @@ func (n *Node) saveGenesis(s membership.State) error {
 	return n.store.SetIdentity(id)
 }
 
+// versionOfSleep is the cluster version from which idle raft groups sleep.
+const versionOfSleep = 4
+
 // assemble opens the parts of a node that is in a cluster.
 func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if err := n.cfg.fits(state.Adopted); err != nil {
@@ -366,6 +369,10 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		return open != nil && open.meta.ReplicaDead(g, r)
 	}
 	groups.OnDisk = n.noteChange
+	groups.Sleep = func() bool {
+		open := n.parts.Load()
+		return open != nil && open.meta.ClusterVersion() >= versionOfSleep
+	}
 	if p.host, err = raftlog.Open(groups); err != nil {
 		return err
 	}

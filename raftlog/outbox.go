@@ -1,15 +1,11 @@
 package raftlog
 
-import (
-	"sync"
-
-	pb "go.etcd.io/raft/v3/raftpb"
-)
+import pb "go.etcd.io/raft/v3/raftpb"
 
 // outbox collects the messages of one turn of the loop, of all groups, into
 // one frame for each peer and class. Only the loop touches it, except for send.
 type outbox struct {
-	sending  sync.Mutex // serializes calls of sender
+	sending  chan struct{} // serializes calls of sender; unlike a mutex, it lets virtual time pass
 	sender   Sender
 	maxFrame int
 	stats    *counters
@@ -30,7 +26,7 @@ type peerFrames struct {
 const keepFrame = 4 << 20
 
 func newOutbox(sender Sender, maxFrame int, stats *counters) *outbox {
-	return &outbox{sender: sender, maxFrame: maxFrame, stats: stats, peers: map[NodeID]*peerFrames{}}
+	return &outbox{sending: make(chan struct{}, 1), sender: sender, maxFrame: maxFrame, stats: stats, peers: map[NodeID]*peerFrames{}}
 }
 
 // add appends a message for a node; a frame that is full leaves at once.
@@ -103,7 +99,7 @@ func (o *outbox) prune() {
 func (o *outbox) send(to NodeID, class uint8, frame []byte) {
 	o.stats.framesSent.Add(1)
 	o.stats.bytesSent.Add(uint64(len(frame)))
-	o.sending.Lock()
-	defer o.sending.Unlock()
+	o.sending <- struct{}{}
+	defer func() { <-o.sending }()
 	o.sender.Send(to, class, append(make([]byte, 0, len(frame)), frame...))
 }

@@ -9,6 +9,7 @@ import (
 // Raft covers the raft groups and the journal.
 var Raft = Table[raftlog.Stats]{
 	Gauge("groups", "Raft groups that run on the node.", func(s raftlog.Stats) int64 { return int64(s.Groups) }),
+	Gauge("groups_asleep", "Idle raft groups that send no heartbeats.", func(s raftlog.Stats) int64 { return int64(s.GroupsAsleep) }),
 	Counter("history_errors_total", "Times this node or a follower of it halted with a rolled-back or conflicting history.", func(s raftlog.Stats) uint64 { return s.HistoryErrors }),
 	Gauge("groups_failed", "Raft groups that stopped on the node.", func(s raftlog.Stats) int64 { return int64(s.GroupsFailed) }),
 	Gauge("uncommitted_bytes", "Bytes of proposals that wait for a quorum.", func(s raftlog.Stats) int64 { return s.UncommittedBytes }),
