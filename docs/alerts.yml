@@ -196,3 +196,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} removed records before a queue settled them. Raise Retention.Bytes or add workers."
+      - alert: SteleConsumerLagging
+        expr: max by (cluster, consumer_group) (stele_consumer_lag{consumer_group!="+other"}) > 100000
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Consumer group {{ $labels.consumer_group }} is not keeping up. Add consumers, or delete the group if it is unused."
+      - alert: SteleFanoutLostRecords
+        expr: increase(stele_fanout_lost_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} removed records before they were copied to a child topic."

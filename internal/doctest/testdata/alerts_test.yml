@@ -77,6 +77,13 @@ tests:
       - {series: 'stele_ingress_corrupt_files{cluster="good"}', values: 0x70}
       - {series: 'stele_queue_removed_total{cluster="bad"}', values: 0+1x70}
       - {series: 'stele_queue_removed_total{cluster="good"}', values: 5x70}
+      # The lagging group's coordinator changes while the alert is pending.
+      - {series: 'stele_consumer_lag{cluster="bad",node="a",consumer_group="g"}', values: 0x49 100001x12 stale}
+      - {series: 'stele_consumer_lag{cluster="bad",node="b",consumer_group="g"}', values: _x63 100001x7}
+      - {series: 'stele_consumer_lag{cluster="good",consumer_group="g"}', values: 100000x60 200000x9}
+      - {series: 'stele_consumer_lag{cluster="good",consumer_group="+other"}', values: 200000x70}
+      - {series: 'stele_fanout_lost_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_fanout_lost_total{cluster="good"}', values: 5x70}
     promql_expr_test:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 70m
@@ -116,3 +123,5 @@ tests:
           - {labels: '{alertname="SteleTransactionsStuck",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleIngressCorrupt",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleQueueLostRecords",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleConsumerLagging",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleFanoutLostRecords",cluster="bad"}', value: 1}
