@@ -1,0 +1,81 @@
+package grpctransport
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// A stream is either side of the RPC.
+type stream interface {
+	Context() context.Context
+	SendMsg(any) error
+	RecvMsg(any) error
+}
+
+// A conn adapts a stream to what transport.TCP needs of a net.Conn: one reader, one
+// writer, a Close that interrupts both, and no deadlines.
+type conn struct {
+	stream        stream
+	end           context.CancelFunc // ends the RPC
+	local, remote net.Addr
+	unread        []byte
+}
+
+func newConn(s stream, end context.CancelFunc) *conn {
+	c := &conn{stream: s, end: end, local: address(""), remote: address("")}
+	if p, ok := peer.FromContext(s.Context()); ok {
+		c.local, c.remote = p.LocalAddr, p.Addr
+	}
+	return c
+}
+
+func (c *conn) Read(p []byte) (int, error) {
+	for len(c.unread) == 0 {
+		var chunk wrapperspb.BytesValue
+		if err := c.stream.RecvMsg(&chunk); err != nil {
+			return 0, err
+		}
+		c.unread = chunk.Value
+	}
+	n := copy(p, c.unread)
+	c.unread = c.unread[n:]
+	return n, nil
+}
+
+func (c *conn) Write(p []byte) (n int, err error) {
+	for chunk := range slices.Chunk(p, maxChunk) {
+		// Stats handlers may use a message after SendMsg returns.
+		if err := c.stream.SendMsg(wrapperspb.Bytes(bytes.Clone(chunk))); err == io.EOF {
+			return n, io.ErrClosedPipe // the server ended the RPC; Read returns why
+		} else if err != nil {
+			return n, err
+		}
+		n += len(chunk)
+	}
+	return n, nil
+}
+
+func (c *conn) Close() error {
+	c.end()
+	return nil
+}
+
+func (c *conn) LocalAddr() net.Addr              { return c.local }
+func (c *conn) RemoteAddr() net.Addr             { return c.remote }
+func (c *conn) SetDeadline(time.Time) error      { return errors.ErrUnsupported }
+func (c *conn) SetReadDeadline(time.Time) error  { return errors.ErrUnsupported }
+func (c *conn) SetWriteDeadline(time.Time) error { return errors.ErrUnsupported }
+
+// An address is the host:port of a gRPC server.
+type address string
+
+func (address) Network() string  { return "grpc" }
+func (a address) String() string { return string(a) }

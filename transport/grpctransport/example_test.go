@@ -1,0 +1,51 @@
+package grpctransport_test
+
+import (
+	"context"
+	"log"
+	"net"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/transport/grpctransport"
+)
+
+func Example() {
+	var creds credentials.TransportCredentials // the host's, for mutual TLS
+	cfg := stele.Config{
+		Dir: "data", Name: "a",
+		InitialMembers: []stele.Peer{{Name: "a", Addr: "a:9000"}, {Name: "b", Addr: "b:9000"}, {Name: "c", Addr: "c:9000"}},
+	}
+	port, err := net.Listen("tcp", ":9000")
+	if err != nil {
+		log.Fatal(err)
+	}
+	if err := run(context.Background(), cfg, port, creds); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(ctx context.Context, cfg stele.Config, port net.Listener, creds credentials.TransportCredentials) error {
+	server := grpc.NewServer(grpc.Creds(creds))
+	service, err := grpctransport.Register(server) // with your other services, before Serve
+	if err != nil {
+		return err
+	}
+	go server.Serve(port)
+	defer server.GracefulStop()
+
+	if cfg.Listener, err = service.Listen("a:9000"); err != nil { // this node's address
+		return err
+	}
+	cfg.Dialer = grpctransport.Dialer(grpc.WithTransportCredentials(creds))
+	node, err := stele.Open(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	defer node.Close(context.Background())
+
+	<-ctx.Done()
+	return nil
+}
