@@ -45,7 +45,12 @@ var (
 var (
 	packageClause = regexp.MustCompile(`(?m)^package \w+$`)
 	funcDecl      = regexp.MustCompile(`(?m)^func `)
+	// excerptOf precedes a block that is copied from a file. Code of nested modules
+	// is checked in this way, because this module cannot import it.
+	excerptOf = regexp.MustCompile(`<!-- from (\S+) -->\n$`)
 )
+
+func unindent(code string) string { return strings.ReplaceAll(code, "\t", "") }
 
 // A snippet is a Go code block: a whole file, or a fragment of one.
 type snippet struct {
@@ -123,6 +128,10 @@ func TestSnippets(t *testing.T) {
 		text := read(t, page)
 		for _, m := range codeBlock.FindAllStringSubmatchIndex(text, -1) {
 			if language := text[m[2]:m[3]]; language != "go" {
+				continue
+			}
+			if source := excerptOf.FindStringSubmatch(text[:m[0]]); source != nil {
+				require.Contains(t, unindent(read(t, source[1])), unindent(text[m[4]:m[5]]), "%s quotes %s", page, source[1])
 				continue
 			}
 			s := snippet{page: page, line: 1 + strings.Count(text[:m[4]], "\n"), code: text[m[4]:m[5]]}
