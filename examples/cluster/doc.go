@@ -57,6 +57,10 @@
 //	./cluster transact -record debits:a=10 -record credits:b=10 -wait
 //	./cluster accept -record lines=hello
 //	./cluster flush
+//	./cluster group transform -group copy -topic lines -to debits,credits
+//
+// A node started with -require-json T,... refuses records for those topics whose
+// value is not JSON.
 //
 // # Consumer groups
 //
@@ -272,6 +276,7 @@
 //	DELETE /groups/G                        delete a group
 //	POST   /groups/G/reset?topic=T&to=X     to start, end, an offset or a time: [&partition=N]
 //	POST   /groups/G/records?topic=T        consume as a member, committing what was sent: [&n=MAX]
+//	POST   /groups/G/transform?topic=T&to=A,B  copy exactly once as a member; both take [&session-timeout=D]
 //	GET    /topics/T/queues                 the status of each work queue
 //	POST   /topics/T/queues/Q               create a queue
 //	DELETE /topics/T/queues/Q               delete it

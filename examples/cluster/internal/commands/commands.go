@@ -43,7 +43,7 @@ func commands() []command {
 		{"queue", "ACTION -topic T -name Q", "manage and consume work queues", runQueue},
 		{"scan", "-topic T [-cursor C]", "print a whole topic, resumably", runScan},
 		{"offsets", "-topic T", "print each partition's start and end", runOffsets},
-		{"group", "consume|list|describe|reset|delete", "use and manage consumer groups", runGroup},
+		{"group", "consume|transform|list|describe|...", "use and manage consumer groups", runGroup},
 		{"transact", "-record T[:KEY]=VALUE...", "write to several topics atomically", runTransact},
 		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, for delivery", runAccept},
 		{"flush", "", "wait for the delivery of accepted records", runFlush},

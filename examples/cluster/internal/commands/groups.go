@@ -19,6 +19,7 @@ const groupAbout = `
 Group works with consumer groups:
 
   cluster group consume -group G -topic T [-n N]
+  cluster group transform -group G -topic T -to T,...
   cluster group list
   cluster group describe -group G
   cluster group reset -group G -topic T -to POSITION [-partition N]
@@ -28,7 +29,7 @@ Group works with consumer groups:
 func runGroup(ctx context.Context, args []string, io console) error {
 	for _, step := range []command{
 		{name: "consume", run: runGroupConsume}, {name: "list", run: runGroupList}, {name: "describe", run: runGroupDescribe},
-		{name: "reset", run: runGroupReset}, {name: "delete", run: runGroupDelete},
+		{name: "reset", run: runGroupReset}, {name: "delete", run: runGroupDelete}, {name: "transform", run: runGroupTransform},
 	} {
 		if len(args) > 0 && step.name == args[0] {
 			return step.run(ctx, args[1:], io)
@@ -37,7 +38,7 @@ func runGroup(ctx context.Context, args []string, io console) error {
 	if err := newFlags("group", groupAbout, io).parse(args, true); err != nil {
 		return err
 	}
-	return &usageError{"want consume, list, describe, reset or delete"}
+	return &usageError{"want consume, transform, list, describe, reset or delete"}
 }
 
 // askGroup is ask for a command that needs -group. do receives the group's URL path.
@@ -124,20 +125,41 @@ func runGroupConsume(ctx context.Context, args []string, io console) error {
 		if *n > 0 {
 			query.Set("n", fmt.Sprint(*n))
 		}
-		stream, cancel := context.WithCancel(ctx)
-		defer cancel()
-		var response *http.Response
-		err := c.AnyNode(ctx, 0, func(joining context.Context, addr string) (err error) {
-			defer context.AfterFunc(joining, cancel)() // -timeout bounds only the join
-			response, err = c.Do(stream, addr, http.MethodPost, path+"/records", query, nil)
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		defer response.Body.Close()
-		return printGroupRecords(json.NewDecoder(response.Body), io)
+		return joinGroup(ctx, c, path+"/records", query, io)
 	})
+}
+
+const groupTransformAbout = `
+Transform has a node join a group and copy each record to other topics, exactly
+once, until it is interrupted or the node stops. Run it on several nodes to share
+the work.
+`
+
+func runGroupTransform(ctx context.Context, args []string, io console) error {
+	f := newFlags("group transform", groupTransformAbout, io)
+	topic := f.String("topic", "", "`name` of the input topic")
+	to := f.String("to", "", "`names` of the output topics, separated by commas")
+	wrong := func() string { return cmp.Or(missing("-topic", *topic == ""), missing("-to", *to == "")) }
+	return f.askGroup(args, wrong, func(c *client.Client, path string) error {
+		return joinGroup(ctx, c, path+"/transform", url.Values{"topic": {*topic}, "to": {*to}}, io)
+	})
+}
+
+// joinGroup makes a request that lasts as long as a membership, and prints its records.
+func joinGroup(ctx context.Context, c *client.Client, path string, query url.Values, io console) error {
+	stream, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var response *http.Response
+	err := c.AnyNode(ctx, 0, func(joining context.Context, addr string) (err error) {
+		defer context.AfterFunc(joining, cancel)() // -timeout bounds only the join
+		response, err = c.Do(stream, addr, http.MethodPost, path, query, nil)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	return printGroupRecords(json.NewDecoder(response.Body), io)
 }
 
 func printGroupRecords(d *json.Decoder, io console) error {

@@ -66,6 +66,7 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 	f.StringVar(&n.config.Zone, "zone", "", "`name` of this node's rack or availability zone; replicas are spread over zones")
 	f.DurationVar(&n.config.RebuildAfter, "rebuild-after", 15*time.Minute, "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
 	f.DurationVar(&n.stop, "stop-timeout", 10*time.Second, "how long a clean stop may take before it becomes an abort")
+	validateFlag(f, &n.config)
 	secure := nodeSecurityFlags(f)
 	if err := f.parse(args, false); err != nil {
 		return nil, err

@@ -2,12 +2,15 @@ package commands
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
+	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 	"github.com/stelelog/stele/examples/cluster/internal/client"
 )
@@ -47,6 +50,21 @@ func postRecords(ctx context.Context, f *flags, args []string, io console, path 
 			return err
 		}
 		fmt.Fprintln(io.out, answer.Done)
+		return nil
+	})
+}
+
+// validateFlag defines the node's flag that sets config.Validate.
+func validateFlag(f *flags, config *stele.Config) {
+	var topics []string
+	f.Func("require-json", "refuse records for these `topics` whose value is not JSON: name,...", func(s string) error {
+		topics = append(topics, strings.Split(s, ",")...)
+		config.Validate = func(_ context.Context, topic string, r stele.Record) error {
+			if r.Value != nil && slices.Contains(topics, topic) && !json.Valid(r.Value) {
+				return errors.New("the value is not JSON")
+			}
+			return nil
+		}
 		return nil
 	})
 }

@@ -1,10 +1,14 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"math"
 	"net/http"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
@@ -59,20 +63,70 @@ func (s *Server) resetGroup(ctx context.Context, r *http.Request, p *params) (st
 	return "reset " + name, groupError(s.node.ResetGroup(ctx, name, p.values.Get("topic"), to, partitions...))
 }
 
-// consumeGroup is a member of the group for the duration of the request. Its last line
-// is an api.AnswerError, which is empty on success.
+// memberConfig returns the configuration of a request that joins a group.
+func memberConfig(r *http.Request, p *params) stele.ConsumerConfig {
+	timeout, err := time.ParseDuration(cmp.Or(p.values.Get("session-timeout"), "0"))
+	if err != nil {
+		p.fail("session-timeout=%q: want a duration such as 10s", p.values.Get("session-timeout"))
+	}
+	return stele.ConsumerConfig{Group: r.PathValue("group"), Topics: []string{p.values.Get("topic")}, SessionTimeout: timeout}
+}
+
+// consumeGroup is a member of the group for the duration of the request.
 func (s *Server) consumeGroup(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topic", "n")
-	limit := p.number("n", math.MaxInt64, math.MaxInt64)
+	p := newParams(r, "topic", "n", "session-timeout")
+	limit, config := p.number("n", math.MaxInt64, math.MaxInt64), memberConfig(r, p)
 	joining, cancel := p.within(r)
 	defer cancel()
 	if p.err != nil {
 		return p.err
 	}
-	consumer, err := s.node.NewConsumer(joining, stele.ConsumerConfig{Group: r.PathValue("group"), Topics: []string{p.values.Get("topic")}})
+	consumer, err := s.node.NewConsumer(joining, config)
 	if err != nil {
 		return err
 	}
+	s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
+		return errors.Join(out.forward(ctx, consumer, limit), consumer.Close(ctx))
+	})
+	return nil
+}
+
+// transformGroup copies records to other topics exactly once, for the duration of the request.
+func (s *Server) transformGroup(w http.ResponseWriter, r *http.Request) error {
+	p := newParams(r, "topic", "to", "session-timeout")
+	config, targets := memberConfig(r, p), strings.Split(p.values.Get("to"), ",")
+	if slices.Contains(targets, "") || slices.Contains(targets, config.Topics[0]) {
+		p.fail("to=%q: want topics other than the input, separated by commas", p.values.Get("to"))
+	}
+	joining, cancel := p.within(r)
+	defer cancel()
+	if p.err != nil {
+		return p.err
+	}
+	for _, name := range slices.Concat(config.Topics, targets) {
+		if _, err := s.node.DescribeTopic(joining, name); err != nil {
+			return err
+		}
+	}
+	s.stream(w, r, func(ctx context.Context, out *recordWriter) error {
+		if err := out.flush(); err != nil {
+			return err
+		}
+		return s.node.Transform(ctx, config, func(ctx context.Context, tx *stele.Tx, r stele.ConsumerRecord) error {
+			for _, name := range targets {
+				if err := tx.Produce(ctx, name, r.Record); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	})
+	return nil
+}
+
+// stream runs f until the request ends or the server stops. The last line of the
+// response is an api.AnswerError, which is empty on success.
+func (s *Server) stream(w http.ResponseWriter, r *http.Request, f func(context.Context, *recordWriter) error) {
 	ctx, stop := context.WithCancel(r.Context())
 	defer stop()
 	defer context.AfterFunc(s.life, stop)()
@@ -80,7 +134,7 @@ func (s *Server) consumeGroup(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	out := &recordWriter{w: w, control: http.NewResponseController(w)}
 	var last api.AnswerError
-	if err = errors.Join(out.forward(ctx, consumer, limit), consumer.Close(ctx)); err != nil {
+	if err := f(ctx, out); err != nil {
 		if s.life.Err() != nil {
 			err = errStopping
 		}
@@ -88,7 +142,6 @@ func (s *Server) consumeGroup(w http.ResponseWriter, r *http.Request) error {
 	}
 	out.line(last)
 	_ = out.flush() // the client may be gone
-	return nil
 }
 
 // forward sends up to limit records, and commits those that it has sent.

@@ -66,6 +66,7 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		"DELETE /groups/{group}":                order(s.deleteGroup),
 		"POST /groups/{group}/reset":            order(s.resetGroup, "topic", "to", "partition"),
 		"POST /groups/{group}/records":          s.consumeGroup,
+		"POST /groups/{group}/transform":        s.transformGroup,
 		"POST /transactions":                    storeRecords("committed", s.transact),
 		"POST /ingress":                         storeRecords("accepted", s.acceptRecords),
 		"POST /ingress/flush":                   order(s.flushIngress),
