@@ -57,6 +57,7 @@
 //	go run ./internal/campaign -story harm -times 2 -seed 3
 //	go run ./internal/campaign -story mix -rounds 60 -seed 3
 //	go run ./internal/campaign -story upgrade
+//	go run ./internal/campaign -story pipeline
 //
 //	rolling   5 nodes; each is stopped in good order and started again, one after the
 //	          other; then each is killed (kill -9) and started again
@@ -71,6 +72,13 @@
 //	          after the other, one of them by kill -9, one of them twice, because it went
 //	          back. Through every node a topic is created after each step. Only with the
 //	          last one the cluster's version rises, and a fourth joins
+//	pipeline  every node accepts orders, which a transform copies to two topics and an
+//	          attachment to a delayed one; a consumer group and a work queue read them, and
+//	          a compacted topic is written and compacted. Killed are the leaders of the
+//	          parent, the child and the metadata; each pair of the 3 nodes; a node during a
+//	          rolling restart; and, after two have joined, the leader and a newcomer (with
+//	          -times 2, also once all five vote). pipeline_ledger.go lists the checks. The
+//	          load is light, so its pauses measure nothing
 //
 // Each step tells how long it took, and the longest pause between two records that
 // were acknowledged, of each partition. For that, records are written to each

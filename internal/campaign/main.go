@@ -193,12 +193,17 @@ func (c *campaign) run(ctx context.Context) error {
 	if err := c.create(ctx); err != nil {
 		return err
 	}
+	if c.story == pipelineName { // it brings its own load
+		c.pause = max(c.pause, 200*time.Millisecond)
+	}
 	load := startLoad(ctx, c.cluster, c.ledger, topicName, c.seed+uint64(c.first), c.pause)
 	defer load.end()
 	work := c.allRounds
 	if c.story != "" {
-		load.pulse(ctx)
 		work = c.tell
+	}
+	if c.story != "" && c.story != pipelineName {
+		load.pulse(ctx)
 	}
 	if c.soakFor > 0 {
 		work = c.soak
