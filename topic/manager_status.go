@@ -83,6 +83,7 @@ type Stats struct {
 	Forwarded                 uint64 // batches sent to a leader elsewhere
 	ForwardCalls              uint64 // calls that carried them or collected their results
 	Lost                      uint64 // records that failed after AcksLeader or AcksNone acknowledged them
+	Invalid                   uint64 // calls that Config.Validate rejected
 	Served                    uint64 // batches taken in for other nodes
 	Retries                   uint64 // batches sent again
 	FetchedLocal, FetchedAway uint64 // answers with records to this node's readers
@@ -104,7 +105,7 @@ type Stats struct {
 }
 
 type counters struct {
-	forwardCalls, lost                                                             atomic.Uint64
+	forwardCalls, lost, invalid                                                    atomic.Uint64
 	records, batches, bytes, forwarded, served, retries, fetchedLocal, fetchedAway atomic.Uint64
 	fills, reclaimedDirs, reclaimedBytes, removed, restored, conflicts             atomic.Uint64
 }
@@ -114,7 +115,7 @@ func (m *Manager) Stats() Stats {
 	c := &m.stats
 	return Stats{
 		Records: c.records.Load(), Batches: c.batches.Load(), Bytes: c.bytes.Load(),
-		ForwardCalls: c.forwardCalls.Load(), Lost: c.lost.Load(),
+		ForwardCalls: c.forwardCalls.Load(), Lost: c.lost.Load(), Invalid: c.invalid.Load(),
 		Forwarded: c.forwarded.Load(), Served: c.served.Load(), Retries: c.retries.Load(),
 		FetchedLocal: c.fetchedLocal.Load(), FetchedAway: c.fetchedAway.Load(),
 		Fills: c.fills.Load(), FilledIn: m.bootstrap.FilledIn.Load(), FilledOut: m.bootstrap.FilledOut.Load(),

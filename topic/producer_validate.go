@@ -60,6 +60,7 @@ func (m *Manager) Validate(ctx context.Context, topic string, records ...Record)
 			if ctx.Err() != nil { // the validator may have been interrupted
 				return raftlog.Retry(because(ctx.Err(), err))
 			}
+			m.stats.invalid.Add(1)
 			return &ValidationError{Topic: topic, Record: i, Err: err}
 		}
 	}

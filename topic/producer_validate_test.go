@@ -60,5 +60,6 @@ func TestValidateRejectsTheWholeCall(t *testing.T) {
 		_, err = p.Produce(ctx, "orders", record("good"))
 		require.NoError(t, err)
 		require.Equal(t, []string{"good"}, c.node(1).dump("orders", 0))
+		require.EqualValues(t, 4, c.node(1).topics.Stats().Invalid)
 	})
 }

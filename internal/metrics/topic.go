@@ -17,6 +17,7 @@ var Topics = Table[topic.Stats]{
 	Counter("produce_forwarded_total", "Batches sent to a leader on another node.", func(s topic.Stats) uint64 { return s.Forwarded }),
 	Counter("produce_forward_calls_total", "Calls that carried forwarded batches or collected their results.", func(s topic.Stats) uint64 { return s.ForwardCalls }),
 	Counter("produce_lost_records_total", "Records that failed after AcksLeader or AcksNone acknowledged them.", func(s topic.Stats) uint64 { return s.Lost }),
+	Counter("validation_rejections_total", "Calls that Config.Validate rejected.", func(s topic.Stats) uint64 { return s.Invalid }),
 	Counter("produce_served_total", "Batches taken in for other nodes.", func(s topic.Stats) uint64 { return s.Served }),
 	Counter("fetched_local_total", "Fetches answered by a replica of this node.", func(s topic.Stats) uint64 { return s.FetchedLocal }),
 	Counter("fetched_away_total", "Fetches answered by another node.", func(s topic.Stats) uint64 { return s.FetchedAway }),
