@@ -199,11 +199,11 @@ func (c *campaign) run(ctx context.Context) error {
 	load := startLoad(ctx, c.cluster, c.ledger, topicName, c.seed+uint64(c.first), c.pause)
 	defer load.end()
 	work := c.allRounds
-	if c.story != "" {
-		work = c.tell
-	}
-	if c.story != "" && c.story != pipelineName {
+	if c.story == pipelineName {
+		work = func(ctx context.Context) error { return pipelineStory(ctx, c) }
+	} else if c.story != "" {
 		load.pulse(ctx)
+		work = c.tell
 	}
 	if c.soakFor > 0 {
 		work = c.soak

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -69,36 +70,25 @@ func pipelineStory(ctx context.Context, c *campaign) error {
 }
 
 func (r pipelineRun) setUp(ctx context.Context) error {
-	type request struct {
-		method, path string
-		body         any
+	var pending sync.WaitGroup
+	do := func(method, path, query string, body any) {
+		pending.Go(func() {
+			if r.p.request(ctx, 0, method, fmt.Sprintf("%s?timeout=%v%s", path, pipelineBound, query), body, nil) != acked {
+				r.p.ledger.violate("%s %s failed", method, path)
+			}
+		})
 	}
-	requests := []request{
-		{http.MethodPost, "/topics/" + failedTopic, map[string]any{"partitions": 1}},
-		{http.MethodPost, "/topics/" + pricesTopic, map[string]any{"partitions": 1, "compact": true}},
-	}
+	do(http.MethodPost, "/topics/"+failedTopic, "", map[string]any{"partitions": 1})
+	do(http.MethodPost, "/topics/"+pricesTopic, "", map[string]any{"partitions": 1, "compact": true})
 	for _, topic := range append([]string{ordersTopic}, copyTopics...) {
-		requests = append(requests, request{http.MethodPost, "/topics/" + topic, map[string]any{"partitions": pipelinePartitions}})
+		do(http.MethodPost, "/topics/"+topic, "", map[string]any{"partitions": pipelinePartitions})
 	}
-	requests = append(requests,
-		request{http.MethodPut, fmt.Sprintf("/topics/%s/attachments/%s?delay=%v", ordersTopic, remindersTopic, reminderDelay), nil},
-		request{http.MethodPost, queuePath + "?visibility=1s&max-attempts=1000&dead-letter=" + failedTopic, nil},
-		request{http.MethodPost, groupPath + "/reset?to=start&topic=" + ordersTopic, nil}, // creates the group
-	)
-	for _, q := range requests {
-		if r.p.request(ctx, 0, q.method, q.path+timeoutOf(q.path), q.body, nil) != acked {
-			return fmt.Errorf("%s %s failed: %s", q.method, q.path, r.p.ledger.found())
-		}
-	}
-	return nil
-}
-
-// timeoutOf returns the suffix that gives a request pipelineBound.
-func timeoutOf(path string) string {
-	if strings.Contains(path, "?") {
-		return "&timeout=" + pipelineBound.String()
-	}
-	return "?timeout=" + pipelineBound.String()
+	pending.Wait()
+	do(http.MethodPut, "/topics/"+ordersTopic+"/attachments/"+remindersTopic, "&delay="+reminderDelay.String(), nil)
+	do(http.MethodPost, queuePath, "&visibility=1s&max-attempts=1000&dead-letter="+failedTopic, nil)
+	do(http.MethodPost, groupPath+"/reset", "&to=start&topic="+ordersTopic, nil) // creates the group
+	pending.Wait()
+	return r.until(ctx, func(context.Context) string { return "" })
 }
 
 // until polls missing until it returns "". It fails as soon as there is a violation.
