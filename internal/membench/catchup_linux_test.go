@@ -139,7 +139,10 @@ type process struct {
 	out  *json.Decoder
 }
 
-func startCluster(b *testing.B) []*process {
+func startCluster(b *testing.B) []*process { return startClusterAt(b, 0) }
+
+// startClusterAt starts three nodes with the given Config.MaxVersion.
+func startClusterAt(b *testing.B, maxVersion uint64) []*process {
 	var listeners []*net.TCPListener
 	var members []stele.Peer
 	for _, name := range []string{"writer", "other", "lagging"} {
@@ -148,7 +151,7 @@ func startCluster(b *testing.B) []*process {
 	}
 	var nodes []*process
 	for i, m := range members {
-		p := &process{b: b, addr: m.Addr, spec: nodeSpec{Name: m.Name, Dir: b.TempDir(), Members: members}}
+		p := &process{b: b, addr: m.Addr, spec: nodeSpec{Name: m.Name, Dir: b.TempDir(), Members: members, MaxVersion: maxVersion}}
 		p.start(listeners[i])
 		nodes = append(nodes, p)
 	}

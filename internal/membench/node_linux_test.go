@@ -29,8 +29,9 @@ const (
 )
 
 type nodeSpec struct {
-	Name, Dir string
-	Members   []stele.Peer
+	Name, Dir  string
+	Members    []stele.Peer
+	MaxVersion uint64
 }
 
 type operation int
@@ -45,12 +46,16 @@ const (
 	opCheckKeys
 	opWriteDelayed
 	opCheckDelayed
+	opUseFeatures
+	opWritePlain
+	opUsage
 )
 
 type request struct {
-	Op         operation
-	Partitions int
-	Bytes      int // per partition
+	Op             operation
+	Partitions     int
+	Bytes          int // per partition
+	Calls, Records int // for opWritePlain; Records is per call
 }
 
 type response struct {
@@ -59,6 +64,7 @@ type response struct {
 	Dropped      float64       // transport frames and raft messages
 	MetadataTerm int
 	Partitions   map[uint32]partitionState
+	Usage        usage // set by opUsage
 }
 
 type partitionState struct {
@@ -101,6 +107,7 @@ func runNode(encoded string) error {
 	s := server{metrics: prometheus.NewRegistry()}
 	s.node, err = stele.Open(ctx, stele.Config{
 		Cluster: "bench", Name: spec.Name, Dir: spec.Dir, InitialMembers: spec.Members, Listener: listener, Metrics: s.metrics,
+		MaxVersion: spec.MaxVersion,
 	})
 	if err != nil {
 		return err
@@ -145,6 +152,12 @@ func (s *server) serve(ctx context.Context, req request) (resp response, err err
 		err = s.writeDelayed(ctx)
 	case opCheckDelayed:
 		err = s.checkDelayed(ctx)
+	case opUseFeatures:
+		err = s.useFeatures(ctx)
+	case opWritePlain:
+		err = s.writePlain(ctx, req.Calls, req.Records)
+	case opUsage:
+		resp.Usage, err = processUsage()
 	case opStopLoad:
 		resp.P99, err = s.stopLoad()
 	}

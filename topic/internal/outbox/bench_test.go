@@ -57,7 +57,7 @@ func BenchmarkTransactions(b *testing.B) {
 	for i := range records {
 		records[i] = stele.Record{Key: []byte{byte(i)}, Value: make([]byte, 100)}
 	}
-	for _, workers := range []int{1, 16} {
+	for _, workers := range []int{1, 16, 64} {
 		b.Run(fmt.Sprint("writers=", workers), func(b *testing.B) {
 			ctx, transactors := b.Context(), make([]*stele.Transactor, workers)
 			timeWorkers(b, workers, func(i int) (err error) {
