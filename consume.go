@@ -3,6 +3,7 @@ package stele
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/scan"
 )
@@ -75,7 +76,8 @@ type (
 var (
 	// ErrGroupNotFound reports that a consumer group does not exist. It is Refused.
 	ErrGroupNotFound = group.ErrNotFound
-	// ErrGroupActive refuses to reset or delete a consumer group that has members.
+	// ErrGroupActive refuses to reset or delete a consumer group that has members, and to
+	// join one that has Kafka clients as members.
 	ErrGroupActive = group.ErrActive
 	// ErrGroupLimit refuses too many members, topics or stored offsets.
 	ErrGroupLimit = group.ErrLimit
@@ -88,7 +90,7 @@ var (
 // and store their offsets in the cluster. ctx bounds only the call. Close the consumer
 // before the node. Consumer groups need cluster version 4.
 //
-// Errors include *InvalidError, ErrTopicNotFound and ErrGroupLimit.
+// Errors include *InvalidError, ErrTopicNotFound, ErrGroupLimit and ErrGroupActive.
 func (n *Node) NewConsumer(ctx context.Context, cfg ConsumerConfig) (*Consumer, error) {
 	p, err := n.serving(ctx, "Node.NewConsumer")
 	if err != nil {
@@ -136,4 +138,17 @@ func (n *Node) DeleteGroup(ctx context.Context, name string) error {
 		return err
 	}
 	return n.awaitVersion(ctx, p, func() error { return p.groups.Delete(ctx, name) })
+}
+
+func init() {
+	adapter.PartsOf = func(ctx context.Context, node any, version uint64) (adapter.Parts, error) {
+		n := node.(*Node)
+		p, err := n.serving(ctx, "adapter.PartsOf")
+		if err != nil {
+			return adapter.Parts{}, err
+		}
+		return withVersion(ctx, n, p, func() (adapter.Parts, error) {
+			return adapter.Parts{Cluster: n.store.Identity().ClusterID, Topics: p.topics, Groups: p.groups}, p.meta.Require(version)
+		})
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
@@ -30,7 +31,8 @@ func init() {
 
 // extServers holds a manager's feature servers.
 type extServers struct {
-	running sync.Map // serverKey to *extLeader
+	running    sync.Map               // serverKey to *extLeader
+	advertised atomic.Pointer[string] // see broker.Host.Advertise
 
 	shortage.Mutex // guards the following, and starting a server
 	afterAdd       []func(context.Context, metastore.Topic) error

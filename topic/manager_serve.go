@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/forward"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -23,6 +24,7 @@ func Calls() map[string]uint64 {
 		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
 		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
 		methodFeature: 4, methodAwait: 4, forward.MethodForward: 4, forward.MethodCollect: 4,
+		broker.Method: 4,
 	}
 }
 
@@ -63,6 +65,8 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		return m.forwarded.Forward(ctx, from, request)
 	case method == forward.MethodCollect:
 		return m.forwarded.Collect(ctx, from, request)
+	case method == broker.Method:
+		return m.brokerReport().Encode(), nil
 	}
 	serve := m.calls()[method]
 	if serve == nil && method != wire.MethodTime {

@@ -118,7 +118,7 @@ func CallsHandled() (names []string) {
 	for name := range (&Manager{}).calls() {
 		names = append(names, name)
 	}
-	return append(names, wire.MethodFill, wire.MethodFrames, wire.MethodAside, wire.MethodTime, "topic.forward", "topic.collect")
+	return append(names, wire.MethodFill, wire.MethodFrames, wire.MethodAside, wire.MethodTime, "topic.forward", "topic.collect", "topic.broker")
 }
 
 // ForeignRequest is a request of a method about a partition, whole and well formed, that

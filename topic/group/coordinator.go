@@ -55,7 +55,7 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	if err != nil {
 		return nil, err
 	}
-	if r.Op < groupstate.OpHeartbeat {
+	if !r.Op.IsQuery() {
 		return c.propose(ctx, r)
 	}
 	if err := c.leader.Barrier(ctx); err != nil {
@@ -81,7 +81,7 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 func (c *coordinator) propose(ctx context.Context, r groupstate.Request) ([]byte, error) {
 	var result any
 	var err error
-	if r.Op == groupstate.OpCommit && !slices.ContainsFunc(r.Commits, func(c groupstate.Commit) bool { return c.Release }) {
+	if (r.Op == groupstate.OpCommit || r.Op == groupstate.OpOverwrite) && !slices.ContainsFunc(r.Commits, func(c groupstate.Commit) bool { return c.Release }) {
 		result, err = c.leader.Propose(ctx, r.Encode())
 	} else {
 		done := make(chan struct{})

@@ -15,7 +15,8 @@ import (
 var (
 	// ErrNotFound reports that a group does not exist. Its outcome is Refused.
 	ErrNotFound error = groupstate.ErrNotFound
-	// ErrActive refuses to reset or delete a group that has members.
+	// ErrActive refuses to reset or delete a group that has members, and to join one
+	// that has Kafka clients as members.
 	ErrActive error = groupstate.ErrActive
 	// ErrLimit refuses too many members, topics or stored offsets.
 	ErrLimit error = groupstate.ErrLimit

@@ -112,7 +112,7 @@ func (c client) call(ctx context.Context, r groupstate.Request) (groupstate.Resp
 	if err == nil {
 		return groupstate.DecodeResponse(b)
 	}
-	if r.Op >= groupstate.OpHeartbeat && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
+	if r.Op.IsQuery() && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
 		err = raftlog.Retry(err)
 	}
 	return groupstate.Response{}, err

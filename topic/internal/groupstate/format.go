@@ -30,6 +30,8 @@ import (
 //	  delete     revision
 //	  resize     incarnation(16) | partitions
 //	  heartbeat  id | revision
+//	  hold       member
+//	  overwrite  id or 0 | [topic]
 //
 //	response   version(1) | has group(1) | group, if so | [fenced] | [name]
 const version = 1
@@ -163,6 +165,10 @@ func (r Request) Encode() []byte {
 		b = appendUint(appendIncarnation(b, r.Topic), r.Partitions)
 	case OpHeartbeat:
 		b = appendUint(appendUint(b, r.ID), r.Revision)
+	case OpHold:
+		b = appendMember(b, r.Member)
+	case OpOverwrite:
+		b = appendList(appendUint(b, r.ID), r.Topics, appendTopic)
 	}
 	return b
 }
@@ -187,6 +193,10 @@ func DecodeRequest(b []byte) (Request, error) {
 		r.Topic, r.Partitions = readIncarnation(&d), uint32(d.UvarintMax(metastore.MaxPartitions))
 	case OpHeartbeat:
 		r.ID, r.Revision = readID(&d), Revision(d.Uvarint())
+	case OpHold:
+		r.Member = readMember(&d)
+	case OpOverwrite:
+		r.ID, r.Topics = MemberID(d.Uvarint()), readList(&d, readTopic)
 	case OpDescribe, OpList:
 	default:
 		d.Failf("operation %d", r.Op)

@@ -24,7 +24,7 @@ var (
 // An Op is the kind of a Request.
 type Op uint8
 
-// Commands, which are logged, followed by queries.
+// Commands are logged; queries are not.
 const (
 	OpJoin   Op = 1 // add Member; Topics holds the start of topics new to the group
 	OpLeave  Op = 2 // remove member ID
@@ -36,7 +36,13 @@ const (
 	OpHeartbeat Op = 7 // return the assignment of ID once it differs from Revision
 	OpDescribe  Op = 8 // return the group
 	OpList      Op = 9 // return all group names
+
+	OpHold      Op = 10 // make Member the holder, replacing any other
+	OpOverwrite Op = 11 // store the positions in Topics for holder ID, or for 0 if there are no members
 )
+
+// IsQuery reports whether op leaves the State unchanged.
+func (op Op) IsQuery() bool { return op >= OpHeartbeat && op <= OpList }
 
 // A Request is a command or query. Op determines which fields are used.
 type Request struct {
@@ -101,6 +107,10 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 		err = s.delete(r)
 	case OpResize:
 		err = s.resize(r)
+	case OpHold:
+		err = s.hold(r)
+	case OpOverwrite:
+		err = s.overwrite(r)
 	default:
 		err = ErrMalformed
 	}
@@ -156,6 +166,9 @@ func (s *State) join(r Request) error {
 	if s.groups[r.Group].Member(r.Member.ID) != nil {
 		return nil
 	}
+	if s.groups[r.Group].Holder() != nil {
+		return errMixed
+	}
 	g := s.draft(r.Group)
 	for _, t := range r.Topics {
 		if g.Topic(t.Incarnation) == nil {
@@ -188,6 +201,11 @@ func (g *Group) setPositions(from Topic) {
 
 func (s *State) leave(r Request) error {
 	if s.groups[r.Group].Member(r.ID) == nil {
+		return nil
+	}
+	if g := s.groups[r.Group]; g.Holder() != nil && len(g.Topics) == 0 { // nothing was ever committed
+		s.size -= g.size()
+		delete(s.groups, r.Group)
 		return nil
 	}
 	g := s.draft(r.Group)

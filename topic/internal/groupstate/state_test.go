@@ -200,6 +200,8 @@ func transcript() (all [][]byte) {
 		{Op: OpLeave, Group: "g", ID: 1},
 		{Op: OpDelete, Group: "g", Revision: 6},
 		{Op: OpHeartbeat, Group: "g", ID: 2, Revision: 6},
+		hold("k", 3),
+		overwrite("k", 3, 1, 9),
 	} {
 		response, _ := s.do(r)
 		all = append(all, r.Encode(), response.Encode(), s.Append(nil))

@@ -1,0 +1,144 @@
+package topic
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/broker"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+func init() {
+	broker.HostOf = func(manager any) broker.Host { return brokerHost{tapSource{extHost{manager.(*Manager)}}} }
+}
+
+// brokerHost implements broker.Host.
+type brokerHost struct{ tapSource }
+
+func addressOfPartition(p ext.Partition) address {
+	return address{Incarnation: p.Incarnation, Partition: p.Index}
+}
+
+func (h brokerHost) Advertise(addr string) (withdraw func(), ok bool) {
+	advertised := &h.m.ext.advertised
+	return func() { advertised.CompareAndSwap(&addr, nil) }, advertised.CompareAndSwap(nil, &addr)
+}
+
+func (m *Manager) brokerReport() (report broker.Report) {
+	if addr := m.ext.advertised.Load(); addr != nil {
+		report.Addr = *addr
+	}
+	for _, r := range m.allReplicas() {
+		if lead := r.Lead.Load(); lead.Role.IsLeader() {
+			report.Leads = append(report.Leads, broker.Lead{Group: r.Where().Group, Term: lead.Term})
+		}
+	}
+	return report
+}
+
+func (h brokerHost) Report(ctx context.Context, node storage.NodeID) (broker.Report, error) {
+	if node == h.m.cfg.Node {
+		return h.m.brokerReport(), nil
+	}
+	response, err := h.m.call(ctx, node, broker.Method, nil, 0)
+	if err != nil {
+		return broker.Report{}, err
+	}
+	return broker.DecodeReport(response)
+}
+
+func (h brokerHost) Leads(p ext.Partition) (<-chan struct{}, bool) {
+	r := h.m.replica(addressOfPartition(p))
+	if r == nil {
+		return nil, false
+	}
+	return r.part.Changed(), r.Leads()
+}
+
+func (h brokerHost) NextSequence(p ext.Partition, id uint64, epoch uint32) (next uint64) {
+	if r := h.m.replica(addressOfPartition(p)); r != nil {
+		// If the state cannot be loaded, the append fails too.
+		_ = r.part.viewState(func(s *partitionState) {
+			if known := s.producers.byID[ProducerID(id)]; known != nil && known.epoch == ProducerEpoch(epoch) {
+				next = uint64(known.next)
+			}
+		})
+	}
+	return next
+}
+
+// local returns the local replica of p if it takes and shows records.
+func (h brokerHost) local(p ext.Partition) (*replica, error) {
+	r, err := h.m.serving(addressOfPartition(p))
+	if err != nil {
+		return nil, err
+	}
+	return r, h.m.refuses(r)
+}
+
+func (h brokerHost) Append(ctx context.Context, p ext.Partition, batch []byte, done func(storage.Offset, error)) error {
+	r, err := h.local(p)
+	if err != nil {
+		return err
+	}
+	_, end := h.m.traceCommit(ctx, r, batch)
+	err = r.part.appendChecked(Batch{batch}, joined{done: func(a Ack) {
+		a.Err = h.m.reopen(r, a.Err)
+		end(a.Err)
+		done(a.Base, a.Err)
+	}})
+	if err != nil {
+		end(err)
+	}
+	return err
+}
+
+func (h brokerHost) Forward(ctx context.Context, node storage.NodeID, p ext.Partition, batch []byte) (storage.Offset, error) {
+	response, err := h.m.call(ctx, node, wire.MethodProduce, wire.EncodeProduce(addressOfPartition(p), 0, batch), 0)
+	if err != nil {
+		return 0, err
+	}
+	return decodeWith(wire.DecodeProduced, response)
+}
+
+func (h brokerHost) Fetch(ctx context.Context, node storage.NodeID, p ext.Partition, from storage.Offset, maxBytes int, buf *[]byte) (broker.Fetched, error) {
+	if maxBytes == 0 {
+		o, err := h.offsets(ctx, node, p)
+		return broker.Fetched{Start: o.Start, End: o.End}, readError(err)
+	}
+	f, err := h.fetch(ctx, node, p, FetchRequest{From: from, MaxBytes: maxBytes}, buf)
+	return broker.Fetched{Batches: f.Data, Start: f.Start, End: f.HighWatermark}, err
+}
+
+func (h brokerHost) offsets(ctx context.Context, node storage.NodeID, p ext.Partition) (offsets, error) {
+	if node != h.m.cfg.Node {
+		response, err := h.m.call(ctx, node, wire.MethodOffsets, addressOfPartition(p).Append(nil, 0), 0)
+		if err != nil {
+			return offsets{}, err
+		}
+		return decodeWith(wire.DecodeOffsets, response)
+	}
+	r, err := h.local(p)
+	if err != nil {
+		return offsets{}, err
+	}
+	return r.offsets(ctx, false)
+}
+
+func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partition, req FetchRequest, buf *[]byte) (Fetched, error) {
+	if node != h.m.cfg.Node {
+		response, err := h.m.call(ctx, node, wire.MethodFetch, encodeFetch(addressOfPartition(p), fetchCall{FetchRequest: req}), 0)
+		if err != nil {
+			return Fetched{}, readError(err)
+		}
+		return decodeFetched(response)
+	}
+	r, err := h.local(p)
+	if err != nil {
+		return Fetched{}, err
+	}
+	f, err := r.part.Fetch(req, *buf)
+	*buf = f.Buf
+	return f, err
+}

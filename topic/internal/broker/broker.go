@@ -1,0 +1,62 @@
+// Package broker is the access that packages topic and topic/group give to a server
+// whose clients batch, retry and balance partitions themselves, as Kafka's do.
+package broker
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// HostOf returns the Host of a *topic.Manager. Package topic sets it.
+var HostOf func(manager any) Host
+
+// CallGroup sends a request to a group's coordinator through a *group.Service, and
+// repeats it until it is answered or ctx ends. Package topic/group sets it.
+var CallGroup func(ctx context.Context, service any, r groupstate.Request) (groupstate.Response, error)
+
+// A Host gives access to partition leaders. It is safe for concurrent use.
+type Host interface {
+	tap.Source
+	// Advertise sets the address in this node's Report until withdraw is called.
+	// It returns false if the node already has one.
+	Advertise(addr string) (withdraw func(), ok bool)
+	// Report returns the report of a node, which may be the local one.
+	Report(ctx context.Context, node storage.NodeID) (Report, error)
+	// Leads reports whether the local replica leads p. If so, changed is closed
+	// when its high watermark or role may have changed.
+	Leads(p ext.Partition) (changed <-chan struct{}, ok bool)
+	// NextSequence returns the sequence number that follows a producer's last batch
+	// in the local replica, or 0 if it has none of that epoch.
+	NextSequence(p ext.Partition, producer uint64, epoch uint32) uint64
+	// Append starts to append a batch from topic.BatchBuilder to the local leader.
+	// Unless it fails, it owns the batch and calls done once, which must not block.
+	// Successive calls are appended in order.
+	Append(ctx context.Context, p ext.Partition, batch []byte, done func(storage.Offset, error)) error
+	// Forward makes one attempt to append a batch at a remote leader.
+	Forward(ctx context.Context, node storage.NodeID, p ext.Partition, batch []byte) (storage.Offset, error)
+	// Fetch reads about maxBytes from the replica at node, without waiting for
+	// records. It may use buf. If maxBytes is 0, it returns only the range.
+	Fetch(ctx context.Context, node storage.NodeID, p ext.Partition, from storage.Offset, maxBytes int, buf *[]byte) (Fetched, error)
+}
+
+// Fetched is the result of Host.Fetch.
+type Fetched struct {
+	Batches    []byte // the first may begin before or, if compacted, after the offset
+	Start, End storage.Offset
+}
+
+// A Report tells other nodes where to send clients.
+type Report struct {
+	Addr  string // empty if the node serves no clients
+	Leads []Lead
+}
+
+// A Lead is a partition that a node leads.
+type Lead struct {
+	Group storage.GroupID
+	Term  storage.Term
+}
