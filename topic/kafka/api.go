@@ -1,0 +1,233 @@
+package kafka
+
+import (
+	"context"
+	"encoding/binary"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/codec"
+)
+
+const (
+	// requestTimeout bounds the work for a request that names no timeout.
+	requestTimeout = 20 * time.Second
+	// maxEntries bounds the topics and partitions, or groups, of a request.
+	maxEntries = 30_000
+)
+
+// An api is a supported kind of request.
+type api struct {
+	min, max int16
+	// start runs on the connection's reader, and sets call.finish.
+	start func(*call, kmsg.Request) error
+}
+
+// apis is what ApiVersions advertises. The ranges end before topic IDs, the newer
+// consumer protocol and tiered storage.
+var apis map[kmsg.Key]api
+
+func init() {
+	apis = map[kmsg.Key]api{
+		// librdkafka compresses only if version 0 is listed. Its records are refused.
+		kmsg.Produce:         {0, 8, immediate((*call).produce)},
+		kmsg.Fetch:           {4, 12, unbounded((*call).fetch)},
+		kmsg.ListOffsets:     {1, 6, bounded((*call).listOffsets)},
+		kmsg.Metadata:        {0, 9, bounded((*call).metadata)},
+		kmsg.InitProducerID:  {0, 4, bounded((*call).initProducerID)},
+		kmsg.ApiVersions:     {0, 3, bounded((*call).apiVersions)},
+		kmsg.DescribeCluster: {0, 0, bounded((*call).describeCluster)},
+
+		kmsg.SASLHandshake:    {0, 1, immediate((*call).saslHandshake)},
+		kmsg.SASLAuthenticate: {0, 2, immediate((*call).saslAuthenticate)},
+
+		kmsg.FindCoordinator: {0, 3, bounded((*call).findCoordinator)},
+		kmsg.JoinGroup:       {0, 7, unbounded((*call).joinGroup)},
+		kmsg.SyncGroup:       {0, 5, unbounded((*call).syncGroup)},
+		kmsg.Heartbeat:       {0, 4, bounded((*call).heartbeat)},
+		kmsg.LeaveGroup:      {0, 4, bounded((*call).leaveGroup)},
+		kmsg.OffsetCommit:    {0, 8, bounded((*call).offsetCommit)},
+		kmsg.OffsetFetch:     {0, 7, bounded((*call).offsetFetch)},
+		kmsg.DescribeGroups:  {0, 5, bounded((*call).describeGroups)},
+		kmsg.ListGroups:      {0, 4, bounded((*call).listGroups)},
+		kmsg.DeleteGroups:    {0, 2, bounded((*call).deleteGroups)},
+
+		kmsg.CreateTopics:            {0, 6, bounded((*call).createTopics)},
+		kmsg.DeleteTopics:            {0, 5, bounded((*call).deleteTopics)},
+		kmsg.CreatePartitions:        {0, 3, bounded((*call).createPartitions)},
+		kmsg.DeleteRecords:           {0, 2, bounded((*call).deleteRecords)},
+		kmsg.DescribeConfigs:         {0, 4, bounded((*call).describeConfigs)},
+		kmsg.AlterConfigs:            {0, 2, bounded((*call).alterConfigs)},
+		kmsg.IncrementalAlterConfigs: {0, 1, bounded((*call).incrementalAlterConfigs)},
+	}
+}
+
+// immediate adapts a handler that starts before earlier requests have finished.
+func immediate[Req kmsg.Request](f func(*call, Req)) func(*call, kmsg.Request) error {
+	return func(c *call, req kmsg.Request) error {
+		f(c, req.(Req))
+		return nil
+	}
+}
+
+// unbounded adapts a handler that runs in turn and may wait as long as the connection lives.
+func unbounded[Req kmsg.Request, Resp kmsg.Response](f func(*call, context.Context, Req, Resp)) func(*call, kmsg.Request) error {
+	return func(c *call, req kmsg.Request) error {
+		c.finish = func() (kmsg.Response, error) {
+			resp := req.ResponseKind()
+			f(c, c.ctx, req.(Req), resp.(Resp))
+			return resp, nil
+		}
+		return nil
+	}
+}
+
+// bounded adapts a handler that runs in turn for at most requestTimeout.
+func bounded[Req kmsg.Request, Resp kmsg.Response](f func(*call, context.Context, Req, Resp)) func(*call, kmsg.Request) error {
+	return unbounded(func(c *call, ctx context.Context, req Req, resp Resp) {
+		ctx, cancel := withTimeout(ctx, requestTimeout)
+		defer cancel()
+		f(c, ctx, req, resp)
+	})
+}
+
+// answer sets the result of a call that has finished.
+func (c *call) answer(resp kmsg.Response, err error) {
+	c.finish = func() (kmsg.Response, error) { return resp, err }
+}
+
+// start decodes a request and hands it to its handler.
+func (c *call) start(frame []byte) error {
+	d := newDecoder(frame)
+	key, version := kmsg.Key(d.int16()), d.int16()
+	c.correlation = d.int32()
+	api, ok := apis[key]
+	switch supported := ok && version >= api.min && version <= api.max; {
+	case d.Failed():
+		return violation("request of %d bytes has no header", len(frame))
+	case !supported && key == kmsg.ApiVersions:
+		resp := kmsg.NewPtrApiVersionsResponse()
+		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, supportedVersions()
+		c.answer(resp, nil)
+		return nil
+	case !supported:
+		return violation("unsupported request: key %d (%s), version %d", key, key.Name(), version)
+	case c.login != loggedIn && key != kmsg.ApiVersions && key != kmsg.SASLHandshake && key != kmsg.SASLAuthenticate:
+		return violation("%s request before authentication", key.Name())
+	}
+	req := key.Request()
+	req.SetVersion(version)
+	c.clientID = string(d.Take(uint64(max(d.int16(), 0))))
+	if req.IsFlexible() {
+		for tags := d.Uvarint(); tags > 0 && !d.Failed(); tags-- {
+			d.Uvarint()
+			d.Take(d.Uvarint())
+		}
+	}
+	body := d.Rest()
+	if key == kmsg.Produce && produceEntries(body, version) > maxEntries {
+		return violation("Produce request with more than %d topics and partitions", maxEntries)
+	}
+	if d.Failed() || req.ReadFrom(body) != nil {
+		return violation("malformed %s request, version %d", key.Name(), version)
+	}
+	if n := entries(req); n > maxEntries {
+		return violation("%s request with %d entries, the limit is %d", key.Name(), n, maxEntries)
+	}
+	return api.start(c, req)
+}
+
+// produceEntries counts the topics and partitions that a Produce request declares.
+// Decoding allocates for them, so they are counted first.
+func produceEntries(body []byte, version int16) (n int64) {
+	d := newDecoder(body)
+	if version >= 3 {
+		d.Take(uint64(max(d.int16(), 0))) // transactional ID
+	}
+	d.Take(6) // acks and timeout
+	topics := max(d.int32(), 0)
+	for n = int64(topics); topics > 0 && n <= maxEntries && !d.Failed(); topics-- {
+		d.Take(uint64(max(d.int16(), 0)))
+		partitions := max(d.int32(), 0)
+		for n += int64(partitions); partitions > 0 && !d.Failed(); partitions-- {
+			d.int32()
+			d.Take(uint64(max(d.int32(), 0)))
+		}
+	}
+	return n
+}
+
+// entries counts what a request asks about, where each answer costs far more than
+// the question.
+func entries(req kmsg.Request) (n int) {
+	switch req := req.(type) {
+	case *kmsg.FetchRequest:
+		for _, t := range req.Topics {
+			n += 1 + len(t.Partitions)
+		}
+	case *kmsg.OffsetFetchRequest:
+		for _, t := range req.Topics {
+			n += 1 + len(t.Partitions)
+		}
+	case *kmsg.MetadataRequest:
+		n = len(req.Topics)
+	case *kmsg.DescribeGroupsRequest:
+		n = len(req.Groups)
+	case *kmsg.DeleteGroupsRequest:
+		n = len(req.Groups)
+	case *kmsg.DeleteTopicsRequest:
+		n = len(req.TopicNames)
+	case *kmsg.DescribeConfigsRequest:
+		n = len(req.Resources)
+	}
+	return n
+}
+
+func (c *call) apiVersions(_ context.Context, _ *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	resp.ApiKeys = supportedVersions()
+}
+
+func supportedVersions() (versions []kmsg.ApiVersionsResponseApiKey) {
+	for _, key := range slices.Sorted(maps.Keys(apis)) {
+		versions = append(versions, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MinVersion: apis[key].min, MaxVersion: apis[key].max})
+	}
+	return versions
+}
+
+// distinct returns names without repetitions, in order.
+func distinct(names []string) []string {
+	seen := make(map[string]bool, len(names))
+	return slices.DeleteFunc(names, func(name string) bool {
+		repeated := seen[name]
+		seen[name] = true
+		return repeated
+	})
+}
+
+// A decoder reads the Kafka encodings that kmsg does not: request headers and records.
+type decoder struct{ codec.Decoder }
+
+func newDecoder(b []byte) decoder { return decoder{codec.NewLenientDecoder(b, errMalformedRecords)} }
+
+func (d *decoder) int16() int16 {
+	var b [2]byte
+	d.Fill(b[:])
+	return int16(binary.BigEndian.Uint16(b[:]))
+}
+
+func (d *decoder) int32() int32 {
+	var b [4]byte
+	d.Fill(b[:])
+	return int32(binary.BigEndian.Uint32(b[:]))
+}
+
+// nullable reads bytes with a varint length, which is negative for null.
+func (d *decoder) nullable() []byte {
+	if n := d.Varint(); n >= 0 {
+		return d.Take(uint64(n))
+	}
+	return nil
+}

@@ -1,0 +1,115 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"strconv"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/internal/broker"
+)
+
+// Config configures Serve. The zero value admits every client to everything.
+// Use the same Authenticate and Authorize on all nodes.
+type Config struct {
+	// Advertise is the host:port at which clients reach the listener. If empty, it
+	// is the listener's address, with the host of Node.Addr in place of a wildcard.
+	Advertise string
+
+	// Authenticate checks the credentials of a SASL/PLAIN login and returns nil to
+	// accept them. If it is set, clients must log in. Passwords travel in clear text
+	// unless the listener uses TLS. It is called concurrently, and must return when
+	// ctx ends. Its error is not sent to the client.
+	Authenticate func(ctx context.Context, user, password string) error
+
+	// Authorize reports whether an access is allowed. It is called concurrently for
+	// each topic or group of each request, so it should be fast. If nil, everything
+	// is allowed.
+	Authorize func(ctx context.Context, a Access) bool
+
+	// MaxConnections bounds open connections; further ones are closed at once.
+	// It is 1 to 1,000,000. The default is 1,024.
+	MaxConnections int
+
+	// MaxRequestBytes bounds a produce request as sent; a larger one closes its
+	// connection. It is 1 KiB to 1 GiB. The default is 100 MiB, as in Kafka. Other
+	// requests are also limited to 1 MiB.
+	MaxRequestBytes int
+
+	// MemoryBytes bounds the requests, records and group metadata that all
+	// connections hold together. Connections wait for room. A request or record
+	// larger than its share proceeds alone. It is 8 MiB or more. The default is 256 MiB.
+	MemoryBytes int64
+}
+
+// An Access is an operation that a client asks to perform on a topic or a group.
+type Access struct {
+	User      string               // empty without Config.Authenticate
+	Addr      net.Addr             // the client's address
+	TLS       *tls.ConnectionState // nil unless the listener returns a *tls.Conn
+	Operation Operation
+	Topic     string // empty if Group is set
+	Group     string // empty if Topic is set
+}
+
+// An Operation is a kind of Access. No operation implies another: producers and
+// consumers also need Describe.
+type Operation string
+
+// The operations.
+const (
+	Describe Operation = "describe" // see a topic or group, its settings and its offsets
+	Read     Operation = "read"     // fetch from a topic, join a group, or commit offsets (asked for both)
+	Write    Operation = "write"    // produce to a topic
+	Create   Operation = "create"   // create a topic
+	Alter    Operation = "alter"    // change a topic's settings or add partitions
+	Delete   Operation = "delete"   // delete a topic, its records, or a group
+)
+
+// complete fills in the defaults and validates the result.
+func (c *Config) complete(listener net.Addr, nodeAddr string) error {
+	c.MaxConnections = cmp.Or(c.MaxConnections, 1024)
+	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 100<<20)
+	c.MemoryBytes = cmp.Or(c.MemoryBytes, 256<<20)
+	if c.Advertise == "" {
+		c.Advertise = defaultAdvertise(listener.String(), nodeAddr)
+	}
+	switch _, _, ok := splitAddr(c.Advertise); {
+	case !ok:
+		return invalid("Config.Advertise", fmt.Sprintf("%.80q", c.Advertise), "a host:port that clients can dial")
+	case c.MaxConnections < 1 || c.MaxConnections > 1e6:
+		return invalid("Config.MaxConnections", c.MaxConnections, "1 to 1000000")
+	case c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > 1<<30:
+		return invalid("Config.MaxRequestBytes", c.MaxRequestBytes, "1 KiB to 1 GiB")
+	case c.MemoryBytes < 8<<20:
+		return invalid("Config.MemoryBytes", c.MemoryBytes, "8 MiB or more")
+	}
+	return nil
+}
+
+func invalid(field string, value any, allowed string) error {
+	return &stele.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
+}
+
+func defaultAdvertise(listener, node string) string {
+	host, port, err := net.SplitHostPort(listener)
+	if err != nil || !isWildcard(host) {
+		return listener
+	}
+	if host, _, err = net.SplitHostPort(node); err != nil {
+		return listener
+	}
+	return net.JoinHostPort(host, port)
+}
+
+func isWildcard(host string) bool { return host == "" || net.ParseIP(host).IsUnspecified() }
+
+// splitAddr splits an address that a client could dial.
+func splitAddr(addr string) (host string, port int32, ok bool) {
+	host, digits, _ := net.SplitHostPort(addr)
+	n, err := strconv.ParseUint(digits, 10, 16)
+	return host, int32(n), err == nil && n > 0 && !isWildcard(host) && len(addr) <= broker.MaxAddr
+}

@@ -1,0 +1,183 @@
+package kafka
+
+import (
+	"context"
+	"reflect"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+)
+
+const (
+	// maxFetchBytes bounds the records of a response, except for its first.
+	maxFetchBytes = 4 << 20
+	// maxFetchWait bounds a long poll.
+	maxFetchWait = 30 * time.Second
+	// refills is how often a fetch reads again while it has records, but too few.
+	refills = 4
+)
+
+// A fetching is one partition of a Fetch request.
+type fetching struct {
+	topic *metastore.Topic
+	in    *kmsg.FetchRequestTopicPartition
+	out   *kmsg.FetchResponseTopicPartition
+	route route
+	bytes [2]int // its records in the response's buffer
+}
+
+// fetch answers without a fetch session, so clients list all partitions each time.
+func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.FetchResponse) {
+	if req.SessionID != 0 && req.SessionEpoch > 0 {
+		resp.ErrorCode = errFetchSessionIDNotFound
+		return
+	}
+	wait := min(max(millis(req.MaxWaitMillis), 0), maxFetchWait)
+	deadline := now().Add(wait)
+	ctx, cancel := withTimeout(ctx, wait+requestTimeout)
+	defer cancel()
+	parts, failed := c.planFetch(ctx, req, resp)
+	buf := c.buffers.Get()
+	c.release = func() { c.buffers.Put(buf) }
+	for {
+		urgent := c.readAll(ctx, parts, min(max(int(req.MaxBytes), 1), maxFetchBytes), &buf.Bytes)
+		size, left := len(buf.Bytes), deadline.Sub(now())
+		if failed || urgent || size >= int(req.MinBytes) || left <= 0 || ctx.Err() != nil {
+			c.unreserve(size)
+			for _, p := range parts {
+				if p.bytes[1] > p.bytes[0] {
+					p.out.RecordBatches = buf.Bytes[p.bytes[0]:p.bytes[1]]
+				}
+			}
+			return
+		}
+		// A waiting fetch holds no records, so that any number of them can wait.
+		c.buffers.Put(buf)
+		c.unreserve(0)
+		if size > 0 {
+			_ = clock.Sleep(ctx, clock.System(), min(left, wait/refills), nil)
+		} else {
+			c.awaitRecords(ctx, parts, left)
+		}
+		buf = c.buffers.Get()
+	}
+}
+
+// planFetch lays out the response and returns the partitions to read. Their order
+// rotates, so that none starves when responses are full.
+func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.FetchResponse) (parts []fetching, failed bool) {
+	resp.Topics = make([]kmsg.FetchResponseTopic, len(req.Topics))
+	for i, in := range req.Topics {
+		t, err := c.topic(ctx, Read, in.Topic)
+		resp.Topics[i] = kmsg.FetchResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.FetchResponseTopicPartition, len(in.Partitions))}
+		for j := range in.Partitions {
+			out := &resp.Topics[i].Partitions[j]
+			out.Default()
+			// Some clients cannot decode null records.
+			out.Partition, out.HighWatermark, out.RecordBatches = in.Partitions[j].Partition, -1, []byte{}
+			if out.ErrorCode = codeOf(err, errNotLeader); err != nil {
+				failed = true
+				continue
+			}
+			parts = append(parts, fetching{topic: t, in: &in.Partitions[j], out: out})
+		}
+	}
+	if len(parts) < 2 {
+		return parts, failed
+	}
+	first := c.fetches % len(parts)
+	c.fetches = first + 1
+	return append(parts[first:], parts[:first]...), failed
+}
+
+// readAll replaces *records with up to limit bytes from parts. It reports whether
+// waiting is pointless, because a partition failed or had more than fits.
+func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records *[]byte) (urgent bool) {
+	*records = (*records)[:0]
+	var err error
+	c.reserved, err = c.responses.take(ctx, limit)
+	conv, scratch := c.getConverter(), c.buffers.Get()
+	defer c.putConverter(conv)
+	defer c.buffers.Put(scratch)
+	for i := range parts {
+		p, start, failed := &parts[i], len(*records), err
+		if failed == nil {
+			var full bool
+			room := max(min(int(p.in.PartitionMaxBytes), limit-start), 0)
+			if start == 0 {
+				room = max(room, 1)
+			}
+			if full, failed = c.read(ctx, p, conv, room, records, &scratch.Bytes); full && room >= limit-start {
+				limit = 0 // the other partitions report only their range
+			}
+			urgent = urgent || full
+		}
+		p.bytes = [2]int{start, len(*records)}
+		if p.out.ErrorCode = codeOf(failed, errNotLeader); failed != nil {
+			urgent = true
+		}
+	}
+	return urgent
+}
+
+// read appends up to room bytes of one partition to *records, or one record of any
+// size if there are none yet.
+func (c *call) read(ctx context.Context, p *fetching, conv *converter, room int, records, scratch *[]byte) (full bool, err error) {
+	if p.route, err = c.route(ctx, p.topic, p.in.Partition); err != nil {
+		return false, err
+	}
+	from := storage.Offset(p.in.FetchOffset)
+	if from < 0 {
+		return false, &topic.OutOfRangeError{Offset: from}
+	}
+	f, err := c.host.Fetch(ctx, p.route.node, p.route.Partition, from, room, scratch)
+	if is[*topic.OutOfRangeError](err) {
+		return false, c.confirmOutOfRange(ctx, p, err)
+	} else if err != nil {
+		return false, err
+	}
+	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(f.End), int64(f.End), int64(f.Start)
+	if *records, full, err = conv.toKafka(*records, f.Batches, from, room, len(*records) == 0); err != nil {
+		return false, refuse(errStorage, "%v", err)
+	}
+	return full || room == 0 && from < f.End, nil
+}
+
+// confirmOutOfRange returns cause if a quorum agrees. The error makes clients reset
+// their position, and a deposed leader may merely be behind.
+func (c *call) confirmOutOfRange(ctx context.Context, p *fetching, cause error) error {
+	ctx, cancel := withTimeout(ctx, reportTimeout)
+	defer cancel()
+	start, end, err := c.host.Open(p.topic, p.route.Index).Bounds(ctx)
+	if from := storage.Offset(p.in.FetchOffset); err != nil || from >= start && from <= end {
+		return errElsewhere
+	}
+	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(end), int64(end), int64(start)
+	return cause
+}
+
+// awaitRecords waits up to d for a change in any of parts.
+func (c *call) awaitRecords(ctx context.Context, parts []fetching, d time.Duration) {
+	var remote sync.WaitGroup
+	defer remote.Wait()
+	ctx, cancel := withTimeout(ctx, d)
+	defer cancel()
+	cases := []reflect.SelectCase{{Dir: reflect.SelectRecv, Chan: reflect.ValueOf(ctx.Done())}}
+	for _, p := range parts {
+		if p.route.changed != nil {
+			cases = append(cases, reflect.SelectCase{Dir: reflect.SelectRecv, Chan: reflect.ValueOf(p.route.changed)})
+			continue
+		}
+		remote.Go(func() {
+			_, _ = c.host.Open(p.topic, p.route.Index).Await(ctx, storage.Offset(p.in.FetchOffset)) // the next read reports errors
+			cancel()
+		})
+	}
+	reflect.Select(cases)
+}

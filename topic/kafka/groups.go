@@ -1,0 +1,138 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/topic/internal/groupstate"
+)
+
+// This file handles the administration of groups, with Kafka or native members.
+
+const (
+	consumerProtocolType = "consumer"
+	nativeProtocol       = "stele"
+)
+
+func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsRequest, resp *kmsg.DescribeGroupsResponse) {
+	names := distinct(req.Groups)
+	resp.Groups = make([]kmsg.DescribeGroupsResponseGroup, len(names))
+	each(ctx, len(names), func(i int) {
+		out := &resp.Groups[i]
+		out.Default()
+		out.Group = names[i]
+		err := c.checkGroup(ctx, Describe, out.Group)
+		var remote bool
+		if err == nil {
+			remote, err = c.describeGroup(ctx, out)
+		}
+		if out.ErrorCode = groupCodeOf(err); remote {
+			out.ErrorCode = errNotCoordinator
+		}
+	})
+}
+
+// describeGroup fills in out. remote reports that only another node knows the members.
+func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup) (remote bool, err error) {
+	if _, ok := c.coordinator.tryWith(out.Group, false, func(g *liveGroup) int16 { g.describe(out); return 0 }); ok {
+		return false, nil
+	}
+	g, err := c.coordinator.stored(ctx, out.Group)
+	if err != nil || g == nil {
+		out.State = "Dead"
+		return false, err
+	}
+	out.ProtocolType, out.State = consumerProtocolType, "Empty"
+	if holder := g.Holder(); holder != nil {
+		v, err := c.directory.recent(ctx)
+		if remote = err == nil && holder.Node != c.env.Node && find(v.brokers, holder.Node) != nil; remote {
+			out.State = stable.String()
+		}
+		return remote, err
+	}
+	for _, m := range g.Members {
+		out.Protocol, out.State = nativeProtocol, stable.String()
+		out.Members = append(out.Members, c.describeNative(g, m))
+	}
+	return false, nil
+}
+
+func (g *membership) describe(out *kmsg.DescribeGroupsResponseGroup) {
+	out.State, out.ProtocolType = g.phase.String(), g.protocolType
+	for _, m := range g.members {
+		described := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.id, ClientID: m.clientID, ClientHost: m.host}
+		if g.phase == stable {
+			out.Protocol, described.MemberAssignment = g.protocol, m.assignment
+			described.ProtocolMetadata, _ = m.metadata(g.protocol)
+		}
+		out.Members = append(out.Members, described)
+	}
+}
+
+// describeNative presents a native consumer in the encoding of Kafka's consumers.
+func (c *call) describeNative(g *groupstate.Group, m groupstate.Member) kmsg.DescribeGroupsResponseGroupMember {
+	var subscription kmsg.ConsumerMemberMetadata
+	var assignment kmsg.ConsumerMemberAssignment
+	for _, owned := range g.Assignment(m.ID).Topics {
+		t, err := c.env.Meta.TopicByIncarnation(owned.Incarnation)
+		if err != nil || !slices.Contains(m.Topics, owned.Incarnation) {
+			continue
+		}
+		partitions := kmsg.ConsumerMemberAssignmentTopic{Topic: t.Name}
+		for _, s := range owned.Slots {
+			partitions.Partitions = append(partitions.Partitions, int32(s.Index))
+		}
+		subscription.Topics, assignment.Topics = append(subscription.Topics, t.Name), append(assignment.Topics, partitions)
+	}
+	node, _ := c.env.Meta.Member(m.Node)
+	return kmsg.DescribeGroupsResponseGroupMember{
+		MemberID: fmt.Sprint(m.ID), ClientID: m.Name, ClientHost: node.Name,
+		ProtocolMetadata: subscription.AppendTo(nil), MemberAssignment: assignment.AppendTo(nil),
+	}
+}
+
+// listGroups lists this broker's share of the groups, because clients ask all brokers.
+func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp *kmsg.ListGroupsResponse) {
+	names, err := c.node.ListGroups(ctx)
+	var v *view
+	if err == nil {
+		v, err = c.directory.fresh(ctx)
+	}
+	if resp.ErrorCode = groupCodeOf(err); err != nil {
+		return
+	}
+	names = slices.DeleteFunc(names, func(name string) bool {
+		e := v.brokerOf(name)
+		return e == nil || e.node != c.env.Node || !c.allowed(ctx, Describe, "", name)
+	})
+	groups, errs := make([]kmsg.DescribeGroupsResponseGroup, len(names)), make([]error, len(names))
+	each(ctx, len(names), func(i int) {
+		groups[i].Group = names[i]
+		_, errs[i] = c.describeGroup(ctx, &groups[i])
+	})
+	for i, g := range groups {
+		if errs[i] != nil {
+			resp.ErrorCode, resp.Groups = groupCodeOf(errs[i]), nil
+			return
+		}
+		if len(req.StatesFilter) == 0 || slices.ContainsFunc(req.StatesFilter, func(s string) bool { return strings.EqualFold(s, g.State) }) {
+			resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: g.Group, ProtocolType: g.ProtocolType, GroupState: g.State})
+		}
+	}
+}
+
+func (c *call) deleteGroups(ctx context.Context, req *kmsg.DeleteGroupsRequest, resp *kmsg.DeleteGroupsResponse) {
+	names := distinct(req.Groups)
+	resp.Groups = make([]kmsg.DeleteGroupsResponseGroup, len(names))
+	each(ctx, len(names), func(i int) {
+		err := c.checkGroup(ctx, Delete, names[i])
+		if err == nil {
+			err = c.node.DeleteGroup(ctx, names[i])
+		}
+		resp.Groups[i] = kmsg.DeleteGroupsResponseGroup{Group: names[i], ErrorCode: groupCodeOf(err)}
+	})
+}

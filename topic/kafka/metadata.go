@@ -1,0 +1,128 @@
+package kafka
+
+import (
+	"context"
+	"encoding/base64"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+)
+
+const (
+	// electionWait is how long Metadata waits for missing leaders. Some clients give up
+	// after a few quick retries, which an election would outlast.
+	electionWait = 3 * time.Second
+	electionPoll = 100 * time.Millisecond
+	// outageMemory is how long Metadata does not wait again after it waited in vain.
+	outageMemory = 30 * time.Second
+)
+
+func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) {
+	_ = c.catchUp(ctx) // without a quorum, old metadata is better than none
+	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
+	var names []string
+	if all {
+		for _, t := range c.node.Topics() {
+			names = append(names, t.Name)
+		}
+	}
+	for _, t := range req.Topics {
+		names = append(names, *t.Topic) // not null in the supported versions
+	}
+	var topics []*metastore.Topic
+	for _, name := range distinct(names) {
+		t, err := c.topic(ctx, Describe, name)
+		if err != nil && all {
+			continue
+		}
+		out := kmsg.NewMetadataResponseTopic()
+		out.Topic, out.ErrorCode = &name, codeOf(err, errLeaderNotAvailable)
+		resp.Topics, topics = append(resp.Topics, out), append(topics, t)
+	}
+	v := c.awaitLeaders(ctx, topics)
+	resp.ClusterID, resp.ControllerID = new(c.clusterID()), c.controller(v)
+	for _, e := range slices.Concat(v.brokers, v.silent) {
+		resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{NodeID: brokerID(e.node), Host: e.host, Port: e.port, Rack: e.rack()})
+	}
+	for i, t := range topics {
+		if t != nil {
+			resp.Topics[i].Partitions = v.describe(t)
+		}
+	}
+}
+
+// awaitLeaders returns a fresh view, if possible one in which all partitions of the
+// topics have leaders. Topics may be nil.
+func (c *call) awaitLeaders(ctx context.Context, topics []*metastore.Topic) *view {
+	for began := now(); ; {
+		v, err := c.directory.fresh(ctx)
+		if err != nil {
+			return c.directory.current.Load()
+		}
+		leaderless := slices.ContainsFunc(topics, func(t *metastore.Topic) bool {
+			return t != nil && slices.ContainsFunc(t.Partitions, func(p metastore.Partition) bool { return v.leaders[p.Group].node == 0 })
+		})
+		if last := c.directory.outage.Load(); !leaderless || last != nil && now().Sub(*last) < outageMemory {
+			return v
+		}
+		if now().Sub(began) >= electionWait {
+			c.directory.outage.Store(new(now()))
+			return v
+		}
+		_ = clock.Sleep(ctx, clock.System(), electionPoll, nil)
+	}
+}
+
+// describe lists the partitions of t. Raft has no in-sync set, so that is the
+// replicas whose nodes are up. There are no leader epochs, because clients see only
+// committed records and need not detect truncation.
+func (v *view) describe(t *metastore.Topic) []kmsg.MetadataResponseTopicPartition {
+	partitions := make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
+	for i := range t.Partitions {
+		out := &partitions[i]
+		out.Default()
+		out.Partition, out.Leader, out.ErrorCode = int32(i), -1, errLeaderNotAvailable
+		if e := v.brokerFor(&t.Partitions[i]); e != nil {
+			out.Leader, out.ErrorCode = brokerID(e.node), 0
+		}
+		for _, r := range t.Partitions[i].Replicas {
+			out.Replicas = append(out.Replicas, brokerID(r.Node))
+			if v.up[r.Node] {
+				out.ISR = append(out.ISR, brokerID(r.Node))
+			} else {
+				out.OfflineReplicas = append(out.OfflineReplicas, brokerID(r.Node))
+			}
+		}
+	}
+	return partitions
+}
+
+func (c *call) describeCluster(ctx context.Context, _ *kmsg.DescribeClusterRequest, resp *kmsg.DescribeClusterResponse) {
+	v := c.awaitLeaders(ctx, nil)
+	resp.ClusterID, resp.ControllerID, resp.ClusterAuthorizedOperations = c.clusterID(), c.controller(v), math.MinInt32
+	for _, e := range v.brokers {
+		resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: brokerID(e.node), Host: e.host, Port: e.port, Rack: e.rack()})
+	}
+}
+
+func (s *server) clusterID() string { return base64.RawURLEncoding.EncodeToString(s.cluster[:]) }
+
+// controller names a broker for administrative requests, which any of them serves.
+func (s *server) controller(v *view) int32 {
+	if len(v.brokers) == 0 {
+		return -1
+	}
+	return brokerID(v.brokers[0].node)
+}
+
+func (e endpoint) rack() *string {
+	if e.zone == "" {
+		return nil
+	}
+	return &e.zone
+}

@@ -1,0 +1,210 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+)
+
+// Bounds on the timeout that a Produce request names.
+const (
+	minProduceTimeout = time.Second
+	maxProduceTimeout = time.Minute
+)
+
+// An appending is a batch on its way into a partition.
+type appending struct {
+	out   *kmsg.ProduceResponseTopicPartition
+	count int
+	done  chan appended // receives one value
+}
+
+type appended struct {
+	base storage.Offset
+	err  error
+}
+
+// produce starts the request's appends, so that they are in the order of the
+// connection's requests. Every acknowledgement level waits for a quorum.
+func (c *call) produce(req *kmsg.ProduceRequest) {
+	timeout := requestTimeout
+	if req.TimeoutMillis > 0 {
+		timeout = min(max(millis(req.TimeoutMillis), minProduceTimeout), maxProduceTimeout)
+	}
+	ctx, cancel := withTimeout(c.ctx, timeout)
+	c.release = cancel
+	resp := req.ResponseKind().(*kmsg.ProduceResponse)
+	resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
+	var started []appending
+	var forwards sync.WaitGroup
+	defer forwards.Wait() // a later request must not overtake them
+	for i, in := range req.Topics {
+		t, err := c.writable(ctx, req, in.Topic)
+		resp.Topics[i] = kmsg.ProduceResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.ProduceResponseTopicPartition, len(in.Partitions))}
+		for j, p := range in.Partitions {
+			a := appending{out: &resp.Topics[i].Partitions[j], done: make(chan appended, 1)}
+			a.out.Default()
+			a.out.Partition = p.Partition
+			failed := err
+			if failed == nil {
+				failed = c.startAppend(ctx, t, p, &a, &forwards)
+			}
+			if failed != nil {
+				a.done <- appended{err: failed}
+			}
+			started = append(started, a)
+		}
+	}
+	silent := req.Acks == 0
+	c.finish = func() (kmsg.Response, error) {
+		var failed error
+		for _, a := range started {
+			failed = cmp.Or(failed, a.wait(ctx))
+		}
+		if !silent {
+			return resp, nil
+		}
+		if failed != nil { // closing is the only way to make the client refresh its metadata
+			return nil, violation("Produce request without acknowledgement failed: %v", failed)
+		}
+		return nil, nil
+	}
+}
+
+func (c *call) writable(ctx context.Context, req *kmsg.ProduceRequest, name string) (*metastore.Topic, error) {
+	switch {
+	case req.TransactionID != nil && *req.TransactionID != "":
+		return nil, errTransactions
+	case req.Acks < -1 || req.Acks > 1:
+		return nil, refuse(errInvalidRequiredAcks, "acks is %d: want -1, 0 or 1", req.Acks)
+	}
+	t, err := c.topic(ctx, Write, name)
+	if err != nil {
+		return nil, err
+	}
+	return t, t.CheckWritable()
+}
+
+// startAppend reports to a.done, unless it returns an error.
+func (c *call) startAppend(ctx context.Context, t *metastore.Topic, in kmsg.ProduceRequestTopicPartition, a *appending, forwards *sync.WaitGroup) error {
+	to, err := c.route(ctx, t, in.Partition)
+	if err != nil {
+		return err
+	}
+	b, err := parseBatch(in.Records)
+	if err != nil {
+		return err
+	}
+	a.count = b.count()
+	var producer topic.ProducerBatch
+	id, epoch, sequence := b.producer()
+	if id >= 0 {
+		if producer.ID, err = c.producers.native(ctx, id); err != nil {
+			return err
+		}
+		next := c.host.NextSequence(to.Partition, uint64(producer.ID), uint32(epoch))
+		producer.Epoch, producer.First = topic.ProducerEpoch(epoch), unwrap(sequence, topic.Sequence(next))
+	}
+	batch, taken, err := c.convert(ctx, t, b, producer)
+	if err != nil {
+		return err
+	}
+	result, appends := a.done, c.appends
+	if to.changed == nil {
+		forwards.Go(func() {
+			base, err := c.forward(ctx, to, batch)
+			appends.give(taken)
+			// Without a local replica, only the leader knows how often the sequence has wrapped.
+			if e, ok := errors.AsType[*topic.OutOfOrderError](err); ok && unwrap(sequence, e.Next) != producer.First {
+				producer.First = unwrap(sequence, e.Next)
+				if batch, taken, err = c.convert(ctx, t, b, producer); err == nil {
+					base, err = c.forward(ctx, to, batch)
+					appends.give(taken)
+				}
+			}
+			result <- appended{base, err}
+		})
+		return nil
+	}
+	err = untilAdmitted(ctx, func() error {
+		return c.host.Append(ctx, to.Partition, batch, func(base storage.Offset, err error) {
+			appends.give(taken)
+			result <- appended{base, err}
+		})
+	})
+	if err != nil {
+		appends.give(taken)
+	}
+	return err
+}
+
+// convert returns the native form of b, and what it took of the append budget.
+func (c *call) convert(ctx context.Context, t *metastore.Topic, b recordBatch, producer topic.ProducerBatch) (batch []byte, taken int64, err error) {
+	turn, err := c.converters.take(ctx, 1)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer c.converters.give(turn)
+	conv := c.getConverter()
+	defer c.putConverter(conv)
+	info := topic.BatchInfo{Incarnation: t.Incarnation, Producer: producer}
+	batch, err = conv.toNative(b, t, info, c.env.Clock.Now(), func(r *topic.Record) error { return c.manager.Validate(ctx, t.Name, *r) })
+	if err != nil {
+		return nil, 0, err
+	}
+	taken, err = c.appends.take(ctx, len(batch))
+	return batch, taken, err
+}
+
+func (c *call) forward(ctx context.Context, to route, batch []byte) (base storage.Offset, err error) {
+	err = untilAdmitted(ctx, func() error {
+		base, err = c.host.Forward(ctx, to.node, to.Partition, batch)
+		return err
+	})
+	return base, err
+}
+
+// untilAdmitted repeats f while its partition is overloaded. Failing instead would
+// let the client's later batches overtake this one.
+func untilAdmitted(ctx context.Context, f func() error) error {
+	var pause backoff.Request
+	for {
+		if err := f(); !errors.Is(err, raftlog.ErrOverloaded) || ctx.Err() != nil {
+			return err
+		}
+		pause.Wait(ctx, clock.System(), nil)
+	}
+}
+
+// wait fills in the response, and returns the error of the append.
+func (a appending) wait(ctx context.Context) error {
+	var r appended
+	select {
+	case r = <-a.done:
+	case <-ctx.Done():
+		select {
+		case r = <-a.done:
+		default:
+			r.err = raftlog.UnknownCause(ctx)
+		}
+	}
+	a.out.BaseOffset, a.out.ErrorCode, a.out.ErrorMessage = int64(r.base), codeOf(r.err, errNotLeader), messageOf(r.err)
+	if r.err != nil {
+		a.out.BaseOffset = -1
+	}
+	if e, ok := errors.AsType[*topic.OutOfOrderError](r.err); ok && e.First+topic.Sequence(a.count) <= e.Next {
+		a.out.ErrorCode = errDuplicateSequence // appended too long ago for its offset to be known
+	}
+	return r.err
+}

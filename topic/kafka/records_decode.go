@@ -1,0 +1,185 @@
+package kafka
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic"
+)
+
+// The header of a Kafka record batch, big-endian. The CRC-32C covers everything from
+// the attributes on.
+const (
+	offLength         = 8 // of what follows this field
+	offLeaderEpoch    = 12
+	offMagic          = 16
+	offCRC            = 17
+	offAttributes     = 21
+	offLastDelta      = 23
+	offFirstTimestamp = 27
+	offMaxTimestamp   = 35
+	offProducer       = 43
+	offProducerEpoch  = 51
+	offSequence       = 53
+	offCount          = 57
+	batchHeader       = 61
+
+	magic = 2
+
+	attrCodec         = 0x07
+	attrTransactional = 0x10
+	attrControl       = 0x20
+
+	noTimestamp = -1
+	// recordFraming bounds what a record's encoding adds to topic.Record.Size.
+	recordFraming = 40
+	// headerSize is what topic.Record.Size counts for a header besides its bytes.
+	headerSize = 12
+)
+
+var be = binary.BigEndian
+
+// A recordBatch is a Kafka record batch whose header and checksum are valid.
+type recordBatch []byte
+
+// parseBatch checks the records of a partition in a Produce request, which are one batch.
+func parseBatch(b []byte) (recordBatch, error) {
+	switch {
+	case len(b) > offMagic && b[offMagic] != magic:
+		return nil, refuse(errUnsupportedForMessageFormat, "message format %d: want %d (Kafka 0.11 or later)", b[offMagic], magic)
+	case len(b) < batchHeader || int64(be.Uint32(b[offLength:])) != int64(len(b)-offLeaderEpoch):
+		return nil, refuse(errInvalidRecord, "want exactly one record batch per partition")
+	case be.Uint32(b[offCRC:]) != codec.Checksum(b[offAttributes:]):
+		return nil, refuse(errCorruptMessage, "record batch fails its checksum")
+	case be.Uint16(b[offAttributes:])&(attrTransactional|attrControl) != 0:
+		return nil, errTransactions
+	}
+	batch := recordBatch(b)
+	id, epoch, sequence := batch.producer()
+	if batch.count() < 1 || id >= 0 && (epoch < 0 || sequence < 0) {
+		return nil, errMalformedRecords
+	}
+	return batch, nil
+}
+
+func (b recordBatch) count() int { return int(int32(be.Uint32(b[offCount:]))) }
+
+func (b recordBatch) codec() int { return int(be.Uint16(b[offAttributes:]) & attrCodec) }
+
+// producer returns a negative id unless the producer is idempotent.
+func (b recordBatch) producer() (id int64, epoch int16, sequence int32) {
+	return int64(be.Uint64(b[offProducer:])), int16(be.Uint16(b[offProducerEpoch:])), int32(be.Uint32(b[offSequence:]))
+}
+
+// storedCodec returns the native codec that is closest to the batch's.
+func (b recordBatch) storedCodec() topic.Codec {
+	switch b.codec() {
+	case codecNone:
+		return topic.CodecNone
+	case codecZstd:
+		return topic.CodecZstd
+	}
+	return topic.CodecS2
+}
+
+// A converter translates between Kafka and native batches, reusing its buffers.
+type converter struct {
+	decompressor
+	builder topic.BatchBuilder
+	headers []topic.Header
+	walk    topic.BatchRecords
+	large   bool // its buffers are too large to keep
+}
+
+func (s *server) getConverter() *converter { return s.codecs.Get().(*converter) }
+
+func (s *server) putConverter(c *converter) {
+	if !c.large {
+		s.codecs.Put(c)
+	}
+}
+
+// toNative converts a Kafka batch into one native batch, so that it is appended
+// atomically and recognized when it is repeated. check is called for each record.
+func (c *converter) toNative(b recordBatch, t *metastore.Topic, info topic.BatchInfo, at time.Time, check func(*topic.Record) error) ([]byte, error) {
+	limit := int(t.Config.MaxBatchBytes)
+	if b.count() == 1 { // as for native producers, a larger record travels alone
+		limit = int(t.Config.MaxRecordBytes) + recordFraming
+	}
+	records, err := c.decompress(b.codec(), b[batchHeader:], limit)
+	c.large = c.large || max(len(records), len(c.out)) > maxFetchBytes
+	switch {
+	case errors.Is(err, errExpands):
+		return nil, refuse(errMessageTooLarge, "batch of %d records exceeds %d bytes uncompressed", b.count(), limit)
+	case is[*refusal](err):
+		return nil, err
+	case err != nil:
+		return nil, refuse(errInvalidRecord, "cannot decompress the batch: %v", err)
+	}
+	defer func() { clear(c.headers[:cap(c.headers)]) }()
+	c.builder.Reset(at)
+	d, base := newDecoder(records), int64(be.Uint64(b[offFirstTimestamp:]))
+	var r topic.Record
+	for i := range b.count() {
+		if !c.readRecord(&d, base, &r) {
+			return nil, errMalformedRecords
+		}
+		if size, limit := r.Size(), int(t.Config.MaxRecordBytes); size > limit {
+			return nil, &topic.TooLargeError{Record: i, Size: size, Max: limit}
+		}
+		if r.Key == nil && t.Config.Compact {
+			return nil, fmt.Errorf("%w: record %d has none", topic.ErrKeyRequired, i)
+		}
+		if err := check(&r); err != nil {
+			if rejected, ok := errors.AsType[*topic.ValidationError](err); ok {
+				rejected.Record = i
+			}
+			return nil, err
+		}
+		c.builder.Append(&r)
+	}
+	if d.Len() > 0 {
+		return nil, errMalformedRecords
+	}
+	if size, limit := c.builder.Size(), topic.MaxRecordSize+recordFraming; size > limit {
+		return nil, &topic.TooLargeError{Record: -1, Size: size, Max: limit}
+	}
+	info.Codec = b.storedCodec()
+	return c.builder.Build(info), nil
+}
+
+// readRecord decodes a record, which borrows from d and c.
+func (c *converter) readRecord(d *decoder, base int64, r *topic.Record) bool {
+	length := d.Varint()
+	end := int64(d.Len()) - length
+	d.Byte() // attributes
+	r.Timestamp = time.Time{}
+	if ms := base + d.Varint(); ms != noTimestamp {
+		r.Timestamp = time.UnixMilli(ms)
+	}
+	d.Varint() // offset delta; the log assigns offsets
+	r.Key, r.Value, r.Headers = d.nullable(), d.nullable(), nil
+	n := d.Varint()
+	if n < 0 || n > int64(d.Len()/2) || n > topic.MaxRecordSize/headerSize {
+		return false
+	}
+	for i := range int(n) {
+		if i == len(c.headers) {
+			c.headers = append(c.headers, topic.Header{})
+		}
+		h := &c.headers[i]
+		key := d.nullable()
+		if key == nil {
+			return false
+		}
+		if h.Key != string(key) { // records tend to repeat their keys
+			h.Key = string(key)
+		}
+		h.Value, r.Headers = d.nullable(), c.headers[:i+1]
+	}
+	return !d.Failed() && int64(d.Len()) == end
+}

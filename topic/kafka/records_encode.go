@@ -1,0 +1,116 @@
+package kafka
+
+import (
+	"encoding/binary"
+	"math"
+	"math/bits"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+)
+
+// toKafka appends the records of native batches from an offset on to out, in at most
+// room bytes. If force is set, the first record is appended whatever its size. full
+// reports that records were left out.
+func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force bool) (_ []byte, full bool, err error) {
+	w := batchWriter{out: out, start: -1}
+	limit := len(out) + room
+	for len(batches) > 0 && !full {
+		var b topic.Batch
+		if b, batches, err = topic.ReadBatch(batches); err != nil {
+			return out, false, err
+		}
+		if len(w.out) > len(out) && len(w.out)+len(b.Bytes()) > limit {
+			full = true // the next fetch would have to decode it again
+			break
+		}
+		for c.walk.Reset(b); !full && c.walk.Next(); {
+			r := c.walk.Record()
+			c.large = c.large || len(r.Value) > maxFetchBytes
+			if offset := c.walk.Offset(); offset >= from {
+				full = !w.append(offset, r, limit, force && len(w.out) == len(out))
+			}
+		}
+		if err := c.walk.Err(); err != nil {
+			return out, false, err
+		}
+	}
+	w.close()
+	return w.out, full, nil
+}
+
+// A batchWriter encodes uncompressed Kafka record batches. Offsets may have gaps,
+// as in a compacted Kafka log.
+type batchWriter struct {
+	out           []byte
+	start         int // of the open batch in out, or -1
+	base, last    storage.Offset
+	first, newest int64 // timestamps
+	count         uint32
+}
+
+// append adds a record, unless out would exceed limit and force is not set.
+func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, force bool) bool {
+	if w.start >= 0 && offset-w.base > math.MaxInt32 {
+		w.close()
+	}
+	ms, header := r.Timestamp.UnixMilli(), 0
+	if w.start < 0 {
+		w.base, w.first, w.newest, w.count, header = offset, ms, ms, 0, batchHeader
+	}
+	size := 1 + varintSize(ms-w.first) + varintSize(int64(offset-w.base)) + nullableSize(len(r.Key)) + nullableSize(len(r.Value)) + varintSize(int64(len(r.Headers)))
+	for _, h := range r.Headers {
+		size += nullableSize(len(h.Key)) + nullableSize(len(h.Value))
+	}
+	if !force && len(w.out)+header+nullableSize(size) > limit {
+		return false
+	}
+	b := w.out
+	if w.start < 0 {
+		w.start, b = len(b), append(b, make([]byte, batchHeader)...)
+	}
+	b = append(binary.AppendVarint(b, int64(size)), 0)
+	b = binary.AppendVarint(binary.AppendVarint(b, ms-w.first), int64(offset-w.base))
+	b = appendNullable(appendNullable(b, r.Key), r.Value)
+	b = binary.AppendVarint(b, int64(len(r.Headers)))
+	for _, h := range r.Headers {
+		b = appendNullable(append(binary.AppendVarint(b, int64(len(h.Key))), h.Key...), h.Value)
+	}
+	w.out, w.last, w.newest = b, offset, max(w.newest, ms)
+	w.count++
+	return true
+}
+
+// close fills in the header of the open batch, if there is one.
+func (w *batchWriter) close() {
+	if w.start < 0 {
+		return
+	}
+	b := w.out[w.start:]
+	w.start = -1
+	be.PutUint64(b, uint64(w.base))
+	be.PutUint32(b[offLength:], uint32(len(b)-offLeaderEpoch))
+	be.PutUint32(b[offLeaderEpoch:], math.MaxUint32)
+	b[offMagic] = magic
+	be.PutUint32(b[offLastDelta:], uint32(w.last-w.base))
+	be.PutUint64(b[offFirstTimestamp:], uint64(w.first))
+	be.PutUint64(b[offMaxTimestamp:], uint64(w.newest))
+	for i := offProducer; i < offCount; i++ {
+		b[i] = 0xff // no producer, epoch or sequence
+	}
+	be.PutUint32(b[offCount:], w.count)
+	be.PutUint32(b[offCRC:], codec.Checksum(b[offAttributes:]))
+}
+
+func appendNullable(b, v []byte) []byte {
+	if v == nil {
+		return binary.AppendVarint(b, -1)
+	}
+	return append(binary.AppendVarint(b, int64(len(v))), v...)
+}
+
+// nullableSize is the encoded size of n bytes. Null takes as much as empty.
+func nullableSize(n int) int { return varintSize(int64(n)) + n }
+
+func varintSize(v int64) int { return (bits.Len64(uint64(v<<1^v>>63)|1) + 6) / 7 }

@@ -1,0 +1,198 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/adapter"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/broker"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/local"
+)
+
+// Serve serves Kafka clients on l until ctx ends, and then returns nil. It always
+// closes l, and closes its connections before it returns. For TLS, pass a listener
+// from [crypto/tls.NewListener].
+//
+// Serve may be called before the node is ready. It accepts connections once the node
+// has joined its cluster and the cluster is at version 4. A node has one listener at
+// a time. Partitions led by a node without one are served through the other nodes.
+//
+// The error is a *stele.InvalidError for a bad argument, matches stele.ErrClosed if
+// the node closes first, and is otherwise a failure of the node or the listener.
+func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) error {
+	if l == nil {
+		return invalid("listener", nil, "a listener")
+	}
+	closeListener := sync.OnceValue(l.Close)
+	defer closeListener()
+	switch {
+	case ctx == nil:
+		return topic.ErrNoContext
+	case node == nil:
+		return invalid("node", nil, "an open node")
+	}
+	if err := cfg.complete(l.Addr(), node.Addr()); err != nil {
+		return err
+	}
+	parts, err := awaitNode(ctx, node)
+	if err == nil {
+		err = newServer(node, parts, cfg).serve(ctx, l, closeListener)
+	}
+	if ctx.Err() != nil {
+		return nil
+	}
+	return fmt.Errorf("kafka: %w", err)
+}
+
+func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
+	var pause backoff.Request
+	for {
+		parts, err := adapter.PartsOf(ctx, node, ext.Version)
+		if err == nil || ctx.Err() != nil || errors.Is(err, stele.ErrClosed) || raftlog.OutcomeOf(err) != raftlog.OutcomeRetry {
+			return parts, err
+		}
+		pause.Wait(ctx, clock.System(), nil)
+	}
+}
+
+// A server is the state that the connections of one listener share.
+type server struct {
+	cfg     Config
+	node    *stele.Node
+	manager *topic.Manager
+	host    broker.Host
+	env     ext.Env
+	cluster storage.ClusterID
+	log     *zap.Logger
+
+	life    context.Context
+	running sync.WaitGroup
+
+	directory   *directory
+	producers   *producerIDs
+	coordinator *coordinator
+
+	// A connection takes these in the order of their declaration, and gives each back
+	// without waiting for an earlier one.
+	requests, converters, appends, responses budget
+
+	buffers local.Buffers
+	codecs  sync.Pool // of *converter
+
+	handling, authenticate, authorize *hostcall.Site
+}
+
+func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
+	host := broker.HostOf(parts.Topics)
+	log := host.Env().Logger.Named("kafka")
+	s := &server{
+		cfg: cfg, node: node, manager: parts.Topics.(*topic.Manager), host: host, env: host.Env(), cluster: parts.Cluster,
+		// Clients decide how often there is something to log.
+		log: log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
+			return zapcore.NewSamplerWithOptions(c, time.Minute, 10, 0)
+		})),
+		directory:  newDirectory(host),
+		producers:  newProducerIDs(host.Env().Meta, parts.Cluster),
+		requests:   newBudget(cfg.MemoryBytes / 8 * 3),
+		converters: newBudget(int64(runtime.GOMAXPROCS(0))),
+		appends:    newBudget(cfg.MemoryBytes / 4),
+		responses:  newBudget(cfg.MemoryBytes / 4),
+		buffers:    local.Buffers{MaxBytes: 2 * maxFetchBytes},
+	}
+	s.codecs.New = func() any { return new(converter) }
+	s.coordinator = &coordinator{server: s, service: parts.Groups, room: cfg.MemoryBytes / 8, groups: map[string]*liveGroup{}}
+	s.handling = hostcall.NewSite(s.log, "kafka.Serve")
+	s.authenticate = hostcall.NewSite(s.log, "kafka.Config.Authenticate")
+	s.authorize = hostcall.NewSite(s.log, "kafka.Config.Authorize")
+	return s
+}
+
+// serve accepts connections, and returns why it stopped.
+func (s *server) serve(ctx context.Context, l net.Listener, closeListener func() error) error {
+	withdraw, ok := s.host.Advertise(s.cfg.Advertise)
+	if !ok {
+		return invalid("listener", l.Addr(), "one listener per node")
+	}
+	defer withdraw()
+	defer s.running.Wait()
+	var stop context.CancelCauseFunc
+	s.life, stop = context.WithCancelCause(ctx)
+	defer stop(nil)
+	defer context.AfterFunc(s.env.Life, func() { stop(stele.ErrClosed) })()
+	context.AfterFunc(s.life, func() { _ = closeListener() })
+	s.log.Info("serving Kafka clients", zap.Stringer("listen", l.Addr()), zap.String("advertise", s.cfg.Advertise))
+
+	var open atomic.Int64
+	var pause backoff.Request
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			if s.life.Err() != nil {
+				return context.Cause(s.life)
+			}
+			if t := (interface{ Temporary() bool })(nil); !errors.As(err, &t) || !t.Temporary() {
+				return err
+			}
+			s.log.Warn("cannot accept a connection", zap.Error(err))
+			pause.Wait(s.life, clock.System(), nil)
+			continue
+		}
+		pause = backoff.Request{}
+		if open.Load() >= int64(s.cfg.MaxConnections) {
+			s.log.Warn("too many connections", zap.Stringer("client", c.RemoteAddr()), zap.Int("limit", s.cfg.MaxConnections))
+			_ = c.Close()
+			continue
+		}
+		open.Add(1)
+		s.running.Go(func() {
+			defer open.Add(-1)
+			s.serveConn(c)
+		})
+	}
+}
+
+// A budget is a semaphore that lets an oversized taker proceed alone.
+type budget struct {
+	size int64
+	sem  *semaphore.Weighted
+}
+
+func newBudget(size int64) budget { return budget{size, semaphore.NewWeighted(size)} }
+
+// take waits for n units and returns how many it took, for give.
+func (b budget) take(ctx context.Context, n int) (int64, error) {
+	taken := min(int64(n), b.size)
+	if err := b.sem.Acquire(ctx, taken); err != nil {
+		return 0, raftlog.Retry(err)
+	}
+	return taken, nil
+}
+
+func (b budget) give(n int64) { b.sem.Release(n) }
+
+// now measures deadlines and sessions, which must not follow the node's wall clock.
+func now() time.Time { return clock.System().Now() }
+
+func withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	return clock.WithTimeout(ctx, clock.System(), d)
+}
+
+func millis(ms int32) time.Duration { return time.Duration(ms) * time.Millisecond }
