@@ -68,6 +68,9 @@ func TestCluster(t *testing.T) {
 	leader := func() int {
 		for {
 			for i, node := range nodes {
+				if node == nil {
+					continue
+				}
 				if p := node.Status().Partitions; len(p) == 1 && p[0].Err == nil && p[0].Role.IsLeader() {
 					return i
 				}
@@ -109,6 +112,7 @@ func TestCluster(t *testing.T) {
 	survivor := (killed + 1) % 3
 	produce(survivor, 20, 100)
 	nodes[killed].Abort()
+	nodes[killed] = nil
 	produce(survivor, 20, 100)
 	produce(survivor, 1, 5<<20) // over gRPC's default message limit
 

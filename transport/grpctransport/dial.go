@@ -54,15 +54,17 @@ func dial(ctx context.Context, addr string, options []grpc.DialOption) (net.Conn
 		_ = client.Close()
 		return nil, err
 	}
-	go func() {
-		awaitShutdown(life, client)
-		drain, cancel := context.WithTimeout(life, drainTime)
-		defer cancel()
-		<-drain.Done()
-		end()
-		_ = client.Close()
-	}()
+	go closeAfterShutdown(life, client, drainTime)
 	return newConn(s, end), nil
+}
+
+// closeAfterShutdown closes client when ctx ends, or delay after its server stops listening.
+func closeAfterShutdown(ctx context.Context, client *grpc.ClientConn, delay time.Duration) {
+	defer client.Close()
+	awaitShutdown(ctx, client)
+	ctx, cancel := context.WithTimeout(ctx, delay)
+	defer cancel()
+	<-ctx.Done()
 }
 
 // open starts the RPC and waits until the server accepts it, so that a refusal is
