@@ -14,12 +14,16 @@
 //     [Node.NewTopicReader] reads whole topics.
 //   - [Node.NewConsumer] joins a consumer group, which shares partitions and stores
 //     offsets. [Node.CreateQueue] hands single records to any number of workers.
+//   - [Node.NewTransactor] writes to several partitions atomically, and
+//     [Node.Transform] processes a topic exactly once.
+//   - [Node.Accept] stores records on the local disk for later delivery, without a
+//     quorum. [Node.Attach] copies a topic to another, optionally after a delay.
 //   - [Node.Members], [Node.Status] and [Node.Decommission] inspect and change the
 //     cluster. New nodes join through Config.Join.
 //
-// To shut down, close producers, then consumers and readers, then the node. [Node.Close] transfers
-// leadership to other nodes. A process that dies without it loses no acknowledged
-// record, but its partitions wait for an election.
+// To shut down, close transactors, consumers, producers and readers, then the node.
+// [Node.Close] transfers leadership to other nodes. A process that dies without it
+// loses no acknowledged record, but its partitions wait for an election.
 //
 // Nodes in one process share nothing, and the library never exits or panics the host.
 //
