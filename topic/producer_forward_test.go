@@ -178,11 +178,14 @@ func TestProducerFollowsLeaderTransfer(t *testing.T) {
 		for role := range 3 {
 			leader, follower, outside := c.roles()
 			p := c.claimedProducer([]*node{leader, follower, outside}[role], topic.ProducerConfig{})
+			_, err := p.Produce(t.Context(), "orders", record("a first write may wait for metadata"))
+			require.NoError(t, err)
+			pass(time.Second)
 			id, _ := c.orders.Partitions[0].On(follower.id)
 			go leader.topics.OpenGroup(c.orders.Incarnation, 0).TransferLeadership(t.Context(), id)
 			synctest.Wait()
 			began := time.Now()
-			_, err := p.Produce(t.Context(), "orders", record("x"))
+			_, err = p.Produce(t.Context(), "orders", record("x"))
 			require.NoError(t, err)
 			hops := int(time.Since(began) / time.Millisecond) // virtual: a hop takes 1 ms
 			require.Less(t, hops, 12, "role %d", role)

@@ -35,6 +35,11 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 		asker := part.Replicas[slices.IndexFunc(part.Replicas, func(r metastore.Assignment) bool { return r.Node != n.id })]
 		before := n.topics.Group(made.Incarnation, 0).Status()
 		ask := func(method string, request []byte) error {
+			if method == "topic.forward" {
+				resp, err := n.topics.HandleCall(t.Context(), asker.Node, method, request)
+				require.NoError(t, err)
+				return topic.DecodeForwarded(resp)
+			}
 			if !strings.HasPrefix(method, "topic.f") && method != "topic.aside" || method == "topic.fetch" {
 				resp, err := n.topics.HandleCall(t.Context(), asker.Node, method, request)
 				if err != nil {
@@ -68,8 +73,8 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 		} {
 			asked := 0
 			for _, method := range topic.CallsHandled() {
-				if method == "topic.time" || f.only != nil && !slices.Contains(f.only, method) {
-					continue // the time is nobody's
+				if method == "topic.time" || method == "topic.collect" || f.only != nil && !slices.Contains(f.only, method) {
+					continue // those two name no partition
 				}
 				batch := encode(topic.BatchInfo{Incarnation: f.life}, someTime, record("strange"))
 				request, err := topic.ForeignRequest(method, f.life, f.partition, f.group, f.replica, batch)

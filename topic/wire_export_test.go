@@ -4,9 +4,11 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"time"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/forward"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -19,6 +21,15 @@ func EncodeError(err error) []byte { return encodeError(err) }
 func DecodeResponse(resp []byte) error {
 	_, err := decodeResponse(resp)
 	return err
+}
+
+// DecodeForwarded returns the error in a response to a forward request of one batch, or nil.
+func DecodeForwarded(resp []byte) error {
+	results, err := forward.DecodeResults(resp, 1)
+	if err != nil || results[0].State != forward.Failed {
+		return err
+	}
+	return DecodeResponse(results[0].Error)
 }
 
 // WireExample is a request or response.
@@ -128,6 +139,8 @@ func ForeignRequest(method string, i storage.Incarnation, partition uint32, g st
 	switch method {
 	case wire.MethodProduce:
 		return wire.EncodeProduce(a, 0, batch), nil
+	case forward.MethodForward:
+		return (&forward.Request{ID: rand.Uint64(), Batches: []forward.Batch{{Address: a, Data: batch}}}).Encode(), nil
 	case wire.MethodFetch:
 		return EncodeFetch(i, partition, 0), nil
 	case wire.MethodOffsets, wire.MethodSeal, wire.MethodClock:
