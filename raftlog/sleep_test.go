@@ -96,7 +96,7 @@ func sinceContact(leader, follower *node, g raftlog.GroupID) int {
 	return leader.group(g).Status().Progress[follower.id-1].SinceContact
 }
 
-// Property: R28
+// Property: R28 (red: a status that ignores pings)
 func TestSleepingGroupsCostNothing(t *testing.T) {
 	withSleepingGroups(t, 8, func(t *testing.T, c *sleepy) {
 		messages, frames, looks := c.total(messagesSent), c.total(framesSent), c.looks.Load()
@@ -113,7 +113,7 @@ func TestSleepingGroupsCostNothing(t *testing.T) {
 	})
 }
 
-// Property: R28
+// Property: R28 (red: a woken group is not ticked)
 func TestWakingKeepsTheLeader(t *testing.T) {
 	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
 		leader, elections := c.leader(2), c.total(electionsWon)
@@ -132,7 +132,7 @@ func TestWakingKeepsTheLeader(t *testing.T) {
 	})
 }
 
-// Property: R28
+// Property: R28 (red: a lost node is ignored)
 func TestSleepingGroupsFailOver(t *testing.T) {
 	for name, fault := range map[string]func(*sleepy, *node){
 		"crash":          func(c *sleepy, n *node) { c.stop(n) },
@@ -187,7 +187,7 @@ func TestGroupSleepsWhileFollowerIsDown(t *testing.T) {
 	})
 }
 
-// Property: R28
+// Property: R28 (red: no wake records)
 func TestClosingASleepingReplicaIsNoticed(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		closeOn := func(c *sleepy, n *node) {
@@ -206,14 +206,16 @@ func TestClosingASleepingReplicaIsNoticed(t *testing.T) {
 				leader := c.leader(2)
 				follower := c.without(leader)[0]
 				closeOn(c, follower)
-				virtual.Sleep(4 * election)
+				virtual.Sleep(4*election - tick)
+				leader.group(2).Status() // an awake group refreshes it on the next tick
+				virtual.Sleep(tick)
 				require.InDelta(t, 40, sinceContact(leader, follower, 2), 4)
 			})
 		})
 	}
 }
 
-// Property: R28
+// Property: R28 (red: a gap in the records is ignored)
 func TestLostSleepRecordCausesNoElection(t *testing.T) {
 	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
 		leader, elections := c.leader(2), c.total(electionsWon)
@@ -290,7 +292,7 @@ func TestMassFailOverElectsOncePerGroup(t *testing.T) {
 // After any faults, and without being used, every group ends up asleep with one
 // leader that all replicas know, and with equal logs.
 //
-// Property: R28
+// Property: R28 (red: groups never sleep)
 func TestSleepUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(*sleepSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
