@@ -97,10 +97,10 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 	}
 	c.proposals.applied(done)
 	c.guard("apply response", func() error {
-		return c.node.Step(&pb.Message{
-			Type: pb.MsgStorageApplyResp.Enum(), To: new(uint64(c.self)), From: new(uint64(raft.LocalApplyThread)),
-			Term: new(uint64(0)), Entries: done,
-		})
+		w := &wireMessage{kind: pb.MsgStorageApplyResp, to: uint64(c.self), from: raft.LocalApplyThread}
+		w.point(0)
+		w.Entries = done
+		return c.node.Step(&w.Message)
 	})
 	clear(done) // c.applying still references the array
 	c.tend()

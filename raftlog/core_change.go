@@ -164,7 +164,9 @@ func (k *changeTracker) settle(c *Core) {
 	case c.failed != nil:
 		return
 	case !c.isLeader():
-		k.lose(Unknown(ErrLeadershipLost))
+		if len(k.waiting) > 0 {
+			k.lose(Unknown(ErrLeadershipLost))
+		}
 		k.wish, k.queued, k.index, k.offered = ChangeID{}, false, 0, false
 	case len(k.waiting) > 0 && c.confSafe():
 		for _, wish := range c.wishes {

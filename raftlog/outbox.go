@@ -1,6 +1,10 @@
 package raftlog
 
-import pb "go.etcd.io/raft/v3/raftpb"
+import (
+	"bytes"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+)
 
 // outbox collects the messages of one turn of the loop, of all groups, into
 // one frame for each peer and class. Only the loop touches it, except for send.
@@ -20,7 +24,12 @@ type peerFrames struct {
 	queued bool // in dirty
 	used   bool // since the last prune
 	frames [numClasses][]byte
+	large  [][]byte // finished frames of ClassAppend, to be sent before frames
 }
+
+// largeMessage is the size of entries, in bytes, from which a message gets a frame of
+// its own. That saves one copy on each side.
+const largeMessage = 16 << 10
 
 // keepFrame is the largest buffer that is kept for the next turn.
 const keepFrame = 4 << 20
@@ -38,6 +47,41 @@ func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 		p = &peerFrames{node: to}
 		o.peers[to] = p
 	}
+	size := 0
+	for _, e := range m.GetEntries() {
+		size += entrySize(e)
+	}
+	var err error
+	if class == ClassAppend && size >= largeMessage {
+		err = p.addLarge(group, m, size)
+	} else {
+		err = o.addSmall(p, class, group, m)
+	}
+	if err != nil {
+		o.stats.messagesUnsent.Add(1)
+		return
+	}
+	if !p.queued {
+		p.queued, p.used = true, true
+		o.dirty = append(o.dirty, p)
+	}
+	o.stats.messagesSent.Add(1)
+}
+
+func (p *peerFrames) addLarge(group GroupID, m *pb.Message, size int) error {
+	const header = 128 // more than the version and a message without entries
+	frame, err := appendMessage(append(make([]byte, 0, header+size), frameVersion), group, m)
+	if err != nil {
+		return err
+	}
+	if earlier := p.frames[ClassAppend]; len(earlier) > 0 {
+		p.large, p.frames[ClassAppend] = append(p.large, bytes.Clone(earlier)), earlier[:0]
+	}
+	p.large = append(p.large, frame)
+	return nil
+}
+
+func (o *outbox) addSmall(p *peerFrames, class uint8, group GroupID, m *pb.Message) error {
 	frame := p.frames[class]
 	if len(frame) == 0 {
 		frame = append(frame, frameVersion)
@@ -45,20 +89,24 @@ func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 	before := len(frame)
 	frame, err := appendMessage(frame, group, m)
 	if err != nil {
-		o.stats.messagesUnsent.Add(1)
-		return
+		return err
 	}
 	if len(frame) > o.maxFrame && before > 1 {
 		// A frame is over the limit only if one message alone is.
+		o.sendLarge(p)
 		o.send(p.node, class, frame[:before])
 		frame = append(frame[:1], frame[before:]...)
 	}
 	p.frames[class] = frame
-	if !p.queued {
-		p.queued, p.used = true, true
-		o.dirty = append(o.dirty, p)
+	return nil
+}
+
+func (o *outbox) sendLarge(p *peerFrames) {
+	for i, frame := range p.large {
+		p.large[i] = nil
+		o.give(p.node, ClassAppend, frame)
 	}
-	o.stats.messagesSent.Add(1)
+	p.large = p.large[:0]
 }
 
 // notify sends a notice, in a frame of its own.
@@ -70,6 +118,7 @@ func (o *outbox) notify(to NodeID, n notice) {
 // flush sends all frames.
 func (o *outbox) flush() {
 	for i, p := range o.dirty {
+		o.sendLarge(p)
 		for class, frame := range p.frames {
 			if len(frame) == 0 {
 				continue
@@ -96,10 +145,14 @@ func (o *outbox) prune() {
 	}
 }
 
-func (o *outbox) send(to NodeID, class uint8, frame []byte) {
+// send sends a copy of frame.
+func (o *outbox) send(to NodeID, class uint8, frame []byte) { o.give(to, class, bytes.Clone(frame)) }
+
+// give passes ownership of frame to the sender.
+func (o *outbox) give(to NodeID, class uint8, frame []byte) {
 	o.stats.framesSent.Add(1)
 	o.stats.bytesSent.Add(uint64(len(frame)))
 	o.sending <- struct{}{}
 	defer func() { <-o.sending }()
-	o.sender.Send(to, class, append(make([]byte, 0, len(frame)), frame...))
+	o.sender.Send(to, class, frame)
 }
