@@ -103,6 +103,7 @@ func (h *Host) end(flush bool) {
 func (l *loop) exit() {
 	defer close(l.h.loopDone)
 	l.ticker.Stop()
+	l.commits.timer.Stop()
 	close(l.journal.rounds)
 	l.rest = l.h.mailbox.close()
 	for _, d := range append(l.due, l.rest.due...) {

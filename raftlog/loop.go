@@ -22,6 +22,7 @@ type loop struct {
 	spare   *inbox    // nil while one is
 	due     []dueCall // of Group.OnTurn, to be called before the next inbox is taken
 	out     *outbox
+	commits commitDelay
 	effects Effects
 	journal journalQueue
 	catchUp catchUp
@@ -56,6 +57,10 @@ type groupLoop struct {
 	place int // in loop.groups
 	dirty bool
 	sleep groupSleep
+
+	commits        groupCommits
+	campaignsFirst bool // see Group.CampaignFirst
+
 	// frozen is the durable state of a group that failed: its core follows no
 	// more, but frames of it may still be on their way to the disk.
 	frozen *storage.ReplicaState
@@ -88,6 +93,8 @@ func newLoop(h *Host) *loop {
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
 		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{},
 	}
+	l.commits = commitDelay{clock: h.cfg.Clock, out: l.out, timer: h.cfg.Clock.NewTimer(commitDelayTick)}
+	l.commits.timer.Stop()
 	l.catchUp = catchUp{loop: l, pacer: pacer{window: int(h.cfg.MaxCatchUpBytes)}}
 	for _, st := range h.cfg.Store.Replicas() {
 		l.dormant[st.Replica] = st
@@ -103,6 +110,8 @@ func (l *loop) run() {
 			return
 		case <-l.ticker.C():
 			l.safely(l.tick)
+		case <-l.commits.timer.C():
+			l.safely(l.commits.expire)
 		case <-l.h.mailbox.signal:
 		}
 		l.safely(l.turn)
@@ -167,6 +176,7 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	} else {
 		core.Tick()
 	}
+	l.repeatFirstCampaign(g)
 	if core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
 		l.mark(g)
 	}
@@ -303,7 +313,7 @@ func (l *loop) lookAt(g *Group) {
 	}
 	for _, m := range e.Send {
 		if node := g.node(ReplicaID(m.GetTo())); node != 0 {
-			l.out.add(node, g.id, m)
+			l.commits.send(g, node, m)
 		} else {
 			l.h.stats.messagesUnsent.Add(1)
 		}

@@ -308,6 +308,9 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	rc.m.mu.replicas[r.Address] = r
 	rc.m.mu.Unlock()
 	rc.m.mover.Check(&r.Replica)
+	if all := a.Partition.Replicas; len(all) > 0 && all[0].Replica == a.Replica { // the preferred leader
+		r.Group.CampaignFirst()
+	}
 	return nil
 }
 

@@ -1,0 +1,113 @@
+package raftlog
+
+import (
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+const (
+	// maxCommitDelay bounds how long an empty append waits for one with entries.
+	maxCommitDelay = 10 * time.Millisecond
+	// commitDelayTick is how often waiting appends are checked.
+	commitDelayTick = time.Millisecond
+)
+
+// commitPace predicts whether a leader's next entries will follow a commit so soon that
+// they can carry the new commit index. The window is the time that the commit itself
+// took, so waiting roughly doubles the delay for a follower's readers at worst.
+type commitPace struct {
+	appended  time.Time     // when entries were last sent
+	committed time.Time     // of the first empty append since then; zero if there was none
+	window    time.Duration // from appended to committed
+	streaming bool          // the last entries came within the window
+}
+
+func (p *commitPace) append(now time.Time) {
+	if !p.committed.IsZero() {
+		p.streaming = now.Sub(p.committed) < p.window
+	}
+	p.appended, p.committed = now, time.Time{}
+}
+
+// commit notes an empty append, and returns until when it should wait.
+func (p *commitPace) commit(now time.Time) (until time.Time, wait bool) {
+	if p.committed.IsZero() {
+		p.committed, p.window = now, min(now.Sub(p.appended), maxCommitDelay)
+	}
+	until = p.committed.Add(p.window)
+	return until, p.streaming && now.Before(until)
+}
+
+// groupCommits is the state of commitDelay for one group.
+type groupCommits struct {
+	pace    commitPace
+	delayed []delayedCommit // at most one per follower
+	until   time.Time
+	listed  bool // in commitDelay.groups
+}
+
+type delayedCommit struct {
+	node NodeID
+	m    *pb.Message
+}
+
+// commitDelay delays the empty appends with which busy leaders announce a commit, and
+// drops those that a later append supersedes. That halves the messages per entry. To
+// raft it is a message that was late or lost.
+type commitDelay struct {
+	clock  clock.Clock
+	out    *outbox
+	groups []*Group
+	timer  clock.Timer // runs while groups is not empty
+}
+
+// send sends a message of g to node, or delays it.
+func (d *commitDelay) send(g *Group, node NodeID, m *pb.Message) {
+	if m.GetType() != pb.MsgApp || g.id == MetadataGroup {
+		d.out.add(node, g.id, m)
+		return
+	}
+	c, now := &g.loop.commits, d.clock.Now()
+	c.delayed = slices.DeleteFunc(c.delayed, func(old delayedCommit) bool { return old.m.GetTo() == m.GetTo() })
+	wait := false
+	if len(m.GetEntries()) > 0 {
+		c.pace.append(now)
+	} else {
+		c.until, wait = c.pace.commit(now)
+	}
+	if !wait {
+		d.out.add(node, g.id, m)
+		return
+	}
+	c.delayed = append(c.delayed, delayedCommit{node, m})
+	if !c.listed {
+		c.listed = true
+		if d.groups = append(d.groups, g); len(d.groups) == 1 {
+			d.timer.Reset(commitDelayTick)
+		}
+	}
+}
+
+// expire sends the appends that have waited long enough. It runs when the timer fires.
+func (d *commitDelay) expire() {
+	now := d.clock.Now()
+	d.groups = slices.DeleteFunc(d.groups, func(g *Group) bool {
+		c := &g.loop.commits
+		// A wait beyond the bound means that the clock was set back.
+		if rest := c.until.Sub(now); len(c.delayed) > 0 && rest > 0 && rest <= maxCommitDelay {
+			return false
+		}
+		for _, late := range c.delayed {
+			d.out.add(late.node, g.id, late.m)
+		}
+		clear(c.delayed)
+		c.delayed, c.listed = c.delayed[:0], false
+		return true
+	})
+	if len(d.groups) > 0 {
+		d.timer.Reset(commitDelayTick)
+	}
+}
