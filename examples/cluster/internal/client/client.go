@@ -18,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 // Client talks to the first of some nodes that answers. It is for one goroutine.
@@ -107,7 +108,7 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 		}
 		select {
 		case <-time.After(pause):
-			pause = min(2*pause, time.Second)
+			pause = backoff.Next(pause, 0, time.Second)
 		case <-ctx.Done():
 			return fmt.Errorf("tried until the timeout: %w", last)
 		}

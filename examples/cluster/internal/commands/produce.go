@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 	"github.com/stelelog/stele/examples/cluster/internal/client"
+	"github.com/stelelog/stele/internal/backoff"
 )
 
 const produceAbout = `
@@ -172,7 +173,7 @@ func (p *producing) sendAll(ctx context.Context, batch []line) error {
 		}
 		select {
 		case <-time.After(pause):
-			pause = min(2*pause, time.Second)
+			pause = backoff.Next(pause, 0, time.Second)
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil || !time.Now().Before(until) {
