@@ -39,6 +39,7 @@ func run(ctx context.Context, cfg stele.Config, port net.Listener, creds credent
 	if cfg.Listener, err = service.Listen("a:9000"); err != nil { // this node's address
 		return err
 	}
+	defer cfg.Listener.Close() // in case Open fails
 	cfg.Dialer = grpctransport.Dialer(grpc.WithTransportCredentials(creds))
 	node, err := stele.Open(ctx, cfg)
 	if err != nil {

@@ -47,9 +47,10 @@ func Register(server grpc.ServiceRegistrar) (*Service, error) {
 	return s, nil
 }
 
-// Listen returns a listener for one call of stele.Open, which takes over closing it.
-// addr is the host:port at which other nodes reach the server. While no listener is
-// open, the service responds with codes.Unavailable.
+// Listen returns a listener for one call of stele.Open. addr is the host:port at which
+// other nodes reach the server. The node closes the listener; if Open fails, close it
+// before calling Listen again. While no listener is open, the service responds with
+// codes.Unavailable.
 //
 // The connections do not support deadlines.
 func (s *Service) Listen(addr string) (net.Listener, error) {
