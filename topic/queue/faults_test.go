@@ -42,20 +42,9 @@ const (
 	faultAttempts   = 3
 )
 
-// A delivery is what one worker saw of one lease.
-type delivery struct {
-	attempt   int
-	received  time.Time
-	heldUntil time.Time // confirmed by Extend, and not given up earlier
-	asked     time.Time // when Receive was called
-	settled   time.Time // when Ack returned nil
-	acked     bool      // that was certainly within the lease
-	mayBeAck  bool
-}
-
 type history struct {
 	sync.Mutex
-	byTask map[int][]delivery
+	byTask map[int][]testcluster.Lease
 }
 
 // work handles messages in random ways until the node or ctx ends.
@@ -75,7 +64,7 @@ func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng 
 			assert.True(t, ctx.Err() != nil || errors.Is(err, stele.ErrClosed), "%v", err)
 			return
 		}
-		d := delivery{asked: asked, received: time.Now()}
+		d := testcluster.Lease{Asked: asked, Received: time.Now()}
 		time.Sleep(time.Duration(rng.IntN(1200)) * time.Millisecond)
 		switch now := time.Now(); rng.IntN(6) {
 		case 0:
@@ -84,19 +73,19 @@ func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng 
 			_ = q.Nack(ctx, 200*time.Millisecond, messages...)
 		case 2:
 			if q.Extend(ctx, 2*time.Second, messages...) == nil {
-				d.heldUntil = now.Add(2*time.Second - time.Millisecond)
+				d.HeldUntil = now.Add(2*time.Second - time.Millisecond)
 			}
 		default:
 			err := q.Ack(ctx, messages...)
 			if err == nil {
-				d.settled, d.acked = time.Now(), time.Since(asked) < faultVisibility-time.Millisecond
+				d.Settled, d.Acked = time.Now(), time.Since(asked) < faultVisibility-time.Millisecond
 			}
-			d.mayBeAck = err == nil || stele.OutcomeOf(err) == stele.OutcomeUnknown
+			d.MayBeAck = err == nil || stele.OutcomeOf(err) == stele.OutcomeUnknown
 		}
 		h.Lock()
 		for _, m := range messages {
 			task, _ := strconv.Atoi(string(m.Value))
-			d.attempt = m.Attempt
+			d.Attempt = m.Attempt
 			h.byTask[task] = append(h.byTask[task], d)
 		}
 		h.Unlock()
@@ -110,20 +99,7 @@ func (h *history) check(f *fixture, tasks int) {
 		dead[task]++
 	}
 	for task := range tasks {
-		all, settled := h.byTask[task], dead[task] > 0
-		require.LessOrEqual(f, dead[task], 1, "dead letters of task %d", task)
-		for i, d := range all {
-			settled = settled || d.mayBeAck
-			require.LessOrEqual(f, d.attempt, faultAttempts)
-			require.False(f, d.acked && dead[task] > 0, "task %d was acked and dead-lettered: %+v", task, all)
-			for j, later := range all {
-				if i != j && later.attempt >= d.attempt {
-					require.False(f, d.acked || !d.settled.IsZero() && later.asked.After(d.settled), "task %d was delivered after its ack: %+v", task, all)
-					require.False(f, later.attempt == d.attempt || later.received.Before(d.heldUntil), "task %d had two leases: %+v", task, all)
-				}
-			}
-		}
-		require.True(f, settled, "task %d was lost: %+v", task, all)
+		require.NoError(f, testcluster.CheckLeases(h.byTask[task], dead[task], faultAttempts), "task %d", task)
 	}
 	s := f.status()
 	require.Equal(f, stele.QueueStatus{Config: s.Config, Acked: int64(tasks - len(letters)), DeadLettered: int64(len(letters))}, s)
@@ -149,7 +125,7 @@ func runFaults(c *testcluster.Cluster, rng *rand.Rand) {
 	for p := range partitions {
 		f.produce(uint32(p), numbered(p*each, each)...)
 	}
-	h := history{byTask: map[int][]delivery{}}
+	h := history{byTask: map[int][]testcluster.Lease{}}
 	ctx, stop := context.WithCancel(f.ctx)
 	var workers sync.WaitGroup
 	defer workers.Wait()
