@@ -90,10 +90,7 @@ func (p *program) partitionsUnsettled() string {
 	if len(cluster.Moves) > 0 {
 		return fmt.Sprintf("%d moves are under way", len(cluster.Moves))
 	}
-	topics, err := p.c.Node(at).ListTopics(ctx)
-	if err != nil {
-		return err.Error()
-	}
+	topics := internalsOf(p.c.Node(at)).Meta.Topics() // including system topics
 	settled := map[storage.GroupID]bool{}
 	for _, i := range p.members(p.any) {
 		for _, s := range p.c.Node(i).Status().Partitions {
@@ -115,6 +112,9 @@ func (p *program) partitionsUnsettled() string {
 			have := slices.Clone(conf.Voters)
 			slices.Sort(want)
 			slices.Sort(have)
+			if len(want) != max(int(t.Config.Replicas), 3) {
+				return fmt.Sprintf("%s/%d has %d replicas of %d", t.Name, part.Index, len(want), t.Config.Replicas)
+			}
 			if !settled[part.Group] || !slices.Equal(want, have) || len(conf.Learners)+len(conf.VotersOutgoing) > 0 {
 				return fmt.Sprintf("%s/%d: settled %v, configuration %+v, replicas %v", t.Name, part.Index, settled[part.Group], conf, part.Replicas)
 			}
@@ -147,8 +147,14 @@ func (p *program) finish() {
 		}
 		return ""
 	})
+	p.await(3*time.Minute, "the workloads run", p.advanceTrials)
+	p.restoreReplicas()
 	p.endDepartures()
 	p.await(12*time.Minute, "the cluster comes to rest", p.unsettled)
+	if p.quiet {
+		p.c.Eventually(func() bool { return gathered(t, p.metrics, "stele_groups_asleep") > 0 }, "idle groups sleep")
+	}
+	p.setQuiet(false)
 	before := p.l.Acked()
 	p.await(time.Minute, "records are taken in", func() string {
 		if n := p.l.Acked(); n <= before+20 {
@@ -159,6 +165,7 @@ func (p *program) finish() {
 	for _, load := range p.load {
 		load.Stop()
 	}
+	p.checkTrials()
 	for _, i := range p.outs() {
 		if p.runs(i) {
 			p.await(2*time.Minute, "it knows that it was removed", func() string {

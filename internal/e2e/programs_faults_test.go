@@ -57,11 +57,28 @@ func (p *program) failOpens() {
 	require.NotEqual(p.c.T, stele.Failed, r.Code, "seed %d: %s", p.seed, r.Reason)
 }
 
+// clockFaults tracks whether delays can be trusted. They cannot once a clock was set
+// back, which makes stamps too old, or two were set forward, which may be a majority.
+type clockFaults struct {
+	forward    []int     // members
+	unreliable time.Time // since when; zero if still reliable
+}
+
+func (f *clockFaults) note(member int, by time.Duration) {
+	if by > 0 && !slices.Contains(f.forward, member) {
+		f.forward = append(f.forward, member)
+	}
+	if f.unreliable.IsZero() && (by < 0 || len(f.forward) > 1) {
+		f.unreliable = time.Now()
+	}
+}
+
 // jumpClock moves one member's wall clock, and sometimes corrects it later.
 func (p *program) jumpClock() {
 	i := pick(p.rng, p.members(p.any))
 	by := drawFrom(p.rng, 2*time.Second, time.Hour, 365*24*time.Hour) * drawFrom[time.Duration](p.rng, 1, -1)
 	p.note("    the clock of %s jumps by %v", p.name(i), by)
+	p.clocks.note(i, by)
 	p.c.Jump(i, by)
 	if p.rng.IntN(2) == 0 {
 		p.c.Sleep(shortOrLong(p.rng))
@@ -105,7 +122,7 @@ func (p *program) damageWhileLagging() {
 	p.start(lagging)
 	err := p.c.Open(damaged)
 	if err == nil {
-		p.load[damaged] = p.l.StartLoadOn(damaged, 1, partitionsUnderLoad, thinkTime)
+		p.startLoad(damaged)
 	} else {
 		p.note("    %s refuses to start: %v", p.name(damaged), err)
 		require.True(p.c.T, fatal && errors.Is(err, stele.ErrRefused), "seed %d: %v", p.seed, err)

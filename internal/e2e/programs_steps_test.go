@@ -32,6 +32,7 @@ var programSteps = []programStep{
 	{"transfer", 4, (*program).always, (*program).transfer},
 	{"move", 4, (*program).always, (*program).move},
 	{"cut", 3, (*program).mayFail, (*program).cutOff},
+	{"isolate briefly", 6, func(p *program) bool { return p.mayFail() && len(p.cut) == 0 }, (*program).isolateBriefly},
 	{"heal", 4, func(p *program) bool { return len(p.cut) > 0 }, (*program).heal},
 	{"return with the old disk", 2, func(p *program) bool { return len(p.outs()) > 0 }, (*program).returns},
 	{"be born again", 3, func(p *program) bool { return len(p.outs()) > 0 && len(p.members(p.any)) < 7 }, (*program).reborn},
@@ -40,10 +41,14 @@ var programSteps = []programStep{
 	{"fail opens", 4, func(p *program) bool { return len(p.members(p.well)) > 0 }, (*program).failOpens},
 	{"jump a clock", 3, (*program).always, (*program).jumpClock},
 	{"damage a file", 7, func(p *program) bool { return len(p.members(p.any)) >= 3 && len(p.members(p.ill)) == 0 }, (*program).damageWhileLagging},
+	{"resize", 5, (*program).hasTrial, (*program).resize},
+	{"re-create topics", 2, func(p *program) bool { return p.hasTrial() && !p.recreated }, (*program).recreate},
+	{"stall a target", 4, func(p *program) bool { return len(p.stallers()) > 0 && len(p.members(p.ill)) == 0 }, (*program).stallTarget},
 }
 
 func (p *program) step(n int) {
 	p.look()
+	p.advanceTrials()
 	var possible []programStep
 	total := 0
 	for _, s := range programSteps {
@@ -134,6 +139,20 @@ func (p *program) wipe() {
 	p.replaceDisk(i)
 }
 
+// growAndWipeFounder grows a cluster of one node to three and takes the first one's disk.
+//
+// Property: G5 (red: system topics kept one replica)
+func (p *program) growAndWipeFounder() {
+	p.join()
+	p.c.Sleep(shortOrLong(p.rng) / 10)
+	p.join()
+	p.await(5*time.Minute, "the cluster has grown", p.unsettled)
+	p.note("    %s loses its disk", p.name(0))
+	p.c.PowerLoss(0)
+	p.c.Tell(0)
+	p.replaceDisk(0)
+}
+
 // settles waits until the cluster can afford to lose a disk, and reports whether it can.
 func (p *program) settles() bool {
 	deadline := time.Now().Add(3 * time.Minute)
@@ -148,8 +167,15 @@ func (p *program) settles() bool {
 	return true
 }
 
+// A disk identifies a member's data directory between two wipes.
+type disk struct{ member, wipes int }
+
+func (p *program) diskOf(i int) disk { return disk{i, p.wipes[i]} }
+
 // replaceDisk starts member i, which is down, with an empty disk.
 func (p *program) replaceDisk(i int) {
+	p.abandoned[p.diskOf(i)] = true
+	p.wipes[i]++
 	p.c.Wipe(i)
 	p.over = append(p.over, p.ids[i])
 	delete(p.ids, i)
@@ -179,6 +205,7 @@ func (p *program) decommission() {
 	_, err := p.c.Node(at).Decommission(ctx, p.name(i), stele.DecommissionOptions{Force: force})
 	if p.outcome("Decommission", err) {
 		p.asked[i] = true
+		p.abandoned[p.diskOf(i)] = p.abandoned[p.diskOf(i)] || force
 	}
 }
 
@@ -261,6 +288,21 @@ func (p *program) cutOff() {
 	}
 }
 
+// isolateBriefly cuts a member off for about as long as a session or a lease lasts. It
+// then returns with its requests still pending, or loses power with its backlog.
+func (p *program) isolateBriefly() {
+	i := pick(p.rng, p.members(p.well))
+	p.note("    %s", p.name(i))
+	p.c.Isolate(i)
+	p.c.Sleep(3*time.Second + time.Duration(p.rng.Int64N(int64(12*time.Second))))
+	if p.rng.IntN(2) == 0 {
+		p.note("    and loses power")
+		p.c.PowerLoss(i)
+		p.start(i)
+	}
+	p.c.Rejoin(i)
+}
+
 func (p *program) heal() {
 	clear(p.cut)
 	p.c.Net.HealAll()
@@ -281,6 +323,7 @@ func (p *program) reborn() {
 	if p.runs(i) {
 		p.c.Kill(i)
 	}
+	p.wipes[i]++
 	p.c.Wipe(i)
 	delete(p.out, i)
 	delete(p.asked, i)

@@ -12,17 +12,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/transport"
 )
 
 var (
-	programs      = flag.Uint64("programs", 3, "random membership programs to run")
+	programs      = flag.Uint64("programs", longtest.Pick[uint64](2, 12), "random membership programs to run")
 	programsSeed  = flag.Uint64("programs.seed", 1, "of the first of them; the next one has the next seed")
 	programsSteps = flag.String("programs.steps", "", "run these steps alone, such as 0-4,7; a step is the same whatever runs before it")
 	programsLog   = flag.Bool("programs.log", false, "show what the nodes log")
@@ -38,6 +40,9 @@ var (
 // did before (testcluster's history), and at the end, when all is healed, the
 // members are those that the program says, each votes or stands by, nothing that
 // was acknowledged is lost on any node, and the files are equal.
+//
+// Each program also runs two workloads, whose topics are resized and re-created. Some
+// programs start with one node, have quiet stretches, or end with a forced recovery.
 //
 //	go test ./internal/e2e -run TestMembershipPrograms -programs=200
 //	go test ./internal/e2e -run TestMembershipPrograms -programs=1 -programs.seed=17 -programs.steps=0-9 -v
@@ -70,6 +75,16 @@ type program struct {
 	cut    map[int]bool         // its network is broken
 	topics map[string]string    // beside the one under load: "there", "gone", "unknown"
 
+	trials    []*trial
+	clients   uint64          // started so far
+	resized   map[string]bool // topics whose replica count may have changed
+	recreated bool            // the topics of a workload
+	quiet     bool
+	wipes     map[int]int   // by member
+	abandoned map[disk]bool // wiped while a member, or removed by force
+	clocks    clockFaults
+	metrics   *prometheus.Registry
+
 	began  time.Time
 	script []string
 }
@@ -77,7 +92,7 @@ type program struct {
 const (
 	partitionsUnderLoad = 4
 	callWithin          = 20 * time.Second
-	thinkTime           = 400 * time.Millisecond
+	thinkTime           = time.Second
 )
 
 func runProgram(t *testing.T, seed uint64) {
@@ -89,14 +104,23 @@ func runProgram(t *testing.T, seed uint64) {
 	if rng.IntN(3) == 0 {
 		opts.Faults.Loss, opts.Faults.Duplicate, opts.Faults.Reorder, opts.Faults.CallLoss = 0.01, 0.02, 0.05, 0.005
 	}
-	opts.Config = func(cfg *stele.Config) { drawConfig(seed, cfg) }
+	metrics := prometheus.NewRegistry()
+	opts.Config = func(cfg *stele.Config) { drawConfig(seed, cfg); cfg.Metrics = metrics }
 	steps := chosenSteps(t, 10+rng.IntN(10))
+	hasQuiet, grows := rng.IntN(2) == 0, rng.IntN(8) == 0
+	if grows {
+		opts.Nodes = 1
+	}
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 		p := &program{
 			c: c, seed: seed, load: map[int]*testcluster.Load{}, ids: map[int]stele.NodeID{}, asked: map[int]bool{},
 			out: map[int]bool{}, cut: map[int]bool{}, topics: map[string]string{}, began: time.Now(),
+			rng: rng, metrics: metrics, resized: map[string]bool{}, wipes: map[int]int{}, abandoned: map[disk]bool{},
 		}
 		defer func() {
+			for _, r := range p.trials {
+				r.end()
+			}
 			if c.T.Failed() {
 				c.T.Logf("the program of seed %d:\n%s", seed, strings.Join(p.script, "\n"))
 			}
@@ -109,12 +133,26 @@ func runProgram(t *testing.T, seed uint64) {
 			p.load[i] = p.l.StartLoadOn(i, 1, partitionsUnderLoad, thinkTime)
 		}
 		c.Sleep(5 * time.Second) // the cluster's version is raised
+		for _, name := range drawWorkloads(seed) {
+			p.note("workload: %s", name)
+			p.trials = append(p.trials, p.newTrial(name, trialCreating))
+		}
+		p.await(time.Minute, "the workloads start", p.advanceTrials)
+		c.Sleep(5 * time.Second)
+		if grows {
+			p.growAndWipeFounder()
+		}
 		for _, n := range steps {
 			p.rng = rand.New(rand.NewPCG(seed, uint64(n)+1))
+			if hasQuiet && p.rng.IntN(3) == 0 {
+				p.setQuiet(!p.quiet)
+			}
 			p.step(n)
 			require.Empty(c.T, c.Violations(), "seed %d, step %d", seed, n)
 		}
+		p.setQuiet(hasQuiet)
 		p.finish()
+		p.recoverByForce()
 	})
 }
 
@@ -233,7 +271,14 @@ func (p *program) name(i int) string { return p.c.Member(i).Name }
 
 func (p *program) start(i int) {
 	p.c.Start(i)
+	p.startLoad(i)
+}
+
+func (p *program) startLoad(i int) {
 	p.load[i] = p.l.StartLoadOn(i, 1, partitionsUnderLoad, thinkTime)
+	for _, r := range p.trials {
+		r.startClients(i)
+	}
 }
 
 // look notes who has which id, and who is out.

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -24,6 +25,8 @@ type Ledger struct {
 	acked map[uint32]map[stele.Offset]string
 	when  map[uint32][]time.Time // each batch was acknowledged
 	tried int
+
+	resumed atomic.Pointer[chan struct{}] // nil unless paused
 }
 
 // NewLedger starts an empty ledger of a topic.
@@ -158,6 +161,27 @@ func (l *Ledger) produce(ctx context.Context, i, k int, node *stele.Node, partit
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
+		}
+		l.AwaitResume(ctx)
+	}
+}
+
+// Pause stops the ledger's producers after their current batch, until Resume.
+func (l *Ledger) Pause() { l.resumed.CompareAndSwap(nil, new(make(chan struct{}))) }
+
+// Resume ends a pause.
+func (l *Ledger) Resume() {
+	if resumed := l.resumed.Swap(nil); resumed != nil {
+		close(*resumed)
+	}
+}
+
+// AwaitResume waits until the ledger is not paused or ctx ends.
+func (l *Ledger) AwaitResume(ctx context.Context) {
+	if resumed := l.resumed.Load(); resumed != nil {
+		select {
+		case <-*resumed:
+		case <-ctx.Done():
 		}
 	}
 }
