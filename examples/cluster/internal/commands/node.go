@@ -44,6 +44,7 @@ type nodeFlags struct {
 	config stele.Config
 	peers  []server.Peer
 	http   string
+	kafka  kafkaFlags
 	access server.Access
 	level  zapcore.Level
 	stop   time.Duration
@@ -67,6 +68,7 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 	f.DurationVar(&n.config.RebuildAfter, "rebuild-after", 15*time.Minute, "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
 	f.DurationVar(&n.stop, "stop-timeout", 10*time.Second, "how long a clean stop may take before it becomes an abort")
 	validateFlag(f, &n.config)
+	n.kafka.define(f)
 	secure := nodeSecurityFlags(f)
 	if err := f.parse(args, false); err != nil {
 		return nil, err
@@ -79,6 +81,9 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 		return nil, &usageError{fmt.Sprintf("-log %q: want debug, info, warn or error", *level)}
 	}
 	if n.access, err = secure(&n.config); err != nil {
+		return nil, err
+	}
+	if err := n.kafka.check(); err != nil {
 		return nil, err
 	}
 	if n.config.Join = splitAddrs(*join); len(n.config.Join) > 0 {
@@ -178,6 +183,13 @@ func runNode(ctx context.Context, args []string, io console) error {
 	if n.access.TLS != nil {
 		listener = tls.NewListener(listener, n.access.TLS)
 	}
+	kafkaListener, err := n.kafka.listen(n.access)
+	if err != nil {
+		return errors.Join(err, listener.Close())
+	}
+	if kafkaListener != nil {
+		defer kafkaListener.Close()
+	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	n.config.Logger, n.config.Metrics = log, registry
@@ -192,8 +204,9 @@ func runNode(ctx context.Context, args []string, io console) error {
 	s := server.New(node, &server.Config{Cluster: n.config.Cluster, HTTP: n.http, Peers: n.peers, Access: n.access}, registry)
 	log.Info("serving", zap.String("node", node.Name()), zap.String("peers_reach_it_at", node.Addr()),
 		zap.String("http", listener.Addr().String()), zap.String("dir", n.config.Dir))
-	served := make(chan error, 1)
-	go func() { served <- s.Serve(listener) }()
+	served := make(chan error, 2)
+	go func() { served <- fmt.Errorf("the HTTP server ended: %w", s.Serve(listener)) }()
+	defer n.kafka.serve(node, kafkaListener, n.access, served)()
 
 	err = watch(node, n.config.Dir, log, signals, served)
 	return errors.Join(err, s.Stop(n.stop, signals, log))
@@ -261,7 +274,7 @@ func watch(node *stele.Node, dir string, log *zap.Logger, signals <-chan os.Sign
 			log.Info("stopping", zap.Stringer("signal", s))
 			return nil
 		case err := <-served:
-			return fmt.Errorf("the HTTP server ended: %w", err)
+			return err
 		case <-tick.C:
 		}
 	}
