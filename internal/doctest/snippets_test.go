@@ -20,9 +20,11 @@ import (
 
 // imports maps the package names that a fragment may use to their paths.
 var imports = map[string]string{
-	"context": "context", "errors": "errors", "fmt": "fmt", "http": "net/http", "log": "log", "os": "os",
+	"context": "context", "errors": "errors", "fmt": "fmt", "http": "net/http", "log": "log", "net": "net", "os": "os",
 	"slices": "slices", "slog": "log/slog", "synctest": "testing/synctest", "testing": "testing", "time": "time",
+	"tls": "crypto/tls",
 
+	"kafka":      module + "/topic/kafka",
 	"prometheus": "github.com/prometheus/client_golang/prometheus",
 	"statuspage": module + "/topic/statuspage",
 	"stele":      module,

@@ -144,7 +144,7 @@ func kafkaGoConsume(t *testing.T, ctx context.Context, addrs []string, topic, gr
 
 // kcat returns a command that reads no configuration file.
 func kcat(t *testing.T, ctx context.Context, addrs []string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, longtest.Program(t, "kcat"), append([]string{"-F", os.DevNull, "-b", strings.Join(addrs, ",")}, args...)...)
+	cmd := exec.CommandContext(ctx, longtest.Program(t, "kcat"), append([]string{"-q", "-F", os.DevNull, "-b", strings.Join(addrs, ",")}, args...)...)
 	cmd.Stderr = t.Output()
 	return cmd
 }

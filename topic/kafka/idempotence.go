@@ -76,7 +76,8 @@ func (c *call) initProducerID(ctx context.Context, req *kmsg.InitProducerIDReque
 }
 
 // sequenceSpan is where Kafka's sequence numbers wrap to 0. Native ones do not wrap.
-const sequenceSpan = 1 << 31
+// Tests lower it.
+var sequenceSpan topic.Sequence = 1 << 31
 
 // unwrap returns the native sequence number nearest to next that a client would send
 // as sequence.
