@@ -32,6 +32,7 @@ func init() {
 // extServers holds a manager's feature servers.
 type extServers struct {
 	running    sync.Map               // serverKey to *extLeader
+	started    atomic.Bool            // a server has started since the last pass of supervise
 	advertised atomic.Pointer[string] // see broker.Host.Advertise
 
 	shortage.Mutex // guards the following, and starting a server

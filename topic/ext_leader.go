@@ -16,8 +16,8 @@ const (
 	// trim logs of commands.
 	superviseEvery = 2 * time.Second
 	// superviseAll is the number of passes after which partitions without features
-	// are checked again although no leadership has changed.
-	superviseAll = 5
+	// are checked again although no leadership has changed and no server has started.
+	superviseAll = 30
 	// commandSegment is the size at which a segment of commands is rolled, in bytes.
 	commandSegment = 4 << 20
 )
@@ -78,6 +78,7 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	l := &extLeader{serverKey: key, m: h.m, life: life}
 	l.server = x.newServer[id](l)
 	x.running.Store(key, l)
+	x.started.Store(true)
 	started := h.Go(func() {
 		defer x.running.Delete(key)
 		h.Go(func() { l.awaitEnd(); cancel() })
@@ -188,7 +189,7 @@ func (h extHost) supervise() {
 		}
 		previous := led
 		led = h.m.led.Wait()
-		rota.Pass(pass%superviseAll == 0 || notify.Closed(previous), h.m.allReplicas, h.superviseReplica)
+		rota.Pass(h.m.ext.started.Swap(false) || pass%superviseAll == 0 || notify.Closed(previous), h.m.allReplicas, h.superviseReplica)
 	}
 }
 
