@@ -1,0 +1,165 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+)
+
+// etcdSubject is an embedded etcd cluster. It has one raft group; a partition is a key
+// prefix, and a record is a new key.
+type etcdSubject struct {
+	inProcess bool // call the server directly instead of through gRPC
+
+	routes  // of the one group
+	members []*embed.Etcd
+	clients []*clientv3.Client // by node
+	next    []atomic.Uint64    // by partition
+}
+
+func (s *etcdSubject) Note(durable bool) string {
+	note := "etcd " + moduleVersion("go.etcd.io/etcd/server/v3") + "; one group for all partitions; a new key per record; default timeouts"
+	if s.inProcess {
+		note += "; called in process on the leader"
+	} else {
+		note += "; gRPC client connected to the leader"
+	}
+	if !durable {
+		return note + "; UnsafeNoFsync"
+	}
+	return note + "; WAL synced before the ack"
+}
+
+func (s *etcdSubject) Start(ctx context.Context, dir string, nodes, partitions int, durable bool) error {
+	s.routes, s.members, s.next = newRoutes(nodes, 1), make([]*embed.Etcd, nodes), make([]atomic.Uint64, partitions)
+	addrs, err := addresses(dir, 2*nodes)
+	if err != nil {
+		return err
+	}
+	var cluster []string
+	for i := range nodes {
+		cluster = append(cluster, nodeName(i)+"=http://"+addrs[nodes+i])
+	}
+	var starters errgroup.Group
+	for i := range nodes {
+		c := embed.NewConfig()
+		c.Name, c.Dir, c.InitialCluster = nodeName(i), filepath.Join(dir, nodeName(i)), strings.Join(cluster, ",")
+		c.ListenClientUrls, c.ListenPeerUrls = []url.URL{{Scheme: "http", Host: addrs[i]}}, []url.URL{{Scheme: "http", Host: addrs[nodes+i]}}
+		c.AdvertiseClientUrls, c.AdvertisePeerUrls = c.ListenClientUrls, c.ListenPeerUrls
+		c.QuotaBackendBytes, c.MaxTxnOps, c.UnsafeNoFsync = 32<<30, 1024, !durable
+		c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(zap.NewNop())
+		starters.Go(func() error {
+			member, err := embed.StartEtcd(c)
+			if err != nil {
+				return err
+			}
+			s.members[i] = member
+			select {
+			case <-member.Server.ReadyNotify():
+				return nil
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		})
+	}
+	if err := starters.Wait(); err != nil {
+		return err
+	}
+	for i, member := range s.members {
+		var client *clientv3.Client
+		if s.inProcess {
+			client = v3client.New(member.Server)
+		} else if client, err = clientv3.New(clientv3.Config{Endpoints: addrs[i : i+1], Logger: zap.NewNop()}); err != nil {
+			return err
+		}
+		s.clients = append(s.clients, client)
+	}
+	return s.Refresh(ctx, 0)
+}
+
+func (s *etcdSubject) Refresh(ctx context.Context, _ int) error {
+	return s.findLeader(ctx, 0, func(node int) bool {
+		server := s.members[node].Server
+		return server.Leader() == server.MemberID()
+	})
+}
+
+func (s *etcdSubject) client() *clientv3.Client { return s.clients[s.leader(0)] }
+
+func (s *etcdSubject) newKey(p int) string { return etcdKey(p, s.next[p].Add(1)) }
+
+func etcdKey(p int, sequence uint64) string { return fmt.Sprintf("%04d/%012x", p, sequence) }
+
+func (s *etcdSubject) Produce(ctx context.Context, p int, value []byte) error {
+	for key := s.newKey(p); ; {
+		if _, err := s.client().Put(ctx, key, string(value)); !errors.Is(err, rpctypes.ErrTooManyRequests) {
+			return err
+		}
+		if err := sleep(ctx, 500*time.Microsecond); err != nil {
+			return err
+		}
+	}
+}
+
+func (s *etcdSubject) ProduceBatch(ctx context.Context, p int, values [][]byte) error {
+	puts := make([]clientv3.Op, len(values))
+	for i, v := range values {
+		puts[i] = clientv3.OpPut(s.newKey(p), string(v))
+	}
+	_, err := s.client().Txn(ctx).Then(puts...).Commit()
+	return err
+}
+
+func (s *etcdSubject) Consume(ctx context.Context, p int, n int64) (records, bytes int64, err error) {
+	// A closed range, because etcd counts all keys of a range even if it has a limit.
+	const page = 128
+	for from := int64(1); from <= n; from += page {
+		end := etcdKey(p, uint64(min(from+page, n+1)))
+		response, err := s.client().Get(ctx, etcdKey(p, uint64(from)), clientv3.WithRange(end), clientv3.WithSerializable())
+		if err != nil {
+			return records, bytes, err
+		}
+		for _, kv := range response.Kvs {
+			records++
+			bytes += int64(len(kv.Value))
+		}
+	}
+	return records, bytes, nil
+}
+
+func (s *etcdSubject) KillLeader(context.Context, int) (string, error) {
+	s.members[s.dropLeader(0)].Server.HardStop()
+	return "EtcdServer.HardStop, which does not transfer leadership", nil
+}
+
+func (s *etcdSubject) CloseLeader(context.Context, int) (string, error) {
+	s.members[s.dropLeader(0)].Server.Stop()
+	return "EtcdServer.Stop", nil
+}
+
+func (s *etcdSubject) Close() error {
+	for _, client := range s.clients {
+		client.Close()
+	}
+	var closers sync.WaitGroup
+	for _, member := range s.members {
+		if member != nil {
+			closers.Go(member.Close)
+		}
+	}
+	closers.Wait()
+	return nil
+}

@@ -1,0 +1,60 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func planOf(flags string) ([]part, error) {
+	args := strings.Fields(flags)
+	o, err := defaultOptions().with(args)
+	if err != nil {
+		return nil, err
+	}
+	return planFor(o, args)
+}
+
+func TestSubjectsAlternate(t *testing.T) {
+	parts, err := planOf("-subjects stele,nats-tcp")
+	require.NoError(t, err)
+	var order []string
+	for _, j := range parts[0].jobs {
+		order = append(order, fmt.Sprint(j.cell.Subject, j.cell.Rep))
+	}
+	require.Equal(t, strings.Fields("stele0 nats-tcp0 stele1 nats-tcp1 stele2 nats-tcp2"), order)
+}
+
+func TestPreset(t *testing.T) {
+	_, err := planOf("-preset all")
+	require.NoError(t, err)
+
+	_, err = planOf("-preset active -partitions 500") // invalid for the queue part
+	require.NoError(t, err)
+
+	parts, err := planOf("-preset queue,keyed -duration 7ms")
+	require.NoError(t, err)
+	require.Len(t, parts, 2)
+	for i, mode := range []string{"queue", "keyed"} {
+		require.Equal(t, mode, parts[i].jobs[0].cell.Mode)
+		require.Equal(t, 7*time.Millisecond, parts[i].jobs[0].cell.Duration)
+	}
+}
+
+func TestBadFlags(t *testing.T) {
+	for flags, want := range map[string]string{
+		"-mode fast":                  `-mode is "fast"`,
+		"-subjects stele,kafka":       `-subjects has "kafka"`,
+		"-partitions 1,0":             "-partitions is 0, want at least 1",
+		"-mode latency -value-size 4": "-value-size is 4, want at least 8",
+		"-mode queue -partitions 3":   "-inflight is 1, want at least 3",
+		"-preset none":                `-preset has "none"`,
+		"stele":                       `unexpected argument "stele"`,
+	} {
+		_, err := planOf(flags)
+		require.ErrorContains(t, err, want)
+	}
+}

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"runtime/debug"
+	"time"
+)
+
+// restart writes a backlog, closes all nodes, and measures the time from reopening
+// them until a write is acknowledged.
+func (r *run) restart(ctx context.Context) error {
+	if _, err := r.fill(ctx); err != nil {
+		return err
+	}
+	r.Extra["loaded_records"], r.Extra["loaded_mib"] = r.Extra["loaded"], r.Extra["loaded"]*float64(r.ValueSize)/mib
+	start := time.Now()
+	if err := r.subject.Close(); err != nil {
+		return fmt.Errorf("close: %w", err)
+	}
+	r.Extra["close_s"] = time.Since(start).Seconds()
+	r.subject = nil
+	err := forEachFile(r.dir, func(path string) error {
+		size, err := allocatedBytes(path)
+		r.Extra["disk_mib"] += float64(size) / mib
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	debug.FreeOSMemory()
+	resetPeakRSS()
+	meter := startMeter(r.dir)
+	if err := r.start(ctx); err != nil {
+		return fmt.Errorf("reopen: %w", err)
+	}
+	r.Extra["restart_start_s"] = meter().seconds
+	value := randomValues(r.ValueSize, 1)[0]
+	err = retry(ctx, time.Second, func(ctx context.Context) error {
+		if refresher, ok := r.subject.(Refresher); ok {
+			if err := refresher.Refresh(ctx, 0); err != nil {
+				return err
+			}
+		}
+		return r.subject.Produce(ctx, 0, value)
+	})
+	r.setUsage(meter(), 0)
+	r.Extra["restart_first_ack_s"] = r.Seconds
+	return err
+}

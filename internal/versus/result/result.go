@@ -1,0 +1,78 @@
+// Package result defines the benchmark's JSON output and summarizes repeated runs.
+package result
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"time"
+)
+
+// A Cell holds the parameters of one run.
+type Cell struct {
+	Mode       string        `json:"mode"`
+	Subject    string        `json:"subject"`
+	ValueSize  int           `json:"value_size"`
+	Partitions int           `json:"partitions"`
+	Nodes      int           `json:"nodes"`
+	Inflight   int           `json:"inflight"` // over all partitions; workers in queue mode
+	Batch      int           `json:"batch"`    // records per write or acknowledgement
+	Sync       bool          `json:"sync"`     // use blocking calls only
+	Durable    bool          `json:"durable"`
+	Warmup     time.Duration `json:"warmup_ns"`
+	Duration   time.Duration `json:"duration_ns"`
+	LoadBytes  int64         `json:"load_bytes"`
+	Rate       int           `json:"rate"` // records per second in open-loop modes
+	Rep        int           `json:"rep"`
+}
+
+// A Result is the outcome of one run. CPU, memory and I/O figures cover the whole
+// process: all nodes and the load generator.
+type Result struct {
+	Cell
+	At          string             `json:"at"`
+	Err         string             `json:"err,omitempty"`
+	Unsupported bool               `json:"unsupported,omitempty"` // Err says that the subject lacks a feature
+	Note        string             `json:"note,omitempty"`        // the subject's version and settings
+	Noisy       bool               `json:"noisy,omitempty"`       // OtherCPU exceeded the limit
+	API         string             `json:"api,omitempty"`
+	StartS      float64            `json:"start_s"` // until every partition has a leader
+	WallS       float64            `json:"wall_s"`  // including startup and cleanup
+	Seconds     float64            `json:"seconds"`
+	Ops         int64              `json:"ops"`
+	Errors      int64              `json:"errors"`
+	FirstErr    string             `json:"first_err,omitempty"`
+	OpsPerS     float64            `json:"ops_per_s"`
+	MBPerS      float64            `json:"mb_per_s"`
+	P50us       float64            `json:"p50_us"`
+	P99us       float64            `json:"p99_us"`
+	P999us      float64            `json:"p999_us"`
+	MaxUs       float64            `json:"max_us"`
+	CPUSPerMop  float64            `json:"cpu_s_per_mop"`
+	CPUPct      float64            `json:"cpu_pct"` // of one core
+	PeakRSSMiB  float64            `json:"peak_rss_mib"`
+	RSSMiB      float64            `json:"rss_mib"`
+	WriteAmp    float64            `json:"write_bytes_per_payload_byte"`
+	DiskAmp     float64            `json:"vda_bytes_per_payload_byte"` // all writes to the data directory's device
+	OtherCPU    float64            `json:"other_cpu_pct"`              // of all cores, used outside the process
+	Steal       float64            `json:"steal_pct"`
+	Extra       map[string]float64 `json:"extra,omitempty"` // depends on the mode
+}
+
+// Read decodes a sequence of JSON results.
+func Read(r io.Reader) ([]Result, error) {
+	var results []Result
+	for decoder := json.NewDecoder(r); ; {
+		var next Result
+		switch err := decoder.Decode(&next); {
+		case err == io.EOF:
+			return results, nil
+		case err != nil:
+			return nil, fmt.Errorf("result %d: %w", len(results)+1, err)
+		}
+		results = append(results, next)
+	}
+}
+
+// ModeNote separates the subject's settings in Result.Note from those of the mode.
+const ModeNote = ". In this mode: "

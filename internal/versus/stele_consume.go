@@ -1,0 +1,135 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele"
+)
+
+func (s *steleSubject) Consume(ctx context.Context, p int, n int64) (records, bytes int64, err error) {
+	reader, err := s.nodes[p%len(s.nodes)].NewReader(ctx, stele.TopicPartition{Topic: steleTopic, Partition: uint32(p)}, stele.FromStart())
+	if err != nil {
+		return 0, 0, err
+	}
+	defer reader.Close()
+	for records < n {
+		view, err := reader.Fetch(ctx, mib)
+		if err != nil {
+			return records, bytes, err
+		}
+		for records < n && view.Next() {
+			records++
+			bytes += int64(len(view.Record().Value))
+		}
+		if err := view.Err(); err != nil {
+			return records, bytes, err
+		}
+	}
+	return records, bytes, nil
+}
+
+func (s *steleSubject) Tail(ctx context.Context, deliver func([]byte)) error {
+	reader, err := s.nodes[s.gateway].NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{steleTopic}})
+	if err != nil {
+		return err
+	}
+	defer reader.Close()
+	for record, err := range reader.Records(ctx) {
+		if err != nil {
+			return err
+		}
+		deliver(record.Value)
+	}
+	return errors.New("reader ended")
+}
+
+type steleGroup struct {
+	nodes  []*stele.Node
+	config stele.ConsumerConfig
+}
+
+func (s *steleSubject) NewGroup(ctx context.Context, name string, batch int) (Subscription, error) {
+	config := stele.ConsumerConfig{Group: name, Topics: []string{steleTopic}, MaxPollRecords: batch}
+	return &steleGroup{s.nodes, config}, s.nodes[0].ResetGroup(ctx, name, steleTopic, stele.FromStart())
+}
+
+func (g *steleGroup) Note() string {
+	return fmt.Sprintf("a consumer group with as many members as partitions, spread over the nodes; Poll of up to %d records, "+
+		"then a synced Commit; joining and rebalancing are measured", g.config.MaxPollRecords)
+}
+
+func (g *steleGroup) Work(ctx context.Context, worker int, acked func(int)) error {
+	// A canceled join could leave a member behind until its session expires.
+	uncanceled := context.WithoutCancel(ctx)
+	consumer, err := g.nodes[worker%len(g.nodes)].NewConsumer(uncanceled, g.config)
+	if err != nil {
+		return err
+	}
+	defer consumer.Close(uncanceled)
+	for {
+		records, err := consumer.Poll(ctx)
+		if err == nil {
+			err = consumer.Commit(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		acked(len(records))
+	}
+}
+
+func (g *steleGroup) Pending(ctx context.Context) (int64, error) {
+	info, err := g.nodes[0].DescribeGroup(ctx, g.config.Group)
+	return info.Lag, err
+}
+
+func (g *steleGroup) Delete(ctx context.Context) error {
+	return g.nodes[0].DeleteGroup(ctx, g.config.Group)
+}
+
+type steleQueue struct {
+	node    *stele.Node
+	name    string
+	handles []*stele.Queue // by node
+	batch   int
+}
+
+func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int) (Subscription, error) {
+	q := &steleQueue{node: s.nodes[0], name: name, batch: batch}
+	for _, node := range s.nodes {
+		handle, err := node.CreateQueue(ctx, steleTopic, name, stele.QueueConfig{})
+		if err != nil {
+			return nil, err
+		}
+		q.handles = append(q.handles, handle)
+	}
+	return q, nil
+}
+
+func (q *steleQueue) Note() string {
+	return fmt.Sprintf("a queue with workers spread over the nodes; Receive with a limit of %d, then Ack, both synced; no prefetch", q.batch)
+}
+
+func (q *steleQueue) Work(ctx context.Context, worker int, acked func(int)) error {
+	for handle := q.handles[worker%len(q.handles)]; ; {
+		messages, err := handle.Receive(ctx, q.batch)
+		if err == nil {
+			err = handle.Ack(ctx, messages...)
+		}
+		if err != nil {
+			return err
+		}
+		acked(len(messages))
+	}
+}
+
+func (q *steleQueue) Pending(ctx context.Context) (int64, error) {
+	status, err := q.handles[0].Status(ctx)
+	return status.Depth, err
+}
+
+func (q *steleQueue) Delete(ctx context.Context) error {
+	return q.node.DeleteQueue(ctx, steleTopic, q.name)
+}
