@@ -88,9 +88,9 @@ func failover(t *testing.T, client client) {
 			}
 		}
 	}
-	if c.Leader(topic, 0) != victim {
-		require.NoError(t, c.Node(victim).TransferLeadership(c.ctx, stele.TopicPartition{Topic: topic}, c.Node(victim).Name()))
-	}
+	c.await("the coordinator leads a partition", func() bool {
+		return c.Leader(topic, 0) == victim || c.Node(victim).TransferLeadership(c.ctx, stele.TopicPartition{Topic: topic}, c.Node(victim).Name()) == nil
+	})
 	c.Kill(victim)
 	last.Store(acked.Load() + 3*step)
 	<-produced

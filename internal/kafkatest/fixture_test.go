@@ -51,7 +51,19 @@ func listen(t testing.TB) net.Listener {
 
 func (c *cluster) serve(i int, l net.Listener, cfg kafka.Config) {
 	c.addrs = append(c.addrs, l.Addr().String())
-	serve(c.t, c.Node(i), l, cfg)
+	accepting, accept := context.WithCancel(c.ctx)
+	serve(c.t, c.Node(i), watchedListener{l, accept}, cfg)
+	<-accepting.Done()
+}
+
+type watchedListener struct {
+	net.Listener
+	accepting func()
+}
+
+func (l watchedListener) Accept() (net.Conn, error) {
+	l.accepting()
+	return l.Listener.Accept()
 }
 
 // serve serves until the test's other cleanups have closed its clients.

@@ -130,11 +130,15 @@ func TestCoordinatorFailure(t *testing.T) {
 		require.Equal(t, next, f.coordinator(old), "a returning node must not disturb the group")
 
 		f.Kill(next)
+		killed := time.Now()
 		native := stele.ConsumerConfig{Group: "g", Topics: []string{"t"}}
 		_, err := f.Node(old).NewConsumer(f.ctx, native)
 		require.ErrorIs(t, err, stele.ErrGroupActive)
-		time.Sleep(leaseTimeout + 3*time.Second)
-		require.Empty(t, f.group(old).Members)
+		for len(f.group(old).Members) > 0 {
+			time.Sleep(time.Second)
+		}
+		// The lease starts over if the node also led the group's partition.
+		require.WithinRange(t, time.Now(), killed.Add(leaseTimeout-leaseRenewal), killed.Add(2*leaseTimeout))
 	})
 }
 
