@@ -215,6 +215,9 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 		return Next{Step: StepWait, Blocked: BlockVoters, Reason: fmt.Sprintf("%s would be left, at least %d must be: add a node, or force it", voters(left), f.Rules.MinVoters)}
 	case !f.quorum(after, f.alive):
 		return Next{Step: StepWait, Blocked: BlockQuorum, Reason: fmt.Sprintf("too few of the %s that would be left are alive: bring them back", voters(len(after.Voters)))}
+	case f.LedFor < f.Rules.DeadAfter && !f.quorum(after, func(k *Known) bool { return f.alive(k) && k.Announced > 0 }):
+		// A new leader counts its predecessor as alive, although that has probably crashed.
+		return Next{Step: StepWait, Reason: "the leader has not yet heard from a majority of the remaining voters"}
 	}
 	return Next{Step: StepLeave, Change: change}
 }
