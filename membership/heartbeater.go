@@ -7,6 +7,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -48,13 +49,18 @@ func (h *Heartbeater) Behind() []string {
 	return nil
 }
 
-// again is when a heartbeat is repeated that did not arrive.
-const again = time.Second
+// A heartbeat that did not arrive is repeated after firstAgain, and then at doubling
+// intervals up to again.
+const (
+	firstAgain = 25 * time.Millisecond
+	again      = time.Second
+)
 
 // Run heartbeats every Every, and at once to a new leader, until ctx ends. It
 // returns the cause of ctx, or a *RemovedError: this life is no member any more.
 func (h *Heartbeater) Run(ctx context.Context) error {
 	req := h.cfg.Says.Encode()
+	var retry time.Duration
 	for {
 		leader, changed := h.cfg.Leader()
 		wait := h.cfg.Every
@@ -65,10 +71,12 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 				return context.Cause(ctx)
 			case err != nil: // most likely it has just begun to lead
 				h.cfg.Logger.Debug("heartbeat not delivered", zap.Error(err))
-				wait = min(wait, again)
+				retry = backoff.Next(retry, firstAgain, again)
+				wait = min(wait, retry)
 			case reply.Kind == ReplyRemoved:
 				return &RemovedError{reply.Reason}
 			case reply.Kind == ReplyAccepted:
+				retry = 0
 				h.behind.Store(&reply.Behind)
 			}
 		}

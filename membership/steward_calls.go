@@ -274,6 +274,7 @@ func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Re
 	}
 	f := s.Facts()
 	if !f.Leads {
+		s.wake() // if this node was just elected, the next pass begins its tenure
 		return s.elsewhere(), nil
 	}
 	k := f.member(r.Node)
@@ -323,8 +324,9 @@ func (s *Steward) hear(m metastore.Member, newest metastore.CommandType) {
 		return
 	}
 	news := m.Liveness.Dead || m.Liveness.Newest != newest || m.Liveness.Stamp == 0
+	first := t.newest[m.Node] != newest // it may allow a new cluster version
 	t.hear(m.Node, newest, s.now())
-	if news && !s.mu.urgent {
+	if news && (first || !s.mu.urgent) {
 		s.mu.urgent = true
 		s.wake()
 	}

@@ -406,7 +406,7 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 // Property: D1 (red: taken out before it was marked leaving)
 func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 	late := 0
-	for nth := range 8 { // the cancel comes right after that change
+	for nth := range 9 { // the cancel comes right after that change; 0 is the order itself
 		in(t, 4, func(t *testing.T, w *town) {
 			w.ready()
 			virtual.Sleep(time.Minute)
@@ -414,13 +414,16 @@ func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 			w.mu.Lock()
 			base, d := w.changes, w.members[3]
 			w.crash = func(n int) bool {
-				if n == base+1+nth {
+				if n == base+nth {
 					err = w.departLocked(d.Node, d.Nonce, metastore.Stays)
 				}
 				return false
 			}
 			w.mu.Unlock()
 			require.NoError(t, w.drain("d", metastore.Drains))
+			if nth == 0 {
+				require.NoError(t, w.drain("d", metastore.Stays))
+			}
 			virtual.Sleep(2 * time.Minute)
 			w.mu.Lock()
 			cancelled := err
@@ -436,7 +439,7 @@ func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 		})
 	}
 	require.Greater(t, late, 0)
-	require.Less(t, late, 8)
+	require.Less(t, late, 9)
 }
 
 // Property: D3 (red: an unanswered question taken for zero)
