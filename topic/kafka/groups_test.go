@@ -137,8 +137,8 @@ func TestCoordinatorFailure(t *testing.T) {
 		for len(f.group(old).Members) > 0 {
 			time.Sleep(time.Second)
 		}
-		// The lease starts over if the node also led the group's partition.
-		require.WithinRange(t, time.Now(), killed.Add(leaseTimeout-leaseRenewal), killed.Add(2*leaseTimeout))
+		// The lease starts over whenever the group's partition changes its leader.
+		require.WithinRange(t, time.Now(), killed.Add(leaseTimeout-leaseRenewal), killed.Add(5*leaseTimeout))
 	})
 }
 
