@@ -75,7 +75,9 @@ func (g Genesis) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-func (c createTopic) apply(t *tx) (any, error) {
+func (c createTopic) apply(t *tx) (any, error) { return c.create(t, false) }
+
+func (c createTopic) create(t *tx, staged bool) (any, error) {
 	if _, dead := t.tombstone(c.Incarnation); dead {
 		return nil, ErrTopicNotFound // a late retry: it was created and deleted
 	}
@@ -87,7 +89,7 @@ func (c createTopic) apply(t *tx) (any, error) {
 	}
 	members := t.members()
 	staying := stayingOf(members)
-	head := topicHead{State: TopicActive, Name: c.Name, Config: c.Config}
+	head := topicHead{State: TopicActive, Name: c.Name, Config: c.Config, staged: staged}
 	head.applyDefaults(members, t.cluster().Version)
 	config := head.Config
 	if err := config.validate(max(len(staying), countOf(members))); err != nil {
@@ -143,6 +145,9 @@ func nameTaken(t *tx, name string, i raftlog.Incarnation) error {
 	switch head.State {
 	case TopicDeleting, TopicRetiring, TopicRetired:
 		return refusedBy(i, head)
+	}
+	if head.staged {
+		return fmt.Errorf("%w; an unfinished restore holds the name", named(ErrTopicExists, head.Name))
 	}
 	if head.Name != name {
 		return fmt.Errorf("%w; names that differ only in case are one name", named(ErrTopicExists, head.Name))

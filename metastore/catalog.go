@@ -177,6 +177,7 @@ func (c *catalog) follow(changes []change, now news) error {
 			switch {
 			case ch.config != nil:
 				changed.Config, changed.MinReplicas, changed.links = ch.config.Config, ch.config.MinReplicas, ch.config.links
+				changed.staged = ch.config.staged
 			case ch.moved != nil:
 				changed.Partitions = slices.Clone(topic.Partitions)
 				changed.Partitions[ch.moved.Index] = *ch.moved

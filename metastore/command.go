@@ -35,7 +35,7 @@ func essential(command []byte) bool {
 	}
 	switch CommandType(binary.BigEndian.Uint16(command)) {
 	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained,
-		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach:
+		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach, typeStageTopic:
 		return false
 	}
 	return true
@@ -127,6 +127,10 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}
 	case typeDetach:
 		return detach{d.id16(), d.Uvarint()}
+	case typeStageTopic:
+		return stageTopic{d.createTopicBody()}
+	case typeSettleTopics:
+		return d.settleTopics()
 	case typeSetZone:
 		return setZone{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxZoneBytes)}
 	}

@@ -63,6 +63,8 @@ package metastore
 //	36 set zone        node nonce:id zone:str
 //	37 attach          parent:id child:id delay seen    delay: ms; seen: the child's revision
 //	38 detach          child:id epoch
+//	39 stage topic     as 3, with any config            created, but not found by name
+//	40 settle topics   publish(1) n {incarnation:id}    1 publishes staged topics, 0 begins their deletion
 //
 //	stamp  = milliseconds since 1970 by the clock of the leader that proposed
 //	member = node replica nonce:id name:str addr:str
@@ -106,6 +108,7 @@ package metastore
 //	                                          3 as 2, then min-replicas         if that is not 0
 //	                                          4 as 3, then revision n {parent:id child:id epoch delay partitions}
 //	                                            from the topic's first attachment on
+//	                                          5 as 4                            while the topic is staged
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
 //	                                          6 restoring only from the first deletion with a grace on
 //	'v'                        moves          how many are under way; none: 0
@@ -167,7 +170,7 @@ package metastore
 //	      5 each      n { 0 or 1, error as above }      0: done
 //	      6 move      index partition-value
 //	      7 flag      0 or 1
-//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 4
+//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 5
 //
 // A call "meta.confirm", of version 3: the request is
 //
@@ -201,7 +204,7 @@ const (
 	snapshotVersion  = 1
 	recordVersion    = 1
 	partitionVersion = 2 // newest of a partition's record
-	topicVersion     = 4 // and of a topic's
+	topicVersion     = 5 // and of a topic's
 	memberVersion    = 2 // and of a member's
 	commandVersion   = 1
 	answerVersion    = 1
@@ -259,8 +262,10 @@ const (
 	typeSetZone        CommandType = 36
 	typeAttach         CommandType = 37
 	typeDetach         CommandType = 38
+	typeStageTopic     CommandType = 39
+	typeSettleTopics   CommandType = 40
 )
 
 // NewestCommand is the newest command that this build applies: what a node
 // announces when it joins and with its heartbeats.
-const NewestCommand = typeDetach
+const NewestCommand = typeSettleTopics

@@ -76,6 +76,8 @@ func goldenCommands() []command {
 		setZone{1, raftlog.Nonce{1}, "east"},
 		attach{inc(7), inc(8), time.Hour, 300},
 		detach{inc(8), 301},
+		stageTopic{createTopic{inc(7), "table", TopicConfig{Compact: true}}},
+		settleTopics{true, []raftlog.Incarnation{inc(7), inc(8)}},
 	}
 }
 
@@ -89,8 +91,9 @@ func movedPartition() Partition {
 }
 
 func goldenAnswers() []answer {
-	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}}
-	retired := *topic
+	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}, false}
+	retired, staged := *topic, *topic
+	staged.staged = true
 	retired.State, retired.Deletion = TopicRetired, Deletion{300, 298, 1000, 61_000}
 	return []answer{
 		{index: 5},
@@ -118,6 +121,7 @@ func goldenAnswers() []answer {
 		{index: 33, err: named(ErrTopicRestoring, "orders")},
 		{index: 34, err: ErrAttachCycle}, {index: 35, err: ErrAttachConflict},
 		{index: 36, value: attachedHead().topic(inc(7))},
+		{index: 37, value: &staged},
 	}
 }
 
@@ -375,11 +379,11 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(0), append([]byte{5, 1}, huge...))
 	f.Add(byte(6), append([]byte{recordVersion, 7}, huge...))
 	f.Add(byte(3), encodeMember(testGenesis(1).Members[0]))
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0}, Deletion{}, 0, links{}}.encode())
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1, links{}}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0}, Deletion{}, 0, links{}, false}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1, links{}, false}.encode())
 	f.Add(byte(5), attachedHead().encode())
 	f.Add(byte(3), encodeMember(Member{Name: "node-1", Zone: "east"}))
-	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0, links{}}.encode())
+	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0, links{}, false}.encode())
 	f.Add(byte(8), namedProducer{producer{9, 2}, [16]byte{7}}.encode())
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))

@@ -54,7 +54,7 @@ func (s *Store) FindTopic(ctx context.Context, name string) (Topic, error) {
 }
 
 // Topics returns all topics by name, as this node knows them (stale), including
-// system topics.
+// system and staged topics.
 func (s *Store) Topics() []Topic {
 	var all []Topic
 	s.machine.read(func(c *catalog) {
@@ -95,7 +95,7 @@ func (s *Store) TopicByIncarnation(i raftlog.Incarnation) (Topic, error) {
 
 func (s *Store) lookup(name string) (t *Topic) {
 	s.machine.read(func(c *catalog) { t = c.names[foldName(name)] })
-	if t == nil || t.Name != name {
+	if t == nil || t.Name != name || t.staged {
 		return nil
 	}
 	return t

@@ -212,20 +212,23 @@ type topicHead struct {
 	Deletion    Deletion
 	MinReplicas uint32
 	links       links
+	staged      bool
 }
 
 func (t Topic) head() topicHead {
-	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas, t.links}
+	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas, t.links, t.staged}
 }
 
 // topic returns the topic without its partitions.
 func (t topicHead) topic(i raftlog.Incarnation) *Topic {
-	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links}
+	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links, staged: t.staged}
 }
 
 // version returns the oldest record version that can hold t.
 func (t topicHead) version() byte {
 	switch {
+	case t.staged:
+		return 5
 	case t.links.revision != 0:
 		return 4
 	case t.MinReplicas != 0:
@@ -280,7 +283,7 @@ func (d *decoder) topicRecord() (t topicHead) {
 	if version >= 4 {
 		t.links = d.links()
 	}
-	if version != t.version() {
+	if t.staged = version == 5; version != t.version() {
 		d.Failf("a topic of version %d is encoded as version %d", t.version(), version)
 	}
 	if t.Deletion.Number == 0 && t.State > TopicDeleted {

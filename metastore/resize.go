@@ -54,7 +54,7 @@ func (t *tx) changeable(i raftlog.Incarnation) (topicHead, error) {
 	return head, head.refuseSystem()
 }
 
-// putConfig stores a change of a topic's Config, MinReplicas or links.
+// putConfig stores a change of a topic's Config, MinReplicas, links or staging.
 func (t *tx) putConfig(i raftlog.Incarnation, head topicHead) {
 	t.put(keyIncarnation(tableTopic, i), head.encode())
 	t.changes = append(t.changes, change{of: i, config: &head})

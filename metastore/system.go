@@ -19,9 +19,9 @@ func checkStoredName(name string) error {
 	return checkTopicName(name)
 }
 
-// IsSystem reports whether the topic holds the cluster's own state. Applications
-// cannot read, write, change or delete such a topic.
-func (t Topic) IsSystem() bool { return isSystemName(t.Name) }
+// IsSystem reports whether the topic holds the cluster's own state, or is staged by an
+// unfinished restore. Applications cannot list, read, write or change such a topic.
+func (t Topic) IsSystem() bool { return t.staged || isSystemName(t.Name) }
 
 // SystemTopic returns the system topic with the given name, which must start with
 // "+". If there is none, it creates one with the given number of partitions, without
@@ -56,7 +56,7 @@ func (t topicHead) refuseSystem() error {
 // other lost partitions, is not possible. The group starts with one replica.
 func (t *tx) replaceLostSystemPartitions() error {
 	for _, topic := range t.followingTopics() {
-		if !topic.IsSystem() {
+		if !isSystemName(topic.Name) {
 			continue
 		}
 		t.readPartitions(topic)

@@ -229,7 +229,8 @@ type Topic struct {
 	// the number it started with.
 	MinReplicas uint32
 
-	links links
+	links  links
+	staged bool // see Store.StageTopic
 }
 
 // Partition is one partition and the replicas that hold it.

@@ -13,7 +13,7 @@ import (
 //	3  types up to 29   proofs: every member answers questions of Confirm; retention;
 //	                    states are agreed on; deletions that can be taken back
 //	4  later types      partition entries that expire records and correct append times;
-//	                    system and compacted topics, resizing, zones
+//	                    system, staged and compacted topics, resizing, zones
 //
 // A command of a version that the cluster does not have is not proposed. One
 // that is in the log all the same is refused where it is applied; but then no
