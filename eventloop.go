@@ -291,14 +291,14 @@ func (l *eventLoop) tellTopics(gone, now []Topic) {
 	slices.SortFunc(gone, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) })
 	for _, t := range gone {
 		l.forget(t)
-		if f := l.events.TopicDeleted; f != nil {
+		if f := l.events.TopicDeleted; f != nil && !t.IsSystem() {
 			l.tell(topicDeleted, func() { f(t) })
 		}
 	}
 	for _, t := range now {
 		last, known := l.topics[t.Incarnation]
 		l.note(t)
-		if f := l.events.TopicCreated; !known && f != nil && !t.IsSystem() {
+		if f := l.events.TopicCreated; (!known || last.IsSystem()) && f != nil && !t.IsSystem() {
 			l.tell(topicCreated, func() { f(t) })
 		}
 		was, is := isRetired(last.State), isRetired(t.State)

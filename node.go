@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/nodehook"
 	"github.com/stelelog/stele/internal/peers"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/membership"
@@ -435,6 +436,17 @@ func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *
 	return func(c *raftlog.Core, e *raftlog.Effects) {
 		a(c, e)
 		b(c, e)
+	}
+}
+
+func init() {
+	nodehook.Manager = func(ctx context.Context, node any, call string, version uint64) (any, error) {
+		n := node.(*Node)
+		p, err := n.serving(ctx, call)
+		if err != nil {
+			return nil, err
+		}
+		return p.topics, n.awaitVersion(ctx, p, func() error { return p.meta.Require(version) })
 	}
 }
 

@@ -19,7 +19,8 @@ import (
 //	1 condition   8  offset that the first record must get
 //	2 relay          a span; see package relay
 //	3 compacted      compact.Origin of the pass that wrote the batch; its offsets may
-//	                 have holes, and it appears in logs only inside Keep commands
+//	                 have holes. It appears in logs inside Keep commands and in
+//	                 restored topics, where it may have no records; see staged.go
 //	4 fan-out        a span; see package fanstate
 //
 // An unknown type stops the replica, as an unknown kind does.

@@ -42,7 +42,8 @@ func (m *Manager) enableCompaction(r *replica, tombstoneAge time.Duration) {
 func (m *Manager) compactedLeaders() (all []compact.Partition) {
 	for _, r := range m.allReplicas() {
 		if l := r.compaction; l != nil && !r.shut.Load() {
-			if _, err := r.activeTerm(); err == nil {
+			// A staged partition may end with a hole, which a pass could not cover.
+			if _, err := r.activeTerm(); err == nil && !m.isStaged(r) {
 				all = append(all, compact.Partition{Log: l, Job: &l.job, Replica: &r.Replica})
 			}
 		}

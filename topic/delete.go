@@ -63,6 +63,9 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 		// delete that would be done at once, and the name not free.
 		t, err = m.findNow(ctx, name)
 	}
+	if staged, ok := m.cfg.Meta.StagedTopic(name); ok && staged.Name == name && errors.Is(err, metastore.ErrTopicNotFound) {
+		return explain(ctx, stager{m}.Discard(ctx, staged.Incarnation), "delete the unfinished restore of %q", name)
+	}
 	if err == nil && grace != 0 {
 		return m.retireTopic(ctx, &t, grace)
 	}

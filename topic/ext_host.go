@@ -200,6 +200,9 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 	if id == featureResume {
 		return r.serveResume(request)
 	}
+	if id == featureLoad {
+		return nil, h.m.serveLoad(ctx, r, request)
+	}
 	if id == ext.Compaction {
 		return h.m.serveCleanup(ctx, r, request)
 	}

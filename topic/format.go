@@ -69,7 +69,8 @@ package topic
 //	                    value
 //
 // What a producer proposes has one record for each offset. A compacted batch
-// may have gaps, but has records at its first and last offsets.
+// may have gaps, but has records at its first and last offsets, unless it is a hole
+// of a restored topic, which has none.
 const (
 	offBaseOffset  = 0
 	offLength      = 8

@@ -69,18 +69,23 @@ func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 
 // readLog reads at least one batch from f.Next into f, and advances f.Next.
 func (p *Partition) readLog(f *Fetched, maxBytes int) error {
-	read, err := p.group.Log().ReadAt(f.Next, maxBytes, f.Buf[:0])
-	if f.Buf = read.Buf; err != nil {
-		return err
+	for {
+		from := f.Next
+		read, err := p.group.Log().ReadAt(from, maxBytes, f.Buf[:0])
+		if f.Buf = read.Buf; err != nil {
+			return err
+		}
+		if f.compact(read.Frames); len(f.Data) > 0 {
+			return nil
+		}
+		if f.Next == from || f.Next >= f.HighWatermark {
+			return fmt.Errorf("no records at offset %d, below the high watermark %d", from, f.HighWatermark)
+		}
 	}
-	if f.compact(read.Frames); len(f.Data) == 0 {
-		return fmt.Errorf("no records at offset %d, below the high watermark %d", f.Next, f.HighWatermark)
-	}
-	return nil
 }
 
 // compact moves the batches of records that may be read to the front of the
-// buffer and gives them their base offsets.
+// buffer and gives them their base offsets. It passes over holes.
 func (f *Fetched) compact(frames []storage.FrameView) {
 	n := 0
 	for i := range frames {
@@ -91,6 +96,12 @@ func (f *Fetched) compact(frames []storage.FrameView) {
 		end := frame.BaseOffset + storage.Offset(frame.Count)
 		if end > f.HighWatermark { // in the log, and not published yet
 			break
+		}
+		if (Batch{frame.Payload}).recordsSize() == 0 {
+			if n == 0 {
+				f.Next = end
+			}
+			continue
 		}
 		size := copy(f.Buf[n:], frame.Payload)
 		Batch{f.Buf[n : n+size]}.setBaseOffset(frame.BaseOffset)

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -42,7 +43,10 @@ func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Top
 	}
 	topics := make([]metastore.Topic, len(names))
 	for i := 0; i < len(names) && err == nil; i++ {
-		topics[i], err = s.m.active(ctx, names[i])
+		var staged bool
+		if topics[i], staged = stage.Topic(ctx, names[i]); !staged {
+			topics[i], err = s.m.active(ctx, names[i])
+		}
 	}
 	return topics, readError(endOf(ctx, err))
 }

@@ -1,0 +1,52 @@
+// Package stage is the write access that package topic gives to package backup: it
+// fills hidden topics with batches at given offsets.
+package stage
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// MaxOffset bounds the offsets that can be loaded, and so the entries of one hole.
+const MaxOffset storage.Offset = 1 << 48
+
+// Of returns the Loader of a *topic.Manager. Package topic sets it.
+var Of func(manager any) Loader
+
+// A Loader fills staged topics; see [metastore.Store.StageTopic]. It is safe for
+// concurrent use.
+type Loader interface {
+	// Create stages a topic, after discarding a staged topic of the same name.
+	Create(ctx context.Context, name string, config metastore.TopicConfig) (metastore.Topic, error)
+	// Load durably appends a chunk to a partition that ends at c.From.
+	Load(ctx context.Context, p ext.Partition, c Chunk) error
+	// Trim deletes the records below an offset. A partition that is not compacted
+	// must be trimmed past its last hole before it is published.
+	Trim(ctx context.Context, p ext.Partition, before storage.Offset) error
+	// Discard deletes a topic unless it has been published.
+	Discard(ctx context.Context, i storage.Incarnation) error
+}
+
+// A Chunk is the content of the offsets in [From, To). Offsets outside its batches
+// are holes. A compacted partition must not end with a hole.
+type Chunk struct {
+	From, To storage.Offset
+	Batches  []byte // of any topic, with base offsets and append stamps
+}
+
+type topicKey struct{}
+
+// WithTopic returns a context in which tap.Source.Topics finds the staged topic t, so
+// that group offsets can be stored before it is published.
+func WithTopic(ctx context.Context, t metastore.Topic) context.Context {
+	return context.WithValue(ctx, topicKey{}, t)
+}
+
+// Topic returns the topic given to WithTopic, if it has this name.
+func Topic(ctx context.Context, name string) (metastore.Topic, bool) {
+	t, ok := ctx.Value(topicKey{}).(metastore.Topic)
+	return t, ok && t.Name == name
+}
