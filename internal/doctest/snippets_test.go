@@ -24,6 +24,7 @@ var imports = map[string]string{
 	"slices": "slices", "slog": "log/slog", "synctest": "testing/synctest", "testing": "testing", "time": "time",
 	"tls": "crypto/tls",
 
+	"backup":     module + "/topic/backup",
 	"kafka":      module + "/topic/kafka",
 	"prometheus": "github.com/prometheus/client_golang/prometheus",
 	"statuspage": module + "/topic/statuspage",

@@ -1,0 +1,111 @@
+// Package backup copies topics from a running cluster to an archive, and restores
+// archives into a cluster with the same offsets.
+//
+// An archive holds the settings of its topics, their records with append times, and the
+// offsets of consumer groups. It is either full, or an increment that continues an
+// earlier archive. A full archive followed by its increments is a chain.
+//
+// Each partition in a backup includes every record acknowledged before [Write] was
+// called. Partitions are cut at slightly different times, so a backup taken during a
+// transaction may hold only part of it. Work queues, attachments, producer state and
+// records that await delivery are not included.
+//
+// Memory use does not depend on the number of records. Both clusters need cluster
+// version 4. All functions are safe for concurrent use.
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/nodehook"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// These errors have the outcome Refused.
+var (
+	// ErrCorrupt reports input that is damaged, truncated or not an archive. If it is
+	// truncated, the error also matches io.ErrUnexpectedEOF.
+	ErrCorrupt = raftlog.Refused(errors.New("backup: corrupt archive"))
+	// ErrChain reports an archive that does not continue the one before it, because
+	// archives are missing, repeated or out of order.
+	ErrChain = raftlog.Refused(errors.New("backup: broken chain of archives"))
+	// ErrGap reports that a partition no longer has what follows the previous backup:
+	// records or tombstones were removed, or a forced recovery reused offsets. Take a
+	// full backup.
+	ErrGap = raftlog.Refused(errors.New("backup: gap in a partition"))
+	// ErrRecreated reports that a topic is not the one that had its name in the
+	// previous backup. Take a full backup.
+	ErrRecreated = raftlog.Refused(errors.New("backup: topic was recreated"))
+)
+
+// A Cursor is the end of a backup, as text that can be stored anywhere.
+type Cursor string
+
+// A Summary describes an archive or a chain.
+type Summary struct {
+	Time        time.Time // when the last backup began
+	Topics      []string  // of the last archive, sorted; from Restore, the topics created
+	Incremental bool      // the first archive is an increment, so an earlier one is needed
+	Bytes       int64     // size of all archives
+	Cursor      Cursor    // the Config.Since of the next increment
+}
+
+// stallTimeout bounds each request, so that a partition without a quorum fails a call
+// whose context has no deadline.
+const stallTimeout = time.Minute
+
+// A cluster is the access to a cluster through one node.
+type cluster struct {
+	ext.Env
+	node   *stele.Node
+	source tap.Source
+	loader stage.Loader
+}
+
+func connect(ctx context.Context, node *stele.Node, call string) (*cluster, error) {
+	if node == nil {
+		return nil, &metastore.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
+	}
+	m, err := nodehook.Manager(ctx, node, call, ext.Version)
+	if err != nil {
+		return nil, err
+	}
+	source := tap.Of(m)
+	return &cluster{source.Env(), node, source, stage.Of(m)}, nil
+}
+
+// bounded calls f with a context that ends after stallTimeout.
+func (c *cluster) bounded(ctx context.Context, f func(context.Context) error) error {
+	limited, cancel := clock.WithTimeout(ctx, c.Clock, stallTimeout)
+	defer cancel()
+	err := f(limited)
+	if err != nil && limited.Err() != nil && ctx.Err() == nil {
+		return raftlog.Retry(fmt.Errorf("%v (no progress for %v: %w)", err, stallTimeout, context.DeadlineExceeded))
+	}
+	return err
+}
+
+// withoutEffect gives its outcome to the error of a call that has changed nothing.
+func withoutEffect(err error) error {
+	if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
+		return raftlog.Retry(err)
+	}
+	return err
+}
+
+// wrap adds context to err, unless it is nil.
+func wrap(err error, format string, args ...any) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("backup: %s: %w", fmt.Sprintf(format, args...), err)
+}

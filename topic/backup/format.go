@@ -1,0 +1,235 @@
+package backup
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"math"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// An archive is a preamble, a header frame, any group and batch frames, and an end
+// frame. Fixed-size integers are little-endian.
+//
+//	preamble    0    8  "STELEBAK"
+//	            8    1  version   1
+//
+//	frame       0    4  n         size of the body, at most 32 MiB
+//	            4    1  kind
+//	            5    n  body
+//	          5+n    4  crc32c    of the archive up to here, without earlier checksums
+//
+// In the bodies, numbers are uvarints, a string is a length and bytes, and a list is a
+// count and elements. Times and ages are in milliseconds.
+//
+//	1 header   id (16) | parent id (16; zero in a full archive) | time | list of topics
+//	    topic  name | incarnation (16) | replicas (0: default) | max batch bytes |
+//	           max record bytes | retention age | retention bytes | compact (1) |
+//	           tombstone age | list of each partition's end in the parent, or 0
+//	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record)
+//	3 batches  topic | partition | batches, as readers get them; see topic/format.go
+//	4 end      id (16) | list of topics
+//	    topic  name | incarnation (16) | list of start | end | epoch | guard
+//
+// Topics are sorted by name, and other frames refer to them by index. The offsets of a
+// partition's batches rise. Offsets are missing only in a compacted topic or below the
+// partition's start.
+//
+// A Cursor is unpadded URL-safe base64 of: version (1) | end body | crc32c of both (4).
+const (
+	magic   = "STELEBAK"
+	version = 1
+	maxBody = 32 << 20
+)
+
+type frameKind uint8
+
+const (
+	frameHeader  frameKind = 1
+	frameGroup   frameKind = 2
+	frameBatches frameKind = 3
+	frameEnd     frameKind = 4
+)
+
+// An archiveID is random and not zero.
+type archiveID [16]byte
+
+type header struct {
+	id, parent archiveID
+	time       time.Time
+	topics     []topicHeader
+}
+
+type topicHeader struct {
+	name        string
+	incarnation storage.Incarnation
+	config      metastore.TopicConfig
+	from        []storage.Offset // by partition
+}
+
+// groupOffsets are the offsets of one group in one topic.
+type groupOffsets struct {
+	group   string
+	topic   int
+	offsets []storage.Offset // by partition; -1 for the oldest record
+}
+
+// A trailer says where an archive ends.
+type trailer struct {
+	id     archiveID
+	topics []topicEnd
+}
+
+type topicEnd struct {
+	name        string
+	incarnation storage.Incarnation
+	partitions  []span
+}
+
+// A span is the range of a partition that has been backed up.
+type span struct {
+	start storage.Offset
+	end   tap.Position
+}
+
+func appendNumbers[T ~int | ~int64 | ~uint32 | ~uint64](b []byte, numbers ...T) []byte {
+	for _, n := range numbers {
+		b = binary.AppendUvarint(b, uint64(n))
+	}
+	return b
+}
+
+func readOffset(d *codec.Decoder) storage.Offset {
+	return storage.Offset(d.UvarintMax(uint64(stage.MaxOffset)))
+}
+
+func readAge(d *codec.Decoder) time.Duration {
+	return time.Duration(d.UvarintMax(uint64(metastore.MaxRetentionAge.Milliseconds()))) * time.Millisecond
+}
+
+// readName reads the name of a topic or group, which must sort after previous.
+func readName(d *codec.Decoder, previous string) string {
+	name := d.String(storage.MaxNameLength)
+	if name <= previous || storage.ValidateName(name) != nil {
+		d.Failf("name %q is invalid or out of order", name)
+	}
+	return name
+}
+
+// readPartitions reads a topic's number of partitions and takes it from a budget.
+func readPartitions(d *codec.Decoder, budget *int) int {
+	n := d.CountMax(min(metastore.MaxPartitions, *budget), 1)
+	if *budget -= n; n == 0 {
+		d.Failf("a topic without partitions")
+	}
+	return n
+}
+
+func (h *header) encode() []byte {
+	b := appendNumbers(append(h.id[:], h.parent[:]...), h.time.UnixMilli(), int64(len(h.topics)))
+	for _, t := range h.topics {
+		c := t.config
+		b = append(codec.AppendBytes(b, t.name), t.incarnation[:]...)
+		b = appendNumbers(b, c.Replicas, c.MaxBatchBytes, c.MaxRecordBytes)
+		b = codec.AppendBool(appendNumbers(b, c.Retention.Age.Milliseconds(), c.Retention.Bytes), c.Compact)
+		b = appendNumbers(appendNumbers(b, c.TombstoneAge.Milliseconds(), int64(len(t.from))), t.from...)
+	}
+	return b
+}
+
+func readHeader(d *codec.Decoder) (h header) {
+	d.Fill(h.id[:])
+	d.Fill(h.parent[:])
+	if h.time = time.UnixMilli(int64(d.UvarintMax(math.MaxInt64))); h.id == (archiveID{}) {
+		d.Failf("the archive has no id")
+	}
+	var t topicHeader
+	budget := metastore.MaxClusterPartitions
+	for n := d.Count(1); n > 0 && !d.Failed(); n-- {
+		t = topicHeader{name: readName(d, t.name)}
+		d.Fill(t.incarnation[:])
+		t.config = metastore.TopicConfig{
+			Replicas: d.Uvarint32(), MaxBatchBytes: d.Uvarint32(), MaxRecordBytes: d.Uvarint32(),
+			Retention: metastore.Retention{Age: readAge(d), Bytes: int64(d.UvarintMax(metastore.MaxRetentionBytes))},
+			Compact:   d.Bool(), TombstoneAge: readAge(d),
+		}
+		for range readPartitions(d, &budget) {
+			t.from = append(t.from, readOffset(d))
+		}
+		t.config.Partitions = uint32(len(t.from))
+		h.topics = append(h.topics, t)
+	}
+	return h
+}
+
+func (g *groupOffsets) encode() []byte {
+	b := appendNumbers(codec.AppendBytes(nil, g.group), g.topic, len(g.offsets))
+	for _, o := range g.offsets {
+		b = appendNumbers(b, o+1)
+	}
+	return b
+}
+
+func readGroup(d *codec.Decoder) groupOffsets {
+	g := groupOffsets{group: readName(d, ""), topic: int(d.UvarintMax(metastore.MaxClusterPartitions))}
+	for range d.CountMax(metastore.MaxPartitions, 1) {
+		g.offsets = append(g.offsets, readOffset(d)-1)
+	}
+	return g
+}
+
+func (t *trailer) encode() []byte {
+	b := appendNumbers(t.id[:], len(t.topics))
+	for _, e := range t.topics {
+		b = appendNumbers(append(codec.AppendBytes(b, e.name), e.incarnation[:]...), len(e.partitions))
+		for _, s := range e.partitions {
+			b = appendNumbers(appendNumbers(b, s.start, s.end.Offset), uint64(s.end.Epoch), uint64(s.end.Guard))
+		}
+	}
+	return b
+}
+
+func readTrailer(d *codec.Decoder) (t trailer) {
+	d.Fill(t.id[:])
+	var e topicEnd
+	budget := metastore.MaxClusterPartitions
+	for n := d.Count(1); n > 0 && !d.Failed(); n-- {
+		e = topicEnd{name: readName(d, e.name)}
+		d.Fill(e.incarnation[:])
+		for range readPartitions(d, &budget) {
+			s := span{start: readOffset(d)}
+			s.end.Offset, s.end.Epoch, s.end.Guard = readOffset(d), d.Uvarint32(), compact.Guard(d.Uvarint())
+			e.partitions = append(e.partitions, s)
+		}
+		t.topics = append(t.topics, e)
+	}
+	return t
+}
+
+func (t *trailer) cursor() Cursor {
+	b := append([]byte{version}, t.encode()...)
+	return Cursor(base64.RawURLEncoding.EncodeToString(binary.LittleEndian.AppendUint32(b, codec.Checksum(b))))
+}
+
+// parseCursor returns the zero trailer for the empty cursor.
+func parseCursor(c Cursor) (trailer, error) {
+	if c == "" {
+		return trailer{}, nil
+	}
+	invalid := &metastore.InvalidError{Field: "Config.Since", Value: "a malformed cursor", Allowed: "the Summary.Cursor of a backup"}
+	b, err := base64.RawURLEncoding.DecodeString(string(c))
+	n := len(b) - 4
+	if err != nil || n < 0 || codec.Checksum(b[:n]) != binary.LittleEndian.Uint32(b[n:]) {
+		return trailer{}, invalid
+	}
+	d := codec.NewDecoder(b[:n], invalid)
+	d.Version(version)
+	t := readTrailer(&d)
+	return t, d.End()
+}

@@ -1,0 +1,193 @@
+package backup
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"flag"
+	"io"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
+
+const far = 10_000_000_000 // more offsets than one log entry can take
+
+type frame struct {
+	kind frameKind
+	body []byte
+}
+
+func encodeFrames(frames []frame) []byte {
+	var b bytes.Buffer
+	w := frameWriter{w: &b}
+	for _, f := range frames {
+		_ = w.write(f.kind, f.body) // a buffer does not fail
+	}
+	return b.Bytes()
+}
+
+func batchFrame(t int, base storage.Offset, keys string) frame {
+	var b topic.BatchBuilder
+	b.Reset(time.UnixMilli(5000))
+	for _, key := range []byte(keys) {
+		b.Append(&topic.Record{Key: []byte{key}, Value: []byte("v")})
+	}
+	data := b.Build(topic.BatchInfo{Incarnation: storage.Incarnation{byte(t + 1)}})
+	binary.LittleEndian.PutUint64(data, uint64(base))
+	return frame{frameBatches, append(appendNumbers(nil, t, 0), data...)}
+}
+
+func goldenFrames() []frame {
+	at := func(offset storage.Offset) tap.Position {
+		return tap.Position{Mark: ext.Mark{Epoch: 1, Offset: offset}, Guard: 3}
+	}
+	h := header{id: archiveID{7}, time: time.UnixMilli(9000), topics: []topicHeader{
+		{"log", storage.Incarnation{1}, stele.TopicConfig{Replicas: 1, MaxBatchBytes: 2048, MaxRecordBytes: 100, Retention: stele.Retention{Age: 50 * 8760 * time.Hour, Bytes: 1 << 30}}, []storage.Offset{0, 0}},
+		{"table", storage.Incarnation{2}, stele.TopicConfig{Compact: true, TombstoneAge: time.Hour}, []storage.Offset{0}},
+	}}
+	g := groupOffsets{"g", 0, []storage.Offset{far + 1, 2}}
+	end := trailer{archiveID{7}, []topicEnd{
+		{"log", storage.Incarnation{1}, []span{{far, at(far + 2)}, {5, at(5)}}},
+		{"table", storage.Incarnation{2}, []span{{0, at(far + 1)}}},
+	}}
+	return []frame{
+		{frameHeader, h.encode()}, {frameGroup, g.encode()},
+		batchFrame(0, far, "ab"), batchFrame(1, 3, "ab"), batchFrame(1, far, "a"), {frameEnd, end.encode()},
+	}
+}
+
+func golden(t *testing.T, name string, got []byte) []byte {
+	if *rewrite {
+		require.NoError(t, os.WriteFile("testdata/"+name, got, 0o644))
+	}
+	want, err := os.ReadFile("testdata/" + name)
+	require.NoError(t, err)
+	require.Equal(t, want, got, "a changed format needs a new version")
+	return want
+}
+
+func TestGoldenArchive(t *testing.T) {
+	archive := golden(t, "archive.v1", encodeFrames(goldenFrames()))
+	synctest.Test(t, func(t *testing.T) {
+		s := start(t, 1)
+		summary, err := Restore(s.ctx, s.node(), RestoreConfig{}, bytes.NewReader(archive))
+		require.NoError(t, err)
+		golden(t, "cursor.v1", []byte(summary.Cursor))
+		for range 2 {
+			require.Equal(t, []string{"0/10000000000 at 5000", "0/10000000001 at 5000"}, places(s.content("log")))
+			require.Equal(t, []string{"0/3 at 5000", "0/4 at 5000", "0/10000000000 at 5000"}, places(s.content("table")))
+			require.Contains(t, s.content("log")[0], "Partitions:2 Replicas:0 MaxBatchBytes:2048 MaxRecordBytes:100 Retention:{Age:438000h0m0s Bytes:1073741824}")
+			require.Equal(t, []string{"log/0=10000000001", "log/1=-1"}, s.groupOffsets("g"))
+			s.Restart(0)
+			s.WaitReady()
+		}
+		time.Sleep(10 * time.Second) // the table is older than its TombstoneAge, so a pass is due
+		require.Equal(t, []string{"0/4 at 5000", "0/10000000000 at 5000"}, places(s.content("table")))
+		s.write("log", 1, keyed("a")...)
+		require.Contains(t, s.content("log")[3], "1/5 at")
+	})
+}
+
+func places(content []string) (all []string) {
+	for _, line := range content[1:] {
+		place, _, _ := strings.Cut(line, ":")
+		all = append(all, place)
+	}
+	return all
+}
+
+// Verify sees every truncation and every flipped bit. Restore sees every truncation and
+// seeded flips in the long suite, and a sample otherwise.
+func TestDamagedArchives(t *testing.T) {
+	archive := encodeFrames(goldenFrames())
+	flipped := func(bit int) []byte {
+		b := slices.Clone(archive)
+		b[bit/8] ^= 1 << (bit % 8)
+		return b
+	}
+	refused := func(t *testing.T, err error, bit int) {
+		want := ErrCorrupt
+		if bit/8 == len(magic) {
+			want = errors.ErrUnsupported
+		}
+		require.ErrorIs(t, err, want, "bit %d", bit)
+		require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err))
+	}
+	for n := range archive {
+		_, err := Verify(bytes.NewReader(archive[:n]))
+		refused(t, err, 0)
+		require.ErrorIs(t, err, io.ErrUnexpectedEOF)
+	}
+	for bit := range 8 * len(archive) {
+		_, err := Verify(bytes.NewReader(flipped(bit)))
+		refused(t, err, bit)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		s := start(t, 1)
+		random := rand.New(rand.NewPCG(1, 2))
+		for n := len(archive) - 1; n >= 0; n -= longtest.Pick(50, 1) {
+			refused(t, s.restore(RestoreConfig{}, archive[:n]), 0)
+			require.Empty(t, s.names())
+			bit := random.IntN(8 * len(archive))
+			refused(t, s.restore(RestoreConfig{}, flipped(bit)), bit)
+			require.Empty(t, s.names())
+		}
+		refused(t, s.restore(RestoreConfig{}, append(archive, "more than a preamble"...)), 0)
+		s.create("log", stele.TopicConfig{}) // nothing hidden holds the name
+		require.NoError(t, s.node().DeleteTopic(s.ctx, "log"))
+		require.NoError(t, s.restore(RestoreConfig{}, archive))
+	})
+}
+
+func TestInconsistentFrames(t *testing.T) {
+	f := goldenFrames()
+	for name, frames := range map[string][]frame{
+		"no header":          f[1:],
+		"two headers":        slices.Concat(f[:1], f),
+		"missing last batch": slices.Concat(f[:4], f[5:]),
+		"repeated batch":     slices.Concat(f[:3], f[2:]),
+		"hole in a log":      slices.Concat(f[:2], []frame{batchFrame(0, far+1, "b")}, f[3:]),
+		"unknown topic":      slices.Concat(f[:2], []frame{batchFrame(2, 0, "b")}, f[2:]),
+	} {
+		_, err := Verify(bytes.NewReader(encodeFrames(frames)))
+		require.ErrorIs(t, err, ErrCorrupt, name)
+	}
+}
+
+// FuzzArchive replaces one frame, with valid checksums, and also reads the input as is.
+func FuzzArchive(f *testing.F) {
+	for i, x := range goldenFrames() {
+		f.Add(uint8(i), x.body)
+	}
+	f.Add(uint8(0), encodeFrames(goldenFrames()))
+	f.Fuzz(func(t *testing.T, i uint8, data []byte) {
+		frames := goldenFrames()
+		frames[int(i)%len(frames)].body = data
+		for _, archive := range [][]byte{data, encodeFrames(frames)} {
+			s, err := Verify(bytes.NewReader(archive))
+			if err != nil {
+				require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err), err)
+				continue
+			}
+			end, err := parseCursor(s.Cursor)
+			require.NoError(t, err)
+			require.Equal(t, s.Cursor, end.cursor())
+		}
+	})
+}

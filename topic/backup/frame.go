@@ -1,0 +1,101 @@
+package backup
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// A frameWriter writes one archive.
+type frameWriter struct {
+	w    io.Writer
+	buf  []byte
+	sum  uint32
+	size int64
+}
+
+// write writes a frame whose body is the concatenation of parts.
+func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
+	b, n := f.buf[:0], 0
+	if f.size == 0 {
+		b = append(append(b, magic...), version)
+	}
+	for _, p := range parts {
+		n += len(p)
+	}
+	b = append(binary.LittleEndian.AppendUint32(b, uint32(n)), byte(kind))
+	for _, p := range parts {
+		b = append(b, p...)
+	}
+	f.sum = codec.UpdateChecksum(f.sum, b)
+	f.buf = binary.LittleEndian.AppendUint32(b, f.sum)
+	written, err := f.w.Write(f.buf)
+	if f.size += int64(written); err == nil && written < len(f.buf) {
+		err = io.ErrShortWrite
+	}
+	return wrap(err, "write the archive")
+}
+
+// A frameReader reads one archive.
+type frameReader struct {
+	r      *bufio.Reader
+	number int // in the chain, from 1
+	body   bytes.Buffer
+	sum    uint32
+	at     int64 // where the current frame starts
+	size   int64
+}
+
+func (f *frameReader) corrupt(cause error) error {
+	return fmt.Errorf("%w %d at byte %d: %w", ErrCorrupt, f.number, f.at, cause)
+}
+
+func (f *frameReader) readError(err error) error {
+	if err == io.EOF || err == io.ErrUnexpectedEOF {
+		return f.corrupt(io.ErrUnexpectedEOF)
+	}
+	return wrap(err, "read archive %d", f.number)
+}
+
+func (f *frameReader) readPreamble() error {
+	var b [len(magic) + 1]byte
+	switch _, err := io.ReadFull(f.r, b[:]); {
+	case err != nil:
+		return f.readError(err)
+	case string(b[:len(magic)]) != magic:
+		return f.corrupt(errors.New("not a Stele backup"))
+	case b[len(magic)] != version:
+		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads %d: %w", f.number, b[len(magic)], version, errors.ErrUnsupported))
+	}
+	f.sum, f.size = codec.Checksum(b[:]), int64(len(b))
+	return nil
+}
+
+// read returns the next frame. Its body is valid until the next call.
+func (f *frameReader) read() (frameKind, []byte, error) {
+	f.at = f.size
+	var head [5]byte
+	if _, err := io.ReadFull(f.r, head[:]); err != nil {
+		return 0, nil, f.readError(err)
+	}
+	n := int64(binary.LittleEndian.Uint32(head[:]))
+	if n > maxBody {
+		return 0, nil, f.corrupt(fmt.Errorf("a frame of %d bytes", n))
+	}
+	f.body.Reset()
+	if _, err := io.CopyN(&f.body, f.r, n+4); err != nil {
+		return 0, nil, f.readError(err)
+	}
+	body, sum := f.body.Bytes()[:n], f.body.Bytes()[n:]
+	if f.sum = codec.UpdateChecksum(codec.UpdateChecksum(f.sum, head[:]), body); f.sum != binary.LittleEndian.Uint32(sum) {
+		return 0, nil, f.corrupt(errors.New("checksum mismatch"))
+	}
+	f.size += int64(len(head) + f.body.Len())
+	return frameKind(head[4]), body, nil
+}

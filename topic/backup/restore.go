@@ -1,0 +1,351 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/stage"
+)
+
+// loadsAtOnce bounds the frames that a restore holds in memory.
+const loadsAtOnce = 4
+
+// RestoreConfig configures [Restore]. The zero value restores everything as it was.
+type RestoreConfig struct {
+	// Topics lists the topics to restore, by their names in the archive. If empty, all
+	// topics of the last archive are restored.
+	Topics []string
+	// Rename maps names in the archive to the names to create.
+	Rename map[string]string
+	// Replicas, if not zero, replaces the number of replicas of every topic.
+	Replicas uint32
+	// NoRetention restores topics without retention limits. Otherwise records that
+	// have passed Retention.Age since they were first appended expire at once.
+	NoRetention bool
+	// NoGroups leaves consumer groups unchanged.
+	NoGroups bool
+}
+
+// Restore creates the topics of a chain as they were at its last backup, with the same
+// offsets. It takes the full archive first and then its increments in order. A reader
+// may hold several archives back to back.
+//
+// The topics stay hidden until all archives have been verified and loaded. They then
+// appear together, with their group offsets, and are durable on a quorum. After an
+// error none is visible and Restore may be repeated, unless the outcome is Unknown, in
+// which case all or none are.
+//
+// If the node crashes, the hidden topics keep their names and disk space until Restore
+// is repeated on any node or they are deleted with DeleteTopic. Of two concurrent
+// restores to one name, at most one succeeds. Restore fails if a partition is
+// unavailable for a minute.
+//
+// Errors include those of [Verify], stele.ErrTopicExists, stele.ErrGroupActive,
+// stele.ErrTopicNotFound for a name in cfg that the last archive lacks, and
+// *stele.InvalidError.
+func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives ...io.Reader) (Summary, error) {
+	c, err := connect(ctx, node, "backup.Restore")
+	if err != nil {
+		return Summary{}, err
+	}
+	r := &restore{cluster: c, cfg: cfg, staged: map[string]*stagedTopic{}}
+	r.chain.sink = r
+	if err = withoutEffect(r.fill(ctx, archives)); err == nil {
+		err = r.publish(ctx)
+	}
+	if err != nil {
+		r.abandon(ctx)
+		return Summary{}, err
+	}
+	s := r.chain.summary()
+	s.Topics = nil
+	for _, t := range r.staged {
+		s.Topics = append(s.Topics, t.Name)
+	}
+	slices.Sort(s.Topics)
+	return s, nil
+}
+
+// A restore is one call of Restore.
+type restore struct {
+	*cluster
+	cfg    RestoreConfig
+	chain  chain
+	staged map[string]*stagedTopic // by name in the archive
+
+	loads   *errgroup.Group
+	loading context.Context // ends when a load fails
+}
+
+type stagedTopic struct {
+	metastore.Topic
+	replicas uint32 // as requested
+	tails    []tail // by partition
+}
+
+// A tail is the last chunk sent to a partition.
+type tail struct {
+	end  storage.Offset
+	done chan struct{} // closed if it was loaded; nil if there is none
+}
+
+func (t *stagedTopic) partition(p uint32) ext.Partition {
+	return ext.Partition{Incarnation: t.Incarnation, Index: p}
+}
+
+// fill does everything but publish the topics.
+func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
+	if err := r.load(ctx, archives); err != nil {
+		return err
+	}
+	for _, name := range slices.Concat(r.cfg.Topics, slices.Sorted(maps.Keys(r.cfg.Rename))) {
+		if r.chain.trailer.find(name) == nil {
+			return fmt.Errorf("backup: the last archive lacks %q: %w", name, stele.ErrTopicNotFound)
+		}
+	}
+	if err := r.finishPartitions(ctx); err != nil {
+		return err
+	}
+	for _, g := range r.chain.groups {
+		if err := r.restoreGroup(ctx, g); err != nil {
+			return err
+		}
+	}
+	for _, h := range r.chain.header.topics {
+		if t := r.staged[h.name]; t != nil {
+			if err := r.bounded(ctx, func(ctx context.Context) error { return r.configure(ctx, t, h.config) }); err != nil {
+				return wrap(err, "configure %q", t.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// load reads the chain into staged topics, and returns the first error of either side.
+func (r *restore) load(ctx context.Context, archives []io.Reader) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	r.loads, r.loading = errgroup.WithContext(ctx)
+	r.loads.SetLimit(loadsAtOnce)
+	err := r.chain.read(archives)
+	if err != nil {
+		cancel(err)
+	}
+	if cmp.Or(r.loads.Wait(), err) != nil {
+		return context.Cause(r.loading)
+	}
+	return nil
+}
+
+// begin makes the staged topics match an archive's header.
+func (r *restore) begin(h *header) error {
+	if r.chain.incremental {
+		return fmt.Errorf("%w: the first archive is an increment", ErrChain)
+	}
+	wanted, names := map[string]bool{}, map[string]bool{}
+	for _, t := range h.topics {
+		if len(r.cfg.Topics) > 0 && !slices.Contains(r.cfg.Topics, t.name) {
+			continue
+		}
+		name := strings.ToLower(r.nameOf(t.name))
+		if names[name] {
+			return &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
+		}
+		wanted[t.name], names[name] = true, true
+	}
+	for name, t := range r.staged {
+		if wanted[name] {
+			continue
+		}
+		if err := r.discard(t); err != nil {
+			return wrap(err, "drop %q, which archive %d lacks", t.Name, r.chain.archives)
+		}
+		delete(r.staged, name)
+	}
+	for _, t := range h.topics {
+		if wanted[t.name] {
+			if err := r.bounded(r.loading, func(ctx context.Context) error { return r.stage(ctx, t) }); err != nil {
+				return wrap(err, "create %q", r.nameOf(t.name))
+			}
+		}
+	}
+	return nil
+}
+
+func (r *restore) nameOf(archived string) string {
+	if name, ok := r.cfg.Rename[archived]; ok {
+		return name
+	}
+	return archived
+}
+
+// discard deletes a staged topic once its loads have ended.
+func (r *restore) discard(t *stagedTopic) error {
+	for _, last := range t.tails {
+		if err := r.await(last); err != nil {
+			return err
+		}
+	}
+	return r.bounded(r.loading, func(ctx context.Context) error { return r.loader.Discard(ctx, t.Incarnation) })
+}
+
+// stage creates a topic or adds partitions to it.
+func (r *restore) stage(ctx context.Context, h topicHeader) error {
+	t := r.staged[h.name]
+	switch {
+	case t == nil:
+		config := h.config
+		config.Replicas, config.Retention = cmp.Or(r.cfg.Replicas, config.Replicas), metastore.Retention{}
+		created, err := r.loader.Create(ctx, r.nameOf(h.name), config)
+		if err != nil {
+			return err
+		}
+		t = &stagedTopic{Topic: created, replicas: config.Replicas}
+		r.staged[h.name] = t
+	case t.Config.Compact != h.config.Compact:
+		return fmt.Errorf("%w: the archives disagree on compaction", ErrChain)
+	case len(t.tails) < len(h.from):
+		grown, err := r.Meta.AddPartitions(ctx, t.Incarnation, h.config.Partitions)
+		if err != nil {
+			return err
+		}
+		t.Topic = grown
+	}
+	t.tails = append(t.tails, make([]tail, len(h.from)-len(t.tails))...)
+	return nil
+}
+
+// batches starts a load, which waits for the previous one of its partition.
+func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) error {
+	if t := r.staged[r.chain.header.topics[topic].name]; t != nil {
+		name, to, previous, done := t.Name, t.partition(p), t.tails[p], make(chan struct{})
+		chunk := stage.Chunk{From: previous.end, To: end, Batches: bytes.Clone(data)}
+		t.tails[p] = tail{end, done}
+		r.loads.Go(func() error {
+			err := r.await(previous)
+			if err == nil {
+				err = r.bounded(r.loading, func(ctx context.Context) error { return r.loader.Load(ctx, to, chunk) })
+			}
+			if err == nil {
+				close(done)
+			}
+			return wrap(err, "restore %s/%d", name, p)
+		})
+	}
+	return r.loading.Err()
+}
+
+func (r *restore) await(t tail) error {
+	if t.done == nil {
+		return nil
+	}
+	select {
+	case <-t.done:
+		return nil
+	case <-r.loading.Done():
+		return r.loading.Err()
+	}
+}
+
+// finishPartitions gives each partition its start and end, and checks them.
+func (r *restore) finishPartitions(ctx context.Context) error {
+	var steps []func(context.Context) error
+	for _, e := range r.chain.trailer.topics {
+		if t := r.staged[e.name]; t != nil {
+			for p, s := range e.partitions {
+				steps = append(steps, func(ctx context.Context) error {
+					return wrap(r.finishPartition(ctx, t, uint32(p), s), "restore %s/%d", t.Name, p)
+				})
+			}
+		}
+	}
+	return fetch.Each(ctx, len(steps), func(ctx context.Context, i int) error { return r.bounded(ctx, steps[i]) })
+}
+
+func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32, s span) error {
+	if loaded := t.tails[p].end; loaded < s.end.Offset {
+		if err := r.loader.Load(ctx, t.partition(p), stage.Chunk{From: loaded, To: s.end.Offset}); err != nil {
+			return err
+		}
+	}
+	if s.start > 0 {
+		if err := r.loader.Trim(ctx, t.partition(p), s.start); err != nil {
+			return err
+		}
+	}
+	start, end, err := r.source.Open(&t.Topic, p).Bounds(ctx)
+	if err == nil && (start != s.start || end != s.end.Offset) {
+		err = fmt.Errorf("it has offsets [%d, %d) instead of [%d, %d)", start, end, s.start, s.end.Offset)
+	}
+	return err
+}
+
+func (r *restore) restoreGroup(ctx context.Context, g groupOffsets) error {
+	e := r.chain.trailer.topics[g.topic]
+	t := r.staged[e.name]
+	if t == nil || r.cfg.NoGroups {
+		return nil
+	}
+	partitions := map[stele.Start][]uint32{}
+	for p, offset := range g.offsets {
+		to := stele.FromStart()
+		if s := e.partitions[p]; offset >= s.start {
+			to = stele.FromOffset(min(offset, s.end.Offset))
+		}
+		partitions[to] = append(partitions[to], uint32(p))
+	}
+	for to, list := range partitions {
+		err := r.bounded(stage.WithTopic(ctx, t.Topic), func(ctx context.Context) error { return r.node.ResetGroup(ctx, g.group, t.Name, to, list...) })
+		if err != nil {
+			return wrap(err, "restore the offsets of %q", t.Name)
+		}
+	}
+	return nil
+}
+
+// configure applies the settings that can change between archives.
+func (r *restore) configure(ctx context.Context, t *stagedTopic, config metastore.TopicConfig) (err error) {
+	if replicas := cmp.Or(r.cfg.Replicas, config.Replicas); replicas != t.replicas {
+		_, err = r.Meta.SetReplicas(ctx, t.Incarnation, replicas)
+	}
+	if err == nil && !r.cfg.NoRetention && !config.Retention.IsZero() {
+		_, err = r.Meta.SetRetention(ctx, t.Incarnation, config.Retention)
+	}
+	return err
+}
+
+func (r *restore) incarnations() (all []storage.Incarnation) {
+	for _, t := range r.staged {
+		all = append(all, t.Incarnation)
+	}
+	return all
+}
+
+func (r *restore) publish(ctx context.Context) error {
+	return wrap(r.Meta.PublishTopics(ctx, r.incarnations()...), "publish the restored topics")
+}
+
+// abandon tries briefly to delete the topics that are still staged, even if ctx has ended.
+func (r *restore) abandon(ctx context.Context) {
+	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), r.Clock, r.CallTimeout)
+	defer cancel()
+	all := r.incarnations()
+	if err := fetch.Each(ctx, len(all), func(ctx context.Context, i int) error { return r.loader.Discard(ctx, all[i]) }); err != nil {
+		r.Logger.Warn("a failed restore left hidden topics; repeat it or delete them by name", zap.Error(err))
+	}
+}
