@@ -83,6 +83,13 @@
 //
 // Over HTTP, the flags other than -topic and -name are URL parameters.
 //
+// # Backup and restore
+//
+//	./cluster backup -out monday.bak
+//	./cluster backup -out tuesday.bak -since monday.bak
+//	./cluster restore -http OTHER:8101 monday.bak tuesday.bak
+//	./cluster restore -topics lines -rename lines=old-lines -no-groups monday.bak
+//
 // # Security
 //
 // By default nothing is authenticated or encrypted. Outside a private network,
@@ -271,6 +278,10 @@
 //	POST   /transactions                    {"records": [{"topic": T, "key": K, "value": V}], "wait": true}
 //	POST   /ingress                         the same for one topic, stored on this node
 //	POST   /ingress/flush                   wait until this node has delivered them
+//	POST   /backup[?topics=T,...]           an archive; the body is empty or the cursor to continue.
+//	                                        A late error is in the trailer Backup-Error
+//	POST   /restore                         restore the archives in the body: [?topics=T,...]
+//	                                        [&rename=OLD=NEW,...][&replicas=N][&no-retention=true][&no-groups=true]
 //	GET    /groups                          the names of all consumer groups
 //	GET    /groups/G                        members, offsets and lag
 //	DELETE /groups/G                        delete a group

@@ -129,6 +129,14 @@ func (c *Client) attempt(ctx context.Context, each time.Duration, f func(ctx con
 // anything: that is retry; a connection that broke later is unknown, except
 // where the request only reads.
 func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Values, body []byte) (*http.Response, error) {
+	if body == nil {
+		return c.Stream(ctx, addr, method, path, query, nil)
+	}
+	return c.Stream(ctx, addr, method, path, query, bytes.NewReader(body))
+}
+
+// Stream is Do for a body that is read as it is sent.
+func (c *Client) Stream(ctx context.Context, addr, method, path string, query url.Values, content io.Reader) (*http.Response, error) {
 	reached := false
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { reached = true }}
 	if query == nil {
@@ -141,10 +149,6 @@ func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Va
 	u := url.URL{Scheme: "http", Host: addr, Path: path, RawQuery: query.Encode()}
 	if c.creds.TLS != nil {
 		u.Scheme = "https"
-	}
-	var content io.Reader
-	if body != nil {
-		content = bytes.NewReader(body)
 	}
 	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(ctx, trace), method, u.String(), content)
 	if err != nil {

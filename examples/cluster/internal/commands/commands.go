@@ -47,6 +47,8 @@ func commands() []command {
 		{"transact", "-record T[:KEY]=VALUE...", "write to several topics atomically", runTransact},
 		{"accept", "-record T[:KEY]=VALUE...", "store records on one node, for delivery", runAccept},
 		{"flush", "", "wait for the delivery of accepted records", runFlush},
+		{"backup", "-out FILE [-since FILE]", "write a full or incremental backup", runBackup},
+		{"restore", "FILE...", "create the topics of a backup", runRestore},
 		{"status", "", "who leads what, and who is behind", runStatus},
 		{"members", "", "who is in the cluster, and how it is", runMembers},
 		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},

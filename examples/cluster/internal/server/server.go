@@ -70,6 +70,8 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		"POST /transactions":                    storeRecords("committed", s.transact),
 		"POST /ingress":                         storeRecords("accepted", s.acceptRecords),
 		"POST /ingress/flush":                   order(s.flushIngress),
+		"POST /backup":                          s.backup,
+		"POST /restore":                         s.restore,
 		"GET /members":                          s.members,
 		"POST /members/{member}/decommission":   s.decommission,
 		"DELETE /members/{member}/decommission": s.cancelDecommission,
@@ -137,7 +139,7 @@ func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
 	case "GET /ready", "GET /metrics", "GET /status":
 		return nil
 	case "POST /topics/{topic}", "POST /topics/{topic}/records", "POST /topics/{topic}/put", "PUT /topics/{topic}/size", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
-	case "POST /transactions", "POST /ingress":
+	case "POST /transactions", "POST /ingress", "POST /backup", "POST /restore":
 	default:
 		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
 		if readJSON(w, r, &struct{}{}) != nil {
