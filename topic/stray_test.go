@@ -73,8 +73,8 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 		} {
 			asked := 0
 			for _, method := range topic.CallsHandled() {
-				if method == "topic.time" || method == "topic.collect" || f.only != nil && !slices.Contains(f.only, method) {
-					continue // those two name no partition
+				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || f.only != nil && !slices.Contains(f.only, method) {
+					continue // those name no partition
 				}
 				batch := encode(topic.BatchInfo{Incarnation: f.life}, someTime, record("strange"))
 				request, err := topic.ForeignRequest(method, f.life, f.partition, f.group, f.replica, batch)
