@@ -3,7 +3,6 @@ package stele
 import (
 	"context"
 
-	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/scan"
 )
@@ -138,17 +137,4 @@ func (n *Node) DeleteGroup(ctx context.Context, name string) error {
 		return err
 	}
 	return n.awaitVersion(ctx, p, func() error { return p.groups.Delete(ctx, name) })
-}
-
-func init() {
-	adapter.PartsOf = func(ctx context.Context, node any, version uint64) (adapter.Parts, error) {
-		n := node.(*Node)
-		p, err := n.serving(ctx, "adapter.PartsOf")
-		if err != nil {
-			return adapter.Parts{}, err
-		}
-		return withVersion(ctx, n, p, func() (adapter.Parts, error) {
-			return adapter.Parts{Cluster: n.store.Identity().ClusterID, Topics: p.topics, Groups: p.groups}, p.meta.Require(version)
-		})
-	}
 }

@@ -13,12 +13,12 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/electionlog"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
-	"github.com/stelelog/stele/internal/nodehook"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/peers"
 	"github.com/stelelog/stele/internal/shortage"
@@ -440,13 +440,14 @@ func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *
 }
 
 func init() {
-	nodehook.Manager = func(ctx context.Context, node any, call string, version uint64) (any, error) {
+	adapter.PartsOf = func(ctx context.Context, node any, call string, version uint64) (adapter.Parts, error) {
 		n := node.(*Node)
 		p, err := n.serving(ctx, call)
 		if err != nil {
-			return nil, err
+			return adapter.Parts{}, err
 		}
-		return p.topics, n.awaitVersion(ctx, p, func() error { return p.meta.Require(version) })
+		parts := adapter.Parts{Cluster: n.store.Identity().ClusterID, Topics: p.topics, Groups: p.groups}
+		return parts, n.awaitVersion(ctx, p, func() error { return p.meta.Require(version) })
 	}
 }
 

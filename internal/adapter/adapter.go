@@ -1,4 +1,4 @@
-// Package adapter gives protocol adapters the parts of a node without adding them
+// Package adapter gives optional packages the parts of a node without adding them
 // to the public API.
 package adapter
 
@@ -16,5 +16,6 @@ type Parts struct {
 }
 
 // PartsOf returns the parts of a *stele.Node once it serves at the given cluster
-// version. It waits like the node's methods. The root package sets it.
-var PartsOf func(ctx context.Context, node any, version uint64) (Parts, error)
+// version. It waits like the node's methods; call names the caller in errors. The root
+// package sets it.
+var PartsOf func(ctx context.Context, node any, call string, version uint64) (Parts, error)

@@ -21,8 +21,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/nodehook"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -75,12 +75,12 @@ func connect(ctx context.Context, node *stele.Node, call string) (*cluster, erro
 	if node == nil {
 		return nil, &metastore.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
 	}
-	m, err := nodehook.Manager(ctx, node, call, ext.Version)
+	parts, err := adapter.PartsOf(ctx, node, call, ext.Version)
 	if err != nil {
 		return nil, err
 	}
-	source := tap.Of(m)
-	return &cluster{source.Env(), node, source, stage.Of(m)}, nil
+	source := tap.Of(parts.Topics)
+	return &cluster{source.Env(), node, source, stage.Of(parts.Topics)}, nil
 }
 
 // bounded calls f with a context that ends after stallTimeout.

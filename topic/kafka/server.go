@@ -65,7 +65,7 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
 	var pause backoff.Request
 	for {
-		parts, err := adapter.PartsOf(ctx, node, ext.Version)
+		parts, err := adapter.PartsOf(ctx, node, "kafka.Serve", ext.Version)
 		if err == nil || ctx.Err() != nil || errors.Is(err, stele.ErrClosed) || raftlog.OutcomeOf(err) != raftlog.OutcomeRetry {
 			return parts, err
 		}
