@@ -90,6 +90,12 @@
 //	./cluster restore -http OTHER:8101 monday.bak tuesday.bak
 //	./cluster restore -topics lines -rename lines=old-lines -no-groups monday.bak
 //
+// # Kafka clients
+//
+// With -kafka ADDR, a node also serves Kafka clients. They use the API's certificate,
+// and its token as the SASL/PLAIN password. -kafka-advertise sets the address that
+// they dial.
+//
 // # Security
 //
 // By default nothing is authenticated or encrypted. Outside a private network,
