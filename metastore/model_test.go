@@ -30,6 +30,7 @@ type modelTopic struct {
 	state      TopicState
 	deletion   Deletion
 	partitions []Partition
+	least      uint32 // Topic.MinReplicas
 }
 
 func newModel(g Genesis) *model {
@@ -347,7 +348,7 @@ func (m *model) create(c createTopic, got any) (any, error) {
 	for i, topic := range m.topics {
 		switch {
 		case i == c.Incarnation && topic.name == c.Name:
-			return &Topic{Name: c.Name, Incarnation: i, State: topic.state, Config: got.(*Topic).Config, Partitions: topic.partitions, Deletion: topic.deletion}, nil
+			return &Topic{Name: c.Name, Incarnation: i, State: topic.state, Config: got.(*Topic).Config, Partitions: topic.partitions, Deletion: topic.deletion, MinReplicas: topic.least}, nil
 		case i == c.Incarnation:
 			return nil, raftlog.ErrRefused
 		}
@@ -387,7 +388,11 @@ func (m *model) create(c createTopic, got any) (any, error) {
 		}
 		m.group++
 	}
-	m.topics[c.Incarnation] = &modelTopic{c.Name, TopicActive, Deletion{}, slices.Clone(topic.Partitions)}
+	var least uint32
+	if m.version >= 4 && c.Config.Replicas == 0 && replicas < 3 {
+		least = uint32(replicas)
+	}
+	m.topics[c.Incarnation] = &modelTopic{c.Name, TopicActive, Deletion{}, slices.Clone(topic.Partitions), least}
 	return topic, nil
 }
 
@@ -412,7 +417,7 @@ func (m *model) retire(c retireTopic, got any) (any, error) {
 	default:
 		return nil, ErrStale
 	}
-	return &Topic{Name: topic.name, Incarnation: c.Incarnation, State: topic.state, Config: got.(*Topic).Config, Partitions: topic.partitions, Deletion: topic.deletion}, nil
+	return &Topic{Name: topic.name, Incarnation: c.Incarnation, State: topic.state, Config: got.(*Topic).Config, Partitions: topic.partitions, Deletion: topic.deletion, MinReplicas: topic.least}, nil
 }
 
 // steps is where a topic goes from where.

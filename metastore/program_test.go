@@ -257,6 +257,7 @@ func (p *program) compareState(c command, before []Member, loud bool) {
 	for i, topic := range p.model.topics {
 		require.Equal(p, topic.state, p.catalog.topics[i].State)
 		require.Equal(p, topic.deletion, p.catalog.topics[i].Deletion)
+		require.Equal(p, topic.least, p.catalog.topics[i].MinReplicas)
 		require.Equal(p, topic.partitions, p.catalog.topics[i].Partitions)
 	}
 	for n := range p.model.members {

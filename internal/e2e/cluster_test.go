@@ -50,6 +50,7 @@ func mustCreate(c *testcluster.Cluster, i int, name string, partitions uint32) {
 	defer cancel()
 	_, err := c.Node(i).CreateTopic(ctx, name, stele.TopicConfig{Partitions: partitions})
 	require.NoError(c.T, err)
+	c.Sleep(100 * time.Millisecond) // CreateTopic waits only for a majority to open its replicas
 }
 
 func TestOneNode(t *testing.T) {

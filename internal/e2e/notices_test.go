@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testcluster"
+	"github.com/stelelog/stele/metastore"
 )
 
 // scrape is what all nodes show, by the metric's name and the values of its labels but
@@ -98,7 +99,7 @@ func TestNoticesOfMembers(t *testing.T) {
 
 		older := c.Add()
 		c.Start(older)
-		const needs = "it applies command types up to 9, the cluster needs 38: start a newer build"
+		needs := fmt.Sprintf("it applies command types up to 9, the cluster needs %d: start a newer build", metastore.NewestCommand)
 		told(stele.NoticeOlder, stele.MembershipNotice{Name: "node-4", Reason: needs})
 		c.Close(older)
 

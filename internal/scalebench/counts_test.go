@@ -144,12 +144,13 @@ func TestIdlePartitionsSendNoMessages(t *testing.T) {
 func TestFollowersSeeTheLastCommitOfABurst(t *testing.T) {
 	runCounted(t, 1, func(c *counted) {
 		c.produceOnLeader()
-		for range 10 { // at different times between heartbeats
+		for burst := range 10 { // at different times between heartbeats
 			c.produce(1, 20, []byte("x"))
 			virtual.Sleep(2 * time.Millisecond)
-			applied := c.metric("stele_entries_applied_total", "")
+			for i := range c.Size() {
+				require.EqualValues(c.T, 20*(burst+1), c.Node(i).Status().Partitions[0].HighWatermark, "node %d", i)
+			}
 			virtual.Sleep(110 * time.Millisecond)
-			require.Equal(c.T, applied, c.metric("stele_entries_applied_total", ""))
 		}
 	})
 }
