@@ -256,7 +256,7 @@ func (c *cluster) create(name string, partitions uint32) metastore.Topic {
 	c.t.Helper()
 	t, err := c.running()[0].topics.CreateTopic(c.t.Context(), name, metastore.TopicConfig{Partitions: partitions})
 	require.NoError(c.t, err)
-	pass(100 * time.Millisecond) // CreateTopic waits only for a majority to open its replicas
+	pass(500 * time.Millisecond) // CreateTopic waits only for a majority, and other nodes may still be starting
 	return t
 }
 

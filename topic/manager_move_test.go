@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/simfs"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -46,7 +47,7 @@ func (c *cluster) upgradeTo(version uint64) {
 			if leader, _ := n.meta.Leader(); leader == n.id {
 				all = n.meta.SetVersion(c.t.Context(), version) == nil && all
 			}
-			all = n.meta.ClusterVersion() >= version && all
+			all = n.meta.ClusterVersion() >= version && notify.Closed(n.meta.CaughtUp()) && all
 		}
 		return all
 	})
