@@ -90,6 +90,7 @@ type parts struct {
 	drains  drains
 	door    door
 
+	opened      time.Time
 	versionHeld atomic.Bool // awaitPlacement has timed out
 }
 
@@ -347,7 +348,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	n.net.Join(place, state, members)
 
-	p := &parts{}
+	p := &parts{opened: n.clock.Now()}
 	fail := func(err error) error {
 		if p.topics != nil {
 			err = errors.Join(err, p.topics.Close())

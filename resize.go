@@ -65,19 +65,28 @@ func (n *Node) announceZone(meta *metastore.Store, self NodeID) {
 	})
 }
 
-// placementWait bounds awaitPlacement.
-const placementWait = 10 * time.Second
+const (
+	// placementWait bounds awaitPlacement.
+	placementWait = 10 * time.Second
+	// zoneWait is how long after its start a node expects members to announce zones.
+	zoneWait = 5 * time.Second
+)
 
-// awaitPlacement delays a creation in a new cluster until it has agreed on its version.
-// A topic created earlier would ignore zones and never follow the cluster. Creation does
-// not require that, so the wait takes at most half of the caller's time, and is not
-// repeated once it has run out in full.
+// awaitPlacement delays a creation in a new cluster until it has agreed on its version
+// and knows its zones. A topic created earlier would ignore zones and never follow the
+// cluster. Creation does not require that, so the wait takes at most half of the caller's
+// time, and is not repeated once it has run out in full.
 func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	matters := n.cfg.Zone != "" || cfg.Replicas == 0 && len(p.meta.Members()) < 3
-	if !matters || p.meta.ClusterVersion() > 1 || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
+	if !matters || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
 		return
 	}
 	wait := placementWait
+	if p.meta.ClusterVersion() > 1 { // some members may never have a zone
+		if wait = min(zoneWait, zoneWait-n.clock.Now().Sub(p.opened)); wait <= 0 {
+			return
+		}
+	}
 	if deadline, ok := ctx.Deadline(); ok {
 		wait = min(wait, deadline.Sub(clock.System().Now())/2)
 	}
