@@ -44,9 +44,14 @@ type forwardCluster struct {
 	with   atomic.Pointer[interceptor]
 }
 
-func newForwardCluster(t *testing.T, partitions, replicas uint32) *forwardCluster {
+func newForwardCluster(t *testing.T, partitions, replicas uint32, configure ...func(*topic.Config)) *forwardCluster {
 	c := new(forwardCluster)
-	c.cluster = newMoves(t, 3, 1, func(cfg *topic.Config) { cfg.Caller = interceptedCaller{cfg.Caller, &c.with} })
+	c.cluster = newMoves(t, 3, 1, func(cfg *topic.Config) {
+		cfg.Caller = interceptedCaller{cfg.Caller, &c.with}
+		for _, f := range configure {
+			f(cfg)
+		}
+	})
 	c.upgradeTo(4)
 	var err error
 	c.orders, err = c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: partitions, Replicas: replicas})
@@ -83,7 +88,8 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 	for seed := range *forwardSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := newForwardCluster(t, 4, 3-uint32(seed%2))
+				// The last records wait behind all retries, and would expire after the default 10 s.
+				c := newForwardCluster(t, 4, 3-uint32(seed%2), func(cfg *topic.Config) { cfg.CallTimeout = 5 * time.Minute })
 				var calls atomic.Uint64
 				c.intercept(func(_ context.Context, _ string, next func() ([]byte, error)) ([]byte, error) {
 					rng := rand.New(rand.NewPCG(seed, calls.Add(1)))
