@@ -45,10 +45,16 @@ func TestMetadataChangeCostIsIndependentOfClusterSize(t *testing.T) {
 			_, err := node.SetRetention(t.Context(), "probe", keep)
 			require.NoError(t, err)
 		}
-		// The lower of two runs excludes one-off work such as a checkpoint.
-		cost := func() int64 {
-			return (min(allocated(change), allocated(change)) - min(allocated(func() {}), allocated(func() {}))) / 10
+		// The lowest of several runs excludes occasional work such as a checkpoint. A scan
+		// would be in all of them.
+		lowest := func(f func()) int64 {
+			least := allocated(f)
+			for range 4 {
+				least = min(least, allocated(f))
+			}
+			return least
 		}
+		cost := func() int64 { return (lowest(change) - lowest(func() {})) / 10 }
 		create("probe")
 		small := cost()
 		virtual.Sleep(time.Minute) // past the first scrub
