@@ -29,7 +29,7 @@
 //	./cluster retain -topic lines -keep-bytes 1073741824
 //	./cluster status                               START is the first offset that is left
 //
-// Whole segments of 64 MiB go, never the last one of a partition.
+// -keep-bytes removes whole segments of 64 MiB, never the last one of a partition.
 //
 // A topic that is deleted with a grace can be brought back until that is over:
 //
