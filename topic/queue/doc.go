@@ -16,5 +16,6 @@
 // The leader of a partition with queues runs one goroutine that commits requests
 // and one that relays dead letters; on partition 0, a third distributes the
 // definitions. They end with the leadership. A node with waiting workers runs one
-// long poll per queue and partition.
+// long poll per queue and partition. Concurrent calls of Receive and Ack on a node
+// share one request per queue and partition.
 package queue

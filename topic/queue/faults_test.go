@@ -47,8 +47,34 @@ type history struct {
 	byTask map[int][]testcluster.Lease
 }
 
+func (h *history) add(d testcluster.Lease, messages ...stele.QueueMessage) {
+	h.Lock()
+	defer h.Unlock()
+	for _, m := range messages {
+		task, _ := strconv.Atoi(string(m.Value))
+		d.Attempt = m.Attempt
+		h.byTask[task] = append(h.byTask[task], d)
+	}
+}
+
+// run is a worker whose handler is mostly quick, and sometimes slow or panics.
+func (h *history) run(ctx context.Context, q *stele.Queue, rng *rand.Rand) error {
+	asked := time.Now()
+	return q.Run(ctx, func(_ context.Context, m stele.QueueMessage) error {
+		choice := rng.IntN(6)
+		h.add(testcluster.Lease{Asked: asked, Received: time.Now(), MayBeAck: choice != 0}, m)
+		defer func() { asked = time.Now() }()
+		if choice == 0 {
+			panic("bug")
+		} else if choice < 3 {
+			time.Sleep(2 * faultVisibility)
+		}
+		return nil
+	})
+}
+
 // work handles messages in random ways until the node or ctx ends.
-func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng *rand.Rand) {
+func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng *rand.Rand, useRun bool) {
 	q, err := node.OpenQueue(ctx, "tasks", "q")
 	for err != nil {
 		if ctx.Err() != nil || node.Readiness().Code == stele.Closed || !assert.NotEqual(t, stele.OutcomeRefused, stele.OutcomeOf(err), "%v", err) {
@@ -56,6 +82,11 @@ func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng 
 		}
 		time.Sleep(100 * time.Millisecond)
 		q, err = node.OpenQueue(ctx, "tasks", "q")
+	}
+	if useRun {
+		err := h.run(ctx, q, rng)
+		assert.True(t, ctx.Err() != nil || errors.Is(err, stele.ErrClosed), "%v", err)
+		return
 	}
 	for {
 		asked := time.Now()
@@ -82,13 +113,7 @@ func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng 
 			}
 			d.MayBeAck = err == nil || stele.OutcomeOf(err) == stele.OutcomeUnknown
 		}
-		h.Lock()
-		for _, m := range messages {
-			task, _ := strconv.Atoi(string(m.Value))
-			d.Attempt = m.Attempt
-			h.byTask[task] = append(h.byTask[task], d)
-		}
-		h.Unlock()
+		h.add(d, messages...)
 	}
 }
 
@@ -118,7 +143,7 @@ func TestFaults(t *testing.T) {
 }
 
 func runFaults(c *testcluster.Cluster, rng *rand.Rand) {
-	const partitions, each = 3, 80
+	const partitions, each = 3, 110
 	c.StartAll()
 	f := newFixture(c.T, c.Node(0), stele.TopicConfig{Partitions: partitions},
 		stele.QueueConfig{Visibility: faultVisibility, MaxAttempts: faultAttempts, DeadLetter: "dead"})
@@ -131,9 +156,9 @@ func runFaults(c *testcluster.Cluster, rng *rand.Rand) {
 	defer workers.Wait()
 	defer stop()
 	employ := func(i int) {
-		for range 2 {
+		for worker := range 3 {
 			node, rng := c.Node(i), rand.New(rand.NewPCG(rng.Uint64(), 0))
-			workers.Go(func() { h.work(ctx, c.T, node, rng) })
+			workers.Go(func() { h.work(ctx, c.T, node, rng, worker == 2) })
 		}
 	}
 	for i := range c.Size() {

@@ -20,6 +20,7 @@ type Queue struct {
 	topic    string
 	settings lease.Settings
 	poller   poller
+	lanes    lanes
 }
 
 type identity struct {

@@ -198,6 +198,25 @@ func TestRunRetriesAndExtends(t *testing.T) {
 	})
 }
 
+func TestHandlerContextEnds(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
+		f.produce(0, numbered(0, 1)...)
+		var causes []error
+		require.ErrorIs(f, f.q.Run(f.ctx, func(ctx context.Context, _ stele.QueueMessage) error {
+			if len(causes) == 0 {
+				assert.NoError(f, f.q.Replay(f.ctx, stele.FromStart()))
+			} else {
+				assert.NoError(f, f.node.Close(f.ctx))
+			}
+			<-ctx.Done()
+			causes = append(causes, context.Cause(ctx))
+			return nil
+		}), stele.ErrClosed)
+		require.ErrorIs(f, causes[0], stele.ErrStaleReceipt)
+		require.NoError(f, f.ctx.Err(), "closing the node ended the second context")
+	})
+}
+
 func TestStoppingAWorkerCostsNoAttempt(t *testing.T) {
 	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, _ *topictest.Cluster) {
 		f.produce(0, numbered(0, 2)...)
@@ -319,6 +338,7 @@ func TestBadInput(t *testing.T) {
 			create("tasks", "x", stele.QueueConfig{DeadLetter: "tasks"}),
 			create("tasks", "x", stele.QueueConfig{DeadLetter: "table"}),
 			errOf(f.q.Receive(f.ctx, 0)),
+			errOf(f.q.Receive(f.ctx, 4097)),
 			f.q.Ack(f.ctx, m, stele.QueueMessage{}),
 			f.q.Nack(f.ctx, -1, m),
 			f.q.Extend(f.ctx, 0, m),
@@ -340,7 +360,14 @@ func TestBadInput(t *testing.T) {
 			require.NoError(f, create("tasks", fmt.Sprint(i), stele.QueueConfig{}))
 		}
 		require.ErrorIs(f, create("tasks", "x", stele.QueueConfig{}), stele.ErrTooManyQueues)
+		require.ErrorIs(f, errOf(f.node.OpenQueue(f.ctx, "tasks", "x")), stele.ErrQueueNotFound)
 		require.NoError(f, f.q.Ack(f.ctx, m))
+
+		before := f.status()
+		require.ErrorIs(f, f.q.Ack(f.ctx, m), stele.ErrStaleReceipt)
+		require.ErrorIs(f, f.q.Nack(f.ctx, 0, m), stele.ErrStaleReceipt)
+		require.ErrorIs(f, f.q.Extend(f.ctx, time.Second, m), stele.ErrStaleReceipt)
+		require.Equal(f, before, f.status())
 	})
 }
 

@@ -12,14 +12,26 @@ import (
 	"github.com/stelelog/stele/topic/internal/lease"
 )
 
+// A node leases from one partition until it has asked for turnRecords or turnTime
+// has passed, so that its workers share requests. Then the next partition has a turn.
+const (
+	turnRecords = 512
+	turnTime    = 50 * time.Millisecond
+)
+
+// anyPartition lets pick choose freely.
+const anyPartition = -1
+
 // A poller tracks which partitions have records available. Nothing is leased ahead
 // of a Receive, so a busy node never holds back work from an idle one.
 type poller struct {
 	changed notify.Signal
 
 	mu      sync.Mutex
-	sources []source // by partition
-	turn    int
+	sources []source  // by partition
+	next    int       // the partition after the one that has the turn
+	left    int       // records in this turn
+	ends    time.Time // of this turn; monotonic
 }
 
 type source struct {
@@ -45,8 +57,8 @@ func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error)
 			return nil, q.poller.explain(err)
 		}
 		changed := q.poller.changed.Wait()
-		if p, ok := q.pick(limit); ok {
-			if r := q.acquire(ctx, p, limit); len(r.messages) > 0 || refused(r.err) {
+		if p, ok := q.pick(limit, anyPartition); ok {
+			if r := q.exchange(ctx, p, nil, limit); len(r.messages) > 0 || refused(r.err) {
 				return r.messages, r.err
 			}
 			continue
@@ -59,30 +71,46 @@ func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error)
 	}
 }
 
-// pick returns the next partition in turn that has records, and watches those
-// that have none.
-func (q *Queue) pick(limit int) (partition uint32, ok bool) {
-	n, pl := q.service.knownPartitions(q.home), &q.poller
+// pick returns the partition whose turn it is among those that have records, and
+// watches the others. Unless only is anyPartition, it fails if that is another one.
+func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
+	pl, now := &q.poller, clock.System().Now()
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
-	for len(pl.sources) < n {
+	p := pl.next - 1
+	over := pl.left <= 0 || !now.Before(pl.ends) || pl.sources[p].available <= 0
+	if over {
+		p = q.scan()
+	}
+	if p < 0 || only != anyPartition && only != p {
+		return 0, false
+	}
+	if over {
+		pl.next, pl.left, pl.ends = p+1, turnRecords, now.Add(turnTime)
+	}
+	pl.left -= limit
+	pl.sources[p].available -= limit
+	return uint32(p), true
+}
+
+// scan returns the next partition that has records, or -1, and watches those that
+// have none. The caller holds the poller's lock.
+func (q *Queue) scan() int {
+	pl, first := &q.poller, -1
+	for n := q.service.knownPartitions(q.home); len(pl.sources) < n; {
 		pl.sources = append(pl.sources, source{})
 	}
 	for i := range pl.sources {
-		p := uint32((pl.turn + i) % len(pl.sources))
+		p := (pl.next + i) % len(pl.sources)
 		switch s := &pl.sources[p]; {
-		case s.available > 0 && !ok:
-			s.available -= limit
-			partition, ok = p, true
+		case s.available > 0 && first < 0:
+			first = p
 		case s.available <= 0 && !s.watched:
 			pause := s.pause
-			s.watched = q.service.host.Go(func() { q.watch(p, pause) })
+			s.watched = q.service.host.Go(func() { q.watch(uint32(p), pause) })
 		}
 	}
-	if ok {
-		pl.turn = int(partition) + 1
-	}
-	return partition, ok
+	return first
 }
 
 // watch makes one long poll of a partition.
@@ -123,38 +151,4 @@ func (pl *poller) explain(err error) error {
 		}
 	}
 	return err
-}
-
-type received struct {
-	messages []Message
-	err      error
-}
-
-// acquire leases records of one partition. The request outlives ctx, so that what
-// it leases for a caller that has left is released at once.
-func (q *Queue) acquire(ctx context.Context, p uint32, limit int) (r received) {
-	life, done := q.service.env.Life, make(chan received)
-	q.service.host.Go(func() {
-		request := newRequest(q.partition(p), limit, lease.Op{Kind: lease.Lease, Queue: q.id})
-		request.Once = true
-		var messages []Message
-		var available int
-		response, err := q.service.host.Call(life, request)
-		if err == nil {
-			messages, available, err = decodeMessages(request.To, response)
-		}
-		q.poller.update(p, false, available, err)
-		select {
-		case done <- received{messages, err}:
-		case <-ctx.Done():
-			_ = q.settle(life, lease.Release, 0, messages) // otherwise the leases expire
-		case <-life.Done():
-		}
-	})
-	select {
-	case r = <-done:
-	case <-ctx.Done():
-	case <-life.Done():
-	}
-	return r
 }

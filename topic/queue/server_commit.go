@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	maxOps        = 256     // per command
+	maxOps        = 256     // requests per command
 	commandBytes  = 2 << 20 // of requests and leased records, after which a command is closed
 	responseBytes = 1 << 20 // of records, after which a response is closed
 
@@ -29,8 +29,14 @@ type request struct {
 	ctx     context.Context
 	limit   int
 	op      lease.Op
-	records [][]byte // of a Lease, by item
+	chosen  []lease.Item // to be leased
+	records [][]byte     // by chosen item
 	done    chan lease.OpResult
+}
+
+// leases reports whether r asks for records.
+func (r *request) leases() bool {
+	return r.op.Kind == lease.Lease || r.op.Kind == lease.Ack && r.limit > 0
 }
 
 // submit commits op and returns the encoded response.
@@ -54,9 +60,9 @@ func (s *server) submit(ctx context.Context, limit int, op lease.Op) ([]byte, er
 	switch {
 	case result.Err != nil:
 		return nil, result.Err
-	case op.Kind == lease.Lease:
+	case r.leases():
 		available, _ := s.available(op.Queue) // only a hint
-		return encodeMessages(available, r.op.Items, r.records, result), nil
+		return appendMessages(result.Verdicts, available, r.chosen, r.records, result), nil
 	case op.Kind == lease.Create:
 		return result.Token.Append(nil), nil
 	}
@@ -139,6 +145,8 @@ func (c *committer) gather(r *request) (batch []*request) {
 			err = raftlog.Retry(r.ctx.Err())
 		} else if r.op.Kind == lease.Lease {
 			err = c.choose(r, chosen)
+		} else if r.leases() {
+			_ = c.choose(r, chosen) // the Ack goes ahead, and the next Lease gets the error
 		}
 		if err != nil || r.op.Kind == lease.Lease && len(r.records) == 0 {
 			r.done <- lease.OpResult{Err: err}
@@ -154,7 +162,7 @@ func (c *committer) gather(r *request) (batch []*request) {
 
 // size estimates the bytes that r adds to a command and its response.
 func (r *request) size() int {
-	n := 16 * len(r.op.Items)
+	n := 16 * (len(r.op.Items) + len(r.chosen))
 	for _, record := range r.records {
 		n += len(record)
 	}
@@ -177,7 +185,7 @@ func (c *committer) choose(r *request, chosen map[lease.Token]storage.Offset) er
 	}
 	w := c.cache.take(key)
 	defer func() { c.cache.put(key, w) }()
-	r.op.Items, r.records = make([]lease.Item, 0, len(offsets)), make([][]byte, 0, len(offsets))
+	r.chosen, r.records = make([]lease.Item, 0, len(offsets)), make([][]byte, 0, len(offsets))
 	var data []byte // a copy, because each record could pin a chunk of its own
 	var ends []int
 	for _, o := range offsets {
@@ -192,7 +200,7 @@ func (c *committer) choose(r *request, chosen map[lease.Token]storage.Offset) er
 			data = make([]byte, 0, min(len(record), responseBytes/len(offsets))*len(offsets))
 		}
 		data = append(data, record...)
-		r.op.Items, ends = append(r.op.Items, lease.Item{Offset: o}), append(ends, len(data))
+		r.chosen, ends = append(r.chosen, lease.Item{Offset: o}), append(ends, len(data))
 		if len(data) >= responseBytes {
 			break
 		}
@@ -206,10 +214,15 @@ func (c *committer) choose(r *request, chosen map[lease.Token]storage.Offset) er
 }
 
 func (c *committer) commit(ctx context.Context, batch []*request) error {
-	command := lease.Command{Now: c.now(), Ops: make([]lease.Op, len(batch))}
+	command := lease.Command{Now: c.now(), Ops: make([]lease.Op, 0, 2*len(batch))}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
-	for i, r := range batch {
-		command.Ops[i] = r.op
+	for _, r := range batch {
+		if r.op.Kind != lease.Lease {
+			command.Ops = append(command.Ops, r.op)
+		}
+		if len(r.chosen) > 0 {
+			command.Ops = append(command.Ops, lease.Op{Kind: lease.Lease, Queue: r.op.Queue, Items: r.chosen})
+		}
 	}
 	value, err := c.leader.Propose(ctx, command.Encode())
 	if err != nil {
@@ -220,8 +233,17 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 	}
 	result := value.(lease.Result)
 	c.count(result)
-	for i, r := range batch {
-		r.done <- result.Ops[i]
+	ops := result.Ops
+	for _, r := range batch {
+		var own lease.OpResult
+		if r.op.Kind != lease.Lease {
+			own, ops = ops[0], ops[1:]
+		}
+		if len(r.chosen) > 0 {
+			ops[0].Verdicts = own.Verdicts // both fail or neither does
+			own, ops = ops[0], ops[1:]
+		}
+		r.done <- own
 	}
 	if result.Removed > 0 {
 		c.log().Warn("records were removed from the topic before a queue settled them", zap.Uint64("records", result.Removed))

@@ -272,6 +272,9 @@ func home(t metastore.Topic) ext.Partition { return ext.Partition{Incarnation: t
 
 // eachPartition calls f concurrently and stops at the first error.
 func eachPartition(n int, f func(partition uint32) error) error {
+	if n == 1 {
+		return f(0)
+	}
 	var (
 		workers sync.WaitGroup
 		next    atomic.Uint32

@@ -69,7 +69,7 @@ func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration,
 	partitions := slices.Collect(maps.Keys(items))
 	err := eachPartition(len(partitions), func(i uint32) error {
 		for chunk := range slices.Chunk(items[partitions[i]], lease.MaxUnsettled) {
-			n, err := q.settleIn(ctx, partitions[i], lease.Op{Kind: kind, Queue: q.id, Wait: millis(wait), Items: chunk})
+			n, _, err := q.settleIn(ctx, partitions[i], lease.Op{Kind: kind, Queue: q.id, Wait: millis(wait), Items: chunk}, 0)
 			if err == nil || unknown(err) {
 				changed.Add(1)
 			}
@@ -89,24 +89,31 @@ func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration,
 	return err
 }
 
-// settleIn sends op to one partition and returns the number of stale receipts.
-func (q *Queue) settleIn(ctx context.Context, p uint32, op lease.Op) (stale int64, err error) {
-	verdicts, err := q.service.host.Call(ctx, newRequest(q.partition(p), 0, op))
-	repeated := unknown(err)
+// settleIn sends op to one partition and returns the number of stale receipts. The
+// first attempt of an Ack also leases up to limit records.
+func (q *Queue) settleIn(ctx context.Context, p uint32, op lease.Op, limit int) (stale int64, leased []Message, err error) {
+	var r reply
+	if op.Kind == lease.Ack {
+		r = q.exchange(ctx, p, op.Items, limit)
+	}
+	if op.Kind != lease.Ack || r.err != nil && !unknown(r.err) && !refused(r.err) {
+		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.partition(p), 0, op))
+	}
+	repeated := unknown(r.err)
 	if repeated {
-		if verdicts, err = q.service.call(ctx, q.partition(p), op); err != nil {
-			err = raftlog.Unknown(err)
+		if r.verdicts, r.err = q.service.call(ctx, q.partition(p), op); r.err != nil {
+			r.err = raftlog.Unknown(r.err)
 		}
 	}
-	if err != nil {
-		return 0, err
+	if r.err != nil {
+		return 0, nil, r.err
 	}
-	for _, v := range verdicts {
+	for _, v := range r.verdicts {
 		if v != lease.Valid && !(repeated && achieved(op.Kind, v)) {
 			stale++
 		}
 	}
-	return stale, nil
+	return stale, r.messages, nil
 }
 
 // achieved reports whether a verdict is what an operation's own earlier attempt

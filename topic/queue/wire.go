@@ -3,6 +3,7 @@ package queue
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -22,6 +23,8 @@ import (
 // The response depends on the op's kind:
 //
 //	Lease       records still available, lease token, [offset, attempt, record]
+//	Ack         one verdict byte per item; then, unless max messages is 0, the
+//	            response of a Lease that was committed with it
 //	Create      id token
 //	kindWatch   records available
 //	kindList    [definition]
@@ -49,14 +52,14 @@ func decodeRequest(b []byte) (limit int, op lease.Op, err error) {
 	return limit, op, d.End()
 }
 
-func encodeMessages(available int, items []lease.Item, records [][]byte, r lease.OpResult) []byte {
+func appendMessages(b []byte, available int, items []lease.Item, records [][]byte, r lease.OpResult) []byte {
 	n, size := 0, 32
 	for i, attempt := range r.Attempts {
 		if attempt > 0 {
 			n, size = n+1, size+len(records[i])+8
 		}
 	}
-	b := r.Token.Append(lease.AppendUints(make([]byte, 0, size), uint64(available)))
+	b = r.Token.Append(lease.AppendUints(slices.Grow(b, size), uint64(available)))
 	b = lease.AppendUints(b, uint64(n))
 	for i, attempt := range r.Attempts {
 		if attempt > 0 {
@@ -79,6 +82,17 @@ func decodeMessages(from ext.Partition, b []byte) (messages []Message, available
 		return nil, 0, err
 	}
 	return messages, available, nil
+}
+
+// decodeReply decodes the response to a Lease or an Ack.
+func decodeReply(from ext.Partition, b []byte, acks, limit int) (r reply, available int) {
+	if len(b) < acks {
+		return reply{err: lease.ErrMalformed}, 0
+	}
+	if r.verdicts = b[:acks]; limit > 0 {
+		r.messages, available, r.err = decodeMessages(from, b[acks:])
+	}
+	return r, available
 }
 
 func appendRecord(b []byte, r *topic.Record) []byte {

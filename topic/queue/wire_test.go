@@ -23,8 +23,10 @@ func samples() [][]byte {
 	receipt, _ := Receipt{p, items[0]}.MarshalText()
 	return [][]byte{
 		newRequest(p, 7, lease.Op{Kind: lease.Nack, Queue: token, Wait: 50, Items: items}).Body,
-		encodeMessages(4, items, [][]byte{record}, lease.OpResult{Token: token, Attempts: []uint32{3}}),
+		appendMessages(nil, 4, items, [][]byte{record}, lease.OpResult{Token: token, Attempts: []uint32{3}}),
 		receipt,
+		newRequest(p, 1, lease.Op{Kind: lease.Ack, Queue: token, Items: items}).Body,
+		appendMessages([]byte{lease.Gone}, 4, items, [][]byte{record}, lease.OpResult{Token: token, Attempts: []uint32{3}}),
 	}
 }
 
@@ -47,7 +49,9 @@ func FuzzWire(f *testing.F) {
 		if limit, op, err := decodeRequest(b); err == nil {
 			require.Equal(t, b, newRequest(ext.Partition{}, limit, op).Body)
 		}
-		_, _, _ = decodeMessages(ext.Partition{}, b)
+		for acks := range 3 {
+			_, _ = decodeReply(ext.Partition{}, b, acks, 1)
+		}
 		_ = new(Receipt).UnmarshalText(b)
 	})
 }

@@ -1,0 +1,172 @@
+package queue
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/lease"
+)
+
+// stallTime is the age of a request after which new calls no longer wait behind it.
+const stallTime = 250 * time.Millisecond
+
+// A call acknowledges records of one partition, leases others, or both.
+type call struct {
+	acks  []lease.Item // at most lease.MaxUnsettled
+	limit int          // of records to lease; at most lease.MaxUnsettled
+
+	done      chan struct{} // closed once reply is set
+	abandoned bool
+	reply
+}
+
+type reply struct {
+	verdicts []byte // by ack
+	messages []Message
+	err      error
+}
+
+// A lane has one request to a partition in flight. The calls that arrive
+// meanwhile share the next. It holds at most one call per blocked caller.
+type lane struct {
+	waiting []*call
+	sent    time.Time      // monotonic; of the latest request
+	asleep  sync.WaitGroup // callers that have a reply and have not run since
+}
+
+// lanes holds the busy lanes of a queue.
+type lanes struct {
+	mu          sync.Mutex // also guards the lanes and their calls
+	byPartition map[uint32]*lane
+}
+
+// exchange makes one attempt to acknowledge acks and lease up to limit records.
+// The request outlives ctx, so that what it leases for a caller that has left is
+// released at once.
+func (q *Queue) exchange(ctx context.Context, p uint32, acks []lease.Item, limit int) reply {
+	c := &call{acks: acks, limit: limit, done: make(chan struct{})}
+	l := q.enqueue(p, c)
+	if l == nil {
+		return reply{err: raftlog.Retry(topic.ErrClosed)}
+	}
+	select {
+	case <-c.done:
+	case <-ctx.Done():
+		if err := q.abandon(ctx, l, c); err != nil {
+			return reply{err: err}
+		}
+	}
+	l.asleep.Done()
+	return c.reply
+}
+
+// enqueue returns the lane that will answer c, or nil if the node is closed.
+func (q *Queue) enqueue(p uint32, c *call) *lane {
+	now := clock.System().Now()
+	q.lanes.mu.Lock()
+	defer q.lanes.mu.Unlock()
+	l := q.lanes.byPartition[p]
+	if l == nil || now.Sub(l.sent) > stallTime {
+		l = &lane{sent: now}
+		if !q.service.host.Go(func() { q.drive(p, l) }) {
+			return nil
+		}
+		if q.lanes.byPartition == nil {
+			q.lanes.byPartition = map[uint32]*lane{}
+		}
+		q.lanes.byPartition[p] = l
+	}
+	l.waiting = append(l.waiting, c)
+	return l
+}
+
+// abandon withdraws c and returns its error, or nil if c already has a reply.
+func (q *Queue) abandon(ctx context.Context, l *lane, c *call) error {
+	q.lanes.mu.Lock()
+	defer q.lanes.mu.Unlock()
+	if notify.Closed(c.done) {
+		return nil
+	}
+	if i := slices.Index(l.waiting, c); i >= 0 {
+		l.waiting = slices.Delete(l.waiting, i, i+1)
+		return raftlog.Retry(ctx.Err())
+	}
+	c.abandoned = true
+	return raftlog.Unknown(ctx.Err())
+}
+
+// drive sends a lane's calls until none is waiting.
+func (q *Queue) drive(p uint32, l *lane) {
+	for {
+		calls, acks, limit := q.dequeue(p, l)
+		if len(calls) == 0 {
+			return
+		}
+		if spare := q.answer(l, calls, q.send(p, acks, limit)); len(spare) > 0 {
+			q.service.host.Go(func() { _ = q.settle(q.service.env.Life, lease.Release, 0, spare) }) // otherwise the leases expire
+		}
+		// Workers with short tasks call again as soon as they run. Without this wait
+		// the first of them would get a request, and a quorum write, to itself.
+		l.asleep.Wait()
+	}
+}
+
+// dequeue removes the calls that fit in one request. If there are none, it
+// retires the lane.
+func (q *Queue) dequeue(p uint32, l *lane) (calls []*call, acks []lease.Item, limit int) {
+	q.lanes.mu.Lock()
+	defer q.lanes.mu.Unlock()
+	for _, c := range l.waiting {
+		if len(acks)+len(c.acks) > lease.MaxUnsettled {
+			break
+		}
+		calls, acks, limit = append(calls, c), append(acks, c.acks...), min(limit+c.limit, lease.MaxUnsettled)
+	}
+	l.waiting, l.sent = slices.Delete(l.waiting, 0, len(calls)), clock.System().Now()
+	if len(calls) == 0 && q.lanes.byPartition[p] == l {
+		delete(q.lanes.byPartition, p)
+	}
+	return calls, acks, limit
+}
+
+func (q *Queue) send(p uint32, acks []lease.Item, limit int) (r reply) {
+	op := lease.Op{Kind: lease.Ack, Queue: q.id, Items: acks}
+	if len(acks) == 0 {
+		op.Kind = lease.Lease
+	}
+	request := newRequest(q.partition(p), limit, op)
+	request.Once = true
+	var available int
+	response, err := q.service.host.Call(q.service.env.Life, request)
+	if r.err = err; err == nil {
+		r, available = decodeReply(request.To, response, len(acks), limit)
+	}
+	if limit > 0 {
+		q.poller.update(p, false, available, r.err)
+	}
+	return r
+}
+
+// answer divides r among calls, in order, and returns the messages that are left.
+func (q *Queue) answer(l *lane, calls []*call, r reply) []Message {
+	q.lanes.mu.Lock()
+	defer q.lanes.mu.Unlock()
+	for _, c := range calls {
+		if c.err = r.err; r.err == nil {
+			c.verdicts, r.verdicts = r.verdicts[:len(c.acks)], r.verdicts[len(c.acks):]
+		}
+		if !c.abandoned {
+			n := min(c.limit, len(r.messages))
+			c.messages, r.messages = r.messages[:n:n], r.messages[n:]
+			l.asleep.Add(1)
+			close(c.done)
+		}
+	}
+	return r.messages
+}
