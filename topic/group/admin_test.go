@@ -2,6 +2,7 @@ package group_test
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/longtest"
 )
 
 func TestResetListDelete(t *testing.T) {
@@ -65,6 +67,29 @@ func TestInvalidInputChangesNothing(t *testing.T) {
 		names, err := f.node().ListGroups(f.ctx)
 		require.NoError(t, err)
 		require.Empty(t, names)
+	})
+}
+
+func TestTopicLimitChangesNothing(t *testing.T) {
+	longtest.Skip(t)
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		var topics []string
+		for i := range 256 {
+			topics = append(topics, fmt.Sprint("t", i))
+			_, err := f.node().CreateTopic(f.ctx, topics[i], stele.TopicConfig{})
+			require.NoError(t, err)
+		}
+		c, err := f.node().NewConsumer(f.ctx, stele.ConsumerConfig{Group: "g", Topics: topics})
+		require.NoError(t, err)
+		require.NoError(t, c.Close(f.ctx))
+		before := f.describe()
+
+		_, err = f.node().NewConsumer(f.ctx, stele.ConsumerConfig{Group: "g", Topics: append(topics, "orders")})
+		require.ErrorAs(t, err, new(*stele.InvalidError))
+		_, err = f.node().NewConsumer(f.ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}})
+		require.ErrorIs(t, err, stele.ErrGroupLimit)
+		require.ErrorIs(t, f.node().ResetGroup(f.ctx, "g", "orders", stele.FromEnd()), stele.ErrGroupLimit)
+		require.Equal(t, before, f.describe())
 	})
 }
 
