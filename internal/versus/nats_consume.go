@@ -89,7 +89,7 @@ func (s *natsSubject) NewGroup(ctx context.Context, name string, batch int) (Sub
 	return s.subscribe(ctx, name, jetstream.AckAllPolicy, len(s.streams), batch)
 }
 
-func (s *natsSubject) NewQueue(ctx context.Context, name string, workers, batch int) (Subscription, error) {
+func (s *natsSubject) NewQueue(ctx context.Context, name string, workers, batch int, _ bool) (Subscription, error) {
 	return s.subscribe(ctx, name, jetstream.AckExplicitPolicy, workers, batch)
 }
 

@@ -54,7 +54,7 @@ func (o *options) flags() *flag.FlagSet {
 	f.DurationVar(&c.Duration, "duration", c.Duration, "time to measure")
 	f.BoolVar(&c.Durable, "durable", c.Durable, "sync on a quorum before acknowledging")
 	f.IntVar(&c.Batch, "batch", c.Batch, "records per write; per acknowledgement in group and queue modes")
-	f.BoolVar(&c.Sync, "sync", c.Sync, "use blocking writes even if the subject can pipeline")
+	f.BoolVar(&c.Sync, "sync", c.Sync, "use blocking writes even if the subject can pipeline; in queue mode, receive and acknowledge in separate calls")
 	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
 	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
 	f.IntVar(&c.Rate, "rate", c.Rate, "records per second in latency and coldread modes")

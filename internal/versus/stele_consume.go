@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/stelelog/stele"
 )
@@ -96,7 +97,7 @@ type steleQueue struct {
 	batch   int
 }
 
-func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int) (Subscription, error) {
+func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int, explicit bool) (Subscription, error) {
 	q := &steleQueue{node: s.nodes[0], name: name, batch: batch}
 	for _, node := range s.nodes {
 		handle, err := node.CreateQueue(ctx, steleTopic, name, stele.QueueConfig{})
@@ -105,7 +106,14 @@ func (s *steleSubject) NewQueue(ctx context.Context, name string, _, batch int) 
 		}
 		q.handles = append(q.handles, handle)
 	}
-	return q, nil
+	if batch > 1 || explicit {
+		return q, nil
+	}
+	backlog, err := q.Pending(ctx)
+	r := &steleRunQueue{steleQueue: q}
+	r.unhandled.Store(backlog)
+	r.handled, r.stop = context.WithCancel(context.Background())
+	return r, err
 }
 
 func (q *steleQueue) Note() string {
@@ -132,4 +140,41 @@ func (q *steleQueue) Pending(ctx context.Context) (int64, error) {
 
 func (q *steleQueue) Delete(ctx context.Context) error {
 	return q.node.DeleteQueue(ctx, steleTopic, q.name)
+}
+
+// A steleRunQueue is a queue whose workers call Run.
+type steleRunQueue struct {
+	*steleQueue
+	unhandled atomic.Int64
+	handled   context.Context // ends when the whole backlog has reached a handler
+	stop      context.CancelFunc
+}
+
+func (q *steleRunQueue) Note() string {
+	return "a queue with workers spread over the nodes; each calls Run, which waits until a record's ack is synced before it handles the next; no prefetch"
+}
+
+// Work counts a record when Run calls the handler again or returns, because both
+// follow the record's acknowledgement.
+func (q *steleRunQueue) Work(ctx context.Context, worker int, acked func(int)) error {
+	running, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(q.handled, cancel)()
+	var busy bool
+	err := q.handles[worker%len(q.handles)].Run(running, func(context.Context, stele.QueueMessage) error {
+		if busy {
+			acked(1)
+		}
+		if busy = true; q.unhandled.Add(-1) == 0 {
+			q.stop()
+		}
+		return nil
+	})
+	if q.handled.Err() != nil {
+		if busy {
+			acked(1)
+		}
+		<-ctx.Done() // returning would stop the measurement
+	}
+	return err
 }

@@ -64,8 +64,8 @@ type Subscriber interface {
 	// records in order and commits an offset after each batch.
 	NewGroup(ctx context.Context, name string, batch int) (Subscription, error)
 	// NewQueue creates a subscription whose workers share all partitions and
-	// acknowledge each record.
-	NewQueue(ctx context.Context, name string, workers, batch int) (Subscription, error)
+	// acknowledge each record. If explicit is true, they must not use a handler API.
+	NewQueue(ctx context.Context, name string, workers, batch int, explicit bool) (Subscription, error)
 }
 
 // A Subscription delivers all records from the start.

@@ -20,7 +20,7 @@ func (r *run) group(ctx context.Context) error {
 // queue measures receiving and acknowledging by Inflight workers.
 func (r *run) queue(ctx context.Context) error {
 	return r.subscribe(ctx, r.Inflight, func(s Subscriber, name string) (Subscription, error) {
-		return s.NewQueue(ctx, name, r.Inflight, r.Batch)
+		return s.NewQueue(ctx, name, r.Inflight, r.Batch, r.Sync)
 	})
 }
 

@@ -81,6 +81,9 @@ func (w *workload) String() string {
 		terms = []string{size, partitions, "commit every " + thousands(w.Batch)}
 	case "queue":
 		terms = []string{size, partitions, count(w.Inflight, "worker"), "batches of " + thousands(w.Batch)}
+		if w.Sync {
+			terms = append(terms, "separate Receive and Ack")
+		}
 	case "consume", "coldread", "restart":
 		terms = []string{byteSize(w.LoadBytes) + " of " + size + " records", partitions}
 	case "failover":
