@@ -111,7 +111,9 @@ type Config struct {
 	// Listen is the TCP address to listen on. Default: this node's address in
 	// InitialMembers, or Advertise. Unused with Transport.
 	Listen string
-	// Listener replaces Listen; the node closes it.
+	// Listener replaces Listen. Close and Abort close it. If Open fails, the caller
+	// should close it: Open leaves it open and usable after ErrLocked or a field that is
+	// out of range, but may have closed it after other errors.
 	Listener net.Listener
 	// Dialer replaces net.Dialer for outgoing TCP connections.
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -128,7 +130,7 @@ type Config struct {
 	// nodes. Set both or neither.
 	ServerTLS, ClientTLS *tls.Config
 	// Transport replaces the built-in TCP: the host's own network. The node
-	// starts it and closes it.
+	// starts it and closes it. If Open fails, the caller should close it, as for Listener.
 	Transport transport.Transport
 
 	// FS replaces the machine's file system, for tests.

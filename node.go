@@ -109,7 +109,7 @@ func (p *parts) failure() error { return errors.Join(p.host.Failed(), p.meta.Fai
 //
 // Errors: *NilContextError, *ConfigError, ErrLocked, *IdentityError, *ForeignError, *FormatError, *DamageError,
 // *HistoryError, and what the network says of the address. After an error nothing runs and
-// nothing is locked.
+// nothing is locked, but Config.Listener and Config.Transport may still be open.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := needs(ctx, "Open"); err != nil {
 		return nil, err

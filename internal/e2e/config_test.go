@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"net"
 	"testing"
 	"time"
 
@@ -55,4 +56,32 @@ func TestAClusterWorksAtTheEndsOfItsRanges(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestListenerSurvivesARefusedOpen(t *testing.T) {
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	require.NoError(t, err)
+	defer listener.Close()
+	state := func() error { return listener.SetDeadline(time.Time{}) }
+	cfg := stele.Config{Dir: t.TempDir(), JournalBytes: 1 << 20, DiskReserve: -1}
+	holder, err := stele.Open(t.Context(), cfg)
+	require.NoError(t, err)
+	defer holder.Abort()
+	cfg.Listener = listener
+
+	invalid := cfg
+	invalid.Tick = -1
+	_, err = stele.Open(t.Context(), invalid)
+	require.ErrorAs(t, err, new(*stele.ConfigError))
+	require.NoError(t, state())
+
+	_, err = stele.Open(t.Context(), cfg)
+	require.ErrorIs(t, err, stele.ErrLocked)
+	require.NoError(t, state())
+
+	cfg.Dir = t.TempDir()
+	node, err := stele.Open(t.Context(), cfg)
+	require.NoError(t, err)
+	require.NoError(t, node.Close(t.Context()))
+	require.ErrorIs(t, state(), net.ErrClosed)
 }
