@@ -15,6 +15,11 @@ func init() {
 	status.OfTopics = func(manager any) status.Report { return manager.(*Manager).report() }
 }
 
+// moveSteps names the phases of a move on the status page.
+var moveSteps = map[MovePhase]string{
+	MoveStarted: "starting", MoveFills: "copying", MoveSwaps: "switching", MoveFinished: "finishing", MoveCancelled: "canceling",
+}
+
 // report describes the local replicas.
 func (m *Manager) report() (r status.Report) {
 	if err := m.MetadataDamage(); err != nil {
@@ -38,7 +43,7 @@ func (m *Manager) report() (r status.Report) {
 	}
 	for _, mv := range m.Moves() {
 		if mv.Phase != 0 {
-			r.Moves = append(r.Moves, status.Move{Group: mv.Group, Step: mv.Phase.String() + ": " + mv.Why, Missing: mv.Missing})
+			r.Moves = append(r.Moves, status.Move{Group: mv.Group, Step: moveSteps[mv.Phase] + ": " + mv.Why, Missing: mv.Missing})
 		}
 	}
 	totals := m.QuarantineTotals()

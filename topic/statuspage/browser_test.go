@@ -19,13 +19,12 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/longtest"
-	"github.com/stelelog/stele/topic/topictest"
 )
 
 // TestBrowser runs testdata/driver.html in headless Chromium.
 func TestBrowser(t *testing.T) {
 	chromium := longtest.Program(t, "chromium", "chromium-browser", "google-chrome")
-	c := topictest.Start(t, 3, func(c *stele.Config) { c.Tick = 0 })
+	c, fillTables := startWithSpare(t)
 	_, err := c.Node(0).CreateTopic(t.Context(), "orders", stele.TopicConfig{Partitions: 30})
 	require.NoError(t, err)
 
@@ -60,6 +59,9 @@ func TestBrowser(t *testing.T) {
 	expect("styled", "paged", "escaped", "filtered")
 	c.Kill(2)
 	expect("degraded", "charted")
+	c.Restart(2)
+	fillTables()
+	expect("moving", "quarantined", "fitted")
 	down.Store(true)
 	expect("stale")
 }

@@ -1,6 +1,7 @@
 package statuspage
 
 import (
+	"errors"
 	"html"
 	"net/http"
 	"net/http/httptest"
@@ -92,6 +93,43 @@ func TestPageFollowsTheCluster(t *testing.T) {
 		await("health", "Healthy")
 		c.Kill(0)
 		await("members", "node-0 closed")
+	})
+}
+
+// startWithSpare starts three nodes. Once topic orders exists, fillTables stalls a move of
+// orders/7 to a fourth node, and has node-1 quarantine a directory.
+func startWithSpare(t *testing.T) (c *topictest.Cluster, fillTables func()) {
+	var second stele.Config
+	c = topictest.Start(t, 3, func(c *stele.Config) {
+		c.Tick, c.NoRebalance, c.Observer = 0, true, c.Name == "node-3"
+		if c.Name == "node-1" {
+			second = *c
+		}
+	})
+	return c, func() {
+		require.NoError(t, second.FS.MkdirAll(second.FS.PathJoin(second.Dir, "topics", "stray"), 0o755))
+		topics, err := second.FS.OpenDir(second.FS.PathJoin(second.Dir, "topics"))
+		require.NoError(t, err)
+		require.NoError(t, errors.Join(topics.Sync(), topics.Close()))
+		c.Restart(1)
+		c.WaitReady()
+		c.Kill(c.Add())
+		require.NoError(t, c.Node(0).MoveReplica(t.Context(), stele.TopicPartition{Topic: "orders", Partition: 7}, "node-2", "node-3"))
+	}
+}
+
+func TestMovesAndQuarantine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, fillTables := startWithSpare(t)
+		_, err := c.Node(0).CreateTopic(t.Context(), "orders", stele.TopicConfig{Partitions: 8})
+		require.NoError(t, err)
+		fillTables()
+		virtual.Sleep(10 * time.Second)
+		page := request(Handler(c.Node(0)), "GET", "").Body.String()
+		require.Regexp(t, `orders/7 node-2 node-3 Jan 1 00:00 UTC copying: .* [1-9]\d*$`, section(t, page, "moves"))
+		require.Contains(t, page, `title="Not responding">node-3</s>`)
+		require.Contains(t, section(t, page, "quarantine"), "node-1 misnamed needs a decision 1 ")
+		require.Contains(t, section(t, page, "health"), "Node node-1: data in quarantine")
 	})
 }
 

@@ -78,6 +78,14 @@ func memberState(r *response) (state condition, detail string) {
 	return condition{good, r.Readiness}, ""
 }
 
+// badge returns the member's name, marked critical if the local node cannot reach it.
+func (m *member) badge() condition {
+	if m.State == dead || m.State == unreachable {
+		return condition{critical, m.Name}
+	}
+	return condition{good, m.Name}
+}
+
 // assess sets the state of a partition and its replicas. The leader's view takes
 // precedence, because it may reach nodes that the local node cannot.
 func (b builder) assess(p *partition) {
@@ -85,7 +93,7 @@ func (b builder) assess(p *partition) {
 	for _, a := range p.place.Replicas {
 		m := b.member(a.Node)
 		mayBeLed = mayBeLed || m.State == outdated
-		down := m.State == dead || m.State == unreachable
+		down := m.badge().Level != good
 		if p.Report != nil {
 			down = slices.Contains(p.Report.Silent, a.Node)
 		}

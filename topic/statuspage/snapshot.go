@@ -81,7 +81,7 @@ type queueRow struct {
 type moveRow struct {
 	status.Move
 	Partition *partition
-	From, To  string
+	From, To  condition // labeled with the node's name, if there is one
 	Started   time.Time
 }
 
@@ -93,6 +93,13 @@ type quarantineRow struct {
 // Held reports whether the data stays until an operator decides.
 func (q quarantineRow) Held() bool {
 	return q.Kind != storage.ReasonDeleted && q.Kind != storage.ReasonMovedAway
+}
+
+func (q quarantineRow) level() level {
+	if q.Held() {
+		return warning
+	}
+	return good
 }
 
 // A builder joins the reports of a survey with its metadata.
@@ -132,6 +139,9 @@ func summarize(in survey) *snapshot {
 	slices.SortStableFunc(s.Partitions, func(a, b *partition) int { return cmp.Compare(b.State.Level, a.State.Level) })
 	slices.SortFunc(s.Groups, func(a, b groupRow) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Name, b.Name)) })
 	slices.SortStableFunc(s.Queues, func(a, b *queueRow) int { return cmp.Compare(b.Depth, a.Depth) })
+	slices.SortStableFunc(s.Quarantine, func(a, b quarantineRow) int {
+		return cmp.Or(cmp.Compare(b.level(), a.level()), cmp.Compare(a.Node, b.Node))
+	})
 	s.diagnose()
 	return s
 }
@@ -211,11 +221,11 @@ func (b builder) addMove(p *partition) {
 	}
 	row := moveRow{Move: p.move, Partition: p, Started: target.Started.Time().UTC()}
 	if target.Adds() {
-		row.To = b.member(target.Add.Node).Name
+		row.To = b.member(target.Add.Node).badge()
 	}
 	for _, a := range p.place.Replicas {
 		if a.Replica == target.Remove {
-			row.From = b.member(a.Node).Name
+			row.From = b.member(a.Node).badge()
 		}
 	}
 	b.Moves = append(b.Moves, row)

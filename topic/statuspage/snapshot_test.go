@@ -44,8 +44,8 @@ func rendered(t *testing.T, s survey, q query) string {
 
 func TestDiagnosis(t *testing.T) {
 	var (
-		a, b  *response
-		place *metastore.Partition
+		a, b, c *response
+		place   *metastore.Partition
 	)
 	fail := func(r *response, err error) { r.Report, r.err = status.Report{}, err }
 	for _, test := range []struct {
@@ -67,7 +67,12 @@ func TestDiagnosis(t *testing.T) {
 		{"Critical", "health", "1 partition lost In t.", func() { place.Replicas = nil }},
 		{"Healthy", "quarantine", "b deleted 2 1.5 KiB", func() { b.Quarantine = []status.Quarantine{{Kind: storage.ReasonDeleted, Dirs: 2, Bytes: 1536}} }},
 		{"Degraded", "quarantine", "b foreign", func() { b.Quarantine = []status.Quarantine{{Kind: storage.ReasonForeign}} }},
-		{"Healthy", "moves", "t/0 c – Jan 1 00:00 copying 1,234", func() {
+		{"Degraded", "quarantine", "Size b foreign needs a decision 0 0 B a deleted 0 0 B z deleted", func() {
+			a.Name, a.Quarantine = "z", []status.Quarantine{{Kind: storage.ReasonDeleted}}
+			b.Quarantine = []status.Quarantine{{Kind: storage.ReasonForeign}}
+			c.Name, c.Quarantine = "a", a.Quarantine
+		}},
+		{"Healthy", "moves", "t/0 c – Jan 1 00:00 UTC copying 1,234", func() {
 			place.Target = &metastore.Target{Remove: 3, Started: 1}
 			a.Moves = []status.Move{{Group: firstGroup, Step: "copying", Missing: 1234}}
 		}},
@@ -79,7 +84,7 @@ func TestDiagnosis(t *testing.T) {
 		}},
 	} {
 		s := healthySurvey(1)
-		a, b, place = &s.responses[0], &s.responses[1], &s.topics[0].Partitions[0]
+		a, b, c, place = &s.responses[0], &s.responses[1], &s.responses[2], &s.topics[0].Partitions[0]
 		test.change()
 		page := rendered(t, s, query{})
 		require.Contains(t, section(t, page, "health"), test.health, test.text)
@@ -111,9 +116,11 @@ func TestTextIsEscaped(t *testing.T) {
 	}
 	a.Faults = []status.Fault{{Group: firstGroup, Text: hostile}}
 	a.Leaders[0].Queues, a.Leaders[0].Consumers = []status.Queue{{Name: hostile}}, []status.ConsumerGroup{{Name: hostile}}
+	s.topics[0].Partitions[0].Target = &metastore.Target{Remove: 1}
+	a.Moves, a.Quarantine = []status.Move{{Group: firstGroup, Step: hostile}}, []status.Quarantine{{Kind: hostile}}
 	page := rendered(t, s, query{Search: hostile})
 	require.NotContains(t, page, "<img")
-	for _, id := range []string{"health", "members", "topics", "groups", "queues", "partitions"} {
+	for _, id := range []string{"health", "members", "topics", "groups", "queues", "moves", "quarantine", "partitions"} {
 		require.Contains(t, section(t, page, id), hostile)
 	}
 }
