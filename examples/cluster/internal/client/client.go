@@ -177,6 +177,9 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	if err == nil {
 		err = json.Unmarshal(text, &told)
 	}
+	if c.creds.TLS == nil && bytes.HasPrefix(text, []byte("Client sent an HTTP request to an HTTPS server")) { // from net/http
+		return nil, &RemoteError{stele.OutcomeRefused, addr + " serves HTTPS: use -http-ca or -https", true}
+	}
 	if err != nil || told.Error == "" {
 		return nil, &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text), true}
 	}

@@ -147,7 +147,7 @@ func (n *nodeFlags) completeAny() error {
 
 func newLogger(w zapcore.WriteSyncer, level zapcore.Level) *zap.Logger {
 	enc := zap.NewDevelopmentEncoderConfig()
-	enc.EncodeTime = zapcore.TimeEncoderOfLayout("15:04:05.000")
+	enc.EncodeTime = zapcore.TimeEncoderOfLayout("2006-01-02T15:04:05.000Z07:00") // also of fields, such as a certificate's expiry
 	enc.EncodeLevel = zapcore.CapitalLevelEncoder
 	enc.ConsoleSeparator = "  "
 	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(enc), zapcore.Lock(w), level))

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 
 	"github.com/stelelog/stele"
 )
@@ -77,6 +79,7 @@ func TestSecuredProcess(t *testing.T) {
 		"failed to verify certificate":    {"-https", "-api-token-file", tokenFile},
 		"-api-token-file: cannot read it": {"-api-token-file", token},
 		"want 16 to 1024":                 {"-api-token-file", saveUTF16(t, "\n")},
+		"use -http-ca or -https":          {"-api-token-file", tokenFile},
 		"path is empty":                   {"-api-token-file", ""},
 	} {
 		code, _, errs := runHere(t.Context(), nil, append([]string{"topics", "-http", p.http}, args...)...)
@@ -100,4 +103,10 @@ func TestRecoveryFilesInUTF16(t *testing.T) {
 	require.Contains(t, errs, "majority", "the survey is read, and shows a healthy cluster")
 	_, _, errs = runHere(t.Context(), nil, "recover", "apply", "-plan", survey, "-dir", l.dir)
 	require.Contains(t, errs, "is a survey, not a plan")
+}
+
+func TestLogShowsDates(t *testing.T) {
+	var log strings.Builder
+	newLogger(zapcore.AddSync(&log), zap.InfoLevel).Info("renewed", zap.Time("until", time.Date(2031, 3, 12, 0, 0, 0, 0, time.UTC)))
+	require.Contains(t, log.String(), "2031-03-12T00:00:00")
 }
