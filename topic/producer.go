@@ -112,6 +112,7 @@ type Producer struct {
 
 	forwards atomic.Bool   // see canForward
 	lost     atomic.Uint64 // acknowledged records that failed
+	advanced atomic.Int64  // time of the last success of any lane, in Unix nanoseconds
 	gate     gate
 
 	mu struct {
@@ -166,7 +167,9 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 // empty, of the call's records for it.
 //
 // It waits, through changes of leaders, until ctx ends, or until CallTimeout of
-// the manager if no leader took the records. A nil or empty records is no call.
+// the manager if no leader took the records. That timeout restarts when their
+// partition accepts earlier records and, if its leader is overloaded, when any
+// partition does. A nil or empty records is no call.
 //
 // Errors: *TooLargeError, ErrKeyRequired, metastore.ErrTopicNotFound (after a linearizable
 // read), metastore.ErrTopicDeleting, ErrTopicDeleted, ErrTopicIncarnationMismatch,

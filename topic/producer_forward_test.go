@@ -88,8 +88,7 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 	for seed := range *forwardSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				// The last records wait behind all retries, and would expire after the default 10 s.
-				c := newForwardCluster(t, 4, 3-uint32(seed%2), func(cfg *topic.Config) { cfg.CallTimeout = 5 * time.Minute })
+				c := newForwardCluster(t, 4, 3-uint32(seed%2))
 				var calls atomic.Uint64
 				c.intercept(func(_ context.Context, _ string, next func() ([]byte, error)) ([]byte, error) {
 					rng := rand.New(rand.NewPCG(seed, calls.Add(1)))

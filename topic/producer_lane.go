@@ -70,7 +70,8 @@ type lane struct {
 		running    bool // recover is
 		renew      bool // the identity is of no use any more
 		pause      backoff.Request
-		last       error // of the last attempt
+		last       error     // of the last attempt
+		advanced   time.Time // of the last success
 		rejection  diskRejection
 		ended      error
 		due        bool // turn will be called
@@ -463,7 +464,8 @@ func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err err
 	_, conflict := errors.AsType[*ConflictError](err)
 	if err == nil || conflict {
 		l.mu.pause, l.mu.last, l.mu.rejection = backoff.Request{}, nil, diskRejection{}
-		l.mu.failures = 0
+		l.mu.failures, l.mu.advanced = 0, l.p.m.cfg.Clock.Now()
+		l.p.advanced.Store(l.mu.advanced.UnixNano())
 		l.trouble.Store(nil)
 	}
 	if conflict { // final for every copy of the batch, and leaves no gap in the sequence
@@ -477,7 +479,9 @@ func (l *lane) answerLocked(out []ending, b *batch, base storage.Offset, err err
 		s.bytes.Add(uint64(len(b.data)))
 		out = l.removeLocked(out, b, base, nil)
 	} else {
-		l.mu.last = err
+		if !followsOverload(l.mu.last, err, b.behind) {
+			l.mu.last = err
+		}
 		l.noteDiskFullLocked(err)
 		out = l.failedLocked(out, b, err)
 	}

@@ -2,6 +2,7 @@ package topic
 
 import (
 	"cmp"
+	"errors"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -105,6 +106,9 @@ func (l *lane) expireLocked(out []ending) []ending {
 		return out
 	}
 	limit := l.p.m.cfg.Clock.Now().Add(-l.p.m.cfg.CallTimeout)
+	if l.advancedSinceLocked(limit) {
+		return out
+	}
 	err := l.notTakenLocked(nil)
 	out = l.expireFlightLocked(out, limit, err)
 	for _, c := range l.mu.queue {
@@ -121,6 +125,19 @@ func (l *lane) expireLocked(out []ending) []ending {
 		out = append(out, l.leaveLocked(c)...)
 	}
 	return out
+}
+
+// advancedSinceLocked reports whether the lane's records are merely queued behind
+// others. An overloaded leader may be busy with any of the producer's partitions.
+func (l *lane) advancedSinceLocked(t time.Time) bool {
+	return l.mu.advanced.After(t) || errors.Is(l.mu.last, raftlog.ErrOverloaded) && l.p.advanced.Load() > t.UnixNano()
+}
+
+// followsOverload reports whether err only reflects the gap that an overloaded
+// leader left by refusing an earlier batch. The overload is then the better cause.
+func followsOverload(last, err error, pipelined bool) bool {
+	_, gap := errors.AsType[*OutOfOrderError](err)
+	return gap && pipelined && errors.Is(last, raftlog.ErrOverloaded)
 }
 
 // expireFlightLocked is for what was numbered; a batch whose outcome is in doubt
