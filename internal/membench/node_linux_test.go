@@ -15,12 +15,15 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 
 	"github.com/stelelog/stele"
 )
 
 const (
 	nodeEnv   = "STELE_MEMBENCH_NODE" // holds a nodeSpec as JSON in a node process
+	logEnv    = "STELE_MEMBENCH_LOG"  // enables the nodes' logs
 	topicName = "bench"
 
 	fillRecordBytes = 64 << 10
@@ -92,6 +95,15 @@ type server struct {
 	stopLoad func() (time.Duration, error)
 }
 
+// nodeLogger returns a logger that writes to standard error if logEnv is set.
+func nodeLogger(name string) *zap.Logger {
+	if os.Getenv(logEnv) == "" {
+		return nil
+	}
+	encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
+	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(os.Stderr), zap.InfoLevel)).Named(name)
+}
+
 // runNode opens a node on the listener in descriptor 3 and serves requests from
 // standard input until it is closed.
 func runNode(encoded string) error {
@@ -107,7 +119,7 @@ func runNode(encoded string) error {
 	s := server{metrics: prometheus.NewRegistry()}
 	s.node, err = stele.Open(ctx, stele.Config{
 		Cluster: "bench", Name: spec.Name, Dir: spec.Dir, InitialMembers: spec.Members, Listener: listener, Metrics: s.metrics,
-		MaxVersion: spec.MaxVersion,
+		MaxVersion: spec.MaxVersion, Logger: nodeLogger(spec.Name),
 	})
 	if err != nil {
 		return err
