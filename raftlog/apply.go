@@ -62,7 +62,7 @@ func (a *applier) enqueue(g *Group, b applyBatch) {
 	a.mu.running = true
 	a.mu.Unlock()
 	if start {
-		g.host.wg.Go(func() { a.run(g) })
+		g.host.appliers.add(g)
 	}
 }
 

@@ -16,12 +16,13 @@ import (
 //	loop          Open               all cores, the outbox         Close, Abort
 //	writer        Open               the round that is written     when the loop ended
 //	checkpointer  a rotation         the captured states           when the table is written
-//	apply         a group with work  the batch that is applied     when there is none left
+//	apply         a group with work  the batch that is applied     when no group has any
 //	catch-up      a lagging node     one batch of log reads        when the batch is read
 //	busy pings    Config.Sleep       nothing                       Close, Abort
 type Host struct {
 	cfg      Config
 	stats    counters
+	appliers applyQueue
 	mailbox  *mailbox
 	loop     *loop
 	loopDone chan struct{} // closed when the loop ended
