@@ -176,6 +176,14 @@ func (b *logBuffer) empty() bool {
 	return len(b.mu.blocks) == 0
 }
 
+// streaming reports whether the last block has room for more streamed bytes.
+func (b *logBuffer) streaming() bool {
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	n := len(b.mu.blocks)
+	return n > 0 && b.hasSpaceLocked(b.mu.blocks[n-1].seg)
+}
+
 // pending returns the blocks that have unwritten bytes.
 func (b *logBuffer) pending() []block {
 	b.mu.RLock()

@@ -202,6 +202,15 @@ func TestLogsBeyondMaxOpenFilesBatchWrites(t *testing.T) {
 	require.EqualValues(t, logs*(52+records*(52+size)), logCounts(fs).BytesWritten, "Close writes held records")
 }
 
+func TestModeratelyBusyLogWritesBlocks(t *testing.T) {
+	const records, size = 100, 500 // below the threshold of 64 KiB
+	fs := simfs.New(1)
+	s := openTopicStore(t, storage.WithLogBuffer(bufferConfig(fs), 1<<20), 1, batches(records, size))
+	s.commitToAll(t, records+1)
+	require.Less(t, int(logCounts(fs).Writes), records/2)
+	s.requireEntries(t, 0, records+1)
+}
+
 func TestBytesWrittenPerPayloadByte(t *testing.T) {
 	const records, size = 100, 100_000
 	for _, direct := range []bool{true, false} {

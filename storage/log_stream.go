@@ -20,6 +20,10 @@ const (
 	// loadPerBlock is the ratio of a log's load to its block size. The loads of all
 	// logs add up to one or two journal files, which bounds the open blocks too.
 	loadPerBlock = 12
+	// While half of the buffer pool is free, logs stream from 1/eagerFactor of the
+	// threshold. They get blocks as large as at the threshold: a direct write of less
+	// costs more than the buffered writes it replaces.
+	eagerFactor = 6
 )
 
 // streamThreshold returns the load at which a log starts streaming.
@@ -49,13 +53,20 @@ func (l *Log) shouldStream(entries []LogEntry) bool {
 	for i := range entries {
 		size += frameHeader + len(entries[i].Data)
 	}
-	pool := l.buffer.pool
-	return l.stream.load.Add(int64(size)) >= l.logs.streamAt &&
-		(pool.used.Load()+pageSize<<l.blockClass() <= pool.limit || !l.buffer.empty())
+	pool, load := l.buffer.pool, l.stream.load.Add(int64(size))
+	switch {
+	case load < l.logs.streamAt/eagerFactor:
+		return false
+	case load < l.logs.streamAt:
+		s := l.writer.active()
+		return l.buffer.streaming() ||
+			s != nil && pool.used.Load()+pageSize<<l.blockClass() <= pool.limit/2 && !l.logs.files.costly(s)
+	}
+	return pool.used.Load()+pageSize<<l.blockClass() <= pool.limit || !l.buffer.empty()
 }
 
 func (l *Log) blockClass() int {
-	return blockClass(min(l.stream.load.Load()/loadPerBlock, l.buffer.pool.limit/8, l.logs.segmentSize))
+	return blockClass(min(max(l.stream.load.Load(), l.logs.streamAt)/loadPerBlock, l.buffer.pool.limit/8, l.logs.segmentSize))
 }
 
 // streamFrame appends the frame that ends at the writer's position. scratch has
