@@ -133,6 +133,7 @@ func (l *Log) begin(pos LogPosition, plan cutPlan) {
 	}
 	// A log may be opened again in the process that trimmed it, before both copies of
 	// the table name the new start: see Trim.
+	l.logs.trimmed.Add(int64(len(plan.trimmed)))
 	for _, first := range plan.trimmed {
 		l.mu.trimmed = append(l.mu.trimmed, newSegment(l, first, false))
 	}

@@ -117,6 +117,7 @@ func (l *Log) letGo(n int, start waypoint) {
 	pos.StartIndex, pos.StartTerm = start.index-1, start.termBefore
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.logs.trimmed.Add(int64(n))
 	l.mu.trimmed = append(l.mu.trimmed, l.mu.segments[:n]...)
 	l.mu.segments = slices.Clone(l.mu.segments[n:])
 	l.mu.start, l.mu.pos = start, *pos
@@ -173,6 +174,9 @@ func (s *segment) sealedSize() (int64, error) {
 // logs: they were let go, and a copy of the table still names them. Two
 // checkpoints let them go. Safe for concurrent use.
 func (s *Store) TrimmedBytes() (bytes int64) {
+	if s.logs.trimmed.Load() == 0 {
+		return 0
+	}
 	for _, l := range s.logs.allOpen() {
 		l.mu.RLock()
 		for _, g := range l.mu.trimmed {
@@ -191,6 +195,7 @@ func (l *Log) dropTrimmed(start Index) {
 		n++
 	}
 	drop := l.mu.trimmed[:n]
+	l.logs.trimmed.Add(-int64(n))
 	l.mu.trimmed = slices.Clone(l.mu.trimmed[n:])
 	l.mu.Unlock()
 	if n > 0 && l.own() != nil {

@@ -27,6 +27,7 @@ type logSet struct {
 	buffers     sync.Pool // of *[]byte
 
 	pool        bufferPool
+	trimmed     atomic.Int64 // at least the number of segments that wait to be removed
 	streamAt    int64        // see streamThreshold
 	foreground  bool         // see Config
 	direct      DirectFS     // may be nil
