@@ -25,13 +25,14 @@ var idleFor = flag.Duration("idle", 20*time.Second, "how long to measure idle CP
 const (
 	creators  = 64
 	writers   = 1024
-	settleFor = 5 * time.Second
+	settleFor = 20 * time.Second // longer than a leader waits before it transfers
 )
 
 // BenchmarkPartitions is named by topics x partitions per topic. It reports:
 //
 //	create-s      until every partition has a leader
 //	write-s       to write one record to each partition through one node
+//	settle-s      until no leader has changed for settleFor
 //	idle-%core    CPU of all three nodes together
 //	KiB/replica   live heap and stacks
 //	failover-s    from a crash until each partition that the node led has taken a write
@@ -72,7 +73,7 @@ func measure(b *testing.B, topics, partitions int) {
 	require.Len(b, all, topics*partitions)
 	timed(b, "write", func() { write(all) })
 
-	time.Sleep(settleFor)
+	timed(b, "settle", func() { awaitStableLeaders(nodes[0]) })
 	report(b, (liveBytes()-empty)/1024/float64(len(nodes)*len(all)), "KiB/replica")
 	before := cpuSeconds(b)
 	time.Sleep(*idleFor)
@@ -85,6 +86,21 @@ func measure(b *testing.B, topics, partitions int) {
 		go nodes[2].Abort() // closing its files takes longer than its crash
 		write(led)
 	})
+}
+
+// awaitStableLeaders waits for the transfers to preferred leaders, which follow the
+// first elections on a busy machine.
+func awaitStableLeaders(n *stele.Node) {
+	for last := -1; ; time.Sleep(settleFor) {
+		terms := 0
+		for _, p := range n.Status().Partitions {
+			terms += int(p.Term)
+		}
+		if terms == last {
+			return
+		}
+		last = terms
+	}
 }
 
 func start(ctx context.Context, b *testing.B) (nodes []*stele.Node) {
