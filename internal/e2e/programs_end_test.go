@@ -3,12 +3,15 @@ package e2e
 import (
 	"context"
 	"fmt"
+	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testcluster"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -165,7 +168,9 @@ func (p *program) finish() {
 	for _, load := range p.load {
 		load.Stop()
 	}
+	p.probeAcks()
 	p.checkTrials()
+	p.await(15*time.Minute, "deleted topics are reclaimed", p.unreclaimed)
 	for _, i := range p.outs() {
 		if p.runs(i) {
 			p.await(2*time.Minute, "it knows that it was removed", func() string {
@@ -186,6 +191,27 @@ func (p *program) finish() {
 		}
 	}
 	require.GreaterOrEqual(t, p.c.CompareOffline(), p.l.Acked(), "seed %d", p.seed)
+}
+
+// unreclaimed names a directory of a deleted topic that a member still has.
+//
+// Property: I4 (red: the sweeper did not run)
+func (p *program) unreclaimed() string {
+	for _, i := range p.members(p.any) {
+		topics := internalsOf(p.c.Node(i)).Meta.Topics()
+		for _, dir := range []string{"topics", "quarantine"} {
+			names, _ := p.c.Member(i).FS.List(path.Join(testcluster.Dir, dir)) // it may not exist
+			for _, name := range names {
+				live := slices.ContainsFunc(topics, func(t stele.Topic) bool {
+					return t.State != stele.TopicDeleting && strings.Contains(name, t.Incarnation.String())
+				})
+				if !live && strings.Contains(name, "@") {
+					return fmt.Sprintf("%s has %s/%s", p.name(i), dir, name)
+				}
+			}
+		}
+	}
+	return ""
 }
 
 // knowsNobody reports whether a node that never got into the cluster was left with

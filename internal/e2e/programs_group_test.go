@@ -12,7 +12,7 @@ import (
 
 // groupWorkload runs a member of one consumer group on every node.
 //
-// Property: G1, G2, G3, P10 (red: a member kept its partitions after its session expired)
+// Property: G1, G2, G3, P10 (red: a member kept its partitions after its session expired; a rebalance renumbered all grants; a commit for a lost partition succeeded; a new member got no partitions)
 type groupWorkload struct {
 	feed
 	history   groupHistory
@@ -38,7 +38,32 @@ type groupCommit struct {
 	partition    uint32
 	next         stele.Offset
 	effect       effect
+	polled       moment // after the delivery of the records
 	began, ended moment
+	revoked      bool // it failed with ErrRevoked
+	timely       bool // neither SessionTimeout nor RevokeTimeout can have passed
+}
+
+// fenced reports whether c's grant ended before c took effect: its records were
+// delivered again.
+func (h *groupHistory) fenced(c *groupCommit) bool {
+	return slices.ContainsFunc(h.deliveries, func(d groupDelivery) bool {
+		return d.at > c.polled && d.Partition == c.partition && d.Offset < c.next
+	})
+}
+
+// checkCommits checks that no commit succeeded under an ended grant, and that only a
+// timeout, never a rebalance alone, made one fail.
+func checkCommits(h *groupHistory) error {
+	for _, c := range h.commits {
+		if c.revoked && c.timely {
+			return fmt.Errorf("commit %+v failed before any timeout", *c)
+		}
+		if c.effect == happened && h.fenced(c) {
+			return fmt.Errorf("commit %+v succeeded under an ended grant", *c)
+		}
+	}
+	return nil
 }
 
 // A storedOffset is a partition's offset as DescribeGroup returned it.
@@ -89,7 +114,7 @@ func checkGroup(h *groupHistory, log topicLog) error {
 			return fmt.Errorf("offset %+v fell from %d", o, least)
 		}
 		if o.next > 0 && !slices.ContainsFunc(h.commits, func(c *groupCommit) bool {
-			return c.partition == o.partition && c.next == o.next && c.effect != excluded && c.began < o.ended
+			return c.partition == o.partition && c.next == o.next && c.effect != excluded && c.began < o.ended && !h.fenced(c)
 		}) {
 			return fmt.Errorf("offset %+v was stored by no valid commit", o)
 		}
@@ -113,21 +138,22 @@ func (g *groupWorkload) topics() []workloadTopic {
 func (c *client) consumerConfig(group, topic string) stele.ConsumerConfig {
 	return stele.ConsumerConfig{
 		Group: group, Topics: []string{topic}, MaxPollRecords: drawFrom(c.rng, 2, 0),
-		SessionTimeout: drawFrom(c.rng, 4*time.Second, 0), RevokeTimeout: drawFrom(c.rng, 500*time.Millisecond, 0),
+		SessionTimeout: drawFrom[time.Duration](c.rng, 4, 4, 10, 30) * time.Second, RevokeTimeout: drawFrom(c.rng, 500*time.Millisecond, 30*time.Second),
 	}
 }
 
 func (g *groupWorkload) consume(c *client) {
 	for c.sleep(2 * time.Second) {
 		var consumer *stele.Consumer
+		cfg, joined := c.consumerConfig("billing", g.topic), time.Now()
 		if c.call(func(ctx context.Context) (err error) {
-			consumer, err = c.node.NewConsumer(ctx, c.consumerConfig("billing", g.topic))
+			consumer, err = c.node.NewConsumer(ctx, cfg)
 			return err
 		}) != nil {
 			continue
 		}
 		g.record(func() { g.consumers[consumer] = c.id })
-		for polls := 1 + c.rng.IntN(60); polls > 0 && c.alive() && g.poll(c, consumer); polls-- {
+		for polls := 1 + c.rng.IntN(drawFrom(c.rng, 6, 60)); polls > 0 && c.alive() && g.poll(c, consumer, cfg, joined); polls-- {
 			if c.rng.IntN(4) == 0 {
 				_ = c.call(func(ctx context.Context) error { _, err := g.describe(ctx, c.node); return err })
 			}
@@ -138,12 +164,12 @@ func (g *groupWorkload) consume(c *client) {
 }
 
 // poll processes and commits one batch, and reports whether the consumer is still usable.
-func (g *groupWorkload) poll(c *client, consumer *stele.Consumer) bool {
+func (g *groupWorkload) poll(c *client, consumer *stele.Consumer, cfg stele.ConsumerConfig, joined time.Time) bool {
 	records, err := consumer.Poll(c.ctx)
 	if c.vet(err) != nil {
 		return false
 	}
-	commits := map[uint32]*groupCommit{}
+	commits, polled := map[uint32]*groupCommit{}, time.Now()
 	g.record(func() {
 		owners := map[uint32][]string{}
 		for other, id := range g.consumers {
@@ -155,7 +181,7 @@ func (g *groupWorkload) poll(c *client, consumer *stele.Consumer) bool {
 		for _, r := range records {
 			at := stele.Position{Partition: r.Partition, Offset: r.Offset}
 			g.history.deliveries = append(g.history.deliveries, groupDelivery{at, string(r.Value), c.id, g.now()})
-			commits[r.Partition] = &groupCommit{partition: r.Partition, next: r.Offset + 1, effect: possible, ended: never}
+			commits[r.Partition] = &groupCommit{partition: r.Partition, next: r.Offset + 1, effect: possible, polled: g.now(), ended: never}
 		}
 	})
 	c.sleep(drawFrom(c.rng, 50*time.Millisecond, 50*time.Millisecond, 2*time.Second))
@@ -166,16 +192,17 @@ func (g *groupWorkload) poll(c *client, consumer *stele.Consumer) bool {
 		}
 	})
 	err = c.call(consumer.Commit, stele.ErrRevoked)
-	e := c.effectOf(err)
+	e, revoked := c.effectOf(err), errors.Is(err, stele.ErrRevoked)
+	timely := c.alive() && time.Since(joined) < cfg.SessionTimeout && time.Since(polled) < cfg.RevokeTimeout
 	g.record(func() {
 		for _, commit := range commits {
-			commit.effect, commit.ended = e, g.now()
+			commit.effect, commit.ended, commit.revoked, commit.timely = e, g.now(), revoked, timely
 		}
 	})
 	if err == nil {
 		g.completed.Add(1)
 	}
-	return err == nil || errors.Is(err, stele.ErrRevoked)
+	return err == nil || revoked
 }
 
 func (g *groupWorkload) describe(ctx context.Context, n *stele.Node) (stele.GroupInfo, error) {
@@ -198,9 +225,32 @@ func (g *groupWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil {
 		return err
 	}
+	t, err := n.DescribeTopic(ctx, g.topic)
+	if err != nil {
+		return err
+	}
 	return g.inspect(func() error {
-		return errors.Join(checkWrites(g.writes, logs[0]), checkGroup(&g.history, logs[0]), checkStable(info, logs[0]))
+		return errors.Join(
+			checkWrites(g.writes, logs[0]), checkGroup(&g.history, logs[0]), checkCommits(&g.history),
+			checkStable(info, logs[0]), checkBalanced(info, len(t.Partitions)),
+		)
 	})
+}
+
+// checkBalanced checks that all partitions, even empty ones, are spread evenly over the
+// members.
+func checkBalanced(info stele.GroupInfo, partitions int) error {
+	shares := map[uint64]int{}
+	for _, p := range info.Partitions {
+		shares[p.Member]++
+	}
+	for _, m := range info.Members {
+		least := partitions / len(info.Members)
+		if len(info.Partitions) != partitions || shares[m.ID] < least || shares[m.ID] > least+1 {
+			return fmt.Errorf("%d partitions are not spread evenly: %+v", partitions, info)
+		}
+	}
+	return nil
 }
 
 // checkStable checks that every partition has an owner and is committed to its end.

@@ -2,13 +2,13 @@ package e2e
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"path"
+	"slices"
 	"time"
 
-	"github.com/stretchr/testify/require"
-
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testcluster"
 )
 
 // ingressWorkload accepts records on every node, whether or not it is ready.
@@ -84,82 +84,37 @@ func checkIngress(writes []*write, delivered map[*write]bool, abandoned map[stri
 	return checkWrites(relaxed, log)
 }
 
-func (g *ingressWorkload) stall(ctx context.Context, i int, topic string, retire func()) error {
+func (g *ingressWorkload) stall(ctx context.Context, i int, s stalledTarget) error {
 	c, n := g.p.c, g.p.c.Node(i)
 	c.Isolate(i)
-	_, err := n.Accept(ctx, topic, stele.Record{})
-	if err != nil { // as after a failed write
-		c.Rejoin(i)
-		return errNotStalled
-	}
-	retire()
-	c.Rejoin(i)
-	delivery, err := n.Accept(ctx, passingTopic, stele.Record{})
-	if err != nil {
-		return err
-	}
-	return delivery.Wait(ctx)
-}
-
-// A staller is a workload whose feature stores records first and delivers them later.
-type staller interface {
-	// stall stores one record for topic through member i, calling retire before it can
-	// be delivered. It then delivers one to passingTopic.
-	stall(ctx context.Context, i int, topic string, retire func()) error
-}
-
-const passingTopic = "passing"
-
-var errNotStalled = errors.New("no record was stored")
-
-func (p *program) stallers() (all []staller) {
-	for _, r := range p.running() {
-		if s, ok := r.workload.(staller); ok {
-			all = append(all, s)
+	defer c.Rejoin(i)
+	for _, topic := range []string{s.topic, s.other} {
+		if _, err := n.Accept(ctx, topic, stele.Record{}); err != nil { // as after a failed write
+			return errNotStalled
 		}
 	}
-	return all
+	s.retire()
+	return nil
 }
 
-// stallTarget checks that a record for a topic in its deletion grace period blocks no
-// other topic, and arrives once the topic is back.
-//
-// Property: F4, X6 (red: records for a topic in its grace period were discarded)
-func (p *program) stallTarget() {
-	if !p.settles() {
-		return
-	}
-	i := p.helper(-1)
-	other, topic := p.c.Node(p.helper(i)), fmt.Sprint("stalled-", len(p.script))
-	p.note("    %s, written at %s", topic, p.name(i))
-	for _, name := range []string{passingTopic, topic} {
-		p.insist(name+" exists", func(ctx context.Context, n *stele.Node) error {
-			if _, err := n.CreateTopic(ctx, name, stele.TopicConfig{}); err != nil && !errors.Is(err, stele.ErrTopicExists) {
-				return err
-			}
-			_, err := p.c.Node(i).DescribeTopic(ctx, name)
-			return err
-		})
-	}
-	ctx, cancel := context.WithTimeout(p.c.T.Context(), 3*time.Minute)
-	defer cancel()
-	var retired error
-	err := drawFrom(p.rng, p.stallers()...).stall(ctx, i, topic, func() {
-		ctx, cancel := context.WithTimeout(ctx, callWithin)
-		defer cancel()
-		retired = other.DeleteTopic(ctx, topic, stele.WithGrace(9*365*24*time.Hour)) // outlasts clock jumps
-	})
-	if errors.Is(err, errNotStalled) {
-		return
-	}
-	require.NoError(p.c.T, err, "seed %d", p.seed)
-	p.outcome("DeleteTopic", retired)
-	p.insist("the stalled record arrives", func(ctx context.Context, n *stele.Node) error {
-		_, undelete := n.UndeleteTopic(ctx, topic) // fails if the topic is active
-		records, err := readTopic(ctx, n, topic)
-		if len(records) != 1 {
-			return errors.Join(fmt.Errorf("%d records", len(records)), undelete, err)
+func (g *ingressWorkload) pass(ctx context.Context, i int, s stalledTarget) (untrimmed func() string, _ error) {
+	// This reaches a third file of 4 MiB. Only the stalled record's and the last may stay.
+	const record, total = 256 << 10, 9 << 20
+	for range total / record {
+		delivery, err := g.p.c.Node(i).Accept(ctx, s.other, stele.Record{Value: make([]byte, record)})
+		if err != nil {
+			return nil, err
 		}
-		return nil
-	})
+		if err := delivery.Wait(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return func() string {
+		names, err := g.p.c.Member(i).FS.List(path.Join(testcluster.Dir, "ingress"))
+		names = slices.DeleteFunc(names, func(name string) bool { return path.Ext(name) != ".log" })
+		if err != nil || len(names) > 2 {
+			return fmt.Sprintf("the spool has the files %v (%v)", names, err)
+		}
+		return ""
+	}, nil
 }

@@ -25,14 +25,15 @@ const (
 type queueWorkload struct {
 	feed
 	leases map[string][]testcluster.Lease // by task
+	hoard  hoard
 }
 
 func newQueueWorkload(r *trial) workload {
-	return &queueWorkload{feed: feed{trial: r, topic: "tasks"}, leases: map[string][]testcluster.Lease{}}
+	return &queueWorkload{feed: feed{trial: r, topic: "tasks"}, leases: map[string][]testcluster.Lease{}, hoard: hoard{trial: r}}
 }
 
 func (w *queueWorkload) topics() []workloadTopic {
-	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2}}, {name: "failed-tasks"}}
+	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2}}, {name: "failed-tasks"}, {name: hoardTopic}}
 }
 
 func (w *queueWorkload) prepare(ctx context.Context, n *stele.Node) error {
@@ -46,6 +47,9 @@ func (w *queueWorkload) prepare(ctx context.Context, n *stele.Node) error {
 		return err
 	}
 	defer producer.Close(ctx)
+	if err := w.hoard.prepare(ctx, n, producer); err != nil {
+		return err
+	}
 	w.writes = []*write{{value: heldTask, effect: happened}}
 	err = producer.ProduceIf(ctx, stele.TopicPartition{Topic: w.topic}, 0, w.writes[0].asRecord())
 	if _, exists := errors.AsType[*stele.ConflictError](err); exists {
@@ -67,6 +71,9 @@ func (w *queueWorkload) consume(c *client) {
 		if q == nil {
 			_ = c.call(func(ctx context.Context) (err error) { q, err = c.node.OpenQueue(ctx, w.topic, "workers"); return err })
 			continue
+		}
+		if c.rng.IntN(8) == 0 && w.writing.Err() == nil {
+			_ = c.call(func(ctx context.Context) error { return w.hoard.take(ctx, c) })
 		}
 		asked := time.Now()
 		messages, err := q.Receive(c.ctx, 1+c.rng.IntN(8))
@@ -114,6 +121,9 @@ func (w *queueWorkload) handle(c *client, q *stele.Queue, messages []stele.Queue
 }
 
 func (w *queueWorkload) check(ctx context.Context, n *stele.Node) error {
+	if err := w.hoard.check(ctx, n); err != nil {
+		return err
+	}
 	q, err := n.OpenQueue(ctx, w.topic, "workers")
 	if err != nil {
 		return err

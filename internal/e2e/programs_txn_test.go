@@ -13,7 +13,7 @@ import (
 // txnWorkload writes each value to two topics in a transaction. All of its transactors
 // have one name, so they keep fencing each other.
 //
-// Property: T1, T2, T4 (red: a fenced transactor could commit)
+// Property: T1, T2, T4 (red: a fenced transactor could commit; it could finish a commit in flight)
 type txnWorkload struct {
 	feed
 	opened map[string]interval // by writer
@@ -69,7 +69,27 @@ func (x *txnWorkload) check(ctx context.Context, n *stele.Node) error {
 	if err != nil {
 		return err
 	}
-	return x.inspect(func() error { return checkTransactions(x.writes, x.opened, logs[0], logs[1]) })
+	return x.inspect(func() error {
+		return errors.Join(checkTransactions(x.writes, x.opened, logs[0], logs[1]), checkSuccession(x.writes, x.opened, logs[1][0]))
+	})
+}
+
+// checkSuccession checks that no transaction, however early it began, was committed
+// after one of a later transactor. commits is in the order of the commits.
+func checkSuccession(writes []*write, opened map[string]interval, commits []string) error {
+	writers := map[string]string{}
+	for _, w := range writes {
+		writers[w.value] = w.writer
+	}
+	var newest string
+	for _, v := range commits {
+		if o, ok := opened[writers[v]]; ok && o.ended < opened[newest].began {
+			return fmt.Errorf("%q was committed after a transaction of %s", v, newest)
+		} else if o.began > opened[newest].began {
+			newest = writers[v]
+		}
+	}
+	return nil
 }
 
 // checkTransactions checks that each transaction is in both logs or in neither, and that
@@ -99,19 +119,52 @@ func checkTransactions(writes []*write, opened map[string]interval, first, secon
 	return nil
 }
 
-func (x *txnWorkload) stall(ctx context.Context, i int, topic string, retire func()) error {
-	n := x.p.c.Node(i)
-	t, err := n.NewTransactor(ctx, stele.TransactorConfig{Name: "staller"})
+func (x *txnWorkload) stall(ctx context.Context, i int, s stalledTarget) error {
+	t, err := x.p.c.Node(i).NewTransactor(ctx, stele.TransactorConfig{Name: s.topic})
 	if err != nil {
 		return err
 	}
 	defer t.Close(ctx)
-	stalled, passing := t.Begin(), t.Begin()
-	if err := errors.Join(stalled.Produce(ctx, topic, stele.Record{}), passing.Produce(ctx, passingTopic, stele.Record{})); err != nil {
+	tx := t.Begin()
+	if err := errors.Join(tx.Produce(ctx, s.topic, stele.Record{}), tx.Produce(ctx, s.other, stele.Record{})); err != nil {
 		return err
 	}
-	retire()
-	return errors.Join(stalled.Commit(ctx), passing.Commit(ctx), passing.Wait(ctx))
+	s.retire()
+	return tx.Commit(ctx)
+}
+
+func (x *txnWorkload) pass(ctx context.Context, i int, s stalledTarget) (untrimmed func() string, _ error) {
+	c := x.p.c
+	t, err := c.Node(i).NewTransactor(ctx, stele.TransactorConfig{Name: s.topic})
+	if err != nil {
+		return nil, err
+	}
+	defer t.Close(ctx)
+	// A coordinator's log keeps two segments.
+	const segments = 6
+	size := c.Config(i).SegmentBytes
+	for range segments {
+		tx := t.Begin()
+		if err := tx.Produce(ctx, s.other, stele.Record{Value: make([]byte, size)}); err != nil {
+			return nil, err
+		}
+		if err := tx.Commit(ctx); err != nil {
+			return nil, err
+		}
+		if err := tx.Wait(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return func() string {
+		for _, i := range x.p.members(x.p.well) {
+			for _, r := range c.Node(i).Status().Partitions {
+				if size > 0 && r.Topic == "+coord" && r.LogBytes >= (segments-1)*size {
+					return fmt.Sprintf("%s/%d has %d bytes on %s", r.Topic, r.Partition, r.LogBytes, x.p.name(i))
+				}
+			}
+		}
+		return ""
+	}, nil
 }
 
 // transformWorkload copies its input to two topics with Transform, on every node.

@@ -303,16 +303,24 @@ func (p *program) running() (all []*trial) {
 
 func (p *program) hasTrial() bool { return len(p.running()) > 0 }
 
-// recreate replaces a workload's topics with new ones of the same names.
+// recreate replaces a workload's topics with new ones of the same names, up to three
+// times and often while a member is down.
 //
 // Property: I4, G3, X6 (red: a topic new to a group inherited the offsets of the previous one)
 func (p *program) recreate() {
-	old := drawFrom(p.rng, p.running()...)
-	p.note("    those of %s", old.name)
-	old.end()
+	at := slices.Index(p.trials, drawFrom(p.rng, p.running()...))
+	if p.mayFail() && p.rng.IntN(2) == 0 {
+		p.fail(p.c.PowerLoss, "loses power")
+	}
 	p.recreated = true
-	p.trials[slices.Index(p.trials, old)] = p.newTrial(old.name, trialDeleting)
-	p.advanceTrials()
+	for range drawFrom(p.rng, 1, 1, 2, 3) {
+		old := p.trials[at]
+		p.note("    those of %s", old.name)
+		old.end()
+		p.trials[at] = p.newTrial(old.name, trialDeleting)
+		p.advanceTrials()
+		p.c.Sleep(writeEvery)
+	}
 }
 
 // resize adds a partition to a workload's input topic, or changes its replica count.

@@ -182,39 +182,3 @@ func (f *feed) check(ctx context.Context, n *stele.Node) error {
 	}
 	return f.inspect(func() error { return checkWrites(f.writes, logs[0]) })
 }
-
-// acksWorkload produces with the weaker acknowledgement levels. A record may be lost
-// until Flush returns, but is never duplicated or reordered.
-//
-// Property: P8 (red: Flush did not wait)
-type acksWorkload struct{ feed }
-
-func newAcksWorkload(r *trial) workload { return &acksWorkload{feed{trial: r, topic: "clicks"}} }
-
-func (a *acksWorkload) topics() []workloadTopic {
-	return []workloadTopic{{a.topic, stele.TopicConfig{Partitions: 2}}}
-}
-
-func (a *acksWorkload) write(c *client) {
-	// AcksNone gives up on a record after CallTimeout, which is longer than this.
-	const prompt = 3 * time.Second
-	acks := drawFrom(c.rng, stele.AcksLeader, stele.AcksNone)
-	c.withProducer(stele.ProducerConfig{Acks: acks}, func(producer *stele.Producer) {
-		for c.think(writeEvery) {
-			var unflushed []*write
-			for range 1 + c.rng.IntN(4) {
-				if w, err := a.produce(c, producer); err == nil {
-					a.conclude(w, possible)
-					unflushed = append(unflushed, w)
-				}
-			}
-			flushed := c.effectOf(c.call(producer.Flush)) == happened
-			for _, w := range unflushed {
-				if flushed && (acks == stele.AcksLeader || time.Since(w.sent) < prompt) {
-					a.conclude(w, happened)
-					a.completed.Add(1)
-				}
-			}
-		}
-	})
-}
