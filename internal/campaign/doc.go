@@ -58,6 +58,7 @@
 //	go run ./internal/campaign -story mix -rounds 60 -seed 3
 //	go run ./internal/campaign -story upgrade
 //	go run ./internal/campaign -story pipeline
+//	go run ./internal/campaign -story resize
 //
 //	rolling   5 nodes; each is stopped in good order and started again, one after the
 //	          other; then each is killed (kill -9) and started again
@@ -79,6 +80,10 @@
 //	          rolling restart; and, after two have joined, the leader and a newcomer (with
 //	          -times 2, also once all five vote). pipeline_ledger.go lists the checks. The
 //	          load is light, so its pauses measure nothing
+//	resize    the pipeline without its transform, and a map with compare-and-set that all
+//	          nodes update at once. The orders grow from one partition to four; the orders
+//	          and the map go to two replicas and back. During each change a leader or two
+//	          nodes are killed. Porcupine checks that the map is linearizable
 //
 // Each step tells how long it took, and the longest pause between two records that
 // were acknowledged, of each partition. For that, records are written to each

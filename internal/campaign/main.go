@@ -193,14 +193,15 @@ func (c *campaign) run(ctx context.Context) error {
 	if err := c.create(ctx); err != nil {
 		return err
 	}
-	if c.story == pipelineName { // it brings its own load
+	ownLoad := c.story == pipelineName || c.story == resizeName
+	if ownLoad {
 		c.pause = max(c.pause, 200*time.Millisecond)
 	}
 	load := startLoad(ctx, c.cluster, c.ledger, topicName, c.seed+uint64(c.first), c.pause)
 	defer load.end()
 	work := c.allRounds
-	if c.story == pipelineName {
-		work = func(ctx context.Context) error { return pipelineStory(ctx, c) }
+	if ownLoad {
+		work = func(ctx context.Context) error { return storyOf(c.story).tell(ctx, c) }
 	} else if c.story != "" {
 		load.pulse(ctx)
 		work = c.tell

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// The topics of the pipeline story. All but the last two have pipelinePartitions.
+// The topics of the pipeline story. All but the last two have the partitions of ordersTopic.
 const (
 	ordersTopic    = "orders"
 	invoicesTopic  = "invoices"
@@ -19,10 +19,11 @@ const (
 	pricesTopic    = "prices" // compacted
 
 	pipelinePartitions = 2
+	maxPartitions      = 4
 	reminderDelay      = time.Second
 )
 
-// copyTopics must equal ordersTopic, partition by partition.
+// copyTopics are the transform's outputs and the child.
 var copyTopics = []string{invoicesTopic, shipmentsTopic, remindersTopic}
 
 // poison reports whether queue workers reject an order.
@@ -53,20 +54,22 @@ type order struct {
 //
 // It is safe for concurrent use.
 type pipelineLedger struct {
+	copies []string // topics that must equal ordersTopic, partition by partition
+
 	mu         sync.Mutex
 	orders     []order
-	logs       map[string]*[pipelinePartitions][]number
-	consumed   [pipelinePartitions][]number
-	committed  [pipelinePartitions]int64
+	logs       map[string]*[maxPartitions][]number
+	consumed   [maxPartitions][]number
+	committed  [maxPartitions]int64
 	clock      int // counts confirmed acks and rejects
 	repeats    int // deliveries by the group and the queue after the first
 	violations []string
 }
 
-func newPipelineLedger() *pipelineLedger {
-	l := &pipelineLedger{logs: map[string]*[pipelinePartitions][]number{}}
-	for _, topic := range append([]string{ordersTopic, failedTopic}, copyTopics...) {
-		l.logs[topic] = new([pipelinePartitions][]number)
+func newPipelineLedger(copies ...string) *pipelineLedger {
+	l := &pipelineLedger{copies: copies, logs: map[string]*[maxPartitions][]number{}}
+	for _, topic := range append([]string{ordersTopic, failedTopic}, copies...) {
+		l.logs[topic] = new([maxPartitions][]number)
 	}
 	return l
 }
@@ -152,7 +155,7 @@ func (l *pipelineLedger) read(topic string, at place, n number, now time.Time) {
 }
 
 // offsets returns the group's offsets as last described.
-func (l *pipelineLedger) offsets() [pipelinePartitions]int64 {
+func (l *pipelineLedger) offsets() [maxPartitions]int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.committed
@@ -239,7 +242,7 @@ func (l *pipelineLedger) compare() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for p, want := range l.logs[ordersTopic] {
-		for _, topic := range copyTopics {
+		for _, topic := range l.copies {
 			got := l.logs[topic][p]
 			for i := range min(len(got), len(want)) {
 				if got[i] != want[i] {
@@ -251,13 +254,14 @@ func (l *pipelineLedger) compare() {
 	}
 }
 
-// stalled names a stage that has not passed on any order from mark on, if there is one.
-func (l *pipelineLedger) stalled(mark number) string {
+// stalled names a stage that has not passed on any order from mark on in one of the
+// partitions, if there is one.
+func (l *pipelineLedger) stalled(mark number, partitions int) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	recent := func(n number) bool { return n >= mark && n != noOrder }
-	for p, orders := range l.logs[ordersTopic] {
-		for _, topic := range append([]string{ordersTopic}, copyTopics...) {
+	for p, orders := range l.logs[ordersTopic][:partitions] {
+		for _, topic := range append([]string{ordersTopic}, l.copies...) {
 			if !slices.ContainsFunc(l.logs[topic][p], recent) {
 				return fmt.Sprintf("%s/%d", topic, p)
 			}
@@ -317,7 +321,7 @@ func (l *pipelineLedger) incomplete() string {
 		return fmt.Sprintf("the %d dead letters are not the %d rejected orders", len(got), len(rejects))
 	}
 	for p, want := range l.logs[ordersTopic] {
-		for _, topic := range copyTopics {
+		for _, topic := range l.copies {
 			if got := l.logs[topic][p]; !slices.Equal(got, want) {
 				return fmt.Sprintf("the %d records of %s/%d are not its %d orders", len(got), topic, p, len(want))
 			}

@@ -22,7 +22,7 @@ type pipelineHistory struct {
 }
 
 func (h *pipelineHistory) verdict() string {
-	l, sent := newPipelineLedger(), time.Now()
+	l, sent := newPipelineLedger(copyTopics...), time.Now()
 	l.answered(l.issue(0, 3, sent), h.told)
 	for topic, log := range h.logs {
 		for i, n := range log {

@@ -32,10 +32,17 @@ type pipeline struct {
 	ledger  *pipelineLedger
 	http    *http.Client
 
+	partitions int // of ordersTopic; used by the story's goroutine
+
 	passes, priceChecks atomic.Int64 // compactions and checked scans
 
 	writers, others sync.WaitGroup
 	stopWriters     context.CancelFunc
+}
+
+func newPipeline(c *cluster, partitions int, copies ...string) *pipeline {
+	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 16}}
+	return &pipeline{cluster: c, ledger: newPipelineLedger(copies...), http: client, partitions: partitions}
 }
 
 // recordLine is a record in a response, or the line that ends a stream.
@@ -61,9 +68,9 @@ func (r *recordLine) order() number {
 	return number(n)
 }
 
-// start runs an ingress client, a transform, a consumer and a worker on every member,
-// including later ones, and the readers.
-func (p *pipeline) start(ctx context.Context, seed uint64) {
+// start runs an ingress client and the given ones on every member, including later ones,
+// and the readers.
+func (p *pipeline) start(ctx context.Context, seed uint64, clients ...func(ctx context.Context, node int)) {
 	writing, stopWriters := context.WithCancel(ctx)
 	p.stopWriters = stopWriters
 	for i, n := range p.cluster.nodes {
@@ -76,7 +83,7 @@ func (p *pipeline) start(ctx context.Context, seed uint64) {
 		}
 		rng := rand.New(rand.NewPCG(seed, uint64(i)))
 		p.writers.Go(func() { repeat(writing, 20*time.Millisecond, func() { p.accept(ctx, i, rng) }) })
-		for _, f := range []func(context.Context, int){p.transform, p.consume, p.work} {
+		for _, f := range clients {
 			p.others.Go(func() { repeat(ctx, pollEvery/2, func() { f(ctx, i) }) })
 		}
 	}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -34,8 +35,11 @@ func (l *priceLedger) acknowledge(offset int64, p price) error {
 	return nil
 }
 
-// check judges a whole scan. No key may have two records below the offset compacted.
-func (l *priceLedger) check(records []recordLine, compacted int64) error {
+var errUncompacted = errors.New("after compaction")
+
+// check judges a whole scan. If its only flaw is a key with two records below the offset
+// compacted, the error matches errUncompacted.
+func (l *priceLedger) check(records []recordLine, compacted int64) (err error) {
 	last := map[string]int64{}
 	for _, r := range records {
 		got := price{r.Key, r.Value}
@@ -44,7 +48,7 @@ func (l *priceLedger) check(records []recordLine, compacted int64) error {
 			return fmt.Errorf("%v was not written at offset %d", got, r.Offset)
 		}
 		if before, ok := last[r.Key]; ok && r.Offset < compacted {
-			return fmt.Errorf("key %s is at offsets %d and %d after compaction", r.Key, before, r.Offset)
+			err = fmt.Errorf("key %s is at offsets %d and %d %w", r.Key, before, r.Offset, errUncompacted)
 		}
 		last[r.Key] = r.Offset
 	}
@@ -53,7 +57,23 @@ func (l *priceLedger) check(records []recordLine, compacted int64) error {
 			return fmt.Errorf("key %s lost its record at offset %d", key, want)
 		}
 	}
-	return nil
+	return err
+}
+
+// checkPrices scans through a node. Its replica may still have to apply the last pass.
+func (p *pipeline) checkPrices(ctx context.Context, node int, l *priceLedger, compacted int64) error {
+	for deadline := time.Now().Add(serveBound); ; {
+		page, ok := p.scan(ctx, node, pricesTopic, "")
+		if !ok || page.More {
+			return nil
+		}
+		err := l.check(page.Records, compacted)
+		if !errors.Is(err, errUncompacted) || time.Now().After(deadline) {
+			p.priceChecks.Add(1)
+			return err
+		}
+		_ = wait(ctx, pollEvery) // if ctx has ended, the next scan fails
+	}
 }
 
 // writePrices writes, compacts and checks the compacted topic, through each node in turn.
@@ -69,10 +89,7 @@ func (p *pipeline) writePrices(ctx context.Context, rng *rand.Rand) {
 				p.passes.Add(1)
 			}
 		case i%10 == 9:
-			if page, ok := p.scan(ctx, node, pricesTopic, ""); ok && !page.More {
-				err = l.check(page.Records, compacted)
-				p.priceChecks.Add(1)
-			}
+			err = p.checkPrices(ctx, node, l, compacted)
 		default:
 			err = p.putPrice(ctx, node, l, price{fmt.Sprint("k", rng.IntN(30)), strconv.Itoa(i)}, rng.IntN(6))
 		}

@@ -24,19 +24,20 @@ type pipelineRun struct {
 	p *pipeline
 }
 
+type step struct {
+	name string
+	do   func(context.Context) error
+}
+
 func pipelineStory(ctx context.Context, c *campaign) error {
-	p := &pipeline{cluster: c.cluster, ledger: newPipelineLedger(), http: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 16}}}
+	p := newPipeline(c.cluster, pipelinePartitions, copyTopics...)
 	r := pipelineRun{c, p}
 	defer p.wait()
 	clients, stop := context.WithCancel(ctx)
 	defer stop()
 
-	type step struct {
-		name string
-		do   func(context.Context) error
-	}
 	steps := []step{{"create topics", r.setUp}, {"the pipeline starts", func(ctx context.Context) error {
-		p.start(clients, c.seed)
+		p.start(clients, c.seed, p.transform, p.consume, p.work)
 		return r.flows(ctx)
 	}}}
 	for range c.times {
@@ -58,14 +59,19 @@ func pipelineStory(ctx context.Context, c *campaign) error {
 	for range c.times - 1 { // promotions take 12 s after an election
 		steps = append(steps, step{"5 voters", func(ctx context.Context) error { return r.untilCluster(ctx, (*clusterState).settled) }}, killBoth)
 	}
+	return r.perform(ctx, steps)
+}
+
+// perform runs the steps, drains the pipeline and prints its totals.
+func (r pipelineRun) perform(ctx context.Context, steps []step) error {
 	for _, s := range append(steps, step{"drain", r.drain}) {
-		if err := c.step(ctx, s.name, s.do); err != nil {
+		if err := r.step(ctx, s.name, s.do); err != nil {
 			return err
 		}
 	}
-	t := p.ledger.totals()
+	t := r.p.ledger.totals()
 	fmt.Printf("campaign: %d orders accepted, %d unknown; %d read once from each topic, %d dead-lettered; %d redeliveries; %d compactions\n",
-		t.accepted, t.unknown, t.read, t.deadLetters, t.repeats, p.passes.Load())
+		t.accepted, t.unknown, t.read, t.deadLetters, t.repeats, r.p.passes.Load())
 	return nil
 }
 
@@ -80,8 +86,8 @@ func (r pipelineRun) setUp(ctx context.Context) error {
 	}
 	do(http.MethodPost, "/topics/"+failedTopic, "", map[string]any{"partitions": 1})
 	do(http.MethodPost, "/topics/"+pricesTopic, "", map[string]any{"partitions": 1, "compact": true})
-	for _, topic := range append([]string{ordersTopic}, copyTopics...) {
-		do(http.MethodPost, "/topics/"+topic, "", map[string]any{"partitions": pipelinePartitions})
+	for _, topic := range append([]string{ordersTopic}, r.p.ledger.copies...) {
+		do(http.MethodPost, "/topics/"+topic, "", map[string]any{"partitions": r.p.partitions})
 	}
 	pending.Wait()
 	do(http.MethodPut, "/topics/"+ordersTopic+"/attachments/"+remindersTopic, "&delay="+reminderDelay.String(), nil)
@@ -114,7 +120,7 @@ func (r pipelineRun) until(ctx context.Context, missing func(context.Context) st
 func (r pipelineRun) flows(ctx context.Context) error {
 	mark, checks := r.p.ledger.issue(0, 0, time.Time{}), r.p.priceChecks.Load()
 	return r.until(ctx, func(context.Context) string {
-		if stage := r.p.ledger.stalled(mark); stage != "" {
+		if stage := r.p.ledger.stalled(mark, r.p.partitions); stage != "" {
 			return "no progress in " + stage
 		}
 		if r.p.priceChecks.Load() == checks {
@@ -124,18 +130,24 @@ func (r pipelineRun) flows(ctx context.Context) error {
 	})
 }
 
+// A replicaStatus is a replica as its node reports it.
+type replicaStatus struct {
+	Topic, Leader string
+	Partition     int
+}
+
+// replicasOn returns the replicas of a node, or none if it does not answer.
+func (r pipelineRun) replicasOn(ctx context.Context, node int) []replicaStatus {
+	var status struct{ Groups []replicaStatus }
+	_ = r.cluster.get(ctx, node, "/status", &status)
+	return status.Groups
+}
+
 // leader returns the node that leads partition 0 of a topic, or the metadata for "".
 func (r pipelineRun) leader(ctx context.Context, topic string) (leader int, err error) {
 	err = r.until(ctx, func(ctx context.Context) string {
 		for _, leader = range r.cluster.members() {
-			var status struct {
-				Groups []struct {
-					Topic, Leader string
-					Partition     int
-				}
-			}
-			_ = r.cluster.get(ctx, leader, "/status", &status) // a node that fails is not the leader
-			for _, g := range status.Groups {
+			for _, g := range r.replicasOn(ctx, leader) {
 				if g.Topic == topic && g.Partition == 0 && g.Leader == nodeName(leader) {
 					return ""
 				}
@@ -259,7 +271,7 @@ func (r pipelineRun) drain(ctx context.Context) error {
 	if err := r.until(ctx, r.incomplete); err != nil {
 		return err
 	}
-	for _, topic := range append([]string{failedTopic}, copyTopics...) { // finds surplus records
+	for _, topic := range append([]string{failedTopic}, r.p.ledger.copies...) { // finds surplus records
 		if err := r.readAgain(ctx, topic); err != nil {
 			return err
 		}

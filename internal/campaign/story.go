@@ -27,6 +27,7 @@ func stories() []story {
 		{"harm", "as grow, in another order, and whoever matters is killed, paused, wiped or dead meanwhile", 3, 4, harmStory},
 		{"mix", "rounds as without a story, of which every third is a step of harm", 3, 4, mixStory},
 		{pipelineName, "ingress, a transform, a delay, a group, a queue and compaction, through kills", 3, 2, pipelineStory},
+		{resizeName, "topics in use gain partitions, and lose and gain replicas, through kills", 3, 0, resizeStory},
 		{upgradeName, "3 nodes of an earlier release become ones of this build, one after the other", 3, 1, upgradeStory},
 	}
 }
