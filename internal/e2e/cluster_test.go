@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"os"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -28,6 +30,11 @@ import (
 
 func TestMain(m *testing.M) {
 	debug.SetGCPercent(400) // heaps are small, so the default collects too often
+	// In virtual time few goroutines are runnable at once. Passing them between threads
+	// doubles the cost under the race detector, which finds races on one thread too.
+	if flag.Parse(); testing.Short() && os.Getenv("GOMAXPROCS") == "" {
+		runtime.GOMAXPROCS(1)
+	}
 	goleak.VerifyTestMain(m)
 }
 
@@ -42,6 +49,14 @@ func seeds(t *testing.T) (from, to uint64) {
 		n = max(1, n/6)
 	}
 	return *crashFrom, *crashFrom + n
+}
+
+// pace returns the pause between a load's batches, which is longer with -short.
+func pace(d time.Duration) time.Duration {
+	if testing.Short() {
+		return 5 * d
+	}
+	return d
 }
 
 func mustCreate(c *testcluster.Cluster, i int, name string, partitions uint32) {
@@ -133,7 +148,7 @@ func TestLeadersDieOneAfterTheOther(t *testing.T) {
 		c.StartAll()
 		mustCreate(c, 0, "orders", 4)
 		l := c.NewLedger("orders")
-		load := l.StartLoad(2, 4, 5*time.Millisecond)
+		load := l.StartLoad(2, 4, pace(5*time.Millisecond))
 		for range 3 {
 			c.Sleep(time.Second)
 			leader := c.MetadataLeader()
@@ -144,7 +159,7 @@ func TestLeadersDieOneAfterTheOther(t *testing.T) {
 			load.Stop()
 			c.Start(leader)
 			c.WaitReady()
-			load = l.StartLoad(2, 4, 5*time.Millisecond)
+			load = l.StartLoad(2, 4, pace(5*time.Millisecond))
 		}
 		load.Stop()
 		for i := range c.Size() {

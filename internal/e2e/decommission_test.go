@@ -20,7 +20,7 @@ func grown(c *testcluster.Cluster) (fourth int, l *testcluster.Ledger, load *tes
 	fourth = c.Add()
 	c.Start(fourth)
 	c.WaitReady()
-	load = l.StartLoad(1, 4, 50*time.Millisecond)
+	load = l.StartLoad(1, 4, pace(50*time.Millisecond))
 	c.Eventually(func() bool { return seat(c, 0, fourth) == stele.SeatVoter }, "it gets a vote")
 	return fourth, l, load
 }

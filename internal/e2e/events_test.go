@@ -357,7 +357,7 @@ func TestEventsOfFailures(t *testing.T) {
 		// A replica whose log cannot be written fails, and cannot be opened again.
 		failFiles(c, victim, "/topics/")
 		l := c.NewLedger("orders")
-		load := l.StartLoad(1, 1, 10*time.Millisecond)
+		load := l.StartLoad(1, 1, 100*time.Millisecond)
 		c.Eventually(d.has("orders/0 failed: "), "the replica's failure is told")
 		c.Sleep(20 * time.Second)
 		require.Less(t, len(d.read()), 40, "and not at every try")

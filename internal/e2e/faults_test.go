@@ -344,7 +344,7 @@ func TestAllDisksAreFull(t *testing.T) {
 		mustCreate(c, 0, "orders", 3)
 		mustCreate(c, 0, "old", 2)
 		l := c.NewLedger("orders")
-		load := l.StartLoad(2, 3, 5*time.Millisecond)
+		load := l.StartLoad(2, 3, pace(5*time.Millisecond))
 		c.Sleep(time.Second)
 		for i := range c.Size() {
 			require.EqualValues(t, diskReserve/2, c.Node(i).Status().Disk.Ballast)
@@ -403,7 +403,7 @@ func TestAllDisksAreFull(t *testing.T) {
 			require.NotEqual(t, stele.Failed, c.Node(i).Readiness().Code)
 		}
 
-		load = l.StartLoad(2, 3, 5*time.Millisecond)
+		load = l.StartLoad(2, 3, pace(5*time.Millisecond))
 		c.Sleep(time.Second)
 		for i := range c.Size() {
 			c.Member(i).FS.SetSize(diskSize)

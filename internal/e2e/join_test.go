@@ -40,7 +40,7 @@ func TestANodeJoins(t *testing.T) {
 		c.StartAll()
 		mustCreate(c, 0, "orders", 2)
 		l := c.NewLedger("orders")
-		load := l.StartLoad(1, 2, 20*time.Millisecond)
+		load := l.StartLoad(1, 2, pace(20*time.Millisecond))
 
 		fourth := c.Add()
 		c.Start(fourth)
@@ -54,7 +54,7 @@ func TestANodeJoins(t *testing.T) {
 		require.NoError(t, err)
 		c.Eventually(func() bool { return holds(c, fourth, "wide") == 8 }, "it holds partitions")
 		wide := c.NewLedger("wide")
-		load = wide.StartLoad(1, 8, 20*time.Millisecond)
+		load = wide.StartLoad(1, 8, pace(20*time.Millisecond))
 		c.Eventually(func() bool { return wide.Acked() > 100 }, "they take records")
 		load.Stop()
 		for i := range c.Size() {
@@ -80,7 +80,7 @@ func TestAWipedMemberIsANewNode(t *testing.T) {
 			c.StartAll()
 			mustCreate(c, 0, "orders", 1)
 			l := c.NewLedger("orders")
-			load := l.StartLoad(1, 1, 50*time.Millisecond)
+			load := l.StartLoad(1, 1, pace(50*time.Millisecond))
 			c.Sleep(2 * time.Second)
 			old := c.Node(wiped).Status().Node
 			c.PowerLoss(wiped)

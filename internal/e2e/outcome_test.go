@@ -93,7 +93,7 @@ func (s *errorsSeen) everyCall(ctx context.Context, node *stele.Node, seed uint6
 			}
 		}
 		end()
-		pause(ctx, time.Duration(1+rng.IntN(20))*time.Millisecond)
+		pause(ctx, pace(time.Duration(1+rng.IntN(20))*time.Millisecond))
 	}
 	if p != nil {
 		ended, end := context.WithCancel(context.Background())
@@ -181,7 +181,11 @@ func TestEveryErrorHasOneOutcome(t *testing.T) {
 // Property: L3, P9 (red: each Close ending the node, not the first alone; ErrClosed of a closed node without an outcome)
 func TestCloseDuringEverything(t *testing.T) {
 	var seen errorsSeen
-	for moment := time.Duration(0); moment < 3*time.Second; moment += 130 * time.Millisecond {
+	step := 130 * time.Millisecond
+	if testing.Short() {
+		step *= 2
+	}
+	for moment := time.Duration(0); moment < 3*time.Second; moment += step {
 		testcluster.Run(t, testcluster.Options{Seed: uint64(moment)}, func(c *testcluster.Cluster) {
 			for i := range c.Size() {
 				c.Start(i)

@@ -44,9 +44,10 @@ var (
 // Each program also runs two workloads, whose topics are resized and re-created. Some
 // programs start with one node, have quiet stretches, or end with a forced recovery.
 //
-//	go test ./internal/e2e -run TestMembershipPrograms -programs=200
+//	GOMAXPROCS=1 go test ./internal/e2e -run TestMembershipPrograms -programs=200
 //	go test ./internal/e2e -run TestMembershipPrograms -programs=1 -programs.seed=17 -programs.steps=0-9 -v
 //
+// One process per core, each with GOMAXPROCS=1, runs a sweep fastest.
 // A seed fixes the program and the faults, not the order in which goroutines run.
 //
 // Property: P4, P7 (red: a batch that was sent again was appended again; the journal was not synced)
@@ -159,6 +160,9 @@ func runProgram(t *testing.T, seed uint64) {
 // chosenSteps are the numbers of the steps that run.
 func chosenSteps(t *testing.T, n int) (steps []int) {
 	if *programsSteps == "" {
+		if testing.Short() {
+			n = min(n, 8)
+		}
 		for i := range n {
 			steps = append(steps, i)
 		}

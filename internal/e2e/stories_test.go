@@ -34,7 +34,7 @@ func threeFiveThree(t *testing.T, seed uint64) {
 		c.StartAll()
 		mustCreate(c, 0, "orders", 6)
 		l := c.NewLedger("orders")
-		load := l.StartLoad(1, 6, 50*time.Millisecond)
+		load := l.StartLoad(1, 6, pace(50*time.Millisecond))
 		for range 2 {
 			c.Start(c.Add())
 		}
@@ -49,7 +49,7 @@ func threeFiveThree(t *testing.T, seed uint64) {
 		if leader == newcomer {
 			newcomer = 3
 		}
-		load = l.StartLoad(1, 6, 50*time.Millisecond)
+		load = l.StartLoad(1, 6, pace(50*time.Millisecond))
 		taken := l.Acked()
 		c.Eventually(func() bool { return l.Acked() > taken+50 }, "all five take records in")
 		c.PowerLoss(leader)
@@ -69,7 +69,7 @@ func threeFiveThree(t *testing.T, seed uint64) {
 		c.Eventually(func() bool { return l.Acked() > before+200 }, "all partitions are there again")
 		load.Stop()
 
-		load = l.StartLoad(1, 6, 50*time.Millisecond)
+		load = l.StartLoad(1, 6, pace(50*time.Millisecond))
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer cancel()
 		for _, leaver := range []int{newcomer, leader} {

@@ -80,6 +80,17 @@ type life struct {
 	replicas map[raftlog.ReplicaID]*replicaLife
 }
 
+// A replicaName identifies a replica in a violation. It is formatted only then.
+type replicaName struct {
+	member  string
+	replica raftlog.ReplicaID
+	group   raftlog.GroupID
+}
+
+func (n replicaName) String() string {
+	return fmt.Sprintf("%s, %v of %v", n.member, n.replica, n.group)
+}
+
 type replicaLife struct {
 	core    *raftlog.Core // a reset opens the replica anew
 	hard    storage.HardState
@@ -164,7 +175,7 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 		}
 		h.groups[s.Group] = g
 	}
-	who := fmt.Sprintf("%s, %v of %v", l.name, s.Replica, s.Group)
+	who := replicaName{l.name, s.Replica, s.Group}
 	r := l.replicas[s.Replica]
 	if r == nil {
 		r = &replicaLife{hard: storage.HardState{Term: g.said[s.Replica]}}
@@ -210,7 +221,7 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 const creationIndex raftlog.Index = 1
 
 // begins checks the first that is seen of a replica.
-func (h *history) begins(g *groupHistory, who string, s *raftlog.Status) {
+func (h *history) begins(g *groupHistory, who replicaName, s *raftlog.Status) {
 	if g.began[s.Replica] {
 		return
 	}
@@ -227,7 +238,7 @@ func (h *history) begins(g *groupHistory, who string, s *raftlog.Status) {
 }
 
 // commits checks what the commit of a leader rests on.
-func (h *history) commits(g *groupHistory, r *replicaLife, who string, s *raftlog.Status) {
+func (h *history) commits(g *groupHistory, r *replicaLife, who replicaName, s *raftlog.Status) {
 	if r.leads != s.Term { // what it knew before
 		r.leads = s.Term
 		return
@@ -253,7 +264,7 @@ func (g *groupHistory) list(c raftlog.ConfState) {
 	}
 }
 
-func (h *history) append(g *groupHistory, r *replicaLife, who string, a *raftlog.Append) {
+func (h *history) append(g *groupHistory, r *replicaLife, who replicaName, a *raftlog.Append) {
 	if a == nil || a.Frame.Kind != storage.FrameAppend {
 		return
 	}
@@ -288,7 +299,7 @@ func (h *history) append(g *groupHistory, r *replicaLife, who string, a *raftlog
 	}
 }
 
-func (h *history) sent(g *groupHistory, self raftlog.ReplicaID, who string, m *pb.Message) {
+func (h *history) sent(g *groupHistory, self raftlog.ReplicaID, who replicaName, m *pb.Message) {
 	var to raftlog.ReplicaID
 	term := raftlog.Term(m.GetTerm())
 	switch m.GetType() {
@@ -317,7 +328,7 @@ func (h *history) sent(g *groupHistory, self raftlog.ReplicaID, who string, m *p
 	g.votes[v] = to
 }
 
-func (h *history) apply(g *groupHistory, r *replicaLife, who string, e *raftlog.Entry) {
+func (h *history) apply(g *groupHistory, r *replicaLife, who replicaName, e *raftlog.Entry) {
 	if r.applied != 0 && e.Index != r.applied+1 {
 		h.violate("R11", "%s: applies %d after %d", who, e.Index, r.applied)
 	}
@@ -335,7 +346,7 @@ func (h *history) apply(g *groupHistory, r *replicaLife, who string, e *raftlog.
 }
 
 // switches checks what a configuration entry leads to.
-func (h *history) switches(g *groupHistory, who string, e *raftlog.Entry) {
+func (h *history) switches(g *groupHistory, who replicaName, e *raftlog.Entry) {
 	for _, at := range g.confs {
 		if at.index == e.Index {
 			if !invariant.Same(at.conf, *e.Conf) {
@@ -364,7 +375,7 @@ func (h *history) switches(g *groupHistory, who string, e *raftlog.Entry) {
 	g.confs = append(g.confs, confAt{e.Index, *e.Conf})
 }
 
-func (h *history) leads(g *groupHistory, who string, s *raftlog.Status) {
+func (h *history) leads(g *groupHistory, who replicaName, s *raftlog.Status) {
 	if before, ok := g.leaders[s.Term]; ok {
 		if before != s.Replica {
 			h.violate("R1", "%s: leads term %d, as %v did", who, s.Term, before)
