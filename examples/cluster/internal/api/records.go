@@ -20,6 +20,14 @@ type RecordLine struct {
 	Value64   []byte  `json:"value64,omitempty"`
 }
 
+// LineOf returns the line of a record.
+func LineOf(partition uint32, at stele.Offset, r *stele.Record) RecordLine {
+	l := RecordLine{Partition: partition, Offset: int64(at), Timestamp: r.Timestamp.UnixMilli()}
+	l.Key, l.Key64 = TextOrBytes(r.Key)
+	l.Value, l.Value64 = TextOrBytes(r.Value)
+	return l
+}
+
 // LastLine ends an answer of records.
 type LastLine struct {
 	Next    *int64 `json:"next"` // the offset to go on from

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 )
 
 // Client talks to the first of some nodes that answers. It is for one goroutine.
@@ -90,9 +91,8 @@ const ReadPatience = 3 * time.Second
 func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx context.Context, addr string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	pause := 50 * time.Millisecond
 	var last error
-	for {
+	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
 		for range c.Addrs {
 			err := c.attempt(ctx, each, f)
 			if err == nil || RemoteOutcome(err) == stele.OutcomeRefused {
@@ -106,10 +106,7 @@ func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx con
 				last = err
 			}
 		}
-		select {
-		case <-time.After(pause):
-			pause = backoff.Next(pause, 0, time.Second)
-		case <-ctx.Done():
+		if clock.Sleep(ctx, clock.System(), pause, nil) != nil {
 			return fmt.Errorf("tried until the timeout: %w", last)
 		}
 	}

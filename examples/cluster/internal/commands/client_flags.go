@@ -55,3 +55,9 @@ func missing(flag string, is bool) string {
 }
 
 func nothing() string { return "" }
+
+// askTopic is ask for a command that needs only -topic.
+func (f *flags) askTopic(args []string, do func(c *client.Client, topic string) error) error {
+	topic := f.String("topic", "", "`name` of the topic")
+	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error { return do(c, *topic) })
+}

@@ -21,12 +21,11 @@ func compactionFlags(f *flags) *api.Compaction {
 
 func runCompact(ctx context.Context, args []string, io console) error {
 	f := newFlags("compact", "Compact removes superseded records now from a topic created with -compact.", io)
-	topic := f.String("topic", "", "`name` of the topic")
-	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error {
-		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, "/compact"), nil, nil, nil); err != nil {
+	return f.askTopic(args, func(c *client.Client, topic string) error {
+		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(topic, "/compact"), nil, nil, nil); err != nil {
 			return err
 		}
-		fmt.Fprintf(io.out, "compacted %s\n", *topic)
+		fmt.Fprintf(io.out, "compacted %s\n", topic)
 		return nil
 	})
 }

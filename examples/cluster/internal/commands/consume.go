@@ -2,6 +2,7 @@ package commands
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -51,34 +52,26 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
 	n := f.Int64("n", 0, "print at most so many records; 0: all")
 	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
-	finish := clientFlags(f)
-	if err := f.parse(args, false); err != nil {
-		return err
-	}
-	var err error
-	if c.client, err = finish(); err != nil {
-		return err
-	}
-	switch {
-	case c.topic == "":
-		return &usageError{"-topic is missing"}
-	case *partition < -1 || *partition > math.MaxUint32:
-		return &usageError{fmt.Sprintf("-partition %d: want a number from 0, or -1 for all", *partition)}
-	case *n < 0:
-		return &usageError{fmt.Sprintf("-n %d: want a number from 0", *n)}
-	}
-	if _, err := api.ParseFrom(c.from); err != nil {
-		return &usageError{"-" + err.Error()}
-	}
-	if c.left = *n; c.left == 0 {
-		c.left = math.MaxInt64
-	}
-	defer c.client.Close()
-	partitions, err := c.partitions(ctx, *partition)
-	if err != nil {
-		return err
-	}
-	return c.run(ctx, partitions)
+	return f.ask(args, func() string {
+		switch _, err := api.ParseFrom(c.from); {
+		case c.topic == "":
+			return "-topic is missing"
+		case *partition < -1 || *partition > math.MaxUint32:
+			return fmt.Sprintf("-partition %d: want a number from 0, or -1 for all", *partition)
+		case *n < 0:
+			return fmt.Sprintf("-n %d: want a number from 0", *n)
+		case err != nil:
+			return "-" + err.Error()
+		}
+		return ""
+	}, func(remote *client.Client) error {
+		c.client, c.left = remote, cmp.Or(*n, math.MaxInt64)
+		partitions, err := c.partitions(ctx, *partition)
+		if err != nil {
+			return err
+		}
+		return c.run(ctx, partitions)
+	})
 }
 
 // partitions are those to read.
@@ -243,13 +236,10 @@ func (c *consuming) print(line *api.RecordLine, text []byte, flush bool) bool {
 	if c.left <= 0 {
 		return false
 	}
-	switch {
-	case c.json:
+	if c.json {
 		_, c.err = c.out.Write(text)
-	case line.Value != nil:
-		_, c.err = c.out.WriteString(*line.Value + "\n")
-	default:
-		_, c.err = c.out.Write(append(line.Value64, '\n'))
+	} else {
+		_, c.err = c.out.WriteString(recordValue(*line) + "\n")
 	}
 	if c.err == nil && flush {
 		c.err = c.out.Flush()

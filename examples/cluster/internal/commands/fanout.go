@@ -44,10 +44,9 @@ func (f *flags) askAttachment(args []string, do func(c *client.Client, path stri
 
 func runAttachments(ctx context.Context, args []string, io console) error {
 	f := newFlags("attachments", "Attachments lists a topic's parent or children, with their lag.", io)
-	topic := f.String("topic", "", "`name` of the topic")
-	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error {
+	return f.askTopic(args, func(c *client.Client, topic string) error {
 		var all []api.Attachment
-		if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(*topic, "/attachments"), nil, nil, &all); err != nil {
+		if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/attachments"), nil, nil, &all); err != nil {
 			return err
 		}
 		w := tabwriter.NewWriter(io.out, 0, 0, 2, ' ', 0)

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 	"github.com/stelelog/stele/examples/cluster/internal/client"
+	"github.com/stelelog/stele/internal/clock"
 )
 
 const membersAbout = `
@@ -234,9 +235,7 @@ func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, o
 			last.Departure, last.Replicas, last.Next, last.Blocked = m.Departure, uint64(m.Replicas), m.Next, m.Blocked
 			printDeparture(&last, out)
 		}
-		select {
-		case <-time.After(500 * time.Millisecond):
-		case <-ctx.Done():
+		if clock.Sleep(ctx, clock.System(), 500*time.Millisecond, nil) != nil {
 			return ctx.Err()
 		}
 	}

@@ -12,9 +12,9 @@ import (
 )
 
 // give sends an order, and prints what became of it.
-func give(c *client.Client, ctx context.Context, io console, method, path string, q url.Values) error {
+func give(c *client.Client, ctx context.Context, io console, method, path string, q url.Values, body any) error {
 	var a api.OrderAnswer
-	if err := c.CallJSON(ctx, method, path, q, nil, &a); err != nil {
+	if err := c.CallJSON(ctx, method, path, q, body, &a); err != nil {
 		return err
 	}
 	fmt.Fprintln(io.out, a.Done)
@@ -31,7 +31,7 @@ func runPromote(ctx context.Context, args []string, io console) error {
 	f := newFlags("promote", promoteAbout, io)
 	name := f.String("name", "", "`name` of the node")
 	return f.ask(args, func() string { return missing("-name", *name == "") }, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodPost, "/members/"+url.PathEscape(*name)+"/promote", nil)
+		return give(c, ctx, io, http.MethodPost, "/members/"+url.PathEscape(*name)+"/promote", nil, nil)
 	})
 }
 
@@ -45,7 +45,7 @@ func runForget(ctx context.Context, args []string, io console) error {
 	f := newFlags("forget", forgetAbout, io)
 	replica := f.Uint64("replica", 0, "`number` of the replica, as members shows it")
 	return f.ask(args, func() string { return missing("-replica", *replica == 0) }, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodDelete, "/strays/"+strconv.FormatUint(*replica, 10), nil)
+		return give(c, ctx, io, http.MethodDelete, "/strays/"+strconv.FormatUint(*replica, 10), nil, nil)
 	})
 }
 
@@ -71,9 +71,9 @@ func runTransfer(ctx context.Context, args []string, io console) error {
 	}, func(c *client.Client) error {
 		q := url.Values{"to": {*to}}
 		if *topic == "" {
-			return give(c, ctx, io, http.MethodPost, "/metadata/leader", q)
+			return give(c, ctx, io, http.MethodPost, "/metadata/leader", q, nil)
 		}
 		q.Set("partition", strconv.FormatUint(uint64(*partition), 10))
-		return give(c, ctx, io, http.MethodPost, "/topics/"+url.PathEscape(*topic)+"/leader", q)
+		return give(c, ctx, io, http.MethodPost, "/topics/"+url.PathEscape(*topic)+"/leader", q, nil)
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/http"
 	"slices"
 	"strings"
@@ -28,7 +27,7 @@ func runAccept(ctx context.Context, args []string, io console) error {
 func runFlush(ctx context.Context, args []string, io console) error {
 	f := newFlags("flush", "Flush waits until a node has delivered the records that it accepted.", io)
 	return f.ask(args, nothing, func(c *client.Client) error {
-		return give(c, ctx, io, http.MethodPost, "/ingress/flush", nil)
+		return give(c, ctx, io, http.MethodPost, "/ingress/flush", nil, nil)
 	})
 }
 
@@ -45,12 +44,7 @@ func postRecords(ctx context.Context, f *flags, args []string, io console, path 
 		return nil
 	})
 	return f.ask(args, func() string { return missing("-record", len(request.Records) == 0) }, func(c *client.Client) error {
-		var answer api.OrderAnswer
-		if err := c.CallJSON(ctx, http.MethodPost, path, nil, request, &answer); err != nil {
-			return err
-		}
-		fmt.Fprintln(io.out, answer.Done)
-		return nil
+		return give(c, ctx, io, http.MethodPost, path, nil, request)
 	})
 }
 

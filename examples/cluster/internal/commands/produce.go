@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 	"github.com/stelelog/stele/examples/cluster/internal/client"
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 )
 
 const produceAbout = `
@@ -61,32 +62,28 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	f.StringVar(&p.separator, "key-separator", "", "what is before the first `separator` of a line is its key (default none: lines have no keys)")
 	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "send again what may have been appended; it may be there twice then")
 	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, or leader or none, which can lose records")
-	finish := clientFlags(f)
-	if err := f.parse(args, false); err != nil {
+	return f.ask(args, func() string {
+		var err error
+		switch p.acks, err = api.ParseAcks(*acks); {
+		case err != nil:
+			return "-" + err.Error()
+		case p.topic == "":
+			return "-topic is missing"
+		case p.partition < -1:
+			return fmt.Sprintf("-partition %d: want a number from 0, or -1 for any", p.partition)
+		}
+		return ""
+	}, func(c *client.Client) error {
+		p.client = c
+		start := time.Now()
+		err := p.run(ctx, io.in)
+		seconds := max(time.Since(start).Seconds(), 1e-9)
+		fmt.Fprintf(io.out, "%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n", p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
+		if p.repeats > 0 {
+			fmt.Fprintf(io.out, "%d of them were sent again and may be there twice\n", p.repeats)
+		}
 		return err
-	}
-	var err error
-	if p.acks, err = api.ParseAcks(*acks); err != nil {
-		return &usageError{"-" + err.Error()}
-	}
-	if p.client, err = finish(); err != nil {
-		return err
-	}
-	switch {
-	case p.topic == "":
-		return &usageError{"-topic is missing"}
-	case p.partition < -1:
-		return &usageError{fmt.Sprintf("-partition %d: want a number from 0, or -1 for any", p.partition)}
-	}
-	defer p.client.Close()
-	start := time.Now()
-	err = p.run(ctx, io.in)
-	seconds := max(time.Since(start).Seconds(), 1e-9)
-	fmt.Fprintf(io.out, "%d records acknowledged, %.1f MB, in %.2fs: %.0f records/s\n", p.acked, float64(p.bytes)/1e6, seconds, float64(p.acked)/seconds)
-	if p.repeats > 0 {
-		fmt.Fprintf(io.out, "%d of them were sent again and may be there twice\n", p.repeats)
-	}
-	return err
+	})
 }
 
 // run sends what there is to read until the end.
@@ -158,9 +155,8 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 // sendAll sends lines until each is acknowledged. It gives up when for the
 // client's timeout none was.
 func (p *producing) sendAll(ctx context.Context, batch []line) error {
-	pause := 50 * time.Millisecond
 	until := time.Now().Add(p.client.Timeout)
-	for {
+	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
 		// A node that hangs is to leave time for another one.
 		attempt, cancel := context.WithTimeout(ctx, min(p.client.Timeout/3, time.Until(until)))
 		rest, why, err := p.send(attempt, batch)
@@ -171,12 +167,7 @@ func (p *producing) sendAll(ctx context.Context, batch []line) error {
 		case len(rest) < len(batch):
 			until = time.Now().Add(p.client.Timeout)
 		}
-		select {
-		case <-time.After(pause):
-			pause = backoff.Next(pause, 0, time.Second)
-		case <-ctx.Done():
-		}
-		if ctx.Err() != nil || !time.Now().Before(until) {
+		if clock.Sleep(ctx, clock.System(), pause, nil) != nil || !time.Now().Before(until) {
 			return fmt.Errorf("%s not appended: %w", describe(rest), why)
 		}
 		batch = rest

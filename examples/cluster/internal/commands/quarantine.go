@@ -338,11 +338,7 @@ func (s *shownRecords) line(l *api.RecordLine) bool {
 		enc.SetEscapeHTML(false)
 		_ = enc.Encode(l) // an error of the writer comes with Flush
 	} else {
-		value := l.Value64
-		if l.Value != nil {
-			value = []byte(*l.Value)
-		}
-		_, _ = s.out.Write(append(value, '\n'))
+		_, _ = s.out.WriteString(recordValue(*l) + "\n")
 	}
 	s.left--
 	return s.left != 0
@@ -462,6 +458,6 @@ func runQuarantineReclaim(ctx context.Context, args []string, io console) error 
 		if err := oneNode(c); err != nil {
 			return err
 		}
-		return give(c, ctx, io, http.MethodDelete, quarantinePath(*entry, ""), nil)
+		return give(c, ctx, io, http.MethodDelete, quarantinePath(*entry, ""), nil, nil)
 	})
 }

@@ -29,9 +29,7 @@ func (s *shownRecords) offline(ctx context.Context, dir string, source stele.Qua
 			if err != nil {
 				return err
 			}
-			l := api.RecordLine{Partition: source.Partition, Offset: int64(record.Offset), Timestamp: record.Timestamp.UnixMilli()}
-			l.Key, l.Key64 = api.TextOrBytes(record.Key)
-			l.Value, l.Value64 = api.TextOrBytes(record.Value)
+			l := api.LineOf(source.Partition, record.Offset, &record.Record)
 			if !s.line(&l) {
 				break
 			}

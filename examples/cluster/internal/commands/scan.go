@@ -14,10 +14,9 @@ import (
 
 func runOffsets(ctx context.Context, args []string, io console) error {
 	f := newFlags("offsets", "Offsets prints the start and end offset of each partition.", io)
-	topic := f.String("topic", "", "`name` of the topic")
-	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error {
+	return f.askTopic(args, func(c *client.Client, topic string) error {
 		var ranges []api.OffsetRange
-		if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(*topic, "/offsets"), nil, nil, &ranges); err != nil {
+		if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/offsets"), nil, nil, &ranges); err != nil {
 			return err
 		}
 		w := tabwriter.NewWriter(io.out, 0, 0, 2, ' ', 0)
@@ -31,9 +30,8 @@ func runOffsets(ctx context.Context, args []string, io console) error {
 
 func runScan(ctx context.Context, args []string, io console) error {
 	f := newFlags("scan", "Scan prints a topic's values until it has caught up, then a cursor on standard error.", io)
-	topic := f.String("topic", "", "`name` of the topic")
 	cursor := f.String("cursor", "", "continue from the `cursor` of an earlier scan")
-	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error {
+	return f.askTopic(args, func(c *client.Client, topic string) error {
 		defer func() {
 			if *cursor != "" {
 				fmt.Fprintln(io.err, *cursor)
@@ -41,7 +39,7 @@ func runScan(ctx context.Context, args []string, io console) error {
 		}()
 		for more := true; more; {
 			var page api.ScanPage
-			if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(*topic, "/scan"), url.Values{"cursor": {*cursor}}, nil, &page); err != nil {
+			if err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, "/scan"), url.Values{"cursor": {*cursor}}, nil, &page); err != nil {
 				return err
 			}
 			var lines bytes.Buffer

@@ -59,11 +59,10 @@ everything. Whole segments go, within some seconds, and do not come back.
 
 func runRetain(ctx context.Context, args []string, io console) error {
 	f := newFlags("retain", retainAbout, io)
-	topic := f.String("topic", "", "`name` of the topic")
 	keep := keepFlags(f)
-	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error {
+	return f.askTopic(args, func(c *client.Client, topic string) error {
 		var t api.TopicAnswer
-		if err := c.CallJSON(ctx, http.MethodPut, client.TopicPath(*topic, "/retention"), nil, keep(), &t); err != nil {
+		if err := c.CallJSON(ctx, http.MethodPut, client.TopicPath(topic, "/retention"), nil, keep(), &t); err != nil {
 			return err
 		}
 		fmt.Fprintf(io.out, "%s keeps %s\n", t.Name, t.KeepRequest)
@@ -73,25 +72,24 @@ func runRetain(ctx context.Context, args []string, io console) error {
 
 func runDelete(ctx context.Context, args []string, io console) error {
 	f := newFlags("delete", deleteAbout, io)
-	topic := f.String("topic", "", "`name` of the topic")
 	grace := f.Duration("grace", 0, "keep it so that it can be brought back for this `duration`, such as 168h; 0: delete it for good. Without this flag the node's -delete-grace counts")
-	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error {
+	return f.askTopic(args, func(c *client.Client, topic string) error {
 		q := url.Values{}
 		if f.given("grace") {
 			q.Set("grace", grace.String())
 		}
-		if err := c.CallJSON(ctx, http.MethodDelete, client.TopicPath(*topic, ""), q, nil, nil); err != nil {
+		if err := c.CallJSON(ctx, http.MethodDelete, client.TopicPath(topic, ""), q, nil, nil); err != nil {
 			return err
 		}
 		var t api.TopicAnswer // is asked for, as the grace may be the node's
 		back := ""
-		switch err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(*topic, ""), nil, nil, &t); {
+		switch err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, ""), nil, nil, &t); {
 		case t.Until != "":
-			back = fmt.Sprintf("; until %s `cluster undelete -topic %s` brings it back", t.Until, *topic)
+			back = fmt.Sprintf("; until %s `cluster undelete -topic %s` brings it back", t.Until, topic)
 		case err != nil && client.RemoteOutcome(err) != stele.OutcomeRefused:
 			back = "; `cluster topics` says whether it can be brought back"
 		}
-		fmt.Fprintf(io.out, "deleted %s%s\n", *topic, back)
+		fmt.Fprintf(io.out, "deleted %s%s\n", topic, back)
 		return nil
 	})
 }
@@ -104,10 +102,9 @@ back; to delete it again without one ends that at once.
 
 func runUndelete(ctx context.Context, args []string, io console) error {
 	f := newFlags("undelete", "Undelete brings back a topic that was deleted with a grace, as it was.", io)
-	topic := f.String("topic", "", "`name` of the topic")
-	return f.ask(args, func() string { return missing("-topic", *topic == "") }, func(c *client.Client) error {
+	return f.askTopic(args, func(c *client.Client, topic string) error {
 		var t api.UndeleteAnswer
-		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(*topic, "/undelete"), nil, nil, &t); err != nil {
+		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(topic, "/undelete"), nil, nil, &t); err != nil {
 			return err
 		}
 		if t.Idle {

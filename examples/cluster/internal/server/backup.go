@@ -92,5 +92,5 @@ func (s *Server) restore(w http.ResponseWriter, r *http.Request) error {
 	if err == nil {
 		writeJSON(w, http.StatusOK, api.RestoredBackup{Topics: append([]string{}, restored.Topics...)})
 	}
-	return groupError(err)
+	return err
 }

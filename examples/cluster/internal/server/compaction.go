@@ -19,61 +19,27 @@ func tombstoneAgeOf(c api.Compaction) (age time.Duration, err error) {
 	return age, nil
 }
 
-func (s *Server) compactTopic(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	if err := s.node.CompactTopic(ctx, r.PathValue("topic")); err != nil {
-		return err
-	}
-	w.WriteHeader(http.StatusNoContent)
-	return nil
+func (s *Server) compactTopic(ctx context.Context, r *http.Request, _ *params) error {
+	return s.node.CompactTopic(ctx, r.PathValue("topic"))
 }
 
-func (s *Server) deleteRecords(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "partition", "before")
+func (s *Server) deleteRecords(ctx context.Context, r *http.Request, p *params) error {
 	partition, before := p.number("partition", math.MaxUint32, -1), p.number("before", math.MaxInt64, -1)
 	if partition < 0 || before < 0 {
 		p.fail("the parameters partition and before are required")
 	}
-	ctx, cancel := p.within(r)
-	defer cancel()
 	if p.err != nil {
 		return p.err
 	}
 	tp := stele.TopicPartition{Topic: r.PathValue("topic"), Partition: uint32(partition)}
-	if err := s.node.DeleteRecords(ctx, tp, stele.Offset(before)); err != nil {
-		return err
-	}
-	w.WriteHeader(http.StatusNoContent)
-	return nil
+	return s.node.DeleteRecords(ctx, tp, stele.Offset(before))
 }
 
-func (s *Server) put(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	var request api.PutRequest
-	if err := readJSON(w, r, &request); err != nil {
-		return err
-	}
+func (s *Server) put(ctx context.Context, r *http.Request, request api.PutRequest) (at api.PutAnswer, err error) {
 	if request.Key == "" {
-		return badRequest("key is missing")
+		return at, badRequest("key is missing")
 	}
-	answer, err := s.appendKeyed(ctx, r.PathValue("topic"), request)
-	if err == nil {
-		writeJSON(w, http.StatusOK, answer)
-	}
-	return err
-}
-
-func (s *Server) appendKeyed(ctx context.Context, name string, request api.PutRequest) (at api.PutAnswer, err error) {
+	name := r.PathValue("topic")
 	record := stele.Record{Key: []byte(request.Key)}
 	if request.Value != nil {
 		record.Value = []byte(*request.Value)

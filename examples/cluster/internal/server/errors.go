@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
@@ -54,10 +55,18 @@ func writeError(w http.ResponseWriter, err error) {
 		status = http.StatusConflict
 	case errors.As(err, new(*stele.ConflictError)):
 		status = http.StatusConflict
+	case isAny(err, stele.ErrGroupNotFound, stele.ErrQueueNotFound, stele.ErrNotAttached):
+		status = http.StatusNotFound
+	case isAny(err, stele.ErrGroupActive, stele.ErrQueueExists, stele.ErrStaleReceipt, stele.ErrAttachConflict, stele.ErrAttachCycle):
+		status = http.StatusConflict
 	case outcome == stele.OutcomeRefused:
 		status = http.StatusBadRequest
 	case outcome == stele.OutcomeRetry:
 		status = http.StatusServiceUnavailable
 	}
 	writeJSON(w, status, api.AnswerError{Error: err.Error(), Outcome: outcomeOf(err).String()})
+}
+
+func isAny(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }

@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"context"
-	"errors"
 	"net/http"
 	"time"
 
@@ -11,29 +10,18 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// attachmentError gives the errors of attachments their HTTP status.
-func attachmentError(err error) error {
-	switch {
-	case errors.Is(err, stele.ErrNotAttached):
-		return &requestError{http.StatusNotFound, stele.OutcomeRefused, err.Error()}
-	case errors.Is(err, stele.ErrAttachConflict), errors.Is(err, stele.ErrAttachCycle):
-		return &requestError{http.StatusConflict, stele.OutcomeRefused, err.Error()}
-	}
-	return err
-}
-
 func (s *Server) attach(ctx context.Context, r *http.Request, _ *params) (string, error) {
 	delay, err := time.ParseDuration(cmp.Or(r.URL.Query().Get("delay"), "0"))
 	if err != nil {
 		return "", badRequest("delay: %v", err)
 	}
 	child := r.PathValue("child")
-	return "attached " + child, attachmentError(s.node.Attach(ctx, r.PathValue("topic"), child, stele.AttachConfig{Delay: delay}))
+	return "attached " + child, s.node.Attach(ctx, r.PathValue("topic"), child, stele.AttachConfig{Delay: delay})
 }
 
 func (s *Server) detach(ctx context.Context, r *http.Request, _ *params) (string, error) {
 	child := r.PathValue("child")
-	return "detached " + child, attachmentError(s.node.Detach(ctx, r.PathValue("topic"), child))
+	return "detached " + child, s.node.Detach(ctx, r.PathValue("topic"), child)
 }
 
 func (s *Server) listAttachments(ctx context.Context, r *http.Request, _ *params) ([]api.Attachment, error) {

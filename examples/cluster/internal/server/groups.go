@@ -14,17 +14,6 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// groupError gives the errors of consumer groups their HTTP status.
-func groupError(err error) error {
-	switch {
-	case errors.Is(err, stele.ErrGroupNotFound):
-		return &requestError{http.StatusNotFound, stele.OutcomeRefused, err.Error()}
-	case errors.Is(err, stele.ErrGroupActive):
-		return &requestError{http.StatusConflict, stele.OutcomeRefused, err.Error()}
-	}
-	return err
-}
-
 func (s *Server) listGroups(ctx context.Context, _ *http.Request, _ *params) ([]string, error) {
 	names, err := s.node.ListGroups(ctx)
 	return append([]string{}, names...), err
@@ -39,12 +28,12 @@ func (s *Server) describeGroup(ctx context.Context, r *http.Request, _ *params) 
 	for _, p := range info.Partitions {
 		g.Partitions = append(g.Partitions, api.GroupPartition(p))
 	}
-	return g, groupError(err)
+	return g, err
 }
 
 func (s *Server) deleteGroup(ctx context.Context, r *http.Request, _ *params) (string, error) {
 	name := r.PathValue("group")
-	return "deleted " + name, groupError(s.node.DeleteGroup(ctx, name))
+	return "deleted " + name, s.node.DeleteGroup(ctx, name)
 }
 
 func (s *Server) resetGroup(ctx context.Context, r *http.Request, p *params) (string, error) {
@@ -60,7 +49,7 @@ func (s *Server) resetGroup(ctx context.Context, r *http.Request, p *params) (st
 		return "", p.err
 	}
 	name := r.PathValue("group")
-	return "reset " + name, groupError(s.node.ResetGroup(ctx, name, p.values.Get("topic"), to, partitions...))
+	return "reset " + name, s.node.ResetGroup(ctx, name, p.values.Get("topic"), to, partitions...)
 }
 
 // memberConfig returns the configuration of a request that joins a group.
@@ -127,9 +116,8 @@ func (s *Server) transformGroup(w http.ResponseWriter, r *http.Request) error {
 // stream runs f until the request ends or the server stops. The last line of the
 // response is an api.AnswerError, which is empty on success.
 func (s *Server) stream(w http.ResponseWriter, r *http.Request, f func(context.Context, *recordWriter) error) {
-	ctx, stop := context.WithCancel(r.Context())
+	ctx, stop := s.untilStop(r)
 	defer stop()
-	defer context.AfterFunc(s.life, stop)()
 
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	out := &recordWriter{w: w, control: http.NewResponseController(w)}

@@ -9,28 +9,19 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-func (s *Server) members(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "local")
-	local := p.flag("local")
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	if local {
-		writeJSON(w, http.StatusOK, s.localMembers())
-		return nil
+func (s *Server) members(ctx context.Context, _ *http.Request, p *params) (a api.ClusterAnswer, err error) {
+	if p.flag("local") || p.err != nil {
+		return s.localMembers(), p.err
 	}
 	topics, err := s.node.ListTopics(ctx)
 	if err != nil {
-		return err
+		return a, err
 	}
 	c, err := s.node.DescribeCluster(ctx)
 	if err != nil {
-		return err
+		return a, err
 	}
-	writeJSON(w, http.StatusOK, api.DescribeMembers(c, topics, s.node.Decommissions()))
-	return nil
+	return api.DescribeMembers(c, topics, s.node.Decommissions()), nil
 }
 
 // localMembers is the cluster as this node knows it.
@@ -43,35 +34,29 @@ func (s *Server) localMembers() api.ClusterAnswer {
 }
 
 // decommission begins one, or looks at the one that is under way.
-func (s *Server) decommission(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "force", "when-possible")
+func (s *Server) decommission(ctx context.Context, r *http.Request, p *params) (a api.DepartureAnswer, err error) {
 	opts := stele.DecommissionOptions{Force: p.flag("force"), WhenPossible: p.flag("when-possible")}
-	ctx, cancel := p.within(r)
-	defer cancel()
 	if p.err != nil {
-		return p.err
+		return a, p.err
 	}
 	d, err := s.node.Decommission(ctx, r.PathValue("member"), opts)
 	if err != nil {
-		return err
+		return a, err
 	}
-	return writeDeparture(w, http.StatusAccepted, d)
+	return departureOf(d)
 }
 
 // planDecommission says what one would do.
-func (s *Server) planDecommission(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "force")
+func (s *Server) planDecommission(ctx context.Context, r *http.Request, p *params) (a api.PlanAnswer, err error) {
 	opts := stele.DecommissionOptions{Force: p.flag("force")}
-	ctx, cancel := p.within(r)
-	defer cancel()
 	if p.err != nil {
-		return p.err
+		return a, p.err
 	}
 	plan, err := s.node.PlanDecommission(ctx, r.PathValue("member"), opts)
 	if err != nil {
-		return err
+		return a, err
 	}
-	a := api.PlanAnswer{Name: plan.Name, ID: uint64(plan.Node), Steps: []string{}, Moves: []api.MoveInfo{}, Blocked: api.BlocksOf(plan.Blocked)}
+	a = api.PlanAnswer{Name: plan.Name, ID: uint64(plan.Node), Steps: []string{}, Moves: []api.MoveInfo{}, Blocked: api.BlocksOf(plan.Blocked)}
 	for _, step := range plan.Steps {
 		a.Steps = append(a.Steps, step.String())
 	}
@@ -79,35 +64,27 @@ func (s *Server) planDecommission(w http.ResponseWriter, r *http.Request) error 
 	for _, m := range plan.Moves {
 		a.Moves = append(a.Moves, api.MoveInfo{Topic: m.Topic, Partition: m.Partition, To: names[m.To], From: names[plan.Node]})
 	}
-	writeJSON(w, http.StatusOK, a)
-	return nil
+	return a, nil
 }
 
 // cancelDecommission takes it back. A member that is not leaving stays.
-func (s *Server) cancelDecommission(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
+func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *params) (a api.DepartureAnswer, err error) {
 	name := r.PathValue("member")
 	m, err := s.newestLife(ctx, name)
 	if err != nil {
-		return err
+		return a, err
 	}
 	if !m.Liveness.Draining() {
-		writeJSON(w, http.StatusOK, api.DepartureAnswer{Name: name, ID: uint64(m.Node), Departure: m.Liveness.Departure.String()})
-		return nil
+		return api.DepartureAnswer{Name: name, ID: uint64(m.Node), Departure: m.Liveness.Departure.String()}, nil
 	}
 	d, err := s.node.Decommission(ctx, name, stele.DecommissionOptions{}) // the one that is under way
 	if err != nil {
-		return err
+		return a, err
 	}
 	if err := d.Cancel(ctx); err != nil {
-		return err
+		return a, err
 	}
-	return writeDeparture(w, http.StatusOK, d)
+	return departureOf(d)
 }
 
 // newestLife is the member of a name; of several, as after the loss of a disk,
@@ -126,15 +103,14 @@ func (s *Server) newestLife(ctx context.Context, name string) (stele.Member, err
 	return stele.Member{}, err
 }
 
-func writeDeparture(w http.ResponseWriter, status int, d *stele.Decommission) error {
+func departureOf(d *stele.Decommission) (api.DepartureAnswer, error) {
 	at, err := d.Progress()
 	if err != nil {
-		return fmt.Errorf("it has begun; where it stands is not known: %w", err)
+		return api.DepartureAnswer{}, fmt.Errorf("it has begun; where it stands is not known: %w", err)
 	}
-	writeJSON(w, status, api.DepartureAnswer{
+	return api.DepartureAnswer{
 		Name: at.Name, ID: uint64(at.Node), Departure: at.Departure.String(),
 		Replicas: at.Replicas, Done: at.Done, Next: at.Next(),
 		Blocked: api.BlocksOf(at.Blocked),
-	})
-	return nil
+	}, nil
 }

@@ -6,26 +6,7 @@ import (
 	"strconv"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
-
-// order is a handler of a call that has no result.
-func order(call func(ctx context.Context, r *http.Request, p *params) (done string, err error), known ...string) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		p := newParams(r, known...)
-		ctx, cancel := p.within(r)
-		defer cancel()
-		if p.err != nil {
-			return p.err
-		}
-		done, err := call(ctx, r, p)
-		if err != nil {
-			return err
-		}
-		writeJSON(w, http.StatusOK, api.OrderAnswer{Done: done})
-		return nil
-	}
-}
 
 func (s *Server) promote(ctx context.Context, r *http.Request, _ *params) (string, error) {
 	name := r.PathValue("member")

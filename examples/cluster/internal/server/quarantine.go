@@ -14,23 +14,13 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-func (s *Server) listQuarantine(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
+func (s *Server) listQuarantine(ctx context.Context, _ *http.Request, _ *params) (api.QuarantineAnswer, error) {
 	all, err := s.node.Quarantine(ctx)
-	if err != nil {
-		return err
-	}
 	answer := api.QuarantineAnswer{Node: s.node.Name(), Quarantined: []api.QuarantinedInfo{}}
 	for i := range all {
 		answer.Quarantined = append(answer.Quarantined, api.QuarantinedOf(&all[i]))
 	}
-	writeJSON(w, http.StatusOK, answer)
-	return nil
+	return answer, err
 }
 
 // readQuarantined answers records as consume does.
@@ -49,17 +39,10 @@ func (s *Server) readQuarantined(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer reader.Close()
-	ctx, stop := context.WithCancelCause(r.Context())
-	defer stop(nil)
-	defer context.AfterFunc(s.life, func() { stop(errStopping) })()
-	w.Header().Set("Content-Type", "application/x-ndjson")
-	w.Header().Set(api.OffsetHeader, api.Itoa(reader.Offset()))
-	out := &recordWriter{w: w, control: http.NewResponseController(w), partition: from.Partition}
-	err = out.quarantined(ctx, reader, limit)
-	if context.Cause(ctx) == errStopping {
-		err = errStopping
-	}
-	out.last(reader.Offset(), err)
+	s.sendRecords(w, r, from.Partition, reader.Offset(), func(ctx context.Context, out *recordWriter) (stele.Offset, error) {
+		err := out.quarantined(ctx, reader, limit)
+		return reader.Offset(), err
+	})
 	return nil
 }
 
@@ -81,47 +64,24 @@ func (o *recordWriter) quarantined(ctx context.Context, reader *topic.Quarantine
 }
 
 // restoreQuarantined answers 200 as soon as a topic is there, with how far it came.
-func (s *Server) restoreQuarantined(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	var q api.RestoreRequest
-	if err := readJSON(w, r, &q); err != nil {
-		return err
-	}
+func (s *Server) restoreQuarantined(ctx context.Context, _ *http.Request, q api.RestoreRequest) (api.RestoreAnswer, error) {
 	done, err := s.node.RestoreQuarantined(ctx, stele.RestoreConfig{
 		Dirs: q.Dirs, Topic: q.Topic, Partial: q.Partial, Resume: q.Resume,
 		Config: stele.TopicConfig{Partitions: q.Partitions, Replicas: q.Replicas},
 	})
 	answer := api.RestoredOf(&done)
 	var failed *stele.RestoreError
-	switch {
-	case errors.As(err, &failed) && done.Topic.Name != "":
+	if errors.As(err, &failed) && done.Topic.Name != "" {
 		answer.Error, answer.Outcome = err.Error(), outcomeOf(err).String()
-	case err != nil:
-		return err
+		return answer, nil
 	}
-	writeJSON(w, http.StatusOK, answer)
-	return nil
+	return answer, err
 }
 
-func (s *Server) reclaimQuarantined(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
+func (s *Server) reclaimQuarantined(ctx context.Context, r *http.Request, _ *params) (string, error) {
 	got, err := s.node.ReclaimQuarantined(ctx, r.PathValue("dir"))
 	if epoch := api.HeldBy(api.RecoveriesOf(s.node.Status().Recoveries)); epoch != 0 && api.IsHeld(err) {
-		return &requestError{http.StatusConflict, outcomeOf(err), r.PathValue("dir") + " was not reclaimed: " + api.HeldUntil(epoch)}
+		return "", &requestError{http.StatusConflict, outcomeOf(err), r.PathValue("dir") + " was not reclaimed: " + api.HeldUntil(epoch)}
 	}
-	if err != nil {
-		return err
-	}
-	writeJSON(w, http.StatusOK, api.OrderAnswer{Done: fmt.Sprintf("%s is gone: %d bytes", strings.Join(got.Dirs, ", "), got.Bytes)})
-	return nil
+	return fmt.Sprintf("%s is gone: %d bytes", strings.Join(got.Dirs, ", "), got.Bytes), err
 }

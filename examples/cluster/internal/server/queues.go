@@ -56,26 +56,14 @@ func parseQueueRequest(r *http.Request, p *params) (q queueRequest) {
 }
 
 // queueRoute adapts f to a route with the given parameters.
-func queueRoute(f func(context.Context, queueRequest) (any, error), known ...string) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		p := newParams(r, known...)
-		ctx, cancel := p.within(r)
-		defer cancel()
+func queueRoute(f func(context.Context, queueRequest) (any, error), known ...string) handler {
+	return lookup(func(ctx context.Context, r *http.Request, p *params) (any, error) {
 		request := parseQueueRequest(r, p)
 		if p.err != nil {
-			return p.err
+			return nil, p.err
 		}
-		response, err := f(ctx, request)
-		switch {
-		case err == nil:
-			writeJSON(w, http.StatusOK, response)
-		case errors.Is(err, stele.ErrQueueNotFound):
-			return &requestError{http.StatusNotFound, stele.OutcomeOf(err), err.Error()}
-		case errors.Is(err, stele.ErrQueueExists), errors.Is(err, stele.ErrStaleReceipt):
-			return &requestError{http.StatusConflict, stele.OutcomeOf(err), err.Error()}
-		}
-		return err
-	}
+		return f(ctx, request)
+	}, known...)
 }
 
 func (s *Server) createQueue(ctx context.Context, r queueRequest) (any, error) {
@@ -155,10 +143,7 @@ func (s *Server) receive(ctx context.Context, q *stele.Queue, r queueRequest) ([
 	}
 	all := make([]api.QueueMessage, len(messages))
 	for i, m := range messages {
-		line := api.RecordLine{Partition: m.Partition, Offset: int64(m.Offset), Timestamp: m.Timestamp.UnixMilli()}
-		line.Key, line.Key64 = api.TextOrBytes(m.Key)
-		line.Value, line.Value64 = api.TextOrBytes(m.Value)
-		all[i] = api.QueueMessage{RecordLine: line, Attempt: m.Attempt, Receipt: m.Receipt}
+		all[i] = api.QueueMessage{RecordLine: api.LineOf(m.Partition, m.Offset, &m.Record), Attempt: m.Attempt, Receipt: m.Receipt}
 	}
 	return all, nil
 }

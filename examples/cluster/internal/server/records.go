@@ -272,19 +272,26 @@ func (s *Server) consume(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	defer reader.Close()
+	s.sendRecords(w, r, tp.Partition, reader.Offset(), func(ctx context.Context, out *recordWriter) (stele.Offset, error) {
+		return out.copy(ctx, reader, end, limit)
+	})
+	return nil
+}
+
+// sendRecords responds with the records that write sends, and the offset that it returns.
+func (s *Server) sendRecords(w http.ResponseWriter, r *http.Request, partition uint32, from stele.Offset, write func(context.Context, *recordWriter) (stele.Offset, error)) {
 	ctx, stop := context.WithCancelCause(r.Context())
 	defer stop(nil)
 	defer context.AfterFunc(s.life, func() { stop(errStopping) })()
 
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	w.Header().Set(api.OffsetHeader, api.Itoa(reader.Offset()))
-	out := &recordWriter{w: w, control: http.NewResponseController(w), partition: tp.Partition}
-	next, err := out.copy(ctx, reader, end, limit)
+	w.Header().Set(api.OffsetHeader, api.Itoa(from))
+	out := &recordWriter{w: w, control: http.NewResponseController(w), partition: partition}
+	next, err := write(ctx, out)
 	if context.Cause(ctx) == errStopping {
 		err = errStopping
 	}
 	out.last(next, err)
-	return nil
 }
 
 var errStopping = &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "the node is stopping"}
@@ -325,10 +332,7 @@ func (o *recordWriter) copy(ctx context.Context, reader *stele.Reader, end stele
 }
 
 func (o *recordWriter) record(at stele.Offset, r *stele.Record) {
-	line := api.RecordLine{Partition: o.partition, Offset: int64(at), Timestamp: r.Timestamp.UnixMilli()}
-	line.Key, line.Key64 = api.TextOrBytes(r.Key)
-	line.Value, line.Value64 = api.TextOrBytes(r.Value)
-	o.line(line)
+	o.line(api.LineOf(o.partition, at, r))
 	if o.buf.Len() >= 64<<10 {
 		_ = o.send() // an error comes again with the next one
 	}

@@ -14,23 +14,6 @@ const (
 	pageBytes   = 1 << 20
 )
 
-// lookup returns a handler that responds with the result of call.
-func lookup[T any](call func(context.Context, *http.Request, *params) (T, error), known ...string) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		p := newParams(r, known...)
-		ctx, cancel := p.within(r)
-		defer cancel()
-		if p.err != nil {
-			return p.err
-		}
-		result, err := call(ctx, r, p)
-		if err == nil {
-			writeJSON(w, http.StatusOK, result)
-		}
-		return err
-	}
-}
-
 func (s *Server) offsets(ctx context.Context, r *http.Request, _ *params) (out []api.OffsetRange, err error) {
 	ranges, err := s.node.Offsets(ctx, r.PathValue("topic"))
 	for _, o := range ranges {
@@ -50,9 +33,7 @@ func (s *Server) scan(ctx context.Context, r *http.Request, p *params) (api.Scan
 	defer reader.Close()
 	for record, err := range reader.Records(ctx) {
 		if err == nil {
-			line := api.RecordLine{Partition: record.Partition, Offset: int64(record.Offset), Timestamp: record.Timestamp.UnixMilli()}
-			line.Key, line.Key64 = api.TextOrBytes(record.Key)
-			line.Value, line.Value64 = api.TextOrBytes(record.Value)
+			line := api.LineOf(record.Partition, record.Offset, &record.Record)
 			page.Records, size = append(page.Records, line), size+record.Size()
 		} else if len(page.Records) == 0 {
 			return page, err

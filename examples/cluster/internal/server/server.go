@@ -48,17 +48,17 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 	s.life, s.endLife = context.WithCancel(context.Background())
 	mux := http.NewServeMux()
 	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
-	for pattern, handle := range map[string]func(http.ResponseWriter, *http.Request) error{
+	for pattern, handle := range map[string]handler{
 		"GET /metrics":                          func(w http.ResponseWriter, r *http.Request) error { metrics.ServeHTTP(w, r); return nil },
 		"GET /ready":                            s.ready,
 		"GET /status":                           s.status,
-		"GET /topics":                           s.listTopics,
-		"GET /topics/{topic}":                   s.describeTopic,
-		"POST /topics/{topic}":                  s.createTopic,
-		"DELETE /topics/{topic}":                s.deleteTopic,
-		"POST /topics/{topic}/undelete":         s.undeleteTopic,
-		"PUT /topics/{topic}/size":              s.resizeTopic,
-		"PUT /topics/{topic}/retention":         s.setRetention,
+		"GET /topics":                           lookup(s.listTopics),
+		"GET /topics/{topic}":                   lookup(s.describeTopic),
+		"POST /topics/{topic}":                  withBody(http.StatusCreated, s.createTopic),
+		"DELETE /topics/{topic}":                noContent(s.deleteTopic, "grace"),
+		"POST /topics/{topic}/undelete":         lookup(s.undeleteTopic),
+		"PUT /topics/{topic}/size":              withBody(http.StatusOK, s.resizeTopic),
+		"PUT /topics/{topic}/retention":         withBody(http.StatusOK, s.setRetention),
 		"GET /topics/{topic}/offsets":           lookup(s.offsets),
 		"GET /topics/{topic}/scan":              lookup(s.scan, "cursor"),
 		"GET /groups":                           lookup(s.listGroups),
@@ -72,24 +72,24 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		"POST /ingress/flush":                   order(s.flushIngress),
 		"POST /backup":                          s.backup,
 		"POST /restore":                         s.restore,
-		"GET /members":                          s.members,
-		"POST /members/{member}/decommission":   s.decommission,
-		"DELETE /members/{member}/decommission": s.cancelDecommission,
-		"GET /members/{member}/decommission":    s.planDecommission,
+		"GET /members":                          lookup(s.members, "local"),
+		"POST /members/{member}/decommission":   respond(http.StatusAccepted, s.decommission, "force", "when-possible"),
+		"DELETE /members/{member}/decommission": lookup(s.cancelDecommission),
+		"GET /members/{member}/decommission":    lookup(s.planDecommission, "force"),
 		"POST /members/{member}/promote":        order(s.promote),
 		"DELETE /strays/{replica}":              order(s.forget),
 		"DELETE /recoveries/{epoch}/hold":       order(s.endHold),
-		"GET /quarantine":                       s.listQuarantine,
+		"GET /quarantine":                       lookup(s.listQuarantine),
 		"GET /quarantine/{dir}/records":         s.readQuarantined,
-		"DELETE /quarantine/{dir}":              s.reclaimQuarantined,
-		"POST /quarantine/restore":              s.restoreQuarantined,
+		"DELETE /quarantine/{dir}":              order(s.reclaimQuarantined),
+		"POST /quarantine/restore":              withBody(http.StatusOK, s.restoreQuarantined),
 		"POST /metadata/leader":                 order(s.transferMetadata, "to"),
 		"POST /topics/{topic}/leader":           order(s.transferPartition, "to", "partition"),
 		"POST /topics/{topic}/records":          s.produce,
 		"GET /topics/{topic}/records":           s.consume,
-		"DELETE /topics/{topic}/records":        s.deleteRecords,
-		"POST /topics/{topic}/compact":          s.compactTopic,
-		"POST /topics/{topic}/put":              s.put,
+		"DELETE /topics/{topic}/records":        noContent(s.deleteRecords, "partition", "before"),
+		"POST /topics/{topic}/compact":          noContent(s.compactTopic),
+		"POST /topics/{topic}/put":              withBody(http.StatusOK, s.put),
 
 		"GET /topics/{topic}/attachments":            lookup(s.listAttachments),
 		"PUT /topics/{topic}/attachments/{child}":    order(s.attach, "delay"),
@@ -206,7 +206,7 @@ func (s *Server) theProducer(acks stele.Acks) (*stele.Producer, error) {
 	s.producer.Lock()
 	defer s.producer.Unlock()
 	if s.life.Err() != nil {
-		return nil, &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "the node is stopping"}
+		return nil, errStopping
 	}
 	if s.producer.byAcks[acks] == nil {
 		p, err := s.node.NewProducer(stele.ProducerConfig{Acks: acks})

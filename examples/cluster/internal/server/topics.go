@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"net/http"
 	"time"
 
@@ -17,128 +18,60 @@ func retentionOf(k api.KeepRequest) (r stele.Retention, err error) {
 	return r, nil
 }
 
-func (s *Server) listTopics(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
+// topicAnswer converts the result of a call that returns a topic.
+func topicAnswer(t stele.Topic, err error) (api.TopicAnswer, error) { return api.AnswerOf(t), err }
+
+func (s *Server) listTopics(ctx context.Context, _ *http.Request, _ *params) ([]api.TopicAnswer, error) {
 	topics, err := s.node.ListTopics(ctx)
-	if err != nil {
-		return err
-	}
 	answer := make([]api.TopicAnswer, len(topics))
 	for i, t := range topics {
 		answer[i] = api.AnswerOf(t)
 	}
-	writeJSON(w, http.StatusOK, answer)
-	return nil
+	return answer, err
 }
 
-func (s *Server) describeTopic(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	t, err := s.node.DescribeTopic(ctx, r.PathValue("topic"))
-	if err != nil {
-		return err
-	}
-	writeJSON(w, http.StatusOK, api.AnswerOf(t))
-	return nil
+func (s *Server) describeTopic(ctx context.Context, r *http.Request, _ *params) (api.TopicAnswer, error) {
+	return topicAnswer(s.node.DescribeTopic(ctx, r.PathValue("topic")))
 }
 
-func (s *Server) createTopic(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	var c api.CreateRequest
-	if err := readJSON(w, r, &c); err != nil {
-		return err
-	}
+func (s *Server) createTopic(ctx context.Context, r *http.Request, c api.CreateRequest) (api.TopicAnswer, error) {
 	keep, err := retentionOf(c.KeepRequest)
 	if err != nil {
-		return err
+		return api.TopicAnswer{}, err
 	}
 	tombstoneAge, err := tombstoneAgeOf(c.Compaction)
 	if err != nil {
-		return err
+		return api.TopicAnswer{}, err
 	}
-	t, err := s.node.CreateTopic(ctx, r.PathValue("topic"), stele.TopicConfig{
+	return topicAnswer(s.node.CreateTopic(ctx, r.PathValue("topic"), stele.TopicConfig{
 		Partitions: c.Partitions, Replicas: c.Replicas, MaxBatchBytes: c.MaxBatchBytes, Retention: keep,
 		Compact: c.Compact, TombstoneAge: tombstoneAge,
-	})
-	if err != nil {
-		return err
-	}
-	writeJSON(w, http.StatusCreated, api.AnswerOf(t))
-	return nil
+	}))
 }
 
-func (s *Server) setRetention(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	var k api.KeepRequest
-	if err := readJSON(w, r, &k); err != nil {
-		return err
-	}
+func (s *Server) setRetention(ctx context.Context, r *http.Request, k api.KeepRequest) (api.TopicAnswer, error) {
 	keep, err := retentionOf(k)
 	if err != nil {
-		return err
+		return api.TopicAnswer{}, err
 	}
-	t, err := s.node.SetRetention(ctx, r.PathValue("topic"), keep)
-	if err != nil {
-		return err
-	}
-	writeJSON(w, http.StatusOK, api.AnswerOf(t))
-	return nil
+	return topicAnswer(s.node.SetRetention(ctx, r.PathValue("topic"), keep))
 }
 
-func (s *Server) undeleteTopic(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r)
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
+func (s *Server) undeleteTopic(ctx context.Context, r *http.Request, _ *params) (api.UndeleteAnswer, error) {
 	name := r.PathValue("topic")
 	was, _ := s.node.DescribeTopic(ctx, name) // what is wrong is found below
 	t, err := s.node.UndeleteTopic(ctx, name)
-	if err != nil {
-		return err
-	}
-	writeJSON(w, http.StatusOK, api.UndeleteAnswer{TopicAnswer: api.AnswerOf(t), Idle: was.Incarnation == t.Incarnation && was.State == stele.TopicActive})
-	return nil
+	return api.UndeleteAnswer{TopicAnswer: api.AnswerOf(t), Idle: was.Incarnation == t.Incarnation && was.State == stele.TopicActive}, err
 }
 
-func (s *Server) deleteTopic(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "grace")
+func (s *Server) deleteTopic(ctx context.Context, r *http.Request, p *params) error {
 	var opts []stele.DeleteOption
 	if text := p.values.Get("grace"); text != "" {
 		grace, err := time.ParseDuration(text)
 		if err != nil {
-			p.fail("grace=%q: want a duration such as 168h", text)
+			return badRequest("grace=%q: want a duration such as 168h", text)
 		}
 		opts = append(opts, stele.WithGrace(grace))
 	}
-	ctx, cancel := p.within(r)
-	defer cancel()
-	if p.err != nil {
-		return p.err
-	}
-	if err := s.node.DeleteTopic(ctx, r.PathValue("topic"), opts...); err != nil {
-		return err
-	}
-	w.WriteHeader(http.StatusNoContent)
-	return nil
+	return s.node.DeleteTopic(ctx, r.PathValue("topic"), opts...)
 }
