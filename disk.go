@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -63,10 +64,7 @@ func newDiskWatch() *diskWatch { return &diskWatch{full: make(chan struct{}, 1)}
 
 // noRoom is called when a write found no room in the file system.
 func (d *diskWatch) noRoom() {
-	select {
-	case d.full <- struct{}{}:
-	default:
-	}
+	notify.Wake(d.full)
 }
 
 // status is what the last look saw, and what the host sees now.
@@ -99,13 +97,7 @@ func (n *Node) watchDisk(ctx context.Context) {
 		if s.Full || s.left() < 4*s.Reserve || s.Ballast < s.Reserve/2-s.Reserve/8 {
 			every = diskPollSoon
 		}
-		timer := clock.System().NewTimer(every)
-		select {
-		case <-ctx.Done():
-		case <-n.disk.full:
-		case <-timer.C():
-		}
-		timer.Stop()
+		_ = clock.Sleep(ctx, clock.System(), every, n.disk.full) // the loop checks ctx
 	}
 }
 

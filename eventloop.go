@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -146,10 +147,7 @@ func (l *eventLoop) noteStep(_ *raftlog.Core, e *raftlog.Effects) {
 	}
 	l.mu.news[s.Group] = next
 	l.mu.Unlock()
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	notify.Wake(l.wake)
 }
 
 // know takes the topics that the node knew when it was opened. It is called
@@ -429,13 +427,8 @@ func (l *eventLoop) busy() time.Duration {
 // wait returns when no function of Events runs any more, or ctx has ended. It
 // does not wait for one that calls it.
 func (l *eventLoop) wait(ctx context.Context) error {
-	if l.inside() {
+	if l.inside() || notify.Closed(l.done) {
 		return nil
-	}
-	select {
-	case <-l.done:
-		return nil
-	default:
 	}
 	select {
 	case <-l.done:

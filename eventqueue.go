@@ -1,6 +1,10 @@
 package stele
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/stelelog/stele/internal/notify"
+)
 
 // What parts of the node tell one by one, for nothing shows it afterwards: it waits in
 // a queue for the host.
@@ -25,10 +29,7 @@ func (l *eventLoop) enqueue(tell func()) {
 	}
 	l.mu.queue = append(l.mu.queue, tell)
 	l.mu.Unlock()
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	notify.Wake(l.wake)
 }
 
 // tellQueued tells what leaders here told.

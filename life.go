@@ -281,14 +281,7 @@ func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 			n.log.Error("the cluster's initial state cannot be made", zap.Error(err))
 			return err
 		}
-		timer := clock.System().NewTimer(seedAgain)
-		select {
-		case <-changed:
-		case <-timer.C():
-		case <-ctx.Done():
-		}
-		timer.Stop()
-		if ctx.Err() != nil {
+		if clock.Sleep(ctx, clock.System(), seedAgain, changed) != nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}

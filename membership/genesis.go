@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -228,7 +229,7 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 		if err := g.learn(ctx, ask.Founding); err != nil {
 			g.cfg.Logger.Debug("offered genesis not adopted", zap.Error(err))
 		}
-		g.poke()
+		notify.Wake(g.wake)
 		ask.Kind = AskGenesis
 	}
 	bound, err := g.recognise(ctx, ask)
@@ -276,13 +277,6 @@ func (g *Genesis) recognise(ctx context.Context, ask Ask) (bound raftlog.Nonce, 
 	return bound, nil
 }
 
-func (g *Genesis) poke() {
-	select {
-	case g.wake <- struct{}{}:
-	default:
-	}
-}
-
 // Run asks until this life is part of a cluster, and returns its genesis. It
 // returns a *NotListedError if there is a cluster that does not list this life,
 // the cause of ctx if that ends, and the error of a failed Save.
@@ -295,14 +289,8 @@ func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 		if round%uint64(g.cfg.Rounds) == 0 {
 			wait = g.cfg.Pause
 		}
-		timer := g.cfg.Clock.NewTimer(wait)
-		select {
-		case <-timer.C():
-		case <-g.wake:
-			timer.Stop()
-		case <-ctx.Done():
-			timer.Stop()
-			return nil, context.Cause(ctx)
+		if err := clock.Sleep(ctx, g.cfg.Clock, wait, g.wake); err != nil {
+			return nil, err
 		}
 	}
 }
@@ -411,7 +399,7 @@ func (g *Genesis) Meet(name, addr string) {
 	default:
 		g.cfg.Logger.Info("a member of a running cluster of this name called: this node founds none, and asks to join that one; if it is not wanted, stop its nodes, and start this one with an empty directory",
 			zap.String("member", name), zap.String("addr", addr))
-		g.poke()
+		notify.Wake(g.wake)
 	}
 }
 

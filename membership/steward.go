@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -117,17 +118,11 @@ func (s *Steward) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	running.Go(func() { s.pulse(ctx) })
-	timer := s.cfg.Clock.NewTimer(s.cfg.Every)
-	defer timer.Stop()
 	for {
-		select {
-		case <-timer.C():
-		case <-s.poke:
-		case <-ctx.Done():
-			return context.Cause(ctx)
+		if err := clock.Sleep(ctx, s.cfg.Clock, s.cfg.Every, s.poke); err != nil {
+			return err
 		}
 		s.pass(ctx, &running)
-		timer.Reset(s.cfg.Every)
 	}
 }
 
@@ -136,10 +131,7 @@ func (s *Steward) Wake() { s.wake() }
 
 // wake has the next pass come at once.
 func (s *Steward) wake() {
-	select {
-	case s.poke <- struct{}{}:
-	default:
-	}
+	notify.Wake(s.poke)
 }
 
 func (s *Steward) pulse(ctx context.Context) {

@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/stelelog/stele/internal/notify"
 )
 
 // failStopFS is the file system that Pebble gets. The first write, sync or
@@ -36,12 +38,10 @@ func (fs failStopFS) pass(what, name string, err error) error {
 	if err != nil {
 		fs.d.fail(fmt.Errorf("metastore: %s %s: %w", what, name, err))
 	}
-	select {
-	case <-fs.d.failed:
+	if notify.Closed(fs.d.failed) {
 		select {}
-	default:
-		return nil
 	}
+	return nil
 }
 
 func (fs failStopFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {

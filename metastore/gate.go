@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 )
 
 // gate holds back what must not be answered from an old state. It opens once
@@ -39,15 +40,9 @@ func newGate(g group, m *machine, c Config) *gate {
 // run tries until the latch is set or ctx ends. kick is told of changes of
 // leader.
 func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
-	timer := g.clock.NewTimer(gateRetry)
-	defer timer.Stop()
 	for !g.try(ctx) {
-		timer.Reset(gateRetry)
-		select {
-		case <-ctx.Done():
+		if clock.Sleep(ctx, g.clock, gateRetry, kick) != nil {
 			return
-		case <-kick:
-		case <-timer.C():
 		}
 	}
 	close(g.open)
@@ -92,12 +87,7 @@ func (g *gate) note(missing string) {
 
 // isOpen reports whether the latch is set.
 func (g *gate) isOpen() bool {
-	select {
-	case <-g.open:
-		return true
-	default:
-		return false
-	}
+	return notify.Closed(g.open)
 }
 
 // missing says why it is not open, "" if it is.

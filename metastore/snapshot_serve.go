@@ -273,14 +273,10 @@ func (s *sources) pace(ctx context.Context, bytes int) error {
 	if wait <= 0 {
 		return ctx.Err()
 	}
-	timer := s.clock.NewTimer(wait)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-		return nil
-	case <-ctx.Done():
+	if clock.Sleep(ctx, s.clock, wait, nil) != nil {
 		return ctx.Err()
 	}
+	return nil
 }
 
 // close waits for all streams, whose contexts have ended, and lets all go.

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -261,10 +262,7 @@ func (h *hashes) add(c *stateAt) {
 	h.changedLocked()
 	h.mu.Unlock()
 	h.release(drop)
-	select {
-	case h.work <- struct{}{}:
-	default:
-	}
+	notify.Wake(h.work)
 }
 
 // dropLocked takes a candidate out, and returns it if its source is to be released.
@@ -304,9 +302,7 @@ func (h *hashes) next() *stateAt {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range h.mu.candidates {
-		select {
-		case <-c.done:
-		default:
+		if !notify.Closed(c.done) {
 			c.hashing = true
 			return c
 		}
@@ -324,14 +320,10 @@ func (h *hashes) pace(c *stateAt, bytes int) error {
 	if gone {
 		return errGone
 	}
-	timer := h.store.config.Clock.NewTimer(time.Duration(bytes) * time.Second / hashRate)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-		return nil
-	case <-h.store.life.Done():
+	if clock.Sleep(h.store.life, h.store.config.Clock, time.Duration(bytes)*time.Second/hashRate, nil) != nil {
 		return ErrClosed
 	}
+	return nil
 }
 
 // hashed takes what came of a hash, and compares if the agreement is there.
@@ -369,10 +361,7 @@ func (h *hashes) agree(a *stateAgreed) error {
 	}
 	settled := false
 	if majorityOf(a.Who, c.at.Conf) || h.store.isMajorityNow(a.Who) {
-		select {
-		case <-c.done:
-			settled = true
-		default:
+		if settled = notify.Closed(c.done); !settled {
 			c.agreed = a
 		}
 	} else {

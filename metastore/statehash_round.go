@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -94,10 +95,7 @@ func (c *catalog) agreesOnStates() bool {
 
 // demand wakes who runs rounds.
 func (h *hashes) demand() {
-	select {
-	case h.want <- struct{}{}:
-	default:
-	}
+	notify.Wake(h.want)
 }
 
 // rounds has the states compared where the metadata is led: now and then, and when

@@ -200,10 +200,7 @@ func (s *Store) noteStatus(st raftlog.Status) {
 	if st.Failed != nil {
 		s.fail(st.Failed)
 	}
-	select {
-	case s.kick <- struct{}{}:
-	default:
-	}
+	notify.Wake(s.kick)
 	s.leaderMayHaveChanged()
 }
 

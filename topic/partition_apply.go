@@ -3,6 +3,7 @@ package topic
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -146,12 +147,7 @@ func (p *Partition) waitBound() bool {
 		return true
 	case <-p.closed:
 	}
-	select {
-	case <-p.bound:
-		return true
-	default:
-		return false
-	}
+	return notify.Closed(p.bound)
 }
 
 // load makes the state of all entries before next: from the side file that the

@@ -18,6 +18,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/stelelog/stele/internal/clock"
 )
 
 // cluster is a number of nodes, each a process of examples/cluster. Some of them
@@ -404,12 +406,5 @@ func (in *inspection) judge(topic string, ends []int64, replicas int) error {
 
 // wait waits, unless ctx ends.
 func wait(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return clock.Sleep(ctx, clock.System(), d, nil)
 }

@@ -16,7 +16,7 @@ func WithTimeout(ctx context.Context, c Clock, d time.Duration) (context.Context
 	}
 }
 
-// Sleep waits for d or until wake, if not nil, is closed. If ctx ends first, it
+// Sleep waits for d or until wake, if not nil, is ready. If ctx ends first, it
 // returns the cause.
 func Sleep(ctx context.Context, c Clock, d time.Duration, wake <-chan struct{}) error {
 	timer := c.NewTimer(d)

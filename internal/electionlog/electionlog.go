@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -77,10 +78,7 @@ func (l *Log) Observe(_ *raftlog.Core, e *raftlog.Effects) {
 	l.mu.Lock()
 	l.pending[e.Status.Group] = now
 	l.mu.Unlock()
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	notify.Wake(l.wake)
 }
 
 // Run reports changes until ctx ends.

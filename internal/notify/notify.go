@@ -39,3 +39,11 @@ func Closed(ch <-chan struct{}) bool {
 		return false
 	}
 }
+
+// Wake sends on ch, which has a capacity of one, unless a value is already waiting.
+func Wake(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}

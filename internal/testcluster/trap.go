@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/simfs"
 )
 
@@ -53,10 +54,5 @@ func (t *Trap) Await(d time.Duration) (came bool) {
 
 // Struck reports whether the moment has come.
 func (t *Trap) Struck() bool {
-	select {
-	case <-t.done:
-		return true
-	default:
-		return false
-	}
+	return notify.Closed(t.done)
 }

@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 )
@@ -150,10 +151,7 @@ func (k *coordinator) settleLocked(g *liveGroup) {
 		g.timer = clock.System().AfterFunc(wait, func() { k.update(g, func() {}) })
 	}
 	if len(g.members) == 0 || g.phase == fencing {
-		select {
-		case g.wake <- struct{}{}:
-		default:
-		}
+		notify.Wake(g.wake)
 	}
 }
 
