@@ -3,6 +3,7 @@ package membership
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -34,11 +35,7 @@ const (
 )
 
 func (v Verdict) String() string {
-	names := [...]string{"none", "admit", "replace", "member", "wait", "burn", "removed", "older", "refused", "other settings"}
-	if int(v) < len(names) {
-		return names[v]
-	}
-	return fmt.Sprintf("verdict(%d)", uint8(v))
+	return enum.Name(v, "verdict(%d)", "none", "admit", "replace", "member", "wait", "burn", "removed", "older", "refused", "other settings")
 }
 
 // Admission is the decision about a join.

@@ -1,8 +1,7 @@
 package membership
 
 import (
-	"fmt"
-
+	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -90,11 +89,7 @@ func (k ReplyKind) Code() int {
 
 // String is the answer's name, distinct for each.
 func (k ReplyKind) String() string {
-	names := [...]string{"none", "accepted", "not_leader", "unconfigured", "removed", "older_release", "other_settings"}
-	if int(k) < len(names) {
-		return names[k]
-	}
-	return fmt.Sprintf("reply(%d)", uint8(k))
+	return enum.Name(k, "reply(%d)", "none", "accepted", "not_leader", "unconfigured", "removed", "older_release", "other_settings")
 }
 
 // Status is what a member is, in an answer that accepts.
@@ -112,11 +107,7 @@ const (
 )
 
 func (s Status) String() string {
-	names := [...]string{"none", "staged", "deferred", "promoted", "voter"}
-	if int(s) < len(names) {
-		return names[s]
-	}
-	return fmt.Sprintf("status(%d)", uint8(s))
+	return enum.Name(s, "status(%d)", "none", "staged", "deferred", "promoted", "voter")
 }
 
 // Reply is the answer to a join, a promotion or a heartbeat. Which fields are

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
@@ -35,12 +36,8 @@ const (
 )
 
 func (s Step) String() string {
-	names := [...]string{"none", "mark it draining", "move its partitions", "deliver its backlog", "hand leadership over",
-		"mark it leaving", "take it out of the configuration", "remove its record", "wait"}
-	if int(s) < len(names) {
-		return names[s]
-	}
-	return fmt.Sprintf("step(%d)", uint8(s))
+	return enum.Name(s, "step(%d)", "none", "mark it draining", "move its partitions", "deliver its backlog", "hand leadership over",
+		"mark it leaving", "take it out of the configuration", "remove its record", "wait")
 }
 
 // Next is the next step of a member that leaves.
@@ -80,11 +77,7 @@ const (
 
 // String is the reason in a word, distinct for each.
 func (b BlockCode) String() string {
-	names := [...]string{"none", "voters", "last-voter", "dead", "quorum", "busy", "replicas", "majority"}
-	if int(b) < len(names) {
-		return names[b]
-	}
-	return fmt.Sprintf("block(%d)", uint8(b))
+	return enum.Name(b, "block(%d)", "none", "voters", "last-voter", "dead", "quorum", "busy", "replicas", "majority")
 }
 
 // Block is something that keeps a decommission from going on.

@@ -3,6 +3,7 @@ package membership
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -37,12 +38,8 @@ const (
 
 // String is the reason in a word, distinct for each.
 func (d Deferral) String() string {
-	names := [...]string{"none", "no-record", "no-learner", "dead", "draining", "observer", "new-leader", "unreachable",
-		"behind", "standby", "changing", "old-life", "quorum"}
-	if int(d) < len(names) {
-		return names[d]
-	}
-	return fmt.Sprintf("deferral(%d)", uint8(d))
+	return enum.Name(d, "deferral(%d)", "none", "no-record", "no-learner", "dead", "draining", "observer", "new-leader", "unreachable",
+		"behind", "standby", "changing", "old-life", "quorum")
 }
 
 // Promote decides about a learner that asks a leader (f.Leads) for a vote. It

@@ -1,9 +1,9 @@
 package metastore
 
 import (
-	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -42,12 +42,8 @@ const (
 )
 
 func (s says) String() string {
-	names := [...]string{"nothing", "says so", "says otherwise", "is behind", "says that destruction is held",
-		"is of another recovery epoch", "knows other voters", "is another replica by now"}
-	if int(s) < len(names) {
-		return names[s]
-	}
-	return fmt.Sprintf("says %d", byte(s))
+	return enum.Name(s, "says %d", "nothing", "says so", "says otherwise", "is behind", "says that destruction is held",
+		"is of another recovery epoch", "knows other voters", "is another replica by now")
 }
 
 // testimony is a replica's answer to a question.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -113,12 +114,8 @@ const (
 )
 
 func (h hasHash) String() string {
-	names := [...]string{"nothing", "has a hash", "has no hash of it", "has not hashed it yet",
-		"is of another recovery epoch", "is another replica by now"}
-	if int(h) < len(names) {
-		return names[h]
-	}
-	return fmt.Sprintf("says %d", byte(h))
+	return enum.Name(h, "says %d", "nothing", "has a hash", "has no hash of it", "has not hashed it yet",
+		"is of another recovery epoch", "is another replica by now")
 }
 
 // hashAnswer is a replica's answer to a question.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/enum"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -42,11 +43,7 @@ const (
 )
 
 func (p Phase) String() string {
-	names := [...]string{"unknown", "started", "fills", "swaps", "finished", "cancelled"}
-	if int(p) < len(names) {
-		return names[p]
-	}
-	return fmt.Sprintf("phase(%d)", uint8(p))
+	return enum.Name(p, "phase(%d)", "unknown", "started", "fills", "swaps", "finished", "cancelled")
 }
 
 // destination is what the metadata say of the node that a move goes to.
@@ -88,11 +85,7 @@ const (
 )
 
 func (s moveStep) String() string {
-	names := [...]string{"none", "wait", "change", "transfer", "finish", "cancel"}
-	if int(s) < len(names) {
-		return names[s]
-	}
-	return fmt.Sprintf("step(%d)", uint8(s))
+	return enum.Name(s, "step(%d)", "none", "wait", "change", "transfer", "finish", "cancel")
 }
 
 // nextStep is a step with all that it needs.
