@@ -291,38 +291,23 @@ func (c Config) withDefaults() Config {
 		c.Name = cmp.Or(c.Name, defaultName)
 	}
 	c.Cluster = cmp.Or(c.Cluster, defaultCluster)
-	orDuration := func(v *time.Duration, d time.Duration) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	orDuration(&c.Tick, defaultTick)
-	orDuration(&c.ContactTimeout, 5*time.Second)
-	orDuration(&c.CallTimeout, defaultCallTimeout)
-	orInt := func(v *int, d int) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	orInt(&c.ElectionTicks, 10)
-	orInt(&c.HeartbeatTicks, 2)
-	orInt64 := func(v *int64, d int64) {
-		if *v == 0 {
-			*v = d
-		}
-	}
+	c.Tick = cmp.Or(c.Tick, defaultTick)
+	c.ContactTimeout = cmp.Or(c.ContactTimeout, 5*time.Second)
+	c.CallTimeout = cmp.Or(c.CallTimeout, defaultCallTimeout)
+	c.ElectionTicks = cmp.Or(c.ElectionTicks, 10)
+	c.HeartbeatTicks = cmp.Or(c.HeartbeatTicks, 2)
 	c.MaxVersion = cmp.Or(c.MaxVersion, metastore.NewestVersion)
-	orInt64(&c.MemoryBytes, membudget.Default)
-	orInt64(&c.JournalBytes, c.limits().Journal)
-	orInt64(&c.UncommittedBytes, 8<<20)
-	orInt64(&c.IngressBytes, 256<<20)
-	orInt64(&c.DiskReserve, 256<<20)
-	orDuration(&c.DiskStallTimeout, 2*time.Second)
-	orDuration(&c.VerifyInterval, 24*time.Hour)
-	orInt64(&c.VerifyBytesPerSecond, 8<<20)
-	orDuration(&c.StartupSweepWait, time.Minute)
-	orDuration(&c.SweepInterval, 10*time.Minute)
-	orDuration(&c.MetadataCheckInterval, 10*time.Minute)
+	c.MemoryBytes = cmp.Or(c.MemoryBytes, membudget.Default)
+	c.JournalBytes = cmp.Or(c.JournalBytes, c.limits().Journal)
+	c.UncommittedBytes = cmp.Or(c.UncommittedBytes, 8<<20)
+	c.IngressBytes = cmp.Or(c.IngressBytes, 256<<20)
+	c.DiskReserve = cmp.Or(c.DiskReserve, 256<<20)
+	c.DiskStallTimeout = cmp.Or(c.DiskStallTimeout, 2*time.Second)
+	c.VerifyInterval = cmp.Or(c.VerifyInterval, 24*time.Hour)
+	c.VerifyBytesPerSecond = cmp.Or(c.VerifyBytesPerSecond, 8<<20)
+	c.StartupSweepWait = cmp.Or(c.StartupSweepWait, time.Minute)
+	c.SweepInterval = cmp.Or(c.SweepInterval, 10*time.Minute)
+	c.MetadataCheckInterval = cmp.Or(c.MetadataCheckInterval, 10*time.Minute)
 	switch {
 	case c.Logger == nil && c.LogHandler != nil:
 		c.Logger, c.LogHandler = zap.New(NewSlogCore(c.LogHandler), zap.AddCaller()), nil

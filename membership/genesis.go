@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,17 +48,10 @@ type GenesisConfig struct {
 }
 
 func (c GenesisConfig) withDefaults() GenesisConfig {
-	if c.Rounds == 0 {
-		c.Rounds = 3
-	}
-	for _, d := range []struct {
-		v *time.Duration
-		d time.Duration
-	}{{&c.RoundEvery, time.Second}, {&c.PeerTimeout, 2 * time.Second}, {&c.Pause, 2 * time.Second}} {
-		if *d.v == 0 {
-			*d.v = d.d
-		}
-	}
+	c.Rounds = cmp.Or(c.Rounds, 3)
+	c.RoundEvery = cmp.Or(c.RoundEvery, time.Second)
+	c.PeerTimeout = cmp.Or(c.PeerTimeout, 2*time.Second)
+	c.Pause = cmp.Or(c.Pause, 2*time.Second)
 	return c
 }
 

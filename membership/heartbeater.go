@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 	"time"
@@ -31,12 +32,8 @@ type Heartbeater struct {
 
 // NewHeartbeater prepares a heartbeater; nothing is sent before Run.
 func NewHeartbeater(cfg HeartbeaterConfig) *Heartbeater {
-	if cfg.Every == 0 {
-		cfg.Every = 5 * time.Second
-	}
-	if cfg.Timeout == 0 {
-		cfg.Timeout = 10 * time.Second
-	}
+	cfg.Every = cmp.Or(cfg.Every, 5*time.Second)
+	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
 	return &Heartbeater{cfg: cfg}
 }
 

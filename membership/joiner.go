@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,14 +65,9 @@ type Joiner struct {
 
 // NewJoiner prepares a joiner; nobody is asked yet.
 func NewJoiner(cfg JoinerConfig) *Joiner {
-	for _, d := range []struct {
-		v *time.Duration
-		d time.Duration
-	}{{&cfg.Every, 2 * time.Second}, {&cfg.PeerTimeout, 2 * time.Second}, {&cfg.Leaderless, 15 * time.Second}} {
-		if *d.v == 0 {
-			*d.v = d.d
-		}
-	}
+	cfg.Every = cmp.Or(cfg.Every, 2*time.Second)
+	cfg.PeerTimeout = cmp.Or(cfg.PeerTimeout, 2*time.Second)
+	cfg.Leaderless = cmp.Or(cfg.Leaderless, 15*time.Second)
 	cfg.Peers = slices.Clone(cfg.Peers)
 	return &Joiner{cfg: cfg, members: map[raftlog.NodeID]string{}}
 }

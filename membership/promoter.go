@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -32,12 +33,8 @@ type Promoter struct {
 
 // NewPromoter prepares a promoter; nobody is asked before Run.
 func NewPromoter(cfg PromoterConfig) *Promoter {
-	if cfg.Every == 0 {
-		cfg.Every = 2 * time.Second
-	}
-	if cfg.Timeout == 0 {
-		cfg.Timeout = 10 * time.Second
-	}
+	cfg.Every = cmp.Or(cfg.Every, 2*time.Second)
+	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
 	return &Promoter{cfg: cfg}
 }
 

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -55,25 +56,15 @@ func (e *ConfigError) Unwrap() error { return raftlog.ErrRefused }
 
 // WithDefaults fills in what is zero.
 func (r Rules) WithDefaults() Rules {
-	for _, d := range []struct {
-		v *time.Duration
-		d time.Duration
-	}{
-		{&r.DeadAfter, 30 * time.Second}, {&r.ReplaceAfter, 30 * time.Second},
-		{&r.PromoteAfter, 12 * time.Second}, {&r.CallTimeout, 10 * time.Second},
-		{&r.FailureMemory, 12 * time.Second}, {&r.CaughtUpWithin, 5 * time.Second},
-		{&r.VotePasses, 10 * time.Minute},
-	} {
-		if *d.v == 0 {
-			*d.v = d.d
-		}
-	}
-	if r.MaxVoters == 0 {
-		r.MaxVoters = 5
-	}
-	if r.MinVoters == 0 {
-		r.MinVoters = 3
-	}
+	r.DeadAfter = cmp.Or(r.DeadAfter, 30*time.Second)
+	r.ReplaceAfter = cmp.Or(r.ReplaceAfter, 30*time.Second)
+	r.PromoteAfter = cmp.Or(r.PromoteAfter, 12*time.Second)
+	r.CallTimeout = cmp.Or(r.CallTimeout, 10*time.Second)
+	r.FailureMemory = cmp.Or(r.FailureMemory, 12*time.Second)
+	r.CaughtUpWithin = cmp.Or(r.CaughtUpWithin, 5*time.Second)
+	r.VotePasses = cmp.Or(r.VotePasses, 10*time.Minute)
+	r.MaxVoters = cmp.Or(r.MaxVoters, 5)
+	r.MinVoters = cmp.Or(r.MinVoters, 3)
 	return r
 }
 

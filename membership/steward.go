@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -95,12 +96,8 @@ func NewSteward(cfg StewardConfig) (*Steward, error) {
 	if cfg.Tick <= 0 {
 		return nil, &ConfigError{"Tick", cfg.Tick, "the tick of the raft group"}
 	}
-	if cfg.Every == 0 {
-		cfg.Every = time.Second
-	}
-	if cfg.FlushEvery == 0 {
-		cfg.FlushEvery = 5 * time.Second
-	}
+	cfg.Every = cmp.Or(cfg.Every, time.Second)
+	cfg.FlushEvery = cmp.Or(cfg.FlushEvery, 5*time.Second)
 	s := &Steward{cfg: cfg, start: cfg.Clock.Now(), poke: make(chan struct{}, 1), seats: make(chan struct{}, 1)}
 	s.mu.calling = map[raftlog.NodeID]bool{}
 	s.mu.told = map[string]string{}
