@@ -170,17 +170,7 @@ func (t *tally) voters() (all []voice) {
 
 // majority reports whether a majority says yes, of both halves while joint.
 func (t *tally) majority() bool {
-	of := func(voters []raftlog.ReplicaID) bool {
-		n := 0
-		for _, r := range voters {
-			if t.heard[r].counts == saysYes {
-				n++
-			}
-		}
-		return 2*n > len(voters)
-	}
-	q := t.question
-	return of(q.Voters) && (len(q.Outgoing) == 0 || of(q.Outgoing))
+	return isMajority(t.question.Voters, t.question.Outgoing, func(r raftlog.ReplicaID) bool { return t.heard[r].counts == saysYes })
 }
 
 // refusal is why the claim is not confirmed by what was heard; "": it is.

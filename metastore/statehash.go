@@ -392,16 +392,21 @@ func (s *Store) isMajorityNow(who []raftlog.ReplicaID) bool {
 // majorityOf reports whether replicas are a majority of a configuration's voters,
 // while joint of both halves.
 func majorityOf(who []raftlog.ReplicaID, conf raftlog.ConfState) bool {
+	return isMajority(conf.Voters, conf.VotersOutgoing, func(r raftlog.ReplicaID) bool { return slices.Contains(who, r) })
+}
+
+// isMajority reports whether in holds for a majority of voters, and of outgoing if there are any.
+func isMajority(voters, outgoing []raftlog.ReplicaID, in func(raftlog.ReplicaID) bool) bool {
 	of := func(voters []raftlog.ReplicaID) bool {
 		n := 0
 		for _, v := range voters {
-			if slices.Contains(who, v) {
+			if in(v) {
 				n++
 			}
 		}
 		return 2*n > len(voters)
 	}
-	return of(conf.Voters) && (len(conf.VotersOutgoing) == 0 || of(conf.VotersOutgoing))
+	return of(voters) && (len(outgoing) == 0 || of(outgoing))
 }
 
 // settle compares this replica's hash with the one that was agreed.

@@ -44,12 +44,7 @@ func requireKeys(t *metastore.Topic, records []Record) error {
 // It fails with *OutOfRangeError if before is beyond the end, with ErrRecordsHeld,
 // and with *metastore.InvalidError if before is negative or the topic is compacted.
 func (m *Manager) DeleteRecords(ctx context.Context, p TopicPartition, before storage.Offset) error {
-	ctx, cancel, err := m.whileOpen(ctx)
-	defer cancel()
-	if err == nil {
-		err = m.deleteRecords(ctx, p, before)
-	}
-	return explain(ctx, err, "delete the records of %v before offset %d", p, before)
+	return m.perform(ctx, func(ctx context.Context) error { return m.deleteRecords(ctx, p, before) }, "delete the records of %v before offset %d", p, before)
 }
 
 func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before storage.Offset) error {
@@ -83,12 +78,7 @@ func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before st
 //
 // It fails with *metastore.InvalidError if the topic is not compacted.
 func (m *Manager) CompactTopic(ctx context.Context, name string) error {
-	ctx, cancel, err := m.whileOpen(ctx)
-	defer cancel()
-	if err == nil {
-		err = m.compactTopic(ctx, name)
-	}
-	return explain(ctx, err, "compact %q", name)
+	return m.perform(ctx, func(ctx context.Context) error { return m.compactTopic(ctx, name) }, "compact %q", name)
 }
 
 func (m *Manager) compactTopic(ctx context.Context, name string) error {

@@ -13,17 +13,7 @@ import (
 
 // begin returns why a call is not to begin, nil if it may: the manager was
 // closed or the caller's context has ended or is nil, and nothing happened.
-func (m *Manager) begin(ctx context.Context) error {
-	switch {
-	case ctx == nil:
-		return ErrNoContext
-	case m.life.Err() != nil:
-		return raftlog.Retry(ErrClosed)
-	case ctx.Err() != nil:
-		return raftlog.Retry(ctx.Err())
-	}
-	return nil
-}
+func (m *Manager) begin(ctx context.Context) error { return interrupted(ctx, m.life) }
 
 // whileOpen is a context that also ends when the manager is closed. The error is
 // that of begin.
@@ -33,6 +23,16 @@ func (m *Manager) whileOpen(ctx context.Context) (context.Context, context.Cance
 	}
 	ctx, cancel := until(ctx, m.life)
 	return ctx, cancel, nil
+}
+
+// perform calls f with the context of whileOpen, and explains its error.
+func (m *Manager) perform(ctx context.Context, f func(context.Context) error, format string, args ...any) error {
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	if err == nil {
+		err = f(ctx)
+	}
+	return explain(ctx, err, format, args...)
 }
 
 // until is a context that also ends, with the cause ErrClosed, when life does.

@@ -150,12 +150,7 @@ func (b *moveBoard) keep(led map[address]bool) {
 // *NoPartitionError; ErrNoReplica (Refused) if from holds none;
 // ErrEnoughReplicas (Refused).
 func (m *Manager) MoveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {
-	ctx, cancel, err := m.whileOpen(ctx)
-	defer cancel()
-	if err == nil {
-		err = m.moveReplica(ctx, at, from, to)
-	}
-	return explain(ctx, err, "move %v from %v to %v", at, from, to)
+	return m.perform(ctx, func(ctx context.Context) error { return m.moveReplica(ctx, at, from, to) }, "move %v from %v to %v", at, from, to)
 }
 
 func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {

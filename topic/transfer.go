@@ -24,12 +24,7 @@ import (
 // ErrNotTransferred (Retry) if the other one did not take over. If
 // ctx ends, or the answer is lost, the error is Unknown: the call may be repeated.
 func (m *Manager) TransferLeadership(ctx context.Context, at TopicPartition, to raftlog.NodeID) error {
-	ctx, cancel, err := m.whileOpen(ctx)
-	defer cancel()
-	if err == nil {
-		err = m.transferLeadership(ctx, at, to)
-	}
-	return explain(ctx, err, "hand over %v to %v", at, to)
+	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "hand over %v to %v", at, to)
 }
 
 // ErrNotTransferred says that the chosen replica did not take over leadership:
