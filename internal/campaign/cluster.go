@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -283,25 +282,7 @@ func (c *cluster) awaitReady(ctx context.Context, node int) error {
 
 // get asks a node.
 func (c *cluster) get(ctx context.Context, node int, path string, v any) error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.nodes[node].http+path, nil)
-	if err != nil {
-		return err
-	}
-	answer, err := c.http.Do(req)
-	if err != nil {
-		return err
-	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
-	switch {
-	case err != nil:
-		return err
-	case answer.StatusCode != http.StatusOK:
-		return fmt.Errorf("%s: %s", answer.Status, body)
-	case v == nil:
-		return nil
-	}
-	return json.Unmarshal(body, v)
+	return c.call(ctx, http.MethodGet, node, path, v)
 }
 
 // busiest is the node that leads most groups, by what the nodes say; -1 if none
