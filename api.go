@@ -184,11 +184,7 @@ func (n *Node) Topics() []Topic {
 // node's clock is more than a minute off those of the other members, and a
 // *ClusterVersionError (Retry) while a member's build does not know it.
 func (n *Node) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
-	p, err := n.serving(ctx, "Node.DeleteTopic")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.topics.DeleteTopic(ctx, name, opts...) })
+	return n.perform(ctx, "Node.DeleteTopic", func(p *parts) error { return p.topics.DeleteTopic(ctx, name, opts...) })
 }
 
 // WithGrace has DeleteTopic keep the topic for a time in which it can be brought back:
@@ -222,11 +218,7 @@ func (n *Node) UndeleteTopic(ctx context.Context, name string) (Topic, error) {
 // *ClusterVersionError (Retry) while a member of the cluster runs a build that does
 // not know retention. If ctx ends the outcome is Unknown; the call may be repeated.
 func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topic, error) {
-	p, err := n.serving(ctx, "Node.SetRetention")
-	if err != nil {
-		return Topic{}, err
-	}
-	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.SetRetention(ctx, name, r) })
+	return request(ctx, n, "Node.SetRetention", func(p *parts) (Topic, error) { return p.topics.SetRetention(ctx, name, r) })
 }
 
 // NewProducer returns a producer. Records that it acknowledges are synced on a

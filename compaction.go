@@ -31,11 +31,7 @@ var (
 // It fails with *OutOfRangeError if before is beyond the end, with ErrRecordsHeld,
 // and with *InvalidError if before is negative or the topic is compacted.
 func (n *Node) DeleteRecords(ctx context.Context, tp TopicPartition, before Offset) error {
-	p, err := n.serving(ctx, "Node.DeleteRecords")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.topics.DeleteRecords(ctx, tp, before) })
+	return n.perform(ctx, "Node.DeleteRecords", func(p *parts) error { return p.topics.DeleteRecords(ctx, tp, before) })
 }
 
 // CompactTopic compacts a topic now instead of waiting for automatic compaction.
@@ -44,9 +40,5 @@ func (n *Node) DeleteRecords(ctx context.Context, tp TopicPartition, before Offs
 //
 // It fails with *InvalidError unless the topic has TopicConfig.Compact.
 func (n *Node) CompactTopic(ctx context.Context, name string) error {
-	p, err := n.serving(ctx, "Node.CompactTopic")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.topics.CompactTopic(ctx, name) })
+	return n.perform(ctx, "Node.CompactTopic", func(p *parts) error { return p.topics.CompactTopic(ctx, name) })
 }

@@ -32,22 +32,14 @@ type (
 //
 // Errors include *InvalidError, ErrTopicNotFound, *StaleCursorError and *OutOfRangeError.
 func (n *Node) NewTopicReader(ctx context.Context, cfg TopicReaderConfig) (*TopicReader, error) {
-	p, err := n.serving(ctx, "Node.NewTopicReader")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() (*TopicReader, error) { return scan.NewReader(ctx, p.topics, cfg) })
+	return request(ctx, n, "Node.NewTopicReader", func(p *parts) (*TopicReader, error) { return scan.NewReader(ctx, p.topics, cfg) })
 }
 
 // Offsets returns the range of each partition of a topic, indexed by partition. It
 // includes every record acknowledged before the call, and waits for unavailable
 // partitions until ctx ends. It needs cluster version 4.
 func (n *Node) Offsets(ctx context.Context, topic string) ([]OffsetRange, error) {
-	p, err := n.serving(ctx, "Node.Offsets")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() ([]OffsetRange, error) { return scan.Offsets(ctx, p.topics, topic) })
+	return request(ctx, n, "Node.Offsets", func(p *parts) ([]OffsetRange, error) { return scan.Offsets(ctx, p.topics, topic) })
 }
 
 // Types for consumer groups. Package [group] documents their fields and methods.
@@ -91,30 +83,18 @@ var (
 //
 // Errors include *InvalidError, ErrTopicNotFound, ErrGroupLimit and ErrGroupActive.
 func (n *Node) NewConsumer(ctx context.Context, cfg ConsumerConfig) (*Consumer, error) {
-	p, err := n.serving(ctx, "Node.NewConsumer")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() (*Consumer, error) { return p.groups.NewConsumer(ctx, cfg) })
+	return request(ctx, n, "Node.NewConsumer", func(p *parts) (*Consumer, error) { return p.groups.NewConsumer(ctx, cfg) })
 }
 
 // ListGroups returns the sorted names of all consumer groups.
 func (n *Node) ListGroups(ctx context.Context) ([]string, error) {
-	p, err := n.serving(ctx, "Node.ListGroups")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() ([]string, error) { return p.groups.List(ctx) })
+	return request(ctx, n, "Node.ListGroups", func(p *parts) ([]string, error) { return p.groups.List(ctx) })
 }
 
 // DescribeGroup returns a consumer group's members, offsets and lag, or
 // ErrGroupNotFound. It reflects every commit acknowledged before the call.
 func (n *Node) DescribeGroup(ctx context.Context, name string) (GroupInfo, error) {
-	p, err := n.serving(ctx, "Node.DescribeGroup")
-	if err != nil {
-		return GroupInfo{}, err
-	}
-	return withVersion(ctx, n, p, func() (GroupInfo, error) { return p.groups.Describe(ctx, name) })
+	return request(ctx, n, "Node.DescribeGroup", func(p *parts) (GroupInfo, error) { return p.groups.Describe(ctx, name) })
 }
 
 // ResetGroup sets a consumer group's offsets in the given partitions of a topic, or in
@@ -122,19 +102,11 @@ func (n *Node) DescribeGroup(ctx context.Context, name string) (GroupInfo, error
 //
 // Errors include ErrGroupActive, ErrTopicNotFound, *NoPartitionError and *OutOfRangeError.
 func (n *Node) ResetGroup(ctx context.Context, name, topic string, to Start, partitions ...uint32) error {
-	p, err := n.serving(ctx, "Node.ResetGroup")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.groups.Reset(ctx, name, topic, to, partitions...) })
+	return n.perform(ctx, "Node.ResetGroup", func(p *parts) error { return p.groups.Reset(ctx, name, topic, to, partitions...) })
 }
 
 // DeleteGroup removes a consumer group and its offsets. Errors include ErrGroupNotFound
 // and ErrGroupActive.
 func (n *Node) DeleteGroup(ctx context.Context, name string) error {
-	p, err := n.serving(ctx, "Node.DeleteGroup")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.groups.Delete(ctx, name) })
+	return n.perform(ctx, "Node.DeleteGroup", func(p *parts) error { return p.groups.Delete(ctx, name) })
 }

@@ -41,11 +41,7 @@ var (
 //
 // Errors include ErrAttachCycle, ErrAttachConflict, ErrTopicNotFound and *InvalidError.
 func (n *Node) Attach(ctx context.Context, parent, child string, cfg AttachConfig) error {
-	p, err := n.serving(ctx, "Node.Attach")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.fanout.Attach(ctx, parent, child, cfg) })
+	return n.perform(ctx, "Node.Attach", func(p *parts) error { return p.fanout.Attach(ctx, parent, child, cfg) })
 }
 
 // Detach ends an attachment. The child keeps the records it has and does not get those

@@ -43,11 +43,7 @@ var (
 //
 // Errors include *InvalidError.
 func (n *Node) NewTransactor(ctx context.Context, cfg TransactorConfig) (*Transactor, error) {
-	p, err := n.serving(ctx, "Node.NewTransactor")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() (*Transactor, error) { return p.txns.NewTransactor(ctx, cfg) })
+	return request(ctx, n, "Node.NewTransactor", func(p *parts) (*Transactor, error) { return p.txns.NewTransactor(ctx, cfg) })
 }
 
 // Transform joins a consumer group and calls f for each record. What f produces to its
@@ -57,11 +53,7 @@ func (n *Node) NewTransactor(ctx context.Context, cfg TransactorConfig) (*Transa
 // It leaves the group and returns an error when ctx ends, f fails or the node closes.
 // See [txn.Transactor.Run] and [Node.NewConsumer] for the errors.
 func (n *Node) Transform(ctx context.Context, cfg ConsumerConfig, f TransformFunc) error {
-	p, err := n.serving(ctx, "Node.Transform")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.txns.Transform(ctx, cfg, f) })
+	return n.perform(ctx, "Node.Transform", func(p *parts) error { return p.txns.Transform(ctx, cfg, f) })
 }
 
 // Delivery follows the records of one call of [Node.Accept].

@@ -136,11 +136,7 @@ func (n *Node) ReadQuarantined(ctx context.Context, from QuarantineSource) (*Qua
 //	Retry    nothing was made: what the disk says, ctx ended
 //	Unknown  *RestoreError with RestoreInterrupted; the topic's creation
 func (n *Node) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Restored, error) {
-	p, err := n.serving(ctx, "Node.RestoreQuarantined")
-	if err != nil {
-		return Restored{}, err
-	}
-	return withVersion(ctx, n, p, func() (Restored, error) { return p.topics.RestoreQuarantined(ctx, cfg) })
+	return request(ctx, n, "Node.RestoreQuarantined", func(p *parts) (Restored, error) { return p.topics.RestoreQuarantined(ctx, cfg) })
 }
 
 // ReclaimQuarantined destroys one directory in quarantine, named in full, for ever:

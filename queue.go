@@ -45,37 +45,21 @@ var (
 //
 // Errors include ErrQueueExists, ErrTooManyQueues, ErrTopicNotFound and *InvalidError.
 func (n *Node) CreateQueue(ctx context.Context, topic, name string, cfg QueueConfig) (*Queue, error) {
-	p, err := n.serving(ctx, "Node.CreateQueue")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() (*Queue, error) { return p.queues.Create(ctx, topic, name, cfg) })
+	return request(ctx, n, "Node.CreateQueue", func(p *parts) (*Queue, error) { return p.queues.Create(ctx, topic, name, cfg) })
 }
 
 // OpenQueue returns an existing queue of a topic, or ErrQueueNotFound.
 func (n *Node) OpenQueue(ctx context.Context, topic, name string) (*Queue, error) {
-	p, err := n.serving(ctx, "Node.OpenQueue")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() (*Queue, error) { return p.queues.Open(ctx, topic, name) })
+	return request(ctx, n, "Node.OpenQueue", func(p *parts) (*Queue, error) { return p.queues.Open(ctx, topic, name) })
 }
 
 // ListQueues returns the sorted names of a topic's queues.
 func (n *Node) ListQueues(ctx context.Context, topic string) ([]string, error) {
-	p, err := n.serving(ctx, "Node.ListQueues")
-	if err != nil {
-		return nil, err
-	}
-	return withVersion(ctx, n, p, func() ([]string, error) { return p.queues.List(ctx, topic) })
+	return request(ctx, n, "Node.ListQueues", func(p *parts) ([]string, error) { return p.queues.List(ctx, topic) })
 }
 
 // DeleteQueue deletes a queue and its progress, or returns ErrQueueNotFound. The
 // records stay in the topic, subject to its retention.
 func (n *Node) DeleteQueue(ctx context.Context, topic, name string) error {
-	p, err := n.serving(ctx, "Node.DeleteQueue")
-	if err != nil {
-		return err
-	}
-	return n.awaitVersion(ctx, p, func() error { return p.queues.Delete(ctx, topic, name) })
+	return n.perform(ctx, "Node.DeleteQueue", func(p *parts) error { return p.queues.Delete(ctx, topic, name) })
 }

@@ -26,11 +26,7 @@ const versionOfResizing = 4
 // A smaller total, a child and a compacted topic give an *InvalidError. Other errors
 // are [ErrTopicNotFound], [ErrTooFewNodes] and, below version 4, *ClusterVersionError.
 func (n *Node) AddPartitions(ctx context.Context, name string, total uint32) (Topic, error) {
-	p, err := n.serving(ctx, "Node.AddPartitions")
-	if err != nil {
-		return Topic{}, err
-	}
-	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.AddPartitions(ctx, name, total) })
+	return request(ctx, n, "Node.AddPartitions", func(p *parts) (Topic, error) { return p.topics.AddPartitions(ctx, name, total) })
 }
 
 // SetReplicas sets how many nodes hold each partition of a topic: 1 to the number of
@@ -43,11 +39,7 @@ func (n *Node) AddPartitions(ctx context.Context, name string, total uint32) (To
 // Errors are *InvalidError, [ErrTopicNotFound] and, below version 4,
 // *ClusterVersionError.
 func (n *Node) SetReplicas(ctx context.Context, name string, replicas uint32) (Topic, error) {
-	p, err := n.serving(ctx, "Node.SetReplicas")
-	if err != nil {
-		return Topic{}, err
-	}
-	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.SetReplicas(ctx, name, replicas) })
+	return request(ctx, n, "Node.SetReplicas", func(p *parts) (Topic, error) { return p.topics.SetReplicas(ctx, name, replicas) })
 }
 
 // announceZone keeps the node's zone in the metadata equal to Config.Zone.

@@ -58,3 +58,22 @@ func withVersion[T any](ctx context.Context, n *Node, p *parts, op func() (T, er
 	})
 	return result, err
 }
+
+// perform calls op once the node is serving, and again if it must wait for the cluster
+// version. call names the method in errors.
+func (n *Node) perform(ctx context.Context, call string, op func(*parts) error) error {
+	p, err := n.serving(ctx, call)
+	if err != nil {
+		return err
+	}
+	return n.awaitVersion(ctx, p, func() error { return op(p) })
+}
+
+// request is perform for an operation with a result.
+func request[T any](ctx context.Context, n *Node, call string, op func(*parts) (T, error)) (result T, err error) {
+	err = n.perform(ctx, call, func(p *parts) (err error) {
+		result, err = op(p)
+		return err
+	})
+	return result, err
+}
