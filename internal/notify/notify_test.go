@@ -15,3 +15,10 @@ func TestBroadcastWakesOnlyEarlierWaiters(t *testing.T) {
 	require.True(t, Closed(a) && Closed(b))
 	require.False(t, Closed(s.Wait()))
 }
+
+func TestWakeCoalesces(t *testing.T) {
+	ch := make(chan struct{}, 1)
+	Wake(ch)
+	Wake(ch)
+	require.Len(t, ch, 1)
+}

@@ -61,6 +61,19 @@ func commands() []command {
 	}
 }
 
+// runStep runs the step of a command that the first argument names.
+func runStep(ctx context.Context, args []string, f *flags, want string, steps []command) error {
+	for _, step := range steps {
+		if len(args) > 0 && step.name == args[0] {
+			return step.run(ctx, args[1:], f.io)
+		}
+	}
+	if err := f.parse(args, true); err != nil {
+		return err
+	}
+	return &usageError{"want " + want}
+}
+
 // Exit codes.
 const (
 	exitOK     = 0

@@ -27,18 +27,10 @@ Group works with consumer groups:
 `
 
 func runGroup(ctx context.Context, args []string, io console) error {
-	for _, step := range []command{
+	return runStep(ctx, args, newFlags("group", groupAbout, io), "consume, transform, list, describe, reset or delete", []command{
 		{name: "consume", run: runGroupConsume}, {name: "list", run: runGroupList}, {name: "describe", run: runGroupDescribe},
 		{name: "reset", run: runGroupReset}, {name: "delete", run: runGroupDelete}, {name: "transform", run: runGroupTransform},
-	} {
-		if len(args) > 0 && step.name == args[0] {
-			return step.run(ctx, args[1:], io)
-		}
-	}
-	if err := newFlags("group", groupAbout, io).parse(args, true); err != nil {
-		return err
-	}
-	return &usageError{"want consume, transform, list, describe, reset or delete"}
+	})
 }
 
 // askGroup is ask for a command that needs -group. do receives the group's URL path.

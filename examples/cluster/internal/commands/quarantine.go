@@ -69,22 +69,11 @@ may be the last copy of records that a forced recovery has lost.
 `
 
 func runQuarantine(ctx context.Context, args []string, io console) error {
-	steps := []command{
+	return runStep(ctx, args, newFlags("quarantine", quarantineAbout, io), "list, show, restore, reclaim or adopt", []command{
 		{name: "list", run: runQuarantineList}, {name: "show", run: runQuarantineShow},
 		{name: "restore", run: runQuarantineRestore}, {name: "reclaim", run: runQuarantineReclaim},
 		{name: "adopt", run: runQuarantineAdopt},
-	}
-	if len(args) > 0 {
-		for _, step := range steps {
-			if step.name == args[0] {
-				return step.run(ctx, args[1:], io)
-			}
-		}
-	}
-	if err := newFlags("quarantine", quarantineAbout, io).parse(args, true); err != nil {
-		return err
-	}
-	return &usageError{"want list, show, restore, reclaim or adopt"}
+	})
 }
 
 // quarantinePath is the path of a directory in quarantine, or of something of it.
