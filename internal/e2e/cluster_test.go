@@ -224,7 +224,9 @@ func TestANodeWhoseMetadataFailedSaysSo(t *testing.T) {
 
 // Property: L4 (red: WaitReady of a node that catches up waiting for that alone)
 func TestWaitReadyEndsWhenANodeFailsWhileItCatchesUp(t *testing.T) {
-	testcluster.Run(t, testcluster.Options{Seed: 3}, func(c *testcluster.Cluster) {
+	// With a small journal the log may write in the background, which does not hold up apply.
+	config := func(cfg *stele.Config) { cfg.JournalBytes = 2 << 20 }
+	testcluster.Run(t, testcluster.Options{Seed: 3, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
 		mustCreate(c, 0, "orders", 1)
@@ -236,11 +238,12 @@ func TestWaitReadyEndsWhenANodeFailsWhileItCatchesUp(t *testing.T) {
 		require.NoError(t, c.Open(victim))
 		fail := make(chan struct{})
 		failMetadataLog(c, victim, fail)
-		waited := make(chan error)
+		waited := make(chan error, 1)
 		go func() { waited <- c.Node(victim).WaitReady(context.Background()) }()
 		c.Sleep(3 * time.Second)
-		require.Equal(t, stele.CatchingUp, c.Node(victim).Readiness().Code)
+		r := c.Node(victim).Readiness()
 		close(fail)
+		require.Equal(t, stele.CatchingUp, r.Code, "%v", r)
 		err := <-waited
 		require.ErrorContains(t, err, "EIO")
 		require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err))
