@@ -47,7 +47,7 @@ type groupHistory struct {
 	entries map[raftlog.Index]seen
 	confs   []confAt
 	created *raftlog.ConfState // that of the creation, once a replica began with it
-	acks    map[raftlog.ReplicaID]ack
+	acks    map[ack]raftlog.Index
 	common  map[raftlog.Index]raftlog.Term // of what any log knew to be committed
 	began   map[raftlog.ReplicaID]bool
 	listed  map[raftlog.ReplicaID]bool // that ever were in a configuration
@@ -63,10 +63,11 @@ type seen struct {
 	hash uint64
 }
 
-// ack is up to where a replica said to hold the log of a term's leader.
+// ack identifies a replica's acknowledgements in one term. They still count for that
+// term's leader after the replica has moved on to a later one.
 type ack struct {
-	term  raftlog.Term
-	index raftlog.Index
+	from raftlog.ReplicaID
+	term raftlog.Term
 }
 
 type confAt struct {
@@ -171,7 +172,7 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 		g = &groupHistory{
 			leaders: map[raftlog.Term]raftlog.ReplicaID{}, votes: map[vote]raftlog.ReplicaID{}, said: map[raftlog.ReplicaID]raftlog.Term{},
 			entries: map[raftlog.Index]seen{}, listed: map[raftlog.ReplicaID]bool{}, began: map[raftlog.ReplicaID]bool{},
-			acks: map[raftlog.ReplicaID]ack{}, common: map[raftlog.Index]raftlog.Term{},
+			acks: map[ack]raftlog.Index{}, common: map[raftlog.Index]raftlog.Term{},
 		}
 		h.groups[s.Group] = g
 	}
@@ -250,8 +251,7 @@ func (h *history) commits(g *groupHistory, r *replicaLife, who replicaName, s *r
 		if id == s.Replica {
 			return s.Durable >= s.Commit
 		}
-		said := g.acks[id]
-		return said.term == s.Term && said.index >= s.Commit
+		return g.acks[ack{id, s.Term}] >= s.Commit
 	}
 	if !invariant.Quorum(s.Conf, holds) && !invariant.Quorum(r.conf, holds) {
 		h.violate("R7", "%s: commits %d in term %d without a quorum of %+v", who, s.Commit, s.Term, s.Conf)
@@ -312,9 +312,8 @@ func (h *history) sent(g *groupHistory, self raftlog.ReplicaID, who replicaName,
 			to = raftlog.ReplicaID(m.GetTo())
 		}
 	case pb.MsgAppResp:
-		now, said := ack{term, raftlog.Index(m.GetIndex())}, g.acks[self]
-		if !m.GetReject() && (now.term > said.term || now.term == said.term && now.index > said.index) {
-			g.acks[self] = now
+		if key := (ack{self, term}); !m.GetReject() {
+			g.acks[key] = max(g.acks[key], raftlog.Index(m.GetIndex()))
 		}
 	}
 	g.said[self] = max(g.said[self], term)

@@ -115,6 +115,7 @@ func TestHistoryFindsABrokenNode(t *testing.T) {
 		"quorums that do not meet":             {[]step{one.applying(to(5, 1, 2, 3), to(6, 1, 4, 5))}, "R30"},
 		"a commit that a quorum holds":         {[]step{leads, two.acks(3, 5), leads.committing(5, 9)}, ""},
 		"a commit that a quorum said twice":    {[]step{leads, two.acks(3, 5), two.acks(3, 4), leads.committing(5, 9)}, ""},
+		"a commit after a voter moved on":      {[]step{leads, two.acks(3, 5), two.acks(4, 6), leads.committing(5, 9)}, ""},
 		"a commit that only the leader holds":  {[]step{leads, leads.committing(5, 9)}, "R7"},
 		"a commit that is not durable here":    {[]step{leads, two.acks(3, 5), leads.committing(5, 4)}, "R7"},
 		"a commit that a voter held once":      {[]step{leads, two.acks(2, 5), leads.committing(5, 9)}, "R7"},
