@@ -75,15 +75,19 @@ func (p *program) stallTarget() {
 	if errors.Is(err, errNotStalled) {
 		return
 	}
-	require.NoError(p.c.T, err, "seed %d", p.seed)
-	p.insist("the other record arrives", holdsOneRecord(s.other))
+	if final && errors.Is(err, stele.ErrTopicDeleted) { // the deletion came first, and both records were refused
+		p.insist("the other record is absent", holdsRecords(s.other, 0))
+	} else {
+		require.NoError(p.c.T, err, "seed %d", p.seed)
+		p.insist("the other record arrives", holdsRecords(s.other, 1))
+	}
 	if !final {
 		untrimmed, err := feature.pass(ctx, i, s)
 		require.NoError(p.c.T, err, "seed %d", p.seed)
 		p.await(2*time.Minute, "the outbox is trimmed", untrimmed)
 		p.insist("the stalled record arrives", func(ctx context.Context, n *stele.Node) error {
 			_, undelete := n.UndeleteTopic(ctx, s.topic) // fails if the topic is active
-			if err := holdsOneRecord(s.topic)(ctx, n); err != nil {
+			if err := holdsRecords(s.topic, 1)(ctx, n); err != nil {
 				return errors.Join(err, undelete)
 			}
 			return nil
@@ -97,10 +101,10 @@ func (p *program) stallTarget() {
 	})
 }
 
-func holdsOneRecord(topic string) func(context.Context, *stele.Node) error {
+func holdsRecords(topic string, want int) func(context.Context, *stele.Node) error {
 	return func(ctx context.Context, n *stele.Node) error {
 		records, err := readTopic(ctx, n, topic)
-		if err == nil && len(records) != 1 {
+		if err == nil && len(records) != want {
 			return fmt.Errorf("%s has %d records", topic, len(records))
 		}
 		return err
