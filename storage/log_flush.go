@@ -121,3 +121,11 @@ func (l *Log) holdsRecords() bool {
 	pos := l.Position()
 	return len(l.buffer.pending()) > 0 && (l.hasDir.Load() || !pos.recordless())
 }
+
+// flushOpensFile reports whether the unwritten frames are for a file that is not open.
+func (l *Log) flushOpensFile() bool {
+	blocks, files := l.buffer.pending(), l.logs.files
+	files.mu.Lock()
+	defer files.mu.Unlock()
+	return len(blocks) > 0 && blocks[0].seg.handle == nil
+}

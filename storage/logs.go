@@ -283,17 +283,20 @@ func (s *logSet) close() {
 		open = append(open, l)
 	}
 	s.mu.Unlock()
-	// Buffered records are written for tools that read the files. Those logs come
-	// last, so that opening their files does not evict and sync others.
-	var buffered []*Log
+	// Buffered records are written for tools that read the files. Logs that must open
+	// a file for that come last, so that they do not evict and sync others.
+	var withFile, withoutFile []*Log
 	for _, l := range open {
-		if l.holdsRecords() {
-			buffered = append(buffered, l)
-		} else {
+		switch {
+		case !l.holdsRecords():
 			l.abandon()
+		case l.flushOpensFile():
+			withoutFile = append(withoutFile, l)
+		default:
+			withFile = append(withFile, l)
 		}
 	}
-	for _, l := range buffered {
+	for _, l := range slices.Concat(withFile, withoutFile) {
 		_ = l.flush() // the journal has the records
 		l.abandon()
 	}
