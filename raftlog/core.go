@@ -162,6 +162,8 @@ type Core struct {
 	taught bool  // a leader of this life vouched for it
 	doubt  Index // end of the log at the start, but for what a leader cut off
 
+	deferredTicks int // since the last contact, and not given to raft; see coast
+
 	ticks       int
 	leaderHeard int    // tick at which a leader last spoke; 0: none did
 	dirty       bool   // raft was called since the last Ready was taken
@@ -319,6 +321,7 @@ func (c *Core) guard(what string, f func() error) {
 func (c *Core) Tick() {
 	c.ticks++
 	if !c.voteDelay.skipTick(c) && !c.retired && (c.disk != DiskStalled || c.isLeader()) {
+		c.replayDeferredTicks()
 		c.guard("tick", func() error {
 			c.node.Tick()
 			if c.ticks == 1 && c.soleVoter() {

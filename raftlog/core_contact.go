@@ -42,7 +42,7 @@ func (k *contacts) heard(c *Core, m *pb.Message) {
 		k.peers = append(k.peers, contact{replica: from, caughtUp: -1})
 		p = &k.peers[len(k.peers)-1]
 	}
-	p.heard, p.indirect = c.ticks, false
+	p.heard, p.indirect, c.deferredTicks = c.ticks, false, 0
 	if !ack || m.GetReject() {
 		return
 	}
@@ -67,7 +67,7 @@ func (c *Core) leaderSpoke(m *pb.Message) {
 	}
 	lead, term := ReplicaID(c.soft.Lead), Term(m.GetTerm())
 	if term > c.hard.Term || term == c.hard.Term && (lead == 0 || lead == ReplicaID(m.GetFrom())) {
-		c.leaderHeard = c.ticks
+		c.leaderHeard, c.deferredTicks = c.ticks, 0
 	}
 }
 

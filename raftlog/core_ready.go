@@ -105,6 +105,9 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 		}
 	}
 	voted := c.hard.Term != before.Term || c.hard.Vote != before.Vote
+	if voted {
+		c.deferredTicks = 0 // raft has reset its timer
+	}
 	if len(rd.Entries) > 0 || c.hard != before {
 		c.writeFrame(e, rd.Entries, voted)
 	}

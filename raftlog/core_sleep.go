@@ -11,8 +11,11 @@ import (
 // idle reports whether the replica has applied its whole log and has nothing in
 // progress that needs ticks.
 func (c *Core) idle() bool {
-	reading := c.reads.active || len(c.reads.queued) > 0 || len(c.reads.inRound) > 0
-	return c.failed == nil && !c.removed && c.applied == c.last && !reading && !isJoint(c.conf) && !c.HasEffects()
+	return c.failed == nil && !c.removed && c.applied == c.last && !c.reading() && !isJoint(c.conf) && !c.HasEffects()
+}
+
+func (c *Core) reading() bool {
+	return c.reads.active || len(c.reads.queued) > 0 || len(c.reads.inRound) > 0
 }
 
 // leaderMaySleep reports whether this replica is an idle leader whose followers need

@@ -130,6 +130,10 @@
 // awake while it has no leader, while its leader's disk is full or damaged, and while
 // a replica on a reachable node does not respond.
 //
+// On a host with more than 64 awake groups, a leader that hears all its followers sends
+// heartbeats less often: every 5 ticks with the defaults, and at least twice per
+// election timeout. Timeouts do not change.
+//
 // # Failure
 //
 // A panic in raft, an error of a state machine or of a log fails one group on

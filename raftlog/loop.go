@@ -171,16 +171,21 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	if expire {
 		core.tail.expire()
 	}
-	if l.waitsForBusyNode(g) {
+	refresh := true
+	switch paused := l.waitsForBusyNode(g); {
+	case l.mayCoast(g):
+		refresh = (l.ticks+g.loop.place)%core.opts.coastTicks() == 0
+		core.coast(refresh, paused)
+	case paused:
 		core.tickPaused()
-	} else {
+	default:
 		core.Tick()
 	}
 	l.repeatFirstCampaign(g)
 	if core.HasEffects() || len(g.loop.transfers) > 0 || len(g.loop.lagging) > 0 {
 		l.mark(g)
 	}
-	if g.wanted.Swap(false) || l.statusStale(g) {
+	if g.wanted.Swap(false) || refresh && l.statusStale(g) {
 		l.publishStatus(g)
 	}
 }

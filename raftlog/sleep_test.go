@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/virtual"
@@ -21,7 +22,8 @@ var sleepSeeds = flag.Int("sleep.seeds", longtest.Pick(4, 40), "seeds for TestSl
 // sleepy is a three-node cluster whose groups may sleep. The first is group 2.
 type sleepy struct {
 	*cluster
-	looks atomic.Int64 // calls of StepHook
+	looks      atomic.Int64 // calls of StepHook
+	heartbeats atomic.Int64 // sent
 }
 
 func withSleepingGroups(t *testing.T, groups int, f func(*testing.T, *sleepy)) {
@@ -30,7 +32,14 @@ func withSleepingGroups(t *testing.T, groups int, f func(*testing.T, *sleepy)) {
 		c.groups = c.groups[1:]
 		c.config = func(cfg *raftlog.Config) {
 			cfg.Sleep = func() bool { return true }
-			cfg.StepHook = func(*raftlog.Core, *raftlog.Effects) { c.looks.Add(1) }
+			cfg.StepHook = func(_ *raftlog.Core, e *raftlog.Effects) {
+				c.looks.Add(1)
+				for _, m := range e.Send {
+					if m.GetType() == pb.MsgHeartbeat {
+						c.heartbeats.Add(1)
+					}
+				}
+			}
 		}
 		defer c.stopAll()
 		c.startAll()
