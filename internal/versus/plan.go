@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	_ "embed"
 	"fmt"
 	"os"
@@ -59,7 +60,8 @@ func (o options) jobs() ([]job, error) {
 }
 
 // parsePlan parses lines of flags, "[name]" lines that begin a part, and "#" comments.
-// Each line's flags are applied to base, followed by overrides.
+// Each line's flags are applied to base, followed by overrides. The cells of a part
+// alternate, so that a slow period of the machine affects them alike.
 func parsePlan(text string, base options, overrides []string) ([]part, error) {
 	parts := []part{{name: "plan"}}
 	for line := range strings.Lines(text) {
@@ -79,6 +81,9 @@ func parsePlan(text string, base options, overrides []string) ([]part, error) {
 			last := &parts[len(parts)-1]
 			last.jobs = append(last.jobs, jobs...)
 		}
+	}
+	for _, p := range parts {
+		slices.SortStableFunc(p.jobs, func(a, b job) int { return cmp.Compare(a.cell.Rep, b.cell.Rep) })
 	}
 	return slices.DeleteFunc(parts, func(p part) bool { return len(p.jobs) == 0 }), nil
 }

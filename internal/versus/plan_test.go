@@ -28,6 +28,16 @@ func TestSubjectsAlternate(t *testing.T) {
 	require.Equal(t, strings.Fields("stele0 nats-tcp0 stele1 nats-tcp1 stele2 nats-tcp2"), order)
 }
 
+func TestCellsOfAPartAlternate(t *testing.T) {
+	parts, err := parsePlan("-subjects stele -reps 2\n-mode keyed -subjects stele -reps 2", defaultOptions(), nil)
+	require.NoError(t, err)
+	var order []string
+	for _, j := range parts[0].jobs {
+		order = append(order, j.cell.Mode)
+	}
+	require.Equal(t, strings.Fields("produce keyed produce keyed"), order)
+}
+
 func TestPreset(t *testing.T) {
 	_, err := planOf("-preset all")
 	require.NoError(t, err)
@@ -35,10 +45,10 @@ func TestPreset(t *testing.T) {
 	_, err = planOf("-preset active -partitions 500") // invalid for the queue part
 	require.NoError(t, err)
 
-	parts, err := planOf("-preset queue,keyed -duration 7ms")
+	parts, err := planOf("-preset queue,group -duration 7ms")
 	require.NoError(t, err)
 	require.Len(t, parts, 2)
-	for i, mode := range []string{"queue", "keyed"} {
+	for i, mode := range []string{"queue", "group"} {
 		require.Equal(t, mode, parts[i].jobs[0].cell.Mode)
 		require.Equal(t, 7*time.Millisecond, parts[i].jobs[0].cell.Duration)
 	}
