@@ -6,7 +6,7 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// With thousands of active groups, ticks and heartbeats cost more than the entries do.
+// With thousands of active groups, ticks and heartbeats take a large share of the CPU.
 // Healthy groups on such a host coast. A follower defers its ticks, and the next message
 // from its leader cancels them. A leader sends fewer heartbeats. Raft is given the
 // deferred ticks before any of them could matter, so timeouts keep their length.
