@@ -1,7 +1,7 @@
 package stele
 
 import (
-	"github.com/stelelog/stele/internal/metrics"
+	"github.com/stelelog/stele/internal/node/metrics"
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"

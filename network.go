@@ -3,7 +3,7 @@ package stele
 import (
 	"errors"
 
-	"github.com/stelelog/stele/internal/peers"
+	"github.com/stelelog/stele/internal/node/peers"
 )
 
 // newNetwork returns the node's network, which reports with this package's errors and events.

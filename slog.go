@@ -5,7 +5,7 @@ import (
 
 	"go.uber.org/zap/zapcore"
 
-	"github.com/stelelog/stele/internal/zapslog"
+	"github.com/stelelog/stele/internal/node/zapslog"
 )
 
 // NewSlogCore returns a core that hands every entry to h, for a host that logs

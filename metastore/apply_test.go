@@ -190,7 +190,7 @@ func TestAClusterHasALimitOfPartitions(t *testing.T) {
 // TestALimitOfRecordsIsOfACommandOfItsOwn: a build that does not know of it must
 // stop, and all else is written as that build writes it.
 //
-// Property: C9 (red: the limit was in a command of the older type; real older builds: internal/campaign -story upgrade)
+// Property: C9 (red: the limit was in a command of the older type; real older builds: internal/suite/campaign -story upgrade)
 func TestALimitOfRecordsIsOfACommandOfItsOwn(t *testing.T) {
 	v := seeded(t, testGenesis(3))
 	limited := createTopic{inc(1), "small", TopicConfig{MaxRecordBytes: 100}}

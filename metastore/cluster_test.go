@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/longtest"
-	"github.com/stelelog/stele/internal/simfs"
-	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -194,7 +194,7 @@ func TestOneNodeIsACluster(t *testing.T) {
 	})
 }
 
-// Property: R25 (red: Barrier returned at once; pauses and transfers: TestSeeds in internal/sim, of a core that asks no clock)
+// Property: R25 (red: Barrier returned at once; pauses and transfers: TestSeeds in internal/suite/sim, of a core that asks no clock)
 func TestNothingIsLostOrDoneTwiceThroughCrashes(t *testing.T) {
 	runs := uint64(8)
 	if longtest.Quick() {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/proof"
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
 

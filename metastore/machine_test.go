@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/longtest"
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -49,7 +49,7 @@ func history(t *testing.T, log []raftlog.Entry, g Genesis) map[raftlog.Index][32
 	return hashes
 }
 
-// Property: R11, I1 (red: placement over shuffled members; the incarnation drawn again at apply; a restored state without its tombstones; partitions: internal/testcluster compares what is applied, in each whole cluster)
+// Property: R11, I1 (red: placement over shuffled members; the incarnation drawn again at apply; a restored state without its tombstones; partitions: internal/testkit/testcluster compares what is applied, in each whole cluster)
 func TestReplicasAtOneIndexAreEqual(t *testing.T) {
 	for seed := range seeds(40) {
 		g := testGenesis(3)

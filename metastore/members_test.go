@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -62,7 +62,7 @@ func TestOnlyTheLeaderJudges(t *testing.T) {
 	})
 }
 
-// Property: C9 (red: propose did not look; HandleCall did not; real older builds: internal/campaign -story upgrade)
+// Property: C9 (red: propose did not look; HandleCall did not; real older builds: internal/suite/campaign -story upgrade)
 func TestNothingOfVersionTwoIsProposedBefore(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		last := c.last()
@@ -95,7 +95,7 @@ func TestNothingOfVersionTwoIsProposedBefore(t *testing.T) {
 // TestANodeOfAnOlderReleaseStops: at the command that raises the version, and it
 // does not open what it does not know.
 //
-// Property: C9 (red: the limit was not given to decodeCommand; format.know with NewestCommand always; real older builds: internal/campaign -story upgrade)
+// Property: C9 (red: the limit was not given to decodeCommand; format.know with NewestCommand always; real older builds: internal/suite/campaign -story upgrade)
 func TestANodeOfAnOlderReleaseStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)

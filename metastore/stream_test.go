@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/longtest"
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 )
 

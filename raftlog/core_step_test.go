@@ -47,7 +47,7 @@ func TestMessagesForOthersAreDropped(t *testing.T) {
 // without an index; raft would take that for an acknowledgement of entry 0 and
 // then look for entry 1, which no log holds.
 //
-// Property: R12 (red: Core.admits lets MsgAppResp without an index through; of other ages and stints: TestSeeds and TestAnswersOfAnEarlierStint in internal/sim)
+// Property: R12 (red: Core.admits lets MsgAppResp without an index through; of other ages and stints: TestSeeds and TestAnswersOfAnEarlierStint in internal/suite/sim)
 func TestALateMessageDoesNotStrandAFollower(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)

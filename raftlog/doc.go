@@ -15,7 +15,7 @@
 //	       from the partition log
 //
 // A Core has no goroutine, clock or lock and does no I/O but reading older
-// entries of its log. The same Core runs under the simulator (internal/sim),
+// entries of its log. The same Core runs under the simulator (internal/suite/sim),
 // where every property below is checked after each step, and in production,
 // where the host is all that is added.
 //

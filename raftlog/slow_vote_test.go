@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/simfs"
-	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
 // A saturated journal delays votes by more than the election timeout without

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/proof"
 	"github.com/stelelog/stele/internal/proof/prooftest"
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 )
 

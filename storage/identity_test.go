@@ -6,7 +6,7 @@ import (
 	"github.com/cockroachdb/errors/oserror"
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 )
 

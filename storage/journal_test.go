@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -48,7 +48,7 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-// Property: R8 (red: a lower term was admitted; within a core: TestSeeds in internal/sim)
+// Property: R8 (red: a lower term was admitted; within a core: TestSeeds in internal/suite/sim)
 func TestWhatRecoveryWouldRefuseIsNotWritten(t *testing.T) {
 	hard := storage.HardState{Term: 2, Vote: 8, Commit: 2}
 	of := func(kind storage.FrameKind) storage.Frame {

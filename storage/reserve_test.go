@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 )

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 // The whole program: a cluster on the hosts' servers, a crash, nothing lost,

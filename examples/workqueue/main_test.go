@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 func TestRun(t *testing.T) {

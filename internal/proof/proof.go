@@ -20,7 +20,7 @@
 //	raftlog    demand one, for what the journal says of a replica
 //	others     carry one from metastore to those; they cannot name the type
 //
-// A test holds the table (internal/deptest). The zero value is no proof of
+// A test holds the table (internal/suite/deptest). The zero value is no proof of
 // anything, and everybody refuses it. In tests, and in nothing else, prooftest
 // mints.
 package proof

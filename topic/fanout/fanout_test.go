@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testhook"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/topictest"
 )

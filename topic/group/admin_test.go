@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 func TestResetListDelete(t *testing.T) {

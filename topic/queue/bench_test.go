@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/longtest"
-	"github.com/stelelog/stele/internal/membudget"
+	"github.com/stelelog/stele/internal/node/membudget"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 // backlog starts nodes on loopback TCP and real files, with a queue of n records.

@@ -15,8 +15,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/longtest"
 	"github.com/stelelog/stele/internal/testhook"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/topictest"
 )
 

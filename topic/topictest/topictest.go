@@ -24,7 +24,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/invariant"
-	"github.com/stelelog/stele/internal/testcluster"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/metastore"
 )
 

@@ -12,8 +12,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/longtest"
-	"github.com/stelelog/stele/internal/virtual"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 

@@ -1,5 +1,5 @@
 // Package prooftest mints proofs for tests of those who demand them. A test of
-// internal/deptest keeps it out of everything else.
+// internal/suite/deptest keeps it out of everything else.
 package prooftest
 
 import "github.com/stelelog/stele/internal/proof"

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testcluster"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/transport"
 )
 

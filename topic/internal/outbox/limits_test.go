@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/longtest"
-	"github.com/stelelog/stele/internal/simfs"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
 )
 
 func TestPipelinesNeedVersion4(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 func TestCommitAbortAndFence(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
-	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
@@ -275,7 +275,7 @@ func TestMembersAPI(t *testing.T) {
 }
 
 // Forget asks for the replica that it is given, and says what came of it. Only a fake
-// has one: see TestAStrayIsForgotten in internal/e2e for a real one.
+// has one: see TestAStrayIsForgotten in internal/suite/e2e for a real one.
 func TestForget(t *testing.T) {
 	var asked string
 	node, _ := fake(t, func(w http.ResponseWriter, r *http.Request) {

@@ -23,7 +23,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/client"
 	"github.com/stelelog/stele/examples/cluster/internal/inspect"
-	"github.com/stelelog/stele/internal/longtest"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
 // process is a node in a process of its own.

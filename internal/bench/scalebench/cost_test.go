@@ -1,0 +1,68 @@
+package scalebench
+
+import (
+	"fmt"
+	"runtime"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+// allocated returns the bytes allocated in ten virtual seconds, in each of which f runs.
+func allocated(f func()) int64 {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for range 10 {
+		next := time.Now().Add(time.Second)
+		f()
+		virtual.Sleep(time.Until(next))
+	}
+	runtime.ReadMemStats(&after)
+	return int64(after.TotalAlloc - before.TotalAlloc)
+}
+
+// Listing topics or replicas allocates, so allocated bytes reveal a scan in any component.
+func TestMetadataChangeCostIsIndependentOfClusterSize(t *testing.T) {
+	const topics, partitions = 200, 4
+	synctest.Test(t, func(t *testing.T) {
+		node := topictest.Start(t, 1, func(c *stele.Config) {
+			c.Tick = 0
+			c.Events.ReplicaFailed = func(f stele.ReplicaFailure) { t.Error(f) }
+		}).Node(0)
+		create := func(name string) {
+			_, err := node.CreateTopic(t.Context(), name, stele.TopicConfig{Partitions: partitions})
+			require.NoError(t, err)
+		}
+		var keep stele.Retention
+		change := func() {
+			keep.Bytes++
+			_, err := node.SetRetention(t.Context(), "probe", keep)
+			require.NoError(t, err)
+		}
+		// The lowest of several runs excludes occasional work such as a checkpoint. A scan
+		// would be in all of them.
+		lowest := func(f func()) int64 {
+			least := allocated(f)
+			for range 4 {
+				least = min(least, allocated(f))
+			}
+			return least
+		}
+		cost := func() int64 { return (lowest(change) - lowest(func() {})) / 10 }
+		create("probe")
+		small := cost()
+		virtual.Sleep(time.Minute) // past the first scrub
+		for i := range topics {
+			create(fmt.Sprint("idle-", i))
+		}
+		large := cost()
+		t.Logf("bytes per change: %d alone, %d beside %d partitions", small, large, topics*partitions)
+		require.Less(t, large-small, int64(16*topics*partitions))
+	})
+}

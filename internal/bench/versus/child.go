@@ -1,0 +1,95 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime/pprof"
+	"time"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
+)
+
+// spawn runs a job in a new process and a new directory below parent. It removes the
+// directory, and keeps the output of each subject's last run.
+func spawn(ctx context.Context, j job, parent, profile string) result.Result {
+	start, r := time.Now(), result.Result{Cell: j.cell}
+	dir, err := os.MkdirTemp(parent, j.cell.Subject+"-")
+	if err == nil {
+		err = errors.Join(spawnIn(ctx, j, dir, profile, &r), os.RemoveAll(dir))
+	}
+	if err != nil {
+		r.Err = err.Error()
+	}
+	r.WallS = time.Since(start).Seconds()
+	return r
+}
+
+func spawnIn(ctx context.Context, j job, dir, profile string, r *result.Result) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	cell, err := json.Marshal(j.cell)
+	if err != nil {
+		return err
+	}
+	log, err := os.Create(filepath.Join(filepath.Dir(dir), "last-"+j.cell.Subject+".log"))
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	// The child has some time to report its own timeout.
+	ctx, cancel := context.WithTimeout(ctx, j.timeout+5*time.Second)
+	defer cancel()
+	out := filepath.Join(dir, "result.json")
+	cmd := exec.CommandContext(ctx, self, "-child", string(cell), "-dir", dir, "-out", out, "-timeout", j.timeout.String(), "-cpuprofile", profile)
+	cmd.Stdout, cmd.Stderr = log, log
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("child process: %w", err)
+	}
+	data, err := os.ReadFile(out)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(data, r)
+}
+
+// runChild is the main function of a process started by spawn. It does not close
+// the subject, whose data is about to be removed.
+func runChild(o options) error {
+	var cell result.Cell
+	if err := json.Unmarshal([]byte(o.child), &cell); err != nil {
+		return err
+	}
+	if err := validate(cell); err != nil {
+		return err
+	}
+	if o.profile != "" {
+		f, err := os.Create(o.profile)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if err := pprof.StartCPUProfile(f); err != nil {
+			return err
+		}
+		defer pprof.StopCPUProfile()
+	}
+	r := newRun(cell, o.dir)
+	if err := within(context.Background(), o.timeout, r.measure); err != nil {
+		r.Err, r.Unsupported = err.Error(), errors.Is(err, errors.ErrUnsupported)
+	}
+	if s, ok := r.subject.(*natsSubject); ok {
+		s.killProcesses() // they would keep writing to the directory
+	}
+	data, err := json.Marshal(r.Result)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(o.out, data, 0o644)
+}

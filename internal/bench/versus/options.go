@@ -1,0 +1,168 @@
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
+)
+
+// options holds the flags of the command line or of one line of a plan.
+type options struct {
+	cell                        result.Cell // the fields that are not lists
+	subjects                    string
+	sizes, partitions, inflight intList
+	reps, retries               int
+	timeout, hold               time.Duration
+	quiet                       float64
+	json, list                  bool
+
+	dir, out, lock, plan, preset, profile, child string
+}
+
+func defaultOptions() options {
+	return options{
+		cell: result.Cell{
+			Mode: "produce", Nodes: 3, Batch: 1, Durable: true, LoadBytes: 256 * mib, Rate: 10_000,
+			Warmup: 10 * time.Second, Duration: 10 * time.Second,
+		},
+		subjects: "stele,nats-tcp,dragonboat-tcp,hraft-tcp,etcd-grpc",
+		sizes:    intList{1024}, partitions: intList{1}, inflight: intList{1},
+		reps: 3, retries: 2, timeout: 290 * time.Second, hold: 200 * time.Second, quiet: 15,
+		dir: filepath.Join(os.TempDir(), "versus"),
+	}
+}
+
+func (o *options) flags() *flag.FlagSet {
+	f, c := flag.NewFlagSet("versus", flag.ContinueOnError), &o.cell
+	f.StringVar(&c.Mode, "mode", c.Mode, "one of "+names(modes))
+	f.StringVar(&o.subjects, "subjects", o.subjects, "all, or a list of "+names(subjects))
+	f.Var(&o.sizes, "value-size", "`list` of value sizes in bytes")
+	f.Var(&o.partitions, "partitions", "`list` of partition counts")
+	f.Var(&o.inflight, "inflight", "`list` of writes in flight over all partitions; workers in queue mode")
+	f.Var(&o.inflight, "producers", "alias of -inflight `list`")
+	f.DurationVar(&c.Warmup, "warmup", c.Warmup, "time before measuring")
+	f.DurationVar(&c.Duration, "duration", c.Duration, "time to measure")
+	f.BoolVar(&c.Durable, "durable", c.Durable, "sync on a quorum before acknowledging")
+	f.IntVar(&c.Batch, "batch", c.Batch, "records per write; per acknowledgement in group and queue modes")
+	f.BoolVar(&c.Sync, "sync", c.Sync, "use blocking writes even if the subject can pipeline; in queue mode, receive and acknowledge in separate calls")
+	f.IntVar(&c.Nodes, "nodes", c.Nodes, "number of nodes and replicas")
+	f.Int64Var(&c.LoadBytes, "load-bytes", c.LoadBytes, "size of the backlog, in modes that have one")
+	f.IntVar(&c.Rate, "rate", c.Rate, "records per second in latency and coldread modes")
+	f.IntVar(&o.reps, "reps", o.reps, "runs of each cell")
+	f.DurationVar(&o.timeout, "timeout", o.timeout, "time limit of a run")
+	f.Float64Var(&o.quiet, "quiet", o.quiet, "mark a run as noisy if other processes use over this `percent` of the CPUs; 0 disables")
+	f.IntVar(&o.retries, "retries", o.retries, "times to repeat a noisy run; if not 0, also wait up to a minute for a quiet machine")
+	f.BoolVar(&o.json, "json", o.json, "print a JSON line for each run instead of a summary")
+	f.StringVar(&o.out, "out", o.out, "append a JSON line for each run to `file`")
+	f.StringVar(&o.dir, "dir", o.dir, "`directory` for temporary data")
+	f.StringVar(&o.lock, "lock", o.lock, "lock `file` during runs")
+	f.DurationVar(&o.hold, "hold", o.hold, "release the lock between runs after this time")
+	f.StringVar(&o.plan, "plan", o.plan, "run each line of flags in `file`")
+	f.StringVar(&o.preset, "preset", o.preset, "run these `parts` of goals.plan, or all; other flags override its lines")
+	f.BoolVar(&o.list, "list", o.list, "print the parts with their estimated times, and exit")
+	f.StringVar(&o.profile, "cpuprofile", o.profile, "write a CPU profile of the last run to `file`")
+	f.StringVar(&o.child, "child", o.child, "internal: run one `cell` given as JSON")
+	return f
+}
+
+// with returns o with args applied.
+func (o options) with(args []string) (options, error) {
+	f := o.flags()
+	f.SetOutput(io.Discard)
+	err := f.Parse(args)
+	if err == nil && f.NArg() > 0 {
+		err = fmt.Errorf("unexpected argument %q", f.Arg(0))
+	}
+	return o, err
+}
+
+// cells returns the runs that o describes. Subjects alternate within each repetition,
+// so that a slow period of the machine affects them alike.
+func (o options) cells() ([]result.Cell, error) {
+	list := strings.Split(o.subjects, ",")
+	if o.cell.Mode == "limits" {
+		list = []string{"limits"}
+	} else if o.subjects == "all" {
+		list = slices.Sorted(maps.Keys(subjects))
+	}
+	if err := atLeast("reps", o.reps, 1); err != nil {
+		return nil, err
+	}
+	var cells []result.Cell
+	c := o.cell
+	for _, c.ValueSize = range o.sizes {
+		for _, c.Partitions = range o.partitions {
+			for _, c.Inflight = range o.inflight {
+				for c.Rep = range o.reps {
+					for _, c.Subject = range list {
+						if err := validate(c); err != nil {
+							return nil, err
+						}
+						cells = append(cells, c)
+					}
+				}
+			}
+		}
+	}
+	return cells, nil
+}
+
+func validate(c result.Cell) error {
+	if modes[c.Mode] == nil {
+		return fmt.Errorf("-mode is %q, want one of %s", c.Mode, names(modes))
+	}
+	if subjects[c.Subject] == nil && c.Mode != "limits" {
+		return fmt.Errorf("-subjects has %q, want any of %s", c.Subject, names(subjects))
+	}
+	var forMode error
+	switch c.Mode {
+	case "latency", "coldread":
+		forMode = atLeast("value-size", c.ValueSize, 8) // holds a timestamp
+	case "queue":
+		forMode = atLeast("inflight", c.Inflight, c.Partitions)
+	case "failover", "idle-failover", "handover":
+		forMode = atLeast("nodes", c.Nodes, 3)
+	}
+	return errors.Join(forMode,
+		atLeast("value-size", c.ValueSize, 1), atLeast("partitions", c.Partitions, 1), atLeast("inflight", c.Inflight, 1),
+		atLeast("nodes", c.Nodes, 1), atLeast("batch", c.Batch, 1), atLeast("rate", c.Rate, 1),
+		atLeast("warmup", c.Warmup, 0), atLeast("duration", c.Duration, time.Millisecond))
+}
+
+func atLeast[T int | time.Duration](flag string, value, least T) error {
+	if value < least {
+		return fmt.Errorf("-%s is %v, want at least %v", flag, value, least)
+	}
+	return nil
+}
+
+func names[V any](m map[string]V) string { return strings.Join(slices.Sorted(maps.Keys(m)), ", ") }
+
+// An intList is a flag of comma-separated integers.
+type intList []int
+
+func (l *intList) String() string {
+	return strings.ReplaceAll(strings.Trim(fmt.Sprint([]int(*l)), "[]"), " ", ",")
+}
+
+func (l *intList) Set(s string) error {
+	*l = nil
+	for field := range strings.SplitSeq(s, ",") {
+		n, err := strconv.Atoi(strings.TrimSpace(field))
+		if err != nil {
+			return err
+		}
+		*l = append(*l, n)
+	}
+	return nil
+}

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"cmp"
+	_ "embed"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
+)
+
+//go:embed goals.plan
+var goalsPlan string
+
+// A part is a named sequence of runs.
+type part struct {
+	name string
+	jobs []job
+}
+
+// A job is a run that has not happened yet.
+type job struct {
+	cell    result.Cell
+	timeout time.Duration
+	retries int
+}
+
+// planFor returns the parts that the command line selects. o is the parsed form of args.
+func planFor(o options, args []string) ([]part, error) {
+	switch {
+	case o.preset == "all":
+		return parsePlan(goalsPlan, o, args)
+	case o.preset != "":
+		text, err := selectParts(goalsPlan, strings.Split(o.preset, ","))
+		if err != nil {
+			return nil, err
+		}
+		return parsePlan(text, o, args)
+	case o.plan != "":
+		text, err := os.ReadFile(o.plan)
+		if err != nil {
+			return nil, err
+		}
+		return parsePlan(string(text), o, nil)
+	}
+	jobs, err := o.jobs()
+	return []part{{o.cell.Mode, jobs}}, err
+}
+
+func (o options) jobs() ([]job, error) {
+	cells, err := o.cells()
+	var jobs []job
+	for _, c := range cells {
+		jobs = append(jobs, job{c, o.timeout, o.retries})
+	}
+	return jobs, err
+}
+
+// parsePlan parses lines of flags, "[name]" lines that begin a part, and "#" comments.
+// Each line's flags are applied to base, followed by overrides. The cells of a part
+// alternate, so that a slow period of the machine affects them alike.
+func parsePlan(text string, base options, overrides []string) ([]part, error) {
+	parts := []part{{name: "plan"}}
+	for line := range strings.Lines(text) {
+		switch line = strings.TrimSpace(line); {
+		case line == "" || line[0] == '#':
+		case line[0] == '[':
+			parts = append(parts, part{name: strings.Trim(line, "[]")})
+		default:
+			o, err := base.with(append(strings.Fields(line), overrides...))
+			var jobs []job
+			if err == nil {
+				jobs, err = o.jobs()
+			}
+			if err != nil {
+				return nil, fmt.Errorf("plan line %q: %w", line, err)
+			}
+			last := &parts[len(parts)-1]
+			last.jobs = append(last.jobs, jobs...)
+		}
+	}
+	for _, p := range parts {
+		slices.SortStableFunc(p.jobs, func(a, b job) int { return cmp.Compare(a.cell.Rep, b.cell.Rep) })
+	}
+	return slices.DeleteFunc(parts, func(p part) bool { return len(p.jobs) == 0 }), nil
+}
+
+// selectParts returns the text of some parts of a plan, in the order given.
+func selectParts(plan string, wanted []string) (text string, err error) {
+	byName := map[string]string{}
+	for _, section := range strings.Split(plan, "\n[")[1:] {
+		name, _, _ := strings.Cut(section, "]")
+		byName[name] = "\n[" + section
+	}
+	for _, name := range wanted {
+		if byName[name] == "" {
+			return "", fmt.Errorf("-preset has %q, want all or any of %s", name, names(byName))
+		}
+		text += byName[name]
+	}
+	return text, nil
+}
+
+// estimate returns the approximate time of a part on a quiet machine, without retries.
+func (p part) estimate() (total time.Duration) {
+	for _, j := range p.jobs {
+		c := j.cell
+		total += 2*time.Second + time.Duration(c.Partitions)*time.Millisecond // startup and cleanup
+		if c.Subject == "stele" {
+			total += 3 * time.Second // until cluster version 4
+		}
+		fill := time.Duration(c.LoadBytes/mib) * 15 * time.Millisecond
+		switch c.Mode {
+		case "consume", "restart":
+			total += fill + time.Second
+		case "coldread":
+			total += fill + c.Warmup
+		case "group", "queue":
+			total += fill + c.Warmup + c.Duration
+		case "failover", "idle-failover", "handover":
+			total += c.Warmup + time.Second
+		default:
+			total += c.Warmup + c.Duration
+		}
+	}
+	return total.Round(time.Second)
+}

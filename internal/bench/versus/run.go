@@ -1,0 +1,78 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
+)
+
+// modes maps the names accepted by -mode to measurements.
+var modes = map[string]func(*run, context.Context) error{
+	"produce":       (*run).produce,
+	"keyed":         (*run).keyed,
+	"live":          (*run).live,
+	"latency":       (*run).latency,
+	"consume":       (*run).consume,
+	"coldread":      (*run).coldRead,
+	"group":         (*run).group,
+	"queue":         (*run).queue,
+	"idle":          (*run).idle,
+	"failover":      (*run).failover,
+	"idle-failover": (*run).idleFailover,
+	"handover":      (*run).handover,
+	"restart":       (*run).restart,
+	"limits":        (*run).limits,
+}
+
+// A run measures one cell and fills in its result.
+type run struct {
+	result.Result
+	dir     string
+	subject Subject // nil in limits mode
+}
+
+func newRun(cell result.Cell, dir string) *run {
+	return &run{dir: dir, Result: result.Result{Cell: cell, At: time.Now().UTC().Format(time.RFC3339), Extra: map[string]float64{}}}
+}
+
+// measure starts the subject and runs the cell's mode. It leaves the subject running.
+func (r *run) measure(ctx context.Context) error {
+	if r.Mode != "limits" {
+		start := time.Now()
+		if err := r.start(ctx); err != nil {
+			return fmt.Errorf("start: %w", err)
+		}
+		r.StartS = time.Since(start).Seconds()
+	}
+	err := modes[r.Mode](r, ctx)
+	r.RSSMiB = rssMiB()
+	return err
+}
+
+func (r *run) start(ctx context.Context) error {
+	r.subject = subjects[r.Subject]()
+	r.Note = r.subject.Note(r.Durable)
+	return r.subject.Start(ctx, r.dir, r.Nodes, r.Partitions, r.Durable)
+}
+
+// setUsage records the cost of processing some records.
+func (r *run) setUsage(u usage, records int64) {
+	r.Seconds, r.Ops, r.PeakRSSMiB = u.seconds, records, peakRSSMiB()
+	if u.seconds == 0 {
+		return
+	}
+	r.CPUPct = u.cpu / u.seconds * 100
+	r.OtherCPU, r.Steal = u.percentOfMachine(u.busy-u.cpu), u.percentOfMachine(u.steal)
+	if records > 0 {
+		payload := float64(records) * float64(r.ValueSize)
+		r.OpsPerS, r.MBPerS = float64(records)/u.seconds, payload/u.seconds/1e6
+		r.CPUSPerMop = u.cpu / float64(records) * 1e6
+		r.WriteAmp, r.DiskAmp = u.written/payload, u.device/payload
+	}
+}
+
+func (r *run) setLatency(h *histogram) {
+	r.P50us, r.P99us, r.P999us, r.MaxUs = h.quantile(.5), h.quantile(.99), h.quantile(.999), h.quantile(1)
+}

@@ -1,0 +1,129 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
+)
+
+// A runner executes jobs one at a time and outputs their results.
+type runner struct {
+	options
+	locked   *os.File
+	lockedAt time.Time
+}
+
+// runParts continues after a failed run and reports the number of failures at the
+// end. A mode that a subject does not support is not a failure.
+func (r *runner) runParts(ctx context.Context, parts []part) error {
+	if err := os.MkdirAll(r.dir, 0o755); err != nil {
+		return err
+	}
+	if err := r.appendOutput(nil); err != nil { // fail before the first run
+		return err
+	}
+	failures := 0
+	for _, p := range parts {
+		start := time.Now()
+		results, err := r.runJobs(ctx, p.jobs)
+		if !r.json {
+			printSummary(os.Stdout, results)
+		}
+		fmt.Fprintf(os.Stderr, "%s: %d runs in %.0f s\n", p.name, len(results), time.Since(start).Seconds())
+		if err != nil {
+			return err
+		}
+		for _, res := range results {
+			if res.Err != "" && !res.Unsupported {
+				failures++
+			}
+		}
+	}
+	if failures > 0 {
+		return fmt.Errorf("%d runs failed", failures)
+	}
+	return nil
+}
+
+func (r *runner) runJobs(ctx context.Context, jobs []job) (results []result.Result, err error) {
+	for i := 0; i < len(jobs); i++ {
+		j := jobs[i]
+		if err := r.renewLock(); err != nil {
+			return results, err
+		}
+		if r.quiet > 0 && j.retries > 0 {
+			r.awaitQuiet(ctx)
+		}
+		res := spawn(ctx, j, r.dir, r.profile)
+		if ctx.Err() != nil {
+			return results, context.Cause(ctx)
+		}
+		if res.Noisy = res.Err == "" && r.quiet > 0 && res.OtherCPU > r.quiet; res.Noisy && j.retries > 0 {
+			j.retries--
+			jobs = append(jobs, j)
+		}
+		results = append(results, res)
+		line, err := json.Marshal(res)
+		if err != nil {
+			return results, err
+		}
+		if r.json {
+			fmt.Printf("%s\n", line)
+		}
+		if err := r.appendOutput(append(line, '\n')); err != nil {
+			return results, err
+		}
+	}
+	return results, nil
+}
+
+func (r *runner) appendOutput(line []byte) error {
+	if r.out == "" {
+		return nil
+	}
+	if err := os.MkdirAll(filepath.Dir(r.out), 0o755); err != nil {
+		return err
+	}
+	f, err := os.OpenFile(r.out, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(line)
+	return errors.Join(err, f.Close())
+}
+
+// renewLock acquires the lock file. After the hold time it lets other processes go first.
+func (r *runner) renewLock() (err error) {
+	if r.lock == "" || r.locked != nil && time.Since(r.lockedAt) < r.hold {
+		return nil
+	}
+	if r.locked != nil {
+		r.locked.Close()
+		time.Sleep(100 * time.Millisecond)
+	}
+	if r.locked, err = os.OpenFile(r.lock, os.O_CREATE|os.O_RDWR, 0o666); err != nil {
+		return err
+	}
+	err = lockFile(r.locked)
+	r.lockedAt = time.Now()
+	return err
+}
+
+// awaitQuiet waits up to a minute for the machine to become idle.
+func (r *runner) awaitQuiet(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	for {
+		meter := startMeter(r.dir)
+		err := sleep(ctx, 400*time.Millisecond)
+		if u := meter(); err != nil || u.percentOfMachine(u.busy) < r.quiet {
+			return
+		}
+	}
+}

@@ -1,0 +1,41 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
+)
+
+// printSummary prints a line of medians for each cell.
+func printSummary(w io.Writer, results []result.Result) {
+	for _, s := range result.Group(results) {
+		fmt.Fprintf(w, "%-13s %-17s v=%-5d p=%-4d if=%-4d b=%-4d n=%d", s.Mode, s.Subject, s.ValueSize, s.Partitions, s.Inflight, s.Batch, len(s.Runs))
+		if len(s.Runs) > 0 {
+			fmt.Fprintf(w, " %8.0f op/s  p50 %6.2f p99 %6.2f ms  cpu %6.2f s/Mop %5.1f%%  rss %4.0f MiB  start %.1f s  other %.0f%%",
+				s.Median(result.Rate), s.Median(result.P50), s.Median(result.P99), s.Median(result.CPU),
+				s.Median(func(r result.Result) float64 { return r.CPUPct }),
+				s.Median(func(r result.Result) float64 { return r.PeakRSSMiB }),
+				s.Median(func(r result.Result) float64 { return r.StartS }),
+				s.Median(func(r result.Result) float64 { return r.OtherCPU }))
+			for _, key := range slices.Sorted(maps.Keys(s.Runs[0].Extra)) {
+				fmt.Fprintf(w, " %s=%.4g", key, s.Median(result.Extra(key)))
+			}
+		}
+		if !s.Durable {
+			fmt.Fprint(w, " UNSYNCED")
+		}
+		if s.Noisy() {
+			fmt.Fprint(w, " NOISY")
+		}
+		if i := slices.IndexFunc(s.Runs, func(r result.Result) bool { return r.Errors > 0 }); i >= 0 {
+			fmt.Fprintf(w, " errors=%d (%s)", s.Runs[i].Errors, s.Runs[i].FirstErr)
+		}
+		if len(s.Failed) > 0 {
+			fmt.Fprintf(w, " FAILED: %s", s.Failed[0].Err)
+		}
+		fmt.Fprintln(w)
+	}
+}

@@ -1,0 +1,89 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/bench/versus/result"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+const childVariable = "VERSUS_TEST_CHILD"
+
+// TestMain lets the test binary serve as its own child process.
+func TestMain(m *testing.M) {
+	if os.Getenv(childVariable) != "" {
+		main()
+		return
+	}
+	os.Setenv(childVariable, "1")
+	os.Exit(m.Run())
+}
+
+func TestCommand(t *testing.T) {
+	t.Parallel()
+	dir, out := t.TempDir(), filepath.Join(t.TempDir(), "results.jsonl")
+	args := append(strings.Fields("-subjects stele -reps 1 -warmup 0 -duration 10ms -quiet 0 -dir"), dir, "-out", out)
+	require.NoError(t, execute(args))
+	require.NoError(t, execute(append(args, "-durable=false")))
+
+	f, err := os.Open(out)
+	require.NoError(t, err)
+	defer f.Close()
+	results, err := result.Read(f)
+	require.NoError(t, err)
+	require.Len(t, results, 2)
+	require.Positive(t, results[0].OpsPerS)
+	require.Contains(t, results[0].Note, "default settings")
+	require.True(t, results[1].Unsupported)
+
+	left, err := filepath.Glob(filepath.Join(dir, "*"))
+	require.NoError(t, err)
+	require.Equal(t, []string{filepath.Join(dir, "last-stele.log")}, left)
+}
+
+// TestSubjects runs each subject's modes briefly, one after another on one cluster.
+func TestSubjects(t *testing.T) {
+	t.Parallel()
+	for subject, sequence := range map[string]string{
+		"stele":          "group queue consume coldread produce keyed live idle failover",
+		"nats-tcp":       "group queue consume produce live",
+		"dragonboat-tcp": "produce",
+		"hraft-tcp":      "consume produce",
+		"etcd-grpc":      "consume produce",
+	} {
+		t.Run(subject, func(t *testing.T) {
+			if subject != "stele" {
+				longtest.Skip(t)
+			}
+			t.Parallel()
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+			defer cancel()
+			cell := result.Cell{
+				Subject: subject, Nodes: 3, Partitions: 2, ValueSize: 64, Inflight: 4, Batch: 1, Rate: 1000,
+				Durable: true, LoadBytes: 64 * 20, Duration: 20 * time.Millisecond,
+			}
+			first := newRun(cell, t.TempDir())
+			err := first.start(ctx)
+			defer first.subject.Close()
+			require.NoError(t, err)
+			for mode := range strings.FieldsSeq(sequence) {
+				r := newRun(cell, first.dir)
+				r.subject = first.subject
+				err := modes[mode](r, ctx)
+				if mode == "coldread" && errors.Is(err, errors.ErrUnsupported) {
+					continue // Linux only
+				}
+				require.NoError(t, err, mode)
+				require.Positive(t, float64(r.Ops)+r.Extra["gap_ms"]+r.Extra["goroutines"], mode)
+			}
+		})
+	}
+}

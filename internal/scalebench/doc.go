@@ -1,5 +1,0 @@
-// Package scalebench measures clusters with many partitions. The benchmark runs three
-// nodes in one process, with default settings, loopback TCP and files in TMPDIR:
-//
-//	go test ./internal/scalebench -run '^$' -bench Partitions -benchtime 1x
-package scalebench

@@ -1,0 +1,96 @@
+package doctest
+
+import (
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+)
+
+func TestMetricsTable(t *testing.T) {
+	var documented []string
+	for _, f := range table(t, "docs/metrics.md", "Metric") {
+		require.Len(t, f, 4)
+		require.NotEmpty(t, f[3], "%s has no description", f[0])
+		documented = append(documented, strings.Join(f[:3], " "))
+	}
+	registry := prometheus.NewRegistry()
+	var gathered, events []string
+	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: func(cfg *stele.Config) { cfg.Metrics = registry }}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		families, err := registry.Gather()
+		require.NoError(c.T, err)
+		for _, f := range families {
+			labels := map[string]bool{}
+			for _, m := range f.GetMetric() {
+				for _, l := range m.GetLabel() {
+					labels[l.GetName()] = true
+					if l.GetName() == "event" {
+						events = append(events, l.GetValue())
+					}
+				}
+			}
+			require.True(c.T, labels["cluster"] && labels["node"], f.GetName())
+			require.NotEmpty(c.T, f.GetHelp(), f.GetName())
+			var own []string
+			for l := range labels {
+				if l != "cluster" && l != "node" {
+					own = append(own, l)
+				}
+			}
+			slices.Sort(own)
+			shown := "-"
+			if len(own) > 0 {
+				shown = strings.Join(own, ",")
+			}
+			gathered = append(gathered, f.GetName()+" "+strings.ToLower(f.GetType().String())+" "+shown)
+		}
+	})
+	slices.Sort(documented)
+	slices.Sort(gathered)
+	require.Equal(t, gathered, documented, "docs/metrics.md and what a registry gathers")
+	require.ElementsMatch(t, fieldsOf(stele.Events{}), events)
+
+	known := map[string]bool{}
+	for _, d := range documented {
+		known[strings.Fields(d)[0]] = true
+	}
+	for _, page := range append(pages(t), "doc.go") {
+		for _, name := range regexp.MustCompile(`stele_[a-z_]+`).FindAllString(read(t, page), -1) {
+			require.True(t, known[strings.TrimSuffix(name, "_bucket")], "%s mentions unknown metric %s", page, name)
+		}
+	}
+}
+
+func TestEventsTable(t *testing.T) {
+	var documented []string
+	for _, row := range table(t, "docs/metrics.md", "Event") {
+		documented = append(documented, row[0])
+	}
+	require.Equal(t, fieldsOf(stele.Events{}), documented)
+}
+
+func TestConfigFields(t *testing.T) {
+	text := read(t, "docs/configuration.md")
+	for _, config := range []any{stele.Config{}, stele.TopicConfig{}, stele.ProducerConfig{}} {
+		for f := range reflect.TypeOf(config).Fields() {
+			if f.IsExported() && !strings.Contains(text, "`"+f.Name+"`") {
+				t.Errorf("docs/configuration.md does not mention %T.%s", config, f.Name)
+			}
+		}
+	}
+}
+
+func fieldsOf(v any) (names []string) {
+	for f := range reflect.TypeOf(v).Fields() {
+		names = append(names, f.Name)
+	}
+	return names
+}

@@ -1,0 +1,127 @@
+# Each alert must fire for the cluster "bad" and for no other.
+rule_files: [../../../../docs/alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'stele_ready{cluster="bad"}', values: 0x70}
+      - {series: 'stele_ready{cluster="good"}', values: 1x69 0}
+      - {series: 'stele_ready{cluster="bad",node="b"}', values: 1x50 stale}
+      - {series: 'stele_ready{cluster="good",node="b"}', values: 1x70}
+      - {series: 'stele_replicas_failed{cluster="bad"}', values: 1x70}
+      - {series: 'stele_replicas_failed{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_members_dead{cluster="bad"}', values: 1x70}
+      - {series: 'stele_members_dead{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_partitions_under_replicated{cluster="bad"}', values: 1x70}
+      - {series: 'stele_partitions_under_replicated{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_members_spared{cluster="bad"}', values: 1x70}
+      - {series: 'stele_members_spared{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_members_blocked{cluster="bad"}', values: 1x70}
+      - {series: 'stele_members_blocked{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_confirmations_total{cluster="bad",result="dissent"}', values: 0+1x70}
+      - {series: 'stele_confirmations_total{cluster="good",result="confirmed"}', values: 0+1x70}
+      - {series: 'stele_metadata_checks_total{cluster="bad",result="split"}', values: 0+1x70}
+      - {series: 'stele_metadata_checks_total{cluster="good",result="agreed"}', values: 0+1x70}
+      - {series: 'stele_quarantined_directories{cluster="bad",kind="foreign"}', values: 1x70}
+      - {series: 'stele_quarantined_directories{cluster="good",kind="deleted"}', values: 1x70}
+      - {series: 'stele_quarantined_directories{cluster="good",kind="moved-away"}', values: 1x70}
+      - {series: 'stele_fenced{cluster="bad"}', values: 1x70}
+      - {series: 'stele_fenced{cluster="good"}', values: 0x70}
+      - {series: 'stele_fenced_peers_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_fenced_peers_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_rival_peers_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_rival_peers_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_members_stray{cluster="bad"}', values: 1x70}
+      - {series: 'stele_members_stray{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_log_damages_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_log_damages_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_logs_damaged{cluster="bad"}', values: 1x70}
+      - {series: 'stele_logs_damaged{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_replicas_silent{cluster="bad"}', values: 1x70}
+      - {series: 'stele_replicas_silent{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_leaderless_seconds_total{cluster="bad"}', values: 0+7x70}
+      - {series: 'stele_leaderless_seconds_total{cluster="good"}', values: 0+5x70}
+      - {series: 'stele_replication_lag_entries{cluster="bad"}', values: 100001x70}
+      - {series: 'stele_replication_lag_entries{cluster="good"}', values: 100000x70}
+      - {series: 'stele_retention_waits{cluster="bad"}', values: 1x70}
+      - {series: 'stele_retention_waits{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_disk_full{cluster="bad"}', values: 1x70}
+      - {series: 'stele_disk_full{cluster="good"}', values: 0x70}
+      - {series: 'stele_history_errors_total{cluster="bad"}', values: 1x70}
+      - {series: 'stele_history_errors_total{cluster="good"}', values: 0x70}
+      - {series: 'stele_journal_stalls_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_journal_stalls_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_leadership_lost_total{cluster="bad"}', values: 0+7x70}
+      - {series: 'stele_leadership_lost_total{cluster="good"}', values: 0+5x70}
+      - {series: 'stele_proposals_overloaded_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_proposals_overloaded_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_journal_sync_seconds_bucket{cluster="bad",le="1"}', values: 0+9x70}
+      - {series: 'stele_journal_sync_seconds_bucket{cluster="bad",le="+Inf"}', values: 0+9x70}
+      - {series: 'stele_journal_sync_seconds_bucket{cluster="good",le="0.1"}', values: 0+9x70}
+      - {series: 'stele_journal_sync_seconds_bucket{cluster="good",le="+Inf"}', values: 0+9x70}
+      - {series: 'stele_transport_reconnects_total{cluster="bad"}', values: 0+7x70}
+      - {series: 'stele_transport_reconnects_total{cluster="good"}', values: 0+5x70}
+      - {series: 'stele_transport_refused_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_transport_refused_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_transport_corrupt_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_transport_corrupt_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_events_panicked_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_events_panicked_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_events_running_seconds{cluster="bad"}', values: 61x70}
+      - {series: 'stele_events_running_seconds{cluster="good"}', values: 60x70}
+      - {series: 'stele_ingress_delivery_failures_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_ingress_delivery_failures_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_transaction_delivery_failures_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_transaction_delivery_failures_total{cluster="good"}', values: 5x70}
+      - {series: 'stele_ingress_corrupt_files{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_ingress_corrupt_files{cluster="good"}', values: 0x70}
+      - {series: 'stele_queue_removed_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_queue_removed_total{cluster="good"}', values: 5x70}
+      # The lagging group's coordinator changes while the alert is pending.
+      - {series: 'stele_consumer_lag{cluster="bad",node="a",consumer_group="g"}', values: 0x49 100001x12 stale}
+      - {series: 'stele_consumer_lag{cluster="bad",node="b",consumer_group="g"}', values: _x63 100001x7}
+      - {series: 'stele_consumer_lag{cluster="good",consumer_group="g"}', values: 100000x60 200000x9}
+      - {series: 'stele_consumer_lag{cluster="good",consumer_group="+other"}', values: 200000x70}
+      - {series: 'stele_fanout_lost_total{cluster="bad"}', values: 0+1x70}
+      - {series: 'stele_fanout_lost_total{cluster="good"}', values: 5x70}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="SteleNodeNotReady",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleNodeMissing",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleReplicaFailed",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleMemberDead",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleUnderReplicated",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleVotersUnresponsive",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleDecommissionBlocked",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleMetadataCorrupt",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleMetadataSplit",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleDataQuarantined",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleNodeFenced",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleFencedPeerRunning",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleRivalCluster",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleStrayVoter",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleDiskCorruption",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleLogUnrepaired",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleReplicaSilent",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleMetadataLeaderless",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleReplicaLagging",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleRetentionPaused",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleDiskFull",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleSyncedDataLost",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleDiskStalls",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleLeadershipUnstable",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleOverloaded",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleDiskSlow",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleConnectionsDropping",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleHandshakeRefused",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleNetworkCorruption",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleCallbackPanicked",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleCallbackBlocked",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleIngressStuck",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleTransactionsStuck",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleIngressCorrupt",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleQueueLostRecords",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleConsumerLagging",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleFanoutLostRecords",cluster="bad"}', value: 1}

@@ -1,0 +1,150 @@
+package e2e
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/storage"
+)
+
+// acksWorkload produces with the weaker acknowledgement levels. A record may be lost
+// until Flush returns, but is never duplicated or reordered.
+//
+// Property: P8 (red: Flush did not wait)
+type acksWorkload struct{ feed }
+
+func newAcksWorkload(r *trial) workload { return &acksWorkload{feed{trial: r, topic: "clicks"}} }
+
+func (a *acksWorkload) topics() []workloadTopic {
+	return []workloadTopic{{a.topic, stele.TopicConfig{Partitions: 2}}}
+}
+
+func (a *acksWorkload) write(c *client) {
+	// AcksNone gives up on a record after CallTimeout, which is longer than this.
+	const prompt = 3 * time.Second
+	acks := drawFrom(c.rng, stele.AcksLeader, stele.AcksNone)
+	c.withProducer(stele.ProducerConfig{Acks: acks}, func(producer *stele.Producer) {
+		for c.think(writeEvery) {
+			var unflushed []*write
+			for range 1 + c.rng.IntN(4) {
+				if w, err := a.produce(c, producer); err == nil {
+					a.conclude(w, possible)
+					unflushed = append(unflushed, w)
+				}
+			}
+			flushed := c.effectOf(c.call(producer.Flush)) == happened
+			for _, w := range unflushed {
+				if flushed && (acks == stele.AcksLeader || time.Since(w.sent) < prompt) {
+					a.conclude(w, happened)
+					a.completed.Add(1)
+				}
+			}
+		}
+	})
+}
+
+// acksWorkload returns the running workload of that type, or nil.
+func (p *program) acksWorkload() *acksWorkload {
+	for _, r := range p.running() {
+		if a, ok := r.workload.(*acksWorkload); ok {
+			return a
+		}
+	}
+	return nil
+}
+
+// probeAcks gives each member's journal syncs another delay, and checks where records
+// are durable at the moment of their acknowledgement.
+//
+// Property: P8 (red: AcksLeader answered before the leader's sync)
+func (p *program) probeAcks() {
+	a := p.acksWorkload()
+	if a == nil || !p.settles() {
+		return
+	}
+	members := p.members(p.any)
+	for k, rank := range p.rng.Perm(len(members)) {
+		fs := p.c.Member(members[k]).FS
+		fs.SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
+				time.Sleep(time.Duration(1+rank) * 15 * time.Millisecond)
+			}
+			return nil
+		})
+		defer fs.SetHook(nil)
+	}
+	for _, acks := range []stele.Acks{stele.AcksLeader, stele.AcksLeader, stele.AcksQuorum} {
+		c := a.newClient(a.life, pick(p.rng, members))
+		c.withProducer(stele.ProducerConfig{Acks: acks}, func(producer *stele.Producer) {
+			for range 2 {
+				a.probe(c, producer, acks)
+			}
+		})
+	}
+}
+
+// probe writes one record. It runs on the test's goroutine.
+func (a *acksWorkload) probe(c *client, producer *stele.Producer, acks stele.Acks) {
+	p, before := a.p, a.p.leaders(a.topic)
+	w, err := a.produce(c, producer)
+	if err != nil {
+		return
+	}
+	durable := p.members(func(i int) bool { return survivesPowerLoss(p.c.Member(i).FS, a.topic, w.value) })
+	leader := before[w.partition]
+	if acks == stele.AcksLeader {
+		a.conclude(w, possible)
+	}
+	ok := len(durable) > leader.voters/2 || acks == stele.AcksLeader && slices.Contains(durable, leader.member)
+	if leader.term == 0 || leader != p.leaders(a.topic)[w.partition] {
+		ok = len(durable) > 0
+	}
+	if !ok {
+		p.c.T.Errorf("seed %d: %v was acknowledged (%v) while durable on members %v; the leader is %+v", p.seed, *w, acks, durable, leader)
+	}
+}
+
+type partitionLeader struct {
+	member, voters int
+	term           storage.Term
+}
+
+// leaders returns the newest leader of each partition of a topic.
+func (p *program) leaders(topic string) map[uint32]partitionLeader {
+	all := map[uint32]partitionLeader{}
+	for _, i := range p.members(p.runs) {
+		for _, s := range p.c.Node(i).Status().Partitions {
+			if s.Topic == topic && s.Role.IsLeader() && s.Term > all[s.Partition].term {
+				all[s.Partition] = partitionLeader{i, len(p.c.Conf(s.Group).Voters), s.Term}
+			}
+		}
+	}
+	return all
+}
+
+// survivesPowerLoss reports whether the synced part of a disk has a value of a topic.
+func survivesPowerLoss(fs *simfs.FS, topic, value string) bool {
+	o, err := storage.ReadOffline(fs.Image(simfs.Strict), testcluster.Dir)
+	if err != nil {
+		return false
+	}
+	for _, r := range o.Replicas {
+		if !strings.Contains(r.Dir, topic+"@") {
+			continue
+		}
+		if slices.ContainsFunc(r.Tail, func(e storage.Entry) bool { return bytes.Contains(e.Data, []byte(value)) }) {
+			return true
+		}
+		for f, err := range o.Frames(r.Replica) {
+			if err == nil && bytes.Contains(f.Payload, []byte(value)) {
+				return true
+			}
+		}
+	}
+	return false
+}

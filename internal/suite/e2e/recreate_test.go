@@ -1,0 +1,123 @@
+package e2e
+
+import (
+	"flag"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+)
+
+var (
+	recreate     = flag.Uint64("recreate", longtest.Pick[uint64](3, 5), "stories of a topic that is made again to run")
+	recreateSeed = flag.Uint64("recreate.seed", 1, "of the first of them; the next one has the next seed")
+)
+
+// roles are what the member is that goes down.
+var roles = []string{
+	"voter",    // of three: it votes on the metadata, and in the topic's partitions
+	"observer", // of four: it does not vote on the metadata, and does in the partitions
+	"learner",  // of four: a partition of the topic is being moved to it, and it does not vote there yet
+}
+
+// downSteps are when it goes down, in a life of the topic.
+var downSteps = []string{
+	"before",   // the first life is made
+	"create",   // while that is made
+	"created",  // when a life was made that will be over, and nothing written yet
+	"produce",  // while records are written
+	"deleting", // when some node knows that the life is being deleted
+	"sealed",   // when its last partition was sealed
+	"deleted",  // when some node knows that it was deleted
+	"purge",    // while it moves its own copy aside
+	"recreate", // while the next life is made
+	"startup",  // once more, while it starts after all lives but the last were over
+	"reclaim",  // while it unlinks what it had set aside
+}
+
+// recreations are how often the topic is made again.
+var recreations = []int{1, 2, 5}
+
+// storyCell is one kind of story.
+type storyCell struct {
+	role, step string
+	again      int
+}
+
+// storyCells are all that there are: nobody is a learner of what was not made.
+func storyCells() (all []storyCell) {
+	for _, role := range roles {
+		for _, step := range downSteps {
+			for _, again := range recreations {
+				if role != "learner" || step != "before" && step != "create" {
+					all = append(all, storyCell{role, step, again})
+				}
+			}
+		}
+	}
+	return all
+}
+
+// storyCounts are how many stories of each cell came to the moment that it names.
+type storyCounts map[storyCell]int
+
+func (n storyCounts) String() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%-10s", "")
+	for _, role := range roles {
+		for _, again := range recreations {
+			fmt.Fprintf(&b, "%12s", fmt.Sprint(role, " ", again))
+		}
+	}
+	total := 0
+	for _, step := range downSteps {
+		fmt.Fprintf(&b, "\n%-10s", step)
+		for _, role := range roles {
+			for _, again := range recreations {
+				fmt.Fprintf(&b, "%12d", n[storyCell{role, step, again}])
+				total += n[storyCell{role, step, again}]
+			}
+		}
+	}
+	fmt.Fprintf(&b, "\n%d in all", total)
+	return b.String()
+}
+
+// TestRecreate has a topic made, deleted and made again under its name, up to five
+// times, under load, while a member misses some of it: it goes down at a step of the
+// story, comes back, takes stock, and gives back what is over. Then no record, offset or
+// memory of a producer of an earlier life was met in a later one, on any member, at any
+// time; all that was acknowledged in the life that is left is there once; the replicas
+// are equal; and nothing is left on any disk of the lives that are over.
+//
+//	go test ./internal/suite/e2e -run TestRecreate -recreate=1000
+//	go test ./internal/suite/e2e -run TestRecreate -recreate=1 -recreate.seed=17 -v
+//
+// A seed fixes the story and the faults, not the order in which goroutines run. So some
+// stories miss their moment: they go on all the same, and are not counted.
+//
+// Property: I4 (red: no sweeper; no stock was taken at the start; replicas were not set aside; Host.Destroy left out; what a crash left of a directory stayed)
+func TestRecreate(t *testing.T) {
+	n := *recreate
+	if testing.Short() {
+		n = min(n, 2)
+	}
+	counts := storyCounts{}
+	for seed := *recreateSeed; seed < *recreateSeed+n; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			s := newRecreateStory(seed)
+			testcluster.Run(t, s.options(t), s.run)
+			if s.came {
+				counts[s.cell]++
+			} else {
+				t.Logf("seed %d: %v was missed: %s", seed, s.cell, s.missed)
+			}
+		})
+	}
+	t.Logf("stories that came to their moment:\n%v", counts)
+	if len(counts) == 0 {
+		t.Errorf("none of %d seeds reached its fault point", n)
+	}
+}

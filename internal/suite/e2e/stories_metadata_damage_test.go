@@ -1,0 +1,250 @@
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"path"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+)
+
+// metadataDamage has what each node told of damage of the metadata's log.
+type metadataDamage struct {
+	sync.Mutex
+	told map[string][]stele.DamageChange
+}
+
+func (d *metadataDamage) of(node string) []stele.DamageChange {
+	d.Lock()
+	defer d.Unlock()
+	return append([]stele.DamageChange(nil), d.told[node]...)
+}
+
+// watching is options of a cluster whose logs are verified every five minutes.
+func (d *metadataDamage) watching(seed uint64, more func(*stele.Config)) testcluster.Options {
+	d.told = map[string][]stele.DamageChange{}
+	return testcluster.Options{Seed: seed, Config: func(cfg *stele.Config) {
+		cfg.VerifyInterval = 5 * time.Minute
+		name := cfg.Name
+		cfg.Events.DamageChanged = func(c stele.DamageChange) {
+			if c.Topic != "" {
+				return
+			}
+			d.Lock()
+			defer d.Unlock()
+			d.told[name] = append(d.told[name], c)
+		}
+		if more != nil {
+			more(cfg)
+		}
+	}}
+}
+
+// busy makes and deletes topics, so that the metadata's log is of some length.
+func busy(c *testcluster.Cluster, n int) {
+	for i := range n {
+		name := fmt.Sprint("passing-", i)
+		mustCreate(c, 0, name, 1)
+		require.NoError(c.T, c.Node(0).DeleteTopic(c.T.Context(), name))
+	}
+}
+
+// metadataLog returns the segments of the metadata's log on a node, which is in a
+// directory of its own if it began with a snapshot.
+func metadataLog(t *testing.T, fs *simfs.FS) map[string]string {
+	const dir = "/data/meta/log"
+	all := files(t, fs, dir, ".seg")
+	names, err := fs.List(dir)
+	require.NoError(t, err)
+	for _, name := range names {
+		if strings.HasSuffix(name, ".reset") {
+			maps.Copy(all, files(t, fs, path.Join(dir, name), ".seg"))
+		}
+	}
+	return all
+}
+
+// spoilMetadata flips a bit in every so many bytes of the metadata's log on a node.
+func spoilMetadata(t *testing.T, fs *simfs.FS, every int) (flips int) {
+	for name, content := range metadataLog(t, fs) {
+		for at := every / 2; at < len(content); at += every {
+			require.NoError(t, fs.Flip(name, int64(at), uint(at%8)))
+			flips++
+		}
+	}
+	return flips
+}
+
+// begins reports whether each file of was is the beginning of the one in now.
+func begins(was, now map[string]string) bool {
+	for name, content := range was {
+		if !strings.HasPrefix(now[name], content) {
+			return false
+		}
+	}
+	return true
+}
+
+// Bits of the metadata's log are flipped on one member: while it runs, as a voter, as
+// the leader, or as an observer, and while it is down. Nobody reads the entries; the
+// next round of the verification finds them and gets them from the others, byte for
+// byte, while the member goes on serving.
+//
+// Property: S4 (red: the round left the metadata's log out; no member gave frames of it; nobody was told)
+func TestAMembersMetadataLogIsDamaged(t *testing.T) {
+	longtest.Skip(t)
+	for name, hit := range map[string]func(c *testcluster.Cluster) int{
+		"a follower":  func(c *testcluster.Cluster) int { return (c.MetadataLeader() + 1) % 3 },
+		"the leader":  func(c *testcluster.Cluster) int { return c.MetadataLeader() },
+		"an observer": func(c *testcluster.Cluster) int { return 3 },
+	} {
+		for _, down := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%s, down %v", name, down), func(t *testing.T) {
+				var d metadataDamage
+				opts := d.watching(74, func(cfg *stele.Config) { cfg.Observer = cfg.Name == "node-4" })
+				testcluster.Run(t, opts, func(c *testcluster.Cluster) {
+					t := c.T
+					c.StartAll()
+					c.Start(c.Add())
+					c.WaitReady()
+					mustCreate(c, 0, "orders", 2)
+					busy(c, 20)
+					i := hit(c)
+					who := c.Member(i).Name
+					c.Sleep(2 * time.Minute) // the first round is over
+					if down {
+						c.Close(i)
+					}
+					was := metadataLog(t, c.Member(i).FS)
+					require.Positive(t, spoilMetadata(t, c.Member(i).FS, 512))
+					c.Damaged(i)
+					require.False(t, begins(was, metadataLog(t, c.Member(i).FS)))
+					if down {
+						c.Start(i)
+						c.WaitReady()
+					}
+					l := c.NewLedger("orders")
+					load := l.StartLoad(1, 2, time.Second)
+					c.EventuallyLong(func() bool {
+						told := d.of(who)
+						return begins(was, metadataLog(t, c.Member(i).FS)) && len(told) > 0 && told[len(told)-1].Reason == nil
+					}, "it is repaired, and told of")
+					load.Stop()
+					first := d.of(who)[0]
+					require.ErrorAs(t, first.Reason, new(*stele.DamageError))
+					require.ErrorContains(t, first.Reason, "/meta/log/")
+					require.Positive(t, d.of(who)[len(d.of(who))-1].Repaired)
+					for n := range c.Size() {
+						require.True(t, c.Node(n).Readiness().Ready(), c.Member(n).Name)
+						require.NoError(t, c.Node(n).Status().MetadataDamage)
+						if n != i {
+							require.Empty(t, d.of(c.Member(n).Name))
+						}
+						l.Verify(n)
+					}
+					c.Close(i)
+					c.Start(i)
+					c.WaitReady()
+					busy(c, 1)
+				})
+			})
+		}
+	}
+}
+
+// The same bits are flipped on two members. The first one's round asks the second, whose
+// read meets its own damage: that is repaired at once, too, a day before its next round,
+// and both from the third.
+//
+// Property: S4 (red: the scrubber did not hear of reads of the metadata's log)
+func TestTwoMembersMetadataLogsAreDamaged(t *testing.T) {
+	longtest.Skip(t)
+	var d metadataDamage
+	testcluster.Run(t, d.watching(76, func(cfg *stele.Config) {
+		if cfg.Name != "node-1" {
+			cfg.VerifyInterval = 24 * time.Hour
+		}
+	}), func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		busy(c, 20)
+		c.Sleep(2 * time.Minute)
+		was := metadataLog(t, c.Member(2).FS)
+		for i := range 2 {
+			require.True(t, begins(was, metadataLog(t, c.Member(i).FS)))
+			require.Positive(t, spoilMetadata(t, c.Member(i).FS, 512))
+			c.Damaged(i)
+		}
+		c.EventuallyLong(func() bool {
+			return begins(was, metadataLog(t, c.Member(0).FS)) && begins(was, metadataLog(t, c.Member(1).FS))
+		}, "both are repaired")
+		busy(c, 1)
+		for i := range c.Size() {
+			require.Equal(t, i < 2, len(d.of(c.Member(i).Name)) > 0)
+		}
+	})
+}
+
+// A node alone has nobody to get its log from: it says so, serves on, and starts again.
+// One that has to apply a damaged entry again does not, and says what to do.
+//
+// Property: S4 (red: Status said nothing; the readiness gave no advice)
+func TestAMetadataLogThatNobodyCanRepair(t *testing.T) {
+	var d metadataDamage
+	opts := d.watching(77, nil)
+	opts.Nodes = 1
+	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		c.Sleep(2 * time.Minute)
+		busy(c, 20)
+		require.Positive(t, spoilMetadata(t, c.Member(0).FS, 512))
+		c.Damaged(0)
+		c.EventuallyLong(func() bool { return len(d.of(c.Member(0).Name)) > 0 }, "told")
+		require.ErrorAs(t, c.Node(0).Status().MetadataDamage, new(*stele.DamageError))
+		require.True(t, c.Node(0).Readiness().Ready())
+		busy(c, 1)
+		c.Close(0)
+		c.Start(0)
+		c.WaitReady()
+		busy(c, 20)
+		c.Kill(0)
+		spoilMetadata(t, c.Member(0).FS, 512)
+		c.Start(0)
+		c.Eventually(func() bool { return c.Node(0).Readiness().Code == stele.Failed }, "it cannot serve")
+		require.Contains(t, c.Node(0).Readiness().Reason, "/meta/log/")
+		require.Contains(t, c.Node(0).Readiness().Reason, "move the directory away")
+	})
+}
+
+// A snapshot gives a member another log. Damage that a read meets in that one is repaired
+// at once, too, and not by the next round.
+//
+// Property: S4 (red: the scrubber heard of reads of the log before the snapshot alone)
+func TestAMetadataLogIsDamagedAfterASnapshot(t *testing.T) {
+	var d metadataDamage
+	testcluster.Run(t, d.watching(78, nil), func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		joined, began := c.Add(), time.Now()
+		c.Start(joined)
+		c.WaitReady()
+		busy(c, 5)
+		require.Positive(t, spoilMetadata(t, c.Member(joined).FS, 512))
+		c.Damaged(joined)
+		require.ErrorAs(t, internalsOf(c.Node(joined)).ReadMetadataLog(), new(*stele.DamageError))
+		c.Sleep(5 * time.Second)
+		require.Less(t, time.Since(began), time.Minute, "no round has begun")
+		require.NoError(t, internalsOf(c.Node(joined)).ReadMetadataLog())
+	})
+}

@@ -1,0 +1,73 @@
+// Mkfixture writes the data directories that package release tests.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"log"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/suite/release"
+	"github.com/stelelog/stele/metastore"
+)
+
+func main() {
+	dir := flag.String("dir", "fixture", "output directory")
+	crash := flag.Bool("crash", false, "exit without closing the nodes")
+	flag.Parse()
+	if err := run(*dir, *crash); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(dir string, crash bool) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	var node *stele.Node
+	for _, cfg := range release.Configs(dir) {
+		if node, err = stele.Open(ctx, cfg); err != nil {
+			return err
+		}
+		if !crash {
+			defer func(n *stele.Node) { err = errors.Join(err, n.Close(ctx)) }(node)
+		}
+	}
+	for ctx.Err() == nil {
+		if c, err := node.DescribeCluster(ctx); err == nil && c.Version == metastore.NewestVersion {
+			break
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	if err := fill(ctx, node, release.DeletedTopic); err != nil {
+		return err
+	}
+	if err := node.DeleteTopic(ctx, release.DeletedTopic, stele.WithGrace(metastore.MaxDeleteGrace)); err != nil {
+		return err
+	}
+	return fill(ctx, node, release.LiveTopic)
+}
+
+// fill creates a topic and writes its records with every codec and producer kind.
+func fill(ctx context.Context, node *stele.Node, topic string) error {
+	if _, err := node.CreateTopic(ctx, topic, stele.TopicConfig{Partitions: release.Partitions, Retention: release.Retention}); err != nil {
+		return err
+	}
+	configs := []stele.ProducerConfig{{Anonymous: true}, {Codec: stele.CodecS2}, {Name: "writer", Codec: stele.CodecZstd}}
+	share := release.Records / len(configs)
+	for i, cfg := range configs {
+		p, err := node.NewProducer(cfg)
+		if err != nil {
+			return err
+		}
+		for offset := i * share; offset < (i+1)*share; offset += 2 {
+			for part := range uint32(release.Partitions) {
+				if _, err := p.ProduceTo(ctx, topic, part, release.Record(topic, part, offset), release.Record(topic, part, offset+1)); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}

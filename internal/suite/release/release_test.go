@@ -1,0 +1,110 @@
+package release
+
+import (
+	"archive/zip"
+	"context"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/metastore"
+)
+
+func TestReleasedDirectoriesOpen(t *testing.T) {
+	archives, err := filepath.Glob("testdata/*.zip")
+	require.NoError(t, err)
+	require.NotEmpty(t, archives)
+	for _, archive := range archives {
+		z, err := zip.OpenReader(archive)
+		require.NoError(t, err)
+		dir := t.TempDir()
+		require.NoError(t, os.CopyFS(dir, z))
+		require.NoError(t, z.Close())
+		for _, kind := range []string{"closed", "crashed"} {
+			t.Run(filepath.Base(archive)+"/"+kind, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					time.Sleep(time.Until(z.File[0].Modified) + 24*time.Hour)
+					// The second pass opens what the first one upgraded.
+					checkAndAppend(t, filepath.Join(dir, kind), Records)
+					checkAndAppend(t, filepath.Join(dir, kind), Records+1)
+				})
+			})
+		}
+	}
+}
+
+// checkAndAppend opens a fixture whose partitions hold n records each, appends
+// one more, and reads all of them on every node.
+func checkAndAppend(t *testing.T, dir string, n int) {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	core, logged := observer.New(zap.ErrorLevel)
+	var nodes []*stele.Node
+	for _, cfg := range Configs(dir) {
+		cfg.Logger = zap.New(core)
+		// Repair from another replica must not hide a file that no longer parses.
+		cfg.Events.DamageChanged = func(d stele.DamageChange) { t.Errorf("%s reports corruption: %v", cfg.Name, d) }
+		node, err := stele.Open(ctx, cfg)
+		require.NoError(t, err)
+		defer node.Abort()
+		nodes = append(nodes, node)
+	}
+	for _, node := range nodes {
+		require.NoError(t, node.WaitReady(ctx))
+	}
+	require.True(t, virtual.Until(time.Minute, time.Second, func() bool {
+		c, err := nodes[0].DescribeCluster(ctx)
+		return err == nil && c.Version == metastore.NewestVersion
+	}), "the cluster version rises")
+	_, err := nodes[0].UndeleteTopic(ctx, DeletedTopic)
+	require.NoError(t, err)
+	p, err := nodes[0].NewProducer(stele.ProducerConfig{Name: "writer"})
+	require.NoError(t, err)
+	for _, topic := range []string{LiveTopic, DeletedTopic} {
+		info, err := nodes[0].DescribeTopic(ctx, topic)
+		require.NoError(t, err)
+		require.Equal(t, Retention, info.Config.Retention)
+		for part := range uint32(Partitions) {
+			at, err := p.ProduceTo(ctx, topic, part, Record(topic, part, n))
+			require.NoError(t, err)
+			require.EqualValues(t, n, at[0].Offset)
+			for _, node := range nodes {
+				checkPartition(ctx, t, node, stele.TopicPartition{Topic: topic, Partition: part}, n+1)
+			}
+		}
+	}
+	virtual.Sleep(5 * time.Second)
+	for _, node := range nodes {
+		replicas := node.Status().Partitions
+		require.Len(t, replicas, 2*Partitions)
+		for _, r := range replicas {
+			require.NoError(t, r.Err)
+			require.EqualValues(t, n+1, r.HighWatermark)
+		}
+	}
+	require.Empty(t, logged.All())
+}
+
+func checkPartition(ctx context.Context, t *testing.T, node *stele.Node, tp stele.TopicPartition, n int) {
+	r, err := node.NewReader(ctx, tp, stele.FromStart())
+	require.NoError(t, err)
+	defer r.Close()
+	offset := 0
+	for got, err := range r.Records(ctx) {
+		require.NoError(t, err)
+		got.Timestamp = got.Timestamp.Local()
+		require.EqualValues(t, offset, got.Offset)
+		require.Equal(t, Record(tp.Topic, tp.Partition, offset), got.Record)
+		if offset++; offset == n {
+			return
+		}
+	}
+}
