@@ -2,7 +2,6 @@ package stele
 
 import (
 	"github.com/stelelog/stele/internal/node/metrics"
-	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -27,7 +26,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		onceJoined(n, metrics.Fanout, func(p *parts) fanout.Stats { return p.fanout.Stats() }),
 		onceJoined(n, metrics.Queues, func(p *parts) queue.Stats { return p.queues.Stats() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
-		onceJoined(n, metrics.ConsumerLag, func(*parts) metrics.LagStats { return metrics.ReadLag(status.SourceOf(n)) }),
+		onceJoined(n, metrics.ConsumerLag, func(*parts) metrics.LagStats { return metrics.ReadLag(n.statusSource()) }),
 		onceJoined(n, metrics.Quarantine, func(p *parts) metrics.QuarantineStats { return p.topics.QuarantineTotals() }),
 		onceJoined(n, metrics.Transactions, func(p *parts) txn.Stats { return p.txns.Stats() }),
 		onceJoined(n, metrics.Ingress, func(p *parts) ingress.Stats { return p.ingress.Stats() }),

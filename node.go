@@ -13,7 +13,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/internal/hostcall/wrap"
@@ -437,18 +436,6 @@ func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *
 	return func(c *raftlog.Core, e *raftlog.Effects) {
 		a(c, e)
 		b(c, e)
-	}
-}
-
-func init() {
-	adapter.PartsOf = func(ctx context.Context, node any, call string, version uint64) (adapter.Parts, error) {
-		n := node.(*Node)
-		p, err := n.serving(ctx, call)
-		if err != nil {
-			return adapter.Parts{}, err
-		}
-		parts := adapter.Parts{Cluster: n.store.Identity().ClusterID, Topics: p.topics, Groups: p.groups}
-		return parts, n.awaitVersion(ctx, p, func() error { return p.meta.Require(version) })
 	}
 }
 

@@ -58,22 +58,19 @@ func (n *Node) Status() Status {
 	return s
 }
 
-func init() {
-	status.SourceOf = func(node any) status.Source {
-		n := node.(*Node)
-		s := status.Source{Cluster: n.cfg.Cluster, Node: n.store.Identity().Node, Local: n.report, Call: n.net.Call}
-		if p := n.parts.Load(); p != nil {
-			s.Topics = p.meta.Topics()
-		}
-		return s
+func (n *Node) statusSource() status.Source {
+	s := status.Source{Cluster: n.cfg.Cluster, Node: n.store.Identity().Node, Local: n.report, Call: n.net.Call}
+	if p := n.parts.Load(); p != nil {
+		s.Topics = p.meta.Topics()
 	}
+	return s
 }
 
 // report describes the node for the status page of any member.
 func (n *Node) report() (r status.Report) {
 	ready := n.Readiness()
 	if p := n.parts.Load(); p != nil {
-		r = status.OfTopics(p.topics)
+		r = p.topics.Internals().Status()
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free

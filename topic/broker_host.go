@@ -4,14 +4,11 @@ import (
 	"context"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/access"
 	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
-
-func init() {
-	broker.HostOf = func(manager any) broker.Host { return brokerHost{tapSource{extHost{manager.(*Manager)}}} }
-}
 
 // brokerHost implements broker.Host.
 type brokerHost struct{ tapSource }
@@ -141,4 +138,10 @@ func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partit
 	f, err := r.part.Fetch(req, *buf)
 	*buf = f.Buf
 	return f, err
+}
+
+// Internals is reserved for the packages of this module. Its result may change in any
+// release.
+func (m *Manager) Internals() access.Topics {
+	return access.Topics{Host: brokerHost{tapSource{extHost{m}}}, Loader: stager{m}, Status: m.report}
 }

@@ -25,10 +25,6 @@ const methodFeature = "topic.request"
 
 var errNoServer = raftlog.Retry(errors.New("topic: the partition's leader does not serve this feature"))
 
-func init() {
-	ext.HostOf = func(manager any) ext.Host { return extHost{manager.(*Manager)} }
-}
-
 // extServers holds a manager's feature servers.
 type extServers struct {
 	running    sync.Map               // serverKey to *extLeader

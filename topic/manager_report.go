@@ -11,10 +11,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-func init() {
-	status.OfTopics = func(manager any) status.Report { return manager.(*Manager).report() }
-}
-
 // moveSteps names the phases of a move on the status page.
 var moveSteps = map[MovePhase]string{
 	MoveStarted: "starting", MoveFills: "copying", MoveSwaps: "switching", MoveFinished: "finishing", MoveCancelled: "canceling",

@@ -22,10 +22,6 @@ import (
 // methodAwait waits until a replica ends after an offset. See wire.EncodeAwait.
 const methodAwait = "topic.await"
 
-func init() {
-	tap.Of = func(manager any) tap.Source { return tapSource{extHost{manager.(*Manager)}} }
-}
-
 // tapSource implements tap.Source.
 type tapSource struct{ extHost }
 

@@ -29,10 +29,6 @@ import (
 //	16       batches
 const featureLoad ext.ID = 255
 
-func init() {
-	stage.Of = func(manager any) stage.Loader { return stager{manager.(*Manager)} }
-}
-
 // stager implements stage.Loader.
 type stager struct{ m *Manager }
 

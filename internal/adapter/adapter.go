@@ -1,21 +1,34 @@
-// Package adapter gives optional packages the parts of a node without adding them
-// to the public API.
+// Package adapter declares what a node offers to the other packages of this module,
+// beyond its public API.
 package adapter
 
 import (
 	"context"
 
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/group"
 )
 
-// Parts holds the parts of a running node.
-type Parts struct {
-	Cluster storage.ClusterID
-	Topics  any // *topic.Manager
-	Groups  any // *group.Service
+// Node is the result of stele.Node.Internals.
+type Node struct {
+	// Parts are the node's components. Those that have not started are nil.
+	Parts
+	// Await returns the components once the node serves at the given cluster version.
+	// It waits like the node's methods; call names the caller in errors.
+	Await func(ctx context.Context, call string, version uint64) (Parts, error)
+	// Status returns the node's current view for the status page.
+	Status func() status.Source
 }
 
-// PartsOf returns the parts of a *stele.Node once it serves at the given cluster
-// version. It waits like the node's methods; call names the caller in errors. The root
-// package sets it.
-var PartsOf func(ctx context.Context, node any, call string, version uint64) (Parts, error)
+// Parts holds the components of a node.
+type Parts struct {
+	Cluster storage.ClusterID
+	Joiner  *membership.Joiner
+	Meta    *metastore.Store
+	Topics  *topic.Manager
+	Groups  *group.Service
+}

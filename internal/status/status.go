@@ -91,11 +91,3 @@ type Source struct {
 	Local   func() Report
 	Call    func(ctx context.Context, to storage.NodeID, method string, request []byte) ([]byte, error)
 }
-
-// These functions keep reports out of the public API. They are set during initialization.
-var (
-	// SourceOf returns the current Source of a *stele.Node.
-	SourceOf func(node any) Source
-	// OfTopics returns the part of a report that a *topic.Manager knows.
-	OfTopics func(manager any) Report
-)

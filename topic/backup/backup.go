@@ -21,7 +21,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -75,12 +74,12 @@ func connect(ctx context.Context, node *stele.Node, call string) (*cluster, erro
 	if node == nil {
 		return nil, &metastore.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
 	}
-	parts, err := adapter.PartsOf(ctx, node, call, ext.Version)
+	parts, err := node.Internals().Await(ctx, call, ext.Version)
 	if err != nil {
 		return nil, err
 	}
-	source := tap.Of(parts.Topics)
-	return &cluster{source.Env(), node, source, stage.Of(parts.Topics)}, nil
+	source := parts.Topics.Internals()
+	return &cluster{source.Env(), node, source, parts.Topics.Internals().Loader}, nil
 }
 
 // bounded calls f with a context that ends after stallTimeout.

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testhook"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/topictest"
@@ -110,7 +109,7 @@ func TestAddedPartitionsStartAtZero(t *testing.T) {
 		require.Equal(f, []string{"a"}, f.copied("child", 1))
 
 		// The caller stops after changing the metadata, so no request reaches the partition.
-		f.ok(testhook.Of(f.node).Meta.AddPartitions(f.ctx, f.describe("parent").Incarnation, 3))
+		f.ok(f.node.Internals().Meta.AddPartitions(f.ctx, f.describe("parent").Incarnation, 3))
 		f.produce(2, "b")
 		f.until(func() bool { return len(f.values("child", 2)) == 1 })
 	})

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testhook"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic"
@@ -22,7 +21,7 @@ import (
 func (f *fixture) restartAsLeader(c *topictest.Cluster, name string, act func(ext.Appender)) {
 	to, leaders := ext.Partition{Incarnation: f.describe(name).Incarnation}, make(chan ext.Leader, 1)
 	c.Restart(0)
-	host := ext.HostOf(testhook.Of(c.Node(0)).Topics)
+	host := c.Node(0).Internals().Topics.Internals()
 	host.Serve(ext.Fanout, func(l ext.Leader) ext.Server {
 		if l.Partition() == to {
 			leaders <- l
@@ -167,7 +166,7 @@ func TestForcedRecovery(t *testing.T) {
 				child := f.describe("child").Incarnation
 				r := fanstate.Request{Kind: fanstate.KindDeliver, Revision: 1, Batch: b.Build(topic.BatchInfo{Incarnation: child})}
 				r.Span.Epoch, r.Span.From.Offset, r.Span.To.Offset = 1, 1, 2
-				f.ok(ext.HostOf(testhook.Of(f.node).Topics).Call(f.ctx, ext.Request{To: ext.Partition{Incarnation: child}, Feature: ext.Fanout, Body: r.Encode()}))
+				f.ok(f.node.Internals().Topics.Internals().Call(f.ctx, ext.Request{To: ext.Partition{Incarnation: child}, Feature: ext.Fanout, Body: r.Encode()}))
 			}
 			c.Sleep(time.Second)
 			c.Close(0)

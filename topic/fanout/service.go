@@ -54,7 +54,7 @@ type Service struct {
 // bufferBytes, raised to at least 1 MiB, bounds the batches in flight to children. A
 // larger batch is sent alone.
 func NewService(topics *topic.Manager, bufferBytes int) *Service {
-	host, size := ext.HostOf(topics), int64(max(bufferBytes, topic.TargetBatchSize))
+	host, size := topics.Internals(), int64(max(bufferBytes, topic.TargetBatchSize))
 	s := &Service{topics: topics, host: host, env: host.Env(), buffer: semaphore.NewWeighted(size), bufferBytes: size}
 	s.encoders.New = func() any { return new(encoder) }
 	host.Serve(ext.Fanout, s.newServer)

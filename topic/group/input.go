@@ -12,13 +12,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/txnstate"
 )
 
-func init() {
-	txnstate.HomeOf = func(ctx context.Context, service, consumer any, name string) (ext.Partition, string, error) {
-		return service.(*Service).homeOf(ctx, consumer.(*Consumer), name)
-	}
-	txnstate.NewInput = func(consumer any) txnstate.Input { return &input{consumer.(*Consumer), map[*claim]*span{}} }
-}
-
 func (s *Service) homeOf(ctx context.Context, c *Consumer, name string) (home ext.Partition, group string, err error) {
 	switch err := checkName("TransactorConfig.Name", name); {
 	case err != nil:
@@ -50,8 +43,9 @@ func outOfOrder(k *claim, offset storage.Offset) error {
 	return invalid("consumed record", fmt.Sprintf("%v at offset %d", k.name(), offset), "every delivered record once, in order")
 }
 
-func (in *input) Add(record any) error {
-	r := record.(*Record)
+func newInput(c *Consumer) txnstate.Input[Record] { return &input{c, map[*claim]*span{}} }
+
+func (in *input) Add(r *Record) error {
 	if r.claim == nil || r.claim.consumer != in.c {
 		return invalid("consumed record", "from elsewhere", "a record of the transactor's consumer")
 	}

@@ -29,7 +29,7 @@ type Service struct {
 // NewService returns the Service of a manager, which ends when the manager is
 // closed. Every node of the cluster must have exactly one.
 func NewService(m *topic.Manager) *Service {
-	source := tap.Of(m)
+	source := m.Internals()
 	s := &Service{source: source, env: source.Env(), process: source.Env().Rand()}
 	source.Serve(ext.Groups, func(l ext.Leader) ext.Server {
 		return &coordinator{Service: s, leader: l, sessions: map[sessionKey]session{}}

@@ -72,7 +72,7 @@ func Open(m *topic.Manager, cfg Config) (_ *Service, err error) {
 		value := fmt.Sprintf("FS %T, Dir %q, MaxBytes %d", cfg.FS, cfg.Dir, cfg.MaxBytes)
 		return nil, &metastore.InvalidError{Field: "ingress.Config", Value: value, Allowed: "an FS, a Dir and MaxBytes of at least 0"}
 	}
-	host := ext.HostOf(m)
+	host := m.Internals()
 	s := &Service{host: host, env: host.Env(), router: outbox.NewRouter(m), opened: clock.System().Now()}
 	log := s.env.Logger.Named("ingress")
 	s.spool, err = spool.Open(spool.Config{

@@ -10,7 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/topic/internal/broker"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 )
 
@@ -31,7 +31,7 @@ const (
 // and of a coordinator that has been replaced.
 type coordinator struct {
 	*server
-	service any // *group.Service
+	service *group.Service
 
 	mu     sync.Mutex
 	groups map[string]*liveGroup
@@ -50,7 +50,7 @@ type liveGroup struct {
 }
 
 func (k *coordinator) call(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {
-	return broker.CallGroup(ctx, k.service, r)
+	return k.service.Internals().Call(ctx, r)
 }
 
 // stored returns a group's replicated state, or nil.

@@ -65,7 +65,7 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
 	var pause backoff.Request
 	for {
-		parts, err := adapter.PartsOf(ctx, node, "kafka.Serve", ext.Version)
+		parts, err := node.Internals().Await(ctx, "kafka.Serve", ext.Version)
 		if err == nil || ctx.Err() != nil || errors.Is(err, stele.ErrClosed) || raftlog.OutcomeOf(err) != raftlog.OutcomeRetry {
 			return parts, err
 		}
@@ -101,10 +101,10 @@ type server struct {
 }
 
 func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
-	host := broker.HostOf(parts.Topics)
+	host := parts.Topics.Internals()
 	log := host.Env().Logger.Named("kafka")
 	s := &server{
-		cfg: cfg, node: node, manager: parts.Topics.(*topic.Manager), host: host, env: host.Env(), cluster: parts.Cluster,
+		cfg: cfg, node: node, manager: parts.Topics, host: host, env: host.Env(), cluster: parts.Cluster,
 		// Clients decide how often there is something to log.
 		log: log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 			return zapcore.NewSamplerWithOptions(c, time.Minute, 10, 0)

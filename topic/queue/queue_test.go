@@ -15,7 +15,6 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testhook"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -247,7 +246,7 @@ func TestReplayAndAddedPartitions(t *testing.T) {
 
 		tasks, err := f.node.DescribeTopic(f.ctx, "tasks")
 		require.NoError(f, err)
-		f.ok(testhook.Of(f.node).Meta.AddPartitions(f.ctx, tasks.Incarnation, 3))
+		f.ok(f.node.Internals().Meta.AddPartitions(f.ctx, tasks.Incarnation, 3))
 		f.produce(2, numbered(4, 1)...)
 		require.EqualValues(f, 2, f.receive(1)[0].Partition)
 	})

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testhook"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/topictest"
@@ -28,7 +27,7 @@ func TestForcedRecovery(t *testing.T) {
 		c.Close(0)
 		f.produce(1, numbered(2, 3)...)
 		lost := f.receive(3)
-		f.ok(testhook.Of(f.node).Meta.AddPartitions(f.ctx, tasks.Incarnation, 3))
+		f.ok(f.node.Internals().Meta.AddPartitions(f.ctx, tasks.Incarnation, 3))
 		c.Kill(1)
 		c.Kill(2)
 
@@ -49,7 +48,7 @@ func TestForcedRecovery(t *testing.T) {
 		require.Len(f, f.deadLetters(), 6)
 
 		for stored, want := range map[ext.Mark]stele.Offset{{Offset: 1}: 1, {Offset: 5}: 2, {Offset: 99}: 2, {Epoch: 1, Offset: 5}: 5} {
-			got, err := ext.HostOf(testhook.Of(f.node).Topics).Resume(f.ctx, ext.Partition{Incarnation: tasks.Incarnation, Index: 1}, stored)
+			got, err := f.node.Internals().Topics.Internals().Resume(f.ctx, ext.Partition{Incarnation: tasks.Incarnation, Index: 1}, stored)
 			require.NoError(f, err)
 			require.Equal(f, ext.Mark{Epoch: 1, Offset: want}, got)
 		}
@@ -57,7 +56,7 @@ func TestForcedRecovery(t *testing.T) {
 		f.ok(f.node.SetReplicas(f.ctx, "tasks", 1))
 		f.rejectInAddedPartition()
 		resume := func(partition uint32, offset stele.Offset) ext.Mark {
-			m, err := ext.HostOf(testhook.Of(f.node).Topics).Resume(f.ctx, ext.Partition{Incarnation: tasks.Incarnation, Index: partition}, ext.Mark{Offset: offset})
+			m, err := f.node.Internals().Topics.Internals().Resume(f.ctx, ext.Partition{Incarnation: tasks.Incarnation, Index: partition}, ext.Mark{Offset: offset})
 			require.NoError(f, err)
 			return m
 		}
@@ -95,7 +94,7 @@ func TestLogOfCommandsIsTrimmed(t *testing.T) {
 	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, c *topictest.Cluster) {
 		tasks, err := f.node.DescribeTopic(f.ctx, "tasks")
 		require.NoError(f, err)
-		host := ext.HostOf(testhook.Of(f.node).Topics)
+		host := f.node.Internals().Topics.Internals()
 		host.Serve(ext.Relay, func(l ext.Leader) ext.Server { return proposer{l} })
 		for range 8 {
 			_, err := host.Call(f.ctx, ext.Request{To: ext.Partition{Incarnation: tasks.Incarnation}, Feature: ext.Relay, Body: make([]byte, 600<<10)})

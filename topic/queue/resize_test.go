@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testhook"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/topictest"
@@ -25,7 +24,7 @@ func (unavailableServer) Handle(context.Context, []byte) ([]byte, error) {
 func TestAddPartitionsWaitsForQueues(t *testing.T) {
 	withNode(t, stele.TopicConfig{}, stele.QueueConfig{}, func(f *fixture, c *topictest.Cluster) {
 		// Partition 0 keeps the server that it has.
-		ext.HostOf(testhook.Of(f.node).Topics).Serve(ext.Queues, func(ext.Leader) ext.Server { return unavailableServer{} })
+		f.node.Internals().Topics.Internals().Serve(ext.Queues, func(ext.Leader) ext.Server { return unavailableServer{} })
 		for range 2 {
 			ctx, cancel := context.WithTimeout(f.ctx, 5*time.Second)
 			_, err := f.node.AddPartitions(ctx, "tasks", 2)

@@ -51,7 +51,7 @@ type Stats struct {
 // NewService starts serving queues. Every node of a cluster must call it once.
 // cacheBytes bounds the decoded records that the node keeps for delivery.
 func NewService(topics *topic.Manager, cacheBytes int) *Service {
-	host := ext.HostOf(topics)
+	host := topics.Internals()
 	s := &Service{topics: topics, host: host, env: host.Env(), cache: cache{limit: cacheBytes}}
 	s.handler = hostcall.NewSite(s.env.Logger, "queue handler")
 	host.Serve(ext.Queues, s.newServer)

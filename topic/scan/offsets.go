@@ -6,7 +6,6 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/tap"
 )
 
 // A Range holds the offsets of a partition.
@@ -19,7 +18,7 @@ type Range struct {
 // includes every record acknowledged before the call. Offsets waits for unavailable
 // partitions until ctx ends.
 func Offsets(ctx context.Context, m *topic.Manager, name string) ([]Range, error) {
-	source := tap.Of(m)
+	source := m.Internals()
 	topics, err := source.Topics(ctx, name)
 	if err != nil {
 		return nil, err

@@ -92,7 +92,7 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 	if saved != nil && !slices.ContainsFunc(saved, func(p *progress) bool { return slices.Contains(cfg.Topics, p.name) }) {
 		return nil, cfg.Cursor.invalid(fmt.Sprintf("a cursor of one of Topics, not of %.80q", saved[0].name))
 	}
-	r := &Reader{cfg: cfg, source: tap.Of(m), streams: map[*fetch.Stream]*progress{}}
+	r := &Reader{cfg: cfg, source: m.Internals(), streams: map[*fetch.Stream]*progress{}}
 	if !cfg.StopAtEnd {
 		_, r.metadata = r.source.Env().Meta.Watch()
 	}

@@ -30,7 +30,7 @@ type response struct {
 func gather(ctx context.Context, node *stele.Node) survey {
 	ctx, cancel := clock.WithTimeout(ctx, clock.System(), reportTimeout)
 	defer cancel()
-	source, members := status.SourceOf(node), node.Members()
+	source, members := node.Internals().Status(), node.Members()
 	if !slices.ContainsFunc(members, func(m stele.Member) bool { return m.Node == source.Node }) {
 		var self stele.Member // joining or removed
 		self.Node, self.Name, self.Addr = source.Node, node.Name(), node.Addr()

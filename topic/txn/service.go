@@ -58,7 +58,7 @@ type Service struct {
 // NewService returns the Service of a manager, which ends when the manager is closed.
 // Every node of the cluster must have exactly one.
 func NewService(m *topic.Manager, groups *group.Service) *Service {
-	host := ext.HostOf(m)
+	host := m.Internals()
 	s := &Service{host: host, env: host.Env(), groups: groups, router: outbox.NewRouter(m)}
 	host.Serve(ext.Transactions, s.newCoordinator)
 	relay.Serve(host)

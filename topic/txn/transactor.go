@@ -45,7 +45,7 @@ type Transactor struct {
 func (s *Service) NewTransactor(ctx context.Context, cfg Config) (_ *Transactor, err error) {
 	t := &Transactor{service: s, consumer: cfg.Consumer, turn: make(chan struct{}, 1)}
 	r := txnstate.Request{Op: txnstate.OpOpen, Name: cfg.Name, Nonce: s.env.Rand()}
-	t.home, r.Group, err = txnstate.HomeOf(ctx, s.groups, cfg.Consumer, cmp.Or(cfg.Name, fmt.Sprint(r.Nonce)))
+	t.home, r.Group, err = s.groups.Internals().Home(ctx, cfg.Consumer, cmp.Or(cfg.Name, fmt.Sprint(r.Nonce)))
 	response := txnstate.Response{Status: txnstate.Again}
 	for err == nil && response.Status == txnstate.Again {
 		r.Session = response.Session
@@ -63,7 +63,7 @@ func (s *Service) NewTransactor(ctx context.Context, cfg Config) (_ *Transactor,
 func (t *Transactor) Begin() *Tx {
 	tx := &Tx{t: t, output: t.service.router.NewBuffer(MaxSize), input: noInput{}}
 	if t.consumer != nil {
-		tx.input = txnstate.NewInput(t.consumer)
+		tx.input = t.service.groups.Internals().NewInput(t.consumer)
 	}
 	return tx
 }

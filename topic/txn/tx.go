@@ -20,7 +20,7 @@ import (
 // A Tx is a transaction. It is not safe for concurrent use.
 type Tx struct {
 	t       *Transactor
-	input   txnstate.Input
+	input   txnstate.Input[group.Record]
 	output  *outbox.Buffer // nil once the transaction has ended
 	attempt *attempt       // nil unless a commit is in progress or decided
 	failure error          // why it was aborted
@@ -194,7 +194,7 @@ func (tx *Tx) prepare(ctx context.Context, targets []ext.Partition) ([]groupstat
 }
 
 // decide sends a commit and brings the consumer in line with its result.
-func (t *Transactor) decide(request []byte, input txnstate.Input, abandoned context.Context) (relay.Mark, error) {
+func (t *Transactor) decide(request []byte, input txnstate.Input[group.Record], abandoned context.Context) (relay.Mark, error) {
 	rollBack := func() {
 		t.service.aborted.Add(1)
 		input.Rewind()
@@ -254,7 +254,7 @@ func noConsumer() error {
 // noInput is the input of a transactor without a consumer.
 type noInput struct{}
 
-func (noInput) Add(any) error                       { return noConsumer() }
+func (noInput) Add(*group.Record) error             { return noConsumer() }
 func (noInput) Ranges() ([]groupstate.Range, error) { return nil, nil }
 func (noInput) Committed()                          {}
 func (noInput) Rewind()                             {}

@@ -6,16 +6,16 @@ import (
 	"errors"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testhook"
+	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 )
 
 // internals performs operations that the public API does not offer.
-type internals testhook.Components
+type internals adapter.Parts
 
-func internalsOf(n *stele.Node) internals { return internals(testhook.Of(n)) }
+func internalsOf(n *stele.Node) internals { return internals(n.Internals().Parts) }
 
 // AddStray gives a vote on the metadata to a replica that is no member: what no call
 // of the library does. The node must lead the metadata.

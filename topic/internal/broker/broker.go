@@ -7,16 +7,8 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
-
-// HostOf returns the Host of a *topic.Manager. Package topic sets it.
-var HostOf func(manager any) Host
-
-// CallGroup sends a request to a group's coordinator through a *group.Service, and
-// repeats it until it is answered or ctx ends. Package topic/group sets it.
-var CallGroup func(ctx context.Context, service any, r groupstate.Request) (groupstate.Response, error)
 
 // A Host gives access to partition leaders. It is safe for concurrent use.
 type Host interface {

@@ -187,10 +187,6 @@ type Host interface {
 	Resume(ctx context.Context, p Partition, m Mark) (Mark, error)
 }
 
-// HostOf returns the Host of a *topic.Manager. Package topic sets it, which keeps
-// these types out of its API.
-var HostOf func(manager any) Host
-
 // A Refusal is a feature's own error. Its outcome is Refused.
 type Refusal struct {
 	Code uint8 // defined by the feature; not 0

@@ -17,7 +17,6 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/relay"
-	"github.com/stelelog/stele/topic/internal/tap"
 )
 
 // RecordOverhead is what a record counts against a Buffer's limit beyond its Size. It
@@ -35,7 +34,7 @@ type Router struct {
 }
 
 // NewRouter returns a Router for a node.
-func NewRouter(m *topic.Manager) *Router { return &Router{manager: m, env: ext.HostOf(m).Env()} }
+func NewRouter(m *topic.Manager) *Router { return &Router{manager: m, env: m.Internals().Env()} }
 
 // Topic returns a topic that accepts records. It trusts the local metadata if they
 // have one, and refuses only after a linearizable read.
@@ -43,7 +42,7 @@ func (r *Router) Topic(ctx context.Context, name string) (metastore.Topic, error
 	if t, err := r.env.Meta.Topic(name); err == nil && !t.IsSystem() && t.Refusal() == nil && t.CheckWritable() == nil {
 		return t, nil
 	}
-	found, err := tap.Of(r.manager).Topics(ctx, name)
+	found, err := r.manager.Internals().Topics(ctx, name)
 	if err != nil {
 		return metastore.Topic{}, fmt.Errorf("look up topic %.179q: %w", name, err)
 	}

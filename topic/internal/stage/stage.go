@@ -13,9 +13,6 @@ import (
 // MaxOffset bounds the offsets that can be loaded, and so the entries of one hole.
 const MaxOffset storage.Offset = 1 << 48
 
-// Of returns the Loader of a *topic.Manager. Package topic sets it.
-var Of func(manager any) Loader
-
 // A Loader fills staged topics; see [metastore.Store.StageTopic]. It is safe for
 // concurrent use.
 type Loader interface {

@@ -15,9 +15,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// Of returns the Source of a *topic.Manager. Package topic sets it.
-var Of func(manager any) Source
-
 // A Source gives access to a cluster's partitions. It is safe for concurrent use.
 type Source interface {
 	ext.Host

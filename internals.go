@@ -1,22 +1,31 @@
 package stele
 
 import (
+	"context"
 	"time"
 
+	"github.com/stelelog/stele/internal/adapter"
 	"github.com/stelelog/stele/internal/invariant"
-	"github.com/stelelog/stele/internal/testhook"
 	"github.com/stelelog/stele/membership"
 )
 
-func init() {
-	testhook.Of = func(node any) testhook.Components {
-		n := node.(*Node)
-		c := testhook.Components{Joiner: n.entering.Load()}
-		if p := n.parts.Load(); p != nil {
-			c.Meta, c.Topics = p.meta, p.topics
-		}
-		return c
+// Internals is reserved for the packages of this module. Its result may change in any
+// release.
+func (n *Node) Internals() adapter.Node {
+	return adapter.Node{Parts: n.components(), Await: n.awaitComponents, Status: n.statusSource}
+}
+
+func (n *Node) components() adapter.Parts {
+	c := adapter.Parts{Cluster: n.store.Identity().ClusterID, Joiner: n.entering.Load()}
+	if p := n.parts.Load(); p != nil {
+		c.Meta, c.Topics, c.Groups = p.meta, p.topics, p.groups
 	}
+	return c
+}
+
+func (n *Node) awaitComponents(ctx context.Context, call string, version uint64) (adapter.Parts, error) {
+	err := n.perform(ctx, call, func(p *parts) error { return p.meta.Require(version) })
+	return n.components(), err
 }
 
 // membershipInterval returns the interval of the membership loops. It is zero,

@@ -1,0 +1,36 @@
+// Package access declares what packages topic and topic/group offer to the other
+// packages of this module, beyond their public API.
+package access
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/broker"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/txnstate"
+)
+
+// Topics is the result of topic.Manager.Internals. It is also a tap.Source and an
+// ext.Host.
+type Topics struct {
+	broker.Host
+	Loader stage.Loader
+	// Status describes the local replicas.
+	Status func() status.Report
+}
+
+// Groups is the result of group.Service.Internals. The type parameters are
+// group.Consumer and group.Record.
+type Groups[Consumer, Record any] struct {
+	// Call sends a request to a group's coordinator, and repeats it until it is
+	// answered or ctx ends.
+	Call func(ctx context.Context, r groupstate.Request) (groupstate.Response, error)
+	// Home returns the coordinator and group of c. If c is nil, name selects the
+	// coordinator.
+	Home func(ctx context.Context, c *Consumer, name string) (home ext.Partition, group string, err error)
+	// NewInput returns an empty Input for c.
+	NewInput func(c *Consumer) txnstate.Input[Record]
+}
