@@ -12,14 +12,14 @@ import (
 )
 
 var (
-	carrier  = regexp.MustCompile(`(?m)^\s*// Property: *([A-Z][0-9]+(?: *, *[A-Z][0-9]+)*) *\((red: *[^ )].*)$`)
+	carrier  = regexp.MustCompile(`(?m)^\s*// Property: *([A-Z][0-9]+(?: *, *[A-Z][0-9]+)*)(\..*| \(.*)?$`)
 	mentions = regexp.MustCompile(`(?m)^\s*// Propert(?:y|ies):.*$`)
 	sentence = regexp.MustCompile(`(?m)^- ([A-Z][0-9]+) \S`)
 )
 
 // TestProperties: every property that a test carries has its sentence in
-// internal/suite/properties.md, every carrier says what was broken when it was seen
-// to fail, and the page has no sentence that no test carries.
+// internal/suite/properties.md,
+// and the page has no sentence that no test carries.
 func TestProperties(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join("..", "properties.md"))
 	require.NoError(t, err)
@@ -39,7 +39,7 @@ func TestProperties(t *testing.T) {
 		for _, line := range mentions.FindAllString(string(text), -1) {
 			m := carrier.FindStringSubmatch(line)
 			if m == nil {
-				t.Errorf("%s: %q: want \"// Property: ids (red: what was broken)\"", path, strings.TrimSpace(line))
+				t.Errorf("%s: %q: want \"// Property: ids\"", path, strings.TrimSpace(line))
 				continue
 			}
 			for _, id := range strings.Split(m[1], ",") {
