@@ -58,7 +58,9 @@ func decodeCommand(b []byte, newest CommandType) (command, error) {
 }
 
 // unassigned: there is no such command.
-func (c CommandType) unassigned() bool { return c == typeConfirms || c == typeVersion4 }
+func (c CommandType) unassigned() bool {
+	return c == typeConfirms || c == typeVersion4 || c == typeVersion5
+}
 
 func (d *decoder) command(kind CommandType) command {
 	switch kind {

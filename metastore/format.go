@@ -264,8 +264,10 @@ const (
 	typeDetach         CommandType = 38
 	typeStageTopic     CommandType = 39
 	typeSettleTopics   CommandType = 40
+	// typeVersion5 is not a command. The types above it require version 5.
+	typeVersion5 CommandType = 41
 )
 
 // NewestCommand is the newest command that this build applies: what a node
 // announces when it joins and with its heartbeats.
-const NewestCommand = typeSettleTopics
+const NewestCommand = typeVersion5

@@ -81,7 +81,7 @@ func TestVersionOneKnowsNothingOfVersionTwo(t *testing.T) {
 }
 
 func TestWhatABuildCanBePartOf(t *testing.T) {
-	for newest, version := range map[CommandType]uint64{0: 1, typeCreateLimited: 1, typeSeed: 1, typeRecover: 1, typeEndHold: 2, typeStateAgreed: 3, NewestCommand: 4, NewestCommand + 1: 4} {
+	for newest, version := range map[CommandType]uint64{0: 1, typeCreateLimited: 1, typeSeed: 1, typeRecover: 1, typeEndHold: 2, typeStateAgreed: 3, typeSettleTopics: 4, NewestCommand: 5, NewestCommand + 1: 5} {
 		require.Equal(t, version, VersionOf(newest), "%d", newest)
 	}
 	require.Equal(t, uint64(NewestVersion), VersionOf(NewestCommand))

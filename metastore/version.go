@@ -12,8 +12,9 @@ import (
 //	2  types up to 21   members, moves, seed, recovery
 //	3  types up to 29   proofs: every member answers questions of Confirm; retention;
 //	                    states are agreed on; deletions that can be taken back
-//	4  later types      partition entries that expire records and correct append times;
+//	4  types up to 40   partition entries that expire records and correct append times;
 //	                    system, staged and compacted topics, resizing, zones
+//	5  later types      new commands of queues, groups and holds in partitions
 //
 // A command of a version that the cluster does not have is not proposed. One
 // that is in the log all the same is refused where it is applied; but then no
@@ -27,7 +28,7 @@ const (
 
 	// NewestVersion is the highest version of a cluster that this build can be part
 	// of.
-	NewestVersion = 4
+	NewestVersion = 5
 )
 
 // VersionOf returns the highest version of a cluster that a build can be part
@@ -35,6 +36,8 @@ const (
 func VersionOf(newest CommandType) uint64 {
 	switch {
 	case newest >= NewestCommand:
+		return 5
+	case newest >= typeSettleTopics:
 		return 4
 	case newest >= typeStateAgreed:
 		return 3
@@ -54,6 +57,8 @@ func NewestOf(version uint64) CommandType {
 		return typeEndHold
 	case version == 3:
 		return typeStateAgreed
+	case version == 4:
+		return typeSettleTopics
 	}
 	return NewestCommand
 }
@@ -69,8 +74,10 @@ func (c CommandType) needs() uint64 {
 		return 2
 	case c <= typeStateAgreed:
 		return 3
+	case c <= typeSettleTopics:
+		return 4
 	}
-	return 4
+	return 5
 }
 
 // allowedAt refuses a command to a cluster of a lower version than it needs.

@@ -45,6 +45,9 @@ const (
 const (
 	// Version is the cluster version that commands and calls require.
 	Version = 4
+	// Version5 is the cluster version that commands and requests added after release
+	// 0.2.0 require. A leader checks it with Env.Meta.Require before it proposes one.
+	Version5 = 5
 	// MaxState bounds a machine's encoding, in bytes. Apply must refuse an object
 	// whose worst case would exceed it.
 	MaxState = 16 << 20
