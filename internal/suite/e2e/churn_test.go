@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/transport"
 )
@@ -74,7 +75,7 @@ func startChurn(t *testing.T, dir string) *churnCluster {
 	c.until("the version", func() bool {
 		at, err := c.nodes[0].DescribeCluster(t.Context())
 		require.NoError(t, err)
-		return at.Version == 4
+		return at.Version == metastore.NewestVersion
 	})
 	return c
 }

@@ -94,7 +94,7 @@ func TestNoticesOfMembers(t *testing.T) {
 		}
 		c.StartAll()
 		mustCreate(c, 0, "orders", 2)
-		told(stele.NoticeVersion, stele.MembershipNotice{Reason: "4"})
+		told(stele.NoticeVersion, stele.MembershipNotice{Reason: fmt.Sprint(metastore.NewestVersion)})
 		numbers("3 voter 0 learner 0 none 0 dead 0 leaving 0 stray")
 
 		older := c.Add()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/metastore"
 )
 
 // After a forced recovery a topic is deleted, and one that nobody knows lies there,
@@ -41,7 +42,7 @@ func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
 		t := c.T
 		ctx := t.Context()
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		made := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Sleep(5 * time.Second)

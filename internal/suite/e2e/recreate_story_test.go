@@ -110,7 +110,7 @@ func (s *recreateStory) run(c *testcluster.Cluster) {
 		c.StartWith(s.victim, s.asObserver)
 		c.WaitReady()
 	}
-	c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+	c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 	for life := range s.cell.again + 1 {
 		if life == s.back {
 			s.comeHome()

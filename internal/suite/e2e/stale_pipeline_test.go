@@ -19,7 +19,7 @@ import (
 // member that is cut off and holds none of its replicas.
 func acceptWhileIsolated(c *testcluster.Cluster, cfg stele.TopicConfig) (member int, topic stele.Topic) {
 	c.StartAll()
-	c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+	c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 	topic, err := c.Node(0).CreateTopic(c.T.Context(), "orders", cfg)
 	require.NoError(c.T, err)
 	holds := func(a metastore.Assignment) bool { return a.Node == c.Node(member).Status().Node }
@@ -84,7 +84,7 @@ func TestReplayingLeaderConfirmsNothing(t *testing.T) {
 		require.Less(t, seed, uint64(184), "it was never elected")
 		testcluster.Run(t, testcluster.Options{Seed: seed}, func(c *testcluster.Cluster) {
 			c.StartAll()
-			c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+			c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 			first := created(c, "orders")
 			require.NoError(c.T, c.Node(0).DeleteTopic(c.T.Context(), "orders"))
 			old := c.MetadataLeader()

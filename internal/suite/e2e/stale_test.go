@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -101,7 +102,7 @@ func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 151, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		created(c, "orders")
 		produceMany(c, "orders", 40)
 		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders"))
@@ -149,7 +150,7 @@ func freshLeader(t *testing.T, seed uint64) (elected bool) {
 	testcluster.Run(t, testcluster.Options{Seed: seed, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		created(c, "orders")
 		produceMany(c, "orders", 40)
 		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders"))
@@ -208,7 +209,7 @@ func TestACopyThatMovedAwayAndBackIsKept(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 190, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		made, err := c.Node(0).CreateTopic(t.Context(), "orders", stele.TopicConfig{Partitions: 1})
 		require.NoError(t, err)
 		l := c.NewLedger("orders")
@@ -292,7 +293,7 @@ func TestANodeThatMissedALifeShowsNothingOfIt(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 191, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		first := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Eventually(func() bool { return segments(t, c.Member(2).FS, first.Incarnation) > 0 }, "written")

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/metastore"
 )
 
 // metadataDamage has what each node told of damage of the metadata's log.
@@ -235,7 +236,7 @@ func TestAMetadataLogIsDamagedAfterASnapshot(t *testing.T) {
 	testcluster.Run(t, d.watching(78, nil), func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		joined, began := c.Add(), time.Now()
 		c.Start(joined)
 		c.WaitReady()

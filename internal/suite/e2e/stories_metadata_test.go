@@ -38,7 +38,7 @@ func TestDamagedMetadataDoNotSpread(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 145, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		made := created(c, "orders")
 		l := c.NewLedger("orders")
 		load := l.StartLoad(1, 2, 100*time.Millisecond)

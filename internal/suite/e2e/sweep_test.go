@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 )
 
@@ -92,7 +93,7 @@ func TestBytesOfADeletedTopicAreGivenBack(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 141, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		first := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Eventually(func() bool { return segments(t, c.Member(2).FS, first.Incarnation) > 0 }, "written")
@@ -145,7 +146,7 @@ func TestALeaderThatIsCutOffDestroysNothing(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 142, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		first := created(c, "orders")
 		produceMany(c, "orders", 40)
 		old := c.MetadataLeader()
@@ -181,7 +182,7 @@ func TestDamagedMetadataDestroyNothing(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 143, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		made := created(c, "orders")
 		produceMany(c, "orders", 40)
 		const bad = 1
@@ -259,7 +260,7 @@ func TestARecoveryHoldsWhatIsDeleted(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 144, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version")
 		made := created(c, "orders")
 		produceMany(c, "orders", 40)
 		c.Sleep(5 * time.Second)

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -165,7 +166,7 @@ func TestAnOlderNodeStaysOut(t *testing.T) {
 		t := c.T
 		c.StartAll()
 		mustCreate(c, 0, "orders", 2)
-		c.Eventually(func() bool { return version(c, 0) == 4 }, "the version is raised")
+		c.Eventually(func() bool { return version(c, 0) == metastore.NewestVersion }, "the version is raised")
 		joiner := c.Add()
 		c.Start(joiner)
 		require.ErrorContains(t, notReady(c, joiner), "start a newer build")
