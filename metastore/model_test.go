@@ -221,6 +221,9 @@ func (m *model) needs() CommandType {
 	if m.version == 3 {
 		return typeStateAgreed
 	}
+	if m.version == 4 {
+		return typeSettleTopics
+	}
 	return NewestCommand
 }
 
