@@ -42,11 +42,15 @@ const (
 type Cluster struct {
 	t        testing.TB
 	sim      *testcluster.Cluster
-	isolated []int // one side of the current partition
+	isolated []int         // one side of the current partition
+	cuts     map[link]bool // links cut by Cut and CutOneWay
 
 	mu    sync.Mutex
 	nodes []*stele.Node // the latest process of each node
 }
+
+// A link is one direction between two nodes.
+type link struct{ from, to int }
 
 // Start starts n nodes, waits until all are ready, and registers a cleanup that
 // stops them.
@@ -59,7 +63,7 @@ func Start(t testing.TB, n int, configure ...func(*stele.Config)) *Cluster {
 		t.Fatalf("topictest: Start with %d nodes: want at least 1", n)
 	}
 	founders := min(n, maxFounders)
-	c := &Cluster{t: t, nodes: make([]*stele.Node, founders)}
+	c := &Cluster{t: t, cuts: map[link]bool{}, nodes: make([]*stele.Node, founders)}
 	version := uint64(metastore.NewestVersion)
 	c.sim = testcluster.New(testcluster.Options{
 		Nodes: founders,
@@ -109,7 +113,7 @@ func (c *Cluster) Node(i int) *stele.Node {
 }
 
 // Kill stops node i as a crash would, and keeps its disk. It does nothing if the
-// node is stopped. For a graceful stop, call the node's Close method.
+// node is stopped.
 func (c *Cluster) Kill(i int) {
 	c.t.Helper()
 	c.check(i)
@@ -117,8 +121,26 @@ func (c *Cluster) Kill(i int) {
 		// Stop the node before its disk is copied, so that the copy holds
 		// everything it acknowledged.
 		node.Abort()
-		c.sim.Kill(i)
+		c.sim.Kill(i) // heals the links from the node
+		c.applyCuts()
 	}
+}
+
+// Stop closes node i gracefully, so that it hands over its leaderships, and keeps
+// its disk. It does nothing if the node is stopped.
+func (c *Cluster) Stop(i int) {
+	c.t.Helper()
+	c.check(i)
+	node := c.sim.Node(i)
+	if node == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), waitLimit)
+	defer cancel()
+	if err := node.Close(ctx); err != nil {
+		c.t.Fatalf("topictest: stop node %d: %v", i, err)
+	}
+	c.Kill(i)
 }
 
 // Restart starts node i from its disk, killing it first if it is running. It
@@ -158,11 +180,80 @@ func (c *Cluster) Partition(nodes ...int) {
 		c.check(i)
 	}
 	c.isolated = slices.Clone(nodes)
-	c.applyPartition()
+	c.applyCuts()
 }
 
-// Heal reconnects all nodes.
-func (c *Cluster) Heal() { c.Partition() }
+// Cut breaks the link between nodes i and j in both directions. Both still reach
+// the other nodes. Cuts add up, and last across restarts until Heal.
+func (c *Cluster) Cut(i, j int) {
+	c.t.Helper()
+	c.CutOneWay(i, j)
+	c.CutOneWay(j, i)
+}
+
+// CutOneWay is like Cut, but silently drops only what one node sends to the other,
+// including its responses.
+func (c *Cluster) CutOneWay(from, to int) {
+	c.t.Helper()
+	c.check(from)
+	c.check(to)
+	if from == to {
+		c.t.Fatalf("topictest: cut from node %d to itself: want two different nodes", from)
+	}
+	c.cuts[link{from, to}] = true
+	c.applyCuts()
+}
+
+// Heal ends the partition and all cuts.
+func (c *Cluster) Heal() {
+	clear(c.cuts)
+	c.Partition()
+}
+
+// FillDisk fills the disk of node i, which must be running, as another program
+// would, and waits until the node reports [stele.DiskStatus.Full]. The node keeps
+// the half of [stele.Config.DiskReserve] that it holds for this case; with no
+// reserve, its writes stall instead. The disk stays full across restarts until
+// FreeDisk or Wipe.
+func (c *Cluster) FillDisk(i int) {
+	c.t.Helper()
+	c.check(i)
+	if !slices.Contains(c.running(), i) {
+		c.t.Fatalf("topictest: fill the disk of node %d: it is stopped", i)
+	}
+	c.FreeDisk(i)
+	// A node that has just started is still allocating its half of the reserve.
+	c.waitDisk(i, "allocate its reserve", func(d stele.DiskStatus) bool {
+		return d.Free > 0 && d.Ballast >= d.Reserve/2-d.Reserve/8
+	})
+	fs := c.sim.Member(i).FS
+	usage, err := fs.GetDiskUsage(testcluster.Dir)
+	if err != nil {
+		c.t.Fatalf("topictest: fill the disk of node %d: %v", i, err)
+	}
+	disk := c.Node(i).Status().Disk
+	fs.SetSize(int64(usage.UsedBytes) + max(0, disk.Reserve/2-disk.Ballast))
+	c.waitDisk(i, "report a full disk", func(d stele.DiskStatus) bool { return d.Full || d.Reserve == 0 })
+}
+
+// FreeDisk undoes FillDisk. If node i is running, it waits until the node notices.
+func (c *Cluster) FreeDisk(i int) {
+	c.t.Helper()
+	c.check(i)
+	c.sim.Member(i).FS.SetSize(0)
+	if slices.Contains(c.running(), i) {
+		c.waitDisk(i, "report free space", func(d stele.DiskStatus) bool { return !d.Full })
+	}
+}
+
+func (c *Cluster) waitDisk(i int, what string, cond func(stele.DiskStatus) bool) {
+	c.t.Helper()
+	for deadline := time.Now().Add(waitLimit); !cond(c.Node(i).Status().Disk); time.Sleep(pollInterval) {
+		if time.Now().After(deadline) {
+			c.t.Fatalf("topictest: node %d did not %s within %v", i, what, waitLimit)
+		}
+	}
+}
 
 // WaitReady waits until the given nodes are ready, or all running nodes if none
 // are given.
@@ -196,7 +287,7 @@ func (c *Cluster) waitVersion(want uint64) {
 
 func (c *Cluster) open(i int) {
 	c.t.Helper()
-	c.applyPartition()
+	c.applyCuts()
 	ctx := invariant.With(context.Background(), &invariant.Watch{FastMembership: true})
 	if err := c.sim.OpenContext(ctx, i, c.sim.Config(i)); err != nil {
 		c.t.Fatalf("topictest: start node %d: %v", i, err)
@@ -206,10 +297,10 @@ func (c *Cluster) open(i int) {
 	c.nodes[i] = c.sim.Node(i)
 }
 
-func (c *Cluster) applyPartition() {
+func (c *Cluster) applyCuts() {
 	for i := range c.Len() {
 		for j := range c.Len() {
-			if from, to := c.sim.Member(i).Addr, c.sim.Member(j).Addr; c.connected(i, j) {
+			if from, to := c.sim.Member(i).Addr, c.sim.Member(j).Addr; c.reaches(i, j) {
 				c.sim.Net.Heal(from, to)
 			} else {
 				c.sim.Net.Cut(from, to)
@@ -218,9 +309,12 @@ func (c *Cluster) applyPartition() {
 	}
 }
 
-func (c *Cluster) connected(i, j int) bool {
-	return slices.Contains(c.isolated, i) == slices.Contains(c.isolated, j)
+// reaches reports whether what node i sends arrives at node j.
+func (c *Cluster) reaches(i, j int) bool {
+	return slices.Contains(c.isolated, i) == slices.Contains(c.isolated, j) && !c.cuts[link{i, j}]
 }
+
+func (c *Cluster) connected(i, j int) bool { return c.reaches(i, j) && c.reaches(j, i) }
 
 // running returns the nodes that were neither killed nor closed.
 func (c *Cluster) running() (nodes []int) {

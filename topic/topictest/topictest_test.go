@@ -95,6 +95,73 @@ func TestPartition(t *testing.T) {
 	})
 }
 
+func TestCut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 3)
+		old := c.Leader("orders", 0)
+		a, b := (old+1)%3, (old+2)%3
+		c.Cut(old, a)
+		require.EqualValues(t, 1, produce(t, c.Node(old)), "one follower is enough")
+		c.Restart(a)
+		c.Cut(old, b)
+		require.NotEqual(t, old, c.Leader("orders", 0), "cuts add up and outlast a restart")
+		c.Heal()
+		require.EqualValues(t, 2, produce(t, c.Node(old)))
+	})
+}
+
+func TestCutOneWay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := topictest.Start(t, 3)
+		leader := c.MetadataLeader()
+		mute, other := (leader+1)%3, (leader+2)%3
+		c.CutOneWay(mute, leader)
+		c.CutOneWay(mute, other)
+		_, err := c.Node(leader).CreateTopic(t.Context(), "orders", stele.TopicConfig{Replicas: 3})
+		require.NoError(t, err)
+		require.True(t, virtual.Until(time.Second, 10*time.Millisecond, func() bool { return len(c.Node(mute).Topics()) == 1 }), "it still receives")
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		_, err = c.Node(mute).ListTopics(ctx)
+		require.Error(t, err, "it cannot send")
+	})
+}
+
+func TestStop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 3)
+		old := c.Leader("orders", 0)
+		begin := time.Now()
+		c.Stop(old)
+		require.NotEqual(t, old, c.Leader("orders", 0))
+		require.Less(t, time.Since(begin), 150*time.Millisecond, "a transfer needs no election timeout")
+		c.Stop(old)
+		c.Restart(old)
+		c.WaitReady()
+		require.EqualValues(t, 1, produce(t, c.Node(old)))
+	})
+}
+
+func TestFillDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 1)
+		c.FillDisk(0)
+		for range 2 {
+			p, err := c.Node(0).NewProducer(stele.ProducerConfig{})
+			require.NoError(t, err)
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			_, err = p.Produce(ctx, "orders", stele.Record{Value: []byte("x")})
+			cancel()
+			require.ErrorAs(t, err, new(*stele.DiskFullError))
+			c.Restart(0)
+			c.WaitReady()
+			virtual.Sleep(time.Second)
+		}
+		c.FreeDisk(0)
+		require.EqualValues(t, 1, produce(t, c.Node(0)))
+	})
+}
+
 func TestKillRightAfterStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := topictest.Start(t, 3)
@@ -136,6 +203,7 @@ func TestMisuse(t *testing.T) {
 		"0 nodes: want at least 1": func(t testing.TB) { topictest.Start(t, 0) },
 		"Config.Tick":              func(t testing.TB) { topictest.Start(t, 3, func(c *stele.Config) { c.Tick = 1 }) },
 		"node 1: want 0 to 0":      func(t testing.TB) { topictest.Start(t, 1).Kill(1) },
+		"to itself":                func(t testing.TB) { topictest.Start(t, 1).Cut(0, 0) },
 		`topic "missing"`:          func(t testing.TB) { topictest.Start(t, 1).Leader("missing", 0) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
