@@ -1,8 +1,9 @@
-// Package release checks that data directories written by released versions
-// still open.
+// Package release checks that the data directories and backups written by
+// released versions still open.
 //
-// Each archive in testdata holds the three directories of a small cluster. To
-// add a release, copy this package into a checkout of it and run:
+// Each archive in testdata holds the three directories of a small cluster and,
+// since 0.2.0, two backups of it. To add a release, copy this package into a
+// checkout of it and run:
 //
 //	go run ./internal/suite/release/mkfixture -dir closed
 //	go run ./internal/suite/release/mkfixture -dir crashed -crash

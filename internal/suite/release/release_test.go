@@ -3,8 +3,10 @@ package release
 import (
 	"archive/zip"
 	"context"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,22 +25,31 @@ func TestReleasedDirectoriesOpen(t *testing.T) {
 	require.NoError(t, err)
 	require.NotEmpty(t, archives)
 	for _, archive := range archives {
-		z, err := zip.OpenReader(archive)
-		require.NoError(t, err)
-		dir := t.TempDir()
-		require.NoError(t, os.CopyFS(dir, z))
-		require.NoError(t, z.Close())
 		for _, kind := range []string{"closed", "crashed"} {
 			t.Run(filepath.Base(archive)+"/"+kind, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					time.Sleep(time.Until(z.File[0].Modified) + 24*time.Hour)
+					dir := unpack(t, archive, kind)
 					// The second pass opens what the first one upgraded.
-					checkAndAppend(t, filepath.Join(dir, kind), Records)
-					checkAndAppend(t, filepath.Join(dir, kind), Records+1)
+					checkAndAppend(t, dir, Records)
+					checkAndAppend(t, dir, Records+1)
 				})
 			})
 		}
 	}
+}
+
+// unpack copies a fixture to a new directory, and sets the virtual time to a day
+// after it was written.
+func unpack(t *testing.T, archive, kind string) string {
+	z, err := zip.OpenReader(archive)
+	require.NoError(t, err)
+	defer z.Close()
+	fixture, err := fs.Sub(z, kind)
+	require.NoError(t, err)
+	dir := t.TempDir()
+	require.NoError(t, os.CopyFS(dir, fixture))
+	time.Sleep(time.Until(z.File[0].Modified) + 24*time.Hour)
+	return dir
 }
 
 // checkAndAppend opens a fixture whose partitions hold n records each, appends
@@ -81,12 +92,20 @@ func checkAndAppend(t *testing.T, dir string, n int) {
 			}
 		}
 	}
+	if _, err := os.Stat(filepath.Join(dir, ReceiptFile)); err == nil {
+		if n == Records {
+			resumeFeatures(ctx, t, nodes[0], dir)
+		}
+		checkFeatures(ctx, t, nodes)
+	}
 	virtual.Sleep(5 * time.Second)
 	for _, node := range nodes {
-		replicas := node.Status().Partitions
+		replicas := slices.DeleteFunc(node.Status().Partitions, func(r stele.PartitionStatus) bool {
+			require.NoError(t, r.Err)
+			return r.Topic != LiveTopic && r.Topic != DeletedTopic
+		})
 		require.Len(t, replicas, 2*Partitions)
 		for _, r := range replicas {
-			require.NoError(t, r.Err)
 			require.EqualValues(t, n+1, r.HighWatermark)
 		}
 	}

@@ -25,8 +25,9 @@ func main() {
 func run(dir string, crash bool) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	var node *stele.Node
+	var node, spare *stele.Node
 	for _, cfg := range release.Configs(dir) {
+		spare = node
 		if node, err = stele.Open(ctx, cfg); err != nil {
 			return err
 		}
@@ -46,7 +47,11 @@ func run(dir string, crash bool) (err error) {
 	if err := node.DeleteTopic(ctx, release.DeletedTopic, stele.WithGrace(metastore.MaxDeleteGrace)); err != nil {
 		return err
 	}
-	return fill(ctx, node, release.LiveTopic)
+	if err := fill(ctx, node, release.LiveTopic); err != nil {
+		return err
+	}
+	writeFeatures(ctx, dir, node, spare)
+	return nil
 }
 
 // fill creates a topic and writes its records with every codec and producer kind.

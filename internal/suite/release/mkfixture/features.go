@@ -1,0 +1,150 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/suite/release"
+	"github.com/stelelog/stele/topic/backup"
+)
+
+// A writer adds the state that package release describes in features.go.
+type writer struct {
+	ctx      context.Context
+	dir      string
+	node     *stele.Node
+	producer *stele.Producer
+}
+
+// writeFeatures writes through node. It closes spare near the end.
+func writeFeatures(ctx context.Context, dir string, node, spare *stele.Node) {
+	w := writer{ctx, dir, node, must(node.NewProducer(stele.ProducerConfig{}))}
+	one := stele.TopicConfig{Partitions: 1}
+	for _, name := range []string{
+		release.TasksTopic, release.DeadTopic, release.InvoicesTopic,
+		release.ParentTopic, release.ChildTopic, release.DueTopic, release.WaitingTopic,
+	} {
+		must(node.CreateTopic(ctx, name, one))
+	}
+	must(node.CreateTopic(ctx, release.CompactedTopic, stele.TopicConfig{Partitions: 1, Compact: true, TombstoneAge: 30 * 24 * time.Hour}))
+	for _, name := range []string{release.LedgerTopic, release.IngressTopic} {
+		must(node.CreateTopic(ctx, name, stele.TopicConfig{Partitions: release.Spread, Replicas: 1}))
+	}
+
+	w.produce(release.ParentTopic, 0, 1)
+	must(w.producer.Produce(ctx, release.CompactedTopic, release.CompactedRecord(0)))
+	cursor := w.backup(release.FullBackup, "")
+	w.attachments()
+	w.compaction()
+	w.groups()
+	w.backup(release.PartialBackup, cursor)
+	w.queue()
+	w.deliveries(spare)
+}
+
+func (w writer) produce(topic string, from, to int) {
+	for offset := from; offset < to; offset++ {
+		must(w.producer.ProduceTo(w.ctx, topic, 0, release.Record(topic, 0, offset)))
+	}
+}
+
+func (w writer) backup(name string, since backup.Cursor) backup.Cursor {
+	var archive bytes.Buffer
+	topics := []string{release.LiveTopic, release.ParentTopic, release.CompactedTopic}
+	summary := must(backup.Write(w.ctx, w.node, &archive, backup.Config{Topics: topics, Since: since}))
+	check(os.WriteFile(filepath.Join(w.dir, name), archive.Bytes(), 0o644))
+	return summary.Cursor
+}
+
+func (w writer) attachments() {
+	check(w.node.Attach(w.ctx, release.ParentTopic, release.ChildTopic, stele.AttachConfig{}))
+	check(w.node.Attach(w.ctx, release.ParentTopic, release.DueTopic, stele.AttachConfig{Delay: release.DueDelay}))
+	check(w.node.Attach(w.ctx, release.ParentTopic, release.WaitingTopic, stele.AttachConfig{Delay: release.WaitingDelay}))
+	w.produce(release.ParentTopic, 1, release.Few)
+	for must(w.node.Offsets(w.ctx, release.ChildTopic))[0].End < release.Few-1 {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func (w writer) compaction() {
+	for offset := 1; offset < release.Few; offset++ {
+		if offset == release.Few-1 {
+			check(w.node.CompactTopic(w.ctx, release.CompactedTopic))
+		}
+		must(w.producer.Produce(w.ctx, release.CompactedTopic, release.CompactedRecord(offset)))
+	}
+}
+
+func (w writer) groups() {
+	c := must(w.node.NewConsumer(w.ctx, stele.ConsumerConfig{Group: release.Group, Topics: []string{release.LiveTopic}}))
+	for n := 0; n < release.Partitions*release.Records; {
+		for _, r := range must(c.Poll(w.ctx)) {
+			if n++; r.Offset == release.GroupOffset-1 {
+				check(c.CommitRecords(w.ctx, r))
+			}
+		}
+	}
+
+	c = must(w.node.NewConsumer(w.ctx, stele.ConsumerConfig{Group: release.TxGroup, Topics: []string{release.ParentTopic}}))
+	tx := must(w.node.NewTransactor(w.ctx, stele.TransactorConfig{Consumer: c})).Begin()
+	for n := 0; n < release.Few; {
+		for _, r := range must(c.Poll(w.ctx)) {
+			check(tx.Produce(w.ctx, release.InvoicesTopic, release.Record(release.InvoicesTopic, 0, n)))
+			check(tx.Consumed(r))
+			n++
+		}
+	}
+	check(tx.Commit(w.ctx))
+	check(tx.Wait(w.ctx))
+	check(c.Close(w.ctx))
+}
+
+func (w writer) queue() {
+	w.produce(release.TasksTopic, 0, release.Few)
+	q := must(w.node.CreateQueue(w.ctx, release.TasksTopic, release.Queue, release.QueueConfig))
+	var m []stele.QueueMessage
+	for len(m) < 6 {
+		m = append(m, must(q.Receive(w.ctx, 6-len(m)))...)
+	}
+	check(q.Ack(w.ctx, m[0], m[2]))
+	check(os.WriteFile(filepath.Join(w.dir, release.ReceiptFile), must(m[1].Receipt.MarshalText()), 0o644))
+	check(q.Nack(w.ctx, release.QueueConfig.Visibility, m[4]))
+	check(q.Reject(w.ctx, m[5]))
+	for must(q.Status(w.ctx)).DeadLettered == 0 {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+func (w writer) deliveries(spare *stele.Node) {
+	transactor := must(w.node.NewTransactor(w.ctx, stele.TransactorConfig{Name: "ledger"}))
+	for offset := range release.Few {
+		if offset == release.Few/2 {
+			check(w.node.FlushIngress(w.ctx))
+			check(spare.Close(w.ctx))
+		}
+		tx := transactor.Begin()
+		for part := range uint32(release.Spread) {
+			check(tx.ProduceTo(w.ctx, release.LedgerTopic, part, release.Record(release.LedgerTopic, part, offset)))
+			must(w.node.AcceptTo(w.ctx, release.IngressTopic, part, release.Record(release.IngressTopic, part, offset)))
+		}
+		check(tx.Commit(w.ctx))
+		if offset < release.Few/2 {
+			check(tx.Wait(w.ctx))
+		}
+	}
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](v T, err error) T {
+	check(err)
+	return v
+}
