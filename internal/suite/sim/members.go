@@ -4,11 +4,12 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/stelelog/stele/internal/invariant"
-	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/storage"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/internal/testkit/raftconf"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
 )
 
 // membership is the history of a group's configuration, and who is in it.
@@ -348,11 +349,11 @@ func (w *world) told(e event) {
 // The sets of replicas that a configuration has, under the names that the checks
 // use.
 var (
-	voters    = invariant.Voters
-	everyone  = invariant.Everyone
-	sameConf  = invariant.Same
-	quorum    = invariant.Quorum
-	intersect = invariant.Intersect
+	voters    = raftconf.Voters
+	everyone  = raftconf.Everyone
+	sameConf  = raftconf.Same
+	quorum    = raftconf.Quorum
+	intersect = raftconf.Intersect
 )
 
 func inConf(c raftlog.ConfState, id raftlog.ReplicaID) bool {

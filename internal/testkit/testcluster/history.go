@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/stelelog/stele/internal/invariant"
+	"github.com/stelelog/stele/internal/testkit/raftconf"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 )
@@ -233,7 +234,7 @@ func (h *history) begins(g *groupHistory, who replicaName, s *raftlog.Status) {
 	if g.created == nil {
 		g.created = &s.Conf
 	}
-	if !invariant.Same(*g.created, s.Conf) || !slices.Contains(invariant.Everyone(s.Conf), s.Replica) {
+	if !raftconf.Same(*g.created, s.Conf) || !slices.Contains(raftconf.Everyone(s.Conf), s.Replica) {
 		h.violate("R32", "%s: begins with %+v, the group was created with %+v", who, s.Conf, *g.created)
 	}
 }
@@ -253,13 +254,13 @@ func (h *history) commits(g *groupHistory, r *replicaLife, who replicaName, s *r
 		}
 		return g.acks[ack{id, s.Term}] >= s.Commit
 	}
-	if !invariant.Quorum(s.Conf, holds) && !invariant.Quorum(r.conf, holds) {
+	if !raftconf.Quorum(s.Conf, holds) && !raftconf.Quorum(r.conf, holds) {
 		h.violate("R7", "%s: commits %d in term %d without a quorum of %+v", who, s.Commit, s.Term, s.Conf)
 	}
 }
 
 func (g *groupHistory) list(c raftlog.ConfState) {
-	for _, r := range invariant.Everyone(c) {
+	for _, r := range raftconf.Everyone(c) {
 		g.listed[r] = true
 	}
 }
@@ -348,7 +349,7 @@ func (h *history) apply(g *groupHistory, r *replicaLife, who replicaName, e *raf
 func (h *history) switches(g *groupHistory, who replicaName, e *raftlog.Entry) {
 	for _, at := range g.confs {
 		if at.index == e.Index {
-			if !invariant.Same(at.conf, *e.Conf) {
+			if !raftconf.Same(at.conf, *e.Conf) {
 				h.violate("R11", "%s: entry %d leads to %+v, elsewhere to %+v", who, e.Index, *e.Conf, at.conf)
 			}
 			return
@@ -361,11 +362,11 @@ func (h *history) switches(g *groupHistory, who replicaName, e *raftlog.Entry) {
 	if e.Index < last.index {
 		return // before what was seen first of this group
 	}
-	if len(last.conf.Voters) > 0 && !invariant.Intersect(last.conf, *e.Conf) {
+	if len(last.conf.Voters) > 0 && !raftconf.Intersect(last.conf, *e.Conf) {
 		h.violate("R30", "%s: entry %d leads from %+v to %+v", who, e.Index, last.conf, *e.Conf)
 	}
-	before := invariant.Everyone(last.conf)
-	for _, r := range invariant.Everyone(*e.Conf) {
+	before := raftconf.Everyone(last.conf)
+	for _, r := range raftconf.Everyone(*e.Conf) {
 		if g.listed[r] && !slices.Contains(before, r) {
 			h.violate("R12", "%s: entry %d brings %v back, which was out", who, e.Index, r)
 		}

@@ -1,4 +1,5 @@
-package invariant
+// Package raftconf answers questions about raft configurations for test rigs.
+package raftconf
 
 import (
 	"slices"
