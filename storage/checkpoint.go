@@ -46,14 +46,14 @@ func (j *journal) syncLogs(rows []ReplicaState, syncRows func([]*ReplicaState) [
 	failed := &LogsFailedError{}
 	var live []*ReplicaState
 	for i := range rows {
-		if st := &rows[i]; st.Status == ReplicaLive && !j.isSwitched(st) && !j.broken.logsNotSynced {
+		if st := &rows[i]; st.Status == ReplicaLive && !j.isSwitched(st) {
 			live = append(live, st)
 		}
 	}
 	for i, err := range syncRows(live) {
 		// A log that ended meanwhile is not missed: the frame that ended it is
 		// durable, and lies behind the generation's start.
-		if st := live[i]; err != nil && !j.isSwitched(st) && !j.broken.failedLogsTrusted {
+		if st := live[i]; err != nil && !j.isSwitched(st) {
 			failed.Replicas = append(failed.Replicas, st.Replica)
 			failed.Errs = append(failed.Errs, fmt.Errorf("log of %v in %v: %w", st.Replica, st.Group, err))
 		}
@@ -99,7 +99,7 @@ func (j *journal) writeCopy(slot int, t *tableCopy) error {
 		return fmt.Errorf("storage: open %s: %w", path, err)
 	}
 	_, err = f.WriteAt(b, 0)
-	if err == nil && !j.broken.tableNotSynced {
+	if err == nil {
 		err = f.Sync()
 	}
 	if err := errors.Join(err, f.Close()); err != nil {
@@ -109,13 +109,4 @@ func (j *journal) writeCopy(slot int, t *tableCopy) error {
 	defer j.mu.Unlock()
 	j.mu.copies[slot] = tableAt{t.generation, t.salt}
 	return nil
-}
-
-// syncCopy is what a test does instead of writeCopy.
-func (j *journal) syncCopy(slot int) error {
-	f, err := j.fs.OpenReadWrite(j.path(tableName(slot)), vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"encoding/binary"
-	"slices"
 
 	"github.com/stelelog/stele/internal/codec"
 )
@@ -53,7 +52,7 @@ func SealRounds(b []byte) []byte {
 // ReadJournal reads the journal in a directory as Open does, and changes
 // nothing.
 func ReadJournal(fs FS, dir string) ([]ReplicaState, error) {
-	r, err := readJournal(fs, dir, breakage{})
+	r, err := readJournal(fs, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -63,48 +62,6 @@ func ReadJournal(fs FS, dir string) ([]ReplicaState, error) {
 // TrimCount decides how many segments a Trim lets go.
 func TrimCount(sizes []int64, whole int, limit, keep int64) int {
 	return trimCount(sizes, whole, limit, keep)
-}
-
-// Break returns a Config whose store breaks the named rule of the journal.
-func Break(c Config, rule string) Config {
-	*rules(&c.broken)[rule] = true
-	return c
-}
-
-// Rules lists the names of the rules that Break knows.
-func Rules() []string {
-	var names []string
-	for name := range rules(&breakage{}) {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
-}
-
-func rules(b *breakage) map[string]*bool {
-	return map[string]*bool{
-		"answer before sync":              &b.answerBeforeSync,
-		"retry a failed sync":             &b.retrySync,
-		"table not synced":                &b.tableNotSynced,
-		"logs not synced":                 &b.logsNotSynced,
-		"failed logs trusted":             &b.failedLogsTrusted,
-		"directory not synced":            &b.dirNotSynced,
-		"no carry":                        &b.noCarry,
-		"free behind the newer copy":      &b.reuseBehindNewer,
-		"prev is the end that was read":   &b.prevIsReadEnd,
-		"append behind a tear":            &b.noRotation,
-		"open without rewrite":            &b.noRewrite,
-		"open syncs without rewrite":      &b.syncWithoutWrite,
-		"reuse a file above the proven":   &b.reuseAboveProven,
-		"no generation in the checksum":   &b.anyGeneration,
-		"repeated generation numbers":     &b.sameGeneration,
-		"no search for holes":             &b.noSearch,
-		"closed generation may end short": &b.closedMayEndShort,
-		"killed opens pin files":          &b.neverProveNewest,
-		"durable copy is written first":   &b.durableFirst,
-		"end recorded before sync":        &b.endBeforeSync,
-		"synced end ignored":              &b.noSyncedEnd,
-	}
 }
 
 // DurableNames counts the directories whose names the store remembers to be durable.

@@ -42,7 +42,6 @@ type journal struct {
 	key    uint64
 	rand   func() uint64
 	logger *zap.Logger
-	broken breakage
 
 	// writing is held for the length of a round or a rotation.
 	writing struct {
@@ -170,16 +169,13 @@ func (j *journal) rotate(states []ReplicaState, frames []Frame) (uint64, error) 
 func (j *journal) begin(generation uint64, prev position, states []ReplicaState, frames []Frame) error {
 	w := &j.writing
 	salt := j.rand()
-	if j.broken.sameGeneration {
-		salt = 0
-	}
 	taken, isNew := j.takeFile(generation, salt)
 	name := journalName(taken.number)
 	f, err := j.fs.OpenReadWrite(j.path(name), vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
-	if isNew && !j.broken.dirNotSynced {
+	if isNew {
 		if err := syncDir(j.fs, j.dir); err != nil {
 			return errors.Join(err, f.Close())
 		}
@@ -188,9 +184,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	w.file, w.name, w.size = f, name, taken.size
 	w.direct.close()
 	w.direct = openDirect(j.direct, j.path(name))
-	if !j.broken.noCarry {
-		frames = append(carryFrames(states), frames...)
-	}
+	frames = append(carryFrames(states), frames...)
 	if err := j.putFrames(roundHeader{generation: generation, salt: salt, prev: prev}, frames); err != nil {
 		if old != nil {
 			err = errors.Join(err, old.Close())
@@ -232,7 +226,7 @@ func carryFrames(states []ReplicaState) []Frame {
 func (j *journal) putRound(h roundHeader) error {
 	w := &j.writing
 	body := len(w.buf) - headerSize
-	if body > math.MaxUint32 {
+	if int64(body) > math.MaxUint32 {
 		return fmt.Errorf("storage: a round of %d bytes is larger than a journal's round can be", body)
 	}
 	h.bodyLen, h.bodyCRC = uint32(body), codec.Checksum(w.buf[headerSize:])
@@ -254,10 +248,7 @@ func (j *journal) putRound(h roundHeader) error {
 func (j *journal) finishRound(h roundHeader) error {
 	w := &j.writing
 	end := position{generation: h.generation, salt: h.salt, offset: h.end()}
-	if j.broken.endBeforeSync {
-		j.recordSyncedEnd(end)
-	}
-	if err := j.syncRound(); err != nil {
+	if err := w.file.SyncData(); err != nil {
 		return fmt.Errorf("storage: sync the journal: %w", err)
 	}
 	w.at = end
@@ -267,17 +258,6 @@ func (j *journal) finishRound(h roundHeader) error {
 		w.buf = nil
 	}
 	return nil
-}
-
-func (j *journal) syncRound() error {
-	if j.broken.answerBeforeSync {
-		return nil
-	}
-	err := j.writing.file.SyncData()
-	if err != nil && j.broken.retrySync {
-		return j.writing.file.SyncData()
-	}
-	return err
 }
 
 // padPage appends zeros up to a whole number of pages, so that a round never

@@ -31,9 +31,6 @@ func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) 
 // table still needs, the largest first: they are whole already.
 func (j *journal) freeLocked() []*journalFile {
 	needed := min(j.mu.copies[0].generation, j.mu.copies[1].generation)
-	if j.broken.reuseBehindNewer {
-		needed = max(j.mu.copies[0].generation, j.mu.copies[1].generation)
-	}
 	var free []*journalFile
 	for i := range j.mu.files {
 		if f := &j.mu.files[i]; f.generation < needed {

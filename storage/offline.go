@@ -49,7 +49,7 @@ func ReadOffline(fsys FS, dir string) (*Offline, error) {
 	if err != nil {
 		return nil, offlineError(dir, err)
 	}
-	r, err := readJournal(fsys, fsys.PathJoin(dir, journalDir), breakage{})
+	r, err := readJournal(fsys, fsys.PathJoin(dir, journalDir))
 	if err != nil {
 		return nil, offlineError(dir, err)
 	}

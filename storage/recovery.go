@@ -119,12 +119,12 @@ import (
 func openJournal(cfg Config, adopted bool) (*journal, []ReplicaState, error) {
 	j := &journal{
 		fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, journalDir), target: cfg.JournalFileSize,
-		rand: cfg.Rand, logger: cfg.Logger, broken: cfg.broken, direct: cfg.direct,
+		rand: cfg.Rand, logger: cfg.Logger, direct: cfg.direct,
 	}
 	if err := j.ensure(cfg.Dir, adopted); err != nil {
 		return nil, nil, err
 	}
-	r, err := readJournal(j.fs, j.dir, j.broken)
+	r, err := readJournal(j.fs, j.dir)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -168,9 +168,6 @@ func (j *journal) settle(r *recovered) error {
 		}
 	}
 	j.writing.gate = newGate(r.states, r.destroyed)
-	if j.broken.noRotation {
-		return j.goOn(r)
-	}
 	durable, err := j.proveCopy(r)
 	if err != nil {
 		return err
@@ -179,20 +176,13 @@ func (j *journal) settle(r *recovered) error {
 	if err := syncDir(j.fs, j.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", j.dir, err)
 	}
-	if r.rivals >= 2 && !j.broken.neverProveNewest {
+	if r.rivals >= 2 {
 		if err := j.proveNewest(r, durable); err != nil {
 			return err
 		}
 	}
-	prev := r.proven
-	if j.broken.prevIsReadEnd {
-		prev = r.end
-	}
 	generation := max(r.highest, j.mu.copies[0].generation, j.mu.copies[1].generation) + 1
-	if j.broken.sameGeneration {
-		generation = r.proven.generation + 1
-	}
-	if err := j.begin(generation, prev, r.atProven, r.after); err != nil {
+	if err := j.begin(generation, r.proven, r.atProven, r.after); err != nil {
 		return err
 	}
 	return j.moveTable(j.writing.at, r.atProven, durable)
@@ -204,12 +194,6 @@ func (j *journal) proveCopy(r *recovered) (slot int, err error) {
 	if r.copies[1-slot] == nil {
 		slot = 1 - slot
 	}
-	switch {
-	case j.broken.noRewrite:
-		return slot, nil
-	case j.broken.syncWithoutWrite:
-		return slot, j.syncCopy(slot)
-	}
 	return slot, j.writeCopy(slot, r.copies[r.newest])
 }
 
@@ -218,9 +202,6 @@ func (j *journal) proveCopy(r *recovered) (slot int, err error) {
 // is the second. The states are those at the generation's start.
 func (j *journal) moveTable(at position, states []ReplicaState, durable int) error {
 	t := &tableCopy{generation: at.generation, salt: at.salt, key: j.key, rows: rowsOf(states)}
-	if j.broken.durableFirst {
-		durable = 1 - durable
-	}
 	for _, slot := range [...]int{1 - durable, durable} {
 		if err := j.writeCopy(slot, t); err != nil {
 			return err
@@ -255,22 +236,6 @@ func (j *journal) proveNewest(r *recovered, durable int) error {
 		return err
 	}
 	r.proven, r.atProven, r.after = r.end, r.states, nil
-	return nil
-}
-
-// goOn is what a test does instead of a rotation.
-func (j *journal) goOn(r *recovered) error {
-	for _, note := range r.files {
-		if note.generation == r.end.generation {
-			name := journalName(note.number)
-			f, err := j.fs.OpenReadWrite(j.path(name), vfs.WriteCategoryUnspecified)
-			if err != nil {
-				return err
-			}
-			w := &j.writing
-			w.file, w.name, w.at, w.size = f, name, r.end, note.size
-		}
-	}
 	return nil
 }
 

@@ -36,7 +36,7 @@ type link struct {
 }
 
 // readJournal reads the journal of a directory and changes nothing.
-func readJournal(fsys FS, dir string, broken breakage) (*recovered, error) {
+func readJournal(fsys FS, dir string) (*recovered, error) {
 	r := &recovered{}
 	if err := r.readTables(fsys, dir); err != nil {
 		return nil, err
@@ -46,7 +46,7 @@ func readJournal(fsys FS, dir string, broken breakage) (*recovered, error) {
 	if o := r.copies[1-r.newest]; o != nil {
 		needed = o.generation
 	}
-	s, err := scanFiles(fsys, dir, t.key, needed, broken)
+	s, err := scanFiles(fsys, dir, t.key, needed)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +54,7 @@ func readJournal(fsys FS, dir string, broken breakage) (*recovered, error) {
 	if cerr := s.close(); err == nil && cerr != nil {
 		err = cerr
 	}
-	if err == nil && !broken.noSyncedEnd {
+	if err == nil {
 		err = r.checkSyncedEnd(fsys, dir)
 	}
 	if err != nil {
@@ -176,7 +176,7 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 			}
 			r.lastRound, at = next, next.end()
 		}
-		if !l.open && at != l.end && !s.broken.closedMayEndShort {
+		if !l.open && at != l.end {
 			return nil, &DamageError{Path: l.file.path, Offset: at, Reason: fmt.Sprintf(
 				"generation %d should have rounds up to byte %d", l.file.first.generation, l.end)}
 		}
@@ -220,9 +220,6 @@ func (r *recovered) noteFiles(s *scan) {
 			note.generation, note.salt = f.first.generation, f.first.salt
 			if f.first.generation > r.proven.generation {
 				r.rivals++
-				if s.broken.reuseAboveProven {
-					note.generation = 0
-				}
 			}
 		}
 		r.files = append(r.files, note)

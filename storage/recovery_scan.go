@@ -14,11 +14,10 @@ import (
 
 // scan is a journal's files as they are read, never written.
 type scan struct {
-	fs     FS
-	dir    string
-	key    uint64
-	broken breakage
-	files  []*scannedFile
+	fs    FS
+	dir   string
+	key   uint64
+	files []*scannedFile
 }
 
 // scannedFile is a file of the journal and the generation that it holds, if
@@ -49,8 +48,8 @@ func (r *round) applyTo(p *replay) error {
 
 // scanFiles opens all journal files and reads the headers of their first
 // rounds; the bodies only where it matters, from the generation needed on.
-func scanFiles(fsys FS, dir string, key, needed uint64, broken breakage) (_ *scan, err error) {
-	s := &scan{fs: fsys, dir: dir, key: key, broken: broken}
+func scanFiles(fsys FS, dir string, key, needed uint64) (_ *scan, err error) {
+	s := &scan{fs: fsys, dir: dir, key: key}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.close())
@@ -172,11 +171,7 @@ func (f *scannedFile) header(at int64) (h roundHeader, ok bool, err error) {
 	if h, ok = parseRoundHeader(b[:], f.scan.key); !ok {
 		return h, false, nil
 	}
-	ours := h.generation == f.first.generation && h.salt == f.first.salt && h.offset == at
-	if f.scan.broken.anyGeneration {
-		h.offset, ours = at, true
-	}
-	return h, ours, nil
+	return h, h.generation == f.first.generation && h.salt == f.first.salt && h.offset == at, nil
 }
 
 // round reads the round at offset at, or returns nil if there is no valid one.
@@ -203,9 +198,6 @@ const searchChunk = 1 << 20
 // should be at reached, the first that is not valid in the newest generation,
 // was synced: then that is not a torn tail.
 func (s *scan) search(newest *scannedFile, reached int64) error {
-	if s.broken.noSearch {
-		return nil
-	}
 	// Chunks begin on pages, as rounds do, whatever size a crash left a file with.
 	size := int64(pageSize)
 	for _, f := range s.files {

@@ -97,7 +97,7 @@ func (j *journal) replayTo(to tableAt, replicas map[ReplicaID]bool) (_ *replay, 
 	if err != nil {
 		return nil, &DamageError{Path: path, Reason: err.Error()}
 	}
-	s := &scan{fs: j.fs, dir: j.dir, key: j.key, broken: j.broken}
+	s := &scan{fs: j.fs, dir: j.dir, key: j.key}
 	defer func() {
 		if cerr := s.close(); err == nil {
 			err = cerr

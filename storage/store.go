@@ -59,7 +59,6 @@ type Config struct {
 
 	direct     DirectFS // FS before it is wrapped; nil if it is no DirectFS
 	foreground bool     // logs start no goroutines, for deterministic tests
-	broken     breakage // rules that a test breaks
 }
 
 func (c Config) withDefaults() Config {

@@ -1,0 +1,195 @@
+// Mutants checks that the tests notice broken guards. It makes each change in
+// the directory list and expects the test named there to fail. From the module
+// root:
+//
+//	go run ./internal/suite/mutants [-run REGEXP]
+//
+// The run fails if a change does not apply, does not compile or survives, or if
+// its test fails without it.
+//
+// # The list
+//
+// An entry is a name followed by indented fields. A line with two tabs continues
+// the field above it, and one that starts with # is a comment.
+//
+//	group: accept a commit under an old grant
+//		in    topic/internal/groupstate
+//		find  if p.grant != c.grant {
+//		with  if false {
+//		test  topic/group TestCommitAfterRevocation
+//
+// The fields are:
+//
+//	in         the directory of the package to change
+//	find       code that occurs once in that package, inside a function
+//	with       its replacement, which may be empty; find and with may be repeated
+//	test       a package directory, a -run pattern and any further test flags
+//	long       no value; runs the test with STELE_LONG=1
+//	redundant  instead of test: why no test can tell the difference
+//
+// Code is compared as Go tokens, without comments and semicolons, so find may
+// span lines. It must not quote a message. Name the cheapest test that catches
+// the change. To look for one, use the pattern "." and read which test failed.
+//
+// # Cost
+//
+// Compiling once per entry would take most of the time. Instead, one overlay adds a
+// changed copy of each function, and the original calls that copy if the environment
+// variable STELE_MUTANT names the entry. Each test package is then compiled once.
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// attempts is how often a test may pass before a change counts as surviving.
+// Goroutine order differs between runs of a cluster test.
+const attempts = 3
+
+func main() {
+	log.SetFlags(0)
+	only := flag.String("run", "", "run only the entries whose names match this `regexp`")
+	timeout := flag.Duration("timeout", 3*time.Minute, "limit for each entry's test")
+	flag.Parse()
+	pattern, err := regexp.Compile(*only)
+	if err != nil {
+		log.Fatal(err)
+	}
+	list, err := readList(listFiles)
+	if err != nil {
+		log.Fatal(err)
+	}
+	list = slices.DeleteFunc(list, func(m *mutant) bool { return !pattern.MatchString(m.name) })
+	if len(list) == 0 {
+		log.Fatalf("no entry matches %q", pattern)
+	}
+	if err := run(".", list, *timeout); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// A runner builds and runs the tests of the module in root.
+type runner struct {
+	root, work string
+	overlay    string
+	timeout    time.Duration
+	passed     map[string]bool // tests that passed without a change
+}
+
+// run tries each mutant and returns the failures.
+func run(root string, list []*mutant, timeout time.Duration) error {
+	work, err := os.MkdirTemp("", "mutants")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(work)
+	r := &runner{root: root, work: work, timeout: timeout, passed: map[string]bool{}}
+	if r.overlay, err = writeOverlay(root, work, list); err != nil {
+		return err
+	}
+	var failures []error
+	for _, m := range list {
+		result, err := r.try(m)
+		if err != nil {
+			result = "FAILED"
+			failures = append(failures, fmt.Errorf("%s: %s: %w", m.pos, m.name, err))
+		}
+		log.Printf("%-70s %s", m.name, result)
+		if errors.Is(err, errBuild) {
+			break // the other entries share the overlay
+		}
+	}
+	if len(failures) == 0 {
+		log.Printf("ok: %d entries", len(list))
+	}
+	return errors.Join(failures...)
+}
+
+var (
+	errBuild    = errors.New("does not compile")
+	errSurvived = errors.New("survived")
+	errBaseline = errors.New("the test does not pass without the change")
+	errTimeout  = errors.New("the test timed out instead of failing")
+
+	failedTest = regexp.MustCompile(`(?m)^\s*--- FAIL: (\S+)`)
+	startTest  = regexp.MustCompile(`(?m)^=== RUN\s+(\S+)`)
+)
+
+// try returns a description of what catches m.
+func (r *runner) try(m *mutant) (string, error) {
+	if m.redundant != "" {
+		return "redundant", r.build(m.pkg, "build")
+	}
+	binary := filepath.Join(r.work, strings.ReplaceAll(m.testPkg, "/", "_")+".test")
+	if _, err := os.Stat(binary); err != nil {
+		if err := r.build(m.testPkg, "test", "-c", "-vet=off", "-ldflags=-s -w", "-o", binary); err != nil {
+			return "", err
+		}
+	}
+	out, cpu, err := r.test(binary, m, m.name, attempts)
+	switch {
+	case err == nil && !startTest.MatchString(out):
+		return "", fmt.Errorf("%w: %s has no test %s", errSurvived, m.testPkg, m.run)
+	case err == nil:
+		return "", errSurvived
+	case strings.Contains(out, "panic: test timed out"):
+		return "", fmt.Errorf("%w: %s", errTimeout, culprit(out))
+	}
+	if key := fmt.Sprint(m.testPkg, m.run, m.flags, m.long); !r.passed[key] {
+		out, more, err := r.test(binary, m, "", 1)
+		if err != nil {
+			return "", fmt.Errorf("%w: %v\n%s", errBaseline, err, out[max(0, len(out)-4000):])
+		}
+		r.passed[key], cpu = true, cpu+more
+	}
+	return fmt.Sprintf("%5.1fs  %s", cpu.Seconds(), culprit(out)), nil
+}
+
+// build runs a go command in a package's directory, which may be in a nested module.
+func (r *runner) build(pkg string, args ...string) error {
+	cmd := exec.Command("go", append(args, "-overlay", r.overlay)...)
+	cmd.Dir = filepath.Join(r.root, pkg)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %v\n%s", errBuild, err, out)
+	}
+	return nil
+}
+
+// test runs m's test with the named change, or with none.
+func (r *runner) test(binary string, m *mutant, change string, count int) (out string, cpu time.Duration, err error) {
+	cmd := exec.Command(binary, append([]string{
+		"-test.v", "-test.failfast", "-test.run=" + m.run,
+		fmt.Sprint("-test.count=", count), fmt.Sprint("-test.timeout=", r.timeout),
+	}, m.flags...)...)
+	cmd.Dir = filepath.Join(r.root, m.testPkg)
+	long := ""
+	if m.long {
+		long = "1"
+	}
+	cmd.Env = append(cmd.Environ(), selector+"="+change, "STELE_LONG="+long)
+	b, err := cmd.CombinedOutput()
+	if s := cmd.ProcessState; s != nil {
+		cpu = s.UserTime() + s.SystemTime()
+	}
+	return string(b), cpu, err
+}
+
+// culprit returns the last test that failed or, after a crash, the last that started.
+func culprit(out string) string {
+	for _, re := range []*regexp.Regexp{failedTest, startTest} {
+		if found := re.FindAllStringSubmatch(out, -1); found != nil {
+			return found[len(found)-1][1]
+		}
+	}
+	return "TestMain"
+}

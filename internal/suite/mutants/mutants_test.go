@@ -1,0 +1,86 @@
+package main
+
+import (
+	"os"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+// If this test fails after you changed a guard, update its entry and try it with
+// "go run ./internal/suite/mutants -run NAME".
+func TestEveryEntryApplies(t *testing.T) {
+	list, err := readList(listFiles)
+	require.NoError(t, err)
+	require.NotEmpty(t, list)
+	tree := &tree{root: "../../.."}
+	for _, m := range list {
+		if _, err := tree.locate(m); err != nil {
+			t.Errorf("%s: %s: %v", m.pos, m.name, err)
+		}
+	}
+}
+
+func TestVerdicts(t *testing.T) {
+	longtest.Skip(t)
+	root := t.TempDir()
+	require.NoError(t, os.CopyFS(root, fstest.MapFS{
+		"go.mod": {Data: []byte("module m\n\ngo 1.26\n")},
+		"p/p.go": {Data: []byte(`package p
+
+const limit = 10
+
+type T[E any] struct{}
+
+func (T[E]) Sum(_ bool, terms ...int) (sum int) {
+	for _, n := range terms {
+		if n < 0 { // n > limit
+			continue
+		}
+		sum += n
+	}
+	return min(sum, limit)
+}
+`)},
+		"p/p_test.go": {Data: []byte(`package p
+
+import "testing"
+
+func TestSum(t *testing.T) {
+	if (T[int]{}).Sum(true, 1, -1, 2) != 3 {
+		t.Fail()
+	}
+}
+
+func TestBroken(t *testing.T) { t.Fail() }
+`)},
+	}))
+	entry := func(find, with, last string) string {
+		return find + with + "\n\tin p\n\tfind " + find + "\n\twith " + with + "\n\t" + last + "\n"
+	}
+	const sum = "test p TestSum"
+	for text, want := range map[string]string{
+		entry("if n < 0 { continue }", "", sum) + entry("+=", "-=", sum) + entry("n < 0", "n <= 0", "redundant adds 0"): "",
+
+		entry("min(sum, limit)", "sum", sum):             "survived",
+		entry("+=", "-=", "test p TestGone"):             "has no test TestGone",
+		entry("+=", "-=", "test p TestBroken"):           "does not pass without the change",
+		entry("+=", "+= x +", sum):                       "does not compile",
+		entry("+=", "+= x +", "redundant for no reason"): "does not compile",
+		entry("n > limit", "false", sum):                 "occurs 0 times",
+		entry("sum", "0", sum):                           "occurs 3 times",
+		entry("10", "11", sum):                           "not inside a function",
+	} {
+		list, err := parseList("list.txt", text)
+		require.NoError(t, err)
+		if err := run(root, list, time.Minute); want == "" {
+			require.NoError(t, err)
+		} else {
+			require.ErrorContains(t, err, want, text)
+		}
+	}
+}
