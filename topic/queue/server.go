@@ -67,7 +67,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 		return nil, s.awaitCover(ctx)
 	case kindList:
 		err = s.leader.Barrier(ctx)
-		s.view(func(st *lease.State) { response = lease.AppendDefinitions(nil, st.Catalog(0)) })
+		s.view(func(st *lease.State) { response = lease.AppendDefinitions(nil, st.Catalog(0), lease.V1) })
 		return response, err
 	case lease.Sync:
 		var known bool

@@ -173,7 +173,7 @@ func (s *Service) catalog(ctx context.Context, topicName string) (t metastore.To
 		return t, nil, unchanged(err)
 	}
 	d := newDecoder(response)
-	catalog = lease.ReadDefinitions(d)
+	catalog = lease.ReadDefinitions(d, lease.V1)
 	return t, catalog, d.End()
 }
 

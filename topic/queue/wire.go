@@ -42,13 +42,13 @@ const (
 )
 
 func newRequest(to ext.Partition, limit int, op lease.Op) ext.Request {
-	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(lease.AppendUints([]byte{version}, uint64(limit)))}
+	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(lease.AppendUints([]byte{version}, uint64(limit)), lease.V1)}
 }
 
 func decodeRequest(b []byte) (limit int, op lease.Op, err error) {
 	d := newDecoder(b)
 	d.Version(version)
-	limit, op = int(d.UvarintMax(lease.MaxUnsettled)), lease.ReadOp(d)
+	limit, op = int(d.UvarintMax(lease.MaxUnsettled)), lease.ReadOp(d, lease.V1)
 	return limit, op, d.End()
 }
 

@@ -11,9 +11,14 @@ import (
 
 // A Command is one log entry.
 type Command struct {
-	Now   Millis
-	Start storage.Offset // records below it were removed
-	Ops   []Op
+	Format Format
+	Now    Millis
+	Start  storage.Offset // records below it were removed
+	Ops    []Op
+
+	// From V2:
+	Wall  Millis // the cluster's Unix time; 0 if unknown
+	Grace Millis // no current lease ends before this time
 }
 
 // A Kind selects an operation. The values are on disk.
@@ -21,7 +26,7 @@ type Kind uint8
 
 // The operations, with the fields that they use besides Queue.
 const (
-	Lease   Kind = 1 // Items, without leases
+	Lease   Kind = 1 // Items, without leases; from V2, Skip as the lease settles a record
 	Ack     Kind = 2 // Items
 	Nack    Kind = 3 // Items, Wait
 	Extend  Kind = 4 // Items, Wait
@@ -32,6 +37,10 @@ const (
 	Replay  Kind = 9 // one Definition: Starts
 	Delete  Kind = 10
 	Sync    Kind = 11 // Token: the revision; Definitions
+
+	// From V2:
+	Update Kind = 12 // one Definition: Settings
+	GiveUp Kind = 13 // Items; rejects them, or discards them if there is no dead-letter topic
 )
 
 // An Op is one operation of a command.
@@ -42,7 +51,11 @@ type Op struct {
 	Wait        Millis
 	Items       []Item
 	Definitions []Definition
+	Cause       string // from V2; for the dead letters that the op gives rise to
 }
+
+// Skip marks an item of a Lease whose record is meant for another queue.
+var Skip = Token{Sequence: 1}
 
 // An Item identifies one delivery of a record.
 type Item struct {
@@ -76,6 +89,7 @@ type OpResult struct {
 // A step is the application of one command.
 type step struct {
 	*State
+	format Format // of the command
 	entry  ext.Entry
 	result Result
 }
@@ -86,9 +100,10 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.Now = max(s.Now, c.Now)
-	st := step{State: s, entry: e, result: Result{Ops: make([]OpResult, len(c.Ops))}}
+	s.Format, s.Now, s.Wall = max(s.Format, c.Format), max(s.Now, c.Now), c.Wall
+	st := step{State: s, format: c.Format, entry: e, result: Result{Ops: make([]OpResult, len(c.Ops))}}
 	for _, q := range s.Queues {
+		q.prolong(c.Grace)
 		st.expire(q)
 		st.remove(q, min(c.Start, e.Next))
 	}
@@ -96,9 +111,7 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 		st.result.Ops[i] = st.apply(op)
 	}
 	for _, q := range s.Queues {
-		if q.dirty {
-			q.tidy()
-		}
+		q.tidy()
 	}
 	return st.result, nil
 }
@@ -112,7 +125,7 @@ func (s *step) apply(op Op) (r OpResult) {
 	switch {
 	case op.Kind == Sync:
 		return OpResult{Err: s.sync(op.Token, op.Definitions)}
-	case (op.Kind == Create || op.Kind == Replay) && len(op.Definitions) != 1:
+	case (op.Kind == Create || op.Kind == Replay || op.Kind == Update && s.format >= V2) && len(op.Definitions) != 1:
 		return OpResult{Err: ErrMalformed}
 	case op.Kind == Create:
 		r.Token, r.Err = s.create(op.Definitions[0])
@@ -122,15 +135,22 @@ func (s *step) apply(op Op) (r OpResult) {
 	if err != nil {
 		return OpResult{Err: err}
 	}
-	q.dirty = true
+	if s.format < V2 && op.Kind > Sync {
+		return OpResult{Err: ErrMalformed}
+	}
 	switch op.Kind {
 	case Lease:
 		return s.lease(q, op.Items)
-	case Ack, Nack, Extend, Reject, Release:
+	case Ack, Nack, Extend, Reject, Release, GiveUp:
+		if op.Kind == Reject && q.DeadLetter == "" && s.format >= V2 {
+			return OpResult{Err: ErrNoDeadLetter}
+		}
 		r.Verdicts = make([]byte, len(op.Items))
 		for i, item := range op.Items {
-			r.Verdicts[i] = s.settle(q, op.Kind, op.Wait, item)
+			r.Verdicts[i] = s.settle(q, &op, item)
 		}
+	case Update:
+		s.update(q, op.Definitions[0].Settings)
 	case Confirm:
 		n := q.dropFailed(func(f Failure) bool { return f.Mark.Compare(op.Token) <= 0 })
 		q.DeadLettered += n
@@ -148,17 +168,25 @@ func (s *step) apply(op Op) (r OpResult) {
 	return r
 }
 
-func (q *Queue) find(offset storage.Offset) *record {
+// find returns the index of an unsettled record, or -1.
+func (q *Queue) find(offset storage.Offset) int {
 	i := sort.Search(len(q.records), func(i int) bool { return q.records[i].offset >= offset })
 	if i == len(q.records) || q.records[i].offset != offset || q.records[i].status == settled {
-		return nil
+		return -1
 	}
-	return &q.records[i]
+	return i
 }
 
 func (q *Queue) dropFailed(drop func(Failure) bool) uint64 {
 	before := len(q.Failed)
-	if q.Failed = slices.DeleteFunc(q.Failed, drop); len(q.Failed) == 0 {
+	q.Failed = slices.DeleteFunc(q.Failed, func(f Failure) bool {
+		if !drop(f) {
+			return false
+		}
+		q.causes -= len(f.Cause)
+		return true
+	})
+	if len(q.Failed) == 0 {
 		q.Failed = nil
 	}
 	return uint64(before - len(q.Failed))
@@ -166,79 +194,118 @@ func (q *Queue) dropFailed(drop func(Failure) bool) uint64 {
 
 func (s *step) lease(q *Queue, items []Item) OpResult {
 	result := OpResult{Token: s.issue(), Attempts: make([]uint32, len(items))}
-	for i, item := range items {
-		var r *record
+	for n, item := range items {
+		i := len(q.records)
 		if item.Offset == q.next && q.next < s.entry.Next && q.room() > 0 {
 			q.records = append(q.records, record{offset: q.next})
+			q.counts[ready]++
 			q.next++
-			r = &q.records[len(q.records)-1]
-		} else if r = q.find(item.Offset); r == nil || r.status != ready {
+		} else if i = q.find(item.Offset); i < 0 || q.records[i].status != ready {
 			continue
 		}
-		r.status, r.lease, r.due = leased, result.Token, s.Now+q.Visibility
-		r.attempts = min(r.attempts+1, math.MaxInt32)
-		result.Attempts[i] = r.attempts
+		if item.Lease == Skip && s.format >= V2 {
+			q.set(i, settled)
+			continue
+		}
+		r := &q.records[i]
+		r.lease, r.due, r.attempts = result.Token, s.Now+q.Visibility, min(r.attempts+1, math.MaxInt32)
+		q.set(i, leased)
+		result.Attempts[n] = r.attempts
 		s.result.Leased++
 	}
 	return result
 }
 
-func (s *step) settle(q *Queue, kind Kind, wait Millis, item Item) byte {
-	r := q.find(item.Offset)
+func (s *step) settle(q *Queue, op *Op, item Item) byte {
+	i := q.find(item.Offset)
 	switch {
-	case r == nil && slices.ContainsFunc(q.Failed, func(f Failure) bool { return f.Offset == item.Offset }):
+	case i < 0 && slices.ContainsFunc(q.Failed, func(f Failure) bool { return f.Offset == item.Offset }):
 		return Failing
-	case r == nil && item.Offset < q.next:
+	case i < 0 && item.Offset < q.next:
 		return Gone
-	case r == nil || r.status != leased || r.lease != item.Lease:
+	case i < 0:
 		return Stale
 	}
-	switch kind {
+	r := &q.records[i]
+	if held := r.status == leased || r.expired && s.format >= V2; !held || r.lease != item.Lease {
+		return Stale
+	}
+	switch op.Kind {
 	case Ack:
-		r.status = settled
+		q.set(i, settled)
 		q.Acked++
 		s.result.Acked++
 	case Nack:
-		s.retry(q, r, wait)
+		s.retry(q, i, op.Wait, op.Cause)
 	case Extend:
-		r.due = max(r.due, s.Now+wait)
-	case Reject:
-		s.fail(q, r, true)
+		r.due = max(r.due, s.Now+op.Wait)
+		q.set(i, leased)
+	case Reject, GiveUp:
+		if op.Kind == Reject || q.DeadLetter != "" {
+			s.fail(q, i, true, op.Cause)
+			break
+		}
+		q.set(i, settled)
+		q.Discarded++
+		s.result.Discarded++
 	case Release:
-		r.status = ready
+		q.set(i, ready)
 		r.attempts--
 	}
 	return Valid
 }
 
-func (s *step) retry(q *Queue, r *record, wait Millis) {
-	switch {
+func (s *step) retry(q *Queue, i int, wait Millis, cause string) {
+	switch r := &q.records[i]; {
 	case q.MaxAttempts > 0 && r.attempts >= q.MaxAttempts:
-		s.fail(q, r, false)
+		s.fail(q, i, false, cause)
 	case wait == 0:
-		r.status = ready
+		q.set(i, ready)
 	default:
-		r.status, r.due = delayed, s.Now+wait
+		r.due = s.Now + wait
+		q.set(i, delayed)
 	}
 }
 
-func (s *step) fail(q *Queue, r *record, rejected bool) {
-	r.status = settled
-	q.Failed = append(q.Failed, Failure{Offset: r.offset, Mark: s.issue(), Attempts: r.attempts, Rejected: rejected})
+func (s *step) fail(q *Queue, i int, rejected bool, cause string) {
+	causes := len(cause)
+	for _, other := range s.Queues {
+		causes += other.causes
+	}
+	if causes > maxCauses {
+		cause = ""
+	}
+	r := q.records[i]
+	q.set(i, settled)
+	q.causes += len(cause)
+	q.Failed = append(q.Failed, Failure{Offset: r.offset, Mark: s.issue(), Attempts: r.attempts, Rejected: rejected, Cause: cause})
+}
+
+// prolong makes the current leases last at least until a time.
+func (q *Queue) prolong(until Millis) {
+	for i := 0; q.due < until && i < len(q.records); i++ {
+		if r := &q.records[i]; r.status == leased {
+			r.due = max(r.due, until)
+		}
+	}
 }
 
 func (s *step) expire(q *Queue) {
 	if q.due > s.Now {
 		return
 	}
+	q.due = Never
 	for i := range q.records {
 		switch r := &q.records[i]; {
+		case r.status == ready:
 		case r.due > s.Now:
+			q.due = min(q.due, r.due)
 		case r.status == delayed:
-			r.status = ready
-		case r.status == leased:
+			q.set(i, ready)
+		default:
 			s.result.Expired++
-			s.retry(q, r, 0)
+			s.retry(q, i, 0, "")
+			r.expired = r.status == ready && s.format >= V2
 		}
 	}
 	q.tidy()
@@ -253,7 +320,7 @@ func (s *step) remove(q *Queue, start storage.Offset) {
 	q.next = max(q.next, start)
 	for i := range q.records {
 		if r := &q.records[i]; r.offset < start && r.status != leased {
-			r.status = settled
+			q.set(i, settled)
 			n++
 		}
 	}

@@ -10,10 +10,11 @@ import (
 
 // Errors of operations. The codes are on the wire.
 var (
-	ErrNotFound  error = &ext.Refusal{Code: 101, Text: "queue not found"}
-	ErrExists    error = &ext.Refusal{Code: 102, Text: "queue exists with a different configuration"}
-	ErrTooMany   error = &ext.Refusal{Code: 103, Text: "topic already has the maximum of 64 queues"}
-	ErrMalformed       = raftlog.Refused(errors.New("malformed queue data"))
+	ErrNotFound     error = &ext.Refusal{Code: 101, Text: "queue not found"}
+	ErrExists       error = &ext.Refusal{Code: 102, Text: "queue exists with a different configuration"}
+	ErrTooMany      error = &ext.Refusal{Code: 103, Text: "topic already has the maximum of 64 queues"}
+	ErrNoDeadLetter error = &ext.Refusal{Code: 104, Text: "queue has no dead-letter topic"}
+	ErrMalformed          = raftlog.Refused(errors.New("malformed queue data"))
 
 	errNotSynced = raftlog.Retry(errors.New("partition has not received the queue's definition yet"))
 )
@@ -44,6 +45,9 @@ func (s *State) Catalog(partition int) []Definition {
 func (s *step) create(def Definition) (Token, error) {
 	var used [MaxQueues]bool
 	for _, q := range s.Queues {
+		if q.Restored && q.Name == def.Name && s.format >= V2 {
+			s.update(q, def.Settings)
+		}
 		if q.Settings == def.Settings {
 			return q.ID, nil
 		}
@@ -63,6 +67,22 @@ func (s *step) create(def Definition) (Token, error) {
 	return q.ID, nil
 }
 
+// update changes q's settings in the catalog.
+func (s *step) update(q *Queue, to Settings) {
+	if to.Name = q.Name; q.Settings != to || q.Restored {
+		s.Revision, q.Restored = s.issue(), false
+		q.configure(to)
+	}
+}
+
+func (q *Queue) configure(to Settings) {
+	former := q.DeadLetterTopic()
+	q.Settings, q.formerDeadLetter = to, ""
+	if to.DeadLetter == "" && len(q.Failed) > 0 {
+		q.formerDeadLetter = former
+	}
+}
+
 func (s *step) sync(revision Token, catalog []Definition) error {
 	if revision.Compare(s.Revision) <= 0 {
 		return nil
@@ -77,6 +97,10 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 		q, err := s.Queue(def.ID)
 		if err != nil {
 			q = new(Queue)
+		}
+		if s.format >= V2 {
+			q.configure(def.Settings)
+			q.Restored = def.Restored
 		}
 		if err != nil || def.Generation.Compare(q.Generation) > 0 {
 			q.Definition = def
@@ -95,5 +119,5 @@ func (s *step) restart(q *Queue) {
 	if len(q.Starts) > 0 && q.Starts[0].Epoch == ext.EpochOf(s.entry.Term) {
 		q.next = min(q.Starts[0].Offset, s.entry.Next)
 	}
-	q.tidy()
+	q.index()
 }

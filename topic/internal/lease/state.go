@@ -10,15 +10,18 @@
 //	                       last attempt
 //
 // Time is a counter in the state, which each command advances by what the leader's
-// monotonic clock measured. It stands still between a leader's last command and
-// its successor, so elections can delay a timeout and clock changes do not matter.
+// monotonic clock measured, so clock changes do not matter while a leader lasts. A
+// command also notes the cluster's time, from which the next leader learns how long
+// the partition had none.
 //
 // Partition 0 also holds the catalog of the topic's queues. Its leader copies the
 // catalog to the other partitions, which accept only a newer revision.
 package lease
 
 import (
+	"cmp"
 	"math"
+	"slices"
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -29,6 +32,11 @@ import (
 const (
 	MaxQueues    = 64
 	MaxUnsettled = 4096 // per queue and partition
+	MaxCause     = 512  // bytes
+
+	// maxCauses bounds the bytes of all causes in a state. Beyond it, a failure is
+	// stored without its cause.
+	maxCauses = 4 << 20
 )
 
 // A Token is issued once by a partition, in rising order.
@@ -42,18 +50,33 @@ const Never Millis = math.MaxUint64
 
 // State implements ext.Machine.
 type State struct {
+	Format   Format // V2 once a command in that format was applied
 	Now      Millis
+	Wall     Millis   // the cluster's Unix time at Now; 0 if unknown
 	Revision Token    // of the catalog
 	Queues   []*Queue // by rising ID
 	issued   uint64   // sequence of the last token
 }
 
-// Settings are fixed when a queue is created.
+// Settings are what a queue's creator chooses. V1 has only the first four.
 type Settings struct {
 	Name        string
 	DeadLetter  string
 	Visibility  Millis
 	MaxAttempts uint32 // 0 means unlimited
+
+	// These are for workers; 0 means the default.
+	RetryDelay, MaxRetryDelay, Timeout Millis
+
+	DeleteFinished bool
+}
+
+// Format returns the oldest format that can hold s.
+func (s Settings) Format() Format {
+	if s == (Settings{Name: s.Name, DeadLetter: s.DeadLetter, Visibility: s.Visibility, MaxAttempts: s.MaxAttempts}) {
+		return V1
+	}
+	return V2
 }
 
 // A Definition is a queue's entry in the catalog.
@@ -62,6 +85,8 @@ type Definition struct {
 	ID         Token
 	Generation Token // raised by each replay
 	Channel    uint8 // of its dead letters; unique among the topic's current queues
+	// Restored marks a queue from a backup. The first Create replaces its settings.
+	Restored bool
 	// Starts has one element per partition in partition 0, and only the local one
 	// elsewhere. A missing element means offset 0. It is never modified.
 	Starts []ext.Mark
@@ -73,17 +98,22 @@ type Queue struct {
 	Totals
 	Failed []Failure // by rising mark
 
+	// formerDeadLetter receives Failed after Settings.DeadLetter was removed.
+	formerDeadLetter string
+
 	next    storage.Offset
 	records []record // by rising offset, all below next
 
-	// Derived from records by tidy.
-	dirty  bool
-	counts [settled]int
-	due    Millis
+	// Derived from Failed and records. Commands maintain them, so that their cost does
+	// not depend on the records that they leave alone; index computes them anew.
+	causes int // bytes
+	counts [settled + 1]int
+	due    Millis // no timer is earlier
+	sweep  int    // no earlier element of records is settled
 }
 
 // Totals count settled records.
-type Totals struct{ Acked, DeadLettered, Removed uint64 }
+type Totals struct{ Acked, DeadLettered, Removed, Discarded uint64 }
 
 // A Failure is a record that waits to be copied to the dead-letter topic.
 type Failure struct {
@@ -91,6 +121,7 @@ type Failure struct {
 	Mark     Token
 	Attempts uint32
 	Rejected bool
+	Cause    string // of the last attempt, if a worker gave one
 }
 
 type status uint8
@@ -108,6 +139,7 @@ type record struct {
 	due      Millis // unless ready
 	attempts uint32
 	status   status
+	expired  bool // ready because its lease ran out; the receipt is still accepted
 }
 
 // Hold implements ext.Machine.
@@ -117,6 +149,15 @@ func (s *State) Hold() storage.Offset {
 		hold = min(hold, q.Oldest())
 	}
 	return hold
+}
+
+// Finished returns the offset below which records may be deleted whatever their
+// age, because all queues have settled them. It is 0 unless a queue asks for that.
+func (s *State) Finished() storage.Offset {
+	if slices.ContainsFunc(s.Queues, func(q *Queue) bool { return q.DeleteFinished }) {
+		return s.Hold()
+	}
+	return 0
 }
 
 // Due returns when the state next needs a command, given the partition's first
@@ -131,6 +172,9 @@ func (s *State) Due(start storage.Offset) Millis {
 	}
 	return due
 }
+
+// DeadLetterTopic returns the topic that is to receive q.Failed.
+func (q *Queue) DeadLetterTopic() string { return cmp.Or(q.DeadLetter, q.formerDeadLetter) }
 
 // Oldest returns the lowest offset that is not settled.
 func (q *Queue) Oldest() storage.Offset {
@@ -192,20 +236,45 @@ func (q *Queue) Counts(end storage.Offset) Counts {
 	}
 }
 
-// tidy drops settled records and recomputes the derived fields.
+// set changes the status of q.records[i], after any change of its due time.
+func (q *Queue) set(i int, to status) {
+	r := &q.records[i]
+	q.counts[r.status]--
+	q.counts[to]++
+	r.status, r.expired = to, false
+	switch to {
+	case settled:
+		q.sweep = min(q.sweep, i)
+	case leased, delayed:
+		q.due = min(q.due, r.due)
+	}
+}
+
+// tidy drops settled records.
 func (q *Queue) tidy() {
-	q.dirty, q.counts, q.due = false, [settled]int{}, Never
-	kept := q.records[:0]
-	for _, r := range q.records {
-		if r.status == settled {
-			continue
+	if q.counts[settled] > 0 {
+		kept := slices.DeleteFunc(q.records[q.sweep:], func(r record) bool { return r.status == settled })
+		if q.records = q.records[:q.sweep+len(kept)]; len(q.records) == 0 {
+			q.records = nil
 		}
-		kept = append(kept, r)
-		if q.counts[r.status]++; r.status != ready {
+	}
+	q.counts[settled], q.sweep = 0, len(q.records)
+	if q.counts[leased]+q.counts[delayed] == 0 {
+		q.due = Never
+	}
+}
+
+// index computes the derived fields.
+func (q *Queue) index() {
+	q.causes, q.counts, q.due, q.sweep = 0, [settled + 1]int{}, Never, 0
+	for _, f := range q.Failed {
+		q.causes += len(f.Cause)
+	}
+	for i := range q.records {
+		r := &q.records[i]
+		if q.counts[r.status]++; r.status == leased || r.status == delayed {
 			q.due = min(q.due, r.due)
 		}
 	}
-	if q.records = kept; len(kept) == 0 {
-		q.records = nil
-	}
+	q.tidy()
 }

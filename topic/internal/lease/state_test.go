@@ -39,11 +39,16 @@ func (p *partition) do(op Op) OpResult {
 	again, _ := restored.Apply(p.entry, p.command.Encode())
 	require.Equal(p, got, again)
 	require.Equal(p, p.Append(nil), restored.Append(nil))
+	for _, q := range p.Queues {
+		exact := *q
+		exact.index()
+		require.True(p, q.counts == exact.counts && q.causes == exact.causes && q.due <= exact.due, "%+v, want %+v", q, exact)
+	}
 	return got.(Result).Ops[0]
 }
 
 func (p *partition) create(name string, starts ...ext.Mark) *Queue {
-	def := Definition{Settings: Settings{name, "dead", 100, 3}, Starts: starts}
+	def := Definition{Settings: Settings{Name: name, DeadLetter: "dead", Visibility: 100, MaxAttempts: 3}, Starts: starts}
 	q, err := p.Queue(p.do(Op{Kind: Create, Definitions: []Definition{def}}).Token)
 	require.NoError(p, err)
 	return q
@@ -70,11 +75,11 @@ func (p *partition) receive(q *Queue, n int) []Item {
 // Property: Q1, Q2, Q3 (red: leases were not compared; an ack left the record ready; attempts were not limited)
 func TestRandomCommands(t *testing.T) {
 	for seed := range longtest.Pick[uint64](20, 2000) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomCommands(t, rand.New(rand.NewPCG(seed, 0))) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomCommands(t, rand.New(rand.NewPCG(seed, 0)), Format(seed%2)) })
 	}
 }
 
-func randomCommands(t *testing.T, rng *rand.Rand) {
+func randomCommands(t *testing.T, rng *rand.Rand, format Format) {
 	var model [40]struct {
 		lease    Token
 		hidden   Millis // until then
@@ -82,6 +87,7 @@ func randomCommands(t *testing.T, rng *rand.Rand) {
 		done     bool
 	}
 	p := newPartition(t, storage.Offset(len(model)))
+	p.command.Format = format
 	q, now := p.create("q"), &p.command.Now
 	var receipts []Item
 	var acked uint64
@@ -102,6 +108,9 @@ func randomCommands(t *testing.T, rng *rand.Rand) {
 			op := Op{Kind: Ack + Kind(rng.IntN(5)), Queue: q.ID, Wait: Millis(rng.IntN(3) * 70), Items: []Item{item}}
 			m := &model[item.Offset]
 			valid := m.lease == item.Lease && *now < m.hidden
+			if late := m.lease == item.Lease && !valid; late && format == V2 {
+				valid = m.attempts < 3 && item.Offset >= p.command.Start
+			}
 			require.Equal(t, valid, p.do(op).Verdicts[0] == Valid, "%+v on %+v at %d", op, m, *now)
 			switch {
 			case !valid:
@@ -169,21 +178,68 @@ func TestCatalogSync(t *testing.T) {
 	require.Zero(t, recovered.Hold(), "offsets below the start may have been reused")
 }
 
-func sample(t testing.TB) (state, command []byte) {
+func TestUpdate(t *testing.T) {
+	home, other := newPartition(t, 10), newPartition(t, 10)
+	sync := func() { other.do(Op{Kind: Sync, Token: home.Revision, Definitions: home.Catalog(1)}) }
+	id := home.create("q").ID
+	sync()
+	q := other.Queues[0]
+	items := other.receive(q, 3)
+	other.do(Op{Kind: Reject, Queue: id, Items: items[:1]})
+	update := Op{Kind: Update, Queue: id, Definitions: []Definition{{Settings: Settings{Visibility: 7, DeleteFinished: true}}}}
+	require.ErrorIs(t, home.do(update).Err, ErrMalformed, "as in the release that has only V1")
+
+	home.command.Format, other.command.Format = V2, V2
+	require.NoError(t, home.do(update).Err)
+	sync()
+	require.Equal(t, Settings{Name: "q", Visibility: 7, DeleteFinished: true}, q.Settings)
+	require.Equal(t, "dead", q.DeadLetterTopic(), "for the record that had failed")
+	require.ErrorIs(t, other.do(Op{Kind: Reject, Queue: id, Items: items[1:]}).Err, ErrNoDeadLetter)
+	other.do(Op{Kind: GiveUp, Queue: id, Items: items[1:2]})
+	other.do(Op{Kind: Confirm, Queue: id, Token: q.Failed[0].Mark})
+	require.Equal(t, Totals{DeadLettered: 1, Discarded: 1}, q.Totals)
+	require.EqualValues(t, 2, other.Finished())
+
+	home.Queues[0].Restored = true
+	require.EqualValues(t, 100, home.create("q").Visibility)
+	require.ErrorIs(t, home.do(Op{Kind: Create, Definitions: []Definition{{Settings: Settings{Name: "q"}}}}).Err, ErrExists)
+}
+
+func TestCausesAreBounded(t *testing.T) {
+	p := newPartition(t, MaxUnsettled)
+	p.command.Format = V2
+	for i, want := range []int{MaxCause, MaxCause, 0} {
+		q := p.create(fmt.Sprint(i))
+		p.do(Op{Kind: Reject, Queue: q.ID, Items: p.receive(q, MaxUnsettled), Cause: string(make([]byte, MaxCause))})
+		require.Len(t, q.Failed[MaxUnsettled-1].Cause, want)
+	}
+}
+
+func sample(t testing.TB, format Format) (state, command []byte) {
 	p := newPartition(t, 1000)
+	p.command.Format, p.command.Wall, p.command.Grace = format, 1<<40, 550
 	p.command.Now, p.command.Start = 500, 2
 	q := p.create("q", ext.Mark{Offset: 200}, ext.Mark{Epoch: 1, Offset: 7})
 	items := p.receive(q, 5)
 	for i, kind := range []Kind{Ack, Nack, Extend, Reject, Release} {
-		p.do(Op{Kind: kind, Queue: q.ID, Wait: 300, Items: items[i : i+1]})
+		p.do(Op{Kind: kind, Queue: q.ID, Wait: 300, Items: items[i : i+1], Cause: "why"})
+	}
+	if format == V2 {
+		p.receive(q, 1)
+		p.command.Now += 100
+		p.do(Op{Kind: Update, Queue: q.ID, Definitions: []Definition{{Settings: Settings{"", "", 1, 0, 2, 3, 4, true}}}})
 	}
 	p.command.Ops = append(p.command.Ops, Op{Kind: Sync, Token: Token{Epoch: 1}, Definitions: p.Catalog(1)})
 	return p.Append(nil), p.command.Encode()
 }
 
 func TestGolden(t *testing.T) {
-	state, command := sample(t)
-	for name, got := range map[string][]byte{"testdata/state-v1.golden": state, "testdata/command-v1.golden": command} {
+	state, command := sample(t, V1)
+	state2, command2 := sample(t, V2)
+	for name, got := range map[string][]byte{
+		"testdata/state-v1.golden": state, "testdata/command-v1.golden": command,
+		"testdata/state-v2.golden": state2, "testdata/command-v2.golden": command2,
+	} {
 		if *rewrite {
 			require.NoError(t, os.WriteFile(name, got, 0o644))
 		}
@@ -195,11 +251,13 @@ func TestGolden(t *testing.T) {
 
 // Whatever a command holds, the resulting state can be restored.
 func FuzzApply(f *testing.F) {
-	state, command := sample(f)
-	for i := range command {
-		damaged := slices.Clone(command)
-		damaged[i]++
-		f.Add(state, damaged)
+	for _, format := range []Format{V1, V2} {
+		state, command := sample(f, format)
+		for i := range command {
+			damaged := slices.Clone(command)
+			damaged[i]++
+			f.Add(state, damaged)
+		}
 	}
 	f.Fuzz(func(t *testing.T, state, command []byte) {
 		m, err := Decode(state)
