@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // AdoptConfig says what a directory without a marker is, which is on a node that does
@@ -88,12 +89,12 @@ func tellsIncarnation(f *storage.FrameView, inc storage.Incarnation) (told bool,
 	default:
 		return false, nil
 	}
-	b, rest, err := ReadBatch(f.Payload)
+	b, rest, err := batch.Read(f.Payload)
 	switch {
 	case err != nil:
 		return false, err
 	case len(rest) > 0 || (b.Kind() == KindData) != (f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate) || f.Verdict == storage.VerdictData && b.Count() != f.Count:
-		return false, corrupt("%d records of kind %d and %d bytes more, in a frame of %d", b.Count(), b.Kind(), len(rest), f.Count)
+		return false, batch.Corrupt("%d records of kind %d and %d bytes more, in a frame of %d", b.Count(), b.Kind(), len(rest), f.Count)
 	case b.Incarnation() != inc:
 		return false, fmt.Errorf("topic: its batch is of incarnation %v", b.Incarnation())
 	}

@@ -1,184 +1,142 @@
 package topic
 
 import (
-	"encoding/binary"
-	"fmt"
-	"math"
+	"time"
 
-	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/compact"
-	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/record"
 )
 
-// Batch is a view of a valid batch: its header makes sense and its checksum is
-// right. It borrows the bytes that ReadBatch was given. The zero value is no
-// batch.
-type Batch struct{ data []byte }
+// Kind is what a batch carries. The values are on disk.
+type Kind = record.Kind
+
+const (
+	// KindData carries records.
+	KindData = record.KindData
+	// KindSeal ends a partition: nothing is appended after it.
+	KindSeal = record.KindSeal
+	// KindLogStart removes the front of the log: see internal/retention.
+	KindLogStart = record.KindLogStart
+	// KindRetire closes a partition for a deletion with a grace, and KindRestore opens
+	// it again: see closing.go.
+	KindRetire  = record.KindRetire
+	KindRestore = record.KindRestore
+	// KindExpire stops the records below an offset from being served.
+	KindExpire = record.KindExpire
+	// KindRewind sets back an append time that is in the future.
+	KindRewind = record.KindRewind
+)
+
+// MaxBatchSize bounds a batch, in bytes. A batch that was relayed or compacted
+// may be up to 512 bytes larger.
+const MaxBatchSize = batch.MaxSize
 
 // ReadBatch reads the first batch of data, which may hold more after it, and
 // returns what follows. Errors match ErrCorruptBatch.
 func ReadBatch(data []byte) (b Batch, rest []byte, err error) {
-	if len(data) < batchHeader {
-		return Batch{}, nil, corrupt("%d bytes, less than a header", len(data))
-	}
-	length := int64(binary.LittleEndian.Uint32(data[offLength:]))
-	if length < batchHeader || length > (Batch{data}).maxSize() || length > int64(len(data)) {
-		return Batch{}, nil, corrupt("length %d in %d bytes", length, len(data))
-	}
-	b, rest = Batch{data[:length:length]}, data[length:]
-	if sum := b.checksum(); sum != binary.LittleEndian.Uint32(data[offCRC:]) {
-		return Batch{}, nil, corrupt("checksum")
-	}
-	if err := b.checkHeader(); err != nil {
-		return Batch{}, nil, err
-	}
-	return b, rest, nil
+	read, rest, err := batch.Read(data)
+	return Batch(read), rest, err
 }
 
-// newerEntry returns why an entry is one that only a newer build can decide about:
-// its checksum is right, and what it is this build does not know. Nil: it can.
-func newerEntry(data []byte) error {
-	if len(data) < batchHeader || binary.LittleEndian.Uint32(data[offLength:]) != uint32(len(data)) {
-		return nil
-	}
-	b := Batch{data}
-	unknownFeature := b.feature() != 0 && machineDecoder(b.feature()) == nil
-	switch sum := binary.LittleEndian.Uint32(data[offCRC:]); {
-	case b.knownFormat() && b.Kind() >= KindData && b.Kind() <= newestKind && !unknownFeature, b.checksum() != sum:
-		return nil
-	}
-	return fmt.Errorf("%w: format %d, kind %d", ErrNewerEntry, data[offFormat], b.Kind())
-}
-
-// checkHeader judges a header whose checksum is right.
-func (b Batch) checkHeader() error {
-	size := int64(binary.LittleEndian.Uint32(b.data[offRecordsSize:]))
-	count := int64(b.Count())
-	switch err := b.checkFormat(); {
-	case err != nil:
-		return err
-	case b.Kind() == KindSeal:
-		if count != 0 || len(b.data) != batchHeader {
-			return corrupt("a seal with records")
-		}
-		return nil
-	case b.Kind() == KindLogStart:
-		at := b.LogStart()
-		if count != 0 || size != 0 || b.Codec() != CodecNone || len(b.data) != logStartSize {
-			return corrupt("a log start of %d bytes, with %d records", len(b.data), count)
-		}
-		if at.Index == 0 || at.Term == 0 || at.Offset < 0 {
-			return corrupt("a log start at entry %d of term %d, offset %d", at.Index, at.Term, at.Offset)
-		}
-		return nil
-	case b.Kind() == KindRetire, b.Kind() == KindRestore:
-		return b.checkClosing()
-	case b.Kind() == KindExpire, b.Kind() == KindRewind:
-		return b.checkTimeEntry()
-	case b.Kind() == kindCommand:
-		return b.checkCommand()
-	case b.Kind() != KindData:
-		return corrupt("unknown kind %d", b.Kind())
-	case b.Codec() > newestCodec:
-		return corrupt("unknown codec %d", b.Codec())
-	case size > maxRecordsSize:
-		return corrupt("records of %d bytes, the limit is %d", size, maxRecordsSize)
-	case b.Codec() == CodecNone && size != int64(len(b.records())):
-		return corrupt("%d bytes of records, %d declared", len(b.records()), size)
-	case count == 0 || count > size/minRecordSize && !b.isCompacted():
-		return corrupt("%d records in %d bytes", count, size)
-	case binary.LittleEndian.Uint64(b.data[offSequence:]) > math.MaxInt64-uint64(count):
-		return corrupt("sequence overflow")
-	}
-	return nil
-}
+// Batch is a view of a valid batch: its header makes sense and its checksum is
+// right. It borrows the bytes that ReadBatch was given. The zero value is no
+// batch.
+type Batch batch.Batch
 
 // Bytes are the batch as it lies on disk. They are borrowed.
-func (b Batch) Bytes() []byte { return b.data }
+func (b Batch) Bytes() []byte { return batch.Batch(b).Bytes() }
 
 // BaseOffset is the offset of the first record, 0 before the batch is applied
 // and wherever its bytes were not patched.
-func (b Batch) BaseOffset() storage.Offset {
-	return storage.Offset(binary.LittleEndian.Uint64(b.data[offBaseOffset:]))
-}
+func (b Batch) BaseOffset() storage.Offset { return batch.Batch(b).BaseOffset() }
 
 // Kind is what the batch carries.
-func (b Batch) Kind() Kind { return Kind(b.data[offKind]) }
+func (b Batch) Kind() Kind { return batch.Batch(b).Kind() }
 
 // Codec is how its records are compressed.
-func (b Batch) Codec() Codec { return Codec(b.data[offCodec]) }
+func (b Batch) Codec() Codec { return batch.Batch(b).Codec() }
 
 // Count is the number of offsets that the batch occupies.
-func (b Batch) Count() uint32 { return binary.LittleEndian.Uint32(b.data[offCount:]) }
+func (b Batch) Count() uint32 { return batch.Batch(b).Count() }
 
 // Producer is who wrote it, and which of its records these are.
-func (b Batch) Producer() ProducerBatch {
-	return ProducerBatch{
-		ID:    ProducerID(binary.LittleEndian.Uint64(b.data[offProducer:])),
-		Epoch: ProducerEpoch(binary.LittleEndian.Uint32(b.data[offEpoch:])),
-		First: Sequence(binary.LittleEndian.Uint64(b.data[offSequence:])),
-	}
-}
+func (b Batch) Producer() ProducerBatch { return batch.Batch(b).Producer() }
 
 // Stamp is the clock of the leader that proposed it, in ms since 1970 UTC.
-func (b Batch) Stamp() int64 { return int64(binary.LittleEndian.Uint64(b.data[offStamp:])) }
+func (b Batch) Stamp() int64 { return batch.Batch(b).Stamp() }
 
 // MaxTimestamp is the latest timestamp of its records, in ms since 1970 UTC.
-func (b Batch) MaxTimestamp() int64 { return int64(binary.LittleEndian.Uint64(b.data[offMaxTime:])) }
+func (b Batch) MaxTimestamp() int64 { return batch.Batch(b).MaxTimestamp() }
 
 // Incarnation is the life of the topic that it was made for.
-func (b Batch) Incarnation() storage.Incarnation {
-	return storage.Incarnation(b.data[offIncarnation:batchHeader])
-}
-
-// records are its records as the codec left them.
-func (b Batch) records() []byte { return b.data[b.clausesEnd():] }
-
-func (b Batch) recordsSize() int { return int(binary.LittleEndian.Uint32(b.data[offRecordsSize:])) }
+func (b Batch) Incarnation() storage.Incarnation { return batch.Batch(b).Incarnation() }
 
 // LogStart is where a KindLogStart has the log begin; of no other kind.
-func (b Batch) LogStart() storage.LogStart {
-	return storage.LogStart{
-		Index:  storage.Index(binary.LittleEndian.Uint64(b.data[offStartIndex:])),
-		Term:   storage.Term(binary.LittleEndian.Uint64(b.data[offStartTerm:])),
-		Offset: storage.Offset(binary.LittleEndian.Uint64(b.data[offStartOffset:])),
-	}
+func (b Batch) LogStart() storage.LogStart { return batch.Batch(b).LogStart() }
+
+// Deletion is the number in a KindRetire or KindRestore; of no other kind.
+func (b Batch) Deletion() uint64 { return batch.Batch(b).Deletion() }
+
+// BatchInfo is what a batch says besides its records.
+type BatchInfo struct {
+	Incarnation storage.Incarnation
+	Producer    ProducerBatch // zero: anonymous
+	Codec       Codec
 }
 
-// setBaseOffset patches the bytes; the checksum does not cover the offset.
-func (b Batch) setBaseOffset(o storage.Offset) {
-	binary.LittleEndian.PutUint64(b.data[offBaseOffset:], uint64(o))
+// BatchBuilder encodes records into a batch, one by one, into buffers that it
+// reuses: nothing is allocated for a record, and one slice for a batch. It is
+// for one goroutine at a time. Start with Reset.
+type BatchBuilder batch.Builder
+
+// Reset begins a batch with the given append stamp.
+func (b *BatchBuilder) Reset(now time.Time) { (*batch.Builder)(b).Reset(now) }
+
+// Count is the number of records appended since Reset.
+func (b *BatchBuilder) Count() int { return (*batch.Builder)(b).Count() }
+
+// Size is the encoded size of the records appended since Reset, in bytes.
+func (b *BatchBuilder) Size() int { return (*batch.Builder)(b).Size() }
+
+// Append encodes a record and keeps nothing of it. The caller has checked the
+// limits: see Fitting.
+func (b *BatchBuilder) Append(r *Record) { (*batch.Builder)(b).Append(r) }
+
+// Build returns the batch in a slice of its own, of exactly its size. The
+// builder may be used again after a Reset. Without records there is no batch:
+// nil.
+func (b *BatchBuilder) Build(info BatchInfo) []byte {
+	return (*batch.Builder)(b).Build(batch.Info(info))
 }
 
-// setStamp patches the bytes and their checksum.
-func (b Batch) setStamp(ms int64) {
-	binary.LittleEndian.PutUint64(b.data[offStamp:], uint64(ms))
-	b.sign()
-}
+// BatchRecords walks through the records of a batch. What it returns is
+// borrowed: valid until the next Next or Reset (headers), and as long as the
+// batch's bytes (codec none) or until the next Reset (others). It reuses its
+// buffers; the zero value is ready for Reset.
+//
+//	for it.Reset(b); it.Next(); {
+//		it.Offset(), it.Record()
+//	}
+//	err := it.Err()
+type BatchRecords batch.Records
 
-// sign writes the checksum of the bytes as they are.
-func (b Batch) sign() { binary.LittleEndian.PutUint32(b.data[offCRC:], b.checksum()) }
+// Reset begins with the first record of b. A failure shows in Next and Err.
+func (it *BatchRecords) Reset(b Batch) { (*batch.Records)(it).Reset(batch.Batch(b)) }
 
-func (b Batch) checksum() uint32 {
-	sum := codec.Checksum(b.data[offLength:offCRC])
-	return codec.UpdateChecksum(sum, b.data[offFormat:])
-}
+// Next goes to the next record. It reports false at the end and on an error.
+func (it *BatchRecords) Next() bool { return (*batch.Records)(it).Next() }
 
-// isEssential reports whether an entry is taken in on a full disk too: one that
-// ends or closes its partition, since it is what deleting a topic takes, and one
-// that removes records.
-func isEssential(entry []byte) bool {
-	if len(entry) <= offKind {
-		return false
-	}
-	kind := Kind(entry[offKind])
-	if kind == kindCommand { // consumers must be able to drain a full disk
-		if (Batch{entry}).feature() == ext.Transactions {
-			return !txnstate.IsCommit(entry[offFeature+1:])
-		}
-		return Batch{entry}.feature() != ext.Compaction || compactionOf(entry).Op == compact.OpFinish
-	}
-	return kind == KindSeal || kind == KindRetire || kind == KindLogStart || kind == KindExpire || kind == KindRewind
-}
+// Offset is the offset of the current record.
+func (it *BatchRecords) Offset() storage.Offset { return (*batch.Records)(it).Offset() }
+
+// Record is the current record, borrowed but for the keys of its headers.
+func (it *BatchRecords) Record() *Record { return (*batch.Records)(it).Record() }
+
+// Err is what ended the walk early, nil at the end. It matches ErrCorruptBatch.
+func (it *BatchRecords) Err() error { return (*batch.Records)(it).Err() }
+
+// Builders lends batch builders, and what checks batches of other nodes, to the
+// partitions of a node, so that idle partitions hold no buffers. It is safe for
+// concurrent use.
+type Builders batch.Builders

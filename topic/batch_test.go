@@ -1,11 +1,13 @@
 package topic_test
 
 import (
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/partition"
+
 	"bytes"
 	"encoding/binary"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -13,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/klauspost/compress/zstd"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
@@ -104,8 +105,8 @@ func TestBatchRoundTrip(t *testing.T) {
 		require.Equal(t, uint32(len(records)), b.Count())
 		require.Equal(t, someTime.UnixMilli(), b.Stamp())
 
-		b.SetBaseOffset(1000)
-		b.SetStamp(someTime.UnixMilli() + 7)
+		batch.Batch(b).SetBaseOffset(1000)
+		batch.Batch(b).SetStamp(someTime.UnixMilli() + 7)
 		b, _, err = topic.ReadBatch(b.Bytes())
 		require.NoError(t, err, "the offset is outside of the checksum, the stamp is signed anew")
 		require.Equal(t, storage.Offset(1000), b.BaseOffset())
@@ -129,7 +130,7 @@ func TestBatchOffsets(t *testing.T) {
 	data := encode(topic.BatchInfo{}, someTime, make([]topic.Record, 300)...)
 	b, _, err := topic.ReadBatch(data)
 	require.NoError(t, err)
-	b.SetBaseOffset(77)
+	batch.Batch(b).SetBaseOffset(77)
 	var it topic.BatchRecords
 	want := storage.Offset(77)
 	for it.Reset(b); it.Next(); want++ {
@@ -172,17 +173,17 @@ func TestBatchGolden(t *testing.T) {
 		})
 	}
 	t.Run("seal", func(t *testing.T) {
-		data := topic.NewSeal(someIncarnation, someTime)
+		data := batch.NewSeal(someIncarnation, someTime)
 		require.Equal(t, golden(t, "seal-v1.golden", data), data)
 	})
 	t.Run("log start", func(t *testing.T) {
-		data := topic.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 4_000_000_000}, someTime)
+		data := batch.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 4_000_000_000}, someTime)
 		require.Equal(t, golden(t, "logstart-v1.golden", data), data)
-		require.Equal(t, topic.KindLogStart, topic.UncheckedBatch(data).Kind())
+		require.Equal(t, topic.KindLogStart, batch.Of(data).Kind())
 	})
 	for kind, name := range map[topic.Kind]string{topic.KindRetire: "retire", topic.KindRestore: "restore"} {
 		t.Run(name, func(t *testing.T) {
-			data := topic.NewClosing(kind, someIncarnation, 1<<48+3, someTime)
+			data := batch.NewClosing(kind, someIncarnation, 1<<48+3, someTime)
 			require.Equal(t, golden(t, name+"-v1.golden", data), data)
 			b, rest, err := topic.ReadBatch(data)
 			require.NoError(t, err)
@@ -238,7 +239,7 @@ func TestReadBatchRefuses(t *testing.T) {
 			require.NoError(t, err)
 			test.change(data)
 			if test.signed {
-				b.Sign()
+				batch.Batch(b).Sign()
 			}
 			_, _, err = topic.ReadBatch(data)
 			require.ErrorIs(t, err, topic.ErrCorruptBatch)
@@ -248,75 +249,6 @@ func TestReadBatchRefuses(t *testing.T) {
 	for n := range 80 {
 		_, _, err := topic.ReadBatch(make([]byte, n))
 		require.ErrorIs(t, err, topic.ErrCorruptBatch)
-	}
-}
-
-// Property: S11 (red: the size that an s2 block declares not checked)
-func TestDecompressIsBounded(t *testing.T) {
-	bomb := binary.AppendUvarint(nil, 1<<31)
-	bomb = append(bomb, 0, 'x')
-	before := allocated()
-	_, err := topic.Decompress(topic.CodecS2, nil, bomb, 100)
-	require.Less(t, allocated()-before, uint64(1<<20))
-	require.ErrorIs(t, err, topic.ErrCorruptBatch)
-	_, err = topic.Decompress(topic.CodecS2, nil, binary.AppendUvarint(nil, 100), 100)
-	require.ErrorIs(t, err, topic.ErrCorruptBatch)
-	_, err = topic.Decompress(7, nil, bomb, 100)
-	require.ErrorIs(t, err, topic.ErrCorruptBatch)
-}
-
-// TestZstdIsBounded: whatever a frame says of itself, and whatever it becomes.
-//
-// Property: S11 (red: as large as the frame becomes; red: any window)
-func TestZstdIsBounded(t *testing.T) {
-	encoder := func(options ...zstd.EOption) *zstd.Encoder {
-		e, err := zstd.NewWriter(nil, append([]zstd.EOption{zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithWindowSize(1 << 20)}, options...)...)
-		require.NoError(t, err)
-		return e
-	}
-	hundred := encoder().EncodeAll(make([]byte, 100), nil)
-	got, err := topic.Decompress(topic.CodecZstd, nil, hundred, 100)
-	require.NoError(t, err)
-	require.Equal(t, make([]byte, 100), got)
-
-	var stream bytes.Buffer // says nothing of its size, and is of 64 MiB
-	writer := encoder()
-	writer.Reset(&stream)
-	for range 64 {
-		_, err := writer.Write(make([]byte, 1<<20))
-		require.NoError(t, err)
-	}
-	require.NoError(t, writer.Close())
-	large := encoder().EncodeAll(make([]byte, 64<<20), nil) // says 64 MiB
-	require.Less(t, len(large), 1<<15)
-	lies := bytes.Clone(encoder(zstd.WithSingleSegment(true)).EncodeAll(make([]byte, 250), nil))
-	require.EqualValues(t, 250, lies[5], "its size, of one byte")
-	lies[5] = 100
-	wide := make([]byte, 12<<20)
-	for i := range wide {
-		wide[i] = byte(rand.Uint32())
-	}
-	copy(wide[8<<20:], wide[:1<<20]) // refers 8 MiB back
-	window := encoder(zstd.WithWindowSize(16<<20)).EncodeAll(wide, nil)
-	require.Less(t, len(window), 12<<20-1<<19)
-	for name, c := range map[string]struct {
-		frame []byte
-		size  int
-	}{
-		"a size of its own":         {large, 100},
-		"no size":                   {stream.Bytes(), 100},
-		"more than it says":         {lies, 100},
-		"a second frame":            {append(bytes.Clone(hundred), large...), 100},
-		"an empty frame behind":     {append(bytes.Clone(hundred), 0x28), 100},
-		"half of it":                {hundred[:len(hundred)/2], 100},
-		"a window of 16 MiB":        {window, len(wide)},
-		"nothing":                   {nil, 5},
-		"a frame that is to be let": {[]byte{0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0}, 5},
-	} {
-		before := allocated()
-		_, err := topic.Decompress(topic.CodecZstd, nil, c.frame, c.size)
-		require.ErrorIs(t, err, topic.ErrCorruptBatch, name)
-		require.Less(t, allocated()-before, uint64(c.size+4<<20), name)
 	}
 }
 
@@ -442,12 +374,12 @@ func FuzzBatch(f *testing.F) {
 		spoil(f, encode(topic.BatchInfo{Codec: codec}, someTime, goldenRecords()...))
 		f.Add(encode(topic.BatchInfo{Codec: codec}, someTime, make([]topic.Record, 100)...))
 	}
-	f.Add(topic.NewSeal(someIncarnation, someTime))
-	spoil(f, topic.NewExpire(someIncarnation, 9, true, someTime))
-	spoil(f, topic.NewRewind(someIncarnation, true, someTime))
-	spoil(f, topic.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 9}, someTime))
-	spoil(f, topic.NewClosing(topic.KindRetire, someIncarnation, 3, someTime))
-	spoil(f, topic.NewClosing(topic.KindRestore, someIncarnation, 3, someTime))
+	f.Add(batch.NewSeal(someIncarnation, someTime))
+	spoil(f, batch.NewExpire(someIncarnation, 9, true, someTime))
+	spoil(f, batch.NewRewind(someIncarnation, true, someTime))
+	spoil(f, batch.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 9}, someTime))
+	spoil(f, batch.NewClosing(topic.KindRetire, someIncarnation, 3, someTime))
+	spoil(f, batch.NewClosing(topic.KindRestore, someIncarnation, 3, someTime))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		data = bytes.Clone(data)
@@ -463,8 +395,8 @@ func FuzzBatch(f *testing.F) {
 		require.Empty(t, rest)
 		if b.Kind() == topic.KindLogStart { // nothing but what it says is applied
 			start := b.LogStart()
-			again := topic.NewLogStart(b.Incarnation(), start, time.UnixMilli(b.Stamp()))
-			state := topic.NewState(b.Incarnation())
+			again := batch.NewLogStart(b.Incarnation(), start, time.UnixMilli(b.Stamp()))
+			state := partition.NewState(b.Incarnation())
 			got := state.Apply(300, storage.EntryNormal, data)
 			require.Equal(t, start.Index < 300 && start.Offset == 0, got.Verdict == storage.VerdictControl)
 			got = state.Apply(300, storage.EntryNormal, again)
@@ -472,10 +404,10 @@ func FuzzBatch(f *testing.F) {
 			return
 		}
 		if b.Kind() == topic.KindRetire || b.Kind() == topic.KindRestore { // as of a log start
-			again := topic.NewClosing(b.Kind(), b.Incarnation(), b.Deletion(), time.UnixMilli(b.Stamp()))
-			one, two := topic.NewState(b.Incarnation()), topic.NewState(b.Incarnation())
+			again := batch.NewClosing(b.Kind(), b.Incarnation(), b.Deletion(), time.UnixMilli(b.Stamp()))
+			one, two := partition.NewState(b.Incarnation()), partition.NewState(b.Incarnation())
 			require.Equal(t, one.Apply(3, storage.EntryNormal, data), two.Apply(3, storage.EntryNormal, again))
-			require.Equal(t, one.Snapshot(), two.Snapshot())
+			require.Equal(t, one.AppendSnapshot(nil), two.AppendSnapshot(nil))
 			return
 		}
 		if b.Kind() == topic.KindSeal {
@@ -483,7 +415,7 @@ func FuzzBatch(f *testing.F) {
 		}
 		var it topic.BatchRecords
 		last := storage.Offset(-1)
-		b.SetBaseOffset(0)
+		batch.Batch(b).SetBaseOffset(0)
 		size := 0
 		for it.Reset(b); it.Next(); last = it.Offset() {
 			require.Greater(t, it.Offset(), last)
@@ -499,8 +431,8 @@ func FuzzBatch(f *testing.F) {
 
 // resign makes the checksum of mutated bytes right.
 func resign(data []byte) {
-	b := topic.UncheckedBatch(data)
-	b.Sign()
+	b := batch.Of(data)
+	batch.Batch(b).Sign()
 }
 
 func BenchmarkEncode(b *testing.B) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 var anonymous topic.ProducerBatch
@@ -242,17 +244,17 @@ func TestAppendBatch(t *testing.T) {
 		h history
 		a acks
 	)
-	batch := func(info topic.BatchInfo, n, size int) []byte {
+	build := func(info topic.BatchInfo, n, size int) []byte {
 		info.Incarnation = someIncarnation
 		return encode(info, someTime, values(n, size)...)
 	}
 	own := topic.ProducerBatch{ID: 9, Epoch: 1}
 	for _, data := range [][]byte{
-		batch(topic.BatchInfo{}, 2, 10),                       // goes at once
-		batch(topic.BatchInfo{Codec: topic.CodecS2}, 3, 1000), // waits, and is joined by
-		batch(topic.BatchInfo{}, 4, 10),
-		batch(topic.BatchInfo{}, 1, 200<<10), // as it is
-		batch(topic.BatchInfo{Producer: own}, 5, 10),
+		build(topic.BatchInfo{}, 2, 10),                       // goes at once
+		build(topic.BatchInfo{Codec: topic.CodecS2}, 3, 1000), // waits, and is joined by
+		build(topic.BatchInfo{}, 4, 10),
+		build(topic.BatchInfo{}, 1, 200<<10), // as it is
+		build(topic.BatchInfo{Producer: own}, 5, 10),
 	} {
 		require.NoError(t, r.partition.AppendBatch(data, a.done))
 	}
@@ -274,10 +276,10 @@ func TestAppendBatch(t *testing.T) {
 	require.ErrorIs(t, r.partition.AppendBatch(foreign, a.done), topic.ErrTopicIncarnationMismatch)
 	for _, bad := range [][]byte{
 		nil,
-		append(batch(topic.BatchInfo{}, 1, 1), batch(topic.BatchInfo{}, 1, 1)...),
-		topic.NewSeal(someIncarnation, someTime),
-		miscounted(batch(topic.BatchInfo{}, 3, 10), 2),
-		miscounted(batch(topic.BatchInfo{}, 3, 10), 4),
+		append(build(topic.BatchInfo{}, 1, 1), build(topic.BatchInfo{}, 1, 1)...),
+		batch.NewSeal(someIncarnation, someTime),
+		miscounted(build(topic.BatchInfo{}, 3, 10), 2),
+		miscounted(build(topic.BatchInfo{}, 3, 10), 4),
 	} {
 		require.ErrorIs(t, r.partition.AppendBatch(bad, a.done), topic.ErrCorruptBatch)
 	}
@@ -343,4 +345,17 @@ func BenchmarkAppend(b *testing.B) {
 			}
 		}
 	})
+}
+
+func TestTimelineRewindHoldsBackLaterBatches(t *testing.T) {
+	r := open(t, topic.PartitionConfig{})
+	var h history
+	future := encode(topic.BatchInfo{Incarnation: someIncarnation}, time.Now().Add(year), record("future"))
+	_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, future)})
+	require.NoError(t, err)
+	require.NoError(t, r.partition.Enqueue(batch.NewRewind(someIncarnation, false, time.Now())))
+	require.NoError(t, r.partition.Append(topic.ProducerBatch{}, []topic.Record{record("next")}, func(topic.Ack) {}))
+	r.commit(t, &h, 1)
+	require.Less(t, batch.Of(r.waiting()[0]).Stamp(), time.Now().Add(year/2).UnixMilli())
+	require.Equal(t, storage.VerdictData, r.commit(t, &h, 1)[0].Verdict)
 }

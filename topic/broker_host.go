@@ -5,8 +5,11 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/access"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -55,12 +58,7 @@ func (h brokerHost) Leads(p ext.Partition) (<-chan struct{}, bool) {
 
 func (h brokerHost) NextSequence(p ext.Partition, id uint64, epoch uint32) (next uint64) {
 	if r := h.m.replica(addressOfPartition(p)); r != nil {
-		// If the state cannot be loaded, the append fails too.
-		_ = r.part.viewState(func(s *partitionState) {
-			if known := s.producers.byID[ProducerID(id)]; known != nil && known.epoch == ProducerEpoch(epoch) {
-				next = uint64(known.next)
-			}
-		})
+		next = uint64(r.part.NextSequence(ProducerID(id), ProducerEpoch(epoch)))
 	}
 	return next
 }
@@ -74,13 +72,13 @@ func (h brokerHost) local(p ext.Partition) (*replica, error) {
 	return r, h.m.refuses(r)
 }
 
-func (h brokerHost) Append(ctx context.Context, p ext.Partition, batch []byte, done func(storage.Offset, error)) error {
+func (h brokerHost) Append(ctx context.Context, p ext.Partition, encoded []byte, done func(storage.Offset, error)) error {
 	r, err := h.local(p)
 	if err != nil {
 		return err
 	}
-	_, end := h.m.traceCommit(ctx, r, batch)
-	err = r.part.appendChecked(Batch{batch}, joined{done: func(a Ack) {
+	_, end := h.m.traceCommit(ctx, r, encoded)
+	err = r.part.AppendChecked(batch.Of(encoded), partition.Waiter{Done: func(a partition.Ack) {
 		a.Err = h.m.reopen(r, a.Err)
 		end(a.Err)
 		done(a.Base, a.Err)
@@ -96,15 +94,15 @@ func (h brokerHost) Forward(ctx context.Context, node storage.NodeID, p ext.Part
 	if err != nil {
 		return 0, err
 	}
-	return decodeWith(wire.DecodeProduced, response)
+	return request.DecodeWith(wire.DecodeProduced, response)
 }
 
 func (h brokerHost) Fetch(ctx context.Context, node storage.NodeID, p ext.Partition, from storage.Offset, maxBytes int, buf *[]byte) (broker.Fetched, error) {
 	if maxBytes == 0 {
 		o, err := h.offsets(ctx, node, p)
-		return broker.Fetched{Start: o.Start, End: o.End}, readError(err)
+		return broker.Fetched{Start: o.Start, End: o.End}, request.ReadError(err)
 	}
-	f, err := h.fetch(ctx, node, p, FetchRequest{From: from, MaxBytes: maxBytes}, buf)
+	f, err := h.fetch(ctx, node, p, partition.FetchRequest{From: from, MaxBytes: maxBytes}, buf)
 	return broker.Fetched{Batches: f.Data, Start: f.Start, End: f.HighWatermark}, err
 }
 
@@ -114,7 +112,7 @@ func (h brokerHost) offsets(ctx context.Context, node storage.NodeID, p ext.Part
 		if err != nil {
 			return offsets{}, err
 		}
-		return decodeWith(wire.DecodeOffsets, response)
+		return request.DecodeWith(wire.DecodeOffsets, response)
 	}
 	r, err := h.local(p)
 	if err != nil {
@@ -123,17 +121,17 @@ func (h brokerHost) offsets(ctx context.Context, node storage.NodeID, p ext.Part
 	return r.offsets(ctx, false)
 }
 
-func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partition, req FetchRequest, buf *[]byte) (Fetched, error) {
+func (h brokerHost) fetch(ctx context.Context, node storage.NodeID, p ext.Partition, req partition.FetchRequest, buf *[]byte) (partition.Fetched, error) {
 	if node != h.m.cfg.Node {
 		response, err := h.m.call(ctx, node, wire.MethodFetch, encodeFetch(addressOfPartition(p), fetchCall{FetchRequest: req}), 0)
 		if err != nil {
-			return Fetched{}, readError(err)
+			return partition.Fetched{}, request.ReadError(err)
 		}
 		return decodeFetched(response)
 	}
 	r, err := h.local(p)
 	if err != nil {
-		return Fetched{}, err
+		return partition.Fetched{}, err
 	}
 	f, err := r.part.Fetch(req, *buf)
 	*buf = f.Buf

@@ -10,32 +10,19 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 var (
-	// ErrKeyRequired rejects a record with a nil key on a compacted topic. No
-	// record of the call is appended. The outcome is Refused.
-	ErrKeyRequired = raftlog.Refused(errors.New("topic: a compacted topic requires a key"))
-	// ErrMissedDelete ends a reader of a compacted topic that has fallen so far
-	// behind that a tombstone it needs may have been removed. Discard what was read
-	// and read again from the start. The outcome is Refused.
-	ErrMissedDelete = raftlog.Refused(errors.New("topic: compaction removed tombstones that the reader has not read"))
 	// ErrRecordsHeld rejects the deletion of records that a work queue or a child topic
 	// still needs. The outcome is Retry.
 	ErrRecordsHeld = raftlog.Retry(errors.New("topic: a queue or child topic still needs the records"))
 )
-
-// requireKeys returns ErrKeyRequired if t is compacted and a record has no key.
-func requireKeys(t *metastore.Topic, records []Record) error {
-	for i := 0; t.Config.Compact && i < len(records); i++ {
-		if records[i].Key == nil {
-			return fmt.Errorf("%w: record %d has none", ErrKeyRequired, i)
-		}
-	}
-	return nil
-}
 
 // DeleteRecords permanently deletes the records of a partition below an offset,
 // which may be the partition's end. When it returns nil, the deletion is durable
@@ -113,7 +100,7 @@ func (m *Manager) cleanupTarget(ctx context.Context, name string) (metastore.Top
 // has, so that the caller's next read sees it.
 func (m *Manager) syncReplica(ctx context.Context, a address) {
 	if r := m.replica(a); r != nil {
-		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, firstAttempt)
+		ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, producer.FirstAttempt)
 		defer cancel()
 		_, _ = r.Group.ReadIndex(ctx)
 	}
@@ -167,29 +154,29 @@ func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) 
 func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before storage.Offset) (storage.Offset, error) {
 	switch {
 	case before > o.End:
-		return 0, r.part.outOfRange(before, o.Start, o.End)
+		return 0, r.part.OutOfRange(before, o.Start, o.End)
 	case before <= o.Start:
 		return before, nil
 	}
 	var hold storage.Offset
-	if err := r.part.viewState(func(s *partitionState) { hold = s.holdOffset() }); err != nil || hold < before {
+	if err := r.part.ViewState(func(s *partition.State) { hold = s.HoldOffset() }); err != nil || hold < before {
 		return hold, err
 	}
-	err := m.commit(ctx, r, newExpire(r.Incarnation, before, false, m.stampClock.Now()))
-	if err == nil && r.part.knownStart() < before { // a hold has appeared since
+	err := m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, m.stampClock.Now()))
+	if err == nil && r.part.KnownStart() < before { // a hold has appeared since
 		err = raftlog.Unknown(wire.WithoutOutcome(ErrRecordsHeld))
 	}
 	return before, err
 }
 
 func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, target storage.Offset) (storage.Offset, error) {
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, firstAttempt))
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()
 	for {
 		changed := r.part.Changed()
 		var clean storage.Offset
-		err := r.part.viewState(func(s *partitionState) {
-			clean, target = s.compaction().Current.Clean, min(target, o.End, s.holdOffset())
+		err := r.part.ViewState(func(s *partition.State) {
+			clean, target = s.Compaction().Current.Clean, min(target, o.End, s.HoldOffset())
 			if wanted := &r.compaction.job.Wanted; wanted.Load() < int64(target) {
 				wanted.Store(int64(target))
 				m.compactor.Wake.Broadcast()
@@ -204,7 +191,7 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return target, readError(r.compaction.failure())
+			return target, request.ReadError(r.compaction.failure())
 		}
 	}
 }
@@ -212,8 +199,8 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 // commit proposes a control entry and waits for its result.
 func (m *Manager) commit(ctx context.Context, r *replica, entry []byte) error {
 	done := make(chan error, 1)
-	if err := r.part.batches.enqueue(entry, len(entry), joined{done: func(a Ack) { done <- a.Err }}); err != nil {
+	if err := r.part.Enqueue(entry, func(err error) { done <- err }); err != nil {
 		return err
 	}
-	return m.reopen(r, await(ctx, done))
+	return m.reopen(r, partition.Await(ctx, done))
 }

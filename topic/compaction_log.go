@@ -7,8 +7,10 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/partition"
 )
 
 // A compactor starts a manager's compaction worker when it is first needed.
@@ -26,14 +28,14 @@ type compactedLog struct {
 	oldest       int64 // stamp of the first record; 0 until the worker has read it
 }
 
-// enableCompaction must be called before r's group is opened.
+// EnableCompaction must be called before r's group is opened.
 func (m *Manager) enableCompaction(r *replica, tombstoneAge time.Duration) {
-	r.part.compacted = true
+	r.part.EnableCompaction()
 	r.compaction = &compactedLog{m: m, r: r, tombstoneAge: tombstoneAge}
 	w := &m.compactor
 	w.started.Do(func() {
 		w.Env, w.Partitions = m.env, m.compactedLeaders
-		w.Limits = compact.LimitsFor(2 * int64(r.part.cfg.MaxPendingBytes))
+		w.Limits = compact.LimitsFor(2 * int64(r.part.Config().MaxPendingBytes))
 		w.Sending = func() bool { return len(m.filling) > 0 }
 		extHost{m}.Go(w.Run)
 	})
@@ -54,7 +56,7 @@ func (m *Manager) compactedLeaders() (all []compact.Partition) {
 func (l *compactedLog) Facts() (compact.Facts, error) {
 	p, log := l.r.part, l.r.Group.Log()
 	f := compact.Facts{Wanted: storage.Offset(l.job.Wanted.Load()), Now: l.m.stampClock.Now().UnixMilli(), TombstoneAge: l.tombstoneAge}
-	err := p.viewState(func(s *partitionState) { f.State, f.End, f.Hold = *s.compaction(), s.next, s.holdOffset() })
+	err := p.ViewState(func(s *partition.State) { f.State, f.End, f.Hold = *s.Compaction(), s.End(), s.HoldOffset() })
 	if err != nil {
 		return f, err
 	}
@@ -63,7 +65,7 @@ func (l *compactedLog) Facts() (compact.Facts, error) {
 			return compact.Facts{}, nil
 		}
 		if l.oldest == 0 {
-			if l.oldest, _, err = p.stampAt(0); err != nil {
+			if l.oldest, _, err = p.StampAt(0); err != nil {
 				return f, err
 			}
 		}
@@ -79,19 +81,19 @@ func (l *compactedLog) Facts() (compact.Facts, error) {
 }
 
 // walk calls visit for each batch that overlaps r, until it returns false or an error.
-func (l *compactedLog) walk(ctx context.Context, r compact.Range, visit func(Batch, *BatchRecords) (bool, error)) error {
-	records := l.m.builders.walk()
-	defer l.m.builders.endWalk(records)
-	for f := (Fetched{Next: r.From, HighWatermark: l.r.Group.Log().NextOffset()}); f.Next < r.To; {
+func (l *compactedLog) walk(ctx context.Context, r compact.Range, visit func(batch.Batch, *batch.Records) (bool, error)) error {
+	records := l.m.builders.GetRecords()
+	defer l.m.builders.PutRecords(records)
+	for f := (partition.Fetched{Next: r.From, HighWatermark: l.r.Group.Log().NextOffset()}); f.Next < r.To; {
 		if ctx.Err() != nil || !l.r.Leads() {
 			return compact.ErrStale
 		}
-		if err := l.r.part.readGeneration(r.In, &f, readBytes); err != nil {
+		if err := l.r.part.ReadGeneration(r.In, &f, readBytes); err != nil {
 			return err
 		}
 		for rest := f.Data; len(rest) > 0; {
-			var b Batch
-			if b, rest = splitBatch(rest); b.BaseOffset() >= r.To {
+			var b batch.Batch
+			if b, rest = batch.Split(rest); b.BaseOffset() >= r.To {
 				return nil
 			}
 			records.Reset(b)
@@ -103,24 +105,10 @@ func (l *compactedLog) walk(ctx context.Context, r compact.Range, visit func(Bat
 	return nil
 }
 
-// nextIn advances to the next record in r.
-func (it *BatchRecords) nextIn(r compact.Range) bool {
-	for it.Next() {
-		if it.Offset() >= r.From {
-			return it.Offset() < r.To
-		}
-	}
-	return false
-}
-
-func (it *BatchRecords) keyed() compact.Record {
-	return compact.Record{Offset: it.Offset(), Key: it.record.Key, Tombstone: it.record.Value == nil}
-}
-
 func (l *compactedLog) Scan(ctx context.Context, r compact.Range, visit func(compact.Record) bool) error {
-	return l.walk(ctx, r, func(_ Batch, it *BatchRecords) (bool, error) {
-		for it.nextIn(r) {
-			if !visit(it.keyed()) {
+	return l.walk(ctx, r, func(_ batch.Batch, it *batch.Records) (bool, error) {
+		for it.NextIn(r) {
+			if !visit(it.Keyed()) {
 				return false, nil
 			}
 		}
@@ -129,38 +117,38 @@ func (l *compactedLog) Scan(ctx context.Context, r compact.Range, visit func(com
 }
 
 func (l *compactedLog) Filter(ctx context.Context, r compact.Range, o compact.Origin, keep func(compact.Record) bool, emit func([]byte, storage.Offset) error) error {
-	builder, origin := l.m.builders.get(time.Time{}), o.Encode()
-	defer l.m.builders.put(builder)
-	return l.walk(ctx, r, func(b Batch, it *BatchRecords) (bool, error) {
+	builder, origin := l.m.builders.Get(time.Time{}), o.Encode()
+	defer l.m.builders.Put(builder)
+	return l.walk(ctx, r, func(b batch.Batch, it *batch.Records) (bool, error) {
 		builder.Reset(time.Time{}) // a zero timestamp stays zero
 		var base storage.Offset
-		for it.nextIn(r) {
-			if !keep(it.keyed()) {
+		for it.NextIn(r) {
+			if !keep(it.Keyed()) {
 				continue
 			}
-			if builder.count == 0 {
+			if builder.Count() == 0 {
 				base = it.Offset()
 			}
-			builder.count = uint32(it.Offset() - base)
+			builder.SkipTo(uint32(it.Offset() - base))
 			builder.Append(it.Record())
 		}
-		if it.Err() != nil || builder.count == 0 {
+		if it.Err() != nil || builder.Count() == 0 {
 			return true, it.Err()
 		}
-		builder.stamp = b.Stamp()
-		out := Batch{builder.Build(BatchInfo{Incarnation: b.Incarnation(), Codec: b.Codec()})}.withClause(clauseCompacted, origin)
-		out.setBaseOffset(base)
-		if err := out.checkHeader(); err != nil { // it is about to become the only copy
+		builder.SetStamp(b.Stamp())
+		out := batch.Of(builder.Build(batch.Info{Incarnation: b.Incarnation(), Codec: b.Codec()})).WithClause(batch.ClauseCompacted, origin)
+		out.SetBaseOffset(base)
+		if err := out.CheckHeader(); err != nil { // it is about to become the only copy
 			return false, err
 		}
-		return true, emit(out.data, out.end())
+		return true, emit(out.Bytes(), out.End())
 	})
 }
 
 func (l *compactedLog) Propose(ctx context.Context, c compact.Command) error {
 	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
 	defer cancel()
-	err := l.m.commit(ctx, l.r, newCommand(l.r.Incarnation, ext.Compaction, c.Encode(), l.m.stampClock.Now()))
+	err := l.m.commit(ctx, l.r, batch.NewCommand(l.r.Incarnation, ext.Compaction, c.Encode(), l.m.stampClock.Now()))
 	if err == nil {
 		l.m.compactor.Copied.Add(uint64(len(c.Batches)))
 	}

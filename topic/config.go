@@ -3,8 +3,6 @@ package topic
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"time"
@@ -16,6 +14,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Caller reaches the managers of other nodes: what Call sends arrives at their
@@ -135,7 +134,7 @@ func (c Config) withDefaults() Config {
 	c.SweepInterval = cmp.Or(c.SweepInterval, 10*time.Minute)
 	c.RebuildAfter = cmp.Or(c.RebuildAfter, 15*time.Minute)
 	if c.Rand == nil {
-		c.Rand = systemRand
+		c.Rand = request.Rand
 	}
 	return c
 }
@@ -151,12 +150,6 @@ func (c Config) guarded() Config {
 	c.Validate = c.Validate.guarded(c.Logger)
 	c.Trace = hostcall.Trace[Operation](hostcall.NewSite(c.Logger, "Trace"), c.Trace)
 	return c
-}
-
-func systemRand() uint64 {
-	var b [8]byte
-	_, _ = rand.Read(b[:]) // never fails: the runtime ends the process instead
-	return binary.LittleEndian.Uint64(b[:])
 }
 
 func (c Config) validate() error {

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -44,7 +45,7 @@ import (
 // or a partition has no quorum, the outcome is unknown: once the deletion has
 // begun it is finished in the background when there are quorums.
 func (m *Manager) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
-	ctx, end := m.cfg.Trace.begin(ctx, Operation{Name: OpDeleteTopic, Topic: name, Partition: -1})
+	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpDeleteTopic, Topic: name, Partition: -1})
 	grace := m.cfg.DeleteGrace
 	for _, o := range opts {
 		grace = o.grace
@@ -64,7 +65,7 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 		t, err = m.findNow(ctx, name)
 	}
 	if staged, ok := m.cfg.Meta.StagedTopic(name); ok && staged.Name == name && errors.Is(err, metastore.ErrTopicNotFound) {
-		return explain(ctx, stager{m}.Discard(ctx, staged.Incarnation), "delete the unfinished restore of %q", name)
+		return request.Explain(ctx, stager{m}.Discard(ctx, staged.Incarnation), "delete the unfinished restore of %q", name)
 	}
 	if err == nil && grace != 0 {
 		return m.retireTopic(ctx, &t, grace)
@@ -73,10 +74,10 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 		err = m.cfg.Meta.SetTopicDeleting(ctx, t.Incarnation)
 	}
 	if err != nil {
-		return explain(ctx, err, "delete %q", name)
+		return request.Explain(ctx, err, "delete %q", name)
 	}
 	if err := m.finishDelete(ctx, &t); err != nil {
-		return raftlog.Unknown(wire.WithoutOutcome(explain(ctx, err, "delete %q: it is finished later", name)))
+		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q: it is finished later", name)))
 	}
 	return nil
 }
@@ -134,7 +135,7 @@ func (m *Manager) askLeader(ctx context.Context, a address, p metastore.Partitio
 	}
 	response, err := m.call(ctx, to.node, method, append(a.Append(nil, 0), body...), 0)
 	if err == nil {
-		_, err = decodeResponse(response)
+		_, err = request.DecodeResponse(response)
 	}
 	m.noteRoute(a, p, to.node, err)
 	return err

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -95,10 +96,10 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 			return nil, ErrTopicDeleted
 		case err == nil, raftlog.OutcomeOf(err) == raftlog.OutcomeRefused, errors.Is(err, ErrLost):
 			return response, err
-		case unanswered(err):
+		case request.IsUnknown(err):
 			mark = raftlog.Unknown
 		}
-		again := !q.Once && (q.Idempotent || !unanswered(err)) && (patient || clock.System().Now().Sub(began) < m.cfg.CallTimeout+q.Timeout)
+		again := !q.Once && (q.Idempotent || !request.IsUnknown(err)) && (patient || clock.System().Now().Sub(began) < m.cfg.CallTimeout+q.Timeout)
 		if again {
 			pause.Wait(ctx, m.cfg.Clock, nil)
 		}
@@ -106,7 +107,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 		case m.life.Err() != nil:
 			return nil, mark(ErrClosed)
 		case ctx.Err() != nil:
-			return nil, mark(because(ctx.Err(), err))
+			return nil, mark(request.WithReason(ctx.Err(), err))
 		case !again:
 			return nil, mark(err)
 		}
@@ -121,7 +122,7 @@ func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, er
 		if err == nil && isOver(t.State) || errors.Is(err, metastore.ErrTopicNotFound) {
 			err = ErrTopicDeleted
 		} else if err == nil {
-			err = checkPartition(&t, a.Partition)
+			err = request.CheckPartition(&t, a.Partition)
 		}
 		if err == nil {
 			return t.Partitions[a.Partition], nil
@@ -130,7 +131,7 @@ func (h extHost) locate(ctx context.Context, a address) (metastore.Partition, er
 			err = h.m.barrier(ctx)
 		}
 		if err != nil {
-			return metastore.Partition{}, readError(err)
+			return metastore.Partition{}, request.ReadError(err)
 		}
 	}
 }
@@ -153,10 +154,10 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	if r := m.informed(a); r != nil {
 		go func() { r.awaitOtherLeader(attempt, to); cancel() }()
 	}
-	request := append(a.Append(make([]byte, 0, wire.AddressSize+len(q.Body)), byte(q.Feature)), q.Body...)
-	response, err := m.call(attempt, to.node, methodFeature, request, cmp.Or(q.Timeout, m.cfg.CallTimeout)-m.cfg.CallTimeout)
+	req := append(a.Append(make([]byte, 0, wire.AddressSize+len(q.Body)), byte(q.Feature)), q.Body...)
+	response, err := m.call(attempt, to.node, methodFeature, req, cmp.Or(q.Timeout, m.cfg.CallTimeout)-m.cfg.CallTimeout)
 	if err == nil {
-		response, err = decodeResponse(response)
+		response, err = request.DecodeResponse(response)
 	}
 	if ctx.Err() == nil {
 		m.noteRoute(a, p, to.node, err)

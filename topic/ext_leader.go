@@ -7,8 +7,11 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 const (
@@ -18,8 +21,6 @@ const (
 	// superviseAll is the number of passes after which partitions without features
 	// are checked again although no leadership has changed and no server has started.
 	superviseAll = 30
-	// commandSegment is the size at which a segment of commands is rolled, in bytes.
-	commandSegment = 4 << 20
 )
 
 // A serverKey identifies a feature's server in one term.
@@ -63,7 +64,7 @@ func (h extHost) leader(r *replica, id ext.ID) (*extLeader, error) {
 	if err := h.m.cfg.Meta.Require(ext.Version); err != nil {
 		return nil, raftlog.Retry(err) // the caller's metadata is ahead
 	}
-	if err := r.part.viewState(func(*partitionState) {}); err != nil {
+	if err := r.part.ViewState(func(*partition.State) {}); err != nil {
 		return nil, err
 	}
 	x.Lock()
@@ -99,7 +100,7 @@ func (l *extLeader) awaitEnd() {
 		}
 		select {
 		case <-changed:
-		case <-r.part.closed:
+		case <-r.part.Done():
 			return
 		case <-l.life.Done():
 			return
@@ -107,18 +108,18 @@ func (l *extLeader) awaitEnd() {
 	}
 }
 
-func (l *extLeader) handle(ctx context.Context, request []byte) ([]byte, error) {
+func (l *extLeader) handle(ctx context.Context, req []byte) ([]byte, error) {
 	if l.life.Err() != nil {
 		return nil, raftlog.ErrLeadershipLost
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.life, cancel)()
-	response, err := l.server.Handle(ctx, request)
+	response, err := l.server.Handle(ctx, req)
 	if err == nil || l.life.Err() == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 		return response, err
 	}
-	if unanswered(err) { // the caller did not cancel, and must not be told so
+	if request.IsUnknown(err) { // the caller did not cancel, and must not be told so
 		return nil, raftlog.Unknown(raftlog.ErrLeadershipLost)
 	}
 	return nil, raftlog.ErrLeadershipLost
@@ -131,14 +132,14 @@ func (l *extLeader) Partition() ext.Partition {
 func (l *extLeader) Term() storage.Term { return l.term }
 
 func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
-	if limit := MaxBatchSize - offFeature - 1; len(command) > limit {
-		return nil, &TooLargeError{Record: -1, Size: len(command), Max: limit}
+	if len(command) > batch.MaxCommand {
+		return nil, &TooLargeError{Record: -1, Size: len(command), Max: batch.MaxCommand}
 	}
 	if ctx.Err() != nil {
 		return nil, raftlog.Retry(ctx.Err())
 	}
 	done := make(chan raftlog.Proposal, 1)
-	entry := newCommand(l.replica.Incarnation, l.id, command, l.m.stampClock.Now())
+	entry := batch.NewCommand(l.replica.Incarnation, l.id, command, l.m.stampClock.Now())
 	l.replica.Group.ProposeIn(l.term, entry, func(p raftlog.Proposal) { done <- p })
 	select {
 	case p := <-done:
@@ -153,7 +154,7 @@ func (l *extLeader) Propose(ctx context.Context, command []byte) (any, error) {
 
 func (l *extLeader) Barrier(ctx context.Context) error {
 	if _, err := l.replica.Group.ReadIndex(ctx); err != nil {
-		return readError(err)
+		return request.ReadError(err)
 	}
 	if s := l.replica.Group.Status(); s.Term != l.term || !s.Role.IsLeader() {
 		return raftlog.ErrLeadershipLost // a follower's read succeeds too
@@ -162,15 +163,15 @@ func (l *extLeader) Barrier(ctx context.Context) error {
 }
 
 func (l *extLeader) View(f func(ext.Machine)) {
-	_ = l.replica.part.viewState(func(s *partitionState) { f(s.machine(l.id)) }) // already loaded
+	_ = l.replica.part.ViewState(func(s *partition.State) { f(s.Machine(l.id)) }) // already loaded
 }
 
 func (l *extLeader) Changed() <-chan struct{} { return l.replica.part.Changed() }
 
-func (l *extLeader) Bounds() (start, end storage.Offset, err error) { return l.replica.part.bounds() }
+func (l *extLeader) Bounds() (start, end storage.Offset, err error) { return l.replica.part.Bounds() }
 
 func (l *extLeader) Fetch(from storage.Offset, maxBytes int) ([]byte, error) {
-	f, err := l.replica.part.Fetch(FetchRequest{From: from, MaxBytes: maxBytes}, nil)
+	f, err := l.replica.part.Fetch(partition.FetchRequest{From: from, MaxBytes: maxBytes}, nil)
 	return f.Data, err
 }
 
@@ -195,38 +196,18 @@ func (h extHost) supervise() {
 
 // superviseReplica reports whether r is a leader that has, or may have, features.
 func (h extHost) superviseReplica(r *replica) bool {
-	if !r.Leads() || r.shut.Load() || h.m.life.Err() != nil || notify.Closed(r.part.closed) {
+	if !r.Leads() || r.shut.Load() || h.m.life.Err() != nil || notify.Closed(r.part.Done()) {
 		return false
 	}
-	ids, err := r.part.features()
+	ids, err := r.part.Features()
 	if ids = h.m.withFanout(r, ids); len(ids) == 0 {
 		return err != nil
 	}
 	for _, id := range ids {
 		_, _ = h.leader(r, id)
 	}
-	if entry := r.part.trimDue(); entry != nil {
-		_ = r.part.batches.enqueue(entry, len(entry), joined{done: func(Ack) {}})
+	if entry := r.part.TrimDue(); entry != nil {
+		_ = r.part.Enqueue(entry, func(error) {})
 	}
 	return true
-}
-
-// trimDue returns the next entry that shortens a log without records, or nil. One
-// closed segment stays, so that a slow follower needs no fill.
-func (p *Partition) trimDue() []byte {
-	log := p.group.Log()
-	segments, err := log.Segments()
-	n := len(segments)
-	if err != nil || n == 0 || log.NextOffset() != 0 {
-		return nil
-	}
-	if n > 2 {
-		if start, err := log.SegmentStart(segments[n-2]); err == nil {
-			return newLogStart(p.cfg.Incarnation, start, p.cfg.Clock.Now())
-		}
-	}
-	if segments[n-1].Bytes >= commandSegment {
-		return newExpire(p.cfg.Incarnation, 0, true, p.cfg.Clock.Now())
-	}
-	return nil
 }

@@ -4,8 +4,8 @@ import (
 	"context"
 	"encoding/binary"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -29,13 +29,13 @@ func decodeMark(b []byte) (ext.Mark, error) {
 func (h extHost) Resume(ctx context.Context, p ext.Partition, m ext.Mark) (ext.Mark, error) {
 	response, err := h.Call(ctx, ext.Request{To: p, Feature: featureResume, Body: encodeMark(m), Idempotent: true})
 	if err != nil {
-		return m, readError(err)
+		return m, request.ReadError(err)
 	}
 	return decodeMark(response)
 }
 
-func (r *replica) serveResume(request []byte) ([]byte, error) {
-	m, err := decodeMark(request)
+func (r *replica) serveResume(req []byte) ([]byte, error) {
+	m, err := decodeMark(req)
 	if err != nil {
 		return nil, err
 	}
@@ -44,37 +44,10 @@ func (r *replica) serveResume(request []byte) ([]byte, error) {
 		return nil, err
 	}
 	if epoch := ext.EpochOf(term); epoch != m.Epoch {
-		if m.Offset, err = r.part.resume(m); err != nil {
-			return nil, readError(wire.WithoutOutcome(err))
+		if m.Offset, err = r.part.Resume(m); err != nil {
+			return nil, request.ReadError(wire.WithoutOutcome(err))
 		}
 		m.Epoch = epoch
 	}
 	return encodeMark(m), nil
-}
-
-// resume returns the lower of m.Offset and the offset at which m's epoch ended. If
-// that was trimmed, unread records may be gone, and the result is out of range.
-func (p *Partition) resume(m ext.Mark) (storage.Offset, error) {
-	first, end, err := p.bounds()
-	log := p.group.Log()
-	start := log.Start()
-	if err != nil || ext.EpochOf(start.Term) > m.Epoch {
-		return min(m.Offset, max(first-1, 0)), err
-	}
-	lo, hi := start.Offset, min(m.Offset, end)
-	for lo < hi {
-		read, err := log.ReadAt(lo+(hi-lo)/2, 1, nil)
-		if err != nil {
-			return 0, err
-		}
-		switch f := firstData(read.Frames); {
-		case f == nil:
-			return 0, corrupt("no records in [%d, %d)", lo, hi)
-		case ext.EpochOf(f.Term) > m.Epoch:
-			hi = f.BaseOffset
-		default:
-			lo = f.NextOffset()
-		}
-	}
-	return hi, nil
 }

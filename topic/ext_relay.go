@@ -4,44 +4,24 @@ import (
 	"context"
 	"slices"
 
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fanstate"
-	"github.com/stelelog/stele/topic/internal/relay"
 )
 
-func (l *extLeader) Append(ctx context.Context, batch, span []byte) error {
-	b, _, err := ReadBatch(batch)
+func (l *extLeader) Append(ctx context.Context, encoded, span []byte) error {
+	b, _, err := batch.Read(encoded)
 	if err != nil {
 		return err
 	}
-	if b.Kind() != KindData || b.hasClauses() || b.Producer().ID != 0 {
-		return corrupt("a relayed batch must hold plain records without a producer")
+	if b.Kind() != KindData || b.HasClauses() || b.Producer().ID != 0 {
+		return batch.Corrupt("a relayed batch must hold plain records without a producer")
 	}
-	clause := clauseRelay
+	clause := batch.ClauseRelay
 	if l.id == ext.Fanout {
-		clause = clauseFanout
+		clause = batch.ClauseFanout
 	}
-	_, err = l.replica.append(ctx, b.withClause(clause, span).data)
+	_, err = l.replica.append(ctx, b.WithClause(clause, span).Bytes())
 	return l.m.reopen(l.replica, err)
-}
-
-// admitRelayed records the progress of a relayed batch, or returns why it must not
-// be appended. It accepts any other batch.
-func (s *partitionState) admitRelayed(b Batch, d *decision) error {
-	if span := b.clause(clauseFanout); span != nil {
-		return s.machine(ext.Fanout).(*fanstate.State).Admit(span) // the initial state admits nothing
-	}
-	span := b.clause(clauseRelay)
-	if span == nil {
-		return nil
-	}
-	m := s.machine(ext.Relay)
-	if err := m.(*relay.State).Admit(span); err != nil {
-		return err
-	}
-	d.snapshot = s.machines.count() == 0 // as for the first command
-	s.machines[ext.Relay] = m
-	return nil
 }
 
 // withFanout adds ext.Fanout to the features of a partition of an attached topic. Its

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -33,7 +34,7 @@ func exampleWire(t require.TestingT) []byte {
 	require.NoError(t, wire.WriteFill(&b, wire.FillFrames, []byte("frames")))
 	require.NoError(t, wire.WriteFill(&b, wire.FillState, []byte("producers")))
 	require.NoError(t, wire.WriteFill(&b, wire.FillEnd, nil))
-	require.NoError(t, wire.WriteFill(&b, wire.FillRefused, encodeError(raftlog.Retry(ErrNoReplica))))
+	require.NoError(t, wire.WriteFill(&b, wire.FillRefused, request.EncodeError(raftlog.Retry(ErrNoReplica))))
 	return b.Bytes()
 }
 
@@ -66,7 +67,7 @@ func TestAFillIsReadAsItWasWritten(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, wantCut, c)
 		case wire.FillRefused:
-			require.ErrorIs(t, fillError(body), ErrNoReplica)
+			require.ErrorIs(t, request.StreamError(body), ErrNoReplica)
 		}
 	}
 	require.Equal(t, []byte{wire.FillIsCut, wire.FillFrames, wire.FillState, wire.FillEnd, wire.FillRefused}, kinds)
@@ -129,7 +130,7 @@ func FuzzFill(f *testing.F) {
 		_, body, err := wire.ReadFill(bytes.NewReader(b), nil)
 		require.LessOrEqual(t, cap(body), 4*len(b)+2*wire.FillChunk)
 		if err == nil {
-			_ = fillError(body)
+			_ = request.StreamError(body)
 		}
 	})
 }

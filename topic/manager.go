@@ -2,34 +2,22 @@ package topic
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/bootstrap"
 	"github.com/stelelog/stele/topic/internal/forward"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/move"
+	"github.com/stelelog/stele/topic/internal/producer"
 	"github.com/stelelog/stele/topic/internal/repair"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/retention"
 )
-
-// TopicPartition names one partition of a topic.
-type TopicPartition struct {
-	Topic     string
-	Partition uint32
-}
-
-func (p TopicPartition) String() string { return fmt.Sprintf("%s/%d", p.Topic, p.Partition) }
-
-// Position is where a record is.
-type Position struct {
-	Partition uint32
-	Offset    storage.Offset
-}
 
 // Manager is a node's part in all topics: it opens the replicas that the
 // metadata assigns to this node, serves other nodes, and is where producers
@@ -58,20 +46,21 @@ type Position struct {
 //	identity     a producer     the question for an identity     when it is answered, Close
 //	callbacks    a producer     a partition's, one by one        when there are none, Close
 type Manager struct {
-	cfg      Config
-	builders Builders
-	buffers  local.Buffers
-	routes   routes
-	ext      extServers
-	opened   notify.Signal // replicas or failures changed
-	broke    notify.Signal // an open replica takes no part any more, or its log cannot be continued
-	aside    notify.Signal // the reconciler set replicas aside, or moved a directory to quarantine
-	stocked  chan struct{} // closed when the reconciler has taken stock
-	led      notify.Signal // a replica began to lead, or its group's configuration changed
-	stats    counters
+	cfg       Config
+	trace     request.Trace
+	producers *producer.Pool
+	builders  batch.Builders
+	buffers   local.Buffers
+	routes    routes
+	ext       extServers
+	opened    notify.Signal // replicas or failures changed
+	broke     notify.Signal // an open replica takes no part any more, or its log cannot be continued
+	aside     notify.Signal // the reconciler set replicas aside, or moved a directory to quarantine
+	stocked   chan struct{} // closed when the reconciler has taken stock
+	led       notify.Signal // a replica began to lead, or its group's configuration changed
+	stats     counters
 	// stampClock is the clock of the partitions.
 	stampClock retention.ClusterClock
-	draining   atomic.Bool  // see Drain
 	fetchers   atomic.Int64 // that share the read-ahead budget
 
 	filling chan struct{} // a place for each replica elsewhere that is filled from here
@@ -92,10 +81,9 @@ type Manager struct {
 
 	mu struct {
 		sync.RWMutex
-		replicas  map[address]*replica
-		failures  map[address]error // why a replica is not open
-		producers map[*Producer]bool
-		closed    bool
+		replicas map[address]*replica
+		failures map[address]error // why a replica is not open
+		closed   bool
 	}
 }
 
@@ -116,7 +104,8 @@ func Open(cfg Config) (*Manager, error) {
 	m.life, m.stop = context.WithCancel(context.Background())
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
-	m.mu.producers = map[*Producer]bool{}
+	m.trace = m.cfg.Trace.internal()
+	m.producers = m.newProducers()
 	m.forwarded = m.newForwardServer()
 	rc := &reconciler{
 		m: m, retries: map[address]*retry{}, lapses: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},
@@ -147,14 +136,8 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	m.stop()
 	m.mu.Lock()
 	m.mu.closed = true
-	producers := make([]*Producer, 0, len(m.mu.producers))
-	for p := range m.mu.producers {
-		producers = append(producers, p)
-	}
 	m.mu.Unlock()
-	for _, p := range producers {
-		p.abort(ErrClosed)
-	}
+	m.producers.Abort()
 	m.running.Wait()
 	m.mu.Lock()
 	replicas := m.mu.replicas
@@ -163,15 +146,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	for _, r := range replicas {
 		r.part.Close()
 	}
-	if inCallback() {
-		return nil
-	}
-	for _, p := range producers {
-		if err := p.awaitCallbacks(ctx); err != nil {
-			return fmt.Errorf("topic: closed, but a ProduceAsync callback has not returned: %w", err)
-		}
-	}
-	return nil
+	return m.producers.AwaitCallbacks(ctx)
 }
 
 // replica returns the open replica of a partition on this node, or nil.

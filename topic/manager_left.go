@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/gc"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -113,7 +114,7 @@ func (m *Manager) askLeft(ctx context.Context, node storage.NodeID, a address, w
 	if err != nil {
 		return 0, err
 	}
-	return decodeWith(wire.DecodeLeftIs, response)
+	return request.DecodeWith(wire.DecodeLeftIs, response)
 }
 
 // left says whether the group lists a replica, by a linearizable read: in its
@@ -125,7 +126,7 @@ func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.Replic
 	}
 	read, err := r.Group.ReadIndex(ctx) // what was ever known to be committed is not above it
 	if err != nil {
-		return 0, readError(err)
+		return 0, request.ReadError(err)
 	}
 	st, err := r.Group.State(ctx)
 	switch {

@@ -8,6 +8,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -19,7 +21,8 @@ type (
 // replica is a replica of a partition that is open on this node.
 type replica struct {
 	local.Replica
-	part       *Partition
+	m          *Manager
+	part       *partition.Partition
 	compaction *compactedLog // nil unless the topic is compacted
 
 	// shut: the topic was deleted with a grace, and was not brought back yet. Records
@@ -85,13 +88,13 @@ func (r *replica) seal(ctx context.Context) error {
 	if err := r.part.Seal(func(err error) { done <- err }); err != nil {
 		return err
 	}
-	return await(ctx, done)
+	return partition.Await(ctx, done)
 }
 
 // append appends an encoded batch and waits for it.
 func (r *replica) append(ctx context.Context, batch []byte) (storage.Offset, error) {
-	done := make(chan Ack, 1)
-	if err := r.part.AppendBatch(batch, func(a Ack) { done <- a }); err != nil {
+	done := make(chan partition.Ack, 1)
+	if err := r.part.AppendBatch(batch, func(a partition.Ack) { done <- a }); err != nil {
 		return 0, err
 	}
 	select {
@@ -102,24 +105,15 @@ func (r *replica) append(ctx context.Context, batch []byte) (storage.Offset, err
 	}
 }
 
-func await(ctx context.Context, done <-chan error) error {
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return raftlog.UnknownCause(ctx)
-	}
-}
-
 // offsets returns what the replica may show; linearizable: not less than what
 // any replica had shown before the call.
 func (r *replica) offsets(ctx context.Context, linearizable bool) (offsets, error) {
 	if linearizable {
 		if _, err := r.Group.ReadIndex(ctx); err != nil {
-			return offsets{}, readError(err)
+			return offsets{}, request.ReadError(err)
 		}
 	}
-	start, end, err := r.part.bounds()
+	start, end, err := r.part.Bounds()
 	if err != nil {
 		return offsets{}, err
 	}
@@ -127,14 +121,14 @@ func (r *replica) offsets(ctx context.Context, linearizable bool) (offsets, erro
 }
 
 // fetch waits for records, until ctx ends.
-func (r *replica) fetch(ctx context.Context, req FetchRequest, buf []byte) (Fetched, error) {
+func (r *replica) fetch(ctx context.Context, req partition.FetchRequest, buf []byte) (partition.Fetched, error) {
 	for {
 		changed := r.part.Changed()
 		if r.Ending.Load() {
-			return Fetched{Buf: buf}, ErrTopicDeleted
+			return partition.Fetched{Buf: buf}, ErrTopicDeleted
 		}
 		if r.shut.Load() {
-			return Fetched{Buf: buf}, errNotYet
+			return partition.Fetched{Buf: buf}, request.ErrUndeleting
 		}
 		f, err := r.part.Fetch(req, buf)
 		if err != nil || len(f.Data) > 0 {

@@ -8,7 +8,9 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -32,7 +34,7 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 	if err == nil {
 		t, err = m.cfg.Meta.SetRetention(ctx, t.Incarnation, r)
 	}
-	return t, explain(ctx, err, "set the retention of %q", name)
+	return t, request.Explain(ctx, err, "set the retention of %q", name)
 }
 
 // retention fills in what a replica's status says of it.
@@ -81,32 +83,26 @@ func (m *Manager) retained() (all []retention.Partition) {
 }
 
 func (p retained) Replica() *local.Replica                      { return &p.r.Replica }
-func (p retained) Start() storage.Offset                        { return p.r.part.knownStart() }
-func (p retained) StampBefore(end storage.Offset) (int64, bool) { return p.r.part.stampBefore(end) }
+func (p retained) Start() storage.Offset                        { return p.r.part.KnownStart() }
+func (p retained) StampBefore(end storage.Offset) (int64, bool) { return p.r.part.StampBefore(end) }
 
-func (p retained) Inspect() bool {
-	unread := !p.r.part.expiry.inspected && p.r.part.batches.latest.Load() == 0
-	if unread {
-		p.r.part.inspect()
-	}
-	return unread && p.r.Group.Log().NextOffset() > 0 // an empty log costs no read
-}
+func (p retained) Inspect() bool { return p.r.part.Inspect() }
 
 func (p retained) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
-	return p.r.part.rewindDue(clocks, mono)
+	return p.r.part.RewindDue(clocks, mono)
 }
 
 func (p retained) ExpireDue(age time.Duration, clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
-	return p.r.part.expireDue(age, clocks, mono)
+	return p.r.part.ExpireDue(age, clocks, mono)
 }
 
 func (p retained) LogStartEntry(start storage.LogStart) []byte {
-	return newLogStart(p.r.Incarnation, start, p.m.stampClock.Now())
+	return batch.NewLogStart(p.r.Incarnation, start, p.m.stampClock.Now())
 }
 
 func (p retained) Propose(ctx context.Context, entry []byte) {
 	m, r := p.m, p.r
-	rewind := Batch{entry}.Kind() == KindRewind
+	rewind := batch.Of(entry).Kind() == KindRewind
 	err := m.commit(ctx, r, entry)
 	if err != nil && m.life.Err() == nil {
 		r.Logger(m.cfg.Logger).Debug("retention entry failed and will be retried", zap.Error(err))

@@ -11,8 +11,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/forward"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -54,17 +56,17 @@ func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byt
 // an error means that the call itself was wrong (Refused), or is not known to this
 // build (*metastore.UnsupportedError), or that forwarded batches have no result yet
 // (Unknown). The manager owns request.
-func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method string, request []byte) ([]byte, error) {
-	if len(request) > 0 && request[0] > wire.Version {
-		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", request[0], wire.Version)}
+func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	if len(req) > 0 && req[0] > wire.Version {
+		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", req[0], wire.Version)}
 	}
 	switch {
 	case ctx == nil:
 		return nil, fmt.Errorf("call of %v: %w", from, ErrNoContext)
 	case method == forward.MethodForward:
-		return m.forwarded.Forward(ctx, from, request)
+		return m.forwarded.Forward(ctx, from, req)
 	case method == forward.MethodCollect:
-		return m.forwarded.Collect(ctx, from, request)
+		return m.forwarded.Collect(ctx, from, req)
 	case method == broker.Method:
 		return m.brokerReport().Encode(), nil
 	}
@@ -72,14 +74,14 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 	if serve == nil && method != wire.MethodTime {
 		return nil, &metastore.UnsupportedError{Call: method}
 	}
-	a, flags, body, err := wire.DecodeAddress(request)
+	a, flags, body, err := wire.DecodeAddress(req)
 	if err != nil {
 		return nil, fmt.Errorf("call of %v: %w", from, err)
 	}
 	if method == wire.MethodTime {
 		return wire.EncodeClock(m.cfg.Clock.Now()), nil
 	}
-	ctx, cancel := until(ctx, m.life)
+	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()
 	r, err := m.serving(a)
 	var response []byte
@@ -87,7 +89,7 @@ func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method st
 		response, err = serve(ctx, r, flags, body)
 	}
 	if err != nil {
-		return encodeError(err), nil
+		return request.EncodeError(err), nil
 	}
 	return response, nil
 }
@@ -133,15 +135,15 @@ func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []b
 }
 
 // traceCommit tells of a batch that another node has sent.
-func (m *Manager) traceCommit(ctx context.Context, r *replica, batch []byte) (context.Context, func(error)) {
-	if m.cfg.Trace == nil {
-		return ctx, untraced
+func (m *Manager) traceCommit(ctx context.Context, r *replica, encoded []byte) (context.Context, func(error)) {
+	if m.trace == nil {
+		return ctx, request.Untraced
 	}
-	op := Operation{Name: OpCommit, Topic: r.part.cfg.Topic, Partition: int(r.part.cfg.Partition), Bytes: len(batch), Leader: m.cfg.Node}
-	if b, _, err := ReadBatch(batch); err == nil {
+	op := request.Operation{Name: OpCommit, Topic: r.part.Config().Topic, Partition: int(r.part.Config().Partition), Bytes: len(encoded), Leader: m.cfg.Node}
+	if b, _, err := batch.Read(encoded); err == nil {
 		op.Records = int(b.Count())
 	}
-	return m.cfg.Trace.begin(ctx, op)
+	return m.trace.Begin(ctx, op)
 }
 
 func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
@@ -156,11 +158,11 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 	defer m.buffers.Put(buf)
 	f, err := r.fetch(ctx, call.FetchRequest, buf.Bytes)
 	buf.Bytes = f.Buf
-	if errors.Is(err, errNotYet) {
+	if errors.Is(err, request.ErrUndeleting) {
 		err = cmp.Or(m.refusal(ctx, r), err)
 	}
 	if err != nil {
-		return nil, readError(err)
+		return nil, request.ReadError(err)
 	}
 	response := make([]byte, fetchedHead+len(f.Data))
 	putFetched(response, f)
@@ -189,7 +191,7 @@ func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byt
 	}
 	o, err := r.offsets(ctx, true)
 	if err == nil {
-		err = r.since(&o, stamp)
+		err = r.part.Since(&o, stamp)
 	}
 	if err != nil {
 		return nil, err

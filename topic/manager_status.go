@@ -5,6 +5,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/producer"
 )
 
 // PartitionStatus is a replica that this node holds, or has to hold.
@@ -60,7 +61,7 @@ func (m *Manager) Status() []PartitionStatus {
 		if r := m.replica(at); r != nil {
 			s.Role, s.Term = r.Lead.Load().Role, r.Lead.Load().Term
 			s.Leader, _ = r.Leader()
-			s.Start = r.part.knownStart()
+			s.Start = r.part.KnownStart()
 			hw, err := r.part.HighWatermark()
 			s.HighWatermark, s.Readable = hw, err == nil
 			r.followers(&s, m.env.PresentTicks())
@@ -105,24 +106,24 @@ type Stats struct {
 }
 
 type counters struct {
-	forwardCalls, lost, invalid                                                    atomic.Uint64
-	records, batches, bytes, forwarded, served, retries, fetchedLocal, fetchedAway atomic.Uint64
-	fills, reclaimedDirs, reclaimedBytes, removed, restored, conflicts             atomic.Uint64
+	producer.Stats
+	invalid, served, fetchedLocal, fetchedAway              atomic.Uint64
+	fills, reclaimedDirs, reclaimedBytes, removed, restored atomic.Uint64
 }
 
 // Stats returns the counters; it is cheap.
 func (m *Manager) Stats() Stats {
 	c := &m.stats
 	return Stats{
-		Records: c.records.Load(), Batches: c.batches.Load(), Bytes: c.bytes.Load(),
-		ForwardCalls: c.forwardCalls.Load(), Lost: c.lost.Load(), Invalid: c.invalid.Load(),
-		Forwarded: c.forwarded.Load(), Served: c.served.Load(), Retries: c.retries.Load(),
+		Records: c.Records.Load(), Batches: c.Batches.Load(), Bytes: c.Bytes.Load(),
+		ForwardCalls: c.ForwardCalls.Load(), Lost: c.Lost.Load(), Invalid: c.invalid.Load(),
+		Forwarded: c.Forwarded.Load(), Served: c.served.Load(), Retries: c.Retries.Load(),
 		FetchedLocal: c.fetchedLocal.Load(), FetchedAway: c.fetchedAway.Load(),
 		Fills: c.fills.Load(), FilledIn: m.bootstrap.FilledIn.Load(), FilledOut: m.bootstrap.FilledOut.Load(),
 		Moved: m.mover.Moved.Load(), MovesCancelled: m.mover.MovesCancelled.Load(), HandedBack: m.mover.HandedBack.Load(),
 		Verified: m.repairer.Verified.Load(), Repaired: m.repairer.Repaired.Load(), Damages: m.repairer.Damages.Load(),
 		ReclaimedDirs: c.reclaimedDirs.Load(), ReclaimedBytes: c.reclaimedBytes.Load(),
-		Removed: c.removed.Load(), Restored: c.restored.Load(), Conflicts: c.conflicts.Load(),
+		Removed: c.removed.Load(), Restored: c.restored.Load(), Conflicts: c.Conflicts.Load(),
 		Compactions: m.compactor.Passes.Load(), CompactionFailures: m.compactor.Failures.Load(), CompactionBytes: m.compactor.Copied.Load(),
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -47,13 +48,13 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	case ctx == nil:
 		return fmt.Errorf("stream of %v: %w", from, ErrNoContext)
 	}
-	ctx, cancel := until(ctx, m.life)
+	ctx, cancel := request.Bind(ctx, m.life)
 	defer cancel()
-	request := make([]byte, wire.FillRequestSize)
-	if _, err := io.ReadFull(s, request); err != nil {
+	req := make([]byte, wire.FillRequestSize)
+	if _, err := io.ReadFull(s, req); err != nil {
 		return raftlog.Retry(fmt.Errorf("topic: fill of %v: %w", from, err))
 	}
-	q, err := wire.DecodeFillRequest(request)
+	q, err := wire.DecodeFillRequest(req)
 	if err != nil {
 		return fmt.Errorf("stream of %v: %w", from, err)
 	}
@@ -65,7 +66,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	if err != nil {
 		m.cfg.Logger.Debug("a replica elsewhere was not filled from here",
 			zap.Stringer("other", from), zap.Stringer("replica", q.Replica), zap.Error(err))
-		if err := wire.WriteFill(s, wire.FillRefused, encodeError(err)); err != nil {
+		if err := wire.WriteFill(s, wire.FillRefused, request.EncodeError(err)); err != nil {
 			return raftlog.Retry(err)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -27,7 +28,7 @@ import (
 // its leaders were not waited for. If it has ended before the call the error is
 // Retry, here and in all calls.
 func (m *Manager) CreateTopic(ctx context.Context, name string, config metastore.TopicConfig) (metastore.Topic, error) {
-	ctx, end := m.cfg.Trace.begin(ctx, Operation{Name: OpCreateTopic, Topic: name, Partition: -1})
+	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpCreateTopic, Topic: name, Partition: -1})
 	t, err := m.createTopic(ctx, name, config)
 	end(err)
 	return t, err
@@ -41,9 +42,9 @@ func (m *Manager) createTopic(ctx context.Context, name string, config metastore
 		t, err = m.cfg.Meta.CreateTopic(ctx, metastore.TopicSpec{Name: name, Config: config})
 	}
 	if err != nil {
-		return metastore.Topic{}, explain(ctx, err, "create %q", name)
+		return metastore.Topic{}, request.Explain(ctx, err, "create %q", name)
 	}
-	return t, explain(ctx, m.awaitLeaders(ctx, &t), "%q was created; wait for its leaders", name)
+	return t, request.Explain(ctx, m.awaitLeaders(ctx, &t), "%q was created; wait for its leaders", name)
 }
 
 // DescribeTopic returns the topic that has the name. It says that there is none
@@ -56,7 +57,7 @@ func (m *Manager) DescribeTopic(ctx context.Context, name string) (metastore.Top
 	if err == nil {
 		t, err = m.find(ctx, name)
 	}
-	return t, explain(ctx, err, "describe %q", name)
+	return t, request.Explain(ctx, err, "describe %q", name)
 }
 
 // ListTopics returns all topics by name, after a linearizable read.
@@ -67,7 +68,7 @@ func (m *Manager) ListTopics(ctx context.Context) ([]metastore.Topic, error) {
 		err = m.barrier(ctx)
 	}
 	if err != nil {
-		return nil, explain(ctx, err, "list topics")
+		return nil, request.Explain(ctx, err, "list topics")
 	}
 	return slices.DeleteFunc(m.cfg.Meta.Topics(), metastore.Topic.IsSystem), nil
 }
@@ -153,12 +154,12 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			if err == nil {
 				return nil
 			}
-			if unanswered(err) {
+			if request.IsUnknown(err) {
 				patience = backoff.Next(patience, 0, m.cfg.CallTimeout)
 			}
 			var other *raftlog.NotLeaderError
 			errors.As(err, &other)
-			m.routes.failed(a, p, node, m.cfg.Clock.Now(), unanswered(err), other)
+			m.routes.failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), other)
 			b.Wait(ctx, m.cfg.Clock, known)
 		}
 		if ctx.Err() != nil {
@@ -173,17 +174,9 @@ func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, pat
 	defer cancel()
 	response, err := m.call(ctx, node, wire.MethodOffsets, a.Append(nil, 0), 0)
 	if err == nil {
-		_, err = decodeWith(wire.DecodeOffsets, response)
+		_, err = request.DecodeWith(wire.DecodeOffsets, response)
 	}
 	return err
-}
-
-// checkPartition returns a *NoPartitionError, or nil.
-func checkPartition(t *metastore.Topic, partition uint32) error {
-	if n := uint32(len(t.Partitions)); partition >= n {
-		return &NoPartitionError{Topic: t.Name, Partition: partition, Partitions: n}
-	}
-	return nil
 }
 
 // active returns the topic that has the name and takes records. That there is
@@ -199,7 +192,7 @@ func (m *Manager) active(ctx context.Context, name string) (metastore.Topic, err
 		err = t.Refusal()
 	}
 	if err != nil {
-		return metastore.Topic{}, readError(err)
+		return metastore.Topic{}, request.ReadError(err)
 	}
 	return t, nil
 }

@@ -9,7 +9,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/gc"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/move"
+	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/repair"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/retention"
 )
 
@@ -23,11 +25,11 @@ func (m *Manager) startWorkers() {
 	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.noteMove, OnPass: m.moves.keep}
 	m.retainer = &retention.Retainer{Env: m.env, StampClock: &m.stampClock, Partitions: m.retained}
 	m.bootstrap = &bootstrap.Service{
-		Env: m.env, Buffers: &m.buffers, CheckSnapshot: checkSnapshot,
+		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
 		In:  &bootstrap.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 		Out: &bootstrap.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 	}
-	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: remade, OnDamage: m.noteDamage}
+	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
 	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Stocked: m.stocked, Aside: &m.aside}
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.retainer.Run)
@@ -55,12 +57,12 @@ func (s replicaSet) All() (all []*local.Replica) {
 // peerClient implements local.Peers.
 type peerClient struct{ m *Manager }
 
-func (p peerClient) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
-	response, err := p.m.call(ctx, to, method, request, 0)
+func (p peerClient) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	response, err := p.m.call(ctx, to, method, req, 0)
 	if err != nil {
 		return nil, err
 	}
-	return decodeResponse(response)
+	return request.DecodeResponse(response)
 }
 
 func (p peerClient) OpenStream(ctx context.Context, to raftlog.NodeID, method string) (io.ReadWriteCloser, error) {
@@ -70,4 +72,4 @@ func (p peerClient) OpenStream(ctx context.Context, to raftlog.NodeID, method st
 	return p.m.cfg.Streamer.OpenStream(ctx, to, method)
 }
 
-func (peerClient) StreamError(body []byte) error { return fillError(body) }
+func (peerClient) StreamError(body []byte) error { return request.StreamError(body) }

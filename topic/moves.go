@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/move"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -159,7 +160,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	}
 	t, err := m.active(ctx, at.Topic)
 	if err == nil {
-		err = checkPartition(&t, at.Partition)
+		err = request.CheckPartition(&t, at.Partition)
 	}
 	if err != nil {
 		return err

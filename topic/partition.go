@@ -1,14 +1,11 @@
 package topic
 
 import (
-	"fmt"
-	"sync"
-	"sync/atomic"
-
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/partition"
 )
 
 // PartitionConfig describes one replica of one partition. A zero field has its
@@ -41,41 +38,6 @@ type PartitionConfig struct {
 	Builders *Builders
 }
 
-func (c PartitionConfig) withDefaults() PartitionConfig {
-	if c.MaxPendingBytes == 0 {
-		c.MaxPendingBytes = 32 << 20
-	}
-	if c.MaxInFlight == 0 {
-		c.MaxInFlight = 256
-	}
-	if c.MaxInFlightBytes == 0 {
-		c.MaxInFlightBytes = 4 << 20
-	}
-	if c.Clock == nil {
-		c.Clock = clock.System()
-	}
-	if c.Builders == nil {
-		c.Builders = new(Builders)
-	}
-	return c
-}
-
-func (c PartitionConfig) validate() error {
-	switch {
-	case c.Incarnation.IsZero():
-		return fmt.Errorf("topic: PartitionConfig.Incarnation is zero: it must name a life of %q", c.Topic)
-	case c.Codec > newestCodec:
-		return fmt.Errorf("topic: PartitionConfig.Codec is %d: want %s", c.Codec, codecRange)
-	case c.MaxPendingBytes < 1 || c.MaxPendingBytes > 1<<30:
-		return fmt.Errorf("topic: PartitionConfig.MaxPendingBytes is %d: want 1 to %d", c.MaxPendingBytes, 1<<30)
-	case c.MaxInFlight < 1 || c.MaxInFlight > 1<<16:
-		return fmt.Errorf("topic: PartitionConfig.MaxInFlight is %d: want 1 to %d", c.MaxInFlight, 1<<16)
-	case c.MaxInFlightBytes < 1 || c.MaxInFlightBytes > 1<<30:
-		return fmt.Errorf("topic: PartitionConfig.MaxInFlightBytes is %d: want 1 to %d", c.MaxInFlightBytes, 1<<30)
-	}
-	return nil
-}
-
 // Group is what a partition needs of its raft group; *raftlog.Group is one.
 type Group interface {
 	// Propose calls done exactly once, never from within Propose.
@@ -85,86 +47,52 @@ type Group interface {
 	Log() *storage.Log
 }
 
+// NewPartition makes the state machine to open a group with. It does nothing
+// until Bind.
+func NewPartition(cfg PartitionConfig) (*Partition, error) {
+	p, err := partition.New(partition.Config{
+		Topic: cfg.Topic, Partition: cfg.Partition, Incarnation: cfg.Incarnation, Codec: cfg.Codec,
+		MaxPendingBytes: cfg.MaxPendingBytes, MaxInFlight: cfg.MaxInFlight, MaxInFlightBytes: cfg.MaxInFlightBytes,
+		Clock: cfg.Clock, OnLogStart: cfg.OnLogStart, Builders: (*batch.Builders)(cfg.Builders),
+	})
+	return (*Partition)(p), err
+}
+
 // Partition is one replica of one partition on this node. It is the state
 // machine of its group, and the way for records in and out.
 //
 // Its methods are safe for concurrent use, except that Apply and Applied are
 // the group's to call. It owns no goroutine and closes no group.
-type Partition struct {
-	cfg     PartitionConfig
-	batches batcher
-	applied applier
-	expiry  expiryState
+type Partition partition.Partition
 
-	compacted bool                     // records below the log's start are in Keep entries; set before Bind
-	published atomic.Pointer[timeline] // nil until applied or read from the log
-
-	bound  chan struct{} // closed by Bind: group is set
-	closed chan struct{} // closed by Close
-	group  Group
-
-	mu struct {
-		sync.Mutex
-		hw       storage.Offset
-		changed  notify.Signal
-		isBound  bool
-		isClosed bool
-	}
+// Retire closes the partition for a deletion with a grace: once done was called with
+// nil, no record is appended to it, on any replica, unless a Restore of the same or a
+// later deletion is. It may be repeated. An error of outcome Retry says that it may
+// not be closed: such a one was appended before. See Append for how done is called.
+// The cluster must be of version 3.
+func (p *Partition) Retire(number uint64, done func(error)) error {
+	return (*partition.Partition)(p).Retire(number, done)
 }
 
-var _ raftlog.StateMachine = (*Partition)(nil)
-
-// NewPartition makes the state machine to open a group with. It does nothing
-// until Bind.
-func NewPartition(cfg PartitionConfig) (*Partition, error) {
-	cfg = cfg.withDefaults()
-	if err := cfg.validate(); err != nil {
-		return nil, err
-	}
-	return &Partition{
-		cfg: cfg,
-		batches: batcher{
-			incarnation: cfg.Incarnation, codec: cfg.Codec, clock: cfg.Clock, builders: cfg.Builders,
-			maxBytes: cfg.MaxPendingBytes, maxInFlight: cfg.MaxInFlight, maxFlying: cfg.MaxInFlightBytes,
-		},
-		bound: make(chan struct{}), closed: make(chan struct{}),
-	}, nil
+// Restore opens the partition, which was closed for a deletion with a grace: once
+// done was called with nil, it takes records. It may be repeated. ErrSealed if the
+// partition has ended. See Retire.
+func (p *Partition) Restore(number uint64, done func(error)) error {
+	return (*partition.Partition)(p).Restore(number, done)
 }
 
 // Bind joins the partition to its open group. It must follow the opening of
 // the group at once, since applying waits for it, and only the first call
 // counts; where the opening fails, call Close instead. It reads no file.
-func (p *Partition) Bind(g Group) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.isBound || p.mu.isClosed {
-		return
-	}
-	p.mu.isBound = true
-	p.group = g
-	p.mu.hw = g.Log().NextOffset()
-	p.batches.bind(g)
-	close(p.bound)
-}
+func (p *Partition) Bind(g Group) { (*partition.Partition)(p).Bind(g) }
 
 // Close ends the calls that wait with ErrPartitionClosed, and refuses all
 // later ones. Records that were proposed are answered by the group, which is
 // to be closed after it. It is idempotent.
-func (p *Partition) Close() {
-	p.mu.Lock()
-	if p.mu.isClosed {
-		p.mu.Unlock()
-		return
-	}
-	p.mu.isClosed = true
-	close(p.closed)
-	p.mu.changed.Broadcast()
-	p.mu.Unlock()
-	p.batches.close()
-}
+func (p *Partition) Close() { (*partition.Partition)(p).Close() }
 
 // Incarnation is the life of the topic that the partition belongs to.
-func (p *Partition) Incarnation() storage.Incarnation { return p.cfg.Incarnation }
+func (p *Partition) Incarnation() storage.Incarnation { return (*partition.Partition)(p).Incarnation() }
 
 // Append appends records of a producer, or of nobody in particular (zero
 // ProducerBatch: nothing is deduplicated, and the records of several calls
@@ -182,10 +110,7 @@ func (p *Partition) Incarnation() storage.Incarnation { return p.cfg.Incarnation
 // *raftlog.NotLeaderError and others of raftlog, ErrSealed, ErrUnknownProducer,
 // *FencedError, *OutOfOrderError.
 func (p *Partition) Append(producer ProducerBatch, records []Record, done func(Ack)) error {
-	if len(records) == 0 {
-		return raftlog.Refused(fmt.Errorf("topic: no records to append to %s/%d", p.cfg.Topic, p.cfg.Partition))
-	}
-	return p.batches.append(producer, records, done)
+	return (*partition.Partition)(p).Append(producer, records, func(a partition.Ack) { done(Ack(a)) })
 }
 
 // AppendBatch is Append for a batch that another node has encoded, with the
@@ -196,25 +121,7 @@ func (p *Partition) Append(producer ProducerBatch, records []Record, done func(A
 // Errors, besides those of Append: ErrCorruptBatch,
 // ErrTopicIncarnationMismatch.
 func (p *Partition) AppendBatch(data []byte, done func(Ack)) error {
-	return p.appendEncoded(data, joined{done: done})
-}
-
-func (p *Partition) appendEncoded(data []byte, call joined) error {
-	batch, rest, err := ReadBatch(data)
-	switch {
-	case err != nil:
-		return err
-	case len(rest) != 0 || batch.Kind() != KindData || batch.isCompacted():
-		return corrupt("not one batch of records")
-	case batch.Incarnation() != p.cfg.Incarnation:
-		return ErrTopicIncarnationMismatch
-	}
-	records := p.cfg.Builders.walk()
-	defer p.cfg.Builders.endWalk(records)
-	if err := records.checkProposal(batch); err != nil {
-		return err
-	}
-	return p.batches.appendBatch(batch, records, call)
+	return (*partition.Partition)(p).AppendBatch(data, func(a partition.Ack) { done(Ack(a)) })
 }
 
 // SetLogStart has the partition begin at start on all replicas, where a segment
@@ -223,14 +130,155 @@ func (p *Partition) appendEncoded(data []byte, call joined) error {
 // nothing. See Append for how done is called, and package documentation for
 // retention. The cluster must be of version 3.
 func (p *Partition) SetLogStart(start storage.LogStart, done func(error)) error {
-	data := newLogStart(p.cfg.Incarnation, start, p.cfg.Clock.Now())
-	return p.batches.enqueue(data, len(data), joined{done: func(a Ack) { done(a.Err) }})
+	return (*partition.Partition)(p).SetLogStart(start, done)
 }
 
 // Seal ends the partition: once done was called with nil, no record is ever
 // appended to it again, on any replica. It may be repeated. See Append for
 // how done is called.
-func (p *Partition) Seal(done func(error)) error {
-	data := newSeal(p.cfg.Incarnation, p.cfg.Clock.Now())
-	return p.batches.enqueue(data, len(data), joined{done: func(a Ack) { done(a.Err) }})
+func (p *Partition) Seal(done func(error)) error { return (*partition.Partition)(p).Seal(done) }
+
+// Apply decides about committed entries; see raftlog.StateMachine. The first
+// records that a reopened replica is given make it read the end of its log.
+func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) error {
+	return (*partition.Partition)(p).Apply(entries, results)
+}
+
+// Applied publishes what is in the log now, writes the snapshot that is due,
+// and wakes readers; see raftlog.StateMachine.
+func (p *Partition) Applied(index storage.Index) { (*partition.Partition)(p).Applied(index) }
+
+// Fetch reads batches from this replica, as far as its high watermark, into
+// buf, which it grows if needed. It does not wait: at the watermark Data is
+// empty. The caller owns what it returns.
+//
+// Errors: *BehindError, ErrNotReadable, ErrPartitionClosed, *storage.DamageError
+// (all Retry: another replica, or later), and *OutOfRangeError (Refused).
+func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
+	f, err := (*partition.Partition)(p).Fetch(partition.FetchRequest(req), buf)
+	return Fetched(f), err
+}
+
+// HighWatermark is the first offset that may not be read yet on this replica.
+// The error is ErrNotReadable or ErrPartitionClosed.
+func (p *Partition) HighWatermark() (storage.Offset, error) {
+	return (*partition.Partition)(p).HighWatermark()
+}
+
+// Changed returns a channel that is closed when the watermark has moved, may
+// be shown, or never will. Take it before looking at the watermark:
+//
+//	for {
+//		changed := p.Changed()
+//		f, err := p.Fetch(...)
+//		if there is nothing yet { <-changed or ctx; continue }
+//	}
+func (p *Partition) Changed() <-chan struct{} { return (*partition.Partition)(p).Changed() }
+
+// Wake closes the channel of Changed: call it when the group's status changes.
+// It does not block.
+func (p *Partition) Wake() { (*partition.Partition)(p).Wake() }
+
+var _ raftlog.StateMachine = (*Partition)(nil)
+
+// Ack is what became of the records of one Append: with Err nil they are at
+// Base, Base+1, ... in the order in which they were given, and were synced by
+// a quorum.
+type Ack struct {
+	Base  storage.Offset
+	Count int
+	// Err is nil or has an outcome: see raftlog.OutcomeOf.
+	Err error
+}
+
+// FetchRequest asks for records.
+type FetchRequest struct {
+	// From is the offset of the first record wanted.
+	From storage.Offset
+	// MaxBytes bounds the answer, but for its first batch. At least 1.
+	MaxBytes int
+	// Seen is the highest watermark that the reader was shown, by any replica.
+	Seen storage.Offset
+}
+
+// Fetched is an answer to a FetchRequest.
+type Fetched struct {
+	// Data are whole batches back to back, from the one that holds From on,
+	// with their base offsets: see ReadBatch. The first may begin below From.
+	// On a compacted topic, offsets may be missing before and within batches.
+	// It lies in the buffer that the caller gave or in its successor.
+	Data []byte
+	// Buf is the buffer to give to the next Fetch, once Data is not used any
+	// more.
+	Buf []byte
+	// Start is the first offset that the partition holds.
+	Start storage.Offset
+	// HighWatermark is the first offset that may not be read yet.
+	HighWatermark storage.Offset
+	// Next is where to go on.
+	Next storage.Offset
+}
+
+const (
+	// RememberedBatches is how many batches of a producer a partition knows
+	// the offsets of: more than these may not be in flight at once.
+	RememberedBatches = partition.RememberedBatches
+	// MaxProducers is how many producers a partition remembers; the one that
+	// has not written for longest is forgotten first.
+	MaxProducers = partition.MaxProducers
+	// ProducerExpiry is how long it remembers one that does not write, by the
+	// append stamps of the partition's batches.
+	ProducerExpiry = partition.ProducerExpiry
+)
+
+// NewProducers returns the state of a partition without entries.
+func NewProducers() *Producers { return (*Producers)(partition.NewProducers()) }
+
+// Producers is what a partition remembers of its producers: enough to append
+// each of their batches once (P4). It is a pure function of the entries
+// applied to it, alike on all replicas, and not safe for concurrent use.
+//
+// A batch is repeated as it was: the same sequences in the same grouping. The
+// rules, of which the first that fits holds:
+//
+//	producer   epoch    first sequence          decision
+//	anonymous                                   append
+//	may be forgotten                            ErrUnknownProducer
+//	new                 0                       append
+//	new                 not 0                   *OutOfOrderError
+//	known      older                            *FencedError
+//	known      newer    0                       append, the older epoch ends
+//	known      newer    not 0                   *OutOfOrderError
+//	known      same     next                    append
+//	known      same     of a remembered batch   duplicate, with its offset
+//	known      same     other                   *OutOfOrderError
+//
+// A forgotten producer must not be taken for a new one, or the repetition of
+// its first batch would be appended twice and its older epochs would come
+// back. Ids and epochs only grow, so two numbers tell: one whose id was made
+// after every forgotten id, or whose epoch is above every forgotten epoch, is
+// new. All others have to obtain a new identity.
+type Producers partition.Producers
+
+// Len is the number of producers remembered.
+func (p *Producers) Len() int { return (*partition.Producers)(p).Len() }
+
+// Advance tells the append stamp of the next batch and forgets who has not
+// written for ProducerExpiry. Of stamps that go back, the latest counts.
+func (p *Producers) Advance(stamp int64) { (*partition.Producers)(p).Advance(stamp) }
+
+// Rewind applies a KindRewind batch: it sets the time back to stamp, in Unix
+// milliseconds, so that producers expire again. A later stamp has no effect.
+func (p *Producers) Rewind(stamp int64) { (*partition.Producers)(p).Rewind(stamp) }
+
+// Check decides about a batch of count records: append it (duplicate false,
+// then call Appended), it is a duplicate of the batch at base, or it is
+// refused with err. It changes nothing.
+func (p *Producers) Check(b ProducerBatch, count uint32) (base storage.Offset, duplicate bool, err error) {
+	return (*partition.Producers)(p).Check(b, count)
+}
+
+// Appended records that a batch which Check let pass was appended at base.
+func (p *Producers) Appended(b ProducerBatch, count uint32, base storage.Offset) {
+	(*partition.Producers)(p).Appended(b, count, base)
 }

@@ -1,6 +1,8 @@
 package topic_test
 
 import (
+	"github.com/stelelog/stele/topic/internal/batch"
+
 	"bytes"
 	"fmt"
 	"math/rand/v2"
@@ -61,7 +63,7 @@ func randomEntries(rng *rand.Rand, h *history) {
 		sent = append(sent, encode(info, now, records...))
 		h.commit(storage.EntryNormal, sent[len(sent)-1])
 		if i == 70 {
-			h.commit(storage.EntryNormal, topic.NewSeal(someIncarnation, now))
+			h.commit(storage.EntryNormal, batch.NewSeal(someIncarnation, now))
 		}
 	}
 }
@@ -146,14 +148,14 @@ func TestRefusedAtApply(t *testing.T) {
 	refused(stale, topic.ErrTopicIncarnationMismatch, raftlog.OutcomeRetry)
 	refused(two, topic.ErrCorruptBatch, raftlog.OutcomeRefused)
 	refused([]byte("x"), topic.ErrCorruptBatch, raftlog.OutcomeRefused)
-	refused(topic.NewSeal(otherIncarnation, now), topic.ErrTopicIncarnationMismatch, raftlog.OutcomeRetry)
+	refused(batch.NewSeal(otherIncarnation, now), topic.ErrTopicIncarnationMismatch, raftlog.OutcomeRetry)
 	require.Equal(t, storage.Offset(1), send(good).BaseOffset, "nothing was appended")
-	require.Equal(t, storage.VerdictControl, send(topic.NewSeal(someIncarnation, now)).Verdict)
+	require.Equal(t, storage.VerdictControl, send(batch.NewSeal(someIncarnation, now)).Verdict)
 	refused(good, topic.ErrSealed, raftlog.OutcomeRefused)
 	r.checkpoint(t)
 	require.Equal(t, r.log.Position().LastIndex, r.restart(t))
 	refused(good, topic.ErrSealed, raftlog.OutcomeRefused)
-	require.Equal(t, storage.VerdictControl, send(topic.NewSeal(someIncarnation, now)).Verdict, "sealing again is harmless")
+	require.Equal(t, storage.VerdictControl, send(batch.NewSeal(someIncarnation, now)).Verdict, "sealing again is harmless")
 	filler := encode(topic.BatchInfo{Incarnation: someIncarnation}, now, topic.Record{Value: make([]byte, 5<<20)})
 	refused(filler, topic.ErrSealed, raftlog.OutcomeRefused)
 	r.checkpoint(t)

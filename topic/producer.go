@@ -1,16 +1,11 @@
 package topic
 
 import (
-	"cmp"
 	"context"
-	"fmt"
-	"sync"
-	"sync/atomic"
 
-	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // ProducerConfig configures a Producer. The zero value is an idempotent
@@ -51,44 +46,27 @@ type ProducerConfig struct {
 	Acks Acks
 }
 
-func (c ProducerConfig) withDefaults() ProducerConfig {
-	c.MaxBatchBytes = cmp.Or(c.MaxBatchBytes, TargetBatchSize)
-	c.MaxBufferedBytes = cmp.Or(c.MaxBufferedBytes, 64<<20)
-	if c.Acks == AcksLeader {
-		c.MaxInFlight = cmp.Or(c.MaxInFlight, maxInFlight)
-	}
-	c.MaxInFlight = cmp.Or(c.MaxInFlight, 2)
-	if c.Anonymous {
-		c.MaxInFlight = 1 // a repeated batch must not overtake
-	}
-	return c
+// Acks selects when a producer reports success. At every level, the producer keeps
+// sending records until a quorum has them, in order, and Flush and Close wait for
+// that. Readers see only records that a quorum has.
+//
+// With AcksLeader and AcksNone, every position has the offset NoOffset, and a failure
+// after the acknowledgement is only logged and counted in Stats.Lost. ProduceIf always
+// waits for a quorum.
+type Acks = record.Acks
+
+const (
+	// AcksQuorum waits until a majority of the replicas have synced the records.
+	AcksQuorum = record.AcksQuorum
+	AcksLeader = record.AcksLeader
+	AcksNone   = record.AcksNone
+)
+
+// NewProducer returns a producer. Errors are Refused, or Retry once the manager is closed.
+func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
+	p, err := m.producers.New(producer.Config(cfg))
+	return (*Producer)(p), err
 }
-
-func (c ProducerConfig) validate() error {
-	switch {
-	case c.Anonymous && c.Name != "":
-		return fmt.Errorf("topic: ProducerConfig.Name is %q: an anonymous producer has none", c.Name)
-	case len(c.Name) > 249:
-		return fmt.Errorf("topic: ProducerConfig.Name has %d bytes: want up to 249", len(c.Name))
-	case c.Acks > AcksNone:
-		return &metastore.InvalidError{Field: "ProducerConfig.Acks", Value: fmt.Sprint(uint8(c.Acks)), Allowed: "AcksQuorum, AcksLeader or AcksNone"}
-	case c.Codec > newestCodec:
-		return fmt.Errorf("topic: ProducerConfig.Codec is %d: want %s", c.Codec, codecRange)
-	case c.MaxBatchBytes < 1<<10 || c.MaxBatchBytes > TargetBatchSize:
-		return fmt.Errorf("topic: ProducerConfig.MaxBatchBytes is %d: want 1024 to %d", c.MaxBatchBytes, TargetBatchSize)
-	case c.MaxBufferedBytes < 1<<10 || c.MaxBufferedBytes > 1<<30:
-		return fmt.Errorf("topic: ProducerConfig.MaxBufferedBytes is %d: want 1024 to %d", c.MaxBufferedBytes, 1<<30)
-	case c.MaxInFlight < 1 || c.MaxInFlight > maxInFlight:
-		return fmt.Errorf("topic: ProducerConfig.MaxInFlight is %d: want 1 to %d", c.MaxInFlight, maxInFlight)
-	}
-	return nil
-}
-
-// maxInFlight is below what a partition remembers of a producer, so that each
-// batch on its way can be repeated.
-const maxInFlight = 5
-
-var _ = [RememberedBatches - maxInFlight]struct{}{}
 
 // Producer writes records to topics. Its methods are safe for concurrent use.
 //
@@ -96,66 +74,7 @@ var _ = [RememberedBatches - maxInFlight]struct{}{}
 // producer sends at once. What nobody answered is repeated, with the same sequence numbers
 // and so without duplicates, until it is answered or the producer is closed.
 // Calls to one partition that follow each other are appended in that order.
-type Producer struct {
-	m       *Manager
-	cfg     ProducerConfig
-	life    context.Context // ends when the producer is closed
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	room    budget // records without a result
-	backlog budget // asynchronous records whose callback has not started
-	name    *producerName
-	rank    int           // creation order within name, from 1
-	claimed notify.Signal // mu.identity or mu.failed changed
-	calls   callPool
-	copying bool // its records were accepted before, so Config.Validate does not apply
-
-	forwards atomic.Bool   // see canForward
-	lost     atomic.Uint64 // acknowledged records that failed
-	advanced atomic.Int64  // time of the last success of any lane, in Unix nanoseconds
-	gate     gate
-
-	mu struct {
-		sync.Mutex
-		links       map[storage.NodeID]*link
-		views       map[string]*topicView
-		lanes       map[address]*lane    // that have not ended
-		telling     map[*lane]bool       // that are calling back
-		quiet       notify.Signal        // none is any more
-		spent       map[address]identity // of lanes that have ended
-		identity    identity
-		asking      []*lane // for an identity
-		identifying bool    // identify is running
-		failed      error   // a newer producer of the name was met
-		closing     bool    // no more calls
-		closed      bool    // no more goroutines
-	}
-}
-
-// NewProducer makes a producer. Errors are Refused, or Retry once the manager
-// was closed.
-func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
-	cfg = cfg.withDefaults()
-	if err := cfg.validate(); err != nil {
-		return nil, raftlog.Refused(err)
-	}
-	p := &Producer{m: m, cfg: cfg}
-	p.room.max, p.room.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
-	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
-	p.life, p.stop = context.WithCancel(context.Background())
-	p.mu.views, p.mu.lanes, p.mu.spent = map[string]*topicView{}, map[address]*lane{}, map[address]identity{}
-	p.mu.telling, p.mu.links = map[*lane]bool{}, map[storage.NodeID]*link{}
-	p.gate.p = p
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.mu.closed {
-		p.stop()
-		return nil, explain(p.life, raftlog.Retry(ErrClosed), "new producer")
-	}
-	m.rankLocked(p)
-	m.mu.producers[p] = true
-	return p, nil
-}
+type Producer producer.Producer
 
 // Produce appends records and returns where they are, in the order of records.
 // They are durable on a quorum then, unless ProducerConfig.Acks asks for less.
@@ -178,219 +97,88 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 // them arrived. When ctx ends the error matches ctx.Err(); it is Retry if the
 // records were not on their way yet, else unknown: they may be appended later.
 func (p *Producer) Produce(ctx context.Context, topic string, records ...Record) ([]Position, error) {
-	if p.m.cfg.Trace == nil {
-		return p.produceAny(ctx, topic, records)
-	}
-	ctx, end := p.traceProduce(ctx, topic, -1, records)
-	positions, err := p.produceAny(ctx, topic, records)
-	end(err)
-	return positions, err
-}
-
-// traceProduce tells of a call.
-func (p *Producer) traceProduce(ctx context.Context, topic string, partition int, records []Record) (context.Context, func(error)) {
-	op := Operation{Name: OpProduce, Topic: topic, Partition: partition, Records: len(records), Bytes: sizeOf(records)}
-	return p.m.cfg.Trace.begin(ctx, op)
-}
-
-func (p *Producer) produceAny(ctx context.Context, topic string, records []Record) ([]Position, error) {
-	v, err := p.prepare(ctx, topic, records)
-	if err != nil || len(records) == 0 {
-		return nil, explain(ctx, err, "produce to %q", topic)
-	}
-	if len(records) == 1 || !anyKey(records) {
-		return p.produce(ctx, p.choose(v, records[0].Key), records)
-	}
-	return p.scatter(ctx, v, records)
+	return (*producer.Producer)(p).Produce(ctx, topic, records...)
 }
 
 // ProduceTo is Produce to one partition, whatever the keys are. For a partition
 // that the topic does not have the error is a *NoPartitionError.
 func (p *Producer) ProduceTo(ctx context.Context, topic string, partition uint32, records ...Record) ([]Position, error) {
-	if p.m.cfg.Trace == nil {
-		return p.produceTo(ctx, topic, partition, records)
-	}
-	ctx, end := p.traceProduce(ctx, topic, int(partition), records)
-	positions, err := p.produceTo(ctx, topic, partition, records)
-	end(err)
-	return positions, err
+	return (*producer.Producer)(p).ProduceTo(ctx, topic, partition, records...)
 }
 
-func (p *Producer) produceTo(ctx context.Context, topic string, partition uint32, records []Record) ([]Position, error) {
-	l, err := p.prepareTo(ctx, topic, partition, records)
-	if err != nil || len(records) == 0 {
-		return nil, explain(ctx, err, "produce to %s/%d", topic, partition)
-	}
-	return p.produce(ctx, l, records)
+// ProduceAsync is Produce of one record that does not wait for the answer. done
+// is called exactly once; nil ignores the result.
+//
+// What is not accepted (no such topic, too large, no room with FailWhenFull, a
+// context that has ended) is told before ProduceAsync returns. Everything else
+// is told in a goroutine of the producer, for one partition one after the other
+// and in the order of the calls, and so of the offsets, refusals and expiries
+// included. Only a record whose ctx ends is told of that at once, before those
+// that it waited behind.
+//
+// A record counts against MaxBufferedBytes until its callback starts, so slow
+// callbacks make ProduceAsync wait, or fail with FailWhenFull. A callback must
+// therefore not wait for a goroutine that calls ProduceAsync. It may itself call
+// any method of the producer except Close and Flush; such calls do not wait for
+// other callbacks. A panic in a callback is recovered and logged with its stack.
+//
+// ProduceAsync itself waits for room in the producer, and where Produce would to
+// find the topic, until ctx ends. The record must not change until done is
+// called.
+func (p *Producer) ProduceAsync(ctx context.Context, topic string, record Record, done func(Position, error)) {
+	(*producer.Producer)(p).ProduceAsync(ctx, topic, record, done)
 }
 
-// prepare refuses what cannot be appended, and finds the topic.
-func (p *Producer) prepare(ctx context.Context, topic string, records []Record) (*topicView, error) {
-	err := p.refuses(ctx, records)
-	if err != nil {
-		return nil, err
-	}
-	v, err := p.view(ctx, topic)
-	if err == nil {
-		err = cmp.Or(v.topic.CheckWritable(), tooLarge(records, int(v.topic.Config.MaxRecordBytes)), requireKeys(&v.topic, records))
-	}
-	if err == nil && !p.copying {
-		err = p.m.Validate(ctx, topic, records...)
-	}
-	return v, err
+// ProduceToAsync is ProduceAsync to one partition, whatever the key is. For a
+// partition that the topic does not have the error is a *NoPartitionError.
+func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition uint32, record Record, done func(Position, error)) {
+	(*producer.Producer)(p).ProduceToAsync(ctx, topic, partition, record, done)
 }
 
-// prepareTo is prepare for one partition.
-func (p *Producer) prepareTo(ctx context.Context, topic string, partition uint32, records []Record) (*lane, error) {
-	v, err := p.prepare(ctx, topic, records)
-	if err != nil || len(records) == 0 {
-		return nil, err
-	}
-	if checkPartition(&v.topic, partition) != nil { // in the life that this node knows of
-		v.suspect.Store(true)
-		if v, err = p.view(ctx, topic); err == nil {
-			err = checkPartition(&v.topic, partition)
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	return p.lane(v, partition), nil
+// Flush waits until all that was produced before the call is answered, and the
+// callbacks of it have returned. Calls beside it, and behind it, go on. What
+// became of the records their own calls are told: the error is nil, or it
+// matches ctx.Err() (Retry: nothing was ended by it).
+func (p *Producer) Flush(ctx context.Context) error { return (*producer.Producer)(p).Flush(ctx) }
+
+// Close refuses new calls, waits until what was produced is answered and the
+// callbacks of it have returned, and ends the producer. If ctx ends first, what
+// was not on its way ends with ErrClosed as Retry, what was as unknown, and
+// Close returns an error that matches ctx.Err(). It is idempotent. It is not for
+// callbacks, which it waits for.
+func (p *Producer) Close(ctx context.Context) error { return (*producer.Producer)(p).Close(ctx) }
+
+// ProduceIf appends records to a partition if its next offset is next. When it
+// returns nil, the records are durable on a quorum at next, next+1, and so on.
+// If the partition ends elsewhere, the error is a *ConflictError.
+//
+// The records are appended atomically. There must be at least one, and several
+// must fit in a batch (ProducerConfig.MaxBatchBytes) or the error is a
+// *TooLargeError. Keys do not choose the partition; see PartitionOf. Other errors
+// are those of ProduceTo, and *metastore.ClusterVersionError during an upgrade.
+// The producer's own retries never cause a conflict, but a new call after an
+// unknown outcome may conflict with the first.
+func (p *Producer) ProduceIf(ctx context.Context, tp TopicPartition, next storage.Offset, records ...Record) (err error) {
+	return (*producer.Producer)(p).ProduceIf(ctx, tp, next, records...)
 }
 
-// tooLarge returns a *TooLargeError, or nil.
-func tooLarge(records []Record, limit int) error {
-	for i := range records {
-		if n := records[i].Size(); n > limit {
-			return &TooLargeError{Record: i, Size: n, Max: limit}
-		}
-	}
-	return nil
-}
+// Claim takes over the producer's name now instead of at its first write, and
+// returns once that is durable on a quorum. Use it to fix the order of producers
+// on different nodes: the last to claim a name wins.
+//
+// Older producers of the name on this node are fenced before Claim returns. One
+// on another node is fenced when it writes to a partition that this producer has
+// written to. A producer claims its name only once, so a repeated Claim neither
+// takes it back nor confirms that it is still held. Without a Name, Claim does
+// nothing.
+//
+// It returns a *FencedError if the producer is known to have been replaced, or
+// ErrClosed. If ctx ends while it waits, the outcome is unknown: the claim
+// continues until it succeeds or the producer is closed.
+func (p *Producer) Claim(ctx context.Context) error { return (*producer.Producer)(p).Claim(ctx) }
 
-// refuses returns why a call is not to begin.
-func (p *Producer) refuses(ctx context.Context, records []Record) error {
-	switch {
-	case ctx == nil:
-		return ErrNoContext
-	case ctx.Err() != nil:
-		return raftlog.Retry(ctx.Err())
-	}
-	if err := tooLarge(records, MaxRecordSize); err != nil {
-		return err
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.closing {
-		return raftlog.Retry(ErrClosed)
-	}
-	return p.mu.failed
-}
-
-// produce appends records to one partition, in pieces that fit a batch.
-func (p *Producer) produce(ctx context.Context, l *lane, records []Record) ([]Position, error) {
-	n, size := fitting(records, l.limit)
-	if n == len(records) {
-		c := p.calls.get(records, size)
-		if err := p.begin(ctx, l, c); err != nil {
-			return nil, err
-		}
-		base, err := c.wait(ctx)
-		if err != nil {
-			return nil, err
-		}
-		positions := make([]Position, n)
-		for i := range positions {
-			positions[i] = l.position(base, i)
-		}
-		return positions, nil
-	}
-	return p.produceSplit(ctx, l, records)
-}
-
-// begin takes room for a call and queues it.
-func (p *Producer) begin(ctx context.Context, l *lane, c *call) error {
-	since := p.m.cfg.Clock.Now()
-	if err := p.reserve(ctx, c.size); err != nil {
-		return l.about(err)
-	}
-	l.enqueue(ctx, since, c)
-	return nil
-}
-
-// reserve takes size bytes of the buffer.
-func (p *Producer) reserve(ctx context.Context, size int) error {
-	if err := p.room.take(ctx, p.life, size); err != nil {
-		return err
-	}
-	if p.m.draining.Load() { // after the room was taken: Drain counts it, or is seen here
-		p.room.give(size)
-		return ErrDraining
-	}
-	return nil
-}
-
-// fitting returns how many records from the front travel in one batch, and a
-// bound of their size.
-func fitting(records []Record, limit int) (n, size int) {
-	for i := range records {
-		s := records[i].Size() + recordOverhead
-		if size+s > limit && i > 0 {
-			return i, size
-		}
-		size += s
-	}
-	return len(records), size
-}
-
-func anyKey(records []Record) bool {
-	for i := range records {
-		if records[i].Key != nil {
-			return true
-		}
-	}
-	return false
-}
-
-func (p *Producer) failLanes(cause error) {
-	for _, l := range p.allLanes() {
-		l.fail(cause)
-	}
-}
-
-func (p *Producer) allLanes() []*lane {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	lanes := make([]*lane, 0, len(p.mu.lanes))
-	for _, l := range p.mu.lanes {
-		lanes = append(lanes, l)
-	}
-	return lanes
-}
-
-// fence ends a producer whose name a newer one has taken.
-func (p *Producer) fence(err error) {
-	p.refuseCalls(err)
-	p.failLanes(err)
-}
-
-// refuseCalls has all calls that begin from now on fail.
-func (p *Producer) refuseCalls(err error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.failed == nil {
-		p.mu.failed = err
-		p.claimed.Broadcast()
-	}
-}
-
-// spawn starts a goroutine that Close waits for; false after it.
-func (p *Producer) spawn(f func()) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.mu.closed {
-		return false
-	}
-	p.running.Go(f)
-	return true
-}
+// PartitionOf returns the partition, of a topic with n, for records with the
+// key: the 31 low bits of MurmurHash2 of the key, seed 0x9747b28c, modulo n. It
+// is the choice that Kafka's own producers make, and never changes. An n of 0
+// means one partition.
+func PartitionOf(key []byte, n uint32) uint32 { return producer.PartitionOf(key, n) }

@@ -25,15 +25,15 @@ func TestALateLookUpChangesNothing(t *testing.T) {
 		_, err := p.Produce(t.Context(), "orders", record("of the first life"))
 		require.NoError(t, err)
 		require.NoError(t, n.topics.DeleteTopic(t.Context(), "orders"))
-		require.False(t, p.See(first), "it is gone")
+		require.False(t, p.Internal().Cache(first), "it is gone")
 		second := c.create("orders", 1)
 		want := []string{"1", "2", "3"}
 		for _, value := range want {
 			_, err = p.Produce(t.Context(), "orders", record(value))
 			require.NoError(t, err)
-			require.False(t, p.See(first), "there is a newer one")
+			require.False(t, p.Internal().Cache(first), "there is a newer one")
 		}
-		require.True(t, p.See(second))
+		require.True(t, p.Internal().Cache(second))
 		require.Equal(t, want, n.dump("orders", 0))
 	})
 }
@@ -82,7 +82,7 @@ func TestProducersForgetDeletedTopics(t *testing.T) {
 		p := producer(t, c.node(1), topic.ProducerConfig{})
 		_, err := p.Produce(t.Context(), "kept", record("x"))
 		require.NoError(t, err)
-		require.Equal(t, 2, p.Remembers())
+		require.Equal(t, 2, p.Internal().CacheSize())
 		for i := range 10 {
 			name := fmt.Sprint("passing-", i)
 			c.create(name, 2)
@@ -92,6 +92,6 @@ func TestProducersForgetDeletedTopics(t *testing.T) {
 			}
 			require.NoError(t, c.node(2).topics.DeleteTopic(t.Context(), name))
 		}
-		settle(t, "forgotten", func() bool { return p.Remembers() == 2 })
+		settle(t, "forgotten", func() bool { return p.Internal().CacheSize() == 2 })
 	})
 }

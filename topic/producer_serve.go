@@ -7,6 +7,8 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/internal/forward"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 func (m *Manager) newForwardServer() *forward.Server {
@@ -18,11 +20,11 @@ func (m *Manager) submitForwarded(ctx context.Context, b forward.Batch, to forwa
 	r, err := m.serving(b.Address)
 	switch {
 	case err != nil:
-		to.Report(resultOf(Ack{Err: err}))
+		to.Report(resultOf(partition.Ack{Err: err}))
 	case m.refuses(r) != nil:
 		m.reportRefusal(r, to)
 	case r.Lead.Load().Term < b.Term: // the caller knows a newer leader
-		to.Report(resultOf(Ack{Err: &raftlog.NotLeaderError{Group: r.Where().Group}}))
+		to.Report(resultOf(partition.Ack{Err: &raftlog.NotLeaderError{Group: r.Where().Group}}))
 	default:
 		m.appendForwarded(ctx, r, b.Data, to)
 	}
@@ -31,16 +33,16 @@ func (m *Manager) submitForwarded(ctx context.Context, b forward.Batch, to forwa
 func (m *Manager) appendForwarded(ctx context.Context, r *replica, data []byte, to forward.Reporter) {
 	m.stats.served.Add(1)
 	_, end := m.traceCommit(ctx, r, data)
-	call := joined{done: func(a Ack) {
+	call := partition.Waiter{Done: func(a partition.Ack) {
 		a.Err = m.reopen(r, a.Err)
 		end(a.Err)
 		to.Report(resultOf(a))
 	}}
 	if to.WantsSync() {
-		call.synced = func() { to.Report(forward.Result{State: forward.Synced}) }
+		call.Synced = func() { to.Report(forward.Result{State: forward.Synced}) }
 	}
-	if err := r.part.appendEncoded(data, call); err != nil {
-		call.done(Ack{Err: err})
+	if err := r.part.AppendEncoded(data, call); err != nil {
+		call.Done(partition.Ack{Err: err})
 	}
 }
 
@@ -50,19 +52,19 @@ func (m *Manager) reportRefusal(r *replica, to forward.Reporter) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	if m.mu.closed {
-		to.Report(resultOf(Ack{Err: ErrPartitionClosed}))
+		to.Report(resultOf(partition.Ack{Err: ErrPartitionClosed}))
 		return
 	}
 	m.running.Go(func() {
 		ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
 		defer cancel()
-		to.Report(resultOf(Ack{Err: cmp.Or(m.refusal(ctx, r), errNotYet)}))
+		to.Report(resultOf(partition.Ack{Err: cmp.Or(m.refusal(ctx, r), request.ErrUndeleting)}))
 	})
 }
 
-func resultOf(a Ack) forward.Result {
+func resultOf(a partition.Ack) forward.Result {
 	if a.Err != nil {
-		return forward.Result{State: forward.Failed, Error: encodeError(a.Err)}
+		return forward.Result{State: forward.Failed, Error: request.EncodeError(a.Err)}
 	}
 	return forward.Result{State: forward.Committed, Base: a.Base}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -58,7 +59,7 @@ func (m *Manager) Validate(ctx context.Context, topic string, records ...Record)
 	for i := 0; m.cfg.Validate != nil && i < len(records); i++ {
 		if err := m.cfg.Validate(ctx, topic, records[i]); err != nil {
 			if ctx.Err() != nil { // the validator may have been interrupted
-				return raftlog.Retry(because(ctx.Err(), err))
+				return raftlog.Retry(request.WithReason(ctx.Err(), err))
 			}
 			m.stats.invalid.Add(1)
 			return &ValidationError{Topic: topic, Record: i, Err: err}

@@ -34,7 +34,7 @@ func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
 		know := func() (n int) {
 			synctest.Wait()
 			for _, p := range producers {
-				if p.Knows("orders") {
+				if p.Internal().IsCached("orders") {
 					n++
 				}
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/gc"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -83,7 +84,7 @@ func (m *Manager) Quarantine(ctx context.Context) ([]Quarantined, error) {
 		all, err = m.quarantine(ctx)
 	}
 	if err != nil {
-		return nil, explain(ctx, readError(err), "list the quarantine")
+		return nil, request.Explain(ctx, request.ReadError(err), "list the quarantine")
 	}
 	return all, nil
 }
@@ -96,7 +97,7 @@ func (m *Manager) quarantine(ctx context.Context) ([]Quarantined, error) {
 	all := make([]Quarantined, 0, len(dirs))
 	for _, d := range dirs {
 		if ctx.Err() != nil {
-			return nil, endOf(ctx, raftlog.Retry(ctx.Err()))
+			return nil, request.MapClosed(ctx, raftlog.Retry(ctx.Err()))
 		}
 		e, err := m.cfg.Store.Describe(d.Dir)
 		if errors.Is(err, storage.ErrNotQuarantined) {
@@ -193,7 +194,7 @@ func (m *Manager) ReclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 	if err == nil {
 		got, err = m.reclaimQuarantined(ctx, dir)
 	}
-	return got, explain(ctx, err, "reclaim %q", dir)
+	return got, request.Explain(ctx, err, "reclaim %q", dir)
 }
 
 func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed, error) {
@@ -235,7 +236,7 @@ func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 }
 
 func unconfirmed(e *storage.QuarantineEntry, err error) error {
-	return &ReclaimError{Dir: e.Dir, Reason: QuarantineUnconfirmed, Detail: textOf(err), Err: err}
+	return &ReclaimError{Dir: e.Dir, Reason: QuarantineUnconfirmed, Detail: wire.ErrorText(err), Err: err}
 }
 
 // describe looks at a directory that a caller named.

@@ -9,7 +9,9 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // survivors reads the records below the start of a compacted log in quarantine.
@@ -32,7 +34,7 @@ func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 	defer r.frames.Seek(NoOffset)
 	for more := true; more; more = r.frames.Skip() {
 		f, err := r.frames.Read()
-		begins := compactionOf(f.Payload).Op == compact.OpBegin
+		begins := batch.CompactionOf(f.Payload).Op == compact.OpBegin
 		if begins || err != nil && err != io.EOF {
 			r.survivors = &survivors{from: max(from, 0), cut: start}
 		}
@@ -46,7 +48,7 @@ func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 // nextCommand returns the next compaction command that can be read, or io.EOF.
 func (r *QuarantineReader) nextCommand(ctx context.Context) (compact.Command, error) {
 	for {
-		if err := interrupted(ctx, r.life); err != nil {
+		if err := request.Interrupted(ctx, r.life); err != nil {
 			return compact.Command{}, err
 		}
 		switch f, err := r.frames.Read(); {
@@ -61,7 +63,7 @@ func (r *QuarantineReader) nextCommand(ctx context.Context) (compact.Command, er
 		case err != nil:
 			return compact.Command{}, raftlog.Retry(err)
 		default:
-			if c := compactionOf(f.Payload); c.Op != 0 {
+			if c := batch.CompactionOf(f.Payload); c.Op != 0 {
 				return c, nil
 			}
 		}
@@ -91,19 +93,19 @@ func (r *QuarantineReader) locatePass(ctx context.Context) error {
 }
 
 // survivorBatch returns the next batch of survivors, or io.EOF after the last.
-func (r *QuarantineReader) survivorBatch(ctx context.Context) (Batch, error) {
+func (r *QuarantineReader) survivorBatch(ctx context.Context) (batch.Batch, error) {
 	s := r.survivors
 	if s.pass == 0 {
 		if err := r.locatePass(ctx); err != nil {
-			return Batch{}, err
+			return batch.Batch{}, err
 		}
 	}
 	for r.next < s.cut {
 		if s.keep.From > r.next { // Skip continues there
-			return Batch{}, r.damaged(r.frames.Next(), cmp.Or(s.damage, corrupt("compacted records are missing")))
+			return batch.Batch{}, r.damaged(r.frames.Next(), cmp.Or(s.damage, batch.Corrupt("compacted records are missing")))
 		}
 		if len(s.keep.Batches) > 0 {
-			b, rest, err := ReadBatch(s.keep.Batches)
+			b, rest, err := batch.Read(s.keep.Batches)
 			if s.keep.Batches = rest; err == nil {
 				r.of = b.Incarnation()
 				return b, nil
@@ -113,12 +115,12 @@ func (r *QuarantineReader) survivorBatch(ctx context.Context) (Batch, error) {
 		case err == io.EOF:
 			s.keep.From = s.cut
 		case err != nil:
-			return Batch{}, err
+			return batch.Batch{}, err
 		case c.Op == compact.OpKeep && c.Revision == s.pass && c.To > r.next:
 			s.keep = compact.Command{From: c.From, Batches: slices.Clone(c.Batches)}
 		}
 	}
 	r.survivors = nil
 	r.frames.Seek(s.cut)
-	return Batch{}, io.EOF
+	return batch.Batch{}, io.EOF
 }

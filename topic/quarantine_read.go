@@ -10,6 +10,8 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -34,7 +36,7 @@ type QuarantineReader struct {
 	life   context.Context
 	closed bool
 	next   storage.Offset
-	it     BatchRecords
+	it     batch.Records
 	of     storage.Incarnation // that all batches are of; zero: none was read
 	ended  bool                // behind damage to the log's end; see recordOrLost
 	inside bool                // what ended the last call is wrong inside of a frame that is right
@@ -53,7 +55,7 @@ type QuarantineDamageError struct {
 }
 
 func (e *QuarantineDamageError) Error() string {
-	return fmt.Sprintf("topic: partition %d in %s cannot be read from offset %d (entry %d) on: %s", e.Partition, e.Dir, e.Offset, e.Entry, textOf(e.Err))
+	return fmt.Sprintf("topic: partition %d in %s cannot be read from offset %d (entry %d) on: %s", e.Partition, e.Dir, e.Offset, e.Entry, wire.ErrorText(e.Err))
 }
 
 // Is gives the error its outcome: refused.
@@ -67,10 +69,10 @@ func (e *QuarantineDamageError) Unwrap() error { return wire.WithoutOutcome(e.Er
 // the directory has no such log; what the disk says (Retry).
 func (m *Manager) ReadQuarantined(ctx context.Context, from QuarantineSource) (*QuarantineReader, error) {
 	if err := m.begin(ctx); err != nil {
-		return nil, explain(ctx, err, "read %q", from.Dir)
+		return nil, request.Explain(ctx, err, "read %q", from.Dir)
 	}
 	r, err := m.readQuarantined(from)
-	return r, explain(ctx, err, "read %q", from.Dir)
+	return r, request.Explain(ctx, err, "read %q", from.Dir)
 }
 
 func (m *Manager) readQuarantined(from QuarantineSource) (*QuarantineReader, error) {
@@ -135,7 +137,7 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 	if r.closed {
 		return ReadRecord{}, raftlog.Retry(fmt.Errorf("%w (%w)", ErrClosed, storage.ErrClosed))
 	}
-	if err := interrupted(ctx, r.life); err != nil {
+	if err := request.Interrupted(ctx, r.life); err != nil {
 		return ReadRecord{}, err
 	}
 	for {
@@ -159,35 +161,35 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 		if err != nil {
 			return ReadRecord{}, err
 		}
-		r.it.scratch = nil // the last batch's records are the caller's
+		r.it.Detach() // the last batch's records are the caller's
 		r.it.Reset(b)
 	}
 }
 
 // batch returns the next batch with records at or behind the reader's offset, whose
 // bytes are nobody else's. io.EOF: there is none.
-func (r *QuarantineReader) batch(ctx context.Context) (Batch, error) {
+func (r *QuarantineReader) batch(ctx context.Context) (batch.Batch, error) {
 	if r.survivors != nil {
 		if b, err := r.survivorBatch(ctx); err != io.EOF {
 			return b, err
 		}
 	}
 	for {
-		if err := interrupted(ctx, r.life); err != nil {
-			return Batch{}, err
+		if err := request.Interrupted(ctx, r.life); err != nil {
+			return batch.Batch{}, err
 		}
 		f, err := r.frames.Read()
 		var damage *storage.DamageError
 		switch {
 		case err == io.EOF:
-			return Batch{}, err
+			return batch.Batch{}, err
 		case errors.Is(err, storage.ErrNotQuarantined):
-			return Batch{}, raftlog.Refused(err)
+			return batch.Batch{}, raftlog.Refused(err)
 		case errors.As(err, &damage):
 			r.next = max(r.next, r.frames.Offset())
-			return Batch{}, r.damaged(r.frames.Next(), err)
+			return batch.Batch{}, r.damaged(r.frames.Next(), err)
 		case err != nil:
-			return Batch{}, raftlog.Retry(err)
+			return batch.Batch{}, raftlog.Retry(err)
 		case f.Verdict != storage.VerdictData || f.NextOffset() <= r.next:
 			continue
 		}
@@ -195,25 +197,25 @@ func (r *QuarantineReader) batch(ctx context.Context) (Batch, error) {
 		b, err := r.batchOf(&f)
 		if err != nil {
 			r.inside = true
-			return Batch{}, r.damaged(f.Index, err)
+			return batch.Batch{}, r.damaged(f.Index, err)
 		}
 		return b, nil
 	}
 }
 
-// batchOf is the batch that a frame holds.
-func (r *QuarantineReader) batchOf(f *storage.FrameView) (Batch, error) {
-	b, rest, err := ReadBatch(slices.Clone(f.Payload))
+// Of is the batch that a frame holds.
+func (r *QuarantineReader) batchOf(f *storage.FrameView) (batch.Batch, error) {
+	b, rest, err := batch.Read(slices.Clone(f.Payload))
 	switch {
 	case err != nil:
 		return b, err
 	case len(rest) > 0 || b.Kind() != KindData || b.Count() != f.Count:
-		return b, corrupt("%d records of kind %d and %d bytes more, in a frame of %d", b.Count(), b.Kind(), len(rest), f.Count)
+		return b, batch.Corrupt("%d records of kind %d and %d bytes more, in a frame of %d", b.Count(), b.Kind(), len(rest), f.Count)
 	case !r.of.IsZero() && r.of != b.Incarnation():
-		return b, corrupt("it is of incarnation %v, those before it are of %v", b.Incarnation(), r.of)
+		return b, batch.Corrupt("it is of incarnation %v, those before it are of %v", b.Incarnation(), r.of)
 	}
 	r.of = b.Incarnation()
-	b.setBaseOffset(f.BaseOffset)
+	b.SetBaseOffset(f.BaseOffset)
 	return b, nil
 }
 
@@ -227,12 +229,14 @@ func (r *QuarantineReader) damaged(entry storage.Index, err error) error {
 // lost. What it leaves out is a batch, or the rest of a segment.
 func (r *QuarantineReader) Skip() bool {
 	if r.survivors != nil {
-		r.inside, r.it.in, r.it.err = false, cursor{}, nil
+		r.inside = false
+		r.it.Stop()
 		r.next = max(r.next, r.survivors.keep.From)
 		return true
 	}
 	if r.inside {
-		r.inside, r.it.in, r.it.err = false, cursor{}, nil
+		r.inside = false
+		r.it.Stop()
 	} else if !r.frames.Skip() {
 		return false
 	}

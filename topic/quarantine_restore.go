@@ -16,6 +16,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -162,7 +164,7 @@ func (m *Manager) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Re
 		err = rs.run(ctx)
 	}
 	if err != nil {
-		return rs.done, explain(ctx, err, "restore to %q", cfg.Topic)
+		return rs.done, request.Explain(ctx, err, "restore to %q", cfg.Topic)
 	}
 	if m.cfg.OnRestored != nil {
 		m.kept.telling.Lock()
@@ -179,8 +181,8 @@ type restore struct {
 	sources  map[uint32]QuarantineSource
 	counted  bool // the number of partitions was given or is known, and is no guess
 	done     Restored
-	producer *Producer
-	view     *topicView
+	producer *producer.Producer
+	copier   *producer.Copier
 }
 
 func (rs *restore) fail(why RestoreReason, partition int, err error, format string, args ...any) error {
@@ -207,7 +209,7 @@ func (rs *restore) run(ctx context.Context) error {
 	}
 	var differs *RestoreError
 	if err != nil && !errors.As(err, &differs) {
-		err = rs.fail(RestoreInterrupted, -1, err, "%s", textOf(err))
+		err = rs.fail(RestoreInterrupted, -1, err, "%s", wire.ErrorText(err))
 	}
 	return err
 }
@@ -319,7 +321,7 @@ func (rs *restore) checkLost() error {
 		case p.Dir == "":
 			return rs.fail(RestoreLost, i, nil, "no log of it is in the directories; a partial restore (Partial) brings what is there")
 		case len(p.Lost) > 0:
-			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; a partial restore (Partial) brings what can be read", textOf(p.Lost[0].Err))
+			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; a partial restore (Partial) brings what can be read", wire.ErrorText(p.Lost[0].Err))
 		}
 	}
 	if !rs.counted {
@@ -345,7 +347,7 @@ func (rs *restore) make(ctx context.Context) error {
 	}
 	rs.done.Topic, err = rs.m.createTopic(ctx, name, config)
 	if err != nil && rs.done.Topic.Name != "" {
-		err = rs.fail(RestoreInterrupted, -1, err, "%s", textOf(err))
+		err = rs.fail(RestoreInterrupted, -1, err, "%s", wire.ErrorText(err))
 	}
 	if err == nil {
 		rs.m.cfg.Logger.Info("a topic was made for records from quarantine", zap.String("topic", name),
@@ -356,19 +358,18 @@ func (rs *restore) make(ctx context.Context) error {
 
 // appendAll appends to all partitions, some at a time, and returns the first error.
 func (rs *restore) appendAll(ctx context.Context) (err error) {
-	if rs.producer, err = rs.m.NewProducer(ProducerConfig{}); err != nil {
+	if rs.producer, err = rs.m.producers.New(producer.Config{}); err != nil {
 		return err
 	}
-	rs.producer.copying = true
 	defer func() { // ctx may have ended; what is on its way gets an answer or is given up
 		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), rs.m.cfg.Clock, rs.m.cfg.CallTimeout)
 		defer cancel()
 		_ = rs.producer.Close(closing)
 	}()
-	if rs.view, err = rs.producer.view(ctx, rs.cfg.Topic); err != nil {
+	if rs.copier, err = rs.producer.NewCopier(ctx, rs.cfg.Topic); err != nil {
 		return err
 	}
-	if have, want := rs.view.topic.Incarnation, rs.done.Topic.Incarnation; have != want {
+	if have, want := rs.copier.Incarnation(), rs.done.Topic.Incarnation; have != want {
 		return fmt.Errorf("topic: %q is another topic by now: incarnation %v, not %v", rs.cfg.Topic, have, want)
 	}
 	ctx, stop := context.WithCancel(ctx)
@@ -404,10 +405,10 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 		}
 	}
 	var chunk []Record
-	size, limit := 0, rs.producer.lane(rs.view, p.Partition).limit
+	size, limit := 0, rs.copier.BatchBytes(p.Partition)
 	for {
 		record, err := r.surely(ctx)
-		n := record.Size() + recordOverhead
+		n := record.Size() + wire.RecordOverhead
 		if len(chunk) > 0 && (err != nil || size+n > limit) {
 			if err := rs.append(ctx, p, chunk); err != nil {
 				return err
@@ -487,12 +488,9 @@ func sameRecord(a, b *Record) bool {
 // append appends records that fit into one batch, as often as it takes while nothing
 // happens.
 func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []Record) error {
-	if err := tooLarge(records, int(rs.view.topic.Config.MaxRecordBytes)); err != nil {
-		return err
-	}
 	var pause backoff.Request
 	for {
-		at, err := rs.producer.produce(ctx, rs.producer.lane(rs.view, p.Partition), records)
+		at, err := rs.copier.Append(ctx, p.Partition, records)
 		switch {
 		case err == nil && at[0].Offset != storage.Offset(p.Restored):
 			return rs.fail(RestoreDiffers, int(p.Partition), nil, "records were appended at offset %d instead of %d: somebody else appends to it", at[0].Offset, p.Restored)

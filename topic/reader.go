@@ -12,7 +12,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -50,7 +53,7 @@ func FromEnd() Start { return Start{kind: startEnd} }
 // leaders differ: a batch counts as appended when the one before it was, at
 // least. So there is one answer, the same on all replicas. The timestamps of
 // records, which producers set, do not matter.
-func FromTime(t time.Time) Start { return Start{kind: startTime, stamp: stampOf(t)} }
+func FromTime(t time.Time) Start { return Start{kind: startTime, stamp: partition.StampOf(t)} }
 
 // ReadRecord is a record and where it is.
 type ReadRecord struct {
@@ -80,7 +83,7 @@ type Reader struct {
 	behind bool         // the replica here is, as far as is known
 	buf    []byte
 	view   View
-	it     BatchRecords // of Records
+	it     batch.Records // of Records
 
 	deletes compact.Guard
 }
@@ -101,7 +104,7 @@ func (m *Manager) NewReader(ctx context.Context, p TopicPartition, start Start) 
 		r, err = m.newReader(ctx, p, start)
 	}
 	if err != nil {
-		return nil, explain(ctx, err, "open a reader of %v", p)
+		return nil, request.Explain(ctx, err, "open a reader of %v", p)
 	}
 	return r, nil
 }
@@ -111,13 +114,13 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 		return nil, err
 	}
 	t, err := m.active(ctx, p.Topic)
-	if err == nil && checkPartition(&t, p.Partition) != nil { // in the life that this node knows of
+	if err == nil && request.CheckPartition(&t, p.Partition) != nil { // in the life that this node knows of
 		if err = m.barrier(ctx); err == nil {
 			t, err = m.active(ctx, p.Topic)
 		}
 	}
 	if err == nil {
-		err = checkPartition(&t, p.Partition)
+		err = request.CheckPartition(&t, p.Partition)
 	}
 	if err != nil {
 		return nil, err
@@ -200,14 +203,14 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[ReadRecord, error] {
 // yieldAll yields the records of batches that nobody else uses.
 func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecord, error) bool) bool {
 	for len(data) > 0 {
-		b, rest := splitBatch(data)
-		r.it.scratch = nil // the last batch's records are the caller's
+		b, rest := batch.Split(data)
+		r.it.Detach() // the last batch's records are the caller's
 		for r.it.Reset(b); r.it.Next(); {
 			if r.it.Offset() < r.next {
 				continue
 			}
-			if err := interrupted(ctx, r.life); err != nil {
-				yield(ReadRecord{}, explain(ctx, err, "read %v from offset %d on", r, r.next))
+			if err := request.Interrupted(ctx, r.life); err != nil {
+				yield(ReadRecord{}, request.Explain(ctx, err, "read %v from offset %d on", r, r.next))
 				return false
 			}
 			record := ReadRecord{Record: *r.it.Record(), Offset: r.it.Offset()}
@@ -253,12 +256,12 @@ type View struct {
 	rest []byte // batches not begun
 	from storage.Offset
 	end  storage.Offset
-	it   BatchRecords
+	it   batch.Records
 }
 
 func (v *View) reset(data []byte, from, end storage.Offset) {
 	v.data, v.rest, v.from, v.end = data, data, from, end
-	v.it.in, v.it.err = cursor{}, nil
+	v.it.Stop()
 }
 
 // Next goes to the next record. It reports false behind the last one, and on an
@@ -273,8 +276,8 @@ func (v *View) Next() bool {
 		if v.it.Err() != nil || len(v.rest) == 0 {
 			return false
 		}
-		var b Batch
-		b, v.rest = splitBatch(v.rest)
+		var b batch.Batch
+		b, v.rest = batch.Split(v.rest)
 		v.it.Reset(b)
 	}
 }
@@ -295,22 +298,16 @@ func (v *View) Bytes() []byte { return v.data }
 // End is the offset behind the last record.
 func (v *View) End() storage.Offset { return v.end }
 
-// splitBatch is ReadBatch for batches that were checked.
-func splitBatch(data []byte) (Batch, []byte) {
-	n := Batch{data}.size()
-	return Batch{data[:n:n]}, data[n:]
-}
-
 // checkFetched refuses an answer that is not what a replica answers.
-func checkFetched(f Fetched, from storage.Offset) error {
+func checkFetched(f partition.Fetched, from storage.Offset) error {
 	next := from
 	for data := f.Data; len(data) > 0; {
-		b, rest, err := ReadBatch(data)
+		b, rest, err := batch.Read(data)
 		if err != nil {
 			return raftlog.Retry(wire.WithoutOutcome(err))
 		}
 		end := b.BaseOffset() + storage.Offset(b.Count())
-		if b.Kind() != KindData || b.BaseOffset() > next && !b.isCompacted() || end <= next {
+		if b.Kind() != KindData || b.BaseOffset() > next && !b.IsCompacted() || end <= next {
 			return raftlog.Retry(fmt.Errorf("topic: a batch of [%d, %d) was answered for offset %d", b.BaseOffset(), end, next))
 		}
 		next, data = end, rest
@@ -324,22 +321,9 @@ func checkFetched(f Fetched, from storage.Offset) error {
 // String names the partition.
 func (r *Reader) String() string { return TopicPartition{r.name, r.address.Partition}.String() }
 
-// interrupted returns an error if ctx or the life of a reader has ended.
-func interrupted(ctx, life context.Context) error {
-	switch {
-	case ctx == nil:
-		return ErrNoContext
-	case life.Err() != nil:
-		return raftlog.Retry(ErrClosed)
-	case ctx.Err() != nil:
-		return raftlog.Retry(ctx.Err())
-	}
-	return nil
-}
-
 // closed returns why the reader can go on no more, or nil.
 func (r *Reader) closed(ctx context.Context) error {
-	if err := interrupted(ctx, r.life); err != nil {
+	if err := request.Interrupted(ctx, r.life); err != nil {
 		return err
 	}
 	t, err := r.m.cfg.Meta.TopicByIncarnation(r.address.Incarnation)

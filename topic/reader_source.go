@@ -10,6 +10,9 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -19,27 +22,27 @@ const patience = 200 * time.Millisecond
 
 // fetch returns records from the reader's offset on, at least one, in a buffer
 // that it uses again. It waits until ctx ends.
-func (r *Reader) fetch(ctx context.Context, maxBytes int) (Fetched, error) {
+func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, error) {
 	if ctx == nil {
-		return Fetched{}, explain(ctx, ErrNoContext, "read %v", r)
+		return partition.Fetched{}, request.Explain(ctx, ErrNoContext, "read %v", r)
 	}
-	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
-	ctx, cancel := until(ctx, r.life)
+	ctx, end := r.m.trace.Begin(ctx, request.Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
+	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()
 	f, err := r.await(ctx, maxBytes)
-	err = explain(ctx, err, "read %v from offset %d on", r, r.next)
+	err = request.Explain(ctx, err, "read %v from offset %d on", r, r.next)
 	end(err)
 	return f, err
 }
 
-func (r *Reader) await(ctx context.Context, maxBytes int) (Fetched, error) {
+func (r *Reader) await(ctx context.Context, maxBytes int) (partition.Fetched, error) {
 	var b backoff.Request
 	var last error
 	for {
 		if err := r.closed(ctx); err != nil {
-			return Fetched{}, because(err, last)
+			return partition.Fetched{}, request.WithReason(err, last)
 		}
-		req := FetchRequest{From: r.next, MaxBytes: maxBytes, Seen: r.HighWatermark()}
+		req := partition.FetchRequest{From: r.next, MaxBytes: maxBytes, Seen: r.HighWatermark()}
 		f, err := r.fetchHere(ctx, req)
 		switch {
 		case err == nil && len(f.Data) == 0 && r.closed(ctx) == nil:
@@ -51,7 +54,7 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (Fetched, error) {
 			err = checkFetched(f, r.next)
 		}
 		if err == nil {
-			err = checkDeletes(&r.deletes, r.next, f.Data)
+			err = batch.CheckDeletes(&r.deletes, r.next, f.Data)
 		}
 		switch {
 		case err == nil:
@@ -64,7 +67,7 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (Fetched, error) {
 			if errors.As(err, &out) { // perhaps from another node, without names
 				err = r.outOfRange(out.Offset, out.Start, out.End)
 			}
-			return Fetched{}, err
+			return partition.Fetched{}, err
 		default:
 			if ctx.Err() == nil {
 				last = r.m.orLost(r.place, err)
@@ -78,8 +81,8 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (Fetched, error) {
 // replica whose disk hangs, or that is cut off, does not know that it is behind.
 // All others are asked in turn, because they may be as well. Where no other one
 // answers, there is nothing new; nor is it waited for when the one here moves.
-func (r *Reader) compare(ctx context.Context, req FetchRequest) (Fetched, error) {
-	nothing := Fetched{Next: req.From, HighWatermark: r.HighWatermark()}
+func (r *Reader) compare(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
+	nothing := partition.Fetched{Next: req.From, HighWatermark: r.HighWatermark()}
 	replica := r.m.replica(r.address)
 	if replica == nil {
 		return nothing, nil
@@ -110,10 +113,10 @@ func (r *Reader) compare(ctx context.Context, req FetchRequest) (Fetched, error)
 
 // fetchHere asks the replica on this node. It waits for records, and much less
 // for the replica itself, or not at all as long as that is known to be behind.
-func (r *Reader) fetchHere(ctx context.Context, req FetchRequest) (Fetched, error) {
+func (r *Reader) fetchHere(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
 	replica := r.m.replica(r.address)
 	if replica == nil {
-		return Fetched{}, ErrNoReplica
+		return partition.Fetched{}, ErrNoReplica
 	}
 	timer := r.m.cfg.Clock.NewTimer(patience)
 	defer timer.Stop()
@@ -132,23 +135,23 @@ func (r *Reader) fetchHere(ctx context.Context, req FetchRequest) (Fetched, erro
 			}
 			return f, nil
 		case r.behind:
-			return Fetched{}, err
+			return partition.Fetched{}, err
 		case !errors.As(err, &behind) && !errors.Is(err, ErrNotReadable):
-			return Fetched{}, err
+			return partition.Fetched{}, err
 		}
 		select {
 		case <-changed:
 		case <-timer.C():
 			r.behind = true
-			return Fetched{}, err
+			return partition.Fetched{}, err
 		case <-ctx.Done():
-			return Fetched{}, err
+			return partition.Fetched{}, err
 		}
 	}
 }
 
 // fetchAway asks another node, which holds the question for a while.
-func (r *Reader) fetchAway(ctx context.Context, req FetchRequest) (Fetched, error) {
+func (r *Reader) fetchAway(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
 	wait := r.m.cfg.FetchWait
 	if r.m.replica(r.address) != nil {
 		wait = patience // the one here is to have its turn soon
@@ -157,20 +160,20 @@ func (r *Reader) fetchAway(ctx context.Context, req FetchRequest) (Fetched, erro
 }
 
 // fetchFrom asks another node, which holds the question for as long as wait.
-func (r *Reader) fetchFrom(ctx context.Context, req FetchRequest, wait time.Duration) (Fetched, error) {
+func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait time.Duration) (partition.Fetched, error) {
 	node := r.elsewhere()
 	if node == 0 {
-		return Fetched{}, ErrNoReplica
+		return partition.Fetched{}, ErrNoReplica
 	}
-	request := encodeFetch(r.address, fetchCall{req, uint32(wait.Milliseconds())})
-	response, err := r.m.call(ctx, node, wire.MethodFetch, request, wait)
-	var f Fetched
+	body := encodeFetch(r.address, fetchCall{req, uint32(wait.Milliseconds())})
+	response, err := r.m.call(ctx, node, wire.MethodFetch, body, wait)
+	var f partition.Fetched
 	if err == nil {
 		f, err = decodeFetched(response)
 	}
 	if err != nil {
 		r.away++ // another one next time
-		return Fetched{}, readError(err)
+		return partition.Fetched{}, request.ReadError(err)
 	}
 	if len(f.Data) > 0 {
 		r.m.stats.fetchedAway.Add(1)
@@ -217,24 +220,24 @@ func (q query) request(a address) (method string, request []byte, decode func([]
 
 // offsets returns what a replica shows, until ctx ends.
 func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
-	ctx, cancel := until(ctx, r.life)
+	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()
 	var b backoff.Request
 	var last error
 	for {
 		if err := r.closed(ctx); err != nil {
-			return offsets{}, because(err, last)
+			return offsets{}, request.WithReason(err, last)
 		}
 		o, err := r.offsetsHere(ctx, q)
 		if err == nil {
 			return o, nil
 		}
 		if node := r.elsewhere(); node != 0 {
-			method, request, decode := q.request(r.address)
+			method, req, decode := q.request(r.address)
 			var response []byte
-			response, err = r.m.call(ctx, node, method, request, 0)
+			response, err = r.m.call(ctx, node, method, req, 0)
 			if err == nil {
-				o, err = decodeWith(decode, response)
+				o, err = request.DecodeWith(decode, response)
 			}
 			if err == nil {
 				return o, nil
@@ -259,16 +262,16 @@ func (r *Reader) offsetsHere(ctx context.Context, q query) (offsets, error) {
 	case replica.Ending.Load():
 		return offsets{}, ErrTopicDeleted
 	case replica.shut.Load():
-		return offsets{}, errNotYet
+		return offsets{}, request.ErrUndeleting
 	}
 	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, r.m.cfg.CallTimeout)
 	defer cancel()
 	o, err := replica.offsets(ctx, q.linearizable)
 	if err == nil && q.searches {
-		err = replica.since(&o, q.stamp)
+		err = replica.part.Since(&o, q.stamp)
 	}
 	if err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
-		err = readError(err)
+		err = request.ReadError(err)
 	}
 	return o, err
 }

@@ -12,8 +12,11 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/wire"
@@ -44,7 +47,7 @@ func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Top
 			topics[i], err = s.m.active(ctx, names[i])
 		}
 	}
-	return topics, readError(endOf(ctx, err))
+	return topics, request.ReadError(request.MapClosed(ctx, err))
 }
 
 func (s tapSource) Open(t *metastore.Topic, partition uint32) tap.Log {
@@ -66,13 +69,13 @@ type tapLog struct {
 func (l *tapLog) Locate(ctx context.Context, start any) (p tap.Position, err error) {
 	err = l.r.start(ctx, start.(Start))
 	p.Offset = l.r.next
-	return p, explain(ctx, err, "find the position in %v", &l.r)
+	return p, request.Explain(ctx, err, "find the position in %v", &l.r)
 }
 
 func (l *tapLog) Bounds(ctx context.Context) (start, end storage.Offset, err error) {
 	o, err := l.r.offsets(ctx, query{linearizable: true})
 	l.r.seen.Store(int64(max(l.r.HighWatermark(), o.End)))
-	return o.Start, o.End, explain(ctx, err, "get the offsets of %v", &l.r)
+	return o.Start, o.End, request.Explain(ctx, err, "get the offsets of %v", &l.r)
 }
 
 func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (storage.NodeID, error) {
@@ -138,12 +141,12 @@ func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage
 			}
 		})
 	}
-	request := wire.EncodeAwait(l.r.address, offset, wait)
-	response, err := m.call(ctx, node, methodAwait, request, wait)
+	req := wire.EncodeAwait(l.r.address, offset, wait)
+	response, err := m.call(ctx, node, methodAwait, req, wait)
 	cancel()
 	watch.Wait()
 	if err == nil {
-		remoteEnd, err = decodeWith(wire.DecodeOffsets, response)
+		remoteEnd, err = request.DecodeWith(wire.DecodeOffsets, response)
 	}
 	switch {
 	case localEnd.End > offset:
@@ -161,7 +164,7 @@ func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offse
 	for {
 		changed := r.part.Changed()
 		if r.Ending.Load() || r.shut.Load() {
-			return offsets{}, errNotYet // the caller's metadata decides whether it is deleted
+			return offsets{}, request.ErrUndeleting // the caller's metadata decides whether it is deleted
 		}
 		o, err := r.offsets(ctx, false)
 		if err != nil || o.End > offset {
@@ -172,7 +175,7 @@ func (m *Manager) awaitEnd(ctx context.Context, r *replica, offset storage.Offse
 		case <-timer.C():
 			return o, nil
 		case <-ctx.Done():
-			return offsets{}, readError(ctx.Err())
+			return offsets{}, request.ReadError(ctx.Err())
 		}
 	}
 }
@@ -191,13 +194,13 @@ func (m *Manager) serveAwait(ctx context.Context, r *replica, _ byte, body []byt
 
 func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Position, maxBytes int) (tap.Read, error) {
 	r := &l.r
-	ctx, end := r.m.cfg.Trace.begin(ctx, Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
-	f, err := l.fetch(ctx, node, FetchRequest{From: from.Offset, MaxBytes: maxBytes, Seen: from.Offset + 1})
+	ctx, end := r.m.trace.Begin(ctx, request.Operation{Name: OpFetch, Topic: r.name, Partition: int(r.address.Partition), Bytes: maxBytes})
+	f, err := l.fetch(ctx, node, partition.FetchRequest{From: from.Offset, MaxBytes: maxBytes, Seen: from.Offset + 1})
 	if err == nil {
 		err = checkFetched(f, from.Offset)
 	}
 	if err == nil {
-		err = checkDeletes(&from.Guard, from.Offset, f.Data)
+		err = batch.CheckDeletes(&from.Guard, from.Offset, f.Data)
 	}
 	end(err)
 	l.remote = 0
@@ -221,23 +224,23 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Positio
 	from.Offset = f.Next
 	var origin compact.Origin
 	if len(f.Data) > 0 {
-		origin, err = compact.DecodeOrigin(Batch{f.Data}.clause(clauseCompacted))
+		origin, err = compact.DecodeOrigin(batch.Of(f.Data).Clause(batch.ClauseCompacted))
 	}
 	return tap.Read{Batches: f.Data, Next: from, Clean: origin.Clean}, err
 }
 
-func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req FetchRequest) (Fetched, error) {
+func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req partition.FetchRequest) (partition.Fetched, error) {
 	m := l.r.m
 	if node != m.cfg.Node {
 		response, err := m.call(ctx, node, wire.MethodFetch, encodeFetch(l.r.address, fetchCall{FetchRequest: req}), 0)
 		if err != nil {
-			return Fetched{}, err
+			return partition.Fetched{}, err
 		}
 		return decodeFetched(response)
 	}
 	local := m.replica(l.r.address)
 	if local == nil {
-		return Fetched{}, ErrNoReplica
+		return partition.Fetched{}, ErrNoReplica
 	}
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, patience)
 	defer cancel()

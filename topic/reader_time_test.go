@@ -18,27 +18,6 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestStampsNeverStepBack: what a leader stamped with a clock that is behind is
-// refused by all replicas alike, and sent again.
-//
-// Property: P1, R11 (red: it was appended)
-func TestStampsNeverStepBack(t *testing.T) {
-	m := newMachine()
-	m.send(0, 0, 0, 3)
-	stamped := func(by time.Duration) topic.Decision {
-		m.index++
-		return m.state.Apply(m.index, storage.EntryNormal, encode(topic.BatchInfo{Incarnation: someIncarnation}, m.now.Add(by), record("x")))
-	}
-	d := stamped(-time.Millisecond)
-	require.Equal(t, storage.VerdictRefused, d.Verdict)
-	require.ErrorIs(t, d.Err, raftlog.ErrRetry)
-	m.reopen(t)
-	require.Equal(t, storage.VerdictRefused, stamped(-time.Millisecond).Verdict)
-	require.Equal(t, data(3, 1), stamped(0))
-	require.Equal(t, data(4, 1), stamped(time.Hour))
-	require.Equal(t, storage.VerdictRefused, stamped(time.Minute).Verdict)
-}
-
 // stamped is a batch of a partition.
 type stamped struct {
 	base  storage.Offset

@@ -15,7 +15,9 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/partition"
 )
 
 const (
@@ -167,15 +169,7 @@ func (m *Manager) keep(lookUp func(storage.Incarnation) bool) {
 		return known[i]
 	}
 	m.routes.keep(alive)
-	m.mu.RLock()
-	producers := make([]*Producer, 0, len(m.mu.producers))
-	for p := range m.mu.producers {
-		producers = append(producers, p)
-	}
-	m.mu.RUnlock()
-	for _, p := range producers {
-		p.keep(alive)
-	}
+	m.producers.Keep(alive)
 }
 
 // alive reports whether the topic may still be there.
@@ -273,8 +267,8 @@ func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 
 // open opens one replica.
 func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
-	r := &replica{Replica: local.Replica{Address: addressOf(a), Name: a.Topic.Name, ID: a.Replica}}
-	part, err := NewPartition(PartitionConfig{
+	r := &replica{m: rc.m, Replica: local.Replica{Address: addressOf(a), Name: a.Topic.Name, ID: a.Replica}}
+	part, err := partition.New(partition.Config{
 		Topic: a.Topic.Name, Partition: a.Partition.Index, Incarnation: a.Topic.Incarnation,
 		MaxPendingBytes: rc.m.cfg.MaxPendingBytes, Clock: &rc.m.stampClock, Builders: &rc.m.builders,
 		OnLogStart: func(start storage.LogStart, bytes int64) { rc.m.noteLogStart(r, start, bytes) },
@@ -295,7 +289,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		Group: a.Partition.Group, Replica: a.Replica, Peers: local.PeersOf(&a.Partition), Create: &begin, Machine: part,
 		OnStatus:  func(s raftlog.Status) { rc.m.noteStatus(r, s) },
 		OnBehind:  func(leader storage.NodeID) { rc.m.noteBehind(r, leader) },
-		Essential: isEssential,
+		Essential: batch.IsEssential,
 	})
 	if err != nil {
 		part.Close()

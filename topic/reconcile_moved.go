@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/partition"
 )
 
 // heldReplica is a replica that this node has, open or not.
@@ -170,7 +171,7 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 	} else if err != nil {
 		return err
 	}
-	part, err := NewPartition(PartitionConfig{Topic: t.Name, Incarnation: h.incarnation, Clock: rc.m.cfg.Clock, Builders: &rc.m.builders})
+	part, err := partition.New(partition.Config{Topic: t.Name, Incarnation: h.incarnation, Clock: rc.m.cfg.Clock, Builders: &rc.m.builders})
 	if err != nil {
 		return err
 	}

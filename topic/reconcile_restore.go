@@ -34,7 +34,7 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 	if rc.restores[at] != nil {
 		return
 	}
-	r := &replica{Replica: local.Replica{Address: at, Name: topic, ID: id}}
+	r := &replica{m: rc.m, Replica: local.Replica{Address: at, Name: topic, ID: id}}
 	r.Place.Store(&place)
 	r.Lead.Store(&local.Leadership{})
 	rc.restores[at] = &restoring{r: r}

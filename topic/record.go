@@ -1,64 +1,60 @@
 package topic
 
-import "time"
+import (
+	"github.com/stelelog/stele/topic/record"
+)
 
 // Record is what producers write and readers get back, byte for byte.
 //
 // A nil Key or Value is null and stays distinct from an empty one.
-type Record struct {
-	Key     []byte
-	Value   []byte
-	Headers []Header
-	// Timestamp has a precision of a millisecond and no meaning to the log.
-	// The zero time stands for the time at which the batch was begun.
-	Timestamp time.Time
-}
+type Record = record.Record
 
 // Header is a name and a value that travel with a record. Names may repeat;
 // order is kept.
-type Header struct {
-	Key   string
-	Value []byte
-}
+type Header = record.Header
+
+// TopicPartition names one partition of a topic.
+type TopicPartition = record.TopicPartition
+
+// Position is where a record is.
+type Position = record.Position
 
 const (
 	// MaxRecordSize bounds Record.Size, in bytes.
-	MaxRecordSize = 16 << 20
+	MaxRecordSize = record.MaxRecordSize
 	// TargetBatchSize is the size of a batch's records, in bytes, that is not
 	// passed by joining records. A record larger than this travels alone.
-	TargetBatchSize = 1 << 20
-
-	headerOverhead = 12 // more than the varints of a header: 5 + 5
-	recordOverhead = 40 // more than the varints of a record: 5 + 10 + 5 + 5 + 5
+	TargetBatchSize = record.TargetBatchSize
+	// NoOffset is the offset of a record that has none.
+	NoOffset = record.NoOffset
 )
-
-// Size is what counts against MaxRecordSize: the bytes of the key, the value
-// and the headers, and 12 bytes for each header.
-func (r *Record) Size() int {
-	n := len(r.Key) + len(r.Value)
-	for i := range r.Headers {
-		n += len(r.Headers[i].Key) + len(r.Headers[i].Value) + headerOverhead
-	}
-	return n
-}
 
 // Fitting returns how many records from the front of records travel in one
 // batch: at least one if there is any. It fails with a *TooLargeError if the
 // first record passes MaxRecordSize.
-func Fitting(records []Record) (int, error) {
-	size := 0
-	for i := range records {
-		n := records[i].Size()
-		if n > MaxRecordSize {
-			if i == 0 {
-				return 0, &TooLargeError{Size: n, Max: MaxRecordSize}
-			}
-			return i, nil
-		}
-		size += n + recordOverhead
-		if size > TargetBatchSize && i > 0 {
-			return i, nil
-		}
-	}
-	return len(records), nil
-}
+func Fitting(records []Record) (int, error) { return record.Fitting(records) }
+
+// Codec is how the records of a batch are compressed. The values are on disk.
+type Codec = record.Codec
+
+const (
+	// CodecNone leaves them as they are.
+	CodecNone = record.CodecNone
+	// CodecS2 is an S2 block, a faster relative of Snappy.
+	CodecS2 = record.CodecS2
+	// CodecZstd is a zstd frame (RFC 8878): smaller than S2's, for more CPU.
+	CodecZstd = record.CodecZstd
+)
+
+// ProducerID names a producer for all time; 0 is anonymous.
+type ProducerID = record.ProducerID
+
+// ProducerEpoch counts the starts of a named producer.
+type ProducerEpoch = record.ProducerEpoch
+
+// Sequence counts a producer's records in one partition and epoch, from 0.
+type Sequence = record.Sequence
+
+// ProducerBatch says which of a producer's records a batch holds: those from
+// First on, Count of the batch many.
+type ProducerBatch = record.ProducerBatch

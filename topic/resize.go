@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // versionOfResizing is the cluster version from which the planner removes surplus
@@ -27,15 +28,15 @@ func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) 
 		t, err = m.cfg.Meta.AddPartitions(ctx, t.Incarnation, total)
 	}
 	if err != nil {
-		return metastore.Topic{}, explain(ctx, err, "add partitions to %q", name)
+		return metastore.Topic{}, request.Explain(ctx, err, "add partitions to %q", name)
 	}
 	added := t
 	added.Partitions = t.Partitions[before:]
 	if err := m.awaitLeaders(ctx, &added); err != nil {
-		return t, explain(ctx, err, "partitions were added to %q; wait for their leaders", name)
+		return t, request.Explain(ctx, err, "partitions were added to %q; wait for their leaders", name)
 	}
 	if err := m.coverAdded(ctx, t); err != nil {
-		return t, raftlog.Unknown(explain(ctx, err, "partitions were added to %q; wait for its queues and children", name))
+		return t, raftlog.Unknown(request.Explain(ctx, err, "partitions were added to %q; wait for its queues and children", name))
 	}
 	return t, nil
 }
@@ -91,7 +92,7 @@ func (m *Manager) SetReplicas(ctx context.Context, name string, replicas uint32)
 	if err == nil {
 		t, err = m.cfg.Meta.SetReplicas(ctx, t.Incarnation, replicas)
 	}
-	return t, explain(ctx, err, "set the replicas of %q", name)
+	return t, request.Explain(ctx, err, "set the replicas of %q", name)
 }
 
 // lostNodes returns the members that have been dead for RebuildAfter, and how long

@@ -1,6 +1,8 @@
 package topic_test
 
 import (
+	"github.com/stelelog/stele/topic/internal/batch"
+
 	"bytes"
 	"fmt"
 	"math/rand/v2"
@@ -123,9 +125,9 @@ func requireSameLog(t *testing.T, a, b *replica) {
 func TestAnEntryOfANewerBuildEndsTheReplica(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
-	data := topic.NewSeal(someIncarnation, someTime)
+	data := batch.NewSeal(someIncarnation, someTime)
 	data[17] = 200 // kind
-	topic.UncheckedBatch(data).Sign()
+	batch.Of(data).Sign()
 	_, err := r.apply([]raftlog.Entry{h.commit(storage.EntryNormal, data)})
 	require.ErrorIs(t, err, topic.ErrNewerEntry)
 	require.Equal(t, storage.Index(1), r.log.Position().LastIndex, "nothing was decided")

@@ -8,6 +8,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // routes remembers where the leaders of partitions are of which this node
@@ -32,7 +34,7 @@ type hint struct {
 
 // silence is how long a node that did not answer is not asked again if there are others,
 // even if they name it. If it leads after all, and is slow, they go on to.
-const silence = firstAttempt
+const silence = producer.FirstAttempt
 
 // find returns where to send, and whether the leader is believed to be there.
 // Where the last call failed a while ago, it is to be tried again.
@@ -40,7 +42,7 @@ func (r *routes) find(a address, p metastore.Partition, now time.Time) (storage.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if h, ok := r.hints[a]; ok {
-		return h.node, h.guessed.IsZero() || now.Sub(h.guessed) >= avoided
+		return h.node, h.guessed.IsZero() || now.Sub(h.guessed) >= producer.Avoided
 	}
 	if len(p.Replicas) == 0 { // a forced recovery found none of it
 		return 0, false
@@ -182,6 +184,6 @@ func (m *Manager) noteRoute(a address, p metastore.Partition, node storage.NodeI
 	case errors.As(err, &notLeader):
 		m.routes.failed(a, p, node, m.cfg.Clock.Now(), false, notLeader)
 	case raftlog.OutcomeOf(err) != raftlog.OutcomeRefused:
-		m.routes.failed(a, p, node, m.cfg.Clock.Now(), unanswered(err), nil)
+		m.routes.failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), nil)
 	}
 }

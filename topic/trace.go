@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // Operation is a piece of work that a host can trace, as far as it is known when
@@ -32,13 +33,13 @@ type Operation struct {
 
 // The names of operations.
 const (
-	OpProduce       = "produce"
-	OpForward       = "forward"
-	OpCommit        = "commit"
-	OpFetch         = "fetch"
-	OpCreateTopic   = "create topic"
-	OpDeleteTopic   = "delete topic"
-	OpUndeleteTopic = "undelete topic"
+	OpProduce       = request.OpProduce
+	OpForward       = request.OpForward
+	OpCommit        = request.OpCommit
+	OpFetch         = request.OpFetch
+	OpCreateTopic   = request.OpCreateTopic
+	OpDeleteTopic   = request.OpDeleteTopic
+	OpUndeleteTopic = request.OpUndeleteTopic
 )
 
 // Trace is told of the beginning of an operation. ctx has the values of the
@@ -52,46 +53,12 @@ const (
 // A panic in either is recovered and logged, and the operation continues.
 type Trace func(ctx context.Context, op Operation) (context.Context, func(err error))
 
-// begin tells of an operation, if anybody wants to know.
-func (t Trace) begin(ctx context.Context, op Operation) (context.Context, func(error)) {
-	if t == nil || ctx == nil {
-		return ctx, untraced
+// internal adapts t, which may be nil.
+func (t Trace) internal() request.Trace {
+	if t == nil {
+		return nil
 	}
-	inside, end := t(ctx, op)
-	if inside == nil {
-		inside = ctx
+	return func(ctx context.Context, op request.Operation) (context.Context, func(error)) {
+		return t(ctx, Operation(op))
 	}
-	if end == nil {
-		end = untraced
-	}
-	return inside, end
-}
-
-func untraced(error) {}
-
-// valued is a context that ends with one and has the values of another.
-type valued struct {
-	context.Context
-	values context.Context
-}
-
-func (v valued) Value(key any) any {
-	if value := v.Context.Value(key); value != nil {
-		return value
-	}
-	return v.values.Value(key)
-}
-
-// operation is what is done to a batch.
-func (l *lane) operation(name string, b *batch, leader raftlog.NodeID) Operation {
-	return Operation{Name: name, Topic: l.topic, Partition: int(l.Partition), Records: b.count, Bytes: len(b.data), Leader: leader}
-}
-
-// sizeOf returns the bytes of records.
-func sizeOf(records []Record) int {
-	n := 0
-	for i := range records {
-		n += records[i].Size()
-	}
-	return n
 }

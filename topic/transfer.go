@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -40,7 +41,7 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 		t, err = m.active(ctx, at.Topic)
 	}
 	if err == nil {
-		err = checkPartition(&t, at.Partition)
+		err = request.CheckPartition(&t, at.Partition)
 	}
 	if err != nil {
 		return err
@@ -90,7 +91,7 @@ func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partit
 	}
 	response, err := m.call(ctx, to.node, wire.MethodTransfer, wire.EncodeTransfer(a, r), 0)
 	if err == nil {
-		_, err = decodeResponse(response)
+		_, err = request.DecodeResponse(response)
 	}
 	if err == nil {
 		m.noteRoute(a, p, local.NodeOf(p, r), nil)

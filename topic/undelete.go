@@ -15,6 +15,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/retention"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -102,7 +104,7 @@ func (m *Manager) refuses(r *replica) error {
 	if t, err := m.cfg.Meta.TopicByIncarnation(r.Incarnation); err == nil && isOver(t.State) {
 		return ErrTopicDeleted
 	}
-	return errNotYet
+	return request.ErrUndeleting
 }
 
 // refusal is refuses for who asks from another node: that a topic with a grace is
@@ -112,23 +114,23 @@ func (m *Manager) refusal(ctx context.Context, r *replica) error {
 		return err
 	}
 	if err := m.cfg.Meta.Barrier(ctx); err != nil {
-		return raftlog.Retry(fmt.Errorf("%w: %w", errNotYet, wire.WithoutOutcome(err)))
+		return raftlog.Retry(fmt.Errorf("%w: %w", request.ErrUndeleting, wire.WithoutOutcome(err)))
 	}
 	if err := m.refuses(r); err != nil {
 		return err
 	}
-	return errNotYet
+	return request.ErrUndeleting
 }
 
 // retireTopic deletes a topic with a grace.
 func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace time.Duration) error {
 	name := t.Name
 	if err := m.cfg.Meta.MayRetire(grace); err != nil {
-		return explain(ctx, err, "delete %q", name)
+		return request.Explain(ctx, err, "delete %q", name)
 	}
 	now, err := m.soundClock(ctx)
 	if err != nil {
-		return explain(ctx, raftlog.Retry(err), "delete %q", name)
+		return request.Explain(ctx, raftlog.Retry(err), "delete %q", name)
 	}
 	var got metastore.Topic
 	for {
@@ -141,10 +143,10 @@ func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 		}
 	}
 	if err != nil {
-		return explain(ctx, err, "delete %q", name)
+		return request.Explain(ctx, err, "delete %q", name)
 	}
 	if err := m.awaitRetired(ctx, &got); err != nil {
-		return raftlog.Unknown(wire.WithoutOutcome(explain(ctx, err, "delete %q: it is finished later", name)))
+		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q: it is finished later", name)))
 	}
 	return nil
 }
@@ -174,7 +176,7 @@ func (m *Manager) findNow(ctx context.Context, name string) (metastore.Topic, er
 // once it has begun it is finished in the background when there are quorums, and the
 // topic is not purged meanwhile.
 func (m *Manager) UndeleteTopic(ctx context.Context, name string) (metastore.Topic, error) {
-	ctx, end := m.cfg.Trace.begin(ctx, Operation{Name: OpUndeleteTopic, Topic: name, Partition: -1})
+	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpUndeleteTopic, Topic: name, Partition: -1})
 	t, err := m.undeleteTopic(ctx, name)
 	end(err)
 	return t, err
@@ -202,19 +204,19 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	}
 	switch {
 	case err != nil:
-		return metastore.Topic{}, explain(ctx, err, "undelete %q", name)
+		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	case t.State == metastore.TopicActive:
 		if err := m.openActive(ctx, t); err != nil {
 			return metastore.Topic{}, err
 		}
 		return t, nil
 	case t.State == metastore.TopicDeleting:
-		return metastore.Topic{}, explain(ctx, ErrTopicDeleted, "undelete %q: it is too late", name)
+		return metastore.Topic{}, request.Explain(ctx, ErrTopicDeleted, "undelete %q: it is too late", name)
 	}
 	if err := m.finishRestore(ctx, &t); errors.Is(err, errEnded) {
-		return metastore.Topic{}, explain(ctx, err, "undelete %q", name)
+		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	} else if err != nil {
-		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(explain(ctx, err, "undelete %q: it is finished later", name)))
+		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is finished later", name)))
 	}
 	if now, err := m.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil {
 		t = now
@@ -230,9 +232,9 @@ func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 		return nil // it was said when the last one was taken back, or there was none
 	}
 	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errEnded) {
-		return explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
+		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
 	} else if err != nil {
-		return raftlog.Retry(wire.WithoutOutcome(explain(ctx, err, "undelete %q: it is not deleted, but of its partitions some may be closed", t.Name)))
+		return raftlog.Retry(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is not deleted, but of its partitions some may be closed", t.Name)))
 	}
 	return nil
 }
@@ -240,12 +242,12 @@ func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 // reopen returns what became of a batch, and has the partition be opened if that is
 // closed for a deletion that was taken back. It does not block.
 func (m *Manager) reopen(r *replica, err error) error {
-	var closed *retiredError
+	var closed *partition.RetiredError
 	if err == nil || !errors.As(err, &closed) {
 		return err
 	}
 	number := m.cfg.Meta.TakenBack(r.Incarnation)
-	if number < closed.number {
+	if number < closed.Number {
 		return err
 	}
 	if r.reopening.CompareAndSwap(false, true) {
@@ -253,7 +255,7 @@ func (m *Manager) reopen(r *replica, err error) error {
 			r.reopening.Store(false)
 		}
 	}
-	return errNotYet
+	return request.ErrUndeleting
 }
 
 // awaitRetired is finishRetire, and goes on if the topic was brought back meanwhile and
@@ -374,10 +376,10 @@ func overtaken(kind Kind, number uint64, now *metastore.Topic) (over bool, why e
 // close closes or opens the partition for a deletion, and waits for it.
 func (r *replica) close(ctx context.Context, kind Kind, number uint64) error {
 	done := make(chan error, 1)
-	if err := r.part.close(kind, number, func(err error) { done <- err }); err != nil {
+	if err := r.part.SetClosing(kind, number, func(err error) { done <- err }); err != nil {
 		return err
 	}
-	return await(ctx, done)
+	return partition.Await(ctx, done)
 }
 
 func (m *Manager) serveClose(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {

@@ -1,6 +1,9 @@
 package topic_test
 
 import (
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
+
 	"context"
 	"errors"
 	"fmt"
@@ -240,7 +243,7 @@ func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
 		_, err = others[0].topics.UndeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
 		_, err = deaf.batchOf(t, top, 1, "y")
-		require.ErrorIs(t, err, topic.ErrNotYet)
+		require.ErrorIs(t, err, request.ErrUndeleting)
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
 		p := producer(t, others[1], topic.ProducerConfig{})
 		produced := make(chan error, 1)
@@ -519,7 +522,7 @@ func TestADeletionIsTakenBackWithoutAQuorum(t *testing.T) {
 			l := c.leader(top.Name, part)
 			late, err := l.topics.HandleCall(t.Context(), 99, "topic.close", topic.EncodeClose(top.Incarnation, part, topic.KindRetire, 1))
 			require.NoError(t, err)
-			require.ErrorIs(t, topic.DecodeResponse(late), topic.ErrPassed)
+			require.ErrorIs(t, topic.DecodeResponse(late), partition.ErrSuperseded)
 			_, err = producer(t, n, topic.ProducerConfig{}).ProduceTo(t.Context(), top.Name, part, record("new"))
 			require.NoError(t, err)
 			require.Equal(t, []string{"old", "new"}, n.dump(top.Name, part))

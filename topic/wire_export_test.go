@@ -9,17 +9,19 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/forward"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // What the tests of the calls see of them.
 
 // EncodeError is an error as a response says it.
-func EncodeError(err error) []byte { return encodeError(err) }
+func EncodeError(err error) []byte { return request.EncodeError(err) }
 
 // DecodeResponse returns the error of a response, or nil.
 func DecodeResponse(resp []byte) error {
-	_, err := decodeResponse(resp)
+	_, err := request.DecodeResponse(resp)
 	return err
 }
 
@@ -42,10 +44,10 @@ type WireExample struct {
 func WireExamples(i storage.Incarnation) []WireExample {
 	a := address{Incarnation: i, Partition: 5}
 	fetched := make([]byte, fetchedHead, fetchedHead+3)
-	putFetched(fetched, Fetched{Start: 1, HighWatermark: 9, Next: 7})
+	putFetched(fetched, partition.Fetched{Start: 1, HighWatermark: 9, Next: 7})
 	return []WireExample{
 		{"produce", wire.EncodeProduce(a, 3, []byte("batch"))},
-		{"fetch", encodeFetch(a, fetchCall{FetchRequest{From: 4, MaxBytes: 1 << 20, Seen: 8}, 500})},
+		{"fetch", encodeFetch(a, fetchCall{partition.FetchRequest{From: 4, MaxBytes: 1 << 20, Seen: 8}, 500})},
 		{"offsets", a.Append(nil, wire.FlagLinearizable)},
 		{"seal", a.Append(nil, 0)},
 		{"produced", wire.EncodeProduced(11)},
@@ -68,13 +70,13 @@ func DecodeAll(data []byte) []error {
 	_, _, body, err := wire.DecodeAddress(data)
 	_, _, produce := wire.DecodeProduce(body)
 	_, fetch := decodeFetch(body)
-	_, produced := decodeWith(wire.DecodeProduced, data)
+	_, produced := request.DecodeWith(wire.DecodeProduced, data)
 	_, fetched := decodeFetched(data)
-	_, are := decodeWith(wire.DecodeOffsets, data)
+	_, are := request.DecodeWith(wire.DecodeOffsets, data)
 	_, since := wire.DecodeSince(body)
-	_, sinceIs := decodeWith(wire.DecodeSinceIs, data)
+	_, sinceIs := request.DecodeWith(wire.DecodeSinceIs, data)
 	_, transfer := wire.DecodeTransfer(body)
-	_, clock := decodeWith(wire.DecodeClock, data)
+	_, clock := request.DecodeWith(wire.DecodeClock, data)
 	_, _, closes := decodeClose(body)
 	return []error{err, produce, fetch, produced, fetched, are, since, sinceIs, transfer, clock, closes}
 }
@@ -86,7 +88,7 @@ func EncodeProduce(i storage.Incarnation, partition uint32, batch []byte) []byte
 
 // DecodeProduced is its answer.
 func DecodeProduced(resp []byte) (storage.Offset, error) {
-	return decodeWith(wire.DecodeProduced, resp)
+	return request.DecodeWith(wire.DecodeProduced, resp)
 }
 
 // EncodeClose closes or opens a partition for a deletion.
@@ -100,8 +102,8 @@ func EncodeSeal(i storage.Incarnation, partition uint32) []byte {
 }
 
 // EncodeFetch asks for records from an offset on.
-func EncodeFetch(i storage.Incarnation, partition uint32, from storage.Offset) []byte {
-	return encodeFetch(address{Incarnation: i, Partition: partition}, fetchCall{FetchRequest{From: from, MaxBytes: 1 << 20}, 100})
+func EncodeFetch(i storage.Incarnation, index uint32, from storage.Offset) []byte {
+	return encodeFetch(address{Incarnation: i, Partition: index}, fetchCall{partition.FetchRequest{From: from, MaxBytes: 1 << 20}, 100})
 }
 
 // DecodeFetched returns the batches of the answer.
@@ -119,7 +121,7 @@ func EncodeFill(i storage.Incarnation, partition uint32, g storage.GroupID, r st
 func RefusedFill(r io.Reader) error {
 	kind, body, err := wire.ReadFill(r, nil)
 	if err == nil && kind == wire.FillRefused {
-		err = fillError(body)
+		err = request.StreamError(body)
 	}
 	return err
 }

@@ -4,12 +4,14 @@ import (
 	"encoding/binary"
 
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // fetchCall is a FetchRequest to another node.
 type fetchCall struct {
-	FetchRequest
+	partition.FetchRequest
 	waitMillis uint32
 }
 
@@ -40,7 +42,7 @@ func decodeFetch(body []byte) (c fetchCall, err error) {
 const fetchedHead = wire.HeadSize + 24
 
 // putFetched writes the head of a response into the first fetchedHead bytes.
-func putFetched(b []byte, f Fetched) {
+func putFetched(b []byte, f partition.Fetched) {
 	b[0], b[1] = wire.Version, wire.CodeNone
 	binary.LittleEndian.PutUint64(b[2:], uint64(f.Start))
 	binary.LittleEndian.PutUint64(b[10:], uint64(f.HighWatermark))
@@ -49,8 +51,8 @@ func putFetched(b []byte, f Fetched) {
 
 // decodeFetched borrows the batches, which it does not look at. Errors of the
 // answer itself are of a read: nothing happened.
-func decodeFetched(resp []byte) (f Fetched, err error) {
-	body, err := decodeResponse(resp)
+func decodeFetched(resp []byte) (f partition.Fetched, err error) {
+	body, err := request.DecodeResponse(resp)
 	if err != nil {
 		return f, err
 	}
@@ -60,7 +62,7 @@ func decodeFetched(resp []byte) (f Fetched, err error) {
 	f.Start, f.HighWatermark, f.Next = wire.ReadOffset(body), wire.ReadOffset(body[8:]), wire.ReadOffset(body[16:])
 	f.Data = body[24:]
 	if f.Start < 0 || f.Next < f.Start || f.Next > f.HighWatermark {
-		return Fetched{}, raftlog.Retry(wire.Malformed("fetched up to %d of [%d, %d)", f.Next, f.Start, f.HighWatermark))
+		return partition.Fetched{}, raftlog.Retry(wire.Malformed("fetched up to %d of [%d, %d)", f.Next, f.Start, f.HighWatermark))
 	}
 	return f, nil
 }

@@ -1,6 +1,10 @@
 package topic_test
 
 import (
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+
 	"context"
 	"encoding/hex"
 	"errors"
@@ -41,7 +45,7 @@ func someErrors() []error {
 		raftlog.Unknown(&raftlog.NotLeaderError{Group: 2}),
 		fmt.Errorf("in the middle: %w", topic.ErrSealed),
 		errors.New("without an outcome"),
-		topic.ErrRetired, topic.ErrPassed, topic.ErrNotYet, topic.ErrLetGo,
+		topic.ErrRetired, partition.ErrSuperseded, request.ErrUndeleting, wire.ErrLetGo,
 	}
 }
 

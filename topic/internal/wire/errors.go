@@ -2,6 +2,8 @@ package wire
 
 import (
 	"errors"
+	"fmt"
+	"strings"
 
 	"github.com/stelelog/stele/raftlog"
 )
@@ -32,3 +34,22 @@ func (e withoutOutcome) Is(target error) bool {
 
 // As finds the types that the error wraps.
 func (e withoutOutcome) As(target any) bool { return errors.As(e.err, target) }
+
+// NoMetadataLeader is the reason of a call that found the metadata group without a leader.
+const NoMetadataLeader = "the metadata group has no leader"
+
+// ErrorText returns err's text for use inside another error of package topic. It refers
+// to the metadata group by name instead of by number.
+func ErrorText(err error) string {
+	text := err.Error()
+	var notLeader *raftlog.NotLeaderError
+	if errors.As(err, &notLeader) && notLeader.Group == raftlog.MetadataGroup {
+		reason := NoMetadataLeader
+		if notLeader.Node != 0 {
+			reason = fmt.Sprintf("the leader of the metadata group is %v", notLeader.Node)
+		}
+		text = strings.ReplaceAll(text, notLeader.Error(), reason)
+	}
+	text = strings.ReplaceAll(text, "\n", "; ") // joined errors
+	return strings.TrimPrefix(text, "topic: ")
+}

@@ -219,3 +219,7 @@ func AppendOffset(b []byte, o storage.Offset) []byte {
 }
 
 func ReadOffset(b []byte) storage.Offset { return storage.Offset(binary.LittleEndian.Uint64(b)) }
+
+// RecordOverhead bounds the bytes that a batch adds to a record: varints of 5, 10, 5, 5
+// and 5 bytes.
+const RecordOverhead = 40

@@ -1,0 +1,186 @@
+// Package batch implements the format of a partition's log entries: batches of records,
+// their compression, and control entries. The byte layout is in format.go.
+package batch
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Batch is a view of a valid batch: its header makes sense and its checksum is
+// right. It borrows the bytes that ReadBatch was given. The zero value is no
+// batch.
+type Batch struct{ data []byte }
+
+// Of returns a view of data without validating it.
+func Of(data []byte) Batch { return Batch{data} }
+
+// Read reads the first batch of data, which may hold more after it, and
+// returns what follows. Errors match ErrCorruptBatch.
+func Read(data []byte) (b Batch, rest []byte, err error) {
+	if len(data) < HeaderSize {
+		return Batch{}, nil, Corrupt("%d bytes, less than a header", len(data))
+	}
+	length := int64(binary.LittleEndian.Uint32(data[offLength:]))
+	if length < HeaderSize || length > (Batch{data}).maxSize() || length > int64(len(data)) {
+		return Batch{}, nil, Corrupt("length %d in %d bytes", length, len(data))
+	}
+	b, rest = Batch{data[:length:length]}, data[length:]
+	if sum := b.checksum(); sum != binary.LittleEndian.Uint32(data[offCRC:]) {
+		return Batch{}, nil, Corrupt("checksum")
+	}
+	if err := b.CheckHeader(); err != nil {
+		return Batch{}, nil, err
+	}
+	return b, rest, nil
+}
+
+// CheckKnown returns why an entry is one that only a newer build can decide about:
+// its checksum is right, and what it is this build does not know. Nil: it can.
+func CheckKnown(data []byte) error {
+	if len(data) < HeaderSize || binary.LittleEndian.Uint32(data[offLength:]) != uint32(len(data)) {
+		return nil
+	}
+	b := Batch{data}
+	unknownFeature := b.Feature() != 0 && MachineDecoder(b.Feature()) == nil
+	switch sum := binary.LittleEndian.Uint32(data[offCRC:]); {
+	case b.knownFormat() && b.Kind() >= record.KindData && b.Kind() <= newestKind && !unknownFeature, b.checksum() != sum:
+		return nil
+	}
+	return fmt.Errorf("%w: format %d, kind %d", record.ErrNewerEntry, data[offFormat], b.Kind())
+}
+
+// CheckHeader judges a header whose checksum is right.
+func (b Batch) CheckHeader() error {
+	size := int64(binary.LittleEndian.Uint32(b.data[offRecordsSize:]))
+	count := int64(b.Count())
+	switch err := b.checkFormat(); {
+	case err != nil:
+		return err
+	case b.Kind() == record.KindSeal:
+		if count != 0 || len(b.data) != HeaderSize {
+			return Corrupt("a seal with records")
+		}
+		return nil
+	case b.Kind() == record.KindLogStart:
+		at := b.LogStart()
+		if count != 0 || size != 0 || b.Codec() != record.CodecNone || len(b.data) != logStartSize {
+			return Corrupt("a log start of %d bytes, with %d records", len(b.data), count)
+		}
+		if at.Index == 0 || at.Term == 0 || at.Offset < 0 {
+			return Corrupt("a log start at entry %d of term %d, offset %d", at.Index, at.Term, at.Offset)
+		}
+		return nil
+	case b.Kind() == record.KindRetire, b.Kind() == record.KindRestore:
+		return b.checkClosing()
+	case b.Kind() == record.KindExpire, b.Kind() == record.KindRewind:
+		return b.checkTimeEntry()
+	case b.Kind() == KindCommand:
+		return b.checkCommand()
+	case b.Kind() != record.KindData:
+		return Corrupt("unknown kind %d", b.Kind())
+	case b.Codec() > NewestCodec:
+		return Corrupt("unknown codec %d", b.Codec())
+	case size > maxRecordsSize:
+		return Corrupt("records of %d bytes, the limit is %d", size, maxRecordsSize)
+	case b.Codec() == record.CodecNone && size != int64(len(b.records())):
+		return Corrupt("%d bytes of records, %d declared", len(b.records()), size)
+	case count == 0 || count > size/minRecordSize && !b.IsCompacted():
+		return Corrupt("%d records in %d bytes", count, size)
+	case binary.LittleEndian.Uint64(b.data[offSequence:]) > math.MaxInt64-uint64(count):
+		return Corrupt("sequence overflow")
+	}
+	return nil
+}
+
+// Bytes are the batch as it lies on disk. They are borrowed.
+func (b Batch) Bytes() []byte { return b.data }
+
+// BaseOffset is the offset of the first record, 0 before the batch is applied
+// and wherever its bytes were not patched.
+func (b Batch) BaseOffset() storage.Offset {
+	return storage.Offset(binary.LittleEndian.Uint64(b.data[offBaseOffset:]))
+}
+
+// Kind is what the batch carries.
+func (b Batch) Kind() record.Kind { return record.Kind(b.data[offKind]) }
+
+// Codec is how its records are compressed.
+func (b Batch) Codec() record.Codec { return record.Codec(b.data[offCodec]) }
+
+// Count is the number of offsets that the batch occupies.
+func (b Batch) Count() uint32 { return binary.LittleEndian.Uint32(b.data[offCount:]) }
+
+// Producer is who wrote it, and which of its records these are.
+func (b Batch) Producer() record.ProducerBatch {
+	return record.ProducerBatch{
+		ID:    record.ProducerID(binary.LittleEndian.Uint64(b.data[offProducer:])),
+		Epoch: record.ProducerEpoch(binary.LittleEndian.Uint32(b.data[offEpoch:])),
+		First: record.Sequence(binary.LittleEndian.Uint64(b.data[offSequence:])),
+	}
+}
+
+// Stamp is the clock of the leader that proposed it, in ms since 1970 UTC.
+func (b Batch) Stamp() int64 { return int64(binary.LittleEndian.Uint64(b.data[offStamp:])) }
+
+// MaxTimestamp is the latest timestamp of its records, in ms since 1970 UTC.
+func (b Batch) MaxTimestamp() int64 { return int64(binary.LittleEndian.Uint64(b.data[offMaxTime:])) }
+
+// Incarnation is the life of the topic that it was made for.
+func (b Batch) Incarnation() storage.Incarnation {
+	return storage.Incarnation(b.data[offIncarnation:HeaderSize])
+}
+
+// records are its records as the codec left them.
+func (b Batch) records() []byte { return b.data[b.clausesEnd():] }
+
+func (b Batch) RecordsSize() int { return int(binary.LittleEndian.Uint32(b.data[offRecordsSize:])) }
+
+// SetBaseOffset patches the bytes; the checksum does not cover the offset.
+func (b Batch) SetBaseOffset(o storage.Offset) {
+	binary.LittleEndian.PutUint64(b.data[offBaseOffset:], uint64(o))
+}
+
+// SetStamp patches the bytes and their checksum.
+func (b Batch) SetStamp(ms int64) {
+	binary.LittleEndian.PutUint64(b.data[offStamp:], uint64(ms))
+	b.Sign()
+}
+
+// Sign writes the checksum of the bytes as they are.
+func (b Batch) Sign() { binary.LittleEndian.PutUint32(b.data[offCRC:], b.checksum()) }
+
+func (b Batch) checksum() uint32 {
+	sum := codec.Checksum(b.data[offLength:offCRC])
+	return codec.UpdateChecksum(sum, b.data[offFormat:])
+}
+
+// SetProducer replaces the producer and sequence number, and updates the checksum.
+func (b Batch) SetProducer(p record.ProducerBatch) {
+	binary.LittleEndian.PutUint64(b.data[offProducer:], uint64(p.ID))
+	binary.LittleEndian.PutUint32(b.data[offEpoch:], uint32(p.Epoch))
+	binary.LittleEndian.PutUint64(b.data[offSequence:], uint64(p.First))
+	b.Sign()
+}
+
+// End returns the offset that follows the batch.
+func (b Batch) End() storage.Offset { return b.BaseOffset() + storage.Offset(b.Count()) }
+
+// size is that of a checked batch that more may follow.
+func (b Batch) size() int { return int(binary.LittleEndian.Uint32(b.data[offLength:])) }
+
+// Split is ReadBatch for batches that were checked.
+func Split(data []byte) (Batch, []byte) {
+	n := Of(data).size()
+	return Of(data[:n:n]), data[n:]
+}
+
+// Corrupt makes an error that matches ErrCorruptBatch.
+func Corrupt(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", record.ErrCorruptBatch, fmt.Sprintf(format, args...))
+}

@@ -1,0 +1,194 @@
+package batch
+
+import (
+	"encoding/binary"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Builder encodes records into a batch, one by one, into buffers that it
+// reuses: nothing is allocated for a record, and one slice for a batch. It is
+// for one goroutine at a time. Start with Reset.
+type Builder struct {
+	packer
+	records []byte
+	count   uint32
+	stamp   int64
+	last    int64 // timestamp of the last record, ms
+	max     int64
+	final   []byte // if not nil, the batch that records is part of; see reserve
+	scratch []byte // the reusable buffer, while final is set
+}
+
+// Info is what a batch says besides its records.
+type Info struct {
+	Incarnation storage.Incarnation
+	Producer    record.ProducerBatch // zero: anonymous
+	Codec       record.Codec
+}
+
+// Reset begins a batch with the given append stamp.
+func (b *Builder) Reset(now time.Time) {
+	b.records, b.count, b.last = b.records[:0], 0, 0
+	b.stamp = now.UnixMilli()
+}
+
+// Reserve makes an empty builder encode into the slice that Build will return, which
+// saves a copy. The records should take at most size bytes and not be compressed.
+func (b *Builder) Reserve(size int) {
+	b.final = make([]byte, HeaderSize, HeaderSize+size)
+	b.scratch, b.records = b.records, b.final[HeaderSize:]
+}
+
+// Count is the number of records appended since Reset.
+func (b *Builder) Count() int { return int(b.count) }
+
+// Size is the encoded size of the records appended since Reset, in bytes.
+func (b *Builder) Size() int { return len(b.records) }
+
+// Append encodes a record and keeps nothing of it. The caller has checked the
+// limits: see Fitting.
+func (b *Builder) Append(r *record.Record) {
+	ms := b.stamp
+	if !r.Timestamp.IsZero() {
+		ms = r.Timestamp.UnixMilli()
+	}
+	if b.count == 0 || ms > b.max {
+		b.max = ms
+	}
+	buf := binary.AppendUvarint(b.records, uint64(b.count))
+	buf = binary.AppendVarint(buf, ms-b.last)
+	buf = appendNullable(buf, r.Key)
+	buf = appendNullable(buf, r.Value)
+	buf = binary.AppendUvarint(buf, uint64(len(r.Headers)))
+	for i := range r.Headers {
+		buf = binary.AppendUvarint(buf, uint64(len(r.Headers[i].Key)))
+		buf = append(buf, r.Headers[i].Key...)
+		buf = appendNullable(buf, r.Headers[i].Value)
+	}
+	b.records, b.last = buf, ms
+	b.count++
+}
+
+// SkipTo leaves a hole, so that the next record gets the given offset delta.
+func (b *Builder) SkipTo(delta uint32) { b.count = delta }
+
+// Stamp returns the batch's append time in Unix milliseconds.
+func (b *Builder) Stamp() int64 { return b.stamp }
+
+// SetStamp sets the batch's append time in Unix milliseconds.
+func (b *Builder) SetStamp(ms int64) { b.stamp = ms }
+
+// Build returns the batch in a slice of its own, of exactly its size. The
+// builder may be used again after a Reset. Without records there is no batch:
+// nil.
+func (b *Builder) Build(info Info) []byte {
+	if b.count == 0 {
+		return nil
+	}
+	packed, codec := b.compress(info.Codec, b.records)
+	var out Batch
+	if size := HeaderSize + len(packed); codec == record.CodecNone && size <= cap(b.final) {
+		out = initBatch(b.final[:size:size], record.KindData, info)
+	} else {
+		out = newBatch(record.KindData, info, packed)
+	}
+	out.data[offCodec] = byte(codec)
+	binary.LittleEndian.PutUint32(out.data[offCount:], b.count)
+	binary.LittleEndian.PutUint32(out.data[offRecordsSize:], uint32(len(b.records)))
+	binary.LittleEndian.PutUint64(out.data[offStamp:], uint64(b.stamp))
+	binary.LittleEndian.PutUint64(out.data[offMaxTime:], uint64(b.max))
+	out.Sign()
+	if b.final != nil {
+		b.records, b.final, b.scratch = b.scratch, nil, nil
+	}
+	return out.data
+}
+
+// newBatch lays out a batch; the caller fills in the rest and signs it.
+func newBatch(kind record.Kind, info Info, records []byte) Batch {
+	data := make([]byte, HeaderSize+len(records))
+	copy(data[HeaderSize:], records)
+	return initBatch(data, kind, info)
+}
+
+// initBatch writes kind and info into the zeroed header of data.
+func initBatch(data []byte, kind record.Kind, info Info) Batch {
+	binary.LittleEndian.PutUint32(data[offLength:], uint32(len(data)))
+	data[offFormat], data[offKind] = batchFormat, byte(kind)
+	binary.LittleEndian.PutUint64(data[offProducer:], uint64(info.Producer.ID))
+	binary.LittleEndian.PutUint32(data[offEpoch:], uint32(info.Producer.Epoch))
+	binary.LittleEndian.PutUint64(data[offSequence:], uint64(info.Producer.First))
+	copy(data[offIncarnation:], info.Incarnation[:])
+	return Batch{data}
+}
+
+// appendNullable keeps nil and empty apart.
+func appendNullable(buf, b []byte) []byte {
+	if b == nil {
+		return append(buf, 0)
+	}
+	return append(binary.AppendUvarint(buf, uint64(len(b))+1), b...)
+}
+
+// Builders lends batch builders, and what checks batches of other nodes, to the
+// partitions of a node, so that idle partitions hold no buffers. It is safe for
+// concurrent use.
+type Builders struct {
+	builders sync.Pool // of *BatchBuilder
+	walks    sync.Pool // of *BatchRecords
+}
+
+func (p *Builders) Get(now time.Time) *Builder {
+	b, ok := p.builders.Get().(*Builder)
+	if !ok {
+		b = new(Builder)
+	}
+	b.Reset(now)
+	return b
+}
+
+// Put takes a builder back, unless a lonely large record has blown it up.
+func (p *Builders) Put(b *Builder) {
+	if cap(b.records) <= 2*record.TargetBatchSize {
+		p.builders.Put(b)
+	}
+}
+
+// GetRecords lends a walk through records, until the end of PutRecords.
+func (p *Builders) GetRecords() *Records {
+	if it, ok := p.walks.Get().(*Records); ok {
+		return it
+	}
+	return new(Records)
+}
+
+func (p *Builders) PutRecords(it *Records) {
+	it.in, it.record = cursor{}, record.Record{}
+	clear(it.headers)
+	if cap(it.scratch) <= 2*record.TargetBatchSize {
+		p.walks.Put(it)
+	}
+}
+
+// NewHole returns an unsigned batch that occupies count offsets without records.
+func NewHole(incarnation storage.Incarnation, count uint32) Batch {
+	b := newBatch(record.KindData, Info{Incarnation: incarnation}, nil)
+	binary.LittleEndian.PutUint32(b.data[offCount:], count)
+	return b
+}
+
+// CopyFor returns b's records as an unsigned batch of another topic, without producer
+// and clauses.
+func (b Batch) CopyFor(to storage.Incarnation, stamp int64) Batch {
+	out := newBatch(record.KindData, Info{Incarnation: to}, b.records())
+	out.data[offCodec] = b.data[offCodec]
+	binary.LittleEndian.PutUint32(out.data[offCount:], b.Count())
+	binary.LittleEndian.PutUint32(out.data[offRecordsSize:], uint32(b.RecordsSize()))
+	binary.LittleEndian.PutUint64(out.data[offStamp:], uint64(stamp))
+	binary.LittleEndian.PutUint64(out.data[offMaxTime:], uint64(b.MaxTimestamp()))
+	return out
+}

@@ -1,0 +1,169 @@
+package batch
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// A data batch of format 2 has clauses between its header and its records. It
+// needs cluster version 4.
+//
+//	offset size
+//	    16    1  format    2
+//	    19    1  n         size of all clauses, not 0
+//	    80    n  clauses   by rising type, each: type (1), length (1), body
+//	  80+n       records
+//
+// The bodies are:
+//
+//	1 condition   8  offset that the first record must get
+//	2 relay          a span; see package relay
+//	3 compacted      compact.Origin of the pass that wrote the batch; its offsets may
+//	                 have holes. It appears in logs inside Keep commands and in
+//	                 restored topics, where it may have no records; see staged.go
+//	4 fan-out        a span; see package fanstate
+//
+// An unknown type stops the replica, as an unknown kind does.
+const (
+	clauseFormat   = 2
+	offClausesSize = offReserved
+
+	// maxEnvelope is the room beyond MaxBatchSize for clauses, and for a command
+	// that contains a batch.
+	maxEnvelope = 512
+)
+
+type clauseType uint8
+
+const (
+	clauseCondition clauseType = 1
+	ClauseRelay     clauseType = 2
+	ClauseCompacted clauseType = 3
+	ClauseFanout    clauseType = 4
+)
+
+// sizes returns the range of a body's length, or zeros for an unknown type.
+func (t clauseType) sizes() (least, most int) {
+	switch t {
+	case ClauseRelay:
+		return 22, 64
+	case clauseCondition:
+		return 8, 8
+	case ClauseCompacted:
+		return 2, 18
+	case ClauseFanout:
+		return 7, 58
+	}
+	return 0, 0
+}
+
+// maxSize returns the size limit of a batch with b's header.
+func (b Batch) maxSize() int64 {
+	if b.HasClauses() || b.Kind() == KindCommand {
+		return MaxSize + maxEnvelope
+	}
+	return MaxSize
+}
+
+func (b Batch) HasClauses() bool {
+	return b.data[offFormat] == clauseFormat && b.Kind() == record.KindData
+}
+
+func (b Batch) clausesEnd() int { return HeaderSize + int(b.data[offClausesSize]) }
+
+// Clause returns the body of a clause of a valid batch, or nil.
+func (b Batch) Clause(t clauseType) []byte {
+	for rest := b.data[HeaderSize:b.clausesEnd()]; len(rest) > 0; rest = rest[2+int(rest[1]):] {
+		if clauseType(rest[0]) == t {
+			return rest[2:][:rest[1]]
+		}
+	}
+	return nil
+}
+
+// WithClause returns a copy of a data batch with one more clause, whose type must
+// be above those it has.
+func (b Batch) WithClause(t clauseType, body []byte) Batch {
+	out := Batch{slices.Concat(b.data[:b.clausesEnd()], []byte{byte(t), byte(len(body))}, body, b.records())}
+	out.data[offFormat] = clauseFormat
+	out.data[offClausesSize] += byte(2 + len(body))
+	binary.LittleEndian.PutUint32(out.data[offLength:], uint32(len(out.data)))
+	out.Sign()
+	return out
+}
+
+var errUnknownClause = Corrupt("unknown clause")
+
+// checkFormat validates the format byte and the clauses.
+func (b Batch) checkFormat() error {
+	switch size := b.data[offClausesSize]; {
+	case b.HasClauses():
+		if size == 0 || b.clausesEnd() > len(b.data) {
+			return Corrupt("%d bytes of clauses in a batch of %d", size, len(b.data))
+		}
+	case b.data[offFormat] != batchFormat:
+		return Corrupt("unknown format %d", b.data[offFormat])
+	case size != 0:
+		return Corrupt("reserved byte %d", size)
+	}
+	var last clauseType
+	for rest := b.data[HeaderSize:b.clausesEnd()]; len(rest) > 0; rest = rest[2+int(rest[1]):] {
+		t := clauseType(rest[0])
+		least, most := t.sizes()
+		if most == 0 {
+			return errUnknownClause
+		}
+		if t <= last || len(rest) < 2 || int(rest[1]) < least || int(rest[1]) > min(most, len(rest)-2) {
+			return Corrupt("malformed clause %d", t)
+		}
+		last = t
+	}
+	return nil
+}
+
+// knownFormat reports whether this build knows b's format and clause types.
+func (b Batch) knownFormat() bool {
+	return b.data[offFormat] == batchFormat || b.HasClauses() && b.checkFormat() != errUnknownClause
+}
+
+func (b Batch) WithCondition(next storage.Offset) Batch {
+	return b.WithClause(clauseCondition, binary.LittleEndian.AppendUint64(nil, uint64(next)))
+}
+
+// Conflict returns a *ConflictError if b must not be appended at next.
+//
+// A conflicting batch consumes its sequence numbers and is remembered with the
+// offset it was tested against. A delayed copy is thus refused in the same way,
+// even if the partition has reached the expected offset since.
+func (b Batch) Conflict(next storage.Offset) error {
+	if body := b.Clause(clauseCondition); body != nil {
+		if expected := storage.Offset(binary.LittleEndian.Uint64(body)); expected != next {
+			return &record.ConflictError{Expected: expected, Next: next}
+		}
+	}
+	return nil
+}
+
+func (b Batch) IsCompacted() bool { return b.Clause(ClauseCompacted) != nil }
+
+// CheckDeletes returns ErrMissedDelete if a reader must not continue with the
+// checked batches in data, which are all of one origin.
+func CheckDeletes(g *compact.Guard, position storage.Offset, data []byte) error {
+	if len(data) == 0 {
+		return nil
+	}
+	origin, err := compact.DecodeOrigin(Of(data).Clause(ClauseCompacted))
+	if err != nil {
+		return raftlog.Retry(wire.WithoutOutcome(err))
+	}
+	if !g.Admit(position, origin) {
+		return record.ErrMissedDelete
+	}
+	return nil
+}

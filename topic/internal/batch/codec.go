@@ -1,0 +1,110 @@
+package batch
+
+import (
+	"github.com/klauspost/compress/s2"
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/stelelog/stele/topic/record"
+)
+
+// zstdWindow is how far back a zstd frame refers, in bytes: what a batch is
+// meant to be large. A decoder needs no more memory than that beside its output.
+const zstdWindow = record.TargetBatchSize
+
+// packer compresses, with what it needs again and again. It is for one
+// goroutine at a time; the zero value is ready.
+type packer struct {
+	scratch []byte
+	zstd    *zstd.Encoder // nil: not needed yet
+}
+
+// compress returns src as codec writes it, in the packer's space, and the codec
+// that was used: none if compression does not pay.
+func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec) {
+	var packed []byte
+	switch codec {
+	case record.CodecS2:
+		if need := s2.MaxEncodedLen(len(src)); len(p.scratch) < need {
+			p.scratch = make([]byte, need)
+		}
+		packed = s2.Encode(p.scratch, src)
+	case record.CodecZstd:
+		if p.zstd == nil {
+			encoder, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
+				zstd.WithWindowSize(zstdWindow), zstd.WithLowerEncoderMem(true))
+			if err != nil { // of options, which do not change
+				return src, record.CodecNone
+			}
+			p.zstd = encoder
+		}
+		packed = p.zstd.EncodeAll(src, p.scratch[:0])
+		p.scratch = packed[:cap(packed)]
+	default:
+		return src, record.CodecNone
+	}
+	if len(packed) >= len(src) {
+		return src, record.CodecNone
+	}
+	return packed, codec
+}
+
+// unpacker decompresses. It is for one goroutine at a time; the zero value is
+// ready.
+type unpacker struct {
+	zstd *zstd.Decoder // nil: not needed yet
+}
+
+// decompress returns the size bytes that src stands for: src itself for
+// CodecNone, else in scratch's space if that is large enough. It allocates at
+// most size bytes, which the caller has checked against maxRecordsSize. What
+// becomes larger is corrupt, and so is a zstd frame that refers further back than
+// zstdWindow.
+func (u *unpacker) decompress(codec record.Codec, scratch, src []byte, size int) ([]byte, error) {
+	switch codec {
+	case record.CodecNone:
+		if len(src) != size {
+			return nil, Corrupt("%d bytes of records, %d declared", len(src), size)
+		}
+		return src, nil
+	case record.CodecS2:
+		if n, err := s2.DecodedLen(src); err != nil || n != size {
+			return nil, Corrupt("s2 block of %d bytes, %d declared", n, size)
+		}
+		out, err := s2.Decode(space(scratch, size), src)
+		if err != nil {
+			return nil, Corrupt("s2: %v", err)
+		}
+		return out, nil
+	case record.CodecZstd:
+		return u.decodeZstd(scratch, src, size)
+	default:
+		return nil, Corrupt("unknown codec %d", codec)
+	}
+}
+
+func (u *unpacker) decodeZstd(scratch, src []byte, size int) ([]byte, error) {
+	if u.zstd == nil {
+		decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
+			zstd.WithDecoderMaxMemory(maxRecordsSize), zstd.WithDecoderMaxWindow(zstdWindow), zstd.WithDecodeAllCapLimit(true))
+		if err != nil { // of options, which do not change
+			return nil, Corrupt("zstd: %v", err)
+		}
+		u.zstd = decoder
+	}
+	out, err := u.zstd.DecodeAll(src, space(scratch, size)[:0:size])
+	switch {
+	case err != nil:
+		return nil, Corrupt("zstd: %v", err)
+	case len(out) != size:
+		return nil, Corrupt("zstd frame of %d bytes, %d declared", len(out), size)
+	}
+	return out, nil
+}
+
+// space returns size bytes, of scratch if it has them.
+func space(scratch []byte, size int) []byte {
+	if cap(scratch) < size {
+		return make([]byte, size)
+	}
+	return scratch[:size]
+}

@@ -1,0 +1,90 @@
+package batch
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math/rand/v2"
+	"runtime"
+	"testing"
+
+	"github.com/klauspost/compress/zstd"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Property: S11 (red: the size that an s2 block declares not checked)
+func TestDecompressIsBounded(t *testing.T) {
+	bomb := binary.AppendUvarint(nil, 1<<31)
+	bomb = append(bomb, 0, 'x')
+	before := allocated()
+	_, err := new(unpacker).decompress(record.CodecS2, nil, bomb, 100)
+	require.Less(t, allocated()-before, uint64(1<<20))
+	require.ErrorIs(t, err, record.ErrCorruptBatch)
+	_, err = new(unpacker).decompress(record.CodecS2, nil, binary.AppendUvarint(nil, 100), 100)
+	require.ErrorIs(t, err, record.ErrCorruptBatch)
+	_, err = new(unpacker).decompress(7, nil, bomb, 100)
+	require.ErrorIs(t, err, record.ErrCorruptBatch)
+}
+
+// TestZstdIsBounded: whatever a frame says of itself, and whatever it becomes.
+//
+// Property: S11 (red: as large as the frame becomes; red: any window)
+func TestZstdIsBounded(t *testing.T) {
+	encoder := func(options ...zstd.EOption) *zstd.Encoder {
+		e, err := zstd.NewWriter(nil, append([]zstd.EOption{zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithWindowSize(1 << 20)}, options...)...)
+		require.NoError(t, err)
+		return e
+	}
+	hundred := encoder().EncodeAll(make([]byte, 100), nil)
+	got, err := new(unpacker).decompress(record.CodecZstd, nil, hundred, 100)
+	require.NoError(t, err)
+	require.Equal(t, make([]byte, 100), got)
+
+	var stream bytes.Buffer // says nothing of its size, and is of 64 MiB
+	writer := encoder()
+	writer.Reset(&stream)
+	for range 64 {
+		_, err := writer.Write(make([]byte, 1<<20))
+		require.NoError(t, err)
+	}
+	require.NoError(t, writer.Close())
+	large := encoder().EncodeAll(make([]byte, 64<<20), nil) // says 64 MiB
+	require.Less(t, len(large), 1<<15)
+	lies := bytes.Clone(encoder(zstd.WithSingleSegment(true)).EncodeAll(make([]byte, 250), nil))
+	require.EqualValues(t, 250, lies[5], "its size, of one byte")
+	lies[5] = 100
+	wide := make([]byte, 12<<20)
+	for i := range wide {
+		wide[i] = byte(rand.Uint32())
+	}
+	copy(wide[8<<20:], wide[:1<<20]) // refers 8 MiB back
+	window := encoder(zstd.WithWindowSize(16<<20)).EncodeAll(wide, nil)
+	require.Less(t, len(window), 12<<20-1<<19)
+	for name, c := range map[string]struct {
+		frame []byte
+		size  int
+	}{
+		"a size of its own":         {large, 100},
+		"no size":                   {stream.Bytes(), 100},
+		"more than it says":         {lies, 100},
+		"a second frame":            {append(bytes.Clone(hundred), large...), 100},
+		"an empty frame behind":     {append(bytes.Clone(hundred), 0x28), 100},
+		"half of it":                {hundred[:len(hundred)/2], 100},
+		"a window of 16 MiB":        {window, len(wide)},
+		"nothing":                   {nil, 5},
+		"a frame that is to be let": {[]byte{0x50, 0x2a, 0x4d, 0x18, 0, 0, 0, 0}, 5},
+	} {
+		before := allocated()
+		_, err := new(unpacker).decompress(record.CodecZstd, nil, c.frame, c.size)
+		require.ErrorIs(t, err, record.ErrCorruptBatch, name)
+		require.Less(t, allocated()-before, uint64(c.size+4<<20), name)
+	}
+}
+
+// allocated is the number of bytes that the process has allocated so far.
+func allocated() uint64 {
+	var m runtime.MemStats
+	runtime.ReadMemStats(&m)
+	return m.TotalAlloc
+}

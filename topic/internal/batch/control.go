@@ -1,0 +1,176 @@
+package batch
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fanstate"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/txnstate"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// NewSeal returns the batch that ends a partition.
+func NewSeal(incarnation storage.Incarnation, now time.Time) []byte {
+	b := newBatch(record.KindSeal, Info{Incarnation: incarnation}, nil)
+	b.SetStamp(now.UnixMilli())
+	return b.data
+}
+
+// NewLogStart returns the entry that has the log begin with what start says.
+func NewLogStart(incarnation storage.Incarnation, start storage.LogStart, now time.Time) []byte {
+	b := newBatch(record.KindLogStart, Info{Incarnation: incarnation}, make([]byte, logStartSize-HeaderSize))
+	binary.LittleEndian.PutUint64(b.data[offStartIndex:], uint64(start.Index))
+	binary.LittleEndian.PutUint64(b.data[offStartTerm:], uint64(start.Term))
+	binary.LittleEndian.PutUint64(b.data[offStartOffset:], uint64(start.Offset))
+	b.SetStamp(now.UnixMilli())
+	return b.data
+}
+
+// LogStart is where a KindLogStart has the log begin; of no other kind.
+func (b Batch) LogStart() storage.LogStart {
+	return storage.LogStart{
+		Index:  storage.Index(binary.LittleEndian.Uint64(b.data[offStartIndex:])),
+		Term:   storage.Term(binary.LittleEndian.Uint64(b.data[offStartTerm:])),
+		Offset: storage.Offset(binary.LittleEndian.Uint64(b.data[offStartOffset:])),
+	}
+}
+
+// NewClosing returns the entry that closes (KindRetire) or opens (KindRestore) a
+// partition for a deletion.
+func NewClosing(kind record.Kind, incarnation storage.Incarnation, number uint64, now time.Time) []byte {
+	b := newBatch(kind, Info{Incarnation: incarnation}, make([]byte, closingSize-HeaderSize))
+	binary.LittleEndian.PutUint64(b.data[offDeletion:], number)
+	b.SetStamp(now.UnixMilli())
+	return b.data
+}
+
+// Deletion is the number in a KindRetire or KindRestore; of no other kind.
+func (b Batch) Deletion() uint64 { return binary.LittleEndian.Uint64(b.data[offDeletion:]) }
+
+// checkClosing judges the header of a KindRetire or KindRestore.
+func (b Batch) checkClosing() error {
+	size := binary.LittleEndian.Uint32(b.data[offRecordsSize:])
+	if b.Count() != 0 || size != 0 || b.Codec() != record.CodecNone || len(b.data) != closingSize {
+		return Corrupt("a batch of kind %d of %d bytes, with %d records", b.Kind(), len(b.data), b.Count())
+	}
+	if b.Deletion() == 0 {
+		return Corrupt("a batch of kind %d for deletion 0", b.Kind())
+	}
+	return nil
+}
+
+// NewExpire returns the entry that expires the records below start. If roll is
+// set, the entry also starts a new segment.
+func NewExpire(incarnation storage.Incarnation, start storage.Offset, roll bool, now time.Time) []byte {
+	body := binary.LittleEndian.AppendUint64(codec.AppendBool(nil, roll), uint64(start))
+	b := newBatch(record.KindExpire, Info{Incarnation: incarnation}, body)
+	b.SetStamp(now.UnixMilli())
+	return b.data
+}
+
+// NewRewind returns the entry that sets the partition's append time back to now.
+func NewRewind(incarnation storage.Incarnation, provisional bool, now time.Time) []byte {
+	b := newBatch(record.KindRewind, Info{Incarnation: incarnation}, codec.AppendBool(nil, provisional))
+	b.SetStamp(now.UnixMilli())
+	return b.data
+}
+
+// Flag returns the roll flag of an expire entry, or the provisional flag of a rewind.
+func (b Batch) Flag() bool { return b.data[offFlag] == 1 }
+
+// ExpireOffset returns the first offset that an expire entry keeps.
+func (b Batch) ExpireOffset() uint64 { return binary.LittleEndian.Uint64(b.data[offExpireOffset:]) }
+
+// checkTimeEntry validates a KindExpire or KindRewind batch.
+func (b Batch) checkTimeEntry() error {
+	size := expireSize
+	if b.Kind() == record.KindRewind {
+		size = rewindSize
+	}
+	if b.Count() != 0 || b.RecordsSize() != 0 || b.Codec() != record.CodecNone || len(b.data) != size {
+		return Corrupt("batch of kind %d has %d bytes and %d records", b.Kind(), len(b.data), b.Count())
+	}
+	if b.data[offFlag] > 1 {
+		return Corrupt("batch of kind %d has flag %d", b.Kind(), b.data[offFlag])
+	}
+	return nil
+}
+
+// MaxCommand is the size limit of a command's body, in bytes.
+const MaxCommand = MaxSize - offFeature - 1
+
+func NewCommand(incarnation storage.Incarnation, id ext.ID, command []byte, now time.Time) []byte {
+	b := newBatch(KindCommand, Info{Incarnation: incarnation}, append([]byte{byte(id)}, command...))
+	b.SetStamp(now.UnixMilli())
+	return b.data
+}
+
+// Feature returns the feature of a command, or 0 for any other batch.
+func (b Batch) Feature() ext.ID {
+	if len(b.data) <= offFeature || b.Kind() != KindCommand {
+		return 0
+	}
+	return ext.ID(b.data[offFeature])
+}
+
+// Command returns the body of a command entry.
+func (b Batch) Command() []byte { return b.data[offFeature+1:] }
+
+func (b Batch) checkCommand() error {
+	if b.Count() != 0 || b.RecordsSize() != 0 || b.Codec() != record.CodecNone || MachineDecoder(b.Feature()) == nil {
+		return Corrupt("command of feature %d with %d records", b.Feature(), b.Count())
+	}
+	return nil
+}
+
+// MachineDecoder returns the decoder of a feature's state, or nil if this build
+// does not have the feature.
+func MachineDecoder(id ext.ID) ext.Decoder {
+	switch id {
+	case ext.Fanout:
+		return fanstate.Decode
+	case ext.Groups:
+		return groupstate.Decode
+	case ext.Transactions:
+		return txnstate.Decode
+	case ext.Compaction:
+		return compact.Decode
+	case ext.Queues:
+		return lease.Decode
+	case ext.Relay:
+		return relay.Decode
+	}
+	return nil
+}
+
+// CompactionOf returns the compaction command in a log entry, or the zero Command.
+func CompactionOf(entry []byte) (c compact.Command) {
+	if Of(entry).Feature() == ext.Compaction {
+		c, _ = compact.DecodeCommand(entry[offFeature+1:])
+	}
+	return c
+}
+
+// IsEssential reports whether an entry is taken in on a full disk too: one that
+// ends or closes its partition, since it is what deleting a topic takes, and one
+// that removes records.
+func IsEssential(entry []byte) bool {
+	if len(entry) <= offKind {
+		return false
+	}
+	kind := record.Kind(entry[offKind])
+	if kind == KindCommand { // consumers must be able to drain a full disk
+		if (Batch{entry}).Feature() == ext.Transactions {
+			return !txnstate.IsCommit(entry[offFeature+1:])
+		}
+		return Batch{entry}.Feature() != ext.Compaction || CompactionOf(entry).Op == compact.OpFinish
+	}
+	return kind == record.KindSeal || kind == record.KindRetire || kind == record.KindLogStart || kind == record.KindExpire || kind == record.KindRewind
+}

@@ -1,0 +1,325 @@
+package partition
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/shortage"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/record"
+)
+
+const (
+	// snapshotEvery is how many bytes of entries follow a side file with the
+	// producer state before the next one is written. A large state waits until
+	// there are snapshotShare times its size, so that it does not outweigh the
+	// log. Nothing but entries counts: the files lie at the same indices on all
+	// replicas, and a reopened one goes on as if it had never stopped.
+	snapshotEvery = 4 << 20
+	snapshotShare = 8
+
+	replayBytes = 1 << 20 // of entries read at once
+)
+
+// applier is what Apply and Applied share. They are called one at a time, and
+// hold the lock because features read the state too.
+type applier struct {
+	shortage.Mutex
+	plain bool // the side file was found to have no feature state
+
+	state *State // nil: not read from the log yet
+	since int    // bytes of entries since the last snapshot
+	every int    // bytes after which the next one is due
+
+	start storage.LogStart // that the log is to begin with; zero: nothing is to be done
+
+	snapshot      []byte // not written yet
+	snapshotIndex storage.Index
+	err           error // of the last attempt to write it
+}
+
+// Apply decides about committed entries; see raftlog.StateMachine. The first
+// records that a reopened replica is given make it read the end of its log.
+func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) error {
+	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
+	if a.err != nil {
+		return a.err
+	}
+	for i := range entries {
+		e := &entries[i]
+		if a.state == nil && (e.Kind != storage.EntryNormal || len(e.Data) == 0) {
+			// It changes nothing, and idle partitions are not to be read.
+			results[i] = raftlog.Result{}
+			continue
+		}
+		if a.state == nil {
+			if err := p.load(entries[0].Index); err != nil {
+				return err
+			}
+		}
+		if err := batch.CheckKnown(e.Data); err != nil && e.Kind == storage.EntryNormal {
+			return fmt.Errorf("topic: entry %d of %s/%d: %w", e.Index, p.cfg.Topic, p.cfg.Partition, err)
+		}
+		results[i] = result(a.apply(e.Term, e.Index, e.Kind, e.Data))
+	}
+	if a.state != nil {
+		p.batches.latest.Store(a.state.producers.now)
+	}
+	return nil
+}
+
+// result is what the log and the proposer get of a decision.
+func result(d Decision) raftlog.Result {
+	r := raftlog.Result{Verdict: d.Verdict, BaseOffset: d.Base, Count: d.Count, Value: d.value, Err: d.Err}
+	if d.Verdict == storage.VerdictDuplicate {
+		// In the log a duplicate has no offsets; its proposer gets the first ones.
+		r.BaseOffset, r.Count, r.Value = 0, 0, d.Base
+	}
+	return r
+}
+
+// apply applies one entry and takes a snapshot where one is due.
+func (a *applier) apply(term storage.Term, index storage.Index, kind storage.EntryKind, data []byte) Decision {
+	a.state.term = term
+	d := a.state.Apply(index, kind, data)
+	if kind == storage.EntryNormal {
+		a.since += len(data)
+	}
+	if d.start.Index > a.start.Index {
+		a.start = d.start
+	}
+	// What goes is not to be needed to make the state again: it is written aside
+	// as of the very entry that says so, whatever the log begins with here.
+	if a.since >= a.every || d.start.Index != 0 || d.snapshot {
+		a.snapshot, a.snapshotIndex = a.state.AppendSnapshot(nil), index
+		a.restart(len(a.snapshot))
+	}
+	return d
+}
+
+// restart begins to count towards the snapshot after one of the given size.
+func (a *applier) restart(size int) {
+	a.since, a.every = 0, max(snapshotEvery, snapshotShare*size)
+}
+
+// Applied publishes what is in the log now, writes the snapshot that is due,
+// and wakes readers; see raftlog.StateMachine.
+func (p *Partition) Applied(storage.Index) {
+	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
+	if a.snapshot != nil {
+		a.err = p.group.Log().WriteAux(a.snapshotIndex, a.snapshot)
+		a.snapshot = nil
+	}
+	if a.state == nil {
+		p.Wake()
+		return
+	}
+	p.mu.Lock()
+	p.publishTimeline(a.state.timeline)
+	p.mu.hw = a.state.next
+	p.mu.changed.Broadcast()
+	p.mu.Unlock()
+	if a.err == nil && a.start.Index != 0 {
+		a.err = p.begin(a.start)
+		a.start = storage.LogStart{}
+	}
+}
+
+// begin lets go the front of the log, behind what is written aside.
+func (p *Partition) begin(start storage.LogStart) error {
+	log := p.group.Log()
+	removed, err := log.TrimTo(start)
+	if err == nil && removed > 0 && p.cfg.OnLogStart != nil {
+		p.cfg.OnLogStart(log.Start(), removed)
+	}
+	return err
+}
+
+// waitBound waits for Bind; false: Close came instead. Close after Bind does not
+// matter here, since an error would fail the group.
+func (p *Partition) waitBound() bool {
+	select {
+	case <-p.bound:
+		return true
+	case <-p.closed:
+	}
+	return notify.Closed(p.bound)
+}
+
+// load makes the state of all entries before next: from the side file that the
+// log names, and the entries behind it. Both are bounded by snapshotEvery,
+// however long the log is. If next is 0, it loads the whole log.
+func (p *Partition) load(next storage.Index) (err error) {
+	defer func() {
+		if err != nil {
+			p.applied.state, p.applied.snapshot, p.applied.start = nil, nil, storage.LogStart{}
+		}
+	}()
+	if !p.waitBound() {
+		return record.ErrPartitionClosed
+	}
+	a, log := &p.applied, p.group.Log()
+	at := log.Position()
+	if next != 0 && at.LastIndex+1 != next {
+		return fmt.Errorf("topic: the log of %s/%d ends at entry %d, and entry %d is to be applied", p.cfg.Topic, p.cfg.Partition, at.LastIndex, next)
+	}
+	size, err := p.loadSnapshot(at)
+	if err != nil {
+		return err
+	}
+	a.restart(size)
+	for i := max(a.state.index, at.StartIndex) + 1; i <= at.LastIndex; {
+		entries, err := log.Entries(i, at.LastIndex+1, replayBytes)
+		if err != nil {
+			return fmt.Errorf("topic: replay entry %d: %w", i, err)
+		}
+		for _, e := range entries {
+			a.apply(e.Term, e.Index, e.Kind, e.Data)
+		}
+		i += storage.Index(len(entries))
+	}
+	if a.state.next != at.NextOffset {
+		return fmt.Errorf("topic: the log of %s/%d ends at offset %d, its entries at %d", p.cfg.Topic, p.cfg.Partition, at.NextOffset, a.state.next)
+	}
+	return nil
+}
+
+// loadSnapshot makes the state of the newest side file, and returns its size.
+func (p *Partition) loadSnapshot(at storage.LogPosition) (int, error) {
+	p.applied.state = NewState(p.cfg.Incarnation)
+	if at.AuxIndex == 0 {
+		return 0, nil
+	}
+	data, err := p.group.Log().ReadAux(at.AuxIndex)
+	if err != nil {
+		return 0, fmt.Errorf("topic: producer state at entry %d: %w", at.AuxIndex, err)
+	}
+	state, err := ReadSnapshot(data, p.cfg.Incarnation)
+	if err == nil && state.index != at.AuxIndex {
+		err = fmt.Errorf("%w: it is that of entry %d", errCorruptSnapshot, state.index)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("topic: producer state at entry %d: %w", at.AuxIndex, err)
+	}
+	p.applied.state = state
+	return len(data), nil
+}
+
+// ViewState calls f with the state of a bound partition, loading it if necessary.
+// It cannot fail once it has succeeded.
+func (p *Partition) ViewState(f func(*State)) error {
+	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
+	if a.state == nil {
+		if err := p.load(0); err != nil {
+			return p.fetchError(err, 0, 0)
+		}
+	}
+	f(a.state)
+	return nil
+}
+
+// knownHold is HoldOffset without I/O. Apply enforces a hold that is not loaded yet.
+func (p *Partition) knownHold() storage.Offset {
+	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
+	if a.state == nil {
+		return ext.NoHold
+	}
+	return a.state.HoldOffset()
+}
+
+// Features returns the features that have state. For an idle partition without
+// any, it reads only the side file, once.
+func (p *Partition) Features() (ids []ext.ID, err error) {
+	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
+	if log := p.group.Log(); a.state == nil && !a.plain && log.Position().AuxIndex != 0 {
+		data, err := log.ReadAux(log.Position().AuxIndex)
+		if err != nil {
+			return nil, err
+		}
+		if a.plain = len(data) == 0 || data[0] != snapshotMachines; !a.plain {
+			if err := p.load(0); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if a.state != nil {
+		for id, m := range a.state.machines {
+			if m != nil {
+				ids = append(ids, ext.ID(id))
+			}
+		}
+	}
+	return ids, nil
+}
+
+// FirstIndex is the index with which the log of a partition's first replicas begins: of the
+// configuration that the group was created with.
+const FirstIndex = 1
+
+// RebuildSnapshot makes the data of a log's newest side file of what else the log has.
+func RebuildSnapshot(log *storage.Log, at storage.LogPosition, incarnation storage.Incarnation) ([]byte, error) {
+	state, err := olderState(log, at, incarnation)
+	if err != nil {
+		return nil, err
+	}
+	for i := max(state.index, at.StartIndex) + 1; i <= at.AuxIndex; {
+		entries, err := log.Entries(i, at.AuxIndex+1, replayBytes)
+		if err != nil {
+			return nil, fmt.Errorf("topic: replay entry %d: %w", i, err)
+		}
+		for _, e := range entries {
+			state.term = e.Term
+			state.Apply(e.Index, e.Kind, e.Data)
+		}
+		i += storage.Index(len(entries))
+	}
+	return state.AppendSnapshot(nil), nil
+}
+
+// olderState is the newest state of which the log has all later entries, and which is
+// not that of the newest side file.
+func olderState(log *storage.Log, at storage.LogPosition, incarnation storage.Incarnation) (*State, error) {
+	all, err := log.Asides()
+	if err != nil {
+		return nil, err
+	}
+	for _, i := range slices.Backward(all) {
+		if i >= at.AuxIndex || i < at.StartIndex {
+			continue
+		}
+		data, err := log.ReadAux(i)
+		if err != nil {
+			continue
+		}
+		if state, err := ReadSnapshot(data, incarnation); err == nil && state.index == i {
+			return state, nil
+		}
+	}
+	if at.StartIndex > FirstIndex {
+		return nil, fmt.Errorf("topic: it begins behind entry %d, and there is no older side file", at.StartIndex)
+	}
+	return NewState(incarnation), nil
+}
+
+// CheckSnapshot validates a side file and returns the index it was taken at.
+func CheckSnapshot(data []byte, incarnation storage.Incarnation) (storage.Index, error) {
+	state, err := ReadSnapshot(data, incarnation)
+	if err != nil {
+		return 0, err
+	}
+	return state.index, nil
+}

@@ -1,0 +1,359 @@
+package partition
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Ack is topic.Ack, which documents the fields.
+type Ack struct {
+	Base  storage.Offset
+	Count int
+	Err   error
+}
+
+// proposer is what the batcher needs of a group. done is called exactly once,
+// never from within Propose.
+type proposer interface {
+	Propose(data []byte, done func(raftlog.Proposal))
+}
+
+// syncProposer is a proposer that can report when an entry is in the local journal.
+type syncProposer interface {
+	ProposeSynced(data []byte, synced func(), done func(raftlog.Proposal))
+}
+
+// batcher turns calls into entries of a partition's group. There is no timer:
+//
+//   - Records of anonymous callers join the open batch. It is closed when it
+//     is full, or as soon as no other anonymous batch is in flight; so one
+//     caller alone waits for nobody, and many share an entry.
+//   - A batch of a producer with an identity is an entry of its own, because
+//     it is repeated as it was. Many are in flight at once, so that producers
+//     do not wait for each other.
+//   - Closed batches are proposed in the order in which they were closed, up
+//     to a number and a size at once; whoever proposes encodes them.
+//   - Their append stamps never step back: an entry that would be stamped before
+//     what was applied, or proposed, gets that stamp. The exception is a rewind;
+//     later entries wait for it, or they would inherit the stamp it corrects.
+//
+// The naive way, a batch per call, costs a raft entry per record; two open
+// anonymous batches at once were measured to gain nothing.
+//
+// It starts no goroutine: it runs in its callers and in the callbacks of the
+// group. Callbacks to its own callers run without its lock.
+type batcher struct {
+	incarnation storage.Incarnation
+	codec       record.Codec
+	maxBytes    int
+	maxInFlight int // entries
+	maxFlying   int // their bytes; one alone may be larger
+	clock       clock.Clock
+	builders    *batch.Builders
+	latest      atomic.Int64 // append stamp that was applied, ms
+	proposed    int64        // last append stamp, ms; of whoever is proposing
+
+	mu struct {
+		sync.Mutex
+		group     proposer // nil: not bound yet
+		open      *batch.Builder
+		joined    []Waiter // calls in the open batch
+		openSize  int      // their bytes
+		queue     []*entry // closed, not proposed yet
+		bytes     int      // of records that wait for an answer
+		inFlight  int      // entries proposed and not answered
+		flying    int      // their bytes
+		shared    int      // anonymous batches of callers, closed and not answered
+		busy      bool     // somebody is proposing
+		rewinding bool     // the last entry proposed is a rewind
+		closed    bool
+	}
+}
+
+// maxMerged is the size of the records of an encoded batch, in bytes, up to
+// which they join the open batch instead of being an entry of their own.
+const maxMerged = record.TargetBatchSize / 16
+
+// Waiter is one call in a batch.
+type Waiter struct {
+	first  int // of its records in the batch
+	count  int
+	Done   func(Ack)
+	Synced func() // if not nil, called when the batch is in the local journal
+}
+
+// entry is one closed batch.
+type entry struct {
+	owner   *batcher
+	data    []byte
+	builder *batch.Builder // not nil: data is still to be made of it
+	size    int            // as counted in the budgets
+	shared  bool
+	calls   []Waiter
+	one     [1]Waiter // backs calls if the entry is not shared
+}
+
+// append accepts records that fit one batch. See Partition.Append.
+func (b *batcher) append(producer record.ProducerBatch, records []record.Record, done func(Ack)) error {
+	size, err := b.measure(records)
+	if err != nil {
+		return err
+	}
+	if producer.ID != 0 {
+		now := b.clock.Now()
+		builder := b.builders.Get(now)
+		for i := range records {
+			builder.Append(&records[i])
+		}
+		data := builder.Build(batch.Info{Incarnation: b.incarnation, Producer: producer, Codec: b.codec})
+		b.builders.Put(builder)
+		return b.enqueue(data, size, Waiter{count: len(records), Done: done})
+	}
+	b.mu.Lock()
+	if err := b.reserveLocked(size); err != nil {
+		b.mu.Unlock()
+		return err
+	}
+	b.makeRoomLocked(size)
+	first := b.mu.open.Count()
+	for i := range records {
+		b.mu.open.Append(&records[i])
+	}
+	b.joinLocked(size, Waiter{first: first, count: len(records), Done: done})
+	b.proposeAndUnlock()
+	return nil
+}
+
+// appendBatch accepts an encoded batch that is valid, which it owns from now
+// on. See Partition.AppendBatch.
+func (b *batcher) appendBatch(batch batch.Batch, records *batch.Records, call Waiter) error {
+	size := len(batch.Bytes())
+	call.count = int(batch.Count())
+	if call.Synced != nil || batch.Producer().ID != 0 || batch.HasClauses() || batch.RecordsSize() > maxMerged {
+		if now := b.clock.Now().UnixMilli(); batch.Stamp() != now {
+			batch.SetStamp(now)
+		}
+		return b.enqueue(batch.Bytes(), size, call)
+	}
+	size = batch.RecordsSize() + call.count*wire.RecordOverhead
+	b.mu.Lock()
+	if err := b.reserveLocked(size); err != nil {
+		b.mu.Unlock()
+		return err
+	}
+	b.makeRoomLocked(size)
+	call.first = b.mu.open.Count()
+	for records.Reset(batch); records.Next(); {
+		b.mu.open.Append(records.Record())
+	}
+	b.joinLocked(size, call)
+	b.proposeAndUnlock()
+	return nil
+}
+
+// measure returns a bound of the encoded size of records.
+func (b *batcher) measure(records []record.Record) (int, error) {
+	size := 0
+	for i := range records {
+		n := records[i].Size()
+		if n > record.MaxRecordSize {
+			return 0, &record.TooLargeError{Record: i, Size: n, Max: record.MaxRecordSize}
+		}
+		size += n + wire.RecordOverhead
+	}
+	if size > record.TargetBatchSize && len(records) > 1 {
+		return 0, &record.TooLargeError{Record: -1, Size: size, Max: record.TargetBatchSize}
+	}
+	return size, nil
+}
+
+// reserveLocked takes size bytes of the budget. What comes alone always fits.
+func (b *batcher) reserveLocked(size int) error {
+	switch {
+	case b.mu.closed || b.mu.group == nil:
+		return record.ErrPartitionClosed
+	case b.mu.bytes > 0 && b.mu.bytes+size > b.maxBytes:
+		return record.ErrOverloaded
+	}
+	b.mu.bytes += size
+	return nil
+}
+
+// makeRoomLocked makes sure that there is an open batch and that it takes
+// another size bytes.
+func (b *batcher) makeRoomLocked(size int) {
+	if b.mu.open != nil && b.mu.open.Size()+size > record.TargetBatchSize {
+		b.closeOpenLocked()
+	}
+	if b.mu.open == nil {
+		b.mu.open = b.builders.Get(b.clock.Now())
+	}
+}
+
+func (b *batcher) joinLocked(size int, call Waiter) {
+	b.mu.openSize += size
+	b.mu.joined = append(b.mu.joined, call)
+	if b.mu.shared == 0 {
+		b.closeOpenLocked()
+	}
+}
+
+// closeOpenLocked queues the open batch.
+func (b *batcher) closeOpenLocked() {
+	e := &entry{owner: b, builder: b.mu.open, size: b.mu.openSize, shared: true, calls: b.mu.joined}
+	b.mu.open, b.mu.openSize = nil, 0
+	b.mu.joined = make([]Waiter, 0, len(b.mu.joined))
+	b.mu.shared++
+	b.mu.queue = append(b.mu.queue, e)
+}
+
+// enqueue queues an entry of its own, behind those who came before: an
+// anonymous caller may have records in the open batch.
+func (b *batcher) enqueue(data []byte, size int, call Waiter) error {
+	b.mu.Lock()
+	if err := b.reserveLocked(size); err != nil {
+		b.mu.Unlock()
+		return err
+	}
+	if b.mu.open != nil {
+		b.closeOpenLocked()
+	}
+	e := &entry{owner: b, data: data, size: size, one: [1]Waiter{call}}
+	e.calls = e.one[:]
+	b.mu.queue = append(b.mu.queue, e)
+	b.proposeAndUnlock()
+	return nil
+}
+
+// proposeAndUnlock proposes what is queued, in order. Only one goroutine does
+// so at a time, without the lock; the others leave it to that one.
+func (b *batcher) proposeAndUnlock() {
+	defer b.mu.Unlock()
+	if b.mu.busy {
+		return
+	}
+	b.mu.busy = true
+	for len(b.mu.queue) > 0 && b.mayFlyLocked(b.mu.queue[0]) {
+		e := b.mu.queue[0]
+		b.mu.queue[0] = nil
+		if len(b.mu.queue) == 1 {
+			b.mu.queue = b.mu.queue[:0] // keeps its capacity
+		} else {
+			b.mu.queue = b.mu.queue[1:]
+		}
+		if b.mu.inFlight == 0 {
+			b.proposed = 0 // latest covers what was appended, and may have been rewound
+		}
+		rewind := e.builder == nil && batch.Of(e.data).Kind() == record.KindRewind
+		b.mu.rewinding = rewind
+		b.mu.inFlight++
+		b.mu.flying += e.size
+		group := b.mu.group
+		b.mu.Unlock()
+		b.proposed = max(b.proposed, b.latest.Load())
+		if rewind {
+			b.proposed = b.clock.Now().UnixMilli()
+		}
+		if e.builder != nil {
+			e.builder.SetStamp(max(e.builder.Stamp(), b.proposed))
+			e.data = e.builder.Build(batch.Info{Incarnation: b.incarnation, Codec: b.codec})
+			b.builders.Put(e.builder)
+			e.builder = nil
+		}
+		if batch := batch.Of(e.data); batch.Stamp() < b.proposed {
+			batch.SetStamp(b.proposed)
+		}
+		b.proposed = batch.Of(e.data).Stamp()
+		if g, ok := group.(syncProposer); ok && e.one[0].Synced != nil {
+			g.ProposeSynced(e.data, e.one[0].Synced, e.proposed)
+		} else {
+			group.Propose(e.data, e.proposed)
+		}
+		b.mu.Lock()
+	}
+	b.mu.busy = false
+}
+
+func (b *batcher) mayFlyLocked(e *entry) bool {
+	return b.mu.inFlight == 0 || !b.mu.rewinding && b.mu.inFlight < b.maxInFlight && b.mu.flying+e.size <= b.maxFlying
+}
+
+// proposed is called by the group when the outcome of an entry is known.
+func (e *entry) proposed(p raftlog.Proposal) {
+	b := e.owner
+	b.mu.Lock()
+	b.mu.inFlight--
+	b.mu.flying -= e.size
+	b.releaseLocked(e)
+	if b.mu.open != nil && b.mu.shared == 0 {
+		b.closeOpenLocked()
+	}
+	b.proposeAndUnlock() // first, so that the group works while the callers wake
+	e.end(outcome(p))
+}
+
+// releaseLocked gives back what an entry that has ended held.
+func (b *batcher) releaseLocked(e *entry) {
+	b.mu.bytes -= e.size
+	if e.shared {
+		b.mu.shared--
+	}
+}
+
+// outcome returns where the records of an entry are, or why they are nowhere.
+func outcome(p raftlog.Proposal) Ack {
+	switch {
+	case p.Err != nil:
+		return Ack{Err: p.Err}
+	case p.Result.Err != nil:
+		return Ack{Err: p.Result.Err}
+	}
+	if base, ok := p.Result.Value.(storage.Offset); ok { // a duplicate
+		return Ack{Base: base}
+	}
+	return Ack{Base: p.Result.BaseOffset}
+}
+
+// end tells the callers of a batch.
+func (e *entry) end(a Ack) {
+	for _, c := range e.calls {
+		ack := a
+		if a.Err == nil {
+			ack.Base, ack.Count = a.Base+storage.Offset(c.first), c.count
+		}
+		c.Done(ack)
+	}
+}
+
+// bind gives the batcher its group.
+func (b *batcher) bind(g proposer) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.group = g
+}
+
+// close refuses everything from now on and ends what was not proposed yet;
+// what was proposed is ended by the group.
+func (b *batcher) close() {
+	b.mu.Lock()
+	b.mu.closed = true
+	if b.mu.open != nil {
+		b.closeOpenLocked()
+	}
+	queue := b.mu.queue
+	b.mu.queue = nil
+	for _, e := range queue {
+		b.releaseLocked(e)
+	}
+	b.mu.Unlock()
+	for _, e := range queue {
+		e.end(Ack{Err: record.ErrPartitionClosed})
+	}
+}

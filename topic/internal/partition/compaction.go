@@ -1,0 +1,124 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+func (s *State) Compaction() *compact.State {
+	return s.Machine(ext.Compaction).(*compact.State)
+}
+
+// applyCompaction is applyCommand with a pass's effects on the log. Even a refused
+// Begin starts a segment, so that verdicts do not depend on the machine.
+func (s *State) applyCompaction(b batch.Batch) Decision {
+	op := batch.CompactionOf(b.Bytes()).Op
+	if op == compact.OpFinish && s.HoldOffset() < s.Compaction().Pending.Clean {
+		return Decision{Verdict: storage.VerdictControl, Base: s.next, Err: compact.ErrStale}
+	}
+	d := s.applyCommand(b)
+	if op == compact.OpBegin {
+		d.Verdict = storage.VerdictBoundary
+	}
+	if start, ok := d.value.(storage.LogStart); ok {
+		d.start = start
+		s.noteGeneration()
+	}
+	return d
+}
+
+// noteGeneration puts the output of the last pass in the timeline, for readers.
+func (s *State) noteGeneration() {
+	if g := s.Compaction().Current; g.Begin != 0 {
+		s.timeline.compacted = &g
+	}
+}
+
+// readCompacted is readLog for a compacted partition.
+func (p *Partition) readCompacted(f *Fetched, maxBytes int) error {
+	for {
+		t, err := p.timeline()
+		if err != nil && f.Next < p.group.Log().StartOffset() {
+			return err
+		}
+		if err = p.ReadGeneration(t.compacted, f, maxBytes); err == nil {
+			return nil
+		}
+		if now := p.published.Load(); now == nil || now.compacted == t.compacted {
+			return err
+		}
+		// A pass has finished, and removed the segment that was being read.
+	}
+}
+
+// ReadGeneration is readLog as of g, which may be nil. The first batch may begin
+// after f.Next.
+func (p *Partition) ReadGeneration(g *compact.Generation, f *Fetched, maxBytes int) error {
+	if g == nil || f.Next >= g.Cut {
+		err := p.readLog(f, maxBytes)
+		if errors.As(err, new(*storage.OutOfRangeError)) {
+			return compact.ErrStale // the records have moved; they have not expired
+		}
+		return err
+	}
+	index := g.Find(f.Next)
+	entries, err := p.group.Log().Entries(index, index+1, 1)
+	if err != nil {
+		return err
+	}
+	data, next := f.Buf[:0], f.Next
+	for rest := batch.CompactionOf(entries[0].Data).Batches; len(rest) > 0; {
+		var b batch.Batch
+		if b, rest, err = batch.Read(rest); err != nil {
+			return wire.WithoutOutcome(err)
+		}
+		if len(data) > 0 && len(data)+len(b.Bytes()) > maxBytes {
+			break
+		}
+		if b.End() > next {
+			data, next = append(data, b.Bytes()...), b.End()
+		}
+	}
+	if len(data) == 0 {
+		return fmt.Errorf("entry %d has no records from offset %d", index, f.Next)
+	}
+	f.Buf, f.Data, f.Next = data, data[:len(data):len(data)], next
+	f.HighWatermark = max(f.HighWatermark, g.Cut) // g may be newer than the watermark
+	return nil
+}
+
+// batchFrom returns the first batch of a compacted partition that ends after an offset.
+func (p *Partition) batchFrom(at storage.Offset) (batch.Batch, error) {
+	f := Fetched{Next: at, HighWatermark: p.group.Log().NextOffset()}
+	if err := p.readCompacted(&f, 1); err != nil {
+		return batch.Batch{}, err
+	}
+	b, _ := batch.Split(f.Data)
+	return b, nil
+}
+
+// searchCompacted is a runSearch over a range with holes.
+func (p *Partition) searchCompacted(stamp int64, start, end storage.Offset) (storage.Offset, error) {
+	found := end
+	for start < end {
+		middle := start + (end-start)/2
+		switch b, err := p.batchFrom(middle); {
+		case err != nil:
+			return 0, p.fetchError(err, middle, end)
+		case b.BaseOffset() >= end:
+			end = middle
+		case b.Stamp() < stamp:
+			start = b.End()
+		default:
+			found = max(start, b.BaseOffset())
+			end = min(middle, found)
+		}
+	}
+	return found, nil
+}

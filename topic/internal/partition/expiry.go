@@ -1,0 +1,175 @@
+package partition
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/retention"
+)
+
+// From cluster version 4, a leader enforces Retention.Age with three entries:
+//
+//	expire      records below an offset are no longer served; may start a segment
+//	log start   segments that hold only expired records are removed
+//	rewind      the append time is in the future and is set back
+//
+// Replicas apply them without reading a clock. Each needs a record to act on, so a
+// partition whose records have all expired writes nothing more.
+//
+// The active segment is rolled when its first record has expired, at most once per
+// rollEvery. A slowly written partition therefore keeps about two segments, each
+// spanning the longer of Age and rollEvery.
+//
+// Records with future stamps count as appended at the rewind, which is never
+// earlier than the truth if the clocks were right then. In case they were not,
+// expiry goes back to the original stamps once the clocks reach those.
+const (
+	// rollEvery is the minimum interval at which a leader rolls a segment early.
+	rollEvery = time.Minute
+	// maxCorrections bounds the corrections in a timeline.
+	maxCorrections = 4096
+)
+
+// expiryState is what the retainer's goroutine remembers about a partition.
+type expiryState struct {
+	expired, rolled time.Time // monotonic times of the last proposals
+
+	inspected bool  // lastStamp was read
+	lastStamp int64 // of the last uncorrected batch in the log as opened, or 0
+
+	firstStamp int64          // of the first batch that has not expired
+	firstEnd   storage.Offset // of that batch; 0 if unknown
+}
+
+// Inspect reads the timeline and last stamp of a partition that has applied no
+// records since it was opened. After a read error the next pass tries again. It reports
+// whether it read from the log.
+func (p *Partition) Inspect() bool {
+	if p.expiry.inspected || p.batches.latest.Load() != 0 {
+		return false
+	}
+	t, err := p.timeline()
+	if end := p.group.Log().NextOffset(); err == nil && end > max(t.lastRun(), p.KnownStart()) {
+		p.expiry.lastStamp, _, err = p.StampAt(end - 1)
+	}
+	p.expiry.inspected = err == nil
+	return p.group.Log().NextOffset() > 0
+}
+
+// RewindDue returns a rewind entry if the append time is in the future, else nil.
+func (p *Partition) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
+	now, latest := clocks.TimeAt(mono).Latest, p.batches.latest.Load()
+	if latest == 0 {
+		latest = p.expiry.lastStamp
+	}
+	if now <= 0 || latest <= now+retention.MaxClockOffset.Milliseconds() {
+		return nil, nil
+	}
+	t, err := p.timeline()
+	if err != nil {
+		return nil, err
+	}
+	if len(t.corrections) >= maxCorrections {
+		return nil, fmt.Errorf("the append time is in the future and has already been corrected %d times", maxCorrections)
+	}
+	return batch.NewRewind(p.cfg.Incarnation, clocks.Alone, time.UnixMilli(now)), nil
+}
+
+// ExpireDue returns an expire entry if records have expired or the active segment
+// is to be rolled, else nil. It may return an entry together with the read error
+// that kept it from expiring more.
+func (p *Partition) ExpireDue(age time.Duration, clocks *retention.ClockReading, mono time.Time) (entry []byte, err error) {
+	e := &p.expiry
+	if mono.Sub(e.expired) < min(age/10, retention.Interval) {
+		return nil, nil
+	}
+	var start storage.Offset
+	if age > 0 {
+		start, err = p.firstUnexpired(clocks.Cutoff(mono, age), clocks.TimeAt(mono).Latest)
+	}
+	served := p.KnownStart()
+	if start > served {
+		start = min(start, p.knownHold())
+	}
+	start = max(start, served)
+	active := p.group.Log().Position()
+	roll := active.Exists && start > active.SegOffset && mono.Sub(e.rolled) >= rollEvery
+	if start == served && !roll {
+		return nil, err
+	}
+	if e.expired = mono; roll {
+		e.rolled = mono
+	}
+	return batch.NewExpire(p.cfg.Incarnation, start, roll, p.cfg.Clock.Now()), err
+}
+
+// firstUnexpired returns the first offset appended at or after cutoff, or with an
+// error a lower bound of it.
+func (p *Partition) firstUnexpired(cutoff, now int64) (storage.Offset, error) {
+	start, end, err := p.Bounds()
+	if err != nil || start >= end {
+		return 0, err
+	}
+	t, err := p.timeline()
+	if err != nil {
+		return 0, err
+	}
+	e := &p.expiry
+	if start >= e.firstEnd {
+		e.firstStamp, e.firstEnd, err = p.StampAt(start)
+	}
+	trusted := func(c correction) bool { return c.to < cutoff && now < c.from }
+	if err == nil && e.firstStamp >= cutoff && !slices.ContainsFunc(t.corrections, trusted) {
+		return start, nil
+	}
+	return t.search(cutoff, start, end, trusted, p.searchFront)
+}
+
+// searchFront is a runSearch for a result near start. It first advances by whole
+// segments, which also passes corrupt ones that precede an expired batch.
+func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage.Offset, error) {
+	segments, err := p.group.Log().Segments()
+	if err != nil {
+		return start, err
+	}
+	for _, s := range append(segments, storage.SegmentInfo{Offset: end - 1}) {
+		if s.Offset < start || s.Offset >= end {
+			continue
+		}
+		switch found, next, err := p.StampAt(s.Offset); {
+		case err != nil: // reported below if the result depends on this batch
+		case found < stamp:
+			start = next
+		default:
+			end = s.Offset
+		}
+	}
+	at, err := p.offsetSince(stamp, start, end)
+	return max(at, start), err
+}
+
+// commandSegment is the size in bytes at which a log without records starts a new segment.
+const commandSegment = 4 << 20
+
+// TrimDue returns the next entry that shortens a log without records, or nil. One
+// closed segment stays, so that a slow follower needs no fill.
+func (p *Partition) TrimDue() []byte {
+	log := p.group.Log()
+	segments, err := log.Segments()
+	n := len(segments)
+	if err != nil || n == 0 || log.NextOffset() != 0 {
+		return nil
+	}
+	if n > 2 {
+		if start, err := log.SegmentStart(segments[n-2]); err == nil {
+			return batch.NewLogStart(p.cfg.Incarnation, start, p.cfg.Clock.Now())
+		}
+	}
+	if segments[n-1].Bytes >= commandSegment {
+		return batch.NewExpire(p.cfg.Incarnation, 0, true, p.cfg.Clock.Now())
+	}
+	return nil
+}

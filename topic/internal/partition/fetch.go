@@ -1,0 +1,188 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// FetchRequest is topic.FetchRequest, which documents the fields.
+type FetchRequest struct {
+	From     storage.Offset
+	MaxBytes int
+	Seen     storage.Offset
+}
+
+// Fetched is topic.Fetched, which documents the fields.
+type Fetched struct {
+	Data          []byte
+	Buf           []byte
+	Start         storage.Offset
+	HighWatermark storage.Offset
+	Next          storage.Offset
+}
+
+// Fetch implements topic.Partition.Fetch.
+func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
+	start, hw, err := p.Bounds()
+	if err != nil {
+		return Fetched{Buf: buf}, err
+	}
+	f := Fetched{Buf: buf, Start: start, HighWatermark: hw, Next: req.From}
+	switch {
+	case req.Seen > hw:
+		return f, &record.BehindError{Seen: req.Seen, HighWatermark: hw}
+	case req.From < f.Start || req.From > hw:
+		return f, p.OutOfRange(req.From, f.Start, hw)
+	case req.From == hw:
+		return f, nil
+	}
+	if p.compacted {
+		err = p.readCompacted(&f, req.MaxBytes)
+	} else {
+		err = p.readLog(&f, req.MaxBytes)
+	}
+	if err != nil {
+		return f, p.fetchError(err, req.From, hw)
+	}
+	return f, nil
+}
+
+// readLog reads at least one batch from f.Next into f, and advances f.Next.
+func (p *Partition) readLog(f *Fetched, maxBytes int) error {
+	for {
+		from := f.Next
+		read, err := p.group.Log().ReadAt(from, maxBytes, f.Buf[:0])
+		if f.Buf = read.Buf; err != nil {
+			return err
+		}
+		if f.compact(read.Frames); len(f.Data) > 0 {
+			return nil
+		}
+		if f.Next == from || f.Next >= f.HighWatermark {
+			return fmt.Errorf("no records at offset %d, below the high watermark %d", from, f.HighWatermark)
+		}
+	}
+}
+
+// compact moves the batches of records that may be read to the front of the
+// buffer and gives them their base offsets. It passes over holes.
+func (f *Fetched) compact(frames []storage.FrameView) {
+	n := 0
+	for i := range frames {
+		frame := &frames[i]
+		if frame.Verdict != storage.VerdictData || len(frame.Payload) < batch.HeaderSize {
+			continue
+		}
+		end := frame.BaseOffset + storage.Offset(frame.Count)
+		if end > f.HighWatermark { // in the log, and not published yet
+			break
+		}
+		if batch.Of(frame.Payload).RecordsSize() == 0 {
+			if n == 0 {
+				f.Next = end
+			}
+			continue
+		}
+		size := copy(f.Buf[n:], frame.Payload)
+		batch.Of(f.Buf[n : n+size]).SetBaseOffset(frame.BaseOffset)
+		n += size
+		f.Next = end
+	}
+	f.Data = f.Buf[:n:n]
+}
+
+func (p *Partition) OutOfRange(from, start, end storage.Offset) error {
+	return &record.OutOfRangeError{Topic: p.cfg.Topic, Partition: p.cfg.Partition, Offset: from, Start: start, End: end}
+}
+
+func (p *Partition) fetchError(err error, from, hw storage.Offset) error {
+	var out *storage.OutOfRangeError
+	switch {
+	case errors.As(err, &out): // removed since
+		return p.OutOfRange(from, out.Start, max(hw, out.Start))
+	case errors.Is(err, storage.ErrClosed):
+		return record.ErrPartitionClosed
+	}
+	return raftlog.Retry(fmt.Errorf("topic: read %s/%d here: %w", p.cfg.Topic, p.cfg.Partition, err))
+}
+
+// Bounds returns the first offset that is served and the high watermark. In
+// this order: the log begins later only once its records were shown.
+func (p *Partition) Bounds() (start, hw storage.Offset, err error) {
+	p.mu.Lock()
+	bound := p.mu.isBound && !p.mu.isClosed
+	p.mu.Unlock()
+	if bound {
+		if start, err = p.firstOffset(); err != nil {
+			return 0, 0, err
+		}
+	}
+	hw, err = p.HighWatermark()
+	return start, hw, err
+}
+
+// HighWatermark is the first offset that may not be read yet on this replica.
+// The error is ErrNotReadable or ErrPartitionClosed.
+func (p *Partition) HighWatermark() (storage.Offset, error) {
+	p.mu.Lock()
+	hw, ok := p.mu.hw, p.mu.isBound && !p.mu.isClosed
+	p.mu.Unlock()
+	if !ok {
+		return 0, record.ErrPartitionClosed
+	}
+	if _, ok := p.group.Readable(); !ok {
+		return 0, record.ErrNotReadable
+	}
+	return hw, nil
+}
+
+// Changed implements topic.Partition.Changed.
+func (p *Partition) Changed() <-chan struct{} {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.isClosed {
+		return p.closed
+	}
+	return p.mu.changed.Wait()
+}
+
+// Wake closes the channel of Changed: call it when the group's status changes.
+// It does not block.
+func (p *Partition) Wake() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.changed.Broadcast()
+}
+
+// Resume returns the lower of m.Offset and the offset at which m's epoch ended. If
+// that was trimmed, unread records may be gone, and the result is out of range.
+func (p *Partition) Resume(m ext.Mark) (storage.Offset, error) {
+	first, end, err := p.Bounds()
+	log := p.group.Log()
+	start := log.Start()
+	if err != nil || ext.EpochOf(start.Term) > m.Epoch {
+		return min(m.Offset, max(first-1, 0)), err
+	}
+	lo, hi := start.Offset, min(m.Offset, end)
+	for lo < hi {
+		read, err := log.ReadAt(lo+(hi-lo)/2, 1, nil)
+		if err != nil {
+			return 0, err
+		}
+		switch f := firstData(read.Frames); {
+		case f == nil:
+			return 0, batch.Corrupt("no records in [%d, %d)", lo, hi)
+		case ext.EpochOf(f.Term) > m.Epoch:
+			hi = f.BaseOffset
+		default:
+			lo = f.NextOffset()
+		}
+	}
+	return hi, nil
+}

@@ -1,0 +1,93 @@
+package partition
+
+import (
+	"context"
+	"errors"
+	"math"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// LoadEntries validates a chunk and returns the entries that append it, with base
+// offsets set. Append stamps are kept unless they are later than now.
+func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int64, records *batch.Records) (entries []batch.Batch, err error) {
+	if c.From < 0 || c.To < c.From || c.To > stage.MaxOffset {
+		return nil, batch.Corrupt("a chunk of offsets [%d, %d)", c.From, c.To)
+	}
+	next := c.From
+	add := func(b batch.Batch, sparse bool) {
+		if b = b.WithCondition(next); sparse {
+			b = b.WithClause(batch.ClauseCompacted, compact.Origin{}.Encode())
+		}
+		b.SetBaseOffset(next)
+		entries, next = append(entries, b), b.End()
+	}
+	skipTo := func(end storage.Offset) {
+		for next < end {
+			add(batch.NewHole(to, uint32(min(end-next, math.MaxUint32))), true)
+		}
+	}
+	for rest := c.Batches; len(rest) > 0; {
+		var b batch.Batch
+		if b, rest, err = batch.Read(rest); err != nil {
+			return nil, err
+		}
+		if base := b.BaseOffset(); b.Kind() != record.KindData || base < next || base > c.To || b.End() > c.To {
+			return nil, batch.Corrupt("a batch of kind %d at offset %d, in a chunk of offsets [%d, %d)", b.Kind(), base, next, c.To)
+		}
+		if err := records.CheckLoaded(b, compacted); err != nil {
+			return nil, err
+		}
+		skipTo(b.BaseOffset())
+		add(b.CopyFor(to, min(b.Stamp(), now)), compacted)
+	}
+	if compacted && next < c.To {
+		return nil, batch.Corrupt("a chunk of a compacted partition ends with a hole")
+	}
+	skipTo(c.To)
+	return entries, nil
+}
+
+// AppendLoaded proposes entries in order, as many at once as the partition takes, and
+// waits for them.
+func (p *Partition) AppendLoaded(ctx context.Context, entries []batch.Batch) error {
+	results := make(chan error, len(entries))
+	call := Waiter{Done: func(a Ack) { results <- loadError(a.Err) }}
+	for pending := 0; len(entries) > 0 || pending > 0; {
+		if len(entries) > 0 {
+			e := entries[0]
+			e.SetBaseOffset(0)
+			switch err := p.batches.enqueue(e.Bytes(), len(e.Bytes()), call); {
+			case err == nil:
+				entries, pending = entries[1:], pending+1
+				continue
+			case pending == 0 || !errors.Is(err, record.ErrOverloaded):
+				return err
+			}
+		}
+		if err := Await(ctx, results); err != nil {
+			return err
+		}
+		pending--
+	}
+	return nil
+}
+
+// loadError interprets the result of an entry of a chunk. A partition that is past
+// the entry got it from an earlier attempt.
+func loadError(err error) error {
+	conflict, ok := errors.AsType[*record.ConflictError](err)
+	switch {
+	case !ok:
+		return err
+	case conflict.Next > conflict.Expected:
+		return nil
+	}
+	return raftlog.Retry(wire.WithoutOutcome(err))
+}

@@ -1,0 +1,230 @@
+package partition
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fanstate"
+	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// State is what the entries of a partition's group amount to. It is a
+// pure function of them: no clock, no I/O, alike on all replicas.
+//
+//   - next is the number of records in all entries with VerdictData, so that
+//     offsets are gapless (P1).
+//   - After a seal no entry has VerdictData; nor between a retire and its restore,
+//     where none begins the log later either: what is deleted with a grace is kept.
+//   - The append stamps of entries with VerdictData never step back, whichever
+//     leaders' clocks they are of, so that an offset can be found by its stamp.
+//     The exceptions are the corrections in the timeline.
+type State struct {
+	incarnation storage.Incarnation
+	index       storage.Index  // of the last entry
+	next        storage.Offset // that the next record gets
+	closing     closing
+	producers   *Producers
+	timeline    timeline
+	machines    machines
+	term        storage.Term // of the entry being applied; set by the caller of apply
+}
+
+// Decision is what applying an entry decided.
+type Decision struct {
+	Verdict  storage.Verdict
+	Base     storage.Offset // of the records; of a duplicate, those of the first time
+	Count    uint32
+	Err      error            // why it was refused
+	start    storage.LogStart // of a log start: what the log begins with from now on
+	snapshot bool             // a side file must be written at this entry
+	value    any              // a command's result
+}
+
+func NewState(incarnation storage.Incarnation) *State {
+	return &State{incarnation: incarnation, producers: NewProducers()}
+}
+
+// Apply decides about the next entry. Whatever the bytes are, it decides alike
+// everywhere: nothing is an error of the state machine.
+func (s *State) Apply(index storage.Index, kind storage.EntryKind, data []byte) Decision {
+	s.index = index
+	switch {
+	case kind != storage.EntryNormal:
+		return Decision{Verdict: storage.VerdictConfig, Base: s.next}
+	case len(data) == 0:
+		return Decision{Verdict: storage.VerdictEmpty, Base: s.next}
+	}
+	b, rest, err := batch.Read(data)
+	switch {
+	case err != nil:
+		return s.refuse(err)
+	case len(rest) != 0:
+		return s.refuse(batch.Corrupt("%d bytes after the batch", len(rest)))
+	case b.Incarnation() != s.incarnation:
+		return s.refuse(record.ErrTopicIncarnationMismatch)
+	case b.Kind() == record.KindSeal:
+		s.closing.sealed = true
+		return Decision{Verdict: storage.VerdictControl, Base: s.next}
+	case b.Kind() == record.KindLogStart:
+		return s.applyStart(b.LogStart())
+	case b.Kind() == record.KindRetire, b.Kind() == record.KindRestore:
+		return s.applyClosing(b)
+	case b.Feature() == ext.Compaction:
+		return s.applyCompaction(b)
+	case b.Kind() == batch.KindCommand:
+		return s.applyCommand(b)
+	case b.Kind() == record.KindExpire:
+		return s.applyExpire(b)
+	case b.Kind() == record.KindRewind:
+		return s.applyRewind(b)
+	}
+	if err := s.closing.refuses(); err != nil {
+		return s.refuse(err)
+	}
+	return s.applyData(b)
+}
+
+func (s *State) applyData(b batch.Batch) Decision {
+	latest := s.producers.now
+	s.producers.Advance(b.Stamp())
+	base, duplicate, err := s.producers.Check(b.Producer(), b.Count())
+	switch {
+	case err != nil:
+		return s.refuse(err)
+	case duplicate:
+		if err := b.Conflict(base); err != nil {
+			return s.refuse(err)
+		}
+		return Decision{Verdict: storage.VerdictDuplicate, Base: base, Count: b.Count()}
+	case b.Stamp() < latest:
+		return s.refuse(errStampBehind)
+	}
+	d := Decision{Verdict: storage.VerdictData, Base: s.next, Count: b.Count()}
+	s.producers.Appended(b.Producer(), b.Count(), s.next)
+	if err := b.Conflict(s.next); err != nil {
+		return s.refuse(err)
+	}
+	if err := s.admitRelayed(b, &d); err != nil {
+		return s.refuse(err)
+	}
+	s.next += storage.Offset(b.Count())
+	return d
+}
+
+// applyStart: a start that the log has passed is applied too, so that nothing
+// but the entry decides what happens.
+func (s *State) applyStart(start storage.LogStart) Decision {
+	if start.Index >= s.index || start.Offset > s.next {
+		return s.refuse(batch.Corrupt("a log start behind entry %d and offset %d", s.index, s.next))
+	}
+	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
+		return s.refuse(err)
+	}
+	if s.machines[ext.Compaction] != nil {
+		return s.refuse(batch.Corrupt("a log start in a compacted partition"))
+	}
+	if !s.timeline.isZero() { // a zero timeline keeps the side file in its older format
+		s.timeline.advance(start.Offset)
+	}
+	return Decision{Verdict: storage.VerdictControl, Base: s.next, start: start}
+}
+
+func (s *State) refuse(err error) Decision {
+	return Decision{Verdict: storage.VerdictRefused, Base: s.next, Err: err}
+}
+
+// End returns the offset that the next record gets.
+func (s *State) End() storage.Offset { return s.next }
+
+// errStampBehind rejects a batch that a new leader with a slow clock stamped before it
+// had applied its predecessors' entries. A retry gets a later stamp.
+var errStampBehind = raftlog.Retry(errors.New("topic: the batch was stamped before the last one"))
+
+func (s *State) applyExpire(b batch.Batch) Decision {
+	start := b.ExpireOffset()
+	if start > uint64(s.next) {
+		return s.refuse(batch.Corrupt("expiry offset %d is beyond the end %d", start, s.next))
+	}
+	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
+		return s.refuse(err)
+	}
+	// Only the first expiry writes a side file; see readTimeline.
+	d := Decision{Verdict: storage.VerdictControl, Base: s.next, snapshot: s.timeline.start == 0}
+	s.timeline.advance(min(storage.Offset(start), s.HoldOffset()))
+	if b.Flag() {
+		d.Verdict = storage.VerdictBoundary
+	}
+	return d
+}
+
+func (s *State) applyRewind(b batch.Batch) Decision {
+	d := Decision{Verdict: storage.VerdictControl, Base: s.next}
+	from := s.producers.now
+	s.producers.Rewind(b.Stamp())
+	if t := &s.timeline; s.producers.now < from && s.next > t.lastRun() {
+		c := correction{end: s.next, from: from, to: s.producers.now, provisional: b.Flag()}
+		t.corrections = append(slices.Clip(t.corrections), c)
+		d.snapshot = true
+	}
+	return d
+}
+
+// Machine returns a feature's state, or a new initial state that is not stored.
+func (s *State) Machine(id ext.ID) ext.Machine {
+	if m := s.machines[id]; m != nil {
+		return m
+	}
+	m, _ := batch.MachineDecoder(id)(nil) // no bytes are always valid
+	return m
+}
+
+// applyCommand gives every command the same verdict, so that a log can be checked
+// without the machines. The first command writes a side file, which tells a
+// restarted leader that it has state to load.
+func (s *State) applyCommand(b batch.Batch) Decision {
+	d := Decision{Verdict: storage.VerdictControl, Base: s.next, Err: s.closing.refuses()}
+	if d.Err != nil {
+		return d
+	}
+	id := b.Feature()
+	d.snapshot = s.machines.count() == 0
+	s.machines[id] = s.Machine(id)
+	e := ext.Entry{Term: s.term, Index: s.index, Next: s.next, Stamp: b.Stamp(), Groups: s.machines[ext.Groups]}
+	d.value, d.Err = s.machines[id].Apply(e, b.Command())
+	return d
+}
+
+// admitRelayed records the progress of a relayed batch, or returns why it must not
+// be appended. It accepts any other batch.
+func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
+	if span := b.Clause(batch.ClauseFanout); span != nil {
+		return s.Machine(ext.Fanout).(*fanstate.State).Admit(span) // the initial state admits nothing
+	}
+	span := b.Clause(batch.ClauseRelay)
+	if span == nil {
+		return nil
+	}
+	m := s.Machine(ext.Relay)
+	if err := m.(*relay.State).Admit(span); err != nil {
+		return err
+	}
+	d.snapshot = s.machines.count() == 0 // as for the first command
+	s.machines[ext.Relay] = m
+	return nil
+}
+
+// HoldOffset returns the first offset that a feature still needs.
+func (s *State) HoldOffset() storage.Offset {
+	hold := ext.NoHold
+	for _, m := range s.machines {
+		if m != nil {
+			hold = min(hold, m.Hold())
+		}
+	}
+	return hold
+}

@@ -1,0 +1,260 @@
+package partition
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// A timeline is the part of a partition's state that readers need: which records
+// have expired and which append stamps were corrected. Copies share the
+// corrections slice, so it is never modified in place.
+type timeline struct {
+	start       storage.Offset // records below it have expired
+	corrections []correction   // by strictly increasing end, all above start
+
+	compacted *compact.Generation // nil before the first pass; saved with the compaction state
+}
+
+// A correction records that a partition's append time was set back because it
+// was in the future. Stamps are sorted between two corrections.
+type correction struct {
+	end         storage.Offset // records below it were appended no later than to
+	from, to    int64          // Unix ms
+	provisional bool           // no second clock confirmed it
+}
+
+func (t timeline) isZero() bool { return t.start == 0 && len(t.corrections) == 0 }
+
+// advance expires the records below start.
+func (t *timeline) advance(start storage.Offset) {
+	t.start = max(t.start, start)
+	for len(t.corrections) > 0 && t.corrections[0].end <= t.start {
+		t.corrections = t.corrections[1:]
+	}
+}
+
+// lastRun returns the offset from which no record is expired or corrected.
+func (t timeline) lastRun() storage.Offset {
+	if n := len(t.corrections); n > 0 {
+		return t.corrections[n-1].end
+	}
+	return t.start
+}
+
+// A runSearch returns the first offset in [start, end) stamped at or after stamp,
+// or end. The stamps in the range are sorted. With an error it returns a lower
+// bound of that offset.
+type runSearch func(stamp int64, start, end storage.Offset) (storage.Offset, error)
+
+// search is a runSearch over a range that may contain corrections. Those that are
+// not trusted only separate sorted runs.
+func (t timeline) search(stamp int64, start, end storage.Offset, trusted func(correction) bool, in runSearch) (storage.Offset, error) {
+	for _, c := range t.corrections {
+		if c.to < stamp && trusted(c) {
+			start = max(start, min(c.end, end))
+		}
+	}
+	for _, c := range t.corrections {
+		if c.end <= start || c.end >= end {
+			continue
+		}
+		if at, err := in(stamp, start, c.end); err != nil || at < c.end {
+			return at, err
+		}
+		start = c.end
+	}
+	return in(stamp, start, end)
+}
+
+// publishTimeline makes the applied timeline visible to readers.
+func (p *Partition) publishTimeline(t timeline) {
+	if old := p.published.Load(); old == nil || old.start != t.start || old.lastRun() != t.lastRun() || old.compacted != t.compacted {
+		p.published.Store(&timeline{t.start, t.corrections, t.compacted})
+	}
+}
+
+// timeline returns the timeline of a bound partition. If no entry has been applied
+// since the replica was opened, the first call reads it from the log. With an
+// error it returns the part that could be read.
+func (p *Partition) timeline() (timeline, error) {
+	if p.published.Load() == nil {
+		t, err := readTimeline(p.group.Log(), p.cfg.Incarnation)
+		if err == nil {
+			p.published.CompareAndSwap(nil, &t)
+		} else if p.published.Load() == nil {
+			return t, err
+		}
+	}
+	return *p.published.Load(), nil
+}
+
+// readTimeline recovers the timeline from a log. Every correction and the first
+// expiry write a side file, so entries are replayed only if records have expired.
+func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, error) {
+	at := log.Position()
+	if at.AuxIndex == 0 {
+		return timeline{}, nil
+	}
+	data, err := log.ReadAux(at.AuxIndex)
+	if err != nil {
+		return timeline{}, err
+	}
+	state, err := ReadSnapshot(data, incarnation)
+	if err != nil {
+		return timeline{}, err
+	}
+	for state.timeline.start > 0 && state.index < at.LastIndex {
+		entries, err := log.Entries(state.index+1, at.LastIndex+1, replayBytes)
+		if err != nil {
+			return state.timeline, err
+		}
+		for _, e := range entries {
+			state.term = e.Term
+			state.Apply(e.Index, e.Kind, e.Data)
+		}
+	}
+	return state.timeline, nil
+}
+
+// KnownStart returns the first offset that is served, as far as it is known
+// without I/O.
+func (p *Partition) KnownStart() storage.Offset {
+	if p.compacted {
+		return 0
+	}
+	start := p.group.Log().StartOffset()
+	if t := p.published.Load(); t != nil {
+		start = max(start, t.start)
+	}
+	return start
+}
+
+// firstOffset returns the first offset that is served. Corruption may hide the
+// latest expiry until it is repaired, but does not block reads of intact records.
+func (p *Partition) firstOffset() (storage.Offset, error) {
+	if p.compacted {
+		return 0, nil
+	}
+	t, err := p.timeline()
+	if err != nil && !errors.As(err, new(*storage.DamageError)) {
+		return 0, p.fetchError(err, 0, 0)
+	}
+	return max(t.start, p.group.Log().StartOffset()), nil
+}
+
+// StampAt returns the stamp of the batch that contains an offset, and the offset
+// that follows the batch.
+func (p *Partition) StampAt(at storage.Offset) (stamp int64, next storage.Offset, err error) {
+	if p.compacted {
+		b, err := p.batchFrom(at)
+		if err != nil {
+			return 0, 0, err
+		}
+		return b.Stamp(), b.End(), nil
+	}
+	read, err := p.group.Log().ReadAt(at, 1, nil)
+	if err != nil {
+		return 0, 0, err
+	}
+	frame := firstData(read.Frames)
+	if frame == nil {
+		return 0, 0, batch.Corrupt("no records at offset %d", at)
+	}
+	return batch.Of(frame.Payload).Stamp(), frame.NextOffset(), nil
+}
+
+// StampBefore returns the append stamp of the record before an offset, or, if that
+// one is damaged, of the next one that can be read: which is not older.
+func (p *Partition) StampBefore(end storage.Offset) (stamp int64, known bool) {
+	for _, at := range []storage.Offset{end - 1, end} {
+		read, err := p.group.Log().ReadAt(at, 1, nil)
+		var damage *storage.DamageError
+		if errors.As(err, &damage) {
+			continue
+		}
+		if frame := firstData(read.Frames); err == nil && frame != nil {
+			return batch.Of(frame.Payload).Stamp(), true
+		}
+		break
+	}
+	return 0, false
+}
+
+// A partition is searched for a time by the append stamps of its batches, which
+// are sorted between corrections: by halves, over the offsets that can be
+// read, as one searches a sorted slice. There is no index of times, and so
+// nothing to keep, to rebuild or to read at opening; a search reads one frame for
+// each half, log2 of the number of batches of them. Record timestamps are
+// whatever producers say, and not sorted.
+
+// StampOf returns the first append stamp that is not before t, in ms.
+func StampOf(t time.Time) int64 {
+	ms := t.UnixMilli()
+	if t.After(time.UnixMilli(ms)) {
+		ms++
+	}
+	return ms
+}
+
+// offsetSince returns the first offset from start to before end that was
+// appended at the stamp or later; end if there is none.
+func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage.Offset, error) {
+	if p.compacted {
+		return p.searchCompacted(stamp, start, end)
+	}
+	var buf []byte
+	for start < end {
+		middle := start + (end-start)/2
+		read, err := p.group.Log().ReadAt(middle, 1, buf[:0])
+		if buf = read.Buf; err != nil {
+			return 0, p.fetchError(err, middle, end)
+		}
+		frame := firstData(read.Frames)
+		if frame == nil {
+			return 0, p.fetchError(fmt.Errorf("no records at offset %d, below the high watermark", middle), middle, end)
+		}
+		if batch.Of(frame.Payload).Stamp() < stamp {
+			start = frame.BaseOffset + storage.Offset(frame.Count)
+		} else {
+			end = min(end, max(start, frame.BaseOffset))
+		}
+	}
+	return start, nil
+}
+
+// firstData returns the first frame with records, or nil.
+func firstData(frames []storage.FrameView) *storage.FrameView {
+	for i := range frames {
+		if frames[i].Verdict == storage.VerdictData && len(frames[i].Payload) >= batch.HeaderSize {
+			return &frames[i]
+		}
+	}
+	return nil
+}
+
+// Since sets o.At to the first offset in [o.Start, o.End) that was appended at or after
+// stamp, or to o.End. It raises o.Start if records were removed meanwhile.
+func (p *Partition) Since(o *wire.Offsets, stamp int64) error {
+	t, err := p.timeline()
+	if err != nil {
+		return p.fetchError(err, o.Start, o.End)
+	}
+	// A single clock that reaches the stamps it corrected may have been behind.
+	now := p.cfg.Clock.Now().UnixMilli()
+	trusted := func(c correction) bool { return !c.provisional || now < c.from }
+	at, err := t.search(stamp, o.Start, o.End, trusted, p.offsetSince)
+	var gone *record.OutOfRangeError
+	if errors.As(err, &gone) { // removed since, and so is all before it
+		o.Start = min(p.KnownStart(), o.End)
+		at, err = t.search(stamp, o.Start, o.End, trusted, p.offsetSince)
+	}
+	o.At = at
+	return err
+}

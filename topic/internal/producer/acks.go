@@ -1,0 +1,75 @@
+package producer
+
+import (
+	"bytes"
+	"math/bits"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/topic/record"
+)
+
+// detach ends c and returns a call that takes its place, with a copy of its records.
+func (c *call) detach(l *queue) *call {
+	d := c.pool.get(nil, c.size)
+	d.records = append(d.one[:0], c.records...)
+	for i := range d.records {
+		r := &d.records[i]
+		r.Key, r.Value, r.Headers = bytes.Clone(r.Key), bytes.Clone(r.Value), slices.Clone(r.Headers)
+		for j := range r.Headers {
+			r.Headers[j].Value = bytes.Clone(r.Headers[j].Value)
+		}
+	}
+	d.share, d.acked = c.share, len(d.records)
+	c.lane, c.state = l, callEnded
+	return d
+}
+
+// synced notes that b is in its leader's journal.
+func (l *queue) synced(b *pendingBatch) {
+	l.mu.Lock()
+	b.synced = b.synced || b.flying
+	l.unlock(l.pumpSoonLocked(l.ackSyncedLocked(nil)))
+}
+
+// ackSyncedLocked acknowledges the calls of synced batches, in order. The batches
+// stay in flight, or an election would leave a gap in their sequence.
+func (l *queue) ackSyncedLocked(out []ending) []ending {
+	for _, b := range l.mu.flight {
+		if !b.synced {
+			break
+		}
+		for i, c := range b.calls {
+			if c != nil && c.acked == 0 && c.condition == nil {
+				b.calls[i] = c.pool.get(nil, 0)
+				b.calls[i].acked = b.counts[i]
+				c.state = callEnded
+				out = append(out, ending{c, ended{base: record.NoOffset}})
+			}
+		}
+		marks := b.after[:0] // Flush waits for the quorum
+		for _, e := range b.after {
+			if e.call.isMark() {
+				marks = append(marks, e)
+			} else {
+				out = append(out, e)
+			}
+		}
+		b.after = marks
+	}
+	return out
+}
+
+// endAcked frees a call whose caller was already answered, and reports its failure.
+func (l *queue) endAcked(e ending) {
+	if e.err != nil {
+		n := uint64(e.call.acked)
+		l.p.env.Stats.Lost.Add(n)
+		if total := l.p.lost.Add(n); bits.Len64(total) > bits.Len64(total-n) { // log when it doubles
+			l.p.env.Logger.Warn("acknowledged records may be lost", zap.String("topic", l.topic), zap.Uint32("partition", l.Partition),
+				zap.Stringer("acks", l.p.cfg.Acks), zap.Uint64("total", total), zap.Error(e.err))
+		}
+	}
+	e.call.free()
+}

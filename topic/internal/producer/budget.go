@@ -1,0 +1,137 @@
+package producer
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// budget is a number of bytes that calls wait for, in the order in which they
+// come: a large one is not overtaken for ever by small ones.
+type budget struct {
+	max  int
+	fail bool // instead of waiting
+	mu   struct {
+		sync.Mutex
+		used    int
+		waiting []*claim // none as long as there is room for the first of them
+		emptied notify.Signal
+	}
+}
+
+// claim is a call that waits for room.
+type claim struct {
+	n       int
+	granted chan struct{}
+}
+
+// take waits for room until ctx or life ends. What comes alone always fits.
+func (b *budget) take(ctx, life context.Context, n int) error {
+	b.mu.Lock()
+	if len(b.mu.waiting) == 0 && b.fitsLocked(n) {
+		b.mu.used += n
+		b.mu.Unlock()
+		return nil
+	}
+	full := &record.BufferFullError{Size: n, Used: b.mu.used, Max: b.max}
+	if b.fail {
+		b.mu.Unlock()
+		return full
+	}
+	c := &claim{n, make(chan struct{})}
+	b.mu.waiting = append(b.mu.waiting, c)
+	b.mu.Unlock()
+	select {
+	case <-c.granted:
+		return nil
+	case <-ctx.Done():
+		full.Err = ctx.Err()
+		b.leave(c)
+		return full
+	case <-life.Done():
+		b.leave(c)
+		return raftlog.Retry(record.ErrClosed)
+	}
+}
+
+// tryTake takes n bytes if that needs no wait.
+func (b *budget) tryTake(n int) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.mu.waiting) > 0 || !b.fitsLocked(n) {
+		return false
+	}
+	b.mu.used += n
+	return true
+}
+
+// overdraw takes n bytes regardless of the limit.
+func (b *budget) overdraw(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.used += n
+}
+
+func (b *budget) fitsLocked(n int) bool { return b.mu.used == 0 || b.mu.used+n <= b.max }
+
+// leave ends a wait in vain.
+func (b *budget) leave(c *claim) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if i := slices.Index(b.mu.waiting, c); i >= 0 {
+		b.mu.waiting = slices.Delete(b.mu.waiting, i, i+1)
+	} else { // it was granted meanwhile
+		b.mu.used -= c.n
+	}
+	b.grantLocked()
+}
+
+func (b *budget) give(n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.mu.used -= n
+	b.grantLocked()
+}
+
+func (b *budget) grantLocked() {
+	n := 0
+	for ; n < len(b.mu.waiting) && b.fitsLocked(b.mu.waiting[n].n); n++ {
+		b.mu.used += b.mu.waiting[n].n
+		close(b.mu.waiting[n].granted)
+	}
+	b.mu.waiting = slices.Delete(b.mu.waiting, 0, n)
+	if b.mu.used == 0 {
+		b.mu.emptied.Broadcast()
+	}
+}
+
+// empty waits until all was given back.
+func (b *budget) empty(ctx, life context.Context) error {
+	for {
+		b.mu.Lock()
+		if b.mu.used == 0 {
+			b.mu.Unlock()
+			return nil
+		}
+		emptied := b.mu.emptied.Wait()
+		b.mu.Unlock()
+		select {
+		case <-emptied:
+		case <-ctx.Done():
+			return raftlog.UnknownCause(ctx)
+		case <-life.Done():
+			return raftlog.Unknown(record.ErrClosed)
+		}
+	}
+}
+
+// taken is how many bytes are given out.
+func (b *budget) taken() uint64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return uint64(b.mu.used)
+}

@@ -1,0 +1,112 @@
+package producer
+
+import (
+	"runtime"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+)
+
+const (
+	// gateBatches is the number of batches in flight that closes the gate.
+	gateBatches = 4
+	// The gate stays closed for at most holdPerBatch for each batch in flight, and
+	// maxHold in all, so a few slow partitions barely delay the others.
+	holdPerBatch = 500 * time.Microsecond
+	maxHold      = 20 * time.Millisecond
+)
+
+// gate holds back small batches while a producer has many in flight. A raft entry
+// costs about as much as ten records, so batches that grow while they wait raise
+// throughput. Under light load the gate stays open. Its lock comes after a lane's.
+type gate struct {
+	p *Producer
+
+	mu      sync.Mutex
+	flying  int    // unanswered batches sent in this epoch
+	epoch   uint64 // advances when the gate stops waiting for slow batches
+	held    []*queue
+	timer   clock.Stopper // runs while lanes are held
+	waited  time.Duration // when timer fires
+	opening bool
+}
+
+// ticket is a batch's entry in the count of a gate.
+type ticket struct {
+	gate  *gate
+	epoch uint64
+}
+
+// hold reports whether l must wait. If so, the gate calls l.release later.
+func (g *gate) hold(l *queue) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.flying < gateBatches && !g.opening {
+		return false
+	}
+	if len(g.held) == 0 {
+		g.waited = 0
+		g.extendLocked()
+	}
+	g.held = append(g.held, l)
+	return true
+}
+
+// extendLocked starts the timer for the rest of the hold, if any is left.
+func (g *gate) extendLocked() bool {
+	rest := min(time.Duration(g.flying)*holdPerBatch, maxHold) - g.waited
+	if rest > 0 {
+		g.waited += rest
+		g.timer = g.p.env.Clock.AfterFunc(rest, g.expire)
+	}
+	return rest > 0
+}
+
+func (g *gate) enter() ticket {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.flying++
+	return ticket{g, g.epoch}
+}
+
+func (t ticket) leave() {
+	g := t.gate
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if t.epoch == g.epoch {
+		g.flying--
+		g.openLocked()
+	}
+}
+
+// expire stops counting the batches in flight, so stuck ones delay others only once.
+func (g *gate) expire() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if len(g.held) == 0 || g.opening || g.extendLocked() {
+		return
+	}
+	g.flying, g.epoch = 0, g.epoch+1
+	g.openLocked()
+}
+
+func (g *gate) openLocked() {
+	if g.flying < gateBatches && len(g.held) > 0 && !g.opening {
+		g.timer.Stop()
+		g.opening = g.p.spawn(g.open)
+	}
+}
+
+func (g *gate) open() {
+	// Let the callbacks run, and then the callers they wake: their next records join.
+	runtime.Gosched()
+	runtime.Gosched()
+	g.mu.Lock()
+	held := g.held
+	g.held, g.opening = nil, false
+	g.mu.Unlock()
+	for _, l := range held {
+		l.release()
+	}
+}

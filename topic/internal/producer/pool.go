@@ -1,0 +1,163 @@
+package producer
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Env is what producers need from their node. See topic.Config for the fields they share.
+type Env struct {
+	Node        storage.NodeID
+	Life        context.Context // ends when the node closes
+	Meta        *metastore.Store
+	Clock       clock.Clock
+	Logger      *zap.Logger
+	Rand        func() uint64
+	CallTimeout time.Duration
+	Trace       request.Trace
+	Stats       *Stats
+	Builders    *batch.Builders
+	Topics      Topics
+	Router      Router
+}
+
+// Stats holds the counters of topic.Stats that producers update.
+type Stats struct {
+	Records, Batches, Bytes, Forwarded, ForwardCalls, Retries, Conflicts, Lost atomic.Uint64
+}
+
+// Topics looks up topics and checks records.
+type Topics interface {
+	// AwaitCaughtUp waits, at most for CallTimeout, until the local metadata is usable.
+	AwaitCaughtUp(ctx context.Context) error
+	// Barrier waits until the local metadata reflects every earlier change.
+	Barrier(ctx context.Context) error
+	// Active returns the topic of a name if it is not being deleted.
+	Active(ctx context.Context, name string) (metastore.Topic, error)
+	// Alive reports whether an incarnation may still take records.
+	Alive(storage.Incarnation) bool
+	// Validate applies the host's validator.
+	Validate(ctx context.Context, topic string, records ...record.Record) error
+}
+
+// A Router finds and calls the leaders of partitions.
+type Router interface {
+	// Leader returns where a partition's leader is believed to be.
+	Leader(wire.Address, metastore.Partition) Target
+	// WhyNoLeader explains an empty Target. The outcome is Retry.
+	WhyNoLeader(wire.Address, metastore.Partition) error
+	// Observe records the result of a call to a presumed leader.
+	Observe(a wire.Address, p metastore.Partition, node storage.NodeID, err error)
+	// Replica returns the local replica, or nil.
+	Replica(wire.Address) *local.Replica
+	// Informed is Replica, but returns nil for one that no longer follows the leader.
+	Informed(wire.Address) *local.Replica
+	// Call sends one request and returns the encoded response.
+	Call(ctx context.Context, to storage.NodeID, method string, request []byte) ([]byte, error)
+}
+
+// A Target is where to send a partition's batches.
+type Target struct {
+	Local LocalLeader    // not nil if this node leads
+	Node  storage.NodeID // the presumed remote leader, or 0
+	Term  storage.Term   // of that leader, if known
+	Sure  bool           // it is more than a guess
+}
+
+// A LocalLeader is a replica on this node that leads its partition. Values are comparable.
+type LocalLeader interface {
+	// OnTurn calls f in the next turn of the raft loop, or returns false.
+	OnTurn(f func()) bool
+	// Refuses returns why the replica takes no records, or nil.
+	Refuses() error
+	// Append proposes a batch that this process built.
+	Append(batch.Batch, partition.Waiter) error
+	// Reopen inspects the error of an append, reopens a partition whose soft deletion was
+	// undone, and returns the error to report.
+	Reopen(error) error
+}
+
+// A Pool is the set of a node's producers. It is safe for concurrent use.
+type Pool struct {
+	env      Env
+	draining atomic.Bool
+
+	mu struct {
+		sync.RWMutex
+		producers map[*Producer]bool
+		closed    bool
+	}
+}
+
+// NewPool returns an empty pool.
+func NewPool(env Env) *Pool {
+	pool := &Pool{env: env}
+	pool.mu.producers = map[*Producer]bool{}
+	return pool
+}
+
+func (pool *Pool) all() []*Producer {
+	pool.mu.RLock()
+	defer pool.mu.RUnlock()
+	return slices.Collect(maps.Keys(pool.mu.producers))
+}
+
+// Keep fails the records of incarnations that are not alive, and forgets those topics.
+func (pool *Pool) Keep(alive func(storage.Incarnation) bool) {
+	for _, p := range pool.all() {
+		p.keep(alive)
+	}
+}
+
+// Drain makes the producers refuse new records, and returns the bytes that still await a
+// result.
+func (pool *Pool) Drain() (bytes uint64) {
+	pool.draining.Store(true)
+	for _, p := range pool.all() {
+		bytes += p.room.taken()
+	}
+	return bytes
+}
+
+// Undrain reverses Drain.
+func (pool *Pool) Undrain() { pool.draining.Store(false) }
+
+// Abort closes the pool and fails every pending record.
+func (pool *Pool) Abort() {
+	pool.mu.Lock()
+	pool.mu.closed = true
+	pool.mu.Unlock()
+	for _, p := range pool.all() {
+		p.abort(record.ErrClosed)
+	}
+}
+
+// AwaitCallbacks waits for the callbacks of an aborted pool, unless one of them calls it.
+func (pool *Pool) AwaitCallbacks(ctx context.Context) error {
+	if inCallback() {
+		return nil
+	}
+	for _, p := range pool.all() {
+		if err := p.awaitCallbacks(ctx); err != nil {
+			return fmt.Errorf("topic: closed, but a ProduceAsync callback has not returned: %w", err)
+		}
+	}
+	return nil
+}

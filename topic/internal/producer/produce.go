@@ -1,0 +1,400 @@
+package producer
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"math"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Produce implements topic.Producer.Produce.
+func (p *Producer) Produce(ctx context.Context, topic string, records ...record.Record) ([]record.Position, error) {
+	if p.env.Trace == nil {
+		return p.produceAny(ctx, topic, records)
+	}
+	ctx, end := p.traceProduce(ctx, topic, -1, records)
+	positions, err := p.produceAny(ctx, topic, records)
+	end(err)
+	return positions, err
+}
+
+func (p *Producer) produceAny(ctx context.Context, topic string, records []record.Record) ([]record.Position, error) {
+	v, err := p.prepare(ctx, topic, records)
+	if err != nil || len(records) == 0 {
+		return nil, request.Explain(ctx, err, "produce to %q", topic)
+	}
+	if len(records) == 1 || !anyKey(records) {
+		return p.produce(ctx, p.choose(v, records[0].Key), records)
+	}
+	return p.scatter(ctx, v, records)
+}
+
+// ProduceTo is Produce to one partition, whatever the keys are. For a partition
+// that the topic does not have the error is a *NoPartitionError.
+func (p *Producer) ProduceTo(ctx context.Context, topic string, partition uint32, records ...record.Record) ([]record.Position, error) {
+	if p.env.Trace == nil {
+		return p.produceTo(ctx, topic, partition, records)
+	}
+	ctx, end := p.traceProduce(ctx, topic, int(partition), records)
+	positions, err := p.produceTo(ctx, topic, partition, records)
+	end(err)
+	return positions, err
+}
+
+func (p *Producer) produceTo(ctx context.Context, topic string, partition uint32, records []record.Record) ([]record.Position, error) {
+	l, err := p.prepareTo(ctx, topic, partition, records)
+	if err != nil || len(records) == 0 {
+		return nil, request.Explain(ctx, err, "produce to %s/%d", topic, partition)
+	}
+	return p.produce(ctx, l, records)
+}
+
+// ProduceAsync implements topic.Producer.ProduceAsync.
+func (p *Producer) ProduceAsync(ctx context.Context, topic string, rec record.Record, done func(record.Position, error)) {
+	c := p.calls.getAsync(rec, done)
+	ctx = p.traceAsync(ctx, topic, -1, c)
+	v, err := p.prepare(ctx, topic, c.records)
+	if err != nil {
+		p.refuse(c, record.Position{Offset: record.NoOffset}, request.Explain(ctx, err, "produce to %q", topic))
+		return
+	}
+	p.beginAsync(ctx, p.choose(v, rec.Key), c)
+}
+
+// ProduceToAsync is ProduceAsync to one partition, whatever the key is. For a
+// partition that the topic does not have the error is a *NoPartitionError.
+func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition uint32, rec record.Record, done func(record.Position, error)) {
+	c := p.calls.getAsync(rec, done)
+	ctx = p.traceAsync(ctx, topic, int(partition), c)
+	l, err := p.prepareTo(ctx, topic, partition, c.records)
+	if err != nil {
+		p.refuse(c, record.Position{Partition: partition, Offset: record.NoOffset}, request.Explain(ctx, err, "produce to %s/%d", topic, partition))
+		return
+	}
+	p.beginAsync(ctx, l, c)
+}
+
+func (p *Producer) beginAsync(ctx context.Context, l *queue, c *call) {
+	_, c.size = fitting(c.records, l.limit)
+	if err := p.reserveCallback(ctx, c.size); err != nil {
+		p.refuse(c, record.Position{Partition: l.Partition, Offset: record.NoOffset}, l.about(err))
+		return
+	}
+	if err := p.begin(ctx, l, c); err != nil {
+		p.backlog.give(c.size)
+		p.refuse(c, record.Position{Partition: l.Partition, Offset: record.NoOffset}, err)
+	}
+}
+
+// versionOfClauses is the cluster version that batches with clauses need.
+const versionOfClauses = 4
+
+// ProduceIf implements topic.Producer.ProduceIf.
+func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next storage.Offset, records ...record.Record) (err error) {
+	if p.env.Trace != nil {
+		var end func(error)
+		ctx, end = p.traceProduce(ctx, tp.Topic, int(tp.Partition), records)
+		defer func() { end(err) }()
+	}
+	_, size := fitting(records, math.MaxInt)
+	l, err := p.prepareTo(ctx, tp.Topic, tp.Partition, records)
+	switch {
+	case err != nil:
+	case len(records) == 0:
+		err = &metastore.InvalidError{Field: "records", Value: "empty", Allowed: "at least one record"}
+	case next < 0:
+		err = &metastore.InvalidError{Field: "next", Value: fmt.Sprint(next), Allowed: "0 or more"}
+	case len(records) > 1 && size > l.limit:
+		err = &record.TooLargeError{Record: -1, Size: size, Max: l.limit}
+	case p.env.Meta.ClusterVersion() < versionOfClauses:
+		err = p.awaitClauses(ctx)
+	}
+	if err != nil {
+		return request.Explain(ctx, err, "produce to %v", tp)
+	}
+	c := p.calls.get(records, size)
+	c.condition = &next
+	if err = p.begin(ctx, l, c); err == nil {
+		_, err = c.wait(ctx)
+	}
+	return err
+}
+
+// awaitClauses waits up to CallTimeout for versionOfClauses, which a new cluster
+// reaches shortly after it starts.
+func (p *Producer) awaitClauses(ctx context.Context) error {
+	limit, cancel := clock.WithTimeout(p.life, p.env.Clock, p.env.CallTimeout)
+	defer cancel()
+	for {
+		_, changed := p.env.Meta.Watch()
+		err := p.env.Meta.Require(versionOfClauses)
+		if end := request.Interrupted(ctx, p.life); err != nil && end != nil {
+			return fmt.Errorf("%w: %w", end, err)
+		}
+		if err == nil || limit.Err() != nil {
+			return err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		case <-limit.Done():
+		}
+	}
+}
+
+// traceProduce tells of a call.
+func (p *Producer) traceProduce(ctx context.Context, topic string, partition int, records []record.Record) (context.Context, func(error)) {
+	op := request.Operation{Name: request.OpProduce, Topic: topic, Partition: partition, Records: len(records), Bytes: sizeOf(records)}
+	return p.env.Trace.Begin(ctx, op)
+}
+
+// traceAsync tells the host of the call, and when it ends.
+func (p *Producer) traceAsync(ctx context.Context, topic string, partition int, c *call) context.Context {
+	if p.env.Trace == nil {
+		return ctx
+	}
+	inside, end := p.traceProduce(ctx, topic, partition, c.records)
+	done := c.done
+	c.done = func(at record.Position, err error) {
+		end(err)
+		if done != nil {
+			done(at, err)
+		}
+	}
+	return inside
+}
+
+// sizeOf returns the bytes of records.
+func sizeOf(records []record.Record) int {
+	n := 0
+	for i := range records {
+		n += records[i].Size()
+	}
+	return n
+}
+
+// prepare refuses what cannot be appended, and finds the topic.
+func (p *Producer) prepare(ctx context.Context, topic string, records []record.Record) (*topicView, error) {
+	err := p.refuses(ctx, records)
+	if err != nil {
+		return nil, err
+	}
+	v, err := p.view(ctx, topic)
+	if err == nil {
+		err = cmp.Or(v.topic.CheckWritable(), tooLarge(records, int(v.topic.Config.MaxRecordBytes)), request.RequireKeys(&v.topic, records))
+	}
+	if err == nil {
+		err = p.env.Topics.Validate(ctx, topic, records...)
+	}
+	return v, err
+}
+
+// prepareTo is prepare for one partition.
+func (p *Producer) prepareTo(ctx context.Context, topic string, partition uint32, records []record.Record) (*queue, error) {
+	v, err := p.prepare(ctx, topic, records)
+	if err != nil || len(records) == 0 {
+		return nil, err
+	}
+	if request.CheckPartition(&v.topic, partition) != nil { // in the life that this node knows of
+		v.suspect.Store(true)
+		if v, err = p.view(ctx, topic); err == nil {
+			err = request.CheckPartition(&v.topic, partition)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return p.queueFor(v, partition), nil
+}
+
+// refuses returns why a call is not to begin.
+func (p *Producer) refuses(ctx context.Context, records []record.Record) error {
+	switch {
+	case ctx == nil:
+		return record.ErrNoContext
+	case ctx.Err() != nil:
+		return raftlog.Retry(ctx.Err())
+	}
+	if err := tooLarge(records, record.MaxRecordSize); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closing {
+		return raftlog.Retry(record.ErrClosed)
+	}
+	return p.mu.failed
+}
+
+// tooLarge returns a *TooLargeError, or nil.
+func tooLarge(records []record.Record, limit int) error {
+	for i := range records {
+		if n := records[i].Size(); n > limit {
+			return &record.TooLargeError{Record: i, Size: n, Max: limit}
+		}
+	}
+	return nil
+}
+
+func anyKey(records []record.Record) bool {
+	for i := range records {
+		if records[i].Key != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// stickyBytes is how many bytes without keys wait for a partition before the
+// next one gets its turn.
+const stickyBytes = 16 << 10
+
+// choose returns the way to the partition for a key; nil is none.
+//
+// Records without keys go round, batch by batch: to the partition for which
+// some wait already, so that fewer and fuller batches travel, unless enough do
+// or it has no leader.
+func (p *Producer) choose(v *topicView, key []byte) *queue {
+	n := uint32(len(v.lanes))
+	if key != nil {
+		return p.queueFor(v, PartitionOf(key, n))
+	}
+	l := p.queueFor(v, v.current.Load()%n)
+	if waiting := l.waiting.Load(); waiting > 0 && waiting < stickyBytes && !l.leaderless() {
+		return l
+	}
+	for range n {
+		if l = p.queueFor(v, v.current.Add(1)%n); !l.leaderless() {
+			return l
+		}
+	}
+	return p.queueFor(v, v.current.Add(1)%n)
+}
+
+// Avoided is how long records that may go anywhere stay away from a partition
+// after a failure: longer than the longest pause between two attempts.
+const Avoided = 2 * backoff.MaxRequest
+
+// leaderless reports whether records for the partition would have to wait.
+func (l *queue) leaderless() bool {
+	if at := l.trouble.Load(); at != nil && l.p.env.Clock.Now().Sub(*at) < Avoided {
+		return true
+	}
+	return !l.p.env.Router.Leader(l.Address, l.place).Sure
+}
+
+// PartitionOf returns the partition, of a topic with n, for records with the
+// key: the 31 low bits of MurmurHash2 of the key, seed 0x9747b28c, modulo n. It
+// is the choice that Kafka's own producers make, and never changes. An n of 0
+// means one partition.
+func PartitionOf(key []byte, n uint32) uint32 { return murmur2(key) & 0x7fffffff % max(n, 1) }
+
+func murmur2(key []byte) uint32 {
+	const (
+		m    = 0x5bd1e995
+		seed = 0x9747b28c
+	)
+	h := seed ^ uint32(len(key))
+	for ; len(key) >= 4; key = key[4:] {
+		k := binary.LittleEndian.Uint32(key) * m
+		k ^= k >> 24
+		h = h*m ^ k*m
+	}
+	if len(key) > 0 {
+		for i := len(key) - 1; i >= 0; i-- {
+			h ^= uint32(key[i]) << (8 * i)
+		}
+		h *= m
+	}
+	h ^= h >> 13
+	h *= m
+	return h ^ h>>15
+}
+
+// produce appends records to one partition, in pieces that fit a batch.
+func (p *Producer) produce(ctx context.Context, l *queue, records []record.Record) ([]record.Position, error) {
+	n, size := fitting(records, l.limit)
+	if n == len(records) {
+		c := p.calls.get(records, size)
+		if err := p.begin(ctx, l, c); err != nil {
+			return nil, err
+		}
+		base, err := c.wait(ctx)
+		if err != nil {
+			return nil, err
+		}
+		positions := make([]record.Position, n)
+		for i := range positions {
+			positions[i] = l.position(base, i)
+		}
+		return positions, nil
+	}
+	return p.produceSplit(ctx, l, records)
+}
+
+// fitting returns how many records from the front travel in one batch, and a
+// bound of their size.
+func fitting(records []record.Record, limit int) (n, size int) {
+	for i := range records {
+		s := records[i].Size() + wire.RecordOverhead
+		if size+s > limit && i > 0 {
+			return i, size
+		}
+		size += s
+	}
+	return len(records), size
+}
+
+// begin takes room for a call and queues it.
+func (p *Producer) begin(ctx context.Context, l *queue, c *call) error {
+	since := p.env.Clock.Now()
+	if err := p.reserve(ctx, c.size); err != nil {
+		return l.about(err)
+	}
+	l.enqueue(ctx, since, c)
+	return nil
+}
+
+// reserve takes size bytes of the buffer.
+func (p *Producer) reserve(ctx context.Context, size int) error {
+	if err := p.room.take(ctx, p.life, size); err != nil {
+		return err
+	}
+	if p.pool.draining.Load() { // after the room was taken: Drain counts it, or is seen here
+		p.room.give(size)
+		return record.ErrDraining
+	}
+	return nil
+}
+
+// wait returns what became of the call, which is not to be used any more.
+func (c *call) wait(ctx context.Context) (storage.Offset, error) {
+	select {
+	case e := <-c.ready:
+		c.free()
+		return e.base, e.err
+	case <-ctx.Done():
+	}
+	c.lane.giveUp(ctx, c)
+	e := <-c.ready
+	c.free()
+	return e.base, e.err
+}
+
+// position returns where record i of a call at base is, as reported to the caller.
+func (l *queue) position(base storage.Offset, i int) record.Position {
+	if l.p.cfg.Acks != record.AcksQuorum {
+		return record.Position{Partition: l.Partition, Offset: record.NoOffset}
+	}
+	return record.Position{Partition: l.Partition, Offset: base + storage.Offset(i)}
+}

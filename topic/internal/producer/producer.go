@@ -1,0 +1,292 @@
+// Package producer implements topic.Producer.
+//
+// A record's path is in two files, each to be read from top to bottom:
+//
+//	produce.go  check the call, choose a partition, reserve buffer space, wait
+//	queue.go    queue the records, build a batch, send it, deliver the result
+//
+// The other files handle what leaves that path: remote leaders (remote.go), failures
+// (retry.go), cancellation (cancel.go), calls of several batches (split.go) and
+// asynchronous results (callback.go).
+//
+// Locks are taken in the order queue, gate or link, producer. Goroutines exist only while
+// they have work: a request to another node, a retry, a request for an identity, or a
+// partition's callbacks. Closing a producer waits for them.
+package producer
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Config is topic.ProducerConfig, which documents the fields.
+type Config struct {
+	Name             string
+	Anonymous        bool
+	Codec            record.Codec
+	MaxBatchBytes    int
+	MaxBufferedBytes int
+	FailWhenFull     bool
+	MaxInFlight      int
+	Acks             record.Acks
+}
+
+func (c Config) withDefaults() Config {
+	c.MaxBatchBytes = cmp.Or(c.MaxBatchBytes, record.TargetBatchSize)
+	c.MaxBufferedBytes = cmp.Or(c.MaxBufferedBytes, 64<<20)
+	if c.Acks == record.AcksLeader {
+		c.MaxInFlight = cmp.Or(c.MaxInFlight, maxInFlight)
+	}
+	c.MaxInFlight = cmp.Or(c.MaxInFlight, 2)
+	if c.Anonymous {
+		c.MaxInFlight = 1 // a repeated batch must not overtake
+	}
+	return c
+}
+
+func (c Config) validate() error {
+	switch {
+	case c.Anonymous && c.Name != "":
+		return fmt.Errorf("topic: ProducerConfig.Name is %q: an anonymous producer has none", c.Name)
+	case len(c.Name) > 249:
+		return fmt.Errorf("topic: ProducerConfig.Name has %d bytes: want up to 249", len(c.Name))
+	case c.Acks > record.AcksNone:
+		return &metastore.InvalidError{Field: "ProducerConfig.Acks", Value: fmt.Sprint(uint8(c.Acks)), Allowed: "AcksQuorum, AcksLeader or AcksNone"}
+	case c.Codec > batch.NewestCodec:
+		return fmt.Errorf("topic: ProducerConfig.Codec is %d: want %s", c.Codec, batch.CodecRange)
+	case c.MaxBatchBytes < 1<<10 || c.MaxBatchBytes > record.TargetBatchSize:
+		return fmt.Errorf("topic: ProducerConfig.MaxBatchBytes is %d: want 1024 to %d", c.MaxBatchBytes, record.TargetBatchSize)
+	case c.MaxBufferedBytes < 1<<10 || c.MaxBufferedBytes > 1<<30:
+		return fmt.Errorf("topic: ProducerConfig.MaxBufferedBytes is %d: want 1024 to %d", c.MaxBufferedBytes, 1<<30)
+	case c.MaxInFlight < 1 || c.MaxInFlight > maxInFlight:
+		return fmt.Errorf("topic: ProducerConfig.MaxInFlight is %d: want 1 to %d", c.MaxInFlight, maxInFlight)
+	}
+	return nil
+}
+
+// maxInFlight is below what a partition remembers of a producer, so that each
+// batch on its way can be repeated.
+const maxInFlight = 5
+
+var _ = [partition.RememberedBatches - maxInFlight]struct{}{}
+
+// Producer writes records to topics. Its methods are safe for concurrent use.
+//
+// Records of calls that wait for the same partition travel together; an idle
+// producer sends at once. What nobody answered is repeated, with the same sequence numbers
+// and so without duplicates, until it is answered or the producer is closed.
+// Calls to one partition that follow each other are appended in that order.
+type Producer struct {
+	pool    *Pool
+	env     *Env
+	cfg     Config
+	life    context.Context // ends when the producer is closed
+	stop    context.CancelFunc
+	running sync.WaitGroup
+	room    budget // records without a result
+	backlog budget // asynchronous records whose callback has not started
+	name    *producerName
+	rank    int           // creation order within name, from 1
+	claimed notify.Signal // mu.identity or mu.failed changed
+	calls   callPool
+
+	forwards atomic.Bool   // see canForward
+	lost     atomic.Uint64 // acknowledged records that failed
+	advanced atomic.Int64  // time of the last success of any lane, in Unix nanoseconds
+	gate     gate
+
+	mu struct {
+		sync.Mutex
+		links       map[storage.NodeID]*link
+		views       map[string]*topicView
+		lanes       map[wire.Address]*queue   // that have not ended
+		telling     map[*queue]bool           // that are calling back
+		quiet       notify.Signal             // none is any more
+		spent       map[wire.Address]identity // of lanes that have ended
+		identity    identity
+		asking      []*queue // for an identity
+		identifying bool     // identify is running
+		failed      error    // a newer producer of the name was met
+		closing     bool     // no more calls
+		closed      bool     // no more goroutines
+	}
+}
+
+// New returns a producer; see topic.Manager.NewProducer.
+func (pool *Pool) New(cfg Config) (*Producer, error) {
+	cfg = cfg.withDefaults()
+	if err := cfg.validate(); err != nil {
+		return nil, raftlog.Refused(err)
+	}
+	p := &Producer{pool: pool, env: &pool.env, cfg: cfg}
+	p.room.max, p.room.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
+	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
+	p.life, p.stop = context.WithCancel(context.Background())
+	p.mu.views, p.mu.lanes, p.mu.spent = map[string]*topicView{}, map[wire.Address]*queue{}, map[wire.Address]identity{}
+	p.mu.telling, p.mu.links = map[*queue]bool{}, map[storage.NodeID]*link{}
+	p.gate.p = p
+	pool.mu.Lock()
+	defer pool.mu.Unlock()
+	if pool.mu.closed {
+		p.stop()
+		return nil, request.Explain(p.life, raftlog.Retry(record.ErrClosed), "new producer")
+	}
+	pool.rankLocked(p)
+	pool.mu.producers[p] = true
+	return p, nil
+}
+
+// spawn starts a goroutine that Close waits for; false after it.
+func (p *Producer) spawn(f func()) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed {
+		return false
+	}
+	p.running.Go(f)
+	return true
+}
+
+// Flush implements topic.Producer.Flush.
+func (p *Producer) Flush(ctx context.Context) error {
+	if err := request.Interrupted(ctx, p.env.Life); err != nil {
+		return request.Explain(ctx, err, "flush")
+	}
+	return request.Explain(ctx, p.flush(ctx), "flush")
+}
+
+func (p *Producer) flush(ctx context.Context) error {
+	lanes := p.busyQueues()
+	passed := make(chan struct{}, len(lanes))
+	for _, l := range lanes {
+		l.mark(func() { passed <- struct{}{} })
+	}
+	for range lanes {
+		select {
+		case <-passed:
+		case <-ctx.Done():
+			return raftlog.Retry(ctx.Err())
+		}
+	}
+	return nil
+}
+
+// Close implements topic.Producer.Close.
+func (p *Producer) Close(ctx context.Context) error {
+	if ctx == nil {
+		return request.Explain(ctx, record.ErrNoContext, "close a producer")
+	}
+	p.mu.Lock()
+	p.mu.closing = true
+	p.mu.Unlock()
+	err := p.room.empty(ctx, p.life)
+	p.abort(record.ErrClosed)
+	if told := p.awaitCallbacks(ctx); told != nil {
+		return cmp.Or(err, told) // the manager still knows of it
+	}
+	p.pool.mu.Lock()
+	defer p.pool.mu.Unlock()
+	delete(p.pool.mu.producers, p)
+	return err
+}
+
+// abort ends the producer and everything that waits in it.
+func (p *Producer) abort(cause error) {
+	p.mu.Lock()
+	p.mu.closing, p.mu.closed = true, true
+	p.mu.Unlock()
+	p.stop()
+	p.failQueues(cause)
+	p.running.Wait()
+	p.failQueues(cause) // of calls that came in between
+}
+
+// busyQueues are all lanes that may still have something to tell.
+func (p *Producer) busyQueues() []*queue {
+	lanes := p.allQueues()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for l := range p.mu.telling {
+		if l.over.Load() { // else it is there already
+			lanes = append(lanes, l)
+		}
+	}
+	return lanes
+}
+
+// awaitCallbacks waits until no callback runs or is to be called.
+func (p *Producer) awaitCallbacks(ctx context.Context) error {
+	for {
+		p.mu.Lock()
+		if len(p.mu.telling) == 0 {
+			p.mu.Unlock()
+			return nil
+		}
+		quiet := p.mu.quiet.Wait()
+		p.mu.Unlock()
+		select {
+		case <-quiet:
+		case <-ctx.Done():
+			return raftlog.Retry(ctx.Err())
+		}
+	}
+}
+
+// tells notes that a lane begins to call back, or ends.
+func (p *Producer) tells(l *queue, begins bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if begins {
+		p.mu.telling[l] = true
+		return
+	}
+	delete(p.mu.telling, l)
+	if len(p.mu.telling) == 0 {
+		p.mu.quiet.Broadcast()
+	}
+}
+
+func (p *Producer) failQueues(cause error) {
+	for _, l := range p.allQueues() {
+		l.fail(cause)
+	}
+}
+
+func (p *Producer) allQueues() []*queue {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	lanes := make([]*queue, 0, len(p.mu.lanes))
+	for _, l := range p.mu.lanes {
+		lanes = append(lanes, l)
+	}
+	return lanes
+}
+
+// fence ends a producer whose name a newer one has taken.
+func (p *Producer) fence(err error) {
+	p.refuseCalls(err)
+	p.failQueues(err)
+}
+
+// refuseCalls has all calls that begin from now on fail.
+func (p *Producer) refuseCalls(err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.failed == nil {
+		p.mu.failed = err
+		p.claimed.Broadcast()
+	}
+}

@@ -1,0 +1,178 @@
+package producer
+
+import (
+	"context"
+	"slices"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// splitCall is a Produce call that needs more than one batch. Whatever fails,
+// each partition appends a prefix of its records:
+//
+//   - Buffer space is reserved once, for the whole call.
+//   - The pieces for one partition are queued together and expire together.
+//   - A piece that fails takes the later ones with it (abandonLocked). Sequence
+//     numbers keep the partition from appending those already sent.
+//   - Cancellation withdraws pieces from last to first.
+type splitCall struct {
+	records int
+	size    int
+	shares  []*share
+}
+
+// share is the part of a splitCall that goes to one partition.
+type share struct {
+	lane    *queue
+	indexes []int   // of its records in the call
+	pieces  []*call // each fits in one batch
+	counts  []int   // records in each piece
+	inDoubt bool    // under the lane's lock: a canceled piece may be appended, so earlier ones must stay
+}
+
+// scatter appends records to the partitions of their keys.
+func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.Record) ([]record.Position, error) {
+	var s splitCall
+	var keyless *queue
+	byPartition := map[uint32]*share{}
+	for i := range records {
+		l := keyless
+		if l == nil || records[i].Key != nil {
+			l = p.choose(v, records[i].Key)
+		}
+		if records[i].Key == nil {
+			keyless = l
+		}
+		sh := byPartition[l.Partition]
+		if sh == nil {
+			sh = &share{lane: l}
+			byPartition[l.Partition] = sh
+			s.shares = append(s.shares, sh)
+		}
+		sh.indexes = append(sh.indexes, i)
+	}
+	if len(s.shares) == 1 {
+		return p.produce(ctx, s.shares[0].lane, records)
+	}
+	for _, sh := range s.shares {
+		selected := make([]record.Record, len(sh.indexes))
+		for i, index := range sh.indexes {
+			selected[i] = records[index]
+		}
+		s.cut(sh, selected)
+	}
+	return s.run(ctx, p)
+}
+
+// produceSplit appends several batches of records to one partition.
+func (p *Producer) produceSplit(ctx context.Context, l *queue, records []record.Record) ([]record.Position, error) {
+	sh := &share{lane: l, indexes: make([]int, len(records))}
+	for i := range sh.indexes {
+		sh.indexes[i] = i
+	}
+	s := splitCall{shares: []*share{sh}}
+	s.cut(sh, records)
+	return s.run(ctx, p)
+}
+
+// cut divides the records of a share into pieces.
+func (s *splitCall) cut(sh *share, records []record.Record) {
+	s.records += len(records)
+	for len(records) > 0 {
+		n, size := fitting(records, sh.lane.limit)
+		c := sh.lane.p.calls.get(records[:n], size)
+		if n < len(sh.indexes) {
+			c.share = sh
+		}
+		sh.pieces, sh.counts = append(sh.pieces, c), append(sh.counts, n)
+		s.size += size
+		records = records[n:]
+	}
+}
+
+func (s *splitCall) run(ctx context.Context, p *Producer) ([]record.Position, error) {
+	since := p.env.Clock.Now()
+	if err := p.reserve(ctx, s.size); err != nil {
+		return nil, request.Explain(ctx, err, "produce to %q", s.shares[0].lane.topic)
+	}
+	for _, sh := range s.shares {
+		sh.lane.enqueue(ctx, since, sh.pieces...)
+	}
+	return s.wait(ctx)
+}
+
+// wait collects the results of all pieces.
+func (s *splitCall) wait(ctx context.Context) ([]record.Position, error) {
+	positions := make([]record.Position, s.records)
+	var cause error
+	failed := 0
+	for _, sh := range s.shares {
+		indexes := sh.indexes
+		for _, count := range sh.counts {
+			result := sh.next(ctx)
+			if result.err != nil {
+				failed += count
+				if cause == nil || request.IsUnknown(result.err) && !request.IsUnknown(cause) {
+					cause = result.err
+				}
+			}
+			for i, index := range indexes[:count] {
+				positions[index] = record.Position{Partition: sh.lane.Partition, Offset: record.NoOffset}
+				if result.err == nil {
+					positions[index] = sh.lane.position(result.base, i)
+				}
+			}
+			indexes = indexes[count:]
+		}
+	}
+	switch {
+	case cause == nil:
+		return positions, nil
+	case failed == s.records && raftlog.OutcomeOf(cause) != raftlog.OutcomeUnknown:
+		return positions, cause // nothing was appended
+	}
+	return positions, &record.PartialError{Failed: failed, Err: cause}
+}
+
+// next removes the first piece and returns its result.
+func (sh *share) next(ctx context.Context) (result ended) {
+	c := sh.pieces[0]
+	select {
+	case result = <-c.ready:
+	case <-ctx.Done():
+		if len(c.ready) == 0 {
+			for _, piece := range slices.Backward(sh.pieces) {
+				sh.lane.giveUp(ctx, piece)
+			}
+		}
+		result = <-c.ready
+	}
+	sh.pieces = sh.pieces[1:]
+	c.free()
+	return result
+}
+
+// abandonLocked fails the pieces that follow the one in flight[i], which failed
+// with err. Those in flight are only marked: they are removed before the lane
+// renumbers its batches.
+func (l *queue) abandonLocked(out []ending, i int, err error) []ending {
+	sh := l.mu.flight[i].share
+	if sh == nil {
+		return out
+	}
+	err = notSent(l.about(err))
+	for _, b := range l.mu.flight[i+1:] {
+		if b.share == sh {
+			b.abandoned = err
+		}
+	}
+	for len(l.mu.queue) > 0 && l.mu.queue[0].share == sh {
+		c := l.mu.queue[0]
+		c.state = callEnded
+		out = append(out, ending{c, ended{record.NoOffset, err}})
+		out = append(out, l.leaveLocked(c)...)
+	}
+	return out
+}

@@ -1,0 +1,125 @@
+// Package request holds what every call of package topic needs: cancellation, the wording
+// of errors, their wire format, and tracing.
+package request
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Interrupted returns an error if ctx or the life of a reader has ended.
+func Interrupted(ctx, life context.Context) error {
+	switch {
+	case ctx == nil:
+		return record.ErrNoContext
+	case life.Err() != nil:
+		return raftlog.Retry(record.ErrClosed)
+	case ctx.Err() != nil:
+		return raftlog.Retry(ctx.Err())
+	}
+	return nil
+}
+
+// Bind is a context that also ends, with the cause ErrClosed, when life does.
+func Bind(ctx, life context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(life, func() { cancel(record.ErrClosed) })
+	return ctx, func() { stop(); cancel(nil) }
+}
+
+// MapClosed makes ErrClosed of the error that a context of until brought when its
+// life ended: the caller's context has not.
+func MapClosed(ctx context.Context, err error) error {
+	switch {
+	case !errors.Is(err, context.Canceled) || !errors.Is(context.Cause(ctx), record.ErrClosed):
+		return err
+	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown:
+		return raftlog.Unknown(record.ErrClosed)
+	}
+	return raftlog.Retry(record.ErrClosed)
+}
+
+// Explain says of the error of a call what that was about; nil stays nil. See
+// MapClosed.
+func Explain(ctx context.Context, err error, format string, args ...any) error {
+	if err == nil {
+		return nil
+	}
+	return &CallError{fmt.Sprintf(format, args...), MapClosed(ctx, err)}
+}
+
+// CallError says what a call was about that ended with err, and matches what
+// that does.
+type CallError struct {
+	what string
+	err  error
+}
+
+// Wrap returns a *CallError that prefixes err with what.
+func Wrap(what string, err error) error { return &CallError{what, err} }
+
+func (e *CallError) Error() string {
+	what := e.what + ": " // which err may say itself
+	return "topic: " + what + strings.TrimPrefix(wire.ErrorText(e.err), what)
+}
+
+func (e *CallError) Unwrap() error { return e.err }
+
+// WithReason adds to the end of a call that waited why it did, as text alone.
+func WithReason(end, last error) error {
+	if last == nil {
+		return end
+	}
+	return fmt.Errorf("%w (%s)", end, wire.ErrorText(last))
+}
+
+// ReadError gives an error of a read its outcome, unless it was refused:
+// nothing happened.
+func ReadError(err error) error {
+	if err == nil || raftlog.OutcomeOf(err) != raftlog.OutcomeUnknown {
+		return err
+	}
+	return raftlog.Retry(wire.WithoutOutcome(err))
+}
+
+// IsUnknown reports whether a call ended with nothing said of what became of it.
+func IsUnknown(err error) bool {
+	return err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
+}
+
+// ErrUndeleting reports that a soft-deleted topic is being undeleted, or that this node has
+// not yet learned that it was.
+var ErrUndeleting = raftlog.Retry(errors.New("topic: the topic is being brought back"))
+
+// RequireKeys returns ErrKeyRequired if t is compacted and a record has no key.
+func RequireKeys(t *metastore.Topic, records []record.Record) error {
+	for i := 0; t.Config.Compact && i < len(records); i++ {
+		if records[i].Key == nil {
+			return fmt.Errorf("%w: record %d has none", record.ErrKeyRequired, i)
+		}
+	}
+	return nil
+}
+
+// CheckPartition returns a *NoPartitionError, or nil.
+func CheckPartition(t *metastore.Topic, partition uint32) error {
+	if n := uint32(len(t.Partitions)); partition >= n {
+		return &record.NoPartitionError{Topic: t.Name, Partition: partition, Partitions: n}
+	}
+	return nil
+}
+
+func Rand() uint64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // never fails: the runtime ends the process instead
+	return binary.LittleEndian.Uint64(b[:])
+}

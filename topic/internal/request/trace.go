@@ -1,0 +1,63 @@
+package request
+
+import (
+	"context"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+// Operation is topic.Operation, which documents the fields.
+type Operation struct {
+	Name      string
+	Topic     string
+	Partition int
+	Records   int
+	Bytes     int
+	Leader    raftlog.NodeID
+}
+
+// The names of operations.
+const (
+	OpProduce       = "produce"
+	OpForward       = "forward"
+	OpCommit        = "commit"
+	OpFetch         = "fetch"
+	OpCreateTopic   = "create topic"
+	OpDeleteTopic   = "delete topic"
+	OpUndeleteTopic = "undelete topic"
+)
+
+// Trace is topic.Trace. It may be nil.
+type Trace func(ctx context.Context, op Operation) (context.Context, func(err error))
+
+// Begin tells of an operation, if anybody wants to know.
+func (t Trace) Begin(ctx context.Context, op Operation) (context.Context, func(error)) {
+	if t == nil || ctx == nil {
+		return ctx, Untraced
+	}
+	inside, end := t(ctx, op)
+	if inside == nil {
+		inside = ctx
+	}
+	if end == nil {
+		end = Untraced
+	}
+	return inside, end
+}
+
+func Untraced(error) {}
+
+// WithValues returns a context that ends with ctx and also has the values of another.
+func WithValues(ctx, values context.Context) context.Context { return withValues{ctx, values} }
+
+type withValues struct {
+	context.Context
+	values context.Context
+}
+
+func (v withValues) Value(key any) any {
+	if value := v.Context.Value(key); value != nil {
+		return value
+	}
+	return v.values.Value(key)
+}

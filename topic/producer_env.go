@@ -1,0 +1,85 @@
+package topic
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+func (m *Manager) newProducers() *producer.Pool {
+	c := &m.cfg
+	return producer.NewPool(producer.Env{
+		Node: c.Node, Life: m.life, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout,
+		Trace: m.trace, Stats: &m.stats.Stats, Builders: &m.builders, Topics: producerEnv{m}, Router: producerEnv{m},
+	})
+}
+
+// producerEnv implements producer.Topics and producer.Router.
+type producerEnv struct{ m *Manager }
+
+func (e producerEnv) AwaitCaughtUp(ctx context.Context) error { return e.m.caughtUp(ctx) }
+func (e producerEnv) Barrier(ctx context.Context) error       { return e.m.barrier(ctx) }
+func (e producerEnv) Alive(i storage.Incarnation) bool        { return e.m.alive(i) }
+func (e producerEnv) Replica(a address) *local.Replica        { return e.m.replica(a).shared() }
+func (e producerEnv) Informed(a address) *local.Replica       { return e.m.informed(a).shared() }
+
+func (e producerEnv) Active(ctx context.Context, name string) (metastore.Topic, error) {
+	return e.m.active(ctx, name)
+}
+
+func (e producerEnv) Validate(ctx context.Context, topic string, records ...Record) error {
+	return e.m.Validate(ctx, topic, records...)
+}
+
+func (e producerEnv) Leader(a address, p metastore.Partition) producer.Target {
+	t := e.m.leaderOf(a, p)
+	to := producer.Target{Node: t.node, Term: t.term, Sure: t.sure}
+	if t.here != nil {
+		to.Local = localLeader{t.here}
+	}
+	return to
+}
+
+func (e producerEnv) WhyNoLeader(a address, p metastore.Partition) error {
+	if err := e.m.failure(a); err != nil {
+		return raftlog.Retry(fmt.Errorf("the replica on this node failed: %w", wire.WithoutOutcome(err)))
+	}
+	return e.m.orLost(p, raftlog.Retry(errors.New("none is known")))
+}
+
+func (e producerEnv) Observe(a address, p metastore.Partition, node storage.NodeID, err error) {
+	e.m.noteRoute(a, p, node, err)
+}
+
+func (e producerEnv) Call(ctx context.Context, to storage.NodeID, method string, body []byte) ([]byte, error) {
+	return e.m.call(ctx, to, method, body, 0)
+}
+
+// shared returns the part of r that other packages see. r may be nil.
+func (r *replica) shared() *local.Replica {
+	if r == nil {
+		return nil
+	}
+	return &r.Replica
+}
+
+// localLeader implements producer.LocalLeader. Being a single pointer, it converts to an
+// interface without allocating.
+type localLeader struct{ r *replica }
+
+func (l localLeader) OnTurn(f func()) bool   { return l.r.Group.OnTurn(f) }
+func (l localLeader) Refuses() error         { return l.r.m.refuses(l.r) }
+func (l localLeader) Reopen(err error) error { return l.r.m.reopen(l.r, err) }
+
+func (l localLeader) Append(b batch.Batch, call partition.Waiter) error {
+	return l.r.part.AppendChecked(b, call)
+}

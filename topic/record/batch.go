@@ -1,0 +1,100 @@
+package record
+
+import (
+	"fmt"
+)
+
+const (
+	// KindData carries records.
+	KindData Kind = 1
+	// KindSeal ends a partition: nothing is appended after it.
+	KindSeal Kind = 2
+	// KindLogStart removes the front of the log: see internal/retention.
+	KindLogStart Kind = 3
+
+	// KindRetire closes a partition for a deletion with a grace, and KindRestore opens
+	// it again: see closing.go.
+	KindRetire  Kind = 4
+	KindRestore Kind = 5
+
+	// KindExpire stops the records below an offset from being served.
+	KindExpire Kind = 6
+	// KindRewind sets back an append time that is in the future.
+	KindRewind Kind = 7
+)
+
+// Kind is what a batch carries. The values are on disk.
+type Kind uint8
+
+// Codec is how the records of a batch are compressed. The values are on disk.
+type Codec uint8
+
+const (
+	// CodecNone leaves them as they are.
+	CodecNone Codec = 0
+	// CodecS2 is an S2 block, a faster relative of Snappy.
+	CodecS2 Codec = 1
+	// CodecZstd is a zstd frame (RFC 8878): smaller than S2's, for more CPU.
+	CodecZstd Codec = 2
+)
+
+func (c Codec) String() string {
+	switch c {
+	case CodecNone:
+		return "none"
+	case CodecS2:
+		return "s2"
+	case CodecZstd:
+		return "zstd"
+	default:
+		return "unknown"
+	}
+}
+
+// ProducerID names a producer for all time; 0 is anonymous.
+type ProducerID uint64
+
+// ProducerEpoch counts the starts of a named producer.
+type ProducerEpoch uint32
+
+// Sequence counts a producer's records in one partition and epoch, from 0.
+type Sequence uint64
+
+// ProducerBatch says which of a producer's records a batch holds: those from
+// First on, Count of the batch many.
+type ProducerBatch struct {
+	ID    ProducerID
+	Epoch ProducerEpoch
+	First Sequence
+}
+
+// Acks selects when a producer reports success. At every level, the producer keeps
+// sending records until a quorum has them, in order, and Flush and Close wait for
+// that. Readers see only records that a quorum has.
+//
+// With AcksLeader and AcksNone, every position has the offset NoOffset, and a failure
+// after the acknowledgement is only logged and counted in Stats.Lost. ProduceIf always
+// waits for a quorum.
+type Acks uint8
+
+const (
+	// AcksQuorum waits until a majority of the replicas have synced the records.
+	AcksQuorum Acks = iota
+	// AcksLeader waits until the leader has synced the records. They can be lost if
+	// it fails and the producer cannot resend them, or if the partition rejects them
+	// on commit. Below cluster version 4, a remote leader waits for a quorum.
+	AcksLeader
+	// AcksNone waits until the producer has copied the records into its buffer. They
+	// can be lost if the process ends or no leader accepts them within CallTimeout.
+	AcksNone
+)
+
+var acksNames = [...]string{AcksQuorum: "quorum", AcksLeader: "leader", AcksNone: "none"}
+
+// String returns "quorum", "leader" or "none".
+func (a Acks) String() string {
+	if a > AcksNone {
+		return fmt.Sprintf("Acks(%d)", uint8(a))
+	}
+	return acksNames[a]
+}
