@@ -2,21 +2,29 @@ package topic
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io"
 	"sync"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/bootstrap"
 	"github.com/stelelog/stele/topic/internal/forward"
+	"github.com/stelelog/stele/topic/internal/gc"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/move"
+	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/producer"
 	"github.com/stelelog/stele/topic/internal/repair"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Manager is a node's part in all topics: it opens the replicas that the
@@ -164,4 +172,223 @@ func (m *Manager) failure(a address) error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.mu.failures[a]
+}
+
+// begin returns why a call is not to begin, nil if it may: the manager was
+// closed or the caller's context has ended or is nil, and nothing happened.
+func (m *Manager) begin(ctx context.Context) error { return request.Interrupted(ctx, m.life) }
+
+// whileOpen is a context that also ends when the manager is closed. The error is
+// that of begin.
+func (m *Manager) whileOpen(ctx context.Context) (context.Context, context.CancelFunc, error) {
+	if err := m.begin(ctx); err != nil {
+		return ctx, func() {}, err
+	}
+	ctx, cancel := request.Bind(ctx, m.life)
+	return ctx, cancel, nil
+}
+
+// perform calls f with the context of whileOpen, and explains its error.
+func (m *Manager) perform(ctx context.Context, f func(context.Context) error, format string, args ...any) error {
+	ctx, cancel, err := m.whileOpen(ctx)
+	defer cancel()
+	if err == nil {
+		err = f(ctx)
+	}
+	return request.Explain(ctx, err, format, args...)
+}
+
+// barrier is metastore.Store.Barrier, and says so where it waited in vain for a
+// leader.
+func (m *Manager) barrier(ctx context.Context) error {
+	return m.readOf(ctx, m.cfg.Meta.Barrier(ctx))
+}
+
+// find is metastore.Store.FindTopic, and tells a name that no topic can have,
+// like the creation does, from one that none has.
+func (m *Manager) find(ctx context.Context, name string) (metastore.Topic, error) {
+	if storage.ValidateName(name) != nil {
+		return metastore.Topic{}, &metastore.InvalidError{Field: "Topic.Name", Value: fmt.Sprintf("%.80q", name), Allowed: allowedName}
+	}
+	t, err := m.cfg.Meta.FindTopic(ctx, name)
+	return t, m.readOf(ctx, err)
+}
+
+const allowedName = "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor .."
+
+// readOf says of the error of a linearizable read that there was no leader.
+func (m *Manager) readOf(ctx context.Context, err error) error {
+	if err == nil || ctx.Err() != nil || raftlog.OutcomeOf(err) != raftlog.OutcomeRetry || errors.Is(err, raftlog.ErrClosed) {
+		return err
+	}
+	if leader, _ := m.cfg.Meta.Leader(); leader == 0 {
+		return fmt.Errorf("%w: %s", metastore.ErrUnavailable, wire.NoMetadataLeader)
+	}
+	return err
+}
+
+// caughtUp waits until this node knows which topics there are, no longer than
+// CallTimeout.
+func (m *Manager) caughtUp(ctx context.Context) error {
+	select {
+	case <-m.cfg.Meta.CaughtUp():
+		return nil
+	default:
+	}
+	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
+	defer cancel()
+	select {
+	case <-m.cfg.Meta.CaughtUp():
+		return nil
+	case <-bounded.Done():
+	}
+	err := ctx.Err()
+	if err == nil {
+		err = context.Cause(bounded)
+	}
+	return raftlog.Retry(fmt.Errorf("%w: %s: %w", metastore.ErrUnavailable, m.cfg.Meta.CatchingUp(), err))
+}
+
+// startWorkers builds and starts the workers of the internal packages.
+func (m *Manager) startWorkers() {
+	c := &m.cfg
+	m.env = &local.Env{
+		Meta: c.Meta, Host: c.Host, Store: c.Store, Node: c.Node, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand,
+		Life: m.life, Replicas: replicaSet{m}, Peers: peerClient{m},
+	}
+	m.mover = &move.Mover{Env: m.env, NoHandBack: c.NoHandBack, OnProgress: m.noteMove, OnPass: m.moves.keep}
+	m.retainer = &retention.Retainer{Env: m.env, StampClock: &m.stampClock, Partitions: m.retained}
+	m.bootstrap = &bootstrap.Service{
+		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
+		In:  &bootstrap.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
+		Out: &bootstrap.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
+	}
+	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
+	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Stocked: m.stocked, Aside: &m.aside}
+	m.running.Go(m.mover.Run)
+	m.running.Go(m.retainer.Run)
+	m.running.Go(func() { m.repairer.Scrub(c.VerifyInterval, c.VerifyBytesPerSecond) })
+	m.running.Go(collector.Run)
+}
+
+// replicaSet implements local.Set.
+type replicaSet struct{ m *Manager }
+
+func (s replicaSet) Get(a address) *local.Replica {
+	if r := s.m.replica(a); r != nil {
+		return &r.Replica
+	}
+	return nil
+}
+
+func (s replicaSet) All() (all []*local.Replica) {
+	for _, r := range s.m.allReplicas() {
+		all = append(all, &r.Replica)
+	}
+	return all
+}
+
+// peerClient implements local.Peers.
+type peerClient struct{ m *Manager }
+
+func (p peerClient) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	response, err := p.m.call(ctx, to, method, req, 0)
+	if err != nil {
+		return nil, err
+	}
+	return request.DecodeResponse(response)
+}
+
+func (p peerClient) OpenStream(ctx context.Context, to raftlog.NodeID, method string) (io.ReadWriteCloser, error) {
+	if p.m.cfg.Streamer == nil {
+		return nil, ErrNoReplica
+	}
+	return p.m.cfg.Streamer.OpenStream(ctx, to, method)
+}
+
+func (peerClient) StreamError(body []byte) error { return request.StreamError(body) }
+
+// Reclaimed is what a node gave back to its disk for one claim.
+type Reclaimed struct {
+	Incarnation storage.Incarnation
+	Replica     storage.ReplicaID // 0: all that was here of the incarnation
+	Dirs        []string          // relative to the node's directory, as they were called
+	Bytes       int64             // of the files in them
+}
+
+// ReclaimRefusal is why something that could be reclaimed was not, for now.
+type ReclaimRefusal struct {
+	Incarnation storage.Incarnation
+	Replica     storage.ReplicaID       // 0: all that is here of the incarnation
+	Reason      metastore.ConfirmReason // "": it was not a confirmation that failed
+	Err         error
+}
+
+// gcOwner implements gc.Owner.
+type gcOwner struct{ m *Manager }
+
+func (o gcOwner) Scan() { o.m.survey() }
+func (o gcOwner) Kept(what gc.Remains, why error) {
+	o.m.kept.note(keptKey{what.Incarnation, what.Replica}, why)
+}
+
+func (o gcOwner) HasLeft(ctx context.Context, what gc.Remains) (longer bool, err error) {
+	err = o.m.hasLeft(ctx, what)
+	return errors.As(err, new(*LongerCopyError)), err
+}
+
+func (o gcOwner) Reclaimed(what gc.Remains, d storage.Destroyed) {
+	o.m.noteReclaimed(Reclaimed{what.Incarnation, what.Replica, d.Dirs, d.Bytes})
+	// Whoever came to know of the incarnation again while its files were there.
+	o.m.keep(o.m.alive)
+}
+
+func (o gcOwner) Refused(what gc.Remains, reason metastore.ConfirmReason, err error) {
+	if f := o.m.cfg.OnReclaimRefused; f != nil {
+		o.m.kept.telling.Lock()
+		defer o.m.kept.telling.Unlock()
+		f(ReclaimRefusal{what.Incarnation, what.Replica, reason, err})
+	}
+}
+
+// DamageChange is what Config.OnDamage tells: some of a replica's log on this node is
+// not what was written, or it is again.
+type DamageChange struct {
+	TopicPartition // without a topic: the metadata's log
+	Replica        storage.ReplicaID
+	// Reason is why it could not be repaired yet; nil: all of it is right again.
+	Reason error
+	// Entry is the first that is damaged, or was.
+	Entry storage.Index
+	// Repaired is how many bytes came from another replica so far.
+	Repaired int64
+}
+
+// String describes the corruption or its repair.
+func (c DamageChange) String() string {
+	log := "metadata log"
+	if c.Topic != "" {
+		log = c.TopicPartition.String()
+	}
+	if c.Reason == nil {
+		return fmt.Sprintf("%s: repaired from entry %d (%d bytes)", log, c.Entry, c.Repaired)
+	}
+	return fmt.Sprintf("%s: corrupt at entry %d: %v", log, c.Entry, c.Reason)
+}
+
+func (m *Manager) noteDamage(r *local.Replica, entry storage.Index, reason error) {
+	if f := m.cfg.OnDamage; f != nil {
+		f(DamageChange{
+			TopicPartition: TopicPartition{r.Name, r.Partition}, Replica: r.ID,
+			Reason: reason, Entry: entry, Repaired: r.Repaired.Load(),
+		})
+	}
+}
+
+// MetadataDamage is why some of the metadata's log on this node cannot be read, while it
+// cannot; nil: nothing is known to be damaged. Safe for concurrent use.
+func (m *Manager) MetadataDamage() error { return m.repairer.MetadataDamage() }
+
+func (m *Manager) serveSums(_ context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	return repair.ServeSums(&r.Replica, body)
 }

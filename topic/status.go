@@ -1,10 +1,18 @@
 package topic
 
 import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/producer"
 )
 
@@ -126,4 +134,84 @@ func (m *Manager) Stats() Stats {
 		Removed: c.removed.Load(), Restored: c.restored.Load(), Conflicts: c.Conflicts.Load(),
 		Compactions: m.compactor.Passes.Load(), CompactionFailures: m.compactor.Failures.Load(), CompactionBytes: m.compactor.Copied.Load(),
 	}
+}
+
+// moveSteps names the phases of a move on the status page.
+var moveSteps = map[MovePhase]string{
+	MoveStarted: "starting", MoveFills: "copying", MoveSwaps: "switching", MoveFinished: "finishing", MoveCancelled: "canceling",
+}
+
+// report describes the local replicas.
+func (m *Manager) report() (r status.Report) {
+	if err := m.MetadataDamage(); err != nil {
+		r.Faults = append(r.Faults, status.Fault{Group: raftlog.MetadataGroup, Text: err.Error()})
+	}
+	for _, s := range m.Status() {
+		r.Replicas++
+		r.LogBytes += s.LogBytes
+		if err := cmp.Or(s.Err, s.Damage); err != nil {
+			r.Faults = append(r.Faults, status.Fault{Group: s.Group, Text: fmt.Sprintf("%.300s", err)})
+		} else if s.RetentionWaits != "" {
+			r.Faults = append(r.Faults, status.Fault{Group: s.Group, Text: fmt.Sprintf("retention is paused: %.300s", s.RetentionWaits)})
+		}
+		switch {
+		case s.Err != nil:
+		case s.Role.IsLeader():
+			r.Leaders = append(r.Leaders, m.reportLeader(&s))
+		case s.Leader != 0:
+			r.Following = append(r.Following, s.Group)
+		}
+	}
+	for _, mv := range m.Moves() {
+		if mv.Phase != 0 {
+			r.Moves = append(r.Moves, status.Move{Group: mv.Group, Step: moveSteps[mv.Phase] + ": " + mv.Why, Missing: mv.Missing})
+		}
+	}
+	totals := m.QuarantineTotals()
+	for _, kind := range slices.Sorted(maps.Keys(totals)) {
+		r.Quarantine = append(r.Quarantine, status.Quarantine{Kind: kind, Dirs: totals[kind].Dirs, Bytes: totals[kind].Bytes})
+	}
+	return r
+}
+
+func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
+	l := status.Leader{
+		Group: s.Group, Term: s.Term, Start: s.Start, End: s.HighWatermark, Starting: !s.Readable,
+		Bytes: s.LogBytes, Lag: s.Lag, Silent: s.Silent,
+	}
+	r := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition})
+	for _, id := range [...]ext.ID{ext.Groups, ext.Queues} {
+		if running, ok := m.ext.running.Load(serverKey{r, s.Term, id}); ok {
+			if server, ok := running.(*extLeader).server.(status.Reporter); ok {
+				server.Report(&l)
+			}
+		}
+	}
+	return l
+}
+
+// HasFailedReplicas reports whether Status would list a replica with an error.
+// It is much cheaper than Status and safe for concurrent use.
+func (m *Manager) HasFailedReplicas() bool {
+	m.mu.RLock()
+	closed := len(m.mu.failures)
+	m.mu.RUnlock()
+	return closed > 0 || m.cfg.Host.Stats().GroupsFailed > 0
+}
+
+// ErrLost: a forced recovery left no replica of a partition: its records are gone, and
+// it serves no more. The topic's other partitions do: a person copies from them what is
+// to be kept, to another topic, deletes this one, and makes it again if its name is
+// wanted. It comes as Retry: the name may come back.
+var ErrLost = errors.New("topic: a forced recovery left no replica of the partition: copy the other partitions of its topic elsewhere, then delete the topic")
+
+// orLost is err, or if a partition has been lost for good that, and with it what
+// helps.
+func (m *Manager) orLost(p metastore.Partition, err error) error {
+	for _, r := range m.cfg.Meta.Recoveries() {
+		if slices.Contains(r.Lost, p.Group) {
+			return raftlog.Retry(ErrLost)
+		}
+	}
+	return err
 }

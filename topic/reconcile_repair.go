@@ -1,0 +1,311 @@
+package topic
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/repair"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+const (
+	// closeWait bounds how long a pass waits for a replica that failed to be
+	// closed: what it was doing may hang.
+	closeWait = 5 * time.Second
+	// soundAfter is how long a replica that was opened again has to run for its
+	// failures before that not to count.
+	soundAfter = time.Minute
+)
+
+// closeFailed closes the replicas that failed while they were open, side by
+// side: they are missing then, and are opened again after a pause, which is
+// longer if they fail again soon.
+func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.NodeAssignment) {
+	if rc.m.cfg.Host.Failed() != nil {
+		return // nothing can be opened on this node any more
+	}
+	var failed []*replica
+	for _, a := range assigned {
+		if r := rc.m.replica(addressOf(a)); r != nil && r.Failed() != nil && rc.due(r.Address) {
+			failed = append(failed, r)
+		}
+	}
+	errs := make([]error, len(failed))
+	var group sync.WaitGroup
+	slots := make(chan struct{}, openAtOnce)
+	for i, r := range failed {
+		slots <- struct{}{}
+		group.Go(func() {
+			defer func() { <-slots }()
+			ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, closeWait)
+			defer cancel()
+			errs[i] = rc.m.cfg.Host.CloseGroup(ctx, r.ID)
+		})
+	}
+	group.Wait()
+	for i, r := range failed {
+		rc.noteFailed(r, errs[i])
+	}
+}
+
+// due reports whether a replica that failed is not to be left alone for now.
+func (rc *reconciler) due(at address) bool {
+	r := rc.retries[at]
+	return r == nil || !rc.m.cfg.Clock.Now().Before(r.at)
+}
+
+// noteFailed has a replica that failed opened again, or if it could not be
+// closed, closed.
+func (rc *reconciler) noteFailed(r *replica, closing error) {
+	now := rc.m.cfg.Clock.Now()
+	last := rc.lapses[r.Address]
+	if last == nil || now.Sub(last.at) > soundAfter {
+		last = &retry{}
+		rc.lapses[r.Address] = last
+	}
+	last.pause = nextPause(last.pause)
+	last.at = now.Add(last.pause)
+	rc.retries[r.Address] = &retry{pause: last.pause, at: last.at}
+	log := r.Logger(rc.m.cfg.Logger)
+	if closing != nil {
+		log.Warn("a replica that failed could not be closed; it is tried again", zap.Error(closing))
+		return
+	}
+	log.Error("a replica failed; it is opened again", zap.Error(r.Failed()), zap.Duration("in", last.pause))
+	if h, ok := rc.held[r.ID]; ok { // its log may end where no sync has reached
+		h.unwritten = true
+		rc.held[r.ID] = h
+	}
+	rc.m.mu.Lock()
+	delete(rc.m.mu.replicas, r.Address)
+	rc.m.mu.failures[r.Address] = r.Failed()
+	rc.m.mu.Unlock()
+	r.part.Close()
+	rc.m.opened.Broadcast()
+	r.Changed.Broadcast()
+	rc.mend(r.Name, r.Where(), r.Address, r.ID, r.Failed())
+}
+
+// mending is a replica that cannot be open since what it has to read of its own log is
+// damaged: the segment that is written last is not whole, or the newest side file, or an
+// entry behind it, which the producers' state is made of. A goroutine of its own gets it from
+// the other replicas. If they have let it go meanwhile, the log is as good as lost: see
+// restoring.
+type mending struct {
+	done chan struct{} // closed when nobody mends any more
+	got  int64         // bytes; then the reconciler's
+	err  error         // why it is not repaired; likewise
+
+	pause time.Duration
+	again time.Time // not before, if nothing came
+}
+
+// lastMend is the longest pause between two tries that were of no help: each reads a
+// segment.
+const lastMend = 10 * time.Minute
+
+// mend begins to repair the log of a replica that is closed, if it was refused or
+// failed for damage.
+func (rc *reconciler) mend(topic string, place metastore.Partition, at address, replica storage.ReplicaID, refused error) {
+	var damage *storage.DamageError
+	if !errors.As(refused, &damage) {
+		return
+	}
+	last := rc.mends[at]
+	if last == nil {
+		rc.m.repairer.Damages.Add(1)
+	}
+	if errors.Is(refused, storage.ErrLogLost) || last != nil && errors.Is(last.err, wire.ErrLetGo) {
+		delete(rc.mends, at)
+		rc.restore(topic, place, at, replica, refused)
+		return
+	}
+	d := &mending{done: make(chan struct{})}
+	if last != nil {
+		if rc.m.cfg.Clock.Now().Before(last.again) {
+			return
+		}
+		d.pause = last.pause
+	}
+	d.pause = backoff.Next(d.pause, firstRetry, lastMend)
+	d.again = rc.m.cfg.Clock.Now().Add(d.pause)
+	rc.mends[at] = d
+	p := repair.Target{Address: at, Group: place.Group, Replica: replica, Others: rc.m.env.Others(place, 0)}
+	log := rc.m.cfg.Logger.With(zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", replica))
+	log.Warn("a replica's log is damaged where it has to be read: getting it from another replica", zap.Error(damage))
+	rc.m.running.Go(func() {
+		defer rc.m.broke.Broadcast()
+		defer close(d.done)
+		d.err = rc.m.cfg.Host.RepairLog(p.Group, p.Replica, func(l *storage.Log) (err error) {
+			d.got, err = rc.m.repairer.MendLog(p, l)
+			return err
+		})
+		if d.err != nil && rc.m.life.Err() == nil {
+			log.Error("a replica's log could not be repaired", zap.Error(d.err), zap.Int64("bytes", d.got))
+		} else if d.err == nil {
+			log.Info("a replica's log was repaired; it is opened again", zap.Int64("bytes", d.got))
+		}
+	})
+}
+
+// mended reports whether a replica is not being repaired. One that was is due at once.
+func (rc *reconciler) mended(at address) bool {
+	if rc.restores[at] != nil {
+		return false
+	}
+	d := rc.mends[at]
+	if d == nil {
+		return true
+	}
+	select {
+	case <-d.done:
+		if d.got > 0 {
+			delete(rc.mends, at)
+			delete(rc.retries, at)
+		}
+		return true
+	default:
+		return false
+	}
+}
+
+// restoring is a replica that has lost its log: nothing of it is there, though there
+// should be, or what is damaged cannot be had piece by piece. It stays closed, so that
+// it vouches for nothing that it has not, while a fill brings it a copy of another
+// replica's. What it promised beyond that is in the journal, and stays: see
+// raftlog.CheckRestore.
+//
+// The copy has to reach what is known here to be committed. Where the others cannot
+// get there without this replica (it is one of two), it waits for a person.
+type restoring struct {
+	r     *replica // not open: it has neither group nor partition
+	fill  *fill    // nil: none is under way
+	pause time.Duration
+	again time.Time // when the next begins
+}
+
+// restore notes that a replica has lost its log.
+func (rc *reconciler) restore(topic string, place metastore.Partition, at address, id storage.ReplicaID, lost error) {
+	if rc.restores[at] != nil {
+		return
+	}
+	r := &replica{m: rc.m, Replica: local.Replica{Address: at, Name: topic, ID: id}}
+	r.Place.Store(&place)
+	r.Lead.Store(&local.Leadership{})
+	rc.restores[at] = &restoring{r: r}
+	rc.m.cfg.Logger.Error("a replica has lost its log: it stays closed until it has a copy of another one's",
+		zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", id), zap.Error(lost))
+}
+
+// tendRestores begins, ends and installs what replicas without a log are to get. It
+// returns when it is to be called again whatever happens, 0: never.
+func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.NodeAssignment) (next time.Duration) {
+	if len(rc.restores) == 0 {
+		return 0
+	}
+	wanted := make(map[address]*metastore.NodeAssignment, len(assigned))
+	for i := range assigned {
+		wanted[addressOf(assigned[i])] = &assigned[i]
+	}
+	now := rc.m.cfg.Clock.Now()
+	busy := len(rc.fills)
+	for _, s := range rc.restores {
+		if s.fill != nil {
+			busy++
+		}
+	}
+	for at, s := range rc.restores {
+		a := wanted[at]
+		if a == nil || a.Replica != s.r.ID || a.Topic.State == metastore.TopicDeleting {
+			s.end()
+			delete(rc.restores, at)
+			continue
+		}
+		s.r.Place.Store(&a.Partition)
+		if s.fill != nil && s.fill.ended() {
+			if rc.restored(ctx, s) {
+				delete(rc.restores, at)
+				delete(rc.retries, at)
+				continue
+			}
+			s.pause = nextPause(s.pause)
+			s.again = now.Add(s.pause)
+		}
+		if s.fill == nil && !now.Before(s.again) && busy < fillsAtOnce {
+			s.fill = rc.m.startFill(s.r, 0)
+			busy++
+		}
+		if wait := max(s.again.Sub(now), firstRetry); (s.fill == nil || s.fill.ended()) && (next == 0 || wait < next) {
+			next = wait
+		}
+	}
+	return next
+}
+
+// restored gives a replica the log that a fill brought, if it brought one; true: it
+// has it, and can be opened.
+func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
+	f := s.fill
+	if f.err != nil {
+		if rc.m.life.Err() == nil {
+			f.Log().Warn("a replica that lost its log was not filled; it is tried again", zap.Error(f.err))
+		}
+		rc.noteForeign(s.r.Incarnation, nil, f.err)
+		s.end()
+		return false
+	}
+	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
+	defer cancel()
+	has := func() bool {
+		return slices.ContainsFunc(rc.m.cfg.Host.Replicas(), func(st storage.ReplicaState) bool {
+			return st.Replica == s.r.ID && st.Log.Reset == f.Begin.Reset
+		})
+	}
+	err := rc.m.cfg.Host.RestoreLog(ctx, s.r.ID, f.Begin, f.Cut.Term)
+	if err == nil || f.Given && has() {
+		f.Log().Info("a replica that lost its log has a copy of another one's",
+			zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
+		rc.m.stats.fills.Add(1)
+		return true
+	}
+	f.Log().Warn("the copy for a replica that lost its log is not in its place yet", zap.Error(err))
+	switch raftlog.OutcomeOf(err) {
+	case raftlog.OutcomeUnknown:
+		f.Given = true
+	case raftlog.OutcomeRefused:
+		s.end()
+	}
+	return false
+}
+
+// end ends the fill that is under way, and removes what it brought.
+func (s *restoring) end() {
+	if s.fill == nil {
+		return
+	}
+	s.fill.cancel()
+	<-s.fill.done
+	s.fill.Drop()
+	s.fill = nil
+}
+
+// endRestores ends what a topic's replicas are to get.
+func (rc *reconciler) endRestores(i storage.Incarnation) {
+	for at, s := range rc.restores {
+		if at.Incarnation == i {
+			s.end()
+			delete(rc.restores, at)
+		}
+	}
+}

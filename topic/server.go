@@ -1,0 +1,450 @@
+package topic
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/broker"
+	"github.com/stelelog/stele/topic/internal/forward"
+	"github.com/stelelog/stele/topic/internal/local"
+	"github.com/stelelog/stele/topic/internal/partition"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// Calls are the calls and streams of this package, by the version of the cluster
+// that they came with.
+func Calls() map[string]uint64 {
+	return map[string]uint64{
+		wire.MethodProduce: 1, wire.MethodFetch: 1, wire.MethodOffsets: 1, wire.MethodSince: 1, wire.MethodSeal: 1,
+		wire.MethodFill: 2, wire.MethodTransfer: 2, wire.MethodLeft: versionOfLeft,
+		wire.MethodClock: 3, wire.MethodFrames: 3, wire.MethodAside: 3, wire.MethodSums: 3, wire.MethodClose: 3, wire.MethodTime: 3,
+		methodFeature: 4, methodAwait: 4, forward.MethodForward: 4, forward.MethodCollect: 4,
+		broker.Method: 4,
+	}
+}
+
+// maxFetchBytes bounds what one answer to a reader holds, but for its first
+// batch, in bytes.
+const maxFetchBytes = 4 << 20
+
+func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
+	return map[string]func(context.Context, *replica, byte, []byte) ([]byte, error){
+		wire.MethodProduce:  m.serveProduce,
+		wire.MethodFetch:    m.serveFetch,
+		wire.MethodOffsets:  m.serveOffsets,
+		wire.MethodSince:    m.serveSince,
+		wire.MethodSeal:     m.serveSeal,
+		wire.MethodTransfer: m.serveTransfer,
+		wire.MethodLeft:     m.serveLeft,
+		wire.MethodClock:    m.serveClock,
+		wire.MethodSums:     m.serveSums,
+		wire.MethodClose:    m.serveClose,
+		methodFeature:       m.serveFeature,
+		methodAwait:         m.serveAwait,
+	}
+}
+
+// HandleCall answers a call of another node's manager ("topic.*"). It calls no
+// further node. What became of the call, errors included, is in the response;
+// an error means that the call itself was wrong (Refused), or is not known to this
+// build (*metastore.UnsupportedError), or that forwarded batches have no result yet
+// (Unknown). The manager owns request.
+func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	if len(req) > 0 && req[0] > wire.Version {
+		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", req[0], wire.Version)}
+	}
+	switch {
+	case ctx == nil:
+		return nil, fmt.Errorf("call of %v: %w", from, ErrNoContext)
+	case method == forward.MethodForward:
+		return m.forwarded.Forward(ctx, from, req)
+	case method == forward.MethodCollect:
+		return m.forwarded.Collect(ctx, from, req)
+	case method == broker.Method:
+		return m.brokerReport().Encode(), nil
+	}
+	serve := m.calls()[method]
+	if serve == nil && method != wire.MethodTime {
+		return nil, &metastore.UnsupportedError{Call: method}
+	}
+	a, flags, body, err := wire.DecodeAddress(req)
+	if err != nil {
+		return nil, fmt.Errorf("call of %v: %w", from, err)
+	}
+	if method == wire.MethodTime {
+		return wire.EncodeClock(m.cfg.Clock.Now()), nil
+	}
+	ctx, cancel := request.Bind(ctx, m.life)
+	defer cancel()
+	r, err := m.serving(a)
+	var response []byte
+	if err == nil {
+		response, err = serve(ctx, r, flags, body)
+	}
+	if err != nil {
+		return request.EncodeError(err), nil
+	}
+	return response, nil
+}
+
+// serving returns the open replica of a partition, or why there is none.
+func (m *Manager) serving(a address) (*replica, error) {
+	if r := m.replica(a); r != nil {
+		return r, nil
+	}
+	t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation)
+	switch {
+	case err == nil && t.State == metastore.TopicDeleted:
+		return nil, ErrTopicDeleted
+	case err == nil && int(a.Partition) < len(t.Partitions):
+		if failed := m.failure(a); failed != nil {
+			return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNoReplica, failed.Error()))
+		}
+	}
+	return nil, ErrNoReplica
+}
+
+func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	term, batch, err := wire.DecodeProduce(body)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.refusal(ctx, r); err != nil {
+		return nil, err
+	}
+	if lead := r.Lead.Load(); lead.Term < term {
+		// The caller has heard of a newer leader than this replica has.
+		return nil, &raftlog.NotLeaderError{Group: r.Where().Group}
+	}
+	m.stats.served.Add(1)
+	ctx, end := m.traceCommit(ctx, r, batch)
+	base, err := r.append(ctx, batch)
+	err = m.reopen(r, err)
+	end(err)
+	if err != nil {
+		return nil, err
+	}
+	return wire.EncodeProduced(base), nil
+}
+
+// traceCommit tells of a batch that another node has sent.
+func (m *Manager) traceCommit(ctx context.Context, r *replica, encoded []byte) (context.Context, func(error)) {
+	if m.trace == nil {
+		return ctx, request.Untraced
+	}
+	op := request.Operation{Name: OpCommit, Topic: r.part.Config().Topic, Partition: int(r.part.Config().Partition), Bytes: len(encoded), Leader: m.cfg.Node}
+	if b, _, err := batch.Read(encoded); err == nil {
+		op.Records = int(b.Count())
+	}
+	return m.trace.Begin(ctx, op)
+}
+
+func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	call, err := decodeFetch(body)
+	if err != nil {
+		return nil, err
+	}
+	wait := min(time.Duration(call.waitMillis)*time.Millisecond, m.cfg.FetchWait)
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, wait)
+	defer cancel()
+	buf := m.buffers.Get()
+	defer m.buffers.Put(buf)
+	f, err := r.fetch(ctx, call.FetchRequest, buf.Bytes)
+	buf.Bytes = f.Buf
+	if errors.Is(err, request.ErrUndeleting) {
+		err = cmp.Or(m.refusal(ctx, r), err)
+	}
+	if err != nil {
+		return nil, request.ReadError(err)
+	}
+	response := make([]byte, fetchedHead+len(f.Data))
+	putFetched(response, f)
+	copy(response[fetchedHead:], f.Data)
+	return response, nil
+}
+
+func (m *Manager) serveOffsets(ctx context.Context, r *replica, flags byte, _ []byte) ([]byte, error) {
+	if err := m.refusal(ctx, r); err != nil {
+		return nil, err
+	}
+	o, err := r.offsets(ctx, flags&wire.FlagLinearizable != 0)
+	if err != nil {
+		return nil, err
+	}
+	return wire.EncodeOffsets(o), nil
+}
+
+func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byte) ([]byte, error) {
+	stamp, err := wire.DecodeSince(body)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.refusal(ctx, r); err != nil {
+		return nil, err
+	}
+	o, err := r.offsets(ctx, true)
+	if err == nil {
+		err = r.part.Since(&o, stamp)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return wire.EncodeSinceIs(o), nil
+}
+
+func (m *Manager) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) ([]byte, error) {
+	if err := r.seal(ctx); err != nil {
+		return nil, err
+	}
+	return wire.ResponseHead(0), nil
+}
+
+// call makes a call to another node and returns its response, the head of which
+// is not read yet. It takes no longer than CallTimeout and extra.
+func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, request []byte, extra time.Duration) ([]byte, error) {
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout+extra)
+	defer cancel()
+	response, err := m.cfg.Caller.Call(ctx, to, method, request)
+	if err == nil {
+		return response, nil
+	}
+	if cause := context.Cause(ctx); ctx.Err() != nil && errors.Is(cause, context.DeadlineExceeded) {
+		err = fmt.Errorf("%w: %w", cause, err)
+	}
+	err = fmt.Errorf("topic: %s at %v: %w", method, to, err)
+	if raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
+		err = raftlog.Unknown(err)
+	}
+	return nil, err
+}
+
+// Stream is a pair of byte pipes between two nodes. One goroutine may read and
+// another write at the same time. A Read returns io.EOF only when the other end
+// has said that it is at its end; Close may lose what was written.
+type Stream interface {
+	io.Reader
+	io.Writer
+	CloseWrite() error
+	io.Closer
+}
+
+// Streamer opens streams to the managers of other nodes, where they arrive at
+// HandleStream. ctx bounds the life of the stream, not only its opening.
+type Streamer interface {
+	OpenStream(ctx context.Context, to raftlog.NodeID, method string) (Stream, error)
+}
+
+// fillsServed is how many replicas of other nodes are filled from here at a
+// time.
+const fillsServed = 8
+
+// HandleStream serves a stream of another node's manager ("topic.fill",
+// "topic.frames", "topic.aside"), until it is done or ctx ends. What went wrong is in
+// the stream; an error means that the stream itself was wrong (Refused) or broke. The
+// caller closes the stream.
+func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method string, s Stream) error {
+	send := map[string]func(context.Context, *local.Replica, wire.FillRequest, io.Writer) error{
+		wire.MethodFill: m.bootstrap.SendFill, wire.MethodFrames: m.repairer.SendRange, wire.MethodAside: m.repairer.SendAside,
+	}[method]
+	switch {
+	case send == nil:
+		return &metastore.UnsupportedError{Call: method}
+	case ctx == nil:
+		return fmt.Errorf("stream of %v: %w", from, ErrNoContext)
+	}
+	ctx, cancel := request.Bind(ctx, m.life)
+	defer cancel()
+	req := make([]byte, wire.FillRequestSize)
+	if _, err := io.ReadFull(s, req); err != nil {
+		return raftlog.Retry(fmt.Errorf("topic: fill of %v: %w", from, err))
+	}
+	q, err := wire.DecodeFillRequest(req)
+	if err != nil {
+		return fmt.Errorf("stream of %v: %w", from, err)
+	}
+	r, done, err := m.filler(from, method, q)
+	if err == nil {
+		err = send(ctx, r, q, s)
+		done()
+	}
+	if err != nil {
+		m.cfg.Logger.Debug("a replica elsewhere was not filled from here",
+			zap.Stringer("other", from), zap.Stringer("replica", q.Replica), zap.Error(err))
+		if err := wire.WriteFill(s, wire.FillRefused, request.EncodeError(err)); err != nil {
+			return raftlog.Retry(err)
+		}
+	}
+	return s.CloseWrite()
+}
+
+// filler returns the replica that another node's is filled from, or repaired, if it
+// is one of the same group. done is called when nothing is sent any more.
+func (m *Manager) filler(from raftlog.NodeID, method string, q wire.FillRequest) (r *local.Replica, done func(), err error) {
+	select {
+	case m.filling <- struct{}{}:
+	default:
+		return nil, nil, raftlog.Retry(fmt.Errorf("%w: %d replicas are being filled from here", ErrOverloaded, fillsServed))
+	}
+	done = func() { <-m.filling }
+	if q.Group == raftlog.MetadataGroup && method == wire.MethodFrames {
+		if r = m.repairer.Metadata(); r == nil {
+			err = ErrNoReplica
+		}
+	} else {
+		var open *replica
+		if open, err = m.serving(q.Address); err == nil {
+			r = &open.Replica
+		}
+	}
+	if err == nil {
+		err = gives(r, from, q)
+	}
+	if err != nil {
+		done()
+		return nil, nil, err
+	}
+	return r, done, nil
+}
+
+// gives reports why a replica gives nothing to another node's; nil: it does.
+func gives(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) error {
+	place := r.Where()
+	switch {
+	case r.Ending.Load():
+		return ErrTopicDeleted
+	case place.Group != q.Group:
+		return wire.Malformed("fill of %v, the partition's group is %v", q.Group, place.Group)
+	case local.NodeOf(place, q.Replica) != from:
+		return raftlog.Retry(fmt.Errorf("topic: fill %v: no assignment known here says that it is on %v", q.Replica, from))
+	}
+	return nil
+}
+
+func (m *Manager) newForwardServer() *forward.Server {
+	return &forward.Server{Clock: m.cfg.Clock, Keep: m.cfg.CallTimeout, Done: m.life.Done(), Submit: m.submitForwarded}
+}
+
+// submitForwarded starts to append one batch of a forward request.
+func (m *Manager) submitForwarded(ctx context.Context, b forward.Batch, to forward.Reporter) {
+	r, err := m.serving(b.Address)
+	switch {
+	case err != nil:
+		to.Report(resultOf(partition.Ack{Err: err}))
+	case m.refuses(r) != nil:
+		m.reportRefusal(r, to)
+	case r.Lead.Load().Term < b.Term: // the caller knows a newer leader
+		to.Report(resultOf(partition.Ack{Err: &raftlog.NotLeaderError{Group: r.Where().Group}}))
+	default:
+		m.appendForwarded(ctx, r, b.Data, to)
+	}
+}
+
+func (m *Manager) appendForwarded(ctx context.Context, r *replica, data []byte, to forward.Reporter) {
+	m.stats.served.Add(1)
+	_, end := m.traceCommit(ctx, r, data)
+	call := partition.Waiter{Done: func(a partition.Ack) {
+		a.Err = m.reopen(r, a.Err)
+		end(a.Err)
+		to.Report(resultOf(a))
+	}}
+	if to.WantsSync() {
+		call.Synced = func() { to.Report(forward.Result{State: forward.Synced}) }
+	}
+	if err := r.part.AppendEncoded(data, call); err != nil {
+		call.Done(partition.Ack{Err: err})
+	}
+}
+
+// reportRefusal reports why r takes no records. That can need a linearizable read,
+// which the other batches of the request must not wait for.
+func (m *Manager) reportRefusal(r *replica, to forward.Reporter) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	if m.mu.closed {
+		to.Report(resultOf(partition.Ack{Err: ErrPartitionClosed}))
+		return
+	}
+	m.running.Go(func() {
+		ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
+		defer cancel()
+		to.Report(resultOf(partition.Ack{Err: cmp.Or(m.refusal(ctx, r), request.ErrUndeleting)}))
+	})
+}
+
+func resultOf(a partition.Ack) forward.Result {
+	if a.Err != nil {
+		return forward.Result{State: forward.Failed, Error: request.EncodeError(a.Err)}
+	}
+	return forward.Result{State: forward.Committed, Base: a.Base}
+}
+
+// fetchCall is a FetchRequest to another node.
+type fetchCall struct {
+	partition.FetchRequest
+	waitMillis uint32
+}
+
+func encodeFetch(a address, c fetchCall) []byte {
+	b := a.Append(make([]byte, 0, wire.AddressSize+24), 0)
+	b = wire.AppendOffset(b, c.From)
+	b = wire.AppendOffset(b, c.Seen)
+	b = binary.LittleEndian.AppendUint32(b, uint32(c.MaxBytes))
+	return binary.LittleEndian.AppendUint32(b, c.waitMillis)
+}
+
+func decodeFetch(body []byte) (c fetchCall, err error) {
+	if len(body) != 24 {
+		return c, wire.Malformed("fetch of %d bytes", len(body))
+	}
+	c.From = wire.ReadOffset(body)
+	c.Seen = wire.ReadOffset(body[8:])
+	size := binary.LittleEndian.Uint32(body[16:])
+	c.MaxBytes = int(min(size, maxFetchBytes))
+	c.waitMillis = binary.LittleEndian.Uint32(body[20:])
+	if c.From < 0 || c.Seen < 0 || size == 0 {
+		return c, wire.Malformed("fetch of %d bytes from %d after %d", size, c.From, c.Seen)
+	}
+	return c, nil
+}
+
+// fetchedHead is the size of a fetch's response before the batches.
+const fetchedHead = wire.HeadSize + 24
+
+// putFetched writes the head of a response into the first fetchedHead bytes.
+func putFetched(b []byte, f partition.Fetched) {
+	b[0], b[1] = wire.Version, wire.CodeNone
+	binary.LittleEndian.PutUint64(b[2:], uint64(f.Start))
+	binary.LittleEndian.PutUint64(b[10:], uint64(f.HighWatermark))
+	binary.LittleEndian.PutUint64(b[18:], uint64(f.Next))
+}
+
+// decodeFetched borrows the batches, which it does not look at. Errors of the
+// answer itself are of a read: nothing happened.
+func decodeFetched(resp []byte) (f partition.Fetched, err error) {
+	body, err := request.DecodeResponse(resp)
+	if err != nil {
+		return f, err
+	}
+	if len(body) < 24 {
+		return f, raftlog.Retry(wire.Malformed("fetched in %d bytes", len(body)))
+	}
+	f.Start, f.HighWatermark, f.Next = wire.ReadOffset(body), wire.ReadOffset(body[8:]), wire.ReadOffset(body[16:])
+	f.Data = body[24:]
+	if f.Start < 0 || f.Next < f.Start || f.Next > f.HighWatermark {
+		return partition.Fetched{}, raftlog.Retry(wire.Malformed("fetched up to %d of [%d, %d)", f.Next, f.Start, f.HighWatermark))
+	}
+	return f, nil
+}
