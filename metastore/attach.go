@@ -33,6 +33,8 @@ type Attachment struct {
 	Delay time.Duration
 	// Partitions is the number of partitions that both topics had then.
 	Partitions uint32
+
+	restored bool // from a backup, and not yet confirmed by Attach
 }
 
 // links are the attachments of one topic. Both ends store each attachment.
@@ -74,7 +76,8 @@ func (s *Store) Attachments(i raftlog.Incarnation) (revision uint64, all []Attac
 }
 
 // Attach stores an attachment, unless it exists with the same delay. The delay is
-// rounded up to milliseconds. Package topic/fanout copies the records.
+// rounded up to milliseconds. The first call for a restored attachment sets its delay.
+// Package topic/fanout copies the records.
 //
 // Errors: ErrAttachCycle, ErrAttachConflict, *InvalidError, ErrTopicNotFound, those of
 // Topic.Refusal, and *ClusterVersionError below version 4.
@@ -93,6 +96,15 @@ func (s *Store) Attach(ctx context.Context, parent, child raftlog.Incarnation, d
 			return err
 		}
 	}
+}
+
+// RestoreAttachment attaches two staged topics; see [Store.StageTopic]. It has no effect
+// if the child has ever been attached.
+//
+// It returns the errors of Attach, and *ClusterVersionError below version 5.
+func (s *Store) RestoreAttachment(ctx context.Context, parent, child raftlog.Incarnation, delay time.Duration) error {
+	_, err := s.propose(ctx, restoreAttachment{attach{Parent: parent, Child: child, Delay: delay}})
+	return err
 }
 
 // Detach removes an attachment if it still exists.

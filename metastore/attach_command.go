@@ -35,22 +35,57 @@ func (c attach) apply(t *tx) (any, error) {
 	if err := cmp.Or(parentErr, childErr); err != nil {
 		return nil, err
 	}
-	if a, _ := child.links.inbound(c.Child); a.Parent == c.Parent && a.Delay == c.Delay {
+	switch a, _ := child.links.inbound(c.Child); {
+	case a.Parent == c.Parent && a.restored:
+		a.Delay, a.restored = c.Delay, false
+		t.link(parent, child, a)
+		return nil, nil
+	case a.Parent == c.Parent && a.Delay == c.Delay:
 		return nil, nil
 	}
+	return nil, c.create(t, parent, child, false)
+}
+
+func (c attach) create(t *tx, parent, child topicHead, restored bool) error {
 	if err := cmp.Or(c.checkLinks(parent, child), checkChildConfig(parent.Config, child.Config)); err != nil {
-		return nil, err
+		return err
 	}
 	if c.Seen < child.links.revision {
-		return nil, ErrStale
+		return ErrStale
 	}
 	epoch := t.revisionAfter(max(parent.links.revision, child.links.revision))
-	a := Attachment{c.Parent, c.Child, epoch, c.Delay, parent.Config.Partitions}
-	parent.links = links{epoch, append(parent.links.all, a)}
-	child.links = links{epoch, []Attachment{a}}
-	t.putConfig(c.Parent, parent)
-	t.putConfig(c.Child, child)
-	return nil, nil
+	t.link(parent, child, Attachment{c.Parent, c.Child, epoch, c.Delay, parent.Config.Partitions, restored})
+	return nil
+}
+
+// link stores an attachment at both ends, in place of one with the same epoch.
+func (t *tx) link(parent, child topicHead, a Attachment) {
+	all := slices.Clone(parent.links.all)
+	if i := slices.IndexFunc(all, func(b Attachment) bool { return b.Epoch == a.Epoch }); i >= 0 {
+		all[i] = a
+	} else {
+		all = append(all, a)
+	}
+	revision := t.revisionAfter(max(parent.links.revision, child.links.revision))
+	parent.links, child.links = links{revision, all}, links{revision, []Attachment{a}}
+	t.putConfig(a.Parent, parent)
+	t.putConfig(a.Child, child)
+}
+
+type restoreAttachment struct{ attach }
+
+func (restoreAttachment) kind() CommandType { return typeRestoreAttachment }
+
+func (c restoreAttachment) apply(t *tx) (any, error) {
+	parent, parentErr := t.changeable(c.Parent)
+	child, childErr := t.changeable(c.Child)
+	switch err := cmp.Or(parentErr, childErr); {
+	case err != nil, child.links.revision != 0:
+		return nil, err
+	case !parent.staged || !child.staged:
+		return nil, invalid("Topic.Name", child.Name, "a staged topic with a staged parent")
+	}
+	return nil, c.create(t, parent, child, true)
 }
 
 // checkLinks enforces that a child has one parent and no children.
@@ -138,11 +173,18 @@ func (t *tx) growChildren(parent *Topic, total uint32) error {
 	return nil
 }
 
+// restoredBit marks the stored delay of a restored attachment.
+const restoredBit = 1 << 40
+
 func (l links) append(b []byte) []byte {
 	b = appendUint(appendUint(b, l.revision), uint64(len(l.all)))
 	for _, a := range l.all {
 		b = appendUint(append(append(b, a.Parent[:]...), a.Child[:]...), a.Epoch)
-		b = appendUint(appendUint(b, uint64(a.Delay.Milliseconds())), uint64(a.Partitions))
+		delay := uint64(a.Delay.Milliseconds())
+		if a.restored {
+			delay |= restoredBit
+		}
+		b = appendUint(appendUint(b, delay), uint64(a.Partitions))
 	}
 	return b
 }
@@ -150,7 +192,13 @@ func (l links) append(b []byte) []byte {
 func (d *decoder) links() links {
 	l := links{revision: d.Uvarint()}
 	for range d.CountMax(MaxChildren, 35) {
-		l.all = append(l.all, Attachment{d.id16(), d.id16(), d.UvarintMax(l.revision), d.delay(), d.Uvarint32()})
+		a := Attachment{Parent: d.id16(), Child: d.id16(), Epoch: d.UvarintMax(l.revision)}
+		delay := d.Uvarint()
+		if a.restored, delay = delay&restoredBit != 0, delay&^restoredBit; delay > uint64(maxDelay.Milliseconds()) {
+			d.Failf("a delay of %d ms", delay)
+		}
+		a.Delay, a.Partitions = time.Duration(delay)*time.Millisecond, d.Uvarint32()
+		l.all = append(l.all, a)
 	}
 	return l
 }

@@ -13,7 +13,7 @@ import (
 
 func attachedHead() topicHead {
 	return topicHead{State: TopicActive, Name: "orders", Config: TopicConfig{MaxRecordBytes: MaxRecordBytes},
-		links: links{300, []Attachment{{inc(7), inc(8), 299, time.Hour, 3}}}}
+		links: links{300, []Attachment{{inc(7), inc(8), 299, time.Hour, 3, false}}}}
 }
 
 func TestInvalidAttachments(t *testing.T) {
@@ -60,7 +60,21 @@ func TestLateAttachmentCommands(t *testing.T) {
 	v.do(t, createTopic{inc(1), "a", TopicConfig{}}, createTopic{inc(2), "b", TopicConfig{}}, first, detach{inc(2), 1})
 	require.ErrorIs(t, v.refuses(t, first), ErrStale)
 	v.do(t, attach{inc(1), inc(2), 0, 2}, detach{inc(2), 1})
-	require.Equal(t, links{3, []Attachment{{inc(1), inc(2), 3, 0, 1}}}, v.wholeTopic(inc(1)).links)
+	require.Equal(t, links{3, []Attachment{{inc(1), inc(2), 3, 0, 1, false}}}, v.wholeTopic(inc(1)).links)
+}
+
+func TestRestoredAttachment(t *testing.T) {
+	v := stateOfFour(t, 1)
+	restore := restoreAttachment{attach{inc(1), inc(2), time.Hour, 0}}
+	v.do(t, setVersion{5}, stageTopic{createTopic{inc(1), "a", TopicConfig{}}}, stageTopic{createTopic{inc(2), "b", TopicConfig{}}},
+		createTopic{inc(3), "c", TopicConfig{}}, restore, restore)
+	require.ErrorAs(t, v.refuses(t, restoreAttachment{attach{inc(1), inc(3), 0, 0}}), new(*InvalidError))
+	require.Equal(t, links{1, []Attachment{{inc(1), inc(2), 1, time.Hour, 1, true}}}, v.wholeTopic(inc(1)).links)
+
+	v.do(t, settleTopics{true, []raftlog.Incarnation{inc(1), inc(2)}}, attach{inc(1), inc(2), time.Second, 1}, restore)
+	require.Equal(t, links{2, []Attachment{{inc(1), inc(2), 1, time.Second, 1, false}}}, v.wholeTopic(inc(1)).links)
+	require.ErrorIs(t, v.refuses(t, attach{inc(1), inc(2), time.Hour, 2}), ErrAttachConflict)
+	require.NoError(t, checkInvariants(v))
 }
 
 func TestRandomAttachments(t *testing.T) {

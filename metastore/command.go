@@ -35,7 +35,7 @@ func essential(command []byte) bool {
 	}
 	switch CommandType(binary.BigEndian.Uint16(command)) {
 	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained,
-		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach, typeStageTopic:
+		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach, typeStageTopic, typeRestoreAttachment:
 		return false
 	}
 	return true
@@ -127,6 +127,8 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return finishRemoval{d.endMove()}
 	case typeAttach:
 		return attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}
+	case typeRestoreAttachment:
+		return restoreAttachment{attach{d.id16(), d.id16(), d.delay(), d.Uvarint()}}
 	case typeDetach:
 		return detach{d.id16(), d.Uvarint()}
 	case typeStageTopic:

@@ -65,6 +65,7 @@ package metastore
 //	38 detach          child:id epoch
 //	39 stage topic     as 3, with any config            created, but not found by name
 //	40 settle topics   publish(1) n {incarnation:id}    1 publishes staged topics, 0 begins their deletion
+//	42 restore attachment  as 37                        between staged topics; the next 37 may change its delay
 //
 //	stamp  = milliseconds since 1970 by the clock of the leader that proposed
 //	member = node replica nonce:id name:str addr:str
@@ -107,7 +108,8 @@ package metastore
 //	                                          2 state(1) name:str config number first stamp until
 //	                                          3 as 2, then min-replicas         if that is not 0
 //	                                          4 as 3, then revision n {parent:id child:id epoch delay partitions}
-//	                                            from the topic's first attachment on
+//	                                            from the topic's first attachment on; 2^40 is added to
+//	                                            the delay of a restored one until its first command 37
 //	                                          5 as 4                            while the topic is staged
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
 //	                                          6 restoring only from the first deletion with a grace on
@@ -265,9 +267,10 @@ const (
 	typeStageTopic     CommandType = 39
 	typeSettleTopics   CommandType = 40
 	// typeVersion5 is not a command. The types above it require version 5.
-	typeVersion5 CommandType = 41
+	typeVersion5          CommandType = 41
+	typeRestoreAttachment CommandType = 42
 )
 
 // NewestCommand is the newest command that this build applies: what a node
 // announces when it joins and with its heartbeats.
-const NewestCommand = typeVersion5
+const NewestCommand = typeRestoreAttachment

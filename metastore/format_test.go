@@ -78,6 +78,7 @@ func goldenCommands() []command {
 		detach{inc(8), 301},
 		stageTopic{createTopic{inc(7), "table", TopicConfig{Compact: true}}},
 		settleTopics{true, []raftlog.Incarnation{inc(7), inc(8)}},
+		restoreAttachment{attach{inc(7), inc(8), time.Hour, 0}},
 	}
 }
 
