@@ -44,8 +44,12 @@ var (
 // Each program also runs two workloads, whose topics are resized and re-created. Some
 // programs start with one node, have quiet stretches, or end with a forced recovery.
 //
+// The second part of a program is an outage, which checks progress while faults last:
+// see runOutage.
+//
 //	GOMAXPROCS=1 go test ./internal/suite/e2e -run TestMembershipPrograms -programs=200
-//	go test ./internal/suite/e2e -run TestMembershipPrograms -programs=1 -programs.seed=17 -programs.steps=0-9 -v
+//	go test ./internal/suite/e2e -run TestMembershipPrograms//steps -programs=1 -programs.seed=17 -programs.steps=0-9 -v
+//	go test ./internal/suite/e2e -run TestMembershipPrograms//outage -programs=1 -programs.seed=17 -v
 //
 // One process per core, each with GOMAXPROCS=1, runs a sweep fastest.
 // A seed fixes the program and the faults, not the order in which goroutines run.
@@ -57,7 +61,10 @@ func TestMembershipPrograms(t *testing.T) {
 		n = min(n, 2)
 	}
 	for seed := *programsSeed; seed < *programsSeed+n; seed++ {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { runProgram(t, seed) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Run("steps", func(t *testing.T) { runProgram(t, seed) })
+			t.Run("outage", func(t *testing.T) { runOutage(t, seed) })
+		})
 	}
 }
 

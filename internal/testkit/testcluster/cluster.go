@@ -49,6 +49,9 @@ type Options struct {
 	// Applied, if it is not nil, is told of each entry that a member is about to
 	// apply, by goroutines of that node.
 	Applied func(i int, group raftlog.GroupID, e *raftlog.Entry)
+	// NoMetadataHashes turns off the costly comparison of the members' metadata after
+	// every change.
+	NoMetadataHashes bool
 }
 
 // Cluster is a set of nodes that a test starts and stops. Its methods are
@@ -296,12 +299,26 @@ func (c *Cluster) Conf(group raftlog.GroupID) raftlog.ConfState {
 	return raftlog.ConfState{}
 }
 
+// Hosts returns the member that ran each of these replicas of a raft group, or -1 for a
+// replica that never ran.
+func (c *Cluster) Hosts(group raftlog.GroupID, replicas []raftlog.ReplicaID) (members []int) {
+	c.history.mu.Lock()
+	defer c.history.mu.Unlock()
+	for _, r := range replicas {
+		members = append(members, slices.IndexFunc(c.members, func(m *Member) bool {
+			g := c.history.groups[group]
+			return g != nil && g.began[r] == m.Name
+		}))
+	}
+	return members
+}
+
 // Began reports whether a replica of a raft group ever ran.
 func (c *Cluster) Began(group raftlog.GroupID, replica raftlog.ReplicaID) bool {
 	c.history.mu.Lock()
 	defer c.history.mu.Unlock()
 	g := c.history.groups[group]
-	return g != nil && g.began[replica]
+	return g != nil && g.began[replica] != ""
 }
 
 // takeDown fences member i: from now on nobody hears of it.

@@ -50,8 +50,8 @@ type groupHistory struct {
 	created *raftlog.ConfState // that of the creation, once a replica began with it
 	acks    map[ack]raftlog.Index
 	common  map[raftlog.Index]raftlog.Term // of what any log knew to be committed
-	began   map[raftlog.ReplicaID]bool
-	listed  map[raftlog.ReplicaID]bool // that ever were in a configuration
+	began   map[raftlog.ReplicaID]string   // on which member
+	listed  map[raftlog.ReplicaID]bool     // that ever were in a configuration
 }
 
 type vote struct {
@@ -124,7 +124,7 @@ func (h *history) violations() []string {
 func (c *Cluster) watch(i int) *invariant.Watch {
 	m := c.members[i] // the list grows when a member is added
 	l := &life{name: m.Name, replicas: map[raftlog.ReplicaID]*replicaLife{}}
-	return &invariant.Watch{
+	w := &invariant.Watch{
 		Clock: c.Clock(i),
 		Step: func(core *raftlog.Core, e *raftlog.Effects) {
 			if e.Empty() {
@@ -155,6 +155,10 @@ func (c *Cluster) watch(i int) *invariant.Watch {
 			})
 		},
 	}
+	if c.opts.NoMetadataHashes {
+		w.State = nil
+	}
+	return w
 }
 
 func (h *history) state(l *life, at raftlog.Index, hash uint64, err error) {
@@ -172,7 +176,7 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 	if g == nil {
 		g = &groupHistory{
 			leaders: map[raftlog.Term]raftlog.ReplicaID{}, votes: map[vote]raftlog.ReplicaID{}, said: map[raftlog.ReplicaID]raftlog.Term{},
-			entries: map[raftlog.Index]seen{}, listed: map[raftlog.ReplicaID]bool{}, began: map[raftlog.ReplicaID]bool{},
+			entries: map[raftlog.Index]seen{}, listed: map[raftlog.ReplicaID]bool{}, began: map[raftlog.ReplicaID]string{},
 			acks: map[ack]raftlog.Index{}, common: map[raftlog.Index]raftlog.Term{},
 		}
 		h.groups[s.Group] = g
@@ -224,10 +228,10 @@ const creationIndex raftlog.Index = 1
 
 // begins checks the first that is seen of a replica.
 func (h *history) begins(g *groupHistory, who replicaName, s *raftlog.Status) {
-	if g.began[s.Replica] {
+	if g.began[s.Replica] != "" {
 		return
 	}
-	g.began[s.Replica] = true
+	g.began[s.Replica] = who.member
 	if len(s.Conf.Voters) == 0 || s.Applied > creationIndex {
 		return // empty, or after a forced recovery, which begins another history
 	}
