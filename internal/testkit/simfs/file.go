@@ -232,16 +232,3 @@ func (i *info) Mode() os.FileMode {
 	}
 	return 0o644
 }
-
-// usage is the disk space of the tree below n, each file once.
-func (n *inode) usage(seen map[*inode]bool) int64 {
-	if seen[n] {
-		return 0
-	}
-	seen[n] = true
-	sum := pagesOf(n.size)
-	for _, child := range n.entries {
-		sum += child.usage(seen)
-	}
-	return sum
-}

@@ -73,6 +73,8 @@ type FS struct {
 	crashed bool
 	direct  bool  // OpenDirect is supported
 	size    int64 // of the disk, bytes; 0: 1 TiB, and nobody counts
+
+	named []*inode // that have a name, cached by usedLocked; nil after a name changes
 }
 
 var _ vfs.FS = (*FS)(nil)
@@ -123,6 +125,7 @@ func (fs *FS) createLocked(op, name string) (*inode, error) {
 
 // changeLocked makes c visible to the process and notes that it is un-synced.
 func (fs *FS) changeLocked(c *change) {
+	fs.named = nil
 	for _, e := range c.edits {
 		if e.node == nil {
 			delete(e.dir.entries, e.name)
@@ -455,7 +458,7 @@ func (fs *FS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	if fs.size != 0 {
 		total = uint64(fs.size)
 	}
-	used := min(uint64(fs.root.usage(map[*inode]bool{})), total)
+	used := min(uint64(fs.usedLocked()), total)
 	return vfs.DiskUsage{AvailBytes: total - used, TotalBytes: total, UsedBytes: used}, nil
 }
 

@@ -18,7 +18,26 @@ func (fs *FS) roomLocked() int64 {
 	if fs.size == 0 {
 		return math.MaxInt64
 	}
-	return max(0, fs.size-fs.root.usage(map[*inode]bool{}))
+	return max(0, fs.size-fs.usedLocked())
+}
+
+// usedLocked returns the disk space of all files, each counted once.
+func (fs *FS) usedLocked() (sum int64) {
+	if fs.named == nil {
+		fs.named = []*inode{fs.root}
+		seen := map[*inode]bool{}
+		for i := 0; i < len(fs.named); i++ {
+			for _, child := range fs.named[i].entries {
+				if !seen[child] {
+					seen[child], fs.named = true, append(fs.named, child)
+				}
+			}
+		}
+	}
+	for _, n := range fs.named {
+		sum += pagesOf(n.size)
+	}
+	return sum
 }
 
 // fitsLocked returns how far a file that is to end at end can be extended: to
