@@ -118,7 +118,7 @@ func (n *Node) degraded(p *parts) string {
 				len(failed), failed[0].Topic, failed[0].Partition, failed[0].Err))
 		}
 	}
-	return strings.Join(problems, "; ")
+	return strings.Join(append(problems, n.net.BrokenLinks()...), "; ")
 }
 
 func shortageReason(err error) string {

@@ -18,6 +18,7 @@ import (
 // live runs what a member does for as long as it is one. All of it ends with
 // the node's life; what is told that the node is no member any more fails it.
 //
+//	prober       checks the links to the other members
 //	steward      looks after the members, while this node leads the metadata
 //	heartbeater  tells the leader that this node lives
 //	promoter     asks for a vote, unless this node is an observer
@@ -39,6 +40,7 @@ func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 			}
 		})
 	}
+	n.running.Go(func() { n.net.Probe(n.life) })
 	run(p.steward.Run)
 	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: says, Logger: log})
 	n.heartbeater.Store(heartbeater)

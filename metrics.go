@@ -2,6 +2,7 @@ package stele
 
 import (
 	"github.com/stelelog/stele/internal/node/metrics"
+	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -21,6 +22,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 	return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name,
 		metrics.Node.From(n.nodeStats),
 		metrics.Transport.From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
+		onceJoined(n, metrics.Links, func(*parts) *peers.Network { return n.net }),
 		onceJoined(n, metrics.Raft, func(p *parts) raftlog.Stats { return p.host.Stats() }),
 		onceJoined(n, metrics.Topics, func(p *parts) topic.Stats { return p.topics.Stats() }),
 		onceJoined(n, metrics.Fanout, func(p *parts) fanout.Stats { return p.fanout.Stats() }),

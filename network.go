@@ -6,12 +6,16 @@ import (
 	"github.com/stelelog/stele/internal/node/peers"
 )
 
+// versionOfRelay is the lowest MaxVersion at which a node relays around broken links.
+const versionOfRelay = 5
+
 // newNetwork returns the node's network, which reports with this package's errors and events.
 func (n *Node) newNetwork() *peers.Network {
 	onFenced := queued(n.events, peerFenced, n.cfg.Events.PeerFenced)
 	return peers.New(peers.Config{
 		Cluster: n.cfg.Cluster, Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Initial: n.cfg.peers(),
 		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady, Report: n.report,
+		RelayBytes: n.cfg.limits().SendQueue, NoRelay: n.cfg.MaxVersion < versionOfRelay,
 		FencedError: func(f peers.Fencing) error { return (*EpochFencedError)(&f) },
 		FencedEpoch: func(err error) (uint64, bool) {
 			if e, ok := errors.AsType[*EpochFencedError](err); ok {

@@ -536,9 +536,9 @@ func (n *Node) endAll(endHost func(*parts) error) error {
 	if p := n.parts.Load(); p != nil {
 		errs = append(errs, endHost(p))
 		_ = p.topics.Shutdown(n.life) // life has ended: callbacks are left to awaitCallbacks
-		errs = append(errs, n.net.Transport.Close(), p.meta.Close())
+		errs = append(errs, n.net.Close(), p.meta.Close())
 	} else {
-		errs = append(errs, n.net.Transport.Close())
+		errs = append(errs, n.net.Close())
 	}
 	return errors.Join(append(errs, n.store.Close())...)
 }

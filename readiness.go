@@ -37,7 +37,8 @@ type Readiness struct {
 	Code ReadinessCode
 	// Reason is a sentence for a person. It is empty if the node is ready and
 	// nothing is wrong with it. A node whose disk is full is ready, since it
-	// serves all reads, and says so here. So does a node with failed replicas.
+	// serves all reads, and says so here. So does a node with failed replicas,
+	// and one that reaches a peer only through another.
 	Reason string
 }
 

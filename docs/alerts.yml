@@ -75,6 +75,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.node }} found that two recoveries created two clusters. Abandon one."
+      - alert: SteleLinkBroken
+        expr: stele_link_relayed == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.node }} reaches {{ $labels.peer }} only through another node. Check the network between them."
       - alert: SteleStrayVoter
         expr: max by (cluster) (stele_members_stray) > 0
         for: 1m

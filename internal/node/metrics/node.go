@@ -3,6 +3,7 @@ package metrics
 import (
 	"time"
 
+	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -52,6 +53,24 @@ var Transport = Table[transport.Stats]{
 	Counter("transport_reconnects_total", "Connections made again after a loss.", func(s transport.Stats) uint64 { return s.Reconnects }),
 	Counter("transport_refused_total", "Handshakes that the node turned away.", func(s transport.Stats) uint64 { return s.Refused }),
 	Counter("transport_corrupt_total", "Frames that failed their checksum.", func(s transport.Stats) uint64 { return s.Corrupt }),
+}
+
+// Links covers the links to other members, and relaying around broken ones.
+var Links = Table[*peers.Network]{
+	GaugeVec("link_up", "1 if the peer answers this node directly.", func(n *peers.Network, emit Emit) {
+		emit(1, n.Name())
+		for _, l := range n.Links() {
+			emit(float64(one(l.Up)), l.Peer)
+		}
+	}, "peer"),
+	GaugeVec("link_relayed", "1 if the link to the peer is broken and another member relays.", func(n *peers.Network, emit Emit) {
+		emit(0, n.Name())
+		for _, l := range n.Links() {
+			emit(float64(one(l.Via != "")), l.Peer)
+		}
+	}, "peer"),
+	Counter("relay_bytes_total", "Bytes that the node passed on for other members.", func(n *peers.Network) uint64 { return n.Relayed().Bytes }),
+	Counter("relay_refused_total", "Calls and streams that the node was too busy to pass on.", func(n *peers.Network) uint64 { return n.Relayed().Refused }),
 }
 
 func emitAll[K ~string](emit Emit, counts map[K]uint64) {

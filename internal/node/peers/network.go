@@ -1,6 +1,28 @@
 // Package peers connects a node's components to its transport. It resolves node IDs
 // to addresses, routes incoming frames, calls and streams, adapts calls to older
 // releases, and keeps nodes of different recovery epochs apart.
+//
+// # Broken links
+//
+// Every node probes every other member once a second. The response lists the nodes that
+// the responder reaches. After three unanswered probes, a node tries the members that
+// list the silent peer, and uses the first through which a probe is answered:
+//
+//	origin ----X---- target
+//	     \           /
+//	      `- relay -'
+//
+// All frames, calls and streams to that peer then take the detour, until the direct
+// link has answered three probes in a row. The components above notice only lost frames
+// and failed calls, which they already handle. In particular, raft keeps its leaders.
+//
+// A detour has one relay, which stores nothing and repeats nothing. A call is sent along
+// one path, once; if that path breaks, its outcome is unknown. The relay adds the origin's
+// identity as its transport authenticated it, and both relay and target apply the fence.
+// A node of an older release refuses probes, so it is neither a relay nor a target.
+//
+// Probe runs one goroutine per probe in flight, and a relayed stream has one more than
+// its handler. Close waits for the latter.
 package peers
 
 import (
@@ -29,6 +51,8 @@ type Config struct {
 	CheckAddr     func(addr string) bool
 	Logger        *zap.Logger
 	Report        func() status.Report
+	RelayBytes    int  // bounds the relayed calls and streams in flight to one target
+	NoRelay       bool // behave like a release that neither probes nor relays
 
 	// The root package declares the public errors and events.
 	ErrNotReady  error
@@ -59,12 +83,26 @@ type Network struct {
 	parts  atomic.Pointer[Parts]  // nil before Attach
 	asked  sync.Map               // initial member's address -> error of the last genesis request
 	fence  *fence
+	prober *prober
+	relay  relay
+	joins  joinPaths
 }
 
 // New returns the Network of a node that is not yet in a cluster.
 func New(cfg Config) *Network {
-	return &Network{cfg: cfg, fence: newFence(cfg.Logger, cfg.OnFencedPeer)}
+	n := &Network{cfg: cfg, fence: newFence(cfg.Logger, cfg.OnFencedPeer), prober: newProber()}
+	n.relay.held, n.joins.silent = map[raftlog.NodeID]int{}, map[string]bool{}
+	return n
 }
+
+// Close closes the transport and waits for relayed streams to end.
+func (n *Network) Close() error {
+	defer n.relay.pumps.Wait()
+	return n.Transport.Close()
+}
+
+// Name returns the name of this node.
+func (n *Network) Name() string { return n.cfg.Name }
 
 // Attach starts routing requests to p.
 func (n *Network) Attach(p Parts) { n.parts.Store(&p) }
@@ -74,13 +112,6 @@ func (n *Network) GenesisError(addr string) error {
 	v, _ := n.asked.Load(addr)
 	err, _ := v.(error)
 	return err
-}
-
-// Send carries a frame of raft messages.
-func (n *Network) Send(to raftlog.NodeID, class uint8, frame []byte) {
-	if addr, ok := n.Addr(to); ok {
-		n.Transport.Send(addr, transport.Class(class), frame)
-	}
 }
 
 // Addr returns the address of a member. It reports false if this node is fenced.
@@ -113,15 +144,23 @@ func (n *Network) Call(ctx context.Context, to raftlog.NodeID, method string, re
 	if !ok {
 		return nil, raftlog.Retry(fmt.Errorf("stele: no address is known of %v", to))
 	}
-	return n.CallAddr(ctx, addr, method, req)
+	return n.callNode(ctx, to, addr, method, req)
 }
 
 // CallAddr asks whoever lives at an address; errors carry an outcome.
 func (n *Network) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
+	var to raftlog.NodeID
+	if r := n.roster.Load(); r != nil {
+		to = r.nodeAt(addr)
+	}
+	return n.callNode(ctx, to, addr, method, req)
+}
+
+func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method string, req []byte) ([]byte, error) {
 	if err := n.Fenced(); err != nil {
 		return nil, err
 	}
-	answer, err := n.callInForm(ctx, addr, method, req)
+	answer, err := n.callInForm(ctx, to, addr, method, req)
 	if method == membership.Method || method == membership.MethodJoin {
 		err = explained(ctx, n.cfg.Cluster, addr, err)
 	}
@@ -162,14 +201,25 @@ func (e codedError) Unwrap() error { return e.error }
 func (e codedError) ErrorCode() string { return e.code }
 
 func (n *Network) coded(err error) codedError {
+	if e, ok := err.(codedError); ok { // by the relay
+		return e
+	}
 	if epoch, ok := n.cfg.FencedEpoch(err); ok {
 		return codedError{err, fmt.Sprint(fenceCode, epoch)}
 	}
 	return codedError{err, codeOf(err)}
 }
 
-// HandleFrame implements transport.Handler: all frames are raft's.
-func (n *Network) HandleFrame(from transport.Peer, _ transport.Class, frame []byte) {
+// HandleFrame implements transport.Handler: all frames are raft's, some in an envelope.
+func (n *Network) HandleFrame(from transport.Peer, class transport.Class, frame []byte) {
+	if n.cfg.NoRelay || !isEnvelope(frame) {
+		n.deliverFrame(from, frame)
+	} else if n.compare(from) == nil {
+		n.relayFrame(from, class, frame)
+	}
+}
+
+func (n *Network) deliverFrame(from transport.Peer, frame []byte) {
 	if n.compare(from) != nil {
 		return
 	}
@@ -215,14 +265,14 @@ func (n *Network) known(from transport.Peer) bool {
 // HandleCall implements transport.Handler: the prefix of a method names the
 // part that answers.
 func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
-	answer, err := n.route(ctx, from, method, req)
+	answer, err := n.route(ctx, from, true, method, req)
 	if err != nil {
 		return nil, n.coded(err)
 	}
 	return answer, nil
 }
 
-func (n *Network) route(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
+func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
 	if method == whyMethod { // of nodes that compare turns away
 		return n.answerWhy(from)
 	}
@@ -238,6 +288,10 @@ func (n *Network) route(ctx context.Context, from transport.Peer, method string,
 	prefix, _, _ := strings.Cut(method, ".")
 	p := n.parts.Load()
 	switch {
+	case method == probeMethod && !n.cfg.NoRelay:
+		return n.answerProbe(from, direct)
+	case method == relayMethod && !n.cfg.NoRelay:
+		return n.relayCall(ctx, from, req)
 	case prefix == "member" && p == nil:
 		n.met(from)
 		return membership.Unconfigured(n.cfg.Nonce), nil
@@ -264,11 +318,7 @@ func (n *Network) route(ctx context.Context, from transport.Peer, method string,
 
 // openStream opens a stream to a node; errors carry an outcome.
 func (n *Network) openStream(ctx context.Context, to raftlog.NodeID, method string) (transport.Stream, error) {
-	addr, ok := n.Addr(to)
-	if !ok {
-		return nil, raftlog.Retry(fmt.Errorf("stele: no address is known of %v", to))
-	}
-	s, err := n.Transport.OpenStream(ctx, addr, method)
+	s, err := n.open(ctx, to, method)
 	if err != nil {
 		return nil, raftlog.Retry(err)
 	}
@@ -306,6 +356,9 @@ func (n *Network) serve(ctx context.Context, from transport.Peer, method string,
 	p := n.parts.Load()
 	if p == nil || !n.known(from) {
 		return raftlog.Retry(n.cfg.ErrNotReady)
+	}
+	if method == relayMethod && !n.cfg.NoRelay {
+		return n.relayStream(ctx, from, s)
 	}
 	node := raftlog.NodeID(from.Node)
 	switch prefix, _, _ := strings.Cut(method, "."); prefix {

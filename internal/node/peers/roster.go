@@ -27,6 +27,7 @@ import (
 // until the metadata changes. What a node says of itself counts before all that,
 // until the metadata say another address than they did then.
 type roster struct {
+	self    raftlog.NodeID
 	cluster raftlog.ClusterID
 	epoch   uint64
 	way     atomic.Uint64         // see wayTo; 0: not known yet
@@ -56,7 +57,7 @@ type heardAddr struct{ addr, over string }
 // Join records the node's place in its cluster. history holds the member lists known
 // without the metadata, oldest first, and must not be empty.
 func (n *Network) Join(place membership.Joined, state membership.State, history [][]metastore.Member) {
-	r := &roster{cluster: place.ClusterID, epoch: place.Epoch, came: state.Recovered, cfg: &n.cfg, genesis: map[raftlog.NodeID]string{}}
+	r := &roster{self: place.Node, cluster: place.ClusterID, epoch: place.Epoch, came: state.Recovered, cfg: &n.cfg, genesis: map[raftlog.NodeID]string{}}
 	if f := state.Adopted; f != nil {
 		for i, m := range f.Members {
 			r.genesis[raftlog.NodeID(i+1)] = m.Addr
@@ -73,7 +74,13 @@ func (n *Network) Join(place membership.Joined, state membership.State, history 
 }
 
 // SetMembers records the members in the metadata. Join must have been called.
-func (n *Network) SetMembers(members []metastore.Member) { n.roster.Load().agreed(members) }
+func (n *Network) SetMembers(members []metastore.Member) {
+	r := n.roster.Load()
+	before := r.peers.Load()
+	if r.agreed(members); !maps.Equal(*before, *r.peers.Load()) {
+		n.prober.poke()
+	}
+}
 
 // peer returns a member, if it is known.
 func (r *roster) peer(node raftlog.NodeID) (Peer, bool) {
@@ -90,6 +97,16 @@ func (r *roster) nameAt(addr string) string {
 		}
 	}
 	return ""
+}
+
+// nodeAt returns the newest member at an address, or 0.
+func (r *roster) nodeAt(addr string) (newest raftlog.NodeID) {
+	for node, p := range *r.peers.Load() {
+		if p.Addr == addr {
+			newest = max(newest, node)
+		}
+	}
+	return newest
 }
 
 // agreed takes the members that the metadata has now.
@@ -121,6 +138,7 @@ func (n *Network) Reach(members []membership.Reached) {
 		r.mu.told[m.Node] = Peer{Name: m.Name, Addr: m.Addr}
 	}
 	r.makeLocked()
+	n.prober.poke()
 }
 
 // heardOf takes the address that a member gives on its own connection. Most often

@@ -56,12 +56,12 @@ func forms(announced func() uint64, method string, req []byte) (first, then []by
 
 // callInForm makes a call in a form that the node at the address knows, if there
 // is one.
-func (n *Network) callInForm(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
+func (n *Network) callInForm(ctx context.Context, to raftlog.NodeID, addr, method string, req []byte) ([]byte, error) {
 	first, then := forms(func() uint64 { return n.announced(addr) }, method, req) // before the transport owns req
-	answer, err := n.Transport.Call(ctx, addr, method, first)
+	answer, err := n.call(ctx, to, addr, method, first)
 	var remote *transport.RemoteError
 	if then != nil && errors.As(err, &remote) && (remote.Code == codeUnsupported || remote.Code == raftlog.OutcomeRefused.String()) {
-		return n.Transport.Call(ctx, addr, method, then)
+		return n.call(ctx, to, addr, method, then)
 	}
 	return answer, err
 }

@@ -117,12 +117,12 @@ func TestPartsKnowTheirCalls(t *testing.T) {
 	n := newNetwork()
 	n.Genesis = membership.NewGenesis(membership.GenesisConfig{Random: func([]byte) {}})
 	for _, method := range []string{"", "genesi", "consumer.join"} {
-		_, err := n.route(t.Context(), transport.Peer{}, method, nil)
+		_, err := n.route(t.Context(), transport.Peer{}, true, method, nil)
 		require.True(t, unsupported(err) || errors.Is(err, n.cfg.ErrNotReady), "%q: %v", method, err)
 	}
-	_, err := n.route(t.Context(), transport.Peer{}, membership.Method, []byte{9, 1})
+	_, err := n.route(t.Context(), transport.Peer{}, true, membership.Method, []byte{9, 1})
 	require.True(t, unsupported(err), "%v", err)
 	require.Equal(t, codeUnsupported, n.coded(err).ErrorCode())
-	_, err = n.route(t.Context(), transport.Peer{}, membership.Method, []byte{1, 1})
+	_, err = n.route(t.Context(), transport.Peer{}, true, membership.Method, []byte{1, 1})
 	require.False(t, unsupported(err), "of a form that it knows: %v", err)
 }

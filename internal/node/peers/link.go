@@ -1,0 +1,93 @@
+package peers
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+const (
+	// brokenAfter is the number of consecutive unanswered probes, including the one in
+	// flight, at which a path counts as broken.
+	brokenAfter = 3
+	// healedAfter is the number of consecutive answers that end a working detour. It
+	// keeps a lossy link from switching paths all the time.
+	healedAfter = 3
+	// maxCandidates is the number of relays that are tried per peer and round.
+	maxCandidates = 3
+)
+
+// A link is what probes have shown about the paths to one peer. It counts rounds
+// rather than time, so that a pause of this process breaks no link. It does no I/O.
+type link struct {
+	seen    bool             // the peer has answered directly at least once
+	missed  int              // direct probes since the last answer
+	streak  int              // consecutive answers to direct probes
+	relays  bool             // the peer's release takes part in relaying
+	reaches []raftlog.NodeID // the nodes that the peer can relay to
+
+	via       raftlog.NodeID // the relay in use; 0 for the direct path
+	viaMissed int            // probes through via since the last answer
+}
+
+// up reports whether the direct path works.
+func (l *link) up() bool { return l.seen && l.missed < brokenAfter }
+
+// answered records that the peer responded through via, or directly if via is 0.
+func (l *link) answered(via raftlog.NodeID) {
+	noDetour := l.via == 0 || l.viaMissed >= brokenAfter
+	switch {
+	case via == 0:
+		l.seen, l.missed = true, 0
+		if l.streak++; noDetour || l.streak >= healedAfter {
+			l.via = 0
+		}
+	case via == l.via || noDetour && l.missed >= brokenAfter:
+		l.via, l.viaMissed = via, 0
+	}
+}
+
+// A path leads to a peer through via, or directly if via is 0.
+type path struct{ to, via raftlog.NodeID }
+
+// links holds a link for every other member.
+type links map[raftlog.NodeID]*link
+
+// nextRound starts a round and returns the paths to probe in it. turn must differ
+// between rounds; it selects among the possible relays.
+func (ls links) nextRound(turn uint64) (probes []path) {
+	nodes := slices.Sorted(maps.Keys(ls))
+	for _, l := range ls {
+		if l.missed > 0 {
+			l.streak = 0
+		}
+		l.missed++
+		if l.viaMissed++; l.viaMissed > brokenAfter {
+			l.via, l.viaMissed = 0, 0
+		}
+	}
+	for _, to := range nodes {
+		l := ls[to]
+		probes = append(probes, path{to, 0})
+		if l.via != 0 {
+			probes = append(probes, path{to, l.via})
+		}
+		if l.missed < brokenAfter || l.via != 0 && l.viaMissed < brokenAfter {
+			continue
+		}
+		relays := slices.DeleteFunc(slices.Clone(nodes), func(via raftlog.NodeID) bool {
+			return via == l.via || !ls[via].up() || !slices.Contains(ls[via].reaches, to)
+		})
+		for i := range uint64(min(len(relays), maxCandidates)) {
+			probes = append(probes, path{to, relays[(turn*maxCandidates+uint64(to)+i)%uint64(len(relays))]})
+		}
+	}
+	return probes
+}
+
+// canRelay reports whether this node can pass traffic on to a peer.
+func (ls links) canRelay(to raftlog.NodeID) bool {
+	l := ls[to]
+	return l != nil && l.up() && l.relays
+}

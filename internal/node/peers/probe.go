@@ -1,0 +1,280 @@
+package peers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/transport"
+)
+
+const (
+	probeInterval = time.Second
+	probeTimeout  = brokenAfter * probeInterval
+	// abandonAfter is how long calls may still finish on a silent path after traffic
+	// has moved to another. The path may only be congested.
+	abandonAfter = 3 * time.Second
+)
+
+// A route is one period in which traffic to a peer takes one path.
+type route struct {
+	via      raftlog.NodeID
+	ctx      context.Context // ends the calls on an abandoned route
+	abandon  context.CancelFunc
+	answered atomic.Bool // a call succeeded in this round, which is as good as a probe
+}
+
+// A contact is the process of a peer that last probed this node directly.
+type contact struct{ process, round uint64 }
+
+// prober holds the state of the links.
+type prober struct {
+	routes atomic.Pointer[map[raftlog.NodeID]*route] // replaced, never modified
+	wake   chan struct{}                             // there are links to probe before the next round
+
+	mu struct {
+		sync.Mutex
+		round    uint64
+		links    links
+		contacts map[raftlog.NodeID]contact
+		early    map[raftlog.NodeID]bool // true: to be probed now; false: that was done in this round
+	}
+}
+
+func newProber() *prober {
+	p := &prober{wake: make(chan struct{}, 1)}
+	p.routes.Store(&map[raftlog.NodeID]*route{})
+	p.mu.links, p.mu.contacts, p.mu.early = links{}, map[raftlog.NodeID]contact{}, map[raftlog.NodeID]bool{}
+	return p
+}
+
+// route returns the current route to a peer, or nil if the peer is not probed.
+func (p *prober) route(to raftlog.NodeID) *route { return (*p.routes.Load())[to] }
+
+func (p *prober) poke() {
+	select {
+	case p.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Probe checks the links to the other members and chooses the routes, until ctx
+// ends. Join must have been called.
+func (n *Network) Probe(ctx context.Context) {
+	if n.cfg.NoRelay {
+		return
+	}
+	var probing sync.WaitGroup
+	defer probing.Wait()
+	ticker := clock.System().NewTicker(probeInterval)
+	defer ticker.Stop()
+	for newRound := false; n.Fenced() == nil; {
+		for _, p := range n.dueProbes(newRound) {
+			probing.Go(func() { n.probe(ctx, p) })
+		}
+		select {
+		case <-ticker.C():
+			newRound = true
+		case <-n.prober.wake:
+			newRound = false
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// dueProbes matches the links to the roster and returns the paths to probe now.
+func (n *Network) dueProbes(newRound bool) (due []path) {
+	r, p := n.roster.Load(), n.prober
+	members := *r.peers.Load()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for node := range p.mu.links {
+		if _, ok := members[node]; !ok {
+			delete(p.mu.links, node)
+			delete(p.mu.contacts, node)
+		}
+	}
+	for node := range members {
+		if node != r.self && p.mu.links[node] == nil {
+			p.mu.links[node], p.mu.early[node] = &link{}, true
+		}
+	}
+	if newRound {
+		for node, l := range p.mu.links {
+			if rt := p.route(node); rt != nil && rt.answered.Swap(false) {
+				l.answered(rt.via)
+			}
+		}
+		p.mu.round++
+		due = p.mu.links.nextRound(p.mu.round + uint64(r.self))
+		clear(p.mu.early)
+	}
+	for node, now := range p.mu.early {
+		if now {
+			due, p.mu.early[node] = append(due, path{to: node}), false
+		}
+	}
+	n.publishLocked()
+	return due
+}
+
+// probe sends one probe and records its result.
+func (n *Network) probe(ctx context.Context, along path) {
+	addr, ok := n.Addr(along.to)
+	if !ok {
+		return
+	}
+	ctx, cancel := clock.WithTimeout(ctx, clock.System(), probeTimeout)
+	defer cancel()
+	b, err := n.callVia(ctx, along, addr, probeMethod, nil)
+	var reply probeReply
+	switch remote, _ := errors.AsType[*transport.RemoteError](err); {
+	case err == nil:
+		if reply, err = decodeProbeReply(b); err != nil || reply.node != along.to {
+			return // another node has that address
+		}
+	case remote != nil && strings.HasPrefix(remote.Code, fenceCode):
+		n.told(addr, remote.Code)
+		return
+	case remote == nil || along.via != 0 || remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String():
+		return
+	} // otherwise an older release has answered
+	p := n.prober
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	l := p.mu.links[along.to]
+	if l == nil {
+		return
+	}
+	if along.via == 0 {
+		l.relays, l.reaches = err == nil, reply.reaches
+	}
+	via := l.via
+	if l.answered(along.via); l.via != via {
+		n.publishLocked()
+	}
+}
+
+// publishLocked brings the routes up to date with the links.
+func (n *Network) publishLocked() {
+	p := n.prober
+	old := *p.routes.Load()
+	if maps.EqualFunc(old, p.mu.links, func(rt *route, l *link) bool { return rt.via == l.via }) {
+		return
+	}
+	routes := make(map[raftlog.NodeID]*route, len(p.mu.links))
+	for node, l := range p.mu.links {
+		rt := old[node]
+		if rt != nil && rt.via != l.via {
+			// Calls on a detour that still works are left to finish.
+			if l.via != 0 || l.streak < healedAfter || l.viaMissed > 1 {
+				clock.System().AfterFunc(abandonAfter, rt.abandon)
+			}
+			if l.via != 0 {
+				n.cfg.Logger.Warn("the link to a peer is broken; relaying", zap.String("peer", n.nameOf(node)), zap.String("via", n.nameOf(l.via)))
+			} else {
+				n.cfg.Logger.Info("stopped relaying to a peer", zap.String("peer", n.nameOf(node)), zap.Bool("reachable", l.up()))
+			}
+			rt = nil
+		}
+		if rt == nil {
+			rt = &route{via: l.via}
+			rt.ctx, rt.abandon = context.WithCancel(context.Background())
+		}
+		routes[node] = rt
+	}
+	p.routes.Store(&routes)
+}
+
+func (n *Network) nameOf(node raftlog.NodeID) string {
+	peer, _ := n.roster.Load().peer(node)
+	return peer.Name
+}
+
+// answerProbe responds to a probe. direct is false if it was relayed.
+func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) {
+	if n.parts.Load() == nil {
+		return nil, raftlog.Retry(n.cfg.ErrNotReady)
+	}
+	r, p, node := n.roster.Load(), n.prober, raftlog.NodeID(from.Node)
+	_, member := r.peer(node)
+	member = member && n.known(from)
+	reply := probeReply{node: r.self}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if l := p.mu.links[node]; l != nil && member && direct {
+		p.mu.contacts[node] = contact{from.Process, p.mu.round}
+		if _, done := p.mu.early[node]; !l.up() && !done { // it may have just started
+			p.mu.early[node] = true
+			p.poke()
+		}
+	}
+	for to := range p.mu.links {
+		if p.mu.links.canRelay(to) {
+			reply.reaches = append(reply.reaches, to)
+		}
+	}
+	return reply.encode(), nil
+}
+
+func (p *prober) canRelay(to raftlog.NodeID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.links.canRelay(to)
+}
+
+// isClone reports whether another process with the same node ID is in direct
+// contact. The transport refuses such a peer, and a relay must not let it in.
+func (p *prober) isClone(from transport.Peer) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	c, ok := p.mu.contacts[raftlog.NodeID(from.Node)]
+	return ok && c.process != from.Process && p.mu.round-c.round < brokenAfter
+}
+
+// A Link is the state of the connection to another member.
+type Link struct {
+	Peer string
+	Up   bool   // the peer answers directly
+	Via  string // the member that relays while the link is broken, if any
+}
+
+// Links returns the links to all other members, sorted by name.
+func (n *Network) Links() (all []Link) {
+	p := n.prober
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	byName := map[string]Link{}
+	for _, node := range slices.Sorted(maps.Keys(p.mu.links)) { // a successor hides its predecessor
+		l := p.mu.links[node]
+		k := Link{Peer: n.nameOf(node), Up: l.up()}
+		if l.via != 0 && l.streak == 0 {
+			k.Via = n.nameOf(l.via)
+		}
+		byName[k.Peer] = k
+	}
+	delete(byName, "")         // no longer a member
+	delete(byName, n.cfg.Name) // this node's predecessor
+	return slices.SortedFunc(maps.Values(byName), func(a, b Link) int { return strings.Compare(a.Peer, b.Peer) })
+}
+
+// BrokenLinks describes the links that traffic is relayed around.
+func (n *Network) BrokenLinks() (problems []string) {
+	for _, l := range n.Links() {
+		if l.Via != "" {
+			problems = append(problems, fmt.Sprintf("the link from %s to %s is broken, relaying through %s", n.cfg.Name, l.Peer, l.Via))
+		}
+	}
+	return problems
+}

@@ -1,0 +1,131 @@
+package peers
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/transport"
+)
+
+// Wire formats of probes and relayed traffic. "v" is an unsigned varint, and "s" a
+// string of at most 255 bytes preceded by its length as a varint.
+//
+// A probe is a call with an empty request. Releases before cluster version 5 refuse
+// it, and are sent nothing else that is described here. The response is:
+//
+//	version 1 | responder's node v | count v | node that it can relay to v ...
+//
+// Relayed traffic starts with an envelope:
+//
+//	to the relay     0xF0 | target node v | target address s | method s
+//	to the target    0xF1 | target node v | origin | method s
+//	origin           node v | epoch v | process v | cluster ID 16 | name s | address s
+//
+// The target address is set, and the target node 0, only in a join. In a frame, the
+// method is empty and the raft frame follows; no raft frame starts with 0xF0 or 0xF1.
+// In a call of relayMethod, the request follows. A stream of relayMethod starts with
+// the envelope's length, 2 bytes big-endian, and the envelope.
+//
+// An error of the target's handler returns with relayedCode before its code. Any
+// other error is about the relaying itself.
+const (
+	probeMethod = "link.probe"
+	relayMethod = "link.relay"
+	relayedCode = "relayed "
+
+	probeVersion = 1
+	toRelay      = 0xF0
+	toTarget     = 0xF1
+	maxString    = 255
+)
+
+var errMalformed = raftlog.Refused(errors.New("stele: malformed relay message"))
+
+type probeReply struct {
+	node    raftlog.NodeID
+	reaches []raftlog.NodeID
+}
+
+func (r probeReply) encode() []byte {
+	b := binary.AppendUvarint([]byte{probeVersion}, uint64(r.node))
+	b = binary.AppendUvarint(b, uint64(len(r.reaches)))
+	for _, node := range r.reaches {
+		b = binary.AppendUvarint(b, uint64(node))
+	}
+	return b
+}
+
+// decodeProbeReply ignores trailing bytes, which a later release may add.
+func decodeProbeReply(b []byte) (r probeReply, err error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(probeVersion)
+	r.node = raftlog.NodeID(d.Uvarint())
+	for range d.Count(1) {
+		r.reaches = append(r.reaches, raftlog.NodeID(d.Uvarint()))
+	}
+	return r, d.Err()
+}
+
+type envelope struct {
+	hop    byte // toRelay or toTarget
+	to     raftlog.NodeID
+	addr   string         // toRelay only
+	origin transport.Peer // toTarget only; Cluster does not travel
+	method string
+}
+
+func isEnvelope(b []byte) bool { return len(b) > 0 && (b[0] == toRelay || b[0] == toTarget) }
+
+// wrap returns the encoded envelope followed by a copy of body.
+func (e envelope) wrap(body []byte) []byte {
+	b := binary.AppendUvarint(append(make([]byte, 0, 128+len(body)), e.hop), uint64(e.to))
+	if o := e.origin; e.hop == toTarget {
+		for _, v := range []uint64{o.Node, o.Epoch, o.Process} {
+			b = binary.AppendUvarint(b, v)
+		}
+		b = codec.AppendBytes(codec.AppendBytes(append(b, o.ClusterID[:]...), o.Name), o.Addr)
+	} else {
+		b = codec.AppendBytes(b, e.addr)
+	}
+	return append(codec.AppendBytes(b, e.method), body...)
+}
+
+func unwrap(b []byte) (e envelope, body []byte, err error) {
+	if !isEnvelope(b) {
+		return e, nil, errMalformed
+	}
+	d := codec.NewDecoder(b, errMalformed)
+	e.hop, e.to = d.Byte(), raftlog.NodeID(d.Uvarint())
+	if o := &e.origin; e.hop == toTarget {
+		o.Node, o.Epoch, o.Process = d.Uvarint(), d.Uvarint(), d.Uvarint()
+		d.Fill(o.ClusterID[:])
+		o.Name, o.Addr = d.String(maxString), d.String(maxString)
+	} else {
+		e.addr = d.String(maxString)
+	}
+	e.method = d.String(maxString)
+	body = d.Rest()
+	return e, body, d.Err()
+}
+
+func writeEnvelope(w io.Writer, e envelope) error {
+	b := e.wrap(nil)
+	_, err := w.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(b))), b...))
+	return err
+}
+
+func readEnvelope(r io.Reader) (e envelope, err error) {
+	var size [2]byte
+	if _, err := io.ReadFull(r, size[:]); err != nil {
+		return e, err
+	}
+	b := make([]byte, binary.BigEndian.Uint16(size[:]))
+	if _, err := io.ReadFull(r, b); err != nil {
+		return e, err
+	}
+	e, _, err = unwrap(b)
+	return e, err
+}
