@@ -16,34 +16,22 @@ import (
 	"github.com/stelelog/stele/topic/internal/compact"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // Start says where a reader begins.
-type Start struct {
-	kind   startKind
-	offset storage.Offset
-	stamp  int64
-}
-
-type startKind uint8
-
-const (
-	startFirst startKind = iota
-	startOffset
-	startEnd
-	startTime
-)
+type Start tap.Start
 
 // FromStart begins at the first record that the partition holds.
 func FromStart() Start { return Start{} }
 
 // FromOffset begins at an offset that the partition holds, or at its end.
-func FromOffset(o storage.Offset) Start { return Start{kind: startOffset, offset: o} }
+func FromOffset(o storage.Offset) Start { return Start(tap.NewStart(tap.AtOffset, int64(o))) }
 
 // FromEnd begins behind every record that was acknowledged before NewReader was
 // called.
-func FromEnd() Start { return Start{kind: startEnd} }
+func FromEnd() Start { return Start(tap.NewStart(tap.AtEnd, 0)) }
 
 // FromTime begins at the first record that was appended at t or later, as the
 // leader's clock said, to the millisecond; behind every record that was
@@ -53,7 +41,7 @@ func FromEnd() Start { return Start{kind: startEnd} }
 // leaders differ: a batch counts as appended when the one before it was, at
 // least. So there is one answer, the same on all replicas. The timestamps of
 // records, which producers set, do not matter.
-func FromTime(t time.Time) Start { return Start{kind: startTime, stamp: partition.StampOf(t)} }
+func FromTime(t time.Time) Start { return Start(tap.NewStart(tap.AtTime, partition.StampOf(t))) }
 
 // ReadRecord is a record and where it is.
 type ReadRecord struct {
@@ -137,26 +125,28 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 // start finds the first offset. The end, a time, and an offset that the first
 // replica does not have, need a linearizable read: a replica may be behind.
 func (r *Reader) start(ctx context.Context, at Start) error {
-	q := query{linearizable: at.kind == startEnd || at.kind == startTime, searches: at.kind == startTime, stamp: at.stamp}
+	kind, value := tap.Start(at).Parts()
+	offset := storage.Offset(value)
+	q := query{linearizable: kind == tap.AtEnd || kind == tap.AtTime, searches: kind == tap.AtTime, stamp: value}
 	o, err := r.offsets(ctx, q)
-	if err == nil && at.kind == startOffset && (at.offset < o.Start || at.offset > o.End) {
+	if err == nil && kind == tap.AtOffset && (offset < o.Start || offset > o.End) {
 		o, err = r.offsets(ctx, query{linearizable: true})
 	}
 	if err != nil {
 		return err
 	}
-	switch at.kind {
-	case startFirst:
+	switch kind {
+	case tap.AtFirst:
 		r.next = o.Start
-	case startEnd:
+	case tap.AtEnd:
 		r.next = o.End
-	case startTime:
+	case tap.AtTime:
 		r.next = o.At
-	case startOffset:
-		if at.offset < o.Start || at.offset > o.End {
-			return r.outOfRange(at.offset, o.Start, o.End)
+	case tap.AtOffset:
+		if offset < o.Start || offset > o.End {
+			return r.outOfRange(offset, o.Start, o.End)
 		}
-		r.next = at.offset
+		r.next = offset
 	}
 	r.seen.Store(int64(o.End))
 	return nil

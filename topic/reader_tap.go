@@ -66,8 +66,8 @@ type tapLog struct {
 	skipLocal bool           // the last read was local and failed
 }
 
-func (l *tapLog) Locate(ctx context.Context, start any) (p tap.Position, err error) {
-	err = l.r.start(ctx, start.(Start))
+func (l *tapLog) Locate(ctx context.Context, start tap.Start) (p tap.Position, err error) {
+	err = l.r.start(ctx, Start(start))
 	p.Offset = l.r.next
 	return p, request.Explain(ctx, err, "find the position in %v", &l.r)
 }

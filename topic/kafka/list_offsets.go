@@ -65,7 +65,7 @@ func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int
 	case timestamp < 0:
 		return refuse(errUnsupportedVersion, "timestamp %d is not supported", timestamp)
 	}
-	at, err := log.Locate(ctx, topic.FromTime(time.UnixMilli(timestamp)))
+	at, err := log.Locate(ctx, tap.Start(topic.FromTime(time.UnixMilli(timestamp))))
 	if err != nil || at.Offset >= end {
 		return err
 	}

@@ -49,7 +49,7 @@ func Locate(ctx context.Context, source tap.Source, t *metastore.Topic, index ui
 	if err != nil {
 		return zero, err
 	}
-	p, err := source.Open(t, index).Locate(ctx, start)
+	p, err := source.Open(t, index).Locate(ctx, tap.Start(start))
 	p.Epoch = zero.Epoch
 	return p, err
 }

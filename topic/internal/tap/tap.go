@@ -30,8 +30,8 @@ type Source interface {
 // A Log reads one partition. It is not safe for concurrent use. All methods but
 // Read retry until ctx ends.
 type Log interface {
-	// Locate returns the position of start, which must be a topic.Start.
-	Locate(ctx context.Context, start any) (Position, error)
+	// Locate returns the position of start.
+	Locate(ctx context.Context, start Start) (Position, error)
 	// Bounds returns the first offset and a linearizable end offset.
 	Bounds(ctx context.Context) (start, end storage.Offset, err error)
 	// Await returns a node whose replica ends after offset, once there is one.
@@ -39,6 +39,29 @@ type Log interface {
 	// Read makes one attempt to read about maxBytes.
 	Read(ctx context.Context, node storage.NodeID, from Position, maxBytes int) (Read, error)
 }
+
+// A Start is the representation of topic.Start. The zero Start is the first record.
+type Start struct {
+	kind  StartKind
+	value int64
+}
+
+// A StartKind says how to interpret the value of a Start.
+type StartKind uint8
+
+// The kinds of Start.
+const (
+	AtFirst  StartKind = iota
+	AtOffset           // the value is an offset
+	AtEnd
+	AtTime // the value is an append time in Unix milliseconds
+)
+
+// NewStart returns a Start.
+func NewStart(kind StartKind, value int64) Start { return Start{kind, value} }
+
+// Parts returns the arguments of NewStart.
+func (s Start) Parts() (StartKind, int64) { return s.kind, s.value }
 
 // A Read is the result of Log.Read.
 type Read struct {
