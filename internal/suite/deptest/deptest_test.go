@@ -6,8 +6,10 @@ import (
 	"go/parser"
 	"go/token"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -71,8 +73,47 @@ func TestImports(t *testing.T) {
 	}
 }
 
-// storageTypes: metastore and membership take ids from storage. They are
-// re-exported by raftlog as aliases, so nothing else of storage is needed.
+// imports returns the packages of this module that a file imports. The root is "".
+func imports(t *testing.T, file string) (ours []string) {
+	parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly)
+	require.NoError(t, err)
+	for _, imp := range parsed.Imports {
+		if rel, ok := strings.CutPrefix(strings.Trim(imp.Path.Value, `"`), module); ok {
+			ours = append(ours, strings.TrimPrefix(rel, "/"))
+		}
+	}
+	return ours
+}
+
+func TestTopicLayers(t *testing.T) {
+	layers := []string{"topic/record", "topic/internal/batch", "topic/internal/partition", "topic/internal/request", "topic/internal/producer", "topic"}
+	for i, layer := range layers[:len(layers)-1] {
+		for _, file := range sources(t, filepath.Join("..", "..", ".."), layer) {
+			for _, imported := range imports(t, file) {
+				require.NotContains(t, layers[i+1:], imported, "%s imports a higher layer: declare an interface instead", file)
+			}
+		}
+	}
+}
+
+func TestLibraryImportsNeitherRootNorRigs(t *testing.T) {
+	root := filepath.Join("..", "..", "..")
+	optional := []string{"topic/backup", "topic/kafka", "topic/statuspage"}
+	rig := regexp.MustCompile(`^internal/(testkit|suite|bench)/`)
+	for _, pkg := range append(slices.Collect(maps.Keys(allowed)), "internal") {
+		for _, file := range sources(t, root, pkg) {
+			dir := filepath.ToSlash(strings.TrimPrefix(filepath.Dir(file), root+string(filepath.Separator)))
+			if rig.MatchString(dir) {
+				continue
+			}
+			for _, imported := range imports(t, file) {
+				require.False(t, imported == "" && !slices.Contains(optional, dir), "%s imports the root package", file)
+				require.False(t, rig.MatchString(imported), "%s imports the test rig %s", file, imported)
+			}
+		}
+	}
+}
+
 func TestTopLevel(t *testing.T) {
 	entries, err := os.ReadDir(filepath.Join("..", "..", ".."))
 	require.NoError(t, err)
