@@ -173,6 +173,10 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 	}
 	if err != nil {
 		r.away++ // another one next time
+		if follower, ok := errors.AsType[*raftlog.NotLeaderError](err); ok && follower.Node != 0 {
+			r.m.noteRoute(r.address, r.place, node, err)
+			r.away = 0 // the leader
+		}
 		return partition.Fetched{}, request.ReadError(err)
 	}
 	if len(f.Data) > 0 {

@@ -167,6 +167,11 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 	if errors.Is(err, request.ErrUndeleting) {
 		err = cmp.Or(m.refusal(ctx, r), err)
 	}
+	if err == nil && len(f.Data) == 0 && wait > patience {
+		// A follower with a bad disk or link cannot tell that it is behind, so it
+		// refers a reader that has waited in vain to the leader.
+		_, err = r.activeTerm()
+	}
 	if err != nil {
 		return nil, request.ReadError(err)
 	}

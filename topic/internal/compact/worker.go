@@ -2,7 +2,6 @@ package compact
 
 import (
 	"errors"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -10,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
 )
@@ -22,6 +20,9 @@ const (
 	// segments it removes. Without the wait, copying a busy partition's log to a
 	// new replica could restart with every pass.
 	followerPatience = 10 * time.Minute
+	// followerStall ends that wait early if no such replica advances, as when its
+	// disk is full or hangs.
+	followerStall = 4 * time.Second
 )
 
 // A Job is the worker's memory of one replica. The zero value is ready to use.
@@ -31,6 +32,8 @@ type Job struct {
 
 	waitingFor   storage.Index // the pass that waits for followers
 	waitingSince time.Time
+	missing      storage.Index // entries that those followers lacked at advanced
+	advanced     time.Time
 }
 
 // A Partition is a compacted partition that this node leads.
@@ -83,9 +86,13 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 	}
 	now := clock.System().Now()
 	if p.waitingFor != pass.Begin {
-		p.waitingFor, p.waitingSince = pass.Begin, now
+		p.waitingFor, p.waitingSince, p.advanced = pass.Begin, now, now
 	}
-	if waited := now.Sub(p.waitingSince); waited < followerPatience && w.catchingUp(p.Replica, pass.Begin) {
+	missing := w.missing(p.Replica, pass.Begin)
+	if missing != p.missing || w.Sending() {
+		p.missing, p.advanced = missing, now
+	}
+	if waited := now.Sub(p.waitingSince); missing > 0 && waited < followerPatience && now.Sub(p.advanced) < followerStall {
 		return waited, nil
 	}
 	term, err := p.Replica.Group.Log().Term(pass.Begin - 1)
@@ -98,12 +105,15 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 	return 0, err
 }
 
-// catchingUp reports whether a replica that seems alive has yet to reach an entry.
-func (w *Worker) catchingUp(r *local.Replica, entry storage.Index) bool {
-	return slices.ContainsFunc(r.Group.Status().Progress, func(p raftlog.Progress) bool {
+// missing returns how many entries up to the given one the replicas that seem alive lack.
+func (w *Worker) missing(r *local.Replica, entry storage.Index) (sum storage.Index) {
+	for _, p := range r.Group.Status().Progress {
 		responsive := p.SinceContact >= 0 && p.SinceContact <= w.Env.PresentTicks()
-		return p.Replica != r.ID && p.Match < entry && (responsive || p.Learner || w.Sending())
-	})
+		if p.Replica != r.ID && p.Match < entry && (responsive || p.Learner || w.Sending()) {
+			sum += entry - p.Match
+		}
+	}
+	return sum
 }
 
 func (w *Worker) report(p Partition, err error) {
