@@ -10,19 +10,16 @@ import (
 // Every error of this package has an outcome; see raftlog.OutcomeOf. It describes the call
 // that returned it: a refused retry says nothing about an earlier attempt.
 var (
-	// ErrTopicDeleted ends producing to, and reading of, a life of a topic that
-	// was deleted or is being deleted. Refused; a topic of the same name that
-	// was created since is another one. If it was deleted with a grace, and is brought
-	// back, it goes on for calls, and readers, that begin after that.
+	// ErrTopicDeleted reports that a topic was deleted or is being deleted. The outcome is
+	// Refused. A new topic with the same name is a different topic. After an undelete, new
+	// calls and new readers work again.
 	ErrTopicDeleted = record.ErrTopicDeleted
-	// ErrTopicIncarnationMismatch refuses a batch that is stamped with another
-	// life of the topic's name. Nothing was appended; look the topic up anew.
+	// ErrTopicIncarnationMismatch rejects a batch built for another incarnation of the topic.
+	// Nothing was appended; look the topic up again.
 	ErrTopicIncarnationMismatch = record.ErrTopicIncarnationMismatch
-	// ErrSealed refuses a batch because this life of the topic is being
-	// deleted. Nothing is ever appended to it again.
+	// ErrSealed rejects a batch because its topic is being deleted permanently.
 	ErrSealed = record.ErrSealed
-	// ErrRetired refuses a batch because the topic was deleted with a grace, and was
-	// not brought back before it came.
+	// ErrRetired rejects a batch because its topic is in the grace period of a deletion.
 	ErrRetired = record.ErrRetired
 	// ErrKeyRequired rejects a record with a nil key on a compacted topic. No
 	// record of the call is appended. The outcome is Refused.
@@ -31,62 +28,63 @@ var (
 	// behind that a tombstone it needs may have been removed. Discard what was read
 	// and read again from the start. The outcome is Refused.
 	ErrMissedDelete = record.ErrMissedDelete
-	// ErrDraining refuses records on a node that leaves its cluster: all that its
-	// producers took in before is delivered first. Retry: through another node.
+	// ErrDraining rejects new records on a node that is being decommissioned. Records that it
+	// accepted earlier are still delivered. Retry on another node.
 	ErrDraining = record.ErrDraining
-	// ErrCorruptBatch refuses bytes that are not a batch.
+	// ErrCorruptBatch reports bytes that are not a valid batch.
 	ErrCorruptBatch = record.ErrCorruptBatch
-	// ErrNewerEntry ends a replica whose log has an entry of a kind that this build
-	// does not know. Start a newer build; the log is as it is.
+	// ErrNewerEntry stops a replica whose log has an entry that this release cannot apply. The
+	// log is unchanged; start a newer release.
 	ErrNewerEntry = record.ErrNewerEntry
-	// ErrUnknownProducer refuses a batch of a producer that the partition does
-	// not know, or no longer (24 hours, 10,000 producers): see Producers.
+	// ErrUnknownProducer rejects a batch whose producer the partition may have evicted, after
+	// 24 idle hours or 10,000 other producers.
 	ErrUnknownProducer = record.ErrUnknownProducer
-	// ErrOverloaded refuses records because too many bytes of the partition
-	// wait for a quorum already. It matches raftlog.ErrOverloaded.
+	// ErrOverloaded rejects records because too many of the partition's bytes await a quorum.
+	// It matches raftlog.ErrOverloaded.
 	ErrOverloaded = record.ErrOverloaded
-	// ErrPartitionClosed answers calls of a replica that was closed here.
+	// ErrPartitionClosed is returned by a local replica that has been closed.
 	ErrPartitionClosed = record.ErrPartitionClosed
-	// ErrNotReadable answers reads of a replica that may not show a watermark
-	// yet: a leader that has not committed in its term, or a restarted
-	// follower that no current leader has taught.
+	// ErrNotReadable is returned by a replica that does not know its high watermark yet: a
+	// leader that has not committed in its term, or a restarted follower that has not heard
+	// from a current leader.
 	ErrNotReadable = record.ErrNotReadable
-	// ErrNoReplica answers for a partition that this node does not hold, or has
-	// not opened yet. Retry, elsewhere.
+	// ErrNoReplica reports that this node has no open replica of the partition. Retry on
+	// another node.
 	ErrNoReplica = record.ErrNoReplica
-	// ErrNoContext is the error of a call whose context is nil. Refused.
+	// ErrNoContext is returned for a nil context. The outcome is Refused.
 	ErrNoContext = record.ErrNoContext
 	// ErrClosed is returned by calls on a closed Manager, Producer or Reader. Its outcome is
 	// Retry if nothing was sent, and Unknown otherwise. It matches raftlog.ErrClosed.
 	ErrClosed = record.ErrClosed
-	// ErrEnoughReplicas refuses one more replica of a partition that has as many as
-	// its topic is to have (metastore.TopicConfig.Replicas): nothing would ever take
-	// it away again, and a node that holds it might find nobody to leave it to.
+	// ErrEnoughReplicas rejects an additional replica of a partition that already has
+	// metastore.TopicConfig.Replicas.
 	ErrEnoughReplicas = raftlog.Refused(errors.New("topic: the partition has all the replicas that its topic is to have"))
 )
 
-// TooLargeError refuses a record, or records that have to travel in one batch.
+// A TooLargeError reports that a record, or records that must share a batch, exceed a size
+// limit. The outcome is Refused.
 type TooLargeError = record.TooLargeError
 
-// OutOfRangeError refuses a read at an offset that the partition does not hold.
+// An OutOfRangeError reports a read outside the partition's offsets, which run from Start to
+// before End. The outcome is Refused.
 type OutOfRangeError = record.OutOfRangeError
 
-// NoPartitionError refuses a partition that the topic does not have.
+// A NoPartitionError reports that the topic has no such partition. The outcome is Refused.
 type NoPartitionError = record.NoPartitionError
 
-// BehindError answers a reader that has seen more than this replica has: it
-// waits for this one or asks another, so that its watermark never goes back.
+// A BehindError reports that a replica's high watermark is below one that the reader has seen.
+// The reader waits or tries another replica, so that its reads are monotonic.
 type BehindError = record.BehindError
 
-// FencedError refuses a batch of an older epoch of a producer: a newer
-// instance of it has written to the partition.
+// A FencedError reports that a newer producer with the same name has replaced this one. The
+// outcome is Refused.
 type FencedError = record.FencedError
 
-// OutOfOrderError refuses a batch that is not the next of its producer.
+// An OutOfOrderError rejects a batch that does not have its producer's next sequence number.
 //
-// Above Next there is a gap: nothing happened, and the batch is appended once
-// those before it are (retry). Below Next the sequences were appended, but not
-// as this batch or too long ago to be remembered (outcome unknown).
+// If First is above Next, the batch can be retried after the earlier ones. If it is below, the
+// outcome is Unknown: those sequence numbers were appended, but in other batches or too long
+// ago to be recognized.
 type OutOfOrderError = record.OutOfOrderError
 
 // A ConflictError reports that a conditional append found the partition's end at
@@ -94,17 +92,16 @@ type OutOfOrderError = record.OutOfOrderError
 // Refused.
 type ConflictError = record.ConflictError
 
-// NoLeaderError says that no leader of a partition took the records within the
-// time that there was. Nothing happened: it matches raftlog.ErrRetry, and
-// context.Canceled or DeadlineExceeded if the caller's context was the end.
+// A NoLeaderError reports that no leader of a partition accepted the records in time. Nothing
+// was appended. It matches raftlog.ErrRetry, and the context's error if the context ended.
 type NoLeaderError = record.NoLeaderError
 
-// PartialError says that some of the records of one call were appended and
-// others were not. The positions that come with it tell which: the offset of
-// those that were not, or may not be, appended is NoOffset.
+// A PartialError reports that only some records of a call were appended. In the positions
+// returned with it, a record that was not, or may not have been, appended has the offset
+// NoOffset.
 type PartialError = record.PartialError
 
-// BufferFullError says that there was no room for records in a producer. Nothing
-// happened: it matches raftlog.ErrRetry, and context.Canceled or
-// DeadlineExceeded if the call waited for room until its context ended.
+// A BufferFullError reports that a producer's buffer had no space for the records. Nothing was
+// appended. It matches raftlog.ErrRetry, and the context's error if the call waited until the
+// context ended.
 type BufferFullError = record.BufferFullError

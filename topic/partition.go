@@ -8,47 +8,46 @@ import (
 	"github.com/stelelog/stele/topic/internal/partition"
 )
 
-// PartitionConfig describes one replica of one partition. A zero field has its
-// default.
+// PartitionConfig configures one replica of a partition. A zero field selects its default.
 type PartitionConfig struct {
-	// Topic and Partition name it in errors.
+	// Topic and Partition identify the partition in errors.
 	Topic     string
 	Partition uint32
-	// Incarnation is the life of the topic. Required.
+	// Incarnation is the ID of the topic's incarnation. It is required.
 	Incarnation storage.Incarnation
-	// Codec compresses the batches that are made here. Default: CodecNone.
+	// Codec compresses the batches that this replica builds. The default is CodecNone.
 	Codec Codec
-	// MaxPendingBytes bounds the records that wait for a quorum, in bytes: 1 B
-	// to 1 GiB. What comes alone always fits. Default 32 MiB.
+	// MaxPendingBytes limits the records that await a quorum, from 1 B to 1 GiB. A larger
+	// append is accepted when none is pending. The default is 32 MiB.
 	MaxPendingBytes int
-	// MaxInFlight bounds the entries that the group has at once: 1 to 65,536.
-	// Default 256.
+	// MaxInFlight limits the proposed entries without a result, from 1 to 65,536. The default
+	// is 256.
 	MaxInFlight int
-	// MaxInFlightBytes bounds their records, in bytes: 1 B to 1 GiB. It is to
-	// be well below the group's own bound, which refuses where this one waits.
-	// Default 4 MiB.
+	// MaxInFlightBytes limits the size of those entries, from 1 B to 1 GiB. Appends wait at
+	// this limit but fail at the raft group's, so keep it well below that one. The default is 4
+	// MiB.
 	MaxInFlightBytes int
-	// Clock stamps batches. Default: the machine's.
+	// Clock provides append times. The default is the system clock.
 	Clock clock.Clock
-	// OnLogStart is told that this replica's log begins later now, and how many
-	// bytes of files that let go, from the group's goroutine: it must not block.
-	// Default: nobody is.
+	// OnLogStart, if not nil, is called on the group's goroutine when the log's start advances,
+	// with the bytes freed. It must not block.
 	OnLogStart func(start storage.LogStart, bytes int64)
-	// Builders are shared by the partitions of a node. Default: its own.
+	// Builders is a buffer pool to share with other partitions. By default the partition has
+	// its own.
 	Builders *Builders
 }
 
-// Group is what a partition needs of its raft group; *raftlog.Group is one.
+// Group is the raft group of a Partition. *raftlog.Group implements it.
 type Group interface {
 	// Propose calls done exactly once, never from within Propose.
 	Propose(data []byte, done func(raftlog.Proposal))
-	// Readable reports whether a watermark may be shown.
+	// Readable reports whether the replica may serve a high watermark.
 	Readable() (storage.Index, bool)
 	Log() *storage.Log
 }
 
-// NewPartition makes the state machine to open a group with. It does nothing
-// until Bind.
+// NewPartition returns the state machine with which to open a raft group. It is inactive until
+// Bind is called.
 func NewPartition(cfg PartitionConfig) (*Partition, error) {
 	p, err := partition.New(partition.Config{
 		Topic: cfg.Topic, Partition: cfg.Partition, Incarnation: cfg.Incarnation, Codec: cfg.Codec,
@@ -58,115 +57,100 @@ func NewPartition(cfg PartitionConfig) (*Partition, error) {
 	return (*Partition)(p), err
 }
 
-// Partition is one replica of one partition on this node. It is the state
-// machine of its group, and the way for records in and out.
+// A Partition is a local replica of a partition: the state machine of its raft group, with
+// methods to append and read records. Only programs that run their own raft groups need it.
 //
-// Its methods are safe for concurrent use, except that Apply and Applied are
-// the group's to call. It owns no goroutine and closes no group.
+// Its methods are safe for concurrent use. Only the group may call Apply and Applied. A
+// Partition starts no goroutine and does not close its group.
 type Partition partition.Partition
 
-// Retire closes the partition for a deletion with a grace: once done was called with
-// nil, no record is appended to it, on any replica, unless a Restore of the same or a
-// later deletion is. It may be repeated. An error of outcome Retry says that it may
-// not be closed: such a one was appended before. See Append for how done is called.
-// The cluster must be of version 3.
+// Retire closes the partition for the soft deletion with the given number. After done(nil), no
+// replica appends records until Restore is called with that number or a higher one. If that has
+// already happened, or a later deletion was applied, the error's outcome is Retry. Retire is
+// idempotent and needs cluster version 3. See Append for how done is called.
 func (p *Partition) Retire(number uint64, done func(error)) error {
 	return (*partition.Partition)(p).Retire(number, done)
 }
 
-// Restore opens the partition, which was closed for a deletion with a grace: once
-// done was called with nil, it takes records. It may be repeated. ErrSealed if the
-// partition has ended. See Retire.
+// Restore reverses Retire. After done(nil), the partition accepts records again. The error is
+// ErrSealed if the partition was sealed. Restore is idempotent.
 func (p *Partition) Restore(number uint64, done func(error)) error {
 	return (*partition.Partition)(p).Restore(number, done)
 }
 
-// Bind joins the partition to its open group. It must follow the opening of
-// the group at once, since applying waits for it, and only the first call
-// counts; where the opening fails, call Close instead. It reads no file.
+// Bind connects the partition to its group. Call it as soon as the group is open, because Apply
+// waits for it; if opening fails, call Close instead. Later calls have no effect. Bind does no
+// I/O.
 func (p *Partition) Bind(g Group) { (*partition.Partition)(p).Bind(g) }
 
-// Close ends the calls that wait with ErrPartitionClosed, and refuses all
-// later ones. Records that were proposed are answered by the group, which is
-// to be closed after it. It is idempotent.
+// Close fails queued appends and all later calls with ErrPartitionClosed. Proposed entries get
+// their results from the group, which the caller closes afterwards. Close is idempotent.
 func (p *Partition) Close() { (*partition.Partition)(p).Close() }
 
-// Incarnation is the life of the topic that the partition belongs to.
+// Incarnation returns the ID of the topic incarnation that the partition belongs to.
 func (p *Partition) Incarnation() storage.Incarnation { return (*partition.Partition)(p).Incarnation() }
 
-// Append appends records of a producer, or of nobody in particular (zero
-// ProducerBatch: nothing is deduplicated, and the records of several calls
-// share batches). They must fit one batch (see Fitting), else the error is a
-// *TooLargeError. Nothing of records is kept after the return.
+// Append appends records, which must fit in one batch (see Fitting). It does not retain them.
+// With a zero ProducerBatch, nothing is deduplicated and several calls may share a batch.
+// Successive calls are appended in order. A producer may have at most RememberedBatches calls
+// in flight, and must resend a batch unchanged.
 //
-// With an error nothing happened and done is not called. Else done is called
-// exactly once, from a goroutine of the group or of Close, and must not block:
-// the records are synced by a quorum and have offsets, or it says what became
-// of them. Calls that follow each other are appended in their order. A
-// producer has at most RememberedBatches calls in flight, and repeats a batch
-// as it was.
-//
-// Errors: ErrOverloaded, ErrPartitionClosed, *TooLargeError; in the Ack also
-// *raftlog.NotLeaderError and others of raftlog, ErrSealed, ErrUnknownProducer,
-// *FencedError, *OutOfOrderError.
+// If Append returns an error (ErrOverloaded, ErrPartitionClosed or *TooLargeError), nothing was
+// appended and done is not called. Otherwise done is called exactly once, on a goroutine of the
+// group or by Close, and must not block. The Ack's error may also be ErrSealed,
+// ErrUnknownProducer, *FencedError, *OutOfOrderError, or one of package raftlog such as
+// *raftlog.NotLeaderError.
 func (p *Partition) Append(producer ProducerBatch, records []Record, done func(Ack)) error {
 	return (*partition.Partition)(p).Append(producer, records, func(a partition.Ack) { done(Ack(a)) })
 }
 
-// AppendBatch is Append for a batch that another node has encoded, with the
-// same promises. data belongs to the group from then on, even after an
-// unknown outcome, and its append stamp is written into it here: a repetition
-// needs bytes of its own. Small anonymous batches join others.
-//
-// Errors, besides those of Append: ErrCorruptBatch,
+// AppendBatch is like Append for an encoded batch. It takes ownership of data, even if the
+// outcome is unknown, and writes the append time into it, so a retry needs a copy. Small
+// anonymous batches are merged with others. It may also return ErrCorruptBatch and
 // ErrTopicIncarnationMismatch.
 func (p *Partition) AppendBatch(data []byte, done func(Ack)) error {
 	return (*partition.Partition)(p).AppendBatch(data, func(a partition.Ack) { done(Ack(a)) })
 }
 
-// SetLogStart has the partition begin at start on all replicas, where a segment
-// of the log on this one does (see storage.Log.SegmentStart): records below it are
-// gone for good. It may be repeated, and a start that the log has passed changes
-// nothing. See Append for how done is called, and package documentation for
-// retention. The cluster must be of version 3.
+// SetLogStart permanently removes the records below start on all replicas. start must be the
+// beginning of a local segment; see storage.Log.SegmentStart. A start that the log has passed
+// has no effect. SetLogStart needs cluster version 3. See Append for how done is called.
 func (p *Partition) SetLogStart(start storage.LogStart, done func(error)) error {
 	return (*partition.Partition)(p).SetLogStart(start, done)
 }
 
-// Seal ends the partition: once done was called with nil, no record is ever
-// appended to it again, on any replica. It may be repeated. See Append for
-// how done is called.
+// Seal closes the partition permanently. After done(nil), no replica appends records to it.
+// Seal is idempotent. See Append for how done is called.
 func (p *Partition) Seal(done func(error)) error { return (*partition.Partition)(p).Seal(done) }
 
-// Apply decides about committed entries; see raftlog.StateMachine. The first
-// records that a reopened replica is given make it read the end of its log.
+// Apply implements raftlog.StateMachine. The first records after a restart make it load the
+// partition's state from the end of the log.
 func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) error {
 	return (*partition.Partition)(p).Apply(entries, results)
 }
 
-// Applied publishes what is in the log now, writes the snapshot that is due,
-// and wakes readers; see raftlog.StateMachine.
+// Applied implements raftlog.StateMachine. It advances the high watermark, writes a state
+// snapshot if one is due, and wakes readers.
 func (p *Partition) Applied(index storage.Index) { (*partition.Partition)(p).Applied(index) }
 
-// Fetch reads batches from this replica, as far as its high watermark, into
-// buf, which it grows if needed. It does not wait: at the watermark Data is
-// empty. The caller owns what it returns.
+// Fetch reads batches below this replica's high watermark into buf, growing it if necessary. It
+// does not wait: at the high watermark, Data is empty. The caller owns the result.
 //
-// Errors: *BehindError, ErrNotReadable, ErrPartitionClosed, *storage.DamageError
-// (all Retry: another replica, or later), and *OutOfRangeError (Refused).
+// The errors *BehindError, ErrNotReadable, ErrPartitionClosed and *storage.DamageError can be
+// retried later or on another replica. *OutOfRangeError is Refused.
 func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 	f, err := (*partition.Partition)(p).Fetch(partition.FetchRequest(req), buf)
 	return Fetched(f), err
 }
 
-// HighWatermark is the first offset that may not be read yet on this replica.
-// The error is ErrNotReadable or ErrPartitionClosed.
+// HighWatermark returns the offset after the last record that this replica can serve. The error
+// is ErrNotReadable or ErrPartitionClosed.
 func (p *Partition) HighWatermark() (storage.Offset, error) {
 	return (*partition.Partition)(p).HighWatermark()
 }
 
-// Changed returns a channel that is closed when the watermark has moved, may
-// be shown, or never will. Take it before looking at the watermark:
+// Changed returns a channel that is closed when the high watermark advances or becomes
+// available, or the partition is closed. Call it before Fetch:
 //
 //	for {
 //		changed := p.Changed()
@@ -175,15 +159,14 @@ func (p *Partition) HighWatermark() (storage.Offset, error) {
 //	}
 func (p *Partition) Changed() <-chan struct{} { return (*partition.Partition)(p).Changed() }
 
-// Wake closes the channel of Changed: call it when the group's status changes.
-// It does not block.
+// Wake closes the channel returned by Changed. Call it when the group's status changes. It does
+// not block.
 func (p *Partition) Wake() { (*partition.Partition)(p).Wake() }
 
 var _ raftlog.StateMachine = (*Partition)(nil)
 
-// Ack is what became of the records of one Append: with Err nil they are at
-// Base, Base+1, ... in the order in which they were given, and were synced by
-// a quorum.
+// An Ack is the result of Append. If Err is nil, the records are synced on a quorum at Base,
+// Base+1 and so on.
 type Ack struct {
 	Base  storage.Offset
 	Count int
@@ -191,55 +174,51 @@ type Ack struct {
 	Err error
 }
 
-// FetchRequest asks for records.
+// A FetchRequest is the argument of Partition.Fetch.
 type FetchRequest struct {
 	// From is the offset of the first record wanted.
 	From storage.Offset
-	// MaxBytes bounds the answer, but for its first batch. At least 1.
+	// MaxBytes limits the result, except for its first batch. It must be at least 1.
 	MaxBytes int
-	// Seen is the highest watermark that the reader was shown, by any replica.
+	// Seen is the greatest high watermark that the reader has seen on any replica.
 	Seen storage.Offset
 }
 
-// Fetched is an answer to a FetchRequest.
+// Fetched is the result of Partition.Fetch.
 type Fetched struct {
-	// Data are whole batches back to back, from the one that holds From on,
-	// with their base offsets: see ReadBatch. The first may begin below From.
-	// On a compacted topic, offsets may be missing before and within batches.
-	// It lies in the buffer that the caller gave or in its successor.
+	// Data holds whole batches with their base offsets, starting with the one that contains
+	// From; see ReadBatch. On a compacted topic, offsets may be missing before and within
+	// batches. Data is a slice of Buf.
 	Data []byte
-	// Buf is the buffer to give to the next Fetch, once Data is not used any
-	// more.
+	// Buf is the buffer to pass to the next Fetch, once Data is no longer in use.
 	Buf []byte
 	// Start is the first offset that the partition holds.
 	Start storage.Offset
-	// HighWatermark is the first offset that may not be read yet.
+	// HighWatermark is the offset after the last readable record.
 	HighWatermark storage.Offset
-	// Next is where to go on.
+	// Next is the offset at which to continue.
 	Next storage.Offset
 }
 
 const (
-	// RememberedBatches is how many batches of a producer a partition knows
-	// the offsets of: more than these may not be in flight at once.
+	// RememberedBatches (8) is the number of each producer's batches that a partition can
+	// recognize as duplicates. No more may be in flight.
 	RememberedBatches = partition.RememberedBatches
-	// MaxProducers is how many producers a partition remembers; the one that
-	// has not written for longest is forgotten first.
+	// MaxProducers (10,000) is the number of producers that a partition remembers. It evicts
+	// the one that has been idle longest.
 	MaxProducers = partition.MaxProducers
-	// ProducerExpiry is how long it remembers one that does not write, by the
-	// append stamps of the partition's batches.
+	// ProducerExpiry (24 hours) is how long a partition remembers an idle producer, by the
+	// append times of its batches.
 	ProducerExpiry = partition.ProducerExpiry
 )
 
 // NewProducers returns the state of a partition without entries.
 func NewProducers() *Producers { return (*Producers)(partition.NewProducers()) }
 
-// Producers is what a partition remembers of its producers: enough to append
-// each of their batches once (P4). It is a pure function of the entries
-// applied to it, alike on all replicas, and not safe for concurrent use.
+// Producers is the deduplication state of a partition. It is a pure function of the applied
+// entries, and so the same on all replicas. It is not safe for concurrent use.
 //
-// A batch is repeated as it was: the same sequences in the same grouping. The
-// rules, of which the first that fits holds:
+// A retried batch must have the same sequence numbers. The first matching rule applies:
 //
 //	producer   epoch    first sequence          decision
 //	anonymous                                   append
@@ -253,32 +232,31 @@ func NewProducers() *Producers { return (*Producers)(partition.NewProducers()) }
 //	known      same     of a remembered batch   duplicate, with its offset
 //	known      same     other                   *OutOfOrderError
 //
-// A forgotten producer must not be taken for a new one, or the repetition of
-// its first batch would be appended twice and its older epochs would come
-// back. Ids and epochs only grow, so two numbers tell: one whose id was made
-// after every forgotten id, or whose epoch is above every forgotten epoch, is
-// new. All others have to obtain a new identity.
+// An evicted producer must not be mistaken for a new one: a retry of its first batch would be
+// appended twice, and its older epochs would be unfenced. IDs and epochs only rise, so a
+// producer is new if its ID is above every evicted ID or its epoch above every evicted epoch.
+// Any other must obtain a new identity.
 type Producers partition.Producers
 
-// Len is the number of producers remembered.
+// Len returns the number of producers remembered.
 func (p *Producers) Len() int { return (*partition.Producers)(p).Len() }
 
-// Advance tells the append stamp of the next batch and forgets who has not
-// written for ProducerExpiry. Of stamps that go back, the latest counts.
+// Advance sets the time to the append time of the next batch, in Unix milliseconds, and evicts
+// producers that have been idle for ProducerExpiry. An earlier time is ignored.
 func (p *Producers) Advance(stamp int64) { (*partition.Producers)(p).Advance(stamp) }
 
 // Rewind applies a KindRewind batch: it sets the time back to stamp, in Unix
 // milliseconds, so that producers expire again. A later stamp has no effect.
 func (p *Producers) Rewind(stamp int64) { (*partition.Producers)(p).Rewind(stamp) }
 
-// Check decides about a batch of count records: append it (duplicate false,
-// then call Appended), it is a duplicate of the batch at base, or it is
-// refused with err. It changes nothing.
+// Check reports whether a batch of count records is a duplicate of the one at base, or returns
+// the error that rejects it. If neither, the caller appends the batch and calls Appended. Check
+// does not modify p.
 func (p *Producers) Check(b ProducerBatch, count uint32) (base storage.Offset, duplicate bool, err error) {
 	return (*partition.Producers)(p).Check(b, count)
 }
 
-// Appended records that a batch which Check let pass was appended at base.
+// Appended records that a batch accepted by Check was appended at base.
 func (p *Producers) Appended(b ProducerBatch, count uint32, base storage.Offset) {
 	(*partition.Producers)(p).Appended(b, count, base)
 }

@@ -11,32 +11,28 @@ import (
 // ProducerConfig configures a Producer. The zero value is an idempotent
 // producer without a name.
 type ProducerConfig struct {
-	// Name makes the producer keep its identity across restarts: a newer
-	// producer of that name fences this one where it writes. Up to 249 bytes.
-	// On one node, the producer created last is the newer one. Across nodes it is
-	// the last to claim the name, with Producer.Claim or its first write.
-	// Default: none, each producer has a new identity.
+	// Name, of up to 249 bytes, keeps the producer's identity across restarts. A newer producer
+	// with the same name fences this one in each partition that it writes to. On one node, the
+	// newer producer is the one created last. Across nodes, it is the last to claim the name,
+	// with Producer.Claim or its first write. If Name is empty, each producer has a new
+	// identity.
 	Name string
-	// Anonymous switches idempotence off: nothing is deduplicated, one batch of
-	// a partition is on its way at a time, and a batch whose outcome is unknown
-	// is not repeated. Not together with Name.
+	// Anonymous disables idempotence. Each partition then has one batch in flight, and a batch
+	// whose outcome is unknown is not resent. It cannot be combined with Name.
 	Anonymous bool
-	// Codec compresses batches, each one for itself, where that makes them
-	// smaller: CodecNone, CodecS2 or CodecZstd. Default CodecNone.
+	// Codec compresses each batch that becomes smaller by it: CodecNone (the default), CodecS2
+	// or CodecZstd.
 	Codec Codec
-	// MaxBatchBytes bounds the records of a batch, in bytes; the topic's own
-	// bound holds too. A larger record travels alone. 1 KiB to 1 MiB. Default
-	// 1 MiB.
+	// MaxBatchBytes limits the size of a batch's records, from 1 KiB to 1 MiB (the default).
+	// The topic's limit also applies. A larger record gets a batch of its own.
 	MaxBatchBytes int
-	// MaxBufferedBytes bounds the records that wait in the producer or are on
-	// their way, as they count against MaxBatchBytes; beyond it calls wait for
-	// room, in the order in which they came. A larger call is accepted when there
-	// is nothing else. A call is accepted or rejected as a whole. For ProduceAsync,
-	// records also count until their callback starts. 1 KiB to 1 GiB. Default 64 MiB;
-	// on a stele.Node, an eighth of Config.MemoryBytes.
+	// MaxBufferedBytes limits the records that are queued or in flight, from 1 KiB to 1 GiB.
+	// Beyond it, calls wait for buffer space in order of arrival. A call is accepted or
+	// rejected as a whole, and one that exceeds the limit is accepted when the buffer is empty.
+	// For ProduceAsync, records also count until their callback starts. The default is 64 MiB
+	// or, on a stele.Node, an eighth of Config.MemoryBytes.
 	MaxBufferedBytes int
-	// FailWhenFull makes calls that would have to wait for room fail at once,
-	// with a *BufferFullError.
+	// FailWhenFull makes calls return a *BufferFullError instead of waiting for buffer space.
 	FailWhenFull bool
 	// MaxInFlight is how many batches of a partition may await a quorum at once:
 	// 1 to 5. Below cluster version 4, it is 1 for a remote leader. The default is 2,
@@ -58,8 +54,13 @@ type Acks = record.Acks
 const (
 	// AcksQuorum waits until a majority of the replicas have synced the records.
 	AcksQuorum = record.AcksQuorum
+	// AcksLeader waits until the leader has synced the records. They can be lost if
+	// it fails and the producer cannot resend them, or if the partition rejects them
+	// on commit. Below cluster version 4, a remote leader waits for a quorum.
 	AcksLeader = record.AcksLeader
-	AcksNone   = record.AcksNone
+	// AcksNone waits until the producer has copied the records into its buffer. They
+	// can be lost if the process ends or no leader accepts them within CallTimeout.
+	AcksNone = record.AcksNone
 )
 
 // NewProducer returns a producer. Errors are Refused, or Retry once the manager is closed.
@@ -68,84 +69,79 @@ func (m *Manager) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	return (*Producer)(p), err
 }
 
-// Producer writes records to topics. Its methods are safe for concurrent use.
+// A Producer writes records to topics. Its methods are safe for concurrent use.
 //
-// Records of calls that wait for the same partition travel together; an idle
-// producer sends at once. What nobody answered is repeated, with the same sequence numbers
-// and so without duplicates, until it is answered or the producer is closed.
-// Calls to one partition that follow each other are appended in that order.
+// An idle producer sends at once, and concurrent calls for one partition share batches. A batch
+// without a response is resent with the same sequence numbers, and so without duplicates, until
+// it gets one or the producer is closed. Successive calls for one partition are appended in
+// order.
 type Producer producer.Producer
 
-// Produce appends records and returns where they are, in the order of records.
-// They are durable on a quorum then, unless ProducerConfig.Acks asks for less.
-// A record with a key goes to the partition
-// that PartitionOf names, one without to any that has a leader; those without
-// keys of one call stay together. Nothing of records is kept after the return.
+// Produce appends records and returns their positions, in the same order. The records are then
+// durable on a quorum, unless ProducerConfig.Acks asks for less. A record with a key goes to
+// the partition given by PartitionOf. A call's records without keys go together to any
+// partition that has a leader. Produce does not retain records. Without records it appends
+// nothing.
 //
-// A call that fails leaves no hole: each partition appends a prefix, possibly
-// empty, of the call's records for it.
+// A call that fails leaves no hole: each partition appends a prefix, possibly empty, of the
+// call's records for it.
 //
-// It waits, through changes of leaders, until ctx ends, or until CallTimeout of
-// the manager if no leader took the records. That timeout restarts when their
-// partition accepts earlier records and, if its leader is overloaded, when any
-// partition does. A nil or empty records is no call.
+// Produce waits through leader changes until ctx ends, or for Config.CallTimeout if no leader
+// accepts the records. That timeout restarts when their partition accepts earlier records and,
+// if its leader is overloaded, when any partition does.
 //
-// Errors: *TooLargeError, ErrKeyRequired, metastore.ErrTopicNotFound (after a linearizable
-// read), metastore.ErrTopicDeleting, ErrTopicDeleted, ErrTopicIncarnationMismatch,
-// *ValidationError, *FencedError, *NoLeaderError, *BufferFullError, metastore.ErrUnavailable,
-// ErrClosed; *PartialError if the call's records went to several batches and only some of
-// them arrived. When ctx ends the error matches ctx.Err(); it is Retry if the
-// records were not on their way yet, else unknown: they may be appended later.
+// Errors include *TooLargeError, ErrKeyRequired, metastore.ErrTopicNotFound (after a
+// linearizable read), metastore.ErrTopicDeleting, ErrTopicDeleted, ErrTopicIncarnationMismatch,
+// *ValidationError, *FencedError, *NoLeaderError, *BufferFullError, metastore.ErrUnavailable
+// and ErrClosed. A *PartialError means that only some of the call's batches were appended. If
+// ctx ends, the error matches ctx.Err(). Its outcome is Retry if the records had not been sent,
+// and otherwise Unknown: they may still be appended.
 func (p *Producer) Produce(ctx context.Context, topic string, records ...Record) ([]Position, error) {
 	return (*producer.Producer)(p).Produce(ctx, topic, records...)
 }
 
-// ProduceTo is Produce to one partition, whatever the keys are. For a partition
-// that the topic does not have the error is a *NoPartitionError.
+// ProduceTo is like Produce, but writes to the given partition regardless of keys. It returns a
+// *NoPartitionError if the topic has no such partition.
 func (p *Producer) ProduceTo(ctx context.Context, topic string, partition uint32, records ...Record) ([]Position, error) {
 	return (*producer.Producer)(p).ProduceTo(ctx, topic, partition, records...)
 }
 
-// ProduceAsync is Produce of one record that does not wait for the answer. done
-// is called exactly once; nil ignores the result.
+// ProduceAsync is like Produce for one record, but passes the result to done instead of waiting
+// for it. done is called exactly once, and may be nil.
 //
-// What is not accepted (no such topic, too large, no room with FailWhenFull, a
-// context that has ended) is told before ProduceAsync returns. Everything else
-// is told in a goroutine of the producer, for one partition one after the other
-// and in the order of the calls, and so of the offsets, refusals and expiries
-// included. Only a record whose ctx ends is told of that at once, before those
-// that it waited behind.
+// If the record is not accepted (the topic is unknown, the record is too large, the buffer is
+// full with FailWhenFull, or ctx has ended), done is called before ProduceAsync returns.
+// Otherwise it is called on a goroutine of the producer. The callbacks of a partition run one
+// at a time in the order of the calls, failures included. The exception is a record whose ctx
+// ends, which is reported at once.
 //
-// A record counts against MaxBufferedBytes until its callback starts, so slow
-// callbacks make ProduceAsync wait, or fail with FailWhenFull. A callback must
-// therefore not wait for a goroutine that calls ProduceAsync. It may itself call
-// any method of the producer except Close and Flush; such calls do not wait for
-// other callbacks. A panic in a callback is recovered and logged with its stack.
+// A record counts against MaxBufferedBytes until its callback starts, so slow callbacks make
+// ProduceAsync wait, or fail with FailWhenFull. A callback must therefore not wait for a
+// goroutine that calls ProduceAsync. It may itself call any method of the producer except Close
+// and Flush; such calls do not wait for other callbacks. A panic in a callback is recovered and
+// logged with its stack.
 //
-// ProduceAsync itself waits for room in the producer, and where Produce would to
-// find the topic, until ctx ends. The record must not change until done is
-// called.
+// ProduceAsync blocks, until ctx ends, while it looks up the topic or waits for buffer space.
+// The record must not be modified until done is called.
 func (p *Producer) ProduceAsync(ctx context.Context, topic string, record Record, done func(Position, error)) {
 	(*producer.Producer)(p).ProduceAsync(ctx, topic, record, done)
 }
 
-// ProduceToAsync is ProduceAsync to one partition, whatever the key is. For a
-// partition that the topic does not have the error is a *NoPartitionError.
+// ProduceToAsync is like ProduceAsync, but writes to the given partition regardless of the key.
+// It reports a *NoPartitionError if the topic has no such partition.
 func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition uint32, record Record, done func(Position, error)) {
 	(*producer.Producer)(p).ProduceToAsync(ctx, topic, partition, record, done)
 }
 
-// Flush waits until all that was produced before the call is answered, and the
-// callbacks of it have returned. Calls beside it, and behind it, go on. What
-// became of the records their own calls are told: the error is nil, or it
-// matches ctx.Err() (Retry: nothing was ended by it).
+// Flush waits until every record produced before the call has its result and its callback has
+// returned. It does not delay other calls, and does not report their errors. If ctx ends first,
+// the error matches ctx.Err() and the records are unaffected.
 func (p *Producer) Flush(ctx context.Context) error { return (*producer.Producer)(p).Flush(ctx) }
 
-// Close refuses new calls, waits until what was produced is answered and the
-// callbacks of it have returned, and ends the producer. If ctx ends first, what
-// was not on its way ends with ErrClosed as Retry, what was as unknown, and
-// Close returns an error that matches ctx.Err(). It is idempotent. It is not for
-// callbacks, which it waits for.
+// Close rejects new calls, waits for the results and callbacks of pending records, and stops
+// the producer. If ctx ends first, pending records fail with ErrClosed, with the outcome Retry
+// if they were not sent and Unknown if they were, and Close returns an error that matches
+// ctx.Err(). Close is idempotent. It must not be called from a callback.
 func (p *Producer) Close(ctx context.Context) error { return (*producer.Producer)(p).Close(ctx) }
 
 // ProduceIf appends records to a partition if its next offset is next. When it
@@ -177,8 +173,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp TopicPartition, next storag
 // continues until it succeeds or the producer is closed.
 func (p *Producer) Claim(ctx context.Context) error { return (*producer.Producer)(p).Claim(ctx) }
 
-// PartitionOf returns the partition, of a topic with n, for records with the
-// key: the 31 low bits of MurmurHash2 of the key, seed 0x9747b28c, modulo n. It
-// is the choice that Kafka's own producers make, and never changes. An n of 0
-// means one partition.
+// PartitionOf returns the partition of a key in a topic with n partitions: the low 31 bits of
+// its MurmurHash2 with seed 0x9747b28c, modulo n. This matches Kafka's default partitioner and
+// will not change. An n of 0 is treated as 1.
 func PartitionOf(key []byte, n uint32) uint32 { return producer.PartitionOf(key, n) }

@@ -7,28 +7,26 @@ import (
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
-// Operation is a piece of work that a host can trace, as far as it is known when
-// it begins.
+// An Operation describes the start of a unit of work that the host can trace.
 //
-//	Name           where                 inside of        lasts until
-//	produce        a producer's node     the caller's     the answer; with ProduceAsync, the callback
-//	forward        a producer's node     produce          the leader's node has answered, or is not waited for
-//	commit         the leader's node     produce,forward  a quorum has the batch, or it is refused
-//	fetch          a reader's node       the caller's     there are records
-//	create topic   the caller's node     the caller's     the topic has leaders
-//	delete topic   the caller's node     the caller's     the topic is gone
+//	Name           runs on           parent            ends when
+//	produce        producer's node   the caller        it returns, or its callback is called
+//	forward        producer's node   produce           the leader responds or is given up on
+//	commit         leader's node     produce, forward  a quorum has the batch, or it is rejected
+//	fetch          reader's node     the caller        records are available
+//	create topic   caller's node     the caller        the topic has leaders
+//	delete topic   caller's node     the caller        the topic is deleted
 //
-// A batch of several calls is inside of the first one's operation. What is sent
-// again is forwarded, or committed, again. A commit at another node is inside of
-// a forward as far as the host's network carries the context's values. Batches
-// that share a request carry the values of the first.
+// A batch shared by several calls is a child of the first. Each retry is another forward or
+// commit. A remote commit is a child of its forward if the host's transport propagates context
+// values. Batches that share a request carry the values of the first.
 type Operation struct {
 	Name      string
 	Topic     string
-	Partition int            // -1: of the whole topic, or not known yet
-	Records   int            // that are appended; 0 for the others
-	Bytes     int            // of the records, or of the encoded batch, or that are asked for
-	Leader    raftlog.NodeID // that a batch is sent to; 0 for the others
+	Partition int            // -1 for a whole topic, or if not yet chosen
+	Records   int            // number appended; 0 for other operations
+	Bytes     int            // size of the records or the encoded batch, or the limit of a fetch
+	Leader    raftlog.NodeID // destination of a batch; 0 for other operations
 }
 
 // The names of operations.
@@ -42,15 +40,12 @@ const (
 	OpUndeleteTopic = request.OpUndeleteTopic
 )
 
-// Trace is told of the beginning of an operation. ctx has the values of the
-// context that the operation is inside of. It returns what takes the place of
-// ctx, with a value more for example, and a function that is called once with
-// the outcome when the operation has ended; nil stands for ctx, and for no
-// interest in the end.
+// A Trace is called when an operation begins, with the context of its parent. It returns the
+// operation's context, or nil to keep ctx, and a function, which may be nil, that is called
+// once with the result.
 //
-// Both functions are called from many goroutines, some of which hold locks or
-// are needed by others. They return at once and call nothing of this library.
-// A panic in either is recovered and logged, and the operation continues.
+// Both functions are called concurrently, at times with locks held. They must not block or call
+// this library. A panic in either is recovered and logged, and the operation continues.
 type Trace func(ctx context.Context, op Operation) (context.Context, func(err error))
 
 // internal adapts t, which may be nil.

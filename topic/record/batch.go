@@ -7,13 +7,12 @@ import (
 const (
 	// KindData carries records.
 	KindData Kind = 1
-	// KindSeal ends a partition: nothing is appended after it.
+	// KindSeal closes a partition permanently.
 	KindSeal Kind = 2
-	// KindLogStart removes the front of the log: see internal/retention.
+	// KindLogStart removes the segments below an offset.
 	KindLogStart Kind = 3
 
-	// KindRetire closes a partition for a deletion with a grace, and KindRestore opens
-	// it again: see closing.go.
+	// KindRetire closes a partition for a soft deletion, and KindRestore reopens it.
 	KindRetire  Kind = 4
 	KindRestore Kind = 5
 
@@ -23,18 +22,18 @@ const (
 	KindRewind Kind = 7
 )
 
-// Kind is what a batch carries. The values are on disk.
+// Kind is the type of a batch. The values are stored on disk.
 type Kind uint8
 
-// Codec is how the records of a batch are compressed. The values are on disk.
+// A Codec is the compression of a batch's records. The values are stored on disk.
 type Codec uint8
 
 const (
-	// CodecNone leaves them as they are.
+	// CodecNone disables compression.
 	CodecNone Codec = 0
 	// CodecS2 is an S2 block, a faster relative of Snappy.
 	CodecS2 Codec = 1
-	// CodecZstd is a zstd frame (RFC 8878): smaller than S2's, for more CPU.
+	// CodecZstd is a zstd frame (RFC 8878). It is smaller than S2 and takes more CPU.
 	CodecZstd Codec = 2
 )
 
@@ -51,17 +50,17 @@ func (c Codec) String() string {
 	}
 }
 
-// ProducerID names a producer for all time; 0 is anonymous.
+// A ProducerID identifies a producer and is never reused. 0 is anonymous.
 type ProducerID uint64
 
-// ProducerEpoch counts the starts of a named producer.
+// A ProducerEpoch counts the starts of a named producer.
 type ProducerEpoch uint32
 
-// Sequence counts a producer's records in one partition and epoch, from 0.
+// A Sequence numbers a producer's records in one partition and epoch, from 0.
 type Sequence uint64
 
-// ProducerBatch says which of a producer's records a batch holds: those from
-// First on, Count of the batch many.
+// ProducerBatch identifies a batch by its producer's ID and Epoch and by First, the sequence
+// number of its first record.
 type ProducerBatch struct {
 	ID    ProducerID
 	Epoch ProducerEpoch

@@ -9,52 +9,47 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Every error of this package has an outcome (raftlog.OutcomeOf). It speaks of
-// the call that returned it. Who repeats a call whose first attempt ended
-// unknown, and is then refused, knows of the first attempt no more than before.
+// Every error of this package has an outcome; see raftlog.OutcomeOf. It describes the call that
+// returned it: a refused retry says nothing about an earlier attempt.
 var (
-	// ErrTopicIncarnationMismatch refuses a batch that is stamped with another
-	// life of the topic's name. Nothing was appended; look the topic up anew.
+	// ErrTopicIncarnationMismatch rejects a batch built for another incarnation of the topic.
+	// Nothing was appended; look the topic up again.
 	ErrTopicIncarnationMismatch = raftlog.Retry(errors.New("topic: incarnation mismatch: the topic was deleted, or deleted and created again"))
-	// ErrSealed refuses a batch because this life of the topic is being
-	// deleted. Nothing is ever appended to it again.
+	// ErrSealed rejects a batch because its topic is being deleted permanently.
 	ErrSealed = raftlog.Refused(errors.New("topic: the partition is sealed: its topic is being deleted"))
-	// ErrRetired refuses a batch because the topic was deleted with a grace, and was
-	// not brought back before it came.
+	// ErrRetired rejects a batch because its topic is in the grace period of a deletion.
 	ErrRetired = raftlog.Refused(errors.New("topic: the partition is closed: its topic was deleted"))
-	// ErrCorruptBatch refuses bytes that are not a batch.
+	// ErrCorruptBatch reports bytes that are not a valid batch.
 	ErrCorruptBatch = raftlog.Refused(errors.New("topic: corrupt batch"))
-	// ErrNewerEntry ends a replica whose log has an entry of a kind that this build
-	// does not know. Start a newer build; the log is as it is.
+	// ErrNewerEntry stops a replica whose log has an entry that this release cannot apply. The
+	// log is unchanged; start a newer release.
 	ErrNewerEntry = raftlog.Refused(errors.New("topic: an entry of a newer build"))
-	// ErrUnknownProducer refuses a batch of a producer that the partition does
-	// not know, or no longer (24 hours, 10,000 producers): see Producers.
+	// ErrUnknownProducer rejects a batch whose producer the partition may have evicted, after
+	// 24 idle hours or 10,000 other producers.
 	ErrUnknownProducer = raftlog.Refused(errors.New("topic: unknown producer"))
-	// ErrOverloaded refuses records because too many bytes of the partition
-	// wait for a quorum already. It matches raftlog.ErrOverloaded.
+	// ErrOverloaded rejects records because too many of the partition's bytes await a quorum.
+	// It matches raftlog.ErrOverloaded.
 	ErrOverloaded = raftlog.Retry(fmt.Errorf("topic: the partition: %w", raftlog.ErrOverloaded))
-	// ErrPartitionClosed answers calls of a replica that was closed here.
+	// ErrPartitionClosed is returned by a local replica that has been closed.
 	ErrPartitionClosed = raftlog.Retry(errors.New("topic: the partition's replica is closed"))
-	// ErrNotReadable answers reads of a replica that may not show a watermark
-	// yet: a leader that has not committed in its term, or a restarted
-	// follower that no current leader has taught.
+	// ErrNotReadable is returned by a replica that does not know its high watermark yet: a
+	// leader that has not committed in its term, or a restarted follower that has not heard
+	// from a current leader.
 	ErrNotReadable = raftlog.Retry(errors.New("topic: the replica has no high watermark yet"))
 )
 
 var (
-	// ErrTopicDeleted ends producing to, and reading of, a life of a topic that
-	// was deleted or is being deleted. Refused; a topic of the same name that
-	// was created since is another one. If it was deleted with a grace, and is brought
-	// back, it goes on for calls, and readers, that begin after that.
+	// ErrTopicDeleted reports that a topic was deleted or is being deleted. The outcome is
+	// Refused. A new topic with the same name is a different topic. After an undelete, new
+	// calls and new readers work again.
 	ErrTopicDeleted = raftlog.Refused(errors.New("topic: the topic was deleted"))
-	// ErrNoReplica answers for a partition that this node does not hold, or has
-	// not opened yet. Retry, elsewhere.
+	// ErrNoReplica reports that this node has no open replica of the partition. Retry on
+	// another node.
 	ErrNoReplica = wire.ErrNoReplica
-	// ErrNoContext is the error of a call whose context is nil. Refused.
+	// ErrNoContext is returned for a nil context. The outcome is Refused.
 	ErrNoContext = raftlog.Refused(errors.New("topic: the context is nil: want one, context.Background() if there is no other"))
-	// ErrClosed is the error of calls to a Manager, Producer or Reader that was
-	// closed. It comes as Retry where nothing happened, and as Unknown for what
-	// was on its way. It matches raftlog.ErrClosed.
+	// ErrClosed is returned by calls on a closed Manager, Producer or Reader. Its outcome is
+	// Retry if nothing was sent, and Unknown otherwise. It matches raftlog.ErrClosed.
 	ErrClosed error = closedError{}
 )
 
@@ -72,13 +67,14 @@ var ErrKeyRequired = raftlog.Refused(errors.New("topic: a compacted topic requir
 // and read again from the start. The outcome is Refused.
 var ErrMissedDelete = raftlog.Refused(errors.New("topic: compaction removed tombstones that the reader has not read"))
 
-// ErrDraining refuses records on a node that leaves its cluster: all that its
-// producers took in before is delivered first. Retry: through another node.
+// ErrDraining rejects new records on a node that is being decommissioned. Records that it
+// accepted earlier are still delivered. Retry on another node.
 var ErrDraining = raftlog.Retry(errors.New("topic: the node is leaving its cluster and takes in no more records"))
 
-// TooLargeError refuses a record, or records that have to travel in one batch.
+// A TooLargeError reports that a record, or records that must share a batch, exceed a size
+// limit. The outcome is Refused.
 type TooLargeError struct {
-	Record int // which of the call's, from 0; -1: all of them together
+	Record int // index among the call's records, or -1 for all together
 	Size   int // bytes
 	Max    int // bytes
 }
@@ -90,16 +86,17 @@ func (e *TooLargeError) Error() string {
 	return fmt.Sprintf("topic: record %d of the call is too large: %d bytes, the limit is %d", e.Record, e.Size, e.Max)
 }
 
-// Is gives the error its outcome: refused.
+// Is matches raftlog.ErrRefused.
 func (e *TooLargeError) Is(target error) bool { return target == raftlog.ErrRefused }
 
-// OutOfRangeError refuses a read at an offset that the partition does not hold.
+// An OutOfRangeError reports a read outside the partition's offsets, which run from Start to
+// before End. The outcome is Refused.
 type OutOfRangeError struct {
-	Topic     string // with Partition; "": not known
+	Topic     string // empty if the topic and partition are unknown
 	Partition uint32
-	Offset    storage.Offset // asked for
-	Start     storage.Offset // the first that is there
-	End       storage.Offset // the high watermark: the first that is not there yet
+	Offset    storage.Offset // requested offset
+	Start     storage.Offset // first retained offset
+	End       storage.Offset // high watermark
 }
 
 func (e *OutOfRangeError) Error() string {
@@ -109,25 +106,25 @@ func (e *OutOfRangeError) Error() string {
 	return fmt.Sprintf("topic: offset %d is out of range: the partition holds [%d, %d)", e.Offset, e.Start, e.End)
 }
 
-// Is gives the error its outcome: refused.
+// Is matches raftlog.ErrRefused.
 func (e *OutOfRangeError) Is(target error) bool { return target == raftlog.ErrRefused }
 
-// NoPartitionError refuses a partition that the topic does not have.
+// A NoPartitionError reports that the topic has no such partition. The outcome is Refused.
 type NoPartitionError struct {
 	Topic      string
-	Partition  uint32 // asked for
-	Partitions uint32 // that there are: 0 to Partitions-1
+	Partition  uint32 // requested partition
+	Partitions uint32 // number that the topic has
 }
 
 func (e *NoPartitionError) Error() string {
 	return fmt.Sprintf("topic: there is no partition %d: %s has partitions 0 to %d", e.Partition, e.Topic, e.Partitions-1)
 }
 
-// Is gives the error its outcome: refused.
+// Is matches raftlog.ErrRefused.
 func (e *NoPartitionError) Is(target error) bool { return target == raftlog.ErrRefused }
 
-// BehindError answers a reader that has seen more than this replica has: it
-// waits for this one or asks another, so that its watermark never goes back.
+// A BehindError reports that a replica's high watermark is below one that the reader has seen.
+// The reader waits or tries another replica, so that its reads are monotonic.
 type BehindError struct {
 	Seen          storage.Offset // the reader's watermark
 	HighWatermark storage.Offset // this replica's
@@ -137,11 +134,11 @@ func (e *BehindError) Error() string {
 	return fmt.Sprintf("topic: the replica is behind: its high watermark is %d, the reader saw %d", e.HighWatermark, e.Seen)
 }
 
-// Is gives the error its outcome: retry.
+// Is matches raftlog.ErrRetry.
 func (e *BehindError) Is(target error) bool { return target == raftlog.ErrRetry }
 
-// FencedError refuses a batch of an older epoch of a producer: a newer
-// instance of it has written to the partition.
+// A FencedError reports that a newer producer with the same name has replaced this one. The
+// outcome is Refused.
 type FencedError struct {
 	Producer ProducerID
 	Epoch    ProducerEpoch // of the batch
@@ -155,26 +152,26 @@ func (e *FencedError) Error() string {
 	return fmt.Sprintf("topic: producer %d is fenced: epoch %d was replaced by %d", e.Producer, e.Epoch, e.Current)
 }
 
-// Is gives the error its outcome: refused.
+// Is matches raftlog.ErrRefused.
 func (e *FencedError) Is(target error) bool { return target == raftlog.ErrRefused }
 
-// OutOfOrderError refuses a batch that is not the next of its producer.
+// An OutOfOrderError rejects a batch that does not have its producer's next sequence number.
 //
-// Above Next there is a gap: nothing happened, and the batch is appended once
-// those before it are (retry). Below Next the sequences were appended, but not
-// as this batch or too long ago to be remembered (outcome unknown).
+// If First is above Next, the batch can be retried after the earlier ones. If it is below, the
+// outcome is Unknown: those sequence numbers were appended, but in other batches or too long
+// ago to be recognized.
 type OutOfOrderError struct {
 	Producer ProducerID
 	Epoch    ProducerEpoch
 	First    Sequence // of the batch
-	Next     Sequence // that the partition expects
+	Next     Sequence // expected by the partition
 }
 
 func (e *OutOfOrderError) Error() string {
 	return fmt.Sprintf("topic: producer %d epoch %d is out of order: sequence %d, expected %d", e.Producer, e.Epoch, e.First, e.Next)
 }
 
-// Is gives the error its outcome: retry for a gap, else unknown.
+// Is matches raftlog.ErrRetry for a gap, and raftlog.ErrOutcomeUnknown otherwise.
 func (e *OutOfOrderError) Is(target error) bool {
 	if e.First > e.Next {
 		return target == raftlog.ErrRetry
@@ -197,9 +194,8 @@ func (e *ConflictError) Error() string {
 // Is matches raftlog.ErrRefused.
 func (e *ConflictError) Is(target error) bool { return target == raftlog.ErrRefused }
 
-// NoLeaderError says that no leader of a partition took the records within the
-// time that there was. Nothing happened: it matches raftlog.ErrRetry, and
-// context.Canceled or DeadlineExceeded if the caller's context was the end.
+// A NoLeaderError reports that no leader of a partition accepted the records in time. Nothing
+// was appended. It matches raftlog.ErrRetry, and the context's error if the context ended.
 type NoLeaderError struct {
 	TopicPartition
 	Err error // of the last attempt
@@ -209,17 +205,17 @@ func (e *NoLeaderError) Error() string {
 	return fmt.Sprintf("topic: no leader of %v took the records: %s", e.TopicPartition, wire.ErrorText(e.Err))
 }
 
-// Is gives the error its outcome: retry.
+// Is matches raftlog.ErrRetry.
 func (e *NoLeaderError) Is(target error) bool { return target == raftlog.ErrRetry }
 
-// Unwrap gives the last attempt's error, which is one of Retry.
+// Unwrap returns the error of the last attempt.
 func (e *NoLeaderError) Unwrap() error { return e.Err }
 
-// PartialError says that some of the records of one call were appended and
-// others were not. The positions that come with it tell which: the offset of
-// those that were not, or may not be, appended is NoOffset.
+// A PartialError reports that only some records of a call were appended. In the positions
+// returned with it, a record that was not, or may not have been, appended has the offset
+// NoOffset.
 type PartialError struct {
-	Failed int // records
+	Failed int // number of records
 	Err    error
 }
 
@@ -227,20 +223,20 @@ func (e *PartialError) Error() string {
 	return fmt.Sprintf("topic: %d records were not appended: %s", e.Failed, wire.ErrorText(e.Err))
 }
 
-// Is gives the error its outcome: for the call as a whole it is unknown.
+// Is matches raftlog.ErrOutcomeUnknown, the outcome of the call as a whole.
 func (e *PartialError) Is(target error) bool { return target == raftlog.ErrOutcomeUnknown }
 
-// Unwrap gives the error of the first part that failed, without its outcome.
+// Unwrap returns the error of a failed batch, without its outcome.
 func (e *PartialError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
 
-// BufferFullError says that there was no room for records in a producer. Nothing
-// happened: it matches raftlog.ErrRetry, and context.Canceled or
-// DeadlineExceeded if the call waited for room until its context ended.
+// A BufferFullError reports that a producer's buffer had no space for the records. Nothing was
+// appended. It matches raftlog.ErrRetry, and the context's error if the call waited until the
+// context ended.
 type BufferFullError struct {
 	Size int   // of the records, in bytes
-	Used int   // of the buffer, when the call came
+	Used int   // bytes in the buffer when the call began
 	Max  int   // ProducerConfig.MaxBufferedBytes
-	Err  error // why the call did not go on waiting; nil if it did not wait: FailWhenFull
+	Err  error // the context's error, or nil with FailWhenFull
 }
 
 func (e *BufferFullError) Error() string {
@@ -251,8 +247,8 @@ func (e *BufferFullError) Error() string {
 	return text
 }
 
-// Is gives the error its outcome: retry.
-func (e *BufferFullError) Is(Target error) bool { return Target == raftlog.ErrRetry }
+// Is matches raftlog.ErrRetry.
+func (e *BufferFullError) Is(target error) bool { return target == raftlog.ErrRetry }
 
-// Unwrap gives the end of the wait.
+// Unwrap returns e.Err.
 func (e *BufferFullError) Unwrap() error { return e.Err }

@@ -13,37 +13,35 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Record is what producers write and readers get back, byte for byte.
-//
-// A nil Key or Value is null and stays distinct from an empty one.
+// A Record is a Key, a Value, Headers and a Timestamp. Readers get them back unchanged. A nil
+// Key or Value is null, and stays distinct from an empty one.
 type Record struct {
 	Key     []byte
 	Value   []byte
 	Headers []Header
-	// Timestamp has a precision of a millisecond and no meaning to the log.
-	// The zero time stands for the time at which the batch was begun.
+	// Timestamp is stored with millisecond precision and does not affect retention. The zero
+	// time is replaced by the time at which the record's batch is built.
 	Timestamp time.Time
 }
 
-// Header is a name and a value that travel with a record. Names may repeat;
-// order is kept.
+// A Header is a Key and Value attached to a record. Keys may repeat, and order is kept.
 type Header struct {
 	Key   string
 	Value []byte
 }
 
 const (
-	// MaxRecordSize bounds Record.Size, in bytes.
+	// MaxRecordSize (16 MiB) is the limit of Record.Size.
 	MaxRecordSize = 16 << 20
-	// TargetBatchSize is the size of a batch's records, in bytes, that is not
-	// passed by joining records. A record larger than this travels alone.
+	// TargetBatchSize (1 MiB) is the size up to which records share a batch. A larger record
+	// gets a batch of its own.
 	TargetBatchSize = 1 << 20
 
 	headerOverhead = 12 // more than the varints of a header: 5 + 5
 )
 
-// Size is what counts against MaxRecordSize: the bytes of the key, the value
-// and the headers, and 12 bytes for each header.
+// Size returns the bytes that count against MaxRecordSize: those of the key, the value and the
+// headers, plus 12 per header.
 func (r *Record) Size() int {
 	n := len(r.Key) + len(r.Value)
 	for i := range r.Headers {
@@ -52,9 +50,8 @@ func (r *Record) Size() int {
 	return n
 }
 
-// Fitting returns how many records from the front of records travel in one
-// batch: at least one if there is any. It fails with a *TooLargeError if the
-// first record passes MaxRecordSize.
+// Fitting returns how many leading records fit in one batch, which is at least one unless
+// records is empty. It returns a *TooLargeError if the first exceeds MaxRecordSize.
 func Fitting(records []Record) (int, error) {
 	size := 0
 	for i := range records {
@@ -73,7 +70,7 @@ func Fitting(records []Record) (int, error) {
 	return len(records), nil
 }
 
-// TopicPartition names one partition of a topic.
+// A TopicPartition is a Topic name and a Partition number.
 type TopicPartition struct {
 	Topic     string
 	Partition uint32
@@ -81,11 +78,11 @@ type TopicPartition struct {
 
 func (p TopicPartition) String() string { return fmt.Sprintf("%s/%d", p.Topic, p.Partition) }
 
-// Position is where a record is.
+// A Position is the Partition and Offset of a record.
 type Position struct {
 	Partition uint32
 	Offset    storage.Offset
 }
 
-// NoOffset is the offset of a record that has none.
+// NoOffset (-1) is the offset of a record that has none.
 const NoOffset storage.Offset = -1

@@ -17,11 +17,11 @@ import (
 //	offset size
 //	     2    1  outcome       0 unknown, 1 retry, 2 refused
 //	     3    1  n             number of fields
-//	     4  8*n  fields        numbers of the error's type
+//	     4  8*n  fields        the numeric fields of the error's type
 //	            text           the rest
 //
-// What is decoded has the type (or is the sentinel), the outcome and the text
-// of what was encoded. An error of another type keeps outcome and text.
+// A decoded error has the type or sentinel, the outcome and the text of the original. An error
+// of an unlisted type keeps only its outcome and text.
 const (
 	codeOther       byte = 1
 	codeIncarnation byte = 2
@@ -51,8 +51,7 @@ const (
 	maxErrorFields = 4
 )
 
-// sentinel returns the error that a code stands for; nil: it is a type's, or
-// not known.
+// sentinel returns the sentinel error of a code, or nil if the code has none.
 func sentinel(code byte) error {
 	switch code {
 	case codeIncarnation:
@@ -85,7 +84,7 @@ func sentinel(code byte) error {
 	return nil
 }
 
-// EncodeError makes the response that says err.
+// EncodeError returns a response that carries err.
 func EncodeError(err error) []byte {
 	code, fields := classify(err)
 	b := []byte{wire.Version, code, byte(raftlog.OutcomeOf(err)), byte(len(fields))}
@@ -153,7 +152,7 @@ func decodeError(code byte, body []byte) error {
 		return e
 	}
 	if e.is != nil {
-		e.is = wire.WithoutOutcome(e.is) // another one was laid over it
+		e.is = wire.WithoutOutcome(e.is) // the sender wrapped it in another outcome
 	}
 	switch outcome {
 	case raftlog.OutcomeRetry:
@@ -165,7 +164,7 @@ func decodeError(code byte, body []byte) error {
 	}
 }
 
-// typed rebuilds the error that a code stands for, nil if that is not known.
+// typed rebuilds the error of a code, or returns nil for an unknown code.
 func typed(code byte, f [maxErrorFields]uint64) error {
 	switch code {
 	case codeTooLarge:
@@ -188,15 +187,15 @@ func typed(code byte, f [maxErrorFields]uint64) error {
 	return sentinel(code)
 }
 
-// peerError is an error that another node answered.
+// A peerError is an error returned by another node.
 type peerError struct {
 	text string
-	is   error // nil: this build knows no type for it
+	is   error // nil if this release does not know the type
 }
 
 func (e *peerError) Error() string { return e.text }
 
-// Unwrap gives the type, and with it the outcome.
+// Unwrap returns the typed error, which carries the outcome.
 func (e *peerError) Unwrap() error { return e.is }
 
 // DecodeResponse returns the body of a response, or the error it carries.
@@ -211,7 +210,7 @@ func DecodeWith[T any](decode func(body []byte) (T, error), resp []byte) (v T, e
 	return decode(body)
 }
 
-// StreamError is the error in a refusal.
+// StreamError decodes the error with which a peer refused a stream.
 func StreamError(body []byte) error {
 	if _, err := DecodeResponse(body); err != nil {
 		return err

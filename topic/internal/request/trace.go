@@ -30,7 +30,7 @@ const (
 // Trace is topic.Trace. It may be nil.
 type Trace func(ctx context.Context, op Operation) (context.Context, func(err error))
 
-// Begin tells of an operation, if anybody wants to know.
+// Begin reports the start of an operation, and returns its context and end function.
 func (t Trace) Begin(ctx context.Context, op Operation) (context.Context, func(error)) {
 	if t == nil || ctx == nil {
 		return ctx, Untraced
