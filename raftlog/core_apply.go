@@ -57,9 +57,16 @@ func (c *Core) handOutConf(en *pb.Entry) *ConfState {
 // machine alone: they are committed, and go when they are applied.
 func (c *Core) Backlog() int { return c.backlog }
 
-// countBacklog takes in what became committed and durable.
+// countBacklog takes in what became committed and durable. Durable entries that a
+// pending append replaces are not the committed ones.
 func (c *Core) countBacklog() {
-	for end := min(c.hard.Commit, c.tail.last()); c.counted < end; {
+	end := min(c.hard.Commit, c.tail.last())
+	for i := 0; i < len(c.pending) && c.counted < end; i++ {
+		if entries := c.pending[i].entries; len(entries) > 0 {
+			end = min(end, Index(entries[0].GetIndex())-1)
+		}
+	}
+	for c.counted < end {
 		c.counted++
 		c.backlog += entrySize(c.tail.entries[c.counted-c.tail.prev-1])
 	}

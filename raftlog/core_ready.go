@@ -85,7 +85,6 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 	if !raft.IsEmptySnap(rd.Snapshot) {
 		return fmt.Errorf("raftlog: raft installed a snapshot that nobody sent")
 	}
-	c.countBacklog()
 	c.noteTermStart(rd.Entries)
 	c.taught = c.taught || c.leaderActive()
 	c.proposals.place(c, rd.Entries)
@@ -99,7 +98,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 		case raft.LocalApplyThread:
 			apply = m
 		default:
-			if !c.yielding.muted {
+			if !c.yielding.muted && !c.outdatedVote(m) {
 				send = append(send, m)
 			}
 		}
@@ -111,6 +110,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 	if len(rd.Entries) > 0 || c.hard != before {
 		c.writeFrame(e, rd.Entries, voted)
 	}
+	c.countBacklog()
 	if err := c.release(send, func(p *pendingAppend) bool { return p.vote }); err != nil {
 		return err
 	}
@@ -179,6 +179,12 @@ func (c *Core) release(ms []*pb.Message, waits func(*pendingAppend) bool) error 
 	}
 	c.deliver(ms)
 	return nil
+}
+
+// outdatedVote reports whether m asks for votes in a term that ended in the same
+// turn in which it began. The replica never writes its own vote for that term.
+func (c *Core) outdatedVote(m *pb.Message) bool {
+	return m.GetType() == pb.MsgVote && Term(m.GetTerm()) < c.hard.Term
 }
 
 // checkVotes asserts that a vote request finds its own vote durable or on its

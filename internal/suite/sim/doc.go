@@ -39,5 +39,8 @@
 // to break what is around the Core, or what it says. Each must be found within
 // a budget of seeds.
 //
+// TestSearch complements the random runs with a bounded exhaustive search; see
+// search_test.go.
+//
 // Nothing here starts a goroutine, reads a clock or touches a file.
 package sim
