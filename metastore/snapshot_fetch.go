@@ -10,6 +10,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -37,24 +39,36 @@ func (s *Store) noteBehind(leader raftlog.NodeID) {
 	}
 }
 
+// maxSnapshotPause bounds the pause after a snapshot was received and then discarded,
+// for example because the disk is full.
+const maxSnapshotPause = 8 * time.Second
+
 // bringSnapshots is a goroutine of the store.
 func (s *Store) bringSnapshots() {
 	var st *staging // what came of one that was cut
+	var pause time.Duration
 	for {
 		select {
 		case <-s.life.Done():
 			return
 		case leader := <-s.behind:
-			if s.Failed() == nil {
-				st = s.bring(leader, st)
+			if s.Failed() != nil {
+				continue
 			}
+			var wasted bool
+			if st, wasted = s.bring(leader, st); !wasted {
+				pause = 0
+				continue
+			}
+			pause = backoff.Next(pause, time.Second, maxSnapshotPause)
+			_ = clock.Sleep(s.life, s.config.Clock, pause, nil) // the loop checks s.life
 		}
 	}
 }
 
 // bring fetches a snapshot and puts it in the place of the state. It returns what
-// there is of it if it was cut, for the next try.
-func (s *Store) bring(leader raftlog.NodeID, st *staging) *staging {
+// there is of it if it was cut, for the next try, and whether it discarded what came.
+func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted bool) {
 	log := s.config.Logger.With(zap.Stringer("from", leader))
 	log.Info("this node's metadata is too far behind: asking for a snapshot")
 	st, term, err := s.fetch(leader, st)
@@ -66,20 +80,20 @@ func (s *Store) bring(leader raftlog.NodeID, st *staging) *staging {
 			case <-s.behind:
 			default:
 			}
-			return nil
+			return nil, false
 		}
 	}
 	if s.life.Err() != nil {
-		return nil
+		return nil, false
 	}
 	log.Warn("no metadata snapshot yet", zap.Error(err))
 	if st != nil && errors.Is(err, errCut) {
-		return st
+		return st, false
 	}
 	if st != nil {
 		_ = st.discard() // what is left of it the next try removes
 	}
-	return nil
+	return nil, st != nil
 }
 
 // fetch receives a snapshot, or the rest of the one that st has the beginning of,

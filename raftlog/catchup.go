@@ -52,6 +52,7 @@ type follower struct {
 	urgent    bool // it is served first and not paced
 	diverged  bool // it rejected the last flight
 	notBefore int  // tick of the next attempt after a read that sent nothing
+	window    int  // limit on the bytes in flight since it dropped some; 0 if it has not
 }
 
 // flight is the range of entries (prev, last], sent and not yet acknowledged. An
@@ -98,7 +99,8 @@ func nextCatchUpStep(pr tracker.Progress, flights []flight) catchUpStep {
 func (f *follower) nextRead(l *loop, share int) (logRead, bool) {
 	core := f.group.loop.core
 	pr, ok := core.followerProgress(f.replica)
-	if !ok || !f.group.loop.open(l) || !core.tail.evicted(Index(pr.Next)) || l.ticks < f.notBefore {
+	if !ok || !f.group.loop.open(l) || !core.tail.evicted(Index(pr.Next)) || l.ticks < f.notBefore ||
+		l.holdsBack(f.group, f.replica, Index(pr.Next)-1, core.opts.MaxMessageBytes) {
 		return logRead{}, false
 	}
 	r := logRead{log: f.group.log, lo: Index(pr.Next), hi: core.tail.prev + 1}
@@ -109,6 +111,9 @@ func (f *follower) nextRead(l *loop, share int) (logRead, bool) {
 		r.maxBytes, r.findRun = core.opts.MaxMessageBytes, f.diverged
 	case stepStream:
 		room := core.opts.MaxInflightBytes
+		if f.window > 0 {
+			room = min(room, f.window)
+		}
 		for _, fl := range f.flights {
 			room -= fl.bytes
 		}
@@ -175,7 +180,13 @@ func (c *catchUp) updateFollower(f *follower) bool {
 	l, p, core := c.loop, f.peer, f.group.loop.core
 	pr, ok := core.followerProgress(f.replica)
 	ok = ok && f.group.loop.open(l)
-	f.release(func(fl flight) bool { return !ok || fl.last <= Index(pr.Match) })
+	f.release(func(fl flight) bool {
+		acked := ok && fl.last <= Index(pr.Match)
+		if acked && f.window > 0 {
+			f.window = min(f.window+fl.bytes/2, core.opts.MaxInflightBytes)
+		}
+		return acked || !ok
+	})
 	for i := range f.flights {
 		if fl := &f.flights[i]; l.ticks-fl.sent >= probeAfterHeartbeats*core.opts.HeartbeatTicks {
 			fl.sent = l.ticks
@@ -209,6 +220,9 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 	if f, index := g.loop.follower(ReplicaID(m.GetFrom())), Index(m.GetIndex()); f != nil {
 		f.release(func(fl flight) bool {
 			f.diverged = f.diverged || fl.bytes > 0 && index == fl.prev
+			if fl.bytes > 0 && index == fl.last {
+				f.window = g.loop.core.opts.MaxMessageBytes
+			}
 			return index == fl.prev || index == fl.last
 		})
 	}

@@ -3,8 +3,9 @@ package raftlog
 import (
 	"errors"
 
-	"github.com/stelelog/stele/storage"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // checkpoint is the checkpointer goroutine.

@@ -4,8 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/internal/clock"
 )
 
 const (

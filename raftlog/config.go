@@ -5,9 +5,10 @@ import (
 	"encoding/binary"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
-	"go.uber.org/zap"
 )
 
 // Sender carries frames to other nodes. The host makes one call at a time:

@@ -3,11 +3,12 @@ package raftlog
 import (
 	"slices"
 
-	"github.com/stelelog/stele/storage"
 	"go.etcd.io/raft/v3/confchange"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // entryOverhead is what an entry counts beyond its data in byte budgets: not

@@ -3,10 +3,11 @@ package raftlog
 import (
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/storage"
 )
 
 func confEntry(t *testing.T, i Index, term Term, changes ...*pb.ConfChangeSingle) storage.Entry {

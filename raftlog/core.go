@@ -5,9 +5,10 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/stelelog/stele/storage"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // CoreOptions are the bounds and timeouts of one group. Zero fields mean the

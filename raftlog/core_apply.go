@@ -3,9 +3,10 @@ package raftlog
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/storage"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // pendingConf is a configuration entry that was handed out and is not applied

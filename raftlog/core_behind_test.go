@@ -3,9 +3,10 @@ package raftlog
 import (
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // A follower that needs what the leader let go is reported, now and then, as

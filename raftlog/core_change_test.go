@@ -5,9 +5,10 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 func wish(n byte) ChangeID { return ChangeID{0: n, 15: 1} }

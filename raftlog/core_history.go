@@ -1,8 +1,9 @@
 package raftlog
 
 import (
-	"github.com/stelelog/stele/storage"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // Raft assumes that disks keep what was synced. If one does not, raft panics or

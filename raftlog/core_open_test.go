@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/storage"
 )
 
 func entries(term Term, from, to Index) []storage.Entry {

@@ -3,9 +3,10 @@ package raftlog
 import (
 	"errors"
 
-	"github.com/stelelog/stele/storage"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 var (

@@ -3,9 +3,10 @@ package raftlog
 import (
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // A restarted replica shows nothing until a leader spoke that knows at least

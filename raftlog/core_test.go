@@ -6,9 +6,10 @@ import (
 	"testing"
 	"testing/cryptotest"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // bench is a few cores, each with a disk that syncs at once and a log in

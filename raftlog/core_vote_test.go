@@ -3,10 +3,11 @@ package raftlog
 import (
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // plainNode is raft's own RawNode with asynchronous writes, used as its

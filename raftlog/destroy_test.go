@@ -6,12 +6,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/stelelog/stele/internal/proof"
 	"github.com/stelelog/stele/internal/proof/prooftest"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stretchr/testify/require"
 )
 
 // A replica that was set aside goes against a proof of it: its files, and then

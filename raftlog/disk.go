@@ -39,12 +39,22 @@ func (g *Group) hasDiskRoom(size int64) bool {
 	if full == nil || g.id == MetadataGroup || size <= smallAppend {
 		return !full.scarce()
 	}
-	pending := 2*(h.admitted.Load()+h.stats.unwritten.Load()) + h.stats.unapplied.Load()
-	if full.Left-pending-2*size < full.Reserve/8*3 {
+	if !h.fits(full, size) {
 		return false
 	}
 	h.admitted.Add(size)
 	return true
+}
+
+func (h *Host) fits(full *DiskFullError, size int64) bool {
+	pending := 2*(h.admitted.Load()+h.stats.unwritten.Load()) + h.stats.unapplied.Load()
+	return full.Left-pending-2*size >= full.Reserve/8*3
+}
+
+// refusesAppends reports whether the disk has no room for an append of the usual size.
+func (h *Host) refusesAppends() bool {
+	full := h.full.Load()
+	return full != nil && !h.fits(full, min(h.cfg.MaxMessageBytes, full.Reserve/8))
 }
 
 // SetDiskFull tells the host that less than a reserve is left on the node's

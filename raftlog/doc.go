@@ -149,7 +149,8 @@
 //	StallTimeout               nor takes over until the round returns; then it goes on (S7)
 //	less than a reserve is     leaders refuse what is not essential, and hand over to a
 //	left (SetDiskFull)         voter that has room; all else goes on (S6)
-//	less than 3/8 of it        followers drop entries: they stand still instead of failing
+//	less than 3/8 of it        followers drop entries: they stand still instead of failing,
+//	                           and leaders back off until there is room
 //	the store waits for        as for a slow round
 //	descriptors or space
 //	a log fails                its group fails; reopening it rebuilds the log from the journal

@@ -1,8 +1,9 @@
 package raftlog
 
 import (
-	"github.com/stelelog/stele/storage"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // ProposalID is the driver's name for a proposal on this replica, never 0 and

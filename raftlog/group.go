@@ -6,8 +6,9 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/stelelog/stele/storage"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // Group is one replica of one raft group, open on a host. Its methods are safe

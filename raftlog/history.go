@@ -4,9 +4,10 @@ import (
 	"errors"
 	"hash/crc32"
 
-	"github.com/stelelog/stele/storage"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // A replica that contradicts its leader (core_history.go) halts its whole node,

@@ -4,9 +4,10 @@ import (
 	"os"
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // The follower is in term 3. It has committed entry 3 of term 3 and holds entry 4.

@@ -5,8 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/stelelog/stele/storage"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // flushGroups is up to how many replicas Close leaves a fresh checkpoint for:

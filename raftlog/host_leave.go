@@ -5,8 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/stelelog/stele/storage"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // CloseGroup takes a replica out of its group's work on this node until it is

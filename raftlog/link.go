@@ -14,7 +14,7 @@ type link struct {
 	local, remote uint64        // session ids; remote is 0 while the node is silent
 	process       uint64        // of the remote
 	heard         int           // tick of the last valid ping
-	busy          bool          // as of that ping
+	busy, full    bool          // as of that ping
 	session       *session      // nil while the link is down
 	sleepers      int           // sleeping replicas that depend on this link
 }
@@ -56,6 +56,7 @@ func (k *link) receive(p ping, now int) (events linkEvents, records []sleepRecor
 		return 0, nil // sent before this session began
 	}
 	k.remote, k.process, k.heard, k.busy = p.session, p.process, now, p.busy
+	k.full = p.full
 	if p.echo != k.local {
 		return events, nil
 	}

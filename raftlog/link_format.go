@@ -10,15 +10,19 @@ import (
 //	ping    version 1 (= 3) | flags v | process v | session v | echo v | sequence v | record ...
 //	record  kind v | group v | from v | to v | nap v | term v | index v
 //
-// "1" is one byte and "v" an unsigned varint. Flag bit 0 is busy. Kind 1 is sleep and
+// "1" is one byte and "v" an unsigned varint. Flag bit 0 is busy, bit 1 is full. Kind 1 is sleep and
 // kind 2 is wake, which has term and index 0. Other flags and kinds are ignored.
 const pingVersion = 3
 
-const pingFlagBusy = 1
+const (
+	pingFlagBusy = 1 << iota
+	pingFlagFull
+)
 
 // ping shows that a host is alive and carries its sleep and wake records.
 type ping struct {
 	busy     bool   // the sender's loop is late
+	full     bool   // the sender's disk has no room for appends
 	process  uint64 // random for each Host
 	session  uint64 // the sender's session id for this link
 	echo     uint64 // the receiver's session id, or 0 if the sender does not hear it
@@ -57,7 +61,10 @@ func appendUvarints(b []byte, values ...uint64) []byte {
 func (p ping) encode() []byte {
 	var flags uint64
 	if p.busy {
-		flags = pingFlagBusy
+		flags |= pingFlagBusy
+	}
+	if p.full {
+		flags |= pingFlagFull
 	}
 	b := append(make([]byte, 0, maxSleepRecordBytes), pingVersion)
 	b = appendUvarints(b, flags, p.process, p.session, p.echo, p.sequence)
@@ -76,7 +83,7 @@ func decodePing(frame []byte) (p ping, err error) {
 	if !r.uvarints(&flags, &p.process, &p.session, &p.echo, &p.sequence) || p.session == 0 {
 		return ping{}, fmt.Errorf("%w: ping", errFrame)
 	}
-	p.busy = flags&pingFlagBusy != 0
+	p.busy, p.full = flags&pingFlagBusy != 0, flags&pingFlagFull != 0
 	for r.more() {
 		var kind, group, from, to, nap, term, index uint64
 		if !r.uvarints(&kind, &group, &from, &to, &nap, &term, &index) {

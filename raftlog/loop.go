@@ -4,9 +4,10 @@ import (
 	"errors"
 	"slices"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
-	"go.uber.org/zap"
 )
 
 // loop steps the cores of all groups of a host. A turn takes in all that came
@@ -79,6 +80,7 @@ type groupLoop struct {
 	leading      bool
 	nextChecksum int         // earliest tick for another noticeChecksum
 	lagging      []*follower // see catchUp
+	resends      []resend    // one per follower
 
 	// Where the last frame of this group is, if it is in round number round.
 	round      uint64
@@ -317,10 +319,10 @@ func (l *loop) lookAt(g *Group) {
 		l.catchUp.noteWrite(g, e.Append)
 	}
 	for _, m := range e.Send {
-		if node := g.node(ReplicaID(m.GetTo())); node != 0 {
-			l.commits.send(g, node, m)
-		} else {
+		if node := g.node(ReplicaID(m.GetTo())); node == 0 {
 			l.h.stats.messagesUnsent.Add(1)
+		} else if l.maySend(g, m) {
+			l.commits.send(g, node, m)
 		}
 	}
 	for i := range e.Proposals {
@@ -479,6 +481,7 @@ func (l *loop) applied(a applyDone) {
 }
 
 func (l *loop) statusChanged(g *Group, s *Status) {
+	g.loop.resends = slices.DeleteFunc(g.loop.resends, func(r resend) bool { return !listed(s.Conf, r.replica) })
 	if leads := s.Role.IsLeader(); leads != g.loop.leading {
 		g.loop.leading = leads
 		if leads {

@@ -5,8 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stelelog/stele/internal/clock"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
 )
 
 // links is the loop's view of which other hosts are alive.
@@ -15,6 +16,7 @@ type links struct {
 	process uint64
 	all     []*link
 	anyBusy bool // as of this tick
+	anyFull bool // as of this tick
 
 	late      clock.Timer // fires if the loop misses a round of pings
 	lastRound atomic.Pointer[[]addressedPing]
@@ -59,13 +61,14 @@ func (l *loop) checkLinks() {
 	for node := range l.out.peers {
 		l.link(node)
 	}
-	ks.anyBusy = false
+	ks.anyBusy, ks.anyFull = false, false
 	for _, k := range ks.all {
 		if events := k.expire(l.ticks, cfg.ElectionTicks); events != 0 {
 			l.ping(k)
 			l.linkChanged(k, events)
 		}
 		ks.anyBusy = ks.anyBusy || k.up() && k.busy
+		ks.anyFull = ks.anyFull || k.up() && k.full
 	}
 	ks.all = slices.DeleteFunc(ks.all, func(k *link) bool {
 		return k.remote == 0 && k.sleepers == 0 && l.out.peers[k.node] == nil
@@ -88,7 +91,7 @@ func (l *loop) sendPings() {
 	round := make([]addressedPing, 0, len(ks.all))
 	for _, k := range ks.all {
 		if k.up() {
-			round = append(round, addressedPing{k.node, k.nextPing(ks.process, 0)})
+			round = append(round, addressedPing{k.node, l.nextPing(k, 0)})
 		}
 	}
 	ks.lastRound.Store(&round)
@@ -98,8 +101,15 @@ func (l *loop) sendPings() {
 func (l *loop) ping(k *link) {
 	limit := l.h.cfg.MaxFrameBytes/maxSleepRecordBytes - 1
 	for more := true; more; more = k.hasUnsent() {
-		l.out.send(k.node, ClassControl, k.nextPing(l.links.process, limit).encode())
+		l.out.send(k.node, ClassControl, l.nextPing(k, limit).encode())
 	}
+}
+
+// nextPing is link.nextPing with the state of this host.
+func (l *loop) nextPing(k *link, limit int) ping {
+	p := k.nextPing(l.links.process, limit)
+	p.full = l.h.refusesAppends()
+	return p
 }
 
 func (l *loop) lateAfter() time.Duration {

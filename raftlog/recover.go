@@ -5,9 +5,10 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/stelelog/stele/storage"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // # Forced recovery

@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/stelelog/stele/storage"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/stelelog/stele/storage"
 )
 
 // OlderLog reads entries that are no longer in memory: the partition log.

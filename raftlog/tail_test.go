@@ -4,9 +4,10 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/raft/v3"
+
+	"github.com/stelelog/stele/storage"
 )
 
 func hardAt(term Term, commit Index) storage.HardState {

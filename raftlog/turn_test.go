@@ -4,9 +4,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stretchr/testify/require"
 )
 
 // What is called in a turn comes before the proposals of that turn, unless it

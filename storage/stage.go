@@ -138,6 +138,10 @@ func (s *logSet) isStaged(r ReplicaID, dir string) bool {
 // Next returns the index of the entry that continues the log.
 func (g *StagedLog) Next() Index { return g.next.index }
 
+// Err returns the error of a failed write or sync, or nil. After one, the log can only
+// be abandoned.
+func (g *StagedLog) Err() error { return g.log.failed() }
+
 // Append appends whole frames, as Log.Frames returned them, that continue the
 // log. Every checksum is verified, and group, index, term and offset of each
 // frame are compared with where it goes: a frame that is not right is an error

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -81,6 +82,32 @@ func TestAFillGoesOnElsewhere(t *testing.T) {
 		require.GreaterOrEqual(t, len(broken), 2, "it was interrupted")
 		size := int64(c.node(to).topics.OpenGroup(top.Incarnation, 0).Log().Position().NextOffset) * 20_000
 		require.Less(t, got.Load(), size*3/2, "nothing came twice")
+		requireOn(t, c.node(to), top, 0, want)
+	})
+}
+
+// A node that cannot store a copy asks for it less and less often.
+func TestAFillBacksOffOnAFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, top, to, want := filledPartition(t)
+		var refused atomic.Int64
+		c.disks[to].SetHook(func(op simfs.Op) error {
+			if op.Kind == simfs.OpWrite && strings.Contains(op.Path, ".reset/") && refused.Add(1) > 2 {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		var got atomic.Int64
+		c.onFlow(func(_, _ raftlog.NodeID, b []byte) error {
+			got.Add(int64(len(b)))
+			return nil
+		})
+		require.NoError(t, c.node(to).topics.MoveReplica(t.Context(), at("orders", 0), c.on("orders", 0)[2], to))
+		pass(30 * time.Second)
+		require.Greater(t, refused.Load(), int64(2))
+		require.Less(t, got.Load(), int64(4<<20))
+		c.disks[to].SetHook(nil)
+		c.moved("orders", 0)
 		requireOn(t, c.node(to), top, 0, want)
 	})
 }

@@ -11,6 +11,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/shortage"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
@@ -24,6 +26,8 @@ const (
 	// FillFutile is how long a fill goes on without getting anything. The leader
 	// asks for it again, if it is still needed.
 	FillFutile = 2 * time.Minute
+	// maxStorePause bounds the pause after data was received but could not be stored.
+	maxStorePause = 8 * time.Second
 )
 
 // Fill is a replica's log on its way here, from one node after the other until
@@ -37,6 +41,8 @@ type Fill struct {
 	r     *local.Replica
 	buf   []byte
 	state []byte // side file, as far as it came
+
+	unstored bool // data that came in this round could not be stored
 
 	staged *storage.StagedLog // nil: nothing yet
 	start  storage.Index      // that staged begins behind
@@ -55,7 +61,7 @@ func (svc *Service) NewFill(r *local.Replica) *Fill { return &Fill{svc: svc, r: 
 func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	var b backoff.Request
 	since := f.svc.Env.Clock.Now()
-	got := int64(0)
+	got, pause := int64(0), time.Duration(0)
 	for {
 		var last error
 		for _, node := range f.senders(leader) {
@@ -67,7 +73,9 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 				return raftlog.Retry(context.Cause(ctx))
 			}
 			f.Log().Debug("a fill was interrupted", zap.Stringer("from", node), zap.Error(err))
-			last = err
+			if last = err; f.unstored && shortage.Is(err) {
+				break // another sender would not help
+			}
 		}
 		now := f.svc.Env.Clock.Now()
 		if n := f.Got.Load(); n > got {
@@ -76,7 +84,12 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 		if now.Sub(since) >= FillFutile {
 			return raftlog.Retry(fmt.Errorf("topic: nothing came for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
 		}
-		b.Wait(ctx, f.svc.Env.Clock, nil)
+		if f.unstored {
+			f.unstored, pause = false, backoff.Next(pause, backoff.MaxRequest, maxStorePause)
+			_ = clock.Sleep(ctx, f.svc.Env.Clock, pause, nil) // the next round checks ctx
+		} else {
+			b.Wait(ctx, f.svc.Env.Clock, nil)
+		}
 	}
 }
 
@@ -166,6 +179,10 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 		return false, err
 	case wire.FillFrames:
 		if err := f.staged.Append(body); err != nil {
+			f.unstored = true
+			if f.staged.Err() != nil {
+				f.Drop()
+			}
 			return false, err
 		}
 		f.Got.Add(int64(len(body)))
@@ -178,7 +195,9 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 		f.state = append(f.state, body...)
 		return false, nil
 	}
-	return true, f.finish()
+	err = f.finish()
+	f.unstored = f.unstored || err != nil
+	return true, err
 }
 
 // begins looks at what a sender has, and stages what follows. That this replica
