@@ -251,6 +251,32 @@ func TestASnapshotsSenderDies(t *testing.T) {
 	})
 }
 
+// A node that has to discard each snapshot asks for the next less and less often.
+func TestSnapshotsBackOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newJoin(t, 3)
+		c.fill(1, 20)
+		var opened atomic.Int64
+		var healed atomic.Bool
+		c.streams = func(_ raftlog.NodeID, s *stream) *stream {
+			opened.Add(1)
+			left := 200 << 10
+			return s.through(func(b []byte) (int, error) {
+				if left -= len(b); left < 0 && len(b) > 1<<10 && !healed.Load() {
+					b = slices.Clone(b)
+					b[len(b)/2] ^= 1
+				}
+				return s.PipeWriter.Write(b)
+			})
+		}
+		c.start(4)
+		pass(30 * time.Second)
+		require.InDelta(t, 6, opened.Load(), 2)
+		healed.Store(true)
+		c.requireEqualTo(4, 1, 20)
+	})
+}
+
 // Property: C6, R24, R31 (red: the state was used before the reset was durable; the log was begun anew without a mark; a mark that the journal named was dropped)
 //
 // The node that gets a snapshot loses power at every moment of it.

@@ -56,7 +56,7 @@ type Config struct {
 	OnDisk func()
 
 	// Sleep reports whether idle groups may stop sending heartbeats; see Sleep in
-	// the package documentation. The loop calls it on each tick until it returns
+	// the package documentation. The loop calls it repeatedly until it returns
 	// true, so it must not block. Releases without this field log the frames that
 	// it enables as malformed. If nil, groups never sleep.
 	Sleep func() bool

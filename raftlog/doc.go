@@ -134,6 +134,9 @@
 // heartbeats less often: every 5 ticks with the defaults, and at least twice per
 // election timeout. Timeouts do not change.
 //
+// Pings carry the sender's election timeout, so hosts may differ in their timing. A
+// slower host sends heartbeats and pings as often as the fastest one needs them.
+//
 // # Failure
 //
 // A panic in raft, an error of a state machine or of a log fails one group on

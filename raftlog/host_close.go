@@ -105,6 +105,7 @@ func (l *loop) exit() {
 	defer close(l.h.loopDone)
 	l.ticker.Stop()
 	l.commits.timer.Stop()
+	l.links.beat.Stop()
 	close(l.journal.rounds)
 	l.rest = l.h.mailbox.close()
 	for _, d := range append(l.due, l.rest.due...) {

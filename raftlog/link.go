@@ -1,6 +1,9 @@
 package raftlog
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+	"time"
+)
 
 // link tracks whether this host and one other can hear each other. It does no I/O.
 //
@@ -15,6 +18,7 @@ type link struct {
 	process       uint64        // of the remote
 	heard         int           // tick of the last valid ping
 	busy, full    bool          // as of that ping
+	timeout       time.Duration // election timeout of the remote; 0 if it does not say
 	session       *session      // nil while the link is down
 	sleepers      int           // sleeping replicas that depend on this link
 }
@@ -56,7 +60,7 @@ func (k *link) receive(p ping, now int) (events linkEvents, records []sleepRecor
 		return 0, nil // sent before this session began
 	}
 	k.remote, k.process, k.heard, k.busy = p.session, p.process, now, p.busy
-	k.full = p.full
+	k.full, k.timeout = p.full, p.timeout
 	if p.echo != k.local {
 		return events, nil
 	}

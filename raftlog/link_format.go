@@ -3,30 +3,36 @@ package raftlog
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
+	"time"
 )
 
 // A ping is the frame that hosts exchange once Config.Sleep is enabled.
 //
 //	ping    version 1 (= 3) | flags v | process v | session v | echo v | sequence v | record ...
 //	record  kind v | group v | from v | to v | nap v | term v | index v
+//	flags   bit 0 busy | bit 1 full | bits 8 to 39 election timeout in milliseconds
 //
-// "1" is one byte and "v" an unsigned varint. Flag bit 0 is busy, bit 1 is full. Kind 1 is sleep and
-// kind 2 is wake, which has term and index 0. Other flags and kinds are ignored.
+// "1" is one byte and "v" an unsigned varint. Kind 1 is sleep and kind 2 is wake, which
+// has term and index 0. Other flags and kinds are ignored; release 0.2.0 knows only busy.
 const pingVersion = 3
 
 const (
 	pingFlagBusy = 1 << iota
 	pingFlagFull
+
+	pingTimeoutShift = 8
 )
 
 // ping shows that a host is alive and carries its sleep and wake records.
 type ping struct {
-	busy     bool   // the sender's loop is late
-	full     bool   // the sender's disk has no room for appends
-	process  uint64 // random for each Host
-	session  uint64 // the sender's session id for this link
-	echo     uint64 // the receiver's session id, or 0 if the sender does not hear it
-	sequence uint64 // number of records sent earlier in this session
+	busy     bool          // the sender's loop is late
+	full     bool          // the sender's disk has no room for appends
+	timeout  time.Duration // the sender's election timeout, in whole milliseconds; 0 if unknown
+	process  uint64        // random for each Host
+	session  uint64        // the sender's session id for this link
+	echo     uint64        // the receiver's session id, or 0 if the sender does not hear it
+	sequence uint64        // number of records sent earlier in this session
 	records  []sleepRecord
 }
 
@@ -59,7 +65,7 @@ func appendUvarints(b []byte, values ...uint64) []byte {
 }
 
 func (p ping) encode() []byte {
-	var flags uint64
+	flags := uint64(min(p.timeout.Milliseconds(), math.MaxUint32)) << pingTimeoutShift
 	if p.busy {
 		flags |= pingFlagBusy
 	}
@@ -84,6 +90,7 @@ func decodePing(frame []byte) (p ping, err error) {
 		return ping{}, fmt.Errorf("%w: ping", errFrame)
 	}
 	p.busy, p.full = flags&pingFlagBusy != 0, flags&pingFlagFull != 0
+	p.timeout = time.Duration(uint32(flags>>pingTimeoutShift)) * time.Millisecond
 	for r.more() {
 		var kind, group, from, to, nap, term, index uint64
 		if !r.uvarints(&kind, &group, &from, &to, &nap, &term, &index) {

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -17,17 +18,23 @@ func goldenPing() ping {
 	}}
 }
 
+func goldenPingWithFlags() ping {
+	return ping{full: true, timeout: 500 * time.Millisecond, process: 1, session: 2}
+}
+
 func TestPingGolden(t *testing.T) {
-	path := filepath.Join("testdata", "ping.v3")
-	if *rewriteGolden {
-		require.NoError(t, os.WriteFile(path, goldenPing().encode(), 0o644))
+	for name, want := range map[string]ping{"ping.v3": goldenPing(), "ping-flags.v3": goldenPingWithFlags()} {
+		path := filepath.Join("testdata", name)
+		if *rewriteGolden {
+			require.NoError(t, os.WriteFile(path, want.encode(), 0o644))
+		}
+		frame, err := os.ReadFile(path)
+		require.NoError(t, err)
+		require.Equal(t, frame, want.encode())
+		got, err := decodePing(frame)
+		require.NoError(t, err)
+		require.Equal(t, want, got)
 	}
-	frame, err := os.ReadFile(path)
-	require.NoError(t, err)
-	require.Equal(t, frame, goldenPing().encode())
-	got, err := decodePing(frame)
-	require.NoError(t, err)
-	require.Equal(t, goldenPing(), got)
 }
 
 func FuzzPing(f *testing.F) {
@@ -35,6 +42,7 @@ func FuzzPing(f *testing.F) {
 	for i := range len(frame) + 1 {
 		f.Add(frame[:i])
 	}
+	f.Add(goldenPingWithFlags().encode())
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		p, err := decodePing(frame)
 		if err != nil {

@@ -97,6 +97,8 @@ func newLoop(h *Host) *loop {
 	}
 	l.commits = commitDelay{clock: h.cfg.Clock, out: l.out, timer: h.cfg.Clock.NewTimer(commitDelayTick)}
 	l.commits.timer.Stop()
+	l.links.beat = h.cfg.Clock.NewTimer(h.cfg.Tick)
+	l.links.beat.Stop()
 	l.catchUp = catchUp{loop: l, pacer: pacer{window: int(h.cfg.MaxCatchUpBytes)}}
 	for _, st := range h.cfg.Store.Replicas() {
 		l.dormant[st.Replica] = st
@@ -114,6 +116,8 @@ func (l *loop) run() {
 			l.safely(l.tick)
 		case <-l.commits.timer.C():
 			l.safely(l.commits.expire)
+		case <-l.links.beat.C():
+			l.safely(l.beat)
 		case <-l.h.mailbox.signal:
 		}
 		l.safely(l.turn)
@@ -165,7 +169,7 @@ func (l *loop) tick() {
 		return !s.listed
 	})
 	l.runReviews()
-	l.sendPings()
+	l.sendPings(l.links.enabled && l.ticks%l.h.cfg.HeartbeatTicks == 0)
 }
 
 func (l *loop) tickGroup(g *Group, expire bool) {

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	pb "go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -17,6 +18,9 @@ type links struct {
 	all     []*link
 	anyBusy bool // as of this tick
 	anyFull bool // as of this tick
+
+	beat         clock.Timer  // runs while beatInterval is not 0
+	beatInterval atomic.Int64 // see adaptBeat
 
 	late      clock.Timer // fires if the loop misses a round of pings
 	lastRound atomic.Pointer[[]addressedPing]
@@ -47,16 +51,22 @@ func (l *loop) link(node NodeID) *link {
 	return k
 }
 
-// checkLinks runs at the start of a tick and detects silent nodes.
-func (l *loop) checkLinks() {
+// enableLinks starts pings once Config.Sleep allows them, and reports whether it does.
+func (l *loop) enableLinks() bool {
 	ks, cfg := &l.links, &l.h.cfg
-	if !ks.enabled {
-		if cfg.Sleep == nil || !cfg.Sleep() {
-			return
-		}
+	if !ks.enabled && cfg.Sleep != nil && cfg.Sleep() {
 		ks.enabled, ks.process = true, cfg.Rand()
 		ks.late = cfg.Clock.NewTimer(l.lateAfter())
 		l.h.wg.Go(l.pingWhileBusy)
+	}
+	return ks.enabled
+}
+
+// checkLinks runs at the start of a tick and detects silent nodes.
+func (l *loop) checkLinks() {
+	ks, cfg := &l.links, &l.h.cfg
+	if !l.enableLinks() {
+		return
 	}
 	for node := range l.out.peers {
 		l.link(node)
@@ -73,13 +83,50 @@ func (l *loop) checkLinks() {
 	ks.all = slices.DeleteFunc(ks.all, func(k *link) bool {
 		return k.remote == 0 && k.sleepers == 0 && l.out.peers[k.node] == nil
 	})
+	l.adaptBeat()
 }
 
-// sendPings runs at the end of a tick. It sends waiting records, and pings every
-// node once per heartbeat interval.
-func (l *loop) sendPings() {
+// adaptBeat lets this host live among others with shorter timeouts, as in a rolling
+// change of the timing settings. If its own heartbeats would come less than twice per
+// election timeout of some other node, it adds heartbeats and pings at a quarter of that
+// timeout. Its own timeouts do not change.
+func (l *loop) adaptBeat() {
+	ks, opts := &l.links, l.h.cfg.coreOptions()
+	own, _ := l.h.ElectionTimeout()
+	shortest := own.Truncate(time.Millisecond)
+	for _, k := range ks.all {
+		if k.remote != 0 && k.timeout > 0 {
+			shortest = min(shortest, k.timeout)
+		}
+	}
+	var interval time.Duration
+	if shortest < own.Truncate(time.Millisecond) && time.Duration(opts.coastTicks())*l.h.cfg.Tick > shortest/2 {
+		interval = max(shortest/4, time.Millisecond)
+	}
+	if old := ks.beatInterval.Swap(int64(interval)); interval != 0 && old != int64(interval) {
+		ks.beat.Reset(0)
+	}
+}
+
+// beat sends one extra round of heartbeats and pings.
+func (l *loop) beat() {
+	interval := time.Duration(l.links.beatInterval.Load())
+	if interval == 0 || l.h.Failed() != nil {
+		return
+	}
+	for _, g := range l.awake {
+		if g.loop.leading && g.loop.sleep.nap == nil && g.loop.open(l) {
+			g.loop.core.stepLocal(pb.MsgBeat)
+			l.mark(g)
+		}
+	}
+	l.sendPings(true)
+	l.links.beat.Reset(interval)
+}
+
+// sendPings sends waiting records, and pings every node if a round is due.
+func (l *loop) sendPings(due bool) {
 	ks := &l.links
-	due := ks.enabled && l.ticks%l.h.cfg.HeartbeatTicks == 0
 	for _, k := range ks.all {
 		if due || k.hasUnsent() {
 			l.ping(k)
@@ -109,11 +156,16 @@ func (l *loop) ping(k *link) {
 func (l *loop) nextPing(k *link, limit int) ping {
 	p := k.nextPing(l.links.process, limit)
 	p.full = l.h.refusesAppends()
+	p.timeout, _ = l.h.ElectionTimeout()
 	return p
 }
 
 func (l *loop) lateAfter() time.Duration {
-	return time.Duration(l.h.cfg.HeartbeatTicks+1) * l.h.cfg.Tick
+	late := time.Duration(l.h.cfg.HeartbeatTicks+1) * l.h.cfg.Tick
+	if interval := time.Duration(l.links.beatInterval.Load()); interval != 0 {
+		return min(late, interval*3/2)
+	}
+	return late
 }
 
 // pingWhileBusy runs in its own goroutine and repeats the last pings while the loop
@@ -163,12 +215,15 @@ func (h *Host) handlePing(from NodeID, frame []byte) {
 }
 
 func (l *loop) receivePing(from NodeID, p ping) {
-	if !l.links.enabled || l.h.Failed() != nil {
+	if l.h.Failed() != nil || !l.enableLinks() {
 		return
 	}
 	k := l.link(from)
-	remote := k.remote
+	remote, timeout := k.remote, k.timeout
 	events, records := k.receive(p, l.ticks)
+	if k.remote != remote || k.timeout != timeout {
+		l.adaptBeat()
+	}
 	if events != 0 || k.remote != remote {
 		l.ping(k)
 	}

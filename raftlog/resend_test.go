@@ -84,7 +84,7 @@ func TestLeaderBacksOff(t *testing.T) {
 		withLaggingNode(t, false, func(c *cluster, n *node) {
 			n.host.SetDiskFull(full)
 			c.net.isolate(n.id, false)
-			require.Less(c.t, c.sentIn(10*time.Second), 12*round)
+			require.Less(c.t, c.sentIn(10*time.Second), 16*round)
 			require.Less(c.t, c.sentIn(10*time.Second), 7*round)
 			n.host.SetDiskFull(nil)
 			c.catchesUpWithin(3*time.Second, n)
@@ -111,7 +111,7 @@ func TestLeaderBacksOff(t *testing.T) {
 			}
 			virtual.Sleep(tick)
 			c.net.isolate(n.id, false)
-			require.Less(c.t, c.sentIn(10*time.Second), 12*round)
+			require.Less(c.t, c.sentIn(10*time.Second), 16*round)
 			release()
 			c.within(4*time.Second, "commits", func() bool {
 				s := c.leader(c.groups[0]).group(c.groups[0]).Status()
