@@ -149,7 +149,7 @@
 // silence is never evidence. A person may force it, offline: Survey is what a
 // stopped node's directory holds, PlanRecovery decides from all surveys at once
 // which replica of each group that has no majority goes on alone, and the plan is
-// carried to each directory (recover_plan.go, raftlog/recover.go). From then on the
+// carried to each directory (recover_plan.go, raftlog/forced_recovery.go). From then on the
 // cluster is in the next recovery epoch. All ids that it gives out have the epoch in
 // their top bits, so none comes again that the lost nodes gave out unheard; every
 // frame and call has the epoch, too, so that the lives that were left behind are

@@ -9,6 +9,52 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
+// StateMachine is what a group's committed entries are applied to. The host
+// calls it from one goroutine at a time per group; a panic in it, or an error,
+// ends that group on this node and no other.
+type StateMachine interface {
+	// Apply applies committed entries in log order and fills results[i] for
+	// entries[i]; results come zeroed. It must be deterministic: every replica
+	// gets the same entries, in batches of its own. It may keep the Data of an
+	// entry, which is immutable, but neither slice. A refused command is a
+	// result; an error is fatal for the group on this node.
+	//
+	// After a restart it gets again what the log did not hold durably.
+	Apply(entries []Entry, results []Result) error
+	// Applied tells that the entries up to last, those of the last Apply, are
+	// in the group's log and readable there. It runs before anybody hears of
+	// it: proposers, waiting reads, Group.Status and Group.Readable. What it
+	// publishes is what a read that was answered finds.
+	Applied(last Index)
+}
+
+// Result is what applying made of an entry.
+type Result struct {
+	// Verdict, BaseOffset and Count are what the log keeps. The zero Verdict
+	// means VerdictEmpty, VerdictConfig or VerdictControl by the kind of the
+	// entry; for a state machine with a state of its own the log always keeps
+	// that.
+	// Entries with VerdictData have Count offsets from BaseOffset on, which is
+	// the log's next; for others both are ignored.
+	Verdict    Verdict
+	BaseOffset Offset
+	Count      uint32
+	// Value is handed to the proposer, if it is on this node.
+	Value any
+	// Err is handed to the proposer: a refusal, not a failure.
+	Err error
+}
+
+// Proposal is what became of a call of Propose.
+type Proposal struct {
+	Index  Index // of the entry, if Err is nil
+	Term   Term  // of the entry, if Err is nil
+	Result Result
+	// Err is nil if the proposal was applied on this node: then it is durable
+	// on a quorum. Else it matches ErrRetry, ErrRefused or ErrOutcomeUnknown.
+	Err error
+}
+
 // applier applies the committed entries of one group, in a goroutine that
 // lives only while there are some: a group whose state machine is slow holds
 // up nobody else.
@@ -225,4 +271,58 @@ func recoverInto(err *error, where string) {
 	if p := recover(); p != nil {
 		*err = fmt.Errorf("%w in %s: %v\n%s", errPanic, where, p, debug.Stack())
 	}
+}
+
+// applyQueue runs the appliers of a host. A goroutine for each would spend more time
+// growing its stack than applying a small entry, so a worker goes on to the next group.
+//
+// While groups wait, one worker has been started and has not yet taken any. A state
+// machine that blocks therefore delays no other group.
+type applyQueue struct {
+	mu      sync.Mutex
+	groups  []*Group // groups[next:] wait; each at most once
+	next    int
+	pending bool // a worker was started and has not looked at groups yet
+}
+
+// add has the applier of g run.
+func (q *applyQueue) add(g *Group) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.next > 0 && len(q.groups) == cap(q.groups) {
+		n := copy(q.groups, q.groups[q.next:])
+		clear(q.groups[n:])
+		q.groups, q.next = q.groups[:n], 0
+	}
+	q.groups = append(q.groups, g)
+	q.startLocked()
+}
+
+// startLocked starts a worker if groups wait and none is about to look.
+func (q *applyQueue) startLocked() {
+	if !q.pending && q.next < len(q.groups) {
+		q.pending = true
+		q.groups[q.next].host.wg.Go(q.work)
+	}
+}
+
+func (q *applyQueue) work() {
+	for g := q.take(true); g != nil; g = q.take(false) {
+		g.applier.run(g)
+	}
+}
+
+// take returns the next group, or nil. first is true for a worker's first call.
+func (q *applyQueue) take(first bool) *Group {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.pending = q.pending && !first
+	if q.next == len(q.groups) {
+		return nil
+	}
+	g := q.groups[q.next]
+	q.groups[q.next] = nil
+	q.next++
+	q.startLocked()
+	return g
 }

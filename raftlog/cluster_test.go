@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/virtual"
@@ -398,4 +400,9 @@ func bubble(t *testing.T, f func(t *testing.T)) {
 
 func withTimeout(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), d)
+}
+
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(400) // heaps are small, so the default collects too often
+	goleak.VerifyTestMain(m)
 }

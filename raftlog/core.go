@@ -474,3 +474,22 @@ func (c *Core) stateWithoutTail() storage.ReplicaState {
 	st.Hard.Commit = max(st.Hard.Commit, st.Log.LastIndex)
 	return st
 }
+
+// raftLogger is what raft logs to: nothing. Status tells what is worth telling,
+// and Panic and Fatal become panics that Core.guard turns into the failure of
+// one group.
+type raftLogger struct{}
+
+func (raftLogger) Debug(...any)            {}
+func (raftLogger) Debugf(string, ...any)   {}
+func (raftLogger) Info(...any)             {}
+func (raftLogger) Infof(string, ...any)    {}
+func (raftLogger) Warning(...any)          {}
+func (raftLogger) Warningf(string, ...any) {}
+func (raftLogger) Error(...any)            {}
+func (raftLogger) Errorf(string, ...any)   {}
+
+func (raftLogger) Fatal(v ...any)                 { panic(fmt.Sprint(v...)) }
+func (raftLogger) Fatalf(format string, v ...any) { panic(fmt.Sprintf(format, v...)) }
+func (raftLogger) Panic(v ...any)                 { panic(fmt.Sprint(v...)) }
+func (raftLogger) Panicf(format string, v ...any) { panic(fmt.Sprintf(format, v...)) }

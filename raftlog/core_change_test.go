@@ -357,3 +357,9 @@ func TestProposalsBesideAChange(t *testing.T) {
 	require.Equal(t, storage.EntryConfChangeV2, leader.applied[4].Kind)
 	require.Zero(t, leader.core.proposals.uncommitted)
 }
+
+func TestChangeMinVoters(t *testing.T) {
+	ch := Change{ID: ChangeID{1}, Remove: []ReplicaID{3}, MinVoters: 2}
+	require.NoError(t, ch.check(2, ConfState{Voters: []ReplicaID{1, 2, 3}}, 1))
+	require.ErrorIs(t, ch.check(2, ConfState{Voters: []ReplicaID{1, 3}}, 1), ErrRefused)
+}

@@ -178,14 +178,14 @@
 // # When a majority is lost
 //
 // No replica of a group goes on without a majority. A person may have one do so,
-// offline: recover.go argues which one, what is kept by that, and what is lost.
+// offline: forced_recovery.go argues which one, what is kept by that, and what is lost.
 //
 // # KRaft conformance
 //
 // What a user sees is KRaft's quorum (KIP-595, KIP-853, KIP-996); what runs is
 // etcd raft. Kept, or corrected and why:
 //
-// States. transitions.go has the table of their changes.
+// States. status.go has the table of their changes.
 //
 //	KRaft         here             from raft
 //	Unattached    unattached       follower without a leader, voted or not

@@ -287,3 +287,150 @@ func (g *Group) logger() *zap.Logger {
 }
 
 func (g *Group) String() string { return fmt.Sprintf("%v/%v", g.id, g.replica) }
+
+// ChangeMembers changes the group's configuration; only the leader does. It
+// returns nil once this very change, named by its id, is applied here, left if
+// it was joint, and known to a quorum of the new configuration, so that the
+// replicas that it removed may be shut down. Who is where is not part of it: see
+// UpdatePeers, which is to know a new learner before.
+//
+//	Retry    nothing happened: *NotLeaderError, ErrNotActive, ErrChangePending,
+//	         ErrTransferring, ErrOverloaded, ErrDiskStalled
+//	Refused  and nothing ever will, in this configuration: *ChangeError
+//	Unknown  leadership was lost, or ctx ended: Status().Conf of whoever leads
+//	         tells, or the same change with the same id there
+//
+// A leader takes one change at a time, and none before it has applied an entry
+// of its term. More than one replica are changed through a joint configuration,
+// which whoever leads leaves by itself. A leader neither removes nor demotes
+// itself.
+func (g *Group) ChangeMembers(ctx context.Context, ch Change) error {
+	call := &changeCall{done: make(chan error, 1)}
+	if err := g.host.call(ctx, func() { g.host.loop.changeMembers(g, ch, call) }); err != nil {
+		return err
+	}
+	return g.awaitEnd(ctx, call.done)
+}
+
+// Resign ends this replica's leadership. From now on it accepts nothing:
+// proposals are refused with ErrTransferring, earlier ones end as they do when
+// leadership is lost. It hands over to the first of the successors that votes,
+// is not dead and takes over, then to the voters that are heard from, the most
+// caught-up first. If nobody takes over it falls silent, so that the others
+// elect.
+//
+// It returns nil once this replica leads no more: after a round trip if the
+// first is well, after an election timeout for each voter and two more at most.
+// The error is Retry: *NotLeaderError, or ErrNoTarget in a group with one voter,
+// which leads on. If ctx ends first it goes on.
+func (g *Group) Resign(ctx context.Context, successors ...ReplicaID) error {
+	t := &transfer{done: make(chan error, 1), resign: true}
+	if err := g.host.call(ctx, func() { g.host.loop.resign(g, successors, t) }); err != nil {
+		return err
+	}
+	return g.awaitEnd(ctx, t.done)
+}
+
+// awaitEnd waits for the outcome of a call that the loop has taken in.
+func (g *Group) awaitEnd(ctx context.Context, done <-chan error) error {
+	ended, err := await(ctx, g.host, done)
+	if err != nil {
+		return err
+	}
+	return ended
+}
+
+// State returns what this replica is at one moment, without its tail: where its
+// log stands, the configuration as of exactly Log.LastIndex, and what it promises
+// (which may still be on its way to the disk, as the term that it is in). Retry:
+// it is closed, or ctx ended.
+func (g *Group) State(ctx context.Context) (storage.ReplicaState, error) {
+	answer := make(chan storage.ReplicaState, 1)
+	err := g.host.inLoop(ctx, func(done chan<- error) {
+		if !g.loop.open(g.host.loop) {
+			done <- Retry(ErrClosed)
+			return
+		}
+		st := g.loop.stateWithoutTail()
+		if g.loop.frozen == nil {
+			st.Hard = g.loop.core.hard
+		}
+		answer <- st
+		done <- nil
+	})
+	if err != nil {
+		return storage.ReplicaState{}, Retry(err)
+	}
+	return <-answer, nil
+}
+
+// Flush waits until everything is applied that this replica knows to be committed
+// when it is called, and syncs its log: on return the log's files have all of it,
+// and nothing of it is in the journal alone. What becomes known meanwhile is not
+// waited for. Retry, and the files may have less: the group is closed or failed
+// (ErrClosed, *GroupFailedError), or fails now because its log could not be synced,
+// or ctx ended.
+func (g *Group) Flush(ctx context.Context) error {
+	err := g.host.inLoop(ctx, func(done chan<- error) { g.host.loop.flush(g, done) })
+	if err != nil {
+		return Retry(err)
+	}
+	if err := g.log.Sync(); err != nil {
+		g.failSoon(err)
+		return Retry(err)
+	}
+	return nil
+}
+
+// flush is a call of Group.Flush that waits for the entry at index to be applied.
+type flush struct {
+	index Index
+	done  chan<- error
+}
+
+func (l *loop) flush(g *Group, done chan<- error) {
+	if !g.loop.open(l) {
+		done <- ErrClosed
+		return
+	}
+	if err := g.loop.core.Failed(); err != nil {
+		done <- err
+		return
+	}
+	g.loop.flushes = append(g.loop.flushes, flush{g.loop.core.hard.Commit, done})
+	l.answerFlushes(g)
+}
+
+// answerFlushes ends the calls whose entries are applied.
+func (l *loop) answerFlushes(g *Group) {
+	applied := Index(g.applied.Load())
+	g.loop.flushes = slices.DeleteFunc(g.loop.flushes, func(f flush) bool {
+		if f.index > applied {
+			return false
+		}
+		f.done <- nil
+		return true
+	})
+}
+
+// CutJournal has the journal begin a new generation with the next round, and the
+// table say so, although it is not full yet. Two of these that have ended remove
+// the files of what was trimmed, which on an idle node would stay. It does not
+// wait, and is a matter of minutes: each costs a sync of all logs that were
+// written since the last one.
+func (h *Host) CutJournal() {
+	h.mailbox.post(func(in *inbox) {
+		in.calls = append(in.calls, func() {
+			h.loop.journal.cut = true
+			h.loop.journal.filling.urgent = true
+		})
+	})
+}
+
+// TrimLog lets go the front of the group's log: if more than limit bytes of it
+// are at or below upTo, as many of its segments as leave keep bytes of them.
+// Followers that need what is gone are told by OnBehind of theirs. Nothing at or
+// below upTo may be needed to open the group again: its state machine has it
+// durably. It is for StateMachine.Applied alone to call, which is not called
+// beside an append.
+func (g *Group) TrimLog(upTo Index, limit, keep int64) error { return g.log.Trim(upTo, limit, keep) }

@@ -354,3 +354,140 @@ func (c *sleepy) randomStep(rng *rand.Rand) {
 		}
 	}
 }
+
+const (
+	crowd         = 80 // groups; enough for coasting
+	electionTicks = int(election / tick)
+)
+
+// runBusy passes ticks while every group gets a proposal often enough to stay awake.
+// If each is not nil, it is called after every tick.
+func (c *sleepy) runBusy(ticks int, each func()) {
+	for i := range ticks {
+		for _, g := range c.groups {
+			for _, n := range c.nodes {
+				if (i+int(g))%4 == 0 && n.host != nil && n.group(g).Status().Role.IsLeader() {
+					n.group(g).Propose([]byte("a"), func(raftlog.Proposal) {})
+				}
+			}
+		}
+		virtual.Sleep(tick)
+		if each != nil {
+			each()
+		}
+	}
+}
+
+func TestCrowdedHostSendsFewerHeartbeats(t *testing.T) {
+	const ticks = 30
+	for groups, interval := range map[int]float64{8: 2, crowd: 5} {
+		withSleepingGroups(t, groups, func(t *testing.T, c *sleepy) {
+			elections := c.total(electionsWon)
+			c.runBusy(electionTicks, nil)
+			before := c.heartbeats.Load()
+			c.runBusy(ticks, nil)
+			require.InEpsilon(t, float64(2*groups*ticks)/interval, c.heartbeats.Load()-before, 0.1, "%d groups", groups)
+			require.Equal(t, elections, c.total(electionsWon))
+			c.awaitSleep()
+		})
+	}
+}
+
+// The nodes stay up, so only each group's own timers notice the closed replicas.
+func TestCoastingKeepsTimeouts(t *testing.T) {
+	const victims = 14 // the other groups keep the hosts crowded
+	closeReplicas := func(c *sleepy, g raftlog.GroupID, nodes ...*node) {
+		for _, n := range nodes {
+			go func() { _ = n.host.CloseGroup(c.t.Context(), replicaOf(g, n.id)) }()
+		}
+	}
+	t.Run("followers campaign", func(t *testing.T) {
+		withSleepingGroups(t, crowd, func(t *testing.T, c *sleepy) {
+			c.runBusy(electionTicks, nil)
+			followers := map[raftlog.GroupID][]*node{}
+			for _, g := range c.groups[:victims] {
+				leader := c.leader(g)
+				followers[g] = c.without(leader)
+				closeReplicas(c, g, leader, followers[g][0]) // the last one gets no help
+			}
+			longest := 0
+			c.runBusy(3*electionTicks, func() {
+				for g, nodes := range followers {
+					if s := nodes[1].group(g).Status(); s.Role == raftlog.RoleFollower {
+						longest = max(longest, s.SinceLeader)
+					}
+				}
+			})
+			require.GreaterOrEqual(t, longest, electionTicks-1)
+			require.Less(t, longest, 2*electionTicks)
+		})
+	})
+	t.Run("leaders step down", func(t *testing.T) {
+		withSleepingGroups(t, crowd, func(t *testing.T, c *sleepy) {
+			c.runBusy(electionTicks, nil)
+			leaders := map[raftlog.GroupID]*node{}
+			for _, g := range c.groups[:victims] {
+				leaders[g] = c.leader(g)
+				closeReplicas(c, g, c.without(leaders[g])...)
+			}
+			c.runBusy(2*electionTicks+1, nil)
+			for g, n := range leaders {
+				require.False(t, n.group(g).Status().Role.IsLeader(), "group %v", g)
+			}
+		})
+	})
+}
+
+// Node 1 has its own timing and leads every group, as it may in a rolling restart.
+func TestMixedTiming(t *testing.T) {
+	for _, tc := range []struct {
+		name   string
+		groups int
+		timing raftlog.Config
+	}{
+		{"longer tick on a crowded host", 96, raftlog.Config{Tick: 4 * tick}},
+		{"tick above the others' timeout", 4, raftlog.Config{Tick: 4 * election}},
+		{"more ticks", 4, raftlog.Config{Tick: tick, ElectionTicks: 100, HeartbeatTicks: 30}},
+		{"shorter tick", 4, raftlog.Config{Tick: tick / 10}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				c := &sleepy{cluster: newCluster(t, 1, 3, tc.groups)}
+				odd := c.nodes[0]
+				c.config = func(cfg *raftlog.Config) {
+					cfg.Sleep = func() bool { return true }
+					if cfg.Node == odd.id {
+						cfg.Tick, cfg.ElectionTicks, cfg.HeartbeatTicks = tc.timing.Tick, tc.timing.ElectionTicks, tc.timing.HeartbeatTicks
+					}
+				}
+				defer c.stopAll()
+				c.startAll()
+				oddTimeout, _ := odd.host.ElectionTimeout()
+				longest := max(election, oddTimeout)
+
+				// Whichever node leads, it keeps its groups, busy or idle.
+				for _, n := range c.nodes[:2] {
+					c.within(time.Minute, "leaders", c.ledBy(c.nodes))
+					virtual.Sleep(election)
+					for _, g := range c.groups {
+						if l := c.leader(g); l != n {
+							go func() { _ = l.group(g).TransferLeadership(t.Context(), replicaOf(g, n.id)) }()
+						}
+					}
+					c.within(election, "transfers", c.ledBy([]*node{n}))
+					elections := c.total(electionsWon)
+					c.runBusy(5*electionTicks, nil)
+					virtual.Sleep(2 * longest)
+					require.Equal(t, tc.groups-1, n.host.Stats().GroupsAsleep)
+					c.runBusy(electionTicks, nil)
+					require.Equal(t, elections, c.total(electionsWon))
+					require.True(t, c.ledBy([]*node{n})())
+				}
+
+				// A crash is noticed within the longest timeout.
+				c.stop(c.nodes[1])
+				c.within(4*longest, "new leaders", c.ledBy(slices.Delete(slices.Clone(c.nodes), 1, 2)))
+			})
+		})
+	}
+}

@@ -40,7 +40,7 @@ import (
 // in term that to needs a snapshot, as its own log holds entries above start.
 // Kind 2, "removed": from was addressed by to, which is in its group no more;
 // term and start are 0. Kinds 3 to 5 are about the committed entry at index start
-// (see history.go); term is 0. Kind 3, "checksum", alone has sum: the IEEE CRC-32
+// (see halt.go); term is 0. Kind 3, "checksum", alone has sum: the IEEE CRC-32
 // of the entry's data, seeded with its term. Kind 4, "conflict": the leader from
 // does not have that entry. Kind 5, "halted": from has stopped because of it.
 // Notices of other kinds are skipped,

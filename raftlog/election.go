@@ -1,9 +1,79 @@
 package raftlog
 
 import (
+	"math/bits"
+	"slices"
+
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
+
+// CampaignFirst makes the replica of a new group seek election now, instead of after a
+// random timeout. Call it on one replica of the group, which then normally becomes its
+// first leader. It does nothing once the group has had an election. It does not block,
+// and is safe for concurrent use.
+func (g *Group) CampaignFirst() {
+	l := g.host.loop
+	g.host.mailbox.post(func(in *inbox) {
+		in.calls = append(in.calls, func() {
+			if g.loop.open(l) {
+				g.loop.campaignsFirst = true
+				l.campaignFirst(g)
+			}
+		})
+	})
+}
+
+// repeatFirstCampaign is called on each tick of an awake group. The other replicas may
+// not have been open yet, so it tries again at ticks 1, 2, 4 and so on.
+func (l *loop) repeatFirstCampaign(g *Group) {
+	if g.loop.campaignsFirst && bits.OnesCount(uint(g.loop.core.ticks)) == 1 {
+		l.campaignFirst(g)
+	}
+}
+
+func (l *loop) campaignFirst(g *Group) {
+	l.lookNow(g)
+	core := g.loop.core
+	if core.last != creationIndex || core.hard.Vote != 0 || core.ticks >= l.h.cfg.ElectionTicks {
+		g.loop.campaignsFirst = false
+		return
+	}
+	core.campaignIn(core.hard.Term)
+	l.touch(g)
+}
+
+// voteGraceFactor is how many ticks a replica waits for the votes of others for each
+// tick by which its own was late. A vote can wait for two journal rounds.
+const voteGraceFactor = 3
+
+// voteDelay extends the election timeout when votes are slow to sync. An election
+// needs a sync on the candidate and then one on a voter. If the two took longer than
+// the timeout, every election would be abandoned before it could finish.
+type voteDelay struct {
+	syncing int // ticks for which a vote has been waiting for the journal
+	grace   int // ticks still to skip
+}
+
+// skipTick reports whether the election timer pauses for this tick.
+func (d *voteDelay) skipTick(c *Core) bool {
+	if c.soft.Lead != raft.None || c.disk == DiskStalled {
+		*d = voteDelay{}
+		return false
+	}
+	if slices.ContainsFunc(c.pending, func(p pendingAppend) bool { return p.vote }) {
+		d.syncing++
+		late := max(0, d.syncing-c.opts.HeartbeatTicks)
+		d.grace = voteGraceFactor * late
+		return late > 0
+	}
+	d.syncing = 0
+	if d.grace == 0 || c.soft.RaftState != raft.StateCandidate {
+		return false
+	}
+	d.grace--
+	return true
+}
 
 // contacts is when a leader last heard from each replica, in ticks.
 type contacts struct{ peers []contact }
