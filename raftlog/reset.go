@@ -74,6 +74,8 @@ func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 // sender was in after it took the snapshot; it becomes the replica's if that was
 // lower. The last entry may be older, and committed in that term: in an earlier
 // one the replica would vouch for it to a leader that never had it.
+//
+// Deprecated: Use [Host.ResetGroup], which writes these frames.
 func ResetFrames(st storage.ReplicaState, begin Begin, sender Term) ([]storage.Frame, error) {
 	held, err := CheckReset(st, begin)
 	if err != nil {
@@ -103,6 +105,8 @@ func durableTerm(st *storage.ReplicaState, i Index) (Term, bool) {
 // it. What is behind the copy's end may be committed thanks to this replica: it stays
 // in the tail, if the tail has the copy's last entry; if it does not, nothing behind it
 // is in the committed log (see CheckReset).
+//
+// Deprecated: Use [CheckReset], which returns the same error.
 func CheckRestore(st storage.ReplicaState, begin Begin) error {
 	_, err := CheckReset(st, begin)
 	return err
