@@ -4,11 +4,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"runtime/debug"
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/grpclog"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
@@ -24,12 +27,12 @@ type stream interface {
 // writer, a Close that interrupts both, and no deadlines.
 type conn struct {
 	stream        stream
-	end           context.CancelFunc // ends the RPC
+	end           context.CancelCauseFunc // ends the RPC
 	local, remote net.Addr
 	unread        []byte
 }
 
-func newConn(s stream, end context.CancelFunc) *conn {
+func newConn(s stream, end context.CancelCauseFunc) *conn {
 	c := &conn{stream: s, end: end, local: address(""), remote: address("")}
 	if p, ok := peer.FromContext(s.Context()); ok {
 		c.local, c.remote = p.LocalAddr, p.Addr
@@ -37,7 +40,21 @@ func newConn(s stream, end context.CancelFunc) *conn {
 	return c
 }
 
-func (c *conn) Read(p []byte) (int, error) {
+// errPanic marks a panic in a stream that one of the host's interceptors wrapped.
+var errPanic = errors.New("panic in a gRPC stream interceptor")
+
+// contain, when deferred, logs a panic, stores it in *err and ends the RPC. Streams
+// are used on the node's goroutines, where a recovery interceptor cannot see a panic.
+func contain(end context.CancelCauseFunc, err *error) {
+	if v := recover(); v != nil {
+		*err = fmt.Errorf("%w: %v", errPanic, v)
+		grpclog.Errorf("grpctransport: %v\n%s", *err, debug.Stack())
+		end(*err)
+	}
+}
+
+func (c *conn) Read(p []byte) (n int, err error) {
+	defer contain(c.end, &err)
 	for len(c.unread) == 0 {
 		var chunk wrapperspb.BytesValue
 		if err := c.stream.RecvMsg(&chunk); err != nil {
@@ -45,12 +62,13 @@ func (c *conn) Read(p []byte) (int, error) {
 		}
 		c.unread = chunk.Value
 	}
-	n := copy(p, c.unread)
+	n = copy(p, c.unread)
 	c.unread = c.unread[n:]
 	return n, nil
 }
 
 func (c *conn) Write(p []byte) (n int, err error) {
+	defer contain(c.end, &err)
 	for chunk := range slices.Chunk(p, maxChunk) {
 		// Stats handlers may use a message after SendMsg returns.
 		if err := c.stream.SendMsg(wrapperspb.Bytes(bytes.Clone(chunk))); err == io.EOF {
@@ -64,7 +82,7 @@ func (c *conn) Write(p []byte) (n int, err error) {
 }
 
 func (c *conn) Close() error {
-	c.end()
+	c.end(nil)
 	return nil
 }
 
@@ -74,7 +92,7 @@ func (c *conn) SetDeadline(time.Time) error      { return errors.ErrUnsupported 
 func (c *conn) SetReadDeadline(time.Time) error  { return errors.ErrUnsupported }
 func (c *conn) SetWriteDeadline(time.Time) error { return errors.ErrUnsupported }
 
-// An address is the host:port of a gRPC server.
+// An address is the host:port or socket path of a gRPC server.
 type address string
 
 func (address) Network() string  { return "grpc" }

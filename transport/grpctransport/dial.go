@@ -20,16 +20,21 @@ var drainTime = 5 * time.Second
 
 var errNotAccepted = errors.New("the server did not accept the stream")
 
-// Dialer returns a function that connects to the [Service] at a host:port. The
-// options are passed to grpc.NewClient and must include transport credentials.
+// Dialer returns a function that connects to the [Service] at a host:port or, if
+// the network is "unix", at a socket path. The options are passed to grpc.NewClient
+// and must include transport credentials.
 //
 // Each connection has its own gRPC client, so bulk transfers cannot delay
 // heartbeats. It closes itself 5 s after its server stops listening, which lets
 // GracefulStop return even if the server's node is still open.
 func Dialer(options ...grpc.DialOption) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	options = slices.Clone(options)
-	return func(ctx context.Context, _, addr string) (net.Conn, error) {
-		c, err := dial(ctx, addr, options)
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		target := "passthrough:///" + addr
+		if network == "unix" {
+			target = "unix:" + addr
+		}
+		c, err := dial(ctx, target, options)
 		if err != nil {
 			return nil, fmt.Errorf("grpctransport: dial %s: %w", addr, err)
 		}
@@ -37,25 +42,25 @@ func Dialer(options ...grpc.DialOption) func(ctx context.Context, network, addr 
 	}
 }
 
-func dial(ctx context.Context, addr string, options []grpc.DialOption) (net.Conn, error) {
-	client, err := grpc.NewClient("passthrough:///"+addr, options...)
+func dial(ctx context.Context, target string, options []grpc.DialOption) (net.Conn, error) {
+	client, err := grpc.NewClient(target, options...)
 	if err != nil {
 		return nil, err
 	}
 	// The stream outlives ctx, and must not send the metadata of whoever caused the dial.
-	life, end := context.WithCancel(context.Background())
-	stop := context.AfterFunc(ctx, end)
-	s, err := open(life, client)
+	life, end := context.WithCancelCause(context.Background())
+	stop := context.AfterFunc(ctx, func() { end(nil) })
+	c, err := open(life, end, client)
 	if !stop() {
 		err = ctx.Err()
 	}
 	if err != nil {
-		end()
+		end(nil)
 		_ = client.Close()
 		return nil, err
 	}
 	go closeAfterShutdown(life, client, drainTime)
-	return newConn(s, end), nil
+	return c, nil
 }
 
 // closeAfterShutdown closes client when ctx ends, or delay after its server stops listening.
@@ -69,13 +74,14 @@ func closeAfterShutdown(ctx context.Context, client *grpc.ClientConn, delay time
 
 // open starts the RPC and waits until the server accepts it, so that a refusal is
 // reported with its status.
-func open(ctx context.Context, client *grpc.ClientConn) (grpc.ClientStream, error) {
+func open(ctx context.Context, end context.CancelCauseFunc, client *grpc.ClientConn) (_ *conn, err error) {
+	defer contain(end, &err)
 	s, err := client.NewStream(ctx, &grpc.StreamDesc{StreamName: streamName, ClientStreams: true, ServerStreams: true}, Method)
 	if err != nil {
 		return nil, err
 	}
 	if header, _ := s.Header(); len(header.Get(acceptHeader)) > 0 {
-		return s, nil
+		return newConn(s, end), nil
 	}
 	if err := s.RecvMsg(new(wrapperspb.BytesValue)); err != nil && err != io.EOF {
 		return nil, err

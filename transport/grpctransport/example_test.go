@@ -4,9 +4,11 @@ import (
 	"context"
 	"log"
 	"net"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/keepalive"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/transport/grpctransport"
@@ -28,7 +30,9 @@ func Example() {
 }
 
 func run(ctx context.Context, cfg stele.Config, port net.Listener, creds credentials.TransportCredentials) error {
-	server := grpc.NewServer(grpc.Creds(creds))
+	// Keepalives drop frozen clients, which would otherwise block GracefulStop.
+	alive := keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}
+	server := grpc.NewServer(grpc.Creds(creds), grpc.KeepaliveParams(alive))
 	service, err := grpctransport.Register(server) // with your other services, before Serve
 	if err != nil {
 		return err

@@ -26,6 +26,13 @@ const (
 // registerDescriptor describes the service as generated code would. Reflection
 // clients fail on a server that lists a service it cannot describe.
 var registerDescriptor = sync.OnceValue(func() error {
+	// The registry panics on a duplicate, and the host may have generated its own copy.
+	if _, err := protoregistry.GlobalFiles.FindDescriptorByName(serviceName); err == nil {
+		return nil
+	}
+	if _, err := protoregistry.GlobalFiles.FindFileByPath(protoFile); err == nil {
+		return nil
+	}
 	chunk := proto.String(".google.protobuf.BytesValue")
 	file, err := protodesc.NewFile(&descriptorpb.FileDescriptorProto{
 		Name: proto.String(protoFile), Package: proto.String("stele.transport.v1"), Syntax: proto.String("proto3"),

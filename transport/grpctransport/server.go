@@ -47,10 +47,10 @@ func Register(server grpc.ServiceRegistrar) (*Service, error) {
 	return s, nil
 }
 
-// Listen returns a listener for one call of stele.Open. addr is the host:port at which
-// other nodes reach the server. The node closes the listener; if Open fails, close it
-// before calling Listen again. While no listener is open, the service responds with
-// codes.Unavailable.
+// Listen returns a listener for one call of stele.Open. addr is the host:port or Unix
+// socket path at which other nodes reach the server. The node closes the listener; if
+// Open fails, close it before calling Listen again. While no listener is open, the
+// service responds with codes.Unavailable.
 //
 // The connections do not support deadlines.
 func (s *Service) Listen(addr string) (net.Listener, error) {
@@ -71,14 +71,17 @@ func (s *Service) connect(_ any, stream grpc.ServerStream) error {
 	if err := stream.SendHeader(metadata.Pairs(acceptHeader, "1")); err != nil {
 		return err
 	}
-	ctx, end := context.WithCancel(stream.Context())
-	defer end()
+	ctx, end := context.WithCancelCause(stream.Context())
+	defer end(nil)
 	select {
 	case l.conns <- newConn(stream, end):
 		<-ctx.Done()
 	case <-ctx.Done():
 	case <-l.closed:
 		return errNoNode
+	}
+	if errors.Is(context.Cause(ctx), errPanic) {
+		return status.Error(codes.Internal, errPanic.Error()) // the details are not for the client
 	}
 	return nil
 }
