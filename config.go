@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/node/membudget"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
@@ -115,7 +116,9 @@ type Config struct {
 	// should close it: Open leaves it open and usable after ErrLocked or a field that is
 	// out of range, but may have closed it after other errors.
 	Listener net.Listener
-	// Dialer replaces net.Dialer for outgoing TCP connections.
+	// Dialer replaces net.Dialer for outgoing connections. With a Dialer and a
+	// Listener, an address may be the path of a Unix socket that starts with "/",
+	// "./", "../" or "@". The network is then "unix", and otherwise "tcp".
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
 	// TLS turns on mutual TLS between the nodes, with their names in their
 	// certificates. Default: none. See TLS.
@@ -385,7 +388,7 @@ func (c *Config) validate() error {
 	}
 	if c.Transport == nil && c.Listener == nil {
 		if _, port, err := net.SplitHostPort(c.Listen); err != nil || port == "" {
-			return &ConfigError{"Listen", c.Listen, "host:port; the host may be empty"}
+			return &ConfigError{"Listen", c.Listen, "host:port; the host may be empty. For a Unix socket, set Listener"}
 		}
 	}
 	if c.LogHandler != nil { // beside Logger, else withDefaults has taken it
@@ -446,7 +449,7 @@ func (c *Config) addrOf(name string) (addr string, ok bool) {
 
 // checkAddr reports whether an address that another node gave can be dialled.
 func (c *Config) checkAddr(addr string) bool {
-	return addr != "" && len(addr) <= maxAddr && (c.Transport != nil || dialable(addr))
+	return addr != "" && len(addr) <= maxAddr && (c.Transport != nil || c.dialable(addr))
 }
 
 // joinPeers are the addresses at which a node asks to be taken in.
@@ -519,7 +522,7 @@ func (c *Config) validateMembers() error {
 			return &ConfigError{field + ".Addr", p.Addr, "addresses that occur once"}
 		}
 		if c.Transport == nil {
-			if !dialable(p.Addr) {
+			if !c.dialable(p.Addr) {
 				return &ConfigError{field + ".Addr", p.Addr, dialableRule}
 			}
 		}
@@ -546,20 +549,24 @@ func (c *Config) validateJoin() error {
 		if addr == "" || len(addr) > maxAddr {
 			return &ConfigError{field, addr, fmt.Sprintf("an address of 1 to %d bytes", maxAddr)}
 		}
-		if c.Transport == nil && !dialable(addr) {
+		if c.Transport == nil && !c.dialable(addr) {
 			return &ConfigError{field, addr, dialableRule}
 		}
 	}
-	if c.Transport == nil && !dialable(c.Advertise) || len(c.Advertise) > maxAddr {
+	if c.Transport == nil && !c.dialable(c.Advertise) || len(c.Advertise) > maxAddr {
 		return &ConfigError{"Advertise", c.Advertise, dialableRule}
 	}
 	return nil
 }
 
-const dialableRule = "host:port that peers can dial, with a port of 1 to 65535"
+const dialableRule = "host:port that peers can dial, with a port of 1 to 65535; with Dialer also a Unix socket path that starts with /, ./ or @"
 
-// dialable reports whether an address names one host and one port.
-func dialable(addr string) bool {
+// dialable reports whether an address names one host and one port, or a Unix socket
+// for the host's Dialer.
+func (c *Config) dialable(addr string) bool {
+	if netaddr.IsSocket(addr) {
+		return c.Dialer != nil
+	}
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || host == "" {
 		return false

@@ -10,7 +10,8 @@ import (
 
 // DirectFS is an FS that can bypass the page cache. The store uses it for the
 // journal and for busy logs. [DiskFS] implements it, with support for ext4 and XFS
-// on Linux. Any other FS, including struct{ FS }{DiskFS()}, gets buffered writes.
+// on Linux with 4 KiB pages. Any other FS, including struct{ FS }{DiskFS()}, gets
+// buffered writes.
 type DirectFS interface {
 	FS
 	// OpenDirect opens an existing file for direct writes (O_DIRECT). Other

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/netaddr"
 	"github.com/stelelog/stele/internal/textfile"
 )
 
@@ -32,7 +33,9 @@ type TCPConfig struct {
 	// if Advertise is not set, and may have any form that Dialer understands, in
 	// at most 255 bytes.
 	Listener net.Listener
-	// Dialer opens connections; it must honour ctx. Default a net.Dialer.
+	// Dialer opens connections and must honor ctx. The network is "unix" for a socket
+	// path that starts with "/", "./", "../" or "@", and otherwise "tcp". The default
+	// dials only TCP.
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
 	// TLS turns on mutual TLS with the names of nodes in certificates. Its files
 	// are read by Start. Default none.
@@ -110,7 +113,10 @@ func (c TCPConfig) withDefaults() TCPConfig {
 		c.Rand = seededRand()
 	}
 	if c.Dialer == nil {
-		c.Dialer = (&net.Dialer{}).DialContext
+		// Addresses also come from peers, so local sockets are reached only on request.
+		c.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", addr)
+		}
 	}
 	setDefault(&c.MaxFrame, DefaultMaxFrame)
 	setDefault(&c.QueueBytes.Control, 16<<20)
@@ -227,7 +233,7 @@ func (c TCPConfig) validateAddresses(bad func(field string, value any, want stri
 	if len(c.Advertise) > maxShort {
 		return bad("Advertise", fmt.Sprintf("%d bytes long", len(c.Advertise)), fmt.Sprintf("at most %d", maxShort))
 	}
-	if c.Advertise != "" {
+	if c.Advertise != "" && (c.Listener == nil || !netaddr.IsSocket(c.Advertise)) {
 		if host, port, err := net.SplitHostPort(c.Advertise); err != nil || host == "" || port == "" || port == "0" {
 			return bad("Advertise", fmt.Sprintf("%q", c.Advertise), "host:port that peers can dial")
 		}

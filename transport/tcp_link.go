@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/netaddr"
 )
 
 type linkTo struct {
@@ -316,7 +317,11 @@ func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() b
 }
 
 func (t *TCP) dialAndGreet(ctx context.Context, addr string, l lane) (*conn, error) {
-	under, err := t.cfg.Dialer(ctx, "tcp", addr)
+	network := "tcp"
+	if netaddr.IsSocket(addr) {
+		network = "unix"
+	}
+	under, err := t.cfg.Dialer(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
