@@ -64,7 +64,7 @@ func (r *replicaModel) conf(i storage.Index) storage.ConfState {
 // table is several sectors, which a crash can tear.
 func wideConf(ids ...storage.ReplicaID) storage.ConfState {
 	for i := range 24 {
-		ids = append(ids, storage.ReplicaID(1<<62+i))
+		ids = append(ids, 1<<62+storage.ReplicaID(i))
 	}
 	return storage.ConfState{Voters: ids}
 }

@@ -189,7 +189,7 @@ func TestBatchGolden(t *testing.T) {
 			require.NoError(t, err)
 			require.Empty(t, rest)
 			require.Equal(t, kind, b.Kind())
-			require.EqualValues(t, 1<<48+3, b.Deletion())
+			require.EqualValues(t, int64(1<<48+3), b.Deletion())
 		})
 	}
 }

@@ -134,7 +134,7 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 	if err != nil {
 		return err
 	}
-	if int(what.Partition) >= len(t.Partitions) || t.Partitions[what.Partition].Group != what.Group {
+	if uint(what.Partition) >= uint(len(t.Partitions)) || t.Partitions[what.Partition].Group != what.Group {
 		return raftlog.Retry(fmt.Errorf("topic: partition %d of %q is not that of %v", what.Partition, t.Name, what.Group))
 	}
 	a, p := address{Incarnation: what.Incarnation, Partition: what.Partition}, t.Partitions[what.Partition]

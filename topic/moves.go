@@ -90,7 +90,7 @@ func progressOf(t *metastore.Topic, mv *metastore.Move) MoveProgress {
 	p := MoveProgress{
 		TopicPartition: TopicPartition{t.Name, mv.Partition}, Incarnation: mv.Incarnation, To: mv.Target.Add.Node,
 	}
-	if int(mv.Partition) < len(t.Partitions) {
+	if uint(mv.Partition) < uint(len(t.Partitions)) {
 		p.From = local.NodeOf(t.Partitions[mv.Partition], mv.Target.Remove)
 	}
 	return p

@@ -32,7 +32,7 @@ func randomEntries(rng *rand.Rand, h *history) {
 	next := map[int]int{}
 	var sent [][]byte
 	for i := range 80 {
-		now = now.Add(time.Duration(rng.IntN(int(2 * time.Hour))))
+		now = now.Add(time.Duration(rng.Int64N(int64(2 * time.Hour))))
 		info := topic.BatchInfo{Incarnation: someIncarnation, Codec: topic.Codec(rng.IntN(3))}
 		records := make([]topic.Record, 1+rng.IntN(4))
 		for j := range records {
@@ -315,7 +315,7 @@ func TestPartitionConfig(t *testing.T) {
 		{Incarnation: someIncarnation, Codec: 3},
 		{Incarnation: someIncarnation, MaxPendingBytes: -1},
 		{Incarnation: someIncarnation, MaxInFlight: 1 << 20},
-		{Incarnation: someIncarnation, MaxInFlightBytes: 1 << 31},
+		{Incarnation: someIncarnation, MaxInFlightBytes: 1<<30 + 1},
 	} {
 		_, err := topic.NewPartition(cfg)
 		require.ErrorContains(t, err, "PartitionConfig.")

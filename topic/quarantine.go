@@ -278,7 +278,7 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 		return gc.Remains{Incarnation: e.Incarnation}, nil
 	case !e.OfReplica:
 		return refuse(QuarantineLives, "the topic %q lives, and the directory is not that of one replica", t.Name)
-	case int(e.Partition) >= len(t.Partitions):
+	case uint(e.Partition) >= uint(len(t.Partitions)):
 		return refuse(QuarantineUnknown, "the topic %q has no partition %d", t.Name, e.Partition)
 	}
 	return gc.Remains{Incarnation: e.Incarnation, Replica: e.Replica, Group: t.Partitions[e.Partition].Group, Partition: e.Partition}, nil

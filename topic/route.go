@@ -165,7 +165,7 @@ func (m *Manager) informed(a address) *replica {
 // now: whoever knew it as p may have known it for long.
 func (m *Manager) current(a address, p metastore.Partition) metastore.Partition {
 	t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation)
-	if err != nil || int(a.Partition) >= len(t.Partitions) {
+	if err != nil || uint(a.Partition) >= uint(len(t.Partitions)) {
 		return p
 	}
 	return t.Partitions[a.Partition]

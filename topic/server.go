@@ -109,7 +109,7 @@ func (m *Manager) serving(a address) (*replica, error) {
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
 		return nil, ErrTopicDeleted
-	case err == nil && int(a.Partition) < len(t.Partitions):
+	case err == nil && uint(a.Partition) < uint(len(t.Partitions)):
 		if failed := m.failure(a); failed != nil {
 			return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNoReplica, failed.Error()))
 		}

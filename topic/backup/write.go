@@ -164,7 +164,7 @@ func (b *writer) writeGroup(ctx context.Context, name string) error {
 	var all []groupOffsets
 	for _, p := range info.Partitions {
 		i, ok := slices.BinarySearchFunc(b.topics, p.Topic, func(t metastore.Topic, name string) int { return strings.Compare(t.Name, name) })
-		if !ok || int(p.Partition) >= len(b.topics[i].Partitions) {
+		if !ok || uint(p.Partition) >= uint(len(b.topics[i].Partitions)) {
 			continue
 		}
 		if len(all) == 0 || all[len(all)-1].topic != i {

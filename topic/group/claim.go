@@ -83,7 +83,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 	for i, t := range assignment {
 		for _, s := range t.Slots {
 			id := ext.Partition{Incarnation: t.Incarnation, Index: s.Index}
-			if int(s.Index) >= len(topics[i].Partitions) {
+			if uint(s.Index) >= uint(len(topics[i].Partitions)) {
 				c.mu.missing = append(c.mu.missing, id)
 				continue // deleted, or undone by a forced recovery
 			}

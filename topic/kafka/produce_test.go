@@ -68,7 +68,7 @@ func TestLeaderWithoutQuorumAcknowledgesNothing(t *testing.T) {
 }
 
 func TestSequenceWraps(t *testing.T) {
-	require.EqualValues(t, 1<<31+1, unwrap(1, 1<<31-1))
+	require.EqualValues(t, int64(1<<31+1), unwrap(1, 1<<31-1))
 	require.EqualValues(t, 1<<31-1, unwrap(math.MaxInt32, 1<<31+1))
 	require.EqualValues(t, math.MaxInt32, unwrap(math.MaxInt32, 0))
 

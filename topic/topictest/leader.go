@@ -19,7 +19,7 @@ func (c *Cluster) Leader(topic string, partition uint32) int {
 	c.t.Helper()
 	return c.waitLeader(fmt.Sprintf("partition %d of topic %q", partition, topic), func(n *stele.Node) view {
 		for _, t := range n.Topics() {
-			if t.Name != topic || int(partition) >= len(t.Partitions) {
+			if t.Name != topic || uint(partition) >= uint(len(t.Partitions)) {
 				continue
 			}
 			for _, p := range n.Status().Partitions {

@@ -161,7 +161,7 @@ func (t *Transactor) awaitReplicas(ctx context.Context, targets []ext.Partition)
 		}
 		have, want := len(home.Partitions[t.home.Index].Replicas), 0
 		for i := 0; have < int(home.Config.Replicas) && i < len(targets); i++ {
-			if target, _ := env.Meta.TopicByIncarnation(targets[i].Incarnation); int(targets[i].Index) < len(target.Partitions) {
+			if target, _ := env.Meta.TopicByIncarnation(targets[i].Incarnation); uint(targets[i].Index) < uint(len(target.Partitions)) {
 				want = max(want, len(target.Partitions[targets[i].Index].Replicas))
 			}
 		}

@@ -46,7 +46,7 @@ func (s *State) overwrite(r Request) error {
 	}
 	grows := r.ID == 0 || slices.ContainsFunc(r.Topics, func(t Topic) bool {
 		stored := g.Topic(t.Incarnation)
-		return stored == nil || slices.ContainsFunc(t.Slots, func(s Slot) bool { return int(s.Index) >= len(stored.Slots) })
+		return stored == nil || slices.ContainsFunc(t.Slots, func(s Slot) bool { return uint(s.Index) >= uint(len(stored.Slots)) })
 	})
 	if grows {
 		g = s.draft(r.Group)

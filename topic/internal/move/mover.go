@@ -136,7 +136,7 @@ func (mv *Mover) leading() []*local.Replica {
 // topic is no more.
 func (mv *Mover) refresh(r *local.Replica) bool {
 	t, err := mv.Env.Meta.TopicByIncarnation(r.Incarnation)
-	if err != nil || !t.State.Kept() || int(r.Partition) >= len(t.Partitions) {
+	if err != nil || !t.State.Kept() || uint(r.Partition) >= uint(len(t.Partitions)) {
 		return false
 	}
 	r.Relocate(&t.Partitions[r.Partition])

@@ -191,7 +191,7 @@ func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 		return 0, buf, err
 	}
 	length := int(binary.LittleEndian.Uint32(head[5:]))
-	if kind = head[4]; kind < FillRefused || kind > FillEnd || length > maxFillBody {
+	if kind = head[4]; kind < FillRefused || kind > FillEnd || length < 0 || length > maxFillBody {
 		return 0, buf, Malformed("a fill's message of kind %d and %d bytes", kind, length)
 	}
 	body = buf[:0]
