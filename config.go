@@ -241,6 +241,11 @@ type Config struct {
 	// and can be given back to the disk, beside when that has just happened. Default
 	// 10 min, 1 s to 24 h.
 	SweepInterval time.Duration
+	// QuarantineGrace is how long this node keeps its data of a deleted topic in
+	// quarantine, where [Node.RestoreQuarantined] can read it, before it frees the space.
+	// The time starts when the node learns of the deletion. The default, 0, frees it at
+	// once. The range is 1 s to 10 years.
+	QuarantineGrace time.Duration
 	// MetadataCheckInterval is how often the node that leads the metadata has all
 	// nodes compare theirs: 1 s to 24 h, default 10 min. A node whose metadata is not
 	// what a majority has is damaged, and stops (Events.NodeFailed, with an error that
@@ -604,6 +609,7 @@ func (c *Config) validateRanges() error {
 		{"VerifyBytesPerSecond", c.VerifyBytesPerSecond, c.VerifyBytesPerSecond >= 64<<10 && c.VerifyBytesPerSecond <= 64<<30, "64 KiB to 64 GiB"},
 		{"StartupSweepWait", c.StartupSweepWait, c.StartupSweepWait >= time.Second && c.StartupSweepWait <= 10*time.Minute, "1s to 10m"},
 		{"RebuildAfter", c.RebuildAfter, c.RebuildAfter <= 0 || c.RebuildAfter >= time.Second, "1s or more, or negative to disable it"},
+		{"QuarantineGrace", c.QuarantineGrace, c.QuarantineGrace == 0 || c.QuarantineGrace >= metastore.MinDeleteGrace && c.QuarantineGrace <= metastore.MaxDeleteGrace, "0, or 1s to 87600h"},
 		{"SweepInterval", c.SweepInterval, c.SweepInterval >= time.Second && c.SweepInterval <= 24*time.Hour, "1s to 24h"},
 		{"MetadataCheckInterval", c.MetadataCheckInterval, c.MetadataCheckInterval >= time.Second && c.MetadataCheckInterval <= 24*time.Hour, "1s to 24h"},
 		{"MaxVersion", c.MaxVersion, c.MaxVersion >= 1 && c.MaxVersion <= metastore.NewestVersion, fmt.Sprintf("1 to %d", metastore.NewestVersion)},

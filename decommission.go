@@ -430,12 +430,13 @@ func (o *Decommission) Wait(ctx context.Context) error {
 			return ErrDecommissionCancelled
 		case at.Code == Closed:
 			return raftlog.Unknown(ErrClosed)
-		case at.Code == Failed, at.Code == Removed && o.node.failure() != nil:
-			return raftlog.Unknown(fmt.Errorf("stele: this node is %v", at))
+		case o.node.failure() != nil:
+			return raftlog.Unknown(o.node.ended())
 		}
 		select {
 		case <-changed:
 		case <-on.own:
+		case <-on.leader: // also signals a failure
 		case <-ctx.Done():
 			at, err := o.Progress()
 			return raftlog.Unknown(errors.Join(fmt.Errorf("stele: %v: %w", at, ctx.Err()), err))

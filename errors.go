@@ -37,6 +37,9 @@ func OutcomeOf(err error) Outcome { return raftlog.OutcomeOf(err) }
 // ErrClosed is the error of calls to what is closed or being closed: a node, a
 // producer, a reader. It comes with an outcome: Retry (elsewhere) where nothing
 // happened, Unknown where a record may have been appended.
+//
+// When a node is removed, is fenced or fails, its blocked calls end in the same way.
+// Their errors also match the reason, such as a *RemovedError.
 var ErrClosed = raftlog.ErrClosed
 
 // ErrNotReady is the error of calls to a node that is not part of a cluster

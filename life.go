@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -26,6 +27,7 @@ import (
 //	roster       follows the members' addresses
 //	leaderless   measures for how long the metadata has no leader
 //	seed         makes what the cluster begins with
+//	watchFailure interrupts all calls when the node is removed or fails
 func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 	id := n.store.Identity()
 	says := membership.MemberRequest{Node: place.Node, Nonce: id.Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion)}
@@ -57,6 +59,53 @@ func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 	run(func(ctx context.Context) error { return n.followMembers(ctx, p, place.Node) })
 	run(func(ctx context.Context) error { return n.leaderless.watch(ctx, p.meta.Leader) })
 	run(func(ctx context.Context) error { return n.seed(ctx, p.meta) })
+	n.running.Go(func() { n.watchFailure(p) })
+}
+
+// watchFailure waits until the node is removed, is fenced or fails, and then ends the
+// lifetime that all calls share, with that reason.
+func (n *Node) watchFailure(p *parts) {
+	for n.life.Err() == nil {
+		_, on := n.readiness()
+		if err := n.failure(); err != nil {
+			p.meta.Interrupt(err)
+			p.topics.Internals().Fail(err)
+			return
+		}
+		on.wait(nil, n.life.Done())
+	}
+}
+
+// whileOpen runs call, and interrupts it if the node closes, is removed or fails.
+func (n *Node) whileOpen(ctx context.Context, p *parts, call func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(n.life, cancel)()
+	defer context.AfterFunc(p.topics.Internals().Env().Life, cancel)()
+	err := call(ctx)
+	if err == nil || OutcomeOf(err) == OutcomeRefused {
+		return err
+	}
+	ended := n.ended()
+	switch {
+	case ended == nil:
+		return err
+	case OutcomeOf(err) == OutcomeRetry:
+		return raftlog.Retry(ended)
+	}
+	return raftlog.Unknown(ended)
+}
+
+// ended returns nil while the node can serve or may come to. Otherwise the error
+// matches ErrClosed, and the reason if the node was removed or has failed.
+func (n *Node) ended() error {
+	if err := n.failure(); err != nil {
+		return fmt.Errorf("%w: %w", ErrClosed, err)
+	}
+	if n.life.Err() != nil {
+		return ErrClosed
+	}
+	return nil
 }
 
 func (n *Node) toLeader(p *parts, place membership.Joined) membership.ToLeader {

@@ -147,7 +147,7 @@ func (n *Node) Promote(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	err = n.whileOpen(ctx, func(ctx context.Context) error { return p.orders.Promote(ctx, m.Node) })
+	err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.orders.Promote(ctx, m.Node) })
 	if e := (*NoVoteError)(nil); errors.As(err, &e) {
 		e.Name = m.Name
 	}
@@ -175,21 +175,7 @@ func (n *Node) Forget(ctx context.Context, replica ReplicaID) error {
 	if err != nil {
 		return err
 	}
-	return n.whileOpen(ctx, func(ctx context.Context) error { return p.orders.Forget(ctx, replica) })
-}
-
-// whileOpen runs call, and interrupts it with ErrClosed if the node closes.
-func (n *Node) whileOpen(ctx context.Context, call func(context.Context) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(n.life, cancel)()
-	switch err := call(ctx); {
-	case err == nil || n.life.Err() == nil || OutcomeOf(err) == OutcomeRefused:
-		return err
-	case OutcomeOf(err) == OutcomeRetry:
-		return raftlog.Retry(ErrClosed)
-	}
-	return raftlog.Unknown(ErrClosed)
+	return n.whileOpen(ctx, p, func(ctx context.Context) error { return p.orders.Forget(ctx, replica) })
 }
 
 // find returns the newest life of a name, not older than any change that was

@@ -401,7 +401,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		OnDamage: queued(n.events, damageChanged, n.cfg.Events.DamageChanged), VerifyInterval: n.cfg.VerifyInterval, VerifyBytesPerSecond: n.cfg.VerifyBytesPerSecond,
 		OnReclaimed: queued(n.events, reclaimed, n.cfg.Events.Reclaimed), OnReclaimRefused: queued(n.events, reclaimRefused, n.cfg.Events.ReclaimRefused),
 		OnQuarantined: queued(n.events, quarantined, n.cfg.Events.Quarantined), OnRestored: queued(n.events, restored, n.cfg.Events.Restored),
-		StartupSweepWait: n.cfg.StartupSweepWait, SweepInterval: n.cfg.SweepInterval,
+		StartupSweepWait: n.cfg.StartupSweepWait, SweepInterval: n.cfg.SweepInterval, QuarantineGrace: n.cfg.QuarantineGrace,
 	}); err != nil {
 		return fail(err)
 	}

@@ -100,7 +100,7 @@ var ErrNotQuarantined = storage.ErrNotQuarantined
 // large it is, whose it is, and what the metadata here say of it (Fate). It asks no
 // other node. Errors are Retry.
 //
-// What a deleted topic left goes by itself (Config.SweepInterval); all else waits for
+// What a deleted topic left goes by itself after Config.QuarantineGrace; all else waits for
 // a person, who may look at it (ReadQuarantined), have its records back
 // (RestoreQuarantined), or give it up (ReclaimQuarantined). go doc of package topic
 // has more.

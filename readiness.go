@@ -58,6 +58,15 @@ func (n *Node) Readiness() Readiness {
 	return r
 }
 
+// AppliedCaughtUp reports whether, at some time since Open, the node had applied all
+// metadata that the cluster had committed. Until then its view of topics and members
+// may be stale, so it serves no partitions and removes no data. Once true it stays
+// true, even if the node loses contact; see [Node.Readiness] for that.
+func (n *Node) AppliedCaughtUp() bool {
+	p := n.parts.Load()
+	return p != nil && p.meta.AppliedCaughtUp()
+}
+
 // signals are channels of which one is closed when readiness may have changed; a
 // nil one never is. A leader that falls silent, and one that is heard again, closes
 // none.

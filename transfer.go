@@ -35,7 +35,7 @@ func (n *Node) TransferLeadership(ctx context.Context, of TopicPartition, to str
 		return err
 	}
 	if of == (TopicPartition{}) {
-		err = n.whileOpen(ctx, func(ctx context.Context) error { return p.orders.Transfer(ctx, m.Node) })
+		err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.orders.Transfer(ctx, m.Node) })
 		if e := (*TransferError)(nil); errors.As(err, &e) {
 			e.Name = m.Name
 		}

@@ -196,8 +196,13 @@ func (s *Store) ended(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return raftlog.UnknownCause(ctx)
 	}
-	if s.life.Err() != nil && !errors.Is(err, raftlog.ErrClosed) {
-		return fmt.Errorf("%w: %w", raftlog.ErrClosed, err)
+	if cause := s.stopped(); cause != nil {
+		switch raftlog.OutcomeOf(err) {
+		case raftlog.OutcomeRetry:
+			return raftlog.Retry(cause)
+		case raftlog.OutcomeUnknown:
+			return raftlog.Unknown(cause)
+		}
 	}
 	return err
 }

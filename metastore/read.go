@@ -308,6 +308,9 @@ func (s *Store) Barrier(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return raftlog.Retry(ctx.Err())
 		}
+		if cause := s.stopped(); cause != nil {
+			return raftlog.Retry(cause)
+		}
 		return retriable(fmt.Errorf("metastore: linearizable read: %w", whyEnded(bounded, err)))
 	}
 }
@@ -333,7 +336,7 @@ func (s *Store) waitApplied(ctx context.Context, index raftlog.Index) error {
 		case <-ctx.Done():
 			return raftlog.Retry(context.Cause(ctx))
 		case <-s.life.Done():
-			return raftlog.Retry(ErrClosed)
+			return raftlog.Retry(context.Cause(s.life))
 		case <-s.failed:
 			return s.unavailable()
 		}

@@ -215,6 +215,22 @@ func (s *Store) Close() error {
 	return s.machine.db.close()
 }
 
+// Interrupt is for a node that was removed or has failed. It ends the store's background
+// work, and all calls that wait, now or later, with an error that matches ErrClosed and
+// reason. Local reads go on until Close.
+func (s *Store) Interrupt(reason error) {
+	s.stop(raftlog.Retry(fmt.Errorf("%w: %w", ErrClosed, reason)))
+}
+
+// stopped returns nil while the store works. After Close, Interrupt or a failure, the
+// error matches ErrClosed and the reason.
+func (s *Store) stopped() error {
+	if err := s.Failed(); err != nil {
+		return fmt.Errorf("%w: %w: this node's metadata failed: %w", ErrClosed, ErrUnavailable, err)
+	}
+	return context.Cause(s.life)
+}
+
 // Failed returns why this node's metadata stopped, nil while it has not: its
 // database, or its replica of the group. It then applies nothing more, and as
 // it cannot know what it misses it answers ErrUnavailable to whoever asks for a

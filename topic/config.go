@@ -88,6 +88,9 @@ type Config struct {
 	// SweepInterval is how often this node looks for what it can give back to the
 	// disk, beside when it has set something aside: 1 s to 24 h. Default 10 min.
 	SweepInterval time.Duration
+	// QuarantineGrace is how long the data of a deleted topic stays in quarantine: 0, the
+	// default, to 10 years.
+	QuarantineGrace time.Duration
 	// FillBytesPerSecond bounds what replicas that are being filled get on this
 	// node, and once more what is sent from here to fill others, all of them
 	// together: 1 MiB to 64 GiB. Default 64 MiB.
@@ -174,6 +177,8 @@ func (c Config) validate() error {
 		return fmt.Errorf("topic: Config.StartupSweepWait is %v: want 1 s to 10 min", c.StartupSweepWait)
 	case c.DeleteGrace != 0 && (c.DeleteGrace < metastore.MinDeleteGrace || c.DeleteGrace > metastore.MaxDeleteGrace):
 		return fmt.Errorf("topic: Config.DeleteGrace is %v: want 0, or 1 s to 10 years", c.DeleteGrace)
+	case c.QuarantineGrace < 0 || c.QuarantineGrace > metastore.MaxDeleteGrace:
+		return fmt.Errorf("topic: Config.QuarantineGrace is %v: want 0 to 10 years", c.QuarantineGrace)
 	case c.SweepInterval < time.Second || c.SweepInterval > 24*time.Hour:
 		return fmt.Errorf("topic: Config.SweepInterval is %v: want 1 s to 24 h", c.SweepInterval)
 	case c.FillBytesPerSecond < 1<<20 || c.FillBytesPerSecond > 64<<30:

@@ -106,7 +106,7 @@ func (h extHost) Call(ctx context.Context, q ext.Request) ([]byte, error) {
 		}
 		switch {
 		case m.life.Err() != nil:
-			return nil, mark(ErrClosed)
+			return nil, mark(ext.Ended(m.life))
 		case ctx.Err() != nil:
 			return nil, mark(request.WithReason(ctx.Err(), err))
 		case !again:

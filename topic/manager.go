@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/bootstrap"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/forward"
 	"github.com/stelelog/stele/topic/internal/gc"
 	"github.com/stelelog/stele/topic/internal/local"
@@ -83,8 +84,8 @@ type Manager struct {
 	forwarded *forward.Server
 	compactor compactor
 
-	life    context.Context // ends when the manager is closed
-	stop    context.CancelFunc
+	life    context.Context // ends when the manager is closed or has failed
+	stop    context.CancelCauseFunc
 	running sync.WaitGroup
 
 	mu struct {
@@ -109,7 +110,7 @@ func Open(cfg Config) (*Manager, error) {
 	}
 	m.buffers.MaxBytes = 2 * maxFetchBytes
 	m.stampClock.Clock = cfg.Clock
-	m.life, m.stop = context.WithCancel(context.Background())
+	m.life, m.stop = context.WithCancelCause(context.Background())
 	m.mu.replicas = map[address]*replica{}
 	m.mu.failures = map[address]error{}
 	m.trace = m.cfg.Trace.internal()
@@ -141,12 +142,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	if ctx == nil {
 		return ErrNoContext
 	}
-	m.stop()
-	m.mu.Lock()
-	m.mu.closed = true
-	m.mu.Unlock()
-	m.producers.Abort()
-	m.running.Wait()
+	m.end(nil)
 	m.mu.Lock()
 	replicas := m.mu.replicas
 	m.mu.replicas = map[address]*replica{}
@@ -155,6 +151,28 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 		r.part.Close()
 	}
 	return m.producers.AwaitCallbacks(ctx)
+}
+
+// end interrupts all calls with cause, and waits for the background work to stop.
+func (m *Manager) end(cause error) {
+	m.stop(cause)
+	m.mu.Lock()
+	m.mu.closed = true
+	m.mu.Unlock()
+	m.producers.Abort(ext.Ended(m.life))
+	m.running.Wait()
+}
+
+// fail implements access.Topics.Fail.
+func (m *Manager) fail(reason error) {
+	if m.producers.Draining() { // callers that watch for ErrDraining still see it
+		m.end(ext.Stopped(reason, ErrDraining))
+	} else {
+		m.end(ext.Stopped(reason))
+	}
+	for _, r := range m.allReplicas() {
+		r.Group.SetDamaged(true) // it then leads only if no other replica can
+	}
 }
 
 // replica returns the open replica of a partition on this node, or nil.
@@ -264,7 +282,7 @@ func (m *Manager) startWorkers() {
 		Out: &bootstrap.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 	}
 	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
-	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Stocked: m.stocked, Aside: &m.aside}
+	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Stocked: m.stocked, Aside: &m.aside}
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.retainer.Run)
 	m.running.Go(func() { m.repairer.Scrub(c.VerifyInterval, c.VerifyBytesPerSecond) })

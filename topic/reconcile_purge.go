@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path"
 	"sync"
 	"time"
@@ -149,6 +150,13 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
 		kind, text = storage.ReasonDeleted, "its topic was deleted"
+		if rc.m.cfg.QuarantineGrace > 0 { // its records may be wanted, and after a crash only the journal has some
+			closed := rc.heldOf(d.Incarnation)
+			maps.DeleteFunc(closed, func(_ storage.ReplicaID, open *replica) bool { return open != nil })
+			if err := rc.setAsideWhole(ctx, closed); err != nil {
+				return false, err
+			}
+		}
 	case err == nil:
 		return false, nil
 	case !errors.Is(err, metastore.ErrTopicNotFound):

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
@@ -102,7 +103,7 @@ func (c *Consumer) commit(ctx context.Context, choose func(want map[*claim]tap.P
 	c.mu.Unlock()
 	err := c.await(ctx, want)
 	if err == nil && closed {
-		err = raftlog.Unknown(topic.ErrClosed)
+		err = raftlog.Unknown(ext.Ended(c.life))
 	} else if err == nil && omitted != nil {
 		err = outcome(omitted)
 	}
@@ -142,7 +143,7 @@ func (c *Consumer) await(ctx context.Context, want map[*claim]tap.Position) (err
 		case <-ctx.Done():
 			return unknown(ctx, "the coordinator has not answered")
 		case <-c.life.Done():
-			return raftlog.Unknown(topic.ErrClosed)
+			return raftlog.Unknown(ext.Ended(c.life))
 		}
 	}
 }

@@ -132,7 +132,7 @@ func (s *Service) accept(ctx context.Context, name string, partition *uint32, re
 	case <-ctx.Done():
 		err = raftlog.UnknownCause(ctx)
 	case <-s.env.Life.Done():
-		err = raftlog.Unknown(topic.ErrClosed)
+		err = raftlog.Unknown(ext.Ended(s.env.Life))
 	}
 	if err != nil {
 		return Delivery{}, err
@@ -149,7 +149,7 @@ func (s *Service) awaitMetadata(ctx context.Context) error {
 	meta := s.env.Meta
 	for ctx.Err() == nil {
 		if s.env.Life.Err() != nil {
-			return raftlog.Retry(topic.ErrClosed)
+			return raftlog.Retry(ext.Ended(s.env.Life))
 		}
 		if notify.Closed(meta.CaughtUp()) {
 			return meta.Require(ext.Version)

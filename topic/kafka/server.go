@@ -136,7 +136,7 @@ func (s *server) serve(ctx context.Context, l net.Listener, closeListener func()
 	var stop context.CancelCauseFunc
 	s.life, stop = context.WithCancelCause(ctx)
 	defer stop(nil)
-	defer context.AfterFunc(s.env.Life, func() { stop(stele.ErrClosed) })()
+	defer context.AfterFunc(s.env.Life, func() { stop(ext.Ended(s.env.Life)) })()
 	context.AfterFunc(s.life, func() { _ = closeListener() })
 	s.log.Info("serving Kafka clients", zap.Stringer("listen", l.Addr()), zap.String("advertise", s.cfg.Advertise))
 

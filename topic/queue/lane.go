@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lease"
 )
 
@@ -53,7 +53,7 @@ func (q *Queue) exchange(ctx context.Context, p uint32, acks []lease.Item, limit
 	c := &call{acks: acks, limit: limit, done: make(chan struct{})}
 	l := q.enqueue(p, c)
 	if l == nil {
-		return reply{err: raftlog.Retry(topic.ErrClosed)}
+		return reply{err: raftlog.Retry(ext.Ended(q.service.env.Life))}
 	}
 	select {
 	case <-c.done:

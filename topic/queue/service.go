@@ -234,7 +234,7 @@ func (s *Service) check(ctx context.Context) error {
 	case ctx == nil:
 		return topic.ErrNoContext
 	case s.env.Life.Err() != nil:
-		return raftlog.Retry(topic.ErrClosed)
+		return raftlog.Retry(ext.Ended(s.env.Life))
 	case ctx.Err() != nil:
 		return raftlog.Retry(ctx.Err())
 	}

@@ -55,7 +55,7 @@ func (t *Transactor) Run(ctx context.Context, f Func) error {
 	for {
 		records, err := t.consumer.Poll(polling)
 		if err != nil && t.life.Err() != nil {
-			return errClosed
+			return t.closed()
 		}
 		for err == nil && len(records) > 0 {
 			records, err = t.step(ctx, records, func(tx *Tx, r *group.Record) error {

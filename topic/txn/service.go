@@ -38,7 +38,6 @@ var (
 	// coordinator's disk is full. Its outcome is Retry.
 	ErrBacklogFull = outbox.ErrFull
 
-	errClosed       = raftlog.Retry(topic.ErrClosed)
 	errNotCommitted = raftlog.Refused(errors.New("txn: Wait needs a successful Commit"))
 )
 

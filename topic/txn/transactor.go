@@ -109,12 +109,15 @@ func (t *Transactor) takeTurn(ctx context.Context) error {
 
 func (t *Transactor) endTurn() { <-t.turn }
 
+// closed returns the error for a transactor whose life has ended.
+func (t *Transactor) closed() error { return raftlog.Retry(ext.Ended(t.life)) }
+
 func (t *Transactor) interrupted(ctx context.Context) error {
 	switch {
 	case ctx == nil:
 		return topic.ErrNoContext
 	case t.life.Err() != nil:
-		return errClosed
+		return t.closed()
 	case ctx.Err() != nil:
 		return raftlog.Retry(ctx.Err())
 	}
@@ -141,7 +144,7 @@ func (t *Transactor) insist(ctx context.Context, request []byte) (txnstate.Respo
 		case ctx.Err() != nil:
 			return r, ctx.Err()
 		case env.Life.Err() != nil:
-			return r, topic.ErrClosed
+			return r, ext.Ended(env.Life)
 		case err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeRefused:
 			return r, err
 		case err != nil:

@@ -176,7 +176,7 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 	})
 	if !started {
 		t.endTurn()
-		return errClosed
+		return tx.t.closed()
 	}
 	tx.attempt = a
 	return nil
@@ -205,7 +205,7 @@ func (t *Transactor) decide(request []byte, input txnstate.Input[group.Record], 
 		input.Abandon()
 		input.Rewind()
 		if t.life.Err() != nil {
-			err = topic.ErrClosed
+			err = ext.Ended(t.life)
 		}
 		return r.Mark, raftlog.Unknown(cmp.Or(err, ErrFenced))
 	case r.Status == txnstate.OK:

@@ -128,3 +128,60 @@ func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
 		c.Eventually(func() bool { mu.Lock(); defer mu.Unlock(); return len(restored) == 1 && len(seen) >= 1 }, "told")
 	})
 }
+
+// A node misses the deletion and re-creation of a topic.
+func TestQuarantineAfterMissedDelete(t *testing.T) {
+	for _, grace := range []time.Duration{0, 2 * time.Minute} {
+		t.Run(grace.String(), func(t *testing.T) {
+			reported := make(chan stele.Quarantined, 8)
+			testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
+				t, ctx := c.T, c.T.Context()
+				c.StartAll()
+				mustCreate(c, 0, "orders", 1)
+				old := c.Node(0).Topics()[0].Incarnation
+				p, err := c.Node(0).NewProducer(stele.ProducerConfig{})
+				require.NoError(t, err)
+				_, err = p.Produce(ctx, "orders", stele.Record{Value: []byte("a")}, stele.Record{Value: []byte("b")})
+				require.NoError(t, err)
+				c.Sleep(5 * time.Second)
+				c.PowerLoss(2)
+				c.Sleep(5 * time.Second)
+				require.NoError(t, c.Node(0).DeleteTopic(ctx, "orders"))
+				mustCreate(c, 0, "orders", 1)
+
+				start := func() {
+					c.StartWith(2, func(cfg *stele.Config) {
+						cfg.QuarantineGrace = grace
+						cfg.Events.Quarantined = func(q stele.Quarantined) { reported <- q }
+					})
+					require.False(t, c.Node(2).AppliedCaughtUp())
+					c.WaitReady()
+					require.True(t, c.Node(2).AppliedCaughtUp())
+				}
+				list := func() []stele.Quarantined {
+					all, err := c.Node(2).Quarantine(ctx)
+					require.NoError(t, err)
+					return all
+				}
+				start()
+				c.Sleep(5 * time.Second)
+				require.Len(t, reported, 1)
+				q := <-reported
+				require.Equal(t, old, q.Incarnation)
+				require.Equal(t, stele.FateDeleted, q.Fate)
+				if grace > 0 {
+					c.Close(2)
+					start()
+					c.Sleep(time.Until(q.Reason.At.Add(grace - 10*time.Second)))
+					require.Len(t, list(), 1, "the grace period outlasts a restart")
+					require.ErrorContains(t, list()[0].Kept, "QuarantineGrace")
+					_, err := c.Node(2).RestoreQuarantined(ctx, stele.RestoreConfig{Dirs: []string{q.Dir}, Topic: "saved", Config: stele.TopicConfig{Partitions: 1}})
+					require.NoError(t, err)
+					require.Equal(t, []string{"a", "b"}, c.ReadAll(ctx, 2, stele.TopicPartition{Topic: "saved"}))
+					c.Sleep(15 * time.Second)
+				}
+				require.Empty(t, list())
+			})
+		})
+	}
+}

@@ -20,6 +20,10 @@ type Topics struct {
 	Loader stage.Loader
 	// Status describes the local replicas.
 	Status func() status.Report
+	// Fail ends Env.Life, and with it all calls and background work, because the node
+	// was removed or has failed. The replicas go on replicating and voting until the
+	// manager is closed, but hand over their leadership: they serve no requests.
+	Fail func(reason error)
 }
 
 // Groups is the result of group.Service.Internals. The type parameters are

@@ -156,7 +156,7 @@ func EpochOf(term storage.Term) uint32 { return uint32(term / raftlog.RecoveryTe
 
 // Env holds what a feature shares with its node.
 type Env struct {
-	Life        context.Context // ends when the node closes
+	Life        context.Context // ends when the node closes, is removed or fails; see Ended
 	Node        storage.NodeID
 	Meta        *metastore.Store
 	Clock       clock.Clock

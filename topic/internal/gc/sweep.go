@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
 	"time"
 
 	"go.uber.org/zap"
@@ -83,6 +84,8 @@ type sweepFacts struct {
 	dead        func(storage.Incarnation) bool // a topic that was deleted
 	lives       func(storage.Incarnation) bool
 	removed     func(storage.GroupID, storage.ReplicaID) bool
+	// unmoved holds the topics whose directories are not in quarantine yet.
+	unmoved map[storage.Incarnation]bool
 }
 
 // chooseRemains returns what may be reclaimed, as far as this node knows: dead
@@ -92,7 +95,7 @@ func chooseRemains(f sweepFacts) (all []Remains) {
 	bury := func(i storage.Incarnation, ok bool) {
 		if ok && !asked[i] {
 			asked[i] = true
-			if f.dead(i) {
+			if f.dead(i) && !f.unmoved[i] {
 				all = append(all, Remains{Incarnation: i})
 			}
 		}
@@ -123,12 +126,25 @@ func chooseRemains(f sweepFacts) (all []Remains) {
 	return append(all, moved...)
 }
 
+// graceEnds returns, for each topic that has directories in quarantine, when the
+// newest of them has been there for grace.
+func graceEnds(dirs []storage.QuarantinedDir, grace time.Duration) map[storage.Incarnation]time.Time {
+	ends := map[storage.Incarnation]time.Time{}
+	for _, d := range dirs {
+		if i, ok := d.Incarnation(); ok && grace > 0 && !d.Held() && d.Reason.At.Add(grace).After(ends[i]) {
+			ends[i] = d.Reason.At.Add(grace)
+		}
+	}
+	return ends
+}
+
 // Owner is the manager that a Collector works for.
 type Owner interface {
 	// HasLeft returns a nil error if a replica's group no longer needs it. With an
 	// error, longer reports that the local copy has entries which the group lacks.
 	HasLeft(context.Context, Remains) (longer bool, err error)
-	// Scan is called before and after each pass.
+	// Scan reports what is in quarantine. It is called before a pass removes anything,
+	// and after it.
 	Scan()
 	// Kept records why data was not removed. A nil error clears the record.
 	Kept(Remains, error)
@@ -142,6 +158,7 @@ type Collector struct {
 	Env      *local.Env
 	Owner    Owner
 	Interval time.Duration   // maximum time between passes
+	Grace    time.Duration   // how long a deleted topic stays in quarantine
 	Stocked  <-chan struct{} // closed when the first pass may run
 	Aside    *notify.Signal  // there may be new garbage
 
@@ -158,7 +175,6 @@ func (sw *Collector) Run() {
 	clock.Loop(sw.Env.Life, sw.Env.Clock, sw.Stocked, func() clock.Wake {
 		news, put := notify.Closed(changed), sw.Aside.Wait()
 		_, changed = sw.Env.Meta.Watch()
-		sw.Owner.Scan()
 		again, waiting := sw.pass(sw.Env.Life, news)
 		sw.Owner.Scan()
 		if !waiting {
@@ -171,16 +187,18 @@ func (sw *Collector) Run() {
 // pass goes through what is here once; news: the metadata have changed. It returns
 // when the next pass is due, and whether something waits for what others may change.
 func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
-	all, err := sw.look()
+	all, ends, err := sw.look()
 	if err != nil {
 		if sw.Env.Life.Err() == nil {
 			sw.Env.Logger.Warn("what could be reclaimed cannot be listed", zap.Error(err))
 		}
 		return sw.later(), false
 	}
+	sw.Owner.Scan() // after look, so that nothing is removed unreported
 	for _, gone := range sw.turns.keep(all) {
 		sw.Owner.Kept(gone, nil)
 	}
+	all, limit := sw.withoutGraced(all, ends)
 	for n, what := range sw.turns.due(all, sw.Env.Clock.Now(), news) {
 		if n == claimsAtOnce {
 			return sweepPause, false
@@ -204,9 +222,26 @@ func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, 
 	sw.wait = 0
 	next, waiting := sw.turns.next(sw.Env.Clock.Now())
 	if !waiting {
-		next = sw.Interval
+		next = limit
 	}
-	return min(next, sw.Interval), waiting
+	return min(next, limit), waiting
+}
+
+// withoutGraced drops the topics whose grace period lasts, and returns the longest
+// wait for the next pass.
+func (sw *Collector) withoutGraced(all []Remains, ends map[storage.Incarnation]time.Time) (due []Remains, wait time.Duration) {
+	now, wait := sw.Env.Clock.Now(), sw.Interval
+	for _, what := range all {
+		end := ends[what.Incarnation]
+		if what.Replica != 0 || !now.Before(end) {
+			due = append(due, what)
+			continue
+		}
+		sw.turns.of(what).pause = 0
+		sw.Owner.Kept(what, raftlog.Retry(fmt.Errorf("QuarantineGrace keeps it until %s", end.UTC().Format(time.RFC3339))))
+		wait = min(wait, end.Sub(now))
+	}
+	return due, wait
 }
 
 // later is the pause after a pass that got stuck.
@@ -226,15 +261,11 @@ func ownTrouble(err error) bool {
 	return !errors.As(err, &version) && !errors.Is(err, metastore.ErrUnavailable) && !errors.Is(err, storage.ErrClosed)
 }
 
-// look lists what may be reclaimed.
-func (sw *Collector) look() ([]Remains, error) {
-	dirs, err := sw.Env.Store.Quarantined()
-	if err != nil {
-		return nil, err
-	}
+// look lists what may be reclaimed, and the ends of the grace periods.
+func (sw *Collector) look() ([]Remains, map[storage.Incarnation]time.Time, error) {
 	states := sw.Env.Host.Replicas()
 	if states == nil {
-		return nil, raftlog.Retry(raftlog.ErrClosed)
+		return nil, nil, raftlog.Retry(raftlog.ErrClosed)
 	}
 	state := func(i storage.Incarnation) metastore.TopicState {
 		t, err := sw.Env.Meta.TopicByIncarnation(i)
@@ -243,14 +274,29 @@ func (sw *Collector) look() ([]Remains, error) {
 		}
 		return t.State
 	}
+	// The reconciler sets replicas aside and then moves their directory. Looking in
+	// topics/ first finds a directory that moves meanwhile in at least one place.
+	unmoved := map[storage.Incarnation]bool{}
+	for _, st := range states {
+		i, ok := st.Incarnation()
+		if _, checked := unmoved[i]; ok && !checked && st.Status == storage.ReplicaSetAside {
+			fs := sw.Env.Store.FS()
+			_, err := fs.Stat(fs.PathJoin(sw.Env.Store.Dir(), path.Dir(st.Dir)))
+			unmoved[i] = err == nil
+		}
+	}
+	dirs, err := sw.Env.Store.Quarantined()
+	if err != nil {
+		return nil, nil, err
+	}
 	return chooseRemains(sweepFacts{
-		quarantined: dirs, replicas: states, removed: sw.Env.Meta.ReplicaDead,
+		quarantined: dirs, replicas: states, unmoved: unmoved, removed: sw.Env.Meta.ReplicaDead,
 		dead: func(i storage.Incarnation) bool { return state(i) == metastore.TopicDeleted },
 		lives: func(i storage.Incarnation) bool {
 			s := state(i)
 			return s.Kept() || s == metastore.TopicDeleting
 		},
-	}), nil
+	}), graceEnds(dirs, sw.Grace), nil
 }
 
 // reclaim asks for a proof, and destroys what it proves.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -54,7 +55,7 @@ func (b *budget) take(ctx, life context.Context, n int) error {
 		return full
 	case <-life.Done():
 		b.leave(c)
-		return raftlog.Retry(record.ErrClosed)
+		return raftlog.Retry(ext.Ended(life))
 	}
 }
 
@@ -124,7 +125,7 @@ func (b *budget) empty(ctx, life context.Context) error {
 		case <-ctx.Done():
 			return raftlog.UnknownCause(ctx)
 		case <-life.Done():
-			return raftlog.Unknown(record.ErrClosed)
+			return raftlog.Unknown(ext.Ended(life))
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -217,7 +218,7 @@ func (p *Producer) claim(ctx context.Context) error {
 		case <-ctx.Done():
 			return raftlog.UnknownCause(ctx)
 		case <-p.life.Done():
-			return raftlog.Unknown(record.ErrClosed)
+			return raftlog.Unknown(ext.Ended(p.life))
 		}
 	}
 }

@@ -102,7 +102,7 @@ type Pool struct {
 	mu struct {
 		sync.RWMutex
 		producers map[*Producer]bool
-		closed    bool
+		closed    error // the cause of Abort
 	}
 }
 
@@ -139,13 +139,17 @@ func (pool *Pool) Drain() (bytes uint64) {
 // Undrain reverses Drain.
 func (pool *Pool) Undrain() { pool.draining.Store(false) }
 
-// Abort closes the pool and fails every pending record.
-func (pool *Pool) Abort() {
+// Draining reports whether Drain is in effect.
+func (pool *Pool) Draining() bool { return pool.draining.Load() }
+
+// Abort closes the pool and fails every pending record with cause, which must match
+// ErrClosed.
+func (pool *Pool) Abort(cause error) {
 	pool.mu.Lock()
-	pool.mu.closed = true
+	pool.mu.closed = cause
 	pool.mu.Unlock()
 	for _, p := range pool.all() {
-		p.abort(record.ErrClosed)
+		p.abort(cause)
 	}
 }
 

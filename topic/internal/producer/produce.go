@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -231,7 +232,7 @@ func (p *Producer) refuses(ctx context.Context, records []record.Record) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.closing {
-		return raftlog.Retry(record.ErrClosed)
+		return raftlog.Retry(ext.Ended(p.life))
 	}
 	return p.mu.failed
 }

@@ -94,7 +94,7 @@ type Producer struct {
 	env     *Env
 	cfg     Config
 	life    context.Context // ends when the producer is closed
-	stop    context.CancelFunc
+	stop    context.CancelCauseFunc
 	running sync.WaitGroup
 	room    budget // records without a result
 	backlog budget // asynchronous records whose callback has not started
@@ -134,15 +134,15 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 	p := &Producer{pool: pool, env: &pool.env, cfg: cfg}
 	p.room.max, p.room.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
 	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
-	p.life, p.stop = context.WithCancel(context.Background())
+	p.life, p.stop = context.WithCancelCause(context.Background())
 	p.mu.views, p.mu.lanes, p.mu.spent = map[string]*topicView{}, map[wire.Address]*queue{}, map[wire.Address]identity{}
 	p.mu.telling, p.mu.links = map[*queue]bool{}, map[storage.NodeID]*link{}
 	p.gate.p = p
 	pool.mu.Lock()
 	defer pool.mu.Unlock()
-	if pool.mu.closed {
-		p.stop()
-		return nil, request.Explain(p.life, raftlog.Retry(record.ErrClosed), "new producer")
+	if pool.mu.closed != nil {
+		p.stop(nil)
+		return nil, request.Explain(p.life, raftlog.Retry(pool.mu.closed), "new producer")
 	}
 	pool.rankLocked(p)
 	pool.mu.producers[p] = true
@@ -207,8 +207,8 @@ func (p *Producer) Close(ctx context.Context) error {
 func (p *Producer) abort(cause error) {
 	p.mu.Lock()
 	p.mu.closing, p.mu.closed = true, true
+	p.stop(cause)
 	p.mu.Unlock()
-	p.stop()
 	p.failQueues(cause)
 	p.running.Wait()
 	p.failQueues(cause) // of calls that came in between

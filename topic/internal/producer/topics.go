@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -164,7 +165,7 @@ func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
 		case p.mu.failed != nil:
 			l.mu.ended = p.mu.failed
 		case p.mu.closed:
-			l.mu.ended = l.about(record.ErrClosed)
+			l.mu.ended = l.about(ext.Ended(p.life))
 		case !p.env.Topics.Alive(at.Incarnation):
 			l.mu.ended = l.about(record.ErrTopicDeleted)
 		default:

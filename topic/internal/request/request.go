@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -22,17 +23,17 @@ func Interrupted(ctx, life context.Context) error {
 	case ctx == nil:
 		return record.ErrNoContext
 	case life.Err() != nil:
-		return raftlog.Retry(record.ErrClosed)
+		return raftlog.Retry(ext.Ended(life))
 	case ctx.Err() != nil:
 		return raftlog.Retry(ctx.Err())
 	}
 	return nil
 }
 
-// Bind is a context that also ends, with the cause ErrClosed, when life does.
+// Bind is a context that also ends, with the cause ext.Ended(life), when life does.
 func Bind(ctx, life context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(life, func() { cancel(record.ErrClosed) })
+	stop := context.AfterFunc(life, func() { cancel(ext.Ended(life)) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
@@ -43,9 +44,9 @@ func MapClosed(ctx context.Context, err error) error {
 	case !errors.Is(err, context.Canceled) || !errors.Is(context.Cause(ctx), record.ErrClosed):
 		return err
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown:
-		return raftlog.Unknown(record.ErrClosed)
+		return raftlog.Unknown(ext.Ended(ctx))
 	}
-	return raftlog.Retry(record.ErrClosed)
+	return raftlog.Retry(ext.Ended(ctx))
 }
 
 // Explain says of the error of a call what that was about; nil stays nil. See

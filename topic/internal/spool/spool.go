@@ -19,7 +19,6 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/outbox"
 	"github.com/stelelog/stele/topic/internal/relay"
@@ -197,7 +196,7 @@ func (s *Spool) Wait(ctx, life context.Context, targets []ext.Partition, through
 		case <-ctx.Done():
 			return false, raftlog.UnknownCause(ctx)
 		case <-life.Done():
-			return false, raftlog.Unknown(topic.ErrClosed)
+			return false, raftlog.Unknown(ext.Ended(life))
 		}
 	}
 }

@@ -1,0 +1,288 @@
+package e2e
+
+import (
+	"context"
+	"errors"
+	"io"
+	"iter"
+	"maps"
+	"net"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/simfs"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/kafka"
+)
+
+// blockingCalls holds calls by name, such as "Node.CreateTopic".
+type blockingCalls map[string]func(context.Context) error
+
+func errOf[T any](_ T, err error) error { return err }
+
+func lastError[T any](records iter.Seq2[T, error]) (err error) {
+	for _, err = range records {
+	}
+	return err
+}
+
+// idleListener accepts nothing until it is closed.
+type idleListener chan struct{}
+
+func (l idleListener) Accept() (net.Conn, error) { <-l; return nil, net.ErrClosed }
+func (l idleListener) Close() error              { close(l); return nil }
+func (l idleListener) Addr() net.Addr            { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 9092} }
+
+// blockingCallsOf prepares every call of n that can block. The idle ones wait for records
+// on a healthy node. The others block once n is cut off.
+func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
+	ctx := t.Context()
+	record, orders := stele.Record{Value: []byte("x")}, stele.TopicPartition{Topic: "orders"}
+	check := func(err error) { t.Helper(); require.NoError(t, err) }
+	check(errOf(n.CreateTopic(ctx, "orders", stele.TopicConfig{})))
+	check(errOf(n.CreateTopic(ctx, "dead", stele.TopicConfig{})))
+	check(errOf(n.CreateTopic(ctx, "idle", stele.TopicConfig{})))
+	check(errOf(n.CreateTopic(ctx, "table", stele.TopicConfig{Compact: true})))
+	producer := func(cfg stele.ProducerConfig) *stele.Producer {
+		p, err := n.NewProducer(cfg)
+		check(err)
+		return p
+	}
+	reader := func() *stele.Reader {
+		r, err := n.NewReader(ctx, stele.TopicPartition{Topic: "idle"}, stele.FromStart())
+		check(err)
+		return r
+	}
+	group := func(name, topic string) stele.ConsumerConfig {
+		return stele.ConsumerConfig{Group: name, Topics: []string{topic}, SessionTimeout: 5 * time.Minute}
+	}
+	consumer := func(name, topic string) *stele.Consumer {
+		c, err := n.NewConsumer(ctx, group(name, topic))
+		check(err)
+		return c
+	}
+	transactor := func(c *stele.Consumer) *stele.Transactor {
+		tr, err := n.NewTransactor(ctx, stele.TransactorConfig{Consumer: c})
+		check(err)
+		return tr
+	}
+	queue := func(topic string) *stele.Queue {
+		q, err := n.CreateQueue(ctx, topic, "work", stele.QueueConfig{DeadLetter: "dead"})
+		check(err)
+		return q
+	}
+
+	fetching, ranging, polling, running, waiting := reader(), reader(), consumer("a", "idle"), consumer("b", "idle"), queue("idle")
+	transforming := transactor(consumer("c", "idle"))
+	scanning, err := n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"idle"}})
+	check(err)
+	transform := func(context.Context, *stele.Tx, stele.ConsumerRecord) error { return nil }
+	idle = blockingCalls{
+		"Reader.Fetch":        func(ctx context.Context) error { return errOf(fetching.Fetch(ctx, 1)) },
+		"Reader.Records":      func(ctx context.Context) error { return lastError(ranging.Records(ctx)) },
+		"TopicReader.Records": func(ctx context.Context) error { return lastError(scanning.Records(ctx)) },
+		"Consumer.Poll":       func(ctx context.Context) error { return errOf(polling.Poll(ctx)) },
+		"Consumer.Run": func(ctx context.Context) error {
+			return running.Run(ctx, func(context.Context, stele.ConsumerRecord) error { return nil })
+		},
+		"Queue.Receive": func(ctx context.Context) error { return errOf(waiting.Receive(ctx, 1)) },
+		"Queue.Run": func(ctx context.Context) error {
+			return waiting.Run(ctx, func(context.Context, stele.QueueMessage) error { return nil })
+		},
+		"Transactor.Run": func(ctx context.Context) error { return transforming.Run(ctx, transform) },
+		"Node.Transform": func(ctx context.Context) error { return n.Transform(ctx, group("d", "idle"), transform) },
+		"kafka.Serve":    func(ctx context.Context) error { return kafka.Serve(ctx, n, make(idleListener), kafka.Config{}) },
+	}
+
+	p, unused := producer(stele.ProducerConfig{}), producer(stele.ProducerConfig{})
+	small, named := producer(stele.ProducerConfig{MaxBufferedBytes: 1 << 20}), producer(stele.ProducerConfig{Name: "writer"})
+	check(errOf(p.Produce(ctx, "orders", record)))
+	check(errOf(small.Produce(ctx, "orders", record)))
+	committing, work := consumer("e", "orders"), queue("orders")
+	polled, err := committing.Poll(ctx)
+	check(err)
+	leased, err := work.Receive(ctx, 1)
+	check(err)
+	committed, open := transactor(nil).Begin(), transactor(nil).Begin()
+	check(errors.Join(committed.Produce(ctx, "orders", record), committed.Commit(ctx), open.Produce(ctx, "orders", record)))
+	accepted := sync.OnceValues(func() (stele.Delivery, error) { return n.Accept(ctx, "orders", record) })
+	async := func(ctx context.Context, p *stele.Producer, r stele.Record) error {
+		done := make(chan error, 1)
+		p.ProduceAsync(ctx, "orders", r, func(_ stele.Position, err error) { done <- err })
+		return <-done
+	}
+	return idle, blockingCalls{
+		"Producer.Produce":      func(ctx context.Context) error { return errOf(p.Produce(ctx, "orders", record)) },
+		"Producer.ProduceTo":    func(ctx context.Context) error { return errOf(unused.ProduceTo(ctx, "orders", 0, record)) },
+		"Producer.ProduceIf":    func(ctx context.Context) error { return p.ProduceIf(ctx, orders, 99, record) },
+		"Producer.ProduceAsync": func(ctx context.Context) error { return async(ctx, p, record) },
+		"Producer.ProduceAsync, full buffer": func(ctx context.Context) error {
+			large := stele.Record{Value: make([]byte, 600<<10)}
+			small.ProduceAsync(ctx, "orders", large, nil)
+			return async(ctx, small, large)
+		},
+		"Producer.Claim":         named.Claim,
+		"Consumer.Commit":        committing.Commit,
+		"Consumer.CommitRecords": func(ctx context.Context) error { return committing.CommitRecords(ctx, polled...) },
+		"Queue.Ack":              func(ctx context.Context) error { return work.Ack(ctx, leased...) },
+		"Queue.Nack":             func(ctx context.Context) error { return work.Nack(ctx, 0, leased...) },
+		"Queue.Extend":           func(ctx context.Context) error { return work.Extend(ctx, time.Minute, leased...) },
+		"Queue.Reject":           func(ctx context.Context) error { return work.Reject(ctx, leased...) },
+		"Queue.Replay":           func(ctx context.Context) error { return work.Replay(ctx, stele.FromStart()) },
+		"Queue.Status":           func(ctx context.Context) error { return errOf(work.Status(ctx)) },
+		"Tx.Commit":              open.Commit,
+		"Tx.Wait":                committed.Wait,
+		"Delivery.Wait": func(ctx context.Context) error {
+			d, _ := accepted()
+			return d.Wait(ctx)
+		},
+		"Node.FlushIngress": func(ctx context.Context) error {
+			time.Sleep(100 * time.Millisecond) // for Delivery.Wait to accept its record
+			return n.FlushIngress(ctx)
+		},
+		"backup.Write": func(ctx context.Context) error { return errOf(backup.Write(ctx, n, io.Discard, backup.Config{})) },
+
+		"Node.WaitReady":     n.WaitReady,
+		"Node.CreateTopic":   func(ctx context.Context) error { return errOf(n.CreateTopic(ctx, "new", stele.TopicConfig{})) },
+		"Node.DescribeTopic": func(ctx context.Context) error { return errOf(n.DescribeTopic(ctx, "new")) },
+		"Node.ListTopics":    func(ctx context.Context) error { return errOf(n.ListTopics(ctx)) },
+		"Node.DeleteTopic":   func(ctx context.Context) error { return n.DeleteTopic(ctx, "new") },
+		"Node.UndeleteTopic": func(ctx context.Context) error { return errOf(n.UndeleteTopic(ctx, "new")) },
+		"Node.SetRetention": func(ctx context.Context) error {
+			return errOf(n.SetRetention(ctx, "orders", stele.Retention{Age: time.Hour}))
+		},
+		"Node.AddPartitions": func(ctx context.Context) error { return errOf(n.AddPartitions(ctx, "orders", 2)) },
+		"Node.SetReplicas":   func(ctx context.Context) error { return errOf(n.SetReplicas(ctx, "orders", 2)) },
+		"Node.DeleteRecords": func(ctx context.Context) error { return n.DeleteRecords(ctx, orders, 1) },
+		"Node.CompactTopic":  func(ctx context.Context) error { return n.CompactTopic(ctx, "table") },
+		"Node.NewReader":     func(ctx context.Context) error { return errOf(n.NewReader(ctx, orders, stele.FromEnd())) },
+		"Node.NewTopicReader": func(ctx context.Context) error {
+			return errOf(n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"orders"}, StopAtEnd: true}))
+		},
+		"Node.Offsets":       func(ctx context.Context) error { return errOf(n.Offsets(ctx, "orders")) },
+		"Node.NewConsumer":   func(ctx context.Context) error { return errOf(n.NewConsumer(ctx, group("f", "orders"))) },
+		"Node.ListGroups":    func(ctx context.Context) error { return errOf(n.ListGroups(ctx)) },
+		"Node.DescribeGroup": func(ctx context.Context) error { return errOf(n.DescribeGroup(ctx, "a")) },
+		"Node.ResetGroup":    func(ctx context.Context) error { return n.ResetGroup(ctx, "g", "orders", stele.FromStart()) },
+		"Node.DeleteGroup":   func(ctx context.Context) error { return n.DeleteGroup(ctx, "g") },
+		"Node.NewTransactor": func(ctx context.Context) error { return errOf(n.NewTransactor(ctx, stele.TransactorConfig{})) },
+		"Node.CreateQueue": func(ctx context.Context) error {
+			return errOf(n.CreateQueue(ctx, "orders", "new", stele.QueueConfig{}))
+		},
+		"Node.OpenQueue":       func(ctx context.Context) error { return errOf(n.OpenQueue(ctx, "orders", "work")) },
+		"Node.ListQueues":      func(ctx context.Context) error { return errOf(n.ListQueues(ctx, "orders")) },
+		"Node.DeleteQueue":     func(ctx context.Context) error { return n.DeleteQueue(ctx, "orders", "new") },
+		"Node.Attach":          func(ctx context.Context) error { return n.Attach(ctx, "orders", "idle", stele.AttachConfig{}) },
+		"Node.Detach":          func(ctx context.Context) error { return n.Detach(ctx, "orders", "idle") },
+		"Node.ListAttachments": func(ctx context.Context) error { return errOf(n.ListAttachments(ctx, "orders")) },
+		"Node.DescribeCluster": func(ctx context.Context) error { return errOf(n.DescribeCluster(ctx)) },
+		"Node.Decommission":    func(ctx context.Context) error { return errOf(n.Decommission(ctx, "x", stele.DecommissionOptions{})) },
+		"Node.PlanDecommission": func(ctx context.Context) error {
+			return errOf(n.PlanDecommission(ctx, "x", stele.DecommissionOptions{}))
+		},
+		"Node.Promote":     func(ctx context.Context) error { return n.Promote(ctx, "x") },
+		"Node.Forget":      func(ctx context.Context) error { return n.Forget(ctx, 999) },
+		"Node.EndHold":     func(ctx context.Context) error { return n.EndHold(ctx, 1) },
+		"Node.MoveReplica": func(ctx context.Context) error { return n.MoveReplica(ctx, orders, "x", "y") },
+
+		"Node.TransferLeadership": func(ctx context.Context) error { return n.TransferLeadership(ctx, orders, "x") },
+	}
+}
+
+// requireInterrupted starts the calls and has stop end node n. Each call must have been
+// blocked until then, and must return at once with an error for which isReason holds.
+func requireInterrupted(c *testcluster.Cluster, n *stele.Node, calls blockingCalls, stop func(), isReason func(error) bool) {
+	t := c.T
+	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer cancel()
+	results := map[string]chan error{}
+	for name, call := range calls {
+		result := make(chan error, 1)
+		results[name] = result
+		running.Go(func() { result <- call(ctx) })
+	}
+	c.Sleep(time.Second)
+	for name, result := range results {
+		assert.Zero(t, len(result), "%s does not block", name)
+	}
+	stop()
+	c.Eventually(func() bool { code := n.Readiness().Code; return code == stele.Removed || code == stele.Failed }, "the node stops")
+	require.Error(t, n.WaitReady(ctx)) // a removed node may still have to ask why
+	c.Sleep(50 * time.Millisecond)
+	for _, name := range slices.Sorted(maps.Keys(results)) {
+		select {
+		case err := <-results[name]:
+			assert.True(t, isReason(err), "%s: %v", name, err)
+			assert.True(t, errors.Is(err, stele.ErrClosed) || stele.OutcomeOf(err) == stele.OutcomeRefused, "%s: %v", name, err)
+		default:
+			t.Errorf("%s is still blocked", name)
+		}
+	}
+}
+
+func isRemoved(err error) bool { return errors.As(err, new(*stele.RemovedError)) }
+
+func TestStoppedNodeInterruptsCalls(t *testing.T) {
+	run := func(name string, f func(c *testcluster.Cluster, n *stele.Node, idle, all blockingCalls)) {
+		t.Run(name, func(t *testing.T) {
+			testcluster.Run(t, testcluster.Options{Nodes: 4}, func(c *testcluster.Cluster) {
+				c.StartAll()
+				idle, all := blockingCallsOf(c.T, c.Node(3))
+				maps.Copy(all, idle)
+				f(c, c.Node(3), idle, all)
+			})
+		})
+	}
+	decommission := func(c *testcluster.Cluster, opts stele.DecommissionOptions) {
+		d, err := c.Node(0).Decommission(c.T.Context(), c.Member(3).Name, opts)
+		require.NoError(c.T, err)
+		require.NoError(c.T, d.Wait(c.T.Context()))
+	}
+
+	run("decommissioned", func(c *testcluster.Cluster, n *stele.Node, idle, all blockingCalls) {
+		requireInterrupted(c, n, idle, func() { decommission(c, stele.DecommissionOptions{}) }, isRemoved)
+		err := all["Producer.Produce"](c.T.Context())
+		require.True(c.T, isRemoved(err), "%v", err)
+		require.ErrorIs(c.T, err, stele.ErrDraining)
+
+		// A new method that takes a context must be added to the table or to this list.
+		local := []string{"Close", "ReadinessChanges", "Accept", "AcceptTo", "Quarantine", "ReadQuarantined", "RestoreQuarantined", "ReclaimQuarantined"}
+		for node, i := reflect.TypeOf(n), 0; i < node.NumMethod(); i++ {
+			if m := node.Method(i); m.Type.NumIn() > 1 && m.Type.In(1) == reflect.TypeFor[context.Context]() && !slices.Contains(local, m.Name) {
+				assert.NotNil(c.T, all["Node."+m.Name], "Node.%s is missing from blockingCallsOf", m.Name)
+			}
+		}
+	})
+	run("removed while cut off", func(c *testcluster.Cluster, n *stele.Node, _, all blockingCalls) {
+		c.Isolate(3)
+		c.Sleep(5 * time.Second)
+		decommission(c, stele.DecommissionOptions{Force: true})
+		requireInterrupted(c, n, all, func() { c.Rejoin(3) }, isRemoved)
+	})
+	run("journal fails", func(c *testcluster.Cluster, n *stele.Node, _, all blockingCalls) {
+		fail := make(chan struct{})
+		c.Member(3).FS.SetHook(func(op simfs.Op) error {
+			if op.Kind != simfs.OpSync || !strings.Contains(op.Path, "/journal/") {
+				return nil
+			}
+			<-fail
+			return syscall.EIO
+		})
+		mustCreate(c, 0, "stalls", 1)
+		c.Isolate(3)
+		c.Sleep(3 * time.Second)
+		requireInterrupted(c, n, all, func() { close(fail) }, func(err error) bool { return errors.Is(err, syscall.EIO) })
+	})
+}

@@ -1,0 +1,33 @@
+package ext
+
+import (
+	"context"
+	"errors"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Stopped returns the cause with which Env.Life ends when the node is removed or
+// fails. It matches ErrClosed, reason and also. Its outcome is Retry, on another node.
+func Stopped(reason error, also ...error) error {
+	return raftlog.Retry(&stoppedError{reason, append(also, record.ErrClosed, reason)})
+}
+
+type stoppedError struct {
+	reason  error
+	matches []error
+}
+
+func (e *stoppedError) Error() string   { return "the node has stopped: " + e.reason.Error() }
+func (e *stoppedError) Unwrap() []error { return e.matches }
+
+// Ended returns the error for a call that life, which is Env.Life or derived from it,
+// has interrupted. It matches ErrClosed, and the reason if the node was removed or
+// has failed. The caller gives it an outcome.
+func Ended(life context.Context) error {
+	if e, ok := errors.AsType[*stoppedError](context.Cause(life)); ok {
+		return e
+	}
+	return record.ErrClosed
+}
