@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/hostcall/wrap"
 	"github.com/stelelog/stele/internal/invariant"
 	"github.com/stelelog/stele/internal/node/electionlog"
+	"github.com/stelelog/stele/internal/node/insync"
 	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/shortage"
@@ -49,6 +50,7 @@ type Node struct {
 	disk    *diskWatch
 	events  *eventLoop
 	guard   *hostcall.Guard
+	inSync  func() *insync.Check // starts the check at the first call
 
 	unregisterMetrics func()
 
@@ -145,6 +147,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n.life, n.end = context.WithCancel(context.WithoutCancel(ctx))
 	n.events = newEventLoop(n)
+	n.inSync = sync.OnceValue(n.startInSyncCheck)
 	n.net = n.newNetwork()
 	if err := n.start(ctx); err != nil {
 		n.end()

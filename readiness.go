@@ -192,6 +192,8 @@ func (n *Node) waiting() string {
 // WaitReady returns when the node can serve. It returns at once with an error
 // if waiting cannot help (*RemovedError, a failed node, ErrClosed); if ctx
 // ends first, the error is Retry, says what was missing and matches ctx.Err().
+//
+// A ready node may still be catching up. Use [Node.WaitInSync] before stopping another.
 func (n *Node) WaitReady(ctx context.Context) error {
 	if err := needs(ctx, "Node.WaitReady"); err != nil {
 		return err
@@ -335,21 +337,29 @@ func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 // "reason": ...}, as Readiness says it. It needs nothing of other nodes, and goes on
 // to answer when the node is closed.
 func (n *Node) ReadyHandler() http.Handler {
+	return probeHandler(func() (ok bool, code, reason string) {
+		r := n.Readiness()
+		return r.Ready(), string(r.Code), r.Reason
+	})
+}
+
+// probeHandler serves the result of probe as 200 or 503, with a JSON body.
+func probeHandler(probe func() (ok bool, code, reason string)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
 			w.Header().Set("Allow", "GET, HEAD")
 			http.Error(w, "want GET or HEAD", http.StatusMethodNotAllowed)
 			return
 		}
-		at := n.Readiness()
+		ok, code, reason := probe()
 		status := http.StatusServiceUnavailable
-		if at.Ready() {
+		if ok {
 			status = http.StatusOK
 		}
 		body, err := json.Marshal(struct {
-			Code   ReadinessCode `json:"code"`
-			Reason string        `json:"reason"`
-		}{at.Code, at.Reason})
+			Code   string `json:"code"`
+			Reason string `json:"reason"`
+		}{code, reason})
 		if err != nil { // never: they are strings
 			status = http.StatusInternalServerError
 		}

@@ -2,6 +2,7 @@ package topic
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -13,6 +14,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/producer"
 )
 
@@ -180,6 +182,9 @@ func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
 		Bytes: s.LogBytes, Lag: s.Lag, Silent: s.Silent,
 	}
 	r := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition})
+	if r != nil {
+		r.reportProgress(&l)
+	}
 	for _, id := range [...]ext.ID{ext.Groups, ext.Queues} {
 		if running, ok := m.ext.running.Load(serverKey{r, s.Term, id}); ok {
 			if server, ok := running.(*extLeader).server.(status.Reporter); ok {
@@ -188,6 +193,42 @@ func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
 		}
 	}
 	return l
+}
+
+// reportProgress adds what a leader knows of its group's replicas.
+func (r *replica) reportProgress(l *status.Leader) {
+	place, s := r.Where(), r.Group.Status()
+	var last storage.Index
+	for _, p := range s.Progress {
+		last = max(last, p.Match)
+	}
+	for _, p := range s.Progress {
+		if p.Match < last {
+			if l.Behind == nil {
+				l.Behind, l.Last = map[storage.NodeID]storage.Index{}, last
+			}
+			l.Behind[local.NodeOf(place, p.Replica)] = p.Match
+		}
+	}
+	for _, voters := range [][]storage.ReplicaID{s.Conf.Voters, s.Conf.VotersOutgoing} {
+		if place.Target != nil && len(voters) > 0 {
+			nodes := make([]storage.NodeID, len(voters))
+			for i, id := range voters {
+				nodes[i] = local.NodeOf(place, id)
+			}
+			l.Voters = append(l.Voters, nodes)
+		}
+	}
+}
+
+// readIndex implements access.Topics.ReadIndex.
+func (m *Manager) readIndex(ctx context.Context, topic storage.Incarnation, partition uint32) error {
+	r := m.replica(address{Incarnation: topic, Partition: partition})
+	if r == nil {
+		return ErrNoReplica
+	}
+	_, err := r.Group.ReadIndex(ctx)
+	return err
 }
 
 // HasFailedReplicas reports whether Status would list a replica with an error.

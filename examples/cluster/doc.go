@@ -104,7 +104,7 @@
 //	-tls-cert F -tls-key F -tls-ca F   mutual TLS between nodes
 //	-secret-file F                     a secret that connecting nodes must prove
 //	-http-cert F -http-key F           HTTPS for the API
-//	-api-token-file F                  a bearer token for all routes but /ready
+//	-api-token-file F                  a bearer token for all routes but /ready and /in-sync
 //
 // Clients take -api-token-file, and -https or -http-ca. A secret or token is one
 // line of 16 to 1024 ASCII characters. Only the -tls files are reloaded without a
@@ -113,6 +113,13 @@
 // The API rejects cross-origin browser requests that change anything. The Host
 // header must be an IP address, a name without a dot, the machine's name, or a
 // name in -http, -peers, -advertise or -http-hosts.
+//
+// # Rolling restarts
+//
+// Restart one node at a time, and wait until its /in-sync responds with 200.
+// kubernetes.yaml is a StatefulSet that does so. Before stopping a node by hand, ask:
+//
+//	./cluster can-stop -name b
 //
 // # Growing and shrinking
 //
@@ -241,11 +248,13 @@
 // # The HTTP API
 //
 //	GET    /ready                           200 or 503, and why: {"code": ..., "reason": ...}
+//	GET    /in-sync                         200 once the node has caught up, so that another may stop
 //	GET    /metrics                         for Prometheus
 //	GET    /ui                              the status page; the API token is its password
 //	GET    /status[?topic=T]                what this node knows of itself and its replicas
 //	GET    /members[?local=true]            the cluster: who is in it, and what is on its way; local:
 //	                                        what this node knows, asking nobody
+//	GET    /members/NAME/stop               whether it can stop now, and what would go offline
 //	GET    /members/NAME/decommission       what would happen, and what is in the way: [?force=true]
 //	POST   /members/NAME/decommission       take a node out: [?force=true][?when-possible=true];
 //	                                        asked again: where it stands
@@ -300,7 +309,7 @@
 //	POST   /topics/T/queues/Q/ACTION        receive, ack, nack, extend, reject or replay
 //
 // A request that waits for other nodes takes ?timeout=, 10s if it is not given, 5m
-// at most. Except on /ready, /metrics and /ui, malformed, unknown and repeated parameters
+// at most. Except on the probes, /metrics and /ui, malformed, unknown and repeated parameters
 // are rejected with status 400. So are empty ones in a request that changes anything.
 //
 // An error is an answer of 400 or more with {"error": ..., "outcome": ...}. The

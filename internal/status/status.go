@@ -33,8 +33,15 @@ type Leader struct {
 	Bytes      int64            `json:",omitempty"`
 	Lag        storage.Index    `json:",omitempty"` // of the slowest replica
 	Silent     []storage.NodeID `json:",omitempty"`
-	Queues     []Queue          `json:",omitempty"`
-	Consumers  []ConsumerGroup  `json:",omitempty"`
+	// Behind holds the last index of each replica whose log ends before Last. Both are
+	// empty if there is none, and from release 0.2.0.
+	Behind map[storage.NodeID]storage.Index `json:",omitempty"`
+	Last   storage.Index                    `json:",omitempty"`
+	// Voters is set during a move, when the metadata may be out of date. It has two
+	// elements in a joint configuration.
+	Voters    [][]storage.NodeID `json:",omitempty"`
+	Queues    []Queue            `json:",omitempty"`
+	Consumers []ConsumerGroup    `json:",omitempty"`
 }
 
 // A Queue holds the counts of a work queue in one partition.
@@ -90,4 +97,16 @@ type Source struct {
 	Topics  []metastore.Topic // including system topics
 	Local   func() Report
 	Call    func(ctx context.Context, to storage.NodeID, method string, request []byte) ([]byte, error)
+}
+
+// Ask returns the report of a member, which may be the local node.
+func (s Source) Ask(ctx context.Context, node storage.NodeID) (Report, error) {
+	if node == s.Node {
+		return s.Local(), nil
+	}
+	body, err := s.Call(ctx, node, Method, nil)
+	if err != nil {
+		return Report{}, err
+	}
+	return Decode(body)
 }

@@ -41,14 +41,7 @@ func gather(ctx context.Context, node *stele.Node) survey {
 	for i, m := range members {
 		r := &responses[i]
 		r.Member = m
-		calls.Go(func() {
-			var body []byte
-			if m.Node == source.Node {
-				r.Report = source.Local()
-			} else if body, r.err = source.Call(ctx, m.Node, status.Method, nil); r.err == nil {
-				r.Report, r.err = status.Decode(body)
-			}
-		})
+		calls.Go(func() { r.Report, r.err = source.Ask(ctx, m.Node) })
 	}
 	calls.Wait()
 	return survey{source.Cluster, node.Name(), source.Topics, responses}

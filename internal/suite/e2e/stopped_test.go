@@ -153,6 +153,8 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"backup.Write": func(ctx context.Context) error { return errOf(backup.Write(ctx, n, io.Discard, backup.Config{})) },
 
 		"Node.WaitReady":     n.WaitReady,
+		"Node.WaitInSync":    n.WaitInSync,
+		"Node.PlanStop":      func(ctx context.Context) error { return errOf(n.PlanStop(ctx, "x")) },
 		"Node.CreateTopic":   func(ctx context.Context) error { return errOf(n.CreateTopic(ctx, "new", stele.TopicConfig{})) },
 		"Node.DescribeTopic": func(ctx context.Context) error { return errOf(n.DescribeTopic(ctx, "new")) },
 		"Node.ListTopics":    func(ctx context.Context) error { return errOf(n.ListTopics(ctx)) },

@@ -6,6 +6,7 @@ import (
 	"context"
 
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/broker"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/groupstate"
@@ -24,6 +25,9 @@ type Topics struct {
 	// was removed or has failed. The replicas go on replicating and voting until the
 	// manager is closed, but hand over their leadership: they serve no requests.
 	Fail func(reason error)
+	// ReadIndex waits until the local replica of a partition has applied everything that
+	// was committed before the call.
+	ReadIndex func(ctx context.Context, topic storage.Incarnation, partition uint32) error
 }
 
 // Groups is the result of group.Service.Internals. The type parameters are

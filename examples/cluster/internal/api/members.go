@@ -79,6 +79,14 @@ type PlanAnswer struct {
 	Blocked []BlockInfo `json:"blocked"`
 }
 
+// StopAnswer says what would lack a caught-up majority if a node stopped now.
+type StopAnswer struct {
+	Safe       bool     `json:"safe"`
+	Reason     string   `json:"reason"`
+	Metadata   bool     `json:"metadata"`
+	Partitions []string `json:"partitions"`
+}
+
 func BlocksOf(blocked []stele.Block) (all []BlockInfo) {
 	for _, b := range blocked {
 		all = append(all, BlockInfo{b.Code.String(), b.Reason})

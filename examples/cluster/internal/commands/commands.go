@@ -52,6 +52,7 @@ func commands() []command {
 		{"status", "", "who leads what, and who is behind", runStatus},
 		{"members", "", "who is in the cluster, and how it is", runMembers},
 		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},
+		{"can-stop", "-name NAME", "say whether a node can stop now without an outage", runCanStop},
 		{"promote", "-name NAME", "give a node its vote, or say why it has none yet", runPromote},
 		{"transfer", "-to NAME [-topic T]", "have another node lead a partition, or the metadata", runTransfer},
 		{"forget", "-replica N", "take out a replica of the metadata that no member is", runForget},
@@ -84,7 +85,7 @@ const (
 	exitFenced = 4 // of a node: a forced recovery left it behind
 	exitApply  = 6 // of a node: the plan of a forced recovery has to be applied to its directory
 	exitLocal  = 7 // of members: no leader was found, and it shows what one node knows
-	exitBlocks = 5 // of decommission -plan: something is in the way
+	exitBlocks = 5 // of decommission -plan and can-stop: something is in the way
 )
 
 // usageError is a command line that makes no sense. It was explained already if

@@ -70,7 +70,7 @@ func nodeSecurityFlags(f *flags) func(*stele.Config) (server.Access, error) {
 	secret := f.file("secret-file", "`file` with a secret, equal on all nodes, that a connecting node must prove")
 	httpCert := f.file("http-cert", "PEM `file` with a certificate; serves the API over HTTPS")
 	httpKey := f.file("http-key", "PEM `file` with the key of -http-cert")
-	token := f.file("api-token-file", "`file` with the bearer token that the API requires, except for /ready")
+	token := f.file("api-token-file", "`file` with the bearer token that the API requires, except for /ready and /in-sync")
 	hosts := f.String("http-hosts", "", "further domain `names` under which the API is served: name,...")
 	return func(cfg *stele.Config) (a server.Access, err error) {
 		switch {

@@ -35,6 +35,30 @@ func runPromote(ctx context.Context, args []string, io console) error {
 	})
 }
 
+const canStopAbout = `
+Can-stop says whether a node can stop now. If the metadata or a partition would be
+left without a caught-up majority, it lists them and exits with status 5.
+`
+
+func runCanStop(ctx context.Context, args []string, io console) error {
+	f := newFlags("can-stop", canStopAbout, io)
+	name := f.String("name", "", "`name` of the node")
+	return f.ask(args, func() string { return missing("-name", *name == "") }, func(c *client.Client) error {
+		var a api.StopAnswer
+		if err := c.CallJSON(ctx, http.MethodGet, "/members/"+url.PathEscape(*name)+"/stop", nil, nil, &a); err != nil {
+			return err
+		}
+		if a.Safe {
+			fmt.Fprintln(io.out, a.Reason)
+			return nil
+		}
+		for _, at := range a.Partitions {
+			fmt.Fprintln(io.out, at)
+		}
+		return &codeError{exitBlocks, a.Reason}
+	})
+}
+
 const forgetAbout = `
 Forget takes a replica out of the metadata's raft group that is left over there and
 that no member is: members lists such replicas, and there are none unless something

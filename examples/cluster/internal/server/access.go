@@ -36,7 +36,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			reject(http.StatusForbidden, fmt.Sprintf("host %.255q is not served: add it to the node's -http-hosts", host))
 		case origins.Check(r) != nil:
 			reject(http.StatusForbidden, "cross-origin browser requests are not served")
-		case token != nil && r.URL.Path != "/ready" && !hasToken(r, token):
+		case token != nil && r.URL.Path != "/ready" && r.URL.Path != "/in-sync" && !hasToken(r, token):
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			if r.URL.Path == pagePath {
 				w.Header().Set("WWW-Authenticate", `Basic realm="stele"`)

@@ -67,6 +67,15 @@ func (s *Server) planDecommission(ctx context.Context, r *http.Request, p *param
 	return a, nil
 }
 
+func (s *Server) planStop(ctx context.Context, r *http.Request, _ *params) (api.StopAnswer, error) {
+	plan, err := s.node.PlanStop(ctx, r.PathValue("member"))
+	a := api.StopAnswer{Safe: plan.Safe(), Reason: plan.String(), Metadata: plan.Metadata, Partitions: []string{}}
+	for _, at := range plan.Partitions {
+		a.Partitions = append(a.Partitions, at.String())
+	}
+	return a, err
+}
+
 // cancelDecommission takes it back. A member that is not leaving stays.
 func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *params) (a api.DepartureAnswer, err error) {
 	name := r.PathValue("member")

@@ -48,9 +48,12 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 	s.life, s.endLife = context.WithCancel(context.Background())
 	mux := http.NewServeMux()
 	metrics := promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4})
+	inSync := node.InSyncHandler()
 	for pattern, handle := range map[string]handler{
 		"GET /metrics":                          func(w http.ResponseWriter, r *http.Request) error { metrics.ServeHTTP(w, r); return nil },
 		"GET /ready":                            s.ready,
+		"GET /in-sync":                          func(w http.ResponseWriter, r *http.Request) error { inSync.ServeHTTP(w, r); return nil },
+		"GET /members/{member}/stop":            lookup(s.planStop),
 		"GET /status":                           s.status,
 		"GET /topics":                           lookup(s.listTopics),
 		"GET /topics/{topic}":                   lookup(s.describeTopic),
@@ -136,7 +139,7 @@ func (s *Server) Serve(l net.Listener) error { return s.http.Serve(l) }
 // precheck rejects a request before its handler runs.
 func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
 	switch r.Pattern {
-	case "GET /ready", "GET /metrics", "GET /status":
+	case "GET /ready", "GET /in-sync", "GET /metrics", "GET /status":
 		return nil
 	case "POST /topics/{topic}", "POST /topics/{topic}/records", "POST /topics/{topic}/put", "PUT /topics/{topic}/size", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
 	case "POST /transactions", "POST /ingress", "POST /backup", "POST /restore":

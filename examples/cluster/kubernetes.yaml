@@ -1,0 +1,108 @@
+# Runs this example on Kubernetes. Build an image that has sh and, on its PATH, the
+# result of `CGO_ENABLED=0 go build ./examples/cluster`. Put its name below, then:
+#
+#   kubectl create secret generic stele \
+#     --from-literal=secret=$(openssl rand -hex 32) --from-literal=token=$(openssl rand -hex 32)
+#   kubectl apply -f kubernetes.yaml
+#
+# Clients use the Service stele-api. Before scaling down, decommission the pod with the
+# highest ordinal; afterwards, delete its volume claim.
+apiVersion: v1
+kind: Service
+metadata:
+  name: stele
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true # nodes must find each other before they are ready
+  selector: {app: stele}
+  ports:
+    - {name: peers, port: 7100}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: stele-api
+spec:
+  selector: {app: stele}
+  ports:
+    - {name: http, port: 8100}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: stele
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: stele}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: stele
+spec:
+  serviceName: stele
+  replicas: 3
+  podManagementPolicy: Parallel # the first three pods bootstrap together
+  selector:
+    matchLabels: {app: stele}
+  template:
+    metadata:
+      labels: {app: stele}
+    spec:
+      terminationGracePeriodSeconds: 30
+      securityContext: {runAsNonRoot: true, runAsUser: 1000, fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: stele}
+      containers:
+        - name: stele
+          image: stele-cluster:latest
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
+          command:
+            - sh
+            - -c
+            - |
+              case $POD in
+              stele-[012]) set -- -peers stele-0=stele-0.stele:7100,stele-1=stele-1.stele:7100,stele-2=stele-2.stele:7100 ;;
+              *) set -- -join stele-0.stele:7100,stele-1.stele:7100,stele-2.stele:7100 ;;
+              esac
+              api=stele-api.$NAMESPACE
+              exec cluster node "$@" -name "$POD" -advertise "$POD.stele:7100" -listen :7100 -dir /data/stele \
+                -http :8100 -http-hosts "$api,$api.svc,$api.svc.cluster.local" \
+                -secret-file /etc/stele/secret -api-token-file /etc/stele/token
+          ports:
+            - {name: peers, containerPort: 7100}
+            - {name: http, containerPort: 8100}
+          # A pod is not ready until its startup probe has passed, so a rollout or a drain
+          # waits here. A copy takes as long as it takes: the probe must never give up.
+          startupProbe:
+            httpGet: {path: /in-sync, port: http}
+            periodSeconds: 2
+            failureThreshold: 1000000
+          readinessProbe:
+            httpGet: {path: /ready, port: http}
+            periodSeconds: 2
+          # There is no liveness probe: the process exits when its node has failed.
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: credentials, mountPath: /etc/stele, readOnly: true}
+      volumes:
+        - name: credentials
+          secret: {secretName: stele}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 100Gi}

@@ -1,0 +1,161 @@
+package stele
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/node/insync"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// WaitInSync waits until the node contributes to every majority that counts on it, so
+// that a rolling restart may stop the next node. [Node.WaitReady] returns much earlier.
+// A node is in sync when it
+//
+//   - is ready,
+//   - has its vote on the metadata, unless it is an observer or five others vote,
+//   - has taken over the replicas of its predecessor, if it started on an empty disk, and
+//   - has caught up in each of its replicas to within two election timeouts.
+//
+// Partitions whose majority is on dead nodes are ignored. Once in sync, a node stays so
+// until it closes, is removed or fails; [Node.PlanStop] judges the present instead. The
+// first call starts a check in the background, which wakes each local partition once.
+//
+// Errors are those of WaitReady. If ctx ends, the error says what is missing.
+func (n *Node) WaitInSync(ctx context.Context) error {
+	if err := needs(ctx, "Node.WaitInSync"); err != nil {
+		return err
+	}
+	check := n.inSync()
+	for {
+		r, on := n.readiness()
+		switch err := n.failure(); {
+		case r.Code == Closed:
+			return raftlog.Retry(ErrClosed)
+		case err != nil:
+			return err
+		case notify.Closed(check.Done()):
+			return nil
+		case ctx.Err() != nil:
+			return raftlog.Retry(fmt.Errorf("%w: not in sync: %s: %w", ErrNotReady, check.Missing(), ctx.Err()))
+		}
+		select {
+		case <-check.Done():
+		case <-on.own:
+		case <-on.leader: // also signals a failure
+		case <-ctx.Done():
+		}
+	}
+}
+
+// InSyncHandler returns a handler for an orchestrator's startup probe. It responds at
+// once: with 200 if [Node.WaitInSync] would return nil, and with 503 otherwise. The body
+// is {"code": "in-sync" or "not-in-sync", "reason": ...}. Calling InSyncHandler starts
+// the background check.
+func (n *Node) InSyncHandler() http.Handler {
+	check := n.inSync()
+	return probeHandler(func() (ok bool, code, reason string) {
+		if reason = check.Missing(); n.isClosed() || n.failure() != nil {
+			reason = n.Readiness().String()
+		}
+		if reason != "" {
+			return false, "not-in-sync", reason
+		}
+		return true, "in-sync", ""
+	})
+}
+
+// startInSyncCheck is called once, through n.inSync.
+func (n *Node) startInSyncCheck() *insync.Check {
+	check := insync.NewCheck(insync.Config{
+		Within: n.catchUpTime(), Clock: n.clock,
+		View: func(ctx context.Context) (NodeID, insync.View, error) {
+			r, p := n.Readiness(), n.parts.Load()
+			if !r.Ready() {
+				return 0, insync.View{}, errors.New(r.String())
+			}
+			err := p.meta.Barrier(ctx)
+			return n.store.Identity().Node, p.view(), err
+		},
+		ReadIndex: func(ctx context.Context, topic raftlog.Incarnation, partition uint32) error {
+			return n.parts.Load().topics.Internals().ReadIndex(ctx, topic, partition)
+		},
+	})
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !n.mu.closed {
+		n.running.Go(func() { check.Run(n.life) })
+	}
+	return check
+}
+
+// catchUpTime is how far a replica that is in sync may trail its leader.
+func (n *Node) catchUpTime() time.Duration {
+	return 2 * time.Duration(n.cfg.ElectionTicks) * n.cfg.Tick
+}
+
+func (p *parts) view() insync.View {
+	return insync.View{Members: p.meta.Members(), Conf: p.meta.GroupStatus().Conf, Topics: p.meta.Topics()}
+}
+
+// A StopPlan says what would lack a caught-up majority if a node stopped now.
+type StopPlan struct {
+	Name string
+	Node NodeID
+	// Metadata reports that the cluster's metadata would.
+	Metadata bool
+	// Partitions lists those of the node's partitions that would, including the internal
+	// ones of consumer groups and transactions. One or two replicas never leave a majority.
+	Partitions []TopicPartition
+}
+
+// Safe reports whether the node can stop without taking anything offline.
+func (p StopPlan) Safe() bool { return !p.Metadata && len(p.Partitions) == 0 }
+
+// String is a sentence for a person.
+func (p StopPlan) String() string {
+	var offline []string
+	if p.Metadata {
+		offline = append(offline, "the metadata")
+	}
+	if len(p.Partitions) > 0 {
+		offline = append(offline, fmt.Sprintf("%d partition(s) (%s)", len(p.Partitions), firstOf(p.Partitions)))
+	}
+	if p.Safe() {
+		return p.Name + " can stop"
+	}
+	return fmt.Sprintf("stopping %s would leave %s without a caught-up majority", p.Name, strings.Join(offline, " and "))
+}
+
+// PlanStop reports whether the named node, which may be this one, can stop now, and what
+// it would take offline. It asks all members, and counts one that is not ready or does not
+// respond as down. An unsafe result takes at least two election timeouts, in which replicas
+// may catch up. PlanStop reserves nothing: callers must take turns to stop nodes.
+//
+// The error is a *NoMemberError, or has the outcome Retry, as when the metadata has no
+// leader. Do not stop the node after an error.
+func (n *Node) PlanStop(ctx context.Context, name string) (StopPlan, error) {
+	p, m, err := n.find(ctx, "Node.PlanStop", name)
+	if err != nil {
+		return StopPlan{}, err
+	}
+	var outage insync.Outage
+	if err := n.whileOpen(ctx, p, func(ctx context.Context) (err error) {
+		if outage, err = insync.PlanStop(ctx, p.view(), m.Node, n.statusSource(), n.catchUpTime()); err != nil {
+			return raftlog.Retry(fmt.Errorf("stele: plan the stop of %s: %w", name, err))
+		}
+		return nil
+	}); err != nil {
+		return StopPlan{}, err
+	}
+	plan := StopPlan{Name: m.Name, Node: m.Node, Metadata: outage.Metadata}
+	for _, at := range outage.Partitions {
+		plan.Partitions = append(plan.Partitions, TopicPartition{Topic: at.Topic.Name, Partition: at.Index})
+	}
+	return plan, nil
+}

@@ -1,0 +1,155 @@
+package insync
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// An Outage is what would lack a caught-up majority without a node.
+type Outage struct {
+	Metadata   bool
+	Partitions []Partition
+}
+
+// reportTimeout is how long a node may take to report before it counts as down.
+const reportTimeout = 1500 * time.Millisecond
+
+// PlanStop returns the outage that stopping a node would cause. It asks all members for
+// their reports, and again for up to within while there would be one: a follower under
+// continuous writes always trails its leader, and counts as caught up if it reaches in
+// that time what the leader had at first. The error is that of ctx.
+func PlanStop(ctx context.Context, v View, stop raftlog.NodeID, source status.Source, within time.Duration) (Outage, error) {
+	first := gather(ctx, v, source)
+	outage := outageOf(v, stop, first, first)
+	for _, wait := range []time.Duration{within / 16, within * 3 / 16, within * 3 / 4} {
+		if !outage.Metadata && len(outage.Partitions) == 0 || clock.Sleep(ctx, clock.System(), wait, nil) != nil {
+			break
+		}
+		outage = outageOf(v, stop, first, gather(ctx, v, source))
+	}
+	return outage, ctx.Err()
+}
+
+// A sample is what the members reported at one time.
+type sample struct {
+	ready   map[raftlog.NodeID]bool
+	active  map[replica]bool // it leads or follows a leader
+	leaders map[raftlog.GroupID]leader
+}
+
+type replica struct {
+	group raftlog.GroupID
+	node  raftlog.NodeID
+}
+
+type leader struct {
+	node raftlog.NodeID
+	status.Leader
+}
+
+func gather(ctx context.Context, v View, source status.Source) sample {
+	ctx, cancel := clock.WithTimeout(ctx, clock.System(), reportTimeout)
+	defer cancel()
+	reports := map[raftlog.NodeID]status.Report{}
+	var mu sync.Mutex
+	var calls sync.WaitGroup
+	for _, m := range v.Members {
+		calls.Go(func() {
+			if r, err := source.Ask(ctx, m.Node); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				reports[m.Node] = r
+			}
+		})
+	}
+	calls.Wait()
+	return sampleOf(reports)
+}
+
+func sampleOf(reports map[raftlog.NodeID]status.Report) sample {
+	s := sample{map[raftlog.NodeID]bool{}, map[replica]bool{}, map[raftlog.GroupID]leader{}}
+	for node, r := range reports {
+		s.ready[node] = r.Readiness == "ready"
+		for _, g := range r.Following {
+			s.active[replica{g, node}] = true
+		}
+		for _, l := range r.Leaders {
+			s.active[replica{l.Group, node}] = true
+			if l.Term > s.leaders[l.Group].Term {
+				s.leaders[l.Group] = leader{node, l}
+			}
+		}
+	}
+	return s
+}
+
+// outageOf decides from an earlier and a later sample, which may be the same.
+func outageOf(v View, stop raftlog.NodeID, first, last sample) (o Outage) {
+	for _, voters := range [][]raftlog.ReplicaID{v.Conf.Voters, v.Conf.VotersOutgoing} {
+		nodes := make([]raftlog.NodeID, len(voters)) // 0 for a voter that is no member
+		for _, m := range v.Members {
+			if i := slices.Index(voters, m.Replica); i >= 0 {
+				nodes[i] = m.Node
+			}
+		}
+		o.Metadata = o.Metadata || needs(nodes, stop, func(n raftlog.NodeID) bool { return last.ready[n] })
+	}
+	for p := range v.partitions {
+		configs := last.leaders[p.Group].Voters
+		if configs == nil {
+			configs = [][]raftlog.NodeID{nodesOf(p.Replicas)}
+		}
+		inSync := func(n raftlog.NodeID) bool { return caughtUp(replica{p.Group, n}, first, last) }
+		if slices.ContainsFunc(configs, func(voters []raftlog.NodeID) bool { return needs(voters, stop, inSync) }) {
+			o.Partitions = append(o.Partitions, p)
+		}
+	}
+	return o
+}
+
+func nodesOf(replicas []metastore.Assignment) (nodes []raftlog.NodeID) {
+	for _, a := range replicas {
+		nodes = append(nodes, a.Node)
+	}
+	return nodes
+}
+
+// needs reports whether stop is a voter, and the others that are in sync are no majority.
+func needs(voters []raftlog.NodeID, stop raftlog.NodeID, inSync func(raftlog.NodeID) bool) bool {
+	others := 0
+	for _, n := range voters {
+		if n != stop && inSync(n) {
+			others++
+		}
+	}
+	return slices.Contains(voters, stop) && others <= len(voters)/2
+}
+
+func caughtUp(r replica, first, last sample) bool {
+	before, now := first.leaders[r.group], last.leaders[r.group]
+	switch {
+	case !last.ready[r.node] || !last.active[r] || now.node == 0 || slices.Contains(now.Silent, r.node):
+		return false
+	case now.hasAll(r.node) || before.hasAll(r.node):
+		return true
+	}
+	match, known := now.Behind[r.node]
+	return known && before.Behind != nil && match >= before.Last
+}
+
+// smallLag is the lag, in entries, up to which all followers of a leader that does not
+// report Behind count as caught up.
+const smallLag = 64
+
+// hasAll reports whether node had the leader's whole log.
+func (l leader) hasAll(node raftlog.NodeID) bool {
+	_, behind := l.Behind[node]
+	return l.node != 0 && (node == l.node || !behind && (l.Behind != nil || l.Lag <= smallLag))
+}
