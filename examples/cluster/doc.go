@@ -24,9 +24,9 @@
 //
 // A topic keeps everything, unless it is told how much:
 //
-//	./cluster create -topic events -keep-age 168h -keep-bytes 10737418240
+//	./cluster create -topic events -keep-age 7d -keep-bytes 10GiB
 //	./cluster resize -topic lines -partitions 12
-//	./cluster retain -topic lines -keep-bytes 1073741824
+//	./cluster retain -topic lines -keep-bytes 1GB
 //	./cluster status                               START is the first offset that is left
 //
 // -keep-bytes removes whole segments of 64 MiB, never the last one of a partition.

@@ -3,7 +3,7 @@ package api
 // Compaction says whether a topic is compacted by key.
 type Compaction struct {
 	Compact      bool   `json:"compact,omitempty"`
-	TombstoneAge string `json:"tombstone_age,omitempty"` // as for time.ParseDuration
+	TombstoneAge string `json:"tombstone_age,omitempty"` // see ParseDuration
 }
 
 // PutRequest is one keyed record.

@@ -27,7 +27,7 @@ type UndeleteAnswer struct {
 
 // KeepRequest is what a topic keeps; all, if it is empty.
 type KeepRequest struct {
-	KeepAge   string `json:"keep_age,omitempty"`   // as of time.ParseDuration
+	KeepAge   string `json:"keep_age,omitempty"`   // see ParseDuration
 	KeepBytes int64  `json:"keep_bytes,omitempty"` // of each partition
 }
 

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"crypto/tls"
 	"fmt"
 	"time"
 
@@ -17,7 +18,20 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 		if err != nil {
 			return nil, err
 		}
-		c := client.New(splitAddrs(*addrs), *timeout, creds)
+		nodes, plain := splitAddrs(*addrs), false
+		for i := range nodes {
+			var scheme string
+			if nodes[i], scheme, err = httpAddr(nodes[i]); err != nil {
+				return nil, err
+			}
+			if plain = plain || scheme == "http"; scheme == "https" && creds.TLS == nil {
+				creds.TLS = &tls.Config{}
+			}
+		}
+		if plain && creds.TLS != nil {
+			return nil, &usageError{"-http has an http:// address, but -https, -http-ca or another address asks for HTTPS"}
+		}
+		c := client.New(nodes, *timeout, creds)
 		switch {
 		case len(c.Addrs) == 0:
 			return nil, &usageError{"-http is empty: want host:port,..."}

@@ -5,7 +5,11 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
+	"time"
+
+	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
 // flags are the flags of a command, with the sentence that its -h begins with.
@@ -30,6 +34,47 @@ func newFlags(name, about string, out console) *flags {
 	return f
 }
 
+// A value is a flag with its own parser.
+type value[T any] struct {
+	p     *T
+	parse func(string) (T, error)
+}
+
+func (v value[T]) Set(s string) (err error) {
+	*v.p, err = v.parse(s)
+	return err
+}
+
+func (v value[T]) String() string {
+	if v.p == nil { // package flag asks a zero value, to omit that default
+		return fmt.Sprint(*new(T))
+	}
+	return fmt.Sprint(*v.p)
+}
+
+// DurationVar replaces the FlagSet's method, to accept days and weeks.
+func (f *flags) DurationVar(p *time.Duration, name string, initial time.Duration, usage string) {
+	*p = initial
+	if !strings.Contains(usage, "`") {
+		usage = "`duration`: " + usage
+	}
+	f.Var(value[time.Duration]{p, api.ParseDuration}, name, usage)
+}
+
+// Duration is like DurationVar.
+func (f *flags) Duration(name string, initial time.Duration, usage string) *time.Duration {
+	p := new(time.Duration)
+	f.DurationVar(p, name, initial, usage)
+	return p
+}
+
+// bytes defines a flag for a size, such as 1GB.
+func (f *flags) bytes(name, usage string) *int64 {
+	p := new(int64)
+	f.Var(value[int64]{p, api.ParseBytes}, name, usage)
+	return p
+}
+
 // given reports whether a flag is on the command line.
 func (f *flags) given(name string) bool {
 	found := false
@@ -52,10 +97,18 @@ func (f *flags) parse(args []string, positional bool) error {
 		return &usageError{err.Error()}
 	case f.NArg() > 0 && !positional:
 		hint := ""
-		if f.Lookup("topic") != nil {
+		switch {
+		case f.Lookup("topic") != nil && !f.given("topic") && !slices.ContainsFunc(f.Args(), isTopicFlag):
 			hint = fmt.Sprintf(" (a topic is named by -topic %s)", f.Arg(0))
+		case f.Name() == "produce":
+			hint = fmt.Sprintf(" (records come from standard input: < %s)", f.Arg(0))
 		}
 		return &usageError{fmt.Sprintf("unexpected argument %q%s", f.Arg(0), hint)}
 	}
 	return nil
+}
+
+func isTopicFlag(arg string) bool {
+	name, _, _ := strings.Cut(arg, "=")
+	return name == "-topic" || name == "--topic"
 }

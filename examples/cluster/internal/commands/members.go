@@ -21,7 +21,8 @@ import (
 const membersAbout = `
 Members lists the nodes of the cluster: what each is in the metadata's raft group
 (a voter, or a learner that has no vote), when it was heard last, how many
-partitions it holds, and the replicas that are on their way to or from it. Of two
+partitions it holds (also the internal ones of groups and transactions), and the
+replicas that are on their way to or from it. Of two
 lives of one name, as after the loss of a disk, the higher ID is the newer one.
 A node that was killed is alive, and then dead, when it was not heard for 30 s.
 Below it says what is to be done next for a node that leaves, and what that waits

@@ -136,6 +136,18 @@ func (n *nodeFlags) complete() error {
 
 // completeAny checks what all nodes have.
 func (n *nodeFlags) completeAny() error {
+	addr, scheme, err := httpAddr(n.http)
+	if err != nil {
+		return err
+	}
+	if n.http = addr; scheme != "" && (scheme == "https") != (n.access.TLS != nil) {
+		return &usageError{"-http: the API is https:// with -http-cert and -http-key, and http:// without"}
+	}
+	for i := range n.peers {
+		if addr, _, err := httpAddr(n.peers[i].HTTP); err == nil {
+			n.peers[i].HTTP = addr
+		}
+	}
 	if n.config.Dir == "" {
 		n.config.Dir = filepath.Join("cluster-data", n.config.Name)
 	}

@@ -36,6 +36,20 @@ func namesOf(peers []server.Peer) string {
 	return strings.Join(names, ", ")
 }
 
+// httpAddr accepts host:port, also as a URL without a path, and returns host:port and
+// the scheme, if any.
+func httpAddr(s string) (addr, scheme string, err error) {
+	scheme, addr, isURL := strings.Cut(s, "://")
+	if scheme = strings.ToLower(scheme); !isURL {
+		scheme, addr = "", s
+	}
+	addr = strings.TrimSuffix(addr, "/")
+	if addr == "" || strings.ContainsAny(addr, "/?#@ ") || isURL && scheme != "http" && scheme != "https" {
+		return "", "", &usageError{"-http: want host:port, or an http:// or https:// URL without a user or a path"}
+	}
+	return addr, scheme, nil
+}
+
 // splitAddrs reads addr,addr,...
 func splitAddrs(s string) []string {
 	var addrs []string

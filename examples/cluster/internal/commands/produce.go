@@ -11,6 +11,8 @@ import (
 	"net/url"
 	"time"
 
+	"golang.org/x/text/encoding/unicode"
+
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 	"github.com/stelelog/stele/examples/cluster/internal/client"
@@ -21,6 +23,7 @@ import (
 const produceAbout = `
 Produce appends each line of standard input as a record; an empty line is an
 empty record. A line holds at most 16 MiB, and any byte but the line feed.
+A byte order mark at the start is dropped, and UTF-16 that has one becomes UTF-8.
 
 What no node took is sent to the next one. If the connection breaks while an
 answer is awaited nobody knows whether those lines were appended: produce stops
@@ -32,6 +35,8 @@ const (
 	batchLines = 5000
 	batchBytes = 1 << 20
 )
+
+const readBuffer = 256 << 10
 
 // producing is a run of produce.
 type producing struct {
@@ -88,7 +93,13 @@ func runProduce(ctx context.Context, args []string, io console) error {
 
 // run sends what there is to read until the end.
 func (p *producing) run(ctx context.Context, in io.Reader) error {
-	r := bufio.NewReaderSize(in, 256<<10)
+	in, err := withoutBOM(in)
+	if err == io.EOF {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	r := bufio.NewReaderSize(in, readBuffer)
 	for {
 		batch, err := p.readBatch(r)
 		if len(batch) > 0 {
@@ -103,6 +114,28 @@ func (p *producing) run(ctx context.Context, in io.Reader) error {
 			return err
 		}
 	}
+}
+
+// withoutBOM decodes input that starts with a byte order mark. It looks ahead only if the
+// first byte could begin one, so that a short first line is not held back.
+func withoutBOM(in io.Reader) (io.Reader, error) {
+	r := bufio.NewReaderSize(in, readBuffer)
+	first, err := r.Peek(1)
+	if err != nil {
+		return nil, err
+	}
+	mark := map[byte]string{0xef: "\ufeff", 0xff: "\xff\xfe", 0xfe: "\xfe\xff"}[first[0]]
+	start, err := r.Peek(len(mark))
+	switch {
+	case err != nil && err != io.EOF:
+		return nil, err
+	case mark == "" || string(start) != mark:
+		return r, nil
+	case len(mark) == 2:
+		return unicode.UTF16(unicode.BigEndian, unicode.ExpectBOM).NewDecoder().Reader(r), nil
+	}
+	_, err = r.Discard(len(mark))
+	return r, err
 }
 
 // readBatch reads one line, and then those that can be read without waiting.

@@ -12,7 +12,7 @@ import (
 
 func tombstoneAgeOf(c api.Compaction) (age time.Duration, err error) {
 	if c.TombstoneAge != "" {
-		if age, err = time.ParseDuration(c.TombstoneAge); err != nil {
+		if age, err = api.ParseDuration(c.TombstoneAge); err != nil {
 			return 0, badRequest("tombstone_age %q: want a duration such as 24h", c.TombstoneAge)
 		}
 	}

@@ -4,14 +4,13 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
 func (s *Server) attach(ctx context.Context, r *http.Request, _ *params) (string, error) {
-	delay, err := time.ParseDuration(cmp.Or(r.URL.Query().Get("delay"), "0"))
+	delay, err := api.ParseDuration(cmp.Or(r.URL.Query().Get("delay"), "0"))
 	if err != nil {
 		return "", badRequest("delay: %v", err)
 	}

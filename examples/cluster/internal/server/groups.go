@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
@@ -54,7 +53,7 @@ func (s *Server) resetGroup(ctx context.Context, r *http.Request, p *params) (st
 
 // memberConfig returns the configuration of a request that joins a group.
 func memberConfig(r *http.Request, p *params) stele.ConsumerConfig {
-	timeout, err := time.ParseDuration(cmp.Or(p.values.Get("session-timeout"), "0"))
+	timeout, err := api.ParseDuration(cmp.Or(p.values.Get("session-timeout"), "0"))
 	if err != nil {
 		p.fail("session-timeout=%q: want a duration such as 10s", p.values.Get("session-timeout"))
 	}

@@ -13,22 +13,21 @@ func (s *Server) members(ctx context.Context, _ *http.Request, p *params) (a api
 	if p.flag("local") || p.err != nil {
 		return s.localMembers(), p.err
 	}
-	topics, err := s.node.ListTopics(ctx)
-	if err != nil {
-		return a, err
-	}
 	c, err := s.node.DescribeCluster(ctx)
 	if err != nil {
 		return a, err
 	}
-	return api.DescribeMembers(c, topics, s.node.Decommissions()), nil
+	return api.DescribeMembers(c, s.allTopics(), s.node.Decommissions()), nil
 }
+
+// allTopics includes the internal topics, whose replicas the status page counts too.
+func (s *Server) allTopics() []stele.Topic { return s.node.Internals().Status().Topics }
 
 // localMembers is the cluster as this node knows it.
 func (s *Server) localMembers() api.ClusterAnswer {
 	st := s.node.Status()
 	known := stele.Cluster{ID: st.ClusterID, Leader: st.MetadataLeader, Members: s.node.Members(), Recoveries: st.Recoveries}
-	a := api.DescribeMembers(known, s.node.Topics(), s.node.Decommissions())
+	a := api.DescribeMembers(known, s.allTopics(), s.node.Decommissions())
 	a.Local = st.Name
 	return a
 }

@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 	"github.com/stelelog/stele/internal/textfile"
@@ -94,7 +93,7 @@ func (p *params) flag(name string) bool {
 func (p *params) within(r *http.Request) (context.Context, context.CancelFunc) {
 	d := defaultTimeout
 	if s := p.values.Get("timeout"); s != "" {
-		v, err := time.ParseDuration(s)
+		v, err := api.ParseDuration(s)
 		if err != nil || v <= 0 || v > api.MaxTimeout {
 			p.fail("timeout=%q: want a duration of up to %v", s, api.MaxTimeout)
 		}

@@ -26,7 +26,7 @@ func parseQueueRequest(r *http.Request, p *params) (q queueRequest) {
 		if !p.values.Has(name) {
 			return absent
 		}
-		d, err := time.ParseDuration(p.values.Get(name))
+		d, err := api.ParseDuration(p.values.Get(name))
 		if err != nil || d < 0 {
 			p.fail("%s=%q: want a duration such as 30s", name, p.values.Get(name))
 		}

@@ -81,7 +81,8 @@ func (s *Server) produce(w http.ResponseWriter, r *http.Request) error {
 }
 
 // linesOf makes a record of each line. What is before the first separator is
-// the key; a line without one, and all if there is no separator, has none.
+// the key; a line without one, and all if there is no separator, has none. A byte order
+// mark, which starts each file that was sent, is no part of a key.
 func linesOf(body []byte, separator string) []stele.Record {
 	var records []stele.Record
 	for len(body) > 0 {
@@ -90,7 +91,7 @@ func linesOf(body []byte, separator string) []stele.Record {
 		record := stele.Record{Value: line}
 		if separator != "" {
 			if key, value, ok := bytes.Cut(line, []byte(separator)); ok {
-				record.Key, record.Value = key, value
+				record.Key, record.Value = bytes.TrimPrefix(key, []byte("\ufeff")), value
 			}
 		}
 		records = append(records, record)

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"net/http"
-	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/examples/cluster/internal/api"
@@ -11,7 +10,7 @@ import (
 
 func retentionOf(k api.KeepRequest) (r stele.Retention, err error) {
 	if r.Bytes = k.KeepBytes; k.KeepAge != "" {
-		if r.Age, err = time.ParseDuration(k.KeepAge); err != nil {
+		if r.Age, err = api.ParseDuration(k.KeepAge); err != nil {
 			return r, badRequest("keep_age %q: want a duration such as 168h", k.KeepAge)
 		}
 	}
@@ -67,7 +66,7 @@ func (s *Server) undeleteTopic(ctx context.Context, r *http.Request, _ *params) 
 func (s *Server) deleteTopic(ctx context.Context, r *http.Request, p *params) error {
 	var opts []stele.DeleteOption
 	if text := p.values.Get("grace"); text != "" {
-		grace, err := time.ParseDuration(text)
+		grace, err := api.ParseDuration(text)
 		if err != nil {
 			return badRequest("grace=%q: want a duration such as 168h", text)
 		}
