@@ -165,11 +165,14 @@ func (m *Manager) end(cause error) {
 
 // fail implements access.Topics.Fail.
 func (m *Manager) fail(reason error) {
-	if m.producers.Draining() { // callers that watch for ErrDraining still see it
-		m.end(ext.Stopped(reason, ErrDraining))
-	} else {
-		m.end(ext.Stopped(reason))
+	var also []error // conditions that still hold, and that callers may watch for
+	if m.producers.Draining() {
+		also = append(also, ErrDraining)
 	}
+	if m.cfg.Meta.Failed() != nil {
+		also = append(also, metastore.ErrUnavailable)
+	}
+	m.end(ext.Stopped(reason, also...))
 	for _, r := range m.allReplicas() {
 		r.Group.SetDamaged(true) // it then leads only if no other replica can
 	}
