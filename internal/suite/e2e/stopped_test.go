@@ -288,3 +288,28 @@ func TestStoppedNodeInterruptsCalls(t *testing.T) {
 		requireInterrupted(c, n, all, func() { close(fail) }, func(err error) bool { return errors.Is(err, syscall.EIO) })
 	})
 }
+
+// A node whose metadata has failed serves no requests, so it must not lead. Its replicas
+// still complete a majority.
+func TestFailedNodeHandsOverAndVotes(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		mustCreate(c, 0, "orders", 1)
+		sick, _ := leadsOne(c, "orders")
+		well := (sick + 1) % 3
+		p, err := c.Node(well).NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		produce := func() {
+			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+			defer cancel()
+			require.NoError(t, errOf(p.Produce(ctx, "orders", stele.Record{Value: []byte("x")})))
+		}
+		failMetadataLog(c, sick, nil)
+		mustCreate(c, well, "more", 1)
+		c.Eventually(func() bool { return c.Node(sick).Readiness().Code == stele.Failed }, "it fails")
+		produce()
+		c.Kill((sick + 2) % 3)
+		produce()
+	})
+}
