@@ -10,7 +10,8 @@ type (
 	// Queue shares a topic's records among workers; see Node.CreateQueue.
 	//
 	// Methods: [queue.Queue.Ack], [queue.Queue.Extend], [queue.Queue.Nack], [queue.Queue.Receive],
-	// [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Run], [queue.Queue.Status].
+	// [queue.Queue.Redrive], [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Run],
+	// [queue.Queue.SetConfig], [queue.Queue.Status].
 	Queue = queue.Queue
 	// QueueConfig configures a Queue.
 	QueueConfig = queue.Config
@@ -34,14 +35,15 @@ var (
 	ErrQueueExists = queue.ErrExists
 	// ErrTooManyQueues means that the topic already has 64 queues.
 	ErrTooManyQueues = queue.ErrTooMany
-	// ErrStaleReceipt means that a message's lease has ended.
+	// ErrStaleReceipt means that a message's record was leased again or settled.
 	ErrStaleReceipt = queue.ErrStaleReceipt
 )
 
 // CreateQueue creates a work queue on a topic. If the queue exists with the same
 // configuration, ignoring Start, it is opened, so every node can call CreateQueue
 // at startup. Each queue of a topic gets every record, and lasts until it or the
-// topic is deleted. Queues need cluster version 4 and a topic that is not compacted.
+// topic is deleted. Queue.SetConfig changes the configuration.
+// Queues need cluster version 4 and a topic that is not compacted.
 //
 // Errors include ErrQueueExists, ErrTooManyQueues, ErrTopicNotFound and *InvalidError.
 func (n *Node) CreateQueue(ctx context.Context, topic, name string, cfg QueueConfig) (*Queue, error) {

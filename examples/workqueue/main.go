@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/queue"
 )
 
 const (
@@ -59,13 +60,19 @@ func run(ctx context.Context) error {
 			nodes[0].Abort()
 		}
 		task, err := strconv.Atoi(string(m.Value))
-		if err != nil || task == poison {
+		if err != nil {
+			return queue.Permanent(err) // another attempt would not help
+		}
+		if task == poison {
 			return errors.New("bad task")
 		}
 		done[task].Store(true)
 		return nil
 	}
-	config := stele.QueueConfig{Visibility: 2 * time.Second, MaxAttempts: 3, DeadLetter: "failed"}
+	config := stele.QueueConfig{
+		Visibility: 2 * time.Second, RetryDelay: 100 * time.Millisecond, Timeout: 10 * time.Second,
+		MaxAttempts: 3, DeadLetter: "failed",
+	}
 	var queues []*stele.Queue
 	for _, node := range nodes {
 		q, err := node.CreateQueue(ctx, "tasks", "workers", config)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -21,9 +22,9 @@ var (
 	ErrExists = lease.ErrExists
 	// ErrTooMany means that the topic already has 64 queues.
 	ErrTooMany = lease.ErrTooMany
-	// ErrStaleReceipt means that a message's lease has ended: it expired, the
-	// message was already acknowledged, returned or rejected, or the queue was
-	// replayed.
+	// ErrStaleReceipt means that a message's receipt is no longer accepted: the
+	// record was leased again or dead-lettered, the message was already
+	// acknowledged, returned or rejected, or the queue was replayed.
 	ErrStaleReceipt = raftlog.Refused(errors.New("stale receipt"))
 )
 
@@ -42,11 +43,30 @@ type Config struct {
 	// MaxAttempts is the number of deliveries after which a record is exhausted,
 	// from 1 to 1,000,000. It requires DeadLetter, and then defaults to 5.
 	MaxAttempts int
+
+	// RetryDelay is how long Run postpones a record after its first failure, from
+	// 1 ms to 7 days. The default is 1 second. The delay doubles with each attempt
+	// up to MaxRetryDelay, and is shortened at random by up to a quarter.
+	RetryDelay time.Duration
+	// MaxRetryDelay is from RetryDelay to 7 days. The default is 1 minute or
+	// RetryDelay, whichever is longer.
+	MaxRetryDelay time.Duration
+	// Timeout limits a call of Run's handler, from 1 ms to 7 days. A worker does not
+	// wait for a handler that ignores it; see Queue.Run. By default there is none.
+	Timeout time.Duration
+
+	// DeleteFinished deletes records from the topic, whatever their age, once all
+	// of its queues have settled them and the earlier records of their partition.
+	// Readers, consumer groups and Replay can then no longer read them.
+	DeleteFinished bool
 }
 
 const (
 	minVisibility = 100 * time.Millisecond
 	maxWait       = 7 * 24 * time.Hour
+
+	defaultRetryDelay    = time.Second
+	defaultMaxRetryDelay = time.Minute
 )
 
 func (c Config) settings(topicName, name string) (lease.Settings, error) {
@@ -54,7 +74,19 @@ func (c Config) settings(topicName, name string) (lease.Settings, error) {
 	if c.DeadLetter != "" {
 		c.MaxAttempts = cmp.Or(c.MaxAttempts, 5)
 	}
-	s := lease.Settings{Name: name, DeadLetter: c.DeadLetter, Visibility: millis(c.Visibility), MaxAttempts: uint32(c.MaxAttempts)}
+	first := cmp.Or(c.RetryDelay, defaultRetryDelay)
+	longest := cmp.Or(c.MaxRetryDelay, max(first, defaultMaxRetryDelay))
+	s := lease.Settings{
+		Name: name, DeadLetter: c.DeadLetter, Visibility: millis(c.Visibility), MaxAttempts: uint32(c.MaxAttempts),
+		Timeout: millis(c.Timeout), DeleteFinished: c.DeleteFinished,
+	}
+	// A default is stored as 0, so that spelling it out is the same configuration.
+	if first != defaultRetryDelay {
+		s.RetryDelay = millis(first)
+	}
+	if longest != max(first, defaultMaxRetryDelay) {
+		s.MaxRetryDelay = millis(longest)
+	}
 	switch {
 	case c.MaxAttempts < 0 || c.MaxAttempts > 1_000_000:
 		return s, invalid("QueueConfig.MaxAttempts", c.MaxAttempts, "1 to 1000000")
@@ -65,7 +97,39 @@ func (c Config) settings(topicName, name string) (lease.Settings, error) {
 	case c.DeadLetter != "" && storage.ValidateName(c.DeadLetter) != nil:
 		return s, checkName("QueueConfig.DeadLetter", c.DeadLetter)
 	}
-	return s, checkWait("QueueConfig.Visibility", c.Visibility, minVisibility)
+	return s, cmp.Or(
+		checkWait("QueueConfig.Visibility", c.Visibility, minVisibility),
+		checkWait("QueueConfig.RetryDelay", first, time.Millisecond),
+		checkWait("QueueConfig.MaxRetryDelay", longest, first),
+		checkWait("QueueConfig.Timeout", cmp.Or(c.Timeout, maxWait), time.Millisecond),
+	)
+}
+
+func configOf(s lease.Settings) Config {
+	return Config{
+		Visibility: duration(s.Visibility), DeadLetter: s.DeadLetter, MaxAttempts: int(s.MaxAttempts),
+		RetryDelay: duration(s.RetryDelay), MaxRetryDelay: duration(s.MaxRetryDelay), Timeout: duration(s.Timeout),
+		DeleteFinished: s.DeleteFinished,
+	}
+}
+
+// timing holds the settings that a worker needs. They come with each lease, so that
+// a change reaches running workers.
+type timing struct{ visibility, retryDelay, maxRetryDelay, timeout lease.Millis }
+
+func timingOf(s lease.Settings) timing {
+	return timing{s.Visibility, s.RetryDelay, s.MaxRetryDelay, s.Timeout}
+}
+
+// delay returns the delay after a failed attempt, given a random number.
+func (t timing) delay(attempt int, random uint64) time.Duration {
+	first := cmp.Or(duration(t.retryDelay), defaultRetryDelay)
+	d := backoff.Nth(max(attempt-1, 0), first, cmp.Or(duration(t.maxRetryDelay), max(first, defaultMaxRetryDelay)))
+	return d - time.Duration(random%uint64(d/4+1))
+}
+
+func errNoDeadLetter() error {
+	return invalid("QueueConfig.DeadLetter", `""`, "a topic for rejected records")
 }
 
 func checkName(field, name string) error {

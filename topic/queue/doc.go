@@ -13,8 +13,8 @@
 //		return send(ctx, m.Value)
 //	})
 //
-// The leader of a partition with queues runs one goroutine that commits requests
-// and one that relays dead letters; on partition 0, a third distributes the
+// The leader of a partition with queues runs goroutines that commit requests, end
+// long polls and relay dead letters; on partition 0, another distributes the
 // definitions. They end with the leadership. A node with waiting workers runs one
 // long poll per queue and partition. Concurrent calls of Receive and Ack on a node
 // share one request per queue and partition.

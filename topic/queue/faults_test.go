@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -111,7 +112,9 @@ func (h *history) work(ctx context.Context, t *testing.T, node *stele.Node, rng 
 			if err == nil {
 				d.Settled, d.Acked = time.Now(), time.Since(asked) < faultVisibility-time.Millisecond
 			}
-			d.MayBeAck = err == nil || stele.OutcomeOf(err) == stele.OutcomeUnknown
+			// After an expiry, the records that were not leased again are acknowledged.
+			partly := errors.Is(err, stele.ErrStaleReceipt) && !strings.Contains(err.Error(), fmt.Sprintf("%d of %[1]d", len(messages)))
+			d.MayBeAck = err == nil || partly || stele.OutcomeOf(err) == stele.OutcomeUnknown
 		}
 		h.add(d, messages...)
 	}

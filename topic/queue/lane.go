@@ -2,6 +2,7 @@ package queue
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -15,6 +16,8 @@ import (
 
 // stallTime is the age of a request after which new calls no longer wait behind it.
 const stallTime = 250 * time.Millisecond
+
+var errStalled = errors.New("the partition is slow to answer")
 
 // A call acknowledges records of one partition, leases others, or both.
 type call struct {
@@ -48,22 +51,48 @@ type lanes struct {
 
 // exchange makes one attempt to acknowledge acks and lease up to limit records.
 // The request outlives ctx, so that what it leases for a caller that has left is
-// released at once.
-func (q *Queue) exchange(ctx context.Context, p uint32, acks []lease.Item, limit int) reply {
+// released at once. Unless patience is 0, the caller also leaves if the request has
+// taken that long and another can be served.
+func (q *Queue) exchange(ctx context.Context, p uint32, acks []lease.Item, limit int, patience time.Duration) reply {
 	c := &call{acks: acks, limit: limit, done: make(chan struct{})}
 	l := q.enqueue(p, c)
 	if l == nil {
 		return reply{err: raftlog.Retry(ext.Ended(q.service.env.Life))}
 	}
-	select {
-	case <-c.done:
-	case <-ctx.Done():
-		if err := q.abandon(ctx, l, c); err != nil {
+	if cause := q.await(ctx, c, patience); cause != nil {
+		if err := q.abandon(l, c, cause); err != nil {
 			return reply{err: err}
 		}
 	}
 	l.asleep.Done()
 	return c.reply
+}
+
+// await waits for c's reply, or returns the reason to stop waiting.
+func (q *Queue) await(ctx context.Context, c *call, patience time.Duration) error {
+	var timer clock.Timer
+	var late <-chan time.Time
+	if patience > 0 {
+		timer = q.service.env.Clock.NewTimer(patience)
+		defer timer.Stop()
+		late = timer.C()
+	}
+	for stalled := false; ; stalled = true {
+		select {
+		case <-c.done:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-late:
+		}
+		if !stalled {
+			q.poller.doubt()
+		}
+		if q.hasRecords() {
+			return errStalled
+		}
+		timer.Reset(stallTime)
+	}
 }
 
 // enqueue returns the lane that will answer c, or nil if the node is closed.
@@ -87,7 +116,7 @@ func (q *Queue) enqueue(p uint32, c *call) *lane {
 }
 
 // abandon withdraws c and returns its error, or nil if c already has a reply.
-func (q *Queue) abandon(ctx context.Context, l *lane, c *call) error {
+func (q *Queue) abandon(l *lane, c *call, cause error) error {
 	q.lanes.mu.Lock()
 	defer q.lanes.mu.Unlock()
 	if notify.Closed(c.done) {
@@ -95,10 +124,10 @@ func (q *Queue) abandon(ctx context.Context, l *lane, c *call) error {
 	}
 	if i := slices.Index(l.waiting, c); i >= 0 {
 		l.waiting = slices.Delete(l.waiting, i, i+1)
-		return raftlog.Retry(ctx.Err())
+		return raftlog.Retry(cause)
 	}
 	c.abandoned = true
-	return raftlog.Unknown(ctx.Err())
+	return raftlog.Unknown(cause)
 }
 
 // drive sends a lane's calls until none is waiting.
@@ -140,15 +169,16 @@ func (q *Queue) send(p uint32, acks []lease.Item, limit int) (r reply) {
 	if len(acks) == 0 {
 		op.Kind = lease.Lease
 	}
-	request := newRequest(q.partition(p), limit, op)
+	format := q.service.format()
+	request := newRequest(format, q.partition(p), limit, op)
 	request.Once = true
 	var available int
 	response, err := q.service.host.Call(q.service.env.Life, request)
 	if r.err = err; err == nil {
-		r, available = decodeReply(request.To, response, len(acks), limit)
+		r, available = decodeReply(format, request.To, response, len(acks), limit)
 	}
 	if limit > 0 {
-		q.poller.update(p, false, available, r.err)
+		q.poller.update(p, report{committed: r.err == nil, available: available, err: r.err})
 	}
 	return r
 }

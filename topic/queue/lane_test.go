@@ -20,13 +20,18 @@ import (
 // A tap counts a node's requests to queue leaders, and can delay their responses.
 type tap struct {
 	transport.Transport
-	calls atomic.Int64
-	gate  atomic.Pointer[chan struct{}]
+	calls  atomic.Int64
+	gate   atomic.Pointer[chan struct{}]
+	silent atomic.Pointer[string] // an address that never answers
 }
 
 func (t *tap) Call(ctx context.Context, addr, method string, request []byte) ([]byte, error) {
 	if method != "topic.request" {
 		return t.Transport.Call(ctx, addr, method, request)
+	}
+	if silent := t.silent.Load(); silent != nil && *silent == addr {
+		<-ctx.Done()
+		return nil, ctx.Err()
 	}
 	t.calls.Add(1)
 	gate := t.gate.Swap(nil)

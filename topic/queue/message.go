@@ -22,9 +22,12 @@ type Message struct {
 	Attempt int
 	// Receipt is the only field that Ack, Nack, Extend and Reject use.
 	Receipt Receipt
+
+	timing timing // zero if the leader sent none
 }
 
-// A Receipt identifies a lease. It is valid on every node until the lease ends.
+// A Receipt identifies a lease. It is valid on every node, even after the lease has
+// expired, until the record is leased again or dead-lettered.
 type Receipt struct {
 	partition ext.Partition
 	item      lease.Item

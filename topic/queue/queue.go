@@ -16,11 +16,14 @@ import (
 // topic.ErrTopicDeleted, even if the name is used again.
 type Queue struct {
 	identity
-	service  *Service
-	topic    string
+	service *Service
+	topic   string
+	// settings are as first seen. But for the name, they are current only while the
+	// cluster uses lease.V1, which cannot change them.
 	settings lease.Settings
 	poller   poller
 	lanes    lanes
+	hung     hungCalls
 }
 
 type identity struct {
@@ -35,9 +38,11 @@ func (q *Queue) partition(p uint32) ext.Partition {
 func (q *Queue) annotate(err *error, action string) { annotate(err, action, q.topic, q.settings.Name) }
 
 // Status describes a queue. A record is settled once it is acknowledged,
-// dead-lettered or removed.
+// dead-lettered, discarded or removed.
 type Status struct {
-	Config Config // with defaults filled in, and without Start
+	// Config is the current configuration, without Start. The defaults of Visibility
+	// and MaxAttempts are filled in; default retry delays are 0.
+	Config Config
 
 	Depth     int64         // unsettled records, including the next three counts
 	Leased    int64         // held by workers
@@ -49,6 +54,7 @@ type Status struct {
 	Acked        int64
 	DeadLettered int64
 	Removed      int64 // deleted from the topic first, as by Retention.Bytes
+	Discarded    int64 // failed with a Permanent error while there was no dead-letter topic
 }
 
 // Status returns the sum of a linearizable read of each partition.
@@ -58,10 +64,11 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 	if err != nil {
 		return Status{}, err
 	}
-	s.Config = Config{Visibility: duration(q.settings.Visibility), DeadLetter: q.settings.DeadLetter, MaxAttempts: int(q.settings.MaxAttempts)}
+	s.Config = configOf(q.settings)
+	format := q.service.format()
 	var mu sync.Mutex
 	err = eachPartition(n, func(p uint32) error {
-		response, err := q.service.call(ctx, q.partition(p), lease.Op{Kind: kindStatus, Queue: q.id})
+		response, err := q.service.callIn(ctx, format, q.partition(p), lease.Op{Kind: kindStatus, Queue: q.id})
 		if err != nil {
 			return err
 		}
@@ -72,12 +79,44 @@ func (q *Queue) Status(ctx context.Context) (s Status, err error) {
 			*sum += int64(d.Uvarint())
 		}
 		s.OldestAge = max(s.OldestAge, duration(lease.Millis(d.Uvarint())))
+		if format >= lease.V2 {
+			s.Discarded += int64(d.Uvarint())
+			if defs := lease.ReadDefinitions(d, format); p == 0 && len(defs) == 1 {
+				s.Config = configOf(defs[0].Settings)
+			}
+		}
 		return d.End()
 	})
 	if err != nil {
 		return Status{}, unchanged(err)
 	}
 	return s, nil
+}
+
+// SetConfig replaces the queue's configuration, ignoring cfg.Start, and returns once
+// every partition has stored it. Zero fields take their defaults. Progress is kept,
+// and running workers on all nodes use cfg from their next message on. Current leases
+// and delays keep their length.
+//
+// Errors include ErrNotFound, *metastore.InvalidError and, for a missing dead-letter
+// topic, metastore.ErrTopicNotFound.
+func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
+	defer q.annotate(&err, "configure")
+	settings, err := cfg.settings(q.topic, q.settings.Name)
+	if err != nil {
+		return err
+	}
+	if err := q.service.require(ctx, lease.V2); err != nil {
+		return err
+	}
+	if err := q.service.admit(ctx, settings); err != nil {
+		return err
+	}
+	op := lease.Op{Kind: lease.Update, Queue: q.id, Definitions: []lease.Definition{{Settings: settings}}}
+	if _, err := q.service.call(ctx, q.home, op); err != nil {
+		return err
+	}
+	return q.service.awaitSynced(ctx, q.home)
 }
 
 // Replay restarts the queue at a position in every partition. Records from there
@@ -90,7 +129,7 @@ func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 		return err
 	}
 	op := lease.Op{Kind: lease.Replay, Queue: q.id, Definitions: []lease.Definition{{Starts: starts}}}
-	if _, err := q.service.host.Call(ctx, newRequest(q.home, 0, op)); err != nil {
+	if _, err := q.service.host.Call(ctx, newRequest(q.service.format(), q.home, 0, op)); err != nil {
 		return err
 	}
 	return q.service.awaitSynced(ctx, q.home)

@@ -2,13 +2,14 @@ package queue
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/topic/internal/lease"
 )
 
@@ -25,7 +26,9 @@ const anyPartition = -1
 // A poller tracks which partitions have records available. Nothing is leased ahead
 // of a Receive, so a busy node never holds back work from an idle one.
 type poller struct {
-	changed notify.Signal
+	// wake holds a token for one waiting Receive, which passes it on if there is more
+	// to do. A record therefore does not wake every idle worker.
+	wake chan struct{}
 
 	mu      sync.Mutex
 	sources []source  // by partition
@@ -39,32 +42,47 @@ type source struct {
 	watched   bool
 	err       error         // of the last request
 	pause     time.Duration // before the next watch
+	doubted   bool          // it must commit something before a worker is sent there
+}
+
+func (s source) usable() bool { return s.available > 0 && !s.doubted }
+
+// A report is what a request has shown about a partition.
+type report struct {
+	watch     bool
+	committed bool
+	available int
+	err       error
 }
 
 // Receive waits until records are available and leases between 1 and limit of
 // them, all from one partition. limit is from 1 to 4,096. It stops adding records
 // once they total 1 MiB.
 //
-// Receive waits out elections and unreachable partitions. It fails if ctx ends,
-// the node closes, or the queue or its topic is deleted.
+// Receive turns to other partitions while one is unavailable. It fails if ctx
+// ends, the node closes, or the queue or its topic is deleted.
 func (q *Queue) Receive(ctx context.Context, limit int) (_ []Message, err error) {
 	defer q.annotate(&err, "receive from")
 	if limit < 1 || limit > lease.MaxUnsettled {
 		return nil, invalid("limit", limit, "1 to 4096")
 	}
-	for {
+	for wait := patience; ; {
 		if err := q.service.check(ctx); err != nil {
+			nudge(q.poller.wake)
 			return nil, q.poller.explain(err)
 		}
-		changed := q.poller.changed.Wait()
 		if p, ok := q.pick(limit, anyPartition); ok {
-			if r := q.exchange(ctx, p, nil, limit); len(r.messages) > 0 || refused(r.err) {
+			r := q.exchange(ctx, p, nil, limit, wait)
+			if len(r.messages) > 0 || refused(r.err) {
 				return r.messages, r.err
+			}
+			if errors.Is(r.err, errStalled) {
+				wait = min(2*wait, time.Hour) // all partitions may be slow
 			}
 			continue
 		}
 		select {
-		case <-changed:
+		case <-q.poller.wake:
 		case <-ctx.Done():
 		case <-q.service.env.Life.Done():
 		}
@@ -78,7 +96,7 @@ func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 	p := pl.next - 1
-	over := pl.left <= 0 || !now.Before(pl.ends) || pl.sources[p].available <= 0
+	over := pl.left <= 0 || !now.Before(pl.ends) || !pl.sources[p].usable()
 	if over {
 		p = q.scan()
 	}
@@ -90,7 +108,17 @@ func (q *Queue) pick(limit, only int) (partition uint32, ok bool) {
 	}
 	pl.left -= limit
 	pl.sources[p].available -= limit
+	if pl.sources[p].usable() || slices.ContainsFunc(pl.sources, source.usable) {
+		nudge(pl.wake)
+	}
 	return uint32(p), true
+}
+
+// hasRecords reports whether pick would succeed.
+func (q *Queue) hasRecords() bool {
+	q.poller.mu.Lock()
+	defer q.poller.mu.Unlock()
+	return q.scan() >= 0
 }
 
 // scan returns the next partition that has records, or -1, and watches those that
@@ -103,41 +131,61 @@ func (q *Queue) scan() int {
 	for i := range pl.sources {
 		p := (pl.next + i) % len(pl.sources)
 		switch s := &pl.sources[p]; {
-		case s.available > 0 && first < 0:
+		case s.usable() && first < 0:
 			first = p
-		case s.available <= 0 && !s.watched:
-			pause := s.pause
-			s.watched = q.service.host.Go(func() { q.watch(uint32(p), pause) })
+		case !s.usable() && !s.watched:
+			pause, probe := s.pause, s.doubted
+			s.watched = q.service.host.Go(func() { q.watch(uint32(p), pause, probe) })
 		}
 	}
 	return first
 }
 
-// watch makes one long poll of a partition.
-func (q *Queue) watch(p uint32, pause time.Duration) {
+// watch makes one long poll of a partition. If probe is set and it has records, watch
+// then has it commit an empty acknowledgement.
+func (q *Queue) watch(p uint32, pause time.Duration, probe bool) {
 	env := &q.service.env
 	if pause > 0 {
 		_ = clock.Sleep(env.Life, env.Clock, pause, nil) // the call reports a closed node
 	}
-	request := newRequest(q.partition(p), 0, lease.Op{Kind: kindWatch, Queue: q.id})
+	request := newRequest(q.service.format(), q.partition(p), 0, lease.Op{Kind: kindWatch, Queue: q.id})
 	request.Once, request.Timeout = true, pollTime+min(env.CallTimeout, pollTime)
 	response, err := q.service.host.Call(env.Life, request)
-	q.poller.update(p, true, int(newDecoder(response).UvarintMax(lease.MaxUnsettled)), err)
+	r := report{watch: true, available: int(newDecoder(response).UvarintMax(lease.MaxUnsettled)), err: err}
+	if probe && r.available > 0 {
+		request = newRequest(q.service.format(), q.partition(p), 0, lease.Op{Kind: lease.Ack, Queue: q.id})
+		request.Once = true
+		_, r.err = q.service.host.Call(env.Life, request)
+		r.committed = r.err == nil
+	}
+	q.poller.update(p, r)
 }
 
-func (pl *poller) update(p uint32, watch bool, available int, err error) {
-	defer pl.changed.Broadcast()
+func (pl *poller) update(p uint32, r report) {
+	defer nudge(pl.wake)
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 	s := &pl.sources[p]
-	s.available, s.watched = available, s.watched && !watch
+	s.available, s.watched = r.available, s.watched && !r.watch
+	s.doubted = s.doubted && !r.committed || !r.watch && unknown(r.err)
 	switch {
-	case refused(err):
-		s.available = 1 // each Receive is to get the error from its own request
-	case err != nil:
-		s.err, s.pause = err, backoff.Next(s.pause, 10*time.Millisecond, backoff.MaxRequest)
-	case !watch || available == 0: // a watch does not show that records can be read
+	case refused(r.err):
+		s.available, s.doubted = 1, false // each Receive is to get the error from its own request
+	case r.err != nil:
+		s.err, s.pause = r.err, backoff.Next(s.pause, 10*time.Millisecond, backoff.MaxRequest)
+	case !r.watch || r.available == 0: // a watch does not show that records can be read
 		s.err, s.pause = nil, 0
+	}
+}
+
+// doubt is called when a request has stalled. Partitions tend to fail together, so
+// all are probed at once instead of costing a worker its patience one after another.
+func (pl *poller) doubt() {
+	defer nudge(pl.wake)
+	pl.mu.Lock()
+	defer pl.mu.Unlock()
+	for p := range pl.sources {
+		pl.sources[p].doubted = true
 	}
 }
 

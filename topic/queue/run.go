@@ -1,113 +1,287 @@
 package queue
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/lease"
 )
 
-// maxHandling is how long Run extends a lease, so that a handler that hangs does
-// not keep its record for ever.
-const maxHandling = time.Hour
+const (
+	// maxHandling is how long Run extends a lease if there is no Config.Timeout, so
+	// that a handler that hangs does not keep its record for ever.
+	maxHandling = time.Hour
+	// timeoutGrace is how long a worker waits for a handler that has timed out.
+	timeoutGrace = time.Second
+	// maxCalls bounds the calls that run for one record on a node, and maxHung the
+	// records that have calls which timed out and still run.
+	maxCalls = 3
+	maxHung  = 1000
+)
 
-// Run is one worker: it calls handle for one message at a time, on the calling
-// goroutine. Call it from several goroutines or nodes for more workers. Workers
-// on one node share their quorum writes. No message is leased ahead of its worker.
+// Run is one worker: it calls handle for one message at a time. Call it from several
+// goroutines or nodes for more workers. Workers on one node share their quorum writes.
+// No message is leased ahead of its worker.
 //
 // If handle returns nil, the message is acknowledged. If it returns an error or
-// panics, that is logged and the message is retried after a delay that doubles
-// from 1 second to 1 minute. handle may instead call Nack or Reject and return nil.
+// panics, that is logged and the message is retried after Config.RetryDelay; see
+// also [Permanent] and [RetryAfter]. The error's text becomes part of a dead letter.
+// handle may instead call Nack or Reject and return nil.
 //
-// Run extends the lease while handle runs, for an hour or Config.Visibility,
-// whichever is longer. handle's context ends after that time, when the lease is
-// found to be lost, when ctx ends and when the node closes. An error returned
+// Run extends the lease while handle runs. handle's context ends when the lease is
+// found to be lost, when ctx ends and when the node closes. An ordinary error returned
 // after ctx has ended does not count as an attempt.
 //
+// Without Config.Timeout, handle runs on the calling goroutine. Its context and its
+// lease end after an hour or Config.Visibility, whichever is longer. With a Timeout,
+// it runs on a goroutine of its own and its context ends after that time. If it has
+// not returned a second later, the attempt fails and the worker goes on without it.
+//
 // Run finishes the current message and returns when Receive would fail, with that
-// error. If ctx ended, the error matches ctx.Err().
+// error. If ctx ended, the error matches ctx.Err(). Run also returns, with an
+// error that names the record, if the node has left handlers behind for 1,000 of the queue's
+// records and none of them has returned.
 func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) error) error {
 	if handle == nil {
 		return invalid("handle", nil, "a function")
 	}
+	w := &worker{Queue: q, handle: handle}
+	defer w.settling.Wait()
 	var next []Message // leased along with the last acknowledgement
-	for {
+	for w.fatal == nil {
 		if len(next) == 0 {
 			var err error
 			if next, err = q.Receive(ctx, 1); err != nil {
 				return err
 			}
 		}
-		next = q.finish(ctx, next[0], q.process(ctx, next[0], handle))
+		m := next[0]
+		m.timing = cmp.Or(m.timing, timingOf(q.settings))
+		next = w.finish(ctx, m, w.process(ctx, m))
 	}
+	q.annotate(&w.fatal, "run")
+	return w.fatal
 }
 
-func (q *Queue) process(ctx context.Context, m Message, handle func(context.Context, Message) error) error {
-	if err := q.service.check(ctx); err != nil {
+// Permanent wraps the error of Run's handler so that the record is not retried. It
+// is dead-lettered at once or, if the queue has no dead-letter topic, discarded and
+// counted in Status.Discarded. Permanent(nil) is nil.
+func Permanent(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &verdict{err: err, permanent: true}
+}
+
+// RetryAfter wraps the error of Run's handler so that the record is retried after
+// delay, without jitter. delay is limited to between 0 and 7 days. The attempt counts
+// towards Config.MaxAttempts. The result is an error even if err is nil.
+func RetryAfter(delay time.Duration, err error) error {
+	if delay = min(max(delay, 0), maxWait); err == nil {
+		err = fmt.Errorf("retry after %v", delay)
+	}
+	return &verdict{err: err, delay: delay}
+}
+
+// A verdict is an error that says what is to become of its record.
+type verdict struct {
+	err       error
+	permanent bool
+	delay     time.Duration
+}
+
+func (v *verdict) Error() string { return v.err.Error() }
+func (v *verdict) Unwrap() error { return v.err }
+
+// A worker is one call of Run.
+type worker struct {
+	*Queue
+	handle   func(context.Context, Message) error
+	settling sync.WaitGroup // results that wait for a slow partition
+	fatal    error
+}
+
+func (w *worker) process(ctx context.Context, m Message) error {
+	if err := w.service.check(ctx); err != nil {
 		return err
 	}
-	env := &q.service.env
+	env := &w.service.env
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	running, stop := context.WithCancel(env.Life)
 	defer stop()
 	defer context.AfterFunc(running, func() { cancel(context.Cause(running)) })()
 	// Most handlers return before the first extension, and need no goroutine.
-	defer env.Clock.AfterFunc(q.extendEvery(), func() {
-		q.service.host.Go(func() { cancel(q.keepAlive(running, m)) })
+	defer env.Clock.AfterFunc(m.timing.extendEvery(), func() {
+		w.service.host.Go(func() { cancel(w.keepAlive(running, m)) })
 	}).Stop()
-	return q.service.handler.Do(func() error { return handle(ctx, m) })
+	if m.timing.timeout > 0 {
+		return w.callWithTimeout(ctx, m)
+	}
+	return w.service.handler.Do(func() error { return w.handle(ctx, m) })
 }
 
-func (q *Queue) extendEvery() time.Duration { return duration(q.settings.Visibility) / 3 }
+func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
+	at := position{m.Partition, m.Offset}
+	if w.hung.add(at, 0).calls >= maxCalls {
+		return fmt.Errorf("%d earlier calls of the handler for this record have not returned", maxCalls)
+	}
+	c, timeout := w.service.env.Clock, duration(m.timing.timeout)
+	ctx, cancel := clock.WithTimeout(ctx, c, timeout)
+	defer cancel()
+	result, left := make(chan error), make(chan struct{})
+	go func() { // closing the node does not wait for it
+		err := errors.New("the handler's goroutine exited")
+		defer func() {
+			select {
+			case result <- err:
+			case <-left:
+				w.hung.add(at, -1)
+			}
+		}()
+		err = w.service.handler.Do(func() error { return w.handle(ctx, m) })
+	}()
+	timer := c.NewTimer(timeout + timeoutGrace)
+	defer timer.Stop()
+	select {
+	case err := <-result:
+		if err != nil && errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
+			err = fmt.Errorf("the handler timed out: %w", err)
+		}
+		return err
+	case <-timer.C():
+	}
+	defer close(left)
+	err := fmt.Errorf("the handler timed out after %v and has not returned", timeout)
+	if w.hung.add(at, 1).records >= maxHung {
+		w.fatal = fmt.Errorf("partition %d, offset %d: %w", m.Partition, m.Offset, err)
+	}
+	return err
+}
+
+type position struct {
+	partition uint32
+	offset    storage.Offset
+}
+
+// hungCalls counts the calls that have timed out and still run.
+type hungCalls struct {
+	mu       sync.Mutex
+	byRecord map[position]int
+}
+
+type hungCount struct{ calls, records int }
+
+// add changes the number of a record's calls. It returns that and the number of records.
+func (h *hungCalls) add(at position, n int) hungCount {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.byRecord == nil {
+		h.byRecord = map[position]int{}
+	}
+	if h.byRecord[at] += n; h.byRecord[at] == 0 {
+		delete(h.byRecord, at)
+	}
+	return hungCount{h.byRecord[at], len(h.byRecord)}
+}
+
+func (t timing) extendEvery() time.Duration { return duration(t.visibility) / 3 }
 
 // keepAlive extends m's lease, starting when the first extension is due, and
 // returns the reason it stopped.
 func (q *Queue) keepAlive(ctx context.Context, m Message) error {
-	c, visibility := q.service.env.Clock, duration(q.settings.Visibility)
-	ctx, cancel := clock.WithTimeout(ctx, c, max(maxHandling, visibility)-q.extendEvery())
-	defer cancel()
+	c, visibility := q.service.env.Clock, duration(m.timing.visibility)
+	if m.timing.timeout == 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = clock.WithTimeout(ctx, c, max(maxHandling, visibility)-m.timing.extendEvery())
+		defer cancel()
+	}
 	for {
 		if err := q.Extend(ctx, visibility, m); refused(err) {
 			return err
 		}
-		if err := clock.Sleep(ctx, c, q.extendEvery(), nil); err != nil {
+		if err := clock.Sleep(ctx, c, m.timing.extendEvery(), nil); err != nil {
 			return err
 		}
 	}
 }
 
-// finish settles m according to its handler's result. If it is the turn of m's
-// partition, the write that acknowledges m also leases the next message.
-func (q *Queue) finish(ctx context.Context, m Message, failure error) (next []Message) {
-	env := &q.service.env
-	warn := func(text string, err error) {
-		if env.Life.Err() == nil {
-			env.Logger.Warn(text, zap.String("topic", q.topic), zap.String("queue", q.settings.Name), zap.Uint32("partition", m.Partition),
-				zap.Int64("offset", int64(m.Offset)), zap.Int("attempt", m.Attempt), zap.Error(err))
-		}
+// decide returns the operation that settles m according to its handler's result.
+func (w *worker) decide(m Message, failure error, stopping bool) lease.Op {
+	op := lease.Op{Kind: lease.Ack, Queue: w.id, Items: []lease.Item{m.Receipt.item}}
+	if failure == nil {
+		return op
 	}
-	kind, delay, limit := lease.Ack, time.Duration(0), 0
-	if failure != nil && ctx.Err() != nil {
-		kind = lease.Release
-	} else if failure != nil {
-		kind, delay = lease.Nack, backoff.Nth(min(m.Attempt-1, 6), time.Second, time.Minute)
-		warn("queue handler failed", failure)
-	} else if ctx.Err() == nil {
-		if _, ok := q.pick(1, int(m.Partition)); ok {
+	var v *verdict
+	w.service.handler.Run(func() { // the error's methods are the host's code too
+		text := failure.Error()
+		op.Cause = strings.ToValidUTF8(text[:min(len(text), lease.MaxCause)], "")
+		errors.As(failure, &v)
+	})
+	switch {
+	case v == nil && stopping:
+		op.Kind = lease.Release
+		return op
+	case v == nil:
+		op.Kind, op.Wait = lease.Nack, millis(m.timing.delay(m.Attempt, w.service.env.Rand()))
+	case !v.permanent:
+		op.Kind, op.Wait = lease.Nack, millis(v.delay)
+	case w.service.format() >= lease.V2:
+		op.Kind = lease.GiveUp
+	case w.settings.DeadLetter != "":
+		op.Kind = lease.Reject
+	}
+	if op.Kind == lease.Nack {
+		w.warn("queue handler failed", m, failure)
+	} else {
+		w.warn("queue handler failed permanently", m, failure)
+	}
+	return op
+}
+
+// finish settles m. If it is the turn of m's partition, the write that acknowledges
+// m also leases the next message.
+func (w *worker) finish(ctx context.Context, m Message, failure error) (next []Message) {
+	env := &w.service.env
+	op, limit := w.decide(m, failure, ctx.Err() != nil), 0
+	if failure == nil && ctx.Err() == nil {
+		if _, ok := w.pick(1, int(m.Partition)); ok {
 			limit = 1
 		}
 	}
-	ctx, cancel := clock.WithTimeout(context.WithoutCancel(ctx), env.Clock, env.CallTimeout)
+	const unsettled = "could not settle a queue message; it may be delivered again"
+	ctx = context.WithoutCancel(ctx)
+	first, cancel := clock.WithTimeout(ctx, env.Clock, patience)
 	defer cancel()
-	op := lease.Op{Kind: kind, Queue: q.id, Wait: millis(delay), Items: []lease.Item{m.Receipt.item}}
-	_, next, err := q.settleIn(ctx, m.Partition, op, limit)
-	if err != nil {
-		warn("could not settle a queue message; it may be delivered again", err)
+	_, next, err := w.settleIn(first, m.Partition, op, limit)
+	switch {
+	case err != nil && first.Err() != nil: // the other partitions need this worker
+		w.poller.doubt()
+		w.settling.Go(func() {
+			ctx, cancel := clock.WithTimeout(ctx, env.Clock, env.CallTimeout)
+			defer cancel()
+			if _, _, err := w.settleIn(ctx, m.Partition, op, 0); err != nil {
+				w.warn(unsettled, m, err)
+			}
+		})
+	case err != nil:
+		w.warn(unsettled, m, err)
 	}
 	return next
+}
+
+func (q *Queue) warn(text string, m Message, err error) {
+	if env := &q.service.env; env.Life.Err() == nil {
+		env.Logger.Warn(text, zap.String("topic", q.topic), zap.String("queue", q.settings.Name), zap.Uint32("partition", m.Partition),
+			zap.Int64("offset", int64(m.Offset)), zap.Int("attempt", m.Attempt), zap.Error(err))
+	}
 }

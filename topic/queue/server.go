@@ -3,13 +3,13 @@ package queue
 import (
 	"cmp"
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -22,11 +22,14 @@ import (
 // removed records.
 const pollTime = 3 * time.Second
 
+var errBehind = raftlog.Retry(errors.New("the partition's leader has not learned of the new cluster version yet"))
+
 // A server serves a partition's queues for one term of its leader.
 type server struct {
 	*Service
 	leader   ext.Leader
 	requests chan *request
+	watchers watchers
 
 	failed  notify.Signal // there are dead letters to relay
 	revised notify.Signal // the catalog changed
@@ -35,39 +38,50 @@ type server struct {
 }
 
 func (s *Service) newServer(l ext.Leader) ext.Server {
-	return &server{Service: s, leader: l, requests: make(chan *request, maxOps)}
+	return &server{Service: s, leader: l, requests: make(chan *request, maxOps), watchers: newWatchers()}
 }
 
 func (s *server) Run(ctx context.Context) {
 	var others sync.WaitGroup
 	others.Go(func() { s.relayFailures(ctx) })
+	others.Go(func() { s.wakeWatchers(ctx) })
 	if s.leader.Partition().Index == 0 {
 		others.Go(func() { s.spreadCatalog(ctx) })
 	}
 	(&committer{server: s}).run(ctx)
 	others.Wait()
-	for channel := range uint8(lease.MaxQueues) {
-		s.cache.take(cacheKey{s, channel})
+	s.cache.drop(s)
+}
+
+// commandFormat returns the newest format that all replicas can apply.
+func (s *server) commandFormat() lease.Format {
+	f := s.format()
+	if f < lease.V2 { // this node's metadata may be behind that of an earlier leader
+		s.view(func(st *lease.State) { f = st.Format })
 	}
+	return f
 }
 
 func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err error) {
-	limit, op, err := decodeRequest(body)
+	format, limit, op, err := decodeRequest(body)
 	if err != nil {
 		return nil, err
+	}
+	if format > s.commandFormat() {
+		return nil, errBehind
 	}
 	switch op.Kind {
 	case kindWatch:
 		return s.watch(ctx, op.Queue)
 	case kindStatus:
-		return s.status(ctx, op.Queue)
+		return s.status(ctx, format, op.Queue)
 	case kindSynced:
 		return nil, s.awaitSpread(ctx)
 	case kindCover:
 		return nil, s.awaitCover(ctx)
 	case kindList:
 		err = s.leader.Barrier(ctx)
-		s.view(func(st *lease.State) { response = lease.AppendDefinitions(nil, st.Catalog(0), lease.V1) })
+		s.view(func(st *lease.State) { response = lease.AppendDefinitions(nil, st.Catalog(0), format) })
 		return response, err
 	case lease.Sync:
 		var known bool
@@ -75,7 +89,7 @@ func (s *server) Handle(ctx context.Context, body []byte) (response []byte, err 
 			return nil, nil
 		}
 	}
-	return s.submit(ctx, limit, op)
+	return s.answer(ctx, &request{format: format, limit: limit, op: op})
 }
 
 func (s *server) view(f func(*lease.State)) {
@@ -102,29 +116,18 @@ func (s *server) available(id lease.Token) (n int, err error) {
 	return n, err
 }
 
-func (s *server) watch(ctx context.Context, id lease.Token) ([]byte, error) {
-	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, pollTime)
-	defer cancel()
-	for {
-		changed := s.leader.Changed()
-		if n, err := s.available(id); n > 0 || err != nil || ctx.Err() != nil {
-			return lease.AppendUints(nil, uint64(n)), err
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-		}
-	}
-}
-
-func (s *server) status(ctx context.Context, id lease.Token) (response []byte, err error) {
+func (s *server) status(ctx context.Context, format lease.Format, id lease.Token) (response []byte, err error) {
 	if err := s.leader.Barrier(ctx); err != nil {
 		return nil, err
 	}
 	oldest := topic.NoOffset
+	var more []byte
 	err = s.viewQueue(id, func(q *lease.Queue, start, end storage.Offset) {
 		c := q.Counts(end)
 		response = lease.AppendUints(nil, c.Depth, c.Leased, c.Delayed, c.Failed, q.Acked, q.DeadLettered, q.Removed)
+		if format >= lease.V2 {
+			more = lease.AppendDefinitions(lease.AppendUints(nil, q.Discarded), []lease.Definition{{Settings: q.Settings}}, format)
+		}
 		if o := max(q.Oldest(), start); o < end {
 			oldest = o
 		}
@@ -138,7 +141,7 @@ func (s *server) status(ctx context.Context, id lease.Token) (response []byte, e
 		}
 		age = max(s.env.Clock.Now().UnixMilli()-b.Stamp(), 0)
 	}
-	return lease.AppendUints(response, uint64(age)), err
+	return append(lease.AppendUints(response, uint64(age)), more...), err
 }
 
 func (s *server) topicName() string {

@@ -72,8 +72,10 @@ func (s *server) spreadCatalog(ctx context.Context) {
 func (s *server) sendCatalog(ctx context.Context, p uint32) bool {
 	op := lease.Op{Kind: lease.Sync}
 	s.view(func(st *lease.State) { op.Token, op.Definitions = s.revisionOf(st), st.Catalog(int(p)) })
-	request := newRequest(ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, 0, op)
+	request := newRequest(s.commandFormat(), ext.Partition{Incarnation: s.leader.Partition().Incarnation, Index: p}, 0, op)
 	request.Once = true
+	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, patience) // the other partitions wait for this round
+	defer cancel()
 	_, err := s.host.Call(ctx, request)
 	return err == nil || errors.Is(err, topic.ErrLost)
 }

@@ -1,11 +1,14 @@
 package queue
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -18,8 +21,15 @@ const (
 	responseBytes = 1 << 20 // of records, after which a response is closed
 
 	// saveClock is the longest interval between commands while timers are pending.
-	// It bounds the time that an election takes off the state's clock.
+	// It bounds the time that an election takes off the state's clock if the cluster's
+	// time is unknown, and the time in which a step of that can be taken for downtime.
 	saveClock lease.Millis = 10_000
+	// clockError is taken off a measured downtime, so that no timer ends early.
+	clockError lease.Millis = 500
+	// leaseGrace is the time that workers get, after a downtime, to extend their leases.
+	leaseGrace lease.Millis = 1000
+	// clockWait bounds the wait for the cluster's time on a node that has just started.
+	clockWait = 3 * time.Second
 	// retryTimers is the pause after a failed command.
 	retryTimers = 100 * time.Millisecond
 )
@@ -27,10 +37,12 @@ const (
 // A request is an operation that waits for a command.
 type request struct {
 	ctx     context.Context
+	format  lease.Format // of the response
 	limit   int
 	op      lease.Op
 	chosen  []lease.Item // to be leased
 	records [][]byte     // by chosen item
+	timing  timing       // of the queue, if records were chosen
 	done    chan lease.OpResult
 }
 
@@ -39,9 +51,15 @@ func (r *request) leases() bool {
 	return r.op.Kind == lease.Lease || r.op.Kind == lease.Ack && r.limit > 0
 }
 
-// submit commits op and returns the encoded response.
-func (s *server) submit(ctx context.Context, limit int, op lease.Op) ([]byte, error) {
-	r := &request{ctx: ctx, limit: limit, op: op, done: make(chan lease.OpResult, 1)}
+// submit commits op, which leases nothing.
+func (s *server) submit(ctx context.Context, op lease.Op) error {
+	_, err := s.answer(ctx, &request{op: op})
+	return err
+}
+
+// answer commits r and returns the encoded response.
+func (s *server) answer(ctx context.Context, r *request) ([]byte, error) {
+	r.ctx, r.done = ctx, make(chan lease.OpResult, 1)
 	select {
 	case s.requests <- r:
 	case <-ctx.Done():
@@ -61,9 +79,13 @@ func (s *server) submit(ctx context.Context, limit int, op lease.Op) ([]byte, er
 	case result.Err != nil:
 		return nil, result.Err
 	case r.leases():
-		available, _ := s.available(op.Queue) // only a hint
-		return appendMessages(result.Verdicts, available, r.chosen, r.records, result), nil
-	case op.Kind == lease.Create:
+		var available int // only a hint
+		_ = s.viewQueue(r.op.Queue, func(q *lease.Queue, _, end storage.Offset) {
+			// If the settings have just changed, either visibility may have applied.
+			available, r.timing.visibility = q.Available(end), min(r.timing.visibility, q.Visibility)
+		})
+		return r.timing.append(appendMessages(result.Verdicts, available, r.chosen, r.records, result), r.format), nil
+	case r.op.Kind == lease.Create:
 		return result.Token.Append(nil), nil
 	}
 	return result.Verdicts, nil
@@ -73,20 +95,66 @@ func (s *server) submit(ctx context.Context, limit int, op lease.Op) ([]byte, er
 // requests that arrive meanwhile share the next.
 type committer struct {
 	*server
-	began    time.Time    // monotonic
-	base     lease.Millis // the state's clock at that time
-	revision lease.Token
-	depth    uint64 // this partition's share of Stats.Depth
+	began      time.Time                       // monotonic
+	base       lease.Millis                    // the state's clock at that time
+	guessUntil lease.Millis                    // see stamp
+	grace      lease.Millis                    // for the first command
+	format     lease.Format                    // of the next command
+	schedules  map[lease.Token]*lease.Schedule // by queue
+	revision   lease.Token
+	depth      uint64 // this partition's share of Stats.Depth
 }
 
 func (c *committer) now() lease.Millis {
 	return c.base + lease.Millis(clock.System().Now().Sub(c.began).Milliseconds())
 }
 
+// wall returns the cluster's Unix time, or 0 if it is unknown.
+func (c *committer) wall() lease.Millis {
+	if t, ok := c.env.MajorityTime(); ok {
+		return lease.Millis(max(t.UnixMilli(), 0))
+	}
+	return 0
+}
+
+// stamp returns the time for a command to note. A node that has just started has not
+// compared its clock yet; it uses its own, and a later command corrects that.
+func (c *committer) stamp() lease.Millis {
+	wall := c.wall()
+	if wall == 0 && c.now() < c.guessUntil {
+		return lease.Millis(max(c.env.Clock.Now().UnixMilli(), 0))
+	}
+	return wall
+}
+
+// startClock continues the state's clock, adding the time since the last command.
+func (c *committer) startClock(ctx context.Context) {
+	var then lease.Millis
+	c.view(func(st *lease.State) {
+		if c.base = st.Now; st.Due(0) != lease.Never {
+			then = st.Wall
+		}
+	})
+	if then == 0 {
+		c.guessUntil = c.base + millis(clockWait)
+	} else {
+		ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, clockWait)
+		defer cancel()
+		for pause := new(backoff.Request); c.wall() == 0 && ctx.Err() == nil; {
+			pause.Wait(ctx, c.env.Clock, nil)
+		}
+		if now := c.wall(); now > then+clockError {
+			c.base += now - then - clockError
+			c.grace = c.base + leaseGrace
+		}
+	}
+	c.began = clock.System().Now()
+}
+
 func (c *committer) run(ctx context.Context) {
 	defer c.setDepth(0)
-	c.began = clock.System().Now()
-	c.view(func(st *lease.State) { c.base = st.Now })
+	c.schedules = map[lease.Token]*lease.Schedule{}
+	c.startClock(ctx)
 	var pause time.Duration
 	for ctx.Err() == nil {
 		due, now := c.observe(), c.now()
@@ -94,8 +162,10 @@ func (c *committer) run(ctx context.Context) {
 		var batch []*request
 		select {
 		case r := <-c.requests:
+			c.format = c.commandFormat()
 			batch = c.gather(r)
 		case <-timer.C():
+			c.format = c.commandFormat()
 		case <-ctx.Done():
 		}
 		timer.Stop()
@@ -116,6 +186,7 @@ func (c *committer) observe() (due lease.Millis) {
 		}
 		if st.Revision != c.revision {
 			c.revision = st.Revision
+			clear(c.schedules)
 			c.revised.Broadcast()
 		}
 		for _, q := range st.Queues {
@@ -138,15 +209,21 @@ func (c *committer) setDepth(depth uint64) {
 // gather returns the waiting requests that need a command, starting with r, and
 // answers the others.
 func (c *committer) gather(r *request) (batch []*request) {
-	chosen := map[lease.Token]storage.Offset{} // the offsets below are taken
+	defer func() {
+		for _, r := range batch {
+			if s := c.schedules[r.op.Queue]; s != nil {
+				s.Flush()
+			}
+		}
+	}()
 	for n, size := 1, 0; ; n++ {
 		var err error
 		if r.ctx.Err() != nil {
 			err = raftlog.Retry(r.ctx.Err())
 		} else if r.op.Kind == lease.Lease {
-			err = c.choose(r, chosen)
+			err = c.choose(r)
 		} else if r.leases() {
-			_ = c.choose(r, chosen) // the Ack goes ahead, and the next Lease gets the error
+			_ = c.choose(r) // the Ack goes ahead, and the next Lease gets the error
 		}
 		if err != nil || r.op.Kind == lease.Lease && len(r.records) == 0 {
 			r.done <- lease.OpResult{Err: err}
@@ -162,7 +239,7 @@ func (c *committer) gather(r *request) (batch []*request) {
 
 // size estimates the bytes that r adds to a command and its response.
 func (r *request) size() int {
-	n := 16 * (len(r.op.Items) + len(r.chosen))
+	n := 16*(len(r.op.Items)+len(r.chosen)) + len(r.op.Cause)
 	for _, record := range r.records {
 		n += len(record)
 	}
@@ -174,47 +251,65 @@ func (r *request) size() int {
 
 // choose selects and reads the records for a Lease. Reading first means that a
 // read error costs no attempt.
-func (c *committer) choose(r *request, chosen map[lease.Token]storage.Offset) error {
-	var offsets []storage.Offset
-	key := cacheKey{server: c.server}
+func (c *committer) choose(r *request) error {
+	var (
+		candidates []lease.Candidate
+		def        lease.Definition
+	)
 	err := c.viewQueue(r.op.Queue, func(q *lease.Queue, start, end storage.Offset) {
-		offsets, key.channel = q.Candidates(max(start, chosen[q.ID]), end, r.limit), q.Channel
+		if def = q.Definition; c.schedules[q.ID] == nil {
+			c.schedules[q.ID] = new(lease.Schedule)
+		}
+		candidates = c.schedules[q.ID].Peek(q, start, end, r.limit)
 	})
-	if len(offsets) == 0 {
+	if len(candidates) == 0 {
 		return err
 	}
-	w := c.cache.take(key)
-	defer func() { c.cache.put(key, w) }()
-	r.chosen, r.records = make([]lease.Item, 0, len(offsets)), make([][]byte, 0, len(offsets))
-	var data []byte // a copy, because each record could pin a chunk of its own
-	var ends []int
-	for _, o := range offsets {
-		record, err := w.record(c.leader, o)
-		if err != nil {
-			if len(ends) == 0 {
-				return err
+	type choice struct {
+		item     lease.Item
+		from, to int // in data
+	}
+	var (
+		choices      = make([]choice, 0, len(candidates))
+		data         []byte // a copy, because each record could pin a chunk of its own
+		fresh, retry *chunk
+	)
+	for _, next := range candidates {
+		held := &fresh
+		if next.Retry {
+			held = &retry
+		}
+		if (*held).record(next.Offset) == nil {
+			if *held, err = c.cache.get(c.server, cursor{def.Channel, next.Retry}, next.Offset); err != nil {
+				break
 			}
-			break
+		}
+		item, record := lease.Item{Offset: next.Offset}, (*held).record(next.Offset)
+		if only, ok := (*held).only[next.Offset]; ok && only != def.Name && c.format >= lease.V2 {
+			item.Lease, record = lease.Skip, nil
 		}
 		if data == nil {
-			data = make([]byte, 0, min(len(record), responseBytes/len(offsets))*len(offsets))
+			data = make([]byte, 0, min(len(record), responseBytes/len(candidates))*len(candidates))
 		}
-		data = append(data, record...)
-		r.chosen, ends = append(r.chosen, lease.Item{Offset: o}), append(ends, len(data))
-		if len(data) >= responseBytes {
+		choices = append(choices, choice{item, len(data), len(data) + len(record)})
+		if data = append(data, record...); len(data) >= responseBytes {
 			break
 		}
 	}
-	from := 0
-	for _, end := range ends {
-		r.records, from = append(r.records, data[from:end]), end
+	if len(choices) == 0 {
+		return err
 	}
-	chosen[r.op.Queue] = offsets[len(ends)-1] + 1
+	c.schedules[def.ID].Take(candidates[:len(choices)])
+	slices.SortFunc(choices, func(a, b choice) int { return cmp.Compare(a.item.Offset, b.item.Offset) })
+	r.timing, r.chosen, r.records = timingOf(def.Settings), make([]lease.Item, len(choices)), make([][]byte, len(choices))
+	for i, ch := range choices {
+		r.chosen[i], r.records[i] = ch.item, data[ch.from:ch.to]
+	}
 	return nil
 }
 
 func (c *committer) commit(ctx context.Context, batch []*request) error {
-	command := lease.Command{Now: c.now(), Ops: make([]lease.Op, 0, 2*len(batch))}
+	command := lease.Command{Format: c.format, Now: c.now(), Wall: c.stamp(), Grace: c.grace, Ops: make([]lease.Op, 0, 2*len(batch))}
 	command.Start, _, _ = c.leader.Bounds() // zero bounds remove nothing
 	for _, r := range batch {
 		if r.op.Kind != lease.Lease {
@@ -231,6 +326,7 @@ func (c *committer) commit(ctx context.Context, batch []*request) error {
 		}
 		return err
 	}
+	c.grace = 0
 	result := value.(lease.Result)
 	c.count(result)
 	ops := result.Ops

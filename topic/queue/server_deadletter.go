@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
@@ -43,6 +42,7 @@ func (s *Service) deadLetterTarget(ctx context.Context, name string) (ext.Partit
 // deadLetters are a queue's oldest failures.
 type deadLetters struct {
 	lease.Definition
+	topic    string // that receives them
 	failures []lease.Failure
 }
 
@@ -54,7 +54,7 @@ func (s *server) relayFailures(ctx context.Context) {
 		s.view(func(st *lease.State) {
 			for _, q := range st.Queues {
 				if n := min(len(q.Failed), relayRecords); n > 0 {
-					pending = append(pending, deadLetters{q.Definition, slices.Clone(q.Failed[:n])})
+					pending = append(pending, deadLetters{q.Definition, q.DeadLetterTopic(), slices.Clone(q.Failed[:n])})
 				}
 			}
 		})
@@ -82,48 +82,17 @@ func (s *server) relayFailures(ctx context.Context) {
 
 // relay sends one batch and settles what the target confirms.
 func (s *server) relay(ctx context.Context, letters deadLetters) error {
-	target, err := s.deadLetterTarget(ctx, letters.DeadLetter)
+	target, err := s.deadLetterTarget(ctx, letters.topic)
 	if err != nil {
 		return err
 	}
-	source, topicName := s.leader.Partition(), s.topicName()
-	span := relay.Span{Stream: relay.Stream{Source: source, Channel: uint64(letters.Channel)}, First: letters.failures[0].Mark}
-	var w window
-	var batch topic.BatchBuilder
-	batch.Reset(s.env.Clock.Now())
-	for _, f := range letters.failures {
-		data, err := w.record(s.leader, f.Offset)
-		if err != nil {
-			return err
-		}
-		if batch.Count() > 0 && batch.Size()+len(data) > topic.TargetBatchSize/2 {
-			break
-		}
-		r := withOrigin(readRecord(newDecoder(data)), topic.TopicPartition{Topic: topicName, Partition: source.Index}, letters.Name, f)
-		batch.Append(&r)
-		span.Last = f.Mark
+	span, batch, err := s.buildLetters(letters, target)
+	if err != nil {
+		return err
 	}
-	last, err := relay.Send(ctx, s.host, target, span, batch.Build(topic.BatchInfo{Incarnation: target.Incarnation}))
-	if err == nil {
-		_, err = s.submit(ctx, 0, lease.Op{Kind: lease.Confirm, Queue: letters.ID, Token: last})
+	last, err := relay.Send(ctx, s.host, target, span, batch)
+	if err != nil {
+		return err
 	}
-	return err
-}
-
-// withOrigin adds the headers of a dead letter, unless that makes it too large.
-func withOrigin(r topic.Record, from topic.TopicPartition, queue string, f lease.Failure) topic.Record {
-	reason := "exhausted"
-	if f.Rejected {
-		reason = "rejected"
-	}
-	header := func(key string, value any) topic.Header {
-		return topic.Header{Key: "stele-" + key, Value: fmt.Append(nil, value)}
-	}
-	letter := r
-	letter.Headers = append(letter.Headers, header("topic", from.Topic), header("queue", queue), header("partition", from.Partition),
-		header("offset", int64(f.Offset)), header("attempts", f.Attempts), header("reason", reason))
-	if letter.Size() > topic.MaxRecordSize {
-		return r
-	}
-	return letter
+	return s.submit(ctx, lease.Op{Kind: lease.Confirm, Queue: letters.ID, Token: last})
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/metastore"
@@ -22,6 +23,8 @@ const (
 	maxShared = 1024
 	// fanOut bounds the concurrent requests of an operation on all partitions.
 	fanOut = 32
+	// patience is how long a partition may keep a caller from turning to the others.
+	patience = 2 * time.Second
 )
 
 // A Service is a node's part in all queues. It is safe for concurrent use and
@@ -52,7 +55,7 @@ type Stats struct {
 // cacheBytes bounds the decoded records that the node keeps for delivery.
 func NewService(topics *topic.Manager, cacheBytes int) *Service {
 	host := topics.Internals()
-	s := &Service{topics: topics, host: host, env: host.Env(), cache: cache{limit: cacheBytes}}
+	s := &Service{topics: topics, host: host, env: host.Env(), cache: cache{limit: cacheBytes, servers: map[*server]map[cursor]*cached{}}}
 	s.handler = hostcall.NewSite(s.env.Logger, "queue handler")
 	host.Serve(ext.Queues, s.newServer)
 	host.AfterAdd(s.cover)
@@ -79,24 +82,27 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 	if err != nil {
 		return nil, err
 	}
-	t, q, err := s.open(ctx, topicName, name)
-	if err == nil && q.settings != settings {
+	t, found, err := s.open(ctx, topicName, name)
+	switch {
+	case err != nil && !errors.Is(err, ErrNotFound):
+		return nil, err
+	case err != nil, found.Restored:
+	case found.Settings != settings:
 		return nil, ErrExists
-	}
-	if !errors.Is(err, ErrNotFound) {
-		return q, err
+	default:
+		return s.handle(t, found), nil
 	}
 	if t.Config.Compact {
 		return nil, invalid("topic", topicName, "a topic that is not compacted")
 	}
-	if cfg.DeadLetter != "" {
-		if _, err := s.deadLetterTarget(ctx, cfg.DeadLetter); err != nil {
-			return nil, err
-		}
+	if err := s.admit(ctx, settings); err != nil {
+		return nil, err
 	}
 	def := lease.Definition{Settings: settings}
-	if def.Starts, err = s.resolve(ctx, t, cfg.Start); err != nil {
-		return nil, err
+	if !found.Restored {
+		if def.Starts, err = s.resolve(ctx, t, cfg.Start); err != nil {
+			return nil, err
+		}
 	}
 	response, err := s.call(ctx, home(t), lease.Op{Kind: lease.Create, Definitions: []lease.Definition{def}})
 	if err != nil {
@@ -109,16 +115,47 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 	return s.handle(t, def), nil
 }
 
+// admit checks what settings need from the cluster.
+func (s *Service) admit(ctx context.Context, settings lease.Settings) error {
+	err := s.require(ctx, settings.Format())
+	if err == nil && settings.DeadLetter != "" {
+		_, err = s.deadLetterTarget(ctx, settings.DeadLetter)
+	}
+	return err
+}
+
+// format returns the newest format that every node can read.
+func (s *Service) format() lease.Format {
+	if s.env.Meta.ClusterVersion() >= ext.Version5 {
+		return lease.V2
+	}
+	return lease.V1
+}
+
+// require returns a *metastore.ClusterVersionError if f cannot be used yet.
+func (s *Service) require(ctx context.Context, f lease.Format) error {
+	if err := s.check(ctx); err != nil || f <= s.format() {
+		return err
+	}
+	if err := s.env.Meta.Barrier(ctx); err != nil {
+		return unchanged(err)
+	}
+	return s.env.Meta.Require(ext.Version5)
+}
+
 // Open returns an existing queue, or ErrNotFound.
 func (s *Service) Open(ctx context.Context, topicName, name string) (q *Queue, err error) {
 	defer annotate(&err, "open", topicName, name)
-	_, q, err = s.open(ctx, topicName, name)
-	return q, err
+	t, def, err := s.open(ctx, topicName, name)
+	if err != nil {
+		return nil, err
+	}
+	return s.handle(t, def), nil
 }
 
 // List returns the sorted names of a topic's queues.
 func (s *Service) List(ctx context.Context, topicName string) (names []string, err error) {
-	_, catalog, err := s.catalog(ctx, topicName)
+	_, catalog, err := s.catalog(ctx, topicName, "")
 	if err != nil {
 		return nil, fmt.Errorf("queue: list %.80q: %w", topicName, err)
 	}
@@ -133,48 +170,14 @@ func (s *Service) List(ctx context.Context, topicName string) (names []string, e
 // its records. Dead letters that were not copied yet are not copied.
 func (s *Service) Delete(ctx context.Context, topicName, name string) (err error) {
 	defer annotate(&err, "delete", topicName, name)
-	_, q, err := s.open(ctx, topicName, name)
+	t, def, err := s.open(ctx, topicName, name)
 	if err != nil {
 		return err
 	}
-	if _, err := s.call(ctx, q.home, lease.Op{Kind: lease.Delete, Queue: q.id}); err != nil && !errors.Is(err, ErrNotFound) {
+	if _, err := s.call(ctx, home(t), lease.Op{Kind: lease.Delete, Queue: def.ID}); err != nil && !errors.Is(err, ErrNotFound) {
 		return err
 	}
-	return s.awaitSynced(ctx, q.home)
-}
-
-func (s *Service) open(ctx context.Context, topicName, name string) (t metastore.Topic, q *Queue, err error) {
-	if err := checkName("Queue.Name", name); err != nil {
-		return t, nil, err
-	}
-	t, catalog, err := s.catalog(ctx, topicName)
-	if err != nil {
-		return t, nil, err
-	}
-	for _, def := range catalog {
-		if def.Name == name {
-			return t, s.handle(t, def), nil
-		}
-	}
-	return t, nil, ErrNotFound
-}
-
-func (s *Service) catalog(ctx context.Context, topicName string) (t metastore.Topic, catalog []lease.Definition, err error) {
-	var response []byte
-	for range 2 { // the first lookup may find an earlier topic of that name
-		if t, err = s.topics.DescribeTopic(ctx, topicName); err == nil {
-			response, err = s.call(ctx, home(t), lease.Op{Kind: kindList})
-		}
-		if !errors.Is(err, topic.ErrTopicDeleted) || s.env.Meta.Barrier(ctx) != nil {
-			break
-		}
-	}
-	if err != nil {
-		return t, nil, unchanged(err)
-	}
-	d := newDecoder(response)
-	catalog = lease.ReadDefinitions(d, lease.V1)
-	return t, catalog, d.End()
+	return s.awaitSynced(ctx, home(t))
 }
 
 func (s *Service) handle(t metastore.Topic, def lease.Definition) *Queue {
@@ -185,7 +188,7 @@ func (s *Service) handle(t metastore.Topic, def lease.Definition) *Queue {
 		if s.shared == nil || len(s.shared) >= maxShared {
 			s.shared = map[identity]*Queue{}
 		}
-		s.shared[key] = &Queue{identity: key, service: s, topic: t.Name, settings: def.Settings}
+		s.shared[key] = &Queue{identity: key, service: s, topic: t.Name, settings: def.Settings, poller: poller{wake: make(chan struct{}, 1)}}
 	}
 	return s.shared[key]
 }
@@ -243,7 +246,12 @@ func (s *Service) check(ctx context.Context) error {
 
 // call sends an idempotent request.
 func (s *Service) call(ctx context.Context, to ext.Partition, op lease.Op) ([]byte, error) {
-	request := newRequest(to, 0, op)
+	return s.callIn(ctx, s.format(), to, op)
+}
+
+// callIn is call for a response that depends on the format.
+func (s *Service) callIn(ctx context.Context, f lease.Format, to ext.Partition, op lease.Op) ([]byte, error) {
+	request := newRequest(f, to, 0, op)
 	request.Idempotent = true
 	return s.host.Call(ctx, request)
 }

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,9 +17,11 @@ import (
 // are settled, and only Replay delivers them again. If a response was lost, Ack
 // accepts a record that it then finds settled, even by another worker.
 //
-// Ack, Nack, Extend and Reject skip messages whose lease has ended, act on the
-// others, and then return ErrStaleReceipt. They retry across changes of leader
-// until ctx ends, or for about the node's CallTimeout if it has no deadline.
+// Ack, Nack, Extend and Reject succeed even after a lease has expired, unless the
+// record was leased again or, after its last attempt, dead-lettered. They skip such
+// messages, act on the others, and then return ErrStaleReceipt. They retry across
+// changes of leader until ctx ends, or for about the node's CallTimeout if it has no
+// deadline.
 func (q *Queue) Ack(ctx context.Context, messages ...Message) (err error) {
 	defer q.annotate(&err, "ack in")
 	return q.settle(ctx, lease.Ack, 0, messages)
@@ -47,10 +50,13 @@ func (q *Queue) Extend(ctx context.Context, d time.Duration, messages ...Message
 // If the queue has none, Reject returns a *metastore.InvalidError.
 func (q *Queue) Reject(ctx context.Context, messages ...Message) (err error) {
 	defer q.annotate(&err, "reject in")
-	if q.settings.DeadLetter == "" {
-		return invalid("QueueConfig.DeadLetter", `""`, "a topic for rejected records")
+	if q.service.format() < lease.V2 && q.settings.DeadLetter == "" {
+		return errNoDeadLetter()
 	}
-	return q.settle(ctx, lease.Reject, 0, messages)
+	if err = q.settle(ctx, lease.Reject, 0, messages); errors.Is(err, lease.ErrNoDeadLetter) && refused(err) {
+		return errNoDeadLetter()
+	}
+	return err
 }
 
 func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration, messages []Message) error {
@@ -94,10 +100,10 @@ func (q *Queue) settle(ctx context.Context, kind lease.Kind, wait time.Duration,
 func (q *Queue) settleIn(ctx context.Context, p uint32, op lease.Op, limit int) (stale int64, leased []Message, err error) {
 	var r reply
 	if op.Kind == lease.Ack {
-		r = q.exchange(ctx, p, op.Items, limit)
+		r = q.exchange(ctx, p, op.Items, limit, 0)
 	}
 	if op.Kind != lease.Ack || r.err != nil && !unknown(r.err) && !refused(r.err) {
-		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.partition(p), 0, op))
+		r.verdicts, r.err = q.service.host.Call(ctx, newRequest(q.service.format(), q.partition(p), 0, op))
 	}
 	repeated := unknown(r.err)
 	if repeated {
@@ -122,7 +128,7 @@ func achieved(kind lease.Kind, verdict byte) bool {
 	switch kind {
 	case lease.Ack:
 		return verdict == lease.Gone
-	case lease.Reject:
+	case lease.Reject, lease.GiveUp:
 		return verdict != lease.Stale
 	}
 	return kind != lease.Extend

@@ -15,20 +15,22 @@ import (
 
 // In the notation of package lease:
 //
-//	request   version (byte: 1), max messages, op
+//	request   format (byte), max messages, op
 //	receipt   version (byte: 1), incarnation (16 bytes), partition, offset, lease token
 //	record    timestamp in ms (varint), key, value, [name, value]; keys and values
 //	          start with their length plus 1, or 0 if nil
 //
-// The response depends on the op's kind:
+// The response has the request's format and depends on the op's kind:
 //
-//	Lease       records still available, lease token, [offset, attempt, record]
+//	Lease       records still available, lease token, [offset, attempt, record] |
+//	            visibility, retry delay, max retry delay, timeout
 //	Ack         one verdict byte per item; then, unless max messages is 0, the
 //	            response of a Lease that was committed with it
 //	Create      id token
 //	kindWatch   records available
 //	kindList    [definition]
-//	kindStatus  depth, leased, delayed, failed, acked, dead-lettered, removed, age in ms
+//	kindStatus  depth, leased, delayed, failed, acked, dead-lettered, removed, age in ms |
+//	            discarded, [the definition]
 //	others      one verdict byte per item
 const version = 1
 
@@ -41,19 +43,26 @@ const (
 	kindCover  lease.Kind = 132 // like kindSynced, including partitions that were just added
 )
 
-func newRequest(to ext.Partition, limit int, op lease.Op) ext.Request {
-	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(lease.AppendUints([]byte{version}, uint64(limit)), lease.V1)}
+func newRequest(f lease.Format, to ext.Partition, limit int, op lease.Op) ext.Request {
+	return ext.Request{To: to, Feature: ext.Queues, Body: op.Append(lease.AppendUints(f.Append(nil), uint64(limit)), f)}
 }
 
-func decodeRequest(b []byte) (limit int, op lease.Op, err error) {
+func decodeRequest(b []byte) (f lease.Format, limit int, op lease.Op, err error) {
 	d := newDecoder(b)
-	d.Version(version)
-	limit, op = int(d.UvarintMax(lease.MaxUnsettled)), lease.ReadOp(d, lease.V1)
-	return limit, op, d.End()
+	f = lease.ReadFormat(d)
+	limit, op = int(d.UvarintMax(lease.MaxUnsettled)), lease.ReadOp(d, f)
+	return f, limit, op, d.End()
+}
+
+func (t timing) append(b []byte, f lease.Format) []byte {
+	if f < lease.V2 {
+		return b
+	}
+	return lease.AppendUints(b, uint64(t.visibility), uint64(t.retryDelay), uint64(t.maxRetryDelay), uint64(t.timeout))
 }
 
 func appendMessages(b []byte, available int, items []lease.Item, records [][]byte, r lease.OpResult) []byte {
-	n, size := 0, 32
+	n, size := 0, 64
 	for i, attempt := range r.Attempts {
 		if attempt > 0 {
 			n, size = n+1, size+len(records[i])+8
@@ -69,7 +78,7 @@ func appendMessages(b []byte, available int, items []lease.Item, records [][]byt
 	return b
 }
 
-func decodeMessages(from ext.Partition, b []byte) (messages []Message, available int, err error) {
+func decodeMessages(f lease.Format, from ext.Partition, b []byte) (messages []Message, available int, err error) {
 	d := newDecoder(b)
 	available, token := int(d.UvarintMax(lease.MaxUnsettled)), relay.ReadMark(d)
 	messages = make([]Message, d.CountMax(lease.MaxUnsettled, 6))
@@ -78,6 +87,12 @@ func decodeMessages(from ext.Partition, b []byte) (messages []Message, available
 		m.Partition, m.Offset, m.Attempt, m.Record = from.Index, lease.ReadOffset(d), int(d.UvarintMax(math.MaxInt32)), readRecord(d)
 		m.Receipt = Receipt{from, lease.Item{Offset: m.Offset, Lease: token}}
 	}
+	if f >= lease.V2 {
+		t := timing{lease.ReadMillis(d), lease.ReadMillis(d), lease.ReadMillis(d), lease.ReadMillis(d)}
+		for i := range messages {
+			messages[i].timing = t
+		}
+	}
 	if err := d.End(); err != nil {
 		return nil, 0, err
 	}
@@ -85,12 +100,12 @@ func decodeMessages(from ext.Partition, b []byte) (messages []Message, available
 }
 
 // decodeReply decodes the response to a Lease or an Ack.
-func decodeReply(from ext.Partition, b []byte, acks, limit int) (r reply, available int) {
+func decodeReply(f lease.Format, from ext.Partition, b []byte, acks, limit int) (r reply, available int) {
 	if len(b) < acks {
 		return reply{err: lease.ErrMalformed}, 0
 	}
 	if r.verdicts = b[:acks]; limit > 0 {
-		r.messages, available, r.err = decodeMessages(from, b[acks:])
+		r.messages, available, r.err = decodeMessages(f, from, b[acks:])
 	}
 	return r, available
 }

@@ -210,21 +210,6 @@ func (q *Queue) Available(end storage.Offset) int {
 	return q.counts[ready] + int(min(max(end-q.next, 0), storage.Offset(q.room())))
 }
 
-// Candidates returns up to n offsets in [start, end) that can be leased, rising.
-func (q *Queue) Candidates(start, end storage.Offset, n int) []storage.Offset {
-	n = min(n, q.Available(end))
-	offsets := make([]storage.Offset, 0, n)
-	for i := 0; i < len(q.records) && len(offsets) < min(n, q.counts[ready]); i++ {
-		if r := &q.records[i]; r.status == ready && r.offset >= start {
-			offsets = append(offsets, r.offset)
-		}
-	}
-	for o := max(q.next, start); o < end && len(offsets) < n; o++ {
-		offsets = append(offsets, o)
-	}
-	return offsets
-}
-
 // Counts are the numbers of unsettled records.
 type Counts struct{ Depth, Leased, Delayed, Failed uint64 }
 

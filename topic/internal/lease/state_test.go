@@ -22,8 +22,9 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 type partition struct {
 	testing.TB
 	*State
-	entry   ext.Entry
-	command Command
+	entry    ext.Entry
+	command  Command
+	schedule Schedule
 }
 
 func newPartition(t testing.TB, records storage.Offset) *partition {
@@ -68,8 +69,26 @@ func (p *partition) lease(q *Queue, offsets ...storage.Offset) (granted []Item) 
 	return granted
 }
 
+// candidates takes n records in two steps, as for two requests that share a command.
+func (p *partition) candidates(q *Queue, n int) (offsets []storage.Offset) {
+	defer p.schedule.Flush()
+	for _, n := range []int{n / 2, n - n/2} {
+		next := p.schedule.Peek(q, p.command.Start, p.entry.Next, n+1)
+		next = next[:min(n, len(next))]
+		p.schedule.Take(next)
+		for _, c := range next {
+			offsets = append(offsets, c.Offset)
+		}
+	}
+	require.Len(p, slices.Compact(slices.Sorted(slices.Values(offsets))), len(offsets))
+	if p.command.Start == 0 {
+		require.Len(p, offsets, min(n, q.Available(p.entry.Next)))
+	}
+	return offsets
+}
+
 func (p *partition) receive(q *Queue, n int) []Item {
-	return p.lease(q, q.Candidates(p.command.Start, p.entry.Next, n)...)
+	return p.lease(q, p.candidates(q, n)...)
 }
 
 // Property: Q1, Q2, Q3 (red: leases were not compared; an ack left the record ready; attempts were not limited)
@@ -96,7 +115,7 @@ func randomCommands(t *testing.T, rng *rand.Rand, format Format) {
 		*now += Millis(rng.IntN(15))
 		switch roll := rng.IntN(100); {
 		case roll < 30 || receipts == nil:
-			offsets := append(q.Candidates(p.command.Start, p.entry.Next, 2), storage.Offset(rng.IntN(len(model)+2)))
+			offsets := append(p.candidates(q, 2), storage.Offset(rng.IntN(len(model)+2)))
 			for _, item := range p.lease(q, offsets...) {
 				m := &model[item.Offset]
 				require.True(t, !m.done && m.hidden <= *now && m.attempts < 3, "leased %+v at %d", m, *now)
@@ -156,6 +175,22 @@ func TestUnsettledRecordsAreBounded(t *testing.T) {
 	require.Zero(t, p.Hold())
 }
 
+func TestNoRecordStarves(t *testing.T) {
+	p := newPartition(t, 1000)
+	q := p.create("q")
+	q.MaxAttempts = 0
+	deliveries := map[storage.Offset]int{}
+	for range 200 { // every attempt fails
+		items := p.receive(q, 1)
+		deliveries[items[0].Offset]++
+		p.do(Op{Kind: Nack, Queue: q.ID, Items: items})
+	}
+	require.Len(t, deliveries, 100, "every second delivery is of a new record")
+	for o := range storage.Offset(20) {
+		require.Greater(t, deliveries[o], 2, "offset %d", o)
+	}
+}
+
 func TestCatalogSync(t *testing.T) {
 	home, other := newPartition(t, 10), newPartition(t, 10)
 	current := func() Op { return Op{Kind: Sync, Token: home.Revision, Definitions: home.Catalog(1)} }
@@ -206,6 +241,7 @@ func TestUpdate(t *testing.T) {
 }
 
 func TestCausesAreBounded(t *testing.T) {
+	longtest.Skip(t)
 	p := newPartition(t, MaxUnsettled)
 	p.command.Format = V2
 	for i, want := range []int{MaxCause, MaxCause, 0} {

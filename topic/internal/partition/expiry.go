@@ -7,6 +7,8 @@ import (
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/retention"
 )
 
@@ -90,6 +92,7 @@ func (p *Partition) ExpireDue(age time.Duration, clocks *retention.ClockReading,
 	if age > 0 {
 		start, err = p.firstUnexpired(clocks.Cutoff(mono, age), clocks.TimeAt(mono).Latest)
 	}
+	start = max(start, p.finished())
 	served := p.KnownStart()
 	if start > served {
 		start = min(start, p.knownHold())
@@ -104,6 +107,17 @@ func (p *Partition) ExpireDue(age time.Duration, clocks *retention.ClockReading,
 		e.rolled = mono
 	}
 	return batch.NewExpire(p.cfg.Incarnation, start, roll, p.cfg.Clock.Now()), err
+}
+
+// finished returns the offset below which the queues want records deleted, without I/O.
+func (p *Partition) finished() storage.Offset {
+	a := &p.applied
+	a.Lock()
+	defer a.Unlock()
+	if a.state == nil {
+		return 0
+	}
+	return a.state.Machine(ext.Queues).(*lease.State).Finished()
 }
 
 // firstUnexpired returns the first offset appended at or after cutoff, or with an
