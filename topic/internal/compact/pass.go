@@ -34,7 +34,7 @@ type Log interface {
 
 // Limits bound the memory of a pass.
 type Limits struct {
-	Keys      int // distinct keys cleaned in one pass
+	Keys      int // distinct keys held at a time
 	KeepBytes int // of a Keep command with more than one batch
 }
 
@@ -69,14 +69,31 @@ func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	if resumed {
 		dirty.To = p.Clean
 	}
-	latest, clean, err := l.latestOffsets(ctx, log, dirty)
+	superseded, clean, err := l.findSuperseded(ctx, log, dirty, p.Covered())
 	switch {
 	case err != nil:
 		return false, err
 	case resumed && clean != p.Clean: // the previous leader had more memory
 		return true, log.Propose(ctx, begin)
 	}
-	return true, l.copySurvivors(ctx, log, &f.State, latest, clean)
+	return true, l.copySurvivors(ctx, log, &f.State, superseded, clean)
+}
+
+// findSuperseded examines as much of dirty as the limits allow, and returns the end of
+// that part. superseded reports whether a record's key recurs below that end. It must be
+// called once for each record from resume to there, in order.
+func (l Limits) findSuperseded(ctx context.Context, log Log, dirty Range, resume storage.Offset) (superseded func(Record) bool, clean storage.Offset, err error) {
+	latest, clean, err := l.latestOffsets(ctx, log, dirty)
+	if covered := clean - dirty.From; err == nil && clean < dirty.To && int64(covered) < maxDirtyPerKey*int64(l.Keys)/2 {
+		latest = nil // the sieve needs the memory
+		s := &sieve{Limits: l, log: log, dirtyRange: dirty, resume: resume}
+		share := float64(covered) / float64(min(int64(dirty.To-dirty.From), maxDirtyPerKey*int64(l.Keys)))
+		if err = s.fill(ctx, uint64(0.95*share*keySpace)); err != errNoSieve {
+			return s.superseded, s.dirtyRange.To, err
+		}
+		latest, clean, err = l.latestOffsets(ctx, log, dirty)
+	}
+	return func(r Record) bool { return r.Key != nil && latest[digestOf(r.Key)] > r.Offset }, clean, err
 }
 
 // latestOffsets returns the last offset of each key in as much of r as fits, and
@@ -101,14 +118,15 @@ func (l Limits) latestOffsets(ctx context.Context, log Log, r Range) (map[digest
 }
 
 // copySurvivors proposes the Keep commands that the pending pass still lacks.
-func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, latest map[digest]storage.Offset, clean storage.Offset) error {
+func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, superseded func(Record) bool, clean storage.Offset) error {
 	p := &s.Pending
 	c := Command{Op: OpKeep, Revision: p.Begin, From: p.Covered(), Clean: clean}
 	keep := func(r Record) bool {
 		switch {
-		case r.Key == nil || r.Offset >= clean:
-		case r.Tombstone && r.Offset < p.Horizon, latest[digestOf(r.Key)] > r.Offset:
+		case r.Offset >= clean:
+		case superseded(r), r.Key != nil && r.Tombstone && r.Offset < p.Horizon:
 			return false
+		case r.Key == nil:
 		case r.Tombstone && r.Offset >= s.Current.Clean:
 			c.Tombstones = r.Offset + 1
 		}

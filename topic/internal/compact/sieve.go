@@ -1,0 +1,130 @@
+package compact
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+
+	"github.com/stelelog/stele/storage"
+)
+
+// Every pass copies all survivors. If it cleaned only as many keys as fit in memory, the
+// bytes copied would grow with the square of the keys. A sieve instead scans the log once
+// for each slice of the key space, and keeps one bit per record.
+const (
+	// Bounds on the records that a sieve covers, in multiples of Limits.Keys. The first
+	// bounds the number of scans, and the second the bits, to half the size of the key map.
+	maxDirtyPerKey = 32
+	maxCleanPerKey = 256
+
+	keySpace = 1 << 32
+)
+
+var errNoSieve = errors.New("compact: too many records for a sieve")
+
+// marks has a bit for each record of a range, in order, that is set if it is superseded.
+type marks struct {
+	bits []uint64
+	next int // the record that take reports
+}
+
+func (m *marks) set(i int) {
+	for len(m.bits) <= i/64 {
+		m.bits = append(m.bits, 0)
+	}
+	m.bits[i/64] |= 1 << (i % 64)
+}
+
+func (m *marks) take() bool {
+	i := m.next
+	m.next++
+	return i/64 < len(m.bits) && m.bits[i/64]&(1<<(i%64)) != 0
+}
+
+// A sieve finds the superseded records below the end of a dirty range.
+type sieve struct {
+	Limits
+	log          Log
+	dirtyRange   Range
+	resume       storage.Offset // where copying begins
+	clean, dirty marks          // below and in dirtyRange
+	latest       map[digest]int // the last record of each key in the slice
+}
+
+// superseded must be called once for each record from s.resume on, in order.
+func (s *sieve) superseded(r Record) bool {
+	if r.Offset < s.dirtyRange.From {
+		return s.clean.take()
+	}
+	return s.dirty.take()
+}
+
+// fill marks the records, and may shorten s.dirtyRange. width is a guess at the size of a
+// slice whose keys fit in memory.
+func (s *sieve) fill(ctx context.Context, width uint64) error {
+	s.latest = map[digest]int{}
+	defer func() { s.latest = nil }()
+	for low := uint64(0); low < keySpace; {
+		width = min(max(width, 1), keySpace-low)
+		fits, err := s.markDirty(ctx, low, width)
+		if err == nil && fits {
+			err = s.markClean(ctx)
+		}
+		switch {
+		case err != nil:
+			return err
+		case !fits:
+			width /= 2
+		default:
+			low += width
+			width = uint64(float64(width) * min(0.95*float64(s.Keys)/float64(len(s.latest)), 16))
+		}
+	}
+	return nil
+}
+
+// markDirty marks the dirty records of one slice, and reports whether its keys fit.
+func (s *sieve) markDirty(ctx context.Context, low, width uint64) (fits bool, err error) {
+	clear(s.latest)
+	fits, n := true, 0
+	err = s.log.Scan(ctx, s.dirtyRange, func(r Record) bool {
+		if n/maxDirtyPerKey >= s.Keys {
+			s.dirtyRange.To = r.Offset
+			return false
+		}
+		if n++; r.Offset < s.resume {
+			s.dirty.next = n
+		}
+		if r.Key == nil {
+			return true
+		}
+		key := digestOf(r.Key)
+		if uint64(binary.BigEndian.Uint32(key[:]))-low >= width {
+			return true
+		}
+		if previous, known := s.latest[key]; known {
+			s.dirty.set(previous)
+		} else if fits = len(s.latest) < s.Keys || width == 1; !fits {
+			return false
+		}
+		s.latest[key] = n - 1
+		return true
+	})
+	return fits, err
+}
+
+// markClean marks the clean records whose keys are in s.latest.
+func (s *sieve) markClean(ctx context.Context) error {
+	n := 0
+	err := s.log.Scan(ctx, Range{s.dirtyRange.In, min(s.resume, s.dirtyRange.From), s.dirtyRange.From}, func(r Record) bool {
+		if _, known := s.latest[digestOf(r.Key)]; known && r.Key != nil {
+			s.clean.set(n)
+		}
+		n++
+		return n/maxCleanPerKey < s.Keys
+	})
+	if err == nil && n/maxCleanPerKey >= s.Keys {
+		return errNoSieve
+	}
+	return err
+}
