@@ -110,3 +110,10 @@ func (n *Node) ResetGroup(ctx context.Context, name, topic string, to Start, par
 func (n *Node) DeleteGroup(ctx context.Context, name string) error {
 	return n.perform(ctx, "Node.DeleteGroup", func(p *parts) error { return p.groups.Delete(ctx, name) })
 }
+
+// DeleteGroupOffsets removes a consumer group's offsets in a topic that it no longer
+// consumes. The group may have members, as long as none lists the topic. It needs cluster
+// version 5. Errors include ErrGroupNotFound, ErrTopicNotFound and ErrGroupActive.
+func (n *Node) DeleteGroupOffsets(ctx context.Context, name, topic string) error {
+	return n.perform(ctx, "Node.DeleteGroupOffsets", func(p *parts) error { return p.groups.DeleteOffsets(ctx, name, topic) })
+}

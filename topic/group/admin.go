@@ -51,6 +51,9 @@ type Partition struct {
 	Start, End storage.Offset
 	// Lag counts the offsets left to consume, including holes in a compacted topic.
 	Lag int64
+	// Unlisted means that the group has members, and none of them lists the topic. The
+	// offset is kept, and Lag is 0.
+	Unlisted bool
 }
 
 // List returns the sorted names of all groups.
@@ -63,7 +66,7 @@ func (s *Service) List(ctx context.Context) ([]string, error) {
 	}
 	names := make([][]string, len(t.Partitions))
 	err = fetch.Each(ctx, len(names), func(ctx context.Context, i int) error {
-		c := client{host: s.source, to: ext.Partition{Incarnation: t.Incarnation, Index: uint32(i)}}
+		c := client{Service: s, to: ext.Partition{Incarnation: t.Incarnation, Index: uint32(i)}}
 		r, err := c.call(ctx, groupstate.Request{Op: groupstate.OpList})
 		names[i] = r.Names
 		return err
@@ -105,11 +108,13 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 	}
 	var topics []*metastore.Topic
 	var slots []groupstate.Slot
+	unlisted := map[string]bool{}
 	for _, stored := range g.Topics {
 		t, err := s.env.Meta.TopicByIncarnation(stored.Incarnation)
 		if err != nil || t.State != metastore.TopicActive {
 			continue
 		}
+		unlisted[t.Name] = g.Unlisted(t.Incarnation)
 		for i := range t.Partitions {
 			slot := groupstate.Slot{Index: uint32(i), Position: tap.Oldest()}
 			if i < len(stored.Slots) {
@@ -120,9 +125,11 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 		}
 	}
 	info.Partitions = make([]Partition, len(slots))
-	_ = fetch.Each(ctx, len(slots), func(ctx context.Context, i int) error {
-		info.Partitions[i] = s.progress(ctx, topics[i], slots[i])
-		return nil
+	fetch.Gather(s.env.Clock, len(slots), func(i int) {
+		p := &info.Partitions[i]
+		if *p = s.progress(ctx, topics[i], slots[i]); unlisted[p.Topic] {
+			p.Lag, p.Unlisted = 0, true
+		}
 	})
 	slices.SortStableFunc(info.Partitions, func(a, b Partition) int { return cmp.Compare(a.Topic, b.Topic) })
 	for _, p := range info.Partitions {
@@ -177,8 +184,9 @@ func (s *Service) locate(ctx context.Context, t *metastore.Topic, start topic.St
 	if len(partitions) > 0 && slices.Max(partitions) >= n {
 		return out, &topic.NoPartitionError{Topic: t.Name, Partition: slices.Max(partitions), Partitions: n}
 	}
+	partitions = slices.Sorted(slices.Values(partitions))
 	for i := range n {
-		if len(partitions) == 0 || slices.Contains(partitions, i) {
+		if _, listed := slices.BinarySearch(partitions, i); listed || len(partitions) == 0 {
 			out.Slots = append(out.Slots, groupstate.Slot{Index: i})
 		}
 	}
@@ -200,6 +208,29 @@ func (s *Service) Delete(ctx context.Context, group string) error {
 		})
 	}
 	return wrap(err, "delete", group)
+}
+
+// DeleteOffsets removes a group's offsets in a topic, durably. It succeeds if there are
+// none. It needs cluster version 5.
+//
+// Errors include ErrNotFound, metastore.ErrTopicNotFound, and ErrActive if a member lists
+// the topic or is a Kafka client.
+func (s *Service) DeleteOffsets(ctx context.Context, group, name string) (err error) {
+	defer func() { err = wrap(err, "delete offsets", group) }()
+	topics, err := s.source.Topics(ctx, name)
+	if err == nil {
+		err = s.env.Meta.Require(ext.Version5)
+	}
+	if err != nil {
+		return err
+	}
+	c, err := s.client(ctx, group, false)
+	if err != nil {
+		return err
+	}
+	return c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
+		return groupstate.Request{Op: groupstate.OpForget, Topic: topics[0].Incarnation}, s.evictCrashed(ctx, c, g)
+	})
 }
 
 // evictCrashed removes the members of this node's earlier processes without waiting

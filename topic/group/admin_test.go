@@ -56,6 +56,9 @@ func TestInvalidInputChangesNothing(t *testing.T) {
 			{Group: "g", Topics: topics, RevokeTimeout: -1},
 			{Group: "g", Topics: topics, CommitInterval: -1},
 			{Group: "g", Topics: topics, MaxPollRecords: -1},
+			{Group: "g", Topics: topics, Concurrency: 1001},
+			{Group: "g", Topics: topics, IdleTimeout: 1},
+			{Group: "g", Topics: topics, ProcessTimeout: -1},
 		} {
 			_, err := f.node().NewConsumer(f.ctx, cfg)
 			require.ErrorAs(t, err, new(*stele.InvalidError), "%+v", cfg)
@@ -100,4 +103,36 @@ func TestVersionGate(t *testing.T) {
 		_, err := f.node().NewConsumer(ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"orders"}})
 		require.ErrorAs(t, err, new(*stele.ClusterVersionError))
 	}, func(cfg *stele.Config) { cfg.MaxVersion = 3 })
+}
+
+func TestDeleteOffsets(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		n := f.node()
+		f.createTopic("old", stele.TopicConfig{})
+		require.ErrorIs(t, n.DeleteGroupOffsets(f.ctx, "g", "old"), stele.ErrGroupNotFound)
+		require.NoError(t, n.ResetGroup(f.ctx, "g", "old", stele.FromEnd()))
+		c := f.join(stele.ConsumerConfig{})
+		require.True(t, f.describe().Partitions[0].Unlisted)
+		require.ErrorIs(t, n.DeleteGroupOffsets(f.ctx, "g", "orders"), stele.ErrGroupActive)
+		require.ErrorIs(t, n.DeleteGroupOffsets(f.ctx, "g", "missing"), stele.ErrTopicNotFound)
+		for range 2 {
+			require.NoError(t, n.DeleteGroupOffsets(f.ctx, "g", "old"))
+		}
+		f.write(1, 0)
+		f.poll(c, 1)
+		require.NoError(t, c.Commit(f.ctx))
+		f.Restart(0)
+		f.requireOffsets(1)
+	})
+}
+
+func TestGroupsAtVersion4(t *testing.T) {
+	run(t, 1, 1, func(t *testing.T, f *fixture) {
+		f.write(2, 0)
+		f.consume(2)
+		ctx, cancel := context.WithTimeout(f.ctx, time.Second)
+		defer cancel()
+		require.ErrorAs(t, f.node().DeleteGroupOffsets(ctx, "g", "orders"), new(*stele.ClusterVersionError))
+		f.requireOffsets(2)
+	}, func(cfg *stele.Config) { cfg.MaxVersion = 4 })
 }

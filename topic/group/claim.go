@@ -29,6 +29,8 @@ type claim struct {
 	revoking   bool          // delivers nothing more
 	lost       bool          // ended without the application's consent
 	released   bool          // the coordinator has ended the grant
+	busy       bool          // a concurrent Run has records of it in progress
+	throttled  bool          // and too many of them
 	stream     *fetch.Stream // nil unless fetching
 	stopStream context.CancelFunc
 	last       storage.Offset // of the last record delivered, or -1
@@ -90,6 +92,8 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 			k := old[id]
 			if k != nil && k.grant == s.Grant {
 				delete(old, id)
+			} else if c.mu.leaving {
+				continue
 			} else {
 				k = &claim{
 					consumer: c, topic: &topics[i], index: s.Index, member: s.Owner, grant: s.Grant,
@@ -115,7 +119,7 @@ func (c *Consumer) adoptLocked(assignment []groupstate.Topic, topics []metastore
 
 // updateStreamLocked starts or stops fetching, as the state of k requires.
 func (c *Consumer) updateStreamLocked(k *claim) {
-	if k.revoking || !k.owned() || c.mu.pausedAll != c.mu.except[k.name()] {
+	if k.revoking || k.throttled || !k.owned() || c.mu.pausedAll != c.mu.except[k.name()] {
 		k.stopFetching()
 	} else if k.stream == nil {
 		ctx, stop := context.WithCancel(k.life)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/topic"
@@ -30,6 +31,11 @@ type Config struct {
 	// *topic.OutOfRangeError until the partition is paused or the group is reset. The
 	// same applies to topic.ErrMissedDelete.
 	SkipRemoved bool
+	// SkipDeleted continues with the other topics, with a logged warning, while some of
+	// Topics are deleted or do not exist. A topic that is undeleted continues at its
+	// offsets, and one that is created later is consumed from its start. At least one
+	// topic must remain. By default, a deletion ends the consumer.
+	SkipDeleted bool
 
 	// AutoCommit makes each Poll treat the records of earlier polls as processed and
 	// commit them in the background. Run always commits.
@@ -38,7 +44,12 @@ type Config struct {
 	// is 100 ms.
 	CommitInterval time.Duration
 	// MaxPollRecords bounds the result of Poll, from 1 to 100,000. The default is 1,000.
+	// It also bounds a partition's turn while others have records, in Poll and in Run.
 	MaxPollRecords int
+	// Concurrency is how many records Run handles at a time, from 1 to 1,000. The default
+	// is 1. Records of one partition with the same key are handled one after another, in
+	// order. Records with a nil key have no order.
+	Concurrency int
 
 	// SessionTimeout is how long a member that has crashed or is cut off keeps its
 	// partitions, from 1 s to 1 h. The default is 10 s. Slow processing does not count.
@@ -47,6 +58,15 @@ type Config struct {
 	// for the handler to return, from 10 ms to 24 h. After that it is lost. The default
 	// is 30 s.
 	RevokeTimeout time.Duration
+	// IdleTimeout is how long the consumer keeps its partitions after Run has returned or
+	// Poll has failed, from 10 ms to 24 h. It then leaves the group until the next call of
+	// either. The default is 5 min. A negative value means no limit.
+	IdleTimeout time.Duration
+	// ProcessTimeout, if not 0, limits one call of a handler, and the time from a
+	// successful Poll to the next, from 10 ms to 24 h. When it passes, the consumer leaves
+	// the group as for IdleTimeout and cancels the handler's context. Once the handler has
+	// returned, Run fails with ErrProcessTimeout.
+	ProcessTimeout time.Duration
 	// OnRevoke, if not nil, is called by Poll, Run and Close before partitions are
 	// given up, and may commit. If lost is true, they are already gone and commits
 	// fail. A panic is returned as the error of the calling method.
@@ -58,6 +78,9 @@ func (c Config) withDefaults() Config {
 	c.MaxPollRecords = cmp.Or(c.MaxPollRecords, 1000)
 	c.SessionTimeout = cmp.Or(c.SessionTimeout, 10*time.Second)
 	c.RevokeTimeout = cmp.Or(c.RevokeTimeout, 30*time.Second)
+	c.IdleTimeout = cmp.Or(c.IdleTimeout, 5*time.Minute)
+	c.Concurrency = cmp.Or(c.Concurrency, 1)
+	c.Topics = slices.Clone(c.Topics)
 	return c
 }
 
@@ -70,7 +93,17 @@ func (c Config) validate() error {
 		checkRange("ConsumerConfig.MaxPollRecords", c.MaxPollRecords, 1, 100_000),
 		checkRange("ConsumerConfig.SessionTimeout", c.SessionTimeout, time.Second, time.Hour),
 		checkRange("ConsumerConfig.RevokeTimeout", c.RevokeTimeout, 10*time.Millisecond, 24*time.Hour),
+		checkRange("ConsumerConfig.Concurrency", c.Concurrency, 1, 1000),
+		checkTimeout("ConsumerConfig.IdleTimeout", c.IdleTimeout, c.IdleTimeout < 0),
+		checkTimeout("ConsumerConfig.ProcessTimeout", c.ProcessTimeout, c.ProcessTimeout == 0),
 	)
+}
+
+func checkTimeout(field string, d time.Duration, disabled bool) error {
+	if disabled {
+		return nil
+	}
+	return checkRange(field, d, 10*time.Millisecond, 24*time.Hour)
 }
 
 func checkRange[T cmp.Ordered](field string, v, lo, hi T) error {

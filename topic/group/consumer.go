@@ -24,12 +24,13 @@ import (
 const exitGrace = 2 * time.Second
 
 // A Consumer is a member of a group. Only one call of Poll or Run may be in progress;
-// its other methods are safe for concurrent use. For parallelism, open more consumers.
+// its other methods are safe for concurrent use. For parallelism, set Config.Concurrency
+// or open more consumers.
 type Consumer struct {
 	service *Service
 	cfg     Config
 	client  client
-	topics  []metastore.Topic
+	topics  []metastore.Topic // that existed when it was opened
 	fetcher *fetch.Fetcher
 	log     *zap.Logger
 
@@ -41,7 +42,11 @@ type Consumer struct {
 
 	poller    poller
 	committer committer
-	member    groupstate.MemberID // owned by the heartbeat goroutine while it runs
+
+	// Owned by the heartbeat goroutine while it runs.
+	member groupstate.MemberID
+	listed []metastore.Topic // the member's topics
+	absent []string          // those of Config.Topics that were last seen missing
 
 	mu struct {
 		sync.Mutex
@@ -53,8 +58,13 @@ type Consumer struct {
 		closing   bool
 		inRun     bool
 		missing   []ext.Partition // assigned, but not in the metadata
+		leaving   bool            // the member takes no partitions, and leaves when it has none
+		away      bool            // and does not rejoin before the next Poll or Run
+		drivers   int             // transactors that call Poll in their Run
+		idle      *idleTimer      // nil unless the next call has a deadline
 	}
 	settled notify.Signal // a commit was answered or a claim was lost
+	called  flag          // away was reset
 }
 
 // NewConsumer joins a group. The consumer must be closed; ctx bounds only the call.
@@ -69,13 +79,14 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 		cfg.Name = cmp.Or(cfg.Name, self.Name)
 	}
 	c := &Consumer{
-		service: s, cfg: cfg, log: s.env.Logger.With(zap.String("group", cfg.Group)), member: s.newMemberID(),
+		service: s, cfg: cfg, log: s.env.Logger.With(zap.String("group", cfg.Group)), member: s.newMemberID(), called: newFlag(),
 		poller:    poller{turn: make(chan struct{}, 1), revoke: newFlag()},
 		committer: committer{dirty: newFlag(), urgent: newFlag()},
 	}
-	if c.topics, err = s.source.Topics(ctx, cfg.Topics...); err != nil {
+	if c.topics, err = s.findTopics(ctx, cfg); err != nil {
 		return nil, err
 	}
+	c.listed = c.topics
 	if c.client, err = s.client(ctx, cfg.Group, true); err != nil {
 		return nil, err
 	}
@@ -83,7 +94,7 @@ func (s *Service) NewConsumer(ctx context.Context, cfg Config) (_ *Consumer, err
 	c.mu.claims, c.mu.lost, c.mu.except = map[ext.Partition]*claim{}, map[topic.TopicPartition]bool{}, map[topic.TopicPartition]bool{}
 	c.life, c.endLife = context.WithCancel(s.env.Life)
 	c.open, c.fail = context.WithCancelCause(c.life)
-	c.fetcher = fetch.New(c.life, s.source)
+	c.fetcher = fetch.New(c.life, s.source, cfg.MaxPollRecords)
 	if err := c.join(ctx); err != nil {
 		c.endLife()
 		s.source.Go(func() { _ = c.leave(s.env.Life) }) // in case the join took effect
@@ -125,12 +136,15 @@ func (c *Consumer) Resume(partitions ...topic.TopicPartition) error {
 
 func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) error {
 	for _, p := range partitions {
-		i := slices.IndexFunc(c.topics, func(t metastore.Topic) bool { return t.Name == p.Topic })
-		if i < 0 {
+		if !slices.Contains(c.cfg.Topics, p.Topic) {
 			return invalid("TopicPartition.Topic", fmt.Sprintf("%.80q", p.Topic), "one of ConsumerConfig.Topics")
 		}
-		t, _ := c.service.env.Meta.TopicByIncarnation(c.topics[i].Incarnation)
-		if n := uint32(max(len(t.Partitions), len(c.topics[i].Partitions))); p.Partition >= n {
+		t, _ := c.service.env.Meta.Topic(p.Topic)
+		n := uint32(len(t.Partitions))
+		if i := slices.IndexFunc(c.topics, func(t metastore.Topic) bool { return t.Name == p.Topic }); i >= 0 {
+			n = max(n, uint32(len(c.topics[i].Partitions)))
+		}
+		if p.Partition >= n {
 			return &topic.NoPartitionError{Topic: p.Topic, Partition: p.Partition, Partitions: n}
 		}
 	}
@@ -150,7 +164,8 @@ func (c *Consumer) setPaused(paused bool, partitions []topic.TopicPartition) err
 }
 
 // Close interrupts Poll and Run, waits for a running handler, calls OnRevoke, finishes
-// pending commits and leaves the group. It does not commit the result of the last Poll.
+// pending commits and leaves the group. It does not commit the result of the last Poll;
+// with AutoCommit, another Poll does that even if its context has ended.
 // Close consumers before their node, or their partitions wait for the session timeout.
 //
 // Close waits at most RevokeTimeout for the handler, and so should not be called from
@@ -163,6 +178,7 @@ func (c *Consumer) Close(ctx context.Context) (err error) {
 	c.mu.Lock()
 	again := c.mu.closing
 	c.mu.closing = true
+	c.stopIdleTimerLocked()
 	c.mu.Unlock()
 	if again {
 		return nil
@@ -185,7 +201,7 @@ func (c *Consumer) revokeAll(ctx context.Context) error {
 	select {
 	case c.poller.turn <- struct{}{}:
 		defer func() { <-c.poller.turn }()
-		c.poller.walker = fetch.Walker{}
+		c.fetcher.Release()
 		return cmp.Or(c.reportLost(ctx), c.onRevoke(ctx, c.Assignment(), false))
 	case <-ctx.Done():
 		return unknown(ctx, "the handler has not returned")

@@ -2,6 +2,7 @@ package group
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -31,18 +32,8 @@ type coordinator struct {
 	leader  ext.Leader
 	revised notify.Signal // a group's revision may have changed
 
-	mu       sync.Mutex
-	sessions map[sessionKey]session
-}
-
-type sessionKey struct {
-	group  string
-	member groupstate.MemberID
-}
-
-type session struct {
-	heard   time.Time
-	expired bool // final: the member may be removed at any moment
+	mu      sync.Mutex // taken inside view
+	rosters map[string]*roster
 }
 
 func (c *coordinator) view(f func(*groupstate.State)) {
@@ -55,6 +46,11 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	if err != nil {
 		return nil, err
 	}
+	if r.Op == groupstate.OpForget {
+		if err := c.env.Meta.Require(ext.Version5); err != nil {
+			return nil, raftlog.Retry(err) // the caller's metadata are ahead
+		}
+	}
 	if !r.Op.IsQuery() {
 		return c.propose(ctx, r)
 	}
@@ -66,6 +62,9 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	}
 	c.view(func(s *groupstate.State) {
 		out := groupstate.Response{Group: s.Group(r.Group)}
+		if r.Op == groupstate.OpSummary {
+			out.Group = out.Group.Summary(r.Member.Node, r.Member.Process)
+		}
 		if r.Op == groupstate.OpList {
 			for g := range s.Groups() {
 				out.Names = append(out.Names, g.Name)
@@ -87,7 +86,7 @@ func (c *coordinator) propose(ctx context.Context, r groupstate.Request) ([]byte
 		done := make(chan struct{})
 		c.source.Go(func() {
 			result, err = c.leader.Propose(c.env.Life, r.Encode())
-			c.revised.Broadcast()
+			c.announce(r)
 			close(done)
 		})
 		select {
@@ -102,44 +101,71 @@ func (c *coordinator) propose(ctx context.Context, r groupstate.Request) ([]byte
 	return result.(groupstate.Response).Encode(), nil
 }
 
-// heartbeat renews a session, then waits for the group to pass r.Revision.
-func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]byte, error) {
-	if !c.renew(sessionKey{r.Group, r.ID}) {
-		return nil, groupstate.ErrNotMember
+// withRoster calls f with a group and its current roster, unless the group does not exist.
+func (c *coordinator) withRoster(name string, f func(*groupstate.Group, *roster)) {
+	c.view(func(s *groupstate.State) {
+		if g := s.Group(name); g != nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			f(g, c.rosterLocked(g))
+		}
+	})
+}
+
+func (c *coordinator) rosterLocked(g *groupstate.Group) *roster {
+	r := c.rosters[g.Name]
+	if r == nil {
+		r = &roster{sessions: map[groupstate.MemberID]*session{}}
+		c.rosters[g.Name] = r
 	}
-	for began := now(); ; {
-		revised := c.revised.Wait()
+	r.follow(g)
+	return r
+}
+
+// announce wakes the heartbeats that a command concerns, and the background pass.
+func (c *coordinator) announce(command groupstate.Request) {
+	c.withRoster(command.Group, func(_ *groupstate.Group, r *roster) {
+		if command.Op == groupstate.OpLeave {
+			r.wake(command.ID)
+		}
+	})
+	c.revised.Broadcast()
+}
+
+// heartbeat renews a session, then waits for its assignment to change after r.Revision.
+func (c *coordinator) heartbeat(ctx context.Context, r groupstate.Request) ([]byte, error) {
+	for began, first := now(), true; ; first = false {
 		var out groupstate.Response
-		var timeout time.Duration
-		c.view(func(s *groupstate.State) {
-			g := s.Group(r.Group)
-			if m := g.Member(r.ID); m != nil {
-				if timeout = m.Timeout; g.Revision != r.Revision {
-					out.Group = g.Assignment(r.ID)
-				}
+		var changed <-chan struct{}
+		var hold time.Duration
+		c.withRoster(r.Group, func(g *groupstate.Group, roster *roster) {
+			m := g.Member(r.ID)
+			if m == nil {
+				return
 			}
+			s := roster.session(m.ID)
+			if s.expired {
+				return
+			}
+			if first {
+				s.heard = now()
+			}
+			if r.Revision < s.revision || r.Revision > g.Revision {
+				out.Group = g.Assignment(m.ID)
+			}
+			changed, hold = s.changed.Wait(), m.Timeout/heartbeatsPerSession
 		})
-		left := timeout/heartbeatsPerSession - now().Sub(began)
+		left := hold - now().Sub(began)
 		switch {
-		case timeout == 0:
+		case changed == nil:
 			return nil, groupstate.ErrNotMember
 		case out.Group != nil || left <= 0:
 			return out.Encode(), nil
 		}
-		if err := clock.Sleep(ctx, c.env.Clock, left, revised); err != nil {
+		if err := clock.Sleep(ctx, c.env.Clock, left, changed); err != nil {
 			return nil, raftlog.Retry(err)
 		}
 	}
-}
-
-func (c *coordinator) renew(key sessionKey) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.sessions[key].expired {
-		return false
-	}
-	c.sessions[key] = session{heard: now()}
-	return true
 }
 
 // Run implements ext.Server. It expels silent members and follows changes of topics.
@@ -152,7 +178,7 @@ func (c *coordinator) Run(ctx context.Context) {
 		commands = append(commands, c.resizes()...)
 		_ = fetch.Each(ctx, len(commands), func(ctx context.Context, i int) error {
 			if _, err := c.leader.Propose(ctx, commands[i].Encode()); err == nil {
-				c.revised.Broadcast()
+				c.announce(commands[i])
 			} else if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 				c.env.Logger.Error("cannot update consumer group", zap.String("group", commands[i].Group), zap.Error(err))
 			}
@@ -173,37 +199,34 @@ func (c *coordinator) Run(ctx context.Context) {
 // expire returns commands that remove expired members, and the time until the next
 // session can expire.
 func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duration) {
-	members := map[sessionKey]groupstate.Member{}
-	c.view(func(s *groupstate.State) {
-		for g := range s.Groups() {
-			for _, m := range g.Members {
-				members[sessionKey{g.Name, m.ID}] = m
+	type member struct{ group, name string }
+	var expelled []member
+	wait = maxPass
+	c.view(func(state *groupstate.State) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		maps.DeleteFunc(c.rosters, func(name string, _ *roster) bool { g := state.Group(name); return g == nil || len(g.Members) == 0 })
+		at := now()
+		for g := range state.Groups() {
+			if len(g.Members) == 0 {
+				continue
+			}
+			for m, s := range c.rosterLocked(g).all(g) {
+				left := m.Timeout - at.Sub(s.heard)
+				if wait = min(wait, left); left >= 0 {
+					continue
+				}
+				if !s.expired {
+					expelled = append(expelled, member{g.Name, m.Name})
+				}
+				s.expired = true
+				commands = append(commands, groupstate.Request{Op: groupstate.OpLeave, Group: g.Name, ID: m.ID})
 			}
 		}
 	})
-	var expelled []sessionKey
-	c.mu.Lock()
-	at, wait, old := now(), maxPass, c.sessions
-	c.sessions = make(map[sessionKey]session, len(members))
-	for key, m := range members {
-		s, ok := old[key]
-		if !ok {
-			s.heard = at
-		}
-		left := m.Timeout - at.Sub(s.heard)
-		if left < 0 {
-			if !s.expired {
-				expelled = append(expelled, key)
-			}
-			s.expired = true
-			commands = append(commands, groupstate.Request{Op: groupstate.OpLeave, Group: key.group, ID: key.member})
-		}
-		c.sessions[key], wait = s, min(wait, left)
-	}
-	c.mu.Unlock()
-	for _, key := range expelled {
+	for _, m := range expelled {
 		c.expelled.Add(1)
-		c.env.Logger.Warn("consumer session expired", zap.String("group", key.group), zap.String("member", members[key].Name))
+		c.env.Logger.Warn("consumer session expired", zap.String("group", m.group), zap.String("member", m.name))
 	}
 	return commands, wait
 }

@@ -9,8 +9,9 @@
 //
 // A group's state lives in one partition of a hidden topic, chosen by its name. That
 // partition's leader is the coordinator. Joins, leaves and commits are log entries;
-// heartbeats are not. The coordinator holds each heartbeat until the assignment
-// changes, so members learn of a rebalance at once.
+// heartbeats are not. The coordinator holds each heartbeat until its member's
+// assignment changes, so a rebalance reaches the members concerned at once and costs the
+// others nothing.
 //
 // A heartbeat is a lease. A member stops one session timeout after sending its last
 // answered heartbeat, and the coordinator expels it no sooner than one session timeout
@@ -25,6 +26,8 @@
 //	commits      consumer                 Close
 //	stream       assigned partition       Pause, revocation, Close
 //	coordinator  led partition in use     the leadership
+//	handler      record, if concurrent    its return, which Run waits for
 //
-// Handlers and callbacks run only on the goroutine that calls Poll, Run or Close.
+// Callbacks run only on the goroutine that calls Poll, Run or Close. So do handlers,
+// unless Config.Concurrency is above 1.
 package group

@@ -15,8 +15,8 @@ import (
 var (
 	// ErrNotFound reports that a group does not exist. Its outcome is Refused.
 	ErrNotFound error = groupstate.ErrNotFound
-	// ErrActive refuses to reset or delete a group that has members, and to join one
-	// that has Kafka clients as members.
+	// ErrActive refuses to reset or delete a group that has members, to delete the
+	// offsets of a topic that they consume, and to join one that has Kafka clients as members.
 	ErrActive error = groupstate.ErrActive
 	// ErrLimit refuses too many members, topics or stored offsets.
 	ErrLimit error = groupstate.ErrLimit
@@ -24,10 +24,33 @@ var (
 	// The consumer remains usable. The outcome is Refused if nothing was committed,
 	// and Unknown otherwise.
 	ErrRevoked = errors.New("partition was revoked")
+	// ErrProcessTimeout reports, in a *RecordError, that a handler ran for longer than
+	// Config.ProcessTimeout. Its result is ignored.
+	ErrProcessTimeout = errors.New("the handler exceeded ProcessTimeout")
 
 	errBusy   = raftlog.Refused(errors.New("group: concurrent calls of Poll or Run on one consumer"))
 	errClosed = raftlog.Retry(topic.ErrClosed)
 )
+
+// A RecordError reports the record for which a handler of Run or Transform failed,
+// panicked or timed out. The record is not committed, and will be delivered again.
+type RecordError struct {
+	Topic     string
+	Partition uint32
+	Offset    storage.Offset
+	Err       error
+}
+
+func (e *RecordError) Error() string {
+	return fmt.Sprintf("%s/%d at offset %d: %v", e.Topic, e.Partition, e.Offset, e.Err)
+}
+
+// Unwrap returns e.Err.
+func (e *RecordError) Unwrap() error { return e.Err }
+
+func (r *Record) failed(err error) error {
+	return raftlog.Unknown(&RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Err: err})
+}
 
 func invalid(field string, value any, allowed string) error {
 	return &metastore.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -35,25 +36,34 @@ func run(t *testing.T, nodes int, partitions uint32, test func(*testing.T, *fixt
 
 func (f *fixture) node() *stele.Node { return f.Node(f.via) }
 
-func (f *fixture) create(cfg stele.TopicConfig) {
-	_, err := f.node().CreateTopic(f.ctx, "orders", cfg)
+func (f *fixture) create(cfg stele.TopicConfig) { f.createTopic("orders", cfg) }
+
+func (f *fixture) createTopic(name string, cfg stele.TopicConfig) {
+	_, err := f.node().CreateTopic(f.ctx, name, cfg)
 	require.NoError(f.t, err)
 }
 
 func (f *fixture) write(n int, partitions ...uint32) {
 	f.t.Helper()
+	f.writeTo("orders", n, partitions...)
+}
+
+func (f *fixture) writeTo(topic string, n int, partitions ...uint32) {
+	f.t.Helper()
 	p, err := f.node().NewProducer(stele.ProducerConfig{})
 	require.NoError(f.t, err)
 	defer p.Close(f.ctx)
 	for _, partition := range partitions {
-		_, err := p.ProduceTo(f.ctx, "orders", partition, slices.Repeat([]stele.Record{{Key: []byte("k"), Value: f.value}}, n)...)
+		_, err := p.ProduceTo(f.ctx, topic, partition, slices.Repeat([]stele.Record{{Key: []byte("k"), Value: f.value}}, n)...)
 		require.NoError(f.t, err)
 	}
 }
 
 func (f *fixture) join(cfg stele.ConsumerConfig) *stele.Consumer {
 	f.t.Helper()
-	cfg.Group, cfg.Topics = cmp.Or(cfg.Group, "g"), []string{"orders"}
+	if cfg.Group = cmp.Or(cfg.Group, "g"); cfg.Topics == nil {
+		cfg.Topics = []string{"orders"}
+	}
 	c, err := f.node().NewConsumer(f.ctx, cfg)
 	require.NoError(f.t, err)
 	return c
@@ -115,4 +125,11 @@ func (f *fixture) await(what string, done func() bool) {
 
 func orders(partition uint32) stele.TopicPartition {
 	return stele.TopicPartition{Topic: "orders", Partition: partition}
+}
+
+func requirePosition(t *testing.T, err error, partition uint32, offset stele.Offset) {
+	t.Helper()
+	var at *group.RecordError
+	require.ErrorAs(t, err, &at)
+	require.Equal(t, group.RecordError{Topic: "orders", Partition: partition, Offset: offset, Err: at.Err}, *at)
 }

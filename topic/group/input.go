@@ -23,6 +23,8 @@ func (s *Service) homeOf(ctx context.Context, c *Consumer, name string) (home ex
 		return home, "", invalid("TransactorConfig.Consumer", "from elsewhere", "a consumer of this node")
 	case c.cfg.AutoCommit:
 		return home, "", invalid("ConsumerConfig.AutoCommit", true, "false, because transactions commit the offsets")
+	case c.cfg.Concurrency > 1:
+		return home, "", invalid("ConsumerConfig.Concurrency", c.cfg.Concurrency, "1, because a transaction takes its records in order")
 	}
 	return c.client.to, c.cfg.Group, interrupted(ctx, c.life)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -17,9 +18,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
-
-// maxPollBytes is the total record size at which Poll stops adding records.
-const maxPollBytes = 1 << 20
 
 // A Record is a record delivered to a Consumer. The caller may keep it.
 type Record struct {
@@ -38,26 +36,35 @@ type poller struct {
 	turn   chan struct{}
 	revoke flag // a claim is revoking or was lost
 
-	walker fetch.Walker
-	claim  *claim // of the walker's chunk; nil if there is none
-	size   int    // of the last result of Poll
+	claim  *claim     // of the last step; may be nil
+	failed fetch.Step // not yet reported, if Err is set
+	size   int        // of the last result of Poll
 }
 
+// takeTurn begins a call of Poll or Run, even if ctx has ended.
 func (c *Consumer) takeTurn(ctx context.Context) error {
-	if err := interrupted(ctx, c.open); err != nil {
-		return err
+	if ctx == nil {
+		return topic.ErrNoContext
 	}
 	select {
 	case c.poller.turn <- struct{}{}:
+		c.comeBack()
 		return nil
 	default:
 		return cmp.Or(interrupted(ctx, c.open), errBusy)
 	}
 }
 
+// endTurn ends a call. The next one is due within patience, if that is positive.
+func (c *Consumer) endTurn(patience time.Duration) {
+	c.expectCall(patience)
+	<-c.poller.turn
+}
+
 // Poll waits for records and returns at least one. Each partition's records are in
-// order. Calling Poll declares that the application has finished with earlier records:
-// their partitions may move, and the next owner repeats what was not committed.
+// order, and partitions take turns. Calling Poll declares that the application has
+// finished with earlier records, even if ctx has ended: AutoCommit commits them, their
+// partitions may move, and the next owner repeats what was not committed.
 //
 // Poll rides out failures of other nodes. After ctx ends or a *topic.OutOfRangeError,
 // the consumer remains usable. topic.ErrTopicDeleted and topic.ErrClosed are permanent.
@@ -65,7 +72,8 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 	if err := c.takeTurn(ctx); err != nil {
 		return nil, wrap(err, "poll", c.cfg.Group)
 	}
-	defer func() { <-c.poller.turn }()
+	patience := c.cfg.IdleTimeout
+	defer func() { c.endTurn(patience) }()
 	if c.cfg.AutoCommit {
 		c.mu.Lock()
 		for _, k := range c.mu.claims {
@@ -78,204 +86,127 @@ func (c *Consumer) Poll(ctx context.Context) ([]Record, error) {
 		return nil, wrap(err, "poll", c.cfg.Group)
 	}
 	records := append(make([]Record, 0, c.poller.size), r)
-	for size := r.Size(); len(records) < c.cfg.MaxPollRecords && size < maxPollBytes && c.tryNext(&r); size += r.Size() {
+	for size := r.Size(); len(records) < c.cfg.MaxPollRecords && size < fetch.TurnBytes && c.tryNext(&r); size += r.Size() {
 		records = append(records, r)
 	}
-	c.poller.size = len(records)
+	c.poller.size, patience = len(records), c.cfg.ProcessTimeout
 	c.service.records.Add(uint64(len(records)))
 	return records, nil
 }
 
-// Run calls handler for one record at a time, and commits in the background the
-// records for which it returned nil. The handler's context ends with ctx, or when the
-// partition is lost; in the latter case its result is ignored.
-//
-// Run always returns an error: one of Poll, or one that wraps the handler's error or
-// describes its panic. It first commits the processed records, for up to two seconds if
-// ctx has ended. A failed record is delivered again, to the next Run or the next owner.
-// The consumer stays in the group until Close.
-func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record) error) error {
-	if handler == nil {
-		return invalid("handler", "nil", "a function")
-	}
-	if err := c.takeTurn(ctx); err != nil {
-		return wrap(err, "run", c.cfg.Group)
-	}
-	defer func() { <-c.poller.turn }()
-	c.setInRun(true)
-	defer c.setInRun(false)
-	site := hostcall.NewSite(c.log, "handler")
-	var r Record
-	err := c.next(ctx, &r)
-	for err == nil {
-		err = c.runPartition(ctx, &r, func(ctx context.Context) error {
-			return site.Do(func() error { return handler(ctx, r) })
-		})
-	}
-	if c.open.Err() == nil { // otherwise Close commits
-		ctx, cancel := c.withGrace(ctx, c.cfg.SessionTimeout)
-		defer cancel()
-		if failed := c.flush(ctx); failed != nil {
-			err = fmt.Errorf("%w (the last commit failed: %v)", err, failed)
-		}
-	}
-	return wrap(err, "run", c.cfg.Group)
-}
-
-func (c *Consumer) setInRun(inRun bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.inRun = inRun
-}
-
-// runPartition handles *r and its successors, until *r belongs to another claim.
-func (c *Consumer) runPartition(ctx context.Context, r *Record, handle func(context.Context) error) error {
-	k := r.claim
-	owned, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(k.life, cancel)()
-	for r.claim == k {
-		if err := c.handle(owned, r, handle); err != nil {
-			return raftlog.Unknown(fmt.Errorf("%v at offset %d: %w", k.name(), r.Offset, err))
-		}
-		if err := c.next(ctx, r); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// handle marks r as processed, or arranges for it to be delivered again.
-func (c *Consumer) handle(ctx context.Context, r *Record, handle func(context.Context) error) (err error) {
-	k, done := r.claim, false
-	defer func() { // also if the handler calls runtime.Goexit
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		switch {
-		case !k.owned():
-			err = nil
-		case done:
-			c.markLocked(k, r.after)
-		default:
-			k.delivered.Offset = r.Offset
-			k.stopFetching()
-			c.updateStreamLocked(k)
-			c.releaseIfIdleLocked(k)
-		}
-	}()
-	c.service.records.Add(1)
-	err = handle(ctx)
-	done = err == nil
-	return err
-}
-
 // next waits for a record. The application has none in progress, so this is where
 // partitions are handed over.
-func (c *Consumer) next(ctx context.Context, r *Record) (err error) {
-	p := &c.poller
-	for err == nil {
-		if err = interrupted(ctx, c.open); err != nil {
-			break
-		}
-		c.mu.Lock()
-		c.checkLeaseLocked()
-		c.mu.Unlock()
-		if c.tryNext(r) {
-			break
-		}
-		if p.walker.Err != nil {
-			err = c.streamFailed()
-			continue
-		}
-		chunks := c.fetcher.Chunks()
-		if p.claim != nil {
-			chunks = nil // tryNext stopped for a revocation
+func (c *Consumer) next(ctx context.Context, r *Record) error {
+	for {
+		if ok, err := c.take(ctx, r); ok || err != nil {
+			return err
 		}
 		select {
-		case chunk := <-chunks:
-			c.beginChunk(chunk)
-		case <-p.revoke:
-			err = cmp.Or(c.reportLost(ctx), c.handOver(ctx))
+		case <-c.fetcher.Ready():
+		case <-c.poller.revoke:
+			if err := c.revoke(ctx); err != nil {
+				return err
+			}
 		case <-ctx.Done():
 		case <-c.open.Done():
 		}
 	}
-	return err
+}
+
+// take delivers a record or an error if it can do so without waiting.
+func (c *Consumer) take(ctx context.Context, r *Record) (bool, error) {
+	for {
+		if err := interrupted(ctx, c.open); err != nil {
+			return false, err
+		}
+		c.mu.Lock()
+		c.checkLeaseLocked()
+		c.mu.Unlock()
+		if ok := c.tryNext(r); ok || c.poller.failed.Err == nil {
+			return ok, nil
+		}
+		if err := c.streamFailed(); err != nil {
+			return false, err
+		}
+	}
 }
 
 // tryNext delivers a record if one is buffered and no revocation or error comes first.
 func (c *Consumer) tryNext(r *Record) bool {
 	p := &c.poller
-	for len(p.revoke) == 0 {
-		k := p.claim
-		if k == nil {
-			select {
-			case chunk := <-c.fetcher.Chunks():
-				c.beginChunk(chunk)
-				continue
-			default:
-				return false
-			}
+	for len(p.revoke) == 0 && p.failed.Err == nil {
+		step, ok := c.fetcher.Next(&r.Record)
+		if !ok {
+			break
 		}
-		after, ok := p.walker.Record(&r.Record)
 		c.mu.Lock()
-		current := k.stream == p.walker.Stream
-		if current && ok {
-			r.previous, k.delivered, k.last = k.last, after, after.Offset-1
-		} else if current && p.walker.Err == nil {
+		k := c.claimOfLocked(step.Stream)
+		switch {
+		case k == nil:
+		case step.IsRecord:
+			r.previous, k.delivered, k.last = k.last, step.At, step.At.Offset-1
+		case step.Err != nil:
+			p.failed = step
+		default:
 			idle := !k.processed.Before(k.delivered)
-			if k.delivered = p.walker.Next; idle {
+			if k.delivered = step.At; idle {
 				c.markLocked(k, k.delivered) // a hole needs no processing
 			}
 		}
 		c.mu.Unlock()
 		switch {
-		case current && ok:
-			r.Topic, r.Partition, r.Offset, r.claim, r.after = k.topic.Name, k.index, after.Offset-1, k, after
+		case k == nil:
+		case step.IsRecord:
+			r.Topic, r.Partition, r.Offset, r.claim, r.after = k.topic.Name, k.index, step.At.Offset-1, k, step.At
 			return true
-		case current && p.walker.Err != nil:
-			return false
-		case current && p.walker.Skipped > 0:
-			c.service.skipped.Add(uint64(p.walker.Skipped))
-			c.log.Warn("consumer skipped removed records", zap.Stringer("partition", k.name()), zap.Int64("records", p.walker.Skipped))
+		case step.Skipped > 0:
+			c.service.skipped.Add(uint64(step.Skipped))
+			c.log.Warn("consumer skipped removed records", zap.Stringer("partition", k.name()), zap.Int64("records", step.Skipped))
 		}
-		p.endChunk()
 	}
 	return false
 }
 
-func (c *Consumer) beginChunk(chunk fetch.Chunk) {
+// claimOfLocked returns the claim that s is fetching for, or nil if s was stopped.
+func (c *Consumer) claimOfLocked(s *fetch.Stream) *claim {
+	p := &c.poller
+	if p.claim == nil || p.claim.stream != s {
+		if p.claim = c.mu.claims[s.Partition()]; p.claim != nil && p.claim.stream != s {
+			p.claim = nil
+		}
+	}
+	return p.claim
+}
+
+// streamFailed consumes the pending error of a stream.
+func (c *Consumer) streamFailed() error {
+	step := c.poller.failed
+	c.poller.failed = fetch.Step{}
+	err := fmt.Errorf("%v: %w", step.Stream.Name(), step.Err)
+	if errors.Is(err, topic.ErrLost) {
+		c.log.Warn("consumer skipped a lost partition", zap.Stringer("partition", step.Stream.Name()))
+		return nil
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if k := c.mu.claims[chunk.Stream.Partition()]; k != nil && k.stream == chunk.Stream {
-		c.poller.claim = k
-		c.poller.walker.Reset(chunk)
-	}
-}
-
-func (p *poller) endChunk() {
-	p.claim = nil
-	p.walker.Reset(fetch.Chunk{})
-}
-
-// streamFailed consumes the error of the current chunk.
-func (c *Consumer) streamFailed() error {
-	k := c.poller.claim
-	err := fmt.Errorf("%v: %w", k.name(), c.poller.walker.Err)
-	c.poller.endChunk()
-	switch {
-	case errors.Is(err, topic.ErrLost):
-		c.log.Warn("consumer skipped a lost partition", zap.Stringer("partition", k.name()))
+	switch k := c.claimOfLocked(step.Stream); {
+	case k == nil:
+		return nil
+	case c.skips(err):
+		k.stopFetching() // until checkTopics finds the topic again
 		return nil
 	case errors.Is(err, topic.ErrTopicDeleted):
 		c.fail(err)
-		return err
+	default:
+		k.stopFetching()
+		c.updateStreamLocked(k)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	k.stopFetching()
-	c.updateStreamLocked(k)
 	return err
+}
+
+// revoke tells the application of lost partitions, and hands over those that must move.
+func (c *Consumer) revoke(ctx context.Context) error {
+	return cmp.Or(c.reportLost(ctx), c.handOver(ctx))
 }
 
 func (c *Consumer) reportLost(ctx context.Context) error {
@@ -283,7 +214,7 @@ func (c *Consumer) reportLost(ctx context.Context) error {
 	lost := slices.SortedFunc(maps.Keys(c.mu.lost), comparePartitions)
 	c.mu.Unlock()
 	if len(lost) > 0 {
-		c.log.Warn("consumer lost partitions after SessionTimeout or RevokeTimeout", zap.Int("partitions", len(lost)))
+		c.log.Warn("consumer lost partitions after a timeout", zap.Int("partitions", len(lost)))
 	}
 	err := c.onRevoke(ctx, slices.Clone(lost), true)
 	c.mu.Lock()
@@ -296,7 +227,7 @@ func (c *Consumer) reportLost(ctx context.Context) error {
 
 func (c *Consumer) handOver(ctx context.Context) error {
 	c.mu.Lock()
-	claims := c.claimsLocked(func(k *claim) bool { return k.revoking && k.owned() })
+	claims := c.claimsLocked(func(k *claim) bool { return k.revoking && k.owned() && !k.busy })
 	c.mu.Unlock()
 	// A short Poll timeout must not make the callback's commit fail.
 	ctx, cancel := c.withGrace(ctx, c.cfg.RevokeTimeout)

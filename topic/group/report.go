@@ -15,6 +15,9 @@ func (c *coordinator) Report(l *status.Leader) {
 		for g := range s.Groups() {
 			group := status.ConsumerGroup{Name: g.Name, Members: len(g.Members)}
 			for _, t := range g.Topics {
+				if g.Unlisted(t.Incarnation) {
+					continue
+				}
 				positions := status.Positions{Topic: t.Incarnation}
 				room -= len(t.Slots)
 				for _, slot := range t.Slots {

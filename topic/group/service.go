@@ -32,7 +32,7 @@ func NewService(m *topic.Manager) *Service {
 	source := m.Internals()
 	s := &Service{source: source, env: source.Env(), process: source.Env().Rand()}
 	source.Serve(ext.Groups, func(l ext.Leader) ext.Server {
-		return &coordinator{Service: s, leader: l, sessions: map[sessionKey]session{}}
+		return &coordinator{Service: s, leader: l, rosters: map[string]*roster{}}
 	})
 	return s
 }
@@ -82,7 +82,7 @@ func (s *Service) coordinators(ctx context.Context, create bool) (metastore.Topi
 
 // A client sends requests to the coordinator of one group.
 type client struct {
-	host    ext.Host
+	*Service
 	to      ext.Partition
 	group   string
 	timeout time.Duration // of one attempt; 0 for the node's default
@@ -102,13 +102,13 @@ func (s *Service) client(ctx context.Context, group string, create bool) (client
 		return client{}, err
 	}
 	index := topic.PartitionOf([]byte(group), uint32(len(t.Partitions)))
-	return client{host: s.source, to: ext.Partition{Incarnation: t.Incarnation, Index: index}, group: group}, nil
+	return client{Service: s, to: ext.Partition{Incarnation: t.Incarnation, Index: index}, group: group}, nil
 }
 
 // call sends a request. Every operation may be repeated.
 func (c client) call(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {
 	r.Group = c.group
-	b, err := c.host.Call(ctx, ext.Request{To: c.to, Feature: ext.Groups, Body: r.Encode(), Idempotent: true, Timeout: c.timeout})
+	b, err := c.source.Call(ctx, ext.Request{To: c.to, Feature: ext.Groups, Body: r.Encode(), Idempotent: true, Timeout: c.timeout})
 	if err == nil {
 		return groupstate.DecodeResponse(b)
 	}
@@ -124,11 +124,20 @@ func (c client) describe(ctx context.Context) (*groupstate.Group, error) {
 	return r.Group, err
 }
 
-// update sends the command that build derives from the group's state, and starts
+// summary is like describe, but may leave out all that groupstate.Group.Summary does.
+func (c client) summary(ctx context.Context) (*groupstate.Group, error) {
+	if c.env.Meta.ClusterVersion() < ext.Version5 {
+		return c.describe(ctx)
+	}
+	r, err := c.call(ctx, groupstate.Request{Op: groupstate.OpSummary, Member: groupstate.Member{Node: c.env.Node, Process: c.process}})
+	return r.Group, err
+}
+
+// update sends the command that build derives from the group's summary, and starts
 // over if that state changed in between.
 func (c client) update(ctx context.Context, build func(*groupstate.Group) (groupstate.Request, error)) error {
 	for {
-		g, err := c.describe(ctx)
+		g, err := c.summary(ctx)
 		if err != nil {
 			return err
 		}

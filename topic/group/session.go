@@ -3,7 +3,6 @@ package group
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"go.uber.org/zap"
 
@@ -11,7 +10,6 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 )
@@ -22,14 +20,15 @@ func (s *Service) newMemberID() groupstate.MemberID {
 
 func (c *Consumer) join(ctx context.Context) error {
 	s := c.service
+	c.dropDeleted()
 	return c.client.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
 		r := groupstate.Request{Op: groupstate.OpJoin, Member: groupstate.Member{
 			ID: c.member, Name: c.cfg.Name, Node: s.env.Node, Process: s.process, Timeout: c.cfg.SessionTimeout,
 		}}
-		for i, t := range c.topics {
+		for i, t := range c.listed {
 			r.Member.Topics = append(r.Member.Topics, t.Incarnation)
 			if g.Topic(t.Incarnation) == nil {
-				start, err := s.locate(ctx, &c.topics[i], c.cfg.Start, nil)
+				start, err := s.locate(ctx, &c.listed[i], c.startOf(&t), nil)
 				if err != nil {
 					return r, err
 				}
@@ -45,15 +44,32 @@ func (c *Consumer) leave(ctx context.Context) error {
 	return err
 }
 
-// keepSession sends heartbeats, and rejoins when the session has expired.
+// keepSession sends heartbeats, and rejoins after the member has left or its session
+// has expired.
 func (c *Consumer) keepSession(known groupstate.Revision) {
 	var pause backoff.Request
 	for joined := true; c.life.Err() == nil; {
 		var err error
 		timer := c.watchLease()
-		if joined {
+		c.mu.Lock()
+		leave, away := c.mu.leaving && len(c.mu.claims) == 0, c.mu.away
+		c.mu.Unlock()
+		switch {
+		case leave:
+			if err = c.leave(c.life); err == nil {
+				c.mu.Lock()
+				c.mu.leaving = false
+				c.mu.Unlock()
+				c.member, joined, known = c.service.newMemberID(), false, 0
+			}
+		case joined:
 			known, err = c.heartbeat(c.life, known)
-		} else {
+		case away:
+			select {
+			case <-c.called:
+			case <-c.life.Done():
+			}
+		default:
 			err = c.join(c.life)
 			joined = err == nil
 		}
@@ -66,7 +82,7 @@ func (c *Consumer) keepSession(known groupstate.Revision) {
 			c.mu.Unlock()
 			c.log.Warn("consumer is rejoining its group", zap.Error(err))
 			c.member, joined = c.service.newMemberID(), false
-		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused:
+		case raftlog.OutcomeOf(err) == raftlog.OutcomeRefused && !c.skips(err):
 			c.fail(err)
 			<-c.life.Done() // the timer still has to end the lease
 		default:
@@ -87,16 +103,6 @@ func (c *Consumer) watchLease() clock.Stopper {
 	})
 }
 
-// checkTopics reports a deletion even to a consumer that is not fetching the topic.
-func (c *Consumer) checkTopics() {
-	for _, old := range c.topics {
-		t, err := c.service.env.Meta.TopicByIncarnation(old.Incarnation)
-		if err == nil && t.State != metastore.TopicActive {
-			c.fail(fmt.Errorf("%s: %w", old.Name, topic.ErrTopicDeleted))
-		}
-	}
-}
-
 // heartbeat renews the lease and adopts a changed assignment. It returns the revision
 // now known. After an error that is 0, which the coordinator answers without delay.
 func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (groupstate.Revision, error) {
@@ -112,7 +118,7 @@ func (c *Consumer) heartbeat(ctx context.Context, known groupstate.Revision) (gr
 	ctx, cancel := clock.WithTimeout(ctx, c.service.env.Clock, q.Timeout+interval/4)
 	defer cancel()
 	sent := now()
-	b, err := c.client.host.Call(ctx, q)
+	b, err := c.service.source.Call(ctx, q)
 	if err != nil {
 		return 0, err
 	}

@@ -4,8 +4,8 @@
 // A Reader stores nothing in the cluster. To continue later, save its [Cursor]. To
 // share partitions between processes, use a consumer group.
 //
-// A Reader runs one goroutine per partition until it or its node is closed. It
-// buffers one read per node that it reads from, whatever the number of partitions.
+// A Reader runs one goroutine per partition until it or its node is closed. Its
+// buffers do not grow with the number of partitions.
 package scan
 
 import (
@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -30,6 +31,9 @@ import (
 
 // endWait is how long NewReader waits for the ends of unavailable partitions.
 const endWait = 2 * time.Second
+
+// turnRecords is the most records of one partition in a row while others have some.
+const turnRecords = 1000
 
 // Config configures a Reader.
 type Config struct {
@@ -72,9 +76,8 @@ type Reader struct {
 
 	topics   []*progress
 	streams  map[*fetch.Stream]*progress // not finished
-	walker   fetch.Walker
-	metadata <-chan struct{} // closed when partitions may have been added
-	lost     error           // reported after all other partitions
+	metadata <-chan struct{}             // closed when partitions may have been added
+	lost     error                       // reported after all other partitions
 }
 
 // NewReader opens a Reader, which must be closed. ctx bounds only the call.
@@ -108,7 +111,7 @@ func NewReader(ctx context.Context, m *topic.Manager, cfg Config) (*Reader, erro
 		r.topics = append(r.topics, p)
 	}
 	r.life, r.close = context.WithCancelCause(r.source.Env().Life)
-	r.fetcher = fetch.New(r.life, r.source)
+	r.fetcher = fetch.New(r.life, r.source, turnRecords)
 	r.startAll(ctx, topics)
 	if err := r.interrupted(ctx); err != nil {
 		r.Close()
@@ -179,7 +182,7 @@ func (r *Reader) startAdded() {
 }
 
 // Records returns an iterator over the remaining records, which the caller may
-// keep. Each partition's records are in order; partitions are interleaved. Without
+// keep. Each partition's records are in order; partitions take turns. Without
 // Config.StopAtEnd it waits for new records.
 //
 // An error ends the iteration. After ctx ends or the loop breaks, another call
@@ -192,17 +195,20 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 				yield(Record{}, err)
 				return
 			}
+			if notify.Closed(r.metadata) {
+				r.startAdded()
+			}
 			var record Record
-			after, ok := r.walker.Record(&record.Record)
-			switch s := r.walker.Stream; {
-			case ok:
-				r.streams[s].positions[s.Index] = after
-				record.Topic, record.Partition, record.Offset = s.Topic.Name, s.Index, after.Offset-1
+			step, ok := r.fetcher.Next(&record.Record)
+			switch s := step.Stream; {
+			case step.IsRecord:
+				r.streams[s].positions[s.Index] = step.At
+				record.Topic, record.Partition, record.Offset = s.Topic.Name, s.Index, step.At.Offset-1
 				if !yield(record, nil) {
 					return
 				}
-			case s != nil:
-				r.finishChunk()
+			case ok:
+				r.advance(step)
 			case len(r.streams) > 0:
 				r.receive(ctx)
 			case r.lost != nil:
@@ -216,18 +222,16 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 
 func (r *Reader) receive(ctx context.Context) {
 	select {
-	case c := <-r.fetcher.Chunks():
-		r.walker.Reset(c)
+	case <-r.fetcher.Ready():
 	case <-r.metadata:
-		r.startAdded()
 	case <-ctx.Done():
 	case <-r.life.Done():
 	}
 }
 
-func (r *Reader) finishChunk() {
-	c, log := r.walker.Chunk, r.source.Env().Logger
-	r.walker.Reset(fetch.Chunk{})
+// advance follows a step without a record.
+func (r *Reader) advance(c fetch.Step) {
+	log := r.source.Env().Logger
 	if c.Skipped > 0 {
 		log.Warn("reader skipped removed records", zap.Stringer("partition", c.Stream.Name()), zap.Int64("records", c.Skipped))
 	}
@@ -241,7 +245,7 @@ func (r *Reader) finishChunk() {
 	case c.Last:
 		delete(r.streams, c.Stream)
 	default:
-		r.streams[c.Stream].positions[c.Stream.Index] = c.Next
+		r.streams[c.Stream].positions[c.Stream.Index] = c.At
 	}
 }
 

@@ -3,6 +3,7 @@ package scan_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -208,14 +209,16 @@ func TestReadAheadIsIndependentOfPartitionCount(t *testing.T) {
 	var reads atomic.Int64
 	run(t, 1, stele.TopicConfig{Partitions: 40}, func(t *testing.T, f *fixture) {
 		for p := range uint32(40) {
-			f.write("orders", 2, p)
+			f.pad(p, 1, 250<<10)
 		}
 		r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
 		f.read(r, 1)
 		synctest.Wait()
-		require.EqualValues(t, 2, reads.Load())
-		require.Len(t, f.read(r, -1), 79)
+		require.InDelta(t, 9, reads.Load(), 1, "2 MiB, and one read")
+		require.Len(t, f.read(r, -1), 39)
+		require.EqualValues(t, 40, reads.Load())
 	}, func(cfg *stele.Config) {
+		leastMemory(cfg)
 		cfg.Trace = func(ctx context.Context, op stele.Operation) (context.Context, func(error)) {
 			if op.Name == topic.OpFetch {
 				reads.Add(1)
@@ -227,9 +230,11 @@ func TestReadAheadIsIndependentOfPartitionCount(t *testing.T) {
 
 func TestRetentionPassesReader(t *testing.T) {
 	run(t, 1, stele.TopicConfig{Partitions: 3, Retention: stele.Retention{Age: 5 * time.Second}}, func(t *testing.T, f *fixture) {
-		f.write("orders", 4, 0, 1, 2)
+		for p := range uint32(3) {
+			f.pad(p, 4, 300<<10) // one batch fills a reader's buffer
+		}
 		cfg := stele.TopicReaderConfig{Topics: orders, StopAtEnd: true}
-		unread, partial := f.open(cfg), f.open(cfg)
+		partial, unread := f.open(cfg), f.open(cfg)
 		f.read(partial, 1)
 		time.Sleep(20 * time.Second)
 		want := f.write("orders", 1, 0, 1, 2)
@@ -245,7 +250,19 @@ func TestRetentionPassesReader(t *testing.T) {
 		require.ErrorAs(t, err, new(*stele.OutOfRangeError))
 		cfg.SkipRemoved = true
 		require.ElementsMatch(t, want, f.read(f.open(cfg), -1))
-	})
+	}, leastMemory)
+}
+
+// leastMemory leaves 2 MiB for the buffers of all readers.
+func leastMemory(cfg *stele.Config) { cfg.MemoryBytes = 128 << 20 }
+
+// pad appends a batch of n records of the given size to a partition of "orders".
+func (f *fixture) pad(partition uint32, n, size int) {
+	p, err := f.Node(0).NewProducer(stele.ProducerConfig{})
+	require.NoError(f.t, err)
+	defer p.Close(f.ctx)
+	_, err = p.ProduceTo(f.ctx, "orders", partition, slices.Repeat([]stele.Record{{Value: make([]byte, size)}}, n)...)
+	require.NoError(f.t, err)
 }
 
 func (f *fixture) put(key string, value []byte) {
@@ -313,4 +330,27 @@ func TestRemovalFromOnceEmptyPartitionIsReported(t *testing.T) {
 		cfg.Cursor = r.Cursor()
 		require.ErrorAs(t, firstError(f.ctx, f.open(cfg)), new(*stele.OutOfRangeError))
 	})
+}
+
+// With the larger records, the partitions do not fit into the reader's buffer together.
+func TestPartitionsTakeTurns(t *testing.T) {
+	for _, size := range []int{10, 4000} {
+		const partitions, each = 4, 200
+		run(t, 1, stele.TopicConfig{Partitions: partitions}, func(t *testing.T, f *fixture) {
+			for p := range uint32(partitions) {
+				f.pad(p, each, size)
+			}
+			r := f.open(stele.TopicReaderConfig{Topics: orders, StopAtEnd: true})
+			f.pad(0, 1, 1) // beyond the end
+			var counts [partitions]stele.Offset
+			for record, err := range r.Records(f.ctx) {
+				require.NoError(t, err)
+				require.Equal(t, counts[record.Partition], record.Offset)
+				require.Less(t, record.Offset-slices.Min(counts[:]), stele.Offset(each/4), "size %d", size)
+				counts[record.Partition]++
+				time.Sleep(10 * time.Millisecond)
+			}
+			require.Equal(t, slices.Repeat([]stele.Offset{each}, partitions), counts[:])
+		}, leastMemory)
+	}
 }

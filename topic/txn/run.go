@@ -1,7 +1,6 @@
 package txn
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,9 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
-	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/group"
 )
 
@@ -30,9 +27,10 @@ type Func func(ctx context.Context, tx *Tx, r group.Record) error
 // together with the offsets, many records to a transaction. It rides out rebalances,
 // failures of other nodes and a full backlog.
 //
-// Run always returns an error: one of Poll or Commit, or one that wraps f's error or
-// describes its panic. The records of the unfinished transaction are delivered again,
-// to the next Run or the next owner.
+// Run always returns an error: one of Poll or Commit, or one that wraps a
+// *group.RecordError if f fails or panics. It first commits the records before that one,
+// for up to two seconds if ctx has ended. The output of the failed call is discarded, and
+// its record is delivered again, to the next Run or the next owner.
 func (t *Transactor) Run(ctx context.Context, f Func) error {
 	if t.consumer == nil {
 		return noConsumer()
@@ -51,15 +49,24 @@ func (t *Transactor) Run(ctx context.Context, f Func) error {
 	polling, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(t.life, cancel)()
-	site := hostcall.NewSite(t.service.env.Logger, "transform")
+	driver := t.service.groups.Internals().Drive(t.consumer)
+	defer driver.Stop()
+	committing, stop := driver.Graceful(ctx)
+	defer stop()
 	for {
 		records, err := t.consumer.Poll(polling)
 		if err != nil && t.life.Err() != nil {
 			return t.closed()
 		}
 		for err == nil && len(records) > 0 {
-			records, err = t.step(ctx, records, func(tx *Tx, r *group.Record) error {
-				return site.Do(func() error { return f(ctx, tx, *r) })
+			records, err = t.step(committing, records, func(tx *Tx, r *group.Record) error {
+				if err := t.interrupted(ctx); err != nil {
+					return err
+				}
+				if err := driver.Handle(ctx, r, func(ctx context.Context) error { return f(ctx, tx, *r) }); err != nil {
+					return fmt.Errorf("txn: transform %w", err)
+				}
+				return nil
 			})
 		}
 		if err != nil {
@@ -79,21 +86,39 @@ func (f Func) check() error {
 func (t *Transactor) step(ctx context.Context, records []group.Record, f func(*Tx, *group.Record) error) ([]group.Record, error) {
 	tx := t.Begin()
 	defer tx.Abort()
-	for began, output := now(), tx.output; len(records) > 0 && output.Size() < runSize && now().Sub(began) < runTime; records = records[1:] {
-		if err := cmp.Or(t.interrupted(ctx), tx.Consumed(records[:1]...)); err != nil {
+	began, output, all := now(), tx.output, len(records)
+	for ; len(records) > 0 && output.Size() < runSize && now().Sub(began) < runTime; records = records[1:] {
+		output.Save()
+		if err := f(tx, &records[0]); err != nil {
+			if output.Restore(); len(records) < all {
+				err = t.salvage(ctx, tx, err)
+			}
 			return nil, err
 		}
-		r := &records[0]
-		if err := f(tx, r); err != nil {
-			return nil, raftlog.Unknown(fmt.Errorf("txn: transform %s/%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err))
+		if err := tx.Consumed(records[0]); err != nil {
+			return nil, err
 		}
 	}
+	err := t.commitWhenRoom(ctx, tx)
+	if errors.Is(err, group.ErrRevoked) {
+		return nil, nil // the consumer was rewound
+	}
+	return records, err
+}
+
+// salvage commits the records before a failure, and returns that failure.
+func (t *Transactor) salvage(ctx context.Context, tx *Tx, failure error) error {
+	if err := t.commitWhenRoom(ctx, tx); err != nil {
+		return fmt.Errorf("%w (the last commit failed: %v)", failure, err)
+	}
+	tx.input.Rewind() // to the failed record
+	return failure
+}
+
+func (t *Transactor) commitWhenRoom(ctx context.Context, tx *Tx) error {
 	for pause := new(backoff.Request); ; pause.Wait(ctx, t.service.env.Clock, nil) {
-		switch err := tx.Commit(ctx); {
-		case errors.Is(err, group.ErrRevoked):
-			return nil, nil // the consumer was rewound
-		case !errors.Is(err, ErrBacklogFull):
-			return records, err
+		if err := tx.Commit(ctx); !errors.Is(err, ErrBacklogFull) {
+			return err
 		}
 	}
 }

@@ -41,4 +41,17 @@ type Groups[Consumer, Record any] struct {
 	Home func(ctx context.Context, c *Consumer, name string) (home ext.Partition, group string, err error)
 	// NewInput returns an empty Input for c.
 	NewInput func(c *Consumer) txnstate.Input[Record]
+	// Drive declares that the caller polls c in a loop, as Run does, until it calls Stop.
+	Drive func(c *Consumer) Driver[Record]
+}
+
+// A Driver lets another package's loop handle records as a consumer's Run does.
+type Driver[Record any] interface {
+	// Handle calls f under the consumer's ProcessTimeout. An error, a panic or a timeout
+	// becomes a *group.RecordError.
+	Handle(ctx context.Context, r *Record, f func(context.Context) error) error
+	// Graceful returns a context for commits, which ends two seconds after ctx.
+	Graceful(ctx context.Context) (context.Context, context.CancelFunc)
+	// Stop starts the consumer's IdleTimeout.
+	Stop()
 }

@@ -1,15 +1,19 @@
-// Package fetch merges many partitions into one channel of chunks.
+// Package fetch merges many partitions into one sequence of records, in which the
+// partitions take turns.
 //
-// Each partition has a goroutine that waits for records without a buffer. To read,
-// it takes the turn of the node that has them, and keeps it until its chunk is
-// received. A Fetcher therefore buffers one chunk per node whatever the number of
-// partitions, and a node that hangs delays only the reads sent to it.
+// Each partition has a goroutine that waits for records without a buffer. To read, it
+// passes the gate of the node that has them, so a node that hangs delays only the reads
+// sent to it. It puts the chunk in its lane, and the lane in line for a turn. While the
+// Fetcher is over its budget, it keeps the gate until that turn. A Fetcher therefore
+// buffers its budget and about one chunk per node, whatever the number of partitions.
 package fetch
 
 import (
+	"container/list"
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 
@@ -27,43 +31,60 @@ import (
 const (
 	minRead = 4 << 10
 	maxRead = 512 << 10
+	// fairRead is the size down to which reads shrink so that more lanes fit the budget.
+	fairRead = 32 << 10
 )
 
-// A Fetcher runs streams. Its methods are safe for concurrent use.
+// A Fetcher runs streams. Start may be called concurrently with any method.
 type Fetcher struct {
-	source tap.Source
-	chunks chan Chunk
+	source      tap.Source
+	turnRecords int
+	ready       chan struct{}
+	room        notify.Signal // the bytes have fallen or a turn has begun
+	reading     atomic.Int64  // runs that are at a gate or through it
 
-	mu    sync.Mutex
-	gates map[storage.NodeID]*gate
+	// Owned by the caller of Next, which changes current with mu held.
+	current *lane
+	turn    turn
+	spare   *walker
+
+	mu struct {
+		sync.Mutex
+		gates map[storage.NodeID]*gate
+		line  list.List // of the lanes with chunks, except current
+		bytes int       // in all lanes
+	}
 }
 
 // A gate serializes the reads from one node.
 type gate struct {
-	turn   chan struct{}
+	pass   chan struct{}
 	failed notify.Signal // sends waiting streams back to choosing a replica
 }
 
-// New returns a Fetcher that has a share of the node's budget until life ends.
-func New(life context.Context, source tap.Source) *Fetcher {
+// New returns a Fetcher that has a share of the node's budget until life ends. A
+// partition's turn has up to turnRecords records.
+func New(life context.Context, source tap.Source, turnRecords int) *Fetcher {
 	source.Share(1)
 	context.AfterFunc(life, func() { source.Share(-1) })
-	return &Fetcher{source: source, chunks: make(chan Chunk), gates: map[storage.NodeID]*gate{}}
+	f := &Fetcher{source: source, turnRecords: turnRecords, ready: make(chan struct{}, 1)}
+	f.mu.gates = map[storage.NodeID]*gate{}
+	return f
 }
 
-// Chunks returns the chunks of all streams, in order within each stream.
-func (f *Fetcher) Chunks() <-chan Chunk { return f.chunks }
+// budget returns the bytes that the lanes may hold. A stalled fetcher keeps what it read
+// when shares were larger, so it is only a part of the share.
+func (f *Fetcher) budget() int { return f.source.Share(0) / 4 }
 
 // gate returns a node's gate and the size of the next read.
 func (f *Fetcher) gate(node storage.NodeID) (*gate, int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.gates[node] == nil {
-		f.gates[node] = &gate{turn: make(chan struct{}, 1)}
+	if f.mu.gates[node] == nil {
+		f.mu.gates[node] = &gate{pass: make(chan struct{}, 1)}
 	}
-	// A stalled fetcher keeps what it read when shares were larger; leave room for that.
-	share := f.source.Share(0) / 4
-	return f.gates[node], min(max(share/(len(f.gates)+1), minRead), maxRead)
+	budget, busy := f.budget(), f.mu.line.Len()+int(f.reading.Load())
+	return f.mu.gates[node], min(budget/(len(f.mu.gates)+1), max(budget/(2*busy+1), fairRead), maxRead)
 }
 
 // A Stream describes the reading of one partition. It is immutable once started.
@@ -88,45 +109,49 @@ func (s *Stream) Name() topic.TopicPartition {
 	return topic.TopicPartition{Topic: s.Topic.Name, Partition: s.Index}
 }
 
-// A Chunk is the next part of a stream. It may advance without records.
-type Chunk struct {
-	Stream  *Stream
-	Next    tap.Position // after the chunk, unless Last is set
-	Skipped int64        // offsets before the chunk that retention removed unread
-	Last    bool         // the stream has ended; the chunk is empty
-	Err     error        // why, or nil at the end of a bounded stream
-
-	from    storage.Offset
-	batches []byte
-}
-
 // Start runs s until ctx ends, which it must do no later than the node closes.
 func (f *Fetcher) Start(ctx context.Context, s *Stream) {
 	f.source.Go(func() {
-		r := run{Fetcher: f, Stream: s, log: f.source.Open(s.Topic, s.Index), end: 1<<63 - 1}
-		err := r.begin(ctx)
+		r := f.newRun(ctx, s)
+		err := r.begin(r.lane.life)
 		if s.Bounded != nil {
 			s.Bounded()
 		}
 		if err == nil && !r.fresh && r.at != s.From {
-			r.send(ctx, Chunk{Next: r.at})
+			r.send(chunk{to: r.at})
 		}
-		for err == nil && r.at.Offset < r.end {
-			err = r.step(ctx)
-		}
-		r.send(ctx, Chunk{Last: true, Err: err})
+		r.follow(err)
 	})
 }
 
-// A run is the state of a stream's goroutine.
+// A run is the state of a stream's goroutine. Another run takes over if its lane is dropped.
 type run struct {
 	*Fetcher
 	*Stream
+	lane  *lane
 	log   tap.Log
 	at    tap.Position
 	end   storage.Offset
+	limit int  // of the next read, in bytes; doubles with each
 	fresh bool // began at tap.Oldest and has no position yet
 	pause backoff.Request
+}
+
+func (f *Fetcher) newRun(ctx context.Context, s *Stream) *run {
+	l := &lane{stream: s, parent: ctx, wake: make(chan struct{}, 1)}
+	l.life, l.stop = context.WithCancel(ctx)
+	context.AfterFunc(l.life, func() { f.remove(l) })
+	return &run{Fetcher: f, Stream: s, lane: l, log: f.source.Open(s.Topic, s.Index), end: 1<<63 - 1, limit: maxRead}
+}
+
+// follow reads until the stream ends, which it already has if err is not nil.
+func (r *run) follow(err error) {
+	for err == nil && r.at.Offset < r.end {
+		if err = r.awaitDemand(r.lane); err == nil {
+			err = r.step(r.lane.life)
+		}
+	}
+	r.send(chunk{last: true, err: err})
 }
 
 func (r *run) begin(ctx context.Context) (err error) {
@@ -165,9 +190,11 @@ func (r *run) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	r.reading.Add(1)
+	defer r.reading.Add(-1)
 	g, _ := r.gate(node)
 	select {
-	case g.turn <- struct{}{}:
+	case g.pass <- struct{}{}:
 	case <-g.failed.Wait():
 		r.log = r.source.Open(r.Topic, r.Index) // forget that the node has records
 		return nil
@@ -178,7 +205,10 @@ func (r *run) step(ctx context.Context) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		g.failed.Broadcast()
 	}
-	<-g.turn
+	if err == nil {
+		r.awaitRoom(r.lane)
+	}
+	<-g.pass
 	if !transient(err) {
 		r.pause = backoff.Request{}
 		return err
@@ -190,13 +220,13 @@ func (r *run) step(ctx context.Context) error {
 func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	_, size := r.gate(node)
 	from := r.at.Offset
-	got, err := r.log.Read(ctx, node, r.at, size)
+	got, err := r.log.Read(ctx, node, r.at, max(min(size, r.limit), minRead))
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {
 		if r.at.Offset = out.Start; !r.fresh {
-			r.send(ctx, Chunk{Next: r.at, Skipped: int64(out.Start - from)})
+			r.send(chunk{to: r.at, skipped: int64(out.Start - from)})
 		} else if out.Start == out.End { // empty, as in begin
 			r.fresh = false
-			r.send(ctx, Chunk{Next: r.at})
+			r.send(chunk{to: r.at})
 		}
 		return nil
 	}
@@ -211,15 +241,9 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	r.end = max(r.end, got.Clean) // or a key rewritten after the end would be missing
 	r.at, r.fresh = got.Next, false
 	r.at.Offset = min(r.at.Offset, r.end)
-	r.send(ctx, Chunk{Next: r.at, from: from, batches: got.Batches})
+	r.limit = min(2*max(r.limit, minRead), maxRead)
+	r.send(chunk{from: from, to: r.at, batches: got.Batches})
 	return nil
 }
 
-func (r *run) send(ctx context.Context, c Chunk) {
-	if c.Stream = r.Stream; ctx.Err() == nil {
-		select {
-		case r.chunks <- c:
-		case <-ctx.Done():
-		}
-	}
-}
+func (r *run) send(c chunk) { r.push(r.lane, c, r.end) }

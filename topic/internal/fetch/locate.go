@@ -4,17 +4,24 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// parallel bounds the concurrent calls of Each.
-const parallel = 64
+const (
+	// parallel bounds the concurrent calls of Each and Gather.
+	parallel = 64
+	// stalledAfter is when a call of Gather stops counting against that bound.
+	stalledAfter = 100 * time.Millisecond
+)
 
 // Each calls f concurrently for 0 to n-1, and returns the first error.
 func Each(ctx context.Context, n int, f func(ctx context.Context, i int) error) error {
@@ -24,6 +31,23 @@ func Each(ctx context.Context, n int, f func(ctx context.Context, i int) error) 
 		g.Go(func() error { return f(ctx, i) })
 	}
 	return g.Wait()
+}
+
+// Gather is like Each for calls that may wait out a timeout, such as those to
+// unavailable partitions. They do not hold up the others.
+func Gather(clk clock.Clock, n int, f func(i int)) {
+	var calls sync.WaitGroup
+	slots := make(chan struct{}, parallel)
+	for i := range n {
+		slots <- struct{}{}
+		calls.Go(func() {
+			stalled := clk.AfterFunc(stalledAfter, func() { <-slots })
+			if f(i); stalled.Stop() {
+				<-slots
+			}
+		})
+	}
+	calls.Wait()
 }
 
 // CheckTopics validates a configured list of topic names.

@@ -4,53 +4,74 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// A Walker decodes the records of one chunk at a time.
-type Walker struct {
-	Chunk
+// A chunk is the next part of a stream. It may advance without records.
+type chunk struct {
+	from    storage.Offset
+	to      tap.Position // after the chunk, unless last is set
+	batches []byte
+	skipped int64 // offsets before the chunk that retention removed unread
+	last    bool  // the stream has ended; the chunk is empty
+	err     error // why, or nil at the end of a bounded stream
+}
+
+// A walker decodes the records of one chunk at a time.
+type walker struct {
+	chunk
+	at         tap.Position // after the last record returned
 	records    topic.BatchRecords
+	count      int // of the batch
 	inBatch    bool
 	compressed bool
 }
 
-// Reset begins a chunk. The zero Chunk has no records and a nil Stream.
-func (w *Walker) Reset(c Chunk) { w.Chunk, w.inBatch = c, false }
+func (w *walker) reset(c chunk) {
+	w.chunk, w.inBatch, w.at = c, false, c.to
+	w.at.Offset = c.from
+}
 
-// Record stores the next record in r, which the caller may keep, and returns the
-// position after it. It returns false at the end of the chunk, and sets Err if
-// the chunk is corrupt.
-func (w *Walker) Record(r *topic.Record) (after tap.Position, ok bool) {
-	for w.Err == nil {
+// next stores the next record in r, which the caller may keep. It returns false at the
+// end of the chunk, and sets err if the chunk is corrupt.
+func (w *walker) next(r *topic.Record) bool {
+	for w.err == nil {
 		if w.inBatch && w.records.Next() {
-			if offset := w.records.Offset(); offset >= w.from && offset < w.Next.Offset {
+			if offset := w.records.Offset(); offset >= w.from && offset < w.to.Offset {
 				w.copyRecord(r)
-				after = w.Next
-				after.Offset = offset + 1
-				return after, true
+				w.at.Offset = offset + 1
+				return true
 			}
 			continue
 		}
 		if w.inBatch {
-			w.inBatch, w.Err = false, w.records.Err()
+			w.inBatch, w.err = false, w.records.Err()
 			continue
 		}
 		if len(w.batches) == 0 {
 			break
 		}
 		var b topic.Batch
-		if b, w.batches, w.Err = topic.ReadBatch(w.batches); w.Err == nil {
+		if b, w.batches, w.err = topic.ReadBatch(w.batches); w.err == nil {
 			w.records.Reset(b)
-			w.inBatch, w.compressed = true, b.Codec() != topic.CodecNone
+			w.inBatch, w.compressed, w.count = true, b.Codec() != topic.CodecNone, int(b.Count())
 		}
 	}
-	return after, false
+	return false
+}
+
+// unpacked estimates the bytes of the decompressed batch from its current record.
+func (w *walker) unpacked() int {
+	if !w.inBatch || !w.compressed {
+		return 0
+	}
+	return int(min(int64(w.count)*int64(w.records.Record().Size()), topic.MaxBatchSize))
 }
 
 // copyRecord copies what the decoder reuses. The chunk's own bytes are never reused.
-func (w *Walker) copyRecord(r *topic.Record) {
+func (w *walker) copyRecord(r *topic.Record) {
 	*r = *w.records.Record()
 	r.Headers = slices.Clone(r.Headers)
 	if w.compressed {

@@ -34,11 +34,11 @@ func (h *share) pop() *Slot {
 // target only to improve one of these.
 //
 // Every replica runs it, so its results are part of the command format.
-func (g *Group) assign() {
+func (g *Group) assign(members map[MemberID]int) {
 	totals := make([]int, len(g.Members))
 	shares := make([][]*share, len(g.Topics))
 	for i := range g.Topics {
-		shares[i] = g.shares(&g.Topics[i], totals)
+		shares[i] = g.shares(&g.Topics[i], members, totals)
 	}
 	for i, t := range g.Topics {
 		for j := range t.Slots {
@@ -60,20 +60,37 @@ func (g *Group) assign() {
 	}
 }
 
+// memberIndex maps the members that own a slot or are its target to their positions in
+// g.Members, counted from 1. Other IDs map to 0.
+func (g *Group) memberIndex() map[MemberID]int {
+	index := map[MemberID]int{}
+	for _, t := range g.Topics {
+		for i := range t.Slots {
+			index[t.Slots[i].Owner], index[t.Slots[i].Target] = 0, 0
+		}
+	}
+	for i := range g.Members {
+		if _, used := index[g.Members[i].ID]; used {
+			index[g.Members[i].ID] = i + 1
+		}
+	}
+	return index
+}
+
 // shares returns the current shares of t and clears targets that have left.
-func (g *Group) shares(t *Topic, totals []int) (all []*share) {
-	byMember := map[MemberID]*share{}
-	for i, m := range g.Members {
-		if slices.Contains(m.Topics, t.Incarnation) {
-			byMember[m.ID] = &share{member: m.ID, total: &totals[i]}
-			all = append(all, byMember[m.ID])
+func (g *Group) shares(t *Topic, members map[MemberID]int, totals []int) []*share {
+	all, byMember := make([]*share, 0, len(g.Members)), make([]share, len(g.Members)+1)
+	for i := range g.Members {
+		if m := &g.Members[i]; slices.Contains(m.Topics, t.Incarnation) {
+			byMember[i+1] = share{member: m.ID, total: &totals[i]}
+			all = append(all, &byMember[i+1])
 		}
 	}
 	// Slots that are moving anyway go on top, to be moved first.
 	for _, moving := range []bool{false, true} {
 		for i := range t.Slots {
 			s := &t.Slots[i]
-			if h := byMember[s.Target]; h == nil {
+			if h := &byMember[members[s.Target]]; h.member == 0 {
 				s.Target = 0
 			} else if moving == (s.Owner != s.Target) {
 				h.push(s)

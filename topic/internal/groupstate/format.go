@@ -32,6 +32,8 @@ import (
 //	  heartbeat  id | revision
 //	  hold       member
 //	  overwrite  id or 0 | [topic]
+//	  forget     revision | incarnation(16)
+//	  summary    node | process
 //
 //	response   version(1) | has group(1) | group, if so | [fenced] | [name]
 const version = 1
@@ -167,6 +169,10 @@ func (r Request) Encode() []byte {
 		b = appendUint(appendUint(b, r.ID), r.Revision)
 	case OpHold:
 		b = appendMember(b, r.Member)
+	case OpForget:
+		b = appendIncarnation(appendUint(b, r.Revision), r.Topic)
+	case OpSummary:
+		b = appendUint(appendUint(b, r.Member.Node), r.Member.Process)
 	case OpOverwrite:
 		b = appendList(appendUint(b, r.ID), r.Topics, appendTopic)
 	}
@@ -197,6 +203,10 @@ func DecodeRequest(b []byte) (Request, error) {
 		r.Member = readMember(&d)
 	case OpOverwrite:
 		r.ID, r.Topics = MemberID(d.Uvarint()), readList(&d, readTopic)
+	case OpForget:
+		r.Revision, r.Topic = Revision(d.Uvarint()), readIncarnation(&d)
+	case OpSummary:
+		r.Member.Node, r.Member.Process = storage.NodeID(d.Uvarint()), d.Uvarint()
 	case OpDescribe, OpList:
 	default:
 		d.Failf("operation %d", r.Op)

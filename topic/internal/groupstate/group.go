@@ -102,8 +102,34 @@ func (g *Group) Assignment(id MemberID) *Group {
 	return a
 }
 
+// Summary returns what a joining member needs to know of g: its topics without slots,
+// and the members that earlier processes of its node left behind. g may be nil.
+func (g *Group) Summary(node storage.NodeID, process uint64) *Group {
+	if g == nil {
+		return nil
+	}
+	s := &Group{Name: g.Name, Revision: g.Revision}
+	for i := range g.Members {
+		if m := &g.Members[i]; m.Node == node && m.Process != process {
+			s.Members = append(s.Members, *m)
+		}
+	}
+	for _, t := range g.Topics {
+		s.Topics = append(s.Topics, Topic{Incarnation: t.Incarnation})
+	}
+	return s
+}
+
+// Unlisted reports whether g has members, and none of them is known to consume a topic.
+// A holder may consume any.
+func (g *Group) Unlisted(id storage.Incarnation) bool {
+	return len(g.Members) > 0 && g.Holder() == nil &&
+		!slices.ContainsFunc(g.Members, func(m Member) bool { return slices.Contains(m.Topics, id) })
+}
+
+// clone returns a copy that shares the members, which may be appended to but not changed.
 func (g *Group) clone() *Group {
-	c := &Group{g.Name, g.Revision, slices.Clone(g.Members), slices.Clone(g.Topics)}
+	c := &Group{g.Name, g.Revision, g.Members, slices.Clone(g.Topics)}
 	for i := range c.Topics {
 		c.Topics[i].Slots = slices.Clone(c.Topics[i].Slots)
 	}

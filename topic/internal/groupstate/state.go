@@ -39,10 +39,14 @@ const (
 
 	OpHold      Op = 10 // make Member the holder, replacing any other
 	OpOverwrite Op = 11 // store the positions in Topics for holder ID, or for 0 if there are no members
+
+	// These need cluster version 5.
+	OpForget  Op = 12 // forget Topic, if no member lists it and the group is at Revision
+	OpSummary Op = 13 // return the group's Summary for Member.Node and Member.Process
 )
 
 // IsQuery reports whether op leaves the State unchanged.
-func (op Op) IsQuery() bool { return op >= OpHeartbeat && op <= OpList }
+func (op Op) IsQuery() bool { return op >= OpHeartbeat && op <= OpList || op == OpSummary }
 
 // A Request is a command or query. Op determines which fields are used.
 type Request struct {
@@ -111,6 +115,8 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 		err = s.hold(r)
 	case OpOverwrite:
 		err = s.overwrite(r)
+	case OpForget:
+		err = s.forget(r)
 	default:
 		err = ErrMalformed
 	}
@@ -138,14 +144,11 @@ func (s *State) store(g *Group, limit int) error {
 	}
 	s.groups[g.Name], s.size = g, size
 	s.revise(g)
-	g.assign()
-	members := make(map[MemberID]bool, len(g.Members))
-	for _, m := range g.Members {
-		members[m.ID] = true
-	}
+	members := g.memberIndex()
+	g.assign(members)
 	for _, t := range g.Topics {
 		for i := range t.Slots {
-			if slot := &t.Slots[i]; !members[slot.Owner] {
+			if slot := &t.Slots[i]; members[slot.Owner] == 0 {
 				slot.grant(g.Revision)
 			}
 		}
@@ -209,7 +212,7 @@ func (s *State) leave(r Request) error {
 		return nil
 	}
 	g := s.draft(r.Group)
-	g.Members = slices.DeleteFunc(g.Members, func(m Member) bool { return m.ID == r.ID })
+	g.Members = slices.DeleteFunc(slices.Clone(g.Members), func(m Member) bool { return m.ID == r.ID })
 	return s.store(g, maxSize)
 }
 
@@ -282,4 +285,18 @@ func (s *State) resize(r Request) error {
 		g.Topic(r.Topic).grow(r.Partitions)
 	}
 	return s.store(g, 2*maxSize)
+}
+
+func (s *State) forget(r Request) error {
+	switch g := s.groups[r.Group]; {
+	case g == nil:
+		return ErrNotFound
+	case g.Topic(r.Topic) == nil:
+		return nil
+	case len(g.Members) > 0 && !g.Unlisted(r.Topic):
+		return ErrActive
+	case g.Revision != r.Revision:
+		return ErrChanged
+	}
+	return s.resize(Request{Group: r.Group, Topic: r.Topic})
 }

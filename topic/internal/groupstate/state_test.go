@@ -1,6 +1,8 @@
 package groupstate
 
 import (
+	"crypto/sha256"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -224,7 +226,7 @@ func TestFormat(t *testing.T) {
 }
 
 func FuzzFormat(f *testing.F) {
-	for _, b := range transcript() {
+	for _, b := range append(transcript(), forget(1).Encode(), summary.Encode()) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -243,4 +245,52 @@ func FuzzFormat(f *testing.F) {
 		_, err := Decode(s.Append(nil))
 		require.NoError(t, err)
 	})
+}
+
+// The digest is that of release 0.2.0, whose replicas apply the same commands.
+func TestAssignmentsNeverChange(t *testing.T) {
+	digest := sha256.New()
+	for seed := range uint64(20) {
+		rng, s := rand.New(rand.NewPCG(seed, 1)), newState()
+		for range 300 {
+			id := MemberID(1 + rng.IntN(2+int(seed)*2))
+			r := Request{Op: OpLeave, Group: "g", ID: id}
+			switch n := rng.IntN(10); {
+			case n < 4:
+				r = join(id, rng.Uint32N(3)*20, rng.Uint32N(3), rng.Uint32N(2)*7)
+			case n < 7:
+				r = randomCommand(rng, s, nil)
+			}
+			_, err := s.do(r)
+			fmt.Fprintln(digest, s.Append(nil), err != nil)
+		}
+	}
+	require.Equal(t, "81d34d8ee2bd0d6b11187da608648919b70e2fdc47bf08cb1b8ef1c5e9abe51f", fmt.Sprintf("%x", digest.Sum(nil)))
+}
+
+var summary = Request{Op: OpSummary, Group: "g", Member: Member{Node: 1, Process: 7}}
+
+func forget(at Revision) Request {
+	return Request{Op: OpForget, Group: "g", Revision: at, Topic: storage.Incarnation{1}}
+}
+
+func TestForget(t *testing.T) {
+	s := newState()
+	do := func(r Request) error { _, err := s.do(r); return err }
+	require.ErrorIs(t, do(forget(0)), ErrNotFound)
+	require.NoError(t, errors.Join(do(join(1, 2, 3)), do(join(2, 2))))
+	require.ErrorIs(t, do(forget(2)), ErrActive)
+	require.NoError(t, do(Request{Op: OpLeave, Group: "g", ID: 1}))
+	require.ErrorIs(t, do(forget(2)), ErrChanged, "a delayed request")
+	require.NoError(t, errors.Join(do(forget(3)), do(forget(3))))
+	require.Len(t, s.slots(), 2)
+
+	s = newState()
+	require.NoError(t, errors.Join(do(hold("g", 3)), do(Request{Op: OpOverwrite, Group: "g", ID: 3, Topics: join(1, 2, 3).Topics})))
+	require.ErrorIs(t, do(forget(s.revision)), ErrActive, "a holder's topics are unknown")
+}
+
+func TestFormatOfVersion5(t *testing.T) {
+	require.Equal(t, "010c01670501000000000000000000000000000000", fmt.Sprintf("%x", forget(5).Encode()))
+	require.Equal(t, "010d01670107", fmt.Sprintf("%x", summary.Encode()))
 }

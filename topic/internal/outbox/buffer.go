@@ -62,6 +62,7 @@ type Buffer struct {
 	size, limit int
 	keyless     uint32 // selects the partition of records without a key
 	batches     map[ext.Partition]*topic.BatchBuilder
+	saved       savepoint
 }
 
 // Size returns the bytes that count against the limit.
@@ -120,6 +121,7 @@ func (b *Buffer) check(t *metastore.Topic, partition *uint32, records []topic.Re
 
 func (b *Buffer) batch(to ext.Partition) *topic.BatchBuilder {
 	batch := b.batches[to]
+	b.saved.note(to, batch)
 	if batch == nil {
 		batch = new(topic.BatchBuilder)
 		batch.Reset(b.router.env.Clock.Now())

@@ -1,0 +1,221 @@
+package group
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// A partition is not fetched while its window is full, so that a slow key holds up only
+// its own partition.
+const (
+	maxWindow     = 10_000   // records from the first unfinished one on, which a crash repeats
+	maxQueued     = 1 << 20  // bytes that wait for their key in one partition
+	maxQueuedAll  = 16 << 20 // and in all
+	queueOverhead = 256      // bytes per record
+)
+
+var errGoexit = errors.New("the handler ended its goroutine")
+
+// A dispatcher is a Run with several handlers. It takes a record only when a handler is
+// free. If the record's key is in a handler, it waits in that key's queue. The goroutine
+// that called Run owns all fields.
+type dispatcher struct {
+	runner
+	ctx      context.Context
+	windows  map[*claim]*window
+	tails    map[taskKey]*task // the last task of each key in progress
+	running  int
+	queued   int // bytes
+	finished chan *task
+	err      error // why Run is ending
+}
+
+// A window is the records of a claim from the first unfinished one on. It exists while
+// any of them is queued or running.
+type window struct {
+	ctx     context.Context // of its handlers
+	cancel  context.CancelFunc
+	tasks   []*task
+	active  int            // tasks that are queued or running
+	queued  int            // bytes
+	started storage.Offset // the highest that was given to a handler
+	limit   storage.Offset // no task starts at or above it
+}
+
+type taskKey struct {
+	partition ext.Partition
+	key       string
+}
+
+type task struct {
+	record Record
+	window *window
+	key    *taskKey // nil for a record without one
+	next   *task    // with the same key
+
+	// Set by the handler's goroutine.
+	processed bool
+	err       error
+
+	done bool // processed, as the dispatcher has seen
+}
+
+func (run runner) concurrently(ctx context.Context) error {
+	d := dispatcher{runner: run, ctx: ctx, windows: map[*claim]*window{}, tails: map[taskKey]*task{}, finished: make(chan *task, run.cfg.Concurrency)}
+	for d.err == nil || d.running > 0 {
+		d.step()
+	}
+	return d.err
+}
+
+// step takes a record, or waits for an event.
+func (d *dispatcher) step() {
+	var ready, canceled, closed <-chan struct{}
+	if d.err == nil {
+		canceled, closed = d.ctx.Done(), d.open.Done()
+	}
+	if d.err == nil && d.running < d.cfg.Concurrency && d.queued < maxQueuedAll && len(d.finished) == 0 {
+		t := new(task)
+		ok, err := d.take(d.ctx, &t.record)
+		if ok {
+			d.add(t)
+		}
+		if d.err = err; ok || err != nil {
+			return
+		}
+		ready = d.fetcher.Ready()
+	}
+	select {
+	case t := <-d.finished:
+		d.finish(t)
+	case <-d.poller.revoke:
+		d.err = cmp.Or(d.err, d.revoke(d.ctx))
+	case <-ready:
+	case <-canceled:
+		d.err = interrupted(d.ctx, d.open)
+	case <-closed:
+		d.err = interrupted(d.ctx, d.open)
+	}
+}
+
+func (d *dispatcher) add(t *task) {
+	k := t.record.claim
+	w := d.windows[k]
+	if w == nil {
+		w = &window{started: -1, limit: math.MaxInt64}
+		w.ctx, w.cancel = k.whileOwned(d.ctx)
+		d.windows[k] = w
+	}
+	t.window, w.tasks = w, append(w.tasks, t)
+	w.active++
+	d.countQueued(t, 1)
+	var previous *task
+	if t.record.Key != nil {
+		t.key = &taskKey{k.partition(), string(t.record.Key)}
+		previous, d.tails[*t.key] = d.tails[*t.key], t
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if previous == nil {
+		d.startLocked(t)
+	} else {
+		previous.next = t
+		d.updateLocked(k, w)
+	}
+}
+
+func (d *dispatcher) countQueued(t *task, sign int) {
+	size := sign * (t.record.Size() + queueOverhead)
+	t.window.queued += size
+	d.queued += size
+}
+
+// startLocked starts the first task of a key's queue that is still wanted, if any.
+func (d *dispatcher) startLocked(t *task) {
+	d.checkLeaseLocked()
+	for ; t != nil; t = d.retireLocked(t) {
+		k, w := t.record.claim, t.window
+		d.countQueued(t, -1)
+		if k.revoking || d.err != nil {
+			// Only gaps are filled, so that finished records can be committed.
+			w.limit = min(w.limit, w.started)
+		}
+		if k.owned() && d.ctx.Err() == nil && t.record.Offset < w.limit {
+			w.started = max(w.started, t.record.Offset)
+			d.running++
+			d.updateLocked(k, w)
+			go d.work(t)
+			return
+		}
+	}
+}
+
+func (d *dispatcher) work(t *task) {
+	returned := false
+	defer func() {
+		if !returned {
+			t.err = t.record.failed(errGoexit)
+		}
+		d.finished <- t
+	}()
+	t.processed, t.err = d.call(t.window.ctx, &t.record)
+	returned = true
+}
+
+func (d *dispatcher) finish(t *task) {
+	d.running--
+	d.err = cmp.Or(d.err, t.err)
+	if t.done = t.processed; !t.done {
+		t.window.limit = min(t.window.limit, t.record.Offset)
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.startLocked(d.retireLocked(t))
+}
+
+// retireLocked accounts for a task that has run or never will, and returns the next one
+// with its key.
+func (d *dispatcher) retireLocked(t *task) *task {
+	k, w := t.record.claim, t.window
+	t.record.Record = topic.Record{}
+	if t.next == nil && t.key != nil {
+		delete(d.tails, *t.key)
+	}
+	for len(w.tasks) > 0 && w.tasks[0].done {
+		d.markLocked(k, w.tasks[0].record.after)
+		w.tasks[0], w.tasks = nil, w.tasks[1:]
+	}
+	if w.active--; w.active == 0 {
+		w.cancel()
+		delete(d.windows, k)
+		if len(w.tasks) == 0 {
+			d.markLocked(k, k.delivered) // include the hole that follows
+		} else if k.owned() {
+			d.redeliverLocked(k)
+		}
+		if d.releaseIfIdleLocked(k); k.revoking {
+			d.poller.revoke.set()
+		}
+	}
+	d.updateLocked(k, w)
+	return t.next
+}
+
+// updateLocked makes k reflect its window. A full one reopens when it is half empty.
+func (d *dispatcher) updateLocked(k *claim, w *window) {
+	k.busy = w.active > 0
+	scale := 1
+	if k.throttled {
+		scale = 2
+	}
+	if full := k.busy && (scale*len(w.tasks) >= maxWindow || scale*w.queued >= maxQueued); full != k.throttled {
+		k.throttled = full
+		d.updateStreamLocked(k)
+	}
+}

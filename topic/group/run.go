@@ -1,0 +1,121 @@
+package group
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/stelelog/stele/internal/hostcall"
+)
+
+// Run calls handler for each record, and commits in the background the records for which
+// it returned nil. The handler's context ends with ctx, or when the partition is lost; in
+// the latter case its result is ignored.
+//
+// Run handles one record at a time unless Config.Concurrency is above 1. It then keeps
+// the order of each key, and commits a partition up to its first unfinished record.
+//
+// Run always returns an error: one of Poll, or one that wraps a *RecordError if the
+// handler fails or panics. It first waits for running handlers and commits the processed
+// records, for up to two seconds if ctx has ended. A failed record and those after it
+// are delivered again, to the next Run or the next owner. The consumer stays in the group
+// until Close, or for Config.IdleTimeout.
+func (c *Consumer) Run(ctx context.Context, handler func(context.Context, Record) error) error {
+	if handler == nil {
+		return invalid("handler", "nil", "a function")
+	}
+	if err := c.takeTurn(ctx); err != nil {
+		return wrap(err, "run", c.cfg.Group)
+	}
+	defer c.endTurn(c.cfg.IdleTimeout)
+	c.setInRun(true)
+	defer c.setInRun(false)
+	run := runner{c, hostcall.NewSite(c.log, "handler"), handler}
+	var err error
+	if c.cfg.Concurrency > 1 {
+		err = run.concurrently(ctx)
+	} else {
+		err = run.inOrder(ctx)
+	}
+	if c.open.Err() == nil { // otherwise Close commits
+		ctx, cancel := c.withGrace(ctx, c.cfg.SessionTimeout)
+		defer cancel()
+		if failed := c.flush(ctx); failed != nil {
+			err = fmt.Errorf("%w (the last commit failed: %v)", err, failed)
+		}
+	}
+	return wrap(err, "run", c.cfg.Group)
+}
+
+func (c *Consumer) setInRun(inRun bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.inRun = inRun
+}
+
+// A runner is one call of Run.
+type runner struct {
+	*Consumer
+	site    *hostcall.Site
+	handler func(context.Context, Record) error
+}
+
+// call reports whether r was processed, and returns an error if Run has to end.
+func (run runner) call(ctx context.Context, r *Record) (processed bool, err error) {
+	run.service.records.Add(1)
+	timedOut, err := run.process(ctx, run.site, r, func(ctx context.Context) error { return run.handler(ctx, *r) })
+	if err != nil && (timedOut || r.claim.owned()) {
+		return false, r.failed(err)
+	}
+	return err == nil, nil
+}
+
+// whileOwned returns a context that ends with ctx or with the ownership of k.
+func (k *claim) whileOwned(ctx context.Context) (context.Context, context.CancelFunc) {
+	owned, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(k.life, cancel)
+	return owned, func() { stop(); cancel() }
+}
+
+func (run runner) inOrder(ctx context.Context) error {
+	var r Record
+	err := run.next(ctx, &r)
+	for err == nil {
+		err = run.partition(ctx, &r)
+	}
+	return err
+}
+
+// partition handles *r and its successors, until *r belongs to another claim.
+func (run runner) partition(ctx context.Context, r *Record) error {
+	k := r.claim
+	owned, cancel := k.whileOwned(ctx)
+	defer cancel()
+	for r.claim == k {
+		if err := run.handle(owned, r); err != nil {
+			return err
+		}
+		if err := run.next(ctx, r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// handle marks r as processed, or arranges for it to be delivered again.
+func (run runner) handle(ctx context.Context, r *Record) (err error) {
+	k, processed := r.claim, false
+	defer func() { // also if the handler calls runtime.Goexit
+		run.mu.Lock()
+		defer run.mu.Unlock()
+		if processed {
+			run.markLocked(k, r.after)
+		} else if k.owned() {
+			k.delivered.Offset = r.Offset
+			k.stopFetching()
+			run.updateStreamLocked(k)
+			run.releaseIfIdleLocked(k)
+		}
+	}()
+	processed, err = run.call(ctx, r)
+	return err
+}

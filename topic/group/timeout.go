@@ -1,0 +1,134 @@
+package group
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/topic/internal/access"
+)
+
+// Heartbeats show only that a consumer's process is alive. The timeouts in this file
+// take the partitions from one whose application has stopped consuming.
+
+// An idleTimer runs between two calls. Its address tells a late callback that it is stale.
+type idleTimer struct{ clock.Stopper }
+
+// expectCall makes the consumer leave unless Poll or Run is called within d, if that is
+// positive.
+func (c *Consumer) expectCall(d time.Duration) {
+	if d <= 0 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.stopIdleTimerLocked(); c.mu.closing || c.mu.drivers > 0 {
+		return
+	}
+	timer := new(idleTimer)
+	c.mu.idle = timer
+	timer.Stopper = c.service.env.Clock.AfterFunc(d, func() {
+		c.mu.Lock()
+		left := c.mu.idle == timer && c.stepAwayLocked()
+		c.mu.Unlock()
+		if left {
+			c.log.Warn("consumer leaves its group until the next call of Poll or Run", zap.Duration("idle", d))
+		}
+	})
+}
+
+func (c *Consumer) stopIdleTimerLocked() {
+	if c.mu.idle != nil {
+		c.mu.idle.Stop()
+		c.mu.idle = nil
+	}
+}
+
+// stepAwayLocked gives up all partitions and the membership until comeBack. It reports
+// false if they are already gone.
+func (c *Consumer) stepAwayLocked() bool {
+	if c.mu.away || c.life.Err() != nil {
+		return false
+	}
+	c.mu.away, c.mu.leaving = true, true
+	for _, k := range c.mu.claims {
+		if k.owned() {
+			c.loseLocked(k)
+		}
+	}
+	return true
+}
+
+// comeBack notes a call of Poll or Run.
+func (c *Consumer) comeBack() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.stopIdleTimerLocked(); c.mu.away {
+		c.mu.away = false
+		c.called.set()
+	}
+}
+
+// process calls a handler for r under ProcessTimeout.
+func (c *Consumer) process(ctx context.Context, site *hostcall.Site, r *Record, f func(context.Context) error) (timedOut bool, err error) {
+	if c.cfg.ProcessTimeout == 0 {
+		return false, site.Do(func() error { return f(ctx) })
+	}
+	limited, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	fired := make(chan struct{})
+	timer := c.service.env.Clock.AfterFunc(c.cfg.ProcessTimeout, func() {
+		defer close(fired)
+		cancel(ErrProcessTimeout)
+		c.mu.Lock()
+		c.stepAwayLocked()
+		c.mu.Unlock()
+		c.log.Warn("consumer leaves its group because a handler exceeded ProcessTimeout", zap.Stringer("partition", r.claim.name()), zap.Int64("offset", int64(r.Offset)))
+	})
+	defer func() {
+		if !timer.Stop() {
+			<-fired // or it could send the next call away
+			timedOut, err = true, ErrProcessTimeout
+		}
+	}()
+	return false, site.Do(func() error { return f(limited) })
+}
+
+// driver implements access.Driver.
+type driver struct {
+	c    *Consumer
+	site *hostcall.Site
+}
+
+func drive(c *Consumer) access.Driver[Record] {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.drivers++
+	return driver{c, hostcall.NewSite(c.log, "transform")}
+}
+
+func (d driver) Handle(ctx context.Context, r *Record, f func(context.Context) error) error {
+	if _, err := d.c.process(ctx, d.site, r, f); err != nil {
+		return r.failed(err)
+	}
+	return nil
+}
+
+func (d driver) Graceful(ctx context.Context) (context.Context, context.CancelFunc) {
+	return d.c.withGrace(ctx, math.MaxInt64/4)
+}
+
+func (d driver) Stop() {
+	d.c.mu.Lock()
+	d.c.mu.drivers--
+	d.c.mu.Unlock()
+	select {
+	case d.c.poller.turn <- struct{}{}:
+		d.c.endTurn(d.c.cfg.IdleTimeout)
+	default: // another call is in progress
+	}
+}

@@ -1,0 +1,234 @@
+package fetch
+
+import (
+	"container/list"
+	"context"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// A turn ends after this many bytes or this time, if the number of records has not
+// ended it before.
+const (
+	TurnBytes = 1 << 20
+	turnTime  = 100 * time.Millisecond
+)
+
+// A Step is the next event of a stream: a record, an advance without one, or its end.
+type Step struct {
+	Stream   *Stream
+	At       tap.Position // after the step, unless Last or Err is set
+	IsRecord bool
+	Skipped  int64 // offsets that retention removed unread
+	Last     bool  // the stream has ended
+	Err      error // the stream has failed, and must be stopped
+}
+
+// A lane holds what one run has read and Next has not returned.
+type lane struct {
+	stream *Stream
+	parent context.Context // of the stream
+	life   context.Context // of the run
+	stop   context.CancelFunc
+	wake   chan struct{} // the run may read again
+	walker *walker       // of chunks[0] once it is begun; owned by the caller of Next
+
+	// Guarded by Fetcher.mu.
+	chunks   []chunk
+	size     int            // counted in Fetcher.mu.bytes
+	unpacked int            // the part of size that stands for the walker
+	end      storage.Offset // of a bounded stream
+	place    *list.Element  // in Fetcher.mu.line, or nil
+}
+
+// A turn measures what the current lane has delivered.
+type turn struct {
+	began          time.Time
+	records, bytes int
+	overtime       int // bytes of earlier turns that could not end
+}
+
+func (t *turn) late() bool { return clock.System().Now().Sub(t.began) >= turnTime }
+
+func (t *turn) over(maxRecords int) bool {
+	const sample = 16 // reading the clock costs as much as decoding a record
+	return t.records >= maxRecords || t.bytes >= TurnBytes || (t.records < sample || t.records%sample == 0) && t.late()
+}
+
+// Ready returns a channel to wait on after Next has returned false.
+func (f *Fetcher) Ready() <-chan struct{} { return f.ready }
+
+// Next returns the next step of some stream, or false if none is buffered. If the step
+// is a record, it is stored in r, which the caller may keep. Calls must not overlap.
+func (f *Fetcher) Next(r *topic.Record) (Step, bool) {
+	l := f.current
+	if l == nil || l.life.Err() != nil || f.turn.over(f.turnRecords) {
+		if l = f.rotate(); l == nil {
+			return Step{}, false
+		}
+	}
+	w := l.walker
+	if w.next(r) {
+		f.turn.records++
+		f.turn.bytes += r.Size()
+		return Step{Stream: l.stream, At: w.at, IsRecord: true}, true
+	}
+	step := Step{Stream: l.stream, At: w.to, Skipped: w.skipped, Last: w.last, Err: w.err}
+	f.finish(l)
+	return step, true
+}
+
+// Release frees the buffers of a Fetcher that is no longer read. It must not overlap
+// with Next.
+func (f *Fetcher) Release() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.current, f.spare = nil, nil
+}
+
+// rotate ends the current turn if it can, and returns the lane to continue with, or nil.
+func (f *Fetcher) rotate() *lane {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l := f.current; l != nil && l.life.Err() == nil && !f.yieldLocked(l) {
+		return l
+	}
+	for f.current = nil; f.current == nil; {
+		if f.mu.line.Len() == 0 {
+			return nil
+		}
+		l := f.mu.line.Remove(f.mu.line.Front()).(*lane)
+		if l.place = nil; l.life.Err() == nil {
+			f.current = l
+		}
+	}
+	l := f.current
+	if l.walker == nil {
+		if l.walker, f.spare = f.spare, nil; l.walker == nil {
+			l.walker = new(walker)
+		}
+		l.walker.reset(l.chunks[0])
+	}
+	f.turn = turn{began: clock.System().Now()}
+	notify.Wake(l.wake)
+	f.room.Broadcast()
+	return l
+}
+
+// yieldLocked takes the turn from l in the middle of a chunk, and reports whether it did.
+// If there is no room to keep the rest, that has to be read again. A batch is read whole,
+// so the turn then lasts its full time, which bounds the rate of repeated reads.
+func (f *Fetcher) yieldLocked(l *lane) bool {
+	unpacked := l.walker.unpacked()
+	switch {
+	case f.mu.line.Len() == 0:
+		f.turn = turn{began: clock.System().Now()}
+		return false
+	case f.mu.bytes+unpacked-l.unpacked <= f.budget():
+		f.resizeLocked(l, unpacked-l.unpacked)
+		l.unpacked, l.place = unpacked, f.mu.line.PushBack(l)
+	case !f.turn.late():
+		f.turn = turn{began: f.turn.began, overtime: f.turn.overtime + f.turn.bytes}
+		return false
+	default:
+		l.stop()
+		f.resizeLocked(l, -l.size)
+		r := f.newRun(l.parent, l.stream)
+		r.at, r.end, r.limit = l.walker.at, l.end, f.turn.overtime+f.turn.bytes
+		f.source.Go(func() { r.follow(nil) })
+	}
+	return true
+}
+
+// finish ends the turn of l at the end of a chunk.
+func (f *Fetcher) finish(l *lane) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l.walker.last {
+		l.stop()
+	}
+	l.walker.reset(chunk{})
+	f.current, f.spare, l.walker = nil, l.walker, nil
+	if l.life.Err() != nil {
+		return
+	}
+	f.resizeLocked(l, -len(l.chunks[0].batches)-l.unpacked)
+	l.chunks[0], l.unpacked = chunk{}, 0
+	if l.chunks = l.chunks[1:]; len(l.chunks) > 0 {
+		l.place = f.mu.line.PushBack(l)
+	}
+	notify.Wake(l.wake)
+}
+
+func (f *Fetcher) resizeLocked(l *lane, delta int) {
+	l.size += delta
+	if f.mu.bytes += delta; delta < 0 {
+		f.room.Broadcast()
+	}
+}
+
+// push adds a chunk to l, which gets in line unless it is there or has the turn.
+func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l.life.Err() != nil {
+		return
+	}
+	l.chunks, l.end = append(l.chunks, c), end
+	f.resizeLocked(l, len(c.batches))
+	if len(l.chunks) == 1 {
+		l.place = f.mu.line.PushBack(l)
+		notify.Wake(f.ready)
+	}
+}
+
+// remove forgets a lane whose life has ended.
+func (f *Fetcher) remove(l *lane) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l.place != nil {
+		f.mu.line.Remove(l.place)
+	}
+	f.resizeLocked(l, -l.size)
+	l.chunks, l.place = nil, nil
+}
+
+// awaitDemand waits until l is empty, or is delivering its last chunk with no other lane
+// in line, whose turn would cover the time of the next read.
+func (f *Fetcher) awaitDemand(l *lane) error {
+	for {
+		f.mu.Lock()
+		wanted := len(l.chunks) == 0 || len(l.chunks) == 1 && f.current == l && f.mu.line.Len() == 0 && f.mu.bytes <= f.budget()
+		f.mu.Unlock()
+		if wanted {
+			return l.life.Err()
+		}
+		select {
+		case <-l.wake:
+		case <-l.life.Done():
+			return l.life.Err()
+		}
+	}
+}
+
+// awaitRoom waits while l is in line and the Fetcher is over its budget.
+func (f *Fetcher) awaitRoom(l *lane) {
+	for l.life.Err() == nil {
+		room := f.room.Wait()
+		f.mu.Lock()
+		full := l.place != nil && f.mu.bytes > f.budget()
+		f.mu.Unlock()
+		if !full {
+			return
+		}
+		select {
+		case <-room:
+		case <-l.life.Done():
+		}
+	}
+}
