@@ -231,9 +231,10 @@ func TestReadAheadIsIndependentOfPartitionCount(t *testing.T) {
 func TestRetentionPassesReader(t *testing.T) {
 	run(t, 1, stele.TopicConfig{Partitions: 3, Retention: stele.Retention{Age: 5 * time.Second}}, func(t *testing.T, f *fixture) {
 		for p := range uint32(3) {
-			f.pad(p, 4, 300<<10) // one batch fills a reader's buffer
+			f.pad(p, 4, 200<<10) // one batch fills a reader's buffer
 		}
 		cfg := stele.TopicReaderConfig{Topics: orders, StopAtEnd: true}
+		f.open(cfg) // takes a share of the memory
 		partial, unread := f.open(cfg), f.open(cfg)
 		f.read(partial, 1)
 		time.Sleep(20 * time.Second)

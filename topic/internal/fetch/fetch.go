@@ -9,7 +9,6 @@
 package fetch
 
 import (
-	"container/list"
 	"context"
 	"errors"
 	"sync"
@@ -51,8 +50,8 @@ type Fetcher struct {
 	mu struct {
 		sync.Mutex
 		gates map[storage.NodeID]*gate
-		line  list.List // of the lanes with chunks, except current
-		bytes int       // in all lanes
+		line  []*lane // those with chunks, except current
+		bytes int     // in all lanes
 	}
 }
 
@@ -83,7 +82,7 @@ func (f *Fetcher) gate(node storage.NodeID) (*gate, int) {
 	if f.mu.gates[node] == nil {
 		f.mu.gates[node] = &gate{pass: make(chan struct{}, 1)}
 	}
-	budget, busy := f.budget(), f.mu.line.Len()+int(f.reading.Load())
+	budget, busy := f.budget(), len(f.mu.line)+int(f.reading.Load())
 	return f.mu.gates[node], min(budget/(len(f.mu.gates)+1), max(budget/(2*busy+1), fairRead), maxRead)
 }
 

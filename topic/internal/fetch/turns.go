@@ -1,8 +1,8 @@
 package fetch
 
 import (
-	"container/list"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/clock"
@@ -43,7 +43,7 @@ type lane struct {
 	size     int            // counted in Fetcher.mu.bytes
 	unpacked int            // the part of size that stands for the walker
 	end      storage.Offset // of a bounded stream
-	place    *list.Element  // in Fetcher.mu.line, or nil
+	inLine   bool
 }
 
 // A turn measures what the current lane has delivered.
@@ -99,11 +99,12 @@ func (f *Fetcher) rotate() *lane {
 		return l
 	}
 	for f.current = nil; f.current == nil; {
-		if f.mu.line.Len() == 0 {
+		if len(f.mu.line) == 0 {
 			return nil
 		}
-		l := f.mu.line.Remove(f.mu.line.Front()).(*lane)
-		if l.place = nil; l.life.Err() == nil {
+		l := f.mu.line[0]
+		f.mu.line[0], f.mu.line = nil, f.mu.line[1:]
+		if l.inLine = false; l.life.Err() == nil {
 			f.current = l
 		}
 	}
@@ -126,12 +127,13 @@ func (f *Fetcher) rotate() *lane {
 func (f *Fetcher) yieldLocked(l *lane) bool {
 	unpacked := l.walker.unpacked()
 	switch {
-	case f.mu.line.Len() == 0:
+	case len(f.mu.line) == 0:
 		f.turn = turn{began: clock.System().Now()}
 		return false
 	case f.mu.bytes+unpacked-l.unpacked <= f.budget():
 		f.resizeLocked(l, unpacked-l.unpacked)
-		l.unpacked, l.place = unpacked, f.mu.line.PushBack(l)
+		l.unpacked = unpacked
+		f.enqueueLocked(l)
 	case !f.turn.late():
 		f.turn = turn{began: f.turn.began, overtime: f.turn.overtime + f.turn.bytes}
 		return false
@@ -160,10 +162,12 @@ func (f *Fetcher) finish(l *lane) {
 	f.resizeLocked(l, -len(l.chunks[0].batches)-l.unpacked)
 	l.chunks[0], l.unpacked = chunk{}, 0
 	if l.chunks = l.chunks[1:]; len(l.chunks) > 0 {
-		l.place = f.mu.line.PushBack(l)
+		f.enqueueLocked(l)
 	}
 	notify.Wake(l.wake)
 }
+
+func (f *Fetcher) enqueueLocked(l *lane) { f.mu.line, l.inLine = append(f.mu.line, l), true }
 
 func (f *Fetcher) resizeLocked(l *lane, delta int) {
 	l.size += delta
@@ -182,7 +186,7 @@ func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
 	l.chunks, l.end = append(l.chunks, c), end
 	f.resizeLocked(l, len(c.batches))
 	if len(l.chunks) == 1 {
-		l.place = f.mu.line.PushBack(l)
+		f.enqueueLocked(l)
 		notify.Wake(f.ready)
 	}
 }
@@ -191,11 +195,12 @@ func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
 func (f *Fetcher) remove(l *lane) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if l.place != nil {
-		f.mu.line.Remove(l.place)
+	if l.inLine {
+		i := slices.Index(f.mu.line, l)
+		f.mu.line = slices.Delete(f.mu.line, i, i+1)
 	}
 	f.resizeLocked(l, -l.size)
-	l.chunks, l.place = nil, nil
+	l.chunks, l.inLine = nil, false
 }
 
 // awaitDemand waits until l is empty, or is delivering its last chunk with no other lane
@@ -203,7 +208,7 @@ func (f *Fetcher) remove(l *lane) {
 func (f *Fetcher) awaitDemand(l *lane) error {
 	for {
 		f.mu.Lock()
-		wanted := len(l.chunks) == 0 || len(l.chunks) == 1 && f.current == l && f.mu.line.Len() == 0 && f.mu.bytes <= f.budget()
+		wanted := len(l.chunks) == 0 || len(l.chunks) == 1 && f.current == l && len(f.mu.line) == 0 && f.mu.bytes <= f.budget()
 		f.mu.Unlock()
 		if wanted {
 			return l.life.Err()
@@ -221,7 +226,7 @@ func (f *Fetcher) awaitRoom(l *lane) {
 	for l.life.Err() == nil {
 		room := f.room.Wait()
 		f.mu.Lock()
-		full := l.place != nil && f.mu.bytes > f.budget()
+		full := l.inLine && f.mu.bytes > f.budget()
 		f.mu.Unlock()
 		if !full {
 			return
