@@ -49,11 +49,9 @@ type Partition struct {
 	// Start and End are the partition's range. If it is unavailable, both are
 	// topic.NoOffset and Lag is 0.
 	Start, End storage.Offset
-	// Lag counts the offsets left to consume, including holes in a compacted topic.
+	// Lag counts the offsets left to consume, including holes in a compacted topic. It is
+	// 0 while the group has members and none of them lists the topic.
 	Lag int64
-	// Unlisted means that the group has members, and none of them lists the topic. The
-	// offset is kept, and Lag is 0.
-	Unlisted bool
 }
 
 // List returns the sorted names of all groups.
@@ -128,7 +126,7 @@ func (s *Service) info(ctx context.Context, g *groupstate.Group) Info {
 	fetch.Gather(s.env.Clock, len(slots), func(i int) {
 		p := &info.Partitions[i]
 		if *p = s.progress(ctx, topics[i], slots[i]); unlisted[p.Topic] {
-			p.Lag, p.Unlisted = 0, true
+			p.Lag = 0
 		}
 	})
 	slices.SortStableFunc(info.Partitions, func(a, b Partition) int { return cmp.Compare(a.Topic, b.Topic) })

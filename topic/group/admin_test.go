@@ -112,7 +112,7 @@ func TestDeleteOffsets(t *testing.T) {
 		require.ErrorIs(t, n.DeleteGroupOffsets(f.ctx, "g", "old"), stele.ErrGroupNotFound)
 		require.NoError(t, n.ResetGroup(f.ctx, "g", "old", stele.FromEnd()))
 		c := f.join(stele.ConsumerConfig{})
-		require.True(t, f.describe().Partitions[0].Unlisted)
+		f.requireOffsets(0, stele.NoOffset)
 		require.ErrorIs(t, n.DeleteGroupOffsets(f.ctx, "g", "orders"), stele.ErrGroupActive)
 		require.ErrorIs(t, n.DeleteGroupOffsets(f.ctx, "g", "missing"), stele.ErrTopicNotFound)
 		for range 2 {
