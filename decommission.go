@@ -218,7 +218,7 @@ func (p *parts) drain(node NodeID, fresh bool) drainPlan {
 func asleepOn(members []metastore.Member, topics []metastore.Topic, node NodeID) (asleep []TopicPartition) {
 	lives := map[NodeID]bool{}
 	for i := range members {
-		lives[members[i].Node] = !members[i].Liveness.Dead
+		lives[members[i].Node] = !members[i].Liveness.Down()
 	}
 	for _, t := range topics {
 		for i, part := range t.Partitions {

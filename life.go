@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/peers"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -19,7 +20,7 @@ import (
 // live runs what a member does for as long as it is one. All of it ends with
 // the node's life; what is told that the node is no member any more fails it.
 //
-//	prober       checks the links to the other members
+//	prober       checks the links to the other members; the leader records who is impaired
 //	steward      looks after the members, while this node leads the metadata
 //	heartbeater  tells the leader that this node lives
 //	promoter     asks for a vote, unless this node is an observer
@@ -43,6 +44,7 @@ func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 		})
 	}
 	n.running.Go(func() { n.net.Probe(n.life) })
+	n.running.Go(func() { n.net.RecordImpairments(n.life) })
 	run(p.steward.Run)
 	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: says, Logger: log})
 	n.heartbeater.Store(heartbeater)
@@ -202,7 +204,7 @@ func (l *leaderless) watch(ctx context.Context, leader func() (raftlog.NodeID, <
 func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.StewardConfig {
 	return membership.StewardConfig{
 		Place: place, Nonce: n.store.Identity().Nonce, Newest: metastore.NewestOf(n.cfg.MaxVersion),
-		Meta: p.meta, Group: metaGroup{p.meta}, Caller: n.net, Backlog: p.backlog(place.Node),
+		Meta: peers.Admitter{Store: p.meta, Net: n.net}, Group: metaGroup{p.meta}, Caller: n.net, Backlog: p.backlog(place.Node),
 		Clock: n.clock, Logger: n.log.Named("membership"), Tick: n.cfg.Tick, Every: n.membershipInterval(),
 		Random: func(b []byte) { _, _ = rand.Read(b) }, // never fails: the runtime ends the process instead
 		Rules: n.membershipRules(membership.Rules{

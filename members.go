@@ -30,8 +30,22 @@ const (
 
 // Liveness is what the cluster knows of a member's life.
 //
-// Methods: [metastore.Liveness.Draining], [metastore.Liveness.Leaving].
+// Methods: [metastore.Liveness.Down], [metastore.Liveness.Draining], [metastore.Liveness.Leaving],
+// [metastore.Liveness.TakesReplicas].
 type Liveness = metastore.Liveness
+
+// Impairment is why a member gets no new replicas while others can take them. It is
+// set and cleared automatically, within seconds.
+type Impairment = metastore.Impairment
+
+// Values of Liveness.Impairment.
+const (
+	NotImpaired          Impairment = metastore.NotImpaired
+	ImpairedNeverReached Impairment = metastore.NeverReached // it has joined, but cannot be dialed
+	ImpairedUnreachable  Impairment = metastore.Unreachable  // the metadata leader has no path to it
+	ImpairedDiskFull     Impairment = metastore.DiskFull
+	ImpairedDiskFailing  Impairment = metastore.DiskFailing // stalled within the last 10 s, or failed
+)
 
 // Move is a replica of a partition on its way to another node.
 type Move = metastore.Move

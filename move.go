@@ -10,7 +10,8 @@ import (
 var (
 	// ErrMovePending: a replica of the partition is on its way already. It is Retry.
 	ErrMovePending = metastore.ErrMovePending
-	// ErrTooManyMoves: eight replicas are on their way in the cluster. It is Retry.
+	// ErrTooManyMoves: eight replicas are on their way in the cluster, not counting stuck
+	// ones. It is Retry.
 	ErrTooManyMoves = metastore.ErrTooManyMoves
 	// ErrReplicaExists: the node has a replica of the partition. It is Refused.
 	ErrReplicaExists = metastore.ErrReplicaExists
@@ -19,6 +20,9 @@ var (
 	ErrMemberDraining = metastore.ErrMemberDraining
 	// ErrMemberDead: the node is marked dead. It is Retry.
 	ErrMemberDead = metastore.ErrMemberDead
+	// ErrNoMajority reports that a replica cannot move because too many of its
+	// partition's nodes are dead or unreachable. It is Retry.
+	ErrNoMajority = topic.ErrNoMajority
 )
 
 // MoveReplica has the replica of a partition on one named node replaced by one on
@@ -33,8 +37,8 @@ var (
 //
 //	Refused  *NoMemberError, ErrTopicNotFound, *NoPartitionError, ErrReplicaExists;
 //	         from has no replica of the partition
-//	Retry    ErrMovePending, ErrTooManyMoves, ErrMemberDead, ErrMemberDraining;
-//	         nothing happened
+//	Retry    ErrMovePending, ErrTooManyMoves, ErrMemberDead, ErrMemberDraining,
+//	         ErrNoMajority; nothing happened
 //	Unknown  ctx ended: it may have been decided
 func (n *Node) MoveReplica(ctx context.Context, of TopicPartition, from, to string) error {
 	p, source, err := n.find(ctx, "Node.MoveReplica", from)

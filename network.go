@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/metastore"
 )
 
 // versionOfRelay is the lowest MaxVersion at which a node relays around broken links.
@@ -14,7 +15,7 @@ func (n *Node) newNetwork() *peers.Network {
 	onFenced := queued(n.events, peerFenced, n.cfg.Events.PeerFenced)
 	return peers.New(peers.Config{
 		Cluster: n.cfg.Cluster, Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Initial: n.cfg.peers(),
-		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady, Report: n.report,
+		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady, Report: n.report, Disk: n.diskImpairment,
 		RelayBytes: n.cfg.limits().SendQueue, NoRelay: n.cfg.MaxVersion < versionOfRelay,
 		FencedError: func(f peers.Fencing) error { return (*EpochFencedError)(&f) },
 		FencedEpoch: func(err error) (uint64, bool) {
@@ -29,4 +30,15 @@ func (n *Node) newNetwork() *peers.Network {
 			}
 		},
 	})
+}
+
+// diskImpairment is what the node tells its peers about its disk.
+func (n *Node) diskImpairment() metastore.Impairment {
+	switch disk, p := n.diskStatus(), n.parts.Load(); {
+	case disk.Full:
+		return metastore.DiskFull
+	case disk.Stalled > 0, p != nil && p.failure() != nil:
+		return metastore.DiskFailing
+	}
+	return metastore.NotImpaired
 }

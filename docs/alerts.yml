@@ -81,6 +81,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.node }} reaches {{ $labels.peer }} only through another node. Check the network between them."
+      - alert: SteleMemberImpaired
+        expr: max by (cluster, reason) (stele_members_impaired) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A member of {{ $labels.cluster }} gets no new replicas: {{ $labels.reason }}. See Node.Members."
+      - alert: SteleMoveStuck
+        expr: max by (cluster) (stele_moves_stuck) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica move in {{ $labels.cluster }} makes no progress. See the status page."
       - alert: SteleStrayVoter
         expr: max by (cluster) (stele_members_stray) > 0
         for: 1m

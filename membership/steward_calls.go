@@ -197,6 +197,9 @@ func (s *Steward) rejoin(ctx context.Context, r JoinRequest, k *Known) (Reply, e
 // cutOff says that calls to a member fail, "" if they do not: it may be reached
 // elsewhere than it says.
 func (s *Steward) cutOff(k *Known) string {
+	if i := k.Liveness.Impairment; i == metastore.NeverReached || i == metastore.Unreachable {
+		return "calls to it at " + s.addrOf(k.Member) + " fail, so it gets no replicas"
+	}
 	if k.Unreachable < 0 || k.Unreachable >= s.cfg.Rules.FailureMemory {
 		return ""
 	}

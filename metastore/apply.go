@@ -215,7 +215,7 @@ func (c topicDeleted) apply(t *tx) (any, error) {
 			t.charge(p.Target.Add.Node, -1, 0)
 		}
 		if p.Target != nil {
-			t.putMoves(t.moves() - 1)
+			t.freeSlot(p.Target)
 		}
 		t.remove(keyPartition(c.Incarnation, i))
 	}

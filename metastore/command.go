@@ -135,6 +135,12 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return stageTopic{d.createTopicBody()}
 	case typeSettleTopics:
 		return d.settleTopics()
+	case typeSetImpairment:
+		return setImpairment{raftlog.NodeID(d.Uvarint()), Impairment(d.Byte())}
+	case typeAdmitUnreached:
+		return admitUnreached{d.admit()}
+	case typeSetMoveStuck:
+		return setMoveStuck{d.id16(), d.Uvarint32(), d.Uvarint(), d.Bool()}
 	case typeSetZone:
 		return setZone{raftlog.NodeID(d.Uvarint()), d.id16(), d.String(maxZoneBytes)}
 	}

@@ -66,6 +66,9 @@ package metastore
 //	39 stage topic     as 3, with any config            created, but not found by name
 //	40 settle topics   publish(1) n {incarnation:id}    1 publishes staged topics, 0 begins their deletion
 //	42 restore attachment  as 37                        between staged topics; the next 37 may change its delay
+//	43 set impairment  node impairment(1)               0 none  2 unreachable  3 disk full  4 disk failing
+//	44 admit unreached as 11                            a new member gets impairment 1, never reached
+//	45 set move stuck  incarnation:id index generation stuck(1)
 //
 //	stamp  = milliseconds since 1970 by the clock of the leader that proposed
 //	member = node replica nonce:id name:str addr:str
@@ -88,7 +91,7 @@ package metastore
 //	'e'                        seeded         1                 none: it was not
 //	'f'                        format         layout version, newest command type applied
 //	'h' node(u64)              liveness       1 flags(1) departure(1) stamp newest replaces
-//	                                          flags: 1 dead, 2 observer; none: as the genesis leaves a member
+//	                                          flags: 1 dead, 2 observer, plus 4 x impairment; none: as the genesis leaves a member
 //	                                          departure: as in the command; 4, of version 3: leaves, forced
 //	'i' name                   named producer 1 id epoch token:id       of its holder
 //	'k'                        cluster        1 cluster-id:id epoch cluster-version
@@ -101,7 +104,7 @@ package metastore
 //	                                          2 group n {replica node} generation n {replica} move(1) [replica node remove stamp]
 //	                                          1 until the first move, 2 from then on, when generation is above 0;
 //	                                          the second list is the group's first configuration; move 1: one is under way
-//	                                          (replica and node 0: it only removes)
+//	                                          (replica and node 0: it only removes); move 2: it is stuck
 //	'r' node(u64)              removed        1 nonce:id name:str
 //	's' key                    setting        value
 //	't' incarnation            topic          1 state(1) name:str config
@@ -113,7 +116,7 @@ package metastore
 //	                                          5 as 4                            while the topic is staged
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
 //	                                          6 restoring only from the first deletion with a grace on
-//	'v'                        moves          how many are under way; none: 0
+//	'v'                        moves          how many are under way and not stuck; none: 0
 //	'x' epoch(u64)             recovery       1 held(1) plan:id stamp n {node} n {group replica} n {group}
 //	                                          the nodes that it left behind; partitions as in the command
 //
@@ -269,8 +272,11 @@ const (
 	// typeVersion5 is not a command. The types above it require version 5.
 	typeVersion5          CommandType = 41
 	typeRestoreAttachment CommandType = 42
+	typeSetImpairment     CommandType = 43
+	typeAdmitUnreached    CommandType = 44
+	typeSetMoveStuck      CommandType = 45
 )
 
 // NewestCommand is the newest command that this build applies: what a node
 // announces when it joins and with its heartbeats.
-const NewestCommand = typeRestoreAttachment
+const NewestCommand = typeSetMoveStuck

@@ -79,6 +79,9 @@ func goldenCommands() []command {
 		stageTopic{createTopic{inc(7), "table", TopicConfig{Compact: true}}},
 		settleTopics{true, []raftlog.Incarnation{inc(7), inc(8)}},
 		restoreAttachment{attach{inc(7), inc(8), time.Hour, 0}},
+		setImpairment{4, DiskFull},
+		admitUnreached{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeSetMoveStuck, true, 0, 0}, 1000}},
+		setMoveStuck{inc(7), 3, 300, true},
 	}
 }
 
@@ -87,7 +90,7 @@ func goldenCommands() []command {
 func movedPartition() Partition {
 	return Partition{
 		Index: 3, Group: 7, Replicas: []Assignment{{14, 1}, {300, 4}}, Generation: 3,
-		Target: &Target{Assignment{301, 3}, 14, 1000}, first: []raftlog.ReplicaID{14, 15},
+		Target: &Target{Assignment{301, 3}, 14, 1000, false}, first: []raftlog.ReplicaID{14, 15},
 	}
 }
 
@@ -103,7 +106,7 @@ func goldenAnswers() []answer {
 		{index: 8, err: named(ErrTopicExists, "Orders")},
 		{index: 9, err: invalid("TopicConfig.Replicas", 4, "1 to 3")},
 		{index: 10, err: &ProducerFencedError{"billing", 3, 300}},
-		{index: 11, value: Member{4, "node-4", raftlog.Nonce{4}, 300, "host:4", Liveness{1000, typeSeed, true, true, Drains, 3}, ""}},
+		{index: 11, value: Member{4, "node-4", raftlog.Nonce{4}, 300, "host:4", Liveness{1000, typeSeed, true, true, Drains, 3, 0}, ""}},
 		{index: 12, value: []error{nil, ErrStale, &RemovedError{3, "node-3"}}},
 		{index: 13, value: movedPartition()},
 		{index: 14, value: true},
@@ -389,7 +392,7 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))
 	f.Add(byte(6), append([]byte{2, 7, 0, 1}, huge...))
-	f.Add(byte(9), appendLiveness(nil, Liveness{1000, NewestCommand, true, true, LeavesForced, 3}))
+	f.Add(byte(9), appendLiveness(nil, Liveness{1000, NewestCommand, true, true, LeavesForced, 3, DiskFailing}))
 	f.Add(byte(10), removal{raftlog.Nonce{3}, "node-3"}.encode())
 	f.Add(byte(11), encodeOut(3))
 	f.Fuzz(func(t *testing.T, which byte, b []byte) {

@@ -27,7 +27,7 @@ import (
 //
 //  5. A member's load is the sum of what the partitions put on it.
 //
-//  6. The moves are counted, and are MaxMoves or fewer. A move adds a replica on a
+//  6. The moves that are not stuck are counted. A move adds a replica on a
 //     member that the partition is not on, and removes one that it has. The first
 //     configuration of a partition lists as many replicas as its topic's config.
 //
@@ -225,8 +225,14 @@ func (c *checker) target(p Partition, catalog *catalog) {
 }
 
 func (c *checker) moves(catalog *catalog) {
-	if n := c.tx.moves(); n > MaxMoves || n != uint64(len(catalog.moves)) {
-		c.tx.fail(damaged("%d moves are counted, %d are under way", n, len(catalog.moves)))
+	var active uint64
+	for _, m := range catalog.moves {
+		if !m.Target.Stuck {
+			active++
+		}
+	}
+	if n := c.tx.moves(); n != active {
+		c.tx.fail(damaged("%d moves are counted, %d are under way", n, active))
 	}
 }
 

@@ -47,6 +47,8 @@ type Liveness struct {
 	// Replaces is the older life of the same name in whose place it was
 	// admitted; 0: none. That one stays a member until it is removed.
 	Replaces raftlog.NodeID
+	// Impairment is why it gets no new replicas, apart from Dead and Departure.
+	Impairment Impairment
 }
 
 // Draining reports whether the member is on its way out: it gets no replicas.
@@ -152,10 +154,12 @@ func (d *decoder) memberRecord() Member {
 const (
 	flagDead     = 1
 	flagObserver = 2
+	// The bits above hold the impairment.
+	impairmentShift = 2
 )
 
 func appendLiveness(b []byte, l Liveness) []byte {
-	var flags byte
+	flags := byte(l.Impairment) << impairmentShift
 	if l.Dead {
 		flags |= flagDead
 	}
@@ -169,12 +173,13 @@ func appendLiveness(b []byte, l Liveness) []byte {
 func (d *decoder) liveness() Liveness {
 	d.Version(recordVersion)
 	flags := d.Byte()
-	if flags > flagDead|flagObserver {
+	if Impairment(flags>>impairmentShift) > DiskFailing {
 		d.Failf("liveness with flags %#x", flags)
 	}
 	return Liveness{
 		Dead: flags&flagDead != 0, Observer: flags&flagObserver != 0, Departure: d.departure(),
 		Stamp: Stamp(d.Uvarint()), Newest: d.commandType(), Replaces: raftlog.NodeID(d.Uvarint()),
+		Impairment: Impairment(flags >> impairmentShift),
 	}
 }
 

@@ -50,7 +50,9 @@ func (c admit) check() error {
 // apply: a nonce is one life, and gets one node id however often it is proposed.
 // A copy that comes late finds its member, or its tombstone, and changes
 // neither.
-func (c admit) apply(t *tx) (any, error) {
+func (c admit) apply(t *tx) (any, error) { return c.admitAs(t, NotImpaired) }
+
+func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 	if out, ok := t.out(c.Nonce); ok {
 		return nil, t.refusalOf(out)
 	}
@@ -78,7 +80,7 @@ func (c admit) apply(t *tx) (any, error) {
 	m := Member{
 		Node: raftlog.NodeID(t.next(counterNode)), Replica: raftlog.ReplicaID(t.next(counterReplica)),
 		Name: c.Name, Nonce: c.Nonce, Addr: c.Addr,
-		Liveness: Liveness{Stamp: c.Stamp, Newest: c.Newest, Observer: c.Observer, Replaces: holder.Node},
+		Liveness: Liveness{Stamp: c.Stamp, Newest: c.Newest, Observer: c.Observer, Replaces: holder.Node, Impairment: i},
 	}
 	t.put(keyNode(tableMember, m.Node), encodeMember(m))
 	t.putLiveness(m)

@@ -21,7 +21,11 @@ func (s *Store) stamp() Stamp { return Stamp(max(s.config.Clock.Now().UnixMilli(
 // ErrNonceRefused for one that was refused before, or that is from now on because
 // the life that it was to replace was heard since Seen; *InvalidError.
 func (s *Store) Admit(ctx context.Context, a Admission) (Member, error) {
-	v, err := s.lead(ctx, admit{a, s.stamp()})
+	return s.admit(ctx, admit{a, s.stamp()})
+}
+
+func (s *Store) admit(ctx context.Context, c command) (Member, error) {
+	v, err := s.lead(ctx, c)
 	if err != nil {
 		return Member{}, err
 	}

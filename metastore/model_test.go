@@ -206,7 +206,7 @@ func (m *model) admit(c admit) (any, error) {
 		m.refused[c.Nonce] = true
 		return nil, ErrNonceRefused
 	}
-	is := Member{m.node, c.Name, c.Nonce, m.replica, c.Addr, Liveness{c.Stamp, c.Newest, false, c.Observer, Stays, holder.Node}, ""}
+	is := Member{m.node, c.Name, c.Nonce, m.replica, c.Addr, Liveness{c.Stamp, c.Newest, false, c.Observer, Stays, holder.Node, NotImpaired}, ""}
 	m.members[is.Node] = is
 	m.node++
 	m.replica++
@@ -283,7 +283,7 @@ func (m *model) start(c startMove) (any, error) {
 	}
 	p.first = p.FirstReplicas()
 	p.Generation++
-	p.Target = &Target{Assignment{m.replica, c.To}, c.Remove, c.Stamp}
+	p.Target = &Target{Assignment{m.replica, c.To}, c.Remove, c.Stamp, false}
 	m.replica++
 	return *p, nil
 }

@@ -1,14 +1,16 @@
 package metastore
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/raftlog"
 )
 
 // MaxMoves is how many moves can be under way in a cluster at a time: each
-// copies a partition.
+// copies a partition. Stuck moves do not count, and one that resumes may exceed it.
 const MaxMoves = 8
 
 // MoveRequest asks for a partition to get a replica on another node.
@@ -103,7 +105,7 @@ func (c startMove) apply(t *tx) (any, error) {
 		p.first = p.FirstReplicas()
 	}
 	p.Generation++
-	p.Target = &Target{Assignment{raftlog.ReplicaID(t.next(counterReplica)), c.To}, c.Remove, c.Stamp}
+	p.Target = &Target{Add: Assignment{raftlog.ReplicaID(t.next(counterReplica)), c.To}, Remove: c.Remove, Started: c.Stamp}
 	t.charge(c.To, 1, 0)
 	t.putMoves(underWay + 1)
 	t.putPartition(c.Incarnation, p)
@@ -147,9 +149,9 @@ func (c endMove) under(t *tx) (p Partition, ended, in bool, err error) {
 
 // end writes the partition without its move.
 func (c endMove) end(t *tx, p Partition) {
+	t.freeSlot(p.Target)
 	p.Target = nil
 	p.Generation++
-	t.putMoves(t.moves() - 1)
 	t.putPartition(c.Incarnation, p)
 }
 
@@ -204,6 +206,50 @@ func (c cancelMove) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
+// SetMoveStuck marks a move as stuck, or clears the mark. The move keeps its target and
+// generation. It works only on the metadata leader.
+//
+// Errors: ErrStale if the move has ended, ErrTopicNotFound, *raftlog.NotLeaderError, and
+// *ClusterVersionError below version 5.
+func (s *Store) SetMoveStuck(ctx context.Context, m Move, stuck bool) error {
+	_, err := s.lead(ctx, setMoveStuck{m.Incarnation, m.Partition, m.Generation, stuck})
+	return err
+}
+
+type setMoveStuck struct {
+	Incarnation raftlog.Incarnation
+	Partition   uint32
+	Generation  uint64
+	Stuck       bool
+}
+
+func (setMoveStuck) kind() CommandType { return typeSetMoveStuck }
+func (setMoveStuck) check() error      { return nil }
+
+func (c setMoveStuck) appendBody(b []byte) []byte {
+	b = appendUint(append(b, c.Incarnation[:]...), uint64(c.Partition))
+	return codec.AppendBool(appendUint(b, c.Generation), c.Stuck)
+}
+
+func (c setMoveStuck) apply(t *tx) (any, error) {
+	head, p, err := t.partitionOf(c.Incarnation, c.Partition)
+	switch {
+	case err != nil:
+		return nil, err
+	case p.Generation != c.Generation || p.Target == nil:
+		return nil, stale(head, p, c.Generation)
+	case p.Target.Stuck == c.Stuck:
+		return nil, nil
+	case c.Stuck:
+		t.freeSlot(p.Target)
+	default:
+		t.putMoves(t.moves() + 1)
+	}
+	p.Target.Stuck = c.Stuck
+	t.putPartition(c.Incarnation, p)
+	return nil, nil
+}
+
 func stale(head topicHead, p Partition, seen uint64) error {
 	return fmt.Errorf("%w: %s/%d is at generation %d, asked for is %d", ErrStale, head.Name, p.Index, p.Generation, seen)
 }
@@ -234,7 +280,14 @@ func (t *tx) charge(n raftlog.NodeID, replicas, leads int) {
 	t.putLoad(n, l)
 }
 
-// moves counts the moves under way.
+// freeSlot stops counting a move.
+func (t *tx) freeSlot(move *Target) {
+	if !move.Stuck {
+		t.putMoves(t.moves() - 1)
+	}
+}
+
+// moves counts the moves under way that are not stuck.
 func (t *tx) moves() uint64 {
 	n, _ := record(t, []byte{tableMoves}, (*decoder).Uvarint)
 	return n

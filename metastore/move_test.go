@@ -27,7 +27,7 @@ func TestAMovePutsOneReplicaInAnothersPlace(t *testing.T) {
 	p := v.do(t, c).(Partition)
 	require.Equal(t, Partition{
 		Index: 0, Group: 2, Replicas: []Assignment{{14, 1}, {15, 2}, {16, 3}}, Generation: 1,
-		Target: &Target{Assignment{22, 4}, 14, 900}, first: []raftlog.ReplicaID{14, 15, 16},
+		Target: &Target{Assignment{22, 4}, 14, 900, false}, first: []raftlog.ReplicaID{14, 15, 16},
 	}, p)
 	require.Equal(t, load{1, 0}, newTx(v).load(4), "what comes counts")
 	c.Stamp = 950

@@ -12,7 +12,7 @@ import (
 type candidate struct {
 	Node raftlog.NodeID
 	load
-	Dead bool
+	Dead bool // or impaired: it only makes up the number, and is no preferred leader
 	Zone string
 }
 
@@ -24,11 +24,11 @@ func stayingOf(members []Member) []Member {
 // countOf is how many nodes the cluster has, when it is asked how many replicas a
 // topic has by default: one that drains counts, as it may stay, or is to be replaced.
 // Otherwise topics that are made meanwhile would have fewer, for good. One does not
-// that nobody expects back, or that another life has replaced.
+// that nobody expects back, that another life has replaced, or that was never reached.
 func countOf(members []Member) (n int) {
 	for _, m := range members {
 		gone := m.Liveness.Leaving() || m.Liveness.Departure == DrainsForced && m.Liveness.Dead
-		if !gone && !slices.ContainsFunc(members, func(o Member) bool { return o.Liveness.Replaces == m.Node }) {
+		if !gone && m.Liveness.Impairment != NeverReached && !slices.ContainsFunc(members, func(o Member) bool { return o.Liveness.Replaces == m.Node }) {
 			n++
 		}
 	}
@@ -39,28 +39,41 @@ func countOf(members []Member) (n int) {
 // placed on: those that live. If they are too few, dead ones that hold least
 // make up the number, as long as the living are a majority of each partition: it
 // works, is short of replicas, and a node that is away for a while is no reason
-// to refuse a topic.
+// to refuse a topic. Impaired members also only make up the number, before dead
+// ones, but they count as living.
 func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	if len(members) < replicas {
 		return nil, fmt.Errorf("%w: %d members are not on their way out, too few for %d replicas: add a node, or ask for fewer", ErrTooFewNodes, len(members), replicas)
 	}
-	var nodes, dead []candidate
+	var ranks [4][]candidate // healthy, with a bad disk, unreachable, dead
 	for _, m := range members {
-		c := candidate{m.Node, t.load(m.Node), m.Liveness.Dead, m.Zone}
-		if c.Dead {
-			dead = append(dead, c)
-		} else {
+		rank := 0
+		switch l := m.Liveness; {
+		case l.Dead:
+			rank = 3
+		case l.Down():
+			rank = 2
+		case l.Impairment != NotImpaired:
+			rank = 1
+		}
+		ranks[rank] = append(ranks[rank], candidate{Node: m.Node, load: t.load(m.Node), Zone: m.Zone})
+	}
+	if living := len(members) - len(ranks[3]); living < replicas/2+1 {
+		return nil, fmt.Errorf("%w: %d of %d members live, too few for %d replicas", ErrTooFewNodes, living, len(members), replicas)
+	}
+	var nodes []candidate
+	for _, rank := range ranks {
+		if len(nodes) == 0 {
+			nodes = rank
+			continue
+		}
+		slices.SortStableFunc(rank, func(a, b candidate) int { return cmp.Compare(a.Replicas, b.Replicas) })
+		for _, c := range rank[:min(len(rank), max(0, replicas-len(nodes)))] {
+			c.Dead = true
 			nodes = append(nodes, c)
 		}
 	}
-	if len(nodes) < replicas/2+1 {
-		return nil, fmt.Errorf("%w: %d of %d members live, too few for %d replicas", ErrTooFewNodes, len(nodes), len(members), replicas)
-	}
-	if missing := replicas - len(nodes); missing > 0 {
-		slices.SortStableFunc(dead, func(a, b candidate) int { return cmp.Compare(a.Replicas, b.Replicas) })
-		nodes = append(nodes, dead[:missing]...)
-		slices.SortFunc(nodes, func(a, b candidate) int { return cmp.Compare(a.Node, b.Node) })
-	}
+	slices.SortFunc(nodes, func(a, b candidate) int { return cmp.Compare(a.Node, b.Node) })
 	return nodes, nil
 }
 

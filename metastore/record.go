@@ -311,7 +311,11 @@ func appendPartition(b []byte, p Partition) []byte {
 	if p.Target == nil {
 		return append(b, 0)
 	}
-	b = appendAssignment(append(b, 1), p.Target.Add)
+	move := byte(1)
+	if p.Target.Stuck {
+		move = 2
+	}
+	b = appendAssignment(append(b, move), p.Target.Add)
 	return appendUint(appendUint(b, uint64(p.Target.Remove)), uint64(p.Target.Started))
 }
 
@@ -340,8 +344,8 @@ func (d *decoder) partition(index uint32) Partition {
 		d.Failf("a partition of version 2 that was never moved")
 	}
 	p.first = d.replicas()
-	if d.Bool() {
-		p.Target = &Target{d.assignment(), raftlog.ReplicaID(d.Uvarint()), Stamp(d.Uvarint())}
+	if move := d.UvarintMax(2); move != 0 {
+		p.Target = &Target{d.assignment(), raftlog.ReplicaID(d.Uvarint()), Stamp(d.Uvarint()), move == 2}
 	}
 	return p
 }

@@ -273,8 +273,8 @@ func (t *tx) leave(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 		default:
 			t.charge(add.Node, -1, 0)
 		}
+		t.freeSlot(p.Target)
 		p.Target = nil
-		t.putMoves(t.moves() - 1)
 	}
 	p.Replicas = left
 	p.Generation++

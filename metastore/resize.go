@@ -182,7 +182,7 @@ func followedReplicas(minimum uint32, members []Member) uint32 {
 // followCluster updates the topics that follow the cluster, after a command that may
 // have changed its size. There are none below version 4.
 func (t *tx) followCluster(after CommandType) {
-	if after != typeAdmit && after != typeSetDeparture && after != typeRecover {
+	if after != typeAdmit && after != typeSetDeparture && after != typeRecover && after != typeSetImpairment {
 		return
 	}
 	members := t.members()

@@ -70,7 +70,7 @@ func (t *tx) replaceLostSystemPartitions() error {
 			}
 			if p.Target != nil { // it had nothing to copy
 				t.charge(p.Target.Add.Node, -1, 0)
-				t.putMoves(t.moves() - 1)
+				t.freeSlot(p.Target)
 			}
 			p = placePartitions(t, nodes, TopicConfig{Partitions: 1, Replicas: 1})[0]
 			p.Index = uint32(i)

@@ -258,6 +258,9 @@ type Target struct {
 	Add     Assignment        // with a replica id of its own, which was never used; zero if the move only removes
 	Remove  raftlog.ReplicaID // one of the partition's Replicas; 0: none goes
 	Started Stamp
+	// Stuck is set while the move makes no progress. It then does not count towards
+	// MaxMoves.
+	Stuck bool
 }
 
 // FirstReplicas returns the first configuration of the partition's group: the

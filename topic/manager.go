@@ -287,6 +287,7 @@ func (m *Manager) startWorkers() {
 	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
 	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Stocked: m.stocked, Aside: &m.aside}
 	m.running.Go(m.mover.Run)
+	m.running.Go(m.mover.Watch)
 	m.running.Go(m.retainer.Run)
 	m.running.Go(func() { m.repairer.Scrub(c.VerifyInterval, c.VerifyBytesPerSecond) })
 	m.running.Go(collector.Run)

@@ -55,6 +55,7 @@ type MoveStatus struct {
 	Group        storage.GroupID   // of the partition
 	Replica      storage.ReplicaID // that is to come
 	Started      time.Time         // by the clock of the metadata's leader then
+	Stuck        bool              // it has made no progress for a while; see metastore.Target
 }
 
 // moveBoard is what this node's leaders say of their moves.
@@ -74,7 +75,7 @@ func (m *Manager) Moves() []MoveStatus {
 		if err != nil {
 			continue
 		}
-		s := MoveStatus{MoveProgress: progressOf(&t, &mv), Group: mv.Group, Replica: mv.Target.Add.Replica, Started: mv.Target.Started.Time()}
+		s := MoveStatus{MoveProgress: progressOf(&t, &mv), Group: mv.Group, Replica: mv.Target.Add.Replica, Started: mv.Target.Started.Time(), Stuck: mv.Target.Stuck}
 		m.moves.mu.Lock()
 		if p, ok := m.moves.known[address{Incarnation: mv.Incarnation, Partition: mv.Partition}]; ok && p.To == s.To {
 			s.MoveProgress = p
@@ -141,6 +142,10 @@ func (b *moveBoard) keep(led map[address]bool) {
 	}
 }
 
+// ErrNoMajority reports that a replica cannot move because too many of its partition's
+// nodes are dead or unreachable. It is Retry.
+var ErrNoMajority = raftlog.Retry(errors.New("topic: the partition has no majority on live nodes"))
+
 // MoveReplica has the replica of a partition that one node holds replaced by one
 // on another node. It returns when that is decided; the partition's leader
 // carries it out, as it does for moves that are planned, and goes on serving
@@ -149,7 +154,7 @@ func (b *moveBoard) keep(led map[address]bool) {
 //
 // Errors: those of metastore.Store.StartMove, metastore.ErrTopicNotFound,
 // *NoPartitionError; ErrNoReplica (Refused) if from holds none;
-// ErrEnoughReplicas (Refused).
+// ErrEnoughReplicas (Refused); ErrNoMajority (Retry).
 func (m *Manager) MoveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {
 	return m.perform(ctx, func(ctx context.Context) error { return m.moveReplica(ctx, at, from, to) }, "move %v from %v to %v", at, from, to)
 }
@@ -177,6 +182,9 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	}
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)
+	}
+	if pl := newPlanner(m.cfg.Meta.Members(), []metastore.Topic{t}); p.Target == nil && !pl.hasQuorum(&pl.parts[at.Partition], -1) {
+		return ErrNoMajority
 	}
 	_, err = m.cfg.Meta.StartMove(ctx, request) // of this generation: they are still as many
 	return err

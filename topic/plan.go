@@ -46,7 +46,7 @@ type PlannedMove struct {
 }
 
 // BlockedReplica is a replica on a node that is to leave for which there is no
-// other node: all that live and stay hold one of the partition.
+// other node: all that are healthy and stay hold one of the partition.
 type BlockedReplica struct {
 	TopicPartition
 	Node raftlog.NodeID
@@ -62,7 +62,9 @@ type Plan struct {
 // what the metadata say, whatever the order in which they say it, and counts the
 // moves that are under way as if they had ended:
 //
-//   - at most limit moves are under way, those included, and one of a partition;
+//   - at most limit moves are under way, those included unless they are stuck, and one
+//     of a partition;
+//   - nothing moves in a partition that lacks a majority on live, reachable nodes;
 //   - partitions that have fewer replicas than their topic wants get more first,
 //     one at a time, on the nodes that hold least;
 //   - then partitions that have too many lose one, by a move whose To is 0;
@@ -75,7 +77,7 @@ type Plan struct {
 //     and none that would have to be undone. Of what could go the topic that is
 //     spread worst goes first, and a replica that is the preferred leader if
 //     the source has more of those;
-//   - nothing goes to a node that is dead, drains, or holds the partition;
+//   - nothing goes to a node that is dead, impaired, drains, or holds the partition;
 //   - what a dead node holds stays its own: it may return, and its bytes with it.
 //     A Manager rebuilds it after Config.RebuildAfter.
 //
@@ -89,9 +91,10 @@ func Planned(members []metastore.Member, topics []metastore.Topic, limit int) Pl
 type planner struct {
 	nodes    []*planNode // by id
 	byID     map[raftlog.NodeID]*planNode
-	parts    []planPartition // by topic name, incarnation and index
-	underWay int
-	staying  uint32 // members that do not drain
+	parts    []planPartition        // by topic name, incarnation and index
+	underWay int                    // moves that are not stuck
+	stuck    map[raftlog.NodeID]int // see planPolicy
+	staying  uint32                 // members that do not drain
 	plan     Plan
 }
 
@@ -119,8 +122,8 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 	for i := range members {
 		m := &members[i]
 		p.node(m.Node).drains = m.Liveness.Draining()
-		p.node(m.Node).open = !m.Liveness.Draining() && !m.Liveness.Dead
-		p.node(m.Node).dead, p.node(m.Node).zone = m.Liveness.Dead, m.Zone
+		p.node(m.Node).open = m.Liveness.TakesReplicas()
+		p.node(m.Node).dead, p.node(m.Node).zone = m.Liveness.Down(), m.Zone
 		if !m.Liveness.Draining() {
 			p.staying++
 		}
@@ -159,7 +162,9 @@ func (p *planner) node(id raftlog.NodeID) *planNode {
 func (p *planner) add(t *metastore.Topic, part *metastore.Partition) {
 	pp := planPartition{topic: t, part: part, places: slices.Clone(part.Replicas), busy: !t.State.Kept()}
 	if part.Target != nil {
-		p.underWay++
+		if !part.Target.Stuck {
+			p.underWay++
+		}
 		pp.busy = true
 		if i := slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Replica == part.Target.Remove }); i >= 0 && part.Target.Add.Node == 0 {
 			pp.places = slices.Delete(pp.places, i, i+1)
@@ -252,7 +257,7 @@ func (p *planner) drain(limit int) {
 			case to == nil:
 				at := TopicPartition{pp.topic.Name, pp.part.Index}
 				p.plan.Blocked = append(p.plan.Blocked, BlockedReplica{at, from.id})
-			case !pp.busy && len(p.plan.Moves)+p.underWay < limit:
+			case p.mayStart(pp, limit):
 				p.move(pp, place, to.id, ForDrain)
 			}
 		}
@@ -273,7 +278,7 @@ func (p *planner) refuge(pp *planPartition, from *planNode) *planNode {
 		if !n.open || pp.on(n.id) >= 0 {
 			continue
 		}
-		if best == nil || cmp.Or(p.crowding(pp, n, from)-p.crowding(pp, best, from), n.holds-best.holds) < 0 {
+		if best == nil || cmp.Or(p.stuck[n.id]-p.stuck[best.id], p.crowding(pp, n, from)-p.crowding(pp, best, from), n.holds-best.holds) < 0 {
 			best = n
 		}
 	}
@@ -321,7 +326,7 @@ func (p *planner) candidate(from, to *planNode) (best *planPartition, place int)
 	for i := range p.parts {
 		pp := &p.parts[i]
 		at := pp.on(from.id)
-		if pp.busy || at < 0 || pp.on(to.id) >= 0 || p.crowding(pp, to, from) > p.crowding(pp, from, from) {
+		if pp.busy || at < 0 || pp.on(to.id) >= 0 || p.crowding(pp, to, from) > p.crowding(pp, from, from) || !p.hasQuorum(pp, -1) {
 			continue
 		}
 		if best == nil || rank(pp, at) > rank(best, place) {

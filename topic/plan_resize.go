@@ -9,13 +9,15 @@ import (
 
 // planPolicy selects the optional parts of a plan.
 type planPolicy struct {
-	shrink  bool             // remove surplus replicas
-	balance bool             // spread replicas over zones and nodes
-	lost    []raftlog.NodeID // dead nodes whose replicas are rebuilt
+	shrink  bool                   // remove surplus replicas
+	balance bool                   // spread replicas over zones and nodes
+	lost    []raftlog.NodeID       // dead nodes whose replicas are rebuilt
+	stuck   map[raftlog.NodeID]int // recent moves that got stuck, by destination
 }
 
 // run plans up to limit moves, the most urgent first.
 func (p *planner) run(limit int, policy planPolicy) Plan {
+	p.stuck = policy.stuck
 	p.repair(limit)
 	if policy.shrink {
 		p.shrink(limit)
@@ -175,6 +177,7 @@ func (m *Manager) planned(memo *planMemo) []PlannedMove {
 	members := meta.Members()
 	policy := planPolicy{shrink: meta.ClusterVersion() >= versionOfResizing, balance: !m.cfg.NoBalance}
 	policy.lost, _ = m.lostNodes(members)
+	policy.stuck = m.mover.StuckMoves()
 	if memo.holdsFor(members, policy) && needNoMoves(changes, members, policy) && (!policy.balance || m.balanced(members)) {
 		return nil
 	}
@@ -212,7 +215,7 @@ func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, po
 func (m *Manager) balanced(members []metastore.Member) bool {
 	var loads []uint64
 	for _, member := range members {
-		if member.Liveness.Dead || member.Liveness.Draining() {
+		if !member.Liveness.TakesReplicas() {
 			continue
 		}
 		replicas, _, err := m.cfg.Meta.Load(member.Node)

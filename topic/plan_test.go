@@ -193,16 +193,20 @@ func holds(ts []metastore.Topic) map[raftlog.NodeID]int {
 // Property: M1 (red: moves under way not counted to the limit)
 //
 // However the moves end, one by one and in any order, planning comes to an end,
-// and nodes that drain are empty then, but for what has nowhere to go.
+// and nodes that drain are empty then, but for what has nowhere to go or no majority.
 func TestPlansComeToAnEnd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ms, ts := drawWorld(t)
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "order"), 2))
 		open := map[raftlog.NodeID]bool{}
-		drains := map[raftlog.NodeID]bool{}
+		drains, dead := map[raftlog.NodeID]bool{}, map[raftlog.NodeID]bool{}
 		for _, m := range ms {
 			open[m.Node] = !m.Liveness.Dead && !m.Liveness.Draining()
-			drains[m.Node] = m.Liveness.Draining()
+			drains[m.Node], dead[m.Node] = m.Liveness.Draining(), m.Liveness.Dead
+		}
+		hasMajority := func(p *metastore.Partition) bool {
+			live := slices.DeleteFunc(slices.Clone(p.Replicas), func(a metastore.Assignment) bool { return dead[a.Node] })
+			return len(live) > len(p.Replicas)/2
 		}
 		next := raftlog.ReplicaID(1000)
 		ended := false
@@ -218,6 +222,7 @@ func TestPlansComeToAnEnd(t *testing.T) {
 				require.True(t, open[m.To], "to %v", m.To)
 				require.False(t, slices.ContainsFunc(p.Replicas, func(a metastore.Assignment) bool { return a.Node == m.To }))
 				require.Nil(t, p.Target)
+				require.True(t, hasMajority(p))
 				require.Equal(t, p.Generation, m.Generation)
 				require.True(t, drains[m.From] || open[m.From], "a dead node keeps its own")
 			}
@@ -247,7 +252,9 @@ func TestPlansComeToAnEnd(t *testing.T) {
 			for _, p := range top.Partitions {
 				for _, a := range p.Replicas {
 					at := topic.TopicPartition{Topic: top.Name, Partition: p.Index}
-					require.Equal(t, drains[a.Node], blocked[fmt.Sprint(at, a.Node)], "%v on %v", at, a.Node)
+					if is := blocked[fmt.Sprint(at, a.Node)]; is || hasMajority(&p) {
+						require.Equal(t, drains[a.Node], is, "%v on %v", at, a.Node)
+					}
 				}
 			}
 		}

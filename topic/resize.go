@@ -102,7 +102,7 @@ func (m *Manager) lostNodes(members []metastore.Member) (lost []raftlog.NodeID, 
 		return nil, 0
 	}
 	for _, member := range members {
-		if !member.Liveness.Dead {
+		if !member.Liveness.Down() {
 			continue
 		}
 		if left := m.cfg.RebuildAfter - m.mover.DeadFor(member.Node); left <= 0 {

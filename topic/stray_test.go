@@ -73,7 +73,7 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 		} {
 			asked := 0
 			for _, method := range topic.CallsHandled() {
-				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || f.only != nil && !slices.Contains(f.only, method) {
+				if method == "topic.time" || method == "topic.collect" || method == "topic.broker" || method == "topic.moves" || f.only != nil && !slices.Contains(f.only, method) {
 					continue // those name no partition
 				}
 				batch := encode(topic.BatchInfo{Incarnation: f.life}, someTime, record("strange"))

@@ -58,6 +58,17 @@ type problem struct {
 }
 
 func memberState(r *response) (state condition, detail string) {
+	state, detail = reportedState(r)
+	if i := r.Liveness.Impairment; i != stele.NotImpaired && state != dead {
+		if state.Level == good {
+			state = condition{warning, "degraded"}
+		}
+		detail = strings.TrimSpace(fmt.Sprintf("It gets no new replicas: %v. %s", i, detail))
+	}
+	return state, detail
+}
+
+func reportedState(r *response) (state condition, detail string) {
 	switch {
 	case errors.As(r.err, new(*metastore.UnsupportedError)):
 		return outdated, "It reports its status once it is upgraded."
@@ -139,6 +150,16 @@ func (s *snapshot) diagnose() {
 	}
 	for _, state := range []condition{lost, offline, unreported, underReplicated, impaired, lagging} {
 		s.diagnosePartitions(state)
+	}
+	stuck := 0
+	for _, m := range s.Moves {
+		if m.Stuck {
+			stuck++
+		}
+	}
+	if stuck > 0 {
+		text := fmt.Sprintf("%s of %s replica moves stuck", number(stuck), number(len(s.Moves)))
+		s.Problems = append(s.Problems, problem{warning, text, "A stuck move is planned again once its partition can cancel it.", "#moves"})
 	}
 	for _, q := range s.Quarantine {
 		if q.Held() {

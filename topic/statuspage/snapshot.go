@@ -80,6 +80,7 @@ type queueRow struct {
 
 type moveRow struct {
 	status.Move
+	Stuck     bool
 	Partition *partition
 	From, To  condition // labeled with the node's name, if there is one
 	Started   time.Time
@@ -219,7 +220,7 @@ func (b builder) addMove(p *partition) {
 	if target == nil {
 		return
 	}
-	row := moveRow{Move: p.move, Partition: p, Started: target.Started.Time().UTC()}
+	row := moveRow{Move: p.move, Stuck: target.Stuck, Partition: p, Started: target.Started.Time().UTC()}
 	if target.Adds() {
 		row.To = b.member(target.Add.Node).badge()
 	}

@@ -35,6 +35,21 @@ var Cluster = Table[ClusterStats]{
 var Metadata = Table[*metastore.Store]{
 	Gauge("partitions_under_replicated", "Partitions in the cluster with too few replicas on live nodes.", underReplicated),
 	Gauge("moves", "Replicas of partitions on their way to another node.", func(s *metastore.Store) int { return len(s.Moves()) }),
+	Gauge("moves_stuck", "Moves that make no progress.", func(s *metastore.Store) (n int) {
+		for _, m := range s.Moves() {
+			n += one(m.Target.Stuck)
+		}
+		return n
+	}),
+	GaugeVec("members_impaired", "Members that are not dead but get no new replicas, by reason.", func(s *metastore.Store, emit Emit) {
+		for i := metastore.NeverReached; i <= metastore.DiskFailing; i++ {
+			n := 0
+			for _, m := range s.Members() {
+				n += one(m.Liveness.Impairment == i && !m.Liveness.Dead)
+			}
+			emit(float64(n), i.String())
+		}
+	}, "reason"),
 	CounterVec("metadata_checks_total", "Comparisons of all nodes' metadata that the node led, by what came of them.", func(s *metastore.Store, emit Emit) { emitAll(emit, s.StateHashStats().Rounds) }, "result"),
 	CounterVec("confirmations_total", "Questions of the node to the voters whether something is over, by what came of them.", func(s *metastore.Store, emit Emit) {
 		stats := s.ConfirmStats()

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 )
 
@@ -21,11 +22,12 @@ const (
 // A link is what probes have shown about the paths to one peer. It counts rounds
 // rather than time, so that a pause of this process breaks no link. It does no I/O.
 type link struct {
-	seen    bool             // the peer has answered directly at least once
-	missed  int              // direct probes since the last answer
-	streak  int              // consecutive answers to direct probes
-	relays  bool             // the peer's release takes part in relaying
-	reaches []raftlog.NodeID // the nodes that the peer can relay to
+	seen    bool                 // the peer has answered directly at least once
+	missed  int                  // direct probes since the last answer
+	streak  int                  // consecutive answers to direct probes
+	relays  bool                 // the peer's release takes part in relaying
+	reaches []raftlog.NodeID     // the nodes that the peer can relay to
+	disk    metastore.Impairment // as the peer last reported it
 
 	via       raftlog.NodeID // the relay in use; 0 for the direct path
 	viaMissed int            // probes through via since the last answer

@@ -51,8 +51,9 @@ type Config struct {
 	CheckAddr     func(addr string) bool
 	Logger        *zap.Logger
 	Report        func() status.Report
-	RelayBytes    int  // bounds the relayed calls and streams in flight to one target
-	NoRelay       bool // behave like a release that neither probes nor relays
+	Disk          func() metastore.Impairment // NotImpaired, DiskFull or DiskFailing
+	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target
+	NoRelay       bool                        // behave like a release that neither probes nor relays
 
 	// The root package declares the public errors and events.
 	ErrNotReady  error

@@ -14,6 +14,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )
@@ -41,6 +43,7 @@ type contact struct{ process, round uint64 }
 type prober struct {
 	routes atomic.Pointer[map[raftlog.NodeID]*route] // replaced, never modified
 	wake   chan struct{}                             // there are links to probe before the next round
+	news   chan struct{}                             // an impairment may have changed
 
 	mu struct {
 		sync.Mutex
@@ -48,11 +51,14 @@ type prober struct {
 		links    links
 		contacts map[raftlog.NodeID]contact
 		early    map[raftlog.NodeID]bool // true: to be probed now; false: that was done in this round
+
+		disk         metastore.Impairment // of this node
+		stalledUntil uint64               // round
 	}
 }
 
 func newProber() *prober {
-	p := &prober{wake: make(chan struct{}, 1)}
+	p := &prober{wake: make(chan struct{}, 1), news: make(chan struct{}, 1)}
 	p.routes.Store(&map[raftlog.NodeID]*route{})
 	p.mu.links, p.mu.contacts, p.mu.early = links{}, map[raftlog.NodeID]contact{}, map[raftlog.NodeID]bool{}
 	return p
@@ -60,13 +66,6 @@ func newProber() *prober {
 
 // route returns the current route to a peer, or nil if the peer is not probed.
 func (p *prober) route(to raftlog.NodeID) *route { return (*p.routes.Load())[to] }
-
-func (p *prober) poke() {
-	select {
-	case p.wake <- struct{}{}:
-	default:
-	}
-}
 
 // Probe checks the links to the other members and chooses the routes, until ctx
 // ends. Join must have been called.
@@ -82,6 +81,7 @@ func (n *Network) Probe(ctx context.Context) {
 		for _, p := range n.dueProbes(newRound) {
 			probing.Go(func() { n.probe(ctx, p) })
 		}
+		n.sampleDisk()
 		select {
 		case <-ticker.C():
 			newRound = true
@@ -160,9 +160,13 @@ func (n *Network) probe(ctx context.Context, along path) {
 	if along.via == 0 {
 		l.relays, l.reaches = err == nil, reply.reaches
 	}
-	via := l.via
+	via, before := l.via, l.impairment(metastore.NeverReached)
+	l.disk = reply.disk
 	if l.answered(along.via); l.via != via {
 		n.publishLocked()
+	}
+	if l.impairment(metastore.NeverReached) != before {
+		notify.Wake(p.news)
 	}
 }
 
@@ -210,14 +214,14 @@ func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) 
 	r, p, node := n.roster.Load(), n.prober, raftlog.NodeID(from.Node)
 	_, member := r.peer(node)
 	member = member && n.known(from)
-	reply := probeReply{node: r.self}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	reply := probeReply{node: r.self, disk: p.mu.disk}
 	if l := p.mu.links[node]; l != nil && member && direct {
 		p.mu.contacts[node] = contact{from.Process, p.mu.round}
 		if _, done := p.mu.early[node]; !l.up() && !done { // it may have just started
 			p.mu.early[node] = true
-			p.poke()
+			notify.Wake(p.wake)
 		}
 	}
 	for to := range p.mu.links {

@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/transport"
 )
@@ -16,7 +17,9 @@ import (
 // A probe is a call with an empty request. Releases before cluster version 5 refuse
 // it, and are sent nothing else that is described here. The response is:
 //
-//	version 1 | responder's node v | count v | node that it can relay to v ...
+//	version 1 | responder's node v | disk 1 | count v | node that it can relay to v ...
+//
+// disk is 0, or the metastore.Impairment DiskFull or DiskFailing.
 //
 // Relayed traffic starts with an envelope:
 //
@@ -46,12 +49,13 @@ var errMalformed = raftlog.Refused(errors.New("stele: malformed relay message"))
 
 type probeReply struct {
 	node    raftlog.NodeID
+	disk    metastore.Impairment
 	reaches []raftlog.NodeID
 }
 
 func (r probeReply) encode() []byte {
 	b := binary.AppendUvarint([]byte{probeVersion}, uint64(r.node))
-	b = binary.AppendUvarint(b, uint64(len(r.reaches)))
+	b = binary.AppendUvarint(append(b, byte(r.disk)), uint64(len(r.reaches)))
 	for _, node := range r.reaches {
 		b = binary.AppendUvarint(b, uint64(node))
 	}
@@ -62,7 +66,10 @@ func (r probeReply) encode() []byte {
 func decodeProbeReply(b []byte) (r probeReply, err error) {
 	d := codec.NewDecoder(b, errMalformed)
 	d.Version(probeVersion)
-	r.node = raftlog.NodeID(d.Uvarint())
+	r.node, r.disk = raftlog.NodeID(d.Uvarint()), metastore.Impairment(d.Byte())
+	if r.disk != metastore.NotImpaired && r.disk != metastore.DiskFull && r.disk != metastore.DiskFailing {
+		d.Failf("disk state %d", r.disk)
+	}
 	for range d.Count(1) {
 		r.reaches = append(r.reaches, raftlog.NodeID(d.Uvarint()))
 	}

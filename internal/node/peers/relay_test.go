@@ -29,7 +29,7 @@ var golden string
 func samples() [][]byte {
 	origin := transport.Peer{Addr: "a:1", Identity: transport.Identity{Name: "a", ClusterID: [16]byte{7}, Node: 1, Epoch: 2, Process: 300}}
 	return [][]byte{
-		probeReply{1, []raftlog.NodeID{2, 300}}.encode(),
+		probeReply{1, metastore.DiskFull, []raftlog.NodeID{2, 300}}.encode(),
 		envelope{hop: toRelay, to: 3}.wrap([]byte{1, 2}),
 		envelope{hop: toRelay, addr: "c:1", method: "member.join"}.wrap([]byte{1}),
 		envelope{hop: toTarget, to: 3, origin: origin, method: "topic.x"}.wrap([]byte{9}),
@@ -82,6 +82,7 @@ func runTriangle(t *testing.T, f func(*testing.T, *triangle)) {
 		for _, m := range members {
 			n := New(Config{
 				Cluster: "test", Name: m.Name, Logger: zap.NewNop(), RelayBytes: 8 * callCost, ErrNotReady: errors.New("not ready"),
+				Disk:      func() metastore.Impairment { return 0 },
 				CheckAddr: func(string) bool { return true }, OnFencedPeer: func(FencedPeer) {},
 				FencedError: func(Fencing) error { return raftlog.Refused(errors.New("fenced")) },
 				FencedEpoch: func(error) (uint64, bool) { return 0, false },

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -78,7 +79,7 @@ func (n *Network) SetMembers(members []metastore.Member) {
 	r := n.roster.Load()
 	before := r.peers.Load()
 	if r.agreed(members); !maps.Equal(*before, *r.peers.Load()) {
-		n.prober.poke()
+		notify.Wake(n.prober.wake)
 	}
 }
 
@@ -138,7 +139,7 @@ func (n *Network) Reach(members []membership.Reached) {
 		r.mu.told[m.Node] = Peer{Name: m.Name, Addr: m.Addr}
 	}
 	r.makeLocked()
-	n.prober.poke()
+	notify.Wake(n.prober.wake)
 }
 
 // heardOf takes the address that a member gives on its own connection. Most often

@@ -2,6 +2,8 @@ package e2e
 
 import (
 	"context"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/transport"
 )
 
 // A node leaves that took a record in which it cannot deliver: it does not reach who
@@ -19,7 +22,11 @@ import (
 // Property: D1 (red: a node that drains said that nothing is left; it went on to take records in; Progress left out the step, or what the leader, or the node itself, knows of it)
 func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 	all := newChronicle()
-	config := func(cfg *stele.Config) { cfg.NoLeaderRebalance, cfg.Events = true, all.events(cfg.Name) }
+	var muted sync.Map
+	config := func(cfg *stele.Config) {
+		cfg.NoLeaderRebalance, cfg.Events = true, all.events(cfg.Name)
+		cfg.Transport = mutedTopics{cfg.Transport, &muted}
+	}
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 106, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -43,11 +50,9 @@ func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 		require.NoError(t, err)
 		_, err = p.Produce(t.Context(), "orders", stele.Record{Value: []byte("first")})
 		require.NoError(t, err)
-		reach := func(change func(from, to string)) {
-			change(c.Member(leaver).Addr, c.Member(leader).Addr)
-			change(c.Member(leader).Addr, c.Member(leaver).Addr)
-		}
-		reach(c.Net.Cut)
+		link := [2]string{c.Member(leaver).Addr, c.Member(leader).Addr}
+		c.Net.Cut(link[0], link[1]+blockedSuffix)
+		muted.Store(link, true)
 		answered := make(chan error, 1)
 		go func() {
 			_, err := p.Produce(t.Context(), "orders", stele.Record{Value: []byte("second")})
@@ -84,7 +89,7 @@ func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 			require.Contains(t, steps[len(steps)-1].Reason, "deliver its backlog: it accepted")
 			require.NoError(t, c.Node(asked).TransferLeadership(ctx, stele.TopicPartition{}, c.Member(asked).Name))
 		}
-		reach(c.Net.Heal)
+		muted.Clear()
 		require.NoError(t, d.Wait(ctx))
 		select {
 		case err := <-answered:
@@ -95,4 +100,18 @@ func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 		c.Eventually(func() bool { return c.Node(leaver).Readiness().Code == stele.Removed }, "it knows")
 		require.Equal(t, []string{"first", "second"}, c.ReadAll(ctx, leader, orders))
 	})
+}
+
+// mutedTopics misroutes the topic calls on some links, keyed by their two addresses.
+// Unlike a cut, that is not relayed around.
+type mutedTopics struct {
+	transport.Transport
+	links *sync.Map
+}
+
+func (m mutedTopics) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
+	if _, ok := m.links.Load([2]string{m.Addr(), to}); ok && strings.HasPrefix(method, "topic.") {
+		to += blockedSuffix
+	}
+	return m.Transport.Call(ctx, to, method, req)
 }

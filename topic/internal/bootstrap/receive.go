@@ -185,7 +185,7 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 			}
 			return false, err
 		}
-		f.Got.Add(int64(len(body)))
+		f.r.Copied.Store(f.Got.Add(int64(len(body))))
 		f.svc.FilledIn.Add(uint64(len(body)))
 		return false, f.svc.In.Take(ctx, len(body))
 	case wire.FillState:

@@ -30,6 +30,7 @@ type Replica struct {
 
 	Damage   atomic.Pointer[Damage] // nil if no corruption is known
 	Repaired atomic.Int64           // bytes received to repair it
+	Copied   atomic.Int64           // bytes received by the latest copy of the whole log
 	Sums     Sums
 	Retains  atomic.Pointer[string] // why this leader's retention is held up, or nil
 

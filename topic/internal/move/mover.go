@@ -33,6 +33,9 @@ const (
 	// pausedAfter how late it does if it was paused. A pass may take moveTry twice.
 	deadEvery   = 5 * time.Second
 	pausedAfter = 2*moveTry + 2*deadEvery
+	// deadAfter is how long a member is unreachable before it counts like one that is
+	// marked dead. That is the silence after which a mark is set by default.
+	deadAfter = 30 * time.Second
 )
 
 // Mover carries out moves: on each node, for the partitions that it leads. It is
@@ -60,6 +63,13 @@ type Mover struct {
 	watch watchList
 
 	deadFor atomic.Pointer[map[storage.NodeID]time.Duration] // dead, published for DeadFor
+
+	steps  sync.WaitGroup
+	led    sync.Map // wire.Address to progress, of the moves in works
+	blamed struct {
+		sync.Mutex
+		nodes map[storage.NodeID]blame
+	}
 }
 
 // moveWork is what a leader remembers between two steps of one partition.
@@ -71,12 +81,15 @@ type moveWork struct {
 	commit storage.Index // commit index at the previous step
 	wish   string
 	id     raftlog.ChangeID
-	err    string // of the last step that failed
+	err    string      // of the last step that failed
+	stuck  time.Time   // since when the move is known to be marked stuck
+	busy   atomic.Bool // a step is running
 }
 
 // Run runs until the manager is closed.
 func (mv *Mover) Run() {
 	mv.works, mv.failed = map[wire.Address]*moveWork{}, map[wire.Address]time.Time{}
+	defer mv.steps.Wait()
 	clock.Loop(mv.Env.Life, mv.Env.Clock, mv.Env.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := mv.Env.Meta.Watch()
 		led := mv.watch.changed.Wait()
@@ -90,24 +103,37 @@ func (mv *Mover) pass() time.Duration {
 	mv.noteDead()
 	var next time.Duration
 	led := map[wire.Address]bool{}
-	var steps sync.WaitGroup
+	var begun []chan struct{}
 	for _, r := range mv.leading() {
 		if r.Where().Target == nil && !r.Lead.Load().Learners {
 			continue
 		}
 		led[r.Address] = true
+		next = moveEvery
 		w := mv.works[r.Address]
+		if w != nil && w.busy.Load() {
+			continue
+		}
 		if w == nil || w.r != r {
 			w = &moveWork{r: r, commit: r.Group.Status().Commit}
 			mv.works[r.Address] = w
 		}
-		steps.Go(func() { mv.step(w) })
-		next = moveEvery
+		done := make(chan struct{})
+		begun = append(begun, done)
+		w.busy.Store(true)
+		mv.steps.Go(func() {
+			defer close(done)
+			defer w.busy.Store(false)
+			mv.step(w)
+		})
 	}
-	steps.Wait()
-	for a := range mv.works {
-		if !led[a] {
+	mv.await(begun)
+	for a, w := range mv.works {
+		if w.busy.Load() {
+			next = moveEvery
+		} else if !led[a] {
 			delete(mv.works, a)
+			mv.led.Delete(a)
 		}
 	}
 	mv.OnPass(led)
@@ -118,6 +144,22 @@ func (mv *Mover) pass() time.Duration {
 		next = deadEvery
 	}
 	return next
+}
+
+// await waits for steps, but briefly: one that hangs must not delay other partitions.
+func (mv *Mover) await(steps []chan struct{}) {
+	if len(steps) == 0 {
+		return
+	}
+	limit := mv.Env.Clock.NewTimer(moveEvery / 2)
+	defer limit.Stop()
+	for _, done := range steps {
+		select {
+		case <-done:
+		case <-limit.C():
+			return
+		}
+	}
 }
 
 // leading returns the watched replicas that lead and whose topic lives, and sees to
@@ -153,12 +195,17 @@ func (mv *Mover) noteDead() {
 	mv.looked = now
 	dead := map[storage.NodeID]time.Time{}
 	for _, m := range mv.Env.Meta.Members() {
-		if !m.Liveness.Dead {
+		if !m.Liveness.Down() {
 			continue
 		}
-		if dead[m.Node] = mv.dead[m.Node]; dead[m.Node].IsZero() {
-			dead[m.Node] = now
+		since := now
+		if !m.Liveness.Dead {
+			since = now.Add(deadAfter)
 		}
+		if known, ok := mv.dead[m.Node]; ok && known.Before(since) {
+			since = known
+		}
+		dead[m.Node] = since
 	}
 	mv.dead = dead
 	deadFor := make(map[storage.NodeID]time.Duration, len(dead))
@@ -169,12 +216,18 @@ func (mv *Mover) noteDead() {
 }
 
 // DeadFor returns how long this process has continuously seen a node marked dead, as
-// of the last pass. It is safe for concurrent use.
+// of the last pass. For one that is only unreachable, it starts at -deadAfter. It is safe
+// for concurrent use.
 func (mv *Mover) DeadFor(node storage.NodeID) time.Duration {
+	d, _ := mv.isDead(node)
+	return d
+}
+
+func (mv *Mover) isDead(node storage.NodeID) (d time.Duration, dead bool) {
 	if known := mv.deadFor.Load(); known != nil {
-		return (*known)[node]
+		d, dead = (*known)[node]
 	}
-	return 0
+	return d, dead && d >= 0
 }
 
 // step takes the next step of one partition. What changes anything is decided
@@ -185,17 +238,19 @@ func (mv *Mover) step(w *moveWork) {
 	defer cancel()
 	now := mv.Env.Clock.Now()
 	defer func() { w.commit = w.r.Group.Status().Commit }()
-	next := stepOf(mv.facts(w, w.r.Where(), now))
+	place := w.r.Where()
+	next := stepOf(mv.facts(w, place, now))
 	if next.step == stepNone {
 		return
 	}
+	mv.led.Store(w.r.Address, progress{moveID: moveID{place.Group, place.Generation}, phase: next.phase, missing: w.follow.missing})
 	mv.OnProgress(w.r, next.phase, next.why, w.follow.missing)
 	if next.step == stepWait {
 		return
 	}
 	err := mv.Env.Meta.Barrier(ctx)
 	if err == nil && mv.refresh(w.r) && w.r.Leads() {
-		place := w.r.Where()
+		place = w.r.Where()
 		if place.Target != nil && !place.Target.Adds() {
 			// A deposed leader would take a replica added since for the removed one.
 			_, err = w.r.Group.ReadIndex(ctx)
@@ -276,6 +331,11 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 			f.orphans = append(f.orphans, r)
 		}
 	}
+	if place.Target == nil || !place.Target.Stuck {
+		w.stuck = time.Time{}
+	} else if w.stuck.IsZero() {
+		w.stuck = now
+	}
 	if place.Target == nil {
 		return f
 	}
@@ -284,6 +344,9 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		return f
 	}
 	f.destination = mv.destination(place.Target.Add.Node)
+	if f.destination == destinationLives && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
+		f.destination = destinationStuck
+	}
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
 	f.ousts = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
 	presentTicks := mv.Env.PresentTicks()
@@ -323,7 +386,7 @@ func (mv *Mover) destination(node storage.NodeID) destination {
 		return destinationLeaving
 	case !m.Liveness.Dead:
 		return destinationLives
-	case mv.dead[node].IsZero() || mv.looked.Sub(mv.dead[node]) < lostAfter:
+	case mv.DeadFor(node) < lostAfter:
 		return destinationDead
 	}
 	return destinationLost

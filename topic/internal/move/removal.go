@@ -33,7 +33,7 @@ func (mv *Mover) removalFacts(w *moveWork, place metastore.Partition, s *raftlog
 		}
 		if current || a.Replica == s.Replica {
 			f.current = append(f.current, a.Replica)
-		} else if !responds && !mv.dead[a.Node].IsZero() {
+		} else if _, dead := mv.isDead(a.Node); dead && !responds {
 			f.dead = append(f.dead, a.Replica)
 		}
 	}

@@ -54,6 +54,7 @@ const (
 	destinationDead                // marked dead, not for long
 	destinationLost                // dead for lostAfter
 	destinationLeaving             // it drains, or is no member
+	destinationStuck               // it lives, but the move has been stuck for lostAfter
 )
 
 // moveFacts is what a group's leader knows when it looks for the next step.
@@ -117,7 +118,7 @@ func stepOf(f *moveFacts) nextStep {
 		return f.stepOfLearner()
 	}
 	switch f.destination {
-	case destinationLost, destinationLeaving:
+	case destinationLost, destinationLeaving, destinationStuck:
 		return nextStep{step: stepCancel, phase: phaseCancelled, why: f.destination.String()}
 	case destinationDead:
 		return nextStep{step: stepWait, phase: phaseStarted, why: f.destination.String()}
@@ -144,7 +145,7 @@ func (f *moveFacts) stepOfVoter() nextStep {
 func (f *moveFacts) stepOfLearner() nextStep {
 	add, old := f.target.Add.Replica, f.target.Remove
 	switch f.destination {
-	case destinationLost, destinationLeaving:
+	case destinationLost, destinationLeaving, destinationStuck:
 		back := raftlog.Change{Remove: []storage.ReplicaID{add}}
 		return nextStep{step: stepChange, phase: phaseCancelled, change: back, why: f.destination.String()}
 	case destinationDead:
@@ -191,6 +192,8 @@ func (d destination) String() string {
 		return "the destination has been dead for too long"
 	case destinationLeaving:
 		return "the destination is to leave"
+	case destinationStuck:
+		return "the move has been stuck for too long"
 	}
 	return fmt.Sprintf("destination(%d)", uint8(d))
 }

@@ -8,6 +8,12 @@ tests:
       - {series: 'stele_ready{cluster="good"}', values: 1x69 0}
       - {series: 'stele_ready{cluster="bad",node="b"}', values: 1x50 stale}
       - {series: 'stele_ready{cluster="good",node="b"}', values: 1x70}
+      - {series: 'stele_link_relayed{cluster="bad"}', values: 1x70}
+      - {series: 'stele_link_relayed{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_members_impaired{cluster="bad"}', values: 1x70}
+      - {series: 'stele_members_impaired{cluster="good"}', values: 0x69 1}
+      - {series: 'stele_moves_stuck{cluster="bad"}', values: 1x70}
+      - {series: 'stele_moves_stuck{cluster="good"}', values: 0x69 1}
       - {series: 'stele_replicas_failed{cluster="bad"}', values: 1x70}
       - {series: 'stele_replicas_failed{cluster="good"}', values: 0x69 1}
       - {series: 'stele_members_dead{cluster="bad"}', values: 1x70}
@@ -101,6 +107,9 @@ tests:
           - {labels: '{alertname="SteleNodeFenced",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleFencedPeerRunning",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleRivalCluster",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleLinkBroken",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleMemberImpaired",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleMoveStuck",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleStrayVoter",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleDiskCorruption",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleLogUnrepaired",cluster="bad"}', value: 1}

@@ -1,0 +1,235 @@
+package move
+
+import (
+	"encoding/binary"
+	"maps"
+	"math"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// The metadata leader watches all moves, because a partition without a leader cannot
+// speak for itself. It knows no causes, only progress:
+//
+//	no progress for 30 s     the move is marked stuck and frees its slot
+//	progress after all       the mark is cleared
+//	marked for 2 min         the partition's leader takes the new replica out of the group
+//	                         and then cancels the move, which is planned again
+//
+// Only the group can tell that the new replica has no vote, so the target stays until then.
+const (
+	versionOfStuck = 5
+	pollEvery      = 5 * time.Second
+	pollTimeout    = 2 * time.Second
+	stuckAfter     = 6 // polls
+	// blameFor is how long a destination is avoided after a move to it got stuck.
+	blameFor = 10 * time.Minute
+)
+
+// MethodProgress asks a node about the moves that it takes part in. The request is
+// empty. The body of the response is, in unsigned varints:
+//
+//	count | count x { group | generation | phase | missing | copied }
+const MethodProgress = "topic.moves"
+
+// progress is what one node knows of a move.
+type progress struct {
+	moveID
+	phase   Phase         // 0 unless the node leads the partition
+	missing storage.Index // entries that the new replica lacks, if phase is set
+	copied  uint64        // bytes of the log that the new replica has received
+}
+
+type moveID struct {
+	group      storage.GroupID
+	generation uint64
+}
+
+func encodeProgress(all []progress) []byte {
+	b := binary.AppendUvarint(nil, uint64(len(all)))
+	for _, p := range all {
+		for _, v := range []uint64{uint64(p.group), p.generation, uint64(p.phase), uint64(p.missing), p.copied} {
+			b = binary.AppendUvarint(b, v)
+		}
+	}
+	return b
+}
+
+func decodeProgress(b []byte) (all []progress, err error) {
+	d := codec.NewDecoder(b, wire.Malformed("the progress of moves"))
+	for range d.Count(5) {
+		id := moveID{storage.GroupID(d.Uvarint()), d.Uvarint()}
+		all = append(all, progress{id, Phase(d.UvarintMax(math.MaxUint8)), storage.Index(d.Uvarint()), d.Uvarint()})
+	}
+	return all, d.End()
+}
+
+// Progress returns the body of the response to MethodProgress. It is safe for
+// concurrent use.
+func (mv *Mover) Progress() []byte {
+	var all []progress
+	for _, m := range mv.Env.Meta.Moves() {
+		r := mv.Env.Replicas.Get(wire.Address{Incarnation: m.Incarnation, Partition: m.Partition})
+		if r == nil {
+			continue
+		}
+		id := moveID{m.Group, m.Generation}
+		if r.ID == m.Target.Add.Replica {
+			all = append(all, progress{moveID: id, copied: uint64(r.Copied.Load())})
+		}
+		if p, ok := mv.led.Load(r.Address); ok && p.(progress).moveID == id {
+			all = append(all, p.(progress))
+		}
+	}
+	return encodeProgress(all)
+}
+
+// best is the furthest that a move has come. Only a new best is progress, so a move
+// that goes round in circles makes none.
+type best struct {
+	progress
+	idle int // polls since the last progress
+}
+
+// observe takes the reports of one poll and reports whether they show progress.
+func (b *best) observe(reports []progress) (advanced bool) {
+	for _, p := range reports {
+		if p.copied > b.copied {
+			// The leader's log has grown during the copy.
+			b.copied, b.missing, advanced = p.copied, math.MaxUint64, true
+		}
+		if p.phase != 0 && p.phase != phaseCancelled && (p.phase > b.phase || p.missing < b.missing) {
+			b.phase, b.missing, advanced = max(b.phase, p.phase), p.missing, true
+		}
+	}
+	if b.idle++; advanced {
+		b.idle = 0
+	}
+	return advanced
+}
+
+// blame counts the recent moves to a node that got stuck.
+type blame struct {
+	moves int
+	last  time.Time
+}
+
+// StuckMoves returns how many moves to each node have got stuck recently, as seen by
+// this node while it led the metadata. It is safe for concurrent use.
+func (mv *Mover) StuckMoves() map[storage.NodeID]int {
+	mv.blamed.Lock()
+	defer mv.blamed.Unlock()
+	now, counts := mv.Env.Clock.Now(), map[storage.NodeID]int{}
+	maps.DeleteFunc(mv.blamed.nodes, func(_ storage.NodeID, b blame) bool { return now.Sub(b.last) > blameFor })
+	for node, b := range mv.blamed.nodes {
+		counts[node] = b.moves
+	}
+	return counts
+}
+
+func (mv *Mover) blame(node storage.NodeID) {
+	mv.blamed.Lock()
+	defer mv.blamed.Unlock()
+	if mv.blamed.nodes == nil {
+		mv.blamed.nodes = map[storage.NodeID]blame{}
+	}
+	mv.blamed.nodes[node] = blame{mv.blamed.nodes[node].moves + 1, mv.Env.Clock.Now()}
+}
+
+// Watch marks stuck moves while this node leads the metadata. It runs until the
+// manager is closed.
+func (mv *Mover) Watch() {
+	env := mv.Env
+	var known map[moveID]*best
+	election, _ := env.Host.ElectionTimeout()
+	clock.Loop(env.Life, env.Clock, env.Meta.CaughtUp(), func() clock.Wake {
+		if leader, elected := env.Meta.Leader(); leader != env.Node {
+			known = nil
+			return clock.Wake{On: elected}
+		}
+		if env.Meta.ClusterVersion() >= versionOfStuck {
+			known = mv.judge(env.Meta.Moves(), known)
+		}
+		return clock.Wake{After: max(pollEvery, 4*election)}
+	})
+}
+
+// judge polls the moves once, updates their marks and returns what is now known.
+func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveID]*best {
+	reports, now := mv.poll(moves), map[moveID]*best{}
+	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
+	defer cancel()
+	for _, m := range moves {
+		id := moveID{m.Group, m.Generation}
+		b, seen := known[id]
+		if !seen {
+			b = &best{}
+		}
+		now[id] = b
+		advanced := b.observe(reports[id]) && seen
+		stuck := b.idle >= stuckAfter || m.Target.Stuck && !advanced
+		if stuck == m.Target.Stuck {
+			continue
+		}
+		log := mv.Env.Logger.With(zap.Stringer("group", m.Group), zap.Stringer("to", m.Target.Add.Node))
+		if stuck && b.idle == stuckAfter {
+			mv.blame(m.Target.Add.Node) // before the planner sees the free slot
+		}
+		if err := mv.Env.Meta.SetMoveStuck(ctx, m, stuck); err != nil {
+			log.Debug("a move was not marked", zap.Bool("stuck", stuck), zap.Error(err))
+		} else if stuck {
+			log.Warn("a move is stuck", zap.Stringer("phase", b.phase))
+		} else {
+			log.Info("a stuck move has resumed")
+		}
+	}
+	return now
+}
+
+// poll asks the nodes that take part in moves. One that fails to answer reports nothing.
+func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
+	nodes := map[storage.NodeID]bool{}
+	for _, m := range moves {
+		nodes[m.Target.Add.Node] = true
+		if t, err := mv.Env.Meta.TopicByIncarnation(m.Incarnation); err == nil && int(m.Partition) < len(t.Partitions) {
+			for _, a := range t.Partitions[m.Partition].Replicas {
+				nodes[a.Node] = true
+			}
+		}
+	}
+	delete(nodes, 0)
+	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, pollTimeout)
+	defer cancel()
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	reports := map[moveID][]progress{}
+	for node := range nodes {
+		asking.Go(func() {
+			var body []byte
+			if node == mv.Env.Node {
+				body = mv.Progress()
+			} else {
+				body, _ = mv.Env.Peers.Call(ctx, node, MethodProgress, nil)
+			}
+			all, err := decodeProgress(body)
+			if err != nil {
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			for _, p := range all {
+				reports[p.moveID] = append(reports[p.moveID], p)
+			}
+		})
+	}
+	asking.Wait()
+	return reports
+}
