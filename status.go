@@ -74,6 +74,11 @@ func (n *Node) report() (r status.Report) {
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
+	for _, l := range n.net.Links() {
+		if l.Via != "" {
+			r.Relays = append(r.Relays, l.Via)
+		}
+	}
 	return r
 }
 

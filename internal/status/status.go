@@ -22,6 +22,7 @@ type Report struct {
 	Faults            []Fault
 	Moves             []Move
 	Quarantine        []Quarantine
+	Relays            []string `json:",omitempty"` // members through which it reaches others
 }
 
 // A Leader describes a partition that the node leads.

@@ -131,3 +131,16 @@ func TestWipedNode(t *testing.T) {
 		}
 	})
 }
+
+func TestPlanStopOfRelay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t)
+		c.Cut(1, 2)
+		time.Sleep(10 * time.Second)
+		c.WaitReady()
+		plan := planStop(t, c.Node(0), "node-0")
+		require.True(t, plan.Metadata, "the others cannot reach each other without it")
+		require.Len(t, plan.Partitions, 2)
+		require.True(t, planStop(t, c.Node(0), "node-1").Safe())
+	})
+}

@@ -26,13 +26,13 @@ const reportTimeout = 1500 * time.Millisecond
 // continuous writes always trails its leader, and counts as caught up if it reaches in
 // that time what the leader had at first. The error is that of ctx.
 func PlanStop(ctx context.Context, v View, stop raftlog.NodeID, source status.Source, within time.Duration) (Outage, error) {
-	first := gather(ctx, v, source)
+	first := gather(ctx, v, stop, source)
 	outage := outageOf(v, stop, first, first)
 	for _, wait := range []time.Duration{within / 16, within * 3 / 16, within * 3 / 4} {
 		if !outage.Metadata && len(outage.Partitions) == 0 || clock.Sleep(ctx, clock.System(), wait, nil) != nil {
 			break
 		}
-		outage = outageOf(v, stop, first, gather(ctx, v, source))
+		outage = outageOf(v, stop, first, gather(ctx, v, stop, source))
 	}
 	return outage, ctx.Err()
 }
@@ -54,7 +54,7 @@ type leader struct {
 	status.Leader
 }
 
-func gather(ctx context.Context, v View, source status.Source) sample {
+func gather(ctx context.Context, v View, stop raftlog.NodeID, source status.Source) sample {
 	ctx, cancel := clock.WithTimeout(ctx, clock.System(), reportTimeout)
 	defer cancel()
 	reports := map[raftlog.NodeID]status.Report{}
@@ -70,7 +70,23 @@ func gather(ctx context.Context, v View, source status.Source) sample {
 		})
 	}
 	calls.Wait()
-	return sampleOf(reports)
+	s := sampleOf(reports)
+	for _, node := range cutOff(v, stop, reports) {
+		s.ready[node] = false
+	}
+	return s
+}
+
+// cutOff returns the nodes that have a broken link and no relay other than stop. A fourth
+// node is assumed to be able to take over.
+func cutOff(v View, stop raftlog.NodeID, reports map[raftlog.NodeID]status.Report) (nodes []raftlog.NodeID) {
+	i := slices.IndexFunc(v.Members, func(m metastore.Member) bool { return m.Node == stop })
+	for node, r := range reports {
+		if i >= 0 && len(reports) <= 3 && slices.Contains(r.Relays, v.Members[i].Name) {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
 }
 
 func sampleOf(reports map[raftlog.NodeID]status.Report) sample {
