@@ -122,6 +122,22 @@ func TestSleepingGroupsCostNothing(t *testing.T) {
 	})
 }
 
+func TestGroupStaysAwakeUntilApplied(t *testing.T) {
+	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+		follower := c.follower(2)
+		l, gate := follower.ledgers[2], make(chan struct{})
+		l.mu.Lock()
+		l.gate = gate
+		l.mu.Unlock()
+		c.must(2, "record")
+		virtual.Sleep(5 * election)
+		asleep := follower.host.Stats().GroupsAsleep
+		close(gate)
+		require.Zero(t, asleep)
+		c.awaitSleep()
+	})
+}
+
 // Property: R28 (red: a woken group is not ticked)
 func TestWakingKeepsTheLeader(t *testing.T) {
 	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {

@@ -9,6 +9,7 @@ import (
 	"go/parser"
 	"go/scanner"
 	"go/token"
+	"hash/crc32"
 	"os"
 	"path/filepath"
 	"slices"
@@ -228,13 +229,15 @@ func writeOverlay(root, dir string, list []*mutant) (string, error) {
 	t := &tree{root: root}
 	edits := map[*source][]splice{}
 	var failures []error
-	for i, m := range list {
+	for _, m := range list {
 		changes, err := t.locate(m)
 		if err != nil {
 			failures = append(failures, fmt.Errorf("%s: %s: %w", m.pos, m.name, err))
 		}
 		for _, c := range changes {
-			for _, s := range c.edits(m, fmt.Sprintf("mutant%d_%s", i, c.fn.Name)) {
+			// The name does not depend on other entries, which keeps the build cache valid.
+			name := fmt.Sprintf("mutant%08x_%s", crc32.ChecksumIEEE([]byte(m.name)), c.fn.Name)
+			for _, s := range c.edits(m, name) {
 				if !slices.Contains(edits[c.file], s) { // a parameter is named only once
 					edits[c.file] = append(edits[c.file], s)
 				}
