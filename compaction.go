@@ -18,7 +18,8 @@ var (
 	// TopicConfig.TombstoneAge behind and may have missed a tombstone. Discard what
 	// was read and read again from the start. The outcome is Refused.
 	ErrMissedDelete = topic.ErrMissedDelete
-	// ErrRecordsHeld rejects the deletion of records that a queue or child topic needs.
+	// ErrRecordsHeld rejects the deletion or compaction of records that a queue, a child
+	// topic or a running backup needs.
 	// The outcome is Retry.
 	ErrRecordsHeld = topic.ErrRecordsHeld
 )

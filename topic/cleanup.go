@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -18,11 +20,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-var (
-	// ErrRecordsHeld rejects the deletion of records that a work queue or a child topic
-	// still needs. The outcome is Retry.
-	ErrRecordsHeld = raftlog.Retry(errors.New("topic: a queue or child topic still needs the records"))
-)
+// ErrRecordsHeld rejects the deletion or compaction of records that a work queue, a child
+// topic or a running backup still needs. The error names the holder. The outcome is Retry.
+var ErrRecordsHeld = raftlog.Retry(errors.New("topic: the records are still needed"))
 
 // DeleteRecords permanently deletes the records of a partition below an offset,
 // which may be the partition's end. When it returns nil, the deletion is durable
@@ -63,7 +63,9 @@ func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before st
 // record among those acknowledged before the call. If ctx ends first, a pass that
 // has begun continues.
 //
-// It fails with *metastore.InvalidError if the topic is not compacted.
+// It waits a few seconds for child topics, and fails with ErrRecordsHeld if a child or a
+// backup still needs some of the records. It fails with *metastore.InvalidError if the
+// topic is not compacted.
 func (m *Manager) CompactTopic(ctx context.Context, name string) error {
 	return m.perform(ctx, func(ctx context.Context) error { return m.compactTopic(ctx, name) }, "compact %q", name)
 }
@@ -76,16 +78,21 @@ func (m *Manager) compactTopic(ctx context.Context, name string) error {
 	if !t.Config.Compact {
 		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "false", Allowed: "true"}
 	}
+	var calls errgroup.Group // a held partition must not keep the others from compaction
+	calls.SetLimit(32)
 	for _, p := range t.Partitions {
-		a := address{Incarnation: t.Incarnation, Partition: p.Index}
-		for target := storage.Offset(math.MaxInt64); target > 0; {
-			if target, err = m.requestCleanup(ctx, a, cleanupCompact, target); err != nil {
-				return err
+		calls.Go(func() (err error) {
+			a := address{Incarnation: t.Incarnation, Partition: p.Index}
+			for target := storage.Offset(math.MaxInt64); target > 0; {
+				if target, err = m.requestCleanup(ctx, a, cleanupCompact, target); err != nil {
+					return err
+				}
 			}
-		}
-		m.syncReplica(ctx, a)
+			m.syncReplica(ctx, a)
+			return nil
+		})
 	}
-	return nil
+	return calls.Wait()
 }
 
 // cleanupTarget looks a topic up linearizably.
@@ -109,21 +116,32 @@ func (m *Manager) syncReplica(ctx context.Context, a address) {
 // A request to the feature ext.Compaction is an operation (1 byte) and an offset
 // (8). The response is an offset.
 //
-//	1 delete    below the offset; returns a lower one if records from there are held
+//	1 delete    below the offset; returns it
 //	2 compact   up to the offset; returns 0 when done, else the offset to ask for again
+//
+// Held records give an ext.Refusal with code refusedHeld. Below cluster version 5, a
+// delete returns the offset of the hold instead.
 type cleanupOp uint8
 
 const (
 	cleanupDelete  cleanupOp = 1
 	cleanupCompact cleanupOp = 2
+
+	refusedHeld = 1
 )
+
+func (m *Manager) heldRefusal(r *replica, h ext.Hold) error {
+	return &ext.Refusal{Code: refusedHeld, Text: fmt.Sprintf("%s holds partition %d from offset %d", m.holder(r, h), r.Partition, h.Offset)}
+}
 
 func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, at storage.Offset) (storage.Offset, error) {
 	response, err := extHost{m}.Call(ctx, ext.Request{
 		To: ext.Partition{Incarnation: a.Incarnation, Index: a.Partition}, Feature: ext.Compaction,
 		Body: wire.AppendOffset([]byte{byte(op)}, at), Idempotent: true,
 	})
-	switch {
+	switch refusal, _ := errors.AsType[*ext.Refusal](err); {
+	case refusal != nil && refusal.Code == refusedHeld:
+		return 0, fmt.Errorf("%w: %s", ErrRecordsHeld, refusal.Text)
 	case err != nil:
 		return 0, err
 	case len(response) != 8:
@@ -158,9 +176,14 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	case before <= o.Start:
 		return before, nil
 	}
-	var hold storage.Offset
-	if err := r.part.ViewState(func(s *partition.State) { hold = s.HoldOffset() }); err != nil || hold < before {
-		return hold, err
+	var held ext.Hold
+	switch err := r.part.ViewState(func(s *partition.State) { held = s.Hold() }); {
+	case err != nil:
+		return 0, err
+	case held.Offset < before && m.cfg.Meta.Require(ext.Version5) != nil:
+		return held.Offset, nil
+	case held.Offset < before:
+		return 0, m.heldRefusal(r, held)
 	}
 	err := m.commit(ctx, r, batch.NewExpire(r.Incarnation, before, false, m.stampClock.Now()))
 	if err == nil && r.part.KnownStart() < before { // a hold has appeared since
@@ -169,16 +192,21 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	return before, err
 }
 
+// serveCompact gives a holder the time of two requests to pass the target. The first
+// starts no pass meanwhile, so that one pass is enough for a child that keeps up.
 func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, target storage.Offset) (storage.Offset, error) {
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()
-	for {
+	first := target > o.End
+	for target = min(target, o.End); ; {
 		changed := r.part.Changed()
 		var clean storage.Offset
+		var held ext.Hold
 		err := r.part.ViewState(func(s *partition.State) {
-			clean, target = s.Compaction().Current.Clean, min(target, o.End, s.HoldOffset())
-			if wanted := &r.compaction.job.Wanted; wanted.Load() < int64(target) {
-				wanted.Store(int64(target))
+			clean, held = s.Compaction().Current.Clean, s.Hold()
+			reach := min(target, held.Offset)
+			if wanted := &r.compaction.job.Wanted; wanted.Load() < int64(reach) && (reach == target || !first) {
+				wanted.Store(int64(reach))
 				m.compactor.Wake.Broadcast()
 			}
 		})
@@ -191,6 +219,9 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 		select {
 		case <-changed:
 		case <-ctx.Done():
+			if held.Offset < target && !first {
+				return 0, m.heldRefusal(r, held)
+			}
 			return target, request.ReadError(r.compaction.failure())
 		}
 	}

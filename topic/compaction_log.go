@@ -148,6 +148,11 @@ func (l *compactedLog) Filter(ctx context.Context, r compact.Range, o compact.Or
 func (l *compactedLog) Propose(ctx context.Context, c compact.Command) error {
 	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
 	defer cancel()
+	if c.Op == compact.OpFinish {
+		if err := l.m.saveBoundaries(ctx, l.r); err != nil {
+			return err
+		}
+	}
 	err := l.m.commit(ctx, l.r, batch.NewCommand(l.r.Incarnation, ext.Compaction, c.Encode(), l.m.stampClock.Now()))
 	if err == nil {
 		l.m.compactor.Copied.Add(uint64(len(c.Batches)))

@@ -201,6 +201,12 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 	if id == featureLoad {
 		return nil, h.m.serveLoad(ctx, r, request)
 	}
+	if id == featureImport {
+		return nil, h.m.serveImport(ctx, r, request)
+	}
+	if id == ext.Holds {
+		return h.m.serveCut(ctx, r, request)
+	}
 	if id == ext.Compaction {
 		return h.m.serveCleanup(ctx, r, request)
 	}

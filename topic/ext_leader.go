@@ -204,8 +204,15 @@ func (h extHost) superviseReplica(r *replica) bool {
 	if ids = h.m.withFanout(r, ids); len(ids) == 0 {
 		return err != nil
 	}
+	if t, staged := h.m.cfg.Meta.StagedTopic(r.Name); staged && t.Incarnation == r.Incarnation {
+		return true // imported state waits until the restore is complete
+	}
 	for _, id := range ids {
-		_, _ = h.leader(r, id)
+		if id == ext.Holds {
+			h.m.expireLeases(r)
+		} else {
+			_, _ = h.leader(r, id)
+		}
 	}
 	if entry := r.part.TrimDue(); entry != nil {
 		_ = r.part.Enqueue(entry, func(error) {})
@@ -224,6 +231,8 @@ func (l *extLeader) Append(ctx context.Context, encoded, span []byte) error {
 	clause := batch.ClauseRelay
 	if l.id == ext.Fanout {
 		clause = batch.ClauseFanout
+	} else if err := l.replica.deliveries.Wait(ctx, l.m.cfg.Clock); err != nil {
+		return err
 	}
 	_, err = l.replica.append(ctx, b.WithClause(clause, span).Bytes())
 	return l.m.reopen(l.replica, err)

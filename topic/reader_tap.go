@@ -17,7 +17,6 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -42,10 +41,7 @@ func (s tapSource) Topics(ctx context.Context, names ...string) ([]metastore.Top
 	}
 	topics := make([]metastore.Topic, len(names))
 	for i := 0; i < len(names) && err == nil; i++ {
-		var staged bool
-		if topics[i], staged = stage.Topic(ctx, names[i]); !staged {
-			topics[i], err = s.m.active(ctx, names[i])
-		}
+		topics[i], err = s.m.active(ctx, names[i])
 	}
 	return topics, request.ReadError(request.MapClosed(ctx, err))
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/cut"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -24,6 +25,7 @@ type replica struct {
 	m          *Manager
 	part       *partition.Partition
 	compaction *compactedLog // nil unless the topic is compacted
+	deliveries cut.Gate      // closed by a backup
 
 	// shut: the topic was deleted with a grace, and was not brought back yet. Records
 	// are neither taken nor shown; all else goes on.

@@ -88,6 +88,12 @@ func (p retained) StampBefore(end storage.Offset) (int64, bool) { return p.r.par
 
 func (p retained) Inspect() bool { return p.r.part.Inspect() }
 
+func (p retained) Queues() (storage.Offset, bool, error) { return p.r.part.QueueHold() }
+
+func (p retained) CommandBytes(from, to storage.Index) (int64, error) {
+	return p.r.part.CommandBytes(from, to)
+}
+
 func (p retained) RewindDue(clocks *retention.ClockReading, mono time.Time) ([]byte, error) {
 	return p.r.part.RewindDue(clocks, mono)
 }
@@ -102,12 +108,18 @@ func (p retained) LogStartEntry(start storage.LogStart) []byte {
 
 func (p retained) Propose(ctx context.Context, entry []byte) {
 	m, r := p.m, p.r
-	rewind := batch.Of(entry).Kind() == KindRewind
-	err := m.commit(ctx, r, entry)
+	kind := batch.Of(entry).Kind()
+	var err error
+	if kind == KindLogStart {
+		err = m.saveBoundaries(ctx, r)
+	}
+	if err == nil {
+		err = m.commit(ctx, r, entry)
+	}
 	if err != nil && m.life.Err() == nil {
 		r.Logger(m.cfg.Logger).Debug("retention entry failed and will be retried", zap.Error(err))
 	}
-	if err == nil && rewind {
+	if err == nil && kind == KindRewind {
 		r.Logger(m.cfg.Logger).Warn("corrected append times that were in the future; check the clocks of the nodes")
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/hold"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/stage"
@@ -25,6 +26,10 @@ import (
 //	 8    8  to
 //	16       batches
 const featureLoad ext.ID = 255
+
+// featureImport addresses a staged partition. The request is a feature (1 byte) and its
+// state. The response is empty.
+const featureImport ext.ID = 254
 
 // stager implements stage.Loader.
 type stager struct{ m *Manager }
@@ -73,6 +78,23 @@ func (s stager) Trim(ctx context.Context, p ext.Partition, before storage.Offset
 func (s stager) Load(ctx context.Context, p ext.Partition, c stage.Chunk) error {
 	body := append(wire.AppendOffset(wire.AppendOffset(nil, c.From), c.To), c.Batches...)
 	_, err := extHost(s).Call(ctx, ext.Request{To: p, Feature: featureLoad, Body: body, Idempotent: true})
+	return err
+}
+
+func (s stager) Import(ctx context.Context, p ext.Partition, id ext.ID, state ext.Machine) error {
+	_, err := extHost(s).Call(ctx, ext.Request{To: p, Feature: featureImport, Body: state.Append([]byte{byte(id)}), Idempotent: true})
+	return err
+}
+
+func (m *Manager) serveImport(ctx context.Context, r *replica, request []byte) error {
+	if len(request) < 2 || !m.isStaged(r) {
+		return wire.Malformed("import request of %d bytes, or for a published topic", len(request))
+	}
+	l, err := m.holdsLeader(r)
+	if err == nil {
+		_, err = l.Propose(ctx, hold.Import{Feature: ext.ID(request[0]), State: request[1:]}.Command())
+		m.ext.started.Store(true) // so that supervise finds the feature
+	}
 	return err
 }
 

@@ -51,7 +51,12 @@ type PartitionStatus struct {
 	// RetentionWaits is, if this replica leads, why it does not remove what may be
 	// due by the topic's retention or compaction; empty: nothing is, or it does.
 	RetentionWaits string
-	Err            error // why the replica is not open, or takes no part any more; it is opened again
+	// HeldBy names, if this replica leads, the queue, child topic or backup that needs the
+	// oldest record, and HeldFrom is that record's offset. Retention.Age, compaction and
+	// DeleteRecords stop there. HeldBy is empty if no record is held.
+	HeldBy   string
+	HeldFrom storage.Offset
+	Err      error // why the replica is not open, or takes no part any more; it is opened again
 }
 
 // Status returns the replicas of this node, by topic and partition. It is a
@@ -76,6 +81,11 @@ func (m *Manager) Status() []PartitionStatus {
 			s.HighWatermark, s.Readable = hw, err == nil
 			r.followers(&s, m.env.PresentTicks())
 			r.retention(&s)
+			if s.Role.IsLeader() {
+				if h := r.part.KnownHold(); h.Offset < hw {
+					s.HeldBy, s.HeldFrom = m.holder(r, h), max(h.Offset, s.Start)
+				}
+			}
 			s.Err = r.Failed()
 			if d := r.Damage.Load(); d != nil {
 				s.Damage = d.Reason

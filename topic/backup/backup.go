@@ -1,17 +1,18 @@
 // Package backup copies topics from a running cluster to an archive, and restores
 // archives into a cluster with the same offsets.
 //
-// An archive holds the settings of its topics, their records with append times, and the
-// offsets of consumer groups. It is either full, or an increment that continues an
-// earlier archive. A full archive followed by its increments is a chain.
+// An archive holds the settings of its topics, their records with append times, the
+// offsets of consumer groups, and work queues and attachments with their progress. It is
+// either full, or an increment that continues an earlier archive. A full archive followed
+// by its increments is a chain.
 //
-// Each partition in a backup includes every record acknowledged before [Write] was
-// called. Partitions are cut at slightly different times, so a backup taken during a
-// transaction may hold only part of it. Work queues, attachments, producer state and
-// records that await delivery are not included.
+// A backup includes every record acknowledged before [Write] was called. It is one
+// consistent cut: it has all of a transaction or none, and a restored service continues
+// without losing or repeating a transaction, a dead letter or the record of a child topic.
+// Producer state and ingress records that await delivery are not included.
 //
-// Memory use does not depend on the number of records. Both clusters need cluster
-// version 4. All functions are safe for concurrent use.
+// Memory use does not depend on the number of records. All functions are safe for
+// concurrent use.
 package backup
 
 import (
@@ -24,7 +25,9 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
@@ -37,9 +40,9 @@ var (
 	// ErrChain reports an archive that does not continue the one before it, because
 	// archives are missing, repeated or out of order.
 	ErrChain = raftlog.Refused(errors.New("backup: broken chain of archives"))
-	// ErrGap reports that a partition no longer has what follows the previous backup:
-	// records or tombstones were removed, or a forced recovery reused offsets. Take a
-	// full backup.
+	// ErrGap reports that a partition no longer has what a backup must copy: records or
+	// tombstones were removed, or a forced recovery reused offsets. Take a full backup, or
+	// see Config.AcceptLoss.
 	ErrGap = raftlog.Refused(errors.New("backup: gap in a partition"))
 	// ErrRecreated reports that a topic is not the one that had its name in the
 	// previous backup. Take a full backup.
@@ -56,6 +59,12 @@ type Summary struct {
 	Incremental bool      // the first archive is an increment, so an earlier one is needed
 	Bytes       int64     // size of all archives
 	Cursor      Cursor    // the Config.Since of the next increment
+	// Lost counts the records that were removed before they could be backed up; see
+	// Config.AcceptLoss.
+	Lost int64
+	// Skipped counts, in a restore, the offsets by which consumer groups were moved forward
+	// because their next record had been removed before the backup.
+	Skipped int64
 }
 
 // stallTimeout bounds each request, so that a partition without a quorum fails a call
@@ -68,6 +77,7 @@ type cluster struct {
 	node   *stele.Node
 	source tap.Source
 	loader stage.Loader
+	groups *group.Service
 }
 
 func connect(ctx context.Context, node *stele.Node, call string) (*cluster, error) {
@@ -79,7 +89,7 @@ func connect(ctx context.Context, node *stele.Node, call string) (*cluster, erro
 		return nil, err
 	}
 	source := parts.Topics.Internals()
-	return &cluster{source.Env(), node, source, parts.Topics.Internals().Loader}, nil
+	return &cluster{source.Env(), node, source, source.Loader, parts.Groups}, nil
 }
 
 // bounded calls f with a context that ends after stallTimeout.
@@ -91,6 +101,23 @@ func (c *cluster) bounded(ctx context.Context, f func(context.Context) error) er
 		return raftlog.Retry(fmt.Errorf("%v (no progress for %v: %w)", err, stallTimeout, context.DeadlineExceeded))
 	}
 	return err
+}
+
+// A task is one request to the cluster, with its retries.
+type task func(context.Context) error
+
+// tasks returns a task for each item.
+func tasks[T any](items []T, f func(context.Context, T) error) []task {
+	all := make([]task, len(items))
+	for i, item := range items {
+		all[i] = func(ctx context.Context) error { return f(ctx, item) }
+	}
+	return all
+}
+
+// runAll runs tasks concurrently, each for up to stallTimeout, and returns the first error.
+func (c *cluster) runAll(ctx context.Context, all []task) error {
+	return fetch.Each(ctx, len(all), func(ctx context.Context, i int) error { return c.bounded(ctx, all[i]) })
 }
 
 // withoutEffect gives its outcome to the error of a call that has changed nothing.

@@ -2,9 +2,13 @@ package backup
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"iter"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -13,6 +17,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/stage"
 )
 
@@ -33,6 +38,8 @@ func Verify(archives ...io.Reader) (Summary, error) {
 type sink interface {
 	// begin starts an archive.
 	begin(h *header) error
+	// state is called when the archive's state has been read, before its batches.
+	state() error
 	// batches receives borrowed batches of a partition, which end at end.
 	batches(topic int, partition uint32, data []byte, end storage.Offset) error
 }
@@ -40,19 +47,47 @@ type sink interface {
 type discard struct{}
 
 func (discard) begin(*header) error                               { return nil }
+func (discard) state() error                                      { return nil }
 func (discard) batches(int, uint32, []byte, storage.Offset) error { return nil }
+
+// state is what an archive holds besides settings and records. It keeps the bodies of its
+// frames, which have been validated, because they are smaller than their meaning.
+type state map[frameKind][][]byte
+
+// decoders returns a decoder for each frame of a kind.
+func (s state) decoders(kind frameKind) iter.Seq[*codec.Decoder] {
+	return func(yield func(*codec.Decoder) bool) {
+		for _, body := range s[kind] {
+			if !yield(new(codec.NewDecoder(body, errMalformed))) {
+				return
+			}
+		}
+	}
+}
 
 // A chain reads and validates archives. Its fields describe the last one.
 type chain struct {
 	sink        sink
+	keep        bool // the state, instead of only validating it
+	skim        bool // skip the batches; all readers are io.Seekers
 	archives    int
-	bytes       int64
+	bytes, lost int64
 	incremental bool // the first archive is
 
 	header  header
-	groups  []groupOffsets
+	state   state
 	trailer trailer
 	seen    [][]extent // by topic and partition
+
+	previous frameKey // of the last frame
+	catalog  []string // the queues of that frame's topic
+}
+
+// A frameKey orders the frames of one kind.
+type frameKey struct {
+	kind             frameKind
+	group            string
+	topic, partition int
 }
 
 // An extent is what has been read of a partition.
@@ -64,11 +99,11 @@ type extent struct {
 var errMalformed = errors.New("malformed frame")
 
 func (c *chain) summary() Summary {
-	return summarize(&c.header, &c.trailer, c.incremental, c.bytes)
+	return summarize(&c.header, &c.trailer, c.incremental, c.bytes, c.lost)
 }
 
-func summarize(h *header, t *trailer, incremental bool, bytes int64) Summary {
-	s := Summary{Time: h.time, Incremental: incremental, Bytes: bytes, Cursor: t.cursor()}
+func summarize(h *header, t *trailer, incremental bool, bytes, lost int64) Summary {
+	s := Summary{Time: h.time, Incremental: incremental, Bytes: bytes, Cursor: t.cursor(), Lost: lost}
 	for _, t := range h.topics {
 		s.Topics = append(s.Topics, t.name)
 	}
@@ -85,6 +120,9 @@ func (c *chain) read(readers []io.Reader) error {
 		for {
 			c.archives++
 			f := frameReader{r: buffered, number: c.archives}
+			if c.skim {
+				f.skip = func(n int64) error { return skip(buffered, r.(io.ReadSeeker), n) }
+			}
 			if err := c.readArchive(&f); err != nil {
 				return err
 			}
@@ -99,35 +137,140 @@ func (c *chain) read(readers []io.Reader) error {
 	return nil
 }
 
+// skip advances a buffered reader of r by n bytes.
+func skip(buffered *bufio.Reader, r io.ReadSeeker, n int64) error {
+	discarded, _ := buffered.Discard(min(buffered.Buffered(), int(n))) // they are there
+	if n -= int64(discarded); n == 0 {
+		return nil
+	}
+	_, err := r.Seek(n, io.SeekCurrent)
+	return err
+}
+
 func (c *chain) readArchive(f *frameReader) error {
 	if err := f.readPreamble(); err != nil {
 		return err
 	}
-	for first := true; ; first = false {
+	order := frameOrder[f.version]
+	records := slices.Index(order, frameBatches)
+	for at := -1; ; {
 		kind, body, err := f.read()
 		if err != nil {
 			return err
 		}
-		d := codec.NewDecoder(body, errMalformed)
-		accept := func() error { return nil } // runs if the frame is valid
-		switch {
-		case first && kind == frameHeader:
-			h := readHeader(&d)
-			accept = func() error { return c.begin(h) }
-		case !first && kind == frameGroup:
-			c.readGroup(&d)
-		case !first && kind == frameBatches:
-			accept = c.readBatches(&d)
-		case !first && kind == frameEnd:
-			c.readEnd(&d)
-		default:
-			d.Failf("unexpected kind %d", kind)
+		last := at
+		if at = slices.Index(order, kind); at < max(last, 0) || (at == 0) != (last < 0) {
+			return f.corrupt(fmt.Errorf("%w: unexpected kind %d", errMalformed, kind))
 		}
+		d := codec.NewDecoder(body, errMalformed)
+		accept := c.readFrame(kind, &d)
 		if err := d.End(); err != nil {
 			return f.corrupt(err)
 		}
-		if err := accept(); err != nil || kind == frameEnd {
+		if c.keep && at > 0 && at < records {
+			c.state[kind] = append(c.state[kind], bytes.Clone(body))
+		}
+		if last < records && at >= records {
+			err = c.sink.state()
+		}
+		if err == nil && accept != nil {
+			err = accept()
+		}
+		if err != nil || kind == frameEnd {
 			return err
+		}
+	}
+}
+
+// readFrame validates a frame. It returns nil, or what to do if the frame is valid.
+func (c *chain) readFrame(kind frameKind, d *codec.Decoder) (accept func() error) {
+	switch kind {
+	case frameHeader:
+		h := readHeader(d)
+		return func() error { return c.begin(h) }
+	case frameGroup:
+		g := readGroup(d)
+		c.follow(d, frameKey{kind, g.group, g.topic, 0})
+		c.expect(d, g.topic, len(g.offsets))
+	case frameQueues:
+		c.readQueues(d)
+	case frameAttachment:
+		a := readAttachment(d)
+		c.follow(d, frameKey{kind, "", a.child, 0})
+		c.expect(d, a.child, len(a.partitions))
+		c.expect(d, a.parent, len(a.partitions))
+	case frameUndelivered:
+		c.readPartition(d)
+		eachBatch(d, d.Rest(), func(topic.Batch) {})
+	case frameBatches:
+		if !c.skim {
+			return c.readBatches(d)
+		}
+	case frameLost:
+		c.follow(d, frameKey{kind: kind})
+		c.lost += int64(d.UvarintMax(math.MaxInt64 - uint64(c.lost)))
+	case frameEnd:
+		c.readEnd(d)
+	}
+	return nil
+}
+
+// follow checks that a frame sorts after the previous one of its kind, so none repeats.
+func (c *chain) follow(d *codec.Decoder, k frameKey) {
+	if p := c.previous; k.kind == p.kind && cmp.Or(cmp.Compare(k.group, p.group), k.topic-p.topic, k.partition-p.partition) <= 0 {
+		d.Failf("a frame of kind %d is repeated or out of order", k.kind)
+	}
+	c.previous = k
+}
+
+// expect checks that a topic has n partitions.
+func (c *chain) expect(d *codec.Decoder, topic, n int) {
+	if topic >= len(c.seen) || n != len(c.seen[topic]) {
+		d.Failf("topic %d with %d partitions is not in the header", topic, n)
+	}
+}
+
+// readPartition reads the index of a topic and one of its partitions.
+func (c *chain) readPartition(d *codec.Decoder) (topic, partition int) {
+	if topic, partition = readIndex(d), readIndex(d); topic >= len(c.seen) || partition >= len(c.seen[topic]) {
+		d.Failf("partition %d of topic %d is not in the header", partition, topic)
+	}
+	return topic, partition
+}
+
+// readQueues checks that a topic's partitions have the queues of its first.
+func (c *chain) readQueues(d *codec.Decoder) {
+	t, p := c.readPartition(d)
+	m, err := lease.Decode(d.Rest())
+	if err != nil {
+		d.Failf("%v", err)
+		return
+	}
+	var names []string
+	for _, q := range m.(*lease.State).Queues {
+		names = append(names, q.Name)
+	}
+	if p == 0 {
+		c.catalog = names
+	} else if c.previous != (frameKey{frameQueues, "", t, p - 1}) || !slices.Equal(names, c.catalog) {
+		d.Failf("partition %d of topic %d has other queues than the one before", p, t)
+	}
+	if len(names) == 0 {
+		d.Failf("no queues")
+	}
+	c.follow(d, frameKey{frameQueues, "", t, p})
+}
+
+// eachBatch visits at least one batch of records, or fails d.
+func eachBatch(d *codec.Decoder, data []byte, visit func(topic.Batch)) {
+	for more := true; more && !d.Failed(); more = len(data) > 0 {
+		b, rest, err := topic.ReadBatch(data)
+		if data = rest; err != nil {
+			d.Failf("%v", err)
+		} else if b.Kind() != topic.KindData {
+			d.Failf("a batch of kind %d", b.Kind())
+		} else {
+			visit(b)
 		}
 	}
 }
@@ -162,7 +305,7 @@ func (c *chain) begin(h header) error {
 		return fmt.Errorf("%w: archive %d, taken at %s, does not continue archive %d, taken at %s", ErrChain,
 			c.archives, h.time.UTC().Format(time.RFC3339), c.archives-1, c.header.time.UTC().Format(time.RFC3339))
 	}
-	c.header, c.groups, c.seen = h, nil, make([][]extent, len(h.topics))
+	c.header, c.state, c.previous, c.seen = h, state{}, frameKey{}, make([][]extent, len(h.topics))
 	for i, t := range h.topics {
 		spans, err := c.trailer.spans(t.name, t.incarnation, len(t.from))
 		if err != nil {
@@ -178,39 +321,21 @@ func (c *chain) begin(h header) error {
 	return c.sink.begin(&c.header)
 }
 
-func (c *chain) readGroup(d *codec.Decoder) {
-	g := readGroup(d)
-	if g.topic >= len(c.seen) || len(g.offsets) != len(c.seen[g.topic]) {
-		d.Failf("group %q does not match the header", g.group)
-	}
-	c.groups = append(c.groups, g)
-}
-
 // readBatches validates a frame of batches and returns the call that delivers it.
 func (c *chain) readBatches(d *codec.Decoder) func() error {
-	t, p, data := d.Uvarint(), d.Uvarint32(), d.Rest()
-	if t >= uint64(len(c.seen)) || uint64(p) >= uint64(len(c.seen[t])) || len(data) == 0 {
-		d.Failf("%d bytes for partition %d of topic %d", len(data), p, t)
-		return nil
-	}
-	x := &c.seen[t][p]
-	for rest := data; len(rest) > 0; {
-		b, after, err := topic.ReadBatch(rest)
-		if err != nil {
-			d.Failf("%v", err)
-			return nil
-		}
-		base := b.BaseOffset()
-		if b.Kind() != topic.KindData || base < x.end || base > stage.MaxOffset-storage.Offset(b.Count()) {
-			d.Failf("a batch of kind %d at offset %d follows offset %d", b.Kind(), base, x.end)
-			return nil
+	t, p := c.readPartition(d)
+	data := d.Rest()
+	eachBatch(d, data, func(b topic.Batch) {
+		x, base := &c.seen[t][p], b.BaseOffset()
+		if base < x.end || base > stage.MaxOffset-storage.Offset(b.Count()) {
+			d.Failf("a batch at offset %d follows offset %d", base, x.end)
 		}
 		if base > x.end && !c.header.topics[t].config.Compact {
 			x.minStart = base
 		}
-		x.end, rest = base+storage.Offset(b.Count()), after
-	}
-	return func() error { return c.sink.batches(int(t), p, data, x.end) }
+		x.end = base + storage.Offset(b.Count())
+	})
+	return func() error { return c.sink.batches(t, uint32(p), data, c.seen[t][p].end) }
 }
 
 func (c *chain) readEnd(d *codec.Decoder) {
@@ -225,6 +350,9 @@ func (c *chain) readEnd(d *codec.Decoder) {
 	for i, e := range c.trailer.topics {
 		for p, s := range e.partitions {
 			x := c.seen[i][p]
+			if c.skim {
+				x.end = s.end.Offset
+			}
 			if s.start < x.minStart || s.end.Offset != max(x.end, s.start) || s.start > 0 && c.header.topics[i].config.Compact {
 				d.Failf("%s/%d should hold offsets [%d, %d), and its batches end at %d", e.name, p, s.start, s.end.Offset, x.end)
 			}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
+	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -24,9 +26,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // A site is a cluster, used through one node.
 type site struct {
 	*topictest.Cluster
-	t   *testing.T
-	ctx context.Context
-	via int
+	t    *testing.T
+	ctx  context.Context
+	via  int
+	only *stele.Node // replaces the Cluster
 }
 
 func start(t *testing.T, nodes int, configure ...func(*stele.Config)) *site {
@@ -41,7 +44,62 @@ func withSites(t *testing.T, sourceNodes, targetNodes int, test func(t *testing.
 	synctest.Test(t, func(t *testing.T) { test(t, start(t, sourceNodes), start(t, targetNodes)) })
 }
 
-func (s *site) node() *stele.Node { return s.Node(s.via) }
+func (s *site) node() *stele.Node {
+	if s.only != nil {
+		return s.only
+	}
+	return s.Node(s.via)
+}
+
+func atVersion4(c *stele.Config) { c.MaxVersion = 4 }
+
+// until waits for a condition.
+func (s *site) until(what string, condition func() bool) {
+	s.t.Helper()
+	for deadline := time.Now().Add(10 * time.Minute); !condition(); time.Sleep(500 * time.Millisecond) {
+		require.True(s.t, time.Now().Before(deadline), "waiting until %s", what)
+	}
+}
+
+// status returns the status of partition 0 of a topic.
+func (s *site) status(name string) stele.PartitionStatus {
+	all := s.node().Status().Partitions
+	return all[slices.IndexFunc(all, func(p stele.PartitionStatus) bool { return p.Topic == name })]
+}
+
+// numbers returns records whose keys and values are from, from+1 and so on.
+func numbers(from, n int) (records []stele.Record) {
+	for i := from; i < from+n; i++ {
+		records = append(records, stele.Record{Key: []byte(strconv.Itoa(i)), Value: []byte(strconv.Itoa(i))})
+	}
+	return records
+}
+
+func number(r stele.Record) int {
+	n, _ := strconv.Atoi(string(r.Value))
+	return n
+}
+
+func series(from, n int) (all []int) {
+	for _, r := range numbers(from, n) {
+		all = append(all, number(r))
+	}
+	return all
+}
+
+// values returns the sorted numbers in a topic.
+func (s *site) values(name string) (all []int) {
+	s.t.Helper()
+	r, err := s.node().NewTopicReader(s.ctx, stele.TopicReaderConfig{Topics: []string{name}, StopAtEnd: true})
+	require.NoError(s.t, err)
+	defer r.Close()
+	for record, err := range r.Records(s.ctx) {
+		require.NoError(s.t, err)
+		all = append(all, number(record.Record))
+	}
+	slices.Sort(all)
+	return all
+}
 
 func (s *site) ok(_ any, err error) {
 	s.t.Helper()

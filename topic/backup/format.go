@@ -14,11 +14,12 @@ import (
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// An archive is a preamble, a header frame, any group and batch frames, and an end
-// frame. Fixed-size integers are little-endian.
+// An archive is a preamble and frames: the header, the state (kinds 2, 5, 6 and 7, in this
+// order), the batches, the loss if there is any, and the end. Version 1, which is written
+// below cluster version 5, lacks kinds 5 to 8. Fixed-size integers are little-endian.
 //
 //	preamble    0    8  "STELEBAK"
-//	            8    1  version   1
+//	            8    1  version   1 or 2
 //
 //	frame       0    4  n         size of the body, at most 32 MiB
 //	            4    1  kind
@@ -36,16 +37,22 @@ import (
 //	3 batches  topic | partition | batches, as readers get them; see topic/format.go
 //	4 end      id (16) | list of topics
 //	    topic  name | incarnation (16) | list of start | end | epoch | guard
+//	5 queues   topic | partition | the state of package lease
+//	6 attachment   child | parent | delay | list of each partition's anchor | next | lost
+//	7 undelivered  topic | partition | batches of transactions, without offsets
+//	8 loss     number of records
 //
-// Topics are sorted by name, and other frames refer to them by index. The offsets of a
+// Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5
+// and 6 are sorted by their leading fields. Only the state of a chain's last archive counts. The offsets of a
 // partition's batches rise. Offsets are missing only in a compacted topic or below the
 // partition's start.
 //
 // A Cursor is unpadded URL-safe base64 of: version (1) | end body | crc32c of both (4).
 const (
-	magic   = "STELEBAK"
-	version = 1
-	maxBody = 32 << 20
+	magic    = "STELEBAK"
+	version1 = 1
+	version2 = 2
+	maxBody  = 32 << 20
 )
 
 type frameKind uint8
@@ -55,7 +62,18 @@ const (
 	frameGroup   frameKind = 2
 	frameBatches frameKind = 3
 	frameEnd     frameKind = 4
+
+	frameQueues      frameKind = 5
+	frameAttachment  frameKind = 6
+	frameUndelivered frameKind = 7
+	frameLost        frameKind = 8
 )
+
+// frameOrder lists the kinds of each version in the order in which they appear.
+var frameOrder = map[byte][]frameKind{
+	version1: {frameHeader, frameGroup, frameBatches, frameEnd},
+	version2: {frameHeader, frameGroup, frameQueues, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd},
+}
 
 // An archiveID is random and not zero.
 type archiveID [16]byte
@@ -78,6 +96,19 @@ type groupOffsets struct {
 	group   string
 	topic   int
 	offsets []storage.Offset // by partition; -1 for the oldest record
+}
+
+// An attachment links two topics of an archive.
+type attachment struct {
+	child, parent int
+	delay         time.Duration
+	partitions    []progress
+}
+
+// progress is the state of an attachment in one partition, in the parent's offsets.
+type progress struct {
+	anchor, next storage.Offset
+	lost         uint64
 }
 
 // A trailer says where an archive ends.
@@ -108,6 +139,8 @@ func appendNumbers[T ~int | ~int64 | ~uint32 | ~uint64](b []byte, numbers ...T) 
 func readOffset(d *codec.Decoder) storage.Offset {
 	return storage.Offset(d.UvarintMax(uint64(stage.MaxOffset)))
 }
+
+func readIndex(d *codec.Decoder) int { return int(d.UvarintMax(metastore.MaxClusterPartitions)) }
 
 func readAge(d *codec.Decoder) time.Duration {
 	return time.Duration(d.UvarintMax(uint64(metastore.MaxRetentionAge.Milliseconds()))) * time.Millisecond
@@ -177,11 +210,27 @@ func (g *groupOffsets) encode() []byte {
 }
 
 func readGroup(d *codec.Decoder) groupOffsets {
-	g := groupOffsets{group: readName(d, ""), topic: int(d.UvarintMax(metastore.MaxClusterPartitions))}
+	g := groupOffsets{group: readName(d, ""), topic: readIndex(d)}
 	for range d.CountMax(metastore.MaxPartitions, 1) {
 		g.offsets = append(g.offsets, readOffset(d)-1)
 	}
 	return g
+}
+
+func (a *attachment) encode() []byte {
+	b := appendNumbers(appendNumbers(nil, a.child, a.parent), a.delay.Milliseconds(), int64(len(a.partitions)))
+	for _, p := range a.partitions {
+		b = appendNumbers(appendNumbers(b, p.anchor, p.next), p.lost)
+	}
+	return b
+}
+
+func readAttachment(d *codec.Decoder) attachment {
+	a := attachment{child: readIndex(d), parent: readIndex(d), delay: readAge(d)}
+	for range d.CountMax(metastore.MaxPartitions, 3) {
+		a.partitions = append(a.partitions, progress{readOffset(d), readOffset(d), d.Uvarint()})
+	}
+	return a
 }
 
 func (t *trailer) encode() []byte {
@@ -213,7 +262,7 @@ func readTrailer(d *codec.Decoder) (t trailer) {
 }
 
 func (t *trailer) cursor() Cursor {
-	b := append([]byte{version}, t.encode()...)
+	b := append([]byte{version1}, t.encode()...)
 	return Cursor(base64.RawURLEncoding.EncodeToString(binary.LittleEndian.AppendUint32(b, codec.Checksum(b))))
 }
 
@@ -229,7 +278,7 @@ func parseCursor(c Cursor) (trailer, error) {
 		return trailer{}, invalid
 	}
 	d := codec.NewDecoder(b[:n], invalid)
-	d.Version(version)
+	d.Version(version1)
 	t := readTrailer(&d)
 	return t, d.End()
 }

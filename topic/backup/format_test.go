@@ -17,10 +17,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
@@ -33,9 +35,11 @@ type frame struct {
 	body []byte
 }
 
-func encodeFrames(frames []frame) []byte {
+func encodeFrames(frames []frame) []byte { return encodeVersion(version1, frames) }
+
+func encodeVersion(version byte, frames []frame) []byte {
 	var b bytes.Buffer
-	w := frameWriter{w: &b}
+	w := frameWriter{w: &b, version: version}
 	for _, f := range frames {
 		_ = w.write(f.kind, f.body) // a buffer does not fail
 	}
@@ -70,6 +74,58 @@ func goldenFrames() []frame {
 		{frameHeader, h.encode()}, {frameGroup, g.encode()},
 		batchFrame(0, far, "ab"), batchFrame(1, 3, "ab"), batchFrame(1, far, "a"), {frameEnd, end.encode()},
 	}
+}
+
+// stateFrames returns an archive of version 2 with every kind of frame.
+func stateFrames() []frame {
+	h := header{id: archiveID{8}, time: time.UnixMilli(9000)}
+	end := trailer{id: h.id}
+	for i, name := range []string{"child", "parent"} {
+		id := storage.Incarnation{byte(i + 1)}
+		h.topics = append(h.topics, topicHeader{name, id, stele.TopicConfig{}, []storage.Offset{0}})
+		end.topics = append(end.topics, topicEnd{name, id, []span{{0, tap.Position{Mark: ext.Mark{Offset: storage.Offset(2*i + 1)}}}}})
+	}
+	var queues lease.State
+	create := lease.Op{Kind: lease.Create, Definitions: []lease.Definition{{
+		Settings: lease.Settings{Name: "work", Visibility: 30_000}, Starts: []ext.Mark{{Offset: 2}},
+	}}}
+	_, _ = queues.Apply(ext.Entry{Next: 3}, lease.Command{Ops: []lease.Op{create}}.Encode())
+	g, a := groupOffsets{"g", 1, []storage.Offset{2}}, attachment{0, 1, time.Second, []progress{{0, 1, 4}}}
+	return []frame{
+		{frameHeader, h.encode()}, {frameGroup, g.encode()}, {frameQueues, queues.Append(appendNumbers(nil, 1, 0))},
+		{frameAttachment, a.encode()}, {frameUndelivered, batchFrame(1, 0, "d").body},
+		batchFrame(0, 0, "a"), batchFrame(1, 0, "abc"), {frameLost, appendNumbers(nil, 7)}, {frameEnd, end.encode()},
+	}
+}
+
+func TestGoldenArchiveWithState(t *testing.T) {
+	archive := golden(t, "archive.v2", encodeVersion(version2, stateFrames()))
+	synctest.Test(t, func(t *testing.T) {
+		s := start(t, 1)
+		summary, err := Restore(s.ctx, s.node(), RestoreConfig{}, bytes.NewReader(archive))
+		require.NoError(t, err)
+		require.EqualValues(t, 7, summary.Lost)
+		time.Sleep(5 * time.Second)
+		require.Len(t, s.values("parent"), 4)
+		require.Len(t, s.values("child"), 4)
+		require.Equal(t, []string{"parent/0=2"}, s.groupOffsets("g"))
+		require.EqualValues(t, 2, s.queueStatus(s.queue("parent", stele.QueueConfig{})).Depth)
+	})
+}
+
+// Offsets without records cost log entries, so a tiny archive must not have many.
+func TestRestoreBoundsOffsets(t *testing.T) {
+	f := goldenFrames()
+	d := codec.NewDecoder(f[5].body, errMalformed)
+	end := readTrailer(&d)
+	s := &end.topics[0].partitions[1]
+	s.start, s.end.Offset = 1<<48-1, 1<<48-1
+	f[5].body = end.encode()
+	synctest.Test(t, func(t *testing.T) {
+		s := start(t, 1)
+		require.ErrorContains(t, s.restore(RestoreConfig{}, encodeFrames(f)), "2^44 offsets")
+		require.Empty(t, s.names())
+	})
 }
 
 func golden(t *testing.T, name string, got []byte) []byte {
@@ -160,6 +216,8 @@ func TestInconsistentFrames(t *testing.T) {
 	for name, frames := range map[string][]frame{
 		"no header":          f[1:],
 		"two headers":        slices.Concat(f[:1], f),
+		"repeated group":     slices.Concat(f[:2], f[1:]),
+		"frame of version 2": slices.Concat(f[:5], stateFrames()[7:8], f[5:]),
 		"missing last batch": slices.Concat(f[:4], f[5:]),
 		"repeated batch":     slices.Concat(f[:3], f[2:]),
 		"hole in a log":      slices.Concat(f[:2], []frame{batchFrame(0, far+1, "b")}, f[3:]),
@@ -168,6 +226,11 @@ func TestInconsistentFrames(t *testing.T) {
 		_, err := Verify(bytes.NewReader(encodeFrames(frames)))
 		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
+	f = stateFrames()
+	for _, i := range []int{1, 2, 3, 7} {
+		_, err := Verify(bytes.NewReader(encodeVersion(version2, slices.Concat(f[:i+1], f[i:]))))
+		require.ErrorIs(t, err, ErrCorrupt, "frame %d is repeated", i)
+	}
 }
 
 // FuzzArchive replaces one frame, with valid checksums, and also reads the input as is.
@@ -175,11 +238,14 @@ func FuzzArchive(f *testing.F) {
 	for i, x := range goldenFrames() {
 		f.Add(uint8(i), x.body)
 	}
+	for i, x := range stateFrames() {
+		f.Add(uint8(i), x.body)
+	}
 	f.Add(uint8(0), encodeFrames(goldenFrames()))
 	f.Fuzz(func(t *testing.T, i uint8, data []byte) {
-		frames := goldenFrames()
-		frames[int(i)%len(frames)].body = data
-		for _, archive := range [][]byte{data, encodeFrames(frames)} {
+		frames, state := goldenFrames(), stateFrames()
+		frames[int(i)%len(frames)].body, state[int(i)%len(state)].body = data, data
+		for _, archive := range [][]byte{data, encodeFrames(frames), encodeVersion(version2, state)} {
 			s, err := Verify(bytes.NewReader(archive))
 			if err != nil {
 				require.Equal(t, stele.OutcomeRefused, stele.OutcomeOf(err), err)

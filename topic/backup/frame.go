@@ -14,17 +14,18 @@ import (
 
 // A frameWriter writes one archive.
 type frameWriter struct {
-	w    io.Writer
-	buf  []byte
-	sum  uint32
-	size int64
+	w       io.Writer
+	version byte
+	buf     []byte
+	sum     uint32
+	size    int64
 }
 
 // write writes a frame whose body is the concatenation of parts.
 func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 	b, n := f.buf[:0], 0
 	if f.size == 0 {
-		b = append(append(b, magic...), version)
+		b = append(append(b, magic...), f.version)
 	}
 	for _, p := range parts {
 		n += len(p)
@@ -44,12 +45,15 @@ func (f *frameWriter) write(kind frameKind, parts ...[]byte) error {
 
 // A frameReader reads one archive.
 type frameReader struct {
-	r      *bufio.Reader
-	number int // in the chain, from 1
-	body   bytes.Buffer
-	sum    uint32
-	at     int64 // where the current frame starts
-	size   int64
+	r *bufio.Reader
+	// skip, if not nil, advances r by n bytes. The batches are then not read.
+	skip    func(n int64) error
+	version byte
+	number  int // in the chain, from 1
+	body    bytes.Buffer
+	sum     uint32
+	at      int64 // where the current frame starts
+	size    int64
 }
 
 func (f *frameReader) corrupt(cause error) error {
@@ -70,10 +74,10 @@ func (f *frameReader) readPreamble() error {
 		return f.readError(err)
 	case string(b[:len(magic)]) != magic:
 		return f.corrupt(errors.New("not a Stele backup"))
-	case b[len(magic)] != version:
-		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads %d: %w", f.number, b[len(magic)], version, errors.ErrUnsupported))
+	case frameOrder[b[len(magic)]] == nil:
+		return raftlog.Refused(fmt.Errorf("backup: archive %d has version %d, and this release reads up to %d: %w", f.number, b[len(magic)], version2, errors.ErrUnsupported))
 	}
-	f.sum, f.size = codec.Checksum(b[:]), int64(len(b))
+	f.version, f.sum, f.size = b[len(magic)], codec.Checksum(b[:]), int64(len(b))
 	return nil
 }
 
@@ -88,6 +92,9 @@ func (f *frameReader) read() (frameKind, []byte, error) {
 	if n > maxBody {
 		return 0, nil, f.corrupt(fmt.Errorf("a frame of %d bytes", n))
 	}
+	if frameKind(head[4]) == frameBatches && f.skip != nil {
+		return frameBatches, nil, f.skipBody(n)
+	}
 	f.body.Reset()
 	if _, err := io.CopyN(&f.body, f.r, n+4); err != nil {
 		return 0, nil, f.readError(err)
@@ -98,4 +105,18 @@ func (f *frameReader) read() (frameKind, []byte, error) {
 	}
 	f.size += int64(len(head) + f.body.Len())
 	return frameKind(head[4]), body, nil
+}
+
+// skipBody trusts the checksum of a frame, so that those of later frames can be checked.
+func (f *frameReader) skipBody(n int64) error {
+	var sum [4]byte
+	err := f.skip(n)
+	if err == nil {
+		_, err = io.ReadFull(f.r, sum[:])
+	}
+	if err != nil {
+		return f.readError(err)
+	}
+	f.sum, f.size = binary.LittleEndian.Uint32(sum[:]), f.size+5+n+4
+	return nil
 }

@@ -6,9 +6,8 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
-	"strings"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
@@ -20,6 +19,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/tap"
 )
 
 // loadsAtOnce bounds the frames that a restore holds in memory.
@@ -30,7 +30,8 @@ type RestoreConfig struct {
 	// Topics lists the topics to restore, by their names in the archive. If empty, all
 	// topics of the last archive are restored.
 	Topics []string
-	// Rename maps names in the archive to the names to create.
+	// Rename maps names in the archive to the names to create. It also applies to
+	// attachments and to the dead-letter topics of queues.
 	Rename map[string]string
 	// Replicas, if not zero, replaces the number of replicas of every topic.
 	Replicas uint32
@@ -39,6 +40,10 @@ type RestoreConfig struct {
 	NoRetention bool
 	// NoGroups leaves consumer groups unchanged.
 	NoGroups bool
+	// NoQueues restores topics without their work queues.
+	NoQueues bool
+	// NoAttachments restores parents and children as separate topics.
+	NoAttachments bool
 }
 
 // Restore creates the topics of a chain as they were at its last backup, with the same
@@ -46,8 +51,8 @@ type RestoreConfig struct {
 // may hold several archives back to back.
 //
 // The topics stay hidden until all archives have been verified and loaded. They then
-// appear together, with their group offsets, and are durable on a quorum. After an
-// error none is visible and Restore may be repeated, unless the outcome is Unknown, in
+// appear together, with their group offsets, queues and attachments, and are durable on a
+// quorum. After an error none is visible and Restore may be repeated, unless the outcome is Unknown, in
 // which case all or none are.
 //
 // If the node crashes, the hidden topics keep their names and disk space until Restore
@@ -55,16 +60,19 @@ type RestoreConfig struct {
 // restores to one name, at most one succeeds. Restore fails if a partition is
 // unavailable for a minute.
 //
+// Restore checks an archive against the cluster before it loads its records. If all readers
+// are files or *bytes.Reader, it checks the whole chain first.
+//
 // Errors include those of [Verify], stele.ErrTopicExists, stele.ErrGroupActive,
-// stele.ErrTopicNotFound for a name in cfg that the last archive lacks, and
-// *stele.InvalidError.
+// stele.ErrTopicNotFound for a name in cfg that the last archive lacks,
+// *stele.ClusterVersionError and *stele.InvalidError.
 func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives ...io.Reader) (Summary, error) {
 	c, err := connect(ctx, node, "backup.Restore")
 	if err != nil {
 		return Summary{}, err
 	}
 	r := &restore{cluster: c, cfg: cfg, staged: map[string]*stagedTopic{}}
-	r.chain.sink = r
+	r.chain.sink, r.chain.keep = r, true
 	if err = withoutEffect(r.fill(ctx, archives)); err == nil {
 		err = r.publish(ctx)
 	}
@@ -73,7 +81,7 @@ func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives 
 		return Summary{}, err
 	}
 	s := r.chain.summary()
-	s.Topics = nil
+	s.Topics, s.Skipped = nil, r.skipped.Load()
 	for _, t := range r.staged {
 		s.Topics = append(s.Topics, t.Name)
 	}
@@ -87,6 +95,10 @@ type restore struct {
 	cfg    RestoreConfig
 	chain  chain
 	staged map[string]*stagedTopic // by name in the archive
+	last   *trailer                // of the last archive, if that is known in advance
+
+	offsets, bytes int64 // given to loads so far
+	skipped        atomic.Int64
 
 	loads   *errgroup.Group
 	loading context.Context // ends when a load fails
@@ -94,8 +106,9 @@ type restore struct {
 
 type stagedTopic struct {
 	metastore.Topic
-	replicas uint32 // as requested
-	tails    []tail // by partition
+	replicas uint32   // as requested
+	tails    []tail   // by partition
+	epochs   []uint32 // of forced recovery, by partition
 }
 
 // A tail is the last chunk sent to a partition.
@@ -110,19 +123,18 @@ func (t *stagedTopic) partition(p uint32) ext.Partition {
 
 // fill does everything but publish the topics.
 func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
+	if err := r.preview(ctx, archives); err != nil {
+		return err
+	}
 	if err := r.load(ctx, archives); err != nil {
 		return err
 	}
-	for _, name := range slices.Concat(r.cfg.Topics, slices.Sorted(maps.Keys(r.cfg.Rename))) {
-		if r.chain.trailer.find(name) == nil {
-			return fmt.Errorf("backup: the last archive lacks %q: %w", name, stele.ErrTopicNotFound)
-		}
-	}
-	if err := r.finishPartitions(ctx); err != nil {
+	if err := r.checkNames(&r.chain.trailer); err != nil {
 		return err
 	}
-	for _, g := range r.chain.groups {
-		if err := r.restoreGroup(ctx, g); err != nil {
+	// Retention is set last, when the holds of queues and children are in place.
+	for _, step := range []func(context.Context) error{r.finishPartitions, r.restoreUndelivered, r.restoreQueues, r.restoreAttachments, r.restoreGroups} {
+		if err := step(ctx); err != nil {
 			return err
 		}
 	}
@@ -154,19 +166,9 @@ func (r *restore) load(ctx context.Context, archives []io.Reader) error {
 
 // begin makes the staged topics match an archive's header.
 func (r *restore) begin(h *header) error {
-	if r.chain.incremental {
-		return fmt.Errorf("%w: the first archive is an increment", ErrChain)
-	}
-	wanted, names := map[string]bool{}, map[string]bool{}
-	for _, t := range h.topics {
-		if len(r.cfg.Topics) > 0 && !slices.Contains(r.cfg.Topics, t.name) {
-			continue
-		}
-		name := strings.ToLower(r.nameOf(t.name))
-		if names[name] {
-			return &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
-		}
-		wanted[t.name], names[name] = true, true
+	wanted, err := r.selectTopics(&r.chain)
+	if err != nil {
+		return err
 	}
 	for name, t := range r.staged {
 		if wanted[name] {
@@ -185,6 +187,14 @@ func (r *restore) begin(h *header) error {
 		}
 	}
 	return nil
+}
+
+// state checks the state of an archive, unless preview has checked that of the last.
+func (r *restore) state() error {
+	if r.last != nil {
+		return nil
+	}
+	return r.checkState(r.loading, &r.chain)
 }
 
 func (r *restore) nameOf(archived string) string {
@@ -234,6 +244,9 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 func (r *restore) batches(topic int, p uint32, data []byte, end storage.Offset) error {
 	if t := r.staged[r.chain.header.topics[topic].name]; t != nil {
 		name, to, previous, done := t.Name, t.partition(p), t.tails[p], make(chan struct{})
+		if err := r.charge(end-previous.end, len(data)); err != nil {
+			return err
+		}
 		chunk := stage.Chunk{From: previous.end, To: end, Batches: bytes.Clone(data)}
 		t.tails[p] = tail{end, done}
 		r.loads.Go(func() error {
@@ -264,17 +277,21 @@ func (r *restore) await(t tail) error {
 
 // finishPartitions gives each partition its start and end, and checks them.
 func (r *restore) finishPartitions(ctx context.Context) error {
-	var steps []func(context.Context) error
+	var steps []task
 	for _, e := range r.chain.trailer.topics {
 		if t := r.staged[e.name]; t != nil {
+			t.epochs = make([]uint32, len(e.partitions))
 			for p, s := range e.partitions {
+				if err := r.charge(s.end.Offset-t.tails[p].end, 0); err != nil {
+					return err
+				}
 				steps = append(steps, func(ctx context.Context) error {
 					return wrap(r.finishPartition(ctx, t, uint32(p), s), "restore %s/%d", t.Name, p)
 				})
 			}
 		}
 	}
-	return fetch.Each(ctx, len(steps), func(ctx context.Context, i int) error { return r.bounded(ctx, steps[i]) })
+	return r.runAll(ctx, steps)
 }
 
 func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32, s span) error {
@@ -289,33 +306,15 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 		}
 	}
 	start, end, err := r.source.Open(&t.Topic, p).Bounds(ctx)
-	if err == nil && (start != s.start || end != s.end.Offset) {
-		err = fmt.Errorf("it has offsets [%d, %d) instead of [%d, %d)", start, end, s.start, s.end.Offset)
+	if err != nil {
+		return err
 	}
+	if start != s.start || end != s.end.Offset {
+		return fmt.Errorf("it has offsets [%d, %d) instead of [%d, %d)", start, end, s.start, s.end.Offset)
+	}
+	zero, err := fetch.Resume(ctx, r.source, t.partition(p), tap.Position{})
+	t.tails[p].end, t.epochs[p] = end, zero.Epoch
 	return err
-}
-
-func (r *restore) restoreGroup(ctx context.Context, g groupOffsets) error {
-	e := r.chain.trailer.topics[g.topic]
-	t := r.staged[e.name]
-	if t == nil || r.cfg.NoGroups {
-		return nil
-	}
-	partitions := map[stele.Start][]uint32{}
-	for p, offset := range g.offsets {
-		to := stele.FromStart()
-		if s := e.partitions[p]; offset >= s.start {
-			to = stele.FromOffset(min(offset, s.end.Offset))
-		}
-		partitions[to] = append(partitions[to], uint32(p))
-	}
-	for to, list := range partitions {
-		err := r.bounded(stage.WithTopic(ctx, t.Topic), func(ctx context.Context) error { return r.node.ResetGroup(ctx, g.group, t.Name, to, list...) })
-		if err != nil {
-			return wrap(err, "restore the offsets of %q", t.Name)
-		}
-	}
-	return nil
 }
 
 // configure applies the settings that can change between archives.

@@ -1,29 +1,21 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
-	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/tap"
 )
-
-// readBytes is the size of a read, and so of most frames.
-const readBytes = 1 << 20
 
 // Config configures [Write]. The zero value is a full backup of all topics.
 type Config struct {
@@ -32,11 +24,18 @@ type Config struct {
 	// Since is the cursor of the backup to continue. If empty, the backup is full.
 	// Topics that the earlier backup lacks are included in full.
 	Since Cursor
+	// AcceptLoss continues after records that were removed before they were backed up,
+	// and counts them in Summary.Lost. The restored partition starts after them. If
+	// false, Write fails with ErrGap.
+	AcceptLoss bool
 }
 
 // Write streams a backup to w while the cluster keeps running. Any node can back up any
 // topic. Write does not sync or close w. After an error, discard what was written.
 // Write fails if a partition is unavailable for a minute.
+//
+// Until records are copied, Write keeps Retention.Age, compaction and DeleteRecords from
+// removing them. If the node crashes, that ends after five minutes.
 //
 // Errors include ErrGap, ErrRecreated, stele.ErrTopicNotFound, stele.ErrTopicDeleted,
 // *stele.InvalidError and those of w.
@@ -52,45 +51,52 @@ func Write(ctx context.Context, node *stele.Node, w io.Writer, cfg Config) (Summ
 	if err != nil {
 		return Summary{}, err
 	}
-	b := writer{cluster: c, out: frameWriter{w: w}, since: since}
-	if err := b.run(ctx, cfg.Topics); err != nil {
+	b := writer{cluster: c, cfg: cfg, out: frameWriter{w: w, version: version1}, since: since}
+	if err := b.run(ctx); err != nil {
 		return Summary{}, withoutEffect(err)
 	}
-	return summarize(&b.header, &b.trailer, cfg.Since != "", b.out.size), nil
+	return summarize(&b.header, &b.trailer, cfg.Since != "", b.out.size, b.lost.Load()), nil
 }
 
 // A writer is one call of Write.
 type writer struct {
 	*cluster
+	cfg   Config
 	out   frameWriter
 	since trailer
+	holds *holds // nil below cluster version 5
+	lost  atomic.Int64
 
 	topics  []metastore.Topic // sorted by name
+	copies  []*partitionCopy  // by topic and partition
 	header  header
 	trailer trailer // advances with the copy
 }
 
-func (b *writer) run(ctx context.Context, names []string) error {
-	if err := b.bounded(ctx, func(ctx context.Context) error { return b.list(ctx, names) }); err != nil {
-		return wrap(err, "list topics")
-	}
-	copies, err := b.plan()
-	if err != nil {
+func (b *writer) run(ctx context.Context) error {
+	b.header = header{parent: b.since.id, time: time.UnixMilli(b.Clock.Now().UnixMilli())}
+	_, _ = rand.Read(b.header.id[:]) // never fails
+	if err := b.plan(ctx); err != nil {
 		return err
 	}
-	if err := b.out.write(frameHeader, b.header.encode()); err != nil {
+	begin := b.beginWithoutCut
+	if b.Meta.Require(ext.Version5) == nil {
+		begin, b.out.version, b.holds = b.beginAtCut, version2, b.startHolds(ctx, &b.header)
+		defer b.holds.close(ctx)
+	}
+	if err := begin(ctx); err != nil {
 		return err
 	}
-	// Groups come first, so that their offsets do not exceed the ends found next.
-	if err := b.writeGroups(ctx); err != nil {
-		return err
-	}
-	err = fetch.Each(ctx, len(copies), func(ctx context.Context, i int) error { return b.bounded(ctx, copies[i].begin) })
-	if err != nil {
-		return err
-	}
-	for _, p := range copies {
+	// Retention.Bytes ignores holds, so its topics cannot wait.
+	limit := func(p *partitionCopy) int64 { return min(b.topics[p.topic].Config.Retention.Bytes, 1) }
+	slices.SortStableFunc(b.copies, func(p, q *partitionCopy) int { return cmp.Compare(limit(q), limit(p)) })
+	for _, p := range b.copies {
 		if err := p.run(ctx); err != nil {
+			return err
+		}
+	}
+	if lost := b.lost.Load(); lost > 0 && b.out.version >= version2 {
+		if err := b.out.write(frameLost, appendNumbers(nil, lost)); err != nil {
 			return err
 		}
 	}
@@ -107,26 +113,30 @@ func (b *writer) list(ctx context.Context, names []string) (err error) {
 	return err
 }
 
-// plan fills in the header and the starting point of each partition.
-func (b *writer) plan() (copies []*partitionCopy, err error) {
-	b.header = header{parent: b.since.id, time: time.UnixMilli(b.Clock.Now().UnixMilli())}
-	_, _ = rand.Read(b.header.id[:]) // never fails
-	b.trailer.id = b.header.id
+// plan lists the topics, and fills in the header and the starting point of each partition.
+func (b *writer) plan(ctx context.Context) error {
+	if err := b.bounded(ctx, func(ctx context.Context) error { return b.list(ctx, b.cfg.Topics) }); err != nil {
+		return wrap(err, "list topics")
+	}
+	b.copies, b.header.topics, b.trailer = nil, nil, trailer{id: b.header.id}
 	for i := range b.topics {
 		t := &b.topics[i]
 		spans, err := b.since.spans(t.Name, t.Incarnation, len(t.Partitions))
 		if err != nil {
-			return nil, err
+			return err
 		}
 		h := topicHeader{name: t.Name, incarnation: t.Incarnation, config: portable(t)}
 		for p := range spans {
 			h.from = append(h.from, spans[p].end.Offset)
-			copies = append(copies, &partitionCopy{w: b, topic: i, index: uint32(p), span: &spans[p], continues: b.since.find(t.Name) != nil})
+			b.copies = append(b.copies, &partitionCopy{
+				span: &spans[p], Partition: ext.Partition{Incarnation: t.Incarnation, Index: uint32(p)},
+				w: b, topic: i, continues: b.since.find(t.Name) != nil,
+			})
 		}
 		b.header.topics = append(b.header.topics, h)
 		b.trailer.topics = append(b.trailer.topics, topicEnd{t.Name, t.Incarnation, spans})
 	}
-	return copies, nil
+	return nil
 }
 
 // portable returns a topic's settings with the default number of replicas left unset,
@@ -138,6 +148,24 @@ func portable(t *metastore.Topic) metastore.TopicConfig {
 		c.Replicas = 0
 	}
 	return c
+}
+
+// beginWithoutCut starts an archive of version 1, whose partitions end at different times.
+func (b *writer) beginWithoutCut(ctx context.Context) error {
+	if err := b.out.write(frameHeader, b.header.encode()); err != nil {
+		return err
+	}
+	// Groups come first, so that their offsets do not exceed the ends found next.
+	if err := b.writeGroups(ctx); err != nil {
+		return err
+	}
+	return b.runAll(ctx, tasks(b.copies, func(ctx context.Context, p *partitionCopy) error {
+		start, end, err := b.source.Open(&b.topics[p.topic], p.Index).Bounds(ctx)
+		if err != nil {
+			return wrap(err, "read %v", p)
+		}
+		return p.begin(ctx, start, end)
+	}))
 }
 
 func (b *writer) writeGroups(ctx context.Context) error {
@@ -178,135 +206,4 @@ func (b *writer) writeGroup(ctx context.Context, name string) error {
 		}
 	}
 	return nil
-}
-
-// A partitionCopy writes one partition.
-type partitionCopy struct {
-	*span     // what has been written
-	w         *writer
-	topic     int
-	index     uint32
-	continues bool           // the previous backup has the topic
-	target    storage.Offset // the copy ends with the first batch that reaches it
-}
-
-func (p *partitionCopy) String() string {
-	return fmt.Sprintf("%s/%d", p.w.topics[p.topic].Name, p.index)
-}
-
-// begin checks that the partition can be continued, and finds its end.
-func (p *partitionCopy) begin(ctx context.Context) error {
-	t, source := &p.w.topics[p.topic], p.w.source
-	start, end, err := source.Open(t, p.index).Bounds(ctx)
-	if err != nil {
-		return wrap(err, "read %v", p)
-	}
-	at, err := fetch.Resume(ctx, source, ext.Partition{Incarnation: t.Incarnation, Index: p.index}, p.end)
-	if err != nil {
-		return wrap(err, "read %v", p)
-	}
-	if kept := min(at.Offset, end); kept < p.end.Offset {
-		return fmt.Errorf("%w: a forced recovery replaced the records of %v from offset %d, which were backed up", ErrGap, p, kept)
-	}
-	p.end, p.target = at, end
-	return p.removed(start)
-}
-
-// removed notes that the partition has no records below start.
-func (p *partitionCopy) removed(start storage.Offset) error {
-	if start > p.end.Offset && p.continues {
-		return fmt.Errorf("%w: offsets [%d, %d) of %v were removed before they were backed up", ErrGap, p.end.Offset, start, p)
-	}
-	p.start, p.end.Offset = max(p.start, start), max(p.end.Offset, start)
-	return nil
-}
-
-func (p *partitionCopy) run(ctx context.Context) error {
-	log := p.w.source.Open(&p.w.topics[p.topic], p.index)
-	for p.end.Offset < p.target {
-		got, err := p.read(ctx, log)
-		switch out, _ := errors.AsType[*topic.OutOfRangeError](err); {
-		case out != nil && out.Start > p.end.Offset:
-			err = p.removed(out.Start)
-		case errors.Is(err, topic.ErrMissedDelete):
-			err = fmt.Errorf("%w: tombstones of %v after offset %d were removed before they were backed up", ErrGap, p, p.end.Offset)
-		case err != nil:
-			err = wrap(err, "read %v", p)
-		default:
-			err = p.write(got)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// read returns the next batches from any replica.
-func (p *partitionCopy) read(ctx context.Context, log tap.Log) (got tap.Read, err error) {
-	err = p.w.bounded(ctx, func(ctx context.Context) error {
-		for pause := new(backoff.Request); ; pause.Wait(ctx, p.w.Clock, nil) {
-			node, err := log.Await(ctx, p.end.Offset)
-			if err != nil {
-				return err
-			}
-			got, err = log.Read(ctx, node, p.end, readBytes)
-			if err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
-				return err
-			}
-		}
-	})
-	return got, err
-}
-
-func (p *partitionCopy) write(got tap.Read) error {
-	// Compaction may have removed a record in favor of one beyond the target.
-	p.target = max(p.target, got.Clean)
-	batches, end, err := clip(got.Batches, p.end.Offset, p.target)
-	if err != nil {
-		return wrap(err, "read %v", p)
-	}
-	p.end.Offset, p.end.Guard = end, got.Next.Guard
-	return p.w.out.write(frameBatches, appendNumbers(nil, p.topic, int(p.index)), batches)
-}
-
-// clip returns the batches in data up to the first that reaches target, and their end.
-// It removes the records below from, which have been deleted.
-func clip(data []byte, from, target storage.Offset) (batches []byte, end storage.Offset, err error) {
-	var first topic.Batch
-	rest := data
-	for end = from; end < target && len(rest) > 0; {
-		var b topic.Batch
-		if b, rest, err = topic.ReadBatch(rest); err != nil {
-			return nil, 0, err
-		}
-		if end == from {
-			first = b
-		}
-		end = b.BaseOffset() + storage.Offset(b.Count())
-	}
-	batches = data[:len(data)-len(rest)]
-	if len(batches) == 0 || first.BaseOffset() >= from {
-		return batches, end, nil
-	}
-	tail, err := batchFrom(first, from)
-	return append(tail, batches[len(first.Bytes()):]...), end, err
-}
-
-// batchFrom returns a copy of b, which has no holes, without the records below from.
-func batchFrom(b topic.Batch, from storage.Offset) ([]byte, error) {
-	var in topic.BatchRecords
-	var out topic.BatchBuilder
-	out.Reset(time.UnixMilli(b.Stamp()))
-	for in.Reset(b); in.Next(); {
-		if in.Offset() >= from {
-			out.Append(in.Record())
-		}
-	}
-	if in.Err() != nil || b.BaseOffset()+storage.Offset(b.Count()) != from+storage.Offset(out.Count()) {
-		return nil, fmt.Errorf("%w at offset %d", topic.ErrCorruptBatch, b.BaseOffset())
-	}
-	data := out.Build(topic.BatchInfo{Incarnation: b.Incarnation(), Codec: b.Codec()})
-	binary.LittleEndian.PutUint64(data, uint64(from)) // the base offset, which is outside the checksum
-	return data, nil
 }

@@ -22,8 +22,8 @@ func (s *server) Run(ctx context.Context) {
 	defer s.servers.Delete(s)
 	var (
 		workers sync.WaitGroup
-		senders = map[uint64]context.CancelFunc{} // by attach epoch
-		last    fanstate.Status                   // in case the partition closes before Run ends
+		senders = map[metastore.Attachment]context.CancelFunc{}
+		last    fanstate.Status // in case the partition closes before Run ends
 	)
 	observe := func() {
 		if status, err := s.status(); err == nil {
@@ -45,26 +45,28 @@ func (s *server) Run(ctx context.Context) {
 	s.reportDeletion(backlog(last))
 }
 
-// updateSenders runs a sender for each cursor that the local metadata describes.
-func (s *server) updateSenders(ctx context.Context, senders map[uint64]context.CancelFunc, workers *sync.WaitGroup) {
+// updateSenders runs a sender for each cursor that the local metadata describes. It
+// replaces the sender of a restored attachment whose delay has changed.
+func (s *server) updateSenders(ctx context.Context, senders map[metastore.Attachment]context.CancelFunc, workers *sync.WaitGroup) {
 	cursors, _ := s.cursors()
 	find := func(epoch uint64) int {
 		return slices.IndexFunc(cursors, func(c fanstate.Cursor) bool { return c.Epoch == epoch })
 	}
-	for epoch, stop := range senders {
-		if find(epoch) < 0 {
+	_, all := s.env.Meta.Attachments(s.leader.Partition().Incarnation)
+	for a, stop := range senders {
+		if find(a.Epoch) < 0 || slices.ContainsFunc(all, func(b metastore.Attachment) bool { return b.Epoch == a.Epoch && b != a }) {
 			stop()
-			delete(senders, epoch)
+			delete(senders, a)
 		}
 	}
-	_, all := s.env.Meta.Attachments(s.leader.Partition().Incarnation)
 	for _, a := range all {
-		if i := find(a.Epoch); i >= 0 && senders[a.Epoch] == nil {
+		if i := find(a.Epoch); i >= 0 && senders[a] == nil {
 			life, stop := context.WithCancel(ctx)
-			senders[a.Epoch] = stop
+			senders[a] = stop
 			workers.Go(func() {
 				s.newSender(a, cursors[i].Anchor).run(life)
-				if ctx.Err() == nil {
+				_, current := s.env.Meta.Attachments(a.Parent)
+				if ctx.Err() == nil && !slices.ContainsFunc(current, func(b metastore.Attachment) bool { return b.Epoch == a.Epoch }) {
 					s.confirmed.Delete(a.Epoch)
 				}
 			})

@@ -61,7 +61,7 @@ func now() time.Time { return clock.System().Now() }
 
 // The system topic whose partitions hold the groups.
 const (
-	systemTopic      = "+coord"
+	systemTopic      = groupstate.SystemTopic
 	systemPartitions = 16
 )
 

@@ -41,6 +41,9 @@ type Groups[Consumer, Record any] struct {
 	Home func(ctx context.Context, c *Consumer, name string) (home ext.Partition, group string, err error)
 	// NewInput returns an empty Input for c.
 	NewInput func(c *Consumer) txnstate.Input[Record]
+	// Restore stores the positions of a group without members, in one command. Given no
+	// topics, it only checks that there are no members.
+	Restore func(ctx context.Context, group string, topics []groupstate.Topic) error
 	// Drive declares that the caller polls c in a loop, as Run does, until it calls Stop.
 	Drive func(c *Consumer) Driver[Record]
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fanstate"
 	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/hold"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
 	"github.com/stelelog/stele/topic/internal/txnstate"
@@ -146,6 +147,8 @@ func MachineDecoder(id ext.ID) ext.Decoder {
 		return lease.Decode
 	case ext.Relay:
 		return relay.Decode
+	case ext.Holds:
+		return hold.Decode
 	}
 	return nil
 }

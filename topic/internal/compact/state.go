@@ -163,5 +163,5 @@ func thin(cohorts []Cohort) []Cohort {
 	return slices.Delete(cohorts, least, least+1)
 }
 
-// Hold returns [ext.NoHold]: a compacted topic has no retention.
-func (s *State) Hold() storage.Offset { return ext.NoHold }
+// Holds implements [ext.Machine].
+func (s *State) Holds() []ext.Hold { return nil }

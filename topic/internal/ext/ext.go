@@ -38,8 +38,9 @@ const (
 	Relay        ID = 4
 	Transactions ID = 5 // its commits are refused on a full disk too
 	Fanout       ID = 6
+	Holds        ID = 7 // needs Version5
 
-	MaxID = Fanout
+	MaxID = Holds
 )
 
 const (
@@ -51,7 +52,7 @@ const (
 	// MaxState bounds a machine's encoding, in bytes. Apply must refuse an object
 	// whose worst case would exceed it.
 	MaxState = 16 << 20
-	// NoHold is the hold of a machine that needs no records.
+	// NoHold is the offset of a hold on no records.
 	NoHold storage.Offset = math.MaxInt64
 )
 
@@ -63,9 +64,17 @@ type Machine interface {
 	Apply(e Entry, command []byte) (any, error)
 	// Append encodes the state. Equal states have equal, non-empty encodings.
 	Append(buf []byte) []byte
-	// Hold returns the first offset that Retention.Age must keep, or NoHold.
-	// Retention.Bytes ignores holds.
-	Hold() storage.Offset
+	// Holds returns the parties that still need records.
+	Holds() []Hold
+}
+
+// A Hold keeps Retention.Age, compaction and DeleteRecords from removing the records
+// from Offset on. Retention.Bytes ignores holds; their owners report what they lose.
+type Hold struct {
+	Offset  storage.Offset
+	Feature ID
+	Name    string // of a queue or backup
+	Epoch   uint64 // of an attachment
 }
 
 // A Decoder restores a Machine from borrowed bytes. Given none, it returns the

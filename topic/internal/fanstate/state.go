@@ -15,7 +15,6 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
-	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
@@ -168,11 +167,10 @@ func (s *State) advance(span Span) error {
 	return nil
 }
 
-// Hold implements ext.Machine.
-func (s *State) Hold() storage.Offset {
-	hold := ext.NoHold
+// Holds implements ext.Machine.
+func (s *State) Holds() (holds []ext.Hold) {
 	for _, c := range s.Cursors {
-		hold = min(hold, c.Position.Offset)
+		holds = append(holds, ext.Hold{Offset: c.Position.Offset, Feature: ext.Fanout, Epoch: c.Epoch})
 	}
-	return hold
+	return holds
 }

@@ -83,7 +83,8 @@ func TestRandomHistories(t *testing.T) {
 			require.Len(t, parent.Cursors, int(atParent%2))
 			for _, c := range parent.Cursors {
 				require.Equal(t, anchors[atParent], c.Anchor.Offset)
-				require.True(t, c.Anchor.Offset <= parent.Hold() && parent.Hold() <= next[atParent])
+				held := parent.Holds()[0].Offset
+				require.True(t, c.Anchor.Offset <= held && held <= next[atParent])
 			}
 		}
 		require.Positive(t, admitted, "seed %d", seed)

@@ -89,8 +89,8 @@ func (s *State) Group(name string) *Group { return s.groups[name] }
 // Groups returns all groups in no particular order.
 func (s *State) Groups() iter.Seq[*Group] { return maps.Values(s.groups) }
 
-// Hold implements ext.Machine. Groups do not delay retention.
-func (s *State) Hold() storage.Offset { return ext.NoHold }
+// Holds implements ext.Machine. Groups do not delay retention.
+func (s *State) Holds() []ext.Hold { return nil }
 
 // Apply implements ext.Machine. The result is a Response.
 func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {

@@ -142,7 +142,15 @@ type record struct {
 	expired  bool // ready because its lease ran out; the receipt is still accepted
 }
 
-// Hold implements ext.Machine.
+// Holds implements ext.Machine.
+func (s *State) Holds() (holds []ext.Hold) {
+	for _, q := range s.Queues {
+		holds = append(holds, ext.Hold{Offset: q.Oldest(), Feature: ext.Queues, Name: q.Name})
+	}
+	return holds
+}
+
+// Hold returns the first offset that any queue needs, or ext.NoHold.
 func (s *State) Hold() storage.Offset {
 	hold := ext.NoHold
 	for _, q := range s.Queues {

@@ -228,17 +228,6 @@ func (p *Partition) ViewState(f func(*State)) error {
 	return nil
 }
 
-// knownHold is HoldOffset without I/O. Apply enforces a hold that is not loaded yet.
-func (p *Partition) knownHold() storage.Offset {
-	a := &p.applied
-	a.Lock()
-	defer a.Unlock()
-	if a.state == nil {
-		return ext.NoHold
-	}
-	return a.state.HoldOffset()
-}
-
 // Features returns the features that have state. For an idle partition without
 // any, it reads only the side file, once.
 func (p *Partition) Features() (ids []ext.ID, err error) {

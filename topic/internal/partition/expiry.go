@@ -89,15 +89,11 @@ func (p *Partition) ExpireDue(age time.Duration, clocks *retention.ClockReading,
 		return nil, nil
 	}
 	var start storage.Offset
-	if age > 0 {
-		start, err = p.firstUnexpired(clocks.Cutoff(mono, age), clocks.TimeAt(mono).Latest)
+	served, held := p.KnownStart(), p.KnownHold().Offset
+	if age > 0 && held > served {
+		start, err = p.firstUnexpired(clocks.Cutoff(mono, age), clocks.TimeAt(mono).Latest, held)
 	}
-	start = max(start, p.finished())
-	served := p.KnownStart()
-	if start > served {
-		start = min(start, p.knownHold())
-	}
-	start = max(start, served)
+	start = max(min(max(start, p.finished()), held), served)
 	active := p.group.Log().Position()
 	roll := active.Exists && start > active.SegOffset && mono.Sub(e.rolled) >= rollEvery
 	if start == served && !roll {
@@ -121,10 +117,10 @@ func (p *Partition) finished() storage.Offset {
 }
 
 // firstUnexpired returns the first offset appended at or after cutoff, or with an
-// error a lower bound of it.
-func (p *Partition) firstUnexpired(cutoff, now int64) (storage.Offset, error) {
+// error a lower bound of it. It looks no further than limit.
+func (p *Partition) firstUnexpired(cutoff, now int64, limit storage.Offset) (storage.Offset, error) {
 	start, end, err := p.Bounds()
-	if err != nil || start >= end {
+	if end = min(end, limit); err != nil || start >= end {
 		return 0, err
 	}
 	t, err := p.timeline()

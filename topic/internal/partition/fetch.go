@@ -7,7 +7,6 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/batch"
-	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -158,31 +157,4 @@ func (p *Partition) Wake() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.changed.Broadcast()
-}
-
-// Resume returns the lower of m.Offset and the offset at which m's epoch ended. If
-// that was trimmed, unread records may be gone, and the result is out of range.
-func (p *Partition) Resume(m ext.Mark) (storage.Offset, error) {
-	first, end, err := p.Bounds()
-	log := p.group.Log()
-	start := log.Start()
-	if err != nil || ext.EpochOf(start.Term) > m.Epoch {
-		return min(m.Offset, max(first-1, 0)), err
-	}
-	lo, hi := start.Offset, min(m.Offset, end)
-	for lo < hi {
-		read, err := log.ReadAt(lo+(hi-lo)/2, 1, nil)
-		if err != nil {
-			return 0, err
-		}
-		switch f := firstData(read.Frames); {
-		case f == nil:
-			return 0, batch.Corrupt("no records in [%d, %d)", lo, hi)
-		case ext.EpochOf(f.Term) > m.Epoch:
-			hi = f.BaseOffset
-		default:
-			lo = f.NextOffset()
-		}
-	}
-	return hi, nil
 }

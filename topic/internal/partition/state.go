@@ -196,6 +196,9 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 	s.machines[id] = s.Machine(id)
 	e := ext.Entry{Term: s.term, Index: s.index, Next: s.next, Stamp: b.Stamp(), Groups: s.machines[ext.Groups]}
 	d.value, d.Err = s.machines[id].Apply(e, b.Command())
+	if id == ext.Holds {
+		s.afterHolds(&d)
+	}
 	return d
 }
 
@@ -216,15 +219,4 @@ func (s *State) admitRelayed(b batch.Batch, d *Decision) error {
 	d.snapshot = s.machines.count() == 0 // as for the first command
 	s.machines[ext.Relay] = m
 	return nil
-}
-
-// HoldOffset returns the first offset that a feature still needs.
-func (s *State) HoldOffset() storage.Offset {
-	hold := ext.NoHold
-	for _, m := range s.machines {
-		if m != nil {
-			hold = min(hold, m.Hold())
-		}
-	}
-	return hold
 }

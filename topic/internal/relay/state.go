@@ -131,8 +131,8 @@ func (s *State) Append(b []byte) []byte {
 	return b
 }
 
-// Hold implements ext.Machine.
-func (s *State) Hold() storage.Offset { return ext.NoHold }
+// Holds implements ext.Machine.
+func (s *State) Holds() []ext.Hold { return nil }
 
 // Apply closes the streams of a deleted topic.
 func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {

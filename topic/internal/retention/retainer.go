@@ -30,6 +30,11 @@ type Partition interface {
 	// RewindDue and ExpireDue return the entry to propose, or nil.
 	RewindDue(clocks *ClockReading, mono time.Time) ([]byte, error)
 	ExpireDue(age time.Duration, clocks *ClockReading, mono time.Time) ([]byte, error)
+	// Queues reports whether the partition has ever had a queue. If so, it returns the
+	// first offset that is held.
+	Queues() (held storage.Offset, ok bool, err error)
+	// CommandBytes returns the size on disk of the commands among the entries in [from, to).
+	CommandBytes(from, to storage.Index) (int64, error)
 	LogStartEntry(storage.LogStart) []byte
 	// Propose proposes an entry, waits for the outcome and logs a failure.
 	Propose(ctx context.Context, entry []byte)
@@ -45,11 +50,12 @@ type Retainer struct {
 
 	rota    local.Rota[Partition]
 	clocks  map[storage.NodeID]clockWord
-	stamps  map[segmentKey]int64 // of the last record, as far as they were read
-	waiting time.Time            // since when files wait to be removed, or since the journal was asked; zero: none do
-	bytes   int64                // that waited when it was asked
-	asked   int                  // how often in vain: a replica that has failed may keep what it let go
-	repaid  time.Time            // when past requests will average one per freeEvery
+	stamps  map[segmentKey]int64       // of the last record, as far as they were read
+	sizes   map[segmentKey]commandSize // as far as they were read
+	waiting time.Time                  // since when files wait to be removed, or since the journal was asked; zero: none do
+	bytes   int64                      // that waited when it was asked
+	asked   int                        // how often in vain: a replica that has failed may keep what it let go
+	repaid  time.Time                  // when past requests will average one per freeEvery
 }
 
 // clockWord is how far a node's clock was ahead of this one's, and when it said so.
@@ -90,12 +96,14 @@ type retentionPass struct {
 	clocks   *ClockReading
 	clockErr error // why clocks is nil although expires is set
 	seen     map[segmentKey]int64
+	sizes    map[segmentKey]commandSize
+	scanned  int64 // bytes read to fill sizes
 }
 
 // pass looks at the partitions that this node leads. Between full passes it may skip
 // those whose retention age is long compared with Interval.
 func (rt *Retainer) pass(full bool) {
-	p := retentionPass{full: full, expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry, seen: map[segmentKey]int64{}}
+	p := retentionPass{full: full, expires: rt.Env.Meta.ClusterVersion() >= VersionOfExpiry, seen: map[segmentKey]int64{}, sizes: map[segmentKey]commandSize{}}
 	if p.expires {
 		p.clocks, p.clockErr = rt.syncClock()
 	}
@@ -128,7 +136,9 @@ func (rt *Retainer) pass(full bool) {
 		}
 		return urgent
 	})
-	rt.stamps = p.seen
+	if rt.stamps = p.seen; full {
+		rt.sizes = p.sizes
+	}
 	asked.Wait()
 }
 
@@ -154,7 +164,7 @@ func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metasto
 		keep.Age = 0 // segments follow the expired records
 	}
 	if p.full && (!keep.IsZero() || part.Start() > part.Replica().Group.Log().StartOffset()) {
-		start, doubt, err := rt.due(ctx, part, keep, p.seen)
+		start, doubt, err := rt.due(ctx, part, keep, p)
 		why = cmp.Or(doubt, why)
 		if add(nil, err); err == nil && start.Index != 0 {
 			add(part.LogStartEntry(start), nil)
@@ -164,15 +174,16 @@ func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metasto
 }
 
 // due returns where the log is to begin, the zero start if nothing goes, and why
-// something that may be due does not. seen takes the stamps that it looked at.
-func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Retention, seen map[segmentKey]int64) (start storage.LogStart, why string, err error) {
+// something that may be due does not.
+func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Retention, p *retentionPass) (start storage.LogStart, why string, err error) {
 	r := part.Replica()
 	log := r.Group.Log()
 	segments, err := log.Segments()
 	if err != nil {
 		return start, "", err
 	}
-	n := max(keptBytes(segments, keep.Bytes), expiredSegments(segments, part.Start()))
+	n, why := rt.overBytes(part, segments, keep.Bytes, p)
+	n = max(n, expiredSegments(segments, part.Start()))
 	if keep.Age > 0 {
 		now := rt.Env.Clock.Now()
 		old := passed(segments, now.Add(-keep.Age).UnixMilli(), func(i int) (int64, bool) {
@@ -182,7 +193,7 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 				stamp, known = part.StampBefore(segments[i+1].Offset)
 			}
 			if known {
-				seen[key] = stamp
+				p.seen[key] = stamp
 			}
 			return stamp, known
 		})

@@ -23,6 +23,28 @@ func segmentsOf(sizes ...int64) (all []storage.SegmentInfo) {
 }
 
 // Property: S9 (red: less than Bytes stayed)
+func TestCommandsHaveTheirOwnLimit(t *testing.T) {
+	// Each segment has 10 records in 1 MiB, and 40 MiB of commands.
+	var segments []storage.SegmentInfo
+	var commands []int64
+	for i := range storage.Offset(5) {
+		segments, commands = append(segments, storage.SegmentInfo{Offset: 10 * i, Bytes: 41 << 20}), append(commands, 40<<20)
+	}
+	for _, c := range []struct {
+		keep, excess int64
+		held         storage.Offset
+		n            int
+	}{
+		{keep: 500 << 20, held: 50},
+		{keep: 10 << 20, held: 50, n: 3},
+		{keep: 10 << 20, held: 15, n: 1, excess: 80 << 20},
+		{keep: 3 << 20, held: 0, n: 2, excess: 40 << 20},
+	} {
+		n, excess := splitBytes(segments, commands, c.keep, c.held)
+		require.Equal(t, []int64{int64(c.n), c.excess}, []int64{int64(n), excess}, "%+v", c)
+	}
+}
+
 func TestKeptBytes(t *testing.T) {
 	for _, c := range []struct {
 		sizes []int64

@@ -23,6 +23,9 @@ type Loader interface {
 	// Trim deletes the records below an offset. A partition that is not compacted
 	// must be trimmed past its last hole before it is published.
 	Trim(ctx context.Context, p ext.Partition, before storage.Offset) error
+	// Import durably sets the state of a partition's queues or attachments, unless it has
+	// one. Its server starts after the topic is published. It needs cluster version 5.
+	Import(ctx context.Context, p ext.Partition, id ext.ID, state ext.Machine) error
 	// Discard deletes a topic unless it has been published.
 	Discard(ctx context.Context, i storage.Incarnation) error
 }
@@ -32,18 +35,4 @@ type Loader interface {
 type Chunk struct {
 	From, To storage.Offset
 	Batches  []byte // of any topic, with base offsets and append stamps
-}
-
-type topicKey struct{}
-
-// WithTopic returns a context in which tap.Source.Topics finds the staged topic t, so
-// that group offsets can be stored before it is published.
-func WithTopic(ctx context.Context, t metastore.Topic) context.Context {
-	return context.WithValue(ctx, topicKey{}, t)
-}
-
-// Topic returns the topic given to WithTopic, if it has this name.
-func Topic(ctx context.Context, name string) (metastore.Topic, bool) {
-	t, ok := ctx.Value(topicKey{}).(metastore.Topic)
-	return t, ok && t.Name == name
 }

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/relay"
@@ -121,8 +120,8 @@ func Size(items ...relay.Item) (n int) {
 	return n
 }
 
-// Hold implements ext.Machine.
-func (s *State) Hold() storage.Offset { return ext.NoHold }
+// Holds implements ext.Machine.
+func (s *State) Holds() []ext.Hold { return nil }
 
 // Apply implements ext.Machine. The result is a Response.
 func (s *State) Apply(e ext.Entry, command []byte) (any, error) {

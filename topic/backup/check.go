@@ -1,0 +1,139 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// A log entry skips at most 2^32 offsets. To keep the cost of a restore proportional to its
+// records, it may reach only so many offsets, summed over the partitions.
+const (
+	freeOffsets    = 1 << 44
+	offsetsPerByte = 1 << 26
+)
+
+// charge accounts for a load of some bytes that covers a number of offsets.
+func (r *restore) charge(offsets storage.Offset, bytes int) error {
+	r.offsets, r.bytes = r.offsets+int64(offsets), r.bytes+int64(bytes)
+	if (r.offsets-freeOffsets)/offsetsPerByte > r.bytes {
+		return &metastore.InvalidError{
+			Field: "archives", Value: fmt.Sprintf("%d offsets for %d bytes of records", r.offsets, r.bytes),
+			Allowed: "2^44 offsets, and 2^26 more for each byte",
+		}
+	}
+	return nil
+}
+
+// preview checks a whole chain without reading its records, if its readers seek cheaply.
+func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
+	starts := make([]int64, len(archives))
+	for i, a := range archives {
+		switch a.(type) {
+		case *os.File, *bytes.Reader:
+		default:
+			return nil
+		}
+		var err error
+		if starts[i], err = a.(io.Seeker).Seek(0, io.SeekCurrent); err != nil {
+			return nil // a pipe
+		}
+	}
+	c := chain{sink: discard{}, keep: true, skim: true}
+	if err := c.read(archives); err != nil {
+		return err
+	}
+	for i, a := range archives {
+		if _, err := a.(io.Seeker).Seek(starts[i], io.SeekStart); err != nil {
+			return wrap(err, "rewind an archive")
+		}
+	}
+	wanted, err := r.selectTopics(&c)
+	if err == nil {
+		err = r.checkNames(&c.trailer)
+	}
+	if err == nil {
+		err = wrap(r.bounded(ctx, r.Meta.Barrier), "list topics")
+	}
+	if err != nil {
+		return err
+	}
+	for name := range wanted {
+		if t, err := r.Meta.Topic(r.nameOf(name)); err == nil && t.State == metastore.TopicActive && !t.IsSystem() {
+			return wrap(stele.ErrTopicExists, "create %q", t.Name)
+		}
+	}
+	r.last = &c.trailer
+	return r.checkState(ctx, &c)
+}
+
+// wants reports whether a topic is to be restored.
+func (r *restore) wants(name string) bool {
+	return (len(r.cfg.Topics) == 0 || slices.Contains(r.cfg.Topics, name)) && (r.last == nil || r.last.find(name) != nil)
+}
+
+// selectTopics returns the topics to restore from c's current archive.
+func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
+	if c.incremental {
+		return nil, fmt.Errorf("%w: the first archive is an increment", ErrChain)
+	}
+	wanted, names := map[string]bool{}, map[string]bool{}
+	for _, t := range c.header.topics {
+		if !r.wants(t.name) {
+			continue
+		}
+		name := strings.ToLower(r.nameOf(t.name))
+		if names[name] {
+			return nil, &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
+		}
+		wanted[t.name], names[name] = true, true
+	}
+	return wanted, nil
+}
+
+// checkNames checks that the last archive has the topics that the configuration names.
+func (r *restore) checkNames(last *trailer) error {
+	for _, name := range slices.Concat(r.cfg.Topics, slices.Sorted(maps.Keys(r.cfg.Rename))) {
+		if last.find(name) == nil {
+			return fmt.Errorf("backup: the last archive lacks %q: %w", name, stele.ErrTopicNotFound)
+		}
+	}
+	return nil
+}
+
+// checkState checks that the cluster can take the state of c's current archive.
+func (r *restore) checkState(ctx context.Context, c *chain) error {
+	for q := range r.queuesOf(c) {
+		if err := r.Meta.Require(ext.Version5); err != nil {
+			return wrap(err, "restore the queues of %q (see RestoreConfig.NoQueues)", q.topic)
+		}
+		for _, queue := range q.decode().Queues {
+			if name := r.nameOf(q.topic); r.nameOf(queue.DeadLetterTopic()) == name {
+				return &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: name, Allowed: fmt.Sprintf("a name other than the dead-letter topic of queue %q", queue.Name)}
+			}
+		}
+	}
+	for a := range r.attachmentsOf(c) {
+		if err := r.Meta.Require(ext.Version5); err != nil {
+			return wrap(err, "restore the attachment of %q (see RestoreConfig.NoAttachments)", c.header.topics[a.child].name)
+		}
+	}
+	var names []string
+	for g := range r.groupsOf(c) {
+		names = append(names, g.group)
+	}
+	restore := r.groups.Internals().Restore
+	return r.runAll(ctx, tasks(slices.Compact(names), func(ctx context.Context, name string) error {
+		return wrap(restore(ctx, name, nil), "check the groups")
+	}))
+}

@@ -1,0 +1,166 @@
+package backup
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// readBytes is the size of a read, and so of most frames.
+const readBytes = 1 << 20
+
+// A partitionCopy writes one partition.
+type partitionCopy struct {
+	*span // what has been written
+	ext.Partition
+	w         *writer
+	topic     int
+	continues bool           // the previous backup has the topic
+	first     storage.Offset // lowest offset of this archive that a restore keeps
+	target    storage.Offset // the copy ends with the first batch that reaches it
+}
+
+func (p *partitionCopy) String() string {
+	return fmt.Sprintf("%s/%d", p.w.topics[p.topic].Name, p.Index)
+}
+
+// begin checks that the partition can be continued, and sets the range to copy.
+func (p *partitionCopy) begin(ctx context.Context, start, end storage.Offset) error {
+	at, err := fetch.Resume(ctx, p.w.source, p.Partition, p.end)
+	if err != nil {
+		return wrap(err, "read %v", p)
+	}
+	if kept := min(at.Offset, end); kept < p.end.Offset {
+		return fmt.Errorf("%w: a forced recovery replaced the records of %v from offset %d, which were backed up", ErrGap, p, kept)
+	}
+	if !p.continues {
+		at.Offset = start
+	}
+	p.start, p.end, p.first, p.target = max(p.start, start), at, at.Offset, end
+	if start > at.Offset {
+		return p.removed(start)
+	}
+	return nil
+}
+
+// removed handles the removal of records below start that have not been copied. A topic
+// has no holes, so a restore also loses those that were copied before.
+func (p *partitionCopy) removed(start storage.Offset) error {
+	start = min(start, p.target)
+	// Without holds, a full backup of a topic with retention could never succeed.
+	if !p.w.cfg.AcceptLoss && (p.continues || p.w.holds != nil) {
+		return fmt.Errorf("%w: offsets [%d, %d) of %v were removed before they were backed up", ErrGap, p.end.Offset, start, p)
+	}
+	p.w.Logger.Warn("records were removed before they were backed up", zap.String("topic", p.w.topics[p.topic].Name),
+		zap.Uint32("partition", p.Index), zap.Int64("from", int64(p.first)), zap.Int64("to", int64(start)))
+	p.w.lost.Add(int64(start - p.first))
+	p.start, p.end.Offset, p.first = start, start, start
+	return nil
+}
+
+func (p *partitionCopy) run(ctx context.Context) error {
+	log := p.w.source.Open(&p.w.topics[p.topic], p.Index)
+	for p.end.Offset < p.target {
+		p.w.holds.advance(p.Partition, p.end.Offset)
+		got, err := p.read(ctx, log)
+		switch out, _ := errors.AsType[*topic.OutOfRangeError](err); {
+		case out != nil && out.Start > p.end.Offset:
+			err = p.removed(out.Start)
+		case errors.Is(err, topic.ErrMissedDelete):
+			err = fmt.Errorf("%w: tombstones of %v after offset %d were removed before they were backed up", ErrGap, p, p.end.Offset)
+		case err != nil:
+			err = wrap(err, "read %v", p)
+		default:
+			err = p.write(got)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	p.w.holds.advance(p.Partition, ext.NoHold)
+	return nil
+}
+
+// read returns the next batches from any replica.
+func (p *partitionCopy) read(ctx context.Context, log tap.Log) (got tap.Read, err error) {
+	err = p.w.bounded(ctx, func(ctx context.Context) error {
+		for pause := new(backoff.Request); ; pause.Wait(ctx, p.w.Clock, nil) {
+			node, err := log.Await(ctx, p.end.Offset)
+			if err != nil {
+				return err
+			}
+			got, err = log.Read(ctx, node, p.end, readBytes)
+			if err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+				return err
+			}
+		}
+	})
+	return got, err
+}
+
+func (p *partitionCopy) write(got tap.Read) error {
+	// Without a hold, compaction may have removed a record in favor of one beyond the target.
+	if got.Clean > p.target && p.w.holds != nil {
+		return fmt.Errorf("%w: the hold on %v expired, and it was compacted beyond offset %d", ErrGap, p, p.target)
+	}
+	p.target = max(p.target, got.Clean)
+	batches, end, err := clip(got.Batches, p.end.Offset, p.target)
+	if err != nil {
+		return wrap(err, "read %v", p)
+	}
+	p.end.Offset, p.end.Guard = end, got.Next.Guard
+	return p.w.out.write(frameBatches, appendNumbers(nil, p.topic, int(p.Index)), batches)
+}
+
+// clip returns the batches in data up to the first that reaches target, and their end.
+// It removes the records below from, which have been deleted.
+func clip(data []byte, from, target storage.Offset) (batches []byte, end storage.Offset, err error) {
+	var first topic.Batch
+	rest := data
+	for end = from; end < target && len(rest) > 0; {
+		var b topic.Batch
+		if b, rest, err = topic.ReadBatch(rest); err != nil {
+			return nil, 0, err
+		}
+		if end == from {
+			first = b
+		}
+		end = b.BaseOffset() + storage.Offset(b.Count())
+	}
+	batches = data[:len(data)-len(rest)]
+	if len(batches) == 0 || first.BaseOffset() >= from {
+		return batches, end, nil
+	}
+	tail, err := batchFrom(first, from)
+	return append(tail, batches[len(first.Bytes()):]...), end, err
+}
+
+// batchFrom returns a copy of b, which has no holes, without the records below from.
+func batchFrom(b topic.Batch, from storage.Offset) ([]byte, error) {
+	var in topic.BatchRecords
+	var out topic.BatchBuilder
+	out.Reset(time.UnixMilli(b.Stamp()))
+	for in.Reset(b); in.Next(); {
+		if in.Offset() >= from {
+			out.Append(in.Record())
+		}
+	}
+	if in.Err() != nil || b.BaseOffset()+storage.Offset(b.Count()) != from+storage.Offset(out.Count()) {
+		return nil, fmt.Errorf("%w at offset %d", topic.ErrCorruptBatch, b.BaseOffset())
+	}
+	data := out.Build(topic.BatchInfo{Incarnation: b.Incarnation(), Codec: b.Codec()})
+	binary.LittleEndian.PutUint64(data, uint64(from)) // the base offset, which is outside the checksum
+	return data, nil
+}

@@ -1,0 +1,430 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/cut"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fanstate"
+	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/tap"
+	"github.com/stelelog/stele/topic/internal/txnstate"
+)
+
+// A cut is consistent if it has the cause of every effect that it has. Partitions cannot
+// be read at one instant, so effects are read before their causes:
+//
+//  1. Queues and plain group offsets. The output of a finished task is read later.
+//  2. Transactions, each coordinator together with the offsets that they moved.
+//  3. The ends of children, each with its position in the parent.
+//  4. The ends of all other partitions.
+//
+// This leaves one case: a transaction or dead letter that is missing from step 1 or 2 and
+// was delivered before step 3 or 4. Its target shows that, because it stores the last mark
+// of each incoming stream. The cut is then repeated with deliveries paused.
+const (
+	firstPause  = 900 * time.Millisecond
+	maxAttempts = 10
+)
+
+var errMoving = raftlog.Retry(errors.New("backup: found no consistent cut, because deliveries or changes of topics kept crossing it"))
+
+// A cutter finds a consistent cut of a writer's topics.
+type cutter struct {
+	*writer
+	parts       map[ext.Partition]*view
+	byTopic     [][]*view
+	attachments []metastore.Attachment // between the topics, by child
+	revisions   []uint64               // of each topic's attachments
+
+	coordinators []*coordinator
+}
+
+// A view is a partition as of its latest cut.
+type view struct {
+	*partitionCopy
+	term       storage.Term
+	start, end storage.Offset
+	hasQueues  bool
+	fanout     *fanstate.State
+	delivered  *relay.State
+	previously *relay.State // as of the cut before; nil if there was none
+
+	queues *lease.State // from step 1; nil if the topic has none
+}
+
+// A coordinator is a partition that stores groups and transactions.
+type coordinator struct {
+	ext.Partition
+	early, late coordinatorState // from steps 1 and 2
+}
+
+type coordinatorState struct {
+	groups       *groupstate.State
+	transactions *txnstate.State
+}
+
+// beginAtCut starts an archive of version 2.
+func (b *writer) beginAtCut(ctx context.Context) error {
+	c := cutter{writer: b}
+	if err := c.find(ctx); err != nil {
+		return err
+	}
+	views := slices.Concat(c.byTopic...)
+	if err := c.runAll(ctx, tasks(views, func(ctx context.Context, v *view) error { return v.begin(ctx, v.start, v.end) })); err != nil {
+		return err
+	}
+	if err := b.out.write(frameHeader, b.header.encode()); err != nil {
+		return err
+	}
+	for _, write := range []func(context.Context) error{c.writeGroups, c.writeQueues, c.writeAttachments, c.writeUndelivered} {
+		if err := write(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *cutter) find(ctx context.Context) error {
+	if err := c.acquire(ctx); err != nil {
+		return err
+	}
+	var pause time.Duration
+	for attempt := range maxAttempts {
+		if err := c.attempt(ctx, pause); err != nil {
+			return err
+		}
+		coordinators, err := c.findCoordinators(ctx)
+		switch {
+		case err != nil:
+		case c.topicsChanged():
+			if err = c.plan(ctx); err == nil {
+				err = c.acquire(ctx)
+			}
+		case len(coordinators) == len(c.coordinators) && c.consistent():
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		pause = min(firstPause<<max(attempt-2, 0), cut.MaxPause)
+	}
+	return errMoving
+}
+
+// acquire holds the records of all planned partitions.
+func (c *cutter) acquire(ctx context.Context) error {
+	c.parts, c.byTopic, c.attachments, c.revisions = map[ext.Partition]*view{}, make([][]*view, len(c.topics)), nil, nil
+	for _, p := range c.copies {
+		v := &view{partitionCopy: p}
+		c.parts[p.Partition], c.byTopic[p.topic] = v, append(c.byTopic[p.topic], v)
+		c.holds.advance(p.Partition, p.end.Offset)
+	}
+	for _, t := range c.topics {
+		revision, all := c.Meta.Attachments(t.Incarnation)
+		if len(all) == 1 && all[0].Child == t.Incarnation && c.topicOf(all[0].Parent) != nil {
+			c.attachments = append(c.attachments, all[0])
+		}
+		c.revisions = append(c.revisions, revision)
+	}
+	return c.runAll(ctx, tasks(slices.Concat(c.byTopic...), c.readEnd))
+}
+
+// topicOf returns the partitions of a topic, or nil if it is not backed up.
+func (c *cutter) topicOf(id storage.Incarnation) []*view {
+	if v := c.parts[ext.Partition{Incarnation: id}]; v != nil {
+		return c.byTopic[v.topic]
+	}
+	return nil
+}
+
+// findCoordinators also brings the local metadata up to date.
+func (c *cutter) findCoordinators(ctx context.Context) (all []*coordinator, err error) {
+	if err := c.bounded(ctx, c.Meta.Barrier); err != nil {
+		return nil, wrap(err, "list topics")
+	}
+	t, err := c.Meta.Topic(groupstate.SystemTopic)
+	if errors.Is(err, metastore.ErrTopicNotFound) {
+		return nil, nil
+	}
+	for i := range t.Partitions {
+		all = append(all, &coordinator{Partition: ext.Partition{Incarnation: t.Incarnation, Index: uint32(i)}})
+	}
+	return all, err
+}
+
+// topicsChanged reports whether partitions or attachments have changed since acquire.
+func (c *cutter) topicsChanged() bool {
+	for i, t := range c.topics {
+		now, _ := c.Meta.TopicByIncarnation(t.Incarnation)
+		if revision, _ := c.Meta.Attachments(t.Incarnation); revision != c.revisions[i] || len(now.Partitions) > len(t.Partitions) {
+			return true
+		}
+	}
+	return false
+}
+
+// attempt reads a cut. If pause is not zero, deliveries wait for up to that long.
+func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
+	if c.coordinators, err = c.findCoordinators(ctx); err != nil {
+		return err
+	}
+	var paused, catalogs, queues, children, targets, others []*view
+	for _, views := range c.byTopic {
+		if slices.ContainsFunc(views, func(v *view) bool { return v.hasQueues }) {
+			catalogs, queues = append(catalogs, views[0]), append(queues, views[1:]...)
+		}
+		receives := pause > 0 && slices.ContainsFunc(views, c.receives)
+		if receives {
+			paused = append(paused, views...)
+		}
+		switch _, all := c.Meta.Attachments(views[0].Incarnation); {
+		case len(all) == 1 && all[0].Child == views[0].Incarnation:
+			children = append(children, views...)
+		case receives:
+			targets = append(targets, views...)
+		default:
+			others = append(others, views...)
+		}
+	}
+	for _, step := range [][]task{
+		tasks(paused, func(ctx context.Context, v *view) error {
+			_, err := cut.Call(ctx, c.source, v.Partition, cut.Request{Op: cut.OpPause, Backup: c.holds.id, Pause: pause})
+			return wrap(err, "pause the deliveries to %v", v)
+		}),
+		tasks(queues, c.readQueues),
+		// No partition is ahead of a catalog that is read after it.
+		append(tasks(catalogs, c.readQueues), tasks(c.coordinators, func(ctx context.Context, o *coordinator) error {
+			return c.readCoordinator(ctx, o.Partition, &o.early)
+		})...),
+		tasks(c.coordinators, func(ctx context.Context, o *coordinator) error { return c.readCoordinator(ctx, o.Partition, &o.late) }),
+		tasks(children, c.readEnd),
+		tasks(append(targets, others...), c.readEnd),
+	} {
+		if err := c.runAll(ctx, step); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// decode decodes the state of a feature in a snapshot, unless there has been an error.
+func decode[State ext.Machine](s *cut.Snapshot, id ext.ID, decoder ext.Decoder, err *error) (state State) {
+	if *err == nil {
+		var m ext.Machine
+		m, *err = decoder(s.States[id])
+		state, _ = m.(State)
+	}
+	return state
+}
+
+func (c *cutter) readQueues(ctx context.Context, v *view) error {
+	s, err := cut.Call(ctx, c.source, v.Partition, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Queues)})
+	v.queues = decode[*lease.State](&s, ext.Queues, lease.Decode, &err)
+	return wrap(err, "read the queues of %v", v)
+}
+
+func (c *cutter) readCoordinator(ctx context.Context, p ext.Partition, into *coordinatorState) error {
+	s, err := cut.Call(ctx, c.source, p, cut.Request{Op: cut.OpRead, Features: cut.SetOf(ext.Groups, ext.Transactions)})
+	into.groups = decode[*groupstate.State](&s, ext.Groups, groupstate.Decode, &err)
+	into.transactions = decode[*txnstate.State](&s, ext.Transactions, txnstate.Decode, &err)
+	return wrap(err, "read the groups and transactions of coordinator %d", p.Index)
+}
+
+// readEnd holds a partition's records, reads its end and resumes the deliveries to it.
+func (c *cutter) readEnd(ctx context.Context, v *view) error {
+	r := c.holds.request(cut.OpCut, v.Partition)
+	r.Features = cut.SetOf(ext.Relay, ext.Fanout)
+	s, err := cut.Call(ctx, c.source, v.Partition, r)
+	// The start stays where it was when the hold began, because the queues of step 1
+	// may need those records. Until there are records to copy, there is no hold.
+	if from := max(r.From, v.start); v.delivered == nil || v.end <= from && s.Start > from {
+		v.start = s.Start
+	}
+	v.term, v.end, v.hasQueues = s.Term, s.End, s.Features.Has(ext.Queues)
+	v.previously, v.delivered = v.delivered, decode[*relay.State](&s, ext.Relay, relay.Decode, &err)
+	v.fanout = decode[*fanstate.State](&s, ext.Fanout, fanstate.Decode, &err)
+	return wrap(err, "read %v", v)
+}
+
+func (c *cutter) coordinatorOf(p ext.Partition) *coordinator {
+	if int(p.Index) < len(c.coordinators) && c.coordinators[p.Index].Partition == p {
+		return c.coordinators[p.Index]
+	}
+	return nil
+}
+
+// receives reports whether a partition has a stream whose source is part of the cut.
+func (c *cutter) receives(v *view) bool {
+	for stream := range v.delivered.Streams() {
+		if c.parts[stream.Source] != nil || c.coordinatorOf(stream.Source) != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// consistent reports whether the sources know of all that was delivered during the attempt.
+func (c *cutter) consistent() bool {
+	for _, v := range c.parts {
+		for stream, mark := range v.delivered.Streams() {
+			if mark == v.previously.Last(stream) {
+				continue
+			}
+			if o := c.coordinatorOf(stream.Source); o != nil && !o.late.transactions.Committed(stream.Channel, mark) {
+				return false
+			}
+			if from := c.parts[stream.Source]; from != nil && from.queues != nil && stream.Channel < lease.MaxQueues && !from.queues.Issued(mark, from.term) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// resume converts a position in v to its current recovery epoch.
+func (c *cutter) resume(ctx context.Context, v *view, at tap.Position) (storage.Offset, error) {
+	if at.Epoch == ext.EpochOf(v.term) {
+		return at.Offset, nil
+	}
+	err := c.bounded(ctx, func(ctx context.Context) (err error) {
+		at, err = fetch.Resume(ctx, c.source, v.Partition, at)
+		return err
+	})
+	return at.Offset, wrap(err, "read %v", v)
+}
+
+func (c *cutter) writeGroups(ctx context.Context) error {
+	groups := map[string]*groupstate.Group{}
+	for _, o := range c.coordinators {
+		for g := range o.late.groups.Groups() {
+			if !o.late.transactions.MayHaveAdvanced(o.early.transactions, g.Name) {
+				g = o.early.groups.Group(g.Name)
+			}
+			if g != nil {
+				groups[g.Name] = g
+			}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		var all []groupOffsets
+		for _, t := range groups[name].Topics {
+			views := c.topicOf(t.Incarnation)
+			if views == nil {
+				continue
+			}
+			g := groupOffsets{name, views[0].topic, slices.Repeat([]storage.Offset{-1}, len(views))}
+			for p, slot := range t.Slots[:min(len(t.Slots), len(views))] {
+				var err error
+				if g.offsets[p], err = c.resume(ctx, views[p], slot.Position); err != nil {
+					return err
+				}
+			}
+			all = append(all, g)
+		}
+		slices.SortFunc(all, func(a, b groupOffsets) int { return a.topic - b.topic })
+		for _, g := range all {
+			if err := c.out.write(frameGroup, g.encode()); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *cutter) writeQueues(context.Context) error {
+	for _, v := range c.parts {
+		for stream, mark := range v.delivered.Streams() {
+			if from := c.parts[stream.Source]; from != nil && from.queues != nil {
+				from.queues.ConfirmDelivered(stream.Channel, mark)
+			}
+		}
+	}
+	for _, views := range c.byTopic {
+		catalog := views[0].queues
+		if catalog == nil || len(catalog.Queues) == 0 {
+			continue
+		}
+		for _, v := range views {
+			if v.queues != catalog {
+				v.queues.Follow(catalog, v.Index, ext.Entry{Term: v.term, Next: v.end})
+			}
+			if err := c.out.write(frameQueues, v.queues.Append(appendNumbers(nil, v.topic, int(v.Index)))); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *cutter) writeAttachments(ctx context.Context) error {
+	for _, stored := range c.attachments {
+		parents, children := c.topicOf(stored.Parent), c.topicOf(stored.Child)
+		if len(parents) != len(children) {
+			return fmt.Errorf("%w: %v and %v", errMoving, parents[0], children[0])
+		}
+		a := attachment{child: children[0].topic, parent: parents[0].topic, delay: stored.Delay}
+		for p, parent := range parents {
+			anchor, at := copyPosition(stored, parent, children[p].fanout)
+			next, err := c.resume(ctx, parent, tap.Position{Mark: at.Mark})
+			if err != nil {
+				return err
+			}
+			a.partitions = append(a.partitions, progress{min(anchor.Offset, next), next, at.Lost})
+		}
+		if err := c.out.write(frameAttachment, a.encode()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyPosition returns where an attachment began in a parent partition, and where the
+// child is. Either partition may not have learned of the attachment yet.
+func copyPosition(a metastore.Attachment, parent *view, child *fanstate.State) (anchor ext.Mark, at fanstate.Position) {
+	anchor.Epoch = ext.EpochOf(parent.term)
+	if i := slices.IndexFunc(parent.fanout.Cursors, func(c fanstate.Cursor) bool { return c.Epoch == a.Epoch }); i >= 0 {
+		anchor = parent.fanout.Cursors[i].Anchor
+	} else if parent.Index < a.Partitions {
+		anchor.Offset = parent.end
+	}
+	if at, _ = child.Position(a.Epoch); at == (fanstate.Position{}) {
+		at.Mark = anchor
+	}
+	return anchor, at
+}
+
+// writeUndelivered writes the output of transactions that their targets lack.
+func (c *cutter) writeUndelivered(context.Context) error {
+	for _, o := range c.coordinators {
+		s := o.late.transactions
+		for to := range s.Targets() {
+			v := c.parts[to]
+			if v == nil {
+				continue
+			}
+			body := [][]byte{appendNumbers(nil, v.topic, int(v.Index))}
+			for _, item := range s.Oldest(v.Partition, v.delivered.Last(relay.Stream{Source: o.Partition, Channel: s.Channel()}), math.MaxInt) {
+				body = append(body, item.Batch)
+			}
+			if len(body) > 1 {
+				if err := c.out.write(frameUndelivered, body...); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,216 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"iter"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fanstate"
+	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/stage"
+	"github.com/stelelog/stele/topic/internal/tap"
+)
+
+// stagedAt returns the staged topic for an index into the last archive, or nil.
+func (r *restore) stagedAt(topic int) *stagedTopic {
+	return r.staged[r.chain.header.topics[topic].name]
+}
+
+// restoreUndelivered appends the output of transactions that had not reached its partition.
+func (r *restore) restoreUndelivered(ctx context.Context) error {
+	chunks := map[ext.Partition][]stage.Chunk{}
+	for d := range r.chain.state.decoders(frameUndelivered) {
+		t, p, data := r.stagedAt(readIndex(d)), uint32(readIndex(d)), d.Rest()
+		if t == nil {
+			continue
+		}
+		c := stage.Chunk{From: t.tails[p].end, To: t.tails[p].end, Batches: data}
+		eachBatch(d, data, func(b topic.Batch) {
+			binary.LittleEndian.PutUint64(b.Bytes(), uint64(c.To)) // the base offset, which is outside the checksum
+			c.To += storage.Offset(b.Count())
+		})
+		t.tails[p].end, chunks[t.partition(p)] = c.To, append(chunks[t.partition(p)], c)
+	}
+	var steps []task
+	for to, all := range chunks {
+		steps = append(steps, func(ctx context.Context) (err error) {
+			for i := 0; i < len(all) && err == nil; i++ {
+				err = r.loader.Load(ctx, to, all[i])
+			}
+			return wrap(err, "restore the undelivered output of transactions")
+		})
+	}
+	return r.runAll(ctx, steps)
+}
+
+// partitionQueues are the queues of one partition.
+type partitionQueues struct {
+	topic     string // in the archive
+	partition uint32
+	state     []byte
+}
+
+func (q partitionQueues) decode() *lease.State {
+	m, _ := lease.Decode(q.state) // the chain has validated it
+	return m.(*lease.State)
+}
+
+// queuesOf returns the queues to restore from c's current archive.
+func (r *restore) queuesOf(c *chain) iter.Seq[partitionQueues] {
+	return func(yield func(partitionQueues) bool) {
+		for d := range c.state.decoders(frameQueues) {
+			q := partitionQueues{c.header.topics[readIndex(d)].name, uint32(readIndex(d)), d.Rest()}
+			if r.cfg.NoQueues || r.wants(q.topic) && !yield(q) {
+				return
+			}
+		}
+	}
+}
+
+func (r *restore) restoreQueues(ctx context.Context) error {
+	return r.runAll(ctx, tasks(slices.Collect(r.queuesOf(&r.chain)), func(ctx context.Context, q partitionQueues) error {
+		t, s := r.staged[q.topic], q.decode()
+		if q.partition == 0 {
+			r.warnOfDeadLetters(t, s)
+		}
+		s.Restore(t.epochs[q.partition], r.nameOf)
+		return wrap(r.loader.Import(ctx, t.partition(q.partition), ext.Queues, s), "restore the queues of %s/%d", t.Name, q.partition)
+	}))
+}
+
+func (r *restore) warnOfDeadLetters(t *stagedTopic, s *lease.State) {
+	for _, q := range s.Queues {
+		name := q.DeadLetterTopic()
+		if _, err := r.Meta.Topic(r.nameOf(name)); err != nil && name != "" && r.staged[name] == nil {
+			r.Logger.Warn("a restored queue keeps its dead letters until their topic is created",
+				zap.String("topic", t.Name), zap.String("queue", q.Name), zap.String("deadLetter", r.nameOf(name)))
+		}
+	}
+}
+
+// attachmentsOf returns the attachments to restore from c's current archive.
+func (r *restore) attachmentsOf(c *chain) iter.Seq[attachment] {
+	return func(yield func(attachment) bool) {
+		for d := range c.state.decoders(frameAttachment) {
+			a := readAttachment(d)
+			if r.cfg.NoAttachments || r.wants(c.header.topics[a.parent].name) && r.wants(c.header.topics[a.child].name) && !yield(a) {
+				return
+			}
+		}
+	}
+}
+
+func (r *restore) restoreAttachments(ctx context.Context) error {
+	all := slices.Collect(r.attachmentsOf(&r.chain))
+	if len(all) == 0 {
+		return nil
+	}
+	err := r.runAll(ctx, tasks(all, func(ctx context.Context, a attachment) error {
+		parent, child := r.stagedAt(a.parent), r.stagedAt(a.child)
+		return wrap(r.Meta.RestoreAttachment(ctx, parent.Incarnation, child.Incarnation, a.delay), "attach %q to %q", child.Name, parent.Name)
+	}))
+	if err == nil {
+		err = wrap(r.bounded(ctx, r.Meta.Barrier), "list attachments")
+	}
+	if err != nil {
+		return err
+	}
+	states := map[ext.Partition]*fanstate.State{}
+	for _, a := range all {
+		if err := r.addAttachment(states, a); err != nil {
+			return err
+		}
+	}
+	var steps []task
+	for to, s := range states {
+		slices.SortFunc(s.Cursors, func(a, b fanstate.Cursor) int { return cmp.Compare(a.Epoch, b.Epoch) })
+		steps = append(steps, func(ctx context.Context) error {
+			return wrap(r.loader.Import(ctx, to, ext.Fanout, s), "restore the positions of child topics")
+		})
+	}
+	return r.runAll(ctx, steps)
+}
+
+// addAttachment adds an attachment to the states of the partitions at both of its ends.
+func (r *restore) addAttachment(states map[ext.Partition]*fanstate.State, a attachment) error {
+	parent, child := r.stagedAt(a.parent), r.stagedAt(a.child)
+	parentRevision, _ := r.Meta.Attachments(parent.Incarnation)
+	childRevision, stored := r.Meta.Attachments(child.Incarnation)
+	if len(stored) != 1 {
+		return wrap(topic.ErrTopicDeleted, "attach %q to %q", child.Name, parent.Name)
+	}
+	for i, x := range a.partitions {
+		p := uint32(i)
+		if x.anchor > x.next || x.next > parent.tails[p].end {
+			return fmt.Errorf("%w: %q is at offset %d of %s/%d, which ends at %d", ErrCorrupt, child.Name, x.next, parent.Name, p, parent.tails[p].end)
+		}
+		anchor := ext.Mark{Epoch: parent.epochs[p], Offset: x.anchor}
+		at := fanstate.Position{Mark: ext.Mark{Epoch: anchor.Epoch, Offset: x.next}, Lost: x.lost}
+		s := cmp.Or(states[parent.partition(p)], &fanstate.State{Revision: parentRevision})
+		s.Cursors = append(s.Cursors, fanstate.Cursor{Epoch: stored[0].Epoch, Anchor: anchor, Position: at})
+		states[parent.partition(p)], states[child.partition(p)] = s, fanstate.RestoredChild(childRevision, stored[0].Epoch, at)
+	}
+	return nil
+}
+
+// groupsOf returns the offsets to restore from c's current archive, by group.
+func (r *restore) groupsOf(c *chain) iter.Seq[groupOffsets] {
+	return func(yield func(groupOffsets) bool) {
+		for d := range c.state.decoders(frameGroup) {
+			if g := readGroup(d); r.cfg.NoGroups || r.wants(c.header.topics[g.topic].name) && !yield(g) {
+				return
+			}
+		}
+	}
+}
+
+// restoreGroups makes one request for each group, and decodes only a few at a time.
+func (r *restore) restoreGroups(ctx context.Context) error {
+	const atOnce = 16
+	var pending [][]groupOffsets
+	for g := range r.groupsOf(&r.chain) {
+		if n := len(pending); n > 0 && pending[n-1][0].group == g.group {
+			pending[n-1] = append(pending[n-1], g)
+			continue
+		}
+		if len(pending) == atOnce {
+			if err := r.runAll(ctx, tasks(pending, r.restoreGroup)); err != nil {
+				return err
+			}
+			pending = nil
+		}
+		pending = append(pending, []groupOffsets{g})
+	}
+	return r.runAll(ctx, tasks(pending, r.restoreGroup))
+}
+
+func (r *restore) restoreGroup(ctx context.Context, all []groupOffsets) error {
+	var topics []groupstate.Topic
+	for _, g := range all {
+		t, skipped := r.stagedAt(g.topic), storage.Offset(0)
+		slots := make([]groupstate.Slot, len(g.offsets))
+		for p, offset := range g.offsets {
+			slots[p] = groupstate.Slot{Index: uint32(p), Position: tap.Oldest()}
+			if s := r.chain.trailer.topics[g.topic].partitions[p]; offset >= s.start {
+				slots[p].Position = tap.Position{Mark: ext.Mark{Epoch: t.epochs[p], Offset: min(offset, s.end.Offset)}}
+			} else if offset >= 0 {
+				skipped += s.start - offset
+			}
+		}
+		if topics = append(topics, groupstate.Topic{Incarnation: t.Incarnation, Slots: slots}); skipped > 0 {
+			r.skipped.Add(int64(skipped))
+			r.Logger.Warn("a restored group skips records that were removed before the backup",
+				zap.String("group", g.group), zap.String("topic", t.Name), zap.Int64("offsets", int64(skipped)))
+		}
+	}
+	return wrap(r.groups.Internals().Restore(ctx, all[0].group, topics), "restore the offsets")
+}

@@ -1,0 +1,339 @@
+package backup
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"io"
+	"runtime"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/transport"
+)
+
+func (s *site) queue(name string, cfg stele.QueueConfig) *stele.Queue {
+	s.t.Helper()
+	q, err := s.node().CreateQueue(s.ctx, name, "work", cfg)
+	require.NoError(s.t, err)
+	return q
+}
+
+func (s *site) queueStatus(q *stele.Queue) stele.QueueStatus {
+	s.t.Helper()
+	status, err := q.Status(s.ctx)
+	require.NoError(s.t, err)
+	return status
+}
+
+// receive returns n messages.
+func (s *site) receive(q *stele.Queue, n int) (all []stele.QueueMessage) {
+	s.t.Helper()
+	for len(all) < n {
+		messages, err := q.Receive(s.ctx, n-len(all))
+		require.NoError(s.t, err)
+		all = append(all, messages...)
+	}
+	return all
+}
+
+func TestQueueContinues(t *testing.T) {
+	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
+		source.create("jobs", stele.TopicConfig{Partitions: 2, Retention: stele.Retention{Age: time.Minute}})
+		source.create("dead", stele.TopicConfig{})
+		q := source.queue("jobs", stele.QueueConfig{DeadLetter: "dead", Visibility: time.Hour})
+		source.write("jobs", 1, numbers(0, 160)...)
+		m := source.receive(q, 70)
+		require.NoError(t, q.Ack(source.ctx, m[1:61]...))
+		require.NoError(t, q.Nack(source.ctx, 10*time.Minute, m[61]))
+		require.NoError(t, q.Reject(source.ctx, m[62]))
+		source.until("the dead letter arrives", func() bool { return source.queueStatus(q).DeadLettered == 1 })
+		time.Sleep(2 * time.Minute)
+		archive, _ := source.backup("")
+
+		require.NoError(t, target.restore(RestoreConfig{Rename: map[string]string{"jobs": "j", "dead": "d"}}, archive))
+		time.Sleep(time.Minute)
+		require.Equal(t, `queue "work"`, target.node().Status().Partitions[2].HeldBy)
+		q, err := target.node().OpenQueue(target.ctx, "j", "work")
+		require.NoError(t, err)
+		status := target.queueStatus(q)
+		require.Equal(t, "d", status.Config.DeadLetter)
+		require.Equal(t, []int64{99, 0, 1, 60, 1, 0}, []int64{status.Depth, status.Leased, status.Delayed, status.Acked, status.DeadLettered, status.Removed})
+
+		// The program creates its queue again, with settings that have changed meanwhile.
+		q = target.queue("j", stele.QueueConfig{DeadLetter: "d", MaxAttempts: 2, Start: stele.FromEnd()})
+		_, err = target.node().CreateQueue(target.ctx, "j", "work", stele.QueueConfig{})
+		require.ErrorIs(t, err, stele.ErrQueueExists)
+		var got []int
+		for _, m := range target.receive(q, 98) {
+			require.Equal(t, 1, m.Attempt)
+			got = append(got, number(m.Record))
+			require.NoError(t, q.Ack(target.ctx, m))
+		}
+		require.ElementsMatch(t, append(series(63, 97), 0), got)
+		last := target.receive(q, 1)[0]
+		require.Equal(t, []int{61, 2}, []int{number(last.Record), last.Attempt})
+		require.NoError(t, q.Reject(target.ctx, last))
+		target.until("the dead letter arrives", func() bool { return target.queueStatus(q).Depth == 0 })
+		require.Equal(t, []int{61, 62}, target.values("d"))
+
+		require.NoError(t, target.restore(RestoreConfig{NoQueues: true}, archive))
+		_, err = target.node().OpenQueue(target.ctx, "jobs", "work")
+		require.ErrorIs(t, err, stele.ErrQueueNotFound)
+		require.ErrorAs(t, target.restore(RestoreConfig{Topics: []string{"jobs"}, Rename: map[string]string{"jobs": "x", "dead": "x"}}, archive), new(*stele.InvalidError))
+	})
+}
+
+func TestAttachmentContinues(t *testing.T) {
+	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
+		for _, name := range []string{"parent", "late", "prompt"} {
+			source.create(name, stele.TopicConfig{Partitions: 2, Retention: stele.Retention{Age: 5 * time.Minute}})
+		}
+		source.write("parent", 0, numbers(1000, 3)...) // before the attachments
+		require.NoError(t, source.node().Attach(source.ctx, "parent", "late", stele.AttachConfig{Delay: time.Hour}))
+		require.NoError(t, source.node().Attach(source.ctx, "parent", "prompt", stele.AttachConfig{}))
+		source.write("parent", 0, numbers(0, 50)...)
+		source.write("parent", 1, numbers(50, 50)...)
+		time.Sleep(2 * time.Second)
+		archive, _ := source.backup("")
+
+		require.NoError(t, target.restore(RestoreConfig{Rename: map[string]string{"late": "later"}}, archive))
+		target.write("parent", 1, numbers(100, 1)...)
+		time.Sleep(5 * time.Second)
+		require.Equal(t, series(0, 101), target.values("prompt"))
+		time.Sleep(6 * time.Minute)
+		require.Empty(t, target.values("later"))
+		require.Equal(t, `child topic "later"`, target.status("parent").HeldBy)
+		require.EqualValues(t, 3, target.status("parent").HeldFrom)
+
+		// The program attaches again, with a delay that has changed meanwhile.
+		require.NoError(t, target.node().Attach(target.ctx, "parent", "later", stele.AttachConfig{Delay: time.Minute}))
+		require.ErrorIs(t, target.node().Attach(target.ctx, "parent", "later", stele.AttachConfig{}), stele.ErrAttachConflict)
+		time.Sleep(5 * time.Second)
+		require.Equal(t, series(0, 101), target.values("later"))
+		require.Empty(t, target.status("parent").HeldBy)
+
+		old := start(t, 1, atVersion4)
+		require.ErrorAs(t, old.restore(RestoreConfig{}, archive), new(*stele.ClusterVersionError))
+		require.NoError(t, old.restore(RestoreConfig{NoAttachments: true}, archive))
+	})
+}
+
+// runService starts a service in which every feature feeds another, and returns its stop:
+//
+//	orders ─Transform→ invoices ─Transform→ ledger ─attachment→ copy
+//	   └─queue→ odd: dead letter; even: a transaction to done, then Ack
+func (s *site) runService() (stop func()) {
+	node := s.node()
+	ctx, cancel := context.WithCancel(s.ctx)
+	var workers sync.WaitGroup
+	require.NoError(s.t, node.Attach(ctx, "ledger", "copy", stele.AttachConfig{}))
+	for from, to := range map[string]string{"orders": "invoices", "invoices": "ledger"} {
+		workers.Go(func() {
+			err := node.Transform(ctx, stele.ConsumerConfig{Group: to, Topics: []string{from}}, func(ctx context.Context, tx *stele.Tx, r stele.ConsumerRecord) error {
+				return tx.Produce(ctx, to, stele.Record{Key: append(r.Key, to...), Value: r.Value})
+			})
+			if ctx.Err() == nil {
+				s.t.Error(err)
+			}
+		})
+	}
+	q := s.queue("orders", stele.QueueConfig{DeadLetter: "dead"})
+	for range 4 {
+		transactor, err := node.NewTransactor(ctx, stele.TransactorConfig{})
+		require.NoError(s.t, err)
+		workers.Go(func() {
+			defer transactor.Close(s.ctx)
+			for ctx.Err() == nil {
+				messages, _ := q.Receive(ctx, 1)
+				for _, m := range messages {
+					tx := transactor.Begin()
+					if number(m.Record)%2 == 1 {
+						_ = q.Reject(ctx, m) // a failure shows in the result
+					} else if tx.Produce(ctx, "done", m.Record) == nil && tx.Commit(ctx) == nil {
+						_ = q.Ack(ctx, m)
+					}
+					tx.Abort()
+				}
+			}
+		})
+	}
+	return func() { cancel(); workers.Wait() }
+}
+
+func countFrames(archive []byte, kind frameKind) (n int) {
+	f := frameReader{r: bufio.NewReader(bytes.NewReader(archive))}
+	for err := f.readPreamble(); err == nil; {
+		var k frameKind
+		if k, _, err = f.read(); k == kind {
+			n++
+		}
+	}
+	return n
+}
+
+func TestServiceContinuesFromBackupUnderLoad(t *testing.T) {
+	for seed := range longtest.Pick[uint64](1, 10) {
+		opts := testcluster.Options{Seed: seed, NoMetadataHashes: true, Faults: transport.Faults{MinLatency: time.Millisecond, MaxLatency: 8 * time.Millisecond}}
+		testcluster.Run(t, opts, func(c *testcluster.Cluster) {
+			c.StartAll()
+			t, source := c.T, &site{t: c.T, ctx: c.T.Context(), only: c.Node(0)}
+			for _, name := range []string{"orders", "invoices", "ledger", "copy", "dead", "done"} {
+				source.create(name, stele.TopicConfig{Partitions: 2})
+			}
+			stop := source.runService()
+			ctx, stopOrders := context.WithCancel(source.ctx)
+			var load sync.WaitGroup
+			load.Go(func() {
+				for i := 0; ctx.Err() == nil; i += 2 {
+					source.write("orders", uint32(i/2%2), numbers(i, 2)...)
+				}
+			})
+			time.Sleep(500 * time.Millisecond)
+			var chain [][]byte
+			var cursor Cursor
+			undelivered := 0
+			for range longtest.Pick(3, 6) {
+				archive, next := source.backup(cursor)
+				chain, cursor, undelivered = append(chain, archive), next, undelivered+countFrames(archive, frameUndelivered)
+			}
+			stopOrders()
+			load.Wait()
+			stop()
+			for i := range c.Size() {
+				c.Close(i)
+			}
+			require.NotZero(t, undelivered, "the load reaches the cut")
+			for n := range chain {
+				target := start(t, 1)
+				require.NoError(t, target.restore(RestoreConfig{}, chain[:n+1]...))
+				target.checkService()
+				target.Stop(0)
+			}
+		})
+	}
+}
+
+// checkService runs a restored service until it is idle, and checks its output.
+func (s *site) checkService() {
+	defer s.runService()()
+	time.Sleep(10 * time.Second)
+	orders := s.values("orders")
+	require.NotEmpty(s.t, orders)
+	for _, name := range []string{"invoices", "ledger", "copy"} {
+		require.Equal(s.t, orders, s.values(name), name)
+	}
+	require.Equal(s.t, slices.DeleteFunc(slices.Clone(orders), func(n int) bool { return n%2 == 0 }), s.values("dead"))
+	even := slices.DeleteFunc(orders, func(n int) bool { return n%2 == 1 })
+	require.Subset(s.t, s.values("done"), even) // a task may run again, but none is lost
+}
+
+func TestGroupIsRestoredInOneEntry(t *testing.T) {
+	var entries atomic.Int64
+	opts := testcluster.Options{Nodes: 1, NoMetadataHashes: true, Applied: func(_ int, _ raftlog.GroupID, e *raftlog.Entry) {
+		if bytes.Contains(e.Data, []byte("billing")) {
+			entries.Add(1)
+		}
+	}}
+	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
+		c.StartAll()
+		s := &site{t: c.T, ctx: c.T.Context(), only: c.Node(0)}
+		s.create("log", stele.TopicConfig{Partitions: 8})
+		for p := range 8 {
+			s.write("log", uint32(p), numbers(0, p+1)...)
+		}
+		require.NoError(s.t, s.node().ResetGroup(s.ctx, "billing", "log", stele.FromEnd()))
+		archive, _ := s.backup("")
+		want := s.groupOffsets("billing")
+		require.NoError(s.t, s.node().DeleteTopic(s.ctx, "log"))
+		time.Sleep(time.Second)
+		entries.Store(0)
+		require.NoError(s.t, s.restore(RestoreConfig{}, archive))
+		require.EqualValues(s.t, 1, entries.Load())
+		require.Equal(s.t, want, s.groupOffsets("billing"))
+	})
+}
+
+// A counter counts what is read, and hides that its reader can seek.
+type counter struct {
+	io.Reader
+	n int
+}
+
+func (c *counter) Read(p []byte) (int, error) {
+	n, err := c.Reader.Read(p)
+	c.n += n
+	return n, err
+}
+
+func TestRestoreChecksBeforeLoading(t *testing.T) {
+	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
+		largeArchive(source)
+		require.NoError(t, source.node().ResetGroup(source.ctx, "g", "log", stele.FromEnd()))
+		full, cursor := source.backup("")
+		source.create("taken", stele.TopicConfig{})
+		next, _ := source.backup(cursor)
+
+		target.create("taken", stele.TopicConfig{})
+		consumer, err := target.node().NewConsumer(target.ctx, stele.ConsumerConfig{Group: "g", Topics: []string{"taken"}})
+		require.NoError(t, err)
+		stream := &counter{Reader: bytes.NewReader(full)}
+		_, err = Restore(target.ctx, target.node(), RestoreConfig{}, stream)
+		require.ErrorIs(t, err, stele.ErrGroupActive)
+		require.Less(t, stream.n, len(full)*2/3, "at most one frame of batches")
+		require.NoError(t, consumer.Close(target.ctx))
+
+		// In files, even the faults of later archives are found before a topic is created.
+		_, changed := target.node().Internals().Meta.Watch()
+		require.ErrorIs(t, target.restore(RestoreConfig{}, full, next), stele.ErrTopicExists)
+		require.ErrorIs(t, target.restore(RestoreConfig{}, full, full), ErrChain)
+		require.ErrorIs(t, target.restore(RestoreConfig{}, full[:len(full)-1]), ErrCorrupt)
+		require.ErrorIs(t, target.restore(RestoreConfig{Topics: []string{"log", "typo"}}, full), stele.ErrTopicNotFound)
+		require.False(t, notify.Closed(changed))
+	})
+}
+
+func TestRoundsLeakNoGoroutines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := start(t, 1)
+		for i := range 100 { // each of the 16 coordinators keeps its goroutines once it is used
+			transactor, err := s.node().NewTransactor(s.ctx, stele.TransactorConfig{Name: strconv.Itoa(i)})
+			require.NoError(t, err)
+			require.NoError(t, transactor.Close(s.ctx))
+		}
+		var counts []int
+		for range longtest.Pick(3, 12) {
+			for _, name := range []string{"orders", "invoices", "ledger", "copy", "dead", "done"} {
+				s.create(name, stele.TopicConfig{})
+			}
+			s.write("orders", 0, numbers(0, 4)...)
+			s.checkService()
+			archive, _ := s.backup("")
+			for round := range 2 {
+				for _, name := range s.names() {
+					require.NoError(t, s.node().DeleteTopic(s.ctx, name))
+				}
+				if round == 0 {
+					require.NoError(t, s.restore(RestoreConfig{}, archive))
+					s.checkService()
+				}
+			}
+			time.Sleep(5 * time.Second)
+			synctest.Wait()
+			counts = append(counts, runtime.NumGoroutine())
+		}
+		require.LessOrEqual(t, counts[len(counts)-1], counts[0], counts)
+	})
+}

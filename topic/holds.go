@@ -1,0 +1,94 @@
+package topic
+
+import (
+	"context"
+	"fmt"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/cut"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/hold"
+	"github.com/stelelog/stele/topic/internal/partition"
+)
+
+// holder names the owner of a hold on r.
+func (m *Manager) holder(r *replica, h ext.Hold) string {
+	switch h.Feature {
+	case ext.Queues:
+		return fmt.Sprintf("queue %q", h.Name)
+	case ext.Holds:
+		return "backup " + h.Name
+	}
+	_, all := m.cfg.Meta.Attachments(r.Incarnation)
+	for _, a := range all {
+		if child, err := m.cfg.Meta.TopicByIncarnation(a.Child); err == nil && a.Epoch == h.Epoch {
+			return fmt.Sprintf("child topic %q", child.Name)
+		}
+	}
+	return "a child topic that is being detached"
+}
+
+// holdsLeader returns the leader of feature ext.Holds on r. The feature has no server,
+// because a backup must not leave goroutines behind in every partition.
+func (m *Manager) holdsLeader(r *replica) (*extLeader, error) {
+	term, err := r.activeTerm()
+	if err != nil {
+		return nil, err
+	}
+	if err := m.cfg.Meta.Require(ext.Version5); err != nil {
+		return nil, raftlog.Retry(err) // the caller's metadata is ahead
+	}
+	return &extLeader{serverKey: serverKey{r, term, ext.Holds}, m: m, life: m.life}, r.part.ViewState(func(*partition.State) {})
+}
+
+func (m *Manager) serveCut(ctx context.Context, r *replica, request []byte) ([]byte, error) {
+	l, err := m.holdsLeader(r)
+	if err != nil {
+		return nil, err
+	}
+	return cut.Serve(ctx, l, &r.deliveries, request)
+}
+
+// Snapshot implements cut.Leader.
+func (l *extLeader) Snapshot(features cut.Set) (cut.Snapshot, error) {
+	s, err := l.replica.part.Snapshot(features)
+	s.Term = l.term
+	return s, err
+}
+
+// expireLeases releases the holds of backups that have stopped renewing them. It does
+// not wait; the next call repeats what fails.
+func (m *Manager) expireLeases(r *replica) {
+	var expired []hold.Lease
+	now := m.stampClock.Now()
+	_ = r.part.ViewState(func(s *partition.State) { expired = s.Holds().Expired(now) }) // already loaded
+	for _, l := range expired {
+		_ = r.part.Enqueue(batch.NewCommand(r.Incarnation, ext.Holds, hold.Release(l.ID), now), func(err error) {
+			if err == nil {
+				r.Logger(m.cfg.Logger).Info("released the hold of a backup that has stopped", zap.String("backup", l.Name))
+			}
+		})
+	}
+}
+
+// saveBoundaries stores where forced recoveries reused offsets, before the log that shows
+// it is removed. A log that cannot be searched is removed anyway.
+func (m *Manager) saveBoundaries(ctx context.Context, r *replica) error {
+	term, err := r.activeTerm()
+	if err != nil || m.cfg.Meta.Require(ext.Version5) != nil {
+		return err
+	}
+	marks, err := r.part.UnsavedBoundaries(ext.EpochOf(term))
+	if err != nil {
+		r.Logger(m.cfg.Logger).Warn("cannot find where a forced recovery reused offsets; older positions will restart", zap.Error(err))
+	}
+	for _, mark := range marks {
+		if err := m.commit(ctx, r, batch.NewCommand(r.Incarnation, ext.Holds, hold.EndEpoch(mark), m.stampClock.Now())); err != nil {
+			return err
+		}
+	}
+	return nil
+}

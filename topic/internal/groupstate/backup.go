@@ -1,0 +1,4 @@
+package groupstate
+
+// SystemTopic is the name of the topic whose partitions hold groups and transactions.
+const SystemTopic = "+coord"

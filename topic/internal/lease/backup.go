@@ -1,0 +1,56 @@
+package lease
+
+import (
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// The methods in this file edit a private copy of a State, for a backup or a restore.
+
+// Issued reports whether s, as of a term, had issued a token.
+func (s *State) Issued(t Token, term storage.Term) bool {
+	return t.Compare(Token{Epoch: ext.EpochOf(term), Sequence: s.issued}) <= 0
+}
+
+// ConfirmDelivered settles the failures that a target has received on a channel.
+func (s *State) ConfirmDelivered(channel uint64, last Token) {
+	for _, q := range s.Queues {
+		if uint64(q.Channel) == channel {
+			q.DeadLettered += q.dropFailed(func(f Failure) bool { return f.Mark.Compare(last) <= 0 })
+		}
+	}
+}
+
+// Follow gives s, the state of a partition other than 0, the queues of a catalog.
+func (s *State) Follow(catalog *State, partition uint32, e ext.Entry) {
+	s.Format, s.Revision = V2, Token{}
+	_ = (&step{State: s, format: V2, entry: e}).sync(catalog.Revision, catalog.Catalog(int(partition))) // a catalog is in order
+}
+
+// Restore prepares s for a partition of a new topic in a recovery epoch. Tokens are issued
+// anew, so states with the same queues get the same catalog. Leases end without costing
+// an attempt.
+func (s *State) Restore(epoch uint32, rename func(topic string) string) {
+	s.Format, s.issued = V2, 0
+	issue := func() Token {
+		s.issued++
+		return Token{Epoch: epoch, Sequence: s.issued}
+	}
+	for _, q := range s.Queues {
+		s.Revision = issue()
+		q.ID, q.Generation, q.Starts, q.Restored = s.Revision, s.Revision, nil, true
+		q.DeadLetter, q.formerDeadLetter = rename(q.DeadLetter), rename(q.formerDeadLetter)
+	}
+	for _, q := range s.Queues {
+		for i := range q.Failed {
+			q.Failed[i].Mark = issue()
+		}
+		for i := range q.records {
+			r := &q.records[i]
+			if r.lease, r.expired = (Token{}), false; r.status == leased {
+				r.status, r.attempts = ready, max(r.attempts, 1)-1
+			}
+		}
+		q.index()
+	}
+}

@@ -1,0 +1,95 @@
+package retention
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/stelelog/stele/storage"
+)
+
+// The leases and acknowledgements of queues are commands in the partition's log. They do
+// not count towards Retention.Bytes, or working off a backlog could remove it. They have
+// a limit of their own, which removes only segments that nothing holds.
+//
+// Their size is not stored. The leader reads each closed segment once, when the log as a
+// whole exceeds Retention.Bytes.
+const (
+	// minCommandBytes is the limit on commands if Retention.Bytes is lower.
+	minCommandBytes = 64 << 20
+	// scanPerPass bounds what one pass reads, in bytes.
+	scanPerPass = 512 << 20
+)
+
+// A commandSize is the size of the commands in a segment before an entry.
+type commandSize struct {
+	next  storage.Index
+	bytes int64
+}
+
+// overBytes returns how many leading segments Retention.Bytes removes, and a reason if
+// the log stays too large.
+func (rt *Retainer) overBytes(part Partition, segments []storage.SegmentInfo, keep int64, p *retentionPass) (n int, why string) {
+	for _, s := range segments {
+		key := segmentKey{part.Replica().ID, s.First}
+		if size, known := rt.sizes[key]; known {
+			p.sizes[key] = size
+		}
+	}
+	if n = keptBytes(segments, keep); n == 0 {
+		return 0, ""
+	}
+	held, hasQueues, err := part.Queues()
+	if err != nil || !hasQueues {
+		return n, "" // corruption must not fill the disk
+	}
+	commands := make([]int64, len(segments))
+	for i, s := range slices.Backward(segments) {
+		end := part.Replica().Group.Log().Position().LastIndex + 1
+		if i+1 < len(segments) {
+			end = segments[i+1].First
+		}
+		commands[i] = rt.commandBytes(part, s, end, p)
+	}
+	n, excess := splitBytes(segments, commands, keep, held)
+	if excess > 0 && p.scanned < scanPerPass {
+		why = fmt.Sprintf("the entries of queues exceed their limit by %d bytes, and the record at offset %d is still needed", excess, held)
+	}
+	return n, why
+}
+
+// commandBytes returns the size of the commands in a segment that ends before an entry.
+// A segment that has not been read yet counts as commands, and one that cannot be read
+// as records.
+func (rt *Retainer) commandBytes(part Partition, s storage.SegmentInfo, end storage.Index, p *retentionPass) int64 {
+	key := segmentKey{part.Replica().ID, s.First}
+	size := p.sizes[key]
+	if size.next = max(size.next, s.First); size.next < end {
+		if p.scanned >= scanPerPass {
+			return s.Bytes
+		}
+		p.scanned += s.Bytes * int64(end-size.next) / int64(end-s.First)
+		bytes, _ := part.CommandBytes(size.next, end)
+		size = commandSize{end, size.bytes + bytes}
+		p.sizes[key] = size
+	}
+	return min(size.bytes, s.Bytes)
+}
+
+// splitBytes returns how many leading segments go, given the size of the commands in
+// each. It also returns by how much holds keep the commands above their limit.
+func splitBytes(segments []storage.SegmentInfo, commands []int64, keep int64, held storage.Offset) (n int, excess int64) {
+	ofRecords, ofCommands := slices.Clone(segments), slices.Clone(segments)
+	for i := range segments {
+		ofRecords[i].Bytes -= commands[i]
+		ofCommands[i].Bytes = commands[i]
+	}
+	n = keptBytes(ofRecords, keep)
+	for i, over := n, keptBytes(ofCommands, max(keep, minCommandBytes)); i < over; i++ {
+		if segments[i+1].Offset <= max(held, segments[n].Offset) {
+			n = i + 1
+		} else {
+			excess += commands[i]
+		}
+	}
+	return n, excess
+}
