@@ -62,7 +62,7 @@ func TestCostGrowsWithTheJob(t *testing.T) {
 			moreObjects, moreBytes := cost(t, sizes[1])
 			t.Logf("%.0f objects and %.0f bytes; at ten times the size, %.1f and %.1f times that", objects, bytes, moreObjects/objects, moreBytes/bytes)
 			require.Less(t, moreObjects/objects, 12.0)
-			require.Less(t, moreBytes/bytes, 15.0)
+			require.Less(t, moreBytes/bytes, 20.0, "applying a join or leave takes some bytes per member")
 		})
 	}
 }

@@ -1,0 +1,162 @@
+package outbox_test
+
+import (
+	"runtime"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+// A job prepares work of size n, and returns a function that does it.
+type job func(f *fixture, n int) (work func())
+
+// keyed returns n records with different keys.
+func keyed(n int) []stele.Record {
+	records := words(numbers(n))
+	for i := range records {
+		records[i].Key = records[i].Value
+	}
+	return records
+}
+
+func (f *fixture) produce(topic string, records ...stele.Record) {
+	p, err := f.node().NewProducer(stele.ProducerConfig{})
+	f.NoError(err)
+	f.ok(p.Produce(f.ctx, topic, records...))
+	f.NoError(p.Close(f.ctx))
+}
+
+func (f *fixture) awaitCount(topic string, n int) {
+	f.await(func() bool {
+		ranges, err := f.node().Offsets(f.ctx, topic)
+		f.NoError(err)
+		sum := 0
+		for _, r := range ranges {
+			sum += int(r.End)
+		}
+		return sum == n
+	})
+}
+
+// series returns a job of many small writes to the topic "out".
+func series(prepare func(*fixture) (write func())) job {
+	return func(f *fixture, n int) func() {
+		f.create("out", stele.TopicConfig{})
+		write := prepare(f)
+		return func() {
+			for range 10 * n {
+				write()
+				time.Sleep(time.Millisecond)
+			}
+			f.awaitCount("out", 10*n)
+		}
+	}
+}
+
+var jobs = map[string]job{
+	"transactions": series(func(f *fixture) func() {
+		t := f.transactor(stele.TransactorConfig{})
+		return func() {
+			tx := t.Begin()
+			f.NoError(tx.Produce(f.ctx, "out", words("x")...))
+			f.NoError(tx.Commit(f.ctx))
+		}
+	}),
+	"transactors": func(f *fixture, n int) func() {
+		return func() {
+			for range 5 * n {
+				f.finish(f.begin(f.transactor(stele.TransactorConfig{}), "x"))
+			}
+		}
+	},
+	"partitions of a transaction": func(f *fixture, n int) func() {
+		f.create("wide", stele.TopicConfig{Partitions: uint32(n)})
+		t := f.transactor(stele.TransactorConfig{})
+		return func() {
+			for range 3 {
+				tx := t.Begin()
+				f.NoError(tx.Produce(f.ctx, "wide", keyed(10*n)...))
+				f.finish(tx)
+			}
+		}
+	},
+	"accepted records": series(func(f *fixture) func() { return func() { f.accept("out", "x") } }),
+	"partitions of ingress": func(f *fixture, n int) func() {
+		f.create("wide", stele.TopicConfig{Partitions: uint32(n)})
+		return func() {
+			for _, r := range keyed(10 * n) {
+				f.ok(f.node().Accept(f.ctx, "wide", r))
+			}
+			f.NoError(f.node().FlushIngress(f.ctx))
+		}
+	},
+	"delayed records": func(f *fixture, n int) func() {
+		f.NoError(f.node().Attach(f.ctx, "in", "a", stele.AttachConfig{Delay: 50 * time.Millisecond}))
+		return func() {
+			for range 10 * n {
+				f.produce("in", words("x")...)
+				time.Sleep(5 * time.Millisecond)
+			}
+			f.awaitCount("a", 10*n)
+		}
+	},
+	"partitions of a child": func(f *fixture, n int) func() {
+		f.create("parent", stele.TopicConfig{Partitions: uint32(n)})
+		f.create("child", stele.TopicConfig{Partitions: uint32(n)})
+		return func() {
+			f.NoError(f.node().Attach(f.ctx, "parent", "child", stele.AttachConfig{}))
+			f.produce("parent", keyed(10*n)...)
+			f.awaitCount("child", 10*n)
+		}
+	},
+	"children": func(f *fixture, n int) func() {
+		children := strings.Fields(numbers(n / 5))
+		for _, child := range children {
+			f.create(child, stele.TopicConfig{})
+			f.NoError(f.node().Attach(f.ctx, "in", child, stele.AttachConfig{}))
+		}
+		return func() {
+			for range 20 {
+				f.produce("in", words("x")...)
+				time.Sleep(20 * time.Millisecond)
+			}
+			for _, child := range children {
+				f.awaitCount(child, 20)
+			}
+		}
+	},
+}
+
+// Allocations stand for the work: every request, log entry and copy of state makes some.
+// Timers and batching move the ratios by some tens of percent; a square would give 100.
+func TestCostGrowsWithTheJob(t *testing.T) {
+	cost := func(t *testing.T, prepare job, n int) (objects, bytes float64) {
+		run(t, 1, func(f *fixture) {
+			work := prepare(f, n)
+			var before, after runtime.MemStats
+			synctest.Wait()
+			runtime.ReadMemStats(&before)
+			work()
+			synctest.Wait()
+			runtime.ReadMemStats(&after)
+			objects, bytes = float64(after.Mallocs-before.Mallocs), float64(after.TotalAlloc-before.TotalAlloc)
+		})
+		return objects, bytes
+	}
+	n := longtest.Pick(5, 30)
+	for name, job := range jobs {
+		t.Run(name, func(t *testing.T) {
+			objects, bytes := cost(t, job, n)
+			moreObjects, moreBytes := cost(t, job, 10*n)
+			t.Logf("%.0f objects and %.0f bytes; at ten times the size, %.1f and %.1f times that", objects, bytes, moreObjects/objects, moreBytes/bytes)
+			require.Less(t, moreObjects/objects, 18.0)
+			require.Less(t, moreBytes/bytes, 25.0)
+		})
+	}
+}
