@@ -83,14 +83,14 @@ func TestDelayEndsAcrossRestarts(t *testing.T) {
 func TestOneWrongClockEndsNoDelay(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		c.StartAll()
-		f := newFixture(c.T, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{})
+		f := newFixture(c.T, c.Node(0), stele.TopicConfig{Replicas: 1}, stele.QueueConfig{})
 		f.produce(0, numbered(0, 1)...)
 		require.NoError(f, f.q.Nack(f.ctx, 30*time.Minute, f.receive(1)...))
-		for i := range 3 { // each node leads in some round, or stays a follower throughout
-			c.Jump(i, time.Hour)
+		for i := range 3 { // one of them leads
 			for j := range 3 {
 				c.Close(j)
 			}
+			c.Jump(i, time.Hour)
 			c.StartAll()
 			f.use(c.Node(0))
 			f.receivesNothing(4 * time.Second)
@@ -360,5 +360,45 @@ func TestDeleteFinished(t *testing.T) {
 		require.NoError(f, f.node.DeleteQueue(f.ctx, "tasks", "1"))
 		f.produce(0, numbered(0, 1)...)
 		require.EqualValues(f, 5, start(), "without a queue, nothing is finished")
+	})
+}
+
+func TestRunNamesTheRecordWhenTooManyHandlersHang(t *testing.T) {
+	const limit = 1000
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{Timeout: time.Millisecond, RetryDelay: time.Hour}, func(f *fixture, _ *topictest.Cluster) {
+		hang := func(context.Context, stele.QueueMessage) error { <-f.ctx.Done(); return nil }
+		f.produce(0, numbered(0, limit-1)...)
+		stop := f.work(limit/2, hang)
+		for f.status().Delayed < limit-1 {
+			time.Sleep(time.Second)
+		}
+		stop()
+		f.produce(0, numbered(0, 1)...)
+		err := f.q.Run(f.ctx, hang)
+		require.ErrorContains(f, err, "offset 999")
+		require.EqualValues(f, limit, f.status().Delayed)
+	})
+}
+
+func TestUpgradeKeepsLeasesAndDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		version := uint64(4)
+		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.MaxVersion = 100*time.Millisecond, version })
+		f := newFixture(t, c.Node(0), stele.TopicConfig{Partitions: 2}, stele.QueueConfig{Visibility: 10 * time.Second})
+		f.produce(1, numbered(0, 3)...)
+		held := f.receive(3)
+		require.NoError(f, f.q.Nack(f.ctx, time.Hour, held[0]))
+		require.NoError(f, f.q.Extend(f.ctx, 20*time.Second, held[1]))
+		time.Sleep(11 * time.Second)
+		require.ErrorIs(f, f.q.Ack(f.ctx, held[2]), stele.ErrStaleReceipt)
+
+		version = 5
+		c.Restart(0)
+		f.use(c.Node(0))
+		time.Sleep(15 * time.Second)
+		require.NoError(f, f.q.Ack(f.ctx, held[1]))
+		require.NoError(f, f.q.SetConfig(f.ctx, stele.QueueConfig{Timeout: time.Second}))
+		require.Equal(f, 2, f.receive(1)[0].Attempt)
+		require.EqualValues(f, 1, f.status().Delayed)
 	})
 }
