@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/queue"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -374,8 +375,9 @@ func TestRunNamesTheRecordWhenTooManyHandlersHang(t *testing.T) {
 		}
 		stop()
 		f.produce(0, numbered(0, 1)...)
-		err := f.q.Run(f.ctx, hang)
-		require.ErrorContains(f, err, "offset 999")
+		var failed *group.RecordError
+		require.ErrorAs(f, f.q.Run(f.ctx, hang), &failed)
+		require.Equal(f, group.RecordError{Topic: "tasks", Offset: limit - 1, Err: failed.Err}, *failed)
 		require.EqualValues(f, limit, f.status().Delayed)
 	})
 }

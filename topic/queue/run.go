@@ -12,7 +12,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/lease"
 )
 
@@ -47,8 +49,8 @@ const (
 // not returned a second later, the attempt fails and the worker goes on without it.
 //
 // Run finishes the current message and returns when Receive would fail, with that
-// error. If ctx ended, the error matches ctx.Err(). Run also returns, with an
-// error that names the record, if the node has left handlers behind for 1,000 of the queue's
+// error. If ctx ended, the error matches ctx.Err(). Run also returns, with a
+// *group.RecordError, if the node has left handlers behind for 1,000 of the queue's
 // records and none of them has returned.
 func (q *Queue) Run(ctx context.Context, handle func(context.Context, Message) error) error {
 	if handle == nil {
@@ -163,7 +165,7 @@ func (w *worker) callWithTimeout(ctx context.Context, m Message) error {
 	defer close(left)
 	err := fmt.Errorf("the handler timed out after %v and has not returned", timeout)
 	if w.hung.add(at, 1).records >= maxHung {
-		w.fatal = fmt.Errorf("partition %d, offset %d: %w", m.Partition, m.Offset, err)
+		w.fatal = raftlog.Unknown(&group.RecordError{Topic: w.topic, Partition: m.Partition, Offset: m.Offset, Err: err})
 	}
 	return err
 }
