@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/repair"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/send"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
@@ -58,6 +59,7 @@ type Manager struct {
 	cfg       Config
 	trace     request.Trace
 	producers *producer.Pool
+	sender    *send.Sender
 	builders  batch.Builders
 	buffers   local.Buffers
 	routes    routes
@@ -115,6 +117,7 @@ func Open(cfg Config) (*Manager, error) {
 	m.mu.failures = map[address]error{}
 	m.trace = m.cfg.Trace.internal()
 	m.producers = m.newProducers()
+	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
 	m.forwarded = m.newForwardServer()
 	rc := &reconciler{
 		m: m, retries: map[address]*retry{}, lapses: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},

@@ -19,7 +19,8 @@ func (m *Manager) newProducers() *producer.Pool {
 	c := &m.cfg
 	return producer.NewPool(producer.Env{
 		Node: c.Node, Life: m.life, Meta: c.Meta, Clock: c.Clock, Logger: c.Logger, Rand: c.Rand, CallTimeout: c.CallTimeout,
-		Trace: m.trace, Stats: &m.stats.Stats, Builders: &m.builders, Topics: producerEnv{m}, Router: producerEnv{m},
+		Trace: m.trace, Stats: &m.stats.Stats, Builders: &m.builders, Admit: m.admission(),
+		Topics: producerEnv{m}, Router: producerEnv{m},
 	})
 }
 
@@ -34,10 +35,6 @@ func (e producerEnv) Informed(a address) *local.Replica       { return e.m.infor
 
 func (e producerEnv) Active(ctx context.Context, name string) (metastore.Topic, error) {
 	return e.m.active(ctx, name)
-}
-
-func (e producerEnv) Validate(ctx context.Context, topic string, records ...Record) error {
-	return e.m.Validate(ctx, topic, records...)
 }
 
 func (e producerEnv) Leader(a address, p metastore.Partition) producer.Target {

@@ -2,14 +2,14 @@ package topic
 
 import (
 	"context"
-	"fmt"
 
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/hostcall"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/request"
-	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
 )
 
 // A Validator checks a record before it is accepted for a topic. If it returns an
@@ -33,21 +33,7 @@ func (v Validator) guarded(log *zap.Logger) Validator {
 
 // ValidationError reports that Config.Validate rejected a record. No record of the
 // call was written. Its outcome is Refused.
-type ValidationError struct {
-	Topic  string
-	Record int   // index among the call's records
-	Err    error // the validator's error
-}
-
-func (e *ValidationError) Error() string {
-	return fmt.Sprintf("topic: record %d is not valid for %q: %v", e.Record, e.Topic, e.Err)
-}
-
-// Unwrap returns an error that matches e.Err, except for any outcome of its own.
-func (e *ValidationError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
-
-// Is reports whether target is raftlog.ErrRefused.
-func (e *ValidationError) Is(target error) bool { return target == raftlog.ErrRefused }
+type ValidationError = record.ValidationError
 
 // Validate applies Config.Validate to records and returns a *ValidationError for the
 // first one it rejects. If ctx has ended by then, the error is Retry and matches
@@ -67,3 +53,5 @@ func (m *Manager) Validate(ctx context.Context, topic string, records ...Record)
 	}
 	return nil
 }
+
+func (m *Manager) admission() admit.Rules { return admit.Rules{Validate: m.Validate} }

@@ -30,12 +30,12 @@ type encoder struct {
 
 // read merges the parent's due batches from an offset. The first is never split, and
 // sets the codec.
-func (s *sender) read(from, end storage.Offset) (batch, error) {
+func (s *sender) read(from, end storage.Offset, maxBytes int) (batch, error) {
 	now, confirmed := s.env.MajorityTime()
 	if !confirmed && s.link.Delay > 0 {
 		return batch{}, errNoClusterTime
 	}
-	data, err := s.leader.Fetch(from, s.readBytes)
+	data, err := s.leader.Fetch(from, min(s.readBytes, maxBytes))
 	if err != nil {
 		return batch{}, err
 	}
@@ -51,7 +51,7 @@ func (s *sender) read(from, end storage.Offset) (batch, error) {
 	e := s.encoders.Get().(*encoder)
 	e.out.Reset(time.Time{}) // the child stamps the batch
 	info := topic.BatchInfo{Incarnation: s.link.Child, Codec: source.Codec()}
-	limit := min(int(s.describe(s.link.Parent).Config.MaxBatchBytes), topic.TargetBatchSize)
+	limit := min(int(s.describe(s.link.Parent).Config.MaxBatchBytes), maxBytes)
 	next, whole := e.add(source, from, 2*topic.MaxBatchSize)
 	for whole && len(rest) > 0 {
 		if source, rest, err = topic.ReadBatch(rest); err != nil {
@@ -62,7 +62,7 @@ func (s *sender) read(from, end storage.Offset) (batch, error) {
 		}
 		next, whole = e.add(source, next, limit)
 	}
-	s.readBytes = max(min(2*(len(data)-len(rest)), limit), minRead)
+	s.readBytes = max(min(2*(len(data)-len(rest)), topic.TargetBatchSize), minRead)
 	if e.out.Size() <= topic.TargetBatchSize {
 		defer s.encoders.Put(e)
 	}

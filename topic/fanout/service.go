@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -42,20 +41,20 @@ type Service struct {
 	host   ext.Host
 	env    ext.Env
 
-	buffer      *semaphore.Weighted // bytes of batches in flight
-	bufferBytes int64
-	encoders    sync.Pool // of *encoder
+	encoders sync.Pool // of *encoder
 
 	servers      sync.Map // set of the running *server
 	copied, lost atomic.Uint64
 }
 
 // NewService starts serving attachments. Every node of a cluster must call it once.
-// bufferBytes, raised to at least 1 MiB, bounds the batches in flight to children. A
-// larger batch is sent alone.
+// bufferBytes, raised to at least 1 MiB, is the node's budget for batches in flight to one
+// topic, from attachments, transactions, ingress and dead letters. A larger batch is sent
+// alone.
 func NewService(topics *topic.Manager, bufferBytes int) *Service {
-	host, size := topics.Internals(), int64(max(bufferBytes, topic.TargetBatchSize))
-	s := &Service{topics: topics, host: host, env: host.Env(), buffer: semaphore.NewWeighted(size), bufferBytes: size}
+	host := topics.Internals()
+	s := &Service{topics: topics, host: host, env: host.Env()}
+	s.env.Sender.SetBudget(bufferBytes)
 	s.encoders.New = func() any { return new(encoder) }
 	host.Serve(ext.Fanout, s.newServer)
 	host.AfterAdd(s.cover)

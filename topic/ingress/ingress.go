@@ -47,7 +47,8 @@ type Config struct {
 	// use. The caller must keep other processes out of it.
 	FS  storage.FS
 	Dir string
-	// MaxBytes bounds the backlog. One partition may use a quarter. The default is 256 MiB.
+	// MaxBytes bounds the backlog. One partition may use a quarter, and one topic three
+	// quarters of what the others leave. The default is 256 MiB.
 	MaxBytes int64
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/admit"
 )
 
 // Bounds on the timeout that a Produce request names.
@@ -93,7 +94,7 @@ func (c *call) writable(ctx context.Context, req *kmsg.ProduceRequest, name stri
 	if err != nil {
 		return nil, err
 	}
-	return t, t.CheckWritable()
+	return t, admit.Topic(t)
 }
 
 // startAppend reports to a.done, unless it returns an error.
@@ -159,7 +160,7 @@ func (c *call) convert(ctx context.Context, t *metastore.Topic, b recordBatch, p
 	conv := c.getConverter()
 	defer c.putConverter(conv)
 	info := topic.BatchInfo{Incarnation: t.Incarnation, Producer: producer}
-	batch, err = conv.toNative(b, t, info, c.env.Clock.Now(), func(r *topic.Record) error { return c.manager.Validate(ctx, t.Name, *r) })
+	batch, err = conv.toNative(b, t, info, c.env.Clock.Now(), func(r *topic.Record) error { return c.env.Admit.Check(ctx, t, *r) })
 	if err != nil {
 		return nil, 0, err
 	}

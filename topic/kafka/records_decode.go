@@ -3,12 +3,12 @@ package kafka
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/admit"
 )
 
 // The header of a Kafka record batch, big-endian. The CRC-32C covers everything from
@@ -128,17 +128,8 @@ func (c *converter) toNative(b recordBatch, t *metastore.Topic, info topic.Batch
 		if !c.readRecord(&d, base, &r) {
 			return nil, errMalformedRecords
 		}
-		if size, limit := r.Size(), int(t.Config.MaxRecordBytes); size > limit {
-			return nil, &topic.TooLargeError{Record: i, Size: size, Max: limit}
-		}
-		if r.Key == nil && t.Config.Compact {
-			return nil, fmt.Errorf("%w: record %d has none", topic.ErrKeyRequired, i)
-		}
 		if err := check(&r); err != nil {
-			if rejected, ok := errors.AsType[*topic.ValidationError](err); ok {
-				rejected.Record = i
-			}
-			return nil, err
+			return nil, admit.At(i, err)
 		}
 		c.builder.Append(&r)
 	}

@@ -77,7 +77,6 @@ func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
 type server struct {
 	cfg     Config
 	node    *stele.Node
-	manager *topic.Manager
 	host    broker.Host
 	env     ext.Env
 	cluster storage.ClusterID
@@ -104,7 +103,7 @@ func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 	host := parts.Topics.Internals()
 	log := host.Env().Logger.Named("kafka")
 	s := &server{
-		cfg: cfg, node: node, manager: parts.Topics, host: host, env: host.Env(), cluster: parts.Cluster,
+		cfg: cfg, node: node, host: host, env: host.Env(), cluster: parts.Cluster,
 		// Clients decide how often there is something to log.
 		log: log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 			return zapcore.NewSamplerWithOptions(c, time.Minute, 10, 0)

@@ -90,8 +90,8 @@ func redriven(r *topic.Record, topicName string) (queue string, original *topic.
 	return string(name), &stripped, ok
 }
 
-// buildLetters encodes the first of letters, and as many more as fit in a batch.
-func (s *server) buildLetters(letters deadLetters, target ext.Partition) (span relay.Span, _ []byte, err error) {
+// buildLetters encodes the first of letters, and as many more as fit in maxBytes.
+func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxBytes int) (span relay.Span, _ []byte, err error) {
 	source := s.leader.Partition()
 	from := topic.TopicPartition{Topic: s.topicName(), Partition: source.Index}
 	span = relay.Span{Stream: relay.Stream{Source: source, Channel: uint64(letters.Channel)}, First: letters.failures[0].Mark}
@@ -105,7 +105,7 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition) (span r
 			}
 		}
 		r := withOrigin(readRecord(newDecoder(read.record(f.Offset))), from, letters.Name, f)
-		if batch.Count() > 0 && batch.Size()+r.Size() > letterBytes {
+		if batch.Count() > 0 && batch.Size()+r.Size() > maxBytes {
 			break
 		}
 		batch.Append(&r)

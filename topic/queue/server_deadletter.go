@@ -4,37 +4,39 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
+	"sync"
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/send"
 )
 
-const (
-	relayRecords = 512 // per batch
-	relayPause   = 5 * time.Second
-)
+// relayRecords is the limit of dead letters in a batch.
+const relayRecords = 512
 
-// deadLetterTarget returns the partition that receives dead letters. It is always
-// partition 0, so that adding partitions cannot reroute a retry.
+// deadLetterTarget looks up a dead-letter topic that a caller named.
 func (s *Service) deadLetterTarget(ctx context.Context, name string) (ext.Partition, error) {
 	t, err := s.topics.DescribeTopic(ctx, name)
-	if err == nil && t.State != metastore.TopicActive {
-		err = t.Refusal()
-	} else if err == nil {
-		err = t.CheckWritable()
+	if err == nil {
+		err = admit.Topic(&t)
 	}
+	return letterPartition(t, err)
+}
+
+// letterPartition returns the partition that receives dead letters, given the result of a
+// lookup. It is always partition 0, so that adding partitions cannot reroute a retry.
+func letterPartition(t metastore.Topic, err error) (ext.Partition, error) {
 	if err != nil {
 		return ext.Partition{}, fmt.Errorf("dead-letter topic: %w", err)
 	}
-	if t.Config.Compact {
-		return ext.Partition{}, invalid("QueueConfig.DeadLetter", name, "a topic that is not compacted")
+	if t.Config.Compact { // it would drop letters with equal keys
+		return ext.Partition{}, invalid("QueueConfig.DeadLetter", t.Name, "a topic that is not compacted")
 	}
 	return home(t), nil
 }
@@ -46,53 +48,64 @@ type deadLetters struct {
 	failures []lease.Failure
 }
 
+// relayFailures runs a stream for each queue that has dead letters.
 func (s *server) relayFailures(ctx context.Context) {
-	var pause time.Duration
-	for ctx.Err() == nil {
+	var running sync.WaitGroup
+	defer running.Wait()
+	streams := send.Group[lease.Token]{
+		Life: ctx, Sender: s.env.Sender,
+		Go: func(f func()) bool { running.Go(f); return true },
+		Open: func(id lease.Token) send.Stream {
+			source := letterSource{s, id}
+			letters := source.oldest()
+			return send.Stream{Source: source, Topic: letters.topic, Logger: s.log().With(zap.String("queue", letters.Name))}
+		},
+	}
+	clock.Loop(ctx, s.env.Clock, nil, func() clock.Wake {
 		failed := s.failed.Wait()
-		var pending []deadLetters
 		s.view(func(st *lease.State) {
 			for _, q := range st.Queues {
-				if n := min(len(q.Failed), relayRecords); n > 0 {
-					pending = append(pending, deadLetters{q.Definition, q.DeadLetterTopic(), slices.Clone(q.Failed[:n])})
+				if len(q.Failed) > 0 {
+					streams.Wake(q.ID)
 				}
 			}
 		})
-		if len(pending) == 0 {
-			select {
-			case <-failed:
-			case <-ctx.Done():
-			}
-			continue
-		}
-		last := pause
-		pause = backoff.Next(pause, 10*time.Millisecond, relayPause)
-		for _, letters := range pending {
-			if err := s.relay(ctx, letters); err == nil {
-				pause = 0
-			} else if pause == relayPause && last < relayPause {
-				s.log().Warn("cannot deliver dead letters; retrying", zap.String("queue", letters.Name), zap.Error(err))
-			}
-		}
-		if pause > 0 {
-			_ = clock.Sleep(ctx, s.env.Clock, pause, nil) // the loop checks ctx
-		}
-	}
+		return clock.Wake{On: failed}
+	})
 }
 
-// relay sends one batch and settles what the target confirms.
-func (s *server) relay(ctx context.Context, letters deadLetters) error {
-	target, err := s.deadLetterTarget(ctx, letters.topic)
-	if err != nil {
-		return err
+// A letterSource is the send.Source of one queue's dead letters.
+type letterSource struct {
+	server *server
+	queue  lease.Token
+}
+
+func (l letterSource) oldest() (letters deadLetters) {
+	l.server.view(func(st *lease.State) {
+		for _, q := range st.Queues {
+			if q.ID == l.queue {
+				letters = deadLetters{q.Definition, q.DeadLetterTopic(), slices.Clone(q.Failed[:min(len(q.Failed), relayRecords)])}
+			}
+		}
+	})
+	return letters
+}
+
+func (l letterSource) Next(maxBytes int) (send.Request, error) {
+	s, letters := l.server, l.oldest()
+	if len(letters.failures) == 0 {
+		return send.Request{}, nil
 	}
-	span, batch, err := s.buildLetters(letters, target)
+	target, err := letterPartition(s.env.Meta.Topic(letters.topic))
 	if err != nil {
-		return err
+		return send.Request{}, err
 	}
-	last, err := relay.Send(ctx, s.host, target, span, batch)
-	if err != nil {
-		return err
-	}
-	return s.submit(ctx, lease.Op{Kind: lease.Confirm, Queue: letters.ID, Token: last})
+	span, batch, err := s.buildLetters(letters, target, min(maxBytes, letterBytes))
+	return send.Request{Bytes: len(batch), Send: func(ctx context.Context) error {
+		last, err := relay.Send(ctx, s.host, target, span, batch)
+		if err != nil {
+			return err
+		}
+		return s.submit(ctx, lease.Op{Kind: lease.Confirm, Queue: l.queue, Token: last})
+	}}, err
 }

@@ -252,3 +252,21 @@ func (e *BufferFullError) Is(target error) bool { return target == raftlog.ErrRe
 
 // Unwrap returns e.Err.
 func (e *BufferFullError) Unwrap() error { return e.Err }
+
+// ValidationError reports that Config.Validate rejected a record. No record of the
+// call was written. Its outcome is Refused.
+type ValidationError struct {
+	Topic  string
+	Record int   // index among the call's records
+	Err    error // the validator's error
+}
+
+func (e *ValidationError) Error() string {
+	return fmt.Sprintf("topic: record %d is not valid for %q: %v", e.Record, e.Topic, e.Err)
+}
+
+// Unwrap returns an error that matches e.Err, except for any outcome of its own.
+func (e *ValidationError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
+
+// Is reports whether target is raftlog.ErrRefused.
+func (e *ValidationError) Is(target error) bool { return target == raftlog.ErrRefused }

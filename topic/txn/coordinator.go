@@ -30,6 +30,7 @@ type coordinator struct {
 	leader     ext.Leader
 	waiters    outbox.Waiters
 	progressed notify.Signal // sent has changed
+	quota      quota
 
 	mu        sync.Mutex
 	sent      map[ext.Partition]relay.Mark // settled, but not yet in the log
@@ -68,8 +69,9 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 			return nil, err
 		}
 	}
-	if c.await(ctx, func(s *txnstate.State) bool { return s.Fits(r.Items) }) {
+	if c.await(ctx, func(s *txnstate.State) bool { return s.Fits(r.Items) && c.quota.reserve(s, r.Items) }) {
 		response, err := c.propose(ctx, request)
+		c.quota.release(r.Items)
 		if _, full := errors.AsType[*raftlog.DiskFullError](err); !full {
 			return response, err
 		}
@@ -86,9 +88,10 @@ func (c *coordinator) propose(ctx context.Context, command []byte) ([]byte, erro
 	return result.(txnstate.Response).Encode(), nil
 }
 
-// await reports whether deliveries make a condition true within maxHold.
+// await reports whether deliveries make a condition true within maxHold. The condition
+// is not evaluated again once it has held.
 func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State) bool) (ok bool) {
-	check := func(s *txnstate.State) { ok = condition(s) }
+	check := func(s *txnstate.State) { ok = ok || condition(s) }
 	if c.view(check); ok {
 		return true
 	}

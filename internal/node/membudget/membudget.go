@@ -26,7 +26,7 @@ type Limits struct {
 	SendQueue   int   // frames or calls, per peer and traffic class
 	Producer    int   // buffered records, per producer
 	QueueCache  int   // records decoded for work queues
-	Fanout      int   // batches in flight to child topics
+	Fanout      int   // stored batches in flight to one topic
 }
 
 // Derive returns the limits for a budget between Min and Max.

@@ -25,6 +25,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/send"
 )
 
 // An ID identifies a feature. The values are on disk.
@@ -172,6 +174,8 @@ type Env struct {
 	Logger      *zap.Logger
 	Rand        func() uint64
 	CallTimeout time.Duration
+	Sender      *send.Sender // copies stored records to other partitions
+	Admit       admit.Rules  // checks the records of callers
 
 	// MajorityTime returns a time that the local clock and those of a majority of the
 	// nodes have reached, or false if they have not been compared yet.

@@ -15,8 +15,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/request"
 )
 
 // RecordOverhead is what a record counts against a Buffer's limit beyond its Size. It
@@ -39,14 +41,14 @@ func NewRouter(m *topic.Manager) *Router { return &Router{manager: m, env: m.Int
 // Topic returns a topic that accepts records. It trusts the local metadata if they
 // have one, and refuses only after a linearizable read.
 func (r *Router) Topic(ctx context.Context, name string) (metastore.Topic, error) {
-	if t, err := r.env.Meta.Topic(name); err == nil && !t.IsSystem() && t.Refusal() == nil && t.CheckWritable() == nil {
+	if t, err := r.env.Meta.Topic(name); err == nil && !t.IsSystem() && admit.Topic(&t) == nil {
 		return t, nil
 	}
 	found, err := r.manager.Internals().Topics(ctx, name)
 	if err != nil {
 		return metastore.Topic{}, fmt.Errorf("look up topic %.179q: %w", name, err)
 	}
-	return found[0], found[0].CheckWritable()
+	return found[0], admit.Topic(&found[0])
 }
 
 // NewBuffer returns an empty buffer for limit bytes.
@@ -80,12 +82,20 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 	if err != nil {
 		return err
 	}
-	size, err := b.check(&t, partition, records)
-	if err == nil {
-		err = b.router.manager.Validate(ctx, name, records...)
-	}
-	if err != nil {
+	if err := b.router.env.Admit.Check(ctx, &t, records...); err != nil {
 		return err
+	}
+	if partition != nil {
+		if err := request.CheckPartition(&t, *partition); err != nil {
+			return err
+		}
+	}
+	size := b.size
+	for i := range records {
+		size += records[i].Size() + RecordOverhead
+	}
+	if size > b.limit {
+		return &topic.TooLargeError{Record: -1, Size: size, Max: b.limit}
 	}
 	b.size = size
 	n := uint32(len(t.Partitions))
@@ -99,24 +109,6 @@ func (b *Buffer) Add(ctx context.Context, name string, partition *uint32, record
 		b.batch(to).Append(&records[i])
 	}
 	return nil
-}
-
-// check returns the size that the buffer would have with records.
-func (b *Buffer) check(t *metastore.Topic, partition *uint32, records []topic.Record) (int, error) {
-	if n := uint32(len(t.Partitions)); partition != nil && *partition >= n {
-		return 0, &topic.NoPartitionError{Topic: t.Name, Partition: *partition, Partitions: n}
-	}
-	size := b.size
-	for i := range records {
-		if t.Config.Compact && records[i].Key == nil {
-			return 0, fmt.Errorf("%w: record %d has none", topic.ErrKeyRequired, i)
-		}
-		size += records[i].Size() + RecordOverhead
-	}
-	if size > b.limit {
-		return 0, &topic.TooLargeError{Record: -1, Size: size, Max: b.limit}
-	}
-	return size, nil
 }
 
 func (b *Buffer) batch(to ext.Partition) *topic.BatchBuilder {

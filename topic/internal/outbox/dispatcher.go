@@ -9,31 +9,19 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/stelelog/stele/internal/backoff"
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/send"
 )
 
 const (
-	// At most largeSends requests merge up to largeSend bytes. The others merge up to
-	// smallSend instead of waiting, so that a stuck target delays no other.
-	largeSends = 8
-	largeSend  = topic.TargetBatchSize / 2
-	smallSend  = 16 << 10
-
 	// After a small request the next one waits a multiple of its duration, so batches
 	// grow with the load.
 	lingerFactor = 8
 	maxLinger    = 50 * time.Millisecond
-
-	maxPause = time.Second
-	// warnEvery is the least interval between warnings, warnAfter the number of
-	// consecutive failures that deserves one.
-	warnEvery = time.Minute
-	warnAfter = 10
 )
 
 // A Store holds undelivered batches. Calls for different targets are concurrent.
@@ -51,8 +39,7 @@ type Counters struct {
 	Failures             atomic.Uint64 // attempts
 }
 
-// A Dispatcher delivers the items of a Store until Life ends. It runs one goroutine for
-// each target that has items, and none otherwise.
+// A Dispatcher delivers the items of a Store, through the node's sender, until Life ends.
 type Dispatcher struct {
 	Life     context.Context
 	Host     ext.Host
@@ -61,100 +48,71 @@ type Dispatcher struct {
 	Waiters  *Waiters
 	Logger   *zap.Logger
 
-	large atomic.Int32 // requests in progress
-
-	mu     sync.Mutex
-	woken  map[ext.Partition]bool // has an element for each goroutine
-	warned time.Time
+	start   sync.Once
+	streams send.Group[ext.Partition]
 }
 
 // Wake tells the dispatcher that a target has new items.
 func (d *Dispatcher) Wake(to ext.Partition) {
-	d.mu.Lock()
-	if d.woken == nil {
-		d.woken = map[ext.Partition]bool{}
-	}
-	_, running := d.woken[to]
-	d.woken[to] = running
-	d.mu.Unlock()
-	if !running {
-		d.Host.Go(func() { d.run(to) })
-	}
+	d.start.Do(func() {
+		d.streams = send.Group[ext.Partition]{Life: d.Life, Sender: d.Host.Env().Sender, Go: d.Host.Go, Open: d.open}
+	})
+	d.streams.Wake(to)
 }
 
-// retire reports whether the goroutine of a target that had no items may end.
-func (d *Dispatcher) retire(to ext.Partition) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.woken[to] {
-		d.woken[to] = false
-		return false
-	}
-	delete(d.woken, to)
-	return true
+func (d *Dispatcher) open(to ext.Partition) send.Stream {
+	t, _ := d.Host.Env().Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
+	log := d.Logger.WithLazy(zap.String("topic", t.Name), zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
+	return send.Stream{Source: target{d, to, log}, Topic: t.Name, Logger: log, Failures: &d.Counters.Failures}
 }
 
-func (d *Dispatcher) run(to ext.Partition) {
-	clk := d.Host.Env().Clock
-	for failures := 0; d.Life.Err() == nil; {
-		limit, began := smallSend, clock.System().Now()
-		if failures == 0 && d.reserve() {
-			limit = largeSend
-		}
-		sent, err := d.attempt(to, limit)
-		if limit == largeSend {
-			d.large.Add(-1)
-		}
-		if err != nil {
-			d.Counters.Failures.Add(1)
-			if failures = min(failures+1, warnAfter); failures == warnAfter {
-				d.warn(to, err)
-			}
-			_ = clock.Sleep(d.Life, clk, backoff.Nth(failures, 5*time.Millisecond, maxPause), nil) // the loop checks Life
-			continue
-		}
-		if failures = 0; sent == 0 && d.retire(to) {
-			return
-		}
-		if sent > 0 && sent < limit/2 {
-			d.Waiters.Linger(d.Life, clk, min(lingerFactor*clock.System().Now().Sub(began), maxLinger))
-		}
-	}
+// A target is the send.Source of one partition's items.
+type target struct {
+	*Dispatcher
+	to  ext.Partition
+	log *zap.Logger
 }
 
-// reserve reports whether another large request may start.
-func (d *Dispatcher) reserve() bool {
-	if d.large.Add(1) > largeSends {
-		d.large.Add(-1)
-		return false
-	}
-	return true
-}
-
-// attempt sends a target's oldest items and returns their size.
-func (d *Dispatcher) attempt(to ext.Partition, limit int) (sent int, err error) {
-	stream, items, err := d.Store.Oldest(to, limit)
+func (t target) Next(maxBytes int) (r send.Request, err error) {
+	began := clock.System().Now()
+	stream, items, err := t.Store.Oldest(t.to, maxBytes)
 	if err != nil || len(items) == 0 {
-		return 0, err
+		return r, err
 	}
 	batch, counts, err := merge(items)
 	if err != nil {
-		return 0, err
+		return r, err
 	}
-	span := relay.Span{Stream: stream, First: items[0].Mark, Last: items[len(items)-1].Mark}
-	last, err := relay.Send(d.Life, d.Host, to, span, batch)
-	counter, dead := &d.Counters.Delivered, err != nil && d.provenDead(to)
+	marks := make([]relay.Mark, len(items))
+	for i := range items {
+		marks[i] = items[i].Mark
+	}
+	r.Bytes = len(batch)
+	r.Send = func(ctx context.Context) error { return t.deliver(ctx, stream, batch, marks, counts) }
+	if len(batch) < maxBytes/4 {
+		r.Wait = func(ctx context.Context) {
+			t.Waiters.Linger(ctx, t.Host.Env().Clock, min(lingerFactor*clock.System().Now().Sub(began), maxLinger))
+		}
+	}
+	return r, nil
+}
+
+// deliver sends the merged batch of some items, and settles those that the target confirms.
+func (t target) deliver(ctx context.Context, stream relay.Stream, batch []byte, marks []relay.Mark, counts []uint32) error {
+	span := relay.Span{Stream: stream, First: marks[0], Last: marks[len(marks)-1]}
+	last, err := relay.Send(ctx, t.Host, t.to, span, batch)
+	counter, dead := &t.Counters.Delivered, err != nil && t.provenDead(t.to)
 	if dead {
-		counter, last, err = &d.Counters.Discarded, span.Last, nil
-		d.logger(to).Warn("discarding undelivered records of a deleted topic", zap.Int("bytes", len(batch)))
+		counter, last, err = &t.Counters.Discarded, span.Last, nil
+		t.log.Warn("discarding undelivered records of a deleted topic", zap.Int("bytes", len(batch)))
 	}
 	if err == nil {
-		err = d.Store.Settle(to, last, dead)
+		err = t.Store.Settle(t.to, last, dead)
 	}
-	for i := 0; err == nil && i < len(items) && items[i].Mark.Compare(last) <= 0; i++ {
+	for i := 0; err == nil && i < len(marks) && marks[i].Compare(last) <= 0; i++ {
 		counter.Add(uint64(counts[i]))
 	}
-	return len(batch), err
+	return err
 }
 
 // provenDead reports whether a majority confirms that the topic is gone for good. A
@@ -191,22 +149,4 @@ func merge(items []relay.Item) (batch []byte, counts []uint32, err error) {
 		}
 	}
 	return builder.Build(topic.BatchInfo{Incarnation: items[0].To.Incarnation}), counts, nil
-}
-
-func (d *Dispatcher) warn(to ext.Partition, err error) {
-	now := clock.System().Now()
-	d.mu.Lock()
-	due := now.Sub(d.warned) >= warnEvery
-	if due {
-		d.warned = now
-	}
-	d.mu.Unlock()
-	if due && d.Life.Err() == nil {
-		d.logger(to).Warn("cannot deliver records; retrying", zap.Error(err))
-	}
-}
-
-func (d *Dispatcher) logger(to ext.Partition) *zap.Logger {
-	t, _ := d.Host.Env().Meta.TopicByIncarnation(to.Incarnation) // an unknown topic has no name
-	return d.Logger.With(zap.String("topic", t.Name), zap.Stringer("incarnation", to.Incarnation), zap.Uint32("partition", to.Index))
 }

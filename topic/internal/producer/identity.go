@@ -195,7 +195,7 @@ func (p *Producer) Claim(ctx context.Context) error {
 }
 
 func (p *Producer) claim(ctx context.Context) error {
-	if err := p.refuses(ctx, nil); err != nil || p.cfg.Name == "" {
+	if err := p.refuses(ctx); err != nil || p.cfg.Name == "" {
 		return err
 	}
 	for {

@@ -14,12 +14,12 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/wire"
-	"github.com/stelelog/stele/topic/record"
 )
 
 // Env is what producers need from their node. See topic.Config for the fields they share.
@@ -34,6 +34,7 @@ type Env struct {
 	Trace       request.Trace
 	Stats       *Stats
 	Builders    *batch.Builders
+	Admit       admit.Rules
 	Topics      Topics
 	Router      Router
 }
@@ -43,7 +44,7 @@ type Stats struct {
 	Records, Batches, Bytes, Forwarded, ForwardCalls, Retries, Conflicts, Lost atomic.Uint64
 }
 
-// Topics looks up topics and checks records.
+// Topics looks up topics.
 type Topics interface {
 	// AwaitCaughtUp waits, at most for CallTimeout, until the local metadata is usable.
 	AwaitCaughtUp(ctx context.Context) error
@@ -53,8 +54,6 @@ type Topics interface {
 	Active(ctx context.Context, name string) (metastore.Topic, error)
 	// Alive reports whether an incarnation may still take records.
 	Alive(storage.Incarnation) bool
-	// Validate applies the host's validator.
-	Validate(ctx context.Context, topic string, records ...record.Record) error
 }
 
 // A Router finds and calls the leaders of partitions.

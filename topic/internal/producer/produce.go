@@ -1,7 +1,6 @@
 package producer
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -186,16 +185,13 @@ func sizeOf(records []record.Record) int {
 
 // prepare refuses what cannot be appended, and finds the topic.
 func (p *Producer) prepare(ctx context.Context, topic string, records []record.Record) (*topicView, error) {
-	err := p.refuses(ctx, records)
+	err := p.refuses(ctx)
 	if err != nil {
 		return nil, err
 	}
 	v, err := p.view(ctx, topic)
 	if err == nil {
-		err = cmp.Or(v.topic.CheckWritable(), tooLarge(records, int(v.topic.Config.MaxRecordBytes)), request.RequireKeys(&v.topic, records))
-	}
-	if err == nil {
-		err = p.env.Topics.Validate(ctx, topic, records...)
+		err = p.env.Admit.Check(ctx, &v.topic, records...)
 	}
 	return v, err
 }
@@ -219,15 +215,12 @@ func (p *Producer) prepareTo(ctx context.Context, topic string, partition uint32
 }
 
 // refuses returns why a call is not to begin.
-func (p *Producer) refuses(ctx context.Context, records []record.Record) error {
+func (p *Producer) refuses(ctx context.Context) error {
 	switch {
 	case ctx == nil:
 		return record.ErrNoContext
 	case ctx.Err() != nil:
 		return raftlog.Retry(ctx.Err())
-	}
-	if err := tooLarge(records, record.MaxRecordSize); err != nil {
-		return err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -235,16 +228,6 @@ func (p *Producer) refuses(ctx context.Context, records []record.Record) error {
 		return raftlog.Retry(ext.Ended(p.life))
 	}
 	return p.mu.failed
-}
-
-// tooLarge returns a *TooLargeError, or nil.
-func tooLarge(records []record.Record, limit int) error {
-	for i := range records {
-		if n := records[i].Size(); n > limit {
-			return &record.TooLargeError{Record: i, Size: n, Max: limit}
-		}
-	}
-	return nil
 }
 
 func anyKey(records []record.Record) bool {

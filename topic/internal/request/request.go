@@ -101,16 +101,6 @@ func IsUnknown(err error) bool {
 // not yet learned that it was.
 var ErrUndeleting = raftlog.Retry(errors.New("topic: the topic is being brought back"))
 
-// RequireKeys returns ErrKeyRequired if t is compacted and a record has no key.
-func RequireKeys(t *metastore.Topic, records []record.Record) error {
-	for i := 0; t.Config.Compact && i < len(records); i++ {
-		if records[i].Key == nil {
-			return fmt.Errorf("%w: record %d has none", record.ErrKeyRequired, i)
-		}
-	}
-	return nil
-}
-
 // CheckPartition returns a *NoPartitionError, or nil.
 func CheckPartition(t *metastore.Topic, partition uint32) error {
 	if n := uint32(len(t.Partitions)); partition >= n {

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/relay"
 )
@@ -22,6 +23,7 @@ import (
 func Open(cfg Config) (*Spool, error) {
 	s := &Spool{cfg: cfg}
 	s.mu.queues, s.mu.progress = map[ext.Partition]*queue{}, map[ext.Partition]uint64{}
+	s.mu.topics = map[storage.Incarnation]int64{}
 	// Sequences start at the time, so that a directory that lost its end or was restored
 	// from a copy does not reuse any. Targets would take the new records for duplicates.
 	s.mu.issued = uint64(max(cfg.Clock.Now().UnixNano(), 0))

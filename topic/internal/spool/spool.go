@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/outbox"
 	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/send"
 )
 
 const (
@@ -32,6 +33,8 @@ const (
 	diskOverhead = 48
 	// targetShare is the fraction of the limit at which one target gets no more.
 	targetShare = 4
+	// topicShare is the fraction of the remaining space that one topic may take.
+	topicShare = 0.75
 )
 
 // Config configures a Spool. All fields are required.
@@ -60,8 +63,9 @@ type Spool struct {
 		issued, discarded uint64 // highest sequences
 		pending           []*Write
 		queues            map[ext.Partition]*queue
-		size              int64                    // sum over queues
-		progress          map[ext.Partition]uint64 // settled, but not yet written
+		topics            map[storage.Incarnation]int64 // sums over their queues
+		size              int64                         // sum over queues
+		progress          map[ext.Partition]uint64      // settled, but not yet written
 	}
 }
 
@@ -104,10 +108,17 @@ func (s *Spool) Append(items []relay.Item) (*Write, error) {
 	defer s.mu.Unlock()
 	size := s.mu.size
 	for _, item := range items {
-		size += int64(len(item.Batch) + limitOverhead)
-		if q, limit := s.mu.queues[item.To], s.cfg.Limit/targetShare; q != nil && q.size >= limit {
-			return nil, fmt.Errorf("%w: %d bytes for partition %d, the limit is %d", outbox.ErrFull, q.size, item.To.Index, limit)
+		n, u := int64(len(item.Batch)+limitOverhead), send.Usage{Total: s.mu.size, Topic: s.mu.topics[item.To.Incarnation]}
+		if q := s.mu.queues[item.To]; q != nil {
+			u.Partition = q.size
 		}
+		if limit := s.cfg.Limit / targetShare; u.Partition > 0 && u.Partition >= limit {
+			return nil, fmt.Errorf("%w: %d bytes for partition %d, the limit is %d", outbox.ErrFull, u.Partition, item.To.Index, limit)
+		}
+		if !(send.Quota{Limit: s.cfg.Limit, Share: topicShare}).Admits(u, n) {
+			return nil, fmt.Errorf("%w: the topic has %d bytes, which is its share of %d", outbox.ErrFull, u.Topic, s.cfg.Limit)
+		}
+		size += n
 	}
 	if s.mu.size > 0 && size > s.cfg.Limit {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", outbox.ErrFull, size, s.cfg.Limit)
@@ -131,6 +142,9 @@ func (s *Spool) chargeLocked(to ext.Partition, size, sign int) {
 		s.mu.queues[to] = q
 	}
 	s.mu.size += n
+	if s.mu.topics[to.Incarnation] += n; s.mu.topics[to.Incarnation] == 0 {
+		delete(s.mu.topics, to.Incarnation)
+	}
 	if q.size += n; q.size == 0 {
 		delete(s.mu.queues, to)
 	}

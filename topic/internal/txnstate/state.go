@@ -251,6 +251,17 @@ func (s *State) Fits(items []relay.Item) bool {
 // Backlog returns the Size of all queued items.
 func (s *State) Backlog() int { return s.size }
 
+// Backlogs returns each target that has items, with their Size.
+func (s *State) Backlogs() iter.Seq2[ext.Partition, int] {
+	return func(yield func(ext.Partition, int) bool) {
+		for to, q := range s.queues {
+			if !yield(to, q.size) {
+				return
+			}
+		}
+	}
+}
+
 // Channel returns the channel of the partition's relay streams.
 func (s *State) Channel() uint64 { return s.channel }
 

@@ -1,0 +1,69 @@
+// Package admit holds the rules for the records that a caller writes to a topic.
+//
+// Producers, transactions, ingress and the Kafka server all apply them through [Rules],
+// once, when they accept a record. What the cluster copies or delivers afterwards is not
+// checked again.
+package admit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// Rules is the admission check of a node.
+type Rules struct {
+	// Validate applies the host's validator.
+	Validate func(ctx context.Context, topic string, records ...record.Record) error
+}
+
+// Check returns why t does not take the records, or nil.
+func (r Rules) Check(ctx context.Context, t *metastore.Topic, records ...record.Record) error {
+	if err := Topic(t); err != nil {
+		return err
+	}
+	if err := Size(records, int(t.Config.MaxRecordBytes)); err != nil {
+		return err
+	}
+	for i := 0; t.Config.Compact && i < len(records); i++ {
+		if records[i].Key == nil {
+			return noKey(i)
+		}
+	}
+	return r.Validate(ctx, t.Name, records...)
+}
+
+// Topic returns why t takes no records from callers, or nil.
+func Topic(t *metastore.Topic) error {
+	if t.State != metastore.TopicActive {
+		return t.Refusal()
+	}
+	return t.CheckWritable()
+}
+
+// Size returns a *record.TooLargeError if a record exceeds limit bytes.
+func Size(records []record.Record, limit int) error {
+	for i := range records {
+		if n := records[i].Size(); n > limit {
+			return &record.TooLargeError{Record: i, Size: n, Max: limit}
+		}
+	}
+	return nil
+}
+
+func noKey(i int) error { return fmt.Errorf("%w: record %d has none", record.ErrKeyRequired, i) }
+
+// At adjusts the error of a record that was checked alone to its index in a call.
+func At(i int, err error) error {
+	if e, ok := errors.AsType[*record.ValidationError](err); ok {
+		e.Record = i
+	} else if e, ok := errors.AsType[*record.TooLargeError](err); ok {
+		e.Record = i
+	} else if errors.Is(err, record.ErrKeyRequired) {
+		return noKey(i)
+	}
+	return err
+}

@@ -1,0 +1,80 @@
+package outbox_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele"
+)
+
+// strand creates a topic and returns its partitions that are then cut off with node 3.
+func (f *fixture) strand(name string, partitions uint32) (lost, available []uint32) {
+	f.create(name, stele.TopicConfig{Partitions: partitions, Replicas: 1})
+	for p := range partitions {
+		if f.Leader(name, p) == 3 {
+			lost = append(lost, p)
+		} else {
+			available = append(available, p)
+		}
+	}
+	f.GreaterOrEqual(len(lost), 8)
+	return lost, available
+}
+
+func TestUnavailableTopicLeavesBacklogForOthers(t *testing.T) {
+	run(t, 3, func(f *fixture) {
+		tr := f.transactor(stele.TransactorConfig{})
+		f.WaitReady(f.Add())
+		lost, available := f.strand("stuck", 24)
+		f.Partition(3)
+
+		for name, way := range map[string]struct {
+			size  int
+			write func(topic string, partition uint32, r stele.Record) error
+		}{
+			"Commit": {500 << 10, func(topic string, partition uint32, r stele.Record) error {
+				tx := tr.Begin()
+				defer tx.Abort()
+				f.NoError(tx.ProduceTo(f.ctx, topic, partition, r))
+				return tx.Commit(f.ctx)
+			}},
+			"Accept": {30 << 10, func(topic string, partition uint32, r stele.Record) error {
+				_, err := f.node().AcceptTo(f.ctx, topic, partition, r)
+				return err
+			}},
+		} {
+			var err error
+			for i := 0; err == nil; i++ {
+				err = way.write("stuck", lost[i%len(lost)], padded("x", way.size))
+			}
+			f.ErrorIs(err, stele.ErrBacklogFull, name)
+			f.NoError(way.write("a", 0, padded("1", 4*way.size)), name)
+			f.NoError(way.write("stuck", available[0], words("1")[0]), name)
+		}
+		largest := tr.Begin()
+		f.NoError(largest.Produce(f.ctx, "b", padded("1", stele.MaxTxSize-100)))
+		f.finish(largest)
+		f.await(func() bool { return f.read("a") == "1 1" })
+	}, func(cfg *stele.Config) { cfg.NoRebalance = true })
+}
+
+func TestUnreachableChildDelaysNoOtherTopic(t *testing.T) {
+	run(t, 3, func(f *fixture) {
+		f.create("parent", stele.TopicConfig{Partitions: 32, Replicas: 1})
+		f.NoError(f.node().Attach(f.ctx, "a", "b", stele.AttachConfig{}))
+		f.WaitReady(f.Add())
+		lost, _ := f.strand("child", 32)
+		f.NoError(f.node().Attach(f.ctx, "parent", "child", stele.AttachConfig{}))
+		p, err := f.node().NewProducer(stele.ProducerConfig{})
+		f.NoError(err)
+		time.Sleep(time.Second)
+		f.Partition(3)
+
+		for _, partition := range lost {
+			f.ok(p.ProduceTo(f.ctx, "parent", partition, padded("x", 900_000)))
+		}
+		f.ok(p.Produce(f.ctx, "a", padded("1", 900_000)))
+		time.Sleep(500 * time.Millisecond)
+		f.Equal("1", f.read("b"))
+	}, func(cfg *stele.Config) { cfg.NoRebalance, cfg.MemoryBytes = true, 128<<20 })
+}
