@@ -42,7 +42,7 @@ func (r *routes) find(a address, p metastore.Partition, now time.Time) (storage.
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if h, ok := r.hints[a]; ok {
-		return h.node, h.guessed.IsZero() || now.Sub(h.guessed) >= producer.Avoided
+		return h.node, h.guessed.IsZero() || now.Sub(h.guessed) >= producer.AvoidFor
 	}
 	if len(p.Replicas) == 0 { // a forced recovery found none of it
 		return 0, false

@@ -11,7 +11,7 @@ import (
 )
 
 // detach ends c and returns a call that takes its place, with a copy of its records.
-func (c *call) detach(l *queue) *call {
+func (c *call) detach(q *queue) *call {
 	d := c.pool.get(nil, c.size)
 	d.records = append(d.one[:0], c.records...)
 	for i := range d.records {
@@ -22,21 +22,21 @@ func (c *call) detach(l *queue) *call {
 		}
 	}
 	d.share, d.acked = c.share, len(d.records)
-	c.lane, c.state = l, callEnded
+	c.queue, c.state = q, callEnded
 	return d
 }
 
 // synced notes that b is in its leader's journal.
-func (l *queue) synced(b *pendingBatch) {
-	l.mu.Lock()
-	b.synced = b.synced || b.flying
-	l.unlock(l.pumpSoonLocked(l.ackSyncedLocked(nil)))
+func (q *queue) synced(b *pendingBatch) {
+	q.mu.Lock()
+	b.synced = b.synced || b.inFlight
+	q.unlock(q.pumpSoonLocked(q.ackSyncedLocked(nil)))
 }
 
 // ackSyncedLocked acknowledges the calls of synced batches, in order. The batches
 // stay in flight, or an election would leave a gap in their sequence.
-func (l *queue) ackSyncedLocked(out []ending) []ending {
-	for _, b := range l.mu.flight {
+func (q *queue) ackSyncedLocked(out []completion) []completion {
+	for _, b := range q.mu.batches {
 		if !b.synced {
 			break
 		}
@@ -45,7 +45,7 @@ func (l *queue) ackSyncedLocked(out []ending) []ending {
 				b.calls[i] = c.pool.get(nil, 0)
 				b.calls[i].acked = b.counts[i]
 				c.state = callEnded
-				out = append(out, ending{c, ended{base: record.NoOffset}})
+				out = append(out, completion{c, result{base: record.NoOffset}})
 			}
 		}
 		marks := b.after[:0] // Flush waits for the quorum
@@ -62,13 +62,13 @@ func (l *queue) ackSyncedLocked(out []ending) []ending {
 }
 
 // endAcked frees a call whose caller was already answered, and reports its failure.
-func (l *queue) endAcked(e ending) {
+func (q *queue) endAcked(e completion) {
 	if e.err != nil {
 		n := uint64(e.call.acked)
-		l.p.env.Stats.Lost.Add(n)
-		if total := l.p.lost.Add(n); bits.Len64(total) > bits.Len64(total-n) { // log when it doubles
-			l.p.env.Logger.Warn("acknowledged records may be lost", zap.String("topic", l.topic), zap.Uint32("partition", l.Partition),
-				zap.Stringer("acks", l.p.cfg.Acks), zap.Uint64("total", total), zap.Error(e.err))
+		q.p.env.Stats.Lost.Add(n)
+		if total := q.p.lost.Add(n); bits.Len64(total) > bits.Len64(total-n) { // log when it doubles
+			q.p.env.Logger.Warn("acknowledged records may be lost", zap.String("topic", q.topic), zap.Uint32("partition", q.Partition),
+				zap.Stringer("acks", q.p.cfg.Acks), zap.Uint64("total", total), zap.Error(e.err))
 		}
 	}
 	e.call.free()

@@ -11,27 +11,26 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// budget is a number of bytes that calls wait for, in the order in which they
-// come: a large one is not overtaken for ever by small ones.
+// A budget grants bytes in order of arrival, so that small requests cannot starve a large one.
 type budget struct {
 	max  int
 	fail bool // instead of waiting
 	mu   struct {
 		sync.Mutex
 		used    int
-		waiting []*claim // none as long as there is room for the first of them
+		waiting []*claim // the first does not fit
 		emptied notify.Signal
 	}
 }
 
-// claim is a call that waits for room.
+// A claim is a request that waits for space.
 type claim struct {
 	n       int
 	granted chan struct{}
 }
 
-// take waits for room until ctx or life ends. What comes alone always fits.
-func (b *budget) take(ctx, life context.Context, n int) error {
+// acquire waits for n bytes until ctx or life ends. An empty budget grants any size.
+func (b *budget) acquire(ctx, life context.Context, n int) error {
 	b.mu.Lock()
 	if len(b.mu.waiting) == 0 && b.fitsLocked(n) {
 		b.mu.used += n
@@ -59,8 +58,8 @@ func (b *budget) take(ctx, life context.Context, n int) error {
 	}
 }
 
-// tryTake takes n bytes if that needs no wait.
-func (b *budget) tryTake(n int) bool {
+// tryAcquire takes n bytes if that needs no wait.
+func (b *budget) tryAcquire(n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.mu.waiting) > 0 || !b.fitsLocked(n) {
@@ -79,7 +78,7 @@ func (b *budget) overdraw(n int) {
 
 func (b *budget) fitsLocked(n int) bool { return b.mu.used == 0 || b.mu.used+n <= b.max }
 
-// leave ends a wait in vain.
+// leave abandons a claim.
 func (b *budget) leave(c *claim) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -91,7 +90,7 @@ func (b *budget) leave(c *claim) {
 	b.grantLocked()
 }
 
-func (b *budget) give(n int) {
+func (b *budget) release(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.mu.used -= n
@@ -110,7 +109,7 @@ func (b *budget) grantLocked() {
 	}
 }
 
-// empty waits until all was given back.
+// empty waits until all bytes have been released.
 func (b *budget) empty(ctx, life context.Context) error {
 	for {
 		b.mu.Lock()
@@ -130,7 +129,7 @@ func (b *budget) empty(ctx, life context.Context) error {
 	}
 }
 
-// taken is how many bytes are given out.
+// taken returns the bytes in use.
 func (b *budget) taken() uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -9,64 +9,62 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// call is records that wait to be appended to one partition, together. Its
-// records belong to the caller and are read until the call is claimed for a
-// batch, or ended, both under the lock of its lane.
+// A call is a group of records to append to one partition. The records belong to the caller.
+// They are read under the queue's lock, until the call is put in a batch or ends.
 type call struct {
 	pool    *callPool
-	lane    *queue
+	queue   *queue
 	records []record.Record
-	size    int // taken of the producer's room
+	size    int // bytes held in Producer.buffer
 	since   time.Time
-	values  context.Context // of an operation that is traced; else nil
+	values  context.Context // the traced operation's context, or nil
 	share   *share          // set if the call is one of several pieces for its partition
 
 	condition *storage.Offset // see ProduceIf; such a call has a batch to itself
 	acked     int             // if not 0, the call stands for this many records that were acknowledged early
 
-	// Of the lane's lock:
+	// Guarded by the queue's lock:
 	state callState
-	batch *pendingBatch // that it was claimed for
-	place int           // in batch.calls, or counted from the lane's first call on
+	batch *pendingBatch // the batch that holds its records
+	place int           // index in batch.calls, or among all calls ever queued
 
-	// Who waits hears of the end on a channel, who does not by a callback, in its
-	// turn.
-	ready chan ended // buffered
+	// A synchronous call gets its result on ready, an asynchronous one through done.
+	ready chan result // buffered
 	async bool
-	done  func(record.Position, error) // of an async call; nil: nobody cares
+	done  func(record.Position, error) // may be nil
 	one   [1]record.Record             // records of an async call
-	watch *watch                       // of an async call's context; nil: it never ends
-	mark  func()                       // see lane.mark
+	watch *watch                       // watches an async call's context; nil if that cannot end
+	mark  func()                       // see queue.mark
 }
 
 type callState uint8
 
 const (
 	callNew     callState = iota
-	callWaiting           // in lane.mu.queue
+	callWaiting           // in queue.mu.calls
 	callClaimed           // its records are in a batch
 	callEnded
 )
 
-// ended is what became of a call.
-type ended struct {
+// A result is the outcome of a call.
+type result struct {
 	base storage.Offset
 	err  error
 }
 
-// callPool keeps calls, and above all their channels, for reuse.
+// A callPool reuses calls, mainly for their channels.
 type callPool struct{ pool sync.Pool }
 
 func (p *callPool) get(records []record.Record, size int) *call {
 	c, ok := p.pool.Get().(*call)
 	if !ok {
-		c = &call{pool: p, ready: make(chan ended, 1)}
+		c = &call{pool: p, ready: make(chan result, 1)}
 	}
 	c.records, c.size, c.state = records, size, callNew
 	return c
 }
 
-// getAsync returns a call of one record that nobody waits for.
+// getAsync returns an asynchronous call of one record.
 func (p *callPool) getAsync(record record.Record, done func(record.Position, error)) *call {
 	c := p.get(nil, 0)
 	c.async, c.done, c.one[0] = true, done, record
@@ -74,43 +72,43 @@ func (p *callPool) getAsync(record record.Record, done func(record.Position, err
 	return c
 }
 
-// free gives a call back. Nobody else may know of it any more: neither its lane
-// nor its batch do once it has ended, and contexts only know lanes.
+// free returns an ended call to the pool. By then neither its queue nor its batch refers to it,
+// and context watches refer only to queues.
 func (c *call) free() {
-	c.lane, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
+	c.queue, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
 	c.async, c.done, c.one[0], c.share = false, nil, record.Record{}, nil
 	c.condition, c.acked = nil, 0
 	c.pool.pool.Put(c)
 }
 
-// ending is a call and what it is to be told: see lane.unlock.
-type ending struct {
+// A completion is a call with the result that queue.unlock delivers to it.
+type completion struct {
 	call *call
-	ended
+	result
 }
 
-// pendingBatch is an encoded batch of a lane that is not answered yet.
+// A pendingBatch is an encoded batch without a final result.
 type pendingBatch struct {
-	data     []byte
-	values   context.Context // of the first call, traced or not; not its end
-	calls    []*call         // nil for those that gave up
-	after    []ending        // of calls behind it, that hear of their end after it
-	counts   []int           // records of each
-	size     int             // taken of the producer's room
-	count    int
-	first    record.Sequence
-	since    time.Time // of the oldest call
-	numbered bool      // identity and first are in data
-	flying   bool      // sent and not answered
-	sent     bool      // it was, once
-	given    bool      // data belongs to a partition here: copy before it is changed
-	unknown  bool      // an attempt may have appended it
-	renewed  int       // how often it was given another identity
-	away     int       // how often it was sent to another node
-	ordinal  int       // among the lane's batches
-	ticket   ticket    // while flying
-	behind   bool      // when last sent, an earlier batch was unanswered
-	synced   bool      // a leader has had it in its journal; only with AcksLeader
+	data      []byte
+	values    context.Context // carries the first call's trace values, but not its cancellation
+	calls     []*call         // nil for canceled calls
+	after     []completion    // results of later calls, to deliver after this batch's
+	counts    []int           // number of records of each call
+	size      int             // bytes held in Producer.buffer
+	count     int
+	first     record.Sequence
+	since     time.Time // of the oldest call
+	numbered  bool      // data has its producer identity and sequence number
+	inFlight  bool      // sent, and awaiting a response
+	sent      bool      // sent at least once
+	handedOff bool      // a local partition owns data; copy it before changing it
+	unknown   bool      // an attempt may have appended it
+	renewed   int       // times that it got a new identity
+	timeouts  int       // remote attempts that got no response
+	ordinal   int       // position among the queue's batches
+	ticket    ticket    // valid while inFlight
+	behind    bool      // when last sent, an earlier batch was in flight
+	synced    bool      // a leader has had it in its journal; only with AcksLeader
 
 	share     *share // of its last call
 	abandoned error  // why an earlier piece of share failed

@@ -15,11 +15,11 @@ import (
 func (p *Producer) refuse(c *call, at record.Position, err error) {
 	done := c.done
 	c.free()
-	p.tell(done, at, err)
+	p.runCallback(done, at, err)
 }
 
-// tell calls a function of the host: what it does must not end the goroutine.
-func (p *Producer) tell(done func(record.Position, error), at record.Position, err error) {
+// runCallback calls done, and logs a panic in it.
+func (p *Producer) runCallback(done func(record.Position, error), at record.Position, err error) {
 	if done == nil {
 		return
 	}
@@ -31,41 +31,39 @@ func (p *Producer) tell(done func(record.Position, error), at record.Position, e
 	done(at, err)
 }
 
-// maxSpare is how many endings of callbacks a lane has room for while it has
-// none.
+// maxSpare is the largest capacity at which an empty list of callbacks is reused.
 const maxSpare = 1024
 
-// outbox is what the goroutine that calls back has taken over. It is that
-// goroutine's, and its successor's.
-type outbox struct {
-	endings []ending
+// A callbackList holds the callbacks being run. It belongs to the queue's callback goroutine.
+type callbackList struct {
+	endings []completion
 	next    int
 }
 
-// callBack calls the callbacks of the calls that have ended, until there are no
-// more. inCallback looks for its stack frame.
+// callBack runs the callbacks of ended calls until none is left. inCallback looks for its stack
+// frame.
 //
 //go:noinline
-func (l *queue) callBack() {
+func (q *queue) callBack() {
 	finished := false
 	defer func() {
 		if !finished { // a callback called runtime.Goexit
-			go l.callBack()
+			go q.callBack()
 		}
 	}()
-	box := &l.outbox
+	box := &q.running
 	for {
 		for box.next < len(box.endings) {
 			e := box.endings[box.next]
-			box.endings[box.next] = ending{}
+			box.endings[box.next] = completion{}
 			box.next++
-			l.callBackOne(e)
+			q.callBackOne(e)
 		}
-		l.mu.Lock()
-		if len(l.mu.untold) == 0 {
-			l.mu.telling = false
-			l.p.tells(l, false)
-			l.mu.Unlock()
+		q.mu.Lock()
+		if len(q.mu.callbacks) == 0 {
+			q.mu.callingBack = false
+			q.p.trackCallbacks(q, false)
+			q.mu.Unlock()
 			finished = true
 			return
 		}
@@ -73,45 +71,44 @@ func (l *queue) callBack() {
 		if cap(spare) > maxSpare {
 			spare = nil
 		}
-		box.endings, box.next, l.mu.untold = l.mu.untold, 0, spare
-		l.mu.Unlock()
+		box.endings, box.next, q.mu.callbacks = q.mu.callbacks, 0, spare
+		q.mu.Unlock()
 	}
 }
 
-func (l *queue) callBackOne(e ending) {
+func (q *queue) callBackOne(e completion) {
 	if e.call.mark != nil {
 		e.call.mark()
 		return
 	}
 	done := e.call.done
-	l.p.backlog.give(e.call.size)
+	q.p.backlog.release(e.call.size)
 	e.call.free()
-	l.p.tell(done, l.position(e.base, 0), e.err)
+	q.p.runCallback(done, q.position(e.base, 0), e.err)
 }
 
-// mark has passed called when all calls that the lane has now were told what
-// became of them.
-func (l *queue) mark(passed func()) {
-	c := &call{lane: l, since: l.p.env.Clock.Now(), async: true, mark: passed}
-	l.mu.Lock()
-	l.queueLocked(c)
-	l.unlock(l.passLocked(nil))
+// mark calls passed once all calls now in the queue have received their results.
+func (q *queue) mark(passed func()) {
+	c := &call{queue: q, since: q.p.env.Clock.Now(), async: true, mark: passed}
+	q.mu.Lock()
+	q.queueLocked(c)
+	q.unlock(q.passLocked(nil))
 }
 
-// isMark reports whether a call is not one, but waits for those before it.
+// isMark reports whether c is a marker for Flush rather than a call with records.
 func (c *call) isMark() bool { return c.mark != nil }
 
-// passLocked takes marks from the front of the queue: they wait for flight, if
-// that is not empty.
-func (l *queue) passLocked(out []ending) []ending {
-	for len(l.mu.queue) > 0 && l.mu.queue[0].isMark() {
-		c := l.mu.queue[0]
-		l.dequeueLocked(1)
+// passLocked removes markers from the front of the queue. They complete after the last pending
+// batch, or at once if there is none.
+func (q *queue) passLocked(out []completion) []completion {
+	for len(q.mu.calls) > 0 && q.mu.calls[0].isMark() {
+		c := q.mu.calls[0]
+		q.dequeueLocked(1)
 		c.state = callEnded
-		if n := len(l.mu.flight); n > 0 {
-			l.mu.flight[n-1].after = append(l.mu.flight[n-1].after, ending{call: c})
+		if n := len(q.mu.batches); n > 0 {
+			q.mu.batches[n-1].after = append(q.mu.batches[n-1].after, completion{call: c})
 		} else {
-			out = append(out, ending{call: c})
+			out = append(out, completion{call: c})
 		}
 	}
 	return out
@@ -122,11 +119,11 @@ func (l *queue) passLocked(out []ending) []ending {
 // may exceed the limit, because it would otherwise wait for itself.
 func (p *Producer) reserveCallback(ctx context.Context, size int) error {
 	switch {
-	case p.backlog.tryTake(size):
+	case p.backlog.tryAcquire(size):
 	case inCallback():
 		p.backlog.overdraw(size)
 	default:
-		return p.backlog.take(ctx, p.life, size)
+		return p.backlog.acquire(ctx, p.life, size)
 	}
 	return nil
 }

@@ -15,71 +15,70 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// giveUp ends a call whose context has ended.
-func (l *queue) giveUp(ctx context.Context, c *call) {
-	l.mu.Lock()
-	l.unlock(l.giveUpLocked(nil, ctx, c))
+// cancel ends a call whose context has ended.
+func (q *queue) cancel(ctx context.Context, c *call) {
+	q.mu.Lock()
+	q.unlock(q.cancelLocked(nil, ctx, c))
 }
 
-func (l *queue) giveUpLocked(out []ending, ctx context.Context, c *call) []ending {
+func (q *queue) cancelLocked(out []completion, ctx context.Context, c *call) []completion {
 	var err error
-	var passed []ending
+	var passed []completion
 	switch c.state {
 	case callWaiting:
-		passed = l.leaveLocked(c)
-		err = l.notTakenLocked(ctx.Err())
+		passed = q.leaveLocked(c)
+		err = q.notTakenLocked(ctx.Err())
 	case callClaimed:
 		c.batch.calls[c.place] = nil
-		if l.withdrawLocked(c) {
-			err = l.notTakenLocked(ctx.Err())
+		if q.withdrawLocked(c) {
+			err = q.notTakenLocked(ctx.Err())
 			break
 		}
-		err = request.Wrap(fmt.Sprintf("the records for %v were sent and not answered", l.at()), l.withDiskFullLocked(raftlog.UnknownCause(ctx)))
+		err = request.Wrap(fmt.Sprintf("the records for %v were sent and not answered", q.at()), q.withDiskFullLocked(raftlog.UnknownCause(ctx)))
 	default:
 		return out
 	}
 	c.state = callEnded
-	return append(append(out, ending{c, ended{record.NoOffset, err}}), passed...)
+	return append(append(out, completion{c, result{record.NoOffset, err}}), passed...)
 }
 
-// leaveLocked takes a call out of the queue, from wherever it is, and returns
-// the marks that waited for it alone.
-func (l *queue) leaveLocked(c *call) []ending {
-	l.mu.queue[c.place-l.mu.gone] = nil
-	l.dequeueLocked(0)
-	l.waiting.Add(-int64(c.size))
-	l.p.room.give(c.size)
-	return l.passLocked(nil)
+// leaveLocked removes a call from anywhere in the queue, and returns the markers that were
+// waiting only for it.
+func (q *queue) leaveLocked(c *call) []completion {
+	q.mu.calls[c.place-q.mu.dequeued] = nil
+	q.dequeueLocked(0)
+	q.waiting.Add(-int64(c.size))
+	q.p.buffer.release(c.size)
+	return q.passLocked(nil)
 }
 
-// watches has a lane hear of the ends of the contexts of its async calls: once for
-// all calls of a context, since many records share one, and to hear of it for
-// each costs more than all else that is done for a small record. Guarded by the
-// lane's lock.
+// watches tracks the contexts of a queue's asynchronous calls. Calls with the same context
+// share one watch, because context.AfterFunc costs more than all other work for a small record.
+// It is guarded by the queue's lock.
 type watches struct {
-	// By what closes when the context ends: contexts need not be comparable.
+	// by is keyed by the Done channel, since contexts need not be comparable.
 	by map[<-chan struct{}]*watch
-	// idle is one that no call has: it is kept until there is another one, since
-	// the next record is likely to have the same context.
+	// idle is a watch without calls, kept because the next record probably has the same
+	// context.
 	idle *watch
 }
 
-// watch is one context.
+// A watch observes one context.
 type watch struct {
 	ctx   context.Context
 	done  <-chan struct{}
-	calls int // that have not ended, or whose end nobody was told of yet
+	calls int // number whose results have not been delivered
 	stop  func() bool
 }
 
-// watchLocked has the lane give up a call, which is to be queued, when ctx ends.
-func (l *queue) watchLocked(ctx context.Context, done <-chan struct{}, c *call) {
-	ws := &l.mu.watches
+// watchLocked arranges for c, which is about to be queued, to be canceled when ctx ends.
+func (q *queue) watchLocked(ctx context.Context, done <-chan struct{}, c *call) {
+	ws := &q.mu.watches
 	w := ws.by[done]
 	if w == nil {
 		ws.endIdle()
 		w = &watch{ctx: ctx, done: done}
-		w.stop = context.AfterFunc(ctx, func() { l.giveUpAll(w) })
+		w.stop = context.AfterFunc(ctx, func() { q.cancelAll(w) })
 		if ws.by == nil {
 			ws.by = map[<-chan struct{}]*watch{}
 		}
@@ -93,24 +92,24 @@ func (l *queue) watchLocked(ctx context.Context, done <-chan struct{}, c *call) 
 }
 
 // unwatchLocked notes that a call has ended.
-func (l *queue) unwatchLocked(c *call) {
+func (q *queue) unwatchLocked(c *call) {
 	w := c.watch
 	if w == nil {
 		return
 	}
 	c.watch = nil
-	ws := &l.mu.watches
+	ws := &q.mu.watches
 	if w.calls--; w.calls > 0 || ws.by[w.done] != w { // its context has ended
 		return
 	}
 	ws.endIdle()
 	ws.idle = w
-	if l.mu.ended != nil {
+	if q.mu.ended != nil {
 		ws.endIdle()
 	}
 }
 
-// endIdle forgets the context that no call has.
+// endIdle stops the idle watch.
 func (ws *watches) endIdle() {
 	if w := ws.idle; w != nil {
 		w.stop()
@@ -119,34 +118,34 @@ func (ws *watches) endIdle() {
 	}
 }
 
-// giveUpAll ends all calls whose context has ended, in their order.
-func (l *queue) giveUpAll(w *watch) {
-	l.mu.Lock()
-	ws := &l.mu.watches
+// cancelAll cancels the calls of an ended context, in order.
+func (q *queue) cancelAll(w *watch) {
+	q.mu.Lock()
+	ws := &q.mu.watches
 	if ws.idle == w {
 		ws.idle = nil
 	}
-	if ws.by[w.done] == w { // it tells nothing to a call that is only about to be queued
+	if ws.by[w.done] == w { // a later call with this context needs a new watch
 		delete(ws.by, w.done)
 	}
-	var out []ending
-	for _, b := range l.mu.flight {
+	var out []completion
+	for _, b := range q.mu.batches {
 		for _, c := range b.calls {
 			if c != nil && c.watch == w {
-				out = l.giveUpLocked(out, w.ctx, c)
+				out = q.cancelLocked(out, w.ctx, c)
 			}
 		}
 	}
-	// Calls leave the queue while it is looked through; their places stay, empty.
-	for _, c := range l.mu.queue {
+	// Canceling a call only sets its slot to nil, so the iteration is safe.
+	for _, c := range q.mu.calls {
 		if c != nil && c.watch == w {
-			out = l.giveUpLocked(out, w.ctx, c)
+			out = q.cancelLocked(out, w.ctx, c)
 		}
 	}
-	l.unlock(out)
+	q.unlock(out)
 }
 
-// diskRejection is a lane's last rejection by a full disk. It outlives the error
+// diskRejection is a queue's last rejection by a full disk. It outlives the error
 // of the last attempt, because a leader with a full disk also rejects records
 // while it looks for a successor.
 type diskRejection struct {
@@ -155,33 +154,33 @@ type diskRejection struct {
 }
 
 // noteDiskFullLocked records err if it is a rejection by a full disk.
-func (l *queue) noteDiskFullLocked(err error) {
+func (q *queue) noteDiskFullLocked(err error) {
 	if full, ok := errors.AsType[*raftlog.DiskFullError](err); ok {
-		l.mu.rejection = diskRejection{full, l.p.env.Clock.Now()}
+		q.mu.rejection = diskRejection{full, q.p.env.Clock.Now()}
 	}
 }
 
-// diskFullLocked reports whether a full disk is what holds the lane up.
-func (l *queue) diskFullLocked() bool {
-	r := l.mu.rejection
-	return r.err != nil && l.p.env.Clock.Now().Sub(r.at) < max(l.p.env.CallTimeout, 2*backoff.MaxRequest)
+// diskFullLocked reports whether a full disk is what holds the queue up.
+func (q *queue) diskFullLocked() bool {
+	r := q.mu.rejection
+	return r.err != nil && q.p.env.Clock.Now().Sub(r.at) < max(q.p.env.CallTimeout, 2*backoff.MaxRequest)
 }
 
-// withDiskFullLocked adds the lane's *DiskFullError, if any, to err without
+// withDiskFullLocked adds the queue's *DiskFullError, if any, to err without
 // changing the outcome.
-func (l *queue) withDiskFullLocked(err error) error {
-	if !l.diskFullLocked() || errors.As(err, new(*raftlog.DiskFullError)) {
+func (q *queue) withDiskFullLocked(err error) error {
+	if !q.diskFullLocked() || errors.As(err, new(*raftlog.DiskFullError)) {
 		return err
 	}
-	return fmt.Errorf("%w: %w", err, wire.WithoutOutcome(l.mu.rejection.err))
+	return fmt.Errorf("%w: %w", err, wire.WithoutOutcome(q.mu.rejection.err))
 }
 
 // withdrawLocked takes a canceled call out of a batch that waits for disk space,
 // and reports whether its records will certainly never be appended. The batch is
 // rewritten by dropWithdrawnLocked before it is sent again.
-func (l *queue) withdrawLocked(c *call) bool {
-	inDoubt := slices.ContainsFunc(l.mu.flight, func(b *pendingBatch) bool { return b.flying || b.unknown })
-	if inDoubt || !l.mu.recovering || !l.diskFullLocked() || c.share != nil && c.share.inDoubt {
+func (q *queue) withdrawLocked(c *call) bool {
+	inDoubt := slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.inFlight || b.unknown })
+	if inDoubt || !q.mu.recovering || !q.diskFullLocked() || c.share != nil && c.share.inDoubt {
 		if c.share != nil {
 			c.share.inDoubt = true
 		}
@@ -194,27 +193,27 @@ func (l *queue) withdrawLocked(c *call) bool {
 	b.withdrawn[c.place] = true
 	b.count -= b.counts[c.place]
 	b.size -= c.size
-	l.p.room.give(c.size)
+	q.p.buffer.release(c.size)
 	return true
 }
 
 // dropWithdrawnLocked removes the records of withdrawn calls and closes the gaps
 // they leave in the sequence.
-func (l *queue) dropWithdrawnLocked(out []ending) []ending {
-	if !slices.ContainsFunc(l.mu.flight, func(b *pendingBatch) bool { return b.withdrawn != nil }) {
+func (q *queue) dropWithdrawnLocked(out []completion) []completion {
+	if !slices.ContainsFunc(q.mu.batches, func(b *pendingBatch) bool { return b.withdrawn != nil }) {
 		return out
 	}
-	if front := l.mu.flight[0]; front.numbered && l.mu.identity.id != 0 {
-		l.renumberLocked(front.first)
+	if front := q.mu.batches[0]; front.numbered && q.mu.identity.id != 0 {
+		q.renumberLocked(front.first)
 	}
-	for _, b := range slices.Clone(l.mu.flight) {
+	for _, b := range slices.Clone(q.mu.batches) {
 		switch {
 		case b.withdrawn == nil:
 		case b.count == 0:
-			out = l.removeLocked(out, b, record.NoOffset, nil)
+			out = q.removeLocked(out, b, record.NoOffset, nil)
 		default:
-			if err := l.reencode(b); err != nil {
-				return l.endLocked(out, err)
+			if err := q.reencode(b); err != nil {
+				return q.endLocked(out, err)
 			}
 		}
 	}
@@ -222,9 +221,9 @@ func (l *queue) dropWithdrawnLocked(out []ending) []ending {
 }
 
 // reencode encodes b without the records of its withdrawn calls.
-func (l *queue) reencode(b *pendingBatch) error {
-	builders := l.p.env.Builders
-	builder, records := builders.Get(l.p.env.Clock.Now()), builders.GetRecords()
+func (q *queue) reencode(b *pendingBatch) error {
+	builders := q.p.env.Builders
+	builder, records := builders.Get(q.p.env.Clock.Now()), builders.GetRecords()
 	defer builders.Put(builder)
 	defer builders.PutRecords(records)
 	old := batch.Of(b.data)
@@ -239,7 +238,7 @@ func (l *queue) reencode(b *pendingBatch) error {
 			b.counts[i] = 0
 		}
 	}
-	b.data = builder.Build(batch.Info{Incarnation: l.Incarnation, Codec: l.p.cfg.Codec, Producer: old.Producer()})
-	b.withdrawn, b.given = nil, false
+	b.data = builder.Build(batch.Info{Incarnation: q.Incarnation, Codec: q.p.cfg.Codec, Producer: old.Producer()})
+	b.withdrawn, b.handedOff = nil, false
 	return records.Err()
 }

@@ -19,15 +19,15 @@ const (
 
 // gate holds back small batches while a producer has many in flight. A raft entry
 // costs about as much as ten records, so batches that grow while they wait raise
-// throughput. Under light load the gate stays open. Its lock comes after a lane's.
+// throughput. Under light load the gate stays open. Its lock comes after a queue's.
 type gate struct {
 	p *Producer
 
 	mu      sync.Mutex
-	flying  int    // unanswered batches sent in this epoch
+	flying  int    // batches of this epoch in flight
 	epoch   uint64 // advances when the gate stops waiting for slow batches
 	held    []*queue
-	timer   clock.Stopper // runs while lanes are held
+	timer   clock.Stopper // runs while queues are held
 	waited  time.Duration // when timer fires
 	opening bool
 }
@@ -38,8 +38,8 @@ type ticket struct {
 	epoch uint64
 }
 
-// hold reports whether l must wait. If so, the gate calls l.release later.
-func (g *gate) hold(l *queue) bool {
+// hold reports whether q must wait. If so, the gate calls q.release later.
+func (g *gate) hold(q *queue) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.flying < gateBatches && !g.opening {
@@ -49,7 +49,7 @@ func (g *gate) hold(l *queue) bool {
 		g.waited = 0
 		g.extendLocked()
 	}
-	g.held = append(g.held, l)
+	g.held = append(g.held, q)
 	return true
 }
 
@@ -106,7 +106,7 @@ func (g *gate) open() {
 	held := g.held
 	g.held, g.opening = nil, false
 	g.mu.Unlock()
-	for _, l := range held {
-		l.release()
+	for _, q := range held {
+		q.release()
 	}
 }

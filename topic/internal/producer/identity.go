@@ -15,43 +15,43 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// identity is who a producer is in one lane: its batches there are numbered
-// from 0. The zero value is nobody yet.
+// An identity is the producer ID and epoch under which a queue numbers its batches, from 0. The
+// zero value is no identity.
 type identity struct {
 	id    record.ProducerID
 	epoch record.ProducerEpoch
-	used  bool     // up: another one is needed
-	token [16]byte // tells the producer from others of its name; drawn once
+	used  bool     // it cannot be used again in this partition
+	token [16]byte // random; distinguishes the producer from others of its name
 }
 
-// identifyLocked reports whether the lane may number batches; if not, it will
-// be pumped when it may.
-func (l *queue) identifyLocked() bool {
-	if l.p.cfg.Anonymous || l.mu.identity.id != 0 && !l.mu.identity.used {
+// identifyLocked reports whether the queue has a usable identity. If not, the queue is pumped
+// when it gets one.
+func (q *queue) identifyLocked() bool {
+	if q.p.cfg.Anonymous || q.mu.identity.id != 0 && !q.mu.identity.used {
 		return true
 	}
-	if l.mu.asking {
+	if q.mu.awaitingID {
 		return false
 	}
-	known, ok := l.p.ask(l)
+	known, ok := q.p.identityFor(q)
 	if !ok {
-		l.mu.asking = true
+		q.mu.awaitingID = true
 		return false
 	}
-	l.mu.identity = known
+	q.mu.identity = known
 	return true
 }
 
-// ask returns the producer's identity if it is of use to the lane, or has the
-// lane told later.
-func (p *Producer) ask(l *queue) (identity, bool) {
+// identityFor returns the producer's identity if q has not used it up. Otherwise it requests a
+// new one for q.
+func (p *Producer) identityFor(q *queue) (identity, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	last, known := l.mu.identity, p.mu.identity
+	last, known := q.mu.identity, p.mu.identity
 	if known.id != 0 && (known.id != last.id || known.epoch != last.epoch) {
 		return known, true
 	}
-	p.mu.asking = append(p.mu.asking, l)
+	p.mu.awaitingID = append(p.mu.awaitingID, q)
 	p.requestIdentityLocked()
 	return identity{}, false
 }
@@ -64,11 +64,10 @@ func (p *Producer) requestIdentityLocked() {
 	}
 }
 
-// identify gets an identity from the metadata for all lanes that ask.
+// identify obtains an identity from the metadata for all waiting queues.
 //
-// A named producer that needs another epoch says which one it holds: if a newer
-// producer has taken the name over, it gets none and must not fence that one.
-// Asking again, after an answer that was lost, grants nothing twice.
+// A named producer that needs a new epoch sends the one it holds, so that it cannot fence a
+// newer producer that has taken over the name. The request is idempotent.
 func (p *Producer) identify() {
 	var b backoff.Request
 	p.mu.Lock()
@@ -95,7 +94,7 @@ func (p *Producer) identify() {
 			p.fence(err)
 			return
 		}
-		p.expireAsking(err)
+		p.expireWaiting(err)
 		b.Wait(p.life, p.env.Clock, nil)
 	}
 }
@@ -109,20 +108,20 @@ func (p *Producer) awaitTurn() bool {
 		case p.name.turn <- struct{}{}:
 			return true
 		case <-ticker.C():
-			p.expireAsking(errors.New("another producer of this name is waiting for an epoch"))
+			p.expireWaiting(errors.New("another producer of this name is waiting for an epoch"))
 		case <-p.life.Done():
 			return false
 		}
 	}
 }
 
-// expireAsking reports err to the lanes that wait for an identity.
-func (p *Producer) expireAsking(err error) {
+// expireWaiting reports err to the queues that wait for an identity.
+func (p *Producer) expireWaiting(err error) {
 	p.mu.Lock()
-	lanes := append([]*queue(nil), p.mu.asking...)
+	queues := append([]*queue(nil), p.mu.awaitingID...)
 	p.mu.Unlock()
-	for _, l := range lanes {
-		l.waitingFor(err)
+	for _, q := range queues {
+		q.waitingFor(err)
 	}
 }
 
@@ -130,22 +129,22 @@ func (p *Producer) identified(now identity) {
 	p.mu.Lock()
 	p.mu.identity, p.mu.identifying = now, false
 	p.claimed.Broadcast()
-	lanes := p.mu.asking
-	p.mu.asking = nil
+	queues := p.mu.awaitingID
+	p.mu.awaitingID = nil
 	p.mu.Unlock()
-	for _, l := range lanes {
-		l.mu.Lock()
-		l.mu.identity, l.mu.asking = now, false
-		l.unlock(l.pumpLocked(nil))
+	for _, q := range queues {
+		q.mu.Lock()
+		q.mu.identity, q.mu.awaitingID = now, false
+		q.unlock(q.pumpLocked(nil))
 	}
 }
 
-// waitingFor ends calls that have waited too long for an identity.
-func (l *queue) waitingFor(err error) {
-	l.mu.Lock()
-	l.mu.last = raftlog.Retry(fmt.Errorf("%w: %w", metastore.ErrUnavailable, wire.WithoutOutcome(err)))
-	l.noteDiskFullLocked(err)
-	l.unlock(l.expireLocked(nil))
+// waitingFor records why there is no identity yet, and fails calls that have timed out.
+func (q *queue) waitingFor(err error) {
+	q.mu.Lock()
+	q.mu.last = raftlog.Retry(fmt.Errorf("%w: %w", metastore.ErrUnavailable, wire.WithoutOutcome(err)))
+	q.noteDiskFullLocked(err)
+	q.unlock(q.expireLocked(nil))
 }
 
 // producerName orders the producers of one name on this node. They request

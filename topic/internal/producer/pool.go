@@ -130,7 +130,7 @@ func (pool *Pool) Keep(alive func(storage.Incarnation) bool) {
 func (pool *Pool) Drain() (bytes uint64) {
 	pool.draining.Store(true)
 	for _, p := range pool.all() {
-		bytes += p.room.taken()
+		bytes += p.buffer.taken()
 	}
 	return bytes
 }

@@ -39,8 +39,7 @@ func (p *Producer) produceAny(ctx context.Context, topic string, records []recor
 	return p.scatter(ctx, v, records)
 }
 
-// ProduceTo is Produce to one partition, whatever the keys are. For a partition
-// that the topic does not have the error is a *NoPartitionError.
+// ProduceTo implements topic.Producer.ProduceTo.
 func (p *Producer) ProduceTo(ctx context.Context, topic string, partition uint32, records ...record.Record) ([]record.Position, error) {
 	if p.env.Trace == nil {
 		return p.produceTo(ctx, topic, partition, records)
@@ -52,11 +51,11 @@ func (p *Producer) ProduceTo(ctx context.Context, topic string, partition uint32
 }
 
 func (p *Producer) produceTo(ctx context.Context, topic string, partition uint32, records []record.Record) ([]record.Position, error) {
-	l, err := p.prepareTo(ctx, topic, partition, records)
+	q, err := p.prepareTo(ctx, topic, partition, records)
 	if err != nil || len(records) == 0 {
 		return nil, request.Explain(ctx, err, "produce to %s/%d", topic, partition)
 	}
-	return p.produce(ctx, l, records)
+	return p.produce(ctx, q, records)
 }
 
 // ProduceAsync implements topic.Producer.ProduceAsync.
@@ -71,28 +70,27 @@ func (p *Producer) ProduceAsync(ctx context.Context, topic string, rec record.Re
 	p.beginAsync(ctx, p.choose(v, rec.Key), c)
 }
 
-// ProduceToAsync is ProduceAsync to one partition, whatever the key is. For a
-// partition that the topic does not have the error is a *NoPartitionError.
+// ProduceToAsync implements topic.Producer.ProduceToAsync.
 func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition uint32, rec record.Record, done func(record.Position, error)) {
 	c := p.calls.getAsync(rec, done)
 	ctx = p.traceAsync(ctx, topic, int(partition), c)
-	l, err := p.prepareTo(ctx, topic, partition, c.records)
+	q, err := p.prepareTo(ctx, topic, partition, c.records)
 	if err != nil {
 		p.refuse(c, record.Position{Partition: partition, Offset: record.NoOffset}, request.Explain(ctx, err, "produce to %s/%d", topic, partition))
 		return
 	}
-	p.beginAsync(ctx, l, c)
+	p.beginAsync(ctx, q, c)
 }
 
-func (p *Producer) beginAsync(ctx context.Context, l *queue, c *call) {
-	_, c.size = fitting(c.records, l.limit)
+func (p *Producer) beginAsync(ctx context.Context, q *queue, c *call) {
+	_, c.size = fitting(c.records, q.limit)
 	if err := p.reserveCallback(ctx, c.size); err != nil {
-		p.refuse(c, record.Position{Partition: l.Partition, Offset: record.NoOffset}, l.about(err))
+		p.refuse(c, record.Position{Partition: q.Partition, Offset: record.NoOffset}, q.annotate(err))
 		return
 	}
-	if err := p.begin(ctx, l, c); err != nil {
-		p.backlog.give(c.size)
-		p.refuse(c, record.Position{Partition: l.Partition, Offset: record.NoOffset}, err)
+	if err := p.begin(ctx, q, c); err != nil {
+		p.backlog.release(c.size)
+		p.refuse(c, record.Position{Partition: q.Partition, Offset: record.NoOffset}, err)
 	}
 }
 
@@ -107,15 +105,15 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 		defer func() { end(err) }()
 	}
 	_, size := fitting(records, math.MaxInt)
-	l, err := p.prepareTo(ctx, tp.Topic, tp.Partition, records)
+	q, err := p.prepareTo(ctx, tp.Topic, tp.Partition, records)
 	switch {
 	case err != nil:
 	case len(records) == 0:
 		err = &metastore.InvalidError{Field: "records", Value: "empty", Allowed: "at least one record"}
 	case next < 0:
 		err = &metastore.InvalidError{Field: "next", Value: fmt.Sprint(next), Allowed: "0 or more"}
-	case len(records) > 1 && size > l.limit:
-		err = &record.TooLargeError{Record: -1, Size: size, Max: l.limit}
+	case len(records) > 1 && size > q.limit:
+		err = &record.TooLargeError{Record: -1, Size: size, Max: q.limit}
 	case p.env.Meta.ClusterVersion() < versionOfClauses:
 		err = p.awaitClauses(ctx)
 	}
@@ -124,7 +122,7 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 	}
 	c := p.calls.get(records, size)
 	c.condition = &next
-	if err = p.begin(ctx, l, c); err == nil {
+	if err = p.begin(ctx, q, c); err == nil {
 		_, err = c.wait(ctx)
 	}
 	return err
@@ -152,13 +150,13 @@ func (p *Producer) awaitClauses(ctx context.Context) error {
 	}
 }
 
-// traceProduce tells of a call.
+// traceProduce starts the trace of a call.
 func (p *Producer) traceProduce(ctx context.Context, topic string, partition int, records []record.Record) (context.Context, func(error)) {
 	op := request.Operation{Name: request.OpProduce, Topic: topic, Partition: partition, Records: len(records), Bytes: sizeOf(records)}
 	return p.env.Trace.Begin(ctx, op)
 }
 
-// traceAsync tells the host of the call, and when it ends.
+// traceAsync starts the trace of c, and ends it in c's callback.
 func (p *Producer) traceAsync(ctx context.Context, topic string, partition int, c *call) context.Context {
 	if p.env.Trace == nil {
 		return ctx
@@ -174,7 +172,7 @@ func (p *Producer) traceAsync(ctx context.Context, topic string, partition int, 
 	return inside
 }
 
-// sizeOf returns the bytes of records.
+// sizeOf returns the total size of records.
 func sizeOf(records []record.Record) int {
 	n := 0
 	for i := range records {
@@ -183,7 +181,7 @@ func sizeOf(records []record.Record) int {
 	return n
 }
 
-// prepare refuses what cannot be appended, and finds the topic.
+// prepare looks up the topic and checks that it accepts the records.
 func (p *Producer) prepare(ctx context.Context, topic string, records []record.Record) (*topicView, error) {
 	err := p.refuses(ctx)
 	if err != nil {
@@ -202,7 +200,7 @@ func (p *Producer) prepareTo(ctx context.Context, topic string, partition uint32
 	if err != nil || len(records) == 0 {
 		return nil, err
 	}
-	if request.CheckPartition(&v.topic, partition) != nil { // in the life that this node knows of
+	if request.CheckPartition(&v.topic, partition) != nil { // the cached topic may be outdated
 		v.suspect.Store(true)
 		if v, err = p.view(ctx, topic); err == nil {
 			err = request.CheckPartition(&v.topic, partition)
@@ -214,7 +212,7 @@ func (p *Producer) prepareTo(ctx context.Context, topic string, partition uint32
 	return p.queueFor(v, partition), nil
 }
 
-// refuses returns why a call is not to begin.
+// refuses returns why a new call must fail, or nil.
 func (p *Producer) refuses(ctx context.Context) error {
 	switch {
 	case ctx == nil:
@@ -239,48 +237,44 @@ func anyKey(records []record.Record) bool {
 	return false
 }
 
-// stickyBytes is how many bytes without keys wait for a partition before the
-// next one gets its turn.
+// stickyBytes is how many bytes of keyless records may wait for one partition before the next
+// is chosen.
 const stickyBytes = 16 << 10
 
-// choose returns the way to the partition for a key; nil is none.
+// choose returns the queue for a key, which may be nil.
 //
-// Records without keys go round, batch by batch: to the partition for which
-// some wait already, so that fewer and fuller batches travel, unless enough do
-// or it has no leader.
+// Keyless records go round-robin, batch by batch. To fill batches, they stay with the current
+// partition while it has a leader and some, but fewer than stickyBytes, are waiting.
 func (p *Producer) choose(v *topicView, key []byte) *queue {
-	n := uint32(len(v.lanes))
+	n := uint32(len(v.queues))
 	if key != nil {
 		return p.queueFor(v, PartitionOf(key, n))
 	}
-	l := p.queueFor(v, v.current.Load()%n)
-	if waiting := l.waiting.Load(); waiting > 0 && waiting < stickyBytes && !l.leaderless() {
-		return l
+	q := p.queueFor(v, v.current.Load()%n)
+	if waiting := q.waiting.Load(); waiting > 0 && waiting < stickyBytes && !q.leaderless() {
+		return q
 	}
 	for range n {
-		if l = p.queueFor(v, v.current.Add(1)%n); !l.leaderless() {
-			return l
+		if q = p.queueFor(v, v.current.Add(1)%n); !q.leaderless() {
+			return q
 		}
 	}
 	return p.queueFor(v, v.current.Add(1)%n)
 }
 
-// Avoided is how long records that may go anywhere stay away from a partition
-// after a failure: longer than the longest pause between two attempts.
-const Avoided = 2 * backoff.MaxRequest
+// AvoidFor is how long keyless records avoid a partition after a failure. It exceeds the
+// longest pause between retries.
+const AvoidFor = 2 * backoff.MaxRequest
 
 // leaderless reports whether records for the partition would have to wait.
-func (l *queue) leaderless() bool {
-	if at := l.trouble.Load(); at != nil && l.p.env.Clock.Now().Sub(*at) < Avoided {
+func (q *queue) leaderless() bool {
+	if at := q.failedAt.Load(); at != nil && q.p.env.Clock.Now().Sub(*at) < AvoidFor {
 		return true
 	}
-	return !l.p.env.Router.Leader(l.Address, l.place).Sure
+	return !q.p.env.Router.Leader(q.Address, q.place).Sure
 }
 
-// PartitionOf returns the partition, of a topic with n, for records with the
-// key: the 31 low bits of MurmurHash2 of the key, seed 0x9747b28c, modulo n. It
-// is the choice that Kafka's own producers make, and never changes. An n of 0
-// means one partition.
+// PartitionOf implements topic.PartitionOf.
 func PartitionOf(key []byte, n uint32) uint32 { return murmur2(key) & 0x7fffffff % max(n, 1) }
 
 func murmur2(key []byte) uint32 {
@@ -306,11 +300,11 @@ func murmur2(key []byte) uint32 {
 }
 
 // produce appends records to one partition, in pieces that fit a batch.
-func (p *Producer) produce(ctx context.Context, l *queue, records []record.Record) ([]record.Position, error) {
-	n, size := fitting(records, l.limit)
+func (p *Producer) produce(ctx context.Context, q *queue, records []record.Record) ([]record.Position, error) {
+	n, size := fitting(records, q.limit)
 	if n == len(records) {
 		c := p.calls.get(records, size)
-		if err := p.begin(ctx, l, c); err != nil {
+		if err := p.begin(ctx, q, c); err != nil {
 			return nil, err
 		}
 		base, err := c.wait(ctx)
@@ -319,15 +313,14 @@ func (p *Producer) produce(ctx context.Context, l *queue, records []record.Recor
 		}
 		positions := make([]record.Position, n)
 		for i := range positions {
-			positions[i] = l.position(base, i)
+			positions[i] = q.position(base, i)
 		}
 		return positions, nil
 	}
-	return p.produceSplit(ctx, l, records)
+	return p.produceSplit(ctx, q, records)
 }
 
-// fitting returns how many records from the front travel in one batch, and a
-// bound of their size.
+// fitting returns how many leading records fit in one batch, and an upper bound of their size.
 func fitting(records []record.Record, limit int) (n, size int) {
 	for i := range records {
 		s := records[i].Size() + wire.RecordOverhead
@@ -339,29 +332,29 @@ func fitting(records []record.Record, limit int) (n, size int) {
 	return len(records), size
 }
 
-// begin takes room for a call and queues it.
-func (p *Producer) begin(ctx context.Context, l *queue, c *call) error {
+// begin reserves buffer space for a call and queues it.
+func (p *Producer) begin(ctx context.Context, q *queue, c *call) error {
 	since := p.env.Clock.Now()
 	if err := p.reserve(ctx, c.size); err != nil {
-		return l.about(err)
+		return q.annotate(err)
 	}
-	l.enqueue(ctx, since, c)
+	q.enqueue(ctx, since, c)
 	return nil
 }
 
 // reserve takes size bytes of the buffer.
 func (p *Producer) reserve(ctx context.Context, size int) error {
-	if err := p.room.take(ctx, p.life, size); err != nil {
+	if err := p.buffer.acquire(ctx, p.life, size); err != nil {
 		return err
 	}
-	if p.pool.draining.Load() { // after the room was taken: Drain counts it, or is seen here
-		p.room.give(size)
+	if p.pool.draining.Load() { // checked after acquiring, so that Drain counts the call or is seen
+		p.buffer.release(size)
 		return record.ErrDraining
 	}
 	return nil
 }
 
-// wait returns what became of the call, which is not to be used any more.
+// wait returns the call's result and frees the call.
 func (c *call) wait(ctx context.Context) (storage.Offset, error) {
 	select {
 	case e := <-c.ready:
@@ -369,16 +362,16 @@ func (c *call) wait(ctx context.Context) (storage.Offset, error) {
 		return e.base, e.err
 	case <-ctx.Done():
 	}
-	c.lane.giveUp(ctx, c)
+	c.queue.cancel(ctx, c)
 	e := <-c.ready
 	c.free()
 	return e.base, e.err
 }
 
 // position returns where record i of a call at base is, as reported to the caller.
-func (l *queue) position(base storage.Offset, i int) record.Position {
-	if l.p.cfg.Acks != record.AcksQuorum {
-		return record.Position{Partition: l.Partition, Offset: record.NoOffset}
+func (q *queue) position(base storage.Offset, i int) record.Position {
+	if q.p.cfg.Acks != record.AcksQuorum {
+		return record.Position{Partition: q.Partition, Offset: record.NoOffset}
 	}
-	return record.Position{Partition: l.Partition, Offset: base + storage.Offset(i)}
+	return record.Position{Partition: q.Partition, Offset: base + storage.Offset(i)}
 }

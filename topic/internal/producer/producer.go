@@ -52,7 +52,7 @@ func (c Config) withDefaults() Config {
 	}
 	c.MaxInFlight = cmp.Or(c.MaxInFlight, 2)
 	if c.Anonymous {
-		c.MaxInFlight = 1 // a repeated batch must not overtake
+		c.MaxInFlight = 1 // a retried batch must not overtake a later one
 	}
 	return c
 }
@@ -77,18 +77,13 @@ func (c Config) validate() error {
 	return nil
 }
 
-// maxInFlight is below what a partition remembers of a producer, so that each
-// batch on its way can be repeated.
+// maxInFlight is below partition.RememberedBatches, so that every batch in flight can be
+// retried safely.
 const maxInFlight = 5
 
 var _ = [partition.RememberedBatches - maxInFlight]struct{}{}
 
-// Producer writes records to topics. Its methods are safe for concurrent use.
-//
-// Records of calls that wait for the same partition travel together; an idle
-// producer sends at once. What nobody answered is repeated, with the same sequence numbers
-// and so without duplicates, until it is answered or the producer is closed.
-// Calls to one partition that follow each other are appended in that order.
+// Producer implements topic.Producer.
 type Producer struct {
 	pool    *Pool
 	env     *Env
@@ -96,7 +91,7 @@ type Producer struct {
 	life    context.Context // ends when the producer is closed
 	stop    context.CancelCauseFunc
 	running sync.WaitGroup
-	room    budget // records without a result
+	buffer  budget // records without a result
 	backlog budget // asynchronous records whose callback has not started
 	name    *producerName
 	rank    int           // creation order within name, from 1
@@ -105,23 +100,23 @@ type Producer struct {
 
 	forwards atomic.Bool   // see canForward
 	lost     atomic.Uint64 // acknowledged records that failed
-	advanced atomic.Int64  // time of the last success of any lane, in Unix nanoseconds
+	advanced atomic.Int64  // time of the last success of any queue, in Unix nanoseconds
 	gate     gate
 
 	mu struct {
 		sync.Mutex
-		links       map[storage.NodeID]*link
-		views       map[string]*topicView
-		lanes       map[wire.Address]*queue   // that have not ended
-		telling     map[*queue]bool           // that are calling back
-		quiet       notify.Signal             // none is any more
-		spent       map[wire.Address]identity // of lanes that have ended
-		identity    identity
-		asking      []*queue // for an identity
-		identifying bool     // identify is running
-		failed      error    // a newer producer of the name was met
-		closing     bool     // no more calls
-		closed      bool     // no more goroutines
+		links         map[storage.NodeID]*link
+		views         map[string]*topicView
+		queues        map[wire.Address]*queue   // open queues
+		callingBack   map[*queue]bool           // queues with a callback goroutine
+		callbacksDone notify.Signal             // callingBack became empty
+		spent         map[wire.Address]identity // identities used by closed queues
+		identity      identity
+		awaitingID    []*queue
+		identifying   bool  // identify is running
+		failed        error // set once the producer is fenced
+		closing       bool  // no more calls
+		closed        bool  // no more goroutines
 	}
 }
 
@@ -132,11 +127,11 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 		return nil, raftlog.Refused(err)
 	}
 	p := &Producer{pool: pool, env: &pool.env, cfg: cfg}
-	p.room.max, p.room.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
+	p.buffer.max, p.buffer.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
 	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
 	p.life, p.stop = context.WithCancelCause(context.Background())
-	p.mu.views, p.mu.lanes, p.mu.spent = map[string]*topicView{}, map[wire.Address]*queue{}, map[wire.Address]identity{}
-	p.mu.telling, p.mu.links = map[*queue]bool{}, map[storage.NodeID]*link{}
+	p.mu.views, p.mu.queues, p.mu.spent = map[string]*topicView{}, map[wire.Address]*queue{}, map[wire.Address]identity{}
+	p.mu.callingBack, p.mu.links = map[*queue]bool{}, map[storage.NodeID]*link{}
 	p.gate.p = p
 	pool.mu.Lock()
 	defer pool.mu.Unlock()
@@ -149,7 +144,7 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 	return p, nil
 }
 
-// spawn starts a goroutine that Close waits for; false after it.
+// spawn starts a goroutine that Close waits for. It returns false once the producer is closed.
 func (p *Producer) spawn(f func()) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -169,12 +164,12 @@ func (p *Producer) Flush(ctx context.Context) error {
 }
 
 func (p *Producer) flush(ctx context.Context) error {
-	lanes := p.busyQueues()
-	passed := make(chan struct{}, len(lanes))
-	for _, l := range lanes {
-		l.mark(func() { passed <- struct{}{} })
+	queues := p.busyQueues()
+	passed := make(chan struct{}, len(queues))
+	for _, q := range queues {
+		q.mark(func() { passed <- struct{}{} })
 	}
-	for range lanes {
+	for range queues {
 		select {
 		case <-passed:
 		case <-ctx.Done():
@@ -192,10 +187,10 @@ func (p *Producer) Close(ctx context.Context) error {
 	p.mu.Lock()
 	p.mu.closing = true
 	p.mu.Unlock()
-	err := p.room.empty(ctx, p.life)
+	err := p.buffer.empty(ctx, p.life)
 	p.abort(record.ErrClosed)
 	if told := p.awaitCallbacks(ctx); told != nil {
-		return cmp.Or(err, told) // the manager still knows of it
+		return cmp.Or(err, told) // it stays in the pool, which waits for its callbacks
 	}
 	p.pool.mu.Lock()
 	defer p.pool.mu.Unlock()
@@ -203,7 +198,7 @@ func (p *Producer) Close(ctx context.Context) error {
 	return err
 }
 
-// abort ends the producer and everything that waits in it.
+// abort stops the producer and fails its pending calls.
 func (p *Producer) abort(cause error) {
 	p.mu.Lock()
 	p.mu.closing, p.mu.closed = true, true
@@ -211,31 +206,31 @@ func (p *Producer) abort(cause error) {
 	p.mu.Unlock()
 	p.failQueues(cause)
 	p.running.Wait()
-	p.failQueues(cause) // of calls that came in between
+	p.failQueues(cause) // calls that raced with the stop
 }
 
-// busyQueues are all lanes that may still have something to tell.
+// busyQueues returns the queues that may have undelivered results.
 func (p *Producer) busyQueues() []*queue {
-	lanes := p.allQueues()
+	queues := p.allQueues()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for l := range p.mu.telling {
-		if l.over.Load() { // else it is there already
-			lanes = append(lanes, l)
+	for q := range p.mu.callingBack {
+		if q.over.Load() { // open queues are already listed
+			queues = append(queues, q)
 		}
 	}
-	return lanes
+	return queues
 }
 
-// awaitCallbacks waits until no callback runs or is to be called.
+// awaitCallbacks waits until no callback is running or due.
 func (p *Producer) awaitCallbacks(ctx context.Context) error {
 	for {
 		p.mu.Lock()
-		if len(p.mu.telling) == 0 {
+		if len(p.mu.callingBack) == 0 {
 			p.mu.Unlock()
 			return nil
 		}
-		quiet := p.mu.quiet.Wait()
+		quiet := p.mu.callbacksDone.Wait()
 		p.mu.Unlock()
 		select {
 		case <-quiet:
@@ -245,43 +240,43 @@ func (p *Producer) awaitCallbacks(ctx context.Context) error {
 	}
 }
 
-// tells notes that a lane begins to call back, or ends.
-func (p *Producer) tells(l *queue, begins bool) {
+// trackCallbacks records that a queue's callback goroutine begins or ends.
+func (p *Producer) trackCallbacks(q *queue, begins bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if begins {
-		p.mu.telling[l] = true
+		p.mu.callingBack[q] = true
 		return
 	}
-	delete(p.mu.telling, l)
-	if len(p.mu.telling) == 0 {
-		p.mu.quiet.Broadcast()
+	delete(p.mu.callingBack, q)
+	if len(p.mu.callingBack) == 0 {
+		p.mu.callbacksDone.Broadcast()
 	}
 }
 
 func (p *Producer) failQueues(cause error) {
-	for _, l := range p.allQueues() {
-		l.fail(cause)
+	for _, q := range p.allQueues() {
+		q.fail(cause)
 	}
 }
 
 func (p *Producer) allQueues() []*queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	lanes := make([]*queue, 0, len(p.mu.lanes))
-	for _, l := range p.mu.lanes {
-		lanes = append(lanes, l)
+	queues := make([]*queue, 0, len(p.mu.queues))
+	for _, q := range p.mu.queues {
+		queues = append(queues, q)
 	}
-	return lanes
+	return queues
 }
 
-// fence ends a producer whose name a newer one has taken.
+// fence fails a producer whose name a newer one has taken.
 func (p *Producer) fence(err error) {
 	p.refuseCalls(err)
 	p.failQueues(err)
 }
 
-// refuseCalls has all calls that begin from now on fail.
+// refuseCalls makes all new calls fail with err.
 func (p *Producer) refuseCalls(err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

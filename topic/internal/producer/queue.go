@@ -20,270 +20,261 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// queue is a producer's way to one partition, in one life of the topic.
-//
-//	queue    calls that wait, in their order; those that are waiting when a
-//	         batch may be sent are encoded into it, at most to its bound
-//	flight   batches that were numbered and are not answered, in their order
+// A queue carries a producer's records to one partition of one topic incarnation. Calls wait in
+// mu.calls. When a batch can be sent, it is built from the waiting calls and stays in
+// mu.batches until it has a final result.
 //
 // Invariants:
-//   - The sequences of flight follow each other without gap, and end at next.
-//   - A batch is sent when all before it in flight are on their way, so a
-//     partition meets them in order; one that it meets too early is refused as
-//     out of order and sent again.
-//   - All batches on their way go to one node. Forward requests keep their order;
-//     the older calls do not, so they carry one batch at a time.
-//   - Flight spans at most maxInFlight batches, counting answered ones, so that the
-//     partition still remembers the first.
-//   - After a failure nothing is sent before all that is on its way was
-//     answered; then flight is sent again from its front (recover).
-//   - Only a batch that certainly was not appended, with no other of flight in
-//     doubt, may be taken out of flight or get other numbers: an old copy of
-//     it would be taken for what now has its numbers.
+//   - The sequence numbers of the batches are consecutive and end at next.
+//   - Batches are sent in order. One that arrives early is rejected as out of order, and
+//     resent.
+//   - All batches in flight go to one node. Forward requests keep their order; the requests of
+//     older cluster versions do not, so they carry one batch at a time.
+//   - The batches span at most maxInFlight, counting completed ones, so that the partition
+//     still remembers the first.
+//   - After a failure, nothing is sent until all responses have arrived. Then recover resends
+//     from the first batch.
+//   - A batch may be dropped or renumbered only if it certainly was not appended and no other
+//     is in doubt. Otherwise a delayed copy would be taken for the new owner of its numbers.
 type queue struct {
 	wire.Address
 	p     *Producer
 	topic string
 	place metastore.Partition
-	limit int // bytes of a batch's records
+	limit int // size limit of a batch's records
 
-	waiting atomic.Int64              // bytes in queue
-	trouble atomic.Pointer[time.Time] // when it last failed; nil: not since it last succeeded
-	over    atomic.Bool               // ended
-	outbox  outbox                    // of the goroutine that calls back
-	onTurn  func()                    // turn
+	waiting  atomic.Int64              // bytes in mu.calls
+	failedAt atomic.Pointer[time.Time] // time of the last failure; nil after a success
+	over     atomic.Bool               // the queue is closed
+	running  callbackList              // owned by the callback goroutine
+	onTurn   func()                    // q.turn, bound once to avoid allocating
 
 	mu struct {
 		sync.Mutex
-		queue      []*call // nil for those that gave up, but for the first
-		gone       int     // how many have left the queue's front
-		flight     []*pendingBatch
-		out        int    // of flight on their way
-		to         Target // of the last attempt
-		serial     bool   // it went in a topic.produce call
-		link       *link  // last used
-		claimed    int    // batches so far
-		held       bool   // at the gate
-		failures   int    // since the last success
-		identity   identity
-		asking     bool // for an identity
-		next       record.Sequence
-		recovering bool
-		running    bool // recover is
-		renew      bool // the identity is of no use any more
-		pause      backoff.Request
-		last       error     // of the last attempt
-		advanced   time.Time // of the last success
-		rejection  diskRejection
-		ended      error
-		due        bool // turn will be called
-		watches    watches
-		untold     []ending // of callbacks, in their order
-		telling    bool     // somebody is calling back
+		calls       []*call // nil for canceled calls; the first is never nil
+		dequeued    int     // calls removed from the front so far
+		batches     []*pendingBatch
+		inFlight    int    // batches awaiting a response
+		to          Target // of the last attempt
+		serial      bool   // the last attempt used wire.MethodProduce
+		link        *link  // last used
+		built       int    // batches so far
+		held        bool   // at the gate
+		failures    int    // since the last success
+		identity    identity
+		awaitingID  bool
+		next        record.Sequence
+		recovering  bool
+		running     bool // recover is running
+		renew       bool // a new identity is needed
+		pause       backoff.Request
+		last        error     // of the last attempt
+		advanced    time.Time // of the last success
+		rejection   diskRejection
+		ended       error
+		due         bool // turn will be called
+		watches     watches
+		callbacks   []completion // not yet run, in order
+		callingBack bool         // the callback goroutine is running
 	}
 }
 
 func newQueue(p *Producer, v *topicView, partition uint32) *queue {
-	l := &queue{
+	q := &queue{
 		Address: wire.Address{Incarnation: v.topic.Incarnation, Partition: partition}, p: p, topic: v.topic.Name,
 		place: v.topic.Partitions[partition],
 		limit: min(p.cfg.MaxBatchBytes, int(v.topic.Config.MaxBatchBytes)),
 	}
-	l.onTurn = l.turn
-	return l
+	q.onTurn = q.turn
+	return q
 }
 
-// enqueue queues the pieces of a call that began at since. They hold their sizes
-// of the producer's room. A call that nobody waits for ends with ctx.
-func (l *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
+// enqueue queues the pieces of a call that began at since, which already hold buffer space. An
+// asynchronous call is canceled when ctx ends.
+func (q *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 	var done <-chan struct{}
 	if pieces[0].async {
 		done = ctx.Done()
 	}
-	l.mu.Lock()
-	var out []ending
+	q.mu.Lock()
+	var out []completion
 	for _, c := range pieces {
-		if err := l.mu.ended; err != nil {
-			c.lane, c.state = l, callEnded
-			l.p.room.give(c.size)
-			out = append(out, ending{c, ended{record.NoOffset, notSent(err)}})
+		if err := q.mu.ended; err != nil {
+			c.queue, c.state = q, callEnded
+			q.p.buffer.release(c.size)
+			out = append(out, completion{c, result{record.NoOffset, notSent(err)}})
 			continue
 		}
-		if l.p.cfg.Acks == record.AcksNone && c.condition == nil {
-			out = append(out, ending{c, ended{base: record.NoOffset}})
-			c, done = c.detach(l), nil
+		if q.p.cfg.Acks == record.AcksNone && c.condition == nil {
+			out = append(out, completion{c, result{base: record.NoOffset}})
+			c, done = c.detach(q), nil
 		}
 		c.since = since
-		if l.p.env.Trace != nil {
+		if q.p.env.Trace != nil {
 			c.values = ctx
 		}
 		if done != nil {
-			l.watchLocked(ctx, done, c)
+			q.watchLocked(ctx, done, c)
 		}
-		l.queueLocked(c)
-		l.waiting.Add(int64(c.size))
+		q.queueLocked(c)
+		q.waiting.Add(int64(c.size))
 	}
-	l.unlock(l.pumpSoonLocked(out))
+	q.unlock(q.pumpSoonLocked(out))
 }
 
-func (l *queue) queueLocked(c *call) {
-	c.lane, c.state = l, callWaiting
-	c.place = l.mu.gone + len(l.mu.queue)
-	l.mu.queue = append(l.mu.queue, c)
+func (q *queue) queueLocked(c *call) {
+	c.queue, c.state = q, callWaiting
+	c.place = q.mu.dequeued + len(q.mu.calls)
+	q.mu.calls = append(q.mu.calls, c)
 }
 
-// pumpSoonLocked has what may be sent to a leader on this node sent in the next
-// turn of the node's loop, and not at once: what is produced until then joins the
-// batch. A loop with nothing to do takes its turn right away, so one record alone
-// does not wait; a busy one has more in each batch. Forming a batch as soon as
-// one might be sent makes batches that then wait for the loop with what they
-// have: a half to a quarter as many records each, it was measured, with 512 in
-// flight over 1, 16 and 128 partitions.
+// pumpSoonLocked schedules sending. A batch for a local leader is built in the raft loop's next
+// turn, so that records produced until then join it. An idle loop takes its turn at once, and
+// under load batches are two to four times larger than if they were built immediately.
 //
-// A batch for another node is formed with the next request to it. Either may first
-// wait at the producer's gate.
-func (l *queue) pumpSoonLocked(out []ending) []ending {
-	return l.scheduleLocked(out, !l.hasLargeBatch())
+// A batch for another node is built with the next request to it. Either may first wait at the
+// producer's gate.
+func (q *queue) pumpSoonLocked(out []completion) []completion {
+	return q.scheduleLocked(out, !q.hasLargeBatch())
 }
 
-// release is called when the gate that held the lane opens.
-func (l *queue) release() {
-	l.mu.Lock()
-	l.mu.held = false
-	l.unlock(l.scheduleLocked(nil, false))
+// release is called when the gate that held the queue opens.
+func (q *queue) release() {
+	q.mu.Lock()
+	q.mu.held = false
+	q.unlock(q.scheduleLocked(nil, false))
 }
 
-func (l *queue) scheduleLocked(out []ending, gated bool) []ending {
-	if l.mu.ended != nil || l.mu.recovering {
-		return out // the end has told all, and recover pumps
+func (q *queue) scheduleLocked(out []completion, gated bool) []completion {
+	if q.mu.ended != nil || q.mu.recovering {
+		return out // all calls have failed, or recover will pump
 	}
-	out = l.passLocked(out)
-	if l.mu.due || gated && l.mu.held || l.fullLocked() || len(l.mu.queue) == 0 && l.unsentLocked() == nil {
+	out = q.passLocked(out)
+	if q.mu.due || gated && q.mu.held || q.fullLocked() || len(q.mu.calls) == 0 && q.unsentLocked() == nil {
 		return out
 	}
-	switch to := l.p.env.Router.Leader(l.Address, l.place); {
-	case gated && to.Sure && l.p.gate.hold(l):
-		l.mu.held = true
-	case to.Local != nil && to.Local.OnTurn(l.onTurn):
-		l.mu.due = true
-	case to.Node != 0 && l.p.canForward():
-		l.mu.due = true
-		l.linkLocked(to.Node).schedule(l)
+	switch to := q.p.env.Router.Leader(q.Address, q.place); {
+	case gated && to.Sure && q.p.gate.hold(q):
+		q.mu.held = true
+	case to.Local != nil && to.Local.OnTurn(q.onTurn):
+		q.mu.due = true
+	case to.Node != 0 && q.p.canForward():
+		q.mu.due = true
+		q.linkLocked(to.Node).schedule(q)
 	default:
-		return l.pumpLocked(out)
+		return q.pumpLocked(out)
 	}
 	return out
 }
 
-// turn is called by the loop, which must not wait until a batch is compressed,
-// nor for the lock of a lane that does that.
-func (l *queue) turn() {
-	if l.p.cfg.Codec == record.CodecNone || !l.p.spawn(l.pump) {
-		l.pump()
+// turn is called by the raft loop, which must not wait for compression.
+func (q *queue) turn() {
+	if q.p.cfg.Codec == record.CodecNone || !q.p.spawn(q.pump) {
+		q.pump()
 	}
 }
 
-func (l *queue) pump() {
-	l.mu.Lock()
-	l.mu.due = false
-	l.unlock(l.pumpLocked(nil))
+func (q *queue) pump() {
+	q.mu.Lock()
+	q.mu.due = false
+	q.unlock(q.pumpLocked(nil))
 }
 
-// pumpLocked sends what may be sent.
-func (l *queue) pumpLocked(out []ending) []ending {
-	for l.mu.ended == nil && !l.mu.recovering {
-		out = l.passLocked(out)
-		b := l.unsentLocked()
-		if b == nil && len(l.mu.queue) == 0 || l.fullLocked() {
+// pumpLocked sends as many batches as the limits allow.
+func (q *queue) pumpLocked(out []completion) []completion {
+	for q.mu.ended == nil && !q.mu.recovering {
+		out = q.passLocked(out)
+		b := q.unsentLocked()
+		if b == nil && len(q.mu.calls) == 0 || q.fullLocked() {
 			return out
 		}
-		if !l.identifyLocked() {
+		if !q.identifyLocked() {
 			return out
 		}
-		to := l.p.env.Router.Leader(l.Address, l.place)
-		if l.mu.out > 0 && (to.Local != l.mu.to.Local || to.Node != l.mu.to.Node) {
+		to := q.p.env.Router.Leader(q.Address, q.place)
+		if q.mu.inFlight > 0 && (to.Local != q.mu.to.Local || to.Node != q.mu.to.Node) {
 			return out
 		}
-		l.mu.to = to
+		q.mu.to = to
 		if to.Local == nil && to.Node == 0 {
-			l.mu.last = l.p.env.Router.WhyNoLeader(l.Address, l.place)
-			l.recoverLocked()
+			q.mu.last = q.p.env.Router.WhyNoLeader(q.Address, q.place)
+			q.recoverLocked()
 			return out
 		}
 		if b == nil {
-			b = l.claimLocked()
+			b = q.buildBatchLocked()
 		}
-		l.numberLocked(b)
+		q.numberLocked(b)
 		if b.sent {
-			l.p.env.Stats.Retries.Add(1)
+			q.p.env.Stats.Retries.Add(1)
 		}
-		b.flying, b.sent, b.behind = true, true, l.mu.out > 0
-		b.ticket = l.p.gate.enter()
-		l.mu.out++
-		l.mu.serial = to.Local == nil && !l.p.canForward()
+		b.inFlight, b.sent, b.behind = true, true, q.mu.inFlight > 0
+		b.ticket = q.p.gate.enter()
+		q.mu.inFlight++
+		q.mu.serial = to.Local == nil && !q.p.canForward()
 		if to.Local == nil {
-			l.sendRemote(b, to)
-		} else if err := l.sendLocal(b, to.Local); err != nil {
-			out = l.answerLocked(out, b, 0, err)
+			q.sendRemote(b, to)
+		} else if err := q.sendLocal(b, to.Local); err != nil {
+			out = q.completeLocked(out, b, 0, err)
 		}
 	}
 	return out
 }
 
-// fullLocked reports whether as much as may be is on its way.
-func (l *queue) fullLocked() bool {
+// fullLocked reports whether no further batch may be sent yet.
+func (q *queue) fullLocked() bool {
 	switch {
-	case l.mu.out == 0:
+	case q.mu.inFlight == 0:
 		return false
-	case l.mu.serial || l.mu.out >= l.p.cfg.MaxInFlight:
+	case q.mu.serial || q.mu.inFlight >= q.p.cfg.MaxInFlight:
 		return true
-	case l.mu.out < len(l.mu.flight): // the next batch is already formed
+	case q.mu.inFlight < len(q.mu.batches): // the next batch is already formed
 		return false
-	case l.mu.claimed-l.mu.flight[0].ordinal >= maxInFlight:
+	case q.mu.built-q.mu.batches[0].ordinal >= maxInFlight:
 		return true
 	}
 	// A small batch for a remote leader fills until the one before it is answered,
 	// or acknowledged early.
-	return l.mu.to.Local == nil && !l.hasLargeBatch() && !l.mu.flight[l.mu.out-1].synced
+	return q.mu.to.Local == nil && !q.hasLargeBatch() && !q.mu.batches[q.mu.inFlight-1].synced
 }
 
 // largeBatch is the size in bytes from which the fixed cost of an entry is negligible.
 const largeBatch = 64 << 10
 
 // hasLargeBatch reports whether the next batch would gain little by waiting.
-func (l *queue) hasLargeBatch() bool { return l.waiting.Load() >= min(largeBatch, int64(l.limit)) }
+func (q *queue) hasLargeBatch() bool { return q.waiting.Load() >= min(largeBatch, int64(q.limit)) }
 
-// unsentLocked returns the first batch of flight that is not on its way.
-func (l *queue) unsentLocked() *pendingBatch {
-	for _, b := range l.mu.flight {
-		if !b.flying {
+// unsentLocked returns the first pending batch that is not in flight, or nil.
+func (q *queue) unsentLocked() *pendingBatch {
+	for _, b := range q.mu.batches {
+		if !b.inFlight {
 			return b
 		}
 	}
 	return nil
 }
 
-// claimLocked encodes waiting calls into a new batch at the end of flight.
-func (l *queue) claimLocked() *pendingBatch {
-	b := &pendingBatch{since: l.mu.queue[0].since, ordinal: l.mu.claimed}
-	l.mu.claimed++
-	builders := l.p.env.Builders
-	builder := builders.Get(l.p.env.Clock.Now())
-	if size := l.inPlaceSizeLocked(); size > 0 {
+// buildBatchLocked encodes waiting calls into a new pending batch.
+func (q *queue) buildBatchLocked() *pendingBatch {
+	b := &pendingBatch{since: q.mu.calls[0].since, ordinal: q.mu.built}
+	q.mu.built++
+	builders := q.p.env.Builders
+	builder := builders.Get(q.p.env.Clock.Now())
+	if size := q.inPlaceSizeLocked(); size > 0 {
 		builder.Reserve(size)
 	}
-	n, room := 0, min(len(l.mu.queue), 1024, l.limit/wire.RecordOverhead)
-	b.values = l.p.life
+	n, room := 0, min(len(q.mu.calls), 1024, q.limit/wire.RecordOverhead)
+	b.values = q.p.life
 	b.calls, b.counts = make([]*call, 0, room), make([]int, 0, room)
 	var condition *storage.Offset
 claiming:
-	for _, c := range l.mu.queue {
+	for _, c := range q.mu.calls {
 		switch {
 		case c == nil:
 		case c.isMark():
 			c.state = callEnded
-			b.after = append(b.after, ending{call: c})
-		case b.size > 0 && (b.size+c.size > l.limit || c.condition != nil || condition != nil):
+			b.after = append(b.after, completion{call: c})
+		case b.size > 0 && (b.size+c.size > q.limit || c.condition != nil || condition != nil):
 			break claiming
 		case b.share != nil: // it may be abandoned, which must not affect other calls
 			break claiming
@@ -303,36 +294,36 @@ claiming:
 		}
 		n++
 	}
-	l.dequeueLocked(n)
-	l.waiting.Add(-int64(b.size))
+	q.dequeueLocked(n)
+	q.waiting.Add(-int64(b.size))
 	b.data = builder.Build(batch.Info{
-		Incarnation: l.Incarnation, Codec: l.p.cfg.Codec,
-		Producer: record.ProducerBatch{ID: l.mu.identity.id, Epoch: l.mu.identity.epoch, First: l.mu.next},
+		Incarnation: q.Incarnation, Codec: q.p.cfg.Codec,
+		Producer: record.ProducerBatch{ID: q.mu.identity.id, Epoch: q.mu.identity.epoch, First: q.mu.next},
 	})
 	builders.Put(builder)
 	if condition != nil {
 		b.data = batch.Of(b.data).WithCondition(*condition).Bytes()
 	}
-	b.first, b.numbered = l.mu.next, true
-	if l.mu.identity.id != 0 {
-		l.mu.next += record.Sequence(b.count)
+	b.first, b.numbered = q.mu.next, true
+	if q.mu.identity.id != 0 {
+		q.mu.next += record.Sequence(b.count)
 	}
-	l.mu.flight = append(l.mu.flight, b)
+	q.mu.batches = append(q.mu.batches, b)
 	return b
 }
 
 // inPlaceSizeLocked bounds the size of the next batch's records if it is worth
 // building in place, and returns 0 otherwise. The bound is loose for small records.
-func (l *queue) inPlaceSizeLocked() int {
-	if l.p.cfg.Codec != record.CodecNone {
+func (q *queue) inPlaceSizeLocked() int {
+	if q.p.cfg.Codec != record.CodecNone {
 		return 0
 	}
 	size, count := 0, 0
-	for _, c := range l.mu.queue {
+	for _, c := range q.mu.calls {
 		if c == nil {
 			continue
 		}
-		if c.condition != nil || size > 0 && size+c.size > l.limit {
+		if c.condition != nil || size > 0 && size+c.size > q.limit {
 			break
 		}
 		size, count = size+c.size, count+len(c.records)
@@ -346,48 +337,47 @@ func (l *queue) inPlaceSizeLocked() int {
 	return size
 }
 
-// dequeueLocked takes n calls, and those behind them that gave up, from the
-// front of the queue.
-func (l *queue) dequeueLocked(n int) {
-	for n < len(l.mu.queue) && l.mu.queue[n] == nil {
+// dequeueLocked removes the first n calls, and any canceled ones that follow.
+func (q *queue) dequeueLocked(n int) {
+	for n < len(q.mu.calls) && q.mu.calls[n] == nil {
 		n++
 	}
-	clear(l.mu.queue[:n])
-	l.mu.gone += n
-	if n == len(l.mu.queue) {
-		n, l.mu.queue = 0, l.mu.queue[:0] // the whole of it is used again
+	clear(q.mu.calls[:n])
+	q.mu.dequeued += n
+	if n == len(q.mu.calls) {
+		n, q.mu.calls = 0, q.mu.calls[:0] // reuse the slice
 	}
-	l.mu.queue = l.mu.queue[n:]
+	q.mu.calls = q.mu.calls[n:]
 }
 
-// numberLocked gives a batch its numbers, again if it had others.
-func (l *queue) numberLocked(b *pendingBatch) {
-	if b.sent && b.given {
-		b.data, b.given = bytes.Clone(b.data), false
+// numberLocked prepares b for sending, and renumbers it if necessary.
+func (q *queue) numberLocked(b *pendingBatch) {
+	if b.sent && b.handedOff {
+		b.data, b.handedOff = bytes.Clone(b.data), false
 	}
 	if b.numbered {
 		return
 	}
-	b.first, b.numbered = l.mu.next, true
-	l.mu.next += record.Sequence(b.count)
-	batch.Of(b.data).SetProducer(record.ProducerBatch{ID: l.mu.identity.id, Epoch: l.mu.identity.epoch, First: b.first})
+	b.first, b.numbered = q.mu.next, true
+	q.mu.next += record.Sequence(b.count)
+	batch.Of(b.data).SetProducer(record.ProducerBatch{ID: q.mu.identity.id, Epoch: q.mu.identity.epoch, First: b.first})
 }
 
-// sendLocal appends a batch to the leader on this node. With an error nothing
-// was appended, and there is no answer.
-func (l *queue) sendLocal(b *pendingBatch, r LocalLeader) error {
+// sendLocal appends a batch to the local leader. If it returns an error, nothing was appended
+// and complete is not called.
+func (q *queue) sendLocal(b *pendingBatch, r LocalLeader) error {
 	if err := r.Refuses(); err != nil {
 		return err
 	}
-	b.given = true
-	_, end := l.p.env.Trace.Begin(b.values, l.operation(request.OpCommit, b, l.p.env.Node))
+	b.handedOff = true
+	_, end := q.p.env.Trace.Begin(b.values, q.operation(request.OpCommit, b, q.p.env.Node))
 	call := partition.Waiter{Done: func(a partition.Ack) {
 		a.Err = r.Reopen(a.Err)
 		end(a.Err)
-		l.answered(b, a.Base, a.Err)
+		q.complete(b, a.Base, a.Err)
 	}}
-	if l.p.cfg.Acks == record.AcksLeader {
-		call.Synced = func() { l.p.spawn(func() { l.synced(b) }) } // the raft loop must not wait for the lane
+	if q.p.cfg.Acks == record.AcksLeader {
+		call.Synced = func() { q.p.spawn(func() { q.synced(b) }) } // the raft loop must not wait for the queue
 	}
 	err := r.Append(batch.Of(b.data), call)
 	if err != nil {
@@ -396,73 +386,73 @@ func (l *queue) sendLocal(b *pendingBatch, r LocalLeader) error {
 	return err
 }
 
-// operation is what is done to a batch.
-func (l *queue) operation(name string, b *pendingBatch, leader raftlog.NodeID) request.Operation {
-	return request.Operation{Name: name, Topic: l.topic, Partition: int(l.Partition), Records: b.count, Bytes: len(b.data), Leader: leader}
+// operation describes the sending of b for tracing.
+func (q *queue) operation(name string, b *pendingBatch, leader raftlog.NodeID) request.Operation {
+	return request.Operation{Name: name, Topic: q.topic, Partition: int(q.Partition), Records: b.count, Bytes: len(b.data), Leader: leader}
 }
 
-// answered takes in what became of a batch.
-func (l *queue) answered(b *pendingBatch, base storage.Offset, err error) {
-	l.mu.Lock()
-	if l.mu.ended != nil {
-		l.mu.Unlock()
+// complete handles the result of an attempt.
+func (q *queue) complete(b *pendingBatch, base storage.Offset, err error) {
+	q.mu.Lock()
+	if q.mu.ended != nil {
+		q.mu.Unlock()
 		return
 	}
-	out := l.answerLocked(nil, b, base, err)
-	l.unlock(l.pumpSoonLocked(l.ackSyncedLocked(out)))
+	out := q.completeLocked(nil, b, base, err)
+	q.unlock(q.pumpSoonLocked(q.ackSyncedLocked(out)))
 	if _, fenced := errors.AsType[*record.FencedError](err); fenced {
-		l.p.fence(err)
+		q.p.fence(err)
 	}
 }
 
-func (l *queue) answerLocked(out []ending, b *pendingBatch, base storage.Offset, err error) []ending {
-	l.mu.out--
-	b.flying = false
+func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.Offset, err error) []completion {
+	q.mu.inFlight--
+	b.inFlight = false
 	b.ticket.leave()
 	_, conflict := errors.AsType[*record.ConflictError](err)
 	if err == nil || conflict {
-		l.mu.pause, l.mu.last, l.mu.rejection = backoff.Request{}, nil, diskRejection{}
-		l.mu.failures, l.mu.advanced = 0, l.p.env.Clock.Now()
-		l.p.advanced.Store(l.mu.advanced.UnixNano())
-		l.trouble.Store(nil)
+		q.mu.pause, q.mu.last, q.mu.rejection = backoff.Request{}, nil, diskRejection{}
+		q.mu.failures, q.mu.advanced = 0, q.p.env.Clock.Now()
+		q.p.advanced.Store(q.mu.advanced.UnixNano())
+		q.failedAt.Store(nil)
 	}
 	if conflict { // final for every copy of the batch, and leaves no gap in the sequence
 		b.unknown = false
-		l.p.env.Stats.Conflicts.Add(1)
-		out = l.removeLocked(out, b, record.NoOffset, err)
+		q.p.env.Stats.Conflicts.Add(1)
+		out = q.removeLocked(out, b, record.NoOffset, err)
 	} else if err == nil {
-		s := l.p.env.Stats
+		s := q.p.env.Stats
 		s.Batches.Add(1)
 		s.Records.Add(uint64(b.count))
 		s.Bytes.Add(uint64(len(b.data)))
-		out = l.removeLocked(out, b, base, nil)
+		out = q.removeLocked(out, b, base, nil)
 	} else {
-		if !followsOverload(l.mu.last, err, b.behind) {
-			l.mu.last = err
+		if !followsOverload(q.mu.last, err, b.behind) {
+			q.mu.last = err
 		}
-		l.noteDiskFullLocked(err)
-		out = l.failedLocked(out, b, err)
+		q.noteDiskFullLocked(err)
+		out = q.failedLocked(out, b, err)
 	}
-	if l.mu.recovering && l.mu.ended == nil {
-		l.recoverLocked()
+	if q.mu.recovering && q.mu.ended == nil {
+		q.recoverLocked()
 	}
 	return out
 }
 
-// removeLocked takes a batch out of flight and ends its calls. Callbacks wait
-// for those of the batches before it.
-func (l *queue) removeLocked(out []ending, b *pendingBatch, base storage.Offset, err error) []ending {
-	i := slices.Index(l.mu.flight, b)
+// removeLocked removes a pending batch and ends its calls. Their callbacks run after those of
+// earlier batches.
+func (q *queue) removeLocked(out []completion, b *pendingBatch, base storage.Offset, err error) []completion {
+	i := slices.Index(q.mu.batches, b)
 	if err != nil {
-		out = l.abandonLocked(out, i, err)
+		out = q.abandonLocked(out, i, err)
 	}
-	l.mu.flight = slices.Delete(l.mu.flight, i, i+1)
-	l.p.room.give(b.size)
+	q.mu.batches = slices.Delete(q.mu.batches, i, i+1)
+	q.p.buffer.release(b.size)
 	if i == 0 {
-		return b.end(out, base, l.about(err))
+		return b.end(out, base, q.annotate(err))
 	}
-	before := l.mu.flight[i-1]
-	for _, e := range b.end(nil, base, l.about(err)) {
+	before := q.mu.batches[i-1]
+	for _, e := range b.end(nil, base, q.annotate(err)) {
 		if !e.call.async {
 			out = append(out, e)
 		} else {
@@ -472,9 +462,8 @@ func (l *queue) removeLocked(out []ending, b *pendingBatch, base storage.Offset,
 	return out
 }
 
-// end ends what is left of the batch's calls, all of them with err or else from
-// base on.
-func (b *pendingBatch) end(out []ending, base storage.Offset, err error) []ending {
+// end ends the batch's remaining calls, with err or with offsets from base.
+func (b *pendingBatch) end(out []completion, base storage.Offset, err error) []completion {
 	if err != nil && b.unknown && !errors.Is(err, raftlog.ErrOutcomeUnknown) {
 		err = raftlog.Unknown(wire.WithoutOutcome(request.Wrap("the records may have been appended", err)))
 	}
@@ -482,11 +471,11 @@ func (b *pendingBatch) end(out []ending, base storage.Offset, err error) []endin
 	for i, c := range b.calls {
 		if c != nil {
 			c.state = callEnded
-			e := ended{base: base, err: err}
+			e := result{base: base, err: err}
 			if err != nil {
 				e.base = record.NoOffset
 			}
-			out = append(out, ending{c, e})
+			out = append(out, completion{c, e})
 		}
 		base += storage.Offset(b.counts[i])
 	}
@@ -495,32 +484,30 @@ func (b *pendingBatch) end(out []ending, base storage.Offset, err error) []endin
 	return out
 }
 
-// unlock gives the lane's lock back and tells calls what became of them: those
-// that wait at once, the others by their callbacks, in the order of out and
-// behind all that ended before.
+// unlock releases the queue's lock and delivers results: synchronous ones at once, asynchronous
+// ones in order through callbacks.
 //
-// Callbacks have a goroutine while there are any, and not that of an answer:
-// the group's would stop while one waits, and two of other nodes' answers may
-// be on their way at once.
-func (l *queue) unlock(out []ending) {
+// Callbacks run on a goroutine of their own. On the goroutine of a response, they could block a
+// raft group, or run concurrently with those of another response.
+func (q *queue) unlock(out []completion) {
 	waiting := out[:0]
 	for _, e := range out {
 		if e.call.async {
-			l.unwatchLocked(e.call)
-			l.mu.untold = append(l.mu.untold, e)
+			q.unwatchLocked(e.call)
+			q.mu.callbacks = append(q.mu.callbacks, e)
 		} else if e.call.acked > 0 {
-			l.endAcked(e)
+			q.endAcked(e)
 		} else {
 			waiting = append(waiting, e)
 		}
 	}
-	if len(l.mu.untold) > 0 && !l.mu.telling {
-		l.mu.telling = true
-		l.p.tells(l, true)
-		go l.callBack()
+	if len(q.mu.callbacks) > 0 && !q.mu.callingBack {
+		q.mu.callingBack = true
+		q.p.trackCallbacks(q, true)
+		go q.callBack()
 	}
-	l.mu.Unlock() // and those that are called back may be other calls by now
+	q.mu.Unlock() // asynchronous calls may be reused from here on
 	for _, e := range waiting {
-		e.call.ready <- e.ended
+		e.call.ready <- e.result
 	}
 }

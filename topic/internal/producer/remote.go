@@ -18,81 +18,77 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// FirstAttempt is how long a batch's first attempt elsewhere may take if no
-// replica on this node tells of a change of leader; after each that was not
-// answered the next may take twice as long, up to CallTimeout: a leader that is
-// merely slow answers in the end.
+// FirstAttempt is the timeout of a batch's first remote attempt when there is no local replica
+// to report a leader change. It doubles after each timeout, up to CallTimeout, so that a slow
+// leader can still respond.
 const FirstAttempt = 2 * time.Second
 
-// errLeaderChanged ends an attempt that the leader it was sent to may never
-// answer.
+// errLeaderChanged cancels an attempt whose leader has been replaced.
 var errLeaderChanged = errors.New("topic: the leader changed")
 
 // sendRemote sends a batch to the leader's node.
-func (l *queue) sendRemote(b *pendingBatch, to Target) {
-	env := l.p.env
-	patience := backoff.Nth(min(b.away, 10), FirstAttempt, env.CallTimeout)
-	if !l.mu.serial {
-		l.linkLocked(to.Node).send(attempt{lane: l, batch: b, data: b.data, term: to.Term, patience: patience})
+func (q *queue) sendRemote(b *pendingBatch, to Target) {
+	env := q.p.env
+	timeout := backoff.Nth(min(b.timeouts, 10), FirstAttempt, env.CallTimeout)
+	if !q.mu.serial {
+		q.linkLocked(to.Node).send(attempt{queue: q, batch: b, data: b.data, term: to.Term, timeout: timeout})
 		return
 	}
-	req := wire.EncodeProduce(l.Address, to.Term, b.data)
-	op := l.operation(request.OpForward, b, to.Node)
-	l.p.spawn(func() {
+	req := wire.EncodeProduce(q.Address, to.Term, b.data)
+	op := q.operation(request.OpForward, b, to.Node)
+	q.p.spawn(func() {
 		env.Stats.Forwarded.Add(1)
 		env.Stats.ForwardCalls.Add(1)
 		values, end := env.Trace.Begin(b.values, op)
-		response, err := l.callLeader(values, to, req, patience)
+		response, err := q.callLeader(values, to, req, timeout)
 		var base storage.Offset
 		if err == nil {
 			base, err = request.DecodeWith(wire.DecodeProduced, response)
 		}
 		end(err)
-		l.answeredBy(to.Node, b, base, err)
+		q.completeRemote(to.Node, b, base, err)
 	})
 }
 
-// answeredBy takes in the result of an attempt at a remote node.
-func (l *queue) answeredBy(node storage.NodeID, b *pendingBatch, base storage.Offset, err error) {
+// completeRemote handles the result of an attempt at a remote node.
+func (q *queue) completeRemote(node storage.NodeID, b *pendingBatch, base storage.Offset, err error) {
 	if request.IsUnknown(err) {
-		b.away++ // it is this attempt's alone until answered
+		b.timeouts++ // the attempt owns b until it completes
 	}
-	l.p.env.Router.Observe(l.Address, l.place, node, err)
-	l.answered(b, base, err)
+	q.p.env.Router.Observe(q.Address, q.place, node, err)
+	q.complete(b, base, err)
 }
 
-// callLeader makes one attempt to have a batch appended elsewhere, with the
-// values of a context and until the producer ends.
+// callLeader sends one batch to a remote leader, with the given context values.
 //
-// One that is given up is of unknown outcome. With an identity the batch is
-// sent again and appended once, so there is no reason to wait for a leader that
-// has lost its place; without, the answer is waited for.
-func (l *queue) callLeader(values context.Context, to Target, req []byte, patience time.Duration) ([]byte, error) {
-	life := l.p.life
+// An idempotent producer abandons the attempt when the leader changes, since it can resend
+// safely. An anonymous one waits for the response.
+func (q *queue) callLeader(values context.Context, to Target, req []byte, timeout time.Duration) ([]byte, error) {
+	life := q.p.life
 	if values != life {
 		life = request.WithValues(life, values)
 	}
-	if l.p.cfg.Anonymous {
-		return l.p.env.Router.Call(life, to.Node, wire.MethodProduce, req)
+	if q.p.cfg.Anonymous {
+		return q.p.env.Router.Call(life, to.Node, wire.MethodProduce, req)
 	}
 	ctx, cancel := context.WithCancelCause(life)
 	var watch sync.WaitGroup
-	watch.Go(func() { l.watchLeader(ctx, cancel, to, patience) })
-	response, err := l.p.env.Router.Call(ctx, to.Node, wire.MethodProduce, req)
+	watch.Go(func() { q.watchLeader(ctx, cancel, to, timeout) })
+	response, err := q.p.env.Router.Call(ctx, to.Node, wire.MethodProduce, req)
 	cancel(nil)
 	watch.Wait()
 	return response, err
 }
 
-// watchLeader gives an attempt up when the replica on this node has heard of
-// another leader or term, or if there is none, after patience.
-func (l *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc, to Target, patience time.Duration) {
-	timer := l.p.env.Clock.NewTimer(patience)
+// watchLeader cancels an attempt when the local replica sees another leader or term or, if
+// there is no local replica, after timeout.
+func (q *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc, to Target, timeout time.Duration) {
+	timer := q.p.env.Clock.NewTimer(timeout)
 	defer timer.Stop()
 	for {
 		var changed <-chan struct{}
 		expired := timer.C()
-		if r := l.p.env.Router.Informed(l.Address); r != nil {
+		if r := q.p.env.Router.Informed(q.Address); r != nil {
 			changed, expired = r.Changed.Wait(), nil
 			if node, term := r.Leader(); node != to.Node || term != to.Term && to.Term != 0 {
 				giveUp(errLeaderChanged)
@@ -114,7 +110,7 @@ func (l *queue) watchLeader(ctx context.Context, giveUp context.CancelCauseFunc,
 const versionOfForward = 4
 
 // link combines a producer's batches for one remote node into forward requests.
-// Its lock comes after a lane's and before the producer's.
+// Its lock comes after a queue's and before the producer's.
 type link struct {
 	p    *Producer
 	node storage.NodeID
@@ -137,25 +133,25 @@ func (p *Producer) canForward() bool {
 }
 
 // linkLocked returns the producer's link to a node.
-func (l *queue) linkLocked(node storage.NodeID) *link {
-	if k := l.mu.link; k != nil && k.node == node {
+func (q *queue) linkLocked(node storage.NodeID) *link {
+	if k := q.mu.link; k != nil && k.node == node {
 		return k
 	}
-	p := l.p
+	p := q.p
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.links[node] == nil {
 		p.mu.links[node] = &link{p: p, node: node}
 	}
-	l.mu.link = p.mu.links[node]
-	return l.mu.link
+	q.mu.link = p.mu.links[node]
+	return q.mu.link
 }
 
-// schedule has l pumped just before the next request is formed.
-func (k *link) schedule(l *queue) {
+// schedule has q pumped just before the next request is built.
+func (k *link) schedule(q *queue) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.mu.due = append(k.mu.due, l)
+	k.mu.due = append(k.mu.due, q)
 	k.startLocked()
 }
 
@@ -192,18 +188,18 @@ func (k *link) dispatch() {
 	}
 }
 
-// gather pumps the lanes that are due and takes the batches to send.
+// gather pumps the queues that are due and takes the batches to send.
 func (k *link) gather() []attempt {
 	k.mu.Lock()
 	due := k.mu.due
 	k.mu.due = nil
 	k.mu.attempts = slices.Grow(k.mu.attempts, len(due))
 	k.mu.Unlock()
-	for _, l := range due {
-		if l.hasLargeBatch() {
-			l.turn() // compresses in parallel
+	for _, q := range due {
+		if q.hasLargeBatch() {
+			q.turn() // compresses in parallel
 		} else {
-			l.pump()
+			q.pump()
 		}
 	}
 	k.mu.Lock()
@@ -219,7 +215,7 @@ func requestLen(attempts []attempt) int {
 	size := 0
 	for i := range attempts {
 		size += len(attempts[i].data) + forward.BatchOverhead
-		if i > 0 && size > attempts[0].lane.limit || i == forward.MaxBatches {
+		if i > 0 && size > attempts[0].queue.limit || i == forward.MaxBatches {
 			return i
 		}
 	}
@@ -231,11 +227,11 @@ const watchInterval = 20 * time.Millisecond
 
 // attempt is one transmission of a batch to a remote leader.
 type attempt struct {
-	lane     *queue
+	queue    *queue
 	batch    *pendingBatch
 	data     []byte
 	term     storage.Term
-	patience time.Duration // see FirstAttempt
+	timeout  time.Duration // see FirstAttempt
 	endTrace func(error)
 	finished bool // written under exchange.mu
 }
@@ -281,9 +277,9 @@ func (x *exchange) begin() (context.Context, []byte) {
 	r := forward.Request{ID: x.id, After: x.after, ReportSyncs: p.cfg.Acks == record.AcksLeader, Batches: make([]forward.Batch, len(x.attempts))}
 	for i := range x.attempts {
 		a := &x.attempts[i]
-		r.Batches[i] = forward.Batch{Address: a.lane.Address, Term: a.term, Data: a.data}
+		r.Batches[i] = forward.Batch{Address: a.queue.Address, Term: a.term, Data: a.data}
 		var values context.Context
-		values, a.endTrace = env.Trace.Begin(a.batch.values, a.lane.operation(request.OpForward, a.batch, x.link.node))
+		values, a.endTrace = env.Trace.Begin(a.batch.values, a.queue.operation(request.OpForward, a.batch, x.link.node))
 		if i == 0 && env.Trace != nil {
 			ctx = request.WithValues(p.life, values)
 		}
@@ -298,7 +294,7 @@ func (x *exchange) begin() (context.Context, []byte) {
 	return ctx, r.Encode()
 }
 
-// call makes one call and passes its results to the lanes.
+// call makes one call and passes its results to the queues.
 func (x *exchange) call(ctx context.Context, method string, request []byte) error {
 	env := x.link.p.env
 	env.Stats.ForwardCalls.Add(1)
@@ -315,7 +311,7 @@ func (x *exchange) call(ctx context.Context, method string, request []byte) erro
 		switch a := &x.attempts[r.Index]; {
 		case a.finished:
 		case r.State == forward.Synced:
-			a.lane.synced(a.batch)
+			a.queue.synced(a.batch)
 		case r.State == forward.Committed:
 			x.finish(a, r.Base, nil)
 		default:
@@ -345,7 +341,7 @@ func (x *exchange) finish(a *attempt, base storage.Offset, err error) {
 	}
 	x.mu.Unlock()
 	a.endTrace(err)
-	a.lane.answeredBy(x.link.node, b, base, err)
+	a.queue.completeRemote(x.link.node, b, base, err)
 }
 
 func (x *exchange) watchSoon() { x.link.p.spawn(x.watch) }
@@ -379,11 +375,11 @@ func (x *exchange) staleLocked(a *attempt) error {
 		return nil
 	}
 	env := x.link.p.env
-	if r := env.Router.Informed(a.lane.Address); r != nil {
+	if r := env.Router.Informed(a.queue.Address); r != nil {
 		if node, term := r.Leader(); node != x.link.node || term != a.term && a.term != 0 {
 			return errLeaderChanged
 		}
-	} else if env.Clock.Now().Sub(x.began) >= a.patience {
+	} else if env.Clock.Now().Sub(x.began) >= a.timeout {
 		return context.DeadlineExceeded
 	}
 	return nil

@@ -16,8 +16,8 @@ import (
 // maxRenewed is how often a batch gets a new identity before its calls fail.
 const maxRenewed = 3
 
-// failedLocked decides what to do about a batch that was not acknowledged.
-func (l *queue) failedLocked(out []ending, b *pendingBatch, err error) []ending {
+// failedLocked handles a failed attempt: it ends the queue, drops the batch or starts a retry.
+func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []completion {
 	outcome := raftlog.OutcomeOf(err)
 	var fenced *record.FencedError
 	switch {
@@ -25,35 +25,34 @@ func (l *queue) failedLocked(out []ending, b *pendingBatch, err error) []ending 
 		if !errors.Is(err, record.ErrTopicIncarnationMismatch) && !errors.Is(err, record.ErrTopicDeleted) {
 			err = fmt.Errorf("%w (%w)", record.ErrTopicDeleted, err)
 		}
-		l.p.doubt(l)
-		return l.endLocked(out, err)
+		q.p.invalidate(q)
+		return q.endLocked(out, err)
 	case errors.As(err, &fenced):
-		l.p.refuseCalls(err) // before anybody is told, who might write elsewhere next
-		return l.endLocked(out, err)
-	case l.p.cfg.Anonymous:
+		q.p.refuseCalls(err) // before any caller sees the error and writes elsewhere
+		return q.endLocked(out, err)
+	case q.p.cfg.Anonymous:
 		if outcome != raftlog.OutcomeRetry {
-			return l.removeLocked(out, b, record.NoOffset, err)
+			return q.removeLocked(out, b, record.NoOffset, err)
 		}
-		l.mu.recovering = true
+		q.mu.recovering = true
 		return out
-	case l.hopelessLocked(b, err):
-		l.mu.recovering, l.mu.renew = true, true
+	case q.needsNewIdentityLocked(b, err):
+		q.mu.recovering, q.mu.renew = true, true
 		if b.renewed++; b.renewed > maxRenewed || outcome == raftlog.OutcomeUnknown {
-			return l.removeLocked(out, b, record.NoOffset, err)
+			return q.removeLocked(out, b, record.NoOffset, err)
 		}
 		return out
-	case outcome == raftlog.OutcomeRefused: // and leaves a gap
-		l.mu.recovering, l.mu.renew = true, true
-		return l.removeLocked(out, b, record.NoOffset, err)
+	case outcome == raftlog.OutcomeRefused: // dropping it leaves a gap in the sequence
+		q.mu.recovering, q.mu.renew = true, true
+		return q.removeLocked(out, b, record.NoOffset, err)
 	}
 	b.unknown = b.unknown || outcome == raftlog.OutcomeUnknown
-	l.mu.recovering = true
+	q.mu.recovering = true
 	return out
 }
 
-// hopelessLocked reports whether no repetition with the same numbers would ever
-// be appended.
-func (l *queue) hopelessLocked(b *pendingBatch, err error) bool {
+// needsNewIdentityLocked reports whether no retry with the same sequence numbers can succeed.
+func (q *queue) needsNewIdentityLocked(b *pendingBatch, err error) bool {
 	if errors.Is(err, record.ErrUnknownProducer) {
 		return true
 	}
@@ -61,132 +60,131 @@ func (l *queue) hopelessLocked(b *pendingBatch, err error) bool {
 	if !errors.As(err, &order) {
 		return false
 	}
-	// A gap closes when those before are appended, unless there are none.
-	return order.First < order.Next || l.mu.flight[0] == b && !b.behind
+	// A gap closes when earlier batches are appended, unless there are none.
+	return order.First < order.Next || q.mu.batches[0] == b && !b.behind
 }
 
-// recoverLocked begins to send again what failed, once all is answered.
-func (l *queue) recoverLocked() {
-	l.mu.recovering = true
-	now := l.p.env.Clock.Now()
-	l.trouble.Store(&now)
-	if l.mu.out > 0 || l.mu.running {
+// recoverLocked starts recover once no batch is in flight.
+func (q *queue) recoverLocked() {
+	q.mu.recovering = true
+	now := q.p.env.Clock.Now()
+	q.failedAt.Store(&now)
+	if q.mu.inFlight > 0 || q.mu.running {
 		return
 	}
-	l.mu.running = l.p.spawn(l.recover)
+	q.mu.running = q.p.spawn(q.recover)
 }
 
-// recover waits and sends again, until something is on its way or there is
-// nothing left to send.
-func (l *queue) recover() {
+// recover backs off and resends, until a batch is in flight or none is left.
+func (q *queue) recover() {
 	for {
-		l.mu.Lock()
-		pause, tried := l.pauseLocked(), l.mu.to
-		l.mu.Unlock()
-		l.rest(pause, tried)
-		l.mu.Lock()
-		if l.mu.ended != nil || l.p.life.Err() != nil {
-			l.mu.running = false
-			l.mu.Unlock()
+		q.mu.Lock()
+		pause, tried := q.pauseLocked(), q.mu.to
+		q.mu.Unlock()
+		q.backOff(pause, tried)
+		q.mu.Lock()
+		if q.mu.ended != nil || q.p.life.Err() != nil {
+			q.mu.running = false
+			q.mu.Unlock()
 			return
 		}
-		out := l.settleLocked(nil)
-		l.mu.recovering = false
-		out = l.pumpLocked(out)
-		done := !l.mu.recovering || l.mu.out > 0
+		out := q.settleLocked(nil)
+		q.mu.recovering = false
+		out = q.pumpLocked(out)
+		done := !q.mu.recovering || q.mu.inFlight > 0
 		if done {
-			l.mu.running = false
+			q.mu.running = false
 		}
-		l.unlock(out)
+		q.unlock(out)
 		if done {
 			return
 		}
 	}
 }
 
-// quickRetries is how often a lane without a local replica retries after a
+// quickRetries is how often a queue without a local replica retries after a
 // millisecond. Only its own attempts tell it when a leader transfer is over.
 const quickRetries = 4
 
 // pauseLocked returns the delay before the next attempt.
-func (l *queue) pauseLocked() time.Duration {
-	l.mu.failures++
-	if l.mu.failures <= quickRetries && raftlog.OutcomeOf(l.mu.last) == raftlog.OutcomeRetry && l.p.env.Router.Informed(l.Address) == nil {
+func (q *queue) pauseLocked() time.Duration {
+	q.mu.failures++
+	if q.mu.failures <= quickRetries && raftlog.OutcomeOf(q.mu.last) == raftlog.OutcomeRetry && q.p.env.Router.Informed(q.Address) == nil {
 		return time.Millisecond
 	}
-	return l.mu.pause.Next()
+	return q.mu.pause.Next()
 }
 
-// rest waits for d, or until the local replica's leader differs from the one tried.
-func (l *queue) rest(d time.Duration, tried Target) {
+// backOff waits for d, or until the local replica's leader differs from the one tried.
+func (q *queue) backOff(d time.Duration, tried Target) {
 	var changed <-chan struct{}
-	if r := l.p.env.Router.Replica(l.Address); r != nil {
+	if r := q.p.env.Router.Replica(q.Address); r != nil {
 		changed = r.Changed.Wait()
-		if l.p.env.Router.Informed(l.Address) != nil && l.p.env.Router.Leader(l.Address, l.place) != tried {
+		if q.p.env.Router.Informed(q.Address) != nil && q.p.env.Router.Leader(q.Address, q.place) != tried {
 			return
 		}
 	}
-	_ = clock.Sleep(l.p.life, l.p.env.Clock, d, changed)
+	_ = clock.Sleep(q.p.life, q.p.env.Clock, d, changed)
 }
 
-// settleLocked does what can be done only while nothing is on its way: it ends
-// what has waited too long, and numbers flight anew where that is needed.
-func (l *queue) settleLocked(out []ending) []ending {
-	if l.mu.renew {
-		for i := 0; i < len(l.mu.flight); {
-			if b := l.mu.flight[i]; b.unknown || b.abandoned != nil {
-				out = l.removeLocked(out, b, record.NoOffset, cmp.Or(b.abandoned, l.mu.last))
+// settleLocked does the work that needs an empty pipeline: it expires calls and renumbers
+// batches.
+func (q *queue) settleLocked(out []completion) []completion {
+	if q.mu.renew {
+		for i := 0; i < len(q.mu.batches); {
+			if b := q.mu.batches[i]; b.unknown || b.abandoned != nil {
+				out = q.removeLocked(out, b, record.NoOffset, cmp.Or(b.abandoned, q.mu.last))
 			} else {
 				i++
 			}
 		}
-		l.renumberLocked(0)
-		l.mu.renew = false
-		l.mu.identity.used = true
+		q.renumberLocked(0)
+		q.mu.renew = false
+		q.mu.identity.used = true
 	}
-	return l.expireLocked(l.dropWithdrawnLocked(out))
+	return q.expireLocked(q.dropWithdrawnLocked(out))
 }
 
-// renumberLocked has all of flight numbered anew when it is sent.
-func (l *queue) renumberLocked(next record.Sequence) {
-	l.mu.next = next
-	for _, b := range l.mu.flight {
+// renumberLocked makes all pending batches get new sequence numbers, from next.
+func (q *queue) renumberLocked(next record.Sequence) {
+	q.mu.next = next
+	for _, b := range q.mu.batches {
 		b.numbered = false
 	}
 }
 
 // expireLocked ends calls that have waited for a leader for CallTimeout and
 // certainly were not appended.
-func (l *queue) expireLocked(out []ending) []ending {
-	if l.mu.last == nil {
+func (q *queue) expireLocked(out []completion) []completion {
+	if q.mu.last == nil {
 		return out
 	}
-	limit := l.p.env.Clock.Now().Add(-l.p.env.CallTimeout)
-	if l.advancedSinceLocked(limit) {
+	limit := q.p.env.Clock.Now().Add(-q.p.env.CallTimeout)
+	if q.advancedSinceLocked(limit) {
 		return out
 	}
-	err := l.notTakenLocked(nil)
-	out = l.expireFlightLocked(out, limit, err)
-	for _, c := range l.mu.queue {
+	err := q.notTakenLocked(nil)
+	out = q.expireFlightLocked(out, limit, err)
+	for _, c := range q.mu.calls {
 		switch {
 		case c == nil || c.isMark():
 			continue
 		case !c.since.Before(limit):
 			return out
-		case c.async && len(l.mu.flight) > 0:
-			continue // it is not to hear of its end before those
+		case c.async && len(q.mu.batches) > 0:
+			continue // its callback must not precede those of the batches
 		}
 		c.state = callEnded
-		out = append(out, ending{c, ended{record.NoOffset, err}})
-		out = append(out, l.leaveLocked(c)...)
+		out = append(out, completion{c, result{record.NoOffset, err}})
+		out = append(out, q.leaveLocked(c)...)
 	}
 	return out
 }
 
-// advancedSinceLocked reports whether the lane's records are merely queued behind
+// advancedSinceLocked reports whether the queue's records are merely queued behind
 // others. An overloaded leader may be busy with any of the producer's partitions.
-func (l *queue) advancedSinceLocked(t time.Time) bool {
-	return l.mu.advanced.After(t) || errors.Is(l.mu.last, raftlog.ErrOverloaded) && l.p.advanced.Load() > t.UnixNano()
+func (q *queue) advancedSinceLocked(t time.Time) bool {
+	return q.mu.advanced.After(t) || errors.Is(q.mu.last, raftlog.ErrOverloaded) && q.p.advanced.Load() > t.UnixNano()
 }
 
 // followsOverload reports whether err only reflects the gap that an overloaded
@@ -196,35 +194,34 @@ func followsOverload(last, err error, pipelined bool) bool {
 	return gap && pipelined && errors.Is(last, raftlog.ErrOverloaded)
 }
 
-// expireFlightLocked is for what was numbered; a batch whose outcome is in doubt
-// holds up those behind it.
-func (l *queue) expireFlightLocked(out []ending, limit time.Time, err error) []ending {
-	for _, b := range l.mu.flight {
-		if b.unknown || b.flying {
+// expireFlightLocked expires pending batches, unless the outcome of any is in doubt.
+func (q *queue) expireFlightLocked(out []completion, limit time.Time, err error) []completion {
+	for _, b := range q.mu.batches {
+		if b.unknown || b.inFlight {
 			return out
 		}
 	}
-	if len(l.mu.flight) == 0 || !l.mu.flight[0].since.Before(limit) {
+	if len(q.mu.batches) == 0 || !q.mu.batches[0].since.Before(limit) {
 		return out
 	}
-	first := l.mu.next
-	if b := l.mu.flight[0]; b.numbered { // else all of flight begins at next
+	first := q.mu.next
+	if b := q.mu.batches[0]; b.numbered { // otherwise numbering already restarts at next
 		first = b.first
 	}
-	for len(l.mu.flight) > 0 && (l.mu.flight[0].since.Before(limit) || l.mu.flight[0].abandoned != nil) {
-		out = l.removeLocked(out, l.mu.flight[0], record.NoOffset, err)
+	for len(q.mu.batches) > 0 && (q.mu.batches[0].since.Before(limit) || q.mu.batches[0].abandoned != nil) {
+		out = q.removeLocked(out, q.mu.batches[0], record.NoOffset, err)
 	}
-	if l.mu.identity.id != 0 {
-		l.renumberLocked(first)
+	if q.mu.identity.id != 0 {
+		q.renumberLocked(first)
 	}
 	return out
 }
 
-// at names the partition.
-func (l *queue) at() record.TopicPartition { return record.TopicPartition{l.topic, l.Partition} }
+// at returns the queue's partition.
+func (q *queue) at() record.TopicPartition { return record.TopicPartition{q.topic, q.Partition} }
 
-// about says of an error which records it is about, once; nil stays nil.
-func (l *queue) about(err error) error {
+// annotate adds the partition to err, unless err is nil or already names it.
+func (q *queue) annotate(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -233,31 +230,30 @@ func (l *queue) about(err error) error {
 	if errors.As(err, &noLeader) || errors.As(err, &said) {
 		return err
 	}
-	return request.Wrap(fmt.Sprintf("records for %v", l.at()), err)
+	return request.Wrap(fmt.Sprintf("records for %v", q.at()), err)
 }
 
-// notTakenLocked is the error of a call whose records were not sent, or were
-// certainly not appended: end is why it ended, nil if it had waited for too
-// long.
-func (l *queue) notTakenLocked(end error) error {
-	last := l.mu.last
+// notTakenLocked returns the error of a call that was certainly not appended. end is the cause,
+// or nil for a timeout.
+func (q *queue) notTakenLocked(end error) error {
+	last := q.mu.last
 	switch {
 	case last == nil:
-		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v were not sent yet", l.at()), end))
+		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v were not sent yet", q.at()), end))
 	case end == nil:
-		end = l.withDiskFullLocked(notSent(last))
-	case l.diskFullLocked():
-		end = raftlog.Retry(l.withDiskFullLocked(end))
+		end = q.withDiskFullLocked(notSent(last))
+	case q.diskFullLocked():
+		end = raftlog.Retry(q.withDiskFullLocked(end))
 	default:
 		end = raftlog.Retry(request.WithReason(end, last))
 	}
-	if l.mu.asking {
-		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v wait for the producer's identity", l.at()), wire.WithoutOutcome(end)))
+	if q.mu.awaitingID {
+		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v wait for the producer's identity", q.at()), wire.WithoutOutcome(end)))
 	}
-	return raftlog.Retry(&record.NoLeaderError{l.at(), end})
+	return raftlog.Retry(&record.NoLeaderError{q.at(), end})
 }
 
-// notSent gives the error that ended a lane to a call that was not sent.
+// notSent turns an Unknown outcome into Retry, for a call that was not sent.
 func notSent(err error) error {
 	if raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
 		return raftlog.Retry(wire.WithoutOutcome(err))
@@ -265,55 +261,54 @@ func notSent(err error) error {
 	return err
 }
 
-// fail ends the lane and everything that waits in it.
-func (l *queue) fail(err error) {
-	l.mu.Lock()
-	var out []ending
-	if l.mu.ended == nil {
-		out = l.endLocked(nil, err)
+// fail closes the queue and fails its calls.
+func (q *queue) fail(err error) {
+	q.mu.Lock()
+	var out []completion
+	if q.mu.ended == nil {
+		out = q.endLocked(nil, err)
 	}
-	l.unlock(out)
+	q.unlock(out)
 }
 
-func (l *queue) endLocked(out []ending, err error) []ending {
-	err = l.about(err)
-	l.mu.ended = err
-	for _, b := range l.mu.flight {
-		if b.flying {
+func (q *queue) endLocked(out []completion, err error) []completion {
+	err = q.annotate(err)
+	q.mu.ended = err
+	for _, b := range q.mu.batches {
+		if b.inFlight {
 			b.ticket.leave()
 		}
 		e := err
-		if b.unknown = b.unknown || b.flying; !b.unknown {
+		if b.unknown = b.unknown || b.inFlight; !b.unknown {
 			e = notSent(err)
 		}
-		l.p.room.give(b.size)
+		q.p.buffer.release(b.size)
 		out = b.end(out, record.NoOffset, e)
 	}
-	for _, c := range l.mu.queue {
+	for _, c := range q.mu.calls {
 		if c == nil {
 			continue
 		}
 		c.state = callEnded
-		l.p.room.give(c.size)
-		out = append(out, ending{c, ended{record.NoOffset, notSent(err)}})
+		q.p.buffer.release(c.size)
+		out = append(out, completion{c, result{record.NoOffset, notSent(err)}})
 	}
-	l.mu.flight, l.mu.queue = nil, nil
-	l.mu.watches.endIdle()
-	l.waiting.Store(0)
-	l.dropLocked()
+	q.mu.batches, q.mu.calls = nil, nil
+	q.mu.watches.endIdle()
+	q.waiting.Store(0)
+	q.dropLocked()
 	return out
 }
 
-// dropLocked forgets a lane that has ended, but not who numbered its batches:
-// see Producer.lane.
-func (l *queue) dropLocked() {
-	p := l.p
+// dropLocked removes a closed queue, and remembers its identity for Producer.queueFor.
+func (q *queue) dropLocked() {
+	p := q.p
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	l.over.Store(true)
-	delete(p.mu.lanes, l.Address)
-	if spent := l.mu.identity; spent.id != 0 {
+	q.over.Store(true)
+	delete(p.mu.queues, q.Address)
+	if spent := q.mu.identity; spent.id != 0 {
 		spent.used = true
-		p.mu.spent[l.Address] = spent
+		p.mu.spent[q.Address] = spent
 	}
 }

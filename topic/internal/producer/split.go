@@ -25,11 +25,11 @@ type splitCall struct {
 
 // share is the part of a splitCall that goes to one partition.
 type share struct {
-	lane    *queue
+	queue   *queue
 	indexes []int   // of its records in the call
 	pieces  []*call // each fits in one batch
 	counts  []int   // records in each piece
-	inDoubt bool    // under the lane's lock: a canceled piece may be appended, so earlier ones must stay
+	inDoubt bool    // under the queue's lock: a canceled piece may be appended, so earlier ones must stay
 }
 
 // scatter appends records to the partitions of their keys.
@@ -38,23 +38,23 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.R
 	var keyless *queue
 	byPartition := map[uint32]*share{}
 	for i := range records {
-		l := keyless
-		if l == nil || records[i].Key != nil {
-			l = p.choose(v, records[i].Key)
+		q := keyless
+		if q == nil || records[i].Key != nil {
+			q = p.choose(v, records[i].Key)
 		}
 		if records[i].Key == nil {
-			keyless = l
+			keyless = q
 		}
-		sh := byPartition[l.Partition]
+		sh := byPartition[q.Partition]
 		if sh == nil {
-			sh = &share{lane: l}
-			byPartition[l.Partition] = sh
+			sh = &share{queue: q}
+			byPartition[q.Partition] = sh
 			s.shares = append(s.shares, sh)
 		}
 		sh.indexes = append(sh.indexes, i)
 	}
 	if len(s.shares) == 1 {
-		return p.produce(ctx, s.shares[0].lane, records)
+		return p.produce(ctx, s.shares[0].queue, records)
 	}
 	for _, sh := range s.shares {
 		selected := make([]record.Record, len(sh.indexes))
@@ -67,8 +67,8 @@ func (p *Producer) scatter(ctx context.Context, v *topicView, records []record.R
 }
 
 // produceSplit appends several batches of records to one partition.
-func (p *Producer) produceSplit(ctx context.Context, l *queue, records []record.Record) ([]record.Position, error) {
-	sh := &share{lane: l, indexes: make([]int, len(records))}
+func (p *Producer) produceSplit(ctx context.Context, q *queue, records []record.Record) ([]record.Position, error) {
+	sh := &share{queue: q, indexes: make([]int, len(records))}
 	for i := range sh.indexes {
 		sh.indexes[i] = i
 	}
@@ -81,8 +81,8 @@ func (p *Producer) produceSplit(ctx context.Context, l *queue, records []record.
 func (s *splitCall) cut(sh *share, records []record.Record) {
 	s.records += len(records)
 	for len(records) > 0 {
-		n, size := fitting(records, sh.lane.limit)
-		c := sh.lane.p.calls.get(records[:n], size)
+		n, size := fitting(records, sh.queue.limit)
+		c := sh.queue.p.calls.get(records[:n], size)
 		if n < len(sh.indexes) {
 			c.share = sh
 		}
@@ -95,10 +95,10 @@ func (s *splitCall) cut(sh *share, records []record.Record) {
 func (s *splitCall) run(ctx context.Context, p *Producer) ([]record.Position, error) {
 	since := p.env.Clock.Now()
 	if err := p.reserve(ctx, s.size); err != nil {
-		return nil, request.Explain(ctx, err, "produce to %q", s.shares[0].lane.topic)
+		return nil, request.Explain(ctx, err, "produce to %q", s.shares[0].queue.topic)
 	}
 	for _, sh := range s.shares {
-		sh.lane.enqueue(ctx, since, sh.pieces...)
+		sh.queue.enqueue(ctx, since, sh.pieces...)
 	}
 	return s.wait(ctx)
 }
@@ -119,9 +119,9 @@ func (s *splitCall) wait(ctx context.Context) ([]record.Position, error) {
 				}
 			}
 			for i, index := range indexes[:count] {
-				positions[index] = record.Position{Partition: sh.lane.Partition, Offset: record.NoOffset}
+				positions[index] = record.Position{Partition: sh.queue.Partition, Offset: record.NoOffset}
 				if result.err == nil {
-					positions[index] = sh.lane.position(result.base, i)
+					positions[index] = sh.queue.position(result.base, i)
 				}
 			}
 			indexes = indexes[count:]
@@ -137,42 +137,41 @@ func (s *splitCall) wait(ctx context.Context) ([]record.Position, error) {
 }
 
 // next removes the first piece and returns its result.
-func (sh *share) next(ctx context.Context) (result ended) {
+func (sh *share) next(ctx context.Context) (r result) {
 	c := sh.pieces[0]
 	select {
-	case result = <-c.ready:
+	case r = <-c.ready:
 	case <-ctx.Done():
 		if len(c.ready) == 0 {
 			for _, piece := range slices.Backward(sh.pieces) {
-				sh.lane.giveUp(ctx, piece)
+				sh.queue.cancel(ctx, piece)
 			}
 		}
-		result = <-c.ready
+		r = <-c.ready
 	}
 	sh.pieces = sh.pieces[1:]
 	c.free()
-	return result
+	return r
 }
 
-// abandonLocked fails the pieces that follow the one in flight[i], which failed
-// with err. Those in flight are only marked: they are removed before the lane
-// renumbers its batches.
-func (l *queue) abandonLocked(out []ending, i int, err error) []ending {
-	sh := l.mu.flight[i].share
+// abandonLocked fails the pieces that follow the one in batch i, which failed with err. Those
+// already in batches are only marked, and removed before the queue renumbers.
+func (q *queue) abandonLocked(out []completion, i int, err error) []completion {
+	sh := q.mu.batches[i].share
 	if sh == nil {
 		return out
 	}
-	err = notSent(l.about(err))
-	for _, b := range l.mu.flight[i+1:] {
+	err = notSent(q.annotate(err))
+	for _, b := range q.mu.batches[i+1:] {
 		if b.share == sh {
 			b.abandoned = err
 		}
 	}
-	for len(l.mu.queue) > 0 && l.mu.queue[0].share == sh {
-		c := l.mu.queue[0]
+	for len(q.mu.calls) > 0 && q.mu.calls[0].share == sh {
+		c := q.mu.calls[0]
 		c.state = callEnded
-		out = append(out, ending{c, ended{record.NoOffset, err}})
-		out = append(out, l.leaveLocked(c)...)
+		out = append(out, completion{c, result{record.NoOffset, err}})
+		out = append(out, q.leaveLocked(c)...)
 	}
 	return out
 }

@@ -14,13 +14,12 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// topicView is what a producer knows of a topic: as the metadata here said,
-// until they change.
+// A topicView caches a topic until the local metadata change.
 type topicView struct {
 	topic   metastore.Topic
-	lanes   []atomic.Pointer[queue] // by partition; made when needed
+	queues  []atomic.Pointer[queue] // by partition; created on demand
 	stale   <-chan struct{}         // closed when the metadata changed
-	suspect atomic.Bool             // a partition answered that this life has ended
+	suspect atomic.Bool             // a partition reported that the incarnation was deleted
 	current *atomic.Uint32          // the partition for records without keys
 }
 
@@ -33,7 +32,7 @@ func (v *topicView) fresh() bool {
 	}
 }
 
-// view returns the topic that has the name.
+// view returns the current view of a topic.
 func (p *Producer) view(ctx context.Context, name string) (*topicView, error) {
 	p.mu.Lock()
 	v := p.mu.views[name]
@@ -47,7 +46,7 @@ func (p *Producer) view(ctx context.Context, name string) (*topicView, error) {
 	return v, request.MapClosed(ctx, err)
 }
 
-// lookUp replaces what was known of a topic.
+// lookUp replaces the view v, which may be nil.
 func (p *Producer) lookUp(ctx context.Context, name string, v *topicView) (*topicView, error) {
 	if err := p.env.Topics.AwaitCaughtUp(ctx); err != nil {
 		return nil, err
@@ -66,16 +65,15 @@ func (p *Producer) lookUp(ctx context.Context, name string, v *topicView) (*topi
 			}
 			return nil, err
 		}
-		if now, ok := p.see(t); ok {
+		if now, ok := p.cacheTopic(t); ok {
 			return now, nil
 		}
 	}
 }
 
-// see remembers a topic, unless what was found is not what the metadata here
-// say by now: views of a name follow each other as the lives of the topic do,
-// however long the goroutine that found one of them was held up.
-func (p *Producer) see(found metastore.Topic) (*topicView, bool) {
+// cacheTopic stores a view of found, unless the local metadata now have another incarnation. A
+// delayed lookup thus cannot replace a newer view.
+func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 	p.mu.Lock()
 	_, stale := p.env.Meta.Watch()
 	t, err := p.env.Meta.Topic(found.Name)
@@ -86,12 +84,12 @@ func (p *Producer) see(found metastore.Topic) (*topicView, bool) {
 	v := &topicView{topic: t, stale: stale, current: new(atomic.Uint32)}
 	old := p.mu.views[t.Name]
 	if old != nil && old.topic.Incarnation == t.Incarnation {
-		v.current, v.lanes, old = old.current, old.lanes, nil
+		v.current, v.queues, old = old.current, old.queues, nil
 	} else {
 		v.current.Store(uint32(p.env.Rand())) // spreads short-lived producers
 	}
-	if len(v.lanes) != len(t.Partitions) {
-		v.lanes = make([]atomic.Pointer[queue], len(t.Partitions))
+	if len(v.queues) != len(t.Partitions) {
+		v.queues = make([]atomic.Pointer[queue], len(t.Partitions))
 	}
 	p.mu.views[t.Name] = v
 	p.mu.Unlock()
@@ -101,7 +99,7 @@ func (p *Producer) see(found metastore.Topic) (*topicView, bool) {
 	return v, true
 }
 
-// forget drops a topic that is not there any more.
+// forget drops the view of a deleted topic.
 func (p *Producer) forget(name string, v *topicView) {
 	if v == nil {
 		return
@@ -114,7 +112,7 @@ func (p *Producer) forget(name string, v *topicView) {
 	p.end(func(i storage.Incarnation) bool { return i == v.topic.Incarnation })
 }
 
-// keep forgets what is not alive, and ends what waits for it.
+// keep drops the state, and fails the calls, of incarnations that are not alive.
 func (p *Producer) keep(alive func(storage.Incarnation) bool) {
 	p.end(func(i storage.Incarnation) bool { return !alive(i) })
 	p.mu.Lock()
@@ -125,57 +123,56 @@ func (p *Producer) keep(alive func(storage.Incarnation) bool) {
 		}
 	}
 	for a := range p.mu.spent {
-		if !alive(a.Incarnation) { // and so nothing can be numbered there any more
+		if !alive(a.Incarnation) { // it can get no more batches
 			delete(p.mu.spent, a)
 		}
 	}
 }
 
-// end ends what waits for lives of topics that are over.
+// end fails the queues of the incarnations that are over.
 func (p *Producer) end(over func(storage.Incarnation) bool) {
-	for _, l := range p.allQueues() {
-		if over(l.Incarnation) {
-			l.fail(record.ErrTopicDeleted)
+	for _, q := range p.allQueues() {
+		if over(q.Incarnation) {
+			q.fail(record.ErrTopicDeleted)
 		}
 	}
 }
 
-// doubt has the next call look the topic up anew.
-func (p *Producer) doubt(l *queue) {
+// invalidate makes the next call look q's topic up again.
+func (p *Producer) invalidate(q *queue) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if v := p.mu.views[l.topic]; v != nil && v.topic.Incarnation == l.Incarnation {
+	if v := p.mu.views[q.topic]; v != nil && v.topic.Incarnation == q.Incarnation {
 		v.suspect.Store(true)
 	}
 }
 
-// queueFor returns the way to a partition: the same one for all views, until it
-// ends. The next one takes another identity than the one that numbered batches
-// there before, or its first ones would be taken for repetitions of those.
+// queueFor returns the queue of a partition, which all views share. The successor of a closed
+// queue uses a new identity, or its first batches would be taken for duplicates.
 func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
-	if l := v.lanes[partition].Load(); l != nil && !l.over.Load() {
-		return l
+	if q := v.queues[partition].Load(); q != nil && !q.over.Load() {
+		return q
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at := wire.Address{Incarnation: v.topic.Incarnation, Partition: partition}
-	l := p.mu.lanes[at]
-	if l == nil {
-		l = newQueue(p, v, partition)
+	q := p.mu.queues[at]
+	if q == nil {
+		q = newQueue(p, v, partition)
 		switch {
 		case p.mu.failed != nil:
-			l.mu.ended = p.mu.failed
+			q.mu.ended = p.mu.failed
 		case p.mu.closed:
-			l.mu.ended = l.about(ext.Ended(p.life))
+			q.mu.ended = q.annotate(ext.Ended(p.life))
 		case !p.env.Topics.Alive(at.Incarnation):
-			l.mu.ended = l.about(record.ErrTopicDeleted)
+			q.mu.ended = q.annotate(record.ErrTopicDeleted)
 		default:
-			l.mu.identity = p.mu.spent[at]
-			p.mu.lanes[at] = l
+			q.mu.identity = p.mu.spent[at]
+			p.mu.queues[at] = q
 		}
 	}
-	v.lanes[partition].Store(l)
-	return l
+	v.queues[partition].Store(q)
+	return q
 }
 
 // A Copier appends records that were accepted before to one incarnation of a topic. It
@@ -208,7 +205,7 @@ func (c *Copier) Append(ctx context.Context, partition uint32, records []record.
 // Cache reports whether t, the result of an earlier lookup, is still current, and caches
 // it if so. Cache, IsCached and CacheSize are exported for the cluster tests.
 func (p *Producer) Cache(t metastore.Topic) bool {
-	_, ok := p.see(t)
+	_, ok := p.cacheTopic(t)
 	return ok
 }
 
@@ -224,5 +221,5 @@ func (p *Producer) IsCached(name string) bool {
 func (p *Producer) CacheSize() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.mu.views) + len(p.mu.lanes) + len(p.mu.spent)
+	return len(p.mu.views) + len(p.mu.queues) + len(p.mu.spent)
 }
