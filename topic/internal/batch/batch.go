@@ -12,16 +12,14 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Batch is a view of a valid batch: its header makes sense and its checksum is
-// right. It borrows the bytes that ReadBatch was given. The zero value is no
-// batch.
+// A Batch is a view of an encoded batch. It borrows its bytes. The zero Batch is not usable.
 type Batch struct{ data []byte }
 
 // Of returns a view of data without validating it.
 func Of(data []byte) Batch { return Batch{data} }
 
-// Read reads the first batch of data, which may hold more after it, and
-// returns what follows. Errors match ErrCorruptBatch.
+// Read validates the first batch in data, and returns it and the remaining bytes. Errors match
+// record.ErrCorruptBatch.
 func Read(data []byte) (b Batch, rest []byte, err error) {
 	if len(data) < HeaderSize {
 		return Batch{}, nil, Corrupt("%d bytes, less than a header", len(data))
@@ -40,8 +38,8 @@ func Read(data []byte) (b Batch, rest []byte, err error) {
 	return b, rest, nil
 }
 
-// CheckKnown returns why an entry is one that only a newer build can decide about:
-// its checksum is right, and what it is this build does not know. Nil: it can.
+// CheckKnown returns record.ErrNewerEntry for an entry with a valid checksum whose kind, format
+// or feature this release does not know.
 func CheckKnown(data []byte) error {
 	if len(data) < HeaderSize || binary.LittleEndian.Uint32(data[offLength:]) != uint32(len(data)) {
 		return nil
@@ -55,7 +53,7 @@ func CheckKnown(data []byte) error {
 	return fmt.Errorf("%w: format %d, kind %d", record.ErrNewerEntry, data[offFormat], b.Kind())
 }
 
-// CheckHeader judges a header whose checksum is right.
+// CheckHeader validates the header's fields, but not the checksum.
 func (b Batch) CheckHeader() error {
 	size := int64(binary.LittleEndian.Uint32(b.data[offRecordsSize:]))
 	count := int64(b.Count())
@@ -98,25 +96,25 @@ func (b Batch) CheckHeader() error {
 	return nil
 }
 
-// Bytes are the batch as it lies on disk. They are borrowed.
+// Bytes returns the encoded batch, without copying it.
 func (b Batch) Bytes() []byte { return b.data }
 
-// BaseOffset is the offset of the first record, 0 before the batch is applied
-// and wherever its bytes were not patched.
+// BaseOffset returns the offset of the first record. It is 0 in a batch that was not fetched
+// from a partition.
 func (b Batch) BaseOffset() storage.Offset {
 	return storage.Offset(binary.LittleEndian.Uint64(b.data[offBaseOffset:]))
 }
 
-// Kind is what the batch carries.
+// Kind returns the type of the batch.
 func (b Batch) Kind() record.Kind { return record.Kind(b.data[offKind]) }
 
-// Codec is how its records are compressed.
+// Codec returns the compression of the records.
 func (b Batch) Codec() record.Codec { return record.Codec(b.data[offCodec]) }
 
-// Count is the number of offsets that the batch occupies.
+// Count returns the number of offsets that the batch occupies.
 func (b Batch) Count() uint32 { return binary.LittleEndian.Uint32(b.data[offCount:]) }
 
-// Producer is who wrote it, and which of its records these are.
+// Producer returns the batch's producer, epoch and first sequence number.
 func (b Batch) Producer() record.ProducerBatch {
 	return record.ProducerBatch{
 		ID:    record.ProducerID(binary.LittleEndian.Uint64(b.data[offProducer:])),
@@ -125,34 +123,34 @@ func (b Batch) Producer() record.ProducerBatch {
 	}
 }
 
-// Stamp is the clock of the leader that proposed it, in ms since 1970 UTC.
+// Stamp returns the append time set by the leader, in Unix milliseconds.
 func (b Batch) Stamp() int64 { return int64(binary.LittleEndian.Uint64(b.data[offStamp:])) }
 
-// MaxTimestamp is the latest timestamp of its records, in ms since 1970 UTC.
+// MaxTimestamp returns the latest timestamp of the records, in Unix milliseconds.
 func (b Batch) MaxTimestamp() int64 { return int64(binary.LittleEndian.Uint64(b.data[offMaxTime:])) }
 
-// Incarnation is the life of the topic that it was made for.
+// Incarnation returns the ID of the topic incarnation that the batch belongs to.
 func (b Batch) Incarnation() storage.Incarnation {
 	return storage.Incarnation(b.data[offIncarnation:HeaderSize])
 }
 
-// records are its records as the codec left them.
+// records returns the encoded, possibly compressed records.
 func (b Batch) records() []byte { return b.data[b.clausesEnd():] }
 
 func (b Batch) RecordsSize() int { return int(binary.LittleEndian.Uint32(b.data[offRecordsSize:])) }
 
-// SetBaseOffset patches the bytes; the checksum does not cover the offset.
+// SetBaseOffset sets the base offset in place. The checksum does not cover it.
 func (b Batch) SetBaseOffset(o storage.Offset) {
 	binary.LittleEndian.PutUint64(b.data[offBaseOffset:], uint64(o))
 }
 
-// SetStamp patches the bytes and their checksum.
+// SetStamp sets the append time in place, and updates the checksum.
 func (b Batch) SetStamp(ms int64) {
 	binary.LittleEndian.PutUint64(b.data[offStamp:], uint64(ms))
 	b.Sign()
 }
 
-// Sign writes the checksum of the bytes as they are.
+// Sign updates the checksum.
 func (b Batch) Sign() { binary.LittleEndian.PutUint32(b.data[offCRC:], b.checksum()) }
 
 func (b Batch) checksum() uint32 {
@@ -171,16 +169,16 @@ func (b Batch) SetProducer(p record.ProducerBatch) {
 // End returns the offset that follows the batch.
 func (b Batch) End() storage.Offset { return b.BaseOffset() + storage.Offset(b.Count()) }
 
-// size is that of a checked batch that more may follow.
+// size returns the length field of the header.
 func (b Batch) size() int { return int(binary.LittleEndian.Uint32(b.data[offLength:])) }
 
-// Split is ReadBatch for batches that were checked.
+// Split is like Read for batches that were already validated.
 func Split(data []byte) (Batch, []byte) {
 	n := Of(data).size()
 	return Of(data[:n:n]), data[n:]
 }
 
-// Corrupt makes an error that matches ErrCorruptBatch.
+// Corrupt returns an error that matches record.ErrCorruptBatch.
 func Corrupt(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", record.ErrCorruptBatch, fmt.Sprintf(format, args...))
 }

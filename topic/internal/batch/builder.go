@@ -9,9 +9,7 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Builder encodes records into a batch, one by one, into buffers that it
-// reuses: nothing is allocated for a record, and one slice for a batch. It is
-// for one goroutine at a time. Start with Reset.
+// A Builder encodes records into a batch; see topic.BatchBuilder.
 type Builder struct {
 	packer
 	records []byte
@@ -19,18 +17,18 @@ type Builder struct {
 	stamp   int64
 	last    int64 // timestamp of the last record, ms
 	max     int64
-	final   []byte // if not nil, the batch that records is part of; see reserve
+	final   []byte // if not nil, the batch that records is part of; see Reserve
 	scratch []byte // the reusable buffer, while final is set
 }
 
-// Info is what a batch says besides its records.
+// Info holds the header fields for Builder.Build.
 type Info struct {
 	Incarnation storage.Incarnation
-	Producer    record.ProducerBatch // zero: anonymous
+	Producer    record.ProducerBatch // zero if anonymous
 	Codec       record.Codec
 }
 
-// Reset begins a batch with the given append stamp.
+// Reset begins a batch with the given append time.
 func (b *Builder) Reset(now time.Time) {
 	b.records, b.count, b.last = b.records[:0], 0, 0
 	b.stamp = now.UnixMilli()
@@ -43,14 +41,13 @@ func (b *Builder) Reserve(size int) {
 	b.scratch, b.records = b.records, b.final[HeaderSize:]
 }
 
-// Count is the number of records appended since Reset.
+// Count returns the number of records appended since Reset.
 func (b *Builder) Count() int { return int(b.count) }
 
-// Size is the encoded size of the records appended since Reset, in bytes.
+// Size returns the encoded size of the records appended since Reset, in bytes.
 func (b *Builder) Size() int { return len(b.records) }
 
-// Append encodes a record and keeps nothing of it. The caller has checked the
-// limits: see Fitting.
+// Append encodes a record without retaining it. It does not check size limits; see Fitting.
 func (b *Builder) Append(r *record.Record) {
 	ms := b.stamp
 	if !r.Timestamp.IsZero() {
@@ -82,9 +79,8 @@ func (b *Builder) Stamp() int64 { return b.stamp }
 // SetStamp sets the batch's append time in Unix milliseconds.
 func (b *Builder) SetStamp(ms int64) { b.stamp = ms }
 
-// Build returns the batch in a slice of its own, of exactly its size. The
-// builder may be used again after a Reset. Without records there is no batch:
-// nil.
+// Build returns the encoded batch in a new slice, or nil if there are no records. The builder
+// can be reused after Reset.
 func (b *Builder) Build(info Info) []byte {
 	if b.count == 0 {
 		return nil
@@ -108,7 +104,7 @@ func (b *Builder) Build(info Info) []byte {
 	return out.data
 }
 
-// newBatch lays out a batch; the caller fills in the rest and signs it.
+// newBatch allocates a batch. The caller fills in the remaining fields and signs it.
 func newBatch(kind record.Kind, info Info, records []byte) Batch {
 	data := make([]byte, HeaderSize+len(records))
 	copy(data[HeaderSize:], records)
@@ -126,7 +122,7 @@ func initBatch(data []byte, kind record.Kind, info Info) Batch {
 	return Batch{data}
 }
 
-// appendNullable keeps nil and empty apart.
+// appendNullable encodes b so that nil stays distinct from empty.
 func appendNullable(buf, b []byte) []byte {
 	if b == nil {
 		return append(buf, 0)
@@ -134,12 +130,10 @@ func appendNullable(buf, b []byte) []byte {
 	return append(binary.AppendUvarint(buf, uint64(len(b))+1), b...)
 }
 
-// Builders lends batch builders, and what checks batches of other nodes, to the
-// partitions of a node, so that idle partitions hold no buffers. It is safe for
-// concurrent use.
+// Builders is a pool of Builder and Records values; see topic.Builders.
 type Builders struct {
-	builders sync.Pool // of *BatchBuilder
-	walks    sync.Pool // of *BatchRecords
+	builders sync.Pool // of *Builder
+	walks    sync.Pool // of *Records
 }
 
 func (p *Builders) Get(now time.Time) *Builder {
@@ -151,14 +145,14 @@ func (p *Builders) Get(now time.Time) *Builder {
 	return b
 }
 
-// Put takes a builder back, unless a lonely large record has blown it up.
+// Put returns a builder to the pool, unless a large record has grown it too much.
 func (p *Builders) Put(b *Builder) {
 	if cap(b.records) <= 2*record.TargetBatchSize {
 		p.builders.Put(b)
 	}
 }
 
-// GetRecords lends a walk through records, until the end of PutRecords.
+// GetRecords returns an iterator, to be released with PutRecords.
 func (p *Builders) GetRecords() *Records {
 	if it, ok := p.walks.Get().(*Records); ok {
 		return it

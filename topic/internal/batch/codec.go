@@ -7,19 +7,19 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// zstdWindow is how far back a zstd frame refers, in bytes: what a batch is
-// meant to be large. A decoder needs no more memory than that beside its output.
+// zstdWindow is the zstd window size in bytes, which bounds a decoder's memory beyond its
+// output.
 const zstdWindow = record.TargetBatchSize
 
-// packer compresses, with what it needs again and again. It is for one
-// goroutine at a time; the zero value is ready.
+// A packer compresses with reusable buffers. The zero value is ready. It is not safe for
+// concurrent use.
 type packer struct {
 	scratch []byte
-	zstd    *zstd.Encoder // nil: not needed yet
+	zstd    *zstd.Encoder // created on demand
 }
 
-// compress returns src as codec writes it, in the packer's space, and the codec
-// that was used: none if compression does not pay.
+// compress returns src compressed into the packer's buffer, or src itself and CodecNone if that
+// is no smaller.
 func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec) {
 	var packed []byte
 	switch codec {
@@ -32,7 +32,7 @@ func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec)
 		if p.zstd == nil {
 			encoder, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false),
 				zstd.WithWindowSize(zstdWindow), zstd.WithLowerEncoderMem(true))
-			if err != nil { // of options, which do not change
+			if err != nil { // unreachable with these options
 				return src, record.CodecNone
 			}
 			p.zstd = encoder
@@ -48,17 +48,14 @@ func (p *packer) compress(codec record.Codec, src []byte) ([]byte, record.Codec)
 	return packed, codec
 }
 
-// unpacker decompresses. It is for one goroutine at a time; the zero value is
-// ready.
+// An unpacker decompresses. The zero value is ready. It is not safe for concurrent use.
 type unpacker struct {
-	zstd *zstd.Decoder // nil: not needed yet
+	zstd *zstd.Decoder // created on demand
 }
 
-// decompress returns the size bytes that src stands for: src itself for
-// CodecNone, else in scratch's space if that is large enough. It allocates at
-// most size bytes, which the caller has checked against maxRecordsSize. What
-// becomes larger is corrupt, and so is a zstd frame that refers further back than
-// zstdWindow.
+// decompress returns the size bytes that src encodes, in scratch if that is large enough. It
+// allocates at most size bytes, which the caller has checked against maxRecordsSize. Output of
+// another size is corrupt, and so is a zstd frame with a window above zstdWindow.
 func (u *unpacker) decompress(codec record.Codec, scratch, src []byte, size int) ([]byte, error) {
 	switch codec {
 	case record.CodecNone:
@@ -86,7 +83,7 @@ func (u *unpacker) decodeZstd(scratch, src []byte, size int) ([]byte, error) {
 	if u.zstd == nil {
 		decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
 			zstd.WithDecoderMaxMemory(maxRecordsSize), zstd.WithDecoderMaxWindow(zstdWindow), zstd.WithDecodeAllCapLimit(true))
-		if err != nil { // of options, which do not change
+		if err != nil { // unreachable with these options
 			return nil, Corrupt("zstd: %v", err)
 		}
 		u.zstd = decoder
@@ -101,7 +98,7 @@ func (u *unpacker) decodeZstd(scratch, src []byte, size int) ([]byte, error) {
 	return out, nil
 }
 
-// space returns size bytes, of scratch if it has them.
+// space returns a buffer of size bytes, reusing scratch if possible.
 func space(scratch []byte, size int) []byte {
 	if cap(scratch) < size {
 		return make([]byte, size)

@@ -17,14 +17,14 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// NewSeal returns the batch that ends a partition.
+// NewSeal returns the entry that closes a partition permanently.
 func NewSeal(incarnation storage.Incarnation, now time.Time) []byte {
 	b := newBatch(record.KindSeal, Info{Incarnation: incarnation}, nil)
 	b.SetStamp(now.UnixMilli())
 	return b.data
 }
 
-// NewLogStart returns the entry that has the log begin with what start says.
+// NewLogStart returns the entry that moves the start of the log.
 func NewLogStart(incarnation storage.Incarnation, start storage.LogStart, now time.Time) []byte {
 	b := newBatch(record.KindLogStart, Info{Incarnation: incarnation}, make([]byte, logStartSize-HeaderSize))
 	binary.LittleEndian.PutUint64(b.data[offStartIndex:], uint64(start.Index))
@@ -34,7 +34,7 @@ func NewLogStart(incarnation storage.Incarnation, start storage.LogStart, now ti
 	return b.data
 }
 
-// LogStart is where a KindLogStart has the log begin; of no other kind.
+// LogStart returns the new start of the log. The batch must be of KindLogStart.
 func (b Batch) LogStart() storage.LogStart {
 	return storage.LogStart{
 		Index:  storage.Index(binary.LittleEndian.Uint64(b.data[offStartIndex:])),
@@ -52,10 +52,11 @@ func NewClosing(kind record.Kind, incarnation storage.Incarnation, number uint64
 	return b.data
 }
 
-// Deletion is the number in a KindRetire or KindRestore; of no other kind.
+// Deletion returns the number of the soft deletion. The batch must be of KindRetire or
+// KindRestore.
 func (b Batch) Deletion() uint64 { return binary.LittleEndian.Uint64(b.data[offDeletion:]) }
 
-// checkClosing judges the header of a KindRetire or KindRestore.
+// checkClosing validates a KindRetire or KindRestore batch.
 func (b Batch) checkClosing() error {
 	size := binary.LittleEndian.Uint32(b.data[offRecordsSize:])
 	if b.Count() != 0 || size != 0 || b.Codec() != record.CodecNone || len(b.data) != closingSize {
@@ -161,9 +162,8 @@ func CompactionOf(entry []byte) (c compact.Command) {
 	return c
 }
 
-// IsEssential reports whether an entry is taken in on a full disk too: one that
-// ends or closes its partition, since it is what deleting a topic takes, and one
-// that removes records.
+// IsEssential reports whether an entry is accepted even on a full disk, because it is needed to
+// delete a topic or to remove records.
 func IsEssential(entry []byte) bool {
 	if len(entry) <= offKind {
 		return false

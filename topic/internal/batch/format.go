@@ -5,14 +5,13 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// A batch is one raft entry's data. The same bytes lie in the journal, travel
-// to the other replicas, lie in the partition log, and go to readers. Integers
-// are little-endian.
+// A batch is the data of one raft entry. The same bytes are stored in the journal and the
+// partition log, and sent to replicas and readers. Integers are little-endian.
 //
 //	offset size
 //	     0    8  base offset        of its first record; 0 until the batch is applied
 //	     8    4  length             of the whole batch, in bytes
-//	    12    4  crc32c             of [8, 12) and [16, length): the base offset is outside
+//	    12    4  crc32c             of [8, 12) and [16, length), so without the base offset
 //	    16    1  format             1; for 2, see clause_format.go
 //	    17    1  kind               1 data, 2 seal, 3 log start, 4 retire, 5 restore,
 //	                                6 expire, 7 rewind, 8 command
@@ -24,20 +23,20 @@ import (
 //	    32    4  producer epoch
 //	    36    4  records size       in bytes, decompressed
 //	    40    8  first sequence     of the producer in this partition and epoch
-//	    48    8  append stamp       the leader's clock, ms since 1970 UTC; not before
-//	                                that of the batch before it, unless a rewind is between
+//	    48    8  append stamp       the leader's clock, Unix ms; never below that of the
+//	                                previous batch, unless a rewind is between them
 //	    56    8  max timestamp      of its records, ms since 1970 UTC
 //	    64   16  incarnation        of the topic
-//	    80       records            as the codec left them
+//	    80       records            compressed by the codec
 //
-// A log start is of version 3 of a cluster: it is not proposed before. It has no
-// records, count and codec 0, and behind the header:
+// A log start needs cluster version 3. Its count and codec are 0, and the header is followed
+// by:
 //
-//	80    8  index              of the last entry that goes
+//	80    8  index              of the last entry removed
 //	88    8  term               of that entry
-//	96    8  first offset       that stays
+//	96    8  first offset       that is kept
 //
-// So are a retire and a restore; behind the header of theirs:
+// A retire and a restore also need version 3, and have:
 //
 //	80    8  deletion           its number, not 0
 //
@@ -55,14 +54,13 @@ import (
 //	80    1  feature            see package ext
 //	81       command            in the feature's format
 //
-// A kind, feature or format that a build does not know, under a checksum that is right,
-// was written by a newer one: the replica stops, since the others decide
-// something that it cannot.
+// An unknown kind, feature or format with a valid checksum was written by a newer release. The
+// replica stops, because it cannot apply the entry as the others do.
 //
 // A record, in varints (zigzag where signed):
 //
 //	uvarint  offset delta      to the base offset; strictly increasing, below count
-//	varint   timestamp delta   ms, to the record before; of the first to 1970 UTC
+//	varint   timestamp delta   ms since the previous record; for the first, Unix ms
 //	uvarint  key length + 1    0: null
 //	         key
 //	uvarint  value length + 1  0: null
@@ -73,9 +71,9 @@ import (
 //	           uvarint  value length + 1   0: null
 //	                    value
 //
-// What a producer proposes has one record for each offset. A compacted batch
-// may have gaps, but has records at its first and last offsets, unless it is a hole
-// of a restored topic, which has none.
+// A producer's batch has one record for each offset. A compacted batch may have gaps, but has
+// records at its first and last offsets, unless it is a hole in a restored topic, which has
+// none.
 const (
 	offBaseOffset  = 0
 	offLength      = 8
@@ -111,10 +109,10 @@ const (
 
 	batchFormat = 1
 
-	// minRecordSize is a record without key, value and headers.
+	// minRecordSize is the encoded size of an empty record.
 	minRecordSize = 5
-	// maxRecordsSize is the largest decompressed size of a batch's records: a
-	// record of MaxRecordSize that travels alone.
+	// maxRecordsSize is the largest decompressed size of a batch's records: that of one record
+	// of MaxRecordSize.
 	maxRecordsSize = record.MaxRecordSize + wire.RecordOverhead
 	// MaxSize bounds a batch, in bytes. A batch that was relayed or compacted
 	// may be up to 512 bytes larger.

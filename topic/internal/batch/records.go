@@ -11,19 +11,11 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Records walks through the records of a batch. What it returns is
-// borrowed: valid until the next Next or Reset (headers), and as long as the
-// batch's bytes (codec none) or until the next Reset (others). It reuses its
-// buffers; the zero value is ready for Reset.
-//
-//	for it.Reset(b); it.Next(); {
-//		it.Offset(), it.Record()
-//	}
-//	err := it.Err()
+// Records iterates over the records of a batch; see topic.BatchRecords.
 type Records struct {
 	unpacker
-	scratch []byte // of the codec
-	in      cursor // not read yet; a field because building one per record is slow
+	scratch []byte // holds decompressed records
+	in      cursor // unread bytes; a field because creating one per record is slow
 	base    storage.Offset
 	count   uint64
 	next    uint64 // smallest offset delta allowed
@@ -31,17 +23,17 @@ type Records struct {
 	last    int64
 	record  record.Record
 	headers []record.Header
-	keys    map[string]string // of headers seen
+	keys    map[string]string // interned header keys
 	err     error
 }
 
-// What a walk remembers of header keys: how many, and of which size at most.
+// Limits on the number and length of interned header keys.
 const (
 	maxInterned    = 256
 	maxInternedKey = 64
 )
 
-// Reset begins with the first record of b. A failure shows in Next and Err.
+// Reset starts iterating over b. A decoding error is reported by Next and Err.
 func (it *Records) Reset(b Batch) {
 	it.base, it.count = b.BaseOffset(), uint64(b.Count())
 	it.next, it.delta, it.last = 0, 0, 0
@@ -52,7 +44,7 @@ func (it *Records) Reset(b Batch) {
 	}
 }
 
-// Next goes to the next record. It reports false at the end and on an error.
+// Next advances to the next record. It returns false at the end or on an error.
 func (it *Records) Next() bool {
 	if it.err != nil || it.in.Len() == 0 {
 		return false
@@ -92,8 +84,8 @@ func (it *Records) readHeaders(c *cursor) []record.Header {
 	return it.headers
 }
 
-// intern returns a header's key as a string, which unlike the rest is not
-// borrowed. Keys repeat, so that few are allocated.
+// intern returns a header key as a string. Keys repeat, so caching them avoids most
+// allocations.
 func (it *Records) intern(key []byte) string {
 	if s, ok := it.keys[string(key)]; ok {
 		return s
@@ -109,13 +101,13 @@ func (it *Records) intern(key []byte) string {
 	return s
 }
 
-// Offset is the offset of the current record.
+// Offset returns the offset of the current record.
 func (it *Records) Offset() storage.Offset { return it.base + storage.Offset(it.delta) }
 
-// Record is the current record, borrowed but for the keys of its headers.
+// Record returns the current record. All of it but the header keys is borrowed.
 func (it *Records) Record() *record.Record { return &it.record }
 
-// Err is what ended the walk early, nil at the end. It matches ErrCorruptBatch.
+// Err returns the error that stopped the iteration, if any. It matches ErrCorruptBatch.
 func (it *Records) Err() error { return it.err }
 
 // Stop skips the rest of the batch and clears the error.
@@ -139,8 +131,8 @@ func (c *cursor) nullable() []byte {
 	return c.Take(n - 1)
 }
 
-// CheckProposal reports whether an encoded batch that was not made here is one
-// that may be proposed: every offset has its record, and every record decodes.
+// CheckProposal validates a batch from another node: every record must decode, and every offset
+// must have one.
 func (it *Records) CheckProposal(b Batch) error {
 	var n uint64
 	for it.Reset(b); it.Next(); n++ {

@@ -19,7 +19,7 @@ type Ack struct {
 	Err   error
 }
 
-// proposer is what the batcher needs of a group. done is called exactly once,
+// A proposer is the part of a raft group that the batcher uses. done is called exactly once,
 // never from within Propose.
 type proposer interface {
 	Propose(data []byte, done func(raftlog.Proposal))
@@ -30,60 +30,55 @@ type syncProposer interface {
 	ProposeSynced(data []byte, synced func(), done func(raftlog.Proposal))
 }
 
-// batcher turns calls into entries of a partition's group. There is no timer:
+// A batcher turns appends into raft entries, without a timer:
 //
-//   - Records of anonymous callers join the open batch. It is closed when it
-//     is full, or as soon as no other anonymous batch is in flight; so one
-//     caller alone waits for nobody, and many share an entry.
-//   - A batch of a producer with an identity is an entry of its own, because
-//     it is repeated as it was. Many are in flight at once, so that producers
-//     do not wait for each other.
-//   - Closed batches are proposed in the order in which they were closed, up
-//     to a number and a size at once; whoever proposes encodes them.
-//   - Their append stamps never step back: an entry that would be stamped before
-//     what was applied, or proposed, gets that stamp. The exception is a rewind;
-//     later entries wait for it, or they would inherit the stamp it corrects.
+//   - Records of anonymous callers join the open batch. It is closed when it is full or no
+//     other anonymous batch is in flight, so a lone caller does not wait and concurrent ones
+//     share an entry. A second open batch would gain nothing.
+//   - A batch of an idempotent producer is an entry of its own, because it must be retried
+//     unchanged. Many can be in flight.
+//   - Closed batches are encoded and proposed in order, within limits on their number and size.
+//   - Append times never decrease: an entry gets at least the time of the last one applied or
+//     proposed. The exception is a rewind. Later entries wait for it, or they would inherit the
+//     time it corrects.
 //
-// The naive way, a batch per call, costs a raft entry per record; two open
-// anonymous batches at once were measured to gain nothing.
-//
-// It starts no goroutine: it runs in its callers and in the callbacks of the
-// group. Callbacks to its own callers run without its lock.
+// It starts no goroutine, but runs in its callers and in the group's callbacks. It calls
+// waiters without holding its lock.
 type batcher struct {
 	incarnation storage.Incarnation
 	codec       record.Codec
 	maxBytes    int
 	maxInFlight int // entries
-	maxFlying   int // their bytes; one alone may be larger
+	maxFlying   int // limit of their bytes; a single entry may exceed it
 	clock       clock.Clock
 	builders    *batch.Builders
-	latest      atomic.Int64 // append stamp that was applied, ms
-	proposed    int64        // last append stamp, ms; of whoever is proposing
+	latest      atomic.Int64 // last applied append time, Unix ms
+	proposed    int64        // last proposed append time; owned by the goroutine that is proposing
 
 	mu struct {
 		sync.Mutex
-		group     proposer // nil: not bound yet
+		group     proposer // nil before bind
 		open      *batch.Builder
 		joined    []Waiter // calls in the open batch
 		openSize  int      // their bytes
 		queue     []*entry // closed, not proposed yet
-		bytes     int      // of records that wait for an answer
-		inFlight  int      // entries proposed and not answered
+		bytes     int      // size of the records without a result
+		inFlight  int      // proposed entries without a result
 		flying    int      // their bytes
-		shared    int      // anonymous batches of callers, closed and not answered
-		busy      bool     // somebody is proposing
+		shared    int      // closed anonymous batches without a result
+		busy      bool     // a goroutine is proposing
 		rewinding bool     // the last entry proposed is a rewind
 		closed    bool
 	}
 }
 
-// maxMerged is the size of the records of an encoded batch, in bytes, up to
-// which they join the open batch instead of being an entry of their own.
+// maxMerged is the size in bytes up to which an encoded anonymous batch is merged into the open
+// batch.
 const maxMerged = record.TargetBatchSize / 16
 
-// Waiter is one call in a batch.
+// A Waiter receives the result of one append.
 type Waiter struct {
-	first  int // of its records in the batch
+	first  int // index of its first record in the batch
 	count  int
 	Done   func(Ack)
 	Synced func() // if not nil, called when the batch is in the local journal
@@ -93,7 +88,7 @@ type Waiter struct {
 type entry struct {
 	owner   *batcher
 	data    []byte
-	builder *batch.Builder // not nil: data is still to be made of it
+	builder *batch.Builder // if not nil, data has yet to be built from it
 	size    int            // as counted in the budgets
 	shared  bool
 	calls   []Waiter
@@ -131,8 +126,7 @@ func (b *batcher) append(producer record.ProducerBatch, records []record.Record,
 	return nil
 }
 
-// appendBatch accepts an encoded batch that is valid, which it owns from now
-// on. See Partition.AppendBatch.
+// appendBatch accepts a validated batch and takes ownership of it.
 func (b *batcher) appendBatch(batch batch.Batch, records *batch.Records, call Waiter) error {
 	size := len(batch.Bytes())
 	call.count = int(batch.Count())
@@ -174,7 +168,7 @@ func (b *batcher) measure(records []record.Record) (int, error) {
 	return size, nil
 }
 
-// reserveLocked takes size bytes of the budget. What comes alone always fits.
+// reserveLocked takes size bytes of the budget. An empty budget grants any size.
 func (b *batcher) reserveLocked(size int) error {
 	switch {
 	case b.mu.closed || b.mu.group == nil:
@@ -186,8 +180,7 @@ func (b *batcher) reserveLocked(size int) error {
 	return nil
 }
 
-// makeRoomLocked makes sure that there is an open batch and that it takes
-// another size bytes.
+// makeRoomLocked ensures that there is an open batch with space for size bytes.
 func (b *batcher) makeRoomLocked(size int) {
 	if b.mu.open != nil && b.mu.open.Size()+size > record.TargetBatchSize {
 		b.closeOpenLocked()
@@ -214,8 +207,8 @@ func (b *batcher) closeOpenLocked() {
 	b.mu.queue = append(b.mu.queue, e)
 }
 
-// enqueue queues an entry of its own, behind those who came before: an
-// anonymous caller may have records in the open batch.
+// enqueue queues an entry of its own. It closes the open batch first, to keep the order of
+// calls.
 func (b *batcher) enqueue(data []byte, size int, call Waiter) error {
 	b.mu.Lock()
 	if err := b.reserveLocked(size); err != nil {
@@ -232,8 +225,8 @@ func (b *batcher) enqueue(data []byte, size int, call Waiter) error {
 	return nil
 }
 
-// proposeAndUnlock proposes what is queued, in order. Only one goroutine does
-// so at a time, without the lock; the others leave it to that one.
+// proposeAndUnlock proposes queued entries in order. One goroutine does so at a time, without
+// the lock, on behalf of all.
 func (b *batcher) proposeAndUnlock() {
 	defer b.mu.Unlock()
 	if b.mu.busy {
@@ -299,7 +292,7 @@ func (e *entry) proposed(p raftlog.Proposal) {
 	e.end(outcome(p))
 }
 
-// releaseLocked gives back what an entry that has ended held.
+// releaseLocked returns a finished entry's share of the budget.
 func (b *batcher) releaseLocked(e *entry) {
 	b.mu.bytes -= e.size
 	if e.shared {
@@ -307,7 +300,7 @@ func (b *batcher) releaseLocked(e *entry) {
 	}
 }
 
-// outcome returns where the records of an entry are, or why they are nowhere.
+// outcome converts the result of a proposal.
 func outcome(p raftlog.Proposal) Ack {
 	switch {
 	case p.Err != nil:
@@ -321,7 +314,7 @@ func outcome(p raftlog.Proposal) Ack {
 	return Ack{Base: p.Result.BaseOffset}
 }
 
-// end tells the callers of a batch.
+// end reports the result to the entry's waiters.
 func (e *entry) end(a Ack) {
 	for _, c := range e.calls {
 		ack := a
@@ -339,8 +332,8 @@ func (b *batcher) bind(g proposer) {
 	b.mu.group = g
 }
 
-// close refuses everything from now on and ends what was not proposed yet;
-// what was proposed is ended by the group.
+// close rejects further appends and fails the queued ones. The group completes those already
+// proposed.
 func (b *batcher) close() {
 	b.mu.Lock()
 	b.mu.closed = true

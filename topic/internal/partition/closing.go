@@ -9,33 +9,28 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// closing is whether a partition takes records. It is a part of the partition's
-// state, and so decided by the entries of its group alone.
+// closing is the part of a partition's replicated state that says whether it accepts records.
 //
-//	seal          nothing is ever appended behind it
-//	retire n      nothing is appended behind it, until restore n or a later one
-//	restore n     what retire n, or an earlier one, closed is open again
+//	seal        closes the partition permanently
+//	retire n    closes it until restore n or higher
+//	restore n   reverses retire n or lower
 //
-// n is the number of a deletion with a grace (metastore.Deletion), which rises along
-// the topic's life. A retire or restore of a deletion that has passed changes
-// nothing, and restore n comes after retire n whatever the order of their entries:
-// so whoever was told to close or open a partition, and does so late, does no harm,
-// and each entry may be repeated. Who proposes a retire hears that it was passed,
-// and may not believe then that the partition is closed.
+// n is the number of a soft deletion (metastore.Deletion), which only rises. An entry with an
+// outdated number has no effect, and restore n wins over retire n in either order, so late and
+// repeated entries are harmless. The proposer of an outdated retire gets ErrSuperseded, and
+// must not assume that the partition is closed.
 //
-// A partition may have been closed for a deletion that a forced recovery has made
-// undone: the metadata lost that it was begun, or the partition that it was taken back.
-// Then whoever writes to it meets a retire of a deletion that the metadata say was
-// taken back (metastore.Store.TakenBack), and the leader proposes the restore. It may
-// do so by what it knows, however old that is: package metastore says why no deletion
-// that stands is opened by that (I11).
+// A forced recovery can leave a partition closed for a deletion that the metadata consider
+// undone (metastore.Store.TakenBack). The next write then makes the leader propose the restore.
+// Stale metadata are safe for that; package metastore explains why it cannot reverse a deletion
+// that is in force.
 type closing struct {
 	sealed bool
-	last   uint64 // number of the last deletion with a grace that was heard of; 0: none
-	open   bool   // and it was taken back
+	last   uint64 // number of the latest soft deletion, or 0
+	open   bool   // that deletion was undone
 }
 
-// refuses returns why records are refused; nil: they are not.
+// refuses returns why records are rejected, or nil.
 func (c closing) refuses() error {
 	switch {
 	case c.sealed:
@@ -46,13 +41,13 @@ func (c closing) refuses() error {
 	return nil
 }
 
-// RetiredError is ErrRetired by a deletion.
+// A RetiredError is record.ErrRetired with the number of the deletion.
 type RetiredError struct{ Number uint64 }
 
 func (*RetiredError) Error() string { return record.ErrRetired.Error() }
 func (*RetiredError) Unwrap() error { return record.ErrRetired }
 
-// retire closes for a deletion.
+// retire closes the partition for a soft deletion.
 func (c *closing) retire(number uint64) error {
 	if number < c.last || number == c.last && c.open {
 		return ErrSuperseded
@@ -61,7 +56,7 @@ func (c *closing) retire(number uint64) error {
 	return nil
 }
 
-// restore opens what a deletion closed.
+// restore reverses a soft deletion.
 func (c *closing) restore(number uint64) error {
 	switch {
 	case c.sealed:

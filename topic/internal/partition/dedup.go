@@ -8,52 +8,27 @@ import (
 )
 
 const (
-	// RememberedBatches is how many batches of a producer a partition knows
-	// the offsets of: more than these may not be in flight at once.
+	// RememberedBatches is the number of each producer's batches that can be recognized as
+	// duplicates.
 	RememberedBatches = 8
-	// MaxProducers is how many producers a partition remembers; the one that
-	// has not written for longest is forgotten first.
+	// MaxProducers is the number of producers remembered. The longest idle one is evicted.
 	MaxProducers = 10_000
-	// ProducerExpiry is how long it remembers one that does not write, by the
-	// append stamps of the partition's batches.
+	// ProducerExpiry is how long an idle producer is remembered, by append times.
 	ProducerExpiry = 24 * time.Hour
 )
 
-// Producers is what a partition remembers of its producers: enough to append
-// each of their batches once (P4). It is a pure function of the entries
-// applied to it, alike on all replicas, and not safe for concurrent use.
-//
-// A batch is repeated as it was: the same sequences in the same grouping. The
-// rules, of which the first that fits holds:
-//
-//	producer   epoch    first sequence          decision
-//	anonymous                                   append
-//	may be forgotten                            ErrUnknownProducer
-//	new                 0                       append
-//	new                 not 0                   *OutOfOrderError
-//	known      older                            *FencedError
-//	known      newer    0                       append, the older epoch ends
-//	known      newer    not 0                   *OutOfOrderError
-//	known      same     next                    append
-//	known      same     of a remembered batch   duplicate, with its offset
-//	known      same     other                   *OutOfOrderError
-//
-// A forgotten producer must not be taken for a new one, or the repetition of
-// its first batch would be appended twice and its older epochs would come
-// back. Ids and epochs only grow, so two numbers tell: one whose id was made
-// after every forgotten id, or whose epoch is above every forgotten epoch, is
-// new. All others have to obtain a new identity.
+// Producers is the deduplication state of a partition. topic.Producers documents its rules.
 type Producers struct {
 	byID   map[record.ProducerID]*producerState
-	oldest *producerState // a list, by the time of the last append
+	oldest *producerState // list ordered by last append
 	newest *producerState
-	now    int64 // latest append stamp seen, ms; never before 1970
+	now    int64 // latest append time seen, Unix ms; not negative
 
-	forgottenID    record.ProducerID    // highest forgotten
-	forgottenEpoch record.ProducerEpoch // highest forgotten
+	forgottenID    record.ProducerID    // highest evicted
+	forgottenEpoch record.ProducerEpoch // highest evicted
 }
 
-// producerState is one producer's last batches. They follow each other without gap.
+// producerState holds a producer's latest batches, whose sequence numbers are consecutive.
 type producerState struct {
 	id         record.ProducerID
 	epoch      record.ProducerEpoch
@@ -75,11 +50,11 @@ func NewProducers() *Producers {
 	return &Producers{byID: make(map[record.ProducerID]*producerState)}
 }
 
-// Len is the number of producers remembered.
+// Len returns the number of producers remembered.
 func (p *Producers) Len() int { return len(p.byID) }
 
-// Advance tells the append stamp of the next batch and forgets who has not
-// written for ProducerExpiry. Of stamps that go back, the latest counts.
+// Advance sets the time to the append time of the next batch, in Unix milliseconds, and evicts
+// producers that have been idle for ProducerExpiry. An earlier time is ignored.
 func (p *Producers) Advance(stamp int64) {
 	p.now = max(p.now, stamp)
 	for p.oldest != nil && p.oldest.lastAppend < p.now-ProducerExpiry.Milliseconds() {
@@ -129,7 +104,7 @@ func firstOf(b record.ProducerBatch) error {
 	return nil
 }
 
-// Appended records that a batch which Check let pass was appended at base.
+// Appended records that a batch accepted by Check was appended at base.
 func (p *Producers) Appended(b record.ProducerBatch, count uint32, base storage.Offset) {
 	if b.ID == 0 {
 		return
@@ -184,7 +159,7 @@ func (p *Producers) pushNewest(x *producerState) {
 	p.newest = x
 }
 
-// find returns where the very batch [first, first+count) was appended.
+// find returns the offset of the batch with exactly these sequence numbers.
 func (x *producerState) find(first record.Sequence, count uint32) (storage.Offset, bool) {
 	end := x.next
 	for i := x.n - 1; i >= 0; i-- {
