@@ -55,8 +55,10 @@ func TestAdmission(t *testing.T) {
 				_, err := node.AcceptTo(f.ctx, name, partition, r)
 				return err
 			},
-			"Tx.Produce":   func(name string, _ uint32, r stele.Record) error { return tx.Produce(f.ctx, name, r) },
-			"Tx.ProduceTo": func(name string, partition uint32, r stele.Record) error { return tx.ProduceTo(f.ctx, name, partition, r) },
+			"Tx.Produce": func(name string, _ uint32, r stele.Record) error { return tx.Produce(f.ctx, name, r) },
+			"Tx.ProduceTo": func(name string, partition uint32, r stele.Record) error {
+				return tx.ProduceTo(f.ctx, name, partition, r)
+			},
 		}
 		plain := words("x")[0]
 		for _, rule := range []struct {
