@@ -16,7 +16,7 @@ import (
 type (
 	// Record is one record: key, value, headers and a timestamp.
 	//
-	// Methods: [topic.Record.Size].
+	// Methods: [record.Record.Size].
 	Record = topic.Record
 	// Header is one header of a record.
 	Header = topic.Header

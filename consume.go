@@ -17,7 +17,7 @@ type (
 	TopicReaderConfig = scan.Config
 	// TopicRecord is a record with its topic, partition and offset.
 	//
-	// Methods: [topic.Record.Size].
+	// Methods: [record.Record.Size].
 	TopicRecord = scan.Record
 	// Cursor is a TopicReader's position, as text that can be stored anywhere.
 	Cursor = scan.Cursor
@@ -54,7 +54,7 @@ type (
 	ConsumerConfig = group.Config
 	// ConsumerRecord is a record delivered to a Consumer.
 	//
-	// Methods: [topic.Record.Size].
+	// Methods: [record.Record.Size].
 	ConsumerRecord = group.Record
 	// GroupInfo describes a consumer group.
 	GroupInfo = group.Info

@@ -35,7 +35,7 @@ type (
 	QuarantineReader = topic.QuarantineReader
 	// ReadRecord is a record and its offset.
 	//
-	// Methods: [topic.Record.Size].
+	// Methods: [record.Record.Size].
 	ReadRecord = topic.ReadRecord
 	// AdoptConfig says what a directory without a marker is: see Adopt.
 	AdoptConfig = topic.AdoptConfig

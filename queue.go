@@ -17,7 +17,7 @@ type (
 	QueueConfig = queue.Config
 	// QueueMessage is one delivery of a record by a Queue.
 	//
-	// Methods: [topic.Record.Size].
+	// Methods: [record.Record.Size].
 	QueueMessage = queue.Message
 	// QueueReceipt identifies the lease of a QueueMessage.
 	//
