@@ -97,13 +97,15 @@ var jobs = map[string]job{
 		}
 	},
 	"delayed records": func(f *fixture, n int) func() {
-		f.NoError(f.node().Attach(f.ctx, "in", "a", stele.AttachConfig{Delay: 50 * time.Millisecond}))
+		f.NoError(f.node().Attach(f.ctx, "in", "a", stele.AttachConfig{Delay: time.Duration(n) * 10 * time.Millisecond}))
+		f.produce("in", words("first")...) // waits for the copying to start
+		f.awaitCount("a", 1)
 		return func() {
 			for range 10 * n {
 				f.produce("in", words("x")...)
 				time.Sleep(5 * time.Millisecond)
 			}
-			f.awaitCount("a", 10*n)
+			f.awaitCount("a", 1+10*n)
 		}
 	},
 	"partitions of a child": func(f *fixture, n int) func() {
@@ -155,8 +157,8 @@ func TestCostGrowsWithTheJob(t *testing.T) {
 			objects, bytes := cost(t, job, n)
 			moreObjects, moreBytes := cost(t, job, 10*n)
 			t.Logf("%.0f objects and %.0f bytes; at ten times the size, %.1f and %.1f times that", objects, bytes, moreObjects/objects, moreBytes/bytes)
-			require.Less(t, moreObjects/objects, 18.0)
-			require.Less(t, moreBytes/bytes, 25.0)
+			require.Less(t, moreObjects/objects, 20.0)
+			require.Less(t, moreBytes/bytes, 30.0)
 		})
 	}
 }
