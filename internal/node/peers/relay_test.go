@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,6 +18,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/membership"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
@@ -70,6 +72,33 @@ func memberIdentity(node int) transport.Identity {
 	return transport.Identity{Cluster: "test", Name: fmt.Sprint("n", node), ClusterID: [16]byte{1}, Node: uint64(node), Process: 1}
 }
 
+func (tr *triangle) start(t *testing.T, members []metastore.Member, connect func(metastore.Member) transport.Transport) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var probing sync.WaitGroup
+	for _, m := range members {
+		n := New(Config{
+			Cluster: "test", Name: m.Name, Logger: zap.NewNop(), RelayBytes: 8 * callCost, ErrNotReady: errors.New("not ready"),
+			Disk:      func() metastore.Impairment { return 0 },
+			CheckAddr: func(string) bool { return true }, OnFencedPeer: func(FencedPeer) {},
+			FencedError: func(Fencing) error { return raftlog.Refused(errors.New("fenced")) },
+			FencedEpoch: func(error) (uint64, bool) { return 0, false },
+			Report:      func() status.Report { tr.reports.Add(1); <-tr.block; return status.Report{} },
+		})
+		n.Transport, tr.nodes[m.Node] = connect(m), n
+		n.Join(membership.Joined{Node: m.Node, ClusterID: [16]byte{1}}, membership.State{}, [][]metastore.Member{members})
+		n.Attach(Parts{})
+		require.NoError(t, n.Transport.Start(memberIdentity(int(m.Node)), n))
+		probing.Go(func() { n.Probe(ctx) })
+	}
+	return func() {
+		cancel()
+		probing.Wait()
+		for _, n := range tr.nodes[1:] {
+			require.NoError(t, n.Close())
+		}
+	}
+}
+
 func runTriangle(t *testing.T, f func(*testing.T, *triangle)) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := &triangle{net: transport.NewNetwork(1, nil), block: make(chan struct{})}
@@ -77,26 +106,7 @@ func runTriangle(t *testing.T, f func(*testing.T, *triangle)) {
 		for i := 1; i <= 3; i++ {
 			members = append(members, metastore.Member{Node: raftlog.NodeID(i), Name: fmt.Sprint("n", i), Addr: fmt.Sprint("n", i)})
 		}
-		ctx, cancel := context.WithCancel(t.Context())
-		var probing sync.WaitGroup
-		for _, m := range members {
-			n := New(Config{
-				Cluster: "test", Name: m.Name, Logger: zap.NewNop(), RelayBytes: 8 * callCost, ErrNotReady: errors.New("not ready"),
-				Disk:      func() metastore.Impairment { return 0 },
-				CheckAddr: func(string) bool { return true }, OnFencedPeer: func(FencedPeer) {},
-				FencedError: func(Fencing) error { return raftlog.Refused(errors.New("fenced")) },
-				FencedEpoch: func(error) (uint64, bool) { return 0, false },
-				Report:      func() status.Report { tr.reports.Add(1); <-tr.block; return status.Report{} },
-			})
-			n.Transport, tr.nodes[m.Node] = tr.net.Transport(m.Addr), n
-			n.Join(membership.Joined{Node: m.Node, ClusterID: [16]byte{1}}, membership.State{}, [][]metastore.Member{members})
-			n.Attach(Parts{})
-			require.NoError(t, n.Transport.Start(memberIdentity(int(m.Node)), n))
-			defer n.Close()
-			probing.Go(func() { n.Probe(ctx) })
-		}
-		defer probing.Wait()
-		defer cancel()
+		defer tr.start(t, members, func(m metastore.Member) transport.Transport { return tr.net.Transport(m.Addr) })()
 		defer close(tr.block)
 		tr.net.Cut("n1", "n3")
 		time.Sleep(4500 * time.Millisecond)
@@ -120,6 +130,41 @@ func TestRelayedCallIsNotRepeated(t *testing.T) {
 		require.Less(t, time.Since(begin), 10*time.Second, "the call was left on the broken path")
 		require.EqualValues(t, 1, tr.reports.Load())
 	})
+}
+
+func TestRelayOverTCP(t *testing.T) {
+	longtest.Skip(t)
+	var members []metastore.Member
+	listeners := map[string]net.Listener{}
+	for i := 1; i <= 3; i++ {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		require.NoError(t, err)
+		m := metastore.Member{Node: raftlog.NodeID(i), Name: fmt.Sprint("n", i), Addr: l.Addr().String()}
+		members, listeners[m.Name] = append(members, m), l
+	}
+	tr := &triangle{block: make(chan struct{})}
+	close(tr.block)
+	defer tr.start(t, members, func(m metastore.Member) transport.Transport {
+		dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if m.Node == 1 && addr == members[2].Addr {
+				return nil, errors.New("no route")
+			}
+			return new(net.Dialer).DialContext(ctx, network, addr)
+		}
+		tcp, err := transport.NewTCP(transport.TCPConfig{Listener: listeners[m.Name], Dialer: dial})
+		require.NoError(t, err)
+		return tcp
+	})()
+	require.Eventually(t, func() bool { return len(tr.nodes[1].BrokenLinks()) == 1 }, time.Minute, 10*time.Millisecond)
+	_, err := tr.nodes[1].Call(t.Context(), 3, status.Method, nil)
+	require.NoError(t, err)
+	_, err = tr.nodes[1].Call(t.Context(), 3, "no.such", nil)
+	require.ErrorAs(t, err, new(*metastore.UnsupportedError))
+	s, err := tr.nodes[1].openStream(t.Context(), 3, "no.such")
+	require.NoError(t, err)
+	defer s.Close()
+	_, err = io.ReadAll(s)
+	require.ErrorContains(t, err, "no.such")
 }
 
 func TestRelayedErrors(t *testing.T) {
