@@ -146,7 +146,7 @@ func TestCompactionWaitsForChildren(t *testing.T) {
 		f.produce(0, "old", "older")
 		f.attach("child", 10*time.Second)
 		f.produce(0, "a", "b", "c")
-		require.NoError(f, f.node.CompactTopic(f.ctx, "parent"))
+		require.ErrorIs(f, f.node.CompactTopic(f.ctx, "parent"), stele.ErrRecordsHeld)
 		require.Equal(f, []string{"a", "b", "c"}, f.copied("child", 0))
 		for _, name := range []string{"parent", "child"} {
 			f.until(func() bool { return f.node.CompactTopic(f.ctx, name) == nil && len(f.values(name, 0)) == 1 })
