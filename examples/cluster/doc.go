@@ -294,9 +294,11 @@
 //	POST   /ingress                         the same for one topic, stored on this node
 //	POST   /ingress/flush                   wait until this node has delivered them
 //	POST   /backup[?topics=T,...]           an archive; the body is empty or the cursor to continue.
+//	                                        [&accept-loss=true] continues after removed records.
 //	                                        A late error is in the trailer Backup-Error
 //	POST   /restore                         restore the archives in the body: [?topics=T,...]
 //	                                        [&rename=OLD=NEW,...][&replicas=N][&no-retention=true][&no-groups=true]
+//	                                        [&no-queues=true][&no-attachments=true]
 //	GET    /groups                          the names of all consumer groups
 //	GET    /groups/G                        members, offsets and lag
 //	DELETE /groups/G                        delete a group

@@ -23,7 +23,7 @@ import (
 )
 
 const backupAbout = `
-Backup writes topics, their settings and the offsets of consumer groups to a new
+Backup writes topics with their settings, groups, queues and attachments to a new
 file while the cluster runs. The file appears once it is verified and synced.
 -timeout bounds only the search for a node.
 `
@@ -33,6 +33,7 @@ func runBackup(ctx context.Context, args []string, con console) error {
 	out := f.String("out", "", "`file` to create")
 	since := f.String("since", "", "`file` of the backup to continue (default: a full backup)")
 	f.String("topics", "", "`names` of the topics, a,b,c (default all)")
+	f.Bool("accept-loss", false, "continue after records that were removed before they were copied")
 	return f.ask(args, func() string { return missing("-out", *out == "") }, func(c *client.Client) error {
 		if _, err := os.Lstat(*out); !errors.Is(err, fs.ErrNotExist) {
 			return cmp.Or(err, fmt.Errorf("%s exists", *out))
@@ -48,7 +49,7 @@ func runBackup(ctx context.Context, args []string, con console) error {
 				return err
 			}
 		}
-		response, err := post(ctx, c, "/backup", f.query("topics"), strings.NewReader(string(previous.Cursor)))
+		response, err := post(ctx, c, "/backup", f.query("topics", "accept-loss"), strings.NewReader(string(previous.Cursor)))
 		if err != nil {
 			return err
 		}
@@ -64,6 +65,9 @@ func runBackup(ctx context.Context, args []string, con console) error {
 		})
 		if err == nil {
 			fmt.Fprintf(con.out, "wrote %s to %s (%d bytes)\n", api.Plural(len(s.Topics), "topic", "topics"), *out, s.Bytes)
+		}
+		if s.Lost > 0 {
+			fmt.Fprintf(con.err, "%d records were removed before they were copied\n", s.Lost)
 		}
 		return err
 	})
@@ -86,6 +90,8 @@ func runRestore(ctx context.Context, args []string, con console) error {
 	f.Uint("replicas", 0, "`number` of replicas of each topic (default: as backed up)")
 	f.Bool("no-retention", false, "remove the topics' retention limits, so that old records stay")
 	f.Bool("no-groups", false, "leave consumer groups unchanged")
+	f.Bool("no-queues", false, "leave work queues out")
+	f.Bool("no-attachments", false, "restore parents and children as separate topics")
 	connect := clientFlags(f)
 	if err := f.parse(args, true); err != nil {
 		return err
@@ -108,7 +114,7 @@ func runRestore(ctx context.Context, args []string, con console) error {
 		return err
 	}
 	m := startMeter(con.err, "sent", archives.reader(), s.Bytes)
-	response, err := post(ctx, c, "/restore", f.query("topics", "rename", "replicas", "no-retention", "no-groups"), m)
+	response, err := post(ctx, c, "/restore", f.query("topics", "rename", "replicas", "no-retention", "no-groups", "no-queues", "no-attachments"), m)
 	if m.stop(); err != nil {
 		return err
 	}

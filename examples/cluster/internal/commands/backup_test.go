@@ -45,7 +45,7 @@ func TestBackupAndRestore(t *testing.T) {
 	run("restore more.bak", 1, "is an increment")
 	run("restore full.bak", 1, "exists")
 	run("restore -rename t full.bak", 1, "OLD=NEW")
-	run("restore -rename t=u -replicas 1 -no-groups full.bak more.bak", 0, `sent .*\(100%\).*\nrestored 1 topic as of .*: u\n`)
+	run("restore -rename t=u -replicas 1 -no-groups -no-queues -no-attachments full.bak more.bak", 0, `sent .*\(100%\).*\nrestored 1 topic as of .*: u\n`)
 	run("consume -topic u", 0, `^2\n$`)
 	run("put -topic u -key d -value 4", 0, "at offset 2")
 }

@@ -50,7 +50,8 @@ func (p *params) list(name string) []string {
 }
 
 func (s *Server) backup(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topics")
+	p := newParams(r, "topics", "accept-loss")
+	cfg := backup.Config{Topics: p.list("topics"), AcceptLoss: p.flag("accept-loss")}
 	if p.err != nil {
 		return p.err
 	}
@@ -61,7 +62,8 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) error {
 	ctx, cancel := s.untilStop(r)
 	defer cancel()
 	out := &transfer{w: w}
-	_, err = backup.Write(ctx, s.node, out, backup.Config{Topics: p.list("topics"), Since: backup.Cursor(since)})
+	cfg.Since = backup.Cursor(since)
+	_, err = backup.Write(ctx, s.node, out, cfg)
 	if err != nil && out.written {
 		_, _ = out.Write(nil) // renews the deadline
 		w.Header().Set(api.BackupError, err.Error())
@@ -71,10 +73,11 @@ func (s *Server) backup(w http.ResponseWriter, r *http.Request) error {
 }
 
 func (s *Server) restore(w http.ResponseWriter, r *http.Request) error {
-	p := newParams(r, "topics", "rename", "replicas", "no-retention", "no-groups")
+	p := newParams(r, "topics", "rename", "replicas", "no-retention", "no-groups", "no-queues", "no-attachments")
 	cfg := backup.RestoreConfig{
 		Topics: p.list("topics"), Rename: map[string]string{}, Replicas: uint32(p.number("replicas", math.MaxUint32, 0)),
 		NoRetention: p.flag("no-retention"), NoGroups: p.flag("no-groups"),
+		NoQueues: p.flag("no-queues"), NoAttachments: p.flag("no-attachments"),
 	}
 	for _, pair := range p.list("rename") {
 		from, to, ok := strings.Cut(pair, "=")
