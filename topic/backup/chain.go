@@ -194,6 +194,12 @@ func (c *chain) readFrame(kind frameKind, d *codec.Decoder) (accept func() error
 		c.expect(d, g.topic, len(g.offsets))
 	case frameQueues:
 		c.readQueues(d)
+	case frameRedrive:
+		t, p := c.readPartition(d)
+		c.follow(d, frameKey{kind, "", t, p})
+		if slices.ContainsFunc(readRedrives(d), func(r redrive) bool { return r.topic >= len(c.seen) }) {
+			d.Failf("a dead-letter topic is not in the header")
+		}
 	case frameAttachment:
 		a := readAttachment(d)
 		c.follow(d, frameKey{kind, "", a.child, 0})

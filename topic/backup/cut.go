@@ -58,6 +58,7 @@ type view struct {
 	term       storage.Term
 	start, end storage.Offset
 	hasQueues  bool
+	slipped    bool // records came and went since the cut before, when there were none to hold
 	fanout     *fanstate.State
 	delivered  *relay.State
 	previously *relay.State // as of the cut before; nil if there was none
@@ -89,7 +90,7 @@ func (b *writer) beginAtCut(ctx context.Context) error {
 	if err := b.out.write(frameHeader, b.header.encode()); err != nil {
 		return err
 	}
-	for _, write := range []func(context.Context) error{c.writeGroups, c.writeQueues, c.writeAttachments, c.writeUndelivered} {
+	for _, write := range []func(context.Context) error{c.writeGroups, c.writeQueues, c.writeRedrives, c.writeAttachments, c.writeUndelivered} {
 		if err := write(ctx); err != nil {
 			return err
 		}
@@ -250,7 +251,8 @@ func (c *cutter) readEnd(ctx context.Context, v *view) error {
 	s, err := cut.Call(ctx, c.source, v.Partition, r)
 	// The start stays where it was when the hold began, because the queues of step 1
 	// may need those records. Until there are records to copy, there is no hold.
-	if from := max(r.From, v.start); v.delivered == nil || v.end <= from && s.Start > from {
+	from := max(r.From, v.start)
+	if v.slipped = v.delivered != nil && v.end <= from && s.Start > from; v.slipped || v.delivered == nil {
 		v.start = s.Start
 	}
 	v.term, v.end, v.hasQueues = s.Term, s.End, s.Features.Has(ext.Queues)
@@ -276,23 +278,39 @@ func (c *cutter) receives(v *view) bool {
 	return false
 }
 
-// consistent reports whether the sources know of all that was delivered during the attempt.
+// consistent reports whether the sources know of all that was delivered during the attempt,
+// and the queues have their records.
 func (c *cutter) consistent() bool {
 	for _, v := range c.parts {
+		if v.slipped && v.queues != nil {
+			return false
+		}
 		for stream, mark := range v.delivered.Streams() {
-			if mark == v.previously.Last(stream) {
-				continue
-			}
-			if o := c.coordinatorOf(stream.Source); o != nil && !o.late.transactions.Committed(stream.Channel, mark) {
-				return false
-			}
-			if from := c.parts[stream.Source]; from != nil && from.queues != nil && stream.Channel < lease.MaxQueues && !from.queues.Issued(mark, from.term) {
+			if mark != v.previously.Last(stream) && !c.sent(stream, mark) {
 				return false
 			}
 		}
 	}
 	return true
 }
+
+// sent reports whether the source of a stream is outside the cut or has the cause of a mark.
+func (c *cutter) sent(stream relay.Stream, mark relay.Mark) bool {
+	switch o, from := c.coordinatorOf(stream.Source), c.parts[stream.Source]; {
+	case o != nil:
+		return o.late.transactions.Committed(stream.Channel, mark)
+	case from == nil:
+		return true
+	case isRedrive(stream):
+		return mark.Sequence <= uint64(from.end)
+	default:
+		return from.queues == nil || from.queues.Issued(mark, from.term)
+	}
+}
+
+// isRedrive reports whether a stream from a topic sends dead letters back. Its marks are
+// then offsets of that topic.
+func isRedrive(stream relay.Stream) bool { return stream.Channel >= lease.MaxQueues }
 
 // resume converts a position in v to its current recovery epoch.
 func (c *cutter) resume(ctx context.Context, v *view, at tap.Position) (storage.Offset, error) {
@@ -362,6 +380,27 @@ func (c *cutter) writeQueues(context.Context) error {
 				v.queues.Follow(catalog, v.Index, ext.Entry{Term: v.term, Next: v.end})
 			}
 			if err := c.out.write(frameQueues, v.queues.Append(appendNumbers(nil, v.topic, int(v.Index)))); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *cutter) writeRedrives(ctx context.Context) error {
+	for _, v := range slices.Concat(c.byTopic...) {
+		var all []redrive
+		for stream, mark := range v.delivered.Streams() {
+			if from := c.parts[stream.Source]; from != nil && isRedrive(stream) && v.queues != nil && len(v.queues.Queues) > 0 {
+				next, err := c.resume(ctx, from, tap.Position{Mark: ext.Mark{Epoch: mark.Epoch, Offset: storage.Offset(mark.Sequence)}})
+				if err != nil {
+					return err
+				}
+				all = append(all, redrive{from.topic, stream.Channel, next})
+			}
+		}
+		if len(all) > 0 {
+			if err := c.out.write(frameRedrive, appendRedrives(appendNumbers(nil, v.topic, int(v.Index)), all)); err != nil {
 				return err
 			}
 		}

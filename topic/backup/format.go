@@ -14,9 +14,10 @@ import (
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// An archive is a preamble and frames: the header, the state (kinds 2, 5, 6 and 7, in this
-// order), the batches, the loss if there is any, and the end. Version 1, which is written
-// below cluster version 5, lacks kinds 5 to 8. Fixed-size integers are little-endian.
+// An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 6 and 7, in
+// this order), the batches, the loss if there is any, and the end. Version 1, which is
+// written below cluster version 5, has only kinds 1 to 4. Fixed-size integers are
+// little-endian.
 //
 //	preamble    0    8  "STELEBAK"
 //	            8    1  version   1 or 2
@@ -38,14 +39,15 @@ import (
 //	4 end      id (16) | list of topics
 //	    topic  name | incarnation (16) | list of start | end | epoch | guard
 //	5 queues   topic | partition | the state of package lease
-//	6 attachment   child | parent | delay | list of each partition's anchor | next | lost
-//	7 undelivered  topic | partition | batches of transactions, without offsets
+//	6 attach   child | parent | delay | list of each partition's anchor | next | lost
+//	7 output   topic | partition | undelivered batches of transactions, without offsets
 //	8 loss     number of records
+//	9 redrive  topic | partition | list of dead-letter topic | channel | next offset there
 //
-// Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5
-// and 6 are sorted by their leading fields. Only the state of a chain's last archive counts. The offsets of a
-// partition's batches rise. Offsets are missing only in a compacted topic or below the
-// partition's start.
+// Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5,
+// 6 and 9 are sorted by their leading fields. Only the state of a chain's last archive is
+// restored. The offsets of a partition's batches rise. Offsets are missing only in a
+// compacted topic or below the partition's start.
 //
 // A Cursor is unpadded URL-safe base64 of: version (1) | end body | crc32c of both (4).
 const (
@@ -67,12 +69,13 @@ const (
 	frameAttachment  frameKind = 6
 	frameUndelivered frameKind = 7
 	frameLost        frameKind = 8
+	frameRedrive     frameKind = 9
 )
 
 // frameOrder lists the kinds of each version in the order in which they appear.
 var frameOrder = map[byte][]frameKind{
 	version1: {frameHeader, frameGroup, frameBatches, frameEnd},
-	version2: {frameHeader, frameGroup, frameQueues, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd},
+	version2: {frameHeader, frameGroup, frameQueues, frameRedrive, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd},
 }
 
 // An archiveID is random and not zero.
@@ -109,6 +112,13 @@ type attachment struct {
 type progress struct {
 	anchor, next storage.Offset
 	lost         uint64
+}
+
+// A redrive says how far the dead letters of a queue have been sent back to a partition.
+type redrive struct {
+	topic   int // of the dead letters, which are in its partition 0
+	channel uint64
+	next    storage.Offset
 }
 
 // A trailer says where an archive ends.
@@ -231,6 +241,21 @@ func readAttachment(d *codec.Decoder) attachment {
 		a.partitions = append(a.partitions, progress{readOffset(d), readOffset(d), d.Uvarint()})
 	}
 	return a
+}
+
+func appendRedrives(b []byte, all []redrive) []byte {
+	b = appendNumbers(b, len(all))
+	for _, r := range all {
+		b = appendNumbers(b, uint64(r.topic), r.channel, uint64(r.next))
+	}
+	return b
+}
+
+func readRedrives(d *codec.Decoder) (all []redrive) {
+	for range d.Count(3) {
+		all = append(all, redrive{readIndex(d), d.Uvarint(), readOffset(d)})
+	}
+	return all
 }
 
 func (t *trailer) encode() []byte {

@@ -93,6 +93,7 @@ func stateFrames() []frame {
 	g, a := groupOffsets{"g", 1, []storage.Offset{2}}, attachment{0, 1, time.Second, []progress{{0, 1, 4}}}
 	return []frame{
 		{frameHeader, h.encode()}, {frameGroup, g.encode()}, {frameQueues, queues.Append(appendNumbers(nil, 1, 0))},
+		{frameRedrive, appendRedrives(appendNumbers(nil, 1, 0), []redrive{{0, 1 << 63, 1}})},
 		{frameAttachment, a.encode()}, {frameUndelivered, batchFrame(1, 0, "d").body},
 		batchFrame(0, 0, "a"), batchFrame(1, 0, "abc"), {frameLost, appendNumbers(nil, 7)}, {frameEnd, end.encode()},
 	}
@@ -217,7 +218,7 @@ func TestInconsistentFrames(t *testing.T) {
 		"no header":          f[1:],
 		"two headers":        slices.Concat(f[:1], f),
 		"repeated group":     slices.Concat(f[:2], f[1:]),
-		"frame of version 2": slices.Concat(f[:5], stateFrames()[7:8], f[5:]),
+		"frame of version 2": slices.Concat(f[:5], stateFrames()[8:9], f[5:]),
 		"missing last batch": slices.Concat(f[:4], f[5:]),
 		"repeated batch":     slices.Concat(f[:3], f[2:]),
 		"hole in a log":      slices.Concat(f[:2], []frame{batchFrame(0, far+1, "b")}, f[3:]),
@@ -227,7 +228,7 @@ func TestInconsistentFrames(t *testing.T) {
 		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
 	f = stateFrames()
-	for _, i := range []int{1, 2, 3, 7} {
+	for _, i := range []int{1, 2, 3, 4, 8} {
 		_, err := Verify(bytes.NewReader(encodeVersion(version2, slices.Concat(f[:i+1], f[i:]))))
 		require.ErrorIs(t, err, ErrCorrupt, "frame %d is repeated", i)
 	}

@@ -133,7 +133,9 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 		return err
 	}
 	// Retention is set last, when the holds of queues and children are in place.
-	for _, step := range []func(context.Context) error{r.finishPartitions, r.restoreUndelivered, r.restoreQueues, r.restoreAttachments, r.restoreGroups} {
+	for _, step := range []func(context.Context) error{
+		r.finishPartitions, r.restoreUndelivered, r.restoreQueues, r.restoreRedrives, r.restoreAttachments, r.restoreGroups,
+	} {
 		if err := step(ctx); err != nil {
 			return err
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/fanstate"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/relay"
 	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
@@ -85,6 +86,25 @@ func (r *restore) restoreQueues(ctx context.Context) error {
 		s.Restore(t.epochs[q.partition], r.nameOf)
 		return wrap(r.loader.Import(ctx, t.partition(q.partition), ext.Queues, s), "restore the queues of %s/%d", t.Name, q.partition)
 	}))
+}
+
+// restoreRedrives keeps Queue.Redrive from sending dead letters back a second time.
+func (r *restore) restoreRedrives(ctx context.Context) error {
+	var steps []task
+	for d := range r.chain.state.decoders(frameRedrive) {
+		t, p, last := r.stagedAt(readIndex(d)), uint32(readIndex(d)), map[relay.Stream]relay.Mark{}
+		for _, x := range readRedrives(d) {
+			if from := r.stagedAt(x.topic); from != nil {
+				last[relay.Stream{Source: from.partition(0), Channel: x.channel}] = relay.Mark{Epoch: from.epochs[0], Sequence: uint64(x.next)}
+			}
+		}
+		if t != nil && len(last) > 0 && !r.cfg.NoQueues {
+			steps = append(steps, func(ctx context.Context) error {
+				return wrap(r.loader.Import(ctx, t.partition(p), ext.Relay, relay.Restored(last)), "restore the queues of %s/%d", t.Name, p)
+			})
+		}
+	}
+	return r.runAll(ctx, steps)
 }
 
 func (r *restore) warnOfDeadLetters(t *stagedTopic, s *lease.State) {

@@ -96,6 +96,28 @@ func TestQueueContinues(t *testing.T) {
 	})
 }
 
+func TestRedriveContinues(t *testing.T) {
+	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
+		source.create("jobs", stele.TopicConfig{})
+		source.create("dead", stele.TopicConfig{})
+		cfg := stele.QueueConfig{DeadLetter: "dead"}
+		q := source.queue("jobs", cfg)
+		reject := func(n int) {
+			require.NoError(t, q.Reject(source.ctx, source.receive(q, n)...))
+			source.until("the dead letters arrive", func() bool { return source.queueStatus(q).Failed == 0 })
+		}
+		source.write("jobs", 0, numbers(0, 3)...)
+		reject(3)
+		source.ok(q.Redrive(source.ctx))
+		reject(1)
+		archive, _ := source.backup("")
+		require.NoError(t, target.restore(RestoreConfig{}, archive))
+		n, err := target.queue("jobs", cfg).Redrive(target.ctx)
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+	})
+}
+
 func TestAttachmentContinues(t *testing.T) {
 	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
 		for _, name := range []string{"parent", "late", "prompt"} {
