@@ -9,76 +9,73 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// StateMachine is what a group's committed entries are applied to. The host
-// calls it from one goroutine at a time per group; a panic in it, or an error,
-// ends that group on this node and no other.
+// StateMachine receives the committed entries of a group. The host calls it from one goroutine
+// at a time per group. A panic or an error fails only that group, and only on this node.
 type StateMachine interface {
-	// Apply applies committed entries in log order and fills results[i] for
-	// entries[i]; results come zeroed. It must be deterministic: every replica
-	// gets the same entries, in batches of its own. It may keep the Data of an
-	// entry, which is immutable, but neither slice. A refused command is a
-	// result; an error is fatal for the group on this node.
+	// Apply applies committed entries in log order and stores the result of entries[i] in
+	// results[i], which starts zeroed. It must be deterministic: all replicas get the same
+	// entries, but in different batches. It may retain the Data of an entry, which is
+	// immutable, but not the two slices. A rejected command belongs in its result; a returned
+	// error fails the group on this node.
 	//
-	// After a restart it gets again what the log did not hold durably.
+	// After a restart, entries that were not durable in the log are applied again.
 	Apply(entries []Entry, results []Result) error
-	// Applied tells that the entries up to last, those of the last Apply, are
-	// in the group's log and readable there. It runs before anybody hears of
-	// it: proposers, waiting reads, Group.Status and Group.Readable. What it
-	// publishes is what a read that was answered finds.
+	// Applied is called when the entries of the last Apply, up to last, are readable in the
+	// group's log. It returns before proposers, waiting reads, Group.Status and Group.Readable
+	// see the new index, so a completed read sees whatever Applied published.
 	Applied(last Index)
 }
 
-// Result is what applying made of an entry.
+// Result is the result of applying one entry.
 type Result struct {
-	// Verdict, BaseOffset and Count are what the log keeps. The zero Verdict
-	// means VerdictEmpty, VerdictConfig or VerdictControl by the kind of the
-	// entry; for a state machine with a state of its own the log always keeps
-	// that.
-	// Entries with VerdictData have Count offsets from BaseOffset on, which is
-	// the log's next; for others both are ignored.
+	// Verdict, BaseOffset and Count are stored in the log. A zero Verdict means VerdictEmpty,
+	// VerdictConfig or VerdictControl, according to the kind of entry. That default is always
+	// used if GroupOptions.State is set.
+	//
+	// An entry with VerdictData takes Count offsets starting at BaseOffset, which must be the
+	// log's next offset. Other verdicts ignore both fields.
 	Verdict    Verdict
 	BaseOffset Offset
 	Count      uint32
-	// Value is handed to the proposer, if it is on this node.
+	// Value is passed to the proposer, if it is on this node.
 	Value any
-	// Err is handed to the proposer: a refusal, not a failure.
+	// Err is passed to the proposer. It rejects the command and does not fail the group.
 	Err error
 }
 
-// Proposal is what became of a call of Propose.
+// Proposal is the outcome of a call to Propose.
 type Proposal struct {
 	Index  Index // of the entry, if Err is nil
 	Term   Term  // of the entry, if Err is nil
 	Result Result
-	// Err is nil if the proposal was applied on this node: then it is durable
-	// on a quorum. Else it matches ErrRetry, ErrRefused or ErrOutcomeUnknown.
+	// Err is nil if the entry is durable on a quorum and was applied on this node. Otherwise it
+	// matches ErrRetry, ErrRefused or ErrOutcomeUnknown.
 	Err error
 }
 
-// applier applies the committed entries of one group, in a goroutine that
-// lives only while there are some: a group whose state machine is slow holds
-// up nobody else.
+// applier applies the committed entries of one group. It occupies a goroutine only while it has
+// entries, and a slow state machine delays no other group.
 type applier struct {
 	mu struct {
 		sync.Mutex
 		queue   []applyBatch
-		running bool          // the goroutine lives
-		halted  error         // not nil: nothing is applied any more
-		quiet   chan struct{} // not nil: to be closed when the goroutine ends
+		running bool          // run is scheduled or in progress
+		halted  error         // if not nil, no further batch is applied
+		quiet   chan struct{} // if not nil, closed when run returns
 	}
 
-	// Of the goroutine alone.
+	// Owned by run.
 	results []Result
 	entries []storage.LogEntry
 }
 
-// applyBatch is what one look at a core handed out. It owns its proposals.
+// applyBatch holds the committed entries of one Effects, and owns their proposals.
 type applyBatch struct {
 	entries []Entry
-	waiting []*proposal // nil, or as long as entries: who proposed entries[i] here
+	waiting []*proposal // nil, or the local proposal of each entry
 }
 
-// end ends the proposals that are left in the batch.
+// end fails the remaining proposals of the batch.
 func (b *applyBatch) end(err error) {
 	for i, p := range b.waiting {
 		if p != nil {
@@ -88,14 +85,14 @@ func (b *applyBatch) end(err error) {
 	}
 }
 
-// applyDone tells the loop that a group's entries up to last are applied.
+// applyDone reports to the loop that a group has applied the entries up to last.
 type applyDone struct {
 	group *Group
 	last  Index
 	log   storage.LogPosition
 }
 
-// enqueue hands a batch to the goroutine and starts it if there is none.
+// enqueue queues a batch and schedules run if necessary.
 func (a *applier) enqueue(g *Group, b applyBatch) {
 	a.mu.Lock()
 	if err := a.mu.halted; err != nil {
@@ -112,8 +109,8 @@ func (a *applier) enqueue(g *Group, b applyBatch) {
 	}
 }
 
-// halt makes err the end of everything that is not applied yet, but lets the
-// batch that is being applied finish. The channel closes when it has.
+// halt fails all queued batches with err. The returned channel is closed when the batch in
+// progress, if any, has finished.
 func (a *applier) halt(err error) <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -151,7 +148,7 @@ func (a *applier) run(g *Group) {
 	}
 }
 
-// next returns the next batch, or false when the goroutine is to end.
+// next returns the next batch, or false if run must return.
 func (a *applier) next() (applyBatch, bool) {
 	a.mu.Lock()
 	if a.mu.halted == nil && len(a.mu.queue) > 0 {
@@ -178,7 +175,7 @@ func (a *applier) next() (applyBatch, bool) {
 	return a.next()
 }
 
-// applyBatch applies a batch, writes the log, and tells whom it concerns.
+// applyBatch applies a batch, appends it to the log, and completes its proposals.
 func (g *Group) applyBatch(b *applyBatch) (err error) {
 	defer recoverInto(&err, "apply")
 	a, n := &g.applier, len(b.entries)
@@ -187,7 +184,7 @@ func (g *Group) applyBatch(b *applyBatch) (err error) {
 	}
 	results := a.results[:n]
 	clear(results)
-	// A state machine with a state of its own may be ahead of the log.
+	// A state machine that persists its own state may be ahead of the log.
 	known := 0
 	for known < n && b.entries[known].Index <= g.machineAt {
 		known++
@@ -201,8 +198,7 @@ func (g *Group) applyBatch(b *applyBatch) (err error) {
 		return err
 	}
 	last := b.entries[n-1].Index
-	// Reads end at what is counted as applied here: the state machine shows it
-	// first.
+	// Reads complete based on g.applied, so the state machine must publish first.
 	g.machine.Applied(last)
 	g.applied.Store(uint64(last))
 	g.host.stats.applyBatches.Add(1)
@@ -218,8 +214,8 @@ func (g *Group) applyBatch(b *applyBatch) (err error) {
 	return nil
 }
 
-// appendLog writes the entries that the log does not hold yet: after a restart
-// a state machine with a state of its own may be behind the log.
+// appendLog appends the entries that the log lacks. After a restart, the log may be ahead of a
+// state machine that persists its own state.
 func (g *Group) appendLog(entries []Entry, results []Result) error {
 	at := g.log.Position()
 	next := at.NextOffset
@@ -234,8 +230,8 @@ func (g *Group) appendLog(entries []Entry, results []Result) error {
 			Verdict: results[i].Verdict, BaseOffset: next,
 		}
 		if le.Verdict == 0 || g.ownState {
-			// With a state of its own a state machine may never have been asked
-			// about this entry, and logs are to be equal on all replicas.
+			// A state machine that persists its own state may have skipped this entry, and the
+			// log must be identical on all replicas.
 			le.Verdict = verdictByKind(e)
 		}
 		if le.Verdict == VerdictData {
@@ -266,7 +262,7 @@ func verdictByKind(e *Entry) Verdict {
 
 var errPanic = errors.New("raftlog: panic")
 
-// recoverInto, deferred, turns a panic into an error.
+// recoverInto converts a panic into an error. It must be deferred.
 func recoverInto(err *error, where string) {
 	if p := recover(); p != nil {
 		*err = fmt.Errorf("%w in %s: %v\n%s", errPanic, where, p, debug.Stack())
@@ -285,7 +281,7 @@ type applyQueue struct {
 	pending bool // a worker was started and has not looked at groups yet
 }
 
-// add has the applier of g run.
+// add schedules the applier of g.
 func (q *applyQueue) add(g *Group) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -298,7 +294,7 @@ func (q *applyQueue) add(g *Group) {
 	q.startLocked()
 }
 
-// startLocked starts a worker if groups wait and none is about to look.
+// startLocked starts a worker if groups are waiting and no worker is pending.
 func (q *applyQueue) startLocked() {
 	if !q.pending && q.next < len(q.groups) {
 		q.pending = true

@@ -212,7 +212,7 @@ func (c *catchUp) updateFollower(f *follower) bool {
 	return false
 }
 
-// observe ends the flights that m rejects.
+// observe releases the flights that m rejects.
 func (c *catchUp) observe(g *Group, m *pb.Message) {
 	if m.GetType() != pb.MsgAppResp || !m.GetReject() {
 		return
@@ -228,14 +228,14 @@ func (c *catchUp) observe(g *Group, m *pb.Message) {
 	}
 }
 
-// noteWrite tells the pacer about entries that go to the journal.
+// noteWrite reports entries that are written to the journal to the pacer.
 func (c *catchUp) noteWrite(g *Group, a *Append) {
 	if len(c.peers) > 0 && len(a.Frame.Entries) > 0 && g.id != MetadataGroup {
 		c.pacer.wrote(c.loop.h.cfg.Clock.Now(), int(frameSize(a.Frame.Entries)))
 	}
 }
 
-// schedule starts a batch of reads for each node that has room for one.
+// schedule starts a batch of reads for each node whose window allows one.
 func (c *catchUp) schedule() {
 	if len(c.peers) == 0 {
 		return

@@ -11,37 +11,36 @@ import (
 )
 
 var (
-	// ErrChangePending refuses a change of the configuration while another one
-	// is not applied, or not left if it is joint. It comes as Retry.
+	// ErrChangePending rejects a configuration change while another one is unapplied or the
+	// configuration is joint. It is returned with ErrRetry.
 	ErrChangePending = errors.New("raftlog: another change of the configuration is under way")
-	// ErrNotActive refuses a change of the configuration by a leader that has not
-	// yet applied an entry of its own term. It comes as Retry.
+	// ErrNotActive rejects a configuration change because the leader has not yet applied an
+	// entry of its term. It is returned with ErrRetry.
 	ErrNotActive = errors.New("raftlog: the leader has not committed in its term yet")
 )
 
-// ChangeID names one wish to change a configuration. It is random; whoever asks
-// again for the same wish, because the first answer was lost, uses it again.
+// ChangeID identifies a configuration change. Choose it at random, and reuse it when retrying
+// the same change.
 type ChangeID [16]byte
 
 func (id ChangeID) String() string { return hex.EncodeToString(id[:]) }
 
-// Change is a wish to change a configuration. A replica is in one of the lists
-// at most.
+// Change describes a configuration change. A replica may appear in at most one list.
 type Change struct {
 	ID       ChangeID
-	Learners []ReplicaID // to be added, or voters to be demoted
-	Voters   []ReplicaID // learners to be promoted: nobody votes who did not learn first
+	Learners []ReplicaID // new replicas to add, or voters to demote
+	Voters   []ReplicaID // learners to promote; a voter must first be a learner
 	Remove   []ReplicaID // voters or learners
-	// MinVoters refuses the change if it would leave fewer voters. It is checked
-	// by the leader and not logged.
+	// MinVoters rejects the change if it would leave fewer voters. The leader checks it; it is
+	// not stored in the log.
 	MinVoters int
 }
 
-// ChangeError refuses a change of the configuration for good, as long as the
-// configuration is what it is. Nothing happened: it matches ErrRefused.
+// ChangeError reports a change that is invalid in the current configuration. The change had no
+// effect, and the error matches ErrRefused.
 type ChangeError struct {
 	Group   GroupID
-	Replica ReplicaID // 0: the change as a whole
+	Replica ReplicaID // 0 if the reason concerns the whole change
 	Reason  string
 }
 
@@ -52,12 +51,12 @@ func (e *ChangeError) Error() string {
 	return fmt.Sprintf("raftlog: change of %v: %v %s", e.Group, e.Replica, e.Reason)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns ErrRefused.
 func (e *ChangeError) Unwrap() error { return ErrRefused }
 
-// check says why a leader does not propose the change in a configuration that
-// is not joint, or nil. raft would take some of it in: it removes who is not
-// there, adds voters that hold nothing, and panics when the last voter goes.
+// check validates the change against conf, which must not be joint. It is stricter than raft,
+// which would remove unknown replicas, add voters with empty logs, and panic on removing the
+// last voter.
 func (ch *Change) check(group GroupID, conf ConfState, leader ReplicaID) error {
 	refuse := func(r ReplicaID, reason string) error {
 		return &ChangeError{Group: group, Replica: r, Reason: reason}
@@ -112,20 +111,19 @@ func (ch *Change) check(group GroupID, conf ConfState, leader ReplicaID) error {
 	return nil
 }
 
-// maxChanges bounds the replicas that one change names.
+// maxChanges is the maximum number of replicas in one change.
 const maxChanges = 64
 
-// A configuration entry carries raft's ConfChangeV2, whose context names the
-// wish:
+// A configuration entry holds a raft ConfChangeV2 whose context is the ChangeID:
 //
 //	context  version 1 | id 16
 //
-// "1" and "16" are bytes. An entry without data leaves a joint configuration
-// and needs no name. A context of another length or version names no wish.
+// Sizes are in bytes. A context of another length or version has no ID. An entry without data
+// leaves a joint configuration and needs no ID.
 const changeVersion = 1
 
-// encode makes the entry's data. One change goes without a joint configuration,
-// more go through one that is left explicitly: that is raft's own rule.
+// encode returns the data of the entry. As raft requires, a change of several replicas uses a
+// joint configuration, which is left explicitly.
 func (ch *Change) encode() ([]byte, error) {
 	cc := &pb.ConfChangeV2{Context: append([]byte{changeVersion}, ch.ID[:]...)}
 	add := func(kind pb.ConfChangeType, ids []ReplicaID) {
@@ -133,7 +131,7 @@ func (ch *Change) encode() ([]byte, error) {
 			cc.Changes = append(cc.Changes, &pb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(uint64(r))})
 		}
 	}
-	// Removals last: at no moment in between is a configuration without voters.
+	// Removals come last so that no intermediate configuration lacks voters.
 	add(pb.ConfChangeAddNode, ch.Voters)
 	add(pb.ConfChangeAddLearnerNode, ch.Learners)
 	add(pb.ConfChangeRemoveNode, ch.Remove)
@@ -145,7 +143,7 @@ func (ch *Change) encode() ([]byte, error) {
 	return proto.Marshal(cc)
 }
 
-// wishOf returns the name of the wish that a change carries, if it has one.
+// wishOf returns the ID in the context of cc, if there is one.
 func wishOf(cc *pb.ConfChangeV2) (ChangeID, bool) {
 	context := cc.GetContext()
 	if len(context) != 1+len(ChangeID{}) || context[0] != changeVersion {

@@ -10,7 +10,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// checkpoint is the checkpointer goroutine.
+// checkpoint writes a checkpoint and reports the result to the loop. It runs in its own
+// goroutine.
 func (h *Host) checkpoint(generation uint64, states []storage.ReplicaState) {
 	for i := range states {
 		states[i].Tail = nil // not needed, and a checkpoint can take seconds
@@ -21,11 +22,10 @@ func (h *Host) checkpoint(generation uint64, states []storage.ReplicaState) {
 	})
 }
 
-// checkpointDone lets the next rotation come. A log that could not be synced
-// ends its group here: it would fail at its next append. The checkpoint is made
-// without it. Any other failure leaves everything in the journal, and the next
-// rotation, when as much was written again, brings another try; if it was the
-// table or the journal, the next round fails.
+// checkpointDone allows the next rotation. If a log could not be synced, the checkpoint was
+// written without it, and its group fails now instead of at its next append. After any other
+// error the journal keeps everything, and the next rotation tries again. If the checkpoint
+// table or the journal itself failed, the next round fails.
 func (l *loop) checkpointDone(err error) {
 	l.journal.checkpointing = false
 	var logs *storage.LogsFailedError

@@ -11,48 +11,46 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Sender carries frames to other nodes. The host makes one call at a time:
-// it must not block, it may lose frames, and it owns them. It may deliver
-// late, twice and out of order.
+// Sender sends frames to other nodes. The host makes one call at a time. Frames may be lost,
+// delayed, duplicated or reordered.
 type Sender interface {
-	// Send sends a frame of a class: ClassControl, ClassAppend or ClassBulk.
+	// Send takes ownership of frame and must not block. The class is ClassControl, ClassAppend
+	// or ClassBulk.
 	Send(to NodeID, class uint8, frame []byte)
 }
 
-// Config configures a Host. The zero value of a field means its default.
+// Config configures a Host. A zero field selects its default.
 type Config struct {
-	// Node is this node. Required.
+	// Node is the ID of this node. It is required.
 	Node NodeID
-	// Store is the node's directory; the host is the only one to write its
-	// journal from Open until Close or Abort returned. It does not close it.
-	// Required.
+	// Store is the node's data directory. It is required. Only the host may write the journal
+	// until Close or Abort returns. The host does not close the store.
 	Store *storage.Store
-	// Sender carries frames to other nodes. Required.
+	// Sender sends frames to other nodes. It is required.
 	Sender Sender
-	// Clock is the source of ticks. Default: the machine's.
+	// Clock is the source of ticks. The default is the system clock.
 	Clock clock.Clock
-	// Logger gets what a person should know. Default: none.
+	// Logger receives messages for operators. If nil, nothing is logged.
 	Logger *zap.Logger
-	// Rand makes numbers that must not repeat across restarts. Default: the
-	// system's random source.
+	// Rand returns numbers that must not repeat across restarts. The default uses crypto/rand.
 	Rand func() uint64
-	// StepHook sees the effects of every look at a group's core, and may look
-	// at the core itself, beside them. It is called by the loop: it must not
-	// block, keep nothing and change nothing. Default: none.
+	// StepHook, if not nil, is called with a group's Core each time the host collects its
+	// Effects, before they are carried out. It runs on the host's loop and must not block, or
+	// modify or retain its arguments.
 	StepHook func(*Core, *Effects)
 
-	// Removed says of a replica that it was taken out of its group for good, by
-	// somebody who knows: ids are never used again, so what is true once stays
-	// true, however little the caller knows otherwise. It is asked of replicas that
-	// speak up and are in no configuration known here, about once a second of
-	// each, and a true answer is passed on to the replica, which then takes no
-	// part any more, if it is of the metadata's group or its own node's answer is the
-	// same. It is called by the loop: it must not block. Default: no replica was.
+	// Removed, if not nil, reports whether a replica is known to be permanently removed from
+	// its group. Replica IDs are never reused, so a true result is valid even if it comes from
+	// stale metadata. Removed runs on the host's loop and must not block.
+	//
+	// The host calls it for senders that are in no locally known configuration, about once a
+	// second for each, and notifies those that were removed. A notified replica stops if it
+	// belongs to the metadata group or if Removed on its own node agrees.
 	Removed func(GroupID, ReplicaID) bool
 
-	// OnDisk is told when Host.Stalled or what SetDiskFull said changed. It is
-	// called by the loop: it must not block, and may not wait for the host.
-	// Default: none.
+	// OnDisk, if not nil, is called when a disk stall begins or ends, and when the value passed
+	// to SetDiskFull changes. It runs on the host's loop and must not block or wait for the
+	// host.
 	OnDisk func()
 
 	// Sleep reports whether idle groups may stop sending heartbeats; see Sleep in
@@ -61,48 +59,46 @@ type Config struct {
 	// it enables as malformed. If nil, groups never sleep.
 	Sleep func() bool
 
-	// StallTimeout is how long a write and sync of the journal may take before
-	// the disk counts as stalled: the node's leaderships are then handed over,
-	// and it takes no new ones until the disk answers. 100 ms to 1 h; longer
-	// than the slowest sync of a disk that is well. Default 2 s.
+	// StallTimeout is how long a journal write and sync may take before the disk counts as
+	// stalled. The node then transfers its leaderships and accepts none until the write
+	// completes. It should exceed the slowest sync of a healthy disk. The range is 100 ms to 1
+	// h, and the default is 2 s.
 	StallTimeout time.Duration
-	// Tick is the unit of raft's time, 1 ms to 10 s. Default 50 ms.
+	// Tick is the interval between raft ticks, from 1 ms to 10 s. The default is 50 ms.
 	Tick time.Duration
-	// ElectionTicks is how long a follower waits for its leader; the real
-	// time-out is drawn from [ElectionTicks, 2*ElectionTicks). More than
-	// HeartbeatTicks. Default 10.
+	// ElectionTicks is the minimum election timeout. The actual timeout is random in
+	// [ElectionTicks, 2*ElectionTicks). It must exceed HeartbeatTicks. The default is 10.
 	ElectionTicks int
-	// HeartbeatTicks is how often a leader sends heartbeats. Default 2.
+	// HeartbeatTicks is the interval between a leader's heartbeats. The default is 2.
 	HeartbeatTicks int
 
-	// MaxUncommittedBytes bounds the proposals of one group that are not
-	// applied yet; beyond it they are refused with ErrOverloaded. One proposal
-	// of any size is accepted when nothing waits. At least 1 KiB. Default 8 MiB.
+	// MaxUncommittedBytes limits the unapplied proposals of one group. Further proposals fail
+	// with ErrOverloaded. A proposal may exceed the limit if no other is pending. The minimum
+	// is 1 KiB, and the default is 8 MiB.
 	MaxUncommittedBytes int64
-	// MaxUncommittedBytesPerNode is the same for all groups of the host
-	// together. At least MaxUncommittedBytes. Default 32 MiB.
+	// MaxUncommittedBytesPerNode is the same limit for all groups together. The minimum is
+	// MaxUncommittedBytes, and the default is 32 MiB.
 	MaxUncommittedBytesPerNode int64
-	// MaxUnwrittenBytes bounds the entries of one group that the journal has
-	// not written yet, or that are committed and the state machine has not
-	// applied; beyond it appends of other nodes are dropped, and their leader
-	// sends them again. One of any size is taken when nothing waits. At least
-	// 1 KiB. Default 16 MiB.
+	// MaxUnwrittenBytes limits the entries of one group that wait for the journal or are
+	// committed but unapplied. Further appends from the leader are dropped, and the leader
+	// resends them. An append may exceed the limit if nothing is waiting. The minimum is 1 KiB,
+	// and the default is 16 MiB.
 	MaxUnwrittenBytes int64
-	// MaxUnwrittenBytesPerNode bounds both of all groups of the host, each for
-	// itself. A group that has applied everything is not held up by others that
-	// have not. At least MaxUnwrittenBytes. Default 128 MiB.
+	// MaxUnwrittenBytesPerNode limits the unwritten entries of all groups together and,
+	// separately, their unapplied entries. The second limit does not affect a group that has
+	// applied everything. The minimum is MaxUnwrittenBytes, and the default is 128 MiB.
 	MaxUnwrittenBytesPerNode int64
-	// MaxMessageBytes bounds the entries of one message; a larger entry
-	// travels alone. At least 1 KiB. Default 512 KiB.
+	// MaxMessageBytes limits the entries in one message. A larger entry is sent alone. The
+	// minimum is 1 KiB, and the default is 512 KiB.
 	MaxMessageBytes int64
-	// MaxInflightBytes bounds what a leader sends to one follower of a group
-	// ahead of its acknowledgement. At least MaxMessageBytes. Default 8 MiB.
+	// MaxInflightBytes limits the unacknowledged entries that a leader sends to one follower.
+	// The minimum is MaxMessageBytes, and the default is 8 MiB.
 	MaxInflightBytes int64
-	// MaxApplyBytes bounds the committed entries of one group that wait to be
-	// applied in memory. At least 1 KiB. Default 4 MiB.
+	// MaxApplyBytes limits the committed entries that are queued for one state machine. The
+	// minimum is 1 KiB, and the default is 4 MiB.
 	MaxApplyBytes int64
-	// KeepBytes is how many bytes of applied entries each group keeps in memory
-	// for followers that are a bit behind. At least 1 KiB. Default 64 KiB.
+	// KeepBytes is how many bytes of applied entries each group keeps in memory for slightly
+	// lagging followers. The minimum is 1 KiB, and the default is 64 KiB.
 	KeepBytes int64
 	// KeepBytesPerNode limits the same for all groups together; each gets an equal
 	// share. Applied entries are also released after at most eight election
@@ -114,8 +110,8 @@ type Config struct {
 	// writes, catch-up is also limited to twice this size per second plus three
 	// times the rate of those writes. At least 1 KiB. The default is 16 MiB.
 	MaxCatchUpBytes int64
-	// MaxFrameBytes bounds a frame; a larger message travels alone. At least
-	// 1 KiB. Default 1 MiB.
+	// MaxFrameBytes limits the size of a frame. A larger message is sent alone. The minimum is
+	// 1 KiB, and the default is 1 MiB.
 	MaxFrameBytes int
 }
 
@@ -197,7 +193,7 @@ func (c Config) validate() error {
 	return nil
 }
 
-// coreOptions are the bounds that a group's core keeps itself.
+// coreOptions returns the limits that each Core enforces itself.
 func (c *Config) coreOptions() CoreOptions {
 	return CoreOptions{
 		ElectionTicks: c.ElectionTicks, HeartbeatTicks: c.HeartbeatTicks,
@@ -208,12 +204,11 @@ func (c *Config) coreOptions() CoreOptions {
 
 func systemRand() uint64 {
 	var b [8]byte
-	_, _ = rand.Read(b[:]) // never fails: the runtime ends the process instead
+	_, _ = rand.Read(b[:]) // never returns an error
 	return binary.LittleEndian.Uint64(b[:])
 }
 
-// The ids and states that raftlog shares with the storage below it, under
-// names that packages above can use without importing storage.
+// Aliases of storage types, so that users of this package need not import storage.
 type (
 	NodeID      = storage.NodeID
 	GroupID     = storage.GroupID
@@ -236,7 +231,7 @@ type (
 // MetadataGroup is the group of the metadata log.
 const MetadataGroup = storage.MetadataGroup
 
-// What applying decided about an entry.
+// Verdicts record how the state machine handled an entry.
 const (
 	VerdictData      = storage.VerdictData
 	VerdictDuplicate = storage.VerdictDuplicate

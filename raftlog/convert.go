@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// entryOverhead is what an entry counts beyond its data in byte budgets: not
-// less than its framing on any wire.
+// entryOverhead is added to the data size of an entry in byte limits. It is at least the size
+// of an entry's header in any encoding.
 const entryOverhead = 32
 
 func entrySize(e *pb.Entry) int { return len(e.GetData()) + entryOverhead }
@@ -98,12 +98,12 @@ func fromRaftIDs(ids []uint64) []ReplicaID {
 	return out
 }
 
-// votes reports whether id is a voter of c, of either majority while joint.
+// votes reports whether id is an incoming or outgoing voter of c.
 func votes(c ConfState, id ReplicaID) bool {
 	return slices.Contains(c.Voters, id) || slices.Contains(c.VotersOutgoing, id)
 }
 
-// listed reports whether id has any part in c.
+// listed reports whether id is a voter or a learner of c.
 func listed(c ConfState, id ReplicaID) bool {
 	return votes(c, id) || slices.Contains(c.Learners, id) || slices.Contains(c.LearnersNext, id)
 }
@@ -125,9 +125,8 @@ func decodeConfChange(e *pb.Entry) (*pb.ConfChangeV2, error) {
 	return &cc, nil
 }
 
-// changeConf computes what cc makes of conf, or why it is not valid there.
-// raft panics when an invalid change is applied, so every change comes through
-// here first.
+// changeConf returns the result of applying cc to conf, or an error if cc is invalid. Raft
+// panics on an invalid change, so every change is checked here first.
 func changeConf(conf ConfState, last Index, cc *pb.ConfChangeV2) (ConfState, error) {
 	change, err := changeable(conf, last)
 	if err != nil {
@@ -149,7 +148,7 @@ func changeConf(conf ConfState, last Index, cc *pb.ConfChangeV2) (ConfState, err
 	return fromRaftConf(change.Tracker.ConfState()), nil
 }
 
-// changeable makes conf what changes start from, or says why it is none.
+// changeable returns a Changer that starts from conf, or an error if conf is invalid.
 func changeable(conf ConfState, last Index) (confchange.Changer, error) {
 	change := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0), LastIndex: uint64(last)}
 	cfg, progress, err := confchange.Restore(change, toRaftConf(conf))

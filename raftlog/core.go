@@ -11,17 +11,17 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// CoreOptions are the bounds and timeouts of one group. Zero fields mean the
-// defaults. Ticks are whatever the driver makes them.
+// CoreOptions holds the limits and timeouts of one group. A zero field selects its default. The
+// caller of Core.Tick determines the length of a tick.
 type CoreOptions struct {
-	ElectionTicks       int // without a leader before an election, plus up to as many at random; 10
-	HeartbeatTicks      int // 2
-	MaxMessageBytes     int // entries in one append message, unless a single one is larger; 1 MiB
-	MaxInflightMessages int // append messages on their way to one follower; 256
-	MaxInflightBytes    int // their entries; not below MaxMessageBytes; 16 MiB
-	MaxUncommittedBytes int // proposals accepted and not yet applied; 4 MiB
-	MaxApplyBytes       int // entries handed out to be applied and not yet applied; 4 MiB
-	KeepBytes           int // applied entries kept in memory for followers a bit behind; 256 KiB
+	ElectionTicks       int // minimum election timeout, randomized up to twice that; default 10
+	HeartbeatTicks      int // heartbeat interval; default 2
+	MaxMessageBytes     int // entries per append, unless a single one is larger; default 1 MiB
+	MaxInflightMessages int // unacknowledged appends per follower; default 256
+	MaxInflightBytes    int // entries in those appends, at least MaxMessageBytes; default 16 MiB
+	MaxUncommittedBytes int // accepted but unapplied proposals; default 4 MiB
+	MaxApplyBytes       int // unapplied entries returned in Effects.Apply; default 4 MiB
+	KeepBytes           int // applied entries kept in memory for lagging followers; default 256 KiB
 }
 
 func (o CoreOptions) withDefaults() CoreOptions {
@@ -58,37 +58,36 @@ func (o CoreOptions) validate() error {
 	return nil
 }
 
-// AppliedState is where a state machine that keeps a state of its own stands.
+// AppliedState is the position of a state machine that persists its own state.
 type AppliedState struct {
-	Index Index     // last entry that it applied
+	Index Index     // last applied entry
 	Conf  ConfState // as of Index
 }
 
-// CoreConfig is what a Core starts from.
+// CoreConfig holds the arguments of NewCore.
 type CoreConfig struct {
-	// State is the replica as the store recovered it: everything in it is
-	// durable. It names group and replica.
+	// State is the durable state of the replica, as recovered by the store. It includes the
+	// group and replica IDs.
 	State storage.ReplicaState
-	// Machine is the state machine's own state; nil: the log is the state.
-	// Entries above the lower of Machine.Index and State.Log.LastIndex are
-	// handed out to be applied; the machine skips those that it has, the log
-	// those that it holds.
+	// Machine is the position of the state machine, or nil if the log is the state. Applying
+	// resumes after the lower of Machine.Index and State.Log.LastIndex. The state machine and
+	// the log each skip the entries that they already have.
 	Machine *AppliedState
 	Older   OlderLog
-	// ReadNonce is random and new in every process: an answer to a read of an
-	// earlier life of this replica must not confirm one of this life.
+	// ReadNonce must be random for each Core, so that a ReadIndex response to an earlier
+	// incarnation of the replica cannot confirm a new read.
 	ReadNonce uint64
 	Options   CoreOptions
 }
 
-// StateError says that a recovered state cannot be started from without
-// breaking a promise: something durable is gone.
+// StateError reports that a replica cannot start safely because part of its durable state is
+// missing.
 type StateError struct {
 	Group   GroupID
 	Replica ReplicaID
 	Reason  string
-	// MachineLost: what is gone is of the state machine's state, whose log goes on
-	// from there; else it is of the log.
+	// MachineLost is true if the state machine lacks entries that were trimmed from the log.
+	// Otherwise the log itself is incomplete.
 	MachineLost bool
 }
 
@@ -96,23 +95,22 @@ func (e *StateError) Error() string {
 	return fmt.Sprintf("raftlog: %v of %v cannot start: %s", e.Replica, e.Group, e.Reason)
 }
 
-// Core is one replica of one raft group as a pure step: inputs change it,
-// Effects says what is to be done. It has no goroutine, clock or lock and does
-// no I/O except reads of OlderLog; calls must not be concurrent.
+// Core is the raft logic of one replica. Its methods take inputs, and Effects returns the
+// resulting work. It has no goroutine, clock or lock, and its only I/O is reading OlderLog. It
+// is not safe for concurrent use.
 //
-// Invariants:
+// It maintains these invariants:
 //
-//  1. While a change of term or vote is on its way to the disk, no message
-//     leaves. In particular a vote request leaves after the candidate's own
-//     vote is durable; otherwise one node could lead one term twice (raft
-//     hands MsgVote out to be sent at once).
-//  2. A message that speaks of entries leaves after they are durable here.
-//  3. tail and durable are what a restart finds, except that a commit index
-//     may be lost; then applied entries stand for it.
-//  4. Every frame carries term, vote and commit.
-//  5. A panic in raft fails this group and nothing else.
+//   - No message is sent while a change of term or vote is being written. In particular, a vote
+//     request waits until the candidate's own vote is durable; otherwise a node could lead the
+//     same term twice.
+//   - Entries are acknowledged only after they are locally durable.
+//   - The tail and the durable hard state are what a restart recovers. Only the commit index
+//     may be lost, and the applied index then replaces it.
+//   - Every frame carries the term, the vote and the commit index.
+//   - A panic in raft fails only this group.
 type Core struct {
-	state  storage.ReplicaState // identity; Hard, Conf, Log are kept current, Tail is in tail
+	state  storage.ReplicaState // Conf and Log are kept current; see durable for Hard, and tail for Tail
 	self   ReplicaID
 	opts   CoreOptions
 	node   *raft.RawNode
@@ -120,33 +118,33 @@ type Core struct {
 	failed error
 
 	// As of the last Ready.
-	hard      storage.HardState // promised, perhaps not yet durable
+	hard      storage.HardState // may not be durable yet
 	soft      raft.SoftState
 	last      Index // end of raft's log
 	termStart Index // leader: first entry of its term
 
-	// On the way to the disk.
+	// Journal writes.
 	durable storage.HardState
 	seq     Seq
 	pending []pendingAppend
-	out     []*pb.Message // released by the disk, not yet handed out
+	out     []*pb.Message // ready to send, not yet returned by Effects
 
-	// On the way to the state machine.
-	logged   Index // where the log stood when this process opened it
+	// Applying.
+	logged   Index // last index of the log when it was opened
 	applied  Index
-	applying []*pb.Entry // handed out, not yet applied
+	applying []*pb.Entry // returned by Effects, not yet applied
 	backlog  int         // bytes of entries in tail that are committed and not applied
-	counted  Index       // the last one in it, or that was
+	counted  Index       // last entry that was added to backlog
 	confs    []pendingConf
 	conf     ConfState // as of applied
-	nextConf ConfState // as of the last entry handed out
-	removed  bool      // as of applied, or it was told so
-	retired  bool      // it was told so: it takes no part any more
+	nextConf ConfState // as of the last entry returned by Effects
+	removed  bool      // its removal is applied, or retired is set
+	retired  bool      // Remove was called; the replica is inactive
 
-	// Changes of the configuration.
-	confIndex Index      // entry that made conf; 0: applied before this process began
-	wishes    []ChangeID // that the last changes applied here carried
-	echo      Index      // leader: who has this entry knows that conf is committed
+	// Configuration changes.
+	confIndex Index      // entry that established conf; 0 if it was applied before the restart
+	wishes    []ChangeID // of the most recently applied changes
+	echo      Index      // leader only: a replica with this entry knows that conf is committed
 	changes   changeTracker
 
 	proposals proposalTracker
@@ -159,32 +157,32 @@ type Core struct {
 
 	unjournaled unjournaledCommit
 
-	// Whether the applied index may be shown, see now.
-	taught bool  // a leader of this life vouched for it
-	doubt  Index // end of the log at the start, but for what a leader cut off
+	// These determine Status.Readable.
+	taught bool  // a current leader has confirmed the commit index since the start
+	doubt  Index // last index at the start, lowered if a leader truncates the log
 
 	deferredTicks int // since the last contact, and not given to raft; see coast
 
 	ticks       int
-	leaderHeard int    // tick at which a leader last spoke; 0: none did
+	leaderHeard int    // tick of the last message from a leader, or 0
 	dirty       bool   // raft was called since the last Ready was taken
-	status      Status // as last told
+	status      Status // as last returned by Effects
 	told        bool
 }
 
-// pendingAppend is an append effect that is not durable yet.
+// pendingAppend is an Append that is not durable yet.
 type pendingAppend struct {
 	seq     Seq
 	hard    storage.HardState
 	entries []*pb.Entry
-	sync    bool // entries, term or vote
-	vote    bool // term or vote
+	sync    bool // it has entries or changes the term or vote
+	vote    bool // it changes the term or vote
 	then    []*pb.Message
 }
 
-// NewCore starts a replica from its recovered state. It raises commit to what
-// was applied, and the term to that of the last entry; it refuses a state in
-// which something promised is missing (*StateError).
+// NewCore starts a replica from its recovered state. It raises the commit index to the applied
+// index, and the term to that of the last entry. It returns a *StateError if durable state is
+// missing.
 func NewCore(cfg CoreConfig) (c *Core, err error) {
 	opts := cfg.Options.withDefaults()
 	if err := opts.validate(); err != nil {
@@ -246,11 +244,11 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 	return c, nil
 }
 
-// changesMore is what raft takes in beyond the bound on proposals, which is kept
-// here: for changes of the configuration.
+// changesMore is added to raft's limit on uncommitted bytes, so that configuration changes fit
+// even when proposals have reached MaxUncommittedBytes.
 const changesMore = 64 << 10
 
-// start makes the RawNode, whose constructor panics on what it does not like.
+// start creates the RawNode, whose constructor panics on invalid state.
 func (c *Core) start() error {
 	c.guard("start", func() error {
 		node, err := raft.NewRawNode(&raft.Config{
@@ -278,11 +276,11 @@ func (c *Core) start() error {
 	return c.failed
 }
 
-// Failed returns why the group takes no part any more (*GroupFailedError), or
-// nil. Once failed, inputs change nothing and Effects only ends what waits.
+// Failed returns a *GroupFailedError if the Core has failed, or nil. A failed Core ignores
+// inputs, and its Effects only fail pending requests.
 func (c *Core) Failed() error { return c.failed }
 
-// Fail takes the group out of service: its log or its state machine failed.
+// Fail stops the Core, for example after an error from its log or state machine.
 func (c *Core) Fail(cause error) {
 	if c.failed != nil {
 		return
@@ -294,8 +292,7 @@ func (c *Core) Fail(cause error) {
 	c.pending, c.out = nil, nil
 }
 
-// guard runs f, which calls raft, and fails the group if raft panics: it found
-// something that must not be.
+// guard runs f, which calls raft, and fails the Core if f panics or returns an error.
 func (c *Core) guard(what string, f func() error) {
 	if c.failed != nil {
 		return
@@ -315,10 +312,10 @@ func (c *Core) guard(what string, f func() error) {
 	}
 }
 
-// Tick passes one unit of time. Take the effects between two ticks. For a
-// replica that does not lead time stands still while its disk is stalled: it
-// would campaign, raise its term in memory alone, and disturb others with that
-// once the disk is back.
+// Tick advances time by one tick. Call Effects between ticks.
+//
+// A non-leader's election timer pauses while its disk is stalled. Otherwise it would campaign,
+// raise its term in memory, and disrupt the group when the disk recovers.
 func (c *Core) Tick() {
 	c.ticks++
 	if !c.voteDelay.skipTick(c) && !c.retired && (c.disk != DiskStalled || c.isLeader()) {
@@ -345,9 +342,9 @@ func (c *Core) soleVoter() bool {
 	return len(c.conf.Voters) == 1 && c.conf.Voters[0] == c.self && len(c.conf.VotersOutgoing) == 0
 }
 
-// Step takes in a message from another replica. Messages that are not for
-// this replica, or that no replica may send, are dropped. One that contradicts
-// the local log fails the Core with a *storage.HistoryError.
+// Step processes a message from another replica. It drops messages that are invalid or
+// addressed to another replica. A message that contradicts the local log fails the Core with a
+// *storage.HistoryError.
 func (c *Core) Step(m *pb.Message) {
 	if c.failed != nil || c.retired || !c.admits(m) || c.acksUnknownEntry(m) {
 		return
@@ -360,12 +357,12 @@ func (c *Core) Step(m *pb.Message) {
 		return
 	}
 	c.guard("step", func() error {
-		_ = c.node.Step(m) // refused: an answer from outside the configuration
+		_ = c.node.Step(m) // fails only for a response from outside the configuration
 		return nil
 	})
 	c.contacts.heard(c, m)
 	if c.yielding.resigned && c.isLeader() {
-		c.yield() // it may have waited for somebody to hand over to
+		c.yield() // it may have been waiting for a successor to respond
 	}
 	c.leaderSpoke(m)
 	c.findBehind()
@@ -373,7 +370,7 @@ func (c *Core) Step(m *pb.Message) {
 	c.vouch(m)
 }
 
-// admits is the gate for what comes from the network.
+// admits reports whether a message from the network may be passed to raft.
 func (c *Core) admits(m *pb.Message) bool {
 	from := ReplicaID(m.GetFrom())
 	if ReplicaID(m.GetTo()) != c.self || from == 0 || from == c.self ||
@@ -382,37 +379,36 @@ func (c *Core) admits(m *pb.Message) bool {
 	}
 	switch m.GetType() {
 	case pb.MsgApp, pb.MsgHeartbeat, pb.MsgVote, pb.MsgPreVote:
-		// From any replica: a leader or candidate may rest on a configuration
-		// that this replica has not applied yet.
+		// Accept any sender: a leader or candidate may have a configuration that this replica
+		// has not applied yet.
 		return m.GetTerm() != 0
 	case pb.MsgAppResp:
-		// Without an index it is the answer to a leader of an older term, to
-		// make it step down. Between equals (a late message of the same leader's
-		// earlier term was answered) raft takes it for an acknowledgement of
-		// entry 0 and goes on to send entry 1, which no log holds: that follower
-		// would get nothing any more.
+		// A response without an index is meant to make a leader of an older term step down. If
+		// that leader has since been re-elected in the response's term, raft would take it as
+		// an acknowledgement of entry 0 and try to send entry 1, which no log holds.
+		// Replication to that follower would stop.
 		return m.GetReject() || m.GetIndex() != 0 || Term(m.GetTerm()) > c.hard.Term
 	case pb.MsgVoteResp, pb.MsgPreVoteResp:
-		// A stalled replica does not win. A refusal may carry a higher term.
+		// A stalled replica must not win, but a rejection may carry a higher term.
 		return m.GetTerm() != 0 && (c.disk != DiskStalled || m.GetReject())
 	case pb.MsgHeartbeatResp, pb.MsgReadIndexResp:
 		return m.GetTerm() != 0 // raft drops those from outside its configuration
 	case pb.MsgTimeoutNow:
-		// It skips pre-vote, so an old one must not disturb: only the leader
-		// that this replica follows may send it. One with a bad disk passes.
+		// It skips pre-vote, so a stale one would be disruptive. Accept it only from the
+		// current leader, and only with a healthy disk.
 		return from == c.status.Leader && Term(m.GetTerm()) == c.hard.Term && c.disk == DiskGood
 	case pb.MsgReadIndex:
-		// Before it committed in its term a leader may be behind what was
-		// acknowledged, and with one voter raft would answer all the same.
+		// Until a leader commits in its term, its commit index may be stale. Raft skips that
+		// check if there is only one voter.
 		return c.leaderActive() && listed(c.conf, from) && len(m.GetEntries()) == 1
 	default:
 		return false
 	}
 }
 
-// teach notes that the leader that this replica follows has spoken and knows at
-// least what this replica knows to be committed. raft is asked, not the last
-// Ready: what raft drops, from a leader of the past, teaches nothing.
+// teach records that the current leader has sent a commit index at least as high as the local
+// one. It queries raft instead of the last Ready, so that messages from deposed leaders do not
+// count.
 func (c *Core) teach(m *pb.Message) {
 	if c.taught || c.failed != nil || m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
 		return
@@ -425,10 +421,10 @@ func (c *Core) teach(m *pb.Message) {
 	})
 }
 
-// Transfer hands leadership to a voter; 0 means the one that is best prepared.
-// Until it took over, or an election timeout passed, proposals are refused. One
-// that a joint configuration takes out of the voters is no target.
-// The error is *NotLeaderError or ErrNoTarget, both Retry.
+// Transfer starts a leadership transfer to a voter, or to the most up-to-date one if to is 0.
+// An outgoing voter of a joint configuration is not a valid target. Proposals are rejected
+// until the target takes over or an election timeout passes. Errors, such as *NotLeaderError
+// and ErrNoTarget, match ErrRetry.
 func (c *Core) Transfer(to ReplicaID) error {
 	if c.failed != nil {
 		return Retry(c.failed)
@@ -460,8 +456,8 @@ func (c *Core) leaderActive() bool {
 	return c.isLeader() && c.termStart != 0 && c.hard.Commit >= c.termStart
 }
 
-// State is what is durable of this replica, the tail above its log included:
-// what a rotation of the journal carries over once its last round is synced.
+// State returns the durable state of the replica, including the entries that are not yet in its
+// log. A journal rotation carries this state into the new generation.
 func (c *Core) State() storage.ReplicaState {
 	st := c.stateWithoutTail()
 	st.Tail = fromRaftEntries(c.tail.above(st.Log.LastIndex))
@@ -475,9 +471,8 @@ func (c *Core) stateWithoutTail() storage.ReplicaState {
 	return st
 }
 
-// raftLogger is what raft logs to: nothing. Status tells what is worth telling,
-// and Panic and Fatal become panics that Core.guard turns into the failure of
-// one group.
+// raftLogger discards raft's log output; Status exposes the relevant state. Panic and Fatal
+// both panic, which Core.guard turns into a failure of the group.
 type raftLogger struct{}
 
 func (raftLogger) Debug(...any)            {}

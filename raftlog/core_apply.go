@@ -9,16 +9,16 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// pendingConf is a configuration entry that was handed out and is not applied
-// yet. raft switches when it is applied, here as everywhere.
+// pendingConf is a configuration entry that Effects has returned. It takes effect when it is
+// applied.
 type pendingConf struct {
 	index  Index
-	change *pb.ConfChangeV2 // nil: not valid, changes nothing
+	change *pb.ConfChangeV2 // nil if the change is invalid and has no effect
 	conf   ConfState        // as of index
-	wish   ChangeID         // that it carries; zero: none
+	wish   ChangeID         // zero if it has none
 }
 
-// handOut passes committed entries to the state machine.
+// handOut adds committed entries to e.Apply.
 func (c *Core) handOut(e *Effects, entries []*pb.Entry) {
 	e.Apply = make([]Entry, len(entries))
 	for i, en := range entries {
@@ -37,9 +37,8 @@ func (c *Core) handOut(e *Effects, entries []*pb.Entry) {
 	c.applying = append(c.applying, entries...)
 }
 
-// handOutConf computes the configuration that an entry leads to. raft panics
-// on a change that is not valid, so one that is not becomes a no-op, alike on
-// all replicas.
+// handOutConf returns the configuration that results from an entry. Raft panics on an invalid
+// change, so all replicas treat one as a no-op.
 func (c *Core) handOutConf(en *pb.Entry) *ConfState {
 	p := pendingConf{index: Index(en.GetIndex()), conf: c.nextConf}
 	if change, err := decodeConfChange(en); err == nil {
@@ -54,12 +53,12 @@ func (c *Core) handOutConf(en *pb.Entry) *ConfState {
 	return &conf
 }
 
-// Backlog is how many bytes of durable entries wait in memory for the state
-// machine alone: they are committed, and go when they are applied.
+// Backlog returns the size in bytes of the durable, committed entries that wait in memory to be
+// applied.
 func (c *Core) Backlog() int { return c.backlog }
 
-// countBacklog takes in what became committed and durable. Durable entries that a
-// pending append replaces are not the committed ones.
+// countBacklog adds newly committed, durable entries to the backlog. It skips entries that a
+// pending append will overwrite, since those are not the committed ones.
 func (c *Core) countBacklog() {
 	end := min(c.hard.Commit, c.tail.last())
 	for i := 0; i < len(c.pending) && c.counted < end; i++ {
@@ -73,9 +72,9 @@ func (c *Core) countBacklog() {
 	}
 }
 
-// Applied tells that the entries up to index are applied, and that the log
-// stands at pos: at index, or, while entries that the log held at the start
-// are applied again, still where it was. Memory at or below index may go.
+// Applied reports that the entries up to index are applied, so that they may be evicted from
+// memory. pos is the position of the log. It ends at index, or later while entries are being
+// replayed from the log after a restart.
 func (c *Core) Applied(index Index, pos storage.LogPosition) {
 	if c.failed != nil {
 		return
@@ -114,7 +113,7 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 	c.tend()
 }
 
-// switchConf makes the configurations up to the applied index active.
+// switchConf activates the configurations up to the applied index.
 func (c *Core) switchConf() {
 	for len(c.confs) > 0 && c.confs[0].index <= c.applied {
 		p := c.confs[0]
@@ -126,8 +125,8 @@ func (c *Core) switchConf() {
 			})
 		}
 		if listed(p.conf, c.self) {
-			// It never comes back once it is out, but for a forced recovery, which goes
-			// on with it: then both are in its log, one after the other.
+			// A removed replica rejoins only through a forced recovery. Its log then has the
+			// removal followed by the new configuration.
 			c.removed = c.retired
 		} else if listed(c.conf, c.self) {
 			c.removed = true

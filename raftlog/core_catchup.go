@@ -6,14 +6,13 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// behindEvery is how often one replica is reported as behind, in election
-// timeouts: once a second with the defaults.
+// behindEvery is the interval, in election timeouts, between reports that a replica needs a
+// snapshot. It is one second with the defaults.
 const behindEvery = 2
 
-// behind is how a leader notices replicas that need what is not in its log any
-// more. raft would send them a snapshot. Here snapshots travel beside raft, so
-// raft is told that there is none yet; it asks again at each answer to a
-// heartbeat, and that it asked is what is noticed.
+// behind tracks followers that need entries before the start of the leader's log. Snapshots are
+// transferred outside raft, so the tail always reports that none is available. Raft requests
+// one again on each heartbeat response, which reveals such followers.
 type behind struct {
 	told []toldBehind
 	now  []ReplicaID // to be reported
@@ -26,7 +25,7 @@ type toldBehind struct {
 
 func (b *behind) reset() { b.told, b.now = b.told[:0], b.now[:0] }
 
-// note reports a replica, unless it was reported just now.
+// note reports r, unless it was reported less than every ticks ago.
 func (b *behind) note(r ReplicaID, now, every int) {
 	for i := range b.told {
 		if t := &b.told[i]; t.replica == r {
@@ -39,7 +38,7 @@ func (b *behind) note(r ReplicaID, now, every int) {
 	b.told, b.now = append(b.told, toldBehind{r, now}), append(b.now, r)
 }
 
-// findBehind looks who is behind if raft asked for a snapshot.
+// findBehind finds the followers that need a snapshot, if raft has requested one.
 func (c *Core) findBehind() {
 	if !c.tail.asked {
 		return
@@ -58,9 +57,9 @@ func (c *Core) findBehind() {
 	})
 }
 
-// NeedsSnapshot reports whether this replica needs a snapshot, of whose log
-// start its leader says in that term that it is behind. A late or doubled word
-// means nothing, and a leader that does not know what is here is told.
+// NeedsSnapshot reports whether this replica needs a snapshot, given a notice from leader that
+// its log begins after start. It ignores notices that are not from the current leader and term.
+// If the replica already has start, it acknowledges its position to the leader instead.
 func (c *Core) NeedsSnapshot(leader ReplicaID, term Term, start Index) bool {
 	if !c.follows(leader, term) {
 		return false
@@ -72,9 +71,8 @@ func (c *Core) NeedsSnapshot(leader ReplicaID, term Term, start Index) bool {
 	return true
 }
 
-// follows reports whether this replica follows that leader in that term, which
-// it has handed out to be written. raft is asked, as it may know the leader since
-// a moment ago.
+// follows reports whether this replica follows leader in term, and Effects has returned that
+// term for writing. It queries raft, which may have learned the leader since the last Ready.
 func (c *Core) follows(leader ReplicaID, term Term) bool {
 	if c.failed != nil || c.retired || c.hard.Term != term {
 		return false
@@ -87,15 +85,13 @@ func (c *Core) follows(leader ReplicaID, term Term) bool {
 	return leader != c.self && ReplicaID(now.Lead) == leader && Term(now.GetTerm()) == term
 }
 
-// vouchable is up to where this replica can say, unasked, that its log is the
-// leader's: what is committed is in the log of every later leader, and it is
-// durable that it is, as are the entries themselves.
+// vouchable returns the highest index that this replica can acknowledge without an append: both
+// the entry and its commit are durable, so every later leader has it.
 func (c *Core) vouchable() Index { return min(c.durable.Commit, c.tail.last()) }
 
-// vouch answers a heartbeat of a leader that knows less of this replica's log
-// than there is: the replica is new to it, or its log began anew at a snapshot.
-// Raft's own way is to find out with appends, and a leader whose log begins above
-// what it would have to ask for sends none.
+// vouch acknowledges the durable commit index if a heartbeat shows that the leader is unaware
+// of it, because the replica is new to the leader or was reset to a snapshot. Raft would probe
+// with appends, but cannot if the probe index precedes the start of its log.
 func (c *Core) vouch(m *pb.Message) {
 	if m.GetType() == pb.MsgHeartbeat && Index(m.GetCommit()) < c.vouchable() &&
 		c.follows(ReplicaID(m.GetFrom()), Term(m.GetTerm())) {
@@ -103,7 +99,8 @@ func (c *Core) vouch(m *pb.Message) {
 	}
 }
 
-// vouchTo leaves after the term that it speaks in is durable, as any answer.
+// vouchTo acknowledges the durable commit index. Like any response, the message waits until its
+// term is durable.
 func (c *Core) vouchTo(leader ReplicaID) {
 	ack := &pb.Message{
 		Type: pb.MsgAppResp.Enum(), From: new(uint64(c.self)), To: new(uint64(leader)),

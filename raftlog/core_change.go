@@ -8,33 +8,32 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// ChangeEvent ends a change of the configuration. Err is nil when it is applied
-// here, left if it was joint, and durably known to a quorum of the new
-// configuration: whom it removed may be shut down, the others elect without it. Else nothing
-// happened, now (Retry) or ever (Refused), or leadership was lost first and
-// Status.Conf tells (Unknown).
+// ChangeEvent reports the result of a configuration change. Err is nil once the change is
+// applied locally, any joint configuration is left, and a quorum of the new configuration
+// durably knows that it is committed. Removed replicas may then be shut down.
+//
+// If Err matches ErrRetry or ErrRefused, the change had no effect. If it matches
+// ErrOutcomeUnknown, leadership was lost first; check Status.Conf.
 type ChangeEvent struct {
 	ID  ProposalID
 	Err error
 }
 
-// changeTracker follows the change of the configuration that is under way on a
-// leader: queued, placed in its log, applied, left, known to a quorum.
+// changeTracker tracks a leader's configuration change from its proposal until it is safe.
 //
-// raft drops a change that comes while another one is not applied, without a
-// word, and puts an empty entry in its place. So there is one at a time here,
-// and its place is looked at.
+// If a change is proposed while another is unapplied, raft silently replaces it with an empty
+// entry. So only one is proposed at a time, and its entry is checked.
 type changeTracker struct {
-	wish    ChangeID // of the newest that was queued; zero: a leave
-	queued  bool     // it is, or its place was not seen yet
-	index   Index    // its place
+	wish    ChangeID // of the last queued change; zero for leaving a joint configuration
+	queued  bool     // its entry has not appeared in a Ready yet
+	index   Index    // of its entry
 	applied int      // tick at which the configuration last changed
-	offered bool     // it takes this leader out, and leadership was offered
+	offered bool     // this leader is outgoing and has already tried a transfer
 	waiting []waitingChange
 	events  []ChangeEvent
 }
 
-// wishesKept is how many wishes a replica knows to be fulfilled.
+// wishesKept is how many IDs of applied changes a replica remembers.
 const wishesKept = 32
 
 type waitingChange struct {
@@ -42,17 +41,17 @@ type waitingChange struct {
 	wish ChangeID
 }
 
-// In the queue of proposals these two stand for entries that nobody proposed:
-// an empty one, and one that changes the configuration.
+// Proposal IDs of the entries that the Core appends itself: an empty entry and a configuration
+// change.
 const (
 	emptyEntry  ProposalID = 0
 	changeEntry ProposalID = math.MaxUint64
 )
 
-// Change proposes a change of the configuration; id is as in Propose. What
-// becomes of it comes as a ChangeEvent. A leader that has applied an entry of
-// its term takes one at a time. A wish that is under way, or is among the last
-// that were applied here, is followed and not proposed again.
+// Change proposes a configuration change, whose result is reported in a ChangeEvent. id is as
+// in Propose. A leader accepts one change at a time, and only after it has applied an entry of
+// its term. A change with the ID of a pending or recently applied one is not proposed again,
+// and gets that change's result.
 func (c *Core) Change(id ProposalID, ch Change) {
 	k := &c.changes
 	if err := c.mayChange(); err != nil {
@@ -62,10 +61,10 @@ func (c *Core) Change(id ProposalID, ch Change) {
 	wait := waitingChange{id, ch.ID}
 	if known := ch.ID != (ChangeID{}); known && (slices.Contains(c.wishes, ch.ID) || k.pending(c) && k.wish == ch.ID) {
 		k.waiting = append(k.waiting, wait)
-		k.settle(c) // perhaps it is done
+		k.settle(c) // it may already be complete
 		return
 	}
-	if c.applied < c.termStart || !c.leaderActive() { // raft itself waits for what its log held when it won
+	if c.applied < c.termStart || !c.leaderActive() { // raft requires the entries of earlier terms to be applied
 		k.end(id, Retry(ErrNotActive))
 		return
 	}
@@ -78,12 +77,12 @@ func (c *Core) Change(id ProposalID, ch Change) {
 		k.end(id, err)
 		return
 	}
-	// Not bounded by MaxUncommittedBytes: a change is small and there is one.
+	// MaxUncommittedBytes does not apply: there is at most one change, and it is small.
 	k.waiting = append(k.waiting, wait)
 	c.queueChange(ch.ID, data)
 }
 
-// mayChange says why this replica takes no change at all, or nil.
+// mayChange returns an error if this replica cannot accept any change.
 func (c *Core) mayChange() error {
 	switch {
 	case c.failed != nil:
@@ -100,8 +99,7 @@ func (c *Core) mayChange() error {
 	return nil
 }
 
-// encodeChange makes the entry of a change that is valid in the configuration
-// as it is, by our rules and by raft's.
+// encodeChange validates ch, with Change.check and with raft's rules, and encodes it.
 func (c *Core) encodeChange(ch *Change) ([]byte, error) {
 	if err := ch.check(c.state.Group, c.conf, c.self); err != nil {
 		return nil, err
@@ -131,7 +129,7 @@ func (k *changeTracker) end(id ProposalID, err error) {
 	k.events = append(k.events, ChangeEvent{ID: id, Err: err})
 }
 
-// endWish ends all that wait for the change that is under way.
+// endWish completes all requests that wait for the given change.
 func (k *changeTracker) endWish(wish ChangeID, err error) {
 	kept := k.waiting[:0]
 	for _, w := range k.waiting {
@@ -144,13 +142,13 @@ func (k *changeTracker) endWish(wish ChangeID, err error) {
 	k.waiting = kept
 }
 
-// refused: nothing of it is in the log.
+// refused fails the queued change, which was not appended.
 func (k *changeTracker) refused(err error) {
 	k.queued = false
 	k.endWish(k.wish, err)
 }
 
-// placed sees the entry that the change became.
+// placed records the index of the queued change.
 func (k *changeTracker) placed(e *pb.Entry) { k.queued, k.index = false, Index(e.GetIndex()) }
 
 // confPending reports whether the leader's log has, or may have, a change that
@@ -159,7 +157,7 @@ func (c *Core) confPending() bool {
 	return c.isLeader() && (c.termStart == 0 || c.applied < c.termStart || c.changes.pending(c))
 }
 
-// settle ends the changes that are done, or that lost their leader.
+// settle completes the changes that are safe, and fails all if leadership was lost.
 func (k *changeTracker) settle(c *Core) {
 	switch {
 	case c.failed != nil:
@@ -183,8 +181,7 @@ func (k *changeTracker) lose(err error) {
 	k.waiting = k.waiting[:0]
 }
 
-// confApplied notes that the configuration changed, or that an entry that was
-// to change it was not valid where it came to be applied.
+// confApplied is called for each applied configuration entry, valid or not.
 func (c *Core) confApplied(p *pendingConf) {
 	if p.change == nil {
 		if p.index == c.changes.index {
@@ -202,20 +199,20 @@ func (c *Core) confApplied(p *pendingConf) {
 		c.wishes = append(c.wishes, p.wish)
 	}
 	if c.isLeader() {
-		// Whoever has the next entry knows that the change is committed: what
-		// brings it there says so, and one frame holds both.
+		// A replica with the next entry knows that the change is committed: the append carries
+		// the commit index, and one frame stores both.
 		c.echo = c.last + 1
 	}
 }
 
-// confSafe reports whether a quorum has durably committed the entry that made
-// the configuration, and it is not joint.
+// confSafe reports whether the configuration is not joint and a quorum durably knows that it is
+// committed.
 func (c *Core) confSafe() bool {
 	return c.isLeader() && c.echo != 0 && c.hard.Commit >= c.echo && !isJoint(c.conf)
 }
 
-// unsettled calls see with each voter that is not known to have durably
-// committed the entry that made the configuration.
+// unsettled calls see for each voter that may not durably know that the configuration is
+// committed.
 func (c *Core) unsettled(see func(ReplicaID)) {
 	for _, list := range [2][]ReplicaID{c.conf.Voters, c.conf.VotersOutgoing} {
 		for _, r := range list {
@@ -230,9 +227,8 @@ func (c *Core) unsettled(see func(ReplicaID)) {
 	}
 }
 
-// tend has a leader append what nobody proposes: the end of a joint
-// configuration, whoever began it, and an entry behind a change that tells
-// others of it if no traffic does.
+// tend makes a leader append the entry that leaves a joint configuration, or an empty entry
+// that propagates the commit of a change in an idle group.
 func (c *Core) tend() {
 	k, p := &c.changes, &c.proposals
 	if !c.leaderActive() || c.applied < c.termStart || k.pending(c) || c.mayChange() != nil {
@@ -244,9 +240,9 @@ func (c *Core) tend() {
 		}
 		return
 	}
-	// A leader that is on its way out hands over first, if somebody is there to
-	// take over: raft's own way is to step down and to leave the rest to an
-	// election. Nobody takes over who has not applied the change.
+	// An outgoing leader first tries to transfer leadership; raft would just step down and wait
+	// for an election. The transfer waits a tick, because the successor must have applied the
+	// change.
 	if !slices.Contains(c.conf.Voters, c.self) && !k.offered {
 		if c.ticks <= k.applied+1 {
 			return
@@ -261,17 +257,15 @@ func (c *Core) tend() {
 
 func isJoint(c ConfState) bool { return len(c.VotersOutgoing) > 0 }
 
-// ErrRemoved ends what a replica was asked for that was removed from its group.
-// It comes as Retry or, for what was in its log, as Unknown.
+// ErrRemoved is the error of requests to a replica that was removed from its group. It is
+// returned with ErrRetry, or with ErrOutcomeUnknown for proposals already in the log.
 var ErrRemoved = errors.New("raftlog: the replica was removed from its group")
 
-// Remove tells a replica that it was removed from its group, by somebody who
-// knows. It takes no part any more: it neither ticks, nor speaks, nor votes.
-// What it knows to be committed is applied still.
+// Remove stops a replica whose removal from its group is confirmed. The replica no longer
+// ticks, sends or votes, but still applies the entries that it knows are committed.
 //
-// A replica that applied its own removal goes on voting when it is asked: until
-// the others know that it is out, they may need its vote. One that is told so
-// is out for all, since that is told only of a removal that a quorum knows of.
+// A replica that has only applied its own removal keeps voting, because the others may need its
+// vote until they learn of the change. Call Remove only once a quorum knows of the removal.
 func (c *Core) Remove() {
 	if c.failed != nil || c.retired {
 		return
@@ -283,8 +277,7 @@ func (c *Core) Remove() {
 	c.yielding, c.behind = yielding{}, behind{}
 }
 
-// lists reports whether a replica is in a configuration that is known here, if
-// any is.
+// lists reports whether r is in a locally known configuration, or none is known.
 func (c *Core) lists(r ReplicaID) bool {
 	if len(c.conf.Voters) == 0 && len(c.nextConf.Voters) == 0 {
 		return true

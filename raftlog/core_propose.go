@@ -10,24 +10,23 @@ import (
 )
 
 var (
-	// ErrTransferring refuses proposals while leadership is being handed over.
-	// It comes as Retry.
+	// ErrTransferring rejects proposals during a leadership transfer. It is returned with
+	// ErrRetry.
 	ErrTransferring = errors.New("raftlog: leadership is being handed over")
-	// ErrNoTarget says that no voter could take over leadership. It comes as Retry.
+	// ErrNoTarget reports that no voter can take over leadership. It is returned with ErrRetry.
 	ErrNoTarget = errors.New("raftlog: no voter to hand leadership to")
-	// ErrEmptyProposal refuses a proposal without data: entries without data
-	// are raft's own. It comes as Refused.
+	// ErrEmptyProposal rejects a proposal without data, because raft reserves empty entries. It
+	// is returned with ErrRefused.
 	ErrEmptyProposal = errors.New("raftlog: empty proposal")
 )
 
-// MaxProposalBytes is the largest proposal, in bytes. An entry that is in a
-// leader's log must reach every replica, and every replica must be able to
-// apply it, so it has to fit, alone, into a transport's frame (32 MiB) and a
-// partition log's (storage.MaxFramePayload). Larger ones are refused where they
-// are proposed, and not taken in from other nodes.
+// MaxProposalBytes is the maximum size of a proposal, in bytes. Every replica must be able to
+// receive and apply every entry, so an entry must fit in a transport frame (32 MiB) and in a
+// partition log frame (storage.MaxFramePayload). Larger entries are rejected both when proposed
+// and when received.
 const MaxProposalBytes = 24 << 20
 
-// checkSize refuses what is too large, for good.
+// checkSize rejects data larger than MaxProposalBytes.
 func checkSize(data []byte) error {
 	if len(data) > MaxProposalBytes {
 		return Refused(&TooLargeError{Size: len(data), Max: MaxProposalBytes})
@@ -35,25 +34,23 @@ func checkSize(data []byte) error {
 	return nil
 }
 
-// proposalTracker follows what this replica proposed from its acceptance to its
-// place in the log, and from there to its application.
+// proposalTracker tracks local proposals from acceptance until they are committed.
 //
-// An id moves from queued to unplaced to placed, and leaves through an event
-// or as an owner in Effects. Placing needs no guess: entries of the leader's
-// term above its last Ready can only be its own, in the order of proposal.
+// An ID moves from ids to unplaced to placed, and leaves in a ProposalEvent or in
+// Effects.Owners. Matching IDs to entries is unambiguous: new entries of the leader's term are
+// its own, in proposal order.
 type proposalTracker struct {
 	entries  []*pb.Entry  // accepted, to be stepped together by flush
-	ids      []ProposalID // of entries; emptyEntry and changeEntry are nobody's
+	ids      []ProposalID // of entries; includes emptyEntry and changeEntry
 	unplaced []ProposalID // in raft's log, index not yet seen
 	base     Index        // end of the log before the first of unplaced
 	term     Term         // of unplaced
 	placed   []placement  // by index
 
-	// uncommitted counts the bytes proposed in the term that this replica leads
-	// and not yet applied, so that what is over the limit is refused before it
-	// is copied. raft's own count is never higher.
+	// uncommitted is the size of the unapplied proposals of the current leadership. It lets
+	// Propose reject data before copying it. Raft's own count is never higher.
 	uncommitted int
-	leading     Term // 0: not a leader
+	leading     Term // term of the current leadership, or 0
 
 	transferee ReplicaID
 	events     []ProposalEvent
@@ -67,13 +64,13 @@ type placement struct {
 
 func (p *proposalTracker) waiting() bool { return len(p.entries) > 0 || len(p.events) > 0 }
 
-// queue has flush append an entry.
+// queue adds an entry for the next flush.
 func (p *proposalTracker) queue(id ProposalID, e *pb.Entry) {
 	p.uncommitted += len(e.GetData())
 	p.entries, p.ids = append(p.entries, e), append(p.ids, id)
 }
 
-// nobodys reports whether an id stands for an entry that nobody proposed.
+// nobodys reports whether id stands for an entry that the Core appends itself.
 func nobodys(id ProposalID) bool { return id == emptyEntry || id == changeEntry }
 
 func (p *proposalTracker) refuse(id ProposalID, err error) {
@@ -90,8 +87,8 @@ func (p *proposalTracker) lose(id ProposalID, at placement, err error) {
 	p.events = append(p.events, ProposalEvent{ID: id, State: ProposalLost, Index: at.index, Term: at.term, Err: err})
 }
 
-// Propose proposes data, which must not change until the proposal ended.
-// What becomes of it comes as ProposalEvents and in Effects.Owners.
+// Propose proposes data, which must not be modified until the proposal completes. Progress is
+// reported in Effects.Proposals and Effects.Owners.
 func (c *Core) Propose(id ProposalID, data []byte) {
 	p := &c.proposals
 	switch {
@@ -116,8 +113,8 @@ func (c *Core) Propose(id ProposalID, data []byte) {
 	}
 }
 
-// flush gives everything that was proposed since the last Ready to raft at
-// once: one append message per follower instead of one per proposal.
+// flush passes all queued proposals to raft at once, so that each follower gets one append
+// message for all of them.
 func (p *proposalTracker) flush(c *Core) {
 	if len(p.entries) == 0 {
 		return
@@ -131,7 +128,7 @@ func (p *proposalTracker) flush(c *Core) {
 	var err error
 	c.guard("propose", func() error {
 		if c.yielding.resigned {
-			err = raft.ErrProposalDropped // what it accepted since the last look, too
+			err = raft.ErrProposalDropped // even those accepted before it resigned
 			return nil
 		}
 		err = c.node.Step(&pb.Message{Type: pb.MsgProp.Enum(), From: new(uint64(c.self)), Entries: entries})
@@ -143,7 +140,7 @@ func (p *proposalTracker) flush(c *Core) {
 			p.lose(id, placement{}, Unknown(c.failed))
 		}
 	case err != nil:
-		// Nothing of it is in the log.
+		// None of the entries was appended.
 		why := p.whyDropped(c)
 		p.uncommitted -= size
 		for _, id := range ids {
@@ -155,7 +152,7 @@ func (p *proposalTracker) flush(c *Core) {
 	default:
 		for i, id := range ids {
 			if id == changeEntry && EntryKind(entries[i].GetType()) == storage.EntryNormal {
-				// raft put an empty entry in its place, without a word.
+				// Raft silently replaced the change with an empty entry.
 				ids[i] = emptyEntry
 				c.changes.refused(Retry(ErrChangePending))
 			}
@@ -176,8 +173,8 @@ func (p *proposalTracker) whyDropped(c *Core) error {
 	}
 }
 
-// place finds the unplaced proposals among the entries of a Ready. Those that
-// are not there were cut off by another leader before they were written.
+// place matches unplaced proposals to the entries of a Ready. Those without a match were
+// truncated by another leader before they were written.
 func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 	for _, e := range entries {
 		if len(p.unplaced) == 0 {
@@ -204,9 +201,9 @@ func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 	p.unplaced = nil
 }
 
-// settle ends what lost its leader. Placed proposals at or below commit stay:
-// the state machine is about to tell what stands in their places. But while the
-// disk is stalled that may be never: what is not durable here is not applied.
+// settle fails pending proposals after a loss of leadership. Those at or below the commit index
+// are kept, since their outcome will be known when that index is applied. On a stalled disk
+// they fail too, because entries are applied only once they are durable.
 func (p *proposalTracker) settle(c *Core) {
 	if !c.isLeader() || c.failed != nil {
 		p.uncommitted, p.leading, p.transferee = 0, 0, 0
@@ -218,7 +215,7 @@ func (p *proposalTracker) settle(c *Core) {
 		p.noteTransfer(c)
 	}
 	if c.isLeader() {
-		return // it lost nothing of this term, and earlier ones were settled
+		return // proposals of earlier terms have already been settled
 	}
 	cause, stalled := ErrLeadershipLost, c.disk == DiskStalled
 	if stalled {
@@ -235,7 +232,7 @@ func (p *proposalTracker) settle(c *Core) {
 	p.placed = kept
 }
 
-// noteTransfer learns who is to take over, and that nobody is any more.
+// noteTransfer refreshes transferee from raft.
 func (p *proposalTracker) noteTransfer(c *Core) {
 	c.guard("status", func() error {
 		p.transferee = ReplicaID(c.node.BasicStatus().LeadTransferee)
@@ -243,7 +240,7 @@ func (p *proposalTracker) noteTransfer(c *Core) {
 	})
 }
 
-// owner returns the proposal that became the entry, or 0.
+// owner returns the local proposal of the given entry, or 0.
 func (p *proposalTracker) owner(index Index, term Term) ProposalID {
 	for len(p.placed) > 0 && p.placed[0].index <= index {
 		at := p.placed[0]
@@ -256,7 +253,7 @@ func (p *proposalTracker) owner(index Index, term Term) ProposalID {
 	return 0
 }
 
-// applied gives bytes back.
+// applied subtracts applied entries from uncommitted.
 func (p *proposalTracker) applied(entries []*pb.Entry) {
 	for _, e := range entries {
 		if Term(e.GetTerm()) == p.leading {
@@ -265,7 +262,7 @@ func (p *proposalTracker) applied(entries []*pb.Entry) {
 	}
 }
 
-// fail ends everything: what is in the log may yet be committed by others.
+// fail fails all proposals. Those in the log may still be committed by another leader.
 func (p *proposalTracker) fail(err error) {
 	for _, id := range p.ids {
 		p.refuse(id, Retry(err))

@@ -7,20 +7,20 @@ import (
 )
 
 const (
-	readRetryTicks = 4  // a try without an answer is followed by another one, under a new name
+	readRetryTicks = 4  // before an unanswered attempt is repeated with a new request ID
 	readGiveUp     = 4  // election timeouts after which a read fails
-	readNameBytes  = 16 // nonce of the process, number of the round
+	readNameBytes  = 16 // request ID: nonce and round number
 )
 
-// readRounds runs ReadIndex rounds: at most one at a time, for all reads that came
-// before it started, each try under a name of its own. The answer to a try confirms the
-// reads that came before it, also when a later one has been made meanwhile, as from far
-// away answers take longer than that; it confirms no later read.
+// readRounds runs one ReadIndex round at a time, for all reads that arrived before it started.
+// Each attempt has its own request ID. A response confirms the reads that preceded its attempt,
+// and no later ones. It counts even after a retry, because a round trip can be longer than the
+// retry interval.
 type readRounds struct {
 	nonce   uint64
 	round   uint64
 	active  bool
-	asked   int // tick of the last try
+	asked   int // tick of the last attempt
 	leader  ReplicaID
 	term    Term
 	inRound []waitingRead
@@ -31,11 +31,11 @@ type readRounds struct {
 type waitingRead struct {
 	id    ReadID
 	since int    // tick
-	first uint64 // the first try that asked for it; 0: none has yet
+	first uint64 // first attempt that included it, or 0
 }
 
-// Read asks for an index that covers everything acknowledged before the call.
-// The answer comes as a ReadEvent.
+// Read requests an index that covers everything acknowledged before the call. The result is
+// reported in a ReadEvent.
 func (c *Core) Read(id ReadID) {
 	r := &c.reads
 	if c.failed != nil {
@@ -53,9 +53,9 @@ func (r *readRounds) waiting(c *Core) bool {
 	return len(r.events) > 0 || !r.active && len(r.queued) > 0 && r.mayAsk(c)
 }
 
-// mayAsk: a leader answers only once it has committed in its own term, for it
-// may be behind what was acknowledged before; raft itself skips that check
-// with one voter. Others need a leader to ask.
+// mayAsk reports whether a round can start. A follower needs a leader. A leader must have
+// committed in its term, or its commit index may be stale; raft skips that check if there is
+// only one voter.
 func (r *readRounds) mayAsk(c *Core) bool {
 	if c.isLeader() {
 		return c.leaderActive()
@@ -63,7 +63,7 @@ func (r *readRounds) mayAsk(c *Core) bool {
 	return c.soft.Lead != raft.None
 }
 
-// start begins a round if reads wait and none is under way.
+// start begins a round if reads are waiting and none is in progress.
 func (r *readRounds) start(c *Core) {
 	if c.failed != nil || r.active || len(r.queued) == 0 || !r.mayAsk(c) {
 		return
@@ -93,7 +93,7 @@ func (r *readRounds) name() []byte {
 	return binary.BigEndian.AppendUint64(b, r.round)
 }
 
-// confirmed takes an answer to one of the tries of this core.
+// confirmed handles a ReadIndex response.
 func (r *readRounds) confirmed(rs raft.ReadState) {
 	name := rs.RequestCtx
 	if len(name) != readNameBytes || binary.BigEndian.Uint64(name) != r.nonce {
@@ -119,7 +119,7 @@ func (r *readRounds) answer(list []waitingRead, try uint64, index Index) []waiti
 	return kept
 }
 
-// settle puts a round back whose leader is gone.
+// settle requeues the reads of the current round if the leader or term has changed.
 func (r *readRounds) settle(c *Core) {
 	if r.active && (r.leader != ReplicaID(c.soft.Lead) || r.term != c.hard.Term) {
 		r.active = false
@@ -128,9 +128,9 @@ func (r *readRounds) settle(c *Core) {
 	}
 }
 
-// tick asks again and gives up. A leader never asks itself twice: its round is
-// in every heartbeat already, and raft would keep each try. The exception is a
-// leader that has become the only voter: no heartbeat response will end its round.
+// tick retries the round and expires old reads. A leader does not retry: every heartbeat
+// already carries its request, and raft would retain each attempt. The exception is a leader
+// that has become the only voter, since no heartbeat response will end its round.
 func (r *readRounds) tick(c *Core) {
 	soleVoter := len(c.conf.Voters) == 1 && len(c.conf.VotersOutgoing) == 0
 	if r.active && (!c.isLeader() || soleVoter) && c.ticks-r.asked >= readRetryTicks {

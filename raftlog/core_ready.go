@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// HasEffects reports whether Effects has something to say.
+// HasEffects reports whether Effects would return any work.
 func (c *Core) HasEffects() bool {
 	if len(c.out) > 0 || c.proposals.waiting() || c.reads.waiting(c) ||
 		len(c.changes.events) > 0 || len(c.behind.now) > 0 || c.failed != nil && c.status.Role != RoleResigned {
@@ -31,7 +31,7 @@ func (c *Core) HasEffects() bool {
 	return true
 }
 
-// Effects collects what is to be done since the last call into e.
+// Effects stores in e the work that has accumulated since the last call.
 func (c *Core) Effects(e *Effects) {
 	e.reset()
 	c.proposals.flush(c)
@@ -66,11 +66,11 @@ func (c *Core) Effects(e *Effects) {
 	e.OlderErr = c.tail.takeOlderErr()
 	if now := c.now(); !c.told || c.status.changed(&now) {
 		c.told, c.status = true, now
-		e.Status = new(now) // a copy, so that now itself needs no memory: most looks change nothing
+		e.Status = new(now) // copied so that now stays on the stack when nothing has changed
 	}
 }
 
-// collect turns one Ready into effects.
+// collect converts one Ready into effects.
 func (c *Core) collect(e *Effects, rd raft.Ready) error {
 	before := c.hard
 	if rd.SoftState != nil {
@@ -129,7 +129,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 	return nil
 }
 
-// noteTermStart finds the empty entry with which a leader opens its term.
+// noteTermStart records the index of the empty entry that opens a leader's term.
 func (c *Core) noteTermStart(entries []*pb.Entry) {
 	if !c.isLeader() {
 		c.termStart, c.echo = 0, 0
@@ -143,7 +143,7 @@ func (c *Core) noteTermStart(entries []*pb.Entry) {
 	for _, en := range entries {
 		if Term(en.GetTerm()) == c.hard.Term {
 			c.termStart = Index(en.GetIndex())
-			c.echo = c.termStart // what was applied before is committed for who has this
+			c.echo = c.termStart // a replica with this entry knows that earlier changes are committed
 			return
 		}
 	}
@@ -163,8 +163,8 @@ func (c *Core) writeFrame(e *Effects, entries []*pb.Entry, voted bool) {
 	c.pending = append(c.pending, pendingAppend{seq: c.seq, hard: c.hard, entries: entries, sync: sync, vote: voted})
 }
 
-// release lets messages go once the last pending append that they wait for is
-// durable, at once if there is none.
+// release delivers messages once the last pending append for which waits is true is durable, or
+// at once if there is none.
 func (c *Core) release(ms []*pb.Message, waits func(*pendingAppend) bool) error {
 	if len(ms) == 0 {
 		return nil
@@ -182,15 +182,14 @@ func (c *Core) release(ms []*pb.Message, waits func(*pendingAppend) bool) error 
 	return nil
 }
 
-// outdatedVote reports whether m asks for votes in a term that ended in the same
-// turn in which it began. The replica never writes its own vote for that term.
+// outdatedVote reports whether m requests votes for a term that began and ended within one
+// Ready. The replica never writes its own vote for that term.
 func (c *Core) outdatedVote(m *pb.Message) bool {
 	return m.GetType() == pb.MsgVote && Term(m.GetTerm()) < c.hard.Term
 }
 
-// checkVotes asserts that a vote request finds its own vote durable or on its
-// way to the disk, so that release can hold it back: raft hands both out in
-// one Ready.
+// checkVotes verifies that the replica's own vote is durable or pending for each vote request,
+// so that release can delay the request. Raft returns both in the same Ready.
 func (c *Core) checkVotes(ms []*pb.Message) error {
 	for _, m := range ms {
 		if m.GetType() == pb.MsgVote && (Term(m.GetTerm()) != c.hard.Term || c.hard.Vote != c.self) {
@@ -200,7 +199,7 @@ func (c *Core) checkVotes(ms []*pb.Message) error {
 	return nil
 }
 
-// deliver sends messages on, those to this replica itself straight to raft.
+// deliver queues messages for sending, and steps those addressed to this replica.
 func (c *Core) deliver(ms []*pb.Message) {
 	for _, m := range ms {
 		if ReplicaID(m.GetTo()) != c.self {
@@ -208,13 +207,13 @@ func (c *Core) deliver(ms []*pb.Message) {
 			continue
 		}
 		c.guard("local step", func() error {
-			_ = c.node.Step(m) // refused: this replica is no longer in the configuration
+			_ = c.node.Step(m) // fails only if this replica has left the configuration
 			return nil
 		})
 	}
 }
 
-// Appended tells that the append effects up to seq are durable.
+// Appended reports that all Appends up to seq are durable.
 func (c *Core) Appended(seq Seq) {
 	for c.failed == nil && len(c.pending) > 0 && c.pending[0].seq <= seq {
 		p := c.pending[0]

@@ -5,38 +5,37 @@ import (
 	"slices"
 )
 
-// yieldAgain is how long a leader with a full disk stays, in election timeouts,
-// after everybody refused to take over.
+// yieldAgain is how many election timeouts a leader with a full disk waits before it tries
+// again, after no voter took over.
 const yieldAgain = 20
 
-// yielding is the way out of leadership: of a leader that resigned, or whose
-// disk is in no state to lead.
+// yielding is the state of a leader that is giving up leadership, because it resigned or its
+// disk is unhealthy.
 //
-// A leader needs no disk to hand over: that its followers' logs are at the end
-// of its own is what they said, and MsgTimeoutNow speaks of nothing that has to
-// be durable here. It asks one voter after the other, each for an election
-// timeout. Then one that resigned falls silent, so that the others elect whom
-// they like; as nobody answers it any more its own check of the quorum makes it
-// step down. So does one with a stalled disk, already after the first voter that
-// did not take over, because it is dead or has troubles of its own; it would
-// otherwise lead for ever, since its heartbeats need no disk either. A full
-// leader stays for a while, and asks again.
+// A transfer needs no local write: it depends only on the followers' acknowledgements, and
+// MsgTimeoutNow refers to nothing that must be durable. The leader tries each voter for one
+// election timeout. If none takes over:
+//
+//   - A resigned leader stops sending. The others hold an election, and CheckQuorum makes it
+//     step down.
+//   - A leader with a stalled disk does the same, but after the first failed attempt. Otherwise
+//     its heartbeats, which need no disk, would keep it leader forever.
+//   - A leader with a full disk remains leader and tries again later.
 type yielding struct {
 	resigned   bool
-	successors []ReplicaID // of one that resigned: asked first, in order
+	successors []ReplicaID // passed to Resign; tried first, in order
 	tried      []ReplicaID
 	muted      bool
-	until      int // tick before which nobody is asked again
+	until      int // earliest tick for the next attempt
 }
 
-// Resign ends this replica's leadership of its term. From now on it accepts
-// nothing. It hands over to the first of the successors that votes, is not dead
-// and takes over, then to the voters that are heard from, the most caught-up
-// first. If nobody takes over it falls silent, so that the others elect. It
-// leads no more after at most an election timeout for each voter and two more.
+// Resign gives up leadership of the current term. The replica rejects all further proposals. It
+// tries to transfer leadership to each of the successors that is a live voter, and then to the
+// other live voters, most up-to-date first. If none takes over, it stops sending so that the
+// others hold an election. Leadership ends within one election timeout per voter, plus two.
 //
-// The error is *NotLeaderError or, in a group with one voter, ErrNoTarget, both
-// Retry. Without one there is no way back.
+// The error is a *NotLeaderError, or ErrNoTarget if there is only one voter; both match
+// ErrRetry. A successful call cannot be undone.
 func (c *Core) Resign(successors ...ReplicaID) error {
 	switch {
 	case c.failed != nil:
@@ -54,12 +53,10 @@ func (c *Core) Resign(successors ...ReplicaID) error {
 	return nil
 }
 
-// handingOver reports whether a leader accepts nothing because it is on its way
-// out.
+// handingOver reports whether the leader has resigned or is transferring leadership.
 func (c *Core) handingOver() bool { return c.proposals.transferee != 0 || c.yielding.resigned }
 
-// yield takes the next step on the way out of leadership, if there is one to
-// take.
+// yield takes the next step in giving up leadership, if one is due.
 func (c *Core) yield() {
 	y := &c.yielding
 	if c.failed != nil || !c.status.Role.IsLeader() || !y.resigned && c.disk == DiskGood {
@@ -67,8 +64,7 @@ func (c *Core) yield() {
 		return
 	}
 	if (y.muted || y.resigned) && !c.othersVote() {
-		// A change that was under way took out the last other voter: nobody is left
-		// who could elect another leader, or be missed by this one.
+		// A pending change removed the last other voter, so this replica must remain leader.
 		y.muted, y.resigned = false, false
 	}
 	if y.muted || c.proposals.transferee != 0 || c.ticks < y.until {
@@ -77,21 +73,21 @@ func (c *Core) yield() {
 	stalled := c.disk == DiskStalled
 	if to := c.nextSuccessor(); to != 0 && (!stalled || len(y.tried) == 0) {
 		y.tried = append(y.tried, to)
-		_ = c.Transfer(to) // refused: the next tick asks another
+		_ = c.Transfer(to) // on error, the next tick tries another voter
 		return
 	}
 	if y.resigned && !stalled && len(c.contacts.peers) == 0 {
-		return // it has just won, and nobody has answered yet; raft's own check ends that
+		return // newly elected and no follower has responded yet; CheckQuorum bounds the wait
 	}
 	if stalled || y.resigned {
 		y.muted = c.othersVote()
-		y.resigned = y.resigned && y.muted // the last other voter may have gone since
+		y.resigned = y.resigned && y.muted // the last other voter may have been removed
 		return
 	}
 	y.tried, y.until = y.tried[:0], c.ticks+yieldAgain*c.opts.ElectionTicks
 }
 
-// nextSuccessor is whom to ask next.
+// nextSuccessor returns the next transfer target, or 0.
 func (c *Core) nextSuccessor() ReplicaID {
 	y := &c.yielding
 	if len(y.successors) > 0 {
@@ -105,8 +101,7 @@ func (c *Core) nextSuccessor() ReplicaID {
 	return c.bestSuccessor(y.tried...)
 }
 
-// bestSuccessor is the most caught-up of those that could take over, but for
-// some.
+// bestSuccessor returns the most up-to-date transfer target that is not in except, or 0.
 func (c *Core) bestSuccessor(except ...ReplicaID) ReplicaID {
 	var best Progress
 	for _, p := range c.able() {
@@ -117,8 +112,8 @@ func (c *Core) bestSuccessor(except ...ReplicaID) ReplicaID {
 	return best.Replica
 }
 
-// able lists who could take over: voters that will stay ones, and were heard
-// from lately.
+// able returns the possible transfer targets: the other incoming voters that have responded
+// within an election timeout.
 func (c *Core) able() []Progress {
 	return slices.DeleteFunc(c.progress(), func(p Progress) bool {
 		lively := p.SinceContact >= 0 && p.SinceContact <= c.opts.ElectionTicks
@@ -132,35 +127,31 @@ func (c *Core) othersVote() bool {
 	return slices.ContainsFunc(c.conf.Voters, other) || slices.ContainsFunc(c.conf.VotersOutgoing, other)
 }
 
-// DiskState is what a node's disk is good for at the moment, as the driver of
-// its cores sees it.
+// DiskState is the health of a node's disk, as reported to Core.SetDisk.
 type DiskState uint8
 
 const (
-	// DiskGood is a disk that answers and has room.
+	// DiskGood means that the disk is responsive and has free space.
 	DiskGood DiskState = iota
-	// DiskFull is a disk whose reserve is touched: it takes what keeps the group
-	// alive, and should not take more. The replica hands leadership to one that
-	// has room, if there is any, and is no target of a hand-over; it leads if no
-	// other does.
+	// DiskFull means that free space is below the reserve. The replica transfers leadership
+	// away if it can, and declines transfers. It can still win an election.
 	DiskFull
-	// DiskDamaged is a disk that does not have what was written to it of this group's
-	// log. What the replica votes and acknowledges rests on other bytes, so it goes on
-	// as with a full one: for others have all to show.
+	// DiskDamaged means that part of this group's log is corrupt. Votes and acknowledgements do
+	// not depend on that part, so the replica behaves as with DiskFull, leaving leadership to a
+	// replica that can serve the whole log.
 	DiskDamaged
-	// DiskStalled is a disk that has not answered a write for long. Nothing that
-	// this replica says of its log can leave it, so it must not lead: a leader
-	// hands over, or falls silent; any other replica does not campaign, and wins
-	// no election.
+	// DiskStalled means that a write has been pending for too long. The replica cannot
+	// acknowledge entries, so it must not lead. A leader transfers leadership or stops sending.
+	// Other replicas neither campaign nor win elections.
 	DiskStalled
 )
 
-// ErrDiskStalled refuses proposals of a leader whose disk does not answer, and
-// ends those that it accepted before, once another replica leads. It comes as
-// Retry or, for what is in the log, as Unknown.
+// ErrDiskStalled rejects proposals to a leader whose disk is stalled, and fails its pending
+// proposals when it loses leadership. It is returned with ErrRetry, or with ErrOutcomeUnknown
+// for proposals already in the log.
 var ErrDiskStalled = errors.New("raftlog: the disk of the leader does not answer")
 
-// SetDisk tells what the disk is good for. It takes effect at once.
+// SetDisk sets the disk state, with immediate effect.
 func (c *Core) SetDisk(s DiskState) {
 	c.disk, c.dirty = s, true
 	c.yielding.muted = c.yielding.muted && (s == DiskStalled || c.yielding.resigned)

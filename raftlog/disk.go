@@ -7,32 +7,31 @@ import (
 	"go.uber.org/zap"
 )
 
-// DiskFullError refuses a proposal of a leader on whose disk less than the
-// reserve is left. Nothing happened; it ends when there is room again. It comes
-// as Retry.
+// DiskFullError rejects a proposal because the leader's free disk space is below the reserve.
+// The proposal had no effect, and the error matches ErrRetry.
 type DiskFullError struct {
 	Left    int64 // bytes that the node can still write
-	Reserve int64 // bytes below which it takes no more
+	Reserve int64 // free bytes below which proposals are rejected
 }
 
 func (e *DiskFullError) Error() string {
 	return fmt.Sprintf("raftlog: the disk is full: %d bytes are left, fewer than the reserve of %d", e.Left, e.Reserve)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns ErrRetry.
 func (e *DiskFullError) Unwrap() error { return ErrRetry }
 
-// scarce: so little is left that appends of other nodes are not taken in either.
+// scarce reports whether space is so low that even small appends must be dropped.
 func (e *DiskFullError) scarce() bool { return e != nil && e.Left < e.Reserve/4 }
 
 // smallAppend is the size up to which an append may hold only control entries,
 // such as those that delete a topic.
 const smallAppend = 512
 
-// hasDiskRoom reports whether a follower may accept size bytes of entries, and
-// counts them if so. Catch-up can fill a disk between two polls, so bytes that
-// were accepted but not yet measured count too: once for the journal and once
-// for the log. Records stop early to leave room for what frees space.
+// hasDiskRoom reports whether a follower may accept size bytes of entries, and counts them if
+// so. Catch-up can fill a disk between two polls, so bytes that were accepted but not yet
+// measured count too: once for the journal and once for the log. Records stop early to leave
+// space for the commands that delete data.
 func (g *Group) hasDiskRoom(size int64) bool {
 	h := g.host
 	full := h.full.Load()
@@ -51,22 +50,19 @@ func (h *Host) fits(full *DiskFullError, size int64) bool {
 	return full.Left-pending-2*size >= full.Reserve/8*3
 }
 
-// refusesAppends reports whether the disk has no room for an append of the usual size.
+// refusesAppends reports whether the disk lacks space for an append of the usual size.
 func (h *Host) refusesAppends() bool {
 	full := h.full.Load()
 	return full != nil && !h.fits(full, min(h.cfg.MaxMessageBytes, full.Reserve/8))
 }
 
-// SetDiskFull tells the host that less than a reserve is left on the node's
-// disk, or with nil that there is room again. It does not block; who polls the
-// disk calls it after each poll.
+// SetDiskFull reports that free disk space is below the reserve or, if full is nil, that it no
+// longer is. Call it after each poll of the disk. It does not block.
 //
-// While it is full, groups refuse proposals with that error, but for those that
-// GroupOptions.Essential lets through; each leadership is handed over to a
-// voter that has room, if one is found; all else goes on: reads, elections,
-// what other leaders send. A follower pauses before less than three eighths of
-// the reserve are left (a quarter for metadata and small entries), and resumes
-// when there is room.
+// While the disk is full, leaders reject proposals with full, except those that
+// GroupOptions.Essential allows, and transfer leadership to a voter with free space if there is
+// one. Reads and elections continue. Followers accept appends until three eighths of the
+// reserve are left (a quarter for metadata and small entries), and resume when space is freed.
 func (h *Host) SetDiskFull(full *DiskFullError) {
 	last := h.full.Swap(full)
 	h.admitted.Store(0)
@@ -76,14 +72,13 @@ func (h *Host) SetDiskFull(full *DiskFullError) {
 	h.mailbox.post(func(in *inbox) { in.calls = append(in.calls, h.loop.diskChanged) })
 }
 
-// Stalled returns for how long, at least, the round of the journal that is
-// under way has not returned, or the store has waited for descriptors or space:
-// 0 if it is not longer than Config.StallTimeout.
+// Stalled returns a lower bound on how long the current journal write has been pending, or the
+// store has been waiting for file descriptors or space. It returns 0 if that is less than
+// Config.StallTimeout.
 func (h *Host) Stalled() time.Duration { return time.Duration(h.stalled.Load()) }
 
-// watchJournal is called at each tick: a round that is under way for too long
-// stalls the disk. Ticks are counted, not time, so that a process that was
-// stopped does not blame its disk.
+// watchJournal detects disk stalls on each tick. It counts ticks instead of elapsed time, so
+// that a paused process does not mistake the pause for a stall.
 func (l *loop) watchJournal() {
 	q := &l.journal
 	if q.flying {
@@ -111,7 +106,7 @@ func (l *loop) updateStall() {
 	}
 }
 
-// journalAnswers is called when a round returned.
+// journalAnswers is called when a journal round completes.
 func (l *loop) journalAnswers() {
 	l.journal.flyingTicks = 0
 	l.updateStall()
@@ -124,9 +119,9 @@ func (l *loop) endStall() {
 	}
 }
 
-// SetDamaged tells the group that some of its log cannot be read on this node, or
-// that it can again: meanwhile the replica hands leadership over, and is no target of
-// a hand-over; it leads if no other does. It does not block.
+// SetDamaged sets whether part of the group's local log is unreadable. While it is, the replica
+// transfers leadership away and declines transfers, but can still win an election. SetDamaged
+// does not block.
 func (g *Group) SetDamaged(damaged bool) {
 	l := g.host.loop
 	g.host.mailbox.post(func(in *inbox) {
@@ -147,7 +142,7 @@ func (l *loop) setDisk(g *Group) {
 	l.mark(g)
 }
 
-// diskOf is what a group's core is told.
+// diskOf returns the disk state for the core of g.
 func (l *loop) diskOf(g *Group) DiskState {
 	if g.loop.damaged && l.disk == DiskGood {
 		return DiskDamaged
@@ -155,7 +150,7 @@ func (l *loop) diskOf(g *Group) DiskState {
 	return l.disk
 }
 
-// diskState is what all cores are told, but for damage.
+// diskState returns the node-wide disk state, which is never DiskDamaged.
 func (l *loop) diskState() DiskState {
 	switch {
 	case l.h.stalled.Load() != 0:
@@ -167,7 +162,7 @@ func (l *loop) diskState() DiskState {
 	}
 }
 
-// diskChanged tells the cores, and the node, what the disk is good for.
+// diskChanged passes the disk state to all cores and calls Config.OnDisk.
 func (l *loop) diskChanged() {
 	if now := l.diskState(); now != l.disk {
 		l.disk = now

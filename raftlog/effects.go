@@ -6,56 +6,54 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// ProposalID is the driver's name for a proposal on this replica, never 0 and
-// never used twice with one Core.
+// ProposalID identifies a proposal. The caller chooses it; it must be nonzero and unique within
+// a Core.
 type ProposalID uint64
 
-// ReadID is the driver's name for a linearizable read, never used twice with
-// one Core.
+// ReadID identifies a linearizable read. The caller chooses it; it must be unique within a
+// Core.
 type ReadID uint64
 
-// Seq numbers the append effects of a Core from 1.
+// Seq numbers the Appends of a Core, starting at 1.
 type Seq uint64
 
-// Entry is one committed entry as the state machine gets it.
+// Entry is a committed entry, as passed to the state machine.
 type Entry struct {
 	Index Index
 	Term  Term
-	Kind  EntryKind  // normal without Data: the empty entry that opens a leader's term
+	Kind  EntryKind  // a normal entry without Data is a no-op, such as the first of a term
 	Data  []byte     // immutable
-	Conf  *ConfState // configuration entries: the configuration that they lead to
+	Conf  *ConfState // the resulting configuration, for configuration entries
 }
 
-// Effects is what a Core wants done. Core.Effects overwrites it; Append and
-// Apply with Owners are handed over, the other slices are reused by the next
-// call with the same Effects.
+// Effects is the work that the caller of a Core must carry out. Core.Effects overwrites it. The
+// caller owns Append, Apply and Owners; the next call reuses the other slices.
 //
-//	Append    write it to the journal, in order; when a sync covers it: Core.Appended
-//	Send      may leave the node at once
-//	Apply     apply in order, write the log; then Core.Applied
-//	others    tell whom they concern
+//	Append    write it to the journal in order, and call Core.Appended once it is synced
+//	Send      send at once
+//	Apply     apply in order, append to the log, and call Core.Applied
+//	others    pass to the waiting callers
 type Effects struct {
-	Append *Append // nil: nothing to write
+	Append *Append // nil if there is nothing to write
 	Send   []*pb.Message
 
-	// Apply holds committed entries that follow those of the last Effects, all
-	// of them durable here. Owners, if not nil, is as long as Apply and names
-	// the proposal of this replica that became the entry, or 0.
+	// Apply holds the next committed entries, all locally durable. Owners is nil, or holds for
+	// each entry the ID of its local proposal or 0.
 	Apply  []Entry
 	Owners []ProposalID
 
 	Proposals []ProposalEvent
 	Reads     []ReadEvent
 	Changes   []ChangeEvent
-	Status    *Status // nil: role, term, vote, leader, readability and configuration are as before
+	Status    *Status // nil if role, term, vote, leader, readability and configuration are unchanged
 
-	// Behind lists the replicas that need entries from before the start of this
-	// leader's log: they need a snapshot of it, which travels beside raft. Each
-	// comes once in two election timeouts, as long as it answers heartbeats.
+	// Behind lists the followers that need a snapshot, because they lack entries before the
+	// start of this leader's log. Each is listed once every two election timeouts while it
+	// responds to heartbeats.
 	Behind []ReplicaID
 
-	// OlderErr is why entries below the tail could not be read for a follower
-	// that is behind. The group goes on; the follower is not served.
+	// OlderErr is the error from reading OlderLog for a lagging follower. The group continues,
+	// but that follower does not get the entries.
 	OlderErr error
 }
 
@@ -79,27 +77,27 @@ func (e *Effects) Empty() bool {
 type Append struct {
 	Seq   Seq
 	Frame storage.Frame
-	// Sync: messages wait for this frame, so it wants a sync of its own round.
-	// Otherwise it only carries a commit index and may ride along with whatever
-	// is synced next, but in order.
+	// Sync is true if messages wait for this frame, so it must be synced promptly. Otherwise
+	// the frame has only a commit index and may be written, in order, with the next sync.
 	Sync bool
 }
 
-// ProposalState says what became of a proposal.
+// ProposalState is the state reported in a ProposalEvent.
 type ProposalState uint8
 
 const (
-	// ProposalPlaced: it is in the leader's log at Index and Term.
+	// ProposalPlaced means that the entry is in the leader's log at Index and Term.
 	ProposalPlaced ProposalState = iota + 1
-	// ProposalRefused: nothing happened; Err says why and is Retry or Refused.
+	// ProposalRefused means that the proposal had no effect. Err matches ErrRetry or
+	// ErrRefused.
 	ProposalRefused
-	// ProposalLost: it was in the log when leadership ended; Err is Unknown, or
-	// Retry if another entry is known to have taken its place.
+	// ProposalLost means that leadership ended after the entry was appended. Err matches
+	// ErrOutcomeUnknown, or ErrRetry if another entry is known to have replaced it.
 	ProposalLost
 )
 
-// ProposalEvent tells of a proposal. After Placed comes Lost, or its id in
-// Effects.Owners; after Refused and Lost nothing.
+// ProposalEvent reports the progress of a proposal. ProposalPlaced is followed by ProposalLost
+// or by the ID in Effects.Owners. The other states are final.
 type ProposalEvent struct {
 	ID    ProposalID
 	State ProposalState
@@ -108,8 +106,8 @@ type ProposalEvent struct {
 	Err   error
 }
 
-// ReadEvent ends a read: Index is to be applied before it is answered, or Err
-// (Retry) says why no leader confirmed it.
+// ReadEvent reports the result of Core.Read. The read may be served once Index is applied. If
+// no leader confirmed it, Err is set and matches ErrRetry.
 type ReadEvent struct {
 	ID    ReadID
 	Index Index

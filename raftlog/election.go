@@ -75,14 +75,14 @@ func (d *voteDelay) skipTick(c *Core) bool {
 	return true
 }
 
-// contacts is when a leader last heard from each replica, in ticks.
+// contacts records when a leader last heard from each replica, in ticks.
 type contacts struct{ peers []contact }
 
 type contact struct {
 	replica  ReplicaID
 	heard    int
-	caughtUp int   // -1: not yet
-	match    Index // durable there, as it said in this term
+	caughtUp int   // tick, or -1 if it has not caught up yet
+	match    Index // highest index that it acknowledged in this term
 	indirect bool  // it has not responded since the leader woke
 }
 
@@ -97,7 +97,7 @@ func (k *contacts) find(r ReplicaID) *contact {
 	return nil
 }
 
-// heard notes an answer to this leader in its present term.
+// heard records a response to this leader in its current term.
 func (k *contacts) heard(c *Core, m *pb.Message) {
 	ack := m.GetType() == pb.MsgAppResp
 	if !c.isLeader() || !ack && m.GetType() != pb.MsgHeartbeatResp || Term(m.GetTerm()) != c.hard.Term {
@@ -122,7 +122,7 @@ func (k *contacts) heard(c *Core, m *pb.Message) {
 	}
 }
 
-// match returns up to where a replica said to have the leader's log.
+// match returns the highest index that r has acknowledged.
 func (k *contacts) match(r ReplicaID) Index {
 	if p := k.find(r); p != nil {
 		return p.match
@@ -130,7 +130,7 @@ func (k *contacts) match(r ReplicaID) Index {
 	return 0
 }
 
-// leaderSpoke notes that a leader of this or a later term was heard.
+// leaderSpoke records a message from a leader of the current or a later term.
 func (c *Core) leaderSpoke(m *pb.Message) {
 	if m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
 		return
@@ -141,13 +141,12 @@ func (c *Core) leaderSpoke(m *pb.Message) {
 	}
 }
 
-// forgetAfter is after how many election timeouts a replica that cannot
-// campaign gives up a leader that it does not hear.
+// forgetAfter is the number of election timeouts after which a non-voter forgets a silent
+// leader.
 const forgetAfter = 2
 
-// forgetLeader has a replica that does not vote notice that its leader is gone:
-// raft notices it by campaigning alone, so a learner would believe in it for
-// ever, and send it its reads.
+// forgetLeader makes a non-voter forget a silent leader. Raft does so only by campaigning, so a
+// learner would keep sending reads to a dead leader forever.
 func (c *Core) forgetLeader() {
 	if c.soft.Lead == raft.None || c.isLeader() || votes(c.conf, c.self) ||
 		c.ticks-c.leaderHeard <= forgetAfter*c.opts.ElectionTicks {
@@ -156,8 +155,8 @@ func (c *Core) forgetLeader() {
 	c.dropLeader()
 }
 
-// since returns the ticks since a replica was heard from and was caught up; -1
-// for never.
+// since returns the ticks since r last responded and since it was last caught up, or -1 for
+// never.
 func (k *contacts) since(r ReplicaID, now int) (heard, caughtUp int) {
 	p := k.find(r)
 	switch {

@@ -7,39 +7,38 @@ import (
 )
 
 var (
-	// ErrClosed is the error of calls to a host or group that was closed. It
-	// comes as Retry where nothing happened and as Unknown where a proposal
-	// was already in the log.
+	// ErrClosed is the error of calls to a closed host or group. It is returned with ErrRetry,
+	// or with ErrOutcomeUnknown for proposals already in the log.
 	ErrClosed = errors.New("the node, or its replica of the group, was closed")
-	// ErrOverloaded refuses a proposal because too many bytes of this group or
-	// of this node wait to be committed and applied. It comes as Retry.
+	// ErrOverloaded rejects a proposal because the group or the node has too many unapplied
+	// bytes. It is returned with ErrRetry.
 	ErrOverloaded = errors.New("raftlog: overloaded: too many bytes wait to be applied")
-	// ErrLeadershipLost ends the proposals of a leader that stepped down; it
-	// comes as Unknown, because the next leader may commit them or not.
+	// ErrLeadershipLost fails the pending proposals of a leader that stepped down. It is
+	// returned with ErrOutcomeUnknown, because the next leader may still commit them.
 	ErrLeadershipLost = errors.New("raftlog: leadership lost")
-	// ErrReplaced ends a proposal whose place in the log another entry took:
-	// it never will be committed. It comes as Retry.
+	// ErrReplaced fails a proposal because another entry was committed at its index. It is
+	// returned with ErrRetry.
 	ErrReplaced = errors.New("raftlog: another entry was committed in its place")
-	// ErrTransferFailed says that the chosen replica did not take over; this
-	// one leads on. It comes as Retry.
+	// ErrTransferFailed reports that the target of a transfer did not take over, and this
+	// replica is still the leader. It is returned with ErrRetry.
 	ErrTransferFailed = errors.New("raftlog: the hand-over failed, this replica leads on")
-	// ErrUnknownReplica is returned by OpenGroup for a replica that the store
-	// does not know and that is not to be created. It comes as Refused.
+	// ErrUnknownReplica reports that the store has no such replica. OpenGroup returns it, with
+	// ErrRefused, if GroupOptions.Create is nil.
 	ErrUnknownReplica = errors.New("raftlog: the store does not know this replica")
-	// ErrReplicaOpen is returned by OpenGroup for a replica that is open, and
-	// for a group of which another replica is open. It comes as Refused.
+	// ErrReplicaOpen reports that the replica, or another replica of its group, is already
+	// open. OpenGroup returns it with ErrRefused.
 	ErrReplicaOpen = errors.New("raftlog: already open")
-	// ErrSetAside is returned for a replica that was taken out of use. It
-	// comes as Refused.
+	// ErrSetAside reports that the replica was permanently closed by Host.SetAside. It is
+	// returned with ErrRefused.
 	ErrSetAside = errors.New("raftlog: the replica was set aside")
 )
 
-// NotLeaderError refuses what only the leader does. Nothing happened: it
-// matches ErrRetry.
+// NotLeaderError rejects a request that only the leader can serve. The request had no effect,
+// and the error matches ErrRetry.
 type NotLeaderError struct {
 	Group  GroupID
-	Leader ReplicaID // 0: none is known
-	Node   NodeID    // where Leader is; 0: not known
+	Leader ReplicaID // 0 if unknown
+	Node   NodeID    // the leader's node; 0 if unknown
 }
 
 func (e *NotLeaderError) Error() string {
@@ -49,21 +48,21 @@ func (e *NotLeaderError) Error() string {
 	return fmt.Sprintf("raftlog: the leader of %v is %v on %v", e.Group, e.Leader, e.Node)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns ErrRetry.
 func (e *NotLeaderError) Unwrap() error { return ErrRetry }
 
-// TooLargeError refuses a proposal that no replica could write to its log. It
-// comes as Refused.
+// TooLargeError rejects a proposal larger than MaxProposalBytes. It is returned with
+// ErrRefused.
 type TooLargeError struct{ Size, Max int } // bytes
 
 func (e *TooLargeError) Error() string {
 	return fmt.Sprintf("raftlog: a proposal of %d bytes, the most is %d", e.Size, e.Max)
 }
 
-// GroupFailedError is the error of a group that stopped on this node alone:
-// raft or its state machine panicked or returned an error, or its log could
-// not be written. Other groups go on. It comes as Retry (another replica may
-// serve) or, for proposals in the log, as Unknown.
+// GroupFailedError reports that a group has stopped on this node, because raft or the state
+// machine panicked or returned an error, or the log could not be written. Other groups and
+// other replicas are unaffected. It is returned with ErrRetry, or with ErrOutcomeUnknown for
+// proposals already in the log.
 type GroupFailedError struct {
 	Group   GroupID
 	Replica ReplicaID
@@ -76,10 +75,10 @@ func (e *GroupFailedError) Error() string {
 
 func (e *GroupFailedError) Unwrap() error { return e.Cause }
 
-// HostFailedError is the error of everything on a node whose journal or
-// checkpoint table could not be written: nothing is acknowledged any more, and
-// only a new process, over what the disk really holds, can go on. It comes as
-// Retry or, for proposals in a log, as Unknown.
+// HostFailedError reports that the whole host has stopped, for example because the journal or
+// the checkpoint table could not be written. The host acknowledges nothing more, and the node
+// must be restarted to recover from disk. It is returned with ErrRetry, or with
+// ErrOutcomeUnknown for proposals already in a log.
 type HostFailedError struct{ Cause error }
 
 func (e *HostFailedError) Error() string {
@@ -88,7 +87,7 @@ func (e *HostFailedError) Error() string {
 
 func (e *HostFailedError) Unwrap() error { return e.Cause }
 
-// ConfigError names a field of a Config that is out of range.
+// ConfigError reports an invalid configuration field.
 type ConfigError struct {
 	Field string
 	Value any
@@ -99,16 +98,17 @@ func (e *ConfigError) Error() string {
 	return fmt.Sprintf("raftlog: Config.%s is %v: want %s", e.Field, e.Value, e.Want)
 }
 
-// Outcome says what an error means for the operation that returned it.
+// Outcome classifies an error by whether the failed operation took effect.
 type Outcome uint8
 
 const (
-	// OutcomeUnknown: the operation may have happened, or may still happen.
-	// Errors that nothing is known of count as unknown.
+	// OutcomeUnknown means that the operation may have taken effect, or still may. It is also
+	// the outcome of unclassified errors.
 	OutcomeUnknown Outcome = iota
-	// OutcomeRetry: nothing happened; the same call may succeed later or elsewhere.
+	// OutcomeRetry means that the operation had no effect, and may succeed later or on another
+	// node.
 	OutcomeRetry
-	// OutcomeRefused: nothing happened, and the same call never will.
+	// OutcomeRefused means that the operation had no effect, and retrying will not help.
 	OutcomeRefused
 )
 
@@ -123,17 +123,17 @@ func (o Outcome) String() string {
 	}
 }
 
-// The three outcomes as errors: every error that a caller can see matches
-// exactly one of them with errors.Is (property P9). One that Retry, Refused or
-// Unknown made matches the outermost, whatever it wraps; one that joins others
-// must be given its outcome by them.
+// These errors represent the three outcomes. Every error returned to a caller matches exactly
+// one of them with errors.Is. An error from Retry, Refused or Unknown matches only that
+// outcome, regardless of what it wraps. Wrap joined errors with one of those functions to give
+// them a single outcome.
 var (
 	ErrOutcomeUnknown = errors.New("outcome unknown: it may have happened")
 	ErrRetry          = errors.New("nothing happened: retry")
 	ErrRefused        = errors.New("refused")
 )
 
-// OutcomeOf classifies an error. A nil error has no outcome; ask only about errors.
+// OutcomeOf returns the outcome of err, which must not be nil.
 func OutcomeOf(err error) Outcome {
 	switch {
 	case errors.Is(err, ErrOutcomeUnknown):
@@ -147,17 +147,17 @@ func OutcomeOf(err error) Outcome {
 	}
 }
 
-// Retry makes an error whose outcome is OutcomeRetry, whatever err's was.
+// Retry wraps err, replacing its outcome with OutcomeRetry.
 func Retry(err error) error { return withOutcome(err, ErrRetry) }
 
-// Refused makes an error whose outcome is OutcomeRefused, whatever err's was.
+// Refused wraps err, replacing its outcome with OutcomeRefused.
 func Refused(err error) error { return withOutcome(err, ErrRefused) }
 
-// Unknown makes an error whose outcome is OutcomeUnknown, whatever err's was.
+// Unknown wraps err, replacing its outcome with OutcomeUnknown.
 func Unknown(err error) error { return withOutcome(err, ErrOutcomeUnknown) }
 
-// UnknownCause makes the error of a call that ctx ended while it might have
-// taken effect: it matches ErrOutcomeUnknown and ctx.Err().
+// UnknownCause returns the error for a call that was interrupted by ctx and may have taken
+// effect. It matches ErrOutcomeUnknown, ctx.Err() and the cause of ctx.
 func UnknownCause(ctx context.Context) error {
 	err := ctx.Err()
 	if cause := context.Cause(ctx); !errors.Is(cause, err) {
@@ -166,8 +166,8 @@ func UnknownCause(ctx context.Context) error {
 	return Unknown(err)
 }
 
-// outcomeError gives an error an outcome, keeps its text, and matches whatever
-// it matches but its outcomes, however deep they are.
+// outcomeError adds an outcome to an error. It has the error's text and matches everything that
+// the error matches, except other outcomes.
 type outcomeError struct {
 	error
 	outcome error
@@ -175,15 +175,14 @@ type outcomeError struct {
 
 func withOutcome(err, outcome error) error { return outcomeError{err, outcome} }
 
-// Is matches the outcome. The two others end here: what is below is not asked
-// for them.
+// Is reports whether target is the outcome of e.
 func (e outcomeError) Is(target error) bool { return target == e.outcome }
 
-// Unwrap gives the error, without its outcome.
+// Unwrap returns the wrapped error with its outcomes hidden.
 func (e outcomeError) Unwrap() error { return hiddenOutcome{e.error} }
 
-// hiddenOutcome matches what the error matches, but outcomes. It has no Unwrap,
-// through which they would be found.
+// hiddenOutcome matches everything that its error matches, except outcomes. It has no Unwrap
+// method, which would expose them.
 type hiddenOutcome struct{ error }
 
 func (e hiddenOutcome) Is(target error) bool {

@@ -113,12 +113,12 @@ func (d *commitDelay) expire() {
 	}
 }
 
-// A follower that cannot store entries drops them or acknowledges them late, but still
-// answers heartbeats, and raft sends the entries again after every answer. The leader
-// holds such appends back; to raft they are lost messages. It does so in two cases:
+// A follower that cannot store entries drops them or acknowledges them late, but still responds
+// to heartbeats, and raft resends the entries after every response. The leader drops such
+// appends; to raft they are lost messages. It does so in two cases:
 //
-//   - The follower's node says in its pings that its disk has no room. This covers all
-//     groups at once and ends as soon as there is room.
+//   - The pings of the follower's node report a full disk. This covers all groups at once and
+//     ends as soon as space is freed.
 //   - The append starts where the previous one did, whatever the cause. The delay
 //     between such repeats doubles, up to maxResendElections election timeouts.
 
@@ -155,7 +155,7 @@ func (l *loop) holdsBack(g *Group, to ReplicaID, prev Index, size int) bool {
 	return s.term == g.loop.core.hard.Term && s.prev == prev && l.ticks < s.sent+s.delay
 }
 
-// maySend reports whether m may leave, and if so counts it as sent.
+// maySend reports whether m may be sent now, and if so records it as sent.
 func (l *loop) maySend(g *Group, m *pb.Message) bool {
 	if m.GetType() != pb.MsgApp || len(m.GetEntries()) == 0 {
 		return true

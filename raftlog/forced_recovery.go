@@ -11,74 +11,65 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// # Forced recovery
+// Forced recovery
 //
-// A group that lost the majority of its voters for good can do nothing by
-// itself: to commit anything, its configuration too, needs the majority. A
-// person may force one of the replicas that are left to go on alone. This file
-// has the pure parts: what a log holds, which one it should be, and what is
-// written for it.
+// A group that has permanently lost a majority of its voters cannot commit anything, including
+// a configuration change. An operator can force one surviving replica to continue alone. This
+// file has the pure functions for that: they summarize a log, choose the replica, and build the
+// entries to append.
 //
-// What is committed can be told only in part. A survivor knows its own commit
-// index, and that may be behind; an entry that only the lost majority had is gone
-// and nobody knows of it. So the best that can be done is
+// The committed log is only partly known. A survivor's commit index may lag, and entries that
+// only the lost majority had are gone without trace. So the goals are:
 //
-//	nothing that a survivor knows to be committed is lost, and
-//	of all that may be committed as much is kept as any survivor has.
+//   - Keep every entry that any survivor knows to be committed.
+//   - Keep as many possibly committed entries as any survivor has.
 //
-// The first needs care. The replica with the highest last term, and of those the
-// one with the longest log, is the one that raft would elect, but here no majority
-// limits what may have happened: a survivor may know that entry i of term 2 is
-// committed, thanks to a leader of term 4 that is lost, and another survivor may
-// end with an entry of term 3 at i, that of a leader which never committed it
-// (Raft dissertation, figure 3.7). So the replica is chosen among those whose log
-// holds the entry at C, the highest commit index that any survivor knows: by log
-// matching they hold all before it too. Whoever knows C is one of them, so there
-// always is one. Among them the last term and the last index decide.
+// Raft's election rule (highest last term, then longest log) does not meet the first goal
+// without a majority. One survivor may know that entry i of term 2 was committed by a lost
+// leader of term 4, while another ends with an uncommitted entry of term 3 at i (Raft thesis,
+// figure 3.7). So only replicas that hold the entry at C, the highest commit index of any
+// survivor, are eligible. By log matching they also hold all earlier entries. The survivor that
+// knows C is always eligible. Among the eligible replicas, the election rule decides.
 //
-// The rest of the chosen log, behind C, is taken for committed: it may be, and
-// what is in it and is not was only never acknowledged. No entry of it changes;
-// behind it, in a term that is far above any that the lost ones can have reached,
-// follow the entries that make the configuration {the chosen one}, and all of it
-// is marked committed. That is what a majority could have done. So opening,
-// applying and catching up know nothing of a recovery, and nothing of it is lost or
-// done twice by a crash: it is one frame of the journal.
+// The entries after C in the chosen log are treated as committed: each either was committed or
+// was never acknowledged. They are followed by entries that make the chosen replica the only
+// voter, in a term far above any that the lost replicas can have reached, and the whole log is
+// marked committed. A majority could have produced the same log, so opening, applying and
+// catch-up need no special cases. The recovery is a single journal frame, so it is atomic
+// across crashes.
 //
-// The other survivors' replicas are not continued, though much of them may be the
-// same: they could elect each other under a configuration of theirs that is older,
-// against the chosen one. Their replicas are set aside, and their nodes get new
-// ones, under ids that were never used, from the chosen one. Who is lost and comes
-// back is kept away by the recovery epoch, which whoever carries messages has to
-// compare.
+// The other surviving replicas are not reused, because they could elect a rival leader under an
+// older configuration. They are detached, and their nodes get new replicas, with new IDs, from
+// the chosen one. The transport must compare recovery epochs to keep out lost nodes that
+// return.
 
-// LogEnd is what a recovery needs to know of a closed replica: its promises, and
-// where its log ends. It is a value, which a person may carry between machines.
+// LogEnd summarizes the hard state and the end of the log of a closed replica, for a forced
+// recovery. It can be encoded as JSON and copied between machines.
 type LogEnd struct {
 	Group   GroupID   `json:"group"`
 	Replica ReplicaID `json:"replica"`
-	// SetAside: it was taken out of use, and is no part of the rest.
+	// SetAside is true if the replica was permanently closed. Recovery ignores it.
 	SetAside bool `json:"set_aside,omitempty"`
 	Term     Term `json:"term"`
 	// Commit is the highest index that the replica knows to be committed.
 	Commit Index `json:"commit"`
-	// Terms are those of the entries that are not in the log's files for sure:
-	// the first is at or below Commit. Last is the index of the last entry; 0: it
-	// has none, and no configuration.
+	// Terms gives the terms of the entries from the end of the log files on; its first element
+	// starts at or below Commit. Last is the index of the last entry, or 0 if the replica has
+	// no entries and no configuration.
 	Terms []TermStart `json:"terms"`
 	Last  Index       `json:"last"`
-	// Confs are the configurations that were in force, or are to be, from Commit
-	// to Last, oldest first.
+	// Confs lists the configurations from Commit to Last, oldest first.
 	Confs []ConfState `json:"confs"`
 }
 
-// TermStart says that the entries from First on are of Term, up to the next one's.
+// TermStart gives the term of the entries from First up to the next TermStart.
 type TermStart struct {
 	First Index `json:"first"`
 	Term  Term  `json:"term"`
 }
 
-// LogEndOf examines a replica, whose state machine has applied up to machine; 0:
-// it has no state of its own.
+// LogEndOf returns the LogEnd of a replica. machine is the applied index of its state machine,
+// or 0 if that does not persist its own state.
 func LogEndOf(st ReplicaState, machine Index) LogEnd {
 	e := LogEnd{
 		Group: st.Group, Replica: st.Replica, SetAside: st.Status != storage.ReplicaLive, Term: st.Hard.Term,
@@ -107,10 +98,9 @@ func LogEndOf(st ReplicaState, machine Index) LogEnd {
 	return e
 }
 
-// EntriesAbove returns what a closed replica's log holds above an index, as its
-// state machine would be given it, also what is not known to be committed: files
-// yields the entries of the log's files, in order. The configurations are exact if
-// the state machine is at the index, with conf.
+// EntriesAbove iterates over the entries of a closed replica after index above, including
+// uncommitted ones, in the form that a state machine receives. files must yield the entries of
+// the log files in order. Entry.Conf is correct if conf is the configuration as of above.
 func EntriesAbove(st ReplicaState, above Index, conf ConfState, files iter.Seq2[storage.Entry, error]) iter.Seq2[Entry, error] {
 	return func(yield func(Entry, error) bool) {
 		give := func(e storage.Entry) bool {
@@ -147,8 +137,7 @@ func EntriesAbove(st ReplicaState, above Index, conf ConfState, files iter.Seq2[
 	}
 }
 
-// confAfter is what an entry makes of a configuration when it is applied; one
-// that is not valid changes nothing.
+// confAfter returns the result of applying e to conf. An invalid change has no effect.
 func confAfter(conf ConfState, e storage.Entry) ConfState {
 	if change, err := decodeConfChange(toRaftEntry(e)); err == nil {
 		if next, err := changeConf(conf, e.Index, change); err == nil {
@@ -158,7 +147,7 @@ func confAfter(conf ConfState, e storage.Entry) ConfState {
 	return conf
 }
 
-// LastTerm is the term of the last entry.
+// LastTerm returns the term of the last entry.
 func (e *LogEnd) LastTerm() Term {
 	if len(e.Terms) == 0 {
 		return 0
@@ -166,7 +155,7 @@ func (e *LogEnd) LastTerm() Term {
 	return e.Terms[len(e.Terms)-1].Term
 }
 
-// term returns the term of an entry that is not below Terms.
+// term returns the term of entry i, if Terms covers it.
 func (e *LogEnd) term(i Index) (Term, bool) {
 	if i > e.Last {
 		return 0, false
@@ -179,27 +168,25 @@ func (e *LogEnd) term(i Index) (Term, bool) {
 	return 0, false
 }
 
-// holds reports whether the log has what the other one knows to be committed.
+// holds reports whether e has all entries that the other replica knows to be committed.
 func (e *LogEnd) holds(knows *LogEnd) bool {
 	if e.Commit >= knows.Commit {
-		return true // two commits are of one log
+		return true // committed prefixes never conflict
 	}
 	mine, ok := e.term(knows.Commit)
 	theirs, known := knows.term(knows.Commit)
 	return ok && known && mine == theirs
 }
 
-// begun reports whether the replica is part of its group by its own log: one that
-// began empty, and was told nothing, holds nothing. One that is on its way out is
-// part of it as long as that is not known to be committed.
+// begun reports whether the replica is a member of its group according to its own log. An empty
+// replica is not. A removed one is, until it knows that the removal is committed.
 func (e *LogEnd) begun() bool {
 	return !e.SetAside && e.Last > 0 && slices.ContainsFunc(e.Confs, func(c ConfState) bool { return listed(c, e.Replica) })
 }
 
-// ChooseSurvivor returns which replica of a group should go on alone, if one has
-// to: it loses nothing that any of them knows to be committed, and of those it is
-// the one that raft would elect; of equals, the one with the lowest id. -1: none
-// of them can.
+// ChooseSurvivor returns the index in all of the replica that should continue alone, or -1 if
+// none can. Among the replicas that hold every entry known to be committed, it picks the one
+// with the most up-to-date log, and then the lowest ID.
 func ChooseSurvivor(all []LogEnd) int {
 	knows := -1
 	for i := range all {
@@ -226,8 +213,8 @@ func (e *LogEnd) better(than *LogEnd) bool {
 	return e.Replica < than.Replica
 }
 
-// HasMajority reports whether the replicas that are left can go on by themselves:
-// they are a majority of every configuration that the chosen log may be in.
+// HasMajority reports whether the replicas for which left returns true are a majority of every
+// configuration in e.Confs. If so, the group needs no forced recovery.
 func (e *LogEnd) HasMajority(left func(ReplicaID) bool) bool {
 	for _, c := range e.Confs {
 		if !majority(c.Voters, left) || len(c.VotersOutgoing) > 0 && !majority(c.VotersOutgoing, left) {
@@ -247,16 +234,13 @@ func majority(voters []ReplicaID, left func(ReplicaID) bool) bool {
 	return n > len(voters)/2
 }
 
-// RecoveryTerm is the term in which a forced replica goes on, above all terms
-// that survivors know: far enough for what the lost ones may have reached since,
-// at two elections a second for 68 years.
+// RecoveryTerm returns the term for a forced recovery, given the highest term of any survivor.
+// It exceeds any term that the lost replicas can reach in 68 years at two elections per second.
 func RecoveryTerm(known Term) Term { return known + 1<<32 }
 
-// ForcedEntries returns what follows a closed replica's log so that it goes on
-// alone, in a term of RecoveryTerm: the change of the configuration to itself,
-// and the data.
-//
-// An error says that the log is not one to go on from.
+// ForcedEntries returns the entries that make a closed replica the only member of its group,
+// followed by one entry for each element of data. term should come from RecoveryTerm. It
+// returns a *StateError if the replica cannot be recovered this way.
 func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry, error) {
 	refuse := func(format string, args ...any) ([]storage.Entry, error) {
 		return nil, &StateError{Group: st.Group, Replica: st.Replica, Reason: fmt.Sprintf(format, args...)}
@@ -303,7 +287,8 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	return entries, nil
 }
 
-// aloneIn is the change to a configuration of one voter; nil: it is that one.
+// aloneIn returns the encoded change that makes r the only member of conf, or nil if it already
+// is.
 func aloneIn(conf ConfState, r ReplicaID) ([]byte, error) {
 	cc := &pb.ConfChangeV2{}
 	add := func(kind pb.ConfChangeType, r ReplicaID) {
@@ -328,8 +313,8 @@ func aloneIn(conf ConfState, r ReplicaID) ([]byte, error) {
 	return proto.Marshal(cc)
 }
 
-// ForcedFrame is the frame of the journal that makes a closed replica go on
-// alone: the entries, and that all of the log is committed. It keeps them.
+// ForcedFrame returns the journal frame that appends the result of ForcedEntries and marks the
+// whole log committed. The frame retains entries.
 func ForcedFrame(st ReplicaState, entries []storage.Entry) storage.Frame {
 	last := entries[len(entries)-1]
 	return storage.Frame{

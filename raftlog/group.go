@@ -19,45 +19,45 @@ type Group struct {
 	replica  ReplicaID
 	machine  StateMachine
 	ownState bool
-	// machineAt is what the state machine had applied when the group was
-	// opened; 0 if the log is the state.
+	// machineAt is the applied index of the state machine when the group was opened, or 0 if
+	// the log is the state.
 	machineAt Index
 	onStatus  func(Status)
 	onBehind  func(NodeID)
 	essential func([]byte) bool
 	log       *storage.Log
 
-	peers   atomic.Pointer[[]place] // few, and asked for each message: not a map
+	peers   atomic.Pointer[[]place] // a slice, because it is short and searched for each message
 	status  atomic.Pointer[publishedStatus]
-	wanted  atomic.Bool   // somebody looked at status: refresh it at the next tick
+	wanted  atomic.Bool   // Status was called; refresh status at the next tick
 	applied atomic.Uint64 // Index: applied, in the log and readable
 
-	uncommitted atomic.Int64 // bytes of proposals that did not end
+	uncommitted atomic.Int64 // bytes of pending proposals
 	unwritten   atomic.Int64 // bytes of entries that are in the mailbox or wait for the journal
 	unapplied   atomic.Int64 // bytes of durable, committed entries that wait for the state machine
 
 	applier applier
-	loop    groupLoop // of the loop alone
+	loop    groupLoop // owned by the loop
 }
 
-// proposalOverhead is what a proposal counts beyond its data, so that many
-// small ones are bounded too.
+// proposalOverhead is added to the size of each proposal, so that the byte limits also bound
+// the number of small proposals.
 const proposalOverhead = 64
 
-// proposal is a call of Propose on its way. One owner at a time: the mailbox,
-// the loop, a batch that is applied. Whoever owns it ends it.
+// proposal is a pending call to Propose. It is owned by the mailbox, the loop or an applyBatch,
+// and its owner must complete it.
 type proposal struct {
 	group  *Group
 	data   []byte
-	term   Term  // in which this replica has to lead; 0: in any
-	size   int64 // reserved in the budgets
+	term   Term  // required leadership term, or 0 for any
+	size   int64 // bytes taken by Group.reserve
 	done   func(Proposal)
 	synced func()         // see ProposeSynced; may be nil
-	err    error          // refused before it reached the loop
-	full   *DiskFullError // refused if this replica leads: the disk is full
+	err    error          // set if it was rejected before it reached the loop
+	full   *DiskFullError // the error to return if this replica is the leader
 }
 
-// end tells the proposer and gives the bytes back.
+// end releases the reserved bytes and calls done.
 func (p *proposal) end(r Proposal) {
 	g := p.group
 	if p.size != 0 {
@@ -77,30 +77,28 @@ func (p *proposal) end(r Proposal) {
 	p.done(r)
 }
 
-// ID is the group's id.
+// ID returns the ID of the group.
 func (g *Group) ID() GroupID { return g.id }
 
-// Replica is the id of this replica.
+// Replica returns the ID of this replica.
 func (g *Group) Replica() ReplicaID { return g.replica }
 
-// Log is the group's log: committed and applied entries, readable while the
-// group is open.
+// Log returns the log of applied entries. It is readable while the group is open.
 func (g *Group) Log() *storage.Log { return g.log }
 
-// Propose proposes data, which must not change until done was called. It never
-// blocks. done is called exactly once, from a goroutine of the host and never
-// from within Propose, as soon as the outcome is known: with Err nil once the
-// entry was applied here, and so is durable on a quorum. It must not block.
+// Propose proposes data, which must not be modified until done is called. It never blocks. done
+// is called exactly once, on another goroutine, and must not block. Proposal.Err is nil if the
+// entry is durable on a quorum and was applied locally.
 //
-// Refused at once with ErrOverloaded, *NotLeaderError, ErrTransferring,
-// *DiskFullError or ErrDiskStalled (Retry), and with *TooLargeError beyond MaxProposalBytes or ErrEmptyProposal
-// (Refused): nothing happened. After a leadership is lost what waited ends as
-// Unknown.
+// These errors mean that the proposal had no effect: ErrOverloaded, *NotLeaderError,
+// ErrTransferring, *DiskFullError and ErrDiskStalled with ErrRetry; *TooLargeError and
+// ErrEmptyProposal with ErrRefused. If leadership is lost, pending proposals fail with
+// ErrOutcomeUnknown.
 func (g *Group) Propose(data []byte, done func(Proposal)) { g.ProposeIn(0, data, done) }
 
-// ProposeIn is Propose for what is right in one leadership of this replica only: in
-// any other term it ends with ErrLeadershipLost (Retry), and nothing happened. Term 0
-// is any.
+// ProposeIn is like Propose, but requires this replica to be the leader of the given term. If
+// it leads another term, the proposal fails with ErrLeadershipLost and ErrRetry. Term 0 matches
+// any term.
 func (g *Group) ProposeIn(term Term, data []byte, done func(Proposal)) {
 	g.submit(&proposal{group: g, data: data, term: term, done: done})
 }
@@ -136,14 +134,14 @@ func (g *Group) submit(p *proposal) {
 		}
 	}
 	if !g.host.mailbox.post(func(in *inbox) { in.proposals = append(in.proposals, p) }) {
-		// Nobody is left to call back but the caller itself, who may hold
-		// locks that done takes.
+		// The loop has exited. Use a goroutine, because the caller may hold locks that done
+		// takes.
 		go p.end(Proposal{Err: Retry(ErrClosed)})
 	}
 }
 
-// reserve takes size bytes of the budgets of the group and of the node. What
-// comes alone always fits.
+// reserve counts size bytes against the limits of the group and the node, and reports whether
+// they fit. A proposal always fits if no other is pending.
 func (g *Group) reserve(size int64) bool {
 	cfg, node := &g.host.cfg, &g.host.stats.uncommitted
 	mine := g.uncommitted.Add(size)
@@ -159,7 +157,7 @@ func (g *Group) reserve(size int64) bool {
 	return true
 }
 
-// read is a call of ReadIndex.
+// read is a pending call to ReadIndex.
 type read struct {
 	group     *Group
 	index     Index
@@ -173,11 +171,10 @@ func (r *read) end(index Index, err error) {
 	close(r.done)
 }
 
-// ReadIndex waits until everything that was acknowledged anywhere before the
-// call is applied here, and returns an index that covers it. A leader confirms
-// with a quorum that it still leads; any other replica asks the leader. It
-// fails with Retry when no leader answered within a few election timeouts; if
-// ctx ends first the error matches ctx.Err().
+// ReadIndex waits until every entry acknowledged on any node before the call is applied
+// locally, and returns an index that covers them. A leader confirms its leadership with a
+// quorum; other replicas contact the leader. The error matches ErrRetry if no leader responds
+// within a few election timeouts, or ctx.Err() if ctx ends first.
 func (g *Group) ReadIndex(ctx context.Context) (Index, error) {
 	r := &read{group: g, done: make(chan struct{})}
 	if !g.host.mailbox.post(func(in *inbox) { in.reads = append(in.reads, r) }) {
@@ -192,10 +189,10 @@ func (g *Group) ReadIndex(ctx context.Context) (Index, error) {
 	}
 }
 
-// Status is a snapshot. Role, term, leader and Applied are fresh; what raft
-// knows of other replicas may be a tick old. In an idle group, times since last
-// contact may be up to an election timeout old. It does not wake a sleeping group.
-// Slices in it are not to be changed.
+// Status returns a snapshot of the replica's state, without waking a sleeping group. Role,
+// term, leader and Applied are current; Progress may be a tick old. In an idle group, times
+// since last contact may be up to an election timeout old. The caller must not modify its
+// slices.
 func (g *Group) Status() Status {
 	g.wanted.Store(true)
 	s := g.loadStatus()
@@ -204,17 +201,15 @@ func (g *Group) Status() Status {
 	return s
 }
 
-// Readable returns the applied index, and whether it may be shown to readers:
-// not on a leader that has not committed in its term, nor after a restart
-// before a leader taught this replica, because it may be lower than what was
-// shown before.
+// Readable returns the applied index and reports whether it may be exposed to readers. It may
+// not while it could be lower than an index exposed earlier; see Status.Readable.
 func (g *Group) Readable() (Index, bool) {
 	ok := g.status.Load().Readable
 	return Index(g.applied.Load()), ok
 }
 
-// UpdatePeers replaces the map of who is where. Of replicas that are not in it
-// the host learns from their messages: one that joins knows nobody.
+// UpdatePeers replaces the mapping from replicas to nodes. The host learns the nodes of
+// unlisted replicas from their messages, so a joining replica may start with an empty map.
 func (g *Group) UpdatePeers(peers map[ReplicaID]NodeID) {
 	places := make([]place, 0, len(peers))
 	for r, node := range peers {
@@ -223,16 +218,16 @@ func (g *Group) UpdatePeers(peers map[ReplicaID]NodeID) {
 	g.peers.Store(&places)
 }
 
-// place is where a replica is.
+// place maps a replica to its node.
 type place struct {
 	replica ReplicaID
 	node    NodeID
 }
 
-// maxPlaces bounds the places of a group's replicas that are learnt.
+// maxPlaces is the number of peers beyond which no more are learned from messages.
 const maxPlaces = 64
 
-// learnPlace notes where a replica is of which that is not known.
+// learnPlace records the node of r, unless it is already known.
 func (g *Group) learnPlace(r ReplicaID, node NodeID) {
 	for {
 		old := g.peers.Load()
@@ -246,7 +241,7 @@ func (g *Group) learnPlace(r ReplicaID, node NodeID) {
 	}
 }
 
-// node returns where a replica is, 0 if that is not known.
+// node returns the node of r, or 0 if it is unknown.
 func (g *Group) node(r ReplicaID) NodeID {
 	for _, p := range *g.peers.Load() {
 		if p.replica == r {
@@ -256,11 +251,10 @@ func (g *Group) node(r ReplicaID) NodeID {
 	return 0
 }
 
-// TransferLeadership hands leadership to another voter, 0: the best prepared.
-// It returns nil once this replica leads no more. The error is Retry:
-// *NotLeaderError, ErrNoTarget, or ErrTransferFailed when the other did not
-// take over within an election timeout. If ctx ends first the hand-over may
-// still happen.
+// TransferLeadership transfers leadership to another voter, or to the most up-to-date one if to
+// is 0. It returns nil once this replica is no longer the leader. It fails with
+// *NotLeaderError, ErrNoTarget, or ErrTransferFailed if the target does not take over within an
+// election timeout; all match ErrRetry. If ctx ends first, the transfer may still happen.
 func (g *Group) TransferLeadership(ctx context.Context, to ReplicaID) error {
 	t := &transfer{done: make(chan error, 1)}
 	if err := g.host.call(ctx, func() { g.host.loop.transfer(g, to, t) }); err != nil {
@@ -269,13 +263,13 @@ func (g *Group) TransferLeadership(ctx context.Context, to ReplicaID) error {
 	return g.awaitEnd(ctx, t.done)
 }
 
-// transfer is a call of TransferLeadership or Resign.
+// transfer is a pending call to TransferLeadership or Resign.
 type transfer struct {
 	done   chan error
-	resign bool // it does not end before this replica leads no more
+	resign bool // wait until leadership ends, even if a transfer fails
 }
 
-// failSoon has the loop fail the group. It may be called from anywhere.
+// failSoon makes the loop fail the group. It may be called from any goroutine.
 func (g *Group) failSoon(cause error) {
 	g.host.mailbox.post(func(in *inbox) {
 		in.calls = append(in.calls, func() { g.host.loop.failGroup(g, cause) })
@@ -288,22 +282,20 @@ func (g *Group) logger() *zap.Logger {
 
 func (g *Group) String() string { return fmt.Sprintf("%v/%v", g.id, g.replica) }
 
-// ChangeMembers changes the group's configuration; only the leader does. It
-// returns nil once this very change, named by its id, is applied here, left if
-// it was joint, and known to a quorum of the new configuration, so that the
-// replicas that it removed may be shut down. Who is where is not part of it: see
-// UpdatePeers, which is to know a new learner before.
+// ChangeMembers changes the group's configuration. It must be called on the leader. It returns
+// nil once the change is applied locally, any joint configuration is left, and a quorum of the
+// new configuration knows that it is committed. Removed replicas may then be shut down. Call
+// UpdatePeers with the node of a new learner first.
 //
-//	Retry    nothing happened: *NotLeaderError, ErrNotActive, ErrChangePending,
-//	         ErrTransferring, ErrOverloaded, ErrDiskStalled
-//	Refused  and nothing ever will, in this configuration: *ChangeError
-//	Unknown  leadership was lost, or ctx ended: Status().Conf of whoever leads
-//	         tells, or the same change with the same id there
+//	ErrRetry           no effect: *NotLeaderError, ErrNotActive, ErrChangePending,
+//	                   ErrTransferring, ErrOverloaded, ErrDiskStalled
+//	ErrRefused         invalid in the current configuration: *ChangeError
+//	ErrOutcomeUnknown  leadership was lost or ctx ended. Check Status.Conf on the
+//	                   current leader, or retry there with the same ID
 //
-// A leader takes one change at a time, and none before it has applied an entry
-// of its term. More than one replica are changed through a joint configuration,
-// which whoever leads leaves by itself. A leader neither removes nor demotes
-// itself.
+// A leader accepts one change at a time, and only after it has applied an entry of its term. A
+// change of several replicas uses a joint configuration, which the current leader leaves
+// automatically. A leader cannot remove or demote itself.
 func (g *Group) ChangeMembers(ctx context.Context, ch Change) error {
 	call := &changeCall{done: make(chan error, 1)}
 	if err := g.host.call(ctx, func() { g.host.loop.changeMembers(g, ch, call) }); err != nil {
@@ -312,17 +304,15 @@ func (g *Group) ChangeMembers(ctx context.Context, ch Change) error {
 	return g.awaitEnd(ctx, call.done)
 }
 
-// Resign ends this replica's leadership. From now on it accepts nothing:
-// proposals are refused with ErrTransferring, earlier ones end as they do when
-// leadership is lost. It hands over to the first of the successors that votes,
-// is not dead and takes over, then to the voters that are heard from, the most
-// caught-up first. If nobody takes over it falls silent, so that the others
-// elect.
+// Resign gives up leadership. New proposals fail with ErrTransferring, and pending ones
+// complete as after any loss of leadership. The replica tries to transfer leadership to each of
+// the successors that is a live voter, and then to the other live voters, most up-to-date
+// first. If none takes over, it stops sending so that the others hold an election.
 //
-// It returns nil once this replica leads no more: after a round trip if the
-// first is well, after an election timeout for each voter and two more at most.
-// The error is Retry: *NotLeaderError, or ErrNoTarget in a group with one voter,
-// which leads on. If ctx ends first it goes on.
+// Resign returns nil once this replica is no longer the leader. That takes a round trip if the
+// first target is healthy, and at most one election timeout per voter, plus two. It fails with
+// *NotLeaderError, or with ErrNoTarget if this is the only voter; both match ErrRetry. If ctx
+// ends first, the resignation continues.
 func (g *Group) Resign(ctx context.Context, successors ...ReplicaID) error {
 	t := &transfer{done: make(chan error, 1), resign: true}
 	if err := g.host.call(ctx, func() { g.host.loop.resign(g, successors, t) }); err != nil {
@@ -331,7 +321,7 @@ func (g *Group) Resign(ctx context.Context, successors ...ReplicaID) error {
 	return g.awaitEnd(ctx, t.done)
 }
 
-// awaitEnd waits for the outcome of a call that the loop has taken in.
+// awaitEnd waits for the result of a request that the loop has accepted.
 func (g *Group) awaitEnd(ctx context.Context, done <-chan error) error {
 	ended, err := await(ctx, g.host, done)
 	if err != nil {
@@ -340,10 +330,9 @@ func (g *Group) awaitEnd(ctx context.Context, done <-chan error) error {
 	return ended
 }
 
-// State returns what this replica is at one moment, without its tail: where its
-// log stands, the configuration as of exactly Log.LastIndex, and what it promises
-// (which may still be on its way to the disk, as the term that it is in). Retry:
-// it is closed, or ctx ended.
+// State returns a consistent snapshot of the replica without its tail: the log position, the
+// configuration as of Log.LastIndex, and the hard state, which may not be durable yet. It fails
+// with ErrRetry if the group is closed or ctx ends.
 func (g *Group) State(ctx context.Context) (storage.ReplicaState, error) {
 	answer := make(chan storage.ReplicaState, 1)
 	err := g.host.inLoop(ctx, func(done chan<- error) {
@@ -364,12 +353,10 @@ func (g *Group) State(ctx context.Context) (storage.ReplicaState, error) {
 	return <-answer, nil
 }
 
-// Flush waits until everything is applied that this replica knows to be committed
-// when it is called, and syncs its log: on return the log's files have all of it,
-// and nothing of it is in the journal alone. What becomes known meanwhile is not
-// waited for. Retry, and the files may have less: the group is closed or failed
-// (ErrClosed, *GroupFailedError), or fails now because its log could not be synced,
-// or ctx ended.
+// Flush waits until the commit index at the time of the call is applied, and then syncs the
+// log, so that those entries no longer depend on the journal. Errors match ErrRetry: the group
+// is closed (ErrClosed) or has failed (*GroupFailedError), ctx ended, or the sync failed, which
+// also fails the group.
 func (g *Group) Flush(ctx context.Context) error {
 	err := g.host.inLoop(ctx, func(done chan<- error) { g.host.loop.flush(g, done) })
 	if err != nil {
@@ -382,7 +369,7 @@ func (g *Group) Flush(ctx context.Context) error {
 	return nil
 }
 
-// flush is a call of Group.Flush that waits for the entry at index to be applied.
+// flush is a call to Group.Flush that waits for index to be applied.
 type flush struct {
 	index Index
 	done  chan<- error
@@ -401,7 +388,7 @@ func (l *loop) flush(g *Group, done chan<- error) {
 	l.answerFlushes(g)
 }
 
-// answerFlushes ends the calls whose entries are applied.
+// answerFlushes completes the flushes whose index is applied.
 func (l *loop) answerFlushes(g *Group) {
 	applied := Index(g.applied.Load())
 	g.loop.flushes = slices.DeleteFunc(g.loop.flushes, func(f flush) bool {
@@ -413,11 +400,10 @@ func (l *loop) answerFlushes(g *Group) {
 	})
 }
 
-// CutJournal has the journal begin a new generation with the next round, and the
-// table say so, although it is not full yet. Two of these that have ended remove
-// the files of what was trimmed, which on an idle node would stay. It does not
-// wait, and is a matter of minutes: each costs a sync of all logs that were
-// written since the last one.
+// CutJournal requests a journal rotation and a checkpoint even though the current generation is
+// not full, and returns at once. Trimmed log files are deleted after two checkpoints, which an
+// idle node would not otherwise write. Each checkpoint syncs all logs written since the last
+// one, so calls should be minutes apart.
 func (h *Host) CutJournal() {
 	h.mailbox.post(func(in *inbox) {
 		in.calls = append(in.calls, func() {
@@ -427,10 +413,8 @@ func (h *Host) CutJournal() {
 	})
 }
 
-// TrimLog lets go the front of the group's log: if more than limit bytes of it
-// are at or below upTo, as many of its segments as leave keep bytes of them.
-// Followers that need what is gone are told by OnBehind of theirs. Nothing at or
-// below upTo may be needed to open the group again: its state machine has it
-// durably. It is for StateMachine.Applied alone to call, which is not called
-// beside an append.
+// TrimLog deletes the oldest segments of the log if more than limit bytes are at or below upTo,
+// retaining at least keep of those bytes. The state machine must have persisted its state up to
+// upTo. Followers that need deleted entries get a call to GroupOptions.OnBehind. Call TrimLog
+// only from StateMachine.Applied, which never runs concurrently with an append.
 func (g *Group) TrimLog(upTo Index, limit, keep int64) error { return g.log.Trim(upTo, limit, keep) }

@@ -28,7 +28,7 @@ import (
 // Further comparisons are skipped.
 const maxChecksumReads = 1024
 
-// checksumRead asks for the checksum of an entry that is not in memory.
+// checksumRead is a request for the checksum of an entry that is not in memory.
 type checksumRead struct {
 	log   *storage.Log
 	index Index
@@ -89,7 +89,7 @@ func (l *loop) historyNotice(n inboundNotice) {
 	}
 }
 
-// halt stops the node for good and informs the leader.
+// halt permanently stops the node and notifies the leader.
 func (l *loop) halt(g *Group, peer NodeID, leader ReplicaID, cause *storage.HistoryError) {
 	if l.h.Failed() != nil {
 		return

@@ -9,44 +9,43 @@ import (
 	"go.uber.org/zap"
 )
 
-// Host runs the raft groups of one node over one journal. Its methods are safe
-// for concurrent use.
+// Host runs the raft groups of one node over one journal. Its methods are safe for concurrent
+// use.
 //
-//	goroutine     started by         owns                          ends
-//	loop          Open               all cores, the outbox         Close, Abort
-//	writer        Open               the round that is written     when the loop ended
-//	checkpointer  a rotation         the captured states           when the table is written
-//	apply         a group with work  the batch that is applied     when no group has any
-//	catch-up      a lagging node     one batch of log reads        when the batch is read
-//	busy pings    Config.Sleep       nothing                       Close, Abort
+//	goroutine     started by         owns                     ends
+//	loop          Open               all cores, the outbox    on Close or Abort
+//	writer        Open               the round being written  after the loop
+//	checkpointer  a rotation         the captured states      when the checkpoint is written
+//	apply         a group with work  the batch being applied  when no group has work
+//	catch-up      a lagging node     one batch of log reads   when the batch is read
+//	busy pings    Config.Sleep       nothing                  on Close or Abort
 type Host struct {
 	cfg      Config
 	stats    counters
 	appliers applyQueue
 	mailbox  *mailbox
 	loop     *loop
-	loopDone chan struct{} // closed when the loop ended
+	loopDone chan struct{} // closed when the loop has exited
 	wg       sync.WaitGroup
 	failed   atomic.Pointer[HostFailedError]
-	full     atomic.Pointer[DiskFullError] // nil: there is room
+	full     atomic.Pointer[DiskFullError] // nil unless the disk is full
 	admitted atomic.Int64                  // bytes of entries accepted since full was last set
-	stalled  atomic.Int64                  // nanoseconds that a round is late; 0: it is not
+	stalled  atomic.Int64                  // duration of the current stall in nanoseconds, or 0
 	ticks    atomic.Int64                  // loop.ticks, for other goroutines
 
-	ending  atomic.Bool   // somebody ends the host
-	stop    chan struct{} // closed to end the loop
-	ended   chan struct{} // closed when all has ended
+	ending  atomic.Bool   // shutdown has begun
+	stop    chan struct{} // closed to stop the loop
+	ended   chan struct{} // closed when shutdown is complete
 	aborted atomic.Bool
 
 	mu struct {
 		sync.RWMutex
-		groups map[ReplicaID]*Group // open; changed by the loop alone
+		groups map[ReplicaID]*Group // open groups; only the loop modifies it
 	}
 }
 
-// Open starts a host over a store that was just opened. All its replicas are
-// dormant until OpenGroup: they take no part, but the journal goes on carrying
-// what they promised.
+// Open starts a host on a newly opened store. Each replica is dormant until OpenGroup: it does
+// not participate in its group, but the journal preserves its state.
 func Open(cfg Config) (*Host, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -64,7 +63,7 @@ func Open(cfg Config) (*Host, error) {
 	return h, nil
 }
 
-// Failed returns why the node stopped (*HostFailedError), or nil.
+// Failed returns a *HostFailedError if the host has failed, or nil.
 func (h *Host) Failed() error {
 	if err := h.failed.Load(); err != nil {
 		return err
@@ -72,13 +71,12 @@ func (h *Host) Failed() error {
 	return nil
 }
 
-// Stats returns what the host did so far. It is cheap.
+// Stats returns the host's counters and gauges. It is cheap.
 func (h *Host) Stats() Stats { return h.stats.snapshot() }
 
-// HandleFrame takes in a frame that another node's Sender was given; the host
-// owns it from now on. It does not block. A frame that is malformed is lost,
-// as are messages that are for no open replica, that come from another node
-// than their sender lives on, or for which there is no room.
+// HandleFrame processes a frame from the Sender of another node. It takes ownership of frame
+// and does not block. It drops malformed frames, and messages that are for no open replica,
+// come from the wrong node for their sender, or exceed a memory or disk limit.
 func (h *Host) HandleFrame(from NodeID, frame []byte) {
 	h.stats.framesReceived.Add(1)
 	if isPing(frame) {
@@ -147,9 +145,9 @@ func (h *Host) group(r ReplicaID) *Group {
 	return h.mu.groups[r]
 }
 
-// admit takes size bytes of the budget of what waits. What comes when nothing
-// waits always fits. Entries that are not committed do not count once they are
-// written: only more of them may get them committed, or cut off.
+// admit counts size bytes of received entries against the limits, and reports whether they fit.
+// They fit in memory whenever nothing else is waiting. Uncommitted entries stop counting once
+// written, because it may take further appends to commit or truncate them.
 func (g *Group) admit(size int64) bool {
 	if size == 0 {
 		return true
@@ -163,7 +161,7 @@ func (g *Group) admit(size int64) bool {
 	if mine > 0 && mine+size > cfg.MaxUnwrittenBytes || all > 0 && all+size > cfg.MaxUnwrittenBytesPerNode {
 		return false
 	}
-	// Slow state machines do not hold up groups that are not behind.
+	// Slow state machines must not block groups that have applied everything.
 	if unapplied > 0 && stats.unapplied.Load()+size > cfg.MaxUnwrittenBytesPerNode {
 		return false
 	}
@@ -171,13 +169,12 @@ func (g *Group) admit(size int64) bool {
 	return true
 }
 
-// setUnapplied is called by the loop.
+// setUnapplied updates the counts of unapplied bytes. Only the loop calls it.
 func (g *Group) setUnapplied(size int64) {
 	g.host.stats.unapplied.Add(size - g.unapplied.Swap(size))
 }
 
-// holdUnwritten counts bytes that wait to be written; negative: that were, or
-// never will be.
+// holdUnwritten adds size, which may be negative, to the counts of unwritten bytes.
 func (g *Group) holdUnwritten(size int64) {
 	g.unwritten.Add(size)
 	g.host.stats.unwritten.Add(size)
@@ -196,8 +193,8 @@ func (h *Host) call(ctx context.Context, f func()) error {
 	return err
 }
 
-// await waits for what the loop sends or closes. The channel holds what is
-// sent: who waits may be gone by then, and the loop never waits.
+// await waits until the loop sends on or closes a channel. A channel that is sent on must be
+// buffered, because the caller may have given up and the loop must not block.
 func await[T any](ctx context.Context, h *Host, sent <-chan T) (got T, err error) {
 	select {
 	case got = <-sent:
@@ -214,7 +211,7 @@ func await[T any](ctx context.Context, h *Host, sent <-chan T) (got T, err error
 	}
 }
 
-// fail ends all acknowledging on this node.
+// fail marks the host as failed, so that it acknowledges nothing more.
 func (h *Host) fail(cause error) *HostFailedError {
 	err := &HostFailedError{Cause: cause}
 	if !h.failed.CompareAndSwap(nil, err) {

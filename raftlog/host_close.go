@@ -10,21 +10,19 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// flushGroups is up to how many replicas Close leaves a fresh checkpoint for:
-// it syncs their logs, one by one.
+// flushGroups is the maximum number of open groups for which Close writes a checkpoint, which
+// syncs their logs one by one.
 const flushGroups = 128
 
-// Close stops the host in good order: it resigns every leadership, all at once
-// (see Group.Resign), which a dead voter cannot keep it from, for as long as ctx
-// and for an election timeout for each voter and two more; writes what waits, and leaves a
-// checkpoint if that is cheap, so that the next start reads little. What
-// still waits then ends: proposals that reached a log as Unknown, all else as
-// Retry, with ErrClosed.
+// Close shuts the host down gracefully. It resigns all leaderships concurrently (see
+// Group.Resign), and waits for that until ctx ends, or for one election timeout per voter, plus
+// two. It then writes pending frames and, if that is cheap, a checkpoint that speeds up the
+// next start. Remaining requests fail with ErrClosed, which matches ErrOutcomeUnknown for
+// proposals already in a log and ErrRetry for the rest.
 //
-// When it returns no goroutine is left and nothing writes to the store any
-// more. It waits for a sync, a batch being applied and a callback that are
-// under way, whatever ctx says. It is idempotent, and safe beside Abort. The
-// error is that of the node, if it failed.
+// When Close returns, all goroutines have exited and the host no longer writes to the store. It
+// waits for any sync, apply or callback in progress, regardless of ctx. It is idempotent and
+// may be called concurrently with Abort. It returns the result of Failed.
 func (h *Host) Close(ctx context.Context) error {
 	if h.Failed() == nil {
 		h.handOver(ctx)
@@ -34,15 +32,15 @@ func (h *Host) Close(ctx context.Context) error {
 	return h.Failed()
 }
 
-// Abort stops the host at once, as a crash would: no hand-over and no flush.
-// It returns when no goroutine is left and nothing writes any more; a sync, an
-// apply and a callback under way are waited for. It is idempotent.
+// Abort stops the host like a crash, without transferring leadership or flushing. It waits for
+// any sync, apply or callback in progress, and returns when all goroutines have exited. It is
+// idempotent.
 func (h *Host) Abort() {
 	h.aborted.Store(true)
 	h.end(false)
 }
 
-// handOver resigns in every led group.
+// handOver resigns all leaderships of this host.
 func (h *Host) handOver(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -74,7 +72,7 @@ func (h *Host) handOver(ctx context.Context) {
 	}
 }
 
-// flush writes what waits for a round to ride along with.
+// flush writes all queued frames, including those that need no sync of their own.
 func (h *Host) flush(ctx context.Context) {
 	written := make(chan struct{})
 	err := h.call(ctx, func() { h.loop.afterAll(func(error) { close(written) }) })
@@ -83,8 +81,8 @@ func (h *Host) flush(ctx context.Context) {
 	}
 }
 
-// end stops the loop and waits for everything. The first one to come decides
-// about the checkpoint; all others wait on a channel for it.
+// end stops the loop and waits for all goroutines. The first caller decides whether to write a
+// checkpoint, and later callers wait for it.
 func (h *Host) end(flush bool) {
 	if !h.ending.CompareAndSwap(false, true) {
 		<-h.ended
@@ -100,7 +98,7 @@ func (h *Host) end(flush bool) {
 	}
 }
 
-// exit ends everything that waits, in the loop's last moment.
+// exit fails all pending requests when the loop stops.
 func (l *loop) exit() {
 	defer close(l.h.loopDone)
 	l.ticker.Stop()
@@ -109,7 +107,7 @@ func (l *loop) exit() {
 	close(l.journal.rounds)
 	l.rest = l.h.mailbox.close()
 	for _, d := range append(l.due, l.rest.due...) {
-		l.callOne(d) // all that it may do now is to hear that the host has ended
+		l.callOne(d) // accepted callbacks must run, although their proposals will fail
 	}
 	l.rest.refuse()
 	if l.taken != nil {
@@ -122,7 +120,7 @@ func (l *loop) exit() {
 	l.journal.filling.end(ErrClosed)
 }
 
-// refuse ends the calls that the loop did not come to.
+// refuse fails the proposals and reads that the loop has not processed.
 func (b *inbox) refuse() {
 	for _, p := range b.proposals {
 		if p == nil {
@@ -141,7 +139,7 @@ func (b *inbox) refuse() {
 	}
 }
 
-// leaveCheckpoint rotates and writes the table. Nothing else runs any more.
+// leaveCheckpoint rotates the journal and writes a checkpoint. All goroutines have exited.
 func (l *loop) leaveCheckpoint() error {
 	if r := l.rest.round; r != nil && !r.rotate {
 		l.roundDone(r)
@@ -159,7 +157,7 @@ func (l *loop) leaveCheckpoint() error {
 	}
 	err = l.h.cfg.Store.Checkpoint(generation, states)
 	if logs := (*storage.LogsFailedError)(nil); errors.As(err, &logs) {
-		return nil // it is made, and their groups have failed
+		return nil // the checkpoint was written without the failed logs
 	}
 	return err
 }

@@ -11,46 +11,41 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// GroupOptions says which replica to open, and what for.
+// GroupOptions holds the arguments of Host.OpenGroup.
 type GroupOptions struct {
 	Group   GroupID
 	Replica ReplicaID
-	// Peers says on which node each replica lives; see Group.UpdatePeers.
+	// Peers maps replicas to their nodes; see Group.UpdatePeers.
 	Peers map[ReplicaID]NodeID
-	// Create begins the replica if the store does not know it: a frame that
-	// says so is durable before its first vote. It lists the replica if the
-	// command that created the group does; all others begin with nothing, index 0
-	// and no configuration, and learn theirs from the leader: they never campaign
-	// before.
+	// Create, if not nil, is the initial state to use if the store does not have the replica.
+	// It is made durable before the replica can vote. For an initial member of the group,
+	// Create.Conf must list the replica. A replica that is added later starts at index 0 with
+	// no configuration, and does not campaign until it has received one from the leader.
 	Create *Begin
-	// Machine is what committed entries are applied to. Required.
+	// Machine receives the committed entries. It is required.
 	Machine StateMachine
-	// State is where a state machine with a state of its own stands. It is
-	// given what is above State.Index, also when the group's log holds it
-	// already, and the log what it misses, also when the state machine has it.
-	// State.Index 0 means that nothing was applied since the creation; that is a
-	// *StateError if the log begins later than that. Nil: the
-	// group's log is the state, and Machine is at its end.
+	// State is the position of a state machine that persists its own state. The state machine
+	// receives all entries after State.Index, and the log all entries that it lacks, even if
+	// the other already has them. State.Index 0 means that nothing was applied since the group
+	// was created; OpenGroup then returns a *StateError if the log was trimmed or reset.
+	//
+	// If State is nil, the log is the state, and applying resumes at its end.
 	State *AppliedState
-	// Recover, if not nil, is called with the group's log before anything is
-	// applied: what is in the log was applied by an earlier process. An error
-	// fails OpenGroup.
+	// Recover, if not nil, is called with the group's log before any entry is applied. The log
+	// holds the entries that were applied before the restart. An error fails OpenGroup.
 	Recover func(*storage.Log) error
-	// Essential, if not nil, says of a proposal that it is taken in on a full
-	// disk too (see Host.SetDiskFull): because it is small and frees space, or
-	// keeps the group alive. It is called by whoever calls Propose, from many
-	// goroutines at a time.
+	// Essential, if not nil, reports whether a proposal is accepted even on a full disk (see
+	// Host.SetDiskFull). Use it for small commands that free space or keep the group available.
+	// It is called concurrently, on the goroutines that call Propose.
 	Essential func(data []byte) bool
-	// OnBehind is told when the group's leader, on that node, says that this
-	// replica needs what is not in the leader's log any more: a snapshot is to be
-	// fetched and to become the replica's log. It comes again every now and then
-	// until that is so. It is called by the loop: it must not block and may not
-	// call into the host.
+	// OnBehind, if not nil, is called when the leader reports that this replica needs entries
+	// that are no longer in the leader's log. The owner should fetch a snapshot from that node
+	// and call Host.ResetGroup; until then the call repeats periodically. It runs on the host's
+	// loop and must not block or call the host.
 	OnBehind func(leader NodeID)
-	// OnStatus is told when role, term, vote, leader, transferee,
-	// readability or the configuration changed, beginning with the first look. It is called by the
-	// loop: it must not block and may not call into the host, except for
-	// Propose.
+	// OnStatus, if not nil, is called with the initial status and whenever the role, term,
+	// vote, leader, transferee, readability or configuration changes. It runs on the host's
+	// loop and must not block or call the host, except to propose.
 	OnStatus func(Status)
 }
 
@@ -66,13 +61,14 @@ func (o *GroupOptions) validate() error {
 	return nil
 }
 
-// OpenGroup opens a replica: it takes part from now on. It waits for a sync if
-// it creates the replica, and reads only what the log's open does and the
-// entries that GroupOptions.State lacks. It fails
-// with Refused: ErrUnknownReplica, ErrReplicaOpen, ErrSetAside; with a
-// *StateError if something promised is gone; or with the log's own errors.
-// After storage.ErrLogFailed, call it again later: the host recovers the log from
-// the journal in the background.
+// OpenGroup opens a replica, which then participates in its group. It waits for a sync if it
+// creates the replica. Apart from opening the log, it reads only the entries that
+// GroupOptions.State lacks.
+//
+// It fails with ErrUnknownReplica, ErrReplicaOpen or ErrSetAside, which match ErrRefused; with
+// a *StateError if durable state is missing; or with an error from the log. After
+// storage.ErrLogFailed, call it again later: the host recovers the log from the journal in the
+// background.
 func (h *Host) OpenGroup(o GroupOptions) (*Group, error) {
 	if err := o.validate(); err != nil {
 		return nil, err
@@ -103,10 +99,10 @@ func (h *Host) OpenGroup(o GroupOptions) (*Group, error) {
 	return g, nil
 }
 
-// RepairLog calls f with the partition log of a replica that is not open, for one that
-// OpenGroup refuses with a *storage.DamageError: see storage.Verifier. The log is as of
-// the last checkpoint, and f must not append to it. Meanwhile the replica cannot be
-// opened. The errors are those of OpenGroup, and that of f.
+// RepairLog calls f with the partition log of a closed replica. Use it when OpenGroup fails
+// with a *storage.DamageError; see storage.Verifier. The log is as of the last checkpoint, and
+// f must not append to it. The replica cannot be opened until f returns. RepairLog returns the
+// error of f, or one of the errors of OpenGroup.
 func (h *Host) RepairLog(group GroupID, replica ReplicaID, f func(*storage.Log) error) error {
 	st, err := h.claim(&GroupOptions{Group: group, Replica: replica})
 	if err != nil {
@@ -121,11 +117,10 @@ func (h *Host) RepairLog(group GroupID, replica ReplicaID, f func(*storage.Log) 
 	return errors.Join(err, log.Close())
 }
 
-// Replicas returns what is durable of every replica that this node knows, open,
-// dormant or set aside, by replica and without tails. A replica that is being
-// created or set aside counts as that once it is durable. It waits for a turn
-// of the loop, so not for a disk; OnStatus may not call it. Nil once the host
-// is closed.
+// Replicas returns the durable state of all replicas on this node, whether open, dormant or
+// detached, sorted by ID and without tails. A creation or a call to SetAside shows once it is
+// durable. Replicas waits for the host's loop but not for the disk, so OnStatus must not call
+// it. It returns nil after the host is closed.
 func (h *Host) Replicas() []storage.ReplicaState {
 	answer := make(chan []storage.ReplicaState, 1)
 	if err := h.call(context.Background(), func() { answer <- h.loop.replicas() }); err != nil {
@@ -150,7 +145,7 @@ func (l *loop) replicas() []storage.ReplicaState {
 	return states
 }
 
-// claimed is the answer to a claim.
+// claimed is the result of a claim.
 type claimed struct {
 	st  storage.ReplicaState
 	err error
@@ -197,8 +192,8 @@ func (l *loop) claim(o *GroupOptions, settle func(storage.ReplicaState, error)) 
 	}
 }
 
-// busy reports whether the replica, or another one of its group, is open,
-// being opened or not quite closed.
+// busy reports whether the replica or another one of its group is open or opening, or the
+// replica is still closing.
 func (l *loop) busy(o *GroupOptions) bool {
 	for r, g := range l.opening {
 		if r == o.Replica || g == o.Group {
@@ -211,7 +206,7 @@ func (l *loop) busy(o *GroupOptions) bool {
 	return l.isOpen(o.Replica) || l.byID[o.Group] != nil
 }
 
-// create makes the replica durable.
+// create writes the replica's initial state to the journal.
 func (l *loop) create(o *GroupOptions, settle func(storage.ReplicaState, error)) {
 	begin := *o.Create
 	st := storage.ReplicaState{
@@ -237,10 +232,9 @@ func (l *loop) create(o *GroupOptions, settle func(storage.ReplicaState, error))
 	})
 }
 
-// creationIndex is where the log of a replica begins that the creating command
-// lists; one that starts empty begins at 0. A log that begins later, or was begun
-// anew, does so because the state machine had all that is not in it: a state
-// machine that has nothing is not at its start but gone.
+// creationIndex is the index at which the logs of a group's initial members begin. Replicas
+// that are added later begin at 0. A log begins later only after a trim or a reset, so an empty
+// state machine with such a log has lost its state.
 const creationIndex Index = 1
 
 // prepare opens the log and starts the core.
@@ -261,7 +255,7 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 		if machine.Index == 0 && st.Log.Reset == 0 && st.Log.StartIndex <= creationIndex {
 			machine = &AppliedState{Index: st.Log.StartIndex, Conf: machine.Conf}
 			if len(machine.Conf.Voters) == 0 {
-				machine.Conf = st.Conf // no change can have been applied if none is known
+				machine.Conf = st.Conf // no change was applied yet
 			}
 		}
 		g.ownState, g.machineAt = true, machine.Index
@@ -293,7 +287,7 @@ func (h *Host) prepare(o *GroupOptions, st storage.ReplicaState) (*Group, error)
 	return g, nil
 }
 
-// install makes the group take part.
+// install adds the group to the loop.
 func (l *loop) install(g *Group) error {
 	delete(l.opening, g.replica)
 	if err := l.h.Failed(); err != nil {
@@ -316,7 +310,7 @@ func (l *loop) install(g *Group) error {
 	return nil
 }
 
-// beginsEmpty reports whether a replica begins with nothing.
+// beginsEmpty reports whether b has no entries and no configuration.
 func beginsEmpty(b *Begin) bool {
 	return b.Index == 0 && b.Term == 0 && b.NextOffset == 0 && len(b.Conf.Voters) == 0 && len(b.Conf.Learners) == 0 &&
 		len(b.Conf.VotersOutgoing) == 0

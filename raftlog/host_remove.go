@@ -11,18 +11,16 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// CloseGroup takes a replica out of its group's work on this node until it is
-// opened again; its journal state is carried on. It waits for the batch that
-// its state machine is applying and syncs its log. Closing what is not open is
-// no error. If ctx ends first, the group takes no part any more, and another
-// call may finish.
+// CloseGroup closes a replica until it is opened again. The journal preserves its state.
+// CloseGroup waits for the batch being applied and syncs the log. Closing a replica that is not
+// open succeeds. If ctx ends first, the replica may be left stopped but not fully closed; call
+// CloseGroup again to finish.
 func (h *Host) CloseGroup(ctx context.Context, r ReplicaID) error {
 	return h.closeGroup(ctx, r, false)
 }
 
-// SetAside closes a replica for ever: it will never be opened again, and its
-// directory may be moved away once SetAside returned nil, because that is
-// durable then. It is idempotent.
+// SetAside closes and detaches a replica, so that it can never be opened again. Once it returns
+// nil, the change is durable and the replica's directory may be moved. It is idempotent.
 func (h *Host) SetAside(ctx context.Context, r ReplicaID) error {
 	return h.closeGroup(ctx, r, true)
 }
@@ -53,10 +51,9 @@ func (h *Host) closeGroup(ctx context.Context, r ReplicaID, forEver bool) error 
 	return settled
 }
 
-// Retire tells every replica that is open here that it was removed from its group, as
-// Config.Removed does for one: somebody who knows said that this node is out of its
-// cluster for good. They take no part any more, and their role is RoleRemoved. It
-// returns at once, and does nothing on a host that is closed.
+// Retire marks all open replicas as removed: they stop participating and get RoleRemoved. Call
+// it when the node has been permanently removed from the cluster. It does not block, and does
+// nothing on a closed host.
 func (h *Host) Retire() {
 	h.mailbox.post(func(in *inbox) {
 		in.calls = append(in.calls, func() {
@@ -68,7 +65,8 @@ func (h *Host) Retire() {
 	})
 }
 
-// park takes a group out of all work. It returns nil if it is not open.
+// park removes a group from the loop and returns it. It returns nil if the replica is neither
+// open nor already parked.
 func (l *loop) park(r ReplicaID) *Group {
 	g := l.h.group(r)
 	if g == nil {
@@ -93,20 +91,20 @@ func (l *loop) park(r ReplicaID) *Group {
 	}
 	g.setUnapplied(0)
 	g.applier.halt(ErrClosed)
-	l.endWaiting(g, g.applier.halted()) // what failed just before is why, not the close
+	l.endWaiting(g, g.applier.halted()) // report an earlier failure, if any, instead of ErrClosed
 	return g
 }
 
-// leaving is a replica on its way out, or to another log, until its frames are
-// durable. There is one per replica at most: who comes meanwhile joins it.
+// leaving is a close, detach, destroy or reset that waits for its frames to be durable. A
+// replica has at most one, and concurrent requests wait for it.
 type leaving struct {
 	forEver bool
 	done    []func(error)
-	then    []func() // that want more than this brings
+	then    []func() // requests that need further work afterwards
 }
 
-// settle makes a parked replica dormant, or sets a parked or dormant one aside,
-// once all its frames are durable.
+// settle makes a parked replica dormant, or detaches a parked or dormant one, once all its
+// frames are durable.
 func (l *loop) settle(r ReplicaID, forEver bool, done func(error)) {
 	if under := l.leaving[r]; under != nil {
 		if forEver && !under.forEver {
@@ -124,7 +122,7 @@ func (l *loop) settle(r ReplicaID, forEver bool, done func(error)) {
 	case l.h.Failed() != nil:
 		done(Retry(l.h.Failed()))
 	case l.opening[r] != 0 || l.isOpen(r):
-		// Opened since it was parked for this call, if it was.
+		// It was opened again in the meantime.
 		if forEver {
 			done(Retry(fmt.Errorf("%w: %v", ErrReplicaOpen, r)))
 		} else {
@@ -143,8 +141,8 @@ func (l *loop) isOpen(r ReplicaID) bool {
 	return l.h.group(r) != nil
 }
 
-// leave writes that a replica is set aside, if it is, and waits for what is on
-// its way to the disk.
+// leave waits until the replica's frames are durable. For a permanent close, it first adds a
+// FrameSetAside.
 func (l *loop) leave(st *storage.ReplicaState, forEver bool, done func(error)) {
 	r, group := st.Replica, st.Group
 	under := &leaving{forEver: forEver, done: []func(error){done}}
@@ -165,7 +163,7 @@ func (l *loop) leave(st *storage.ReplicaState, forEver bool, done func(error)) {
 	})
 }
 
-// end tells all who wait.
+// end notifies all waiters.
 func (u *leaving) end(err error) {
 	for _, f := range u.done {
 		f(err)
@@ -175,7 +173,7 @@ func (u *leaving) end(err error) {
 	}
 }
 
-// left makes a replica dormant whose frames are durable.
+// left makes a replica dormant after its frames have become durable.
 func (l *loop) left(r ReplicaID, forEver bool) {
 	st := l.dormant[r]
 	if g := l.parked[r]; g != nil {
@@ -188,15 +186,13 @@ func (l *loop) left(r ReplicaID, forEver bool) {
 	l.dormant[r] = st
 }
 
-// Destroy unlinks the directory of a replica that was set aside, and lets the
-// journal forget the replica. p says that it is no more: see package storage,
-// which compares. What it returns is what was unlinked, also with an error. The
-// replica's id must never be assigned again, which the proof vouches for.
+// Destroy deletes the directory of a replica that was detached with SetAside, and removes the
+// replica from the journal. The store checks p, which must prove that the replica is obsolete
+// and its ID will not be reused. Destroy returns what was deleted, even with an error.
 //
-// ErrUnknownReplica (Refused): there is nothing to destroy, or no longer. Refused
-// too: the proof does not speak of this replica (proof.ErrRefused), or the replica
-// was not set aside. Any other error is Retry, or Unknown: then the files are
-// gone, and the call is to be repeated until the journal says so, too.
+// The error matches ErrRefused if the replica does not exist (ErrUnknownReplica), p does not
+// cover it (proof.ErrRefused), or it was not detached. Other errors match ErrRetry or
+// ErrOutcomeUnknown. The files may then be gone already; repeat the call to update the journal.
 func (h *Host) Destroy(ctx context.Context, r ReplicaID, p proof.Proof) (storage.Destroyed, error) {
 	var st storage.ReplicaState
 	var err error
@@ -226,8 +222,7 @@ func (h *Host) Destroy(ctx context.Context, r ReplicaID, p proof.Proof) (storage
 	return done, settled
 }
 
-// setAsideReplica returns a replica that may be destroyed as far as this node is
-// concerned.
+// setAsideReplica returns the state of a detached replica, or an error if r is not one.
 func (l *loop) setAsideReplica(r ReplicaID) (storage.ReplicaState, error) {
 	st, known := l.dormant[r]
 	switch {
@@ -241,7 +236,7 @@ func (l *loop) setAsideReplica(r ReplicaID) (storage.ReplicaState, error) {
 	return st, nil
 }
 
-// destroy ends a replica in the journal, whose files are gone.
+// destroy removes a replica from the journal after its files have been deleted.
 func (l *loop) destroy(r ReplicaID, done func(error)) {
 	if under := l.leaving[r]; under != nil {
 		under.then = append(under.then, func() { l.destroy(r, done) })

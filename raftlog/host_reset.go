@@ -8,28 +8,28 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// ErrResetHeld is returned by ResetGroup when the replica's log holds the
-// snapshot's entry already: the log stays, and leads the state machine there. It
-// comes as Refused.
+// ErrResetHeld is returned by ResetGroup, with ErrRefused, if the log already has the
+// snapshot's last entry. The log is kept, and the state machine catches up from it.
 var ErrResetHeld = errors.New("raftlog: the log of the replica holds the snapshot's entry")
 
-// ResetGroup begins the log of a replica anew at a snapshot of its group, which
-// its owner has and made durable: at b.Index, with the configuration as of
-// exactly that entry. b.Reset is a random id. If the snapshot is files of the
-// log, they are staged under that id, and b.Log says where they end. term is
-// that of the replica that the snapshot came from, read after it was taken: it
-// knew the entry to be committed in that term, so this replica, which will vouch
-// for the entry, follows no leader of an earlier one any more.
+// ResetGroup replaces the log of a replica with one that starts at a snapshot, which the caller
+// has made durable. b.Index is the snapshot's last entry, b.Conf is the configuration as of
+// that entry, and b.Reset is a random ID. If the snapshot consists of log files, they must be
+// staged under that ID, and b.Log gives their end.
 //
-// The replica is closed, if it is open, and has to be opened again. If the
-// snapshot is refused before that, it is still open, and OpenGroup says
-// ErrReplicaOpen. On nil the reset is durable: a node that is opened again finds
-// the replica at b. What its log had is unlinked when it is opened. A term and a
-// vote in it are kept, and nothing of the committed log is ever dropped.
+// term is the term of the snapshot's sender, read after the snapshot was taken. The entry is
+// known to be committed only from that term on, so the replica stops following leaders of
+// earlier terms.
 //
-// Errors: *ResetError, ErrResetHeld, ErrUnknownReplica (Refused: the log is as it
-// was); ErrReplicaOpen (Retry: somebody opened it meanwhile); Unknown: ctx, or
-// the node, ended before it was known. Then Replicas tells, or the next start.
+// ResetGroup closes the replica, and the caller must open it again. If the snapshot is rejected
+// before that, the replica stays open and OpenGroup returns ErrReplicaOpen. On success the
+// reset is durable, and the old log files are deleted at the next open. The term never
+// decreases, a vote in the current term is kept, and no committed entry is lost.
+//
+// *ResetError, ErrResetHeld and ErrUnknownReplica match ErrRefused and leave the log unchanged.
+// ErrReplicaOpen matches ErrRetry and means that the replica was opened concurrently.
+// ErrOutcomeUnknown means that ctx ended or the host stopped; check Replicas, if necessary
+// after a restart.
 func (h *Host) ResetGroup(ctx context.Context, r ReplicaID, b Begin, term Term) error {
 	if err := h.inLoop(ctx, func(answer chan<- error) { answer <- h.loop.mayReset(r, &b) }); err != nil {
 		return err
@@ -42,21 +42,20 @@ func (h *Host) ResetGroup(ctx context.Context, r ReplicaID, b Begin, term Term) 
 	})
 }
 
-// RestoreLog makes a copy of another replica's log, staged like that of a reset, the
-// log of a replica that is not open because its own is lost: see CheckRestore. Unlike
-// ResetGroup it does not take entries of the journal's tail for a log that leads
-// there. On nil the copy is durably the replica's log, which is to be opened then.
+// RestoreLog replaces the lost log of a closed replica with a copy of another replica's log,
+// staged as for ResetGroup. Unlike ResetGroup, it installs the copy even if the journal has the
+// copy's last entry; see CheckRestore. On success the change is durable, and the caller should
+// open the replica.
 //
-// Errors: *ResetError, ErrUnknownReplica (Refused: nothing has changed); ErrReplicaOpen
-// (Retry); Unknown: ctx, or the node, ended before it was known.
+// *ResetError and ErrUnknownReplica match ErrRefused, and ErrReplicaOpen matches ErrRetry.
+// ErrOutcomeUnknown means that ctx ended or the host stopped.
 func (h *Host) RestoreLog(ctx context.Context, r ReplicaID, b Begin, term Term) error {
 	return h.inLoop(ctx, func(answer chan<- error) {
 		h.loop.replaceLog(r, &b, term, true, func(err error) { answer <- err })
 	})
 }
 
-// inLoop runs f in the loop and waits for the one answer that it gives, then or
-// later.
+// inLoop runs f on the loop and waits for one result, which may be sent after f returns.
 func (h *Host) inLoop(ctx context.Context, f func(answer chan<- error)) error {
 	answer := make(chan error, 1)
 	if err := h.call(ctx, func() { f(answer) }); err != nil {
@@ -69,8 +68,8 @@ func (h *Host) inLoop(ctx context.Context, f func(answer chan<- error)) error {
 	return got
 }
 
-// mayReset looks whether a reset would be refused, before anything is closed for
-// it. It is asked again once all that is on its way to the disk is there.
+// mayReset checks a reset before the replica is closed for it. The check is repeated once the
+// replica's pending writes are durable.
 func (l *loop) mayReset(r ReplicaID, b *Begin) error {
 	st, known := l.dormant[r]
 	if g := l.h.group(r); g != nil {
@@ -88,8 +87,8 @@ func (l *loop) mayReset(r ReplicaID, b *Begin) error {
 	return err
 }
 
-// checkReset is CheckReset and what the journal asks of any reset: what it refuses
-// ends the node.
+// checkReset is CheckReset plus the journal's own validation. An invalid frame that reached the
+// journal would fail the node.
 func checkReset(st storage.ReplicaState, b *Begin) (held bool, err error) {
 	if err := b.Validate(); err != nil {
 		return false, &ResetError{Group: st.Group, Replica: st.Replica, Index: b.Index, Reason: err.Error()}
@@ -107,7 +106,7 @@ func (l *loop) reset(r ReplicaID, b *Begin, term Term, done func(error)) {
 	l.replaceLog(r, b, term, false, done)
 }
 
-// replaceLog is reset; lost: the replica has no log any more.
+// replaceLog implements reset and, if lost is true, RestoreLog.
 func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func(error)) {
 	st, known := l.dormant[r]
 	switch {
@@ -153,9 +152,9 @@ func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func
 	})
 }
 
-// resetFrames returns what is to be journalled of a reset, in one round, and what
-// it makes of the replica: first the term that it rests on, then the reset; or,
-// if the log holds the entry, that it is committed.
+// resetFrames returns the state after a reset, and the frames to write in one round: first the
+// sender's term, then the reset. If held is true, they only raise the term and mark the entry
+// committed.
 func resetFrames(st storage.ReplicaState, b *Begin, term Term, held bool) (storage.ReplicaState, []storage.Frame) {
 	var frames []storage.Frame
 	hard := st.Hard

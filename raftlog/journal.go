@@ -6,45 +6,44 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// journalQueue collects frames into rounds. One round is with the writer at
-// most; what comes meanwhile is the next.
+// journalQueue batches frames into rounds. The writer has at most one round, and frames that
+// arrive meanwhile form the next.
 type journalQueue struct {
 	rounds      chan *round // to the writer
-	flying      bool        // a round is with the writer
-	flyingTicks int         // since it was handed over
+	flying      bool        // the writer has a round
+	flyingTicks int         // ticks since the writer got it
 	filling     *round
 	number      uint64 // of filling, from 1
 	spare       *round
 
-	// A rotation is due when the generation reached its size, but not before
-	// the last one's checkpoint is done, nor before as much was written as the
-	// last one carried over: the tail of a group that does not apply any more
-	// may alone be larger than a generation. Or CutJournal asked for it (cut).
+	// A rotation is due when CutJournal requested one (cut) or the generation is full, but
+	// never while a checkpoint is in progress. A full generation must also have grown by as
+	// much as the last rotation carried over, because the tail of a group that has stopped
+	// applying can alone exceed the generation size.
 	full          bool
 	cut           bool
 	checkpointing bool
 	carried       int64
 	grown         int64
 
-	// A round is proven durable by the one behind it, so an idle journal gets
-	// one more, which also takes the commit indexes that were waiting for one
-	// to ride along with.
+	// Recovery knows that a round was synced only if another follows it, so an idle journal
+	// writes one more. That round also takes any queued commit indexes.
 	idleTicks int
 	unproven  bool
 }
 
-// markAfterTicks without a round an unproven one gets a successor.
+// markAfterTicks is the number of idle ticks before that extra round is written.
 const markAfterTicks = 4
 
 // round is one write and one sync of the journal.
 type round struct {
 	frames  []storage.Frame
 	acks    []ack
-	waiters []func(error) // called by the loop when the round is durable, or never will be
+	waiters []func(error) // called on the loop when the round is durable or has failed
 	bytes   int64         // of entries
-	urgent  bool          // somebody waits for it
+	urgent  bool          // a message or a caller waits for it
 
-	// A rotation: a new generation begins with the states as of now.
+	// For a rotation: the states that begin the new generation.
 	rotate     bool
 	states     []storage.ReplicaState
 	generation uint64
@@ -54,7 +53,7 @@ type round struct {
 	took time.Duration
 }
 
-// ack is what becomes durable of one group with a round.
+// ack describes the Appends of one group in a round.
 type ack struct {
 	group *Group
 	seq   Seq
@@ -65,9 +64,8 @@ func newJournalQueue() journalQueue {
 	return journalQueue{rounds: make(chan *round, 1), filling: new(round), number: 1, spare: new(round)}
 }
 
-// add puts an append effect into the next round. Frames of one group without
-// entries only say what the next one says better: rounds are atomic, so its
-// hard state can go into the frame before.
+// add adds an Append to the next round. Rounds are atomic, so a frame without entries is merged
+// with the adjacent frame of the same group.
 func (q *journalQueue) add(g *Group, a *Append) {
 	r, at := q.filling, &g.loop
 	size := int64(0)
@@ -96,8 +94,8 @@ func (q *journalQueue) add(g *Group, a *Append) {
 	}
 }
 
-// afterAll calls f, in the loop, when all that was added so far is durable, or
-// never will be; at once if the node has failed.
+// afterAll calls f on the loop when all frames added so far are durable or have failed. If the
+// host has already failed, it calls f at once.
 func (l *loop) afterAll(f func(error)) {
 	if err := l.h.Failed(); err != nil {
 		f(err)
@@ -108,8 +106,8 @@ func (l *loop) afterAll(f func(error)) {
 	q.filling.waiters = append(q.filling.waiters, f)
 }
 
-// startRound hands the next round to the writer if it is free and the round is
-// worth a sync.
+// startRound passes the next round to the writer, if the writer is idle and the round needs a
+// sync.
 func (l *loop) startRound() {
 	q := &l.journal
 	r := q.filling
@@ -133,7 +131,7 @@ func (l *loop) startRound() {
 	q.rounds <- r
 }
 
-// What a frame and a round take in the journal, about.
+// Approximate journal space of a frame header and of the smallest round, in bytes.
 const (
 	frameOverhead = 64
 	roundAtLeast  = 4 << 10
@@ -147,7 +145,7 @@ func frameSize(entries []storage.Entry) int64 {
 	return size
 }
 
-// size is what the round takes in the journal.
+// size estimates the journal space of the round, in bytes.
 func (r *round) size() int64 {
 	size := int64(0)
 	for i := range r.frames {
@@ -156,7 +154,7 @@ func (r *round) size() int64 {
 	return max(size, roundAtLeast)
 }
 
-// carrySize is what a rotation writes of the states.
+// carrySize estimates the bytes that a rotation writes for states.
 func carrySize(states []storage.ReplicaState) int64 {
 	size := int64(0)
 	for i := range states {
@@ -180,9 +178,9 @@ func (l *loop) capture() []storage.ReplicaState {
 	return states
 }
 
-// raiseCommits gives the frames behind a capture at least the commit index that
-// the capture has: a frame may have been made before what it waits behind was
-// applied, and a commit index never goes back in the journal.
+// raiseCommits raises the commit index of each frame to that of its replica's captured state.
+// The frame may be older than the capture, and a commit index must never decrease in the
+// journal.
 func (r *round) raiseCommits() {
 	commits := make(map[ReplicaID]Index, len(r.states))
 	for i := range r.states {
@@ -195,7 +193,7 @@ func (r *round) raiseCommits() {
 	}
 }
 
-// state is what is durable of the group.
+// state returns the durable state of the replica.
 func (g *groupLoop) state() storage.ReplicaState {
 	if g.frozen != nil {
 		return *g.frozen
@@ -237,7 +235,7 @@ func (h *Host) write(rounds <-chan *round) {
 // syncEndEvery is how often a busy journal syncs the record of its end.
 const syncEndEvery = time.Second
 
-// roundDone releases what waited for a round.
+// roundDone processes a finished round and notifies its waiters.
 func (l *loop) roundDone(r *round) {
 	q := &l.journal
 	q.flying = false
@@ -249,7 +247,7 @@ func (l *loop) roundDone(r *round) {
 		l.failHost(r.err)
 	}
 	if err := l.h.Failed(); err != nil {
-		// Also after a failure elsewhere: what is not acknowledged is not promised.
+		// After any host failure, even a successful round is not acknowledged.
 		r.end(err)
 		return
 	}
@@ -272,7 +270,7 @@ func (l *loop) roundDone(r *round) {
 	q.spare = r
 }
 
-// durable tells a core what became durable of it.
+// durable reports to a core that its Appends are durable.
 func (l *loop) durable(a ack, frames []storage.Frame) {
 	lg := &a.group.loop
 	lg.core.Appended(a.seq)
@@ -282,15 +280,15 @@ func (l *loop) durable(a ack, frames []storage.Frame) {
 		}
 		return
 	}
-	// A core that failed follows no more, perhaps since the middle of this
-	// round; but what the journal holds is never forgotten.
+	// A failed core stops tracking its durable state, possibly partway through this round.
+	// Track it here, so that a rotation loses nothing.
 	lg.freeze()
 	for i := range frames {
 		thaw(lg.frozen, &frames[i])
 	}
 }
 
-// freeze notes the durable state of a failed core, to be kept current by thaw.
+// freeze saves the durable state of a failed core, which thaw then keeps current.
 func (g *groupLoop) freeze() {
 	if g.frozen == nil {
 		st := g.core.State()
@@ -298,7 +296,7 @@ func (g *groupLoop) freeze() {
 	}
 }
 
-// end tells who waits.
+// end calls the waiters.
 func (r *round) end(err error) {
 	for i, f := range r.waiters {
 		r.waiters[i] = nil
@@ -318,8 +316,8 @@ func (l *loop) countRound(r *round) {
 	s.observeSync(r.took)
 }
 
-// thaw takes a durable frame into a frozen state. Frames that it holds already
-// change nothing if they are taken in order.
+// thaw applies a durable frame to a frozen state. Applying frames again, in order, has no
+// effect.
 func thaw(st *storage.ReplicaState, f *storage.Frame) {
 	if f.Replica != st.Replica || f.Kind != storage.FrameAppend {
 		return

@@ -21,7 +21,7 @@ type link struct {
 	process       uint64        // of the remote
 	heard         int           // tick of the last valid ping
 	busy, full    bool          // as of that ping
-	timeout       time.Duration // election timeout of the remote; 0 if it does not say
+	timeout       time.Duration // election timeout of the remote; 0 if unknown
 	session       *session      // nil while the link is down
 	sleepers      int           // sleeping replicas that depend on this link
 }
@@ -132,7 +132,7 @@ const (
 // ping shows that a host is alive and carries its sleep and wake records.
 type ping struct {
 	busy     bool          // the sender's loop is late
-	full     bool          // the sender's disk has no room for appends
+	full     bool          // the sender's disk has no space for appends
 	timeout  time.Duration // the sender's election timeout, in whole milliseconds; 0 if unknown
 	process  uint64        // random for each Host
 	session  uint64        // the sender's session id for this link

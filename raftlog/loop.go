@@ -10,38 +10,37 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// loop steps the cores of all groups of a host. A turn takes in all that came
-// since the last one, then looks once at each group that was touched, sends
-// one frame to each peer and, if the journal is free, hands it everything that
-// waits to be written: work that arrives while the journal syncs shares the
-// next sync, without any timer. Nothing in a turn waits for a disk, except for
-// the replay, after opening, of a state machine that is behind its own log.
+// loop drives the cores of all groups of a host. Each turn dispatches the inbox, collects the
+// effects of each dirty group, and sends the batched frames to each peer. If the journal is
+// idle, the turn also starts a round, so work that arrives during a sync shares the next one
+// without any timer. A turn never waits for the disk, except to replay the log for a newly
+// opened state machine that is behind it.
 type loop struct {
 	h       *Host
 	ticker  clock.Ticker
-	taken   *inbox    // being worked on
-	spare   *inbox    // nil while one is
-	due     []dueCall // of Group.OnTurn, to be called before the next inbox is taken
+	taken   *inbox    // being dispatched
+	spare   *inbox    // nil while taken is set
+	due     []dueCall // OnTurn callbacks to run before the next inbox is taken
 	out     *outbox
 	commits commitDelay
 	effects Effects
 	journal journalQueue
 	catchUp catchUp
-	disk    DiskState // as the cores were told
+	disk    DiskState // as last passed to the cores
 	rewinds rewinds
 
 	shortageTicks int // for which the store has lacked descriptors or space
 
 	groups  []*Group // open
-	dirty   []*Group // to be looked at
-	clean   []*Group // memory for the next dirty
+	dirty   []*Group // may have effects
+	clean   []*Group // reused for dirty
 	ticks   int
-	asked   map[ReplicaID]int // strangers, and the tick when Config.Removed was asked
+	asked   map[ReplicaID]int // tick of the last call to Config.Removed for each unknown sender
 	dormant map[ReplicaID]storage.ReplicaState
-	parked  map[ReplicaID]*Group  // closed, but their core still knows more than dormant
+	parked  map[ReplicaID]*Group  // closing; the core still holds the current state
 	opening map[ReplicaID]GroupID // claimed by an OpenGroup
 	leaving map[ReplicaID]*leaving
-	rest    *inbox // what came too late
+	rest    *inbox // the inbox that was left when the loop exited
 
 	checksumReads []checksumRead // the first is in progress
 
@@ -52,7 +51,7 @@ type loop struct {
 	naps    uint64   // last nap id
 }
 
-// groupLoop is what the loop alone knows of a group.
+// groupLoop is the state of a group that only the loop may access.
 type groupLoop struct {
 	core  *Core
 	place int // in loop.groups
@@ -62,18 +61,18 @@ type groupLoop struct {
 	commits        groupCommits
 	campaignsFirst bool // see Group.CampaignFirst
 
-	// frozen is the durable state of a group that failed: its core follows no
-	// more, but frames of it may still be on their way to the disk.
+	// frozen is the durable state of a failed group. Its core no longer tracks that state, but
+	// some of its frames may still be in flight.
 	frozen *storage.ReplicaState
-	ended  bool // its failure was told to all who waited
-	// damaged: see Group.SetDamaged.
+	ended  bool // its pending requests have been failed
+	// damaged is set by Group.SetDamaged.
 	damaged bool
 
 	proposals    map[ProposalID]*proposal
 	lastProposal ProposalID
-	reads        map[ReadID]*read // in the core
+	reads        map[ReadID]*read // waiting for a read index
 	lastRead     ReadID
-	confirmed    []*read // not applied yet
+	confirmed    []*read // waiting for their index to be applied
 	transfers    []*transfer
 	flushes      []flush
 	changes      map[ProposalID]*changeCall
@@ -82,7 +81,7 @@ type groupLoop struct {
 	lagging      []*follower // see catchUp
 	resends      []resend    // one per follower
 
-	// Where the last frame of this group is, if it is in round number round.
+	// The position of this group's last frame and its ack, valid only in the given round.
 	round      uint64
 	frame, ack int
 }
@@ -124,9 +123,9 @@ func (l *loop) run() {
 	}
 }
 
-// safely runs f. A panic in it is a bug of the host itself, or of a hook: what
-// it left half done must not be written or sent, so the node stops. The next
-// turn goes on behind what panicked, and ends everybody who waits.
+// safely runs f and fails the host if it panics. A panic is a bug in the host or a hook, and
+// partial work must not be written or sent. The next turn resumes after the item that panicked
+// and fails all pending requests.
 func (l *loop) safely(f func()) {
 	var err error
 	func() {
@@ -196,13 +195,13 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	}
 }
 
-// touch wakes the group and has it looked at in this turn.
+// touch wakes the group and marks it dirty.
 func (l *loop) touch(g *Group) {
 	l.wake(g)
 	l.mark(g)
 }
 
-// mark has the group looked at in this turn without waking it.
+// mark marks the group dirty without waking it.
 func (l *loop) mark(g *Group) {
 	if !g.loop.dirty {
 		g.loop.dirty = true
@@ -227,8 +226,8 @@ func (l *loop) turn() {
 	l.startRound()
 }
 
-// takeIn gives everything to the cores. It strikes out what it begins, so that
-// after a panic it can go on; a round that failed may be ended twice.
+// takeIn dispatches the contents of an inbox. It clears each item first, so that it can resume
+// after a panic. Only a failed round may be completed twice.
 func (l *loop) takeIn(in *inbox) {
 	if in.round != nil {
 		l.roundDone(in.round)
@@ -286,13 +285,13 @@ func (l *loop) message(m inboundMessage) {
 	}
 }
 
-// open reports whether the group takes part.
+// open reports whether the group is open.
 func (g *groupLoop) open(l *loop) bool {
 	return g.place < len(l.groups) && &l.groups[g.place].loop == g
 }
 
-// look collects the effects of all groups that were touched. A group that has
-// more to say is looked at again in the next turn.
+// look processes the effects of all dirty groups. A group with further effects stays dirty for
+// the next turn.
 func (l *loop) look() {
 	work := l.dirty
 	l.dirty = l.clean[:0]
@@ -315,7 +314,7 @@ func (l *loop) lookAt(g *Group) {
 	if hook := l.h.cfg.StepHook; hook != nil && l.h.failed.Load() == nil {
 		hook(core, e)
 	}
-	if e.Status != nil { // before anybody is answered, who may look at it next
+	if e.Status != nil { // publish first: a caller may read it as soon as its request completes
 		l.publishStatus(g)
 	}
 	if e.Append != nil {
@@ -366,7 +365,7 @@ func (l *loop) lookAt(g *Group) {
 	}
 }
 
-// batch is what is to be applied, and who waits for it.
+// batch pairs the entries to apply with their local proposals.
 func (l *loop) batch(g *Group, e *Effects) applyBatch {
 	b := applyBatch{entries: e.Apply}
 	for i, id := range e.Owners {
@@ -404,7 +403,7 @@ func (l *loop) propose(p *proposal) {
 func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
 	if e.State == ProposalPlaced {
 		l.h.stats.proposals.Add(1)
-		// A core that failed in this look has not handed the entry to the journal.
+		// A core that just failed has not passed the entry to the journal.
 		if p := g.loop.proposals[e.ID]; p != nil && p.synced != nil && g.loop.core.Failed() == nil {
 			l.afterAll(p.roundDone)
 		}
@@ -417,13 +416,13 @@ func (l *loop) proposalEvent(g *Group, e *ProposalEvent) {
 	}
 }
 
-// withNode adds where the leader is to an error that names it.
+// withNode adds the leader's node to a *NotLeaderError.
 func (l *loop) withNode(g *Group, err error) error {
 	var elsewhere *NotLeaderError
 	if !errors.As(err, &elsewhere) || elsewhere.Leader == 0 || elsewhere.Node != 0 {
 		return err
 	}
-	// The core may give one error to many; those that have it read it already.
+	// Copy it: the core may share one error among callers that are already reading it.
 	return &NotLeaderError{Group: elsewhere.Group, Leader: elsewhere.Leader, Node: g.node(elsewhere.Leader)}
 }
 
@@ -453,7 +452,7 @@ func (l *loop) readEvent(g *Group, e ReadEvent) {
 	}
 }
 
-// answerReads ends the reads whose index is applied.
+// answerReads completes the reads whose index is applied.
 func (l *loop) answerReads(g *Group) {
 	applied := Index(g.applied.Load())
 	kept := g.loop.confirmed[:0]
@@ -507,7 +506,7 @@ func (l *loop) statusChanged(g *Group, s *Status) {
 	}
 }
 
-// failHost ends all groups: their journal is not to be trusted any more.
+// failHost fails the host and all its groups.
 func (l *loop) failHost(cause error) {
 	err := l.h.fail(cause)
 	l.journal.filling.end(err)
@@ -516,7 +515,7 @@ func (l *loop) failHost(cause error) {
 	}
 }
 
-// failGroup takes one group out of service.
+// failGroup fails one group, if it is open.
 func (l *loop) failGroup(g *Group, cause error) {
 	if g.loop.open(l) {
 		g.loop.core.Fail(cause)
@@ -524,7 +523,7 @@ func (l *loop) failGroup(g *Group, cause error) {
 	}
 }
 
-// groupFailed ends what waits for a group whose core has failed.
+// groupFailed cleans up after a group's core has failed.
 func (l *loop) groupFailed(g *Group, err error) {
 	g.loop.freeze()
 	g.loop.ended = true
@@ -536,8 +535,8 @@ func (l *loop) groupFailed(g *Group, err error) {
 	g.logger().Error("the group failed on this node", zap.Error(err))
 }
 
-// endWaiting ends all calls that wait for a group which takes no part any
-// more. Proposals that reached its core may be in the log.
+// endWaiting fails all pending requests of a stopped group. Proposals that reached its core may
+// be in the log, so their outcome is unknown.
 func (l *loop) endWaiting(g *Group, err error) {
 	for id, p := range g.loop.proposals {
 		delete(g.loop.proposals, id)

@@ -86,10 +86,10 @@ func (l *loop) checkLinks() {
 	l.adaptBeat()
 }
 
-// adaptBeat lets this host live among others with shorter timeouts, as in a rolling
-// change of the timing settings. If its own heartbeats would come less than twice per
-// election timeout of some other node, it adds heartbeats and pings at a quarter of that
-// timeout. Its own timeouts do not change.
+// adaptBeat adapts this host to peers with shorter timeouts, as in a rolling change of the
+// timing settings. If its own heartbeats would come less than twice per election timeout of
+// some other node, it adds heartbeats and pings at a quarter of that timeout. Its own timeouts
+// do not change.
 func (l *loop) adaptBeat() {
 	ks, opts := &l.links, l.h.cfg.coreOptions()
 	own, _ := l.h.ElectionTimeout()

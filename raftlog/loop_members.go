@@ -7,7 +7,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// transfer begins a hand-over.
+// transfer starts a leadership transfer.
 func (l *loop) transfer(g *Group, to ReplicaID, t *transfer) {
 	if !g.loop.open(l) {
 		t.done <- Retry(ErrClosed)
@@ -22,7 +22,7 @@ func (l *loop) transfer(g *Group, to ReplicaID, t *transfer) {
 	l.touch(g)
 }
 
-// resign begins the end of a leadership.
+// resign starts giving up leadership.
 func (l *loop) resign(g *Group, successors []ReplicaID, t *transfer) {
 	if !g.loop.open(l) {
 		t.done <- Retry(ErrClosed)
@@ -37,7 +37,7 @@ func (l *loop) resign(g *Group, successors []ReplicaID, t *transfer) {
 	l.touch(g)
 }
 
-// checkTransfers ends hand-overs that succeeded or were given up.
+// checkTransfers completes the transfers that have succeeded or failed.
 func (l *loop) checkTransfers(g *Group) {
 	s := g.loop.core.Status()
 	var err error
@@ -64,10 +64,10 @@ func (l *loop) checkTransfers(g *Group) {
 	g.loop.transfers = kept
 }
 
-// changeCall is a call of ChangeMembers.
+// changeCall is a pending call to ChangeMembers.
 type changeCall struct{ done chan error }
 
-// changeMembers gives a change to the core.
+// changeMembers passes a change to the core.
 func (l *loop) changeMembers(g *Group, ch Change, call *changeCall) {
 	if !g.loop.open(l) {
 		call.done <- Retry(ErrClosed)
@@ -86,7 +86,7 @@ func (l *loop) changeEvent(g *Group, e ChangeEvent) {
 	}
 }
 
-// behind tells a replica that it needs a snapshot.
+// behind notifies a follower that it needs a snapshot.
 func (l *loop) behind(g *Group, r ReplicaID) {
 	if node := g.node(r); node != 0 {
 		core := g.loop.core
@@ -96,7 +96,7 @@ func (l *loop) behind(g *Group, r ReplicaID) {
 	}
 }
 
-// notice takes in what another node says about a replica here.
+// notice handles a notice from another node.
 func (l *loop) notice(n inboundNotice) {
 	g := n.group
 	if g == nil {
@@ -129,23 +129,22 @@ func (l *loop) notice(n inboundNotice) {
 	}
 }
 
-// believes reports whether what a replica is told of its removal is enough. It is not
-// for that of a partition: who tells may go by metadata that are damaged. This node's
-// own will say so, too, if it is true. Of the metadata's own group a node that was
-// removed hears nothing more by itself.
+// believes reports whether g should accept a notice of its removal. The sender's metadata may
+// be corrupt, so a partition replica waits until the local metadata agrees. A replica of the
+// metadata group cannot wait, since it receives no updates after its removal.
 func (l *loop) believes(g *Group) bool {
 	return g.id == MetadataGroup || l.h.cfg.Removed == nil || l.h.cfg.Removed(g.id, g.replica)
 }
 
-// askAgain is how long a stranger is not asked about again, and askedAtMost how
-// many are remembered.
+// askAgain is the minimum interval between calls to Config.Removed for one replica. askedAtMost
+// is the number of replicas for which the last call is remembered.
 const (
 	askAgain    = time.Second
 	askedAtMost = 1024
 )
 
-// stranger has a replica that is in no configuration known here told that it
-// was removed, if it was.
+// stranger handles a sender that is in no locally known configuration. It sends the notice n if
+// Config.Removed confirms that the sender was removed.
 func (l *loop) stranger(node NodeID, n notice) {
 	every := int((askAgain + l.h.cfg.Tick - 1) / l.h.cfg.Tick)
 	if at, ok := l.asked[n.to]; ok && l.ticks-at < every {
@@ -160,18 +159,17 @@ func (l *loop) stranger(node NodeID, n notice) {
 	}
 }
 
-// stray notes that a message came for a replica that is not here, if somebody
-// can say whether its sender was removed.
+// stray queues a removal check for the sender of a message to an unknown replica.
 func (h *Host) stray(strays []inboundNotice, from NodeID, group GroupID, m *pb.Message) []inboundNotice {
 	if h.cfg.Removed == nil || len(strays) > 0 {
-		return strays // one for each frame will do
+		return strays // one check per frame is enough
 	}
 	return append(strays, inboundNotice{
 		notice: notice{kind: noticeRemoved, group: group, from: ReplicaID(m.GetTo()), to: ReplicaID(m.GetFrom())}, node: from,
 	})
 }
 
-// handleNotices takes in a frame of notices.
+// handleNotices processes a frame of notices.
 func (h *Host) handleNotices(from NodeID, frame []byte) {
 	all, err := readNotices(frame)
 	if err != nil {

@@ -7,20 +7,20 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// inbox is what reached the loop since it last looked. The order between the
-// lists means nothing; within a list it is the order of arrival.
+// inbox holds the input for one turn of the loop. Each list is in arrival order, and there is
+// no order between lists.
 type inbox struct {
 	messages  []inboundMessage
 	notices   []inboundNotice
 	proposals []*proposal
 	reads     []*read
 	applied   []applyDone
-	round     *round   // written; at most one is outstanding
+	round     *round   // finished by the writer; at most one is outstanding
 	calls     []func() // rare requests, run by the loop
 	due       []dueCall
 }
 
-// dueCall is a call of Group.OnTurn.
+// dueCall is a callback passed to Group.OnTurn.
 type dueCall struct {
 	group *Group
 	f     func()
@@ -34,8 +34,8 @@ type inboundMessage struct {
 	node  NodeID
 }
 
-// inboundNotice is a notice about a replica of this node or, without a group, a
-// stranger to be told of its end: it addressed a replica that is not here.
+// inboundNotice is a received notice about a local replica. If group is nil, it is instead a
+// removal notice to send if Config.Removed confirms it.
 type inboundNotice struct {
 	group *Group
 	notice
@@ -47,7 +47,7 @@ func (b *inbox) empty() bool {
 		len(b.applied) == 0 && b.round == nil && len(b.calls) == 0 && len(b.due) == 0
 }
 
-// reset forgets everything and keeps the memory.
+// reset empties the inbox and keeps its capacity.
 func (b *inbox) reset() {
 	clear(b.messages)
 	clear(b.notices)
@@ -60,8 +60,8 @@ func (b *inbox) reset() {
 	b.applied, b.round, b.calls = b.applied[:0], nil, b.calls[:0]
 }
 
-// mailbox hands inboxes to the loop: many goroutines fill one while the loop
-// works on the other. One signal wakes the loop for all that came meanwhile.
+// mailbox passes inboxes to the loop. Other goroutines fill one inbox while the loop processes
+// the other, and one signal covers everything that arrived meanwhile.
 type mailbox struct {
 	signal chan struct{} // capacity 1
 	mu     struct {
@@ -77,8 +77,8 @@ func newMailbox() *mailbox {
 	return m
 }
 
-// post lets add put something into the inbox. It reports false, without
-// calling add, if nobody will look any more.
+// post calls add with the current inbox, under the lock. If the mailbox is closed, it returns
+// false without calling add.
 func (m *mailbox) post(add func(*inbox)) bool {
 	m.mu.Lock()
 	if m.mu.closed {
@@ -94,7 +94,7 @@ func (m *mailbox) post(add func(*inbox)) bool {
 	return true
 }
 
-// wake has the loop take a turn.
+// wake makes the loop run a turn.
 func (m *mailbox) wake() {
 	select {
 	case m.signal <- struct{}{}:
@@ -102,22 +102,21 @@ func (m *mailbox) wake() {
 	}
 }
 
-// take returns what came and gives spare, which is empty, in exchange. What
-// became due since takeDue stays for the next turn.
+// take swaps the current inbox with spare, which must be empty. Callbacks that were added since
+// takeDue stay for the next turn.
 func (m *mailbox) take(spare *inbox) *inbox {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	full := m.mu.filled
 	spare.due, full.due = full.due, nil
 	m.mu.filled = spare
-	if len(spare.due) > 0 { // and whoever posts next does not come first
+	if len(spare.due) > 0 { // the inbox is not empty, so the next post will not signal
 		m.wake()
 	}
 	return full
 }
 
-// takeDue returns what is to be called before the rest is taken, and gives spare,
-// which is empty, in exchange.
+// takeDue swaps the queued OnTurn callbacks with spare, which must be empty.
 func (m *mailbox) takeDue(spare []dueCall) []dueCall {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -126,7 +125,7 @@ func (m *mailbox) takeDue(spare []dueCall) []dueCall {
 	return due
 }
 
-// close refuses all later posts and returns what was not looked at.
+// close rejects later posts and returns the unprocessed inbox.
 func (m *mailbox) close() *inbox {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -136,27 +135,24 @@ func (m *mailbox) close() *inbox {
 	return rest
 }
 
-// OnTurn has the host's loop call f once, right before it next takes in
-// proposals: what f proposes is taken in by that same turn. So who has more to
-// propose all the time can wait with putting it together until somebody is ready
-// to take it, and meanwhile put more into it. The way over a timer, or over
-// proposing at once what there is, was measured to make more and smaller
-// entries, and each costs a frame in every journal and an apply on every
+// OnTurn makes the host's loop call f once, just before it next collects proposals. Whatever f
+// proposes is processed in that same turn. A caller with a steady stream of data can thus keep
+// filling a batch until the loop is ready for it. That gives fewer and larger entries than a
+// timer or proposing at once, and each entry costs a journal frame and an apply on every
 // replica.
 //
-// False, and f is never called, once the host has ended; what was accepted
-// before is called even then, and also if the group has failed or was closed.
-// All groups of the node wait for f: it must not block, and take
-// microseconds. One that panics fails the group.
+// If the host has stopped, OnTurn returns false and never calls f. Otherwise f is called even
+// if the host or the group later closes or fails. All groups wait for f, so it must not block
+// and should take only microseconds. A panic in f fails the group.
 func (g *Group) OnTurn(f func()) bool {
 	return g.host.mailbox.post(func(in *inbox) { in.due = append(in.due, dueCall{g, f}) })
 }
 
-// maxDue is how long a turn goes on calling what is due: ticks and heartbeats
-// of other groups wait behind it. The rest comes in the next turn.
+// maxDue limits the time that one turn spends in OnTurn callbacks, which delay ticks and
+// heartbeats. The remaining callbacks run in the next turn.
 const maxDue = 2 * time.Millisecond
 
-// callDue calls what waits for this turn.
+// callDue runs the queued OnTurn callbacks.
 func (l *loop) callDue() {
 	if len(l.due) == 0 {
 		l.due = l.h.mailbox.takeDue(l.due)

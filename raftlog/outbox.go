@@ -17,8 +17,8 @@ type outbox struct {
 	dirty    []*peerFrames // with something to send
 }
 
-// peerFrames are the frames under construction for one node, in buffers that
-// stay; what is sent is a copy of just its size, which the sender owns.
+// peerFrames holds the frames being built for one node. The buffers are reused, and the Sender
+// gets copies.
 type peerFrames struct {
 	node   NodeID
 	queued bool // in dirty
@@ -38,8 +38,8 @@ func newOutbox(sender Sender, maxFrame int, stats *counters) *outbox {
 	return &outbox{sending: make(chan struct{}, 1), sender: sender, maxFrame: maxFrame, stats: stats, peers: map[NodeID]*peerFrames{}}
 }
 
-// add appends a message for a node; a frame that is full leaves at once.
-// Messages that cannot be encoded are lost, and counted.
+// add queues a message for a node, and sends the current frame if it is full. Messages that
+// cannot be encoded are dropped and counted.
 func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
 	class, _ := travels(m.GetType())
 	p := o.peers[to]
@@ -92,7 +92,7 @@ func (o *outbox) addSmall(p *peerFrames, class uint8, group GroupID, m *pb.Messa
 		return err
 	}
 	if len(frame) > o.maxFrame && before > 1 {
-		// A frame is over the limit only if one message alone is.
+		// Only a frame with a single message may exceed the limit.
 		o.sendLarge(p)
 		o.send(p.node, class, frame[:before])
 		frame = append(frame[:1], frame[before:]...)

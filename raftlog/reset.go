@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// ResetError refuses to begin a replica's log anew at a snapshot. Nothing
-// happened: it matches ErrRefused. Another snapshot may do.
+// ResetError reports that a snapshot cannot replace a replica's log. The log is unchanged, and
+// the error matches ErrRefused. Another snapshot may succeed.
 type ResetError struct {
 	Group   GroupID
 	Replica ReplicaID
@@ -20,26 +20,24 @@ func (e *ResetError) Error() string {
 	return fmt.Sprintf("raftlog: a snapshot at %d is nothing for %v of %v: %s", e.Index, e.Replica, e.Group, e.Reason)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns ErrRefused.
 func (e *ResetError) Unwrap() error { return ErrRefused }
 
-// CheckReset decides what becomes of a closed replica that was given a snapshot
-// of its group, taken at begin.Index by a replica that had applied it, with the
-// configuration as of exactly that index. st is all that is durable of the
-// replica, its tail included; its commit is not below what was applied.
+// CheckReset decides whether a snapshot should replace the log of a closed replica. The
+// snapshot must come from a replica that has applied begin.Index, and begin.Conf must be the
+// configuration as of that entry. st is the replica's complete durable state, including its
+// tail, with a commit index not below the applied index.
 //
-//	held   the log has this very entry: it stays, and nothing is installed. But
-//	       the entry is committed, which is worth a frame that says so: the
-//	       replica may be asked for nothing else by a leader whose log begins
-//	       above what the replica knows to be committed
-//	else   the log is to begin anew at begin: term and vote stay, the rest goes
-//	error  the snapshot is refused (*ResetError)
+//	held      the log has the snapshot's last entry and is kept. The entry should
+//	          still be marked committed, or a leader whose log begins after the
+//	          replica's commit index may never find the match
+//	not held  the log restarts at begin; only the term and the vote are kept
+//	error     the snapshot is rejected with a *ResetError
 //
-// A reset must lose nothing that this replica ever said that it has. What it
-// acknowledged beyond its commit index may be committed since, thanks to it.
-// If the snapshot's entry is not in its log, then nothing behind it is in the
-// committed log, and what is before it is in the snapshot. If it is, what is
-// behind it may be committed: so that log stays, however short it is.
+// A reset must not lose acknowledged entries, which may have been committed because of that
+// acknowledgement. If the log lacks the snapshot's last entry, none of its later entries is
+// committed, and the snapshot covers the earlier ones. If it has the entry, later entries may
+// be committed, so the log is kept.
 func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	refuse := func(format string, args ...any) (bool, error) {
 		return false, &ResetError{
@@ -69,11 +67,10 @@ func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	return has && term == begin.Term, nil
 }
 
-// ResetFrames returns what is journalled, in one round, when a snapshot is to
-// become the log of a closed replica: see CheckReset. There may be none. sender is the term that the
-// sender was in after it took the snapshot; it becomes the replica's if that was
-// lower. The last entry may be older, and committed in that term: in an earlier
-// one the replica would vouch for it to a leader that never had it.
+// ResetFrames returns the frames, possibly none, that reset a closed replica to a snapshot; see
+// CheckReset. They must be written in one round. sender is the term of the snapshot's sender
+// after it took the snapshot, and the replica's term is raised to it. Otherwise the replica
+// could acknowledge the snapshot's last entry to an earlier leader that never had it.
 //
 // Deprecated: Use [Host.ResetGroup], which writes these frames.
 func ResetFrames(st storage.ReplicaState, begin Begin, sender Term) ([]storage.Frame, error) {
@@ -85,7 +82,7 @@ func ResetFrames(st storage.ReplicaState, begin Begin, sender Term) ([]storage.F
 	return frames, nil
 }
 
-// durableTerm returns the term of entry i, which is not below the log's end.
+// durableTerm returns the term of entry i, if it is the log's last entry or in the tail.
 func durableTerm(st *storage.ReplicaState, i Index) (Term, bool) {
 	end := st.Log.LastIndex
 	switch {
@@ -98,13 +95,11 @@ func durableTerm(st *storage.ReplicaState, i Index) (Term, bool) {
 	}
 }
 
-// CheckRestore decides whether a copy of another replica's log, as of begin, may take
-// the place of the log of a closed replica that is lost (storage.ErrLogLost); a
-// *ResetError says why not. What the replica promised is in the journal still, but
-// for what it had applied. That is committed, so a copy that reaches the commit has
-// it. What is behind the copy's end may be committed thanks to this replica: it stays
-// in the tail, if the tail has the copy's last entry; if it does not, nothing behind it
-// is in the committed log (see CheckReset).
+// CheckRestore returns a *ResetError unless a copy of another replica's log, ending at begin,
+// can replace the lost log (storage.ErrLogLost) of a closed replica. The journal still has the
+// hard state and the unapplied entries. The applied entries are committed, so a copy that
+// reaches the commit index has them. Entries after the copy's end are kept if the tail has the
+// copy's last entry, and otherwise cannot be committed (see CheckReset).
 //
 // Deprecated: Use [CheckReset], which returns the same error.
 func CheckRestore(st storage.ReplicaState, begin Begin) error {
@@ -112,8 +107,8 @@ func CheckRestore(st storage.ReplicaState, begin Begin) error {
 	return err
 }
 
-// restoreFrames is resetFrames for a log that is lost: that the tail has the entry
-// does not mean that the log has what is before it.
+// restoreFrames is resetFrames for a lost log. It always installs the copy, because the entries
+// before the tail are gone, and keeps the part of the tail that follows it.
 func restoreFrames(st storage.ReplicaState, b *Begin, term Term) (storage.ReplicaState, []storage.Frame) {
 	var rest []storage.Entry
 	if have, ok := durableTerm(&st, b.Index); ok && have == b.Term {

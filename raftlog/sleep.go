@@ -21,7 +21,7 @@ type groupSleep struct {
 
 // nap is one period of sleep of a replica. It is immutable.
 type nap struct {
-	id       uint64 // chosen by the leader, so that a late wake record ends no later nap
+	id       uint64 // chosen by the leader, so that a late wake record cannot end a later sleep
 	began    int    // the last tick that the core counted
 	partners []partner
 }
@@ -30,7 +30,7 @@ type nap struct {
 type partner struct {
 	replica ReplicaID
 	link    *link
-	session *session // in which the nap began; nil if the link was down
+	session *session // in which the sleep began; nil if the link was down
 }
 
 // connected reports whether the partner is asleep or its wake record will arrive.
@@ -86,7 +86,7 @@ func (l *loop) sleep(g *Group, n *nap) {
 	l.h.stats.groupsAsleep.Add(1)
 }
 
-// wake resumes ticking g if it is asleep, and tells its partners.
+// wake resumes ticking g if it is asleep, and notifies its partners.
 func (l *loop) wake(g *Group) {
 	s, core := &g.loop.sleep, g.loop.core
 	n := s.nap
@@ -157,8 +157,8 @@ func (l *loop) lookNow(g *Group) {
 	}
 }
 
-// age advances a status published during the nap to tick now. A ping from a
-// partner's node counts as contact with the partner.
+// age advances a status published during the sleep to tick now. A ping from a partner's node
+// counts as contact with the partner.
 func (n *nap) age(s *Status, now int) {
 	slept := now - n.began
 	older := func(since int) int {
@@ -205,8 +205,8 @@ func (l *loop) linkChanged(k *link, events linkEvents) {
 	slices.SortStableFunc(l.reviews, func(a, b *Group) int { return cmp.Compare(a.loop.sleep.reviewAt, b.loop.sleep.reviewAt) })
 }
 
-// nodeLost also applies to awake groups: one that woke after the node fell silent
-// has counted only part of the silence.
+// nodeLost reacts to the loss of a node. It also applies to awake groups: one that woke after
+// the node fell silent has counted only part of the silence.
 func (l *loop) nodeLost(g *Group, node NodeID) {
 	l.lookNow(g)
 	core, cfg := g.loop.core, &l.h.cfg

@@ -13,54 +13,55 @@ var syncBounds = [...]time.Duration{
 	50 * time.Millisecond, 100 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second,
 }
 
-// Histogram counts durations: Counts[i] were at most Bounds[i] and more than
-// the bound before; the last count has no bound.
+// Histogram is a distribution of durations. Counts[i] is the number in (Bounds[i-1],
+// Bounds[i]], and the last count has no upper bound.
 type Histogram struct {
 	Bounds []time.Duration
 	Counts []uint64
 	Sum    time.Duration
 }
 
-// Stats is what a host did since Open. All but the gauges only grow.
+// Stats holds the statistics of a Host. Fields are counters since Open, unless marked as
+// gauges.
 type Stats struct {
-	Rounds      uint64 // writes and syncs of the journal
-	RoundBytes  uint64 // of entries in them
+	Rounds      uint64 // journal rounds, each one write and one sync
+	RoundBytes  uint64 // bytes of entries in those rounds
 	RoundFrames uint64
 	Rotations   uint64
 	Checkpoints uint64
-	SyncLatency Histogram // of rounds: write and sync
+	SyncLatency Histogram // duration of each round, including the write
 	Stalls      uint64    // rounds that took longer than Config.StallTimeout
 
-	Proposals       uint64 // that were accepted by a leader's log
-	ProposalsFailed uint64 // refused, or ended unknown
-	Overloads       uint64 // refused with ErrOverloaded; part of ProposalsFailed
+	Proposals       uint64 // appended to a leader's log
+	ProposalsFailed uint64 // rejected, or failed with an unknown outcome
+	Overloads       uint64 // rejected with ErrOverloaded; part of ProposalsFailed
 	Reads           uint64 // linearizable reads that were confirmed and applied
 	EntriesApplied  uint64
 	ApplyBatches    uint64
 
-	ElectionsWon   uint64 // times that a group of this host became the leader
-	LeadershipLost uint64 // times that one ceased to be
+	ElectionsWon   uint64 // times a local replica became leader
+	LeadershipLost uint64 // times a local replica stopped being leader
 	HistoryErrors  uint64 // times this node, or a follower of it, halted with a *storage.HistoryError
 
 	FramesSent       uint64
 	BytesSent        uint64
 	MessagesSent     uint64
-	MessagesUnsent   uint64 // of unknown peers, or not encodable
+	MessagesUnsent   uint64 // dropped because the peer's node is unknown or encoding failed
 	FramesReceived   uint64
 	FramesMalformed  uint64
 	MessagesReceived uint64
 	MessagesStray    uint64 // for no open replica, or from the wrong node
-	MessagesDropped  uint64 // appends over the budget of unwritten and unapplied bytes
+	MessagesDropped  uint64 // appends dropped because of a memory or disk limit
 
 	Groups           int   // gauge: open and not failed
 	GroupsAsleep     int   // gauge: part of Groups
 	GroupsFailed     int   // gauge
-	UncommittedBytes int64 // gauge: of proposals that wait
-	UnwrittenBytes   int64 // gauge: of entries that wait for the journal
-	UnappliedBytes   int64 // gauge: of committed entries that wait for a state machine
+	UncommittedBytes int64 // gauge: bytes of pending proposals
+	UnwrittenBytes   int64 // gauge: bytes of entries waiting for the journal
+	UnappliedBytes   int64 // gauge: bytes of committed entries waiting to be applied
 }
 
-// counters are the live numbers behind Stats.
+// counters holds the current values of Stats.
 type counters struct {
 	rounds, roundBytes, roundFrames, rotations, checkpoints atomic.Uint64
 	stalls, historyErrors                                   atomic.Uint64

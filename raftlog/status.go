@@ -10,32 +10,30 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// Role is what a replica is in its group, in KRaft's words. The variable transitions has
-// the table of its changes.
+// Role is the state of a replica in its group, named as in KRaft. LegalTransition reports which
+// changes are possible.
 type Role uint8
 
 const (
-	// RoleUnattached votes and knows no leader.
+	// RoleUnattached is a voter with no known leader.
 	RoleUnattached Role = iota + 1
-	// RoleProspective asks whether it could win an election; term and vote are
-	// untouched (pre-vote).
+	// RoleProspective is running a pre-vote, which changes neither its term nor its vote.
 	RoleProspective
-	// RoleCandidate has raised the term and asks for votes.
+	// RoleCandidate has raised its term and is requesting votes.
 	RoleCandidate
-	// RoleFollower votes and follows a leader.
+	// RoleFollower is a voter that follows a leader.
 	RoleFollower
-	// RoleLeaderStarting won the election and has not yet committed an entry of
-	// its term: it shows no high watermark and answers no reads.
+	// RoleLeaderStarting is a leader that has not yet committed an entry in its term. It
+	// exposes no high watermark and serves no reads.
 	RoleLeaderStarting
-	// RoleLeaderActive has committed in its term.
+	// RoleLeaderActive is a leader that has committed an entry in its term.
 	RoleLeaderActive
-	// RoleResigned takes no part any more until it is opened again: it failed.
+	// RoleResigned has failed, and is inactive until it is reopened.
 	RoleResigned
-	// RoleObserver replicates and does not vote: a learner, or not yet known to
-	// its own configuration.
+	// RoleObserver replicates but is not a voter. It is a learner, or has not yet applied a
+	// configuration that lists it.
 	RoleObserver
-	// RoleRemoved applied the change that took it out of its group, or was told
-	// of it.
+	// RoleRemoved has applied its own removal or was notified of it.
 	RoleRemoved
 
 	numRoles = int(RoleRemoved)
@@ -50,7 +48,7 @@ func (r Role) String() string {
 	return fmt.Sprintf("role(%d)", uint8(r))
 }
 
-// IsLeader reports whether the replica leads, active or not.
+// IsLeader reports whether r is RoleLeaderStarting or RoleLeaderActive.
 func (r Role) IsLeader() bool { return r == RoleLeaderStarting || r == RoleLeaderActive }
 
 // Status is a snapshot of one replica's view of its group.
@@ -58,65 +56,63 @@ type Status struct {
 	Group   GroupID
 	Replica ReplicaID
 	Role    Role
-	Failed  error // why it is RoleResigned (*GroupFailedError), else nil
+	Failed  error // a *GroupFailedError for RoleResigned, otherwise nil
 	Term    Term
-	Vote    ReplicaID // 0: none in this term
-	Leader  ReplicaID // 0: none known
-	// Transferee is to become the leader; the leader refuses proposals until it
-	// is or gives up. 0: none.
+	Vote    ReplicaID // 0 if it has not voted in this term
+	Leader  ReplicaID // 0 if unknown
+	// Transferee is the target of the leadership transfer in progress, or 0. The leader rejects
+	// proposals during a transfer.
 	Transferee ReplicaID
 
-	// SinceLeader counts ticks since the leader was last heard from; 0 on the
-	// leader, negative if none was in this process.
+	// SinceLeader is the number of ticks since the last message from a leader. It is 0 on the
+	// leader, and negative if there was none since the replica was opened.
 	SinceLeader int
 
-	LogStart Index // the log holds entries above it
+	LogStart Index // the log holds the entries after this index
 	Commit   Index // known to be committed: the high watermark, once Readable
-	Applied  Index // applied, and in the log
-	Durable  Index // last entry that is durable here
+	Applied  Index // last entry that is applied and in the log
+	Durable  Index // last locally durable entry
 	Last     Index // last entry of the log
 
-	// Readable: the applied index may be shown to readers. Not so on a leader
-	// that has not committed in its term, nor on a replica that was restarted
-	// and not yet taught by a leader of the current term, or that has not yet
-	// applied again all that it may have shown before.
+	// Readable reports whether Applied may be exposed to readers. It is false on a leader that
+	// has not committed in its term. After a restart, it is false until the replica has heard
+	// from a current leader and has reapplied everything that it may have exposed before.
 	Readable bool
 
-	Conf ConfState // as of Applied; not to be changed
-	// ConfIndex is the entry that made Conf; 0 if that was applied before this
-	// process began.
+	Conf ConfState // as of Applied; read-only
+	// ConfIndex is the index of the entry that established Conf, or 0 if it was applied before
+	// the replica was opened.
 	ConfIndex Index
-	// ConfPending, of a leader: its log has, or may have, a change that is not
-	// applied.
+	// ConfPending is true on a leader whose log may have an unapplied configuration change.
 	ConfPending bool
-	// ConfSafe, of a leader: Conf is not joint, and a quorum of it has durably
-	// committed the entry that made it. Whoever was removed may be shut down.
+	// ConfSafe is true on a leader if Conf is not joint and a quorum durably knows that it is
+	// committed. Removed replicas may then be shut down.
 	ConfSafe bool
-	// Unsettled, of a leader: the voters of Conf that have not, as far as it knows.
-	// A voter that loses its disk before that may take the change with it.
-	Unsettled []ReplicaID // not to be changed
-	// Settled, of a leader: there are none.
+	// Unsettled lists, on a leader, the voters that may not durably know that Conf is
+	// committed. Until they do, the loss of a voter's disk may lose the change.
+	Unsettled []ReplicaID // read-only
+	// Settled is true on a leader if Unsettled is empty.
 	Settled bool
 
-	Progress []Progress // leader only: one per replica of Conf, itself included, by id
+	Progress []Progress // leader only: all replicas of Conf, including the leader, sorted by ID
 
-	unsettled int // how many voters are
+	unsettled int // number of unsettled voters
 }
 
-// Progress is what a leader knows of a replica.
+// Progress is a leader's view of one replica.
 type Progress struct {
 	Replica ReplicaID
 	Learner bool
-	Match   Index // durable there
-	Next    Index // the next to be sent
-	// SinceContact and SinceCaughtUp count ticks since the replica was last
-	// heard from, and since it last acknowledged the then end of the log.
-	// Negative: never in this term of leadership. 0 for the leader itself.
+	Match   Index // last entry known to be durable on the replica
+	Next    Index // next entry to send
+	// SinceContact and SinceCaughtUp are the ticks since the replica last responded, and since
+	// it last acknowledged the leader's whole log. They are negative if that has not happened
+	// in this term, and 0 for the leader.
 	SinceContact  int
 	SinceCaughtUp int
 }
 
-// changed reports whether observers of s should hear of t.
+// changed reports whether t differs from s in a way that Effects.Status reports.
 func (s *Status) changed(t *Status) bool {
 	return s.Role != t.Role || s.Term != t.Term || s.Vote != t.Vote || s.Leader != t.Leader ||
 		s.Transferee != t.Transferee || s.Readable != t.Readable ||
@@ -124,7 +120,7 @@ func (s *Status) changed(t *Status) bool {
 		s.unsettled != t.unsettled
 }
 
-// transitions is the whole table of role changes, a row per role, R29:
+// transitions lists the legal role changes:
 //
 //	from \ to         unatt prosp cand  foll  start activ resig obsrv remvd
 //	unattached              T     N     L                 F     D     C
@@ -137,18 +133,17 @@ func (s *Status) changed(t *Status) bool {
 //	observer          P     P     N     P                 F           C
 //	removed                                               F
 //
-//	T  the election timeout passed                 V  a higher term, a lost vote, a lost quorum, a leader forgotten
-//	Q  a quorum would vote for it                  L  a leader of this or a higher term spoke
-//	W  a quorum voted for it                       K  an entry of its own term was committed
-//	N  a leader handed over                        C  the change that removes it was applied, or it was told so
-//	D  it was demoted to a learner                 P  it was promoted, or learnt that it is a voter
-//	F  it failed, or its node did
+//	T  election timeout                   V  higher term, lost election, lost quorum or forgotten leader
+//	Q  won the pre-vote                   L  message from a leader of this or a higher term
+//	W  won the election                   K  committed an entry of its term
+//	N  leadership transfer                C  applied its removal, or was notified of it
+//	D  demoted to a learner               P  promoted, or learned that it is a voter
+//	F  the replica or its node failed
 //
-// Not in the table, on purpose: a leader of a term never becomes a candidate
-// or a follower of the same term's other leader; nobody leads without having
-// been a candidate; a resigned or removed replica comes back only by being
-// opened again, or never. Resign has no role of its own: whoever resigned leads
-// in name alone until another one does, or a quorum no longer answers.
+// A leader never becomes a candidate or follows another leader in the same term, and
+// only a candidate becomes leader. A resigned or removed replica does not recover while
+// it is open. Resign has no role of its own: the replica remains leader until another
+// is elected or CheckQuorum fails.
 var transitions = [numRoles + 1][]Role{
 	RoleUnattached:     {RoleProspective, RoleCandidate, RoleFollower, RoleResigned, RoleObserver, RoleRemoved},
 	RoleProspective:    {RoleUnattached, RoleCandidate, RoleFollower, RoleResigned, RoleObserver, RoleRemoved},
@@ -161,8 +156,8 @@ var transitions = [numRoles + 1][]Role{
 	RoleRemoved:        {RoleResigned},
 }
 
-// LegalTransition reports whether a replica's role may change so between two
-// looks at it, with any number of messages and at most one tick between them.
+// LegalTransition reports whether a replica's role can change from one value to the
+// other between two calls to Core.Effects, given any number of messages and at most one tick.
 func LegalTransition(from, to Role) bool {
 	if from == to {
 		return true
@@ -185,8 +180,8 @@ func (h *Host) ElectionTimeout() (timeout time.Duration, ticks int) {
 }
 
 // statusStale reports whether the published status of g needs a refresh in this
-// tick although nobody asked for it. Without one, an infrequent reader such as a
-// metrics scrape would see the state as of its previous read. Idle groups take
+// tick even without a call to Status. Otherwise an infrequent reader, such as a
+// metrics scrape, would see the state as of its previous read. Idle groups take
 // turns, each once per election timeout.
 func (l *loop) statusStale(g *Group) bool {
 	s := g.status.Load()
@@ -214,7 +209,7 @@ func (g *Group) loadStatus() Status {
 	return s
 }
 
-// Status is a snapshot. Progress costs an allocation on a leader.
+// Status returns a snapshot of the replica's state. It allocates on a leader.
 func (c *Core) Status() Status {
 	s := c.now()
 	if s.Role.IsLeader() {
@@ -249,8 +244,8 @@ func (c *Core) now() Status {
 		s.Readable = true
 	case RoleLeaderStarting, RoleResigned:
 	default:
-		// What this replica showed in an earlier life was durable here. It may
-		// have forgotten that it was committed, so all of it comes first.
+		// Any entry that was durable at the start may have been exposed before the
+		// restart, even if its commit was lost. So all of them must be applied first.
 		s.Readable = c.taught && c.applied >= c.doubt
 	}
 	return s
@@ -279,7 +274,7 @@ func (c *Core) role() Role {
 	}
 }
 
-// progress lists what the leader knows of each replica, by id.
+// progress returns the Progress of each replica, sorted by ID.
 func (c *Core) progress() []Progress {
 	var out []Progress
 	c.guard("progress", func() error {

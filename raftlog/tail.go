@@ -10,55 +10,54 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// OlderLog reads entries that are no longer in memory: the partition log.
+// OlderLog reads entries that are no longer in memory. *storage.Log implements it.
 type OlderLog interface {
-	// Entries returns entries of [lo, hi), at least one, and no more once they
-	// exceed maxBytes.
+	// Entries returns a prefix of the entries in [lo, hi). It returns at least one, and stops
+	// once they exceed maxBytes.
 	Entries(lo, hi Index, maxBytes int) ([]storage.Entry, error)
 	// Term returns the term of entry i.
 	Term(i Index) (Term, error)
-	// Position says where the log begins by now.
+	// Position returns the current bounds of the log.
 	Position() storage.LogPosition
 }
 
-// tail is the durable end of a replica's log in memory, and raft's view of its
-// storage. It holds exactly what a restart would find, never what is still on
-// its way to the disk: raft itself keeps that.
+// tail holds the newest durable entries of a replica in memory, and implements raft.Storage.
+// Raft itself keeps the entries that are not durable yet.
 //
-// Invariants: entries are contiguous and end at the last durable index; every
-// entry above floor is here; at least the term of the last index is known.
+// The entries are contiguous, end at the last durable index, and include all entries after
+// floor. The term of the last index is always known.
 type tail struct {
-	start     Index // the log holds entries above it
+	start     Index // the log holds the entries after this index
 	startTerm Term
-	floor     Index // applied and in the log: what is at or below may go
+	floor     Index // entries up to here are applied and in the log, and may be evicted
 
 	entries []*pb.Entry
 	prev    Index // index before entries[0]
 	prevTrm Term  // its term
 	below   int   // bytes of the entries at or below floor
-	keep    int   // of which this many may stay
+	keep    int   // limit on below
 	pinned  int   // further bytes that may stay while a catch-up read runs
 	aged    Index // floor at the last call of expire
 
-	// If deferred is set, raft is told that evicted entries are unavailable, and
-	// catchUp reads them outside the loop.
+	// If deferred is set, evicted entries are reported to raft as unavailable, and catchUp
+	// reads them outside the loop.
 	deferred bool
-	missed   bool      // raft asked for an evicted entry; reset by catchUp
+	missed   bool      // raft requested an evicted entry; reset by catchUp
 	loaded   *logSlice // set during Core.sendSlice
 	run      termRun   // lets raft skip a follower's divergent entries
 
-	asked    bool // raft wanted a snapshot for a follower, until looked at
+	asked    bool // raft requested a snapshot; reset by findBehind
 	older    OlderLog
 	maxRead  int
-	olderErr error // last failure to read older entries, until taken
+	olderErr error // last error from older; reset by takeOlderErr
 
-	hard storage.HardState // for raft's start only
-	conf ConfState         // for raft's start only
+	hard storage.HardState // only for InitialState
+	conf ConfState         // only for InitialState
 }
 
 func (t *tail) last() Index { return t.prev + Index(len(t.entries)) }
 
-// append adds what just became durable: entries at i discard all from i on.
+// append adds newly durable entries, replacing any from their first index on.
 func (t *tail) append(entries []*pb.Entry) {
 	if len(entries) == 0 {
 		return
@@ -70,7 +69,7 @@ func (t *tail) append(entries []*pb.Entry) {
 	t.entries = append(t.entries, entries...)
 }
 
-// applied lets entries at or below index go, except for the newest few.
+// applied advances floor to index, and evicts the entries that exceed the limit.
 func (t *tail) applied(index Index) {
 	for ; t.floor < index; t.floor++ {
 		if i := t.floor + 1; i > t.prev {
@@ -102,14 +101,13 @@ func (t *tail) evict(keep int, last Index) {
 	}
 	t.prevTrm = Term(t.entries[n-1].GetTerm())
 	t.prev += Index(n)
-	clear(t.entries[:n]) // nobody else sees this array: Entries copies
+	clear(t.entries[:n]) // safe because Entries returns copies
 	if t.entries = t.entries[n:]; len(t.entries) == 0 {
 		t.entries = nil
 	}
 }
 
-// trimmed notes that the log begins after start now: what is at or below is not
-// there for others any more.
+// trimmed records that the log now begins after start.
 func (t *tail) trimmed(start Index, term Term) {
 	if start > t.start {
 		t.start, t.startTerm = start, term
@@ -129,9 +127,9 @@ func (t *tail) InitialState() (*pb.HardState, *pb.ConfState, error) {
 	return toRaftHard(t.hard), toRaftConf(t.conf), nil
 }
 
-// Entries implements raft.Storage. A failure to read older entries answers
-// "compacted": raft then wants to send a snapshot, is told that there is none
-// yet, and comes back at the follower's next heartbeat response.
+// Entries implements raft.Storage. If older entries cannot be read, it returns ErrCompacted.
+// Raft then requests a snapshot, gets none, and tries again at the follower's next heartbeat
+// response.
 func (t *tail) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	if Index(lo) <= t.start {
 		return nil, raft.ErrCompacted
@@ -209,9 +207,9 @@ func (t *tail) Term(i uint64) (uint64, error) {
 	}
 }
 
-// failed notes why entry i could not be read: it may have been let go since
-// this was last told where the log begins, which is when something is applied.
-// That may never come: a leader may need the follower that wants the entry.
+// failed records that entry i could not be read, unless it has been trimmed. The tail normally
+// learns of a trim at the next apply, but that may never come if the leader needs this follower
+// to commit. So failed refreshes the start of the log itself.
 func (t *tail) failed(i Index, cause error) {
 	pos := t.older.Position()
 	t.trimmed(pos.StartIndex, pos.StartTerm)
@@ -226,23 +224,22 @@ func (t *tail) LastIndex() (uint64, error) { return uint64(t.last()), nil }
 // FirstIndex implements raft.Storage.
 func (t *tail) FirstIndex() (uint64, error) { return uint64(t.start + 1), nil }
 
-// Snapshot implements raft.Storage: there is none to give inside a step. That it
-// was asked for one is how a follower that is too far behind is noticed.
+// Snapshot implements raft.Storage. It never returns a snapshot, but records the request, which
+// reveals that a follower needs one.
 func (t *tail) Snapshot() (*pb.Snapshot, error) {
 	t.asked = true
 	return nil, raft.ErrSnapshotTemporarilyUnavailable
 }
 
-// takeOlderErr returns the last failed read once.
+// takeOlderErr returns and clears the last read error.
 func (t *tail) takeOlderErr() error {
 	err := t.olderErr
 	t.olderErr = nil
 	return err
 }
 
-// OlderReadError says that entries of the partition log could not be read for
-// a follower or for a re-application. Cause is nil if the log answered with
-// other entries than those asked for.
+// OlderReadError reports that entries could not be read from the partition log, for a follower
+// or for a replay. Cause is nil if the log returned the wrong entries.
 type OlderReadError struct {
 	Index Index
 	Cause error

@@ -10,9 +10,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A frame carries raft messages of many groups from one node to another. The
-// transport guards it with a checksum and says between which nodes and in
-// which cluster it travels; a frame of another version is dropped as a whole.
+// A frame carries raft messages of many groups from one node to another. The transport adds a
+// checksum and identifies the nodes and the cluster. A frame of an unknown version is dropped.
 //
 //	frame    version 1 | message ...
 //	message  type 1 | flags 1 | group v | from v | to v | term v
@@ -24,27 +23,27 @@ import (
 //	entry    length<<2|kind v | term - term of the entry before v | data ...
 //	         in MsgReadIndex and its response just one: length<<2 v | data ...
 //
-// "1" is one byte, "v" an unsigned varint. Types are raft's numbers. Flag bit
-// 0 is raft's reject. The entries of MsgApp follow the position: the first has
-// index + 1, and the term before it is the log term; terms in a log never
-// fall, so differences are small and unsigned. Snapshots do not travel in
-// frames.
+// "1" is one byte and "v" an unsigned varint. Types are raft's message types. Flag
+// bit 0 is Reject. The first entry of a MsgApp has index + 1, and its term is
+// relative to the log term. Terms never decrease in a log, so the differences are
+// small and unsigned. Snapshots are not sent in frames.
 //
-// What nodes tell each other about replicas beside raft travels in frames of its
-// own, which builds that do not know it drop as a whole:
+// Notices are messages about replicas that nodes exchange outside raft. They have
+// their own frame version, which builds without notices drop:
 //
 //	frame    version 2 | notice ...
 //	notice   kind 1 | length v | group v | from v | to v | term v | start v | [sum v]
 //
-// The length is that of what follows it. Kind 1, "behind": the leader from says
-// in term that to needs a snapshot, as its own log holds entries above start.
-// Kind 2, "removed": from was addressed by to, which is in its group no more;
-// term and start are 0. Kinds 3 to 5 are about the committed entry at index start
-// (see halt.go); term is 0. Kind 3, "checksum", alone has sum: the IEEE CRC-32
-// of the entry's data, seeded with its term. Kind 4, "conflict": the leader from
-// does not have that entry. Kind 5, "halted": from has stopped because of it.
-// Notices of other kinds are skipped,
-// as are further fields of known ones.
+// The length covers the fields after it. Unknown kinds and extra fields are skipped.
+//
+//	1 behind    leader "from" of term has only entries after start, so "to" needs a snapshot
+//	2 removed   "to", which sent a message to "from", was removed; term and start are 0
+//	3 checksum  sum is the IEEE CRC-32 of the entry's data, seeded with its term
+//	4 conflict  leader "from" does not have the entry
+//	5 halted    "from" has halted because of the entry
+//
+// In kinds 3 to 5, start is the index of a committed entry and term is 0 (see
+// halt.go). Only kind 3 has sum.
 const (
 	frameVersion  = 1
 	noticeVersion = 2
@@ -61,13 +60,13 @@ const (
 	flagsKnown = 1<<iota - 1
 )
 
-// Classes of traffic, which must not delay each other.
+// Traffic classes. Frames of one class must not delay those of another.
 const (
-	// ClassControl is for what elections and reads wait for.
+	// ClassControl is for votes, heartbeats and reads.
 	ClassControl uint8 = 0
 	// ClassAppend is for entries and their acknowledgements.
 	ClassAppend uint8 = 1
-	// ClassBulk is for catching up.
+	// ClassBulk is for bulk transfers to replicas that are catching up.
 	ClassBulk uint8 = 2
 
 	numClasses = 3
@@ -75,7 +74,7 @@ const (
 
 var errFrame = errors.New("raftlog: malformed frame")
 
-// travels says which messages go from node to node, and how.
+// travels returns the traffic class of a message type, and whether it may be sent.
 func travels(t pb.MessageType) (class uint8, ok bool) {
 	switch t {
 	case pb.MsgApp, pb.MsgAppResp:
@@ -89,14 +88,14 @@ func travels(t pb.MessageType) (class uint8, ok bool) {
 	return 0, false
 }
 
-// looseEntries says that the entries of a message carry data alone: raft
-// keeps the context of a read there.
+// looseEntries reports whether the entries of a message type have only data. Raft stores the
+// context of a read there.
 func looseEntries(t pb.MessageType) bool {
 	return t == pb.MsgReadIndex || t == pb.MsgReadIndexResp
 }
 
-// appendMessage appends m to a frame, which begins with frameVersion. On an
-// error it returns the frame as it was.
+// appendMessage appends m to a frame that begins with frameVersion. On error it returns the
+// frame unchanged.
 func appendMessage(frame []byte, group GroupID, m *pb.Message) ([]byte, error) {
 	t := m.GetType()
 	if _, ok := travels(t); !ok {
@@ -182,8 +181,8 @@ func appendLooseEntries(b []byte, entries []*pb.Entry) []byte {
 	return b
 }
 
-// wireMessage is a message and the values that its fields point to: one
-// allocation instead of ten.
+// wireMessage holds a message and the values that its fields point to, so that decoding needs
+// only one allocation.
 type wireMessage struct {
 	pb.Message
 	kind                                         pb.MessageType
@@ -191,7 +190,7 @@ type wireMessage struct {
 	rejected                                     bool
 }
 
-// wireEntry is the same for an entry.
+// wireEntry is like wireMessage, for an entry.
 type wireEntry struct {
 	pb.Entry
 	kind        pb.EntryType
@@ -205,7 +204,7 @@ type frameReader struct {
 	total int
 }
 
-// openFrame checks the version.
+// openFrame checks the version of a frame and returns a reader for it.
 func openFrame(frame []byte) (frameReader, error) {
 	if len(frame) == 0 || frame[0] != frameVersion {
 		return frameReader{}, fmt.Errorf("%w: version", errFrame)
@@ -258,8 +257,8 @@ func (r *frameReader) next() (GroupID, *pb.Message, int, error) {
 	return GroupID(group), &w.Message, size, nil
 }
 
-// point makes the fields of the message point to the values beside it. What
-// did not travel stays absent.
+// point sets the message's pointer fields to the values in w. Optional fields that flags does
+// not include stay nil.
 func (w *wireMessage) point(flags byte) {
 	w.Type, w.To, w.From, w.Term = &w.kind, &w.to, &w.from, &w.term
 	if flags&flagPosition != 0 {
@@ -277,8 +276,8 @@ func (w *wireMessage) point(flags byte) {
 	}
 }
 
-// slabEntries is how many entries are allocated at once: a count is only a
-// claim until the entries were read.
+// slabEntries is how many entries are allocated at once. The count in a message is untrusted,
+// so it must not size an allocation.
 const slabEntries = 64
 
 // entries reads the entries of w and returns how many bytes of data they have.
@@ -290,7 +289,7 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 	if looseEntries(w.kind) {
 		return r.looseEntry(w, count)
 	}
-	if count > uint64(len(r.rest))/2 { // no entry has fewer bytes
+	if count > uint64(len(r.rest))/2 { // an entry takes at least two bytes
 		return 0, false
 	}
 	var slab []wireEntry
@@ -321,7 +320,7 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 	return size, true
 }
 
-// looseEntry reads the one entry of a read.
+// looseEntry reads the single entry of a ReadIndex request or response.
 func (r *frameReader) looseEntry(w *wireMessage, count uint64) (int, bool) {
 	var head uint64
 	if count != 1 || !r.uvarints(&head) || head&3 != 0 {
@@ -384,7 +383,7 @@ func (r *frameReader) bytes(n uint64) ([]byte, bool) {
 	return b, true
 }
 
-// noticeKind is what a notice says.
+// noticeKind is the type of a notice.
 type noticeKind byte
 
 const (
@@ -395,7 +394,7 @@ const (
 	noticeHalted   noticeKind = 5
 )
 
-// notice is what a node tells another one about a replica there.
+// notice is a message about a replica that nodes exchange outside raft.
 type notice struct {
 	kind     noticeKind
 	group    GroupID
@@ -405,7 +404,7 @@ type notice struct {
 	sum      uint32
 }
 
-// isNotices tells frames with notices from frames with messages.
+// isNotices reports whether frame holds notices.
 func isNotices(frame []byte) bool { return len(frame) > 0 && frame[0] == noticeVersion }
 
 // appendNotice appends n to a frame, which begins with noticeVersion.
@@ -422,7 +421,7 @@ func appendNotice(frame []byte, n notice) []byte {
 	return append(frame, b...)
 }
 
-// readNotices returns the notices of a frame that this build knows.
+// readNotices decodes a frame of notices, skipping unknown kinds.
 func readNotices(frame []byte) ([]notice, error) {
 	if !isNotices(frame) {
 		return nil, fmt.Errorf("%w: version", errFrame)

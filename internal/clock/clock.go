@@ -1,37 +1,38 @@
-// Package clock is the time seam: everything that needs the time or a timer
-// takes a Clock. Inside a testing/synctest bubble System is virtual.
+// Package clock abstracts time. Code that needs the current time or a timer takes a Clock.
+// Inside a testing/synctest bubble, System uses virtual time.
 package clock
 
 import "time"
 
-// Clock tells the time and starts timers. It is safe for concurrent use.
+// Clock provides the current time and timers. It is safe for concurrent use.
 type Clock interface {
 	Now() time.Time
-	// NewTimer sends the time on its channel once, after d.
+	// NewTimer returns a timer that sends the time on its channel once, after d.
 	NewTimer(d time.Duration) Timer
-	// NewTicker sends the time on its channel every d; slow receivers lose ticks.
+	// NewTicker returns a ticker that sends the time on its channel every d. It drops ticks for
+	// slow receivers.
 	NewTicker(d time.Duration) Ticker
-	// AfterFunc calls f in a goroutine of its own after d.
+	// AfterFunc calls f in its own goroutine after d.
 	AfterFunc(d time.Duration, f func()) Stopper
 }
 
-// Stopper stops a timer; it reports whether the timer was still running.
+// Stopper cancels a timer. Stop reports whether the timer was still running.
 type Stopper interface{ Stop() bool }
 
-// Timer is a running timer.
+// Timer is like time.Timer.
 type Timer interface {
 	Stopper
 	C() <-chan time.Time
 	Reset(d time.Duration) bool
 }
 
-// Ticker is a running ticker.
+// Ticker is like time.Ticker.
 type Ticker interface {
 	C() <-chan time.Time
 	Stop()
 }
 
-// System is the machine's clock.
+// System returns the system clock.
 func System() Clock { return system{} }
 
 type system struct{}

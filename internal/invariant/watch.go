@@ -1,12 +1,12 @@
-// Package invariant lets tests look into nodes that run unmodified.
+// Package invariant lets tests observe the internals of unmodified nodes.
 //
-// A Watch is handed to a node with the context that opens it, so that it costs a
-// host's program nothing and is no part of its configuration:
+// A test passes a Watch in the context that opens the node, so it is not part of the public
+// configuration:
 //
 //	stele.Open(invariant.With(ctx, &invariant.Watch{...}), cfg)
 //
-// What a Watch finds is its owner's to report. It must not block, and must not
-// change what it is shown. It is called from several goroutines.
+// The hooks of a Watch are called concurrently, and must not block or modify their arguments.
+// They report violations themselves.
 package invariant
 
 import (
@@ -16,18 +16,18 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Watch is what a test wants to see of one node. A nil function is not called.
+// Watch holds the test hooks of one node. Nil functions are not called.
 type Watch struct {
-	// Clock, if it is not nil, is what the node takes for the machine's.
+	// Clock, if not nil, replaces the system clock.
 	Clock clock.Clock
 	// FastMembership shortens the delays before a node is admitted, replaced or
 	// promoted, for tests that run in real time.
 	FastMembership bool
-	// Step sees every look at a raft group's core, before anything of it is
-	// carried out (raftlog.Config.StepHook).
+	// Step is the node's raftlog.Config.StepHook. It receives the effects of a raft group
+	// before they are carried out.
 	Step func(*raftlog.Core, *raftlog.Effects)
-	// State sees the metadata after each batch that was applied: the index, a
-	// hash of the whole state, and what contradicts itself in it, or nil.
+	// State is called after each applied batch of metadata entries, with the applied index, a
+	// hash of the whole state, and the result of its consistency check.
 	State func(applied raftlog.Index, hash uint64, err error)
 }
 

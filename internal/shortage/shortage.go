@@ -22,14 +22,14 @@ const (
 // Is reports whether err is caused by a lack of descriptors or disk space.
 func Is(err error) bool { return err != nil && (OfDescriptors(err) || OfSpace(err)) }
 
-// OfDescriptors reports whether err says that the process or the system has too
-// many open files.
+// OfDescriptors reports whether err means that the process or the system has too many open
+// files.
 func OfDescriptors(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) ||
 		runtime.GOOS == "windows" && errors.Is(err, windowsTooManyOpenFiles)
 }
 
-// OfSpace reports whether err says that the disk is full or a quota is exceeded.
+// OfSpace reports whether err means that the disk is full or a quota is exceeded.
 func OfSpace(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) ||
 		runtime.GOOS == "windows" && (errors.Is(err, windowsDiskFull) || errors.Is(err, windowsHandleDiskFull))
