@@ -83,7 +83,7 @@ func (o *oracle) add(f fault) {
 func drawOutage(seed uint64, rng *rand.Rand) outagePlan {
 	first, keepsMetadata := faultKinds[seed%uint64(len(faultKinds))], rng.IntN(12) > 0
 	for {
-		p := outagePlan{founders: drawFrom(rng, 3, 3, 4, 5, 5), rebuildAfter: drawFrom(rng, time.Second, 20*time.Second, 2*time.Minute)}
+		p := outagePlan{founders: drawFrom(rng, 3, 3, 3, 4, 5), rebuildAfter: drawFrom(rng, time.Second, 20*time.Second, 2*time.Minute)}
 		kinds := []faultKind{first}
 		if first == deadNode && rng.IntN(3) > 0 {
 			p.founders, kinds = 5, append(kinds, deadNode)
@@ -92,7 +92,7 @@ func drawOutage(seed uint64, rng *rand.Rand) outagePlan {
 			kinds = append(kinds, drawFrom(rng, deadNode, drawFrom(rng, faultKinds...), drawFrom(rng, faultKinds...)))
 		}
 		if slices.Contains(kinds, deadNode) {
-			p.joiners = rng.IntN(3)
+			p.joiners = drawFrom(rng, 0, 1, 1, 2)
 		}
 		rng.Shuffle(len(kinds), func(i, j int) { kinds[i], kinds[j] = kinds[j], kinds[i] })
 		o, victims := oracle{nodes: p.founders}, rng.Perm(p.founders)
@@ -178,12 +178,28 @@ func runOutage(t *testing.T, seed uint64) {
 	})
 }
 
-// configure uses the seed's storage settings. Most programs tick slowly, which saves CPU
-// time and makes elections no faster than by default.
+// Ticks and pings take most of the CPU time, so only some small clusters keep the default
+// timing. The others get the time of one slow election on top of progressWithin.
+const (
+	slowTick          = 500 * time.Millisecond
+	slowElectionTicks = 4
+)
+
+func (p *outagePlan) ticksSlowly(seed uint64) bool { return p.founders+p.joiners > 3 || seed%5 > 1 }
+
+// limit returns the time for one operation.
+func (o *outage) limit() time.Duration {
+	if o.ticksSlowly(o.seed) {
+		return progressWithin + 2*slowElectionTicks*slowTick
+	}
+	return progressWithin
+}
+
+// configure keeps the seed's storage settings.
 func (o *outage) configure(cfg *stele.Config) {
 	drawConfig(o.seed, cfg)
-	cfg.Tick, cfg.ElectionTicks, cfg.HeartbeatTicks = 250*time.Millisecond, 4, 2
-	if o.seed%11 == 0 {
+	cfg.Tick, cfg.ElectionTicks, cfg.HeartbeatTicks = slowTick, slowElectionTicks, 2
+	if !o.ticksSlowly(o.seed) {
 		cfg.Tick, cfg.ElectionTicks, cfg.HeartbeatTicks = 0, 0, 0
 	}
 	cfg.VerifyInterval, cfg.SweepInterval, cfg.MetadataCheckInterval, cfg.MaxOpenFiles = 0, 0, 0, 0
@@ -342,7 +358,7 @@ func (o *outage) inject(f fault) {
 func (o *outage) hold() {
 	began, first := time.Now(), o.look()
 	var background sync.WaitGroup
-	for round, at := range []time.Duration{0, 20 * time.Second, 70 * time.Second, 3 * time.Minute, 6 * time.Minute, outageLasts} {
+	for round, at := range []time.Duration{0, 20 * time.Second, 70 * time.Second, 4 * time.Minute, outageLasts} {
 		o.c.Sleep(max(0, at-time.Since(began)))
 		switch round {
 		case 1:

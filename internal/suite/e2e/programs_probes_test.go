@@ -53,7 +53,7 @@ func (o *outage) probe(age time.Duration) {
 }
 
 // expect runs op and reports whether it succeeded. If p holds, op must succeed within
-// progressWithin plus wait.
+// the limit plus wait.
 func (r *round) expect(p promise, wait time.Duration, what string, op func(context.Context) error) bool {
 	promised := p(r.before)
 	if promised {
@@ -64,8 +64,8 @@ func (r *round) expect(p promise, wait time.Duration, what string, op func(conte
 		wait = 0
 	}
 	began := time.Now()
-	err := persist(progressWithin+wait, op)
-	if took := time.Since(began); err == nil && took > progressWithin+wait {
+	err := persist(r.limit()+wait, op)
+	if took := time.Since(began); err == nil && took > r.limit()+wait {
 		err = errors.New("too late")
 	}
 	if err != nil && promised && p(r.before) {
