@@ -259,11 +259,15 @@ func (o *outage) must(what string, op func(context.Context) error) {
 func persist(limit time.Duration, op func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	for {
+	for before := error(nil); ; {
 		err := op(ctx)
-		if err == nil || errors.Is(err, stele.ErrRefused) || !sleepIn(ctx, time.Second) {
+		if err == nil || errors.Is(err, stele.ErrRefused) {
 			return err
 		}
+		if !sleepIn(ctx, time.Second) {
+			return errors.Join(before, err)
+		}
+		before = err
 	}
 }
 
@@ -489,7 +493,9 @@ func (o *outage) dump() {
 			o.note("node %d is %v, %v; the metadata are led by %v", i, s.Node, s.Readiness, s.MetadataLeader)
 			if s.Metadata.Role.IsLeader() {
 				o.note("    members %+v", n.Members())
-				o.note("    moves %+v", internalsOf(n).Topics.Moves())
+				for _, m := range internalsOf(n).Topics.Moves() {
+					o.note("    %v moves from %v to %v since %v: %v, %s", m.TopicPartition, m.From, m.To, m.Started.Sub(o.began), m.Phase, m.Why)
+				}
 			}
 		}
 	}
