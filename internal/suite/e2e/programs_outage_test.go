@@ -155,7 +155,7 @@ func runOutage(t *testing.T, seed uint64) {
 		defer func() {
 			heal()
 			o.app.stop()
-			if c.T.Failed() || testing.Verbose() {
+			if c.T.Failed() || testing.Verbose() && *programs == 1 {
 				c.T.Logf("the outage of seed %d:\n%s\npromised: %v", seed, strings.Join(o.script, "\n"), o.promised)
 			}
 		}()
@@ -207,7 +207,8 @@ func (o *outage) configure(cfg *stele.Config) {
 	cfg.Transport = firewall{cfg.Transport, &o.dials}
 }
 
-// A firewall keeps a node from dialing some addresses. Their nodes can still call it.
+// A firewall keeps a node from dialing some addresses, or from calling some methods. The
+// nodes at those addresses can still call it.
 type firewall struct {
 	transport.Transport
 	blocked *sync.Map
@@ -227,6 +228,9 @@ func (f firewall) Send(to string, class transport.Class, frame []byte) {
 }
 
 func (f firewall) Call(ctx context.Context, to, method string, req []byte) ([]byte, error) {
+	if _, ok := f.blocked.Load(method); ok {
+		return nil, transport.ErrUnreachable
+	}
 	return f.Transport.Call(ctx, f.route(to), method, req)
 }
 

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -113,7 +114,11 @@ func runProgram(t *testing.T, seed uint64) {
 		opts.Faults.Loss, opts.Faults.Duplicate, opts.Faults.Reorder, opts.Faults.CallLoss = 0.01, 0.02, 0.05, 0.005
 	}
 	metrics := prometheus.NewRegistry()
-	opts.Config = func(cfg *stele.Config) { drawConfig(seed, cfg); cfg.Metrics = metrics }
+	blocked := new(sync.Map)
+	opts.Config = func(cfg *stele.Config) {
+		drawConfig(seed, cfg)
+		cfg.Metrics, cfg.Transport = metrics, firewall{cfg.Transport, blocked}
+	}
 	steps := chosenSteps(t, 10+rng.IntN(10))
 	hasQuiet, grows := rng.IntN(2) == 0, rng.IntN(8) == 0
 	if grows {
@@ -160,6 +165,7 @@ func runProgram(t *testing.T, seed uint64) {
 		}
 		p.setQuiet(hasQuiet)
 		p.finish()
+		blocked.Store("link.relay", true) // so that one cut link makes a member fall behind
 		p.recoverByForce()
 	})
 }
