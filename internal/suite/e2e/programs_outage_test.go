@@ -25,7 +25,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-var programsSkip = flag.String("programs.skip", "outage", "comma-separated probes to leave out of an outage, such as queue,restore")
+var programsSkip = flag.String("programs.skip", "", "comma-separated probes to leave out of an outage, such as queue,restore")
 
 func skipped(name string) bool { return slices.Contains(strings.Split(*programsSkip, ","), name) }
 
@@ -137,9 +137,6 @@ type outage struct {
 // operation that the oracle promises to succeed in time, and replicas must be rebuilt.
 // After healing nothing may be lost, also in a cluster restored from a backup.
 func runOutage(t *testing.T, seed uint64) {
-	if skipped("outage") {
-		t.Skip("-programs.skip")
-	}
 	rng := rand.New(rand.NewPCG(seed, math.MaxUint64-2))
 	o := &outage{
 		outagePlan: drawOutage(seed, rng), seed: seed, rng: rng,

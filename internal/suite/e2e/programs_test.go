@@ -61,10 +61,18 @@ func TestMembershipPrograms(t *testing.T) {
 	if testing.Short() {
 		n = min(n, 2)
 	}
+	outages := longtest.Pick(1, uint64(len(faultKinds))) // unless a sweep is asked for
+	flag.Visit(func(f *flag.Flag) {
+		if f.Name == "programs" {
+			outages = n
+		}
+	})
 	for seed := *programsSeed; seed < *programsSeed+n; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Run("steps", func(t *testing.T) { runProgram(t, seed) })
-			t.Run("outage", func(t *testing.T) { runOutage(t, seed) })
+			if seed-*programsSeed < outages {
+				t.Run("outage", func(t *testing.T) { runOutage(t, seed) })
+			}
 		})
 	}
 }
