@@ -171,13 +171,14 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"Node.NewTopicReader": func(ctx context.Context) error {
 			return errOf(n.NewTopicReader(ctx, stele.TopicReaderConfig{Topics: []string{"orders"}, StopAtEnd: true}))
 		},
-		"Node.Offsets":       func(ctx context.Context) error { return errOf(n.Offsets(ctx, "orders")) },
-		"Node.NewConsumer":   func(ctx context.Context) error { return errOf(n.NewConsumer(ctx, group("f", "orders"))) },
-		"Node.ListGroups":    func(ctx context.Context) error { return errOf(n.ListGroups(ctx)) },
-		"Node.DescribeGroup": func(ctx context.Context) error { return errOf(n.DescribeGroup(ctx, "a")) },
-		"Node.ResetGroup":    func(ctx context.Context) error { return n.ResetGroup(ctx, "g", "orders", stele.FromStart()) },
-		"Node.DeleteGroup":   func(ctx context.Context) error { return n.DeleteGroup(ctx, "g") },
-		"Node.NewTransactor": func(ctx context.Context) error { return errOf(n.NewTransactor(ctx, stele.TransactorConfig{})) },
+		"Node.Offsets":            func(ctx context.Context) error { return errOf(n.Offsets(ctx, "orders")) },
+		"Node.NewConsumer":        func(ctx context.Context) error { return errOf(n.NewConsumer(ctx, group("f", "orders"))) },
+		"Node.ListGroups":         func(ctx context.Context) error { return errOf(n.ListGroups(ctx)) },
+		"Node.DescribeGroup":      func(ctx context.Context) error { return errOf(n.DescribeGroup(ctx, "a")) },
+		"Node.ResetGroup":         func(ctx context.Context) error { return n.ResetGroup(ctx, "g", "orders", stele.FromStart()) },
+		"Node.DeleteGroup":        func(ctx context.Context) error { return n.DeleteGroup(ctx, "g") },
+		"Node.DeleteGroupOffsets": func(ctx context.Context) error { return n.DeleteGroupOffsets(ctx, "g", "orders") },
+		"Node.NewTransactor":      func(ctx context.Context) error { return errOf(n.NewTransactor(ctx, stele.TransactorConfig{})) },
 		"Node.CreateQueue": func(ctx context.Context) error {
 			return errOf(n.CreateQueue(ctx, "orders", "new", stele.QueueConfig{}))
 		},
