@@ -21,7 +21,7 @@ type pipe struct {
 func (p *pipe) Send(to raftlog.NodeID, _ uint8, frame []byte) {
 	select {
 	case p.frames[to] <- frame:
-	default: // full: lost
+	default: // drop the frame if the queue is full
 	}
 }
 
@@ -40,8 +40,8 @@ func (s *sink) Apply(entries []raftlog.Entry, results []raftlog.Result) error {
 
 func (s *sink) Applied(raftlog.Index) {}
 
-// BenchmarkPropose measures entries through three hosts on the machine's disk:
-// each is synced on a quorum and applied before its callback.
+// BenchmarkPropose measures proposals on three hosts with a real disk. Each entry is synced on
+// a quorum and applied before its callback.
 func BenchmarkPropose(b *testing.B) {
 	for _, bc := range []struct{ groups, inFlight, size int }{
 		{1, 1, 1 << 10}, {1, 64, 1 << 10}, {16, 512, 1 << 10}, {128, 2048, 1 << 10}, {1000, 4096, 1 << 10},

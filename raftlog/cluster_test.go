@@ -62,7 +62,7 @@ func (s sender) Send(to raftlog.NodeID, _ uint8, frame []byte) {
 	})
 }
 
-// isolate cuts a node off, or connects it again.
+// isolate disconnects or reconnects a node.
 func (n *network) isolate(id raftlog.NodeID, cut bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -85,8 +85,8 @@ type ledger struct {
 	records [][]byte
 	last    raftlog.Index
 	gate    chan struct{} // not nil: Apply waits until it is closed
-	poison  []byte        // Apply panics when it meets it
-	refuse  []byte        // Apply returns an error when it meets it
+	poison  []byte        // Apply panics on this entry
+	refuse  []byte        // Apply returns an error on this entry
 	curtain chan struct{} // not nil: Applied waits until it is closed
 	shown   raftlog.Index // as of Applied
 }
@@ -141,7 +141,7 @@ func (l *ledger) Apply(entries []raftlog.Entry, results []raftlog.Result) error 
 	return nil
 }
 
-// close makes every later Apply wait for the gate.
+// close makes later calls to Apply wait for gate.
 func (l *ledger) close(gate chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -160,7 +160,7 @@ func (l *ledger) Applied(last raftlog.Index) {
 	l.shown = last
 }
 
-// draw makes every later Applied wait for the curtain.
+// draw makes later calls to Applied wait for gate.
 func (l *ledger) draw(curtain chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -209,7 +209,7 @@ func (n *node) setGroup(g raftlog.GroupID, group *raftlog.Group) {
 	n.groups[g] = group
 }
 
-// cluster is some hosts in one bubble, each group with a replica on each.
+// cluster is a set of hosts in one synctest bubble. Each host has a replica of every group.
 type cluster struct {
 	t      testing.TB
 	net    *network
@@ -299,7 +299,7 @@ func (c *cluster) start(n *node) error {
 	return nil
 }
 
-// stop ends a node and its store as a crash would.
+// stop aborts a node and its store, as in a crash.
 func (c *cluster) stop(n *node) {
 	if n.host == nil {
 		return
@@ -316,7 +316,7 @@ func (c *cluster) stopAll() {
 	}
 }
 
-// crash loses what is not synced and leaves the node stopped.
+// crash discards unsynced writes and leaves the node stopped.
 func (c *cluster) crash(n *node, how simfs.Survival) {
 	image := n.disk.Crash(how)
 	if n.host != nil && n.host.Failed() != nil {
@@ -326,8 +326,7 @@ func (c *cluster) crash(n *node, how simfs.Survival) {
 	n.disk = image
 }
 
-// leader waits until a running replica of g leads actively, for up to 20 s: votes may
-// split several times in a row.
+// leader waits for an active leader of g, for up to 20 s because votes may split repeatedly.
 func (c *cluster) leader(g raftlog.GroupID) *node {
 	for range 2000 {
 		for _, n := range c.nodes {
@@ -348,7 +347,7 @@ func (n *node) propose(g raftlog.GroupID, data string) raftlog.Proposal {
 	return <-done
 }
 
-// must proposes at the leader until it is acknowledged.
+// must retries a proposal on the leader until it is acknowledged.
 func (c *cluster) must(g raftlog.GroupID, data string) raftlog.Proposal {
 	for range 20 {
 		p := c.leader(g).propose(g, data)
@@ -362,7 +361,7 @@ func (c *cluster) must(g raftlog.GroupID, data string) raftlog.Proposal {
 	return raftlog.Proposal{}
 }
 
-// settle waits until all running replicas of g have applied the same.
+// settle waits until all running replicas of g have applied the same entries.
 func (c *cluster) settle(g raftlog.GroupID) []string {
 	var got []string
 	for range 400 {

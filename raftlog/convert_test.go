@@ -44,9 +44,8 @@ func TestEntriesSurviveConversion(t *testing.T) {
 	require.Equal(t, conf, fromRaftConf(toRaftConf(conf)))
 }
 
-// A follower gets configuration changes: valid ones switch it when they are
-// applied, others change nothing and above all do not panic; restarted in
-// between, it knows the configuration of exactly its log's end.
+// Valid configuration changes take effect when applied, and invalid ones are no-ops. After a
+// restart, the configuration is that of the log's last entry.
 func TestConfigurationsSwitchAtApply(t *testing.T) {
 	st := created(7, 3, 1, 2, 3)
 	b := emptyBench(t, 3)
@@ -54,7 +53,7 @@ func TestConfigurationsSwitchAtApply(t *testing.T) {
 	list := []storage.Entry{
 		{Index: 2, Term: 2},
 		confEntry(t, 3, 2, change(pb.ConfChangeAddLearnerNode, 4)),
-		confEntry(t, 4, 2), // leave what? a no-op
+		confEntry(t, 4, 2), // not joint, so leaving is a no-op
 		{Index: 5, Term: 2, Kind: storage.EntryConfChange, Data: []byte("\xff\xff")},            // unreadable: a no-op
 		confEntry(t, 6, 2, change(pb.ConfChangeAddNode, 4), change(pb.ConfChangeRemoveNode, 3)), // joint
 		confEntry(t, 7, 2, change(pb.ConfChangeRemoveNode, 1)),                                  // not while joint

@@ -9,10 +9,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A follower that needs what the leader let go is reported, now and then, as
-// long as it answers; one that gets what it needs is not.
+// A follower that needs trimmed entries is reported periodically while it responds. Other
+// followers are not.
 //
-// Property: R24 (red: every request reported)
+// Property: R24
 func TestWhoIsBehind(t *testing.T) {
 	b := newBench(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
 	leader := b.elect(1)
@@ -49,10 +49,9 @@ func TestWhoIsBehind(t *testing.T) {
 	require.Equal(t, leader.core.Status().Applied, b.cores[3].core.Status().Applied)
 }
 
-// A log is trimmed and nothing is applied any more, since that takes the
-// follower that needs what is gone.
+// The leader notices a trim without a further apply, which would need the lagging follower.
 //
-// Property: R24 (red: where the log begins told with what is applied alone)
+// Property: R24
 func TestBehindALogThatWasTrimmedSince(t *testing.T) {
 	b := newBench(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
 	leader := b.elect(1)
@@ -73,10 +72,10 @@ func TestBehindALogThatWasTrimmedSince(t *testing.T) {
 	require.Contains(t, leader.owned, ProposalID(6))
 }
 
-// What a replica vouches for is durable, and known to be committed durably; it
-// goes to the leader of its term alone, not before the term is durable.
+// An unsolicited acknowledgement covers only durably committed entries. It goes only to the
+// current leader, and only after the term is durable.
 //
-// Property: R3, R12 (red: the end of the log vouched for; an answer to a leader of the past; one that does not wait for the term)
+// Property: R3, R12
 func TestVouching(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 7), 1, 2, 3)
 	b := emptyBench(t, 1)
@@ -122,7 +121,10 @@ func TestVouching(t *testing.T) {
 	require.Zero(t, out[0].GetIndex(), "is told of the term, as raft does")
 }
 
-// Property: R24, R12, R8 (red: the index alone compared; a log that has the entry begun anew; what is committed beyond it forgotten)
+// A reset compares both index and term, keeps a log that has the snapshot's entry, and never
+// drops committed entries.
+//
+// Property: R24, R12, R8
 func TestCheckReset(t *testing.T) {
 	conf := ConfState{Voters: []ReplicaID{1, 2, 3}}
 	for name, c := range map[string]struct {

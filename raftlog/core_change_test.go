@@ -13,12 +13,12 @@ import (
 
 func wish(n byte) ChangeID { return ChangeID{0: n, 15: 1} }
 
-// Property: R18 (red: voters that are no learners taken in; the leader's own removal taken in; the count of voters left out)
+// Property: R18
 func TestWhichChangesAreProposed(t *testing.T) {
 	conf := ConfState{Voters: []ReplicaID{1, 2, 3}, Learners: []ReplicaID{4}}
 	for name, c := range map[string]struct {
 		change Change
-		reason string // empty: proposed
+		reason string // empty if the change is accepted
 	}{
 		"a learner":               {Change{Learners: []ReplicaID{5}}, ""},
 		"a vote":                  {Change{Voters: []ReplicaID{4}}, ""},
@@ -67,8 +67,7 @@ func TestWhichChangesAreProposed(t *testing.T) {
 		})
 	}
 	require.ErrorContains(t, (&Change{Remove: []ReplicaID{2}}).check(7, conf, 1), "no id")
-	// Whoever is asked to leave the last voter out is not the leader: a learner
-	// cannot be, but the rule does not rest on that.
+	// The last voter cannot be removed, even by a leader that is not that voter.
 	alone := ConfState{Voters: []ReplicaID{1}, Learners: []ReplicaID{4}}
 	require.ErrorContains(t, (&Change{ID: wish(1), Remove: []ReplicaID{1}}).check(7, alone, 4), "no voter")
 }
@@ -80,7 +79,7 @@ func TestForeignContextsNameNoWish(t *testing.T) {
 	}
 }
 
-// changed proposes a change on a core and returns how it ended.
+// change proposes a configuration change and returns its result.
 func (b *bench) change(r *bencher, ch Change) error {
 	id := r.begin(ch)
 	b.settle()
@@ -104,7 +103,7 @@ func (b *bench) join(id ReplicaID) *bencher {
 	return b.open(storage.ReplicaState{Group: 7, Replica: id, Status: storage.ReplicaLive}, &memoryLog{}, CoreOptions{})
 }
 
-// install begins the log of a replica anew at what another one applied.
+// install resets a replica to a snapshot of another.
 func (b *bench) install(id, from ReplicaID) *bencher {
 	st, src := b.cores[id].core.State(), b.cores[from].core
 	begin := Begin{Reset: st.Log.Reset + 1, Index: src.applied, Term: src.state.Log.LastTerm, Conf: src.conf}
@@ -125,7 +124,7 @@ func (b *bench) install(id, from ReplicaID) *bencher {
 	return r
 }
 
-// grow adds an empty replica to the group, has it catch up and vote.
+// grow adds an empty replica, lets it catch up, and promotes it.
 func (b *bench) grow(leader *bencher, id ReplicaID, n byte) {
 	b.join(id)
 	require.NoError(b.t, b.change(leader, Change{ID: wish(n), Learners: []ReplicaID{id}}))
@@ -135,10 +134,10 @@ func (b *bench) grow(leader *bencher, id ReplicaID, n byte) {
 	require.NoError(b.t, b.change(leader, Change{ID: wish(n + 1), Voters: []ReplicaID{id}}))
 }
 
-// A replica is added with nothing, gets a snapshot beside raft, learns and then
-// votes; another one goes in the same step.
+// An empty replica gets a snapshot, catches up as a learner, and replaces a voter in one joint
+// change.
 //
-// Property: R17, R19, R32 (red: no answer to a heartbeat without a commit index; no leave proposed by the leader)
+// Property: R17, R19, R32
 func TestAReplicaJoinsAndReplacesAnother(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -175,7 +174,7 @@ func TestAReplicaJoinsAndReplacesAnother(t *testing.T) {
 	require.Equal(t, RoleRemoved, b.cores[3].core.Status().Role)
 	require.Equal(t, RoleFollower, b.cores[4].core.Status().Role)
 
-	// The leader and one more can go: the new one has a vote.
+	// The group survives without the leader, because the new replica votes.
 	b.drop = func(m anyMessage) bool {
 		return m.GetFrom() == 1 || m.GetTo() == 1 || m.GetFrom() == 3 || m.GetTo() == 3
 	}
@@ -183,11 +182,10 @@ func TestAReplicaJoinsAndReplacesAnother(t *testing.T) {
 	b.elect(4)
 }
 
-// A change that was not applied did not happen: not the second of two at a
-// time, which raft would turn into an empty entry without a word, and not one
-// before the leader knows where it stands.
+// A change is rejected while another is pending, and before the leader has committed in its
+// term.
 //
-// Property: R17, R18 (red: no look at what became of the entry, and none at what is pending; a leader that has committed nothing)
+// Property: R17, R18
 func TestOneChangeAtATime(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgApp }
@@ -215,26 +213,25 @@ func TestOneChangeAtATime(t *testing.T) {
 	require.ErrorAs(t, b.change(b.cores[2], Change{ID: wish(4), Learners: []ReplicaID{5}}), &elsewhere)
 	require.Equal(t, ReplicaID(1), elsewhere.Leader)
 
-	// Not while leadership is handed over, nor beside proposals over the limit.
+	// The same holds during a transfer, but not when proposals are over their limit.
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgTimeoutNow }
 	require.NoError(t, leader.core.Transfer(2))
 	require.ErrorIs(t, b.change(leader, Change{ID: wish(5), Learners: []ReplicaID{5}}), ErrTransferring)
 }
 
-// What raft itself refuses ends as if nothing had happened, also when it was
-// found out behind our back.
+// A change that raft replaces with an empty entry fails as having had no effect.
 //
-// Property: R17 (red: any entry in its place taken for the change)
+// Property: R17
 func TestAChangeThatRaftReplaces(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	data, err := (&Change{ID: wish(9), Learners: []ReplicaID{9}}).encode()
 	require.NoError(t, err)
 	id := leader.begin(Change{ID: wish(1), Learners: []ReplicaID{4}})
-	require.NoError(t, leader.core.node.Step(&pb.Message{ // raft has one already
+	require.NoError(t, leader.core.node.Step(&pb.Message{ // give raft a pending change directly
 		Type: pb.MsgProp.Enum(), Entries: toRaftEntries([]storage.Entry{{Kind: storage.EntryConfChangeV2, Data: data}}),
 	}))
-	leader.core.last++ // as it would have been seen
+	leader.core.last++ // as if it had appeared in a Ready
 	b.settle()
 	require.ErrorIs(t, leader.changes[id].Err, ErrChangePending)
 	require.ErrorIs(t, leader.changes[id].Err, ErrRetry)
@@ -242,10 +239,10 @@ func TestAChangeThatRaftReplaces(t *testing.T) {
 	require.NoError(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}))
 }
 
-// A leader that is gone before its change is applied does not know; the one
-// after it finishes what it finds, and the wish is known there by its name.
+// A change has an unknown outcome on a deposed leader. The next leader completes it and
+// recognizes its ID.
 //
-// Property: R17, R19 (red: leadership lost told as nothing happened; the leave proposed only by who began)
+// Property: R17, R19
 func TestTheNextLeaderLeavesAJointConfiguration(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -254,7 +251,7 @@ func TestTheNextLeaderLeavesAJointConfiguration(t *testing.T) {
 	b.install(4, 1)
 	b.tick(1, 4)
 
-	// The change reaches the others; what they answer does not reach the leader.
+	// The change reaches the followers, but their responses are lost.
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 1 }
 	swap := Change{ID: wish(2), Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}
 	id := leader.begin(swap)
@@ -278,10 +275,10 @@ func TestTheNextLeaderLeavesAJointConfiguration(t *testing.T) {
 	require.True(t, next.core.Status().Settled)
 }
 
-// A leader that a joint configuration takes out hands over first: it cannot
-// have asked for that itself, but may have come to lead since.
+// A leader that is an outgoing voter transfers leadership before it leaves the joint
+// configuration.
 //
-// Property: R20 (red: no hand-over before the leave)
+// Property: R20
 func TestALeaderOnItsWayOutHandsOver(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -319,7 +316,7 @@ func TestALeaderOnItsWayOutHandsOver(t *testing.T) {
 	require.False(t, out.core.Status().Role.IsLeader())
 }
 
-// A single voter grows to three and back, whoever leads.
+// A group grows from one voter to three and back, across leader changes.
 func TestOneVoterGrowsAndShrinks(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1)
 	leader := b.elect(1)
@@ -340,7 +337,7 @@ func TestOneVoterGrowsAndShrinks(t *testing.T) {
 	require.Equal(t, RoleLeaderActive, leader.core.Status().Role)
 }
 
-// Proposals and a change go to raft together, and each gets its own place.
+// Proposals and a change in the same batch each get the right index.
 func TestProposalsBesideAChange(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)

@@ -7,10 +7,9 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A hand-over needs no disk on the leader's side, even if what it proposed
-// last is not durable there.
+// A leadership transfer needs no local write, even if the leader's last entry is not durable.
 //
-// Property: S7 (red: no step out of leadership in SetDisk)
+// Property: S7
 func TestAStalledLeaderHandsOver(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -24,7 +23,7 @@ func TestAStalledLeaderHandsOver(t *testing.T) {
 	next := b.cores[leader.core.Status().Leader]
 	require.Equal(t, RoleLeaderActive, next.core.Status().Role)
 
-	// It cannot be applied here, so whoever waits for it hears that it may be.
+	// The entry cannot be applied here, so its outcome is unknown.
 	require.ErrorIs(t, leader.props[1].Err, ErrDiskStalled)
 	require.ErrorIs(t, leader.props[1].Err, ErrOutcomeUnknown)
 	require.Empty(t, leader.owned)
@@ -39,10 +38,10 @@ func TestAStalledLeaderHandsOver(t *testing.T) {
 	require.Equal(t, RoleLeaderActive, leader.core.Status().Role)
 }
 
-// The chosen one is dead, or has a bad disk itself: then the leader falls
-// silent, so that the others elect.
+// If the transfer target is dead or unhealthy, the leader stops sending so that the others hold
+// an election.
 //
-// Property: S7 (red: no silence after a hand-over that failed; heartbeats of a silent leader sent)
+// Property: S7
 func TestAStalledLeaderFallsSilent(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -76,10 +75,10 @@ func TestAStalledLeaderFallsSilent(t *testing.T) {
 	require.ErrorIs(t, leader.props[1].Err, ErrOutcomeUnknown)
 }
 
-// Nobody elects, as all have bad disks: the silent leader steps down, because it
-// cannot know, and all go on when the disks do.
+// If all disks stall, the leader steps down and no election succeeds. The group recovers with
+// the disks.
 //
-// Property: S7 (red: no silence after a hand-over that failed; MsgTimeoutNow taken in)
+// Property: S7
 func TestAllDisksStall(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
@@ -110,7 +109,7 @@ func TestAllDisksStall(t *testing.T) {
 	b.elect(2)
 }
 
-// A single voter has nobody to hand over to: it waits for its disk.
+// A sole voter remains leader and waits for its disk.
 func TestAStalledSingleVoterStays(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1)
 	leader := b.elect(1)
@@ -130,11 +129,10 @@ func TestAStalledSingleVoterStays(t *testing.T) {
 	require.Equal(t, []ProposalID{1}, leader.owned)
 }
 
-// A replica whose disk is stalled neither campaigns nor takes over, and its
-// term stays what it was, so that it disturbs nobody afterwards. It is the one
-// that its peers would prefer.
+// A stalled replica neither campaigns nor accepts a transfer, even if it is the most
+// up-to-date. Its term does not change, so it causes no disruption when it recovers.
 //
-// Property: S7 (red: a stalled replica ticked; MsgTimeoutNow taken in; votes of its peers heard)
+// Property: S7
 func TestAStalledReplicaDoesNotCampaign(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -176,10 +174,10 @@ func TestAStalledReplicaDoesNotCampaign(t *testing.T) {
 	require.Equal(t, RoleCandidate, sick.core.Status().Role)
 }
 
-// A leader whose disk is full gives way to whoever has room, and leads on if
-// nobody has.
+// A leader with a full disk transfers leadership to a voter with free space, and remains leader
+// if there is none.
 //
-// Property: S6 (red: a leader with a full disk that stays; one that falls silent; a full one that takes over)
+// Property: S6
 func TestALeaderWithAFullDiskGivesWay(t *testing.T) {
 	for _, poor := range []DiskState{DiskFull, DiskDamaged} {
 		giveWay(t, poor)

@@ -31,7 +31,9 @@ func recovered(logged, last Index, hard storage.HardState, voters ...ReplicaID) 
 	return st, &memoryLog{entries: entries(2, 2, logged)}
 }
 
-// Property: R22, R8, R9 (red: NewCore without the raised commit; without the raised term)
+// NewCore raises the commit index and the term to match what a crash left in the log.
+//
+// Property: R22, R8, R9
 func TestOpensFromWhatACrashLeaves(t *testing.T) {
 	for name, c := range map[string]struct {
 		logged, last Index
@@ -104,7 +106,7 @@ func TestRefusesAStateWithSomethingMissing(t *testing.T) {
 	require.Equal(t, "ElectionTicks", config.Field)
 }
 
-// Property: R32 (red: a replica that nobody listed opened with the group's configuration)
+// Property: R32
 func TestOnlyListedReplicasCampaign(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
@@ -121,7 +123,7 @@ func TestOnlyListedReplicasCampaign(t *testing.T) {
 	require.False(t, r.core.Status().Readable)
 }
 
-// Property: R23, R31 (red: responses delivered before the durable state moved; State told of the promised instead of the durable; the journal's own part: TestCrashesAtRandom in storage)
+// Property: R23, R31
 func TestStateIsWhatIsDurable(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)

@@ -8,7 +8,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Property: R26 (red: Core.Propose without its limit, raft without one either)
+// Property: R26
 func TestOverloadIsRefusedAtOnce(t *testing.T) {
 	const limit = 64 << 10
 	b := newBench(t, CoreOptions{MaxUncommittedBytes: limit}, 1, 2, 3)
@@ -77,7 +77,9 @@ func TestProposalsThatGoNowhere(t *testing.T) {
 	require.ErrorAs(t, b.cores[2].core.Transfer(0), &notLeader)
 }
 
-// Property: R14 (red: settle called what it lost Retry; with links and disks: TestIsolatedLeaderStopsAccepting in internal/suite/sim)
+// A pending proposal has an unknown outcome when leadership is lost.
+//
+// Property: R14
 func TestLeadershipLost(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	old := b.elect(1)
@@ -95,7 +97,7 @@ func TestLeadershipLost(t *testing.T) {
 	require.ErrorIs(t, old.props[2].Err, ErrOutcomeUnknown)
 	require.Equal(t, []ProposalID{1}, old.owned)
 
-	// Another leader puts its own entry in that place.
+	// Another leader overwrites that entry.
 	b.patient(3)
 	next := b.elect(2)
 	next.core.Propose(1, []byte("other"))
@@ -109,10 +111,10 @@ func TestLeadershipLost(t *testing.T) {
 	require.Equal(t, "other", string(old.applied[len(old.applied)-1].Data))
 }
 
-// A proposal that lost its place to a committed entry did not happen: the old
-// leader learns of its end, of the other entry and of its commit at once.
+// A proposal fails with ErrRetry if one message both deposes the leader and commits another
+// entry at its index.
 //
-// Property: R14 (red: settle lost what stands at or below commit too; with links and disks: TestIsolatedLeaderStopsAccepting in internal/suite/sim)
+// Property: R14
 func TestProposalReplaced(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	old := b.elect(1)

@@ -41,10 +41,10 @@ func TestFollowersAskAgain(t *testing.T) {
 	require.Len(t, slices.Compact(names), 3, "every try has a name of its own")
 }
 
-// From far away every answer comes later than the next try: the reads that came before a
-// try are confirmed by its answer all the same, and no later ones.
+// With high latency, every response arrives after the next retry. It still confirms the reads
+// that preceded its attempt, and no later ones.
 //
-// Property: R25 (red: only the answer to the last try counted; an answer confirmed a read that came behind its try)
+// Property: R25
 func TestAnAnswerThatTakesLongerThanATry(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -99,8 +99,8 @@ func TestReadsGiveUp(t *testing.T) {
 	require.False(t, follower.core.reads.active)
 }
 
-// A leader asks once, however long the answer takes: every heartbeat asks for
-// it again, and raft would keep each try without bound.
+// A leader does not retry a read: every heartbeat repeats the request, and raft would retain
+// each attempt.
 func TestALeaderKeepsOneRound(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -128,7 +128,7 @@ func TestALeaderKeepsOneRound(t *testing.T) {
 	}
 }
 
-// Property: R25 (red: the nonce left out of the round's name; pauses and transfers: TestSeeds in internal/suite/sim)
+// Property: R25
 func TestAnAnswerToAnEarlierLifeConfirmsNothing(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -146,7 +146,7 @@ func TestAnAnswerToAnEarlierLifeConfirmsNothing(t *testing.T) {
 	leader.core.Propose(1, []byte("acknowledged since"))
 	b.settle()
 
-	// The follower restarts, and its first read is the first of a life again.
+	// After a restart, the follower's round numbers begin again.
 	core, err := NewCore(CoreConfig{State: follower.core.State(), Older: follower.log, ReadNonce: 77})
 	require.NoError(t, err)
 	follower.core = core
@@ -161,9 +161,9 @@ func TestAnAnswerToAnEarlierLifeConfirmsNothing(t *testing.T) {
 	require.Equal(t, ReadEvent{ID: 2, Index: 3}, follower.reads[2])
 }
 
-// A leader that has not committed in its term answers nobody.
+// A leader serves no reads until it has committed in its term.
 //
-// Property: R25 (red: Core.admits let MsgReadIndex through to a starting leader)
+// Property: R25
 func TestAStartingLeaderAnswersNoReads(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.cores[1]
@@ -171,7 +171,7 @@ func TestAStartingLeaderAnswersNoReads(t *testing.T) {
 	for i := 0; i < 40 && leader.core.Status().Role != RoleLeaderStarting; i++ {
 		b.tick(1, 1)
 	}
-	b.tick(1, 2) // the others know it now
+	b.tick(1, 2) // the followers learn of the new leader
 	require.Equal(t, RoleLeaderStarting, leader.core.Status().Role)
 	require.False(t, leader.core.Status().Readable)
 	require.Equal(t, ReplicaID(1), b.cores[2].core.Status().Leader)

@@ -9,11 +9,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A restarted replica shows nothing until a leader spoke that knows at least
-// as much as it does, and until all is applied that it may have shown before:
-// what it knew to be committed may be forgotten, what it applied was durable.
+// A restarted replica is not readable until it hears from an up-to-date leader and has
+// reapplied everything that it may have exposed before.
 //
-// Property: P3 (red: any heartbeat taught; readable before the end of the recovered log was applied; sessions across replicas: TestASessionNeverGoesBack in topic)
+// Property: P3
 func TestReadableOnceTaught(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 7), 1, 2, 3)
 	b := emptyBench(t, 1)
@@ -34,7 +33,7 @@ func TestReadableOnceTaught(t *testing.T) {
 	require.Equal(t, RoleFollower, r.core.Status().Role)
 }
 
-// What a leader cut off was never committed, so nobody was shown it.
+// Truncated entries were never committed, so readability does not wait for them.
 func TestReadableBehindWhatWasCutOff(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 7), 1, 2, 3)
 	b := emptyBench(t, 1)
@@ -50,7 +49,7 @@ func TestReadableBehindWhatWasCutOff(t *testing.T) {
 	require.True(t, r.core.Status().Readable)
 }
 
-// Property: P3 (red: messages compared with the term of the last Ready)
+// Property: P3
 func TestLeadersOfThePastDoNotTeach(t *testing.T) {
 	st, log := recovered(6, 6, hardAt(2, 6), 1, 2, 3)
 	b := emptyBench(t, 1)
@@ -72,10 +71,9 @@ func TestLeadersOfThePastDoNotTeach(t *testing.T) {
 	require.True(t, r.core.Status().Readable)
 }
 
-// A restarted replica that won an election and lost it again, without a commit,
-// has learnt nothing.
+// Winning an election without committing does not make a restarted replica readable.
 //
-// Property: P3 (red: winning an election counted as taught)
+// Property: P3
 func TestALeaderThatCommittedNothingIsNotTaught(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)

@@ -7,10 +7,10 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A replica that was removed and does not know asks for votes for ever and
-// disturbs nobody; told so, it says so, and is silent. What waits on it ends.
+// A replica that is unaware of its removal campaigns without disrupting the group. Once
+// notified, it stops sending and fails its pending requests.
 //
-// Property: R20 (red: a proposal of it that never ends)
+// Property: R20
 func TestARemovedReplicaIsTold(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -62,8 +62,8 @@ func TestARemovedReplicaIsTold(t *testing.T) {
 	require.False(t, gone.core.HasEffects())
 }
 
-// A leader that the others removed while they did not hear each other: it stops
-// at once, and does not know what became of what it accepted.
+// A partitioned leader that is notified of its removal stops at once. Its pending proposals
+// have an unknown outcome.
 func TestARemovedLeaderIsTold(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -87,15 +87,14 @@ func TestARemovedLeaderIsTold(t *testing.T) {
 	require.Equal(t, RoleRemoved, leader.roles[len(leader.roles)-1])
 }
 
-// Whoever applied its own removal still gives its vote: those that stay may
-// need it until they know that they do not.
+// A replica that has applied its own removal still votes, because the others may need its vote
+// until they learn of the change.
 //
-// Property: R20 (red: no votes of a replica that applied its removal)
+// Property: R20
 func TestARemovedReplicaVotesUntilAllKnow(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3, 4)
 	leader := b.elect(1)
-	// The others have the entry and do not hear that it is committed, but for
-	// the one that it removes.
+	// All replicas have the entry, but only the removed one learns that it is committed.
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 1 && m.GetType() == pb.MsgAppResp && m.GetFrom() != 4 }
 	id := leader.begin(Change{ID: wish(1), Remove: []ReplicaID{4}})
 	b.settle()

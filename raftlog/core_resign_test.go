@@ -7,7 +7,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// leads returns who leads actively, 0: nobody.
+// leads returns the active leader other than except, or 0.
 func (b *bench) leads(except ReplicaID) ReplicaID {
 	for _, id := range b.ids {
 		if id != except && b.cores[id].core.Status().Role == RoleLeaderActive {
@@ -23,7 +23,9 @@ func (b *bench) tickAll() {
 	}
 }
 
-// Property: R16 (red: successors asked in the order of their logs; dead ones asked first)
+// Resign tries the successors in the given order and skips dead ones.
+//
+// Property: R16
 func TestResignToTheFirstThatIsThere(t *testing.T) {
 	for name, c := range map[string]struct {
 		successors []ReplicaID
@@ -41,7 +43,7 @@ func TestResignToTheFirstThatIsThere(t *testing.T) {
 			dead := func(m anyMessage) bool { return ReplicaID(m.GetTo()) == c.dead || ReplicaID(m.GetFrom()) == c.dead }
 			b.drop = dead
 			b.tick(1, 15)
-			b.drop = func(m anyMessage) bool { // these have heard of the last entry
+			b.drop = func(m anyMessage) bool { // these receive the last entry
 				return dead(m) || m.GetType() == pb.MsgApp && m.GetTo() != 2 && m.GetTo() != 5
 			}
 			leader.core.Propose(1, []byte("a"))
@@ -65,10 +67,10 @@ func TestResignToTheFirstThatIsThere(t *testing.T) {
 	}
 }
 
-// A leader that has just won knows nobody yet who is there: it waits for the first
-// answer, which is the moment to hand over, and not for an election.
+// A new leader that resigns waits for the first response from a follower and then transfers at
+// once, without an election.
 //
-// Property: R16, H10 (red: silence at once; the next tick waited for)
+// Property: R16, H10
 func TestResignOfOneThatHasJustWon(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.cores[1]
@@ -85,15 +87,15 @@ func TestResignOfOneThatHasJustWon(t *testing.T) {
 	require.NoError(t, leader.core.Resign())
 	b.settle()
 	b.drop = nil
-	leader.core.Step(late[0]) // no time passes: nobody campaigns by itself
+	leader.core.Step(late[0]) // no ticks, so no election timeout
 	b.settle()
 	require.NotZero(t, b.leads(1))
 	require.False(t, leader.core.Status().Role.IsLeader())
 }
 
-// If nobody takes over the leader falls silent, and stays so: the others elect.
+// If no voter takes over, the leader stops sending and the others hold an election.
 //
-// Property: R16 (red: no silence after the last refusal)
+// Property: R16
 func TestResignWithoutATarget(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -136,9 +138,9 @@ func TestResignWithoutATarget(t *testing.T) {
 	require.ErrorAs(t, b.cores[2].core.Resign(), &elsewhere)
 }
 
-// The last other voter goes while the leader is on its way out: it stays.
+// A resigning leader remains leader if the last other voter is removed meanwhile.
 //
-// Property: R16 (red: a resignation that outlives the last other voter)
+// Property: R16
 func TestResignBesideTheLastRemoval(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2)
 	leader := b.elect(1)
@@ -157,7 +159,7 @@ func TestResignBesideTheLastRemoval(t *testing.T) {
 	require.Equal(t, []ProposalID{1}, leader.owned)
 }
 
-// Cut off from all, it steps down all the same.
+// An isolated leader that resigns still steps down.
 func TestResignAlone(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)

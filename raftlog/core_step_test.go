@@ -12,7 +12,7 @@ func message(t pb.MessageType, from, to ReplicaID, term Term) *pb.Message {
 	return &pb.Message{Type: t.Enum(), From: new(uint64(from)), To: new(uint64(to)), Term: new(uint64(term))}
 }
 
-// Property: R12 (red: Core.admits without the check of the address; without the one of MsgTimeoutNow's sender)
+// Property: R12
 func TestMessagesForOthersAreDropped(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
@@ -20,19 +20,19 @@ func TestMessagesForOthersAreDropped(t *testing.T) {
 	before := follower.core.Status()
 	frames := len(follower.frames)
 	for _, m := range []*pb.Message{
-		message(pb.MsgVote, 3, 22, 9),          // another stint of this node
-		message(pb.MsgHeartbeat, 3, 0, 9),      // nobody
+		message(pb.MsgVote, 3, 22, 9),          // another replica ID on this node
+		message(pb.MsgHeartbeat, 3, 0, 9),      // no recipient
 		message(pb.MsgHeartbeat, 2, 2, 9),      // from itself
-		message(pb.MsgHeartbeat, 0, 2, 9),      // from nobody
+		message(pb.MsgHeartbeat, 0, 2, 9),      // no sender
 		message(pb.MsgTimeoutNow, 3, 2, 2),     // not its leader
 		message(pb.MsgTimeoutNow, 1, 2, 9),     // not of its leader's term
 		message(pb.MsgHup, 1, 2, 2),            // local to raft
 		message(pb.MsgCheckQuorum, 1, 2, 2),    // local to raft
 		message(pb.MsgProp, 1, 2, 0),           // proposals are not forwarded
 		message(pb.MsgTransferLeader, 1, 2, 0), // nor are transfers
-		message(pb.MsgForgetLeader, 1, 2, 0),   // nobody else's business
+		message(pb.MsgForgetLeader, 1, 2, 0),   // local to raft
 		message(pb.MsgSnap, 1, 2, 9),           // not sent by this version
-		message(pb.MsgVoteResp, 9, 2, 9),       // an answer from outside the configuration
+		message(pb.MsgVoteResp, 9, 2, 9),       // a response from outside the configuration
 		message(pb.MsgHeartbeat, 1, 2, 0),      // without a term
 		message(pb.MsgReadIndex, 3, 2, 0),      // it does not lead
 	} {
@@ -43,11 +43,10 @@ func TestMessagesForOthersAreDropped(t *testing.T) {
 	}
 }
 
-// A late message of the leader's own earlier term is answered by a message
-// without an index; raft would take that for an acknowledgement of entry 0 and
-// then look for entry 1, which no log holds.
+// The response to a delayed message from the leader's earlier term has no index. Raft must not
+// take it as an acknowledgement of entry 0 and look for entry 1, which no log holds.
 //
-// Property: R12 (red: Core.admits lets MsgAppResp without an index through; of other ages and stints: TestSeeds and TestAnswersOfAnEarlierStint in internal/suite/sim)
+// Property: R12
 func TestALateMessageDoesNotStrandAFollower(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
@@ -55,7 +54,7 @@ func TestALateMessageDoesNotStrandAFollower(t *testing.T) {
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 3 && m.GetType() == pb.MsgApp }
 	next := b.elect(2)
 	b.patient(1, 3)
-	leader := b.elect(1) // again, in a later term; replica 3 has got nothing of it
+	leader := b.elect(1) // in a later term, of which replica 3 has no entry
 	require.NotNil(t, next)
 	b.tick(1, 2)
 	b.cores[3].core.Step(message(pb.MsgHeartbeat, 1, 3, 2))
@@ -68,7 +67,7 @@ func TestALateMessageDoesNotStrandAFollower(t *testing.T) {
 	require.Equal(t, leader.applied, b.cores[3].applied)
 }
 
-// Property: L1 (red: Core.guard without its recover; Pebble: TestPebbleFailsTheNodeAlone of the root)
+// Property: L1
 func TestAPanicOfRaftFailsTheGroup(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
@@ -79,7 +78,7 @@ func TestAPanicOfRaftFailsTheGroup(t *testing.T) {
 	b.settle()
 	leader.core.Propose(3, []byte("queued"))
 	leader.core.Read(4)
-	// A leader of a later term says that what nobody has is committed.
+	// A leader of a later term claims that a nonexistent entry is committed.
 	m := message(pb.MsgHeartbeat, 3, 1, 9)
 	m.Commit = new(uint64(1000))
 	leader.core.Step(m)
@@ -141,11 +140,10 @@ func TestProgressAndTransferToTheBest(t *testing.T) {
 	require.Nil(t, b.cores[2].core.Status().Progress)
 }
 
-// When the leader was last heard is what the leader of this term says alone: not
-// what comes late of an older term, from its leader of then or another one, nor
-// what somebody else says in this term. One of a later term is believed.
+// Only messages from the leader of the current or a later term update the time of last leader
+// contact.
 //
-// Property: H8 (red: the term not compared; any sender of the term; any message; a later term not believed)
+// Property: H8
 func TestOnlyTheLeaderOfTheTermRefreshesTheContact(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
@@ -176,13 +174,13 @@ func TestOnlyTheLeaderOfTheTermRefreshesTheContact(t *testing.T) {
 		require.Zero(t, follower.core.Status().SinceLeader)
 		b.tick(3, 1)
 	}
-	for _, from := range []ReplicaID{1, 2} { // who led then, and who leads now
+	for _, from := range []ReplicaID{1, 2} { // the previous and the current leader
 		stays(message(pb.MsgHeartbeat, from, 3, old))
 		stays(message(pb.MsgApp, from, 3, old))
 	}
-	stays(message(pb.MsgVote, 2, 3, now.Term)) // what no leader says
+	stays(message(pb.MsgVote, 2, 3, now.Term)) // not a leader's message
 	stays(message(pb.MsgHeartbeatResp, 2, 3, now.Term))
 	refreshes(now.Term)
-	stays(message(pb.MsgHeartbeat, 1, 3, now.Term)) // another one in its term
+	stays(message(pb.MsgHeartbeat, 1, 3, now.Term)) // another sender in the same term
 	refreshes(now.Term + 1)
 }

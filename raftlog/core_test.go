@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// bench is a few cores, each with a disk that syncs at once and a log in
-// memory, and a network that delivers everything in order.
+// bench is a set of cores with in-memory logs, disks that sync at once, and a network that
+// delivers in order.
 type bench struct {
 	t     *testing.T
 	cores map[ReplicaID]*bencher
@@ -35,7 +35,7 @@ type bencher struct {
 	changes map[ProposalID]ChangeEvent
 	behind  []ReplicaID
 	roles   []Role
-	stalled bool // the disk: effects are kept, nothing is told
+	stalled bool // writes are queued and not acknowledged
 	held    Seq
 	frames  []storage.Frame
 
@@ -98,7 +98,8 @@ func newBench(t *testing.T, opts CoreOptions, voters ...ReplicaID) *bench {
 	return b
 }
 
-// emptyBench repeats the election timeouts that raft draws.
+// emptyBench returns a bench without cores, and makes raft's random election timeouts
+// repeatable.
 func emptyBench(t *testing.T, ids ...ReplicaID) *bench {
 	cryptotest.SetGlobalRandom(t, 1)
 	return &bench{t: t, cores: map[ReplicaID]*bencher{}, ids: ids}
@@ -119,7 +120,7 @@ func (b *bench) openWith(st storage.ReplicaState, log *memoryLog, opts CoreOptio
 	return r
 }
 
-// settle runs effects until nobody has any.
+// settle carries out effects until no core has any.
 func (b *bench) settle() {
 	for again := true; again; {
 		again = false
@@ -205,8 +206,8 @@ func (b *bench) tick(id ReplicaID, n int) {
 	}
 }
 
-// patient lets replicas wait out their leader without campaigning, so that
-// they will vote for another.
+// patient advances replicas past their leader's lease without campaigning, so that they grant
+// votes.
 func (b *bench) patient(ids ...ReplicaID) {
 	drop := b.drop
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgPreVote || drop != nil && drop(m) }
@@ -249,7 +250,7 @@ func TestCoreOneVoter(t *testing.T) {
 	require.Equal(t, Index(2), leader.reads[1].Index)
 }
 
-// Property: R29 (red: follower -> leader-starting added, leader-active -> follower removed; what replicas do: TestSeeds in internal/suite/sim)
+// Property: R29
 func TestTransitionTable(t *testing.T) {
 	legal := map[Role]string{
 		RoleUnattached:     ".PCF..ROX",

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// plainNode is raft's own RawNode with asynchronous writes, used as its
-// documentation says: Ready.Messages leave at once, responses after the write.
+// plainNode is a RawNode with asynchronous writes, used as raft documents: Ready.Messages are
+// sent at once, and responses after the write.
 type plainNode struct {
 	t       *testing.T
 	node    *raft.RawNode
@@ -72,8 +72,7 @@ func (n *plainNode) answer(ms []*pb.Message) {
 	}
 }
 
-// exchange delivers messages until none are left, except those that lost
-// names; others wait in nobody's queue: they are dropped.
+// exchange delivers messages until none are left, dropping those for which lost is true.
 func exchange(nodes map[uint64]*plainNode, lost func(*pb.Message) bool) {
 	for again := true; again; {
 		again = false
@@ -92,11 +91,10 @@ func exchange(nodes map[uint64]*plainNode, lost func(*pb.Message) bool) {
 	}
 }
 
-// TestRaftAloneLeadsATermTwice pins why Core holds vote requests back: raft
-// hands MsgVote out to be sent at once, so a candidate can win before its own
-// vote is durable, lose it in a crash, and win the same term again with other
-// entries. Node 2 ends up with an entry that the leader never had. If this
-// fails after an update of raft, raft has learnt to wait.
+// TestRaftAloneLeadsATermTwice shows why Core delays vote requests. Raft sends MsgVote at once,
+// so a candidate can win before its own vote is durable, crash, and win the same term again
+// with different entries. Node 2 ends up with an entry that the leader never had. If this test
+// fails after a raft upgrade, raft has fixed the problem.
 func TestRaftAloneLeadsATermTwice(t *testing.T) {
 	nodes := map[uint64]*plainNode{}
 	for id := uint64(1); id <= 3; id++ {
@@ -108,7 +106,7 @@ func TestRaftAloneLeadsATermTwice(t *testing.T) {
 	exchange(nodes, func(m *pb.Message) bool { return m.GetType() == pb.MsgApp })
 	require.Equal(t, raft.StateLeader, one.node.BasicStatus().RaftState)
 	require.NoError(t, one.node.Propose([]byte("A")))
-	// The first append to 2 was lost; the answer to a heartbeat asks for more.
+	// The first append to node 2 was lost; its heartbeat response triggers a resend.
 	one.node.Tick()
 	exchange(nodes, func(m *pb.Message) bool { return m.GetTo() == 3 })
 	last, err := nodes[2].disk.LastIndex()
@@ -132,7 +130,7 @@ func TestRaftAloneLeadsATermTwice(t *testing.T) {
 	require.Equal(t, []string{"", "B"}, nodes[3].applied)
 }
 
-// Property: R3, R1 (red: Core.release delivered vote requests at once)
+// Property: R3, R1
 func TestVoteRequestsWaitForTheVote(t *testing.T) {
 	b := newBench(t, CoreOptions{}, 1, 2, 3)
 	one := b.cores[1]

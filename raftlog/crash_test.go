@@ -24,7 +24,7 @@ func seeds(full, short int) int {
 	return full
 }
 
-// acknowledged is what proposers were told, per group: the record at an offset.
+// acknowledged records the acknowledged data by group and offset.
 type acknowledged struct {
 	mu      sync.Mutex
 	records map[raftlog.GroupID]map[raftlog.Offset]string
@@ -42,7 +42,7 @@ func (a *acknowledged) add(g raftlog.GroupID, at raftlog.Offset, data string) {
 	a.records[g][at] = data
 }
 
-// outcome checks that an error says what it means.
+// outcome checks that an error has an outcome.
 func (c *cluster) outcome(err error) {
 	matches := 0
 	for _, o := range []error{raftlog.ErrRetry, raftlog.ErrRefused, raftlog.ErrOutcomeUnknown} {
@@ -55,7 +55,7 @@ func (c *cluster) outcome(err error) {
 	}
 }
 
-// check compares with what all replicas agree on.
+// check verifies that the replicas have all acknowledged records.
 func (a *acknowledged) check(t *testing.T, c *cluster) int {
 	n := 0
 	for _, g := range c.groups {
@@ -70,7 +70,7 @@ func (a *acknowledged) check(t *testing.T, c *cluster) int {
 	return n
 }
 
-// load keeps proposals in flight at whatever leads, until stop is closed.
+// load keeps proposals in flight on the current leaders until stop is closed.
 func (c *cluster) load(acked *acknowledged, stop <-chan struct{}, wg *sync.WaitGroup) {
 	for _, g := range c.groups {
 		for worker := range 4 {
@@ -115,10 +115,10 @@ func slowSyncs(hook simfs.Hook) simfs.Hook {
 
 func pad(i int) string { return string(make([]byte, i*37%600)) }
 
-// Whole clusters lose power at a random operation of each disk, several times
-// in a row, also while they recover, and have lost nothing that they
-// acknowledged.
-// Property: S1, R22, P9 (red: a journal round answered before its sync; the commit index of a capture not raised to what was applied; errors of what waited without an outcome)
+// No acknowledged entry is lost when all nodes repeatedly lose power at random disk operations,
+// also during recovery.
+//
+// Property: S1, R22, P9
 func TestClusterLosesPower(t *testing.T) {
 	for seed := range uint64(seeds(16, 3)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -157,9 +157,9 @@ func losePower(t *testing.T, seed uint64) {
 	t.Logf("seed %d: %d acknowledged records", seed, acked.check(t, c))
 }
 
-// Nodes crash one after the other under load, each at a random operation, and
-// come back from what their disk kept.
-// Property: R22 (red: frames behind a capture with an older commit index than the capture)
+// Nodes crash in turn under load, each at a random disk operation, and recover.
+//
+// Property: R22
 func TestNodesCrashInTurn(t *testing.T) {
 	for seed := range uint64(seeds(6, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -187,17 +187,17 @@ func TestNodesCrashInTurn(t *testing.T) {
 	}
 }
 
-// A follower is killed between a write and its sync, comes back with what the
-// page cache kept, and vouches for it. Then it loses power, and with it whatever
-// it had not made durable before it spoke.
-// Property: R31 (red: open goes on behind the last round that it read)
+// A follower is killed between a write and its sync, recovers the write from the page cache,
+// and acknowledges it. The entry must survive a later power loss.
+//
+// Property: R31
 func TestKilledBeforeTheSync(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
 		c.must(1, "before")
 		c.settle(1)
-		virtual.Sleep(election) // the journals have written all they had
+		virtual.Sleep(election) // let the journals become idle
 		leader := c.leader(1)
 		follower, away := c.nodes[int(leader.id)%3], c.nodes[(int(leader.id)+1)%3]
 		c.stop(away)
@@ -223,8 +223,7 @@ func TestKilledBeforeTheSync(t *testing.T) {
 	})
 }
 
-// A process is killed, comes back from the page cache, answers, and then the
-// machine loses power: what was said after the first restart is not lost.
+// What a node acknowledges after a kill and restart survives a later power loss.
 func TestKillThenPowerLoss(t *testing.T) {
 	for seed := range uint64(seeds(8, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

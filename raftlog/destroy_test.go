@@ -15,11 +15,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A replica that was set aside goes against a proof of it: its files, and then
-// what the journal says of it, also through rotations, a crash and a restart. No
-// other one goes, and none that is open or was not set aside.
+// Destroy removes the files and the journal state of a detached replica, given a matching
+// proof, and the removal survives rotations and crashes. It rejects all other replicas.
 //
-// Property: X1 (red: setAsideReplica without its look at the status; Destroy without its proof; dormant kept what was destroyed: the next rotation stopped the node)
+// Property: X1
 func TestDestroy(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
@@ -76,7 +75,7 @@ func TestDestroy(t *testing.T) {
 		c.rotate(n, 1)
 		require.NoError(t, n.host.Failed())
 
-		// By many, behind a stuck disk, and again by those who lost their patience.
+		// Concurrent and repeated calls on a stalled disk.
 		require.NoError(t, n.host.SetAside(ctx, replicaOf(6, 1)))
 		release := stallSyncs(n)
 		defer release()

@@ -16,11 +16,10 @@ import (
 
 const stallTimeout = 2 * time.Second // the default
 
-// A leader whose disk stops answering still answers its followers: nobody would
-// elect another, so it has to hand over itself, within a bound. All who wait
-// hear of it, nothing is lost, and it goes on by itself afterwards.
+// A leader with a stalled disk transfers leadership within a bound, although it can still send
+// heartbeats. Pending requests complete, nothing is lost, and the node recovers with its disk.
 //
-// Property: S7 (red: rounds under way not watched; proposals at or below commit kept while the disk is stalled)
+// Property: S7
 func TestAStalledDiskMovesLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 2)
@@ -76,7 +75,7 @@ func TestAStalledDiskMovesLeadership(t *testing.T) {
 	})
 }
 
-// latencies proposes one entry after the other and returns how long each took.
+// latencies proposes n entries in sequence and returns the latency of each.
 func (c *cluster) latencies(n int) (took []time.Duration) {
 	for i := range n {
 		start := time.Now()
@@ -86,7 +85,7 @@ func (c *cluster) latencies(n int) (took []time.Duration) {
 	return took
 }
 
-// takeForSyncs makes each sync of a node's journal take so long.
+// takeForSyncs makes each journal sync of n take d.
 func takeForSyncs(n *node, d time.Duration) {
 	n.disk.SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
@@ -96,10 +95,9 @@ func takeForSyncs(n *node, d time.Duration) {
 	})
 }
 
-// A quorum is not waited for twice: with one follower's disk stalled entries
-// take exactly as long as without.
+// One follower with a stalled disk does not increase commit latency.
 //
-// Property: S7 (red: nothing sent to anybody while one follower is 50 entries behind)
+// Property: S7
 func TestAStalledFollowerCostsNoTime(t *testing.T) {
 	run := func(stall bool) (took []time.Duration) {
 		bubble(t, func(t *testing.T) {
@@ -126,10 +124,9 @@ func TestAStalledFollowerCostsNoTime(t *testing.T) {
 	require.Equal(t, run(false), run(true))
 }
 
-// A disk that takes 300 ms for each sync is slow, not stalled: nothing but
-// patience is lost.
+// A disk that takes 300 ms per sync does not count as stalled.
 //
-// Property: S7 (red: a time-out of 200 ms)
+// Property: S7
 func TestASlowDiskKeepsItsLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)
@@ -150,10 +147,10 @@ func TestASlowDiskKeepsItsLeadership(t *testing.T) {
 	})
 }
 
-// On a full disk a leader takes in what is essential, and nothing else, from the
-// moment that it hears of it; reads and elections go on; and it ends.
+// A leader with a full disk accepts only essential proposals until space is freed. Reads and
+// elections continue.
 //
-// Property: S6 (red: proposals on a full disk taken in; essential ones refused)
+// Property: S6
 func TestAFullDiskRefusesProposals(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -189,11 +186,10 @@ func TestAFullDiskRefusesProposals(t *testing.T) {
 	})
 }
 
-// One full disk is no reason to refuse: leadership moves to a disk with room,
-// and the full one follows, until next to nothing is left. Then it stands still
-// instead of failing, and goes on when there is room.
+// Leadership moves away from a full disk. The replica follows until space is almost exhausted,
+// then pauses instead of failing, and resumes when space is freed.
 //
-// Property: S6 (red: a leader with a full disk that stays; the appends of other leaders taken in to the end)
+// Property: S6
 func TestAFullDiskMovesLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)

@@ -42,7 +42,7 @@ func (d *dictionary) get(key string) string {
 	return d.values[key]
 }
 
-// peer is a node: a directory, a network, and here one replica of one group.
+// peer is a node with a store, a transport, and one replica.
 type peer struct {
 	id    raftlog.NodeID
 	dict  dictionary
@@ -52,12 +52,12 @@ type peer struct {
 	group *raftlog.Group
 }
 
-// Send makes the transport the host's raftlog.Sender.
+// Send implements raftlog.Sender.
 func (p *peer) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	p.net.Send(to.String(), transport.Class(class), frame)
 }
 
-// HandleFrame and the two below make the peer the transport's Handler.
+// HandleFrame, HandleCall and HandleStream implement transport.Handler.
 func (p *peer) HandleFrame(from transport.Peer, _ transport.Class, frame []byte) {
 	p.host.HandleFrame(raftlog.NodeID(from.Node), frame)
 }
@@ -70,7 +70,7 @@ func (p *peer) HandleStream(context.Context, transport.Peer, string, transport.S
 	return errors.New("nobody streams")
 }
 
-// open starts a node of three. changed is told when another replica may lead.
+// open starts one of three nodes. It signals changed when the leader may have changed.
 func (p *peer) open(dir string, changed chan<- struct{}) (err error) {
 	p.dict.values = map[string]string{}
 	if p.store, err = storage.Open(storage.Config{Dir: dir, Name: p.id.String(), Cluster: "hello"}); err != nil {
@@ -83,17 +83,17 @@ func (p *peer) open(dir string, changed chan<- struct{}) (err error) {
 		return err
 	}
 	p.group, err = p.host.OpenGroup(raftlog.GroupOptions{
-		Group:   2, // 1 is the metadata's, if there is one
+		Group:   2, // group 1 is reserved for metadata
 		Replica: raftlog.ReplicaID(p.id),
 		Peers:   map[raftlog.ReplicaID]raftlog.NodeID{1: 1, 2: 2, 3: 3},
-		// For the first time: equal on all that it lists.
+		// The initial state, which must be the same on all listed replicas.
 		Create:  &raftlog.Begin{Dir: "dictionary", Index: 1, Term: 1, Conf: raftlog.ConfState{Voters: []raftlog.ReplicaID{1, 2, 3}}},
 		Machine: &p.dict,
-		State:   &raftlog.AppliedState{}, // the dictionary begins empty, and gets all entries again
+		State:   &raftlog.AppliedState{}, // the dictionary is not persisted, so replay the whole log
 		OnStatus: func(raftlog.Status) {
 			select {
 			case changed <- struct{}{}:
-			default: // it must not block, and somebody will look anyway
+			default: // OnStatus must not block, and a signal is already pending
 			}
 		},
 	})
@@ -101,13 +101,13 @@ func (p *peer) open(dir string, changed chan<- struct{}) (err error) {
 }
 
 func (p *peer) close(ctx context.Context) {
-	_ = p.host.Close(ctx) // hands leadership over
+	_ = p.host.Close(ctx) // transfers leadership
 	_ = p.net.Close()
 	_ = p.store.Close()
 }
 
-// put proposes to whoever leads until the entry is known to be applied. Putting
-// twice does no harm here; where it would, do not repeat what is Unknown.
+// put proposes an entry on the leader until it is applied. Putting twice is harmless here;
+// otherwise, do not retry after ErrOutcomeUnknown.
 func put(peers []*peer, changed <-chan struct{}, entry string) (result any, err error) {
 	for {
 		for _, p := range peers {
@@ -125,8 +125,8 @@ func put(peers []*peer, changed <-chan struct{}, entry string) (result any, err 
 	}
 }
 
-// Three nodes agree on a state machine of their own, in memory and over a
-// network in memory; with transport.NewTCP and addresses it is a real one.
+// This example replicates a state machine on three nodes over an in-memory network. Use
+// transport.NewTCP for a real one.
 func Example() {
 	check := func(err error) {
 		if err != nil {
@@ -153,7 +153,7 @@ func Example() {
 		fmt.Println("put", entry, "size", size)
 	}
 	for _, p := range peers {
-		_, err := p.group.ReadIndex(ctx) // waits until all that was acknowledged is applied here
+		_, err := p.group.ReadIndex(ctx) // waits until all acknowledged entries are applied here
 		check(err)
 		fmt.Println(p.id, "says", p.dict.get("colour"))
 	}

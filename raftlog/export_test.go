@@ -2,8 +2,8 @@ package raftlog
 
 import pb "go.etcd.io/raft/v3/raftpb"
 
-// ForgedFrames are frames, each with one message of each kind that travels, from one
-// replica of a group to another.
+// ForgedFrames returns one frame for each message type that can be sent, from one replica to
+// another.
 func ForgedFrames(group GroupID, from, to ReplicaID, term Term) (map[string][]byte, error) {
 	frames := map[string][]byte{}
 	for kind := range pb.MessageType_name {

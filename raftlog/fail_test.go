@@ -31,9 +31,9 @@ func stallSyncs(n *node) (release func()) {
 
 var errDisk = errors.New("the disk says no")
 
-// A state machine that panics or fails ends its group on this node, and
-// nothing else, there or elsewhere.
-// Property: L1, R27 (red: no recover around apply; frames of a failed group forgotten by a rotation)
+// A panic or an error in a state machine fails only its group, and only on this node.
+//
+// Property: L1, R27
 func TestStateMachineFails(t *testing.T) {
 	for _, how := range []string{"panic", "error"} {
 		t.Run(how, func(t *testing.T) {
@@ -64,7 +64,7 @@ func TestStateMachineFails(t *testing.T) {
 				require.Equal(t, replicaOf(1, 1), failed.Replica)
 				require.NoError(t, sick.host.Failed())
 
-				synctest.Wait() // what comes before the loop has heard of it is appended, and unknown too
+				synctest.Wait() // let the loop see the failure; earlier proposals would have an unknown outcome
 				p = sick.propose(1, "more")
 				require.ErrorAs(t, p.Err, &failed)
 				require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(p.Err))
@@ -87,7 +87,7 @@ func TestStateMachineFails(t *testing.T) {
 				require.NotZero(t, sick.host.Stats().Rotations)
 				require.NoError(t, sick.host.Failed())
 
-				// Mended and opened again, it has lost nothing.
+				// After it is repaired and reopened, the group has lost nothing.
 				c.ledger = nil
 				if how == "panic" {
 					c.crash(sick, simfs.Strict)
@@ -107,8 +107,9 @@ func TestStateMachineFails(t *testing.T) {
 	}
 }
 
-// A callback that panics is a bug of one group's user.
-// Property: L1 (red: no recover around callbacks)
+// A panic in a proposal's callback fails only that group.
+//
+// Property: L1
 func TestCallbackPanics(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
@@ -118,7 +119,7 @@ func TestCallbackPanics(t *testing.T) {
 		virtual.Sleep(time.Second)
 		require.Equal(t, raftlog.RoleResigned, n.groups[1].Status().Role)
 		c.must(2, "x")
-		// The same where a proposal is refused, by the loop.
+		// The same holds for a proposal that the loop rejects.
 		n.groups[2].Propose(nil, func(p raftlog.Proposal) {
 			require.ErrorIs(t, p.Err, raftlog.ErrEmptyProposal)
 			panic("a bug")
@@ -129,9 +130,9 @@ func TestCallbackPanics(t *testing.T) {
 	})
 }
 
-// A hook that panics stops the node: everybody who waits hears of it, and so
-// does everybody who comes later.
-// Property: L1, P9 (red: groups that were to be looked at forgotten)
+// A panic in a hook fails the host, and with it all pending and later requests.
+//
+// Property: L1, P9
 func TestHookPanics(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 1, 3)
@@ -162,7 +163,7 @@ func TestHookPanics(t *testing.T) {
 		require.Empty(t, ended)
 		boom.Store(true)
 		release()
-		for range 20 { // inboxes are exchanged
+		for range 20 { // use both inboxes
 			propose()
 			virtual.Sleep(tick)
 		}
@@ -184,9 +185,10 @@ func TestHookPanics(t *testing.T) {
 	})
 }
 
-// A node whose journal fails acknowledges nothing any more; all who wait are
-// told that it may have happened; the others go on.
-// Property: S5 (red: the error of a round ignored)
+// A node whose journal fails stops acknowledging, and its pending proposals have an unknown
+// outcome. The other nodes continue.
+//
+// Property: S5
 func TestJournalFails(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)
@@ -218,9 +220,9 @@ func TestJournalFails(t *testing.T) {
 	})
 }
 
-// A log that cannot be written ends its group here; the node goes on, and after
-// a restart the log is whole again.
-// Property: S5, R27 (red: frames of a failed group forgotten by a rotation)
+// A log write error fails only that group, and a restart restores the log.
+//
+// Property: S5, R27
 func TestLogFails(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)
@@ -259,9 +261,10 @@ func failLog(n *node, g raftlog.GroupID, kind simfs.OpKind) {
 	})
 }
 
-// A log that failed holds up neither checkpoints nor the journal's files, and
-// a restart has all of it.
-// Property: S5, R27 (red: a checkpoint without some logs counted as none)
+// A failed log blocks neither checkpoints nor the deletion of journal files, and a restart
+// restores it.
+//
+// Property: S5, R27
 func TestFailedLogsDoNotPinTheJournal(t *testing.T) {
 	for name, kind := range map[string]simfs.OpKind{"write": simfs.OpWrite, "sync": simfs.OpSync} {
 		t.Run(name, func(t *testing.T) {
@@ -291,8 +294,7 @@ func TestFailedLogsDoNotPinTheJournal(t *testing.T) {
 	}
 }
 
-// What a rotation carries over may be more than a generation is to hold: that
-// alone is no reason to rotate again.
+// Carrying over more than a full generation does not by itself trigger another rotation.
 func TestRotationsFollowWhatIsWritten(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
@@ -301,7 +303,7 @@ func TestRotationsFollowWhatIsWritten(t *testing.T) {
 		c.must(1, "x")
 		failLog(n, 1, simfs.OpWrite)
 		require.Error(t, n.propose(1, strings.Repeat("z", 300<<10)).Err)
-		for range 20 { // idle, but for marks
+		for range 20 { // idle, except for empty rounds
 			n.propose(2, "a")
 			virtual.Sleep(time.Second)
 		}
@@ -317,9 +319,10 @@ func TestRotationsFollowWhatIsWritten(t *testing.T) {
 	})
 }
 
-// An acknowledged record is synced on a majority: with two journals stuck
-// nothing is acknowledged, with one stuck everything is.
-// Property: P8 (red: appends count as durable before their sync)
+// An acknowledgement needs a sync on a majority: one stalled journal does not block it, but two
+// do.
+//
+// Property: P8
 func TestAcknowledgedMeansQuorum(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)

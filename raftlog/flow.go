@@ -121,7 +121,6 @@ func (d *commitDelay) expire() {
 //     ends as soon as space is freed.
 //   - The append starts where the previous one did, whatever the cause. The delay
 //     between such repeats doubles, up to maxResendElections election timeouts.
-
 const maxResendElections = 4
 
 // resend describes the last append with entries that went to a follower.

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Forced recovery
+// # Forced recovery
 //
 // A group that has permanently lost a majority of its voters cannot commit anything, including
 // a configuration change. An operator can force one surviving replica to continue alone. This

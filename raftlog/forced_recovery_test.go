@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// survivor is a replica of group 5 whose entries have these terms, from index 2
-// on, of which the first are in its log's files.
+// survivor returns a replica of group 5 with entries of the given terms from index 2 on. files
+// is how many of them are in its log files.
 func survivor(id ReplicaID, voters []ReplicaID, commit Index, files int, terms ...Term) storage.ReplicaState {
 	st := storage.ReplicaState{
 		Group: 5, Replica: id, Status: storage.ReplicaLive, Conf: ConfState{Voters: voters},
@@ -28,9 +28,7 @@ func survivor(id ReplicaID, voters []ReplicaID, commit Index, files int, terms .
 	return st
 }
 
-// TestWhoGoesOn is the choice of a survivor, case by case.
-//
-// Property: R33 (red: the highest last term and index alone; holds did not compare terms; begun not asked)
+// Property: R33
 func TestWhoGoesOn(t *testing.T) {
 	five := []ReplicaID{1, 2, 3, 4, 5}
 	empty := storage.ReplicaState{Group: 5, Replica: 9, Status: storage.ReplicaLive}
@@ -50,9 +48,8 @@ func TestWhoGoesOn(t *testing.T) {
 		"one set aside":              {[]storage.ReplicaState{aside, survivor(2, five, 1, 0, 1)}, 2},
 		"nothing but one set aside":  {[]storage.ReplicaState{aside}, 0},
 		"who is in no configuration": {[]storage.ReplicaState{survivor(6, five, 3, 2, 1, 1)}, 0},
-		// Raft dissertation, figure 3.7: entry 3 of term 2 was committed by a leader
-		// of term 4, which is lost and whose commit one of those that are left knows;
-		// the other one led term 3 alone.
+		// Raft thesis, figure 3.7: a lost leader of term 4 committed entry 3 of term 2, and one
+		// survivor knows that. The other was an isolated leader of term 3.
 		"an old entry is committed":         {[]storage.ReplicaState{survivor(1, five, 3, 0, 1, 2, 4), survivor(5, five, 2, 0, 1, 3)}, 1},
 		"and the other one ends higher":     {[]storage.ReplicaState{survivor(1, five, 3, 0, 1, 2), survivor(5, five, 2, 0, 1, 3)}, 1},
 		"and is in the files already":       {[]storage.ReplicaState{survivor(1, five, 3, 2, 1, 2), survivor(5, five, 2, 0, 1, 3, 3, 3)}, 1},
@@ -72,7 +69,7 @@ func TestWhoGoesOn(t *testing.T) {
 	}
 }
 
-// TestWhetherAMajorityIsLeft: of every configuration that may be in force.
+// HasMajority requires a majority of every configuration that may be in effect.
 func TestWhetherAMajorityIsLeft(t *testing.T) {
 	three := []ReplicaID{1, 2, 3}
 	change := func(ch Change) storage.Entry {
@@ -107,11 +104,10 @@ func TestWhetherAMajorityIsLeft(t *testing.T) {
 	}
 }
 
-// TestWhatIsForcedGoesOnAlone: from any configuration, a joint one too, a replica
-// that is opened with what was written leads by itself, keeps all that it had, and
-// calls it committed.
+// After a forced recovery from any configuration, even a joint one, the replica leads alone and
+// has committed all its entries.
 //
-// Property: R33 (red: the joint configuration was not left first; a learner was not made a voter; commit was not raised)
+// Property: R33
 func TestWhatIsForcedGoesOnAlone(t *testing.T) {
 	for name, conf := range map[string]ConfState{
 		"one of three":          {Voters: []ReplicaID{1, 2, 3}},

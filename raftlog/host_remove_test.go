@@ -25,9 +25,9 @@ func (c *cluster) rotate(n *node, g raftlog.GroupID) {
 	}
 }
 
-// A replica is set aside and closed by many at once, behind a stuck disk, and
-// again by those who lost their patience.
-// Property: L1 (red: every call writes a frame of its own)
+// Concurrent and repeated calls to SetAside and CloseGroup on a stalled disk share one frame.
+//
+// Property: L1
 func TestSetAsideByMany(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
@@ -71,9 +71,9 @@ func TestSetAsideByMany(t *testing.T) {
 	})
 }
 
-// Whoever opens a replica has it until it is closed: it is neither set aside
-// nor forgotten meanwhile.
-// Property: L1 (red: what is being opened is set aside)
+// A replica that is being opened cannot be detached or dropped.
+//
+// Property: L1
 func TestLeavingWhileOpening(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
@@ -112,7 +112,7 @@ func TestLeavingWhileOpening(t *testing.T) {
 	})
 }
 
-// Whatever becomes of a replica, the host knows it, also after a restart.
+// Replicas lists replicas in every state, also after a restart.
 func TestReplicas(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 4)
@@ -150,9 +150,10 @@ func TestReplicas(t *testing.T) {
 	})
 }
 
-// A replica is flushed when all that it knew to be committed is in the files of its
-// log, and durable there. Who waits for it is told when that cannot be any more.
-// Property: L1, M5 (red: flushed before all was applied; the sync of the log left out; its error lost; who waits is not told of a close, of a failure)
+// Flush returns once all committed entries are durable in the log files, and fails if the group
+// closes or fails first.
+//
+// Property: L1, M5
 func TestAReplicaIsFlushed(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 4)
@@ -164,8 +165,8 @@ func TestAReplicaIsFlushed(t *testing.T) {
 		ctx, cancel := withTimeout(time.Minute)
 		defer cancel()
 
-		// begin has one entry of g committed, which its state machine does not apply
-		// before open, and flushes it meanwhile.
+		// begin commits one entry of g and starts a Flush. The entry is not applied until open
+		// is called.
 		begin := func(g raftlog.GroupID, data string) (group *raftlog.Group, open func(), flushed chan error) {
 			gate := make(chan struct{})
 			open = sync.OnceFunc(func() { close(gate) })

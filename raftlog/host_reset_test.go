@@ -15,18 +15,18 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// replaced is a cluster of one group whose state machines keep states of their
-// own, and what one of them missed.
+// replaced is a cluster with one group of self-persisting state machines, and a snapshot for
+// the replica that lags.
 type replaced struct {
 	*cluster
 	registers []*register
 	begin     raftlog.Begin // of a snapshot
 	term      raftlog.Term
-	state     []string // what it holds
+	state     []string // contents of the snapshot
 	away      *node
 }
 
-// newReplaced has a node that follows miss entries.
+// newReplaced starts a cluster in which one follower misses entries.
 func newReplaced(t *testing.T, seed uint64) *replaced {
 	r := &replaced{cluster: newCluster(t, seed, 3, 1)}
 	groups := r.groups
@@ -58,7 +58,7 @@ func newReplaced(t *testing.T, seed uint64) *replaced {
 	return r
 }
 
-// open opens the replica of a node over what its register holds.
+// open opens the replica of n with the state of its register.
 func (r *replaced) open(n *node, at *raftlog.AppliedState) error {
 	o := r.options(n, 1, &ledger{})
 	m := r.registers[n.id-1]
@@ -74,14 +74,14 @@ func (r *replaced) open(n *node, at *raftlog.AppliedState) error {
 	return err
 }
 
-// openReset opens the replica that was away over the snapshot's state.
+// openReset opens the lagging replica with the snapshot's state.
 func (r *replaced) openReset() error {
 	m := r.registers[r.away.id-1]
 	m.present = append([]string(nil), r.state...)
 	return r.open(r.away, &raftlog.AppliedState{Index: r.begin.Index, Conf: r.begin.Conf})
 }
 
-// openEmpty opens the replica that was away over a state machine that has nothing.
+// openEmpty opens the lagging replica with an empty state machine.
 func (r *replaced) openEmpty() error {
 	o := r.options(r.away, 1, &ledger{})
 	o.Machine, o.Recover, o.State = &register{t: r.t.(*testing.T)}, nil, &raftlog.AppliedState{}
@@ -114,9 +114,10 @@ func (r *replaced) replica() storage.ReplicaState {
 	return all[0]
 }
 
-// A replica's log begins anew at a snapshot, and goes on from there.
+// A replica that is reset to a snapshot adopts the sender's term and continues from the
+// snapshot.
 //
-// Property: R24, R12 (red: the term stayed that of the replica, below that of who gave the snapshot; a reset dropped an entry that the log held)
+// Property: R24, R12
 func TestALogBeginsAnewAtASnapshot(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		r := newReplaced(t, 1)
@@ -173,10 +174,10 @@ func (r *replaced) startBare(n *node) {
 	r.groups = groups
 }
 
-// Property: R22, R24 (red: the replica stood at the snapshot without a frame)
+// After a power loss at any point of a reset, the replica has either the old log or the new
+// one.
 //
-// Whenever power fails during a reset, the replica comes back with the old log or
-// the new one.
+// Property: R22, R24
 func TestACrashDuringAReset(t *testing.T) {
 	seen := map[bool]bool{}
 	for k, done := int64(1), false; !done; k++ {
@@ -205,7 +206,7 @@ func TestACrashDuringAReset(t *testing.T) {
 	require.Len(t, seen, 2)
 }
 
-// Whoever comes while a reset is on its way to the disk waits for it.
+// Concurrent requests wait for a reset that is being written.
 func TestAResetAndOthers(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		r := newReplaced(t, 3)
@@ -233,7 +234,7 @@ func TestAResetAndOthers(t *testing.T) {
 	})
 }
 
-// A replica that begins with nothing answers whoever speaks to it.
+// An empty replica learns the nodes of its peers from their messages.
 func TestPlacesAreLearnt(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 1)

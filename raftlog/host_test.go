@@ -58,7 +58,7 @@ func TestOneNode(t *testing.T) {
 	})
 }
 
-// TestAProposalOfOneLeadership: it is taken in in its term alone.
+// ProposeIn accepts a proposal only in the given term.
 func TestAProposalOfOneLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
@@ -103,11 +103,10 @@ func TestFollowerNamesTheLeader(t *testing.T) {
 	})
 }
 
-// Whatever kind a raft message is of: for another group than the replica's, for another
-// stint of a node than the open one, or from a node that the sender does not live on, it
-// never comes to a group. Its term, far ahead, would be seen.
+// Messages of every type are dropped if they name the wrong group or replica ID, or come from
+// the wrong node. Their high term would reveal a delivery.
 //
-// Property: I8 (red: addresseeLocked without its look at the group; found by the group alone; without its look at where the sender lives)
+// Property: I8
 func TestMessagesForOthersAreDropped(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)

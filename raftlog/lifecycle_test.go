@@ -33,7 +33,7 @@ func TestTransferLeadership(t *testing.T) {
 			require.Equal(t, to, c.leader(1))
 			c.must(1, "y")
 		}
-		// A follower cannot, nor can a leader hand over to a dead node.
+		// A transfer fails on a follower, and to a dead node.
 		old := c.leader(1)
 		other := c.nodes[int(old.id)%3]
 		ctx, cancel := withTimeout(5 * election)
@@ -49,8 +49,9 @@ func TestTransferLeadership(t *testing.T) {
 	})
 }
 
-// Every call that waits ends when its context does, or with the host.
-// Property: L4 (red: waiting for the loop without a context; reads without a context)
+// Every blocking call returns when its context ends or the host stops.
+//
+// Property: L4
 func TestContexts(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -97,8 +98,9 @@ func TestContexts(t *testing.T) {
 	})
 }
 
-// Close and Abort end every call, at any moment, as often as they are called.
-// Property: L3 (red: the writer not ended; the end does not wait for the goroutines)
+// Close and Abort end all calls and goroutines, and may be called repeatedly at any time.
+//
+// Property: L3
 func TestCloseAndAbort(t *testing.T) {
 	for i := range seeds(24, 6) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
@@ -153,9 +155,9 @@ func TestCloseAndAbort(t *testing.T) {
 	}
 }
 
-// A closed leader hands over: the group is led again at once, and the next
-// start finds a checkpoint.
-// Property: H10 (red: no hand-over at Close)
+// Close transfers leadership and leaves a checkpoint for the next start.
+//
+// Property: H10
 func TestCloseHandsOver(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 5)
@@ -184,9 +186,9 @@ func TestCloseHandsOver(t *testing.T) {
 	})
 }
 
-// A voter that has just died does not keep the others from taking over.
+// Close tries the next voter if the first has just died.
 //
-// Property: H10, R16 (red: handed over once, to the first)
+// Property: H10, R16
 func TestCloseHandsOverToTheNext(t *testing.T) {
 	for dead := range 4 {
 		bubble(t, func(t *testing.T) {
@@ -210,8 +212,7 @@ func TestCloseHandsOverToTheNext(t *testing.T) {
 	}
 }
 
-// With a hand-over that cannot work Close ends all the same, within an
-// election timeout for each that might take over, and two more.
+// If no voter can take over, Close returns within one election timeout per voter, plus two.
 func TestCloseWithoutTarget(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -224,15 +225,16 @@ func TestCloseWithoutTarget(t *testing.T) {
 	})
 }
 
-// A node that fails while it hands over closes all the same.
-// Property: L3 (red: waiting for a round of a journal that failed; a node that joins: TestANodeIsClosedWhileItJoins of the root)
+// Close returns even if the node fails during the transfer.
+//
+// Property: L3
 func TestCloseOfAFailingNode(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
 		c.must(1, "x")
 		n := c.leader(1)
-		c.net.isolate(n.id, true) // nobody takes over
+		c.net.isolate(n.id, true) // no transfer can succeed
 		closed := make(chan error, 1)
 		go func() { closed <- n.host.Close(context.Background()) }()
 		virtual.Sleep(2 * tick)
@@ -251,8 +253,7 @@ func TestCloseOfAFailingNode(t *testing.T) {
 	})
 }
 
-// Who closes second waits where time goes on: what the first one waits for may
-// take long.
+// A second Close waits on a channel, so that virtual time passes while the first is blocked.
 func TestCloseTwiceBehindAStuckSync(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
@@ -285,9 +286,10 @@ func TestCloseTwiceBehindAStuckSync(t *testing.T) {
 	})
 }
 
-// Two clusters in one process share nothing: one is slow, fails and ends, and
-// the other does not notice.
-// Property: L2 (red: a counter shared by all hosts)
+// Two clusters in one process are independent: stalling, failing and closing one does not
+// affect the other.
+//
+// Property: L2
 func TestHostsShareNothing(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		a, b := startCluster(t, 1, 3, 2), startCluster(t, 2, 3, 2)
@@ -312,8 +314,7 @@ func TestHostsShareNothing(t *testing.T) {
 	})
 }
 
-// Dormant replicas, closed groups and those set aside are carried through
-// rotations and restarts.
+// Dormant, closed and detached replicas survive rotations and restarts.
 func TestGroupsComeAndGo(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 4)
@@ -353,8 +354,8 @@ func TestGroupsComeAndGo(t *testing.T) {
 		c.must(1, "reopened")
 		require.Equal(t, []string{"x", "reopened"}, c.settle(1))
 
-		// A restart leaves all dormant; one that is never opened goes on being
-		// carried.
+		// After a restart all replicas are dormant, and rotations preserve one that is never
+		// opened.
 		c.crash(n, simfs.Strict)
 		all := c.groups
 		c.groups = []raftlog.GroupID{4}
@@ -371,7 +372,7 @@ func TestGroupsComeAndGo(t *testing.T) {
 	})
 }
 
-// Property: R32 (red: the configuration not asked whether it lists the replica)
+// Property: R32
 func TestOpenGroupRefuses(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
@@ -387,10 +388,9 @@ func TestOpenGroupRefuses(t *testing.T) {
 		require.ErrorIs(t, open(func(o *raftlog.GroupOptions) { o.Create = nil }), raftlog.ErrUnknownReplica)
 		require.Error(t, open(func(o *raftlog.GroupOptions) { o.Machine = nil }))
 		require.Error(t, open(func(o *raftlog.GroupOptions) { o.Group = 0 }))
-		// Only replicas that the creating command lists start with its
-		// configuration.
+		// Create must list the replica if it has a configuration.
 		require.Error(t, open(func(o *raftlog.GroupOptions) { o.Replica = 4711 }))
-		// A replica is of one group for ever.
+		// A replica cannot move to another group.
 		require.NoError(t, host.CloseGroup(context.Background(), replicaOf(1, 1)))
 		require.Error(t, open(func(o *raftlog.GroupOptions) {
 			*o = c.options(c.nodes[0], 1, &ledger{})
@@ -473,8 +473,8 @@ func TestConfig(t *testing.T) {
 	}
 }
 
-// Calls that the end of the host overtakes may have returned when their answer
-// comes; the race detector sees whether they share it.
+// Calls that race with shutdown may return before the loop responds. The race detector checks
+// that they share no memory with it.
 func TestCallsBesideTheEnd(t *testing.T) {
 	for seed := range uint64(seeds(100, 30)) {
 		bubble(t, func(t *testing.T) {

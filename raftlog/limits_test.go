@@ -14,9 +14,10 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// An isolated leader stops within two election timeouts, and says of what it
-// accepted that it may have happened.
-// Property: R14, P9 (red: no quorum check; proposals of a lost leadership left waiting)
+// An isolated leader steps down within two election timeouts, and its pending proposals have an
+// unknown outcome.
+//
+// Property: R14, P9
 func TestIsolatedLeader(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -28,7 +29,7 @@ func TestIsolatedLeader(t *testing.T) {
 		began := time.Now()
 		var accepted []string
 		outcomes := make(chan raftlog.Proposal, 1000)
-		var last atomic.Int64 // when the last outcome came
+		var last atomic.Int64 // time of the last outcome
 		for i := 0; time.Since(began) < 3*election; i++ {
 			data := fmt.Sprintf("isolated %d", i)
 			if old.groups[1].Status().Role.IsLeader() {
@@ -44,7 +45,7 @@ func TestIsolatedLeader(t *testing.T) {
 		require.NotEmpty(t, accepted)
 		unknown := 0
 		for range accepted {
-			// All have ended by now: without another look at the clock.
+			// All proposals must have completed by now.
 			select {
 			case p := <-outcomes:
 				require.Error(t, p.Err)
@@ -65,8 +66,10 @@ func TestIsolatedLeader(t *testing.T) {
 	})
 }
 
-// Without a quorum what waits is bounded, and more is refused at once.
-// Property: R26, P9 (red: no budget of the group; no budget of the node; refused without an outcome)
+// Without a quorum, pending proposals are limited per group and per node, and further ones are
+// rejected at once.
+//
+// Property: R26, P9
 func TestOverload(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 2)
@@ -100,7 +103,7 @@ func TestOverload(t *testing.T) {
 			}
 		}
 		flood(1)
-		virtual.Sleep(time.Millisecond) // no time-out helps: less than a tick
+		virtual.Sleep(time.Millisecond) // less than a tick, so no timeout is involved
 		require.EqualValues(t, 200-15, overloaded.Load())
 		require.LessOrEqual(t, n.host.Stats().UncommittedBytes, int64(64<<10))
 		flood(2) // the node's budget is shared
@@ -114,14 +117,15 @@ func TestOverload(t *testing.T) {
 		require.Zero(t, n.host.Stats().UncommittedBytes)
 		c.net.isolate(n.id, false)
 		c.must(1, "y")
-		// What is larger than the budget is accepted when nothing waits.
+		// A proposal above the limit is accepted if no other is pending.
 		require.NoError(t, c.leader(1).propose(1, strings.Repeat("y", 128<<10)).Err)
 		c.settle(1)
 	})
 }
 
-// What no log could hold is refused for good, before it is in any.
-// Property: P9 (red: no limit)
+// An oversized proposal fails with ErrRefused and is never appended.
+//
+// Property: P9
 func TestTooLarge(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
@@ -142,9 +146,9 @@ func TestTooLarge(t *testing.T) {
 	})
 }
 
-// A state machine that hangs holds up its own group alone, and its proposals
-// are bounded.
-// Property: R27 (red: apply runs in the loop)
+// A blocked state machine delays only its own group, whose pending proposals stay bounded.
+//
+// Property: R27
 func TestSlowApply(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 3)
@@ -177,9 +181,9 @@ func TestSlowApply(t *testing.T) {
 	})
 }
 
-// A follower whose journal is stuck drops what it has no room for, and catches
-// up later.
-// Property: R26 (red: no budget of unwritten bytes)
+// A follower with a stalled journal drops appends above its limit, and catches up later.
+//
+// Property: R26
 func TestUnwrittenBytesAreBounded(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 1)
@@ -201,9 +205,10 @@ func TestUnwrittenBytesAreBounded(t *testing.T) {
 	})
 }
 
-// A follower whose state machines are slow takes in only so much ahead of them,
-// and goes on by itself. Its other groups do not notice.
-// Property: R26, R27 (red: entries that wait for the state machine not counted; not counted for the node)
+// A follower limits the entries that wait for slow state machines, without affecting its other
+// groups.
+//
+// Property: R26, R27
 func TestUnappliedBytesAreBounded(t *testing.T) {
 	for _, slowGroups := range [][]raftlog.GroupID{{1}, {1, 3}} {
 		bubble(t, func(t *testing.T) { unappliedBytesAreBounded(t, slowGroups) })

@@ -58,7 +58,7 @@ func FuzzPing(f *testing.F) {
 // Pings are lost, duplicated, reordered and replayed, and hosts restart. A record is
 // delivered once and in order, or the sender's session ends.
 //
-// Property: R28 (red: a gap in the records is ignored)
+// Property: R28
 func TestLinkDeliversOrEndsSession(t *testing.T) {
 	type side struct {
 		*link
@@ -113,7 +113,7 @@ func TestSuccessionRanksDifferAndSpread(t *testing.T) {
 // Responses to the last heartbeat are dropped during sleep, so a leader may sleep only
 // if its next quorum check will pass without them.
 //
-// Property: R28 (red: RecentActive is ignored)
+// Property: R28
 func TestLeaderSleepsOnlyIfNextQuorumCheckPasses(t *testing.T) {
 	allowed := 0
 	for phase := range 20 {

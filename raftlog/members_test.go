@@ -27,7 +27,7 @@ func (c *cluster) follower(g raftlog.GroupID) *node {
 	return nil
 }
 
-// until waits, for up to 20 s of virtual time.
+// until waits for a condition, for up to 20 s of virtual time.
 func (c *cluster) until(what string, is func() bool) {
 	require.True(c.t, virtual.Until(400*tick, tick, is), what)
 }
@@ -36,10 +36,10 @@ func removal(n byte, r raftlog.ReplicaID) raftlog.Change {
 	return raftlog.Change{ID: raftlog.ChangeID{0: n}, Remove: []raftlog.ReplicaID{r}}
 }
 
-// A replica is removed while it hears nothing. Back again it asks for votes,
-// disturbs nobody, is told that it is out, and says so.
+// A replica is removed while isolated. When it reconnects, its campaigns cause no disruption
+// and it is notified of its removal.
 //
-// Property: R20 (red: nobody asked about strangers; the answer not taken in; Retire removed nothing)
+// Property: R20
 func TestARemovedReplicaLearnsOfIt(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 2)
@@ -89,11 +89,10 @@ func TestARemovedReplicaLearnsOfIt(t *testing.T) {
 	})
 }
 
-// An empty replica on a node that knows nobody is added: it learns where the
-// leader is from what it hears, answers, and is told that it needs a snapshot,
-// now and then.
+// An empty replica with no known peers learns the leader's node from its messages, and is
+// notified periodically that it needs a snapshot.
 //
-// Property: R24, R32 (red: places not learnt from messages; the notice not sent)
+// Property: R24, R32
 func TestAJoinerIsToldThatItIsBehind(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -129,7 +128,7 @@ func TestAJoinerIsToldThatItIsBehind(t *testing.T) {
 		require.Equal(t, replicaOf(1, lead.id), s.Leader)
 		require.LessOrEqual(t, s.SinceLeader, 3)
 
-		// Its leader goes, and it notices.
+		// It notices the loss of its leader.
 		c.net.isolate(4, true)
 		virtual.Sleep(3 * election)
 		require.Zero(t, g.Status().Leader)
@@ -166,7 +165,7 @@ func TestChangeMembersOutcomes(t *testing.T) {
 		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(err))
 		c.net.isolate(lead.id, false)
 
-		// The removal has come about if the old leader was elected again.
+		// The removal took effect if the old leader was re-elected.
 		lead = c.leader(1)
 		c.until("a change is pending", func() bool { return !lead.group(1).Status().ConfPending })
 		third := c.nodes[slices.IndexFunc(c.nodes, func(n *node) bool { return n != lead && n != other })]
@@ -183,9 +182,9 @@ func TestChangeMembersOutcomes(t *testing.T) {
 	})
 }
 
-// Who is told that the leadership was lost does not find a leader in the status.
+// The status is published before a request fails with a loss of leadership.
 //
-// Property: R14, R29 (red: the status was published after the answers)
+// Property: R14, R29
 func TestTheStatusIsAsNewAsAnAnswer(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -198,7 +197,7 @@ func TestTheStatusIsAsNewAsAnAnswer(t *testing.T) {
 	})
 }
 
-// Property: R16, H10 (red: a resignation that hands over to nobody)
+// Property: R16, H10
 func TestResign(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -213,7 +212,7 @@ func TestResign(t *testing.T) {
 		require.Less(t, time.Since(start), election/2, "a hand-over, not an election")
 		require.ErrorAs(t, old.group(1).Resign(ctx), new(*raftlog.NotLeaderError))
 
-		// Nobody is there: it steps down all the same, and accepts nothing.
+		// An isolated leader also steps down, and rejects proposals.
 		c.net.isolate(to.id, true)
 		ended := make(chan error, 1)
 		go func() { ended <- to.group(1).Resign(ctx) }()

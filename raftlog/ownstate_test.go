@@ -16,12 +16,11 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// register is a state machine with a state of its own, which survives on
-// something that is not the log.
+// register is a state machine that persists its own state outside the log.
 type register struct {
 	t       *testing.T
-	mu      sync.Mutex // of present: a group may apply while a test looks
-	saved   []string   // durable, with
+	mu      sync.Mutex // guards present
+	saved   []string   // the durable state
 	index   raftlog.Index
 	present []string // by index from 2 on
 	last    raftlog.Index
@@ -43,30 +42,31 @@ func (r *register) Apply(entries []raftlog.Entry, results []raftlog.Result) erro
 
 func (r *register) Applied(raftlog.Index) {}
 
-// upTo returns what was applied up to an index.
+// upTo returns the entries applied up to last.
 func (r *register) upTo(last raftlog.Index) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.present[: last-1 : last-1]
 }
 
-// save makes the state up to some index durable.
+// save makes the state up to upTo durable.
 func (r *register) save(upTo raftlog.Index) {
 	if upTo > r.index && upTo <= r.last {
 		r.saved, r.index = r.present[:upTo-1:upTo-1], upTo
 	}
 }
 
-// crash forgets what was not saved.
+// crash discards unsaved state.
 func (r *register) crash() *raftlog.AppliedState {
 	r.present = append([]string(nil), r.saved...)
 	r.last = max(r.index, 1)
 	return &raftlog.AppliedState{Index: r.index}
 }
 
-// A state machine with a state of its own may come back behind the log or
-// ahead of it: it gets what it misses once, and the log too.
-// Property: R11 (red: entries applied that the state machine has; entries appended that the log has)
+// A state machine that persists its own state may restart behind or ahead of the log. Each of
+// the two gets its missing entries exactly once.
+//
+// Property: R11
 func TestStateMachineWithOwnState(t *testing.T) {
 	for seed := range uint64(seeds(20, 4)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -16,9 +16,10 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Whatever moves leadership about, a read on any node that began after a write
-// was acknowledged sees it.
-// Property: R25 (red: reads answered before their index is applied)
+// Across leader changes, a read on any node sees every write that was acknowledged before it
+// began.
+//
+// Property: R25
 func TestReadsSeeAcknowledgedWrites(t *testing.T) {
 	for seed := range uint64(seeds(6, 2)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -100,9 +101,10 @@ func readUnderFaults(t *testing.T, seed uint64) {
 	require.Greater(t, reads.Load(), int64(100))
 }
 
-// With one voter raft itself does not check that the leader knows what was
-// committed before it.
-// Property: R25 (red: reads stepped on a leader that has not committed in its term)
+// A restarted sole voter serves no read until it has committed in its term, which raft does not
+// check.
+//
+// Property: R25
 func TestReadOnRestartedSingleVoter(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
@@ -123,9 +125,9 @@ func TestReadOnRestartedSingleVoter(t *testing.T) {
 	})
 }
 
-// A leader whose process was paused while others elected another one wakes up
-// believing that it leads. It must not answer from what it knows.
-// Property: R25 (red: a leader answers from its own applied index)
+// A leader that was paused during an election must not serve reads from its stale state.
+//
+// Property: R25
 func TestPausedLeaderAnswersNoReads(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 1)
@@ -178,8 +180,9 @@ func TestPausedLeaderAnswersNoReads(t *testing.T) {
 	})
 }
 
-// The state machine is asked for nothing that it has not applied.
-// Property: R25 (red: reads answered before their index is applied)
+// ReadIndex returns only after its index is applied.
+//
+// Property: R25
 func TestReadWaitsForApply(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -207,9 +210,9 @@ func TestReadWaitsForApply(t *testing.T) {
 	})
 }
 
-// What the state machine was not told of is not applied for anybody: it shows
-// its readers what it did only then.
-// Property: R25 (red: entries counted as applied before the state machine was told)
+// An entry counts as applied only after StateMachine.Applied has returned.
+//
+// Property: R25
 func TestReadWaitsForTheStateMachineToShow(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -240,7 +243,7 @@ func TestReadWaitsForTheStateMachineToShow(t *testing.T) {
 		require.GreaterOrEqual(t, at, p.Index)
 		require.GreaterOrEqual(t, follower.ledgers[1].showsUpTo(), p.Index)
 
-		// Nor does a proposer hear of it before.
+		// The proposer is not notified earlier either.
 		curtain = make(chan struct{})
 		open = sync.OnceFunc(func() { close(curtain) })
 		defer open()
@@ -254,7 +257,7 @@ func TestReadWaitsForTheStateMachineToShow(t *testing.T) {
 	})
 }
 
-// Property: P3 (red: readable whatever the core says; sessions: TestASessionNeverGoesBack in topic)
+// Property: P3
 func TestReadable(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
@@ -267,7 +270,7 @@ func TestReadable(t *testing.T) {
 		require.True(t, ok)
 		require.GreaterOrEqual(t, at, p.Index)
 
-		// Restarted without anybody to teach it, it shows nothing.
+		// After a restart without a leader, it is not readable.
 		c.crash(follower, simfs.Strict)
 		c.net.isolate(follower.id, true)
 		require.NoError(t, c.start(follower))

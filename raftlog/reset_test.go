@@ -8,11 +8,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A replica whose log is lost goes on with a copy: what it acknowledged behind the
-// copy's end stays, unless the copy shows that it was never committed; what a reset
-// would call held, because the tail has the copy's last entry, is not enough.
+// A copy replaces a lost log even if the tail has the copy's last entry. Acknowledged entries
+// after the copy's end are kept, unless the copy shows that they were never committed.
 //
-// Property: I3, R6, R12 (red: the tail was dropped with the log)
+// Property: I3, R6, R12
 func TestACopyTakesThePlaceOfALostLog(t *testing.T) {
 	conf := storage.ConfState{Voters: []ReplicaID{7, 8, 9}}
 	tail := []storage.Entry{{Index: 11, Term: 3}, {Index: 12, Term: 3}, {Index: 13, Term: 4}, {Index: 14, Term: 4}}
@@ -48,7 +47,7 @@ func TestACopyTakesThePlaceOfALostLog(t *testing.T) {
 		require.Equal(t, c.rest, after.Tail, name)
 		require.Equal(t, c.index, after.Log.LastIndex, name)
 		require.Equal(t, storage.HardState{Term: max(6, c.term), Commit: c.index}, after.Hard, name)
-		// The same is what the journal leads to.
+		// Replaying the frames gives the same state.
 		kinds := []storage.FrameKind{storage.FrameAppend, storage.FrameReset}
 		if len(c.rest) > 0 {
 			kinds = append(kinds, storage.FrameAppend)

@@ -105,7 +105,7 @@ func sinceContact(leader, follower *node, g raftlog.GroupID) int {
 	return leader.group(g).Status().Progress[follower.id-1].SinceContact
 }
 
-// Property: R28 (red: a status that ignores pings)
+// Property: R28
 func TestSleepingGroupsCostNothing(t *testing.T) {
 	withSleepingGroups(t, 8, func(t *testing.T, c *sleepy) {
 		messages, frames, looks := c.total(messagesSent), c.total(framesSent), c.looks.Load()
@@ -138,7 +138,7 @@ func TestGroupStaysAwakeUntilApplied(t *testing.T) {
 	})
 }
 
-// Property: R28 (red: a woken group is not ticked)
+// Property: R28
 func TestWakingKeepsTheLeader(t *testing.T) {
 	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
 		leader, elections := c.leader(2), c.total(electionsWon)
@@ -157,7 +157,7 @@ func TestWakingKeepsTheLeader(t *testing.T) {
 	})
 }
 
-// Property: R28 (red: a lost node is ignored)
+// Property: R28
 func TestSleepingGroupsFailOver(t *testing.T) {
 	for name, fault := range map[string]func(*sleepy, *node){
 		"crash":          func(c *sleepy, n *node) { c.stop(n) },
@@ -212,7 +212,7 @@ func TestGroupSleepsWhileFollowerIsDown(t *testing.T) {
 	})
 }
 
-// Property: R28 (red: no wake records)
+// Property: R28
 func TestClosingASleepingReplicaIsNoticed(t *testing.T) {
 	for _, lost := range []bool{false, true} {
 		closeOn := func(c *sleepy, n *node) {
@@ -240,7 +240,7 @@ func TestClosingASleepingReplicaIsNoticed(t *testing.T) {
 	}
 }
 
-// Property: R28 (red: a gap in the records is ignored)
+// Property: R28
 func TestLostSleepRecordCausesNoElection(t *testing.T) {
 	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
 		leader, elections := c.leader(2), c.total(electionsWon)
@@ -317,7 +317,7 @@ func TestMassFailOverElectsOncePerGroup(t *testing.T) {
 // After any faults, and without being used, every group ends up asleep with one
 // leader that all replicas know, and with equal logs.
 //
-// Property: R28 (red: groups never sleep)
+// Property: R28
 func TestSleepUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(*sleepSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

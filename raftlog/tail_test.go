@@ -81,8 +81,8 @@ func TestTailLimitsAndBounds(t *testing.T) {
 	require.ErrorIs(t, err, raft.ErrSnapshotTemporarilyUnavailable)
 }
 
-// A log that cannot be read does not stop its leader: the follower that is
-// behind waits, and is served once reading works.
+// An unreadable log does not fail the leader. The lagging follower catches up once reads
+// succeed.
 func TestUnreadableLogHoldsUpOneFollower(t *testing.T) {
 	b := newBench(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
 	leader := b.elect(1)
@@ -118,7 +118,7 @@ func TestUnreadableLogHoldsUpOneFollower(t *testing.T) {
 	require.Equal(t, leader.applied, b.cores[3].applied)
 }
 
-// A replica whose own log cannot be read while it is applied again fails.
+// A replica fails if its log cannot be read during replay.
 func TestUnreadableLogAtReapplication(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 9), 1, 2, 3)
 	log.err = errors.New("bad sector")

@@ -10,8 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// What is called in a turn comes before the proposals of that turn, unless it
-// takes too long: then they are not held up.
+// OnTurn callbacks run before the proposals of their turn, unless they exceed the time limit.
 func TestOnTurn(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
@@ -23,7 +22,7 @@ func TestOnTurn(t *testing.T) {
 		require.True(t, g.OnTurn(func() { close(held); <-release }))
 		<-held
 		propose := func() {
-			g.Propose(nil, func(p raftlog.Proposal) { told <- p.Err.Error() }) // refused when it is taken in
+			g.Propose(nil, func(p raftlog.Proposal) { told <- p.Err.Error() }) // rejected as soon as the loop sees it
 		}
 		require.True(t, g.OnTurn(propose))
 		require.True(t, g.OnTurn(tell("second")))
@@ -42,9 +41,9 @@ func TestOnTurn(t *testing.T) {
 	})
 }
 
-// What was accepted is called once, however the host ends.
+// An accepted callback runs exactly once, however the host stops.
 //
-// Property: P9 (red: what was due at the end forgotten)
+// Property: P9
 func TestOnTurnAtTheEnd(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
@@ -59,7 +58,7 @@ func TestOnTurnAtTheEnd(t *testing.T) {
 			require.True(t, g.OnTurn(func() {
 				called <- nil
 				g.Propose([]byte("x"), func(p raftlog.Proposal) { ended <- p.Err })
-				<-clock.System().NewTimer(time.Second).C() // a turn has room for one of these
+				<-clock.System().NewTimer(time.Second).C() // only one of these fits in a turn
 			}))
 		}
 		closed := make(chan struct{})
@@ -77,9 +76,9 @@ func TestOnTurnAtTheEnd(t *testing.T) {
 	})
 }
 
-// One that panics is a bug of one group's user.
+// A panic in a callback fails only its group.
 //
-// Property: L1 (red: no recover around it)
+// Property: L1
 func TestOnTurnPanics(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)

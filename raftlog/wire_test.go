@@ -34,7 +34,7 @@ func frameEntry(kind pb.EntryType, index, term uint64, data string) *pb.Entry {
 	return e
 }
 
-// goldenMessages has every message that travels and every field.
+// goldenMessages covers every field and every message type that can be sent.
 func goldenMessages() []groupMessage {
 	app := frameMessage(pb.MsgApp, 1, 2, 7)
 	app.Index, app.LogTerm, app.Commit = new(uint64(41)), new(uint64(5)), new(uint64(40))
@@ -136,9 +136,9 @@ func TestFrameRefusesWhatDoesNotTravel(t *testing.T) {
 	}
 }
 
-// A frame that is cut or changed anywhere is an error or other messages, and
-// never a panic.
-// Property: S11 (red: the length of data not checked)
+// Decoding a truncated or corrupt frame never panics.
+//
+// Property: S11
 func TestFrameDamage(t *testing.T) {
 	frame := encodeAll(t, goldenMessages())
 	for i := range frame {
@@ -181,13 +181,14 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// A count is a claim. Memory comes with what backs it.
-// Property: S11 (red: memory for all entries at once; reads with many entries taken in)
+// A forged entry count does not cause a large allocation.
+//
+// Property: S11
 func TestFrameCountsAreClaims(t *testing.T) {
 	const claimed = 1 << 19
 	for name, body := range map[string][]byte{
 		"append without entries": append(binary.AppendUvarint([]byte{byte(pb.MsgApp), flagEntries, 1, 1, 2, 3}, claimed),
-			bytes.Repeat([]byte{3}, 2*claimed)...), // 3 is no kind
+			bytes.Repeat([]byte{3}, 2*claimed)...), // 3 is an invalid kind
 		"read with many names": append(binary.AppendUvarint([]byte{byte(pb.MsgReadIndex), flagEntries, 1, 1, 2, 3}, claimed),
 			make([]byte, claimed)...),
 		"answer with two names": {byte(pb.MsgReadIndexResp), flagEntries, 1, 1, 2, 3, 2, 4, 'a', 4, 'b'},
@@ -202,7 +203,7 @@ func TestFrameCountsAreClaims(t *testing.T) {
 	}
 }
 
-// Entries are read into several pieces of memory.
+// Decoding works across several slabs.
 func TestFrameWithManyEntries(t *testing.T) {
 	m := frameMessage(pb.MsgApp, 1, 2, 7)
 	m.Index, m.LogTerm = new(uint64(4)), new(uint64(7))
@@ -214,7 +215,7 @@ func TestFrameWithManyEntries(t *testing.T) {
 	require.True(t, proto.Equal(m, got[0].m))
 }
 
-// No log could hold it, so it must not get into one.
+// Entries above MaxProposalBytes are rejected on receipt.
 func TestFrameRefusesOversizedEntries(t *testing.T) {
 	m := frameMessage(pb.MsgApp, 1, 2, 7)
 	m.Index, m.LogTerm = new(uint64(4)), new(uint64(7))
@@ -258,8 +259,8 @@ func TestNoticesGolden(t *testing.T) {
 	require.Equal(t, goldenNotices(), got)
 }
 
-// What a later build adds is skipped; builds before this one drop the frame as
-// a whole.
+// Unknown notice kinds and extra fields are skipped. Builds without notices drop the whole
+// frame.
 func TestNoticesOfLaterBuilds(t *testing.T) {
 	frame := append(encodeNotices(nil), 9, 3, 1, 2, 3)                   // another kind
 	frame = append(frame, byte(noticeRemoved), 7, 1, 2, 3, 0, 0, 77, 78) // more fields
@@ -276,7 +277,7 @@ func TestNoticesOfLaterBuilds(t *testing.T) {
 	}
 }
 
-// Property: S11 (red: the length of a notice not checked)
+// Property: S11
 func FuzzNotices(f *testing.F) {
 	f.Add(encodeNotices(goldenNotices()))
 	f.Add([]byte{noticeVersion})
@@ -296,12 +297,12 @@ func FuzzNotices(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: the count of entries not bounded by the bytes left)
+// Property: S11
 func FuzzFrame(f *testing.F) {
 	f.Add(encodeAll(f, goldenMessages()))
 	f.Add([]byte{frameVersion})
 	f.Add([]byte{})
-	// A count of entries that nothing backs.
+	// An entry count without entries.
 	f.Add([]byte{frameVersion, byte(pb.MsgApp), flagEntries, 1, 1, 2, 3, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0})
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		var got []groupMessage
@@ -313,7 +314,7 @@ func FuzzFrame(f *testing.F) {
 			require.ErrorIs(t, err, errFrame)
 			return
 		}
-		// A flag may announce a zero; encoded once, nothing changes any more.
+		// A flag may announce a zero value, so only the second encoding is canonical.
 		canonical := encodeAll(t, got)
 		again, err := decodeAll(canonical)
 		require.NoError(t, err)

@@ -9,7 +9,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// program shapes a run in which replicas come and go.
+// program returns the options for a run that adds and removes replicas.
 func program(seed uint64, seconds int) Options {
 	return Options{
 		Nodes: 5, Voters: []int{3, 1, 3, 2, 5}[seed%5], Groups: 1 + int(seed%2), Seconds: seconds,
@@ -17,10 +17,7 @@ func program(seed uint64, seconds int) Options {
 	}
 }
 
-// Property: R10, R12, R16, R17, R18, R19, R20, R21, R24, R30 (red: as in TestMutantsAreFound; a change told to be
-// done once it is applied, before a quorum knows; a leave that only its own leader proposes; appends after a
-// resignation; and with raft itself changed: learners counted to a quorum; a joint change that skips its joint
-// configuration; a change beside another, or of a leader that has committed nothing in its term, and no check of ours)
+// Property: R10, R12, R16, R17, R18, R19, R20, R21, R24, R30
 func TestPrograms(t *testing.T) {
 	n, virtual := span()
 	var sum Result
@@ -42,10 +39,10 @@ func TestPrograms(t *testing.T) {
 	require.NotZero(t, sum.Resets)
 }
 
-// Programs that found something, for as long as it took them.
+// These seeds found bugs in the past.
 func TestProgramsThatFoundSomething(t *testing.T) {
 	for _, seed := range []uint64{
-		81, // the last other voter was removed while the leader fell silent: it refused everything for ever
+		81, // the last other voter was removed while the leader was muted, and it rejected proposals forever
 	} {
 		if v := run(t, seed, program(seed, 30)).Violation; v != nil {
 			t.Errorf("seed %d: %v", seed, v)
@@ -53,8 +50,7 @@ func TestProgramsThatFoundSomething(t *testing.T) {
 	}
 }
 
-// grown is a quiet group of three voters with a learner that has caught up, on
-// a fourth node.
+// grown returns a fault-free group of three voters and a caught-up learner.
 func grown(t *testing.T, seed uint64) (w *world, leader, learner *replica) {
 	w = quietWith(t, seed, Options{Nodes: 5, Voters: 3, Members: true})
 	g := w.groups[0]
@@ -71,10 +67,10 @@ func grown(t *testing.T, seed uint64) (w *world, leader, learner *replica) {
 
 func voting(g *group) []raftlog.ReplicaID { return g.conf().Voters }
 
-// A joint change is begun, and whoever leads dies, again and again, at any of
-// its messages. Nobody asks for anything.
+// A joint configuration is left without any request, even if leaders repeatedly crash at
+// arbitrary messages.
 //
-// Property: R19 (red: the leave proposed by who began alone)
+// Property: R19
 func TestJointIsLeftWhoeverDies(t *testing.T) {
 	for seed := uint64(1); seed <= 60; seed++ {
 		w, leader, learner := grown(t, seed)
@@ -111,10 +107,10 @@ func TestJointIsLeftWhoeverDies(t *testing.T) {
 	}
 }
 
-// The leader resigns, with whatever it says and whoever is there. Appends end
-// at once, and somebody leads soon.
+// After Resign, appends stop at once and a new leader is soon elected, whichever successors are
+// named or alive.
 //
-// Property: R16 (red: a resignation that hands over to nobody and falls not silent)
+// Property: R16
 func TestResignEndsInALeader(t *testing.T) {
 	for seed := uint64(1); seed <= 60; seed++ {
 		w := quiet(t, seed, 5)
@@ -130,7 +126,7 @@ func TestResignEndsInALeader(t *testing.T) {
 			successors = append(successors, g.kept[w.rng.IntN(5)].id)
 		}
 		down := 0
-		for _, r := range g.kept { // up to two are dead, and it may not know yet
+		for _, r := range g.kept { // up to two are dead, possibly unnoticed
 			if r != leader && down < 2 && w.chance(0.4) {
 				w.crash(r.n, true)
 				down++
@@ -165,10 +161,10 @@ func TestResignEndsInALeader(t *testing.T) {
 	}
 }
 
-// A leader that is on its way out of the group by a change that another one
-// began goes, and the group has a leader again soon.
+// A leader that is removed by its predecessor's change steps down, and a new leader is soon
+// elected.
 //
-// Property: R20 (red: a removed leader that stays)
+// Property: R20
 func TestARemovedLeaderGoes(t *testing.T) {
 	for seed := uint64(1); seed <= 60; seed++ {
 		w, leader, learner := grown(t, seed)
@@ -183,8 +179,8 @@ func TestARemovedLeaderGoes(t *testing.T) {
 		if seed%2 == 0 {
 			change.Voters = []raftlog.ReplicaID{learner.id}
 		}
-		// It reaches the one that it removes, and nobody else, and is not
-		// acknowledged; that one is then elected.
+		// The change reaches only the replica that it removes and is not acknowledged. That
+		// replica is then elected.
 		for i := range w.nodes {
 			w.net.cut[i][leader.n.index] = i != leader.n.index
 			w.net.cut[leader.n.index][i] = i != leader.n.index && i != next.n.index
@@ -208,12 +204,10 @@ func TestARemovedLeaderGoes(t *testing.T) {
 	}
 }
 
-// A leader applies a removal, alone, and dies for good. The others need the vote
-// of the one that it removed, and it is there, because nobody was told that the
-// change is done. Destroyed as soon as the leader had applied the change it would
-// not be, and two of three could never elect.
+// A leader applies a removal and dies before any other replica learns of the commit. The others
+// need the removed replica's vote, so it must not be destroyed before the change is safe.
 //
-// Property: R20 (red: the removed one destroyed when the leader has applied its removal)
+// Property: R20
 func TestARemovedVoteIsNeededUntilAQuorumKnows(t *testing.T) {
 	scene := func(seed uint64, early bool) *world {
 		w := quietWith(t, seed, Options{Nodes: 4, Members: true})
@@ -226,7 +220,7 @@ func TestARemovedVoteIsNeededUntilAQuorumKnows(t *testing.T) {
 		}
 		w.change(leader, w.wishFor(g, raftlog.Change{Remove: []raftlog.ReplicaID{out.id}}))
 		w.runUntil(second, func() bool {
-			// All have the entry, and nothing more of the leader gets away.
+			// All replicas have the entry, and further messages from the leader are lost.
 			have := !slices.ContainsFunc(g.kept, func(r *replica) bool { return r.said.last() < 3 })
 			for i := range w.nodes {
 				w.net.cut[leader.n.index][i] = have && i != leader.n.index
@@ -253,10 +247,10 @@ func TestARemovedVoteIsNeededUntilAQuorumKnows(t *testing.T) {
 	require.True(t, found)
 }
 
-// Answers of a node's earlier stint in a group come when it is back under
-// another id, with nothing: none of them vouches for it.
+// Delayed responses from a node's former replica do not count for its new, empty replica, which
+// has another ID.
 //
-// Property: R12, R10 (red: the same id for both stints)
+// Property: R12, R10
 func TestAnswersOfAnEarlierStint(t *testing.T) {
 	stint := func(t *testing.T, seed uint64, sameID bool) *world {
 		w, leader, learner := grown(t, seed)
@@ -274,7 +268,7 @@ func TestAnswersOfAnEarlierStint(t *testing.T) {
 			w.propose(leader, 16)
 		}
 		w.run(100 * millisecond)
-		for i := range 40 { // what it said then
+		for i := range 40 { // responses of the former replica
 			m := &pb.Message{
 				Type: pb.MsgAppResp.Enum(), From: new(uint64(learner.id)), To: new(uint64(leader.id)),
 				Term: new(uint64(leader.status.Term)), Index: new(uint64(int(g.committed) + i)),

@@ -8,12 +8,12 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
-// kill is how a mutant is to be found: by one of some properties, within a
-// budget of seeds of 20 virtual seconds each.
+// kill describes how a mutant must be detected: by one of the given properties, within a number
+// of seeds of 20 virtual seconds each.
 type kill struct {
 	mutant Mutant
 	by     string // properties, any of them
-	ignore string // checks that would see the act and not what it leads to
+	ignore string // checks to disable, because they detect the fault itself instead of its effect
 	storm  bool
 	seeds  int
 
@@ -51,7 +51,7 @@ var killList = []kill{
 	{mutant: MutantNotTold, by: "R20", members: true, seeds: 40},
 }
 
-// Property: L6, R1, R2, R3, R5, R6, R7, R8, R11, R14, R25 (red: each mutant; one that breaks nothing survives)
+// Property: L6, R1, R2, R3, R5, R6, R7, R8, R11, R14, R25
 func TestMutantsAreFound(t *testing.T) {
 	longtest.Skip(t)
 	for _, m := range Mutants() {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// quiet makes a world in which nothing happens but what the test does.
+// quiet returns a world without random faults or clients.
 func quiet(t *testing.T, seed uint64, nodes int) *world {
 	return quietWith(t, seed, Options{Nodes: nodes})
 }
@@ -36,7 +36,7 @@ func (w *world) intact(t *testing.T) {
 	}
 }
 
-// Property: R14 (red: CheckQuorum off; a lost proposal reported as Retry)
+// Property: R14
 func TestIsolatedLeaderStopsAccepting(t *testing.T) {
 	for seed := uint64(1); seed <= 20; seed++ {
 		w := quiet(t, seed, 3)
@@ -66,7 +66,7 @@ func TestIsolatedLeaderStopsAccepting(t *testing.T) {
 	}
 }
 
-// Property: R13 (red: PreVote off)
+// Property: R13
 func TestMinorityNeitherRaisesTermsNorDeposes(t *testing.T) {
 	for seed := uint64(1); seed <= 20; seed++ {
 		w := quiet(t, seed, 5)
@@ -76,7 +76,7 @@ func TestMinorityNeitherRaisesTermsNorDeposes(t *testing.T) {
 		away := 0
 		for _, r := range w.groups[0].replicas {
 			if r != leader && away < 2 {
-				w.net.isolate(r.n.index, true, seed%2 == 0) // with odd seeds it is heard, and hears nothing
+				w.net.isolate(r.n.index, true, seed%2 == 0) // with odd seeds it can send but not receive
 				away++
 			}
 		}
@@ -92,7 +92,7 @@ func TestMinorityNeitherRaisesTermsNorDeposes(t *testing.T) {
 	}
 }
 
-// Property: R15 (red: CheckQuorum off: a leader that hears nobody stays)
+// Property: R15
 func TestConnectedMajorityServesUnderOneWayCuts(t *testing.T) {
 	for seed := uint64(1); seed <= 150; seed++ {
 		rng := rand.New(rand.NewPCG(seed, 15))
@@ -114,7 +114,7 @@ func TestConnectedMajorityServesUnderOneWayCuts(t *testing.T) {
 	}
 }
 
-// Property: R25 (red: readRounds.mayAsk without the check of the leader's own term: raft answers at once with one voter)
+// Property: R25
 func TestOneVoterReadsAfterRestart(t *testing.T) {
 	for seed := uint64(1); seed <= 30; seed++ {
 		w := quiet(t, seed, 1)
@@ -138,10 +138,9 @@ func TestOneVoterReadsAfterRestart(t *testing.T) {
 	}
 }
 
-// crashInsideElection restarts the leader and hangs the disk of the first that
-// wants to succeed it. When that one is a candidate (or the leader, if it can
-// be with nothing written) it reaches only one of the others, crashes, comes
-// back, and reaches only the other one.
+// crashInsideElection restarts the leader and stalls the disk of the first replica that
+// campaigns. As a candidate, or as a leader that has written nothing, that replica reaches only
+// one peer. It then crashes, restarts, and reaches only the other.
 func crashInsideElection(t *testing.T, seed uint64, opts Options) *world {
 	cryptotest.SetGlobalRandom(t, seed)
 	opts.Quiet = true
@@ -196,7 +195,7 @@ func crashInsideElection(t *testing.T, seed uint64, opts Options) *world {
 	return w
 }
 
-// Property: R1, R2, R3 (red: vote requests sent with their frame; without R3's check, R1's)
+// Property: R1, R2, R3
 func TestCrashInsideAnElection(t *testing.T) {
 	for seed := uint64(1); seed <= 100; seed++ {
 		crashInsideElection(t, seed, Options{}).intact(t)
@@ -212,7 +211,7 @@ func TestCrashInsideAnElection(t *testing.T) {
 	t.Error("the scenario does not find a candidate that asks before its vote is durable")
 }
 
-// Property: L5 (red: raft's randomness left as it is: elections differ)
+// Property: L5
 func TestSameSeedSameTrace(t *testing.T) {
 	opts := Options{Groups: 2, Seconds: 5}
 	first := run(t, 42, opts)

@@ -19,13 +19,13 @@ var (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// run runs a seed with the randomness of raft drawn from it too.
+// run runs one seed, which also seeds raft's randomness.
 func run(t *testing.T, seed uint64, opts Options) Result {
 	cryptotest.SetGlobalRandom(t, seed)
 	return Run(seed, opts)
 }
 
-// shape varies the size of a cluster by its seed.
+// shape returns options with a cluster size that depends on the seed.
 func shape(seed uint64, seconds int) Options {
 	opts := Options{Seconds: seconds, Groups: 1 + int(seed%2)}
 	switch {
@@ -37,7 +37,7 @@ func shape(seed uint64, seconds int) Options {
 	return opts
 }
 
-// span is how many seeds to run, and how long each.
+// span returns the number of seeds and the virtual duration of each.
 func span() (n, virtual int) {
 	if testing.Short() {
 		return min(*seeds, 15), min(*seconds, 20)
@@ -45,9 +45,7 @@ func span() (n, virtual int) {
 	return *seeds, *seconds
 }
 
-// Property: R3, R4, R8, R9, R11, R13, R22, R25, R26, R29 (red: responses released before their append is durable; the
-// last entry repeated in every frame; commit + 1 in frames; PreVote off; commit not raised at open; a machine behind
-// its log not caught up; reads without the check of the leader's term; no bound on proposals; a transition left out)
+// Property: R3, R4, R8, R9, R11, R13, R22, R25, R26, R29
 func TestSeeds(t *testing.T) {
 	n, virtual := span()
 	var sum Result
@@ -69,12 +67,12 @@ func TestSeeds(t *testing.T) {
 	require.NotZero(t, sum.Reads)
 }
 
-// Property: R22 (red: commit not raised to what was applied at open)
+// Property: R22
 func TestStorms(t *testing.T) {
 	n, virtual := span()
 	var sum Result
 	for seed := *from; seed < *from+uint64(n); seed++ {
-		opts := shape(seed, max(virtual/3, 1)) // there is little calm in it
+		opts := shape(seed, max(virtual/3, 1)) // shorter, because faults are almost continuous
 		opts.Storm = true
 		res := run(t, seed, opts)
 		if res.Violation != nil {
