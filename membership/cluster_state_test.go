@@ -305,7 +305,7 @@ func (h *house) ChangeMembers(ctx context.Context, c raftlog.Change) error {
 	return h.change(func() error {
 		for _, r := range c.Voters {
 			if SeatOf(h.conf, r) != SeatLearner {
-				return &raftlog.ChangeError{Replica: r, Reason: "is to vote and is no learner"}
+				return &raftlog.ChangeError{Replica: r, Reason: "cannot be promoted because it is not a learner"}
 			}
 		}
 		for _, r := range slices.Concat(c.Remove, c.Learners) {

@@ -236,7 +236,7 @@ func (g *Group) appendLog(entries []Entry, results []Result) error {
 		}
 		if le.Verdict == VerdictData {
 			if results[i].BaseOffset != next {
-				return fmt.Errorf("raftlog: entry %d was given offset %d, the next is %d", e.Index, results[i].BaseOffset, next)
+				return fmt.Errorf("raftlog: state machine gave entry %d offset %d, want %d", e.Index, results[i].BaseOffset, next)
 			}
 			le.Count = results[i].Count
 			next += Offset(le.Count)

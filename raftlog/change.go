@@ -13,7 +13,7 @@ import (
 var (
 	// ErrChangePending rejects a configuration change while another one is unapplied or the
 	// configuration is joint. It is returned with ErrRetry.
-	ErrChangePending = errors.New("raftlog: another change of the configuration is under way")
+	ErrChangePending = errors.New("raftlog: another configuration change is in progress")
 	// ErrNotActive rejects a configuration change because the leader has not yet applied an
 	// entry of its term. It is returned with ErrRetry.
 	ErrNotActive = errors.New("raftlog: the leader has not committed in its term yet")
@@ -46,9 +46,9 @@ type ChangeError struct {
 
 func (e *ChangeError) Error() string {
 	if e.Replica == 0 {
-		return fmt.Sprintf("raftlog: change of %v: %s", e.Group, e.Reason)
+		return fmt.Sprintf("raftlog: configuration change of %v: %s", e.Group, e.Reason)
 	}
-	return fmt.Sprintf("raftlog: change of %v: %v %s", e.Group, e.Replica, e.Reason)
+	return fmt.Sprintf("raftlog: configuration change of %v: %v %s", e.Group, e.Replica, e.Reason)
 }
 
 // Unwrap returns ErrRefused.
@@ -62,51 +62,51 @@ func (ch *Change) check(group GroupID, conf ConfState, leader ReplicaID) error {
 		return &ChangeError{Group: group, Replica: r, Reason: reason}
 	}
 	if ch.ID == (ChangeID{}) {
-		return refuse(0, "it has no id")
+		return refuse(0, "missing change ID")
 	}
 	all := slices.Concat(ch.Learners, ch.Voters, ch.Remove)
 	if len(all) == 0 {
-		return refuse(0, "it changes nothing")
+		return refuse(0, "change is empty")
 	}
 	if len(all) > maxChanges {
-		return refuse(0, fmt.Sprintf("it names %d replicas, the most is %d", len(all), maxChanges))
+		return refuse(0, fmt.Sprintf("change lists %d replicas, the maximum is %d", len(all), maxChanges))
 	}
 	for i, r := range all {
 		if r == 0 || slices.Contains(all[:i], r) {
-			return refuse(r, "is no replica, or named twice")
+			return refuse(r, "is not a valid replica ID or is listed twice")
 		}
 	}
 	left := len(conf.Voters) + len(ch.Voters)
 	for _, r := range ch.Learners {
 		switch {
 		case slices.Contains(conf.Learners, r):
-			return refuse(r, "is a learner already")
+			return refuse(r, "is already a learner")
 		case r == leader:
-			return refuse(r, "leads: it does not demote itself, transfer leadership first")
+			return refuse(r, "is the leader and cannot be demoted; transfer leadership first")
 		case slices.Contains(conf.Voters, r):
 			left--
 		}
 	}
 	for _, r := range ch.Voters {
 		if !slices.Contains(conf.Learners, r) {
-			return refuse(r, "is to vote and is no learner")
+			return refuse(r, "cannot be promoted because it is not a learner")
 		}
 	}
 	for _, r := range ch.Remove {
 		switch {
 		case r == leader:
-			return refuse(r, "leads: it does not remove itself, transfer leadership first")
+			return refuse(r, "is the leader and cannot be removed; transfer leadership first")
 		case slices.Contains(conf.Voters, r):
 			left--
 		case !slices.Contains(conf.Learners, r):
-			return refuse(r, "is to be removed and is not in the configuration")
+			return refuse(r, "cannot be removed because it is not in the configuration")
 		}
 	}
 	if left <= 0 {
-		return refuse(0, "it would leave no voter")
+		return refuse(0, "change would leave no voter")
 	}
 	if left < ch.MinVoters {
-		return refuse(0, fmt.Sprintf("it leaves %d voters, the minimum is %d", left, ch.MinVoters))
+		return refuse(0, fmt.Sprintf("change leaves %d voters, the minimum is %d", left, ch.MinVoters))
 	}
 	return nil
 }

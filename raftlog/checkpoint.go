@@ -38,7 +38,7 @@ func (l *loop) checkpointDone(err error) {
 		}
 		l.rewindLogs()
 	case err != nil:
-		l.h.cfg.Logger.Error("no checkpoint: the journal cannot be cut", zap.Error(err))
+		l.h.cfg.Logger.Error("checkpoint failed; old journal files are kept", zap.Error(err))
 		return
 	}
 	l.h.stats.checkpoints.Add(1)

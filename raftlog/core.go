@@ -202,7 +202,7 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 	}
 	for i, e := range st.Tail {
 		if e.Index != log.LastIndex+Index(i)+1 {
-			return fail("entry %d follows %d in its tail", e.Index, log.LastIndex+Index(i))
+			return fail("journal has a gap: entry %d follows entry %d", e.Index, log.LastIndex+Index(i))
 		}
 	}
 	last, lastTerm := log.LastIndex, log.LastTerm
@@ -210,12 +210,12 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 		last, lastTerm = st.Tail[n-1].Index, st.Tail[n-1].Term
 	}
 	if commit > last {
-		return fail("entry %d was committed, the last one is %d", commit, last)
+		return fail("entry %d was committed, but the log ends at %d", commit, last)
 	}
 	if applied < log.StartIndex {
 		return nil, &StateError{
 			Group: st.Group, Replica: st.Replica, MachineLost: true,
-			Reason: fmt.Sprintf("its state machine is at %d, its log starts after %d", applied, log.StartIndex),
+			Reason: fmt.Sprintf("state machine is at index %d, but the log starts after %d", applied, log.StartIndex),
 		}
 	}
 	if lastTerm > st.Hard.Term {

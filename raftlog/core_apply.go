@@ -84,7 +84,7 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 		n++
 	}
 	if index != c.applied+Index(n) || pos.LastIndex != max(index, c.logged) {
-		c.Fail(fmt.Errorf("raftlog: applied up to %d with the log at %d, after %d and of %d handed out",
+		c.Fail(fmt.Errorf("raftlog: unexpected applied index %d (log ends at %d, previously applied %d, %d entries pending)",
 			index, pos.LastIndex, c.applied, len(c.applying)))
 		return
 	}

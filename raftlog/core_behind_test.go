@@ -141,19 +141,19 @@ func TestCheckReset(t *testing.T) {
 		"in the tail, the same entry":   {index: 8, term: 2, held: true},
 		"at the end, the same entry":    {index: 9, term: 2, held: true},
 		"what is known to be committed": {index: 7, term: 2, held: true},
-		"below what is committed":       {index: 6, term: 2, reason: "committed here"},
+		"below what is committed":       {index: 6, term: 2, reason: "older than the local commit index"},
 		"another committed entry":       {index: 7, term: 3, reason: "has term 2"},
-		"no entry":                      {index: 0, term: 2, reason: "no entry"},
-		"no term":                       {index: 20, term: 0, reason: "no entry"},
-		"no id":                         {index: 20, term: 3, reason: "id of its own", spoil: func(_ *storage.ReplicaState, b *Begin) { b.Reset = 0 }},
-		"the id of the last reset":      {index: 20, term: 3, reason: "id of its own", spoil: func(st *storage.ReplicaState, _ *Begin) { st.Log.Reset = 5 }},
+		"no entry":                      {index: 0, term: 2, reason: "index or term is zero"},
+		"no term":                       {index: 20, term: 0, reason: "index or term is zero"},
+		"no id":                         {index: 20, term: 3, reason: "zero or already in use", spoil: func(_ *storage.ReplicaState, b *Begin) { b.Reset = 0 }},
+		"the id of the last reset":      {index: 20, term: 3, reason: "zero or already in use", spoil: func(st *storage.ReplicaState, _ *Begin) { st.Log.Reset = 5 }},
 		"older than the replica's part": {index: 20, term: 3, reason: "does not list", spoil: func(_ *storage.ReplicaState, b *Begin) { b.Conf.Voters = b.Conf.Voters[1:] }},
-		"no configuration":              {index: 20, term: 3, reason: "is none", spoil: func(_ *storage.ReplicaState, b *Begin) { b.Conf = ConfState{Learners: []ReplicaID{1}} }},
-		"a replica that was set aside":  {index: 20, term: 3, reason: "set aside", spoil: func(st *storage.ReplicaState, _ *Begin) { st.Status = storage.ReplicaSetAside }},
+		"no configuration":              {index: 20, term: 3, reason: "invalid snapshot configuration", spoil: func(_ *storage.ReplicaState, b *Begin) { b.Conf = ConfState{Learners: []ReplicaID{1}} }},
+		"a replica that was set aside":  {index: 20, term: 3, reason: "permanently closed", spoil: func(st *storage.ReplicaState, _ *Begin) { st.Status = storage.ReplicaSetAside }},
 		"an empty replica": {index: 20, term: 3, spoil: func(st *storage.ReplicaState, _ *Begin) {
 			*st = storage.ReplicaState{Group: 7, Replica: 1, Status: storage.ReplicaLive}
 		}},
-		"applied ahead of what is known": {index: 5, term: 2, reason: "entry 6", spoil: func(st *storage.ReplicaState, _ *Begin) { st.Hard.Commit = 3 }},
+		"applied ahead of what is known": {index: 5, term: 2, reason: "commit index 6", spoil: func(st *storage.ReplicaState, _ *Begin) { st.Hard.Commit = 3 }},
 		"a joint configuration is one":   {index: 20, term: 3, spoil: func(_ *storage.ReplicaState, b *Begin) { b.Conf.VotersOutgoing = []ReplicaID{1, 4, 5} }},
 		"a learner gets a snapshot, too": {index: 20, term: 3, spoil: func(_ *storage.ReplicaState, b *Begin) {
 			b.Conf = ConfState{Voters: []ReplicaID{2}, Learners: []ReplicaID{1}}

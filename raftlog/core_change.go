@@ -185,7 +185,7 @@ func (k *changeTracker) lose(err error) {
 func (c *Core) confApplied(p *pendingConf) {
 	if p.change == nil {
 		if p.index == c.changes.index {
-			err := &ChangeError{Group: c.state.Group, Reason: "it was not valid any more when it was applied"}
+			err := &ChangeError{Group: c.state.Group, Reason: "change was no longer valid when applied"}
 			c.changes.endWish(c.changes.wish, err)
 		}
 		return

@@ -20,26 +20,26 @@ func TestWhichChangesAreProposed(t *testing.T) {
 		change Change
 		reason string // empty if the change is accepted
 	}{
-		"a learner":               {Change{Learners: []ReplicaID{5}}, ""},
-		"a vote":                  {Change{Voters: []ReplicaID{4}}, ""},
-		"a demotion":              {Change{Learners: []ReplicaID{2}}, ""},
-		"a removal":               {Change{Remove: []ReplicaID{3}}, ""},
-		"of a learner":            {Change{Remove: []ReplicaID{4}}, ""},
-		"a swap":                  {Change{Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}, ""},
-		"all at once":             {Change{Learners: []ReplicaID{2, 5}, Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}, ""},
-		"nothing":                 {Change{}, "nothing"},
-		"nobody":                  {Change{Learners: []ReplicaID{0}}, "no replica"},
-		"a voter out of nothing":  {Change{Voters: []ReplicaID{5}}, "no learner"},
-		"a voter that votes":      {Change{Voters: []ReplicaID{2}}, "no learner"},
-		"a learner that is one":   {Change{Learners: []ReplicaID{4}}, "learner already"},
-		"a removal of nobody":     {Change{Remove: []ReplicaID{9}}, "not in the configuration"},
-		"the leader's removal":    {Change{Remove: []ReplicaID{1}}, "does not remove itself"},
-		"the leader's demotion":   {Change{Learners: []ReplicaID{1}}, "does not demote itself"},
-		"twice in a list":         {Change{Learners: []ReplicaID{5, 5}}, "named twice"},
-		"twice in two lists":      {Change{Voters: []ReplicaID{4}, Remove: []ReplicaID{4}}, "named twice"},
-		"more than can be meant":  {Change{Learners: make([]ReplicaID, maxChanges+1)}, "the most is"},
-		"two of three at a time":  {Change{Learners: []ReplicaID{2}, Remove: []ReplicaID{3}}, ""},
-		"a learner out of thin 2": {Change{Learners: []ReplicaID{5, 6, 7}}, ""},
+		"a learner":                 {Change{Learners: []ReplicaID{5}}, ""},
+		"a vote":                    {Change{Voters: []ReplicaID{4}}, ""},
+		"a demotion":                {Change{Learners: []ReplicaID{2}}, ""},
+		"a removal":                 {Change{Remove: []ReplicaID{3}}, ""},
+		"of a learner":              {Change{Remove: []ReplicaID{4}}, ""},
+		"a swap":                    {Change{Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}, ""},
+		"all at once":               {Change{Learners: []ReplicaID{2, 5}, Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}, ""},
+		"nothing":                   {Change{}, "is empty"},
+		"replica 0":                 {Change{Learners: []ReplicaID{0}}, "not a valid replica ID"},
+		"promotion of a non-member": {Change{Voters: []ReplicaID{5}}, "not a learner"},
+		"promotion of a voter":      {Change{Voters: []ReplicaID{2}}, "not a learner"},
+		"an existing learner":       {Change{Learners: []ReplicaID{4}}, "already a learner"},
+		"removal of a non-member":   {Change{Remove: []ReplicaID{9}}, "not in the configuration"},
+		"the leader's removal":      {Change{Remove: []ReplicaID{1}}, "leader and cannot be removed"},
+		"the leader's demotion":     {Change{Learners: []ReplicaID{1}}, "cannot be demoted"},
+		"twice in a list":           {Change{Learners: []ReplicaID{5, 5}}, "listed twice"},
+		"twice in two lists":        {Change{Voters: []ReplicaID{4}, Remove: []ReplicaID{4}}, "listed twice"},
+		"too many replicas":         {Change{Learners: make([]ReplicaID, maxChanges+1)}, "the maximum is"},
+		"two of three at a time":    {Change{Learners: []ReplicaID{2}, Remove: []ReplicaID{3}}, ""},
+		"a learner out of thin 2":   {Change{Learners: []ReplicaID{5, 6, 7}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c.change.ID = wish(1)
@@ -66,7 +66,7 @@ func TestWhichChangesAreProposed(t *testing.T) {
 			require.ErrorContains(t, err, c.reason)
 		})
 	}
-	require.ErrorContains(t, (&Change{Remove: []ReplicaID{2}}).check(7, conf, 1), "no id")
+	require.ErrorContains(t, (&Change{Remove: []ReplicaID{2}}).check(7, conf, 1), "missing change ID")
 	// The last voter cannot be removed, even by a leader that is not that voter.
 	alone := ConfState{Voters: []ReplicaID{1}, Learners: []ReplicaID{4}}
 	require.ErrorContains(t, (&Change{ID: wish(1), Remove: []ReplicaID{1}}).check(7, alone, 4), "no voter")

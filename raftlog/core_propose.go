@@ -12,9 +12,9 @@ import (
 var (
 	// ErrTransferring rejects proposals during a leadership transfer. It is returned with
 	// ErrRetry.
-	ErrTransferring = errors.New("raftlog: leadership is being handed over")
+	ErrTransferring = errors.New("raftlog: leadership transfer in progress")
 	// ErrNoTarget reports that no voter can take over leadership. It is returned with ErrRetry.
-	ErrNoTarget = errors.New("raftlog: no voter to hand leadership to")
+	ErrNoTarget = errors.New("raftlog: no voter to transfer leadership to")
 	// ErrEmptyProposal rejects a proposal without data, because raft reserves empty entries. It
 	// is returned with ErrRefused.
 	ErrEmptyProposal = errors.New("raftlog: empty proposal")

@@ -84,7 +84,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 		c.doubt = min(c.doubt, Index(rd.Entries[0].GetIndex())-1)
 	}
 	if !raft.IsEmptySnap(rd.Snapshot) {
-		return fmt.Errorf("raftlog: raft installed a snapshot that nobody sent")
+		return fmt.Errorf("raftlog: unexpected snapshot from raft")
 	}
 	c.noteTermStart(rd.Entries)
 	c.taught = c.taught || c.leaderActive()

@@ -149,7 +149,7 @@ const (
 // ErrDiskStalled rejects proposals to a leader whose disk is stalled, and fails its pending
 // proposals when it loses leadership. It is returned with ErrRetry, or with ErrOutcomeUnknown
 // for proposals already in the log.
-var ErrDiskStalled = errors.New("raftlog: the disk of the leader does not answer")
+var ErrDiskStalled = errors.New("raftlog: the leader's disk is stalled")
 
 // SetDisk sets the disk state, with immediate effect.
 func (c *Core) SetDisk(s DiskState) {

@@ -14,6 +14,7 @@ type DiskFullError struct {
 	Reserve int64 // free bytes below which proposals are rejected
 }
 
+// Error returns the message. Package metastore parses it, so the format must not change.
 func (e *DiskFullError) Error() string {
 	return fmt.Sprintf("raftlog: the disk is full: %d bytes are left, fewer than the reserve of %d", e.Left, e.Reserve)
 }
@@ -101,7 +102,7 @@ func (l *loop) updateStall() {
 	first := l.h.stalled.Swap(int64(late)) == 0
 	if first {
 		l.h.stats.stalls.Add(1)
-		l.h.cfg.Logger.Warn("the journal's disk does not answer: the node hands its leaderships over", zap.Duration("for", late), zap.Error(l.h.cfg.Store.Shortage()))
+		l.h.cfg.Logger.Warn("journal disk is stalled; transferring leaderships", zap.Duration("for", late), zap.Error(l.h.cfg.Store.Shortage()))
 		l.diskChanged()
 	}
 }
@@ -114,7 +115,7 @@ func (l *loop) journalAnswers() {
 
 func (l *loop) endStall() {
 	if late := l.h.stalled.Swap(0); late != 0 {
-		l.h.cfg.Logger.Info("the journal's disk answers again", zap.Duration("after", time.Duration(late)))
+		l.h.cfg.Logger.Info("journal disk is no longer stalled", zap.Duration("after", time.Duration(late)))
 		l.diskChanged()
 	}
 }

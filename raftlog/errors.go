@@ -12,25 +12,25 @@ var (
 	ErrClosed = errors.New("the node, or its replica of the group, was closed")
 	// ErrOverloaded rejects a proposal because the group or the node has too many unapplied
 	// bytes. It is returned with ErrRetry.
-	ErrOverloaded = errors.New("raftlog: overloaded: too many bytes wait to be applied")
+	ErrOverloaded = errors.New("raftlog: overloaded: too many bytes are waiting to be applied")
 	// ErrLeadershipLost fails the pending proposals of a leader that stepped down. It is
 	// returned with ErrOutcomeUnknown, because the next leader may still commit them.
 	ErrLeadershipLost = errors.New("raftlog: leadership lost")
 	// ErrReplaced fails a proposal because another entry was committed at its index. It is
 	// returned with ErrRetry.
-	ErrReplaced = errors.New("raftlog: another entry was committed in its place")
+	ErrReplaced = errors.New("raftlog: another entry was committed at the proposal's index")
 	// ErrTransferFailed reports that the target of a transfer did not take over, and this
 	// replica is still the leader. It is returned with ErrRetry.
-	ErrTransferFailed = errors.New("raftlog: the hand-over failed, this replica leads on")
+	ErrTransferFailed = errors.New("raftlog: leadership transfer failed; this replica is still the leader")
 	// ErrUnknownReplica reports that the store has no such replica. OpenGroup returns it, with
 	// ErrRefused, if GroupOptions.Create is nil.
-	ErrUnknownReplica = errors.New("raftlog: the store does not know this replica")
+	ErrUnknownReplica = errors.New("raftlog: replica not found in the store")
 	// ErrReplicaOpen reports that the replica, or another replica of its group, is already
 	// open. OpenGroup returns it with ErrRefused.
-	ErrReplicaOpen = errors.New("raftlog: already open")
+	ErrReplicaOpen = errors.New("raftlog: replica is already open")
 	// ErrSetAside reports that the replica was permanently closed by Host.SetAside. It is
 	// returned with ErrRefused.
-	ErrSetAside = errors.New("raftlog: the replica was set aside")
+	ErrSetAside = errors.New("raftlog: the replica was permanently closed")
 )
 
 // NotLeaderError rejects a request that only the leader can serve. The request had no effect,
@@ -56,7 +56,7 @@ func (e *NotLeaderError) Unwrap() error { return ErrRetry }
 type TooLargeError struct{ Size, Max int } // bytes
 
 func (e *TooLargeError) Error() string {
-	return fmt.Sprintf("raftlog: a proposal of %d bytes, the most is %d", e.Size, e.Max)
+	return fmt.Sprintf("raftlog: proposal of %d bytes exceeds the maximum of %d", e.Size, e.Max)
 }
 
 // GroupFailedError reports that a group has stopped on this node, because raft or the state

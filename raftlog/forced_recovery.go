@@ -248,9 +248,9 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	end := LogEndOf(st, 0)
 	switch {
 	case !end.begun():
-		return refuse("it is in no configuration that it knows")
+		return refuse("replica is not a member according to its own log")
 	case term <= max(st.Hard.Term, end.LastTerm()):
-		return refuse("term %d is not above %d", term, max(st.Hard.Term, end.LastTerm()))
+		return refuse("recovery term %d is not above the current term %d", term, max(st.Hard.Term, end.LastTerm()))
 	}
 	conf, last := end.Confs[len(end.Confs)-1], end.Last
 	var entries []storage.Entry
@@ -276,7 +276,7 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 		leave()
 	}
 	if !slices.Equal(conf.Voters, []ReplicaID{st.Replica}) || len(conf.Learners)+len(conf.VotersOutgoing)+len(conf.LearnersNext) > 0 {
-		return refuse("its configuration would be %+v", conf)
+		return refuse("recovery would result in configuration %+v", conf)
 	}
 	for _, d := range data {
 		add(storage.EntryNormal, d)

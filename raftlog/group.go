@@ -73,7 +73,7 @@ func (p *proposal) end(r Proposal) {
 			g.failSoon(err)
 		}
 	}()
-	defer recoverInto(&err, "the callback of a proposal")
+	defer recoverInto(&err, "a proposal callback")
 	p.done(r)
 }
 

@@ -217,6 +217,6 @@ func (h *Host) fail(cause error) *HostFailedError {
 	if !h.failed.CompareAndSwap(nil, err) {
 		return h.failed.Load()
 	}
-	h.cfg.Logger.Error("the node stops: its journal cannot be written or trusted", zap.Error(cause))
+	h.cfg.Logger.Error("stopping the node: its journal cannot be written or trusted", zap.Error(cause))
 	return err
 }

@@ -93,7 +93,7 @@ func (h *Host) end(flush bool) {
 	h.wg.Wait()
 	if flush && !h.aborted.Load() && h.Failed() == nil {
 		if err := h.loop.leaveCheckpoint(); err != nil {
-			h.cfg.Logger.Warn("no checkpoint at the end", zap.Error(err))
+			h.cfg.Logger.Warn("cannot write a checkpoint at shutdown", zap.Error(err))
 		}
 	}
 }

@@ -52,7 +52,7 @@ type GroupOptions struct {
 func (o *GroupOptions) validate() error {
 	switch {
 	case o.Group == 0 || o.Replica == 0:
-		return Refused(fmt.Errorf("raftlog: GroupOptions: group %v, replica %v: ids are never 0", o.Group, o.Replica))
+		return Refused(fmt.Errorf("raftlog: GroupOptions: group %v, replica %v: IDs must not be 0", o.Group, o.Replica))
 	case o.Machine == nil:
 		return Refused(fmt.Errorf("raftlog: GroupOptions.Machine of %v is nil", o.Group))
 	case o.Create != nil && !beginsEmpty(o.Create) && !listed(o.Create.Conf, o.Replica):

@@ -37,7 +37,7 @@ func (h *Host) closeGroup(ctx context.Context, r ReplicaID, forEver bool) error 
 			return UnknownCause(ctx)
 		}
 		if e := g.log.Close(); e != nil && !errors.Is(e, storage.ErrClosed) {
-			g.logger().Error("the log could not be synced at its close", zap.Error(e))
+			g.logger().Error("cannot sync the log while closing it", zap.Error(e))
 		}
 	}
 	answer := make(chan error, 1)
@@ -209,7 +209,7 @@ func (h *Host) Destroy(ctx context.Context, r ReplicaID, p proof.Proof) (storage
 	case err != nil:
 		return done, Retry(err)
 	case len(done.Kept) > 0:
-		return done, Retry(fmt.Errorf("raftlog: the files of %v are kept: %s: %s", r, done.Kept[0].Dir, done.Kept[0].Reason))
+		return done, Retry(fmt.Errorf("raftlog: the files of %v were not deleted: %s: %s", r, done.Kept[0].Dir, done.Kept[0].Reason))
 	}
 	answer := make(chan error, 1)
 	if err := h.call(ctx, func() { h.loop.destroy(r, func(err error) { answer <- err }) }); err != nil {
@@ -231,7 +231,7 @@ func (l *loop) setAsideReplica(r ReplicaID) (storage.ReplicaState, error) {
 	case !known:
 		return st, Refused(fmt.Errorf("%w: %v", ErrUnknownReplica, r))
 	case st.Status != storage.ReplicaSetAside:
-		return st, Refused(fmt.Errorf("raftlog: %v was not set aside", r))
+		return st, Refused(fmt.Errorf("raftlog: %v must be detached with SetAside first", r))
 	}
 	return st, nil
 }

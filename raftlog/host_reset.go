@@ -10,7 +10,7 @@ import (
 
 // ErrResetHeld is returned by ResetGroup, with ErrRefused, if the log already has the
 // snapshot's last entry. The log is kept, and the state machine catches up from it.
-var ErrResetHeld = errors.New("raftlog: the log of the replica holds the snapshot's entry")
+var ErrResetHeld = errors.New("raftlog: the replica's log already has the snapshot's last entry")
 
 // ResetGroup replaces the log of a replica with one that starts at a snapshot, which the caller
 // has made durable. b.Index is the snapshot's last entry, b.Conf is the configuration as of

@@ -139,7 +139,7 @@ func TestALogBeginsAnewAtASnapshot(t *testing.T) {
 		}, "not listed")
 		refused(func(b *raftlog.Begin) { b.Reset = 0 }, "no id")
 		refused(func(b *raftlog.Begin) { b.Dir = "groups/other" }, "what the journal would refuse ends no node")
-		refused(func(b *raftlog.Begin) { b.Index = 3 }, "committed here")
+		refused(func(b *raftlog.Begin) { b.Index = 3 }, "older than the local commit index")
 		refused(func(b *raftlog.Begin) { b.Index, b.Term = before.Log.LastIndex, before.Log.LastTerm }, "held")
 		require.ErrorIs(t, r.away.host.ResetGroup(ctx, 999, r.begin, r.term), raftlog.ErrUnknownReplica)
 

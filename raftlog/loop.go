@@ -349,7 +349,7 @@ func (l *loop) lookAt(g *Group) {
 	}
 	l.catchUp.update(g)
 	if e.OlderErr != nil {
-		g.logger().Warn("a follower that is behind cannot be served", zap.Error(e.OlderErr))
+		g.logger().Warn("cannot read entries for a lagging follower", zap.Error(e.OlderErr))
 	}
 	if e.Status != nil {
 		l.statusChanged(g, e.Status)

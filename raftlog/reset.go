@@ -17,7 +17,7 @@ type ResetError struct {
 }
 
 func (e *ResetError) Error() string {
-	return fmt.Sprintf("raftlog: a snapshot at %d is nothing for %v of %v: %s", e.Index, e.Replica, e.Group, e.Reason)
+	return fmt.Sprintf("raftlog: cannot install snapshot at index %d on %v of %v: %s", e.Index, e.Replica, e.Group, e.Reason)
 }
 
 // Unwrap returns ErrRefused.
@@ -47,22 +47,22 @@ func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	commit := max(st.Hard.Commit, st.Log.LastIndex)
 	switch {
 	case st.Status != storage.ReplicaLive:
-		return refuse("it was set aside")
+		return refuse("the replica was permanently closed")
 	case begin.Reset == 0 || begin.Reset == st.Log.Reset:
-		return refuse("a reset has an id of its own, not %d", begin.Reset)
+		return refuse("reset ID %d is zero or already in use", begin.Reset)
 	case begin.Index == 0 || begin.Term == 0:
-		return refuse("it has no entry (term %d)", begin.Term)
+		return refuse("snapshot index or term is zero (term %d)", begin.Term)
 	case !listed(begin.Conf, st.Replica):
-		return refuse("its configuration does not list the replica: it is older than the replica's part in the group")
+		return refuse("snapshot configuration does not list the replica; it predates the replica's membership")
 	case begin.Index < commit:
-		return refuse("entry %d is known to be committed here", commit)
+		return refuse("snapshot is older than the local commit index %d", commit)
 	}
 	if _, err := changeable(begin.Conf, begin.Index); err != nil {
-		return refuse("its configuration is none: %v", err)
+		return refuse("invalid snapshot configuration: %v", err)
 	}
 	term, has := durableTerm(&st, begin.Index)
 	if has && term != begin.Term && begin.Index == commit && commit > 0 {
-		return refuse("it ends with term %d, the entry committed here has term %d", begin.Term, term)
+		return refuse("snapshot ends with term %d, but the locally committed entry has term %d", begin.Term, term)
 	}
 	return has && term == begin.Term, nil
 }

@@ -99,7 +99,7 @@ func looseEntries(t pb.MessageType) bool {
 func appendMessage(frame []byte, group GroupID, m *pb.Message) ([]byte, error) {
 	t := m.GetType()
 	if _, ok := travels(t); !ok {
-		return frame, fmt.Errorf("raftlog: %v does not travel", t)
+		return frame, fmt.Errorf("raftlog: message type %v cannot be sent", t)
 	}
 	b := append(frame, byte(t), messageFlags(m))
 	b = binary.AppendUvarint(b, uint64(group))
