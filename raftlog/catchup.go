@@ -15,7 +15,7 @@ const (
 	// batchesPerWindow lets reading, sending and the follower's sync overlap.
 	batchesPerWindow = 4
 	// probeAfterHeartbeats is how long a flight may stay unacknowledged before the
-	// follower is asked whether it arrived.
+	// leader probes the follower.
 	probeAfterHeartbeats = 2
 )
 
@@ -23,7 +23,7 @@ const (
 // It belongs to the loop.
 //
 // Raft's flow control is per group, so on its own it would read and send a full
-// window for every group at once when a node returns. Instead the tail tells raft
+// window for every group at once when a node returns. Instead the tail reports
 // that such entries are unavailable, and the follower joins a queue for its node.
 // One goroutine per node reads for the head of the queue while the bytes in flight
 // to that node are within its share of Config.MaxCatchUpBytes.

@@ -143,8 +143,8 @@ func (ch *Change) encode() ([]byte, error) {
 	return proto.Marshal(cc)
 }
 
-// wishOf returns the ID in the context of cc, if there is one.
-func wishOf(cc *pb.ConfChangeV2) (ChangeID, bool) {
+// changeIDOf returns the ID in the context of cc, if there is one.
+func changeIDOf(cc *pb.ConfChangeV2) (ChangeID, bool) {
 	context := cc.GetContext()
 	if len(context) != 1+len(ChangeID{}) || context[0] != changeVersion {
 		return ChangeID{}, false

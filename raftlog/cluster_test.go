@@ -81,14 +81,14 @@ func (n *network) set(id raftlog.NodeID, h *raftlog.Host) {
 // ledger is a state machine whose state is its log: a list of records, one per
 // entry.
 type ledger struct {
-	mu      sync.Mutex
-	records [][]byte
-	last    raftlog.Index
-	gate    chan struct{} // not nil: Apply waits until it is closed
-	poison  []byte        // Apply panics on this entry
-	refuse  []byte        // Apply returns an error on this entry
-	curtain chan struct{} // not nil: Applied waits until it is closed
-	shown   raftlog.Index // as of Applied
+	mu          sync.Mutex
+	records     [][]byte
+	last        raftlog.Index
+	gate        chan struct{} // not nil: Apply waits until it is closed
+	poison      []byte        // Apply panics on this entry
+	refuse      []byte        // Apply returns an error on this entry
+	appliedGate chan struct{} // not nil: Applied waits until it is closed
+	published   raftlog.Index // as of Applied
 }
 
 func (l *ledger) recover(log *storage.Log) error {
@@ -141,8 +141,8 @@ func (l *ledger) Apply(entries []raftlog.Entry, results []raftlog.Result) error 
 	return nil
 }
 
-// close makes later calls to Apply wait for gate.
-func (l *ledger) close(gate chan struct{}) {
+// blockApply makes later calls to Apply wait for gate.
+func (l *ledger) blockApply(gate chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.gate = gate
@@ -150,27 +150,27 @@ func (l *ledger) close(gate chan struct{}) {
 
 func (l *ledger) Applied(last raftlog.Index) {
 	l.mu.Lock()
-	curtain := l.curtain
+	appliedGate := l.appliedGate
 	l.mu.Unlock()
-	if curtain != nil {
-		<-curtain
+	if appliedGate != nil {
+		<-appliedGate
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.shown = last
+	l.published = last
 }
 
-// draw makes later calls to Applied wait for gate.
-func (l *ledger) draw(curtain chan struct{}) {
+// blockApplied makes later calls to Applied wait for gate.
+func (l *ledger) blockApplied(appliedGate chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.curtain = curtain
+	l.appliedGate = appliedGate
 }
 
-func (l *ledger) showsUpTo() raftlog.Index {
+func (l *ledger) publishedIndex() raftlog.Index {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.shown
+	return l.published
 }
 
 func (l *ledger) snapshot() []string {
@@ -347,8 +347,8 @@ func (n *node) propose(g raftlog.GroupID, data string) raftlog.Proposal {
 	return <-done
 }
 
-// must retries a proposal on the leader until it is acknowledged.
-func (c *cluster) must(g raftlog.GroupID, data string) raftlog.Proposal {
+// mustPropose retries a proposal on the leader until it is acknowledged.
+func (c *cluster) mustPropose(g raftlog.GroupID, data string) raftlog.Proposal {
 	for range 20 {
 		p := c.leader(g).propose(g, data)
 		if p.Err == nil {

@@ -128,7 +128,7 @@ func decodeConfChange(e *pb.Entry) (*pb.ConfChangeV2, error) {
 // changeConf returns the result of applying cc to conf, or an error if cc is invalid. Raft
 // panics on an invalid change, so every change is checked here first.
 func changeConf(conf ConfState, last Index, cc *pb.ConfChangeV2) (ConfState, error) {
-	change, err := changeable(conf, last)
+	change, err := newChanger(conf, last)
 	if err != nil {
 		return conf, err
 	}
@@ -148,8 +148,8 @@ func changeConf(conf ConfState, last Index, cc *pb.ConfChangeV2) (ConfState, err
 	return fromRaftConf(change.Tracker.ConfState()), nil
 }
 
-// changeable returns a Changer that starts from conf, or an error if conf is invalid.
-func changeable(conf ConfState, last Index) (confchange.Changer, error) {
+// newChanger returns a Changer that starts from conf, or an error if conf is invalid.
+func newChanger(conf ConfState, last Index) (confchange.Changer, error) {
 	change := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0), LastIndex: uint64(last)}
 	cfg, progress, err := confchange.Restore(change, toRaftConf(conf))
 	if err == nil {

@@ -48,7 +48,7 @@ func TestEntriesSurviveConversion(t *testing.T) {
 // restart, the configuration is that of the log's last entry.
 func TestConfigurationsSwitchAtApply(t *testing.T) {
 	st := created(7, 3, 1, 2, 3)
-	b := emptyBench(t, 3)
+	b := emptyCoreCluster(t, 3)
 	r := b.open(st, &memoryLog{}, CoreOptions{})
 	list := []storage.Entry{
 		{Index: 2, Term: 2},

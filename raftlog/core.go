@@ -142,32 +142,32 @@ type Core struct {
 	retired  bool      // Remove was called; the replica is inactive
 
 	// Configuration changes.
-	confIndex Index      // entry that established conf; 0 if it was applied before the restart
-	wishes    []ChangeID // of the most recently applied changes
-	echo      Index      // leader only: a replica with this entry knows that conf is committed
-	changes   changeTracker
+	confIndex     Index      // entry that established conf; 0 if it was applied before the restart
+	changeIDs     []ChangeID // of the most recently applied changes
+	confSafeIndex Index      // leader only: a replica with this entry knows that conf is committed
+	changes       changeTracker
 
-	proposals proposalTracker
-	reads     readRounds
-	contacts  contacts
-	behind    behind
-	disk      DiskState
-	yielding  yielding
-	voteDelay voteDelay
+	proposals   proposalTracker
+	reads       readRounds
+	contacts    contacts
+	behind      behind
+	disk        DiskState
+	resignation resignation
+	voteDelay   voteDelay
 
 	unjournaled unjournaledCommit
 
 	// These determine Status.Readable.
-	taught bool  // a current leader has confirmed the commit index since the start
-	doubt  Index // last index at the start, lowered if a leader truncates the log
+	leaderConfirmed bool  // a current leader has confirmed the commit index since the start
+	replayEnd       Index // last index at the start, lowered if a leader truncates the log
 
 	deferredTicks int // since the last contact, and not given to raft; see coast
 
-	ticks       int
-	leaderHeard int    // tick of the last message from a leader, or 0
-	dirty       bool   // raft was called since the last Ready was taken
-	status      Status // as last returned by Effects
-	told        bool
+	ticks          int
+	leaderHeard    int    // tick of the last message from a leader, or 0
+	dirty          bool   // raft was called since the last Ready was taken
+	status         Status // as last returned by Effects
+	statusReported bool
 }
 
 // pendingAppend is an Append that is not durable yet.
@@ -226,10 +226,10 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 		state: st, self: st.Replica, opts: opts,
 		tail: &tail{
 			start: log.StartIndex, startTerm: log.StartTerm, floor: applied,
-			entries: toRaftEntries(st.Tail), prev: log.LastIndex, prevTrm: log.LastTerm, keep: opts.KeepBytes,
+			entries: toRaftEntries(st.Tail), prev: log.LastIndex, prevTerm: log.LastTerm, keep: opts.KeepBytes,
 			older: cfg.Older, maxRead: opts.MaxMessageBytes, hard: st.Hard, conf: conf,
 		},
-		hard: st.Hard, durable: st.Hard, last: last, doubt: last,
+		hard: st.Hard, durable: st.Hard, last: last, replayEnd: last,
 		logged: log.LastIndex, counted: log.LastIndex, applied: applied, conf: conf, nextConf: conf,
 		removed: len(conf.Voters) > 0 && !listed(conf, st.Replica),
 		reads:   readRounds{nonce: cfg.ReadNonce},
@@ -244,9 +244,9 @@ func NewCore(cfg CoreConfig) (c *Core, err error) {
 	return c, nil
 }
 
-// changesMore is added to raft's limit on uncommitted bytes, so that configuration changes fit
+// confChangeHeadroom is added to raft's limit on uncommitted bytes, so that configuration changes fit
 // even when proposals have reached MaxUncommittedBytes.
-const changesMore = 64 << 10
+const confChangeHeadroom = 64 << 10
 
 // start creates the RawNode, whose constructor panics on invalid state.
 func (c *Core) start() error {
@@ -260,7 +260,7 @@ func (c *Core) start() error {
 			AsyncStorageWrites:        true,
 			MaxSizePerMsg:             uint64(c.opts.MaxMessageBytes),
 			MaxCommittedSizePerReady:  uint64(c.opts.MaxApplyBytes),
-			MaxUncommittedEntriesSize: uint64(c.opts.MaxUncommittedBytes) + changesMore,
+			MaxUncommittedEntriesSize: uint64(c.opts.MaxUncommittedBytes) + confChangeHeadroom,
 			MaxInflightMsgs:           c.opts.MaxInflightMessages,
 			MaxInflightBytes:          uint64(c.opts.MaxInflightBytes),
 			CheckQuorum:               true,
@@ -333,8 +333,8 @@ func (c *Core) Tick() {
 
 func (c *Core) afterTick() {
 	c.forgetLeader()
-	c.yield()
-	c.tend()
+	c.advanceResignation()
+	c.proposeInternal()
 	c.reads.tick(c)
 }
 
@@ -361,13 +361,13 @@ func (c *Core) Step(m *pb.Message) {
 		return nil
 	})
 	c.contacts.heard(c, m)
-	if c.yielding.resigned && c.isLeader() {
-		c.yield() // it may have been waiting for a successor to respond
+	if c.resignation.resigned && c.isLeader() {
+		c.advanceResignation() // it may have been waiting for a successor to respond
 	}
-	c.leaderSpoke(m)
+	c.noteLeaderContact(m)
 	c.findBehind()
-	c.teach(m)
-	c.vouch(m)
+	c.confirmLeader(m)
+	c.ackHeartbeat(m)
 }
 
 // admits reports whether a message from the network may be passed to raft.
@@ -406,16 +406,16 @@ func (c *Core) admits(m *pb.Message) bool {
 	}
 }
 
-// teach records that the current leader has sent a commit index at least as high as the local
+// confirmLeader records that the current leader has sent a commit index at least as high as the local
 // one. It queries raft instead of the last Ready, so that messages from deposed leaders do not
 // count.
-func (c *Core) teach(m *pb.Message) {
-	if c.taught || c.failed != nil || m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
+func (c *Core) confirmLeader(m *pb.Message) {
+	if c.leaderConfirmed || c.failed != nil || m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
 		return
 	}
 	c.guard("status", func() error {
 		now := c.node.BasicStatus()
-		c.taught = m.GetTerm() == now.GetTerm() && m.GetFrom() == now.Lead &&
+		c.leaderConfirmed = m.GetTerm() == now.GetTerm() && m.GetFrom() == now.Lead &&
 			m.GetCommit() != 0 && m.GetCommit() >= now.GetCommit()
 		return nil
 	})

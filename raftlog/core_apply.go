@@ -12,20 +12,20 @@ import (
 // pendingConf is a configuration entry that Effects has returned. It takes effect when it is
 // applied.
 type pendingConf struct {
-	index  Index
-	change *pb.ConfChangeV2 // nil if the change is invalid and has no effect
-	conf   ConfState        // as of index
-	wish   ChangeID         // zero if it has none
+	index    Index
+	change   *pb.ConfChangeV2 // nil if the change is invalid and has no effect
+	conf     ConfState        // as of index
+	changeID ChangeID         // zero if it has none
 }
 
-// handOut adds committed entries to e.Apply.
-func (c *Core) handOut(e *Effects, entries []*pb.Entry) {
+// collectCommitted adds committed entries to e.Apply.
+func (c *Core) collectCommitted(e *Effects, entries []*pb.Entry) {
 	e.Apply = make([]Entry, len(entries))
 	for i, en := range entries {
 		out := &e.Apply[i]
 		*out = Entry{Index: Index(en.GetIndex()), Term: Term(en.GetTerm()), Kind: EntryKind(en.GetType()), Data: en.GetData()}
 		if out.Kind != storage.EntryNormal {
-			out.Conf = c.handOutConf(en)
+			out.Conf = c.nextConfiguration(en)
 		}
 		if id := c.proposals.owner(out.Index, out.Term); id != 0 {
 			if e.Owners == nil {
@@ -37,14 +37,14 @@ func (c *Core) handOut(e *Effects, entries []*pb.Entry) {
 	c.applying = append(c.applying, entries...)
 }
 
-// handOutConf returns the configuration that results from an entry. Raft panics on an invalid
+// nextConfiguration returns the configuration that results from an entry. Raft panics on an invalid
 // change, so all replicas treat one as a no-op.
-func (c *Core) handOutConf(en *pb.Entry) *ConfState {
+func (c *Core) nextConfiguration(en *pb.Entry) *ConfState {
 	p := pendingConf{index: Index(en.GetIndex()), conf: c.nextConf}
 	if change, err := decodeConfChange(en); err == nil {
 		if conf, err := changeConf(c.nextConf, p.index, change); err == nil {
 			p.change, p.conf = change, conf
-			p.wish, _ = wishOf(change)
+			p.changeID, _ = changeIDOf(change)
 		}
 	}
 	c.nextConf = p.conf
@@ -110,7 +110,7 @@ func (c *Core) Applied(index Index, pos storage.LogPosition) {
 		return c.node.Step(&w.Message)
 	})
 	clear(done) // c.applying still references the array
-	c.tend()
+	c.proposeInternal()
 }
 
 // switchConf activates the configurations up to the applied index.

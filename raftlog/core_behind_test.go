@@ -13,8 +13,8 @@ import (
 // followers are not.
 //
 // Property: R24
-func TestWhoIsBehind(t *testing.T) {
-	b := newBench(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
+func TestBehindReportsLaggingFollowers(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 3 }
 	for i := range 5 {
@@ -52,8 +52,8 @@ func TestWhoIsBehind(t *testing.T) {
 // The leader notices a trim without a further apply, which would need the lagging follower.
 //
 // Property: R24
-func TestBehindALogThatWasTrimmedSince(t *testing.T) {
-	b := newBench(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
+func TestBehindAfterTrimWithoutApply(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 3 }
 	for i := range 5 {
@@ -76,13 +76,13 @@ func TestBehindALogThatWasTrimmedSince(t *testing.T) {
 // current leader, and only after the term is durable.
 //
 // Property: R3, R12
-func TestVouching(t *testing.T) {
+func TestUnsolicitedAcknowledgement(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 7), 1, 2, 3)
-	b := emptyBench(t, 1)
+	b := emptyCoreCluster(t, 1)
 	r := b.open(st, log, CoreOptions{})
 	b.settle()
 	var out []*pb.Message
-	b.watch = func(r *bencher) {
+	b.watch = func(r *testReplica) {
 		for _, m := range r.fx.Send {
 			if m.GetType() == pb.MsgAppResp {
 				out = append(out, m)

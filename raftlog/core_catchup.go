@@ -14,36 +14,36 @@ const behindEvery = 2
 // transferred outside raft, so the tail always reports that none is available. Raft requests
 // one again on each heartbeat response, which reveals such followers.
 type behind struct {
-	told []toldBehind
-	now  []ReplicaID // to be reported
+	reported []behindReport
+	pending  []ReplicaID // to be reported
 }
 
-type toldBehind struct {
+type behindReport struct {
 	replica ReplicaID
 	at      int // tick
 }
 
-func (b *behind) reset() { b.told, b.now = b.told[:0], b.now[:0] }
+func (b *behind) reset() { b.reported, b.pending = b.reported[:0], b.pending[:0] }
 
 // note reports r, unless it was reported less than every ticks ago.
 func (b *behind) note(r ReplicaID, now, every int) {
-	for i := range b.told {
-		if t := &b.told[i]; t.replica == r {
+	for i := range b.reported {
+		if t := &b.reported[i]; t.replica == r {
 			if now-t.at >= every {
-				t.at, b.now = now, append(b.now, r)
+				t.at, b.pending = now, append(b.pending, r)
 			}
 			return
 		}
 	}
-	b.told, b.now = append(b.told, toldBehind{r, now}), append(b.now, r)
+	b.reported, b.pending = append(b.reported, behindReport{r, now}), append(b.pending, r)
 }
 
 // findBehind finds the followers that need a snapshot, if raft has requested one.
 func (c *Core) findBehind() {
-	if !c.tail.asked {
+	if !c.tail.snapshotRequested {
 		return
 	}
-	c.tail.asked = false
+	c.tail.snapshotRequested = false
 	if !c.isLeader() {
 		return
 	}
@@ -64,8 +64,8 @@ func (c *Core) NeedsSnapshot(leader ReplicaID, term Term, start Index) bool {
 	if !c.follows(leader, term) {
 		return false
 	}
-	if c.vouchable() >= start {
-		c.vouchTo(leader)
+	if c.durableCommit() >= start {
+		c.ackCommitted(leader)
 		return false
 	}
 	return true
@@ -85,26 +85,26 @@ func (c *Core) follows(leader ReplicaID, term Term) bool {
 	return leader != c.self && ReplicaID(now.Lead) == leader && Term(now.GetTerm()) == term
 }
 
-// vouchable returns the highest index that this replica can acknowledge without an append: both
+// durableCommit returns the highest index that this replica can acknowledge without an append: both
 // the entry and its commit are durable, so every later leader has it.
-func (c *Core) vouchable() Index { return min(c.durable.Commit, c.tail.last()) }
+func (c *Core) durableCommit() Index { return min(c.durable.Commit, c.tail.last()) }
 
-// vouch acknowledges the durable commit index if a heartbeat shows that the leader is unaware
+// ackHeartbeat acknowledges the durable commit index if a heartbeat shows that the leader is unaware
 // of it, because the replica is new to the leader or was reset to a snapshot. Raft would probe
 // with appends, but cannot if the probe index precedes the start of its log.
-func (c *Core) vouch(m *pb.Message) {
-	if m.GetType() == pb.MsgHeartbeat && Index(m.GetCommit()) < c.vouchable() &&
+func (c *Core) ackHeartbeat(m *pb.Message) {
+	if m.GetType() == pb.MsgHeartbeat && Index(m.GetCommit()) < c.durableCommit() &&
 		c.follows(ReplicaID(m.GetFrom()), Term(m.GetTerm())) {
-		c.vouchTo(ReplicaID(m.GetFrom()))
+		c.ackCommitted(ReplicaID(m.GetFrom()))
 	}
 }
 
-// vouchTo acknowledges the durable commit index. Like any response, the message waits until its
+// ackCommitted acknowledges the durable commit index. Like any response, the message waits until its
 // term is durable.
-func (c *Core) vouchTo(leader ReplicaID) {
+func (c *Core) ackCommitted(leader ReplicaID) {
 	ack := &pb.Message{
 		Type: pb.MsgAppResp.Enum(), From: new(uint64(c.self)), To: new(uint64(leader)),
-		Term: new(uint64(c.hard.Term)), Index: new(uint64(c.vouchable())),
+		Term: new(uint64(c.hard.Term)), Index: new(uint64(c.durableCommit())),
 	}
 	if err := c.release([]*pb.Message{ack}, func(p *pendingAppend) bool { return p.vote }); err != nil {
 		c.Fail(err)
@@ -114,7 +114,7 @@ func (c *Core) vouchTo(leader ReplicaID) {
 // visitFollowers calls f for each follower that has responded recently. It does
 // nothing unless this replica is the leader and may send.
 func (c *Core) visitFollowers(f func(ReplicaID, tracker.Progress)) {
-	if c.failed != nil || !c.isLeader() || c.yielding.muted {
+	if c.failed != nil || !c.isLeader() || c.resignation.muted {
 		return
 	}
 	// isLeader reflects the last Ready; raft may have stepped down since.

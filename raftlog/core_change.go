@@ -24,21 +24,21 @@ type ChangeEvent struct {
 // If a change is proposed while another is unapplied, raft silently replaces it with an empty
 // entry. So only one is proposed at a time, and its entry is checked.
 type changeTracker struct {
-	wish    ChangeID // of the last queued change; zero for leaving a joint configuration
-	queued  bool     // its entry has not appeared in a Ready yet
-	index   Index    // of its entry
-	applied int      // tick at which the configuration last changed
-	offered bool     // this leader is outgoing and has already tried a transfer
-	waiting []waitingChange
-	events  []ChangeEvent
+	changeID ChangeID // of the last queued change; zero for leaving a joint configuration
+	queued   bool     // its entry has not appeared in a Ready yet
+	index    Index    // of its entry
+	applied  int      // tick at which the configuration last changed
+	offered  bool     // this leader is outgoing and has already tried a transfer
+	waiting  []waitingChange
+	events   []ChangeEvent
 }
 
-// wishesKept is how many IDs of applied changes a replica remembers.
-const wishesKept = 32
+// maxChangeIDs is how many IDs of applied changes a replica remembers.
+const maxChangeIDs = 32
 
 type waitingChange struct {
-	id   ProposalID
-	wish ChangeID
+	id       ProposalID
+	changeID ChangeID
 }
 
 // Proposal IDs of the entries that the Core appends itself: an empty entry and a configuration
@@ -59,7 +59,7 @@ func (c *Core) Change(id ProposalID, ch Change) {
 		return
 	}
 	wait := waitingChange{id, ch.ID}
-	if known := ch.ID != (ChangeID{}); known && (slices.Contains(c.wishes, ch.ID) || k.pending(c) && k.wish == ch.ID) {
+	if known := ch.ID != (ChangeID{}); known && (slices.Contains(c.changeIDs, ch.ID) || k.pending(c) && k.changeID == ch.ID) {
 		k.waiting = append(k.waiting, wait)
 		k.settle(c) // it may already be complete
 		return
@@ -93,7 +93,7 @@ func (c *Core) mayChange() error {
 		return c.notLeader()
 	case c.disk == DiskStalled:
 		return Retry(ErrDiskStalled)
-	case c.handingOver():
+	case c.transferring():
 		return Retry(ErrTransferring)
 	}
 	return nil
@@ -117,8 +117,8 @@ func (c *Core) encodeChange(ch *Change) ([]byte, error) {
 	return data, nil
 }
 
-func (c *Core) queueChange(wish ChangeID, data []byte) {
-	c.changes.wish, c.changes.queued = wish, true
+func (c *Core) queueChange(changeID ChangeID, data []byte) {
+	c.changes.changeID, c.changes.queued = changeID, true
 	c.proposals.queue(changeEntry, &pb.Entry{Type: pb.EntryConfChangeV2.Enum(), Data: data})
 }
 
@@ -129,11 +129,11 @@ func (k *changeTracker) end(id ProposalID, err error) {
 	k.events = append(k.events, ChangeEvent{ID: id, Err: err})
 }
 
-// endWish completes all requests that wait for the given change.
-func (k *changeTracker) endWish(wish ChangeID, err error) {
+// endChange completes all requests that wait for the given change.
+func (k *changeTracker) endChange(changeID ChangeID, err error) {
 	kept := k.waiting[:0]
 	for _, w := range k.waiting {
-		if w.wish == wish {
+		if w.changeID == changeID {
 			k.end(w.id, err)
 		} else {
 			kept = append(kept, w)
@@ -145,7 +145,7 @@ func (k *changeTracker) endWish(wish ChangeID, err error) {
 // refused fails the queued change, which was not appended.
 func (k *changeTracker) refused(err error) {
 	k.queued = false
-	k.endWish(k.wish, err)
+	k.endChange(k.changeID, err)
 }
 
 // placed records the index of the queued change.
@@ -166,10 +166,10 @@ func (k *changeTracker) settle(c *Core) {
 		if len(k.waiting) > 0 {
 			k.lose(Unknown(ErrLeadershipLost))
 		}
-		k.wish, k.queued, k.index, k.offered = ChangeID{}, false, 0, false
+		k.changeID, k.queued, k.index, k.offered = ChangeID{}, false, 0, false
 	case len(k.waiting) > 0 && c.confSafe():
-		for _, wish := range c.wishes {
-			k.endWish(wish, nil)
+		for _, changeID := range c.changeIDs {
+			k.endChange(changeID, nil)
 		}
 	}
 }
@@ -186,29 +186,29 @@ func (c *Core) confApplied(p *pendingConf) {
 	if p.change == nil {
 		if p.index == c.changes.index {
 			err := &ChangeError{Group: c.state.Group, Reason: "change was no longer valid when applied"}
-			c.changes.endWish(c.changes.wish, err)
+			c.changes.endChange(c.changes.changeID, err)
 		}
 		return
 	}
 	c.conf, c.confIndex = p.conf, p.index
 	c.changes.applied, c.changes.offered = c.ticks, false
-	if p.wish != (ChangeID{}) {
-		if len(c.wishes) == wishesKept {
-			c.wishes = slices.Delete(c.wishes, 0, 1)
+	if p.changeID != (ChangeID{}) {
+		if len(c.changeIDs) == maxChangeIDs {
+			c.changeIDs = slices.Delete(c.changeIDs, 0, 1)
 		}
-		c.wishes = append(c.wishes, p.wish)
+		c.changeIDs = append(c.changeIDs, p.changeID)
 	}
 	if c.isLeader() {
 		// A replica with the next entry knows that the change is committed: the append carries
 		// the commit index, and one frame stores both.
-		c.echo = c.last + 1
+		c.confSafeIndex = c.last + 1
 	}
 }
 
 // confSafe reports whether the configuration is not joint and a quorum durably knows that it is
 // committed.
 func (c *Core) confSafe() bool {
-	return c.isLeader() && c.echo != 0 && c.hard.Commit >= c.echo && !isJoint(c.conf)
+	return c.isLeader() && c.confSafeIndex != 0 && c.hard.Commit >= c.confSafeIndex && !isJoint(c.conf)
 }
 
 // unsettled calls see for each voter that may not durably know that the configuration is
@@ -220,22 +220,22 @@ func (c *Core) unsettled(see func(ReplicaID)) {
 			if r != c.self {
 				has = c.contacts.match(r)
 			}
-			if c.echo == 0 || has < c.echo {
+			if c.confSafeIndex == 0 || has < c.confSafeIndex {
 				see(r)
 			}
 		}
 	}
 }
 
-// tend makes a leader append the entry that leaves a joint configuration, or an empty entry
+// proposeInternal makes a leader append the entry that leaves a joint configuration, or an empty entry
 // that propagates the commit of a change in an idle group.
-func (c *Core) tend() {
+func (c *Core) proposeInternal() {
 	k, p := &c.changes, &c.proposals
 	if !c.leaderActive() || c.applied < c.termStart || k.pending(c) || c.mayChange() != nil {
 		return
 	}
 	if !isJoint(c.conf) {
-		if c.last < c.echo && len(p.entries) == 0 {
+		if c.last < c.confSafeIndex && len(p.entries) == 0 {
 			p.queue(emptyEntry, &pb.Entry{})
 		}
 		return
@@ -274,7 +274,7 @@ func (c *Core) Remove() {
 	c.proposals.fail(ErrRemoved)
 	c.changes.lose(Unknown(ErrRemoved))
 	c.reads.fail(ErrRemoved)
-	c.yielding, c.behind = yielding{}, behind{}
+	c.resignation, c.behind = resignation{}, behind{}
 }
 
 // lists reports whether r is in a locally known configuration, or none is known.

@@ -11,10 +11,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-func wish(n byte) ChangeID { return ChangeID{0: n, 15: 1} }
+func testChangeID(n byte) ChangeID { return ChangeID{0: n, 15: 1} }
 
 // Property: R18
-func TestWhichChangesAreProposed(t *testing.T) {
+func TestChangeValidation(t *testing.T) {
 	conf := ConfState{Voters: []ReplicaID{1, 2, 3}, Learners: []ReplicaID{4}}
 	for name, c := range map[string]struct {
 		change Change
@@ -42,7 +42,7 @@ func TestWhichChangesAreProposed(t *testing.T) {
 		"a learner out of thin 2":   {Change{Learners: []ReplicaID{5, 6, 7}}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c.change.ID = wish(1)
+			c.change.ID = testChangeID(1)
 			err := c.change.check(7, conf, 1)
 			if c.reason == "" {
 				require.NoError(t, err)
@@ -52,9 +52,9 @@ func TestWhichChangesAreProposed(t *testing.T) {
 				require.NoError(t, err)
 				_, err = changeConf(conf, 9, cc)
 				require.NoError(t, err, "raft takes it")
-				id, ok := wishOf(cc)
+				id, ok := changeIDOf(cc)
 				require.True(t, ok)
-				require.Equal(t, wish(1), id)
+				require.Equal(t, testChangeID(1), id)
 				auto, joint := cc.EnterJoint()
 				require.False(t, auto, "it is left explicitly")
 				require.Equal(t, len(cc.GetChanges()) > 1, joint)
@@ -69,18 +69,18 @@ func TestWhichChangesAreProposed(t *testing.T) {
 	require.ErrorContains(t, (&Change{Remove: []ReplicaID{2}}).check(7, conf, 1), "missing change ID")
 	// The last voter cannot be removed, even by a leader that is not that voter.
 	alone := ConfState{Voters: []ReplicaID{1}, Learners: []ReplicaID{4}}
-	require.ErrorContains(t, (&Change{ID: wish(1), Remove: []ReplicaID{1}}).check(7, alone, 4), "no voter")
+	require.ErrorContains(t, (&Change{ID: testChangeID(1), Remove: []ReplicaID{1}}).check(7, alone, 4), "no voter")
 }
 
-func TestForeignContextsNameNoWish(t *testing.T) {
+func TestUnknownContextHasNoChangeID(t *testing.T) {
 	for _, context := range [][]byte{nil, {1}, append([]byte{2}, make([]byte, 16)...), append([]byte{1}, make([]byte, 17)...)} {
-		_, ok := wishOf(&pb.ConfChangeV2{Context: context})
+		_, ok := changeIDOf(&pb.ConfChangeV2{Context: context})
 		require.False(t, ok)
 	}
 }
 
 // change proposes a configuration change and returns its result.
-func (b *bench) change(r *bencher, ch Change) error {
+func (b *coreCluster) change(r *testReplica, ch Change) error {
 	id := r.begin(ch)
 	b.settle()
 	ev, ok := r.changes[id]
@@ -88,7 +88,7 @@ func (b *bench) change(r *bencher, ch Change) error {
 	return ev.Err
 }
 
-func (r *bencher) begin(ch Change) ProposalID {
+func (r *testReplica) begin(ch Change) ProposalID {
 	r.lastChange++
 	id := 1_000_000 + r.lastChange
 	r.core.Change(id, ch)
@@ -96,7 +96,7 @@ func (r *bencher) begin(ch Change) ProposalID {
 }
 
 // join opens an empty replica.
-func (b *bench) join(id ReplicaID) *bencher {
+func (b *coreCluster) join(id ReplicaID) *testReplica {
 	if len(b.cores) > 0 && b.cores[id] == nil {
 		b.ids = append(b.ids, id)
 	}
@@ -104,7 +104,7 @@ func (b *bench) join(id ReplicaID) *bencher {
 }
 
 // install resets a replica to a snapshot of another.
-func (b *bench) install(id, from ReplicaID) *bencher {
+func (b *coreCluster) install(id, from ReplicaID) *testReplica {
 	st, src := b.cores[id].core.State(), b.cores[from].core
 	begin := Begin{Reset: st.Log.Reset + 1, Index: src.applied, Term: src.state.Log.LastTerm, Conf: src.conf}
 	held, err := CheckReset(st, begin)
@@ -125,13 +125,13 @@ func (b *bench) install(id, from ReplicaID) *bencher {
 }
 
 // grow adds an empty replica, lets it catch up, and promotes it.
-func (b *bench) grow(leader *bencher, id ReplicaID, n byte) {
+func (b *coreCluster) grow(leader *testReplica, id ReplicaID, n byte) {
 	b.join(id)
-	require.NoError(b.t, b.change(leader, Change{ID: wish(n), Learners: []ReplicaID{id}}))
+	require.NoError(b.t, b.change(leader, Change{ID: testChangeID(n), Learners: []ReplicaID{id}}))
 	b.install(id, leader.core.self)
 	b.tick(leader.core.self, 4)
 	require.Equal(b.t, leader.core.Status().Applied, b.cores[id].core.Status().Applied)
-	require.NoError(b.t, b.change(leader, Change{ID: wish(n + 1), Voters: []ReplicaID{id}}))
+	require.NoError(b.t, b.change(leader, Change{ID: testChangeID(n + 1), Voters: []ReplicaID{id}}))
 }
 
 // An empty replica gets a snapshot, catches up as a learner, and replaces a voter in one joint
@@ -139,14 +139,14 @@ func (b *bench) grow(leader *bencher, id ReplicaID, n byte) {
 //
 // Property: R17, R19, R32
 func TestAReplicaJoinsAndReplacesAnother(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	for i := range 5 {
 		leader.core.Propose(ProposalID(i+1), []byte{byte(i)})
 	}
 	b.settle()
 	joiner := b.join(4)
-	require.NoError(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(1), Learners: []ReplicaID{4}}))
 	b.tick(1, 6)
 	require.Equal(t, RoleObserver, joiner.core.Status().Role)
 	require.Equal(t, ReplicaID(1), joiner.core.Status().Leader)
@@ -162,7 +162,7 @@ func TestAReplicaJoinsAndReplacesAnother(t *testing.T) {
 	require.Equal(t, leader.core.Status().Applied, joiner.core.Status().Applied)
 	require.True(t, joiner.core.Status().Readable)
 
-	require.NoError(t, b.change(leader, Change{ID: wish(2), Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(2), Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}))
 	s := leader.core.Status()
 	require.Equal(t, []ReplicaID{1, 2, 4}, s.Conf.Voters)
 	require.Empty(t, s.Conf.VotersOutgoing)
@@ -178,7 +178,7 @@ func TestAReplicaJoinsAndReplacesAnother(t *testing.T) {
 	b.drop = func(m anyMessage) bool {
 		return m.GetFrom() == 1 || m.GetTo() == 1 || m.GetFrom() == 3 || m.GetTo() == 3
 	}
-	b.patient(2)
+	b.expireLease(2)
 	b.elect(4)
 }
 
@@ -187,47 +187,47 @@ func TestAReplicaJoinsAndReplacesAnother(t *testing.T) {
 //
 // Property: R17, R18
 func TestOneChangeAtATime(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgApp }
 	leader := b.cores[1]
 	for i := 0; i < 60 && leader.core.Status().Role != RoleLeaderStarting; i++ {
 		b.tick(1, 1)
 	}
-	require.ErrorIs(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}), ErrNotActive)
-	require.ErrorIs(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}), ErrRetry)
+	require.ErrorIs(t, b.change(leader, Change{ID: testChangeID(1), Learners: []ReplicaID{4}}), ErrNotActive)
+	require.ErrorIs(t, b.change(leader, Change{ID: testChangeID(1), Learners: []ReplicaID{4}}), ErrRetry)
 	b.drop = nil
 	b.tick(1, 3)
 
-	first := leader.begin(Change{ID: wish(1), Learners: []ReplicaID{4}})
-	second := leader.begin(Change{ID: wish(2), Learners: []ReplicaID{5}})
-	again := leader.begin(Change{ID: wish(1), Learners: []ReplicaID{4}})
+	first := leader.begin(Change{ID: testChangeID(1), Learners: []ReplicaID{4}})
+	second := leader.begin(Change{ID: testChangeID(2), Learners: []ReplicaID{5}})
+	again := leader.begin(Change{ID: testChangeID(1), Learners: []ReplicaID{4}})
 	b.settle()
 	require.NoError(t, leader.changes[first].Err)
 	require.NoError(t, leader.changes[again].Err, "the same wish is followed")
 	require.ErrorIs(t, leader.changes[second].Err, ErrChangePending)
 	require.ErrorIs(t, leader.changes[second].Err, ErrRetry)
 	require.Equal(t, []ReplicaID{4}, leader.core.Status().Conf.Learners)
-	require.NoError(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}), "and known to be done")
-	require.ErrorIs(t, b.change(leader, Change{ID: wish(3), Learners: []ReplicaID{4}}), ErrRefused)
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(1), Learners: []ReplicaID{4}}), "and known to be done")
+	require.ErrorIs(t, b.change(leader, Change{ID: testChangeID(3), Learners: []ReplicaID{4}}), ErrRefused)
 	var elsewhere *NotLeaderError
-	require.ErrorAs(t, b.change(b.cores[2], Change{ID: wish(4), Learners: []ReplicaID{5}}), &elsewhere)
+	require.ErrorAs(t, b.change(b.cores[2], Change{ID: testChangeID(4), Learners: []ReplicaID{5}}), &elsewhere)
 	require.Equal(t, ReplicaID(1), elsewhere.Leader)
 
 	// The same holds during a transfer, but not when proposals are over their limit.
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgTimeoutNow }
 	require.NoError(t, leader.core.Transfer(2))
-	require.ErrorIs(t, b.change(leader, Change{ID: wish(5), Learners: []ReplicaID{5}}), ErrTransferring)
+	require.ErrorIs(t, b.change(leader, Change{ID: testChangeID(5), Learners: []ReplicaID{5}}), ErrTransferring)
 }
 
 // A change that raft replaces with an empty entry fails as having had no effect.
 //
 // Property: R17
 func TestAChangeThatRaftReplaces(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
-	data, err := (&Change{ID: wish(9), Learners: []ReplicaID{9}}).encode()
+	data, err := (&Change{ID: testChangeID(9), Learners: []ReplicaID{9}}).encode()
 	require.NoError(t, err)
-	id := leader.begin(Change{ID: wish(1), Learners: []ReplicaID{4}})
+	id := leader.begin(Change{ID: testChangeID(1), Learners: []ReplicaID{4}})
 	require.NoError(t, leader.core.node.Step(&pb.Message{ // give raft a pending change directly
 		Type: pb.MsgProp.Enum(), Entries: toRaftEntries([]storage.Entry{{Kind: storage.EntryConfChangeV2, Data: data}}),
 	}))
@@ -236,7 +236,7 @@ func TestAChangeThatRaftReplaces(t *testing.T) {
 	require.ErrorIs(t, leader.changes[id].Err, ErrChangePending)
 	require.ErrorIs(t, leader.changes[id].Err, ErrRetry)
 	require.Equal(t, []ReplicaID{9}, leader.core.Status().Conf.Learners)
-	require.NoError(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(1), Learners: []ReplicaID{4}}))
 }
 
 // A change has an unknown outcome on a deposed leader. The next leader completes it and
@@ -244,23 +244,23 @@ func TestAChangeThatRaftReplaces(t *testing.T) {
 //
 // Property: R17, R19
 func TestTheNextLeaderLeavesAJointConfiguration(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	b.join(4)
-	require.NoError(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(1), Learners: []ReplicaID{4}}))
 	b.install(4, 1)
 	b.tick(1, 4)
 
 	// The change reaches the followers, but their responses are lost.
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 1 }
-	swap := Change{ID: wish(2), Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}
+	swap := Change{ID: testChangeID(2), Voters: []ReplicaID{4}, Remove: []ReplicaID{3}}
 	id := leader.begin(swap)
 	b.settle()
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 1 || m.GetFrom() == 1 }
 	b.tick(1, 21)
 	require.ErrorIs(t, leader.changes[id].Err, ErrLeadershipLost)
 	require.ErrorIs(t, leader.changes[id].Err, ErrOutcomeUnknown)
-	b.patient(3, 4)
+	b.expireLease(3, 4)
 	next := b.elect(2)
 	b.tick(2, 2)
 	s := next.core.Status()
@@ -279,18 +279,18 @@ func TestTheNextLeaderLeavesAJointConfiguration(t *testing.T) {
 // configuration.
 //
 // Property: R20
-func TestALeaderOnItsWayOutHandsOver(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestOutgoingLeaderTransfers(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	b.join(4)
-	require.NoError(t, b.change(leader, Change{ID: wish(1), Learners: []ReplicaID{4}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(1), Learners: []ReplicaID{4}}))
 	b.install(4, 1)
 	b.tick(1, 4)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 1 }
-	leader.begin(Change{ID: wish(2), Voters: []ReplicaID{4}, Remove: []ReplicaID{2}})
+	leader.begin(Change{ID: testChangeID(2), Voters: []ReplicaID{4}, Remove: []ReplicaID{2}})
 	b.settle()
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 1 || m.GetFrom() == 1 }
-	b.patient(3, 4)
+	b.expireLease(3, 4)
 	out := b.cores[2] // it has the change in its log
 	for i := 0; i < 60 && !slices.Contains(out.roles, RoleLeaderActive); i++ {
 		b.tick(2, 1)
@@ -318,7 +318,7 @@ func TestALeaderOnItsWayOutHandsOver(t *testing.T) {
 
 // A group grows from one voter to three and back, across leader changes.
 func TestOneVoterGrowsAndShrinks(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1)
+	b := newCoreCluster(t, CoreOptions{}, 1)
 	leader := b.elect(1)
 	b.grow(leader, 2, 1)
 	b.grow(leader, 3, 3)
@@ -327,8 +327,8 @@ func TestOneVoterGrowsAndShrinks(t *testing.T) {
 	b.settle()
 	leader = b.cores[3]
 	require.Equal(t, RoleLeaderActive, leader.core.Status().Role)
-	require.NoError(t, b.change(leader, Change{ID: wish(9), Remove: []ReplicaID{1}}))
-	require.NoError(t, b.change(leader, Change{ID: wish(10), Learners: []ReplicaID{2}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(9), Remove: []ReplicaID{1}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(10), Learners: []ReplicaID{2}}))
 	leader.core.Propose(1, []byte("alone"))
 	b.settle()
 	require.Equal(t, []ProposalID{1}, leader.owned)
@@ -338,13 +338,13 @@ func TestOneVoterGrowsAndShrinks(t *testing.T) {
 }
 
 // Proposals and a change in the same batch each get the right index.
-func TestProposalsBesideAChange(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestProposalsBatchedWithChange(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	for i := range 3 {
 		leader.core.Propose(ProposalID(i+1), fmt.Append(nil, "before ", i))
 	}
-	id := leader.begin(Change{ID: wish(1), Learners: []ReplicaID{4}})
+	id := leader.begin(Change{ID: testChangeID(1), Learners: []ReplicaID{4}})
 	for i := range 3 {
 		leader.core.Propose(ProposalID(i+4), fmt.Append(nil, "behind ", i))
 	}

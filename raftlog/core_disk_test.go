@@ -11,7 +11,7 @@ import (
 //
 // Property: S7
 func TestAStalledLeaderHandsOver(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	leader.stalled = true
 	leader.core.Propose(1, []byte("committed by the others"))
@@ -42,8 +42,8 @@ func TestAStalledLeaderHandsOver(t *testing.T) {
 // an election.
 //
 // Property: S7
-func TestAStalledLeaderFallsSilent(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestStalledLeaderStopsSending(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	leader.stalled = true
 	handed := map[ReplicaID]int{}
@@ -80,7 +80,7 @@ func TestAStalledLeaderFallsSilent(t *testing.T) {
 //
 // Property: S7
 func TestAllDisksStall(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
 	ids := []ReplicaID{1, 2, 3}
 	all := func(stalled bool, s DiskState) {
@@ -111,7 +111,7 @@ func TestAllDisksStall(t *testing.T) {
 
 // A sole voter remains leader and waits for its disk.
 func TestAStalledSingleVoterStays(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1)
+	b := newCoreCluster(t, CoreOptions{}, 1)
 	leader := b.elect(1)
 	leader.stalled = true
 	leader.core.Propose(1, []byte("x"))
@@ -134,60 +134,60 @@ func TestAStalledSingleVoterStays(t *testing.T) {
 //
 // Property: S7
 func TestAStalledReplicaDoesNotCampaign(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 3 || m.GetFrom() == 3 }
 	leader.core.Propose(1, []byte("replica 3 is behind"))
 	b.settle()
 	b.drop = nil
-	sick := b.cores[2]
-	sick.stalled = true
-	sick.core.SetDisk(DiskStalled)
+	faulty := b.cores[2]
+	faulty.stalled = true
+	faulty.core.SetDisk(DiskStalled)
 	require.NoError(t, leader.core.Transfer(2))
 	b.settle()
-	require.Equal(t, RoleFollower, sick.core.Status().Role)
-	require.Equal(t, Term(2), sick.core.Status().Term)
+	require.Equal(t, RoleFollower, faulty.core.Status().Role)
+	require.Equal(t, Term(2), faulty.core.Status().Term)
 	b.drop = func(m anyMessage) bool { return m.GetFrom() == 1 } // the leader is gone
 	for range 60 {
 		b.tick(2, 1)
 		b.tick(3, 1)
 	}
-	require.Equal(t, Term(2), sick.core.Status().Term)
-	require.Equal(t, RoleFollower, sick.core.Status().Role)
+	require.Equal(t, Term(2), faulty.core.Status().Term)
+	require.Equal(t, RoleFollower, faulty.core.Status().Role)
 
 	// It was about to campaign when the disk stalled.
-	sick.core.SetDisk(DiskGood)
-	sick.stalled = true
+	faulty.core.SetDisk(DiskGood)
+	faulty.stalled = true
 	b.drop = func(m anyMessage) bool { return m.GetFrom() == 1 || m.GetType() == pb.MsgPreVoteResp }
-	for i := 0; i < 60 && sick.core.Status().Role != RoleProspective; i++ {
+	for i := 0; i < 60 && faulty.core.Status().Role != RoleProspective; i++ {
 		b.tick(2, 1)
 	}
-	require.Equal(t, RoleProspective, sick.core.Status().Role)
-	sick.core.SetDisk(DiskStalled)
+	require.Equal(t, RoleProspective, faulty.core.Status().Role)
+	faulty.core.SetDisk(DiskStalled)
 	would := message(pb.MsgPreVoteResp, 3, 2, 3)
-	sick.core.Step(would)
+	faulty.core.Step(would)
 	b.settle()
-	require.Equal(t, RoleProspective, sick.core.Status().Role)
-	sick.core.SetDisk(DiskGood)
-	sick.core.Step(would)
+	require.Equal(t, RoleProspective, faulty.core.Status().Role)
+	faulty.core.SetDisk(DiskGood)
+	faulty.core.Step(would)
 	b.settle()
-	require.Equal(t, RoleCandidate, sick.core.Status().Role)
+	require.Equal(t, RoleCandidate, faulty.core.Status().Role)
 }
 
 // A leader with a full disk transfers leadership to a voter with free space, and remains leader
 // if there is none.
 //
 // Property: S6
-func TestALeaderWithAFullDiskGivesWay(t *testing.T) {
-	for _, poor := range []DiskState{DiskFull, DiskDamaged} {
-		giveWay(t, poor)
+func TestLeaderWithFullDiskTransfers(t *testing.T) {
+	for _, unhealthy := range []DiskState{DiskFull, DiskDamaged} {
+		testUnhealthyLeaderTransfers(t, unhealthy)
 	}
 }
 
-func giveWay(t *testing.T, poor DiskState) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func testUnhealthyLeaderTransfers(t *testing.T, unhealthy DiskState) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
-	leader.core.SetDisk(poor)
+	leader.core.SetDisk(unhealthy)
 	b.settle()
 	require.Equal(t, RoleFollower, leader.core.Status().Role)
 	leader.core.SetDisk(DiskGood)
@@ -203,7 +203,7 @@ func giveWay(t *testing.T, poor DiskState) {
 		return false
 	}
 	for _, id := range []ReplicaID{1, 2, 3} {
-		b.cores[id].core.SetDisk(poor)
+		b.cores[id].core.SetDisk(unhealthy)
 	}
 	b.settle()
 	for range 100 {

@@ -38,10 +38,10 @@ func (t *tail) cached(i Index) *pb.Entry {
 // lastCommitted returns the last entry durably known to be committed. Every
 // leader of the current or a later term must have it.
 func (c *Core) lastCommitted() entryID {
-	if c.unjournaled.contains(c.vouchable()) {
+	if c.unjournaled.contains(c.durableCommit()) {
 		return c.unjournaled.after
 	}
-	return c.tail.idOrPrev(c.vouchable())
+	return c.tail.idOrPrev(c.durableCommit())
 }
 
 // idOrPrev identifies entry i if it is in memory, else the last evicted entry.
@@ -49,7 +49,7 @@ func (t *tail) idOrPrev(i Index) entryID {
 	if e := t.cached(i); e != nil {
 		return entryID{i, Term(e.GetTerm())}
 	}
-	return entryID{t.prev, t.prevTrm}
+	return entryID{t.prev, t.prevTerm}
 }
 
 // unjournaledCommit is the range of entries that only the state machine knew to be
@@ -64,7 +64,7 @@ func (u unjournaledCommit) contains(i Index) bool { return u.after.index < i && 
 
 // contradictsUnjournaled reports whether m is an append from such a deposed leader.
 func (c *Core) contradictsUnjournaled(m *pb.Message) bool {
-	i := c.vouchable()
+	i := c.durableCommit()
 	return c.unjournaled.contains(i) && m.GetType() == pb.MsgApp && Term(m.GetTerm()) >= c.hard.Term &&
 		!appendCompatible(m, c.tail.idOrPrev(i))
 }

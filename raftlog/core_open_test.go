@@ -53,7 +53,7 @@ func TestOpensFromWhatACrashLeaves(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			st, log := recovered(c.logged, c.last, c.hard, 1, 2, 3)
-			b := emptyBench(t, 1)
+			b := emptyCoreCluster(t, 1)
 			var machine *AppliedState
 			if c.machine != 0 {
 				machine = &AppliedState{Index: c.machine, Conf: st.Conf}
@@ -108,7 +108,7 @@ func TestRefusesAStateWithSomethingMissing(t *testing.T) {
 
 // Property: R32
 func TestOnlyListedReplicasCampaign(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
 	joiner := storage.ReplicaState{Group: 7, Replica: 4, Status: storage.ReplicaLive}
 	r := b.open(joiner, &memoryLog{}, CoreOptions{})
@@ -125,7 +125,7 @@ func TestOnlyListedReplicasCampaign(t *testing.T) {
 
 // Property: R23, R31
 func TestStateIsWhatIsDurable(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	leader.core.Propose(1, []byte("written"))
 	b.settle()

@@ -70,18 +70,18 @@ func (p *proposalTracker) queue(id ProposalID, e *pb.Entry) {
 	p.entries, p.ids = append(p.entries, e), append(p.ids, id)
 }
 
-// nobodys reports whether id stands for an entry that the Core appends itself.
-func nobodys(id ProposalID) bool { return id == emptyEntry || id == changeEntry }
+// isInternalEntry reports whether id stands for an entry that the Core appends itself.
+func isInternalEntry(id ProposalID) bool { return id == emptyEntry || id == changeEntry }
 
 func (p *proposalTracker) refuse(id ProposalID, err error) {
-	if nobodys(id) {
+	if isInternalEntry(id) {
 		return
 	}
 	p.events = append(p.events, ProposalEvent{ID: id, State: ProposalRefused, Err: err})
 }
 
 func (p *proposalTracker) lose(id ProposalID, at placement, err error) {
-	if nobodys(id) {
+	if isInternalEntry(id) {
 		return
 	}
 	p.events = append(p.events, ProposalEvent{ID: id, State: ProposalLost, Index: at.index, Term: at.term, Err: err})
@@ -104,7 +104,7 @@ func (c *Core) Propose(id ProposalID, data []byte) {
 		p.refuse(id, c.notLeader())
 	case c.disk == DiskStalled:
 		p.refuse(id, Retry(ErrDiskStalled))
-	case c.handingOver():
+	case c.transferring():
 		p.refuse(id, Retry(ErrTransferring))
 	case p.uncommitted > 0 && p.uncommitted+len(data) > c.opts.MaxUncommittedBytes:
 		p.refuse(id, Retry(ErrOverloaded))
@@ -127,7 +127,7 @@ func (p *proposalTracker) flush(c *Core) {
 	}
 	var err error
 	c.guard("propose", func() error {
-		if c.yielding.resigned {
+		if c.resignation.resigned {
 			err = raft.ErrProposalDropped // even those accepted before it resigned
 			return nil
 		}
@@ -166,7 +166,7 @@ func (p *proposalTracker) whyDropped(c *Core) error {
 	switch {
 	case st.RaftState != raft.StateLeader:
 		return &NotLeaderError{Group: c.state.Group, Leader: ReplicaID(st.Lead)}
-	case st.LeadTransferee != raft.None || c.yielding.resigned:
+	case st.LeadTransferee != raft.None || c.resignation.resigned:
 		return Retry(ErrTransferring)
 	default:
 		return Retry(ErrOverloaded)
@@ -182,7 +182,7 @@ func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 		}
 		at := placement{id: p.unplaced[0], index: Index(e.GetIndex()), term: Term(e.GetTerm())}
 		theirs := len(e.GetData()) > 0 && EntryKind(e.GetType()) == storage.EntryNormal
-		if at.index <= p.base || at.term != p.term || theirs == nobodys(at.id) {
+		if at.index <= p.base || at.term != p.term || theirs == isInternalEntry(at.id) {
 			continue
 		}
 		p.unplaced = p.unplaced[1:]
@@ -207,7 +207,7 @@ func (p *proposalTracker) place(c *Core, entries []*pb.Entry) {
 func (p *proposalTracker) settle(c *Core) {
 	if !c.isLeader() || c.failed != nil {
 		p.uncommitted, p.leading, p.transferee = 0, 0, 0
-		c.yielding.resigned = false
+		c.resignation.resigned = false
 	} else if p.leading != c.hard.Term {
 		p.uncommitted, p.leading = 0, c.hard.Term
 	}

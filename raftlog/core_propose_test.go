@@ -11,7 +11,7 @@ import (
 // Property: R26
 func TestOverloadIsRefusedAtOnce(t *testing.T) {
 	const limit = 64 << 10
-	b := newBench(t, CoreOptions{MaxUncommittedBytes: limit}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{MaxUncommittedBytes: limit}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(anyMessage) bool { return true }
 	accepted, refused := 0, 0
@@ -44,8 +44,8 @@ func TestOverloadIsRefusedAtOnce(t *testing.T) {
 	require.Contains(t, leader.owned, ProposalID(3000), "what is over the limit alone is let in when nothing waits")
 }
 
-func TestProposalsThatGoNowhere(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestRejectedProposals(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.cores[2].core.Propose(1, []byte("a"))
 	b.settle()
 	var notLeader *NotLeaderError
@@ -81,7 +81,7 @@ func TestProposalsThatGoNowhere(t *testing.T) {
 //
 // Property: R14
 func TestLeadershipLost(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	old := b.elect(1)
 	old.core.Propose(1, []byte("committed"))
 	b.settle()
@@ -98,7 +98,7 @@ func TestLeadershipLost(t *testing.T) {
 	require.Equal(t, []ProposalID{1}, old.owned)
 
 	// Another leader overwrites that entry.
-	b.patient(3)
+	b.expireLease(3)
 	next := b.elect(2)
 	next.core.Propose(1, []byte("other"))
 	b.settle()
@@ -116,12 +116,12 @@ func TestLeadershipLost(t *testing.T) {
 //
 // Property: R14
 func TestProposalReplaced(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	old := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetFrom() == 1 || m.GetTo() == 1 }
 	old.core.Propose(1, []byte("replaced"))
 	b.settle()
-	b.patient(3)
+	b.expireLease(3)
 	next := b.elect(2)
 	next.core.Propose(1, []byte("taken"))
 	b.settle()
@@ -139,7 +139,7 @@ func TestProposalReplaced(t *testing.T) {
 }
 
 func TestCoreRefusesWhatIsTooLarge(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1)
+	b := newCoreCluster(t, CoreOptions{}, 1)
 	leader := b.elect(1)
 	leader.core.Propose(1, make([]byte, MaxProposalBytes+1))
 	b.settle()

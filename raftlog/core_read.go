@@ -7,9 +7,9 @@ import (
 )
 
 const (
-	readRetryTicks = 4  // before an unanswered attempt is repeated with a new request ID
-	readGiveUp     = 4  // election timeouts after which a read fails
-	readNameBytes  = 16 // request ID: nonce and round number
+	readRetryTicks       = 4  // before an unanswered attempt is repeated with a new request ID
+	readTimeoutElections = 4  // election timeouts after which a read fails
+	readRequestIDBytes   = 16 // request ID: nonce and round number
 )
 
 // readRounds runs one ReadIndex round at a time, for all reads that arrived before it started.
@@ -20,7 +20,7 @@ type readRounds struct {
 	nonce   uint64
 	round   uint64
 	active  bool
-	asked   int // tick of the last attempt
+	sentAt  int // tick of the last attempt
 	leader  ReplicaID
 	term    Term
 	inRound []waitingRead
@@ -50,13 +50,13 @@ func (c *Core) Read(id ReadID) {
 }
 
 func (r *readRounds) waiting(c *Core) bool {
-	return len(r.events) > 0 || !r.active && len(r.queued) > 0 && r.mayAsk(c)
+	return len(r.events) > 0 || !r.active && len(r.queued) > 0 && r.canStart(c)
 }
 
-// mayAsk reports whether a round can start. A follower needs a leader. A leader must have
+// canStart reports whether a round can start. A follower needs a leader. A leader must have
 // committed in its term, or its commit index may be stale; raft skips that check if there is
 // only one voter.
-func (r *readRounds) mayAsk(c *Core) bool {
+func (r *readRounds) canStart(c *Core) bool {
 	if c.isLeader() {
 		return c.leaderActive()
 	}
@@ -65,15 +65,15 @@ func (r *readRounds) mayAsk(c *Core) bool {
 
 // start begins a round if reads are waiting and none is in progress.
 func (r *readRounds) start(c *Core) {
-	if c.failed != nil || r.active || len(r.queued) == 0 || !r.mayAsk(c) {
+	if c.failed != nil || r.active || len(r.queued) == 0 || !r.canStart(c) {
 		return
 	}
 	r.inRound, r.queued = append(r.inRound, r.queued...), r.queued[:0]
-	r.ask(c)
+	r.sendRequest(c)
 }
 
-func (r *readRounds) ask(c *Core) {
-	r.active, r.asked = true, c.ticks
+func (r *readRounds) sendRequest(c *Core) {
+	r.active, r.sentAt = true, c.ticks
 	r.leader, r.term = ReplicaID(c.soft.Lead), c.hard.Term
 	r.round++
 	for i := range r.inRound {
@@ -82,13 +82,13 @@ func (r *readRounds) ask(c *Core) {
 		}
 	}
 	c.guard("read index", func() error {
-		c.node.ReadIndex(r.name())
+		c.node.ReadIndex(r.requestID())
 		return nil
 	})
 }
 
-func (r *readRounds) name() []byte {
-	b := make([]byte, 0, readNameBytes)
+func (r *readRounds) requestID() []byte {
+	b := make([]byte, 0, readRequestIDBytes)
 	b = binary.BigEndian.AppendUint64(b, r.nonce)
 	return binary.BigEndian.AppendUint64(b, r.round)
 }
@@ -96,18 +96,18 @@ func (r *readRounds) name() []byte {
 // confirmed handles a ReadIndex response.
 func (r *readRounds) confirmed(rs raft.ReadState) {
 	name := rs.RequestCtx
-	if len(name) != readNameBytes || binary.BigEndian.Uint64(name) != r.nonce {
+	if len(name) != readRequestIDBytes || binary.BigEndian.Uint64(name) != r.nonce {
 		return
 	}
 	try := binary.BigEndian.Uint64(name[8:])
-	r.inRound = r.answer(r.inRound, try, Index(rs.Index))
-	r.queued = r.answer(r.queued, try, Index(rs.Index))
+	r.inRound = r.complete(r.inRound, try, Index(rs.Index))
+	r.queued = r.complete(r.queued, try, Index(rs.Index))
 	if try == r.round || len(r.inRound) == 0 {
 		r.active = false
 	}
 }
 
-func (r *readRounds) answer(list []waitingRead, try uint64, index Index) []waitingRead {
+func (r *readRounds) complete(list []waitingRead, try uint64, index Index) []waitingRead {
 	kept := list[:0]
 	for _, rd := range list {
 		if rd.first == 0 || rd.first > try {
@@ -133,12 +133,12 @@ func (r *readRounds) settle(c *Core) {
 // that has become the only voter, since no heartbeat response will end its round.
 func (r *readRounds) tick(c *Core) {
 	soleVoter := len(c.conf.Voters) == 1 && len(c.conf.VotersOutgoing) == 0
-	if r.active && (!c.isLeader() || soleVoter) && c.ticks-r.asked >= readRetryTicks {
+	if r.active && (!c.isLeader() || soleVoter) && c.ticks-r.sentAt >= readRetryTicks {
 		r.active = false
 		r.queued = append(r.inRound, r.queued...)
 		r.inRound = nil
 	}
-	limit := c.ticks - readGiveUp*c.opts.ElectionTicks
+	limit := c.ticks - readTimeoutElections*c.opts.ElectionTicks
 	r.inRound = r.expire(c, r.inRound, limit)
 	r.queued = r.expire(c, r.queued, limit)
 	if len(r.inRound) == 0 && !c.isLeader() {

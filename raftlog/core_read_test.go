@@ -8,8 +8,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-func TestFollowersAskAgain(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestFollowersRetryReads(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	follower := b.cores[2]
 	var names []string
@@ -45,8 +45,8 @@ func TestFollowersAskAgain(t *testing.T) {
 // that preceded its attempt, and no later ones.
 //
 // Property: R25
-func TestAnAnswerThatTakesLongerThanATry(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestReadResponseAfterRetry(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	follower := b.cores[2]
 	var answers []*pb.Message
@@ -86,7 +86,7 @@ func TestAnAnswerThatTakesLongerThanATry(t *testing.T) {
 }
 
 func TestReadsGiveUp(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
 	b.drop = func(anyMessage) bool { return true }
 	follower := b.cores[2]
@@ -102,7 +102,7 @@ func TestReadsGiveUp(t *testing.T) {
 // A leader does not retry a read: every heartbeat repeats the request, and raft would retain
 // each attempt.
 func TestALeaderKeepsOneRound(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	asked := map[string]bool{}
 	b.drop = func(m anyMessage) bool {
@@ -129,8 +129,8 @@ func TestALeaderKeepsOneRound(t *testing.T) {
 }
 
 // Property: R25
-func TestAnAnswerToAnEarlierLifeConfirmsNothing(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestReadResponseFromBeforeRestartIsIgnored(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	follower := b.cores[2]
 	var late *pb.Message
@@ -165,7 +165,7 @@ func TestAnAnswerToAnEarlierLifeConfirmsNothing(t *testing.T) {
 //
 // Property: R25
 func TestAStartingLeaderAnswersNoReads(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.cores[1]
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgAppResp }
 	for i := 0; i < 40 && leader.core.Status().Role != RoleLeaderStarting; i++ {
@@ -193,12 +193,12 @@ func TestAStartingLeaderAnswersNoReads(t *testing.T) {
 }
 
 func TestReadSurvivesRemovalOfLastFollower(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2)
 	leader := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgHeartbeatResp }
 	leader.core.Read(1)
 	b.settle()
-	leader.core.Change(1, Change{ID: wish(1), Remove: []ReplicaID{2}})
+	leader.core.Change(1, Change{ID: testChangeID(1), Remove: []ReplicaID{2}})
 	b.settle()
 	require.Equal(t, []ReplicaID{1}, leader.core.Status().Conf.Voters)
 	leader.core.Read(2)

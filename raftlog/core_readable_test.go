@@ -13,9 +13,9 @@ import (
 // reapplied everything that it may have exposed before.
 //
 // Property: P3
-func TestReadableOnceTaught(t *testing.T) {
+func TestReadableAfterLeaderContact(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 7), 1, 2, 3)
-	b := emptyBench(t, 1)
+	b := emptyCoreCluster(t, 1)
 	r := b.open(st, log, CoreOptions{})
 	b.settle()
 	require.False(t, r.core.Status().Readable)
@@ -34,9 +34,9 @@ func TestReadableOnceTaught(t *testing.T) {
 }
 
 // Truncated entries were never committed, so readability does not wait for them.
-func TestReadableBehindWhatWasCutOff(t *testing.T) {
+func TestReadableAfterTruncation(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 7), 1, 2, 3)
-	b := emptyBench(t, 1)
+	b := emptyCoreCluster(t, 1)
 	r := b.open(st, log, CoreOptions{})
 	b.settle()
 	m := message(pb.MsgApp, 2, 1, 3)
@@ -50,9 +50,9 @@ func TestReadableBehindWhatWasCutOff(t *testing.T) {
 }
 
 // Property: P3
-func TestLeadersOfThePastDoNotTeach(t *testing.T) {
+func TestDeposedLeaderDoesNotMakeReadable(t *testing.T) {
 	st, log := recovered(6, 6, hardAt(2, 6), 1, 2, 3)
-	b := emptyBench(t, 1)
+	b := emptyCoreCluster(t, 1)
 	r := b.open(st, log, CoreOptions{})
 	b.settle()
 	vote := message(pb.MsgVote, 3, 1, 5)
@@ -74,8 +74,8 @@ func TestLeadersOfThePastDoNotTeach(t *testing.T) {
 // Winning an election without committing does not make a restarted replica readable.
 //
 // Property: P3
-func TestALeaderThatCommittedNothingIsNotTaught(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestElectionWithoutCommitDoesNotMakeReadable(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	for i := range 5 {
 		leader.core.Propose(ProposalID(i+1), []byte{byte(i)})
@@ -84,7 +84,7 @@ func TestALeaderThatCommittedNothingIsNotTaught(t *testing.T) {
 	shown := leader.core.Status().Applied
 	require.Equal(t, Index(7), shown)
 	r := b.open(leader.core.State(), leader.log, CoreOptions{})
-	b.patient(2, 3)
+	b.expireLease(2, 3)
 	b.drop = func(m anyMessage) bool { // only votes arrive
 		return m.GetType() == pb.MsgApp || m.GetType() == pb.MsgHeartbeat
 	}

@@ -12,11 +12,11 @@ import (
 // HasEffects reports whether Effects would return any work.
 func (c *Core) HasEffects() bool {
 	if len(c.out) > 0 || c.proposals.waiting() || c.reads.waiting(c) ||
-		len(c.changes.events) > 0 || len(c.behind.now) > 0 || c.failed != nil && c.status.Role != RoleResigned {
+		len(c.changes.events) > 0 || len(c.behind.pending) > 0 || c.failed != nil && c.status.Role != RoleResigned {
 		return true
 	}
 	if c.failed != nil || !c.dirty {
-		return !c.told
+		return !c.statusReported
 	}
 	ready := false
 	c.guard("ready", func() error {
@@ -25,8 +25,8 @@ func (c *Core) HasEffects() bool {
 	})
 	if !ready && c.failed == nil {
 		c.dirty = false
-		now := c.now()
-		return !c.told || c.status.changed(&now)
+		now := c.basicStatus()
+		return !c.statusReported || c.status.changed(&now)
 	}
 	return true
 }
@@ -61,11 +61,11 @@ func (c *Core) Effects(e *Effects) {
 	c.reads.events = c.reads.events[:0]
 	e.Changes = append(e.Changes, c.changes.events...)
 	c.changes.events = c.changes.events[:0]
-	e.Behind = append(e.Behind, c.behind.now...)
-	c.behind.now = c.behind.now[:0]
+	e.Behind = append(e.Behind, c.behind.pending...)
+	c.behind.pending = c.behind.pending[:0]
 	e.OlderErr = c.tail.takeOlderErr()
-	if now := c.now(); !c.told || c.status.changed(&now) {
-		c.told, c.status = true, now
+	if now := c.basicStatus(); !c.statusReported || c.status.changed(&now) {
+		c.statusReported, c.status = true, now
 		e.Status = new(now) // copied so that now stays on the stack when nothing has changed
 	}
 }
@@ -81,13 +81,13 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 	}
 	if n := len(rd.Entries); n > 0 {
 		c.last = Index(rd.Entries[n-1].GetIndex())
-		c.doubt = min(c.doubt, Index(rd.Entries[0].GetIndex())-1)
+		c.replayEnd = min(c.replayEnd, Index(rd.Entries[0].GetIndex())-1)
 	}
 	if !raft.IsEmptySnap(rd.Snapshot) {
 		return fmt.Errorf("raftlog: unexpected snapshot from raft")
 	}
 	c.noteTermStart(rd.Entries)
-	c.taught = c.taught || c.leaderActive()
+	c.leaderConfirmed = c.leaderConfirmed || c.leaderActive()
 	c.proposals.place(c, rd.Entries)
 
 	var write, apply *pb.Message
@@ -99,7 +99,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 		case raft.LocalApplyThread:
 			apply = m
 		default:
-			if !c.yielding.muted && !c.outdatedVote(m) {
+			if !c.resignation.muted && !c.outdatedVote(m) {
 				send = append(send, m)
 			}
 		}
@@ -121,7 +121,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 		}
 	}
 	if apply != nil {
-		c.handOut(e, apply.GetEntries())
+		c.collectCommitted(e, apply.GetEntries())
 	}
 	for _, rs := range rd.ReadStates {
 		c.reads.confirmed(rs)
@@ -132,7 +132,7 @@ func (c *Core) collect(e *Effects, rd raft.Ready) error {
 // noteTermStart records the index of the empty entry that opens a leader's term.
 func (c *Core) noteTermStart(entries []*pb.Entry) {
 	if !c.isLeader() {
-		c.termStart, c.echo = 0, 0
+		c.termStart, c.confSafeIndex = 0, 0
 		c.contacts.reset()
 		c.behind.reset()
 		return
@@ -143,7 +143,7 @@ func (c *Core) noteTermStart(entries []*pb.Entry) {
 	for _, en := range entries {
 		if Term(en.GetTerm()) == c.hard.Term {
 			c.termStart = Index(en.GetIndex())
-			c.echo = c.termStart // a replica with this entry knows that earlier changes are committed
+			c.confSafeIndex = c.termStart // a replica with this entry knows that earlier changes are committed
 			return
 		}
 	}

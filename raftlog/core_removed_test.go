@@ -11,11 +11,11 @@ import (
 // notified, it stops sending and fails its pending requests.
 //
 // Property: R20
-func TestARemovedReplicaIsTold(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestRemoveStopsReplica(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 3 }
-	require.NoError(t, b.change(leader, Change{ID: wish(1), Remove: []ReplicaID{3}}))
+	require.NoError(t, b.change(leader, Change{ID: testChangeID(1), Remove: []ReplicaID{3}}))
 	b.drop = nil
 	gone := b.cores[3]
 	require.False(t, leader.core.lists(3))
@@ -44,7 +44,7 @@ func TestARemovedReplicaIsTold(t *testing.T) {
 	gone.core.Remove()
 	gone.core.Propose(1, []byte("x"))
 	gone.core.Read(2)
-	gone.core.Change(3, Change{ID: wish(9), Learners: []ReplicaID{9}})
+	gone.core.Change(3, Change{ID: testChangeID(9), Learners: []ReplicaID{9}})
 	for range 100 {
 		b.tick(3, 1)
 	}
@@ -64,12 +64,12 @@ func TestARemovedReplicaIsTold(t *testing.T) {
 
 // A partitioned leader that is notified of its removal stops at once. Its pending proposals
 // have an unknown outcome.
-func TestARemovedLeaderIsTold(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestRemoveStopsLeader(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(anyMessage) bool { return true }
 	leader.core.Propose(1, []byte("in its log"))
-	id := leader.begin(Change{ID: wish(1), Remove: []ReplicaID{2}})
+	id := leader.begin(Change{ID: testChangeID(1), Remove: []ReplicaID{2}})
 	b.settle()
 	leader.core.Propose(2, []byte("not yet"))
 	leader.core.Remove()
@@ -92,11 +92,11 @@ func TestARemovedLeaderIsTold(t *testing.T) {
 //
 // Property: R20
 func TestARemovedReplicaVotesUntilAllKnow(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3, 4)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3, 4)
 	leader := b.elect(1)
 	// All replicas have the entry, but only the removed one learns that it is committed.
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 1 && m.GetType() == pb.MsgAppResp && m.GetFrom() != 4 }
-	id := leader.begin(Change{ID: wish(1), Remove: []ReplicaID{4}})
+	id := leader.begin(Change{ID: testChangeID(1), Remove: []ReplicaID{4}})
 	b.settle()
 	b.drop = func(m anyMessage) bool {
 		return m.GetFrom() == 1 && (m.GetTo() != 4 || m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat)
@@ -121,7 +121,7 @@ func TestARemovedReplicaVotesUntilAllKnow(t *testing.T) {
 	require.False(t, leader.core.Status().ConfSafe)
 
 	b.drop = func(m anyMessage) bool { return m.GetFrom() == 1 || m.GetTo() == 1 } // it dies
-	b.patient(3)
+	b.expireLease(3)
 	b.tick(4, 12)
 	next := b.elect(2)
 	require.NotContains(t, next.core.Status().Conf.Voters, ReplicaID(4))

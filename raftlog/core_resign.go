@@ -5,11 +5,11 @@ import (
 	"slices"
 )
 
-// yieldAgain is how many election timeouts a leader with a full disk waits before it tries
+// transferRetryElections is how many election timeouts a leader with a full disk waits before it tries
 // again, after no voter took over.
-const yieldAgain = 20
+const transferRetryElections = 20
 
-// yielding is the state of a leader that is giving up leadership, because it resigned or its
+// resignation is the state of a leader that is giving up leadership, because it resigned or its
 // disk is unhealthy.
 //
 // A transfer needs no local write: it depends only on the followers' acknowledgements, and
@@ -21,7 +21,7 @@ const yieldAgain = 20
 //   - A leader with a stalled disk does the same, but after the first failed attempt. Otherwise
 //     its heartbeats, which need no disk, would keep it leader forever.
 //   - A leader with a full disk remains leader and tries again later.
-type yielding struct {
+type resignation struct {
 	resigned   bool
 	successors []ReplicaID // passed to Resign; tried first, in order
 	tried      []ReplicaID
@@ -44,23 +44,23 @@ func (c *Core) Resign(successors ...ReplicaID) error {
 		return c.notLeader()
 	case !c.othersVote():
 		return Retry(ErrNoTarget)
-	case c.yielding.resigned:
+	case c.resignation.resigned:
 		return nil
 	}
-	c.yielding = yielding{resigned: true, successors: slices.Clone(successors), tried: c.yielding.tried[:0]}
+	c.resignation = resignation{resigned: true, successors: slices.Clone(successors), tried: c.resignation.tried[:0]}
 	c.dirty = true
-	c.yield()
+	c.advanceResignation()
 	return nil
 }
 
-// handingOver reports whether the leader has resigned or is transferring leadership.
-func (c *Core) handingOver() bool { return c.proposals.transferee != 0 || c.yielding.resigned }
+// transferring reports whether the leader has resigned or is transferring leadership.
+func (c *Core) transferring() bool { return c.proposals.transferee != 0 || c.resignation.resigned }
 
-// yield takes the next step in giving up leadership, if one is due.
-func (c *Core) yield() {
-	y := &c.yielding
+// advanceResignation takes the next step in giving up leadership, if one is due.
+func (c *Core) advanceResignation() {
+	y := &c.resignation
 	if c.failed != nil || !c.status.Role.IsLeader() || !y.resigned && c.disk == DiskGood {
-		*y = yielding{tried: y.tried[:0]}
+		*y = resignation{tried: y.tried[:0]}
 		return
 	}
 	if (y.muted || y.resigned) && !c.othersVote() {
@@ -84,14 +84,14 @@ func (c *Core) yield() {
 		y.resigned = y.resigned && y.muted // the last other voter may have been removed
 		return
 	}
-	y.tried, y.until = y.tried[:0], c.ticks+yieldAgain*c.opts.ElectionTicks
+	y.tried, y.until = y.tried[:0], c.ticks+transferRetryElections*c.opts.ElectionTicks
 }
 
 // nextSuccessor returns the next transfer target, or 0.
 func (c *Core) nextSuccessor() ReplicaID {
-	y := &c.yielding
+	y := &c.resignation
 	if len(y.successors) > 0 {
-		able := c.able()
+		able := c.transferTargets()
 		for _, r := range y.successors {
 			if !slices.Contains(y.tried, r) && slices.ContainsFunc(able, func(p Progress) bool { return p.Replica == r }) {
 				return r
@@ -104,7 +104,7 @@ func (c *Core) nextSuccessor() ReplicaID {
 // bestSuccessor returns the most up-to-date transfer target that is not in except, or 0.
 func (c *Core) bestSuccessor(except ...ReplicaID) ReplicaID {
 	var best Progress
-	for _, p := range c.able() {
+	for _, p := range c.transferTargets() {
 		if !slices.Contains(except, p.Replica) && (best.Replica == 0 || p.Match > best.Match) {
 			best = p
 		}
@@ -112,12 +112,12 @@ func (c *Core) bestSuccessor(except ...ReplicaID) ReplicaID {
 	return best.Replica
 }
 
-// able returns the possible transfer targets: the other incoming voters that have responded
+// transferTargets returns the possible transfer targets: the other incoming voters that have responded
 // within an election timeout.
-func (c *Core) able() []Progress {
+func (c *Core) transferTargets() []Progress {
 	return slices.DeleteFunc(c.progress(), func(p Progress) bool {
-		lively := p.SinceContact >= 0 && p.SinceContact <= c.opts.ElectionTicks
-		return p.Replica == c.self || !lively || !slices.Contains(c.conf.Voters, p.Replica)
+		active := p.SinceContact >= 0 && p.SinceContact <= c.opts.ElectionTicks
+		return p.Replica == c.self || !active || !slices.Contains(c.conf.Voters, p.Replica)
 	})
 }
 
@@ -154,6 +154,6 @@ var ErrDiskStalled = errors.New("raftlog: the leader's disk is stalled")
 // SetDisk sets the disk state, with immediate effect.
 func (c *Core) SetDisk(s DiskState) {
 	c.disk, c.dirty = s, true
-	c.yielding.muted = c.yielding.muted && (s == DiskStalled || c.yielding.resigned)
-	c.yield()
+	c.resignation.muted = c.resignation.muted && (s == DiskStalled || c.resignation.resigned)
+	c.advanceResignation()
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // leads returns the active leader other than except, or 0.
-func (b *bench) leads(except ReplicaID) ReplicaID {
+func (b *coreCluster) leads(except ReplicaID) ReplicaID {
 	for _, id := range b.ids {
 		if id != except && b.cores[id].core.Status().Role == RoleLeaderActive {
 			return id
@@ -17,7 +17,7 @@ func (b *bench) leads(except ReplicaID) ReplicaID {
 	return 0
 }
 
-func (b *bench) tickAll() {
+func (b *coreCluster) tickAll() {
 	for _, id := range b.ids {
 		b.tick(id, 1)
 	}
@@ -26,7 +26,7 @@ func (b *bench) tickAll() {
 // Resign tries the successors in the given order and skips dead ones.
 //
 // Property: R16
-func TestResignToTheFirstThatIsThere(t *testing.T) {
+func TestResignToFirstLiveSuccessor(t *testing.T) {
 	for name, c := range map[string]struct {
 		successors []ReplicaID
 		dead       ReplicaID
@@ -38,7 +38,7 @@ func TestResignToTheFirstThatIsThere(t *testing.T) {
 		"nobody it knows":          {[]ReplicaID{9, 1}, 0, 2},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBench(t, CoreOptions{}, 1, 2, 3, 4, 5)
+			b := newCoreCluster(t, CoreOptions{}, 1, 2, 3, 4, 5)
 			leader := b.elect(1)
 			dead := func(m anyMessage) bool { return ReplicaID(m.GetTo()) == c.dead || ReplicaID(m.GetFrom()) == c.dead }
 			b.drop = dead
@@ -71,8 +71,8 @@ func TestResignToTheFirstThatIsThere(t *testing.T) {
 // once, without an election.
 //
 // Property: R16, H10
-func TestResignOfOneThatHasJustWon(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+func TestResignRightAfterElection(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.cores[1]
 	var late []anyMessage
 	b.drop = func(m anyMessage) bool {
@@ -97,7 +97,7 @@ func TestResignOfOneThatHasJustWon(t *testing.T) {
 //
 // Property: R16
 func TestResignWithoutATarget(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	handed := map[ReplicaID]int{}
 	b.drop = func(m anyMessage) bool {
@@ -141,10 +141,10 @@ func TestResignWithoutATarget(t *testing.T) {
 // A resigning leader remains leader if the last other voter is removed meanwhile.
 //
 // Property: R16
-func TestResignBesideTheLastRemoval(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2)
+func TestResignDuringRemovalOfLastPeer(t *testing.T) {
+	b := newCoreCluster(t, CoreOptions{}, 1, 2)
 	leader := b.elect(1)
-	id := leader.begin(Change{ID: wish(1), Remove: []ReplicaID{2}})
+	id := leader.begin(Change{ID: testChangeID(1), Remove: []ReplicaID{2}})
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgTimeoutNow || m.GetType() == pb.MsgAppResp }
 	b.settle()
 	require.NoError(t, leader.core.Resign())
@@ -161,7 +161,7 @@ func TestResignBesideTheLastRemoval(t *testing.T) {
 
 // An isolated leader that resigns still steps down.
 func TestResignAlone(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(anyMessage) bool { return true }
 	require.NoError(t, leader.core.Resign())

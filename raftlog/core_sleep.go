@@ -22,7 +22,7 @@ func (c *Core) reading() bool {
 // nothing from it. Each follower must be either linked and up to date, or unlinked
 // and silent, and the former must make a quorum.
 func (c *Core) leaderMaySleep(linked func(ReplicaID) bool) bool {
-	if !c.leaderActive() || c.disk != DiskGood || c.handingOver() || c.confPending() || !c.confSafe() ||
+	if !c.leaderActive() || c.disk != DiskGood || c.transferring() || c.confPending() || !c.confSafe() ||
 		!c.idle() || !c.quorum(linked) {
 		return false
 	}
@@ -42,7 +42,7 @@ func (c *Core) leaderMaySleep(linked func(ReplicaID) bool) bool {
 
 // followerMaySleep reports whether this replica is idle and agrees with its leader.
 func (c *Core) followerMaySleep(leader ReplicaID, term Term, last Index) bool {
-	return c.idle() && c.taught && ReplicaID(c.soft.Lead) == leader && c.hard.Term == term && c.last == last
+	return c.idle() && c.leaderConfirmed && ReplicaID(c.soft.Lead) == leader && c.hard.Term == term && c.last == last
 }
 
 // heardRecently reports whether r responded to this leader within an election timeout.
@@ -162,12 +162,12 @@ func (c *Core) mayCoast() bool {
 		return false
 	}
 	if !c.isLeader() {
-		return c.taught
+		return c.leaderConfirmed
 	}
 	// A leader that has just woken does not know how far its followers' timers have run.
 	woken := slices.ContainsFunc(c.contacts.peers, func(p contact) bool { return p.indirect })
 	followers := len(c.conf.Voters) + len(c.conf.Learners) - 1
-	return c.leaderActive() && !c.handingOver() && !isJoint(c.conf) && !c.confPending() && c.confSafe() &&
+	return c.leaderActive() && !c.transferring() && !isJoint(c.conf) && !c.confPending() && c.confSafe() &&
 		len(c.contacts.peers) == followers && !woken
 }
 

@@ -14,7 +14,7 @@ func message(t pb.MessageType, from, to ReplicaID, term Term) *pb.Message {
 
 // Property: R12
 func TestMessagesForOthersAreDropped(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
 	follower := b.cores[2]
 	before := follower.core.Status()
@@ -48,12 +48,12 @@ func TestMessagesForOthersAreDropped(t *testing.T) {
 //
 // Property: R12
 func TestALateMessageDoesNotStrandAFollower(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
-	b.patient(2, 3)
+	b.expireLease(2, 3)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 3 && m.GetType() == pb.MsgApp }
 	next := b.elect(2)
-	b.patient(1, 3)
+	b.expireLease(1, 3)
 	leader := b.elect(1) // in a later term, of which replica 3 has no entry
 	require.NotNil(t, next)
 	b.tick(1, 2)
@@ -69,7 +69,7 @@ func TestALateMessageDoesNotStrandAFollower(t *testing.T) {
 
 // Property: L1
 func TestAPanicOfRaftFailsTheGroup(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	leader.core.Propose(1, []byte("a"))
 	b.settle()
@@ -110,7 +110,7 @@ func TestAPanicOfRaftFailsTheGroup(t *testing.T) {
 }
 
 func TestAppliedOutOfOrderFailsTheGroup(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1)
+	b := newCoreCluster(t, CoreOptions{}, 1)
 	leader := b.elect(1)
 	pos := leader.core.State().Log
 	pos.LastIndex += 5
@@ -119,7 +119,7 @@ func TestAppliedOutOfOrderFailsTheGroup(t *testing.T) {
 }
 
 func TestProgressAndTransferToTheBest(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 2 }
 	leader.core.Propose(1, []byte("a"))
@@ -145,9 +145,9 @@ func TestProgressAndTransferToTheBest(t *testing.T) {
 //
 // Property: H8
 func TestOnlyTheLeaderOfTheTermRefreshesTheContact(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	b.elect(1)
-	b.patient(2, 3)
+	b.expireLease(2, 3)
 	old := b.cores[1].core.Status().Term
 	b.elect(2)
 	b.tick(2, 1)

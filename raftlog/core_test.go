@@ -12,19 +12,19 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// bench is a set of cores with in-memory logs, disks that sync at once, and a network that
+// coreCluster is a set of cores with in-memory logs, disks that sync at once, and a network that
 // delivers in order.
-type bench struct {
+type coreCluster struct {
 	t     *testing.T
-	cores map[ReplicaID]*bencher
+	cores map[ReplicaID]*testReplica
 	ids   []ReplicaID
 	drop  func(anyMessage) bool
-	watch func(*bencher) // sees effects before they are carried out
+	watch func(*testReplica) // sees effects before they are carried out
 }
 
 type anyMessage = *pb.Message
 
-type bencher struct {
+type testReplica struct {
 	core    *Core
 	log     *memoryLog
 	fx      Effects
@@ -90,29 +90,29 @@ func created(group GroupID, self ReplicaID, voters ...ReplicaID) storage.Replica
 	}
 }
 
-func newBench(t *testing.T, opts CoreOptions, voters ...ReplicaID) *bench {
-	b := emptyBench(t, voters...)
+func newCoreCluster(t *testing.T, opts CoreOptions, voters ...ReplicaID) *coreCluster {
+	b := emptyCoreCluster(t, voters...)
 	for _, id := range voters {
 		b.open(created(7, id, voters...), &memoryLog{}, opts)
 	}
 	return b
 }
 
-// emptyBench returns a bench without cores, and makes raft's random election timeouts
+// emptyCoreCluster returns a cluster without cores, and makes raft's random election timeouts
 // repeatable.
-func emptyBench(t *testing.T, ids ...ReplicaID) *bench {
+func emptyCoreCluster(t *testing.T, ids ...ReplicaID) *coreCluster {
 	cryptotest.SetGlobalRandom(t, 1)
-	return &bench{t: t, cores: map[ReplicaID]*bencher{}, ids: ids}
+	return &coreCluster{t: t, cores: map[ReplicaID]*testReplica{}, ids: ids}
 }
 
-func (b *bench) open(st storage.ReplicaState, log *memoryLog, opts CoreOptions) *bencher {
+func (b *coreCluster) open(st storage.ReplicaState, log *memoryLog, opts CoreOptions) *testReplica {
 	return b.openWith(st, log, opts, nil)
 }
 
-func (b *bench) openWith(st storage.ReplicaState, log *memoryLog, opts CoreOptions, machine *AppliedState) *bencher {
+func (b *coreCluster) openWith(st storage.ReplicaState, log *memoryLog, opts CoreOptions, machine *AppliedState) *testReplica {
 	core, err := NewCore(CoreConfig{State: st, Machine: machine, Older: log, ReadNonce: uint64(st.Replica), Options: opts})
 	require.NoError(b.t, err)
-	r := &bencher{
+	r := &testReplica{
 		core: core, log: log, props: map[ProposalID]ProposalEvent{}, reads: map[ReadID]ReadEvent{},
 		changes: map[ProposalID]ChangeEvent{},
 	}
@@ -121,7 +121,7 @@ func (b *bench) openWith(st storage.ReplicaState, log *memoryLog, opts CoreOptio
 }
 
 // settle carries out effects until no core has any.
-func (b *bench) settle() {
+func (b *coreCluster) settle() {
 	for again := true; again; {
 		again = false
 		for _, id := range b.ids {
@@ -133,7 +133,7 @@ func (b *bench) settle() {
 	}
 }
 
-func (b *bench) run(r *bencher) {
+func (b *coreCluster) run(r *testReplica) {
 	r.core.Effects(&r.fx)
 	if b.watch != nil {
 		b.watch(r)
@@ -168,7 +168,7 @@ func (b *bench) run(r *bencher) {
 	r.apply()
 }
 
-func (r *bencher) apply() {
+func (r *testReplica) apply() {
 	if len(r.fx.Apply) == 0 {
 		return
 	}
@@ -190,7 +190,7 @@ func (r *bencher) apply() {
 }
 
 // elect ticks one replica until it leads.
-func (b *bench) elect(id ReplicaID) *bencher {
+func (b *coreCluster) elect(id ReplicaID) *testReplica {
 	r := b.cores[id]
 	for i := 0; i < 100 && r.core.Status().Role != RoleLeaderActive; i++ {
 		b.tick(id, 1)
@@ -199,16 +199,16 @@ func (b *bench) elect(id ReplicaID) *bencher {
 	return r
 }
 
-func (b *bench) tick(id ReplicaID, n int) {
+func (b *coreCluster) tick(id ReplicaID, n int) {
 	for range n {
 		b.cores[id].core.Tick()
 		b.settle()
 	}
 }
 
-// patient advances replicas past their leader's lease without campaigning, so that they grant
+// expireLease advances replicas past their leader's lease without campaigning, so that they grant
 // votes.
-func (b *bench) patient(ids ...ReplicaID) {
+func (b *coreCluster) expireLease(ids ...ReplicaID) {
 	drop := b.drop
 	b.drop = func(m anyMessage) bool { return m.GetType() == pb.MsgPreVote || drop != nil && drop(m) }
 	for _, id := range ids {
@@ -218,7 +218,7 @@ func (b *bench) patient(ids ...ReplicaID) {
 }
 
 func TestCoreReplicates(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	leader := b.elect(1)
 	for i := range 5 {
 		leader.core.Propose(ProposalID(i+1), []byte{byte(i)})
@@ -241,7 +241,7 @@ func TestCoreReplicates(t *testing.T) {
 }
 
 func TestCoreOneVoter(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 9)
+	b := newCoreCluster(t, CoreOptions{}, 9)
 	leader := b.elect(9)
 	leader.core.Propose(1, []byte("a"))
 	leader.core.Read(1)

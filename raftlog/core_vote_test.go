@@ -132,7 +132,7 @@ func TestRaftAloneLeadsATermTwice(t *testing.T) {
 
 // Property: R3, R1
 func TestVoteRequestsWaitForTheVote(t *testing.T) {
-	b := newBench(t, CoreOptions{}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 	one := b.cores[1]
 	one.stalled = true
 	var asked []*pb.Message

@@ -59,7 +59,7 @@ func (c *cluster) outcome(err error) {
 func (a *acknowledged) check(t *testing.T, c *cluster) int {
 	n := 0
 	for _, g := range c.groups {
-		c.must(g, "after the fault")
+		c.mustPropose(g, "after the fault")
 		got := c.settle(g)
 		for at, data := range a.records[g] {
 			require.Less(t, int(at), len(got), "%v: offset %d is lost", g, at)
@@ -195,7 +195,7 @@ func TestKilledBeforeTheSync(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "before")
+		c.mustPropose(1, "before")
 		c.settle(1)
 		virtual.Sleep(election) // let the journals become idle
 		leader := c.leader(1)
@@ -218,7 +218,7 @@ func TestKilledBeforeTheSync(t *testing.T) {
 		c.stop(leader)
 		require.NoError(t, c.start(follower))
 		require.NoError(t, c.start(away))
-		c.must(1, "after")
+		c.mustPropose(1, "after")
 		require.Equal(t, []string{"before", "vouched for", "after"}, c.settle(1))
 	})
 }

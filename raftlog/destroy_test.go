@@ -36,7 +36,7 @@ func TestDestroy(t *testing.T) {
 			group, err := n.host.OpenGroup(o)
 			require.NoError(t, err)
 			n.setGroup(g, group)
-			c.must(g, "x")
+			c.mustPropose(g, "x")
 		}
 		for g := raftlog.GroupID(5); g <= 7; g++ {
 			open(g)
@@ -101,7 +101,7 @@ func TestDestroy(t *testing.T) {
 		require.Len(t, n.host.Replicas(), 3)
 		c.rotate(n, 1)
 		require.NoError(t, n.host.Failed())
-		c.must(7, "y")
+		c.mustPropose(7, "y")
 
 		c.crash(n, simfs.Strict)
 		require.NoError(t, c.start(n))

@@ -22,22 +22,22 @@ func (e *DiskFullError) Error() string {
 // Unwrap returns ErrRetry.
 func (e *DiskFullError) Unwrap() error { return ErrRetry }
 
-// scarce reports whether space is so low that even small appends must be dropped.
-func (e *DiskFullError) scarce() bool { return e != nil && e.Left < e.Reserve/4 }
+// critical reports whether space is so low that even small appends must be dropped.
+func (e *DiskFullError) critical() bool { return e != nil && e.Left < e.Reserve/4 }
 
 // smallAppend is the size up to which an append may hold only control entries,
 // such as those that delete a topic.
 const smallAppend = 512
 
-// hasDiskRoom reports whether a follower may accept size bytes of entries, and counts them if
+// hasDiskSpace reports whether a follower may accept size bytes of entries, and counts them if
 // so. Catch-up can fill a disk between two polls, so bytes that were accepted but not yet
 // measured count too: once for the journal and once for the log. Records stop early to leave
 // space for the commands that delete data.
-func (g *Group) hasDiskRoom(size int64) bool {
+func (g *Group) hasDiskSpace(size int64) bool {
 	h := g.host
 	full := h.full.Load()
 	if full == nil || g.id == MetadataGroup || size <= smallAppend {
-		return !full.scarce()
+		return !full.critical()
 	}
 	if !h.fits(full, size) {
 		return false
@@ -82,8 +82,8 @@ func (h *Host) Stalled() time.Duration { return time.Duration(h.stalled.Load()) 
 // that a paused process does not mistake the pause for a stall.
 func (l *loop) watchJournal() {
 	q := &l.journal
-	if q.flying {
-		q.flyingTicks++
+	if q.writing {
+		q.writingTicks++
 	}
 	l.shortageTicks++
 	if l.h.cfg.Store.Shortage() == nil {
@@ -94,7 +94,7 @@ func (l *loop) watchJournal() {
 
 // updateStall begins or ends a stall according to the tick counts.
 func (l *loop) updateStall() {
-	late := time.Duration(max(l.journal.flyingTicks, l.shortageTicks)) * l.h.cfg.Tick
+	late := time.Duration(max(l.journal.writingTicks, l.shortageTicks)) * l.h.cfg.Tick
 	if late < l.h.cfg.StallTimeout {
 		l.endStall()
 		return
@@ -107,9 +107,9 @@ func (l *loop) updateStall() {
 	}
 }
 
-// journalAnswers is called when a journal round completes.
-func (l *loop) journalAnswers() {
-	l.journal.flyingTicks = 0
+// noteRoundDone is called when a journal round completes.
+func (l *loop) noteRoundDone() {
+	l.journal.writingTicks = 0
 	l.updateStall()
 }
 

@@ -24,24 +24,24 @@ func TestAStalledDiskMovesLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 2)
 		defer c.stopAll()
-		var told atomic.Int64
-		c.config = func(cfg *raftlog.Config) { cfg.OnDisk = func() { told.Add(1) } }
+		var notified atomic.Int64
+		c.config = func(cfg *raftlog.Config) { cfg.OnDisk = func() { notified.Add(1) } }
 		c.startAll()
-		sick := c.leader(1)
-		c.must(1, "x")
-		if c.leader(2) != sick {
+		faulty := c.leader(1)
+		c.mustPropose(1, "x")
+		if c.leader(2) != faulty {
 			ctx, cancel := withTimeout(5 * election)
 			defer cancel()
-			require.NoError(t, c.leader(2).groups[2].TransferLeadership(ctx, replicaOf(2, sick.id)))
-			require.Same(t, sick, c.leader(2)) // once it has won
+			require.NoError(t, c.leader(2).groups[2].TransferLeadership(ctx, replicaOf(2, faulty.id)))
+			require.Same(t, faulty, c.leader(2)) // once it has won
 		}
-		release := stallSyncs(sick)
+		release := stallSyncs(faulty)
 		defer release()
 		ended := make(chan raftlog.Proposal, 4)
 		for _, g := range c.groups {
-			sick.groups[g].Propose([]byte("while it stalls"), func(p raftlog.Proposal) { ended <- p })
+			faulty.groups[g].Propose([]byte("while it stalls"), func(p raftlog.Proposal) { ended <- p })
 			virtual.Sleep(time.Millisecond)
-			sick.groups[g].Propose([]byte("behind it"), func(p raftlog.Proposal) { ended <- p })
+			faulty.groups[g].Propose([]byte("behind it"), func(p raftlog.Proposal) { ended <- p })
 		}
 		virtual.Sleep(stallTimeout + election)
 		require.Len(t, ended, 4)
@@ -51,27 +51,27 @@ func TestAStalledDiskMovesLeadership(t *testing.T) {
 			require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(p.Err))
 		}
 		for _, g := range c.groups {
-			require.NotEqual(t, sick, c.leader(g))
+			require.NotEqual(t, faulty, c.leader(g))
 		}
-		require.GreaterOrEqual(t, sick.host.Stalled(), stallTimeout)
-		require.EqualValues(t, 1, told.Load())
+		require.GreaterOrEqual(t, faulty.host.Stalled(), stallTimeout)
+		require.EqualValues(t, 1, notified.Load())
 		for _, g := range c.groups {
-			c.must(g, "the others go on")
+			c.mustPropose(g, "the others go on")
 		}
 		virtual.Sleep(time.Minute)
 		for _, g := range c.groups {
-			require.NotEqual(t, sick, c.leader(g))
+			require.NotEqual(t, faulty, c.leader(g))
 		}
 		release()
 		require.Equal(t, []string{"x", "while it stalls", "behind it", "the others go on"}, c.settle(1))
-		require.Zero(t, sick.host.Stalled())
-		require.EqualValues(t, 1, sick.host.Stats().Stalls)
-		require.EqualValues(t, 2, told.Load())
-		require.NoError(t, sick.host.Failed())
+		require.Zero(t, faulty.host.Stalled())
+		require.EqualValues(t, 1, faulty.host.Stats().Stalls)
+		require.EqualValues(t, 2, notified.Load())
+		require.NoError(t, faulty.host.Failed())
 		ctx, cancel := withTimeout(5 * election)
 		defer cancel()
-		require.NoError(t, c.leader(1).groups[1].TransferLeadership(ctx, replicaOf(1, sick.id)))
-		c.must(1, "it may lead again")
+		require.NoError(t, c.leader(1).groups[1].TransferLeadership(ctx, replicaOf(1, faulty.id)))
+		c.mustPropose(1, "it may lead again")
 	})
 }
 
@@ -79,14 +79,14 @@ func TestAStalledDiskMovesLeadership(t *testing.T) {
 func (c *cluster) latencies(n int) (took []time.Duration) {
 	for i := range n {
 		start := time.Now()
-		c.must(1, fmt.Sprint(i))
+		c.mustPropose(1, fmt.Sprint(i))
 		took = append(took, time.Since(start))
 	}
 	return took
 }
 
-// takeForSyncs makes each journal sync of n take d.
-func takeForSyncs(n *node, d time.Duration) {
+// setSyncLatency makes each journal sync of n take d.
+func setSyncLatency(n *node, d time.Duration) {
 	n.disk.SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
 			virtual.Sleep(d)
@@ -103,9 +103,9 @@ func TestAStalledFollowerCostsNoTime(t *testing.T) {
 		bubble(t, func(t *testing.T) {
 			c := startCluster(t, 1, 3, 1)
 			defer c.stopAll()
-			c.must(1, "x")
+			c.mustPropose(1, "x")
 			for _, n := range c.nodes {
-				takeForSyncs(n, time.Millisecond)
+				setSyncLatency(n, time.Millisecond)
 			}
 			follower := c.nodes[int(c.leader(1).id)%3]
 			if stall {
@@ -132,13 +132,13 @@ func TestASlowDiskKeepsItsLeadership(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)
 		defer c.stopAll()
 		for _, n := range c.nodes {
-			takeForSyncs(n, 300*time.Millisecond)
+			setSyncLatency(n, 300*time.Millisecond)
 		}
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		before := c.leader(1).groups[1].Status().Term
 		for i := range 50 {
-			c.must(1, fmt.Sprint(i))
-			c.must(2, fmt.Sprint(i))
+			c.mustPropose(1, fmt.Sprint(i))
+			c.mustPropose(2, fmt.Sprint(i))
 		}
 		require.Equal(t, before, c.leader(1).groups[1].Status().Term)
 		for _, n := range c.nodes {
@@ -155,7 +155,7 @@ func TestAFullDiskRefusesProposals(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		full := &raftlog.DiskFullError{Left: 900, Reserve: 1000}
 		for _, n := range c.nodes {
 			n.host.SetDiskFull(full)
@@ -166,7 +166,7 @@ func TestAFullDiskRefusesProposals(t *testing.T) {
 		require.ErrorAs(t, p.Err, &got)
 		require.Equal(t, full, got)
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(p.Err))
-		c.must(1, "essential")
+		c.mustPropose(1, "essential")
 		var elsewhere *raftlog.NotLeaderError
 		require.ErrorAs(t, c.nodes[int(leader.id)%3].propose(1, "y").Err, &elsewhere, "a follower says who leads, not that its disk is full")
 
@@ -181,7 +181,7 @@ func TestAFullDiskRefusesProposals(t *testing.T) {
 		for _, n := range c.nodes {
 			n.host.SetDiskFull(nil)
 		}
-		c.must(1, "z")
+		c.mustPropose(1, "z")
 		require.Equal(t, []string{"x", "essential", "z"}, c.settle(1))
 	})
 }
@@ -194,16 +194,16 @@ func TestAFullDiskMovesLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		full := c.leader(1)
 		full.host.SetDiskFull(&raftlog.DiskFullError{Left: 900, Reserve: 1000})
 		virtual.Sleep(tick)
 		require.NotEqual(t, full, c.leader(1))
-		c.must(1, "y")
+		c.mustPropose(1, "y")
 		virtual.Sleep(time.Second)
 		require.Equal(t, []string{"x", "y"}, full.ledgers[1].snapshot(), "it follows")
 		full.host.SetDiskFull(&raftlog.DiskFullError{Left: 200, Reserve: 1000})
-		c.must(1, "z")
+		c.mustPropose(1, "z")
 		virtual.Sleep(time.Second)
 		require.Equal(t, []string{"x", "y"}, full.ledgers[1].snapshot(), "it stands still")
 		full.host.SetDiskFull(nil)
@@ -217,7 +217,7 @@ func TestElectionCompletesWithSlowSyncs(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "before")
+		c.mustPropose(1, "before")
 		c.stop(c.leader(1))
 		for _, n := range c.nodes {
 			n.disk.SetHook(func(op simfs.Op) error {
@@ -228,6 +228,6 @@ func TestElectionCompletesWithSlowSyncs(t *testing.T) {
 			})
 		}
 		virtual.Sleep(60 * election) // votes may split many times
-		c.must(1, "after")
+		c.mustPropose(1, "after")
 	})
 }

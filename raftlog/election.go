@@ -33,7 +33,7 @@ func (l *loop) repeatFirstCampaign(g *Group) {
 }
 
 func (l *loop) campaignFirst(g *Group) {
-	l.lookNow(g)
+	l.processIfDirty(g)
 	core := g.loop.core
 	if core.last != creationIndex || core.hard.Vote != 0 || core.ticks >= l.h.cfg.ElectionTicks {
 		g.loop.campaignsFirst = false
@@ -130,8 +130,8 @@ func (k *contacts) match(r ReplicaID) Index {
 	return 0
 }
 
-// leaderSpoke records a message from a leader of the current or a later term.
-func (c *Core) leaderSpoke(m *pb.Message) {
+// noteLeaderContact records a message from a leader of the current or a later term.
+func (c *Core) noteLeaderContact(m *pb.Message) {
 	if m.GetType() != pb.MsgApp && m.GetType() != pb.MsgHeartbeat {
 		return
 	}

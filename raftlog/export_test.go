@@ -8,7 +8,7 @@ func ForgedFrames(group GroupID, from, to ReplicaID, term Term) (map[string][]by
 	frames := map[string][]byte{}
 	for kind := range pb.MessageType_name {
 		t := pb.MessageType(kind)
-		if _, ok := travels(t); !ok {
+		if _, ok := trafficClass(t); !ok {
 			continue
 		}
 		m := frameMessage(t, uint64(from), uint64(to), uint64(term))

@@ -49,58 +49,58 @@ func TestStateMachineFails(t *testing.T) {
 					}
 				}
 				c.startAll()
-				c.must(1, "x")
-				sick := c.nodes[0]
-				if c.leader(1) != sick {
+				c.mustPropose(1, "x")
+				faulty := c.nodes[0]
+				if c.leader(1) != faulty {
 					ctx, cancel := withTimeout(5 * election)
 					defer cancel()
 					require.NoError(t, c.leader(1).groups[1].TransferLeadership(ctx, replicaOf(1, 1)))
 				}
-				require.Equal(t, sick, c.leader(1))
-				p := sick.propose(1, "poison")
+				require.Equal(t, faulty, c.leader(1))
+				p := faulty.propose(1, "poison")
 				var failed *raftlog.GroupFailedError
 				require.ErrorAs(t, p.Err, &failed)
 				require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(p.Err))
 				require.Equal(t, replicaOf(1, 1), failed.Replica)
-				require.NoError(t, sick.host.Failed())
+				require.NoError(t, faulty.host.Failed())
 
 				synctest.Wait() // let the loop see the failure; earlier proposals would have an unknown outcome
-				p = sick.propose(1, "more")
+				p = faulty.propose(1, "more")
 				require.ErrorAs(t, p.Err, &failed)
 				require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(p.Err))
 				ctx, cancel := withTimeout(time.Minute)
 				defer cancel()
-				_, err := sick.groups[1].ReadIndex(ctx)
+				_, err := faulty.groups[1].ReadIndex(ctx)
 				require.ErrorAs(t, err, &failed)
 				virtual.Sleep(tick)
-				status := sick.groups[1].Status()
+				status := faulty.groups[1].Status()
 				require.Equal(t, raftlog.RoleResigned, status.Role)
 				require.ErrorAs(t, status.Failed, &failed)
-				require.NoError(t, sick.groups[2].Status().Failed)
-				require.Equal(t, 1, sick.host.Stats().GroupsFailed)
+				require.NoError(t, faulty.groups[2].Status().Failed)
+				require.Equal(t, 1, faulty.host.Stats().GroupsFailed)
 
-				require.NotEqual(t, sick, c.leader(1))
-				c.must(1, "the others go on")
+				require.NotEqual(t, faulty, c.leader(1))
+				c.mustPropose(1, "the others go on")
 				for i := range 200 { // rotations carry the failed group
-					c.must(2, fmt.Sprint(i, strings.Repeat("x", 1000)))
+					c.mustPropose(2, fmt.Sprint(i, strings.Repeat("x", 1000)))
 				}
-				require.NotZero(t, sick.host.Stats().Rotations)
-				require.NoError(t, sick.host.Failed())
+				require.NotZero(t, faulty.host.Stats().Rotations)
+				require.NoError(t, faulty.host.Failed())
 
 				// After it is repaired and reopened, the group has lost nothing.
 				c.ledger = nil
 				if how == "panic" {
-					c.crash(sick, simfs.Strict)
-					require.NoError(t, c.start(sick))
+					c.crash(faulty, simfs.Strict)
+					require.NoError(t, c.start(faulty))
 				} else {
-					require.NoError(t, sick.host.CloseGroup(ctx, replicaOf(1, 1)))
+					require.NoError(t, faulty.host.CloseGroup(ctx, replicaOf(1, 1)))
 					l := &ledger{}
-					group, err := sick.host.OpenGroup(c.options(sick, 1, l))
+					group, err := faulty.host.OpenGroup(c.options(faulty, 1, l))
 					require.NoError(t, err)
-					sick.ledgers[1] = l
-					sick.setGroup(1, group)
+					faulty.ledgers[1] = l
+					faulty.setGroup(1, group)
 				}
-				c.must(1, "again")
+				c.mustPropose(1, "again")
 				require.Equal(t, []string{"x", "poison", "the others go on", "again"}, c.settle(1))
 			})
 		})
@@ -118,7 +118,7 @@ func TestCallbackPanics(t *testing.T) {
 		n.groups[1].Propose([]byte("x"), func(raftlog.Proposal) { panic("a bug") })
 		virtual.Sleep(time.Second)
 		require.Equal(t, raftlog.RoleResigned, n.groups[1].Status().Role)
-		c.must(2, "x")
+		c.mustPropose(2, "x")
 		// The same holds for a proposal that the loop rejects.
 		n.groups[2].Propose(nil, func(p raftlog.Proposal) {
 			require.ErrorIs(t, p.Err, raftlog.ErrEmptyProposal)
@@ -147,7 +147,7 @@ func TestHookPanics(t *testing.T) {
 		}
 		c.startAll()
 		for _, g := range c.groups {
-			c.must(g, "x")
+			c.mustPropose(g, "x")
 		}
 		n := c.nodes[0]
 		release := stallSyncs(n)
@@ -193,30 +193,30 @@ func TestJournalFails(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)
 		defer c.stopAll()
-		c.must(1, "x")
-		sick := c.leader(1)
-		sick.disk.SetHook(func(op simfs.Op) error {
+		c.mustPropose(1, "x")
+		faulty := c.leader(1)
+		faulty.disk.SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "/journal/") {
 				return errDisk
 			}
 			return nil
 		})
-		p := sick.propose(1, "y")
+		p := faulty.propose(1, "y")
 		require.ErrorIs(t, p.Err, errDisk)
 		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(p.Err))
-		require.ErrorIs(t, sick.host.Failed(), errDisk)
+		require.ErrorIs(t, faulty.host.Failed(), errDisk)
 		virtual.Sleep(tick)
 		for _, g := range c.groups {
-			require.ErrorIs(t, sick.groups[g].Status().Failed, errDisk)
-			p = sick.propose(g, "z")
+			require.ErrorIs(t, faulty.groups[g].Status().Failed, errDisk)
+			p = faulty.propose(g, "z")
 			require.ErrorIs(t, p.Err, errDisk)
 			require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(p.Err))
-			require.NotEqual(t, sick, c.leader(g))
-			c.must(g, "the others go on")
+			require.NotEqual(t, faulty, c.leader(g))
+			c.mustPropose(g, "the others go on")
 		}
-		_, err := sick.host.OpenGroup(raftlog.GroupOptions{Group: 1, Replica: 999, Machine: &ledger{}})
+		_, err := faulty.host.OpenGroup(raftlog.GroupOptions{Group: 1, Replica: 999, Machine: &ledger{}})
 		c.outcome(err)
-		sick.host.Abort()
+		faulty.host.Abort()
 	})
 }
 
@@ -227,26 +227,26 @@ func TestLogFails(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		c.settle(1)
-		sick := c.nodes[int(c.leader(1).id)%3] // a follower
-		sick.disk.SetHook(func(op simfs.Op) error {
+		faulty := c.nodes[int(c.leader(1).id)%3] // a follower
+		faulty.disk.SetHook(func(op simfs.Op) error {
 			if op.Kind == simfs.OpWrite && strings.Contains(op.Path, "/groups/1/") {
 				return errDisk
 			}
 			return nil
 		})
 		for i := range 150 {
-			c.must(1, fmt.Sprint(i, strings.Repeat("x", 1000)))
-			c.must(2, fmt.Sprint(i))
+			c.mustPropose(1, fmt.Sprint(i, strings.Repeat("x", 1000)))
+			c.mustPropose(2, fmt.Sprint(i))
 		}
 		virtual.Sleep(time.Second)
-		require.Equal(t, raftlog.RoleResigned, sick.groups[1].Status().Role)
-		require.NoError(t, sick.host.Failed())
-		require.NotZero(t, sick.host.Stats().Rotations)
-		c.crash(sick, simfs.Strict)
-		require.NoError(t, c.start(sick))
-		c.must(1, "y")
+		require.Equal(t, raftlog.RoleResigned, faulty.groups[1].Status().Role)
+		require.NoError(t, faulty.host.Failed())
+		require.NotZero(t, faulty.host.Stats().Rotations)
+		c.crash(faulty, simfs.Strict)
+		require.NoError(t, c.start(faulty))
+		c.mustPropose(1, "y")
 		require.Len(t, c.settle(1), 152)
 	})
 }
@@ -272,7 +272,7 @@ func TestFailedLogsDoNotPinTheJournal(t *testing.T) {
 				c := startCluster(t, 1, 1, 2)
 				defer c.stopAll()
 				n := c.nodes[0]
-				c.must(1, "x")
+				c.mustPropose(1, "x")
 				failLog(n, 1, kind)
 				y := n.propose(1, "y")
 				before := n.host.Stats().Checkpoints
@@ -287,7 +287,7 @@ func TestFailedLogsDoNotPinTheJournal(t *testing.T) {
 				require.Equal(t, kind == simfs.OpSync, y.Err == nil, "%v", y.Err)
 				c.crash(n, simfs.Strict)
 				require.NoError(t, c.start(n))
-				c.must(1, "z")
+				c.mustPropose(1, "z")
 				require.Equal(t, []string{"x", "y", "z"}, c.settle(1))
 			})
 		})
@@ -300,7 +300,7 @@ func TestRotationsFollowWhatIsWritten(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
 		defer c.stopAll()
 		n := c.nodes[0]
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		failLog(n, 1, simfs.OpWrite)
 		require.Error(t, n.propose(1, strings.Repeat("z", 300<<10)).Err)
 		for range 20 { // idle, except for empty rounds
@@ -310,7 +310,7 @@ func TestRotationsFollowWhatIsWritten(t *testing.T) {
 		rotations := n.host.Stats().Rotations
 		require.LessOrEqual(t, rotations, uint64(2))
 		for range 300 {
-			c.must(2, strings.Repeat("y", 3000)) // 900 KB
+			c.mustPropose(2, strings.Repeat("y", 3000)) // 900 KB
 		}
 		more := n.host.Stats().Rotations - rotations
 		require.NotZero(t, more)
@@ -327,13 +327,13 @@ func TestAcknowledgedMeansQuorum(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		c.settle(1)
 		leader := c.leader(1)
 		one, two := c.nodes[int(leader.id)%3], c.nodes[(int(leader.id)+1)%3]
 		free := stallSyncs(one)
 		defer free()
-		c.must(1, "one journal is stuck")
+		c.mustPropose(1, "one journal is stuck")
 		freeToo := stallSyncs(two)
 		defer freeToo()
 		done := make(chan raftlog.Proposal, 1)

@@ -38,7 +38,7 @@ func withLaggingNode(t *testing.T, pings bool, f func(c *cluster, lagging *node)
 		c.within(time.Minute, "leaders", c.ledBy(c.without(lagging)))
 		for _, g := range c.groups {
 			for range resendBacklog / resendGroups / resendEntry {
-				c.must(g, strings.Repeat("x", resendEntry))
+				c.mustPropose(g, strings.Repeat("x", resendEntry))
 			}
 		}
 		f(c, lagging)
@@ -123,7 +123,7 @@ func TestLeaderBacksOff(t *testing.T) {
 		withLaggingNode(t, true, func(c *cluster, n *node) {
 			gate := make(chan struct{})
 			for _, l := range n.ledgers {
-				l.close(gate)
+				l.blockApply(gate)
 			}
 			c.net.isolate(n.id, false)
 			c.sentIn(10 * time.Second)

@@ -178,9 +178,9 @@ func (e *LogEnd) holds(knows *LogEnd) bool {
 	return ok && known && mine == theirs
 }
 
-// begun reports whether the replica is a member of its group according to its own log. An empty
+// isMember reports whether the replica is a member of its group according to its own log. An empty
 // replica is not. A removed one is, until it knows that the removal is committed.
-func (e *LogEnd) begun() bool {
+func (e *LogEnd) isMember() bool {
 	return !e.SetAside && e.Last > 0 && slices.ContainsFunc(e.Confs, func(c ConfState) bool { return listed(c, e.Replica) })
 }
 
@@ -196,7 +196,7 @@ func ChooseSurvivor(all []LogEnd) int {
 	}
 	chosen := -1
 	for i := range all {
-		if e := &all[i]; e.begun() && e.holds(&all[knows]) && (chosen < 0 || e.better(&all[chosen])) {
+		if e := &all[i]; e.isMember() && e.holds(&all[knows]) && (chosen < 0 || e.better(&all[chosen])) {
 			chosen = i
 		}
 	}
@@ -247,7 +247,7 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	}
 	end := LogEndOf(st, 0)
 	switch {
-	case !end.begun():
+	case !end.isMember():
 		return refuse("replica is not a member according to its own log")
 	case term <= max(st.Hard.Term, end.LastTerm()):
 		return refuse("recovery term %d is not above the current term %d", term, max(st.Hard.Term, end.LastTerm()))
@@ -267,7 +267,7 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 		}
 	}
 	leave()
-	change, err := aloneIn(conf, st.Replica)
+	change, err := soleVoterChange(conf, st.Replica)
 	if err != nil {
 		return refuse("%v", err)
 	}
@@ -287,9 +287,9 @@ func ForcedEntries(st ReplicaState, term Term, data ...[]byte) ([]storage.Entry,
 	return entries, nil
 }
 
-// aloneIn returns the encoded change that makes r the only member of conf, or nil if it already
+// soleVoterChange returns the encoded change that makes r the only member of conf, or nil if it already
 // is.
-func aloneIn(conf ConfState, r ReplicaID) ([]byte, error) {
+func soleVoterChange(conf ConfState, r ReplicaID) ([]byte, error) {
 	cc := &pb.ConfChangeV2{}
 	add := func(kind pb.ConfChangeType, r ReplicaID) {
 		cc.Changes = append(cc.Changes, &pb.ConfChangeSingle{Type: kind.Enum(), NodeId: new(uint64(r))})

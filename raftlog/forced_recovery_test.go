@@ -29,7 +29,7 @@ func survivor(id ReplicaID, voters []ReplicaID, commit Index, files int, terms .
 }
 
 // Property: R33
-func TestWhoGoesOn(t *testing.T) {
+func TestChooseSurvivor(t *testing.T) {
 	five := []ReplicaID{1, 2, 3, 4, 5}
 	empty := storage.ReplicaState{Group: 5, Replica: 9, Status: storage.ReplicaLive}
 	aside := survivor(8, five, 9, 0, 1, 1, 1, 1, 1, 1, 1, 1)
@@ -70,7 +70,7 @@ func TestWhoGoesOn(t *testing.T) {
 }
 
 // HasMajority requires a majority of every configuration that may be in effect.
-func TestWhetherAMajorityIsLeft(t *testing.T) {
+func TestHasMajority(t *testing.T) {
 	three := []ReplicaID{1, 2, 3}
 	change := func(ch Change) storage.Entry {
 		data, err := ch.encode()
@@ -108,7 +108,7 @@ func TestWhetherAMajorityIsLeft(t *testing.T) {
 // has committed all its entries.
 //
 // Property: R33
-func TestWhatIsForcedGoesOnAlone(t *testing.T) {
+func TestForcedReplicaLeadsAlone(t *testing.T) {
 	for name, conf := range map[string]ConfState{
 		"one of three":          {Voters: []ReplicaID{1, 2, 3}},
 		"a learner":             {Voters: []ReplicaID{2, 3}, Learners: []ReplicaID{1, 4}},
@@ -131,7 +131,7 @@ func TestWhatIsForcedGoesOnAlone(t *testing.T) {
 		again := LogEndOf(st, 0)
 		require.Equal(t, term, again.LastTerm(), "it is seen to be done")
 
-		b := emptyBench(t, 1)
+		b := emptyCoreCluster(t, 1)
 		b.open(st, &memoryLog{start: 1}, CoreOptions{})
 		b.settle()
 		leader := b.elect(1)

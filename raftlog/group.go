@@ -27,7 +27,7 @@ type Group struct {
 	essential func([]byte) bool
 	log       *storage.Log
 
-	peers   atomic.Pointer[[]place] // a slice, because it is short and searched for each message
+	peers   atomic.Pointer[[]peerLocation] // a slice, because it is short and searched for each message
 	status  atomic.Pointer[publishedStatus]
 	wanted  atomic.Bool   // Status was called; refresh status at the next tick
 	applied atomic.Uint64 // Index: applied, in the log and readable
@@ -211,30 +211,30 @@ func (g *Group) Readable() (Index, bool) {
 // UpdatePeers replaces the mapping from replicas to nodes. The host learns the nodes of
 // unlisted replicas from their messages, so a joining replica may start with an empty map.
 func (g *Group) UpdatePeers(peers map[ReplicaID]NodeID) {
-	places := make([]place, 0, len(peers))
+	places := make([]peerLocation, 0, len(peers))
 	for r, node := range peers {
-		places = append(places, place{r, node})
+		places = append(places, peerLocation{r, node})
 	}
 	g.peers.Store(&places)
 }
 
-// place maps a replica to its node.
-type place struct {
+// peerLocation maps a replica to its node.
+type peerLocation struct {
 	replica ReplicaID
 	node    NodeID
 }
 
-// maxPlaces is the number of peers beyond which no more are learned from messages.
-const maxPlaces = 64
+// maxLearnedPeers is the number of peers beyond which no more are learned from messages.
+const maxLearnedPeers = 64
 
-// learnPlace records the node of r, unless it is already known.
-func (g *Group) learnPlace(r ReplicaID, node NodeID) {
+// learnPeer records the node of r, unless it is already known.
+func (g *Group) learnPeer(r ReplicaID, node NodeID) {
 	for {
 		old := g.peers.Load()
-		if r == 0 || len(*old) >= maxPlaces || g.node(r) != 0 {
+		if r == 0 || len(*old) >= maxLearnedPeers || g.node(r) != 0 {
 			return
 		}
-		places := append(slices.Clone(*old), place{r, node})
+		places := append(slices.Clone(*old), peerLocation{r, node})
 		if g.peers.CompareAndSwap(old, &places) {
 			return
 		}
@@ -385,11 +385,11 @@ func (l *loop) flush(g *Group, done chan<- error) {
 		return
 	}
 	g.loop.flushes = append(g.loop.flushes, flush{g.loop.core.hard.Commit, done})
-	l.answerFlushes(g)
+	l.completeFlushes(g)
 }
 
-// answerFlushes completes the flushes whose index is applied.
-func (l *loop) answerFlushes(g *Group) {
+// completeFlushes completes the flushes whose index is applied.
+func (l *loop) completeFlushes(g *Group) {
 	applied := Index(g.applied.Load())
 	g.loop.flushes = slices.DeleteFunc(g.loop.flushes, func(f flush) bool {
 		if f.index > applied {

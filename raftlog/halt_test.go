@@ -44,7 +44,7 @@ func TestHistoryChecks(t *testing.T) {
 			st := created(7, 1, 1, 2, 3)
 			st.Hard = storage.HardState{Term: 3, Commit: 3}
 			st.Tail = []storage.Entry{{Index: 2, Term: 2}, {Index: 3, Term: 3}, {Index: 4, Term: 3}}
-			core := emptyBench(t, 1).open(st, &memoryLog{}, CoreOptions{}).core
+			core := emptyCoreCluster(t, 1).open(st, &memoryLog{}, CoreOptions{}).core
 			tc.m.From, tc.m.To = new(uint64(2)), new(uint64(1))
 			core.Step(tc.m)
 			if tc.want == nil {
@@ -82,7 +82,7 @@ func TestHistoryWithUnjournaledCommit(t *testing.T) {
 		st := created(7, 1, 1, 2, 3)
 		st.Hard = storage.HardState{Term: 2, Commit: 2}
 		st.Tail = []storage.Entry{{Index: 2, Term: 2}, {Index: 3, Term: 2}}
-		return emptyBench(t, 1).openWith(st, &memoryLog{}, CoreOptions{}, &AppliedState{Index: 3, Conf: st.Conf}).core
+		return emptyCoreCluster(t, 1).openWith(st, &memoryLog{}, CoreOptions{}, &AppliedState{Index: 3, Conf: st.Conf}).core
 	}
 	step := func(c *Core, term, prev, prevTerm, commit uint64) {
 		c.Step(&pb.Message{

@@ -131,7 +131,7 @@ func (h *Host) addresseeLocked(from NodeID, group GroupID, m *pb.Message) *Group
 	switch g.node(ReplicaID(m.GetFrom())) {
 	case from:
 	case 0:
-		g.learnPlace(ReplicaID(m.GetFrom()), from)
+		g.learnPeer(ReplicaID(m.GetFrom()), from)
 	default:
 		return nil
 	}
@@ -155,7 +155,7 @@ func (g *Group) admit(size int64) bool {
 	cfg, stats := &g.host.cfg, &g.host.stats
 	unapplied := g.unapplied.Load()
 	mine, all := g.unwritten.Load()+unapplied, stats.unwritten.Load()
-	if !g.hasDiskRoom(size) {
+	if !g.hasDiskSpace(size) {
 		return false
 	}
 	if mine > 0 && mine+size > cfg.MaxUnwrittenBytes || all > 0 && all+size > cfg.MaxUnwrittenBytesPerNode {

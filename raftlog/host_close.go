@@ -25,7 +25,7 @@ const flushGroups = 128
 // may be called concurrently with Abort. It returns the result of Failed.
 func (h *Host) Close(ctx context.Context) error {
 	if h.Failed() == nil {
-		h.handOver(ctx)
+		h.resignAll(ctx)
 		h.flush(ctx)
 	}
 	h.end(ctx.Err() == nil)
@@ -40,8 +40,8 @@ func (h *Host) Abort() {
 	h.end(false)
 }
 
-// handOver resigns all leaderships of this host.
-func (h *Host) handOver(ctx context.Context) {
+// resignAll resigns all leaderships of this host.
+func (h *Host) resignAll(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var waiting []*transfer
@@ -92,7 +92,7 @@ func (h *Host) end(flush bool) {
 	close(h.stop)
 	h.wg.Wait()
 	if flush && !h.aborted.Load() && h.Failed() == nil {
-		if err := h.loop.leaveCheckpoint(); err != nil {
+		if err := h.loop.finalCheckpoint(); err != nil {
 			h.cfg.Logger.Warn("cannot write a checkpoint at shutdown", zap.Error(err))
 		}
 	}
@@ -139,15 +139,15 @@ func (b *inbox) refuse() {
 	}
 }
 
-// leaveCheckpoint rotates the journal and writes a checkpoint. All goroutines have exited.
-func (l *loop) leaveCheckpoint() error {
+// finalCheckpoint rotates the journal and writes a checkpoint. All goroutines have exited.
+func (l *loop) finalCheckpoint() error {
 	if r := l.rest.round; r != nil && !r.rotate {
 		l.roundDone(r)
 	}
 	for _, a := range l.rest.applied {
 		l.applied(a)
 	}
-	if l.h.Failed() != nil || l.journal.flying || l.journal.checkpointing || len(l.groups) > flushGroups {
+	if l.h.Failed() != nil || l.journal.writing || l.journal.checkpointing || len(l.groups) > flushGroups {
 		return l.h.Failed()
 	}
 	states := l.capture()

@@ -297,7 +297,7 @@ func (l *loop) install(g *Group) error {
 		return Refused(fmt.Errorf("%w: %v", ErrSetAside, g.replica))
 	}
 	delete(l.dormant, g.replica)
-	g.loop.place = len(l.groups)
+	g.loop.position = len(l.groups)
 	l.groups = append(l.groups, g)
 	l.byID[g.id] = g
 	l.listAwake(g)

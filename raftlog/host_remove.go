@@ -25,7 +25,7 @@ func (h *Host) SetAside(ctx context.Context, r ReplicaID) error {
 	return h.closeGroup(ctx, r, true)
 }
 
-func (h *Host) closeGroup(ctx context.Context, r ReplicaID, forEver bool) error {
+func (h *Host) closeGroup(ctx context.Context, r ReplicaID, permanent bool) error {
 	var g *Group
 	if err := h.call(ctx, func() { g = h.loop.park(r) }); err != nil {
 		return err
@@ -41,7 +41,7 @@ func (h *Host) closeGroup(ctx context.Context, r ReplicaID, forEver bool) error 
 		}
 	}
 	answer := make(chan error, 1)
-	if err := h.call(ctx, func() { h.loop.settle(r, forEver, func(err error) { answer <- err }) }); err != nil {
+	if err := h.call(ctx, func() { h.loop.settle(r, permanent, func(err error) { answer <- err }) }); err != nil {
 		return err
 	}
 	settled, err := await(ctx, h, answer)
@@ -74,9 +74,9 @@ func (l *loop) park(r ReplicaID) *Group {
 	}
 	l.wake(g)
 	delete(l.byID, g.id)
-	at, end := g.loop.place, len(l.groups)-1
+	at, end := g.loop.position, len(l.groups)-1
 	l.groups[at] = l.groups[end]
-	l.groups[at].loop.place = at
+	l.groups[at].loop.position = at
 	l.groups[end] = nil
 	l.groups = l.groups[:end]
 	l.parked[r] = g
@@ -98,19 +98,19 @@ func (l *loop) park(r ReplicaID) *Group {
 // leaving is a close, detach, destroy or reset that waits for its frames to be durable. A
 // replica has at most one, and concurrent requests wait for it.
 type leaving struct {
-	forEver bool
-	done    []func(error)
-	then    []func() // requests that need further work afterwards
+	permanent bool
+	done      []func(error)
+	then      []func() // requests that need further work afterwards
 }
 
 // settle makes a parked replica dormant, or detaches a parked or dormant one, once all its
 // frames are durable.
-func (l *loop) settle(r ReplicaID, forEver bool, done func(error)) {
-	if under := l.leaving[r]; under != nil {
-		if forEver && !under.forEver {
-			under.then = append(under.then, func() { l.settle(r, true, done) })
+func (l *loop) settle(r ReplicaID, permanent bool, done func(error)) {
+	if op := l.leaving[r]; op != nil {
+		if permanent && !op.permanent {
+			op.then = append(op.then, func() { l.settle(r, true, done) })
 		} else {
-			under.done = append(under.done, done)
+			op.done = append(op.done, done)
 		}
 		return
 	}
@@ -123,17 +123,17 @@ func (l *loop) settle(r ReplicaID, forEver bool, done func(error)) {
 		done(Retry(l.h.Failed()))
 	case l.opening[r] != 0 || l.isOpen(r):
 		// It was opened again in the meantime.
-		if forEver {
+		if permanent {
 			done(Retry(fmt.Errorf("%w: %v", ErrReplicaOpen, r)))
 		} else {
 			done(nil)
 		}
-	case !known && forEver:
+	case !known && permanent:
 		done(Refused(fmt.Errorf("%w: %v", ErrUnknownReplica, r)))
-	case !known || st.Status != storage.ReplicaLive || !forEver && l.parked[r] == nil:
+	case !known || st.Status != storage.ReplicaLive || !permanent && l.parked[r] == nil:
 		done(nil)
 	default:
-		l.leave(&st, forEver, done)
+		l.leave(&st, permanent, done)
 	}
 }
 
@@ -143,11 +143,11 @@ func (l *loop) isOpen(r ReplicaID) bool {
 
 // leave waits until the replica's frames are durable. For a permanent close, it first adds a
 // FrameSetAside.
-func (l *loop) leave(st *storage.ReplicaState, forEver bool, done func(error)) {
+func (l *loop) leave(st *storage.ReplicaState, permanent bool, done func(error)) {
 	r, group := st.Replica, st.Group
-	under := &leaving{forEver: forEver, done: []func(error){done}}
-	l.leaving[r] = under
-	if forEver {
+	op := &leaving{permanent: permanent, done: []func(error){done}}
+	l.leaving[r] = op
+	if permanent {
 		l.journal.filling.frames = append(l.journal.filling.frames, storage.Frame{
 			Kind: storage.FrameSetAside, Group: group, Replica: r,
 		})
@@ -155,11 +155,11 @@ func (l *loop) leave(st *storage.ReplicaState, forEver bool, done func(error)) {
 	l.afterAll(func(err error) {
 		delete(l.leaving, r)
 		if err == nil {
-			l.left(r, forEver)
+			l.left(r, permanent)
 		} else {
 			err = Unknown(err)
 		}
-		under.end(err)
+		op.end(err)
 	})
 }
 
@@ -174,13 +174,13 @@ func (u *leaving) end(err error) {
 }
 
 // left makes a replica dormant after its frames have become durable.
-func (l *loop) left(r ReplicaID, forEver bool) {
+func (l *loop) left(r ReplicaID, permanent bool) {
 	st := l.dormant[r]
 	if g := l.parked[r]; g != nil {
 		st = g.loop.state()
 		delete(l.parked, r)
 	}
-	if forEver {
+	if permanent {
 		st.Status, st.Tail = storage.ReplicaSetAside, nil
 	}
 	l.dormant[r] = st
@@ -238,8 +238,8 @@ func (l *loop) setAsideReplica(r ReplicaID) (storage.ReplicaState, error) {
 
 // destroy removes a replica from the journal after its files have been deleted.
 func (l *loop) destroy(r ReplicaID, done func(error)) {
-	if under := l.leaving[r]; under != nil {
-		under.then = append(under.then, func() { l.destroy(r, done) })
+	if op := l.leaving[r]; op != nil {
+		op.then = append(op.then, func() { l.destroy(r, done) })
 		return
 	}
 	st, err := l.setAsideReplica(r)
@@ -250,8 +250,8 @@ func (l *loop) destroy(r ReplicaID, done func(error)) {
 		done(err)
 		return
 	}
-	under := &leaving{forEver: true, done: []func(error){done}}
-	l.leaving[r] = under
+	op := &leaving{permanent: true, done: []func(error){done}}
+	l.leaving[r] = op
 	l.journal.filling.frames = append(l.journal.filling.frames, storage.Frame{
 		Kind: storage.FrameDestroyed, Group: st.Group, Replica: r,
 	})
@@ -262,6 +262,6 @@ func (l *loop) destroy(r ReplicaID, done func(error)) {
 		} else {
 			err = Unknown(err)
 		}
-		under.end(err)
+		op.end(err)
 	})
 }

@@ -21,20 +21,20 @@ func (c *cluster) rotate(n *node, g raftlog.GroupID) {
 	before := n.host.Stats().Rotations
 	for i := 0; n.host.Stats().Rotations < before+3; i++ {
 		require.Less(c.t, i, 1000)
-		c.must(g, fmt.Sprint(i, strings.Repeat("y", 3000)))
+		c.mustPropose(g, fmt.Sprint(i, strings.Repeat("y", 3000)))
 	}
 }
 
 // Concurrent and repeated calls to SetAside and CloseGroup on a stalled disk share one frame.
 //
 // Property: L1
-func TestSetAsideByMany(t *testing.T) {
+func TestConcurrentSetAside(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
 		defer c.stopAll()
 		n := c.nodes[0]
-		c.must(1, "x")
-		c.must(2, "x")
+		c.mustPropose(1, "x")
+		c.mustPropose(2, "x")
 		release := stallSyncs(n)
 		defer release()
 		var impatient, wg sync.WaitGroup
@@ -79,8 +79,8 @@ func TestLeavingWhileOpening(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
 		defer c.stopAll()
 		n := c.nodes[0]
-		c.must(1, "x")
-		c.must(2, "x")
+		c.mustPropose(1, "x")
+		c.mustPropose(2, "x")
 		ctx := context.Background()
 		require.NoError(t, n.host.CloseGroup(ctx, replicaOf(1, 1)))
 		l := &ledger{}
@@ -102,9 +102,9 @@ func TestLeavingWhileOpening(t *testing.T) {
 		n.setGroup(1, g)
 		release()
 		require.NoError(t, <-closed)
-		c.must(1, "y")
+		c.mustPropose(1, "y")
 		c.rotate(n, 2)
-		c.must(1, "z")
+		c.mustPropose(1, "z")
 		require.NoError(t, n.host.Failed())
 		require.NoError(t, n.host.SetAside(ctx, replicaOf(1, 1)))
 		c.rotate(n, 2)
@@ -119,7 +119,7 @@ func TestReplicas(t *testing.T) {
 		defer c.stopAll()
 		n := c.nodes[0]
 		for _, g := range c.groups {
-			c.must(g, "x")
+			c.mustPropose(g, "x")
 		}
 		ctx := context.Background()
 		require.NoError(t, n.host.CloseGroup(ctx, replicaOf(1, 1)))
@@ -160,7 +160,7 @@ func TestAReplicaIsFlushed(t *testing.T) {
 		t.Cleanup(c.stopAll)
 		n := c.nodes[0]
 		for _, g := range c.groups {
-			c.must(g, "x")
+			c.mustPropose(g, "x")
 		}
 		ctx, cancel := withTimeout(time.Minute)
 		defer cancel()
@@ -171,7 +171,7 @@ func TestAReplicaIsFlushed(t *testing.T) {
 			gate := make(chan struct{})
 			open = sync.OnceFunc(func() { close(gate) })
 			t.Cleanup(open)
-			n.ledgers[g].close(gate)
+			n.ledgers[g].blockApply(gate)
 			group = n.groups[g]
 			group.Propose([]byte(data), func(raftlog.Proposal) {})
 			virtual.Sleep(time.Second)

@@ -136,11 +136,11 @@ func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func
 	l.leaving[r] = &leaving{}
 	l.journal.filling.frames = append(l.journal.filling.frames, frames...)
 	l.afterAll(func(err error) {
-		under := l.leaving[r]
+		op := l.leaving[r]
 		delete(l.leaving, r)
 		if err != nil {
 			done(Unknown(err))
-			under.end(Unknown(err))
+			op.end(Unknown(err))
 			return
 		}
 		l.dormant[r] = after
@@ -148,7 +148,7 @@ func (l *loop) replaceLog(r ReplicaID, b *Begin, term Term, lost bool, done func
 			err = heldError(r, b)
 		}
 		done(err)
-		under.end(nil)
+		op.end(nil)
 	})
 }
 

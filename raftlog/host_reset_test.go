@@ -15,20 +15,20 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// replaced is a cluster with one group of self-persisting state machines, and a snapshot for
+// resetFixture is a cluster with one group of self-persisting state machines, and a snapshot for
 // the replica that lags.
-type replaced struct {
+type resetFixture struct {
 	*cluster
 	registers []*register
 	begin     raftlog.Begin // of a snapshot
 	term      raftlog.Term
 	state     []string // contents of the snapshot
-	away      *node
+	lagging   *node
 }
 
-// newReplaced starts a cluster in which one follower misses entries.
-func newReplaced(t *testing.T, seed uint64) *replaced {
-	r := &replaced{cluster: newCluster(t, seed, 3, 1)}
+// newResetFixture starts a cluster in which one follower misses entries.
+func newResetFixture(t *testing.T, seed uint64) *resetFixture {
+	r := &resetFixture{cluster: newCluster(t, seed, 3, 1)}
 	groups := r.groups
 	r.groups = nil // opened here instead
 	r.startAll()
@@ -38,16 +38,16 @@ func newReplaced(t *testing.T, seed uint64) *replaced {
 		require.NoError(t, r.open(n, &raftlog.AppliedState{}))
 	}
 	for i := range 10 {
-		r.must(1, fmt.Sprint("before ", i))
+		r.mustPropose(1, fmt.Sprint("before ", i))
 	}
 	r.agree()
-	r.away = r.nodes[0]
-	if r.leader(1) == r.away {
-		r.away = r.nodes[1]
+	r.lagging = r.nodes[0]
+	if r.leader(1) == r.lagging {
+		r.lagging = r.nodes[1]
 	}
-	r.net.isolate(r.away.id, true)
+	r.net.isolate(r.lagging.id, true)
 	for i := range 20 {
-		r.must(1, fmt.Sprint("missed ", i))
+		r.mustPropose(1, fmt.Sprint("missed ", i))
 	}
 	leader := r.leader(1)
 	st, err := leader.groups[1].State(t.Context())
@@ -59,7 +59,7 @@ func newReplaced(t *testing.T, seed uint64) *replaced {
 }
 
 // open opens the replica of n with the state of its register.
-func (r *replaced) open(n *node, at *raftlog.AppliedState) error {
+func (r *resetFixture) open(n *node, at *raftlog.AppliedState) error {
 	o := r.options(n, 1, &ledger{})
 	m := r.registers[n.id-1]
 	m.last = max(at.Index, 1)
@@ -75,22 +75,22 @@ func (r *replaced) open(n *node, at *raftlog.AppliedState) error {
 }
 
 // openReset opens the lagging replica with the snapshot's state.
-func (r *replaced) openReset() error {
-	m := r.registers[r.away.id-1]
+func (r *resetFixture) openReset() error {
+	m := r.registers[r.lagging.id-1]
 	m.present = append([]string(nil), r.state...)
-	return r.open(r.away, &raftlog.AppliedState{Index: r.begin.Index, Conf: r.begin.Conf})
+	return r.open(r.lagging, &raftlog.AppliedState{Index: r.begin.Index, Conf: r.begin.Conf})
 }
 
 // openEmpty opens the lagging replica with an empty state machine.
-func (r *replaced) openEmpty() error {
-	o := r.options(r.away, 1, &ledger{})
+func (r *resetFixture) openEmpty() error {
+	o := r.options(r.lagging, 1, &ledger{})
 	o.Machine, o.Recover, o.State = &register{t: r.t.(*testing.T)}, nil, &raftlog.AppliedState{}
-	_, err := r.away.host.OpenGroup(o)
+	_, err := r.lagging.host.OpenGroup(o)
 	return err
 }
 
 // agree waits until all registers are equal.
-func (r *replaced) agree() {
+func (r *resetFixture) agree() {
 	r.t.Helper()
 	p := r.leader(1).propose(1, "agreed")
 	for i := 0; p.Err != nil; i++ { // a replica in a later term unseats the leader
@@ -108,8 +108,8 @@ func (r *replaced) agree() {
 	}
 }
 
-func (r *replaced) replica() storage.ReplicaState {
-	all := r.away.host.Replicas()
+func (r *resetFixture) replica() storage.ReplicaState {
+	all := r.lagging.host.Replicas()
 	require.Len(r.t, all, 1)
 	return all[0]
 }
@@ -118,18 +118,18 @@ func (r *replaced) replica() storage.ReplicaState {
 // snapshot.
 //
 // Property: R24, R12
-func TestALogBeginsAnewAtASnapshot(t *testing.T) {
+func TestResetGroup(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		r := newReplaced(t, 1)
+		r := newResetFixture(t, 1)
 		defer r.stopAll()
 		ctx := context.Background()
-		id := replicaOf(1, r.away.id)
+		id := replicaOf(1, r.lagging.id)
 		before := r.replica()
 		refused := func(change func(*raftlog.Begin), why string) {
 			t.Helper()
 			b := r.begin
 			change(&b)
-			err := r.away.host.ResetGroup(ctx, id, b, r.term)
+			err := r.lagging.host.ResetGroup(ctx, id, b, r.term)
 			require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err), "%s: %v", why, err)
 			require.ErrorIs(t, r.openEmpty(), raftlog.ErrReplicaOpen, "%s: it is still open", why)
 			require.Equal(t, before.Log, r.replica().Log, why)
@@ -139,11 +139,11 @@ func TestALogBeginsAnewAtASnapshot(t *testing.T) {
 		}, "not listed")
 		refused(func(b *raftlog.Begin) { b.Reset = 0 }, "no id")
 		refused(func(b *raftlog.Begin) { b.Dir = "groups/other" }, "what the journal would refuse ends no node")
-		refused(func(b *raftlog.Begin) { b.Index = 3 }, "older than the local commit index")
+		refused(func(b *raftlog.Begin) { b.Index = 3 }, "committed here")
 		refused(func(b *raftlog.Begin) { b.Index, b.Term = before.Log.LastIndex, before.Log.LastTerm }, "held")
-		require.ErrorIs(t, r.away.host.ResetGroup(ctx, 999, r.begin, r.term), raftlog.ErrUnknownReplica)
+		require.ErrorIs(t, r.lagging.host.ResetGroup(ctx, 999, r.begin, r.term), raftlog.ErrUnknownReplica)
 
-		require.NoError(t, r.away.host.ResetGroup(ctx, id, r.begin, r.term+5))
+		require.NoError(t, r.lagging.host.ResetGroup(ctx, id, r.begin, r.term+5))
 		st := r.replica()
 		require.Equal(t, uint64(7), st.Log.Reset)
 		require.Equal(t, r.begin.Index, st.Log.StartIndex)
@@ -151,23 +151,23 @@ func TestALogBeginsAnewAtASnapshot(t *testing.T) {
 		require.Equal(t, storage.HardState{Term: r.term + 5, Commit: r.begin.Index}, st.Hard, "it vouches in no earlier term")
 		require.ErrorAs(t, r.openEmpty(), new(*raftlog.StateError), "a state that is gone is not one at its start")
 		require.NoError(t, r.openReset())
-		r.net.isolate(r.away.id, false)
+		r.net.isolate(r.lagging.id, false)
 		r.agree()
 		for _, how := range []simfs.Survival{simfs.Strict, simfs.Random} {
-			r.crash(r.away, how)
-			r.startBare(r.away)
+			r.crash(r.lagging, how)
+			r.startBare(r.lagging)
 			require.Equal(t, uint64(7), r.replica().Log.Reset)
 			require.NoError(t, r.openReset())
 			r.agree()
 		}
-		files, err := r.away.disk.List(fmt.Sprintf("/node/%v/groups/1", r.away.id))
+		files, err := r.lagging.disk.List(fmt.Sprintf("/node/%v/groups/1", r.lagging.id))
 		require.NoError(t, err)
 		require.Equal(t, []string{fmt.Sprintf("%020d.reset", 7)}, files, "the old log is gone")
 	})
 }
 
 // startBare starts a node without its replicas.
-func (r *replaced) startBare(n *node) {
+func (r *resetFixture) startBare(n *node) {
 	groups := r.groups
 	r.groups = nil
 	require.NoError(r.t, r.start(n))
@@ -182,24 +182,24 @@ func TestACrashDuringAReset(t *testing.T) {
 	seen := map[bool]bool{}
 	for k, done := int64(1), false; !done; k++ {
 		bubble(t, func(t *testing.T) {
-			r := newReplaced(t, uint64(k))
+			r := newResetFixture(t, uint64(k))
 			defer r.stopAll()
-			r.away.disk.SetHook(simfs.CrashAt(r.away.disk.Ops() + k))
-			err := r.away.host.ResetGroup(context.Background(), replicaOf(1, r.away.id), r.begin, r.term)
+			r.lagging.disk.SetHook(simfs.CrashAt(r.lagging.disk.Ops() + k))
+			err := r.lagging.host.ResetGroup(context.Background(), replicaOf(1, r.lagging.id), r.begin, r.term)
 			done = err == nil
-			r.crash(r.away, simfs.Random)
-			r.startBare(r.away)
+			r.crash(r.lagging, simfs.Random)
+			r.startBare(r.lagging)
 			reset := r.replica().Log.Reset == 7
 			seen[reset] = true
 			require.True(t, reset || !done, "it was durable")
 			if reset {
 				require.NoError(t, r.openReset())
 			} else {
-				m := r.registers[r.away.id-1]
+				m := r.registers[r.lagging.id-1]
 				m.present = nil
-				require.NoError(t, r.open(r.away, &raftlog.AppliedState{}))
+				require.NoError(t, r.open(r.lagging, &raftlog.AppliedState{}))
 			}
-			r.net.isolate(r.away.id, false)
+			r.net.isolate(r.lagging.id, false)
 			r.agree()
 		})
 	}
@@ -207,35 +207,35 @@ func TestACrashDuringAReset(t *testing.T) {
 }
 
 // Concurrent requests wait for a reset that is being written.
-func TestAResetAndOthers(t *testing.T) {
+func TestRequestsWaitForReset(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		r := newReplaced(t, 3)
+		r := newResetFixture(t, 3)
 		defer r.stopAll()
 		ctx := context.Background()
-		id := replicaOf(1, r.away.id)
-		require.NoError(t, r.away.host.CloseGroup(ctx, id))
-		release := stallSyncs(r.away)
+		id := replicaOf(1, r.lagging.id)
+		require.NoError(t, r.lagging.host.CloseGroup(ctx, id))
+		release := stallSyncs(r.lagging)
 		defer release()
 		impatient, cancel := withTimeout(time.Second)
 		defer cancel()
-		err := r.away.host.ResetGroup(impatient, id, r.begin, r.term)
+		err := r.lagging.host.ResetGroup(impatient, id, r.begin, r.term)
 		require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(err))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorIs(t, r.openReset(), raftlog.ErrReplicaOpen)
 		aside := make(chan error, 1)
-		go func() { aside <- r.away.host.SetAside(ctx, id) }()
+		go func() { aside <- r.lagging.host.SetAside(ctx, id) }()
 		virtual.Sleep(tick)
 		release()
 		require.NoError(t, <-aside)
 		require.Equal(t, uint64(7), r.replica().Log.Reset, "first the one, then the other")
 		require.ErrorIs(t, r.openReset(), raftlog.ErrSetAside)
-		require.ErrorIs(t, r.away.host.ResetGroup(ctx, id, r.begin, r.term), raftlog.ErrRefused)
-		require.NoError(t, r.away.host.Failed())
+		require.ErrorIs(t, r.lagging.host.ResetGroup(ctx, id, r.begin, r.term), raftlog.ErrRefused)
+		require.NoError(t, r.lagging.host.Failed())
 	})
 }
 
 // An empty replica learns the nodes of its peers from their messages.
-func TestPlacesAreLearnt(t *testing.T) {
+func TestPeersAreLearnedFromMessages(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, 3, 1)
 		defer c.stopAll()
@@ -250,7 +250,7 @@ func TestPlacesAreLearnt(t *testing.T) {
 		require.NoError(t, err)
 		n.ledgers[1] = l
 		n.setGroup(1, g)
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		require.Equal(t, []string{"x"}, c.settle(1))
 		require.NotEmpty(t, n.host.Stats().MessagesSent)
 	})

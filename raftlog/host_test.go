@@ -18,7 +18,7 @@ func TestHostsReplicate(t *testing.T) {
 		defer c.stopAll()
 		for _, g := range c.groups {
 			for i := range 50 {
-				p := c.must(g, fmt.Sprintf("%v record %d", g, i))
+				p := c.mustPropose(g, fmt.Sprintf("%v record %d", g, i))
 				require.EqualValues(t, i, p.Result.BaseOffset)
 				require.Equal(t, i, p.Result.Value)
 			}
@@ -47,7 +47,7 @@ func TestOneNode(t *testing.T) {
 		c := startCluster(t, 1, 1, 2)
 		defer c.stopAll()
 		for i := range 20 {
-			c.must(1, fmt.Sprint(i))
+			c.mustPropose(1, fmt.Sprint(i))
 		}
 		ctx, cancel := withTimeout(time.Second)
 		defer cancel()
@@ -59,11 +59,11 @@ func TestOneNode(t *testing.T) {
 }
 
 // ProposeIn accepts a proposal only in the given term.
-func TestAProposalOfOneLeadership(t *testing.T) {
+func TestProposeIn(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		g := c.nodes[0].groups[1]
 		in := func(term raftlog.Term) raftlog.Proposal {
 			done := make(chan raftlog.Proposal, 1)
@@ -87,7 +87,7 @@ func TestFollowerNamesTheLeader(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		leader := c.leader(1)
 		c.settle(1)
 		for _, n := range c.nodes {
@@ -111,7 +111,7 @@ func TestMessagesForOthersAreDropped(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 2)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		n := c.nodes[0]
 		group := n.group(1)
 		const lives, stranger = raftlog.NodeID(2), raftlog.NodeID(3)
@@ -145,7 +145,7 @@ func TestMessagesForOthersAreDropped(t *testing.T) {
 		require.Equal(t, 12, kinds, "a kind that travels has been added: is it dropped, too?")
 		virtual.Sleep(3 * time.Second)
 		require.Equal(t, before.Term, group.Status().Term)
-		c.must(1, "y")
+		c.mustPropose(1, "y")
 	})
 }
 
@@ -153,7 +153,7 @@ func TestProposeSyncedNeedsOnlyTheLocalJournal(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		before := c.must(1, "a").Index
+		before := c.mustPropose(1, "a").Index
 		leader := c.leader(1)
 		c.net.isolate(leader.id, true)
 		synced, done := make(chan uint64, 2), make(chan raftlog.Proposal, 1)

@@ -9,12 +9,12 @@ import (
 // journalQueue batches frames into rounds. The writer has at most one round, and frames that
 // arrive meanwhile form the next.
 type journalQueue struct {
-	rounds      chan *round // to the writer
-	flying      bool        // the writer has a round
-	flyingTicks int         // ticks since the writer got it
-	filling     *round
-	number      uint64 // of filling, from 1
-	spare       *round
+	rounds       chan *round // to the writer
+	writing      bool        // the writer has a round
+	writingTicks int         // ticks since the writer got it
+	filling      *round
+	number       uint64 // of filling, from 1
+	spare        *round
 
 	// A rotation is due when CutJournal requested one (cut) or the generation is full, but
 	// never while a checkpoint is in progress. A full generation must also have grown by as
@@ -111,7 +111,7 @@ func (l *loop) afterAll(f func(error)) {
 func (l *loop) startRound() {
 	q := &l.journal
 	r := q.filling
-	if q.flying || l.h.failed.Load() != nil {
+	if q.writing || l.h.failed.Load() != nil {
 		return
 	}
 	mark := q.idleTicks >= markAfterTicks && (q.unproven || len(r.frames) > 0)
@@ -125,7 +125,7 @@ func (l *loop) startRound() {
 	}
 	q.unproven = r.urgent || r.rotate
 	q.idleTicks = 0
-	q.flying = true
+	q.writing = true
 	q.filling, q.spare = q.spare, nil
 	q.number++
 	q.rounds <- r
@@ -238,8 +238,8 @@ const syncEndEvery = time.Second
 // roundDone processes a finished round and notifies its waiters.
 func (l *loop) roundDone(r *round) {
 	q := &l.journal
-	q.flying = false
-	l.journalAnswers()
+	q.writing = false
+	l.noteRoundDone()
 	for _, a := range r.acks {
 		a.group.holdUnwritten(-a.bytes)
 	}
@@ -284,11 +284,11 @@ func (l *loop) durable(a ack, frames []storage.Frame) {
 	// Track it here, so that a rotation loses nothing.
 	lg.freeze()
 	for i := range frames {
-		thaw(lg.frozen, &frames[i])
+		applyFrame(lg.frozen, &frames[i])
 	}
 }
 
-// freeze saves the durable state of a failed core, which thaw then keeps current.
+// freeze saves the durable state of a failed core, which applyFrame then keeps current.
 func (g *groupLoop) freeze() {
 	if g.frozen == nil {
 		st := g.core.State()
@@ -316,9 +316,9 @@ func (l *loop) countRound(r *round) {
 	s.observeSync(r.took)
 }
 
-// thaw applies a durable frame to a frozen state. Applying frames again, in order, has no
+// applyFrame applies a durable frame to a frozen state. Applying frames again, in order, has no
 // effect.
-func thaw(st *storage.ReplicaState, f *storage.Frame) {
+func applyFrame(st *storage.ReplicaState, f *storage.Frame) {
 	if f.Replica != st.Replica || f.Kind != storage.FrameAppend {
 		return
 	}

@@ -21,7 +21,7 @@ func TestTransferLeadership(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		for range 4 {
 			old := c.leader(1)
 			to := c.nodes[int(old.id)%3]
@@ -31,7 +31,7 @@ func TestTransferLeadership(t *testing.T) {
 			cancel()
 			require.Less(t, time.Since(began), election)
 			require.Equal(t, to, c.leader(1))
-			c.must(1, "y")
+			c.mustPropose(1, "y")
 		}
 		// A transfer fails on a follower, and to a dead node.
 		old := c.leader(1)
@@ -44,7 +44,7 @@ func TestTransferLeadership(t *testing.T) {
 		err := old.groups[1].TransferLeadership(ctx, replicaOf(1, other.id))
 		require.ErrorIs(t, err, raftlog.ErrTransferFailed)
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
-		c.must(1, "it leads on")
+		c.mustPropose(1, "it leads on")
 		require.ErrorIs(t, old.groups[1].TransferLeadership(ctx, 12345), raftlog.ErrNoTarget)
 	})
 }
@@ -56,12 +56,12 @@ func TestContexts(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		n := c.leader(1)
 		gate := make(chan struct{})
 		open := sync.OnceFunc(func() { close(gate) })
 		defer open()
-		n.ledgers[1].close(gate)
+		n.ledgers[1].blockApply(gate)
 		done := make(chan raftlog.Proposal, 1)
 		n.groups[1].Propose([]byte("y"), func(p raftlog.Proposal) { done <- p })
 		virtual.Sleep(tick)
@@ -163,7 +163,7 @@ func TestCloseHandsOver(t *testing.T) {
 		c := startCluster(t, 1, 3, 5)
 		defer c.stopAll()
 		for _, g := range c.groups {
-			c.must(g, "x")
+			c.mustPropose(g, "x")
 		}
 		n := c.leader(1)
 		ctx, cancel := withTimeout(5 * time.Second)
@@ -195,7 +195,7 @@ func TestCloseHandsOverToTheNext(t *testing.T) {
 			c := startCluster(t, 1, 5, 3)
 			defer c.stopAll()
 			for _, g := range c.groups {
-				c.must(g, "x")
+				c.mustPropose(g, "x")
 			}
 			n := c.leader(1)
 			others := slices.DeleteFunc(slices.Clone(c.nodes), func(o *node) bool { return o == n })
@@ -232,7 +232,7 @@ func TestCloseOfAFailingNode(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		n := c.leader(1)
 		c.net.isolate(n.id, true) // no transfer can succeed
 		closed := make(chan error, 1)
@@ -258,7 +258,7 @@ func TestCloseTwiceBehindAStuckSync(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		n := c.nodes[0]
 		release := stallSyncs(n)
 		defer release()
@@ -295,19 +295,19 @@ func TestHostsShareNothing(t *testing.T) {
 		a, b := startCluster(t, 1, 3, 2), startCluster(t, 2, 3, 2)
 		defer a.stopAll()
 		defer b.stopAll()
-		a.must(1, "a")
-		b.must(1, "b")
+		a.mustPropose(1, "a")
+		b.mustPropose(1, "b")
 		b.settle(1)
 		b.settle(2)
 		before := b.nodes[0].host.Stats()
 		for i := range 100 {
-			a.must(1, fmt.Sprint(i))
+			a.mustPropose(1, fmt.Sprint(i))
 		}
 		after := b.nodes[0].host.Stats()
 		require.Equal(t, before.Proposals, after.Proposals)
 		require.Equal(t, before.EntriesApplied, after.EntriesApplied)
 		a.stopAll()
-		b.must(1, "c")
+		b.mustPropose(1, "c")
 		require.Equal(t, []string{"b", "c"}, b.settle(1))
 		require.Equal(t, before.EntriesApplied+1, b.nodes[0].host.Stats().EntriesApplied)
 		require.Equal(t, before.ElectionsWon, b.nodes[0].host.Stats().ElectionsWon)
@@ -320,7 +320,7 @@ func TestGroupsComeAndGo(t *testing.T) {
 		c := startCluster(t, 1, 3, 4)
 		defer c.stopAll()
 		for _, g := range c.groups {
-			c.must(g, "x")
+			c.mustPropose(g, "x")
 			c.settle(g)
 		}
 		n := c.nodes[0]
@@ -329,7 +329,7 @@ func TestGroupsComeAndGo(t *testing.T) {
 		rotate := func() {
 			before := n.host.Stats().Rotations
 			for i := 0; n.host.Stats().Rotations < before+3; i++ {
-				c.must(4, fmt.Sprint(i, strings.Repeat("y", 3000)))
+				c.mustPropose(4, fmt.Sprint(i, strings.Repeat("y", 3000)))
 			}
 		}
 		require.NoError(t, n.host.CloseGroup(ctx, replicaOf(1, 1)))
@@ -351,7 +351,7 @@ func TestGroupsComeAndGo(t *testing.T) {
 		require.NoError(t, err)
 		n.ledgers[1] = again
 		n.setGroup(1, group)
-		c.must(1, "reopened")
+		c.mustPropose(1, "reopened")
 		require.Equal(t, []string{"x", "reopened"}, c.settle(1))
 
 		// After a restart all replicas are dormant, and rotations preserve one that is never
@@ -408,7 +408,7 @@ func TestManyGroups(t *testing.T) {
 		for _, g := range c.groups {
 			wg.Go(func() {
 				for i := range 3 {
-					c.must(g, fmt.Sprint(g, i))
+					c.mustPropose(g, fmt.Sprint(g, i))
 				}
 			})
 		}
@@ -438,7 +438,7 @@ func TestStrayFrames(t *testing.T) {
 		host.HandleFrame(2, []byte{9, 9, 9})
 		host.HandleFrame(2, []byte{1, 3})
 		require.EqualValues(t, 3, host.Stats().FramesMalformed)
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 	})
 }
 
@@ -475,7 +475,7 @@ func TestConfig(t *testing.T) {
 
 // Calls that race with shutdown may return before the loop responds. The race detector checks
 // that they share no memory with it.
-func TestCallsBesideTheEnd(t *testing.T) {
+func TestCallsRaceWithShutdown(t *testing.T) {
 	for seed := range uint64(seeds(100, 30)) {
 		bubble(t, func(t *testing.T) {
 			c := startCluster(t, seed, 1, 3)

@@ -22,7 +22,7 @@ func TestIsolatedLeader(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "before")
+		c.mustPropose(1, "before")
 		c.settle(1)
 		old := c.leader(1)
 		c.net.isolate(old.id, true)
@@ -59,9 +59,9 @@ func TestIsolatedLeader(t *testing.T) {
 		}
 		require.Greater(t, unknown, len(accepted)/2)
 		require.LessOrEqual(t, time.Duration(last.Load()), 2*election+tick)
-		c.must(1, "after")
+		c.mustPropose(1, "after")
 		c.net.isolate(old.id, false)
-		c.must(1, "healed")
+		c.mustPropose(1, "healed")
 		require.Equal(t, []string{"before", "after", "healed"}, c.settle(1))
 	})
 }
@@ -79,8 +79,8 @@ func TestOverload(t *testing.T) {
 			cfg.MaxUncommittedBytesPerNode = 96 << 10
 		}
 		c.startAll()
-		c.must(1, "x")
-		c.must(2, "x")
+		c.mustPropose(1, "x")
+		c.mustPropose(2, "x")
 		n := c.leader(1)
 		if c.leader(2) != n {
 			ctx, cancel := withTimeout(5 * election)
@@ -116,7 +116,7 @@ func TestOverload(t *testing.T) {
 		require.EqualValues(t, 400, overloaded.Load()+other.Load())
 		require.Zero(t, n.host.Stats().UncommittedBytes)
 		c.net.isolate(n.id, false)
-		c.must(1, "y")
+		c.mustPropose(1, "y")
 		// A proposal above the limit is accepted if no other is pending.
 		require.NoError(t, c.leader(1).propose(1, strings.Repeat("y", 128<<10)).Err)
 		c.settle(1)
@@ -141,7 +141,7 @@ func TestTooLarge(t *testing.T) {
 		require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(p.Err))
 		require.Zero(t, n.host.Stats().UncommittedBytes)
 		require.Zero(t, n.host.Stats().Overloads)
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		require.Equal(t, []string{"x"}, c.settle(1))
 	})
 }
@@ -154,19 +154,19 @@ func TestSlowApply(t *testing.T) {
 		c := startCluster(t, 1, 3, 3)
 		defer c.stopAll()
 		for _, g := range c.groups {
-			c.must(g, "before")
+			c.mustPropose(g, "before")
 		}
 		gate := make(chan struct{})
 		open := sync.OnceFunc(func() { close(gate) })
 		defer open()
 		for _, n := range c.nodes {
-			n.ledgers[1].close(gate)
+			n.ledgers[1].blockApply(gate)
 		}
 		slow := make(chan raftlog.Proposal, 1)
 		c.leader(1).groups[1].Propose([]byte("slow"), func(p raftlog.Proposal) { slow <- p })
 		for i := range 30 {
-			c.must(2, fmt.Sprint(i))
-			c.must(3, fmt.Sprint(i))
+			c.mustPropose(2, fmt.Sprint(i))
+			c.mustPropose(3, fmt.Sprint(i))
 		}
 		c.settle(2)
 		select {
@@ -190,14 +190,14 @@ func TestUnwrittenBytesAreBounded(t *testing.T) {
 		defer c.stopAll()
 		c.config = func(cfg *raftlog.Config) { cfg.MaxUnwrittenBytes = 16 << 10 }
 		c.startAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		c.settle(1)
 		leader := c.leader(1)
 		slow := c.nodes[int(leader.id)%3]
 		release := stallSyncs(slow)
 		defer release()
 		for range 100 {
-			c.must(1, strings.Repeat("x", 2000))
+			c.mustPropose(1, strings.Repeat("x", 2000))
 		}
 		require.NotZero(t, slow.host.Stats().MessagesDropped)
 		release()
@@ -226,7 +226,7 @@ func unappliedBytesAreBounded(t *testing.T, slowGroups []raftlog.GroupID) {
 	}
 	c.startAll()
 	for _, g := range c.groups {
-		c.must(g, "x")
+		c.mustPropose(g, "x")
 		c.settle(g)
 	}
 	slow := c.nodes[int(c.leader(1).id)%3]
@@ -241,13 +241,13 @@ func unappliedBytesAreBounded(t *testing.T, slowGroups []raftlog.GroupID) {
 	open := sync.OnceFunc(func() { close(gate) })
 	defer open()
 	for _, g := range slowGroups {
-		slow.ledgers[g].close(gate)
+		slow.ledgers[g].blockApply(gate)
 	}
 	for range 100 {
 		for _, g := range slowGroups {
-			c.must(g, strings.Repeat("x", 2000))
+			c.mustPropose(g, strings.Repeat("x", 2000))
 		}
-		c.must(2, "y")
+		c.mustPropose(2, "y")
 		require.LessOrEqual(t, slow.host.Stats().UnappliedBytes, int64(20<<10))
 	}
 	s := slow.groups[1].Status()

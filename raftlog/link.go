@@ -115,7 +115,7 @@ func (k *link) nextPing(process uint64, limit int) ping {
 // A ping is the frame that hosts exchange once Config.Sleep is enabled.
 //
 //	ping    version 1 (= 3) | flags v | process v | session v | echo v | sequence v | record ...
-//	record  kind v | group v | from v | to v | nap v | term v | index v
+//	record  kind v | group v | from v | to v | period v | term v | index v
 //	flags   bit 0 busy | bit 1 full | bits 8 to 39 election timeout in milliseconds
 //
 // "1" is one byte and "v" an unsigned varint. Kind 1 is sleep and kind 2 is wake, which
@@ -152,7 +152,7 @@ type sleepRecord struct {
 	kind     sleepKind
 	group    GroupID
 	from, to ReplicaID
-	nap      uint64 // see nap.id
+	periodID uint64 // see sleepPeriod.id
 	term     Term
 	index    Index // the leader's last entry, which is committed
 }
@@ -180,7 +180,7 @@ func (p ping) encode() []byte {
 	b := append(make([]byte, 0, maxSleepRecordBytes), pingVersion)
 	b = appendUvarints(b, flags, p.process, p.session, p.echo, p.sequence)
 	for _, r := range p.records {
-		b = appendUvarints(b, uint64(r.kind), uint64(r.group), uint64(r.from), uint64(r.to), r.nap, uint64(r.term), uint64(r.index))
+		b = appendUvarints(b, uint64(r.kind), uint64(r.group), uint64(r.from), uint64(r.to), r.periodID, uint64(r.term), uint64(r.index))
 	}
 	return b
 }
@@ -197,11 +197,11 @@ func decodePing(frame []byte) (p ping, err error) {
 	p.busy, p.full = flags&pingFlagBusy != 0, flags&pingFlagFull != 0
 	p.timeout = time.Duration(uint32(flags>>pingTimeoutShift)) * time.Millisecond
 	for r.more() {
-		var kind, group, from, to, nap, term, index uint64
-		if !r.uvarints(&kind, &group, &from, &to, &nap, &term, &index) {
+		var kind, group, from, to, periodID, term, index uint64
+		if !r.uvarints(&kind, &group, &from, &to, &periodID, &term, &index) {
 			return ping{}, fmt.Errorf("%w: sleep record", errFrame)
 		}
-		p.records = append(p.records, sleepRecord{sleepKind(kind), GroupID(group), ReplicaID(from), ReplicaID(to), nap, Term(term), Index(index)})
+		p.records = append(p.records, sleepRecord{sleepKind(kind), GroupID(group), ReplicaID(from), ReplicaID(to), periodID, Term(term), Index(index)})
 	}
 	return p, nil
 }

@@ -13,8 +13,8 @@ import (
 
 func goldenPing() ping {
 	return ping{busy: true, process: 1<<64 - 1, session: 1 << 40, echo: 7, sequence: 300, records: []sleepRecord{
-		{kind: recordSleep, group: 2, from: 3, to: 400, nap: 5, term: 6, index: 1 << 33},
-		{kind: recordWake, group: 1 << 60, from: 8, to: 9, nap: 10},
+		{kind: recordSleep, group: 2, from: 3, to: 400, periodID: 5, term: 6, index: 1 << 33},
+		{kind: recordWake, group: 1 << 60, from: 8, to: 9, periodID: 10},
 	}}
 }
 
@@ -117,7 +117,7 @@ func TestSuccessionRanksDifferAndSpread(t *testing.T) {
 func TestLeaderSleepsOnlyIfNextQuorumCheckPasses(t *testing.T) {
 	allowed := 0
 	for phase := range 20 {
-		b := newBench(t, CoreOptions{}, 1, 2, 3)
+		b := newCoreCluster(t, CoreOptions{}, 1, 2, 3)
 		leader := b.elect(1).core
 		b.tick(1, phase)
 		b.drop = func(anyMessage) bool { return true }

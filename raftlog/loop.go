@@ -31,32 +31,32 @@ type loop struct {
 
 	shortageTicks int // for which the store has lacked descriptors or space
 
-	groups  []*Group // open
-	dirty   []*Group // may have effects
-	clean   []*Group // reused for dirty
-	ticks   int
-	asked   map[ReplicaID]int // tick of the last call to Config.Removed for each unknown sender
-	dormant map[ReplicaID]storage.ReplicaState
-	parked  map[ReplicaID]*Group  // closing; the core still holds the current state
-	opening map[ReplicaID]GroupID // claimed by an OpenGroup
-	leaving map[ReplicaID]*leaving
-	rest    *inbox // the inbox that was left when the loop exited
+	groups        []*Group // open
+	dirty         []*Group // may have effects
+	clean         []*Group // reused for dirty
+	ticks         int
+	removalChecks map[ReplicaID]int // tick of the last call to Config.Removed for each unknown sender
+	dormant       map[ReplicaID]storage.ReplicaState
+	parked        map[ReplicaID]*Group  // closing; the core still holds the current state
+	opening       map[ReplicaID]GroupID // claimed by an OpenGroup
+	leaving       map[ReplicaID]*leaving
+	rest          *inbox // the inbox that was left when the loop exited
 
 	checksumReads []checksumRead // the first is in progress
 
-	byID    map[GroupID]*Group // open
-	links   links
-	awake   []*Group // ticked; each tick drops those that have closed or fallen asleep
-	reviews []*Group // affected by a link change, in order of reviewAt
-	naps    uint64   // last nap id
+	byID        map[GroupID]*Group // open
+	links       links
+	awake       []*Group // ticked; each tick drops those that have closed or fallen asleep
+	reviews     []*Group // affected by a link change, in order of reviewAt
+	lastSleepID uint64   // ID of the last sleepPeriod
 }
 
 // groupLoop is the state of a group that only the loop may access.
 type groupLoop struct {
-	core  *Core
-	place int // in loop.groups
-	dirty bool
-	sleep groupSleep
+	core     *Core
+	position int // in loop.groups
+	dirty    bool
+	sleep    groupSleep
 
 	commits        groupCommits
 	campaignsFirst bool // see Group.CampaignFirst
@@ -90,7 +90,7 @@ func newLoop(h *Host) *loop {
 	l := &loop{
 		h: h, ticker: h.cfg.Clock.NewTicker(h.cfg.Tick), spare: new(inbox),
 		out:     newOutbox(h.cfg.Sender, h.cfg.MaxFrameBytes, &h.stats),
-		journal: newJournalQueue(), asked: map[ReplicaID]int{},
+		journal: newJournalQueue(), removalChecks: map[ReplicaID]int{},
 		dormant: map[ReplicaID]storage.ReplicaState{}, parked: map[ReplicaID]*Group{}, opening: map[ReplicaID]GroupID{},
 		leaving: map[ReplicaID]*leaving{}, byID: map[GroupID]*Group{},
 	}
@@ -162,7 +162,7 @@ func (l *loop) tick() {
 	l.checkLinks()
 	l.awake = slices.DeleteFunc(l.awake, func(g *Group) bool {
 		s := &g.loop.sleep
-		if s.listed = g.loop.open(l) && s.nap == nil && !l.trySleep(g); s.listed {
+		if s.listed = g.loop.open(l) && s.period == nil && !l.trySleep(g); s.listed {
 			l.tickGroup(g, expire)
 		}
 		return !s.listed
@@ -179,7 +179,7 @@ func (l *loop) tickGroup(g *Group, expire bool) {
 	refresh := true
 	switch paused := l.waitsForBusyNode(g); {
 	case l.mayCoast(g):
-		refresh = (l.ticks+g.loop.place)%core.opts.coastTicks() == 0
+		refresh = (l.ticks+g.loop.position)%core.opts.coastTicks() == 0
 		core.coast(refresh, paused)
 	case paused:
 		core.tickPaused()
@@ -215,10 +215,10 @@ func (l *loop) turn() {
 		l.taken, l.spare = l.h.mailbox.take(l.spare), nil
 	}
 	in := l.taken
-	l.takeIn(in)
+	l.dispatch(in)
 	in.reset()
 	l.taken, l.spare = nil, in
-	l.look()
+	l.processDirty()
 	if l.h.failed.Load() == nil {
 		l.out.flush()
 		l.catchUp.schedule()
@@ -226,9 +226,9 @@ func (l *loop) turn() {
 	l.startRound()
 }
 
-// takeIn dispatches the contents of an inbox. It clears each item first, so that it can resume
+// dispatch dispatches the contents of an inbox. It clears each item first, so that it can resume
 // after a panic. Only a failed round may be completed twice.
-func (l *loop) takeIn(in *inbox) {
+func (l *loop) dispatch(in *inbox) {
 	if in.round != nil {
 		l.roundDone(in.round)
 		in.round = nil
@@ -280,26 +280,26 @@ func (l *loop) message(m inboundMessage) {
 			l.catchUp.observe(m.group, m.m)
 		}
 		if from := ReplicaID(m.m.GetFrom()); l.h.cfg.Removed != nil && !m.group.loop.core.lists(from) {
-			l.stranger(m.node, notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from})
+			l.checkRemoved(m.node, notice{kind: noticeRemoved, group: m.group.id, from: m.group.replica, to: from})
 		}
 	}
 }
 
 // open reports whether the group is open.
 func (g *groupLoop) open(l *loop) bool {
-	return g.place < len(l.groups) && &l.groups[g.place].loop == g
+	return g.position < len(l.groups) && &l.groups[g.position].loop == g
 }
 
-// look processes the effects of all dirty groups. A group with further effects stays dirty for
+// processDirty processes the effects of all dirty groups. A group with further effects stays dirty for
 // the next turn.
-func (l *loop) look() {
+func (l *loop) processDirty() {
 	work := l.dirty
 	l.dirty = l.clean[:0]
 	for i, g := range work {
 		work[i] = nil
 		g.loop.dirty = false
 		if g.loop.open(l) {
-			l.lookAt(g)
+			l.processEffects(g)
 		}
 	}
 	l.clean = work
@@ -308,7 +308,7 @@ func (l *loop) look() {
 	}
 }
 
-func (l *loop) lookAt(g *Group) {
+func (l *loop) processEffects(g *Group) {
 	e, core := &l.effects, g.loop.core
 	core.Effects(e)
 	if hook := l.h.cfg.StepHook; hook != nil && l.h.failed.Load() == nil {
@@ -339,7 +339,7 @@ func (l *loop) lookAt(g *Group) {
 		l.readEvent(g, r)
 	}
 	if core.retired {
-		l.answerReads(g)
+		l.completeReads(g)
 	}
 	for _, ev := range e.Changes {
 		l.changeEvent(g, ev)
@@ -448,12 +448,12 @@ func (l *loop) readEvent(g *Group, e ReadEvent) {
 	default:
 		r.index = e.Index
 		g.loop.confirmed = append(g.loop.confirmed, r)
-		l.answerReads(g)
+		l.completeReads(g)
 	}
 }
 
-// answerReads completes the reads whose index is applied.
-func (l *loop) answerReads(g *Group) {
+// completeReads completes the reads whose index is applied.
+func (l *loop) completeReads(g *Group) {
 	applied := Index(g.applied.Load())
 	kept := g.loop.confirmed[:0]
 	for _, r := range g.loop.confirmed {
@@ -476,8 +476,8 @@ func (l *loop) applied(a applyDone) {
 	g := a.group
 	g.loop.core.tail.keep = int(min(l.h.cfg.KeepBytes, l.h.cfg.KeepBytesPerNode/int64(max(1, len(l.groups)))))
 	g.loop.core.Applied(a.last, a.log)
-	l.answerReads(g)
-	l.answerFlushes(g)
+	l.completeReads(g)
+	l.completeFlushes(g)
 	if g.loop.open(l) {
 		l.touch(g)
 	}

@@ -115,7 +115,7 @@ func (l *loop) beat() {
 		return
 	}
 	for _, g := range l.awake {
-		if g.loop.leading && g.loop.sleep.nap == nil && g.loop.open(l) {
+		if g.loop.leading && g.loop.sleep.period == nil && g.loop.open(l) {
 			g.loop.core.stepLocal(pb.MsgBeat)
 			l.mark(g)
 		}

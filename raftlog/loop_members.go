@@ -54,7 +54,7 @@ func (l *loop) checkTransfers(g *Group) {
 		switch {
 		case !t.resign || !s.Role.IsLeader():
 			t.done <- err
-		case g.loop.core.yielding.resigned:
+		case g.loop.core.resignation.resigned:
 			kept = append(kept, t)
 		default: // no other voter is left
 			t.done <- Retry(ErrNoTarget)
@@ -100,7 +100,7 @@ func (l *loop) behind(g *Group, r ReplicaID) {
 func (l *loop) notice(n inboundNotice) {
 	g := n.group
 	if g == nil {
-		l.stranger(n.node, n.notice)
+		l.checkRemoved(n.node, n.notice)
 		return
 	}
 	if !g.loop.open(l) {
@@ -122,38 +122,38 @@ func (l *loop) notice(n inboundNotice) {
 		if err != nil {
 			l.failGroup(g, err)
 		}
-	case n.kind == noticeRemoved && !core.retired && core.Failed() == nil && l.believes(g):
+	case n.kind == noticeRemoved && !core.retired && core.Failed() == nil && l.acceptsRemoval(g):
 		g.logger().Info("this replica was removed from its group", zap.Stringer("peer", n.node))
 		core.Remove()
 		l.touch(g)
 	}
 }
 
-// believes reports whether g should accept a notice of its removal. The sender's metadata may
+// acceptsRemoval reports whether g should accept a notice of its removal. The sender's metadata may
 // be corrupt, so a partition replica waits until the local metadata agrees. A replica of the
 // metadata group cannot wait, since it receives no updates after its removal.
-func (l *loop) believes(g *Group) bool {
+func (l *loop) acceptsRemoval(g *Group) bool {
 	return g.id == MetadataGroup || l.h.cfg.Removed == nil || l.h.cfg.Removed(g.id, g.replica)
 }
 
-// askAgain is the minimum interval between calls to Config.Removed for one replica. askedAtMost
+// removalCheckInterval is the minimum interval between calls to Config.Removed for one replica. maxRemovalChecks
 // is the number of replicas for which the last call is remembered.
 const (
-	askAgain    = time.Second
-	askedAtMost = 1024
+	removalCheckInterval = time.Second
+	maxRemovalChecks     = 1024
 )
 
-// stranger handles a sender that is in no locally known configuration. It sends the notice n if
+// checkRemoved handles a sender that is in no locally known configuration. It sends the notice n if
 // Config.Removed confirms that the sender was removed.
-func (l *loop) stranger(node NodeID, n notice) {
-	every := int((askAgain + l.h.cfg.Tick - 1) / l.h.cfg.Tick)
-	if at, ok := l.asked[n.to]; ok && l.ticks-at < every {
+func (l *loop) checkRemoved(node NodeID, n notice) {
+	every := int((removalCheckInterval + l.h.cfg.Tick - 1) / l.h.cfg.Tick)
+	if at, ok := l.removalChecks[n.to]; ok && l.ticks-at < every {
 		return
 	}
-	if len(l.asked) >= askedAtMost {
-		clear(l.asked)
+	if len(l.removalChecks) >= maxRemovalChecks {
+		clear(l.removalChecks)
 	}
-	l.asked[n.to] = l.ticks
+	l.removalChecks[n.to] = l.ticks
 	if l.h.cfg.Removed(n.group, n.to) {
 		l.out.notify(node, n)
 	}

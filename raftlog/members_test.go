@@ -53,8 +53,8 @@ func TestARemovedReplicaLearnsOfIt(t *testing.T) {
 			}
 		}
 		c.startAll()
-		c.must(1, "before")
-		c.must(2, "before")
+		c.mustPropose(1, "before")
+		c.mustPropose(2, "before")
 		out := c.follower(1)
 		c.net.isolate(out.id, true)
 		virtual.Sleep(3 * election)
@@ -79,7 +79,7 @@ func TestARemovedReplicaLearnsOfIt(t *testing.T) {
 		_, err = out.group(1).ReadIndex(context.Background())
 		require.ErrorIs(t, err, raftlog.ErrRemoved)
 		require.NotEqual(t, raftlog.RoleRemoved, out.group(2).Status().Role)
-		c.must(1, "after")
+		c.mustPropose(1, "after")
 		out.host.Retire()
 		c.until("it is in the other one still", func() bool { return out.group(2).Status().Role == raftlog.RoleRemoved })
 		c.until("the others do not lead it", func() bool {
@@ -93,11 +93,11 @@ func TestARemovedReplicaLearnsOfIt(t *testing.T) {
 // notified periodically that it needs a snapshot.
 //
 // Property: R24, R32
-func TestAJoinerIsToldThatItIsBehind(t *testing.T) {
+func TestNewReplicaIsNotifiedToFetchSnapshot(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		n := &node{id: 4, disk: simfs.New(77)}
 		store, err := storage.Open(storage.Config{FS: n.disk, Dir: path.Join("/node", "4"), JournalFileSize: 64 << 10})
 		require.NoError(t, err)
@@ -106,10 +106,10 @@ func TestAJoinerIsToldThatItIsBehind(t *testing.T) {
 		require.NoError(t, err)
 		defer host.Abort()
 		c.net.set(4, host)
-		told := make(chan raftlog.NodeID, 100)
+		notified := make(chan raftlog.NodeID, 100)
 		g, err := host.OpenGroup(raftlog.GroupOptions{
 			Group: 1, Replica: 104, Create: &raftlog.Begin{Dir: "groups/1"}, Machine: &ledger{},
-			OnBehind: func(leader raftlog.NodeID) { told <- leader },
+			OnBehind: func(leader raftlog.NodeID) { notified <- leader },
 		})
 		require.NoError(t, err)
 		lead := c.leader(1)
@@ -119,10 +119,10 @@ func TestAJoinerIsToldThatItIsBehind(t *testing.T) {
 		learner := raftlog.Change{ID: raftlog.ChangeID{1}, Learners: []raftlog.ReplicaID{104}}
 		require.NoError(t, lead.group(1).ChangeMembers(context.Background(), learner))
 		require.Equal(t, []raftlog.ReplicaID{104}, lead.group(1).Status().Conf.Learners)
-		c.until("it is never told", func() bool { return len(told) > 0 })
-		require.Equal(t, lead.id, <-told)
+		c.until("it is never told", func() bool { return len(notified) > 0 })
+		require.Equal(t, lead.id, <-notified)
 		virtual.Sleep(10 * time.Second)
-		require.InDelta(t, 10, len(told), 2)
+		require.InDelta(t, 10, len(notified), 2)
 		s := g.Status()
 		require.Equal(t, raftlog.RoleObserver, s.Role)
 		require.Equal(t, replicaOf(1, lead.id), s.Leader)
@@ -185,7 +185,7 @@ func TestChangeMembersOutcomes(t *testing.T) {
 // The status is published before a request fails with a loss of leadership.
 //
 // Property: R14, R29
-func TestTheStatusIsAsNewAsAnAnswer(t *testing.T) {
+func TestStatusIsPublishedBeforeResults(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
@@ -205,7 +205,7 @@ func TestResign(t *testing.T) {
 		ctx := context.Background()
 		old := c.leader(1)
 		to := c.nodes[old.id%3]
-		c.must(1, "x")
+		c.mustPropose(1, "x")
 		start := time.Now()
 		require.NoError(t, old.group(1).Resign(ctx, replicaOf(1, to.id)))
 		c.until("no leader", func() bool { return to.group(1).Status().Role == raftlog.RoleLeaderActive })
@@ -222,7 +222,7 @@ func TestResign(t *testing.T) {
 		require.False(t, to.group(1).Status().Role.IsLeader())
 		require.NotEqual(t, to, c.leader(1))
 		c.net.isolate(to.id, false)
-		c.must(1, "z")
+		c.mustPropose(1, "z")
 	})
 }
 
@@ -230,7 +230,7 @@ func TestRemovalEndsConfirmedRead(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "first")
+		c.mustPropose(1, "first")
 		follower := c.nodes[0]
 		if follower == c.leader(1) {
 			follower = c.nodes[1]
@@ -240,7 +240,7 @@ func TestRemovalEndsConfirmedRead(t *testing.T) {
 		machine.mu.Lock()
 		machine.gate = gate
 		machine.mu.Unlock()
-		c.must(1, "second")
+		c.mustPropose(1, "second")
 
 		time.AfterFunc(time.Second, follower.host.Retire)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

@@ -60,7 +60,7 @@ func startLagging(t *testing.T, groups, entries int, config func(*raftlog.Config
 	c.net.isolate(lagging.id, true)
 	for _, g := range c.groups {
 		for i := range entries {
-			c.must(g, fmt.Sprintf("%1024d", i))
+			c.mustPropose(g, fmt.Sprintf("%1024d", i))
 		}
 	}
 	return c, lagging
@@ -167,7 +167,7 @@ func TestCatchUpReplacesDivergentEntries(t *testing.T) {
 		const entries = 100
 		c, third := startLagging(t, 1, 0, nil)
 		c.net.isolate(third.id, false)
-		c.must(1, "shared")
+		c.mustPropose(1, "shared")
 		c.settle(1)
 		old := c.leader(1)
 		c.net.isolate(old.id, true)
@@ -176,11 +176,11 @@ func TestCatchUpReplacesDivergentEntries(t *testing.T) {
 		}
 		virtual.Sleep(3 * election)
 		for i := range entries + 20 {
-			c.must(1, fmt.Sprintf("%100d", i))
+			c.mustPropose(1, fmt.Sprintf("%100d", i))
 		}
 		// The next leader starts probing at the end of its log.
 		require.NoError(t, c.leader(1).group(1).TransferLeadership(t.Context(), 0))
-		c.must(1, "last")
+		c.mustPropose(1, "last")
 		before := old.host.Stats().MessagesReceived
 		c.net.isolate(old.id, false)
 		require.Len(t, c.settle(1), entries+22)
@@ -219,7 +219,7 @@ func TestIdleGroupsReleaseEntries(t *testing.T) {
 			c := startCluster(t, 1, 3, 2)
 			defer c.stopAll()
 			for _, g := range c.groups {
-				c.must(g, strings.Repeat("x", size))
+				c.mustPropose(g, strings.Repeat("x", size))
 				c.settle(g)
 			}
 			retained := c.retainedEntries()
@@ -237,7 +237,7 @@ func TestAppliedEntriesAreBoundedPerNode(t *testing.T) {
 		defer c.stopAll()
 		for range 6 {
 			for _, g := range c.groups {
-				c.must(g, strings.Repeat("x", 1<<10))
+				c.mustPropose(g, strings.Repeat("x", 1<<10))
 			}
 		}
 		virtual.Sleep(tick)
@@ -261,7 +261,7 @@ func TestCatchUpIsPacedByWrites(t *testing.T) {
 				const g = raftlog.MetadataGroup + 1
 				c, lagging := startLagging(t, 2, 0, func(cfg *raftlog.Config) { cfg.MaxCatchUpBytes = 16 << 10 })
 				for i := range 48 {
-					c.must(g, fmt.Sprintf("%1024d", i))
+					c.mustPropose(g, fmt.Sprintf("%1024d", i))
 				}
 				virtual.Sleep(2 * time.Second)
 				c.net.isolate(lagging.id, false)
@@ -269,7 +269,7 @@ func TestCatchUpIsPacedByWrites(t *testing.T) {
 				for lagging.group(g).Status().Applied < c.leader(g).group(g).Status().Applied {
 					require.Less(t, time.Since(start), test.atMost)
 					if test.writeBytes > 0 {
-						c.must(g, strings.Repeat("x", test.writeBytes))
+						c.mustPropose(g, strings.Repeat("x", test.writeBytes))
 					}
 					virtual.Sleep(10 * time.Millisecond)
 				}

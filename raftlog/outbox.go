@@ -41,7 +41,7 @@ func newOutbox(sender Sender, maxFrame int, stats *counters) *outbox {
 // add queues a message for a node, and sends the current frame if it is full. Messages that
 // cannot be encoded are dropped and counted.
 func (o *outbox) add(to NodeID, group GroupID, m *pb.Message) {
-	class, _ := travels(m.GetType())
+	class, _ := trafficClass(m.GetType())
 	p := o.peers[to]
 	if p == nil {
 		p = &peerFrames{node: to}

@@ -96,7 +96,7 @@ func restartOwnState(t *testing.T, seed uint64) {
 		n.setGroup(1, group)
 		for i := range 30 + rng.IntN(60) {
 			data := fmt.Sprint(i, strings.Repeat("x", rng.IntN(1000)))
-			p := c.must(1, data)
+			p := c.mustPropose(1, data)
 			require.Equal(t, len(r.present), p.Result.Value)
 			want = append(want, data)
 			if rng.IntN(10) == 0 {
@@ -130,7 +130,7 @@ func TestReplayDuringDescriptorShortage(t *testing.T) {
 		n := c.nodes[0]
 		var last raftlog.Index
 		for range 100 { // several segments
-			last = c.must(1, strings.Repeat("x", 2000)).Index
+			last = c.mustPropose(1, strings.Repeat("x", 2000)).Index
 		}
 		n.host.CutJournal()
 		time.Sleep(time.Second)
@@ -158,7 +158,7 @@ func TestReplayDuringDescriptorShortage(t *testing.T) {
 		group, err := n.host.OpenGroup(o)
 		require.NoError(t, err)
 		n.setGroup(1, group)
-		c.must(1, "after")
+		c.mustPropose(1, "after")
 		require.Len(t, r.upTo(last)[last-2], 2000)
 	})
 }

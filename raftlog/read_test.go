@@ -111,7 +111,7 @@ func TestReadOnRestartedSingleVoter(t *testing.T) {
 		defer c.stopAll()
 		var last raftlog.Proposal
 		for i := range 30 {
-			last = c.must(1, fmt.Sprint(i))
+			last = c.mustPropose(1, fmt.Sprint(i))
 		}
 		n := c.nodes[0]
 		c.crash(n, simfs.Strict)
@@ -141,7 +141,7 @@ func TestPausedLeaderAnswersNoReads(t *testing.T) {
 			}
 		}
 		c.startAll()
-		c.must(1, "before")
+		c.mustPropose(1, "before")
 		old := c.leader(1)
 		gate := make(chan struct{})
 		open := sync.OnceFunc(func() { close(gate) })
@@ -187,15 +187,15 @@ func TestReadWaitsForApply(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "before")
+		c.mustPropose(1, "before")
 		leader := c.leader(1)
 		follower := c.nodes[int(leader.id)%3]
 		c.settle(1)
 		gate := make(chan struct{})
 		open := sync.OnceFunc(func() { close(gate) })
 		defer open()
-		follower.ledgers[1].close(gate)
-		p := c.must(1, "behind the gate")
+		follower.ledgers[1].blockApply(gate)
+		p := c.mustPropose(1, "behind the gate")
 
 		ctx, cancel := withTimeout(time.Second)
 		defer cancel()
@@ -213,19 +213,19 @@ func TestReadWaitsForApply(t *testing.T) {
 // An entry counts as applied only after StateMachine.Applied has returned.
 //
 // Property: R25
-func TestReadWaitsForTheStateMachineToShow(t *testing.T) {
+func TestReadWaitsForAppliedCallback(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		c.must(1, "before")
+		c.mustPropose(1, "before")
 		c.settle(1)
 		leader := c.leader(1)
 		follower := c.nodes[int(leader.id)%3]
-		curtain := make(chan struct{})
-		open := sync.OnceFunc(func() { close(curtain) })
+		appliedGate := make(chan struct{})
+		open := sync.OnceFunc(func() { close(appliedGate) })
 		defer open()
-		follower.ledgers[1].draw(curtain)
-		p := c.must(1, "behind the curtain")
+		follower.ledgers[1].blockApplied(appliedGate)
+		p := c.mustPropose(1, "behind the curtain")
 		virtual.Sleep(tick)
 		require.Contains(t, follower.ledgers[1].snapshot(), "behind the curtain")
 		at, _ := follower.groups[1].Readable()
@@ -241,13 +241,13 @@ func TestReadWaitsForTheStateMachineToShow(t *testing.T) {
 		at, err = follower.groups[1].ReadIndex(ctx)
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, at, p.Index)
-		require.GreaterOrEqual(t, follower.ledgers[1].showsUpTo(), p.Index)
+		require.GreaterOrEqual(t, follower.ledgers[1].publishedIndex(), p.Index)
 
 		// The proposer is not notified earlier either.
-		curtain = make(chan struct{})
-		open = sync.OnceFunc(func() { close(curtain) })
+		appliedGate = make(chan struct{})
+		open = sync.OnceFunc(func() { close(appliedGate) })
 		defer open()
-		leader.ledgers[1].draw(curtain)
+		leader.ledgers[1].blockApplied(appliedGate)
 		done := make(chan raftlog.Proposal, 1)
 		leader.groups[1].Propose([]byte("y"), func(p raftlog.Proposal) { done <- p })
 		virtual.Sleep(time.Second)
@@ -262,7 +262,7 @@ func TestReadable(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 3, 1)
 		defer c.stopAll()
-		p := c.must(1, "x")
+		p := c.mustPropose(1, "x")
 		c.settle(1)
 		leader := c.leader(1)
 		follower := c.nodes[int(leader.id)%3]
@@ -278,7 +278,7 @@ func TestReadable(t *testing.T) {
 		_, ok = follower.groups[1].Readable()
 		require.False(t, ok)
 		c.net.isolate(follower.id, false)
-		c.must(1, "y")
+		c.mustPropose(1, "y")
 		c.settle(1)
 		_, ok = follower.groups[1].Readable()
 		require.True(t, ok)

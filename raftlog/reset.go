@@ -57,7 +57,7 @@ func CheckReset(st storage.ReplicaState, begin Begin) (held bool, err error) {
 	case begin.Index < commit:
 		return refuse("snapshot is older than the local commit index %d", commit)
 	}
-	if _, err := changeable(begin.Conf, begin.Index); err != nil {
+	if _, err := newChanger(begin.Conf, begin.Index); err != nil {
 		return refuse("invalid snapshot configuration: %v", err)
 	}
 	term, has := durableTerm(&st, begin.Index)

@@ -12,7 +12,7 @@ import (
 // after the copy's end are kept, unless the copy shows that they were never committed.
 //
 // Property: I3, R6, R12
-func TestACopyTakesThePlaceOfALostLog(t *testing.T) {
+func TestRestoreReplacesLostLog(t *testing.T) {
 	conf := storage.ConfState{Voters: []ReplicaID{7, 8, 9}}
 	tail := []storage.Entry{{Index: 11, Term: 3}, {Index: 12, Term: 3}, {Index: 13, Term: 4}, {Index: 14, Term: 4}}
 	st := storage.ReplicaState{

@@ -10,17 +10,17 @@ import (
 // groupSleep is the loop's sleep state for one group. The package documentation
 // describes the protocol.
 type groupSleep struct {
-	nap    *nap  // nil while awake
-	listed bool  // in loop.awake
-	last   Index // end of the log at the last tick
-	quiet  int   // ticks since the log grew or the replica woke
+	period *sleepPeriod // nil while awake
+	listed bool         // in loop.awake
+	last   Index        // end of the log at the last tick
+	quiet  int          // ticks since the log grew or the replica woke
 
 	reviewAt int  // tick of the pending review, or 0
 	lostTerm Term // term whose leader was lost, until the review
 }
 
-// nap is one period of sleep of a replica. It is immutable.
-type nap struct {
+// sleepPeriod is one period of sleep of a replica. It is immutable.
+type sleepPeriod struct {
 	id       uint64 // chosen by the leader, so that a late wake record cannot end a later sleep
 	began    int    // the last tick that the core counted
 	partners []partner
@@ -55,8 +55,8 @@ func (l *loop) trySleep(g *Group) bool {
 		!core.leaderMaySleep(func(r ReplicaID) bool { return l.links.find(g.node(r)).up() }) {
 		return false
 	}
-	l.naps++
-	n := &nap{id: l.naps, began: l.ticks - 1}
+	l.lastSleepID++
+	n := &sleepPeriod{id: l.lastSleepID, began: l.ticks - 1}
 	for _, r := range slices.Concat(core.conf.Voters, core.conf.Learners) {
 		if r == g.replica {
 			continue
@@ -69,14 +69,14 @@ func (l *loop) trySleep(g *Group) bool {
 		n.partners = append(n.partners, partner{r, k, k.session})
 	}
 	for _, p := range n.partners {
-		p.send(sleepRecord{kind: recordSleep, group: g.id, from: g.replica, nap: n.id, term: core.hard.Term, index: core.last})
+		p.send(sleepRecord{kind: recordSleep, group: g.id, from: g.replica, periodID: n.id, term: core.hard.Term, index: core.last})
 	}
 	l.sleep(g, n)
 	return true
 }
 
-func (l *loop) sleep(g *Group, n *nap) {
-	g.loop.sleep.nap = n
+func (l *loop) sleep(g *Group, n *sleepPeriod) {
+	g.loop.sleep.period = n
 	for _, p := range n.partners {
 		p.link.sleepers++
 	}
@@ -89,15 +89,15 @@ func (l *loop) sleep(g *Group, n *nap) {
 // wake resumes ticking g if it is asleep, and notifies its partners.
 func (l *loop) wake(g *Group) {
 	s, core := &g.loop.sleep, g.loop.core
-	n := s.nap
+	n := s.period
 	if n == nil {
 		return
 	}
-	s.nap, s.quiet = nil, 0
+	s.period, s.quiet = nil, 0
 	core.ticks += l.ticks - n.began
 	for _, p := range n.partners {
 		p.link.sleepers--
-		p.send(sleepRecord{kind: recordWake, group: g.id, from: g.replica, nap: n.id})
+		p.send(sleepRecord{kind: recordWake, group: g.id, from: g.replica, periodID: n.id})
 		if p.session != nil {
 			core.heardWhileAsleep(p.replica, l.ticks-int(p.session.heard.Load()))
 		}
@@ -116,7 +116,7 @@ func (l *loop) listAwake(g *Group) {
 
 // sleepsThrough reports whether g is asleep and can ignore m.
 func (g *groupLoop) sleepsThrough(m *pb.Message) bool {
-	n, from := g.sleep.nap, ReplicaID(m.GetFrom())
+	n, from := g.sleep.period, ReplicaID(m.GetFrom())
 	switch {
 	case n == nil:
 		return false
@@ -133,33 +133,33 @@ func (l *loop) receiveSleepRecord(k *link, r sleepRecord) {
 	known := g != nil && g.replica == r.to && g.node(r.from) == k.node
 	switch r.kind {
 	case recordWake:
-		if known && g.loop.sleep.nap != nil && g.loop.sleep.nap.id == r.nap {
+		if known && g.loop.sleep.period != nil && g.loop.sleep.period.id == r.periodID {
 			l.wake(g)
 		}
 	case recordSleep:
 		leader := partner{r.from, k, k.session}
 		if known {
 			l.wake(g)
-			l.lookNow(g)
+			l.processIfDirty(g)
 		}
 		if known && g.loop.core.followerMaySleep(r.from, r.term, r.index) {
-			l.sleep(g, &nap{id: r.nap, began: l.ticks, partners: []partner{leader}})
+			l.sleep(g, &sleepPeriod{id: r.periodID, began: l.ticks, partners: []partner{leader}})
 		} else {
-			leader.send(sleepRecord{kind: recordWake, group: r.group, from: r.to, nap: r.nap})
+			leader.send(sleepRecord{kind: recordWake, group: r.group, from: r.to, periodID: r.periodID})
 		}
 	}
 }
 
-// lookNow handles the effects of messages stepped earlier in this turn.
-func (l *loop) lookNow(g *Group) {
+// processIfDirty handles the effects of messages stepped earlier in this turn.
+func (l *loop) processIfDirty(g *Group) {
 	if g.loop.dirty {
-		l.lookAt(g)
+		l.processEffects(g)
 	}
 }
 
 // age advances a status published during the sleep to tick now. A ping from a partner's node
 // counts as contact with the partner.
-func (n *nap) age(s *Status, now int) {
+func (n *sleepPeriod) age(s *Status, now int) {
 	slept := now - n.began
 	older := func(since int) int {
 		if since < 0 {
@@ -192,7 +192,7 @@ const reviewsPerTick = 256
 // linkChanged schedules a review of each group that the events affect.
 func (l *loop) linkChanged(k *link, events linkEvents) {
 	for _, g := range l.groups {
-		n := g.loop.sleep.nap
+		n := g.loop.sleep.period
 		depends := n != nil && slices.ContainsFunc(n.partners, func(p partner) bool { return p.link == k })
 		switch {
 		case g.id == MetadataGroup:
@@ -208,7 +208,7 @@ func (l *loop) linkChanged(k *link, events linkEvents) {
 // nodeLost reacts to the loss of a node. It also applies to awake groups: one that woke after
 // the node fell silent has counted only part of the silence.
 func (l *loop) nodeLost(g *Group, node NodeID) {
-	l.lookNow(g)
+	l.processIfDirty(g)
 	core, cfg := g.loop.core, &l.h.cfg
 	switch leader := core.status.Leader; {
 	case g.loop.leading:
@@ -257,7 +257,7 @@ func (l *loop) runReviews() {
 }
 
 func (l *loop) review(g *Group) {
-	l.lookNow(g)
+	l.processIfDirty(g)
 	l.touch(g)
 	switch core := g.loop.core; {
 	case !core.isLeader():

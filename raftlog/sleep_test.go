@@ -19,16 +19,16 @@ import (
 
 var sleepSeeds = flag.Int("sleep.seeds", longtest.Pick(4, 40), "seeds for TestSleepUnderRandomFaults")
 
-// sleepy is a three-node cluster whose groups may sleep. The first is group 2.
-type sleepy struct {
+// sleepCluster is a three-node cluster whose groups may sleep. The first is group 2.
+type sleepCluster struct {
 	*cluster
 	looks      atomic.Int64 // calls of StepHook
 	heartbeats atomic.Int64 // sent
 }
 
-func withSleepingGroups(t *testing.T, groups int, f func(*testing.T, *sleepy)) {
+func withSleepingGroups(t *testing.T, groups int, f func(*testing.T, *sleepCluster)) {
 	bubble(t, func(t *testing.T) {
-		c := &sleepy{cluster: newCluster(t, 1, 3, groups+1)}
+		c := &sleepCluster{cluster: newCluster(t, 1, 3, groups+1)}
 		c.groups = c.groups[1:]
 		c.config = func(cfg *raftlog.Config) {
 			cfg.Sleep = func() bool { return true }
@@ -56,7 +56,7 @@ func (c *cluster) within(limit time.Duration, what string, ok func() bool) {
 	}
 }
 
-func (c *sleepy) awaitSleep() {
+func (c *sleepCluster) awaitSleep() {
 	c.t.Helper()
 	virtual.Sleep(2 * election)
 	c.within(30*time.Second, "all groups sleep", func() bool {
@@ -107,7 +107,7 @@ func sinceContact(leader, follower *node, g raftlog.GroupID) int {
 
 // Property: R28
 func TestSleepingGroupsCostNothing(t *testing.T) {
-	withSleepingGroups(t, 8, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 8, func(t *testing.T, c *sleepCluster) {
 		messages, frames, looks := c.total(messagesSent), c.total(framesSent), c.looks.Load()
 		leader := c.leader(2)
 		follower := c.without(leader)[0]
@@ -123,13 +123,13 @@ func TestSleepingGroupsCostNothing(t *testing.T) {
 }
 
 func TestGroupStaysAwakeUntilApplied(t *testing.T) {
-	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 1, func(t *testing.T, c *sleepCluster) {
 		follower := c.follower(2)
 		l, gate := follower.ledgers[2], make(chan struct{})
 		l.mu.Lock()
 		l.gate = gate
 		l.mu.Unlock()
-		c.must(2, "record")
+		c.mustPropose(2, "record")
 		virtual.Sleep(5 * election)
 		asleep := follower.host.Stats().GroupsAsleep
 		close(gate)
@@ -140,7 +140,7 @@ func TestGroupStaysAwakeUntilApplied(t *testing.T) {
 
 // Property: R28
 func TestWakingKeepsTheLeader(t *testing.T) {
-	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 1, func(t *testing.T, c *sleepCluster) {
 		leader, elections := c.leader(2), c.total(electionsWon)
 		for i := range 12 {
 			p := leader.propose(2, "a")
@@ -159,17 +159,17 @@ func TestWakingKeepsTheLeader(t *testing.T) {
 
 // Property: R28
 func TestSleepingGroupsFailOver(t *testing.T) {
-	for name, fault := range map[string]func(*sleepy, *node){
-		"crash":          func(c *sleepy, n *node) { c.stop(n) },
-		"isolated":       func(c *sleepy, n *node) { c.net.isolate(n.id, true) },
-		"cannot send":    func(c *sleepy, n *node) { c.cutOneWay([]*node{n}, c.nodes, true) },
-		"cannot receive": func(c *sleepy, n *node) { c.cutOneWay(c.nodes, []*node{n}, true) },
-		"fast restart": func(c *sleepy, n *node) {
+	for name, fault := range map[string]func(*sleepCluster, *node){
+		"crash":          func(c *sleepCluster, n *node) { c.stop(n) },
+		"isolated":       func(c *sleepCluster, n *node) { c.net.isolate(n.id, true) },
+		"cannot send":    func(c *sleepCluster, n *node) { c.cutOneWay([]*node{n}, c.nodes, true) },
+		"cannot receive": func(c *sleepCluster, n *node) { c.cutOneWay(c.nodes, []*node{n}, true) },
+		"fast restart": func(c *sleepCluster, n *node) {
 			c.stop(n)
 			virtual.Sleep(300 * time.Millisecond)
 			require.NoError(c.t, c.start(n))
 		},
-		"crash and first use": func(c *sleepy, n *node) {
+		"crash and first use": func(c *sleepCluster, n *node) {
 			c.stop(n)
 			virtual.Sleep(300 * time.Millisecond)
 			_, err := c.without(n)[0].group(2).ReadIndex(c.t.Context())
@@ -177,7 +177,7 @@ func TestSleepingGroupsFailOver(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withSleepingGroups(t, 6, func(t *testing.T, c *sleepy) {
+			withSleepingGroups(t, 6, func(t *testing.T, c *sleepCluster) {
 				old, deadline := c.leader(2), time.Now().Add(2*election)
 				fault(c, old)
 				c.within(time.Until(deadline), "new leaders", c.ledBy(c.without(old)))
@@ -193,7 +193,7 @@ func TestSleepingGroupsFailOver(t *testing.T) {
 }
 
 func TestGroupSleepsWhileFollowerIsDown(t *testing.T) {
-	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 1, func(t *testing.T, c *sleepCluster) {
 		leader := c.leader(2)
 		down := c.without(leader)[0]
 		c.net.isolate(down.id, true)
@@ -201,7 +201,7 @@ func TestGroupSleepsWhileFollowerIsDown(t *testing.T) {
 		virtual.Sleep(4 * election)
 		require.InDelta(t, 40, sinceContact(leader, down, 2), 3)
 		c.stop(down)
-		c.must(2, "missed")
+		c.mustPropose(2, "missed")
 		c.awaitSleep()
 		require.InDelta(t, int(time.Since(began)/tick), sinceContact(leader, down, 2), 3)
 
@@ -215,19 +215,19 @@ func TestGroupSleepsWhileFollowerIsDown(t *testing.T) {
 // Property: R28
 func TestClosingASleepingReplicaIsNoticed(t *testing.T) {
 	for _, lost := range []bool{false, true} {
-		closeOn := func(c *sleepy, n *node) {
+		closeOn := func(c *sleepCluster, n *node) {
 			c.cutOneWay([]*node{n}, c.nodes, lost)
 			require.NoError(c.t, n.host.CloseGroup(c.t.Context(), replicaOf(2, n.id)))
 			virtual.Sleep(2 * tick)
 			c.cutOneWay([]*node{n}, c.nodes, false)
 		}
 		t.Run(fmt.Sprint("wake record lost=", lost), func(t *testing.T) {
-			withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+			withSleepingGroups(t, 1, func(t *testing.T, c *sleepCluster) {
 				leader := c.leader(2)
 				closeOn(c, leader)
 				c.within(20*time.Second, "a new leader", c.ledBy(c.without(leader)))
 			})
-			withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+			withSleepingGroups(t, 1, func(t *testing.T, c *sleepCluster) {
 				leader := c.leader(2)
 				follower := c.without(leader)[0]
 				closeOn(c, follower)
@@ -242,10 +242,10 @@ func TestClosingASleepingReplicaIsNoticed(t *testing.T) {
 
 // Property: R28
 func TestLostSleepRecordCausesNoElection(t *testing.T) {
-	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 1, func(t *testing.T, c *sleepCluster) {
 		leader, elections := c.leader(2), c.total(electionsWon)
 		for delay := range 10 {
-			c.must(2, "a")
+			c.mustPropose(2, "a")
 			virtual.Sleep(time.Duration(delay) * tick)
 			c.cutOneWay([]*node{leader}, c.nodes, true)
 			virtual.Sleep(tick)
@@ -257,7 +257,7 @@ func TestLostSleepRecordCausesNoElection(t *testing.T) {
 }
 
 func TestGroupStaysAwakeWithPeerThatCannotSleep(t *testing.T) {
-	withSleepingGroups(t, 1, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 1, func(t *testing.T, c *sleepCluster) {
 		leader := c.leader(2)
 		old := c.without(leader)[0]
 		c.stop(old)
@@ -273,10 +273,10 @@ func TestGroupStaysAwakeWithPeerThatCannotSleep(t *testing.T) {
 }
 
 func TestBusyLoopKeepsLeadershipUntilStallTimeout(t *testing.T) {
-	withSleepingGroups(t, 4, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 4, func(t *testing.T, c *sleepCluster) {
 		leader, elections := c.leader(2), c.total(electionsWon)
 		block := func(d time.Duration, nodes ...*node) {
-			c.must(2, "wakes one group")
+			c.mustPropose(2, "wakes one group")
 			for _, n := range nodes {
 				n.group(2).OnTurn(func() { time.Sleep(d) })
 			}
@@ -296,7 +296,7 @@ func TestBusyLoopKeepsLeadershipUntilStallTimeout(t *testing.T) {
 
 func TestMassFailOverElectsOncePerGroup(t *testing.T) {
 	longtest.Skip(t)
-	withSleepingGroups(t, 700, func(t *testing.T, c *sleepy) {
+	withSleepingGroups(t, 700, func(t *testing.T, c *sleepCluster) {
 		old := c.nodes[0]
 		for _, g := range c.groups {
 			if n := c.leader(g); n != old {
@@ -321,7 +321,7 @@ func TestMassFailOverElectsOncePerGroup(t *testing.T) {
 func TestSleepUnderRandomFaults(t *testing.T) {
 	for seed := range uint64(*sleepSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			withSleepingGroups(t, 3, func(t *testing.T, c *sleepy) {
+			withSleepingGroups(t, 3, func(t *testing.T, c *sleepCluster) {
 				rng := rand.New(rand.NewPCG(seed, 28))
 				for range 40 {
 					c.randomStep(rng)
@@ -350,7 +350,7 @@ func (c *cluster) setLatency(d time.Duration) {
 	c.net.latency = d
 }
 
-func (c *sleepy) randomStep(rng *rand.Rand) {
+func (c *sleepCluster) randomStep(rng *rand.Rand) {
 	n, g := c.nodes[rng.IntN(3)], c.groups[rng.IntN(len(c.groups))]
 	switch rng.IntN(10) {
 	case 0, 1:
@@ -378,7 +378,7 @@ const (
 
 // runBusy passes ticks while every group gets a proposal often enough to stay awake.
 // If each is not nil, it is called after every tick.
-func (c *sleepy) runBusy(ticks int, each func()) {
+func (c *sleepCluster) runBusy(ticks int, each func()) {
 	for i := range ticks {
 		for _, g := range c.groups {
 			for _, n := range c.nodes {
@@ -397,7 +397,7 @@ func (c *sleepy) runBusy(ticks int, each func()) {
 func TestCrowdedHostSendsFewerHeartbeats(t *testing.T) {
 	const ticks = 30
 	for groups, interval := range map[int]float64{8: 2, crowd: 5} {
-		withSleepingGroups(t, groups, func(t *testing.T, c *sleepy) {
+		withSleepingGroups(t, groups, func(t *testing.T, c *sleepCluster) {
 			elections := c.total(electionsWon)
 			c.runBusy(electionTicks, nil)
 			before := c.heartbeats.Load()
@@ -412,13 +412,13 @@ func TestCrowdedHostSendsFewerHeartbeats(t *testing.T) {
 // The nodes stay up, so only each group's own timers notice the closed replicas.
 func TestCoastingKeepsTimeouts(t *testing.T) {
 	const victims = 14 // the other groups keep the hosts crowded
-	closeReplicas := func(c *sleepy, g raftlog.GroupID, nodes ...*node) {
+	closeReplicas := func(c *sleepCluster, g raftlog.GroupID, nodes ...*node) {
 		for _, n := range nodes {
 			go func() { _ = n.host.CloseGroup(c.t.Context(), replicaOf(g, n.id)) }()
 		}
 	}
 	t.Run("followers campaign", func(t *testing.T) {
-		withSleepingGroups(t, crowd, func(t *testing.T, c *sleepy) {
+		withSleepingGroups(t, crowd, func(t *testing.T, c *sleepCluster) {
 			c.runBusy(electionTicks, nil)
 			followers := map[raftlog.GroupID][]*node{}
 			for _, g := range c.groups[:victims] {
@@ -439,7 +439,7 @@ func TestCoastingKeepsTimeouts(t *testing.T) {
 		})
 	})
 	t.Run("leaders step down", func(t *testing.T) {
-		withSleepingGroups(t, crowd, func(t *testing.T, c *sleepy) {
+		withSleepingGroups(t, crowd, func(t *testing.T, c *sleepCluster) {
 			c.runBusy(electionTicks, nil)
 			leaders := map[raftlog.GroupID]*node{}
 			for _, g := range c.groups[:victims] {
@@ -468,7 +468,7 @@ func TestMixedTiming(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
-				c := &sleepy{cluster: newCluster(t, 1, 3, tc.groups)}
+				c := &sleepCluster{cluster: newCluster(t, 1, 3, tc.groups)}
 				odd := c.nodes[0]
 				c.config = func(cfg *raftlog.Config) {
 					cfg.Sleep = func() bool { return true }

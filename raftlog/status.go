@@ -185,33 +185,33 @@ func (h *Host) ElectionTimeout() (timeout time.Duration, ticks int) {
 // turns, each once per election timeout.
 func (l *loop) statusStale(g *Group) bool {
 	s := g.status.Load()
-	return (l.ticks+g.loop.place)%l.h.cfg.ElectionTicks == 0 || s.Last != g.loop.core.last ||
+	return (l.ticks+g.loop.position)%l.h.cfg.ElectionTicks == 0 || s.Last != g.loop.core.last ||
 		slices.ContainsFunc(s.Progress, func(p Progress) bool { return p.Match < s.Last })
 }
 
 // publishedStatus is a status as stored by the loop for other goroutines.
 type publishedStatus struct {
 	Status
-	nap *nap // nil if the replica was awake
+	period *sleepPeriod // nil if the replica was awake
 }
 
 func (l *loop) publishStatus(g *Group) {
-	g.status.Store(&publishedStatus{g.loop.core.Status(), g.loop.sleep.nap})
+	g.status.Store(&publishedStatus{g.loop.core.Status(), g.loop.sleep.period})
 }
 
 // loadStatus returns the published status, adjusted for the time spent asleep.
 func (g *Group) loadStatus() Status {
 	p := g.status.Load()
 	s := p.Status
-	if p.nap != nil {
-		p.nap.age(&s, int(g.host.ticks.Load()))
+	if p.period != nil {
+		p.period.age(&s, int(g.host.ticks.Load()))
 	}
 	return s
 }
 
 // Status returns a snapshot of the replica's state. It allocates on a leader.
 func (c *Core) Status() Status {
-	s := c.now()
+	s := c.basicStatus()
 	if s.Role.IsLeader() {
 		s.Progress = c.progress()
 		c.unsettled(func(r ReplicaID) {
@@ -223,7 +223,7 @@ func (c *Core) Status() Status {
 	return s
 }
 
-func (c *Core) now() Status {
+func (c *Core) basicStatus() Status {
 	s := Status{
 		Group: c.state.Group, Replica: c.self, Role: c.role(), Failed: c.failed,
 		Term: c.hard.Term, Vote: c.hard.Vote, Leader: ReplicaID(c.soft.Lead), Transferee: c.proposals.transferee,
@@ -246,7 +246,7 @@ func (c *Core) now() Status {
 	default:
 		// Any entry that was durable at the start may have been exposed before the
 		// restart, even if its commit was lost. So all of them must be applied first.
-		s.Readable = c.taught && c.applied >= c.doubt
+		s.Readable = c.leaderConfirmed && c.applied >= c.replayEnd
 	}
 	return s
 }

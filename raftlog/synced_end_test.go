@@ -29,7 +29,7 @@ func TestSyncedEndIsDurable(t *testing.T) {
 	for name, wait := range map[string]func(c *cluster){
 		"busy": func(c *cluster) {
 			for end := time.Now().Add(time.Second + 2*tick); time.Now().Before(end); virtual.Sleep(tick) {
-				c.must(1, "more")
+				c.mustPropose(1, "more")
 			}
 		},
 		"idle": func(*cluster) { virtual.Sleep(6 * tick) },
@@ -41,8 +41,8 @@ func TestSyncedEndIsDurable(t *testing.T) {
 				c.startAll()
 				n := c.nodes[0]
 				for range 3 {
-					c.must(1, "record")
-					c.must(1, "record")
+					c.mustPropose(1, "record")
+					c.mustPropose(1, "record")
 					written := syncedEnd(t, n, n.disk)
 					wait(c)
 					durable := syncedEnd(t, n, n.disk.Image(simfs.Strict))

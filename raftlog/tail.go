@@ -31,13 +31,13 @@ type tail struct {
 	startTerm Term
 	floor     Index // entries up to here are applied and in the log, and may be evicted
 
-	entries []*pb.Entry
-	prev    Index // index before entries[0]
-	prevTrm Term  // its term
-	below   int   // bytes of the entries at or below floor
-	keep    int   // limit on below
-	pinned  int   // further bytes that may stay while a catch-up read runs
-	aged    Index // floor at the last call of expire
+	entries  []*pb.Entry
+	prev     Index // index before entries[0]
+	prevTerm Term  // its term
+	below    int   // bytes of the entries at or below floor
+	keep     int   // limit on below
+	pinned   int   // further bytes that may stay while a catch-up read runs
+	aged     Index // floor at the last call of expire
 
 	// If deferred is set, evicted entries are reported to raft as unavailable, and catchUp
 	// reads them outside the loop.
@@ -46,10 +46,10 @@ type tail struct {
 	loaded   *logSlice // set during Core.sendSlice
 	run      termRun   // lets raft skip a follower's divergent entries
 
-	asked    bool // raft requested a snapshot; reset by findBehind
-	older    OlderLog
-	maxRead  int
-	olderErr error // last error from older; reset by takeOlderErr
+	snapshotRequested bool // raft requested a snapshot; reset by findBehind
+	older             OlderLog
+	maxRead           int
+	olderErr          error // last error from older; reset by takeOlderErr
 
 	hard storage.HardState // only for InitialState
 	conf ConfState         // only for InitialState
@@ -99,7 +99,7 @@ func (t *tail) evict(keep int, last Index) {
 	if n == 0 {
 		return
 	}
-	t.prevTrm = Term(t.entries[n-1].GetTerm())
+	t.prevTerm = Term(t.entries[n-1].GetTerm())
 	t.prev += Index(n)
 	clear(t.entries[:n]) // safe because Entries returns copies
 	if t.entries = t.entries[n:]; len(t.entries) == 0 {
@@ -184,7 +184,7 @@ func (t *tail) Term(i uint64) (uint64, error) {
 	case index > t.prev:
 		return t.entries[index-t.prev-1].GetTerm(), nil
 	case index == t.prev:
-		return uint64(t.prevTrm), nil
+		return uint64(t.prevTerm), nil
 	case index == t.start:
 		return uint64(t.startTerm), nil
 	case index < t.start:
@@ -227,7 +227,7 @@ func (t *tail) FirstIndex() (uint64, error) { return uint64(t.start + 1), nil }
 // Snapshot implements raft.Storage. It never returns a snapshot, but records the request, which
 // reveals that a follower needs one.
 func (t *tail) Snapshot() (*pb.Snapshot, error) {
-	t.asked = true
+	t.snapshotRequested = true
 	return nil, raft.ErrSnapshotTemporarilyUnavailable
 }
 
@@ -282,6 +282,6 @@ func (t *tail) preload() (err error) {
 		}
 		next += Index(len(read))
 	}
-	t.entries, t.prev, t.prevTrm = append(entries, t.entries...), t.floor, term
+	t.entries, t.prev, t.prevTerm = append(entries, t.entries...), t.floor, term
 	return nil
 }

@@ -15,7 +15,7 @@ func hardAt(term Term, commit Index) storage.HardState {
 }
 
 func newTail(keep int, log *memoryLog) *tail {
-	return &tail{start: 1, startTerm: 1, floor: 1, prev: 1, prevTrm: 1, keep: keep, older: log, maxRead: 1 << 20}
+	return &tail{start: 1, startTerm: 1, floor: 1, prev: 1, prevTerm: 1, keep: keep, older: log, maxRead: 1 << 20}
 }
 
 func TestTailKeepsWhatIsNotApplied(t *testing.T) {
@@ -84,7 +84,7 @@ func TestTailLimitsAndBounds(t *testing.T) {
 // An unreadable log does not fail the leader. The lagging follower catches up once reads
 // succeed.
 func TestUnreadableLogHoldsUpOneFollower(t *testing.T) {
-	b := newBench(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
+	b := newCoreCluster(t, CoreOptions{KeepBytes: 1}, 1, 2, 3)
 	leader := b.elect(1)
 	b.drop = func(m anyMessage) bool { return m.GetTo() == 3 }
 	for id := ProposalID(1); id <= 20; id++ {
@@ -94,7 +94,7 @@ func TestUnreadableLogHoldsUpOneFollower(t *testing.T) {
 	leader.log.err = errors.New("bad sector")
 	b.drop = nil
 	var seen error
-	b.watch = func(r *bencher) {
+	b.watch = func(r *testReplica) {
 		if r.fx.OlderErr != nil {
 			seen = r.fx.OlderErr
 		}
@@ -122,7 +122,7 @@ func TestUnreadableLogHoldsUpOneFollower(t *testing.T) {
 func TestUnreadableLogAtReapplication(t *testing.T) {
 	st, log := recovered(6, 9, hardAt(2, 9), 1, 2, 3)
 	log.err = errors.New("bad sector")
-	b := emptyBench(t, 1)
+	b := emptyCoreCluster(t, 1)
 	r := b.openWith(st, log, CoreOptions{}, &AppliedState{Index: 3, Conf: st.Conf})
 	b.settle()
 	require.ErrorIs(t, r.core.Failed(), log.err)

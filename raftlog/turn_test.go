@@ -16,35 +16,35 @@ func TestOnTurn(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
 		defer c.stopAll()
 		g := c.nodes[0].groups[1]
-		told := make(chan string, 10)
-		tell := func(what string) func() { return func() { told <- what } }
+		notified := make(chan string, 10)
+		tell := func(what string) func() { return func() { notified <- what } }
 		held, release := make(chan struct{}), make(chan struct{})
 		require.True(t, g.OnTurn(func() { close(held); <-release }))
 		<-held
 		propose := func() {
-			g.Propose(nil, func(p raftlog.Proposal) { told <- p.Err.Error() }) // rejected as soon as the loop sees it
+			g.Propose(nil, func(p raftlog.Proposal) { notified <- p.Err.Error() }) // rejected as soon as the loop sees it
 		}
 		require.True(t, g.OnTurn(propose))
 		require.True(t, g.OnTurn(tell("second")))
 		close(release)
-		require.Equal(t, "second", <-told)
-		require.Contains(t, <-told, raftlog.ErrEmptyProposal.Error())
+		require.Equal(t, "second", <-notified)
+		require.Contains(t, <-notified, raftlog.ErrEmptyProposal.Error())
 
 		require.True(t, g.OnTurn(func() {
 			require.True(t, g.OnTurn(propose))
 			require.True(t, g.OnTurn(func() { <-clock.System().NewTimer(time.Second).C() }))
 			require.True(t, g.OnTurn(tell("fourth")))
 		}))
-		require.Contains(t, <-told, raftlog.ErrEmptyProposal.Error())
-		require.Equal(t, "fourth", <-told)
-		require.Empty(t, told)
+		require.Contains(t, <-notified, raftlog.ErrEmptyProposal.Error())
+		require.Equal(t, "fourth", <-notified)
+		require.Empty(t, notified)
 	})
 }
 
 // An accepted callback runs exactly once, however the host stops.
 //
 // Property: P9
-func TestOnTurnAtTheEnd(t *testing.T) {
+func TestOnTurnDuringShutdown(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1, 1)
 		defer c.stopAll()
@@ -88,7 +88,7 @@ func TestOnTurnPanics(t *testing.T) {
 		require.True(t, n.groups[1].OnTurn(func() { panic("a bug") }))
 		require.True(t, n.groups[2].OnTurn(func() { close(done) }))
 		<-done
-		c.must(2, "x")
+		c.mustPropose(2, "x")
 		require.Equal(t, raftlog.RoleResigned, n.groups[1].Status().Role)
 		require.NoError(t, n.host.Failed())
 	})

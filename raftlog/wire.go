@@ -74,8 +74,8 @@ const (
 
 var errFrame = errors.New("raftlog: malformed frame")
 
-// travels returns the traffic class of a message type, and whether it may be sent.
-func travels(t pb.MessageType) (class uint8, ok bool) {
+// trafficClass returns the traffic class of a message type, and whether it may be sent.
+func trafficClass(t pb.MessageType) (class uint8, ok bool) {
 	switch t {
 	case pb.MsgApp, pb.MsgAppResp:
 		return ClassAppend, true
@@ -88,9 +88,9 @@ func travels(t pb.MessageType) (class uint8, ok bool) {
 	return 0, false
 }
 
-// looseEntries reports whether the entries of a message type have only data. Raft stores the
+// hasReadContext reports whether the entries of a message type have only data. Raft stores the
 // context of a read there.
-func looseEntries(t pb.MessageType) bool {
+func hasReadContext(t pb.MessageType) bool {
 	return t == pb.MsgReadIndex || t == pb.MsgReadIndexResp
 }
 
@@ -98,7 +98,7 @@ func looseEntries(t pb.MessageType) bool {
 // frame unchanged.
 func appendMessage(frame []byte, group GroupID, m *pb.Message) ([]byte, error) {
 	t := m.GetType()
-	if _, ok := travels(t); !ok {
+	if _, ok := trafficClass(t); !ok {
 		return frame, fmt.Errorf("raftlog: message type %v cannot be sent", t)
 	}
 	b := append(frame, byte(t), messageFlags(m))
@@ -125,8 +125,8 @@ func appendMessage(frame []byte, group GroupID, m *pb.Message) ([]byte, error) {
 		return b, nil
 	}
 	b = binary.AppendUvarint(b, uint64(len(m.GetEntries())))
-	if looseEntries(t) {
-		return appendLooseEntries(b, m.GetEntries()), nil
+	if hasReadContext(t) {
+		return appendReadContext(b, m.GetEntries()), nil
 	}
 	b, ok := appendEntries(b, m)
 	if !ok {
@@ -173,7 +173,7 @@ func appendEntries(b []byte, m *pb.Message) (_ []byte, ok bool) {
 	return b, true
 }
 
-func appendLooseEntries(b []byte, entries []*pb.Entry) []byte {
+func appendReadContext(b []byte, entries []*pb.Entry) []byte {
 	for _, e := range entries {
 		b = binary.AppendUvarint(b, uint64(len(e.GetData()))<<2)
 		b = append(b, e.GetData()...)
@@ -222,7 +222,7 @@ func (r *frameReader) next() (GroupID, *pb.Message, int, error) {
 	}
 	w := &wireMessage{kind: pb.MessageType(r.rest[0])}
 	flags := r.rest[1]
-	if _, ok := travels(w.kind); !ok || flags&^flagsKnown != 0 {
+	if _, ok := trafficClass(w.kind); !ok || flags&^flagsKnown != 0 {
 		return 0, nil, 0, fmt.Errorf("%w: type %d, flags %#x", errFrame, r.rest[0], flags)
 	}
 	r.rest = r.rest[2:]
@@ -286,8 +286,8 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 	if !r.uvarints(&count) || count == 0 || math.MaxUint64-w.index < count {
 		return 0, false
 	}
-	if looseEntries(w.kind) {
-		return r.looseEntry(w, count)
+	if hasReadContext(w.kind) {
+		return r.readContext(w, count)
 	}
 	if count > uint64(len(r.rest))/2 { // an entry takes at least two bytes
 		return 0, false
@@ -320,8 +320,8 @@ func (r *frameReader) entries(w *wireMessage) (int, bool) {
 	return size, true
 }
 
-// looseEntry reads the single entry of a ReadIndex request or response.
-func (r *frameReader) looseEntry(w *wireMessage, count uint64) (int, bool) {
+// readContext reads the single entry of a ReadIndex request or response.
+func (r *frameReader) readContext(w *wireMessage, count uint64) (int, bool) {
 	var head uint64
 	if count != 1 || !r.uvarints(&head) || head&3 != 0 {
 		return 0, false

@@ -119,7 +119,7 @@ func TestFrameGolden(t *testing.T) {
 	require.Equal(t, want, frame)
 }
 
-func TestFrameRefusesWhatDoesNotTravel(t *testing.T) {
+func TestFrameRejectsUnsendableMessages(t *testing.T) {
 	frame := []byte{frameVersion}
 	for _, kind := range []pb.MessageType{pb.MsgHup, pb.MsgProp, pb.MsgSnap, pb.MsgStorageAppend, pb.MsgUnreachable} {
 		b, err := appendMessage(frame, 1, frameMessage(kind, 1, 2, 3))
@@ -184,7 +184,7 @@ func allocated(f func()) uint64 {
 // A forged entry count does not cause a large allocation.
 //
 // Property: S11
-func TestFrameCountsAreClaims(t *testing.T) {
+func TestFrameCountsAreUntrusted(t *testing.T) {
 	const claimed = 1 << 19
 	for name, body := range map[string][]byte{
 		"append without entries": append(binary.AppendUvarint([]byte{byte(pb.MsgApp), flagEntries, 1, 1, 2, 3}, claimed),
