@@ -187,18 +187,23 @@ func TestIncrementRefusesWhatItCannotContinue(t *testing.T) {
 	}
 }
 
+// recoverIf makes a node that starts the only survivor of a forced recovery.
+func recoverIf(t *testing.T, recovering *bool) func(*stele.Config) {
+	return func(c *stele.Config) {
+		if *recovering {
+			survey, err := stele.SurveyDir(*c)
+			require.NoError(t, err)
+			plan, err := stele.PlanRecovery(survey)
+			require.NoError(t, err)
+			require.NoError(t, stele.ApplyRecovery(*c, plan))
+		}
+	}
+}
+
 func TestIncrementAfterForcedRecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		recovering := false
-		s := start(t, 3, func(c *stele.Config) {
-			if recovering {
-				survey, err := stele.SurveyDir(*c)
-				require.NoError(t, err)
-				plan, err := stele.PlanRecovery(survey)
-				require.NoError(t, err)
-				require.NoError(t, stele.ApplyRecovery(*c, plan))
-			}
-		})
+		s := start(t, 3, recoverIf(t, &recovering))
 		s.create("log", stele.TopicConfig{})
 		s.write("log", 0, keyed("a")...)
 		_, early := s.backup("")

@@ -288,6 +288,38 @@ func TestGroupIsRestoredInOneEntry(t *testing.T) {
 	})
 }
 
+// Positions and tokens carry the epoch of forced recovery, which differs between clusters.
+func TestServiceMovesBetweenRecoveryEpochs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		recovering := false
+		recovered, fresh := start(t, 3, recoverIf(t, &recovering)), start(t, 1)
+		for i := range 3 {
+			recovered.Kill(i)
+		}
+		recovering = true
+		recovered.Restart(0)
+		recovered.WaitReady()
+		topics := []string{"orders", "invoices", "ledger", "copy", "dead", "done"}
+		for _, name := range topics {
+			fresh.create(name, stele.TopicConfig{Partitions: 2})
+		}
+		from, to := fresh, recovered
+		for round := range 3 {
+			from.write("orders", 1, numbers(8*round, 4)...)
+			from.checkService()
+			from.write("orders", 1, numbers(8*round+4, 4)...)
+			archive, _ := from.backup("")
+			for _, name := range topics {
+				require.NoError(t, from.node().DeleteTopic(from.ctx, name))
+			}
+			require.NoError(t, to.restore(RestoreConfig{}, archive))
+			from, to = to, from
+		}
+		from.checkService()
+		require.Len(t, from.values("done"), 12)
+	})
+}
+
 // A counter counts what is read, and hides that its reader can seek.
 type counter struct {
 	io.Reader
