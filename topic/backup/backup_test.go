@@ -234,7 +234,8 @@ func TestBrokenChains(t *testing.T) {
 			a[i], cursor = source.backup(cursor)
 		}
 		other, _ := source.backup("")
-		for i, chain := range [][][]byte{{a[1]}, {a[1], a[0]}, {a[0], a[2]}, {a[0], a[2], a[1]}, {a[0], a[1], a[1]}, {a[0], a[0]}, {other, a[1]}} {
+		quiet, _ := source.backup(cursor) // starts at the offset where other ends, but continues a[2]
+		for i, chain := range [][][]byte{{a[1]}, {a[1], a[0]}, {a[0], a[2]}, {a[0], a[2], a[1]}, {a[0], a[1], a[1]}, {a[0], a[0]}, {other, a[1]}, {other, quiet}} {
 			require.ErrorIs(t, target.restore(RestoreConfig{}, chain...), ErrChain, i)
 			require.Empty(t, target.names())
 		}
