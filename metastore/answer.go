@@ -7,16 +7,16 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// answer is what an attempt to propose came to.
+// proposeResponse is the result of one attempt to propose a command.
 type answer struct {
-	index  raftlog.Index // where it was applied, refused or not; 0: it was not, or who knows
+	index  raftlog.Index // index at which the command was applied, even if rejected; 0 if it was not, or if unknown
 	value  any           // *Topic, producer, Member, []error, Partition, bool or nil
-	err    error         // with an outcome
+	err    error         // carries a raftlog outcome
 	leader raftlog.NodeID
 }
 
-// failedAnswer is that of an attempt which the state machine did not answer.
-// An error that says nothing of its outcome leaves it unknown.
+// failedResponse returns the response for an attempt that got no result from the state machine.
+// An error without an outcome is marked as unknown.
 func failedAnswer(err error) answer {
 	a := answer{err: err}
 	var notLeader *raftlog.NotLeaderError
@@ -29,7 +29,7 @@ func failedAnswer(err error) answer {
 	return a
 }
 
-// Kinds of results.
+// Result kinds on the wire.
 const (
 	resultNone     byte = 0
 	resultTopic    byte = 1
@@ -42,7 +42,7 @@ const (
 	resultRetired  byte = 8
 )
 
-// Codes of errors.
+// Error codes on the wire.
 const (
 	codeOther          byte = 0
 	codeTopicExists    byte = 1
@@ -75,7 +75,7 @@ const (
 	newestCode = codeAttachConflict
 )
 
-// sentinel returns the error that a code stands for, nil for the others.
+// sentinel returns the sentinel error for code, or nil if it has none.
 func sentinel(code byte) error {
 	switch code {
 	case codeTopicExists:
@@ -144,8 +144,8 @@ func encodeAnswer(a answer) []byte {
 	return append(b, resultNone)
 }
 
-// decodeAnswer reads what encodeAnswer wrote. What cannot be read says nothing
-// of what happened.
+// decodeResponse is the inverse of encodeResponse. A malformed response yields an unknown
+// outcome.
 func decodeAnswer(b []byte) (a answer) {
 	d := newDecoder(b)
 	d.Version(answerVersion)
@@ -206,7 +206,7 @@ func (d *decoder) topic(readHead func(*decoder) topicHead) *Topic {
 	return t
 }
 
-// appendEach adds an error, or none, for each item of a command.
+// appendErrors appends the per-item errors of a batch command. Items may be nil.
 func appendEach(b []byte, each []error) []byte {
 	b = appendUint(b, uint64(len(each)))
 	for _, err := range each {
@@ -263,7 +263,7 @@ func appendError(b []byte, err error) []byte {
 	return codec.AppendBytes(append(b, code, outcome), text[:min(len(text), maxErrorText)])
 }
 
-// maxErrorText bounds each text of an error that travels, in bytes.
+// maxErrorText limits each string of an error on the wire, in bytes.
 const maxErrorText = 1 << 12
 
 func (d *decoder) error() error {
@@ -284,7 +284,7 @@ func (d *decoder) error() error {
 	}
 	e := &peerError{text: d.String(maxErrorText), is: sentinel(code)}
 	if e.is != nil {
-		return e // it has an outcome
+		return e // the sentinel carries the outcome
 	}
 	switch {
 	case outcome == raftlog.OutcomeRetry && code == codeOther:
@@ -300,7 +300,7 @@ func (d *decoder) error() error {
 	return e
 }
 
-// peerError is an error that another node answered.
+// peerError is an error returned by another node.
 type peerError struct {
 	text string
 	is   error
@@ -308,5 +308,5 @@ type peerError struct {
 
 func (e *peerError) Error() string { return e.text }
 
-// Unwrap gives the refusal or the outcome.
+// Unwrap returns the sentinel error or the outcome.
 func (e *peerError) Unwrap() error { return e.is }

@@ -7,12 +7,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// decide applies one command: (state, command) to (writes in t, result). It is
-// a pure function: every replica that decides about the same command over the
-// same state writes the same bytes and gives the same result.
+// decide applies one command, writing its effects to t. It is deterministic: given the same
+// state and command, every replica writes the same bytes and returns the same result.
 //
-// A refusal is a result; it leaves t as it was but for the newest type, and for
-// what a refusal has to remember. err means damage: the group must stop here.
+// A refusal is a normal result. It changes only the newest command type and any writes that the
+// command marked with tx.keep. A non-nil err means that the state is corrupt and the group must
+// stop.
 func decide(t *tx, c command) (value any, refusal, err error) {
 	one := newTx(t)
 	refusal = c.check()
@@ -37,8 +37,8 @@ func decide(t *tx, c command) (value any, refusal, err error) {
 	return value, refusal, t.err
 }
 
-// noteType remembers the newest command type that was applied, refused or not:
-// a build that does not know it must not go on from here.
+// noteType records the newest command type applied, even if it was rejected, so that a build
+// that does not know the type refuses to open the state.
 func noteType(t *tx, kind CommandType) {
 	f := t.format()
 	if t.err == nil && kind > f.Newest {
@@ -47,10 +47,9 @@ func noteType(t *tx, kind CommandType) {
 	}
 }
 
-// apply makes the state at index 1. The genesis is no entry of the log: every
-// replica that the genesis lists makes it by itself, with equal content, and
-// all others get it in a snapshot. So there is no moment at which the metadata
-// has a leader and no members, and it is made exactly once.
+// apply creates the state at index 1. The genesis is not a log entry: each initial member
+// applies it locally, and later members receive it in a snapshot. It is therefore applied
+// exactly once, and the group never has a leader without members.
 func (g Genesis) apply(t *tx) (any, error) {
 	if _, ok := t.applied(); ok {
 		return nil, invalid("Genesis", g.ClusterID, "only for an empty state")
@@ -79,7 +78,7 @@ func (c createTopic) apply(t *tx) (any, error) { return c.create(t, false) }
 
 func (c createTopic) create(t *tx, staged bool) (any, error) {
 	if _, dead := t.tombstone(c.Incarnation); dead {
-		return nil, ErrTopicNotFound // a late retry: it was created and deleted
+		return nil, ErrTopicNotFound // a late retry for a topic that has since been deleted
 	}
 	if head, ok := t.topic(c.Incarnation); ok {
 		return again(t, c, head)
@@ -113,9 +112,8 @@ func (c createTopic) create(t *tx, staged bool) (any, error) {
 	return topic, nil
 }
 
-// again answers a creation that was applied before: the same topic, as it is
-// now. The incarnation is the proposer's own, so a retry after an unknown
-// outcome finds its own work.
+// existingTopic returns the current state of a topic that c has already created. The proposer
+// picks the incarnation, so a retry after an unknown outcome finds its own topic.
 func again(t *tx, c createTopic, head topicHead) (any, error) {
 	if head.Name != c.Name {
 		return nil, invalid("TopicSpec.Incarnation", c.Incarnation, "one that no other topic has")
@@ -123,8 +121,8 @@ func again(t *tx, c createTopic, head topicHead) (any, error) {
 	return t.readPartitions(head.topic(c.Incarnation)), nil
 }
 
-// roomFor refuses what would be too many partitions of all topics together: each
-// has one preferred leader.
+// checkPartitionLimit returns an error if adding partitions would exceed MaxClusterPartitions.
+// It counts existing partitions by their preferred leaders.
 func roomFor(t *tx, members []Member, partitions uint32) error {
 	var have uint64
 	for _, m := range members {
@@ -155,8 +153,8 @@ func nameTaken(t *tx, name string, i raftlog.Incarnation) error {
 	return named(ErrTopicExists, head.Name)
 }
 
-// placePartitions chooses nodes, takes ids from the counters, and counts the
-// new replicas.
+// placePartitions chooses nodes for new partitions, allocates their group and replica IDs, and
+// updates the nodes' load.
 func placePartitions(t *tx, nodes []candidate, config TopicConfig) []Partition {
 	places := place(nodes, int(config.Partitions), int(config.Replicas))
 	partitions := make([]Partition, len(places))
@@ -167,7 +165,7 @@ func placePartitions(t *tx, nodes []candidate, config TopicConfig) []Partition {
 		}
 		partitions[i] = p
 	}
-	for _, n := range nodes { // place counted what it placed
+	for _, n := range nodes { // place has updated the loads
 		t.putLoad(n.Node, n.load)
 	}
 	return partitions
@@ -237,13 +235,13 @@ func (c allocateProducer) apply(t *tx) (any, error) {
 	last, known := record(t, key, (*decoder).namedProducer)
 	mine := known && last.Token == c.Token
 	if mine && (!c.Holds || last.Epoch == c.Held+1) {
-		return last.producer, nil // granted before: a retry
+		return last.producer, nil // a retry of a request that was granted
 	}
 	if c.Holds && !(mine && last.Epoch == c.Held) {
 		return nil, &ProducerFencedError{c.Name, c.Held, last.Epoch}
 	}
 	next := namedProducer{last.producer, c.Token}
-	if !known || last.Epoch == math.MaxUint32 { // there is none yet, or its epochs are used up
+	if !known || last.Epoch == math.MaxUint32 { // a new name, or its epochs are exhausted
 		next.producer = producer{ID: ProducerID(t.next(counterProducer))}
 	} else {
 		next.Epoch++

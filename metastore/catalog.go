@@ -10,16 +10,15 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// catalog is the topics and members of the state, decoded, as of one applied
-// index. It is what reads are answered from: a lookup costs a map access.
-// Tombstones are not in it, so its size follows the topics that exist.
+// catalog is the decoded, in-memory copy of the topics and members at one applied index. It
+// serves reads. It omits tombstones, so its size depends only on the topics that exist.
 //
-// Topics in it never change; a change replaces them.
+// Its topics are immutable: a change replaces the whole Topic.
 type catalog struct {
 	names  map[string]*Topic // by folded name
 	topics map[raftlog.Incarnation]*Topic
-	groups []groupRange // of all topics with partitions, ascending
-	moves  []Move       // under way, by group
+	groups []groupRange // of all topics, sorted by first group ID
+	moves  []Move       // in progress, sorted by group ID
 	news
 }
 
@@ -30,7 +29,7 @@ type groupRange struct {
 	index int // of the first partition
 }
 
-// loadCatalog reads the catalog of a state.
+// loadCatalog builds the catalog of a state.
 func loadCatalog(v view) (*catalog, error) {
 	c := &catalog{names: map[string]*Topic{}, topics: map[raftlog.Incarnation]*Topic{}}
 	t := newTx(v)
@@ -96,13 +95,13 @@ func wantLength(key []byte, n int) error {
 	return nil
 }
 
-// show makes a topic the one that is found.
+// put adds or replaces a topic.
 func (c *catalog) show(t *Topic) {
 	c.topics[t.Incarnation] = t
 	c.names[foldName(t.Name)] = t
 }
 
-// number makes the groups of a new topic known.
+// indexGroups adds the raft groups of a new topic to c.groups.
 func (c *catalog) number(t *Topic) {
 	for i, p := range t.Partitions {
 		if i > 0 && p.Group == t.Partitions[i-1].Group+1 {
@@ -116,7 +115,7 @@ func (c *catalog) number(t *Topic) {
 
 func (r groupRange) compare(g raftlog.GroupID) int { return cmp.Compare(r.first, g) }
 
-// drop forgets a topic that is gone.
+// drop removes a topic.
 func (c *catalog) drop(t *Topic) {
 	delete(c.topics, t.Incarnation)
 	delete(c.names, foldName(t.Name))
@@ -124,7 +123,7 @@ func (c *catalog) drop(t *Topic) {
 	c.moves = without(c.moves, func(m Move) bool { return m.Incarnation == t.Incarnation })
 }
 
-// without removes from a list what is true of f; an empty one is nil.
+// without deletes the elements for which f returns true. It returns nil if none remain.
 func without[T any](list []T, f func(T) bool) []T {
 	if list = slices.DeleteFunc(list, f); len(list) == 0 {
 		return nil
@@ -132,7 +131,7 @@ func without[T any](list []T, f func(T) bool) []T {
 	return list
 }
 
-// follows keeps the moves under way, after what happened to a partition.
+// updateMove updates c.moves after a change to partition p.
 func (c *catalog) follows(i raftlog.Incarnation, p Partition) {
 	c.moves = without(c.moves, func(m Move) bool { return m.Group == p.Group })
 	if m, ok := moveOf(i, p); ok {
@@ -141,8 +140,7 @@ func (c *catalog) follows(i raftlog.Incarnation, p Partition) {
 	}
 }
 
-// follow makes the catalog that of the state after the changes, whose news are
-// these.
+// apply updates the catalog with the changes and the summary of a committed batch.
 func (c *catalog) follow(changes []change, now news) error {
 	if now.members == nil {
 		now.members = c.members
@@ -191,7 +189,7 @@ func (c *catalog) follow(changes []change, now news) error {
 	return nil
 }
 
-// sorted returns the topics by name.
+// sorted returns the topics sorted by name.
 func (c *catalog) sorted() []*Topic {
 	all := make([]*Topic, 0, len(c.topics))
 	for _, t := range c.topics {
@@ -201,7 +199,7 @@ func (c *catalog) sorted() []*Topic {
 	return all
 }
 
-// assignments returns what node has to hold, by topic name and partition.
+// assignments returns the replicas assigned to node, sorted by topic name and partition.
 func (c *catalog) assignments(node raftlog.NodeID) (all []NodeAssignment) {
 	for _, t := range c.sorted() {
 		for _, p := range t.Partitions {
@@ -213,16 +211,15 @@ func (c *catalog) assignments(node raftlog.NodeID) (all []NodeAssignment) {
 	return all
 }
 
-// assignmentOn returns what a node has to hold of a partition; a zero Replica:
-// nothing.
+// assignmentOn returns node's assignment for p. Its Replica is zero if node has none.
 func assignmentOn(t *Topic, p Partition, node raftlog.NodeID) NodeAssignment {
 	r, _ := p.On(node)
 	return NodeAssignment{t, p, r, p.Target.Adds() && p.Target.Add.Replica == r}
 }
 
-// replicaDead: ids are given out in ascending order, each with its place, and a
-// place that is given up is given up for good. An id of an older recovery epoch
-// that nobody has was given up, or lost with that epoch's end.
+// replicaDead reports whether r was allocated and is no longer assigned to group g. IDs are
+// allocated in ascending order together with their assignment and are never reassigned. An
+// unassigned ID of an older recovery epoch was either removed or lost in the recovery.
 func (c *catalog) replicaDead(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 	epoch, n := splitID(uint64(r))
 	if n == 0 || epoch > c.cluster.Epoch || epoch == c.cluster.Epoch && n >= c.nextReplica {
@@ -235,7 +232,7 @@ func (c *catalog) replicaDead(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 	return p.place(r) < 0 && (p.Target == nil || p.Target.Add.Replica != r)
 }
 
-// partition returns the partition of a group, the zero one if there is none.
+// partition returns the partition of group g, or the zero Partition.
 func (c *catalog) partition(g raftlog.GroupID) Partition {
 	at, found := slices.BinarySearchFunc(c.groups, g, groupRange.compare)
 	if !found {
@@ -259,7 +256,7 @@ func (c *catalog) member(node raftlog.NodeID) (Member, bool) {
 	return c.members[i], true
 }
 
-// nodeOf returns the node that has the replica of the metadata group; 0: none.
+// nodeOf returns the node that holds the given metadata replica, or 0.
 func (c *catalog) nodeOf(replica raftlog.ReplicaID) raftlog.NodeID {
 	for _, m := range c.members {
 		if m.Replica == replica {

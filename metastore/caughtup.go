@@ -7,37 +7,36 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// caughtUpFacts is what the caught-up decision rests on, all sampled after the
-// round that it speaks of.
+// caughtUpFacts holds the inputs of the caught-up decision, all sampled after the ReadIndex
+// round that they describe.
 type caughtUpFacts struct {
 	Role   raftlog.Role
 	Term   raftlog.Term
-	Leader raftlog.ReplicaID // 0: none is known
+	Leader raftlog.ReplicaID // 0 if unknown
 
-	// Round: a linearizable read of this process was confirmed, in RoundTerm, at
-	// RoundIndex, SinceRound ago. The leader answered it, so that is also when
-	// the leader was last surely heard.
+	// Round reports whether a ReadIndex request of this process succeeded. If so, it returned
+	// RoundIndex in RoundTerm, SinceRound ago, which is also the last certain contact with the
+	// leader.
 	Round      bool
 	RoundTerm  raftlog.Term
 	RoundIndex raftlog.Index
 	SinceRound time.Duration
 
-	// Applied is the state machine's own applied index: the one in the batch
-	// with the effects. Raft's counters run ahead of it.
+	// Applied is the index that the state machine committed together with the effects. Raft's
+	// own applied index can be ahead of it.
 	Applied raftlog.Index
 }
 
-// caughtUp decides whether the state on this node is as new as a leader's was
-// at some moment since this process started; otherwise it says what is missing.
+// caughtUp reports whether the local state is at least as new as a leader's was at some time
+// since this process started. If not, it returns the reason.
 //
-// Weaker tests were tried by others and set the latch on an old state: a
-// heartbeat's commit index is the minimum of commit and what this replica has;
-// "applied equals commit" is true after each batch of a long catch-up; raft's
-// applied index may count what the state machine is still working on. Only the
-// index of a confirmed read is a bound that the leader vouched for.
+// Only the index of a successful ReadIndex is a safe bound. Weaker tests accept stale state: a
+// heartbeat's commit index is capped at the follower's match index, applied equals commit after
+// every batch of a long catch-up, and raft's applied index can include entries that are still
+// being applied.
 //
-// The term must be that of the round: a node that became the leader since then
-// asks anew, and a leader's rounds wait for the first commit of its term.
+// The round must be from the current term. A node that has since become leader must repeat it,
+// and a leader's ReadIndex waits for the first commit of its term.
 func (f caughtUpFacts) caughtUp(contact time.Duration) (ok bool, missing string) {
 	switch {
 	case f.Leader == 0:
@@ -56,7 +55,8 @@ func (f caughtUpFacts) caughtUp(contact time.Duration) (ok bool, missing string)
 	return true, ""
 }
 
-// lacksOnlyApplied reports whether waiting for the state machine will do.
+// lacksOnlyApplied reports whether the node will be caught up once the state machine reaches
+// RoundIndex.
 func (f caughtUpFacts) lacksOnlyApplied(contact time.Duration) bool {
 	f.Applied = max(f.Applied, f.RoundIndex)
 	ok, _ := f.caughtUp(contact)

@@ -8,13 +8,13 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// errMalformed is the cause of every decoding error.
+// errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")
 
 func appendUint(b []byte, v uint64) []byte { return binary.AppendUvarint(b, v) }
 
-// decoder reads metadata values. It accepts one encoding of each value only,
-// so that equal states have equal bytes.
+// decoder reads metadata values. It accepts only the canonical encoding of each value, so equal
+// states have equal bytes.
 type decoder struct{ codec.Decoder }
 
 func newDecoder(b []byte) decoder { return decoder{codec.NewDecoder(b, errMalformed)} }

@@ -7,17 +7,17 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// command is one change of the metadata. Its apply decides from the state and
-// the command alone: what differs between replicas (time, randomness) is made
-// by the proposer and is in the command.
+// command is one change to the metadata. Its effect depends only on the command and the state.
+// Nondeterministic inputs, such as time and random IDs, are chosen by the proposer and carried
+// in the command.
 type command interface {
 	kind() CommandType
-	// appendBody adds the encoding of what follows the header.
+	// appendBody appends the encoding that follows the header.
 	appendBody(b []byte) []byte
-	// check refuses what no state would accept, with an *InvalidError.
+	// check returns an *InvalidError if the command is invalid in every state.
 	check() error
-	// apply changes t, or refuses with an error that is the command's result.
-	// What it wrote before it refused is dropped.
+	// apply writes the command's effects to t. An error rejects the command and discards those
+	// writes.
 	apply(t *tx) (any, error)
 }
 
@@ -26,9 +26,9 @@ func encodeCommand(c command) []byte {
 	return c.appendBody(append(b, commandVersion))
 }
 
-// essential reports whether a command is taken in on a full disk too: all but
-// those that bring more records. To move a replica brings some to one node, and
-// is how another gets rid of them.
+// essential reports whether an encoded command is accepted even on a full disk. All are, except
+// those that lead to more records. Moves are accepted because they are how a full node sheds
+// data.
 func essential(command []byte) bool {
 	if len(command) < 2 {
 		return false
@@ -41,8 +41,8 @@ func essential(command []byte) bool {
 	return true
 }
 
-// decodeCommand reads what encodeCommand wrote. Of a command above newest it
-// returns an *UnknownCommandError.
+// decodeCommand is the inverse of encodeCommand. It returns an *UnknownCommandError for a type
+// above newest.
 func decodeCommand(b []byte, newest CommandType) (command, error) {
 	d := newDecoder(b)
 	head := d.Take(3)
@@ -57,7 +57,7 @@ func decodeCommand(b []byte, newest CommandType) (command, error) {
 	return c, d.End()
 }
 
-// unassigned: there is no such command.
+// unassigned reports whether c is a reserved number that has no command.
 func (c CommandType) unassigned() bool {
 	return c == typeConfirms || c == typeVersion4 || c == typeVersion5
 }
@@ -84,7 +84,7 @@ func (d *decoder) command(kind CommandType) command {
 	return d.memberCommand(kind)
 }
 
-// memberCommand reads the commands that came with members, moves and seeds.
+// memberCommand decodes the commands added after cluster version 1.
 func (d *decoder) memberCommand(kind CommandType) command {
 	switch kind {
 	case typeAdmit:
@@ -147,7 +147,7 @@ func (d *decoder) memberCommand(kind CommandType) command {
 	return noop{}
 }
 
-// noop changes nothing but the applied index.
+// noop changes only the applied index.
 type noop struct{}
 
 func (noop) kind() CommandType          { return typeNoop }
@@ -155,18 +155,17 @@ func (noop) appendBody(b []byte) []byte { return b }
 func (noop) check() error               { return nil }
 func (noop) apply(*tx) (any, error)     { return nil, nil }
 
-// createTopic carries wishes; where the replicas go and which ids they get is
-// decided when it is applied, from the state of that index. So a proposal is
-// never stale, and a proposer needs no view of the members.
+// createTopic carries only the desired configuration. Placement and IDs are decided at apply,
+// so the proposal cannot become stale and the proposer need not know the members.
 type createTopic struct {
 	Incarnation raftlog.Incarnation
 	Name        string
 	Config      TopicConfig
 }
 
-// kind: a build that does not know of a limit or a retention must not skip it, so
-// that the command that sets one is of another type. All others stay what such
-// builds can apply.
+// kind returns the oldest command type that can express c. Each newer setting has its own type,
+// so that an older build stops instead of ignoring the setting, and can still apply commands
+// that do not use it.
 func (c createTopic) kind() CommandType {
 	switch {
 	case c.Config.Compact || c.Config.TombstoneAge != 0 || isSystemName(c.Name):
@@ -205,24 +204,23 @@ func (c createTopic) check() error {
 	return c.Config.check()
 }
 
-// topicDeleting begins the end of a topic.
+// topicDeleting starts the deletion of a topic.
 type topicDeleting struct{ Incarnation raftlog.Incarnation }
 
 func (topicDeleting) kind() CommandType            { return typeTopicDeleting }
 func (c topicDeleting) appendBody(b []byte) []byte { return append(b, c.Incarnation[:]...) }
 func (topicDeleting) check() error                 { return nil }
 
-// topicDeleted ends a topic whose partitions are sealed, and frees its name.
+// topicDeleted removes a topic whose partitions are sealed, and frees its name.
 type topicDeleted struct{ Incarnation raftlog.Incarnation }
 
 func (topicDeleted) kind() CommandType            { return typeTopicDeleted }
 func (c topicDeleted) appendBody(b []byte) []byte { return append(b, c.Incarnation[:]...) }
 func (topicDeleted) check() error                 { return nil }
 
-// allocateProducer gives out a new producer id or, for a name that has one, the
-// next epoch, by compare and set: it says what the proposer holds, so that it
-// may be applied twice and grants one epoch. Without a name, a second copy
-// wastes an id.
+// allocateProducer allocates a producer ID, or the next epoch of a named producer. It is a
+// compare-and-swap on the epoch that the proposer holds, so a duplicate grants no second epoch.
+// A duplicate without a name only wastes an ID.
 type allocateProducer ProducerRequest
 
 const maxProducerName = 255
@@ -255,8 +253,7 @@ func (c allocateProducer) check() error {
 	return nil
 }
 
-// setAddress changes where a member is reached; the nonce says which life of
-// it speaks.
+// setAddress changes a member's address. The nonce identifies the node's incarnation.
 type setAddress struct {
 	Node  raftlog.NodeID
 	Nonce raftlog.Nonce

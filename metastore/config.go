@@ -14,77 +14,71 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Caller reaches the stores of other nodes: what Call sends arrives at their
-// HandleCall. Errors carry an outcome; one without counts as unknown.
+// Caller sends requests to [Store.HandleCall] on other nodes. An error without a raftlog
+// outcome is treated as an unknown outcome.
 type Caller interface {
 	Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error)
 }
 
-// Config says what a Store is made of. The zero value of a field means its
-// default; Host, FS, Dir, Node, Replica, Genesis and Caller have none.
+// Config configures a Store. Host, FS, Dir, Node, Replica, Genesis and Caller are required. In
+// other fields, the zero value selects the default.
 type Config struct {
-	// Host runs the raft group. It must outlive neither Close nor a failure:
-	// close it first.
+	// Host runs the raft group. Close it before closing the Store, also after a failure.
 	Host *raftlog.Host
-	// FS and Dir are where the database lives: a directory of its own, which is
-	// made if it is missing. The directory above it exists.
+	// FS and Dir locate the database. Dir must not be shared. It is created if missing, but its
+	// parent must exist.
 	FS  vfs.FS
 	Dir string
-	// Node is this node, and Replica its replica of the metadata group.
+	// Node is this node's ID, and Replica the ID of its metadata replica.
 	Node    raftlog.NodeID
 	Replica raftlog.ReplicaID
-	// Genesis is what this node adopted, equal on all nodes that it lists. Without
-	// Members the node joined later: it begins empty, in a group that is open to be
-	// told by its leader what to do, and gets the state through Streamer.
+	// Genesis is the cluster's initial configuration, identical on all nodes that it lists. It
+	// has no Members on a node that joined later. Such a node starts empty and receives a
+	// snapshot through Streamer.
 	Genesis Genesis
-	// Caller reaches the other nodes.
+	// Caller sends requests to other nodes.
 	Caller Caller
-	// Streamer reaches them too, for a state that comes as a whole. Required of a
-	// node that joined. Nil: a node that falls behind the start of the leader's log
-	// stays there.
+	// Streamer opens snapshot streams to other nodes. It is required on a node that joined. If
+	// it is nil, a node that falls behind the start of the leader's log cannot catch up.
 	Streamer Streamer
 
-	// Clock is what timeouts are measured with. Default: the machine's.
+	// Clock measures timeouts. The default is the system clock.
 	Clock clock.Clock
-	// Rand is where incarnations come from; it must not fail. Default:
-	// crypto/rand.
+	// Rand generates incarnations and nonces, and must not fail. The default is crypto/rand.
 	Rand io.Reader
-	// Logger; default: none.
+	// Logger receives the store's log. The default discards it.
 	Logger *zap.Logger
-	// Newest is the newest command that this node applies: a lower one than this
-	// build's makes the node one of an older release. Default: NewestCommand.
+	// Newest is the newest command type that this node applies. A lower value makes the node
+	// act like an older release. The default is NewestCommand.
 	Newest CommandType
-	// Behind names the members that hold the cluster's version back, as far as it is
-	// known, for errors. It must not block. Default: nobody is named.
+	// Behind returns the names of the members known to hold back the cluster version, for use
+	// in errors. It may be nil and must not block.
 	Behind func() []string
 
-	// ContactTimeout is how long ago the leader may have been heard when this
-	// node counts as caught up: 100 ms to 24 h, default 5 s.
+	// ContactTimeout is the maximum time since the last contact with the leader for this node
+	// to count as caught up: 100 ms to 24 h, default 5 s.
 	ContactTimeout time.Duration
-	// BarrierTimeout bounds a linearizable read: 100 ms to 1 min, default 5 s.
+	// BarrierTimeout limits a linearizable read: 100 ms to 1 min, default 5 s.
 	BarrierTimeout time.Duration
-	// ProposeTimeout bounds a change, all retries together, beside the caller's
-	// own context: 100 ms to 10 min, default 10 s.
+	// ProposeTimeout limits a change, including retries, in addition to the caller's context:
+	// 100 ms to 10 min, default 10 s.
 	ProposeTimeout time.Duration
-	// AttemptTimeout is how long another node that leads is waited for before a
-	// change that may be made twice is sent again, to whoever leads then: 10 ms to
-	// 10 min, default 2 s. A new leader ends the wait, too.
+	// AttemptTimeout is how long to wait for a remote leader before resending an idempotent
+	// change: 10 ms to 10 min, default 2 s. A leader change also ends the wait.
 	AttemptTimeout time.Duration
-	// SnapshotRate bounds how fast this node gives its state to others, all
-	// together: 64 KiB to 16 GiB a second, default 32 MiB.
+	// SnapshotRate limits the total rate of outgoing snapshots, in bytes per second: 64 KiB to
+	// 16 GiB, default 32 MiB.
 	SnapshotRate int64
-	// TrimLogBytes is how many bytes the log of group 1 may hold of what the
-	// database has durably; beyond it whole segments go, as long as a quarter of
-	// it stays for followers that are a bit behind; others get the state. Without
-	// Streamer nothing goes, nor while the cluster has version 1, whose builds could not
-	// take the state. 64 KiB to 1 TiB, default 64 MiB.
+	// TrimLogBytes is the size above which the durably applied part of the metadata log is
+	// trimmed: 64 KiB to 1 TiB, default 64 MiB. Whole segments are removed, and a quarter of
+	// this size is kept for lagging followers; those further behind get a snapshot. The log is
+	// not trimmed without a Streamer, or at cluster version 1, which has no snapshots.
 	TrimLogBytes int64
-	// StateHashInterval is how often the states of all replicas are compared, where
-	// the metadata is led: 1 s to 24 h, default 10 min. They also are when a replica
-	// asks for a snapshot.
+	// StateHashInterval is how often the metadata leader compares the state hashes of the
+	// replicas: 1 s to 24 h, default 10 min. A snapshot request also triggers a comparison.
 	StateHashInterval time.Duration
-	// OnStateSplit is told when states differ and no majority has the same, where the
-	// metadata is led; at each comparison. It must not block. Default: nobody is told.
+	// OnStateSplit is called on the metadata leader after each comparison in which the states
+	// differ and none has a majority. It may be nil and must not block.
 	OnStateSplit func(StateSplit)
 }
 

@@ -19,128 +19,117 @@ import (
 
 // # Proofs
 //
-// Nothing is destroyed because this node's state says that it may be: it may be
-// old, and it may be damaged. Confirm asks more, and gives out what those demand
-// that destroy (package proof). It succeeds if
+// The local state can be stale or corrupt, so it never suffices to destroy data. Functions that
+// destroy data require a proof (package proof), which Confirm issues if all of these hold:
 //
-//  1. a linearizable read of group 1 was confirmed, and this node has applied it;
-//  2. this node's own state, looked at after that, says that the claim is true;
-//     let I be its applied index then, and V its voters as of I;
-//  3. a majority of V, while joint of both halves, answered this very question, and
-//     says the same from its own state as of I or later, with V as its voters;
-//  4. nobody of V that answered says otherwise, and nobody says that destruction
-//     is held.
+//	1. A linearizable read of the metadata group succeeded, and this node has
+//	   applied its index.
+//	2. The local state, read afterwards, supports the claim. Let I be its applied
+//	   index and V the voters at I.
+//	3. A majority of V (of both halves in a joint configuration) responded to this
+//	   request and supports the claim from a state at I or later with voters V.
+//	4. No responding voter denies the claim or reports a hold on destruction.
 //
-// # Why that is enough
+// # Why this is safe
 //
-// A claim is about an id that never comes back, and what it says never becomes
-// false in the replicated state machine: a tombstone stays, a place that was given
-// up stays given up. So if one undamaged replica says it, at whatever index, it is
-// true, and stays true. If the damaged ones are a minority of V, a majority has an
-// undamaged one. What is left is to make sure that the answers are those of a
-// majority, and to which question.
+// A claim concerns an ID that is never reused, and once true it stays true: tombstones and
+// replica removals are permanent. So it is true if one intact replica supports it, at any
+// index. If only a minority of V is corrupt, every majority contains an intact replica. What
+// remains is to ensure that the responses come from a majority and belong to this request:
 //
-//	a leader that was cut off     fails at 1: ReadIndex needs a quorum of now
-//	a fresh leader that replays   fails at 1 until it committed in its own term and
-//	                              applied that; what it looks at, it looks at then
-//	a leader whose state is       its barrier succeeds, since that proves the log and
-//	damaged                       not the state. The others say otherwise: 4. If they
-//	                              are silent, there is no majority: 3. Its own word
-//	                              is one of V
-//	a damaged minority that       refuses what is true, by 4. The bytes stay: who
-//	denies                        dissents has to be looked at anyway
-//	one that lags                 says that it is behind, or nothing: not "no", so
-//	                              that to lag is no dissent
-//	voters that change meanwhile  an answer whose voters are not V counts for nothing,
-//	                              so that none counts which a removed voter gives, and
-//	                              V is of no moment before the question
-//	an answer that comes late     has another nonce than the question that waits; it
-//	                              is drawn for each
-//	a question or an answer of    says of which recovery epoch it is, and is void in
-//	another recovery epoch        another, and so is a proof. Such a recovery may
-//	                              take back what the lost part of the log said
-//	an answer of another stint    says which replica of group 1 answers, and whose
-//	                              disk was replaced has another one
-//	a forced recovery             holds destruction (Recovery.DestructionHeld): to
-//	                              claims by which the survivors' states agree, a
-//	                              person may yet object
+//	partitioned leader       fails 1: ReadIndex needs a current quorum
+//	new leader, replaying    fails 1 until it has committed and applied an entry of
+//	                         its own term; it reads its state only after that
+//	corrupt leader           passes 1, which checks the log and not the state, but
+//	                         has only one vote; fails 4, or 3 if the others are silent
+//	corrupt minority denies  a true claim fails 4; the data stays, and the operator
+//	                         must inspect the dissenter anyway
+//	lagging voter            reports that it is behind, which is not a denial
+//	voters change meanwhile  a response with voters other than V is ignored, so a
+//	                         removed voter never counts and V is not older than the
+//	                         request
+//	late response            has a different nonce; each request has a random one
+//	other recovery epoch     requests, responses and proofs are valid only in their
+//	                         own epoch, since a recovery can undo the end of the log
+//	replaced disk            the response names its metadata replica, and a node with
+//	                         a new disk has a new replica ID
+//	forced recovery          holds destruction (Recovery.DestructionHeld), so that
+//	                         the operator can object even if the survivors agree
 //
-// With one voter its own word is the majority, with two both are needed. A learner
-// may ask; its own word does not count.
+// A single voter is its own majority; with two, both are needed. A learner may call Confirm,
+// but its own vote does not count.
 //
-// The index of 3 is not that of the read, but where this node's state was when it
-// said yes: it may have become true in between, and a voter that is not there yet
-// would look like one that dissents. The voters are compared in full rather than
-// by the index of the entry that made them, which no replica knows after a restart.
+// I is the index of the local state and not that of the read, because the claim may have become
+// true in between, and a voter at the read's index would seem to deny it. Voters are compared
+// as sets, because after a restart no replica knows the index of the last configuration change.
 
-// versionOfProofs is the version of the cluster from which on every member
-// answers questions of Confirm.
+// versionOfProofs is the cluster version from which every member serves MethodConfirm.
 const versionOfProofs = 3
 
-// Claim is what Confirm is asked. See IncarnationDead and ReplicaRemoved.
+// Claim is a statement for [Store.Confirm] to verify. See [IncarnationDead] and
+// [ReplicaRemoved].
 type Claim = proof.Claim
 
-// IncarnationDead claims that a topic's life is over: it was deleted.
+// IncarnationDead returns the claim that topic incarnation i was deleted.
 func IncarnationDead(i raftlog.Incarnation) Claim {
 	return Claim{Kind: proof.DeadIncarnation, Incarnation: i}
 }
 
-// ReplicaRemoved claims that a replica of a partition's group has no place in the
-// metadata any more. That is recorded only after the group has left it out; who
-// destroys the replica asks the group itself, too.
+// ReplicaRemoved returns the claim that the metadata no longer assigns replica r to the
+// partition with group g. The metadata records this only after the raft group has removed r. A
+// caller that destroys the replica also checks with the group itself.
 func ReplicaRemoved(g raftlog.GroupID, r raftlog.ReplicaID) Claim {
 	return Claim{Kind: proof.RemovedReplica, Group: uint64(g), Replica: uint64(r)}
 }
 
-// ConfirmReason is why a claim was not confirmed.
+// ConfirmReason is the reason why a claim was not confirmed.
 type ConfirmReason string
 
-// Why a claim was not confirmed.
+// Values of ConfirmReason.
 const (
-	// ConfirmUnread: no linearizable read, for want of a leader or of time.
+	// ConfirmUnread means that the linearizable read failed, for lack of a leader or time.
 	ConfirmUnread ConfirmReason = "unread"
-	// ConfirmNotSo: this node's own state does not say so.
+	// ConfirmNotSo means that the local state does not support the claim.
 	ConfirmNotSo ConfirmReason = "not_so"
-	// ConfirmHeld: a forced recovery holds destruction until a person ends that
-	// (Store.EndHold).
+	// ConfirmHeld means that a forced recovery blocks destruction until the operator calls
+	// [Store.EndHold].
 	ConfirmHeld ConfirmReason = "held"
-	// ConfirmNoMajority: too few voters said so in time.
+	// ConfirmNoMajority means that too few voters confirmed the claim in time.
 	ConfirmNoMajority ConfirmReason = "no_majority"
-	// ConfirmDissent: a voter says otherwise, from a state that is not older. The
-	// metadata of one of the two is damaged; a person has to look which, and
+	// ConfirmDissent means that a voter with an equally recent state denied the claim. The
+	// metadata on that voter or on this node is corrupt. The operator must find out which, and
 	// replace that node's disk.
 	ConfirmDissent ConfirmReason = "dissent"
 )
 
-// ConfirmReasons lists all of them.
 var confirmReasons = [...]ConfirmReason{ConfirmUnread, ConfirmNotSo, ConfirmHeld, ConfirmNoMajority, ConfirmDissent}
 
-// ConfirmReasons returns all reasons for which a claim may not be confirmed.
+// ConfirmReasons returns all values of ConfirmReason.
 func ConfirmReasons() []ConfirmReason { return confirmReasons[:] }
 
-// ConfirmError says why a claim was not confirmed. Nothing may be destroyed.
-// It matches raftlog.ErrRetry: another time it may be.
+// ConfirmError reports that a claim was not confirmed, so nothing may be destroyed. It matches
+// raftlog.ErrRetry.
 type ConfirmError struct {
 	Claim  Claim
 	Reason ConfirmReason
-	Detail string // for a person: which voter said what
-	Err    error  // of the read, if that failed; else nil
+	Detail string // human-readable, such as each voter's response
+	Err    error  // error of the linearizable read, or nil
 }
 
 func (e *ConfirmError) Error() string {
 	return fmt.Sprintf("metastore: it is not confirmed that %v: %s: %s", e.Claim, e.Reason, e.Detail)
 }
 
-// Unwrap gives the outcome, and the error of the read.
+// Unwrap returns raftlog.ErrRetry and e.Err.
 func (e *ConfirmError) Unwrap() []error { return []error{raftlog.ErrRetry, e.Err} }
 
-// ConfirmStats counts what became of the calls of Confirm since Open.
+// ConfirmStats counts the results of [Store.Confirm] since Open.
 type ConfirmStats struct {
 	Confirmed uint64
-	Refused   map[ConfirmReason]uint64 // each reason has an entry
+	Refused   map[ConfirmReason]uint64 // has an entry for every reason
 }
 
-// confirmCounters are those of a store.
+// confirmCounters backs ConfirmStats.
 type confirmCounters struct {
 	confirmed atomic.Uint64
 	refused   [len(confirmReasons)]atomic.Uint64
@@ -158,7 +147,7 @@ func (c *confirmCounters) note(err *ConfirmError) {
 	}
 }
 
-// ConfirmStats returns the counters; it is cheap.
+// ConfirmStats returns the current counters. It is cheap.
 func (s *Store) ConfirmStats() ConfirmStats {
 	stats := ConfirmStats{Confirmed: s.confirms.confirmed.Load(), Refused: map[ConfirmReason]uint64{}}
 	for i, r := range confirmReasons {
@@ -167,18 +156,18 @@ func (s *Store) ConfirmStats() ConfirmStats {
 	return stats
 }
 
-// confirmLinger is how long voters that have not answered are waited for once a
-// majority has: one of them may dissent.
+// confirmLinger is how long to wait for the remaining voters after a majority has confirmed, in
+// case one of them denies the claim.
 const confirmLinger = 200 * time.Millisecond
 
-// Confirm returns a proof that a claim is true: see above. It takes up to
-// Config.BarrierTimeout for the read, and then Config.AttemptTimeout for the
-// answers of the voters. It changes nothing, and may be called concurrently.
+// Confirm returns a proof of c if the local state supports it after a linearizable read, a
+// majority of the voters confirms it, and none denies it. The read takes up to
+// Config.BarrierTimeout, and polling the voters up to Config.AttemptTimeout. Confirm changes
+// nothing and may be called concurrently.
 //
-// After an error there is no proof, and everything has to stay: *ConfirmError;
-// *InvalidError for what is no claim of this kind; *ClusterVersionError in a
-// cluster some of whose members cannot be asked; ErrUnavailable once this node's
-// metadata failed.
+// After an error, nothing may be destroyed. Errors: *ConfirmError, *InvalidError for a
+// malformed claim, *ClusterVersionError below version 3, and ErrUnavailable if the local
+// metadata has failed.
 func (s *Store) Confirm(ctx context.Context, c Claim) (proof.Proof, error) {
 	if err := checkClaim(c); err != nil {
 		return proof.Proof{}, err
@@ -217,9 +206,8 @@ func checkClaim(c Claim) error {
 	return nil
 }
 
-// confirm returns what this node's state was when the claim was confirmed. It is
-// called behind a barrier, whose error read is: what the state said before it is
-// of no account.
+// confirm checks c locally, polls the voters and returns the local result. It must be called
+// after a barrier, whose error is passed as read.
 func (s *Store) confirm(ctx context.Context, c Claim, read error) (finding, *ConfirmError) {
 	if read != nil {
 		return finding{}, &ConfirmError{Reason: ConfirmUnread, Detail: read.Error(), Err: read}
@@ -247,8 +235,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (finding, *Con
 	return own, nil
 }
 
-// ask brings the answers of the voters, of all or until no more of them are
-// waited for.
+// pollVoters collects the voters' responses in t until all have arrived or the wait ends.
 func (s *Store) ask(ctx context.Context, t *tally) {
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 	defer cancel()
@@ -303,7 +290,7 @@ func (s *Store) askVoter(ctx context.Context, q question) (testimony, error) {
 	return decodeTestimony(response)
 }
 
-// name says who said what, by the names of members.
+// describeVotes lists each voter's response by member name.
 func (s *Store) name(t *tally) string {
 	members := s.Members()
 	var said []string
@@ -319,17 +306,17 @@ func (s *Store) name(t *tally) string {
 	return strings.Join(said, ", ")
 }
 
-// finding is what this replica's own state says of a claim.
+// claimCheck is the result of checking a claim against the local state.
 type finding struct {
 	says    bool
-	held    bool // destruction is
+	held    bool // a forced recovery holds destruction
 	cluster cluster
 	conf    raftlog.ConfState
-	// The state that was looked at is not older than before, nor newer than after.
+	// The applied index of the checked state lies between before and after.
 	before, after raftlog.Index
 }
 
-// examine looks at this replica's own state. The error is Retry.
+// checkLocally checks c against the local state. An error has the outcome Retry.
 func (s *Store) examine(c Claim) (f finding, err error) {
 	f.before, _ = s.machine.progress()
 	var buried bool
@@ -357,9 +344,8 @@ func (s *Store) examine(c Claim) (f finding, err error) {
 	return f, err
 }
 
-// answerQuestion is what this replica answers to a question of another node. It
-// waits for a while until this node has applied what the question is about. The
-// error is Retry.
+// respondToConfirm returns this replica's vote on q. It waits up to AttemptTimeout for q.Index
+// to be applied. An error has the outcome Retry.
 func (s *Store) answerQuestion(ctx context.Context, q question) (testimony, error) {
 	a := testimony{Nonce: q.Nonce, Replica: s.config.Replica}
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)

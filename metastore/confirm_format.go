@@ -9,11 +9,11 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// MethodConfirm is the call by which a node asks a voter what its state says of a
-// claim. It came with version 3 of a cluster; format.go has its bytes.
+// MethodConfirm is the call that asks a voter to check a claim against its state. It requires
+// cluster version 3.
 const MethodConfirm = "meta.confirm"
 
-// confirmVersion is that of the question and of the answer.
+// confirmVersion is the wire version of the request and the response; see format.go.
 const confirmVersion = 1
 
 func (q question) encode() []byte {
@@ -26,7 +26,7 @@ func (q question) encode() []byte {
 	return appendUint(appendUint(b, q.Claim.Group), q.Claim.Replica)
 }
 
-// errNewerForm: it was written by a newer build.
+// errNewerFormat means that a message was encoded by a newer build.
 var errNewerForm = errors.New("metastore: a newer form")
 
 func decodeQuestion(b []byte) (q question, err error) {
@@ -72,7 +72,7 @@ func decodeTestimony(b []byte) (a testimony, err error) {
 	return a, nil
 }
 
-// serveConfirm answers a question.
+// serveConfirm handles MethodConfirm.
 func (s *Store) serveConfirm(ctx context.Context, from raftlog.NodeID, request []byte) ([]byte, error) {
 	q, err := decodeQuestion(request)
 	if errors.Is(err, errNewerForm) {

@@ -7,36 +7,35 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// question is what one replica asks the voters of group 1 about a claim that its
-// own state says is true.
+// confirmRequest asks a metadata voter to check a claim that the sender's own state supports.
 type question struct {
-	Nonce    [16]byte // drawn for this question alone
+	Nonce    [16]byte // random, unique to this request
 	Epoch    uint64   // recovery epoch
 	Replica  raftlog.ReplicaID
-	Index    raftlog.Index // the answer is to be as of this index or later
+	Index    raftlog.Index // the voter's state must be at this index or later
 	Voters   []raftlog.ReplicaID
-	Outgoing []raftlog.ReplicaID // not empty: joint
+	Outgoing []raftlog.ReplicaID // nonempty in a joint configuration
 	Claim    Claim
 }
 
-// to returns the question for one voter.
+// to returns a copy of q addressed to r.
 func (q question) to(r raftlog.ReplicaID) question {
 	q.Replica = r
 	return q
 }
 
-// says is what a replica says of a claim.
+// vote is a replica's verdict on a claim.
 type says byte
 
-// The numbers travel, and are never reused.
+// These values are sent on the wire and must never be reused.
 const (
 	saysYes    says = 1
 	saysNo     says = 2
-	saysBehind says = 3 // it has not applied what the question is about
+	saysBehind says = 3 // has not applied the requested index
 	saysHeld   says = 4 // a forced recovery holds destruction
-	saysEpoch  says = 5 // it is of another recovery epoch
-	saysVoters says = 6 // the group has other voters
-	saysOther  says = 7 // it is another replica than the one that was asked
+	saysEpoch  says = 5 // is in a different recovery epoch
+	saysVoters says = 6 // has a different set of voters
+	saysOther  says = 7 // is not the replica that was addressed
 
 	newestSays = saysOther
 )
@@ -46,17 +45,16 @@ func (s says) String() string {
 		"is of another recovery epoch", "knows other voters", "is another replica by now")
 }
 
-// testimony is a replica's answer to a question.
+// confirmResponse is a replica's response to a confirmRequest.
 type testimony struct {
-	Nonce   [16]byte          // of the question
-	Epoch   uint64            // of who answers, as all that follows
-	Replica raftlog.ReplicaID // which it is
-	Applied raftlog.Index     // the state that it looked at is not older
+	Nonce   [16]byte          // copied from the request
+	Epoch   uint64            // the responder's recovery epoch
+	Replica raftlog.ReplicaID // the responder
+	Applied raftlog.Index     // lower bound of the checked state's index
 	Says    says
 }
 
-// judge is what a replica says to a question that found its state to be f, which
-// is as of q.Index or later.
+// evaluate returns the vote of replica own, whose local check gave f.
 func (q question) judge(f finding, own raftlog.ReplicaID) says {
 	switch {
 	case q.Replica != own:
@@ -75,8 +73,8 @@ func (q question) judge(f finding, own raftlog.ReplicaID) says {
 	return saysYes
 }
 
-// sameReplicas: raft keeps them sorted; to rely on that would be to trust more
-// than is needed.
+// sameReplicas reports whether a and b have the same elements. It does not rely on raft's
+// keeping them sorted.
 func sameReplicas(a, b []raftlog.ReplicaID) bool {
 	a, b = slices.Clone(a), slices.Clone(b)
 	slices.Sort(a)
@@ -84,30 +82,27 @@ func sameReplicas(a, b []raftlog.ReplicaID) bool {
 	return slices.Equal(a, b)
 }
 
-// tally collects the answers to a question and decides. It is pure.
+// tally counts the responses to one confirmRequest. It does no I/O.
 //
-// Invariants:
-//
-//  1. heard holds only voters of the question, each by its first answer.
-//  2. What does not bear the question's nonce and epoch, is of another replica than
-//     the one that was asked, or of an older state, counts for nothing.
+// It keeps only the first response of each voter in the request. A response does not count if
+// its nonce, epoch or replica differs from the request's, or if its state is older.
 type tally struct {
 	question question
 	heard    map[raftlog.ReplicaID]voice
 }
 
-// voice is what came of asking a voter.
+// ballot is the result of polling one voter.
 type voice struct {
 	replica raftlog.ReplicaID
-	counts  says   // 0: for nothing
-	said    string // for a person
+	counts  says   // 0 if the response does not count
+	said    string // human-readable
 }
 
 func newTally(q question) *tally {
 	return &tally{question: q, heard: map[raftlog.ReplicaID]voice{}}
 }
 
-// hear takes the answer of who was asked.
+// record adds the response of voter from.
 func (t *tally) hear(from raftlog.ReplicaID, a testimony) {
 	q := t.question
 	v := voice{from, a.Says, a.Says.String()}
@@ -128,7 +123,7 @@ func (t *tally) hear(from raftlog.ReplicaID, a testimony) {
 	t.note(v)
 }
 
-// miss notes that no answer came.
+// recordFailure records that voter from did not respond.
 func (t *tally) miss(from raftlog.ReplicaID, why string) {
 	t.note(voice{replica: from, said: "does not answer (" + why + ")"})
 }
@@ -139,14 +134,14 @@ func (t *tally) note(v voice) {
 	}
 }
 
-// all is who may be counted, each once.
+// all returns the incoming and outgoing voters, without duplicates.
 func (t *tally) all() []raftlog.ReplicaID {
 	all := slices.Concat(t.question.Voters, t.question.Outgoing)
 	slices.Sort(all)
 	return slices.Compact(all)
 }
 
-// silent returns who has not been heard.
+// pending returns the voters that have no ballot yet.
 func (t *tally) silent() (rest []raftlog.ReplicaID) {
 	for _, r := range t.all() {
 		if _, ok := t.heard[r]; !ok {
@@ -156,7 +151,7 @@ func (t *tally) silent() (rest []raftlog.ReplicaID) {
 	return rest
 }
 
-// voters returns all that may be counted, with what they said.
+// voters returns a ballot for every voter, including pending ones.
 func (t *tally) voters() (all []voice) {
 	for _, r := range t.all() {
 		v, ok := t.heard[r]
@@ -168,12 +163,12 @@ func (t *tally) voters() (all []voice) {
 	return all
 }
 
-// majority reports whether a majority says yes, of both halves while joint.
+// majority reports whether a majority voted yes, in both halves of a joint configuration.
 func (t *tally) majority() bool {
 	return isMajority(t.question.Voters, t.question.Outgoing, func(r raftlog.ReplicaID) bool { return t.heard[r].counts == saysYes })
 }
 
-// refusal is why the claim is not confirmed by what was heard; "": it is.
+// refusal returns why the ballots do not confirm the claim, or "" if they do.
 func (t *tally) refusal() ConfirmReason {
 	said := func(s says) bool {
 		for _, v := range t.heard {

@@ -16,19 +16,17 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// database is the state on Pebble, with everything that Pebble might do to its
-// process kept inside.
+// database stores the state in Pebble and keeps Pebble's failures from ending the process.
 //
-// Every call into Pebble is made by run, in a goroutine of its own. When
-// Pebble meets an error that it cannot go on from it calls Fatalf and expects
-// not to return; that goroutine is parked there for good, whatever locks it
-// holds, and so may be any that waits for it. One whose write failed is parked
-// in the write (see failStopFS). Their callers do not wait: run returns as
-// soon as the database has failed. A failed database is abandoned: it is not
-// closed, and keeps its goroutines and memory until the process ends. close
-// takes its files and the lock of its directory away (see revocableFS).
+// Every call into Pebble goes through run, on its own goroutine. On an unrecoverable error
+// Pebble calls Fatalf, which must not return, so that goroutine blocks forever with its locks
+// held, and others may block behind it. A failed write blocks likewise (see failStopFS).
+// Callers are not blocked, because run returns as soon as the database fails.
 //
-// The write-ahead log is not synced by commits (see write).
+// A failed database is abandoned: Pebble is not closed, and its goroutines and memory remain
+// until the process exits. close still releases its files and directory lock (see revocableFS).
+//
+// Commits do not sync the write-ahead log (see write).
 type database struct {
 	pebble *pebble.DB
 	fs     *revocableFS
@@ -41,7 +39,7 @@ type database struct {
 		closed     bool
 		generation uint32
 	}
-	running sync.WaitGroup // calls in Pebble; Add under mu, and not after closed
+	running sync.WaitGroup // calls into Pebble; Add only under mu and before closed
 }
 
 const (
@@ -54,8 +52,8 @@ const (
 // host program prevent a rollback.
 const pebbleFormat = pebble.FormatValueSeparation
 
-// openDatabase opens or makes the database in dir. If ctx has ended by then it
-// closes it again.
+// openDatabase opens or creates the database in dir. It closes it again if ctx has ended
+// meanwhile.
 func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (*database, error) {
 	d := &database{fs: newRevocableFS(fs), log: log, failed: make(chan struct{})}
 	cache := pebble.NewCache(4 << 20)
@@ -66,7 +64,7 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 		Cache:              cache,
 		FormatMajorVersion: pebbleFormat,
 		Logger:             pebbleLogger{d},
-		MemTableSize:       1 << 20, // metadata is small, and embedded in somebody's process
+		MemTableSize:       1 << 20, // small, because metadata is small and the process belongs to the host
 		MaxOpenFiles:       64,
 		EventListener:      d.events(),
 	}
@@ -90,9 +88,8 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 	return d, nil
 }
 
-// syncAbove makes the directory's name durable, and that of the one that it is in:
-// who made them has perhaps not, and what is synced in the database is to be there
-// after a crash.
+// syncParents syncs the parent and grandparent of dir. Their creator may not have, and synced
+// data must be reachable after a crash.
 func syncAbove(fs vfs.FS, dir string) error {
 	for range 2 {
 		dir = fs.PathDir(dir)
@@ -103,9 +100,9 @@ func syncAbove(fs vfs.FS, dir string) error {
 	return nil
 }
 
-// run calls f, which alone may use Pebble, and returns its error; or, as soon
-// as the database has failed, why. f then may go on, or never end, and must not
-// touch what its caller goes on using: who wants a result calls query.
+// run calls f and returns its error. Only such functions may use Pebble. If the database fails,
+// run returns the failure at once while f may still be running, so f must not write anything
+// that the caller uses afterwards. Use query to get a result.
 func (d *database) run(f func() error) error {
 	d.mu.Lock()
 	if d.mu.err != nil || d.mu.closed {
@@ -123,8 +120,8 @@ func (d *database) run(f func() error) error {
 	})
 }
 
-// query is run for an f that has a result. With an error that is the zero value: f
-// may still be making it.
+// query is like run for a function with a result. On error it returns the zero value, because f
+// may still be running.
 func query[T any](d *database, f func() (T, error)) (T, error) {
 	var result, none T
 	err := d.run(func() (err error) {
@@ -155,7 +152,7 @@ func (d *database) start(f func() error) error {
 	}
 }
 
-// fail makes every call fail, running ones too. The first error stays.
+// fail makes all running and future calls return err. Only the first error is kept.
 func (d *database) fail(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -166,15 +163,15 @@ func (d *database) fail(err error) {
 	}
 }
 
-// failure returns why the database failed, nil if it did not.
+// failure returns the error that failed the database, or nil.
 func (d *database) failure() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.mu.err
 }
 
-// close waits for running calls and closes Pebble. A failed database is
-// abandoned instead; the error says why it failed. Later calls do nothing.
+// close waits for running calls and closes Pebble. If the database has failed, close abandons
+// it and returns the failure. It is idempotent.
 func (d *database) close() error {
 	defer func() {
 		if d.failure() != nil {
@@ -197,13 +194,12 @@ func (d *database) close() error {
 	})
 }
 
-// The functions below are called inside run.
+// The functions below must be called inside run.
 
-// newest is the view of the state as it is now.
+// newest returns a view of the current state.
 func (d *database) newest() view { return stateView{d.pebble, d.generation()} }
 
-// stateView is the state of one generation, in the database or in a snapshot
-// of it.
+// stateView is one generation of the state, in the database or in a Pebble snapshot.
 type stateView struct {
 	pebble.Reader
 	generation uint32
@@ -224,7 +220,7 @@ func (v stateView) scan(prefix []byte, f func(key, value []byte) error) error {
 	return scanPebble(v.Reader, stateKey(v.generation, prefix), f)
 }
 
-// getPebble returns a copy of the value, nil if there is none.
+// getPebble returns a copy of the value, or nil if there is none.
 func getPebble(r pebble.Reader, key []byte) ([]byte, error) {
 	v, closer, err := r.Get(key)
 	if err == pebble.ErrNotFound {
@@ -237,13 +233,13 @@ func getPebble(r pebble.Reader, key []byte) ([]byte, error) {
 	return v, closer.Close()
 }
 
-// scanPebble calls f with the state's keys that begin with prefix, a key on
-// Pebble.
+// scanPebble calls f for each Pebble key with the given prefix. It strips the generation from
+// the keys.
 func scanPebble(r pebble.Reader, prefix []byte, f func(key, value []byte) error) error {
 	return scanRange(r, prefix, after(prefix), f)
 }
 
-// scanRange does it for the keys from first on and below end.
+// scanRange is like scanPebble for the keys in [first, end).
 func scanRange(r pebble.Reader, first, end []byte, f func(key, value []byte) error) (err error) {
 	it, err := r.NewIter(&pebble.IterOptions{LowerBound: first, UpperBound: end})
 	if err != nil {
@@ -266,7 +262,7 @@ func scanRange(r pebble.Reader, first, end []byte, f func(key, value []byte) err
 	return nil
 }
 
-// after returns the first key that is above all keys with this prefix.
+// prefixEnd returns the smallest key that is greater than all keys with the prefix.
 func after(prefix []byte) []byte {
 	b := slices.Clone(prefix)
 	for i := len(b) - 1; i >= 0; i-- {
@@ -277,13 +273,12 @@ func after(prefix []byte) []byte {
 	return nil
 }
 
-// write commits what t holds as one batch: on the disk is all of it or nothing,
-// the effects of the commands as well as the applied index.
+// write commits t as one atomic batch, which holds both the commands' effects and the applied
+// index.
 //
-// It does not wait for a sync, and need not: what a crash takes away is a
-// suffix of the batches, the applied index in the database goes back with
-// them, and the raft log, whose entries were durable before they were applied,
-// is replayed from there.
+// It does not sync. A crash can lose only a suffix of the batches, which also rewinds the
+// applied index. Raft then replays the lost entries, which were durable before they were
+// applied.
 func (d *database) write(t *tx) error {
 	b := d.pebble.NewBatch()
 	defer b.Close()
@@ -309,7 +304,7 @@ func commit(b *pebble.Batch) error {
 	return nil
 }
 
-// pebbleLogger is what Pebble talks to.
+// pebbleLogger implements pebble.Logger.
 type pebbleLogger struct{ d *database }
 
 func (pebbleLogger) Infof(string, ...any) {}
@@ -318,7 +313,7 @@ func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.d.log.Error("pebble: " + fmt.Sprintf(format, args...))
 }
 
-// Fatalf fails the database, and never returns: Pebble has no way to go on.
+// Fatalf fails the database and blocks forever, because Pebble cannot continue.
 func (l pebbleLogger) Fatalf(format string, args ...any) {
 	l.d.fail(fmt.Errorf("metastore: pebble: "+format, args...))
 	select {}

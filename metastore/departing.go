@@ -8,29 +8,29 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Judged is what a leader's judgement that a member may leave is of.
+// Judged identifies the state on which the leader based its decision that a member may leave.
 type Judged struct {
-	// Term in which it leads, and in which it passed a Barrier before it looked.
+	// Term is the leader's term. The leader must have passed a Barrier in this term before
+	// reading the state.
 	Term raftlog.Term
-	// Departures, from before it looked.
+	// Departures is the value of [Store.Departures] before the leader read the state.
 	Departures uint64
 }
 
-// MarkLeaving sets a member's departure to Leaves, or LeavesForced if it was forced. It
-// is nil if it is that already.
-// Only where the metadata is led.
+// MarkLeaving sets a member's departure to Leaves, or to LeavesForced if it was forced. It
+// returns nil if the member is already leaving. It works only on the metadata leader.
 //
-// It has to be done before a change that takes the member's replica out of the
-// metadata group is proposed, and before RemoveMember: from then on it cannot be
-// taken back, so that no such change meets a member that stays.
+// Call it before proposing to remove the member's replica from the metadata group, and before
+// RemoveMember. The mark is irreversible, so neither can affect a member whose drain was
+// cancelled.
 //
-// It comes about only if no departure changed since the judgement: in another term it
-// ends with raftlog.ErrLeadershipLost (Retry), and after a change, or while one is
-// under way, with ErrStale. So a member that stayed in between, and took records in,
-// is not marked by what it said before, however soon it was to leave again.
+// It succeeds only if no departure has changed since the decision. Otherwise a member that
+// stopped draining, accepted records and started draining again could be marked based on its
+// earlier report.
 //
-// ErrNotDraining for a member that stays; *RemovedError; ErrMemberNotFound if no
-// member has the node id and the nonce.
+// Errors: raftlog.ErrLeadershipLost (Retry) in another term, ErrStale if a departure has
+// changed or a change is in flight, ErrNotDraining, *RemovedError, and ErrMemberNotFound if no
+// member has both the node ID and the nonce.
 func (s *Store) MarkLeaving(ctx context.Context, node raftlog.NodeID, nonce raftlog.Nonce, of Judged) error {
 	c := setDeparture{node, nonce, Leaves}
 	if of.Term == 0 {
@@ -49,9 +49,9 @@ func (s *Store) MarkLeaving(ctx context.Context, node raftlog.NodeID, nonce raft
 	}).err
 }
 
-// departing knows the departures that were proposed here and are not decided. All
-// that are in the log in a term in which this node leads were: so if none is under
-// way, and none was applied since, none is before what is proposed next in that term.
+// departureTracker counts this node's setDeparture proposals that are in flight. All such
+// entries in a term that this node leads pass through it. So if none is in flight and none was
+// applied since a decision, none can precede the next proposal in that term.
 type departing struct {
 	mu struct {
 		sync.Mutex
@@ -65,11 +65,12 @@ func (d *departing) propose(g group, data []byte, done func(raftlog.Proposal)) {
 	d.proposeLocked(0, g, data, done)
 }
 
-// proposeIf proposes and reports true if fresh says so and no other one is under way.
+// proposeIf proposes data only if no departure is in flight and fresh returns true. It reports
+// whether it did.
 func (d *departing) proposeIf(fresh func() bool, term raftlog.Term, g group, data []byte, done func(raftlog.Proposal)) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.underWay > 0 || !fresh() { // in this order: what ended was applied
+	if d.mu.underWay > 0 || !fresh() { // in this order: a proposal that has completed was applied
 		return false
 	}
 	d.proposeLocked(term, g, data, done)

@@ -1,179 +1,169 @@
-// Package metastore is what a cluster agrees on: its members, its topics, where
-// the replicas of their partitions are, and the ids that nobody may use twice.
-// It is the state machine of raft group 1, of which every node has a replica.
+// Package metastore implements a cluster's replicated metadata: members, topics, replica
+// assignments and unique IDs. It is the state machine of raft group 1, the metadata group,
+// which has a replica on every node.
 //
-// # A change
+// The package is a building block. Most programs use it only through package stele, which opens
+// the [Store] and has aliases for its everyday types, such as [TopicConfig]. Import it to
+// inspect the metadata in detail, or to assemble a node from packages raftlog and storage.
+//
+// # Changes
 //
 //	any node                      the leader                    every node
 //	--------                      ----------                    ----------
 //	CreateTopic
-//	  command (wishes, random
-//	  ids of the proposer)
+//	  command (desired state,
+//	  proposer's random IDs)
 //	  ── "meta.propose" ─────────▶ decode, check
 //	                               raft: durable on a quorum
 //	                               ──────────────────────────▶ Apply: decide(state, command)
 //	                                                              -> writes, result
-//	  ◀───────────── result ────── the proposer's own          one Pebble batch: writes,
-//	  wait until applied here                                  applied index, configuration
+//	  ◀───────────── result ────── the leader's result         one Pebble batch: writes,
+//	  wait until applied locally                               applied index, configuration
 //
-// A command is a versioned value (command.go) whose decision (apply.go) is a
-// pure function of the state and the command: equal on all replicas, whatever
-// their batches and restarts. Refused commands are results and count as
-// applied. Proposals carry wishes; ids and places are decided when they are
-// applied, so no proposal is stale. format.go has every byte.
+// The effect of a command depends only on the command and the state, so it is the same on all
+// replicas, however they batch entries or restart. A rejected command also counts as applied.
+// IDs and placement are decided at apply, so proposals do not become stale. File format.go
+// specifies all encodings.
 //
 // # Members
 //
-//	admit ──▶ member: node id, replica of the metadata group       for good: nothing gives
-//	          ├ heartbeats, dead marks, which a heartbeat ends      a node id, a replica id
-//	          ├ stays ⇄ drains ─▶ leaves                            or a nonce out twice
+//	admit ──▶ member: node ID, metadata replica ID          node IDs, replica IDs and
+//	          ├ heartbeats; marked dead until the next      nonces are never reused
+//	          ├ stays ⇄ drains ─▶ leaves
 //	          └───────────────────┴─▶ remove ──▶ tombstone
 //
-// Who is let in, called dead or taken out is decided by package membership, on
-// the node that leads. Here is what such a decision may change, by comparing what
-// it rests on with what was applied: a dead mark and the admission of a new life
-// with the last heartbeat of the old one, a move with the partition's generation.
-// Heartbeats wake nobody who watches.
+// Package membership decides, on the leader, which nodes to admit, mark dead or remove. This
+// package rejects decisions that are based on outdated state: marking a member dead or
+// replacing it must name its last heartbeat, and a move must name the partition's generation.
+// Ordinary heartbeats do not wake [Store.Watch].
 //
-// A member that leaves cannot be called back. It is said before a change is
-// proposed that takes its replica out of the metadata group: of such a change
-// nobody can tell whether it still comes about, and a replica never returns to a
-// group under its id.
+// Leaving is irreversible. A member is marked as leaving before the removal of its metadata
+// replica is proposed, because such a proposal may commit at any later time, and a removed
+// replica never rejoins under the same ID.
 //
 // # Moves
 //
-// A partition has the replicas that its creation listed until a move puts another
-// one in the place of one of them:
+// A partition keeps the replicas that it was created with until a move changes them:
 //
-//	StartMove   a target: a replica id that was never used, on a node
-//	            the partition's leader has it filled, and changes its group
-//	FinishMove  the target takes its place;  CancelMove: it is dropped
+//	StartMove   assigns a target: a new replica ID on a node; the partition's
+//	            leader then copies the data and changes the raft configuration
+//	FinishMove  makes the target a replica
+//	CancelMove  drops the target
 //
-// Only who leads the partition's group knows whether the group has the target, so
-// that only it may finish or cancel. The group's first configuration stays what
-// the creation listed, for ever (Partition.FirstReplicas).
+// Only the partition's leader knows whether its raft group includes the target, so only it may
+// finish or cancel a move. The group's initial configuration never changes
+// ([Partition.FirstReplicas]).
 //
 // # Topics
 //
-//	create ──▶ active ──▶ deleting ──▶ deleted: a tombstone by incarnation
-//	             ▲ └─▶ retiring ─▶ retired ─┘    with a grace, which ends by itself
-//	             └──── restoring ◀──┘            or by somebody who brings it back
+//	create ──▶ active ──▶ deleting ──▶ deleted: a tombstone for the incarnation
+//	             ▲ └─▶ retiring ─▶ retired ─┘    soft deletion, until the grace period
+//	             └──── restoring ◀──┘            ends or the topic is undeleted
 //
-// All that happens to a topic names its incarnation; what happens to one that is
-// deleted with a grace also names the number of that deletion (retire.go).
+// Every command on a topic names its incarnation. Commands on a soft-deleted topic also name
+// the number of the [Deletion].
 //
 // # Versions
 //
-// A cluster begins at version 1 and is raised when every member can apply what
-// comes with the next one (version.go). Until then it writes, byte for byte, what
-// the older release writes.
+// A cluster starts at version 1. The version is raised when every member supports the next one.
+// Until then, the cluster writes exactly the bytes that the older release writes.
 //
-// # What is durable when
+// # Durability
 //
-// A change that returned nil is in the journals of a quorum. The database is
-// not synced for it: effects, applied index, term and configuration are one
-// batch, for empty, refused and configuration entries too, so that whatever a
-// crash leaves is the state of some applied index, and the raft log is
-// replayed from there. Nothing is applied twice or skipped.
+// A change that returned nil is in the journals of a quorum. The database is not synced for it.
+// Effects, applied index, term and configuration are written in one batch, also for empty,
+// rejected and configuration entries. A crash therefore leaves the state of some applied index,
+// and the raft log is replayed from there. No entry is skipped or applied twice.
 //
-// The state begins with the genesis at index 1, which each initial member
-// writes by itself; it is in no log. A node that joins later begins with nothing.
+// The state starts with the [Genesis] at index 1, which is not in the log: each initial member
+// writes it locally. A node that joins later starts empty.
 //
 // # Snapshots
 //
-// A replica whose leader's log begins behind what it needs is told so, and asks
-// that node for its state, over a stream (MethodSnapshot). The state comes as of
-// one applied index, in chunks, beside the one in use; a stream that breaks goes
-// on where it was while the sender holds that state. When it is all there and
-// checked, the log is begun anew at its index and the state takes its place, in an
-// order that a crash at any moment does not disturb (generations.go). Calls go on
-// meanwhile; the gate, if it is not open, opens as ever. What is late, broken, of
-// another cluster or not ahead changes nothing.
+// A replica that needs entries which the leader has trimmed (see Config.TrimLogBytes) requests
+// a snapshot over a stream ([MethodSnapshot]). The snapshot arrives in chunks and is stored
+// next to the current state. An interrupted transfer resumes if the sender still holds that
+// snapshot. Once the snapshot is complete and verified, the log is reset to its index and it
+// replaces the current state, in a crash-safe order. The store keeps serving calls meanwhile,
+// and the rule for catching up is unchanged. A snapshot that is late, corrupt, from another
+// cluster or not ahead of the state has no effect.
 //
-// So the log need not be kept for ever: see Config.TrimLogBytes.
+// # State hashes
 //
-// # Agreed states
+// Replicas at the same index have the same state unless one is corrupt. From cluster version 3,
+// they compare hashes periodically and when a snapshot is requested:
 //
-// All replicas have one state at one index, unless one of them is damaged. So all of
-// them hash theirs, now and then and when a snapshot is asked for, and what a
-// majority of the voters has is agreed:
+//	leader         commits hash(nonce) at index i
+//	every replica  hashes its state at exactly i, in the background
+//	leader         polls the voters ("meta.statehash") and, if a majority has one
+//	               hash, commits agreed(i, hash, replicas)
+//	every replica  has that hash, or stops permanently with ErrStateDiverged
 //
-//	the leader              hash(nonce), committed at i
-//	every replica           hashes its state of exactly i, beside the applying
-//	the leader              asks the voters ("meta.statehash"); with a majority for
-//	                        one hash: agreed(i, hash, who), committed
-//	every replica           has the same one, or stops for good: ErrStateDiverged
-//
-// A snapshot is of an agreed state, and is taken only with its hash, so that damage
-// does not spread from a node that is damaged and leads. If no majority has the same
-// one nobody stops, and nobody is given anything (Config.OnStateSplit). statehash.go says why
-// that is enough, what it does not find, and what it costs. It begins with version 3.
+// Only an agreed state is sent as a snapshot, and the receiver verifies its hash, so a corrupt
+// leader cannot spread its state. If no hash has a majority, no replica stops and no snapshot
+// is sent (Config.OnStateSplit). File statehash.go gives the safety argument, limits and costs.
 //
 // # Recovery epochs
 //
-// A forced recovery ends in a command that no cluster proposes: it is the last
-// entry of the log that goes on, written offline. It raises the recovery epoch,
-// which is the top 16 bits of each id that is given out, so that counters which lost
-// some of what they counted still give out nothing twice; it gives the nodes that
-// are left their new places, marks the others as never to return, and takes away
-// the names of producers, whose epochs the lost nodes may have raised. Until a
-// person ends that (EndHold), what was set aside is held, and nothing may be
-// destroyed (recover.go).
+// A forced recovery appends a command, offline, to the surviving log. The command raises the
+// recovery epoch, which forms the top 16 bits of every ID, so IDs stay unique even if counters
+// were rewound. It also records the survivors' new replicas, marks the other members for
+// removal, and clears producer names, whose epochs the lost nodes may have raised. Detached
+// data is kept, and nothing may be destroyed, until the operator calls [Store.EndHold].
 //
 // # Proofs
 //
-// What is destroyed for ever needs more than this node's word. Confirm makes a
-// linearizable read, looks at this node's state behind it, and asks the voters of
-// group 1 what theirs says; with a majority, and nobody against it, it gives out a
-// proof, which the calls that destroy demand (confirm.go says why that is enough).
-// Whatever goes wrong, there is no proof, and the bytes stay.
+// The local state never suffices to destroy data. [Store.Confirm] performs a linearizable read,
+// checks a claim locally and polls the voters. If a majority confirms the claim and none denies
+// it, Confirm returns the proof that destructive calls require. On any failure there is no
+// proof and the data stays. File confirm.go gives the safety argument.
 //
-// # What may be answered
+// # Reads
 //
-// After a restart the state is old, and nobody can tell from it how old. Until
-// the gate opens, assignments are ErrUnavailable: never "not found", never "not
-// yours". It opens once, when a linearizable read of this process was confirmed
-// by a leader, in the present term, not long ago, and the state machine's own
-// applied index, that of the batch, has reached it (caughtup.go says why less
-// is not enough).
+// After a restart, the local state is arbitrarily old. Until the store has caught up,
+// assignment lookups return [ErrUnavailable], never "not found" or an outdated list. The store
+// has caught up once a recent linearizable read of this process has succeeded in the current
+// term and the state machine has applied its index. It then stays caught up.
 //
-// Reads are stale (Topic, Topics, TopicByIncarnation, Members, Moves, Setting), of
-// the session (after Session) or linearizable (after Barrier; FindTopic). They
-// are answered from memory, except for tombstones, loads and settings.
+// Reads are stale by default (Topic, Topics, TopicByIncarnation, Members, Moves, Setting). They
+// include the store's own changes after [Store.Session], and are linearizable after
+// [Store.Barrier]; see also [Store.FindTopic]. All are served from memory, except for
+// tombstones, loads and settings.
 //
 // # Errors
 //
-// Every error of a call matches exactly one of raftlog.ErrRetry, ErrRefused and
-// ErrOutcomeUnknown. A change that was cancelled is Unknown, a read Retry.
-// Attempts that did nothing are repeated within the call's time. One whose
-// outcome is unknown is repeated only if the command may be applied twice. Such
-// a one also ends when another leader is seen, and after AttemptTimeout.
+// Every error of a call matches exactly one of raftlog.ErrRetry, raftlog.ErrRefused and
+// raftlog.ErrOutcomeUnknown, called its outcome: Retry, Refused or Unknown. A cancelled change
+// is Unknown, and a cancelled read is Retry. Attempts that had no effect are retried until the
+// call times out. An attempt with an unknown outcome is retried only if the command is
+// idempotent. For such commands, an attempt also ends on a leader change or after
+// Config.AttemptTimeout.
+//
+// # Failures
+//
+// If a database write fails or a read finds corruption, the store stops ([Store.Failed]) and
+// its raft group fails. A failure of the group also stops the store. A stopped store reports no
+// leader and returns ErrUnavailable. The rest of the process is not affected. Close releases
+// the files and the directory lock, so the store can be reopened. Pebble itself cannot be
+// closed after such an error: its blocked goroutines and their memory remain until the process
+// exits.
 //
 // # Goroutines
 //
-//	gate           Open        asks until this node has caught up    ends when it has, or by Close
-//	snapshots      Open        fetches and installs them             Close
-//	in Pebble      each call   is the only one to touch Pebble       with the call
-//	watchDatabase  Open        says when the database fails          ends when it has, or by Close
-//	followMembers  Open        gives the raft group its peers        Close
-//	hashes         Open        hashes what was asked for             Close
-//	rounds         Open        has states compared, where it leads   Close
-//	questions      Confirm and asks one voter each                   with the call,
-//	               rounds                                            or the round
-//	of Pebble      Open        flushes, compactions                  Close
+//	name            started by       job                         ends on
+//	gate.run        Open             detects catching up         catching up, Close
+//	fetchSnapshots  Open             installs snapshots          Close
+//	watchDatabase   Open             reports a database failure  the failure, Close
+//	followMembers   Open             updates the raft peers      Close
+//	hashes.run      Open             hashes states               Close
+//	hashes.rounds   Open             compares hashes, if leader  Close
+//	voter polls     Confirm, rounds  poll one voter each         end of call or round
+//	database.run    each access      calls Pebble                end of the access
+//	Pebble's own    Open             flush and compact           Close
 //
-// The database may fail: a write did not reach the disk, or what is read is
-// damaged. Then the store stops (Failed) and its raft group fails, as the group
-// may also do by itself. A store that stopped does not know what it misses: it
-// sees no leader, and answers ErrUnavailable. Nothing else of the process is
-// concerned. Close releases the files and the directory lock, so the store can be
-// opened again. Pebble itself cannot be closed after such an error: its blocked
-// goroutines and their memory stay until the process ends.
+// Snapshot streams are served on the transport's goroutines. Close ends them and waits.
 //
-// Streams that are served run in goroutines of the transport; Close ends them and
-// waits.
-//
-// Lock order: Store.mu, machine.mu and database.mu are never held together,
-// nor while Pebble or raft is called, nor is hashes.mu. sources.mu is held while
-// Pebble closes a snapshot, and before database.mu.
+// Lock order: Store.mu, machine.mu, database.mu and hashes.mu are never held during calls into
+// Pebble or raft, and the first three are never held together. sources.mu is held while Pebble
+// closes a snapshot, and is taken before database.mu.
 package metastore

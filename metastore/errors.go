@@ -8,85 +8,88 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Refusals and other answers. Each matches exactly one of raftlog.ErrRetry,
-// raftlog.ErrRefused and raftlog.ErrOutcomeUnknown.
+// Errors of the store. Each comment names the error's outcome: Retry matches raftlog.ErrRetry,
+// Refused matches raftlog.ErrRefused, and Unknown matches raftlog.ErrOutcomeUnknown.
 var (
-	// ErrTopicExists: another topic has the name, or one that differs from it
-	// only in case. Refused.
+	// ErrTopicExists means that another topic has the name, ignoring case. Its outcome is
+	// Refused.
 	ErrTopicExists = raftlog.Refused(errors.New("metastore: the topic exists"))
-	// ErrTopicNotFound: there is no such topic, or no longer. Refused.
+	// ErrTopicNotFound means that the topic does not exist or was deleted. Its outcome is
+	// Refused.
 	ErrTopicNotFound = raftlog.Refused(errors.New("metastore: no such topic"))
-	// ErrTopicDeleting: the topic of that name is being deleted; the name is
-	// free when that is done. Retry.
+	// ErrTopicDeleting means that the topic is being deleted. Its name becomes free afterwards.
+	// The outcome is Retry.
 	ErrTopicDeleting = raftlog.Retry(errors.New("metastore: the topic is being deleted"))
-	// ErrTopicRestoring: the topic is being brought back; it takes and shows records
-	// when that is done. Retry.
+	// ErrTopicRestoring means that the topic is being undeleted. It can be read and written
+	// afterwards. The outcome is Retry.
 	ErrTopicRestoring = raftlog.Retry(errors.New("metastore: the topic is being brought back"))
-	// ErrMemberNotFound: no member has this node id and nonce. Refused.
+	// ErrMemberNotFound means that no member has the given node ID and nonce. Its outcome is
+	// Refused.
 	ErrMemberNotFound = raftlog.Refused(errors.New("metastore: no such member"))
-	// ErrUnavailable: this node cannot answer yet, because it has not caught
-	// up or sees no leader, or cannot answer any more, because its metadata
-	// failed (the text says which). It means neither "not found" nor "not
-	// yours". Retry, here or at another node.
+	// ErrUnavailable means that this node has not caught up, has no leader, or its metadata has
+	// failed; the message says which. It implies nothing about the requested topic or
+	// assignment. Its outcome is Retry, on this node or another.
 	ErrUnavailable = raftlog.Retry(errors.New("metastore: not available"))
-	// ErrClosed: the store was closed. Retry (elsewhere), or Unknown for a
-	// change that was under way.
-	// It matches raftlog.ErrClosed.
+	// ErrClosed means that the store was closed. It matches raftlog.ErrClosed. The outcome is
+	// Retry on another node, or Unknown for a change in flight.
 	ErrClosed error = closedError{}
-	// ErrLogLost: the directory holds metadata that was applied from a raft
-	// log, and that log is gone. Starting would make a node that forgot what
-	// it voted for. The way on is to move the node's directory away and to
-	// start it as a new life. Refused.
+	// ErrLogLost means that the directory holds applied metadata, but its raft log is missing.
+	// The node cannot start, because it has forgotten its votes. Move its directory away and
+	// start it as a new node. The outcome is Refused.
 	ErrLogLost = raftlog.Refused(errors.New("metastore: the state was applied from a raft log that is gone: move this node's directory away and let it start anew"))
-	// ErrStateLost: the raft log begins behind what the state has, because a state
-	// that was further had what came before. The way on is the same. Refused.
+	// ErrStateLost means that the raft log starts after the state's applied index, so a newer
+	// state was lost. The remedy is as for ErrLogLost. The outcome is Refused.
 	ErrStateLost = raftlog.Refused(errors.New("metastore: the raft log goes on from a state that is gone: move this node's directory away and let it start anew"))
-	// ErrStateDiverged: this node's metadata is not what a majority of the voters
-	// has, at one index of one log: it is damaged (*StateDivergedError says more). It
-	// stopped, nothing of it was given to others, and it is not opened again. The way
-	// on is the same. Refused.
+	// ErrStateDiverged means that this node's metadata is corrupt: it differs from that of a
+	// majority of the voters at the same index. See [StateDivergedError]. The store has stopped
+	// without sending its state to other nodes, and cannot be reopened. The remedy is as for
+	// ErrLogLost. The outcome is Refused.
 	ErrStateDiverged = raftlog.Refused(errors.New("metastore: this node's state differs from what a majority of the voters has: move this node's directory away and let it start anew"))
 )
 
-// Refusals of changes of members and moves. Those that are Retry may be granted
-// once something else has changed.
+// Errors of membership changes and moves. A request with the outcome Retry may succeed after
+// the cluster's state changes.
 var (
-	// ErrNonceRefused: the life asked for the name of another one that spoke
-	// before it was let in. It is refused for good: the name is probably
-	// mistyped. Refused.
-	ErrNonceRefused = raftlog.Refused(errors.New("metastore: this life of a node asked for the name of another that lives, and is refused for good"))
-	// ErrNameTaken: another life has the name, and is not the one to be
-	// replaced. Retry.
-	ErrNameTaken = raftlog.Retry(errors.New("metastore: another node has the name"))
-	// ErrStale: what the change was decided from is no longer so: look again.
+	// ErrNonceRefused permanently rejects a joining node because the member that it was to
+	// replace has sent a heartbeat meanwhile. The name is probably mistyped. The outcome is
 	// Refused.
+	ErrNonceRefused = raftlog.Refused(errors.New("metastore: this life of a node asked for the name of another that lives, and is refused for good"))
+	// ErrNameTaken means that the name belongs to a member other than the one being replaced.
+	// Its outcome is Retry.
+	ErrNameTaken = raftlog.Retry(errors.New("metastore: another node has the name"))
+	// ErrStale means that the change was based on outdated state. Read the state again. The
+	// outcome is Refused.
 	ErrStale = raftlog.Refused(errors.New("metastore: the state has moved on"))
-	// ErrMemberDead: the member is marked dead. Retry.
+	// ErrMemberDead means that the member is marked dead. Its outcome is Retry.
 	ErrMemberDead = raftlog.Retry(errors.New("metastore: the member is dead"))
-	// ErrMemberDraining: the member is on its way out. Retry.
+	// ErrMemberDraining means that the member is draining or leaving. Its outcome is Retry.
 	ErrMemberDraining = raftlog.Retry(errors.New("metastore: the member is draining"))
-	// ErrMemberLeaving: the member's removal has begun. Refused.
+	// ErrMemberLeaving means that the member's removal has begun. Its outcome is Refused.
 	ErrMemberLeaving = raftlog.Refused(errors.New("metastore: the member is leaving, which cannot be taken back"))
-	// ErrNotDraining: only what drains can leave. Retry.
-	ErrNotDraining = raftlog.Retry(errors.New("metastore: the member is not draining"))
-	// ErrNotLeaving: only what leaves can be removed. Retry.
-	ErrNotLeaving = raftlog.Retry(errors.New("metastore: the member is not leaving"))
-	// ErrMemberInUse: the member holds replicas, or takes part in the metadata.
+	// ErrNotDraining means that the member must drain before it can leave. Its outcome is
 	// Retry.
+	ErrNotDraining = raftlog.Retry(errors.New("metastore: the member is not draining"))
+	// ErrNotLeaving means that the member must be marked as leaving before it can be removed.
+	// Its outcome is Retry.
+	ErrNotLeaving = raftlog.Retry(errors.New("metastore: the member is not leaving"))
+	// ErrMemberInUse means that the member still holds replicas or is in the metadata group's
+	// configuration. Its outcome is Retry.
 	ErrMemberInUse = raftlog.Retry(errors.New("metastore: the member is in use"))
-	// ErrMovePending: a move of the partition is under way. Retry.
+	// ErrMovePending means that the partition already has a move in progress. Its outcome is
+	// Retry.
 	ErrMovePending = raftlog.Retry(errors.New("metastore: a move of the partition is under way"))
-	// ErrTooManyMoves: MaxMoves are under way. Retry.
+	// ErrTooManyMoves means that MaxMoves moves are in progress. Its outcome is Retry.
 	ErrTooManyMoves = raftlog.Retry(fmt.Errorf("metastore: %d moves are under way", MaxMoves))
-	// ErrReplicaExists: the node holds a replica of the partition. Refused.
+	// ErrReplicaExists means that the node already holds a replica of the partition. Its
+	// outcome is Refused.
 	ErrReplicaExists = raftlog.Refused(errors.New("metastore: the node holds a replica of the partition"))
-	// ErrTooFewNodes: too few members live for the replicas that a topic is to
-	// have. Retry.
+	// ErrTooFewNodes means that too few members are available for the topic's replication
+	// factor. Its outcome is Retry.
 	ErrTooFewNodes = raftlog.Retry(errors.New("metastore: too few nodes"))
 )
 
-// RemovedError refuses a node that was removed from the cluster, for good. It
-// matches raftlog.ErrRefused.
+// RemovedError reports that a node was permanently removed from the cluster. It matches
+// raftlog.ErrRefused.
 type RemovedError struct {
 	Node raftlog.NodeID
 	Name string
@@ -96,15 +99,14 @@ func (e *RemovedError) Error() string {
 	return fmt.Sprintf("metastore: node %v, %q, was removed from the cluster", e.Node, e.Name)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused.
 func (e *RemovedError) Unwrap() error { return raftlog.ErrRefused }
 
-// UnsupportedError says that the node which was asked does not know a call, or
-// not the form that it came in: it is of another release. Nothing happened. It
-// matches raftlog.ErrRefused.
+// UnsupportedError reports that the called node runs a release that does not support the method
+// or its request format. The call had no effect. The error matches raftlog.ErrRefused.
 type UnsupportedError struct {
-	Call  string // or stream
-	Cause error  // what it does not know; may be nil
+	Call  string // method of the call or stream
+	Cause error  // the unsupported format, or nil
 }
 
 func (e *UnsupportedError) Error() string {
@@ -114,16 +116,15 @@ func (e *UnsupportedError) Error() string {
 	return fmt.Sprintf("metastore: the call %q came in a form that is not known to the build of the node that was asked: %v", e.Call, e.Cause)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused.
 func (e *UnsupportedError) Unwrap() error { return raftlog.ErrRefused }
 
-// ClusterVersionError refuses a change until the cluster's version is raised,
-// which needs a build on every member that can apply it. It matches
-// raftlog.ErrRetry.
+// ClusterVersionError reports that a change requires a higher cluster version. The version is
+// raised once every member runs a build that supports it. The error matches raftlog.ErrRetry.
 type ClusterVersionError struct {
 	Needs, Has uint64
-	// Behind names the members that have not said that they can, as far as it is
-	// known where the error comes from.
+	// Behind names the members that have not announced support for the version, if known to the
+	// node that returned the error.
 	Behind []string
 }
 
@@ -138,13 +139,13 @@ func (e *ClusterVersionError) Error() string {
 	return fmt.Sprintf("metastore: the cluster is at version %d, this needs %d: %s", e.Has, e.Needs, behind)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRetry.
 func (e *ClusterVersionError) Unwrap() error { return raftlog.ErrRetry }
 
-// OlderReleaseError refuses a node whose build cannot apply what the cluster
-// uses. It matches raftlog.ErrRefused.
+// OlderReleaseError rejects a joining node whose build cannot apply the commands that the
+// cluster uses. It matches raftlog.ErrRefused.
 type OlderReleaseError struct {
-	Newest CommandType // that the node applies
+	Newest CommandType // newest type that the node supports
 	Needs  CommandType
 }
 
@@ -152,28 +153,27 @@ func (e *OlderReleaseError) Error() string {
 	return fmt.Sprintf("metastore: the node's build is too old: it applies commands up to %d, the cluster uses up to %d", e.Newest, e.Needs)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused.
 func (e *OlderReleaseError) Unwrap() error { return raftlog.ErrRefused }
 
-// StateDivergedError stops a replica whose state is damaged. It matches
+// StateDivergedError reports that a replica stopped because its state is corrupt. It matches
 // ErrStateDiverged and raftlog.ErrRefused.
 type StateDivergedError struct {
-	Index       raftlog.Index       // at which the states were compared
-	Own, Agreed [32]byte            // hashes of the state
-	Who         []raftlog.ReplicaID // have the agreed one; none: it was found by an earlier process
+	Index       raftlog.Index       // index at which the states were compared
+	Own, Agreed [32]byte            // local hash and majority hash
+	Who         []raftlog.ReplicaID // replicas with the majority hash; empty after a restart
 }
 
 func (e *StateDivergedError) Error() string {
 	return fmt.Sprintf("%v (at index %d: hash %x here, %x of %v)", ErrStateDiverged, e.Index, e.Own[:6], e.Agreed[:6], e.Who)
 }
 
-// Unwrap gives ErrStateDiverged.
+// Unwrap returns ErrStateDiverged.
 func (e *StateDivergedError) Unwrap() error { return ErrStateDiverged }
 
-// InvalidError refuses a value that no cluster would accept. It matches
-// raftlog.ErrRefused.
+// InvalidError reports an invalid argument or setting. It matches raftlog.ErrRefused.
 type InvalidError struct {
-	Field   string // as in the Go type that the caller filled
+	Field   string // Go name of the field, such as "TopicConfig.Replicas"
 	Value   string
 	Allowed string
 }
@@ -182,7 +182,7 @@ func (e *InvalidError) Error() string {
 	return fmt.Sprintf("metastore: %s is %s: allowed is %s", e.Field, e.Value, e.Allowed)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused.
 func (e *InvalidError) Unwrap() error { return raftlog.ErrRefused }
 
 func invalid(field string, value any, allowed string, args ...any) error {
@@ -193,25 +193,24 @@ func invalid(field string, value any, allowed string, args ...any) error {
 	return &InvalidError{field, text, fmt.Sprintf(allowed, args...)}
 }
 
-// ProducerFencedError refuses an epoch to a producer that is no longer the one
-// that has the name: a newer one took it over. Its epoch is above all that this
-// one held. It matches raftlog.ErrRefused.
+// ProducerFencedError reports that a newer producer has taken over the name, with a higher
+// epoch than any that the caller held. It matches raftlog.ErrRefused.
 type ProducerFencedError struct {
 	Name  string
-	Held  uint32 // by the one that asked
-	Epoch uint32 // that was given out last
+	Held  uint32 // the caller's epoch
+	Epoch uint32 // the latest epoch granted
 }
 
 func (e *ProducerFencedError) Error() string {
 	return fmt.Sprintf("metastore: the producer name %.80q was taken over: epoch %d was replaced by %d", e.Name, e.Held, e.Epoch)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused.
 func (e *ProducerFencedError) Unwrap() error { return raftlog.ErrRefused }
 
-// UnknownCommandError stops the group on this node: the log holds a command
-// that this build does not know, and skipping it would make this replica
-// differ from the others. A newer build goes on from here.
+// UnknownCommandError reports a log entry that this build cannot apply. It stops the local
+// replica, which would diverge if it skipped the entry. A newer build can resume from that
+// entry.
 type UnknownCommandError struct {
 	Type    uint16
 	Version uint8
@@ -221,10 +220,10 @@ func (e *UnknownCommandError) Error() string {
 	return fmt.Sprintf("metastore: command type %d version %d is not known to this build", e.Type, e.Version)
 }
 
-// NewerStateError refuses a database or a snapshot that a newer build wrote.
-// Nothing in it was changed.
+// NewerStateError reports that a database or snapshot was written by a newer build. The data is
+// left unchanged.
 type NewerStateError struct {
-	What        string // what is too new
+	What        string // the version or type that is too new
 	Found, Know uint64
 }
 
@@ -232,11 +231,11 @@ func (e *NewerStateError) Error() string {
 	return fmt.Sprintf("metastore: the state's %s is %d, this build knows up to %d: start a newer build", e.What, e.Found, e.Know)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused.
 func (e *NewerStateError) Unwrap() error { return raftlog.ErrRefused }
 
-// StateError says that the replicated state contradicts itself: this node's
-// copy is damaged, or there is a bug. It fails the group on this node.
+// StateError reports an inconsistency in the replicated state, caused by local corruption or a
+// bug. It fails the local replica.
 type StateError struct{ Cause error }
 
 func (e *StateError) Error() string { return fmt.Sprintf("metastore: damaged state: %v", e.Cause) }
@@ -247,7 +246,7 @@ func damaged(format string, args ...any) error {
 	return &StateError{fmt.Errorf(format, args...)}
 }
 
-// named adds the name that is in the way.
+// named appends a quoted name to err.
 func named(err error, name string) error { return fmt.Errorf("%w: %q", err, name) }
 
 type closedError struct{}

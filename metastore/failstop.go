@@ -9,28 +9,25 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 )
 
-// failStopFS is the file system that Pebble gets. The first write, sync or
-// change of a directory that fails also is the last thing that Pebble does
-// with it: the database fails, and the call does not return, nor does any
-// later one. To Pebble the disk hangs.
+// failStopFS hides write errors from Pebble. The first failed write, sync or directory change
+// fails the database. That call and all later ones then block forever, so Pebble sees a hung
+// disk.
 //
-// The naive way is to return the error. But Pebble panics on some of them
-// (DB.rotateWAL, on a log that cannot be closed or made) while its callers
-// have an Unlock deferred of a mutex that is not locked then: no recover
-// helps, the process dies. Others it calls Fatalf for, again others it
-// tries again for ever. None of that is needed: a failed write is the end of
-// this database in any case.
+// Returning the error is not safe. Pebble panics on some errors (DB.rotateWAL, if a log cannot
+// be closed or created) while a caller has deferred the Unlock of a mutex that is not held,
+// which kills the process despite recover. On others it calls Fatalf or retries forever. A
+// failed write ends the database in any case.
 //
-// While the database is being opened errors are returned, as its caller is
-// there to hear of them. Reads and removals return theirs always.
+// Errors are returned normally while the database is being opened, and always for reads and
+// removals.
 type failStopFS struct {
 	vfs.FS
 	d     *database
 	armed *atomic.Bool
 }
 
-// pass returns err while the file system is not armed; armed it returns only
-// nil.
+// pass returns err until fs is armed. After that it returns nil, or blocks forever if the
+// database has failed.
 func (fs failStopFS) pass(what, name string, err error) error {
 	if !fs.armed.Load() {
 		return err
@@ -81,7 +78,7 @@ func (fs failStopFS) file(what, name string, f vfs.File, err error) (vfs.File, e
 	return failStopFile{f, fs, name}, nil
 }
 
-// failStopFile is a file of it that can be written or synced.
+// failStopFile is a writable file of a failStopFS.
 type failStopFile struct {
 	vfs.File
 	fs   failStopFS

@@ -1,60 +1,61 @@
 package metastore
 
-// Formats, layout version 1. What comes with commands above 9 is of cluster
-// version 2, above 21 of version 3: there is none of it in a cluster that is below. Integers are unsigned varints in their shortest
-// form unless a size is given (u16, u32, u64: big-endian); id is 16 bytes, str
-// a varint length and that many bytes, "n x" a varint count and that many x.
-// Every value has exactly one encoding. What a decoder does not know it
-// refuses.
+// Formats of layout version 1. Data written by commands above 9 requires cluster version 2, and
+// above 21 version 3; see version.go for later ones.
 //
-// A command, as the log of group 1 holds it. Numbers are never reused.
+// Integers are minimal unsigned varints unless a size is given; u16, u32 and u64 are
+// big-endian. An id is 16 bytes, a str is a varint length followed by the bytes, and "n x" is a
+// varint count followed by that many x. Every value has exactly one encoding, and decoders
+// reject anything unknown.
+//
+// A command in the metadata log. Type numbers are never reused.
 //
 //	 0        2         3
 //	+----------+---------+----------
 //	| type u16 | version | body ...
 //	+----------+---------+----------
 //
-//	 1 genesis         cluster-id:id epoch n member      the content at index 1: never proposed
+//	 1 genesis         cluster-id:id epoch n member      the state at index 1; never proposed
 //	 2 no-op
 //	 3 create topic    incarnation:id name:str config
 //	 4 topic deleting  incarnation:id
 //	 5 topic deleted   incarnation:id
 //	 6 allocate producer  name:str token:id holds(1) [epoch]
-//	                   name empty: anonymous, token zero; epoch if holds is 1: of
-//	                   the one that asks, else it takes the name over
+//	                   anonymous: empty name, zero token; holds 1: the requester's
+//	                   epoch follows; holds 0: the requester takes over the name
 //	 7 set address     node nonce:id addr:str
 //	 8 set setting     key:str value:str                 empty value: removed
-//	 9 create topic    as 3, with field 4 of config: of a build that knows it
-//	10 set version     version                          of the cluster; proposed at version 1, once all members can
+//	 9 create topic    as 3, with field 4 of config
+//	10 set version     version                          cluster version; allowed at version 1 once all members support it
 //	11 admit           name:str nonce:id addr:str newest observer(1) stamp replaces seen
-//	                   replaces: a node, 0: none; seen: the stamp of it that the leader judged
-//	12 heartbeats      n {node nonce:id stamp newest}   newest: command type that the node applies
-//	13 mark dead       n {node judged}                  judged: a stamp, as seen
+//	                   replaces: a node or 0; seen: that node's stamp, as the leader saw it
+//	12 heartbeats      n {node nonce:id stamp newest}   newest: newest supported command type
+//	13 mark dead       n {node judged}                  judged: the node's stamp, as the leader saw it
 //	14 set departure   node nonce:id departure(1)       0 stays  1 drains  2 drains, forced  3 leaves;
-//	                                                    from version 3 on 3 after 2, and 2 after 3, make a record of 4
+//	                                                    from version 3, 2 and 3 in either order are stored as 4
 //	15 remove member   node
 //	16 start move      incarnation:id index generation node remove stamp
-//	                   node: where to; remove: the replica that it replaces, 0: none
-//	17 finish move     incarnation:id index generation add      add: the replica that came in
+//	                   node: the destination; remove: the replica to replace, or 0
+//	17 finish move     incarnation:id index generation add      add: the new replica
 //	18 cancel move     as 17
 //	19 seed            n {key:str value:str} n {incarnation:id name:str config}
 //	20 recover         epoch plan:id stamp n {node nonce:id replica} n {group replica} n {group}
-//	                   who is left, and its replica of group 1 from now on; partitions that
-//	                   go on from one replica; those of which none is left. Never proposed:
-//	                   a forced recovery writes it into the log (recover.go)
-//	21 end hold        epoch                            destruction is held no longer
-//	22                 none: it is never in a log. A build announces it, or a later one,
-//	                   that is of version 3 and so answers "meta.confirm"
+//	                   survivors with their new metadata replicas; partitions reduced to
+//	                   one replica; partitions with none left. Never proposed: a forced
+//	                   recovery appends it to the log (forced_recovery.go)
+//	21 end hold        epoch                            allows destruction again
+//	22                 reserved, never in a log; a build that announces this type or a
+//	                   later one serves "meta.confirm" (version 3)
 //	23 create topic    as 9, with fields 5 and 6 of config, one of them or both
-//	24 set retention   incarnation:id age bytes         as fields 5 and 6; 0: all is kept
+//	24 set retention   incarnation:id age bytes         as fields 5 and 6; 0: no limit
 //	25 seed            as 19, with fields 5 and 6 of some config
-//	26 retire topic    incarnation:id number stamp until     deleted with a grace, for the number-th time;
-//	                   until: a stamp, when the grace ends
-//	27 step topic      incarnation:id number to(1) stamp     to: a state; stamp: of a purge, else 0
+//	26 retire topic    incarnation:id number stamp until     soft deletion with that number;
+//	                   until: stamp at which the grace period ends
+//	27 step topic      incarnation:id number to(1) stamp     to: a state; stamp: time of a purge, else 0
 //	28 hash state      nonce:id                         every replica hashes its state as of this command
 //	29 state agreed    index nonce:id hash(32) n {replica}
-//	                   index and nonce of a command 28; who has the hash, ascending
-//	30                 reserved, never in a log; later types are of version 4
+//	                   index and nonce of a command 28; the replicas with that hash, sorted
+//	30                 reserved, never in a log; later types require version 4
 //	31 create topic    as 23, with fields 7 and 8 of config, or a name that starts with "+"
 //	32 seed            as 25, with fields 7 and 8 of some config
 //	33 add partitions  incarnation:id total
@@ -70,40 +71,40 @@ package metastore
 //	44 admit unreached as 11                            a new member gets impairment 1, never reached
 //	45 set move stuck  incarnation:id index generation stuck(1)
 //
-//	stamp  = milliseconds since 1970 by the clock of the leader that proposed
+//	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
 //	config = n { field, length, value: a varint of that length }
 //	         fields in ascending order, zero ones left out:
 //	         1 partitions  2 replicas  3 max batch bytes
-//	         4 max record bytes, if below 16 MiB: in commands of type 9 and in what
-//	           they wrote
+//	         4 max record bytes, if below 16 MiB: in commands of type 9 and the
+//	           records that they write
 //	         5 retention age, ms  6 retention bytes: in commands of types 23 and 25, and
-//	           in what 23 to 25 wrote
+//	           the records that 23 to 25 write
 //	         7 compact, always 1  8 tombstone age, ms: from version 4
 //
-// The state: sorted keys, the first byte of each says what it is. On Pebble
-// they stand behind 'S' and the generation (u32), so that a restored state is
-// built beside the one in use.
+// The state is a sorted key space. The first byte of a key selects its table. In Pebble, keys
+// are prefixed with 'S' and the generation (u32), so that a snapshot can be stored next to the
+// current state.
 //
 //	'a'                        applied        index term conf
 //	'c' counter(1)             counter        next value, without the epoch
 //	'd' incarnation            tombstone      1 name:str
-//	'e'                        seeded         1                 none: it was not
+//	'e'                        seeded         1                 absent if not seeded
 //	'f'                        format         layout version, newest command type applied
 //	'h' node(u64)              liveness       1 flags(1) departure(1) stamp newest replaces
-//	                                          flags: 1 dead, 2 observer, plus 4 x impairment; none: as the genesis leaves a member
-//	                                          departure: as in the command; 4, of version 3: leaves, forced
-//	'i' name                   named producer 1 id epoch token:id       of its holder
+//	                                          flags: 1 dead, 2 observer, plus 4 x impairment; absent for a new initial member
+//	                                          departure: as in the command; 4 (version 3): leaves, forced
+//	'i' name                   named producer 1 id epoch token:id       the holder's token
 //	'k'                        cluster        1 cluster-id:id epoch cluster-version
-//	'l' node(u64)              load           replicas leads            of all partitions
+//	'l' node(u64)              load           replicas leads            across all partitions
 //	'm' node(u64)              member         1 member
 //	                                          2 member zone:str                 if it has a zone
 //	'n' name in lower case     name           incarnation:id
-//	'o' nonce                  out            1 node            of the life that was removed; 0: refused for good
+//	'o' nonce                  banned nonce   1 node            the removed node; 0: permanently rejected
 //	'p' incarnation index(u32) partition      1 group n {replica node}  preferred leader first
 //	                                          2 group n {replica node} generation n {replica} move(1) [replica node remove stamp]
 //	                                          1 until the first move, 2 from then on, when generation is above 0;
-//	                                          the second list is the group's first configuration; move 1: one is under way
+//	                                          the second list is the group's initial configuration; move 1: in progress
 //	                                          (replica and node 0: it only removes); move 2: it is stuck
 //	'r' node(u64)              removed        1 nonce:id name:str
 //	's' key                    setting        value
@@ -115,27 +116,27 @@ package metastore
 //	                                            the delay of a restored one until its first command 37
 //	                                          5 as 4                            while the topic is staged
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
-//	                                          6 restoring only from the first deletion with a grace on
-//	'v'                        moves          how many are under way and not stuck; none: 0
+//	                                          6 restoring only from the first soft deletion on
+//	'v'                        moves          number in progress and not stuck; absent if 0
 //	'x' epoch(u64)             recovery       1 held(1) plan:id stamp n {node} n {group replica} n {group}
-//	                                          the nodes that it left behind; partitions as in the command
+//	                                          the nodes that did not survive; partitions as in the command
 //
 //	conf = {n replica} x 4: voters, learners, outgoing voters, next learners; auto-leave(1)
 //
-// Of this node alone, on Pebble and in no snapshot:
+// Node-local keys, which are not part of snapshots:
 //
-//	'L' 'g'                    generation in use (u32)
-//	'L' 's'                    generation (u32) of a state that waits for the
-//	                           reset (u64) of this replica's log; generations.go
-//	'L' 'd'                    index (u64), own hash(32) and agreed hash(32) of a state
-//	                           that is not what a majority has; statehash.go
+//	'L' 'g'                    current generation (u32)
+//	'L' 's'                    generation (u32) of a staged state and the ID (u64)
+//	                           of the log reset that activates it; see generations.go
+//	'L' 'd'                    index (u64), own hash(32) and agreed hash(32) of a
+//	                           diverged state; see statehash.go
 //
 // The hash of a state is sha256 of
 //
 //	1 {key:str value:str} ... number-of-keys(u64)      all keys, ascending
 //
-// A snapshot is a header, chunks of keys and values in ascending order without
-// 'a' and 'f', and an end. All three travel as:
+// A snapshot consists of a header, chunks of ascending keys and values (without 'a' and 'f'),
+// and an end marker. Each is framed as:
 //
 //	 0            4          8      9
 //	+------------+----------+------+-----------
@@ -146,20 +147,20 @@ package metastore
 //	kind 2 chunk   {key:str value:str} ...
 //	kind 3 end     number of keys
 //
-// A stream "meta.snapshot": the asker sends chunk 0 of kind 4; the answer is chunk
-// 0 of kind 5, and behind it, unless it is a refusal, a snapshot whose chunks are
-// numbered on. The rest of a snapshot is one too, of the keys behind the one that
-// was named, and its end counts those alone.
+// On a "meta.snapshot" stream, the requester sends chunk 0 of kind 4. The sender responds with
+// chunk 0 of kind 5 and, unless it refuses, a snapshot that continues the numbering. A resumed
+// transfer is also a complete snapshot, but contains and counts only the keys after the
+// requested one.
 //
-//	kind 4 request  1 replica above index term behind:str    index 0: of nothing
-//	kind 5 answer   1 kind(1): 1 whole, 2 rest: term of who answers
+//	kind 4 request  1 replica above index term behind:str    index 0: not resuming
+//	kind 5 response 1 kind(1): 1 whole, 2 resumed: the sender's term
 //	                           3 refused: reason:str
-//	                           4 whole, 5 rest, of version 3: term hash(32), on which a
-//	                           majority of the voters agreed
+//	                           4 whole, 5 resumed (version 3): term hash(32), as
+//	                           agreed by a majority of the voters
 //
-// A call "meta.propose": the request is a command, the answer is
+// The request of a "meta.propose" call is a command. The response is
 //
-//	1 index leader-node kind(1) ...    index: where it was applied, refused or not; 0: it was not
+//	1 index leader-node kind(1) ...    index: where it was applied, even if rejected; else 0
 //
 //	 kind 0 no result
 //	      1 topic     incarnation:id state(1) name:str config n partition-value
@@ -177,30 +178,29 @@ package metastore
 //	      7 flag      0 or 1
 //	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 5
 //
-// A call "meta.confirm", of version 3: the request is
+// The request of a "meta.confirm" call (cluster version 3) is
 //
 //	1 nonce:id epoch replica index n {voter} n {outgoing voter} kind(1) ...
 //
 //	 kind 1 incarnation:id    is dead
 //	      2 group replica     is removed
 //
-// epoch: recovery epoch; replica: of group 1, that is asked; index: what the
-// answer has to cover; the voters, and the outgoing ones while joint, are those as
-// of it. The answer is
+// where epoch is the recovery epoch, replica the addressed metadata replica, and index the
+// minimum applied index. The voters are those at that index. The response is
 //
-//	1 nonce:id epoch replica applied says(1)
+//	1 nonce:id epoch replica applied vote(1)
 //
-//	 says 1 yes                 3 not that far yet   5 another recovery epoch   7 another replica
+//	 vote 1 yes                 3 behind              5 another recovery epoch   7 another replica
 //	      2 no, at that index   4 held               6 other voters
 //
-// A call "meta.statehash", of version 3: the request is
+// The request of a "meta.statehash" call (cluster version 3) is
 //
 //	1 nonce:id epoch replica index
 //
-// nonce and index of a command 28; epoch: recovery epoch; replica: of group 1, that
-// is asked. The answer is
+// where nonce and index identify a command 28, epoch is the recovery epoch, and replica the
+// addressed metadata replica. The response is
 //
-//	1 nonce:id epoch replica index has(1) [hash(32)]      epoch and replica of who answers
+//	1 nonce:id epoch replica index has(1) [hash(32)]      the responder's epoch and replica
 //
 //	 has 1 the hash      3 not applied or hashed yet      5 another replica
 //	     2 none          4 another recovery epoch
@@ -208,22 +208,22 @@ const (
 	layoutVersion    = 1
 	snapshotVersion  = 1
 	recordVersion    = 1
-	partitionVersion = 2 // newest of a partition's record
-	topicVersion     = 5 // and of a topic's
-	memberVersion    = 2 // and of a member's
+	partitionVersion = 2 // newest version of a partition record
+	topicVersion     = 5 // newest version of a topic record
+	memberVersion    = 2 // newest version of a member record
 	commandVersion   = 1
 	answerVersion    = 1
 )
 
-// Limits of what is decoded.
+// Size limits enforced by decoders, in bytes.
 const (
 	maxSettingKey   = 128
 	maxSettingValue = 64 << 10
 	maxCommandBytes = 1 << 20
 )
 
-// CommandType is the number of a command. What a build can apply, and so which
-// logs and states it can go on from, is told by the newest one that it knows.
+// CommandType is the type number of a command. The newest type that a build supports determines
+// which logs and states it can read.
 type CommandType uint16
 
 const (
@@ -248,7 +248,7 @@ const (
 	typeSeed             CommandType = 19
 	typeRecover          CommandType = 20
 	typeEndHold          CommandType = 21
-	// typeConfirms is no command: see above.
+	// typeConfirms is not a command. It announces support for MethodConfirm.
 	typeConfirms       CommandType = 22
 	typeCreateRetained CommandType = 23
 	typeSetRetention   CommandType = 24
@@ -277,6 +277,6 @@ const (
 	typeSetMoveStuck      CommandType = 45
 )
 
-// NewestCommand is the newest command that this build applies: what a node
-// announces when it joins and with its heartbeats.
+// NewestCommand is the newest command type that this build supports. A node announces it when
+// joining and in heartbeats.
 const NewestCommand = typeSetMoveStuck

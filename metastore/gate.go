@@ -9,26 +9,25 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 )
 
-// gate holds back what must not be answered from an old state. It opens once
-// and stays open. Its goroutine, started by Store.Open, ends when it opens or
-// when the store is closed.
+// gate blocks reads that must not be served from stale state until the store has caught up. It
+// opens once and stays open. Open starts its goroutine, which ends when the gate opens or the
+// store is closed.
 type gate struct {
 	group   group
 	machine *machine
 	clock   clock.Clock
-	contact time.Duration // how long ago a leader may have been heard
-	barrier time.Duration // how long one try may take
+	contact time.Duration // maximum time since the last leader contact
+	barrier time.Duration // timeout of one attempt
 
-	open chan struct{} // closed when the latch is set
+	open chan struct{} // closed when the gate opens
 
 	mu struct {
 		sync.Mutex
-		missing string // why it is not open
+		missing string // why the gate is still closed
 	}
 }
 
-// gateRetry is how long a try that failed waits for the next one; a change of
-// leader ends the wait.
+// gateRetry is the delay between attempts. A leader change cuts it short.
 const gateRetry = 200 * time.Millisecond
 
 func newGate(g group, m *machine, c Config) *gate {
@@ -37,8 +36,7 @@ func newGate(g group, m *machine, c Config) *gate {
 	return gt
 }
 
-// run tries until the latch is set or ctx ends. kick is told of changes of
-// leader.
+// run retries until the gate opens or ctx ends. kick signals leader changes.
 func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
 	for !g.try(ctx) {
 		if clock.Sleep(ctx, g.clock, gateRetry, kick) != nil {
@@ -48,8 +46,8 @@ func (g *gate) run(ctx context.Context, kick <-chan struct{}) {
 	close(g.open)
 }
 
-// try makes one round and waits, as long as it is good, for the state machine
-// to cover it.
+// try performs one ReadIndex round and, while the round remains valid, waits for the state
+// machine to reach its index. It reports whether the store has caught up.
 func (g *gate) try(ctx context.Context) bool {
 	ctx, cancel := clock.WithTimeout(ctx, g.clock, g.barrier)
 	defer cancel()
@@ -61,7 +59,7 @@ func (g *gate) try(ctx context.Context) bool {
 	}
 	confirmed := g.clock.Now()
 	for {
-		// The index first: a state that moves on afterwards covers no less.
+		// Read the applied index first: it can only grow afterwards.
 		applied, progress := g.machine.progress()
 		now := g.group.Status()
 		f.Applied, f.Role, f.Term, f.Leader = applied, now.Role, now.Term, now.Leader
@@ -85,12 +83,11 @@ func (g *gate) note(missing string) {
 	g.mu.missing = missing
 }
 
-// isOpen reports whether the latch is set.
 func (g *gate) isOpen() bool {
 	return notify.Closed(g.open)
 }
 
-// missing says why it is not open, "" if it is.
+// missing returns why the gate is closed, or "" if it is open.
 func (g *gate) missing() string {
 	if g.isOpen() {
 		return ""

@@ -9,38 +9,38 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Which state is in use.
+// # Generations
 //
-// The state stands under a generation. A snapshot is received under the next
-// one, beside the state in use, and takes its place only once this replica's log
-// begins at the snapshot: the state and the log change hands together, or a
-// restart would find one without the other. The log's side is a frame in the
-// journal of raft (Host.ResetGroup), which names a reset by a random id.
+// State keys are prefixed with a generation. A snapshot is received under the next generation,
+// and replaces the current state only once the replica's log has been reset to the snapshot's
+// index. State and log must switch together, or a restart would find one without the other. The
+// log switches with a frame in the raft journal (Host.ResetGroup), which carries a random reset
+// ID.
 //
-//	1  the new state is whole and was checked; behind it, in one synced batch,
-//	   the mark: which generation, for which reset
-//	2  the frame of the reset is synced           <- from here on it is the new one
-//	3  generation in use: the new one; no mark    (one synced batch)
-//	4  the old state is removed
+//	1  after the new state is complete and verified, sync the mark: its
+//	   generation and the reset ID
+//	2  sync the reset frame                       <- the commit point
+//	3  switch generation and delete the mark      (one synced batch)
+//	4  delete the old state
 //
-// A crash before 2 leaves a staged state, marked or not, that the journal does
-// not name: it is removed, once the state in use was found to fit the log. A crash between 2 and 3 leaves a mark that the journal
-// names: open does 3. After 3 there is at most an old state to be removed. The
-// database is synced in 1 before the journal in 2, and its log is one sequence,
-// so the marked state is there when the frame is.
+// A crash before step 2 leaves a staged state whose reset is not in the journal. Open deletes
+// it after checking that the current state fits the log. A crash between steps 2 and 3 leaves a
+// mark whose reset is in the journal, and Open performs step 3. After step 3, at most the old
+// state remains to be deleted. Pebble's write-ahead log is sequential and is synced in step 1,
+// so the marked state is durable whenever the frame is.
 //
-// Who reads the state must not see half of it go: 4 begins when the generation in
-// use has changed in memory, and a reader looks at that again afterwards (look).
+// Readers must not see a half-deleted state. Step 4 starts only after the generation has
+// changed in memory, and readers recheck the generation when they finish (see readCurrent).
 
-// generationKey holds the generation in use, markKey that of a snapshot which is
-// whole, and the reset that it waits for.
+// Keys of node-local data. generationKey holds the current generation, and markKey the mark of
+// a complete snapshot.
 const (
 	generationKey = string(prefixLocal) + "g"
 	markKey       = string(prefixLocal) + "s"
-	divergedKey   = string(prefixLocal) + "d" // that the state is not what others have
+	divergedKey   = string(prefixLocal) + "d" // present if the state has diverged
 )
 
-// mark names a state that waits for a reset; the zero mark: there is none.
+// mark identifies a complete staged state and the log reset that will activate it.
 type mark struct {
 	generation uint32
 	reset      uint64
@@ -57,13 +57,14 @@ func decodeMark(b []byte) (mark, error) {
 	return mark{binary.BigEndian.Uint32(b), binary.BigEndian.Uint64(b[4:])}, nil
 }
 
-// switches decides at open whether a marked state is the one in use: the journal
-// names the reset that it waited for.
+// switches reports whether Open must switch to the marked state, because the journal contains
+// its reset.
 func (m mark) switches(inUse uint32, reset uint64) bool {
 	return m.reset != 0 && m.reset == reset && m.generation == inUse+1
 }
 
-// generation returns the one in use. Like all below it is called inside run.
+// generation returns the current generation. Like the other methods here that do not call run,
+// it is called inside run.
 func (d *database) generation() uint32 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -92,10 +93,9 @@ func (d *database) readGeneration() error {
 	return nil
 }
 
-// settle finishes a snapshot that a crash interrupted behind its step 2. reset is
-// the id of the reset that began this replica's log, as the journal has it; 0: none
-// did. It changes nothing if the state, the one in use or the one to be, is one that
-// a build which applies commands up to newest cannot read.
+// finishInstall completes a snapshot installation that crashed after step 2. reset is the ID of
+// the journal's last reset of this replica, or 0. It changes nothing if the current or the
+// staged state needs a command type above newest.
 func (d *database) settle(reset uint64, newest CommandType) error {
 	return d.run(func() error {
 		if err := mayRead(d.newest(), newest); err != nil {
@@ -116,8 +116,8 @@ func (d *database) settle(reset uint64, newest CommandType) error {
 	})
 }
 
-// tidy removes what a snapshot left that was not to be, or an old state, once the
-// group is open over the state in use: an open that is refused leaves all of it.
+// removeStale deletes staged and old states. It runs only after the group has opened on the
+// current state, so that a failed Open deletes nothing.
 func (d *database) tidy() error {
 	return d.run(func() error {
 		if err := d.commit(pebble.NoSync, func(b *pebble.Batch) error { return b.Delete([]byte(markKey), nil) }); err != nil {
@@ -127,7 +127,7 @@ func (d *database) tidy() error {
 	})
 }
 
-// removeOthers removes all states but the one in use.
+// removeOthers deletes all generations except the current one.
 func (d *database) removeOthers() error {
 	g := d.generation()
 	for _, r := range [...][2][]byte{
@@ -149,7 +149,7 @@ func (d *database) removeOthers() error {
 	return nil
 }
 
-// clear removes the state of a generation that is not in use, and the mark.
+// clear deletes an unused generation and the mark.
 func (d *database) clear(generation uint32) error {
 	first := stateKey(generation, nil)
 	return d.commit(pebble.NoSync, func(b *pebble.Batch) error {
@@ -160,12 +160,12 @@ func (d *database) clear(generation uint32) error {
 	})
 }
 
-// setMark makes the mark durable, and all that was written before it.
+// setMark writes m and syncs it together with all earlier writes.
 func (d *database) setMark(m mark) error {
 	return d.commit(pebble.Sync, func(b *pebble.Batch) error { return b.Set([]byte(markKey), m.encode(), nil) })
 }
 
-// use makes a generation the one in use, durably, and removes the one that was.
+// use durably switches to generation and deletes the previous one.
 func (d *database) use(generation uint32) error {
 	err := d.commit(pebble.Sync, func(b *pebble.Batch) error {
 		if err := b.Set([]byte(generationKey), binary.BigEndian.AppendUint32(nil, generation), nil); err != nil {
@@ -180,7 +180,7 @@ func (d *database) use(generation uint32) error {
 	return d.removeOthers()
 }
 
-// commit commits what fill puts into a batch.
+// commit commits a batch populated by fill.
 func (d *database) commit(sync *pebble.WriteOptions, fill func(*pebble.Batch) error) error {
 	b := d.pebble.NewBatch()
 	defer b.Close()
@@ -194,8 +194,8 @@ func (d *database) commit(sync *pebble.WriteOptions, fill func(*pebble.Batch) er
 	return nil
 }
 
-// look returns what f finds in the state as it is now. It calls f again if a snapshot
-// took the state's place meanwhile: f may have seen half of it. The error is Retry.
+// readCurrent runs f on the current state. If a snapshot replaces the state meanwhile, f may
+// have seen a partial state and is run again. An error has the outcome Retry.
 func look[T any](d *database, f func(*tx) T) (T, error) {
 	found, err := query(d, func() (T, error) {
 		for {
@@ -212,7 +212,7 @@ func look[T any](d *database, f func(*tx) T) (T, error) {
 	return found, err
 }
 
-// sync makes durable what was written before the call.
+// sync makes all earlier writes durable.
 func (d *database) sync() error {
 	return d.run(func() error {
 		if err := d.pebble.LogData(nil, pebble.Sync); err != nil {
@@ -222,7 +222,7 @@ func (d *database) sync() error {
 	})
 }
 
-// encodeDiverged is what is kept of it. Who found it is in the log of the node.
+// encodeDiverged encodes e without Who, which is only logged.
 func encodeDiverged(e *StateDivergedError) []byte {
 	b := binary.BigEndian.AppendUint64(nil, uint64(e.Index))
 	return append(append(b, e.Own[:]...), e.Agreed[:]...)
@@ -239,14 +239,14 @@ func decodeDiverged(b []byte) (*StateDivergedError, error) {
 	return e, nil
 }
 
-// noteDiverged makes durable that this state is not to be used any more.
+// noteDiverged durably records that the state has diverged.
 func (d *database) noteDiverged(e *StateDivergedError) error {
 	return d.run(func() error {
 		return d.commit(pebble.Sync, func(b *pebble.Batch) error { return b.Set([]byte(divergedKey), encodeDiverged(e), nil) })
 	})
 }
 
-// mayBeUsed refuses a database whose state was found to be damaged.
+// checkNotDiverged returns the *StateDivergedError recorded by noteDiverged, if any.
 func (d *database) mayBeUsed() error {
 	return d.run(func() error {
 		v, err := getPebble(d.pebble, []byte(divergedKey))

@@ -6,33 +6,34 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// maxVoters is how many members of group 1 vote; the others learn.
+// maxVoters is the maximum number of voters in the initial metadata group. Further members are
+// learners.
 const maxVoters = 5
 
-// MetaLogDir is where a node keeps the log of group 1, below its directory.
+// MetaLogDir is the directory of the metadata log, relative to the node's directory.
 const MetaLogDir = "meta/log"
 
-// Genesis is the content of the metadata at index 1: what the founder made and
-// each initial member adopted. It never changes, and is equal on all of them. A
-// node that joined later has none: of it only ClusterID and Epoch are set.
+// Genesis is the cluster's initial configuration, which forms the metadata at index 1. It is
+// immutable and identical on all initial members. On a node that joined later, it has no
+// Members.
 type Genesis struct {
 	ClusterID raftlog.ClusterID
-	Epoch     uint64   // recovery epoch, below 65536; 0 unless recovery was forced
-	Members   []Member // 1 or more; ids, names and nonces are distinct
-	// Recovered is the recovery epoch that this node was brought to since; 0: none.
-	// It is of this node alone, and no part of the content.
+	Epoch     uint64   // recovery epoch, below 65536; 0 unless there was a forced recovery
+	Members   []Member // at least one, with distinct IDs, names and nonces
+	// Recovered is the epoch of the last forced recovery applied to this node since, or 0. It
+	// is local and not part of the replicated state.
 	Recovered uint64
 }
 
-// epoch is the recovery epoch that this node is in.
+// epoch returns this node's recovery epoch.
 func (g Genesis) epoch() uint64 { return max(g.Epoch, g.Recovered) }
 
-// joined reports whether it is that of a node which begins with no state and no
-// log, and gets both from the leader.
+// joined reports whether the node joined an existing cluster, and so gets its state and log
+// from the leader.
 func (g Genesis) joined() bool { return len(g.Members) == 0 }
 
-// Begin is where the log of group 1 begins: after the genesis, or, of a node that
-// joined, with nothing.
+// Begin returns the start of the metadata log: after the genesis, or empty on a node that
+// joined.
 func (g Genesis) Begin() *raftlog.Begin {
 	if g.joined() {
 		return &raftlog.Begin{Dir: MetaLogDir}
@@ -48,13 +49,13 @@ func (g Genesis) Begin() *raftlog.Begin {
 	return &raftlog.Begin{Dir: MetaLogDir, Index: genesisIndex, Term: genesisTerm, Conf: conf}
 }
 
-// The place of the genesis in the log of group 1: what raft takes as given.
+// Position of the genesis in the metadata log. Raft treats it as committed.
 const (
 	genesisIndex raftlog.Index = 1
 	genesisTerm  raftlog.Term  = 1
 )
 
-// checkIDs refuses what no cluster has.
+// checkIDs validates the cluster ID and the epochs.
 func (g Genesis) checkIDs() error {
 	if g.ClusterID.IsZero() {
 		return invalid("Genesis.ClusterID", g.ClusterID, "not zero")
@@ -68,7 +69,7 @@ func (g Genesis) checkIDs() error {
 	return nil
 }
 
-// check refuses a genesis that no founder makes.
+// check validates the genesis of an initial member.
 func (g Genesis) check() error {
 	if err := g.checkIDs(); err != nil {
 		return err

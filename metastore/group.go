@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// group is what the metadata needs of its raft group.
+// group is the subset of *raftlog.Group that the store uses.
 type group interface {
 	ProposeIn(term raftlog.Term, data []byte, done func(raftlog.Proposal))
 	ReadIndex(ctx context.Context) (raftlog.Index, error)
@@ -17,9 +17,8 @@ type group interface {
 	TrimLog(upTo raftlog.Index, limit, keep int64) error
 }
 
-// openedGroup is the group of a store through all of its openings: a snapshot
-// that takes the place of the state closes it and opens it again. In between, and
-// until its user comes back, calls of the closed one say so: Retry.
+// openedGroup forwards to the store's current raft group. Installing a snapshot closes and
+// reopens the group. Calls that reach the closed group fail with the outcome Retry.
 type openedGroup struct{ now atomic.Pointer[opening] }
 
 type opening struct{ group }
@@ -44,8 +43,8 @@ func (o *openedGroup) State(ctx context.Context) (raftlog.ReplicaState, error) {
 	return o.now.Load().State(ctx)
 }
 
-// TrimLog does nothing while the group is being opened for the first time: its
-// state machine may be called by then.
+// TrimLog does nothing during the first open, when the state machine may already be applying
+// entries.
 func (o *openedGroup) TrimLog(upTo raftlog.Index, limit, keep int64) error {
 	if g := o.now.Load(); g != nil {
 		return g.TrimLog(upTo, limit, keep)

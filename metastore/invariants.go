@@ -10,40 +10,31 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// checkInvariants reads a whole state and returns what contradicts itself in
-// it. Tests call it after every step; a restored snapshot must pass it.
+// checkInvariants scans a whole state and returns an inconsistency, if it finds any. Tests call
+// it after every step, and a received snapshot must pass it.
 //
-//  1. Every key is of a known table and every value decodes.
-//
-//  2. Topics and names belong to each other one to one; a topic that has a
-//     tombstone is gone.
-//
-//  3. A topic has the partitions that its config says, each on Replicas distinct
-//     members or, once it was moved, on more or, since a recovery, on fewer; their groups are numbered one after
-//     the other; no group or replica id is given twice. From version 4, which resizes
-//     topics, neither replica counts (here and in 6) nor consecutive groups are required.
-//
-//  4. Every id that is in use is below its counter.
-//
-//  5. A member's load is the sum of what the partitions put on it.
-//
-//  6. The moves that are not stuck are counted. A move adds a replica on a
-//     member that the partition is not on, and removes one that it has. The first
-//     configuration of a partition lists as many replicas as its topic's config.
-//
-//  7. A node and a nonce that were removed belong to each other one to one, and
-//     neither is a member's. A nonce that was refused is no member's.
-//
-//  8. Nonces are distinct. Of two members that have one name the newer one was
-//     admitted in place of an older one that has it, or had it.
-//
-//  9. Liveness and load are of members.
-//
-//  10. A topic that is retiring, retired or restoring has a deletion, with a grace
-//     that ends when it was asked for or later, and a first one of the same epoch, or
-//     is that itself; one that is active has none of which it was not brought back. No deletion is of an epoch to come.
-//
-// 11. What came with a later version is in no state of an earlier one.
+//  1. Every key belongs to a known table, and every value decodes.
+//  2. Topics and names map one to one. No topic has a tombstone.
+//  3. A topic has its configured number of partitions, with consecutive group
+//     IDs. Each is on Replicas distinct members, or on more after a move, or on
+//     fewer after a recovery. Group and replica IDs are unique. Version 4 can
+//     resize topics, and requires neither replica counts (here and in 6) nor
+//     consecutive groups.
+//  4. Every ID in use is below its counter.
+//  5. A member's load matches the partitions assigned to it.
+//  6. The move counter equals the number of moves that are not stuck. A move
+//     adds a replica on a member without one, and removes an existing replica.
+//     A partition's initial configuration has Replicas entries.
+//  7. Removed nodes and their nonces map one to one. No member has a removed
+//     node ID, or a removed or rejected nonce.
+//  8. Nonces are unique. If two members share a name, the newer one was admitted
+//     as the replacement of an older holder of that name.
+//  9. Only members have liveness and load records.
+//  10. A retiring, retired or restoring topic has a deletion whose grace period
+//     ends after it starts, and whose First is from the same epoch and not above
+//     Number. An active topic has no pending deletion. No deletion is from a
+//     future epoch.
+//  11. The state contains nothing from a later cluster version.
 func checkInvariants(v view) error {
 	c := checker{tx: newTx(v), loads: map[raftlog.NodeID]load{},
 		groups: map[raftlog.GroupID]bool{}, replicas: map[raftlog.ReplicaID]bool{}, next: map[counter]uint64{}}
@@ -95,8 +86,7 @@ func checkInvariants(v view) error {
 	return errors.Join(err, c.tx.err)
 }
 
-// fingerprint is a number that states have in common only if they are equal, but
-// for rare luck.
+// fingerprint returns a non-cryptographic hash of a state, for comparisons in tests.
 func fingerprint(v view) uint64 {
 	h := fnv.New64a()
 	var n [8]byte
@@ -114,7 +104,7 @@ func fingerprint(v view) uint64 {
 	return h.Sum64()
 }
 
-// checker is one walk over a state.
+// checker holds the state of one checkInvariants call.
 type checker struct {
 	tx       *tx
 	loads    map[raftlog.NodeID]load
@@ -173,7 +163,7 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 	}
 }
 
-// deletion checks what a topic has of deletions with a grace.
+// deletion checks a topic's soft deletion.
 func (c *checker) deletion(t *Topic, catalog *catalog) {
 	d := t.Deletion
 	if d.Number != 0 && catalog.cluster.Version < 3 {
@@ -198,7 +188,7 @@ func (c *checker) deletion(t *Topic, catalog *catalog) {
 	}
 }
 
-// target checks the move of a partition that is under way.
+// target checks a partition's move.
 func (c *checker) target(p Partition, catalog *catalog) {
 	if p.Target.Add == (Assignment{}) && catalog.cluster.Version >= versionOfResizing {
 		if len(p.Replicas) < 2 || p.place(p.Target.Remove) < 0 {
@@ -253,7 +243,7 @@ func (c *checker) members(catalog *catalog) {
 	}
 }
 
-// ofMember checks what stands under a node's id or a nonce.
+// memberKey checks a record that is keyed by node ID or nonce.
 func (c *checker) ofMember(key []byte, catalog *catalog) {
 	length := 1 + 8
 	if key[0] == tableOut {

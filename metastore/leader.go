@@ -2,13 +2,12 @@ package metastore
 
 import "github.com/stelelog/stele/raftlog"
 
-// Leader returns the node that leads the metadata group as this node sees it,
-// 0 if it sees none: a follower that hears nothing for an election timeout, a
-// leader that hears no quorum for two, and a node whose metadata failed, see
-// none. changed is closed when the answer may have become another, and when the
-// metadata fails.
+// Leader returns the metadata leader as known to this node, or 0. There is none on a follower
+// without leader contact for one election timeout, on a leader without quorum contact for two,
+// and after the local metadata has failed. changed is closed when the leader may have changed
+// or the metadata fails.
 func (s *Store) Leader() (leader raftlog.NodeID, changed <-chan struct{}) {
-	changed = s.leaderChange() // before the status: a change after it is not missed
+	changed = s.leaderChange() // before reading the status, so that no change is missed
 	if s.Failed() != nil {
 		return 0, changed
 	}
@@ -22,10 +21,9 @@ func (s *Store) Leader() (leader raftlog.NodeID, changed <-chan struct{}) {
 	return leader, changed
 }
 
-// Group returns this node's replica of the metadata group, for changes of its
-// configuration and of its leader. It is the store's: proposals are made through
-// the store alone. Ask for it each time: one that a snapshot has replaced is
-// closed.
+// Group returns the local replica of the metadata group, for configuration changes and
+// leadership transfers. Do not propose commands to it directly. Do not keep the result:
+// installing a snapshot closes and replaces the replica.
 func (s *Store) Group() *raftlog.Group {
 	g, _ := s.group.now.Load().group.(*raftlog.Group)
 	return g

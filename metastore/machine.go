@@ -11,44 +11,40 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// machine is the replicated state machine of group 1: it turns entries into
-// batches of the database and keeps the catalog beside it.
+// machine is the metadata state machine. It writes entries to the database in batches and keeps
+// the catalog up to date.
 //
-// Invariants, of a machine whose failure is nil:
-//
-//  1. at.Index is the applied index in the database's newest batch, and catalog
-//     is that of the same batch.
-//  2. at never goes back, and each entry above the genesis was applied in its
-//     turn: none twice, none skipped.
+// Until it fails, at and catalog match the database's latest batch, at never decreases, and
+// every entry after the genesis is applied exactly once, in order.
 type machine struct {
 	db     *database
-	newest CommandType // that it applies
+	newest CommandType // newest type that this node applies
 	log    *zap.Logger
-	watch  func(raftlog.Index, uint64, error) // of tests; nil: none
+	watch  func(raftlog.Index, uint64, error) // test hook; may be nil
 
-	// hashes is told of the commands by which states are compared.
+	// hashes is notified of hashState and stateAgreed commands.
 	hashes *hashes
 
-	// trim lets go the front of the group's log, up to what the database has
-	// durably; nil: never. It is tried when the log has grown by trimEvery bytes.
+	// trim trims the raft log up to a durably applied index. It is called each time the log has
+	// grown by trimEvery bytes. It may be nil.
 	trim      func(durable raftlog.Index) error
 	trimEvery int64
-	grown     int64 // of who applies
+	grown     int64 // bytes since the last trim; used only by the apply goroutine
 
 	mu struct {
 		sync.Mutex
-		at         applied // zero: the state is empty
+		at         applied // zero if the state is empty
 		catalog    *catalog
 		changeLog  changeLog
-		changes    uint64        // of the catalog, but for heartbeats
-		departures uint64        // changes of how far members are on their way out
-		progress   notify.Signal // broadcast when at moves
-		changed    notify.Signal // broadcast when changes moves
+		changes    uint64        // number of catalog changes, excluding heartbeats
+		departures uint64        // number of departure changes
+		progress   notify.Signal // broadcast when at advances
+		changed    notify.Signal // broadcast when changes increases
 		err        error         // why the machine stopped
 	}
 }
 
-// openMachine reads what the database holds.
+// openMachine loads the state machine from db.
 func openMachine(db *database, newest CommandType, log *zap.Logger) (*machine, error) {
 	m := &machine{db: db, newest: newest, log: log}
 	var at applied
@@ -64,8 +60,8 @@ func openMachine(db *database, newest CommandType, log *zap.Logger) (*machine, e
 	return m, nil
 }
 
-// loadState reads the applied state and the catalog of a view, for a build that
-// applies commands up to newest.
+// loadState reads the applied state and the catalog from v. newest is the newest supported
+// command type.
 func loadState(v view, newest CommandType) (applied, *catalog, error) {
 	if err := mayRead(v, newest); err != nil {
 		return applied{}, nil, err
@@ -79,8 +75,8 @@ func loadState(v view, newest CommandType) (applied, *catalog, error) {
 	return at, c, err
 }
 
-// mayRead refuses a state in which there may be what a build that applies commands
-// up to newest does not know (*NewerStateError).
+// checkReadable returns a *NewerStateError if the state may contain data from command types
+// above newest.
 func mayRead(v view, newest CommandType) error {
 	t := newTx(v)
 	if _, ok := t.applied(); ok {
@@ -96,8 +92,8 @@ func mayRead(v view, newest CommandType) error {
 	return t.err
 }
 
-// seed makes the state at index 1, or checks that the state began with this
-// genesis. That of a node that joined stays empty until a snapshot comes.
+// seed creates the state at index 1, or checks that an existing state belongs to g's cluster.
+// On a node that joined, the state stays empty until a snapshot arrives.
 func (m *machine) seed(g Genesis) error {
 	var err error
 	switch {
@@ -126,21 +122,21 @@ func (m *machine) seed(g Genesis) error {
 		c := t.cluster()
 		return c, t.err
 	})
-	// After a recovery the state may be of the epoch before: the entry that ends
-	// that is in the log, committed, and is applied before anything is answered.
+	// After a forced recovery the state may still be in the previous epoch. The recovery entry
+	// is committed, and is applied before the store catches up.
 	if err == nil && (c.ID != g.ClusterID || c.Epoch > g.epoch()) {
 		err = raftlog.Refused(damaged("it is of cluster %v epoch %d, this node of cluster %v epoch %d", c.ID, c.Epoch, g.ClusterID, g.epoch()))
 	}
 	return err
 }
 
-// Apply implements raftlog.StateMachine. The entries of a call, with the
-// applied index and the configuration as of the last of them, are one batch of
-// the database, but for those behind one that asks to hash the state (batchOf). Entries that were applied before (the group's log may be
-// behind the database) get their verdict again and change nothing.
+// Apply implements raftlog.StateMachine. It commits the entries, the applied index and the
+// configuration in one database batch, except that a hashState command ends a batch (see
+// batchLen). The raft log can be behind the database, so entries that were already applied only
+// get their verdict again.
 //
-// The verdict depends on the entry alone, so that it is the same whenever the
-// log is written; whether a command was refused is in Result.Err.
+// The verdict depends only on the entry, so it is the same on every replay. Result.Err reports
+// a rejected command.
 func (m *machine) Apply(entries []raftlog.Entry, results []raftlog.Result) error {
 	if err := m.failure(); err != nil {
 		return err
@@ -168,8 +164,8 @@ func (m *machine) Apply(entries []raftlog.Entry, results []raftlog.Result) error
 	return nil
 }
 
-// batchOf returns how many entries are one batch of the database: all, or those up
-// to one that asks to hash the state behind it.
+// batchLen returns the number of entries in the next database batch: all of them, or up to and
+// including the first hashState command.
 func batchOf(entries []raftlog.Entry) int {
 	for i, e := range entries {
 		if isCommand(e, typeHashState) {
@@ -184,8 +180,7 @@ func isCommand(e raftlog.Entry, kind CommandType) bool {
 }
 
 func (m *machine) applyBatch(entries []raftlog.Entry, results []raftlog.Result) error {
-	// What runs inside the database may outlive this call, if the database
-	// fails: it has its own slice.
+	// If the database fails, the closure may outlive this call, so it gets its own slice.
 	mine := make([]raftlog.Result, len(entries))
 	err := m.step(func(t *tx) error {
 		for i, e := range entries {
@@ -205,9 +200,9 @@ func (m *machine) applyBatch(entries []raftlog.Entry, results []raftlog.Result) 
 	return m.compare(entries)
 }
 
-// heldFor holds the state behind the last entry of a batch if that asks to hash it,
-// refused or not: a state that is damaged may refuse. It is called in Pebble, before
-// anybody sees that the entry was applied.
+// holdForHash pins the state if e, the last entry of a batch, is a hashState command. It does
+// so even if the command was rejected, as a corrupt state might do. It runs inside
+// database.run, before the new applied index is published.
 func (m *machine) heldFor(e raftlog.Entry) error {
 	if m.hashes == nil || !isCommand(e, typeHashState) {
 		return nil
@@ -219,7 +214,8 @@ func (m *machine) heldFor(e raftlog.Entry) error {
 	return err
 }
 
-// compare takes notice of what was agreed. The error is that this state is not it.
+// checkAgreed processes the stateAgreed commands among entries. It returns an error if the
+// local state has diverged.
 func (m *machine) compare(entries []raftlog.Entry) error {
 	for _, e := range entries {
 		if m.hashes == nil || !isCommand(e, typeStateAgreed) {
@@ -237,10 +233,9 @@ func (m *machine) compare(entries []raftlog.Entry) error {
 	return nil
 }
 
-// Applied implements raftlog.StateMachine. Nothing waits for the group's log: the
-// state is in the database. But the log grows with it, and is trimmed now and
-// then: of what the database has durably a restart needs nothing, and what is
-// asked for by others is in snapshots.
+// Applied implements raftlog.StateMachine. It periodically syncs the database and trims the
+// raft log. A restart does not need durably applied entries, and lagging followers get a
+// snapshot.
 func (m *machine) Applied(raftlog.Index) {
 	if m.trim == nil || m.grown < m.trimEvery {
 		return
@@ -256,10 +251,10 @@ func (m *machine) Applied(raftlog.Index) {
 	}
 }
 
-// entryBytes is what an entry takes of the log beyond its data, about.
+// entryBytes is the approximate log overhead per entry.
 const entryBytes = 64
 
-// entryNormal is the kind of entries that carry a command, or nothing.
+// entryNormal is the kind of command entries and empty entries.
 const entryNormal raftlog.EntryKind = 0
 
 func verdict(e raftlog.Entry) raftlog.Verdict {
@@ -272,8 +267,8 @@ func verdict(e raftlog.Entry) raftlog.Verdict {
 	return raftlog.VerdictControl
 }
 
-// applyEntry applies one entry: its command, and the applied index with it,
-// also of empty, refused and configuration entries.
+// applyEntry applies one entry and advances the applied index, also for empty, rejected and
+// configuration entries.
 func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal, err error) {
 	at, _ := t.applied()
 	if t.err != nil {
@@ -283,9 +278,8 @@ func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal,
 		return nil, nil, damaged("entry %d follows applied index %d", e.Index, at.Index)
 	}
 	if verdict(e) == raftlog.VerdictControl {
-		// The leader decoded what it proposed. An entry that cannot be decoded
-		// here was damaged since, or comes from a newer build; this replica
-		// stops, and does not differ from the others.
+		// The leader decoded the command before proposing it, so an undecodable entry is
+		// corrupt or from a newer build. Stop instead of diverging.
 		c, err := decodeCommand(e.Data, newest)
 		if err != nil {
 			return nil, nil, err
@@ -302,8 +296,8 @@ func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal,
 	return value, refusal, nil
 }
 
-// step runs f over the newest state, commits what it wrote as one batch, calls
-// then, and lets the catalog and all who wait follow. Calls must not be concurrent.
+// step runs f on the current state and commits its writes as one batch. It then calls then,
+// updates the catalog and wakes waiters. Calls must not be concurrent.
 func (m *machine) step(f func(*tx) error, then func() error) error {
 	return m.db.run(func() error {
 		t := newTx(m.db.newest())
@@ -346,7 +340,7 @@ func (m *machine) publishLocked(at applied, changed bool) {
 	}
 }
 
-// stop notes why nothing will be applied any more.
+// stop records the error that stops the machine.
 func (m *machine) stop(err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -356,7 +350,7 @@ func (m *machine) stop(err error) {
 	}
 }
 
-// failure returns why the machine stopped, nil while it has not.
+// failure returns the error that stopped the machine, or nil.
 func (m *machine) failure() error {
 	if err := m.db.failure(); err != nil {
 		return err
@@ -366,23 +360,22 @@ func (m *machine) failure() error {
 	return m.mu.err
 }
 
-// applied returns how far the machine is, by its own batch.
+// applied returns the applied state of the latest batch.
 func (m *machine) applied() applied {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.mu.at
 }
 
-// read calls f with the catalog as it is now. f must be quick, and keep nothing
-// but topics and the list of members, which do not change.
+// read calls f with the current catalog, under the lock. f must be quick, and may retain only
+// topics and the member list, which are immutable.
 func (m *machine) read(f func(*catalog)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f(m.mu.catalog)
 }
 
-// progress returns the applied index and a channel that is closed when there
-// is a higher one.
+// progress returns the applied index and a channel that is closed when it advances.
 func (m *machine) progress() (raftlog.Index, <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

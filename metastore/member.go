@@ -12,73 +12,71 @@ type Member struct {
 	Node    raftlog.NodeID
 	Name    string
 	Nonce   raftlog.Nonce
-	Replica raftlog.ReplicaID // of the metadata group
+	Replica raftlog.ReplicaID // its replica in the metadata group
 	Addr    string
-	// Liveness is what changes while the member lives. A genesis has none of it.
+	// Liveness is the member's changing status. It is zero in a Genesis.
 	Liveness Liveness
 	// Zone is the failure domain of the node, or empty; see Store.SetZone.
 	Zone string
 }
 
-// Stamp is a moment, in milliseconds since 1970, by the clock of the leader that
-// proposed it: the same value on all nodes. 0 is none. Stamps are compared, to
-// tell that something came after something else; durations are not taken from
-// them, as clocks jump.
+// Stamp is a time in milliseconds since the Unix epoch, taken from the proposing leader's clock
+// and so identical on all nodes. Zero means unset. Use stamps for ordering and not for
+// durations, because clocks can jump.
 type Stamp uint64
 
-// Time returns the moment.
+// Time converts s to a time.Time.
 func (s Stamp) Time() time.Time { return time.UnixMilli(int64(s)) }
 
-// Liveness is what the cluster knows of a member's life. The zero value is that
-// of a member of the genesis that was not heard yet.
+// Liveness is the replicated status of a member. The zero value describes an initial member
+// before its first heartbeat.
 type Liveness struct {
-	// Stamp of the last heartbeat, or of the admission. It rises with each.
+	// Stamp is the time of the last heartbeat, or of the admission. It increases with every
+	// heartbeat.
 	Stamp Stamp
-	// Newest command that the member applies, as it announced last; 0: it did
-	// not yet.
+	// Newest is the newest command type that the member last announced, or 0 if it has
+	// announced none.
 	Newest CommandType
-	// Dead: it was silent for too long. It stays a member and keeps what it
-	// holds; its next heartbeat ends it.
+	// Dead is set when the member has missed heartbeats for too long, and cleared by its next
+	// heartbeat. A dead member keeps its membership and replicas.
 	Dead bool
-	// Observer: it never asks for a vote.
+	// Observer is set if the member never becomes a voter.
 	Observer bool
-	// Departure is how far it is on its way out.
+	// Departure is the member's progress in leaving the cluster.
 	Departure Departure
-	// Replaces is the older life of the same name in whose place it was
-	// admitted; 0: none. That one stays a member until it is removed.
+	// Replaces is the older member with the same name that this one was admitted to replace, or
+	// 0. The older one stays a member until it is removed.
 	Replaces raftlog.NodeID
 	// Impairment is why it gets no new replicas, apart from Dead and Departure.
 	Impairment Impairment
 }
 
-// Draining reports whether the member is on its way out: it gets no replicas.
+// Draining reports whether the member is draining or leaving, and so gets no new replicas.
 func (l Liveness) Draining() bool { return l.Departure != Stays }
 
-// Leaving reports whether it goes for good, which cannot be taken back: Leaves or
-// LeavesForced.
+// Leaving reports whether the departure is irreversible: Leaves or LeavesForced.
 func (l Liveness) Leaving() bool { return l.Departure >= Leaves }
 
-// Departure is how far a member is on its way out of the cluster.
+// Departure is a member's progress in leaving the cluster.
 type Departure uint8
 
 const (
-	// Stays: it is not leaving.
+	// Stays means that the member is not leaving.
 	Stays Departure = 0
-	// Drains: what it holds is moved off; that can be taken back.
+	// Drains means that the member's replicas are being moved away. It can be cancelled.
 	Drains Departure = 1
-	// DrainsForced: as Drains, and a person said that limits do not count.
+	// DrainsForced is like Drains, but the operator has overridden the safety limits.
 	DrainsForced Departure = 2
-	// Leaves: it is about to be taken out of the configuration of the metadata
-	// group. It cannot be taken back: whether a change of the configuration that
-	// was proposed comes about nobody knows, and a replica that is out of a
-	// group never returns to it under its id.
+	// Leaves means that the member is about to be removed from the metadata group. It is
+	// irreversible, because a proposed configuration change may commit at any time, and a
+	// removed replica never rejoins under the same ID.
 	Leaves Departure = 3
-	// LeavesForced: as Leaves, and a person said that limits do not count: before, or
-	// since. In a cluster below version 3 there is none; a forced departure is Leaves.
+	// LeavesForced is like Leaves, but the operator has overridden the safety limits, before or
+	// after the member was marked. Below cluster version 3, Leaves is used instead.
 	LeavesForced Departure = 4
 )
 
-// Forced reports whether a person said that limits do not count.
+// Forced reports whether the operator has overridden the safety limits.
 func (d Departure) Forced() bool { return d == DrainsForced || d == LeavesForced }
 
 func (d Departure) String() string {
@@ -97,22 +95,22 @@ func (d Departure) String() string {
 	return "invalid"
 }
 
-// Tombstone is what remains of a life that was removed, or never let in.
+// Tombstone records a node incarnation that was removed or permanently rejected.
 type Tombstone struct {
 	Node    raftlog.NodeID // 0 if Refused
 	Nonce   raftlog.Nonce
 	Name    string // "" if Refused
-	Refused bool   // it was never a member, and never will be
+	Refused bool   // the node was rejected and never became a member
 }
 
-// Limits of what members say of themselves.
+// Size limits of member fields, in bytes.
 const (
 	maxMemberName = 255
 	maxAddr       = 261
 	minBeatBytes  = 1 + 16 + 1 + 1
 )
 
-// maxBatch is how many members one command can speak of.
+// maxBatch is the maximum number of members in one command.
 const maxBatch = 1000
 
 const minMemberBytes = 1 + 1 + 16 + 1 + 1
@@ -208,7 +206,7 @@ func (d *decoder) removal() removal {
 	return removal{d.id16(), d.String(maxMemberName)}
 }
 
-// encodeOut is the record of a nonce that may not come in any more.
+// encodeBanned encodes the record of a nonce that may never join again.
 func encodeOut(node raftlog.NodeID) []byte { return appendUint([]byte{recordVersion}, uint64(node)) }
 
 func (d *decoder) out() raftlog.NodeID {

@@ -7,21 +7,20 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Admission asks for a node to become a member.
+// Admission is a request to add a node to the cluster.
 type Admission struct {
 	Name     string
 	Nonce    raftlog.Nonce
 	Addr     string
-	Newest   CommandType // that it applies
+	Newest   CommandType // newest type that the node supports
 	Observer bool
-	// Replaces is the newest life of that name, which the leader judged to be
-	// gone; 0: the name is free. Seen is its stamp that the judgement rests on.
+	// Replaces is the newest member with the same name, which the leader considers gone, or 0
+	// if the name is free. Seen is that member's Liveness.Stamp at the time of the decision.
 	Replaces raftlog.NodeID
 	Seen     Stamp
 }
 
-// admit makes a node a member. Where it goes on the way to a vote is not of its
-// concern.
+// admit adds a member. It does not change the raft configuration.
 type admit struct {
 	Admission
 	Stamp Stamp
@@ -47,9 +46,8 @@ func (c admit) check() error {
 	return checkMember(Member{Name: c.Name, Nonce: c.Nonce, Addr: c.Addr})
 }
 
-// apply: a nonce is one life, and gets one node id however often it is proposed.
-// A copy that comes late finds its member, or its tombstone, and changes
-// neither.
+// apply allocates one node ID per nonce, however often it is proposed. A late duplicate finds
+// the member or its tombstone and changes nothing.
 func (c admit) apply(t *tx) (any, error) { return c.admitAs(t, NotImpaired) }
 
 func (c admit) admitAs(t *tx, i Impairment) (any, error) {
@@ -89,8 +87,8 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 	return m, nil
 }
 
-// admitted answers an admission that was made before. The address is left as it
-// is: this may be an old copy, and the member has moved since.
+// admitted handles a duplicate admission. It keeps the address, which may be newer than the one
+// in c.
 func admitted(c admit, m Member) (any, error) {
 	if m.Name != c.Name {
 		return nil, invalid("Admission.Name", c.Name, "%q, the name of this life", m.Name)
@@ -98,8 +96,8 @@ func admitted(c admit, m Member) (any, error) {
 	return m, nil
 }
 
-// clashes reports whether a member's name differs from this one only in the case
-// of letters: hosts' files and people mix them up.
+// nameClashes reports whether a member's name differs from name only in case. Such names are
+// easily confused by people and in hosts files.
 func clashes(members []Member, name string) bool {
 	for _, m := range members {
 		if m.Name != name && foldName(m.Name) == foldName(name) {
@@ -109,8 +107,8 @@ func clashes(members []Member, name string) bool {
 	return false
 }
 
-// newestOfName returns the newest life that has the name; node ids rise. The
-// zero Member: nobody has it.
+// newestOfName returns the member with the given name and the highest node ID, or the zero
+// Member.
 func newestOfName(members []Member, name string) (newest Member) {
 	for _, m := range members {
 		if m.Name == name && m.Node > newest.Node {
@@ -120,11 +118,11 @@ func newestOfName(members []Member, name string) (newest Member) {
 	return newest
 }
 
-// Heartbeat says that a member lives.
+// Heartbeat reports that a member is alive.
 type Heartbeat struct {
 	Node   raftlog.NodeID
 	Nonce  raftlog.Nonce
-	Newest CommandType // that it applies
+	Newest CommandType // newest type that the member supports
 }
 
 type stampedHeartbeat struct {
@@ -132,8 +130,8 @@ type stampedHeartbeat struct {
 	Stamp Stamp
 }
 
-// heartbeats is what a leader heard since it proposed the last ones. Its value
-// is an error for each of them, nil for those of members.
+// heartbeats records the heartbeats that the leader received since its last such command. Its
+// result has one error per heartbeat, nil for current members.
 type heartbeats []stampedHeartbeat
 
 func (heartbeats) kind() CommandType { return typeHeartbeats }
@@ -165,8 +163,8 @@ func checkBatch(field string, n int) error {
 	return nil
 }
 
-// apply: a stamp rises with each heartbeat, also after one of a leader whose
-// clock was ahead, so that what judged an earlier one is known to be stale.
+// apply increases the stamp with every heartbeat, even if a previous leader's clock was ahead,
+// so that decisions based on an earlier heartbeat are detected as stale.
 func (c heartbeats) apply(t *tx) (any, error) {
 	results := make([]error, len(c))
 	for i, h := range c {
@@ -182,14 +180,14 @@ func (c heartbeats) apply(t *tx) (any, error) {
 	return results, nil
 }
 
-// DeadMark says that a member was silent for too long, judged by the heartbeat
-// that was its last.
+// DeadMark reports that a member has missed heartbeats for too long. Judged is the stamp of its
+// last heartbeat as seen by the leader.
 type DeadMark struct {
 	Node   raftlog.NodeID
 	Judged Stamp
 }
 
-// markDead marks members dead. Its value is an error for each of them.
+// markDead marks members dead. Its result has one error per mark.
 type markDead []DeadMark
 
 func (markDead) kind() CommandType { return typeMarkDead }
@@ -229,7 +227,7 @@ func (c markDead) apply(t *tx) (any, error) {
 	return results, nil
 }
 
-// setDeparture moves a member on its way out, or back.
+// setDeparture changes a member's Departure.
 type setDeparture struct {
 	Node      raftlog.NodeID
 	Nonce     raftlog.Nonce
@@ -249,8 +247,7 @@ func (c setDeparture) check() error {
 	return nil
 }
 
-// versionOfForced is the version of the cluster from which on a departure that was
-// forced stays so when it is marked, and one that is marked can be forced.
+// versionOfForced is the cluster version that introduced LeavesForced.
 const versionOfForced = 3
 
 func (c setDeparture) apply(t *tx) (any, error) {
@@ -271,8 +268,8 @@ func (c setDeparture) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// to is what becomes of a departure that is to be next. Who leaves is not called
-// back, but can be forced, if the cluster remembers that.
+// to returns the departure that results from requesting next. A leaving member cannot return,
+// but its departure can become forced if the cluster version supports that.
 func (d Departure) to(next Departure, remembers bool) (Departure, error) {
 	forced := remembers && (d.Forced() || next.Forced())
 	switch {
@@ -288,14 +285,14 @@ func (d Departure) to(next Departure, remembers bool) (Departure, error) {
 	return Leaves, nil
 }
 
-// removeMember ends a life, for good.
+// removeMember permanently removes a member.
 type removeMember struct{ Node raftlog.NodeID }
 
 func (removeMember) kind() CommandType            { return typeRemoveMember }
 func (c removeMember) appendBody(b []byte) []byte { return appendUint(b, uint64(c.Node)) }
 func (removeMember) check() error                 { return nil }
 
-// apply: the configuration is that of the state, as of the entry before.
+// apply checks the raft configuration as of the previous entry.
 func (c removeMember) apply(t *tx) (any, error) {
 	m, ok := t.member(c.Node)
 	if !ok {
@@ -322,7 +319,7 @@ func (c removeMember) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// inConf reports whether a configuration names the replica in any role.
+// inConf reports whether c includes r in any role.
 func inConf(c raftlog.ConfState, r raftlog.ReplicaID) bool {
 	for _, ids := range [][]raftlog.ReplicaID{c.Voters, c.Learners, c.VotersOutgoing, c.LearnersNext} {
 		for _, id := range ids {

@@ -11,7 +11,7 @@ func (t *tx) member(n raftlog.NodeID) (Member, bool) {
 	return m, ok
 }
 
-// members returns all members by node id, with their liveness.
+// members returns all members with their liveness, sorted by node ID.
 func (t *tx) members() (all []Member) {
 	if t.err != nil {
 		return nil
@@ -33,8 +33,7 @@ func (t *tx) members() (all []Member) {
 	return all
 }
 
-// life returns the member that has this node id and this nonce, or why there is
-// none.
+// memberWithNonce returns the member with the given node ID and nonce.
 func (t *tx) life(n raftlog.NodeID, nonce raftlog.Nonce) (Member, error) {
 	m, ok := t.member(n)
 	switch {
@@ -46,7 +45,7 @@ func (t *tx) life(n raftlog.NodeID, nonce raftlog.Nonce) (Member, error) {
 	return m, nil
 }
 
-// noMember says why a node id is no member's.
+// noMember returns the error for a node ID that is not a member.
 func (t *tx) noMember(n raftlog.NodeID) error {
 	if r, ok := t.removed(n); ok {
 		return &RemovedError{n, r.Name}
@@ -54,7 +53,7 @@ func (t *tx) noMember(n raftlog.NodeID) error {
 	return ErrMemberNotFound
 }
 
-// refusalOf says why a nonce is out, which its record gave.
+// banError returns the error for a banned nonce, given the node ID in its record.
 func (t *tx) refusalOf(out raftlog.NodeID) error {
 	if out == 0 {
 		return ErrNonceRefused
@@ -62,7 +61,7 @@ func (t *tx) refusalOf(out raftlog.NodeID) error {
 	return &RemovedError{out, must(t, keyNode(tableRemoved, out), (*decoder).removal).Name}
 }
 
-// liveness: a genesis writes none.
+// liveness returns the zero value for an initial member that has no record yet.
 func (t *tx) liveness(n raftlog.NodeID) Liveness {
 	l, _ := record(t, keyNode(tableLiveness, n), (*decoder).liveness)
 	return l
@@ -76,8 +75,8 @@ func (t *tx) removed(n raftlog.NodeID) (removal, bool) {
 	return record(t, keyNode(tableRemoved, n), (*decoder).removal)
 }
 
-// out returns the node of a nonce that may not come in any more; 0: it never
-// was a member.
+// banned reports whether a nonce may never join again, and returns its former node ID. The ID
+// is 0 if it never was a member.
 func (t *tx) out(n raftlog.Nonce) (raftlog.NodeID, bool) {
 	return record(t, keyNonce(tableOut, n), (*decoder).out)
 }

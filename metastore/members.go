@@ -6,20 +6,19 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// The calls below that judge, or that carry a moment, are of the leader alone:
-// elsewhere they end at once with *raftlog.NotLeaderError. All of them end with
-// *ClusterVersionError while the cluster's version is below 2.
+// The methods below that record the leader's decisions or timestamps work only on the leader,
+// and return *raftlog.NotLeaderError at once elsewhere. All methods return *ClusterVersionError
+// below cluster version 2.
 
-// stamp is now, by this node's clock.
+// stamp returns the current time by this node's clock.
 func (s *Store) stamp() Stamp { return Stamp(max(s.config.Clock.Now().UnixMilli(), 1)) }
 
-// Admit makes a node a member and returns it with the ids that it got. A life
-// that is a member already is returned as it is, whatever else is asked; its
-// address is changed by SetAddress. Only where the metadata is led.
+// Admit adds a node to the cluster and returns it with its new IDs. If the nonce already
+// belongs to a member, Admit returns that member unchanged; use SetAddress to change its
+// address. Admit works only on the metadata leader.
 //
-// ErrNameTaken; *OlderReleaseError; *RemovedError for a life that was removed;
-// ErrNonceRefused for one that was refused before, or that is from now on because
-// the life that it was to replace was heard since Seen; *InvalidError.
+// Errors: ErrNameTaken, *OlderReleaseError, *RemovedError, *InvalidError, and ErrNonceRefused
+// if the node was rejected before or the member to replace has sent a heartbeat since a.Seen.
 func (s *Store) Admit(ctx context.Context, a Admission) (Member, error) {
 	return s.admit(ctx, admit{a, s.stamp()})
 }
@@ -36,10 +35,12 @@ func (s *Store) admit(ctx context.Context, c command) (Member, error) {
 	return m, nil
 }
 
-// RecordHeartbeats says that members live, 1 to 1000 of them. Each gets a stamp,
-// now, or what is just above its last one; a member that was dead is alive again. The errors are of
-// the heartbeats, in their order: nil, *RemovedError, or ErrMemberNotFound if no
-// member has the node id and the nonce. Only where the metadata is led.
+// RecordHeartbeats records 1 to 1000 heartbeats and clears the members' dead marks. Each
+// member's stamp becomes the current time, and always increases. It works only on the metadata
+// leader.
+//
+// The returned slice has one entry per heartbeat: nil, *RemovedError, or ErrMemberNotFound if
+// no member has both the node ID and the nonce.
 func (s *Store) RecordHeartbeats(ctx context.Context, heard []Heartbeat) ([]error, error) {
 	now := s.stamp()
 	c := make(heartbeats, len(heard))
@@ -49,9 +50,10 @@ func (s *Store) RecordHeartbeats(ctx context.Context, heard []Heartbeat) ([]erro
 	return s.leadEach(ctx, c)
 }
 
-// MarkDead marks members dead, 1 to 1000 of them. The errors are of the marks, in
-// their order: nil, ErrStale for a member that was heard since the heartbeat that
-// was judged, *RemovedError, ErrMemberNotFound. Only where the metadata is led.
+// MarkDead marks 1 to 1000 members dead. It works only on the metadata leader.
+//
+// The returned slice has one entry per mark: nil, *RemovedError, ErrMemberNotFound, or ErrStale
+// if the member has sent a newer heartbeat.
 func (s *Store) MarkDead(ctx context.Context, marks []DeadMark) ([]error, error) {
 	return s.leadEach(ctx, markDead(marks))
 }
@@ -68,13 +70,12 @@ func (s *Store) leadEach(ctx context.Context, c command) ([]error, error) {
 	return each, nil
 }
 
-// SetDeparture moves a member on its way out of the cluster, or back: to Stays,
-// Drains or DrainsForced. It is nil if the member is there already. For Leaves see
-// MarkLeaving. DrainsForced of a member that leaves already makes that LeavesForced, in
-// a cluster of version 3.
+// SetDeparture sets a member's departure to Stays, Drains or DrainsForced. It returns nil if
+// the value is unchanged. Use MarkLeaving for Leaves. From cluster version 3, DrainsForced
+// turns Leaves into LeavesForced.
 //
-// ErrMemberLeaving; *RemovedError; ErrMemberNotFound if no member has the node id and
-// the nonce; *InvalidError.
+// Errors: ErrMemberLeaving, *RemovedError, *InvalidError, and ErrMemberNotFound if no member
+// has both the node ID and the nonce.
 func (s *Store) SetDeparture(ctx context.Context, node raftlog.NodeID, nonce raftlog.Nonce, d Departure) error {
 	if d > DrainsForced {
 		return invalid("Departure", uint8(d), "%d to %d", Stays, DrainsForced)
@@ -83,25 +84,23 @@ func (s *Store) SetDeparture(ctx context.Context, node raftlog.NodeID, nonce raf
 	return err
 }
 
-// RemoveMember ends a life, for good: neither its node id nor its nonce comes
-// back, and its name is free. Of a node that was removed it says nil.
+// RemoveMember permanently removes a member and frees its name. Its node ID and nonce are never
+// accepted again. It returns nil if the member was already removed.
 //
-// ErrNotLeaving; ErrMemberInUse while it has to hold a replica, or its replica is
-// in the configuration of the metadata group; ErrMemberNotFound.
+// Errors: ErrNotLeaving, ErrMemberNotFound, and ErrMemberInUse while the member has replicas
+// assigned or is in the metadata group's configuration.
 func (s *Store) RemoveMember(ctx context.Context, node raftlog.NodeID) error {
 	_, err := s.propose(ctx, removeMember{node})
 	return err
 }
 
-// StartMove gives a partition a replica on another node, in exchange for one that
-// it has or in addition. Nothing is copied by it: the partition's leader brings
-// it about and then calls FinishMove or CancelMove. Asked again for the move that
-// is under way it returns that.
+// StartMove assigns a partition a replica on another node, either in addition or as a
+// replacement. It copies no data: the partition's leader carries out the move and then calls
+// FinishMove or CancelMove. Repeating the request returns the move in progress.
 //
-// ErrStale if the partition is at another generation; ErrMovePending;
-// ErrTooManyMoves; ErrReplicaExists; of the node, ErrMemberNotFound,
-// *RemovedError, ErrMemberDead, ErrMemberDraining; ErrTopicNotFound,
-// ErrTopicDeleting.
+// Errors: ErrStale if the partition's generation differs, ErrMovePending, ErrTooManyMoves,
+// ErrReplicaExists, ErrTopicNotFound and ErrTopicDeleting. For the target node:
+// ErrMemberNotFound, *RemovedError, ErrMemberDead and ErrMemberDraining.
 func (s *Store) StartMove(ctx context.Context, r MoveRequest) (Move, error) {
 	v, err := s.propose(ctx, startMove{r, s.stamp()})
 	if err != nil {
@@ -118,12 +117,12 @@ func (s *Store) StartMove(ctx context.Context, r MoveRequest) (Move, error) {
 	return m, nil
 }
 
-// FinishMove ends a move that has come about: the partition's group has applied
-// the end of the change that brought Add in and Remove out. The caller leads the
-// group and has seen that. A move that was finished is nil. For a move that only
-// removes, m.Target.Remove is the replica that left, which need not be the planned one.
+// FinishMove records that a move has completed. The caller must lead the partition and have
+// applied the final configuration change that adds Add and removes Remove. It returns nil if
+// the move was already finished. For a move that only removes, m.Target.Remove is the replica
+// that left, which need not be the planned one.
 //
-// ErrStale if the move is not under way; ErrTopicNotFound.
+// Errors: ErrTopicNotFound, and ErrStale if the move is not in progress.
 func (s *Store) FinishMove(ctx context.Context, m Move) error {
 	var c command = finishMove{m.end()}
 	if !m.Target.Adds() && m.Target.Remove != 0 {
@@ -133,12 +132,11 @@ func (s *Store) FinishMove(ctx context.Context, m Move) error {
 	return err
 }
 
-// CancelMove ends a move that will not come about: Add is in no configuration of
-// the partition's group, and nothing was proposed that could bring it in. The
-// caller leads the group and has seen that; nobody else can know. A move that was
-// cancelled is nil.
+// CancelMove abandons a move. The caller must lead the partition and know that Add is not in
+// its raft configuration and that no pending proposal could add it. It returns nil if the move
+// was already cancelled.
 //
-// ErrStale if the move is not under way; ErrTopicNotFound.
+// Errors: ErrTopicNotFound, and ErrStale if the move is not in progress.
 func (s *Store) CancelMove(ctx context.Context, m Move) error {
 	_, err := s.propose(ctx, cancelMove{m.end()})
 	return err
@@ -148,8 +146,8 @@ func (m Move) end() endMove {
 	return endMove{m.Incarnation, m.Partition, m.Generation, m.Target.Add.Replica}
 }
 
-// followMembers gives the metadata group its peers after each change of the
-// members, until the store is closed.
+// followMembers updates the metadata group's peers after each membership change, until the
+// store is closed.
 func (s *Store) followMembers() {
 	for {
 		_, changed := s.Watch()

@@ -9,29 +9,29 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// MaxMoves is how many moves can be under way in a cluster at a time: each
-// copies a partition. Stuck moves do not count, and one that resumes may exceed it.
+// MaxMoves is the maximum number of concurrent moves in a cluster. Each copies a partition.
+// Stuck moves do not count, and one that resumes may exceed the limit.
 const MaxMoves = 8
 
-// MoveRequest asks for a partition to get a replica on another node.
+// MoveRequest is a request to move a partition replica to another node.
 type MoveRequest struct {
 	Incarnation raftlog.Incarnation
 	Partition   uint32
-	Generation  uint64            // of the partition, as the caller saw it
+	Generation  uint64            // the partition's generation, as seen by the caller
 	To          raftlog.NodeID    // 0 only removes a surplus replica; requires cluster version 4
-	Remove      raftlog.ReplicaID // goes in exchange; 0: none
+	Remove      raftlog.ReplicaID // replica to replace, or 0 to only add one
 }
 
-// Move is a move that is under way.
+// Move is a replica move in progress.
 type Move struct {
 	Incarnation raftlog.Incarnation
 	Partition   uint32
 	Group       raftlog.GroupID
-	Generation  uint64 // of the partition while it is under way
+	Generation  uint64 // the partition's generation during the move
 	Target      Target
 }
 
-// moveOf returns the move of a topic's partition that is under way.
+// moveOf returns p's move in progress, if any.
 func moveOf(i raftlog.Incarnation, p Partition) (Move, bool) {
 	if p.Target == nil {
 		return Move{}, false
@@ -39,8 +39,8 @@ func moveOf(i raftlog.Incarnation, p Partition) (Move, bool) {
 	return Move{i, p.Index, p.Group, p.Generation, *p.Target}, true
 }
 
-// startMove gives a partition a target: a replica id on a node. All changes of
-// a partition's replicas compare and swap its generation.
+// startMove sets a partition's target: a new replica ID on a node. Every change to a
+// partition's replicas is a compare-and-swap on its generation.
 type startMove struct {
 	MoveRequest
 	Stamp Stamp
@@ -61,8 +61,7 @@ func (d *decoder) startMove() (c startMove) {
 	return c
 }
 
-// made reports whether p is what this command made of it, or one that asked for
-// the same.
+// produced reports whether p is the result of this command or an equivalent one.
 func (c startMove) made(p Partition) bool {
 	return p.Generation == c.Generation+1 && p.Target != nil &&
 		p.Target.Add.Node == c.To && p.Target.Remove == c.Remove
@@ -112,11 +111,11 @@ func (c startMove) apply(t *tx) (any, error) {
 	return p, nil
 }
 
-// endMove says which move ends: Add was never part of another one.
+// endMove identifies the move to end. Add is unique to one move.
 type endMove struct {
 	Incarnation raftlog.Incarnation
 	Partition   uint32
-	Generation  uint64 // while the move is under way
+	Generation  uint64 // the partition's generation during the move
 	Add         raftlog.ReplicaID
 }
 
@@ -131,8 +130,8 @@ func (d *decoder) endMove() endMove {
 	return endMove{d.id16(), d.Uvarint32(), d.Uvarint(), raftlog.ReplicaID(d.Uvarint())}
 }
 
-// under returns the partition whose move this is, with the move under way; or
-// ended, if it was ended already, and whether what it brought in is there.
+// lookup returns the move's partition. ended reports whether the move has already ended, and in
+// whether its new replica was then kept.
 func (c endMove) under(t *tx) (p Partition, ended, in bool, err error) {
 	head, p, err := t.partitionOf(c.Incarnation, c.Partition)
 	if err != nil {
@@ -147,7 +146,7 @@ func (c endMove) under(t *tx) (p Partition, ended, in bool, err error) {
 	return p, false, false, nil
 }
 
-// end writes the partition without its move.
+// end clears p's move and stores p.
 func (c endMove) end(t *tx, p Partition) {
 	t.freeSlot(p.Target)
 	p.Target = nil
@@ -155,13 +154,13 @@ func (c endMove) end(t *tx, p Partition) {
 	t.putPartition(c.Incarnation, p)
 }
 
-// finishMove: the partition's group has the new configuration.
+// finishMove records that the partition's raft group has the new configuration.
 type finishMove struct{ endMove }
 
 func (finishMove) kind() CommandType { return typeFinishMove }
 
-// apply: the new replica takes the place of the one that goes, so that it is the
-// preferred leader if that was.
+// apply puts the new replica at the old one's position, so it inherits the role of preferred
+// leader.
 func (c finishMove) apply(t *tx) (any, error) {
 	p, ended, in, err := c.under(t)
 	if ended && !in {
@@ -187,8 +186,8 @@ func (c finishMove) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// cancelMove: the partition's group does not have the new replica, and will not
-// get it.
+// cancelMove records that the partition's raft group does not have the new replica and never
+// will.
 type cancelMove struct{ endMove }
 
 func (cancelMove) kind() CommandType { return typeCancelMove }
@@ -254,7 +253,7 @@ func stale(head topicHead, p Partition, seen uint64) error {
 	return fmt.Errorf("%w: %s/%d is at generation %d, asked for is %d", ErrStale, head.Name, p.Index, p.Generation, seen)
 }
 
-// partitionOf returns a partition of a topic that may not be there.
+// partitionOf returns a partition and its topic, or ErrTopicNotFound.
 func (t *tx) partitionOf(i raftlog.Incarnation, index uint32) (topicHead, Partition, error) {
 	head, ok := t.topic(i)
 	if !ok {
@@ -266,13 +265,13 @@ func (t *tx) partitionOf(i raftlog.Incarnation, index uint32) (topicHead, Partit
 	return head, t.partition(i, index), nil
 }
 
-// putPartition writes a partition of a topic that exists.
+// putPartition stores a partition of an existing topic.
 func (t *tx) putPartition(i raftlog.Incarnation, p Partition) {
 	t.put(keyPartition(i, p.Index), appendPartition(nil, p))
 	t.changes = append(t.changes, change{of: i, moved: &p})
 }
 
-// charge adds to what a member holds.
+// addLoad adjusts a member's replica and preferred-leader counts.
 func (t *tx) charge(n raftlog.NodeID, replicas, leads int) {
 	l := t.load(n)
 	l.Replicas += uint64(replicas)
@@ -287,7 +286,7 @@ func (t *tx) freeSlot(move *Target) {
 	}
 }
 
-// moves counts the moves under way that are not stuck.
+// moves returns the number of moves in progress that are not stuck.
 func (t *tx) moves() uint64 {
 	n, _ := record(t, []byte{tableMoves}, (*decoder).Uvarint)
 	return n

@@ -7,14 +7,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// orderedFS syncs a directory before a file is made in it or removed, so that no loss
-// of power keeps such a change and loses an earlier one.
+// orderedFS syncs a directory before creating or removing a file in it, so that a power loss
+// cannot keep that change and lose an earlier one.
 //
-// Pebble counts on that order, which file systems do not promise. To change over to
-// another manifest, as it does at each open, it makes the manifest, makes a marker that
-// names it, removes the old marker, and only then syncs the directory. The new marker
-// without its manifest is a database that never opens again; no marker at all is one
-// whose state is gone. The price is a few syncs for each open and each flush.
+// Pebble relies on this order, which file systems do not guarantee. To switch manifests, as on
+// every open, it creates the manifest and a marker that names it, removes the old marker, and
+// only then syncs the directory. A marker without its manifest makes the database unopenable,
+// and a missing marker loses the state. The cost is a few syncs per open and flush.
 type orderedFS struct{ vfs.FS }
 
 func (fs orderedFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
@@ -33,7 +32,7 @@ func (fs orderedFS) Remove(name string) error {
 
 func (fs orderedFS) Unwrap() vfs.FS { return fs.FS }
 
-// syncDir makes the names in a directory durable.
+// syncDir makes the entries of a directory durable.
 func syncDir(fs vfs.FS, dir string) error {
 	d, err := fs.OpenDir(dir)
 	if err == nil {

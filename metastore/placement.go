@@ -8,23 +8,23 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// candidate is a node that can hold replicas, and what it holds already.
+// candidate is a node that can take replicas, with its current load.
 type candidate struct {
 	Node raftlog.NodeID
 	load
-	Dead bool // or impaired: it only makes up the number, and is no preferred leader
+	Dead bool // dead or impaired: used only to reach the replica count, never as preferred leader
 	Zone string
 }
 
-// stayingOf returns the members that are not on their way out.
+// nonDraining returns the members that are neither draining nor leaving.
 func stayingOf(members []Member) []Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Liveness.Draining() })
 }
 
-// countOf is how many nodes the cluster has, when it is asked how many replicas a
-// topic has by default: one that drains counts, as it may stay, or is to be replaced.
-// Otherwise topics that are made meanwhile would have fewer, for good. One does not
-// that nobody expects back, that another life has replaced, or that was never reached.
+// clusterSize returns the number of nodes that determines a topic's default replica count.
+// Draining members count, because they may stay or be replaced, and topics created meanwhile
+// would keep too few replicas. Members do not count if they are leaving, dead and draining by
+// force, replaced, or were never reached.
 func countOf(members []Member) (n int) {
 	for _, m := range members {
 		gone := m.Liveness.Leaving() || m.Liveness.Departure == DrainsForced && m.Liveness.Dead
@@ -35,12 +35,11 @@ func countOf(members []Member) (n int) {
 	return n
 }
 
-// candidatesOf returns the members that new partitions of so many replicas are
-// placed on: those that live. If they are too few, dead ones that hold least
-// make up the number, as long as the living are a majority of each partition: it
-// works, is short of replicas, and a node that is away for a while is no reason
-// to refuse a topic. Impaired members also only make up the number, before dead
-// ones, but they count as living.
+// candidatesOf returns the members on which to place new partitions with the given replica
+// count. It prefers healthy members. If there are too few, it adds the least loaded impaired
+// members, then dead ones. Live members, including impaired ones, must form a majority of each
+// partition. The topic then works, although under-replicated, so a temporary outage does not
+// prevent its creation.
 func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	if len(members) < replicas {
 		return nil, fmt.Errorf("%w: %d members are not on their way out, too few for %d replicas: add a node, or ask for fewer", ErrTooFewNodes, len(members), replicas)
@@ -77,15 +76,14 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	return nodes, nil
 }
 
-// place chooses the nodes of each partition: the first is the preferred
-// leader, and no node is chosen twice for one partition. One of them lives. It is a pure function
-// of its arguments, and counts in nodes what it placed there.
+// place chooses distinct nodes for each partition, preferred leader first, and adds them to the
+// loads in nodes. It is deterministic. At least one candidate must be alive.
 //
-// A leader is the node that leads least, then holds least, and lives; its followers are
-// those that hold least, then lead most (the next partitions will be led by
-// others). Ties go round from the leader on, one further with each partition
-// that it leads, so that more than one node takes over from one that fails.
-// Spreading the followers over zones takes precedence over load.
+// The leader is the live node with the fewest leaderships, then the fewest replicas. Followers
+// are the nodes with the fewest replicas, then the most leaderships, since others will lead the
+// next partitions. Ties rotate from the leader, one step further for each partition it leads,
+// so that a failed node's partitions fail over to several nodes. Spreading over zones takes
+// precedence over load.
 func place(nodes []candidate, partitions, replicas int) [][]raftlog.NodeID {
 	places := make([][]raftlog.NodeID, partitions)
 	order := make([]int, len(nodes))

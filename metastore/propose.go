@@ -12,13 +12,13 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// CreateTopic creates a topic, through whatever node leads, and returns it. When
-// it returns nil, a quorum holds the change durably, and this node has applied
-// it (unless it is cut off from the leader; see Session).
+// CreateTopic creates a topic through the metadata leader and returns it. On success, the
+// change is durable on a quorum and applied locally, unless this node has lost contact with the
+// leader (see Session).
 //
-// ErrTopicExists, ErrTopicDeleting (Retry: the name will be free), *InvalidError.
-// After an Unknown outcome ask again with the same Incarnation: it is created
-// once.
+// Errors: ErrTopicExists, ErrTopicDeleting (Retry: the name will become free), and
+// *InvalidError. After an unknown outcome, retry with the same Incarnation; the topic is
+// created only once.
 func (s *Store) CreateTopic(ctx context.Context, spec TopicSpec) (Topic, error) {
 	if err := checkTopicName(spec.Name); err != nil {
 		return Topic{}, err
@@ -37,41 +37,40 @@ func (s *Store) create(ctx context.Context, spec TopicSpec) (Topic, error) {
 	return s.proposeTopic(ctx, c)
 }
 
-// SetTopicDeleting begins the end of a topic; nothing can stop it. Of a topic
-// that is being deleted or was deleted it says nil. ErrTopicNotFound.
+// SetTopicDeleting starts the irreversible deletion of a topic. It returns nil if the topic is
+// already being deleted or was deleted, and ErrTopicNotFound if it never existed.
 func (s *Store) SetTopicDeleting(ctx context.Context, i raftlog.Incarnation) error {
 	_, err := s.propose(ctx, topicDeleting{i})
 	return err
 }
 
-// SetTopicDeleted ends a topic that is being deleted, and frees its name. The
-// caller has sealed all partitions. Of a topic that was deleted it says nil.
-// ErrTopicNotFound; *InvalidError for a topic that is active.
+// SetTopicDeleted completes a topic's deletion and frees its name. The caller must have sealed
+// all partitions. It returns nil if the topic was already deleted.
+//
+// Errors: ErrTopicNotFound, and *InvalidError if the topic is not being deleted.
 func (s *Store) SetTopicDeleted(ctx context.Context, i raftlog.Incarnation) error {
 	_, err := s.propose(ctx, topicDeleted{i})
 	return err
 }
 
-// ProducerRequest asks for what a producer writes with.
+// ProducerRequest is a request for a producer ID and epoch.
 type ProducerRequest struct {
-	Name string // of the producer; "" is none, and the rest is of no meaning then
-	// Token is drawn at random by each producer that takes a name, once. It tells
-	// the holder of a name from all that held it before.
+	Name string // empty for an anonymous producer, which ignores the other fields
+	// Token is a random value that each producer instance chooses once. It distinguishes the
+	// current holder of a name from earlier ones.
 	Token [16]byte
-	// Held is the newest epoch that this producer got, if Holds; if not, it takes
-	// the name over from whoever has it.
+	// Held is the latest epoch granted to this producer, if Holds is set. Otherwise the
+	// producer takes over the name and fences its current holder.
 	Held  uint32
 	Holds bool
 }
 
-// AllocateProducer returns a producer id and an epoch: of a name, the id that
-// it always has and the epoch after the last one that was given out; without a
-// name, a new id with epoch 0. After any error but a refusal the same request
-// may be made again, and is granted once.
+// AllocateProducer returns a producer ID and epoch. A named producer gets its permanent ID and
+// the next epoch. An anonymous one gets a new ID and epoch 0. Unless the outcome is Refused, a
+// failed request may be repeated and is granted only once.
 //
-// It returns *raftlog.DiskFullError without waiting for space.
-// *ProducerFencedError for an epoch that follows one which another producer of
-// the name took over; *InvalidError.
+// Errors: *raftlog.DiskFullError, without waiting for space; *ProducerFencedError if another
+// producer has taken over the name; and *InvalidError.
 func (s *Store) AllocateProducer(ctx context.Context, r ProducerRequest) (ProducerID, uint32, error) {
 	if r.Name == "" {
 		r = ProducerRequest{}
@@ -87,8 +86,8 @@ func (s *Store) AllocateProducer(ctx context.Context, r ProducerRequest) (Produc
 	return p.ID, p.Epoch, nil
 }
 
-// SetAddress changes where a member is reached. ErrMemberNotFound if no member
-// has this node id and nonce.
+// SetAddress changes a member's address. It returns ErrMemberNotFound if no member has both the
+// node ID and the nonce.
 func (s *Store) SetAddress(ctx context.Context, node raftlog.NodeID, nonce raftlog.Nonce, addr string) error {
 	_, err := s.propose(ctx, setAddress{node, nonce, addr})
 	return err
@@ -100,26 +99,25 @@ func (s *Store) SetSetting(ctx context.Context, key, value string) error {
 	return err
 }
 
-// Touch commits a command that changes nothing: it returns nil when the
-// metadata can be written.
+// Touch commits a command that changes nothing. It returns nil if the metadata is writable.
+//
+// Deprecated: Use [Store.Barrier] to check that the metadata group has a quorum.
 func (s *Store) Touch(ctx context.Context) error {
 	_, err := s.propose(ctx, noop{})
 	return err
 }
 
-// errNoValue: the peer answered with another kind of result than asked for.
+// errNoValue means that the leader's response has an unexpected result type.
 var errNoValue = raftlog.Unknown(errors.New("metastore: the leader's answer lacks the result"))
 
-// proposePause is the wait between two attempts; a change of leader ends it.
+// proposePause is the delay between attempts. A leader change cuts it short.
 const proposePause = 100 * time.Millisecond
 
-// propose makes a change through the leader, here or elsewhere, and returns the
-// command's result.
+// propose commits c through the local or remote leader and returns its result.
 //
-// Attempts that did nothing are repeated until ctx or the ProposeTimeout ends.
-// One whose outcome is unknown is repeated only if the command may be applied
-// twice; from then on the change may have been made or may still be, and a
-// later "nothing happened" or "refused" does not take that back.
+// Attempts that had no effect are retried until ctx ends or ProposeTimeout expires. An attempt
+// with an unknown outcome is retried only if c is idempotent. That attempt may still take
+// effect, so any later failure is also reported as unknown.
 func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	if err := c.check(); err != nil {
 		return nil, err
@@ -133,8 +131,8 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	data := encodeCommand(c)
 	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
-	var maybe error // of an attempt whose outcome is unknown
-	var full error  // of an attempt that a full disk rejected
+	var maybe error // error of an attempt with an unknown outcome
+	var full error  // error of an attempt rejected by a full disk
 	var hint raftlog.NodeID
 	for {
 		changed := s.leaderChange()
@@ -151,11 +149,11 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 				return nil, s.ended(ctx, a.err)
 			}
 		case raftlog.OutcomeRetry:
-			if a.index > 0 { // the state machine's answer, which will not change soon
+			if a.index > 0 { // rejected by the state machine; a quick retry will not help
 				return nil, unlessUnknown(maybe, a.err)
 			}
 			if isDiskFull(a.err) {
-				if full = a.err; c.kind() == typeAllocateProducer { // the producer retries, and tells its callers why
+				if full = a.err; c.kind() == typeAllocateProducer { // the producer retries, and reports the cause to its callers
 					return nil, unlessUnknown(maybe, full)
 				}
 			}
@@ -170,9 +168,8 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	}
 }
 
-// mayRepeat reports whether applying the command a second time, however late,
-// harms nobody. A late second copy of the others could undo what somebody
-// changed since.
+// idempotent reports whether a duplicate of c is harmless, however late it is applied. A late
+// duplicate of another command could undo a newer change.
 func mayRepeat(c command) bool {
 	switch c.kind() {
 	case typeSetAddress, typeSetSetting, typeSetDeparture, typeSetReplicas, typeSetZone:
@@ -181,8 +178,7 @@ func mayRepeat(c command) bool {
 	return true
 }
 
-// unlessUnknown returns err, or that the outcome is unknown if an earlier
-// attempt may have had effect.
+// unlessUnknown returns err, or an unknown outcome if an earlier attempt failed with maybe.
 func unlessUnknown(maybe, err error) error {
 	if maybe == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown {
 		return err
@@ -190,8 +186,8 @@ func unlessUnknown(maybe, err error) error {
 	return raftlog.Unknown(fmt.Errorf("%v; an earlier attempt may have had effect: %v", err, maybe))
 }
 
-// ended is what a caller gets whose attempts ended with err. If it ended them
-// itself, that is what it is told, and what came of them it is not.
+// finalError returns the caller's error after the last attempt failed with err. If ctx has
+// ended, it reports that cause with an unknown outcome.
 func (s *Store) ended(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return raftlog.UnknownCause(ctx)
@@ -221,9 +217,9 @@ func (s *Store) pause(ctx context.Context, leaderChanged <-chan struct{}) error 
 	return errors.Join(ctx.Err(), s.life.Err(), s.Failed())
 }
 
-// noteSession remembers the index of a change of this store, and waits until
-// this node has applied it, so that a caller finds here what it did. A replica
-// that is cut off does not hold up an answer that is known.
+// noteSession records the index of a change made through this store and waits until it is
+// applied locally, so that the caller reads its own write. The wait is bounded, so a
+// partitioned replica cannot withhold a known result.
 func (s *Store) noteSession(ctx context.Context, a answer) {
 	if a.index == 0 {
 		return
@@ -236,10 +232,9 @@ func (s *Store) noteSession(ctx context.Context, a answer) {
 	_ = s.waitApplied(ctx, a.index)
 }
 
-// attempt proposes once, here if this node leads, else at the leader, or at the
-// node that the last attempt was pointed to. One that may be repeated waits for
-// that node no longer than is of use. Any other waits for all that it has: to
-// end it sooner would only make sooner that nobody knows what came of it.
+// attempt proposes once: locally if this node leads, otherwise to the known leader or to hint.
+// For an idempotent command it gives up on a timeout or a leader change. For others it waits as
+// long as ctx allows, because giving up early would only make the outcome unknown.
 func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, mayRepeat bool) answer {
 	st := s.group.Status()
 	if st.Role.IsLeader() {
@@ -269,8 +264,8 @@ var (
 	errNoAnswer       = errors.New("no answer in time")
 )
 
-// attemptEnd returns when waiting for an answer of node is of no use any more,
-// with the reason, or when ctx ends.
+// attemptEnd blocks until waiting for node's response has become pointless or ctx ends, and
+// returns the reason.
 func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, mayRepeat bool) error {
 	timer := s.config.Clock.NewTimer(s.config.AttemptTimeout)
 	defer timer.Stop()
@@ -294,8 +289,8 @@ func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, mayRepeat b
 	}
 }
 
-// whyEnded returns err or, if that says no more than that ctx ended, the cause
-// of it, with the outcome of err. A timer of ours is not the caller's cancel.
+// withCause replaces a plain context error with the context's cause, keeping the outcome of
+// err. This keeps an internal timeout from looking like a cancellation by the caller.
 func whyEnded(ctx context.Context, err error) error {
 	if ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
@@ -310,7 +305,7 @@ func whyEnded(ctx context.Context, err error) error {
 	}
 }
 
-// proposeHere proposes to this node's raft group.
+// proposeLocal proposes to the local raft replica.
 func (s *Store) proposeHere(ctx context.Context, data []byte) answer {
 	done := make(chan raftlog.Proposal, 1)
 	end := func(p raftlog.Proposal) { done <- p }
@@ -322,7 +317,7 @@ func (s *Store) proposeHere(ctx context.Context, data []byte) answer {
 	return s.outcome(ctx, done)
 }
 
-// outcome waits for what becomes of a proposal.
+// outcome waits for the result of a proposal.
 func (s *Store) outcome(ctx context.Context, done <-chan raftlog.Proposal) answer {
 	select {
 	case p := <-done:
@@ -337,9 +332,8 @@ func (s *Store) outcome(ctx context.Context, done <-chan raftlog.Proposal) answe
 	}
 }
 
-// lead makes a change if this node leads the metadata, once; else
-// *raftlog.NotLeaderError. It is for what a leader alone may say: judgements of
-// its own, and moments by its own clock.
+// proposeAsLeader proposes c once, locally, and returns *raftlog.NotLeaderError unless this
+// node leads. It is for commands that carry the leader's own decisions or timestamps.
 func (s *Store) lead(ctx context.Context, c command) (any, error) {
 	if err := s.allowed(c); err != nil {
 		return nil, err
@@ -348,12 +342,13 @@ func (s *Store) lead(ctx context.Context, c command) (any, error) {
 	return a.value, a.err
 }
 
-// leadOnce does it, whatever the cluster's version, and says where it was applied.
+// proposeOnce is like proposeAsLeader, but skips the cluster version check and also returns the
+// index.
 func (s *Store) leadOnce(ctx context.Context, c command) answer {
 	return s.leadBy(ctx, c, s.proposeHere)
 }
 
-// leadBy does it in a way of its own.
+// proposeWith is like proposeOnce with a custom propose function.
 func (s *Store) leadBy(ctx context.Context, c command, propose func(context.Context, []byte) answer) answer {
 	if err := c.check(); err != nil {
 		return answer{err: err}
@@ -371,18 +366,17 @@ func (s *Store) leadBy(ctx context.Context, c command, propose func(context.Cont
 	return a
 }
 
-// MethodPropose is the call by which a node proposes at the leader.
+// MethodPropose is the call that forwards a command to the leader.
 const MethodPropose = "meta.propose"
 
-// Calls are the calls and streams of this package, by the version of the cluster
-// that they came with.
+// Calls maps this package's call and stream methods to the cluster version that introduced
+// them.
 func Calls() map[string]uint64 {
 	return map[string]uint64{MethodPropose: 1, MethodSnapshot: 2, MethodConfirm: versionOfProofs, MethodStateHash: versionOfAgreement}
 }
 
-// HandleCall answers a call of another node's store. It never calls further. An
-// error means that the call itself was wrong, or is not known to this build
-// (*UnsupportedError).
+// HandleCall serves a call from another node's store. It never forwards the call. It returns an
+// error if the request is invalid, or an *UnsupportedError if this build does not support it.
 func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	switch method {
 	case MethodPropose:
@@ -415,6 +409,6 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 	if err != nil {
 		return encodeAnswer(answer{err: err}), nil
 	}
-	// The log keeps what it is given; the request is the caller's.
+	// The log retains the data, but request belongs to the caller.
 	return encodeAnswer(s.proposeHere(ctx, slices.Clone(request))), nil
 }

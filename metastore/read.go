@@ -11,18 +11,16 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Reads come in three strengths.
+// Reads have three consistency levels:
 //
-//	stale         Topic, Topics, TopicByIncarnation, Members, Moves and all others:
-//	              what this node has applied, however old
-//	session       the same, after Session: not older than this store's own
-//	              last change
-//	linearizable  the same, after Barrier, and FindTopic: not older than any
-//	              change that was acknowledged anywhere before the call
+//	stale         the default: whatever this node has applied, however old
+//	session       after Session: includes this store's own last change
+//	linearizable  after Barrier, and FindTopic's "not found": includes every
+//	              change acknowledged anywhere before the call
 
-// Topic returns the topic that has exactly this name, as this node knows it
-// (stale). ErrTopicNotFound, or ErrUnavailable while this node has not caught
-// up and so does not know what it misses, and once its metadata failed.
+// Topic returns the topic with exactly this name from the local state, which may be stale. If
+// there is none, it returns ErrTopicNotFound, or ErrUnavailable if this node has not caught up.
+// It always returns ErrUnavailable after the local metadata has failed.
 func (s *Store) Topic(name string) (Topic, error) {
 	if s.Failed() != nil {
 		return Topic{}, s.unavailable()
@@ -33,10 +31,9 @@ func (s *Store) Topic(name string) (Topic, error) {
 	return Topic{}, s.absent(name)
 }
 
-// FindTopic returns the topic that has the name. It answers ErrTopicNotFound
-// only after a linearizable read; a topic that it returns may have been deleted
-// elsewhere, which the partitions' own logs decide. ErrUnavailable once this
-// node's metadata failed.
+// FindTopic returns the topic with the given name. It returns ErrTopicNotFound only after a
+// linearizable read. A topic that it returns may already be deleted; the partitions' own logs
+// enforce that. It returns ErrUnavailable after the local metadata has failed.
 func (s *Store) FindTopic(ctx context.Context, name string) (Topic, error) {
 	if s.Failed() != nil {
 		return Topic{}, s.unavailable()
@@ -53,8 +50,8 @@ func (s *Store) FindTopic(ctx context.Context, name string) (Topic, error) {
 	return Topic{}, named(ErrTopicNotFound, name)
 }
 
-// Topics returns all topics by name, as this node knows them (stale), including
-// system and staged topics.
+// Topics returns all topics, including system and staged ones, sorted by name. The result may
+// be stale.
 func (s *Store) Topics() []Topic {
 	var all []Topic
 	s.machine.read(func(c *catalog) {
@@ -65,10 +62,9 @@ func (s *Store) Topics() []Topic {
 	return all
 }
 
-// TopicByIncarnation returns the topic of that incarnation, as this node knows
-// it (stale); of one that was deleted only name and state remain. Errors as of
-// Topic. What is not found may still be created: this is no proof that it is
-// dead.
+// TopicByIncarnation returns the topic with incarnation i from the local state, which may be
+// stale. A deleted topic has only its name, incarnation and state. Errors are as for Topic.
+// ErrTopicNotFound does not prove deletion: the topic may still be created.
 func (s *Store) TopicByIncarnation(i raftlog.Incarnation) (Topic, error) {
 	if s.Failed() != nil {
 		return Topic{}, s.unavailable()
@@ -108,7 +104,7 @@ func (s *Store) absent(name string) error {
 	return named(ErrTopicNotFound, name)
 }
 
-// unavailable says why this node cannot answer.
+// unavailable returns ErrUnavailable with the reason.
 func (s *Store) unavailable() error {
 	if err := s.Failed(); err != nil {
 		return fmt.Errorf("%w: this node's metadata failed: %v", ErrUnavailable, err)
@@ -116,21 +112,21 @@ func (s *Store) unavailable() error {
 	return fmt.Errorf("%w: %s", ErrUnavailable, s.gate.missing())
 }
 
-// Members returns the members by node id, as this node knows them (stale). The
-// slice is shared: it must not be changed.
+// Members returns the members sorted by node ID. The result may be stale. The slice is shared
+// and must not be modified.
 func (s *Store) Members() (all []Member) {
 	s.machine.read(func(c *catalog) { all = c.members })
 	return all
 }
 
-// Member returns the member that has the node id, as this node knows it (stale).
+// Member returns the member with the given node ID. The result may be stale.
 func (s *Store) Member(node raftlog.NodeID) (m Member, ok bool) {
 	s.machine.read(func(c *catalog) { m, ok = c.member(node) })
 	return m, ok
 }
 
-// Tombstone returns what remains of a life that was removed or refused, as this
-// node knows it (stale). That there is none proves nothing.
+// Tombstone returns the tombstone of the removed or rejected node with the given nonce. The
+// result may be stale, so a missing tombstone proves nothing.
 func (s *Store) Tombstone(nonce raftlog.Nonce) (stone Tombstone, ok bool, err error) {
 	return lookFor(s.machine.db, func(t *tx) *Tombstone {
 		node, out := t.out(nonce)
@@ -144,7 +140,9 @@ func (s *Store) Tombstone(nonce raftlog.Nonce) (stone Tombstone, ok bool, err er
 	})
 }
 
-// TombstoneOf is Tombstone by node id.
+// TombstoneOf is like Tombstone, but looks up a node ID.
+//
+// Deprecated: Use [Store.Tombstone] or [Store.TombstoneNamed].
 func (s *Store) TombstoneOf(node raftlog.NodeID) (stone Tombstone, ok bool, err error) {
 	return lookFor(s.machine.db, func(t *tx) *Tombstone {
 		if r, removed := t.removed(node); removed {
@@ -154,8 +152,8 @@ func (s *Store) TombstoneOf(node raftlog.NodeID) (stone Tombstone, ok bool, err 
 	})
 }
 
-// TombstoneNamed returns the tombstone of the newest life that had a name, as this
-// node knows it (stale). It reads those of all nodes that ever left.
+// TombstoneNamed returns the tombstone of the newest removed node with the given name. The
+// result may be stale. It scans all removed nodes.
 func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error) {
 	return lookFor(s.machine.db, func(t *tx) (newest *Tombstone) {
 		t.fail(t.scan([]byte{tableRemoved}, func(key, value []byte) error {
@@ -168,7 +166,7 @@ func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error
 			if err := d.End(); err != nil {
 				return err
 			}
-			if r.Name == name { // node ids ascend
+			if r.Name == name { // keys are in ascending node ID order
 				newest = &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
 			}
 			return nil
@@ -177,18 +175,16 @@ func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error
 	})
 }
 
-// Load returns how many replicas a member has to hold, those that moves bring in
-// included, and of how many partitions it is the preferred leader, as this node
-// knows it (stale).
+// Load returns the number of replicas assigned to a member, including move targets, and the
+// number of partitions that prefer it as leader. The result may be stale.
 func (s *Store) Load(node raftlog.NodeID) (replicas, leads uint64, err error) {
 	l, err := look(s.machine.db, func(t *tx) load { return t.load(node) })
 	return l.Replicas, l.Leads, err
 }
 
-// Orphans returns how many replicas are assigned to nodes that are no members,
-// those that moves bring in included, as this node knows it (stale). A member is
-// not removed while it has any, so that there are none unless something went
-// wrong. ErrUnavailable until this node has caught up once.
+// Orphans returns the number of replicas, including move targets, that are assigned to
+// non-members. It should always be 0, because a member with replicas cannot be removed. The
+// result may be stale. It returns ErrUnavailable until this node has caught up.
 func (s *Store) Orphans() (n uint64, err error) {
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return 0, s.unavailable()
@@ -213,24 +209,25 @@ func (s *Store) Orphans() (n uint64, err error) {
 	return n, nil
 }
 
-// Moves returns the moves that are under way, as this node knows them (stale).
+// Moves returns the moves in progress. The result may be stale.
 func (s *Store) Moves() (all []Move) {
 	s.machine.read(func(c *catalog) { all = slices.Clone(c.moves) })
 	return all
 }
 
-// ReplicaDead reports whether a replica's stint in its group is over, for good:
-// its id was given out, and nobody has it. It is never true of one that takes
-// part or will, however old this node's state is. It is quick.
+// ReplicaDead reports whether a replica was permanently removed from its group: its ID was
+// allocated and is no longer assigned. It never reports a current or future replica, however
+// stale the local state is. It is cheap.
 //
-// A replica of the metadata that is told so has nobody else to ask. So two records
-// have to say it, the members and the configuration: damage may have taken one.
+// A metadata replica cannot verify its removal anywhere else. To guard against corruption, it
+// must be missing from both the member list and the raft configuration.
 func (s *Store) ReplicaDead(group raftlog.GroupID, replica raftlog.ReplicaID) (dead bool) {
 	s.machine.read(func(c *catalog) { dead = c.replicaDead(group, replica) })
 	return dead && (group != raftlog.MetadataGroup || !inConf(s.machine.applied().Conf, replica))
 }
 
-// lookFor is look for what may not be there, in which case f returns nil.
+// readOptional is like readCurrent for a value that may be missing, in which case f returns
+// nil.
 func lookFor[T any](d *database, f func(*tx) *T) (value T, ok bool, err error) {
 	found, err := look(d, f)
 	if found == nil {
@@ -239,7 +236,7 @@ func lookFor[T any](d *database, f func(*tx) *T) (value T, ok bool, err error) {
 	return *found, true, nil
 }
 
-// Setting returns a cluster-wide setting, as this node knows it (stale).
+// Setting returns a cluster-wide setting. The result may be stale.
 func (s *Store) Setting(key string) (value string, ok bool, err error) {
 	b, err := look(s.machine.db, func(t *tx) []byte {
 		b, err := t.get(keyString(tableSetting, key))
@@ -249,10 +246,10 @@ func (s *Store) Setting(key string) (value string, ok bool, err error) {
 	return string(b), b != nil, err
 }
 
-// ListAssignments returns what node has to hold, by topic name and partition,
-// what moves bring in and topics that are being deleted included. ErrUnavailable until this node has
-// caught up once, and once its metadata failed: an old list must not open,
-// close or create anything.
+// ListAssignments returns the replicas assigned to node, sorted by topic name and partition. It
+// includes move targets and topics being deleted. It returns ErrUnavailable until this node has
+// caught up and after its metadata has failed, so that replicas are never opened, closed or
+// created from an outdated list.
 func (s *Store) ListAssignments(node raftlog.NodeID) ([]NodeAssignment, error) {
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return nil, s.unavailable()
@@ -262,9 +259,9 @@ func (s *Store) ListAssignments(node raftlog.NodeID) ([]NodeAssignment, error) {
 	return all, nil
 }
 
-// GetAssignment returns one partition of the topic that has the name.
-// ErrUnavailable until this node has caught up once, and once its metadata
-// failed; else errors as of Topic, and ErrTopicNotFound for a partition that the topic does not have.
+// GetAssignment returns this node's assignment for one partition of the named topic. It returns
+// ErrUnavailable until this node has caught up and after its metadata has failed, and
+// ErrTopicNotFound if the topic or partition does not exist.
 func (s *Store) GetAssignment(topic string, partition uint32) (NodeAssignment, error) {
 	if !s.AppliedCaughtUp() || s.Failed() != nil {
 		return NodeAssignment{}, s.unavailable()
@@ -277,19 +274,19 @@ func (s *Store) GetAssignment(topic string, partition uint32) (NodeAssignment, e
 	return assignmentOn(t, p, s.config.Node), nil
 }
 
-// AppliedCaughtUp reports whether, once since it was opened, this node's own
-// state was as new as a leader's. It stays true.
+// AppliedCaughtUp reports whether the local state has been as new as a leader's at some time
+// since Open. Once true, it stays true.
 func (s *Store) AppliedCaughtUp() bool { return s.gate.isOpen() }
 
 // CaughtUp returns a channel that is closed when AppliedCaughtUp turns true.
 func (s *Store) CaughtUp() <-chan struct{} { return s.gate.open }
 
-// CatchingUp says what AppliedCaughtUp waits for, "" when it is true.
+// CatchingUp returns why AppliedCaughtUp is false, or "" if it is true.
 func (s *Store) CatchingUp() string { return s.gate.missing() }
 
-// Barrier returns when this node has applied everything that was acknowledged
-// anywhere before the call. It tries again while there is no leader, until ctx
-// or the BarrierTimeout ends. Every error is Retry: a read changes nothing.
+// Barrier waits until this node has applied every change that was acknowledged anywhere before
+// the call. While there is no leader, it retries until ctx ends or BarrierTimeout expires.
+// Every error has the outcome Retry.
 func (s *Store) Barrier(ctx context.Context) error {
 	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.BarrierTimeout)
 	defer cancel()
@@ -315,8 +312,8 @@ func (s *Store) Barrier(ctx context.Context) error {
 	}
 }
 
-// Session returns when this node has applied the last change that was made
-// through this store. Every error is Retry.
+// Session waits until this node has applied the last change made through this store. Every
+// error has the outcome Retry.
 func (s *Store) Session(ctx context.Context) error {
 	s.mu.Lock()
 	last := s.mu.last
@@ -324,7 +321,7 @@ func (s *Store) Session(ctx context.Context) error {
 	return s.waitApplied(ctx, last)
 }
 
-// waitApplied waits for the state machine, not for raft.
+// waitApplied waits until the state machine's own applied index reaches index.
 func (s *Store) waitApplied(ctx context.Context, index raftlog.Index) error {
 	for {
 		at, progress := s.machine.progress()
@@ -343,10 +340,9 @@ func (s *Store) waitApplied(ctx context.Context, index raftlog.Index) error {
 	}
 }
 
-// Watch returns a counter of changes of topics, moves, members and the cluster's
-// version, and a channel that is closed at the next one. A heartbeat is none,
-// unless its member was dead. Take both, look at everything, then wait: what
-// happens in between is not missed.
+// Watch returns a count of changes to topics, moves, members and the cluster version, and a
+// channel that is closed at the next change. A heartbeat counts only if it revives a dead
+// member. To miss nothing, call Watch, read the state, and then wait.
 func (s *Store) Watch() (changes uint64, next <-chan struct{}) {
 	m := s.machine
 	m.mu.Lock()
@@ -354,9 +350,9 @@ func (s *Store) Watch() (changes uint64, next <-chan struct{}) {
 	return m.mu.changes, m.mu.changed.Wait()
 }
 
-// Departures counts the changes of how far members are on their way out, since this
-// process began; a state that is taken in as a whole is one, too. It and Members are of one state if it is the same before and after:
-// what was said of a member that drains says nothing of the next time that it does.
+// Departures returns the number of changes to any member's Departure since Open. Installing a
+// snapshot counts as one. If the value is the same before and after a call to Members, both
+// describe the same departures. Use it to tell one drain of a member from the next.
 func (s *Store) Departures() uint64 {
 	m := s.machine
 	m.mu.Lock()
@@ -364,7 +360,7 @@ func (s *Store) Departures() uint64 {
 	return m.mu.departures
 }
 
-// retriable gives an error of a read the outcome Retry, whatever it was.
+// retriable gives a read error the outcome Retry, replacing any other.
 func retriable(err error) error {
 	switch {
 	case errors.Is(err, raftlog.ErrOutcomeUnknown), errors.Is(err, raftlog.ErrRefused):

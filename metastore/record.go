@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// The first bytes of the state's keys.
+// Tables of the state, identified by the first byte of a key.
 const (
 	tableApplied   = 'a'
 	tableCounter   = 'c'
@@ -32,10 +32,10 @@ const (
 	tableRecovery  = 'x'
 )
 
-// tables is all of them.
+// tables lists all tables.
 const tables = "acdefhiklmnoprstvx"
 
-// tablesOfTwo is those that came with version 2 of a cluster.
+// tablesOfVersion2 lists the tables added in cluster version 2.
 const tablesOfTwo = "ehorvx"
 
 func keyNode(table byte, n raftlog.NodeID) []byte {
@@ -48,17 +48,18 @@ func keyIncarnation(table byte, i raftlog.Incarnation) []byte {
 
 func keyString(table byte, s string) []byte { return append([]byte{table}, s...) }
 
-// keyName: names that differ only in case are the same name.
+// keyName returns the key of a topic name. Names are case-insensitive.
 func keyName(name string) []byte { return keyString(tableName, foldName(name)) }
 
-// foldName: topic names are ASCII.
+// foldName folds the case of a name. Topic names are ASCII.
 func foldName(name string) string { return strings.ToLower(name) }
 
 func keyPartition(i raftlog.Incarnation, index uint32) []byte {
 	return binary.BigEndian.AppendUint32(keyIncarnation(tablePartition, i), index)
 }
 
-// applied is how far the state machine is: of the same batch as the effects.
+// applied is the state machine's position in the log. It is written in the same batch as the
+// entries' effects.
 type applied struct {
 	Index raftlog.Index
 	Term  raftlog.Term
@@ -73,7 +74,7 @@ func (d *decoder) applied() applied {
 	return applied{raftlog.Index(d.Uvarint()), raftlog.Term(d.Uvarint()), d.conf()}
 }
 
-// format says what a build must know to read the state and to go on from it.
+// format records what a build must support to use the state.
 type format struct {
 	Layout uint64
 	Newest CommandType // newest type that was ever applied
@@ -87,8 +88,7 @@ func (d *decoder) format() format {
 	return format{d.Uvarint(), d.commandType()}
 }
 
-// know refuses what a newer build than one that applies commands up to newest
-// wrote.
+// check returns a *NewerStateError if f needs a newer layout, or a command type above newest.
 func (f format) know(newest CommandType) error {
 	if f.Layout > layoutVersion {
 		return &NewerStateError{"layout version", f.Layout, layoutVersion}
@@ -99,7 +99,7 @@ func (f format) know(newest CommandType) error {
 	return nil
 }
 
-// cluster is what the genesis said of the cluster as a whole.
+// cluster holds the cluster's ID, recovery epoch and version.
 type cluster struct {
 	ID      raftlog.ClusterID
 	Epoch   uint64
@@ -116,14 +116,14 @@ func (d *decoder) cluster() (c cluster) {
 	return cluster{d.id16(), d.UvarintMax(maxEpoch), d.Uvarint()}
 }
 
-// load counts what a member holds of all topics.
+// load counts a member's replicas and preferred leaderships across all topics.
 type load struct{ Replicas, Leads uint64 }
 
 func (l load) encode() []byte { return appendUint(appendUint(nil, l.Replicas), l.Leads) }
 
 func (d *decoder) load() load { return load{d.Uvarint(), d.Uvarint()} }
 
-// limitsRecords reports whether records are to be smaller than any topic's.
+// limitsRecords reports whether c sets a record size limit below the default.
 func (c TopicConfig) limitsRecords() bool {
 	return c.MaxRecordBytes != 0 && c.MaxRecordBytes != MaxRecordBytes
 }
@@ -156,7 +156,7 @@ func appendConfig(b []byte, c TopicConfig) []byte {
 
 func (d *decoder) config() (c TopicConfig) {
 	last := uint64(0)
-	for range d.Count(3) { // of at least so many bytes
+	for range d.Count(3) { // minimum bytes per field
 		id := d.Uvarint()
 		value := newDecoder(d.Bytes(binary.MaxVarintLen64))
 		v := value.UvarintMax(MaxRetentionBytes)
@@ -292,8 +292,8 @@ func (d *decoder) topicRecord() (t topicHead) {
 	return t
 }
 
-// appendPartition: until its first move a partition is what the first release
-// writes.
+// appendPartition uses record version 1 until the partition's first move, so that the first
+// release can read it.
 func appendPartition(b []byte, p Partition) []byte {
 	version := byte(1)
 	if p.Generation > 0 {
@@ -357,7 +357,7 @@ func (d *decoder) tombstone() string {
 	return d.String(maxNameBytes)
 }
 
-// producer is what a producer writes with.
+// producer is a producer ID with its epoch.
 type producer struct {
 	ID    ProducerID
 	Epoch uint32
@@ -369,7 +369,7 @@ func appendProducer(b []byte, p producer) []byte {
 
 func (d *decoder) producer() producer { return producer{ProducerID(d.Uvarint()), d.Uvarint32()} }
 
-// namedProducer is a producer's name: what was given out last, and to whom.
+// namedProducer is the record of a producer name: the latest grant and its holder's token.
 type namedProducer struct {
 	producer
 	Token [16]byte

@@ -11,65 +11,60 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// A forced recovery begins another recovery epoch of the cluster. Its command is
-// the last of the entries that are written behind the log of the one replica of
-// group 1 that goes on (raftlog.ForcedEntries), so it is committed, applied once
-// and replayed like any other, before that replica can lead and answer anything.
+// recovery is the command of a forced recovery, which starts a new recovery epoch. It is the
+// last entry appended offline to the surviving metadata replica's log (raftlog.ForcedEntries).
+// It is committed and applied like any other, before that replica can lead or serve reads.
 //
-//	ids         of nodes, groups, replicas and producers are of the new epoch from
-//	            now on: whatever the lost part of the log gave out is of the old
-//	            one, and does not come again
-//	names of    are forgotten: a producer that starts under its name gets an id that
-//	producers   was never used, so that no epoch of the old id, which the lost part
-//	            may have granted, is granted twice
-//	who is      goes on being a member, under its node id and nonce, with a replica
-//	left        of group 1 whose id was never used
-//	who is not  is dead and drains by force. What it holds of partitions that go on
-//	            is moved off it; then it is removed and its nonce has a tombstone.
-//	            Nothing that it says counts: it speaks for an older epoch
-//	partitions  that lost their majority have the one replica that goes on, or, if
-//	            none is left, none at all. Their topics can be deleted
-//	deletions   with a grace that are not over go on under a number of the new epoch,
-//	            so that all partitions are closed, or opened, for them anew: see
-//	            settleDeletions
-//	destruction is held: a person has not looked at what was kept, and may yet
-//	            find that a lost node can be read. See EndHold
+//	IDs             of nodes, groups, replicas and producers now use the new epoch,
+//	                so they cannot collide with IDs from the lost part of the log
+//	producer names  are cleared; a named producer gets a new ID, so no epoch that
+//	                the lost log may have granted is granted again
+//	survivors       keep their node ID and nonce, and get a new metadata replica ID
+//	other members   are marked dead and drained by force, then removed; their
+//	                messages carry an older epoch and are ignored
+//	partitions      that lost their majority keep one replica, or none if all were
+//	                lost; their topics can still be deleted
+//	soft deletions  in progress get a number of the new epoch, so their partitions
+//	                are closed or reopened again (see renumberDeletions)
+//	destruction     is held until EndHold, because the operator may still be able
+//	                to read a lost node
 type recovery struct {
 	Epoch  uint64
 	Plan   [16]byte
 	Stamp  Stamp
-	Left   []RecoveredMember // by node
-	Forced []ForcedGroup     // by group
-	Lost   []raftlog.GroupID // ascending
+	Left   []RecoveredMember // survivors, sorted by node ID
+	Forced []ForcedGroup     // sorted by group ID
+	Lost   []raftlog.GroupID // sorted
 }
 
-// RecoveredMember is a member that a forced recovery keeps.
+// RecoveredMember is a member that survives a forced recovery.
 type RecoveredMember struct {
 	Node    raftlog.NodeID
 	Nonce   raftlog.Nonce
-	Replica raftlog.ReplicaID // of group 1, in the new epoch
+	Replica raftlog.ReplicaID // its metadata replica in the new epoch
 }
 
-// ForcedGroup is a partition's group that goes on from one replica.
+// ForcedGroup is a partition's raft group that a forced recovery reduces to one replica.
 type ForcedGroup struct {
 	Group   raftlog.GroupID
 	Replica raftlog.ReplicaID
 }
 
-// Recovery is a forced recovery that the cluster went through.
+// Recovery describes a past forced recovery.
 type Recovery struct {
-	Epoch uint64   // that it began
-	Plan  [16]byte // its plan's id
+	Epoch uint64   // the recovery epoch that it started
+	Plan  [16]byte // ID of the recovery plan
 	Stamp Stamp    // when it was planned
-	// DestructionHeld: nothing that is in quarantine or set aside may be destroyed
-	// until a person has looked at it. See Store.EndHold.
+	// DestructionHeld is set while quarantined and detached data must be kept for the operator
+	// to inspect. See [Store.EndHold].
 	DestructionHeld bool
-	LeftBehind      []raftlog.NodeID  // members then that did not come along
-	Forced          []ForcedGroup     // partitions that went on from one replica
-	Lost            []raftlog.GroupID // partitions of which no replica was left
+	LeftBehind      []raftlog.NodeID  // members that did not survive
+	Forced          []ForcedGroup     // partitions reduced to one replica
+	Lost            []raftlog.GroupID // partitions that lost all replicas
 }
 
-// RecoverySpec is what a recovery does to the metadata.
+// RecoverySpec describes the metadata changes of a forced recovery. Left lists the surviving
+// members; the other fields are as in [Recovery].
 type RecoverySpec struct {
 	Epoch  uint64
 	Plan   [16]byte
@@ -79,8 +74,7 @@ type RecoverySpec struct {
 	Lost   []raftlog.GroupID
 }
 
-// EncodeRecovery returns the command of a recovery, as the log of group 1 holds
-// it. *InvalidError.
+// EncodeRecovery returns the log entry data for a forced recovery, or an *InvalidError.
 func EncodeRecovery(r RecoverySpec) ([]byte, error) {
 	c := recovery(r)
 	if err := c.check(); err != nil {
@@ -89,12 +83,11 @@ func EncodeRecovery(r RecoverySpec) ([]byte, error) {
 	return encodeCommand(c), nil
 }
 
-// RecoveryID makes the id that number n of a recovery gives out itself, from 1 on:
-// those of the replicas of group 1 in the new epoch.
+// RecoveryID returns the nth metadata replica ID of a new recovery epoch. n starts at 1.
 func RecoveryID(epoch, n uint64) uint64 { return makeID(epoch, n) }
 
-// versionOfRecovery is the version to which a recovery raises the cluster: never
-// another one, since what is applied does not depend on who applies it.
+// versionOfRecovery is the cluster version to which a recovery raises the cluster. It must
+// never change, because all builds must apply the command identically.
 const versionOfRecovery = 2
 
 func (recovery) kind() CommandType { return typeRecover }
@@ -163,7 +156,7 @@ func (c recovery) check() error {
 	return nil
 }
 
-// apply: what an older epoch proposes comes too late, and so does a second copy.
+// apply rejects duplicates and recoveries of an older epoch.
 func (c recovery) apply(t *tx) (any, error) {
 	k := t.cluster()
 	if k.Epoch >= c.Epoch {
@@ -189,7 +182,7 @@ func (c recovery) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// settleMembers says of each member whether it is left, and returns who is not.
+// recoverMembers updates every member and returns those that did not survive.
 func (c recovery) settleMembers(t *tx) (behind []raftlog.NodeID) {
 	next := must(t, []byte{tableCounter, byte(counterReplica)}, (*decoder).Uvarint)
 	for _, m := range t.members() {
@@ -217,8 +210,8 @@ func (c recovery) settleMembers(t *tx) (behind []raftlog.NodeID) {
 	return behind
 }
 
-// settleTopics leaves each partition that lost its majority the replica that goes
-// on, or none.
+// recoverPartitions reduces each partition that lost its majority to its surviving replica, if
+// any.
 func (c recovery) settleTopics(t *tx) error {
 	goesOn := make(map[raftlog.GroupID]raftlog.ReplicaID, len(c.Forced)+len(c.Lost))
 	for _, g := range c.Lost {
@@ -246,7 +239,7 @@ func (c recovery) settleTopics(t *tx) error {
 	})
 }
 
-// leave takes all replicas but one, or all, from a partition; r 0: all.
+// keepOnly removes all replicas of p except r. If r is 0, it removes all.
 func (t *tx) leave(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 	if p.Generation == 0 {
 		p.first = p.FirstReplicas()
@@ -305,7 +298,7 @@ func (d *decoder) recoveryRecord() (r Recovery) {
 	return r
 }
 
-// recoveries returns all recoveries, by epoch.
+// recoveries returns all recoveries, sorted by epoch.
 func (t *tx) recoveries() (all []Recovery) {
 	if t.err != nil {
 		return nil
@@ -329,8 +322,8 @@ func (t *tx) recoveries() (all []Recovery) {
 	return all
 }
 
-// endHold ends the hold on destruction of all recoveries up to an epoch: the
-// person who asks for it has seen no later one.
+// endHold ends the hold on destruction for recoveries up to Epoch, the latest that the operator
+// has seen.
 type endHold struct{ Epoch uint64 }
 
 func (endHold) kind() CommandType            { return typeEndHold }
@@ -360,23 +353,23 @@ func (c endHold) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// EndHold ends the hold on destruction that forced recoveries up to an epoch left:
-// a person has looked at what was set aside, and needs no more of it. It may be
-// called again. *InvalidError for an epoch that the cluster has not reached.
-// Ending the latest hold replaces lost partitions of system topics with empty ones.
+// EndHold allows destruction again after the forced recoveries up to epoch. Call it once the
+// operator no longer needs the detached data. Ending the latest hold replaces lost partitions
+// of system topics with empty ones. It may be repeated. It returns an *InvalidError for an
+// epoch that the cluster has not reached.
 func (s *Store) EndHold(ctx context.Context, epoch uint64) error {
 	_, err := s.propose(ctx, endHold{epoch})
 	return err
 }
 
-// Recoveries returns the forced recoveries that the cluster went through, by
-// epoch, as this node knows them (stale). What it points to must not be changed.
+// Recoveries returns the cluster's forced recoveries, sorted by epoch. The result may be stale.
+// The slices in it are shared and must not be modified.
 func (s *Store) Recoveries() (all []Recovery) {
 	s.machine.read(func(c *catalog) { all = slices.Clone(c.recoveries) })
 	return all
 }
 
-// Epoch returns the recovery epoch of the cluster, as this node knows it (stale).
+// Epoch returns the cluster's recovery epoch. The result may be stale.
 func (s *Store) Epoch() (epoch uint64) {
 	s.machine.read(func(c *catalog) { epoch = c.cluster.Epoch })
 	return epoch

@@ -12,50 +12,48 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Offline is what the metadata of a stopped node say: the state of its database
-// and, on top of it, what its log holds beyond that, committed or not.
+// Offline is the metadata of a stopped node: its database with all later log entries applied,
+// whether committed or not.
 type Offline struct {
-	// Applied is where the database is; 0: it has no state.
+	// Applied is the database's applied index, or 0 if it is empty.
 	Applied raftlog.Index
-	// The rest is as of the log's last entry.
+	// The remaining fields are as of the last log entry.
 	ClusterID raftlog.ClusterID
 	Epoch     uint64
-	Plan      [16]byte // of the recovery that began Epoch
-	Members   []Member // by node id
-	Topics    []Topic  // by name
-	// Diverged: the state was found to be damaged, and no node is ever opened with it.
-	// Nothing else is said then. nil: it was not.
+	Plan      [16]byte // ID of the recovery plan that started Epoch
+	Members   []Member // sorted by node ID
+	Topics    []Topic  // sorted by name
+	// Diverged is non-nil if the state was found to be corrupt and cannot be opened. All other
+	// fields are then zero.
 	Diverged *StateDivergedError
 }
 
-// OfflineConfig says where the metadata of a stopped node are. All fields are
-// required, but for Reset and Genesis.
+// OfflineConfig locates the metadata of a stopped node. All fields except Reset and Genesis are
+// required.
 type OfflineConfig struct {
 	FS  vfs.FS
-	Dir string // of the database
-	// Reset is the id of the reset that began the log of this node's replica; 0:
-	// none did.
+	Dir string // database directory
+	// Reset is the ID of the last reset of the replica's log, or 0.
 	Reset uint64
-	// Genesis is what the state begins with if the database has none, as of a node
-	// that was stopped a moment after it was founded.
+	// Genesis is the initial state if the database is empty, as on a node that stopped right
+	// after cluster bootstrap.
 	Genesis Genesis
-	// Log yields the entries of the replica's log above an index, at which the
-	// configuration is conf: in order, and those that are not known to be committed
-	// too. See raftlog.EntriesAbove.
+	// Log yields the log entries after an index in order, including those not known to be
+	// committed. conf is the configuration at that index. See raftlog.EntriesAbove.
 	Log func(above raftlog.Index, conf raftlog.ConfState) iter.Seq2[raftlog.Entry, error]
 }
 
-// ReadOffline reads the metadata of a stopped node whose directory is locked. The
-// database is opened for reading alone: nothing of the state is changed. See
-// Offline.Diverged. Errors:
-// *NewerStateError; what is damaged; those of Log.
+// ReadOffline reads the metadata of a stopped node without changing it. The caller must have
+// locked the node's directory. A diverged state is reported in Offline.Diverged.
+//
+// Errors: *NewerStateError, corruption errors, and those of config.Log.
 func ReadOffline(config OfflineConfig) (*Offline, error) {
 	if there, err := isDatabase(config.FS, config.Dir); err != nil || !there {
 		return offlineOver(config, emptyView{}, err)
 	}
 	d := &database{fs: newRevocableFS(config.FS), log: zap.NewNop(), failed: make(chan struct{})}
 	o, err := query(d, func() (_ *Offline, err error) {
-		// Nothing of it may end the process, as with a database in use.
+		// As in openDatabase, Pebble must not end the process.
 		if d.pebble, err = pebble.Open(config.Dir, &pebble.Options{
 			FS: d.fs, ReadOnly: true, EventListener: d.events(), Logger: pebbleLogger{d}, MaxOpenFiles: 64,
 		}); err != nil {
@@ -76,10 +74,10 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 	return o, errors.Join(err, d.close())
 }
 
-// isDatabase reports whether there is anything in the directory.
+// isDatabase reports whether dir exists and is not empty.
 func isDatabase(fs vfs.FS, dir string) (bool, error) {
 	if _, err := fs.Stat(fs.PathDir(dir)); err != nil {
-		return false, nil // nor is the one that it is in
+		return false, nil // the parent is missing too
 	}
 	if _, err := fs.Stat(dir); err != nil {
 		return false, nil
@@ -88,13 +86,13 @@ func isDatabase(fs vfs.FS, dir string) (bool, error) {
 	return len(names) > 0, err
 }
 
-// emptyView is the state of a database that was never made.
+// emptyView is the state of a database that does not exist.
 type emptyView struct{}
 
 func (emptyView) get([]byte) ([]byte, error)                       { return nil, nil }
 func (emptyView) scan([]byte, func(key, value []byte) error) error { return nil }
 
-// generationOf is the generation that open would use: see settle.
+// generationOf returns the generation that Open would use; see finishInstall.
 func generationOf(d *database, reset uint64) (uint32, error) {
 	if err := d.readGeneration(); err != nil {
 		return 0, err
@@ -110,7 +108,7 @@ func generationOf(d *database, reset uint64) (uint32, error) {
 	return d.generation(), err
 }
 
-// offlineOver applies the log over what the database has.
+// offlineOver applies the log on top of base.
 func offlineOver(config OfflineConfig, base view, err error) (*Offline, error) {
 	if err != nil {
 		return nil, err

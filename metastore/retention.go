@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// setRetention changes what a topic keeps.
+// setRetention changes a topic's retention.
 type setRetention struct {
 	Incarnation raftlog.Incarnation
 	Retention   Retention
@@ -27,8 +27,7 @@ func (d *decoder) setRetention() setRetention {
 	}}
 }
 
-// apply may be applied twice. What partitions do about it is theirs: here it is but
-// a wish.
+// apply is idempotent. It only records the setting, which the partitions enforce.
 func (c setRetention) apply(t *tx) (any, error) {
 	head, err := t.changeable(c.Incarnation)
 	if err != nil {
@@ -44,12 +43,12 @@ func (c setRetention) apply(t *tx) (any, error) {
 	return again(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
 }
 
-// SetRetention changes what a topic keeps, and returns the topic. When it returns
-// nil, a quorum holds the change durably. It may be repeated. The incarnation is
-// that of the topic: a successor of the same name is left alone.
+// SetRetention changes the retention of topic incarnation i and returns the topic. On success,
+// the change is durable on a quorum. It may be repeated, and does not affect a newer topic with
+// the same name.
 //
-// ErrTopicNotFound, and the errors of Topic.Refusal; *InvalidError; *ClusterVersionError before
-// version 3.
+// Errors: ErrTopicNotFound, those of Topic.Refusal, *InvalidError, and *ClusterVersionError
+// below version 3.
 func (s *Store) SetRetention(ctx context.Context, i raftlog.Incarnation, r Retention) (Topic, error) {
 	if err := r.check(); err != nil {
 		return Topic{}, err

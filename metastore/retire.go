@@ -9,90 +9,83 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// A topic that is deleted with a grace can be brought back, as it was, until the
-// grace has ended:
+// # Soft deletion
 //
-//	            retire                retired: all partitions are closed
+// A soft-deleted (retired) topic can be undeleted until its grace period ends:
+//
+//	            retire                all partitions are closed
 //	active ───────────────▶ retiring ─────────────────────────▶ retired
-//	  ▲                      ▲     │ restore                     │   │ purge: the
-//	  │                      │     ▼                             │   │ grace is over
+//	  ▲                      ▲     │ restore                     │   │ purge: the grace
+//	  │                      │     ▼                             │   │ period has ended
 //	  │       restored       │   restoring ◀─────────────────────┘   │
 //	  └──────────────────────┼────── │           restore             ▼
 //	     all are open again  └───────┘ retire                     deleting ──▶ deleted
 //
-// and from every state but deleted to deleting, which is a deletion without a grace.
-// From there nothing comes back.
+// A hard deletion moves any existing topic to deleting, which is irreversible.
 //
-// Each deletion with a grace has a number, which rises along the topic's life, and
-// all that follows names it: so of what was proposed for one deletion nothing
-// happens to a topic that was brought back since, and deleted again, or not. What
-// closes and opens the partitions carries the number too (package topic). A topic that
-// is retiring or retired gets the next number when it is deleted once more: somebody may
-// have asked for it to be brought back, by the number of before, and not know what came
-// of it, and that may come late. What closes its partitions does not follow: all that
-// the topic is closed for from when it was retiring is one, and has the first of these
-// numbers. So whoever closes them gets done, however often the deletion is asked for.
+// Each soft deletion of a topic gets a higher number. All related commands carry that number,
+// as do the partition entries that close and reopen the topic. A late command for one deletion
+// therefore cannot affect a topic that was undeleted or deleted again since.
 //
-// Whether a topic is brought back or purged is decided by the order of these
-// commands alone: each leads out of the state that the other one needs.
+// Deleting a retiring or retired topic again also increases the number, to fence an earlier
+// undelete request whose outcome is unknown. Its partitions stay closed under the first of
+// these numbers (Deletion.First), so repeated deletions cannot keep the closing from finishing.
+//
+// Log order alone decides a race between undelete and purge: each leaves the state that the
+// other requires.
 
-// # After a forced recovery
+// # Soft deletion after a forced recovery
 //
-// A forced recovery may lose the end of the metadata's log, and that of a partition's.
-// So the metadata may know less of a topic's deletions than its partitions do, and one
-// partition less than the metadata. Neither is ever made good by the numbers of before:
-// a partition passes over what is below the number that it has heard of. Therefore
+// A forced recovery can lose the end of the metadata log or of a partition's log, so either may
+// have missed deletions that the other has seen. The old numbers cannot repair this, because a
+// partition ignores numbers below the highest it has seen. Therefore:
 //
-//	a topic that is retiring, retired   goes on under a number of the new epoch, which
-//	or restoring                        is above all that its partitions can have heard
-//	                                    of: they are closed, or opened, anew. What was
-//	                                    retired is retiring again meanwhile
-//	a topic that is active              keeps its number. What a partition of it was
-//	                                    closed for is opened when it is met (TakenBack)
+//	retiring, retired or  gets a number of the new epoch, higher than any that its
+//	restoring topic       partitions have seen, and they are closed or reopened again;
+//	                      a retired topic is retiring until then
+//	active topic          keeps its number; a partition that is found closed is
+//	                      reopened with the number from TakenBack
 //
-// TakenBack is the number up to which deletions are known to be taken back. It may be
-// old, as of any node: whatever it opens, no deletion that stands is opened by it (I11).
-// Be it n, of an epoch e, read where the topic was active or restoring; and let a
-// deletion d stand in the metadata that go on, of which that is an earlier state, or a
-// state that a recovery has cut off.
+// TakenBack returns the number up to which deletions are known to be undone. Even a stale value
+// never reopens a partition for a deletion that is still in effect. Let n be such a value of
+// epoch e, read while the topic was active or restoring. Let d be a deletion in effect in the
+// surviving metadata. The state that was read either precedes that metadata or was lost in a
+// recovery.
 //
-//  1. d came later, in epoch e: then its first number follows the topic's, and one of
-//     epoch e is above n, which is the topic's number, or 0 of epoch e.
-//  2. d came later, or goes on, in a later epoch: then it is above all of epoch e.
-//  3. d came earlier: then it was taken back where n was read. In the metadata that go
-//     on it stands if what took it back was lost, and until the recovery there is
-//     applied. Who asked for the deletion then has asked for the topic, too, since.
+//	1. If d came later in epoch e, its First is above n, because n is the topic's
+//	   previous number or number 0 of epoch e.
+//	2. If d came later or continues in a later epoch, it is above all of epoch e.
+//	3. If d came earlier, it was undone in the state that was read. It is in effect
+//	   only if that undelete was lost, and only until the recovery is applied. The
+//	   user has then requested an undelete after the deletion.
 //
-// A partition that hears of n and of d, in whatever order, is closed in 1 and 2. What a
-// recovery loses is lost: a deletion that returned, when the metadata lose it, and when
-// a partition does, that it is closed, until it has been closed for the new number. The
-// topic is retired again once all are.
+// In cases 1 and 2, a partition that receives n and d in any order ends up closed. A recovery
+// can still lose an acknowledged deletion from the metadata. A partition can also lose its
+// closing, and is then open until it is closed under the new number. The topic becomes retired
+// again once all partitions are closed.
 
-// Bounds of the grace of a deletion.
+// Limits of a soft deletion's grace period.
 const (
 	MinDeleteGrace = time.Second
 	MaxDeleteGrace = 10 * 365 * 24 * time.Hour
 )
 
-// Deletion is when a topic was deleted with a grace, and until when it can be
-// brought back.
+// Deletion describes a topic's latest soft deletion.
 type Deletion struct {
-	// Number tells the deletions of a topic's life apart. It rises, also when a
-	// deletion is asked for of a topic that is retired, and with a forced recovery; and
-	// stays when the topic is brought back. 0: there was none.
+	// Number identifies the deletion within the topic's incarnation. It increases with every
+	// soft deletion, even of a retired topic, and when a forced recovery renumbers it.
+	// Undeleting keeps it. It is 0 if the topic was never soft-deleted.
 	Number uint64
-	// First is the number for which the partitions are closed: Number as it was when the
-	// topic became retiring, or when a forced recovery gave it another one. 0 if it is
-	// active.
+	// First is the number under which the partitions are closed: the value of Number when the
+	// topic became retiring or was last renumbered. It is 0 for an active topic.
 	First uint64
-	// At is when it was asked for, by the clock of the node that was asked; Until is
-	// when the grace ends. Both are 0 of a topic that was brought back.
+	// At is the time of the request, by the clock of the node that received it. Until is the
+	// end of the grace period. Both are 0 for an active topic.
 	At, Until Stamp
 }
 
-// nextDeletion is the number of the deletion that follows another one, in a recovery
-// epoch. As ids do, it carries the epoch: a forced recovery may have lost numbers
-// that partitions have seen.
+// nextDeletion returns the deletion number after last. Like an ID, it includes the recovery
+// epoch, because a forced recovery may lose numbers that partitions have seen.
 func nextDeletion(last, epoch uint64) uint64 {
 	if of, n := splitID(last); of == epoch {
 		return makeID(epoch, n+1)
@@ -100,7 +93,7 @@ func nextDeletion(last, epoch uint64) uint64 {
 	return makeID(epoch, 1)
 }
 
-// checkGrace refuses a grace that no deletion can have.
+// checkGrace validates a grace period.
 func checkGrace(grace time.Duration) error {
 	if grace < MinDeleteGrace || grace > MaxDeleteGrace {
 		return invalid("DeleteGrace", grace, "%v to %v (10 years), or 0: none", MinDeleteGrace, MaxDeleteGrace)
@@ -108,10 +101,10 @@ func checkGrace(grace time.Duration) error {
 	return nil
 }
 
-// retireTopic deletes a topic with a grace.
+// retireTopic soft-deletes a topic.
 type retireTopic struct {
 	Incarnation raftlog.Incarnation
-	Number      uint64 // of the deletion
+	Number      uint64 // deletion number
 	At, Until   Stamp
 }
 
@@ -133,15 +126,14 @@ func (d *decoder) retireTopic() retireTopic {
 	return retireTopic{d.id16(), d.Uvarint(), Stamp(d.Uvarint()), Stamp(d.Uvarint())}
 }
 
-// apply may be applied twice. It is to name the next deletion, or, where that has
-// come about, the one that there is: a copy that comes after the topic was brought back
-// names one that has passed. Of a topic that is retired already the grace ends at the
-// later of the two moments, so that nobody takes back what an earlier call promised;
-// and it gets the number, so that what was asked before to bring the topic back, and
-// comes late, names a deletion that has passed. Of that nothing is to be seen in the
-// state: so it gets the number always. Its partitions stay as they are: they are closed,
-// or are being closed, for First. Nobody opens them for that, or a number that came
-// after it: none was taken back, since the topic was neither restoring nor active.
+// apply is idempotent. c.Number must be the next deletion number, or the current one of a
+// retiring or retired topic. A duplicate that arrives after an undelete is therefore stale.
+//
+// If the topic is already retiring or retired, the later deadline wins, so that no earlier
+// promise is broken. The number always increases, because an undelete request in flight is
+// invisible in the state and must be fenced. The partitions stay closed under First. They
+// cannot be reopened for that number or a later one, since the topic has been neither restoring
+// nor active since.
 func (c retireTopic) apply(t *tx) (any, error) {
 	head, ok := t.topic(c.Incarnation)
 	if !ok {
@@ -169,18 +161,18 @@ func staleDeletion(head topicHead, number uint64) error {
 	return fmt.Errorf("%w: topic %q is %v, its last deletion is number %d, not %d", ErrStale, head.Name, head.State, head.Deletion.Number, number)
 }
 
-// putHead writes a topic's head, and has the catalog follow.
+// putHead stores a change of a topic's state or deletion.
 func (t *tx) putHead(i raftlog.Incarnation, head topicHead) {
 	t.put(keyIncarnation(tableTopic, i), head.encode())
 	t.changes = append(t.changes, change{of: i, state: head.State, deletion: head.Deletion})
 }
 
-// stepTopic leads a topic that was deleted with a grace to another state.
+// stepTopic moves a soft-deleted topic to another state.
 type stepTopic struct {
 	Incarnation raftlog.Incarnation
-	Number      uint64 // of the deletion; its First, if To is TopicRetired
+	Number      uint64 // deletion number; Deletion.First if To is TopicRetired
 	To          TopicState
-	Now         Stamp // by the clock of the leader that proposed it, if To is TopicDeleting; else 0
+	Now         Stamp // the leader's time if To is TopicDeleting, otherwise 0
 }
 
 func (stepTopic) kind() CommandType { return typeStepTopic }
@@ -206,8 +198,8 @@ func (d *decoder) stepTopic() stepTopic {
 	return stepTopic{d.id16(), d.Uvarint(), TopicState(d.Byte()), Stamp(d.Uvarint())}
 }
 
-// apply may be applied twice: where the topic is as asked, or has gone on from there
-// in the same deletion to where this one leads, nothing changes.
+// apply is idempotent. It changes nothing if the topic has already reached the requested state
+// in this deletion, or has finished the requested undelete.
 func (c stepTopic) apply(t *tx) (any, error) {
 	head, ok := t.topic(c.Incarnation)
 	if !ok {
@@ -243,8 +235,7 @@ func (c stepTopic) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// settleDeletions has the deletions with a grace that are not over go on under numbers
-// of the new epoch.
+// renumberDeletions gives each soft deletion in progress a number of the new epoch.
 func (c recovery) settleDeletions(t *tx) error {
 	return t.scan([]byte{tableTopic}, func(key, value []byte) error {
 		d := newDecoder(value)
@@ -266,10 +257,10 @@ func (c recovery) settleDeletions(t *tx) error {
 	})
 }
 
-// TakenBack returns up to which number deletions of a topic are known to be taken back:
-// what closed a partition for one of them, or for an earlier one, is to be opened with
-// it. 0: nothing is. It is what this node knows (stale), and may be relied on still; it
-// can be above the number of any deletion that there was.
+// TakenBack returns the number up to which a topic's soft deletions are known to be undone, or
+// 0. A partition that was closed under this number or a lower one should be reopened with it.
+// The result may be stale but is always safe to use. It can exceed the number of every actual
+// deletion.
 func (s *Store) TakenBack(i raftlog.Incarnation) (number uint64) {
 	if s.Failed() != nil {
 		return 0
@@ -282,7 +273,8 @@ func (s *Store) TakenBack(i raftlog.Incarnation) (number uint64) {
 	return number
 }
 
-// takenBack is TakenBack of a topic in a state, by its last deletion, in an epoch.
+// takenBack computes TakenBack from a topic's state, its last deletion number and the recovery
+// epoch.
 func takenBack(s TopicState, last, epoch uint64) uint64 {
 	if s != TopicActive && s != TopicRestoring {
 		return 0
@@ -290,7 +282,7 @@ func takenBack(s TopicState, last, epoch uint64) uint64 {
 	return max(last, makeID(epoch, 0))
 }
 
-// refusedBy returns why a topic that is not active takes nothing.
+// refusedBy returns the error for using a topic that is not active.
 func refusedBy(i raftlog.Incarnation, head topicHead) error {
 	switch head.State {
 	case TopicRetiring, TopicRetired:
@@ -301,9 +293,8 @@ func refusedBy(i raftlog.Incarnation, head topicHead) error {
 	return named(ErrTopicDeleting, head.Name)
 }
 
-// Refusal returns why the topic takes no records and shows none: a
-// *TopicRetiredError, ErrTopicRestoring or ErrTopicDeleting; nil of one that is
-// active.
+// Refusal returns nil if the topic is active. Otherwise it returns why the topic cannot be read
+// or written: a *TopicRetiredError, ErrTopicRestoring or ErrTopicDeleting.
 func (t *Topic) Refusal() error {
 	if t.State == TopicActive {
 		return nil
@@ -311,16 +302,16 @@ func (t *Topic) Refusal() error {
 	return refusedBy(t.Incarnation, t.head())
 }
 
-// TopicRetiredError refuses what needs a topic, or its name, of one that was
-// deleted with a grace. It matches raftlog.ErrRefused: nothing changes until the
-// grace ends, or somebody brings the topic back, or deletes it without a grace.
+// TopicRetiredError reports an attempt to use a soft-deleted topic or its name. It matches
+// raftlog.ErrRefused. The condition lasts until the grace period ends, or the topic is
+// undeleted or hard-deleted.
 type TopicRetiredError struct {
 	Name        string
 	Incarnation raftlog.Incarnation
-	At          Stamp // when it was deleted
-	// Until is until when it can be brought back, by the clock of the node that was
-	// asked for the deletion. Another one's may be two minutes ahead of it at most
-	// where the grace ends, so it may end as much earlier; and it may end later.
+	At          Stamp // time of the deletion
+	// Until is the deadline for undeleting, by the clock of the node that received the deletion
+	// request. The purging node's clock may be up to two minutes ahead, so the grace period may
+	// end that much earlier. It may also end later.
 	Until Stamp
 }
 
@@ -329,11 +320,12 @@ func (e *TopicRetiredError) Error() string {
 		e.Name, e.At.Time().UTC().Format(time.RFC3339), e.Until.Time().UTC().Format(time.RFC3339))
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused.
 func (e *TopicRetiredError) Unwrap() error { return raftlog.ErrRefused }
 
-// MayRetire returns why no topic can be deleted with a grace, whichever it is: an
-// *InvalidError, or a *ClusterVersionError before version 3, as far as this node knows.
+// MayRetire checks whether soft deletion with this grace period is possible for any topic. It
+// returns an *InvalidError, or a *ClusterVersionError if the locally known cluster version is
+// below 3.
 func (s *Store) MayRetire(grace time.Duration) error {
 	if err := checkGrace(grace); err != nil {
 		return err
@@ -344,14 +336,13 @@ func (s *Store) MayRetire(grace time.Duration) error {
 	return nil
 }
 
-// RetireTopic begins a deletion with a grace, which is counted from at: 1 s to 10
-// years. t is what was found of the topic. The one that it returns has the number of
-// the deletion, and First, by which its partitions are to be closed. A topic that is
-// retired already gets the number, and its grace ends at the later of the two moments.
-// It may be repeated.
+// RetireTopic starts a soft deletion of t, as last read by the caller. The grace period starts
+// at at and must be 1 s to 10 years. The returned topic's Deletion has the new Number, and the
+// First under which to close the partitions. An already retired topic gets the new number and
+// the later of the two deadlines. The call may be repeated.
 //
-// ErrTopicNotFound, ErrTopicDeleting; ErrStale if the topic was deleted or brought
-// back since; *InvalidError; *ClusterVersionError before version 3.
+// Errors: ErrTopicNotFound, ErrTopicDeleting, ErrStale if the topic was deleted or undeleted
+// since it was read, *InvalidError, and *ClusterVersionError below version 3.
 func (s *Store) RetireTopic(ctx context.Context, t *Topic, at time.Time, grace time.Duration) (Topic, error) {
 	if err := checkGrace(grace); err != nil {
 		return Topic{}, err
@@ -369,33 +360,34 @@ func (s *Store) RetireTopic(ctx context.Context, t *Topic, at time.Time, grace t
 	return *got, nil
 }
 
-// SetTopicRetired says that all partitions were closed for a deletion, which is the
-// First of those since the topic is retiring. It may be repeated. Errors as of
-// RetireTopic; ErrStale once the topic is brought back.
+// SetTopicRetired records that all partitions were closed under first, the topic's
+// Deletion.First. It may be repeated. Errors are as for RetireTopic, including ErrStale after
+// an undelete.
 func (s *Store) SetTopicRetired(ctx context.Context, i raftlog.Incarnation, first uint64) error {
 	_, err := s.propose(ctx, stepTopic{i, first, TopicRetired, 0})
 	return err
 }
 
-// RestoreTopic begins to bring a topic back that was retired by that deletion: from
-// then on it is not purged. It may be repeated. ErrTopicNotFound and ErrTopicDeleting
-// come too late; ErrStale if there was another deletion since.
+// RestoreTopic starts to undo the soft deletion with the given number. After that, the topic is
+// not purged. It may be repeated.
+//
+// Errors: ErrTopicNotFound or ErrTopicDeleting if it is too late, and ErrStale if there was a
+// newer deletion.
 func (s *Store) RestoreTopic(ctx context.Context, i raftlog.Incarnation, number uint64) error {
 	_, err := s.propose(ctx, stepTopic{i, number, TopicRestoring, 0})
 	return err
 }
 
-// SetTopicRestored says that all partitions of a topic that is brought back were
-// opened. It may be repeated. Errors as of RestoreTopic; ErrStale, too, if it was
-// deleted again.
+// SetTopicRestored records that all partitions of an undeleted topic were reopened. It may be
+// repeated. Errors are as for RestoreTopic, including ErrStale if the topic was deleted again.
 func (s *Store) SetTopicRestored(ctx context.Context, i raftlog.Incarnation, number uint64) error {
 	_, err := s.propose(ctx, stepTopic{i, number, TopicActive, 0})
 	return err
 }
 
-// PurgeTopic ends the grace of a deletion at now, by this node's clock: the topic is
-// TopicDeleting. Only where the metadata is led: else *raftlog.NotLeaderError.
-// ErrStale if it was brought back, or the grace ends later.
+// PurgeTopic moves a soft-deleted topic to TopicDeleting if its grace period has ended at now,
+// this node's current time. It returns ErrStale if the topic was undeleted or the period has
+// not ended, and *raftlog.NotLeaderError unless this node is the metadata leader.
 func (s *Store) PurgeTopic(ctx context.Context, i raftlog.Incarnation, number uint64, now time.Time) error {
 	_, err := s.lead(ctx, stepTopic{i, number, TopicDeleting, Stamp(max(0, now.UnixMilli()))})
 	return err

@@ -11,17 +11,17 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// InitialState is what a host wants a new cluster to begin with.
+// InitialState holds the settings and topics that a new cluster starts with.
 type InitialState struct {
 	Settings map[string]string
-	// Topics that there shall be. A zero Incarnation gets a random one.
+	// Topics are the topics to create. A zero Incarnation is replaced by a random one.
 	Topics []TopicSpec
 }
 
-// seed writes the initial state of a cluster. The first one that is applied
-// counts; its value says whether it was this one.
+// seed writes a cluster's initial state. Only the first seed has an effect, and only its result
+// is true.
 type seed struct {
-	Settings []setSetting // by key
+	Settings []setSetting // sorted by key
 	Topics   []createTopic
 }
 
@@ -87,8 +87,7 @@ func (c seed) check() error {
 	return nil
 }
 
-// apply is all or nothing. A topic or a setting that somebody made before is
-// left as it is.
+// apply is atomic. It leaves existing topics and settings unchanged.
 func (c seed) apply(t *tx) (any, error) {
 	if _, done := record(t, []byte{tableSeeded}, func(d *decoder) bool { d.Version(recordVersion); return true }); done {
 		return false, nil
@@ -112,9 +111,9 @@ func (c seed) apply(t *tx) (any, error) {
 	return true, nil
 }
 
-// Seed gives a new cluster its initial state, all of it or, on any error, none;
-// once: if it was seeded before, by whoever, it says false. A topic or a setting
-// that exists is left as it is. Errors as of CreateTopic.
+// Seed atomically writes a new cluster's initial state, leaving existing topics and settings
+// unchanged. It returns false if any node has seeded the cluster before. Errors are as for
+// CreateTopic.
 func (s *Store) Seed(ctx context.Context, state InitialState) (seeded bool, err error) {
 	c := seed{}
 	for _, key := range slices.Sorted(maps.Keys(state.Settings)) {
@@ -139,7 +138,7 @@ func (s *Store) Seed(ctx context.Context, state InitialState) (seeded bool, err 
 	return seeded, nil
 }
 
-// randomIncarnation draws the incarnation of a topic to be.
+// randomIncarnation generates the incarnation of a new topic.
 func (s *Store) randomIncarnation() (i raftlog.Incarnation, err error) {
 	if _, err := io.ReadFull(s.config.Rand, i[:]); err != nil {
 		return i, raftlog.Retry(fmt.Errorf("metastore: random incarnation: %w", err))

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Kinds of a snapshot's chunks, and of the two that come before them on a stream.
+// Chunk kinds of a snapshot, and of the request and response that precede it on a stream.
 const (
 	chunkHeader  byte = 1
 	chunkPairs   byte = 2
@@ -23,36 +23,36 @@ const (
 )
 
 const (
-	chunkTarget = 64 << 10 // bytes after which the next pair opens a new chunk
+	chunkTarget = 64 << 10 // a chunk ends once it has this many bytes
 	maxChunk    = chunkTarget + maxCommandBytes + 1<<16
 )
 
-// errSnapshotOld refuses a snapshot that is not ahead of the state.
+// errSnapshotOld rejects a snapshot that is not ahead of the state.
 var errSnapshotOld = raftlog.Refused(errors.New("metastore: the snapshot is not ahead of the state"))
 
-// errEnough ends a scan that has what it came for.
+// errStopScan ends a scan early.
 var errEnough = errors.New("metastore: enough")
 
-// source is the state at one applied index, held while it is given away. It costs
-// the database what is overwritten meanwhile.
+// source is the state at one applied index, pinned by a Pebble snapshot. While it is open, the
+// database retains overwritten data.
 type source struct {
 	db     *database
 	held   *pebble.Snapshot
-	of     uint32 // generation
+	of     uint32
 	format format
 	at     applied
 }
 
-// source holds the state as it is now. It may run beside Apply, whose later
-// effects it does not have.
+// source pins the current state. It may run concurrently with Apply, and excludes later
+// changes.
 func (m *machine) source() (*source, error) { return query(m.db, m.sourceHere) }
 
-// sourceHere is source for who is in Pebble.
+// sourceInRun is like source for a caller that is inside database.run.
 func (m *machine) sourceHere() (*source, error) {
 	var s *source
 	for s == nil {
-		// A state that a snapshot replaces is removed after the generation in
-		// use has changed: equal before and after, it was all there.
+		// An old state is deleted only after the generation changes. If the generation is
+		// unchanged, the Pebble snapshot is complete.
 		g := m.db.generation()
 		held := m.db.pebble.NewSnapshot()
 		if m.db.generation() == g {
@@ -76,14 +76,15 @@ func (m *machine) sourceHere() (*source, error) {
 
 func (s *source) close() error { return s.db.run(s.held.Close) }
 
-// chunk is a run of pairs.
+// chunk is an encoded run of key-value pairs.
 type chunk struct {
 	body  []byte
 	pairs uint64
-	last  []byte // key
+	last  []byte // last key
 }
 
-// next returns the pairs behind a key, nil: from the first on; none at the end.
+// next returns the next chunk after the key behind, or the first chunk if behind is nil. At the
+// end, the chunk is empty.
 func (s *source) next(behind []byte) (*chunk, error) {
 	c := &chunk{last: bytes.Clone(behind)}
 	return query(s.db, func() (*chunk, error) {
@@ -110,9 +111,8 @@ func (s *source) next(behind []byte) (*chunk, error) {
 	})
 }
 
-// write writes the state behind a key: sorted keys and values in checksummed
-// chunks. They are logical, not Pebble's files, so that nodes of different
-// builds can give them to each other. pace is called before each chunk.
+// write sends the keys after behind as a snapshot, calling pace before each chunk. It sends
+// keys and values instead of Pebble's files, so that different builds can exchange snapshots.
 func (s *source) write(out *chunkWriter, behind []byte, pace func(bytes int) error) error {
 	out.header(s.format, s.at)
 	for pairs := uint64(0); out.err == nil; {
@@ -133,11 +133,10 @@ func (s *source) write(out *chunkWriter, behind []byte, pace func(bytes int) err
 	return out.err
 }
 
-// inHeader reports whether a key is in the header of a snapshot, and so in no
-// chunk.
+// inHeader reports whether key is sent in the snapshot header instead of a chunk.
 func inHeader(key []byte) bool { return key[0] == tableApplied || key[0] == tableFormat }
 
-// chunkWriter writes numbered chunks; the first error stays.
+// chunkWriter writes numbered, checksummed chunks. After an error it does nothing.
 type chunkWriter struct {
 	w   io.Writer
 	n   uint32
@@ -182,7 +181,7 @@ func (c *chunkReader) read() (kind byte, body []byte, err error) {
 	if length == 0 || length > maxChunk {
 		return 0, nil, fmt.Errorf("%w: snapshot chunk of %d bytes", errMalformed, length)
 	}
-	// The buffer grows with what arrives, not with what the length claims.
+	// Grow the buffer as data arrives instead of trusting length.
 	var b bytes.Buffer
 	if _, err := io.CopyN(&b, c.r, int64(length)); err != nil {
 		return 0, nil, cut(err)
@@ -195,7 +194,7 @@ func (c *chunkReader) read() (kind byte, body []byte, err error) {
 	return kind, body, nil
 }
 
-// errCut says that a snapshot ended before its end: the rest may still come.
+// errInterrupted means that a snapshot transfer ended early and can be resumed.
 var errCut = errors.New("metastore: the snapshot was cut")
 
 func cut(err error) error {
@@ -205,9 +204,9 @@ func cut(err error) error {
 	return fmt.Errorf("%w: %w", errCut, err)
 }
 
-// readState checks a snapshot from its header to its end and calls put with
-// each pair, in ascending order, all behind the key last, which header returns:
-// what comes may be the rest of a snapshot whose beginning is there.
+// readState reads and verifies a snapshot, and calls put for each pair in ascending order. If
+// the transfer is resumed, header returns the last key already received, and all keys must
+// follow it.
 func readState(in *chunkReader, header func(format, applied) (last []byte, err error), put func(key, value []byte) error) error {
 	kind, body, err := in.read()
 	if err != nil {
@@ -222,7 +221,7 @@ func readState(in *chunkReader, header func(format, applied) (last []byte, err e
 	}
 	f := d.format()
 	if err := f.know(NewestCommand); d.Err() == nil && err != nil {
-		return err // of the version that it is, the rest may mean something else
+		return err // a newer layout may encode the rest differently
 	}
 	at := d.applied()
 	if err := d.End(); err != nil {

@@ -15,16 +15,15 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// silentSource is how long a stream may bring nothing before it is given up, and
-// asked for again: a sender that died must not hold a replica up.
+// snapshotIdleTimeout is how long a snapshot stream may be idle before it is abandoned and
+// requested again, so that a dead sender cannot block the replica.
 const silentSource = 10 * time.Second
 
 var errSilent = errors.New("metastore: the snapshot's sender says nothing")
 
-// noteBehind wakes the goroutine that brings snapshots: the leader, on that node,
-// no longer has what this replica's log needs. It comes again about every second
-// until that is no longer so, so that nothing has to be remembered of a try that
-// failed. It does not block.
+// noteBehind wakes fetchSnapshots because leader has trimmed entries that this replica needs.
+// Raft calls it about once a second while that lasts, which also retries failed transfers. It
+// does not block.
 func (s *Store) noteBehind(leader raftlog.NodeID) {
 	for {
 		select {
@@ -32,7 +31,7 @@ func (s *Store) noteBehind(leader raftlog.NodeID) {
 			return
 		default:
 		}
-		select { // an earlier leader's word
+		select { // drop an older notification
 		case <-s.behind:
 		default:
 		}
@@ -43,9 +42,9 @@ func (s *Store) noteBehind(leader raftlog.NodeID) {
 // for example because the disk is full.
 const maxSnapshotPause = 8 * time.Second
 
-// bringSnapshots is a goroutine of the store.
+// fetchSnapshots fetches and installs snapshots on request, until the store is closed.
 func (s *Store) bringSnapshots() {
-	var st *staging // what came of one that was cut
+	var st *staging // partial snapshot from an interrupted transfer
 	var pause time.Duration
 	for {
 		select {
@@ -61,13 +60,13 @@ func (s *Store) bringSnapshots() {
 				continue
 			}
 			pause = backoff.Next(pause, time.Second, maxSnapshotPause)
-			_ = clock.Sleep(s.life, s.config.Clock, pause, nil) // the loop checks s.life
+			_ = clock.Sleep(s.life, s.config.Clock, pause, nil) // the loop checks s.lifetime
 		}
 	}
 }
 
-// bring fetches a snapshot and puts it in the place of the state. It returns what
-// there is of it if it was cut, for the next try, and whether it discarded what came.
+// catchUp fetches and installs one snapshot. If the transfer is interrupted, it returns the
+// partial snapshot for the next attempt. wasted reports whether it discarded received data.
 func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted bool) {
 	log := s.config.Logger.With(zap.Stringer("from", leader))
 	log.Info("this node's metadata is too far behind: asking for a snapshot")
@@ -76,7 +75,7 @@ func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted
 		log.Info("a metadata snapshot is here", zap.Uint64("index", uint64(st.at.Index)))
 		if err = s.install(st, term); err == nil {
 			log.Info("this node's metadata goes on from a snapshot", zap.Uint64("index", uint64(st.at.Index)))
-			select { // said before it was here
+			select { // drop a notification from before the installation
 			case <-s.behind:
 			default:
 			}
@@ -91,13 +90,13 @@ func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted
 		return st, false
 	}
 	if st != nil {
-		_ = st.discard() // what is left of it the next try removes
+		_ = st.discard() // the next attempt deletes any remains
 	}
 	return nil, st != nil
 }
 
-// fetch receives a snapshot, or the rest of the one that st has the beginning of,
-// and returns all that came, and the sender's term.
+// fetch receives a snapshot, resuming st if possible. It returns what it has received and the
+// sender's term.
 func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlog.Term, err error) {
 	ctx, cancel := context.WithCancelCause(s.life)
 	defer cancel(nil)
@@ -145,7 +144,7 @@ func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlo
 	return st, answer.term, st.receive(in)
 }
 
-// kicked is a stream whose watchdog sleeps while something comes.
+// watchedReader resets a watchdog after every read.
 type kicked struct {
 	io.Reader
 	dog *watchdog
@@ -157,9 +156,8 @@ func (k kicked) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// install puts a snapshot that is all here in the place of the state, and begins
-// the group's log anew at it, in the order that generations.go gives. Meanwhile
-// the group is closed: who proposes or reads tries again.
+// install replaces the state with a complete snapshot and resets the raft log to it, in the
+// order given in generations.go. The group is closed meanwhile, so proposals and reads retry.
 func (s *Store) install(st *staging, term raftlog.Term) error {
 	c, err := st.check()
 	if err == nil {
@@ -184,12 +182,12 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 	switch {
 	case err == nil:
 		if err := st.use(c); err != nil {
-			return err // the database failed, or was closed: the next open goes on here
+			return err // the database failed or was closed; the next Open finishes the switch
 		}
 		s.hashes.restarts(st.at, st.hash)
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown:
-		// The node ends, or its journal failed. The mark stays: whether the reset
-		// is durable the next open finds out.
+		// The node is stopping or its journal failed. Keep the mark: the next Open finds out
+		// whether the reset is durable.
 		if failed := s.config.Host.Failed(); failed != nil {
 			s.fail(failed)
 		}
@@ -200,15 +198,14 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 	return errors.Join(err, s.reopen())
 }
 
-// errUnagreed refuses a state of which nobody says that a majority has it.
+// errUnagreed rejects a snapshot without an agreed hash.
 var errUnagreed = raftlog.Retry(errors.New("metastore: the snapshot is of a state that no majority of the voters has agreed on"))
 
-// errOtherHash refuses a state that is not the one which its sender has.
+// errHashMismatch rejects a snapshot that does not match its hash.
 var errOtherHash = raftlog.Retry(errors.New("metastore: the snapshot does not have the hash that a majority of the voters agreed on"))
 
-// agreed refuses a state that is not what a majority of the voters has: one without
-// a hash, if it or the state in use is of a cluster that agrees on states, and one
-// that has another hash.
+// checkHash verifies the received state against the agreed hash. The hash may be missing only
+// if neither the received state c nor the local state (own) requires one.
 func (st *staging) agreed(c *catalog, own bool) error {
 	if st.hash == nil {
 		if own || c.agreesOnStates() {
@@ -223,7 +220,7 @@ func (st *staging) agreed(c *catalog, own bool) error {
 	return err
 }
 
-// reopen opens the group again, unless it was not closed after all.
+// reopen reopens the raft group if it was closed.
 func (s *Store) reopen() error {
 	g, err := s.openGroup(s.options())
 	switch {

@@ -15,21 +15,20 @@ import (
 )
 
 const (
-	holdSource  = 60 * time.Second // how long a state is held for who lost its stream
-	stallSource = 60 * time.Second // how long a write to a stream may take
-	// maxSources is how many states are held at a time: for those that get one, and
-	// what is hashed, and the newest that was agreed on.
+	holdSource  = 60 * time.Second // how long an unused source is kept for resuming
+	stallSource = 60 * time.Second // timeout of one write to a stream
+	// maxSources limits the pinned states: four for transfers, the hash candidates, and the
+	// latest agreed state.
 	maxSources = 4 + maxCandidates + 1
 )
 
-// sources gives this node's state to replicas whose leader's log begins behind
-// what they need. A state is held while it is given, and for a while after that,
-// so that a stream which was cut goes on where it was. From version 3 of a cluster
-// only states are given that a majority of the voters agreed on (statehash.go).
+// sources serves snapshots to replicas that are behind the start of the leader's log. A state
+// stays pinned for a while after a transfer, so that an interrupted one can resume. From
+// cluster version 3, only states agreed by a majority are served (see statehash.go).
 type sources struct {
 	store *Store
 	clock clock.Clock
-	rate  int64 // bytes a second, of all streams together
+	rate  int64 // shared by all streams
 
 	mu struct {
 		sync.Mutex
@@ -37,27 +36,27 @@ type sources struct {
 		due    time.Time     // when the next chunk may go
 		closed bool
 	}
-	serving sync.WaitGroup // Add under mu, and not after closed
+	serving sync.WaitGroup // Add only under mu and before closed
 }
 
-// heldSource is a source and who uses it. What is below users belongs to sources.mu.
+// heldSource is a reference-counted source. sources.mu guards its own fields.
 type heldSource struct {
 	*source
 	users int
-	drop  clock.Stopper // while nobody does
-	plain bool          // of a cluster that does not agree on states
-	hash  *digest       // that was agreed on
+	drop  clock.Stopper // eviction timer, running while users is 0
+	plain bool          // the cluster version has no state hashes
+	hash  *digest       // the agreed hash, or nil
 }
 
-// isGiven reports whether it may be given to others.
+// servable reports whether h may be sent to other nodes.
 func (h *heldSource) isGiven() bool { return h.plain || h.hash != nil }
 
 func newSources(s *Store) *sources {
 	return &sources{store: s, clock: s.config.Clock, rate: s.config.SnapshotRate}
 }
 
-// HandleStream serves a stream of another node's store until it is done. It
-// returns an error if the stream itself was wrong, or broke.
+// HandleStream serves a stream from another node's store until it is done. It returns an error
+// if the request is invalid or the stream breaks.
 func (s *Store) HandleStream(ctx context.Context, from raftlog.NodeID, method string, stream Stream) error {
 	if method != MethodSnapshot {
 		return &UnsupportedError{Call: method}
@@ -136,8 +135,8 @@ func (s *sources) answer(h *heldSource, rest bool) snapshotAnswer {
 	return a
 }
 
-// take returns the state that is asked for: the one that a stream was cut of, if
-// it is still held, or a new one.
+// acquire returns a source for r: the one of the interrupted transfer if it is still pinned, or
+// else a new one.
 func (s *sources) take(ctx context.Context, r snapshotRequest) (h *heldSource, rest bool, err error) {
 	if h := s.find(r); h != nil {
 		return h, true, nil
@@ -175,7 +174,7 @@ func (s *sources) find(r snapshotRequest) *heldSource {
 	return nil
 }
 
-// retain notes another user of a source that is held, and reports whether it is.
+// retain adds a reference to h. It returns false if h was already evicted.
 func (s *sources) retain(h *heldSource) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -192,8 +191,8 @@ func (h *heldSource) useLocked() {
 	}
 }
 
-// hold takes a source, for one user. If there are too many, the oldest that nobody
-// uses goes. On an error the source is closed.
+// hold registers src with one reference. At the limit, it evicts the oldest unused source. It
+// closes src on error.
 func (s *sources) hold(src *source) (*heldSource, error) {
 	h := &heldSource{source: src, users: 1}
 	s.mu.Lock()
@@ -212,14 +211,15 @@ func (s *sources) hold(src *source) (*heldSource, error) {
 	return h, nil
 }
 
-// agreed notes that a state was agreed on, so that it may be given away.
+// agreed records h's agreed hash, which makes it servable.
 func (s *sources) agreed(h *heldSource, sum digest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	h.hash = &sum
 }
 
-// release ends a use. Who was cut may come back for the rest for a while.
+// release drops a reference. An unused source is kept for sourceTTL, so that a transfer can
+// resume.
 func (s *sources) release(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -228,7 +228,7 @@ func (s *sources) release(h *heldSource) {
 	}
 }
 
-// forget ends the use of a state that was given to nobody.
+// forget drops a reference to a source that was never sent, and evicts it at once if unused.
 func (s *sources) forget(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -237,7 +237,7 @@ func (s *sources) forget(h *heldSource) {
 	}
 }
 
-// letGo closes a state unless somebody uses it again.
+// evict closes h unless it is in use again.
 func (s *sources) letGo(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -246,8 +246,7 @@ func (s *sources) letGo(h *heldSource) {
 	}
 }
 
-// letGoLocked holds the lock while Pebble closes the state: it must not be
-// forgotten before, or the database would be closed below it.
+// evictLocked closes h under the lock, so that the database cannot be closed before h is.
 func (s *sources) letGoLocked(h *heldSource) {
 	i := slices.Index(s.mu.held, h)
 	if i < 0 {
@@ -257,7 +256,7 @@ func (s *sources) letGoLocked(h *heldSource) {
 	if h.drop != nil {
 		h.drop.Stop()
 	}
-	_ = h.close() // if the database failed it is abandoned, with all of its states
+	_ = h.close() // a failed database is abandoned with its snapshots
 }
 
 // pace waits until so many bytes may go.
@@ -279,7 +278,7 @@ func (s *sources) pace(ctx context.Context, bytes int) error {
 	return nil
 }
 
-// close waits for all streams, whose contexts have ended, and lets all go.
+// close waits for all streams and evicts all sources. The streams' contexts must have ended.
 func (s *sources) close() {
 	s.mu.Lock()
 	s.mu.closed = true
@@ -292,7 +291,7 @@ func (s *sources) close() {
 	}
 }
 
-// watchdog calls f when it was not kicked for a while.
+// watchdog calls f unless kick is called at least once per timeout.
 type watchdog struct {
 	clock clock.Clock
 	after time.Duration

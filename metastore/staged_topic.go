@@ -23,8 +23,8 @@ func (s *Store) StageTopic(ctx context.Context, name string, config TopicConfig)
 	return s.proposeTopic(ctx, stageTopic{createTopic{i, name, config}})
 }
 
-// StagedTopic returns the staged topic that reserves a name, ignoring case, as this
-// node knows it (stale).
+// StagedTopic returns the staged topic that reserves a name, ignoring case. The result may be
+// stale.
 func (s *Store) StagedTopic(name string) (t Topic, ok bool) {
 	s.machine.read(func(c *catalog) {
 		if found := c.names[foldName(name)]; found != nil && found.staged {

@@ -9,23 +9,22 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// staging is a snapshot on its way into the database, under the generation after
-// the one in use (see generations.go). What has come is kept when a stream is
-// cut, so that another one can bring the rest. One goroutine at a time uses it;
-// entries may be applied meanwhile.
+// staging is a snapshot being received into the next generation (see generations.go). It
+// survives an interrupted stream, so that the transfer can resume. It is not safe for
+// concurrent use, but entries may be applied meanwhile.
 type staging struct {
 	m          *machine
 	generation uint32
-	at         applied // of the snapshot; Index 0: nothing has come
-	last       []byte  // the last key that was written; nil: none
+	at         applied // position of the snapshot; zero before its header arrives
+	last       []byte  // last key written, or nil
 	buffered   []pair
-	size       int     // of buffered, in bytes
-	hash       *digest // that the state must have; nil: its cluster does not agree on states
+	size       int     // bytes in buffered
+	hash       *digest // expected hash; nil if the cluster version has no state hashes
 }
 
 type pair struct{ key, value []byte }
 
-// stage begins anew: what there was of an earlier snapshot is removed.
+// stage starts a new snapshot and deletes the remains of any earlier one.
 func (m *machine) stage() (*staging, error) {
 	return query(m.db, func() (*staging, error) {
 		st := &staging{m: m, generation: m.db.generation() + 1}
@@ -33,9 +32,9 @@ func (m *machine) stage() (*staging, error) {
 	})
 }
 
-// receive reads one snapshot, or the rest of the one that was cut, and returns
-// nil when all of it is there. It refuses one that is not ahead of the state, and
-// one that is not the one which was cut.
+// receive reads a snapshot or the rest of an interrupted one, and returns nil once it is
+// complete. It rejects a snapshot that is not ahead of the state or does not match the
+// interrupted one.
 func (st *staging) receive(in *chunkReader) error {
 	st.buffered, st.size = nil, 0
 	err := readState(in, st.header, st.put)
@@ -59,7 +58,7 @@ func (st *staging) header(f format, at applied) ([]byte, error) {
 	return nil, errors.Join(st.put([]byte{tableFormat}, f.encode()), st.put([]byte{tableApplied}, at.encode()), st.flush())
 }
 
-// put takes a pair; it is written with the next ones.
+// put buffers a pair, flushing when the buffer is full.
 func (st *staging) put(key, value []byte) error {
 	p := pair{append([]byte(nil), key...), append([]byte{}, value...)}
 	st.buffered = append(st.buffered, p)
@@ -69,7 +68,7 @@ func (st *staging) put(key, value []byte) error {
 	return st.flush()
 }
 
-// flush writes what was taken. The batch is not synced: the mark is, behind it.
+// flush writes the buffered pairs without syncing. The mark syncs them later.
 func (st *staging) flush() error {
 	pairs, generation := st.buffered, st.generation
 	st.buffered, st.size = nil, 0
@@ -92,7 +91,7 @@ func (st *staging) flush() error {
 	return err
 }
 
-// check reads the whole state that was received, and returns its catalog.
+// check validates the whole received state and returns its catalog.
 func (st *staging) check() (*catalog, error) {
 	generation, index := st.generation, st.at.Index
 	return query(st.m.db, func() (*catalog, error) {
@@ -108,21 +107,21 @@ func (st *staging) check() (*catalog, error) {
 	})
 }
 
-// discard removes what was received.
+// discard deletes the received data.
 func (st *staging) discard() error {
 	generation := st.generation
 	st.at, st.last = applied{}, nil
 	return st.m.db.run(func() error { return st.m.db.clear(generation) })
 }
 
-// mark makes the received state durable, for the reset that will put it in use.
+// mark makes the received state durable and ties it to the given log reset.
 func (st *staging) mark(reset uint64) error {
 	m := mark{st.generation, reset}
 	return st.m.db.run(func() error { return st.m.db.setMark(m) })
 }
 
-// use puts the received state, which was checked, in the place of the one in use.
-// Nothing may be applied meanwhile. Who watches is told.
+// use switches to the received, validated state and wakes watchers. No entries may be applied
+// concurrently.
 func (st *staging) use(c *catalog) error {
 	generation, at := st.generation, st.at
 	return st.m.db.run(func() error {
@@ -138,8 +137,8 @@ func (st *staging) use(c *catalog) error {
 	})
 }
 
-// of refuses a state of another cluster, or of another recovery of it: a damaged
-// or misled node must not take it over.
+// checkCluster rejects a state from another cluster or recovery epoch, which a corrupt or
+// misdirected node could send.
 func (st *staging) of(g Genesis) error {
 	generation := st.generation
 	return st.m.db.run(func() error {

@@ -17,103 +17,93 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// # Agreed states
+// # State hashes
 //
-// All replicas of group 1 apply one log, so that at one index all have one state,
-// unless one of them is damaged: by a bug, a build that decides otherwise, memory
-// that lost a bit. Such a replica looks healthy, since raft compares logs and not
-// states, and it may lead. It is found, and kept from handing on what it has:
+// All metadata replicas apply the same log, so they have the same state at each index unless a
+// bug, an incompatible build or a memory error has corrupted one. Raft compares only logs, so
+// such a replica looks healthy and can become leader. Hashing detects it and keeps it from
+// spreading its state:
 //
-//	the leader           hash(nonce) is committed, at index i
-//	every replica        holds its state of exactly i, and hashes it beside the applying
-//	the leader           asks the voters for their hashes; once a majority of the voters
-//	                     as of i, while joint of both halves, have the same one, it
-//	                     commits agreed(i, nonce, hash, who)
-//	every replica        on applying that: its own hash of i is that one, and the state
-//	                     that it holds is agreed; or it stops for good (ErrStateDiverged)
+//	leader         commits hash(nonce) at index i
+//	every replica  pins its state at exactly i and hashes it in the background
+//	leader         polls the voters at i; once a majority (of both halves in a joint
+//	               configuration) has one hash, commits agreed(i, nonce, hash, who)
+//	every replica  compares its hash at apply; the pinned state becomes agreed, or
+//	               the replica stops permanently (ErrStateDiverged)
 //
-// A state is given away only if it is agreed, with its hash, and taken only if it has
-// that hash. So what a replica begins with is what a majority had.
+// Only agreed states are sent as snapshots, and the receiver verifies the hash. A replica
+// therefore always starts from a state that a majority had.
 //
-// # Why that is enough
+// # Why this is safe
 //
-// Suppose that of the voters as of i less than a majority, while joint in either
-// half, have a damaged state, and that all run undamaged code. Two majorities of
-// the same voters have one in common, so that no two hashes of i are agreed, and a
-// majority has an undamaged one: the agreed hash is that of the undamaged state.
+// Assume that all voters at i run correct code and that only a minority (of each half in a
+// joint configuration) is corrupt. Any two majorities overlap, so at most one hash is agreed
+// for i. Every majority contains an intact replica, so that hash is the correct one.
 //
-//	the leader is the damaged      it counts as others do, and commits a hash that is
-//	one                            not its own. Its own state never gets a majority
-//	its voters are not those       it counts none unless those of its state are those of
-//	                               its raft group, which keeps them apart; and each
-//	                               replica checks who agreed, against the voters of i in
-//	                               its own state of i, and those of its raft group
-//	it does not find a voter, or   it gets no majority, and hands over, so that another
-//	has another epoch than they    one counts
-//	it became leader and is asked  what it holds is not agreed, so it gives nothing, and
-//	for a snapshot                 the round that this brings about ends it
-//	its state says that the        then it would give states as an old release does. The
-//	cluster is older               newest command that was applied says so too, and
-//	                               either is enough; who takes a state refuses one that
-//	                               is not agreed if it, or its own, is of version 3
-//	damage after the state was     what is held is Pebble's snapshot of i, which later
-//	held                           writes do not change, and the receiver hashes what it got
-//	a sender that only thinks      the receiver keeps its own hash of i. The log that it
-//	that its state is agreed       goes on with holds the agreement, since that is
-//	                               behind i, and the gate opens only behind it: on
-//	                               applying it the receiver stops as any other dissenter
-//	the rest of a snapshot that    is given by whoever holds the same agreed index, and
-//	was cut                        has to have the same hash
-//	a replica that was restarted   has no hash of i, says nothing, and does not count. Nor
-//	or got a snapshot since i      does it compare: the next round finds it. One that
-//	                               replays hash(nonce) is at i again, and hashes
-//	a replica that lags            answers later; a round ends after a while without it
-//	a late answer, or of another   has another nonce, index, epoch or replica. What it says
-//	                               of the cluster and of its voters is in the hash
-//	a command of an old round      names index and nonce of the state that it is about
-//	a state in the middle of a     the batch ends with hash(nonce), and the state is held
-//	batch of entries               before anything else is applied
+//	corrupt leader              counts votes normally and commits the majority's hash;
+//	                            its own state never gets a majority
+//	leader's state has the      it counts votes only if they match raft's separately
+//	wrong voters                stored configuration; each replica also checks the
+//	                            majority against its own state at i and its raft group
+//	leader cannot find a voter  it gets no majority and resigns, so that another node
+//	or has the wrong epoch      counts
+//	new corrupt leader gets a   it has no agreed state and sends nothing; the request
+//	snapshot request            triggers the round that stops it
+//	its state has a lower       it would send unverified snapshots, but the newest
+//	cluster version             applied command type also implies the version; a
+//	                            receiver requires a hash if either state is at version 3
+//	corruption after pinning    later writes do not change a Pebble snapshot, and the
+//	                            receiver hashes what it got
+//	sender wrongly believes     the receiver keeps its hash of i; the agreement follows
+//	its state is agreed         i in the log and is applied before the gate opens, which
+//	                            stops the receiver like any diverged replica
+//	resumed transfer            any node with the same agreed index may serve it, and
+//	                            the hash must be the same
+//	replica restarted or got a  has no hash of i, and neither votes nor compares until
+//	snapshot since i            the next round, unless it replays hash(nonce)
+//	lagging replica             responds later; the round times out without it
+//	late or foreign response    has a different nonce, index, epoch or replica; the
+//	                            cluster ID and the voters are part of the hash
+//	command of an old round     names the index and nonce of its state
+//	hash(nonce) within a batch  ends the batch; the state is pinned before the next
 //
-// # What does not follow
+// # Limits
 //
-// If no hash has a majority (one of two, two of four, three that all differ) nobody
-// knows who is right. Then nobody stops, no state is given away, and the leader says
-// so at every round (Config.OnStateSplit): a person has to choose. Nothing is
-// destroyed meanwhile on the word of either (confirm.go). If a majority is damaged in
-// the same way, the others stop. What a damaged leader answers until it is found may
-// be of its own state: that a command was refused, or where it put a partition. A damage to what is only in memory beside the state
-// (catalog.go) is not seen before a restart.
+// If no hash has a majority (one of two, two of four, or three different ones), the correct
+// state is unknown. No replica stops, no snapshot is sent, and the leader calls
+// Config.OnStateSplit after every round so that the operator can decide. Neither side can get
+// data destroyed meanwhile (see confirm.go).
 //
-// A dissenter remembers what it is, and is not opened again: its directory is to be
-// moved away, and the node comes back as one whose disk was replaced.
+// If a majority is corrupt in the same way, the intact replicas stop. Until a corrupt leader is
+// detected, the results that it returns, such as rejections and placements, come from its own
+// state. Corruption of only the in-memory catalog is not detected and lasts until a restart.
 //
-// # What it costs
+// A diverged replica records that fact and cannot be reopened. The operator moves its directory
+// away, and the node rejoins as if its disk had been replaced.
 //
-// A replica that needs a snapshot needs a majority that agrees, now or lately: each
-// replica keeps its newest agreed state, and the log behind it, so that a leader
-// can give it though it cannot commit anything. It is lost with the process: if a
-// leader has just been restarted, and the only voter that it could make a majority
-// with is behind the start of its log, then both wait for a third one, or for a
-// forced recovery. To give that voter a state which nobody else has is what must not be.
+// # Costs
 //
-// What is held costs the database one more copy at most of what is overwritten.
+// A snapshot requires a current or recent agreement. Each replica keeps its latest agreed state
+// and the log after it, so a leader can serve it even when it cannot commit. That state is lost
+// on restart. If a restarted leader's only possible majority partner needs a snapshot, both
+// wait for a third voter or a forced recovery. The alternative would be to send an unverified
+// state.
 //
-// All of this begins with version 3 of a cluster. Before it states are given as
-// they are.
+// A pinned state costs at most one extra copy of the data overwritten since.
+//
+// All this applies from cluster version 3. Below it, snapshots are not verified.
 
-// versionOfAgreement is the version of the cluster from which on every member
-// hashes its state.
+// versionOfAgreement is the cluster version from which every member hashes its state.
 const versionOfAgreement = 3
 
-// digestVersion is that of what is hashed, and how.
+// digestVersion is the version of the hash input format.
 const digestVersion = 1
 
-// digest is a hash of the replicated state of one index. All that is under the
-// state's generation counts, in the order of the keys: the applied index, its term
-// and the configuration, too. What is of this node alone is not there.
+// digest is the hash of the replicated state at one index. It covers all keys of the generation
+// in order, including the applied index, term and configuration. It excludes node-local keys.
 type digest [sha256.Size]byte
 
-// digester makes a digest; format.go has the bytes.
+// digester computes a digest; format.go specifies its input.
 type digester struct {
 	h hash.Hash
 	n uint64
@@ -142,12 +132,12 @@ func (d *digester) sum() digest {
 }
 
 const (
-	hashSlice = 256 << 10 // bytes that are hashed without a pause
-	hashRate  = 64 << 20  // bytes a second
+	hashSlice = 256 << 10 // bytes hashed between pauses
+	hashRate  = 64 << 20  // bytes per second
 )
 
-// digestOf hashes the state of a generation, a slice at a time. pace is called
-// between them, and may end it.
+// digestOf hashes one generation in slices of hashSlice bytes. It calls pace between slices and
+// stops if pace returns an error.
 func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes int) error) (digest, error) {
 	d := newDigester()
 	first, end := stateKey(generation, nil), after(stateKey(generation, nil))
@@ -177,19 +167,19 @@ func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes 
 	}
 }
 
-// stateAt is the state of an index that a command asked to hash.
+// hashedState is the state pinned for a hashState command.
 type stateAt struct {
 	at       applied
 	nonce    [16]byte
-	received bool // in a snapshot: of whatever nonce
+	received bool // received as a snapshot; matches any nonce
 	held     *heldSource
 
-	// The rest belongs to hashes.mu until done is closed, and does not change then.
-	done     chan struct{} // closed when sum or err is there
+	// hashes.mu guards the remaining fields. sum and err are immutable once done is closed.
+	done     chan struct{} // closed when sum or err is set
 	sum      digest
-	err      error        // why there is no hash
-	agreed   *stateAgreed // it came before the hash
-	gone     bool         // nobody asks for it any more
+	err      error        // why hashing failed
+	agreed   *stateAgreed // set if the agreement arrived before the local hash
+	gone     bool         // no longer a candidate
 	hashing  bool
 	agreedAt time.Time
 }
@@ -198,35 +188,33 @@ func (c *stateAt) is(index raftlog.Index, nonce [16]byte) bool {
 	return c.at.Index == index && (c.received || c.nonce == nonce)
 }
 
-// hashes are the states that wait to be agreed on, and the newest one that was.
+// hashes tracks the states that await agreement and the latest agreed state.
 //
-// Invariants:
-//
-//  1. Each candidate that is not gone, and agreed, has a use of its source.
-//  2. agreed was done, and its hash is the one that a majority had.
+// Each candidate and the agreed state hold one reference to their source. The agreed state's
+// hash is complete and equals the majority's.
 type hashes struct {
 	store *Store
-	work  chan struct{} // there may be something to hash
-	want  chan struct{} // somebody wants a state to be agreed on
+	work  chan struct{} // signals that there may be a state to hash
+	want  chan struct{} // requests a round
 
 	mu struct {
 		sync.Mutex
 		candidates []*stateAt    // oldest first, at most maxCandidates
-		agreed     *stateAt      // nil: none since this store was opened
-		changed    notify.Signal // broadcast when any of it has changed
-		asked      time.Time     // when a command to hash was applied last, or a round begun
-		idle       time.Time     // on demand no round begins before
-		trims      int           // of the log, held back by agreed since it is
+		agreed     *stateAt      // nil if there was none since Open
+		changed    notify.Signal // broadcast on every change
+		asked      time.Time     // when the last hashState was applied or round began
+		idle       time.Time     // no on-demand round starts before this time
+		trims      int           // log trims held back by the current agreed state
 		stats      StateHashStats
 	}
 }
 
-// maxCandidates: one is hashed, one waits. A third takes the place of the first.
+// maxCandidates allows one state being hashed and one waiting. A third evicts the oldest.
 const maxCandidates = 2
 
 func newHashes(s *Store) *hashes {
 	h := &hashes{store: s, work: make(chan struct{}, 1), want: make(chan struct{}, 1)}
-	// The first round comes soon.
+	// Start the first round after a tenth of the interval.
 	h.mu.asked = s.config.Clock.Now().Add(-s.config.StateHashInterval + s.config.StateHashInterval/10)
 	h.mu.stats.Rounds = map[StateHashOutcome]uint64{}
 	return h
@@ -236,8 +224,8 @@ func (h *hashes) changedLocked() {
 	h.mu.changed.Broadcast()
 }
 
-// begin takes the state behind a command that asks to hash it, which was just
-// applied. It is called by who applies, in Pebble.
+// begin pins the state after a hashState command. The apply goroutine calls it inside
+// database.run.
 func (h *hashes) begin(nonce [16]byte) {
 	src, err := h.store.machine.sourceHere()
 	var held *heldSource
@@ -265,12 +253,12 @@ func (h *hashes) add(c *stateAt) {
 	notify.Wake(h.work)
 }
 
-// dropLocked takes a candidate out, and returns it if its source is to be released.
+// dropLocked removes candidate i, and returns it if the caller must release its source.
 func (h *hashes) dropLocked(i int) []*stateAt {
 	c := h.mu.candidates[i]
 	h.mu.candidates = slices.Delete(h.mu.candidates, i, i+1)
 	if c.gone = true; c.hashing {
-		return nil // who hashes does it
+		return nil // the hashing goroutine releases it
 	}
 	return []*stateAt{c}
 }
@@ -281,7 +269,7 @@ func (h *hashes) release(all []*stateAt) {
 	}
 }
 
-// run hashes what there is to hash, until the store is closed.
+// run hashes candidates until the store is closed.
 func (h *hashes) run() {
 	for {
 		c := h.next()
@@ -312,7 +300,7 @@ func (h *hashes) next() *stateAt {
 
 var errGone = errors.New("metastore: nobody asks for this hash any more")
 
-// pace keeps the hashing from taking a core, or the disk, for itself.
+// pace throttles hashing so that it does not monopolize a core or the disk.
 func (h *hashes) pace(c *stateAt, bytes int) error {
 	h.mu.Lock()
 	gone := c.gone
@@ -326,7 +314,7 @@ func (h *hashes) pace(c *stateAt, bytes int) error {
 	return nil
 }
 
-// hashed takes what came of a hash, and compares if the agreement is there.
+// hashed records the result of hashing c, and compares it if the agreement has already arrived.
 func (h *hashes) hashed(c *stateAt, sum digest, err error) {
 	h.mu.Lock()
 	c.sum, c.err, c.hashing = sum, err, false
@@ -345,14 +333,14 @@ func (h *hashes) hashed(c *stateAt, sum digest, err error) {
 	}
 }
 
-// agree is called by who applies, behind the batch of a command that says what was
-// agreed. The error is that this replica dissents: nothing more may be applied.
+// agree processes a stateAgreed command after its batch is committed. An error means that this
+// replica has diverged and must apply nothing more.
 func (h *hashes) agree(a *stateAgreed) error {
 	h.mu.Lock()
 	i := slices.IndexFunc(h.mu.candidates, func(c *stateAt) bool { return c.is(a.Index, a.Nonce) })
 	if i < 0 {
 		h.mu.Unlock()
-		return nil // it was applied by an earlier process, came in a snapshot, or was not hashed
+		return nil // hashState was applied before a restart, covered by a snapshot, or not hashed
 	}
 	c := h.mu.candidates[i]
 	var drop []*stateAt
@@ -377,20 +365,19 @@ func (h *hashes) agree(a *stateAgreed) error {
 	return nil
 }
 
-// isMajorityNow reports whether replicas are a majority of the voters as raft has
-// them. It tells a replica whose own list of them is damaged from a leader whose is:
-// as long as no majority of these is damaged, none of them can agree on what is
-// not so.
+// isMajorityNow reports whether who is a majority of raft's current voters. This distinguishes
+// a corrupt local voter list from a corrupt leader's. Such a majority cannot agree on a wrong
+// state unless it is itself corrupt.
 func (s *Store) isMajorityNow(who []raftlog.ReplicaID) bool {
 	if s.group.now.Load() == nil {
-		return false // it is being opened
+		return false // the group is still being opened
 	}
 	conf := s.group.Status().Conf
 	return len(conf.Voters) > 0 && majorityOf(who, conf)
 }
 
-// majorityOf reports whether replicas are a majority of a configuration's voters,
-// while joint of both halves.
+// majorityOf reports whether who is a majority of conf's voters, in both halves of a joint
+// configuration.
 func majorityOf(who []raftlog.ReplicaID, conf raftlog.ConfState) bool {
 	return isMajority(conf.Voters, conf.VotersOutgoing, func(r raftlog.ReplicaID) bool { return slices.Contains(who, r) })
 }
@@ -409,7 +396,7 @@ func isMajority(voters, outgoing []raftlog.ReplicaID, in func(raftlog.ReplicaID)
 	return of(voters) && (len(outgoing) == 0 || of(outgoing))
 }
 
-// settle compares this replica's hash with the one that was agreed.
+// settle compares the local hash with the agreed one.
 func (h *hashes) settle(c *stateAt, a *stateAgreed) error {
 	same := c.err == nil && c.sum == a.Hash
 	if same {
@@ -419,10 +406,10 @@ func (h *hashes) settle(c *stateAt, a *stateAgreed) error {
 	i := slices.Index(h.mu.candidates, c)
 	if i < 0 {
 		h.mu.Unlock()
-		return nil // others took its place
+		return nil // evicted by newer candidates
 	}
 	h.mu.candidates = slices.Delete(h.mu.candidates, i, i+1)
-	free := c.held // of who no longer asks for it
+	free := c.held // source whose reference is dropped
 	if same {
 		free = nil
 		if last := h.mu.agreed; last != nil {
@@ -436,7 +423,7 @@ func (h *hashes) settle(c *stateAt, a *stateAgreed) error {
 	h.mu.Unlock()
 	switch {
 	case same && free != nil:
-		h.store.sources.release(free) // who was cut may still come back for the rest
+		h.store.sources.release(free) // an interrupted transfer may still resume
 	case !same:
 		h.store.sources.forget(free)
 	}
@@ -448,9 +435,8 @@ func (h *hashes) settle(c *stateAt, a *stateAgreed) error {
 	return nil
 }
 
-// restarts lets go all that is older than a state which came in a snapshot, and
-// keeps that one until the log says what was agreed on it. It is called while
-// nothing is applied.
+// reset drops all states after a snapshot is installed, and makes the snapshot a candidate
+// until its agreement is applied. No entries may be applied concurrently.
 func (h *hashes) restarts(at applied, sum *digest) {
 	h.mu.Lock()
 	var drop []*stateAt
@@ -482,8 +468,8 @@ func (h *hashes) restarts(at applied, sum *digest) {
 	h.add(c)
 }
 
-// find returns a state that was asked to be hashed, nil if this replica has none,
-// and a channel that is closed when that may have changed.
+// find returns the state pinned for a hashState command, or nil, and a channel that is closed
+// when the result may have changed.
 func (h *hashes) find(index raftlog.Index, nonce [16]byte) (*stateAt, <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -495,20 +481,20 @@ func (h *hashes) find(index raftlog.Index, nonce [16]byte) (*stateAt, <-chan str
 	return nil, h.mu.changed.Wait()
 }
 
-// newest returns the newest agreed state, nil if there is none, and a channel that
-// is closed when that may have changed.
+// newest returns the latest agreed state, or nil, and a channel that is closed when the result
+// may have changed.
 func (h *hashes) newest() (*stateAt, <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.mu.agreed, h.mu.changed.Wait()
 }
 
-// maxHeldBack is how often the newest agreed state may keep the log from being
-// trimmed: four times the log's limit.
+// maxHeldBack is how many trims the latest agreed state may hold back. It amounts to four times
+// Config.TrimLogBytes.
 const maxHeldBack = 32
 
-// keepsFrom returns up to where the log may be trimmed at most, so that what is
-// agreed leads on in it.
+// trimLimit returns the index up to which the log may be trimmed while keeping the entries
+// after the agreed state.
 func (h *hashes) keepsFrom(durable raftlog.Index) raftlog.Index {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -520,8 +506,7 @@ func (h *hashes) keepsFrom(durable raftlog.Index) raftlog.Index {
 	return durable
 }
 
-// diverged notes for good that this replica's state is damaged, and returns the
-// error that stops it.
+// diverged durably records e and returns it.
 func (s *Store) diverged(e *StateDivergedError) error {
 	if err := s.machine.db.noteDiverged(e); err != nil {
 		s.config.Logger.Error("a restart will not know that this node's metadata is damaged", zap.Error(err))

@@ -9,7 +9,7 @@ import (
 )
 
 // hashState asks every replica to hash its state as of this command.
-type hashState struct{ Nonce [16]byte } // drawn for each
+type hashState struct{ Nonce [16]byte } // random, unique to the round
 
 func (hashState) kind() CommandType            { return typeHashState }
 func (c hashState) appendBody(b []byte) []byte { return append(b, c.Nonce[:]...) }
@@ -21,18 +21,18 @@ func (c hashState) check() error {
 	return nil
 }
 
-// apply changes nothing: what it asks for is no part of the state.
+// apply changes nothing; see machine.holdForHash.
 func (hashState) apply(*tx) (any, error) { return nil, nil }
 
-// stateAgreed says what a majority of the voters as of an index have as its hash.
+// stateAgreed records the hash that a majority of the voters had at an index.
 type stateAgreed struct {
-	Index raftlog.Index // of the command that asked
-	Nonce [16]byte      // its
+	Index raftlog.Index // index of the hashState command
+	Nonce [16]byte      // its nonce
 	Hash  digest
-	Who   []raftlog.ReplicaID // have that hash; ascending
+	Who   []raftlog.ReplicaID // replicas with that hash, sorted
 }
 
-// maxAgreeing bounds how many replicas a command names.
+// maxAgreeing limits the length of stateAgreed.Who.
 const maxAgreeing = 64
 
 func (stateAgreed) kind() CommandType { return typeStateAgreed }
@@ -63,19 +63,19 @@ func (c stateAgreed) check() error {
 	return nil
 }
 
-// apply changes nothing: who has hashed its state compares (hashes.agree).
+// apply changes nothing; see hashes.agree.
 func (stateAgreed) apply(*tx) (any, error) { return nil, nil }
 
-// MethodStateHash is the call by which the leader asks a voter for the hash of its
-// state. It came with version 3 of a cluster; format.go has its bytes.
+// MethodStateHash is the call by which the leader requests a voter's state hash. It requires
+// cluster version 3.
 const MethodStateHash = "meta.statehash"
 
-// stateHashVersion is that of the question and of the answer.
+// stateHashVersion is the wire version of the request and the response; see format.go.
 const stateHashVersion = 1
 
-// hashQuestion asks one replica for a hash.
+// hashRequest asks one replica for a state hash.
 type hashQuestion struct {
-	Nonce   [16]byte // of the command, at Index
+	Nonce   [16]byte // nonce of the hashState command at Index
 	Epoch   uint64   // recovery epoch
 	Replica raftlog.ReplicaID
 	Index   raftlog.Index
@@ -99,16 +99,16 @@ func decodeHashQuestion(b []byte) (q hashQuestion, err error) {
 	return q, nil
 }
 
-// hasHash is what a replica has of a hash. The numbers travel, and are never
-// reused.
+// hashStatus tells whether a replica has the requested hash. The values are sent on the wire
+// and must never be reused.
 type hasHash byte
 
 const (
 	hashHere    hasHash = 1
-	hashNone    hasHash = 2 // it has none of that index, nor will have
-	hashPending hasHash = 3 // it has not applied so far, or not hashed yet
-	hashEpoch   hasHash = 4 // it is of another recovery epoch
-	hashOther   hasHash = 5 // it is another replica than the one that was asked
+	hashNone    hasHash = 2 // has no hash for the index and never will
+	hashPending hasHash = 3 // has not applied or hashed the index yet
+	hashEpoch   hasHash = 4 // is in a different recovery epoch
+	hashOther   hasHash = 5 // is not the replica that was addressed
 
 	newestHasHash = hashOther
 )
@@ -118,11 +118,11 @@ func (h hasHash) String() string {
 		"is of another recovery epoch", "is another replica by now")
 }
 
-// hashAnswer is a replica's answer to a question.
+// hashResponse is a replica's response to a hashRequest.
 type hashAnswer struct {
-	hashQuestion // what it answers; epoch and replica are of who answers
+	hashQuestion // echoed, with the responder's epoch and replica
 	Has          hasHash
-	Hash         digest // if it has one
+	Hash         digest // set if Has is hashHere
 }
 
 func (a hashAnswer) encode() []byte {

@@ -19,48 +19,51 @@ import (
 )
 
 const (
-	// hashRound is how long a round may take.
+	// hashRound is the timeout of a round.
 	hashRound = 30 * time.Second
-	// hashAgain is the wait before a voter is asked again that has no hash yet.
+	// hashRetry is the delay before polling a voter again that has no hash yet.
 	hashAgain = 200 * time.Millisecond
-	// hashIdle is how long no round begins on demand after one that brought nothing.
+	// hashIdle is how long on-demand rounds are suppressed after a round without agreement.
 	hashIdle = 10 * time.Second
-	// hashFresh is how old an agreed state may be to be given away without a try for
-	// a newer one, and hashWait how long that is waited for.
+	// hashFresh is the maximum age at which an agreed state is served without first trying for
+	// a newer one. hashWait limits that try.
 	hashFresh = 10 * time.Second
 	hashWait  = 5 * time.Second
 )
 
-// StateHashOutcome is what came of a round in which the voters' states were
-// compared.
+// StateHashOutcome is the result of one round of comparing the voters' state hashes.
 type StateHashOutcome string
 
-// What came of a round.
+// Values of StateHashOutcome.
 const (
-	// StateHashAgreed: a majority has one state. Who has another one stops.
+	// StateHashAgreed means that a majority has the same state. Replicas with a different one
+	// stop.
 	StateHashAgreed StateHashOutcome = "agreed"
-	// StateHashSplit: states differ, and no majority has the same one. Nobody stops.
+	// StateHashSplit means that the states differ and none has a majority. No replica stops.
 	StateHashSplit StateHashOutcome = "split"
-	// StateHashNoMajority: too few voters had a hash in time; those that had one agree.
+	// StateHashNoMajority means that too few voters returned a hash in time, and those that did
+	// agree.
 	StateHashNoMajority StateHashOutcome = "no_majority"
-	// StateHashLost: the round could not be begun or ended: another node leads, or no
-	// quorum answers.
+	// StateHashLost means that the round could not start or finish, because the leader changed
+	// or had no quorum.
 	StateHashLost StateHashOutcome = "lost"
 )
 
 var stateHashOutcomes = [...]StateHashOutcome{StateHashAgreed, StateHashSplit, StateHashNoMajority, StateHashLost}
 
-// StateHashOutcomes returns all that may come of a round.
+// StateHashOutcomes returns all values of StateHashOutcome.
+//
+// Deprecated: Use the keys of StateHashStats.Rounds, which has an entry for every outcome.
 func StateHashOutcomes() []StateHashOutcome { return stateHashOutcomes[:] }
 
-// StateHashStats says what became of the rounds that this node led since Open, and
-// the index of the newest state that it knows to be agreed, 0: none.
+// StateHashStats counts the hash rounds that this node has led since Open. AgreedIndex is the
+// index of the latest state that it knows to be agreed, or 0.
 type StateHashStats struct {
-	Rounds      map[StateHashOutcome]uint64 // each outcome has an entry
+	Rounds      map[StateHashOutcome]uint64 // has an entry for every outcome
 	AgreedIndex raftlog.Index
 }
 
-// StateHashStats returns the counters; it is cheap.
+// StateHashStats returns the current counters. It is cheap.
 func (s *Store) StateHashStats() StateHashStats {
 	h := s.hashes
 	h.mu.Lock()
@@ -73,17 +76,16 @@ func (s *Store) StateHashStats() StateHashStats {
 	return stats
 }
 
-// StateSplit is what Config.OnStateSplit is told: the metadata of the voters
-// differ, and no majority has the same. Of some the state is damaged; of which, a
-// person has to find out, and to replace those nodes' disks. Until then no node is
-// given the state of another one.
+// StateSplit is passed to Config.OnStateSplit when the voters' metadata differs and no state
+// has a majority. The operator must find the corrupt nodes and replace their disks. Until then,
+// no snapshots are sent.
 type StateSplit struct {
-	Index raftlog.Index // of the states that were compared
-	Said  string        // by each voter, for a person
+	Index raftlog.Index // index at which the states were compared
+	Said  string        // each voter's response, human-readable
 }
 
-// agreesOnStates reports whether states have to be agreed on before they are given
-// away. It takes two rows that are damaged to overlook that.
+// agreesOnStates reports whether snapshots require an agreed hash. It checks two records, so a
+// single corrupt one cannot disable the requirement.
 func (s *Store) agreesOnStates() (agrees bool) {
 	s.machine.read(func(c *catalog) { agrees = c.agreesOnStates() })
 	return agrees
@@ -93,13 +95,13 @@ func (c *catalog) agreesOnStates() bool {
 	return c.cluster.Version >= versionOfAgreement || c.newest.needs() >= versionOfAgreement
 }
 
-// demand wakes who runs rounds.
+// requestRound asks the rounds goroutine to start a round.
 func (h *hashes) demand() {
 	notify.Wake(h.want)
 }
 
-// rounds has the states compared where the metadata is led: now and then, and when
-// somebody wants one to be agreed on. It is a goroutine of the store.
+// rounds runs hash rounds while this node leads, periodically and on request. It returns when
+// the store is closed or fails.
 func (h *hashes) rounds() {
 	s := h.store
 	timer := s.config.Clock.NewTimer(s.config.StateHashInterval)
@@ -151,8 +153,7 @@ func (h *hashes) mayBegin() bool {
 	return !h.store.config.Clock.Now().Before(h.mu.idle)
 }
 
-// ended counts a round, and keeps demands from beginning the next one at once if
-// nothing came of it.
+// ended counts and logs a round. Without agreement, it delays the next on-demand round.
 func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 	h.mu.Lock()
 	h.mu.stats.Rounds[outcome]++
@@ -179,7 +180,7 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 	if _, err := io.ReadFull(s.config.Rand, q.Nonce[:]); err != nil {
 		return StateHashLost, err.Error()
 	}
-	// A state that is damaged may refuse the commands; they do what they are for.
+	// The commands take effect even if a corrupt state rejects them, so check only the index.
 	a := s.leadOnce(ctx, hashState{q.Nonce})
 	if a.index == 0 {
 		return StateHashLost, a.err.Error()
@@ -214,13 +215,13 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 	return StateHashAgreed, ""
 }
 
-// knowsVoters reports whether the voters of a state are those that raft counts by,
-// and if not, whether they have just changed: else the state is damaged.
+// knowsVoters reports whether c's voters match raft's configuration. If not, changed reports
+// whether they have just changed. If neither holds, the state is corrupt.
 func (s *Store) knowsVoters(ctx context.Context, c *stateAt) (knows, changed bool) {
 	same := func(a, b raftlog.ConfState) bool {
 		return sameReplicas(a.Voters, b.Voters) && sameReplicas(a.VotersOutgoing, b.VotersOutgoing)
 	}
-	for range 10 { // what was applied is published by one after the other
+	for range 10 { // the state machine and raft publish a change at different times
 		now := s.group.Status().Conf
 		if same(now, c.at.Conf) {
 			return true, false
@@ -232,8 +233,8 @@ func (s *Store) knowsVoters(ctx context.Context, c *stateAt) (knows, changed boo
 	return false, false
 }
 
-// handOver has another node lead, and compare states: what this one goes by may be
-// damaged.
+// resign gives up leadership because the local state may be corrupt, so that another node runs
+// the next round.
 func (s *Store) handOver(why string) {
 	g := s.Group()
 	if g == nil {
@@ -257,7 +258,7 @@ func (q hashQuestion) to(r raftlog.ReplicaID) hashQuestion {
 	return q
 }
 
-// awaitHash waits for this replica's hash, and says what there is when ctx ends.
+// awaitHash waits for the local hash. It returns hashPending if ctx ends first.
 func (s *Store) awaitHash(ctx context.Context, q hashQuestion) (*stateAt, hasHash) {
 	for {
 		at, progress := s.machine.progress()
@@ -274,7 +275,7 @@ func (s *Store) awaitHash(ctx context.Context, q hashQuestion) (*stateAt, hasHas
 				return c, hashHere
 			default:
 			}
-		case at >= q.Index: // it is held before anybody sees its index
+		case at >= q.Index: // the state is pinned before its index is published
 			return nil, hashNone
 		}
 		select {
@@ -289,8 +290,8 @@ func (s *Store) awaitHash(ctx context.Context, q hashQuestion) (*stateAt, hasHas
 	}
 }
 
-// askHashes asks the voters that were not heard until a majority agrees, all have
-// said their last word, or ctx ends.
+// pollHashes polls the remaining voters until a majority agrees, all have given a final
+// response, or ctx ends.
 func (s *Store) askHashes(ctx context.Context, t *hashTally) {
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
@@ -334,7 +335,7 @@ func (s *Store) askHashes(ctx context.Context, t *hashTally) {
 			if errors.Is(h.err, errNowhere) {
 				t.missNowhere(h.from)
 				final = true
-			} else if errors.Is(h.err, raftlog.ErrRefused) { // to ask again does not help
+			} else if errors.Is(h.err, raftlog.ErrRefused) { // a retry would not help
 				t.miss(h.from, h.err.Error())
 				final = true
 			}
@@ -365,8 +366,7 @@ func (s *Store) askHash(ctx context.Context, q hashQuestion) (hashAnswer, error)
 	return decodeHashAnswer(response)
 }
 
-// serveStateHash answers a question. It waits for a while until this node has
-// hashed its state.
+// serveStateHash handles MethodStateHash. It waits up to AttemptTimeout for the local hash.
 func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request []byte) ([]byte, error) {
 	q, err := decodeHashQuestion(request)
 	if errors.Is(err, errNewerForm) {
@@ -396,7 +396,7 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 	return a.encode(), nil
 }
 
-// nameHashes says who said what, by the names of members.
+// describeHashes lists each voter's response by member name.
 func (s *Store) nameHashes(t *hashTally) string {
 	members := s.Members()
 	var said []string
@@ -412,8 +412,8 @@ func (s *Store) nameHashes(t *hashTally) string {
 	return strings.Join(said, ", ")
 }
 
-// give returns the state that may be given to who asks, in use: the newest one
-// that a majority agreed on, or a newer one that it agrees on soon.
+// acquire returns a retained source that can serve r: the latest agreed state, or a newer one
+// if a round finishes within hashWait.
 func (h *hashes) give(ctx context.Context, r snapshotRequest) (*heldSource, error) {
 	s := h.store
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, hashWait)
@@ -439,8 +439,8 @@ func (h *hashes) give(ctx context.Context, r snapshotRequest) (*heldSource, erro
 	}
 }
 
-// refusal says why a state that is agreed on, if there is one, is of no use to who
-// asks: the log has to lead on from it.
+// refusal returns why the agreed state c, which may be nil, cannot serve r. The log must still
+// hold the entries after c.
 func (h *hashes) refusal(c *stateAt, r snapshotRequest) error {
 	facts := serveFacts{Failed: h.store.Failed(), Replica: r.replica, Above: r.above}
 	if c == nil {

@@ -7,33 +7,29 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// hashTally collects the hashes of one index and decides. It is pure.
+// hashTally counts the voters' hashes for one index. It does no I/O.
 //
-// Invariants:
-//
-//  1. heard holds only voters of the configuration, each by its first answer that
-//     is not "not yet".
-//  2. What is of another nonce, index or epoch, or of another replica than the one
-//     that was asked, counts for nothing.
+// It keeps only the first final response of each voter in the configuration. A response does
+// not count if its nonce, index, epoch or replica differs from the request's.
 type hashTally struct {
-	question hashQuestion // of whichever replica
+	question hashQuestion // its Replica is ignored
 	conf     raftlog.ConfState
 	heard    map[raftlog.ReplicaID]hashVoice
 }
 
-// hashVoice is what came of asking a voter.
+// hashBallot is the result of polling one voter.
 type hashVoice struct {
 	has  bool
-	odd  bool // who asks is wrong about where the voter is, or about the epoch
+	odd  bool // the leader has the wrong node or epoch for this voter
 	sum  digest
-	said string // for a person
+	said string // human-readable
 }
 
 func newHashTally(q hashQuestion, conf raftlog.ConfState) *hashTally {
 	return &hashTally{question: q, conf: conf, heard: map[raftlog.ReplicaID]hashVoice{}}
 }
 
-// hear takes the answer of who was asked, and reports whether it is its last word.
+// record adds the response of voter from, and reports whether it is final.
 func (t *hashTally) hear(from raftlog.ReplicaID, a hashAnswer) bool {
 	q := t.question
 	q.Replica = from
@@ -53,7 +49,7 @@ func (t *hashTally) hear(from raftlog.ReplicaID, a hashAnswer) bool {
 	return true
 }
 
-// miss notes that no answer will come.
+// recordFailure records that voter from will not respond.
 func (t *hashTally) miss(from raftlog.ReplicaID, why string) {
 	t.note(from, hashVoice{said: "does not answer (" + why + ")"})
 }
@@ -64,19 +60,19 @@ func (t *hashTally) note(from raftlog.ReplicaID, v hashVoice) {
 	}
 }
 
-// voters is who may be counted, each once.
+// voters returns the incoming and outgoing voters, without duplicates.
 func (t *hashTally) voters() []raftlog.ReplicaID {
 	all := slices.Concat(t.conf.Voters, t.conf.VotersOutgoing)
 	slices.Sort(all)
 	return slices.Compact(all)
 }
 
-// missNowhere notes that who asks does not know where a voter is.
+// recordUnknownVoter records that no member in the leader's state has the replica from.
 func (t *hashTally) missNowhere(from raftlog.ReplicaID) {
 	t.note(from, hashVoice{said: "is no member's", odd: true})
 }
 
-// isOdd reports whether it may be for damage of who asks that it has no majority.
+// hasMismatch reports whether the leader's own corruption could explain a missing majority.
 func (t *hashTally) isOdd() bool {
 	for _, v := range t.heard {
 		if v.odd {
@@ -86,7 +82,7 @@ func (t *hashTally) isOdd() bool {
 	return false
 }
 
-// agreed returns the hash that a majority has, and who that is.
+// agreed returns the majority's hash and the replicas that have it.
 func (t *hashTally) agreed() (sum digest, who []raftlog.ReplicaID, ok bool) {
 	for sum, who := range t.hashes() {
 		if majorityOf(who, t.conf) {
@@ -96,7 +92,7 @@ func (t *hashTally) agreed() (sum digest, who []raftlog.ReplicaID, ok bool) {
 	return digest{}, nil, false
 }
 
-// hashes returns who has which hash; who is ascending.
+// hashes maps each hash to the sorted replicas that have it.
 func (t *hashTally) hashes() map[digest][]raftlog.ReplicaID {
 	all := map[digest][]raftlog.ReplicaID{}
 	for _, r := range t.voters() {
@@ -107,7 +103,7 @@ func (t *hashTally) hashes() map[digest][]raftlog.ReplicaID {
 	return all
 }
 
-// outcome is what the answers amount to.
+// outcome returns the result of the round.
 func (t *hashTally) outcome() StateHashOutcome {
 	if _, _, ok := t.agreed(); ok {
 		return StateHashAgreed
@@ -118,7 +114,7 @@ func (t *hashTally) outcome() StateHashOutcome {
 	return StateHashNoMajority
 }
 
-// said is what a voter said, for a person.
+// describe returns a voter's response in human-readable form.
 func (t *hashTally) said(r raftlog.ReplicaID) string {
 	if v, ok := t.heard[r]; ok {
 		return v.said

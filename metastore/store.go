@@ -23,37 +23,36 @@ type Store struct {
 	gate      *gate
 	sources   *sources
 	hashes    *hashes
-	kick      chan struct{}       // of the gate
-	behind    chan raftlog.NodeID // a leader that has a snapshot for this replica
+	kick      chan struct{}       // wakes the gate
+	behind    chan raftlog.NodeID // leader from which to fetch a snapshot
 	confirms  confirmCounters
 	departing departing
 
 	stop    context.CancelCauseFunc
-	life    context.Context // ends when the store is closed
-	running sync.WaitGroup  // the goroutines of the gate and of snapshots, and those that watch the database and the members
-	failed  chan struct{}   // closed when this replica stops for good
+	life    context.Context // ends on Close or Interrupt
+	running sync.WaitGroup  // background goroutines
+	failed  chan struct{}   // closed when this replica fails
 
 	mu struct {
 		sync.Mutex
-		last   raftlog.Index // of this store's own last successful change
-		leader notify.Signal // broadcast when the leader may have changed, or none will be seen any more
+		last   raftlog.Index // index of the last change made through this store
+		leader notify.Signal // broadcast when the leader may have changed or the store fails
 		err    error         // why failed is closed
 	}
 }
 
-// openGroup opens the raft group of a store; *raftlog.Host does it.
+// openGroup opens a store's raft group. Tests replace raftlog.Host with a fake.
 type openGroup func(raftlog.GroupOptions) (group, error)
 
-// Open opens the database, makes the state of the genesis in it if it is empty,
-// and opens the raft group, which then replays what the database lacks. It
-// waits for no other node; see CaughtUp. A snapshot that a crash interrupted is
-// finished or removed. ctx bounds opening alone.
+// Open opens the database, writes the genesis if it is empty, and opens the raft group, which
+// then replays any missing entries. It finishes or discards a snapshot installation that a
+// crash interrupted. It does not wait for other nodes; see [Store.CaughtUp]. ctx applies only
+// to opening.
 //
-// ErrLogLost: the group's log is gone, or ends before what the state has; ErrStateLost:
-// the log begins behind the state; ErrStateDiverged: the state was found to be
-// damaged; *NewerStateError: a newer build wrote the
-// database, or the snapshot that would be the state. The last leaves the database
-// untouched, the others all that it holds.
+// Errors: ErrLogLost if the log is missing or ends before the state, ErrStateLost if it starts
+// after the state, ErrStateDiverged, and *NewerStateError if a newer build wrote the database
+// or the pending snapshot. The last leaves the database untouched, and the others preserve its
+// contents.
 func Open(ctx context.Context, config Config) (*Store, error) {
 	if config.Host == nil {
 		return nil, invalid("Config.Host", "", "not nil")
@@ -99,7 +98,7 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 		return nil, err
 	}
 	if m.applied().Index == 0 && (reset != 0 || start > config.Genesis.Begin().Index) {
-		return nil, ErrStateLost // to be told before anything is made that stands for it
+		return nil, ErrStateLost // check before seed creates a state that would hide the loss
 	}
 	m.watch = invariant.From(ctx).State
 	if err := m.seed(config.Genesis); err != nil {
@@ -113,15 +112,15 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	s.sources = newSources(s)
 	s.hashes = newHashes(s)
 	m.hashes = s.hashes
-	if config.Streamer != nil { // else a follower that is behind could not be helped
+	if config.Streamer != nil { // without snapshots, a lagging follower needs the whole log
 		m.trimEvery = config.TrimLogBytes / 8
 		m.trim = func(durable raftlog.Index) error {
 			if s.ClusterVersion() < versionOfSnapshots {
-				return nil // a follower of the first release could not be helped either
+				return nil // the first release cannot receive snapshots
 			}
 			if s.agreesOnStates() {
 				durable = s.hashes.keepsFrom(durable)
-				s.hashes.demand() // so that the log may be trimmed farther next time
+				s.hashes.demand() // a newer agreed state lets the next trim go further
 			}
 			return s.group.TrimLog(durable, config.TrimLogBytes, config.TrimLogBytes/4)
 		}
@@ -148,20 +147,21 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	return s, nil
 }
 
-// whatIsLost gives an error of the group's open its name, and with it advice.
+// classifyOpenError wraps an error from opening the group in ErrStateLost or ErrLogLost, which
+// carry advice.
 func whatIsLost(err error) error {
 	var state *raftlog.StateError
 	switch {
 	case errors.As(err, &state) && state.MachineLost:
 		return fmt.Errorf("%w (%w)", ErrStateLost, err)
-	case errors.As(err, &state), errors.Is(err, raftlog.ErrUnknownReplica): // the state has applied something of a log
+	case errors.As(err, &state), errors.Is(err, raftlog.ErrUnknownReplica): // the state has applied entries of a missing log
 		return fmt.Errorf("%w (%w)", ErrLogLost, err)
 	}
 	return err
 }
 
-// logOf says what this replica's log begins with: the id of a reset, 0: of none,
-// and the index that it begins after, 0 if there is no log.
+// logStart returns the ID of the log's last reset and the index after which the log starts.
+// Each is 0 if there is none.
 func logOf(config *Config) (reset uint64, start raftlog.Index) {
 	if config.Host != nil {
 		for _, st := range config.Host.Replicas() {
@@ -173,7 +173,7 @@ func logOf(config *Config) (reset uint64, start raftlog.Index) {
 	return 0, 0
 }
 
-// options are those to open the group with, over the state as it is now.
+// options returns the options for opening the group on the current state.
 func (s *Store) options() raftlog.GroupOptions {
 	at := s.machine.applied()
 	options := raftlog.GroupOptions{
@@ -189,7 +189,7 @@ func (s *Store) options() raftlog.GroupOptions {
 		options.OnBehind = s.noteBehind
 	}
 	if first := s.config.Genesis.Begin(); at.Index == first.Index {
-		// Nothing of a log was ever applied, so nothing can have been lost.
+		// No entry was ever applied, so creating the log cannot hide a loss.
 		options.Create = first
 	}
 	return options
@@ -204,10 +204,9 @@ func (s *Store) noteStatus(st raftlog.Status) {
 	s.leaderMayHaveChanged()
 }
 
-// Close ends what runs and closes the database. The raft group must have been
-// closed before (with its host): entries that it applies afterwards fail it.
-// The error is why the database failed, if it did; the directory can be opened
-// again all the same (see the package comment).
+// Close stops background work and closes the database. Close the Host first, or entries applied
+// afterwards fail the group. If the database has failed, Close returns that error, but the
+// directory can still be reopened.
 func (s *Store) Close() error {
 	s.stop(ErrClosed)
 	s.running.Wait()
@@ -231,11 +230,10 @@ func (s *Store) stopped() error {
 	return context.Cause(s.life)
 }
 
-// Failed returns why this node's metadata stopped, nil while it has not: its
-// database, or its replica of the group. It then applies nothing more, and as
-// it cannot know what it misses it answers ErrUnavailable to whoever asks for a
-// topic or an assignment; only the stale lists are left. Whoever waits for a
-// leader is woken, and sees none.
+// Failed returns the error that stopped the local database or raft replica, or nil. A failed
+// store applies no more entries, returns ErrUnavailable for topic and assignment lookups, and
+// reports no leader. Callers that wait for a leader are woken. Listing methods still return
+// stale data.
 func (s *Store) Failed() error {
 	if err := s.machine.failure(); err != nil {
 		return err
@@ -245,7 +243,7 @@ func (s *Store) Failed() error {
 	return s.mu.err
 }
 
-// fail notes that this replica stopped, and ends what waits for it.
+// fail records that this replica has stopped and wakes all waiters.
 func (s *Store) fail(err error) {
 	s.mu.Lock()
 	if s.mu.err == nil {
@@ -256,8 +254,8 @@ func (s *Store) fail(err error) {
 	s.leaderMayHaveChanged()
 }
 
-// watchDatabase: a database that fails in the background tells nobody, and the
-// group fails only with the next entry, which may be long in coming.
+// watchDatabase fails the store as soon as the database fails in the background. The raft group
+// would notice only at the next entry.
 func (s *Store) watchDatabase() {
 	select {
 	case <-s.machine.db.failed:
@@ -266,7 +264,7 @@ func (s *Store) watchDatabase() {
 	}
 }
 
-// leaderMayHaveChanged wakes who waits for a leader.
+// leaderMayHaveChanged wakes callers that wait for a leader.
 func (s *Store) leaderMayHaveChanged() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,33 +10,33 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// streamVersion is that of what the two sides of a stream say first.
+// streamVersion is the wire version of the snapshot request and response.
 const streamVersion = 1
 
-// MethodSnapshot is the stream by which a replica gets the state of another one.
+// MethodSnapshot is the stream over which a replica fetches a snapshot.
 const MethodSnapshot = "meta.snapshot"
 
-// Stream is a pair of byte pipes with back-pressure to another node. A Read that
-// meets the end returns io.EOF only if the other side said so.
+// Stream is a bidirectional, flow-controlled byte stream to another node. Read returns io.EOF
+// only if the peer ended its side cleanly.
 type Stream interface {
 	io.Reader
 	io.Writer
-	CloseWrite() error // ends the other side's reads
-	io.Closer          // releases the stream at once, and who waits in it
+	CloseWrite() error // sends EOF to the peer
+	io.Closer          // releases the stream at once and unblocks pending calls
 }
 
-// Streamer opens streams to the stores of other nodes: what it opens arrives at
-// their HandleStream. ctx bounds the whole life of the stream.
+// Streamer opens streams to [Store.HandleStream] on other nodes. ctx limits the stream's whole
+// lifetime.
 type Streamer interface {
 	OpenStream(ctx context.Context, to raftlog.NodeID, method string) (Stream, error)
 }
 
-// snapshotRequest asks for a state.
+// snapshotRequest asks for a snapshot.
 type snapshotRequest struct {
-	replica raftlog.ReplicaID // that asks: the state's configuration must list it
-	above   raftlog.Index     // the state must be at a higher one
-	// What the asker has of one that was cut: it is at index and term, and the
-	// rest begins behind a key. Index 0: nothing.
+	replica raftlog.ReplicaID // the requester; must be in the snapshot's configuration
+	above   raftlog.Index     // the snapshot's index must be higher
+	// To resume a transfer, index and term identify the partial snapshot, and behind is the
+	// last key received. Otherwise all are zero.
 	index  raftlog.Index
 	term   raftlog.Term
 	behind []byte
@@ -66,22 +66,22 @@ func decodeSnapshotRequest(body []byte) (r snapshotRequest, err error) {
 	return r, d.End()
 }
 
-// Kinds of answers.
+// Kinds of snapshot responses.
 const (
 	answerWhole   byte = 1
 	answerRest    byte = 2
 	answerRefused byte = 3
-	// Of a state that a majority of the voters agreed on, with its hash.
+	// These two carry the hash that a majority agreed on.
 	answerAgreed     byte = 4
 	answerAgreedRest byte = 5
 )
 
-// snapshotAnswer says what follows it.
+// snapshotResponse precedes a snapshot, or refuses the request.
 type snapshotAnswer struct {
 	kind   byte
-	term   raftlog.Term // of whom answers, read after its state was
-	hash   *digest      // of a state that was agreed on
-	reason string       // of a refusal
+	term   raftlog.Term // the sender's term, read after pinning the state
+	hash   *digest      // the agreed hash, or nil
+	reason string       // why the request was refused
 }
 
 func (a snapshotAnswer) encode() []byte {
@@ -115,7 +115,7 @@ func decodeSnapshotAnswer(body []byte) (a snapshotAnswer, err error) {
 
 func (a snapshotAnswer) isRest() bool { return a.kind == answerRest || a.kind == answerAgreedRest }
 
-// goesOn reports whether what follows is of the state that has the hash.
+// matchesHash reports whether the response's hash equals hash. Both may be nil.
 func (a snapshotAnswer) goesOn(hash *digest) bool {
 	if a.hash == nil || hash == nil {
 		return a.hash == hash
@@ -123,7 +123,7 @@ func (a snapshotAnswer) goesOn(hash *digest) bool {
 	return *a.hash == *hash
 }
 
-// readStart reads the chunk that begins one direction of a stream.
+// readStart reads the first chunk in one direction of a stream.
 func readStart[T any](in *chunkReader, kind byte, decode func([]byte) (T, error)) (v T, err error) {
 	k, body, err := in.read()
 	if err != nil {
@@ -135,17 +135,17 @@ func readStart[T any](in *chunkReader, kind byte, decode func([]byte) (T, error)
 	return decode(body)
 }
 
-// serveFacts is what the decision to give a state away rests on.
+// serveFacts holds the inputs of the decision to serve a snapshot.
 type serveFacts struct {
-	Failed  error // of the store
+	Failed  error // the store's failure, or nil
 	At      applied
-	Replica raftlog.ReplicaID // that asks
+	Replica raftlog.ReplicaID // the requester
 	Above   raftlog.Index
 }
 
-// refusal says why a state is not given, nil if it is. Any replica may give its
-// own: what it applied was committed. One whose configuration does not list the
-// asker would be refused there, since it is older than its part in the group.
+// refusal returns why the state cannot be served, or nil. Any replica may serve its state,
+// because it applies only committed entries. The requester would reject a state whose
+// configuration predates its own membership.
 func (f serveFacts) refusal() error {
 	switch {
 	case f.Failed != nil:
@@ -158,7 +158,7 @@ func (f serveFacts) refusal() error {
 	return nil
 }
 
-// refused is the error of a refusal.
+// refused returns the error for a refusing response.
 func (a snapshotAnswer) refused() error {
 	return raftlog.Retry(errors.New("metastore: no snapshot: " + a.reason))
 }

@@ -8,32 +8,32 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// TopicState is where a topic is in its life.
+// TopicState is a topic's lifecycle state.
 type TopicState uint8
 
 const (
-	// TopicActive: it can be written and read.
+	// TopicActive means that the topic can be read and written.
 	TopicActive TopicState = 1
-	// TopicDeleting: it will be deleted, and nothing can stop that; its
-	// partitions are being sealed. The name is still taken.
+	// TopicDeleting means that the topic is being deleted irreversibly and its partitions are
+	// being sealed. Its name is still taken.
 	TopicDeleting TopicState = 2
-	// TopicDeleted: it is gone and its name is free. A tombstone by
-	// incarnation remains.
+	// TopicDeleted means that the topic is gone and its name is free. A tombstone remains for
+	// its incarnation.
 	TopicDeleted TopicState = 3
-	// TopicRetiring: it was deleted with a grace, during which it can be brought
-	// back; its partitions are being closed. The name is still taken.
+	// TopicRetiring means that the topic was soft-deleted and its partitions are being closed.
+	// It keeps its name and can be undeleted during the grace period.
 	TopicRetiring TopicState = 4
-	// TopicRetired: its partitions are closed. When the grace has ended it is
-	// TopicDeleting.
+	// TopicRetired means that the topic was soft-deleted and its partitions are closed. It
+	// becomes TopicDeleting when the grace period ends.
 	TopicRetired TopicState = 5
-	// TopicRestoring: it is being brought back; its partitions are being opened.
+	// TopicRestoring means that the topic is being undeleted and its partitions are being
+	// reopened.
 	TopicRestoring TopicState = 6
 
 	newestState = TopicRestoring
 )
 
-// Kept reports whether what the topic holds is to be kept: it is active, or can
-// be again.
+// Kept reports whether the topic's data must be kept, because it is active or can be undeleted.
 func (s TopicState) Kept() bool {
 	return s == TopicActive || s == TopicRetiring || s == TopicRetired || s == TopicRestoring
 }
@@ -58,10 +58,10 @@ func (s TopicState) String() string {
 
 // Limits of topics, and the defaults of TopicConfig.
 const (
-	// MaxPartitions is how many partitions a topic can have.
+	// MaxPartitions is the maximum number of partitions in a topic.
 	MaxPartitions = 10_000
-	// MaxClusterPartitions is how many all topics of a cluster can have
-	// together: each is a raft group on each of its nodes, open or not.
+	// MaxClusterPartitions is the maximum number of partitions in a cluster. Each is a raft
+	// group on all nodes that hold it, whether open or not.
 	MaxClusterPartitions = 100_000
 	// MaxRecordBytes is the largest TopicConfig.MaxRecordBytes, and its default.
 	MaxRecordBytes = 16 << 20
@@ -80,26 +80,23 @@ const (
 	defaultTombstoneAge = 24 * time.Hour
 )
 
-// TopicConfig is what a topic's creator decides. The zero value of a field
-// means its default.
+// TopicConfig configures a topic. The zero value of a field selects its default.
 type TopicConfig struct {
-	// Partitions is how many partitions the topic has: 1 to 10,000, and no more
-	// than 100,000 in all topics together. Default 1.
+	// Partitions is the number of partitions: 1 to 10,000, and at most 100,000 across all
+	// topics. Default 1.
 	Partitions uint32
-	// Replicas is how many nodes hold each partition: 1 to the number of
-	// members. Default 3, or the number of members if that is smaller. If too few of
-	// them are not on their way out, a creation is refused with ErrTooFewNodes.
-	// A default below 3 rises as members join; see Topic.MinReplicas.
+	// Replicas is the replication factor: 1 to the number of members. Default 3, or the number
+	// of members if that is smaller. Creation fails with ErrTooFewNodes if too many members are
+	// draining. A default below 3 rises as members join; see Topic.MinReplicas.
 	Replicas uint32
-	// MaxBatchBytes bounds a batch of records as it is stored, in bytes:
-	// 1 KiB to 16 MiB. Default 1 MiB.
+	// MaxBatchBytes limits the stored size of a record batch, in bytes: 1 KiB to 16 MiB.
+	// Default 1 MiB.
 	MaxBatchBytes uint32
-	// MaxRecordBytes bounds a record: its key, value and headers, as
-	// topic.Record.Size counts them, in bytes. Producers refuse larger ones. 1 B
-	// to 16 MiB. Default 16 MiB.
+	// MaxRecordBytes limits the size of a record's key, value and headers, as counted by
+	// topic.Record.Size: 1 B to 16 MiB. Producers reject larger records. Default 16 MiB.
 	MaxRecordBytes uint32
-	// Retention says what is removed of the topic's front. Default: nothing is. It
-	// can be changed: see Store.SetRetention. It needs version 3 of the cluster.
+	// Retention controls when old records are removed. By default they are kept forever. It can
+	// be changed with Store.SetRetention, and requires cluster version 3.
 	Retention Retention
 	// Compact keeps only the latest record of each key. Every record needs a key. It
 	// is fixed at creation, excludes Retention and adding partitions, and requires
@@ -111,25 +108,24 @@ type TopicConfig struct {
 	TombstoneAge time.Duration
 }
 
-// Retention says how much of each partition is kept. Records are removed when
-// either is passed; a zero value keeps all. Records older than Age stop being
-// served within seconds, and their disk space is freed later. Bytes removes whole
-// segments (stele.Config.SegmentBytes), oldest first and never the active one; so
-// does Age below cluster version 4.
+// Retention limits how much of each partition is kept. Records are removed when either limit is
+// exceeded, and the zero value keeps everything. Records older than Age stop being served
+// within seconds, and their disk space is freed later. Bytes removes whole segments
+// (stele.Config.SegmentBytes), oldest first and never the active one; so does Age below cluster
+// version 4.
 type Retention struct {
-	// Age is how long records are kept at least, by the clocks of a majority of
-	// the nodes: 1 s to 100 years (of 365 days), in whole milliseconds; more
-	// precise ones are rounded up. 0: for ever.
+	// Age is the minimum time that records are kept, by the clocks of a majority of the nodes:
+	// 1 s to 100 years of 365 days, rounded up to milliseconds. Zero means no age limit.
 	Age time.Duration
-	// Bytes is how much of a partition's log is kept at least, on each replica, in
-	// bytes on disk: 1 to 1 << 60. 0: all.
+	// Bytes is the minimum amount of each partition's log that every replica keeps, in bytes on
+	// disk: 1 to 1 << 60. Zero means no size limit.
 	Bytes int64
 }
 
-// IsZero reports whether all is kept.
+// IsZero reports whether r keeps all records.
 func (r Retention) IsZero() bool { return r == Retention{} }
 
-// rounded is the retention that is stored.
+// rounded returns r as it is stored, with Age rounded up to milliseconds.
 func (r Retention) rounded() Retention {
 	if part := r.Age % time.Millisecond; part > 0 {
 		r.Age += time.Millisecond - part
@@ -137,7 +133,7 @@ func (r Retention) rounded() Retention {
 	return r
 }
 
-// check refuses a retention that no topic can have.
+// check validates r.
 func (r Retention) check() error {
 	if r.Age != 0 && (r.Age < MinRetentionAge || r.Age > MaxRetentionAge) {
 		return invalid("Retention.Age", r.Age, "0, or %v to %v (100 years)", MinRetentionAge, MaxRetentionAge)
@@ -199,30 +195,29 @@ func (c TopicConfig) checkCompaction() error {
 	return nil
 }
 
-// check is validate for one who does not know the members.
+// check is like validate for a caller that does not know the number of members.
 func (c TopicConfig) check() error {
 	return c.withDefaults(math.MaxInt32).validate(math.MaxInt32)
 }
 
-// TopicSpec asks for a topic.
+// TopicSpec describes a topic to create.
 type TopicSpec struct {
 	Name   string
 	Config TopicConfig
-	// Incarnation of the topic to be; zero lets CreateTopic make one. A caller
-	// that keeps it can ask again after an unknown outcome: the same
-	// incarnation is created once.
+	// Incarnation is the unique ID of the new topic. If it is zero, CreateTopic generates one.
+	// Set it to retry safely after an unknown outcome: each incarnation is created only once.
 	Incarnation raftlog.Incarnation
 }
 
-// Topic is a topic as of one applied index. Values share what they point to:
-// it must not be changed.
+// Topic describes a topic at one applied index. Its slices and pointers are shared and must not
+// be modified.
 type Topic struct {
 	Name        string
 	Incarnation raftlog.Incarnation
 	State       TopicState
 	Config      TopicConfig // defaults filled in
-	Partitions  []Partition // by index; none if deleted
-	Deletion    Deletion    // the last one with a grace
+	Partitions  []Partition // sorted by index; empty if the topic is deleted
+	Deletion    Deletion    // the latest soft deletion
 	// MinReplicas is nonzero if Config.Replicas follows the number of members that
 	// are not draining, between MinReplicas and 3. From cluster version 4, a topic
 	// created with default replicas on one or two members does, and MinReplicas is
@@ -233,40 +228,40 @@ type Topic struct {
 	staged bool // see Store.StageTopic
 }
 
-// Partition is one partition and the replicas that hold it.
+// Partition describes a partition and its replica assignment.
 type Partition struct {
 	Index uint32
 	Group raftlog.GroupID
-	// Replicas that hold it. The first one is the preferred leader.
+	// Replicas lists the assigned replicas, preferred leader first.
 	Replicas []Assignment
 	// Generation counts the changes of Replicas and Target.
 	Generation uint64
-	// Target is the move that is under way; nil: none.
+	// Target is the move in progress, or nil.
 	Target *Target
-	// first is the group's first configuration, once Replicas may differ from it.
+	// first is the group's initial configuration. It is set from the first move on.
 	first []raftlog.ReplicaID
 }
 
-// Assignment is one replica's place.
+// Assignment places a replica on a node.
 type Assignment struct {
 	Replica raftlog.ReplicaID
 	Node    raftlog.NodeID
 }
 
-// Target is what a move brings about: Add comes in, Remove goes.
+// Target describes the replicas that a move adds and removes.
 type Target struct {
-	Add     Assignment        // with a replica id of its own, which was never used; zero if the move only removes
-	Remove  raftlog.ReplicaID // one of the partition's Replicas; 0: none goes
+	Add     Assignment        // has a new replica ID; zero if the move only removes
+	Remove  raftlog.ReplicaID // one of the partition's Replicas; 0 if the move only adds
 	Started Stamp
 	// Stuck is set while the move makes no progress. It then does not count towards
 	// MaxMoves.
 	Stuck bool
 }
 
-// FirstReplicas returns the first configuration of the partition's group: the
-// replicas that the creating command listed, preferred leader first. It never
-// changes. Only they ever begin with it, however late; a replica that a move
-// brings in begins with none, and learns it from the leader.
+// FirstReplicas returns the initial configuration of the partition's raft group, preferred
+// leader first. It never changes. Only these replicas bootstrap with it, however late they
+// start. A replica added by a move starts without a configuration and learns it from the
+// leader.
 func (p Partition) FirstReplicas() []raftlog.ReplicaID {
 	if p.Generation > 0 {
 		return p.first
@@ -278,8 +273,7 @@ func (p Partition) FirstReplicas() []raftlog.ReplicaID {
 	return ids
 }
 
-// On returns the replica that node holds of the partition, or that a move
-// brings to it.
+// On returns the replica assigned to node, including the target of a move.
 func (p Partition) On(node raftlog.NodeID) (raftlog.ReplicaID, bool) {
 	for _, a := range p.Replicas {
 		if a.Node == node {
@@ -292,30 +286,29 @@ func (p Partition) On(node raftlog.NodeID) (raftlog.ReplicaID, bool) {
 	return 0, false
 }
 
-// place returns where in Replicas a replica is, -1 if it is not there.
+// position returns the index of r in p.Replicas, or -1.
 func (p Partition) place(r raftlog.ReplicaID) int {
 	return slices.IndexFunc(p.Replicas, func(a Assignment) bool { return a.Replica == r })
 }
 
-// NodeAssignment is a partition replica that a node has to hold.
+// NodeAssignment is a partition replica assigned to a node.
 type NodeAssignment struct {
-	Topic     *Topic // shared: not to be changed
+	Topic     *Topic // shared; must not be modified
 	Partition Partition
 	Replica   raftlog.ReplicaID
-	// Target: it is the one that the move under way brings in.
+	// Target reports whether Replica is being added by a move.
 	Target bool
 }
 
-// Move returns the move of the partition that is under way.
+// Move returns the partition's move in progress, if any.
 func (a NodeAssignment) Move() (Move, bool) { return moveOf(a.Topic.Incarnation, a.Partition) }
 
-// maxNameBytes is what storage can make a directory and its name in quarantine
-// of.
+// maxNameBytes is the longest topic name for which storage can build directory names, including
+// those in quarantine.
 const maxNameBytes = 179
 
-// checkTopicName accepts what storage does (a test compares): what can be part
-// of a file name on every system, without the '@' and '~' of names that stele
-// makes itself.
+// checkTopicName accepts the same names as package storage, which a test verifies. They are
+// portable in file names, and exclude '@' and '~', which Stele uses in its own.
 func checkTopicName(name string) error {
 	const allowed = "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor .."
 	if len(name) < 1 || len(name) > maxNameBytes || name == "." || name == ".." {

@@ -9,33 +9,32 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// view is the state as a decision reads it.
+// view gives read access to a state.
 type view interface {
-	// get returns the value of key, nil if there is none. The caller must not
-	// change it.
+	// get returns the value of key, or nil. The caller must not modify it.
 	get(key []byte) ([]byte, error)
-	// scan calls f for each key that begins with prefix, in ascending order,
-	// until f returns an error. f must not keep what it is given.
+	// scan calls f for each key with the prefix, in ascending order, until f returns an error.
+	// f must not retain its arguments.
 	scan(prefix []byte, f func(key, value []byte) error) error
 }
 
-// tx collects what one or more commands write, over a view of the state
-// before them. It is a view itself: later commands see what earlier ones wrote.
+// tx buffers the writes of one or more commands on top of a view. It is itself a view, so later
+// commands see earlier writes.
 //
-// The typed accessors decode. A value that cannot be read or decoded is damage,
-// not a result: it stays in err, the accessors return zero from then on, and
-// whoever drives the commands must look at it before believing any result.
+// If a typed accessor cannot read or decode a value, the state is corrupt. The error is stored
+// in err, and accessors return zero values from then on. The caller must check err before using
+// any result.
 type tx struct {
 	base    view
-	writes  map[string][]byte // nil: removed
-	changes []change          // what the catalog has to follow
-	keep    bool              // a command refused, and what it wrote stays all the same
+	writes  map[string][]byte // a nil value is a deletion
+	changes []change          // updates for the catalog
+	keep    bool              // keep the writes even though the command was rejected
 	err     error
 }
 
 func newTx(base view) *tx { return &tx{base: base, writes: map[string][]byte{}} }
 
-// mergeInto hands everything to the transaction below.
+// mergeInto copies t's writes and changes to its parent transaction.
 func (t *tx) mergeInto(below *tx) {
 	maps.Copy(below.writes, t.writes)
 	below.changes = append(below.changes, t.changes...)
@@ -58,7 +57,7 @@ func (t *tx) scan(prefix []byte, f func(key, value []byte) error) error {
 			mine = mine[1:]
 		}
 		if len(mine) > 0 && mine[0] == string(key) {
-			return nil // it follows with what it is now
+			return nil // the buffered value is emitted next
 		}
 		return f(key, value)
 	})
@@ -71,7 +70,7 @@ func (t *tx) scan(prefix []byte, f func(key, value []byte) error) error {
 	return err
 }
 
-// written returns the keys below prefix that this transaction touched, sorted.
+// written returns the sorted keys with the prefix that t has written or deleted.
 func (t *tx) written(prefix string) (keys []string) {
 	for key := range t.writes {
 		if strings.HasPrefix(key, prefix) {
@@ -92,14 +91,14 @@ func (t *tx) emit(key string, f func(key, value []byte) error) error {
 func (t *tx) put(key, value []byte) { t.writes[string(key)] = value }
 func (t *tx) remove(key []byte)     { t.writes[string(key)] = nil }
 
-// fail notes damage; the first one stays.
+// fail records err unless an error is already set.
 func (t *tx) fail(err error) {
 	if t.err == nil {
 		t.err = err
 	}
 }
 
-// record reads and decodes the value of key; false: there is none.
+// record reads and decodes the value of key, and reports whether it exists.
 func record[T any](t *tx, key []byte, decode func(*decoder) T) (v T, ok bool) {
 	if t.err != nil {
 		return v, false
@@ -120,7 +119,7 @@ func record[T any](t *tx, key []byte, decode func(*decoder) T) (v T, ok bool) {
 	return got, true
 }
 
-// must is record for what cannot be missing.
+// must is like record, but treats a missing key as corruption.
 func must[T any](t *tx, key []byte, decode func(*decoder) T) T {
 	v, ok := record(t, key, decode)
 	if !ok {
@@ -137,7 +136,7 @@ func (t *tx) tombstone(i raftlog.Incarnation) (name string, ok bool) {
 	return record(t, keyIncarnation(tableTombstone, i), (*decoder).tombstone)
 }
 
-// named returns the topic that has the name, however it is written.
+// named returns the incarnation of the topic with the given name, ignoring case.
 func (t *tx) named(name string) (raftlog.Incarnation, bool) {
 	return record(t, keyName(name), func(d *decoder) raftlog.Incarnation { return d.id16() })
 }
@@ -161,7 +160,7 @@ func (t *tx) applied() (applied, bool) {
 
 func (t *tx) format() format { return must(t, []byte{tableFormat}, (*decoder).format) }
 
-// next returns the next id of a sequence.
+// next allocates the next ID of a sequence.
 func (t *tx) next(c counter) uint64 {
 	key := []byte{tableCounter, byte(c)}
 	n := must(t, key, (*decoder).Uvarint)
@@ -172,32 +171,32 @@ func (t *tx) next(c counter) uint64 {
 	return makeID(t.cluster().Epoch, n)
 }
 
-// change is what readers of topics and members have to follow.
+// change describes one update for the catalog and its watchers.
 type change struct {
 	created  *Topic
 	replaced *Topic     // an existing topic with new raft groups
-	state    TopicState // of incarnation, which becomes this; TopicDeleted: it goes
-	// deletion goes with state.
+	state    TopicState // new state of the topic; TopicDeleted removes it
+	// deletion accompanies state.
 	deletion Deletion
-	moved    *Partition          // of incarnation, which becomes this
-	config   *topicHead          // the new Config and MinReplicas of incarnation
-	of       raftlog.Incarnation // of state, moved and config
-	members  bool                // some member's record or liveness
-	departs  bool                // with members: how far one is on its way out
-	cluster  bool                // the cluster's version, or its recoveries
-	quiet    bool                // nothing that decides where anything is
+	moved    *Partition          // new value of one of the topic's partitions
+	config   *topicHead          // new Config, MinReplicas, links and staging of the topic
+	of       raftlog.Incarnation // the topic to which state, moved and config apply
+	members  bool                // a member's record or liveness changed
+	departs  bool                // a member's Departure changed; implies members
+	cluster  bool                // the cluster version or the recoveries changed
+	quiet    bool                // does not affect placement, so watchers are not woken
 }
 
-// news is what of a state the catalog takes as a whole.
+// summary holds the parts of the catalog that are replaced as a whole.
 type news struct {
-	members     []Member // if a change says so
+	members     []Member // nil if unchanged
 	cluster     cluster
 	nextReplica uint64
-	newest      CommandType // that was ever applied
-	recoveries  []Recovery  // if a change says so of the cluster; by epoch
+	newest      CommandType // newest type ever applied
+	recoveries  []Recovery  // sorted by epoch; nil if unchanged
 }
 
-// news returns that of the state with what t wrote.
+// summary returns the summary of the state, including t's writes.
 func (t *tx) news() (n news) {
 	if slices.ContainsFunc(t.changes, func(c change) bool { return c.members }) {
 		n.members = t.members()
@@ -205,19 +204,19 @@ func (t *tx) news() (n news) {
 	if slices.ContainsFunc(t.changes, func(c change) bool { return c.cluster }) {
 		n.recoveries = t.recoveries()
 	}
-	n.cluster, _ = record(t, []byte{tableCluster}, (*decoder).cluster) // none: the state is empty
+	n.cluster, _ = record(t, []byte{tableCluster}, (*decoder).cluster) // missing if the state is empty
 	f, _ := record(t, []byte{tableFormat}, (*decoder).format)
 	n.newest = f.Newest
 	n.nextReplica, _ = record(t, []byte{tableCounter, byte(counterReplica)}, (*decoder).Uvarint)
 	return n
 }
 
-// loud reports whether those who watch are to be told.
+// notifies reports whether t's changes must wake watchers.
 func (t *tx) loud() bool {
 	return slices.ContainsFunc(t.changes, func(c change) bool { return !c.quiet })
 }
 
-// departures counts the changes of how far members are on their way out.
+// departures returns the number of departure changes in t.
 func (t *tx) departures() (n uint64) {
 	for _, c := range t.changes {
 		if c.departs {
@@ -227,7 +226,7 @@ func (t *tx) departures() (n uint64) {
 	return n
 }
 
-// dump returns a view's keys and values in order, for hashes and comparisons.
+// dump calls f for every key and value of v, and verifies their order.
 func dump(v view, f func(key, value []byte) error) error {
 	var last []byte
 	return v.scan(nil, func(key, value []byte) error {

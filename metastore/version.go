@@ -4,35 +4,32 @@ import (
 	"context"
 )
 
-// The versions of a cluster say which commands may be proposed, and so which
-// builds can take part.
+// The cluster version determines which commands may be proposed, and therefore which builds can
+// be members.
 //
-//	1  types up to 10   what the first release applies, and the command that
-//	                    raises the version, which needs the word of every member
+//	1  types up to 10   the first release's commands, and setVersion, which needs
+//	                    the support of every member
 //	2  types up to 21   members, moves, seed, recovery
-//	3  types up to 29   proofs: every member answers questions of Confirm; retention;
-//	                    states are agreed on; deletions that can be taken back
+//	3  types up to 29   proofs, retention, state hashes, soft deletion
 //	4  types up to 40   partition entries that expire records and correct append times;
 //	                    system, staged and compacted topics, resizing, zones
 //	5  later types      new commands of queues, groups and holds in partitions
 //
-// A command of a version that the cluster does not have is not proposed. One
-// that is in the log all the same is refused where it is applied; but then no
-// build that does not know it goes on from there.
+// A command is not proposed before the cluster has its version. If one reaches the log anyway,
+// it is rejected at apply, but builds that do not know its type can no longer use the state.
 const (
-	firstVersion = 1 // of every genesis
+	firstVersion = 1 // the version of every new cluster
 
-	// versionOfSnapshots is the version of which every member can take the state as a
-	// whole; before it the log of group 1 is kept.
+	// versionOfSnapshots is the cluster version from which every member can receive snapshots.
+	// Below it, the metadata log is not trimmed.
 	versionOfSnapshots = 2
 
-	// NewestVersion is the highest version of a cluster that this build can be part
-	// of.
+	// NewestVersion is the highest cluster version that this build supports.
 	NewestVersion = 5
 )
 
-// VersionOf returns the highest version of a cluster that a build can be part
-// of whose newest command is this one.
+// VersionOf returns the highest cluster version supported by a build with the given newest
+// command type.
 func VersionOf(newest CommandType) uint64 {
 	switch {
 	case newest >= NewestCommand:
@@ -47,8 +44,8 @@ func VersionOf(newest CommandType) uint64 {
 	return firstVersion
 }
 
-// NewestOf returns the newest command that is proposed in a cluster of a version:
-// as Config.Newest it makes a node one of the release that had that version.
+// NewestOf returns the newest command type proposed at a cluster version. As Config.Newest, it
+// makes a node act like the release of that version.
 func NewestOf(version uint64) CommandType {
 	switch {
 	case version < 2:
@@ -63,9 +60,8 @@ func NewestOf(version uint64) CommandType {
 	return NewestCommand
 }
 
-// needs returns the version that a cluster must have for a command. A recovery
-// raises the version itself: the members that it leaves all run a build that knows
-// it.
+// needs returns the cluster version that c requires. A recovery requires none: it raises the
+// version itself, and all survivors support it.
 func (c CommandType) needs() uint64 {
 	switch {
 	case c <= typeSetVersion || c == typeRecover:
@@ -80,7 +76,7 @@ func (c CommandType) needs() uint64 {
 	return 5
 }
 
-// allowedAt refuses a command to a cluster of a lower version than it needs.
+// allowedAt returns a *ClusterVersionError if c requires a higher cluster version.
 func (c CommandType) allowedAt(version uint64) error {
 	if needs := c.needs(); needs > firstVersion && needs > version {
 		return &ClusterVersionError{Needs: needs, Has: version}
@@ -88,8 +84,7 @@ func (c CommandType) allowedAt(version uint64) error {
 	return nil
 }
 
-// setVersion raises the version of the cluster. Every member has said that it
-// applies what comes with it.
+// setVersion raises the cluster version after every member has announced support for it.
 type setVersion struct{ Version uint64 }
 
 func (setVersion) kind() CommandType            { return typeSetVersion }
@@ -102,8 +97,8 @@ func (c setVersion) check() error {
 	return nil
 }
 
-// apply: a version that this build does not know stops it, as a command does
-// that it does not know. To refuse would be to differ from the builds that know.
+// apply stops the replica on an unsupported version, as for an unknown command. Rejecting it
+// would diverge from the builds that support it.
 func (c setVersion) apply(t *tx) (any, error) {
 	if c.Version > NewestVersion {
 		t.fail(&NewerStateError{"cluster version", c.Version, NewestVersion})
@@ -117,24 +112,24 @@ func (c setVersion) apply(t *tx) (any, error) {
 	return nil, nil
 }
 
-// ClusterVersion returns which commands the cluster may use, as this node knows
-// it (stale; it never goes back). 0: this node has no state yet.
+// ClusterVersion returns the cluster version, or 0 if this node has no state yet. The result
+// may be stale, but never decreases.
 func (s *Store) ClusterVersion() (version uint64) {
 	s.machine.read(func(c *catalog) { version = c.cluster.Version })
 	return version
 }
 
-// NewestApplied returns the newest command that was ever applied, as this node
-// knows it (stale): a build that does not know it cannot take part.
+// NewestApplied returns the newest command type ever applied. A build that does not support it
+// cannot be a member. The result may be stale.
 func (s *Store) NewestApplied() (newest CommandType) {
 	s.machine.read(func(c *catalog) { newest = c.newest })
 	return newest
 }
 
-// SetVersion raises the version of the cluster, for good: from then on no node
-// can be part of it whose VersionOf is lower. The caller has heard from every
-// member, in this leadership, that it can. Of a version that the cluster has it
-// says nil. Only where the metadata is led: else *raftlog.NotLeaderError.
+// SetVersion irreversibly raises the cluster version, which excludes builds with a lower
+// VersionOf. Every member must have announced support to the caller during its current
+// leadership. It returns nil if the cluster already has the version, and
+// *raftlog.NotLeaderError unless this node is the metadata leader.
 func (s *Store) SetVersion(ctx context.Context, version uint64) error {
 	if has := VersionOf(s.config.Newest); version > has {
 		return invalid("Version", version, "%d to %d", firstVersion, has)
@@ -143,12 +138,12 @@ func (s *Store) SetVersion(ctx context.Context, version uint64) error {
 	return err
 }
 
-// allowed refuses a command before its cluster version. A state that is behind
-// refuses what others would not: Retry.
+// allowed checks the cluster version that c requires. The error has the outcome Retry, because
+// the local state may be behind.
 func (s *Store) allowed(c command) error { return s.Require(c.kind().needs()) }
 
-// Require returns nil if the cluster has a version, as this node knows it (stale),
-// or a higher one: else a *ClusterVersionError.
+// Require returns a *ClusterVersionError if the locally known cluster version, which may be
+// stale, is below version.
 func (s *Store) Require(version uint64) error {
 	has := s.ClusterVersion()
 	if version <= firstVersion || version <= has {

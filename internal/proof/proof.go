@@ -1,28 +1,24 @@
-// Package proof is what a call demands that destroys something.
+// Package proof defines the token that destructive operations require.
 //
-// What a node believes may be old, and what a replica of the metadata says may be
-// damaged. So nothing is destroyed because somebody believes that it may be. Who
-// destroys has to bring a Proof: a value that says that something is over which
-// can never begin again.
+// A node's view of the metadata can be stale or corrupt, so it never suffices to destroy data.
+// The caller must present a Proof of one of two permanent facts:
 //
-//	a Proof says                      about                          never
-//	incarnation X is dead             one life of a topic            a name
-//	replica r of group g is removed   one stint of a node in a group a node, a path
+//	claim                             identifies             never
+//	incarnation X is dead             a topic incarnation    a topic name
+//	replica r of group g is removed   a replica ID           a node or a path
 //
-// These ids are never given out twice, and what is over stays over. So a Proof
-// does not expire, however long its holder waits, with one exception: a forced
-// recovery may take back what the part of the log said that it lost. So a Proof
-// says in which recovery epoch it was given, and is void in every other.
+// These IDs are never reused, so a Proof does not expire. The exception is a forced recovery,
+// which can undo the end of the log. A Proof is therefore valid only in the recovery epoch in
+// which it was issued.
 //
 //	package    may
-//	metastore  mint one, when its confirmation succeeded; nobody else
-//	storage    demand one, and compare it with what is to be destroyed
-//	raftlog    demand one, for what the journal says of a replica
-//	others     carry one from metastore to those; they cannot name the type
+//	metastore  mint a proof after confirming the claim; no other package may
+//	storage    require one and compare it with the data to destroy
+//	raftlog    require one before dropping a replica from the journal
+//	others     pass one from metastore to those, without naming the type
 //
-// A test holds the table (internal/suite/deptest). The zero value is no proof of
-// anything, and everybody refuses it. In tests, and in nothing else, prooftest
-// mints.
+// A test in internal/suite/deptest enforces this table. The zero Proof is always rejected.
+// Tests mint proofs with package prooftest.
 package proof
 
 import (
@@ -31,24 +27,24 @@ import (
 	"fmt"
 )
 
-// Kind is what a claim says.
+// Kind is the type of a claim.
 type Kind uint8
 
-// What a claim says. The numbers travel, and are never reused.
+// Kinds of claims. The values are sent on the wire and must never be reused.
 const (
-	DeadIncarnation Kind = 1 // a life of a topic is over
-	RemovedReplica  Kind = 2 // a replica is no part of its group, and never will be again
+	DeadIncarnation Kind = 1 // a topic incarnation was deleted
+	RemovedReplica  Kind = 2 // a replica was permanently removed from its group
 )
 
-// Claim is what somebody wants to have confirmed. The zero value is none.
+// Claim is a statement to be confirmed. The zero value is invalid.
 type Claim struct {
 	Kind        Kind
-	Incarnation [16]byte // of DeadIncarnation, else zero
-	Group       uint64   // of RemovedReplica, else 0
-	Replica     uint64   // of RemovedReplica, else 0
+	Incarnation [16]byte // set only for DeadIncarnation
+	Group       uint64   // set only for RemovedReplica
+	Replica     uint64   // set only for RemovedReplica
 }
 
-// Validate refuses what is no claim.
+// Validate returns an error if c is malformed.
 func (c Claim) Validate() error {
 	id := c.Incarnation != [16]byte{}
 	switch {
@@ -70,7 +66,7 @@ func (c Claim) String() string {
 	return "nothing"
 }
 
-// Proof says that a claim is true. It is a value, which may be copied.
+// Proof certifies that a claim is true. It may be copied.
 type Proof struct {
 	claim   Claim
 	cluster [16]byte
@@ -78,8 +74,8 @@ type Proof struct {
 	minted  bool
 }
 
-// Mint makes a proof: metastore alone calls it, with a claim that was confirmed
-// in this recovery epoch of this cluster.
+// Mint returns a proof of c. Only metastore may call it, after confirming c in the given
+// cluster and recovery epoch.
 func Mint(c Claim, cluster [16]byte, epoch uint64) (Proof, error) {
 	if err := c.Validate(); err != nil {
 		return Proof{}, err
@@ -90,23 +86,23 @@ func Mint(c Claim, cluster [16]byte, epoch uint64) (Proof, error) {
 	return Proof{c, cluster, epoch, true}, nil
 }
 
-// Claim is what the proof says; the zero one of a zero Proof.
+// Claim returns the proven claim, which is zero for the zero Proof.
 func (p Proof) Claim() Claim { return p.claim }
 
-// Epoch is the recovery epoch in which the claim was confirmed.
+// Epoch returns the recovery epoch in which the claim was confirmed.
 func (p Proof) Epoch() uint64 { return p.epoch }
 
 func (p Proof) String() string {
 	return fmt.Sprintf("proof in recovery epoch %d that %v", p.epoch, p.claim)
 }
 
-// ErrRefused is matched by every refusal of a proof. Nothing was destroyed.
+// ErrRefused matches every rejection of a proof. Nothing was destroyed.
 var ErrRefused = errors.New("proof: it does not prove that this may be destroyed")
 
-// IsRefused reports whether an error is the refusal of a proof.
+// IsRefused reports whether err matches ErrRefused.
 func IsRefused(err error) bool { return errors.Is(err, ErrRefused) }
 
-// Error says why a proof was refused. It matches ErrRefused.
+// Error reports why a proof was rejected. It matches ErrRefused.
 type Error struct {
 	Proof  Proof
 	Reason string
@@ -114,11 +110,10 @@ type Error struct {
 
 func (e *Error) Error() string { return fmt.Sprintf("%v: %s (%v)", ErrRefused, e.Reason, e.Proof) }
 
-// Unwrap gives ErrRefused.
+// Unwrap returns ErrRefused.
 func (e *Error) Unwrap() error { return ErrRefused }
 
-// in refuses a proof that nobody minted, or that is of another cluster or
-// another recovery of it.
+// checkScope rejects the zero Proof, and a proof from another cluster or recovery epoch.
 func (p Proof) in(cluster [16]byte, epoch uint64) error {
 	switch {
 	case !p.minted:
@@ -131,8 +126,8 @@ func (p Proof) in(cluster [16]byte, epoch uint64) error {
 	return nil
 }
 
-// DeadIncarnation returns the incarnation that the proof says is dead, in this
-// recovery epoch of this cluster; else an *Error.
+// DeadIncarnation returns the incarnation that p proves dead. It returns an *Error if p proves
+// something else, or is from another cluster or recovery epoch.
 func (p Proof) DeadIncarnation(cluster [16]byte, epoch uint64) ([16]byte, error) {
 	if err := p.in(cluster, epoch); err != nil {
 		return [16]byte{}, err
@@ -143,10 +138,9 @@ func (p Proof) DeadIncarnation(cluster [16]byte, epoch uint64) ([16]byte, error)
 	return p.claim.Incarnation, nil
 }
 
-// Covers returns nil if the proof says that a replica is no more, in this
-// recovery epoch of this cluster: that it was removed from its group, or that its
-// topic's incarnation is dead. Else it returns an *Error. The zero incarnation is
-// none that a proof speaks of.
+// Covers returns nil if p proves, for this cluster and recovery epoch, that the replica was
+// removed from its group or that its topic incarnation is dead. Otherwise it returns an *Error.
+// No proof covers the zero incarnation.
 func (p Proof) Covers(cluster [16]byte, epoch uint64, incarnation [16]byte, group, replica uint64) error {
 	if err := p.in(cluster, epoch); err != nil {
 		return err

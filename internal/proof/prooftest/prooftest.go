@@ -1,5 +1,5 @@
-// Package prooftest mints proofs for tests of those who demand them. A test of
-// internal/suite/deptest keeps it out of everything else.
+// Package prooftest mints proofs for tests. A test in internal/suite/deptest keeps other code
+// from importing it.
 package prooftest
 
 import "github.com/stelelog/stele/internal/proof"
@@ -9,7 +9,7 @@ func Dead(cluster [16]byte, epoch uint64, incarnation [16]byte) proof.Proof {
 	return must(proof.Mint(proof.Claim{Kind: proof.DeadIncarnation, Incarnation: incarnation}, cluster, epoch))
 }
 
-// Removed returns a proof that a replica is no part of its group any more.
+// Removed returns a proof that a replica was removed from its group.
 func Removed(cluster [16]byte, epoch uint64, group, replica uint64) proof.Proof {
 	return must(proof.Mint(proof.Claim{Kind: proof.RemovedReplica, Group: group, Replica: replica}, cluster, epoch))
 }
