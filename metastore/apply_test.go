@@ -128,7 +128,7 @@ func TestCreateTopicRefusals(t *testing.T) {
 	} {
 		v := seeded(t, testGenesis(3))
 		for i, name := range []string{"orders", "leaving", "gone"} {
-			_, err := v.decided(t, createTopic{inc(i + 1), name, TopicConfig{MaxRecordBytes: 1 << 10}}) // of the newest type, which is noted
+			_, err := v.decided(t, createTopic{inc(i + 1), name, TopicConfig{MaxRecordBytes: 1 << 10}}) // has the newest type, which is recorded
 			require.NoError(t, err)
 		}
 		for _, d := range []command{topicDeleting{inc(2)}, topicDeleting{inc(3)}, topicDeleted{inc(3)}} {
@@ -155,13 +155,12 @@ func TestTheLimitsThemselvesAreAllowed(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestAClusterHasALimitOfPartitions: decided where the command is applied, from
-// the state alone, so that all replicas refuse the same one.
+// The partition limit is checked at apply, so all replicas reject the same command.
 //
-// Property: R11 (red: the partitions of other topics did not count; other commands: TestCommandsDoWhatTheModelSays)
+// Property: R11
 func TestAClusterHasALimitOfPartitions(t *testing.T) {
 	v := seeded(t, testGenesis(3))
-	decided := func(c command) (any, error) { // the invariants of so large a state take too long
+	decided := func(c command) (any, error) { // skips the invariants, which are too slow for this state
 		x := newTx(v)
 		value, refusal, err := decide(x, c)
 		require.NoError(t, err)
@@ -187,10 +186,10 @@ func TestAClusterHasALimitOfPartitions(t *testing.T) {
 	}
 }
 
-// TestALimitOfRecordsIsOfACommandOfItsOwn: a build that does not know of it must
-// stop, and all else is written as that build writes it.
+// A record size limit uses a new command type, so that an older build stops instead of ignoring
+// it. Other topics keep the old encoding.
 //
-// Property: C9 (red: the limit was in a command of the older type; real older builds: internal/suite/campaign -story upgrade)
+// Property: C9
 func TestALimitOfRecordsIsOfACommandOfItsOwn(t *testing.T) {
 	v := seeded(t, testGenesis(3))
 	limited := createTopic{inc(1), "small", TopicConfig{MaxRecordBytes: 100}}
@@ -283,7 +282,7 @@ func TestProducers(t *testing.T) {
 		if c.Holds {
 			c.Held = held[0]
 		}
-		for range 2 { // a retry gets the same answer
+		for range 2 { // a retry gets the same result
 			p, err := v.decided(t, c)
 			require.NoError(t, err)
 			require.Equal(t, want, p)
@@ -298,7 +297,7 @@ func TestProducers(t *testing.T) {
 	granted(producer{2, 1}, "billing", a, 0)
 	granted(producer{2, 2}, "billing", a, 1)
 	granted(producer{2, 3}, "billing", b)
-	for _, held := range []uint32{0, 2, 3, 9} { // the one that was replaced, whatever it holds
+	for _, held := range []uint32{0, 2, 3, 9} { // the fenced producer, with any epoch
 		_, err := v.decided(t, allocateProducer{"billing", a, held, true})
 		require.Equal(t, &ProducerFencedError{"billing", held, 3}, err)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
@@ -310,7 +309,7 @@ func TestProducers(t *testing.T) {
 	_, err = v.decided(t, allocateProducer{"other", a, 0, true})
 	require.Error(t, err, "nobody has that name")
 
-	for _, held := range [][]uint32{{math.MaxUint32}, nil} { // epochs are used up: a new id
+	for _, held := range [][]uint32{{math.MaxUint32}, nil} { // epochs are exhausted, so it gets a new ID
 		token := a
 		if held != nil {
 			token = b

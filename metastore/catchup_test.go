@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// stream is one end of a pair of pipes between two nodes.
+// stream is one end of a bidirectional pipe between two nodes.
 type stream struct {
 	*io.PipeReader
 	*io.PipeWriter
@@ -37,7 +37,7 @@ func (s *stream) Close() error {
 
 var errBroken = errors.New("the stream broke")
 
-// OpenStream is the node's metastore.Streamer.
+// OpenStream implements metastore.Streamer.
 func (n *node) OpenStream(ctx context.Context, to raftlog.NodeID, method string) (metastore.Stream, error) {
 	target := n.cluster.node(to)
 	if target == nil || n.cluster.noStreams.Load() {
@@ -55,13 +55,13 @@ func (n *node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 		if err := target.meta.HandleStream(ctx, n.id, method, there); err != nil {
 			cancel()
 		} else {
-			there.CloseWrite() // what was written still arrives
+			there.CloseWrite() // data already written still arrives
 		}
 	}()
 	return here, nil
 }
 
-// fill makes the state some chunks long.
+// fill grows the state to several snapshot chunks.
 func (c *cluster) fill(via raftlog.NodeID, keys int) {
 	c.t.Helper()
 	for i := range keys {
@@ -69,7 +69,7 @@ func (c *cluster) fill(via raftlog.NodeID, keys int) {
 	}
 }
 
-// requireEqualTo checks that a node has the state of another one, and takes part.
+// requireEqualTo checks that two nodes have the same state and are active in the group.
 func (c *cluster) requireEqualTo(a, b raftlog.NodeID, keys int) {
 	c.t.Helper()
 	x, y := c.node(a).meta, c.node(b).meta
@@ -92,8 +92,8 @@ func (c *cluster) requireEqualTo(a, b raftlog.NodeID, keys int) {
 	require.NoError(c.t, x.Failed())
 }
 
-// newJoin has three of four nodes run; the fourth begins empty. That the
-// genesis lists it stands for the change that adds it.
+// newJoin starts three of four nodes. The fourth will start empty. The genesis lists it, which
+// stands in for the configuration change that adds it.
 func newJoin(t *testing.T, seed uint64) *cluster {
 	c := newCluster(t, 4, seed)
 	c.joins = map[raftlog.NodeID]bool{4: true}
@@ -103,11 +103,10 @@ func newJoin(t *testing.T, seed uint64) *cluster {
 	return c
 }
 
-// Property: R32 (red: a node that joined began with a configuration)
-// Property: C6 (red: the name of the database's directory was not synced)
+// An empty replica is unavailable until it has installed a snapshot. It then follows the log
+// and needs no second snapshot.
 //
-// A replica that starts empty says nothing of what it does not know, gets the
-// state as a whole, then follows the log, and needs no second snapshot.
+// Property: R32, C6
 func TestAnEmptyReplicaGetsTheStateThenTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newJoin(t, 1)
@@ -137,15 +136,15 @@ func TestAnEmptyReplicaGetsTheStateThenTheLog(t *testing.T) {
 			c.requireEqualTo(4, 1, 20)
 		}
 		require.Equal(t, 1, opened, "the log leads on")
-		c.crash(1, simfs.Strict) // 4 votes by now
+		c.crash(1, simfs.Strict) // node 4 is a voter by now
 		require.NoError(t, c.node(4).meta.Touch(t.Context()))
 	})
 }
 
-// Property: R24 (red: a replica waited for a sender that was gone; what came of a stream that was cut was thrown away; a broken chunk was taken)
+// An interrupted transfer resumes, an idle or corrupt one is abandoned, and the next leader
+// replaces a dead sender. Callers notice none of it.
 //
-// A stream that is cut goes on; one that falls silent or brings damage is given
-// up; a sender that dies is replaced by the next leader. Nothing of it shows.
+// Property: R24
 func TestSnapshotsThroughBrokenStreams(t *testing.T) {
 	for name, fault := range map[string]func(s *stream, b []byte) (int, error){
 		"cut": func(s *stream, b []byte) (int, error) { s.Close(); return 0, errBroken },
@@ -184,7 +183,7 @@ func TestSnapshotsThroughBrokenStreams(t *testing.T) {
 				c.start(4)
 				c.requireEqualTo(4, 1, 20)
 				require.Less(t, clock.System().Now().Sub(begun), time.Minute)
-				pass(30 * time.Second) // who is silent goes
+				pass(30 * time.Second) // an idle stream times out
 				mu.Lock()
 				defer mu.Unlock()
 				require.Equal(t, 4, tries)
@@ -196,7 +195,7 @@ func TestSnapshotsThroughBrokenStreams(t *testing.T) {
 	}
 }
 
-// through returns the stream with another way to write.
+// through returns s with its Write method replaced.
 func (s *stream) through(write func([]byte) (int, error)) *stream {
 	r, w := io.Pipe()
 	go func() {
@@ -222,7 +221,7 @@ func (s *stream) through(write func([]byte) (int, error)) *stream {
 	return &stream{s.PipeReader, w}
 }
 
-// The sender dies in the middle, and takes the leadership with it.
+// The sender, which is the leader, dies in the middle of a transfer.
 func TestASnapshotsSenderDies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newJoin(t, 3)
@@ -241,17 +240,17 @@ func TestASnapshotsSenderDies(t *testing.T) {
 		}
 		n := c.start(4)
 		sender := <-reached
-		// Without the sender three of four are left, one of them empty: it counts
-		// once it has the state.
+		// Three of four nodes are left. The empty one completes the quorum once it has the
+		// snapshot.
 		c.crash(sender, simfs.Strict)
 		<-n.meta.CaughtUp()
 		c.start(sender)
 		c.requireEqualTo(4, sender, 20)
-		pass(2 * time.Second) // the dead one's last word
+		pass(2 * time.Second) // the dead node's last messages arrive
 	})
 }
 
-// A node that has to discard each snapshot asks for the next less and less often.
+// A node that has to discard each snapshot backs off.
 func TestSnapshotsBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newJoin(t, 3)
@@ -277,9 +276,9 @@ func TestSnapshotsBackOff(t *testing.T) {
 	})
 }
 
-// Property: C6, R24, R31 (red: the state was used before the reset was durable; the log was begun anew without a mark; a mark that the journal named was dropped)
+// The receiving node loses power at every step of a snapshot installation.
 //
-// The node that gets a snapshot loses power at every moment of it.
+// Property: C6, R24, R31
 func TestARestartAtAnyMomentOfASnapshot(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -308,8 +307,8 @@ func TestARestartAtAnyMomentOfASnapshot(t *testing.T) {
 		t.Logf("%d moments", len(images))
 		require.Greater(t, len(images), 5)
 		for i, image := range images {
-			// A leader that heard of the node's later state would be misled by the
-			// earlier one: no disk goes back like that. A new leader knows nothing.
+			// Rewinding the disk would mislead a leader that has seen the node's later state. A
+			// new leader has not.
 			for id := range c.disks {
 				c.crash(id, simfs.Kill)
 			}
@@ -318,7 +317,7 @@ func TestARestartAtAnyMomentOfASnapshot(t *testing.T) {
 				c.start(id)
 			}
 			c.requireEqualTo(4, 1, 10)
-			if i%4 == 0 { // and again, now that it is through
+			if i%4 == 0 { // crash again after the installation
 				c.crash(4, simfs.Strict)
 				c.start(4)
 				c.requireEqualTo(4, 1, 10)
@@ -327,10 +326,10 @@ func TestARestartAtAnyMomentOfASnapshot(t *testing.T) {
 	})
 }
 
-// Property: R24 (red: nothing was trimmed; all of the log was; it was at version 1, too)
+// The log is trimmed from cluster version 2. A follower behind its start gets a snapshot, and
+// one that lags slightly does not.
 //
-// A log that is long begins later, and who was away for all of it gets a
-// snapshot; who was away for a while does not.
+// Property: R24
 func TestAFollowerBehindTheStartOfTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 5)
@@ -362,7 +361,7 @@ func TestAFollowerBehindTheStartOfTheLog(t *testing.T) {
 			require.Equal(t, round != 1, opened > before, "round %d", round)
 			for id := range c.disks {
 				var st raftlog.Status
-				trimmed := func() bool { // beside the entries, in its own time
+				trimmed := func() bool { // trimming is asynchronous
 					st = c.node(id).meta.GroupStatus()
 					return st.LogStart > 1
 				}
@@ -373,7 +372,7 @@ func TestAFollowerBehindTheStartOfTheLog(t *testing.T) {
 				require.LessOrEqual(t, st.LogStart, st.Applied)
 			}
 		}
-		for id := range c.disks { // and all restart over their shorter logs
+		for id := range c.disks { // all nodes restart with their trimmed logs
 			c.crash(id, simfs.Strict)
 		}
 		for id := range c.disks {
@@ -385,9 +384,9 @@ func TestAFollowerBehindTheStartOfTheLog(t *testing.T) {
 	})
 }
 
-// Property: R24 (red: a default of 32 MiB; of 128 MiB)
+// By default, the log is trimmed above 64 MiB, and a quarter of that is kept.
 //
-// Who configures nothing has the log cut past 64 MiB of it, and a quarter of that stays.
+// Property: R24
 func TestTheLogIsCutPast64MiB(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -402,7 +401,7 @@ func TestTheLogIsCutPast64MiB(t *testing.T) {
 			require.Less(t, n, 72<<20, "it was not cut")
 			require.NoError(t, c.node(1).meta.SetSetting(t.Context(), "key", value))
 			if n%(4<<20) == 0 {
-				time.Sleep(10 * time.Second) // the database writes what it holds
+				time.Sleep(10 * time.Second) // let the database flush
 				require.False(t, n < 60<<20 && start() > 1, "it was cut at %d bytes", n)
 			}
 		}
@@ -411,10 +410,10 @@ func TestTheLogIsCutPast64MiB(t *testing.T) {
 	})
 }
 
-// Property: R24 (red: the state was held for ever; no chunk waited)
+// A snapshot stays pinned for a minute after an interrupted transfer, and is sent no faster
+// than SnapshotRate.
 //
-// A state is held for a minute for who lost its stream, and given away no faster
-// than is allowed.
+// Property: R24
 func TestSnapshotsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 4, 6)
@@ -426,7 +425,7 @@ func TestSnapshotsAreBounded(t *testing.T) {
 		c.fill(1, 20)
 		const all = 20 * 16 << 10
 		var mu sync.Mutex
-		var sent []int // of each stream
+		var sent []int // per stream
 		c.streams = func(_ raftlog.NodeID, s *stream) *stream {
 			mu.Lock()
 			defer mu.Unlock()
@@ -454,10 +453,10 @@ func TestSnapshotsAreBounded(t *testing.T) {
 		}
 		broke()
 		pass(50 * time.Second)
-		c.noStreams.Store(false) // the rest is still held
+		c.noStreams.Store(false) // the snapshot is still pinned
 		broke()
 		pass(70 * time.Second)
-		c.noStreams.Store(false) // and now no longer
+		c.noStreams.Store(false) // it has now expired
 		c.requireEqualTo(4, 1, 20)
 		mu.Lock()
 		defer mu.Unlock()

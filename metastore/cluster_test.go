@@ -23,8 +23,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// cluster is nodes with real raft, journals and databases, on simulated disks
-// and a network that takes a millisecond.
+// cluster runs nodes with real raft, journals and databases on simulated disks, over a network
+// with 1 ms latency.
 type cluster struct {
 	t       *testing.T
 	genesis metastore.Genesis
@@ -33,15 +33,15 @@ type cluster struct {
 	nodes map[raftlog.NodeID]*node // running
 	disks map[raftlog.NodeID]*simfs.FS
 
-	away      map[raftlog.NodeID]bool              // cut off from the others
-	joins     map[raftlog.NodeID]bool              // begin empty
-	replicas  map[raftlog.NodeID]raftlog.ReplicaID // of those whose number is not that of the node
-	change    func(*metastore.Config)              // of each node, if set
-	options   func(*raftlog.Config)                // of each node, if set
+	away      map[raftlog.NodeID]bool              // partitioned from the others
+	joins     map[raftlog.NodeID]bool              // start empty
+	replicas  map[raftlog.NodeID]raftlog.ReplicaID // for nodes whose replica ID differs from their node ID
+	change    func(*metastore.Config)              // adjusts each node's store, if set
+	options   func(*raftlog.Config)                // adjusts each node's host, if set
 	arrives   func(to *node, from raftlog.NodeID, class uint8, frame []byte) bool
 	noStreams atomic.Bool
-	noHashes  atomic.Bool                                // nobody answers for the hash of its state
-	streams   func(to raftlog.NodeID, s *stream) *stream // that are opened, if set
+	noHashes  atomic.Bool                                // state hash calls fail
+	streams   func(to raftlog.NodeID, s *stream) *stream // wraps each new stream, if set
 }
 
 type node struct {
@@ -80,7 +80,7 @@ func (c *cluster) start(id raftlog.NodeID) *node {
 	return n
 }
 
-// tryStart opens a node; the error is that of its metadata.
+// tryStart starts a node and returns the error of metastore.Open.
 func (c *cluster) tryStart(id raftlog.NodeID) (*node, error) {
 	c.t.Helper()
 	fs := c.disks[id]
@@ -118,7 +118,7 @@ func (c *cluster) node(id raftlog.NodeID) *node {
 	return c.nodes[id]
 }
 
-// crash stops a node without warning; its disk is as survival leaves it.
+// crash kills a node. survival decides which unsynced data its disk keeps.
 func (c *cluster) crash(id raftlog.NodeID, survival simfs.Survival) {
 	c.mu.Lock()
 	n := c.nodes[id]
@@ -134,7 +134,7 @@ func (c *cluster) crash(id raftlog.NodeID, survival simfs.Survival) {
 	c.disks[id] = image
 }
 
-// Send is the node's raftlog.Sender.
+// Send implements raftlog.Sender.
 func (n *node) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	clock.System().AfterFunc(time.Millisecond, func() {
 		if target := n.cluster.node(to); target != nil && n.cluster.node(n.id) == n && !n.cluster.parts(n.id, to) &&
@@ -144,7 +144,7 @@ func (n *node) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	})
 }
 
-// Call is the node's metastore.Caller.
+// Call implements metastore.Caller.
 func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	target := n.cluster.node(to)
 	if target == nil || n.cluster.parts(n.id, to) || n.cluster.noHashes.Load() && method == metastore.MethodStateHash {
@@ -157,14 +157,14 @@ func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 	return response, err
 }
 
-// parts reports whether nothing goes between two nodes.
+// partitioned reports whether a and b cannot communicate.
 func (c *cluster) parts(a, b raftlog.NodeID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return a != b && (c.away[a] || c.away[b])
 }
 
-// cut takes a node away from the others, or brings it back.
+// isolate partitions a node from the others, or reconnects it.
 func (c *cluster) cut(id raftlog.NodeID, away bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -194,7 +194,7 @@ func TestOneNodeIsACluster(t *testing.T) {
 	})
 }
 
-// Property: R25 (red: Barrier returned at once; pauses and transfers: TestSeeds in internal/suite/sim, of a core that asks no clock)
+// Property: R25
 func TestNothingIsLostOrDoneTwiceThroughCrashes(t *testing.T) {
 	runs := uint64(8)
 	if longtest.Quick() {
@@ -267,8 +267,7 @@ func surviveCrashes(t *testing.T, seed uint64) {
 	}
 }
 
-// changeMembers makes changes where the metadata is led; what comes of them is
-// not looked at here.
+// changeMembers makes membership changes on the leader and ignores their results.
 func (c *cluster) changeMembers(i int) {
 	ctx := c.t.Context()
 	for id := range c.disks {

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// leads waits until a node other than one leads, and returns it.
+// leaderOtherThan waits until a node other than the given one leads, and returns it.
 func (c *cluster) leads(other raftlog.NodeID) *node {
 	for {
 		for id := range c.disks {
@@ -24,11 +24,10 @@ func (c *cluster) leads(other raftlog.NodeID) *node {
 	}
 }
 
-// A leader that is cut off from the others goes on to lead in its own view for a
-// while: it confirms nothing, though what it is asked is true, and the others may
-// have been asked just before. When it is back it does, as a follower.
+// A partitioned leader still considers itself the leader for a while, but confirms nothing,
+// even a true claim that was just confirmed. After reconnecting, it confirms as a follower.
 //
-// Property: X2, X3 (red: Confirm without its barrier)
+// Property: X2, X3
 func TestALeaderThatIsCutOffConfirmsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 31)
@@ -53,7 +52,7 @@ func TestALeaderThatIsCutOffConfirmsNothing(t *testing.T) {
 		require.ErrorAs(t, err, &refused)
 		require.Equal(t, metastore.ConfirmUnread, refused.Reason)
 
-		// The topic comes again meanwhile, in another life.
+		// Meanwhile the topic is recreated with a new incarnation.
 		next := c.leads(old.id)
 		again, err := next.meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: "orders"})
 		require.NoError(t, err)
@@ -70,7 +69,7 @@ func TestALeaderThatIsCutOffConfirmsNothing(t *testing.T) {
 		require.ErrorAs(t, err, &refused)
 		require.Equal(t, metastore.ConfirmNotSo, refused.Reason)
 
-		// One that was just started and still replays knows nothing by itself.
+		// A restarted node that is still replaying does not rely on its own state.
 		c.crash(old.id, simfs.Strict)
 		n := c.start(old.id)
 		_, err = n.meta.Confirm(t.Context(), dead)

@@ -18,9 +18,9 @@ func testQuestion() question {
 	}
 }
 
-// The answers of voters, in the order in which they come.
+// Each case lists the voters' responses in order of arrival. One denial outweighs a majority.
 //
-// Property: X2, R33 (red: hear without its look at the nonce; at the epoch; at the replica; at the index; majority of the incoming voters alone; refusal that let a majority outvote a dissent)
+// Property: X2, R33
 func TestWhatVotersSayDecides(t *testing.T) {
 	type answers []func(*tally)
 	says := func(from raftlog.ReplicaID, s says, changes ...func(*testimony)) func(*tally) {
@@ -39,9 +39,9 @@ func TestWhatVotersSayDecides(t *testing.T) {
 	one := []raftlog.ReplicaID{11}
 	for _, c := range []struct {
 		what             string
-		voters, outgoing []raftlog.ReplicaID // nil: three, none
+		voters, outgoing []raftlog.ReplicaID // nil means three voters and no outgoing ones
 		heard            answers
-		want             ConfirmReason // "": confirmed
+		want             ConfirmReason // "" means confirmed
 	}{
 		{"one voter", one, nil, answers{yes(11)}, ""},
 		{"one voter that is silent", one, nil, answers{misses(11)}, ConfirmNoMajority},
@@ -92,9 +92,7 @@ func TestWhatVotersSayDecides(t *testing.T) {
 	}
 }
 
-// What a replica answers, by what its state is.
-//
-// Property: X2 (red: judge without each of its cases)
+// Property: X2
 func TestWhatAVoterSays(t *testing.T) {
 	good := finding{says: true, cluster: cluster{Epoch: 2}, before: 100, after: 101,
 		conf: raftlog.ConfState{Voters: []raftlog.ReplicaID{13, 12, 11}, Learners: []raftlog.ReplicaID{14}}}
@@ -157,7 +155,7 @@ func TestGoldenConfirm(t *testing.T) {
 	golden(t, "confirm.v3", b.String())
 }
 
-// Property: S11 (red: decoder.count without its bound: 2^40 voters in 40 bytes)
+// Property: S11
 func FuzzConfirm(f *testing.F) {
 	for _, q := range goldenQuestions() {
 		f.Add(q.encode())

@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// atThree raises the cluster to version 3, deletes a topic and returns its
-// incarnation, and that of one that lives.
+// withDeletedTopic raises the cluster to version 3, and returns the incarnations of a deleted
+// and a live topic.
 func (c *fakeCluster) atThree(t *testing.T) (dead, lives raftlog.Incarnation) {
 	t.Helper()
 	dead, lives = inc(70), inc(71)
@@ -33,7 +33,7 @@ func (c *fakeCluster) catchUpAll(t *testing.T) {
 	}
 }
 
-// reconfigure commits a configuration of group 1.
+// reconfigure commits a configuration of the metadata group.
 func (c *fakeCluster) reconfigure(t *testing.T, conf raftlog.ConfState) {
 	t.Helper()
 	c.mu.Lock()
@@ -42,7 +42,7 @@ func (c *fakeCluster) reconfigure(t *testing.T, conf raftlog.ConfState) {
 	c.catchUpAll(t)
 }
 
-// damage changes a node's state behind the log's back.
+// corrupt changes a node's state without a log entry.
 func (n *fakeNode) damage(t *testing.T, f func(*tx)) {
 	t.Helper()
 	m := n.store.machine
@@ -66,7 +66,7 @@ func (n *fakeNode) damage(t *testing.T, f func(*tx)) {
 	}))
 }
 
-// buries damages a state so that a topic that lives is dead in it.
+// forgeDeletion returns a corruption that makes a live topic look deleted.
 func buries(i raftlog.Incarnation, name string) func(*tx) {
 	return func(t *tx) {
 		t.remove(keyIncarnation(tableTopic, i))
@@ -86,10 +86,10 @@ func requireRefused(t *testing.T, want ConfirmReason, p proof.Proof, err error) 
 	return refused
 }
 
-// Every node gets a proof of what is so, with one, two and three voters, and no
-// node of what is not.
+// With one, two or three voters, every node gets a proof of a true claim and none of a false
+// one.
 //
-// Property: X1 (red: Confirm did not look at what the own state says)
+// Property: X1
 func TestWhatIsDeadIsConfirmed(t *testing.T) {
 	for n := 1; n <= 3; n++ {
 		inCluster(t, n, func(t *testing.T, c *fakeCluster) {
@@ -104,8 +104,8 @@ func TestWhatIsDeadIsConfirmed(t *testing.T) {
 				require.Equal(t, IncarnationDead(dead), p.Claim())
 				_, err = p.DeadIncarnation(c.genesis.ClusterID, 0)
 				require.NoError(t, err)
-				// Replica 1 was never given out in this group, and never will be: it is of
-				// another one, which those that destroy compare.
+				// Replica 1 belongs to another group and can never join this one. Users of a
+				// proof compare the group too.
 				p, err = s.Confirm(t.Context(), ReplicaRemoved(group, 1))
 				require.NoError(t, err)
 				require.NoError(t, p.Covers(c.genesis.ClusterID, 0, lives, uint64(group), 1))
@@ -123,10 +123,9 @@ func TestWhatIsDeadIsConfirmed(t *testing.T) {
 	}
 }
 
-// A majority of the voters has to say so from their own states: one that is down
-// is not missed of three, two are; of two, one is.
+// A majority must confirm from its own state: two of three voters, or both of two.
 //
-// Property: X2 (red: ask that took what does not answer for a yes)
+// Property: X2
 func TestVotersThatAreSilentConfirmNothing(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		dead, _ := c.atThree(t)
@@ -166,10 +165,10 @@ func TestVotersThatAreSilentConfirmNothing(t *testing.T) {
 	})
 }
 
-// A voter that lags says nothing, and is no dissent, though by its state the topic
-// lives; when it has caught up within the call's time it counts.
+// A lagging voter does not deny a claim, although its state still has the topic. It counts if
+// it catches up within the timeout.
 //
-// Property: X2 (red: answerQuestion did not wait; judge without its look at the index: a dissent)
+// Property: X2
 func TestAVoterThatLagsIsNoDissent(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		c.nodes[3].set(func(n *fakeNode) { n.hold = true })
@@ -178,7 +177,7 @@ func TestAVoterThatLagsIsNoDissent(t *testing.T) {
 		_, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err, "the others are enough")
 		c.nodes[2].set(func(n *fakeNode) { n.hold = true })
-		// It became true, and was applied here, after what those have.
+		// The claim became true at an index that the other voters have not applied.
 		c.append(createTopic{inc(72), "short", TopicConfig{}}, topicDeleting{inc(72)}, topicDeleted{inc(72)})
 		require.NoError(t, c.nodes[1].catchUp())
 		p, err := s.Confirm(t.Context(), IncarnationDead(inc(72)))
@@ -193,11 +192,10 @@ func TestAVoterThatLagsIsNoDissent(t *testing.T) {
 	})
 }
 
-// A minority whose state is damaged gets nothing destroyed: neither as the leader,
-// whose barrier succeeds, nor as a follower, nor by its word to others. Nor when
-// who knows better is silent.
+// A corrupt minority cannot produce a proof as leader, as follower or by its vote, even if the
+// intact voters are silent.
 //
-// Property: X2, X5 (red: a majority outvoted a dissent; no majority was needed; judge did not look at what the state says)
+// Property: X2, X5
 func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 	for _, leader := range []raftlog.NodeID{1, 2} {
 		inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
@@ -218,7 +216,7 @@ func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 			requireRefused(t, ConfirmNotSo, p, err)
 			require.EqualValues(t, 3, s.ConfirmStats().Refused[ConfirmDissent])
 
-			// The others being cut off, it is alone with its word.
+			// With the others partitioned, it has only its own vote.
 			c.mu.Lock()
 			c.fault = func(raftlog.NodeID, bool) error { return errors.New("the connection broke") }
 			c.mu.Unlock()
@@ -228,7 +226,7 @@ func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 			c.fault = nil
 			c.mu.Unlock()
 
-			// One that denies what is so keeps the bytes.
+			// A voter that denies a true claim prevents destruction.
 			c.nodes[3].damage(t, func(t *tx) { t.remove(keyIncarnation(tableTombstone, dead)) })
 			p, err = c.nodes[2].store.Confirm(t.Context(), IncarnationDead(dead))
 			refused = requireRefused(t, ConfirmDissent, p, err)
@@ -237,10 +235,10 @@ func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 	}
 }
 
-// While the group has two configurations both have to agree; an answer by another
-// one counts for nothing, and a learner may ask and does not count.
+// A joint configuration needs both majorities, and a vote under another configuration is
+// ignored. A learner may call Confirm, but its vote does not count.
 //
-// Property: X2, R30 (red: the question without the outgoing voters; judge without its look at the voters)
+// Property: X2, R30
 func TestConfirmWhileVotersChange(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		dead, lives := c.atThree(t)
@@ -265,7 +263,7 @@ func TestConfirmWhileVotersChange(t *testing.T) {
 		_, err = s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err)
 
-		// A learner asks; its own word, and that of another learner, is not counted.
+		// A learner calls Confirm. Neither its vote nor another learner's counts.
 		c.reconfigure(t, raftlog.ConfState{Voters: []raftlog.ReplicaID{12}, Learners: []raftlog.ReplicaID{11, 13}})
 		_, err = s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err)
@@ -277,7 +275,7 @@ func TestConfirmWhileVotersChange(t *testing.T) {
 		p, err = s.Confirm(t.Context(), IncarnationDead(lives))
 		requireRefused(t, ConfirmDissent, p, err)
 
-		// The voters change between the question and the answer.
+		// The voters change between request and response.
 		c.reconfigure(t, raftlog.ConfState{Voters: []raftlog.ReplicaID{11, 12}})
 		c.mu.Lock()
 		c.fault = func(to raftlog.NodeID, handled bool) error {
@@ -301,9 +299,9 @@ func TestConfirmWhileVotersChange(t *testing.T) {
 	})
 }
 
-// What comes in place of an answer, or late, or from another epoch, is none.
+// Malformed, late and wrong-epoch responses do not count.
 //
-// Property: X2, R33 (red: hear without its look at the nonce, at the epoch, at the replica, at the index; decodeTestimony that took what is left over)
+// Property: X2, R33
 func TestAnswersThatAreNoneConfirmNothing(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
 		dead, _ := c.atThree(t)
@@ -343,9 +341,9 @@ func TestAnswersThatAreNoneConfirmNothing(t *testing.T) {
 	})
 }
 
-// Without a linearizable read nothing is asked, whatever the states say.
+// Without a linearizable read, no voter is polled.
 //
-// Property: X2, X3 (red: Confirm without its barrier)
+// Property: X2, X3
 func TestNoProofWithoutALinearizableRead(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		dead, _ := c.atThree(t)
@@ -359,7 +357,7 @@ func TestNoProofWithoutALinearizableRead(t *testing.T) {
 		requireRefused(t, ConfirmUnread, p, err)
 		require.ErrorIs(t, err, context.Canceled)
 
-		// It waits until what it answers from is as new as the read.
+		// Confirm waits until the local state has reached the read index.
 		c.elect(2)
 		n := c.nodes[1]
 		n.set(func(n *fakeNode) { n.hold = true })
@@ -379,10 +377,9 @@ func TestNoProofWithoutALinearizableRead(t *testing.T) {
 	})
 }
 
-// After a forced recovery nothing is confirmed until a person says so; what was
-// confirmed before counts no more.
+// After a forced recovery, nothing is confirmed until EndHold, and earlier proofs are invalid.
 //
-// Property: X2, R33 (red: examine without held; judge without held; a tally that overheard it; the epoch of the genesis in the proof)
+// Property: X2, R33
 func TestNoProofWhileDestructionIsHeld(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
 		dead, _ := c.atThree(t)
@@ -393,7 +390,7 @@ func TestNoProofWhileDestructionIsHeld(t *testing.T) {
 		c.catchUpAll(t)
 		p, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		requireRefused(t, ConfirmHeld, p, err)
-		// One whose state lost the hold cannot go past those that know of it.
+		// A node whose state has lost the hold is blocked by the voters that have it.
 		c.nodes[1].damage(t, func(t *tx) { t.remove(keyRecovery(1)) })
 		p, err = s.Confirm(t.Context(), IncarnationDead(dead))
 		requireRefused(t, ConfirmHeld, p, err)
@@ -422,7 +419,7 @@ func TestConfirmNeedsMembersThatCanBeAsked(t *testing.T) {
 			require.ErrorAs(t, err, &invalid)
 		}
 	})
-	// An older release takes part in version 2.
+	// A version 2 cluster may have members of an older release.
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1)
 		n := c.startWith(1, simfs.New(1), func(n *fakeNode) { n.newest = NewestOf(2) })

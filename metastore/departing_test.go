@@ -10,11 +10,11 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// TestAMarkIsOfItsJudgement: a member was judged to have answered all; then it stays
-// after all, takes records in, and drains again. What was judged before does not mark
-// it, whoever leads, and whatever the judge knows of it by then.
+// The leader decides that a member has drained. The member then stays, accepts records and
+// drains again. The earlier decision must not mark it as leaving, whichever node leads and
+// whatever it has applied.
 //
-// Property: D1 (red: Departures not compared; those under way not counted; proposed in any term; taken in from another node)
+// Property: D1
 func TestAMarkIsOfItsJudgement(t *testing.T) {
 	nonce := raftlog.Nonce{3}
 	back := []command{setDeparture{3, nonce, Stays}, setDeparture{3, nonce, Drains}}

@@ -15,22 +15,21 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// member is a node. Its network is a function call; a real one is in package
-// transport.
+// member is a node whose network is a function call. Package transport has a real network.
 type member struct {
 	id    raftlog.NodeID
 	peers map[raftlog.NodeID]*member
 	store *storage.Store
 	host  *raftlog.Host
-	meta  atomic.Pointer[metastore.Store] // nil until it is open: others may call before
+	meta  atomic.Pointer[metastore.Store] // nil until open; other nodes may call earlier
 }
 
-// Send makes the member a raftlog.Sender.
+// Send implements raftlog.Sender.
 func (m *member) Send(to raftlog.NodeID, _ uint8, frame []byte) {
 	m.peers[to].host.HandleFrame(m.id, frame)
 }
 
-// Call makes the member a metastore.Caller.
+// Call implements metastore.Caller.
 func (m *member) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	meta := m.peers[to].meta.Load()
 	if meta == nil {
@@ -65,8 +64,8 @@ func (m *member) close(ctx context.Context) {
 	_ = m.store.Close()
 }
 
-// Three nodes agree on what topics there are and which node holds what. One
-// makes a topic, another one reads it.
+// This example replicates topics and replica assignments across three nodes. One node creates a
+// topic, and the others read it.
 func Example() {
 	check := func(err error) {
 		if err != nil {
@@ -78,7 +77,7 @@ func Example() {
 	check(err)
 	defer os.RemoveAll(dir)
 
-	// The genesis is the same on every node; package membership agrees on one.
+	// Every node needs the same genesis. In a real cluster, package membership provides it.
 	genesis := metastore.Genesis{ClusterID: raftlog.ClusterID{1}}
 	members := map[raftlog.NodeID]*member{}
 	for id := raftlog.NodeID(1); id <= 3; id++ {
@@ -94,7 +93,7 @@ func Example() {
 		defer m.close(ctx)
 	}
 	for _, m := range members {
-		<-m.meta.Load().CaughtUp() // nothing is answered from a state that may be old
+		<-m.meta.Load().CaughtUp() // wait until the local state is current
 	}
 
 	_, err = members[1].meta.Load().CreateTopic(ctx, metastore.TopicSpec{
@@ -105,8 +104,8 @@ func Example() {
 	check(err)
 	fmt.Println(topic.Name, topic.State, "with", len(topic.Partitions), "partitions")
 	third := members[3].meta.Load()
-	check(third.Barrier(ctx))             // what was acknowledged anywhere is applied here
-	mine, err := third.ListAssignments(3) // from memory
+	check(third.Barrier(ctx))             // wait until all acknowledged changes are applied locally
+	mine, err := third.ListAssignments(3) // served from memory
 	check(err)
 	fmt.Println("node 3 has to hold", len(mine), "replicas")
 	// Output:

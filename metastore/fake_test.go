@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// testGenesis has n members with node ids 1..n and replica ids 11..10+n.
+// testGenesis returns a genesis of n members with node IDs 1..n and replica IDs 11..10+n.
 func testGenesis(n int) Genesis {
 	g := Genesis{ClusterID: raftlog.ClusterID{0xc1}}
 	for i := 1; i <= n; i++ {
@@ -39,8 +39,7 @@ func inc(n int) (i raftlog.Incarnation) {
 	return i
 }
 
-// memView is a state in memory: what decisions run over when no database is
-// needed.
+// memView is an in-memory state, for applying commands without a database.
 type memView map[string][]byte
 
 func (v memView) get(key []byte) ([]byte, error) { return v[string(key)], nil }
@@ -66,7 +65,7 @@ func (v memView) commit(t *tx) {
 	}
 }
 
-// decided applies one command to the state and checks every invariant.
+// exec applies one command to the state and checks all invariants.
 func (v memView) decided(t *testing.T, c command) (any, error) {
 	t.Helper()
 	x := newTx(v)
@@ -84,7 +83,7 @@ func seeded(t *testing.T, g Genesis) memView {
 	return v
 }
 
-// stateHash is equal for equal states, applied index included.
+// stateHash hashes a state, including its applied index.
 func stateHash(v view) ([32]byte, error) {
 	h := sha256.New()
 	err := dump(v, func(key, value []byte) error {
@@ -107,7 +106,7 @@ func (m *machine) hash(t *testing.T) (sum [32]byte) {
 	return sum
 }
 
-// requireCatalog checks that what reads see is what is in the database.
+// requireCatalog checks that the catalog matches the database.
 func (m *machine) requireCatalog(t *testing.T) {
 	t.Helper()
 	var want *catalog
@@ -118,7 +117,7 @@ func (m *machine) requireCatalog(t *testing.T) {
 	m.read(func(c *catalog) { require.Equal(t, want, c) })
 }
 
-// reopened opens a machine as a store does whose log began with a reset.
+// reopened opens a machine as Open does when the log started with the given reset.
 func reopened(t *testing.T, fs storage.FS, g Genesis, reset uint64) (*machine, error) {
 	t.Helper()
 	db, err := openDatabase(t.Context(), fs, "db", zap.NewNop())
@@ -130,7 +129,7 @@ func reopened(t *testing.T, fs storage.FS, g Genesis, reset uint64) (*machine, e
 	return m, m.seed(g)
 }
 
-// openTestMachine opens a machine on fs, with its genesis.
+// openTestMachine opens a machine on fs and applies the genesis.
 func openTestMachine(fs storage.FS, g Genesis) (*machine, error) {
 	db, err := openDatabase(context.Background(), fs, "db", zap.NewNop())
 	if err != nil {
@@ -153,13 +152,13 @@ func mustOpenMachine(t *testing.T, fs storage.FS, g Genesis) *machine {
 	return m
 }
 
-// atTwo raises the version of a state's cluster to 2.
+// atVersion2 raises the cluster version to 2.
 func (v memView) atTwo(t *testing.T) memView {
 	t.Helper()
 	return v.at(t, 2)
 }
 
-// at raises the version of a state's cluster.
+// atVersion raises the cluster version.
 func (v memView) at(t *testing.T, version uint64) memView {
 	t.Helper()
 	_, err := v.decided(t, setVersion{version})
@@ -167,8 +166,7 @@ func (v memView) at(t *testing.T, version uint64) memView {
 	return v
 }
 
-// configured makes the configuration of the metadata group what the state was
-// applied with.
+// configured sets the raft configuration recorded in the state.
 func (v memView) configured(t *testing.T, c raftlog.ConfState) {
 	t.Helper()
 	x := newTx(v)
@@ -178,8 +176,8 @@ func (v memView) configured(t *testing.T, c raftlog.ConfState) {
 	v["a"] = at.encode()
 }
 
-// script makes a log of n entries of all kinds, most of which do something. That
-// of an even seed is of a cluster that is brought to version 2 on the way.
+// script generates a log of n entries of all kinds, most of which have an effect. With an even
+// seed, the log also raises the cluster to version 2.
 func script(seed uint64, members, n int) []raftlog.Entry {
 	r := rand.New(rand.NewPCG(seed, 7))
 	entries := make([]raftlog.Entry, n)
@@ -233,7 +231,7 @@ func randomCommand(r *rand.Rand, members int) command {
 	return noop{}
 }
 
-// randomMemberCommand is one of version 2 that mostly fits the state.
+// randomMemberCommand returns a version 2 command that is usually valid in state.
 func randomMemberCommand(r *rand.Rand, state memView) command {
 	c, err := loadCatalog(state)
 	if err != nil {
@@ -273,33 +271,31 @@ func randomMemberCommand(r *rand.Rand, state memView) command {
 	return randomCommand(r, 3)
 }
 
-// fakeCluster is a log that all nodes share: a stand-in for raft whose leader,
-// and what goes wrong, the test decides.
+// fakeCluster replaces raft with a shared log. The test chooses the leader and the faults.
 type fakeCluster struct {
 	t       *testing.T
 	genesis Genesis
 
 	mu      sync.Mutex
-	entries []raftlog.Entry // from index 2 on
-	leader  raftlog.NodeID  // 0: none
+	entries []raftlog.Entry // starting at index 2
+	leader  raftlog.NodeID  // 0 if there is none
 	term    raftlog.Term
 	nodes   map[raftlog.NodeID]*fakeNode
-	silent  raftlog.NodeID // gives no answer to calls
-	// fault, if set, may end a call between nodes before or after it was
-	// handled.
+	silent  raftlog.NodeID // does not respond to calls
+	// fault, if set, can fail a call before or after it is handled.
 	fault func(to raftlog.NodeID, handled bool) error
-	// tamper, if set, changes the answer to a call.
+	// tamper, if set, modifies the response to a call.
 	tamper func(to raftlog.NodeID, response []byte) []byte
 }
 
-// fakeNode is one node: its group, its caller and its store.
+// fakeNode is a store together with its fake group and Caller.
 type fakeNode struct {
 	cluster *fakeCluster
 	member  Member
 	store   *Store
 	options raftlog.GroupOptions
-	clock   clock.Clock // nil: the machine's
-	newest  CommandType // 0: of this build
+	clock   clock.Clock // nil means the system clock
+	newest  CommandType // 0 means NewestCommand
 
 	applying sync.Mutex
 
@@ -307,14 +303,14 @@ type fakeNode struct {
 	applied raftlog.Index
 	results map[raftlog.Index]raftlog.Result
 	hold    bool          // applies nothing
-	early   bool          // a read is answered before its index is applied
-	late    bool          // a proposal is answered when it is applied, also while nothing is
-	role    raftlog.Role  // 0: what the cluster says
-	failed  error         // why the group takes no part any more
-	lose    int           // proposals to lose: unknown outcome
-	drop    int           // proposals to refuse: overloaded
-	moved   chan struct{} // closed when applied moves
-	reads   int           // rounds asked for
+	early   bool          // ReadIndex returns before its index is applied
+	late    bool          // a proposal completes only when applied, even while hold is set
+	role    raftlog.Role  // overrides the role if nonzero
+	failed  error         // the group's failure
+	lose    int           // number of proposals to fail with an unknown outcome
+	drop    int           // number of proposals to reject as overloaded
+	moved   chan struct{} // closed when applied advances
+	reads   int           // number of ReadIndex calls
 	peers   map[raftlog.ReplicaID]raftlog.NodeID
 }
 
@@ -330,8 +326,7 @@ func (c *fakeCluster) start(node raftlog.NodeID, fs *simfs.FS) *fakeNode {
 	return c.startWith(node, fs, func(*fakeNode) {})
 }
 
-// startHeld opens a store that is given nothing to apply, and whose reads are
-// answered before it has.
+// startHeld opens a store that applies no entries, but whose ReadIndex calls succeed.
 func (c *fakeCluster) startHeld(node raftlog.NodeID, fs *simfs.FS) *fakeNode {
 	c.t.Helper()
 	return c.startWith(node, fs, func(n *fakeNode) { n.hold, n.early = true, true })
@@ -370,7 +365,7 @@ func (c *fakeCluster) close() {
 	}
 }
 
-// elect makes a node the leader of the next term; 0: there is none.
+// elect starts a new term led by node, or without a leader if node is 0.
 func (c *fakeCluster) elect(node raftlog.NodeID) {
 	c.mu.Lock()
 	c.term++
@@ -386,14 +381,14 @@ func (c *fakeCluster) elect(node raftlog.NodeID) {
 	}
 }
 
-// silence makes a node give no answers, 0: all do.
+// silence makes node ignore calls. Zero restores all nodes.
 func (c *fakeCluster) silence(node raftlog.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.silent = node
 }
 
-// append commits entries behind everybody's back.
+// append commits entries directly to the shared log.
 func (c *fakeCluster) append(commands ...command) {
 	c.mu.Lock()
 	for _, cmd := range commands {
@@ -408,7 +403,7 @@ func (c *fakeCluster) last() raftlog.Index {
 	return raftlog.Index(len(c.entries)) + 1
 }
 
-// catchUp applies what is committed, up to limit if one is given.
+// catchUp applies committed entries, up to limit if given.
 func (n *fakeNode) catchUp(limit ...raftlog.Index) error {
 	n.applying.Lock()
 	defer n.applying.Unlock()
@@ -448,7 +443,7 @@ func (n *fakeNode) set(f func(*fakeNode)) {
 	n.catchUp()
 }
 
-// failGroup takes the replica out of its group.
+// failGroup fails the node's raft replica.
 func (n *fakeNode) failGroup(err error) {
 	n.set(func(n *fakeNode) { n.failed, n.hold = err, true })
 	n.options.OnStatus(n.Status())
@@ -574,7 +569,7 @@ func (n *fakeNode) State(context.Context) (st raftlog.ReplicaState, err error) {
 
 func (n *fakeNode) TrimLog(raftlog.Index, int64, int64) error { return nil }
 
-// Call is the node's Caller: it reaches the other stores directly.
+// Call implements Caller by calling the other stores directly.
 func (n *fakeNode) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	c := n.cluster
 	c.mu.Lock()

@@ -17,20 +17,20 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// fatalChild names the environment variable with the fault of a child process.
+// fatalChild is the environment variable that selects a child process's fault.
 const fatalChild = "STELE_METASTORE_FATAL"
 
-// A database that Pebble gave up leaves goroutines behind, for good. So each
-// fault has a process of its own, which shows that it lives on.
+// A failed Pebble database leaks goroutines, so each fault runs in a child process, which must
+// survive it.
 //
-// Property: L1 (red: Fatalf exited as Pebble's own logger does; start waited for its goroutine; failed writes returned to Pebble; raft's panics are in raftlog)
+// Property: L1
 func TestPebblesFatalErrorsFailTheStoreAlone(t *testing.T) {
 	for _, fault := range []string{"write", "sync", "create", "manifest", "table", "corruption"} {
 		t.Run(fault, func(t *testing.T) { inChild(t, "TestFatalChild", fault) })
 	}
 }
 
-// inChild runs a test in a process of its own, which has to say that it is alive.
+// inChild runs a test in a child process, which must report that it survived.
 func inChild(t *testing.T, test, fault string) {
 	cmd := exec.Command(os.Args[0], "-test.run=^"+test+"$", "-test.v", "-test.timeout=5m")
 	cmd.Env = append(os.Environ(), fatalChild+"="+fault)
@@ -105,7 +105,7 @@ func TestFatalChild(t *testing.T) {
 	fmt.Println("alive")
 }
 
-// reopenDamaged closes a node, damages its tables, and opens it again.
+// reopenDamaged closes a node, corrupts its tables and reopens it.
 func reopenDamaged(t *testing.T, c *fakeCluster, n *fakeNode, fs *simfs.FS) (*fakeNode, *simfs.FS) {
 	big := strings.Repeat("x", maxSettingValue/2)
 	for i := range 100 {
@@ -133,17 +133,17 @@ func reopenDamaged(t *testing.T, c *fakeCluster, n *fakeNode, fs *simfs.FS) (*fa
 	return n, fs
 }
 
-// canceled is a context that has ended.
+// canceled returns a canceled context.
 func canceled(t *testing.T) context.Context {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	return ctx
 }
 
-// A call that the failure of the database ends leaves its work behind, which goes on.
-// That they share nothing is for the race detector to see.
+// When the database fails, a call returns while its goroutine keeps running. The race detector
+// checks that they share no data.
 //
-// Property: L1 (red: the work wrote the results of its caller, with -race)
+// Property: L1
 func TestACallThatAFailureEndsSharesNothingWithItsWork(t *testing.T) {
 	if os.Getenv(fatalChild) == "" {
 		inChild(t, t.Name(), "any")

@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// golden compares with a file of testdata; -rewrite writes it.
+// golden compares got with a file in testdata, or updates the file with -rewrite.
 func golden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
@@ -85,8 +85,7 @@ func goldenCommands() []command {
 	}
 }
 
-// movedPartition is one whose first move is over and whose second one is under
-// way.
+// movedPartition returns a partition with one finished move and one in progress.
 func movedPartition() Partition {
 	return Partition{
 		Index: 3, Group: 7, Replicas: []Assignment{{14, 1}, {300, 4}}, Generation: 3,
@@ -172,7 +171,7 @@ func TestGoldenAnswers(t *testing.T) {
 	golden(t, "answers.v1", b.String())
 }
 
-// requireSameError checks that an error is the same after it travelled.
+// requireSameError checks that an error survived encoding and decoding.
 func requireSameError(t *testing.T, want, got error) {
 	t.Helper()
 	if want == nil {
@@ -188,7 +187,7 @@ func requireSameError(t *testing.T, want, got error) {
 	}
 }
 
-// TestEveryErrorTravels: all codes have a golden form, or an older one.
+// Every error code must appear in the golden responses.
 func TestEveryErrorTravels(t *testing.T) {
 	seen := map[byte]bool{codeOther: true, codeTopicNotFound: true, codeTopicDeleting: true, codeMemberNotFound: true}
 	for _, a := range goldenAnswers() {
@@ -201,7 +200,7 @@ func TestEveryErrorTravels(t *testing.T) {
 	}
 }
 
-// goldenState is a state that has keys of every table.
+// goldenState returns a state with keys in every table.
 func goldenState(t *testing.T) memView {
 	v := seeded(t, testGenesis(2))
 	for _, c := range []command{
@@ -215,7 +214,7 @@ func goldenState(t *testing.T) memView {
 	return v
 }
 
-// goldenStateOfTwo is a state of version 2 that has keys of every table.
+// goldenStateV2 returns a version 2 state with keys in every table.
 func goldenStateOfTwo(t *testing.T) memView {
 	v := goldenState(t)
 	for _, c := range []command{
@@ -241,8 +240,8 @@ func goldenStateOfTwo(t *testing.T) memView {
 	return v
 }
 
-// goldenStateOfThree is a state of version 3 with topics that were deleted with a
-// grace, and a member that leaves by force.
+// goldenStateV3 returns a version 3 state with soft-deleted topics and a member that leaves by
+// force.
 func goldenStateOfThree(t *testing.T) memView {
 	v := goldenState(t)
 	v.do(t, setVersion{3}, createTopic{inc(3), "back", TopicConfig{}}, createTopic{inc(4), "ends", TopicConfig{}},
@@ -253,7 +252,7 @@ func goldenStateOfThree(t *testing.T) memView {
 	return v
 }
 
-// TestGoldenState: a state of version 1 is what the first release makes of it.
+// A version 1 state must match what the first release writes.
 func TestGoldenState(t *testing.T) {
 	for name, of := range map[string]struct {
 		state  memView
@@ -297,10 +296,10 @@ func TestGoldenSnapshot(t *testing.T) {
 	require.Equal(t, v, got)
 }
 
-// huge is a count of 2^40 items.
+// huge is the varint encoding of 2^40.
 var huge = []byte{0x80, 0x80, 0x80, 0x80, 0x80, 0x20}
 
-// Property: S11 (red: decoder.count without its bound: 2^40 members in 30 bytes)
+// Property: S11
 func FuzzCommand(f *testing.F) {
 	for _, c := range goldenCommands() {
 		f.Add(encodeCommand(c))
@@ -318,7 +317,7 @@ func FuzzCommand(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: as of FuzzCommand, in a topic's partitions)
+// Property: S11
 func FuzzAnswer(f *testing.F) {
 	for _, a := range goldenAnswers() {
 		f.Add(encodeAnswer(a))
@@ -338,7 +337,9 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: chunkReader made a buffer of the length that a chunk claims)
+// A chunk's claimed length must not determine the allocation.
+//
+// Property: S11
 func TestASnapshotChunkCostsWhatItBrings(t *testing.T) {
 	input := make([]byte, 40)
 	binary.BigEndian.PutUint32(input, maxChunk)
@@ -350,7 +351,7 @@ func TestASnapshotChunkCostsWhatItBrings(t *testing.T) {
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(maxChunk/4))
 }
 
-// Property: S11 (red: chunkReader took a chunk without a kind)
+// Property: S11
 func FuzzSnapshot(f *testing.F) {
 	var b bytes.Buffer
 	v := memView{"n1": []byte("x"), "n2": nil}
@@ -377,7 +378,7 @@ func FuzzSnapshot(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: as of FuzzCommand, in a partition's replicas)
+// Property: S11
 func FuzzRecords(f *testing.F) {
 	f.Add(byte(0), applied{5, 1, raftlog.ConfState{Voters: []raftlog.ReplicaID{1, 2}}}.encode())
 	f.Add(byte(0), append([]byte{5, 1}, huge...))

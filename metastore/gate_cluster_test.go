@@ -16,17 +16,17 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// sluice is what lies between a node that was restarted and the others. Nothing passes
-// but what the test lets through.
+// frameFilter sits between a restarted node and the others, and holds back frames until the
+// test releases them.
 type sluice struct {
 	mu      sync.Mutex
-	reads   bool // the node's reads reach the leader
-	entries bool // so do entries, at any pace
+	reads   bool // ReadIndex requests reach the leader
+	entries bool // entries pass freely
 	held    [][]byte
 	from    []raftlog.NodeID
 }
 
-// arrives decides about a frame to or from node 3.
+// arrives reports whether to deliver a frame to or from node 3.
 func (s *sluice) arrives(to *node, from raftlog.NodeID, class uint8, frame []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -34,17 +34,17 @@ func (s *sluice) arrives(to *node, from raftlog.NodeID, class uint8, frame []byt
 	case s.entries || to.id != 3 && from != 3:
 		return true
 	case class == raftlog.ClassControl && to.id == 3:
-		return true // heartbeats, and answers to reads
+		return true // heartbeats and ReadIndex responses
 	case class == raftlog.ClassControl:
 		return s.reads
 	case to.id == 3: // entries
 		s.held, s.from = append(s.held, slices.Clone(frame)), append(s.from, from)
 		return false
 	}
-	return true // what node 3 says of entries
+	return true // node 3's append responses
 }
 
-// release lets the oldest frame through that waits, and reports whether there was one.
+// release delivers the oldest held frame and reports whether there was one.
 func (s *sluice) release(n *node) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,13 +62,12 @@ func (s *sluice) set(change func(s *sluice)) {
 	change(s)
 }
 
-// The steps of the real thing, one by one: after a restart first only heartbeats
-// arrive, whose commit is no more than what the leader knows the node to have; then its
-// reads are confirmed, so that it knows how far it has to come; then entries arrive, a
-// message at a time, each of which is applied, with commit and applied equal, before
-// the next. Nothing about assignments is answered until the last one is applied.
+// This test steps a restarted node through real raft. First only heartbeats arrive, whose
+// commit index is capped at the node's match index. Then ReadIndex succeeds. Then entries
+// arrive one message at a time, with applied equal to commit after each. Assignments must stay
+// unavailable until the last one is applied.
 //
-// Property: C1, C2, C3 (red: a known leader counted as a confirmed round; the commit that this node knows taken for the round's index)
+// Property: C1, C2, C3
 func TestTheGateAtEachStepOfARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 5)
@@ -84,7 +83,7 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 		<-c.node(3).meta.CaughtUp()
 		pass(time.Second)
 		c.crash(3, simfs.Strict)
-		for i := range 30 { // of which a message holds four
+		for i := range 30 { // four fit in one message
 			name := fmt.Sprint(strings.Repeat("a", 170), i)
 			_, err = lead.meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: name, Config: metastore.TopicConfig{Replicas: 3}})
 			require.NoError(t, err)
@@ -108,7 +107,7 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 			_, err = n.meta.GetAssignment("before", 0)
 			require.ErrorIs(t, err, metastore.ErrUnavailable)
 		}
-		for range 8 { // heartbeats, and no more
+		for range 8 { // only heartbeats
 			pass(time.Second)
 			require.NotZero(t, n.meta.GroupStatus().Leader)
 			require.NotZero(t, applied())
@@ -128,7 +127,7 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 			}
 			pass(100 * time.Millisecond)
 			if at == applied() {
-				continue // the leader looked for the place to begin
+				continue // the leader was probing for the match index
 			}
 			at = applied()
 			require.Less(t, at, last)

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// requireShut checks that nothing about assignments is answered.
+// requireClosed checks that assignment lookups are unavailable.
 func (n *fakeNode) requireShut(t *testing.T) {
 	t.Helper()
 	synctest.Wait()
@@ -44,13 +44,13 @@ func (n *fakeNode) requireOpen(t *testing.T) {
 	require.ErrorIs(t, err, ErrTopicNotFound)
 }
 
-// pass lets virtual time go by.
+// advance lets virtual time pass.
 func pass(d time.Duration) {
 	<-clock.System().NewTimer(d).C()
 	synctest.Wait()
 }
 
-// Property: C1, C7 (red: ListAssignments without its look at the gate)
+// Property: C1, C7
 func TestAssignmentsAreUnavailableUntilCaughtUpOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)
@@ -63,8 +63,7 @@ func TestAssignmentsAreUnavailableUntilCaughtUpOnce(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, orders.Partitions[2], got.Partition)
 
-		// Node 3 restarts over what it had, with 30 entries to come in which the
-		// topic is deleted and made again.
+		// Node 3 restarts 30 entries behind. They delete and recreate the topic.
 		fs := old.store.config.FS.(*simfs.FS)
 		require.NoError(t, old.store.Close())
 		c.append(topicDeleting{orders.Incarnation}, topicDeleted{orders.Incarnation})
@@ -80,7 +79,7 @@ func TestAssignmentsAreUnavailableUntilCaughtUpOnce(t *testing.T) {
 		n.set(func(n *fakeNode) { n.hold = true })
 		c.elect(1)
 		for at := n.applied; at < c.last(); at++ {
-			n.catchUp(at) // a leader is there, and the replay is at every stage once
+			n.catchUp(at) // with a leader, check every stage of the replay
 			n.requireShut(t)
 		}
 		n.catchUp(c.last())
@@ -90,7 +89,7 @@ func TestAssignmentsAreUnavailableUntilCaughtUpOnce(t *testing.T) {
 		require.Len(t, all, 1)
 		require.Equal(t, inc(7), all[0].Topic.Incarnation)
 
-		// It latches: without a leader, and behind again.
+		// The gate stays open without a leader, and when the node falls behind again.
 		n.set(func(n *fakeNode) { n.hold = true })
 		c.elect(0)
 		pass(time.Hour)
@@ -98,13 +97,13 @@ func TestAssignmentsAreUnavailableUntilCaughtUpOnce(t *testing.T) {
 	})
 }
 
-// Property: C2 (red: a known leader counted as a confirmed round)
+// Property: C2
 func TestALeaderInViewIsNotCaughtUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)
 		n := c.start(2, simfs.New(2))
 		n.set(func(n *fakeNode) { n.hold = true })
-		c.elect(1) // heard of by a heartbeat; reads of node 2 get no further
+		c.elect(1) // known from a heartbeat; node 2's reads do not reach it
 		for range 50 {
 			pass(time.Second)
 			n.requireShut(t)
@@ -115,7 +114,7 @@ func TestALeaderInViewIsNotCaughtUp(t *testing.T) {
 	})
 }
 
-// Property: C3 (red: RoundIndex taken from what was applied here)
+// Property: C3
 func TestCatchingUpInBatchesDoesNotOpenEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)
@@ -128,7 +127,7 @@ func TestCatchingUpInBatchesDoesNotOpenEarly(t *testing.T) {
 		n := c.startHeld(2, fs)
 		require.Less(t, n.applied+100, c.last())
 		for at := n.applied + 10; at < c.last(); at += 10 {
-			n.catchUp(at) // all that this node's raft has heard of is applied
+			n.catchUp(at) // everything that the local raft has received is applied
 			pass(time.Second)
 			n.requireShut(t)
 		}
@@ -137,16 +136,16 @@ func TestCatchingUpInBatchesDoesNotOpenEarly(t *testing.T) {
 	})
 }
 
-// Property: C4 (red: raft's word that the read's index is applied taken for the state machine's; no batch for empty entries)
+// Property: C4
 func TestTheGateWaitsForTheStateMachinesOwnIndex(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1)
 		n := c.startHeld(1, simfs.New(1))
-		c.elect(1) // an empty entry: the read round is confirmed, and nothing applied
+		c.elect(1) // appends an empty entry; ReadIndex succeeds, but nothing is applied
 		n.requireShut(t)
 		require.Contains(t, n.store.CatchingUp(), "applied is 1 of 2")
 		n.set(func(n *fakeNode) { n.hold = false })
-		n.requireOpen(t) // by the empty entry alone, on a quiet cluster
+		n.requireOpen(t) // the empty entry suffices on an idle cluster
 	})
 }
 
@@ -160,7 +159,7 @@ func TestTheGateOpensBehindAConfigurationEntry(t *testing.T) {
 	})
 }
 
-// Property: C5 (red: RoleLeaderStarting let through; RoundTerm not compared)
+// Property: C5
 func TestANewLeaderPassesABarrierFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)
@@ -174,8 +173,8 @@ func TestANewLeaderPassesABarrierFirst(t *testing.T) {
 		n.set(func(n *fakeNode) { n.role = 0 })
 		n.requireOpen(t)
 
-		// A follower whose round was confirmed becomes the leader before it has
-		// applied up to it.
+		// A follower becomes leader after its ReadIndex succeeded, but before it has applied
+		// that index.
 		n = c.startHeld(2, simfs.New(2))
 		c.elect(1)
 		synctest.Wait()

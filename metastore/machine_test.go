@@ -16,12 +16,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// applyTo applies entries up to index to, those that the machine has skipped
-// by it, in calls of random size.
+// applyTo applies entries up to index to, in calls of random size that may repeat applied
+// entries.
 func applyTo(t *testing.T, m *machine, r *rand.Rand, log []raftlog.Entry, to raftlog.Index) {
 	t.Helper()
 	for at := m.applied().Index; at < to; at = m.applied().Index {
-		from := at + 1 - raftlog.Index(r.IntN(int(min(at, 3)))) // up to two that it has
+		from := at + 1 - raftlog.Index(r.IntN(int(min(at, 3)))) // repeat up to two entries
 		n := min(int(to-from)+1, 3+r.IntN(8))
 		entries := log[from-2:][:n]
 		require.NoError(t, m.Apply(entries, make([]raftlog.Result, n)))
@@ -29,8 +29,8 @@ func applyTo(t *testing.T, m *machine, r *rand.Rand, log []raftlog.Entry, to raf
 	}
 }
 
-// history is the hash of the state at each index, by one replica that applies
-// entry by entry.
+// history returns the state hash at each index, from a replica that applies one entry at a
+// time.
 func history(t *testing.T, log []raftlog.Entry, g Genesis) map[raftlog.Index][32]byte {
 	t.Helper()
 	v := seeded(t, g)
@@ -49,7 +49,9 @@ func history(t *testing.T, log []raftlog.Entry, g Genesis) map[raftlog.Index][32
 	return hashes
 }
 
-// Property: R11, I1 (red: placement over shuffled members; the incarnation drawn again at apply; a restored state without its tombstones; partitions: internal/testkit/testcluster compares what is applied, in each whole cluster)
+// Replicas reach the same state regardless of batching, restarts and snapshots.
+//
+// Property: R11, I1
 func TestReplicasAtOneIndexAreEqual(t *testing.T) {
 	for seed := range seeds(40) {
 		g := testGenesis(3)
@@ -69,7 +71,7 @@ func TestReplicasAtOneIndexAreEqual(t *testing.T) {
 					require.NoError(t, m.db.close())
 					m = mustOpenMachine(t, fs, g)
 					require.Equal(t, to, m.applied().Index)
-				case 1: // another replica goes on from a snapshot
+				case 1: // continue on another replica from a snapshot
 					var b bytes.Buffer
 					at, err := m.snapshot(&b)
 					require.NoError(t, err)
@@ -89,7 +91,7 @@ func TestReplicasAtOneIndexAreEqual(t *testing.T) {
 	}
 }
 
-// Property: C6 (red: the applied index in a batch of its own, after the effects)
+// Property: C6
 func TestACrashAtAnyOperationAppliesNothingTwice(t *testing.T) {
 	g := testGenesis(3)
 	log := script(4, 3, 48)
@@ -113,9 +115,9 @@ func TestACrashAtAnyOperationAppliesNothingTwice(t *testing.T) {
 	m := mustOpenMachine(t, fs, g)
 	for i := 0; i < len(log); i += 4 {
 		require.NoError(t, m.Apply(log[i:i+4], make([]raftlog.Result, 4)))
-		if i%16 == 8 { // crashes are to meet tables and manifest too
+		if i%16 == 8 { // also crash with tables and a manifest in use
 			require.NoError(t, m.db.run(m.db.pebble.Flush))
-		} else { // and every state of the log
+		} else { // and at every state of the write-ahead log
 			require.NoError(t, m.db.run(func() error { return m.db.pebble.LogData(nil, pebble.Sync) }))
 		}
 	}
@@ -128,9 +130,9 @@ func TestACrashAtAnyOperationAppliesNothingTwice(t *testing.T) {
 	require.Greater(t, len(seen), 4, "crashes at many indices")
 }
 
-// Pebble changes over to another manifest whenever it is opened.
+// Pebble switches to a new manifest on every open, which needs orderedFS.
 //
-// Property: S12, C6 (red: the directory was not synced before a file was made; nor before one was removed)
+// Property: S12, C6
 func TestACrashDuringOpenLosesNothing(t *testing.T) {
 	g := testGenesis(3)
 	log := script(6, 3, 20)
@@ -139,7 +141,7 @@ func TestACrashDuringOpenLosesNothing(t *testing.T) {
 	m := mustOpenMachine(t, fs, g)
 	applyTo(t, m, rand.New(rand.NewPCG(1, 1)), log, 21)
 	require.NoError(t, m.db.close())
-	require.NoError(t, mustOpenMachine(t, fs, g).db.close()) // its log goes: only the manifest leads to the state
+	require.NoError(t, mustOpenMachine(t, fs, g).db.close()) // deletes the WAL, so only the manifest leads to the state
 
 	var images []*simfs.FS
 	fs.SetHook(imagesOf(fs, &images))
@@ -154,8 +156,8 @@ func TestACrashDuringOpenLosesNothing(t *testing.T) {
 	}
 }
 
-// imagesOf collects what crashes before each operation leave. Before a sync
-// there is much that can be kept or lost, so there are many.
+// imagesOf collects crash images before each operation. It takes several before a sync, where
+// much can be kept or lost.
 func imagesOf(fs *simfs.FS, images *[]*simfs.FS) simfs.Hook {
 	var mu sync.Mutex
 	stride, many := int64(1), 20
@@ -180,7 +182,7 @@ func imagesOf(fs *simfs.FS, images *[]*simfs.FS) simfs.Hook {
 	}
 }
 
-// Property: C6 (red: the generation in use switched when the header was read; the switch not synced)
+// Property: C6
 func TestACrashDuringRestoreLeavesTheOldStateOrTheNew(t *testing.T) {
 	g := testGenesis(3)
 	log := script(5, 3, 60)
@@ -201,7 +203,7 @@ func TestACrashDuringRestoreLeavesTheOldStateOrTheNew(t *testing.T) {
 	fs.SetHook(imagesOf(fs, &images))
 	require.NoError(t, m.restore(bytes.NewReader(snapshot.Bytes())))
 	fs.SetHook(nil)
-	images = append(images, fs.Image(simfs.Strict)) // durable when restore returned
+	images = append(images, fs.Image(simfs.Strict)) // durable once restore has returned
 	require.NoError(t, m.db.close())
 	for i, image := range images {
 		m := mustOpenMachine(t, image, g)
@@ -263,7 +265,7 @@ func TestEveryEntryAdvancesTheAppliedIndex(t *testing.T) {
 	require.NoError(t, m.db.close())
 }
 
-// Property: C9 (red: format.know always content; while the cluster's version is raised: TestAMemberHoldsTheVersionBack of the root)
+// Property: C9
 func TestAStateOfANewerBuildIsRefusedUntouched(t *testing.T) {
 	for what, f := range map[string]format{
 		"layout version":      {layoutVersion + 1, 1},

@@ -15,12 +15,12 @@ var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if os.Getenv(fatalChild) != "" {
-		os.Exit(m.Run()) // a child that leaves an abandoned database behind
+		os.Exit(m.Run()) // a child process that leaks an abandoned database
 	}
 	goleak.VerifyTestMain(m)
 }
 
-// seeds returns how many seeds a randomised test runs.
+// seeds returns the number of seeds for a randomized test.
 func seeds(full int) uint64 {
 	if longtest.Quick() {
 		return uint64(max(full/10, 2))

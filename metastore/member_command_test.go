@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// do applies commands that must be granted.
+// mustApply applies commands that must succeed, and returns the last result.
 func (v memView) do(t *testing.T, commands ...command) (last any) {
 	t.Helper()
 	for _, c := range commands {
@@ -21,8 +21,7 @@ func (v memView) do(t *testing.T, commands ...command) (last any) {
 	return last
 }
 
-// refuses checks that a command is refused and, but for the newest type,
-// changes nothing.
+// mustReject checks that c is rejected and changes only the newest command type.
 func (v memView) refuses(t *testing.T, c command) error {
 	t.Helper()
 	noted := newTx(v)
@@ -39,17 +38,17 @@ func (v memView) refuses(t *testing.T, c command) error {
 	return refusal
 }
 
-// joins is the admission of a node whose name is free.
+// admitNode returns the admission of node n under a free name.
 func joins(n int) admit {
 	return admit{Admission{fmt.Sprint("node-", n), raftlog.Nonce{byte(n)}, fmt.Sprintf("node-%d:7942", n), NewestCommand, false, 0, 0}, Stamp(100 * n)}
 }
 
-// beats is a heartbeat of a node whose nonce is that of tests.
+// heartbeatOf returns a heartbeat of node n with its test nonce.
 func beats(n int, stamp Stamp) heartbeats {
 	return heartbeats{{Heartbeat{raftlog.NodeID(n), raftlog.Nonce{byte(n)}, NewestCommand}, stamp}}
 }
 
-// departs takes a member to the end of its way out.
+// leaveCommands returns the commands that mark member n as leaving.
 func departs(n int) []command {
 	node, nonce := raftlog.NodeID(n), raftlog.Nonce{byte(n)}
 	return []command{setDeparture{node, nonce, Drains}, setDeparture{node, nonce, Leaves}, removeMember{node}}
@@ -57,13 +56,12 @@ func departs(n int) []command {
 
 func (v memView) liveness(n raftlog.NodeID) Liveness { return newTx(v).liveness(n) }
 
-// TestVersionOneKnowsNothingOfVersionTwo: whatever is proposed, a cluster that
-// was not raised stays what the first release can go on from.
+// Whatever is proposed, the state of a version 1 cluster stays readable by the first release.
 //
-// Property: C9 (red: decide without allowedAt; real older builds: internal/suite/campaign -story upgrade)
+// Property: C9
 func TestVersionOneKnowsNothingOfVersionTwo(t *testing.T) {
 	for _, c := range goldenCommands() {
-		if c.kind() <= typeSetVersion || c.kind() == typeRecover { // which raises it
+		if c.kind() <= typeSetVersion || c.kind() == typeRecover { // these raise the version
 			continue
 		}
 		v := seeded(t, testGenesis(3))
@@ -95,10 +93,9 @@ func TestWhatABuildCanBePartOf(t *testing.T) {
 	}
 }
 
-// TestALifeGetsOneNodeID: however often it asks, and whatever it says the second
-// time.
+// A duplicate admission returns the same member, even with different fields.
 //
-// Property: J5 (red: nonces not looked up)
+// Property: J5
 func TestALifeGetsOneNodeID(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	first := v.do(t, joins(4)).(Member)
@@ -132,10 +129,9 @@ func TestALifeGetsOneNodeID(t *testing.T) {
 	require.Equal(t, &OlderReleaseError{typeEndHold - 1, typeEndHold}, v.refuses(t, older))
 }
 
-// TestANameIsTakenOverOnlyFromASilentLife: what is heard of the old life first
-// shuts the new one out, for good.
+// A heartbeat from the old member permanently rejects the node that was to replace it.
 //
-// Property: J17 (red: the stamp was not compared; the refused nonce was not kept)
+// Property: J17
 func TestANameIsTakenOverOnlyFromASilentLife(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, beats(3, 700))
@@ -148,7 +144,7 @@ func TestANameIsTakenOverOnlyFromASilentLife(t *testing.T) {
 	require.ErrorIs(t, v.refuses(t, alike), ErrNameTaken, "it differs only in the case of letters")
 
 	fresh.Replaces = 3
-	v.do(t, beats(3, 800)) // between the judgement and the admission
+	v.do(t, beats(3, 800)) // between the decision and the admission
 	_, err := v.decided(t, fresh)
 	require.ErrorIs(t, err, ErrNonceRefused)
 	require.ErrorIs(t, err, raftlog.ErrRefused)
@@ -157,7 +153,7 @@ func TestANameIsTakenOverOnlyFromASilentLife(t *testing.T) {
 	require.Len(t, newTx(v).members(), 3)
 
 	other := fresh
-	other.Nonce = raftlog.Nonce{34} // another disk, after a silence
+	other.Nonce = raftlog.Nonce{34} // another new disk, after the member has gone silent
 	got := v.do(t, other).(Member)
 	require.Equal(t, raftlog.NodeID(3), got.Liveness.Replaces)
 	require.Equal(t, raftlog.NodeID(4), got.Node)
@@ -168,10 +164,9 @@ func TestANameIsTakenOverOnlyFromASilentLife(t *testing.T) {
 	require.Equal(t, raftlog.NodeID(4), v.do(t, third).(Member).Liveness.Replaces)
 }
 
-// TestARemovedLifeNeverReturns: neither by its node id nor by its nonce. Its name
-// does.
+// The node ID and nonce of a removed member stay banned, but its name can be reused.
 //
-// Property: J17, D5, D7, H6 (red: no tombstone by nonce; none by node)
+// Property: J17, D5, D7, H6
 func TestARemovedLifeNeverReturns(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, joins(4))
@@ -184,7 +179,7 @@ func TestARemovedLifeNeverReturns(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []error{removed}, v.do(t, beats(4, 9000)))
 	require.Equal(t, []error{removed}, v.do(t, markDead{{4, 400}}))
-	v.do(t, removeMember{4}) // again: it is done
+	v.do(t, removeMember{4}) // idempotent
 	after, err := stateHash(v)
 	require.NoError(t, err)
 	require.Equal(t, before, after)
@@ -198,7 +193,9 @@ func TestARemovedLifeNeverReturns(t *testing.T) {
 	require.Equal(t, removed, v.refuses(t, joins(4)), "the tombstone stays")
 }
 
-// Property: H6 (red: a heartbeat left the dead mark; took the departure back; one with the wrong nonce counted)
+// A heartbeat needs the right nonce, clears the dead mark and keeps the departure.
+//
+// Property: H6
 func TestHeartbeats(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	require.Zero(t, v.liveness(1), "a genesis has heard nobody")
@@ -217,7 +214,7 @@ func TestHeartbeats(t *testing.T) {
 	require.ErrorIs(t, v.refuses(t, make(heartbeats, maxBatch+1)), raftlog.ErrRefused)
 }
 
-// Property: H4 (red: the stamp was not compared; a lower one of a leader whose clock is behind did not count)
+// Property: H4
 func TestADeadMarkOfAnOlderHeartbeatIsRefused(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, beats(1, 500))
@@ -227,7 +224,7 @@ func TestADeadMarkOfAnOlderHeartbeatIsRefused(t *testing.T) {
 	require.Equal(t, ErrMemberNotFound, each[2])
 	require.False(t, v.liveness(1).Dead)
 	require.True(t, v.liveness(2).Dead)
-	v.do(t, beats(1, 450)) // of a leader whose clock is behind
+	v.do(t, beats(1, 450)) // from a leader whose clock is behind
 	require.ErrorIs(t, v.do(t, markDead{{1, 500}}).([]error)[0], ErrStale)
 	require.Equal(t, []error{nil}, v.do(t, markDead{{1, 501}}))
 	require.Equal(t, []error{nil}, v.do(t, markDead{{1, 501}}), "again")
@@ -235,10 +232,10 @@ func TestADeadMarkOfAnOlderHeartbeatIsRefused(t *testing.T) {
 	require.ErrorIs(t, v.refuses(t, markDead{}), raftlog.ErrRefused)
 }
 
-// TestTheWayOut: a member can be called back until it leaves; only then may it
-// be taken out of the configuration and be removed.
+// A drain can be cancelled until the member is marked as leaving. It can be removed only after
+// that, once it is out of the raft configuration.
 //
-// Property: D1 (red: a member that stays could be removed; one that leaves could be called back; the configuration was not looked at)
+// Property: D1
 func TestTheWayOut(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	depart := func(d Departure) setDeparture { return setDeparture{3, raftlog.Nonce{3}, d} }
@@ -271,10 +268,9 @@ func TestTheWayOut(t *testing.T) {
 	require.ErrorIs(t, v.refuses(t, removeMember{9}), ErrMemberNotFound)
 }
 
-// Of a member that leaves it is known whether that was forced, as its vote is waited
-// for if it was not; and it can be forced still.
+// A leaving member's departure records whether it was forced, and can still become forced.
 //
-// Property: D2 (red: the mark forgot it; the mark of one that was not forced was; who leaves could not be forced; forced by an older cluster)
+// Property: D2
 func TestADepartureRemembersThatItWasForced(t *testing.T) {
 	for _, c := range []struct {
 		version uint64
@@ -302,7 +298,9 @@ func TestADepartureRemembersThatItWasForced(t *testing.T) {
 	}
 }
 
-// Property: D6 (red: the load was not looked at; the target of a move did not count)
+// Move targets count as replicas too.
+//
+// Property: D6
 func TestAMemberThatHoldsSomethingIsNotRemoved(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, joins(4), createTopic{inc(1), "orders", TopicConfig{Partitions: 1, Replicas: 1}}, createTopic{inc(2), "mails", TopicConfig{Partitions: 1, Replicas: 1}})
@@ -319,10 +317,9 @@ func TestAMemberThatHoldsSomethingIsNotRemoved(t *testing.T) {
 	v.do(t, topicDeleting{inc(1)}, topicDeleted{inc(1)}, removeMember{4})
 }
 
-// TestPlacementLeavesOutWhoIsOnTheWayOut: and the dead, as long as there are
-// enough others.
+// Placement skips draining members, and dead ones if there are enough others.
 //
-// Property: M1 (red: draining members got replicas; dead ones did)
+// Property: M1
 func TestPlacementLeavesOutWhoIsOnTheWayOut(t *testing.T) {
 	create := func(n int, config TopicConfig) createTopic {
 		return createTopic{inc(n), fmt.Sprint("topic-", n), config}

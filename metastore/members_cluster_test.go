@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// leader waits for the node that leads the metadata and knows that it can.
+// leader waits for an active metadata leader and returns it.
 func (c *cluster) leader() *node {
 	for {
 		for id := range c.disks {
@@ -28,10 +28,10 @@ func (c *cluster) leader() *node {
 	}
 }
 
-// TestARemovalOutlivesItsLeader: the node that said it loses power at once, and
-// whoever leads then knows the removed life for what it is.
+// The leader loses power right after removing a member. The next leader must have the
+// tombstone.
 //
-// Property: D7 (red: no tombstone by node)
+// Property: D7
 func TestARemovalOutlivesItsLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 4)
@@ -48,7 +48,7 @@ func TestARemovalOutlivesItsLeader(t *testing.T) {
 		require.NoError(t, first.meta.MarkLeaving(t.Context(), m.Node, m.Nonce, judged))
 		require.NoError(t, first.meta.RemoveMember(t.Context(), m.Node))
 		c.crash(first.id, simfs.Strict)
-		for range 2 { // without it, and with it
+		for range 2 { // without the old leader, then with it
 			next := c.leader()
 			want := &metastore.RemovedError{Node: m.Node, Name: "node-4"}
 			each, err := next.meta.RecordHeartbeats(t.Context(), []metastore.Heartbeat{{Node: m.Node, Nonce: m.Nonce}})

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// inRaisedCluster is inCluster at version 2.
+// inVersion2Cluster is like inCluster at cluster version 2.
 func inRaisedCluster(t *testing.T, n int, f func(t *testing.T, c *fakeCluster)) {
 	inCluster(t, n, func(t *testing.T, c *fakeCluster) {
 		require.NoError(t, c.nodes[1].store.SetVersion(t.Context(), 2))
@@ -27,8 +27,7 @@ func admission(n int) Admission { return joins(n).Admission }
 
 func beat(n int) Heartbeat { return beats(n, 0)[0].Heartbeat }
 
-// TestOnlyTheLeaderJudges: what rests on the leader's own clock and memory is
-// not said for it by others.
+// Commands based on the leader's clock or observations are not forwarded by followers.
 func TestOnlyTheLeaderJudges(t *testing.T) {
 	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		last := c.last()
@@ -62,7 +61,7 @@ func TestOnlyTheLeaderJudges(t *testing.T) {
 	})
 }
 
-// Property: C9 (red: propose did not look; HandleCall did not; real older builds: internal/suite/campaign -story upgrade)
+// Property: C9
 func TestNothingOfVersionTwoIsProposedBefore(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		last := c.last()
@@ -92,10 +91,10 @@ func TestNothingOfVersionTwoIsProposedBefore(t *testing.T) {
 	})
 }
 
-// TestANodeOfAnOlderReleaseStops: at the command that raises the version, and it
-// does not open what it does not know.
+// An older release stops at the command that raises the version, and refuses to open a newer
+// state.
 //
-// Property: C9 (red: the limit was not given to decodeCommand; format.know with NewestCommand always; real older builds: internal/suite/campaign -story upgrade)
+// Property: C9
 func TestANodeOfAnOlderReleaseStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)
@@ -127,7 +126,7 @@ func TestANodeOfAnOlderReleaseStops(t *testing.T) {
 	})
 }
 
-// skewedClock is a clock that is off.
+// skewedClock is a clock with a fixed offset.
 type skewedClock struct {
 	clock.Clock
 	by time.Duration
@@ -135,7 +134,7 @@ type skewedClock struct {
 
 func (c skewedClock) Now() time.Time { return c.Clock.Now().Add(c.by) }
 
-// Property: H1 (red: each replica added something of its own to the stamp)
+// Property: H1
 func TestReplicasWithSkewedClocksStoreEqualStamps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)
@@ -171,7 +170,9 @@ func TestReplicasWithSkewedClocksStoreEqualStamps(t *testing.T) {
 	})
 }
 
-// Property: H7 (red: every change of a member was loud; the end of a dead mark was quiet)
+// A heartbeat wakes watchers only if it clears a dead mark.
+//
+// Property: H7
 func TestHeartbeatsWakeNobody(t *testing.T) {
 	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		leader := c.nodes[1].store
@@ -228,8 +229,7 @@ func TestHeartbeatsWakeNobody(t *testing.T) {
 	})
 }
 
-// TestTheGroupFollowsTheMembers: a replica is sent to as soon as its node is a
-// member, and no longer than it is one.
+// A replica is a raft peer exactly while its node is a member.
 func TestTheGroupFollowsTheMembers(t *testing.T) {
 	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		requirePeers := func(want map[raftlog.ReplicaID]raftlog.NodeID) {
@@ -272,11 +272,10 @@ func TestTheGroupFollowsTheMembers(t *testing.T) {
 	})
 }
 
-// What is assigned to a node that is no member is counted, that which a move is to
-// bring to it included. No command leads there: the member is taken out of what one
-// node knows by hand.
+// Orphans counts replicas and move targets on non-members. No command can cause that, so the
+// test removes a member from one node's state directly.
 //
-// Property: D6 (red: the target of a move did not count; what a node holds did not)
+// Property: D6
 func TestOrphansCountWhatIsPlanned(t *testing.T) {
 	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		s := c.nodes[1].store
@@ -302,7 +301,7 @@ func TestOrphansCountWhatIsPlanned(t *testing.T) {
 	})
 }
 
-// TestMovesFromAnyNode: with what is seen of them on all nodes.
+// Any node can start a move, and all nodes see it.
 func TestMovesFromAnyNode(t *testing.T) {
 	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		s, leader := c.nodes[3].store, c.nodes[1].store
@@ -352,7 +351,7 @@ func TestMovesFromAnyNode(t *testing.T) {
 	})
 }
 
-// Property: J19 (red: the mark was not written)
+// Property: J19
 func TestManyNodesSeedOnce(t *testing.T) {
 	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		state := InitialState{map[string]string{"b": "2", "a": "1"}, []TopicSpec{{Name: "orders"}, {Name: "mails"}}}
@@ -373,7 +372,7 @@ func TestManyNodesSeedOnce(t *testing.T) {
 	})
 }
 
-// TestWhatAFullDiskTakesIn: whatever gets the cluster out of it.
+// A full disk accepts every command that can help to free space.
 func TestWhatAFullDiskTakesIn(t *testing.T) {
 	for _, c := range goldenCommands() {
 		var brings bool
@@ -385,10 +384,10 @@ func TestWhatAFullDiskTakesIn(t *testing.T) {
 	}
 }
 
-// A replica of the metadata that is told of its removal has nobody else to ask, and
-// stops. So a record that damage took is not enough to say it.
+// A metadata replica stops when told that it was removed, so one corrupt record must not be
+// enough to report that.
 //
-// Property: X5 (red: the configuration was not looked at)
+// Property: X5
 func TestALostRecordRemovesNoVoter(t *testing.T) {
 	c := newFakeCluster(t, 3)
 	s := c.start(1, simfs.New(1)).store

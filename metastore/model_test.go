@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// model is what the commands mean, said once more in the plainest way: maps, and
-// no bytes. Where new partitions go it takes from the state, and checks.
+// model is a reference implementation of the commands, using plain maps. It takes partition
+// placement from the real state and validates it.
 type model struct {
 	version  uint64
 	newest   CommandType
@@ -19,9 +19,9 @@ type model struct {
 	gone     map[raftlog.Incarnation]bool
 	conf     map[raftlog.ReplicaID]bool
 	seeded   bool
-	node     raftlog.NodeID    // next
-	replica  raftlog.ReplicaID // next
-	group    raftlog.GroupID   // next
+	node     raftlog.NodeID    // next ID
+	replica  raftlog.ReplicaID // next ID
+	group    raftlog.GroupID   // next ID
 	settings map[string]string
 }
 
@@ -45,7 +45,7 @@ func newModel(g Genesis) *model {
 	return m
 }
 
-// life returns a member by both of its names, or the refusal.
+// memberWithNonce returns the member with the given node ID and nonce, or the expected error.
 func (m *model) life(n raftlog.NodeID, nonce raftlog.Nonce) (Member, error) {
 	if was, ok := m.removed[n]; ok {
 		return Member{}, &RemovedError{n, was.Name}
@@ -87,9 +87,9 @@ func (m *model) moves() (n int) {
 	return n
 }
 
-// apply is the model's decision: the value, or the refusal.
+// apply returns the expected result or rejection of c.
 func (m *model) apply(c command, got any) (any, error) {
-	defer func() { m.newest = max(m.newest, c.kind()) }() // refused or not
+	defer func() { m.newest = max(m.newest, c.kind()) }() // even if rejected
 	if c.kind() >= typeRetireTopic && m.version < 3 {
 		return nil, &ClusterVersionError{Needs: 3, Has: m.version}
 	}
@@ -213,7 +213,8 @@ func (m *model) admit(c admit) (any, error) {
 	return is, nil
 }
 
-// needs is what a joiner is to apply; the cluster is at version 2 or higher.
+// needs returns the command type that a joining node must support. The cluster version is at
+// least 2.
 func (m *model) needs() CommandType {
 	if m.version < 3 {
 		return max(m.newest, typeEndHold)
@@ -227,8 +228,8 @@ func (m *model) needs() CommandType {
 	return NewestCommand
 }
 
-// What becomes of a departure (which row) that is to be moved (which column): 'x', it
-// is refused.
+// Departure transitions, by current value (row) and requested value (column). 'x' means
+// rejected.
 var (
 	departures           = []string{"012x", "0123", "0124", "xx43", "xx44"}
 	departuresBelowThree = []string{"012x", "0123", "0123", "xxx3"}
@@ -319,7 +320,7 @@ func (m *model) end(c endMove, finish bool) error {
 	return nil
 }
 
-// create believes a topic that the state made if it is one that may be.
+// create adopts the topic from the real state if it is valid.
 func (m *model) create(c createTopic, got any) (any, error) {
 	var staying, live, dead, count int
 	for node, is := range m.members {
@@ -399,8 +400,7 @@ func (m *model) create(c createTopic, got any) (any, error) {
 	return topic, nil
 }
 
-// retire says it in the words of its promise: a deletion is a new one only if it
-// names the number after the last.
+// retire starts a new deletion only if c has the next deletion number.
 func (m *model) retire(c retireTopic, got any) (any, error) {
 	topic := m.topics[c.Incarnation]
 	if topic == nil {
@@ -423,7 +423,7 @@ func (m *model) retire(c retireTopic, got any) (any, error) {
 	return &Topic{Name: topic.name, Incarnation: c.Incarnation, State: topic.state, Config: got.(*Topic).Config, Partitions: topic.partitions, Deletion: topic.deletion, MinReplicas: topic.least}, nil
 }
 
-// steps is where a topic goes from where.
+// steps lists the legal topic state transitions.
 var steps = map[[2]TopicState]bool{
 	{TopicRetiring, TopicRetired}: true, {TopicRetiring, TopicRestoring}: true, {TopicRetired, TopicRestoring}: true,
 	{TopicRestoring, TopicActive}: true, {TopicRetiring, TopicDeleting}: true, {TopicRetired, TopicDeleting}: true,

@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// moving is a state with a topic of two partitions on nodes 1 to 3, and two more
-// nodes; replicas 14 to 16 hold the first partition.
+// moveState returns a state with five nodes and a topic of two partitions on nodes 1 to 3.
+// Replicas 14 to 16 hold the first partition.
 func moving(t *testing.T) memView {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 2}}, joins(4), joins(5))
@@ -18,8 +18,7 @@ func moving(t *testing.T) memView {
 	return v
 }
 
-// TestAMovePutsOneReplicaInAnothersPlace: with an id of its own, at the same
-// place in the order, and the loads follow.
+// The new replica gets a new ID and the old one's position, and the loads are updated.
 func TestAMovePutsOneReplicaInAnothersPlace(t *testing.T) {
 	v := moving(t)
 	before := newTx(v).load(1)
@@ -67,9 +66,9 @@ func TestAMoveIsCancelled(t *testing.T) {
 	require.Equal(t, raftlog.ReplicaID(23), p.Target.Add.Replica, "an id is used once")
 }
 
-// TestMoveRefusals: each step compares and swaps.
+// Each step of a move is a compare-and-swap.
 //
-// Property: M1 (red: generations were not compared; a move was begun over another one; nine at a time)
+// Property: M1
 func TestMoveRefusals(t *testing.T) {
 	start := func(index uint32, generation uint64, to raftlog.NodeID, remove raftlog.ReplicaID) startMove {
 		return startMove{MoveRequest{inc(1), index, generation, to, remove}, 900}
@@ -142,8 +141,8 @@ func TestEightMovesAtATime(t *testing.T) {
 	}
 }
 
-// TestADeadReplicaIsToldFromALivingOne: for each state on the way of a log, what
-// it says to be dead is dead in all later ones, and never what has a place.
+// At every index of a log, a replica reported dead is unassigned and stays dead in all later
+// states.
 func TestADeadReplicaIsToldFromALivingOne(t *testing.T) {
 	v := moving(t)
 	steps := []command{
@@ -191,8 +190,7 @@ func TestADeadReplicaIsToldFromALivingOne(t *testing.T) {
 	require.False(t, empty.replicaDead(1, 1), "an empty state knows nothing")
 }
 
-// TestAnOlderEpochsReplicasAreDead: they were lost with it, unless somebody has
-// them.
+// Unassigned replicas of an older recovery epoch are dead.
 func TestAnOlderEpochsReplicasAreDead(t *testing.T) {
 	g := testGenesis(1)
 	g.Epoch = 3

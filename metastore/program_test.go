@@ -13,8 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// program is a random program of commands over a state, its catalog and the
-// model of it.
+// program runs random commands against a state, its catalog and the model.
 type program struct {
 	*rapid.T
 	model   *model
@@ -23,8 +22,8 @@ type program struct {
 	index   raftlog.Index
 }
 
-// node draws a node id that is, was, or never was a member's; mostly one of
-// those that want says something of, if there are any.
+// node draws the ID of a current, former or unknown member, preferring members that satisfy
+// want.
 func (p *program) node(want func(Member) bool) raftlog.NodeID {
 	var wanted []raftlog.NodeID
 	for _, m := range p.catalog.members {
@@ -42,7 +41,7 @@ func anyMember(Member) bool { return true }
 
 func living(m Member) bool { return !m.Liveness.Dead && !m.Liveness.Draining() }
 
-// nonce draws the nonce of a node, now and then a wrong one.
+// nonceOf returns a node's nonce, or occasionally a wrong one.
 func (p *program) nonceOf(n raftlog.NodeID) raftlog.Nonce {
 	if rapid.IntRange(0, 9).Draw(p.T, "wrong") == 9 {
 		return raftlog.Nonce{99}
@@ -53,7 +52,7 @@ func (p *program) nonceOf(n raftlog.NodeID) raftlog.Nonce {
 	return p.model.members[n].Nonce
 }
 
-// stampOf draws what was heard of a node last, now and then something else.
+// stampOf returns a node's last stamp, or occasionally a wrong one.
 func (p *program) stampOf(n raftlog.NodeID) Stamp {
 	s := p.model.members[n].Liveness.Stamp
 	if rapid.IntRange(0, 4).Draw(p.T, "other") == 4 {
@@ -62,8 +61,7 @@ func (p *program) stampOf(n raftlog.NodeID) Stamp {
 	return s
 }
 
-// partition draws a partition of a topic, with what is known of it; mostly one
-// that is moved, if so wanted and if there is one.
+// partition draws a partition. If moved is set, it prefers one with a move in progress.
 func (p *program) partition(moved bool) (raftlog.Incarnation, Partition) {
 	if moved && len(p.catalog.moves) > 0 && rapid.IntRange(0, 7).Draw(p.T, "any") < 7 {
 		m := rapid.SampledFrom(p.catalog.moves).Draw(p.T, "move")
@@ -78,8 +76,7 @@ func (p *program) partition(moved bool) (raftlog.Incarnation, Partition) {
 	return i, topic.partitions[at]
 }
 
-// deletion draws a topic, mostly one that is on its way between active and deleted
-// if there is one, and the number of its last deletion.
+// deletion draws a topic, preferring soft-deleted ones, and returns its last deletion.
 func (p *program) deletion() (raftlog.Incarnation, Deletion) {
 	i := p.incarnation()
 	for n := range 9 {
@@ -99,7 +96,7 @@ func (p *program) incarnation() raftlog.Incarnation {
 	return inc(rapid.IntRange(1, 9).Draw(p.T, "topic"))
 }
 
-// off is 0, now and then not. Small numbers are drawn more often than others.
+// off usually returns 0, and occasionally a small offset.
 func (p *program) off() uint64 {
 	return uint64(max(0, rapid.IntRange(0, 15).Draw(p.T, "off")-13))
 }
@@ -189,7 +186,7 @@ func (p *program) draw(kind CommandType) command {
 	return noop{}
 }
 
-// step applies an entry, and compares everything with the model.
+// step applies an entry and compares the result with the model.
 func (p *program) step(e raftlog.Entry, c command) {
 	p.index++
 	e.Index, e.Term = p.index, 2
@@ -229,7 +226,7 @@ func (p *program) compare(c command, got any, refusal error) {
 	require.Equal(p, encoded, encodeAnswer(decodeAnswer(encoded)), "the answer travels")
 }
 
-// requireMatches: the model says which refusal, not in which words.
+// requireMatches compares the kinds of two errors, ignoring their text.
 func requireMatches(t require.TestingT, want, got error) {
 	switch want.(type) {
 	case nil, *RemovedError, *ClusterVersionError, *OlderReleaseError, *TopicRetiredError:
@@ -246,7 +243,7 @@ func requireMatches(t require.TestingT, want, got error) {
 	require.Equal(t, want != nil, outcomes == 1, "%v has one outcome", got)
 }
 
-// compareState compares all of the model; before is the members that there were.
+// compareState compares the whole state with the model. before lists the members before c.
 func (p *program) compareState(c command, before []Member, loud bool) {
 	members := slices.SortedFunc(maps.Values(p.model.members), func(a, b Member) int { return int(a.Node) - int(b.Node) })
 	require.Equal(p, members, p.catalog.members)
@@ -272,7 +269,7 @@ func (p *program) compareState(c command, before []Member, loud bool) {
 		require.True(p, ok && out == 0, "%v stays refused", nonce)
 	}
 	require.NoError(p, x.err)
-	for i := range before { // what is not for those who route
+	for i := range before { // ignore fields that do not affect routing
 		before[i].Liveness.Stamp, before[i].Liveness.Newest = 0, 0
 	}
 	for i := range members {
@@ -287,11 +284,10 @@ func (p *program) compareState(c command, before []Member, loud bool) {
 	}
 }
 
-// TestCommandsDoWhatTheModelSays: random programs of all commands, and changes
-// of the configuration, against a plain model: values, refusals, the state, and
-// every invariant after every step.
+// Random commands and configuration changes are checked against the model. Results, rejections,
+// state and invariants are compared after every step.
 //
-// Property: H4, H6, H7, J5, J17, D5, M1 (red: a heartbeat that ends a dead mark was quiet; all others were loud; marks and admissions did not compare stamps; nonces were not looked up; a refused one was not kept; a removed one got no tombstone; generations were not compared; finishMove left the load of what went; topicDeleted left its moves; beyond the state: the stories of membership, and of whole nodes)
+// Property: H4, H6, H7, J5, J17, D5, M1
 func TestCommandsDoWhatTheModelSays(t *testing.T) {
 	kinds := []CommandType{
 		typeCreateTopic, typeCreateTopic, typeTopicDeleting, typeTopicDeleted, typeSetVersion, typeAdmit, typeAdmit, typeHeartbeats,
@@ -328,8 +324,7 @@ func newProgram(t *rapid.T) *program {
 	return p
 }
 
-// configure changes the configuration: some vote, mostly none of those that
-// leave.
+// configure applies a random raft configuration, usually without the leaving members.
 func (p *program) configure() {
 	conf := raftlog.ConfState{}
 	p.model.conf = map[raftlog.ReplicaID]bool{}

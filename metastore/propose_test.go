@@ -28,7 +28,7 @@ func inCluster(t *testing.T, n int, f func(t *testing.T, c *fakeCluster)) {
 	})
 }
 
-// requireOneOutcome checks that an error matches one outcome and no other.
+// requireOneOutcome checks that err matches the wanted outcome and no other.
 func requireOneOutcome(t *testing.T, want raftlog.Outcome, err error) {
 	t.Helper()
 	require.Error(t, err)
@@ -110,7 +110,7 @@ func TestADeletedTopicKeepsATombstone(t *testing.T) {
 	})
 }
 
-// Property: I11 (red: FindTopic without its barrier; produce to a deleted incarnation: TestDeletedTopicsTakeNoRecords in topic)
+// Property: I11
 func TestUnknownTopicIsAnsweredAfterALinearizableRead(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[3]
@@ -216,7 +216,7 @@ func TestALostLeaderIsNotWaitedFor(t *testing.T) {
 			_, err := s.CreateTopic(t.Context(), TopicSpec{Name: name})
 			return clock.System().Now().Sub(start), err
 		}
-		// Another one is elected.
+		// Another leader is elected.
 		c.silence(1)
 		done := make(chan error)
 		go func() { _, err := create("elected"); done <- err }()
@@ -226,14 +226,14 @@ func TestALostLeaderIsNotWaitedFor(t *testing.T) {
 		require.NoError(t, <-done)
 		require.Zero(t, clock.System().Now().Sub(start))
 
-		// It stays the leader, and the answer was lost.
+		// The leader stays, but its response is lost.
 		c.silence(3)
 		clock.System().AfterFunc(time.Second, func() { c.silence(0) })
 		took, err := create("lost")
 		require.NoError(t, err)
 		require.Equal(t, s.config.AttemptTimeout+proposePause, took)
 
-		// Nothing comes of it in all the time there is.
+		// No attempt succeeds before the timeout.
 		c.silence(3)
 		took, err = create("never")
 		require.Equal(t, s.config.ProposeTimeout, took)
@@ -241,7 +241,7 @@ func TestALostLeaderIsNotWaitedFor(t *testing.T) {
 		require.NotErrorIs(t, err, context.Canceled, "nobody cancelled it")
 		require.NotContains(t, err.Error(), "canceled")
 
-		// What may not be made twice is waited for.
+		// A command that is not idempotent waits for its only attempt.
 		start = clock.System().Now()
 		err = s.SetSetting(t.Context(), "k", "v")
 		require.Equal(t, s.config.ProposeTimeout, clock.System().Now().Sub(start))
@@ -262,7 +262,7 @@ func TestOurOwnTimerIsNoCancel(t *testing.T) {
 	})
 }
 
-// Property: P9, L4 (red: unlessUnknown returned err; ended returned the attempt's error)
+// Property: P9, L4
 func TestOutcomesOfChanges(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		s := c.nodes[2].store
@@ -277,7 +277,7 @@ func TestOutcomesOfChanges(t *testing.T) {
 				return errors.New("the connection broke")
 			}
 		}
-		// An answer that was lost: what may be repeated is, and is done once.
+		// After a lost response, an idempotent command is retried and takes effect once.
 		cut(true, 1)
 		topic, err := s.CreateTopic(t.Context(), TopicSpec{Name: "orders"})
 		require.NoError(t, err)
@@ -292,22 +292,22 @@ func TestOutcomesOfChanges(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, epoch, got, "one epoch for one request")
 		}
-		// A leader that lost its leadership: the same.
+		// The same holds after a loss of leadership.
 		c.nodes[1].set(func(n *fakeNode) { n.lose = 1 })
 		_, err = c.nodes[1].store.CreateTopic(t.Context(), TopicSpec{Name: "payments"})
 		require.NoError(t, err)
 
-		// What may not be repeated is not.
+		// Other commands are not retried.
 		cut(true, 1)
 		requireOneOutcome(t, raftlog.OutcomeUnknown, s.SetSetting(t.Context(), "k", "v"))
-		// Answers that stay away for good.
+		// No response ever arrives.
 		cut(true, -1)
 		_, err = s.CreateTopic(t.Context(), TopicSpec{Name: "lost"})
 		requireOneOutcome(t, raftlog.OutcomeUnknown, err)
 		_, err = c.nodes[1].store.Topic("lost")
 		require.NoError(t, err)
 
-		// Once unknown, a later refusal does not take that back.
+		// A later rejection does not override an unknown outcome.
 		times := 0
 		c.mu.Lock()
 		c.fault = func(_ raftlog.NodeID, handled bool) error {
@@ -324,7 +324,7 @@ func TestOutcomesOfChanges(t *testing.T) {
 		requireOneOutcome(t, raftlog.OutcomeUnknown, err)
 		require.Contains(t, err.Error(), "topic exists")
 
-		// The caller's own end.
+		// The caller cancels.
 		c.elect(0)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -404,7 +404,7 @@ func TestCloseEndsWhatWaits(t *testing.T) {
 	})
 }
 
-// Property: I11 (red: Failed of the database alone; the replicas of the partitions: TestDeletionWaitsForAQuorum in topic)
+// Property: I11
 func TestAStoreWhoseGroupFailedAnswersNothingOld(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[3]
@@ -441,13 +441,13 @@ func TestAStoreWhoseGroupFailedAnswersNothingOld(t *testing.T) {
 	})
 }
 
-// catchUpError is the error of the group that applies one more entry.
+// catchUpError returns the error from applying one more entry.
 func (n *fakeNode) catchUpError() error {
 	n.cluster.append(noop{})
 	return n.catchUp()
 }
 
-// Property: C8 (red: Create always set)
+// Property: C8
 func TestAStateWithoutItsLogIsRefused(t *testing.T) {
 	fs := simfs.New(1)
 	config := Config{FS: fs, Dir: "db", Node: 1, Replica: 11, Genesis: testGenesis(1), Caller: &fakeNode{}}

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// goldenRecovery is a command with something of everything.
+// goldenRecovery returns a recovery command with every field set.
 func goldenRecovery() recovery {
 	return recovery{
 		Epoch: 2, Plan: [16]byte{7}, Stamp: 1000,
@@ -19,16 +19,16 @@ func goldenRecovery() recovery {
 	}
 }
 
-// TestRecoveryBeginsAnEpoch: what the lost part of the log gave out does not come
-// again, who is lost goes, and who is left stays.
+// IDs allocated in the lost part of the log are not reused. Survivors stay members, and the
+// others are drained.
 //
-// Property: R33 (red: the epoch was not raised; the counter of replicas stayed below the ids that the recovery gives out; names of producers were kept; members that are lost were not made to leave)
+// Property: R33
 func TestRecoveryBeginsAnEpoch(t *testing.T) {
 	v := seeded(t, testGenesis(3))
 	v.do(t, setVersion{2}, createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 3}})
 	before := v.do(t, allocateProducer{"billing", [16]byte{7}, 0, false}).(producer)
 	require.Equal(t, ProducerID(1), before.ID)
-	lost := map[uint64]bool{} // what the rest of the log, which is lost, gave out
+	lost := map[uint64]bool{} // IDs allocated in the lost part of the log
 	gone := newTx(v)
 	for i := range 40 {
 		_, refusal, err := decide(gone, createTopic{inc(10 + i), fmt.Sprint("gone-", i), TopicConfig{Partitions: 3, Replicas: 3}})
@@ -71,11 +71,10 @@ func TestRecoveryBeginsAnEpoch(t *testing.T) {
 	require.ErrorIs(t, v.refuses(t, recovery{1, [16]byte{8}, 501, left, nil, nil}), ErrStale, "a second one of the same epoch")
 }
 
-// TestRecoveryLeavesWhatGoesOn: partitions that lost their majority have the one
-// replica that goes on or none; their topics can be deleted; the others are as
-// they were.
+// A partition that lost its majority keeps its surviving replica, if any, and its topic can be
+// deleted. Other partitions are unchanged.
 //
-// Property: R33 (red: the loads of what went stayed; the move under way stayed)
+// Property: R33
 func TestRecoveryLeavesWhatGoesOn(t *testing.T) {
 	v := seeded(t, testGenesis(3))
 	v.do(t, setVersion{2}, joins(4), createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 3}})
@@ -104,7 +103,7 @@ func TestRecoveryLeavesWhatGoesOn(t *testing.T) {
 	require.NoError(t, checkInvariants(v))
 }
 
-// otherThan returns a node up to n that the partition is not on.
+// otherThan returns a node up to n that has no replica of p.
 func otherThan(p Partition, n raftlog.NodeID) raftlog.NodeID {
 	for {
 		if _, on := p.On(n); !on {
@@ -114,8 +113,8 @@ func otherThan(p Partition, n raftlog.NodeID) raftlog.NodeID {
 	}
 }
 
-// TestRecoveryOfAnyState: whatever a cluster was, and whichever of its nodes and
-// partitions are left, the state is sound, its catalog follows it, and it can go on.
+// After a random recovery of a random state, the invariants hold, the catalog matches, and
+// further commands apply.
 func TestRecoveryOfAnyState(t *testing.T) {
 	for seed := range uint64(60) {
 		r := rand.New(rand.NewPCG(seed, 1))

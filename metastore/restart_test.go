@@ -17,25 +17,23 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// What a node finds at its start: the log of group 1, the state that was applied
-// from it, and perhaps a snapshot that was being received, each of its own age,
-// whatever crash, copy or other build has left them so.
+// At startup, a node has a metadata log, a state and perhaps a staged snapshot. Crashes, copies
+// and other builds can leave each at a different index.
 
-// outcome is what a start makes of it.
+// outcome is the expected result of Open.
 type outcome string
 
 const (
-	begins    outcome = "begins"     // nothing was there: the genesis
-	replays   outcome = "replays"    // what the log has and the state lacks is applied
-	restores  outcome = "restores"   // the snapshot is the state, for the log begins at it
-	logLost   outcome = "log lost"   // refused: ErrLogLost
-	stateLost outcome = "state lost" // refused: ErrStateLost
-	newer     outcome = "newer"      // refused: *NewerStateError
+	begins    outcome = "begins"     // starts from the genesis
+	replays   outcome = "replays"    // applies the entries that the state lacks
+	restores  outcome = "restores"   // switches to the snapshot at which the log starts
+	logLost   outcome = "log lost"   // fails with ErrLogLost
+	stateLost outcome = "state lost" // fails with ErrStateLost
+	newer     outcome = "newer"      // fails with *NewerStateError
 )
 
-// restartMatrix is by log, then by state (in rows) and snapshot (in columns):
-// none, one older than the state, one newer. The journal names the snapshot of the
-// log that begins anew and no other; that it names an older one cannot be.
+// restartMatrix is indexed by log, state (rows) and staged snapshot (columns: none, older than
+// the state, newer). Only the reset log names a snapshot, and never an older one.
 var restartMatrix = map[string]map[string][3]outcome{
 	"missing": {
 		"missing": {begins, begins, begins},
@@ -64,13 +62,13 @@ var restartMatrix = map[string]map[string][3]outcome{
 	},
 }
 
-// restart is a cluster of one, stopped three times: after its first, its second
-// and its third topic.
+// restart holds disk images of a single-node cluster, taken after its first, second and third
+// topic.
 type restart struct {
 	t      *testing.T
 	images [3]*simfs.FS
 	at     [3]applied
-	reset  *simfs.FS // whose log begins at the third state
+	reset  *simfs.FS // its log starts at the third state
 }
 
 const theReset = 77
@@ -113,7 +111,7 @@ func newRestart(t *testing.T) *restart {
 		require.NoError(t, errors.Join(meta.Close(), store.Close()))
 		r.images[i] = fs.Image(simfs.Kill)
 	}
-	// The log of the first image, begun anew at the third state.
+	// Reset the first image's log to the third state.
 	r.reset = r.images[0].Image(simfs.Kill)
 	store, host, meta, err := r.open(r.reset)
 	require.NoError(t, err)
@@ -124,7 +122,7 @@ func newRestart(t *testing.T) *restart {
 	return r
 }
 
-// disk puts a log, a state and a snapshot on a disk of their own.
+// disk combines a log, a state and a snapshot on a new disk.
 func (r *restart) disk(log, state string, snapshot int) *simfs.FS {
 	t, fs := r.t, simfs.New(9)
 	from := map[string]*simfs.FS{
@@ -165,8 +163,8 @@ func (r *restart) disk(log, state string, snapshot int) *simfs.FS {
 	return fs
 }
 
-// newerType makes a state one of a build that knows a command more: 0 the one in
-// use, 1 the one staged.
+// newerType marks a state as written by a newer build: the current state if which is 0, the
+// staged one if 1.
 func (r *restart) newerType(fs *simfs.FS, which uint32) {
 	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop())
 	require.NoError(r.t, err)
@@ -178,7 +176,7 @@ func (r *restart) newerType(fs *simfs.FS, which uint32) {
 	require.NoError(r.t, db.close())
 }
 
-// stage puts the state on another disk beside the one in use, marked for a reset.
+// stage copies the state from another disk into db as a staged snapshot, marked with reset.
 func (r *restart) stage(db *database, from *simfs.FS, reset uint64) error {
 	other, err := openDatabase(r.t.Context(), from.Image(simfs.Kill), "data/meta/db", zap.NewNop())
 	require.NoError(r.t, err)
@@ -190,7 +188,7 @@ func (r *restart) stage(db *database, from *simfs.FS, reset uint64) error {
 	return db.setMark(mark{generation, reset})
 }
 
-// content is all that a database holds.
+// content returns all keys and values of a database.
 func (r *restart) content(fs *simfs.FS) map[string]string {
 	all := map[string]string{}
 	db, err := openDatabase(r.t.Context(), fs, "data/meta/db", zap.NewNop())
@@ -207,10 +205,10 @@ func (r *restart) content(fs *simfs.FS) map[string]string {
 	return all
 }
 
-// Whatever of log, state and snapshot is there, and of which age, a start goes on
-// from all that was promised, or refuses with advice and leaves all of it.
+// For every combination of log, state and snapshot, Open either keeps everything that was
+// acknowledged, or fails with advice and changes nothing.
 //
-// Property: C6, C8, C9 (red: a snapshot that the journal names took the place of a newer build's state; one of a newer build was put in use; what was staged was removed though the open was refused; the genesis was made where a state is lost; a snapshot that the journal names was dropped; a log that ends too early had no advice)
+// Property: C6, C8, C9
 func TestTheRestartMatrix(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRestart(t)
@@ -234,7 +232,7 @@ func (r *restart) try(name string, fs *simfs.FS, log string, want outcome) {
 	if want == newer || want == logLost || want == stateLost {
 		before = r.content(fs)
 	}
-	for range 2 { // a second start finds what the first one left
+	for range 2 { // the second start sees what the first one left
 		store, host, meta, err := r.open(fs)
 		if before != nil {
 			var newerState *NewerStateError

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Property: S9, C9, I1 (red: a topic that is being deleted was changed; the catalog was not told)
+// Property: S9, C9, I1
 func TestRetentionIsSetByIncarnation(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, setVersion{3}, createTopic{inc(1), "orders", TopicConfig{Partitions: 2, MaxRecordBytes: 100}})
@@ -41,10 +41,10 @@ func errOf(refusal, err error) error {
 	return refusal
 }
 
-// A build that does not know retention stops at what sets it, and everything else
-// is written as it writes it.
+// Retention uses new command types, so that an older build stops instead of ignoring it. Other
+// commands keep the old encoding.
 //
-// Property: C9 (red: a retention was in a command of an older type; real older builds: internal/suite/campaign -story upgrade)
+// Property: C9
 func TestRetentionIsOfCommandsOfItsOwn(t *testing.T) {
 	kept := TopicConfig{Retention: Retention{Age: time.Second}}
 	require.Equal(t, typeCreateRetained, createTopic{inc(1), "kept", kept}.kind())

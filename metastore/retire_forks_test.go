@@ -11,19 +11,19 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// barred is whether a partition takes records, as package topic has it.
+// partitionModel models how package topic closes and reopens a partition.
 type barred struct {
 	last uint64
 	open bool
 }
 
-// order is an entry of a partition that closes or opens it.
+// partitionEntry is a partition log entry that closes or reopens it.
 type order struct {
 	retire bool
 	number uint64
 }
 
-// apply reports whether the partition is as asked.
+// apply reports whether the partition ends up in the requested state.
 func (b *barred) apply(o order) bool {
 	if o.number < b.last || o.retire && o.number == b.last && b.open {
 		return false
@@ -34,14 +34,14 @@ func (b *barred) apply(o order) bool {
 
 func (b barred) takes() bool { return b.last == 0 || b.open }
 
-// forked is a cluster with one topic of one partition, of which all that anybody ever
-// decided from old metadata may come late.
+// forkedCluster has one topic with one partition. Any entry ever derived from older metadata
+// may arrive late.
 type forked struct {
 	t      *testing.T
 	state  memView
 	part   barred
 	epoch  uint64
-	states []memView // that came before, and go on to state
+	states []memView // the predecessors of state
 	parts  []barred
 	late   []order
 }
@@ -52,7 +52,7 @@ func (f *forked) head() topicHead {
 	return head
 }
 
-// orders are what whoever knows these metadata has the partition do.
+// entries returns the partition entries that a node with the current metadata would propose.
 func (f *forked) orders() (all []order) {
 	head := f.head()
 	if head.State == TopicRetiring {
@@ -64,7 +64,7 @@ func (f *forked) orders() (all []order) {
 	return all
 }
 
-// step takes the metadata further, if they are such that the command says nil.
+// step applies c to the metadata unless it is rejected.
 func (f *forked) step(c command) {
 	before := maps.Clone(f.state)
 	if _, refusal := f.state.decided(f.t, c); refusal != nil {
@@ -80,7 +80,7 @@ func (f *forked) entry(o order) bool {
 	return f.part.apply(o)
 }
 
-// recover cuts the ends of both logs off, of whatever length.
+// recover truncates both logs at random points.
 func (f *forked) recover(rng *rand.Rand) {
 	f.epoch++
 	if n := rng.IntN(len(f.states) + 1); n < len(f.states) {
@@ -94,13 +94,12 @@ func (f *forked) recover(rng *rand.Rand) {
 	f.late = append(f.late, f.orders()...)
 }
 
-// Property: I11, R33, P9 (red: deletions went on under their old numbers after a recovery; a topic that was retired stayed so, of which a partition was open; the number that is taken back was that of the last deletion alone; it was one that a deletion of the epoch gets; it was told of topics that are retired)
+// A topic is soft-deleted and undeleted in random order, while forced recoveries truncate both
+// logs and old partition entries arrive late, even from lost metadata. The partition must be
+// closed whenever the topic is retired, and the next entry must always bring it in line with
+// the metadata.
 //
-// A topic is deleted with a grace and brought back, in any order, while forced
-// recoveries cut the ends of the metadata's log and of the partition's, and while what
-// anybody ever asked of the partition comes late, by metadata that were cut off, too.
-// When the topic is retired the partition is closed, whatever comes. And it is never
-// stuck: what is asked of the partition next has it be as the metadata say.
+// Property: I11, R33, P9
 func TestNoDeletionThatStandsIsOpened(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 17))

@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// retired returns a state of version 3 with a topic that is in a state, by its first
-// deletion with a grace, from 1,000 to 61,000.
+// retiredState returns a version 3 state with a topic in state s. Its first soft deletion has a
+// grace period from 1,000 to 61,000.
 func retiredState(t *testing.T, s TopicState) memView {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, setVersion{3}, createTopic{inc(1), "Orders", TopicConfig{Partitions: 2}})
@@ -31,11 +31,10 @@ func retiredState(t *testing.T, s TopicState) memView {
 	return v
 }
 
-// Property: I11, X1, C6, I1 (red: a topic that was deleted once more kept the number of its deletion; a late copy of a deletion named what it was decided from, and deleted again what was brought back; a purge did not look at the deadline, nor whether the topic is being brought back; a later deletion with a shorter grace took back the longer one)
+// The table gives the result of every command in every state, including late duplicates. Of two
+// conflicting commands, the second is rejected or has no effect.
 //
-// Every command on every state, as a late copy would come, too: what it leads to, or
-// why not. Two commands on a state always end as their order says: who comes second
-// is refused, or has nothing to do.
+// Property: I11, X1, C6, I1
 func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 	var (
 		retire   = retireTopic{inc(1), 1, 1000, 61_000}
@@ -52,9 +51,9 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 		deleted  = topicDeleted{inc(1)}
 	)
 	type outcome struct {
-		state TopicState // 0: as it was
+		state TopicState // 0 means unchanged
 		err   error
-		until Stamp // 0: as it was
+		until Stamp // 0 means unchanged
 	}
 	none, stale := outcome{}, outcome{err: ErrStale}
 	to := func(s TopicState) outcome { return outcome{state: s} }
@@ -103,7 +102,7 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 					require.Len(t, topic.Partitions, 2)
 				}
 			}
-			_, again := v.decided(t, c) // the state does what it did, or nothing
+			_, again := v.decided(t, c) // a duplicate has the same effect or none
 			if refusal == nil {
 				require.NoError(t, again, "%v, %T %+v twice", state, c, c)
 			}
@@ -113,11 +112,10 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 	}
 }
 
-// Property: I11, P9 (red: a topic was retired only for the number of its last deletion; the number that it is closed for followed the last deletion, or stayed when it was brought back, or recovered)
+// Repeated deletions do not keep a topic from being closed under its first deletion number.
+// They fence earlier undelete requests. An undelete or a recovery fences the closing.
 //
-// A topic is deleted again and again while it is being closed: who closes it for the
-// first of these deletions gets done. What was asked before to bring it back is passed,
-// and so is what closed it once it was brought back, or recovered.
+// Property: I11, P9
 func TestATopicThatIsDeletedAgainIsClosedForTheFirst(t *testing.T) {
 	v := retiredState(t, TopicRetiring)
 	for n := uint64(2); n < 5; n++ {
@@ -140,10 +138,10 @@ func TestATopicThatIsDeletedAgainIsClosedForTheFirst(t *testing.T) {
 	v.do(t, stepTopic{inc(1), makeID(1, 1), TopicRetired, 0})
 }
 
-// Property: I3, I4 (red: the name of a retired topic was taken for that of one that exists, which a caller may take for success)
+// A retired topic keeps its name, ignoring case. The error gives the deadline and the remedies,
+// and is not ErrTopicExists, which a caller might treat as success.
 //
-// A name is taken until the topic is gone, in whatever case of letters, and who wants
-// it is told until when, and what can be done.
+// Property: I3, I4
 func TestARetiredTopicKeepsItsName(t *testing.T) {
 	for _, name := range []string{"Orders", "orders"} {
 		for _, state := range []TopicState{TopicRetiring, TopicRetired} {
@@ -163,11 +161,10 @@ func TestARetiredTopicKeepsItsName(t *testing.T) {
 	require.ErrorIs(t, retiredState(t, TopicRestoring).refuses(t, setRetention{inc(1), Retention{}}), ErrTopicRestoring)
 }
 
-// Property: D1, M1, R33 (red: a move of a retired topic was refused as that of one that is deleted; the number of a deletion went on from before a recovery)
+// A retired topic counts towards load and the partition limit, and its replicas can move so
+// that a node can leave. After a forced recovery, deletion numbers exceed all earlier ones.
 //
-// What is retired is kept: it counts as load and toward the limit of partitions, and
-// its replicas move, so that a node can leave. The number of a deletion after a
-// forced recovery is above all that were given out before it.
+// Property: D1, M1, R33
 func TestARetiredTopicIsKept(t *testing.T) {
 	for _, state := range []TopicState{TopicRetiring, TopicRetired, TopicRestoring} {
 		v := retiredState(t, state)
@@ -191,7 +188,7 @@ func TestARetiredTopicIsKept(t *testing.T) {
 		retireTopic{inc(1), makeID(1, 2), 5000, 65_000})
 }
 
-// Property: C9, P9 (red: the command was proposed at version 2)
+// Property: C9, P9
 func TestAGraceHasBoundsAndAVersion(t *testing.T) {
 	v := seeded(t, testGenesis(3)).atTwo(t)
 	v.do(t, createTopic{inc(1), "orders", TopicConfig{}})

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// snapshotAt returns the snapshot of a log's state at an index.
+// snapshotAt returns a snapshot of the log's state at an index.
 func snapshotAt(t *testing.T, g Genesis, log []raftlog.Entry, at raftlog.Index) []byte {
 	t.Helper()
 	m := mustOpenMachine(t, simfs.New(1), g)
@@ -27,7 +27,7 @@ func snapshotAt(t *testing.T, g Genesis, log []raftlog.Entry, at raftlog.Index) 
 	return b.Bytes()
 }
 
-// writeSnapshot writes what a source would, of a view.
+// writeSnapshot writes a snapshot of v, as a source would.
 func writeSnapshot(w io.Writer, v view, f format, at applied) error {
 	out := chunkWriter{w: w}
 	out.header(f, at)
@@ -47,12 +47,12 @@ func writeSnapshot(w io.Writer, v view, f format, at applied) error {
 	return errors.Join(err, out.err)
 }
 
-// readSnapshot reads a whole one.
+// readSnapshot reads a complete snapshot.
 func readSnapshot(r io.Reader, header func(format, applied) error, put func(key, value []byte) error) error {
 	return readState(&chunkReader{r: r}, func(f format, at applied) ([]byte, error) { return nil, header(f, at) }, put)
 }
 
-// snapshot writes the state as of one applied index, which it returns.
+// snapshot writes the current state and returns its position.
 func (m *machine) snapshot(w io.Writer) (applied, error) {
 	s, err := m.source()
 	if err != nil {
@@ -62,9 +62,8 @@ func (m *machine) snapshot(w io.Writer) (applied, error) {
 	return s.at, errors.Join(err, s.close())
 }
 
-// restore replaces the state by that of a snapshot, which must be ahead of it;
-// one that is late, broken or cut changes nothing. It must not run beside Apply.
-// It is all that a store does but for the log's part of it.
+// restore installs a snapshot as Store.install does, but without resetting the log. A snapshot
+// that is old, corrupt or truncated changes nothing. It must not run concurrently with Apply.
 func (m *machine) restore(r io.Reader) error {
 	st, err := m.stage()
 	if err != nil {
@@ -104,7 +103,7 @@ func TestASnapshotOfManyChunksRestores(t *testing.T) {
 	require.NoError(t, m.db.close())
 }
 
-// Property: R24 (red: a stream that ends between two chunks taken as complete; a snapshot at the applied index taken)
+// Property: R24
 func TestALateBrokenOrCutSnapshotChangesNothing(t *testing.T) {
 	g := testGenesis(3)
 	log := script(6, 3, 60)

@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Damage changes a store's state behind the log's back, and all that it keeps in
-// memory. A nil value removes a key. f is given all of the state.
+// Damage changes a store's database and catalog without a log entry. f receives the whole
+// state. Setting a nil value removes a key.
 func Damage(s *Store, f func(state map[string][]byte, set func(key string, value []byte))) error {
 	m := s.machine
 	return m.db.run(func() error {
@@ -27,7 +27,7 @@ func Damage(s *Store, f func(state map[string][]byte, set func(key string, value
 		}
 		_, c, err := loadState(m.db.newest(), NewestCommand)
 		if err != nil {
-			return nil // it is found when it is opened
+			return nil // Open will detect it
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -36,7 +36,7 @@ func Damage(s *Store, f func(state map[string][]byte, set func(key string, value
 	})
 }
 
-// Dump returns a store's state, and the index that it is of.
+// Dump returns a store's state and its applied index.
 func Dump(s *Store) (state map[string][]byte, at raftlog.Index, err error) {
 	state = map[string][]byte{}
 	src, err := s.machine.source()
@@ -55,22 +55,20 @@ func Dump(s *Store) (state map[string][]byte, at raftlog.Index, err error) {
 	return state, src.at.Index, err
 }
 
-// KeyOfTopic is where a topic is, and KeyOfTombstone what remains of it.
+// KeyOfTopic and the following functions expose keys and records to external tests.
 func KeyOfTopic(i raftlog.Incarnation) string     { return string(keyIncarnation(tableTopic, i)) }
 func KeyOfPartition(i raftlog.Incarnation) string { return string(keyPartition(i, 0)) }
 func KeyOfName(name string) string                { return string(keyName(name)) }
 func KeyOfTombstone(i raftlog.Incarnation) string { return string(keyIncarnation(tableTombstone, i)) }
 func TombstoneOf(name string) []byte              { return encodeTombstone(name) }
 
-// KeyOfCluster is where the cluster's version is, KeyOfFormat where the newest
-// command is that was applied.
+// Keys of the records with the cluster version and the newest applied command type.
 const (
 	KeyOfCluster = string(rune(tableCluster))
 	KeyOfFormat  = string(rune(tableFormat))
 )
 
-// ClusterAt returns the cluster's record with another version, FormatAt that of the
-// format with another command.
+// ClusterAt returns the cluster record with a different version.
 func ClusterAt(record []byte, version uint64) []byte {
 	d := newDecoder(record)
 	c := d.cluster()
@@ -78,7 +76,7 @@ func ClusterAt(record []byte, version uint64) []byte {
 	return c.encode()
 }
 
-// ClusterOf returns the cluster's record with another recovery epoch.
+// ClusterOf returns the cluster record with a different recovery epoch.
 func ClusterOf(record []byte, epoch uint64) []byte {
 	d := newDecoder(record)
 	c := d.cluster()
@@ -86,10 +84,10 @@ func ClusterOf(record []byte, epoch uint64) []byte {
 	return c.encode()
 }
 
-// KeyOfMember is where a member is.
+// KeyOfMember returns the key of a member record.
 func KeyOfMember(n raftlog.NodeID) string { return string(keyNode(tableMember, n)) }
 
-// AppliedBy returns the record of what was applied with other voters.
+// AppliedBy returns the applied record with different voters.
 func AppliedBy(record []byte, voters ...raftlog.ReplicaID) []byte {
 	d := newDecoder(record)
 	at := d.applied()
@@ -99,7 +97,7 @@ func AppliedBy(record []byte, voters ...raftlog.ReplicaID) []byte {
 
 func FormatAt(newest CommandType) []byte { return format{layoutVersion, newest}.encode() }
 
-// Held is how many states a store holds.
+// Held returns the number of states that a store has pinned.
 func Held(s *Store) int {
 	s.sources.mu.Lock()
 	defer s.sources.mu.Unlock()

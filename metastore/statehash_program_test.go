@@ -23,12 +23,11 @@ var (
 	damageFrom  = flag.Uint64("damage.from", 1, "first seed")
 )
 
-// Programs over three to five voters and two nodes that come later, one of all of
-// which is damaged in a random row at a random moment: leaders change, nodes restart
-// and are cut off, the log is trimmed. In the end the damaged one has stopped, all
-// others have one state, which is what was acknowledged, and nobody else has stopped.
+// Each program runs three to five voters and two joining nodes through elections, restarts,
+// partitions and log trims, and corrupts a random record on one node. In the end only that node
+// has stopped, and all others have the acknowledged state.
 //
-// Property: X5 (red: a dissent was none; a leader that cannot count did not hand over)
+// Property: X5
 func TestProgramsWithADamagedReplica(t *testing.T) {
 	for seed := *damageFrom; seed < *damageFrom+*damageSeeds; seed++ {
 		synctest.Test(t, func(t *testing.T) {
@@ -45,7 +44,7 @@ type damageProgram struct {
 	*cluster
 	seed uint64
 	r    *rand.Rand
-	bad  raftlog.NodeID // damaged; 0: none yet
+	bad  raftlog.NodeID // the corrupt node, or 0
 	made map[string]metastore.Topic
 	n    int
 	last raftlog.NodeID
@@ -80,7 +79,7 @@ func (p *damageProgram) run(t *testing.T) {
 	p.check()
 }
 
-// well is a running node that is not damaged.
+// healthy returns a running node that is not corrupt.
 func (p *damageProgram) well() *node {
 	for {
 		ids := slices.Sorted(maps.Keys(p.disks))
@@ -102,14 +101,14 @@ func (p *damageProgram) step() {
 				p.made[name] = topic
 			}
 		}
-	case k < 7: // much of it, so that the log is trimmed
+	case k < 7: // write enough to trim the log
 		for range 3 {
 			_ = p.well().meta.SetSetting(t.Context(), fmt.Sprint("key-", p.r.IntN(4)), string(make([]byte, 20<<10)))
 		}
 	case k == 7 && p.last < raftlog.NodeID(len(p.genesis.Members)+2):
 		p.last++
 		p.admit(p.last)
-	case k == 8: // the damaged one, more often than others
+	case k == 8: // prefer the corrupt node
 		to := p.bad
 		if l := p.leader(); p.node(to) != nil && l.id != to {
 			_ = l.meta.Group().TransferLeadership(t.Context(), p.replica(to))
@@ -142,12 +141,12 @@ func (p *damageProgram) restart() {
 	if diverged {
 		require.ErrorIs(p.t, err, metastore.ErrStateDiverged, "seed %d", p.seed)
 	}
-	if unread := (*metastore.StateError)(nil); err != nil && !errors.As(err, &unread) { // what cannot be read is not opened either
+	if unread := (*metastore.StateError)(nil); err != nil && !errors.As(err, &unread) { // an unreadable state also fails Open
 		require.ErrorIs(p.t, err, metastore.ErrStateDiverged, "seed %d", p.seed)
 	}
 }
 
-// damage changes a random row of a random node that has a state.
+// corrupt changes a random record on a random node that has a state.
 func (p *damageProgram) damage() {
 	n := p.well()
 	for n.meta.ClusterVersion() == 0 {
@@ -158,7 +157,7 @@ func (p *damageProgram) damage() {
 	require.NoError(p.t, metastore.Damage(n.meta, func(state map[string][]byte, set func(string, []byte)) {
 		var keys []string
 		for key := range state {
-			if key[0] != 'a' && key[0] != 'h' && key[0] != 'v' { // what is written anew all the time heals
+			if key[0] != 'a' && key[0] != 'h' && key[0] != 'v' { // frequently rewritten records heal
 				keys = append(keys, key)
 			}
 		}
@@ -199,10 +198,10 @@ func (p *damageProgram) check() {
 		for end := time.Now().Add(time.Minute); bad.meta.Failed() == nil && time.Now().Before(end); {
 			pass(time.Second)
 		}
-		if bad.meta.Failed() == nil { // what was damaged was written anew
+		if bad.meta.Failed() == nil { // the corrupt record was overwritten
 			p.requireSame(append(well, p.bad)...)
 		} else {
-			// It stops over what it cannot apply, too.
+			// It may also have stopped on an entry that it could not apply.
 			t.Logf("seed %d: %v", p.seed, bad.meta.Failed())
 		}
 	}
@@ -210,7 +209,7 @@ func (p *damageProgram) check() {
 		for name, topic := range p.made {
 			got, err := p.node(id).meta.Topic(name)
 			require.NoError(t, err, "seed %d: %v has no %s", p.seed, id, name)
-			// Where its partitions are a damaged leader may have answered from its own state.
+			// A corrupt leader may have returned a placement from its own state.
 			require.Equal(t, topic.Incarnation, got.Incarnation, "seed %d: %v", p.seed, id)
 		}
 	}

@@ -42,8 +42,8 @@ func TestGoldenStateHash(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, a, got)
 	}
-	// A change of what is hashed, or how, must be one of digestVersion, and comes with
-	// a version of the cluster: else builds of one cluster would call each other damaged.
+	// Changing the hash input requires a new digestVersion and cluster version. Otherwise
+	// different builds would report each other as corrupt.
 	d := newDigester()
 	fmt.Fprintf(&b, "nothing %x\n", d.sum())
 	d = newDigester()
@@ -57,7 +57,7 @@ func TestGoldenStateHash(t *testing.T) {
 	require.Error(t, err)
 }
 
-// Property: S11 (red: what follows a question was let in)
+// Property: S11
 func FuzzStateHash(f *testing.F) {
 	f.Add(goldenHashQuestion().encode())
 	for _, a := range goldenHashAnswers() {
@@ -77,8 +77,8 @@ func FuzzStateHash(f *testing.F) {
 	})
 }
 
-// A state's hash does not depend on how it was cut, nor on what of it is where, and
-// every change of it shows.
+// The hash does not depend on batching, slicing or storage layout, and every change to the
+// state affects it.
 func TestWhatIsHashed(t *testing.T) {
 	m := mustOpenMachine(t, simfs.New(1), testGenesis(3))
 	defer func() { require.NoError(t, m.db.close()) }()
@@ -102,7 +102,7 @@ func TestWhatIsHashed(t *testing.T) {
 	entries := []raftlog.Entry{
 		{Index: 2, Term: 3, Data: encodeCommand(createTopic{inc(1), "orders", TopicConfig{Partitions: 4}})},
 		{Index: 3, Term: 3},
-		{Index: 4, Term: 3, Data: encodeCommand(createTopic{inc(1), "orders", TopicConfig{Partitions: 4}})}, // again
+		{Index: 4, Term: 3, Data: encodeCommand(createTopic{inc(1), "orders", TopicConfig{Partitions: 4}})}, // a duplicate
 		{Index: 5, Term: 3, Kind: 2, Conf: &raftlog.ConfState{Voters: []raftlog.ReplicaID{11}}},
 	}
 	for _, e := range entries {
@@ -122,16 +122,16 @@ func TestWhatIsHashed(t *testing.T) {
 		require.Equal(t, sum, d.sum())
 		return nil
 	}))
-	// Of what is of this node alone nothing counts.
+	// Node-local keys are not hashed.
 	require.NoError(t, m.db.run(func() error { return m.db.setMark(mark{9, 9}) }))
 	again, _ := hash()
 	require.Equal(t, sum, again)
-	// A key and a value are not one string.
+	// The boundary between key and value is hashed.
 	a, b := newDigester(), newDigester()
 	a.add([]byte("ab"), []byte("c"))
 	b.add([]byte("a"), []byte("bc"))
 	require.NotEqual(t, a.sum(), b.sum())
-	// One that is not wanted any more ends.
+	// Hashing can be aborted.
 	src, err := m.source()
 	require.NoError(t, err)
 	_, err = digestOf(m.db, src.held, src.of, func(int) error { return errGone })
@@ -139,10 +139,10 @@ func TestWhatIsHashed(t *testing.T) {
 	require.NoError(t, src.close())
 }
 
-// All answers that three to five voters can give, joint or not: what is agreed a
-// majority has, and what a majority has is agreed.
+// For all responses of three to five voters, joint or not, a hash is agreed exactly if a
+// majority has it.
 //
-// Property: X5 (red: one voter was a majority; one half was enough while joint)
+// Property: X5
 func TestWhatVotersAgreeOn(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	outcomes := map[StateHashOutcome]int{}
@@ -183,7 +183,7 @@ func TestWhatVotersAgreeOn(t *testing.T) {
 				has[v] = a.Hash[0]
 				other := a
 				other.Hash = digest{7}
-				tally.hear(v, other) // the first word counts
+				tally.hear(v, other) // only the first response counts
 			}
 		}
 		majority := func(of []raftlog.ReplicaID, sum byte) bool {
@@ -220,12 +220,12 @@ func TestWhatVotersAgreeOn(t *testing.T) {
 	}
 }
 
-// hashing returns a fake cluster at version 3 whose nodes apply what a test says.
+// newHashingFakes returns a fake cluster at version 3 whose nodes apply entries only on demand.
 func hashingFakes(t *testing.T, n int) *fakeCluster {
 	c := newFakeCluster(t, n)
 	c.startAll()
 	for _, n := range c.nodes {
-		<-n.store.CaughtUp() // until then its gate reads, and a fake that is read applies all
+		<-n.store.CaughtUp() // until then the gate calls ReadIndex, which makes a fake apply everything
 	}
 	c.append(setVersion{3})
 	c.catchUpAll(t)
@@ -240,10 +240,10 @@ func (n *fakeNode) awaitSum(t *testing.T, index raftlog.Index, nonce [16]byte) d
 	return c.sum
 }
 
-// What is hashed is the state of exactly the command's index, wherever it is in a
-// batch, also if the state refuses the command, and later ones do not change it.
+// The state is hashed at exactly the command's index, wherever that is in a batch and even if
+// the command is rejected.
 //
-// Property: X5 (red: the batch went on behind the command; a dissent was none)
+// Property: X5
 func TestTheStateOfExactlyOneIndexIsHashed(t *testing.T) {
 	c := hashingFakes(t, 3)
 	for n := range 3 {
@@ -271,7 +271,7 @@ func TestTheStateOfExactlyOneIndexIsHashed(t *testing.T) {
 			require.Equal(t, index, node.store.StateHashStats().AgreedIndex)
 		}
 	}
-	// A state that thinks that it is of an older cluster refuses, and hashes.
+	// A state with a lower cluster version rejects the command but is still hashed.
 	c.nodes[2].damage(t, func(x *tx) {
 		k := x.cluster()
 		k.Version = 2
@@ -292,9 +292,9 @@ func TestTheStateOfExactlyOneIndexIsHashed(t *testing.T) {
 	require.ErrorIs(t, c.nodes[2].store.Failed(), ErrStateDiverged)
 }
 
-// An agreement that is none, or of something else, stops nobody.
+// An agreement without a majority, or for another round, stops no replica.
 //
-// Property: X5 (red: who agreed was not looked at; one half was enough while joint; the nonce was not compared)
+// Property: X5
 func TestWhichAgreementsCount(t *testing.T) {
 	c := hashingFakes(t, 3)
 	nonce := [16]byte{1}
@@ -320,7 +320,7 @@ func TestWhichAgreementsCount(t *testing.T) {
 			require.NoError(t, n.store.Failed())
 		}
 	}
-	// While joint both halves have to agree.
+	// A joint configuration needs both majorities.
 	c.reconfigure(t, raftlog.ConfState{Voters: []raftlog.ReplicaID{11, 12, 13}, VotersOutgoing: []raftlog.ReplicaID{13, 14, 15}})
 	c.append(hashState{nonce})
 	c.catchUpAll(t)
@@ -342,10 +342,10 @@ func TestWhichAgreementsCount(t *testing.T) {
 	require.Error(t, hashState{}.check())
 }
 
-// A node that lost its hashes with its process says nothing, and what is agreed then
-// stops it only when it is asked anew. What is held is bounded, and all of it is let go.
+// A restarted node has no hashes, so it does not vote and is stopped only by the next round.
+// The number of pinned states is bounded, and all are released.
 //
-// Property: X5 (red: a dissent was none; the nonce was not compared; a restart did not know; all that was asked for was held)
+// Property: X5
 func TestHashesThatWereLost(t *testing.T) {
 	c := newFakeCluster(t, 3)
 	fs := simfs.New(3)
@@ -390,7 +390,7 @@ func TestHashesThatWereLost(t *testing.T) {
 		n.awaitSum(t, index, [16]byte{10})
 	}
 	sum = c.nodes[1].awaitSum(t, index, [16]byte{10})
-	<-n.store.CaughtUp() // its gate applies, too
+	<-n.store.CaughtUp() // the gate also applies entries
 	c.append(stateAgreed{index, [16]byte{10}, sum, []raftlog.ReplicaID{11, 12}})
 	for id, n := range c.nodes {
 		err := n.catchUp()
@@ -409,10 +409,10 @@ func TestHashesThatWereLost(t *testing.T) {
 	require.Error(t, err)
 }
 
-// Who has got a snapshot holds it until the log says what was agreed on it: it then
-// can give it, too, or stops, if that is not what it got.
+// An installed snapshot stays pinned until its agreement is applied. The node can then serve
+// it, or stops if the hash differs.
 //
-// Property: X5 (red: what was received was not held; a dissent was none)
+// Property: X5
 func TestASnapshotIsHeldAgainstTheLog(t *testing.T) {
 	for _, spoiled := range []bool{false, true} {
 		c := hashingFakes(t, 3)
@@ -450,10 +450,10 @@ func TestASnapshotIsHeldAgainstTheLog(t *testing.T) {
 	}
 }
 
-// A state is taken if it has the hash that was agreed on, and one without a hash only
-// if neither it nor the own one is of a cluster that agrees on states.
+// A snapshot must match the agreed hash. It may lack one only if neither it nor the local state
+// is at version 3.
 //
-// Property: X5 (red: the hash was not compared; no hash was needed)
+// Property: X5
 func TestWhichSnapshotsAreTaken(t *testing.T) {
 	for _, version := range []uint64{1, 2, 3} {
 		from := mustOpenMachine(t, simfs.New(1), testGenesis(3))
@@ -494,8 +494,7 @@ func TestWhichSnapshotsAreTaken(t *testing.T) {
 
 func (n *fakeNode) held() int { return Held(n.store) }
 
-// The commands by which states are compared are the leader's own, and are nothing
-// before version 3.
+// Only the leader proposes hash commands, and only from version 3.
 func TestWhoComparesStates(t *testing.T) {
 	c := newFakeCluster(t, 1)
 	c.startAll()

@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// hashing is a cluster of n at version 3 whose states are compared every minute,
-// and a node 4 to come.
+// newHashingCluster returns n nodes at version 3 that compare hashes every minute. Node 4 can
+// join later.
 func hashing(t *testing.T, n int, seed uint64) *cluster {
 	t.Helper()
 	c := newCluster(t, n, seed)
@@ -34,13 +34,12 @@ func hashing(t *testing.T, n int, seed uint64) *cluster {
 	return c
 }
 
-// admit makes a node a member of the cluster that runs, and a learner of its
-// metadata.
+// admit adds a node to the running cluster as a metadata learner.
 func (c *cluster) admit(id raftlog.NodeID) *node {
 	c.t.Helper()
 	var m metastore.Member
 	var err error
-	for range 20 { // who leads may stop over this
+	for range 20 { // the leader may stop meanwhile
 		m, err = c.leader().meta.Admit(c.t.Context(), metastore.Admission{Name: fmt.Sprint("node-", id), Nonce: raftlog.Nonce{byte(id)}, Addr: "joiner:1", Newest: metastore.NewestCommand})
 		if err == nil {
 			break
@@ -58,7 +57,7 @@ func (c *cluster) admit(id raftlog.NodeID) *node {
 	return c.start(id)
 }
 
-// reconfigure changes who takes part in the metadata.
+// reconfigure changes the metadata group's configuration.
 func (c *cluster) reconfigure(change raftlog.Change) {
 	c.t.Helper()
 	var err error
@@ -71,7 +70,7 @@ func (c *cluster) reconfigure(change raftlog.Change) {
 	require.NoError(c.t, err)
 }
 
-// replica is a node's in the metadata's group.
+// replica returns a node's metadata replica ID.
 func (c *cluster) replica(id raftlog.NodeID) raftlog.ReplicaID {
 	if r := c.replicas[id]; r != 0 {
 		return r
@@ -93,7 +92,7 @@ func (c *cluster) lead(id raftlog.NodeID) {
 	c.t.Fatalf("%v does not lead", id)
 }
 
-// bury has a topic that lives be dead in a node's state.
+// forgeDeletion corrupts a node's state so that a live topic looks deleted.
 func (n *node) bury(topic metastore.Topic) {
 	n.cluster.t.Helper()
 	require.NoError(n.cluster.t, metastore.Damage(n.meta, func(_ map[string][]byte, set func(string, []byte)) {
@@ -104,7 +103,7 @@ func (n *node) bury(topic metastore.Topic) {
 	}))
 }
 
-// awaitCaughtUp waits until a node has caught up, for a while.
+// awaitCaughtUp waits, with a timeout, until a node has caught up.
 func (n *node) awaitCaughtUp() {
 	n.cluster.t.Helper()
 	select {
@@ -114,7 +113,7 @@ func (n *node) awaitCaughtUp() {
 	}
 }
 
-// requireStopped waits until a node has found out that its state is damaged.
+// requireStopped waits until a node has detected that its state is corrupt.
 func (n *node) requireStopped() {
 	n.cluster.t.Helper()
 	for end := time.Now().Add(5 * time.Minute); n.meta.Failed() == nil && time.Now().Before(end); {
@@ -130,7 +129,7 @@ func (n *node) requireStopped() {
 	require.Error(n.cluster.t, n.meta.GroupStatus().Failed, "its replica takes no part any more")
 }
 
-// requireSame checks that nodes have the state of each other.
+// requireSame checks that the nodes have the same state.
 func (c *cluster) requireSame(ids ...raftlog.NodeID) {
 	c.t.Helper()
 	for range 100 {
@@ -148,7 +147,7 @@ func (c *cluster) requireSame(ids ...raftlog.NodeID) {
 			}
 			same = same && at == first
 		}
-		if !same { // an entry came in between
+		if !same { // an entry was applied in between
 			continue
 		}
 		for i := range states {
@@ -159,11 +158,10 @@ func (c *cluster) requireSame(ids ...raftlog.NodeID) {
 	c.t.Fatal("they never were at one index")
 }
 
-// One of three is damaged, as a voter that follows, as the leader, or as a learner.
-// It stops for good; the others go on, and are undisturbed. A restart does not bring
-// it back, but as a node whose disk was replaced it comes.
+// A corrupt follower, leader or learner stops permanently, and the others continue. It cannot
+// restart, but can rejoin with a new disk.
 //
-// Property: X5 (red: a dissent was none; it was opened again)
+// Property: X5
 func TestADamagedReplicaStops(t *testing.T) {
 	for _, bad := range []raftlog.NodeID{1, 2, 4} { // a follower, the leader, a learner
 		t.Run(fmt.Sprint("node-", bad), func(t *testing.T) {
@@ -207,7 +205,7 @@ func TestADamagedReplicaStops(t *testing.T) {
 				c.crash(bad, simfs.Strict)
 				require.ErrorIs(t, c.reopen(bad), metastore.ErrStateDiverged)
 				require.ErrorIs(t, c.reopen(bad), metastore.ErrStateDiverged, "nothing was changed")
-				c.admit(5) // the new life
+				c.admit(5) // the replacement
 				c.requireSame(append(others, 5)...)
 				c.reconfigure(raftlog.Change{ID: raftlog.ChangeID{6}, Remove: []raftlog.ReplicaID{c.replica(bad)}})
 				pass(2 * time.Minute)
@@ -217,11 +215,10 @@ func TestADamagedReplicaStops(t *testing.T) {
 	}
 }
 
-// A node whose state says that a topic is dead that lives leads, and a replica that
-// begins empty asks it for a snapshot. It gives none, since nobody agrees, and it
-// stops over that; the next leader gives what is right.
+// An empty replica requests a snapshot from a corrupt leader. The leader gets no agreement,
+// sends nothing and stops. The next leader sends the correct state.
 //
-// Property: X5 (red: states were given and taken that nobody agreed on: the joiner had the damaged one; a dissent was none)
+// Property: X5
 func TestADamagedLeaderGivesNoSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := hashing(t, 3, 12)
@@ -254,10 +251,10 @@ func TestADamagedLeaderGivesNoSnapshot(t *testing.T) {
 	})
 }
 
-// Of two voters, or four, that do not agree nobody knows who is right: nobody
-// stops, the leader says so, and nobody gets the state of another one.
+// If two or four voters are evenly split, no replica stops, the leader reports the split, and
+// no snapshot is sent.
 //
-// Property: X5 (red: half was a majority; states were given and taken that nobody agreed on)
+// Property: X5
 func TestNobodyStopsWithoutAMajority(t *testing.T) {
 	for _, n := range []int{2, 4} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
@@ -300,7 +297,7 @@ func TestNobodyStopsWithoutAMajority(t *testing.T) {
 				require.Positive(t, c.leader().meta.StateHashStats().Rounds[metastore.StateHashSplit])
 				require.NoError(t, c.leader().meta.Touch(t.Context()), "they go on")
 
-				// A person decides, and replaces the damaged ones' disks: here by hand.
+				// Stand in for the operator, who would replace the corrupt disks.
 				state, _, err := metastore.Dump(c.node(raftlog.NodeID(n)).meta)
 				require.NoError(t, err)
 				for id := 1; id <= n/2; id++ {
@@ -328,7 +325,7 @@ func TestNobodyStopsWithoutAMajority(t *testing.T) {
 	}
 }
 
-// reopen is start, and returns the error.
+// reopen is like start, but returns the error.
 func (c *cluster) reopen(id raftlog.NodeID) error {
 	c.t.Helper()
 	n, err := c.tryStart(id)
@@ -343,10 +340,9 @@ func (c *cluster) reopen(id raftlog.NodeID) error {
 	return nil
 }
 
-// A leader whose state says that the cluster is of an older version does not give it
-// away as an older release does.
+// A leader with a corrupt, lower cluster version does not send an unverified snapshot.
 //
-// Property: X5 (red: only the version was looked at)
+// Property: X5
 func TestADamagedVersionGivesNoSnapshot(t *testing.T) {
 	for name, damage := range map[string]func(was map[string][]byte, set func(string, []byte)){
 		"version": func(was map[string][]byte, set func(string, []byte)) {
@@ -359,7 +355,7 @@ func TestADamagedVersionGivesNoSnapshot(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := hashing(t, 3, 14)
-				pass(2 * time.Minute) // a command of version 3 was applied
+				pass(2 * time.Minute) // a version 3 command has been applied
 				c.lead(2)
 				c.requireSame(1, 2, 3)
 				require.NoError(t, metastore.Damage(c.node(2).meta, damage))
@@ -372,11 +368,11 @@ func TestADamagedVersionGivesNoSnapshot(t *testing.T) {
 	}
 }
 
-// A leader that cannot count, since its state lacks a voter's place, is of another
-// recovery epoch or has itself for the only voter, agrees with nobody, gives nothing
-// and hands over; the next leader finds it. As a follower it is found, too.
+// A leader whose state lacks a voter, has the wrong epoch or lists only itself gets no
+// agreement, sends nothing and resigns. The next leader detects it. The same corruption is
+// detected on a follower.
 //
-// Property: X5 (red: it did not hand over; its own list of voters was believed; as a follower it took no notice)
+// Property: X5
 func TestALeaderThatCannotCountIsFound(t *testing.T) {
 	for name, damage := range map[string]func(was map[string][]byte, set func(string, []byte)){
 		"member":      func(_ map[string][]byte, set func(string, []byte)) { set(metastore.KeyOfMember(3), nil) },
@@ -409,7 +405,7 @@ func TestALeaderThatCannotCountIsFound(t *testing.T) {
 	}
 }
 
-// Before version 3 nothing of it is in the log, and states are given as they are.
+// Below version 3, the log has no hash commands and snapshots are not verified.
 func TestNothingIsHashedBeforeItsVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 15)
@@ -434,10 +430,9 @@ func TestNothingIsHashedBeforeItsVersion(t *testing.T) {
 	})
 }
 
-// The rest of a snapshot comes from another node than its beginning did: they hold
-// the same agreed state.
+// Another node with the same agreed state can resume a transfer.
 //
-// Property: R24, X5 (red: only what was not agreed on was found again)
+// Property: R24, X5
 func TestTheRestComesFromAnotherNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := hashing(t, 3, 16)
@@ -475,11 +470,10 @@ func TestTheRestComesFromAnotherNode(t *testing.T) {
 	})
 }
 
-// The log goes no farther than to what is agreed, which goes with it; who was away
-// for all of it gets the state. A leader that can commit nothing, since the only
-// other voter that runs is behind its log, gives the state that was agreed on before.
+// The log is trimmed only up to the agreed state. A leader that cannot commit, because its only
+// running peer needs a snapshot, serves the last agreed state.
 //
-// Property: R24, X5 (red: the log went on without what was agreed; it was held back for ever)
+// Property: R24, X5
 func TestWhatIsAgreedLeadsOnInTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 17)
@@ -513,7 +507,7 @@ func TestWhatIsAgreedLeadsOnInTheLog(t *testing.T) {
 		}
 		pass(time.Minute)
 		c.requireSame(1, 2, 3)
-		// While nothing new is agreed on the log grows, up to a limit.
+		// Without a new agreement, the log grows up to a limit.
 		c.noHashes.Store(true)
 		agreed := c.node(1).meta.StateHashStats().AgreedIndex
 		c.fill(1, 40)

@@ -50,7 +50,7 @@ func TestGoldenStreams(t *testing.T) {
 	golden(t, "streams.v1", b.String())
 }
 
-// Property: S11 (red: the length of the key was believed)
+// Property: S11
 func FuzzStreams(f *testing.F) {
 	for _, r := range goldenRequests() {
 		f.Add(r.encode())
@@ -99,12 +99,12 @@ func TestWhichMarksSwitch(t *testing.T) {
 		want  bool
 	}{
 		{mark{}, 1, 0, false},     // no snapshot, no reset
-		{mark{2, 7}, 1, 0, false}, // the frame did not come
-		{mark{2, 7}, 1, 7, true},  // it did
-		{mark{2, 7}, 1, 8, false}, // an earlier one did
-		{mark{2, 7}, 2, 7, false}, // it is in use
-		{mark{2, 0}, 1, 0, false}, // no id is 0
-		{mark{3, 7}, 1, 7, false}, // of no state that is here
+		{mark{2, 7}, 1, 0, false}, // the reset frame was not written
+		{mark{2, 7}, 1, 7, true},  // the reset frame was written
+		{mark{2, 7}, 1, 8, false}, // the journal has an earlier reset
+		{mark{2, 7}, 2, 7, false}, // already switched
+		{mark{2, 0}, 1, 0, false}, // 0 is not a reset ID
+		{mark{3, 7}, 1, 7, false}, // no such staged generation
 		{mark{2, 1}, 1, 1 << 63, false},
 	} {
 		require.Equal(t, c.want, c.m.switches(c.inUse, c.reset), "%+v", c)
@@ -116,7 +116,7 @@ func TestWhichMarksSwitch(t *testing.T) {
 	require.Equal(t, mark{5, 1 << 60}, m)
 }
 
-// Property: R24 (red: a rest of another index was taken)
+// Property: R24
 func TestACutSnapshotGoesOnWhereItWas(t *testing.T) {
 	longtest.Skip(t)
 	g := testGenesis(3)
@@ -171,7 +171,7 @@ func TestACutSnapshotGoesOnWhereItWas(t *testing.T) {
 	require.Equal(t, want[13], m.hash(t))
 	m.requireCatalog(t)
 
-	// The rest of another state.
+	// Resuming with a different snapshot fails.
 	applyTo(t, donor, r, append(log, raftlog.Entry{Index: 14, Term: 1}), 14)
 	later, err := donor.source()
 	require.NoError(t, err)
@@ -190,9 +190,9 @@ func TestACutSnapshotGoesOnWhereItWas(t *testing.T) {
 
 func mustOther(t *testing.T, g Genesis) *machine { return mustOpenMachine(t, simfs.New(3), g) }
 
-// Property: C6, R24 (red: a marked state was used whatever the journal said; a mark that the journal named was dropped; the mark was not synced)
+// After any crash, the journal decides whether Open finishes or discards a snapshot.
 //
-// Whatever a crash leaves of a snapshot, open makes of it what the journal says.
+// Property: C6, R24
 func TestOpenFinishesOrRemovesASnapshot(t *testing.T) {
 	g := testGenesis(3)
 	log := script(5, 3, 60)
@@ -223,7 +223,7 @@ func TestOpenFinishesOrRemovesASnapshot(t *testing.T) {
 	for i, image := range images {
 		resets := []uint64{0, 76, 77}
 		if i != marked && i != used {
-			resets = resets[i%3:][:1] // one of them will do
+			resets = resets[i%3:][:1] // one case is enough
 		}
 		for _, reset := range resets {
 			disk := image.Image(simfs.Kill)

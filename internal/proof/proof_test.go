@@ -12,7 +12,7 @@ var (
 	removed = Claim{Kind: RemovedReplica, Group: 5, Replica: 9}
 )
 
-// Property: X1 (red: in without its look at minted; Covers with the replica alone)
+// Property: X1
 func TestAProofProvesWhatItSays(t *testing.T) {
 	mint := func(c Claim) Proof {
 		p, err := Mint(c, cluster, 3)
