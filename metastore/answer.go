@@ -158,7 +158,7 @@ func decodeAnswer(b []byte) (a answer) {
 	case resultRetired:
 		a.value = d.topic((*decoder).topicRecord)
 		if t := a.value.(*Topic); d.Err() == nil && t.head().version() == 1 {
-			d.Failf("a topic of version 1")
+			d.Failf("topic record of version 1 in an extended result")
 		}
 	case resultProducer:
 		a.value = d.producer()
@@ -175,7 +175,7 @@ func decodeAnswer(b []byte) (a answer) {
 	case resultFlag:
 		a.value = d.Bool()
 	default:
-		d.Failf("result of kind %d", kind)
+		d.Failf("unknown result kind %d", kind)
 	}
 	if err := d.End(); err != nil {
 		return answer{err: raftlog.Unknown(err)}

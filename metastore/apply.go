@@ -52,7 +52,7 @@ func noteType(t *tx, kind CommandType) {
 // exactly once, and the group never has a leader without members.
 func (g Genesis) apply(t *tx) (any, error) {
 	if _, ok := t.applied(); ok {
-		return nil, invalid("Genesis", g.ClusterID, "only for an empty state")
+		return nil, invalid("Genesis", g.ClusterID, "a genesis applied to an empty state")
 	}
 	t.put([]byte{tableFormat}, format{layoutVersion, typeGenesis}.encode())
 	t.put([]byte{tableCluster}, cluster{g.ClusterID, g.Epoch, firstVersion}.encode())
@@ -116,7 +116,7 @@ func (c createTopic) create(t *tx, staged bool) (any, error) {
 // picks the incarnation, so a retry after an unknown outcome finds its own topic.
 func again(t *tx, c createTopic, head topicHead) (any, error) {
 	if head.Name != c.Name {
-		return nil, invalid("TopicSpec.Incarnation", c.Incarnation, "one that no other topic has")
+		return nil, invalid("TopicSpec.Incarnation", c.Incarnation, "an incarnation that no other topic uses")
 	}
 	return t.readPartitions(head.topic(c.Incarnation)), nil
 }
@@ -129,7 +129,7 @@ func roomFor(t *tx, members []Member, partitions uint32) error {
 		have += t.load(m.Node).Leads
 	}
 	if have+uint64(partitions) > MaxClusterPartitions {
-		return invalid("TopicConfig.Partitions", partitions, "1 to %d: the cluster has %d, and up to %d in all topics together",
+		return invalid("TopicConfig.Partitions", partitions, "1 to %d: the cluster has %d partitions and allows %d in total",
 			MaxClusterPartitions-min(have, MaxClusterPartitions), have, MaxClusterPartitions)
 	}
 	return nil
@@ -138,7 +138,7 @@ func roomFor(t *tx, members []Member, partitions uint32) error {
 func nameTaken(t *tx, name string, i raftlog.Incarnation) error {
 	head, ok := t.topic(i)
 	if !ok {
-		t.fail(damaged("name of topic %v, which is missing", i))
+		t.fail(damaged("name refers to missing topic %v", i))
 	}
 	switch head.State {
 	case TopicDeleting, TopicRetiring, TopicRetired:
@@ -148,7 +148,7 @@ func nameTaken(t *tx, name string, i raftlog.Incarnation) error {
 		return fmt.Errorf("%w; an unfinished restore holds the name", named(ErrTopicExists, head.Name))
 	}
 	if head.Name != name {
-		return fmt.Errorf("%w; names that differ only in case are one name", named(ErrTopicExists, head.Name))
+		return fmt.Errorf("%w; names that differ only in case count as the same name", named(ErrTopicExists, head.Name))
 	}
 	return named(ErrTopicExists, head.Name)
 }

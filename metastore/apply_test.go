@@ -175,7 +175,7 @@ func TestAClusterHasALimitOfPartitions(t *testing.T) {
 	_, err := decided(createTopic{inc(50), "nearly", TopicConfig{Partitions: MaxPartitions - 1, Replicas: 1}})
 	require.NoError(t, err)
 	_, err = decided(createTopic{inc(51), "over", TopicConfig{Partitions: 2}})
-	require.Equal(t, &InvalidError{"TopicConfig.Partitions", "2", "1 to 1: the cluster has 99999, and up to 100000 in all topics together"}, err)
+	require.Equal(t, &InvalidError{"TopicConfig.Partitions", "2", "1 to 1: the cluster has 99999 partitions and allows 100000 in total"}, err)
 	_, err = decided(createTopic{inc(52), "last", TopicConfig{}})
 	require.NoError(t, err)
 	_, err = decided(createTopic{inc(51), "over", TopicConfig{}})

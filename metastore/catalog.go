@@ -78,7 +78,7 @@ func (c *catalog) loadPartition(key, value []byte) error {
 	topic := c.topics[[16]byte(key[1:17])]
 	index := binary.BigEndian.Uint32(key[17:])
 	if topic == nil || int(index) != len(topic.Partitions) {
-		return damaged("key %q: a partition that no topic has", key)
+		return damaged("key %q: partition does not belong to a topic", key)
 	}
 	d := newDecoder(value)
 	topic.Partitions = append(topic.Partitions, d.partition(index))

@@ -42,15 +42,15 @@ func (f caughtUpFacts) caughtUp(contact time.Duration) (ok bool, missing string)
 	case f.Leader == 0:
 		return false, "no leader is known"
 	case f.Role == raftlog.RoleLeaderStarting:
-		return false, "this node leads and has not yet committed in its term"
+		return false, "this node is the leader but has not committed an entry in its term"
 	case !f.Round:
-		return false, "no read of this process was confirmed by a leader"
+		return false, "no linearizable read has succeeded since startup"
 	case f.RoundTerm != f.Term:
-		return false, fmt.Sprintf("the last confirmed read was in term %d, now is term %d", f.RoundTerm, f.Term)
+		return false, fmt.Sprintf("the last linearizable read was in term %d, but the current term is %d", f.RoundTerm, f.Term)
 	case f.SinceRound > contact:
-		return false, fmt.Sprintf("the leader was last heard %v ago", f.SinceRound)
+		return false, fmt.Sprintf("the last contact with the leader was %v ago", f.SinceRound)
 	case f.Applied < f.RoundIndex:
-		return false, fmt.Sprintf("applied is %d of %d", f.Applied, f.RoundIndex)
+		return false, fmt.Sprintf("applied index %d is behind read index %d", f.Applied, f.RoundIndex)
 	}
 	return true, ""
 }

@@ -181,7 +181,7 @@ func (c createTopic) kind() CommandType {
 func (d *decoder) createTopic(kind CommandType) createTopic {
 	c := d.createTopicBody()
 	if d.Err() == nil && c.kind() != kind {
-		d.Failf("a config %+v in a command of type %d", c.Config, kind)
+		d.Failf("config %+v does not match command type %d", c.Config, kind)
 	}
 	return c
 }
@@ -248,7 +248,7 @@ func (c allocateProducer) check() error {
 	case len(c.Name) > maxProducerName:
 		return invalid("ProducerRequest.Name", c.Name, "up to %d bytes", maxProducerName)
 	case c.Name != "" && c.Token == [16]byte{}:
-		return invalid("ProducerRequest.Token", "zero", "random bytes for a producer with a name")
+		return invalid("ProducerRequest.Token", "zero", "random bytes for a named producer")
 	}
 	return nil
 }

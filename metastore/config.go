@@ -120,7 +120,7 @@ func (c Config) validate() error {
 	case c.Streamer == nil && c.Genesis.joined():
 		return invalid("Config.Streamer", "", "not nil on a node that joined")
 	case c.SnapshotRate < 64<<10 || c.SnapshotRate > 16<<30:
-		return invalid("Config.SnapshotRate", c.SnapshotRate, "%d to %d bytes a second", 64<<10, int64(16)<<30)
+		return invalid("Config.SnapshotRate", c.SnapshotRate, "%d to %d bytes per second", 64<<10, int64(16)<<30)
 	case c.TrimLogBytes < 64<<10 || c.TrimLogBytes > 1<<40:
 		return invalid("Config.TrimLogBytes", c.TrimLogBytes, "%d to %d", 64<<10, int64(1)<<40)
 	}
@@ -141,7 +141,7 @@ func (c Config) validate() error {
 	}
 	for _, m := range c.Genesis.Members {
 		if (m.Node == c.Node) != (m.Replica == c.Replica) {
-			return invalid("Config.Replica", c.Replica, "%v, as the genesis says of %v", m.Replica, m.Node)
+			return invalid("Config.Replica", c.Replica, "%v, which the initial configuration assigns to %v", m.Replica, m.Node)
 		}
 	}
 	if c.Genesis.joined() {

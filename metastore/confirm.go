@@ -117,7 +117,7 @@ type ConfirmError struct {
 }
 
 func (e *ConfirmError) Error() string {
-	return fmt.Sprintf("metastore: it is not confirmed that %v: %s: %s", e.Claim, e.Reason, e.Detail)
+	return fmt.Sprintf("metastore: cannot confirm that %v: %s: %s", e.Claim, e.Reason, e.Detail)
 }
 
 // Unwrap returns raftlog.ErrRetry and e.Err.
@@ -184,7 +184,7 @@ func (s *Store) Confirm(ctx context.Context, c Claim) (proof.Proof, error) {
 	if refusal != nil {
 		refusal.Claim = c
 		if refusal.Reason == ConfirmDissent {
-			s.config.Logger.Error("voters on the metadata disagree: the state of one of them is damaged, and nothing is destroyed",
+			s.config.Logger.Error("metadata voters disagree, so one has corrupt state; no data will be destroyed",
 				zap.Stringer("claim", c), zap.String("who", refusal.Detail))
 		}
 		return proof.Proof{}, refusal
@@ -222,9 +222,9 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (finding, *Con
 	}
 	switch {
 	case own.held:
-		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "as this node knows; see EndHold"}
+		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "a forced recovery holds destruction on this node; see EndHold"}
 	case !own.says:
-		return own, &ConfirmError{Reason: ConfirmNotSo, Detail: fmt.Sprintf("as of index %d of this node's metadata", own.after)}
+		return own, &ConfirmError{Reason: ConfirmNotSo, Detail: fmt.Sprintf("the local metadata at index %d does not support the claim", own.after)}
 	}
 	t := newTally(q)
 	t.hear(s.config.Replica, testimony{q.Nonce, q.Epoch, s.config.Replica, q.Index, saysYes})

@@ -27,11 +27,11 @@ func (q question) encode() []byte {
 }
 
 // errNewerFormat means that a message was encoded by a newer build.
-var errNewerForm = errors.New("metastore: a newer form")
+var errNewerForm = errors.New("metastore: unsupported message format")
 
 func decodeQuestion(b []byte) (q question, err error) {
 	if len(b) > 0 && b[0] > confirmVersion {
-		return q, fmt.Errorf("%w: question of version %d, this build knows %d", errNewerForm, b[0], confirmVersion)
+		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerForm, b[0], confirmVersion)
 	}
 	d := newDecoder(b)
 	d.Version(confirmVersion)
@@ -44,7 +44,7 @@ func decodeQuestion(b []byte) (q question, err error) {
 		q.Claim.Group, q.Claim.Replica = d.Uvarint(), d.Uvarint()
 	default:
 		if d.Err() == nil {
-			return q, fmt.Errorf("%w: a claim of kind %d", errNewerForm, q.Claim.Kind)
+			return q, fmt.Errorf("%w: unknown claim kind %d", errNewerForm, q.Claim.Kind)
 		}
 	}
 	if err := d.End(); err != nil {
@@ -64,7 +64,7 @@ func decodeTestimony(b []byte) (a testimony, err error) {
 	d.Version(confirmVersion)
 	a = testimony{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint()), says(d.Byte())}
 	if d.Err() == nil && (a.Says < saysYes || a.Says > newestSays) {
-		d.Failf("a replica that says %d", a.Says)
+		d.Failf("unknown vote %d", a.Says)
 	}
 	if err := d.End(); err != nil {
 		return testimony{}, err
@@ -79,7 +79,7 @@ func (s *Store) serveConfirm(ctx context.Context, from raftlog.NodeID, request [
 		return nil, &UnsupportedError{MethodConfirm, err}
 	}
 	if err != nil {
-		return nil, raftlog.Refused(fmt.Errorf("metastore: call of %v: %w", from, err))
+		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
 	}
 	a, err := s.answerQuestion(ctx, q)
 	if err != nil {

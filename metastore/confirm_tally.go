@@ -41,8 +41,8 @@ const (
 )
 
 func (s says) String() string {
-	return enum.Name(s, "says %d", "nothing", "says so", "says otherwise", "is behind", "says that destruction is held",
-		"is of another recovery epoch", "knows other voters", "is another replica by now")
+	return enum.Name(s, "sent vote %d", "did not vote", "confirms", "denies", "is behind", "reports a hold on destruction",
+		"is in a different recovery epoch", "has a different set of voters", "has a different replica ID")
 }
 
 // confirmResponse is a replica's response to a confirmRequest.
@@ -108,7 +108,7 @@ func (t *tally) hear(from raftlog.ReplicaID, a testimony) {
 	v := voice{from, a.Says, a.Says.String()}
 	switch {
 	case a.Nonce != q.Nonce:
-		v.counts, v.said = 0, "answers another question"
+		v.counts, v.said = 0, "responded to a different request"
 	case a.Says == saysBehind || a.Says == saysEpoch || a.Says == saysVoters || a.Says == saysOther:
 		v.counts = 0
 	case a.Epoch != q.Epoch:
@@ -125,7 +125,7 @@ func (t *tally) hear(from raftlog.ReplicaID, a testimony) {
 
 // recordFailure records that voter from did not respond.
 func (t *tally) miss(from raftlog.ReplicaID, why string) {
-	t.note(voice{replica: from, said: "does not answer (" + why + ")"})
+	t.note(voice{replica: from, said: "did not respond (" + why + ")"})
 }
 
 func (t *tally) note(v voice) {
@@ -156,7 +156,7 @@ func (t *tally) voters() (all []voice) {
 	for _, r := range t.all() {
 		v, ok := t.heard[r]
 		if !ok {
-			v = voice{replica: r, said: "does not answer"}
+			v = voice{replica: r, said: "did not respond"}
 		}
 		all = append(all, v)
 	}

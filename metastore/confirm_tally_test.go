@@ -150,7 +150,7 @@ func TestGoldenConfirm(t *testing.T) {
 		got, err := decodeTestimony(a.encode())
 		require.NoError(t, err)
 		require.Equal(t, a, got)
-		require.NotContains(t, a.Says.String(), "says "+string(rune('0'+a.Says)))
+		require.NotContains(t, a.Says.String(), "sent vote "+string(rune('0'+a.Says)))
 	}
 	golden(t, "confirm.v3", b.String())
 }

@@ -147,8 +147,8 @@ func TestVotersThatAreSilentConfirmNothing(t *testing.T) {
 		p, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		refused := requireRefused(t, ConfirmNoMajority, p, err)
 		require.Equal(t, s.config.AttemptTimeout, clock.System().Now().Sub(start))
-		require.Contains(t, refused.Detail, "node-3 does not answer (the connection broke)")
-		require.Contains(t, refused.Detail, "node-1 says so")
+		require.Contains(t, refused.Detail, "node-3 did not respond (the connection broke)")
+		require.Contains(t, refused.Detail, "node-1 confirms")
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
@@ -182,7 +182,7 @@ func TestAVoterThatLagsIsNoDissent(t *testing.T) {
 		require.NoError(t, c.nodes[1].catchUp())
 		p, err := s.Confirm(t.Context(), IncarnationDead(inc(72)))
 		refused := requireRefused(t, ConfirmNoMajority, p, err)
-		require.NotContains(t, refused.Detail, "otherwise")
+		require.NotContains(t, refused.Detail, "denies")
 
 		done := make(chan error)
 		go func() { _, err := s.Confirm(t.Context(), IncarnationDead(inc(72))); done <- err }()
@@ -205,7 +205,7 @@ func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 			s := c.nodes[1].store
 			p, err := s.Confirm(t.Context(), IncarnationDead(lives))
 			refused := requireRefused(t, ConfirmDissent, p, err)
-			require.Contains(t, refused.Detail, "node-1 says so, node-2 says otherwise")
+			require.Contains(t, refused.Detail, "node-1 confirms, node-2 denies")
 			for silent := raftlog.NodeID(2); silent <= 3; silent++ {
 				c.silence(silent)
 				p, err = s.Confirm(t.Context(), IncarnationDead(lives))
@@ -230,7 +230,7 @@ func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 			c.nodes[3].damage(t, func(t *tx) { t.remove(keyIncarnation(tableTombstone, dead)) })
 			p, err = c.nodes[2].store.Confirm(t.Context(), IncarnationDead(dead))
 			refused = requireRefused(t, ConfirmDissent, p, err)
-			require.Contains(t, refused.Detail, "node-3 says otherwise")
+			require.Contains(t, refused.Detail, "node-3 denies")
 		})
 	}
 }
@@ -295,7 +295,7 @@ func TestConfirmWhileVotersChange(t *testing.T) {
 		c.mu.Unlock()
 		p, err = s.Confirm(t.Context(), IncarnationDead(dead))
 		refused := requireRefused(t, ConfirmNoMajority, p, err)
-		require.Contains(t, refused.Detail, "node-2 knows other voters")
+		require.Contains(t, refused.Detail, "node-2 has a different set of voters")
 	})
 }
 

@@ -15,7 +15,7 @@ import (
 func (d *database) events() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(err error) {
-			d.log.Error("pebble: a background job failed and is tried again", zap.String("error", err.Error()))
+			d.log.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
 		},
 		DataCorruption: func(info pebble.DataCorruptionInfo) {
 			d.fail(corruptionError(info.Path, info.Details))

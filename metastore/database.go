@@ -159,7 +159,7 @@ func (d *database) fail(err error) {
 	if d.mu.err == nil {
 		d.mu.err = err
 		close(d.failed)
-		d.log.Error("the metadata database failed and is abandoned", zap.Error(err))
+		d.log.Error("metadata database failed and was abandoned", zap.Error(err))
 	}
 }
 

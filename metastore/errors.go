@@ -36,15 +36,15 @@ var (
 	// ErrLogLost means that the directory holds applied metadata, but its raft log is missing.
 	// The node cannot start, because it has forgotten its votes. Move its directory away and
 	// start it as a new node. The outcome is Refused.
-	ErrLogLost = raftlog.Refused(errors.New("metastore: the state was applied from a raft log that is gone: move this node's directory away and let it start anew"))
+	ErrLogLost = raftlog.Refused(errors.New("metastore: the raft log of the applied metadata is missing: move this node's directory away and start it as a new node"))
 	// ErrStateLost means that the raft log starts after the state's applied index, so a newer
 	// state was lost. The remedy is as for ErrLogLost. The outcome is Refused.
-	ErrStateLost = raftlog.Refused(errors.New("metastore: the raft log goes on from a state that is gone: move this node's directory away and let it start anew"))
+	ErrStateLost = raftlog.Refused(errors.New("metastore: the metadata that precedes the raft log is missing: move this node's directory away and start it as a new node"))
 	// ErrStateDiverged means that this node's metadata is corrupt: it differs from that of a
 	// majority of the voters at the same index. See [StateDivergedError]. The store has stopped
 	// without sending its state to other nodes, and cannot be reopened. The remedy is as for
 	// ErrLogLost. The outcome is Refused.
-	ErrStateDiverged = raftlog.Refused(errors.New("metastore: this node's state differs from what a majority of the voters has: move this node's directory away and let it start anew"))
+	ErrStateDiverged = raftlog.Refused(errors.New("metastore: this node's metadata differs from that of a majority of the voters: move this node's directory away and start it as a new node"))
 )
 
 // Errors of membership changes and moves. A request with the outcome Retry may succeed after
@@ -111,9 +111,9 @@ type UnsupportedError struct {
 
 func (e *UnsupportedError) Error() string {
 	if e.Cause == nil {
-		return fmt.Sprintf("metastore: the call %q is not known to the build of the node that was asked", e.Call)
+		return fmt.Sprintf("metastore: the called node's build does not support method %q", e.Call)
 	}
-	return fmt.Sprintf("metastore: the call %q came in a form that is not known to the build of the node that was asked: %v", e.Call, e.Cause)
+	return fmt.Sprintf("metastore: the called node's build does not support this request format of method %q: %v", e.Call, e.Cause)
 }
 
 // Unwrap returns raftlog.ErrRefused.
@@ -129,12 +129,12 @@ type ClusterVersionError struct {
 }
 
 func (e *ClusterVersionError) Error() string {
-	behind := "not every member has said that its build can, which takes some seconds after they start"
+	behind := "not every member has announced support for it, which takes a few seconds after startup"
 	switch n := len(e.Behind); {
 	case n == 1:
-		behind = e.Behind[0] + " has not said that its build can"
+		behind = e.Behind[0] + " has not announced support for it"
 	case n > 1:
-		behind = strings.Join(e.Behind, ", ") + " have not said that their builds can"
+		behind = strings.Join(e.Behind, ", ") + " have not announced support for it"
 	}
 	return fmt.Sprintf("metastore: the cluster is at version %d, this needs %d: %s", e.Has, e.Needs, behind)
 }
@@ -150,7 +150,7 @@ type OlderReleaseError struct {
 }
 
 func (e *OlderReleaseError) Error() string {
-	return fmt.Sprintf("metastore: the node's build is too old: it applies commands up to %d, the cluster uses up to %d", e.Newest, e.Needs)
+	return fmt.Sprintf("metastore: the node's build is too old: it supports command types up to %d, the cluster uses up to %d", e.Newest, e.Needs)
 }
 
 // Unwrap returns raftlog.ErrRefused.
@@ -165,7 +165,7 @@ type StateDivergedError struct {
 }
 
 func (e *StateDivergedError) Error() string {
-	return fmt.Sprintf("%v (at index %d: hash %x here, %x of %v)", ErrStateDiverged, e.Index, e.Own[:6], e.Agreed[:6], e.Who)
+	return fmt.Sprintf("%v (at index %d: local hash %x, hash %x on %v)", ErrStateDiverged, e.Index, e.Own[:6], e.Agreed[:6], e.Who)
 }
 
 // Unwrap returns ErrStateDiverged.
@@ -228,7 +228,7 @@ type NewerStateError struct {
 }
 
 func (e *NewerStateError) Error() string {
-	return fmt.Sprintf("metastore: the state's %s is %d, this build knows up to %d: start a newer build", e.What, e.Found, e.Know)
+	return fmt.Sprintf("metastore: the state's %s is %d, this build supports up to %d: start a newer build", e.What, e.Found, e.Know)
 }
 
 // Unwrap returns raftlog.ErrRefused.
@@ -238,7 +238,7 @@ func (e *NewerStateError) Unwrap() error { return raftlog.ErrRefused }
 // bug. It fails the local replica.
 type StateError struct{ Cause error }
 
-func (e *StateError) Error() string { return fmt.Sprintf("metastore: damaged state: %v", e.Cause) }
+func (e *StateError) Error() string { return fmt.Sprintf("metastore: corrupt state: %v", e.Cause) }
 
 func (e *StateError) Unwrap() error { return e.Cause }
 

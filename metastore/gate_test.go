@@ -143,7 +143,7 @@ func TestTheGateWaitsForTheStateMachinesOwnIndex(t *testing.T) {
 		n := c.startHeld(1, simfs.New(1))
 		c.elect(1) // appends an empty entry; ReadIndex succeeds, but nothing is applied
 		n.requireShut(t)
-		require.Contains(t, n.store.CatchingUp(), "applied is 1 of 2")
+		require.Contains(t, n.store.CatchingUp(), "applied index 1 is behind read index 2")
 		n.set(func(n *fakeNode) { n.hold = false })
 		n.requireOpen(t) // the empty entry suffices on an idle cluster
 	})
@@ -200,12 +200,12 @@ func TestCaughtUpDecision(t *testing.T) {
 	require.True(t, ok)
 	require.Empty(t, missing)
 	for want, change := range map[string]func(*caughtUpFacts){
-		"no leader is known":         func(f *caughtUpFacts) { f.Leader = 0 },
-		"not yet committed":          func(f *caughtUpFacts) { f.Role = raftlog.RoleLeaderStarting },
-		"no read of this process":    func(f *caughtUpFacts) { f.Round = false },
-		"was in term 5, now is term": func(f *caughtUpFacts) { f.Term = 6 },
-		"last heard 5.000000001s":    func(f *caughtUpFacts) { f.SinceRound++ },
-		"applied is 39 of 40":        func(f *caughtUpFacts) { f.Applied = 39 },
+		"no leader is known":                  func(f *caughtUpFacts) { f.Leader = 0 },
+		"not committed an entry":              func(f *caughtUpFacts) { f.Role = raftlog.RoleLeaderStarting },
+		"no linearizable read":                func(f *caughtUpFacts) { f.Round = false },
+		"was in term 5, but the current term": func(f *caughtUpFacts) { f.Term = 6 },
+		"last heard 5.000000001s":             func(f *caughtUpFacts) { f.SinceRound++ },
+		"39 is behind read index 40":          func(f *caughtUpFacts) { f.Applied = 39 },
 	} {
 		f := good
 		change(&f)

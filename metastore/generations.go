@@ -52,7 +52,7 @@ func (m mark) encode() []byte {
 
 func decodeMark(b []byte) (mark, error) {
 	if len(b) != 12 {
-		return mark{}, damaged("mark of %d bytes", len(b))
+		return mark{}, damaged("snapshot mark has invalid length %d", len(b))
 	}
 	return mark{binary.BigEndian.Uint32(b), binary.BigEndian.Uint64(b[4:])}, nil
 }
@@ -85,7 +85,7 @@ func (d *database) readGeneration() error {
 	generation := uint32(1)
 	if v != nil {
 		if len(v) != 4 {
-			return damaged("generation of %d bytes", len(v))
+			return damaged("generation record has invalid length %d", len(v))
 		}
 		generation = binary.BigEndian.Uint32(v)
 	}
@@ -231,7 +231,7 @@ func encodeDiverged(e *StateDivergedError) []byte {
 func decodeDiverged(b []byte) (*StateDivergedError, error) {
 	const sum = len(digest{})
 	if len(b) != 8+2*sum {
-		return nil, damaged("note of a damaged state of %d bytes", len(b))
+		return nil, damaged("divergence record has invalid length %d", len(b))
 	}
 	e := &StateDivergedError{Index: raftlog.Index(binary.BigEndian.Uint64(b))}
 	copy(e.Own[:], b[8:])

@@ -111,7 +111,7 @@ func checkMember(m Member) error {
 
 func checkAddr(addr string) error {
 	if len(addr) > maxAddr || strings.ContainsAny(addr, "\x00\r\n") {
-		return invalid("Member.Addr", addr, "up to %d bytes without line ends", maxAddr)
+		return invalid("Member.Addr", addr, "up to %d bytes without line breaks or NUL", maxAddr)
 	}
 	return nil
 }

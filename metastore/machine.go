@@ -125,7 +125,7 @@ func (m *machine) seed(g Genesis) error {
 	// After a forced recovery the state may still be in the previous epoch. The recovery entry
 	// is committed, and is applied before the store catches up.
 	if err == nil && (c.ID != g.ClusterID || c.Epoch > g.epoch()) {
-		err = raftlog.Refused(damaged("it is of cluster %v epoch %d, this node of cluster %v epoch %d", c.ID, c.Epoch, g.ClusterID, g.epoch()))
+		err = raftlog.Refused(damaged("metadata belongs to cluster %v epoch %d, but this node to cluster %v epoch %d", c.ID, c.Epoch, g.ClusterID, g.epoch()))
 	}
 	return err
 }
@@ -247,7 +247,7 @@ func (m *machine) Applied(raftlog.Index) {
 		err = m.trim(durable)
 	}
 	if err != nil && m.failure() == nil {
-		m.log.Warn("the metadata log cannot be trimmed and grows on", zap.Error(err))
+		m.log.Warn("cannot trim the metadata log", zap.Error(err))
 	}
 }
 
@@ -346,7 +346,7 @@ func (m *machine) stop(err error) {
 	defer m.mu.Unlock()
 	if m.mu.err == nil {
 		m.mu.err = err
-		m.log.Error("metadata is no longer applied on this node", zap.Error(err))
+		m.log.Error("metadata state machine stopped", zap.Error(err))
 	}
 }
 

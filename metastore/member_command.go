@@ -91,7 +91,7 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 // in c.
 func admitted(c admit, m Member) (any, error) {
 	if m.Name != c.Name {
-		return nil, invalid("Admission.Name", c.Name, "%q, the name of this life", m.Name)
+		return nil, invalid("Admission.Name", c.Name, "%q, the name under which this node joined", m.Name)
 	}
 	return m, nil
 }
@@ -217,7 +217,7 @@ func (c markDead) apply(t *tx) (any, error) {
 		case !ok:
 			results[i] = t.noMember(mark.Node)
 		case m.Liveness.Stamp != mark.Judged:
-			results[i] = fmt.Errorf("%w: %v was heard since", ErrStale, mark.Node)
+			results[i] = fmt.Errorf("%w: %v has sent a newer heartbeat", ErrStale, mark.Node)
 		case !m.Liveness.Dead:
 			m.Liveness.Dead = true
 			t.putLiveness(m)
@@ -306,9 +306,9 @@ func (c removeMember) apply(t *tx) (any, error) {
 	case !m.Liveness.Leaving():
 		return nil, named(ErrNotLeaving, m.Name)
 	case held > 0:
-		return nil, fmt.Errorf("%w: it has to hold %d replicas", named(ErrMemberInUse, m.Name), held)
+		return nil, fmt.Errorf("%w: it has %d replicas assigned", named(ErrMemberInUse, m.Name), held)
 	case inConf(at.Conf, m.Replica):
-		return nil, fmt.Errorf("%w: it takes part in the metadata", named(ErrMemberInUse, m.Name))
+		return nil, fmt.Errorf("%w: it is still in the metadata group", named(ErrMemberInUse, m.Name))
 	}
 	for _, table := range []byte{tableMember, tableLiveness, tableLoad} {
 		t.remove(keyNode(table, c.Node))

@@ -250,7 +250,7 @@ func (c setMoveStuck) apply(t *tx) (any, error) {
 }
 
 func stale(head topicHead, p Partition, seen uint64) error {
-	return fmt.Errorf("%w: %s/%d is at generation %d, asked for is %d", ErrStale, head.Name, p.Index, p.Generation, seen)
+	return fmt.Errorf("%w: %s/%d is at generation %d, not %d", ErrStale, head.Name, p.Index, p.Generation, seen)
 }
 
 // partitionOf returns a partition and its topic, or ErrTopicNotFound.

@@ -42,7 +42,7 @@ func countOf(members []Member) (n int) {
 // prevent its creation.
 func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 	if len(members) < replicas {
-		return nil, fmt.Errorf("%w: %d members are not on their way out, too few for %d replicas: add a node, or ask for fewer", ErrTooFewNodes, len(members), replicas)
+		return nil, fmt.Errorf("%w: %d members are not draining, too few for %d replicas: add a node or request fewer replicas", ErrTooFewNodes, len(members), replicas)
 	}
 	var ranks [4][]candidate // healthy, with a bad disk, unreachable, dead
 	for _, m := range members {
@@ -58,7 +58,7 @@ func candidatesOf(t *tx, members []Member, replicas int) ([]candidate, error) {
 		ranks[rank] = append(ranks[rank], candidate{Node: m.Node, load: t.load(m.Node), Zone: m.Zone})
 	}
 	if living := len(members) - len(ranks[3]); living < replicas/2+1 {
-		return nil, fmt.Errorf("%w: %d of %d members live, too few for %d replicas", ErrTooFewNodes, living, len(members), replicas)
+		return nil, fmt.Errorf("%w: %d of %d members are alive, too few for %d replicas", ErrTooFewNodes, living, len(members), replicas)
 	}
 	var nodes []candidate
 	for _, rank := range ranks {

@@ -108,7 +108,7 @@ func (s *Store) Touch(ctx context.Context) error {
 }
 
 // errNoValue means that the leader's response has an unexpected result type.
-var errNoValue = raftlog.Unknown(errors.New("metastore: the leader's answer lacks the result"))
+var errNoValue = raftlog.Unknown(errors.New("metastore: the leader's response has no result"))
 
 // proposePause is the delay between attempts. A leader change cuts it short.
 const proposePause = 100 * time.Millisecond
@@ -260,8 +260,8 @@ func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, m
 }
 
 var (
-	errLeaderReplaced = errors.New("another node leads by now")
-	errNoAnswer       = errors.New("no answer in time")
+	errLeaderReplaced = errors.New("the leader changed")
+	errNoAnswer       = errors.New("no response in time")
 )
 
 // attemptEnd blocks until waiting for node's response has become pointless or ctx ends, and
@@ -392,19 +392,19 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 		return nil, &UnsupportedError{method, err}
 	}
 	if err == nil && (c.kind() == typeGenesis || c.kind() == typeRecover) {
-		err = errors.New("metastore: a genesis or a recovery is not proposed")
+		err = errors.New("metastore: genesis and recovery commands cannot be proposed")
 	}
 	if err != nil {
-		return nil, raftlog.Refused(fmt.Errorf("metastore: call of %v: %w", from, err))
+		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
 	}
 	if err = c.check(); err == nil {
 		err = s.allowed(c)
 	}
 	if err == nil && (c.kind() == typeHashState || c.kind() == typeStateAgreed) {
-		err = raftlog.Refused(errors.New("metastore: who leads compares states by itself"))
+		err = raftlog.Refused(errors.New("metastore: only the leader may propose state hash commands"))
 	}
 	if d, ok := c.(setDeparture); ok && err == nil && d.Departure == Leaves {
-		err = raftlog.Refused(errors.New("metastore: who leads marks members leaving by itself"))
+		err = raftlog.Refused(errors.New("metastore: only the leader may mark a member as leaving"))
 	}
 	if err != nil {
 		return encodeAnswer(answer{err: err}), nil

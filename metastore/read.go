@@ -158,7 +158,7 @@ func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error
 	return lookFor(s.machine.db, func(t *tx) (newest *Tombstone) {
 		t.fail(t.scan([]byte{tableRemoved}, func(key, value []byte) error {
 			if len(key) != len(keyNode(tableRemoved, 0)) {
-				return fmt.Errorf("metastore: a tombstone under %x", key)
+				return fmt.Errorf("metastore: invalid tombstone key %x", key)
 			}
 			node := raftlog.NodeID(binary.BigEndian.Uint64(key[1:]))
 			d := newDecoder(value)

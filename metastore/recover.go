@@ -145,13 +145,13 @@ func (c recovery) check() error {
 		twice := slices.ContainsFunc(c.Left[:i], func(o RecoveredMember) bool { return o.Replica == m.Replica })
 		switch {
 		case i > 0 && c.Left[i-1].Node >= m.Node:
-			return invalid("Recovery.Left.Node", m.Node, "node ids that rise")
+			return invalid("Recovery.Left.Node", m.Node, "node IDs in ascending order")
 		case n == 0 || epoch > c.Epoch || twice:
-			return invalid("Recovery.Left.Replica", m.Replica, "an id of its own, of an epoch up to %d", c.Epoch)
+			return invalid("Recovery.Left.Replica", m.Replica, "a unique ID of an epoch up to %d", c.Epoch)
 		}
 	}
 	if !slices.IsSortedFunc(c.Forced, func(a, b ForcedGroup) int { return int(a.Group) - int(b.Group) }) || !slices.IsSorted(c.Lost) {
-		return invalid("Recovery.Forced", len(c.Forced), "groups that rise")
+		return invalid("Recovery.Forced", len(c.Forced), "group IDs in ascending order")
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func (c recovery) check() error {
 func (c recovery) apply(t *tx) (any, error) {
 	k := t.cluster()
 	if k.Epoch >= c.Epoch {
-		return nil, fmt.Errorf("%w: the recovery epoch is %d, that of the recovery %d", ErrStale, k.Epoch, c.Epoch)
+		return nil, fmt.Errorf("%w: the cluster is in recovery epoch %d and cannot start epoch %d", ErrStale, k.Epoch, c.Epoch)
 	}
 	k.Epoch, k.Version = c.Epoch, max(k.Version, versionOfRecovery)
 	t.put([]byte{tableCluster}, k.encode())

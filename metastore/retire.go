@@ -112,7 +112,7 @@ func (retireTopic) kind() CommandType { return typeRetireTopic }
 
 func (c retireTopic) check() error {
 	if c.Until < c.At || c.Until-c.At > Stamp(MaxDeleteGrace.Milliseconds()) {
-		return invalid("Deletion.Until", uint64(c.Until), "%d to %d, which is when the deletion was asked for and %v", uint64(c.At), uint64(c.At)+uint64(MaxDeleteGrace.Milliseconds()), MaxDeleteGrace)
+		return invalid("Deletion.Until", uint64(c.Until), "%d to %d: from the time of the deletion until %v later", uint64(c.At), uint64(c.At)+uint64(MaxDeleteGrace.Milliseconds()), MaxDeleteGrace)
 	}
 	return checkGrace(time.Duration(c.Until-c.At) * time.Millisecond)
 }
@@ -184,7 +184,7 @@ func (c stepTopic) check() error {
 		return invalid("Topic.State", c.To, "%v, %v, %v or %v", TopicRetired, TopicRestoring, TopicActive, TopicDeleting)
 	}
 	if c.Now != 0 && c.To != TopicDeleting {
-		return invalid("Now", uint64(c.Now), "0 but for %v", TopicDeleting)
+		return invalid("Now", uint64(c.Now), "0 unless the new state is %v", TopicDeleting)
 	}
 	return nil
 }
@@ -316,7 +316,7 @@ type TopicRetiredError struct {
 }
 
 func (e *TopicRetiredError) Error() string {
-	return fmt.Sprintf("metastore: the topic %q was deleted at %s and keeps its name until %s: until then it can be undeleted, or deleted at once, without a grace",
+	return fmt.Sprintf("metastore: the topic %q was deleted at %s and keeps its name until %s: until then it can be undeleted, or deleted permanently without a grace period",
 		e.Name, e.At.Time().UTC().Format(time.RFC3339), e.Until.Time().UTC().Format(time.RFC3339))
 }
 

@@ -57,7 +57,7 @@ func (d *decoder) seed(kind CommandType) (c seed) {
 		c.Topics = append(c.Topics, d.createTopicBody())
 	}
 	if d.Err() == nil && c.kind() != kind {
-		d.Failf("a seed in a command of type %d", kind)
+		d.Failf("seed does not match command type %d", kind)
 	}
 	return c
 }

@@ -31,7 +31,7 @@ const (
 var errSnapshotOld = raftlog.Refused(errors.New("metastore: the snapshot is not ahead of the state"))
 
 // errStopScan ends a scan early.
-var errEnough = errors.New("metastore: enough")
+var errEnough = errors.New("metastore: stop scan")
 
 // source is the state at one applied index, pinned by a Pebble snapshot. While it is open, the
 // database retains overwritten data.
@@ -195,7 +195,7 @@ func (c *chunkReader) read() (kind byte, body []byte, err error) {
 }
 
 // errInterrupted means that a snapshot transfer ended early and can be resumed.
-var errCut = errors.New("metastore: the snapshot was cut")
+var errCut = errors.New("metastore: snapshot transfer interrupted")
 
 func cut(err error) error {
 	if err == io.EOF {
@@ -244,7 +244,7 @@ func readPairs(in *chunkReader, last []byte, put func(key, value []byte) error) 
 		d := newDecoder(body)
 		if kind == chunkEnd {
 			if n := d.Uvarint(); d.Err() == nil && n != pairs {
-				d.Failf("the end counts %d pairs, there were %d", n, pairs)
+				d.Failf("end marker counts %d pairs, but %d were received", n, pairs)
 			}
 			return d.End()
 		}

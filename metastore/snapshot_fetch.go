@@ -19,7 +19,7 @@ import (
 // requested again, so that a dead sender cannot block the replica.
 const silentSource = 10 * time.Second
 
-var errSilent = errors.New("metastore: the snapshot's sender says nothing")
+var errSilent = errors.New("metastore: snapshot stream timed out")
 
 // noteBehind wakes fetchSnapshots because leader has trimmed entries that this replica needs.
 // Raft calls it about once a second while that lasts, which also retries failed transfers. It
@@ -69,12 +69,12 @@ func (s *Store) bringSnapshots() {
 // partial snapshot for the next attempt. wasted reports whether it discarded received data.
 func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted bool) {
 	log := s.config.Logger.With(zap.Stringer("from", leader))
-	log.Info("this node's metadata is too far behind: asking for a snapshot")
+	log.Info("metadata is too far behind; requesting a snapshot")
 	st, term, err := s.fetch(leader, st)
 	if err == nil {
-		log.Info("a metadata snapshot is here", zap.Uint64("index", uint64(st.at.Index)))
+		log.Info("received metadata snapshot", zap.Uint64("index", uint64(st.at.Index)))
 		if err = s.install(st, term); err == nil {
-			log.Info("this node's metadata goes on from a snapshot", zap.Uint64("index", uint64(st.at.Index)))
+			log.Info("installed metadata snapshot", zap.Uint64("index", uint64(st.at.Index)))
 			select { // drop a notification from before the installation
 			case <-s.behind:
 			default:
@@ -85,7 +85,7 @@ func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted
 	if s.life.Err() != nil {
 		return nil, false
 	}
-	log.Warn("no metadata snapshot yet", zap.Error(err))
+	log.Warn("metadata snapshot failed; will retry", zap.Error(err))
 	if st != nil && errors.Is(err, errCut) {
 		return st, false
 	}
@@ -132,9 +132,9 @@ func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlo
 	case answer.kind == answerRefused:
 		return st, 0, answer.refused()
 	case answer.isRest() && request.index == 0:
-		return st, 0, fmt.Errorf("%w: the rest of nothing", errMalformed)
+		return st, 0, fmt.Errorf("%w: sender resumed a snapshot that was not requested", errMalformed)
 	case answer.isRest() && !answer.goesOn(st.hash):
-		return st, 0, fmt.Errorf("%w: the rest of a snapshot with another hash", errMalformed)
+		return st, 0, fmt.Errorf("%w: resumed snapshot has a different hash", errMalformed)
 	case !answer.isRest():
 		if st, err = s.machine.stage(); err != nil {
 			return nil, 0, err
@@ -199,7 +199,7 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 }
 
 // errUnagreed rejects a snapshot without an agreed hash.
-var errUnagreed = raftlog.Retry(errors.New("metastore: the snapshot is of a state that no majority of the voters has agreed on"))
+var errUnagreed = raftlog.Retry(errors.New("metastore: the snapshot has no hash agreed by a majority of the voters"))
 
 // errHashMismatch rejects a snapshot that does not match its hash.
 var errOtherHash = raftlog.Retry(errors.New("metastore: the snapshot does not have the hash that a majority of the voters agreed on"))

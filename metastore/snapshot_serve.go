@@ -78,7 +78,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 
 	request, err := readStart(&chunkReader{r: stream}, chunkRequest, decodeSnapshotRequest)
 	if err != nil {
-		return raftlog.Refused(fmt.Errorf("metastore: stream of %v: %w", from, err))
+		return raftlog.Refused(fmt.Errorf("metastore: stream from %v: %w", from, err))
 	}
 	out := chunkWriter{w: stream}
 	h, rest, err := s.take(ctx, request)
@@ -96,7 +96,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 		behind = request.behind
 	}
 	log := s.store.config.Logger.With(zap.Stringer("to", from), zap.Uint64("index", uint64(h.at.Index)))
-	log.Info("giving a metadata snapshot", zap.Bool("rest", rest), zap.Bool("agreed", answer.hash != nil))
+	log.Info("sending metadata snapshot", zap.Bool("resumed", rest), zap.Bool("agreed", answer.hash != nil))
 	out.write(chunkAnswer, answer.encode())
 	err = h.write(&out, behind, func(bytes int) error {
 		err := s.pace(ctx, bytes)
@@ -104,7 +104,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 		return err
 	})
 	if err != nil {
-		log.Warn("a metadata snapshot was cut", zap.Error(err))
+		log.Warn("sending metadata snapshot failed", zap.Error(err))
 		return raftlog.Retry(err)
 	}
 	return nil
@@ -203,7 +203,7 @@ func (s *sources) hold(src *source) (*heldSource, error) {
 	if len(s.mu.held) >= maxSources {
 		i := slices.IndexFunc(s.mu.held, func(h *heldSource) bool { return h.users == 0 })
 		if i < 0 {
-			return nil, errors.Join(errors.New("it gives its state to others already"), src.close())
+			return nil, errors.Join(errors.New("too many snapshots are in use"), src.close())
 		}
 		s.letGoLocked(s.mu.held[i])
 	}

@@ -50,7 +50,7 @@ func (st *staging) header(f format, at applied) ([]byte, error) {
 	}
 	if st.at.Index != 0 {
 		if at.Index != st.at.Index || at.Term != st.at.Term {
-			return nil, fmt.Errorf("%w: the rest of a snapshot at %d, of one at %d", errMalformed, at.Index, st.at.Index)
+			return nil, fmt.Errorf("%w: resumed snapshot is at index %d, expected %d", errMalformed, at.Index, st.at.Index)
 		}
 		return st.last, nil
 	}
@@ -101,7 +101,7 @@ func (st *staging) check() (*catalog, error) {
 			err = checkInvariants(v)
 		}
 		if err == nil && at.Index != index {
-			err = damaged("a snapshot at %d has the state of %d", index, at.Index)
+			err = damaged("snapshot header has index %d, but its state has index %d", index, at.Index)
 		}
 		return loaded, err
 	})
@@ -145,7 +145,7 @@ func (st *staging) of(g Genesis) error {
 		t := newTx(stateView{st.m.db.pebble, generation})
 		c := t.cluster()
 		if t.err == nil && (c.ID != g.ClusterID || c.Epoch != g.epoch()) {
-			t.err = raftlog.Refused(damaged("a snapshot of cluster %v epoch %d", c.ID, c.Epoch))
+			t.err = raftlog.Refused(damaged("snapshot belongs to cluster %v epoch %d", c.ID, c.Epoch))
 		}
 		return t.err
 	})

@@ -233,7 +233,7 @@ func (h *hashes) begin(nonce [16]byte) {
 		held, err = h.store.sources.hold(src)
 	}
 	if err != nil {
-		h.store.config.Logger.Warn("this node's metadata is not hashed", zap.Error(err))
+		h.store.config.Logger.Warn("cannot pin the metadata for hashing", zap.Error(err))
 		return
 	}
 	h.add(&stateAt{at: src.at, nonce: nonce, held: held, done: make(chan struct{})})
@@ -298,7 +298,7 @@ func (h *hashes) next() *stateAt {
 	return nil
 }
 
-var errGone = errors.New("metastore: nobody asks for this hash any more")
+var errGone = errors.New("metastore: state hash is no longer needed")
 
 // pace throttles hashing so that it does not monopolize a core or the disk.
 func (h *hashes) pace(c *stateAt, bytes int) error {
@@ -353,7 +353,7 @@ func (h *hashes) agree(a *stateAgreed) error {
 			c.agreed = a
 		}
 	} else {
-		h.store.config.Logger.Error("too few voters agreed on the metadata, as this node knows them",
+		h.store.config.Logger.Error("ignoring a metadata hash agreement that is not from a majority of the known voters",
 			zap.Uint64("index", uint64(a.Index)), zap.Stringers("who", a.Who), zap.Stringers("voters", c.at.Conf.Voters))
 		drop = append(drop, h.dropLocked(0)...)
 	}
@@ -428,7 +428,7 @@ func (h *hashes) settle(c *stateAt, a *stateAgreed) error {
 		h.store.sources.forget(free)
 	}
 	if c.err != nil {
-		h.store.config.Logger.Warn("this node's metadata was not hashed", zap.Error(c.err))
+		h.store.config.Logger.Warn("hashing the metadata failed", zap.Error(c.err))
 	} else if !same {
 		return h.store.diverged(&StateDivergedError{Index: c.at.Index, Own: c.sum, Agreed: a.Hash, Who: a.Who})
 	}
@@ -460,7 +460,7 @@ func (h *hashes) restarts(at applied, sum *digest) {
 		held, err = h.store.sources.hold(src)
 	}
 	if err != nil {
-		h.store.config.Logger.Warn("the metadata snapshot is not held", zap.Error(err))
+		h.store.config.Logger.Warn("cannot pin the installed metadata snapshot", zap.Error(err))
 		return
 	}
 	c := &stateAt{at: at, received: true, held: held, sum: *sum, done: make(chan struct{})}
@@ -509,7 +509,7 @@ func (h *hashes) keepsFrom(durable raftlog.Index) raftlog.Index {
 // diverged durably records e and returns it.
 func (s *Store) diverged(e *StateDivergedError) error {
 	if err := s.machine.db.noteDiverged(e); err != nil {
-		s.config.Logger.Error("a restart will not know that this node's metadata is damaged", zap.Error(err))
+		s.config.Logger.Error("cannot record that the metadata is corrupt; a restart will not detect it", zap.Error(err))
 	}
 	return e
 }

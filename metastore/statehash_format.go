@@ -88,7 +88,7 @@ func (q hashQuestion) encode() []byte {
 
 func decodeHashQuestion(b []byte) (q hashQuestion, err error) {
 	if len(b) > 0 && b[0] > stateHashVersion {
-		return q, fmt.Errorf("%w: question of version %d, this build knows %d", errNewerForm, b[0], stateHashVersion)
+		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerForm, b[0], stateHashVersion)
 	}
 	d := newDecoder(b)
 	d.Version(stateHashVersion)
@@ -114,8 +114,8 @@ const (
 )
 
 func (h hasHash) String() string {
-	return enum.Name(h, "says %d", "nothing", "has a hash", "has no hash of it", "has not hashed it yet",
-		"is of another recovery epoch", "is another replica by now")
+	return enum.Name(h, "sent status %d", "sent no status", "has a hash", "has no hash for the index", "has not finished hashing",
+		"is in a different recovery epoch", "has a different replica ID")
 }
 
 // hashResponse is a replica's response to a hashRequest.
@@ -138,7 +138,7 @@ func decodeHashAnswer(b []byte) (a hashAnswer, err error) {
 	d.Version(stateHashVersion)
 	a.hashQuestion = hashQuestion{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
 	if a.Has = hasHash(d.Byte()); d.Err() == nil && (a.Has < hashHere || a.Has > newestHasHash) {
-		d.Failf("a replica that says %d", a.Has)
+		d.Failf("unknown hash status %d", a.Has)
 	}
 	if a.Has == hashHere {
 		a.Hash = d.digest()

@@ -166,9 +166,9 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 	switch outcome {
 	case StateHashAgreed:
 	case StateHashSplit:
-		log.Error("the metadata of the voters differ, and no majority has the same: no node is given the state of another one", zap.String("who", detail))
+		log.Error("metadata differs between voters and no state has a majority; snapshots are disabled", zap.String("who", detail))
 	default:
-		log.Warn("no majority of the voters has compared its metadata", zap.String("outcome", string(outcome)), zap.String("why", detail))
+		log.Warn("metadata hash round ended without a majority", zap.String("outcome", string(outcome)), zap.String("why", detail))
 	}
 }
 
@@ -192,9 +192,9 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 	}
 	if knows, changed := s.knowsVoters(ctx, own); !knows {
 		if !changed {
-			s.handOver("the voters are not those that its state has")
+			s.handOver("the voters in its state differ from the raft configuration")
 		}
-		return StateHashLost, "the voters are not those that this node's state has"
+		return StateHashLost, "the voters in this node's state differ from the raft configuration"
 	}
 	t := newHashTally(q, own.at.Conf)
 	t.hear(s.config.Replica, hashAnswer{q.to(s.config.Replica), hashHere, own.sum})
@@ -203,7 +203,7 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 	if !ok {
 		outcome, said := t.outcome(), s.nameHashes(t)
 		if t.isOdd() {
-			s.handOver("it does not find all voters")
+			s.handOver("its state has the wrong node or epoch for a voter")
 		} else if outcome == StateHashSplit && s.config.OnStateSplit != nil {
 			hostcall.Callback(s.config.Logger, "OnStateSplit", s.config.OnStateSplit)(StateSplit{q.Index, said})
 		}
@@ -240,11 +240,11 @@ func (s *Store) handOver(why string) {
 	if g == nil {
 		return
 	}
-	s.config.Logger.Warn("this node hands the metadata over, as its own may be damaged", zap.String("why", why))
+	s.config.Logger.Warn("giving up metadata leadership because the local state may be corrupt", zap.String("why", why))
 	ctx, cancel := clock.WithTimeout(s.life, s.config.Clock, hashRound)
 	defer cancel()
 	if err := g.Resign(ctx); err != nil {
-		s.config.Logger.Warn("nobody else leads the metadata", zap.Error(err))
+		s.config.Logger.Warn("cannot transfer metadata leadership", zap.Error(err))
 	}
 }
 
@@ -373,7 +373,7 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 		return nil, &UnsupportedError{MethodStateHash, err}
 	}
 	if err != nil {
-		return nil, raftlog.Refused(fmt.Errorf("metastore: call of %v: %w", from, err))
+		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
 	}
 	if s.Failed() != nil {
 		return nil, s.unavailable()
@@ -451,7 +451,7 @@ func (h *hashes) refusal(c *stateAt, r snapshotRequest) error {
 	}
 	facts.At = c.at
 	if start := h.store.group.Status().LogStart; c.at.Index < start {
-		return fmt.Errorf("the voters last agreed on the state at %d, and its log begins behind %d", c.at.Index, start)
+		return fmt.Errorf("the last agreed state is at index %d, but the sender's log starts after %d", c.at.Index, start)
 	}
 	return facts.refusal()
 }

@@ -41,7 +41,7 @@ func (t *hashTally) hear(from raftlog.ReplicaID, a hashAnswer) bool {
 		v.odd = true
 	case a.Has != hashHere:
 	case a.hashQuestion != q:
-		v.said = "answers another question"
+		v.said = "responded to a different request"
 	default:
 		v.has, v.sum, v.said = true, a.Hash, fmt.Sprintf("has %x", a.Hash[:6])
 	}
@@ -51,7 +51,7 @@ func (t *hashTally) hear(from raftlog.ReplicaID, a hashAnswer) bool {
 
 // recordFailure records that voter from will not respond.
 func (t *hashTally) miss(from raftlog.ReplicaID, why string) {
-	t.note(from, hashVoice{said: "does not answer (" + why + ")"})
+	t.note(from, hashVoice{said: "did not respond (" + why + ")"})
 }
 
 func (t *hashTally) note(from raftlog.ReplicaID, v hashVoice) {
@@ -69,7 +69,7 @@ func (t *hashTally) voters() []raftlog.ReplicaID {
 
 // recordUnknownVoter records that no member in the leader's state has the replica from.
 func (t *hashTally) missNowhere(from raftlog.ReplicaID) {
-	t.note(from, hashVoice{said: "is no member's", odd: true})
+	t.note(from, hashVoice{said: "does not belong to a member", odd: true})
 }
 
 // hasMismatch reports whether the leader's own corruption could explain a missing majority.
@@ -119,5 +119,5 @@ func (t *hashTally) said(r raftlog.ReplicaID) string {
 	if v, ok := t.heard[r]; ok {
 		return v.said
 	}
-	return "does not answer in time"
+	return "did not respond in time"
 }

@@ -438,7 +438,7 @@ func TestASnapshotIsHeldAgainstTheLog(t *testing.T) {
 		if spoiled {
 			require.ErrorIs(t, err, ErrStateDiverged)
 			_, err = got.store.hashes.give(t.Context(), snapshotRequest{replica: 11})
-			require.ErrorContains(t, err, "its metadata failed")
+			require.ErrorContains(t, err, "the sender's metadata failed")
 			continue
 		}
 		require.NoError(t, err)
@@ -509,7 +509,7 @@ func TestWhoComparesStates(t *testing.T) {
 		last := c.last()
 		b, err := s.HandleCall(t.Context(), 2, MethodPropose, encodeCommand(cmd))
 		require.NoError(t, err)
-		require.ErrorContains(t, decodeAnswer(b).err, "by itself")
+		require.ErrorContains(t, decodeAnswer(b).err, "only the leader")
 		require.ErrorIs(t, decodeAnswer(b).err, raftlog.ErrRefused)
 		require.Equal(t, last, c.last())
 	}

@@ -61,7 +61,7 @@ func decodeSnapshotRequest(body []byte) (r snapshotRequest, err error) {
 		r.behind = key
 	}
 	if r.index == 0 && (r.term != 0 || r.behind != nil) {
-		d.Failf("the rest of nothing")
+		d.Failf("resume position without a snapshot index")
 	}
 	return r, d.End()
 }
@@ -108,7 +108,7 @@ func decodeSnapshotAnswer(body []byte) (a snapshotAnswer, err error) {
 	case answerRefused:
 		a.reason = d.String(maxErrorText)
 	default:
-		d.Failf("answer of kind %d", a.kind)
+		d.Failf("unknown response kind %d", a.kind)
 	}
 	return a, d.End()
 }
@@ -130,7 +130,7 @@ func readStart[T any](in *chunkReader, kind byte, decode func([]byte) (T, error)
 		return v, err
 	}
 	if k != kind {
-		return v, fmt.Errorf("%w: chunk of kind %d begins a stream", errMalformed, k)
+		return v, fmt.Errorf("%w: stream starts with a chunk of kind %d", errMalformed, k)
 	}
 	return decode(body)
 }
@@ -149,11 +149,11 @@ type serveFacts struct {
 func (f serveFacts) refusal() error {
 	switch {
 	case f.Failed != nil:
-		return fmt.Errorf("its metadata failed: %w", f.Failed)
+		return fmt.Errorf("the sender's metadata failed: %w", f.Failed)
 	case f.At.Index <= f.Above:
-		return fmt.Errorf("its state is at %d, more than %d is asked for", f.At.Index, f.Above)
+		return fmt.Errorf("the sender's state is at index %d, not above %d", f.At.Index, f.Above)
 	case !inConf(f.At.Conf, f.Replica):
-		return fmt.Errorf("as of %d %v has no part in the group", f.At.Index, f.Replica)
+		return fmt.Errorf("the configuration at index %d does not include %v", f.At.Index, f.Replica)
 	}
 	return nil
 }

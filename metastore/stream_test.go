@@ -73,10 +73,10 @@ func TestWhoGivesASnapshot(t *testing.T) {
 	good := serveFacts{At: applied{Index: 9, Term: 2, Conf: raftlog.ConfState{Voters: []raftlog.ReplicaID{11}, Learners: []raftlog.ReplicaID{14}}}, Replica: 14, Above: 8}
 	require.NoError(t, good.refusal())
 	for want, change := range map[string]func(*serveFacts){
-		"failed: gone":                  func(f *serveFacts) { f.Failed = errors.New("gone") },
-		"is at 9, more than 9":          func(f *serveFacts) { f.Above = 9 },
-		"no part in the group":          func(f *serveFacts) { f.Replica = 15 },
-		"is at 0, more than 0 is asked": func(f *serveFacts) { f.At, f.Above = applied{}, 0 },
+		"failed: gone":               func(f *serveFacts) { f.Failed = errors.New("gone") },
+		"is at index 9, not above 9": func(f *serveFacts) { f.Above = 9 },
+		"does not include":           func(f *serveFacts) { f.Replica = 15 },
+		"is at index 0, not above 0": func(f *serveFacts) { f.At, f.Above = applied{}, 0 },
 	} {
 		f := good
 		change(&f)

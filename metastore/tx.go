@@ -165,7 +165,7 @@ func (t *tx) next(c counter) uint64 {
 	key := []byte{tableCounter, byte(c)}
 	n := must(t, key, (*decoder).Uvarint)
 	if n > maxCounter {
-		t.fail(damaged("counter %q is used up", byte(c)))
+		t.fail(damaged("counter %q is exhausted", byte(c)))
 	}
 	t.put(key, appendUint(nil, n+1))
 	return makeID(t.cluster().Epoch, n)

@@ -53,7 +53,7 @@ func (c Claim) Validate() error {
 	case c.Kind == RemovedReplica && !id && c.Group != 0 && c.Replica != 0:
 		return nil
 	}
-	return fmt.Errorf("proof: no claim: %+v", c)
+	return fmt.Errorf("proof: invalid claim: %+v", c)
 }
 
 func (c Claim) String() string {
@@ -81,7 +81,7 @@ func Mint(c Claim, cluster [16]byte, epoch uint64) (Proof, error) {
 		return Proof{}, err
 	}
 	if cluster == [16]byte{} {
-		return Proof{}, errors.New("proof: of no cluster")
+		return Proof{}, errors.New("proof: missing cluster ID")
 	}
 	return Proof{c, cluster, epoch, true}, nil
 }
@@ -97,7 +97,7 @@ func (p Proof) String() string {
 }
 
 // ErrRefused matches every rejection of a proof. Nothing was destroyed.
-var ErrRefused = errors.New("proof: it does not prove that this may be destroyed")
+var ErrRefused = errors.New("proof: destruction is not authorized")
 
 // IsRefused reports whether err matches ErrRefused.
 func IsRefused(err error) bool { return errors.Is(err, ErrRefused) }
@@ -117,11 +117,11 @@ func (e *Error) Unwrap() error { return ErrRefused }
 func (p Proof) in(cluster [16]byte, epoch uint64) error {
 	switch {
 	case !p.minted:
-		return &Error{p, "it is the zero value"}
+		return &Error{p, "the proof is the zero value"}
 	case p.cluster != cluster:
-		return &Error{p, fmt.Sprintf("it is of the cluster %x, this is %x", p.cluster, cluster)}
+		return &Error{p, fmt.Sprintf("the proof is for cluster %x, not %x", p.cluster, cluster)}
 	case p.epoch != epoch:
-		return &Error{p, fmt.Sprintf("this is recovery epoch %d", epoch)}
+		return &Error{p, fmt.Sprintf("the current recovery epoch is %d", epoch)}
 	}
 	return nil
 }
@@ -133,7 +133,7 @@ func (p Proof) DeadIncarnation(cluster [16]byte, epoch uint64) ([16]byte, error)
 		return [16]byte{}, err
 	}
 	if p.claim.Kind != DeadIncarnation {
-		return [16]byte{}, &Error{p, "it says nothing of an incarnation"}
+		return [16]byte{}, &Error{p, "the proof is not about an incarnation"}
 	}
 	return p.claim.Incarnation, nil
 }
@@ -151,5 +151,5 @@ func (p Proof) Covers(cluster [16]byte, epoch uint64, incarnation [16]byte, grou
 	case c.Kind == RemovedReplica && c.Group == group && c.Replica == replica:
 		return nil
 	}
-	return &Error{p, fmt.Sprintf("this is replica %d of group %d, of incarnation %x", replica, group, incarnation)}
+	return &Error{p, fmt.Sprintf("the proof does not cover replica %d of group %d in incarnation %x", replica, group, incarnation)}
 }

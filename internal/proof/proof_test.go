@@ -58,7 +58,7 @@ func TestAProofProvesWhatItSays(t *testing.T) {
 			var refused *Error
 			require.ErrorAs(t, err, &refused, c.what)
 			require.ErrorIs(t, err, ErrRefused)
-			require.Equal(t, c.p == Proof{}, refused.Reason == "it is the zero value", c.what)
+			require.Equal(t, c.p == Proof{}, refused.Reason == "the proof is the zero value", c.what)
 		}
 	}
 	got, err := mint(dead).DeadIncarnation(cluster, 3)

@@ -142,7 +142,7 @@ func holdsBack(t *testing.T, older *firstRelease) {
 		}
 		joiner := c.Add()
 		c.Start(joiner)
-		require.ErrorContains(t, notReady(c, joiner), "node-2 has not said that its build can")
+		require.ErrorContains(t, notReady(c, joiner), "node-2 has not announced support for it")
 
 		load.Stop()
 		c.Close(1)
