@@ -8,7 +8,7 @@ import (
 )
 
 // proposeResponse is the result of one attempt to propose a command.
-type answer struct {
+type proposeResponse struct {
 	index  raftlog.Index // index at which the command was applied, even if rejected; 0 if it was not, or if unknown
 	value  any           // *Topic, producer, Member, []error, Partition, bool or nil
 	err    error         // carries a raftlog outcome
@@ -17,8 +17,8 @@ type answer struct {
 
 // failedResponse returns the response for an attempt that got no result from the state machine.
 // An error without an outcome is marked as unknown.
-func failedAnswer(err error) answer {
-	a := answer{err: err}
+func failedResponse(err error) proposeResponse {
+	a := proposeResponse{err: err}
 	var notLeader *raftlog.NotLeaderError
 	if errors.As(err, &notLeader) {
 		a.leader = notLeader.Node
@@ -122,8 +122,8 @@ func sentinel(code byte) error {
 	return nil
 }
 
-func encodeAnswer(a answer) []byte {
-	b := appendUint(appendUint([]byte{answerVersion}, uint64(a.index)), uint64(a.leader))
+func encodeResponse(a proposeResponse) []byte {
+	b := appendUint(appendUint([]byte{responseVersion}, uint64(a.index)), uint64(a.leader))
 	if a.err != nil {
 		return appendError(append(b, resultError), a.err)
 	}
@@ -135,7 +135,7 @@ func encodeAnswer(a answer) []byte {
 	case Member:
 		return appendLiveness(appendMember(append(b, resultMember), v), v.Liveness)
 	case []error:
-		return appendEach(append(b, resultEach), v)
+		return appendErrors(append(b, resultEach), v)
 	case Partition:
 		return appendPartition(appendUint(append(b, resultMove), uint64(v.Index)), v)
 	case bool:
@@ -146,9 +146,9 @@ func encodeAnswer(a answer) []byte {
 
 // decodeResponse is the inverse of encodeResponse. A malformed response yields an unknown
 // outcome.
-func decodeAnswer(b []byte) (a answer) {
+func decodeResponse(b []byte) (a proposeResponse) {
 	d := newDecoder(b)
-	d.Version(answerVersion)
+	d.Version(responseVersion)
 	a.index = raftlog.Index(d.Uvarint())
 	a.leader = raftlog.NodeID(d.Uvarint())
 	switch kind := d.Byte(); kind {
@@ -169,7 +169,7 @@ func decodeAnswer(b []byte) (a answer) {
 		m.Liveness = d.liveness()
 		a.value = m
 	case resultEach:
-		a.value = d.each()
+		a.value = d.errorList()
 	case resultMove:
 		a.value = d.partition(d.Uvarint32())
 	case resultFlag:
@@ -178,7 +178,7 @@ func decodeAnswer(b []byte) (a answer) {
 		d.Failf("unknown result kind %d", kind)
 	}
 	if err := d.End(); err != nil {
-		return answer{err: raftlog.Unknown(err)}
+		return proposeResponse{err: raftlog.Unknown(err)}
 	}
 	return a
 }
@@ -207,7 +207,7 @@ func (d *decoder) topic(readHead func(*decoder) topicHead) *Topic {
 }
 
 // appendErrors appends the per-item errors of a batch command. Items may be nil.
-func appendEach(b []byte, each []error) []byte {
+func appendErrors(b []byte, each []error) []byte {
 	b = appendUint(b, uint64(len(each)))
 	for _, err := range each {
 		if b = codec.AppendBool(b, err != nil); err != nil {
@@ -217,7 +217,7 @@ func appendEach(b []byte, each []error) []byte {
 	return b
 }
 
-func (d *decoder) each() []error {
+func (d *decoder) errorList() []error {
 	each := make([]error, d.Count(1))
 	for i := range each {
 		if d.Bool() {

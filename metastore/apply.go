@@ -81,20 +81,20 @@ func (c createTopic) create(t *tx, staged bool) (any, error) {
 		return nil, ErrTopicNotFound // a late retry for a topic that has since been deleted
 	}
 	if head, ok := t.topic(c.Incarnation); ok {
-		return again(t, c, head)
+		return existingTopic(t, c, head)
 	}
 	if i, taken := t.named(c.Name); taken {
 		return nil, nameTaken(t, c.Name, i)
 	}
 	members := t.members()
-	staying := stayingOf(members)
+	staying := nonDraining(members)
 	head := topicHead{State: TopicActive, Name: c.Name, Config: c.Config, staged: staged}
 	head.applyDefaults(members, t.cluster().Version)
 	config := head.Config
-	if err := config.validate(max(len(staying), countOf(members))); err != nil {
+	if err := config.validate(max(len(staying), clusterSize(members))); err != nil {
 		return nil, err
 	}
-	if err := roomFor(t, members, config.Partitions); err != nil {
+	if err := checkPartitionLimit(t, members, config.Partitions); err != nil {
 		return nil, err
 	}
 	nodes, err := candidatesOf(t, staying, int(config.Replicas))
@@ -114,7 +114,7 @@ func (c createTopic) create(t *tx, staged bool) (any, error) {
 
 // existingTopic returns the current state of a topic that c has already created. The proposer
 // picks the incarnation, so a retry after an unknown outcome finds its own topic.
-func again(t *tx, c createTopic, head topicHead) (any, error) {
+func existingTopic(t *tx, c createTopic, head topicHead) (any, error) {
 	if head.Name != c.Name {
 		return nil, invalid("TopicSpec.Incarnation", c.Incarnation, "an incarnation that no other topic uses")
 	}
@@ -123,7 +123,7 @@ func again(t *tx, c createTopic, head topicHead) (any, error) {
 
 // checkPartitionLimit returns an error if adding partitions would exceed MaxClusterPartitions.
 // It counts existing partitions by their preferred leaders.
-func roomFor(t *tx, members []Member, partitions uint32) error {
+func checkPartitionLimit(t *tx, members []Member, partitions uint32) error {
 	var have uint64
 	for _, m := range members {
 		have += t.load(m.Node).Leads
@@ -138,7 +138,7 @@ func roomFor(t *tx, members []Member, partitions uint32) error {
 func nameTaken(t *tx, name string, i raftlog.Incarnation) error {
 	head, ok := t.topic(i)
 	if !ok {
-		t.fail(damaged("name refers to missing topic %v", i))
+		t.fail(corrupt("name refers to missing topic %v", i))
 	}
 	switch head.State {
 	case TopicDeleting, TopicRetiring, TopicRetired:
@@ -207,10 +207,10 @@ func (c topicDeleted) apply(t *tx) (any, error) {
 			if n == 0 {
 				leads = 1
 			}
-			t.charge(a.Node, -1, -leads)
+			t.addLoad(a.Node, -1, -leads)
 		}
 		if p.Target.Adds() {
-			t.charge(p.Target.Add.Node, -1, 0)
+			t.addLoad(p.Target.Add.Node, -1, 0)
 		}
 		if p.Target != nil {
 			t.freeSlot(p.Target)
@@ -223,7 +223,7 @@ func (c topicDeleted) apply(t *tx) (any, error) {
 	t.remove(keyIncarnation(tableTopic, c.Incarnation))
 	t.remove(keyName(head.Name))
 	t.put(keyIncarnation(tableTombstone, c.Incarnation), encodeTombstone(head.Name))
-	t.changes = append(t.changes, change{of: c.Incarnation, state: TopicDeleted})
+	t.changes = append(t.changes, change{topic: c.Incarnation, state: TopicDeleted})
 	return nil, nil
 }
 
@@ -251,7 +251,7 @@ func (c allocateProducer) apply(t *tx) (any, error) {
 }
 
 func (c setAddress) apply(t *tx) (any, error) {
-	m, err := t.life(c.Node, c.Nonce)
+	m, err := t.memberWithNonce(c.Node, c.Nonce)
 	if err != nil {
 		return nil, err
 	}

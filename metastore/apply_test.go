@@ -22,7 +22,7 @@ func TestGenesisIsTheStateAtIndexOne(t *testing.T) {
 	require.Equal(t, g.Members, x.members())
 	require.Equal(t, cluster{g.ClusterID, 0, firstVersion}, x.cluster())
 
-	_, err := v.decided(t, g)
+	_, err := v.exec(t, g)
 	require.ErrorIs(t, err, raftlog.ErrRefused, "only an empty state has a genesis")
 }
 
@@ -32,7 +32,7 @@ func TestGenesisOfManyMembersHasFiveVoters(t *testing.T) {
 	require.Equal(t, []raftlog.ReplicaID{16, 17}, conf.Learners)
 }
 
-func TestGenesisRefusesWhatNoFounderMakes(t *testing.T) {
+func TestInvalidGenesisIsRejected(t *testing.T) {
 	for name, change := range map[string]func(*Genesis){
 		"no members":      func(g *Genesis) { g.Members = nil },
 		"no cluster id":   func(g *Genesis) { g.ClusterID = raftlog.ClusterID{} },
@@ -52,7 +52,7 @@ func TestGenesisRefusesWhatNoFounderMakes(t *testing.T) {
 
 func TestCreateTopicPlacesAndNumbers(t *testing.T) {
 	v := seeded(t, testGenesis(3))
-	got, err := v.decided(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 4, Replicas: 2}})
+	got, err := v.exec(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 4, Replicas: 2}})
 	require.NoError(t, err)
 	topic := got.(*Topic)
 	require.Equal(t, TopicConfig{Partitions: 4, Replicas: 2, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, topic.Config)
@@ -60,14 +60,14 @@ func TestCreateTopicPlacesAndNumbers(t *testing.T) {
 	require.Equal(t, Partition{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}, {15, 2}}}, topic.Partitions[0])
 	require.Equal(t, Partition{Index: 3, Group: 5, Replicas: []Assignment{{20, 1}, {21, 3}}}, topic.Partitions[3])
 
-	got, err = v.decided(t, createTopic{inc(2), "payments", TopicConfig{}})
+	got, err = v.exec(t, createTopic{inc(2), "payments", TopicConfig{}})
 	require.NoError(t, err)
 	require.Equal(t, TopicConfig{Partitions: 1, Replicas: 3, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, got.(*Topic).Config)
 	require.Equal(t, raftlog.GroupID(6), got.(*Topic).Partitions[0].Group)
 }
 
 func TestDefaultReplicasAreNoMoreThanMembers(t *testing.T) {
-	got, err := seeded(t, testGenesis(1)).decided(t, createTopic{inc(1), "orders", TopicConfig{}})
+	got, err := seeded(t, testGenesis(1)).exec(t, createTopic{inc(1), "orders", TopicConfig{}})
 	require.NoError(t, err)
 	require.Len(t, got.(*Topic).Partitions[0].Replicas, 1)
 }
@@ -78,12 +78,12 @@ func TestIdsCarryTheRecoveryEpoch(t *testing.T) {
 	g.Members[0].Node = raftlog.NodeID(makeID(3, 9))
 	g.Members[0].Replica = raftlog.ReplicaID(makeID(3, 40))
 	v := seeded(t, g)
-	got, err := v.decided(t, createTopic{inc(1), "orders", TopicConfig{}})
+	got, err := v.exec(t, createTopic{inc(1), "orders", TopicConfig{}})
 	require.NoError(t, err)
 	p := got.(*Topic).Partitions[0]
 	require.Equal(t, raftlog.GroupID(makeID(3, 2)), p.Group)
 	require.Equal(t, raftlog.ReplicaID(makeID(3, 41)), p.Replicas[0].Replica)
-	got, err = v.decided(t, allocateProducer{})
+	got, err = v.exec(t, allocateProducer{})
 	require.NoError(t, err)
 	require.Equal(t, ProducerID(makeID(3, 1)), got.(producer).ID)
 }
@@ -128,16 +128,16 @@ func TestCreateTopicRefusals(t *testing.T) {
 	} {
 		v := seeded(t, testGenesis(3))
 		for i, name := range []string{"orders", "leaving", "gone"} {
-			_, err := v.decided(t, createTopic{inc(i + 1), name, TopicConfig{MaxRecordBytes: 1 << 10}}) // has the newest type, which is recorded
+			_, err := v.exec(t, createTopic{inc(i + 1), name, TopicConfig{MaxRecordBytes: 1 << 10}}) // has the newest type, which is recorded
 			require.NoError(t, err)
 		}
 		for _, d := range []command{topicDeleting{inc(2)}, topicDeleting{inc(3)}, topicDeleted{inc(3)}} {
-			_, err := v.decided(t, d)
+			_, err := v.exec(t, d)
 			require.NoError(t, err)
 		}
 		before, err := stateHash(v)
 		require.NoError(t, err)
-		_, err = v.decided(t, c.command)
+		_, err = v.exec(t, c.command)
 		require.Error(t, err, "%+v", c.command)
 		c.want(t, err)
 		after, err := stateHash(v)
@@ -148,10 +148,10 @@ func TestCreateTopicRefusals(t *testing.T) {
 
 func TestTheLimitsThemselvesAreAllowed(t *testing.T) {
 	v := seeded(t, testGenesis(3))
-	got, err := v.decided(t, createTopic{inc(1), strings.Repeat("a", 179), TopicConfig{Partitions: 10_000, Replicas: 3, MaxBatchBytes: 16 << 20}})
+	got, err := v.exec(t, createTopic{inc(1), strings.Repeat("a", 179), TopicConfig{Partitions: 10_000, Replicas: 3, MaxBatchBytes: 16 << 20}})
 	require.NoError(t, err)
 	require.Len(t, got.(*Topic).Partitions, 10_000)
-	_, err = v.decided(t, createTopic{inc(2), "A.b_c-9", TopicConfig{Partitions: 1, Replicas: 1, MaxBatchBytes: 1024}})
+	_, err = v.exec(t, createTopic{inc(2), "A.b_c-9", TopicConfig{Partitions: 1, Replicas: 1, MaxBatchBytes: 1024}})
 	require.NoError(t, err)
 }
 
@@ -190,15 +190,15 @@ func TestAClusterHasALimitOfPartitions(t *testing.T) {
 // it. Other topics keep the old encoding.
 //
 // Property: C9
-func TestALimitOfRecordsIsOfACommandOfItsOwn(t *testing.T) {
+func TestRecordLimitUsesItsOwnCommandType(t *testing.T) {
 	v := seeded(t, testGenesis(3))
 	limited := createTopic{inc(1), "small", TopicConfig{MaxRecordBytes: 100}}
 	require.Equal(t, typeCreateLimited, limited.kind())
 	require.Equal(t, typeCreateTopic, createTopic{inc(2), "large", TopicConfig{MaxRecordBytes: MaxRecordBytes}}.kind())
-	got, err := v.decided(t, limited)
+	got, err := v.exec(t, limited)
 	require.NoError(t, err)
 	require.EqualValues(t, 100, got.(*Topic).Config.MaxRecordBytes)
-	got, err = v.decided(t, createTopic{inc(2), "large", TopicConfig{}})
+	got, err = v.exec(t, createTopic{inc(2), "large", TopicConfig{}})
 	require.NoError(t, err)
 	require.EqualValues(t, MaxRecordBytes, got.(*Topic).Config.MaxRecordBytes, "the default is filled in")
 	c, err := loadCatalog(v)
@@ -216,7 +216,7 @@ func TestALimitOfRecordsIsOfACommandOfItsOwn(t *testing.T) {
 	require.ErrorIs(t, err, errMalformed)
 }
 
-func TestTopicNamesAreThoseThatStorageTakes(t *testing.T) {
+func TestTopicNamesMatchStorage(t *testing.T) {
 	names := []string{"", ".", "..", "...", "a", strings.Repeat("a", storage.MaxNameLength), strings.Repeat("a", storage.MaxNameLength+1), "\xff", "é"}
 	for c := range 256 {
 		names = append(names, "a"+string([]byte{byte(c)}))
@@ -229,47 +229,47 @@ func TestTopicNamesAreThoseThatStorageTakes(t *testing.T) {
 func TestCreatingAnIncarnationTwiceIsOneTopic(t *testing.T) {
 	v := seeded(t, testGenesis(3))
 	create := createTopic{inc(1), "orders", TopicConfig{Partitions: 2}}
-	first, err := v.decided(t, create)
+	first, err := v.exec(t, create)
 	require.NoError(t, err)
-	second, err := v.decided(t, create)
+	second, err := v.exec(t, create)
 	require.NoError(t, err)
 	require.Equal(t, first, second)
 
-	_, err = v.decided(t, topicDeleting{inc(1)})
+	_, err = v.exec(t, topicDeleting{inc(1)})
 	require.NoError(t, err)
-	second, err = v.decided(t, create)
+	second, err = v.exec(t, create)
 	require.NoError(t, err)
 	require.Equal(t, TopicDeleting, second.(*Topic).State, "as it is now")
 }
 
 func TestDeletingFreesTheNameAndTheLoad(t *testing.T) {
 	v := seeded(t, testGenesis(3))
-	_, err := v.decided(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 2}})
+	_, err := v.exec(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 2}})
 	require.NoError(t, err)
-	_, err = v.decided(t, topicDeleted{inc(1)})
+	_, err = v.exec(t, topicDeleted{inc(1)})
 	require.ErrorIs(t, err, raftlog.ErrRefused, "an active topic is not sealed")
 	for range 2 {
-		_, err = v.decided(t, topicDeleting{inc(1)})
+		_, err = v.exec(t, topicDeleting{inc(1)})
 		require.NoError(t, err)
 	}
 	for range 2 {
-		_, err = v.decided(t, topicDeleted{inc(1)})
+		_, err = v.exec(t, topicDeleted{inc(1)})
 		require.NoError(t, err)
 	}
-	_, err = v.decided(t, topicDeleting{inc(1)})
+	_, err = v.exec(t, topicDeleting{inc(1)})
 	require.NoError(t, err, "it is deleted: that was wanted")
 	require.Equal(t, load{}, newTx(v).load(1))
 	name, dead := newTx(v).tombstone(inc(1))
 	require.True(t, dead)
 	require.Equal(t, "orders", name)
 	for _, c := range []command{topicDeleting{inc(5)}, topicDeleted{inc(5)}} {
-		_, err = v.decided(t, c)
+		_, err = v.exec(t, c)
 		require.ErrorIs(t, err, ErrTopicNotFound)
 	}
 
-	again, err := v.decided(t, createTopic{inc(2), "Orders", TopicConfig{}})
+	again, err := v.exec(t, createTopic{inc(2), "Orders", TopicConfig{}})
 	require.NoError(t, err)
-	require.Equal(t, raftlog.GroupID(5), again.(*Topic).Partitions[0].Group, "ids never come back")
+	require.Equal(t, raftlog.GroupID(5), again.(*Topic).Partitions[0].Group, "IDs are never reused")
 	require.Equal(t, raftlog.ReplicaID(20), again.(*Topic).Partitions[0].Replicas[0].Replica)
 }
 
@@ -283,7 +283,7 @@ func TestProducers(t *testing.T) {
 			c.Held = held[0]
 		}
 		for range 2 { // a retry gets the same result
-			p, err := v.decided(t, c)
+			p, err := v.exec(t, c)
 			require.NoError(t, err)
 			require.Equal(t, want, p)
 			if name == "" {
@@ -298,16 +298,16 @@ func TestProducers(t *testing.T) {
 	granted(producer{2, 2}, "billing", a, 1)
 	granted(producer{2, 3}, "billing", b)
 	for _, held := range []uint32{0, 2, 3, 9} { // the fenced producer, with any epoch
-		_, err := v.decided(t, allocateProducer{"billing", a, held, true})
+		_, err := v.exec(t, allocateProducer{"billing", a, held, true})
 		require.Equal(t, &ProducerFencedError{"billing", held, 3}, err)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 	}
 	granted(producer{2, 4}, "billing", b, 3)
-	_, err := v.decided(t, allocateProducer{"billing", b, 2, true})
-	require.Error(t, err, "a copy that comes late moves nothing")
+	_, err := v.exec(t, allocateProducer{"billing", b, 2, true})
+	require.Error(t, err, "a late duplicate moves nothing")
 	granted(producer{2, 5}, "billing", b, 4)
-	_, err = v.decided(t, allocateProducer{"other", a, 0, true})
-	require.Error(t, err, "nobody has that name")
+	_, err = v.exec(t, allocateProducer{"other", a, 0, true})
+	require.Error(t, err, "no member has that name")
 
 	for _, held := range [][]uint32{{math.MaxUint32}, nil} { // epochs are exhausted, so it gets a new ID
 		token := a
@@ -320,37 +320,37 @@ func TestProducers(t *testing.T) {
 	}
 	for _, c := range []allocateProducer{{Name: strings.Repeat("x", 256), Token: a}, {Name: "billing"}} {
 		var invalid *InvalidError
-		_, err = v.decided(t, c)
+		_, err = v.exec(t, c)
 		require.ErrorAs(t, err, &invalid)
 	}
 }
 
 func TestAddressesAndSettings(t *testing.T) {
 	v := seeded(t, testGenesis(2))
-	_, err := v.decided(t, setAddress{2, raftlog.Nonce{2}, "elsewhere:1"})
+	_, err := v.exec(t, setAddress{2, raftlog.Nonce{2}, "elsewhere:1"})
 	require.NoError(t, err)
 	m, ok := newTx(v).member(2)
 	require.True(t, ok)
 	require.Equal(t, "elsewhere:1", m.Addr)
 	require.Equal(t, raftlog.ReplicaID(12), m.Replica, "and nothing else changes")
-	_, err = v.decided(t, setAddress{2, raftlog.Nonce{9}, "evil:1"})
-	require.ErrorIs(t, err, ErrMemberNotFound, "another life of the name")
-	_, err = v.decided(t, setAddress{7, raftlog.Nonce{7}, "evil:1"})
+	_, err = v.exec(t, setAddress{2, raftlog.Nonce{9}, "evil:1"})
+	require.ErrorIs(t, err, ErrMemberNotFound, "another nonce with the same name")
+	_, err = v.exec(t, setAddress{7, raftlog.Nonce{7}, "evil:1"})
 	require.ErrorIs(t, err, ErrMemberNotFound)
-	_, err = v.decided(t, setAddress{2, raftlog.Nonce{2}, strings.Repeat("x", 262)})
+	_, err = v.exec(t, setAddress{2, raftlog.Nonce{2}, strings.Repeat("x", 262)})
 	require.ErrorIs(t, err, raftlog.ErrRefused)
 
-	_, err = v.decided(t, setSetting{"k", "v"})
+	_, err = v.exec(t, setSetting{"k", "v"})
 	require.NoError(t, err)
 	require.Equal(t, "v", string(v["sk"]))
-	_, err = v.decided(t, setSetting{"k", ""})
+	_, err = v.exec(t, setSetting{"k", ""})
 	require.NoError(t, err)
 	require.NotContains(t, v, "sk")
-	_, err = v.decided(t, setSetting{"", "v"})
+	_, err = v.exec(t, setSetting{"", "v"})
 	require.ErrorIs(t, err, raftlog.ErrRefused)
 }
 
-func TestDamageIsNoResult(t *testing.T) {
+func TestCorruptionIsAnErrorNotARejection(t *testing.T) {
 	for _, key := range []string{"cg", "cr", "f", "k", string(keyNode(tableMember, 1)), string(keyNode(tableLoad, 1))} {
 		v := seeded(t, testGenesis(1))
 		v[key] = []byte{0xff}

@@ -213,9 +213,9 @@ func (c *checker) links(t *Topic, catalog *catalog) {
 		parent, child := catalog.topics[a.Parent], catalog.topics[a.Child]
 		switch {
 		case parent == nil, child == nil, !slices.Contains(parent.links.all, a), !slices.Equal(child.links.all, []Attachment{a}):
-			c.tx.fail(damaged("attachment %d of topic %q is not stored at both ends", a.Epoch, t.Name))
+			c.tx.fail(corrupt("attachment %d of topic %q is not stored at both ends", a.Epoch, t.Name))
 		case child.State != TopicDeleting && len(child.Partitions) != len(parent.Partitions):
-			c.tx.fail(damaged("topic %q and its child %q differ in partitions", parent.Name, child.Name))
+			c.tx.fail(corrupt("topic %q and its child %q differ in partitions", parent.Name, child.Name))
 		}
 	}
 }

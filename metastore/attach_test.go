@@ -17,14 +17,14 @@ func attachedHead() topicHead {
 }
 
 func TestInvalidAttachments(t *testing.T) {
-	v := stateOfFour(t, 1)
+	v := stateV4(t, 1)
 	for i, config := range []TopicConfig{{}, {}, {}, {Partitions: 2}, {Compact: true}, {MaxRecordBytes: 9}, {MaxBatchBytes: 1 << 10}} {
-		v.do(t, createTopic{raftlog.Incarnation{byte(i + 1)}, fmt.Sprint("t", i), config})
+		v.mustApply(t, createTopic{raftlog.Incarnation{byte(i + 1)}, fmt.Sprint("t", i), config})
 	}
 	link := func(parent, child byte, delay time.Duration) attach {
 		return attach{raftlog.Incarnation{parent}, raftlog.Incarnation{child}, delay, 0}
 	}
-	v.do(t, link(1, 2, 0), link(1, 2, 0), createTopic{raftlog.Incarnation{8}, "+system", TopicConfig{}})
+	v.mustApply(t, link(1, 2, 0), link(1, 2, 0), createTopic{raftlog.Incarnation{8}, "+system", TopicConfig{}})
 	before := fingerprint(v)
 	for c, want := range map[attach]error{
 		link(3, 3, 0): ErrAttachCycle, link(2, 1, 0): ErrAttachCycle,
@@ -32,7 +32,7 @@ func TestInvalidAttachments(t *testing.T) {
 		link(1, 2, time.Second): ErrAttachConflict, link(3, 2, 0): ErrAttachConflict,
 		link(2, 3, 0): ErrAttachConflict, link(3, 1, 0): ErrAttachConflict,
 	} {
-		require.ErrorIs(t, v.refuses(t, c), want)
+		require.ErrorIs(t, v.mustReject(t, c), want)
 	}
 	for c, field := range map[command]string{
 		link(1, 4, 0): "TopicConfig.Partitions", link(1, 5, 0): "TopicConfig.Compact",
@@ -40,7 +40,7 @@ func TestInvalidAttachments(t *testing.T) {
 		link(1, 8, 0): "Topic.Name", addPartitions{raftlog.Incarnation{2}, 2}: "TopicConfig.Partitions",
 	} {
 		var bad *InvalidError
-		require.ErrorAs(t, v.refuses(t, c), &bad)
+		require.ErrorAs(t, v.mustReject(t, c), &bad)
 		require.Equal(t, field, bad.Field)
 	}
 	require.Equal(t, before, fingerprint(v))
@@ -55,33 +55,33 @@ func TestInvalidAttachments(t *testing.T) {
 }
 
 func TestLateAttachmentCommands(t *testing.T) {
-	v := stateOfFour(t, 1)
+	v := stateV4(t, 1)
 	first := attach{inc(1), inc(2), 0, 0}
-	v.do(t, createTopic{inc(1), "a", TopicConfig{}}, createTopic{inc(2), "b", TopicConfig{}}, first, detach{inc(2), 1})
-	require.ErrorIs(t, v.refuses(t, first), ErrStale)
-	v.do(t, attach{inc(1), inc(2), 0, 2}, detach{inc(2), 1})
+	v.mustApply(t, createTopic{inc(1), "a", TopicConfig{}}, createTopic{inc(2), "b", TopicConfig{}}, first, detach{inc(2), 1})
+	require.ErrorIs(t, v.mustReject(t, first), ErrStale)
+	v.mustApply(t, attach{inc(1), inc(2), 0, 2}, detach{inc(2), 1})
 	require.Equal(t, links{3, []Attachment{{inc(1), inc(2), 3, 0, 1, false}}}, v.wholeTopic(inc(1)).links)
 }
 
 func TestRestoredAttachment(t *testing.T) {
-	v := stateOfFour(t, 1)
+	v := stateV4(t, 1)
 	restore := restoreAttachment{attach{inc(1), inc(2), time.Hour, 0}}
-	v.do(t, setVersion{5}, stageTopic{createTopic{inc(1), "a", TopicConfig{}}}, stageTopic{createTopic{inc(2), "b", TopicConfig{}}},
+	v.mustApply(t, setVersion{5}, stageTopic{createTopic{inc(1), "a", TopicConfig{}}}, stageTopic{createTopic{inc(2), "b", TopicConfig{}}},
 		createTopic{inc(3), "c", TopicConfig{}}, restore, restore)
-	require.ErrorAs(t, v.refuses(t, restoreAttachment{attach{inc(1), inc(3), 0, 0}}), new(*InvalidError))
+	require.ErrorAs(t, v.mustReject(t, restoreAttachment{attach{inc(1), inc(3), 0, 0}}), new(*InvalidError))
 	require.Equal(t, links{1, []Attachment{{inc(1), inc(2), 1, time.Hour, 1, true}}}, v.wholeTopic(inc(1)).links)
 
-	v.do(t, settleTopics{true, []raftlog.Incarnation{inc(1), inc(2)}}, attach{inc(1), inc(2), time.Second, 1}, restore)
+	v.mustApply(t, settleTopics{true, []raftlog.Incarnation{inc(1), inc(2)}}, attach{inc(1), inc(2), time.Second, 1}, restore)
 	require.Equal(t, links{2, []Attachment{{inc(1), inc(2), 1, time.Second, 1, false}}}, v.wholeTopic(inc(1)).links)
-	require.ErrorIs(t, v.refuses(t, attach{inc(1), inc(2), time.Hour, 2}), ErrAttachConflict)
+	require.ErrorIs(t, v.mustReject(t, attach{inc(1), inc(2), time.Hour, 2}), ErrAttachConflict)
 	require.NoError(t, checkInvariants(v))
 }
 
 func TestRandomAttachments(t *testing.T) {
 	for seed := range uint64(10) {
-		r, v := rand.New(rand.NewPCG(seed, 0)), stateOfFour(t, 1)
+		r, v := rand.New(rand.NewPCG(seed, 0)), stateV4(t, 1)
 		for i := range byte(5) {
-			v.do(t, createTopic{raftlog.Incarnation{i + 1}, fmt.Sprint("t", i), TopicConfig{}})
+			v.mustApply(t, createTopic{raftlog.Incarnation{i + 1}, fmt.Sprint("t", i), TopicConfig{}})
 		}
 		cat, err := loadCatalog(v)
 		require.NoError(t, err)
@@ -94,7 +94,7 @@ func TestRandomAttachments(t *testing.T) {
 			x := newTx(v)
 			_, _, err := decide(x, choices[r.IntN(min(1+step/10, len(choices)))])
 			require.NoError(t, err)
-			require.NoError(t, cat.follow(x.changes, x.news()))
+			require.NoError(t, cat.apply(x.changes, x.summary()))
 			v.commit(x)
 			require.NoError(t, checkInvariants(v))
 			loaded, err := loadCatalog(v)

@@ -19,13 +19,13 @@ type catalog struct {
 	topics map[raftlog.Incarnation]*Topic
 	groups []groupRange // of all topics, sorted by first group ID
 	moves  []Move       // in progress, sorted by group ID
-	news
+	summary
 }
 
 // groupRange is a run of a topic's partitions with consecutive group IDs.
 type groupRange struct {
 	first raftlog.GroupID
-	of    raftlog.Incarnation
+	topic raftlog.Incarnation
 	index int // of the first partition
 }
 
@@ -33,7 +33,7 @@ type groupRange struct {
 func loadCatalog(v view) (*catalog, error) {
 	c := &catalog{names: map[string]*Topic{}, topics: map[raftlog.Incarnation]*Topic{}}
 	t := newTx(v)
-	c.news = t.news()
+	c.summary = t.summary()
 	c.members, c.recoveries = t.members(), t.recoveries()
 	if t.err != nil {
 		return nil, t.err
@@ -42,14 +42,14 @@ func loadCatalog(v view) (*catalog, error) {
 		d := newDecoder(value)
 		head := d.topicRecord()
 		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
 		topic := head.topic([16]byte(key[1:]))
 		if head.Config.Partitions > MaxPartitions {
-			return damaged("topic %q has %d partitions", head.Name, head.Config.Partitions)
+			return corrupt("topic %q has %d partitions", head.Name, head.Config.Partitions)
 		}
 		topic.Partitions = make([]Partition, 0, head.Config.Partitions)
-		c.show(topic)
+		c.put(topic)
 		return nil
 	})
 	if err != nil {
@@ -61,11 +61,11 @@ func loadCatalog(v view) (*catalog, error) {
 	}
 	for _, topic := range c.topics {
 		if len(topic.Partitions) != int(topic.Config.Partitions) {
-			return nil, damaged("topic %q has %d of %d partitions", topic.Name, len(topic.Partitions), topic.Config.Partitions)
+			return nil, corrupt("topic %q has %d of %d partitions", topic.Name, len(topic.Partitions), topic.Config.Partitions)
 		}
-		c.number(topic)
+		c.indexGroups(topic)
 		for _, p := range topic.Partitions {
-			c.follows(topic.Incarnation, p)
+			c.updateMove(topic.Incarnation, p)
 		}
 	}
 	return c, nil
@@ -73,17 +73,17 @@ func loadCatalog(v view) (*catalog, error) {
 
 func (c *catalog) loadPartition(key, value []byte) error {
 	if err := wantLength(key, 1+16+4); err != nil {
-		return damaged("key %q: %w", key, err)
+		return corrupt("key %q: %w", key, err)
 	}
 	topic := c.topics[[16]byte(key[1:17])]
 	index := binary.BigEndian.Uint32(key[17:])
 	if topic == nil || int(index) != len(topic.Partitions) {
-		return damaged("key %q: partition does not belong to a topic", key)
+		return corrupt("key %q: partition does not belong to a topic", key)
 	}
 	d := newDecoder(value)
 	topic.Partitions = append(topic.Partitions, d.partition(index))
 	if err := d.End(); err != nil {
-		return damaged("key %q: %w", key, err)
+		return corrupt("key %q: %w", key, err)
 	}
 	return nil
 }
@@ -96,13 +96,13 @@ func wantLength(key []byte, n int) error {
 }
 
 // put adds or replaces a topic.
-func (c *catalog) show(t *Topic) {
+func (c *catalog) put(t *Topic) {
 	c.topics[t.Incarnation] = t
 	c.names[foldName(t.Name)] = t
 }
 
 // indexGroups adds the raft groups of a new topic to c.groups.
-func (c *catalog) number(t *Topic) {
+func (c *catalog) indexGroups(t *Topic) {
 	for i, p := range t.Partitions {
 		if i > 0 && p.Group == t.Partitions[i-1].Group+1 {
 			continue
@@ -119,7 +119,7 @@ func (r groupRange) compare(g raftlog.GroupID) int { return cmp.Compare(r.first,
 func (c *catalog) drop(t *Topic) {
 	delete(c.topics, t.Incarnation)
 	delete(c.names, foldName(t.Name))
-	c.groups = without(c.groups, func(r groupRange) bool { return r.of == t.Incarnation })
+	c.groups = without(c.groups, func(r groupRange) bool { return r.topic == t.Incarnation })
 	c.moves = without(c.moves, func(m Move) bool { return m.Incarnation == t.Incarnation })
 }
 
@@ -132,7 +132,7 @@ func without[T any](list []T, f func(T) bool) []T {
 }
 
 // updateMove updates c.moves after a change to partition p.
-func (c *catalog) follows(i raftlog.Incarnation, p Partition) {
+func (c *catalog) updateMove(i raftlog.Incarnation, p Partition) {
 	c.moves = without(c.moves, func(m Move) bool { return m.Group == p.Group })
 	if m, ok := moveOf(i, p); ok {
 		at, _ := slices.BinarySearchFunc(c.moves, m.Group, func(m Move, g raftlog.GroupID) int { return cmp.Compare(m.Group, g) })
@@ -141,31 +141,31 @@ func (c *catalog) follows(i raftlog.Incarnation, p Partition) {
 }
 
 // apply updates the catalog with the changes and the summary of a committed batch.
-func (c *catalog) follow(changes []change, now news) error {
+func (c *catalog) apply(changes []change, now summary) error {
 	if now.members == nil {
 		now.members = c.members
 	}
 	if now.recoveries == nil {
 		now.recoveries = c.recoveries
 	}
-	c.news = now
+	c.summary = now
 	for _, ch := range changes {
 		switch {
 		case ch.members, ch.cluster:
 		case ch.created != nil:
-			c.show(ch.created)
-			c.number(ch.created)
+			c.put(ch.created)
+			c.indexGroups(ch.created)
 		case ch.replaced != nil:
 			c.drop(ch.replaced)
-			c.show(ch.replaced)
-			c.number(ch.replaced)
+			c.put(ch.replaced)
+			c.indexGroups(ch.replaced)
 			for _, p := range ch.replaced.Partitions {
-				c.follows(ch.replaced.Incarnation, p)
+				c.updateMove(ch.replaced.Incarnation, p)
 			}
 		default:
-			topic := c.topics[ch.of]
+			topic := c.topics[ch.topic]
 			if topic == nil {
-				return damaged("topic %v is in the state and not in the catalog", ch.of)
+				return corrupt("topic %v is in the state and not in the catalog", ch.topic)
 			}
 			if ch.state == TopicDeleted {
 				c.drop(topic)
@@ -179,11 +179,11 @@ func (c *catalog) follow(changes []change, now news) error {
 			case ch.moved != nil:
 				changed.Partitions = slices.Clone(topic.Partitions)
 				changed.Partitions[ch.moved.Index] = *ch.moved
-				c.follows(ch.of, *ch.moved)
+				c.updateMove(ch.topic, *ch.moved)
 			default:
 				changed.State, changed.Deletion = ch.state, ch.deletion
 			}
-			c.show(&changed)
+			c.put(&changed)
 		}
 	}
 	return nil
@@ -229,7 +229,7 @@ func (c *catalog) replicaDead(g raftlog.GroupID, r raftlog.ReplicaID) bool {
 		return c.nodeOf(r) == 0
 	}
 	p := c.partition(g)
-	return p.place(r) < 0 && (p.Target == nil || p.Target.Add.Replica != r)
+	return p.position(r) < 0 && (p.Target == nil || p.Target.Add.Replica != r)
 }
 
 // partition returns the partition of group g, or the zero Partition.
@@ -242,7 +242,7 @@ func (c *catalog) partition(g raftlog.GroupID) Partition {
 		return Partition{}
 	}
 	r := c.groups[at]
-	if all := c.topics[r.of].Partitions[r.index:]; g-r.first < raftlog.GroupID(len(all)) && all[g-r.first].Group == g {
+	if all := c.topics[r.topic].Partitions[r.index:]; g-r.first < raftlog.GroupID(len(all)) && all[g-r.first].Group == g {
 		return all[g-r.first]
 	}
 	return Partition{}

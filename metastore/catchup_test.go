@@ -135,7 +135,7 @@ func TestAnEmptyReplicaGetsTheStateThenTheLog(t *testing.T) {
 			c.start(4)
 			c.requireEqualTo(4, 1, 20)
 		}
-		require.Equal(t, 1, opened, "the log leads on")
+		require.Equal(t, 1, opened, "the log continues from the agreed state")
 		c.crash(1, simfs.Strict) // node 4 is a voter by now
 		require.NoError(t, c.node(4).meta.Touch(t.Context()))
 	})
@@ -149,7 +149,7 @@ func TestSnapshotsThroughBrokenStreams(t *testing.T) {
 	for name, fault := range map[string]func(s *stream, b []byte) (int, error){
 		"cut": func(s *stream, b []byte) (int, error) { s.Close(); return 0, errBroken },
 		"silent": func(s *stream, b []byte) (int, error) {
-			pass(20 * time.Second)
+			advance(20 * time.Second)
 			return 0, errBroken
 		},
 		"damaged": func(s *stream, b []byte) (int, error) {
@@ -183,12 +183,12 @@ func TestSnapshotsThroughBrokenStreams(t *testing.T) {
 				c.start(4)
 				c.requireEqualTo(4, 1, 20)
 				require.Less(t, clock.System().Now().Sub(begun), time.Minute)
-				pass(30 * time.Second) // an idle stream times out
+				advance(30 * time.Second) // an idle stream times out
 				mu.Lock()
 				defer mu.Unlock()
 				require.Equal(t, 4, tries)
 				if name == "cut" {
-					require.Less(t, sent, 3*90<<10+20*16<<10, "each went on where the last one was cut")
+					require.Less(t, sent, 3*90<<10+20*16<<10, "each transfer resumed the previous one")
 				}
 			})
 		})
@@ -222,7 +222,7 @@ func (s *stream) through(write func([]byte) (int, error)) *stream {
 }
 
 // The sender, which is the leader, dies in the middle of a transfer.
-func TestASnapshotsSenderDies(t *testing.T) {
+func TestSnapshotSenderDies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newJoin(t, 3)
 		c.fill(1, 20)
@@ -233,7 +233,7 @@ func TestASnapshotsSenderDies(t *testing.T) {
 			return s.through(func(b []byte) (int, error) {
 				if left -= len(b); left < 0 && dying.CompareAndSwap(false, true) {
 					reached <- to
-					pass(time.Second)
+					advance(time.Second)
 				}
 				return s.PipeWriter.Write(b)
 			})
@@ -246,7 +246,7 @@ func TestASnapshotsSenderDies(t *testing.T) {
 		<-n.meta.CaughtUp()
 		c.start(sender)
 		c.requireEqualTo(4, sender, 20)
-		pass(2 * time.Second) // the dead node's last messages arrive
+		advance(2 * time.Second) // the dead node's last messages arrive
 	})
 }
 
@@ -269,7 +269,7 @@ func TestSnapshotsBackOff(t *testing.T) {
 			})
 		}
 		c.start(4)
-		pass(30 * time.Second)
+		advance(30 * time.Second)
 		require.InDelta(t, 6, opened.Load(), 2)
 		healed.Store(true)
 		c.requireEqualTo(4, 1, 20)
@@ -387,7 +387,7 @@ func TestAFollowerBehindTheStartOfTheLog(t *testing.T) {
 // By default, the log is trimmed above 64 MiB, and a quarter of that is kept.
 //
 // Property: R24
-func TestTheLogIsCutPast64MiB(t *testing.T) {
+func TestLogIsTrimmedAbove64MiB(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 7)
@@ -398,11 +398,11 @@ func TestTheLogIsCutPast64MiB(t *testing.T) {
 		value := strings.Repeat("v", size)
 		start := func() raftlog.Index { return c.node(1).meta.GroupStatus().LogStart }
 		for n := 0; start() == 1; n += size {
-			require.Less(t, n, 72<<20, "it was not cut")
+			require.Less(t, n, 72<<20, "the transfer was not interrupted")
 			require.NoError(t, c.node(1).meta.SetSetting(t.Context(), "key", value))
 			if n%(4<<20) == 0 {
 				time.Sleep(10 * time.Second) // let the database flush
-				require.False(t, n < 60<<20 && start() > 1, "it was cut at %d bytes", n)
+				require.False(t, n < 60<<20 && start() > 1, "interrupted at %d bytes", n)
 			}
 		}
 		kept := int64(c.node(1).meta.GroupStatus().Last-start()) * size
@@ -448,20 +448,20 @@ func TestSnapshotsAreBounded(t *testing.T) {
 		c.start(4)
 		broke := func() {
 			for !c.noStreams.Load() {
-				pass(100 * time.Millisecond)
+				advance(100 * time.Millisecond)
 			}
 		}
 		broke()
-		pass(50 * time.Second)
+		advance(50 * time.Second)
 		c.noStreams.Store(false) // the snapshot is still pinned
 		broke()
-		pass(70 * time.Second)
+		advance(70 * time.Second)
 		c.noStreams.Store(false) // it has now expired
 		c.requireEqualTo(4, 1, 20)
 		mu.Lock()
 		defer mu.Unlock()
 		require.Len(t, sent, 3)
-		require.GreaterOrEqual(t, sent[2], all, "it began anew")
+		require.GreaterOrEqual(t, sent[2], all, "it restarted from the beginning")
 		took := clock.System().Now().Sub(begun) - 120*time.Second
 		require.Greater(t, took, time.Duration(sent[0]+sent[1]+sent[2]-4*80<<10)*time.Second/(64<<10))
 	})

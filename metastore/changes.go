@@ -22,7 +22,7 @@ func (l *changeLog) add(changes []change) {
 		if t := cmp.Or(c.created, c.replaced); t != nil {
 			l.topics = append(l.topics, t.Incarnation)
 		} else if !c.members && !c.cluster {
-			l.topics = append(l.topics, c.of)
+			l.topics = append(l.topics, c.topic)
 		}
 	}
 	if len(l.topics) > maxChangeLog {

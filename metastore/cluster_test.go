@@ -137,7 +137,7 @@ func (c *cluster) crash(id raftlog.NodeID, survival simfs.Survival) {
 // Send implements raftlog.Sender.
 func (n *node) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	clock.System().AfterFunc(time.Millisecond, func() {
-		if target := n.cluster.node(to); target != nil && n.cluster.node(n.id) == n && !n.cluster.parts(n.id, to) &&
+		if target := n.cluster.node(to); target != nil && n.cluster.node(n.id) == n && !n.cluster.partitioned(n.id, to) &&
 			(n.cluster.arrives == nil || n.cluster.arrives(target, n.id, class, frame)) {
 			target.host.HandleFrame(n.id, frame)
 		}
@@ -147,7 +147,7 @@ func (n *node) Send(to raftlog.NodeID, class uint8, frame []byte) {
 // Call implements metastore.Caller.
 func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	target := n.cluster.node(to)
-	if target == nil || n.cluster.parts(n.id, to) || n.cluster.noHashes.Load() && method == metastore.MethodStateHash {
+	if target == nil || n.cluster.partitioned(n.id, to) || n.cluster.noHashes.Load() && method == metastore.MethodStateHash {
 		return nil, raftlog.Retry(errors.New("it cannot be reached"))
 	}
 	response, err := target.meta.HandleCall(ctx, n.id, method, request)
@@ -158,20 +158,20 @@ func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 }
 
 // partitioned reports whether a and b cannot communicate.
-func (c *cluster) parts(a, b raftlog.NodeID) bool {
+func (c *cluster) partitioned(a, b raftlog.NodeID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return a != b && (c.away[a] || c.away[b])
 }
 
 // isolate partitions a node from the others, or reconnects it.
-func (c *cluster) cut(id raftlog.NodeID, away bool) {
+func (c *cluster) isolate(id raftlog.NodeID, away bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.away = map[raftlog.NodeID]bool{id: away}
 }
 
-func pass(d time.Duration) { virtual.Sleep(d) }
+func advance(d time.Duration) { virtual.Sleep(d) }
 
 func TestOneNodeIsACluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -244,7 +244,7 @@ func surviveCrashes(t *testing.T, seed uint64) {
 			}
 			continue
 		}
-		pass(time.Duration(r.IntN(3000)) * time.Millisecond)
+		advance(time.Duration(r.IntN(3000)) * time.Millisecond)
 		n := c.start(victim)
 		if _, err := n.meta.ListAssignments(victim); err == nil {
 			require.True(t, n.meta.AppliedCaughtUp())

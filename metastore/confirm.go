@@ -208,51 +208,51 @@ func checkClaim(c Claim) error {
 
 // confirm checks c locally, polls the voters and returns the local result. It must be called
 // after a barrier, whose error is passed as read.
-func (s *Store) confirm(ctx context.Context, c Claim, read error) (finding, *ConfirmError) {
+func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *ConfirmError) {
 	if read != nil {
-		return finding{}, &ConfirmError{Reason: ConfirmUnread, Detail: read.Error(), Err: read}
+		return claimCheck{}, &ConfirmError{Reason: ConfirmUnread, Detail: read.Error(), Err: read}
 	}
-	own, err := s.examine(c)
+	own, err := s.checkLocally(c)
 	if err != nil {
 		return own, &ConfirmError{Reason: ConfirmUnread, Detail: err.Error(), Err: err}
 	}
-	q := question{Claim: c, Epoch: own.cluster.Epoch, Index: own.after, Voters: own.conf.Voters, Outgoing: own.conf.VotersOutgoing}
+	q := confirmRequest{Claim: c, Epoch: own.cluster.Epoch, Index: own.after, Voters: own.conf.Voters, Outgoing: own.conf.VotersOutgoing}
 	if _, err := io.ReadFull(s.config.Rand, q.Nonce[:]); err != nil {
 		return own, &ConfirmError{Reason: ConfirmUnread, Detail: err.Error(), Err: raftlog.Retry(err)}
 	}
 	switch {
 	case own.held:
 		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "a forced recovery holds destruction on this node; see EndHold"}
-	case !own.says:
+	case !own.supported:
 		return own, &ConfirmError{Reason: ConfirmNotSo, Detail: fmt.Sprintf("the local metadata at index %d does not support the claim", own.after)}
 	}
 	t := newTally(q)
-	t.hear(s.config.Replica, testimony{q.Nonce, q.Epoch, s.config.Replica, q.Index, saysYes})
-	s.ask(ctx, t)
+	t.record(s.config.Replica, confirmResponse{q.Nonce, q.Epoch, s.config.Replica, q.Index, voteYes})
+	s.pollVoters(ctx, t)
 	if reason := t.refusal(); reason != "" {
-		return own, &ConfirmError{Reason: reason, Detail: s.name(t)}
+		return own, &ConfirmError{Reason: reason, Detail: s.describeVotes(t)}
 	}
 	return own, nil
 }
 
 // pollVoters collects the voters' responses in t until all have arrived or the wait ends.
-func (s *Store) ask(ctx context.Context, t *tally) {
+func (s *Store) pollVoters(ctx context.Context, t *tally) {
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 	defer cancel()
 	type heard struct {
 		from raftlog.ReplicaID
-		a    testimony
+		a    confirmResponse
 		err  error
 	}
-	silent := t.silent()
-	answers := make(chan heard, len(silent))
-	var asking sync.WaitGroup
-	defer asking.Wait()
+	silent := t.pending()
+	responses := make(chan heard, len(silent))
+	var polling sync.WaitGroup
+	defer polling.Wait()
 	defer cancel()
 	for _, r := range silent {
-		asking.Go(func() {
-			a, err := s.askVoter(ctx, t.question.to(r))
-			answers <- heard{r, a, err}
+		polling.Go(func() {
+			a, err := s.callVoter(ctx, t.request.to(r))
+			responses <- heard{r, a, err}
 		})
 	}
 	var enough <-chan time.Time
@@ -263,37 +263,37 @@ func (s *Store) ask(ctx context.Context, t *tally) {
 			enough = timer.C()
 		}
 		select {
-		case h := <-answers:
+		case h := <-responses:
 			if h.err != nil {
-				t.miss(h.from, h.err.Error())
+				t.recordFailure(h.from, h.err.Error())
 			} else {
-				t.hear(h.from, h.a)
+				t.record(h.from, h.a)
 			}
 		case <-enough:
 			return
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 			return
 		}
 	}
 }
 
-func (s *Store) askVoter(ctx context.Context, q question) (testimony, error) {
+func (s *Store) callVoter(ctx context.Context, q confirmRequest) (confirmResponse, error) {
 	var node raftlog.NodeID
 	s.machine.read(func(c *catalog) { node = c.nodeOf(q.Replica) })
 	if node == 0 {
-		return testimony{}, errors.New("no member has this replica")
+		return confirmResponse{}, errors.New("no member has this replica")
 	}
 	response, err := s.config.Caller.Call(ctx, node, MethodConfirm, q.encode())
 	if err != nil {
-		return testimony{}, err
+		return confirmResponse{}, err
 	}
-	return decodeTestimony(response)
+	return decodeConfirmResponse(response)
 }
 
 // describeVotes lists each voter's response by member name.
-func (s *Store) name(t *tally) string {
+func (s *Store) describeVotes(t *tally) string {
 	members := s.Members()
-	var said []string
+	var parts []string
 	for _, v := range t.voters() {
 		name := v.replica.String()
 		for _, m := range members {
@@ -301,30 +301,30 @@ func (s *Store) name(t *tally) string {
 				name = m.Name
 			}
 		}
-		said = append(said, name+" "+v.said)
+		parts = append(parts, name+" "+v.text)
 	}
-	return strings.Join(said, ", ")
+	return strings.Join(parts, ", ")
 }
 
 // claimCheck is the result of checking a claim against the local state.
-type finding struct {
-	says    bool
-	held    bool // a forced recovery holds destruction
-	cluster cluster
-	conf    raftlog.ConfState
+type claimCheck struct {
+	supported bool
+	held      bool // a forced recovery holds destruction
+	cluster   cluster
+	conf      raftlog.ConfState
 	// The applied index of the checked state lies between before and after.
 	before, after raftlog.Index
 }
 
 // checkLocally checks c against the local state. An error has the outcome Retry.
-func (s *Store) examine(c Claim) (f finding, err error) {
+func (s *Store) checkLocally(c Claim) (f claimCheck, err error) {
 	f.before, _ = s.machine.progress()
-	var buried bool
+	var deleted bool
 	if c.Kind == proof.DeadIncarnation {
-		buried, err = look(s.machine.db, func(t *tx) bool {
-			_, stone := t.tombstone(c.Incarnation)
-			_, lives := t.topic(c.Incarnation)
-			return stone && !lives
+		deleted, err = readCurrent(s.machine.db, func(t *tx) bool {
+			_, tombstone := t.tombstone(c.Incarnation)
+			_, live := t.topic(c.Incarnation)
+			return tombstone && !live
 		})
 	}
 	m := s.machine
@@ -333,9 +333,9 @@ func (s *Store) examine(c Claim) (f finding, err error) {
 	known := m.mu.catalog
 	switch c.Kind {
 	case proof.DeadIncarnation:
-		f.says = buried && known.topics[c.Incarnation] == nil
+		f.supported = deleted && known.topics[c.Incarnation] == nil
 	case proof.RemovedReplica:
-		f.says = known.replicaDead(raftlog.GroupID(c.Group), raftlog.ReplicaID(c.Replica))
+		f.supported = known.replicaDead(raftlog.GroupID(c.Group), raftlog.ReplicaID(c.Replica))
 	}
 	for _, r := range known.recoveries {
 		f.held = f.held || r.DestructionHeld
@@ -346,22 +346,22 @@ func (s *Store) examine(c Claim) (f finding, err error) {
 
 // respondToConfirm returns this replica's vote on q. It waits up to AttemptTimeout for q.Index
 // to be applied. An error has the outcome Retry.
-func (s *Store) answerQuestion(ctx context.Context, q question) (testimony, error) {
-	a := testimony{Nonce: q.Nonce, Replica: s.config.Replica}
+func (s *Store) respondToConfirm(ctx context.Context, q confirmRequest) (confirmResponse, error) {
+	a := confirmResponse{Nonce: q.Nonce, Replica: s.config.Replica}
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 	defer cancel()
 	waited := s.waitApplied(ctx, q.Index)
 	if s.Failed() != nil {
 		return a, s.unavailable()
 	}
-	f, err := s.examine(q.Claim)
+	f, err := s.checkLocally(q.Claim)
 	if err != nil {
 		return a, err
 	}
 	a.Epoch, a.Applied = f.cluster.Epoch, f.before
-	a.Says = q.judge(f, s.config.Replica)
+	a.Vote = q.evaluate(f, s.config.Replica)
 	if waited != nil && f.before < q.Index {
-		a.Says = saysBehind
+		a.Vote = voteBehind
 	}
 	return a, nil
 }

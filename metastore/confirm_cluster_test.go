@@ -13,14 +13,14 @@ import (
 )
 
 // leaderOtherThan waits until a node other than the given one leads, and returns it.
-func (c *cluster) leads(other raftlog.NodeID) *node {
+func (c *cluster) leaderOtherThan(other raftlog.NodeID) *node {
 	for {
 		for id := range c.disks {
 			if n := c.node(id); n != nil && id != other && n.meta.GroupStatus().Role == raftlog.RoleLeaderActive {
 				return n
 			}
 		}
-		pass(10 * time.Millisecond)
+		advance(10 * time.Millisecond)
 	}
 }
 
@@ -34,7 +34,7 @@ func TestALeaderThatIsCutOffConfirmsNothing(t *testing.T) {
 		for id := range c.disks {
 			c.start(id)
 		}
-		old := c.leads(0)
+		old := c.leaderOtherThan(0)
 		require.NoError(t, old.meta.SetVersion(t.Context(), 3))
 		topic, err := old.meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: "orders"})
 		require.NoError(t, err)
@@ -45,7 +45,7 @@ func TestALeaderThatIsCutOffConfirmsNothing(t *testing.T) {
 			_, err := c.node(id).meta.Confirm(t.Context(), dead)
 			require.NoError(t, err)
 		}
-		c.cut(old.id, true)
+		c.isolate(old.id, true)
 		require.True(t, old.meta.GroupStatus().Role.IsLeader())
 		_, err = old.meta.Confirm(t.Context(), dead)
 		var refused *metastore.ConfirmError
@@ -53,7 +53,7 @@ func TestALeaderThatIsCutOffConfirmsNothing(t *testing.T) {
 		require.Equal(t, metastore.ConfirmUnread, refused.Reason)
 
 		// Meanwhile the topic is recreated with a new incarnation.
-		next := c.leads(old.id)
+		next := c.leaderOtherThan(old.id)
 		again, err := next.meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: "orders"})
 		require.NoError(t, err)
 		require.NoError(t, next.meta.SetTopicDeleting(t.Context(), again.Incarnation))
@@ -62,7 +62,7 @@ func TestALeaderThatIsCutOffConfirmsNothing(t *testing.T) {
 		_, err = old.meta.Confirm(t.Context(), dead)
 		require.ErrorAs(t, err, &refused)
 		require.Equal(t, metastore.ConfirmUnread, refused.Reason)
-		c.cut(old.id, false)
+		c.isolate(old.id, false)
 		_, err = old.meta.Confirm(t.Context(), dead)
 		require.NoError(t, err)
 		_, err = old.meta.Confirm(t.Context(), metastore.IncarnationDead(again.Incarnation))

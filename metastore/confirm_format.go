@@ -16,7 +16,7 @@ const MethodConfirm = "meta.confirm"
 // confirmVersion is the wire version of the request and the response; see format.go.
 const confirmVersion = 1
 
-func (q question) encode() []byte {
+func (q confirmRequest) encode() []byte {
 	b := append([]byte{confirmVersion}, q.Nonce[:]...)
 	b = appendUint(appendUint(appendUint(b, q.Epoch), uint64(q.Replica)), uint64(q.Index))
 	b = appendReplicas(appendReplicas(b, q.Voters), q.Outgoing)
@@ -27,11 +27,11 @@ func (q question) encode() []byte {
 }
 
 // errNewerFormat means that a message was encoded by a newer build.
-var errNewerForm = errors.New("metastore: unsupported message format")
+var errNewerFormat = errors.New("metastore: unsupported message format")
 
-func decodeQuestion(b []byte) (q question, err error) {
+func decodeConfirmRequest(b []byte) (q confirmRequest, err error) {
 	if len(b) > 0 && b[0] > confirmVersion {
-		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerForm, b[0], confirmVersion)
+		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerFormat, b[0], confirmVersion)
 	}
 	d := newDecoder(b)
 	d.Version(confirmVersion)
@@ -44,44 +44,44 @@ func decodeQuestion(b []byte) (q question, err error) {
 		q.Claim.Group, q.Claim.Replica = d.Uvarint(), d.Uvarint()
 	default:
 		if d.Err() == nil {
-			return q, fmt.Errorf("%w: unknown claim kind %d", errNewerForm, q.Claim.Kind)
+			return q, fmt.Errorf("%w: unknown claim kind %d", errNewerFormat, q.Claim.Kind)
 		}
 	}
 	if err := d.End(); err != nil {
-		return question{}, err
+		return confirmRequest{}, err
 	}
 	return q, checkClaim(q.Claim)
 }
 
-func (a testimony) encode() []byte {
+func (a confirmResponse) encode() []byte {
 	b := append([]byte{confirmVersion}, a.Nonce[:]...)
 	b = appendUint(appendUint(appendUint(b, a.Epoch), uint64(a.Replica)), uint64(a.Applied))
-	return append(b, byte(a.Says))
+	return append(b, byte(a.Vote))
 }
 
-func decodeTestimony(b []byte) (a testimony, err error) {
+func decodeConfirmResponse(b []byte) (a confirmResponse, err error) {
 	d := newDecoder(b)
 	d.Version(confirmVersion)
-	a = testimony{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint()), says(d.Byte())}
-	if d.Err() == nil && (a.Says < saysYes || a.Says > newestSays) {
-		d.Failf("unknown vote %d", a.Says)
+	a = confirmResponse{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint()), vote(d.Byte())}
+	if d.Err() == nil && (a.Vote < voteYes || a.Vote > newestVote) {
+		d.Failf("unknown vote %d", a.Vote)
 	}
 	if err := d.End(); err != nil {
-		return testimony{}, err
+		return confirmResponse{}, err
 	}
 	return a, nil
 }
 
 // serveConfirm handles MethodConfirm.
 func (s *Store) serveConfirm(ctx context.Context, from raftlog.NodeID, request []byte) ([]byte, error) {
-	q, err := decodeQuestion(request)
-	if errors.Is(err, errNewerForm) {
+	q, err := decodeConfirmRequest(request)
+	if errors.Is(err, errNewerFormat) {
 		return nil, &UnsupportedError{MethodConfirm, err}
 	}
 	if err != nil {
 		return nil, raftlog.Refused(fmt.Errorf("metastore: call from %v: %w", from, err))
 	}
-	a, err := s.answerQuestion(ctx, q)
+	a, err := s.respondToConfirm(ctx, q)
 	if err != nil {
 		return nil, err
 	}

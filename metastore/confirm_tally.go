@@ -8,7 +8,7 @@ import (
 )
 
 // confirmRequest asks a metadata voter to check a claim that the sender's own state supports.
-type question struct {
+type confirmRequest struct {
 	Nonce    [16]byte // random, unique to this request
 	Epoch    uint64   // recovery epoch
 	Replica  raftlog.ReplicaID
@@ -19,58 +19,58 @@ type question struct {
 }
 
 // to returns a copy of q addressed to r.
-func (q question) to(r raftlog.ReplicaID) question {
+func (q confirmRequest) to(r raftlog.ReplicaID) confirmRequest {
 	q.Replica = r
 	return q
 }
 
 // vote is a replica's verdict on a claim.
-type says byte
+type vote byte
 
 // These values are sent on the wire and must never be reused.
 const (
-	saysYes    says = 1
-	saysNo     says = 2
-	saysBehind says = 3 // has not applied the requested index
-	saysHeld   says = 4 // a forced recovery holds destruction
-	saysEpoch  says = 5 // is in a different recovery epoch
-	saysVoters says = 6 // has a different set of voters
-	saysOther  says = 7 // is not the replica that was addressed
+	voteYes          vote = 1
+	voteNo           vote = 2
+	voteBehind       vote = 3 // has not applied the requested index
+	voteHeld         vote = 4 // a forced recovery holds destruction
+	voteWrongEpoch   vote = 5 // is in a different recovery epoch
+	voteWrongVoters  vote = 6 // has a different set of voters
+	voteWrongReplica vote = 7 // is not the replica that was addressed
 
-	newestSays = saysOther
+	newestVote = voteWrongReplica
 )
 
-func (s says) String() string {
+func (s vote) String() string {
 	return enum.Name(s, "sent vote %d", "did not vote", "confirms", "denies", "is behind", "reports a hold on destruction",
 		"is in a different recovery epoch", "has a different set of voters", "has a different replica ID")
 }
 
 // confirmResponse is a replica's response to a confirmRequest.
-type testimony struct {
+type confirmResponse struct {
 	Nonce   [16]byte          // copied from the request
 	Epoch   uint64            // the responder's recovery epoch
 	Replica raftlog.ReplicaID // the responder
 	Applied raftlog.Index     // lower bound of the checked state's index
-	Says    says
+	Vote    vote
 }
 
 // evaluate returns the vote of replica own, whose local check gave f.
-func (q question) judge(f finding, own raftlog.ReplicaID) says {
+func (q confirmRequest) evaluate(f claimCheck, own raftlog.ReplicaID) vote {
 	switch {
 	case q.Replica != own:
-		return saysOther
+		return voteWrongReplica
 	case q.Epoch != f.cluster.Epoch:
-		return saysEpoch
+		return voteWrongEpoch
 	case f.before < q.Index:
-		return saysBehind
+		return voteBehind
 	case !sameReplicas(q.Voters, f.conf.Voters) || !sameReplicas(q.Outgoing, f.conf.VotersOutgoing):
-		return saysVoters
+		return voteWrongVoters
 	case f.held:
-		return saysHeld
-	case !f.says:
-		return saysNo
+		return voteHeld
+	case !f.supported:
+		return voteNo
 	}
-	return saysYes
+	return voteYes
 }
 
 // sameReplicas reports whether a and b have the same elements. It does not rely on raft's
@@ -87,64 +87,64 @@ func sameReplicas(a, b []raftlog.ReplicaID) bool {
 // It keeps only the first response of each voter in the request. A response does not count if
 // its nonce, epoch or replica differs from the request's, or if its state is older.
 type tally struct {
-	question question
-	heard    map[raftlog.ReplicaID]voice
+	request confirmRequest
+	ballots map[raftlog.ReplicaID]ballot
 }
 
 // ballot is the result of polling one voter.
-type voice struct {
+type ballot struct {
 	replica raftlog.ReplicaID
-	counts  says   // 0 if the response does not count
-	said    string // human-readable
+	vote    vote   // 0 if the response does not count
+	text    string // human-readable
 }
 
-func newTally(q question) *tally {
-	return &tally{question: q, heard: map[raftlog.ReplicaID]voice{}}
+func newTally(q confirmRequest) *tally {
+	return &tally{request: q, ballots: map[raftlog.ReplicaID]ballot{}}
 }
 
 // record adds the response of voter from.
-func (t *tally) hear(from raftlog.ReplicaID, a testimony) {
-	q := t.question
-	v := voice{from, a.Says, a.Says.String()}
+func (t *tally) record(from raftlog.ReplicaID, a confirmResponse) {
+	q := t.request
+	v := ballot{from, a.Vote, a.Vote.String()}
 	switch {
 	case a.Nonce != q.Nonce:
-		v.counts, v.said = 0, "responded to a different request"
-	case a.Says == saysBehind || a.Says == saysEpoch || a.Says == saysVoters || a.Says == saysOther:
-		v.counts = 0
+		v.vote, v.text = 0, "responded to a different request"
+	case a.Vote == voteBehind || a.Vote == voteWrongEpoch || a.Vote == voteWrongVoters || a.Vote == voteWrongReplica:
+		v.vote = 0
 	case a.Epoch != q.Epoch:
-		v.counts, v.said = 0, saysEpoch.String()
+		v.vote, v.text = 0, voteWrongEpoch.String()
 	case a.Replica != from:
-		v.counts, v.said = 0, saysOther.String()
+		v.vote, v.text = 0, voteWrongReplica.String()
 	case a.Applied < q.Index:
-		v.counts, v.said = 0, saysBehind.String()
-	case a.Says != saysYes && a.Says != saysNo && a.Says != saysHeld:
-		v.counts = 0
+		v.vote, v.text = 0, voteBehind.String()
+	case a.Vote != voteYes && a.Vote != voteNo && a.Vote != voteHeld:
+		v.vote = 0
 	}
-	t.note(v)
+	t.add(v)
 }
 
 // recordFailure records that voter from did not respond.
-func (t *tally) miss(from raftlog.ReplicaID, why string) {
-	t.note(voice{replica: from, said: "did not respond (" + why + ")"})
+func (t *tally) recordFailure(from raftlog.ReplicaID, why string) {
+	t.add(ballot{replica: from, text: "did not respond (" + why + ")"})
 }
 
-func (t *tally) note(v voice) {
-	if _, twice := t.heard[v.replica]; !twice && slices.Contains(t.all(), v.replica) {
-		t.heard[v.replica] = v
+func (t *tally) add(v ballot) {
+	if _, twice := t.ballots[v.replica]; !twice && slices.Contains(t.all(), v.replica) {
+		t.ballots[v.replica] = v
 	}
 }
 
 // all returns the incoming and outgoing voters, without duplicates.
 func (t *tally) all() []raftlog.ReplicaID {
-	all := slices.Concat(t.question.Voters, t.question.Outgoing)
+	all := slices.Concat(t.request.Voters, t.request.Outgoing)
 	slices.Sort(all)
 	return slices.Compact(all)
 }
 
 // pending returns the voters that have no ballot yet.
-func (t *tally) silent() (rest []raftlog.ReplicaID) {
+func (t *tally) pending() (rest []raftlog.ReplicaID) {
 	for _, r := range t.all() {
-		if _, ok := t.heard[r]; !ok {
+		if _, ok := t.ballots[r]; !ok {
 			rest = append(rest, r)
 		}
 	}
@@ -152,11 +152,11 @@ func (t *tally) silent() (rest []raftlog.ReplicaID) {
 }
 
 // voters returns a ballot for every voter, including pending ones.
-func (t *tally) voters() (all []voice) {
+func (t *tally) voters() (all []ballot) {
 	for _, r := range t.all() {
-		v, ok := t.heard[r]
+		v, ok := t.ballots[r]
 		if !ok {
-			v = voice{replica: r, said: "did not respond"}
+			v = ballot{replica: r, text: "did not respond"}
 		}
 		all = append(all, v)
 	}
@@ -165,23 +165,23 @@ func (t *tally) voters() (all []voice) {
 
 // majority reports whether a majority voted yes, in both halves of a joint configuration.
 func (t *tally) majority() bool {
-	return isMajority(t.question.Voters, t.question.Outgoing, func(r raftlog.ReplicaID) bool { return t.heard[r].counts == saysYes })
+	return isMajority(t.request.Voters, t.request.Outgoing, func(r raftlog.ReplicaID) bool { return t.ballots[r].vote == voteYes })
 }
 
 // refusal returns why the ballots do not confirm the claim, or "" if they do.
 func (t *tally) refusal() ConfirmReason {
-	said := func(s says) bool {
-		for _, v := range t.heard {
-			if v.counts == s {
+	parts := func(s vote) bool {
+		for _, v := range t.ballots {
+			if v.vote == s {
 				return true
 			}
 		}
 		return false
 	}
 	switch {
-	case said(saysNo):
+	case parts(voteNo):
 		return ConfirmDissent
-	case said(saysHeld):
+	case parts(voteHeld):
 		return ConfirmHeld
 	case !t.majority():
 		return ConfirmNoMajority

@@ -17,13 +17,13 @@ import (
 
 // withDeletedTopic raises the cluster to version 3, and returns the incarnations of a deleted
 // and a live topic.
-func (c *fakeCluster) atThree(t *testing.T) (dead, lives raftlog.Incarnation) {
+func (c *fakeCluster) withDeletedTopic(t *testing.T) (dead, live raftlog.Incarnation) {
 	t.Helper()
-	dead, lives = inc(70), inc(71)
-	c.append(setVersion{3}, createTopic{dead, "gone", TopicConfig{}}, createTopic{lives, "orders", TopicConfig{}},
+	dead, live = inc(70), inc(71)
+	c.append(setVersion{3}, createTopic{dead, "gone", TopicConfig{}}, createTopic{live, "orders", TopicConfig{}},
 		topicDeleting{dead}, topicDeleted{dead})
 	c.catchUpAll(t)
-	return dead, lives
+	return dead, live
 }
 
 func (c *fakeCluster) catchUpAll(t *testing.T) {
@@ -43,7 +43,7 @@ func (c *fakeCluster) reconfigure(t *testing.T, conf raftlog.ConfState) {
 }
 
 // corrupt changes a node's state without a log entry.
-func (n *fakeNode) damage(t *testing.T, f func(*tx)) {
+func (n *fakeNode) corrupt(t *testing.T, f func(*tx)) {
 	t.Helper()
 	m := n.store.machine
 	require.NoError(t, m.db.run(func() error {
@@ -67,7 +67,7 @@ func (n *fakeNode) damage(t *testing.T, f func(*tx)) {
 }
 
 // forgeDeletion returns a corruption that makes a live topic look deleted.
-func buries(i raftlog.Incarnation, name string) func(*tx) {
+func forgeDeletion(i raftlog.Incarnation, name string) func(*tx) {
 	return func(t *tx) {
 		t.remove(keyIncarnation(tableTopic, i))
 		t.remove(keyPartition(i, 0))
@@ -90,11 +90,11 @@ func requireRefused(t *testing.T, want ConfirmReason, p proof.Proof, err error) 
 // one.
 //
 // Property: X1
-func TestWhatIsDeadIsConfirmed(t *testing.T) {
+func TestTrueClaimsAreConfirmed(t *testing.T) {
 	for n := 1; n <= 3; n++ {
 		inCluster(t, n, func(t *testing.T, c *fakeCluster) {
-			dead, lives := c.atThree(t)
-			topic, err := c.nodes[1].store.TopicByIncarnation(lives)
+			dead, live := c.withDeletedTopic(t)
+			topic, err := c.nodes[1].store.TopicByIncarnation(live)
 			require.NoError(t, err)
 			here, group := topic.Partitions[0].Replicas[0].Replica, topic.Partitions[0].Group
 			for _, node := range c.nodes {
@@ -108,9 +108,9 @@ func TestWhatIsDeadIsConfirmed(t *testing.T) {
 				// proof compare the group too.
 				p, err = s.Confirm(t.Context(), ReplicaRemoved(group, 1))
 				require.NoError(t, err)
-				require.NoError(t, p.Covers(c.genesis.ClusterID, 0, lives, uint64(group), 1))
+				require.NoError(t, p.Covers(c.genesis.ClusterID, 0, live, uint64(group), 1))
 
-				for _, claim := range []Claim{IncarnationDead(lives), IncarnationDead(inc(99)), ReplicaRemoved(group, here), ReplicaRemoved(group, 9999)} {
+				for _, claim := range []Claim{IncarnationDead(live), IncarnationDead(inc(99)), ReplicaRemoved(group, here), ReplicaRemoved(group, 9999)} {
 					p, err = s.Confirm(t.Context(), claim)
 					requireRefused(t, ConfirmNotSo, p, err)
 				}
@@ -126,15 +126,15 @@ func TestWhatIsDeadIsConfirmed(t *testing.T) {
 // A majority must confirm from its own state: two of three voters, or both of two.
 //
 // Property: X2
-func TestVotersThatAreSilentConfirmNothing(t *testing.T) {
+func TestSilentVotersConfirmNothing(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
-		dead, _ := c.atThree(t)
+		dead, _ := c.withDeletedTopic(t)
 		s := c.nodes[1].store
 		c.silence(2)
 		start := clock.System().Now()
 		_, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err)
-		require.Equal(t, confirmLinger, clock.System().Now().Sub(start), "a majority is enough, and who may dissent is waited for a moment")
+		require.Equal(t, confirmLinger, clock.System().Now().Sub(start), "a majority suffices after a short wait for the others")
 		c.mu.Lock()
 		c.fault = func(to raftlog.NodeID, _ bool) error {
 			if to == 3 {
@@ -158,7 +158,7 @@ func TestVotersThatAreSilentConfirmNothing(t *testing.T) {
 		require.Equal(t, time.Millisecond, clock.System().Now().Sub(start))
 	})
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
-		dead, _ := c.atThree(t)
+		dead, _ := c.withDeletedTopic(t)
 		c.silence(2)
 		p, err := c.nodes[1].store.Confirm(t.Context(), IncarnationDead(dead))
 		requireRefused(t, ConfirmNoMajority, p, err)
@@ -169,10 +169,10 @@ func TestVotersThatAreSilentConfirmNothing(t *testing.T) {
 // it catches up within the timeout.
 //
 // Property: X2
-func TestAVoterThatLagsIsNoDissent(t *testing.T) {
+func TestLaggingVoterDoesNotDeny(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		c.nodes[3].set(func(n *fakeNode) { n.hold = true })
-		dead, _ := c.atThree(t)
+		dead, _ := c.withDeletedTopic(t)
 		s := c.nodes[1].store
 		_, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err, "the others are enough")
@@ -186,7 +186,7 @@ func TestAVoterThatLagsIsNoDissent(t *testing.T) {
 
 		done := make(chan error)
 		go func() { _, err := s.Confirm(t.Context(), IncarnationDead(inc(72))); done <- err }()
-		pass(time.Second)
+		advance(time.Second)
 		c.nodes[2].set(func(n *fakeNode) { n.hold = false })
 		require.NoError(t, <-done)
 	})
@@ -196,23 +196,23 @@ func TestAVoterThatLagsIsNoDissent(t *testing.T) {
 // intact voters are silent.
 //
 // Property: X2, X5
-func TestADamagedMinorityConfirmsNothing(t *testing.T) {
+func TestCorruptMinorityConfirmsNothing(t *testing.T) {
 	for _, leader := range []raftlog.NodeID{1, 2} {
 		inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
-			dead, lives := c.atThree(t)
-			c.nodes[1].damage(t, buries(lives, "orders"))
+			dead, live := c.withDeletedTopic(t)
+			c.nodes[1].corrupt(t, forgeDeletion(live, "orders"))
 			c.elect(leader)
 			s := c.nodes[1].store
-			p, err := s.Confirm(t.Context(), IncarnationDead(lives))
+			p, err := s.Confirm(t.Context(), IncarnationDead(live))
 			refused := requireRefused(t, ConfirmDissent, p, err)
 			require.Contains(t, refused.Detail, "node-1 confirms, node-2 denies")
 			for silent := raftlog.NodeID(2); silent <= 3; silent++ {
 				c.silence(silent)
-				p, err = s.Confirm(t.Context(), IncarnationDead(lives))
+				p, err = s.Confirm(t.Context(), IncarnationDead(live))
 				requireRefused(t, ConfirmDissent, p, err)
 			}
 			c.silence(0)
-			p, err = c.nodes[2].store.Confirm(t.Context(), IncarnationDead(lives))
+			p, err = c.nodes[2].store.Confirm(t.Context(), IncarnationDead(live))
 			requireRefused(t, ConfirmNotSo, p, err)
 			require.EqualValues(t, 3, s.ConfirmStats().Refused[ConfirmDissent])
 
@@ -220,14 +220,14 @@ func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 			c.mu.Lock()
 			c.fault = func(raftlog.NodeID, bool) error { return errors.New("the connection broke") }
 			c.mu.Unlock()
-			p, err = s.Confirm(t.Context(), IncarnationDead(lives))
+			p, err = s.Confirm(t.Context(), IncarnationDead(live))
 			requireRefused(t, ConfirmNoMajority, p, err)
 			c.mu.Lock()
 			c.fault = nil
 			c.mu.Unlock()
 
 			// A voter that denies a true claim prevents destruction.
-			c.nodes[3].damage(t, func(t *tx) { t.remove(keyIncarnation(tableTombstone, dead)) })
+			c.nodes[3].corrupt(t, func(t *tx) { t.remove(keyIncarnation(tableTombstone, dead)) })
 			p, err = c.nodes[2].store.Confirm(t.Context(), IncarnationDead(dead))
 			refused = requireRefused(t, ConfirmDissent, p, err)
 			require.Contains(t, refused.Detail, "node-3 denies")
@@ -241,7 +241,7 @@ func TestADamagedMinorityConfirmsNothing(t *testing.T) {
 // Property: X2, R30
 func TestConfirmWhileVotersChange(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
-		dead, lives := c.atThree(t)
+		dead, live := c.withDeletedTopic(t)
 		s := c.nodes[1].store
 		only := func(nodes ...raftlog.NodeID) {
 			c.mu.Lock()
@@ -270,9 +270,9 @@ func TestConfirmWhileVotersChange(t *testing.T) {
 		only(3)
 		p, err = s.Confirm(t.Context(), IncarnationDead(dead))
 		requireRefused(t, ConfirmNoMajority, p, err)
-		c.nodes[1].damage(t, buries(lives, "orders"))
+		c.nodes[1].corrupt(t, forgeDeletion(live, "orders"))
 		only(2)
-		p, err = s.Confirm(t.Context(), IncarnationDead(lives))
+		p, err = s.Confirm(t.Context(), IncarnationDead(live))
 		requireRefused(t, ConfirmDissent, p, err)
 
 		// The voters change between request and response.
@@ -302,36 +302,36 @@ func TestConfirmWhileVotersChange(t *testing.T) {
 // Malformed, late and wrong-epoch responses do not count.
 //
 // Property: X2, R33
-func TestAnswersThatAreNoneConfirmNothing(t *testing.T) {
+func TestInvalidResponsesConfirmNothing(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
-		dead, _ := c.atThree(t)
+		dead, _ := c.withDeletedTopic(t)
 		s := c.nodes[1].store
 		var first []byte
-		tampered := func(f func(*testimony, []byte) []byte) {
+		tampered := func(f func(*confirmResponse, []byte) []byte) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.tamper = func(_ raftlog.NodeID, response []byte) []byte {
-				a, err := decodeTestimony(response)
+				a, err := decodeConfirmResponse(response)
 				require.NoError(t, err)
-				require.Equal(t, saysYes, a.Says)
+				require.Equal(t, voteYes, a.Vote)
 				if b := f(&a, response); b != nil {
 					return b
 				}
 				return a.encode()
 			}
 		}
-		tampered(func(_ *testimony, b []byte) []byte { first = b; return nil })
+		tampered(func(_ *confirmResponse, b []byte) []byte { first = b; return nil })
 		_, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err)
-		for what, f := range map[string]func(*testimony, []byte) []byte{
-			"that of an earlier question": func(_ *testimony, b []byte) []byte { return first },
-			"one of another epoch":        func(a *testimony, _ []byte) []byte { a.Epoch++; return nil },
-			"one of another replica":      func(a *testimony, _ []byte) []byte { a.Replica++; return nil },
-			"one of an older state":       func(a *testimony, _ []byte) []byte { a.Applied--; a.Applied--; return nil },
-			"nothing":                     func(*testimony, []byte) []byte { return []byte{} },
-			"too much":                    func(_ *testimony, b []byte) []byte { return append(b, 1) },
-			"half":                        func(_ *testimony, b []byte) []byte { return b[:len(b)/2] },
-			"garbage":                     func(*testimony, []byte) []byte { return []byte("not an answer at all") },
+		for what, f := range map[string]func(*confirmResponse, []byte) []byte{
+			"that of an earlier question": func(_ *confirmResponse, b []byte) []byte { return first },
+			"one of another epoch":        func(a *confirmResponse, _ []byte) []byte { a.Epoch++; return nil },
+			"one of another replica":      func(a *confirmResponse, _ []byte) []byte { a.Replica++; return nil },
+			"one of an older state":       func(a *confirmResponse, _ []byte) []byte { a.Applied--; a.Applied--; return nil },
+			"nothing":                     func(*confirmResponse, []byte) []byte { return []byte{} },
+			"too much":                    func(_ *confirmResponse, b []byte) []byte { return append(b, 1) },
+			"half":                        func(_ *confirmResponse, b []byte) []byte { return b[:len(b)/2] },
+			"garbage":                     func(*confirmResponse, []byte) []byte { return []byte("not an answer at all") },
 		} {
 			tampered(f)
 			p, err := s.Confirm(t.Context(), IncarnationDead(dead))
@@ -346,7 +346,7 @@ func TestAnswersThatAreNoneConfirmNothing(t *testing.T) {
 // Property: X2, X3
 func TestNoProofWithoutALinearizableRead(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
-		dead, _ := c.atThree(t)
+		dead, _ := c.withDeletedTopic(t)
 		s := c.nodes[1].store
 		c.elect(0)
 		p, err := s.Confirm(t.Context(), IncarnationDead(dead))
@@ -372,8 +372,8 @@ func TestNoProofWithoutALinearizableRead(t *testing.T) {
 		n.failGroup(errors.New("the disk"))
 		_, err = s.Confirm(t.Context(), IncarnationDead(dead))
 		require.ErrorIs(t, err, ErrUnavailable)
-		_, err = s.HandleCall(t.Context(), 2, MethodConfirm, testQuestion().to(11).encode())
-		require.ErrorIs(t, err, ErrUnavailable, "a replica that stopped is no witness")
+		_, err = s.HandleCall(t.Context(), 2, MethodConfirm, testConfirmRequest().to(11).encode())
+		require.ErrorIs(t, err, ErrUnavailable, "a stopped replica does not vote")
 	})
 }
 
@@ -382,7 +382,7 @@ func TestNoProofWithoutALinearizableRead(t *testing.T) {
 // Property: X2, R33
 func TestNoProofWhileDestructionIsHeld(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
-		dead, _ := c.atThree(t)
+		dead, _ := c.withDeletedTopic(t)
 		s := c.nodes[1].store
 		before, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		require.NoError(t, err)
@@ -391,7 +391,7 @@ func TestNoProofWhileDestructionIsHeld(t *testing.T) {
 		p, err := s.Confirm(t.Context(), IncarnationDead(dead))
 		requireRefused(t, ConfirmHeld, p, err)
 		// A node whose state has lost the hold is blocked by the voters that have it.
-		c.nodes[1].damage(t, func(t *tx) { t.remove(keyRecovery(1)) })
+		c.nodes[1].corrupt(t, func(t *tx) { t.remove(keyRecovery(1)) })
 		p, err = s.Confirm(t.Context(), IncarnationDead(dead))
 		requireRefused(t, ConfirmHeld, p, err)
 
@@ -404,7 +404,7 @@ func TestNoProofWhileDestructionIsHeld(t *testing.T) {
 	})
 }
 
-func TestConfirmNeedsMembersThatCanBeAsked(t *testing.T) {
+func TestConfirmRequiresVersion3(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
 		s := c.nodes[1].store
 		_, err := s.Confirm(t.Context(), IncarnationDead(inc(1)))

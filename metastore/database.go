@@ -72,7 +72,7 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 		if d.pebble, err = pebble.Open(dir, opts); err != nil {
 			return openError(dir, err)
 		}
-		if err := syncAbove(fs, dir); err != nil {
+		if err := syncParents(fs, dir); err != nil {
 			return err
 		}
 		armed.Store(true)
@@ -90,7 +90,7 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 
 // syncParents syncs the parent and grandparent of dir. Their creator may not have, and synced
 // data must be reachable after a crash.
-func syncAbove(fs vfs.FS, dir string) error {
+func syncParents(fs vfs.FS, dir string) error {
 	for range 2 {
 		dir = fs.PathDir(dir)
 		if err := syncDir(fs, dir); err != nil {
@@ -236,7 +236,7 @@ func getPebble(r pebble.Reader, key []byte) ([]byte, error) {
 // scanPebble calls f for each Pebble key with the given prefix. It strips the generation from
 // the keys.
 func scanPebble(r pebble.Reader, prefix []byte, f func(key, value []byte) error) error {
-	return scanRange(r, prefix, after(prefix), f)
+	return scanRange(r, prefix, prefixEnd(prefix), f)
 }
 
 // scanRange is like scanPebble for the keys in [first, end).
@@ -263,7 +263,7 @@ func scanRange(r pebble.Reader, first, end []byte, f func(key, value []byte) err
 }
 
 // prefixEnd returns the smallest key that is greater than all keys with the prefix.
-func after(prefix []byte) []byte {
+func prefixEnd(prefix []byte) []byte {
 	b := slices.Clone(prefix)
 	for i := len(b) - 1; i >= 0; i-- {
 		if b[i]++; b[i] != 0 {

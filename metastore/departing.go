@@ -39,11 +39,11 @@ func (s *Store) MarkLeaving(ctx context.Context, node raftlog.NodeID, nonce raft
 	if err := s.allowed(c); err != nil {
 		return err
 	}
-	return s.leadBy(ctx, c, func(ctx context.Context, data []byte) answer {
+	return s.proposeWith(ctx, c, func(ctx context.Context, data []byte) proposeResponse {
 		done := make(chan raftlog.Proposal, 1)
 		fresh := func() bool { return s.Departures() == of.Departures }
 		if !s.departing.proposeIf(fresh, of.Term, &s.group, data, func(p raftlog.Proposal) { done <- p }) {
-			return failedAnswer(ErrStale)
+			return failedResponse(ErrStale)
 		}
 		return s.outcome(ctx, done)
 	}).err
@@ -52,14 +52,14 @@ func (s *Store) MarkLeaving(ctx context.Context, node raftlog.NodeID, nonce raft
 // departureTracker counts this node's setDeparture proposals that are in flight. All such
 // entries in a term that this node leads pass through it. So if none is in flight and none was
 // applied since a decision, none can precede the next proposal in that term.
-type departing struct {
+type departureTracker struct {
 	mu struct {
 		sync.Mutex
-		underWay int
+		inFlight int
 	}
 }
 
-func (d *departing) propose(g group, data []byte, done func(raftlog.Proposal)) {
+func (d *departureTracker) propose(g group, data []byte, done func(raftlog.Proposal)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.proposeLocked(0, g, data, done)
@@ -67,21 +67,21 @@ func (d *departing) propose(g group, data []byte, done func(raftlog.Proposal)) {
 
 // proposeIf proposes data only if no departure is in flight and fresh returns true. It reports
 // whether it did.
-func (d *departing) proposeIf(fresh func() bool, term raftlog.Term, g group, data []byte, done func(raftlog.Proposal)) bool {
+func (d *departureTracker) proposeIf(fresh func() bool, term raftlog.Term, g group, data []byte, done func(raftlog.Proposal)) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.underWay > 0 || !fresh() { // in this order: a proposal that has completed was applied
+	if d.mu.inFlight > 0 || !fresh() { // in this order: a proposal that has completed was applied
 		return false
 	}
 	d.proposeLocked(term, g, data, done)
 	return true
 }
 
-func (d *departing) proposeLocked(term raftlog.Term, g group, data []byte, done func(raftlog.Proposal)) {
-	d.mu.underWay++
+func (d *departureTracker) proposeLocked(term raftlog.Term, g group, data []byte, done func(raftlog.Proposal)) {
+	d.mu.inFlight++
 	g.ProposeIn(term, data, func(p raftlog.Proposal) {
 		d.mu.Lock()
-		d.mu.underWay--
+		d.mu.inFlight--
 		d.mu.Unlock()
 		done(p)
 	})

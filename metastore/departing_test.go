@@ -15,7 +15,7 @@ import (
 // whatever it has applied.
 //
 // Property: D1
-func TestAMarkIsOfItsJudgement(t *testing.T) {
+func TestMarkLeavingRejectsStaleDecisions(t *testing.T) {
 	nonce := raftlog.Nonce{3}
 	back := []command{setDeparture{3, nonce, Stays}, setDeparture{3, nonce, Drains}}
 	for name, c := range map[string]struct {
@@ -29,8 +29,8 @@ func TestAMarkIsOfItsJudgement(t *testing.T) {
 		"it has them in its log": {func(t *testing.T, _ *fakeCluster, n *fakeNode) {
 			n.set(func(n *fakeNode) { n.hold, n.late = true, true })
 			for _, cmd := range back {
-				answered := make(chan answer, 1)
-				go func() { answered <- n.store.proposeHere(t.Context(), encodeCommand(cmd)) }()
+				answered := make(chan proposeResponse, 1)
+				go func() { answered <- n.store.proposeLocal(t.Context(), encodeCommand(cmd)) }()
 				synctest.Wait()
 				require.Empty(t, answered)
 			}
@@ -48,7 +48,7 @@ func TestAMarkIsOfItsJudgement(t *testing.T) {
 		}, func(err error) bool { return errors.As(err, new(*raftlog.NotLeaderError)) }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inRaisedCluster(t, 3, func(t *testing.T, cluster *fakeCluster) {
+			inVersion2Cluster(t, 3, func(t *testing.T, cluster *fakeCluster) {
 				n := cluster.nodes[1]
 				require.NoError(t, n.store.SetDeparture(t.Context(), 3, nonce, Drains))
 				of := Judged{n.Status().Term, n.store.Departures()}
@@ -63,7 +63,7 @@ func TestAMarkIsOfItsJudgement(t *testing.T) {
 			})
 		})
 	}
-	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
+	inVersion2Cluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		s, ctx := c.nodes[1].store, t.Context()
 		judged := func() Judged { return Judged{s.GroupStatus().Term, s.Departures()} }
 		require.ErrorIs(t, s.MarkLeaving(ctx, 3, nonce, judged()), ErrNotDraining)
@@ -74,7 +74,7 @@ func TestAMarkIsOfItsJudgement(t *testing.T) {
 		require.ErrorAs(t, s.MarkLeaving(ctx, 3, nonce, Judged{}), &invalid)
 		b, err := s.HandleCall(ctx, 2, MethodPropose, encodeCommand(setDeparture{3, nonce, Leaves}))
 		require.NoError(t, err)
-		a := decodeAnswer(b)
+		a := decodeResponse(b)
 		requireOneOutcome(t, raftlog.OutcomeRefused, a.err)
 		require.Equal(t, last, c.last(), "nothing was proposed")
 		require.NoError(t, s.MarkLeaving(ctx, 3, nonce, judged()))

@@ -242,7 +242,7 @@ func (e *StateError) Error() string { return fmt.Sprintf("metastore: corrupt sta
 
 func (e *StateError) Unwrap() error { return e.Cause }
 
-func damaged(format string, args ...any) error {
+func corrupt(format string, args ...any) error {
 	return &StateError{fmt.Errorf(format, args...)}
 }
 

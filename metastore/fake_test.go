@@ -66,7 +66,7 @@ func (v memView) commit(t *tx) {
 }
 
 // exec applies one command to the state and checks all invariants.
-func (v memView) decided(t *testing.T, c command) (any, error) {
+func (v memView) exec(t *testing.T, c command) (any, error) {
 	t.Helper()
 	x := newTx(v)
 	value, refusal, err := decide(x, c)
@@ -78,7 +78,7 @@ func (v memView) decided(t *testing.T, c command) (any, error) {
 
 func seeded(t *testing.T, g Genesis) memView {
 	v := memView{}
-	_, err := v.decided(t, g)
+	_, err := v.exec(t, g)
 	require.NoError(t, err)
 	return v
 }
@@ -122,8 +122,8 @@ func reopened(t *testing.T, fs storage.FS, g Genesis, reset uint64) (*machine, e
 	t.Helper()
 	db, err := openDatabase(t.Context(), fs, "db", zap.NewNop())
 	require.NoError(t, err)
-	require.NoError(t, db.settle(reset, NewestCommand))
-	require.NoError(t, db.tidy())
+	require.NoError(t, db.finishInstall(reset, NewestCommand))
+	require.NoError(t, db.removeStale())
 	m, err := openMachine(db, NewestCommand, zap.NewNop())
 	require.NoError(t, err)
 	return m, m.seed(g)
@@ -153,15 +153,15 @@ func mustOpenMachine(t *testing.T, fs storage.FS, g Genesis) *machine {
 }
 
 // atVersion2 raises the cluster version to 2.
-func (v memView) atTwo(t *testing.T) memView {
+func (v memView) atVersion2(t *testing.T) memView {
 	t.Helper()
-	return v.at(t, 2)
+	return v.atVersion(t, 2)
 }
 
 // atVersion raises the cluster version.
-func (v memView) at(t *testing.T, version uint64) memView {
+func (v memView) atVersion(t *testing.T, version uint64) memView {
 	t.Helper()
-	_, err := v.decided(t, setVersion{version})
+	_, err := v.exec(t, setVersion{version})
 	require.NoError(t, err)
 	return v
 }

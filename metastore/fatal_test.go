@@ -101,7 +101,7 @@ func TestFatalChild(t *testing.T) {
 	require.ErrorIs(t, n.store.Close(), n.store.Failed())
 	delete(c.nodes, 1)
 	require.NoError(t, other.catchUp())
-	require.NoError(t, other.store.Failed(), "another store of the process goes on")
+	require.NoError(t, other.store.Failed(), "other stores in the process keep working")
 	fmt.Println("alive")
 }
 
@@ -144,7 +144,7 @@ func canceled(t *testing.T) context.Context {
 // checks that they share no data.
 //
 // Property: L1
-func TestACallThatAFailureEndsSharesNothingWithItsWork(t *testing.T) {
+func TestFailedCallSharesNoDataWithItsGoroutine(t *testing.T) {
 	if os.Getenv(fatalChild) == "" {
 		inChild(t, t.Name(), "any")
 		return
@@ -155,7 +155,7 @@ func TestACallThatAFailureEndsSharesNothingWithItsWork(t *testing.T) {
 		"TombstoneOf": func(s *Store) error { _, _, err := s.TombstoneOf(1); return err },
 		"Load":        func(s *Store) error { _, _, err := s.Load(1); return err },
 		"a question": func(s *Store) error {
-			_, err := s.examine(Claim{Kind: proof.DeadIncarnation, Incarnation: inc(1)})
+			_, err := s.checkLocally(Claim{Kind: proof.DeadIncarnation, Incarnation: inc(1)})
 			return err
 		},
 		"a snapshot's check": func(s *Store) error {

@@ -212,7 +212,7 @@ const (
 	topicVersion     = 5 // newest version of a topic record
 	memberVersion    = 2 // newest version of a member record
 	commandVersion   = 1
-	answerVersion    = 1
+	responseVersion  = 1
 )
 
 // Size limits enforced by decoders, in bytes.

@@ -28,7 +28,7 @@ func golden(t *testing.T, name, got string) {
 	}
 	want, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, string(want), got, "%s: what was written before must be read for ever; a new form needs a new version", name)
+	require.Equal(t, string(want), got, "%s: old data must stay readable; a new encoding needs a new version", name)
 }
 
 func goldenCommands() []command {
@@ -93,12 +93,12 @@ func movedPartition() Partition {
 	}
 }
 
-func goldenAnswers() []answer {
+func goldenResponses() []proposeResponse {
 	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}, false}
 	retired, staged := *topic, *topic
 	staged.staged = true
 	retired.State, retired.Deletion = TopicRetired, Deletion{300, 298, 1000, 61_000}
-	return []answer{
+	return []proposeResponse{
 		{index: 5},
 		{index: 6, value: topic},
 		{index: 7, value: producer{9, 2}},
@@ -117,8 +117,8 @@ func goldenAnswers() []answer {
 		{index: 24, err: ErrNotDraining}, {index: 25, err: ErrNotLeaving}, {index: 26, err: ErrMemberInUse},
 		{index: 27, err: ErrMovePending}, {index: 28, err: ErrTooManyMoves}, {index: 29, err: ErrReplicaExists},
 		{index: 30, err: ErrTooFewNodes},
-		failedAnswer(&raftlog.NotLeaderError{Group: 1, Leader: 12, Node: 2}),
-		failedAnswer(raftlog.Unknown(raftlog.ErrLeadershipLost)),
+		failedResponse(&raftlog.NotLeaderError{Group: 1, Leader: 12, Node: 2}),
+		failedResponse(raftlog.Unknown(raftlog.ErrLeadershipLost)),
 		{index: 31, value: &retired},
 		{index: 32, err: &TopicRetiredError{"orders", inc(7), 1000, 61_000}},
 		{index: 33, err: named(ErrTopicRestoring, "orders")},
@@ -150,13 +150,13 @@ func TestEveryCommandTypeHasAGoldenForm(t *testing.T) {
 	}
 }
 
-func TestGoldenAnswers(t *testing.T) {
+func TestGoldenResponses(t *testing.T) {
 	var b strings.Builder
-	for _, a := range goldenAnswers() {
-		data := encodeAnswer(a)
+	for _, a := range goldenResponses() {
+		data := encodeResponse(a)
 		fmt.Fprintf(&b, "%x\n", data)
-		got := decodeAnswer(data)
-		require.Equal(t, data, encodeAnswer(got))
+		got := decodeResponse(data)
+		require.Equal(t, data, encodeResponse(got))
 		require.Equal(t, a.index, got.index)
 		require.Equal(t, a.leader, got.leader)
 		if each, ok := a.value.([]error); ok {
@@ -188,9 +188,9 @@ func requireSameError(t *testing.T, want, got error) {
 }
 
 // Every error code must appear in the golden responses.
-func TestEveryErrorTravels(t *testing.T) {
+func TestEveryErrorCodeHasAGoldenForm(t *testing.T) {
 	seen := map[byte]bool{codeOther: true, codeTopicNotFound: true, codeTopicDeleting: true, codeMemberNotFound: true}
-	for _, a := range goldenAnswers() {
+	for _, a := range goldenResponses() {
 		if a.err != nil {
 			seen[appendError(nil, a.err)[0]] = true
 		}
@@ -208,14 +208,14 @@ func goldenState(t *testing.T) memView {
 		createTopic{inc(2), "gone", TopicConfig{}}, topicDeleting{inc(2)}, topicDeleted{inc(2)},
 		allocateProducer{"billing", [16]byte{7}, 0, false}, setSetting{"key", "value"},
 	} {
-		_, err := v.decided(t, c)
+		_, err := v.exec(t, c)
 		require.NoError(t, err)
 	}
 	return v
 }
 
 // goldenStateV2 returns a version 2 state with keys in every table.
-func goldenStateOfTwo(t *testing.T) memView {
+func goldenStateV2(t *testing.T) memView {
 	v := goldenState(t)
 	for _, c := range []command{
 		setVersion{2},
@@ -228,23 +228,23 @@ func goldenStateOfTwo(t *testing.T) memView {
 		heartbeats{{Heartbeat{1, raftlog.Nonce{1}, typeEndHold}, 2000}}, markDead{{1, 2000}}, setDeparture{2, raftlog.Nonce{2}, DrainsForced},
 		seed{},
 	} {
-		_, err := v.decided(t, c)
+		_, err := v.exec(t, c)
 		require.NoError(t, err, "%T", c)
 	}
-	_, err := v.decided(t, admit{Admission{"node-1", raftlog.Nonce{5}, "host:5", typeEndHold, false, 1, 7}, 2001})
+	_, err := v.exec(t, admit{Admission{"node-1", raftlog.Nonce{5}, "host:5", typeEndHold, false, 1, 7}, 2001})
 	require.ErrorIs(t, err, ErrNonceRefused)
-	_, err = v.decided(t, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, []ForcedGroup{{2, 14}}, nil})
+	_, err = v.exec(t, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, []ForcedGroup{{2, 14}}, nil})
 	require.NoError(t, err)
-	_, err = v.decided(t, allocateProducer{"billing", [16]byte{8}, 0, false})
+	_, err = v.exec(t, allocateProducer{"billing", [16]byte{8}, 0, false})
 	require.NoError(t, err)
 	return v
 }
 
 // goldenStateV3 returns a version 3 state with soft-deleted topics and a member that leaves by
 // force.
-func goldenStateOfThree(t *testing.T) memView {
+func goldenStateV3(t *testing.T) memView {
 	v := goldenState(t)
-	v.do(t, setVersion{3}, createTopic{inc(3), "back", TopicConfig{}}, createTopic{inc(4), "ends", TopicConfig{}},
+	v.mustApply(t, setVersion{3}, createTopic{inc(3), "back", TopicConfig{}}, createTopic{inc(4), "ends", TopicConfig{}},
 		retireTopic{inc(1), 1, 1000, 61_000}, stepTopic{inc(1), 1, TopicRetired, 0}, retireTopic{inc(1), 2, 2000, 62_000},
 		retireTopic{inc(3), 1, 1000, 61_000}, stepTopic{inc(3), 1, TopicRestoring, 0}, stepTopic{inc(3), 1, TopicActive, 0},
 		retireTopic{inc(4), 1, 1000, 61_000}, stepTopic{inc(4), 1, TopicDeleting, 61_000},
@@ -258,10 +258,10 @@ func TestGoldenState(t *testing.T) {
 		state  memView
 		tables int
 	}{
-		"state.v1": {goldenState(t), len(tables) - len(tablesOfTwo)},
-		"state.v2": {goldenStateOfTwo(t), len(tables)},
-		"state.v4": {goldenStateOfFour(t), len(tables) - len(tablesOfTwo) + 1},
-		"state.v3": {goldenStateOfThree(t), len(tables) - len(tablesOfTwo) + 1},
+		"state.v1": {goldenState(t), len(tables) - len(tablesOfVersion2)},
+		"state.v2": {goldenStateV2(t), len(tables)},
+		"state.v4": {goldenStateV4(t), len(tables) - len(tablesOfVersion2) + 1},
+		"state.v3": {goldenStateV3(t), len(tables) - len(tablesOfVersion2) + 1},
 	} {
 		seen := map[byte]bool{}
 		var b strings.Builder
@@ -318,13 +318,13 @@ func FuzzCommand(f *testing.F) {
 }
 
 // Property: S11
-func FuzzAnswer(f *testing.F) {
-	for _, a := range goldenAnswers() {
-		f.Add(encodeAnswer(a))
+func FuzzResponse(f *testing.F) {
+	for _, a := range goldenResponses() {
+		f.Add(encodeResponse(a))
 	}
-	f.Add(append(append([]byte{answerVersion, 1, 1, resultTopic}, make([]byte, 16)...), append([]byte{1, 0, 0}, huge...)...))
+	f.Add(append(append([]byte{responseVersion, 1, 1, resultTopic}, make([]byte, 16)...), append([]byte{1, 0, 0}, huge...)...))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		a := decodeAnswer(b)
+		a := decodeResponse(b)
 		if a.err != nil {
 			outcomes := 0
 			for _, o := range []error{raftlog.ErrRetry, raftlog.ErrRefused, raftlog.ErrOutcomeUnknown} {
@@ -340,7 +340,7 @@ func FuzzAnswer(f *testing.F) {
 // A chunk's claimed length must not determine the allocation.
 //
 // Property: S11
-func TestASnapshotChunkCostsWhatItBrings(t *testing.T) {
+func TestChunkLengthDoesNotDriveAllocation(t *testing.T) {
 	input := make([]byte, 40)
 	binary.BigEndian.PutUint32(input, maxChunk)
 	var before, after runtime.MemStats
@@ -395,7 +395,7 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(6), append([]byte{2, 7, 0, 1}, huge...))
 	f.Add(byte(9), appendLiveness(nil, Liveness{1000, NewestCommand, true, true, LeavesForced, 3, DiskFailing}))
 	f.Add(byte(10), removal{raftlog.Nonce{3}, "node-3"}.encode())
-	f.Add(byte(11), encodeOut(3))
+	f.Add(byte(11), encodeBanned(3))
 	f.Fuzz(func(t *testing.T, which byte, b []byte) {
 		d := newDecoder(b)
 		var again func() []byte
@@ -434,8 +434,8 @@ func FuzzRecords(f *testing.F) {
 			v := d.removal()
 			again = v.encode
 		case 11:
-			v := d.out()
-			again = func() []byte { return encodeOut(v) }
+			v := d.banned()
+			again = func() []byte { return encodeBanned(v) }
 		}
 		if d.End() == nil {
 			require.Equal(t, b, again())

@@ -18,7 +18,7 @@ import (
 
 // frameFilter sits between a restarted node and the others, and holds back frames until the
 // test releases them.
-type sluice struct {
+type frameFilter struct {
 	mu      sync.Mutex
 	reads   bool // ReadIndex requests reach the leader
 	entries bool // entries pass freely
@@ -27,7 +27,7 @@ type sluice struct {
 }
 
 // arrives reports whether to deliver a frame to or from node 3.
-func (s *sluice) arrives(to *node, from raftlog.NodeID, class uint8, frame []byte) bool {
+func (s *frameFilter) arrives(to *node, from raftlog.NodeID, class uint8, frame []byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -45,7 +45,7 @@ func (s *sluice) arrives(to *node, from raftlog.NodeID, class uint8, frame []byt
 }
 
 // release delivers the oldest held frame and reports whether there was one.
-func (s *sluice) release(n *node) bool {
+func (s *frameFilter) release(n *node) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.held) == 0 {
@@ -56,7 +56,7 @@ func (s *sluice) release(n *node) bool {
 	return true
 }
 
-func (s *sluice) set(change func(s *sluice)) {
+func (s *frameFilter) set(change func(s *frameFilter)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change(s)
@@ -72,7 +72,7 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 5)
 		c.options = func(o *raftlog.Config) { o.MaxMessageBytes, o.MaxInflightBytes = 1<<10, 1<<10 }
-		s := &sluice{entries: true}
+		s := &frameFilter{entries: true}
 		c.arrives = s.arrives
 		for id := range raftlog.NodeID(3) {
 			c.start(id + 1)
@@ -81,16 +81,16 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 		_, err := lead.meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: "before", Config: metastore.TopicConfig{Replicas: 3}})
 		require.NoError(t, err)
 		<-c.node(3).meta.CaughtUp()
-		pass(time.Second)
+		advance(time.Second)
 		c.crash(3, simfs.Strict)
 		for i := range 30 { // four fit in one message
 			name := fmt.Sprint(strings.Repeat("a", 170), i)
 			_, err = lead.meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: name, Config: metastore.TopicConfig{Replicas: 3}})
 			require.NoError(t, err)
 		}
-		pass(time.Second)
+		advance(time.Second)
 
-		s.set(func(s *sluice) { s.entries = false })
+		s.set(func(s *frameFilter) { s.entries = false })
 		n := c.start(3)
 		applied := func() raftlog.Index {
 			at := n.meta.GroupStatus()
@@ -108,14 +108,14 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 			require.ErrorIs(t, err, metastore.ErrUnavailable)
 		}
 		for range 8 { // only heartbeats
-			pass(time.Second)
+			advance(time.Second)
 			require.NotZero(t, n.meta.GroupStatus().Leader)
 			require.NotZero(t, applied())
 			shut()
 		}
 		old := applied()
-		s.set(func(s *sluice) { s.reads = true })
-		pass(2 * time.Second)
+		s.set(func(s *frameFilter) { s.reads = true })
+		advance(2 * time.Second)
 		shut()
 
 		last := lead.meta.GroupStatus().Commit
@@ -123,9 +123,9 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 		stages := 0
 		for at := old; at+6 < last; { // a message at a time
 			for !s.release(n) {
-				pass(100 * time.Millisecond)
+				advance(100 * time.Millisecond)
 			}
-			pass(100 * time.Millisecond)
+			advance(100 * time.Millisecond)
 			if at == applied() {
 				continue // the leader was probing for the match index
 			}
@@ -136,7 +136,7 @@ func TestTheGateAtEachStepOfARestart(t *testing.T) {
 		}
 		require.Greater(t, stages, 2)
 
-		s.set(func(s *sluice) { s.entries = true })
+		s.set(func(s *frameFilter) { s.entries = true })
 		for s.release(n) {
 		}
 		<-n.meta.CaughtUp()

@@ -14,7 +14,7 @@ import (
 )
 
 // requireClosed checks that assignment lookups are unavailable.
-func (n *fakeNode) requireShut(t *testing.T) {
+func (n *fakeNode) requireClosed(t *testing.T) {
 	t.Helper()
 	synctest.Wait()
 	require.False(t, n.store.AppliedCaughtUp())
@@ -45,7 +45,7 @@ func (n *fakeNode) requireOpen(t *testing.T) {
 }
 
 // advance lets virtual time pass.
-func pass(d time.Duration) {
+func advance(d time.Duration) {
 	<-clock.System().NewTimer(d).C()
 	synctest.Wait()
 }
@@ -73,14 +73,14 @@ func TestAssignmentsAreUnavailableUntilCaughtUpOnce(t *testing.T) {
 		c.append(createTopic{inc(7), "orders", TopicConfig{Partitions: 1}})
 		c.elect(0)
 		n := c.start(3, fs)
-		n.requireShut(t)
+		n.requireClosed(t)
 		_, err = n.store.Topic("orders")
-		require.NoError(t, err, "a read that is named stale answers from what is here")
+		require.NoError(t, err, "stale reads still use the local state")
 		n.set(func(n *fakeNode) { n.hold = true })
 		c.elect(1)
 		for at := n.applied; at < c.last(); at++ {
 			n.catchUp(at) // with a leader, check every stage of the replay
-			n.requireShut(t)
+			n.requireClosed(t)
 		}
 		n.catchUp(c.last())
 		n.requireOpen(t)
@@ -92,23 +92,23 @@ func TestAssignmentsAreUnavailableUntilCaughtUpOnce(t *testing.T) {
 		// The gate stays open without a leader, and when the node falls behind again.
 		n.set(func(n *fakeNode) { n.hold = true })
 		c.elect(0)
-		pass(time.Hour)
+		advance(time.Hour)
 		n.requireOpen(t)
 	})
 }
 
 // Property: C2
-func TestALeaderInViewIsNotCaughtUp(t *testing.T) {
+func TestKnowingALeaderIsNotCaughtUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3)
 		n := c.start(2, simfs.New(2))
 		n.set(func(n *fakeNode) { n.hold = true })
 		c.elect(1) // known from a heartbeat; node 2's reads do not reach it
 		for range 50 {
-			pass(time.Second)
-			n.requireShut(t)
+			advance(time.Second)
+			n.requireClosed(t)
 		}
-		require.Greater(t, n.reads, 5, "it goes on asking")
+		require.Greater(t, n.reads, 5, "it keeps retrying")
 		n.set(func(n *fakeNode) { n.hold = false })
 		n.requireOpen(t)
 	})
@@ -128,8 +128,8 @@ func TestCatchingUpInBatchesDoesNotOpenEarly(t *testing.T) {
 		require.Less(t, n.applied+100, c.last())
 		for at := n.applied + 10; at < c.last(); at += 10 {
 			n.catchUp(at) // everything that the local raft has received is applied
-			pass(time.Second)
-			n.requireShut(t)
+			advance(time.Second)
+			n.requireClosed(t)
 		}
 		n.catchUp(c.last())
 		n.requireOpen(t)
@@ -142,7 +142,7 @@ func TestTheGateWaitsForTheStateMachinesOwnIndex(t *testing.T) {
 		c := newFakeCluster(t, 1)
 		n := c.startHeld(1, simfs.New(1))
 		c.elect(1) // appends an empty entry; ReadIndex succeeds, but nothing is applied
-		n.requireShut(t)
+		n.requireClosed(t)
 		require.Contains(t, n.store.CatchingUp(), "applied index 1 is behind read index 2")
 		n.set(func(n *fakeNode) { n.hold = false })
 		n.requireOpen(t) // the empty entry suffices on an idle cluster
@@ -167,8 +167,8 @@ func TestANewLeaderPassesABarrierFirst(t *testing.T) {
 		n.set(func(n *fakeNode) { n.role = raftlog.RoleLeaderStarting })
 		c.elect(1)
 		for range 20 {
-			pass(time.Second)
-			n.requireShut(t)
+			advance(time.Second)
+			n.requireClosed(t)
 		}
 		n.set(func(n *fakeNode) { n.role = 0 })
 		n.requireOpen(t)
@@ -184,7 +184,7 @@ func TestANewLeaderPassesABarrierFirst(t *testing.T) {
 		n.set(func(n *fakeNode) { n.early = false })
 		c.elect(2)
 		n.catchUp(confirmed)
-		n.requireShut(t)
+		n.requireClosed(t)
 		n.set(func(n *fakeNode) { n.hold = false })
 		n.requireOpen(t)
 		require.Greater(t, n.reads, reads, "a round of its own term")
@@ -204,7 +204,7 @@ func TestCaughtUpDecision(t *testing.T) {
 		"not committed an entry":              func(f *caughtUpFacts) { f.Role = raftlog.RoleLeaderStarting },
 		"no linearizable read":                func(f *caughtUpFacts) { f.Round = false },
 		"was in term 5, but the current term": func(f *caughtUpFacts) { f.Term = 6 },
-		"last heard 5.000000001s":             func(f *caughtUpFacts) { f.SinceRound++ },
+		"leader was 5.000000001s ago":         func(f *caughtUpFacts) { f.SinceRound++ },
 		"39 is behind read index 40":          func(f *caughtUpFacts) { f.Applied = 39 },
 	} {
 		f := good
@@ -238,7 +238,7 @@ func TestBarrierWaitsForALeaderAndEndsInTime(t *testing.T) {
 		require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
 		done := make(chan error)
 		go func() { done <- c.nodes[2].store.Barrier(t.Context()) }()
-		pass(time.Second)
+		advance(time.Second)
 		c.elect(3)
 		require.NoError(t, <-done)
 	})

@@ -52,7 +52,7 @@ func (m mark) encode() []byte {
 
 func decodeMark(b []byte) (mark, error) {
 	if len(b) != 12 {
-		return mark{}, damaged("snapshot mark has invalid length %d", len(b))
+		return mark{}, corrupt("snapshot mark has invalid length %d", len(b))
 	}
 	return mark{binary.BigEndian.Uint32(b), binary.BigEndian.Uint64(b[4:])}, nil
 }
@@ -85,7 +85,7 @@ func (d *database) readGeneration() error {
 	generation := uint32(1)
 	if v != nil {
 		if len(v) != 4 {
-			return damaged("generation record has invalid length %d", len(v))
+			return corrupt("generation record has invalid length %d", len(v))
 		}
 		generation = binary.BigEndian.Uint32(v)
 	}
@@ -96,9 +96,9 @@ func (d *database) readGeneration() error {
 // finishInstall completes a snapshot installation that crashed after step 2. reset is the ID of
 // the journal's last reset of this replica, or 0. It changes nothing if the current or the
 // staged state needs a command type above newest.
-func (d *database) settle(reset uint64, newest CommandType) error {
+func (d *database) finishInstall(reset uint64, newest CommandType) error {
 	return d.run(func() error {
-		if err := mayRead(d.newest(), newest); err != nil {
+		if err := checkReadable(d.newest(), newest); err != nil {
 			return err
 		}
 		v, err := getPebble(d.pebble, []byte(markKey))
@@ -109,7 +109,7 @@ func (d *database) settle(reset uint64, newest CommandType) error {
 		if err != nil || !m.switches(d.generation(), reset) {
 			return err
 		}
-		if err := mayRead(stateView{d.pebble, m.generation}, newest); err != nil {
+		if err := checkReadable(stateView{d.pebble, m.generation}, newest); err != nil {
 			return err
 		}
 		return d.use(m.generation)
@@ -118,7 +118,7 @@ func (d *database) settle(reset uint64, newest CommandType) error {
 
 // removeStale deletes staged and old states. It runs only after the group has opened on the
 // current state, so that a failed Open deletes nothing.
-func (d *database) tidy() error {
+func (d *database) removeStale() error {
 	return d.run(func() error {
 		if err := d.commit(pebble.NoSync, func(b *pebble.Batch) error { return b.Delete([]byte(markKey), nil) }); err != nil {
 			return err
@@ -132,11 +132,11 @@ func (d *database) removeOthers() error {
 	g := d.generation()
 	for _, r := range [...][2][]byte{
 		{[]byte{prefixState}, stateKey(g, nil)},
-		{after(stateKey(g, nil)), []byte{prefixState + 1}},
+		{prefixEnd(stateKey(g, nil)), []byte{prefixState + 1}},
 	} {
 		found := false
-		err := scanRange(d.pebble, r[0], r[1], func([]byte, []byte) error { found = true; return errEnough })
-		if err != nil && err != errEnough {
+		err := scanRange(d.pebble, r[0], r[1], func([]byte, []byte) error { found = true; return errStopScan })
+		if err != nil && err != errStopScan {
 			return err
 		}
 		if !found {
@@ -153,7 +153,7 @@ func (d *database) removeOthers() error {
 func (d *database) clear(generation uint32) error {
 	first := stateKey(generation, nil)
 	return d.commit(pebble.NoSync, func(b *pebble.Batch) error {
-		if err := b.DeleteRange(first, after(first), nil); err != nil {
+		if err := b.DeleteRange(first, prefixEnd(first), nil); err != nil {
 			return err
 		}
 		return b.Delete([]byte(markKey), nil)
@@ -196,7 +196,7 @@ func (d *database) commit(sync *pebble.WriteOptions, fill func(*pebble.Batch) er
 
 // readCurrent runs f on the current state. If a snapshot replaces the state meanwhile, f may
 // have seen a partial state and is run again. An error has the outcome Retry.
-func look[T any](d *database, f func(*tx) T) (T, error) {
+func readCurrent[T any](d *database, f func(*tx) T) (T, error) {
 	found, err := query(d, func() (T, error) {
 		for {
 			g := d.generation()
@@ -231,7 +231,7 @@ func encodeDiverged(e *StateDivergedError) []byte {
 func decodeDiverged(b []byte) (*StateDivergedError, error) {
 	const sum = len(digest{})
 	if len(b) != 8+2*sum {
-		return nil, damaged("divergence record has invalid length %d", len(b))
+		return nil, corrupt("divergence record has invalid length %d", len(b))
 	}
 	e := &StateDivergedError{Index: raftlog.Index(binary.BigEndian.Uint64(b))}
 	copy(e.Own[:], b[8:])
@@ -247,7 +247,7 @@ func (d *database) noteDiverged(e *StateDivergedError) error {
 }
 
 // checkNotDiverged returns the *StateDivergedError recorded by noteDiverged, if any.
-func (d *database) mayBeUsed() error {
+func (d *database) checkNotDiverged() error {
 	return d.run(func() error {
 		v, err := getPebble(d.pebble, []byte(divergedKey))
 		if v == nil || err != nil {

@@ -59,7 +59,7 @@ func (l Liveness) TakesReplicas() bool {
 // Errors: ErrMemberNotFound, *RemovedError, *InvalidError, *raftlog.NotLeaderError, and
 // *ClusterVersionError below version 5.
 func (s *Store) SetImpairment(ctx context.Context, node raftlog.NodeID, i Impairment) error {
-	_, err := s.lead(ctx, setImpairment{node, i})
+	_, err := s.proposeAsLeader(ctx, setImpairment{node, i})
 	return err
 }
 

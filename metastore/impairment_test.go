@@ -15,25 +15,25 @@ func TestStuckMovesAreNotCounted(t *testing.T) {
 		"deleted":  {topicDeleting{inc(1)}, topicDeleted{inc(1)}},
 	}
 	for name, end := range ends {
-		v := moving(t)
+		v := moveState(t)
 		stuck, resumed := setMoveStuck{inc(1), 0, 1, true}, setMoveStuck{inc(1), 0, 1, false}
-		v.do(t, startMove{MoveRequest{inc(1), 0, 0, 4, 14}, 900})
-		require.ErrorAs(t, v.refuses(t, stuck), new(*ClusterVersionError))
-		v.do(t, setVersion{5}, stuck, stuck)
+		v.mustApply(t, startMove{MoveRequest{inc(1), 0, 0, 4, 14}, 900})
+		require.ErrorAs(t, v.mustReject(t, stuck), new(*ClusterVersionError))
+		v.mustApply(t, setVersion{5}, stuck, stuck)
 		require.Zero(t, newTx(v).moves())
 		require.Equal(t, &Target{Assignment{22, 4}, 14, 900, true}, newTx(v).partition(inc(1), 0).Target)
-		require.ErrorIs(t, v.refuses(t, setMoveStuck{inc(1), 0, 2, false}), ErrStale)
-		v.do(t, resumed, resumed)
+		require.ErrorIs(t, v.mustReject(t, setMoveStuck{inc(1), 0, 2, false}), ErrStale)
+		v.mustApply(t, resumed, resumed)
 		require.EqualValues(t, 1, newTx(v).moves())
-		v.do(t, stuck)
-		v.do(t, end...)
+		v.mustApply(t, stuck)
+		v.mustApply(t, end...)
 		require.Zero(t, newTx(v).moves(), name)
 	}
 }
 
-func TestImpairedMembersOnlyMakeUpTheNumber(t *testing.T) {
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	v.do(t, setVersion{5}, admitUnreached{joins(4)}, markDead{{1, 0}}, setImpairment{2, DiskFull})
+func TestImpairedMembersAreALastResort(t *testing.T) {
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	v.mustApply(t, setVersion{5}, admitUnreached{admitNode(4)}, markDead{{1, 0}}, setImpairment{2, DiskFull})
 	for replicas, want := range map[int][]raftlog.NodeID{1: {3}, 2: {2, 3}, 3: {2, 3, 4}, 4: {1, 2, 3, 4}} {
 		x := newTx(v)
 		nodes, err := candidatesOf(x, x.members(), replicas)
@@ -43,7 +43,7 @@ func TestImpairedMembersOnlyMakeUpTheNumber(t *testing.T) {
 			require.EqualValues(t, 3, on[0])
 		}
 	}
-	v.do(t, setImpairment{3, DiskFull}, createTopic{inc(1), "orders", TopicConfig{}})
-	require.Equal(t, 3, countOf(newTx(v).members()))
-	require.ErrorIs(t, v.refuses(t, setImpairment{9, DiskFull}), ErrMemberNotFound)
+	v.mustApply(t, setImpairment{3, DiskFull}, createTopic{inc(1), "orders", TopicConfig{}})
+	require.Equal(t, 3, clusterSize(newTx(v).members()))
+	require.ErrorIs(t, v.mustReject(t, setImpairment{9, DiskFull}), ErrMemberNotFound)
 }

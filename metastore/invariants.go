@@ -62,25 +62,25 @@ func checkInvariants(v view) error {
 			names++
 		case tableRecovery:
 			if err := wantLength(key, 1+8); err != nil || binary.BigEndian.Uint64(key[1:]) > catalog.cluster.Epoch {
-				c.tx.fail(damaged("key %q: invalid recovery epoch", key))
+				c.tx.fail(corrupt("key %q: invalid recovery epoch", key))
 			}
-		case tableLiveness, tableLoad, tableRemoved, tableOut:
-			c.ofMember(key, catalog)
+		case tableLiveness, tableLoad, tableRemoved, tableBanned:
+			c.memberKey(key, catalog)
 		}
 		if !strings.Contains(tables, string(key[:1])) {
-			c.tx.fail(damaged("key %q belongs to no known table", key))
+			c.tx.fail(corrupt("key %q belongs to no known table", key))
 		}
-		if catalog.cluster.Version < 2 && strings.Contains(tablesOfTwo, string(key[:1])) {
-			c.tx.fail(damaged("key %q is not allowed at cluster version %d", key, catalog.cluster.Version))
+		if catalog.cluster.Version < 2 && strings.Contains(tablesOfVersion2, string(key[:1])) {
+			c.tx.fail(corrupt("key %q is not allowed at cluster version %d", key, catalog.cluster.Version))
 		}
 		return nil
 	})
 	if names != len(catalog.topics) {
-		c.tx.fail(damaged("%d names for %d topics", names, len(catalog.topics)))
+		c.tx.fail(corrupt("%d names for %d topics", names, len(catalog.topics)))
 	}
 	for _, m := range catalog.members {
 		if got := c.tx.load(m.Node); got != c.loads[m.Node] {
-			c.tx.fail(damaged("stored load of %v is %v, but its assignments add up to %v", m.Node, got, c.loads[m.Node]))
+			c.tx.fail(corrupt("stored load of %v is %v, but its assignments add up to %v", m.Node, got, c.loads[m.Node]))
 		}
 	}
 	return errors.Join(err, c.tx.err)
@@ -115,39 +115,39 @@ type checker struct {
 
 func (c *checker) topic(t *Topic, catalog *catalog) {
 	if i, ok := c.tx.named(t.Name); !ok || i != t.Incarnation {
-		c.tx.fail(damaged("topic %q has incarnation %v, but its name maps to %v", t.Name, t.Incarnation, i))
+		c.tx.fail(corrupt("topic %q has incarnation %v, but its name maps to %v", t.Name, t.Incarnation, i))
 	}
 	if _, dead := c.tx.tombstone(t.Incarnation); dead {
-		c.tx.fail(damaged("topic %v exists and has a tombstone", t.Incarnation))
+		c.tx.fail(corrupt("topic %v exists and has a tombstone", t.Incarnation))
 	}
 	c.deletion(t, catalog)
 	c.links(t, catalog)
 	fixed := catalog.cluster.Version < versionOfResizing
 	if fixed && (t.MinReplicas != 0 || t.links.revision != 0 || t.Config.Compact || t.IsSystem()) {
-		c.tx.fail(damaged("topic %q is too new for a cluster of version %d", t.Name, catalog.cluster.Version))
+		c.tx.fail(corrupt("topic %q is too new for a cluster of version %d", t.Name, catalog.cluster.Version))
 	}
 	for i, p := range t.Partitions {
 		c.id(counterGroup, uint64(p.Group))
 		if fixed && p.Group != t.Partitions[0].Group+raftlog.GroupID(i) {
-			c.tx.fail(damaged("%v is partition %d of a topic whose first group is %v", p.Group, i, t.Partitions[0].Group))
+			c.tx.fail(corrupt("%v is partition %d of a topic whose first group is %v", p.Group, i, t.Partitions[0].Group))
 		}
 		if c.groups[p.Group] || p.Group == raftlog.MetadataGroup {
-			c.tx.fail(damaged("%v is assigned twice", p.Group))
+			c.tx.fail(corrupt("%v is assigned twice", p.Group))
 		}
 		c.groups[p.Group] = true
 		fewer := catalog.cluster.Epoch > 0 && p.Generation > 0
 		if n := len(p.Replicas); n == 0 && !fewer ||
 			fixed && (n < int(t.Config.Replicas) && !fewer || p.Generation == 0 && n > int(t.Config.Replicas)) {
-			c.tx.fail(damaged("%v has %d replicas of %d", p.Group, len(p.Replicas), t.Config.Replicas))
+			c.tx.fail(corrupt("%v has %d replicas of %d", p.Group, len(p.Replicas), t.Config.Replicas))
 		}
 		if first := p.FirstReplicas(); len(first) == 0 || fixed && len(first) != int(t.Config.Replicas) {
-			c.tx.fail(damaged("%v began with %d replicas of %d", p.Group, len(first), t.Config.Replicas))
+			c.tx.fail(corrupt("%v began with %d replicas of %d", p.Group, len(first), t.Config.Replicas))
 		}
 		nodes := map[raftlog.NodeID]bool{}
 		for i, a := range p.Replicas {
 			c.replica(a.Replica)
 			if _, ok := catalog.member(a.Node); !ok || nodes[a.Node] {
-				c.tx.fail(damaged("%v is on %v, which is not a member or has two replicas of the partition", a.Replica, a.Node))
+				c.tx.fail(corrupt("%v is on %v, which is not a member or has two replicas of the partition", a.Replica, a.Node))
 			}
 			nodes[a.Node] = true
 			l := c.loads[a.Node]
@@ -167,23 +167,23 @@ func (c *checker) topic(t *Topic, catalog *catalog) {
 func (c *checker) deletion(t *Topic, catalog *catalog) {
 	d := t.Deletion
 	if d.Number != 0 && catalog.cluster.Version < 3 {
-		c.tx.fail(damaged("topic %q has a deletion in a cluster of version %d", t.Name, catalog.cluster.Version))
+		c.tx.fail(corrupt("topic %q has a deletion in a cluster of version %d", t.Name, catalog.cluster.Version))
 	}
 	if epoch, n := splitID(d.Number); d.Number != 0 && (n == 0 || epoch > catalog.cluster.Epoch) {
-		c.tx.fail(damaged("invalid deletion number %#x in topic %q", d.Number, t.Name))
+		c.tx.fail(corrupt("invalid deletion number %#x in topic %q", d.Number, t.Name))
 	}
 	switch t.State {
 	case TopicRetiring, TopicRetired, TopicRestoring:
 		if d.Number == 0 || d.Until <= d.At {
-			c.tx.fail(damaged("topic %q is %v with an invalid grace period from %d to %d", t.Name, t.State, d.At, d.Until))
+			c.tx.fail(corrupt("topic %q is %v with an invalid grace period from %d to %d", t.Name, t.State, d.At, d.Until))
 		}
 		last, n := splitID(d.Number)
 		if epoch, first := splitID(d.First); epoch != last || first == 0 || first > n {
-			c.tx.fail(damaged("topic %q is %v with deletion number %#x but first number %#x", t.Name, t.State, d.Number, d.First))
+			c.tx.fail(corrupt("topic %q is %v with deletion number %#x but first number %#x", t.Name, t.State, d.Number, d.First))
 		}
 	case TopicActive:
 		if d.First != 0 || d.At != 0 || d.Until != 0 {
-			c.tx.fail(damaged("topic %q is %v but has a grace period", t.Name, t.State))
+			c.tx.fail(corrupt("topic %q is %v but has a grace period", t.Name, t.State))
 		}
 	}
 }
@@ -191,23 +191,23 @@ func (c *checker) deletion(t *Topic, catalog *catalog) {
 // target checks a partition's move.
 func (c *checker) target(p Partition, catalog *catalog) {
 	if p.Target.Add == (Assignment{}) && catalog.cluster.Version >= versionOfResizing {
-		if len(p.Replicas) < 2 || p.place(p.Target.Remove) < 0 {
-			c.tx.fail(damaged("%v cannot be removed from %v", p.Target.Remove, p.Group))
+		if len(p.Replicas) < 2 || p.position(p.Target.Remove) < 0 {
+			c.tx.fail(corrupt("%v cannot be removed from %v", p.Target.Remove, p.Group))
 		}
 		return
 	}
 	to := p.Target.Add.Node
 	c.replica(p.Target.Add.Replica)
 	if slices.Contains(p.first, p.Target.Add.Replica) {
-		c.tx.fail(damaged("move target %v is in the initial configuration of %v", p.Target.Add.Replica, p.Group))
+		c.tx.fail(corrupt("move target %v is in the initial configuration of %v", p.Target.Add.Replica, p.Group))
 	}
 	_, ok := catalog.member(to)
 	twice := slices.ContainsFunc(p.Replicas, func(a Assignment) bool { return a.Node == to })
 	if !ok || twice {
-		c.tx.fail(damaged("move target %v is on %v, which is not a member or already has a replica", p.Target.Add.Replica, to))
+		c.tx.fail(corrupt("move target %v is on %v, which is not a member or already has a replica", p.Target.Add.Replica, to))
 	}
-	if r := p.Target.Remove; r != 0 && p.place(r) < 0 {
-		c.tx.fail(damaged("move removes %v, which is not a replica of %v", r, p.Group))
+	if r := p.Target.Remove; r != 0 && p.position(r) < 0 {
+		c.tx.fail(corrupt("move removes %v, which is not a replica of %v", r, p.Group))
 	}
 	l := c.loads[to]
 	l.Replicas++
@@ -222,7 +222,7 @@ func (c *checker) moves(catalog *catalog) {
 		}
 	}
 	if n := c.tx.moves(); n != active {
-		c.tx.fail(damaged("move counter is %d, but %d moves are in progress", n, active))
+		c.tx.fail(corrupt("move counter is %d, but %d moves are in progress", n, active))
 	}
 }
 
@@ -230,33 +230,33 @@ func (c *checker) members(catalog *catalog) {
 	nonces := map[raftlog.Nonce]bool{}
 	names := map[string]bool{}
 	for _, m := range catalog.members {
-		if _, out := c.tx.out(m.Nonce); out || nonces[m.Nonce] {
-			c.tx.fail(damaged("%v has a banned or duplicate nonce", m.Node))
+		if _, out := c.tx.banned(m.Nonce); out || nonces[m.Nonce] {
+			c.tx.fail(corrupt("%v has a banned or duplicate nonce", m.Node))
 		}
 		if _, removed := c.tx.removed(m.Node); removed {
-			c.tx.fail(damaged("%v is a member and was removed", m.Node))
+			c.tx.fail(corrupt("%v is a member and was removed", m.Node))
 		}
 		if names[m.Name] && m.Liveness.Replaces == 0 || m.Liveness.Replaces >= m.Node {
-			c.tx.fail(damaged("%v has a duplicate name %q or an invalid predecessor %v", m.Node, m.Name, m.Liveness.Replaces))
+			c.tx.fail(corrupt("%v has a duplicate name %q or an invalid predecessor %v", m.Node, m.Name, m.Liveness.Replaces))
 		}
 		nonces[m.Nonce], names[m.Name] = true, true
 	}
 }
 
 // memberKey checks a record that is keyed by node ID or nonce.
-func (c *checker) ofMember(key []byte, catalog *catalog) {
+func (c *checker) memberKey(key []byte, catalog *catalog) {
 	length := 1 + 8
-	if key[0] == tableOut {
+	if key[0] == tableBanned {
 		length = 1 + len(raftlog.Nonce{})
 	}
 	if err := wantLength(key, length); err != nil {
-		c.tx.fail(damaged("key %q: %w", key, err))
+		c.tx.fail(corrupt("key %q: %w", key, err))
 		return
 	}
-	if key[0] == tableOut {
-		if node, _ := c.tx.out(raftlog.Nonce(key[1:])); node != 0 {
+	if key[0] == tableBanned {
+		if node, _ := c.tx.banned(raftlog.Nonce(key[1:])); node != 0 {
 			if r, ok := c.tx.removed(node); !ok || r.Nonce != raftlog.Nonce(key[1:]) {
-				c.tx.fail(damaged("banned nonce %x maps to %v, which was not removed", key[1:], node))
+				c.tx.fail(corrupt("banned nonce %x maps to %v, which was not removed", key[1:], node))
 			}
 		}
 		return
@@ -265,14 +265,14 @@ func (c *checker) ofMember(key []byte, catalog *catalog) {
 	_, member := catalog.member(node)
 	if key[0] != tableRemoved {
 		if !member {
-			c.tx.fail(damaged("key %q belongs to no member", key))
+			c.tx.fail(corrupt("key %q belongs to no member", key))
 		}
 		return
 	}
 	c.id(counterNode, uint64(node))
 	if r, ok := c.tx.removed(node); ok {
-		if of, _ := c.tx.out(r.Nonce); of != node {
-			c.tx.fail(damaged("%v was removed, but its nonce maps to %v", node, of))
+		if of, _ := c.tx.banned(r.Nonce); of != node {
+			c.tx.fail(corrupt("%v was removed, but its nonce maps to %v", node, of))
 		}
 	}
 }
@@ -280,13 +280,13 @@ func (c *checker) ofMember(key []byte, catalog *catalog) {
 func (c *checker) replica(r raftlog.ReplicaID) {
 	c.id(counterReplica, uint64(r))
 	if c.replicas[r] {
-		c.tx.fail(damaged("%v is assigned twice", r))
+		c.tx.fail(corrupt("%v is assigned twice", r))
 	}
 	c.replicas[r] = true
 }
 
 func (c *checker) id(of counter, id uint64) {
 	if _, n := splitID(id); n == 0 || id >= c.next[of] {
-		c.tx.fail(damaged("ID %#x was not allocated by counter %q, which is at %#x", id, byte(of), c.next[of]))
+		c.tx.fail(corrupt("ID %#x was not allocated by counter %q, which is at %#x", id, byte(of), c.next[of]))
 	}
 }

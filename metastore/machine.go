@@ -63,7 +63,7 @@ func openMachine(db *database, newest CommandType, log *zap.Logger) (*machine, e
 // loadState reads the applied state and the catalog from v. newest is the newest supported
 // command type.
 func loadState(v view, newest CommandType) (applied, *catalog, error) {
-	if err := mayRead(v, newest); err != nil {
+	if err := checkReadable(v, newest); err != nil {
 		return applied{}, nil, err
 	}
 	t := newTx(v)
@@ -77,11 +77,11 @@ func loadState(v view, newest CommandType) (applied, *catalog, error) {
 
 // checkReadable returns a *NewerStateError if the state may contain data from command types
 // above newest.
-func mayRead(v view, newest CommandType) error {
+func checkReadable(v view, newest CommandType) error {
 	t := newTx(v)
 	if _, ok := t.applied(); ok {
 		if f := t.format(); t.err == nil {
-			if err := f.know(newest); err != nil {
+			if err := f.check(newest); err != nil {
 				return err
 			}
 		}
@@ -125,7 +125,7 @@ func (m *machine) seed(g Genesis) error {
 	// After a forced recovery the state may still be in the previous epoch. The recovery entry
 	// is committed, and is applied before the store catches up.
 	if err == nil && (c.ID != g.ClusterID || c.Epoch > g.epoch()) {
-		err = raftlog.Refused(damaged("metadata belongs to cluster %v epoch %d, but this node to cluster %v epoch %d", c.ID, c.Epoch, g.ClusterID, g.epoch()))
+		err = raftlog.Refused(corrupt("metadata belongs to cluster %v epoch %d, but this node to cluster %v epoch %d", c.ID, c.Epoch, g.ClusterID, g.epoch()))
 	}
 	return err
 }
@@ -154,7 +154,7 @@ func (m *machine) Apply(entries []raftlog.Entry, results []raftlog.Result) error
 		return nil
 	}
 	for fresh < len(entries) {
-		n := batchOf(entries[fresh:])
+		n := batchLen(entries[fresh:])
 		if err := m.applyBatch(entries[fresh:fresh+n], results[fresh:fresh+n]); err != nil {
 			m.stop(err)
 			return err
@@ -166,7 +166,7 @@ func (m *machine) Apply(entries []raftlog.Entry, results []raftlog.Result) error
 
 // batchLen returns the number of entries in the next database batch: all of them, or up to and
 // including the first hashState command.
-func batchOf(entries []raftlog.Entry) int {
+func batchLen(entries []raftlog.Entry) int {
 	for i, e := range entries {
 		if isCommand(e, typeHashState) {
 			return i + 1
@@ -190,20 +190,20 @@ func (m *machine) applyBatch(entries []raftlog.Entry, results []raftlog.Result) 
 			}
 		}
 		return nil
-	}, func() error { return m.heldFor(entries[len(entries)-1]) })
+	}, func() error { return m.holdForHash(entries[len(entries)-1]) })
 	if err != nil {
 		return err
 	}
 	for i, r := range mine {
 		results[i].Value, results[i].Err = r.Value, r.Err
 	}
-	return m.compare(entries)
+	return m.checkAgreed(entries)
 }
 
 // holdForHash pins the state if e, the last entry of a batch, is a hashState command. It does
 // so even if the command was rejected, as a corrupt state might do. It runs inside
 // database.run, before the new applied index is published.
-func (m *machine) heldFor(e raftlog.Entry) error {
+func (m *machine) holdForHash(e raftlog.Entry) error {
 	if m.hashes == nil || !isCommand(e, typeHashState) {
 		return nil
 	}
@@ -216,7 +216,7 @@ func (m *machine) heldFor(e raftlog.Entry) error {
 
 // checkAgreed processes the stateAgreed commands among entries. It returns an error if the
 // local state has diverged.
-func (m *machine) compare(entries []raftlog.Entry) error {
+func (m *machine) checkAgreed(entries []raftlog.Entry) error {
 	for _, e := range entries {
 		if m.hashes == nil || !isCommand(e, typeStateAgreed) {
 			continue
@@ -275,7 +275,7 @@ func applyEntry(t *tx, e raftlog.Entry, newest CommandType) (value any, refusal,
 		return nil, nil, t.err
 	}
 	if e.Index != at.Index+1 {
-		return nil, nil, damaged("entry %d follows applied index %d", e.Index, at.Index)
+		return nil, nil, corrupt("entry %d follows applied index %d", e.Index, at.Index)
 	}
 	if verdict(e) == raftlog.VerdictControl {
 		// The leader decoded the command before proposing it, so an undecodable entry is
@@ -306,7 +306,7 @@ func (m *machine) step(f func(*tx) error, then func() error) error {
 			return err
 		}
 		at, _ := t.applied()
-		now := t.news() // read before the lock: Pebble may never return
+		now := t.summary() // read before the lock: Pebble may never return
 		if t.err != nil {
 			return t.err
 		}
@@ -321,12 +321,12 @@ func (m *machine) step(f func(*tx) error, then func() error) error {
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if err := m.mu.catalog.follow(t.changes, now); err != nil {
+		if err := m.mu.catalog.apply(t.changes, now); err != nil {
 			return err
 		}
 		m.mu.changeLog.add(t.changes)
 		m.mu.departures += t.departures()
-		m.publishLocked(at, t.loud())
+		m.publishLocked(at, t.notifies())
 		return nil
 	})
 }

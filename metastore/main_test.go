@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
+var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 
 func TestMain(m *testing.M) {
 	flag.Parse()

@@ -207,9 +207,9 @@ func (d *decoder) removal() removal {
 }
 
 // encodeBanned encodes the record of a nonce that may never join again.
-func encodeOut(node raftlog.NodeID) []byte { return appendUint([]byte{recordVersion}, uint64(node)) }
+func encodeBanned(node raftlog.NodeID) []byte { return appendUint([]byte{recordVersion}, uint64(node)) }
 
-func (d *decoder) out() raftlog.NodeID {
+func (d *decoder) banned() raftlog.NodeID {
 	d.Version(recordVersion)
 	return raftlog.NodeID(d.Uvarint())
 }

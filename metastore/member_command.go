@@ -51,8 +51,8 @@ func (c admit) check() error {
 func (c admit) apply(t *tx) (any, error) { return c.admitAs(t, NotImpaired) }
 
 func (c admit) admitAs(t *tx, i Impairment) (any, error) {
-	if out, ok := t.out(c.Nonce); ok {
-		return nil, t.refusalOf(out)
+	if out, ok := t.banned(c.Nonce); ok {
+		return nil, t.banError(out)
 	}
 	members := t.members()
 	for _, m := range members {
@@ -63,7 +63,7 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 	if needs := max(t.format().Newest, NewestOf(t.cluster().Version)); c.Newest < needs {
 		return nil, &OlderReleaseError{c.Newest, needs}
 	}
-	if clashes(members, c.Name) {
+	if nameClashes(members, c.Name) {
 		return nil, named(ErrNameTaken, c.Name)
 	}
 	holder := newestOfName(members, c.Name)
@@ -71,7 +71,7 @@ func (c admit) admitAs(t *tx, i Impairment) (any, error) {
 		return nil, named(ErrNameTaken, c.Name)
 	}
 	if holder.Node != 0 && holder.Liveness.Stamp != c.Seen {
-		t.put(keyNonce(tableOut, c.Nonce), encodeOut(0))
+		t.put(keyNonce(tableBanned, c.Nonce), encodeBanned(0))
 		t.keep = true
 		return nil, ErrNonceRefused
 	}
@@ -98,7 +98,7 @@ func admitted(c admit, m Member) (any, error) {
 
 // nameClashes reports whether a member's name differs from name only in case. Such names are
 // easily confused by people and in hosts files.
-func clashes(members []Member, name string) bool {
+func nameClashes(members []Member, name string) bool {
 	for _, m := range members {
 		if m.Name != name && foldName(m.Name) == foldName(name) {
 			return true
@@ -168,7 +168,7 @@ func checkBatch(field string, n int) error {
 func (c heartbeats) apply(t *tx) (any, error) {
 	results := make([]error, len(c))
 	for i, h := range c {
-		m, err := t.life(h.Node, h.Nonce)
+		m, err := t.memberWithNonce(h.Node, h.Nonce)
 		if results[i] = err; err != nil {
 			continue
 		}
@@ -251,7 +251,7 @@ func (c setDeparture) check() error {
 const versionOfForced = 3
 
 func (c setDeparture) apply(t *tx) (any, error) {
-	m, err := t.life(c.Node, c.Nonce)
+	m, err := t.memberWithNonce(c.Node, c.Nonce)
 	if err != nil {
 		return nil, err
 	}
@@ -264,14 +264,14 @@ func (c setDeparture) apply(t *tx) (any, error) {
 	}
 	m.Liveness.Departure = next
 	t.putLiveness(m)
-	t.changes = append(t.changes, change{members: true, departs: true})
+	t.changes = append(t.changes, change{members: true, departure: true})
 	return nil, nil
 }
 
 // to returns the departure that results from requesting next. A leaving member cannot return,
 // but its departure can become forced if the cluster version supports that.
-func (d Departure) to(next Departure, remembers bool) (Departure, error) {
-	forced := remembers && (d.Forced() || next.Forced())
+func (d Departure) to(next Departure, canForce bool) (Departure, error) {
+	forced := canForce && (d.Forced() || next.Forced())
 	switch {
 	case d < Leaves && next < Leaves:
 		return next, nil
@@ -314,7 +314,7 @@ func (c removeMember) apply(t *tx) (any, error) {
 		t.remove(keyNode(table, c.Node))
 	}
 	t.put(keyNode(tableRemoved, c.Node), removal{m.Nonce, m.Name}.encode())
-	t.put(keyNonce(tableOut, m.Nonce), encodeOut(c.Node))
+	t.put(keyNonce(tableBanned, m.Nonce), encodeBanned(c.Node))
 	t.changes = append(t.changes, change{members: true})
 	return nil, nil
 }

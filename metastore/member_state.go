@@ -20,7 +20,7 @@ func (t *tx) members() (all []Member) {
 		d := newDecoder(value)
 		all = append(all, d.memberRecord())
 		if err := d.End(); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
 		return nil
 	})
@@ -34,7 +34,7 @@ func (t *tx) members() (all []Member) {
 }
 
 // memberWithNonce returns the member with the given node ID and nonce.
-func (t *tx) life(n raftlog.NodeID, nonce raftlog.Nonce) (Member, error) {
+func (t *tx) memberWithNonce(n raftlog.NodeID, nonce raftlog.Nonce) (Member, error) {
 	m, ok := t.member(n)
 	switch {
 	case !ok:
@@ -54,7 +54,7 @@ func (t *tx) noMember(n raftlog.NodeID) error {
 }
 
 // banError returns the error for a banned nonce, given the node ID in its record.
-func (t *tx) refusalOf(out raftlog.NodeID) error {
+func (t *tx) banError(out raftlog.NodeID) error {
 	if out == 0 {
 		return ErrNonceRefused
 	}
@@ -77,6 +77,6 @@ func (t *tx) removed(n raftlog.NodeID) (removal, bool) {
 
 // banned reports whether a nonce may never join again, and returns its former node ID. The ID
 // is 0 if it never was a member.
-func (t *tx) out(n raftlog.Nonce) (raftlog.NodeID, bool) {
-	return record(t, keyNonce(tableOut, n), (*decoder).out)
+func (t *tx) banned(n raftlog.Nonce) (raftlog.NodeID, bool) {
+	return record(t, keyNonce(tableBanned, n), (*decoder).banned)
 }

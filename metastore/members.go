@@ -24,7 +24,7 @@ func (s *Store) Admit(ctx context.Context, a Admission) (Member, error) {
 }
 
 func (s *Store) admit(ctx context.Context, c command) (Member, error) {
-	v, err := s.lead(ctx, c)
+	v, err := s.proposeAsLeader(ctx, c)
 	if err != nil {
 		return Member{}, err
 	}
@@ -47,7 +47,7 @@ func (s *Store) RecordHeartbeats(ctx context.Context, heard []Heartbeat) ([]erro
 	for i, h := range heard {
 		c[i] = stampedHeartbeat{h, now}
 	}
-	return s.leadEach(ctx, c)
+	return s.proposeBatch(ctx, c)
 }
 
 // MarkDead marks 1 to 1000 members dead. It works only on the metadata leader.
@@ -55,11 +55,11 @@ func (s *Store) RecordHeartbeats(ctx context.Context, heard []Heartbeat) ([]erro
 // The returned slice has one entry per mark: nil, *RemovedError, ErrMemberNotFound, or ErrStale
 // if the member has sent a newer heartbeat.
 func (s *Store) MarkDead(ctx context.Context, marks []DeadMark) ([]error, error) {
-	return s.leadEach(ctx, markDead(marks))
+	return s.proposeBatch(ctx, markDead(marks))
 }
 
-func (s *Store) leadEach(ctx context.Context, c command) ([]error, error) {
-	v, err := s.lead(ctx, c)
+func (s *Store) proposeBatch(ctx context.Context, c command) ([]error, error) {
+	v, err := s.proposeAsLeader(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func (s *Store) followMembers() {
 		s.group.UpdatePeers(peersOf(s.Members()))
 		select {
 		case <-changed:
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 			return
 		}
 	}

@@ -24,7 +24,7 @@ func (c *cluster) leader() *node {
 				return n
 			}
 		}
-		pass(100 * time.Millisecond)
+		advance(100 * time.Millisecond)
 	}
 }
 

@@ -16,20 +16,20 @@ import (
 )
 
 // inVersion2Cluster is like inCluster at cluster version 2.
-func inRaisedCluster(t *testing.T, n int, f func(t *testing.T, c *fakeCluster)) {
+func inVersion2Cluster(t *testing.T, n int, f func(t *testing.T, c *fakeCluster)) {
 	inCluster(t, n, func(t *testing.T, c *fakeCluster) {
 		require.NoError(t, c.nodes[1].store.SetVersion(t.Context(), 2))
 		f(t, c)
 	})
 }
 
-func admission(n int) Admission { return joins(n).Admission }
+func admission(n int) Admission { return admitNode(n).Admission }
 
-func beat(n int) Heartbeat { return beats(n, 0)[0].Heartbeat }
+func beat(n int) Heartbeat { return heartbeatOf(n, 0)[0].Heartbeat }
 
 // Commands based on the leader's clock or observations are not forwarded by followers.
-func TestOnlyTheLeaderJudges(t *testing.T) {
-	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
+func TestLeaderOnlyCommands(t *testing.T) {
+	inVersion2Cluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		last := c.last()
 		calls := map[string]func(s *Store) error{
 			"SetVersion": func(s *Store) error { return s.SetVersion(t.Context(), 2) },
@@ -62,7 +62,7 @@ func TestOnlyTheLeaderJudges(t *testing.T) {
 }
 
 // Property: C9
-func TestNothingOfVersionTwoIsProposedBefore(t *testing.T) {
+func TestVersion2CommandsAreNotProposedEarly(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		last := c.last()
 		for _, cmd := range goldenCommands() {
@@ -74,11 +74,11 @@ func TestNothingOfVersionTwoIsProposedBefore(t *testing.T) {
 				_, err := n.store.propose(t.Context(), cmd)
 				require.Equal(t, want, err)
 			}
-			_, err := c.nodes[1].store.lead(t.Context(), cmd)
+			_, err := c.nodes[1].store.proposeAsLeader(t.Context(), cmd)
 			require.Equal(t, want, err)
 			b, err := c.nodes[1].store.HandleCall(t.Context(), 2, MethodPropose, encodeCommand(cmd))
 			require.NoError(t, err)
-			require.Equal(t, want, decodeAnswer(b).err, "of a node that is ahead")
+			require.Equal(t, want, decodeResponse(b).err, "of a node that is ahead")
 		}
 		require.Equal(t, last, c.last())
 		var invalid *InvalidError
@@ -113,11 +113,11 @@ func TestANodeOfAnOlderReleaseStops(t *testing.T) {
 		require.NoError(t, c.nodes[1].store.SetVersion(t.Context(), 2))
 		var unknown *UnknownCommandError
 		require.ErrorAs(t, older.store.machine.failure(), &unknown)
-		require.NoError(t, c.nodes[2].store.machine.failure(), "the others go on")
+		require.NoError(t, c.nodes[2].store.machine.failure(), "the others keep working")
 
 		require.NoError(t, older.store.Close())
 		db, err := openTestMachine(fs, c.genesis)
-		require.NoError(t, err, "a newer build goes on from where it stopped")
+		require.NoError(t, err, "a newer build resumes")
 		require.NoError(t, db.Apply([]raftlog.Entry{{Index: db.applied().Index + 1, Term: 2, Data: encodeCommand(setVersion{2})}}, make([]raftlog.Result, 1)))
 		require.NoError(t, db.db.close())
 		_, err = open(t.Context(), Config{FS: fs, Dir: "db", Node: 3, Replica: 13, Genesis: c.genesis, Caller: older, Newest: typeCreateLimited}, func(raftlog.GroupOptions) (group, error) { return nil, errors.New("it was opened") })
@@ -173,8 +173,8 @@ func TestReplicasWithSkewedClocksStoreEqualStamps(t *testing.T) {
 // A heartbeat wakes watchers only if it clears a dead mark.
 //
 // Property: H7
-func TestHeartbeatsWakeNobody(t *testing.T) {
-	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
+func TestHeartbeatsDoNotWakeWatchers(t *testing.T) {
+	inVersion2Cluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		leader := c.nodes[1].store
 		watched := func() (woken func() int) {
 			var all []<-chan struct{}
@@ -206,7 +206,7 @@ func TestHeartbeatsWakeNobody(t *testing.T) {
 		}
 		m, _ := c.nodes[3].store.Member(2)
 		require.NotZero(t, m.Liveness.Stamp, "they are seen")
-		require.Zero(t, woken(), "and wake nobody")
+		require.Zero(t, woken(), "and wake no watcher")
 
 		for name, change := range map[string]func(){
 			"dead and alive": func() {
@@ -231,7 +231,7 @@ func TestHeartbeatsWakeNobody(t *testing.T) {
 
 // A replica is a raft peer exactly while its node is a member.
 func TestTheGroupFollowsTheMembers(t *testing.T) {
-	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
+	inVersion2Cluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		requirePeers := func(want map[raftlog.ReplicaID]raftlog.NodeID) {
 			t.Helper()
 			synctest.Wait()
@@ -257,15 +257,15 @@ func TestTheGroupFollowsTheMembers(t *testing.T) {
 		requirePeers(map[raftlog.ReplicaID]raftlog.NodeID{11: 1, 12: 2, 13: 3})
 		require.Equal(t, departures+2, s.Departures())
 		require.True(t, s.ReplicaDead(1, m.Replica))
-		require.False(t, s.ReplicaDead(1, m.Replica+1), "nobody has it yet")
-		stone, ok, err := s.Tombstone(m.Nonce)
+		require.False(t, s.ReplicaDead(1, m.Replica+1), "it is not assigned yet")
+		tombstone, ok, err := s.Tombstone(m.Nonce)
 		require.NoError(t, err)
 		require.True(t, ok)
-		require.Equal(t, Tombstone{4, m.Nonce, "node-4", false}, stone)
+		require.Equal(t, Tombstone{4, m.Nonce, "node-4", false}, tombstone)
 		byNode, ok, err := s.TombstoneOf(4)
 		require.NoError(t, err)
 		require.True(t, ok)
-		require.Equal(t, stone, byNode)
+		require.Equal(t, tombstone, byNode)
 		_, ok, err = s.Tombstone(raftlog.Nonce{3})
 		require.NoError(t, err)
 		require.False(t, ok)
@@ -276,8 +276,8 @@ func TestTheGroupFollowsTheMembers(t *testing.T) {
 // test removes a member from one node's state directly.
 //
 // Property: D6
-func TestOrphansCountWhatIsPlanned(t *testing.T) {
-	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
+func TestOrphansIncludeMoveTargets(t *testing.T) {
+	inVersion2Cluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		s := c.nodes[1].store
 		topic, err := s.CreateTopic(t.Context(), TopicSpec{Name: "orders", Config: TopicConfig{Partitions: 1, Replicas: 1}})
 		require.NoError(t, err)
@@ -303,7 +303,7 @@ func TestOrphansCountWhatIsPlanned(t *testing.T) {
 
 // Any node can start a move, and all nodes see it.
 func TestMovesFromAnyNode(t *testing.T) {
-	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
+	inVersion2Cluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		s, leader := c.nodes[3].store, c.nodes[1].store
 		topic, err := s.CreateTopic(t.Context(), TopicSpec{Name: "orders", Config: TopicConfig{Partitions: 2, Replicas: 1}})
 		require.NoError(t, err)
@@ -311,7 +311,7 @@ func TestMovesFromAnyNode(t *testing.T) {
 		from := first.Replicas[0]
 		to := from.Node%3 + 1
 		_, err = s.StartMove(t.Context(), MoveRequest{topic.Incarnation, 0, 7, to, from.Replica})
-		require.ErrorIs(t, err, ErrStale, "it travels")
+		require.ErrorIs(t, err, ErrStale, "the error survives forwarding")
 		requireOneOutcome(t, raftlog.OutcomeRefused, err)
 		move, err := s.StartMove(t.Context(), MoveRequest{topic.Incarnation, 0, 0, to, from.Replica})
 		require.NoError(t, err)
@@ -347,13 +347,13 @@ func TestMovesFromAnyNode(t *testing.T) {
 			require.Equal(t, []raftlog.ReplicaID{from.Replica}, got.Partitions[0].FirstReplicas())
 			n.store.machine.requireCatalog(t)
 		}
-		require.Equal(t, []raftlog.ReplicaID{from.Replica}, topic.Partitions[0].FirstReplicas(), "what was handed out stays as it was")
+		require.Equal(t, []raftlog.ReplicaID{from.Replica}, topic.Partitions[0].FirstReplicas(), "values returned earlier are not modified")
 	})
 }
 
 // Property: J19
 func TestManyNodesSeedOnce(t *testing.T) {
-	inRaisedCluster(t, 3, func(t *testing.T, c *fakeCluster) {
+	inVersion2Cluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		state := InitialState{map[string]string{"b": "2", "a": "1"}, []TopicSpec{{Name: "orders"}, {Name: "mails"}}}
 		times := 0
 		for _, n := range c.nodes {
@@ -373,7 +373,7 @@ func TestManyNodesSeedOnce(t *testing.T) {
 }
 
 // A full disk accepts every command that can help to free space.
-func TestWhatAFullDiskTakesIn(t *testing.T) {
+func TestEssentialCommands(t *testing.T) {
 	for _, c := range goldenCommands() {
 		var brings bool
 		switch c.(type) {

@@ -46,7 +46,7 @@ func newModel(g Genesis) *model {
 }
 
 // memberWithNonce returns the member with the given node ID and nonce, or the expected error.
-func (m *model) life(n raftlog.NodeID, nonce raftlog.Nonce) (Member, error) {
+func (m *model) memberWithNonce(n raftlog.NodeID, nonce raftlog.Nonce) (Member, error) {
 	if was, ok := m.removed[n]; ok {
 		return Member{}, &RemovedError{n, was.Name}
 	}
@@ -107,7 +107,7 @@ func (m *model) apply(c command, got any) (any, error) {
 		return m.admit(c)
 	case heartbeats:
 		return m.each(len(c), func(i int) error {
-			_, err := m.life(c[i].Node, c[i].Nonce)
+			_, err := m.memberWithNonce(c[i].Node, c[i].Nonce)
 			if err == nil {
 				m.update(c[i].Node, func(is *Member) {
 					is.Liveness.Stamp = max(c[i].Stamp, is.Liveness.Stamp+1)
@@ -118,7 +118,7 @@ func (m *model) apply(c command, got any) (any, error) {
 		}), nil
 	case markDead:
 		return m.each(len(c), func(i int) error {
-			is, err := m.life(c[i].Node, m.members[c[i].Node].Nonce)
+			is, err := m.memberWithNonce(c[i].Node, m.members[c[i].Node].Nonce)
 			if err == nil && is.Liveness.Stamp != c[i].Judged {
 				err = ErrStale
 			}
@@ -128,7 +128,7 @@ func (m *model) apply(c command, got any) (any, error) {
 			return err
 		}), nil
 	case setDeparture:
-		is, err := m.life(c.Node, c.Nonce)
+		is, err := m.memberWithNonce(c.Node, c.Nonce)
 		switch {
 		case err != nil:
 			return nil, err
@@ -263,7 +263,7 @@ func (m *model) start(c startMove) (any, error) {
 		return *p, nil
 	}
 	holds := func(f func(Assignment) bool) bool { return slices.ContainsFunc(p.Replicas, f) }
-	to, err := m.life(c.To, m.members[c.To].Nonce)
+	to, err := m.memberWithNonce(c.To, m.members[c.To].Nonce)
 	switch {
 	case topic.state == TopicDeleting:
 		return nil, ErrTopicDeleting

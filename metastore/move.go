@@ -62,7 +62,7 @@ func (d *decoder) startMove() (c startMove) {
 }
 
 // produced reports whether p is the result of this command or an equivalent one.
-func (c startMove) made(p Partition) bool {
+func (c startMove) produced(p Partition) bool {
 	return p.Generation == c.Generation+1 && p.Target != nil &&
 		p.Target.Add.Node == c.To && p.Target.Remove == c.Remove
 }
@@ -72,12 +72,12 @@ func (c startMove) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.made(p) {
+	if c.produced(p) {
 		return p, nil
 	}
 	m, known := t.member(c.To)
 	_, holds := p.On(c.To)
-	underWay := t.moves()
+	inProgress := t.moves()
 	switch {
 	case !head.State.Kept():
 		return nil, named(ErrTopicDeleting, head.Name)
@@ -85,7 +85,7 @@ func (c startMove) apply(t *tx) (any, error) {
 		return nil, named(ErrMovePending, fmt.Sprintf("%s/%d", head.Name, p.Index))
 	case p.Generation != c.Generation:
 		return nil, stale(head, p, c.Generation)
-	case c.Remove != 0 && p.place(c.Remove) < 0:
+	case c.Remove != 0 && p.position(c.Remove) < 0:
 		return nil, fmt.Errorf("%w: %s/%d has no %v", ErrStale, head.Name, p.Index, c.Remove)
 	case c.To == 0 && c.Remove != 0 && t.cluster().Version >= versionOfResizing:
 		return c.startRemoval(t, head, p)
@@ -97,7 +97,7 @@ func (c startMove) apply(t *tx) (any, error) {
 		return nil, named(ErrMemberDead, m.Name)
 	case m.Liveness.Draining():
 		return nil, named(ErrMemberDraining, m.Name)
-	case underWay >= MaxMoves:
+	case inProgress >= MaxMoves:
 		return nil, ErrTooManyMoves
 	}
 	if p.Generation == 0 {
@@ -105,8 +105,8 @@ func (c startMove) apply(t *tx) (any, error) {
 	}
 	p.Generation++
 	p.Target = &Target{Add: Assignment{raftlog.ReplicaID(t.next(counterReplica)), c.To}, Remove: c.Remove, Started: c.Stamp}
-	t.charge(c.To, 1, 0)
-	t.putMoves(underWay + 1)
+	t.addLoad(c.To, 1, 0)
+	t.putMoves(inProgress + 1)
 	t.putPartition(c.Incarnation, p)
 	return p, nil
 }
@@ -132,13 +132,13 @@ func (d *decoder) endMove() endMove {
 
 // lookup returns the move's partition. ended reports whether the move has already ended, and in
 // whether its new replica was then kept.
-func (c endMove) under(t *tx) (p Partition, ended, in bool, err error) {
+func (c endMove) lookup(t *tx) (p Partition, ended, in bool, err error) {
 	head, p, err := t.partitionOf(c.Incarnation, c.Partition)
 	if err != nil {
 		return p, false, false, err
 	}
 	if p.Generation == c.Generation+1 && p.Target == nil {
-		return p, true, p.place(c.Add) >= 0, nil
+		return p, true, p.position(c.Add) >= 0, nil
 	}
 	if p.Generation != c.Generation || !p.Target.Adds() || p.Target.Add.Replica != c.Add {
 		return p, false, false, stale(head, p, c.Generation)
@@ -162,7 +162,7 @@ func (finishMove) kind() CommandType { return typeFinishMove }
 // apply puts the new replica at the old one's position, so it inherits the role of preferred
 // leader.
 func (c finishMove) apply(t *tx) (any, error) {
-	p, ended, in, err := c.under(t)
+	p, ended, in, err := c.lookup(t)
 	if ended && !in {
 		err = fmt.Errorf("%w: the move was cancelled", ErrStale)
 	}
@@ -170,7 +170,7 @@ func (c finishMove) apply(t *tx) (any, error) {
 		return nil, err
 	}
 	p.Replicas = slices.Clone(p.Replicas)
-	at := p.place(p.Target.Remove)
+	at := p.position(p.Target.Remove)
 	if at < 0 {
 		p.Replicas = append(p.Replicas, p.Target.Add)
 	} else {
@@ -178,8 +178,8 @@ func (c finishMove) apply(t *tx) (any, error) {
 		if at == 0 {
 			leads = 1
 		}
-		t.charge(p.Replicas[at].Node, -1, -leads)
-		t.charge(p.Target.Add.Node, 0, leads)
+		t.addLoad(p.Replicas[at].Node, -1, -leads)
+		t.addLoad(p.Target.Add.Node, 0, leads)
 		p.Replicas[at] = p.Target.Add
 	}
 	c.end(t, p)
@@ -193,14 +193,14 @@ type cancelMove struct{ endMove }
 func (cancelMove) kind() CommandType { return typeCancelMove }
 
 func (c cancelMove) apply(t *tx) (any, error) {
-	p, ended, in, err := c.under(t)
+	p, ended, in, err := c.lookup(t)
 	if ended && in {
 		err = fmt.Errorf("%w: the move was finished", ErrStale)
 	}
 	if err != nil || ended {
 		return nil, err
 	}
-	t.charge(p.Target.Add.Node, -1, 0)
+	t.addLoad(p.Target.Add.Node, -1, 0)
 	c.end(t, p)
 	return nil, nil
 }
@@ -211,7 +211,7 @@ func (c cancelMove) apply(t *tx) (any, error) {
 // Errors: ErrStale if the move has ended, ErrTopicNotFound, *raftlog.NotLeaderError, and
 // *ClusterVersionError below version 5.
 func (s *Store) SetMoveStuck(ctx context.Context, m Move, stuck bool) error {
-	_, err := s.lead(ctx, setMoveStuck{m.Incarnation, m.Partition, m.Generation, stuck})
+	_, err := s.proposeAsLeader(ctx, setMoveStuck{m.Incarnation, m.Partition, m.Generation, stuck})
 	return err
 }
 
@@ -268,11 +268,11 @@ func (t *tx) partitionOf(i raftlog.Incarnation, index uint32) (topicHead, Partit
 // putPartition stores a partition of an existing topic.
 func (t *tx) putPartition(i raftlog.Incarnation, p Partition) {
 	t.put(keyPartition(i, p.Index), appendPartition(nil, p))
-	t.changes = append(t.changes, change{of: i, moved: &p})
+	t.changes = append(t.changes, change{topic: i, moved: &p})
 }
 
 // addLoad adjusts a member's replica and preferred-leader counts.
-func (t *tx) charge(n raftlog.NodeID, replicas, leads int) {
+func (t *tx) addLoad(n raftlog.NodeID, replicas, leads int) {
 	l := t.load(n)
 	l.Replicas += uint64(replicas)
 	l.Leads += uint64(leads)

@@ -17,7 +17,7 @@ func (t *Target) Adds() bool { return t != nil && t.Add.Replica != 0 }
 // startRemoval begins a removal from a partition that has no move.
 func (c startMove) startRemoval(t *tx, head topicHead, p Partition) (any, error) {
 	least := head.Config.Replicas
-	if t.liveness(p.Replicas[p.place(c.Remove)].Node).Draining() {
+	if t.liveness(p.Replicas[p.position(c.Remove)].Node).Draining() {
 		least = cmp.Or(head.MinReplicas, least)
 	}
 	if len(p.Replicas) <= int(least) {
@@ -44,17 +44,17 @@ func (c finishRemoval) apply(t *tx) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	at := p.place(c.Add)
+	at := p.position(c.Add)
 	if p.Generation == c.Generation+1 && p.Target == nil && at < 0 {
 		return nil, nil
 	}
 	if p.Generation != c.Generation || p.Target == nil || p.Target.Adds() || at < 0 {
 		return nil, stale(head, p, c.Generation)
 	}
-	t.charge(p.Replicas[at].Node, -1, 0)
+	t.addLoad(p.Replicas[at].Node, -1, 0)
 	if at == 0 { // the next replica becomes the preferred leader
-		t.charge(p.Replicas[0].Node, 0, -1)
-		t.charge(p.Replicas[1].Node, 0, 1)
+		t.addLoad(p.Replicas[0].Node, 0, -1)
+		t.addLoad(p.Replicas[1].Node, 0, 1)
 	}
 	p.Replicas = slices.Delete(p.Replicas, at, at+1)
 	c.end(t, p)

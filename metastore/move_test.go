@@ -11,58 +11,58 @@ import (
 
 // moveState returns a state with five nodes and a topic of two partitions on nodes 1 to 3.
 // Replicas 14 to 16 hold the first partition.
-func moving(t *testing.T) memView {
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	v.do(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 2}}, joins(4), joins(5))
+func moveState(t *testing.T) memView {
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	v.mustApply(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 2}}, admitNode(4), admitNode(5))
 	require.Equal(t, []Assignment{{14, 1}, {15, 2}, {16, 3}}, newTx(v).partition(inc(1), 0).Replicas)
 	return v
 }
 
 // The new replica gets a new ID and the old one's position, and the loads are updated.
-func TestAMovePutsOneReplicaInAnothersPlace(t *testing.T) {
-	v := moving(t)
+func TestAMoveReplacesAReplica(t *testing.T) {
+	v := moveState(t)
 	before := newTx(v).load(1)
 	c := startMove{MoveRequest{inc(1), 0, 0, 4, 14}, 900}
-	p := v.do(t, c).(Partition)
+	p := v.mustApply(t, c).(Partition)
 	require.Equal(t, Partition{
 		Index: 0, Group: 2, Replicas: []Assignment{{14, 1}, {15, 2}, {16, 3}}, Generation: 1,
 		Target: &Target{Assignment{22, 4}, 14, 900, false}, first: []raftlog.ReplicaID{14, 15, 16},
 	}, p)
-	require.Equal(t, load{1, 0}, newTx(v).load(4), "what comes counts")
+	require.Equal(t, load{1, 0}, newTx(v).load(4), "move targets count")
 	c.Stamp = 950
-	require.Equal(t, p, v.do(t, c), "asked again")
+	require.Equal(t, p, v.mustApply(t, c), "asked again")
 
 	finish := finishMove{endMove{inc(1), 0, 1, 22}}
-	v.do(t, finish, finish)
+	v.mustApply(t, finish, finish)
 	p = newTx(v).partition(inc(1), 0)
 	require.Equal(t, []Assignment{{22, 4}, {15, 2}, {16, 3}}, p.Replicas)
 	require.Equal(t, uint64(2), p.Generation)
 	require.Nil(t, p.Target)
-	require.Equal(t, []raftlog.ReplicaID{14, 15, 16}, p.FirstReplicas(), "the group began with them, for ever")
+	require.Equal(t, []raftlog.ReplicaID{14, 15, 16}, p.FirstReplicas(), "the initial configuration never changes")
 	require.Equal(t, load{1, 1}, newTx(v).load(4), "it leads what the other led")
 	require.Equal(t, load{before.Replicas - 1, before.Leads - 1}, newTx(v).load(1))
-	require.ErrorIs(t, v.refuses(t, cancelMove{endMove{inc(1), 0, 1, 22}}), ErrStale, "it was finished")
+	require.ErrorIs(t, v.mustReject(t, cancelMove{endMove{inc(1), 0, 1, 22}}), ErrStale, "it was finished")
 
-	p = v.do(t, startMove{MoveRequest{inc(1), 0, 2, 1, 0}, 990}).(Partition)
-	require.Equal(t, raftlog.ReplicaID(23), p.Target.Add.Replica, "a second stint of a node has an id of its own")
-	v.do(t, finishMove{endMove{inc(1), 0, 3, 23}})
+	p = v.mustApply(t, startMove{MoveRequest{inc(1), 0, 2, 1, 0}, 990}).(Partition)
+	require.Equal(t, raftlog.ReplicaID(23), p.Target.Add.Replica, "a node that returns gets a new replica ID")
+	v.mustApply(t, finishMove{endMove{inc(1), 0, 3, 23}})
 	p = newTx(v).partition(inc(1), 0)
 	require.Equal(t, []Assignment{{22, 4}, {15, 2}, {16, 3}, {23, 1}}, p.Replicas, "one more")
 	require.Equal(t, []raftlog.ReplicaID{14, 15, 16}, p.FirstReplicas())
 }
 
 func TestAMoveIsCancelled(t *testing.T) {
-	v := moving(t)
+	v := moveState(t)
 	before := newTx(v).load(4)
-	v.do(t, startMove{MoveRequest{inc(1), 1, 0, 4, 18}, 900})
+	v.mustApply(t, startMove{MoveRequest{inc(1), 1, 0, 4, 18}, 900})
 	cancel := cancelMove{endMove{inc(1), 1, 1, 22}}
-	v.do(t, cancel, cancel)
-	require.ErrorIs(t, v.refuses(t, finishMove{endMove{inc(1), 1, 1, 22}}), ErrStale, "it was cancelled")
+	v.mustApply(t, cancel, cancel)
+	require.ErrorIs(t, v.mustReject(t, finishMove{endMove{inc(1), 1, 1, 22}}), ErrStale, "it was cancelled")
 	require.Equal(t, before, newTx(v).load(4))
 	p := newTx(v).partition(inc(1), 1)
 	require.Nil(t, p.Target)
 	require.Equal(t, uint64(2), p.Generation)
-	p = v.do(t, startMove{MoveRequest{inc(1), 1, 2, 4, 18}, 950}).(Partition)
+	p = v.mustApply(t, startMove{MoveRequest{inc(1), 1, 2, 4, 18}, 950}).(Partition)
 	require.Equal(t, raftlog.ReplicaID(23), p.Target.Add.Replica, "an id is used once")
 }
 
@@ -83,7 +83,7 @@ func TestMoveRefusals(t *testing.T) {
 		"no topic":             {nil, elsewhere, ErrTopicNotFound},
 		"no partition":         {nil, start(2, 0, 4, 14), ErrTopicNotFound},
 		"no node":              {nil, start(0, 0, 9, 14), ErrMemberNotFound},
-		"a removed node":       {departs(4), start(0, 0, 4, 14), &RemovedError{4, "node-4"}},
+		"a removed node":       {leaveCommands(4), start(0, 0, 4, 14), &RemovedError{4, "node-4"}},
 		"a dead node":          {[]command{markDead{{4, 400}}}, start(0, 0, 4, 14), ErrMemberDead},
 		"a draining node":      {[]command{setDeparture{4, raftlog.Nonce{4}, Drains}}, start(0, 0, 4, 14), ErrMemberDraining},
 		"a node that holds it": {nil, start(0, 0, 3, 14), ErrReplicaExists},
@@ -102,9 +102,9 @@ func TestMoveRefusals(t *testing.T) {
 		"cancel: no partition": {nil, cancelMove{endMove{inc(1), 5, 1, 22}}, ErrTopicNotFound},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v := moving(t)
-			v.do(t, c.before...)
-			err := v.refuses(t, c.command)
+			v := moveState(t)
+			v.mustApply(t, c.before...)
+			err := v.mustReject(t, c.command)
 			if removed, ok := c.want.(*RemovedError); ok {
 				require.Equal(t, removed, err)
 				return
@@ -115,8 +115,8 @@ func TestMoveRefusals(t *testing.T) {
 }
 
 func TestEightMovesAtATime(t *testing.T) {
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	v.do(t, joins(4), createTopic{inc(1), "orders", TopicConfig{Partitions: 10, Replicas: 3}}, createTopic{inc(2), "mails", TopicConfig{Partitions: 1, Replicas: 1}})
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	v.mustApply(t, admitNode(4), createTopic{inc(1), "orders", TopicConfig{Partitions: 10, Replicas: 3}}, createTopic{inc(2), "mails", TopicConfig{Partitions: 1, Replicas: 1}})
 	start := func(i int, to raftlog.NodeID) startMove {
 		return startMove{MoveRequest{inc(1), uint32(i), 0, to, 0}, 900}
 	}
@@ -128,13 +128,13 @@ func TestEightMovesAtATime(t *testing.T) {
 		}
 	}
 	for i := range MaxMoves {
-		v.do(t, start(i, outsider(i)))
+		v.mustApply(t, start(i, outsider(i)))
 	}
-	require.ErrorIs(t, v.refuses(t, start(8, outsider(8))), ErrTooManyMoves)
+	require.ErrorIs(t, v.mustReject(t, start(8, outsider(8))), ErrTooManyMoves)
 	first := newTx(v).partition(inc(1), 0)
-	v.do(t, finishMove{endMove{inc(1), 0, 1, first.Target.Add.Replica}}, start(8, outsider(8)))
-	require.ErrorIs(t, v.refuses(t, start(9, outsider(9))), ErrTooManyMoves)
-	v.do(t, topicDeleting{inc(1)}, topicDeleted{inc(1)})
+	v.mustApply(t, finishMove{endMove{inc(1), 0, 1, first.Target.Add.Replica}}, start(8, outsider(8)))
+	require.ErrorIs(t, v.mustReject(t, start(9, outsider(9))), ErrTooManyMoves)
+	v.mustApply(t, topicDeleting{inc(1)}, topicDeleted{inc(1)})
 	require.Zero(t, newTx(v).moves(), "they end with their topic")
 	for n := raftlog.NodeID(1); n <= 4; n++ {
 		require.LessOrEqual(t, newTx(v).load(n).Replicas, uint64(1))
@@ -143,19 +143,19 @@ func TestEightMovesAtATime(t *testing.T) {
 
 // At every index of a log, a replica reported dead is unassigned and stays dead in all later
 // states.
-func TestADeadReplicaIsToldFromALivingOne(t *testing.T) {
-	v := moving(t)
+func TestReplicaDeadIsPermanent(t *testing.T) {
+	v := moveState(t)
 	steps := []command{
 		noop{},
 		startMove{MoveRequest{inc(1), 0, 0, 4, 14}, 1}, finishMove{endMove{inc(1), 0, 1, 22}},
 		startMove{MoveRequest{inc(1), 1, 0, 5, 0}, 1}, cancelMove{endMove{inc(1), 1, 1, 23}},
 		createTopic{inc(2), "mails", TopicConfig{Partitions: 2, Replicas: 2}},
-		joins(6), topicDeleting{inc(1)}, topicDeleted{inc(1)},
+		admitNode(6), topicDeleting{inc(1)}, topicDeleted{inc(1)},
 	}
-	steps = append(steps, departs(6)...)
+	steps = append(steps, leaveCommands(6)...)
 	dead := map[string]bool{}
 	for _, c := range steps {
-		v.do(t, c)
+		v.mustApply(t, c)
 		catalog, err := loadCatalog(v)
 		require.NoError(t, err)
 		living := map[string]bool{}

@@ -17,7 +17,7 @@ type candidate struct {
 }
 
 // nonDraining returns the members that are neither draining nor leaving.
-func stayingOf(members []Member) []Member {
+func nonDraining(members []Member) []Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Liveness.Draining() })
 }
 
@@ -25,7 +25,7 @@ func stayingOf(members []Member) []Member {
 // Draining members count, because they may stay or be replaced, and topics created meanwhile
 // would keep too few replicas. Members do not count if they are leaving, dead and draining by
 // force, replaced, or were never reached.
-func countOf(members []Member) (n int) {
+func clusterSize(members []Member) (n int) {
 	for _, m := range members {
 		gone := m.Liveness.Leaving() || m.Liveness.Departure == DrainsForced && m.Liveness.Dead
 		if !gone && m.Liveness.Impairment != NeverReached && !slices.ContainsFunc(members, func(o Member) bool { return o.Liveness.Replaces == m.Node }) {

@@ -193,17 +193,17 @@ func (p *program) step(e raftlog.Entry, c command) {
 	x := newTx(p.state)
 	got, refusal, err := applyEntry(x, e, NewestCommand)
 	require.NoError(p, err)
-	now, members := x.news(), slices.SortedFunc(maps.Values(p.model.members), func(a, b Member) int { return int(a.Node) - int(b.Node) })
-	loud := x.loud()
+	now, members := x.summary(), slices.SortedFunc(maps.Values(p.model.members), func(a, b Member) int { return int(a.Node) - int(b.Node) })
+	loud := x.notifies()
 	p.state.commit(x)
-	require.NoError(p, p.catalog.follow(x.changes, now))
+	require.NoError(p, p.catalog.apply(x.changes, now))
 	if c != nil {
 		p.compare(c, got, refusal)
 	}
 	require.NoError(p, checkInvariants(p.state))
 	loaded, err := loadCatalog(p.state)
 	require.NoError(p, err)
-	require.Equal(p, loaded, p.catalog, "what reads see is what is in the state")
+	require.Equal(p, loaded, p.catalog, "the catalog matches the state")
 	p.compareState(c, members, loud)
 }
 
@@ -222,8 +222,8 @@ func (p *program) compare(c command, got any, refusal error) {
 			require.Equal(p, want, got, "%T %+v", c, c)
 		}
 	}
-	encoded := encodeAnswer(answer{index: p.index, value: got, err: refusal})
-	require.Equal(p, encoded, encodeAnswer(decodeAnswer(encoded)), "the answer travels")
+	encoded := encodeResponse(proposeResponse{index: p.index, value: got, err: refusal})
+	require.Equal(p, encoded, encodeResponse(decodeResponse(encoded)), "the result is forwarded")
 }
 
 // requireMatches compares the kinds of two errors, ignoring their text.
@@ -261,11 +261,11 @@ func (p *program) compareState(c command, before []Member, loud bool) {
 		require.Equal(p, p.model.load(n), x.load(n))
 	}
 	for n, was := range p.model.removed {
-		out, ok := x.out(was.Nonce)
+		out, ok := x.banned(was.Nonce)
 		require.True(p, ok && out == n, "the tombstone of %v stays", n)
 	}
 	for nonce := range p.model.refused {
-		out, ok := x.out(nonce)
+		out, ok := x.banned(nonce)
 		require.True(p, ok && out == 0, "%v stays refused", nonce)
 	}
 	require.NoError(p, x.err)
@@ -277,10 +277,10 @@ func (p *program) compareState(c command, before []Member, loud bool) {
 	}
 	differ := !slices.Equal(before, members)
 	if differ {
-		require.True(p, loud, "who routes is told: %+v, were %+v", members, before)
+		require.True(p, loud, "watchers must be woken: %+v, was %+v", members, before)
 	}
 	if _, ok := c.(heartbeats); ok {
-		require.Equal(p, differ, loud, "and not of what says nothing new")
+		require.Equal(p, differ, loud, "but not for a command without effect")
 	}
 }
 
@@ -288,7 +288,7 @@ func (p *program) compareState(c command, before []Member, loud bool) {
 // state and invariants are compared after every step.
 //
 // Property: H4, H6, H7, J5, J17, D5, M1
-func TestCommandsDoWhatTheModelSays(t *testing.T) {
+func TestCommandsMatchTheModel(t *testing.T) {
 	kinds := []CommandType{
 		typeCreateTopic, typeCreateTopic, typeTopicDeleting, typeTopicDeleted, typeSetVersion, typeAdmit, typeAdmit, typeHeartbeats,
 		typeMarkDead, typeSetDeparture, typeSetDeparture, typeRemoveMember, typeRemoveMember, typeStartMove, typeStartMove, typeStartMove,

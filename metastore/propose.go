@@ -136,7 +136,7 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 	var hint raftlog.NodeID
 	for {
 		changed := s.leaderChange()
-		a := s.attempt(bounded, data, hint, mayRepeat(c))
+		a := s.attempt(bounded, data, hint, idempotent(c))
 		s.noteSession(bounded, a)
 		if a.err == nil {
 			return a.value, nil
@@ -145,8 +145,8 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 		case raftlog.OutcomeRefused:
 			return nil, unlessUnknown(maybe, a.err)
 		case raftlog.OutcomeUnknown:
-			if maybe = a.err; !mayRepeat(c) {
-				return nil, s.ended(ctx, a.err)
+			if maybe = a.err; !idempotent(c) {
+				return nil, s.finalError(ctx, a.err)
 			}
 		case raftlog.OutcomeRetry:
 			if a.index > 0 { // rejected by the state machine; a quick retry will not help
@@ -163,14 +163,14 @@ func (s *Store) propose(ctx context.Context, c command) (any, error) {
 			if full != nil && maybe == nil {
 				return nil, raftlog.Retry(fmt.Errorf("%w: %w", full, err))
 			}
-			return nil, s.ended(ctx, unlessUnknown(maybe, a.err))
+			return nil, s.finalError(ctx, unlessUnknown(maybe, a.err))
 		}
 	}
 }
 
 // idempotent reports whether a duplicate of c is harmless, however late it is applied. A late
 // duplicate of another command could undo a newer change.
-func mayRepeat(c command) bool {
+func idempotent(c command) bool {
 	switch c.kind() {
 	case typeSetAddress, typeSetSetting, typeSetDeparture, typeSetReplicas, typeSetZone:
 		return false
@@ -188,7 +188,7 @@ func unlessUnknown(maybe, err error) error {
 
 // finalError returns the caller's error after the last attempt failed with err. If ctx has
 // ended, it reports that cause with an unknown outcome.
-func (s *Store) ended(ctx context.Context, err error) error {
+func (s *Store) finalError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return raftlog.UnknownCause(ctx)
 	}
@@ -211,16 +211,16 @@ func (s *Store) pause(ctx context.Context, leaderChanged <-chan struct{}) error 
 	case <-leaderChanged:
 	case <-timer.C():
 	case <-ctx.Done():
-	case <-s.life.Done():
+	case <-s.lifetime.Done():
 	case <-s.failed:
 	}
-	return errors.Join(ctx.Err(), s.life.Err(), s.Failed())
+	return errors.Join(ctx.Err(), s.lifetime.Err(), s.Failed())
 }
 
 // noteSession records the index of a change made through this store and waits until it is
 // applied locally, so that the caller reads its own write. The wait is bounded, so a
 // partitioned replica cannot withhold a known result.
-func (s *Store) noteSession(ctx context.Context, a answer) {
+func (s *Store) noteSession(ctx context.Context, a proposeResponse) {
 	if a.index == 0 {
 		return
 	}
@@ -235,44 +235,44 @@ func (s *Store) noteSession(ctx context.Context, a answer) {
 // attempt proposes once: locally if this node leads, otherwise to the known leader or to hint.
 // For an idempotent command it gives up on a timeout or a leader change. For others it waits as
 // long as ctx allows, because giving up early would only make the outcome unknown.
-func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, mayRepeat bool) answer {
+func (s *Store) attempt(ctx context.Context, data []byte, hint raftlog.NodeID, repeatable bool) proposeResponse {
 	st := s.group.Status()
 	if st.Role.IsLeader() {
-		return s.proposeHere(ctx, data)
+		return s.proposeLocal(ctx, data)
 	}
 	node := hint
 	if st.Leader != 0 {
 		s.machine.read(func(c *catalog) { node = c.nodeOf(st.Leader) })
 	}
 	if node == 0 || node == s.config.Node {
-		return failedAnswer(&raftlog.NotLeaderError{Group: raftlog.MetadataGroup})
+		return failedResponse(&raftlog.NotLeaderError{Group: raftlog.MetadataGroup})
 	}
 	ctx, end := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
-	watching.Go(func() { end(s.attemptEnd(ctx, node, mayRepeat)) })
+	watching.Go(func() { end(s.attemptEnd(ctx, node, repeatable)) })
 	defer watching.Wait()
 	defer end(nil)
 	response, err := s.config.Caller.Call(ctx, node, MethodPropose, data)
 	if err != nil {
-		return failedAnswer(fmt.Errorf("metastore: propose at %v: %w", node, whyEnded(ctx, err)))
+		return failedResponse(fmt.Errorf("metastore: propose at %v: %w", node, withCause(ctx, err)))
 	}
-	return decodeAnswer(response)
+	return decodeResponse(response)
 }
 
 var (
 	errLeaderReplaced = errors.New("the leader changed")
-	errNoAnswer       = errors.New("no response in time")
+	errNoResponse     = errors.New("no response in time")
 )
 
 // attemptEnd blocks until waiting for node's response has become pointless or ctx ends, and
 // returns the reason.
-func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, mayRepeat bool) error {
+func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, repeatable bool) error {
 	timer := s.config.Clock.NewTimer(s.config.AttemptTimeout)
 	defer timer.Stop()
 	for {
 		leader, changed := s.Leader()
 		timeout := timer.C()
-		if !mayRepeat {
+		if !repeatable {
 			changed, timeout = nil, nil
 		} else if leader != 0 && leader != node {
 			return errLeaderReplaced
@@ -280,8 +280,8 @@ func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, mayRepeat b
 		select {
 		case <-changed:
 		case <-timeout:
-			return errNoAnswer
-		case <-s.life.Done():
+			return errNoResponse
+		case <-s.lifetime.Done():
 			return ErrClosed
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -291,7 +291,7 @@ func (s *Store) attemptEnd(ctx context.Context, node raftlog.NodeID, mayRepeat b
 
 // withCause replaces a plain context error with the context's cause, keeping the outcome of
 // err. This keeps an internal timeout from looking like a cancellation by the caller.
-func whyEnded(ctx context.Context, err error) error {
+func withCause(ctx context.Context, err error) error {
 	if ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
 		return err
 	}
@@ -306,7 +306,7 @@ func whyEnded(ctx context.Context, err error) error {
 }
 
 // proposeLocal proposes to the local raft replica.
-func (s *Store) proposeHere(ctx context.Context, data []byte) answer {
+func (s *Store) proposeLocal(ctx context.Context, data []byte) proposeResponse {
 	done := make(chan raftlog.Proposal, 1)
 	end := func(p raftlog.Proposal) { done <- p }
 	if isDeparture(data) {
@@ -318,50 +318,50 @@ func (s *Store) proposeHere(ctx context.Context, data []byte) answer {
 }
 
 // outcome waits for the result of a proposal.
-func (s *Store) outcome(ctx context.Context, done <-chan raftlog.Proposal) answer {
+func (s *Store) outcome(ctx context.Context, done <-chan raftlog.Proposal) proposeResponse {
 	select {
 	case p := <-done:
 		if p.Err != nil {
-			return failedAnswer(p.Err)
+			return failedResponse(p.Err)
 		}
-		return answer{index: p.Index, value: p.Result.Value, err: p.Result.Err}
+		return proposeResponse{index: p.Index, value: p.Result.Value, err: p.Result.Err}
 	case <-ctx.Done():
-		return failedAnswer(raftlog.Unknown(context.Cause(ctx)))
-	case <-s.life.Done():
-		return failedAnswer(raftlog.Unknown(ErrClosed))
+		return failedResponse(raftlog.Unknown(context.Cause(ctx)))
+	case <-s.lifetime.Done():
+		return failedResponse(raftlog.Unknown(ErrClosed))
 	}
 }
 
 // proposeAsLeader proposes c once, locally, and returns *raftlog.NotLeaderError unless this
 // node leads. It is for commands that carry the leader's own decisions or timestamps.
-func (s *Store) lead(ctx context.Context, c command) (any, error) {
+func (s *Store) proposeAsLeader(ctx context.Context, c command) (any, error) {
 	if err := s.allowed(c); err != nil {
 		return nil, err
 	}
-	a := s.leadOnce(ctx, c)
+	a := s.proposeOnce(ctx, c)
 	return a.value, a.err
 }
 
 // proposeOnce is like proposeAsLeader, but skips the cluster version check and also returns the
 // index.
-func (s *Store) leadOnce(ctx context.Context, c command) answer {
-	return s.leadBy(ctx, c, s.proposeHere)
+func (s *Store) proposeOnce(ctx context.Context, c command) proposeResponse {
+	return s.proposeWith(ctx, c, s.proposeLocal)
 }
 
 // proposeWith is like proposeOnce with a custom propose function.
-func (s *Store) leadBy(ctx context.Context, c command, propose func(context.Context, []byte) answer) answer {
+func (s *Store) proposeWith(ctx context.Context, c command, propose func(context.Context, []byte) proposeResponse) proposeResponse {
 	if err := c.check(); err != nil {
-		return answer{err: err}
+		return proposeResponse{err: err}
 	}
 	if s.Failed() != nil {
-		return answer{err: s.unavailable()}
+		return proposeResponse{err: s.unavailable()}
 	}
 	bounded, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.ProposeTimeout)
 	defer cancel()
 	a := propose(bounded, encodeCommand(c))
 	s.noteSession(bounded, a)
 	if a.err != nil && raftlog.OutcomeOf(a.err) == raftlog.OutcomeUnknown {
-		a.err = s.ended(ctx, a.err)
+		a.err = s.finalError(ctx, a.err)
 	}
 	return a
 }
@@ -407,8 +407,8 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 		err = raftlog.Refused(errors.New("metastore: only the leader may mark a member as leaving"))
 	}
 	if err != nil {
-		return encodeAnswer(answer{err: err}), nil
+		return encodeResponse(proposeResponse{err: err}), nil
 	}
 	// The log retains the data, but request belongs to the caller.
-	return encodeAnswer(s.proposeHere(ctx, slices.Clone(request))), nil
+	return encodeResponse(s.proposeLocal(ctx, slices.Clone(request))), nil
 }

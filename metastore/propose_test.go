@@ -70,7 +70,7 @@ func TestAnyNodeMakesAndSeesChanges(t *testing.T) {
 		require.Equal(t, id, again)
 		require.Equal(t, epoch+1, next)
 		_, _, err = s.AllocateProducer(t.Context(), ProducerRequest{Name: "billing", Token: [16]byte{1}, Held: epoch, Holds: true})
-		require.Equal(t, &ProducerFencedError{"billing", epoch, next}, err, "it travels")
+		require.Equal(t, &ProducerFencedError{"billing", epoch, next}, err, "the error survives forwarding")
 
 		require.NoError(t, s.SetAddress(t.Context(), 2, raftlog.Nonce{2}, "moved:1"))
 		require.Equal(t, "moved:1", s.Members()[1].Addr)
@@ -111,7 +111,7 @@ func TestADeletedTopicKeepsATombstone(t *testing.T) {
 }
 
 // Property: I11
-func TestUnknownTopicIsAnsweredAfterALinearizableRead(t *testing.T) {
+func TestTopicNotFoundNeedsALinearizableRead(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[3]
 		n.requireOpen(t)
@@ -125,7 +125,7 @@ func TestUnknownTopicIsAnsweredAfterALinearizableRead(t *testing.T) {
 			_, err := n.store.FindTopic(t.Context(), "orders")
 			found <- err
 		}()
-		pass(time.Second)
+		advance(time.Second)
 		n.set(func(n *fakeNode) { n.hold = false })
 		require.NoError(t, <-found)
 
@@ -136,7 +136,7 @@ func TestUnknownTopicIsAnsweredAfterALinearizableRead(t *testing.T) {
 	})
 }
 
-func TestWatchTellsOfEveryChange(t *testing.T) {
+func TestWatchReportsEveryChange(t *testing.T) {
 	inCluster(t, 1, func(t *testing.T, c *fakeCluster) {
 		s := c.nodes[1].store
 		before, next := s.Watch()
@@ -157,7 +157,7 @@ func TestWatchTellsOfEveryChange(t *testing.T) {
 	})
 }
 
-func TestRefusalsTravel(t *testing.T) {
+func TestRejectionsReachTheProposer(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		for node := range raftlog.NodeID(3) {
 			s := c.nodes[node+1].store
@@ -184,7 +184,7 @@ func TestRefusalsTravel(t *testing.T) {
 		require.NoError(t, c.nodes[3].store.SetTopicDeleting(t.Context(), topic.Incarnation))
 		_, err = c.nodes[2].store.CreateTopic(t.Context(), TopicSpec{Name: "orders"})
 		requireOneOutcome(t, raftlog.OutcomeRetry, err)
-		require.ErrorIs(t, err, ErrTopicDeleting, "at once: waiting is the caller's affair")
+		require.ErrorIs(t, err, ErrTopicDeleting, "it must return at once")
 	})
 }
 
@@ -193,7 +193,7 @@ func TestAChangeWaitsForALeader(t *testing.T) {
 		c.elect(0)
 		done := make(chan error)
 		go func() { done <- c.nodes[2].store.Touch(t.Context()) }()
-		pass(3 * time.Second)
+		advance(3 * time.Second)
 		c.elect(3)
 		require.NoError(t, <-done)
 
@@ -238,7 +238,7 @@ func TestALostLeaderIsNotWaitedFor(t *testing.T) {
 		took, err = create("never")
 		require.Equal(t, s.config.ProposeTimeout, took)
 		requireOneOutcome(t, raftlog.OutcomeUnknown, err)
-		require.NotErrorIs(t, err, context.Canceled, "nobody cancelled it")
+		require.NotErrorIs(t, err, context.Canceled, "the caller did not cancel")
 		require.NotContains(t, err.Error(), "canceled")
 
 		// A command that is not idempotent waits for its only attempt.
@@ -251,7 +251,7 @@ func TestALostLeaderIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-func TestOurOwnTimerIsNoCancel(t *testing.T) {
+func TestTimeoutIsNotReportedAsCancel(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[3]
 		n.set(func(n *fakeNode) { n.hold = true })
@@ -339,7 +339,7 @@ func TestOutcomesOfChanges(t *testing.T) {
 	})
 }
 
-func TestCallsThatAreWrong(t *testing.T) {
+func TestInvalidCalls(t *testing.T) {
 	inCluster(t, 2, func(t *testing.T, c *fakeCluster) {
 		for what, call := range map[string]struct {
 			method  string
@@ -357,10 +357,10 @@ func TestCallsThatAreWrong(t *testing.T) {
 		}
 		b, err := c.nodes[1].store.HandleCall(t.Context(), 2, MethodPropose, encodeCommand(createTopic{inc(1), "no/good", TopicConfig{}}))
 		require.NoError(t, err)
-		requireOneOutcome(t, raftlog.OutcomeRefused, decodeAnswer(b).err)
+		requireOneOutcome(t, raftlog.OutcomeRefused, decodeResponse(b).err)
 		b, err = c.nodes[2].store.HandleCall(t.Context(), 1, MethodPropose, encodeCommand(noop{}))
 		require.NoError(t, err)
-		a := decodeAnswer(b)
+		a := decodeResponse(b)
 		requireOneOutcome(t, raftlog.OutcomeRetry, a.err)
 		require.Equal(t, raftlog.NodeID(1), a.leader)
 		require.Equal(t, raftlog.Index(2), c.last())
@@ -405,7 +405,7 @@ func TestCloseEndsWhatWaits(t *testing.T) {
 }
 
 // Property: I11
-func TestAStoreWhoseGroupFailedAnswersNothingOld(t *testing.T) {
+func TestFailedGroupMakesTheStoreUnavailable(t *testing.T) {
 	inCluster(t, 3, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[3]
 		_, err := n.store.CreateTopic(t.Context(), TopicSpec{Name: "orders"})
@@ -422,7 +422,7 @@ func TestAStoreWhoseGroupFailedAnswersNothingOld(t *testing.T) {
 		require.ErrorIs(t, n.store.Failed(), cause)
 		<-changed
 		leader, _ = n.store.Leader()
-		require.Zero(t, leader, "it cannot be heard any more")
+		require.Zero(t, leader, "its heartbeats are rejected")
 		require.ErrorIs(t, <-waited, ErrUnavailable)
 		for what, f := range map[string]func() error{
 			"Topic":              func() error { _, err := n.store.Topic("orders"); return err },
@@ -473,7 +473,7 @@ func TestAStateWithoutItsLogIsRefused(t *testing.T) {
 	require.Contains(t, err.Error(), "move this node's directory away")
 }
 
-func TestConfigNamesWhatIsWrong(t *testing.T) {
+func TestConfigErrorsNameTheField(t *testing.T) {
 	good := Config{FS: simfs.New(1), Dir: "db", Node: 1, Replica: 11, Genesis: testGenesis(3), Caller: &fakeNode{}}
 	for field, change := range map[string]func(*Config){
 		"FS":             func(c *Config) { c.FS = nil },

@@ -74,7 +74,7 @@ func (s *Store) TopicByIncarnation(i raftlog.Incarnation) (Topic, error) {
 	if t != nil {
 		return *t, nil
 	}
-	t, err := look(s.machine.db, func(t *tx) *Topic {
+	t, err := readCurrent(s.machine.db, func(t *tx) *Topic {
 		if name, dead := t.tombstone(i); dead {
 			return &Topic{Name: name, Incarnation: i, State: TopicDeleted}
 		}
@@ -127,9 +127,9 @@ func (s *Store) Member(node raftlog.NodeID) (m Member, ok bool) {
 
 // Tombstone returns the tombstone of the removed or rejected node with the given nonce. The
 // result may be stale, so a missing tombstone proves nothing.
-func (s *Store) Tombstone(nonce raftlog.Nonce) (stone Tombstone, ok bool, err error) {
-	return lookFor(s.machine.db, func(t *tx) *Tombstone {
-		node, out := t.out(nonce)
+func (s *Store) Tombstone(nonce raftlog.Nonce) (tombstone Tombstone, ok bool, err error) {
+	return readOptional(s.machine.db, func(t *tx) *Tombstone {
+		node, out := t.banned(nonce)
 		switch {
 		case !out:
 			return nil
@@ -143,8 +143,8 @@ func (s *Store) Tombstone(nonce raftlog.Nonce) (stone Tombstone, ok bool, err er
 // TombstoneOf is like Tombstone, but looks up a node ID.
 //
 // Deprecated: Use [Store.Tombstone] or [Store.TombstoneNamed].
-func (s *Store) TombstoneOf(node raftlog.NodeID) (stone Tombstone, ok bool, err error) {
-	return lookFor(s.machine.db, func(t *tx) *Tombstone {
+func (s *Store) TombstoneOf(node raftlog.NodeID) (tombstone Tombstone, ok bool, err error) {
+	return readOptional(s.machine.db, func(t *tx) *Tombstone {
 		if r, removed := t.removed(node); removed {
 			return &Tombstone{Node: node, Nonce: r.Nonce, Name: r.Name}
 		}
@@ -154,8 +154,8 @@ func (s *Store) TombstoneOf(node raftlog.NodeID) (stone Tombstone, ok bool, err 
 
 // TombstoneNamed returns the tombstone of the newest removed node with the given name. The
 // result may be stale. It scans all removed nodes.
-func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error) {
-	return lookFor(s.machine.db, func(t *tx) (newest *Tombstone) {
+func (s *Store) TombstoneNamed(name string) (tombstone Tombstone, ok bool, err error) {
+	return readOptional(s.machine.db, func(t *tx) (newest *Tombstone) {
 		t.fail(t.scan([]byte{tableRemoved}, func(key, value []byte) error {
 			if len(key) != len(keyNode(tableRemoved, 0)) {
 				return fmt.Errorf("metastore: invalid tombstone key %x", key)
@@ -178,7 +178,7 @@ func (s *Store) TombstoneNamed(name string) (stone Tombstone, ok bool, err error
 // Load returns the number of replicas assigned to a member, including move targets, and the
 // number of partitions that prefer it as leader. The result may be stale.
 func (s *Store) Load(node raftlog.NodeID) (replicas, leads uint64, err error) {
-	l, err := look(s.machine.db, func(t *tx) load { return t.load(node) })
+	l, err := readCurrent(s.machine.db, func(t *tx) load { return t.load(node) })
 	return l.Replicas, l.Leads, err
 }
 
@@ -228,8 +228,8 @@ func (s *Store) ReplicaDead(group raftlog.GroupID, replica raftlog.ReplicaID) (d
 
 // readOptional is like readCurrent for a value that may be missing, in which case f returns
 // nil.
-func lookFor[T any](d *database, f func(*tx) *T) (value T, ok bool, err error) {
-	found, err := look(d, f)
+func readOptional[T any](d *database, f func(*tx) *T) (value T, ok bool, err error) {
+	found, err := readCurrent(d, f)
 	if found == nil {
 		return value, false, err
 	}
@@ -238,7 +238,7 @@ func lookFor[T any](d *database, f func(*tx) *T) (value T, ok bool, err error) {
 
 // Setting returns a cluster-wide setting. The result may be stale.
 func (s *Store) Setting(key string) (value string, ok bool, err error) {
-	b, err := look(s.machine.db, func(t *tx) []byte {
+	b, err := readCurrent(s.machine.db, func(t *tx) []byte {
 		b, err := t.get(keyString(tableSetting, key))
 		t.fail(err)
 		return b
@@ -308,7 +308,7 @@ func (s *Store) Barrier(ctx context.Context) error {
 		if cause := s.stopped(); cause != nil {
 			return raftlog.Retry(cause)
 		}
-		return retriable(fmt.Errorf("metastore: linearizable read: %w", whyEnded(bounded, err)))
+		return retriable(fmt.Errorf("metastore: linearizable read: %w", withCause(bounded, err)))
 	}
 }
 
@@ -332,8 +332,8 @@ func (s *Store) waitApplied(ctx context.Context, index raftlog.Index) error {
 		case <-progress:
 		case <-ctx.Done():
 			return raftlog.Retry(context.Cause(ctx))
-		case <-s.life.Done():
-			return raftlog.Retry(context.Cause(s.life))
+		case <-s.lifetime.Done():
+			return raftlog.Retry(context.Cause(s.lifetime))
 		case <-s.failed:
 			return s.unavailable()
 		}

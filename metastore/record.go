@@ -23,7 +23,7 @@ const (
 	tableLoad      = 'l'
 	tableMember    = 'm'
 	tableName      = 'n'
-	tableOut       = 'o'
+	tableBanned    = 'o'
 	tablePartition = 'p'
 	tableRemoved   = 'r'
 	tableSetting   = 's'
@@ -36,7 +36,7 @@ const (
 const tables = "acdefhiklmnoprstvx"
 
 // tablesOfVersion2 lists the tables added in cluster version 2.
-const tablesOfTwo = "ehorvx"
+const tablesOfVersion2 = "ehorvx"
 
 func keyNode(table byte, n raftlog.NodeID) []byte {
 	return binary.BigEndian.AppendUint64([]byte{table}, uint64(n))
@@ -89,7 +89,7 @@ func (d *decoder) format() format {
 }
 
 // check returns a *NewerStateError if f needs a newer layout, or a command type above newest.
-func (f format) know(newest CommandType) error {
+func (f format) check(newest CommandType) error {
 	if f.Layout > layoutVersion {
 		return &NewerStateError{"layout version", f.Layout, layoutVersion}
 	}

@@ -165,8 +165,8 @@ func (c recovery) apply(t *tx) (any, error) {
 	k.Epoch, k.Version = c.Epoch, max(k.Version, versionOfRecovery)
 	t.put([]byte{tableCluster}, k.encode())
 	record := Recovery{Epoch: c.Epoch, Plan: c.Plan, Stamp: c.Stamp, DestructionHeld: true, Forced: c.Forced, Lost: c.Lost}
-	record.LeftBehind = c.settleMembers(t)
-	if err := errors.Join(c.settleTopics(t), c.settleDeletions(t)); err != nil {
+	record.LeftBehind = c.recoverMembers(t)
+	if err := errors.Join(c.recoverPartitions(t), c.renumberDeletions(t)); err != nil {
 		t.fail(err)
 		return nil, nil
 	}
@@ -183,7 +183,7 @@ func (c recovery) apply(t *tx) (any, error) {
 }
 
 // recoverMembers updates every member and returns those that did not survive.
-func (c recovery) settleMembers(t *tx) (behind []raftlog.NodeID) {
+func (c recovery) recoverMembers(t *tx) (behind []raftlog.NodeID) {
 	next := must(t, []byte{tableCounter, byte(counterReplica)}, (*decoder).Uvarint)
 	for _, m := range t.members() {
 		i := slices.IndexFunc(c.Left, func(l RecoveredMember) bool { return l.Node == m.Node && l.Nonce == m.Nonce })
@@ -212,35 +212,35 @@ func (c recovery) settleMembers(t *tx) (behind []raftlog.NodeID) {
 
 // recoverPartitions reduces each partition that lost its majority to its surviving replica, if
 // any.
-func (c recovery) settleTopics(t *tx) error {
-	goesOn := make(map[raftlog.GroupID]raftlog.ReplicaID, len(c.Forced)+len(c.Lost))
+func (c recovery) recoverPartitions(t *tx) error {
+	survivor := make(map[raftlog.GroupID]raftlog.ReplicaID, len(c.Forced)+len(c.Lost))
 	for _, g := range c.Lost {
-		goesOn[g] = 0
+		survivor[g] = 0
 	}
 	for _, f := range c.Forced {
-		goesOn[f.Group] = f.Replica
+		survivor[f.Group] = f.Replica
 	}
-	if len(goesOn) == 0 {
+	if len(survivor) == 0 {
 		return nil
 	}
 	return t.scan([]byte{tablePartition}, func(key, value []byte) error {
 		if err := wantLength(key, 1+16+4); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
 		d := newDecoder(value)
 		p := d.partition(binary.BigEndian.Uint32(key[17:]))
 		if err := d.End(); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
-		if r, ok := goesOn[p.Group]; ok {
-			t.leave([16]byte(key[1:17]), p, r)
+		if r, ok := survivor[p.Group]; ok {
+			t.keepOnly([16]byte(key[1:17]), p, r)
 		}
 		return nil
 	})
 }
 
 // keepOnly removes all replicas of p except r. If r is 0, it removes all.
-func (t *tx) leave(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
+func (t *tx) keepOnly(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 	if p.Generation == 0 {
 		p.first = p.FirstReplicas()
 	}
@@ -251,20 +251,20 @@ func (t *tx) leave(i raftlog.Incarnation, p Partition, r raftlog.ReplicaID) {
 			leads = 1
 		}
 		if a.Replica != r {
-			t.charge(a.Node, -1, -leads)
+			t.addLoad(a.Node, -1, -leads)
 			continue
 		}
 		left = []Assignment{a}
-		t.charge(a.Node, 0, 1-leads)
+		t.addLoad(a.Node, 0, 1-leads)
 	}
 	if p.Target != nil {
 		switch add := p.Target.Add; add.Replica {
 		case 0: // a removal
 		case r:
 			left = []Assignment{add}
-			t.charge(add.Node, 0, 1)
+			t.addLoad(add.Node, 0, 1)
 		default:
-			t.charge(add.Node, -1, 0)
+			t.addLoad(add.Node, -1, 0)
 		}
 		t.freeSlot(p.Target)
 		p.Target = nil
@@ -305,12 +305,12 @@ func (t *tx) recoveries() (all []Recovery) {
 	}
 	err := t.scan([]byte{tableRecovery}, func(key, value []byte) error {
 		if err := wantLength(key, 1+8); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
 		d := newDecoder(value)
 		r := d.recoveryRecord()
 		if err := d.End(); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
 		r.Epoch = binary.BigEndian.Uint64(key[1:])
 		all = append(all, r)

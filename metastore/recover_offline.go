@@ -59,7 +59,7 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 		}); err != nil {
 			return nil, openError(config.Dir, err)
 		}
-		if err := d.mayBeUsed(); err != nil {
+		if err := d.checkNotDiverged(); err != nil {
 			if o := new(Offline); errors.As(err, &o.Diverged) {
 				return o, nil
 			}

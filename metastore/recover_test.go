@@ -25,8 +25,8 @@ func goldenRecovery() recovery {
 // Property: R33
 func TestRecoveryBeginsAnEpoch(t *testing.T) {
 	v := seeded(t, testGenesis(3))
-	v.do(t, setVersion{2}, createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 3}})
-	before := v.do(t, allocateProducer{"billing", [16]byte{7}, 0, false}).(producer)
+	v.mustApply(t, setVersion{2}, createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 3}})
+	before := v.mustApply(t, allocateProducer{"billing", [16]byte{7}, 0, false}).(producer)
 	require.Equal(t, ProducerID(1), before.ID)
 	lost := map[uint64]bool{} // IDs allocated in the lost part of the log
 	gone := newTx(v)
@@ -47,7 +47,7 @@ func TestRecoveryBeginsAnEpoch(t *testing.T) {
 	}
 
 	left := []RecoveredMember{{2, raftlog.Nonce{2}, 12}, {3, raftlog.Nonce{3}, 1<<48 + 90}}
-	v.do(t, recovery{1, [16]byte{7}, 500, left, []ForcedGroup{{2, raftlog.ReplicaID(15)}}, []raftlog.GroupID{3}})
+	v.mustApply(t, recovery{1, [16]byte{7}, 500, left, []ForcedGroup{{2, raftlog.ReplicaID(15)}}, []raftlog.GroupID{3}})
 	require.NoError(t, checkInvariants(v))
 	x := newTx(v)
 	require.Equal(t, cluster{testGenesis(3).ClusterID, 1, 2}, x.cluster())
@@ -57,9 +57,9 @@ func TestRecoveryBeginsAnEpoch(t *testing.T) {
 	require.False(t, members[1].Liveness.Dead || members[1].Liveness.Draining(), "%+v", members[1])
 	require.Equal(t, []raftlog.ReplicaID{11, 12, 1<<48 + 90}, []raftlog.ReplicaID{members[0].Replica, members[1].Replica, members[2].Replica})
 
-	now := v.do(t, allocateProducer{"billing", [16]byte{7}, 0, false}).(producer)
+	now := v.mustApply(t, allocateProducer{"billing", [16]byte{7}, 0, false}).(producer)
 	require.Greater(t, now.ID, before.ID, "the id under which the lost part may have granted more")
-	topic := v.do(t, createTopic{inc(99), "new", TopicConfig{Partitions: 40, Replicas: 2}}).(*Topic)
+	topic := v.mustApply(t, createTopic{inc(99), "new", TopicConfig{Partitions: 40, Replicas: 2}}).(*Topic)
 	for _, p := range topic.Partitions {
 		require.False(t, lost[uint64(p.Group)], "%v came again", p.Group)
 		for _, a := range p.Replicas {
@@ -68,38 +68,38 @@ func TestRecoveryBeginsAnEpoch(t *testing.T) {
 			require.NotEqual(t, raftlog.NodeID(1), a.Node, "a lost node gets nothing")
 		}
 	}
-	require.ErrorIs(t, v.refuses(t, recovery{1, [16]byte{8}, 501, left, nil, nil}), ErrStale, "a second one of the same epoch")
+	require.ErrorIs(t, v.mustReject(t, recovery{1, [16]byte{8}, 501, left, nil, nil}), ErrStale, "a second one of the same epoch")
 }
 
 // A partition that lost its majority keeps its surviving replica, if any, and its topic can be
 // deleted. Other partitions are unchanged.
 //
 // Property: R33
-func TestRecoveryLeavesWhatGoesOn(t *testing.T) {
+func TestRecoveryKeepsSurvivingReplicas(t *testing.T) {
 	v := seeded(t, testGenesis(3))
-	v.do(t, setVersion{2}, joins(4), createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 3}})
+	v.mustApply(t, setVersion{2}, admitNode(4), createTopic{inc(1), "orders", TopicConfig{Partitions: 3, Replicas: 3}})
 	p := newTx(v).partition(inc(1), 0)
-	v.do(t, startMove{MoveRequest{inc(1), 0, 0, otherThan(p, 4), p.Replicas[0].Replica}, 5})
+	v.mustApply(t, startMove{MoveRequest{inc(1), 0, 0, otherThan(p, 4), p.Replicas[0].Replica}, 5})
 	p = newTx(v).partition(inc(1), 0)
 	kept := newTx(v).partition(inc(1), 2)
-	v.do(t, recovery{1, [16]byte{7}, 500, []RecoveredMember{{4, raftlog.Nonce{4}, 1<<48 + 1}},
+	v.mustApply(t, recovery{1, [16]byte{7}, 500, []RecoveredMember{{4, raftlog.Nonce{4}, 1<<48 + 1}},
 		[]ForcedGroup{{p.Group, p.Target.Add.Replica}}, []raftlog.GroupID{p.Group + 1}})
 	require.NoError(t, checkInvariants(v))
 	forced, none := newTx(v).partition(inc(1), 0), newTx(v).partition(inc(1), 1)
-	require.Equal(t, []Assignment{p.Target.Add}, forced.Replicas, "the one that a move was bringing can be the one")
+	require.Equal(t, []Assignment{p.Target.Add}, forced.Replicas, "a move target can be the survivor")
 	require.Nil(t, forced.Target)
 	require.Equal(t, p.Generation+1, forced.Generation)
-	require.Equal(t, p.FirstReplicas(), forced.FirstReplicas(), "what the group began with does not change")
+	require.Equal(t, p.FirstReplicas(), forced.FirstReplicas(), "the initial configuration does not change")
 	require.Empty(t, none.Replicas)
 	require.Equal(t, kept, newTx(v).partition(inc(1), 2))
 
 	r := newTx(v).recoveries()
 	require.Len(t, r, 1)
 	require.Equal(t, Recovery{1, [16]byte{7}, 500, true, []raftlog.NodeID{1, 2, 3}, []ForcedGroup{{p.Group, p.Target.Add.Replica}}, []raftlog.GroupID{p.Group + 1}}, r[0])
-	require.ErrorIs(t, v.refuses(t, endHold{2}), raftlog.ErrRefused, "nobody has seen a later one")
-	v.do(t, endHold{1}, endHold{1})
+	require.ErrorIs(t, v.mustReject(t, endHold{2}), raftlog.ErrRefused, "there is no later epoch")
+	v.mustApply(t, endHold{1}, endHold{1})
 	require.False(t, newTx(v).recoveries()[0].DestructionHeld)
-	v.do(t, topicDeleting{inc(1)}, topicDeleted{inc(1)})
+	v.mustApply(t, topicDeleting{inc(1)}, topicDeleted{inc(1)})
 	require.NoError(t, checkInvariants(v))
 }
 
@@ -125,9 +125,9 @@ func TestRecoveryOfAnyState(t *testing.T) {
 			x := newTx(v)
 			_, _, err := decide(x, cmd)
 			require.NoError(t, err, "seed %d: %T", seed, cmd)
-			now := x.news()
+			now := x.summary()
 			v.commit(x)
-			require.NoError(t, c.follow(x.changes, now))
+			require.NoError(t, c.apply(x.changes, now))
 			fresh, err := loadCatalog(v)
 			require.NoError(t, err)
 			require.Equal(t, fresh, c, "seed %d: %T", seed, cmd)
@@ -155,7 +155,7 @@ func randomRecovery(r *rand.Rand, c *catalog, epoch uint64) recovery {
 		}
 	}
 	for _, g := range c.groups {
-		for _, p := range c.topics[g.of].Partitions {
+		for _, p := range c.topics[g.topic].Partitions {
 			switch r.IntN(3) {
 			case 0:
 				cmd.Lost = append(cmd.Lost, p.Group)

@@ -57,7 +57,7 @@ func (t *tx) changeable(i raftlog.Incarnation) (topicHead, error) {
 // putConfig stores a change of a topic's Config, MinReplicas, links or staging.
 func (t *tx) putConfig(i raftlog.Incarnation, head topicHead) {
 	t.put(keyIncarnation(tableTopic, i), head.encode())
-	t.changes = append(t.changes, change{of: i, config: &head})
+	t.changes = append(t.changes, change{topic: i, config: &head})
 }
 
 // readPartitions fills in the partitions of topic and returns it.
@@ -113,10 +113,10 @@ func (c addPartitions) apply(t *tx) (any, error) {
 // grow adds partitions to topic until it has total.
 func (t *tx) grow(topic *Topic, total uint32) error {
 	members, have := t.members(), topic.Config.Partitions
-	if err := roomFor(t, members, total-have); err != nil {
+	if err := checkPartitionLimit(t, members, total-have); err != nil {
 		return err
 	}
-	nodes, err := candidatesOf(t, stayingOf(members), int(topic.Config.Replicas))
+	nodes, err := candidatesOf(t, nonDraining(members), int(topic.Config.Replicas))
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (c setReplicas) apply(t *tx) (any, error) {
 		members := t.members()
 		head.Config.Replicas = c.Replicas
 		head.applyDefaults(members, t.cluster().Version)
-		if err := head.Config.validate(max(len(stayingOf(members)), countOf(members))); err != nil {
+		if err := head.Config.validate(max(len(nonDraining(members)), clusterSize(members))); err != nil {
 			return nil, err
 		}
 		t.putConfig(c.Incarnation, head)
@@ -164,7 +164,7 @@ func (c setReplicas) apply(t *tx) (any, error) {
 // the size of the cluster.
 func (t *topicHead) applyDefaults(members []Member, version uint64) {
 	follows := t.Config.Replicas == 0 && version >= versionOfResizing
-	t.Config, t.MinReplicas = t.Config.withDefaults(countOf(members)), 0
+	t.Config, t.MinReplicas = t.Config.withDefaults(clusterSize(members)), 0
 	switch {
 	case isSystemName(t.Name):
 		t.Config.Replicas, t.MinReplicas = followedReplicas(1, members), 1
@@ -176,7 +176,7 @@ func (t *topicHead) applyDefaults(members []Member, version uint64) {
 // followedReplicas returns the replica count of a topic that follows the cluster.
 // Dead members count: an outage must not lower it.
 func followedReplicas(minimum uint32, members []Member) uint32 {
-	return max(minimum, uint32(min(defaultReplicas, countOf(stayingOf(members)))))
+	return max(minimum, uint32(min(defaultReplicas, clusterSize(nonDraining(members)))))
 }
 
 // followCluster updates the topics that follow the cluster, after a command that may
@@ -200,7 +200,7 @@ func (t *tx) followingTopics() (topics []*Topic) {
 		d := newDecoder(value)
 		head := d.topicRecord()
 		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
 		if head.MinReplicas != 0 {
 			topics = append(topics, head.topic(raftlog.Incarnation(key[1:])))

@@ -11,15 +11,15 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-func stateOfFour(t *testing.T, members int) memView {
+func stateV4(t *testing.T, members int) memView {
 	v := seeded(t, testGenesis(members))
-	v.do(t, setVersion{4})
+	v.mustApply(t, setVersion{4})
 	return v
 }
 
-func goldenStateOfFour(t *testing.T) memView {
+func goldenStateV4(t *testing.T) memView {
 	v := goldenState(t)
-	v.do(t, setVersion{4}, setZone{1, raftlog.Nonce{1}, "east"},
+	v.mustApply(t, setVersion{4}, setZone{1, raftlog.Nonce{1}, "east"},
 		createTopic{inc(3), "+coord", TopicConfig{}}, createTopic{inc(4), "table", TopicConfig{Compact: true}},
 		addPartitions{inc(1), 3}, setReplicas{inc(1), 1}, startMove{MoveRequest{inc(1), 0, 0, 0, 13}, 1000})
 	return v
@@ -33,10 +33,10 @@ func (v memView) wholeTopic(i raftlog.Incarnation) *Topic {
 
 func TestDefaultReplicasFollowTheCluster(t *testing.T) {
 	v := seeded(t, testGenesis(1))
-	v.do(t, setVersion{3}, createTopic{inc(1), "old", TopicConfig{}}, setVersion{4},
+	v.mustApply(t, setVersion{3}, createTopic{inc(1), "old", TopicConfig{}}, setVersion{4},
 		createTopic{inc(2), "explicit", TopicConfig{Replicas: 1}}, createTopic{inc(3), "on-one", TopicConfig{}},
-		joins(2), createTopic{inc(4), "on-two", TopicConfig{}},
-		joins(3), createTopic{inc(5), "on-three", TopicConfig{}}, createTopic{inc(6), "+system", TopicConfig{}}, joins(4))
+		admitNode(2), createTopic{inc(4), "on-two", TopicConfig{}},
+		admitNode(3), createTopic{inc(5), "on-three", TopicConfig{}}, createTopic{inc(6), "+system", TopicConfig{}}, admitNode(4))
 	replicas := func() (all []uint32) {
 		for _, i := range []raftlog.Incarnation{inc(1), inc(2), inc(3), inc(4), inc(5), inc(6)} {
 			all = append(all, v.wholeTopic(i).Config.Replicas)
@@ -44,17 +44,17 @@ func TestDefaultReplicasFollowTheCluster(t *testing.T) {
 		return all
 	}
 	require.Equal(t, []uint32{1, 1, 3, 3, 3, 3}, replicas())
-	v.do(t, markDead{{2, 200}}, departs(4)[0])
+	v.mustApply(t, markDead{{2, 200}}, leaveCommands(4)[0])
 	require.Equal(t, []uint32{1, 1, 3, 3, 3, 3}, replicas(), "dead members count")
-	v.do(t, departs(3)[0], departs(2)[0])
+	v.mustApply(t, leaveCommands(3)[0], leaveCommands(2)[0])
 	require.Equal(t, []uint32{1, 1, 1, 2, 3, 1}, replicas())
-	v.do(t, setReplicas{inc(1), 0}, setReplicas{inc(3), 1}, joins(5), joins(6))
+	v.mustApply(t, setReplicas{inc(1), 0}, setReplicas{inc(3), 1}, admitNode(5), admitNode(6))
 	require.Equal(t, []uint32{3, 1, 1, 3, 3, 3}, replicas())
 }
 
 func TestInvalidTopicChanges(t *testing.T) {
-	v := stateOfFour(t, 3)
-	v.do(t, createTopic{inc(1), "plain", TopicConfig{Partitions: 2}},
+	v := stateV4(t, 3)
+	v.mustApply(t, createTopic{inc(1), "plain", TopicConfig{Partitions: 2}},
 		createTopic{inc(2), "table", TopicConfig{Compact: true}}, createTopic{inc(3), "+system", TopicConfig{}})
 	require.Equal(t, 24*time.Hour, v.wholeTopic(inc(2)).Config.TombstoneAge)
 	create := func(c TopicConfig) command { return createTopic{inc(9), "new", c} }
@@ -71,20 +71,20 @@ func TestInvalidTopicChanges(t *testing.T) {
 	} {
 		for _, c := range commands {
 			var bad *InvalidError
-			require.ErrorAs(t, v.refuses(t, c), &bad, "%#v", c)
+			require.ErrorAs(t, v.mustReject(t, c), &bad, "%#v", c)
 			require.Equal(t, field, bad.Field)
 		}
 	}
 	needed := v.wholeTopic(inc(1)).Partitions[0].Replicas[0].Replica
-	require.ErrorIs(t, v.refuses(t, startMove{MoveRequest{inc(1), 0, 0, 0, needed}, 1}), ErrStale)
+	require.ErrorIs(t, v.mustReject(t, startMove{MoveRequest{inc(1), 0, 0, 0, needed}, 1}), ErrStale)
 }
 
 func TestPlacementSpreadsZones(t *testing.T) {
-	v := stateOfFour(t, 6)
+	v := stateV4(t, 6)
 	for n := range byte(6) {
-		v.do(t, setZone{raftlog.NodeID(n + 1), raftlog.Nonce{n + 1}, fmt.Sprint(n / 2)})
+		v.mustApply(t, setZone{raftlog.NodeID(n + 1), raftlog.Nonce{n + 1}, fmt.Sprint(n / 2)})
 	}
-	v.do(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 12}}, addPartitions{inc(1), 24})
+	v.mustApply(t, createTopic{inc(1), "orders", TopicConfig{Partitions: 12}}, addPartitions{inc(1), 24})
 	for _, p := range v.wholeTopic(inc(1)).Partitions {
 		zones := map[raftlog.NodeID]bool{}
 		for _, a := range p.Replicas {
@@ -96,12 +96,12 @@ func TestPlacementSpreadsZones(t *testing.T) {
 }
 
 func TestEndHoldReplacesLostSystemPartitions(t *testing.T) {
-	v := stateOfFour(t, 3)
-	before := v.do(t, createTopic{inc(1), "+system", TopicConfig{Partitions: 3}}).(*Topic)
+	v := stateV4(t, 3)
+	before := v.mustApply(t, createTopic{inc(1), "+system", TopicConfig{Partitions: 3}}).(*Topic)
 	lost := before.Partitions[1].Group
-	v.do(t, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, nil, []raftlog.GroupID{lost}}, endHold{0})
+	v.mustApply(t, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, nil, []raftlog.GroupID{lost}}, endHold{0})
 	require.Empty(t, v.wholeTopic(inc(1)).Partitions[1].Replicas)
-	v.do(t, endHold{1})
+	v.mustApply(t, endHold{1})
 	c, err := loadCatalog(v)
 	require.NoError(t, err)
 	require.Zero(t, c.partition(lost))
@@ -115,8 +115,8 @@ func TestEndHoldReplacesLostSystemPartitions(t *testing.T) {
 // the catalog matches it, and no assigned replica is reported dead.
 func TestRandomResizing(t *testing.T) {
 	for seed := range uint64(5) {
-		r, v := rand.New(rand.NewPCG(seed, 0)), stateOfFour(t, 4)
-		v.do(t, createTopic{inc(1), "a", TopicConfig{}}, createTopic{inc(2), "b", TopicConfig{}})
+		r, v := rand.New(rand.NewPCG(seed, 0)), stateV4(t, 4)
+		v.mustApply(t, createTopic{inc(1), "a", TopicConfig{}}, createTopic{inc(2), "b", TopicConfig{}})
 		cat, err := loadCatalog(v)
 		require.NoError(t, err)
 		history := []command{noop{}}
@@ -138,7 +138,7 @@ func TestRandomResizing(t *testing.T) {
 			x := newTx(v)
 			_, _, err := decide(x, history[len(history)-1])
 			require.NoError(t, err)
-			require.NoError(t, cat.follow(x.changes, x.news()))
+			require.NoError(t, cat.apply(x.changes, x.summary()))
 			v.commit(x)
 			require.NoError(t, checkInvariants(v))
 			loaded, err := loadCatalog(v)
@@ -148,7 +148,7 @@ func TestRandomResizing(t *testing.T) {
 				require.False(t, cat.replicaDead(p.Group, p.Replicas[0].Replica))
 			}
 		}
-		v.do(t, topicDeleting{inc(1)}, topicDeleted{inc(1)})
+		v.mustApply(t, topicDeleting{inc(1)}, topicDeleted{inc(1)})
 		require.NoError(t, checkInvariants(v))
 	}
 }

@@ -71,29 +71,29 @@ type restart struct {
 	reset  *simfs.FS // its log starts at the third state
 }
 
-const theReset = 77
+const testResetID = 77
 
 func (r *restart) open(fs *simfs.FS) (*storage.Store, *raftlog.Host, *Store, error) {
 	store, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: "node-1", Cluster: "test", JournalFileSize: 64 << 10, SegmentSize: 16 << 10})
 	require.NoError(r.t, err)
-	host, err := raftlog.Open(raftlog.Config{Node: 1, Store: store, Sender: nobody{}})
+	host, err := raftlog.Open(raftlog.Config{Node: 1, Store: store, Sender: noNetwork{}})
 	require.NoError(r.t, err)
 	require.NoError(r.t, fs.MkdirAll("data/meta", 0o755))
 	meta, err := Open(r.t.Context(), Config{
-		Host: host, FS: fs, Dir: "data/meta/db", Node: 1, Replica: 11, Genesis: testGenesis(1), Caller: nobody{}, Streamer: nobody{},
+		Host: host, FS: fs, Dir: "data/meta/db", Node: 1, Replica: 11, Genesis: testGenesis(1), Caller: noNetwork{}, Streamer: noNetwork{},
 	})
 	return store, host, meta, err
 }
 
-type nobody struct{}
+type noNetwork struct{}
 
-func (nobody) Send(raftlog.NodeID, uint8, []byte) {}
+func (noNetwork) Send(raftlog.NodeID, uint8, []byte) {}
 
-func (nobody) Call(context.Context, raftlog.NodeID, string, []byte) ([]byte, error) {
+func (noNetwork) Call(context.Context, raftlog.NodeID, string, []byte) ([]byte, error) {
 	return nil, raftlog.Retry(errors.New("nobody is there"))
 }
 
-func (nobody) OpenStream(context.Context, raftlog.NodeID, string) (Stream, error) {
+func (noNetwork) OpenStream(context.Context, raftlog.NodeID, string) (Stream, error) {
 	return nil, raftlog.Retry(errors.New("nobody is there"))
 }
 
@@ -115,7 +115,7 @@ func newRestart(t *testing.T) *restart {
 	r.reset = r.images[0].Image(simfs.Kill)
 	store, host, meta, err := r.open(r.reset)
 	require.NoError(t, err)
-	begin := raftlog.Begin{Reset: theReset, Index: r.at[2].Index, Term: r.at[2].Term, Conf: r.at[2].Conf}
+	begin := raftlog.Begin{Reset: testResetID, Index: r.at[2].Index, Term: r.at[2].Term, Conf: r.at[2].Conf}
 	require.NoError(t, host.ResetGroup(t.Context(), 11, begin, r.at[2].Term))
 	host.Abort()
 	require.NoError(t, errors.Join(meta.Close(), store.Close()))
@@ -152,9 +152,9 @@ func (r *restart) disk(log, state string, snapshot int) *simfs.FS {
 			return nil
 		}
 		if snapshot == 1 {
-			return r.stage(db, r.images[0], theReset-1)
+			return r.stage(db, r.images[0], testResetID-1)
 		}
-		return r.stage(db, r.images[2], theReset)
+		return r.stage(db, r.images[2], testResetID)
 	}))
 	require.NoError(t, db.close())
 	if state == "newer" {

@@ -40,7 +40,7 @@ func (c setRetention) apply(t *tx) (any, error) {
 		}
 		t.putConfig(c.Incarnation, head)
 	}
-	return again(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
+	return existingTopic(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
 }
 
 // SetRetention changes the retention of topic incarnation i and returns the topic. On success,

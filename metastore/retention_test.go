@@ -9,27 +9,27 @@ import (
 
 // Property: S9, C9, I1
 func TestRetentionIsSetByIncarnation(t *testing.T) {
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	v.do(t, setVersion{3}, createTopic{inc(1), "orders", TopicConfig{Partitions: 2, MaxRecordBytes: 100}})
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	v.mustApply(t, setVersion{3}, createTopic{inc(1), "orders", TopicConfig{Partitions: 2, MaxRecordBytes: 100}})
 	c, err := loadCatalog(v)
 	require.NoError(t, err)
 	keep := Retention{Age: time.Hour, Bytes: 1 << 40}
 	x := newTx(v)
 	got, refusal, err := decide(x, setRetention{inc(1), keep})
 	require.NoError(t, errOf(refusal, err))
-	require.NoError(t, c.follow(x.changes, x.news()))
+	require.NoError(t, c.apply(x.changes, x.summary()))
 	require.Equal(t, keep, c.topics[inc(1)].Config.Retention)
-	require.Equal(t, c.topics[inc(1)], got, "what is shown is what was answered")
+	require.Equal(t, c.topics[inc(1)], got, "reads match the command's result")
 	require.Same(t, c.topics[inc(1)], c.names["orders"])
-	v.do(t, setRetention{inc(1), keep}, setRetention{inc(1), keep})
+	v.mustApply(t, setRetention{inc(1), keep}, setRetention{inc(1), keep})
 	again, err := loadCatalog(v)
 	require.NoError(t, err)
 	require.Equal(t, c.topics, again.topics)
 
-	v.do(t, topicDeleting{inc(1)})
-	require.ErrorIs(t, v.refuses(t, setRetention{inc(1), Retention{}}), ErrTopicDeleting)
-	v.do(t, topicDeleted{inc(1)}, createTopic{inc(2), "orders", TopicConfig{}})
-	require.ErrorIs(t, v.refuses(t, setRetention{inc(1), keep}), ErrTopicNotFound, "its successor is left alone")
+	v.mustApply(t, topicDeleting{inc(1)})
+	require.ErrorIs(t, v.mustReject(t, setRetention{inc(1), Retention{}}), ErrTopicDeleting)
+	v.mustApply(t, topicDeleted{inc(1)}, createTopic{inc(2), "orders", TopicConfig{}})
+	require.ErrorIs(t, v.mustReject(t, setRetention{inc(1), keep}), ErrTopicNotFound, "its successor is left alone")
 	head, _ := newTx(v).topic(inc(2))
 	require.True(t, head.Config.Retention.IsZero())
 }
@@ -45,7 +45,7 @@ func errOf(refusal, err error) error {
 // commands keep the old encoding.
 //
 // Property: C9
-func TestRetentionIsOfCommandsOfItsOwn(t *testing.T) {
+func TestRetentionUsesItsOwnCommandTypes(t *testing.T) {
 	kept := TopicConfig{Retention: Retention{Age: time.Second}}
 	require.Equal(t, typeCreateRetained, createTopic{inc(1), "kept", kept}.kind())
 	require.Equal(t, typeSeedRetained, seed{nil, []createTopic{{inc(1), "plain", TopicConfig{}}, {inc(2), "kept", kept}}}.kind())
@@ -63,6 +63,6 @@ func TestRetentionIsOfCommandsOfItsOwn(t *testing.T) {
 		}
 	}
 	require.True(t, essential(encodeCommand(setRetention{inc(1), Retention{}})), "it helps a full disk")
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	require.Equal(t, &ClusterVersionError{Needs: 3, Has: 2}, v.refuses(t, createTopic{inc(1), "kept", kept}))
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	require.Equal(t, &ClusterVersionError{Needs: 3, Has: 2}, v.mustReject(t, createTopic{inc(1), "kept", kept}))
 }

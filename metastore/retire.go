@@ -154,7 +154,7 @@ func (c retireTopic) apply(t *tx) (any, error) {
 		head.State, head.Deletion = TopicRetiring, Deletion{c.Number, c.Number, c.At, c.Until}
 	}
 	t.putHead(c.Incarnation, head)
-	return again(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
+	return existingTopic(t, createTopic{Incarnation: c.Incarnation, Name: head.Name}, head)
 }
 
 func staleDeletion(head topicHead, number uint64) error {
@@ -164,7 +164,7 @@ func staleDeletion(head topicHead, number uint64) error {
 // putHead stores a change of a topic's state or deletion.
 func (t *tx) putHead(i raftlog.Incarnation, head topicHead) {
 	t.put(keyIncarnation(tableTopic, i), head.encode())
-	t.changes = append(t.changes, change{of: i, state: head.State, deletion: head.Deletion})
+	t.changes = append(t.changes, change{topic: i, state: head.State, deletion: head.Deletion})
 }
 
 // stepTopic moves a soft-deleted topic to another state.
@@ -236,12 +236,12 @@ func (c stepTopic) apply(t *tx) (any, error) {
 }
 
 // renumberDeletions gives each soft deletion in progress a number of the new epoch.
-func (c recovery) settleDeletions(t *tx) error {
+func (c recovery) renumberDeletions(t *tx) error {
 	return t.scan([]byte{tableTopic}, func(key, value []byte) error {
 		d := newDecoder(value)
 		head := d.topicRecord()
 		if err := errors.Join(d.End(), wantLength(key, 1+16)); err != nil {
-			return damaged("key %q: %w", key, err)
+			return corrupt("key %q: %w", key, err)
 		}
 		switch head.State {
 		case TopicRetired:
@@ -389,6 +389,6 @@ func (s *Store) SetTopicRestored(ctx context.Context, i raftlog.Incarnation, num
 // this node's current time. It returns ErrStale if the topic was undeleted or the period has
 // not ended, and *raftlog.NotLeaderError unless this node is the metadata leader.
 func (s *Store) PurgeTopic(ctx context.Context, i raftlog.Incarnation, number uint64, now time.Time) error {
-	_, err := s.lead(ctx, stepTopic{i, number, TopicDeleting, Stamp(max(0, now.UnixMilli()))})
+	_, err := s.proposeAsLeader(ctx, stepTopic{i, number, TopicDeleting, Stamp(max(0, now.UnixMilli()))})
 	return err
 }

@@ -12,76 +12,76 @@ import (
 )
 
 // partitionModel models how package topic closes and reopens a partition.
-type barred struct {
+type partitionModel struct {
 	last uint64
 	open bool
 }
 
 // partitionEntry is a partition log entry that closes or reopens it.
-type order struct {
+type partitionEntry struct {
 	retire bool
 	number uint64
 }
 
 // apply reports whether the partition ends up in the requested state.
-func (b *barred) apply(o order) bool {
+func (b *partitionModel) apply(o partitionEntry) bool {
 	if o.number < b.last || o.retire && o.number == b.last && b.open {
 		return false
 	}
-	*b = barred{o.number, !o.retire}
+	*b = partitionModel{o.number, !o.retire}
 	return true
 }
 
-func (b barred) takes() bool { return b.last == 0 || b.open }
+func (b partitionModel) takes() bool { return b.last == 0 || b.open }
 
 // forkedCluster has one topic with one partition. Any entry ever derived from older metadata
 // may arrive late.
-type forked struct {
+type forkedCluster struct {
 	t      *testing.T
 	state  memView
-	part   barred
+	part   partitionModel
 	epoch  uint64
 	states []memView // the predecessors of state
-	parts  []barred
-	late   []order
+	parts  []partitionModel
+	late   []partitionEntry
 }
 
-func (f *forked) head() topicHead {
+func (f *forkedCluster) head() topicHead {
 	head, ok := newTx(f.state).topic(inc(1))
 	require.True(f.t, ok)
 	return head
 }
 
 // entries returns the partition entries that a node with the current metadata would propose.
-func (f *forked) orders() (all []order) {
+func (f *forkedCluster) entries() (all []partitionEntry) {
 	head := f.head()
 	if head.State == TopicRetiring {
-		all = append(all, order{true, head.Deletion.First})
+		all = append(all, partitionEntry{true, head.Deletion.First})
 	}
 	if n := takenBack(head.State, head.Deletion.Number, f.epoch); n > 0 {
-		all = append(all, order{false, n})
+		all = append(all, partitionEntry{false, n})
 	}
 	return all
 }
 
 // step applies c to the metadata unless it is rejected.
-func (f *forked) step(c command) {
+func (f *forkedCluster) step(c command) {
 	before := maps.Clone(f.state)
-	if _, refusal := f.state.decided(f.t, c); refusal != nil {
+	if _, refusal := f.state.exec(f.t, c); refusal != nil {
 		f.state = before
 		return
 	}
 	f.states = append(f.states, before)
-	f.late = append(f.late, f.orders()...)
+	f.late = append(f.late, f.entries()...)
 }
 
-func (f *forked) entry(o order) bool {
+func (f *forkedCluster) entry(o partitionEntry) bool {
 	f.parts = append(f.parts, f.part)
 	return f.part.apply(o)
 }
 
 // recover truncates both logs at random points.
-func (f *forked) recover(rng *rand.Rand) {
+func (f *forkedCluster) recover(rng *rand.Rand) {
 	f.epoch++
 	if n := rng.IntN(len(f.states) + 1); n < len(f.states) {
 		f.state, f.states = f.states[n], f.states[:n]
@@ -90,8 +90,8 @@ func (f *forked) recover(rng *rand.Rand) {
 		f.part, f.parts = f.parts[n], f.parts[:n]
 	}
 	f.states = append(f.states, maps.Clone(f.state))
-	f.state.do(f.t, recovery{f.epoch, [16]byte{byte(f.epoch)}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, raftlog.ReplicaID(makeID(f.epoch, 1))}}, nil, nil})
-	f.late = append(f.late, f.orders()...)
+	f.state.mustApply(f.t, recovery{f.epoch, [16]byte{byte(f.epoch)}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, raftlog.ReplicaID(makeID(f.epoch, 1))}}, nil, nil})
+	f.late = append(f.late, f.entries()...)
 }
 
 // A topic is soft-deleted and undeleted in random order, while forced recoveries truncate both
@@ -100,11 +100,11 @@ func (f *forked) recover(rng *rand.Rand) {
 // the metadata.
 //
 // Property: I11, R33, P9
-func TestNoDeletionThatStandsIsOpened(t *testing.T) {
+func TestRetiredPartitionsStayClosed(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 17))
-		f := &forked{t: t, state: seeded(t, testGenesis(3)).atTwo(t)}
-		f.state.do(t, setVersion{3}, createTopic{inc(1), "orders", TopicConfig{Partitions: 1}})
+		f := &forkedCluster{t: t, state: seeded(t, testGenesis(3)).atVersion2(t)}
+		f.state.mustApply(t, setVersion{3}, createTopic{inc(1), "orders", TopicConfig{Partitions: 1}})
 		var story []string
 		for range 30 {
 			head := f.head()
@@ -114,13 +114,13 @@ func TestNoDeletionThatStandsIsOpened(t *testing.T) {
 			case 0, 1, 2:
 				f.step(retireTopic{inc(1), nextDeletion(n, f.epoch), 1000, 61_000})
 			case 3, 4:
-				if first := head.Deletion.First; head.State == TopicRetiring && f.entry(order{true, first}) {
+				if first := head.Deletion.First; head.State == TopicRetiring && f.entry(partitionEntry{true, first}) {
 					f.step(stepTopic{inc(1), first, TopicRetired, 0})
 				}
 			case 5:
 				f.step(stepTopic{inc(1), n, TopicRestoring, 0})
 			case 6, 7:
-				if head.State == TopicRestoring && f.entry(order{false, n}) {
+				if head.State == TopicRestoring && f.entry(partitionEntry{false, n}) {
 					f.step(stepTopic{inc(1), n, TopicActive, 0})
 				}
 			case 8:
@@ -139,12 +139,12 @@ func TestNoDeletionThatStandsIsOpened(t *testing.T) {
 					require.False(t, part.takes(), "seed %d: %v, then %+v", seed, story, o)
 				}
 			}
-			for _, o := range f.orders() {
+			for _, o := range f.entries() {
 				part := f.part
 				require.True(t, part.apply(o), "seed %d: %v, then %+v", seed, story, o)
 				require.Equal(t, !o.retire, part.takes())
 			}
-			if now.State == TopicActive && len(f.orders()) == 0 {
+			if now.State == TopicActive && len(f.entries()) == 0 {
 				require.True(t, f.part.takes(), "seed %d: %v", seed, story)
 			}
 		}

@@ -13,8 +13,8 @@ import (
 // retiredState returns a version 3 state with a topic in state s. Its first soft deletion has a
 // grace period from 1,000 to 61,000.
 func retiredState(t *testing.T, s TopicState) memView {
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	v.do(t, setVersion{3}, createTopic{inc(1), "Orders", TopicConfig{Partitions: 2}})
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	v.mustApply(t, setVersion{3}, createTopic{inc(1), "Orders", TopicConfig{Partitions: 2}})
 	way := map[TopicState][]command{
 		TopicActive:    {retireTopic{inc(1), 1, 1000, 61_000}, stepTopic{inc(1), 1, TopicRestoring, 0}, stepTopic{inc(1), 1, TopicActive, 0}},
 		TopicRetiring:  {retireTopic{inc(1), 1, 1000, 61_000}},
@@ -23,7 +23,7 @@ func retiredState(t *testing.T, s TopicState) memView {
 		TopicDeleting:  {retireTopic{inc(1), 1, 1000, 61_000}, topicDeleting{inc(1)}},
 		TopicDeleted:   {retireTopic{inc(1), 1, 1000, 61_000}, topicDeleting{inc(1)}, topicDeleted{inc(1)}},
 	}
-	v.do(t, way[s]...)
+	v.mustApply(t, way[s]...)
 	head, _ := newTx(v).topic(inc(1))
 	if s != TopicDeleted {
 		require.Equal(t, s, head.State)
@@ -35,7 +35,7 @@ func retiredState(t *testing.T, s TopicState) memView {
 // conflicting commands, the second is rejected or has no effect.
 //
 // Property: I11, X1, C6, I1
-func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
+func TestSoftDeletionTransitions(t *testing.T) {
 	var (
 		retire   = retireTopic{inc(1), 1, 1000, 61_000}
 		longer   = retireTopic{inc(1), 1, 2000, 100_000}
@@ -71,8 +71,8 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 		for i, c := range commands {
 			v := retiredState(t, state)
 			before, _ := newTx(v).topic(inc(1))
-			got, refusal := v.decided(t, c)
-			after, lives := newTx(v).topic(inc(1))
+			got, refusal := v.exec(t, c)
+			after, live := newTx(v).topic(inc(1))
 			if w := want[i]; state == TopicDeleting && c == next {
 				require.ErrorIs(t, refusal, ErrTopicDeleting, "%v, %T %+v", state, c, c)
 			} else if w.err != nil {
@@ -84,7 +84,7 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 				case w.state == 0:
 					require.Equal(t, before.State, after.State, "%v, %T %+v", state, c, c)
 				case w.state == TopicDeleted:
-					require.False(t, lives)
+					require.False(t, live)
 				default:
 					require.Equal(t, w.state, after.State, "%v, %T %+v", state, c, c)
 				}
@@ -102,7 +102,7 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 					require.Len(t, topic.Partitions, 2)
 				}
 			}
-			_, again := v.decided(t, c) // a duplicate has the same effect or none
+			_, again := v.exec(t, c) // a duplicate has the same effect or none
 			if refusal == nil {
 				require.NoError(t, again, "%v, %T %+v twice", state, c, c)
 			}
@@ -116,26 +116,26 @@ func TestTopicsAreRetiredAndBroughtBack(t *testing.T) {
 // They fence earlier undelete requests. An undelete or a recovery fences the closing.
 //
 // Property: I11, P9
-func TestATopicThatIsDeletedAgainIsClosedForTheFirst(t *testing.T) {
+func TestRepeatedDeletionKeepsFirstNumber(t *testing.T) {
 	v := retiredState(t, TopicRetiring)
 	for n := uint64(2); n < 5; n++ {
-		v.do(t, retireTopic{inc(1), n, 2000, 62_000})
-		require.ErrorIs(t, v.refuses(t, stepTopic{inc(1), n, TopicRetired, 0}), ErrStale, "none is closed for that")
-		require.ErrorIs(t, v.refuses(t, stepTopic{inc(1), n - 1, TopicRestoring, 0}), ErrStale)
+		v.mustApply(t, retireTopic{inc(1), n, 2000, 62_000})
+		require.ErrorIs(t, v.mustReject(t, stepTopic{inc(1), n, TopicRetired, 0}), ErrStale, "no partition is closed under that number")
+		require.ErrorIs(t, v.mustReject(t, stepTopic{inc(1), n - 1, TopicRestoring, 0}), ErrStale)
 	}
-	v.do(t, stepTopic{inc(1), 1, TopicRetired, 0})
+	v.mustApply(t, stepTopic{inc(1), 1, TopicRetired, 0})
 	head := func() topicHead { h, _ := newTx(v).topic(inc(1)); return h }
 	require.Equal(t, TopicRetired, head().State)
 	require.Equal(t, Deletion{4, 1, 1000, 62_000}, head().Deletion)
-	require.ErrorIs(t, v.refuses(t, stepTopic{inc(1), 1, TopicRestoring, 0}), ErrStale)
-	v.do(t, stepTopic{inc(1), 4, TopicRestoring, 0}, retireTopic{inc(1), 5, 3000, 63_000})
+	require.ErrorIs(t, v.mustReject(t, stepTopic{inc(1), 1, TopicRestoring, 0}), ErrStale)
+	v.mustApply(t, stepTopic{inc(1), 4, TopicRestoring, 0}, retireTopic{inc(1), 5, 3000, 63_000})
 	require.Equal(t, Deletion{5, 5, 3000, 63_000}, head().Deletion)
-	require.ErrorIs(t, v.refuses(t, stepTopic{inc(1), 1, TopicRetired, 0}), ErrStale)
-	v.do(t, stepTopic{inc(1), 5, TopicRestoring, 0}, stepTopic{inc(1), 5, TopicActive, 0})
+	require.ErrorIs(t, v.mustReject(t, stepTopic{inc(1), 1, TopicRetired, 0}), ErrStale)
+	v.mustApply(t, stepTopic{inc(1), 5, TopicRestoring, 0}, stepTopic{inc(1), 5, TopicActive, 0})
 	require.Equal(t, Deletion{Number: 5}, head().Deletion)
-	v.do(t, retireTopic{inc(1), 6, 4000, 64_000}, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, []ForcedGroup{{2, 14}, {3, 15}}, nil})
-	require.ErrorIs(t, v.refuses(t, stepTopic{inc(1), 6, TopicRetired, 0}), ErrStale)
-	v.do(t, stepTopic{inc(1), makeID(1, 1), TopicRetired, 0})
+	v.mustApply(t, retireTopic{inc(1), 6, 4000, 64_000}, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, []ForcedGroup{{2, 14}, {3, 15}}, nil})
+	require.ErrorIs(t, v.mustReject(t, stepTopic{inc(1), 6, TopicRetired, 0}), ErrStale)
+	v.mustApply(t, stepTopic{inc(1), makeID(1, 1), TopicRetired, 0})
 }
 
 // A retired topic keeps its name, ignoring case. The error gives the deadline and the remedies,
@@ -145,20 +145,20 @@ func TestATopicThatIsDeletedAgainIsClosedForTheFirst(t *testing.T) {
 func TestARetiredTopicKeepsItsName(t *testing.T) {
 	for _, name := range []string{"Orders", "orders"} {
 		for _, state := range []TopicState{TopicRetiring, TopicRetired} {
-			err := retiredState(t, state).refuses(t, createTopic{inc(2), name, TopicConfig{}})
+			err := retiredState(t, state).mustReject(t, createTopic{inc(2), name, TopicConfig{}})
 			var retired *TopicRetiredError
 			require.ErrorAs(t, err, &retired)
 			require.Equal(t, &TopicRetiredError{"Orders", inc(1), 1000, 61_000}, retired)
 			require.NotErrorIs(t, err, ErrTopicExists)
 			require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
 			require.Contains(t, err.Error(), `"Orders" was deleted at 1970-01-01T00:00:01Z and keeps its name until 1970-01-01T00:01:01Z`)
-			require.ErrorAs(t, retiredState(t, state).refuses(t, setRetention{inc(1), Retention{}}), &retired)
+			require.ErrorAs(t, retiredState(t, state).mustReject(t, setRetention{inc(1), Retention{}}), &retired)
 		}
-		require.ErrorIs(t, retiredState(t, TopicRestoring).refuses(t, createTopic{inc(2), name, TopicConfig{}}), ErrTopicExists)
-		require.ErrorIs(t, retiredState(t, TopicDeleting).refuses(t, createTopic{inc(2), name, TopicConfig{}}), ErrTopicDeleting)
-		retiredState(t, TopicDeleted).do(t, createTopic{inc(2), name, TopicConfig{}})
+		require.ErrorIs(t, retiredState(t, TopicRestoring).mustReject(t, createTopic{inc(2), name, TopicConfig{}}), ErrTopicExists)
+		require.ErrorIs(t, retiredState(t, TopicDeleting).mustReject(t, createTopic{inc(2), name, TopicConfig{}}), ErrTopicDeleting)
+		retiredState(t, TopicDeleted).mustApply(t, createTopic{inc(2), name, TopicConfig{}})
 	}
-	require.ErrorIs(t, retiredState(t, TopicRestoring).refuses(t, setRetention{inc(1), Retention{}}), ErrTopicRestoring)
+	require.ErrorIs(t, retiredState(t, TopicRestoring).mustReject(t, setRetention{inc(1), Retention{}}), ErrTopicRestoring)
 }
 
 // A retired topic counts towards load and the partition limit, and its replicas can move so
@@ -171,32 +171,32 @@ func TestARetiredTopicIsKept(t *testing.T) {
 		x := newTx(v)
 		require.Equal(t, load{2, 1}, x.load(1))
 		have := x.load(1).Leads + x.load(2).Leads + x.load(3).Leads
-		require.NoError(t, roomFor(x, x.members(), uint32(MaxClusterPartitions-have)))
-		require.Error(t, roomFor(x, x.members(), uint32(MaxClusterPartitions-have)+1), "it counts")
-		v.do(t, admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", NewestCommand, false, 0, 0}, 1000})
+		require.NoError(t, checkPartitionLimit(x, x.members(), uint32(MaxClusterPartitions-have)))
+		require.Error(t, checkPartitionLimit(x, x.members(), uint32(MaxClusterPartitions-have)+1), "it counts")
+		v.mustApply(t, admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", NewestCommand, false, 0, 0}, 1000})
 		p := newTx(v).partition(inc(1), 0)
-		moved := v.do(t, startMove{MoveRequest{inc(1), 0, 0, 4, p.Replicas[2].Replica}, 1}).(Partition)
-		v.do(t, finishMove{endMove{inc(1), 0, 1, moved.Target.Add.Replica}})
+		moved := v.mustApply(t, startMove{MoveRequest{inc(1), 0, 0, 4, p.Replicas[2].Replica}, 1}).(Partition)
+		v.mustApply(t, finishMove{endMove{inc(1), 0, 1, moved.Target.Add.Replica}})
 		_, on := newTx(v).partition(inc(1), 0).On(4)
 		require.True(t, on)
 	}
 
 	v := retiredState(t, TopicActive)
-	v.do(t, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, []ForcedGroup{{2, 14}, {3, 15}}, nil})
-	require.ErrorIs(t, v.refuses(t, retireTopic{inc(1), 2, 5000, 65_000}), ErrStale)
-	v.do(t, retireTopic{inc(1), makeID(1, 1), 5000, 65_000}, stepTopic{inc(1), makeID(1, 1), TopicRestoring, 0}, stepTopic{inc(1), makeID(1, 1), TopicActive, 0},
+	v.mustApply(t, recovery{1, [16]byte{1}, 3000, []RecoveredMember{{1, raftlog.Nonce{1}, 1<<48 + 1}}, []ForcedGroup{{2, 14}, {3, 15}}, nil})
+	require.ErrorIs(t, v.mustReject(t, retireTopic{inc(1), 2, 5000, 65_000}), ErrStale)
+	v.mustApply(t, retireTopic{inc(1), makeID(1, 1), 5000, 65_000}, stepTopic{inc(1), makeID(1, 1), TopicRestoring, 0}, stepTopic{inc(1), makeID(1, 1), TopicActive, 0},
 		retireTopic{inc(1), makeID(1, 2), 5000, 65_000})
 }
 
 // Property: C9, P9
-func TestAGraceHasBoundsAndAVersion(t *testing.T) {
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	v.do(t, createTopic{inc(1), "orders", TopicConfig{}})
+func TestGracePeriodLimitsAndVersion(t *testing.T) {
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	v.mustApply(t, createTopic{inc(1), "orders", TopicConfig{}})
 	for _, c := range []command{retireTopic{inc(1), 1, 1000, 61_000}, stepTopic{inc(1), 1, TopicRestoring, 0}} {
-		require.Equal(t, &ClusterVersionError{Needs: 3, Has: 2}, v.refuses(t, c))
+		require.Equal(t, &ClusterVersionError{Needs: 3, Has: 2}, v.mustReject(t, c))
 		require.Equal(t, uint64(3), c.kind().needs())
 		require.True(t, essential(encodeCommand(c)), "on a full disk, too")
-		require.True(t, mayRepeat(c))
+		require.True(t, idempotent(c))
 	}
 	most := Stamp(MaxDeleteGrace.Milliseconds())
 	for _, bad := range []retireTopic{
@@ -212,9 +212,9 @@ func TestAGraceHasBoundsAndAVersion(t *testing.T) {
 	for _, bad := range []stepTopic{{inc(1), 1, TopicDeleted, 0}, {inc(1), 1, TopicRetiring, 0}, {inc(1), 1, 99, 0}, {inc(1), 1, TopicActive, 1}} {
 		require.ErrorIs(t, bad.check(), raftlog.ErrRefused)
 	}
-	v.do(t, setVersion{3})
-	require.ErrorIs(t, v.refuses(t, stepTopic{inc(1), 0, TopicRestoring, 0}), ErrStale, "it was never deleted")
-	require.ErrorIs(t, v.refuses(t, stepTopic{inc(1), 0, TopicActive, 0}), ErrStale)
-	require.ErrorIs(t, v.refuses(t, stepTopic{inc(9), 1, TopicRestoring, 0}), ErrTopicNotFound)
-	require.ErrorIs(t, v.refuses(t, retireTopic{inc(9), 1, 1000, 61_000}), ErrTopicNotFound)
+	v.mustApply(t, setVersion{3})
+	require.ErrorIs(t, v.mustReject(t, stepTopic{inc(1), 0, TopicRestoring, 0}), ErrStale, "it was never deleted")
+	require.ErrorIs(t, v.mustReject(t, stepTopic{inc(1), 0, TopicActive, 0}), ErrStale)
+	require.ErrorIs(t, v.mustReject(t, stepTopic{inc(9), 1, TopicRestoring, 0}), ErrTopicNotFound)
+	require.ErrorIs(t, v.mustReject(t, retireTopic{inc(9), 1, 1000, 61_000}), ErrTopicNotFound)
 }

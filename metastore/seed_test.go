@@ -11,26 +11,26 @@ import (
 
 // Property: J19
 func TestAClusterIsSeededOnce(t *testing.T) {
-	v := seeded(t, testGenesis(3)).atTwo(t)
-	v.do(t, createTopic{inc(1), "Orders", TopicConfig{Partitions: 2}}, setSetting{"region", "north"})
+	v := seeded(t, testGenesis(3)).atVersion2(t)
+	v.mustApply(t, createTopic{inc(1), "Orders", TopicConfig{Partitions: 2}}, setSetting{"region", "north"})
 	first := seed{
 		[]setSetting{{"color", "red"}, {"region", "south"}},
 		[]createTopic{{inc(5), "orders", TopicConfig{}}, {inc(6), "mails", TopicConfig{Partitions: 4, MaxRecordBytes: 1 << 10}}},
 	}
-	require.Equal(t, true, v.do(t, first))
+	require.Equal(t, true, v.mustApply(t, first))
 	require.Equal(t, "red", string(v["scolor"]))
-	require.Equal(t, "north", string(v["sregion"]), "what somebody made before stays")
+	require.Equal(t, "north", string(v["sregion"]), "existing values are kept")
 	i, _ := newTx(v).named("orders")
 	require.Equal(t, inc(1), i)
 	c, err := loadCatalog(v)
 	require.NoError(t, err)
 	require.Len(t, c.topics[inc(6)].Partitions, 4)
 
-	v.do(t, topicDeleting{inc(6)}, topicDeleted{inc(6)}, setSetting{"color", ""})
+	v.mustApply(t, topicDeleting{inc(6)}, topicDeleted{inc(6)}, setSetting{"color", ""})
 	before, err := stateHash(v)
 	require.NoError(t, err)
-	require.Equal(t, false, v.do(t, first), "a retry")
-	require.Equal(t, false, v.do(t, seed{[]setSetting{{"color", "blue"}}, nil}), "another host")
+	require.Equal(t, false, v.mustApply(t, first), "a retry")
+	require.Equal(t, false, v.mustApply(t, seed{[]setSetting{{"color", "blue"}}, nil}), "another host")
 	after, err := stateHash(v)
 	require.NoError(t, err)
 	require.Equal(t, before, after)
@@ -54,9 +54,9 @@ func TestASeedIsAllOrNothing(t *testing.T) {
 			return all
 		}()},
 	} {
-		v := seeded(t, testGenesis(3)).atTwo(t)
-		err := v.refuses(t, c)
+		v := seeded(t, testGenesis(3)).atVersion2(t)
+		err := v.mustReject(t, c)
 		require.ErrorIs(t, err, raftlog.ErrRefused, name)
-		require.Equal(t, true, v.do(t, seed{nil, []createTopic{topic}}), "%s: it can be made good", name)
+		require.Equal(t, true, v.mustApply(t, seed{nil, []createTopic{topic}}), "%s: it is recoverable", name)
 	}
 }

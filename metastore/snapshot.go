@@ -15,11 +15,11 @@ import (
 
 // Chunk kinds of a snapshot, and of the request and response that precede it on a stream.
 const (
-	chunkHeader  byte = 1
-	chunkPairs   byte = 2
-	chunkEnd     byte = 3
-	chunkRequest byte = 4
-	chunkAnswer  byte = 5
+	chunkHeader   byte = 1
+	chunkPairs    byte = 2
+	chunkEnd      byte = 3
+	chunkRequest  byte = 4
+	chunkResponse byte = 5
 )
 
 const (
@@ -31,24 +31,24 @@ const (
 var errSnapshotOld = raftlog.Refused(errors.New("metastore: the snapshot is not ahead of the state"))
 
 // errStopScan ends a scan early.
-var errEnough = errors.New("metastore: stop scan")
+var errStopScan = errors.New("metastore: stop scan")
 
 // source is the state at one applied index, pinned by a Pebble snapshot. While it is open, the
 // database retains overwritten data.
 type source struct {
-	db     *database
-	held   *pebble.Snapshot
-	of     uint32
-	format format
-	at     applied
+	db         *database
+	held       *pebble.Snapshot
+	generation uint32
+	format     format
+	at         applied
 }
 
 // source pins the current state. It may run concurrently with Apply, and excludes later
 // changes.
-func (m *machine) source() (*source, error) { return query(m.db, m.sourceHere) }
+func (m *machine) source() (*source, error) { return query(m.db, m.sourceInRun) }
 
 // sourceInRun is like source for a caller that is inside database.run.
-func (m *machine) sourceHere() (*source, error) {
+func (m *machine) sourceInRun() (*source, error) {
 	var s *source
 	for s == nil {
 		// An old state is deleted only after the generation changes. If the generation is
@@ -56,12 +56,12 @@ func (m *machine) sourceHere() (*source, error) {
 		g := m.db.generation()
 		held := m.db.pebble.NewSnapshot()
 		if m.db.generation() == g {
-			s = &source{db: m.db, held: held, of: g}
+			s = &source{db: m.db, held: held, generation: g}
 		} else if err := held.Close(); err != nil {
 			return nil, err
 		}
 	}
-	t := newTx(stateView{s.held, s.of})
+	t := newTx(stateView{s.held, s.generation})
 	var ok bool
 	s.at, ok = t.applied()
 	if !ok && t.err == nil {
@@ -88,11 +88,11 @@ type chunk struct {
 func (s *source) next(behind []byte) (*chunk, error) {
 	c := &chunk{last: bytes.Clone(behind)}
 	return query(s.db, func() (*chunk, error) {
-		first := stateKey(s.of, c.last)
+		first := stateKey(s.generation, c.last)
 		if c.last != nil {
 			first = append(first, 0)
 		}
-		err := scanRange(s.held, first, after(stateKey(s.of, nil)), func(key, value []byte) error {
+		err := scanRange(s.held, first, prefixEnd(stateKey(s.generation, nil)), func(key, value []byte) error {
 			if inHeader(key) {
 				return nil
 			}
@@ -100,11 +100,11 @@ func (s *source) next(behind []byte) (*chunk, error) {
 			c.pairs++
 			c.last = append(c.last[:0], key...)
 			if len(c.body) >= chunkTarget {
-				return errEnough
+				return errStopScan
 			}
 			return nil
 		})
-		if err == errEnough {
+		if err == errStopScan {
 			err = nil
 		}
 		return c, err
@@ -175,7 +175,7 @@ type chunkReader struct {
 func (c *chunkReader) read() (kind byte, body []byte, err error) {
 	var head [8]byte
 	if _, err := io.ReadFull(c.r, head[:]); err != nil {
-		return 0, nil, cut(err)
+		return 0, nil, interrupted(err)
 	}
 	length := binary.BigEndian.Uint32(head[:])
 	if length == 0 || length > maxChunk {
@@ -184,7 +184,7 @@ func (c *chunkReader) read() (kind byte, body []byte, err error) {
 	// Grow the buffer as data arrives instead of trusting length.
 	var b bytes.Buffer
 	if _, err := io.CopyN(&b, c.r, int64(length)); err != nil {
-		return 0, nil, cut(err)
+		return 0, nil, interrupted(err)
 	}
 	kind, body = b.Bytes()[0], b.Bytes()[1:]
 	if chunkSum(c.n, kind, body) != binary.BigEndian.Uint32(head[4:]) {
@@ -195,13 +195,13 @@ func (c *chunkReader) read() (kind byte, body []byte, err error) {
 }
 
 // errInterrupted means that a snapshot transfer ended early and can be resumed.
-var errCut = errors.New("metastore: snapshot transfer interrupted")
+var errInterrupted = errors.New("metastore: snapshot transfer interrupted")
 
-func cut(err error) error {
+func interrupted(err error) error {
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
 	}
-	return fmt.Errorf("%w: %w", errCut, err)
+	return fmt.Errorf("%w: %w", errInterrupted, err)
 }
 
 // readState reads and verifies a snapshot, and calls put for each pair in ascending order. If
@@ -220,7 +220,7 @@ func readState(in *chunkReader, header func(format, applied) (last []byte, err e
 		return &NewerStateError{"snapshot version", v, snapshotVersion}
 	}
 	f := d.format()
-	if err := f.know(NewestCommand); d.Err() == nil && err != nil {
+	if err := f.check(NewestCommand); d.Err() == nil && err != nil {
 		return err // a newer layout may encode the rest differently
 	}
 	at := d.applied()

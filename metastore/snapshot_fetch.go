@@ -17,9 +17,9 @@ import (
 
 // snapshotIdleTimeout is how long a snapshot stream may be idle before it is abandoned and
 // requested again, so that a dead sender cannot block the replica.
-const silentSource = 10 * time.Second
+const snapshotIdleTimeout = 10 * time.Second
 
-var errSilent = errors.New("metastore: snapshot stream timed out")
+var errSnapshotIdle = errors.New("metastore: snapshot stream timed out")
 
 // noteBehind wakes fetchSnapshots because leader has trimmed entries that this replica needs.
 // Raft calls it about once a second while that lasts, which also retries failed transfers. It
@@ -43,31 +43,31 @@ func (s *Store) noteBehind(leader raftlog.NodeID) {
 const maxSnapshotPause = 8 * time.Second
 
 // fetchSnapshots fetches and installs snapshots on request, until the store is closed.
-func (s *Store) bringSnapshots() {
+func (s *Store) fetchSnapshots() {
 	var st *staging // partial snapshot from an interrupted transfer
 	var pause time.Duration
 	for {
 		select {
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 			return
 		case leader := <-s.behind:
 			if s.Failed() != nil {
 				continue
 			}
 			var wasted bool
-			if st, wasted = s.bring(leader, st); !wasted {
+			if st, wasted = s.catchUp(leader, st); !wasted {
 				pause = 0
 				continue
 			}
 			pause = backoff.Next(pause, time.Second, maxSnapshotPause)
-			_ = clock.Sleep(s.life, s.config.Clock, pause, nil) // the loop checks s.lifetime
+			_ = clock.Sleep(s.lifetime, s.config.Clock, pause, nil) // the loop checks s.lifetime
 		}
 	}
 }
 
 // catchUp fetches and installs one snapshot. If the transfer is interrupted, it returns the
 // partial snapshot for the next attempt. wasted reports whether it discarded received data.
-func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted bool) {
+func (s *Store) catchUp(leader raftlog.NodeID, st *staging) (rest *staging, wasted bool) {
 	log := s.config.Logger.With(zap.Stringer("from", leader))
 	log.Info("metadata is too far behind; requesting a snapshot")
 	st, term, err := s.fetch(leader, st)
@@ -82,11 +82,11 @@ func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted
 			return nil, false
 		}
 	}
-	if s.life.Err() != nil {
+	if s.lifetime.Err() != nil {
 		return nil, false
 	}
 	log.Warn("metadata snapshot failed; will retry", zap.Error(err))
-	if st != nil && errors.Is(err, errCut) {
+	if st != nil && errors.Is(err, errInterrupted) {
 		return st, false
 	}
 	if st != nil {
@@ -98,18 +98,18 @@ func (s *Store) bring(leader raftlog.NodeID, st *staging) (rest *staging, wasted
 // fetch receives a snapshot, resuming st if possible. It returns what it has received and the
 // sender's term.
 func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlog.Term, err error) {
-	ctx, cancel := context.WithCancelCause(s.life)
+	ctx, cancel := context.WithCancelCause(s.lifetime)
 	defer cancel(nil)
 	stream, err := s.config.Streamer.OpenStream(ctx, from, MethodSnapshot)
 	if err != nil {
-		return st, 0, cut(err)
+		return st, 0, interrupted(err)
 	}
 	defer stream.Close()
 	defer context.AfterFunc(ctx, func() { _ = stream.Close() })()
-	dog := newWatchdog(s.config.Clock, silentSource, func() { cancel(errSilent) })
+	dog := newWatchdog(s.config.Clock, snapshotIdleTimeout, func() { cancel(errSnapshotIdle) })
 	defer dog.stop()
 	defer func() {
-		if cause := context.Cause(ctx); cause != nil && errors.Is(err, errCut) {
+		if cause := context.Cause(ctx); cause != nil && errors.Is(err, errInterrupted) {
 			err = fmt.Errorf("%w (%w)", err, cause)
 		}
 	}()
@@ -121,36 +121,36 @@ func (s *Store) fetch(from raftlog.NodeID, st *staging) (_ *staging, term raftlo
 	out := chunkWriter{w: stream}
 	out.write(chunkRequest, request.encode())
 	if err := errors.Join(out.err, stream.CloseWrite()); err != nil {
-		return st, 0, cut(err)
+		return st, 0, interrupted(err)
 	}
-	in := &chunkReader{r: kicked{stream, dog}}
-	answer, err := readStart(in, chunkAnswer, decodeSnapshotAnswer)
+	in := &chunkReader{r: watchedReader{stream, dog}}
+	response, err := readStart(in, chunkResponse, decodeSnapshotResponse)
 	if err != nil {
 		return st, 0, err
 	}
 	switch {
-	case answer.kind == answerRefused:
-		return st, 0, answer.refused()
-	case answer.isRest() && request.index == 0:
+	case response.kind == responseRefused:
+		return st, 0, response.refused()
+	case response.resumed() && request.index == 0:
 		return st, 0, fmt.Errorf("%w: sender resumed a snapshot that was not requested", errMalformed)
-	case answer.isRest() && !answer.goesOn(st.hash):
+	case response.resumed() && !response.matchesHash(st.hash):
 		return st, 0, fmt.Errorf("%w: resumed snapshot has a different hash", errMalformed)
-	case !answer.isRest():
+	case !response.resumed():
 		if st, err = s.machine.stage(); err != nil {
 			return nil, 0, err
 		}
-		st.hash = answer.hash
+		st.hash = response.hash
 	}
-	return st, answer.term, st.receive(in)
+	return st, response.term, st.receive(in)
 }
 
 // watchedReader resets a watchdog after every read.
-type kicked struct {
+type watchedReader struct {
 	io.Reader
 	dog *watchdog
 }
 
-func (k kicked) Read(b []byte) (int, error) {
+func (k watchedReader) Read(b []byte) (int, error) {
 	n, err := k.Reader.Read(b)
 	k.dog.kick()
 	return n, err
@@ -161,10 +161,10 @@ func (k kicked) Read(b []byte) (int, error) {
 func (s *Store) install(st *staging, term raftlog.Term) error {
 	c, err := st.check()
 	if err == nil {
-		err = st.of(s.config.Genesis)
+		err = st.checkCluster(s.config.Genesis)
 	}
 	if err == nil {
-		err = st.agreed(c, s.agreesOnStates())
+		err = st.checkHash(c, s.agreesOnStates())
 	}
 	var id [8]byte
 	if err == nil {
@@ -178,13 +178,13 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 		return err
 	}
 	begin := raftlog.Begin{Reset: reset, Index: st.at.Index, Term: st.at.Term, Conf: st.at.Conf}
-	err = s.config.Host.ResetGroup(s.life, s.config.Replica, begin, term)
+	err = s.config.Host.ResetGroup(s.lifetime, s.config.Replica, begin, term)
 	switch {
 	case err == nil:
 		if err := st.use(c); err != nil {
 			return err // the database failed or was closed; the next Open finishes the switch
 		}
-		s.hashes.restarts(st.at, st.hash)
+		s.hashes.reset(st.at, st.hash)
 	case raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown:
 		// The node is stopping or its journal failed. Keep the mark: the next Open finds out
 		// whether the reset is durable.
@@ -202,11 +202,11 @@ func (s *Store) install(st *staging, term raftlog.Term) error {
 var errUnagreed = raftlog.Retry(errors.New("metastore: the snapshot has no hash agreed by a majority of the voters"))
 
 // errHashMismatch rejects a snapshot that does not match its hash.
-var errOtherHash = raftlog.Retry(errors.New("metastore: the snapshot does not have the hash that a majority of the voters agreed on"))
+var errHashMismatch = raftlog.Retry(errors.New("metastore: the snapshot does not have the hash that a majority of the voters agreed on"))
 
 // checkHash verifies the received state against the agreed hash. The hash may be missing only
 // if neither the received state c nor the local state (own) requires one.
-func (st *staging) agreed(c *catalog, own bool) error {
+func (st *staging) checkHash(c *catalog, own bool) error {
 	if st.hash == nil {
 		if own || c.agreesOnStates() {
 			return errUnagreed
@@ -215,7 +215,7 @@ func (st *staging) agreed(c *catalog, own bool) error {
 	}
 	sum, err := digestOf(st.m.db, st.m.db.pebble, st.generation, func(int) error { return nil })
 	if err == nil && sum != *st.hash {
-		err = errOtherHash
+		err = errHashMismatch
 	}
 	return err
 }

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	holdSource  = 60 * time.Second // how long an unused source is kept for resuming
-	stallSource = 60 * time.Second // timeout of one write to a stream
+	sourceTTL   = 60 * time.Second // how long an unused source is kept for resuming
+	sendTimeout = 60 * time.Second // timeout of one write to a stream
 	// maxSources limits the pinned states: four for transfers, the hash candidates, and the
 	// latest agreed state.
 	maxSources = 4 + maxCandidates + 1
@@ -49,7 +49,7 @@ type heldSource struct {
 }
 
 // servable reports whether h may be sent to other nodes.
-func (h *heldSource) isGiven() bool { return h.plain || h.hash != nil }
+func (h *heldSource) servable() bool { return h.plain || h.hash != nil }
 
 func newSources(s *Store) *sources {
 	return &sources{store: s, clock: s.config.Clock, rate: s.config.SnapshotRate}
@@ -71,9 +71,9 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 	defer s.serving.Done()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(s.store.life, cancel)()
+	defer context.AfterFunc(s.store.lifetime, cancel)()
 	defer context.AfterFunc(ctx, func() { _ = stream.Close() })()
-	dog := newWatchdog(s.clock, stallSource, cancel)
+	dog := newWatchdog(s.clock, sendTimeout, cancel)
 	defer dog.stop()
 
 	request, err := readStart(&chunkReader{r: stream}, chunkRequest, decodeSnapshotRequest)
@@ -81,9 +81,9 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 		return raftlog.Refused(fmt.Errorf("metastore: stream from %v: %w", from, err))
 	}
 	out := chunkWriter{w: stream}
-	h, rest, err := s.take(ctx, request)
+	h, rest, err := s.acquire(ctx, request)
 	if err != nil {
-		out.write(chunkAnswer, snapshotAnswer{kind: answerRefused, reason: err.Error()}.encode())
+		out.write(chunkResponse, snapshotResponse{kind: responseRefused, reason: err.Error()}.encode())
 		return out.err
 	}
 	defer s.release(h)
@@ -91,13 +91,13 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 	if err != nil {
 		return raftlog.Retry(err)
 	}
-	answer, behind := s.answer(h, rest), []byte(nil)
-	if answer.term = state.Hard.Term; rest {
+	response, behind := s.response(h, rest), []byte(nil)
+	if response.term = state.Hard.Term; rest {
 		behind = request.behind
 	}
 	log := s.store.config.Logger.With(zap.Stringer("to", from), zap.Uint64("index", uint64(h.at.Index)))
-	log.Info("sending metadata snapshot", zap.Bool("resumed", rest), zap.Bool("agreed", answer.hash != nil))
-	out.write(chunkAnswer, answer.encode())
+	log.Info("sending metadata snapshot", zap.Bool("resumed", rest), zap.Bool("agreed", response.hash != nil))
+	out.write(chunkResponse, response.encode())
 	err = h.write(&out, behind, func(bytes int) error {
 		err := s.pace(ctx, bytes)
 		dog.kick()
@@ -120,29 +120,29 @@ func (s *sources) enter() error {
 	return nil
 }
 
-func (s *sources) answer(h *heldSource, rest bool) snapshotAnswer {
+func (s *sources) response(h *heldSource, rest bool) snapshotResponse {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := snapshotAnswer{kind: answerWhole, hash: h.hash}
+	a := snapshotResponse{kind: responseWhole, hash: h.hash}
 	switch {
 	case rest && h.hash != nil:
-		a.kind = answerAgreedRest
+		a.kind = responseAgreedResumed
 	case rest:
-		a.kind = answerRest
+		a.kind = responseResumed
 	case h.hash != nil:
-		a.kind = answerAgreed
+		a.kind = responseAgreed
 	}
 	return a
 }
 
 // acquire returns a source for r: the one of the interrupted transfer if it is still pinned, or
 // else a new one.
-func (s *sources) take(ctx context.Context, r snapshotRequest) (h *heldSource, rest bool, err error) {
+func (s *sources) acquire(ctx context.Context, r snapshotRequest) (h *heldSource, rest bool, err error) {
 	if h := s.find(r); h != nil {
 		return h, true, nil
 	}
 	if s.store.agreesOnStates() {
-		h, err := s.store.hashes.give(ctx, r)
+		h, err := s.store.hashes.acquire(ctx, r)
 		return h, false, err
 	}
 	facts := serveFacts{Failed: s.store.Failed(), At: s.store.machine.applied(), Replica: r.replica, Above: r.above}
@@ -166,7 +166,7 @@ func (s *sources) find(r snapshotRequest) *heldSource {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, h := range s.mu.held {
-		if r.index != 0 && h.at.Index == r.index && h.at.Term == r.term && h.isGiven() {
+		if r.index != 0 && h.at.Index == r.index && h.at.Term == r.term && h.servable() {
 			h.useLocked()
 			return h
 		}
@@ -205,7 +205,7 @@ func (s *sources) hold(src *source) (*heldSource, error) {
 		if i < 0 {
 			return nil, errors.Join(errors.New("too many snapshots are in use"), src.close())
 		}
-		s.letGoLocked(s.mu.held[i])
+		s.evictLocked(s.mu.held[i])
 	}
 	s.mu.held = append(s.mu.held, h)
 	return h, nil
@@ -224,7 +224,7 @@ func (s *sources) release(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if h.users--; h.users == 0 && !s.mu.closed {
-		h.drop = s.clock.AfterFunc(holdSource, func() { s.letGo(h) })
+		h.drop = s.clock.AfterFunc(sourceTTL, func() { s.evict(h) })
 	}
 }
 
@@ -233,21 +233,21 @@ func (s *sources) forget(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if h.users--; h.users == 0 {
-		s.letGoLocked(h)
+		s.evictLocked(h)
 	}
 }
 
 // evict closes h unless it is in use again.
-func (s *sources) letGo(h *heldSource) {
+func (s *sources) evict(h *heldSource) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if h.users == 0 {
-		s.letGoLocked(h)
+		s.evictLocked(h)
 	}
 }
 
 // evictLocked closes h under the lock, so that the database cannot be closed before h is.
-func (s *sources) letGoLocked(h *heldSource) {
+func (s *sources) evictLocked(h *heldSource) {
 	i := slices.Index(s.mu.held, h)
 	if i < 0 {
 		return
@@ -287,7 +287,7 @@ func (s *sources) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for len(s.mu.held) > 0 {
-		s.letGoLocked(s.mu.held[0])
+		s.evictLocked(s.mu.held[0])
 	}
 }
 

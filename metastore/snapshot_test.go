@@ -97,14 +97,14 @@ func TestASnapshotOfManyChunksRestores(t *testing.T) {
 	require.NoError(t, m.restore(bytes.NewReader(snapshot)))
 	require.Equal(t, want[2], m.hash(t))
 	m.requireCatalog(t)
-	require.Greater(t, m.mu.changes, before, "who watches is told")
+	require.Greater(t, m.mu.changes, before, "watchers are woken")
 	require.Greater(t, m.mu.departures, departures, "there may have been one that it never saw")
 	<-next
 	require.NoError(t, m.db.close())
 }
 
 // Property: R24
-func TestALateBrokenOrCutSnapshotChangesNothing(t *testing.T) {
+func TestBadSnapshotChangesNothing(t *testing.T) {
 	g := testGenesis(3)
 	log := script(6, 3, 60)
 	want := history(t, log, g)
@@ -141,10 +141,10 @@ func TestALateBrokenOrCutSnapshotChangesNothing(t *testing.T) {
 	require.NoError(t, m.db.close())
 }
 
-func TestASnapshotThatContradictsItselfIsRefused(t *testing.T) {
+func TestInconsistentSnapshotIsRejected(t *testing.T) {
 	g := testGenesis(1)
 	v := seeded(t, g)
-	_, err := v.decided(t, createTopic{inc(1), "orders", TopicConfig{}})
+	_, err := v.exec(t, createTopic{inc(1), "orders", TopicConfig{}})
 	require.NoError(t, err)
 	v[string(keyNode(tableLoad, 1))] = load{5, 5}.encode()
 	var b bytes.Buffer

@@ -10,16 +10,16 @@ import (
 
 func TestSettleStagedTopics(t *testing.T) {
 	settle := func(publish bool, topics ...raftlog.Incarnation) command { return settleTopics{publish, topics} }
-	v := stateOfFour(t, 1)
+	v := stateV4(t, 1)
 	a := stageTopic{createTopic{inc(1), "a", TopicConfig{}}}
-	v.do(t, a, stageTopic{createTopic{inc(2), "b", TopicConfig{}}}, addPartitions{inc(1), 2})
-	require.ErrorContains(t, v.refuses(t, createTopic{inc(3), "A", TopicConfig{}}), "unfinished restore")
+	v.mustApply(t, a, stageTopic{createTopic{inc(2), "b", TopicConfig{}}}, addPartitions{inc(1), 2})
+	require.ErrorContains(t, v.mustReject(t, createTopic{inc(3), "A", TopicConfig{}}), "unfinished restore")
 
-	v.do(t, settle(false, inc(2)))
-	require.ErrorIs(t, v.refuses(t, settle(true, inc(1), inc(2))), ErrTopicNotFound)
+	v.mustApply(t, settle(false, inc(2)))
+	require.ErrorIs(t, v.mustReject(t, settle(true, inc(1), inc(2))), ErrTopicNotFound)
 	require.True(t, v.wholeTopic(inc(1)).IsSystem(), "publishing is all or nothing")
 
-	v.do(t, settle(true, inc(1)), a, settle(false, inc(1)), settle(true, inc(1)))
+	v.mustApply(t, settle(true, inc(1)), a, settle(false, inc(1)), settle(true, inc(1)))
 	require.False(t, v.wholeTopic(inc(1)).IsSystem(), "late commands change nothing")
 	require.Equal(t, TopicActive, v.wholeTopic(inc(1)).State)
 }

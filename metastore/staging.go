@@ -101,7 +101,7 @@ func (st *staging) check() (*catalog, error) {
 			err = checkInvariants(v)
 		}
 		if err == nil && at.Index != index {
-			err = damaged("snapshot header has index %d, but its state has index %d", index, at.Index)
+			err = corrupt("snapshot header has index %d, but its state has index %d", index, at.Index)
 		}
 		return loaded, err
 	})
@@ -139,13 +139,13 @@ func (st *staging) use(c *catalog) error {
 
 // checkCluster rejects a state from another cluster or recovery epoch, which a corrupt or
 // misdirected node could send.
-func (st *staging) of(g Genesis) error {
+func (st *staging) checkCluster(g Genesis) error {
 	generation := st.generation
 	return st.m.db.run(func() error {
 		t := newTx(stateView{st.m.db.pebble, generation})
 		c := t.cluster()
 		if t.err == nil && (c.ID != g.ClusterID || c.Epoch != g.epoch()) {
-			t.err = raftlog.Refused(damaged("snapshot belongs to cluster %v epoch %d", c.ID, c.Epoch))
+			t.err = raftlog.Refused(corrupt("snapshot belongs to cluster %v epoch %d", c.ID, c.Epoch))
 		}
 		return t.err
 	})

@@ -140,7 +140,7 @@ const (
 // stops if pace returns an error.
 func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes int) error) (digest, error) {
 	d := newDigester()
-	first, end := stateKey(generation, nil), after(stateKey(generation, nil))
+	first, end := stateKey(generation, nil), prefixEnd(stateKey(generation, nil))
 	for {
 		var size int
 		var last []byte
@@ -151,13 +151,13 @@ func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes 
 					return nil
 				}
 				last = slices.Clone(key)
-				return errEnough
+				return errStopScan
 			})
 		})
 		if err == nil {
 			return d.sum(), nil
 		}
-		if err != errEnough {
+		if err != errStopScan {
 			return digest{}, err
 		}
 		if err := pace(size); err != nil {
@@ -168,7 +168,7 @@ func digestOf(db *database, r pebble.Reader, generation uint32, pace func(bytes 
 }
 
 // hashedState is the state pinned for a hashState command.
-type stateAt struct {
+type hashedState struct {
 	at       applied
 	nonce    [16]byte
 	received bool // received as a snapshot; matches any nonce
@@ -184,7 +184,7 @@ type stateAt struct {
 	agreedAt time.Time
 }
 
-func (c *stateAt) is(index raftlog.Index, nonce [16]byte) bool {
+func (c *hashedState) is(index raftlog.Index, nonce [16]byte) bool {
 	return c.at.Index == index && (c.received || c.nonce == nonce)
 }
 
@@ -199,12 +199,12 @@ type hashes struct {
 
 	mu struct {
 		sync.Mutex
-		candidates []*stateAt    // oldest first, at most maxCandidates
-		agreed     *stateAt      // nil if there was none since Open
-		changed    notify.Signal // broadcast on every change
-		asked      time.Time     // when the last hashState was applied or round began
-		idle       time.Time     // no on-demand round starts before this time
-		trims      int           // log trims held back by the current agreed state
+		candidates []*hashedState // oldest first, at most maxCandidates
+		agreed     *hashedState   // nil if there was none since Open
+		changed    notify.Signal  // broadcast on every change
+		asked      time.Time      // when the last hashState was applied or round began
+		idle       time.Time      // no on-demand round starts before this time
+		trims      int            // log trims held back by the current agreed state
 		stats      StateHashStats
 	}
 }
@@ -227,7 +227,7 @@ func (h *hashes) changedLocked() {
 // begin pins the state after a hashState command. The apply goroutine calls it inside
 // database.run.
 func (h *hashes) begin(nonce [16]byte) {
-	src, err := h.store.machine.sourceHere()
+	src, err := h.store.machine.sourceInRun()
 	var held *heldSource
 	if err == nil {
 		held, err = h.store.sources.hold(src)
@@ -236,12 +236,12 @@ func (h *hashes) begin(nonce [16]byte) {
 		h.store.config.Logger.Warn("cannot pin the metadata for hashing", zap.Error(err))
 		return
 	}
-	h.add(&stateAt{at: src.at, nonce: nonce, held: held, done: make(chan struct{})})
+	h.add(&hashedState{at: src.at, nonce: nonce, held: held, done: make(chan struct{})})
 }
 
-func (h *hashes) add(c *stateAt) {
+func (h *hashes) add(c *hashedState) {
 	h.mu.Lock()
-	var drop []*stateAt
+	var drop []*hashedState
 	for len(h.mu.candidates) >= maxCandidates {
 		drop = append(drop, h.dropLocked(0)...)
 	}
@@ -254,16 +254,16 @@ func (h *hashes) add(c *stateAt) {
 }
 
 // dropLocked removes candidate i, and returns it if the caller must release its source.
-func (h *hashes) dropLocked(i int) []*stateAt {
+func (h *hashes) dropLocked(i int) []*hashedState {
 	c := h.mu.candidates[i]
 	h.mu.candidates = slices.Delete(h.mu.candidates, i, i+1)
 	if c.gone = true; c.hashing {
 		return nil // the hashing goroutine releases it
 	}
-	return []*stateAt{c}
+	return []*hashedState{c}
 }
 
-func (h *hashes) release(all []*stateAt) {
+func (h *hashes) release(all []*hashedState) {
 	for _, c := range all {
 		h.store.sources.forget(c.held)
 	}
@@ -275,18 +275,18 @@ func (h *hashes) run() {
 		c := h.next()
 		if c == nil {
 			select {
-			case <-h.store.life.Done():
+			case <-h.store.lifetime.Done():
 				return
 			case <-h.work:
 			}
 			continue
 		}
-		sum, err := digestOf(c.held.db, c.held.held, c.held.of, func(bytes int) error { return h.pace(c, bytes) })
+		sum, err := digestOf(c.held.db, c.held.held, c.held.generation, func(bytes int) error { return h.pace(c, bytes) })
 		h.hashed(c, sum, err)
 	}
 }
 
-func (h *hashes) next() *stateAt {
+func (h *hashes) next() *hashedState {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range h.mu.candidates {
@@ -298,24 +298,24 @@ func (h *hashes) next() *stateAt {
 	return nil
 }
 
-var errGone = errors.New("metastore: state hash is no longer needed")
+var errHashAbandoned = errors.New("metastore: state hash is no longer needed")
 
 // pace throttles hashing so that it does not monopolize a core or the disk.
-func (h *hashes) pace(c *stateAt, bytes int) error {
+func (h *hashes) pace(c *hashedState, bytes int) error {
 	h.mu.Lock()
 	gone := c.gone
 	h.mu.Unlock()
 	if gone {
-		return errGone
+		return errHashAbandoned
 	}
-	if clock.Sleep(h.store.life, h.store.config.Clock, time.Duration(bytes)*time.Second/hashRate, nil) != nil {
+	if clock.Sleep(h.store.lifetime, h.store.config.Clock, time.Duration(bytes)*time.Second/hashRate, nil) != nil {
 		return ErrClosed
 	}
 	return nil
 }
 
 // hashed records the result of hashing c, and compares it if the agreement has already arrived.
-func (h *hashes) hashed(c *stateAt, sum digest, err error) {
+func (h *hashes) hashed(c *hashedState, sum digest, err error) {
 	h.mu.Lock()
 	c.sum, c.err, c.hashing = sum, err, false
 	close(c.done)
@@ -324,7 +324,7 @@ func (h *hashes) hashed(c *stateAt, sum digest, err error) {
 	h.mu.Unlock()
 	switch {
 	case gone:
-		h.release([]*stateAt{c})
+		h.release([]*hashedState{c})
 	case a != nil:
 		if err := h.settle(c, a); err != nil {
 			h.store.machine.stop(err)
@@ -337,13 +337,13 @@ func (h *hashes) hashed(c *stateAt, sum digest, err error) {
 // replica has diverged and must apply nothing more.
 func (h *hashes) agree(a *stateAgreed) error {
 	h.mu.Lock()
-	i := slices.IndexFunc(h.mu.candidates, func(c *stateAt) bool { return c.is(a.Index, a.Nonce) })
+	i := slices.IndexFunc(h.mu.candidates, func(c *hashedState) bool { return c.is(a.Index, a.Nonce) })
 	if i < 0 {
 		h.mu.Unlock()
 		return nil // hashState was applied before a restart, covered by a snapshot, or not hashed
 	}
 	c := h.mu.candidates[i]
-	var drop []*stateAt
+	var drop []*hashedState
 	for range i {
 		drop = append(drop, h.dropLocked(0)...)
 	}
@@ -397,7 +397,7 @@ func isMajority(voters, outgoing []raftlog.ReplicaID, in func(raftlog.ReplicaID)
 }
 
 // settle compares the local hash with the agreed one.
-func (h *hashes) settle(c *stateAt, a *stateAgreed) error {
+func (h *hashes) settle(c *hashedState, a *stateAgreed) error {
 	same := c.err == nil && c.sum == a.Hash
 	if same {
 		h.store.sources.agreed(c.held, c.sum)
@@ -437,9 +437,9 @@ func (h *hashes) settle(c *stateAt, a *stateAgreed) error {
 
 // reset drops all states after a snapshot is installed, and makes the snapshot a candidate
 // until its agreement is applied. No entries may be applied concurrently.
-func (h *hashes) restarts(at applied, sum *digest) {
+func (h *hashes) reset(at applied, sum *digest) {
 	h.mu.Lock()
-	var drop []*stateAt
+	var drop []*hashedState
 	for len(h.mu.candidates) > 0 {
 		drop = append(drop, h.dropLocked(0)...)
 	}
@@ -463,14 +463,14 @@ func (h *hashes) restarts(at applied, sum *digest) {
 		h.store.config.Logger.Warn("cannot pin the installed metadata snapshot", zap.Error(err))
 		return
 	}
-	c := &stateAt{at: at, received: true, held: held, sum: *sum, done: make(chan struct{})}
+	c := &hashedState{at: at, received: true, held: held, sum: *sum, done: make(chan struct{})}
 	close(c.done)
 	h.add(c)
 }
 
 // find returns the state pinned for a hashState command, or nil, and a channel that is closed
 // when the result may have changed.
-func (h *hashes) find(index raftlog.Index, nonce [16]byte) (*stateAt, <-chan struct{}) {
+func (h *hashes) find(index raftlog.Index, nonce [16]byte) (*hashedState, <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range append(slices.Clone(h.mu.candidates), h.mu.agreed) {
@@ -483,7 +483,7 @@ func (h *hashes) find(index raftlog.Index, nonce [16]byte) (*stateAt, <-chan str
 
 // newest returns the latest agreed state, or nil, and a channel that is closed when the result
 // may have changed.
-func (h *hashes) newest() (*stateAt, <-chan struct{}) {
+func (h *hashes) newest() (*hashedState, <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.mu.agreed, h.mu.changed.Wait()
@@ -495,7 +495,7 @@ const maxHeldBack = 32
 
 // trimLimit returns the index up to which the log may be trimmed while keeping the entries
 // after the agreed state.
-func (h *hashes) keepsFrom(durable raftlog.Index) raftlog.Index {
+func (h *hashes) trimLimit(durable raftlog.Index) raftlog.Index {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if c := h.mu.agreed; c != nil && c.at.Index < durable {

@@ -74,77 +74,77 @@ const MethodStateHash = "meta.statehash"
 const stateHashVersion = 1
 
 // hashRequest asks one replica for a state hash.
-type hashQuestion struct {
+type hashRequest struct {
 	Nonce   [16]byte // nonce of the hashState command at Index
 	Epoch   uint64   // recovery epoch
 	Replica raftlog.ReplicaID
 	Index   raftlog.Index
 }
 
-func (q hashQuestion) encode() []byte {
+func (q hashRequest) encode() []byte {
 	b := append([]byte{stateHashVersion}, q.Nonce[:]...)
 	return appendUint(appendUint(appendUint(b, q.Epoch), uint64(q.Replica)), uint64(q.Index))
 }
 
-func decodeHashQuestion(b []byte) (q hashQuestion, err error) {
+func decodeHashRequest(b []byte) (q hashRequest, err error) {
 	if len(b) > 0 && b[0] > stateHashVersion {
-		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerForm, b[0], stateHashVersion)
+		return q, fmt.Errorf("%w: request has version %d, this build supports %d", errNewerFormat, b[0], stateHashVersion)
 	}
 	d := newDecoder(b)
 	d.Version(stateHashVersion)
-	q = hashQuestion{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
+	q = hashRequest{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
 	if err := d.End(); err != nil {
-		return hashQuestion{}, err
+		return hashRequest{}, err
 	}
 	return q, nil
 }
 
 // hashStatus tells whether a replica has the requested hash. The values are sent on the wire
 // and must never be reused.
-type hasHash byte
+type hashStatus byte
 
 const (
-	hashHere    hasHash = 1
-	hashNone    hasHash = 2 // has no hash for the index and never will
-	hashPending hasHash = 3 // has not applied or hashed the index yet
-	hashEpoch   hasHash = 4 // is in a different recovery epoch
-	hashOther   hasHash = 5 // is not the replica that was addressed
+	hashHere    hashStatus = 1
+	hashNone    hashStatus = 2 // has no hash for the index and never will
+	hashPending hashStatus = 3 // has not applied or hashed the index yet
+	hashEpoch   hashStatus = 4 // is in a different recovery epoch
+	hashOther   hashStatus = 5 // is not the replica that was addressed
 
-	newestHasHash = hashOther
+	newestHashStatus = hashOther
 )
 
-func (h hasHash) String() string {
+func (h hashStatus) String() string {
 	return enum.Name(h, "sent status %d", "sent no status", "has a hash", "has no hash for the index", "has not finished hashing",
 		"is in a different recovery epoch", "has a different replica ID")
 }
 
 // hashResponse is a replica's response to a hashRequest.
-type hashAnswer struct {
-	hashQuestion // echoed, with the responder's epoch and replica
-	Has          hasHash
-	Hash         digest // set if Has is hashHere
+type hashResponse struct {
+	hashRequest // echoed, with the responder's epoch and replica
+	Has         hashStatus
+	Hash        digest // set if Has is hashHere
 }
 
-func (a hashAnswer) encode() []byte {
-	b := append(a.hashQuestion.encode(), byte(a.Has))
+func (a hashResponse) encode() []byte {
+	b := append(a.hashRequest.encode(), byte(a.Has))
 	if a.Has == hashHere {
 		b = append(b, a.Hash[:]...)
 	}
 	return b
 }
 
-func decodeHashAnswer(b []byte) (a hashAnswer, err error) {
+func decodeHashResponse(b []byte) (a hashResponse, err error) {
 	d := newDecoder(b)
 	d.Version(stateHashVersion)
-	a.hashQuestion = hashQuestion{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
-	if a.Has = hasHash(d.Byte()); d.Err() == nil && (a.Has < hashHere || a.Has > newestHasHash) {
+	a.hashRequest = hashRequest{d.id16(), d.UvarintMax(maxEpoch), raftlog.ReplicaID(d.Uvarint()), raftlog.Index(d.Uvarint())}
+	if a.Has = hashStatus(d.Byte()); d.Err() == nil && (a.Has < hashHere || a.Has > newestHashStatus) {
 		d.Failf("unknown hash status %d", a.Has)
 	}
 	if a.Has == hashHere {
 		a.Hash = d.digest()
 	}
 	if err := d.End(); err != nil {
-		return hashAnswer{}, err
+		return hashResponse{}, err
 	}
 	return a, nil
 }

@@ -28,7 +28,7 @@ var (
 // has stopped, and all others have the acknowledged state.
 //
 // Property: X5
-func TestProgramsWithADamagedReplica(t *testing.T) {
+func TestProgramsWithACorruptReplica(t *testing.T) {
 	for seed := *damageFrom; seed < *damageFrom+*damageSeeds; seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			p := &damageProgram{seed: seed, r: rand.New(rand.NewPCG(seed, 28)), made: map[string]metastore.Topic{}}
@@ -66,11 +66,11 @@ func (p *damageProgram) run(t *testing.T) {
 	when := p.r.IntN(steps)
 	for i := range steps {
 		if i == when {
-			p.damage()
+			p.corrupt()
 		}
 		p.step()
 	}
-	p.cut(1, false)
+	p.isolate(1, false)
 	for id := range p.disks {
 		if p.node(id) == nil && id != p.bad {
 			p.start(id)
@@ -80,10 +80,10 @@ func (p *damageProgram) run(t *testing.T) {
 }
 
 // healthy returns a running node that is not corrupt.
-func (p *damageProgram) well() *node {
+func (p *damageProgram) healthy() *node {
 	for {
 		ids := slices.Sorted(maps.Keys(p.disks))
-		if n := p.node(ids[p.r.IntN(len(ids))]); n != nil && n.id != p.bad && n.meta.Failed() == nil && !p.parts(n.id, 99) {
+		if n := p.node(ids[p.r.IntN(len(ids))]); n != nil && n.id != p.bad && n.meta.Failed() == nil && !p.partitioned(n.id, 99) {
 			return n
 		}
 	}
@@ -96,14 +96,14 @@ func (p *damageProgram) step() {
 		for range 1 + p.r.IntN(4) {
 			p.n++
 			name := fmt.Sprint("topic-", p.n)
-			topic, err := p.well().meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: name, Config: metastore.TopicConfig{Partitions: 2, Replicas: 1}})
+			topic, err := p.healthy().meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: name, Config: metastore.TopicConfig{Partitions: 2, Replicas: 1}})
 			if err == nil {
 				p.made[name] = topic
 			}
 		}
 	case k < 7: // write enough to trim the log
 		for range 3 {
-			_ = p.well().meta.SetSetting(t.Context(), fmt.Sprint("key-", p.r.IntN(4)), string(make([]byte, 20<<10)))
+			_ = p.healthy().meta.SetSetting(t.Context(), fmt.Sprint("key-", p.r.IntN(4)), string(make([]byte, 20<<10)))
 		}
 	case k == 7 && p.last < raftlog.NodeID(len(p.genesis.Members)+2):
 		p.last++
@@ -117,11 +117,11 @@ func (p *damageProgram) step() {
 		p.restart()
 	default:
 		ids := slices.Sorted(maps.Keys(p.disks))
-		p.cut(ids[p.r.IntN(len(ids))], true)
-		pass(time.Duration(p.r.IntN(8)) * time.Second)
-		p.cut(1, false)
+		p.isolate(ids[p.r.IntN(len(ids))], true)
+		advance(time.Duration(p.r.IntN(8)) * time.Second)
+		p.isolate(1, false)
 	}
-	pass(time.Duration(p.r.IntN(4000)) * time.Millisecond)
+	advance(time.Duration(p.r.IntN(4000)) * time.Millisecond)
 }
 
 func (p *damageProgram) restart() {
@@ -132,7 +132,7 @@ func (p *damageProgram) restart() {
 	}
 	diverged := errors.Is(p.node(id).meta.Failed(), metastore.ErrStateDiverged)
 	p.crash(id, []simfs.Survival{simfs.Strict, simfs.Random, simfs.Kill}[p.r.IntN(3)])
-	pass(time.Duration(p.r.IntN(3000)) * time.Millisecond)
+	advance(time.Duration(p.r.IntN(3000)) * time.Millisecond)
 	if id != p.bad {
 		p.start(id)
 		return
@@ -147,10 +147,10 @@ func (p *damageProgram) restart() {
 }
 
 // corrupt changes a random record on a random node that has a state.
-func (p *damageProgram) damage() {
-	n := p.well()
+func (p *damageProgram) corrupt() {
+	n := p.healthy()
 	for n.meta.ClusterVersion() == 0 {
-		n = p.well()
+		n = p.healthy()
 	}
 	require.NoError(p.t, n.meta.Barrier(p.t.Context()))
 	p.bad = n.id
@@ -181,13 +181,13 @@ func (p *damageProgram) damage() {
 
 func (p *damageProgram) check() {
 	t := p.t
-	pass(30 * time.Second)
+	advance(30 * time.Second)
 	p.leader()
 	var well []raftlog.NodeID
 	for id := range p.disks {
 		if id != p.bad {
 			well = append(well, id)
-			require.NoError(t, p.node(id).meta.Failed(), "seed %d: %v is not damaged", p.seed, id)
+			require.NoError(t, p.node(id).meta.Failed(), "seed %d: %v is not corrupt", p.seed, id)
 		}
 	}
 	for id := range well {
@@ -196,7 +196,7 @@ func (p *damageProgram) check() {
 	p.requireSame(well...)
 	if bad := p.node(p.bad); bad != nil {
 		for end := time.Now().Add(time.Minute); bad.meta.Failed() == nil && time.Now().Before(end); {
-			pass(time.Second)
+			advance(time.Second)
 		}
 		if bad.meta.Failed() == nil { // the corrupt record was overwritten
 			p.requireSame(append(well, p.bad)...)

@@ -22,7 +22,7 @@ const (
 	// hashRound is the timeout of a round.
 	hashRound = 30 * time.Second
 	// hashRetry is the delay before polling a voter again that has no hash yet.
-	hashAgain = 200 * time.Millisecond
+	hashRetry = 200 * time.Millisecond
 	// hashIdle is how long on-demand rounds are suppressed after a round without agreement.
 	hashIdle = 10 * time.Second
 	// hashFresh is the maximum age at which an agreed state is served without first trying for
@@ -96,7 +96,7 @@ func (c *catalog) agreesOnStates() bool {
 }
 
 // requestRound asks the rounds goroutine to start a round.
-func (h *hashes) demand() {
+func (h *hashes) requestRound() {
 	notify.Wake(h.want)
 }
 
@@ -114,7 +114,7 @@ func (h *hashes) rounds() {
 			due = timer.C()
 		}
 		select {
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 			return
 		case <-s.failed:
 			return
@@ -174,14 +174,14 @@ func (h *hashes) ended(outcome StateHashOutcome, detail string) {
 
 // hashRound runs one round.
 func (s *Store) hashRound() (StateHashOutcome, string) {
-	ctx, cancel := clock.WithTimeout(s.life, s.config.Clock, hashRound)
+	ctx, cancel := clock.WithTimeout(s.lifetime, s.config.Clock, hashRound)
 	defer cancel()
-	q := hashQuestion{Epoch: s.epoch()}
+	q := hashRequest{Epoch: s.Epoch()}
 	if _, err := io.ReadFull(s.config.Rand, q.Nonce[:]); err != nil {
 		return StateHashLost, err.Error()
 	}
 	// The commands take effect even if a corrupt state rejects them, so check only the index.
-	a := s.leadOnce(ctx, hashState{q.Nonce})
+	a := s.proposeOnce(ctx, hashState{q.Nonce})
 	if a.index == 0 {
 		return StateHashLost, a.err.Error()
 	}
@@ -192,24 +192,24 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 	}
 	if knows, changed := s.knowsVoters(ctx, own); !knows {
 		if !changed {
-			s.handOver("the voters in its state differ from the raft configuration")
+			s.resign("the voters in its state differ from the raft configuration")
 		}
 		return StateHashLost, "the voters in this node's state differ from the raft configuration"
 	}
 	t := newHashTally(q, own.at.Conf)
-	t.hear(s.config.Replica, hashAnswer{q.to(s.config.Replica), hashHere, own.sum})
-	s.askHashes(ctx, t)
+	t.record(s.config.Replica, hashResponse{q.to(s.config.Replica), hashHere, own.sum})
+	s.pollHashes(ctx, t)
 	sum, who, ok := t.agreed()
 	if !ok {
-		outcome, said := t.outcome(), s.nameHashes(t)
-		if t.isOdd() {
-			s.handOver("its state has the wrong node or epoch for a voter")
+		outcome, parts := t.outcome(), s.describeHashes(t)
+		if t.hasMismatch() {
+			s.resign("its state has the wrong node or epoch for a voter")
 		} else if outcome == StateHashSplit && s.config.OnStateSplit != nil {
-			hostcall.Callback(s.config.Logger, "OnStateSplit", s.config.OnStateSplit)(StateSplit{q.Index, said})
+			hostcall.Callback(s.config.Logger, "OnStateSplit", s.config.OnStateSplit)(StateSplit{q.Index, parts})
 		}
-		return outcome, said
+		return outcome, parts
 	}
-	if a := s.leadOnce(ctx, stateAgreed{q.Index, q.Nonce, sum, who}); a.index == 0 {
+	if a := s.proposeOnce(ctx, stateAgreed{q.Index, q.Nonce, sum, who}); a.index == 0 {
 		return StateHashLost, a.err.Error()
 	}
 	return StateHashAgreed, ""
@@ -217,7 +217,7 @@ func (s *Store) hashRound() (StateHashOutcome, string) {
 
 // knowsVoters reports whether c's voters match raft's configuration. If not, changed reports
 // whether they have just changed. If neither holds, the state is corrupt.
-func (s *Store) knowsVoters(ctx context.Context, c *stateAt) (knows, changed bool) {
+func (s *Store) knowsVoters(ctx context.Context, c *hashedState) (knows, changed bool) {
 	same := func(a, b raftlog.ConfState) bool {
 		return sameReplicas(a.Voters, b.Voters) && sameReplicas(a.VotersOutgoing, b.VotersOutgoing)
 	}
@@ -226,7 +226,7 @@ func (s *Store) knowsVoters(ctx context.Context, c *stateAt) (knows, changed boo
 		if same(now, c.at.Conf) {
 			return true, false
 		}
-		if same(now, s.machine.applied().Conf) || clock.Sleep(ctx, s.config.Clock, hashAgain, nil) != nil {
+		if same(now, s.machine.applied().Conf) || clock.Sleep(ctx, s.config.Clock, hashRetry, nil) != nil {
 			return false, true
 		}
 	}
@@ -235,31 +235,26 @@ func (s *Store) knowsVoters(ctx context.Context, c *stateAt) (knows, changed boo
 
 // resign gives up leadership because the local state may be corrupt, so that another node runs
 // the next round.
-func (s *Store) handOver(why string) {
+func (s *Store) resign(why string) {
 	g := s.Group()
 	if g == nil {
 		return
 	}
 	s.config.Logger.Warn("giving up metadata leadership because the local state may be corrupt", zap.String("why", why))
-	ctx, cancel := clock.WithTimeout(s.life, s.config.Clock, hashRound)
+	ctx, cancel := clock.WithTimeout(s.lifetime, s.config.Clock, hashRound)
 	defer cancel()
 	if err := g.Resign(ctx); err != nil {
 		s.config.Logger.Warn("cannot transfer metadata leadership", zap.Error(err))
 	}
 }
 
-func (s *Store) epoch() (epoch uint64) {
-	s.machine.read(func(c *catalog) { epoch = c.cluster.Epoch })
-	return epoch
-}
-
-func (q hashQuestion) to(r raftlog.ReplicaID) hashQuestion {
+func (q hashRequest) to(r raftlog.ReplicaID) hashRequest {
 	q.Replica = r
 	return q
 }
 
 // awaitHash waits for the local hash. It returns hashPending if ctx ends first.
-func (s *Store) awaitHash(ctx context.Context, q hashQuestion) (*stateAt, hasHash) {
+func (s *Store) awaitHash(ctx context.Context, q hashRequest) (*hashedState, hashStatus) {
 	for {
 		at, progress := s.machine.progress()
 		c, changed := s.hashes.find(q.Index, q.Nonce)
@@ -284,7 +279,7 @@ func (s *Store) awaitHash(ctx context.Context, q hashQuestion) (*stateAt, hasHas
 		case <-progress:
 		case <-ctx.Done():
 			return nil, hashPending
-		case <-s.life.Done():
+		case <-s.lifetime.Done():
 			return nil, hashPending
 		}
 	}
@@ -292,34 +287,34 @@ func (s *Store) awaitHash(ctx context.Context, q hashQuestion) (*stateAt, hasHas
 
 // pollHashes polls the remaining voters until a majority agrees, all have given a final
 // response, or ctx ends.
-func (s *Store) askHashes(ctx context.Context, t *hashTally) {
+func (s *Store) pollHashes(ctx context.Context, t *hashTally) {
 	ctx, cancel := context.WithCancel(ctx)
-	var asking sync.WaitGroup
-	defer asking.Wait()
+	var polling sync.WaitGroup
+	defer polling.Wait()
 	defer cancel()
 	type heard struct {
 		from raftlog.ReplicaID
-		a    hashAnswer
+		a    hashResponse
 		err  error
 		last chan<- bool
 	}
-	answers := make(chan heard)
+	responses := make(chan heard)
 	left := 0
 	for _, r := range t.voters() {
-		if _, ok := t.heard[r]; ok {
+		if _, ok := t.ballots[r]; ok {
 			continue
 		}
 		left++
-		asking.Go(func() {
+		polling.Go(func() {
 			last := make(chan bool, 1)
 			for {
-				a, err := s.askHash(ctx, t.question.to(r))
+				a, err := s.requestHash(ctx, t.request.to(r))
 				select {
-				case answers <- heard{r, a, err, last}:
+				case responses <- heard{r, a, err, last}:
 				case <-ctx.Done():
 					return
 				}
-				if <-last || clock.Sleep(ctx, s.config.Clock, hashAgain, nil) != nil {
+				if <-last || clock.Sleep(ctx, s.config.Clock, hashRetry, nil) != nil {
 					return
 				}
 			}
@@ -330,13 +325,13 @@ func (s *Store) askHashes(ctx context.Context, t *hashTally) {
 			return
 		}
 		select {
-		case h := <-answers:
-			final := h.err == nil && t.hear(h.from, h.a)
-			if errors.Is(h.err, errNowhere) {
-				t.missNowhere(h.from)
+		case h := <-responses:
+			final := h.err == nil && t.record(h.from, h.a)
+			if errors.Is(h.err, errUnknownVoter) {
+				t.recordUnknownVoter(h.from)
 				final = true
 			} else if errors.Is(h.err, raftlog.ErrRefused) { // a retry would not help
-				t.miss(h.from, h.err.Error())
+				t.recordFailure(h.from, h.err.Error())
 				final = true
 			}
 			if final {
@@ -349,27 +344,27 @@ func (s *Store) askHashes(ctx context.Context, t *hashTally) {
 	}
 }
 
-var errNowhere = errors.New("metastore: no member has this replica")
+var errUnknownVoter = errors.New("metastore: no member has this replica")
 
-func (s *Store) askHash(ctx context.Context, q hashQuestion) (hashAnswer, error) {
+func (s *Store) requestHash(ctx context.Context, q hashRequest) (hashResponse, error) {
 	var node raftlog.NodeID
 	s.machine.read(func(c *catalog) { node = c.nodeOf(q.Replica) })
 	if node == 0 {
-		return hashAnswer{}, errNowhere
+		return hashResponse{}, errUnknownVoter
 	}
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, 2*s.config.AttemptTimeout)
 	defer cancel()
 	response, err := s.config.Caller.Call(ctx, node, MethodStateHash, q.encode())
 	if err != nil {
-		return hashAnswer{}, err
+		return hashResponse{}, err
 	}
-	return decodeHashAnswer(response)
+	return decodeHashResponse(response)
 }
 
 // serveStateHash handles MethodStateHash. It waits up to AttemptTimeout for the local hash.
 func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request []byte) ([]byte, error) {
-	q, err := decodeHashQuestion(request)
-	if errors.Is(err, errNewerForm) {
+	q, err := decodeHashRequest(request)
+	if errors.Is(err, errNewerFormat) {
 		return nil, &UnsupportedError{MethodStateHash, err}
 	}
 	if err != nil {
@@ -378,8 +373,8 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 	if s.Failed() != nil {
 		return nil, s.unavailable()
 	}
-	a := hashAnswer{hashQuestion: q.to(s.config.Replica)}
-	a.Epoch = s.epoch()
+	a := hashResponse{hashRequest: q.to(s.config.Replica)}
+	a.Epoch = s.Epoch()
 	switch {
 	case q.Replica != s.config.Replica:
 		a.Has = hashOther
@@ -388,7 +383,7 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 	default:
 		ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, s.config.AttemptTimeout)
 		defer cancel()
-		var c *stateAt
+		var c *hashedState
 		if c, a.Has = s.awaitHash(ctx, q); a.Has == hashHere {
 			a.Hash = c.sum
 		}
@@ -397,9 +392,9 @@ func (s *Store) serveStateHash(ctx context.Context, from raftlog.NodeID, request
 }
 
 // describeHashes lists each voter's response by member name.
-func (s *Store) nameHashes(t *hashTally) string {
+func (s *Store) describeHashes(t *hashTally) string {
 	members := s.Members()
-	var said []string
+	var parts []string
 	for _, r := range t.voters() {
 		name := r.String()
 		for _, m := range members {
@@ -407,14 +402,14 @@ func (s *Store) nameHashes(t *hashTally) string {
 				name = m.Name
 			}
 		}
-		said = append(said, name+" "+t.said(r))
+		parts = append(parts, name+" "+t.describe(r))
 	}
-	return strings.Join(said, ", ")
+	return strings.Join(parts, ", ")
 }
 
 // acquire returns a retained source that can serve r: the latest agreed state, or a newer one
 // if a round finishes within hashWait.
-func (h *hashes) give(ctx context.Context, r snapshotRequest) (*heldSource, error) {
+func (h *hashes) acquire(ctx context.Context, r snapshotRequest) (*heldSource, error) {
 	s := h.store
 	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, hashWait)
 	defer cancel()
@@ -422,14 +417,14 @@ func (h *hashes) give(ctx context.Context, r snapshotRequest) (*heldSource, erro
 		c, changed := h.newest()
 		why := h.refusal(c, r)
 		fresh := why == nil && s.config.Clock.Now().Sub(c.agreedAt) < hashFresh
-		waits := !fresh && ctx.Err() == nil && s.life.Err() == nil && s.group.Status().Role == raftlog.RoleLeaderActive && h.mayBegin()
+		waits := !fresh && ctx.Err() == nil && s.lifetime.Err() == nil && s.group.Status().Role == raftlog.RoleLeaderActive && h.mayBegin()
 		switch {
 		case waits:
-			h.demand()
+			h.requestRound()
 			select {
 			case <-changed:
 			case <-ctx.Done():
-			case <-s.life.Done():
+			case <-s.lifetime.Done():
 			}
 		case why != nil:
 			return nil, why
@@ -441,7 +436,7 @@ func (h *hashes) give(ctx context.Context, r snapshotRequest) (*heldSource, erro
 
 // refusal returns why the agreed state c, which may be nil, cannot serve r. The log must still
 // hold the entries after c.
-func (h *hashes) refusal(c *stateAt, r snapshotRequest) error {
+func (h *hashes) refusal(c *hashedState, r snapshotRequest) error {
 	facts := serveFacts{Failed: h.store.Failed(), Replica: r.replica, Above: r.above}
 	if c == nil {
 		if facts.Failed != nil {

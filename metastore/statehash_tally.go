@@ -12,51 +12,51 @@ import (
 // It keeps only the first final response of each voter in the configuration. A response does
 // not count if its nonce, index, epoch or replica differs from the request's.
 type hashTally struct {
-	question hashQuestion // its Replica is ignored
-	conf     raftlog.ConfState
-	heard    map[raftlog.ReplicaID]hashVoice
+	request hashRequest // its Replica is ignored
+	conf    raftlog.ConfState
+	ballots map[raftlog.ReplicaID]hashBallot
 }
 
 // hashBallot is the result of polling one voter.
-type hashVoice struct {
-	has  bool
-	odd  bool // the leader has the wrong node or epoch for this voter
-	sum  digest
-	said string // human-readable
+type hashBallot struct {
+	has      bool
+	mismatch bool // the leader has the wrong node or epoch for this voter
+	sum      digest
+	text     string // human-readable
 }
 
-func newHashTally(q hashQuestion, conf raftlog.ConfState) *hashTally {
-	return &hashTally{question: q, conf: conf, heard: map[raftlog.ReplicaID]hashVoice{}}
+func newHashTally(q hashRequest, conf raftlog.ConfState) *hashTally {
+	return &hashTally{request: q, conf: conf, ballots: map[raftlog.ReplicaID]hashBallot{}}
 }
 
 // record adds the response of voter from, and reports whether it is final.
-func (t *hashTally) hear(from raftlog.ReplicaID, a hashAnswer) bool {
-	q := t.question
+func (t *hashTally) record(from raftlog.ReplicaID, a hashResponse) bool {
+	q := t.request
 	q.Replica = from
-	v := hashVoice{said: a.Has.String()}
+	v := hashBallot{text: a.Has.String()}
 	switch {
 	case a.Has == hashPending:
 		return false
 	case a.Has == hashEpoch || a.Has == hashOther:
-		v.odd = true
+		v.mismatch = true
 	case a.Has != hashHere:
-	case a.hashQuestion != q:
-		v.said = "responded to a different request"
+	case a.hashRequest != q:
+		v.text = "responded to a different request"
 	default:
-		v.has, v.sum, v.said = true, a.Hash, fmt.Sprintf("has %x", a.Hash[:6])
+		v.has, v.sum, v.text = true, a.Hash, fmt.Sprintf("has %x", a.Hash[:6])
 	}
-	t.note(from, v)
+	t.add(from, v)
 	return true
 }
 
 // recordFailure records that voter from will not respond.
-func (t *hashTally) miss(from raftlog.ReplicaID, why string) {
-	t.note(from, hashVoice{said: "did not respond (" + why + ")"})
+func (t *hashTally) recordFailure(from raftlog.ReplicaID, why string) {
+	t.add(from, hashBallot{text: "did not respond (" + why + ")"})
 }
 
-func (t *hashTally) note(from raftlog.ReplicaID, v hashVoice) {
-	if _, twice := t.heard[from]; !twice && slices.Contains(t.voters(), from) {
-		t.heard[from] = v
+func (t *hashTally) add(from raftlog.ReplicaID, v hashBallot) {
+	if _, twice := t.ballots[from]; !twice && slices.Contains(t.voters(), from) {
+		t.ballots[from] = v
 	}
 }
 
@@ -68,14 +68,14 @@ func (t *hashTally) voters() []raftlog.ReplicaID {
 }
 
 // recordUnknownVoter records that no member in the leader's state has the replica from.
-func (t *hashTally) missNowhere(from raftlog.ReplicaID) {
-	t.note(from, hashVoice{said: "does not belong to a member", odd: true})
+func (t *hashTally) recordUnknownVoter(from raftlog.ReplicaID) {
+	t.add(from, hashBallot{text: "does not belong to a member", mismatch: true})
 }
 
 // hasMismatch reports whether the leader's own corruption could explain a missing majority.
-func (t *hashTally) isOdd() bool {
-	for _, v := range t.heard {
-		if v.odd {
+func (t *hashTally) hasMismatch() bool {
+	for _, v := range t.ballots {
+		if v.mismatch {
 			return true
 		}
 	}
@@ -96,7 +96,7 @@ func (t *hashTally) agreed() (sum digest, who []raftlog.ReplicaID, ok bool) {
 func (t *hashTally) hashes() map[digest][]raftlog.ReplicaID {
 	all := map[digest][]raftlog.ReplicaID{}
 	for _, r := range t.voters() {
-		if v := t.heard[r]; v.has {
+		if v := t.ballots[r]; v.has {
 			all[v.sum] = append(all[v.sum], r)
 		}
 	}
@@ -115,9 +115,9 @@ func (t *hashTally) outcome() StateHashOutcome {
 }
 
 // describe returns a voter's response in human-readable form.
-func (t *hashTally) said(r raftlog.ReplicaID) string {
-	if v, ok := t.heard[r]; ok {
-		return v.said
+func (t *hashTally) describe(r raftlog.ReplicaID) string {
+	if v, ok := t.ballots[r]; ok {
+		return v.text
 	}
 	return "did not respond in time"
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-func goldenHashQuestion() hashQuestion { return hashQuestion{[16]byte{7, 8}, 2, 300, 1000} }
+func goldenHashRequest() hashRequest { return hashRequest{[16]byte{7, 8}, 2, 300, 1000} }
 
-func goldenHashAnswers() (all []hashAnswer) {
-	for has := hashHere; has <= newestHasHash; has++ {
-		a := hashAnswer{hashQuestion: goldenHashQuestion(), Has: has}
+func goldenHashResponses() (all []hashResponse) {
+	for has := hashHere; has <= newestHashStatus; has++ {
+		a := hashResponse{hashRequest: goldenHashRequest(), Has: has}
 		if has == hashHere {
 			a.Hash = digest{9, 10}
 		}
@@ -31,14 +31,14 @@ func goldenHashAnswers() (all []hashAnswer) {
 
 func TestGoldenStateHash(t *testing.T) {
 	var b strings.Builder
-	q := goldenHashQuestion()
+	q := goldenHashRequest()
 	fmt.Fprintf(&b, "%x\n", q.encode())
-	got, err := decodeHashQuestion(q.encode())
+	got, err := decodeHashRequest(q.encode())
 	require.NoError(t, err)
 	require.Equal(t, q, got)
-	for _, a := range goldenHashAnswers() {
+	for _, a := range goldenHashResponses() {
 		fmt.Fprintf(&b, "%x\n", a.encode())
-		got, err := decodeHashAnswer(a.encode())
+		got, err := decodeHashResponse(a.encode())
 		require.NoError(t, err)
 		require.Equal(t, a, got)
 	}
@@ -51,24 +51,24 @@ func TestGoldenStateHash(t *testing.T) {
 	d.add([]byte("ab"), nil)
 	fmt.Fprintf(&b, "two rows %x\n", d.sum())
 	golden(t, "statehash.v3", b.String())
-	_, err = decodeHashQuestion([]byte{stateHashVersion + 1})
-	require.ErrorIs(t, err, errNewerForm)
-	_, err = decodeHashAnswer(append(q.encode(), byte(newestHasHash)+1))
+	_, err = decodeHashRequest([]byte{stateHashVersion + 1})
+	require.ErrorIs(t, err, errNewerFormat)
+	_, err = decodeHashResponse(append(q.encode(), byte(newestHashStatus)+1))
 	require.Error(t, err)
 }
 
 // Property: S11
 func FuzzStateHash(f *testing.F) {
-	f.Add(goldenHashQuestion().encode())
-	for _, a := range goldenHashAnswers() {
+	f.Add(goldenHashRequest().encode())
+	for _, a := range goldenHashResponses() {
 		f.Add(a.encode())
 	}
 	f.Add(encodeDiverged(&StateDivergedError{Index: 3, Own: digest{1}, Agreed: digest{2}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if q, err := decodeHashQuestion(b); err == nil {
+		if q, err := decodeHashRequest(b); err == nil {
 			require.Equal(t, b, q.encode())
 		}
-		if a, err := decodeHashAnswer(b); err == nil {
+		if a, err := decodeHashResponse(b); err == nil {
 			require.Equal(t, b, a.encode())
 		}
 		if e, err := decodeDiverged(b); err == nil {
@@ -79,14 +79,14 @@ func FuzzStateHash(f *testing.F) {
 
 // The hash does not depend on batching, slicing or storage layout, and every change to the
 // state affects it.
-func TestWhatIsHashed(t *testing.T) {
+func TestStateHashInput(t *testing.T) {
 	m := mustOpenMachine(t, simfs.New(1), testGenesis(3))
 	defer func() { require.NoError(t, m.db.close()) }()
 	hash := func() (sum digest, slices int) {
 		src, err := m.source()
 		require.NoError(t, err)
 		defer func() { require.NoError(t, src.close()) }()
-		sum, err = digestOf(m.db, src.held, src.of, func(int) error { slices++; return nil })
+		sum, err = digestOf(m.db, src.held, src.generation, func(int) error { slices++; return nil })
 		require.NoError(t, err)
 		return sum, slices
 	}
@@ -134,8 +134,8 @@ func TestWhatIsHashed(t *testing.T) {
 	// Hashing can be aborted.
 	src, err := m.source()
 	require.NoError(t, err)
-	_, err = digestOf(m.db, src.held, src.of, func(int) error { return errGone })
-	require.ErrorIs(t, err, errGone)
+	_, err = digestOf(m.db, src.held, src.generation, func(int) error { return errHashAbandoned })
+	require.ErrorIs(t, err, errHashAbandoned)
 	require.NoError(t, src.close())
 }
 
@@ -143,7 +143,7 @@ func TestWhatIsHashed(t *testing.T) {
 // majority has it.
 //
 // Property: X5
-func TestWhatVotersAgreeOn(t *testing.T) {
+func TestHashTally(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	outcomes := map[StateHashOutcome]int{}
 	for range 20_000 {
@@ -156,11 +156,11 @@ func TestWhatVotersAgreeOn(t *testing.T) {
 				conf.VotersOutgoing = append(conf.VotersOutgoing, raftlog.ReplicaID(3+v))
 			}
 		}
-		q := hashQuestion{[16]byte{1}, 2, 0, 9}
+		q := hashRequest{[16]byte{1}, 2, 0, 9}
 		tally := newHashTally(q, conf)
 		has := map[raftlog.ReplicaID]byte{}
 		for _, v := range append(tally.voters(), 77) {
-			a := hashAnswer{q.to(v), hashHere, digest{byte(1 + r.IntN(3)/2)}}
+			a := hashResponse{q.to(v), hashHere, digest{byte(1 + r.IntN(3)/2)}}
 			counts := true
 			switch r.IntN(12) {
 			case 0:
@@ -172,18 +172,18 @@ func TestWhatVotersAgreeOn(t *testing.T) {
 			case 3:
 				a.Index, counts = 8, false
 			case 4:
-				a.Has, counts = hashNone+hasHash(r.IntN(4)), false
+				a.Has, counts = hashNone+hashStatus(r.IntN(4)), false
 			case 5:
-				tally.miss(v, "away")
+				tally.recordFailure(v, "away")
 				continue
 			}
-			last := tally.hear(v, a)
+			last := tally.record(v, a)
 			require.Equal(t, a.Has != hashPending, last)
 			if counts {
 				has[v] = a.Hash[0]
 				other := a
 				other.Hash = digest{7}
-				tally.hear(v, other) // only the first response counts
+				tally.record(v, other) // only the first response counts
 			}
 		}
 		majority := func(of []raftlog.ReplicaID, sum byte) bool {
@@ -221,7 +221,7 @@ func TestWhatVotersAgreeOn(t *testing.T) {
 }
 
 // newHashingFakes returns a fake cluster at version 3 whose nodes apply entries only on demand.
-func hashingFakes(t *testing.T, n int) *fakeCluster {
+func newHashingFakes(t *testing.T, n int) *fakeCluster {
 	c := newFakeCluster(t, n)
 	c.startAll()
 	for _, n := range c.nodes {
@@ -235,7 +235,7 @@ func hashingFakes(t *testing.T, n int) *fakeCluster {
 // awaitSum waits for a store's hash.
 func (n *fakeNode) awaitSum(t *testing.T, index raftlog.Index, nonce [16]byte) digest {
 	t.Helper()
-	c, has := n.store.awaitHash(t.Context(), hashQuestion{Nonce: nonce, Index: index})
+	c, has := n.store.awaitHash(t.Context(), hashRequest{Nonce: nonce, Index: index})
 	require.Equal(t, hashHere, has)
 	return c.sum
 }
@@ -245,7 +245,7 @@ func (n *fakeNode) awaitSum(t *testing.T, index raftlog.Index, nonce [16]byte) d
 //
 // Property: X5
 func TestTheStateOfExactlyOneIndexIsHashed(t *testing.T) {
-	c := hashingFakes(t, 3)
+	c := newHashingFakes(t, 3)
 	for n := range 3 {
 		nonce := [16]byte{byte(1 + n)}
 		c.append(setSetting{"before", fmt.Sprint(n)}, hashState{nonce}, setSetting{"behind", fmt.Sprint(n)}, noop{})
@@ -272,7 +272,7 @@ func TestTheStateOfExactlyOneIndexIsHashed(t *testing.T) {
 		}
 	}
 	// A state with a lower cluster version rejects the command but is still hashed.
-	c.nodes[2].damage(t, func(x *tx) {
+	c.nodes[2].corrupt(t, func(x *tx) {
 		k := x.cluster()
 		k.Version = 2
 		x.put([]byte{tableCluster}, k.encode())
@@ -296,7 +296,7 @@ func TestTheStateOfExactlyOneIndexIsHashed(t *testing.T) {
 //
 // Property: X5
 func TestWhichAgreementsCount(t *testing.T) {
-	c := hashingFakes(t, 3)
+	c := newHashingFakes(t, 3)
 	nonce := [16]byte{1}
 	bad := digest{66}
 	for what, a := range map[string]stateAgreed{
@@ -346,7 +346,7 @@ func TestWhichAgreementsCount(t *testing.T) {
 // The number of pinned states is bounded, and all are released.
 //
 // Property: X5
-func TestHashesThatWereLost(t *testing.T) {
+func TestHashesAreLostOnRestart(t *testing.T) {
 	c := newFakeCluster(t, 3)
 	fs := simfs.New(3)
 	c.start(1, simfs.New(1))
@@ -357,23 +357,23 @@ func TestHashesThatWereLost(t *testing.T) {
 	c.catchUpAll(t)
 	index := c.last()
 	sum := c.nodes[1].awaitSum(t, index, [16]byte{1})
-	ask := func(q hashQuestion) hashAnswer {
+	ask := func(q hashRequest) hashResponse {
 		b, err := c.nodes[3].store.HandleCall(t.Context(), 1, MethodStateHash, q.encode())
 		require.NoError(t, err)
-		a, err := decodeHashAnswer(b)
+		a, err := decodeHashResponse(b)
 		require.NoError(t, err)
 		return a
 	}
-	q := hashQuestion{[16]byte{1}, 0, 13, index}
-	require.Equal(t, hashAnswer{q, hashHere, sum}, ask(q))
+	q := hashRequest{[16]byte{1}, 0, 13, index}
+	require.Equal(t, hashResponse{q, hashHere, sum}, ask(q))
 	require.Equal(t, hashOther, ask(q.to(12)).Has)
-	require.Equal(t, hashEpoch, ask(hashQuestion{q.Nonce, 1, 13, index}).Has)
-	require.Equal(t, hashNone, ask(hashQuestion{[16]byte{5}, 0, 13, index}).Has)
+	require.Equal(t, hashEpoch, ask(hashRequest{q.Nonce, 1, 13, index}).Has)
+	require.Equal(t, hashNone, ask(hashRequest{[16]byte{5}, 0, 13, index}).Has)
 
 	require.NoError(t, c.nodes[3].store.Close())
 	n := c.start(3, fs)
 	require.Equal(t, hashNone, ask(q).Has)
-	n.damage(t, func(x *tx) { x.put([]byte{tableCounter, byte(counterGroup)}, appendUint(nil, 70)) })
+	n.corrupt(t, func(x *tx) { x.put([]byte{tableCounter, byte(counterGroup)}, appendUint(nil, 70)) })
 	c.append(stateAgreed{index, q.Nonce, sum, []raftlog.ReplicaID{11, 12}})
 	c.catchUpAll(t)
 	require.NoError(t, n.store.Failed(), "it has nothing to compare")
@@ -401,7 +401,7 @@ func TestHashesThatWereLost(t *testing.T) {
 	db, err := openDatabase(t.Context(), fs, "db", zap.NewNop())
 	require.NoError(t, err)
 	var e *StateDivergedError
-	require.ErrorAs(t, db.mayBeUsed(), &e)
+	require.ErrorAs(t, db.checkNotDiverged(), &e)
 	require.Equal(t, index, e.Index)
 	require.EqualValues(t, sum, e.Agreed)
 	require.NoError(t, db.close())
@@ -413,36 +413,36 @@ func TestHashesThatWereLost(t *testing.T) {
 // it, or stops if the hash differs.
 //
 // Property: X5
-func TestASnapshotIsHeldAgainstTheLog(t *testing.T) {
+func TestInstalledSnapshotIsCheckedAgainstTheLog(t *testing.T) {
 	for _, spoiled := range []bool{false, true} {
-		c := hashingFakes(t, 3)
+		c := newHashingFakes(t, 3)
 		nonce := [16]byte{1}
 		c.append(hashState{nonce})
 		c.catchUpAll(t)
 		index, got := c.last(), c.nodes[3]
 		sum := c.nodes[1].awaitSum(t, index, nonce)
 		if spoiled {
-			got.damage(t, func(x *tx) { x.put(keyString(tableSetting, "key"), []byte("value")) })
+			got.corrupt(t, func(x *tx) { x.put(keyString(tableSetting, "key"), []byte("value")) })
 		}
 		src, err := got.store.machine.source()
 		require.NoError(t, err)
-		has, err := digestOf(src.db, src.held, src.of, func(int) error { return nil })
+		has, err := digestOf(src.db, src.held, src.generation, func(int) error { return nil })
 		require.NoError(t, err)
 		require.NoError(t, src.close())
-		got.store.hashes.restarts(got.store.machine.applied(), &has) // as install does
-		require.Zero(t, got.store.StateHashStats().AgreedIndex, "that is only what its sender said")
-		_, err = got.store.hashes.give(t.Context(), snapshotRequest{replica: 11})
+		got.store.hashes.reset(got.store.machine.applied(), &has) // as install does
+		require.Zero(t, got.store.StateHashStats().AgreedIndex, "only the sender has vouched for it")
+		_, err = got.store.hashes.acquire(t.Context(), snapshotRequest{replica: 11})
 		require.ErrorContains(t, err, "no majority")
 		c.append(stateAgreed{index, nonce, sum, []raftlog.ReplicaID{11, 12}})
 		err = got.catchUp()
 		if spoiled {
 			require.ErrorIs(t, err, ErrStateDiverged)
-			_, err = got.store.hashes.give(t.Context(), snapshotRequest{replica: 11})
+			_, err = got.store.hashes.acquire(t.Context(), snapshotRequest{replica: 11})
 			require.ErrorContains(t, err, "the sender's metadata failed")
 			continue
 		}
 		require.NoError(t, err)
-		h, err := got.store.hashes.give(t.Context(), snapshotRequest{replica: 11})
+		h, err := got.store.hashes.acquire(t.Context(), snapshotRequest{replica: 11})
 		require.NoError(t, err)
 		require.Equal(t, index, h.at.Index)
 		require.Equal(t, sum, *h.hash)
@@ -454,7 +454,7 @@ func TestASnapshotIsHeldAgainstTheLog(t *testing.T) {
 // is at version 3.
 //
 // Property: X5
-func TestWhichSnapshotsAreTaken(t *testing.T) {
+func TestSnapshotHashIsVerified(t *testing.T) {
 	for _, version := range []uint64{1, 2, 3} {
 		from := mustOpenMachine(t, simfs.New(1), testGenesis(3))
 		to := mustOpenMachine(t, simfs.New(2), testGenesis(3))
@@ -462,7 +462,7 @@ func TestWhichSnapshotsAreTaken(t *testing.T) {
 		require.NoError(t, from.Apply([]raftlog.Entry{e}, make([]raftlog.Result, 1)))
 		src, err := from.source()
 		require.NoError(t, err)
-		sum, err := digestOf(src.db, src.held, src.of, func(int) error { return nil })
+		sum, err := digestOf(src.db, src.held, src.generation, func(int) error { return nil })
 		require.NoError(t, err)
 		var b bytes.Buffer
 		require.NoError(t, src.write(&chunkWriter{w: &b}, nil, func(int) error { return nil }))
@@ -473,29 +473,29 @@ func TestWhichSnapshotsAreTaken(t *testing.T) {
 		c, err := st.check()
 		require.NoError(t, err)
 		st.hash = &sum
-		require.NoError(t, st.agreed(c, true))
+		require.NoError(t, st.checkHash(c, true))
 		st.hash = &digest{1}
-		require.ErrorIs(t, st.agreed(c, true), errOtherHash)
+		require.ErrorIs(t, st.checkHash(c, true), errHashMismatch)
 		st.hash = nil
-		require.Equal(t, version == 3, errors.Is(st.agreed(c, false), errUnagreed), version)
-		require.ErrorIs(t, st.agreed(c, true), errUnagreed)
+		require.Equal(t, version == 3, errors.Is(st.checkHash(c, false), errUnagreed), version)
+		require.ErrorIs(t, st.checkHash(c, true), errUnagreed)
 		require.ErrorIs(t, errUnagreed, raftlog.ErrRetry)
 		require.NoError(t, from.db.close())
 		require.NoError(t, to.db.close())
 	}
 	same, other := digest{1}, digest{2}
 	for _, c := range []struct {
-		answer, begun *digest
-		want          bool
+		proposeResponse, begun *digest
+		want                   bool
 	}{{nil, nil, true}, {&same, &digest{1}, true}, {&same, &other, false}, {&same, nil, false}, {nil, &same, false}} {
-		require.Equal(t, c.want, snapshotAnswer{hash: c.answer}.goesOn(c.begun))
+		require.Equal(t, c.want, snapshotResponse{hash: c.proposeResponse}.matchesHash(c.begun))
 	}
 }
 
 func (n *fakeNode) held() int { return Held(n.store) }
 
 // Only the leader proposes hash commands, and only from version 3.
-func TestWhoComparesStates(t *testing.T) {
+func TestOnlyTheLeaderProposesHashes(t *testing.T) {
 	c := newFakeCluster(t, 1)
 	c.startAll()
 	s := c.nodes[1].store
@@ -509,8 +509,8 @@ func TestWhoComparesStates(t *testing.T) {
 		last := c.last()
 		b, err := s.HandleCall(t.Context(), 2, MethodPropose, encodeCommand(cmd))
 		require.NoError(t, err)
-		require.ErrorContains(t, decodeAnswer(b).err, "only the leader")
-		require.ErrorIs(t, decodeAnswer(b).err, raftlog.ErrRefused)
+		require.ErrorContains(t, decodeResponse(b).err, "only the leader")
+		require.ErrorIs(t, decodeResponse(b).err, raftlog.ErrRefused)
 		require.Equal(t, last, c.last())
 	}
 	require.Equal(t, uint64(3), Calls()[MethodStateHash])

@@ -16,7 +16,7 @@ import (
 
 // newHashingCluster returns n nodes at version 3 that compare hashes every minute. Node 4 can
 // join later.
-func hashing(t *testing.T, n int, seed uint64) *cluster {
+func newHashingCluster(t *testing.T, n int, seed uint64) *cluster {
 	t.Helper()
 	c := newCluster(t, n, seed)
 	change := c.change
@@ -44,7 +44,7 @@ func (c *cluster) admit(id raftlog.NodeID) *node {
 		if err == nil {
 			break
 		}
-		pass(time.Second)
+		advance(time.Second)
 	}
 	require.NoError(c.t, err)
 	require.Equal(c.t, id, m.Node)
@@ -65,7 +65,7 @@ func (c *cluster) reconfigure(change raftlog.Change) {
 		if err = c.leader().meta.Group().ChangeMembers(c.t.Context(), change); err == nil {
 			return
 		}
-		pass(time.Second)
+		advance(time.Second)
 	}
 	require.NoError(c.t, err)
 }
@@ -87,13 +87,13 @@ func (c *cluster) lead(id raftlog.NodeID) {
 			return
 		}
 		_ = l.meta.Group().TransferLeadership(c.t.Context(), c.replica(id))
-		pass(time.Second)
+		advance(time.Second)
 	}
 	c.t.Fatalf("%v does not lead", id)
 }
 
 // forgeDeletion corrupts a node's state so that a live topic looks deleted.
-func (n *node) bury(topic metastore.Topic) {
+func (n *node) forgeDeletion(topic metastore.Topic) {
 	n.cluster.t.Helper()
 	require.NoError(n.cluster.t, metastore.Damage(n.meta, func(_ map[string][]byte, set func(string, []byte)) {
 		set(metastore.KeyOfTopic(topic.Incarnation), nil)
@@ -117,7 +117,7 @@ func (n *node) awaitCaughtUp() {
 func (n *node) requireStopped() {
 	n.cluster.t.Helper()
 	for end := time.Now().Add(5 * time.Minute); n.meta.Failed() == nil && time.Now().Before(end); {
-		pass(100 * time.Millisecond)
+		advance(100 * time.Millisecond)
 	}
 	err := n.meta.Failed()
 	require.ErrorIs(n.cluster.t, err, metastore.ErrStateDiverged)
@@ -126,7 +126,7 @@ func (n *node) requireStopped() {
 	for end := time.Now().Add(time.Minute); n.meta.GroupStatus().Failed == nil && time.Now().Before(end); {
 		_ = n.cluster.leader().meta.Touch(n.cluster.t.Context())
 	}
-	require.Error(n.cluster.t, n.meta.GroupStatus().Failed, "its replica takes no part any more")
+	require.Error(n.cluster.t, n.meta.GroupStatus().Failed, "its replica has left the group")
 }
 
 // requireSame checks that the nodes have the same state.
@@ -162,24 +162,24 @@ func (c *cluster) requireSame(ids ...raftlog.NodeID) {
 // restart, but can rejoin with a new disk.
 //
 // Property: X5
-func TestADamagedReplicaStops(t *testing.T) {
+func TestACorruptReplicaStops(t *testing.T) {
 	for _, bad := range []raftlog.NodeID{1, 2, 4} { // a follower, the leader, a learner
 		t.Run(fmt.Sprint("node-", bad), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := hashing(t, 3, 11)
+				c := newHashingCluster(t, 3, 11)
 				c.admit(4)
 				c.node(4).awaitCaughtUp()
 				c.lead(2)
 				topic, err := c.node(1).meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: "orders"})
 				require.NoError(t, err)
 				c.requireSame(1, 2, 3, 4)
-				pass(3 * time.Minute)
+				advance(3 * time.Minute)
 				for id := range c.disks {
-					require.NoError(t, c.node(id).meta.Failed(), "nobody is damaged")
+					require.NoError(t, c.node(id).meta.Failed(), "no replica is corrupt")
 					require.Positive(t, c.node(id).meta.StateHashStats().AgreedIndex)
 				}
 				damaged := c.node(bad)
-				damaged.bury(topic)
+				damaged.forgeDeletion(topic)
 				damaged.requireStopped()
 				_, err = damaged.meta.Topic("orders")
 				require.ErrorIs(t, err, metastore.ErrUnavailable)
@@ -196,7 +196,7 @@ func TestADamagedReplicaStops(t *testing.T) {
 				}
 				_, err = c.node(others[0]).meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: "after"})
 				require.NoError(t, err)
-				pass(3 * time.Minute)
+				advance(3 * time.Minute)
 				c.requireSame(others...)
 				got, err := c.node(others[0]).meta.Topic("orders")
 				require.NoError(t, err)
@@ -208,7 +208,7 @@ func TestADamagedReplicaStops(t *testing.T) {
 				c.admit(5) // the replacement
 				c.requireSame(append(others, 5)...)
 				c.reconfigure(raftlog.Change{ID: raftlog.ChangeID{6}, Remove: []raftlog.ReplicaID{c.replica(bad)}})
-				pass(2 * time.Minute)
+				advance(2 * time.Minute)
 				c.requireSame(append(others, 5)...)
 			})
 		})
@@ -219,14 +219,14 @@ func TestADamagedReplicaStops(t *testing.T) {
 // sends nothing and stops. The next leader sends the correct state.
 //
 // Property: X5
-func TestADamagedLeaderGivesNoSnapshot(t *testing.T) {
+func TestACorruptLeaderSendsNoSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := hashing(t, 3, 12)
+		c := newHashingCluster(t, 3, 12)
 		topic, err := c.node(1).meta.CreateTopic(t.Context(), metastore.TopicSpec{Name: "orders"})
 		require.NoError(t, err)
 		c.fill(1, 8)
 		c.lead(2)
-		c.node(2).bury(topic)
+		c.node(2).forgeDeletion(topic)
 		var mu sync.Mutex
 		sent := map[raftlog.NodeID]int{}
 		c.streams = func(to raftlog.NodeID, s *stream) *stream {
@@ -240,7 +240,7 @@ func TestADamagedLeaderGivesNoSnapshot(t *testing.T) {
 		begun := time.Now()
 		c.admit(4)
 		c.requireSame(1, 3, 4)
-		require.Less(t, time.Since(begun), 30*time.Second, "the asking brought it about")
+		require.Less(t, time.Since(begun), 30*time.Second, "the request triggered a round")
 		require.ErrorIs(t, c.node(2).meta.Failed(), metastore.ErrStateDiverged)
 		got, err := c.node(4).meta.Topic("orders")
 		require.NoError(t, err)
@@ -255,7 +255,7 @@ func TestADamagedLeaderGivesNoSnapshot(t *testing.T) {
 // no snapshot is sent.
 //
 // Property: X5
-func TestNobodyStopsWithoutAMajority(t *testing.T) {
+func TestNoReplicaStopsWithoutAMajority(t *testing.T) {
 	for _, n := range []int{2, 4} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -278,15 +278,15 @@ func TestNobodyStopsWithoutAMajority(t *testing.T) {
 				require.NoError(t, err)
 				for id := 1; id <= n/2; id++ {
 					require.NoError(t, c.node(raftlog.NodeID(id)).meta.Barrier(t.Context()))
-					c.node(raftlog.NodeID(id)).bury(topic)
+					c.node(raftlog.NodeID(id)).forgeDeletion(topic)
 				}
 				joiner := c.admit(raftlog.NodeID(n + 1))
-				pass(5 * time.Minute)
+				advance(5 * time.Minute)
 				for id := range c.disks {
 					require.NoError(t, c.node(id).meta.Failed())
 					require.Zero(t, c.node(id).meta.StateHashStats().AgreedIndex)
 				}
-				require.False(t, joiner.meta.AppliedCaughtUp(), "it was given nothing")
+				require.False(t, joiner.meta.AppliedCaughtUp(), "it received no snapshot")
 				require.Zero(t, joiner.meta.ClusterVersion())
 				mu.Lock()
 				require.GreaterOrEqual(t, len(splits), 4)
@@ -295,7 +295,7 @@ func TestNobodyStopsWithoutAMajority(t *testing.T) {
 				}
 				mu.Unlock()
 				require.Positive(t, c.leader().meta.StateHashStats().Rounds[metastore.StateHashSplit])
-				require.NoError(t, c.leader().meta.Touch(t.Context()), "they go on")
+				require.NoError(t, c.leader().meta.Touch(t.Context()), "they keep working")
 
 				// Stand in for the operator, who would replace the corrupt disks.
 				state, _, err := metastore.Dump(c.node(raftlog.NodeID(n)).meta)
@@ -343,7 +343,7 @@ func (c *cluster) reopen(id raftlog.NodeID) error {
 // A leader with a corrupt, lower cluster version does not send an unverified snapshot.
 //
 // Property: X5
-func TestADamagedVersionGivesNoSnapshot(t *testing.T) {
+func TestACorruptVersionSendsNoSnapshot(t *testing.T) {
 	for name, damage := range map[string]func(was map[string][]byte, set func(string, []byte)){
 		"version": func(was map[string][]byte, set func(string, []byte)) {
 			set(metastore.KeyOfCluster, metastore.ClusterAt(was[metastore.KeyOfCluster], 2))
@@ -354,8 +354,8 @@ func TestADamagedVersionGivesNoSnapshot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				c := hashing(t, 3, 14)
-				pass(2 * time.Minute) // a version 3 command has been applied
+				c := newHashingCluster(t, 3, 14)
+				advance(2 * time.Minute) // a version 3 command has been applied
 				c.lead(2)
 				c.requireSame(1, 2, 3)
 				require.NoError(t, metastore.Damage(c.node(2).meta, damage))
@@ -373,7 +373,7 @@ func TestADamagedVersionGivesNoSnapshot(t *testing.T) {
 // detected on a follower.
 //
 // Property: X5
-func TestALeaderThatCannotCountIsFound(t *testing.T) {
+func TestALeaderWithWrongVotersIsDetected(t *testing.T) {
 	for name, damage := range map[string]func(was map[string][]byte, set func(string, []byte)){
 		"member":      func(_ map[string][]byte, set func(string, []byte)) { set(metastore.KeyOfMember(3), nil) },
 		"only itself": func(was map[string][]byte, set func(string, []byte)) { set("a", metastore.AppliedBy(was["a"], 2)) },
@@ -387,7 +387,7 @@ func TestALeaderThatCannotCountIsFound(t *testing.T) {
 		for _, leads := range []bool{true, false} {
 			t.Run(fmt.Sprint(name, leads), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					c := hashing(t, 3, 18)
+					c := newHashingCluster(t, 3, 18)
 					c.fill(1, 3)
 					c.lead(2)
 					c.requireSame(1, 2, 3)
@@ -418,7 +418,7 @@ func TestNothingIsHashedBeforeItsVersion(t *testing.T) {
 		}
 		require.NoError(t, c.leader().meta.SetVersion(t.Context(), 2))
 		c.fill(1, 3)
-		pass(10 * time.Minute)
+		advance(10 * time.Minute)
 		c.admit(4)
 		c.requireSame(1, 2, 3, 4)
 		for id := range c.disks {
@@ -433,9 +433,9 @@ func TestNothingIsHashedBeforeItsVersion(t *testing.T) {
 // Another node with the same agreed state can resume a transfer.
 //
 // Property: R24, X5
-func TestTheRestComesFromAnotherNode(t *testing.T) {
+func TestSnapshotResumesFromAnotherNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := hashing(t, 3, 16)
+		c := newHashingCluster(t, 3, 16)
 		c.fill(1, 20)
 		c.lead(2)
 		var mu sync.Mutex
@@ -456,7 +456,7 @@ func TestTheRestComesFromAnotherNode(t *testing.T) {
 		}
 		n := c.admit(4)
 		for !c.noStreams.Load() {
-			pass(100 * time.Millisecond)
+			advance(100 * time.Millisecond)
 		}
 		c.crash(2, simfs.Strict)
 		c.leader()
@@ -466,7 +466,7 @@ func TestTheRestComesFromAnotherNode(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		require.Greater(t, sent[2], 200<<10)
-		require.Less(t, sent[1]+sent[3], 20*16<<10-100<<10, "it went on where it was")
+		require.Less(t, sent[1]+sent[3], 20*16<<10-100<<10, "the transfer resumed")
 	})
 }
 
@@ -474,7 +474,7 @@ func TestTheRestComesFromAnotherNode(t *testing.T) {
 // running peer needs a snapshot, serves the last agreed state.
 //
 // Property: R24, X5
-func TestWhatIsAgreedLeadsOnInTheLog(t *testing.T) {
+func TestLogIsKeptAfterTheAgreedState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 17)
 		c.change = func(config *metastore.Config) { config.TrimLogBytes = 256 << 10 }
@@ -496,16 +496,16 @@ func TestWhatIsAgreedLeadsOnInTheLog(t *testing.T) {
 			}
 			if round == 1 {
 				c.crash(2, simfs.Kill)
-				pass(time.Minute)
+				advance(time.Minute)
 			}
 			c.start(3)
 			c.requireSame(1, 3)
 			if round == 1 {
 				c.start(2)
-				pass(time.Minute)
+				advance(time.Minute)
 			}
 		}
-		pass(time.Minute)
+		advance(time.Minute)
 		c.requireSame(1, 2, 3)
 		// Without a new agreement, the log grows up to a limit.
 		c.noHashes.Store(true)

@@ -26,12 +26,12 @@ type Store struct {
 	kick      chan struct{}       // wakes the gate
 	behind    chan raftlog.NodeID // leader from which to fetch a snapshot
 	confirms  confirmCounters
-	departing departing
+	departing departureTracker
 
-	stop    context.CancelCauseFunc
-	life    context.Context // ends on Close or Interrupt
-	running sync.WaitGroup  // background goroutines
-	failed  chan struct{}   // closed when this replica fails
+	stop     context.CancelCauseFunc
+	lifetime context.Context // ends on Close or Interrupt
+	running  sync.WaitGroup  // background goroutines
+	failed   chan struct{}   // closed when this replica fails
 
 	mu struct {
 		sync.Mutex
@@ -86,11 +86,11 @@ func open(ctx context.Context, config Config, openGroup openGroup) (*Store, erro
 }
 
 func openOn(ctx context.Context, db *database, config Config, openGroup openGroup) (*Store, error) {
-	if err := db.mayBeUsed(); err != nil {
+	if err := db.checkNotDiverged(); err != nil {
 		return nil, err
 	}
-	reset, start := logOf(&config)
-	if err := db.settle(reset, config.Newest); err != nil {
+	reset, start := logStart(&config)
+	if err := db.finishInstall(reset, config.Newest); err != nil {
 		return nil, err
 	}
 	m, err := openMachine(db, config.Newest, config.Logger)
@@ -108,7 +108,7 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 		config: config, machine: m, openGroup: openGroup, failed: make(chan struct{}),
 		kick: make(chan struct{}, 1), behind: make(chan raftlog.NodeID, 1),
 	}
-	s.life, s.stop = context.WithCancelCause(context.Background())
+	s.lifetime, s.stop = context.WithCancelCause(context.Background())
 	s.sources = newSources(s)
 	s.hashes = newHashes(s)
 	m.hashes = s.hashes
@@ -119,8 +119,8 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 				return nil // the first release cannot receive snapshots
 			}
 			if s.agreesOnStates() {
-				durable = s.hashes.keepsFrom(durable)
-				s.hashes.demand() // a newer agreed state lets the next trim go further
+				durable = s.hashes.trimLimit(durable)
+				s.hashes.requestRound() // a newer agreed state lets the next trim go further
 			}
 			return s.group.TrimLog(durable, config.TrimLogBytes, config.TrimLogBytes/4)
 		}
@@ -129,18 +129,18 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 	g, err := openGroup(options)
 	if err != nil {
 		s.stop(ErrClosed)
-		return nil, whatIsLost(err)
+		return nil, classifyOpenError(err)
 	}
-	if err := db.tidy(); err != nil {
+	if err := db.removeStale(); err != nil {
 		s.stop(ErrClosed)
 		return nil, err
 	}
 	s.group.set(g)
 	s.gate = newGate(&s.group, m, config)
-	s.running.Go(func() { s.gate.run(s.life, s.kick) })
+	s.running.Go(func() { s.gate.run(s.lifetime, s.kick) })
 	s.running.Go(s.watchDatabase)
 	s.running.Go(s.followMembers)
-	s.running.Go(s.bringSnapshots)
+	s.running.Go(s.fetchSnapshots)
 	s.running.Go(s.hashes.run)
 	s.running.Go(s.hashes.rounds)
 	config.Logger.Info("metadata opened", zap.Uint64("applied", uint64(m.applied().Index)), zap.Stringer("id", config.Node))
@@ -149,7 +149,7 @@ func openOn(ctx context.Context, db *database, config Config, openGroup openGrou
 
 // classifyOpenError wraps an error from opening the group in ErrStateLost or ErrLogLost, which
 // carry advice.
-func whatIsLost(err error) error {
+func classifyOpenError(err error) error {
 	var state *raftlog.StateError
 	switch {
 	case errors.As(err, &state) && state.MachineLost:
@@ -162,7 +162,7 @@ func whatIsLost(err error) error {
 
 // logStart returns the ID of the log's last reset and the index after which the log starts.
 // Each is 0 if there is none.
-func logOf(config *Config) (reset uint64, start raftlog.Index) {
+func logStart(config *Config) (reset uint64, start raftlog.Index) {
 	if config.Host != nil {
 		for _, st := range config.Host.Replicas() {
 			if st.Replica == config.Replica {
@@ -227,7 +227,7 @@ func (s *Store) stopped() error {
 	if err := s.Failed(); err != nil {
 		return fmt.Errorf("%w: %w: this node's metadata failed: %w", ErrClosed, ErrUnavailable, err)
 	}
-	return context.Cause(s.life)
+	return context.Cause(s.lifetime)
 }
 
 // Failed returns the error that stopped the local database or raft replica, or nil. A failed
@@ -260,7 +260,7 @@ func (s *Store) watchDatabase() {
 	select {
 	case <-s.machine.db.failed:
 		s.fail(s.machine.db.failure())
-	case <-s.life.Done():
+	case <-s.lifetime.Done():
 	}
 }
 

@@ -68,25 +68,25 @@ func decodeSnapshotRequest(body []byte) (r snapshotRequest, err error) {
 
 // Kinds of snapshot responses.
 const (
-	answerWhole   byte = 1
-	answerRest    byte = 2
-	answerRefused byte = 3
+	responseWhole   byte = 1
+	responseResumed byte = 2
+	responseRefused byte = 3
 	// These two carry the hash that a majority agreed on.
-	answerAgreed     byte = 4
-	answerAgreedRest byte = 5
+	responseAgreed        byte = 4
+	responseAgreedResumed byte = 5
 )
 
 // snapshotResponse precedes a snapshot, or refuses the request.
-type snapshotAnswer struct {
+type snapshotResponse struct {
 	kind   byte
 	term   raftlog.Term // the sender's term, read after pinning the state
 	hash   *digest      // the agreed hash, or nil
 	reason string       // why the request was refused
 }
 
-func (a snapshotAnswer) encode() []byte {
+func (a snapshotResponse) encode() []byte {
 	b := []byte{streamVersion, a.kind}
-	if a.kind == answerRefused {
+	if a.kind == responseRefused {
 		return codec.AppendBytes(b, a.reason[:min(len(a.reason), maxErrorText)])
 	}
 	if b = appendUint(b, uint64(a.term)); a.hash != nil {
@@ -95,17 +95,17 @@ func (a snapshotAnswer) encode() []byte {
 	return b
 }
 
-func decodeSnapshotAnswer(body []byte) (a snapshotAnswer, err error) {
+func decodeSnapshotResponse(body []byte) (a snapshotResponse, err error) {
 	d := newDecoder(body)
 	d.Version(streamVersion)
 	switch a.kind = d.Byte(); a.kind {
-	case answerWhole, answerRest:
+	case responseWhole, responseResumed:
 		a.term = raftlog.Term(d.Uvarint())
-	case answerAgreed, answerAgreedRest:
+	case responseAgreed, responseAgreedResumed:
 		a.term = raftlog.Term(d.Uvarint())
 		sum := d.digest()
 		a.hash = &sum
-	case answerRefused:
+	case responseRefused:
 		a.reason = d.String(maxErrorText)
 	default:
 		d.Failf("unknown response kind %d", a.kind)
@@ -113,10 +113,12 @@ func decodeSnapshotAnswer(body []byte) (a snapshotAnswer, err error) {
 	return a, d.End()
 }
 
-func (a snapshotAnswer) isRest() bool { return a.kind == answerRest || a.kind == answerAgreedRest }
+func (a snapshotResponse) resumed() bool {
+	return a.kind == responseResumed || a.kind == responseAgreedResumed
+}
 
 // matchesHash reports whether the response's hash equals hash. Both may be nil.
-func (a snapshotAnswer) goesOn(hash *digest) bool {
+func (a snapshotResponse) matchesHash(hash *digest) bool {
 	if a.hash == nil || hash == nil {
 		return a.hash == hash
 	}
@@ -159,6 +161,6 @@ func (f serveFacts) refusal() error {
 }
 
 // refused returns the error for a refusing response.
-func (a snapshotAnswer) refused() error {
+func (a snapshotResponse) refused() error {
 	return raftlog.Retry(errors.New("metastore: no snapshot: " + a.reason))
 }

@@ -23,13 +23,13 @@ func goldenRequests() []snapshotRequest {
 	}
 }
 
-func goldenSnapshotAnswers() []snapshotAnswer {
-	return []snapshotAnswer{
-		{kind: answerWhole, term: 7},
-		{kind: answerRest, term: 300},
-		{kind: answerRefused, reason: "not here"},
-		{kind: answerAgreed, term: 7, hash: &digest{1, 2}},
-		{kind: answerAgreedRest, term: 300, hash: &digest{3}},
+func goldenSnapshotResponses() []snapshotResponse {
+	return []snapshotResponse{
+		{kind: responseWhole, term: 7},
+		{kind: responseResumed, term: 300},
+		{kind: responseRefused, reason: "not here"},
+		{kind: responseAgreed, term: 7, hash: &digest{1, 2}},
+		{kind: responseAgreedResumed, term: 300, hash: &digest{3}},
 	}
 }
 
@@ -41,9 +41,9 @@ func TestGoldenStreams(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, r, got)
 	}
-	for _, a := range goldenSnapshotAnswers() {
+	for _, a := range goldenSnapshotResponses() {
 		fmt.Fprintf(&b, "%x\n", a.encode())
-		got, err := decodeSnapshotAnswer(a.encode())
+		got, err := decodeSnapshotResponse(a.encode())
 		require.NoError(t, err)
 		require.Equal(t, a, got)
 	}
@@ -55,7 +55,7 @@ func FuzzStreams(f *testing.F) {
 	for _, r := range goldenRequests() {
 		f.Add(r.encode())
 	}
-	for _, a := range goldenSnapshotAnswers() {
+	for _, a := range goldenSnapshotResponses() {
 		f.Add(a.encode())
 	}
 	f.Add(append([]byte{streamVersion, 1, 0, 1, 1}, huge...))
@@ -63,13 +63,13 @@ func FuzzStreams(f *testing.F) {
 		if r, err := decodeSnapshotRequest(b); err == nil {
 			require.Equal(t, b, r.encode())
 		}
-		if a, err := decodeSnapshotAnswer(b); err == nil {
+		if a, err := decodeSnapshotResponse(b); err == nil {
 			require.Equal(t, b, a.encode())
 		}
 	})
 }
 
-func TestWhoGivesASnapshot(t *testing.T) {
+func TestSnapshotRefusals(t *testing.T) {
 	good := serveFacts{At: applied{Index: 9, Term: 2, Conf: raftlog.ConfState{Voters: []raftlog.ReplicaID{11}, Learners: []raftlog.ReplicaID{14}}}, Replica: 14, Above: 8}
 	require.NoError(t, good.refusal())
 	for want, change := range map[string]func(*serveFacts){
@@ -117,7 +117,7 @@ func TestWhichMarksSwitch(t *testing.T) {
 }
 
 // Property: R24
-func TestACutSnapshotGoesOnWhereItWas(t *testing.T) {
+func TestInterruptedSnapshotResumes(t *testing.T) {
 	longtest.Skip(t)
 	g := testGenesis(3)
 	log := []raftlog.Entry{}
@@ -153,12 +153,12 @@ func TestACutSnapshotGoesOnWhereItWas(t *testing.T) {
 			if err == nil {
 				break
 			}
-			require.ErrorIs(t, err, errCut)
+			require.ErrorIs(t, err, errInterrupted)
 			require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 			cuts++
 			require.Equal(t, raftlog.Index(1), m.applied().Index)
 		}
-		require.Less(t, sent, len(whole)+cuts*4*chunkTarget, "most of it travels once")
+		require.Less(t, sent, len(whole)+cuts*4*chunkTarget, "most data is sent only once")
 		c, err := st.check()
 		require.NoError(t, err)
 		if round < 7 {
@@ -177,7 +177,7 @@ func TestACutSnapshotGoesOnWhereItWas(t *testing.T) {
 	require.NoError(t, err)
 	st, err := mustOther(t, g).stage()
 	require.NoError(t, err)
-	require.ErrorIs(t, st.receive(&chunkReader{r: bytes.NewReader(whole[:len(whole)/2])}), errCut)
+	require.ErrorIs(t, st.receive(&chunkReader{r: bytes.NewReader(whole[:len(whole)/2])}), errInterrupted)
 	var b bytes.Buffer
 	require.NoError(t, later.write(&chunkWriter{w: &b}, st.last, func(int) error { return nil }))
 	require.ErrorIs(t, st.receive(&chunkReader{r: &b}), errMalformed)

@@ -64,12 +64,12 @@ func (t *tx) replaceLostSystemPartitions() error {
 			if len(p.Replicas) > 0 {
 				continue
 			}
-			nodes, err := candidatesOf(t, stayingOf(t.members()), 1)
+			nodes, err := candidatesOf(t, nonDraining(t.members()), 1)
 			if err != nil {
 				return err
 			}
 			if p.Target != nil { // it had nothing to copy
-				t.charge(p.Target.Add.Node, -1, 0)
+				t.addLoad(p.Target.Add.Node, -1, 0)
 				t.freeSlot(p.Target)
 			}
 			p = placePartitions(t, nodes, TopicConfig{Partitions: 1, Replicas: 1})[0]

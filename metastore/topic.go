@@ -287,7 +287,7 @@ func (p Partition) On(node raftlog.NodeID) (raftlog.ReplicaID, bool) {
 }
 
 // position returns the index of r in p.Replicas, or -1.
-func (p Partition) place(r raftlog.ReplicaID) int {
+func (p Partition) position(r raftlog.ReplicaID) int {
 	return slices.IndexFunc(p.Replicas, func(a Assignment) bool { return a.Replica == r })
 }
 

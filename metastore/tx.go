@@ -113,7 +113,7 @@ func record[T any](t *tx, key []byte, decode func(*decoder) T) (v T, ok bool) {
 	d := newDecoder(b)
 	got := decode(&d)
 	if err := d.End(); err != nil {
-		t.fail(damaged("key %q: %w", key, err))
+		t.fail(corrupt("key %q: %w", key, err))
 		return v, false
 	}
 	return got, true
@@ -123,7 +123,7 @@ func record[T any](t *tx, key []byte, decode func(*decoder) T) (v T, ok bool) {
 func must[T any](t *tx, key []byte, decode func(*decoder) T) T {
 	v, ok := record(t, key, decode)
 	if !ok {
-		t.fail(damaged("key %q is missing", key))
+		t.fail(corrupt("key %q is missing", key))
 	}
 	return v
 }
@@ -165,7 +165,7 @@ func (t *tx) next(c counter) uint64 {
 	key := []byte{tableCounter, byte(c)}
 	n := must(t, key, (*decoder).Uvarint)
 	if n > maxCounter {
-		t.fail(damaged("counter %q is exhausted", byte(c)))
+		t.fail(corrupt("counter %q is exhausted", byte(c)))
 	}
 	t.put(key, appendUint(nil, n+1))
 	return makeID(t.cluster().Epoch, n)
@@ -177,18 +177,18 @@ type change struct {
 	replaced *Topic     // an existing topic with new raft groups
 	state    TopicState // new state of the topic; TopicDeleted removes it
 	// deletion accompanies state.
-	deletion Deletion
-	moved    *Partition          // new value of one of the topic's partitions
-	config   *topicHead          // new Config, MinReplicas, links and staging of the topic
-	of       raftlog.Incarnation // the topic to which state, moved and config apply
-	members  bool                // a member's record or liveness changed
-	departs  bool                // a member's Departure changed; implies members
-	cluster  bool                // the cluster version or the recoveries changed
-	quiet    bool                // does not affect placement, so watchers are not woken
+	deletion  Deletion
+	moved     *Partition          // new value of one of the topic's partitions
+	config    *topicHead          // new Config, MinReplicas, links and staging of the topic
+	topic     raftlog.Incarnation // the topic to which state, moved and config apply
+	members   bool                // a member's record or liveness changed
+	departure bool                // a member's Departure changed; implies members
+	cluster   bool                // the cluster version or the recoveries changed
+	quiet     bool                // does not affect placement, so watchers are not woken
 }
 
 // summary holds the parts of the catalog that are replaced as a whole.
-type news struct {
+type summary struct {
 	members     []Member // nil if unchanged
 	cluster     cluster
 	nextReplica uint64
@@ -197,7 +197,7 @@ type news struct {
 }
 
 // summary returns the summary of the state, including t's writes.
-func (t *tx) news() (n news) {
+func (t *tx) summary() (n summary) {
 	if slices.ContainsFunc(t.changes, func(c change) bool { return c.members }) {
 		n.members = t.members()
 	}
@@ -212,14 +212,14 @@ func (t *tx) news() (n news) {
 }
 
 // notifies reports whether t's changes must wake watchers.
-func (t *tx) loud() bool {
+func (t *tx) notifies() bool {
 	return slices.ContainsFunc(t.changes, func(c change) bool { return !c.quiet })
 }
 
 // departures returns the number of departure changes in t.
 func (t *tx) departures() (n uint64) {
 	for _, c := range t.changes {
-		if c.departs {
+		if c.departure {
 			n++
 		}
 	}
@@ -231,7 +231,7 @@ func dump(v view, f func(key, value []byte) error) error {
 	var last []byte
 	return v.scan(nil, func(key, value []byte) error {
 		if last != nil && bytes.Compare(last, key) >= 0 {
-			return damaged("key %q follows %q", key, last)
+			return corrupt("key %q follows %q", key, last)
 		}
 		last = append(last[:0], key...)
 		return f(key, value)

@@ -134,7 +134,7 @@ func (s *Store) SetVersion(ctx context.Context, version uint64) error {
 	if has := VersionOf(s.config.Newest); version > has {
 		return invalid("Version", version, "%d to %d", firstVersion, has)
 	}
-	_, err := s.lead(ctx, setVersion{version})
+	_, err := s.proposeAsLeader(ctx, setVersion{version})
 	return err
 }
 

@@ -17,7 +17,7 @@ func TestVersion3StatesMatchTheFirstRelease(t *testing.T) {
 	sum := sha256.New()
 	for seed := range uint64(12) {
 		r, v := rand.New(rand.NewPCG(seed, 0)), seeded(t, testGenesis(1+int(seed%3)))
-		v.do(t, setVersion{3})
+		v.mustApply(t, setVersion{3})
 		for step := range 150 {
 			n, i := 1+r.IntN(5), raftlog.Incarnation{byte(1 + r.IntN(4))}
 			node, nonce := raftlog.NodeID(n), raftlog.Nonce{byte(n)}
@@ -37,10 +37,10 @@ func TestVersion3StatesMatchTheFirstRelease(t *testing.T) {
 				choices = append(choices, retireTopic{i, 1, 1000, 61_000}, topicDeleting{i}, topicDeleted{i})
 			}
 			c := choices[r.IntN(len(choices))]
-			value, refusal := v.decided(t, c)
+			value, refusal := v.exec(t, c)
 			hash, err := stateHash(v)
 			require.NoError(t, err)
-			fmt.Fprintf(sum, "%x %x %t %x\n", encodeCommand(c), encodeAnswer(answer{value: value}), refusal == nil, hash[:])
+			fmt.Fprintf(sum, "%x %x %t %x\n", encodeCommand(c), encodeResponse(proposeResponse{value: value}), refusal == nil, hash[:])
 		}
 	}
 	require.Equal(t, "32fb68832d1607bc861fca16f5a6fe4cbe5ead81582ef949f3bc0343a683bdbe", fmt.Sprintf("%x", sum.Sum(nil)))

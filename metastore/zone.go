@@ -38,7 +38,7 @@ func (c setZone) check() error {
 }
 
 func (c setZone) apply(t *tx) (any, error) {
-	m, err := t.life(c.Node, c.Nonce)
+	m, err := t.memberWithNonce(c.Node, c.Nonce)
 	if err == nil && m.Zone != c.Zone {
 		m.Zone = c.Zone
 		t.put(keyNode(tableMember, c.Node), encodeMember(m))

@@ -13,7 +13,7 @@ var (
 )
 
 // Property: X1
-func TestAProofProvesWhatItSays(t *testing.T) {
+func TestProofCoversOnlyItsClaim(t *testing.T) {
 	mint := func(c Claim) Proof {
 		p, err := Mint(c, cluster, 3)
 		require.NoError(t, err)
@@ -72,7 +72,7 @@ func TestAProofProvesWhatItSays(t *testing.T) {
 	require.ErrorIs(t, err, ErrRefused)
 }
 
-func TestNobodyMintsNothing(t *testing.T) {
+func TestMintRejectsInvalidClaims(t *testing.T) {
 	for _, c := range []Claim{{}, {Kind: DeadIncarnation}, {Kind: RemovedReplica, Group: 5}, {Kind: RemovedReplica, Replica: 9},
 		{Kind: DeadIncarnation, Incarnation: [16]byte{1}, Group: 5}, {Kind: 3, Group: 5, Replica: 9}} {
 		_, err := Mint(c, cluster, 0)
