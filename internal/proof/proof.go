@@ -114,7 +114,7 @@ func (e *Error) Error() string { return fmt.Sprintf("%v: %s (%v)", ErrRefused, e
 func (e *Error) Unwrap() error { return ErrRefused }
 
 // checkScope rejects the zero Proof, and a proof from another cluster or recovery epoch.
-func (p Proof) in(cluster [16]byte, epoch uint64) error {
+func (p Proof) checkScope(cluster [16]byte, epoch uint64) error {
 	switch {
 	case !p.minted:
 		return &Error{p, "the proof is the zero value"}
@@ -129,7 +129,7 @@ func (p Proof) in(cluster [16]byte, epoch uint64) error {
 // DeadIncarnation returns the incarnation that p proves dead. It returns an *Error if p proves
 // something else, or is from another cluster or recovery epoch.
 func (p Proof) DeadIncarnation(cluster [16]byte, epoch uint64) ([16]byte, error) {
-	if err := p.in(cluster, epoch); err != nil {
+	if err := p.checkScope(cluster, epoch); err != nil {
 		return [16]byte{}, err
 	}
 	if p.claim.Kind != DeadIncarnation {
@@ -142,7 +142,7 @@ func (p Proof) DeadIncarnation(cluster [16]byte, epoch uint64) ([16]byte, error)
 // removed from its group or that its topic incarnation is dead. Otherwise it returns an *Error.
 // No proof covers the zero incarnation.
 func (p Proof) Covers(cluster [16]byte, epoch uint64, incarnation [16]byte, group, replica uint64) error {
-	if err := p.in(cluster, epoch); err != nil {
+	if err := p.checkScope(cluster, epoch); err != nil {
 		return err
 	}
 	switch c := p.claim; {
