@@ -28,12 +28,11 @@ const (
 type sources struct {
 	store *Store
 	clock clock.Clock
-	rate  int64 // shared by all streams
+	pacer *clock.Pacer // shared by all streams
 
 	mu struct {
 		sync.Mutex
 		held   []*heldSource // oldest first
-		due    time.Time     // when the next chunk may go
 		closed bool
 	}
 	serving sync.WaitGroup // Add only under mu and before closed
@@ -52,7 +51,7 @@ type heldSource struct {
 func (h *heldSource) servable() bool { return h.plain || h.hash != nil }
 
 func newSources(s *Store) *sources {
-	return &sources{store: s, clock: s.config.Clock, rate: s.config.SnapshotRate}
+	return &sources{store: s, clock: s.config.Clock, pacer: &clock.Pacer{Clock: s.config.Clock, Rate: s.config.SnapshotRate}}
 }
 
 // HandleStream serves a stream from another node's store until it is done. It returns an error
@@ -99,7 +98,7 @@ func (s *sources) serve(ctx context.Context, from raftlog.NodeID, stream Stream)
 	log.Info("sending metadata snapshot", zap.Bool("resumed", rest), zap.Bool("agreed", response.hash != nil))
 	out.write(chunkResponse, response.encode())
 	err = h.write(&out, behind, func(bytes int) error {
-		err := s.pace(ctx, bytes)
+		err := s.pacer.Take(ctx, bytes)
 		dog.kick()
 		return err
 	})
@@ -257,25 +256,6 @@ func (s *sources) evictLocked(h *heldSource) {
 		h.drop.Stop()
 	}
 	_ = h.close() // a failed database is abandoned with its snapshots
-}
-
-// pace waits until so many bytes may go.
-func (s *sources) pace(ctx context.Context, bytes int) error {
-	s.mu.Lock()
-	now := s.clock.Now()
-	if s.mu.due.Before(now) {
-		s.mu.due = now
-	}
-	wait := s.mu.due.Sub(now)
-	s.mu.due = s.mu.due.Add(time.Duration(int64(bytes) * int64(time.Second) / s.rate))
-	s.mu.Unlock()
-	if wait <= 0 {
-		return ctx.Err()
-	}
-	if clock.Sleep(ctx, s.clock, wait, nil) != nil {
-		return ctx.Err()
-	}
-	return nil
 }
 
 // close waits for all streams and evicts all sources. The streams' contexts must have ended.

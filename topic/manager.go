@@ -284,8 +284,8 @@ func (m *Manager) startWorkers() {
 	m.retainer = &retention.Retainer{Env: m.env, StampClock: &m.stampClock, Partitions: m.retained}
 	m.bootstrap = &bootstrap.Service{
 		Env: m.env, Buffers: &m.buffers, CheckSnapshot: partition.CheckSnapshot,
-		In:  &bootstrap.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
-		Out: &bootstrap.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
+		In:  &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
+		Out: &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 	}
 	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
 	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Stocked: m.stocked, Aside: &m.aside}

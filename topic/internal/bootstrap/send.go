@@ -7,6 +7,7 @@ import (
 	"io"
 	"sync/atomic"
 
+	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/local"
@@ -16,7 +17,7 @@ import (
 // Service copies logs between nodes. Repairs share its rate limits and counters.
 type Service struct {
 	Env     *local.Env
-	In, Out *Pacer
+	In, Out *clock.Pacer
 	Buffers *local.Buffers
 	// CheckSnapshot validates a side file and returns the index it was taken at.
 	CheckSnapshot func(data []byte, i storage.Incarnation) (storage.Index, error)

@@ -14,7 +14,6 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/bootstrap"
 	"github.com/stelelog/stele/topic/internal/local"
 )
 
@@ -45,7 +44,7 @@ type scrubber struct {
 	rest  time.Duration     // after each scrubBatch logs of this round
 	wake  time.Time         // end of the current rest
 	batch int               // logs started since the last rest
-	pace  *bootstrap.Pacer
+	pace  *clock.Pacer
 	ill   map[*local.Replica]*illness
 }
 
@@ -90,7 +89,7 @@ func (rp *Repairer) Suspect(r *local.Replica, first storage.Index) {
 
 // Scrub verifies all logs once per interval until the manager is closed.
 func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
-	s := &scrubber{Repairer: rp, every: interval, ill: map[*local.Replica]*illness{}, pace: &bootstrap.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond}}
+	s := &scrubber{Repairer: rp, every: interval, ill: map[*local.Replica]*illness{}, pace: &clock.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond}}
 	s.due = s.Env.Clock.Now().Add(firstRound)
 	clock.Loop(s.Env.Life, s.Env.Clock, nil, func() clock.Wake {
 		for s.Env.Life.Err() == nil {
@@ -266,7 +265,7 @@ func (s *scrubber) verify() time.Duration {
 	case err != nil:
 		s.v = nil
 	}
-	return max(s.pace.Due(now, int(n))-bootstrap.PaceSlack, 0)
+	return max(s.pace.Due(now, int(n))-clock.PaceSlack, 0)
 }
 
 // aside looks at a replica's newest side file, which is read when it is opened next.

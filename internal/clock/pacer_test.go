@@ -1,4 +1,4 @@
-package bootstrap
+package clock
 
 import (
 	"testing"
@@ -13,5 +13,5 @@ func TestAPacerSpreadsBytesOverTime(t *testing.T) {
 	require.Equal(t, time.Second, b.Due(at, 1000))
 	require.Equal(t, 1500*time.Millisecond, b.Due(at, 500))
 	require.Equal(t, 600*time.Millisecond, b.Due(at.Add(time.Second), 100))
-	require.Equal(t, 100*time.Millisecond, b.Due(at.Add(time.Hour), 100), "a pause is not saved up")
+	require.Equal(t, 100*time.Millisecond, b.Due(at.Add(time.Hour), 100), "idle time earns no credit")
 }
