@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 
@@ -275,4 +276,79 @@ func (s *Store) leaderChange() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.mu.leader.Wait()
+}
+
+// Leader returns the metadata leader as known to this node, or 0. There is none on a follower
+// without leader contact for one election timeout, on a leader without quorum contact for two,
+// and after the local metadata has failed. changed is closed when the leader may have changed
+// or the metadata fails.
+func (s *Store) Leader() (leader raftlog.NodeID, changed <-chan struct{}) {
+	changed = s.leaderChange() // before reading the status, so that no change is missed
+	if s.Failed() != nil {
+		return 0, changed
+	}
+	if r := s.group.Status().Leader; r != 0 {
+		for _, m := range s.Members() {
+			if m.Replica == r {
+				leader = m.Node
+			}
+		}
+	}
+	return leader, changed
+}
+
+// Group returns the local replica of the metadata group, for configuration changes and
+// leadership transfers. Do not propose commands to it directly. Do not keep the result:
+// installing a snapshot closes and replaces the replica.
+func (s *Store) Group() *raftlog.Group {
+	g, _ := s.group.now.Load().group.(*raftlog.Group)
+	return g
+}
+
+// GroupStatus returns this node's view of the metadata group.
+func (s *Store) GroupStatus() raftlog.Status { return s.group.Status() }
+
+// group is the subset of *raftlog.Group that the store uses.
+type group interface {
+	ProposeIn(term raftlog.Term, data []byte, done func(raftlog.Proposal))
+	ReadIndex(ctx context.Context) (raftlog.Index, error)
+	Status() raftlog.Status
+	UpdatePeers(map[raftlog.ReplicaID]raftlog.NodeID)
+	State(ctx context.Context) (raftlog.ReplicaState, error)
+	TrimLog(upTo raftlog.Index, limit, keep int64) error
+}
+
+// openedGroup forwards to the store's current raft group. Installing a snapshot closes and
+// reopens the group. Calls that reach the closed group fail with the outcome Retry.
+type openedGroup struct{ now atomic.Pointer[opening] }
+
+type opening struct{ group }
+
+func (o *openedGroup) set(g group) { o.now.Store(&opening{g}) }
+
+func (o *openedGroup) ProposeIn(term raftlog.Term, data []byte, done func(raftlog.Proposal)) {
+	o.now.Load().ProposeIn(term, data, done)
+}
+
+func (o *openedGroup) ReadIndex(ctx context.Context) (raftlog.Index, error) {
+	return o.now.Load().ReadIndex(ctx)
+}
+
+func (o *openedGroup) Status() raftlog.Status { return o.now.Load().Status() }
+
+func (o *openedGroup) UpdatePeers(peers map[raftlog.ReplicaID]raftlog.NodeID) {
+	o.now.Load().UpdatePeers(peers)
+}
+
+func (o *openedGroup) State(ctx context.Context) (raftlog.ReplicaState, error) {
+	return o.now.Load().State(ctx)
+}
+
+// TrimLog does nothing during the first open, when the state machine may already be applying
+// entries.
+func (o *openedGroup) TrimLog(upTo raftlog.Index, limit, keep int64) error {
+	if g := o.now.Load(); g != nil {
+		return g.TrimLog(upTo, limit, keep)
+	}
+	return nil
 }

@@ -89,8 +89,7 @@ func mints(file *ast.File, imp *ast.ImportSpec) (found bool) {
 
 // removers are the files of a node's packages that remove files, and what.
 var removers = map[string]string{
-	"metastore/ordered.go":     "nothing of its own accord: it passes on what Pebble removes of its files",
-	"metastore/revocable.go":   "what Pebble removes",
+	"metastore/database_fs.go": "the files that Pebble removes",
 	"storage/destroy.go":       "what is in quarantine, against a proof",
 	"storage/journal_files.go": "journal files that no copy of the table needs",
 	"storage/log_aux.go":       "side files that newer ones replaced",
