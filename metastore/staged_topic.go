@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// maxSettled is the number of topics that fit in one recoverPartitions command.
+// maxSettled is the number of topics that fit in one settleTopics command.
 const maxSettled = 60_000
 
 // StageTopic creates a staged topic: one that has partitions and reserves its name,
@@ -60,7 +60,7 @@ func (c stageTopic) check() error {
 	return c.createTopic.check()
 }
 
-// recoverPartitions publishes or discards staged topics. The first such command to name a
+// settleTopics publishes or discards staged topics. The first such command to name a
 // topic decides.
 type settleTopics struct {
 	Publish bool
