@@ -10,50 +10,82 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// The nouns of topics, under the names that a user of the root needs. Their fields
-// and methods are shown by go doc of the package that they come from, such as
-// github.com/stelelog/stele/topic.Producer or .../metastore.TopicConfig.
+// Types for topics, producers and readers. Packages [topic] and [metastore] have their full
+// documentation.
 type (
-	// Record is one record: key, value, headers and a timestamp.
+	// Record has a Key and a Value ([]byte, where nil differs from empty), Headers and a
+	// Timestamp. The timestamp is stored in milliseconds, defaults to the current time and does
+	// not affect retention.
 	//
 	// Methods: [record.Record.Size].
 	Record = topic.Record
-	// Header is one header of a record.
+	// Header is a Key (string) and a Value ([]byte) attached to a record. Keys may repeat, and
+	// order is kept.
 	Header = topic.Header
-	// Offset is a record's position in its partition, gapless from 0 unless compacted.
+	// Offset is a record's position in its partition, an int64. Offsets start at 0 and have no
+	// gaps unless the topic is compacted.
 	Offset = storage.Offset
-	// Position is where a record was appended.
+	// Position holds the Partition and Offset at which a record was appended.
 	Position = topic.Position
-	// TopicPartition names a partition of a topic.
+	// TopicPartition holds a Topic name and a Partition number, counted from 0.
 	TopicPartition = topic.TopicPartition
-	// TopicConfig is what a topic's creator decides.
+	// TopicConfig configures a new topic. The zero value is valid.
+	//
+	//	Partitions      1 to 10,000; default 1
+	//	Replicas        copies of each partition; default 3, or fewer in a smaller cluster
+	//	MaxBatchBytes   size of a stored batch, 1 KiB to 16 MiB; default 1 MiB
+	//	MaxRecordBytes  size of a record, up to 16 MiB (the default)
+	//	Retention       when old records are deleted; default never
+	//	Compact         keep only the latest record of each key; excludes Retention
+	//	TombstoneAge    how long a compacted topic keeps a tombstone; default 24 h
 	TopicConfig = metastore.TopicConfig
-	// Retention says how much of each partition of a topic is kept.
+	// Retention limits each partition by Age (a time.Duration, 1 s or more) and by Bytes on
+	// disk. The oldest records are deleted when either limit is exceeded. Zero means no limit.
 	//
 	// Methods: [metastore.Retention.IsZero].
 	Retention = metastore.Retention
-	// Topic is a topic with its partitions and their replicas.
+	// Topic describes a topic: its Name, State, Config (with defaults filled in) and
+	// Partitions, each with its Replicas. Incarnation is a unique ID that distinguishes it from
+	// earlier topics of the same name. Do not modify its slices.
 	//
 	// Methods: [metastore.Topic.CheckWritable], [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
 	Topic = metastore.Topic
-	// TopicState is where a topic is in its life: Topic.State.
+	// TopicState is the type of Topic.State, such as [TopicActive].
 	//
 	// Methods: [metastore.TopicState.Kept].
 	TopicState = metastore.TopicState
-	// Deletion is when a topic was deleted with a grace, and until when it can be
-	// brought back: Topic.Deletion.
+	// Deletion describes the soft deletion of a topic. At is the time of the deletion and Until
+	// the end of its grace period, both in Unix milliseconds.
 	Deletion = metastore.Deletion
-	// DeleteOption is an option of Node.DeleteTopic: see WithGrace.
+	// DeleteOption is an option of [Node.DeleteTopic]; see [WithGrace].
 	DeleteOption = topic.DeleteOption
-	// Producer appends records to topics; see Node.NewProducer.
+	// Producer writes records to topics; see [Node.NewProducer]. It is safe for concurrent use.
+	// The main methods are:
+	//
+	//	Produce(ctx, topic, records...) ([]Position, error)               partitions by key
+	//	ProduceTo(ctx, topic, partition, records...) ([]Position, error)
+	//	Flush(ctx) error
+	//	Close(ctx) error
 	//
 	// Methods: [topic.Producer.Claim], [topic.Producer.Close], [topic.Producer.Flush],
 	// [topic.Producer.Produce], [topic.Producer.ProduceAsync], [topic.Producer.ProduceIf],
 	// [topic.Producer.ProduceTo], [topic.Producer.ProduceToAsync].
 	Producer = topic.Producer
-	// ProducerConfig configures a Producer.
+	// ProducerConfig configures a Producer. The zero value is an idempotent producer that waits
+	// for a quorum.
+	//
+	//	Name              fences earlier producers of the same name; default none
+	//	Anonymous         disables idempotence
+	//	Codec             compression; default CodecNone
+	//	Acks              default AcksQuorum
+	//	MaxBatchBytes     1 KiB to 1 MiB (the default)
+	//	MaxBufferedBytes  records queued or in flight; default an eighth of Config.MemoryBytes
+	//	FailWhenFull      return a *BufferFullError instead of waiting for buffer space
+	//	MaxInFlight       batches per partition, 1 to 5; default 2, or 5 with AcksLeader
 	ProducerConfig = topic.ProducerConfig
-	// Reader reads one partition; see Node.NewReader.
+	// Reader reads one partition; see [Node.NewReader]. Records(ctx) iterates over [ReadRecord]
+	// values and waits for new ones, and Fetch returns a [View]. Only Close and HighWatermark
+	// may be called concurrently with other methods.
 	//
 	// Methods: [topic.Reader.Close], [topic.Reader.Fetch], [topic.Reader.HighWatermark],
 	// [topic.Reader.Offset], [topic.Reader.Records].
@@ -64,15 +96,19 @@ type (
 	// Methods: [topic.View.Bytes], [topic.View.End], [topic.View.Err], [topic.View.Next],
 	// [topic.View.Offset], [topic.View.Record].
 	View = topic.View
-	// Start is where a Reader begins.
+	// Start is the position at which reading begins: [FromStart] (the zero value), [FromEnd],
+	// [FromOffset] or [FromTime].
 	Start = topic.Start
-	// Operation is what Config.Trace is told of.
+	// Operation describes a unit of work to Config.Trace. Name is "produce", "forward",
+	// "commit", "fetch", "create topic" or "delete topic". The other fields are Topic,
+	// Partition (-1 if none), Records, Bytes and Leader.
 	Operation = topic.Operation
-	// BufferFullError: there is no room in a producer.
+	// BufferFullError reports that a producer's buffer had no space for Size more bytes, with
+	// Used of Max bytes in use. The outcome is Retry.
 	BufferFullError = topic.BufferFullError
-	// Codec compresses batches of records.
+	// Codec is the compression of record batches: [CodecNone], [CodecS2] or [CodecZstd].
 	Codec = topic.Codec
-	// Acks selects when a producer reports success.
+	// Acks selects when a producer reports success; see [AcksQuorum].
 	Acks = topic.Acks
 )
 
@@ -83,16 +119,16 @@ const (
 	AcksNone   Acks = topic.AcksNone   // buffered by the producer
 )
 
-// Where a topic is in its life. One that is gone is not found any more.
+// States of a topic. A topic whose deletion is complete is not found.
 const (
 	TopicActive    TopicState = metastore.TopicActive
-	TopicDeleting  TopicState = metastore.TopicDeleting  // it will be gone, and nothing can stop that
-	TopicRetiring  TopicState = metastore.TopicRetiring  // it is being deleted with a grace
-	TopicRetired   TopicState = metastore.TopicRetired   // it is deleted, and its grace lasts: see Node.UndeleteTopic
-	TopicRestoring TopicState = metastore.TopicRestoring // it is being brought back
+	TopicDeleting  TopicState = metastore.TopicDeleting  // being deleted permanently
+	TopicRetiring  TopicState = metastore.TopicRetiring  // being soft-deleted
+	TopicRetired   TopicState = metastore.TopicRetired   // soft-deleted, within its grace period; see Node.UndeleteTopic
+	TopicRestoring TopicState = metastore.TopicRestoring // being undeleted
 )
 
-// Codecs of batches.
+// Compression codecs.
 const (
 	CodecNone Codec = topic.CodecNone
 	CodecS2   Codec = topic.CodecS2
@@ -108,25 +144,25 @@ const NoOffset Offset = topic.NoOffset
 // one partition, as in [TopicConfig].
 func PartitionOf(key []byte, n uint32) uint32 { return topic.PartitionOf(key, max(n, 1)) }
 
-// FromStart begins at the first record that there is.
+// FromStart starts at the oldest retained record.
 func FromStart() Start { return topic.FromStart() }
 
-// FromOffset begins at an offset.
+// FromOffset starts at offset o.
 func FromOffset(o Offset) Start { return topic.FromOffset(o) }
 
-// FromTime begins at the first record that was appended at t or later, by the
-// clock of the partition's leader and to the millisecond; at the end if there is
-// none. Append times never step back along a partition, so that the answer is the
-// same on all nodes. Timestamps that producers set do not matter.
+// FromTime starts at the first record appended at or after t, or at the end if there is none.
+// It compares append times, not Record.Timestamp. The partition's leader assigns them in
+// milliseconds and they never decrease, so all nodes find the same record.
 func FromTime(t time.Time) Start { return topic.FromTime(t) }
 
-// FromEnd begins after the last record that can be read when the reader begins.
+// FromEnd starts after the last record acknowledged before the reader is opened.
 func FromEnd() Start { return topic.FromEnd() }
 
-// CreateTopic creates a topic and returns when all its partitions have leaders.
-// The creation is durable on a quorum before that; if ctx ends in between, the
-// error is Unknown and the topic may exist. A name that is taken, in whatever
-// case of letters, is Refused.
+// CreateTopic creates a topic and returns when all its partitions have leaders. If ctx ends
+// first, the outcome is Unknown and the topic may exist.
+//
+// Errors include ErrTopicExists (names are compared ignoring case), ErrTooFewNodes and
+// *InvalidError.
 func (n *Node) CreateTopic(ctx context.Context, name string, cfg TopicConfig) (Topic, error) {
 	p, err := n.serving(ctx, "Node.CreateTopic")
 	if err != nil {
@@ -136,8 +172,8 @@ func (n *Node) CreateTopic(ctx context.Context, name string, cfg TopicConfig) (T
 	return withVersion(ctx, n, p, func() (Topic, error) { return p.topics.CreateTopic(ctx, name, cfg) })
 }
 
-// DescribeTopic returns a topic. That there is none is answered only after a
-// linearizable read.
+// DescribeTopic returns the named topic. It returns ErrTopicNotFound only after a linearizable
+// read of the metadata.
 func (n *Node) DescribeTopic(ctx context.Context, name string) (Topic, error) {
 	p, err := n.serving(ctx, "Node.DescribeTopic")
 	if err != nil {
@@ -146,9 +182,8 @@ func (n *Node) DescribeTopic(ctx context.Context, name string) (Topic, error) {
 	return p.topics.DescribeTopic(ctx, name)
 }
 
-// ListTopics returns all topics by name, not older than any change that was
-// acknowledged before the call. Those that were deleted with a grace are among them
-// while it lasts, with their State and Deletion.
+// ListTopics returns all topics, sorted by name. The result reflects every change acknowledged
+// before the call. It includes soft-deleted topics during their grace period; see Topic.State.
 func (n *Node) ListTopics(ctx context.Context) ([]Topic, error) {
 	p, err := n.serving(ctx, "Node.ListTopics")
 	if err != nil {
@@ -157,10 +192,9 @@ func (n *Node) ListTopics(ctx context.Context) ([]Topic, error) {
 	return p.topics.ListTopics(ctx)
 }
 
-// Topics returns the topics as this node knows them, by name: a local snapshot, which
-// may be old, as Members is. It asks nobody, and so has an answer when ListTopics has
-// none. It is empty until the node has got the metadata. What it points to must not be
-// changed.
+// Topics returns the topics in this node's copy of the metadata, sorted by name. Unlike
+// [Node.ListTopics] it needs no quorum, and may be stale. The result is empty until the node
+// has received the metadata. Do not modify the topics' slices.
 func (n *Node) Topics() []Topic {
 	p := n.parts.Load()
 	if p == nil {
@@ -169,38 +203,37 @@ func (n *Node) Topics() []Topic {
 	return slices.DeleteFunc(p.meta.Topics(), Topic.IsSystem)
 }
 
-// DeleteTopic deletes a topic. When it returns nil, nothing will ever be
-// appended to that topic again, and its name is free. A partition without a
-// quorum makes the error Unknown: the topic stays in deletion, refuses records,
-// and is finished when the quorum is back.
+// DeleteTopic deletes a topic. When it returns nil, nothing more is appended to the topic and
+// its name is free. If a partition has no quorum, the outcome is Unknown: the topic rejects
+// records, and the deletion completes when the quorum returns.
 //
-// With a grace (WithGrace, or Config.DeleteGrace) UndeleteTopic brings the topic back
-// as it was until that is over. Until then it keeps its name, its records and its
-// places: CreateTopic with the name, and who wants to write or read, get a
-// *TopicRetiredError that says until when; its partitions count toward limits; its
-// replicas are kept up and can be moved. When the call returns nil, nothing is
-// appended until the topic is brought back. Deleting it again with a grace never makes
-// the time shorter; without one it is deleted at once. A grace is Retry while this
-// node's clock is more than a minute off those of the other members, and a
-// *ClusterVersionError (Retry) while a member's build does not know it.
+// With a grace period ([WithGrace] or Config.DeleteGrace) the topic is soft-deleted, and
+// [Node.UndeleteTopic] can restore it until the period ends. It keeps its name, records and
+// replicas, which still count toward limits and can be moved. Writes, reads and CreateTopic
+// with its name fail with a *TopicRetiredError. Deleting it again never shortens the period,
+// except that a deletion without a grace period is immediate.
+//
+// A soft deletion fails with the outcome Retry if this node's clock differs from the other
+// members' by more than a minute, or with a *ClusterVersionError if a member does not support
+// it.
 func (n *Node) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
 	return n.perform(ctx, "Node.DeleteTopic", func(p *parts) error { return p.topics.DeleteTopic(ctx, name, opts...) })
 }
 
-// WithGrace has DeleteTopic keep the topic for a time in which it can be brought back:
-// 1 s to 10 years. 0: it is deleted for good, whatever Config.DeleteGrace says.
+// WithGrace makes DeleteTopic soft-delete the topic for a grace period of 1 s to 10 years. Zero
+// deletes it permanently, overriding Config.DeleteGrace.
 func WithGrace(grace time.Duration) DeleteOption { return topic.WithGrace(grace) }
 
-// UndeleteTopic brings back a topic that was deleted with a grace, while that lasts:
-// the same incarnation, with its records at their offsets. Readers and producers that
-// were on it have ended, or do with ErrTopicDeleted at their next call; new ones go on
-// where they were, and what retention finds too old by then goes as ever. On nil it
-// takes and shows records; of a topic that is not deleted that is at once.
+// UndeleteTopic restores a soft-deleted topic during its grace period, with the same
+// incarnation, records and offsets. When it returns nil, the topic can be written and read, and
+// retention applies as usual. It does nothing if the topic is not deleted.
 //
-// Errors: ErrTopicNotFound and ErrTopicDeleted (Refused) come too late. If ctx ends, or
-// while a partition has no quorum, the outcome is Unknown: once begun, it is finished
-// when the quorum is back, and the topic is not deleted meanwhile. The call may be
-// repeated.
+// Readers and producers that used the topic have failed with ErrTopicDeleted, or do so at their
+// next call. New ones can continue from the same offsets.
+//
+// After the grace period, the error is ErrTopicNotFound or ErrTopicDeleted. If ctx ends or a
+// partition has no quorum, the outcome is Unknown: an undeletion that has begun completes when
+// the quorum returns, even after the grace period. The call is idempotent.
 func (n *Node) UndeleteTopic(ctx context.Context, name string) (Topic, error) {
 	p, err := n.serving(ctx, "Node.UndeleteTopic")
 	if err != nil {
@@ -209,21 +242,18 @@ func (n *Node) UndeleteTopic(ctx context.Context, name string) (Topic, error) {
 	return p.topics.UndeleteTopic(ctx, name)
 }
 
-// SetRetention changes what a topic keeps, and returns the topic. On nil a majority
-// holds the change; the leaders of the partitions see to it within some seconds
-// that what is due goes, on all replicas alike. What is gone does not come back when
-// more is to be kept later.
+// SetRetention changes a topic's retention and returns the updated topic. When it returns nil,
+// the change is durable on a quorum, and expired records are deleted from all replicas within
+// seconds. Raising a limit does not restore deleted records.
 //
-// Errors: metastore.ErrTopicNotFound (Refused), an invalid value (Refused), a
-// *ClusterVersionError (Retry) while a member of the cluster runs a build that does
-// not know retention. If ctx ends the outcome is Unknown; the call may be repeated.
+// Errors include ErrTopicNotFound, *InvalidError and *ClusterVersionError. If ctx ends, the
+// outcome is Unknown. The call is idempotent.
 func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topic, error) {
 	return request(ctx, n, "Node.SetRetention", func(p *parts) (Topic, error) { return p.topics.SetRetention(ctx, name, r) })
 }
 
-// NewProducer returns a producer. Records that it acknowledges are synced on a
-// quorum, unless cfg.Acks asks for less; what it retries is appended once.
-// Close it to flush it.
+// NewProducer returns a producer. By default, it acknowledges records once a quorum has synced
+// them, and its retries create no duplicates. Close the producer to flush it.
 func (n *Node) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	p, err := n.ready()
 	if err != nil {
@@ -235,8 +265,8 @@ func (n *Node) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	return p.topics.NewProducer(cfg)
 }
 
-// NewReader returns a reader of one partition, on whatever node the partition
-// lives. ctx bounds the call, not the reader.
+// NewReader returns a reader of one partition, which may be stored on any node. The reader must
+// be closed. ctx bounds only the call.
 func (n *Node) NewReader(ctx context.Context, tp TopicPartition, start Start) (*Reader, error) {
 	p, err := n.serving(ctx, "Node.NewReader")
 	if err != nil {

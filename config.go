@@ -27,68 +27,62 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Peer is an initial member of a cluster: the name that its host program gives
-// it and the address at which the others reach it.
+// A Peer is an initial member of a cluster: its Config.Name and the address at which other
+// nodes reach it.
 type Peer struct {
 	Name string
 	Addr string
 }
 
-// Config says what a node is and where it lives. The zero value of a field
-// means its default. Only Dir is required.
+// Config configures a Node. Only Dir is required, and a zero field selects its default.
 //
 // Without InitialMembers and Join the node is a cluster of one. It opens no port
 // unless it is given an address; reopen it with Listen to let other nodes join.
 // A Config that sets both Cluster and Name must also set InitialMembers or Join,
 // so that a missing member list cannot start a second cluster by accident.
 //
-// A Config is copied by Open; what it points to (Logger, TLS, Transport, ...)
-// must not be changed while the node runs.
+// Open copies the Config. Values that it points to, such as TLS and Transport, must not be
+// modified while the node runs.
 type Config struct {
-	// Cluster is the name of the cluster, in every handshake: nodes of
-	// differently named clusters refuse each other. 1 to 179 letters, digits,
-	// '.', '_' or '-'. The default is "stele".
+	// Cluster is the name of the cluster: 1 to 179 letters, digits, '.', '_' or '-'. Nodes with
+	// different cluster names reject each other's connections. The default is "stele".
 	Cluster string
-	// Name is what the host calls this node, unlike every other member: with
-	// InitialMembers it is one of them. Same rule as Cluster. It is required
-	// with InitialMembers or Join; otherwise the default is "node-1".
+	// Name identifies the node and must be unique in the cluster. The rules for Cluster apply.
+	// It is required with InitialMembers, which must list it, and with Join. Otherwise the
+	// default is "node-1".
 	Name string
-	// Dir is the node's data directory, made if missing and locked while the
-	// node is open. Each node has its own.
+	// Dir is the node's data directory. It is created if missing and locked while the node is
+	// open. Each node needs its own.
 	Dir string
-	// InitialMembers are the nodes that form the cluster, equal on all of them
-	// (order does not matter): 1 to 5, with distinct addresses and with names
-	// that differ in more than the case of letters. Nothing is formed before all
-	// of them are up once. From then on the names stay as they are; an address
-	// may be changed on all nodes, by opening each of them again. A member whose
-	// disk was wiped joins the cluster as a new node; see Join.
+	// InitialMembers lists the 1 to 5 nodes that bootstrap the cluster. All of them must have
+	// the same list, in any order. Addresses must be distinct, and so must names, ignoring
+	// case. The cluster forms once all of them are running.
+	//
+	// After that the names are fixed. To change an address, reopen every node with the new
+	// list. A member whose disk was wiped rejoins as a new node; see Join.
 	InitialMembers []Peer
-	// Join, in place of InitialMembers, are addresses of nodes of a running
-	// cluster: 1 to 64. A node with an empty directory asks there to become a
-	// member, for as long as it takes. One that is a member uses them only to find
-	// the others when it is out of touch with them. They need not be all, nor the
-	// first ones, and this node's own address may be among them.
+	// Join lists 1 to 64 addresses of nodes of a running cluster, and excludes InitialMembers.
+	// A node with an empty directory requests admission there until it succeeds. A member uses
+	// them only to find the cluster after losing contact. Any subset of the members will do,
+	// and it may include this node.
 	Join []string
-	// Observer makes a node that joins, or whose disk was wiped, one that never
-	// votes on the metadata, and takes no vote over; it holds partitions as every
-	// other.
+	// Observer keeps the node from ever voting in the metadata group. It applies when the node
+	// joins, or rejoins with a wiped disk. An observer holds partition replicas like any other
+	// node.
 	Observer bool
-	// MaxVersion is the highest version of the cluster that this node takes part in,
-	// for a host that may go back to an older release: nobody can use what came with
-	// later versions (see package metastore) while this node is a member. It is
-	// refused meanwhile with a *ClusterVersionError that names this node. A directory
-	// that took part in a higher version is not opened. Default: the newest that
-	// this build knows, 4; 1 to that.
+	// MaxVersion is the highest cluster version that this node supports. Lower it to allow a
+	// rollback to an older release. While the node is a member, features of later versions fail
+	// with a *ClusterVersionError that names it. Open rejects a directory that has been used at
+	// a higher version. The range is 1 to [metastore.NewestVersion], which is the default.
 	MaxVersion uint64
-	// InitialState is what the cluster begins with: given by each of its initial
-	// members, it is made once.
+	// InitialState holds settings and topics that are created once, when the cluster is
+	// bootstrapped. Set it on every initial member.
 	InitialState InitialState
 
-	// NoRebalance leaves replicas where they are, unless their node is taken out of
-	// the cluster. Else they are spread evenly, also over a node that joins. It is
-	// heeded by the node that leads the metadata: set it on all nodes or on none.
-	// It also disables RebuildAfter and moves between zones. Replicas are still added
-	// and removed to match a topic's replica count.
+	// NoRebalance disables the moves that spread replicas evenly over nodes and zones, and also
+	// RebuildAfter. Replicas still move off a decommissioned node, and are added and removed to
+	// match a topic's replica count. The metadata leader's value applies, so set it on all
+	// nodes or on none.
 	NoRebalance bool
 	// RebuildAfter is how long a node is marked dead before its replicas are rebuilt on
 	// spare nodes, at most eight at a time: 1 s or more, or negative to disable it. The
@@ -99,18 +93,17 @@ type Config struct {
 	// zones as possible. It may change at a restart and takes effect at cluster version
 	// 4. If empty, the node shares a zone with no other.
 	Zone string
-	// NoLeaderRebalance leaves the leaderships of partitions where they are. Else a
-	// node that leads in the place of a partition's preferred leader (the first of
-	// its Replicas) hands over to that one, a few partitions at a time, once it has
-	// been well for a while. Set it on all nodes or on none.
+	// NoLeaderRebalance disables the return of leadership to each partition's preferred leader,
+	// the first of its Replicas. By default, leadership returns a few partitions at a time,
+	// once that replica has been healthy for a while. Set it on all nodes or on none.
 	NoLeaderRebalance bool
 
-	// Advertise is the address at which the others reach this node. Default: the
-	// one in InitialMembers; with Join that of Listen or Listener, if it names a
-	// host and a port. With Transport it is Transport's affair.
+	// Advertise is the address at which other nodes reach this one. The default is its address
+	// in InitialMembers. With Join, the default is the address of Listen or Listener, if that
+	// has a host and a port. If Transport is set, it defines the address.
 	Advertise string
-	// Listen is the TCP address to listen on. Default: this node's address in
-	// InitialMembers, or Advertise. Unused with Transport.
+	// Listen is the TCP address to listen on. The default is this node's address in
+	// InitialMembers, or Advertise. It is ignored if Transport is set.
 	Listen string
 	// Listener replaces Listen. Close and Abort close it. If Open fails, the caller
 	// should close it: Open leaves it open and usable after ErrLocked or a field that is
@@ -120,57 +113,54 @@ type Config struct {
 	// Listener, an address may be the path of a Unix socket that starts with "/",
 	// "./", "../" or "@". The network is then "unix", and otherwise "tcp".
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
-	// TLS turns on mutual TLS between the nodes, with their names in their
-	// certificates. Default: none. See TLS.
+	// TLS enables mutual TLS between nodes, whose certificates must contain their names. By
+	// default, connections are not encrypted.
 	TLS *TLS
-	// Secret, equal on all nodes, must be proven by whoever connects, before it
-	// is told anything. It is simpler than TLS and less: it decides who may
-	// connect, and does not hide or protect what is sent afterwards. Both may be
-	// used. 16 to 1024 bytes, drawn at random; default: none.
+	// Secret is a shared key of 16 to 1024 random bytes, the same on all nodes. A peer must
+	// prove that it has the key before it receives any data. Unlike TLS, Secret only
+	// authenticates the connection, and neither encrypts nor protects its traffic. Both may be
+	// set. The default is none.
 	Secret []byte
-	// ServerTLS and ClientTLS are for experts, in place of TLS: the TCP transport
-	// uses them as they are, and nothing compares certificates with names of
-	// nodes. Set both or neither.
+	// ServerTLS and ClientTLS are a low-level alternative to TLS. The TCP transport uses them
+	// unchanged and does not check certificates against node names. Set both or neither.
 	ServerTLS, ClientTLS *tls.Config
-	// Transport replaces the built-in TCP: the host's own network. The node
-	// starts it and closes it. If Open fails, the caller should close it, as for Listener.
+	// Transport replaces the built-in TCP transport. The node starts and closes it. If Open
+	// fails, the caller should close it, as for Listener.
 	Transport transport.Transport
 
-	// FS replaces the machine's file system, for tests.
+	// FS replaces the operating system's file system, for tests.
 	FS storage.FS
-	// Logger receives what the node has to say, each line with the field node.
-	// Default: nothing is logged.
+	// Logger receives the node's log, with the field "node" on each entry. By default, nothing
+	// is logged.
 	Logger *zap.Logger
-	// LogHandler replaces Logger, for a host that logs with log/slog; see
-	// NewSlogCore.
+	// LogHandler is an alternative to Logger for programs that use log/slog; see [NewSlogCore].
 	LogHandler slog.Handler
-	// Events are functions of the host that the node calls when something
-	// happened to it. Default: none.
+	// Events holds optional callbacks for changes in the node and the cluster.
 	Events Events
-	// Trace is told of the beginning and end of operations, for a host that makes
-	// spans of them: see Operation. Default: nobody is, at no cost.
+	// Trace, if not nil, is called at the start of each [Operation] and notified of its end, so
+	// that the host can record spans.
 	Trace topic.Trace
 	// Validate is called for each record written through this node, before it is
 	// accepted. An error fails the whole call with a *ValidationError. Set it on
 	// every node that produces. If nil, all records are valid.
 	Validate topic.Validator
-	// Metrics is where the node registers its metrics, with the labels cluster
-	// and node; they are unregistered by Close and Abort. Default: nowhere.
+	// Metrics, if not nil, is where the node registers its metrics, with the labels "cluster"
+	// and "node". Close and Abort unregister them.
 	Metrics prometheus.Registerer
 
-	// Tick is the unit of raft's time. Default 50 ms, 5 ms to 10 s.
+	// Tick is the interval of raft's logical clock. Default 50 ms, 5 ms to 10 s.
 	Tick time.Duration
-	// ElectionTicks is how long a follower waits for its leader, in ticks; the
-	// real timeout is random between one and two of these. Default 10, 3 to 1000.
+	// ElectionTicks is the election timeout, in ticks. Each follower picks a random timeout
+	// between one and two times this value. Default 10, 3 to 1000.
 	ElectionTicks int
-	// HeartbeatTicks is how often a leader speaks, in ticks. Default 2, 1 to
-	// half of ElectionTicks.
+	// HeartbeatTicks is the interval of a leader's heartbeats, in ticks. Default 2, 1 to half
+	// of ElectionTicks.
 	HeartbeatTicks int
-	// ContactTimeout: a node whose metadata leader was silent for this long is
-	// not ready. Default 5 s, 100 ms to 24 h, and at least twice the election timeout.
+	// ContactTimeout is how long a node stays ready without a message from the metadata leader.
+	// Default 5 s, 100 ms to 24 h, and at least twice the election timeout.
 	ContactTimeout time.Duration
-	// CallTimeout bounds one call between nodes. Default 10 s, 100 ms to 10 min.
-	// Whether a learner can be reached is judged after 10 s at most.
+	// CallTimeout limits one request between nodes. Default 10 s, 100 ms to 10 min. A learner's
+	// reachability check uses at most 10 s.
 	CallTimeout time.Duration
 
 	// MemoryBytes is the memory budget of the node. It sizes the replication
@@ -181,21 +171,19 @@ type Config struct {
 	// GOGC=100. It is not a hard limit and does not configure the Go runtime.
 	// Default 512 MiB, 128 MiB to 1 TiB.
 	MemoryBytes int64
-	// JournalBytes is the size of one journal file; three are in use, more while
-	// a checkpoint is behind. A restart reads the newest into memory. 16 KiB to
-	// 1 GiB. The default is a quarter of MemoryBytes, at most 128 MiB.
+	// JournalBytes is the size of one file of the journal, the node's write-ahead log. Three
+	// files are in use, or more while checkpoints lag. A restart reads the newest into memory.
+	// The range is 16 KiB to 1 GiB. The default is a quarter of MemoryBytes, at most 128 MiB.
 	JournalBytes int64
-	// SegmentBytes is the size at which a partition log begins a new file. It is
-	// equal on all nodes of a cluster, and a directory keeps the one that it began
-	// with: replicas of a partition have equal files. Nodes with different ones form
-	// no cluster, and one that would join with another is refused. Default: what the
-	// directory began with; in a new one, what the cluster has that the node joins,
-	// and 64 MiB in one that forms. 4 KiB to 1 GiB.
+	// SegmentBytes is the size at which a partition log starts a new segment file, 4 KiB to 1
+	// GiB. Replicas have identical files, so the value is fixed for a data directory and must
+	// be the same on all nodes. A node with another value can neither bootstrap the cluster nor
+	// join it. The default is the value stored in the directory, or the cluster's when joining,
+	// or 64 MiB for a new cluster.
 	SegmentBytes int64
-	// UncommittedBytes bounds what one raft group holds that no quorum has
-	// confirmed; above it proposals are refused at once, and producers try
-	// again. A single record of any permitted size passes when nothing waits.
-	// Default 8 MiB, 64 KiB to 1 GiB.
+	// UncommittedBytes limits the uncommitted entries of one raft group. Above it, proposals
+	// are rejected and producers retry. A single record of any valid size is accepted if
+	// nothing is uncommitted. Default 8 MiB, 64 KiB to 1 GiB.
 	UncommittedBytes int64
 
 	// MaxOpenFiles is the number of segment files the node keeps open, 8 to
@@ -204,57 +192,54 @@ type Config struct {
 	// read or written at the moment need descriptors in addition. Lower it if the
 	// process runs more than three nodes.
 	MaxOpenFiles int
-	// DiskReserve is how many bytes of the disk are not for records. Half of it
-	// the node holds in files of its own (<Dir>/reserve), which it gives back when
-	// its writes find no room, so that a disk that others fill up does not end it.
-	// When less than the reserve is left producers and new topics are refused
-	// with *DiskFullError until there is room again; see DiskStatus.Full. Default
-	// 256 MiB, 1 MiB to 1 TiB; negative: none, and a full disk stalls the node.
-	// What one second's records and a checkpoint need should fit.
+	// DiskReserve is the disk space, in bytes, that records may not use. When less is left,
+	// writes and new topics fail with a *DiskFullError until space is freed; see
+	// DiskStatus.Full. The node preallocates half of the reserve in <Dir>/reserve and releases
+	// it when a write finds the disk full, so that it survives other programs filling the disk.
+	//
+	// The reserve should fit one second of records and a checkpoint. Default 256 MiB, 1 MiB to
+	// 1 TiB. A negative value disables it, and a full disk then stalls the node.
 	DiskReserve int64
 	// IngressBytes bounds the records that [Node.Accept] has stored but not delivered.
 	// One partition may use a quarter. The default is 256 MiB, the range 1 MiB to 16 GiB.
 	IngressBytes int64
-	// DiskStallTimeout is how long a write and sync of the journal may take before
-	// the disk counts as stalled, and the node hands its leaderships over.
-	// Default 2 s, 100 ms to 1 h. It should be longer than the slowest sync of a
-	// disk that is well.
+	// DiskStallTimeout is how long a journal write and sync may take before the node considers
+	// its disk stalled and transfers its leaderships. It should exceed the slowest sync of a
+	// healthy disk. Default 2 s, 100 ms to 1 h.
 	DiskStallTimeout time.Duration
-	// DeleteGrace is how long a topic is kept, and can be brought back (UndeleteTopic),
-	// that a DeleteTopic on this node deletes without saying (WithGrace): 1 s to 10
-	// years. Default: it is not.
+	// DeleteGrace is the grace period of DeleteTopic calls on this node that do not use
+	// [WithGrace]. During that time, [Node.UndeleteTopic] can restore the topic. The range is 1
+	// s to 10 years. The default, 0, deletes topics permanently.
 	DeleteGrace time.Duration
-	// VerifyInterval is how often all bytes of the logs on this node, those of
-	// partitions and the metadata's, are read and compared with their checksums. What
-	// is not as it was written is got again from another replica: see
-	// Events.DamageChanged. Default 24 h, 1 min to 10,000 h.
+	// VerifyInterval is how often the node verifies the checksums of all its partition and
+	// metadata logs. Corrupt data is repaired from another replica; see Events.DamageChanged.
+	// Default 24 h, 1 min to 10,000 h.
 	VerifyInterval time.Duration
-	// VerifyBytesPerSecond bounds what is read for that; a round may take longer than
-	// the interval. Default 8 MiB, 64 KiB to 64 GiB.
+	// VerifyBytesPerSecond limits the read rate of that verification, so a pass may take longer
+	// than VerifyInterval. Default 8 MiB, 64 KiB to 64 GiB.
 	VerifyBytesPerSecond int64
 
-	// StartupSweepWait is how long a node that starts opens no partition before it
-	// has taken stock of what earlier processes left: then that is left for later.
+	// StartupSweepWait is how long a starting node delays opening its partitions for the
+	// garbage collection of data left by earlier runs. After that, the collection is postponed.
 	// Default 1 min, 1 s to 10 min.
 	StartupSweepWait time.Duration
-	// SweepInterval is how often the node looks for what was deleted or moved away
-	// and can be given back to the disk, beside when that has just happened. Default
-	// 10 min, 1 s to 24 h.
+	// SweepInterval is how often the node looks for data of deleted topics and moved replicas
+	// to remove. It also does so right after a deletion or move. Default 10 min, 1 s to 24 h.
 	SweepInterval time.Duration
 	// QuarantineGrace is how long this node keeps its data of a deleted topic in
 	// quarantine, where [Node.RestoreQuarantined] can read it, before it frees the space.
 	// The time starts when the node learns of the deletion. The default, 0, frees it at
 	// once. The range is 1 s to 10 years.
 	QuarantineGrace time.Duration
-	// MetadataCheckInterval is how often the node that leads the metadata has all
-	// nodes compare theirs: 1 s to 24 h, default 10 min. A node whose metadata is not
-	// what a majority has is damaged, and stops (Events.NodeFailed, with an error that
-	// matches metastore.ErrStateDiverged).
+	// MetadataCheckInterval is how often the metadata leader has all nodes compare their copies
+	// of the metadata. A node whose copy differs from the majority's stops, and
+	// Events.NodeFailed gets an error that matches metastore.ErrStateDiverged. Default 10 min,
+	// 1 s to 24 h.
 	MetadataCheckInterval time.Duration
 }
 
 const (
-	maxMembers = 5 // that form a cluster
+	maxMembers = 5 // in InitialMembers
 	maxJoin    = 64
 	maxAddr    = 261
 
@@ -342,7 +327,7 @@ func (c Config) withDefaults() Config {
 
 func (c *Config) limits() membudget.Limits { return membudget.Derive(c.MemoryBytes) }
 
-// self is this node in InitialMembers, or the zero Peer.
+// self returns this node's entry in InitialMembers, or the zero Peer.
 func (c *Config) self() Peer {
 	for _, p := range c.InitialMembers {
 		if p.Name == c.Name {
@@ -352,7 +337,8 @@ func (c *Config) self() Peer {
 	return Peer{}
 }
 
-// ConfigError names a field of Config that cannot be used. It is Refused.
+// ConfigError reports an invalid Field of Config, with its Value and the Allowed values. The
+// outcome is Refused.
 type ConfigError struct {
 	Field   string
 	Value   any
@@ -396,7 +382,7 @@ func (c *Config) validate() error {
 			return &ConfigError{"Listen", c.Listen, "host:port; the host may be empty. For a Unix socket, set Listener"}
 		}
 	}
-	if c.LogHandler != nil { // beside Logger, else withDefaults has taken it
+	if c.LogHandler != nil { // withDefaults clears it unless Logger is also set
 		return &ConfigError{"LogHandler", fmt.Sprintf("%T", c.LogHandler), "nil beside Logger"}
 	}
 	if err := c.validateTrust(); err != nil {
@@ -405,7 +391,7 @@ func (c *Config) validate() error {
 	return c.validateRanges()
 }
 
-// peers are the initial members as membership wants them.
+// peers converts InitialMembers for package membership.
 func (c *Config) peers() []membership.Peer {
 	var peers []membership.Peer
 	for _, p := range c.InitialMembers {
@@ -414,14 +400,14 @@ func (c *Config) peers() []membership.Peer {
 	return peers
 }
 
-// terms is what the initial members must have in common, beside each other:
-// with other terms they form no cluster.
+// terms returns the settings, other than the member list, on which the initial members must
+// agree to bootstrap a cluster.
 func (c *Config) terms() string {
 	return fmt.Sprintf("%s segment-bytes=%d", c.Cluster, cmp.Or(c.SegmentBytes, defaultSegment))
 }
 
-// fits checks that the cluster that the directory was founded with, if it was,
-// is the one that is configured.
+// fits checks that InitialMembers has the names with which the directory's cluster was
+// bootstrapped, if any.
 func (c *Config) fits(founding *membership.Founding) error {
 	if founding == nil || len(c.InitialMembers) == 0 {
 		return nil
@@ -442,7 +428,7 @@ func (c *Config) fits(founding *membership.Founding) error {
 		"the names that the cluster of %s was founded with, %s; addresses may change", c.Dir, strings.Join(want, ", "))}
 }
 
-// addrOf is where this node's configuration says that a member is reached.
+// addrOf returns the address of the named node in InitialMembers.
 func (c *Config) addrOf(name string) (addr string, ok bool) {
 	for _, p := range c.InitialMembers {
 		if p.Name == name {
@@ -452,12 +438,12 @@ func (c *Config) addrOf(name string) (addr string, ok bool) {
 	return "", false
 }
 
-// checkAddr reports whether an address that another node gave can be dialled.
+// checkAddr reports whether an address received from another node can be dialed.
 func (c *Config) checkAddr(addr string) bool {
 	return addr != "" && len(addr) <= maxAddr && (c.Transport != nil || c.dialable(addr))
 }
 
-// joinPeers are the addresses at which a node asks to be taken in.
+// joinPeers returns the addresses to which the node sends join requests.
 func (c *Config) joinPeers() []string {
 	peers := slices.Clone(c.Join)
 	for _, p := range c.InitialMembers {
@@ -468,8 +454,8 @@ func (c *Config) joinPeers() []string {
 	return peers
 }
 
-// transport is the host's, or a new TCP. nameAt is the name of the node that
-// should be at an address, "" if none is known there.
+// transport returns Config.Transport or a new TCP transport. nameAt returns the name of the
+// node expected at an address, or "" if that is unknown.
 func (c *Config) transport(nameAt func(addr string) string) (transport.Transport, error) {
 	if c.Transport != nil {
 		return c.Transport, nil
@@ -483,7 +469,7 @@ func (c *Config) transport(nameAt func(addr string) string) (transport.Transport
 	})
 }
 
-// raftlog is the configuration of the node's raft groups.
+// raftlog returns the configuration of the node's raft groups.
 func (c *Config) raftlog(node raftlog.NodeID, store *storage.Store, sender raftlog.Sender) raftlog.Config {
 	limits := c.limits()
 	return raftlog.Config{
@@ -496,10 +482,10 @@ func (c *Config) raftlog(node raftlog.NodeID, store *storage.Store, sender raftl
 	}
 }
 
-// newProcess is a number that no other start of a process has.
+// newProcess returns a random ID for this run of the node.
 func newProcess() uint64 {
 	var b [8]byte
-	_, _ = rand.Read(b[:]) // never fails: the runtime ends the process instead
+	_, _ = rand.Read(b[:]) // crypto/rand.Read never fails
 	return binary.LittleEndian.Uint64(b[:])
 }
 

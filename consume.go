@@ -14,16 +14,24 @@ type (
 	// Methods: [scan.Reader.Close], [scan.Reader.Cursor], [scan.Reader.Records].
 	TopicReader = scan.Reader
 	// TopicReaderConfig configures a TopicReader.
+	//
+	//	Topics       the topics to read; required
+	//	Start        default FromStart
+	//	Cursor       continues where an earlier reader stopped
+	//	StopAtEnd    stops after the records that existed when the reader was opened
+	//	SkipRemoved  skips records deleted by retention instead of failing
 	TopicReaderConfig = scan.Config
-	// TopicRecord is a record with its topic, partition and offset.
+	// TopicRecord embeds a Record and adds its Topic, Partition and Offset.
 	//
 	// Methods: [record.Record.Size].
 	TopicRecord = scan.Record
 	// Cursor is a TopicReader's position, as text that can be stored anywhere.
 	Cursor = scan.Cursor
-	// StaleCursorError refuses the cursor of a topic that was deleted and created again.
+	// StaleCursorError rejects a cursor because its Topic was deleted and created again. The
+	// outcome is Refused.
 	StaleCursorError = scan.StaleCursorError
-	// OffsetRange holds the start and end offsets of a partition.
+	// OffsetRange holds a partition's oldest readable offset (Start) and the offset of its next
+	// record (End).
 	OffsetRange = scan.Range
 )
 
@@ -44,23 +52,40 @@ func (n *Node) Offsets(ctx context.Context, topic string) ([]OffsetRange, error)
 
 // Types for consumer groups. Package [group] documents their fields and methods.
 type (
-	// Consumer is a member of a consumer group; see [Node.NewConsumer].
+	// Consumer is a member of a consumer group; see [Node.NewConsumer]. Run calls a handler for
+	// each record and commits the offsets. Poll and Commit give manual control. Only one call
+	// of Run or Poll may be in progress.
 	//
 	// Methods: [group.Consumer.Assignment], [group.Consumer.Close], [group.Consumer.Commit],
 	// [group.Consumer.CommitRecords], [group.Consumer.Pause], [group.Consumer.Poll],
 	// [group.Consumer.Resume], [group.Consumer.Run].
 	Consumer = group.Consumer
-	// ConsumerConfig configures a Consumer.
+	// ConsumerConfig configures a Consumer. The main fields follow; see [group.Config] for all.
+	//
+	//	Group           the group's name; required
+	//	Topics          1 to 256 topics; required
+	//	Start           used if the group has no offsets for a topic; default FromStart
+	//	SkipRemoved     skips records deleted by retention instead of failing
+	//	AutoCommit      makes Poll commit the records of earlier polls; Run always commits
+	//	MaxPollRecords  default 1,000
+	//	Concurrency     records that Run handles at a time, in order for each key; default 1
+	//	SessionTimeout  how long a crashed member keeps its partitions; default 10 s
+	//	ProcessTimeout  limits one call of the handler; default none
 	ConsumerConfig = group.Config
-	// ConsumerRecord is a record delivered to a Consumer.
+	// ConsumerRecord is a record delivered to a Consumer. It embeds a Record and adds its
+	// Topic, Partition and Offset. The caller may keep it.
 	//
 	// Methods: [record.Record.Size].
 	ConsumerRecord = group.Record
-	// GroupInfo describes a consumer group.
+	// GroupInfo describes a consumer group: its Name, Members, Partitions, total Lag in
+	// records, and whether it is Rebalancing.
 	GroupInfo = group.Info
-	// GroupMember describes a member of a consumer group.
+	// GroupMember describes a member of a consumer group: its ID, its Name and the Node that it
+	// runs on.
 	GroupMember = group.Member
-	// GroupPartition describes a consumer group's progress in a partition.
+	// GroupPartition describes a consumer group's progress in a Topic and Partition: the owning
+	// Member (or 0), the next Offset to consume, the partition's Start and End, and the Lag in
+	// records.
 	GroupPartition = group.Partition
 )
 

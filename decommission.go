@@ -16,61 +16,59 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// ErrDraining: this node is about to leave its cluster and takes in no more
-// records. It is Retry: through another node.
+// ErrDraining reports that this node is being decommissioned and accepts no more records. The
+// outcome is Retry, on another node.
 var ErrDraining = topic.ErrDraining
 
-// ErrDecommissionCancelled: somebody took the decommission back. It is Refused.
+// ErrDecommissionCancelled reports that the decommission was canceled. The outcome is Refused.
 var ErrDecommissionCancelled = raftlog.Refused(errors.New("stele: the decommission was taken back"))
 
-// Departure is how far a member is on its way out of the cluster.
+// Departure is a member's decommissioning state, such as [Stays].
 //
 // Methods: [metastore.Departure.Forced].
 type Departure = metastore.Departure
 
-// How far a member is on its way out.
+// Decommissioning states.
 const (
-	Stays        Departure = metastore.Stays        // it is not leaving
-	Drains       Departure = metastore.Drains       // its partitions are moved off; that can be taken back
-	DrainsForced Departure = metastore.DrainsForced // the same, whatever is left behind
-	Leaves       Departure = metastore.Leaves       // it is taken out of the metadata; that cannot be taken back
-	LeavesForced Departure = metastore.LeavesForced // the same, however few voters are left
+	Stays        Departure = metastore.Stays        // not being decommissioned
+	Drains       Departure = metastore.Drains       // its replicas are moving to other nodes; can be canceled
+	DrainsForced Departure = metastore.DrainsForced // Drains, with DecommissionOptions.Force
+	Leaves       Departure = metastore.Leaves       // being removed from the metadata group; cannot be canceled
+	LeavesForced Departure = metastore.LeavesForced // Leaves, with DecommissionOptions.Force
 )
 
-// DecommissionOptions say how a node is taken out of its cluster.
+// DecommissionOptions configures [Node.Decommission].
 type DecommissionOptions struct {
-	// Force goes on where a decommission would wait for a person: when fewer than
-	// three voters would be left, and when the node is dead and cannot say whether it
-	// has answered all records that it took in. Nothing that was acknowledged is
-	// lost by it, except records from [Node.Accept] that the node has not delivered.
-	// One that is under way can be forced at any time.
+	// Force proceeds even if fewer than three voters would remain, or if the node is dead and
+	// cannot confirm that it has finished all writes that it accepted. No acknowledged record
+	// is lost, except those from [Node.Accept] that the node has not delivered. A decommission
+	// in progress can be forced at any time.
 	Force bool
-	// WhenPossible begins a decommission that something blocks, too. It then does
-	// what can be done, and goes on when the block is gone, such as when another node
-	// joins.
+	// WhenPossible starts the decommission even if it is blocked. It proceeds as far as it can
+	// and resumes when the block clears, for example when another node joins.
 	WhenPossible bool
 }
 
-// Block is something that keeps a decommission from going on: a code, and a
-// sentence that says what helps.
+// Block is an obstacle to a decommission. Code identifies it, and Reason describes it and its
+// remedy.
 type Block = membership.Block
 
-// BlockCode is why a decommission does not go on, for programs.
+// BlockCode identifies the kind of a [Block].
 type BlockCode = membership.BlockCode
 
-// Why a decommission does not go on.
+// Obstacles to a decommission.
 const (
-	BlockVoters    BlockCode = membership.BlockVoters    // fewer than three voters would be left: add a node, or force it
-	BlockLastVoter BlockCode = membership.BlockLastVoter // no voter would be left: add a node
-	BlockDead      BlockCode = membership.BlockDead      // it is dead, and cannot say what it has answered: bring it back, or force it
-	BlockQuorum    BlockCode = membership.BlockQuorum    // too few of the voters that would be left are alive: bring them back
-	BlockBusy      BlockCode = membership.BlockBusy      // something else is under way: wait for it
-	BlockReplicas  BlockCode = membership.BlockReplicas  // partition replicas have no other node: add one
-	BlockMajority  BlockCode = membership.BlockMajority  // partitions have no majority of replicas that live: bring their nodes back, or recover
+	BlockVoters    BlockCode = membership.BlockVoters    // fewer than three voters would remain: add a node, or force it
+	BlockLastVoter BlockCode = membership.BlockLastVoter // no voter would remain: add a node
+	BlockDead      BlockCode = membership.BlockDead      // the node is dead and cannot confirm its writes: restart it, or force it
+	BlockQuorum    BlockCode = membership.BlockQuorum    // too few of the remaining voters are alive: restart them
+	BlockBusy      BlockCode = membership.BlockBusy      // another change is in progress: wait for it
+	BlockReplicas  BlockCode = membership.BlockReplicas  // no other node can take some replicas: add one
+	BlockMajority  BlockCode = membership.BlockMajority  // some partitions have no live majority: restart their nodes, or recover
 )
 
-// BlockedError refuses a decommission that would not come to its end as things
-// are. Nothing has begun. It is Refused; see DecommissionOptions.WhenPossible.
+// BlockedError reports that a decommission was not started because it could not complete. The
+// outcome is Refused; see DecommissionOptions.WhenPossible.
 type BlockedError struct {
 	Name    string
 	Blocked []Block
@@ -91,21 +89,21 @@ func reasons(blocked []Block) string {
 	return strings.Join(all, "; ")
 }
 
-// DecommissionStep is a step of a decommission; its String says what is done.
+// DecommissionStep is a step of a decommission. Its String method describes it.
 type DecommissionStep = membership.Step
 
-// Steps of a decommission, in their order; a plan never has StepWait.
+// Steps of a decommission, in order. A plan never contains StepWait.
 const (
-	StepMove     DecommissionStep = membership.StepMove     // its partitions go elsewhere
-	StepBacklog  DecommissionStep = membership.StepBacklog  // it says that it has answered all that it took in
-	StepTransfer DecommissionStep = membership.StepTransfer // it hands the metadata's leadership over
-	StepMark     DecommissionStep = membership.StepMark     // from here on nothing takes it back
-	StepLeave    DecommissionStep = membership.StepLeave    // it leaves the metadata's group
-	StepRemove   DecommissionStep = membership.StepRemove   // its record ends
-	StepWait     DecommissionStep = membership.StepWait     // something else has to end first: Progress.Reason says what
+	StepMove     DecommissionStep = membership.StepMove     // move the node's replicas to other nodes
+	StepBacklog  DecommissionStep = membership.StepBacklog  // wait until it has finished the writes that it accepted
+	StepTransfer DecommissionStep = membership.StepTransfer // transfer its leadership of the metadata
+	StepMark     DecommissionStep = membership.StepMark     // mark it as leaving, which cannot be canceled
+	StepLeave    DecommissionStep = membership.StepLeave    // remove it from the metadata group
+	StepRemove   DecommissionStep = membership.StepRemove   // remove its member record
+	StepWait     DecommissionStep = membership.StepWait     // wait for another change; see Progress.Reason
 )
 
-// ReplicaMove is a replica of a partition that goes to another node.
+// ReplicaMove is a planned move of a partition's replica to another node.
 type ReplicaMove struct {
 	TopicPartition
 	To NodeID // 0 if the replica is removed without a replacement
@@ -118,25 +116,24 @@ func (m ReplicaMove) String() string {
 	return fmt.Sprintf("%v to %v", m.TopicPartition, m.To)
 }
 
-// DecommissionPlan is what a decommission would do.
+// DecommissionPlan describes what a decommission would do.
 type DecommissionPlan struct {
 	Name string
 	Node NodeID
-	// Steps are all of them in their order, as if nothing blocked it.
+	// Steps lists all steps in order, ignoring blocks.
 	Steps []DecommissionStep
-	// Moves are the partition replicas that go elsewhere; those that are on their
-	// way come first.
+	// Moves lists the replicas to move, starting with moves in progress.
 	Moves []ReplicaMove
-	// Blocked is what has to be done before it can come to its end; empty: nothing.
+	// Blocked lists the obstacles to completion, if any.
 	Blocked []Block
 }
 
-// PlanDecommission says what Decommission would do with these options, and what
-// blocks it. It changes nothing, and may be called on any node. It is as of now:
-// not older than any change that was acknowledged before the call. Of what is only
-// the leader's to know, such as whether a learner is caught up, it expects the best.
+// PlanDecommission returns what [Node.Decommission] would do with opts, and what blocks it. It
+// changes nothing and may be called on any node. The plan reflects every change acknowledged
+// before the call. It is optimistic about state that only the leader has, such as whether a
+// learner has caught up.
 //
-// *NoMemberError (Refused); Retry if the metadata has no leader.
+// The error is a *NoMemberError, or has the outcome Retry if the metadata has no leader.
 func (n *Node) PlanDecommission(ctx context.Context, name string, opts DecommissionOptions) (DecommissionPlan, error) {
 	p, m, err := n.find(ctx, "Node.PlanDecommission", name)
 	if err != nil {
@@ -161,14 +158,13 @@ func (p *parts) planDecommission(m metastore.Member, force, fresh bool) (Decommi
 	return plan, nil
 }
 
-// stuck is stuckOn of a node that leaves.
+// stuck reports what blocks the replica moves of a draining node, if anything.
 func (p *parts) stuck(node NodeID) (Block, bool) {
 	return stuckOn(p.drain(node, false))
 }
 
-// drains keeps what was planned of nodes that leave, as long as members and topics
-// are what they were: while a node leaves the leader asks every second, and of 100,000
-// partitions a plan takes a good part of that.
+// drains caches the move plans of draining nodes until the metadata changes. The leader needs a
+// plan every second, and computing one for 100,000 partitions takes much of that.
 type drains struct {
 	mu struct {
 		sync.Mutex
@@ -178,22 +174,22 @@ type drains struct {
 
 type drainPlan struct {
 	topic.Plan
-	asleep  []TopicPartition // of the node's, that have no majority of replicas that live
-	changes uint64           // of the metadata
+	asleep  []TopicPartition // the node's partitions without a live majority
+	changes uint64           // the metadata's change counter
 	made    time.Time
 	took    time.Duration
 }
 
 const maxPlans = 8
 
-// planShare bounds how much of the time plans take that need not be fresh.
+// planShare is the minimum ratio of a stale plan's age to its computation time before it is
+// recomputed.
 const planShare = 20
 
-// drain is where the replicas of a node that leaves go; what it points to must not be
-// changed. A plan that need not be fresh may be older than the last change, by as much
-// as keeps plans below a twentieth of the time.
+// drain returns the plan for moving replicas off a node. The caller must not modify it. Unless
+// fresh is set, the plan may be stale, so that planning uses at most 1/planShare of the time.
 func (p *parts) drain(node NodeID, fresh bool) drainPlan {
-	changes, _ := p.meta.Watch() // before what is planned on: that may be newer
+	changes, _ := p.meta.Watch() // read first, so that the plan is at least this recent
 	d := &p.drains.mu
 	d.Lock()
 	defer d.Unlock()
@@ -213,8 +209,8 @@ func (p *parts) drain(node NodeID, fresh bool) drainPlan {
 	return plan
 }
 
-// asleepOn are the partitions with a replica on a node that have no majority of
-// replicas on nodes that live: nothing moves them.
+// asleepOn returns the partitions on node that cannot be moved because they have no majority of
+// live replicas.
 func asleepOn(members []metastore.Member, topics []metastore.Topic, node NodeID) (asleep []TopicPartition) {
 	lives := map[NodeID]bool{}
 	for i := range members {
@@ -237,7 +233,7 @@ func asleepOn(members []metastore.Member, topics []metastore.Topic, node NodeID)
 	return asleep
 }
 
-// stuckOn says that replicas cannot be moved, or have nowhere to go.
+// stuckOn returns a Block if replicas in plan cannot be moved or have no target.
 func stuckOn(plan drainPlan) (Block, bool) {
 	if len(plan.asleep) > 0 {
 		return Block{Code: BlockMajority, Reason: fmt.Sprintf(
@@ -253,7 +249,7 @@ func stuckOn(plan drainPlan) (Block, bool) {
 		len(replicas), firstOf(replicas))}, len(replicas) > 0
 }
 
-// firstOf names the first few of partitions.
+// firstOf formats the first three partitions.
 func firstOf(partitions []TopicPartition) string {
 	const named = 3
 	var names []string
@@ -267,23 +263,23 @@ func firstOf(partitions []TopicPartition) string {
 	return strings.Join(names, ", ")
 }
 
-// Decommission takes a node out of the cluster: its partitions are moved to other
-// nodes, what it took in is delivered, it hands its leaderships over, leaves the
-// metadata's group, and its record ends with a tombstone: its directory can never
-// come back, its name can. It returns when that has begun, durably. From then on
-// whoever leads the metadata goes on with it; the Decommission only watches. Calling
-// it again, anywhere, watches the same one, and may force it.
+// Decommission starts to remove the named node, which may be this one, from the cluster. Its
+// replicas move to other nodes. It then finishes the writes that it accepted, transfers its
+// leaderships and leaves the metadata group. Its data directory can never rejoin, but its name
+// can be reused. If two members have the name, the newer is removed.
 //
-// What could not come to its end as things are is not begun, unless WhenPossible:
-// *BlockedError says why, as PlanDecommission does. If something blocks it later,
-// such as the death of the node, it waits, and Progress says for what.
+// Decommission returns once the request is durable. The metadata leader does the work, and the
+// returned value only observes it. Another call, on any node, observes the same decommission
+// and may force it.
 //
-// name is that of any node, this one too; of two lives of one name the newer.
+// A decommission that is blocked from the start fails with a *BlockedError, unless
+// opts.WhenPossible is set. One that becomes blocked later, for example because the node dies,
+// waits; Progress gives the reason.
 //
 //	Refused  *NoMemberError, *BlockedError
-//	Retry    nothing has begun; *ClusterVersionError, which names who holds it back:
-//	         in the first seconds of a cluster, members that have not been heard yet
-//	Unknown  ctx ended: it may have begun
+//	Retry    *ClusterVersionError, also in a new cluster until all members
+//	         have reported their versions
+//	Unknown  ctx ended; the decommission may have started
 func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionOptions) (*Decommission, error) {
 	p, m, err := n.find(ctx, "Node.Decommission", name)
 	if err != nil {
@@ -315,8 +311,8 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 	return &Decommission{node: n, parts: p, member: m}, nil
 }
 
-// Decommissions returns where each decommission that is under way stands, as this
-// node knows it, by node id.
+// Decommissions returns the progress of all running decommissions, from this node's metadata,
+// sorted by node ID.
 func (n *Node) Decommissions() []Progress {
 	p := n.parts.Load()
 	if p == nil {
@@ -336,7 +332,7 @@ func (p *parts) leaving() (all []Progress) {
 	return all
 }
 
-// progress is where a member on its way out stands.
+// progress returns the progress of m's decommission.
 func (p *parts) progress(m metastore.Member) (at Progress, err error) {
 	at = Progress{Name: m.Name, Node: m.Node, Departure: m.Liveness.Departure}
 	if at.Replicas, _, err = p.meta.Load(m.Node); err != nil || !m.Liveness.Draining() {
@@ -349,34 +345,32 @@ func (p *parts) progress(m metastore.Member) (at Progress, err error) {
 	return at, err
 }
 
-// Decommission is a decommission that is under way. Its methods are safe for
-// concurrent use, and answer from what this node knows.
+// A Decommission observes a running decommission through this node's metadata. Its methods are
+// safe for concurrent use.
 type Decommission struct {
 	node   *Node
 	parts  *parts
 	member metastore.Member
 }
 
-// Progress is where a decommission stands.
+// Progress describes the state of a decommission.
 type Progress struct {
 	Name      string
 	Node      NodeID
 	Departure Departure
-	Replicas  uint64 // of partitions, that are still to be moved off
-	Done      bool   // it is no member any more
-	// Step is what is to be done next, as far as this node knows; of a member that
-	// stays or is out there is none. Reason is what it waits for, such as records that
-	// the node took in and has not answered (StepBacklog); empty: nothing, or it is not
-	// known here. The node that leads the metadata knows it.
+	Replicas  uint64 // partition replicas left to move
+	Done      bool   // the node has been removed
+	// Step is the next step, or zero if the decommission is done or canceled. Reason describes
+	// what the step waits for, such as unfinished writes for StepBacklog. It is empty if there
+	// is nothing to wait for, and may be empty on nodes other than the metadata leader.
 	Step   DecommissionStep
 	Reason string
-	// Blocked is what it waits for and does not come by itself, as far as this node
-	// can tell: see Block. Other partitions may be moved meanwhile.
+	// Blocked lists the known obstacles that waiting alone will not clear. Other partitions may
+	// still be moving.
 	Blocked []Block
 }
 
-// Progress returns where the decommission stands. The error is why the metadata
-// cannot be read.
+// Progress returns the state of the decommission. It fails only if the metadata cannot be read.
 func (o *Decommission) Progress() (Progress, error) {
 	m, ok := o.parts.meta.Member(o.member.Node)
 	if !ok || o.gone() {
@@ -400,8 +394,8 @@ func (p Progress) String() string {
 	return text
 }
 
-// Next is Step and Reason in words: empty if there is no step, and without the reason
-// if Blocked says the same.
+// Next describes Step and Reason. It returns "" if there is no step, and omits a reason that is
+// also in Blocked.
 func (p Progress) Next() string {
 	switch {
 	case p.Step == membership.StepNone:
@@ -412,9 +406,9 @@ func (p Progress) Next() string {
 	return p.Step.String() + ": " + p.Reason
 }
 
-// Wait returns nil when the node is out of the cluster. ErrDecommissionCancelled
-// if somebody took it back; if ctx ends first, the error is Unknown, says where
-// it stands and what blocks it, matches ctx.Err(), and the decommission goes on.
+// Wait returns nil once the node has been removed, or ErrDecommissionCancelled. If ctx ends
+// first, the decommission continues. The error then has the outcome Unknown, matches ctx.Err(),
+// and describes the progress and any blocks.
 func (o *Decommission) Wait(ctx context.Context) error {
 	if err := needs(ctx, "Decommission.Wait"); err != nil {
 		return err
@@ -444,14 +438,14 @@ func (o *Decommission) Wait(ctx context.Context) error {
 	}
 }
 
-// gone reports whether the node that was to leave is this one, and was told that it
-// is no member any more. It gets no metadata then, and never sees that there.
+// gone reports whether the decommissioned node is this one and has been notified of its
+// removal. A removed node gets no more metadata, so it cannot see the removal there.
 func (o *Decommission) gone() bool {
 	return o.member.Node == o.node.store.Identity().Node && o.node.wasRemoved()
 }
 
-// Cancel takes the decommission back: the node stays, with what it still has. It
-// is refused once the node leaves the metadata, which nothing stops.
+// Cancel stops the decommission. The node remains a member, with the replicas that it still
+// has. Cancel is refused once the node has reached the state [Leaves].
 func (o *Decommission) Cancel(ctx context.Context) error {
 	if err := needs(ctx, "Decommission.Cancel"); err != nil {
 		return err

@@ -16,58 +16,56 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// DiskStatus is what a node knows of its disk.
+// DiskStatus describes a node's disk.
 type DiskStatus struct {
-	Free    int64 // bytes that the file system would give; 0 before it was asked
-	Ballast int64 // bytes that the node holds in its reserve and can give back
-	Reserve int64 // Config.DiskReserve in bytes; 0: none
-	// Full: Free and Ballast together are below Reserve. Producers and new
-	// topics are refused here with *DiskFullError; reads and elections go on,
-	// and so does replication until 3/8 of the reserve is left. It ends by
-	// itself, an eighth above Reserve.
+	Free    int64 // available bytes in the file system; 0 before the first check
+	Ballast int64 // bytes of the reserve that are preallocated and can be released
+	Reserve int64 // Config.DiskReserve, or 0 if disabled
+	// Full reports that Free plus Ballast is below Reserve. The node then rejects writes and
+	// new topics with a *DiskFullError. Reads and elections continue, and so does replication
+	// until 3/8 of the reserve is left. Full clears automatically at 9/8 of Reserve.
 	Full bool
-	// Stalled: for how long the journal's write and sync under way has not
-	// returned, or writes have waited for file descriptors or space;
-	// 0 if no longer than Config.DiskStallTimeout. The node leads
-	// nothing meanwhile, and is not ready. It ends by itself.
+	// Stalled is how long a journal write has been blocked, in the disk or by a lack of file
+	// descriptors or space. It is 0 up to Config.DiskStallTimeout. A stalled node leads no
+	// partitions and is not ready. It recovers automatically.
 	Stalled time.Duration
-	// Err is why Free is not known any more; the last that was known stands.
+	// Err is the error of the last check of the free space. If it is not nil, Free is stale.
 	Err error
 }
 
-// left is what the node can still write.
+// left returns the bytes that the node can still write.
 func (d DiskStatus) left() int64 { return d.Free + d.Ballast }
 
-// DiskFullError refuses records and topics, because less than a reserve of the
-// disk of the leader is left. It is Retry.
+// DiskFullError rejects records and new topics because the leader's disk has only Left bytes
+// available, less than its Reserve. The outcome is Retry.
 type DiskFullError = raftlog.DiskFullError
 
-// ErrDiskStalled: the disk of the leader does not answer. It is Retry, or
-// Unknown for records that were in its log before.
+// ErrDiskStalled reports that the leader's disk is not responding. The outcome is Retry, or
+// Unknown for records that were already in its log.
 var ErrDiskStalled = raftlog.ErrDiskStalled
 
 const (
-	// diskPoll is the time between two looks at the disk, diskPollSoon that
-	// while there is little left, or ballast to be made.
+	// diskPoll is the interval of free space checks. diskPollSoon replaces it while space is
+	// low or the reserve is not fully preallocated.
 	diskPoll     = time.Second
 	diskPollSoon = 100 * time.Millisecond
 )
 
-// diskWatch looks at a node's disk. Its goroutine is watchDisk.
+// diskWatch holds the state of watchDisk.
 type diskWatch struct {
-	full  chan struct{} // capacity 1: a write found no room
+	full  chan struct{} // signaled when a write runs out of space; capacity 1
 	space atomic.Pointer[storage.Space]
 	err   atomic.Pointer[error]
 }
 
 func newDiskWatch() *diskWatch { return &diskWatch{full: make(chan struct{}, 1)} }
 
-// noRoom is called when a write found no room in the file system.
+// noRoom is called when a write runs out of space.
 func (d *diskWatch) noRoom() {
 	notify.Wake(d.full)
 }
 
-// status is what the last look saw, and what the host sees now.
+// diskStatus combines the last space check with the current stall time.
 func (n *Node) diskStatus() (s DiskStatus) {
 	if sp := n.disk.space.Load(); sp != nil {
 		s = DiskStatus{Free: sp.Free, Ballast: sp.Ballast, Reserve: sp.Reserve, Full: sp.Low}
@@ -81,10 +79,10 @@ func (n *Node) diskStatus() (s DiskStatus) {
 	return s
 }
 
-// watchDisk is a goroutine: it keeps the ballast, and tells the host when the
-// disk is full and when there is room again.
+// watchDisk maintains the reserve and reports to the raft host whether the disk is full, until
+// ctx ends.
 func (n *Node) watchDisk(ctx context.Context) {
-	wasFull := false // as the host was told
+	wasFull := false // as last reported
 	for ctx.Err() == nil {
 		space, err := n.store.Space()
 		n.noteSpace(space, err)
@@ -132,7 +130,7 @@ func fullError(s DiskStatus) *DiskFullError {
 	return &DiskFullError{Left: s.left(), Reserve: s.Reserve}
 }
 
-// noteSpace keeps what a look at the disk saw, and logs what is new.
+// noteSpace stores the result of a space check and logs changes.
 func (n *Node) noteSpace(space storage.Space, err error) {
 	before, knew := n.disk.space.Load(), n.disk.err.Load()
 	if err != nil {

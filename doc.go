@@ -25,7 +25,8 @@
 // [Node.Close] transfers leadership to other nodes. A process that dies without it
 // loses no acknowledged record, but its partitions wait for an election.
 //
-// Nodes in one process share nothing, and the library never exits or panics the host.
+// Nodes in one process share nothing, and the library never exits or panics the host, which is
+// the program that embeds it.
 //
 // # Errors
 //
@@ -34,13 +35,24 @@
 // will never succeed. After [OutcomeUnknown], the call may have taken effect. The
 // error of a canceled call also matches ctx.Err().
 //
-// # Aliases
+// # Packages
 //
-// Many types are aliases, so that everyday use needs only this import. The comment
-// of each alias links to its methods. The go doc command shows methods and fields
-// under the defining package:
+// Everyday use needs only this package. The others fall into three groups:
 //
+//	topic/backup, topic/kafka,       optional features, and a test cluster
+//	topic/statuspage, topic/topictest
+//	transport                        the interface for a custom network
+//	topic, membership, metastore,    building blocks that a Node is assembled from
+//	raftlog, storage
+//
+// Many types here are aliases of types in those packages. The comment of an alias names its
+// main fields and links to its methods. The go doc command does not follow aliases, so request
+// the details from the declaring package:
+//
+//	go doc github.com/stelelog/stele.Node
 //	go doc github.com/stelelog/stele/topic.Producer.Produce
+//	go doc github.com/stelelog/stele/topic/group.Consumer.Run
+//	go doc github.com/stelelog/stele/metastore.TopicConfig
 //
 // # Manual
 //

@@ -12,42 +12,41 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Outcome says what an error means for the operation that returned it.
+// Outcome classifies an error by whether the operation took effect; see [OutcomeOf].
 type Outcome = raftlog.Outcome
 
-// The outcomes of errors.
+// Outcomes of errors.
 const (
-	OutcomeUnknown Outcome = raftlog.OutcomeUnknown // it may have happened
-	OutcomeRetry   Outcome = raftlog.OutcomeRetry   // nothing happened: the same call may succeed later
-	OutcomeRefused Outcome = raftlog.OutcomeRefused // nothing happened, and the same call never will
+	OutcomeUnknown Outcome = raftlog.OutcomeUnknown // the operation may have taken effect
+	OutcomeRetry   Outcome = raftlog.OutcomeRetry   // no effect; the same call may succeed later
+	OutcomeRefused Outcome = raftlog.OutcomeRefused // no effect; the same call will never succeed
 )
 
-// Every error that the library returns matches one of these three with
-// errors.Is; OutcomeOf tells which (property P9).
+// Every error of the library matches one of these with errors.Is; see [OutcomeOf].
 var (
 	ErrOutcomeUnknown = raftlog.ErrOutcomeUnknown
 	ErrRetry          = raftlog.ErrRetry
 	ErrRefused        = raftlog.ErrRefused
 )
 
-// OutcomeOf classifies an error; what it knows nothing of is OutcomeUnknown. A
-// nil error has no outcome, and counts as unknown: ask only about errors.
+// OutcomeOf classifies an error. It returns OutcomeUnknown for an error that it does not
+// recognize, and for nil.
 func OutcomeOf(err error) Outcome { return raftlog.OutcomeOf(err) }
 
-// ErrClosed is the error of calls to what is closed or being closed: a node, a
-// producer, a reader. It comes with an outcome: Retry (elsewhere) where nothing
-// happened, Unknown where a record may have been appended.
+// ErrClosed reports that a node, producer or reader is closed or closing. The outcome is Retry
+// if the call had no effect, so that it can be repeated on another node, and Unknown if a
+// record may have been appended.
 //
 // When a node is removed, is fenced or fails, its blocked calls end in the same way.
 // Their errors also match the reason, such as a *RemovedError.
 var ErrClosed = raftlog.ErrClosed
 
-// ErrNotReady is the error of calls to a node that is not part of a cluster
-// yet. It is Retry; Readiness says what is missing.
+// ErrNotReady reports that the node has not yet joined a cluster or caught up. The outcome is
+// Retry; [Node.Readiness] gives the reason.
 var ErrNotReady = errors.New("stele: the node is not ready")
 
-// NilContextError refuses a call that was given no context. It is Refused, and
-// nothing happened: a Close that was refused has closed nothing.
+// NilContextError reports that a call was passed a nil context. The outcome is Refused, and the
+// call had no effect, even if it was Close.
 type NilContextError struct {
 	Call string // such as "Node.CreateTopic"
 }
@@ -59,7 +58,7 @@ func (e *NilContextError) Error() string {
 // Unwrap makes the error match ErrRefused.
 func (e *NilContextError) Unwrap() error { return ErrRefused }
 
-// needs returns a *NilContextError if a call was given no context.
+// needs returns a *NilContextError if ctx is nil.
 func needs(ctx context.Context, call string) error {
 	if ctx == nil {
 		return &NilContextError{call}
@@ -67,90 +66,102 @@ func needs(ctx context.Context, call string) error {
 	return nil
 }
 
-// Typed errors of the parts, under the names that a user of the root needs.
+// Error types of the underlying packages. Match a pointer to them with errors.As.
 type (
-	// NewerStateError: the directory, or the metadata that a leader sent, is of a
-	// higher version than this node takes part in. Refused; nothing was changed.
+	// NewerStateError reports that the data directory, or metadata sent by the leader, has a
+	// higher version (Found) than this node supports (Know). The outcome is Refused.
 	NewerStateError = metastore.NewerStateError
-	// RemovedError: this life of the node's directory is no member any more, or
-	// never will be one.
+	// RemovedError reports that the node was permanently removed from the cluster or refused
+	// admission, with the Reason. It can join again only with an empty data directory. The
+	// outcome is Refused.
 	RemovedError = membership.RemovedError
-	// DamageError: bytes that were durable are not what was written.
+	// DamageError reports corrupt or unreadable data on disk, with its Path, Offset and Reason.
 	DamageError = storage.DamageError
 	// HistoryError reports that a node's directory was rolled back, or that its
 	// committed history conflicts with its leader's (field Conflict). The node
 	// stops, keeps its data and does not open again; see docs/recovery.md.
 	HistoryError = storage.HistoryError
-	// IdentityError: the directory is another node's.
+	// IdentityError reports that the data directory belongs to another node or cluster. Field
+	// names the mismatch, Have is the stored value and Want the configured one.
 	IdentityError = storage.IdentityError
-	// FormatError: the directory is of a newer release.
+	// FormatError reports that the file at Path has an unsupported format, usually that of a
+	// newer release.
 	FormatError = storage.FormatError
-	// InvalidError: a value that a topic cannot have.
+	// InvalidError reports an invalid argument or setting, with its Field, Value and Allowed
+	// range. The outcome is Refused.
 	InvalidError = metastore.InvalidError
-	// ForeignError: the directory holds something else.
+	// ForeignError reports that Dir is neither empty nor a data directory. Entry is one of the
+	// unexpected files.
 	ForeignError = storage.ForeignError
-	// TopicRetiredError: a topic, or its name, is that of one that was deleted with a
-	// grace. It says until when it can be brought back. Refused.
+	// TopicRetiredError reports that the topic Name is soft-deleted. Until is the end of its
+	// grace period, in Unix milliseconds. The outcome is Refused.
 	TopicRetiredError = metastore.TopicRetiredError
-	// TooLargeError: a record is over the limit.
+	// TooLargeError reports that a record has Size bytes where Max are allowed. Record is its
+	// index in the call, or -1 for all records together. The outcome is Refused.
 	TooLargeError = topic.TooLargeError
-	// ValidationError reports that Config.Validate rejected a record.
+	// ValidationError reports that Config.Validate returned Err for the record at index Record.
+	// Nothing was written. The outcome is Refused.
 	ValidationError = topic.ValidationError
-	// OutOfRangeError: there is no such offset.
+	// OutOfRangeError reports that Offset is outside a partition's range from Start to End,
+	// usually because retention deleted it. The outcome is Refused.
 	OutOfRangeError = topic.OutOfRangeError
-	// FencedError: a newer producer has this one's name.
+	// FencedError reports that a newer producer with the same name has replaced this one. The
+	// outcome is Refused.
 	FencedError = topic.FencedError
-	// NoPartitionError: the topic has no such partition.
+	// NoPartitionError reports that Topic has no such Partition. Partitions is the number that
+	// it has. The outcome is Refused.
 	NoPartitionError = topic.NoPartitionError
-	// NoLeaderError: a partition had no leader for as long as a call waited.
+	// NoLeaderError reports that no leader of a Topic and Partition accepted the records in
+	// time. The outcome is Retry.
 	NoLeaderError = topic.NoLeaderError
-	// PartialError: some records of a call were appended and some were not.
+	// PartialError reports that only some records of a call were appended. Failed counts the
+	// others, whose positions have the offset [NoOffset], and Err is the cause.
 	PartialError = topic.PartialError
 )
 
-// ErrTopicExists: the name, in whatever case of letters, is taken. It is Refused.
+// ErrTopicExists reports that a topic with the name exists, ignoring case. The outcome is
+// Refused.
 var ErrTopicExists = metastore.ErrTopicExists
 
-// ErrTopicNotFound: there is no such topic. It is Refused.
+// ErrTopicNotFound reports that the topic does not exist. The outcome is Refused.
 var ErrTopicNotFound = metastore.ErrTopicNotFound
 
-// ErrTopicDeleting: the name is still that of a topic that is being deleted. It
-// is Retry.
+// ErrTopicDeleting reports that a topic with the name is still being deleted. The outcome is
+// Retry.
 var ErrTopicDeleting = metastore.ErrTopicDeleting
 
-// ErrTopicRestoring: the topic is being brought back, and takes and shows records when
-// that is done. It is Retry.
+// ErrTopicRestoring reports that the topic is being undeleted and cannot be written or read
+// yet. The outcome is Retry.
 var ErrTopicRestoring = metastore.ErrTopicRestoring
 
-// ErrTooFewNodes: too few members live, and are not on their way out, for the
-// replicas that a topic is to have. It is Retry: when a node is back or joins, or
-// with fewer TopicConfig.Replicas.
+// ErrTooFewNodes reports that fewer members are alive and not draining than the topic needs
+// replicas. The outcome is Retry. Add or restart a node, or lower TopicConfig.Replicas.
 var ErrTooFewNodes = metastore.ErrTooFewNodes
 
-// ErrTopicDeleted: the topic that a reader or producer was on was deleted. It is
+// ErrTopicDeleted reports that the topic of a reader or producer was deleted. The outcome is
 // Refused.
 var ErrTopicDeleted = topic.ErrTopicDeleted
 
-// ErrPartitionLost: a forced recovery left no replica of a partition, which serves no
-// more. Copy what the topic's other partitions hold to another topic, then delete it. It
-// comes as Retry, when the time of a call is over.
+// ErrPartitionLost reports that no replica of a partition survived a forced recovery. Copy the
+// topic's other partitions to a new topic, then delete it. A call returns this error when it
+// times out, with the outcome Retry.
 var ErrPartitionLost = topic.ErrLost
 
-// ErrUnavailable: the node's metadata has not caught up yet. It is Retry.
+// ErrUnavailable reports that the node's metadata has not caught up yet. The outcome is Retry.
 var ErrUnavailable = metastore.ErrUnavailable
 
-// ErrOverloaded: too many bytes wait for a quorum. It is Retry.
+// ErrOverloaded reports that too many bytes are waiting for a quorum. The outcome is Retry.
 var ErrOverloaded = topic.ErrOverloaded
 
-// ErrLocked: another process, or another Node of this one, has the directory. It
-// is Retry: it may be an earlier process that has not ended yet.
+// ErrLocked reports that another Node, in this or another process, has locked the data
+// directory. The outcome is Retry, because that node may be shutting down.
 var ErrLocked = storage.ErrLocked
 
-// NoMemberError: the cluster has no node of this name. It is Refused.
+// NoMemberError reports that no member of the cluster has the name. The outcome is Refused.
 type NoMemberError struct {
 	Name string
-	// Left is the last node of this name, if there was one: it left the cluster, and
-	// its directory never comes back. 0: nobody ever had the name.
+	// Left is the ID of the last member with this name, which was permanently removed, or 0 if
+	// there was none.
 	Left NodeID
 }
 

@@ -23,62 +23,62 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// lookAgain is how often is looked at what nobody tells: replicas that could not
-// be opened, whose raft group is not there, and a silent leader.
+// lookAgain is the polling interval for changes that have no signal: a replica that fails to
+// open, and a leader that stops responding.
 const lookAgain = time.Second
 
-// eventLoop tells the host of changes. It is level-triggered: it compares what
-// is with what it told, so that what waits is bounded by what there is.
+// eventLoop calls Config.Events. It is level-triggered: it compares the current state with the
+// last reported one, so a slow callback causes no unbounded backlog.
 //
-//	raft's loop ──noteStep──▶ news (newest of each group) ─┐
-//	readiness, topics, replicas ───────────────────────────┴▶ run ──▶ Events
+//	raft loop ──noteStep──▶ pending (latest per group) ─┐
+//	readiness, topics, replicas ────────────────────────┴▶ run ──▶ Events
 //
-// The fields below mu belong to the goroutine of run.
+// The fields after mu belong to run's goroutine.
 type eventLoop struct {
 	node      *Node
 	events    Events
 	wake      chan struct{}
 	done      chan struct{} // closed when run has ended
-	goroutine atomic.Uint64 // of the function that runs
+	goroutine atomic.Uint64 // ID of the goroutine of the running callback
 
 	told       [numEvents]atomic.Uint64
 	panics     atomic.Uint64
-	superseded atomic.Uint64             // leaders, and what leaders told
+	superseded atomic.Uint64             // events dropped in favor of newer ones
 	busySince  atomic.Pointer[time.Time] // start of the running callback, or nil
 
 	mu struct {
 		sync.Mutex
 		news  map[raftlog.GroupID]groupNews
-		queue []func() // of what leaders here told; at most queuedAtMost
+		queue []func() // at most queuedAtMost
 	}
 
 	readiness Readiness
-	failed    bool // told
+	failed    bool // NodeFailed was reported
 	changes   uint64
 	cursor    metastore.TopicCursor
 	following bool // cursor was used
 	topics    map[storage.Incarnation]metastore.Topic
 	groups    map[raftlog.GroupID]place
-	leaders   map[raftlog.GroupID]groupNews // told
-	failures  map[raftlog.GroupID]string    // told
-	members   map[NodeID]Member             // told
+	leaders   map[raftlog.GroupID]groupNews // as last reported
+	failures  map[raftlog.GroupID]string    // as last reported
+	members   map[NodeID]Member             // as last reported
 }
 
-// groupNews is the newest that is known of a group's leader, and why its
-// replica failed, if it did.
+// groupNews holds a raft group's latest leader and term, and the failure of its local replica,
+// if any.
 type groupNews struct {
 	term   storage.Term
 	leader storage.ReplicaID
 	failed error
 }
 
-// place is the partition of a group and where its replicas are.
+// place holds a raft group's partition and replica assignments.
 type place struct {
 	TopicPartition
 	replicas []metastore.Assignment
 }
 
-// event numbers the functions of Events.
+// event identifies a field of Events.
 type event int
 
 const (
@@ -103,7 +103,7 @@ const (
 	numEvents
 )
 
-// eventNames are the fields of Events.
+// eventNames holds the field name of each event.
 var eventNames = [numEvents]string{"ReadinessChanged", "LeaderChanged", "ReplicaFailed", "MemberChanged", "MembershipNoticed", "MoveChanged", "DamageChanged", "Reclaimed", "Quarantined", "ReclaimRefused", "Restored", "NodeFailed", "TopicCreated", "TopicDeleted", "TopicRetired", "TopicUndeleted", "PeerFenced", "MetadataSplit"}
 
 func (e *Events) none() bool {
@@ -122,7 +122,7 @@ func newEventLoop(n *Node) *eventLoop {
 	return l
 }
 
-// stepHook is what raft's loop calls, nil if nobody wants to know.
+// stepHook returns the hook for the raft loop, or nil if no callback needs one.
 func (l *eventLoop) stepHook() func(*raftlog.Core, *raftlog.Effects) {
 	if l.events.LeaderChanged == nil && l.events.ReplicaFailed == nil {
 		return nil
@@ -130,7 +130,7 @@ func (l *eventLoop) stepHook() func(*raftlog.Core, *raftlog.Effects) {
 	return l.noteStep
 }
 
-// noteStep keeps what is newest of a group.
+// noteStep records the latest status of a group.
 func (l *eventLoop) noteStep(_ *raftlog.Core, e *raftlog.Effects) {
 	s := e.Status
 	if s == nil {
@@ -143,15 +143,15 @@ func (l *eventLoop) noteStep(_ *raftlog.Core, e *raftlog.Effects) {
 		l.superseded.Add(1)
 	}
 	if next.failed == nil {
-		next.failed = last.failed // not told yet
+		next.failed = last.failed // not reported yet
 	}
 	l.mu.news[s.Group] = next
 	l.mu.Unlock()
 	notify.Wake(l.wake)
 }
 
-// know takes the topics that the node knew when it was opened. It is called
-// before run can see any.
+// know records the topics and members that exist at startup, which cause no events. It must be
+// called before run can see them.
 func (l *eventLoop) know(topics []Topic, members []Member) {
 	for _, t := range topics {
 		l.note(t)
@@ -162,7 +162,7 @@ func (l *eventLoop) know(topics []Topic, members []Member) {
 	}
 }
 
-// note keeps a topic and which group is which of its partitions.
+// note records a topic and maps its raft groups to partitions.
 func (l *eventLoop) note(t Topic) {
 	last := l.topics[t.Incarnation].Partitions
 	l.topics[t.Incarnation] = t
@@ -178,7 +178,7 @@ func (l *eventLoop) note(t Topic) {
 	}
 }
 
-// start begins to tell; stop ends it.
+// start starts the loop if any callback is set.
 func (l *eventLoop) start() {
 	if l.events.none() {
 		close(l.done)
@@ -188,7 +188,7 @@ func (l *eventLoop) start() {
 	go l.run()
 }
 
-// run tells until the node is closed.
+// run reports events until the node is closed.
 func (l *eventLoop) run() {
 	defer close(l.done)
 	timer := clock.System().NewTimer(lookAgain)
@@ -240,10 +240,11 @@ func (l *eventLoop) tellNode(r Readiness) {
 	}
 }
 
-// tellParts tells of topics first: a leader is one of a topic that was told.
+// tellParts reports cluster events. Topics come first, so that a leader change always refers to
+// a topic that has been reported.
 func (l *eventLoop) tellParts(p *parts, changes uint64) {
 	l.mu.Lock()
-	news := l.mu.news // before the topics: a group that they lack then is that of a deleted one
+	news := l.mu.news // read before the topics, so that an unknown group belongs to a deleted topic
 	l.mu.news = map[raftlog.GroupID]groupNews{}
 	l.mu.Unlock()
 	if _, placed := l.groups[raftlog.MetadataGroup]; !placed || changes != l.changes {
@@ -301,9 +302,9 @@ func (l *eventLoop) tellTopics(gone, now []Topic) {
 		}
 		was, is := isRetired(last.State), isRetired(t.State)
 		back := t
-		// The first deletion was taken back, and there was another one, meanwhile. Nothing says
-		// whether the topic took records between them or was deleted while it was restored: each
-		// TopicRetired has its end told all the same.
+		// The topic was undeleted and deleted again since the last report. Report both, so that
+		// every TopicRetired is followed by its end, even if the topic never became writable in
+		// between.
 		if was && is && last.Deletion.At != t.Deletion.At {
 			was = false
 			back.State, back.Deletion = TopicActive, Deletion{Number: last.Deletion.Number}
@@ -317,8 +318,7 @@ func (l *eventLoop) tellTopics(gone, now []Topic) {
 	}
 }
 
-// isRetired reports whether a topic was deleted with a grace that lasts. One that is
-// being brought back still is.
+// isRetired reports whether s is a soft-deleted state, which includes an unfinished undeletion.
 func isRetired(s TopicState) bool {
 	return s == TopicRetiring || s == TopicRetired || s == TopicRestoring
 }
@@ -343,7 +343,7 @@ func (l *eventLoop) placeMetadata(members []metastore.Member) {
 func (l *eventLoop) tellMembers(now []Member) {
 	gone := maps.Clone(l.members)
 	for _, m := range now {
-		m.Liveness.Stamp, m.Liveness.Newest = 0, 0 // of each heartbeat
+		m.Liveness.Stamp, m.Liveness.Newest = 0, 0 // these change with heartbeats
 		delete(gone, m.Node)
 		if last := l.members[m.Node]; m != last {
 			l.members[m.Node] = m
@@ -357,7 +357,7 @@ func (l *eventLoop) tellMembers(now []Member) {
 }
 
 func (l *eventLoop) tellGroup(id raftlog.GroupID, at place, n groupNews) {
-	if id != raftlog.MetadataGroup { // that one fails with its node
+	if id != raftlog.MetadataGroup { // its failure is reported as NodeFailed
 		l.tellFailure(id, at.TopicPartition, n.failed)
 	}
 	last := l.leaders[id]
@@ -390,7 +390,7 @@ func (l *eventLoop) tellFailure(id raftlog.GroupID, at TopicPartition, err error
 	}
 }
 
-// tell calls a function of the host, unless the node is being closed.
+// tell runs a callback, unless the node is closing.
 func (l *eventLoop) tell(e event, call func()) {
 	if l.node.life.Err() != nil {
 		return
@@ -415,7 +415,7 @@ func (l *eventLoop) invoke(e event, call func()) {
 	call()
 }
 
-// busy is how long the function that runs has run; 0: none runs.
+// busy returns how long the current callback has been running, or 0.
 func (l *eventLoop) busy() time.Duration {
 	since := l.busySince.Load()
 	if since == nil {
@@ -424,8 +424,7 @@ func (l *eventLoop) busy() time.Duration {
 	return clock.System().Now().Sub(*since)
 }
 
-// wait returns when no function of Events runs any more, or ctx has ended. It
-// does not wait for one that calls it.
+// wait waits for the loop to exit or ctx to end. It returns at once if called from a callback.
 func (l *eventLoop) wait(ctx context.Context) error {
 	if l.inside() || notify.Closed(l.done) {
 		return nil
@@ -438,15 +437,15 @@ func (l *eventLoop) wait(ctx context.Context) error {
 	}
 }
 
-// inside reports whether it is called by a function of Events.
+// inside reports whether the caller is an Events callback.
 func (l *eventLoop) inside() bool {
 	id := goroutineID()
 	return id != 0 && id == l.goroutine.Load()
 }
 
-// goroutineID names the goroutine that calls; 0 if it cannot be told. A Close in a function of
-// Events must not wait for that function, a Close elsewhere must, and nothing
-// but the goroutine tells them apart: the host may pass any context.
+// goroutineID returns the calling goroutine's ID, or 0 if it is unknown. Close must wait for a
+// running callback unless that callback is its caller. The context cannot distinguish the two
+// cases, because the host may pass any.
 func goroutineID() uint64 {
 	b := make([]byte, 64)
 	b = bytes.TrimPrefix(b[:runtime.Stack(b, false)], []byte("goroutine "))

@@ -6,10 +6,9 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 )
 
-// What parts of the node tell one by one, for nothing shows it afterwards: it waits in
-// a queue for the host.
+// Events that cannot be derived from the current state wait in a bounded queue.
 
-// queuedAtMost is how much of what leaders here tell waits for a slow host.
+// queuedAtMost is the capacity of the event queue.
 const queuedAtMost = 256
 
 // queued returns a callback that queues a call of f without blocking, or nil if f is nil.
@@ -20,7 +19,7 @@ func queued[T any](l *eventLoop, e event, f func(T)) func(T) {
 	return func(v T) { l.enqueue(func() { l.tell(e, func() { f(v) }) }) }
 }
 
-// enqueue keeps what is to be told, and drops the oldest of too much.
+// enqueue adds a callback to the queue. If the queue is full, it drops the oldest.
 func (l *eventLoop) enqueue(tell func()) {
 	l.mu.Lock()
 	if len(l.mu.queue) >= queuedAtMost {
@@ -32,7 +31,7 @@ func (l *eventLoop) enqueue(tell func()) {
 	notify.Wake(l.wake)
 }
 
-// tellQueued tells what leaders here told.
+// tellQueued runs the queued callbacks.
 func (l *eventLoop) tellQueued() {
 	l.mu.Lock()
 	queue := l.mu.queue

@@ -9,129 +9,116 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Events are functions of the host that a node calls when something happened
-// to it; a nil one is not called. docs/metrics.md lists them.
+// Events holds the callbacks through which a node reports changes. Any of them may be nil.
+// docs/metrics.md lists them.
 //
-// They are called by one goroutine of the node, one after the other, so that
-// what is told is in order and no function runs beside another. They may take
-// their time, and may call every method of the node. While one runs nothing is
-// lost and nothing grows: the node keeps what is newest of each partition and
-// topic, and tells what is different from what it told last. (Of what leaders tell,
-// MembershipNoticed and MoveChanged, of damage, fenced peers, splits and the quarantine, the
-// newest 256 wait.) So who is slow
-// hears of fewer changes, never of old ones last: of three leaders of a
-// partition the last one, of a topic that came and went nothing. Metrics count
-// leaders that were never told.
+// Callbacks run one at a time, in order. They may block and may call any method of the node.
+// Meanwhile, the node coalesces changes: it reports only the difference between the latest
+// state and the last reported one. A slow callback may therefore see only the last of three
+// leaders, or miss a short-lived topic. Events that do not describe a state, such as notices,
+// moves, corruption and quarantine, wait in a queue that keeps the newest 256. A metric counts
+// skipped leaders and dropped events.
 //
-// A panic in a function is logged, with its stack, and counted; the node goes
-// on. After Close or Abort returned none of them runs, with one exception: they
-// may themselves call Close or Abort, which then return when everything but
-// that function has ended. A function must not wait for another goroutine that
-// does so.
+// A panic in a callback is logged with its stack and counted, and the node keeps running. No
+// callback runs after Close or Abort has returned, except one that made that call itself. A
+// callback must not wait for another goroutine that calls Close or Abort.
 type Events struct {
-	// ReadinessChanged: the code of Readiness is another one. Closing the node
-	// is not told.
+	// ReadinessChanged is called when Readiness.Code changes, except to Closed.
 	ReadinessChanged func(ReadinessChange)
-	// LeaderChanged: a raft group of which this node has a replica has another
-	// leader or term, or none in view of this node.
+	// LeaderChanged is called when a raft group with a replica on this node changes its leader
+	// or term, or has no known leader.
 	LeaderChanged func(LeaderChange)
-	// ReplicaFailed: a replica of a partition on this node takes no part any
-	// more, or could not be opened; it is tried again, and told again if it
-	// fails in another way or after it was well. Failures to open are told
-	// within a second or two.
+	// ReplicaFailed is called when a local partition replica stops or cannot be opened. The
+	// node retries it, and reports again if it fails with another error or after a recovery. A
+	// failure to open is reported within about two seconds.
 	ReplicaFailed func(ReplicaFailure)
-	// MemberChanged: a node joined the cluster, has another seat, address or
-	// liveness, or is no member any more, as this node knows it. That it was heard
-	// again and again is not told, nor are the members that the node knew when it
-	// was opened.
+	// MemberChanged is called when a member joins, is removed, or changes its role, address or
+	// liveness in this node's metadata. It is not called for heartbeats, or for the members
+	// known at Open.
 	MemberChanged func(MemberChange)
-	// MembershipNoticed: this node leads the metadata, and noticed something about
-	// members or who wants to be one. Most of it no other node knows: who is deferred
-	// or refused, and why.
+	// MembershipNoticed is called on the metadata leader for its membership decisions. Most of
+	// them, such as why a node was deferred or rejected, are not visible on other nodes.
 	MembershipNoticed func(MembershipNotice)
-	// MoveChanged: a replica of a partition that this node leads is on its way to
-	// another node, and farther than before, or it has arrived, or will not.
+	// MoveChanged is called on a partition's leader when a replica move progresses, finishes or
+	// is canceled.
 	MoveChanged func(MoveChange)
-	// DamageChanged: bytes of a partition log on this node, or without a topic of the
-	// metadata's, are not what was written, or, without a Reason, are again.
-	// Status().Partitions and Status().MetadataDamage show it meanwhile. What is damaged
-	// is refused to readers, who go to another replica, and is got again from one; the
-	// replica goes on voting and acknowledging.
+	// DamageChanged is called when corruption is found in a local partition or metadata log,
+	// and when it has been repaired from another replica. In between, [Node.Status] shows it
+	// and readers of the corrupt range use another replica. The local replica keeps voting and
+	// acknowledging writes.
 	DamageChanged func(DamageChange)
-	// Reclaimed: what this node had set aside of a topic or of a copy that moved away
-	// was confirmed to be over, by a majority of the voters on the metadata, and was
-	// unlinked.
+	// Reclaimed is called when the node has removed its files of a deleted topic or a moved
+	// replica, after a majority of the metadata voters confirmed that they are obsolete.
 	Reclaimed func(Reclaimed)
-	// Quarantined: a directory of this node is in quarantine: it was moved there, or was
-	// there when the node was opened. See Node.Quarantine.
+	// Quarantined is called when a local directory is moved to quarantine, or is found there at
+	// Open. See [Node.Quarantine].
 	Quarantined func(Quarantined)
-	// ReclaimRefused: something that was set aside is kept, for now or until a person
-	// has looked, for a new reason. With the reason ConfirmDissent the metadata of two
-	// nodes disagree: one of them is damaged.
+	// ReclaimRefused is called when files that are no longer served cannot be removed, once for
+	// each new reason. The reason [ConfirmDissent] means that the metadata of two nodes
+	// disagree, so one copy is corrupt.
 	ReclaimRefused func(ReclaimRefusal)
-	// Restored: a RestoreQuarantined of this node has made a topic of records in
-	// quarantine.
+	// Restored is called when [Node.RestoreQuarantined] completes on this node.
 	Restored func(Restored)
-	// NodeFailed: the node can serve no more until it is opened again. The error
-	// is that of WaitReady: *EpochFencedError if a forced recovery left it behind.
+	// NodeFailed is called when the node stops serving until it is reopened. It gets the error
+	// that WaitReady returns, such as an *EpochFencedError.
 	NodeFailed func(error)
-	// TopicCreated: this node has applied a topic's creation. The topics that it
-	// knew when it was opened are not told: see ListTopics. After a crash, what
-	// was told last may be told again.
+	// TopicCreated is called when this node applies a topic's creation. It is not called for
+	// the topics known at Open; see [Node.ListTopics]. The last calls before a crash may be
+	// repeated after it.
 	TopicCreated func(Topic)
-	// TopicDeleted: this node has applied the end of a topic's deletion. The
-	// topic is as this node knew it last.
+	// TopicDeleted is called, with the topic's last known state, when this node applies the
+	// completion of its deletion.
 	TopicDeleted func(Topic)
-	// TopicRetired: this node has applied that a topic was deleted with a grace.
-	// Topic.Deletion says until when it can be brought back, unless it is deleted once
-	// more meanwhile, which makes that later and is not told; then TopicDeleted follows,
-	// or TopicUndeleted. A deletion that is taken back before it could be told is not.
+	// TopicRetired is called when this node applies a soft deletion. TopicDeleted or
+	// TopicUndeleted follows. Topic.Deletion gives the end of the grace period, which a
+	// repeated deletion may extend without another call. A deletion that is undone before it
+	// can be reported is skipped.
 	TopicRetired func(Topic)
-	// TopicUndeleted: this node has applied that a topic's deletion was taken back. If the
-	// topic was deleted again before this was told, perhaps before it took records at
-	// all, TopicRetired follows at once, with the new deletion.
+	// TopicUndeleted is called when this node applies an undeletion. If the topic has been
+	// deleted again since, TopicRetired follows immediately, and the topic may never have been
+	// writable in between.
 	TopicUndeleted func(Topic)
-	// PeerFenced: a node of before a forced recovery speaks to this one, which keeps
-	// it out. It is told once a minute of each at most.
+	// PeerFenced is called when this node rejects a peer from before a forced recovery, at most
+	// once a minute for each peer.
 	PeerFenced func(FencedPeer)
-	// MetadataSplit: this node leads the metadata, and the voters' copies of it differ
-	// without a majority that has the same. Some of them are damaged, and nobody knows
-	// which: a person has to. Nobody stops meanwhile, but no node is given the metadata
-	// of another one, so that none can join. It is told at every comparison.
+	// MetadataSplit is called on the metadata leader after each comparison in which no majority
+	// of the voters has the same metadata. An operator must find the corrupt copies. No node
+	// stops, but no metadata snapshots are sent, so no node can join.
 	MetadataSplit func(MetadataSplit)
 }
 
-// MetadataSplit is what Events.MetadataSplit tells.
+// MetadataSplit is the argument of Events.MetadataSplit. Index is the log index at which the
+// copies were compared, and Said describes each voter's result.
 type MetadataSplit = metastore.StateSplit
 
-// FencedPeer is what Events.PeerFenced tells: a node of an older recovery epoch.
+// FencedPeer describes a node from an older recovery epoch; see Events.PeerFenced.
 type FencedPeer struct {
 	Name  string
 	Addr  string
 	Node  NodeID
 	Epoch uint64 // its recovery epoch
-	// Included: the plan of the recovery includes it, and was not applied to its
-	// directory, which must not be emptied: see EpochFencedError.Plan. Else it was left
-	// behind, as far as this node knows, and comes back only with an empty directory.
+	// Included reports that the recovery plan includes the node but has not been applied to its
+	// directory, which must not be wiped; see EpochFencedError.Plan. Otherwise, as far as this
+	// node knows, the peer was excluded and can rejoin only with an empty directory.
 	Included bool
 }
 
-// ReadinessChange is what Events.ReadinessChanged tells.
+// ReadinessChange holds the previous and the new readiness; see Events.ReadinessChanged.
 type ReadinessChange struct{ From, To Readiness }
 
-// LeaderChange is what Events.LeaderChanged tells.
+// LeaderChange describes a raft group's new leader or term; see Events.LeaderChanged.
 type LeaderChange struct {
-	TopicPartition              // with an empty Topic: the group of the metadata
-	Term           storage.Term // of the raft group; higher is later
-	Leader         NodeID       // 0: none in view of this node
+	TopicPartition              // Topic is empty for the metadata group
+	Term           storage.Term // the raft term
+	Leader         NodeID       // 0 if no leader is known
 }
 
-// MemberChange is what Events.MemberChanged tells. Of who joined, From has no
-// Node; of who is no member any more, To.
+// MemberChange describes a membership change. From.Node is zero for a join, and To.Node for a
+// removal.
 type MemberChange struct{ From, To Member }
 
-// Kinds says what has changed, in the order of a member's life; more than one thing
-// may have since it was told last.
+// Kinds lists what changed, in lifecycle order. There may be several kinds, because events are
+// coalesced.
 func (c MemberChange) Kinds() (kinds []MemberChangeKind) {
 	from, to := c.From, c.To
 	add := func(is bool, kind MemberChangeKind) {
@@ -159,88 +146,94 @@ func (c MemberChange) Kinds() (kinds []MemberChangeKind) {
 	return kinds
 }
 
-// MemberChangeKind is what has changed of a member.
+// MemberChangeKind classifies a [MemberChange].
 type MemberChangeKind string
 
-// What has changed of a member.
+// Kinds of membership changes.
 const (
 	MemberJoined   MemberChangeKind = "joined"
-	MemberReplaced MemberChangeKind = "replaced" // it joined in the place of an older life of its name
-	MemberStaged   MemberChangeKind = "staged"   // it is a learner: it gets the metadata, and has no vote yet
-	MemberPromoted MemberChangeKind = "promoted" // it votes
-	MemberDemoted  MemberChangeKind = "demoted"  // it votes no more
-	MemberOut      MemberChangeKind = "out"      // it is out of the metadata's group; its record ends soon
-	MemberMoved    MemberChangeKind = "moved"    // it is reached elsewhere
+	MemberReplaced MemberChangeKind = "replaced" // joined to replace an earlier member of the same name
+	MemberStaged   MemberChangeKind = "staged"   // became a learner of the metadata group
+	MemberPromoted MemberChangeKind = "promoted" // became a voter
+	MemberDemoted  MemberChangeKind = "demoted"  // is no longer a voter
+	MemberOut      MemberChangeKind = "out"      // left the metadata group; its removal follows
+	MemberMoved    MemberChangeKind = "moved"    // has a new address
 	MemberDead     MemberChangeKind = "dead"
-	MemberAlive    MemberChangeKind = "alive" // it was dead, and is heard again
+	MemberAlive    MemberChangeKind = "alive" // is no longer marked dead
 	MemberDraining MemberChangeKind = "draining"
-	MemberDrained  MemberChangeKind = "drained" // all that it had is elsewhere, and it leaves
-	MemberStays    MemberChangeKind = "stays"   // its decommission was taken back
+	MemberDrained  MemberChangeKind = "drained" // has no replicas left and is leaving
+	MemberStays    MemberChangeKind = "stays"   // its decommission was canceled
 	MemberRemoved  MemberChangeKind = "removed"
 )
 
-// MembershipNotice is what Events.MembershipNoticed tells: a kind, the node if it
-// has an id, its name, and a reason for a person.
+// MembershipNotice describes a decision of the metadata leader: its Kind, the Name and Node ID
+// (or 0) of the node concerned, and a readable Reason.
 type MembershipNotice = membership.Event
 
-// NoticeKind is what a MembershipNotice is about.
+// NoticeKind classifies a [MembershipNotice].
 type NoticeKind = membership.EventKind
 
-// What a MembershipNotice is about.
+// Kinds of membership notices.
 const (
-	NoticeAdmitted  NoticeKind = membership.EventAdmitted  // a new member
-	NoticeReplaced  NoticeKind = membership.EventReplaced  // a new member, in the place of a life of its name
-	NoticeRefused   NoticeKind = membership.EventRefused   // a life that never will be one
-	NoticeOlder     NoticeKind = membership.EventOlder     // a joiner whose build is too old; once a minute
-	NoticeDeferred  NoticeKind = membership.EventDeferred  // a learner that gets no vote yet, for a new reason
-	NoticePromoted  NoticeKind = membership.EventPromoted  // it has a vote
-	NoticeDead      NoticeKind = membership.EventDead      // it was marked dead
-	NoticeSpared    NoticeKind = membership.EventSpared    // silent voters are not marked: too few would be left
-	NoticeStep      NoticeKind = membership.EventStep      // a member that leaves goes on: Reason names the step
-	NoticeBlocked   NoticeKind = membership.EventBlocked   // a member that leaves waits for a person
-	NoticeRemoved   NoticeKind = membership.EventRemoved   // a member is out
-	NoticeVersion   NoticeKind = membership.EventVersion   // the cluster has a new version
-	NoticeStray     NoticeKind = membership.EventStray     // a replica of the metadata votes that no member is
-	NoticeForgotten NoticeKind = membership.EventForgotten // and was taken out
+	NoticeAdmitted  NoticeKind = membership.EventAdmitted  // a node was admitted
+	NoticeReplaced  NoticeKind = membership.EventReplaced  // a node was admitted to replace a member of the same name
+	NoticeRefused   NoticeKind = membership.EventRefused   // a joining node was permanently rejected
+	NoticeOlder     NoticeKind = membership.EventOlder     // a joining node's release is too old; once a minute
+	NoticeDeferred  NoticeKind = membership.EventDeferred  // a learner's promotion is deferred for a new reason
+	NoticePromoted  NoticeKind = membership.EventPromoted  // a learner became a voter
+	NoticeDead      NoticeKind = membership.EventDead      // a member was marked dead
+	NoticeSpared    NoticeKind = membership.EventSpared    // unresponsive voters were not marked dead, as too few would remain
+	NoticeStep      NoticeKind = membership.EventStep      // a decommission reached the step named in Reason
+	NoticeBlocked   NoticeKind = membership.EventBlocked   // a decommission needs an operator
+	NoticeRemoved   NoticeKind = membership.EventRemoved   // a member was removed
+	NoticeVersion   NoticeKind = membership.EventVersion   // the cluster version was raised
+	NoticeStray     NoticeKind = membership.EventStray     // a voter of the metadata group has no member record
+	NoticeForgotten NoticeKind = membership.EventForgotten // such a voter was removed
 )
 
-// DamageChange is what Events.DamageChanged tells.
+// DamageChange reports corruption in the local log of a Topic and Partition, or in the metadata
+// log if Topic is empty. Entry is the first corrupt entry, and Repaired counts the bytes copied
+// from another replica. Reason is nil once the repair is complete.
 type DamageChange = topic.DamageChange
 
-// MoveChange is what Events.MoveChanged tells.
+// MoveChange reports the Phase of a replica move of a Topic and Partition, From one node To
+// another. Missing counts the entries that the new replica lacks, and Why describes the next
+// step.
 type MoveChange = topic.MoveProgress
 
-// MovePhase is how far a move is.
+// MovePhase is the phase of a replica move.
 type MovePhase = topic.MovePhase
 
-// How far a move is.
+// Phases of a replica move.
 const (
-	MoveStarted   MovePhase = topic.MoveStarted   // it is wanted
-	MoveFills     MovePhase = topic.MoveFills     // the new replica gets what the others have
-	MoveSwaps     MovePhase = topic.MoveSwaps     // it takes the old one's place
-	MoveFinished  MovePhase = topic.MoveFinished  // it has it
-	MoveCancelled MovePhase = topic.MoveCancelled // it will not come, or is taken out again
+	MoveStarted   MovePhase = topic.MoveStarted   // the move was requested
+	MoveFills     MovePhase = topic.MoveFills     // the new replica is copying the log
+	MoveSwaps     MovePhase = topic.MoveSwaps     // the new replica is replacing the old one
+	MoveFinished  MovePhase = topic.MoveFinished  // the move is complete
+	MoveCancelled MovePhase = topic.MoveCancelled // the move is abandoned, and the new replica removed
 )
 
-// Reclaimed is what Events.Reclaimed tells.
+// Reclaimed lists the Dirs, with their size in Bytes, that a node removed for a topic
+// Incarnation. Replica is 0 if all local replicas were removed.
 type Reclaimed = topic.Reclaimed
 
-// ReclaimRefusal is what Events.ReclaimRefused tells.
+// ReclaimRefusal reports the Reason and Err for which a node keeps the files of a topic
+// Incarnation or Replica that it no longer serves.
 type ReclaimRefusal = topic.ReclaimRefusal
 
-// ConfirmReason is why something is not confirmed to be over.
+// ConfirmReason is why a quorum did not confirm that data is obsolete.
 type ConfirmReason = metastore.ConfirmReason
 
-// Why something is not confirmed to be over.
+// Reasons why data is not confirmed to be obsolete.
 const (
-	ConfirmUnread     ConfirmReason = metastore.ConfirmUnread     // no linearizable read of the metadata
-	ConfirmNotSo      ConfirmReason = metastore.ConfirmNotSo      // the metadata here do not say so
-	ConfirmHeld       ConfirmReason = metastore.ConfirmHeld       // by a forced recovery: see Node.EndHold
-	ConfirmNoMajority ConfirmReason = metastore.ConfirmNoMajority // too few voters said so
-	ConfirmDissent    ConfirmReason = metastore.ConfirmDissent    // a voter says otherwise: one of them is damaged
+	ConfirmUnread     ConfirmReason = metastore.ConfirmUnread     // the linearizable read of the metadata failed
+	ConfirmNotSo      ConfirmReason = metastore.ConfirmNotSo      // the local metadata does not show it as obsolete
+	ConfirmHeld       ConfirmReason = metastore.ConfirmHeld       // a forced recovery suspended garbage collection; see Node.EndHold
+	ConfirmNoMajority ConfirmReason = metastore.ConfirmNoMajority // too few voters confirmed
+	ConfirmDissent    ConfirmReason = metastore.ConfirmDissent    // a voter disagrees, so one copy of the metadata is corrupt
 )
 
-// ReplicaFailure is what Events.ReplicaFailed tells.
+// ReplicaFailure describes a failed local replica; see Events.ReplicaFailed.
 type ReplicaFailure struct {
 	TopicPartition
 	Err error

@@ -8,11 +8,15 @@ import (
 )
 
 type (
-	// AttachConfig configures an attachment; see Node.Attach.
+	// AttachConfig configures an attachment; see [Node.Attach]. Its field Delay is the minimum
+	// time until a record is copied to the child, 0 (the default) to 365 days.
 	AttachConfig = fanout.Config
-	// Attachment describes a child topic and its lag; see Node.ListAttachments.
+	// Attachment describes the link from a Parent topic to a Child: its Delay, the number of
+	// records not yet copied (Lag), the number deleted before they were copied (Lost), and its
+	// Partitions.
 	Attachment = fanout.Attachment
-	// AttachmentPartition is an Attachment's progress in one partition.
+	// AttachmentPartition is an Attachment's progress in one partition, in the parent's
+	// offsets: the first record (Anchor), the Next to copy, and the End.
 	AttachmentPartition = fanout.Partition
 )
 

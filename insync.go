@@ -117,7 +117,7 @@ type StopPlan struct {
 // Safe reports whether the node can stop without taking anything offline.
 func (p StopPlan) Safe() bool { return !p.Metadata && len(p.Partitions) == 0 }
 
-// String is a sentence for a person.
+// String summarizes the plan in a sentence.
 func (p StopPlan) String() string {
 	var offline []string
 	if p.Metadata {

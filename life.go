@@ -17,18 +17,18 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// live runs what a member does for as long as it is one. All of it ends with
-// the node's life; what is told that the node is no member any more fails it.
+// live starts a member's background tasks, which run until the node closes. If a task learns
+// that the node was removed, the node fails.
 //
-//	prober       checks the links to the other members; the leader records who is impaired
-//	steward      looks after the members, while this node leads the metadata
-//	heartbeater  tells the leader that this node lives
-//	promoter     asks for a vote, unless this node is an observer
-//	joiner       asks where the cluster is, when this node is out of touch with it
-//	roster       follows the members' addresses
-//	leaderless   measures for how long the metadata has no leader
-//	seed         makes what the cluster begins with
-//	watchFailure interrupts all calls when the node is removed or fails
+//	prober        checks the links to other members; the leader records impairments
+//	steward       controls membership while this node leads the metadata
+//	heartbeater   sends heartbeats to the metadata leader
+//	promoter      requests promotion to voter, unless this node is an observer
+//	joiner        locates the cluster after a loss of contact
+//	followMembers tracks the members' addresses
+//	leaderless    measures the time without a metadata leader
+//	seed          applies Config.InitialState
+//	watchFailure  interrupts all calls when the node is removed or fails
 func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 	id := n.store.Identity()
 	says := membership.MemberRequest{Node: place.Node, Nonce: id.Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion)}
@@ -38,7 +38,7 @@ func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 		n.running.Go(func() {
 			var removed *membership.RemovedError
 			if err := f(n.life); errors.As(err, &removed) {
-				p.host.Retire() // whom nobody knows any more is not told by raft
+				p.host.Retire() // raft does not notify a replica that its group has dropped
 				n.fail(err)
 			}
 		})
@@ -98,8 +98,8 @@ func (n *Node) whileOpen(ctx context.Context, p *parts, call func(context.Contex
 	return raftlog.Unknown(ended)
 }
 
-// ended returns nil while the node can serve or may come to. Otherwise the error
-// matches ErrClosed, and the reason if the node was removed or has failed.
+// ended returns nil unless the node is closed, removed or failed. The error matches ErrClosed,
+// and the cause of a removal or failure.
 func (n *Node) ended() error {
 	if err := n.failure(); err != nil {
 		return fmt.Errorf("%w: %w", ErrClosed, err)
@@ -116,8 +116,8 @@ func (n *Node) toLeader(p *parts, place membership.Joined) membership.ToLeader {
 	}
 }
 
-// joiner asks, where the configuration says, to be taken in; one that is part of
-// a cluster also those that it knows from there. p is nil before.
+// joiner returns a Joiner for the configured addresses. For a member it also uses the known
+// members' addresses. p is nil if the node is not a member yet.
 func (n *Node) joiner(p *parts) *membership.Joiner {
 	cfg := membership.JoinerConfig{
 		Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion),
@@ -151,7 +151,7 @@ func (n *Node) addressesChanged(p *parts) bool {
 	return false
 }
 
-// joinCaller counts what a joiner asks.
+// joinCaller counts join requests.
 type joinCaller struct{ n *Node }
 
 func (c joinCaller) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
@@ -159,11 +159,11 @@ func (c joinCaller) CallAddr(ctx context.Context, addr, method string, req []byt
 	return c.n.net.CallAddr(ctx, addr, method, req)
 }
 
-// leaderless measures for how long this node has seen no leader of the metadata.
+// leaderless measures the total time for which this node has known no metadata leader.
 type leaderless struct {
 	mu    sync.Mutex
 	spent time.Duration
-	since time.Time // that there is none; zero: there is one
+	since time.Time // start of the current period without a leader, or zero
 }
 
 func (l *leaderless) total() time.Duration {
@@ -206,10 +206,10 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 		Place: place, Nonce: n.store.Identity().Nonce, Newest: metastore.NewestOf(n.cfg.MaxVersion),
 		Meta: peers.Admitter{Store: p.meta, Net: n.net}, Group: metaGroup{p.meta}, Caller: n.net, Backlog: p.backlog(place.Node),
 		Clock: n.clock, Logger: n.log.Named("membership"), Tick: n.cfg.Tick, Every: n.membershipInterval(),
-		Random: func(b []byte) { _, _ = rand.Read(b) }, // never fails: the runtime ends the process instead
+		Random: func(b []byte) { _, _ = rand.Read(b) }, // crypto/rand.Read never fails
 		Rules: n.membershipRules(membership.Rules{
-			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // known to have failed before anybody is promoted
-			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // which raft counts in ticks
+			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // an unreachable learner must time out before it can be promoted
+			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // raft measures this in ticks
 		}),
 		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.stuck,
 		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
@@ -217,7 +217,7 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 	}
 }
 
-// wasRemoved reports whether this node was told that it is no member any more.
+// wasRemoved reports whether the node has been notified of its removal.
 func (n *Node) wasRemoved() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -225,8 +225,8 @@ func (n *Node) wasRemoved() bool {
 	return errors.As(n.mu.failed, &removed)
 }
 
-// metaGroup is raft group 1, which is another one after the node was given the
-// state as a whole.
+// metaGroup forwards to the current metadata raft group, which is replaced when the node
+// installs a snapshot.
 type metaGroup struct{ meta *metastore.Store }
 
 func (g metaGroup) Status() raftlog.Status { return g.meta.GroupStatus() }
@@ -243,8 +243,8 @@ func (g metaGroup) TransferLeadership(ctx context.Context, to raftlog.ReplicaID)
 	return g.meta.Group().TransferLeadership(ctx, to)
 }
 
-// backlog says whether this node knows that it is draining, and how many
-// bytes of records it accepted before that and has not answered or delivered.
+// backlog returns a function that reports whether this node is draining, and the bytes of
+// accepted records that it has not yet acknowledged or delivered.
 func (p *parts) backlog(self raftlog.NodeID) func() (draining bool, count uint64) {
 	return func() (bool, uint64) {
 		draining, bytes := p.door.backlog(p.meta, p.topics, self)
@@ -255,8 +255,9 @@ func (p *parts) backlog(self raftlog.NodeID) func() (draining bool, count uint64
 	}
 }
 
-// door is that of the producers. What it is to be is read, and done, as one: what was
-// read before a departure must not open or close it after (D1).
+// door stops and resumes produce requests as the node's decommissioning state changes. Its
+// mutex makes reading the state and acting on it atomic, so that a stale read cannot undo a
+// newer decision.
 type door struct{ mu sync.Mutex }
 
 type doorMembers interface {
@@ -268,8 +269,8 @@ type doorTopics interface {
 	Undrain()
 }
 
-// backlog closes the door of a node that drains, and says how many bytes of records
-// came through it and are not answered.
+// backlog stops produce requests if the node is draining, and returns the bytes of those still
+// in flight.
 func (d *door) backlog(members doorMembers, topics doorTopics, self NodeID) (draining bool, bytes uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -280,17 +281,17 @@ func (d *door) backlog(members doorMembers, topics doorTopics, self NodeID) (dra
 	return true, topics.Drain()
 }
 
-// follow opens the door of a node that stays.
+// follow resumes produce requests unless the node is draining.
 func (d *door) follow(members doorMembers, topics doorTopics, self NodeID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if m, ok := members.Member(self); ok && !m.Liveness.Draining() {
-		topics.Undrain() // taken back, if it was
+		topics.Undrain() // in case a decommission was canceled
 	}
 }
 
-// followMembers keeps the roster, and the producers' door open while the node
-// stays, until ctx ends.
+// followMembers applies membership changes to the network's address book and to the drain gate,
+// until ctx ends.
 func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 	meta := p.meta
 	for {
@@ -308,8 +309,7 @@ func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 	}
 }
 
-// seed makes what the cluster begins with, once in the cluster's life: whichever
-// of its initial members comes first (J19).
+// seed proposes Config.InitialState. Only the first proposal in the cluster takes effect.
 func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 	if len(n.cfg.InitialState.Settings)+len(n.cfg.InitialState.Topics) == 0 {
 		return nil
@@ -340,6 +340,5 @@ func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 	}
 }
 
-// seedAgain is how long after a failure the initial state is proposed again,
-// unless the metadata changes before.
+// seedAgain is the delay before a failed seed is retried, unless the metadata changes sooner.
 const seedAgain = time.Second

@@ -10,25 +10,27 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Member is a node of the cluster, as one node knows it.
+// Member describes a node of the cluster. The embedded struct has its Node ID, Name, Addr, Zone
+// and Liveness.
 type Member struct {
 	metastore.Member
-	// Seat is what it is in the metadata's raft group. Partitions are independent
-	// of that: every member can hold them.
+	// Seat is the member's role in the metadata raft group. A member can hold partition
+	// replicas in any role.
 	Seat Seat
 }
 
-// Seat is what a member is in the metadata's raft group.
+// Seat is a member's role in the metadata raft group: voter, learner or none.
 type Seat = membership.Seat
 
-// Seats of members.
+// Roles in the metadata raft group.
 const (
-	SeatNone    Seat = membership.SeatNone    // in no configuration: about to come, or gone
-	SeatLearner Seat = membership.SeatLearner // it has the metadata and does not vote
+	SeatNone    Seat = membership.SeatNone    // not yet added, or already removed
+	SeatLearner Seat = membership.SeatLearner // replicates the metadata without voting
 	SeatVoter   Seat = membership.SeatVoter
 )
 
-// Liveness is what the cluster knows of a member's life.
+// Liveness holds a member's health and status: whether it is marked Dead or is an Observer, its
+// Departure and its Impairment. Stamp is the time of its last heartbeat, in Unix milliseconds.
 //
 // Methods: [metastore.Liveness.Down], [metastore.Liveness.Draining], [metastore.Liveness.Leaving],
 // [metastore.Liveness.TakesReplicas].
@@ -47,28 +49,29 @@ const (
 	ImpairedDiskFailing  Impairment = metastore.DiskFailing // stalled within the last 10 s, or failed
 )
 
-// Move is a replica of a partition on its way to another node.
+// Move describes a replica move in progress: the topic's Incarnation, the Partition, and a
+// Target with the replicas to add and remove.
 type Move = metastore.Move
 
-// Cluster is the cluster as of one moment.
+// Cluster is a snapshot of the cluster's membership.
 type Cluster struct {
 	ID      ClusterID
-	Version uint64 // what all members agreed to apply; see package metastore
-	Leader  NodeID // of the metadata; 0: none in view
+	Version uint64 // the feature level that all members support
+	Leader  NodeID // the metadata leader, or 0 if unknown
 	Members []Member
 	Moves   []Move
-	// Strays are replicas in the configuration of the metadata's group that no
-	// member is. There are none unless something went wrong; see Node.Forget.
+	// Strays lists replicas of the metadata group that belong to no member. It is normally
+	// empty; see [Node.Forget].
 	Strays []ReplicaID
-	// Epoch is the recovery epoch, 0 unless a recovery was forced; Recoveries are
-	// those that were, by epoch, and whether they hold destruction.
+	// Epoch is the recovery epoch, which is 0 until a forced recovery. Recoveries lists the
+	// forced recoveries, sorted by epoch.
 	Epoch      uint64
 	Recoveries []Recovery
 }
 
-// Members returns the nodes of the cluster as this node knows them, by id. It is
-// a local snapshot, empty until the node is part of a cluster and has got the
-// metadata. The addresses are those that this node uses.
+// Members returns the members in this node's copy of the metadata, sorted by ID, with the
+// addresses that this node dials. The result may be stale, and is empty until the node has
+// joined and received the metadata.
 func (n *Node) Members() []Member {
 	p := n.parts.Load()
 	if p == nil {
@@ -90,8 +93,8 @@ func (n *Node) members(p *parts) []Member {
 	return members
 }
 
-// DescribeCluster returns the cluster, not older than any change that was
-// acknowledged before the call. The error is Retry.
+// DescribeCluster returns the state of the cluster. It reflects every change acknowledged
+// before the call. Errors have the outcome Retry.
 func (n *Node) DescribeCluster(ctx context.Context) (Cluster, error) {
 	p, err := n.serving(ctx, "Node.DescribeCluster")
 	if err != nil {
@@ -108,7 +111,7 @@ func (n *Node) DescribeCluster(ctx context.Context) (Cluster, error) {
 	}, nil
 }
 
-// member returns the newest life of a name.
+// member returns the newest member with the given name.
 func (p *parts) member(name string) (m metastore.Member, err error) {
 	for _, have := range p.meta.Members() {
 		if have.Name == name {
@@ -125,37 +128,37 @@ func (p *parts) member(name string) (m metastore.Member, err error) {
 	return m, nil
 }
 
-// NoVoteError says why a node has no vote yet. It is Retry, but of an observer,
-// which never has one: Refused.
+// NoVoteError reports why a node cannot be promoted to voter, as a code (Why) and as text
+// (Reason). The outcome is Retry, or Refused for an observer.
 type NoVoteError = membership.NoVoteError
 
-// Deferral is why a node has no vote yet, for programs.
+// Deferral identifies why a node has not been promoted to voter.
 type Deferral = membership.Deferral
 
-// Why a node has no vote yet.
+// Reasons why a node has not been promoted.
 const (
-	DeferredNoRecord    Deferral = membership.DeferredNoRecord    // it is no member
-	DeferredNoLearner   Deferral = membership.DeferredNoLearner   // it is in no configuration yet
+	DeferredNoRecord    Deferral = membership.DeferredNoRecord    // it is not a member
+	DeferredNoLearner   Deferral = membership.DeferredNoLearner   // it is not a learner yet
 	DeferredDead        Deferral = membership.DeferredDead        // it is marked dead
-	DeferredDraining    Deferral = membership.DeferredDraining    // it is on its way out
-	DeferredObserver    Deferral = membership.DeferredObserver    // it never votes
-	DeferredNewLeader   Deferral = membership.DeferredNewLeader   // the leader has not led for long enough
-	DeferredUnreachable Deferral = membership.DeferredUnreachable // a call to it failed not long ago
-	DeferredBehind      Deferral = membership.DeferredBehind      // it is not caught up
-	DeferredStandby     Deferral = membership.DeferredStandby     // there are five voters: it stands by
-	DeferredChanging    Deferral = membership.DeferredChanging    // another change is under way
-	DeferredOldLife     Deferral = membership.DeferredOldLife     // the life that it replaces speaks, or does not leave yet
-	DeferredQuorum      Deferral = membership.DeferredQuorum      // too few of the voters after it would be alive
+	DeferredDraining    Deferral = membership.DeferredDraining    // it is being decommissioned
+	DeferredObserver    Deferral = membership.DeferredObserver    // it is an observer
+	DeferredNewLeader   Deferral = membership.DeferredNewLeader   // the leader was elected too recently
+	DeferredUnreachable Deferral = membership.DeferredUnreachable // a recent request to it failed
+	DeferredBehind      Deferral = membership.DeferredBehind      // it has not caught up
+	DeferredStandby     Deferral = membership.DeferredStandby     // there are already five voters
+	DeferredChanging    Deferral = membership.DeferredChanging    // another membership change is in progress
+	DeferredOldLife     Deferral = membership.DeferredOldLife     // the member that it replaces is still active or not yet leaving
+	DeferredQuorum      Deferral = membership.DeferredQuorum      // too few of the resulting voters would be alive
 )
 
-// Promote gives the named node a vote on the metadata, if it may have one now; nil:
-// it votes. Nodes that are no observers ask for it themselves, again and again: this
-// is to know why one has none yet, or not to wait. It may be called on any node, and
-// again.
+// Promote makes the named node a voter of the metadata group if it is eligible, and returns nil
+// if it is one. Nodes other than observers request promotion automatically, so Promote serves
+// to skip the wait or to learn the cause of a delay. It is idempotent and may be called on any
+// node.
 //
-//	Refused  *NoMemberError; *NoVoteError of an observer
-//	Retry    *NoVoteError: not now; the leader could not be reached
-//	Unknown  ctx or CallTimeout ended, or leadership was lost: it may have the vote
+//	Refused  *NoMemberError, or *NoVoteError for an observer
+//	Retry    *NoVoteError, or the leader is unreachable
+//	Unknown  ctx or CallTimeout ended, or leadership was lost
 func (n *Node) Promote(ctx context.Context, name string) error {
 	p, m, err := n.find(ctx, "Node.Promote", name)
 	if err != nil {
@@ -168,22 +171,23 @@ func (n *Node) Promote(ctx context.Context, name string) error {
 	return err
 }
 
-// ReplicaID names one stint of a node in a raft group.
+// ReplicaID identifies a replica in a raft group. IDs are never reused, so a node that rejoins
+// a group gets a new one.
 type ReplicaID = raftlog.ReplicaID
 
-// ForgetError says why a replica cannot be forgotten. It is Refused.
+// ForgetError reports the Reason why [Node.Forget] cannot remove a Replica. The outcome is
+// Refused.
 type ForgetError = membership.ForgetError
 
-// Forget takes a replica that is left over in the configuration of the metadata's
-// group, and that no member is, out of it; nil: it is out. Cluster.Strays lists
-// such replicas: there are none unless something went wrong, and one that votes is
-// not taken out unasked. A node with a member record, or with any partition, is
-// refused: that is what Decommission is for. It may be called on any node.
+// Forget removes a replica that belongs to no member from the metadata group, and returns nil
+// once it is gone. Cluster.Strays lists such replicas. They exist only after a fault, and those
+// that vote are never removed automatically. For a node with a member record or with
+// partitions, use [Node.Decommission]. Forget may be called on any node.
 //
 //	Refused  *ForgetError
-//	Retry    another change is under way, too few of the other voters are alive,
-//	         or the leader could not be reached
-//	Unknown  ctx or CallTimeout ended, or leadership was lost: it may be out
+//	Retry    another change is in progress, too few other voters are alive,
+//	         or the leader is unreachable
+//	Unknown  ctx or CallTimeout ended, or leadership was lost
 func (n *Node) Forget(ctx context.Context, replica ReplicaID) error {
 	p, err := n.serving(ctx, "Node.Forget")
 	if err != nil {
@@ -192,8 +196,7 @@ func (n *Node) Forget(ctx context.Context, replica ReplicaID) error {
 	return n.whileOpen(ctx, p, func(ctx context.Context) error { return p.orders.Forget(ctx, replica) })
 }
 
-// find returns the newest life of a name, not older than any change that was
-// acknowledged before the call.
+// find returns the newest member with the given name, after a linearizable read.
 func (n *Node) find(ctx context.Context, call, name string) (*parts, metastore.Member, error) {
 	p, err := n.serving(ctx, call)
 	if err != nil {
@@ -206,7 +209,7 @@ func (n *Node) find(ctx context.Context, call, name string) (*parts, metastore.M
 	return p, m, err
 }
 
-// strays are the replicas in the metadata's configuration that no member is.
+// strays returns the replicas of the metadata group that belong to no member.
 func (p *parts) strays() (strays []ReplicaID) {
 	members, conf := p.meta.Members(), p.meta.GroupStatus().Conf
 	for _, r := range slices.Concat(conf.Voters, conf.Learners) {
@@ -217,8 +220,9 @@ func (p *parts) strays() (strays []ReplicaID) {
 	return strays
 }
 
-// InitialState is what a cluster begins with: settings, and topics.
+// InitialState holds the Topics ([]TopicSpec) and Settings (map[string]string) that a new
+// cluster starts with; see Config.InitialState.
 type InitialState = metastore.InitialState
 
-// TopicSpec asks for a topic in InitialState.
+// TopicSpec holds the Name and Config of a topic in [InitialState].
 type TopicSpec = metastore.TopicSpec

@@ -8,38 +8,40 @@ import (
 )
 
 var (
-	// ErrMovePending: a replica of the partition is on its way already. It is Retry.
+	// ErrMovePending reports that a replica of the partition is already moving. The outcome is
+	// Retry.
 	ErrMovePending = metastore.ErrMovePending
-	// ErrTooManyMoves: eight replicas are on their way in the cluster, not counting stuck
-	// ones. It is Retry.
+	// ErrTooManyMoves reports that eight moves are in progress in the cluster, not counting
+	// stuck ones. The outcome is Retry.
 	ErrTooManyMoves = metastore.ErrTooManyMoves
-	// ErrReplicaExists: the node has a replica of the partition. It is Refused.
+	// ErrReplicaExists reports that the target node already has a replica of the partition. The
+	// outcome is Refused.
 	ErrReplicaExists = metastore.ErrReplicaExists
-	// ErrMemberDraining: the node is about to leave the cluster. It is Retry, as that
-	// may be taken back.
+	// ErrMemberDraining reports that the node is being decommissioned. The outcome is Retry,
+	// because that may be canceled.
 	ErrMemberDraining = metastore.ErrMemberDraining
-	// ErrMemberDead: the node is marked dead. It is Retry.
+	// ErrMemberDead reports that the node is marked dead. The outcome is Retry.
 	ErrMemberDead = metastore.ErrMemberDead
-	// ErrNoMajority reports that a replica cannot move because too many of its
-	// partition's nodes are dead or unreachable. It is Retry.
+	// ErrNoMajority reports that a replica cannot move because too many of its partition's
+	// nodes are dead or unreachable. The outcome is Retry.
 	ErrNoMajority = topic.ErrNoMajority
 )
 
-// MoveReplica has the replica of a partition on one named node replaced by one on
-// another, dead or alive: a person's way to copy elsewhere what a dead node held
-// that is to stay a member. It may be called on any node. It returns when that is
-// decided, durably; the partition's leader carries it out and goes on serving
-// meanwhile. Cluster.Moves shows what is under way, Events.MoveChanged on that
-// leader's node how far it is.
+// MoveReplica moves a partition's replica from one named node to another. The source node may
+// be dead, and remains a member. It may be called on any node.
 //
-// Replicas are balanced by number, so that a move may be followed by another one:
-// see Config.NoRebalance.
+// It returns when the move is durably recorded. The partition's leader then performs it and
+// keeps serving. Cluster.Moves lists the moves in progress, and Events.MoveChanged reports
+// their progress on the leader's node.
 //
-//	Refused  *NoMemberError, ErrTopicNotFound, *NoPartitionError, ErrReplicaExists;
-//	         from has no replica of the partition
+// The balancer evens out replica counts, so it may follow with another move; see
+// Config.NoRebalance.
+//
+//	Refused  *NoMemberError, ErrTopicNotFound, *NoPartitionError, ErrReplicaExists,
+//	         or from has no replica of the partition
 //	Retry    ErrMovePending, ErrTooManyMoves, ErrMemberDead, ErrMemberDraining,
-//	         ErrNoMajority; nothing happened
-//	Unknown  ctx ended: it may have been decided
+//	         ErrNoMajority
+//	Unknown  ctx ended; the move may have been recorded
 func (n *Node) MoveReplica(ctx context.Context, of TopicPartition, from, to string) error {
 	p, source, err := n.find(ctx, "Node.MoveReplica", from)
 	if err != nil {

@@ -32,7 +32,7 @@ func (n *Node) newNetwork() *peers.Network {
 	})
 }
 
-// diskImpairment is what the node tells its peers about its disk.
+// diskImpairment returns the disk health that the node reports to its peers.
 func (n *Node) diskImpairment() metastore.Impairment {
 	switch disk, p := n.diskStatus(), n.parts.Load(); {
 	case disk.Full:

@@ -35,8 +35,8 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Node is one member of a cluster, in this process. Its methods are safe for
-// concurrent use.
+// A Node is a member of a cluster, running in this process. Its methods are safe for concurrent
+// use.
 type Node struct {
 	cfg     Config
 	single  bool // configured without InitialMembers and Join
@@ -45,7 +45,7 @@ type Node struct {
 	store   *storage.Store
 	net     *peers.Network
 	parts   atomic.Pointer[parts] // nil until the node is part of a cluster
-	process uint64                // random
+	process uint64                // random ID of this run
 	genesis *membership.Genesis
 	disk    *diskWatch
 	events  *eventLoop
@@ -54,29 +54,29 @@ type Node struct {
 
 	unregisterMetrics func()
 
-	asked      atomic.Uint64 // questions to peers, to be taken in
+	asked      atomic.Uint64 // join requests sent
 	leaderless leaderless
 
-	entering    atomic.Pointer[membership.Joiner]      // of a node that was part of no cluster
-	asking      atomic.Pointer[membership.Joiner]      // of one that is; nil until then
-	heartbeater atomic.Pointer[membership.Heartbeater] // nil until the node is part of one
+	entering    atomic.Pointer[membership.Joiner]      // used until the node is a member
+	asking      atomic.Pointer[membership.Joiner]      // used by a member; nil before
+	heartbeater atomic.Pointer[membership.Heartbeater] // nil until the node is a member
 
 	life    context.Context // ends when the node is closed
 	end     context.CancelFunc
-	running sync.WaitGroup // forming the cluster, watching the disk
+	running sync.WaitGroup // background goroutines
 
-	closed chan struct{} // closed when nothing runs any more
-	result error         // of Close; valid when closed is
+	closed chan struct{} // closed when shutdown is complete
+	result error         // of the shutdown; set before closed is closed
 
 	mu struct {
 		sync.Mutex
 		closed  bool
-		failed  error         // why the node can never serve
+		failed  error         // permanent failure, if any
 		changed notify.Signal // broadcast when readiness may have changed
 	}
 }
 
-// parts is what a node consists of once it is part of a cluster.
+// parts holds the components that exist once the node is a member of a cluster.
 type parts struct {
 	host    *raftlog.Host
 	meta    *metastore.Store
@@ -95,22 +95,21 @@ type parts struct {
 	versionHeld atomic.Bool // awaitPlacement has timed out
 }
 
-// failure is why the parts stopped, or nil.
+// failure returns the error that stopped the raft host or the metadata store, if any.
 func (p *parts) failure() error { return errors.Join(p.host.Failed(), p.meta.Failed()) }
 
-// Open opens a node: its directory is locked and recovered, its address is
-// listened on. It does local work only and waits for no other node; see
-// WaitReady. ctx bounds opening, not the node's life. The caller must end the
-// node with Close or Abort.
+// Open starts a node: it locks and recovers the data directory and starts listening. It does
+// not wait for other nodes; see [Node.WaitReady]. ctx bounds only the call. The caller must
+// stop the node with Close or Abort.
 //
 // Methods that take a context wait for the node to join its cluster and catch
 // up, and for the cluster version that they need. They wait until the context
 // ends, or for 30 seconds if it has no deadline, and then return ErrNotReady or
 // a *ClusterVersionError.
 //
-// Errors: *NilContextError, *ConfigError, ErrLocked, *IdentityError, *ForeignError, *FormatError, *DamageError,
-// *HistoryError, and what the network says of the address. After an error nothing runs and
-// nothing is locked, but Config.Listener and Config.Transport may still be open.
+// Errors include *NilContextError, *ConfigError, ErrLocked, *IdentityError, *ForeignError,
+// *FormatError, *DamageError, *HistoryError and network errors. After an error, nothing is left
+// running or locked, but Config.Listener and Config.Transport may still be open.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := needs(ctx, "Open"); err != nil {
 		return nil, err
@@ -126,7 +125,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name)) // of every part's lines, once
+	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name)) // inherited by all components
 	guard := cfg.guardHostCode()
 	if err := ctx.Err(); err != nil {
 		return nil, raftlog.Retry(err)
@@ -172,9 +171,9 @@ func (c *Config) guardHostCode() (g *hostcall.Guard) {
 	return g
 }
 
-// refusedUnless gives an error of opening its outcome: nothing happened, and
-// the same call would meet the same, unless it is about what another process
-// may give up any moment: the directory's lock, the address, disk space, descriptors.
+// refusedUnless adds an outcome to a startup error. It is Retry if a resource is temporarily
+// unavailable (the directory lock, the address, disk space or file descriptors), and Refused
+// otherwise.
 func refusedUnless(err error) error {
 	var network *net.OpError
 	switch {
@@ -190,7 +189,8 @@ func refusedUnless(err error) error {
 	return raftlog.Refused(err)
 }
 
-// start brings up the network and what the directory already belongs to.
+// start starts the network. It then opens the components if the node is a member, and otherwise
+// starts to bootstrap or join a cluster.
 func (n *Node) start(ctx context.Context) error {
 	id := n.store.Identity()
 	state, err := membership.DecodeState(id.Genesis)
@@ -207,7 +207,7 @@ func (n *Node) start(ctx context.Context) error {
 	n.genesis = membership.NewGenesis(membership.GenesisConfig{
 		Cluster: n.cfg.terms(), Name: n.cfg.Name, Peers: n.cfg.peers(), Nonce: id.Nonce, State: state,
 		Save: n.saveGenesis, Caller: caller, Clock: n.clock, Logger: n.log.Named("membership"),
-		Random: func(p []byte) { _, _ = rand.Read(p) }, // never fails: the runtime ends the process instead
+		Random: func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
 	})
 	if n.single && !state.Belongs() {
 		if _, err := n.genesis.Run(ctx); err != nil {
@@ -245,15 +245,15 @@ func (n *Node) start(ctx context.Context) error {
 	return nil
 }
 
-// localGenesis delivers a single node's genesis requests to the node itself, so
-// that Open can form the cluster without the network.
+// localGenesis delivers a single node's bootstrap requests to the node itself, so that Open can
+// form the cluster without the network.
 type localGenesis struct{ node *Node }
 
 func (g localGenesis) CallAddr(ctx context.Context, _, _ string, req []byte) ([]byte, error) {
 	return g.node.genesis.HandleCall(ctx, req)
 }
 
-// identity is what a node says of itself that is part of a cluster.
+// identity returns the handshake identity of a node that is a member.
 func (n *Node) identity(way uint64) transport.Identity {
 	id := n.store.Identity()
 	return transport.Identity{
@@ -262,8 +262,7 @@ func (n *Node) identity(way uint64) transport.Identity {
 	}
 }
 
-// form makes the node part of a cluster: of the one that its initial members
-// found, or of one that takes it in.
+// form bootstraps a cluster with the initial members, or joins an existing one.
 func (n *Node) form() {
 	joiner := n.joiner(nil)
 	n.entering.Store(joiner)
@@ -282,13 +281,13 @@ func (n *Node) form() {
 	n.noteChange()
 }
 
-// fail notes why the node can never serve, once.
+// fail records a permanent failure. The first one is kept.
 func (n *Node) fail(err error) {
 	if err == nil || n.life.Err() != nil {
 		return
 	}
 	var removed *RemovedError
-	if errors.As(err, &removed) { // that is where a decommission ends
+	if errors.As(err, &removed) { // the normal end of a decommission
 		n.log.Info("the node is no member of its cluster any more", zap.String("why", removed.Reason))
 	} else {
 		n.log.Error("the node cannot take part", zap.Error(err))
@@ -307,7 +306,7 @@ func (n *Node) noteChange() {
 	n.mu.changed.Broadcast()
 }
 
-// saveGenesis makes the state of genesis durable in IDENTITY.
+// saveGenesis durably stores the bootstrap state in the IDENTITY file.
 func (n *Node) saveGenesis(s membership.State) error {
 	id := n.store.Identity()
 	id.Genesis = s.Encode()
@@ -324,7 +323,7 @@ func (n *Node) saveGenesis(s membership.State) error {
 // versionOfSleep is the cluster version from which idle raft groups sleep.
 const versionOfSleep = 4
 
-// assemble opens the parts of a node that is in a cluster.
+// assemble opens the components of a node that is a member.
 func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if err := n.cfg.fits(state.Adopted); err != nil {
 		return err
@@ -345,7 +344,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}
 	place.SegmentBytes = kept.segmentBytes
 	members := [][]metastore.Member{genesis.Members}
-	if r := state.Recovered; r != nil { // its own metadata may be empty, or old
+	if r := state.Recovered; r != nil { // the local metadata may be empty or stale
 		members = append(members, membersOf(r))
 	}
 	n.net.Join(place, state, members)
@@ -428,7 +427,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	return nil
 }
 
-// stepHooks is what calls both; each may be nil.
+// stepHooks returns a hook that calls a and b. Either may be nil.
 func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *raftlog.Effects) {
 	switch {
 	case a == nil:
@@ -442,7 +441,7 @@ func stepHooks(a, b func(*raftlog.Core, *raftlog.Effects)) func(*raftlog.Core, *
 	}
 }
 
-// ready returns the parts, or why there are none.
+// ready returns the node's components, or an error if it cannot serve.
 func (n *Node) ready() (*parts, error) {
 	n.mu.Lock()
 	closed, failed := n.mu.closed, n.mu.failed
@@ -462,17 +461,16 @@ func (n *Node) ready() (*parts, error) {
 	}
 }
 
-// Close ends the node in good order: every group that it leads is handed over
-// once, what waits is written, everything is closed. Calls that are under way
-// end with ErrClosed and an outcome. It keeps to ctx as far as disks allow: a
-// sync that hangs is waited for, because the directory must not be unlocked
-// below it.
+// Close shuts the node down gracefully. It tries once to transfer each leadership, flushes
+// pending writes and releases all resources. Calls in progress fail with ErrClosed. Close waits
+// for a hung disk sync even after ctx ends, because the directory must stay locked until the
+// sync returns.
 //
-// Close waits for host code only until ctx ends, and then returns an error that
-// matches ctx.Err(). Behind a blocked Events function or ProduceAsync callback,
-// the node is closed regardless; both may call Close themselves. Behind other
-// host code, such as the logger or Trace, shutdown continues in the background
-// and the directory stays locked until that code returns.
+// Close waits for host code only until ctx ends, and then returns an error that matches
+// ctx.Err(). If an Events function or ProduceAsync callback is blocked, the node is closed
+// regardless; both may call Close themselves. If other host code is blocked, such as the logger
+// or Trace, shutdown continues in the background and the directory stays locked until that code
+// returns.
 //
 // Close is idempotent. A later call waits again and returns the result of the
 // shutdown; after Abort it does nothing.
@@ -487,13 +485,12 @@ func (n *Node) Close(ctx context.Context) error {
 	return errors.Join(n.result, n.awaitCallbacks(ctx))
 }
 
-// Abort ends the node at once, as a crash would: nothing is handed over and
-// nothing is flushed. It returns when nothing runs any more. Like Close it is
-// idempotent; beside a Close that is under way it cuts that short.
+// Abort stops the node like a crash, without transferring leadership or flushing. It returns
+// when the node has stopped. It is idempotent, and interrupts a Close in progress.
 func (n *Node) Abort() {
 	abort := func(p *parts) error { p.host.Abort(); return nil }
 	if p := n.parts.Load(); p != nil && n.isClosed() {
-		_ = abort(p) // a Close that is under way need not hand over any more
+		_ = abort(p) // interrupts the leadership transfers of a running Close
 	}
 	n.shut(abort)
 	<-n.closed
@@ -538,7 +535,7 @@ func (n *Node) endAll(endHost func(*parts) error) error {
 	var errs []error
 	if p := n.parts.Load(); p != nil {
 		errs = append(errs, endHost(p))
-		_ = p.topics.Shutdown(n.life) // life has ended: callbacks are left to awaitCallbacks
+		_ = p.topics.Shutdown(n.life) // n.life has ended, so this does not wait; awaitCallbacks does
 		errs = append(errs, n.net.Close(), p.meta.Close())
 	} else {
 		errs = append(errs, n.net.Close())
@@ -546,9 +543,9 @@ func (n *Node) endAll(endHost func(*parts) error) error {
 	return errors.Join(append(errs, n.store.Close())...)
 }
 
-// Name is what the host calls the node.
+// Name returns the node's name.
 func (n *Node) Name() string { return n.cfg.Name }
 
-// Addr is the address at which peers reach the node. It is "local" for a single
-// node that was given no address.
+// Addr returns the address at which peers reach the node, or "local" for a single node without
+// an address.
 func (n *Node) Addr() string { return n.net.Transport.Addr() }

@@ -9,13 +9,16 @@ import (
 
 // Types for transactions. Package [txn] documents their fields and methods.
 type (
-	// Transactor commits transactions; see [Node.NewTransactor].
+	// Transactor commits transactions, one at a time; see [Node.NewTransactor]. It is safe for
+	// concurrent use.
 	//
 	// Methods: [txn.Transactor.Begin], [txn.Transactor.Close], [txn.Transactor.Run].
 	Transactor = txn.Transactor
-	// TransactorConfig configures a Transactor.
+	// TransactorConfig configures a Transactor. Both fields are optional. Name fences earlier
+	// transactors of the same name. Consumer is the consumer whose offsets the transactions
+	// commit.
 	TransactorConfig = txn.Config
-	// Tx is a transaction.
+	// Tx is a transaction. It is not safe for concurrent use.
 	//
 	// Methods: [txn.Tx.Abort], [txn.Tx.Commit], [txn.Tx.Consumed], [txn.Tx.Produce],
 	// [txn.Tx.ProduceTo], [txn.Tx.Wait].

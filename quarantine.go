@@ -9,101 +9,119 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// The nouns of the quarantine: see Node.Quarantine.
+// Types for quarantined data; see [Node.Quarantine].
 type (
-	// Quarantined is a directory in quarantine.
+	// Quarantined describes a directory in quarantine: its name (Dir), the Reason, its size in
+	// Bytes, its partition Logs and the Fate of its topic. Kept is the error of the last
+	// attempt to remove it, if any.
 	//
 	// Methods: [storage.QuarantinedDir.Held].
 	Quarantined = topic.Quarantined
-	// QuarantineReason is why, and since when, a directory is in quarantine.
+	// QuarantineReason records why (Kind and Text) and when (At) a directory was quarantined.
 	QuarantineReason = storage.Reason
-	// QuarantineKind is what kind of reason that is.
+	// QuarantineKind classifies a QuarantineReason.
 	//
 	// Methods: [storage.ReasonKind.HeldForPerson].
 	QuarantineKind = storage.ReasonKind
-	// QuarantinedLog is a partition's log in a directory in quarantine.
+	// QuarantinedLog describes the log of one Partition and Replica in a quarantined directory,
+	// with its size in Bytes and its Start offset.
 	QuarantinedLog = storage.QuarantinedLog
-	// Fate is what the metadata here say of a directory in quarantine.
+	// Fate is the state of a quarantined directory's topic in the local metadata, which may be
+	// stale.
 	Fate = topic.Fate
-	// QuarantineSource names a log in quarantine.
+	// QuarantineSource selects a log in quarantine by Dir and Partition. From is the first
+	// offset to read. Replica chooses among several logs, by default the longest.
 	QuarantineSource = topic.QuarantineSource
-	// QuarantineReader reads the records of a log in quarantine.
+	// QuarantineReader reads the records of a log in quarantine. It is not safe for concurrent
+	// use and must be closed.
 	//
 	// Methods: [topic.QuarantineReader.Close], [topic.QuarantineReader.Incarnation],
 	// [topic.QuarantineReader.Offset], [topic.QuarantineReader.Records],
 	// [topic.QuarantineReader.Skip], [topic.QuarantineReader.Source].
 	QuarantineReader = topic.QuarantineReader
-	// ReadRecord is a record and its offset.
+	// ReadRecord embeds a Record and adds its Offset.
 	//
 	// Methods: [record.Record.Size].
 	ReadRecord = topic.ReadRecord
-	// AdoptConfig says what a directory without a marker is: see Adopt.
+	// AdoptConfig configures [Adopt]. It requires the node's Dir, the Entry to adopt (relative
+	// to Dir), and the Topic and Incarnation that it belongs to. DryRun only verifies.
 	AdoptConfig = topic.AdoptConfig
-	// Adopted is a directory that has the marker that a person gave it.
+	// Adopted is the result of [Adopt]: the directory's new name (Dir) and its Logs.
 	Adopted = storage.Adopted
-	// AdoptError refuses an adoption. Nothing was changed.
+	// AdoptError reports that Adopt found an invalid or contradicted Field. Nothing was
+	// changed.
 	AdoptError = storage.AdoptError
-	// RestoreConfig says what Node.RestoreQuarantined restores.
+	// RestoreConfig configures [Node.RestoreQuarantined].
+	//
+	//	Dirs     quarantined directories of one topic incarnation
+	//	Topic    name of the new topic
+	//	Config   its configuration; Partitions is needed if the old topic is deleted
+	//	Partial  accepts missing or corrupt partitions
+	//	Resume   continues an interrupted restore
 	RestoreConfig = topic.RestoreConfig
-	// Restored is what a restore has done, and what Events.Restored tells.
+	// Restored is the result of a restore: the new Topic, its number of Records, and details
+	// for its Partitions.
 	Restored = topic.Restored
-	// RestoredPartition is what a restore has done for one partition.
+	// RestoredPartition holds the number of Records readable in one Partition, the number
+	// Restored, and the ranges that were Lost.
 	RestoredPartition = topic.RestoredPartition
-	// LostRange is a part of a log in quarantine that cannot be read.
+	// LostRange is an unreadable range of offsets in a quarantined log, From inclusive and To
+	// exclusive. To is NoOffset if the range extends to the end.
 	LostRange = topic.LostRange
 
-	// QuarantineDamageError: a log in quarantine cannot be read from a place on.
+	// QuarantineDamageError reports that a quarantined log is unreadable from Offset on. The
+	// outcome is Refused.
 	QuarantineDamageError = topic.QuarantineDamageError
-	// ReclaimError: a directory in quarantine was not reclaimed.
+	// ReclaimError reports the Reason why a quarantined directory was not removed. The outcome
+	// is Retry for [ReclaimUnconfirmed] and [ReclaimBusy], and otherwise Refused.
 	ReclaimError = topic.ReclaimError
-	// RestoreError: a restore did not come to its end.
+	// RestoreError reports the Reason why a restore failed. The outcome is Unknown for
+	// [RestoreInterrupted], and otherwise Refused.
 	RestoreError = topic.RestoreError
-	// ConfirmError: it is not confirmed that something is over.
+	// ConfirmError reports the Reason why a quorum did not confirm that data is obsolete. The
+	// outcome is Retry.
 	ConfirmError = metastore.ConfirmError
 )
 
-// What the metadata here say of a directory in quarantine.
+// States of a quarantined directory's topic in the local metadata.
 const (
-	FateDeleted Fate = topic.FateDeleted // its topic was deleted
-	FateLives   Fate = topic.FateLives   // its topic is there
-	FateUnknown Fate = topic.FateUnknown // they know no topic of this life
-	FateNone    Fate = topic.FateNone    // its name is no topic's
-	FateUnread  Fate = topic.FateUnread  // they have not caught up
+	FateDeleted Fate = topic.FateDeleted // the topic was deleted
+	FateLives   Fate = topic.FateLives   // the topic exists
+	FateUnknown Fate = topic.FateUnknown // the topic incarnation is unknown
+	FateNone    Fate = topic.FateNone    // the directory's name is not that of a topic
+	FateUnread  Fate = topic.FateUnread  // the metadata has not caught up
 )
 
-// Why a directory in quarantine is not reclaimed (ReclaimError.Reason).
+// Values of ReclaimError.Reason.
 const (
-	ReclaimNameless    = topic.QuarantineNameless    // its name is no topic's life
-	ReclaimUnknown     = topic.QuarantineUnknown     // nobody can prove that it is over
-	ReclaimLives       = topic.QuarantineLives       // its topic is there
-	ReclaimForeign     = topic.QuarantineForeign     // its marker says otherwise
-	ReclaimUnconfirmed = topic.QuarantineUnconfirmed // not confirmed, for now
-	ReclaimBusy        = topic.QuarantineBusy        // it is being read
+	ReclaimNameless    = topic.QuarantineNameless    // the directory's name identifies no topic incarnation
+	ReclaimUnknown     = topic.QuarantineUnknown     // the incarnation is unknown, so its deletion cannot be confirmed
+	ReclaimLives       = topic.QuarantineLives       // the topic exists
+	ReclaimForeign     = topic.QuarantineForeign     // the directory's INCARNATION file contradicts its name
+	ReclaimUnconfirmed = topic.QuarantineUnconfirmed // no quorum has confirmed the deletion yet
+	ReclaimBusy        = topic.QuarantineBusy        // the directory is being read
 )
 
-// Why a restore does not come to its end (RestoreError.Reason).
+// Values of RestoreError.Reason.
 const (
-	RestoreNothing     = topic.RestoreNothing     // there is no log
-	RestoreMixed       = topic.RestoreMixed       // of more than one life of a topic
-	RestoreLost        = topic.RestoreLost        // damaged or missing, and not Partial
-	RestoreUncounted   = topic.RestoreUncounted   // give Config.Partitions, or Partial
-	RestoreDiffers     = topic.RestoreDiffers     // the topic holds something else
-	RestoreInterrupted = topic.RestoreInterrupted // go on with Resume
+	RestoreNothing     = topic.RestoreNothing     // the directories contain no log
+	RestoreMixed       = topic.RestoreMixed       // they belong to different topic incarnations
+	RestoreLost        = topic.RestoreLost        // data is corrupt or missing, and Partial is not set
+	RestoreUncounted   = topic.RestoreUncounted   // the partition count is unknown: set Config.Partitions or Partial
+	RestoreDiffers     = topic.RestoreDiffers     // the target topic holds other records
+	RestoreInterrupted = topic.RestoreInterrupted // continue with Resume
 )
 
-// ErrNotQuarantined: nothing of that name is in quarantine, or no longer. It is
+// ErrNotQuarantined reports that no directory of that name is in quarantine. The outcome is
 // Refused.
 var ErrNotQuarantined = storage.ErrNotQuarantined
 
-// Quarantine lists what is in quarantine on this node, by name: directories that may
-// not be served, and are kept. Each says why and since when it is there (Reason), how
-// large it is, whose it is, and what the metadata here say of it (Fate). It asks no
-// other node. Errors are Retry.
+// Quarantine lists the directories that this node keeps but does not serve, sorted by name. It
+// contacts no other node. Errors have the outcome Retry.
 //
-// What a deleted topic left goes by itself after Config.QuarantineGrace; all else waits for
-// a person, who may look at it (ReadQuarantined), have its records back
-// (RestoreQuarantined), or give it up (ReclaimQuarantined). go doc of package topic
-// has more.
+// The data of a deleted topic is removed after Config.QuarantineGrace. Other directories stay
+// until an operator acts: see [Node.ReadQuarantined], [Node.RestoreQuarantined] and
+// [Node.ReclaimQuarantined].
 func (n *Node) Quarantine(ctx context.Context) ([]Quarantined, error) {
 	p, err := n.servingLocally(ctx, "Node.Quarantine")
 	if err != nil {
@@ -112,11 +130,12 @@ func (n *Node) Quarantine(ctx context.Context) ([]Quarantined, error) {
 	return p.topics.Quarantine(ctx)
 }
 
-// ReadQuarantined opens a log in quarantine, to look at its records: all that this
-// node had applied of the partition, whole and in order, or up to where it is damaged
-// (*QuarantineDamageError). It changes nothing and asks nobody. While the reader is
-// open the directory is not reclaimed: close it. Errors: ErrNotQuarantined (Refused);
-// what the disk says (Retry).
+// ReadQuarantined opens a log in quarantine. The reader returns the records that this node had
+// applied, in order, and stops at corrupt data with a *QuarantineDamageError. It changes
+// nothing and contacts no other node. The directory cannot be removed until the reader is
+// closed.
+//
+// The error is ErrNotQuarantined, or a disk error with the outcome Retry.
 func (n *Node) ReadQuarantined(ctx context.Context, from QuarantineSource) (*QuarantineReader, error) {
 	p, err := n.servingLocally(ctx, "Node.ReadQuarantined")
 	if err != nil {
@@ -125,31 +144,29 @@ func (n *Node) ReadQuarantined(ctx context.Context, from QuarantineSource) (*Qua
 	return p.topics.ReadQuarantined(ctx, from)
 }
 
-// RestoreQuarantined makes a new topic of what logs in quarantine on this node hold:
-// each partition in order, with keys, values, headers and timestamps, replicated as
-// whatever is produced. The directories stay. What was done is said with an error,
-// too; with RestoreInterrupted (Unknown), RestoreConfig.Resume goes on.
-// Of a topic that was deleted, or that the metadata never knew, the number of
-// partitions has to be given, or Partial (RestoreUncounted).
+// RestoreQuarantined copies the records of quarantined logs on this node to a new, replicated
+// topic. It preserves their partitions, order, keys, values, headers and timestamps, and leaves
+// the directories in place. The result describes the progress even after an error.
+//
+// If the old topic is deleted or unknown, set cfg.Config.Partitions or cfg.Partial. After
+// [RestoreInterrupted], call it again with cfg.Resume.
 //
 //	Refused  *RestoreError, ErrNotQuarantined, ErrTopicExists, *InvalidError
-//	Retry    nothing was made: what the disk says, ctx ended
-//	Unknown  *RestoreError with RestoreInterrupted; the topic's creation
+//	Retry    a disk error or the end of ctx, before anything was created
+//	Unknown  *RestoreError with RestoreInterrupted, or the topic may have been created
 func (n *Node) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Restored, error) {
 	return request(ctx, n, "Node.RestoreQuarantined", func(p *parts) (Restored, error) { return p.topics.RestoreQuarantined(ctx, cfg) })
 }
 
-// ReclaimQuarantined destroys one directory in quarantine, named in full, for ever:
-// if a majority of the voters on the metadata confirm that the topic's life is over,
-// or, of one replica's, that it was removed, and its group says so too. It takes what
-// waits for a person as well.
+// ReclaimQuarantined permanently removes the quarantined directory with the full name dir, even
+// one that is kept for an operator. A majority of the metadata voters must confirm that the
+// topic was deleted. For a single replica, they and its raft group must confirm its removal.
 //
-// What nobody can confirm stays: of a life that the metadata do not know no majority
-// can say that it is over. Such a directory can be moved away, or removed, while the
-// node is stopped. So is it with what a forced recovery holds, until EndHold.
+// The deletion of an unknown topic incarnation cannot be confirmed, and neither can any after a
+// forced recovery, until [Node.EndHold]. Such a directory can be moved or removed by hand while
+// the node is stopped.
 //
-// Errors: *ReclaimError, Retry or Refused; ErrNotQuarantined (Refused); what the disk
-// says (Retry).
+// The error is a *ReclaimError, ErrNotQuarantined, or a disk error with the outcome Retry.
 func (n *Node) ReclaimQuarantined(ctx context.Context, dir string) (Reclaimed, error) {
 	p, err := n.servingLocally(ctx, "Node.ReclaimQuarantined")
 	if err != nil {
@@ -158,21 +175,19 @@ func (n *Node) ReclaimQuarantined(ctx context.Context, dir string) (Reclaimed, e
 	return withVersion(ctx, n, p, func() (Reclaimed, error) { return p.topics.ReclaimQuarantined(ctx, dir) })
 }
 
-// Adopt gives a directory without a marker, which is on a node that does not run, the one
-// that a person says it should have: of that topic, and that life of it. It does so only
-// if nothing that is left contradicts: the directory's name, every frame of every log, the
-// incarnation in every batch, and what the node's journal knows. Where a node does not
-// find a marker it moves the directory to quarantine, and never adopts it by itself.
+// Adopt assigns a topic directory that has lost its INCARNATION file to the topic and
+// incarnation given in cfg. A node quarantines such a directory and never adopts it
+// automatically. The node must be stopped. Adopt first checks cfg against the directory's name,
+// every log frame and batch, and the node's journal; see [storage.Adopt].
 //
-// It does not put the directory back into service: a replica votes, and acknowledges, and
-// nobody can say that nothing is missing behind what this one holds. The directory stays
-// in quarantine, or is moved there; RestoreQuarantined makes a topic of its records once
-// the node runs. On nil that is durable; it may be repeated. AdoptConfig.At is now, unless
-// it is set. go doc of storage.Adopt has more.
+// The directory is not served again, because it may lack entries that its replica acknowledged.
+// It stays in or moves to quarantine, where [Node.RestoreQuarantined] can copy its records.
+// When Adopt returns nil, the change is durable. It is idempotent. cfg.At defaults to the
+// current time.
 //
-//	Retry    ErrLocked: the node runs; what the disk says; ctx ended
-//	Refused  *NilContextError, *AdoptError, ErrNotQuarantined: nothing was changed; what is
-//	         wrong with the node's directory as a whole
+//	Retry    ErrLocked if the node is running, a disk error, or ctx ended
+//	Refused  *NilContextError, *AdoptError, ErrNotQuarantined, or an invalid
+//	         data directory; nothing was changed
 func Adopt(ctx context.Context, cfg AdoptConfig) (Adopted, error) {
 	if err := needs(ctx, "Adopt"); err != nil {
 		return Adopted{}, err

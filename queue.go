@@ -7,15 +7,27 @@ import (
 )
 
 type (
-	// Queue shares a topic's records among workers; see Node.CreateQueue.
+	// Queue shares a topic's records among workers; see [Node.CreateQueue]. Run calls a handler
+	// for each record. Receive, Ack and Nack give manual control. A Queue is safe for
+	// concurrent use and needs no closing.
 	//
 	// Methods: [queue.Queue.Ack], [queue.Queue.Extend], [queue.Queue.Nack], [queue.Queue.Receive],
 	// [queue.Queue.Redrive], [queue.Queue.Reject], [queue.Queue.Replay], [queue.Queue.Run],
 	// [queue.Queue.SetConfig], [queue.Queue.Status].
 	Queue = queue.Queue
-	// QueueConfig configures a Queue.
+	// QueueConfig configures a Queue. The zero value is valid.
+	//
+	//	Start           where a new queue begins; default FromStart
+	//	Visibility      duration of a lease; default 30 s
+	//	DeadLetter      topic for rejected and exhausted records; default none, retry forever
+	//	MaxAttempts     deliveries before a record goes to DeadLetter; default 5
+	//	RetryDelay      Run's delay after a first failure, then doubled; default 1 s
+	//	MaxRetryDelay   default 1 min
+	//	Timeout         limits one call of Run's handler; default none
+	//	DeleteFinished  deletes records that all queues of the topic have settled
 	QueueConfig = queue.Config
-	// QueueMessage is one delivery of a record by a Queue.
+	// QueueMessage is one delivery of a record by a Queue. It embeds the Record and adds its
+	// Partition, Offset, Attempt (counted from 1) and Receipt.
 	//
 	// Methods: [record.Record.Size].
 	QueueMessage = queue.Message
@@ -23,7 +35,9 @@ type (
 	//
 	// Methods: [queue.Receipt.MarshalText], [queue.Receipt.UnmarshalText].
 	QueueReceipt = queue.Receipt
-	// QueueStatus holds a Queue's depth, oldest age and totals.
+	// QueueStatus describes a Queue. Depth counts the unsettled records, including those that
+	// are Leased, Delayed or Failed, and OldestAge is the age of the oldest. Acked,
+	// DeadLettered, Removed and Discarded are totals since its creation.
 	QueueStatus = queue.Status
 )
 

@@ -13,32 +13,30 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// ReadinessCode is why a node is or is not ready, for programs.
+// ReadinessCode identifies why a node is or is not ready.
 type ReadinessCode string
 
-// Why a node is or is not ready.
+// Readiness codes.
 const (
 	Ready             ReadinessCode = "ready"
-	WaitingForMembers ReadinessCode = "waiting-for-members" // no cluster was founded yet
-	Joining           ReadinessCode = "joining"             // no cluster has taken the node in yet
-	NoLeader          ReadinessCode = "no-leader"           // the metadata group has none in view
-	LeaderSilent      ReadinessCode = "leader-silent"       // the metadata's leader was not heard for ContactTimeout
-	CatchingUp        ReadinessCode = "catching-up"         // this node's metadata may be old
-	DiskStalled       ReadinessCode = "disk-stalled"        // its disk does not answer, or it lacks descriptors or space; it leads nothing
-	Removed           ReadinessCode = "removed"             // it is no member any more; see RemovedError
-	Fenced            ReadinessCode = "fenced"              // a forced recovery left it behind; see EpochFencedError
-	NotRecovered      ReadinessCode = "not-recovered"       // the plan of a forced recovery, which includes it, is to be applied to its directory; see EpochFencedError
-	Failed            ReadinessCode = "failed"              // see Reason; only reopening helps
+	WaitingForMembers ReadinessCode = "waiting-for-members" // the cluster has not been bootstrapped yet
+	Joining           ReadinessCode = "joining"             // the node has not been admitted yet
+	NoLeader          ReadinessCode = "no-leader"           // no metadata leader is known
+	LeaderSilent      ReadinessCode = "leader-silent"       // no message from the metadata leader for ContactTimeout
+	CatchingUp        ReadinessCode = "catching-up"         // the local metadata may be stale
+	DiskStalled       ReadinessCode = "disk-stalled"        // the disk is unresponsive, or file descriptors or space ran out
+	Removed           ReadinessCode = "removed"             // no longer a member; see RemovedError
+	Fenced            ReadinessCode = "fenced"              // excluded by a forced recovery; see EpochFencedError
+	NotRecovered      ReadinessCode = "not-recovered"       // a recovery plan must be applied to its directory; see EpochFencedError
+	Failed            ReadinessCode = "failed"              // the node must be reopened; see Reason
 	Closed            ReadinessCode = "closed"
 )
 
-// Readiness says whether a node can serve, and if not, why.
+// Readiness reports whether a node can serve, and if not, why.
 type Readiness struct {
 	Code ReadinessCode
-	// Reason is a sentence for a person. It is empty if the node is ready and
-	// nothing is wrong with it. A node whose disk is full is ready, since it
-	// serves all reads, and says so here. So does a node with failed replicas,
-	// and one that reaches a peer only through another.
+	// Reason is a readable explanation, empty if the node is ready and healthy. A ready node
+	// reports a full disk, failed replicas and relayed links here, because it can still serve.
 	Reason string
 }
 
@@ -52,7 +50,7 @@ func (r Readiness) String() string {
 	return string(r.Code) + ": " + r.Reason
 }
 
-// Readiness says whether the node can serve now. It is cheap.
+// Readiness reports whether the node can serve now. It is cheap to call.
 func (n *Node) Readiness() Readiness {
 	r, _ := n.readiness()
 	return r
@@ -67,12 +65,12 @@ func (n *Node) AppliedCaughtUp() bool {
 	return p != nil && p.meta.AppliedCaughtUp()
 }
 
-// signals are channels of which one is closed when readiness may have changed; a
-// nil one never is. A leader that falls silent, and one that is heard again, closes
-// none.
+// signals holds channels that are closed when readiness may have changed. Any may be nil.
+// Losing or regaining contact with the leader closes none, so callers must poll for that.
 type signals struct{ own, leader, caughtUp <-chan struct{} }
 
-// wait returns when readiness may have changed, or one of these happened.
+// wait blocks until readiness may have changed, again fires, or one of up to two ended channels
+// is closed.
 func (s signals) wait(again <-chan time.Time, ended ...<-chan struct{}) {
 	ended = append(ended, nil, nil)
 	select {
@@ -110,7 +108,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		return Readiness{WaitingForMembers, n.waiting()}, on
 	}
 	var leader NodeID
-	leader, on.leader = p.meta.Leader() // before the failure, which wakes who waits for a leader
+	leader, on.leader = p.meta.Leader() // subscribe before checking for a failure, which signals this channel
 	if err := p.failure(); err != nil {
 		return Readiness{Failed, refusedUnless(err).Error()}, on
 	}
@@ -126,7 +124,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		CaughtUp: p.meta.AppliedCaughtUp(), SinceContact: time.Duration(group.SinceLeader) * n.cfg.Tick,
 	}
 	switch membership.Ready(facts, n.cfg.ContactTimeout) {
-	case membership.UnreadyRemoved: // what became of the node it is about to ask
+	case membership.UnreadyRemoved: // the joiner is about to ask the cluster for the cause
 		return Readiness{Removed, "the metadata's group goes on without this node: it takes part again only with an empty directory"}, on
 	case membership.UnreadyNoLeader:
 		return Readiness{NoLeader, n.unled()}, on
@@ -142,14 +140,13 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	return Readiness{Ready, n.degraded(p)}, on
 }
 
-// joins reports whether the node waits for a running cluster to take it in: it
-// lists no initial members, or is none of those that the cluster was founded by.
+// joins reports whether the node is joining a running cluster: it has no InitialMembers, or the
+// cluster was bootstrapped without this data directory.
 func (n *Node) joins() bool {
 	return len(n.cfg.InitialMembers) == 0 || n.genesis.State().Renounced
 }
 
-// unled says why this node sees no leader of the metadata, as far as the leader
-// itself, or who was asked for it, told.
+// unled explains why no metadata leader is known, using the responses to the joiner.
 func (n *Node) unled() string {
 	const text = "the metadata group has no leader in view of this node"
 	j := n.asking.Load()
@@ -168,8 +165,8 @@ func (n *Node) unled() string {
 	return fmt.Sprintf("%s: %s, which leads, takes it for a member at %s, and nothing of it has arrived here yet: do others reach this node at that address?", text, taken.By, n.Addr())
 }
 
-// waiting says what keeps the cluster from being formed, and why who does not
-// answer cannot be reached.
+// waiting explains why the node is not a member yet, with the last error for each unreachable
+// initial member.
 func (n *Node) waiting() string {
 	if err := n.store.Shortage(); err != nil {
 		return shortageReason(err)
@@ -189,9 +186,9 @@ func (n *Node) waiting() string {
 	return text
 }
 
-// WaitReady returns when the node can serve. It returns at once with an error
-// if waiting cannot help (*RemovedError, a failed node, ErrClosed); if ctx
-// ends first, the error is Retry, says what was missing and matches ctx.Err().
+// WaitReady waits until the node can serve. It fails at once if the node is closed (ErrClosed),
+// removed (*RemovedError) or failed. If ctx ends first, the error has the outcome Retry, gives
+// the reason and matches ctx.Err().
 //
 // A ready node may still be catching up. Use [Node.WaitInSync] before stopping another.
 func (n *Node) WaitReady(ctx context.Context) error {
@@ -212,7 +209,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 			if err := n.failure(); err != nil {
 				return err
 			}
-		case LeaderSilent: // it is heard again without anything else that changes
+		case LeaderSilent: // regaining contact is not signaled
 			timer.Reset(n.cfg.Tick)
 			again = timer.C()
 		}
@@ -293,10 +290,9 @@ func (n *Node) servingLocally(ctx context.Context, call string) (*parts, error) 
 	return n.await(ctx, func(*parts) (<-chan struct{}, error) { return nil, nil })
 }
 
-// ReadinessChanges returns a channel that has the readiness of now, and then each
-// with another code. It holds one: a newer one takes the place of one that nobody
-// took. The channel is closed after Closed, or when ctx ends. A goroutine of the
-// node serves it until then.
+// ReadinessChanges returns a channel that delivers the current readiness, and then every change
+// of its code. The channel buffers one value, and a newer value replaces an unread one. It is
+// closed after [Closed] or when ctx ends, which also ends the goroutine that feeds it.
 func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 	changes := make(chan Readiness, 1)
 	serve := func() {
@@ -332,10 +328,9 @@ func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 	return changes
 }
 
-// ReadyHandler answers whether the node can serve, for load balancers and probes of
-// orchestrators: 200 if it is ready, else 503, and why as JSON, {"code": ...,
-// "reason": ...}, as Readiness says it. It needs nothing of other nodes, and goes on
-// to answer when the node is closed.
+// ReadyHandler returns a handler for readiness probes and load balancers. It responds with 200
+// if the node is ready and 503 otherwise. The body is the [Readiness] as JSON: {"code": ...,
+// "reason": ...}. It contacts no other node and keeps working after Close.
 func (n *Node) ReadyHandler() http.Handler {
 	return probeHandler(func() (ok bool, code, reason string) {
 		r := n.Readiness()
@@ -360,17 +355,17 @@ func probeHandler(probe func() (ok bool, code, reason string)) http.Handler {
 			Code   string `json:"code"`
 			Reason string `json:"reason"`
 		}{code, reason})
-		if err != nil { // never: they are strings
+		if err != nil { // strings always marshal
 			status = http.StatusInternalServerError
 		}
 		w.Header().Set("Content-Type", "application/json")
 		w.Header().Set("Cache-Control", "no-store")
 		w.WriteHeader(status)
-		_, _ = w.Write(append(body, '\n')) // who hung up does not matter
+		_, _ = w.Write(append(body, '\n')) // the client may have disconnected
 	})
 }
 
-// failure is why the node failed, with an outcome.
+// failure returns the node's permanent failure with an outcome, or nil.
 func (n *Node) failure() error {
 	n.mu.Lock()
 	err := n.mu.failed

@@ -16,27 +16,40 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// The nouns of a forced recovery; see SurveyDir.
+// Types for forced recovery; see [SurveyDir].
 type (
-	// Survey is what a stopped node's directory holds.
+	// Survey describes a stopped node's data directory, as input to [PlanRecovery]. It can be
+	// encoded as JSON.
 	Survey = membership.Survey
-	// RecoveryPlan is what a forced recovery will do.
+	// RecoveryPlan describes a forced recovery: the surviving Nodes, the members that are
+	// excluded (LeftBehind), the partitions that continue from one replica (Forced) and those
+	// with none (Lost). It can be encoded as JSON.
 	//
 	// Methods: [membership.RecoveryPlan.Check], [membership.RecoveryPlan.Command],
 	// [membership.RecoveryPlan.Of], [membership.RecoveryPlan.Partitions],
 	// [membership.RecoveryPlan.State].
 	RecoveryPlan = membership.RecoveryPlan
-	// RecoveryError: a forced recovery was refused, and nothing was changed.
+	// RecoveryError reports the Code and Reason for which a forced recovery was refused.
+	// Nothing was changed.
 	RecoveryError = membership.RecoveryError
-	// RecoveryRefusal is why.
+	// RecoveryRefusal is the type of RecoveryError.Code.
 	RecoveryRefusal = membership.RecoveryRefusal
-	// RecoveringError: a forced recovery of the directory has begun and not ended.
+	// RecoveringError reports that Dir cannot be opened until [ApplyRecovery] has completed on
+	// it.
 	RecoveringError = storage.RecoveringError
-	// Recovery is a forced recovery that the cluster went through.
+	// Recovery describes a past forced recovery: its Epoch and Plan ID, the members LeftBehind,
+	// and the Forced and Lost partitions. DestructionHeld is true until [Node.EndHold].
 	Recovery = metastore.Recovery
 )
 
-// Why a recovery is refused.
+// Values of RecoveryError.Code.
+//
+//	RefusedMajority  every raft group still has a majority; just start the nodes
+//	RefusedMixed     the surveys are of different clusters or epochs, or repeated
+//	RefusedNothing   no directory has usable metadata
+//	RefusedStranger  a surveyed node is not a member
+//	RefusedMismatch  the directory does not match its survey
+//	RefusedFenced    the cluster continued in a newer recovery epoch
 const (
 	RefusedMajority = membership.RefusedMajority
 	RefusedMixed    = membership.RefusedMixed
@@ -46,30 +59,25 @@ const (
 	RefusedFenced   = membership.RefusedFenced
 )
 
-// SurveyDir reads the directory of a stopped node for a forced recovery: the last
-// resort when the majority of a cluster's voters is lost for good, or of a
-// partition's replicas, so that those that are left can never elect a leader. It has
-// three steps:
+// SurveyDir reads a stopped node's data directory for a forced recovery. That is the last
+// resort when a majority of the metadata voters, or of a partition's replicas, is permanently
+// lost. It has three steps:
 //
-//	SurveyDir       on each machine that is left, with the node's configuration
+//	SurveyDir       on each surviving machine, with the node's configuration
 //	PlanRecovery    once, with all surveys
-//	ApplyRecovery   on each of these machines, with the one plan
+//	ApplyRecovery   on each of those machines, with the same plan
 //
-// Surveys and plans are values that travel as JSON. When the nodes are started
-// again they are the cluster, in the next recovery epoch; the others can never
-// return (see EpochFencedError), and their directories should be destroyed once
-// nobody wants to read them any more. So be sure that they are lost: of a cluster
-// that still serves, a recovery of some nodes of it fences all the others. And make
-// one plan: two of the same epoch, each applied somewhere, make two clusters, which
-// keep apart and say so, and of which one has to be given up.
+// Surveys and plans can be transferred as JSON. The restarted nodes form the cluster in the
+// next recovery epoch. All other nodes are permanently fenced, even if they are still running
+// (see [EpochFencedError]), so make sure that they are lost, and wipe their directories once
+// they are not needed. Make only one plan: two plans for one epoch create two clusters that
+// reject each other, and one must be abandoned.
 //
-// A node that stopped with metastore.ErrStateDiverged has metadata that no node is
-// opened with any more (Survey.Damaged). It comes along, with its partitions, and gets
-// the metadata of another one; alone it is not enough.
+// A node that stopped with metastore.ErrStateDiverged (Survey.Damaged) can take part with its
+// partitions, but needs the metadata of another survivor.
 //
-// Of cfg it needs Cluster, Name, Dir and FS. Nothing is changed, but LOCK is taken
-// meanwhile. Errors: ErrLocked (Retry); Refused: *IdentityError, *RecoveringError,
-// *DamageError, *FormatError.
+// SurveyDir uses cfg.Cluster, Name, Dir and FS. It locks the directory and changes nothing.
+// Errors include ErrLocked, *IdentityError, *RecoveringError, *DamageError and *FormatError.
 func SurveyDir(cfg Config) (Survey, error) {
 	cfg = cfg.withDefaults()
 	s, err := surveyDir(&cfg)
@@ -93,7 +101,7 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 		return Survey{}, err
 	}
 	id := &off.Identity
-	if err := id.Unfinished(cfg.Dir); err != nil && id.Fenced == 0 { // else nothing was changed
+	if err := id.Unfinished(cfg.Dir); err != nil && id.Fenced == 0 { // a fenced directory has not been modified yet
 		return Survey{}, err
 	}
 	if err := cfg.isOf(id); err != nil {
@@ -118,7 +126,7 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	}
 	s.Metadata, s.Plan, s.Damaged = membership.Surveyed(meta), meta.Plan, meta.Diverged != nil
 	if r := state.Recovered; r != nil {
-		s.Plan = r.Plan // its metadata may be those of before
+		s.Plan = r.Plan // the metadata may predate that recovery
 	}
 	for _, st := range off.Replicas {
 		var machine raftlog.Index
@@ -130,7 +138,8 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	return s, nil
 }
 
-// segmentBytesOf is what a directory began with; else if it says nothing.
+// segmentBytesOf returns the segment size stored in the directory, or otherwise if there is
+// none.
 func segmentBytesOf(cfg *Config, otherwise int64) (int64, error) {
 	path := cfg.FS.PathJoin(cfg.Dir, metaName, settingsFile)
 	text, err := readSettings(cfg.FS, path)
@@ -144,7 +153,7 @@ func segmentBytesOf(cfg *Config, otherwise int64) (int64, error) {
 	return s.segmentBytes, err
 }
 
-// isOf refuses a directory of another node than the configured one.
+// isOf checks that id has the configured node and cluster names.
 func (c *Config) isOf(id *storage.Identity) error {
 	path := c.FS.PathJoin(c.Dir, "IDENTITY")
 	switch {
@@ -182,29 +191,28 @@ func readMetadata(cfg *Config, off *storage.Offline, state membership.State, rep
 	})
 }
 
-// PlanRecovery decides what a forced recovery does to the nodes that were
-// surveyed. Survey every directory that can still be read: what is in none of
-// them is lost, and who is not surveyed can never return. Read the plan before it
-// is applied: what it says is lost stays lost.
+// PlanRecovery plans a forced recovery of the surveyed nodes. Survey every readable directory:
+// data that is in none of them is lost, and a node without a survey can never rejoin. Review
+// the plan before applying it, because its losses are permanent.
 //
-// *RecoveryError (Refused), with RefusedMajority if a majority of the cluster and of
-// each partition is left, but for those that an earlier recovery lost: then all go on
-// by themselves when they are started.
+// The error is a *RecoveryError. Its code is [RefusedMajority] if the metadata and every
+// partition not lost earlier still have a majority. The nodes then only need to be started.
 func PlanRecovery(surveys ...Survey) (*RecoveryPlan, error) {
 	var id membership.ID
-	_, _ = rand.Read(id[:]) // never fails: the runtime ends the process instead
+	_, _ = rand.Read(id[:]) // crypto/rand.Read never fails
 	return membership.PlanRecovery(surveys, id, metastore.Stamp(clock.System().Now().UnixMilli()))
 }
 
-// ApplyRecovery makes the directory of a stopped node what the plan says. Until
-// it returns nil no node can be opened on the directory, also not after a crash:
-// apply the same plan again. Repeating it is harmless. Nothing is removed: what
-// does not go on is set aside, in place or in quarantine.
+// ApplyRecovery applies a plan to a stopped node's data directory. Once it has begun, the node
+// cannot be opened until a call with the same plan returns nil, even after a crash. It is
+// idempotent and deletes nothing: discarded replicas stay in place or move to quarantine.
 //
-// Of cfg it needs Cluster, Name, Dir, FS and JournalBytes. Errors:
-// ErrLocked (Retry); Refused: *RecoveryError, with RefusedMismatch if the directory
-// is not what was surveyed; *RecoveringError if another plan was begun; and those
-// of Open. Any other error: the outcome is unknown, apply it again.
+// It uses cfg.Cluster, Name, Dir, FS and JournalBytes.
+//
+//	Retry    ErrLocked
+//	Refused  *RecoveryError, with RefusedMismatch if the directory differs from its
+//	         survey; *RecoveringError if another plan was begun; the errors of Open
+//	Unknown  any other error; apply the plan again
 func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 	cfg = cfg.withDefaults()
 	if err := plan.Check(); err != nil {
@@ -224,8 +232,8 @@ func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 	return nil
 }
 
-// recovery applies a plan to one directory, in the order that package storage
-// argues for.
+// recovery applies a plan to one directory, in the crash-safe order that package storage
+// documents.
 type recovery struct {
 	cfg   *Config
 	store *storage.Store
@@ -267,7 +275,8 @@ func (r *recovery) apply() error {
 	return nil
 }
 
-// check refuses a directory that the plan is not for; done: it was applied.
+// check verifies that the plan is for this directory. done reports that it has already been
+// applied.
 func (r *recovery) check() (done bool, err error) {
 	id := r.store.Identity()
 	mismatch := func(format string, args ...any) (bool, error) {
@@ -292,7 +301,8 @@ func (r *recovery) check() (done bool, err error) {
 	return false, nil
 }
 
-// frames are what becomes of the replicas, without what was done before a crash.
+// frames returns the journal frames that force or detach replicas, except those written by an
+// interrupted earlier attempt.
 func (r *recovery) frames() ([]storage.Frame, error) {
 	var frames []storage.Frame
 	states := map[raftlog.ReplicaID]storage.ReplicaState{}
@@ -304,7 +314,7 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 		end := raftlog.LogEndOf(st, 0)
 		switch {
 		case ok && end.LastTerm() == f.Term:
-			continue // before the crash
+			continue // written by an earlier attempt
 		case !ok || st.Group != f.Group || end.SetAside || end.Last != f.Last || end.LastTerm() != f.LastTerm:
 			return nil, &RecoveryError{Code: RefusedMismatch, Reason: fmt.Sprintf(
 				"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: the node ran since, or lost power; survey and plan again",
@@ -332,7 +342,8 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 	return frames, nil
 }
 
-// beginAnew moves the metadata of the node aside: it gets those that go on.
+// beginAnew quarantines the node's metadata, so that it receives the recovered metadata from
+// another node.
 func (r *recovery) beginAnew() error {
 	for _, dir := range []string{metaDB(r.cfg), r.cfg.FS.PathJoin(r.store.Dir(), metastore.MetaLogDir)} {
 		_, err := r.cfg.FS.Stat(dir)
@@ -347,12 +358,12 @@ func (r *recovery) beginAnew() error {
 	return nil
 }
 
-// metaName is the directory of the metadata, below the node's.
+// metaName is the metadata directory, relative to the data directory.
 const metaName = "meta"
 
 func metaDB(cfg *Config) string { return cfg.FS.PathJoin(cfg.Dir, metaName, "db") }
 
-// genesisOf is what the metadata of a life begin with.
+// genesisOf returns the initial metadata of the node with the given name and directory nonce.
 func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metastore.Genesis {
 	place, _ := state.Place(name, nonce)
 	g := metastore.Genesis{ClusterID: place.ClusterID, Epoch: place.Epoch}
@@ -363,7 +374,7 @@ func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metasto
 	if state.Recovered != nil {
 		node, _ := f.Node(name, nonce)
 		if place.Replica != raftlog.ReplicaID(node) {
-			return g // it began its metadata anew
+			return g // a recovery discarded its metadata
 		}
 		g.Epoch, g.Recovered = 0, place.Epoch
 	}
@@ -375,10 +386,10 @@ func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metasto
 	return g
 }
 
-// EndHold ends what a forced recovery holds: from now on what was set aside or is
-// in quarantine may be destroyed. A person decides that, who has looked at it and
-// needs no more of it. epoch is the newest recovery that the person knows of, as in
-// Cluster.Recoveries; later ones stay held.
+// EndHold resumes the garbage collection that a forced recovery suspended, so that detached and
+// quarantined data may be removed. Call it once that data is no longer needed. epoch is the
+// newest recovery that the operator has reviewed, from Cluster.Recoveries. The holds of later
+// recoveries remain.
 func (n *Node) EndHold(ctx context.Context, epoch uint64) error {
 	p, err := n.serving(ctx, "Node.EndHold")
 	if err != nil {
@@ -387,7 +398,7 @@ func (n *Node) EndHold(ctx context.Context, epoch uint64) error {
 	return p.meta.EndHold(ctx, epoch)
 }
 
-// membersOf is who came along with a recovery, for a node that has no metadata.
+// membersOf returns the survivors of a recovery, for a node without metadata.
 func membersOf(r *membership.Recovered) []metastore.Member {
 	var members []metastore.Member
 	for _, m := range r.Members {
@@ -396,28 +407,27 @@ func membersOf(r *membership.Recovered) []metastore.Member {
 	return members
 }
 
-// EpochFencedError says that the cluster went on in another recovery epoch than
-// this node's directory: it takes no part in anything from then on, also after a
-// restart. It is Refused. There are two reasons:
+// EpochFencedError reports that the cluster has moved to a newer recovery epoch than this
+// node's data directory. The node stops serving, also after a restart. The outcome is Refused.
+// There are two cases:
 //
-//	Plan is set    the plan of the recovery includes the node, and was not applied to
-//	               its directory, which may hold what no other has. ApplyRecovery is
-//	               what helps. Open refuses the directory until then (*RecoveringError)
-//	Plan is zero   the node was left behind, or nobody that it reached could say. It
-//	               comes back with an empty directory, unless the plan includes it after
-//	               all. The old one can be read by tools
+//	Plan is set    The recovery includes this node, whose directory may hold the only
+//	               copy of some data. Call ApplyRecovery on it. Until then, Open
+//	               returns a *RecoveringError.
+//	Plan is zero   The recovery excluded this node, or no reachable peer knows the
+//	               plan. Unless the plan includes it, the node can rejoin only with
+//	               an empty directory. Tools can still read the old one.
 //
-// A node finds out when it first meets one of the newer epoch, and tells those
-// that it knows of its own. As long as none of them does, nodes that were left
-// behind may still be a majority of the old epoch and serve as before: two
-// clusters of one id that cannot reach each other. So the machines that a
-// recovery leaves behind have to be kept off until their directories are gone.
+// A node learns that it is fenced when it first contacts a node of the newer epoch, and then
+// notifies its peers. Until then, excluded nodes may form a majority of the old epoch and serve
+// as a second cluster with the same ID. Keep excluded machines off until their directories are
+// wiped.
 type EpochFencedError struct {
-	Epoch   uint64 // recovery epoch of the node that is fenced
-	Current uint64 // that the cluster is in, or was when this node met it
-	By      string // name of the node that said so; "": found in the directory
-	// Plan is that of the recovery to epoch Current, if it includes this node and was
-	// not applied to its directory.
+	Epoch   uint64 // the recovery epoch of this node
+	Current uint64 // the cluster's recovery epoch when the node was fenced
+	By      string // the peer that reported it; empty if read from the directory
+	// Plan is the ID of the recovery plan for epoch Current, if that includes this node and has
+	// not been applied to its directory.
 	Plan [16]byte
 }
 
@@ -437,9 +447,9 @@ func (e *EpochFencedError) Error() string {
 // Unwrap makes the error match ErrRefused.
 func (e *EpochFencedError) Unwrap() error { return ErrRefused }
 
-// keepFence waits until the node is fenced and then stops it: nothing leaves it and nothing is taken
-// in since the fence tripped. It is noted in the directory, so that the node does
-// not begin as if it knew nothing, and passed on to those of the same epoch.
+// keepFence waits until the node is fenced and then stops it. The network has already blocked
+// its traffic. keepFence records the fence in the directory, so that it survives a restart, and
+// notifies the peers of the old epoch.
 func (n *Node) keepFence() {
 	f, ok := n.net.WaitFenced(n.life)
 	if !ok {

@@ -14,21 +14,21 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// The file SETTINGS in the directory of the metadata holds what Config may not
-// change in a directory's life, as a text that ends with its checksum:
+// The SETTINGS file in the metadata directory holds the settings that are fixed when a data
+// directory is created:
 //
 //	stele settings 1\n
 //	segment-bytes <decimal>\n
-//	crc32c <8 hexadecimal digits>\n      of all bytes before this line
+//	crc32c <8 hexadecimal digits>\n      covers all bytes before this line
 //
-// Another version may differ from the second line on.
+// Other versions may differ after the first line.
 const (
 	settingsFile    = "SETTINGS"
 	settingsVersion = 1
-	maxSettings     = 4 << 10 // bytes that are read of the file
+	maxSettings     = 4 << 10 // read limit, in bytes
 )
 
-// settings are what a directory keeps from its first day.
+// settings holds the contents of the SETTINGS file.
 type settings struct{ segmentBytes int64 }
 
 func (s settings) encode() []byte {
@@ -36,8 +36,8 @@ func (s settings) encode() []byte {
 	return fmt.Appendf(b, "crc32c %08x\n", codec.Checksum(b))
 }
 
-// decodeSettings reads the text of the file at path. *storage.FormatError if it
-// is of a newer release, *storage.DamageError if it is not what was written.
+// decodeSettings parses the contents of the file at path. It returns a *FormatError for a newer
+// version and a *DamageError for corruption.
 func decodeSettings(path string, text []byte) (settings, error) {
 	var s settings
 	var version int
@@ -52,9 +52,9 @@ func decodeSettings(path string, text []byte) (settings, error) {
 	return s, nil
 }
 
-// keepSettings returns what the directory began with, and notes it on the first
-// day, durably. joined is what the node was told by the cluster that it joined,
-// 0: nothing. A *ConfigError says that something else is configured.
+// keepSettings returns the directory's settings, and durably writes them on first use. joined
+// is the segment size of the cluster that the node joined, or 0. It returns a *ConfigError if
+// cfg conflicts with the settings.
 func keepSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (settings, error) {
 	path := fsys.PathJoin(dir, settingsFile)
 	text, err := readSettings(fsys, path)
@@ -77,7 +77,7 @@ func keepSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (setti
 	return s, s.fit(cfg, "with which "+cfg.Dir+" began")
 }
 
-// fit compares what is configured with what has to be.
+// fit returns a *ConfigError if cfg conflicts with s. why names the source of s.
 func (s settings) fit(cfg *Config, why string) error {
 	if cfg.SegmentBytes == 0 || cfg.SegmentBytes == s.segmentBytes {
 		return nil
@@ -94,7 +94,7 @@ func readSettings(fsys storage.FS, path string) ([]byte, error) {
 	return text, errors.Join(err, f.Close())
 }
 
-// writeSettings replaces the file, whole or not at all.
+// writeSettings replaces the file atomically.
 func writeSettings(fsys storage.FS, dir string, s settings) error {
 	path := fsys.PathJoin(dir, settingsFile)
 	f, err := fsys.Create(path+"~", vfs.WriteCategoryUnspecified)

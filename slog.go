@@ -8,19 +8,17 @@ import (
 	"github.com/stelelog/stele/internal/node/zapslog"
 )
 
-// NewSlogCore returns a core that hands every entry to h, for a host that logs
-// with log/slog and has things to say to zap:
+// NewSlogCore returns a zap core that forwards every entry to h:
 //
 //	zap.New(stele.NewSlogCore(slog.Default().Handler()))
 //
-// A node takes the handler itself: see Config.LogHandler.
+// To use slog for a node, set Config.LogHandler instead.
 //
-// h decides which levels are enabled; zap's levels above Error come as
-// slog.LevelError+4, +8 and +12. Fields become attributes with their types:
-// durations, times and errors as such, a Stringer as its text, an object or a
-// namespace as a group, an array as a slice. The name of the logger is the
-// attribute "logger", a stack trace "stacktrace", and the caller, if zap was
-// asked for it, is the record's source. What a With adds is converted once.
+// h decides which levels are enabled. Zap's levels above Error map to slog.LevelError+4, +8 and
+// +12. Fields become typed attributes: durations, times and errors keep their types, a Stringer
+// becomes a string, an object or namespace a group, and an array a slice. The logger's name is
+// the attribute "logger" and a stack trace is "stacktrace". The caller, if zap records it, is
+// the record's source. Fields added by With are converted once.
 //
-// h is called with context.Background(), from many goroutines.
+// h is called concurrently, with context.Background().
 func NewSlogCore(h slog.Handler) zapcore.Core { return zapslog.NewCore(h) }

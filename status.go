@@ -7,22 +7,26 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// NodeID names one life of one data directory in a cluster.
+// NodeID identifies a member of a cluster. IDs are never reused, so a node that rejoins with an
+// empty data directory gets a new one.
 type NodeID = storage.NodeID
 
-// ClusterID names a cluster, for all time.
+// ClusterID is the random, permanent ID that a cluster gets when it is bootstrapped.
 //
 // Methods: [storage.ClusterID.IsZero].
 type ClusterID = storage.ClusterID
 
-// GroupStatus is one replica's view of its raft group.
+// GroupStatus is one replica's view of its raft group: its Role, Term and Leader, and its
+// Commit, Applied and Last indexes. See [raftlog.Status] for all fields.
 type GroupStatus = raftlog.Status
 
-// PartitionStatus is the status of one partition replica on this node.
+// PartitionStatus describes the local replica of a Topic and Partition: its Role, Leader, Start
+// offset, HighWatermark and size (LogBytes). Err is set if the replica has failed, and Damage
+// while it is being repaired. On the leader, Lag counts the entries that the slowest follower
+// lacks and Silent lists unresponsive followers. See [topic.PartitionStatus] for all fields.
 type PartitionStatus = topic.PartitionStatus
 
-// Status is what a node knows of itself. It is a snapshot; what it points to
-// must not be changed.
+// Status is a snapshot of a node's local state. Do not modify its slices.
 type Status struct {
 	Name      string
 	Addr      string
@@ -31,21 +35,21 @@ type Status struct {
 	Readiness Readiness
 	Disk      DiskStatus
 
-	MetadataLeader NodeID // 0: none in view
+	MetadataLeader NodeID // 0 if unknown
 	Metadata       GroupStatus
-	// MetadataDamage is why some of the metadata's log on this node cannot be read,
-	// while it cannot: it is being got again from another member.
+	// MetadataDamage is not nil while part of the local metadata log is corrupt and being
+	// repaired from another member.
 	MetadataDamage error
-	Partitions     []PartitionStatus // of the replicas on this node
-	// Lost are the partitions, of any node, of which a forced recovery left no replica,
-	// as this node knows: nothing but deleting their topics helps.
+	Partitions     []PartitionStatus // the replicas on this node
+	// Lost lists the partitions of the cluster that had no replica left after a forced
+	// recovery. The only remedy is to delete their topics.
 	Lost []TopicPartition
-	// Recoveries are the forced recoveries that the cluster went through, by epoch, as
-	// this node knows: nodes that differ in the plan of one are of two clusters.
+	// Recoveries lists the forced recoveries, sorted by epoch. Nodes with different plans for
+	// one epoch belong to different clusters.
 	Recoveries []Recovery
 }
 
-// Status returns what the node knows of itself, without asking others.
+// Status returns the node's local state without contacting other nodes.
 func (n *Node) Status() Status {
 	id := n.store.Identity()
 	s := Status{Name: n.cfg.Name, Addr: n.Addr(), Node: id.Node, ClusterID: id.ClusterID, Readiness: n.Readiness(), Disk: n.diskStatus()}
@@ -82,7 +86,7 @@ func (n *Node) report() (r status.Report) {
 	return r
 }
 
-// lost are the partitions of which a forced recovery left no replica.
+// lost returns the partitions that had no replica left after a forced recovery.
 func (p *parts) lost() (all []TopicPartition) {
 	gone := map[raftlog.GroupID]bool{}
 	for _, r := range p.meta.Recoveries() {

@@ -7,17 +7,17 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// TLS is mutual TLS between the nodes of a cluster: where a node finds its
-// certificate, which must have the node's name among its DNS names, and the
-// authorities that it trusts. What is there is taken in use without a restart
-// when it changes.
+// TLS configures mutual TLS between nodes. CertFile, KeyFile and CAFile are the paths of PEM
+// files; alternatively, Load returns the certificate and the trusted authorities. The
+// certificate must have the node's name among its DNS names. Renewed certificates are loaded
+// without a restart.
 type TLS = transport.TLS
 
-// TLSError is what is wrong with a certificate, a key or an authority. Open
-// returns it, Refused.
+// TLSError reports an unusable certificate, key or authority, with the Field of TLS and the
+// cause (Err). Open returns it with the outcome Refused.
 type TLSError = transport.TLSError
 
-// validateTrust checks what decides who may connect.
+// validateTrust validates the TLS and Secret settings.
 func (c *Config) validateTrust() error {
 	if (c.ServerTLS == nil) != (c.ClientTLS == nil) {
 		value := "set" // never the tls.Config, which holds private keys

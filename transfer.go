@@ -8,27 +8,26 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TransferError says why the metadata's leadership was not handed over to a node.
-// It is Retry.
+// TransferError reports the Reason why leadership of the metadata was not transferred to a
+// node. The outcome is Retry.
 type TransferError = membership.TransferError
 
-// ErrNotTransferred says that the chosen replica of a partition did not take over
-// leadership; another one leads. It is Retry.
+// ErrNotTransferred reports that the chosen replica did not become the partition's leader. The
+// outcome is Retry.
 var ErrNotTransferred = topic.ErrNotTransferred
 
-// TransferLeadership has the leader of a partition hand over to the replica on the
-// named node; the zero TopicPartition is the metadata. It may be called on any
-// node, and again. It returns nil when that replica leads, a round trip later if it
-// is well; what is produced meanwhile waits, and nothing is lost.
+// TransferLeadership transfers the leadership of a partition to its replica on the named node.
+// The zero TopicPartition selects the metadata group. It returns nil once that replica leads,
+// normally after one round trip. Writes wait during the transfer, and none is lost. It is
+// idempotent and may be called on any node.
 //
-// A partition goes back to its preferred leader, the first of its Replicas, some
-// time later: see Config.NoLeaderRebalance.
+// Leadership later returns to the partition's preferred leader, the first of its Replicas; see
+// Config.NoLeaderRebalance.
 //
-//	Refused  *NoMemberError, ErrTopicNotFound, *NoPartitionError; the node has no
+//	Refused  *NoMemberError, ErrTopicNotFound, *NoPartitionError, or the node has no
 //	         replica of the partition
-//	Retry    *TransferError, ErrNotTransferred: it did not take over; there is no
-//	         leader that could hand over, or it could not be reached
-//	Unknown  ctx or CallTimeout ended, or the answer was lost: it may have happened
+//	Retry    *TransferError, ErrNotTransferred, or no leader is reachable
+//	Unknown  ctx or CallTimeout ended, or the response was lost
 func (n *Node) TransferLeadership(ctx context.Context, of TopicPartition, to string) error {
 	p, m, err := n.find(ctx, "Node.TransferLeadership", to)
 	if err != nil {

@@ -8,17 +8,17 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// ClusterVersionError refuses what needs a higher version of the cluster than all
-// of its members can be part of, and names those that cannot. It is Retry: once
-// they run a newer build, or have no lower Config.MaxVersion, the version is raised.
-// Calls wait for that before they return this error; see Open.
+// ClusterVersionError reports that a feature Needs a higher cluster version than the cluster
+// Has. Behind names the members that do not support it. The outcome is Retry: the version rises
+// once those members are upgraded or raise Config.MaxVersion. Calls wait for that before they
+// return this error; see [Open].
 type ClusterVersionError = metastore.ClusterVersionError
 
-// versionOfMembers is the cluster version at which members come and go.
+// versionOfMembers is the cluster version that membership changes require.
 const versionOfMembers = 2
 
-// behind names the members that hold the cluster's version back: as this node sees
-// them if it leads the metadata, else as the leader told it last.
+// behind returns the members that keep the cluster version from rising. A follower returns the
+// leader's last report.
 func (n *Node) behind() []string {
 	if p := n.parts.Load(); p != nil {
 		if names, ok := p.steward.Behind(); ok {
