@@ -37,13 +37,10 @@
 //
 // # Packages
 //
-// Everyday use needs only this package. The others fall into three groups:
-//
-//	topic/backup, topic/kafka,       optional features, and a test cluster
-//	topic/statuspage, topic/topictest
-//	transport                        the interface for a custom network
-//	topic, membership, metastore,    building blocks that a Node is assembled from
-//	raftlog, storage
+// Everyday use needs only this package. Packages topic/backup, topic/kafka and topic/statuspage
+// add optional features, topic/topictest runs a cluster in tests, and transport defines the
+// interface for a custom network. Packages topic, membership, metastore, raftlog and storage
+// are the building blocks of a Node.
 //
 // Many types here are aliases of types in those packages. The comment of an alias names its
 // main fields and links to its methods. The go doc command does not follow aliases, so request

@@ -1,4 +1,4 @@
-// Package netaddr tells the kinds of node addresses apart.
+// Package netaddr classifies node addresses.
 package netaddr
 
 import (

@@ -65,7 +65,7 @@ func ReadReplicas(store *storage.Store, meta raftlog.Status, topics *topic.Manag
 	return r
 }
 
-// metadataLag is how many entries a node knows to be committed and has not applied.
+// metadataLag returns the number of committed entries that the node has not applied.
 func metadataLag(s raftlog.Status) raftlog.Index { return s.Commit - min(s.Applied, s.Commit) }
 
 // Replicas covers replica health and lag.
@@ -89,7 +89,7 @@ var Quarantine = Table[QuarantineStats]{
 	GaugeVec("quarantined_bytes", "Bytes of the files in them.", byKind(func(t topic.QuarantineTotal) float64 { return float64(t.Bytes) }), "kind"),
 }
 
-// quarantineKinds are the kinds that have series of metrics; others count as other.
+// quarantineKinds lists the kinds with their own series. The rest count as "other".
 var quarantineKinds = [...]storage.ReasonKind{
 	storage.ReasonOther, storage.ReasonDeleted, storage.ReasonUnknown, storage.ReasonMovedAway, storage.ReasonLonger,
 	storage.ReasonMisnamed, storage.ReasonUnmarked, storage.ReasonForeign, storage.ReasonDamaged, storage.ReasonAdopted, storage.ReasonRecovery,

@@ -11,10 +11,9 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// unansweredError is why an address gave no answer to who wants to be part of a
-// cluster, for the person who wrote that address down. It says what this side did
-// and saw. A peer of another cluster says nothing, so which of several things is
-// wrong it cannot know (J16).
+// unansweredError explains to an operator why a bootstrap or join request got no response. It
+// describes only what this side observed. A peer of another cluster reveals nothing, so the
+// exact cause may be unknown.
 type unansweredError struct {
 	text string
 	err  error
@@ -23,7 +22,7 @@ type unansweredError struct {
 func (e *unansweredError) Error() string { return e.text }
 func (e *unansweredError) Unwrap() error { return e.err }
 
-// explained is the error of a call to an address, for a person.
+// explained adds a likely cause and remedy to the error of a call to addr.
 func explained(ctx context.Context, cluster, addr string, err error) error {
 	if err == nil {
 		return nil
@@ -46,7 +45,7 @@ func explained(ctx context.Context, cluster, addr string, err error) error {
 	return &unansweredError{text, err}
 }
 
-// misfit says what is wrong with what answers at an address.
+// misfit describes a failed handshake.
 func misfit(cluster string, h *transport.HandshakeError) string {
 	because := ""
 	if h.Err != nil {

@@ -41,38 +41,38 @@ type fenced struct {
 	err error
 }
 
-// fence keeps nodes of different recovery epochs apart. Whoever says anything is
-// compared before anything else is done with it: one of an older epoch gets
-// nothing but to be told so, and one of a newer epoch fences this node.
+// fence keeps nodes of different recovery epochs apart. The sender's epoch is checked before
+// any message is handled. A peer of an older epoch gets only a rejection, and a peer of a newer
+// epoch fences this node.
 type fence struct {
-	fenced  atomic.Pointer[fenced] // this node; for good
-	tripped chan struct{}          // closed when it is
-	tell    chan string            // addresses of nodes of an older epoch
+	fenced  atomic.Pointer[fenced] // set permanently when this node is fenced
+	tripped chan struct{}          // closed when fenced is set
+	tell    chan string            // addresses of older-epoch peers to notify
 	log     *zap.Logger
-	seen    func(FencedPeer) // told of each node of an older epoch, when it is logged
-	peers   atomic.Uint64    // how often that was
+	seen    func(FencedPeer) // called whenever an older-epoch peer is logged
+	peers   atomic.Uint64    // calls of seen
 
-	rivals atomic.Uint64 // how often a node of another recovery to the same epoch was logged
+	rivals atomic.Uint64 // logged contacts from rival recoveries to the same epoch
 
 	mu     sync.Mutex
-	logged map[spoke]time.Time // when it was said last that a node is kept out
+	logged map[spoke]time.Time // when each rejection was last logged
 }
 
-// spoke is a node that is kept out, and why: a node that is behind may come back as
-// one of another recovery a moment later.
+// spoke identifies a rejected peer and the cause, because an older-epoch peer may return
+// moments later as a member of a rival recovery.
 type spoke struct {
 	node  uint64
 	rival bool
 }
 
 const (
-	// fenceEvery is how often a node of an older epoch is logged, and told.
+	// fenceEvery is how often a rejected peer is logged and notified.
 	fenceEvery = time.Minute
-	// maxFenced bounds what is remembered of them.
+	// maxFenced bounds the number of rejected peers that are tracked.
 	maxFenced = 1024
-	// fenceMethod is the call that tells a node of a recovery epoch: u64.
+	// fenceMethod notifies a node of a recovery epoch. The request is a big-endian u64.
 	fenceMethod = "fence.epoch"
-	// fenceCode begins the code of an error that says so; the epoch follows.
+	// fenceCode prefixes the code of a fencing error. The epoch follows in decimal.
 	fenceCode = "fenced "
 	fenceCall = 2 * time.Second
 )
@@ -101,8 +101,8 @@ func (n *Network) Fence(f Fencing, at string) {
 	}
 }
 
-// compare returns why nothing is to be done with what a peer says, nil if its
-// epoch is this node's, or it is not of this cluster yet.
+// compare checks a peer's recovery epoch, and returns an error if its messages must be
+// rejected. A peer that is not yet in this cluster passes.
 func (n *Network) compare(from transport.Peer) error {
 	if err := n.Fenced(); err != nil {
 		return err
@@ -126,20 +126,19 @@ func (n *Network) compare(from transport.Peer) error {
 	return nil
 }
 
-// Two plans that were made of the same epoch, of different directories, lead to the
-// same next epoch, and to two clusters of one id: neither is behind the other. So
-// what travels as a node's recovery epoch says beside it which way led there.
+// Two recovery plans made from one epoch create two clusters with the same ID and the same next
+// epoch. To distinguish them, the epoch on the wire includes a tag of the plan:
 //
 //	bits 0 to 15     the epoch
-//	bits 16 to 63    bits of the plan's id; 0: epoch 0, or the node has joined since
-//	                 and has not read in the metadata which plan it was
+//	bits 16 to 63    the plan tag; 0 in epoch 0, or if the node joined later and has
+//	                 not yet read the plan ID from the metadata
 
 const wayBits = 48
 
-// wayTo is what travels of a plan.
+// wayTo returns the nonzero tag of a plan ID.
 func wayTo(plan [16]byte) uint64 { return max(1, binary.BigEndian.Uint64(plan[:])>>(64-wayBits)) }
 
-// WayOf is that of a life that a recovery took along.
+// WayOf returns the plan tag of a node that took part in a recovery, or 0.
 func WayOf(state membership.State) uint64 {
 	if state.Recovered == nil {
 		return 0
@@ -154,8 +153,8 @@ func epochOf(from transport.Peer) (epoch, way uint64) {
 	return from.Epoch & (1<<(64-wayBits) - 1), from.Epoch >> (64 - wayBits)
 }
 
-// FindWay takes the way to this node's epoch from the metadata, and says it from
-// then on.
+// FindWay sets the node's plan tag from the recoveries in the metadata, if it was unknown, and
+// updates the transport's identity.
 func (n *Network) FindWay(recoveries []metastore.Recovery, identity func(way uint64) transport.Identity) {
 	r := n.roster.Load()
 	for _, past := range recoveries {
@@ -165,7 +164,7 @@ func (n *Network) FindWay(recoveries []metastore.Recovery, identity func(way uin
 	}
 }
 
-// due reports whether it is to be said that a peer is kept out.
+// due reports whether the rejection of a peer should be logged now.
 func (f *fence) due(by spoke) bool {
 	now := clock.System().Now()
 	f.mu.Lock()
@@ -178,7 +177,7 @@ func (f *fence) due(by spoke) bool {
 	return due
 }
 
-// rival notes that a peer of another recovery to the same epoch speaks.
+// rival records contact from a peer of another recovery to the same epoch.
 func (f *fence) rival(from transport.Peer, epoch uint64) {
 	if f.due(spoke{from.Node, true}) {
 		f.rivals.Add(1)
@@ -187,8 +186,8 @@ func (f *fence) rival(from transport.Peer, epoch uint64) {
 	}
 }
 
-// behind notes that a peer of an older epoch speaks; included: the plan of the
-// recovery to this epoch is about it.
+// behind records contact from a peer of an older epoch. included is true if the recovery plan
+// for this epoch includes the peer.
 func (f *fence) behind(from transport.Peer, epoch uint64, included bool) {
 	if !f.due(spoke{from.Node, false}) {
 		return
@@ -203,11 +202,11 @@ func (f *fence) behind(from transport.Peer, epoch uint64, included bool) {
 	f.seen(FencedPeer{Name: from.Name, Addr: from.Addr, Node: raftlog.NodeID(from.Node), Epoch: its, Included: included})
 	select {
 	case f.tell <- from.Addr:
-	default: // it is told in a minute, or when it calls
+	default: // it is notified in a minute, or on its next call
 	}
 }
 
-// told takes the answer of a peer that said that this node is fenced.
+// told handles a peer's error code that reports this node as fenced.
 func (n *Network) told(addr, code string) {
 	epoch, err := strconv.ParseUint(strings.TrimPrefix(code, fenceCode), 10, 64)
 	if r := n.roster.Load(); err == nil && r != nil && epoch > r.epoch {
@@ -215,7 +214,7 @@ func (n *Network) told(addr, code string) {
 	}
 }
 
-// answerFence takes the call by which a node is told of an epoch.
+// answerFence handles fenceMethod.
 func (n *Network) answerFence(from transport.Peer, req []byte) ([]byte, error) {
 	r := n.roster.Load()
 	if len(req) != 8 || r == nil || from.ClusterID != [16]byte(r.cluster) {

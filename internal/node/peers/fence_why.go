@@ -12,27 +12,26 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// A node that is fenced is in one of two places, and what helps in one destroys
-// data in the other: it was left behind, so that its directory is of no use any
-// more, or it is in the plan, and the plan was not applied to its directory yet.
-// Those of the newer epoch know: they remember who came along. So whoever is fenced
-// asks, before it says why, the one that fenced it and all that it knows. The answer:
+// A fenced node was either excluded by the recovery, so that its directory must be wiped, or is
+// in the plan, which must still be applied to its directory. Wiping the latter loses data.
+// Before it reports either, the node queries the peer that fenced it and all members that it
+// knows. The response is:
 //
-//	u64         recovery epoch of the node that answers
-//	u8          what is known of the one that asks
-//	16 bytes    id of the plan; zeros unless it is included
+//	u64         the responder's recovery epoch
+//	u8          the caller's status, one of the constants below
+//	16 bytes    the plan ID; zeros unless the caller is included
 
-// whyMethod is the call that asks why the caller is fenced. It has no content.
+// whyMethod requests the reason why the caller is fenced. The request is empty.
 const whyMethod = "fence.why"
 
-// What is known of a node of an older epoch.
+// Statuses of a node of an older epoch.
 const (
 	standsUnknown  = 0
-	standsLeft     = 1 // the recovery to this epoch left it behind
-	standsIncluded = 2 // it is in that recovery's plan
+	standsLeft     = 1 // excluded by the recovery to this epoch
+	standsIncluded = 2 // included in that recovery's plan
 )
 
-// standing is what this node knows of one of an older epoch, and the plan.
+// standing returns the status of a peer of an older epoch, and the plan ID if it is included.
 func (n *Network) standing(from transport.Peer) (said byte, plan [16]byte) {
 	r := n.roster.Load()
 	epoch, _ := epochOf(from)
@@ -40,7 +39,7 @@ func (n *Network) standing(from transport.Peer) (said byte, plan [16]byte) {
 	case r == nil || from.ClusterID != [16]byte(r.cluster) || from.Node == 0 || epoch >= r.epoch:
 		return standsUnknown, plan
 	case epoch+1 < r.epoch:
-		return standsLeft, plan // the plan is about directories of the epoch before
+		return standsLeft, plan // a plan covers only the preceding epoch
 	}
 	if came := r.came; came != nil && came.Epoch == r.epoch {
 		for _, m := range came.Members {
@@ -58,7 +57,7 @@ func (n *Network) standing(from transport.Peer) (said byte, plan [16]byte) {
 		if past.Epoch != r.epoch {
 			continue
 		}
-		// Who was a member then and was not left behind came along.
+		// A member that the recovery did not exclude was in its plan.
 		behind := slices.Contains(past.LeftBehind, raftlog.NodeID(from.Node))
 		if !behind && slices.ContainsFunc(p.Meta.Members(), func(m metastore.Member) bool { return uint64(m.Node) == from.Node }) {
 			return standsIncluded, past.Plan
@@ -78,15 +77,15 @@ func (n *Network) answerWhy(from transport.Peer) ([]byte, error) {
 	return append(append(binary.BigEndian.AppendUint64(nil, epoch), said), plan[:]...), nil
 }
 
-// askWhy asks why this node is fenced, and returns what it is to say: f, or that
-// it is in the plan. The first that knows counts. A node that does not answer, or is
-// of a release without the call, does not know.
+// askWhy queries the peers for the reason why this node is fenced. It returns f, with the plan
+// ID added if the plan includes this node. The first definite response counts. Unresponsive
+// peers and older releases are ignored.
 func (n *Network) askWhy(ctx context.Context, f *fenced) Fencing {
 	r := n.roster.Load()
 	if r == nil {
 		return f.Fencing
 	}
-	addrs := map[string]string{} // and names
+	addrs := map[string]string{} // address to name
 	for _, peer := range *r.peers.Load() {
 		if peer.Name != n.cfg.Name && peer.Addr != "" {
 			addrs[peer.Addr] = peer.Name

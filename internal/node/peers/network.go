@@ -125,8 +125,7 @@ func (n *Network) Addr(node raftlog.NodeID) (string, bool) {
 	return peer.Addr, ok
 }
 
-// NameAt is the name of the node that should be at an address, "" if none is
-// known there.
+// NameAt returns the name of the node expected at an address, or "" if that is unknown.
 func (n *Network) NameAt(addr string) string {
 	if r := n.roster.Load(); r != nil {
 		return r.nameAt(addr)
@@ -139,7 +138,7 @@ func (n *Network) NameAt(addr string) string {
 	return ""
 }
 
-// Call asks a node; errors carry an outcome.
+// Call sends a request to a member. Errors have an outcome.
 func (n *Network) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
 	addr, ok := n.Addr(to)
 	if !ok {
@@ -148,7 +147,7 @@ func (n *Network) Call(ctx context.Context, to raftlog.NodeID, method string, re
 	return n.callNode(ctx, to, addr, method, req)
 }
 
-// CallAddr asks whoever lives at an address; errors carry an outcome.
+// CallAddr sends a request to an address. Errors have an outcome.
 func (n *Network) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
 	var to raftlog.NodeID
 	if r := n.roster.Load(); r != nil {
@@ -191,7 +190,7 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 	return nil, raftlog.Unknown(err)
 }
 
-// codedError lets an outcome travel with an error of a call.
+// codedError adds a wire code to a handler's error.
 type codedError struct {
 	error
 	code string
@@ -211,7 +210,8 @@ func (n *Network) coded(err error) codedError {
 	return codedError{err, codeOf(err)}
 }
 
-// HandleFrame implements transport.Handler: all frames are raft's, some in an envelope.
+// HandleFrame implements transport.Handler. Every frame holds raft messages, possibly in a
+// relay envelope.
 func (n *Network) HandleFrame(from transport.Peer, class transport.Class, frame []byte) {
 	if n.cfg.NoRelay || !isEnvelope(frame) {
 		n.deliverFrame(from, frame)
@@ -232,19 +232,18 @@ func (n *Network) deliverFrame(from transport.Peer, frame []byte) {
 	}
 }
 
-// met tells genesis, while this node is in no cluster, that a member of one wants
-// something of it, whatever that is: frames of raft come soonest, from who knew an
-// earlier life of this node.
+// met reports to the bootstrap protocol that a member of a running cluster has contacted this
+// node, which is not a member. This is usually raft traffic for a predecessor with the same
+// address.
 func (n *Network) met(from transport.Peer) {
 	if from.ClusterID != [16]byte{} && n.cfg.CheckAddr(from.Addr) {
 		n.Genesis.Meet(from.Name, from.Addr)
 	}
 }
 
-// known reports whether a peer is a member of this cluster, and of the same
-// recovery of it: its name, which is what certificates vouch for, must be the
-// one of the node id that it says it has. Where that one is reached now it says
-// itself.
+// known reports whether a peer is a member of this cluster in the same recovery epoch. Its
+// name, which TLS authenticates, must match the node ID that it claims. known also records the
+// address that the peer reports.
 func (n *Network) known(from transport.Peer) bool {
 	r := n.roster.Load()
 	if epoch, _ := epochOf(from); r == nil || from.ClusterID != [16]byte(r.cluster) || epoch != r.epoch {
@@ -263,8 +262,7 @@ func (n *Network) known(from transport.Peer) bool {
 	return ok
 }
 
-// HandleCall implements transport.Handler: the prefix of a method names the
-// part that answers.
+// HandleCall implements transport.Handler. The method's prefix selects the component.
 func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
 	answer, err := n.route(ctx, from, true, method, req)
 	if err != nil {
@@ -274,7 +272,7 @@ func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method st
 }
 
 func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
-	if method == whyMethod { // of nodes that compare turns away
+	if method == whyMethod { // its callers fail the epoch check
 		return n.answerWhy(from)
 	}
 	if err := n.compare(from); err != nil {
@@ -297,8 +295,8 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 		n.met(from)
 		return membership.Unconfigured(n.cfg.Nonce), nil
 	case prefix == "member":
-		n.known(from)                                 // for what it says of where it is
-		return p.Steward.HandleCall(ctx, method, req) // of who wants to be a member, too
+		n.known(from)                                 // records the peer's address
+		return p.Steward.HandleCall(ctx, method, req) // non-members may call too, to join
 	case p == nil:
 		n.met(from)
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
@@ -326,8 +324,8 @@ func (n *Network) openStream(ctx context.Context, to raftlog.NodeID, method stri
 	return s, nil
 }
 
-// MetaStreams and TopicStreams are openStream for the parts, each of which has a
-// name of its own for a stream.
+// MetaStreams and TopicStreams adapt openStream to the Stream types of packages metastore and
+// topic.
 type (
 	MetaStreams  struct{ Net *Network }
 	TopicStreams struct{ Net *Network }
@@ -341,8 +339,7 @@ func (s TopicStreams) OpenStream(ctx context.Context, to raftlog.NodeID, method 
 	return s.Net.openStream(ctx, to, method)
 }
 
-// HandleStream implements transport.Handler: the prefix of a method names the
-// part that answers.
+// HandleStream implements transport.Handler. The method's prefix selects the component.
 func (n *Network) HandleStream(ctx context.Context, from transport.Peer, method string, s transport.Stream) error {
 	if err := n.serve(ctx, from, method, s); err != nil {
 		return n.coded(err)

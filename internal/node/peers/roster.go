@@ -12,31 +12,29 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// roster knows where the nodes of this node's cluster are reached. Four have a
-// say, each knowing something that the others may not:
+// roster maps members to addresses. It has four sources, each of which may be the only current
+// one:
 //
-//	Config      a person moved a node, and wrote its new address on all nodes
-//	metadata    the cluster agreed on a new address, which the node gave itself
-//	a leader    this node's metadata is old or empty, and the leader was asked
-//	the node    it moved, and no leader can be elected without its vote, so that
-//	            the cluster cannot agree on anything
+//	Config      an operator moved a node and updated the configuration of all nodes
+//	metadata    the cluster committed a new address that the node announced
+//	the leader  it responded to a join request while the local metadata was stale
+//	the node    it moved, and no leader can be elected without its vote
 //
-// The configuration counts for a member that founded the cluster, as this node
-// did, until the metadata says another address than when this process first saw it:
-// that is newer. A life that joined said itself where it is, later than whoever
-// wrote the configuration for its name. What a leader told counts
-// until the metadata changes. What a node says of itself counts before all that,
-// until the metadata say another address than they did then.
+// The configuration applies only if both that member and this node bootstrapped the cluster,
+// and only until the member's address in the metadata changes. A node that joined later
+// announced its own address, which is newer than the configuration. The leader's report applies
+// until the metadata changes. A node's own report overrides the others until its address in the
+// metadata changes.
 type roster struct {
 	self    raftlog.NodeID
 	cluster raftlog.ClusterID
 	epoch   uint64
-	way     atomic.Uint64         // see wayTo; 0: not known yet
-	came    *membership.Recovered // the recovery that brought this node to epoch; nil: none did
+	way     atomic.Uint64         // the plan tag, or 0 if not known yet
+	came    *membership.Recovered // the recovery that brought this node to epoch, or nil
 	cfg     *Config
-	genesis map[raftlog.NodeID]string // addresses of the lives that this node's cluster was founded with, if it was with it
+	genesis map[raftlog.NodeID]string // addresses of the initial members, if this node was one
 
-	peers atomic.Pointer[map[raftlog.NodeID]Peer] // not changed once it is here
+	peers atomic.Pointer[map[raftlog.NodeID]Peer] // replaced, never modified
 
 	mu struct {
 		sync.Mutex
@@ -44,19 +42,19 @@ type roster struct {
 		first   map[raftlog.NodeID]string // the metadata's address when it was first seen
 		told    map[raftlog.NodeID]Peer
 		heard   map[raftlog.NodeID]heardAddr
-		unknown []string // addresses of nodes of this cluster that no member here is, newest first
+		unknown []string // addresses of peers missing from the local metadata, newest first
 	}
 }
 
-// maxUnknown bounds what is remembered of nodes that are not known.
+// maxUnknown bounds roster.mu.unknown.
 const maxUnknown = 8
 
-// heardAddr is an address that a node gave on its own connection, and the one that
-// the metadata had for it then.
+// heardAddr holds the address that a node reported on its own connection, and the metadata's
+// address for it at that time.
 type heardAddr struct{ addr, over string }
 
-// Join records the node's place in its cluster. history holds the member lists known
-// without the metadata, oldest first, and must not be empty.
+// Join records the node's identity in its cluster. history holds the member lists known without
+// the metadata, oldest first, and must not be empty.
 func (n *Network) Join(place membership.Joined, state membership.State, history [][]metastore.Member) {
 	r := &roster{self: place.Node, cluster: place.ClusterID, epoch: place.Epoch, came: state.Recovered, cfg: &n.cfg, genesis: map[raftlog.NodeID]string{}}
 	if f := state.Adopted; f != nil {
@@ -89,8 +87,8 @@ func (r *roster) peer(node raftlog.NodeID) (Peer, bool) {
 	return p, ok
 }
 
-// nameAt is the name of the member at an address, "" if there is none. Of an old
-// and a new life of a node both have the same name.
+// nameAt returns the name of the member at an address, or "". A member and its replacement have
+// the same name.
 func (r *roster) nameAt(addr string) string {
 	for _, p := range *r.peers.Load() {
 		if p.Addr == addr {
@@ -110,7 +108,7 @@ func (r *roster) nodeAt(addr string) (newest raftlog.NodeID) {
 	return newest
 }
 
-// agreed takes the members that the metadata has now.
+// agreed records the members in the current metadata.
 func (r *roster) agreed(members []metastore.Member) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -127,11 +125,11 @@ func (r *roster) agreed(members []metastore.Member) {
 	r.makeLocked()
 }
 
-// Reach tells the roster where a leader says that members are.
+// Reach records member addresses reported by the leader.
 func (n *Network) Reach(members []membership.Reached) {
 	r := n.roster.Load()
 	if r == nil {
-		return // it joined a moment ago, and asks again when it is open
+		return // the node has just joined, and sends another request once it is open
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -142,8 +140,7 @@ func (n *Network) Reach(members []membership.Reached) {
 	notify.Wake(n.prober.wake)
 }
 
-// heardOf takes the address that a member gives on its own connection. Most often
-// it is where it is taken to be.
+// heardOf records the address that a member reported on its own connection.
 func (r *roster) heardOf(node raftlog.NodeID, addr string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -167,9 +164,9 @@ func (r *roster) heardOf(node raftlog.NodeID, addr string) {
 	}
 }
 
-// unknownAt takes the address of a node that says that it is of this cluster, and
-// is no member as far as is known here. What is known here may be so old that all
-// who were members then are gone; but whoever leads speaks to this node.
+// unknownAt records the address of a peer that has this cluster's ID but is not in the local
+// metadata. That copy may be so old that all of its members are gone, and the current leader
+// can then be found only this way.
 func (r *roster) unknownAt(addr string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -180,7 +177,7 @@ func (r *roster) unknownAt(addr string) {
 	r.mu.unknown = now[:min(len(now), maxUnknown)]
 }
 
-// Addrs are where members are, or may be: who is out of touch asks there.
+// Addrs returns the addresses at which a node that has lost contact can look for the cluster.
 // Join must have been called.
 func (n *Network) Addrs() (all []string) {
 	r := n.roster.Load()

@@ -10,25 +10,22 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Nodes of two releases speak with each other while a cluster is upgraded. Each
-// part encodes a request in the newest form that it knows, and can give the form
-// of a lower cluster version, if it had another one (membership.OlderForm). Which
-// one travels is decided here, for every call:
+// Nodes of different releases communicate during an upgrade. Components encode requests in
+// their newest format, and membership.OlderForm converts one to an older format, if there is
+// one. The format of each call is chosen here:
 //
-//	the member at that address announced a version    that version's form
-//	else                                               the newest; a node that does not
-//	                                                   know it is asked again, in the same
-//	                                                   attempt, in the older form
+//	the member has announced a version    that version's format
+//	otherwise                             the newest; if it is rejected, the older
+//	                                      format, within the same attempt
 //
-// A node says that with the code "unsupported". Builds of version 1 did not have
-// it: they refuse, as what cannot be read, so that a refusal of a call which has an
-// older form counts as well. Whatever was refused did not happen.
+// A node rejects an unknown format with the code "unsupported". Releases of cluster version 1
+// refuse it as malformed instead, so any refusal triggers the fallback. That is safe because a
+// refused request has no effect.
 //
-// What has no older form ends with *metastore.UnsupportedError.
+// A rejected request without an older format fails with *metastore.UnsupportedError.
 const codeUnsupported = "unsupported"
 
-// codeOf is what travels with an error: its outcome, and more only where a caller
-// acts on it.
+// codeOf returns the wire code of an error: "unsupported", or its outcome.
 func codeOf(err error) string {
 	if e := (*metastore.UnsupportedError)(nil); errors.As(err, &e) {
 		return codeUnsupported
@@ -36,13 +33,12 @@ func codeOf(err error) string {
 	return raftlog.OutcomeOf(err).String()
 }
 
-// firstVersion is that of a cluster of the first release; no later one has brought
-// another form of a call.
+// firstVersion is the only cluster version whose request formats differ from today's.
 const firstVersion = 1
 
-// forms are a request as it is to be sent to a node that announced a version (0:
-// none), and, if that may not know it, as it is to be sent then. Of a produce or
-// fetch that costs a look at the method.
+// forms returns the encoding of req to send first, and the fallback, if any. announced returns
+// the peer's version, or 0. It is called only for methods with an older format, so produce and
+// fetch requests stay cheap.
 func forms(announced func() uint64, method string, req []byte) (first, then []byte) {
 	older, has := membership.OlderForm(firstVersion, method, req)
 	switch {
@@ -54,8 +50,7 @@ func forms(announced func() uint64, method string, req []byte) (first, then []by
 	return req, older
 }
 
-// callInForm makes a call in a form that the node at the address knows, if there
-// is one.
+// callInForm makes a call in a format that the peer supports, if there is one.
 func (n *Network) callInForm(ctx context.Context, to raftlog.NodeID, addr, method string, req []byte) ([]byte, error) {
 	first, then := forms(func() uint64 { return n.announced(addr) }, method, req) // before the transport owns req
 	answer, err := n.call(ctx, to, addr, method, first)
@@ -66,8 +61,7 @@ func (n *Network) callInForm(ctx context.Context, to raftlog.NodeID, addr, metho
 	return answer, err
 }
 
-// announced is the version that the member at an address said it can be part of;
-// 0: it said nothing, or is not known.
+// announced returns the version that the member at addr supports, or 0 if it is unknown.
 func (n *Network) announced(addr string) uint64 {
 	p := n.parts.Load()
 	if p == nil {

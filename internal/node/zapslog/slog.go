@@ -15,18 +15,18 @@ func NewCore(h slog.Handler) zapcore.Core { return slogCore{handler: h} }
 
 // slogCore is immutable.
 type slogCore struct {
-	handler slog.Handler // with all that a With added outside of namespaces
+	handler slog.Handler // includes the fields that With added outside namespaces
 	open    *attrGroup   // the innermost namespace that a With opened, or nil
 }
 
-// attrGroup is a namespace and what is in it so far.
+// attrGroup is an open namespace and its attributes so far.
 type attrGroup struct {
 	above *attrGroup
 	name  string
 	attrs []slog.Attr
 }
 
-// slogLevel: both begin at Info, with 0; slog leaves room between the levels.
+// slogLevel converts a level. Info is 0 in both packages, and slog's levels are 4 apart.
 func slogLevel(l zapcore.Level) slog.Level { return slog.Level(4 * l) }
 
 func (c slogCore) Enabled(l zapcore.Level) bool {
@@ -53,7 +53,7 @@ func (c slogCore) With(fields []zapcore.Field) zapcore.Core {
 func (c slogCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	var pc uintptr
 	if e.Caller.Defined {
-		pc = e.Caller.PC + 1 // zap has the call, slog wants where it returns to
+		pc = e.Caller.PC + 1 // zap has the call's address, slog expects the return address
 	}
 	r := slog.NewRecord(e.Time, slogLevel(e.Level), e.Message, pc)
 	enc := attrEncoder{in: c.open}
@@ -71,10 +71,10 @@ func (c slogCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
 	return c.handler.Handle(context.Background(), r)
 }
 
-// Sync does nothing: a handler has nothing like it.
+// Sync does nothing, because a slog.Handler cannot be flushed.
 func (slogCore) Sync() error { return nil }
 
-// whole returns the outermost namespace around g, with all that is in it.
+// whole closes g and its enclosing namespaces, and returns the outermost.
 func (g *attrGroup) whole() (group slog.Attr, ok bool) {
 	for ; g != nil; g = g.above {
 		attrs := g.attrs
@@ -86,7 +86,7 @@ func (g *attrGroup) whole() (group slog.Attr, ok bool) {
 	return group, ok
 }
 
-// attrEncoder makes attributes of fields. What it was given is not changed.
+// attrEncoder converts zap fields to attributes. It does not modify shared groups.
 type attrEncoder struct {
 	outside []slog.Attr // before any namespace
 	in      *attrGroup  // the innermost namespace, or nil
@@ -97,7 +97,7 @@ var _ zapcore.ObjectEncoder = (*attrEncoder)(nil)
 func (e *attrEncoder) add(fields []zapcore.Field) {
 	for i := range fields {
 		if err, ok := fields[i].Interface.(error); ok && fields[i].Type == zapcore.ErrorType {
-			e.put(fields[i].Key, slog.AnyValue(err)) // the handler may look into it
+			e.put(fields[i].Key, slog.AnyValue(err)) // keep the error's type for the handler
 			continue
 		}
 		fields[i].AddTo(e)
@@ -109,7 +109,7 @@ func (e *attrEncoder) put(key string, v slog.Value) {
 		e.outside = append(e.outside, slog.Attr{Key: key, Value: v})
 		return
 	}
-	in := *e.in // others may have it, too
+	in := *e.in // copy, because the group may be shared
 	in.attrs = append(slices.Clip(in.attrs), slog.Attr{Key: key, Value: v})
 	e.in = &in
 }
