@@ -375,7 +375,7 @@ func (c *Config) validate() error {
 		return err
 	}
 	if c.Listener != nil && c.Listen != "" {
-		return &ConfigError{"Listen", c.Listen, "empty beside Listener"}
+		return &ConfigError{"Listen", c.Listen, "empty when Listener is set"}
 	}
 	if c.Transport == nil && c.Listener == nil {
 		if _, port, err := net.SplitHostPort(c.Listen); err != nil || port == "" {
@@ -383,7 +383,7 @@ func (c *Config) validate() error {
 		}
 	}
 	if c.LogHandler != nil { // withDefaults clears it unless Logger is also set
-		return &ConfigError{"LogHandler", fmt.Sprintf("%T", c.LogHandler), "nil beside Logger"}
+		return &ConfigError{"LogHandler", fmt.Sprintf("%T", c.LogHandler), "nil when Logger is set"}
 	}
 	if err := c.validateTrust(); err != nil {
 		return err
@@ -425,7 +425,7 @@ func (c *Config) fits(founding *membership.Founding) error {
 		return nil
 	}
 	return &ConfigError{"InitialMembers", strings.Join(have, ", "), fmt.Sprintf(
-		"the names that the cluster of %s was founded with, %s; addresses may change", c.Dir, strings.Join(want, ", "))}
+		"the names that the cluster in %s was bootstrapped with: %s; addresses may change", c.Dir, strings.Join(want, ", "))}
 }
 
 // addrOf returns the address of the named node in InitialMembers.
@@ -506,11 +506,11 @@ func (c *Config) validateMembers() error {
 			return &ConfigError{field + ".Name", p.Name, nameRule}
 		case names[strings.ToLower(p.Name)] != "":
 			return &ConfigError{field + ".Name", p.Name, fmt.Sprintf(
-				"a name that differs from the others in more than the case of letters, and %q is one of them", names[strings.ToLower(p.Name)])}
+				"a unique name, ignoring case; %q is already listed", names[strings.ToLower(p.Name)])}
 		case p.Addr == "" || len(p.Addr) > maxAddr:
 			return &ConfigError{field + ".Addr", p.Addr, fmt.Sprintf("an address of 1 to %d bytes", maxAddr)}
 		case addrs[p.Addr]:
-			return &ConfigError{field + ".Addr", p.Addr, "addresses that occur once"}
+			return &ConfigError{field + ".Addr", p.Addr, "a unique address"}
 		}
 		if c.Transport == nil {
 			if !c.dialable(p.Addr) {
@@ -527,10 +527,10 @@ func (c *Config) validateMembers() error {
 
 func (c *Config) validateJoin() error {
 	if n := len(c.InitialMembers); n > 0 {
-		return &ConfigError{"InitialMembers", n, "none beside Join: a cluster is formed, or joined"}
+		return &ConfigError{"InitialMembers", n, "none when Join is set"}
 	}
 	if len(c.InitialState.Settings)+len(c.InitialState.Topics) > 0 {
-		return &ConfigError{"InitialState", "set", "none beside Join: it is made by the initial members"}
+		return &ConfigError{"InitialState", "set", "none when Join is set; only initial members create it"}
 	}
 	if n := len(c.Join); n > maxJoin {
 		return &ConfigError{"Join", n, fmt.Sprintf("1 to %d addresses", maxJoin)}

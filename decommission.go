@@ -21,7 +21,7 @@ import (
 var ErrDraining = topic.ErrDraining
 
 // ErrDecommissionCancelled reports that the decommission was canceled. The outcome is Refused.
-var ErrDecommissionCancelled = raftlog.Refused(errors.New("stele: the decommission was taken back"))
+var ErrDecommissionCancelled = raftlog.Refused(errors.New("stele: the decommission was canceled"))
 
 // Departure is a member's decommissioning state, such as [Stays].
 //
@@ -237,7 +237,7 @@ func asleepOn(members []metastore.Member, topics []metastore.Topic, node NodeID)
 func stuckOn(plan drainPlan) (Block, bool) {
 	if len(plan.asleep) > 0 {
 		return Block{Code: BlockMajority, Reason: fmt.Sprintf(
-			"%d partitions cannot be moved, as most of their replicas are on dead nodes (%s): bring those nodes back, or if they are lost for good see PlanRecovery",
+			"%d partitions cannot be moved because they have no majority of live replicas (%s): restart their nodes, or see PlanRecovery if those are permanently lost",
 			len(plan.asleep), firstOf(plan.asleep))}, true
 	}
 	var replicas []TopicPartition
@@ -245,7 +245,7 @@ func stuckOn(plan drainPlan) (Block, bool) {
 		replicas = append(replicas, r.TopicPartition)
 	}
 	return Block{Code: BlockReplicas, Reason: fmt.Sprintf(
-		"%d partition replicas have nowhere to go, as each other node that lives and stays has one of the same partition (%s): add a node",
+		"%d partition replicas have nowhere to go, because every other available node already has a replica of the partition (%s): add a node",
 		len(replicas), firstOf(replicas))}, len(replicas) > 0
 }
 
@@ -382,14 +382,14 @@ func (o *Decommission) Progress() (Progress, error) {
 func (p Progress) String() string {
 	switch {
 	case p.Done:
-		return p.Name + " is out of the cluster"
+		return p.Name + " has been removed from the cluster"
 	}
 	text := fmt.Sprintf("%s %v, with %d replicas", p.Name, p.Departure, p.Replicas)
 	if p.Step != membership.StepNone {
 		text += "; next: " + p.Next()
 	}
 	if len(p.Blocked) > 0 {
-		text += "; it waits: " + reasons(p.Blocked)
+		text += "; blocked: " + reasons(p.Blocked)
 	}
 	return text
 }

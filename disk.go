@@ -136,7 +136,7 @@ func (n *Node) noteSpace(space storage.Space, err error) {
 	if err != nil {
 		n.disk.err.Store(&err)
 		if knew == nil && n.life.Err() == nil {
-			n.log.Warn("cannot tell how full the disk is", zap.Error(err))
+			n.log.Warn("cannot read free disk space", zap.Error(err))
 		}
 		return
 	}
@@ -145,9 +145,9 @@ func (n *Node) noteSpace(space storage.Space, err error) {
 	fields := []zap.Field{zap.Int64("free", space.Free), zap.Int64("ballast", space.Ballast), zap.Int64("reserve", space.Reserve)}
 	switch wasLow := before != nil && before.Low; {
 	case space.Low && !wasLow:
-		n.log.Warn("the disk is full: producers are refused until there is room", fields...)
+		n.log.Warn("the disk is full; rejecting writes until space is freed", fields...)
 	case wasLow && !space.Low:
-		n.log.Info("the disk has room again", fields...)
+		n.log.Info("the disk is no longer full", fields...)
 	default:
 		return
 	}

@@ -409,7 +409,7 @@ func (l *eventLoop) invoke(e event, call func()) {
 	defer func() {
 		if r := recover(); r != nil {
 			l.panics.Add(1)
-			l.node.log.Error("a function of Events panicked", zap.String("event", eventNames[e]), zap.Any("panic", r), zap.ByteString("stack", debug.Stack()))
+			l.node.log.Error("an Events callback panicked", zap.String("event", eventNames[e]), zap.Any("panic", r), zap.ByteString("stack", debug.Stack()))
 		}
 	}()
 	call()
@@ -433,7 +433,7 @@ func (l *eventLoop) wait(ctx context.Context) error {
 	case <-l.done:
 		return nil
 	case <-ctx.Done():
-		return raftlog.Retry(fmt.Errorf("stele: the node is closed, but a function of Events still runs: %w", ctx.Err()))
+		return raftlog.Retry(fmt.Errorf("stele: the node is closed, but an Events callback is still running: %w", ctx.Err()))
 	}
 }
 

@@ -325,13 +325,13 @@ func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 		switch {
 		case err == nil:
 			if seeded {
-				n.log.Info("made what the cluster begins with")
+				n.log.Info("created the cluster's initial state")
 			}
 			return nil
 		case !errors.Is(err, raftlog.ErrRefused):
-			n.log.Debug("the cluster's initial state is not made yet", zap.Error(err))
+			n.log.Debug("cannot create the cluster's initial state; retrying", zap.Error(err))
 		default:
-			n.log.Error("the cluster's initial state cannot be made", zap.Error(err))
+			n.log.Error("cannot create the cluster's initial state", zap.Error(err))
 			return err
 		}
 		if clock.Sleep(ctx, clock.System(), seedAgain, changed) != nil || ctx.Err() != nil {

@@ -31,7 +31,7 @@ func (s *doorstep) Undrain()      { s.shut = false }
 // TestTheDoorIsAsTheMetadataSay: the departure changes right after one of the two who
 // use the door read it, and the other one comes as soon as it is let in.
 //
-// Property: D1 (red: the own member read before the lock, in follow; in backlog)
+// Property: D1
 func TestTheDoorIsAsTheMetadataSay(t *testing.T) {
 	var d door
 	s := &doorstep{}

@@ -184,7 +184,7 @@ func refusedUnless(err error) error {
 	}
 	var damage *DamageError
 	if errors.As(err, &damage) {
-		err = fmt.Errorf("stele: %w; the node cannot tell any more what it promised: move the directory away and start it with an empty one, and it gets everything from the others, as a new node (a cluster of one has nobody to get it from)", err)
+		err = fmt.Errorf("stele: %w; the node may have lost acknowledged data: move the directory away and start the node with an empty one, so that it rejoins and copies the data from its peers (not possible in a single-node cluster)", err)
 	}
 	return raftlog.Refused(err)
 }
@@ -195,7 +195,7 @@ func (n *Node) start(ctx context.Context) error {
 	id := n.store.Identity()
 	state, err := membership.DecodeState(id.Genesis)
 	if err != nil {
-		return fmt.Errorf("stele: the genesis in %s: %w", n.cfg.Dir, err)
+		return fmt.Errorf("stele: read the bootstrap state in %s: %w", n.cfg.Dir, err)
 	}
 	if n.net.Transport, err = n.cfg.transport(n.net.NameAt); err != nil {
 		return err
@@ -271,7 +271,7 @@ func (n *Node) form() {
 		return
 	}
 	if other := (*membership.SettingsError)(nil); errors.As(err, &other) {
-		err = cmp.Or(settings{other.Want}.fit(&n.cfg, "which the cluster has"), err)
+		err = cmp.Or(settings{other.Want}.fit(&n.cfg, "the cluster's value"), err)
 	}
 	if err == nil {
 		n.net.Transport.SetIdentity(n.identity(peers.WayOf(state)))
@@ -288,9 +288,9 @@ func (n *Node) fail(err error) {
 	}
 	var removed *RemovedError
 	if errors.As(err, &removed) { // the normal end of a decommission
-		n.log.Info("the node is no member of its cluster any more", zap.String("why", removed.Reason))
+		n.log.Info("the node was removed from the cluster", zap.String("why", removed.Reason))
 	} else {
-		n.log.Error("the node cannot take part", zap.Error(err))
+		n.log.Error("the node has failed", zap.Error(err))
 	}
 	n.mu.Lock()
 	if n.mu.failed == nil {
@@ -313,7 +313,7 @@ func (n *Node) saveGenesis(s membership.State) error {
 	if s.Belongs() {
 		place, ok := s.Place(n.cfg.Name, id.Nonce)
 		if !ok {
-			return errors.New("stele: the genesis does not list this life of the node")
+			return errors.New("stele: the initial configuration does not include this data directory")
 		}
 		id.Node, id.ClusterID, id.Epoch = place.Node, place.ClusterID, place.Epoch
 	}
@@ -333,7 +333,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	genesis := genesisOf(state, n.cfg.Name, id.Nonce)
 	metaDir := n.cfg.FS.PathJoin(n.store.Dir(), metaName)
 	if err := n.store.FS().MkdirAll(metaDir, 0o755); err != nil {
-		return fmt.Errorf("stele: make %s: %w", metaDir, err)
+		return fmt.Errorf("stele: create %s: %w", metaDir, err)
 	}
 	kept, err := keepSettings(n.store.FS(), metaDir, &n.cfg, place.SegmentBytes)
 	if err != nil {
@@ -423,7 +423,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	n.running.Go(func() { elections.Run(n.life, p.meta) })
 	n.running.Go(func() { n.announceZone(p.meta, id.Node) })
 	n.live(p, place, state.Joined != nil || state.Recovered != nil)
-	n.log.Info("the node is part of its cluster", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
+	n.log.Info("started as a cluster member", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
 	return nil
 }
 

@@ -116,7 +116,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 		if err := n.store.Shortage(); err != nil {
 			return Readiness{DiskStalled, shortageReason(err)}, on
 		}
-		return Readiness{DiskStalled, fmt.Sprintf("the journal's disk has not answered for %v", late)}, on
+		return Readiness{DiskStalled, fmt.Sprintf("a journal write has been blocked for %v", late)}, on
 	}
 	group := p.meta.GroupStatus()
 	facts := membership.ReadyFacts{
@@ -125,14 +125,14 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	}
 	switch membership.Ready(facts, n.cfg.ContactTimeout) {
 	case membership.UnreadyRemoved: // the joiner is about to ask the cluster for the cause
-		return Readiness{Removed, "the metadata's group goes on without this node: it takes part again only with an empty directory"}, on
+		return Readiness{Removed, "this node was removed from the metadata group and can rejoin only with an empty directory"}, on
 	case membership.UnreadyNoLeader:
 		return Readiness{NoLeader, n.unled()}, on
 	case membership.UnreadySilent:
 		if facts.SinceContact < 0 {
-			return Readiness{LeaderSilent, "the metadata's leader was not heard yet"}, on
+			return Readiness{LeaderSilent, "no message from the metadata leader yet"}, on
 		}
-		return Readiness{LeaderSilent, fmt.Sprintf("the metadata's leader was not heard for %v", facts.SinceContact)}, on
+		return Readiness{LeaderSilent, fmt.Sprintf("no message from the metadata leader for %v", facts.SinceContact)}, on
 	case membership.UnreadyCatchingUp:
 		on.caughtUp = p.meta.CaughtUp()
 		return Readiness{CatchingUp, p.meta.CatchingUp()}, on
@@ -148,7 +148,7 @@ func (n *Node) joins() bool {
 
 // unled explains why no metadata leader is known, using the responses to the joiner.
 func (n *Node) unled() string {
-	const text = "the metadata group has no leader in view of this node"
+	const text = "the metadata group has no leader known to this node"
 	j := n.asking.Load()
 	if j == nil {
 		return text
@@ -160,9 +160,9 @@ func (n *Node) unled() string {
 	case !is:
 		return text
 	case taken.Reason != "":
-		return fmt.Sprintf("%s: %s, which leads, takes it for a member at %s, and does not reach it there: %s", text, taken.By, n.Addr(), taken.Reason)
+		return fmt.Sprintf("%s: the leader %s lists this node at %s but cannot reach it there: %s", text, taken.By, n.Addr(), taken.Reason)
 	}
-	return fmt.Sprintf("%s: %s, which leads, takes it for a member at %s, and nothing of it has arrived here yet: do others reach this node at that address?", text, taken.By, n.Addr())
+	return fmt.Sprintf("%s: the leader %s lists this node at %s, but no raft message has arrived: check that other nodes can reach that address", text, taken.By, n.Addr())
 }
 
 // waiting explains why the node is not a member yet, with the last error for each unreachable
@@ -173,14 +173,14 @@ func (n *Node) waiting() string {
 	}
 	text := n.genesis.Waiting()
 	if text == "" {
-		return "opening what belongs to the cluster"
+		return "opening the node's metadata and partitions"
 	}
 	if j := n.entering.Load(); j != nil && j.Waiting() != nil {
 		text += ": " + j.Waiting().Error()
 	}
 	for _, p := range n.cfg.InitialMembers {
 		if err := n.net.GenesisError(p.Addr); err != nil {
-			text += fmt.Sprintf("; %s was last asked in vain: %v", p.Name, err)
+			text += fmt.Sprintf("; the last request to %s failed: %v", p.Name, err)
 		}
 	}
 	return text

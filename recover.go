@@ -288,9 +288,9 @@ func (r *recovery) check() (done bool, err error) {
 	begun := id.Recovering
 	switch r.node = r.plan.Of(id.Nonce); {
 	case r.node == nil:
-		return mismatch("the plan does not include this directory of %q (nonce %v): it was made without the directory's survey, or the directory was emptied since; if it holds what is needed and the plan was applied nowhere, plan again with its survey", id.Name, id.Nonce)
+		return mismatch("the plan does not include this directory of %q (nonce %v): the directory was not surveyed, or was wiped since; if its data is needed and the plan has not been applied anywhere, plan again with its survey", id.Name, id.Nonce)
 	case membership.ID(id.ClusterID) != r.plan.ClusterID || id.Node != r.node.Node:
-		return mismatch("the directory is of %v in cluster %v, the plan is for %v in cluster %v", id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
+		return mismatch("the directory belongs to %v in cluster %v, the plan is for %v in cluster %v", id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
 	case begun.Epoch != 0 && id.Fenced == 0 && begun != (storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID}):
 		return false, refusedUnless(id.Unfinished(r.cfg.Dir))
 	case begun.Epoch == 0 && r.state.Recovered != nil && r.state.Recovered.Plan == r.plan.ID:
@@ -317,7 +317,7 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 			continue // written by an earlier attempt
 		case !ok || st.Group != f.Group || end.SetAside || end.Last != f.Last || end.LastTerm() != f.LastTerm:
 			return nil, &RecoveryError{Code: RefusedMismatch, Reason: fmt.Sprintf(
-				"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: the node ran since, or lost power; survey and plan again",
+				"the log of %v of %v ends with entry %d of term %d, the survey says %d of term %d: the node has run or lost power since the survey; survey and plan again",
 				f.Replica, f.Group, end.Last, end.LastTerm(), f.Last, f.LastTerm)}
 		}
 		var data [][]byte
@@ -351,7 +351,7 @@ func (r *recovery) beginAnew() error {
 			return err
 		}
 		if err == nil {
-			reason := fmt.Sprintf("a forced recovery to epoch %d went on from the metadata of another node (plan %v)", r.plan.To, r.plan.ID)
+			reason := fmt.Sprintf("a forced recovery to epoch %d used the metadata of another node (plan %v)", r.plan.To, r.plan.ID)
 			return r.store.QuarantineDir(metaName, storage.Reason{Kind: storage.ReasonRecovery, Text: reason, At: clock.System().Now()})
 		}
 	}
@@ -434,13 +434,13 @@ type EpochFencedError struct {
 func (e *EpochFencedError) Error() string {
 	by := ""
 	if e.By != "" {
-		by = fmt.Sprintf(" (says %q)", e.By)
+		by = fmt.Sprintf(" (reported by %q)", e.By)
 	}
 	if e.Plan != ([16]byte{}) {
-		return fmt.Sprintf("stele: not recovered: the forced recovery to epoch %d includes this node, whose directory is in epoch %d%s: apply plan %x to it, and do not empty it, as it may hold what no other node has",
+		return fmt.Sprintf("stele: not recovered: the forced recovery to epoch %d includes this node, whose directory is in epoch %d%s: apply plan %x to it, and do not empty it, because it may hold the only copy of some data",
 			e.Current, e.Epoch, by, e.Plan)
 	}
-	return fmt.Sprintf("stele: fenced: the cluster went on in recovery epoch %d without this node, whose directory is in epoch %d%s; unless the plan of that recovery includes the node, and is to be applied to the directory, it takes part again only with an empty one",
+	return fmt.Sprintf("stele: fenced: the cluster moved to recovery epoch %d without this node, whose directory is in epoch %d%s; if the recovery plan includes this node, apply it to the directory; otherwise the node can rejoin only with an empty one",
 		e.Current, e.Epoch, by)
 }
 
@@ -466,7 +466,7 @@ func (n *Node) keepFence() {
 		id.Recovering = storage.Recovering{Epoch: err.Current, Plan: err.Plan}
 	}
 	if n.store.SetIdentity(id) != nil {
-		n.log.Error("that the node is fenced could not be noted in its directory: it may not know at its next start")
+		n.log.Error("cannot record in the data directory that the node is fenced; it may start unfenced")
 	}
 	n.net.AnnounceEpoch(n.life, err.Current)
 }

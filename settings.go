@@ -44,10 +44,10 @@ func decodeSettings(path string, text []byte) (settings, error) {
 	line, _, _ := bytes.Cut(text, []byte("\n"))
 	_, err := fmt.Sscanf(string(line), "stele settings %d", &version)
 	if err == nil && version > settingsVersion {
-		return settings{}, &FormatError{Path: path, Reason: fmt.Sprintf("settings of version %d, this one knows %d", version, settingsVersion)}
+		return settings{}, &FormatError{Path: path, Reason: fmt.Sprintf("settings version %d; this release supports up to %d", version, settingsVersion)}
 	}
 	if _, err := fmt.Sscanf(string(text), "stele settings %d\nsegment-bytes %d\n", &version, &s.segmentBytes); err != nil || !bytes.Equal(s.encode(), text) {
-		return settings{}, &DamageError{Path: path, Reason: "not a whole text of settings"}
+		return settings{}, &DamageError{Path: path, Reason: "truncated or corrupt settings file"}
 	}
 	return s, nil
 }
@@ -62,7 +62,7 @@ func keepSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (setti
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		s.segmentBytes = cmp.Or(joined, cfg.SegmentBytes, defaultSegment)
-		if err := s.fit(cfg, "which the cluster has"); err != nil {
+		if err := s.fit(cfg, "the cluster's value"); err != nil {
 			return s, err
 		}
 		err = writeSettings(fsys, dir, s)
@@ -74,7 +74,7 @@ func keepSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (setti
 	if err != nil {
 		return s, fmt.Errorf("stele: settings in %s: %w", path, err)
 	}
-	return s, s.fit(cfg, "with which "+cfg.Dir+" began")
+	return s, s.fit(cfg, "the value stored in "+cfg.Dir)
 }
 
 // fit returns a *ConfigError if cfg conflicts with s. why names the source of s.

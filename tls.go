@@ -26,7 +26,7 @@ func (c *Config) validateTrust() error {
 		}
 		return &ConfigError{"ServerTLS", value, "set together with ClientTLS, or neither"}
 	}
-	const none = "none beside Transport, which has its own ways"
+	const none = "none when Transport is set"
 	switch n := len(c.Secret); {
 	case c.TLS != nil && c.Transport != nil:
 		return &ConfigError{"TLS", "set", none}
@@ -37,7 +37,7 @@ func (c *Config) validateTrust() error {
 	case c.TLS == nil:
 		return nil
 	case c.ServerTLS != nil:
-		return &ConfigError{"TLS", "set", "none beside ServerTLS and ClientTLS"}
+		return &ConfigError{"TLS", "set", "none when ServerTLS and ClientTLS are set"}
 	}
 	for _, f := range []struct{ field, path string }{
 		{"TLS.CertFile", c.TLS.CertFile}, {"TLS.KeyFile", c.TLS.KeyFile}, {"TLS.CAFile", c.TLS.CAFile},
@@ -49,7 +49,7 @@ func (c *Config) validateTrust() error {
 			return &ConfigError{f.field, f.path, "a file, or TLS.Load"}
 		}
 		if c.TLS.Load != nil && f.path != "" {
-			return &ConfigError{f.field, f.path, "none beside TLS.Load"}
+			return &ConfigError{f.field, f.path, "none when TLS.Load is set"}
 		}
 	}
 	return nil

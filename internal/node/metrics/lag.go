@@ -26,7 +26,7 @@ const (
 
 // ConsumerLag covers the consumer groups that a node coordinates.
 var ConsumerLag = Table[LagStats]{
-	GaugeVec("consumer_lag", "Offsets that a consumer group coordinated by the node has not committed.", LagStats.series, "consumer_group"),
+	GaugeVec("consumer_lag", "Uncommitted offsets of a consumer group that the node coordinates.", LagStats.series, "consumer_group"),
 	Gauge("consumer_lag_unknown_partitions", "Partitions left out of the lag, counted once per group.", func(s LagStats) int { return s.unknown }),
 }
 

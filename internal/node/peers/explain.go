@@ -34,9 +34,9 @@ func explained(ctx context.Context, cluster, addr string, err error) error {
 	case errors.As(err, &refused):
 		text = addr + " " + misfit(cluster, refused)
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
-		text = fmt.Sprintf("%s answers, and hangs up: is it a node of cluster %q, and do both sides use TLS, or neither?", addr, cluster)
+		text = fmt.Sprintf("%s closed the connection: check that it is a node of cluster %q, and that both sides or neither use TLS", addr, cluster)
 	case ctx.Err() != nil:
-		text = addr + " gave no answer in time"
+		text = addr + " did not respond in time"
 	case errors.As(err, &dial) && dial.Op == "dial":
 		text = addr + " cannot be reached: " + dial.Error()
 	default:
@@ -53,15 +53,15 @@ func misfit(cluster string, h *transport.HandshakeError) string {
 	}
 	switch h.Reason {
 	case transport.RefusedSilently, transport.RefusedCluster:
-		return fmt.Sprintf("answers, but not as a member of cluster %q: check the cluster's name, the secret and the certificates, here and there%s", cluster, because)
+		return fmt.Sprintf("responded, but not as a member of cluster %q: check the cluster's name, the secret and the certificates on both nodes%s", cluster, because)
 	case transport.RefusedSecret:
-		return "answers, but one side does not prove the secret of the cluster: it must be equal on all nodes" + because
+		return "responded, but authentication failed: the secret must be the same on all nodes" + because
 	case transport.RefusedTLS:
-		return "answers, but no TLS connection comes about: check the certificates, here and there" + because
+		return "responded, but the TLS handshake failed: check the certificates on both nodes" + because
 	case transport.RefusedProtocol:
-		return "answers, but not as a node does: is it the address of something else?" + because
+		return "responded with an unknown protocol: check that the address is that of a Stele node" + because
 	case transport.RefusedName:
-		return "answers, but as another node than expected" + because
+		return "responded with an unexpected node name" + because
 	}
-	return fmt.Sprintf("answers, and turns this node away: %v%s", h.Reason, because)
+	return fmt.Sprintf("rejected the handshake: %v%s", h.Reason, because)
 }

@@ -121,7 +121,7 @@ func (n *Network) compare(from transport.Peer) error {
 		return n.cfg.FencedError(Fencing{Epoch: epoch, Current: r.epoch})
 	case way != 0 && r.way.Load() != 0 && way != r.way.Load():
 		n.fence.rival(from, r.epoch)
-		return raftlog.Refused(fmt.Errorf("stele: %q went through another forced recovery to epoch %d than %q did", r.cfg.Name, epoch, from.Name))
+		return raftlog.Refused(fmt.Errorf("stele: %q reached epoch %d through a different forced recovery than %q", r.cfg.Name, epoch, from.Name))
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func (f *fence) due(by spoke) bool {
 func (f *fence) rival(from transport.Peer, epoch uint64) {
 	if f.due(spoke{from.Node, true}) {
 		f.rivals.Add(1)
-		f.log.Error("a node of another forced recovery to the same epoch is kept out: there are two clusters, and one has to be given up",
+		f.log.Error("rejected a peer from another forced recovery to the same epoch: there are two clusters, and one must be abandoned",
 			zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("epoch", epoch))
 	}
 }
@@ -193,9 +193,9 @@ func (f *fence) behind(from transport.Peer, epoch uint64, included bool) {
 		return
 	}
 	its, _ := epochOf(from)
-	what := "a node that a forced recovery left behind is kept out"
+	what := "rejected a peer that a forced recovery excluded"
 	if included {
-		what = "a node is kept out until the plan of the forced recovery, which includes it, is applied to its directory: do not empty that"
+		what = "rejected a peer that is in the recovery plan: apply the plan to its directory, and do not empty it"
 	}
 	f.log.Warn(what, zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("its_epoch", its), zap.Uint64("epoch", epoch))
 	f.peers.Add(1)
@@ -218,7 +218,7 @@ func (n *Network) told(addr, code string) {
 func (n *Network) answerFence(from transport.Peer, req []byte) ([]byte, error) {
 	r := n.roster.Load()
 	if len(req) != 8 || r == nil || from.ClusterID != [16]byte(r.cluster) {
-		return nil, raftlog.Refused(fmt.Errorf("stele: %s of %q is malformed", fenceMethod, from.Name))
+		return nil, raftlog.Refused(fmt.Errorf("stele: malformed %s request from %q", fenceMethod, from.Name))
 	}
 	if epoch := binary.BigEndian.Uint64(req); epoch > r.epoch {
 		n.Fence(Fencing{Epoch: r.epoch, Current: epoch, By: from.Name}, from.Addr)
@@ -249,7 +249,7 @@ func (n *Network) tellEpoch(ctx context.Context, addr string, epoch uint64) {
 	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
 	_, err := n.Transport.Call(ctx, addr, fenceMethod, binary.BigEndian.AppendUint64(nil, epoch))
 	if err != nil {
-		n.cfg.Logger.Debug("a node could not be told of the recovery epoch", zap.String("addr", addr), zap.Error(err))
+		n.cfg.Logger.Debug("cannot notify a peer of the recovery epoch", zap.String("addr", addr), zap.Error(err))
 	}
 }
 

@@ -58,7 +58,7 @@ func (n *Network) callVia(ctx context.Context, along path, addr, method string, 
 	}
 	relay, ok := n.Addr(along.via)
 	if !ok {
-		return nil, fmt.Errorf("call %s of %s: %w: the relay is no member", method, addr, transport.ErrUnreachable)
+		return nil, fmt.Errorf("call %s of %s: %w: the relay is not a member", method, addr, transport.ErrUnreachable)
 	}
 	return n.callRelay(ctx, relay, envelope{hop: toRelay, to: along.to, method: method}, req)
 }
@@ -127,7 +127,7 @@ func (n *Network) open(ctx context.Context, to raftlog.NodeID, method string) (t
 	addr, ok := n.Addr(next)
 	switch {
 	case !ok:
-		return nil, fmt.Errorf("stele: no address is known of %v", next)
+		return nil, fmt.Errorf("stele: no known address for %v", next)
 	case relayed:
 		return n.openRelay(ctx, addr, envelope{hop: toRelay, to: to, method: method})
 	}

@@ -49,12 +49,12 @@ var reopened = []badOpen{
 	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "version 2", "knows 1"}},
 	{"whose settings are damaged", func(c *testcluster.Cluster, _ *stele.Config) {
 		require.NoError(c.T, c.Member(0).FS.Flip("/data/meta/SETTINGS", 30, 1))
-	}, new(*stele.DamageError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "not a whole text"}},
+	}, new(*stele.DamageError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "truncated or corrupt settings"}},
 	{"with segments of another size", func(_ *testcluster.Cluster, cfg *stele.Config) { cfg.SegmentBytes *= 2 },
 		new(*stele.ConfigError), nil, stele.OutcomeRefused, []string{"Config.SegmentBytes = 131072", "want 65536", "data"}},
 	{"with other members", func(_ *testcluster.Cluster, cfg *stele.Config) {
 		cfg.InitialMembers = []stele.Peer{{Name: "node-1", Addr: "host-1:7942"}, {Name: "node-2", Addr: "host-2:7942"}}
-	}, new(*stele.ConfigError), nil, stele.OutcomeRefused, []string{`Config.InitialMembers = "node-1, node-2"`, "data was founded with, node-1;", "addresses may change"}},
+	}, new(*stele.ConfigError), nil, stele.OutcomeRefused, []string{`Config.InitialMembers = "node-1, node-2"`, "data was bootstrapped with: node-1;", "addresses may change"}},
 	{"that may not be written", func(c *testcluster.Cluster, _ *stele.Config) { failChanges(c, syscall.EROFS) },
 		new(*fs.PathError), syscall.EROFS, stele.OutcomeRefused, []string{"/data", "read-only file system"}},
 	{"on a full disk", func(c *testcluster.Cluster, _ *stele.Config) { failChanges(c, syscall.ENOSPC) },
@@ -198,8 +198,8 @@ func TestConfigsThatCannotBe(t *testing.T) {
 		}, `Config.InitialMembers[1].Name = "a": want a name that differs`},
 		{"a name twice but for its case", func(cfg *stele.Config) {
 			cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: "A", Addr: "b:1"})
-		}, `Config.InitialMembers[1].Name = "A": want a name that differs from the others in more than the case of letters, and "a" is one of them`},
-		{"members beside a cluster to join", func(cfg *stele.Config) { cfg.Join = []string{"b:1"} }, "Config.InitialMembers = 1: want none beside Join"},
+		}, `Config.InitialMembers[1].Name = "A": want a unique name, ignoring case; "a" is already listed`},
+		{"members beside a cluster to join", func(cfg *stele.Config) { cfg.Join = []string{"b:1"} }, "Config.InitialMembers = 1: want none when Join is set"},
 		{"a cluster to join without a port", func(cfg *stele.Config) {
 			cfg.InitialMembers, cfg.Join, cfg.Advertise = nil, []string{"b:1", "b"}, "a:1"
 		}, `Config.Join[1] = "b": want host:port`},
@@ -216,7 +216,7 @@ func TestConfigsThatCannotBe(t *testing.T) {
 		{"itself in another case", func(cfg *stele.Config) { cfg.Name = "A" }, `Config.Name = "A": want the name of one of InitialMembers`},
 		{"an address twice", func(cfg *stele.Config) {
 			cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: "b", Addr: cfg.InitialMembers[0].Addr})
-		}, "want addresses that occur once"},
+		}, "want a unique address"},
 		{"an address without a port", func(cfg *stele.Config) { cfg.InitialMembers[0].Addr = "a" }, `Config.InitialMembers[0].Addr = "a": want host:port`},
 		{"a name of 300 bytes", func(cfg *stele.Config) { cfg.Name = strings.Repeat("a", 300) }, "want 1 to 179 letters"},
 		{"negative bytes", func(cfg *stele.Config) { cfg.JournalBytes = -1 }, "Config.JournalBytes = -1: want 16 KiB to 1 GiB"},

@@ -154,7 +154,7 @@ func TestADecommissionWaitsForPartitionsWithoutAMajority(t *testing.T) {
 		require.NoError(t, err)
 		short, end := context.WithTimeout(t.Context(), 30*time.Second)
 		defer end()
-		require.ErrorContains(t, d.Wait(short), "bring those nodes back")
+		require.ErrorContains(t, d.Wait(short), "restart their nodes")
 		c.Start(gone[1])
 		require.NoError(t, d.Wait(t.Context()))
 	})

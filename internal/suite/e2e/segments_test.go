@@ -65,7 +65,7 @@ func TestAJoinerHasTheSegmentsOfItsCluster(t *testing.T) {
 		c.Start(fourth)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		refused(c.Node(fourth).WaitReady(ctx), "Config.SegmentBytes = 131072: want 65536, which the cluster has")
+		refused(c.Node(fourth).WaitReady(ctx), "Config.SegmentBytes = 131072: want 65536, the cluster's value")
 		require.Len(t, c.Node(0).Members(), 3, "nothing was recorded of it")
 		c.Close(fourth)
 
@@ -95,7 +95,7 @@ func TestAJoinerHasTheSegmentsOfItsCluster(t *testing.T) {
 		require.Equal(t, segmentsOf(c, 0, "orders"), segmentsOf(c, fourth, "orders"))
 
 		given = 128 << 10
-		refused(c.Open(fourth), "Config.SegmentBytes = 131072: want 65536, with which data began")
+		refused(c.Open(fourth), "Config.SegmentBytes = 131072: want 65536, the value stored in data")
 		for _, given = range []int64{64 << 10, 0} {
 			require.NoError(t, c.Open(fourth), "%d", given)
 			c.Close(fourth)

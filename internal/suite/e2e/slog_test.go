@@ -23,7 +23,7 @@ func TestANodeLogsToSlog(t *testing.T) {
 		cfg := c.Config(0)
 		cfg.Logger = zap.NewNop()
 		_, err := stele.Open(context.Background(), cfg)
-		require.ErrorContains(c.T, err, "Config.LogHandler = \"*slog.JSONHandler\": want nil beside Logger")
+		require.ErrorContains(c.T, err, "Config.LogHandler = \"*slog.JSONHandler\": want nil when Logger is set")
 	})
 	require.Contains(t, out.String(), `"msg":"founded the cluster","node":"node-1","logger":"membership"`)
 	require.Contains(t, out.String(), `genesis.go`)

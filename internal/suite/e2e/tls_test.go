@@ -227,7 +227,7 @@ func TestAnotherNodeAtAnAddress(t *testing.T) {
 		err := n.WaitReady(ctx)
 		cancel()
 		require.Error(t, err)
-		if strings.Contains(err.Error(), "another node than expected") {
+		if strings.Contains(err.Error(), "unexpected node name") {
 			break
 		}
 		require.Less(t, tries, 200, "%v", err)
@@ -269,13 +269,13 @@ func TestANodeSaysWhatToCheck(t *testing.T) {
 		change func(*stele.Config)
 		want   string
 	}{
-		{"another cluster's name", func(c *stele.Config) { c.Cluster = "orderz" }, member + ` answers, but not as a member of cluster "orderz": check the cluster's name, the secret and the certificates`},
-		{"another secret", func(c *stele.Config) { c.Secret = []byte("fedcba9876543210, at random") }, member + ` answers, but not as a member of cluster "orders": check`},
-		{"no secret", func(c *stele.Config) { c.Secret = nil }, member + " answers, but"},
-		{"TLS where there is none", func(c *stele.Config) { c.TLS = newAuthority(t).tls(t, c.Name) }, member + ` answers, and hangs up: is it a node of cluster "orders", and do both sides use TLS`},
-		{"the address of something else", func(c *stele.Config) { c.Join = []string{other} }, "answers, but not as a node does: is it the address of something else?"},
+		{"another cluster's name", func(c *stele.Config) { c.Cluster = "orderz" }, member + ` responded, but not as a member of cluster "orderz": check the cluster's name, the secret and the certificates`},
+		{"another secret", func(c *stele.Config) { c.Secret = []byte("fedcba9876543210, at random") }, member + ` responded, but not as a member of cluster "orders": check`},
+		{"no secret", func(c *stele.Config) { c.Secret = nil }, member + " responded, but"},
+		{"TLS where there is none", func(c *stele.Config) { c.TLS = newAuthority(t).tls(t, c.Name) }, member + ` closed the connection: check that it is a node of cluster "orders", and that both sides or neither use TLS`},
+		{"the address of something else", func(c *stele.Config) { c.Join = []string{other} }, "responded with an unknown protocol: check that the address is that of a Stele node"},
 		{"an address where nobody is", func(c *stele.Config) { c.Join = []string{"127.0.0.1:1"} }, "127.0.0.1:1 cannot be reached: dial tcp"},
-		{"an address where others do not reach it", func(c *stele.Config) { c.Advertise = "127.0.0.1:1" }, "which leads, takes it for a member at 127.0.0.1:1, and"},
+		{"an address where others do not reach it", func(c *stele.Config) { c.Advertise = "127.0.0.1:1" }, "lists this node at 127.0.0.1:1"},
 	}
 	opened := make([]*stele.Node, len(cases))
 	for i, c := range cases {
@@ -311,13 +311,13 @@ func TestTrustRefusals(t *testing.T) {
 		`Config.Secret = "15 bytes": want 16 to 1024 bytes, or nil`: func(c *stele.Config) { c.Secret = make([]byte, 15) },
 		`Config.Secret = "0 bytes": want 16`:                        func(c *stele.Config) { c.Secret = []byte{} },
 		`Config.Secret = "1025 bytes": want 16`:                     func(c *stele.Config) { c.Secret = make([]byte, 1025) },
-		`Config.Secret = "set": want none beside Transport`: func(c *stele.Config) {
+		`Config.Secret = "set": want none when Transport is set`: func(c *stele.Config) {
 			c.Secret, c.Transport = make([]byte, 16), transport.NewNetwork(1, nil).Transport("a")
 		},
-		`Config.TLS = "set": want none beside Transport`: func(c *stele.Config) {
+		`Config.TLS = "set": want none when Transport is set`: func(c *stele.Config) {
 			c.TLS, c.Transport = ca.tls(t, "node-1"), transport.NewNetwork(1, nil).Transport("a")
 		},
-		`Config.TLS = "set": want none beside ServerTLS`: func(c *stele.Config) {
+		`Config.TLS = "set": want none when ServerTLS`: func(c *stele.Config) {
 			c.TLS, c.ServerTLS, c.ClientTLS = ca.tls(t, "node-1"), &tls.Config{}, &tls.Config{}
 		},
 		`Config.TLS.KeyFile = "": want a file, or TLS.Load`: tlsOf(func(f *stele.TLS) { f.KeyFile = "" }),

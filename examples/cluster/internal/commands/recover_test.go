@@ -151,7 +151,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	require.Equal(t, exitFenced, b.cmd.ProcessState.ExitCode())
 	text, err := os.ReadFile(b.log.Name())
 	require.NoError(t, err)
-	require.Contains(t, string(text), "fenced: the cluster went on in recovery epoch 1")
+	require.Contains(t, string(text), "fenced: the cluster moved to recovery epoch 1")
 	for _, did := range []string{"ended the hold of", "no hold was left of"} {
 		require.Equal(t, did+" recoveries up to epoch 1; nothing is held: what was set aside may be destroyed\n",
 			mustRun(t, "", "recover", "end-hold", "-epoch", "1", "-http", b.http+","+c.http))
