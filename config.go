@@ -385,7 +385,7 @@ func (c *Config) validate() error {
 	if c.LogHandler != nil { // withDefaults clears it unless Logger is also set
 		return &ConfigError{"LogHandler", fmt.Sprintf("%T", c.LogHandler), "nil when Logger is set"}
 	}
-	if err := c.validateTrust(); err != nil {
+	if err := c.validateSecurity(); err != nil {
 		return err
 	}
 	return c.validateRanges()
@@ -400,15 +400,15 @@ func (c *Config) peers() []membership.Peer {
 	return peers
 }
 
-// terms returns the settings, other than the member list, on which the initial members must
+// bootstrapKey returns the settings, other than the member list, on which the initial members must
 // agree to bootstrap a cluster.
-func (c *Config) terms() string {
+func (c *Config) bootstrapKey() string {
 	return fmt.Sprintf("%s segment-bytes=%d", c.Cluster, cmp.Or(c.SegmentBytes, defaultSegment))
 }
 
-// fits checks that InitialMembers has the names with which the directory's cluster was
+// checkInitialMembers checks that InitialMembers has the names with which the directory's cluster was
 // bootstrapped, if any.
-func (c *Config) fits(founding *membership.Founding) error {
+func (c *Config) checkInitialMembers(founding *membership.Founding) error {
 	if founding == nil || len(c.InitialMembers) == 0 {
 		return nil
 	}
@@ -482,8 +482,8 @@ func (c *Config) raftlog(node raftlog.NodeID, store *storage.Store, sender raftl
 	}
 }
 
-// newProcess returns a random ID for this run of the node.
-func newProcess() uint64 {
+// newProcessID returns a random ID for this run of the node.
+func newProcessID() uint64 {
 	var b [8]byte
 	_, _ = rand.Read(b[:]) // crypto/rand.Read never fails
 	return binary.LittleEndian.Uint64(b[:])

@@ -135,7 +135,7 @@ type DecommissionPlan struct {
 //
 // The error is a *NoMemberError, or has the outcome Retry if the metadata has no leader.
 func (n *Node) PlanDecommission(ctx context.Context, name string, opts DecommissionOptions) (DecommissionPlan, error) {
-	p, m, err := n.find(ctx, "Node.PlanDecommission", name)
+	p, m, err := n.findMember(ctx, "Node.PlanDecommission", name)
 	if err != nil {
 		return DecommissionPlan{}, err
 	}
@@ -148,24 +148,24 @@ func (p *parts) planDecommission(m metastore.Member, force, fresh bool) (Decommi
 		return DecommissionPlan{}, err
 	}
 	plan := DecommissionPlan{Name: m.Name, Node: m.Node, Steps: seats.Steps, Blocked: seats.Blocked}
-	replicas := p.drain(m.Node, fresh)
+	replicas := p.planDrain(m.Node, fresh)
 	for _, move := range replicas.Moves {
 		plan.Moves = append(plan.Moves, ReplicaMove{TopicPartition{Topic: move.Topic, Partition: move.Partition}, move.To})
 	}
-	if b, ok := stuckOn(replicas); ok {
+	if b, ok := moveBlock(replicas); ok {
 		plan.Blocked = append([]Block{b}, plan.Blocked...)
 	}
 	return plan, nil
 }
 
-// stuck reports what blocks the replica moves of a draining node, if anything.
-func (p *parts) stuck(node NodeID) (Block, bool) {
-	return stuckOn(p.drain(node, false))
+// moveBlock reports what blocks the replica moves of a draining node, if anything.
+func (p *parts) moveBlock(node NodeID) (Block, bool) {
+	return moveBlock(p.planDrain(node, false))
 }
 
-// drains caches the move plans of draining nodes until the metadata changes. The leader needs a
+// drainCache caches the move plans of draining nodes until the metadata changes. The leader needs a
 // plan every second, and computing one for 100,000 partitions takes much of that.
-type drains struct {
+type drainCache struct {
 	mu struct {
 		sync.Mutex
 		plans map[NodeID]drainPlan // at most maxPlans
@@ -174,10 +174,10 @@ type drains struct {
 
 type drainPlan struct {
 	topic.Plan
-	asleep  []TopicPartition // the node's partitions without a live majority
-	changes uint64           // the metadata's change counter
-	made    time.Time
-	took    time.Duration
+	noMajority []TopicPartition // the node's partitions without a live majority
+	changes    uint64           // the metadata's change counter
+	made       time.Time
+	took       time.Duration
 }
 
 const maxPlans = 8
@@ -186,11 +186,11 @@ const maxPlans = 8
 // recomputed.
 const planShare = 20
 
-// drain returns the plan for moving replicas off a node. The caller must not modify it. Unless
+// planDrain returns the plan for moving replicas off a node. The caller must not modify it. Unless
 // fresh is set, the plan may be stale, so that planning uses at most 1/planShare of the time.
-func (p *parts) drain(node NodeID, fresh bool) drainPlan {
+func (p *parts) planDrain(node NodeID, fresh bool) drainPlan {
 	changes, _ := p.meta.Watch() // read first, so that the plan is at least this recent
-	d := &p.drains.mu
+	d := &p.drainCache.mu
 	d.Lock()
 	defer d.Unlock()
 	now := clock.System().Now()
@@ -202,43 +202,43 @@ func (p *parts) drain(node NodeID, fresh bool) drainPlan {
 		d.plans = map[NodeID]drainPlan{}
 	}
 	members, topics := p.meta.Members(), p.meta.Topics()
-	plan := drainPlan{Plan: topic.PlannedDrain(members, topics, node), asleep: asleepOn(members, topics, node), changes: changes}
+	plan := drainPlan{Plan: topic.PlannedDrain(members, topics, node), noMajority: withoutMajority(members, topics, node), changes: changes}
 	plan.made = clock.System().Now()
 	plan.took = plan.made.Sub(now)
 	d.plans[node] = plan
 	return plan
 }
 
-// asleepOn returns the partitions on node that cannot be moved because they have no majority of
+// withoutMajority returns the partitions on node that cannot be moved because they have no majority of
 // live replicas.
-func asleepOn(members []metastore.Member, topics []metastore.Topic, node NodeID) (asleep []TopicPartition) {
-	lives := map[NodeID]bool{}
+func withoutMajority(members []metastore.Member, topics []metastore.Topic, node NodeID) (partitions []TopicPartition) {
+	alive := map[NodeID]bool{}
 	for i := range members {
-		lives[members[i].Node] = !members[i].Liveness.Down()
+		alive[members[i].Node] = !members[i].Liveness.Down()
 	}
 	for _, t := range topics {
 		for i, part := range t.Partitions {
-			here, living := false, 0
+			here, live := false, 0
 			for _, a := range part.Replicas {
 				here = here || a.Node == node
-				if lives[a.Node] {
-					living++
+				if alive[a.Node] {
+					live++
 				}
 			}
-			if here && living <= len(part.Replicas)/2 {
-				asleep = append(asleep, TopicPartition{Topic: t.Name, Partition: uint32(i)})
+			if here && live <= len(part.Replicas)/2 {
+				partitions = append(partitions, TopicPartition{Topic: t.Name, Partition: uint32(i)})
 			}
 		}
 	}
-	return asleep
+	return partitions
 }
 
-// stuckOn returns a Block if replicas in plan cannot be moved or have no target.
-func stuckOn(plan drainPlan) (Block, bool) {
-	if len(plan.asleep) > 0 {
+// moveBlock returns a Block if replicas in plan cannot be moved or have no target.
+func moveBlock(plan drainPlan) (Block, bool) {
+	if len(plan.noMajority) > 0 {
 		return Block{Code: BlockMajority, Reason: fmt.Sprintf(
 			"%d partitions cannot be moved because they have no majority of live replicas (%s): restart their nodes, or see PlanRecovery if those are permanently lost",
-			len(plan.asleep), firstOf(plan.asleep))}, true
+			len(plan.noMajority), formatPartitions(plan.noMajority))}, true
 	}
 	var replicas []TopicPartition
 	for _, r := range plan.Blocked {
@@ -246,11 +246,11 @@ func stuckOn(plan drainPlan) (Block, bool) {
 	}
 	return Block{Code: BlockReplicas, Reason: fmt.Sprintf(
 		"%d partition replicas have nowhere to go, because every other available node already has a replica of the partition (%s): add a node",
-		len(replicas), firstOf(replicas))}, len(replicas) > 0
+		len(replicas), formatPartitions(replicas))}, len(replicas) > 0
 }
 
-// firstOf formats the first three partitions.
-func firstOf(partitions []TopicPartition) string {
+// formatPartitions formats the first three partitions.
+func formatPartitions(partitions []TopicPartition) string {
 	const named = 3
 	var names []string
 	for i, at := range partitions {
@@ -281,7 +281,7 @@ func firstOf(partitions []TopicPartition) string {
 //	         have reported their versions
 //	Unknown  ctx ended; the decommission may have started
 func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionOptions) (*Decommission, error) {
-	p, m, err := n.find(ctx, "Node.Decommission", name)
+	p, m, err := n.findMember(ctx, "Node.Decommission", name)
 	if err != nil {
 		return nil, err
 	}
@@ -318,10 +318,10 @@ func (n *Node) Decommissions() []Progress {
 	if p == nil {
 		return nil
 	}
-	return p.leaving()
+	return p.decommissions()
 }
 
-func (p *parts) leaving() (all []Progress) {
+func (p *parts) decommissions() (all []Progress) {
 	for _, m := range p.meta.Members() {
 		if m.Liveness.Draining() {
 			if at, err := p.progress(m); err == nil {
@@ -410,7 +410,7 @@ func (p Progress) Next() string {
 // first, the decommission continues. The error then has the outcome Unknown, matches ctx.Err(),
 // and describes the progress and any blocks.
 func (o *Decommission) Wait(ctx context.Context) error {
-	if err := needs(ctx, "Decommission.Wait"); err != nil {
+	if err := checkContext(ctx, "Decommission.Wait"); err != nil {
 		return err
 	}
 	for {
@@ -447,7 +447,7 @@ func (o *Decommission) gone() bool {
 // Cancel stops the decommission. The node remains a member, with the replicas that it still
 // has. Cancel is refused once the node has reached the state [Leaves].
 func (o *Decommission) Cancel(ctx context.Context) error {
-	if err := needs(ctx, "Decommission.Cancel"); err != nil {
+	if err := checkContext(ctx, "Decommission.Cancel"); err != nil {
 		return err
 	}
 	return o.parts.meta.SetDeparture(ctx, o.member.Node, o.member.Nonce, Stays)

@@ -60,8 +60,8 @@ type diskWatch struct {
 
 func newDiskWatch() *diskWatch { return &diskWatch{full: make(chan struct{}, 1)} }
 
-// noRoom is called when a write runs out of space.
-func (d *diskWatch) noRoom() {
+// onFull is called when a write runs out of space.
+func (d *diskWatch) onFull() {
 	notify.Wake(d.full)
 }
 
@@ -85,7 +85,7 @@ func (n *Node) watchDisk(ctx context.Context) {
 	wasFull := false // as last reported
 	for ctx.Err() == nil {
 		space, err := n.store.Space()
-		n.noteSpace(space, err)
+		n.recordSpace(space, err)
 		s := n.diskStatus()
 		if p := n.parts.Load(); p != nil && (s.Full || wasFull) {
 			wasFull = s.Full
@@ -130,12 +130,12 @@ func fullError(s DiskStatus) *DiskFullError {
 	return &DiskFullError{Left: s.left(), Reserve: s.Reserve}
 }
 
-// noteSpace stores the result of a space check and logs changes.
-func (n *Node) noteSpace(space storage.Space, err error) {
-	before, knew := n.disk.space.Load(), n.disk.err.Load()
+// recordSpace stores the result of a space check and logs changes.
+func (n *Node) recordSpace(space storage.Space, err error) {
+	before, lastErr := n.disk.space.Load(), n.disk.err.Load()
 	if err != nil {
 		n.disk.err.Store(&err)
-		if knew == nil && n.life.Err() == nil {
+		if lastErr == nil && n.ctx.Err() == nil {
 			n.log.Warn("cannot read free disk space", zap.Error(err))
 		}
 		return
@@ -151,5 +151,5 @@ func (n *Node) noteSpace(space storage.Space, err error) {
 	default:
 		return
 	}
-	n.noteChange()
+	n.signalChange()
 }

@@ -58,8 +58,8 @@ func (e *NilContextError) Error() string {
 // Unwrap makes the error match ErrRefused.
 func (e *NilContextError) Unwrap() error { return ErrRefused }
 
-// needs returns a *NilContextError if ctx is nil.
-func needs(ctx context.Context, call string) error {
+// checkContext returns a *NilContextError if ctx is nil.
+func checkContext(ctx context.Context, call string) error {
 	if ctx == nil {
 		return &NilContextError{call}
 	}

@@ -23,14 +23,14 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// lookAgain is the polling interval for changes that have no signal: a replica that fails to
+// pollInterval is how often to check for changes that have no signal: a replica that fails to
 // open, and a leader that stops responding.
-const lookAgain = time.Second
+const pollInterval = time.Second
 
 // eventLoop calls Config.Events. It is level-triggered: it compares the current state with the
 // last reported one, so a slow callback causes no unbounded backlog.
 //
-//	raft loop ──noteStep──▶ pending (latest per group) ─┐
+//	raft loop ──recordStep──▶ latest of each group ─────┐
 //	readiness, topics, replicas ────────────────────────┴▶ run ──▶ Events
 //
 // The fields after mu belong to run's goroutine.
@@ -41,15 +41,15 @@ type eventLoop struct {
 	done      chan struct{} // closed when run has ended
 	goroutine atomic.Uint64 // ID of the goroutine of the running callback
 
-	told       [numEvents]atomic.Uint64
+	calls      [numEvents]atomic.Uint64
 	panics     atomic.Uint64
 	superseded atomic.Uint64             // events dropped in favor of newer ones
 	busySince  atomic.Pointer[time.Time] // start of the running callback, or nil
 
 	mu struct {
 		sync.Mutex
-		news  map[raftlog.GroupID]groupNews
-		queue []func() // at most queuedAtMost
+		pending map[raftlog.GroupID]groupState
+		queue   []func() // at most maxQueuedEvents
 	}
 
 	readiness Readiness
@@ -58,22 +58,22 @@ type eventLoop struct {
 	cursor    metastore.TopicCursor
 	following bool // cursor was used
 	topics    map[storage.Incarnation]metastore.Topic
-	groups    map[raftlog.GroupID]place
-	leaders   map[raftlog.GroupID]groupNews // as last reported
-	failures  map[raftlog.GroupID]string    // as last reported
-	members   map[NodeID]Member             // as last reported
+	groups    map[raftlog.GroupID]groupPlacement
+	leaders   map[raftlog.GroupID]groupState // as last reported
+	failures  map[raftlog.GroupID]string     // as last reported
+	members   map[NodeID]Member              // as last reported
 }
 
-// groupNews holds a raft group's latest leader and term, and the failure of its local replica,
+// groupState holds a raft group's latest leader and term, and the failure of its local replica,
 // if any.
-type groupNews struct {
+type groupState struct {
 	term   storage.Term
 	leader storage.ReplicaID
 	failed error
 }
 
-// place holds a raft group's partition and replica assignments.
-type place struct {
+// groupPlacement holds a raft group's partition and replica assignments.
+type groupPlacement struct {
 	TopicPartition
 	replicas []metastore.Assignment
 }
@@ -115,10 +115,10 @@ func (e *Events) none() bool {
 
 func newEventLoop(n *Node) *eventLoop {
 	l := &eventLoop{node: n, events: n.cfg.Events, wake: make(chan struct{}, 1), done: make(chan struct{})}
-	l.topics, l.groups = map[storage.Incarnation]metastore.Topic{}, map[raftlog.GroupID]place{}
-	l.leaders, l.failures = map[raftlog.GroupID]groupNews{}, map[raftlog.GroupID]string{}
+	l.topics, l.groups = map[storage.Incarnation]metastore.Topic{}, map[raftlog.GroupID]groupPlacement{}
+	l.leaders, l.failures = map[raftlog.GroupID]groupState{}, map[raftlog.GroupID]string{}
 	l.members = map[NodeID]Member{}
-	l.mu.news = map[raftlog.GroupID]groupNews{}
+	l.mu.pending = map[raftlog.GroupID]groupState{}
 	return l
 }
 
@@ -127,34 +127,34 @@ func (l *eventLoop) stepHook() func(*raftlog.Core, *raftlog.Effects) {
 	if l.events.LeaderChanged == nil && l.events.ReplicaFailed == nil {
 		return nil
 	}
-	return l.noteStep
+	return l.recordStep
 }
 
-// noteStep records the latest status of a group.
-func (l *eventLoop) noteStep(_ *raftlog.Core, e *raftlog.Effects) {
+// recordStep records the latest status of a group.
+func (l *eventLoop) recordStep(_ *raftlog.Core, e *raftlog.Effects) {
 	s := e.Status
 	if s == nil {
 		return
 	}
 	l.mu.Lock()
-	last, waits := l.mu.news[s.Group]
-	next := groupNews{s.Term, s.Leader, s.Failed}
+	last, waits := l.mu.pending[s.Group]
+	next := groupState{s.Term, s.Leader, s.Failed}
 	if waits && last.leader != 0 && (last.leader != next.leader || last.term != next.term) {
 		l.superseded.Add(1)
 	}
 	if next.failed == nil {
 		next.failed = last.failed // not reported yet
 	}
-	l.mu.news[s.Group] = next
+	l.mu.pending[s.Group] = next
 	l.mu.Unlock()
 	notify.Wake(l.wake)
 }
 
-// know records the topics and members that exist at startup, which cause no events. It must be
+// setBaseline records the topics and members that exist at startup, which cause no events. It must be
 // called before run can see them.
-func (l *eventLoop) know(topics []Topic, members []Member) {
+func (l *eventLoop) setBaseline(topics []Topic, members []Member) {
 	for _, t := range topics {
-		l.note(t)
+		l.recordTopic(t)
 	}
 	for _, m := range members {
 		m.Liveness.Stamp, m.Liveness.Newest = 0, 0
@@ -162,8 +162,8 @@ func (l *eventLoop) know(topics []Topic, members []Member) {
 	}
 }
 
-// note records a topic and maps its raft groups to partitions.
-func (l *eventLoop) note(t Topic) {
+// recordTopic records a topic and maps its raft groups to partitions.
+func (l *eventLoop) recordTopic(t Topic) {
 	last := l.topics[t.Incarnation].Partitions
 	l.topics[t.Incarnation] = t
 	if len(last) > 0 && len(t.Partitions) > 0 && &last[0] == &t.Partitions[0] {
@@ -174,7 +174,7 @@ func (l *eventLoop) note(t Topic) {
 		if p.Target.Adds() {
 			replicas = append(slices.Clone(replicas), p.Target.Add)
 		}
-		l.groups[p.Group] = place{TopicPartition{Topic: t.Name, Partition: p.Index}, replicas}
+		l.groups[p.Group] = groupPlacement{TopicPartition{Topic: t.Name, Partition: p.Index}, replicas}
 	}
 }
 
@@ -191,9 +191,9 @@ func (l *eventLoop) start() {
 // run reports events until the node is closed.
 func (l *eventLoop) run() {
 	defer close(l.done)
-	timer := clock.System().NewTimer(lookAgain)
+	timer := clock.System().NewTimer(pollInterval)
 	defer timer.Stop()
-	for l.node.life.Err() == nil {
+	for l.node.ctx.Err() == nil {
 		readiness, on := l.node.readiness()
 		parts := l.node.parts.Load()
 		var topics <-chan struct{}
@@ -201,13 +201,13 @@ func (l *eventLoop) run() {
 		if parts != nil {
 			changes, topics = parts.meta.Watch()
 		}
-		l.tellNode(readiness)
+		l.reportNode(readiness)
 		if parts != nil {
-			l.tellParts(parts, changes)
+			l.reportCluster(parts, changes)
 		}
 		var again <-chan time.Time
 		if l.events.ReplicaFailed != nil || l.events.ReadinessChanged != nil || l.events.MemberChanged != nil {
-			timer.Reset(lookAgain)
+			timer.Reset(pollInterval)
 			again = timer.C()
 		}
 		select {
@@ -217,16 +217,16 @@ func (l *eventLoop) run() {
 		case <-on.caughtUp:
 		case <-topics:
 		case <-again:
-		case <-l.node.life.Done():
+		case <-l.node.ctx.Done():
 		}
 	}
 }
 
-func (l *eventLoop) tellNode(r Readiness) {
+func (l *eventLoop) reportNode(r Readiness) {
 	if from := l.readiness; r.Code != from.Code && r.Code != Closed {
 		l.readiness = r
 		if f := l.events.ReadinessChanged; f != nil {
-			l.tell(readinessChanged, func() { f(ReadinessChange{from, r}) })
+			l.call(readinessChanged, func() { f(ReadinessChange{from, r}) })
 		}
 	}
 	if l.failed {
@@ -235,35 +235,35 @@ func (l *eventLoop) tellNode(r Readiness) {
 	if err := l.node.failure(); err != nil {
 		l.failed = true
 		if f := l.events.NodeFailed; f != nil {
-			l.tell(nodeFailed, func() { f(err) })
+			l.call(nodeFailed, func() { f(err) })
 		}
 	}
 }
 
-// tellParts reports cluster events. Topics come first, so that a leader change always refers to
+// reportCluster reports cluster events. Topics come first, so that a leader change always refers to
 // a topic that has been reported.
-func (l *eventLoop) tellParts(p *parts, changes uint64) {
+func (l *eventLoop) reportCluster(p *parts, changes uint64) {
 	l.mu.Lock()
-	news := l.mu.news // read before the topics, so that an unknown group belongs to a deleted topic
-	l.mu.news = map[raftlog.GroupID]groupNews{}
+	pending := l.mu.pending // read before the topics, so that an unknown group belongs to a deleted topic
+	l.mu.pending = map[raftlog.GroupID]groupState{}
 	l.mu.Unlock()
 	if _, placed := l.groups[raftlog.MetadataGroup]; !placed || changes != l.changes {
 		l.changes = changes
 		l.placeMetadata(p.meta.Members())
 	}
-	l.tellTopics(l.changedTopics(p.meta))
+	l.reportTopics(l.changedTopics(p.meta))
 	if l.events.MemberChanged != nil {
-		l.tellMembers(l.node.members(p))
+		l.reportMembers(l.node.members(p))
 	}
-	l.tellQueued()
-	for _, id := range slices.Sorted(maps.Keys(news)) {
+	l.reportQueued()
+	for _, id := range slices.Sorted(maps.Keys(pending)) {
 		if at, ok := l.groups[id]; ok {
-			l.tellGroup(id, at, news[id])
+			l.reportGroup(id, at, pending[id])
 		}
 	}
 	if l.events.ReplicaFailed != nil && p.failure() == nil && (len(l.failures) > 0 || p.topics.HasFailedReplicas()) {
 		for _, s := range p.topics.Status() {
-			l.tellFailure(s.Group, TopicPartition{Topic: s.Topic, Partition: s.Partition}, s.Err)
+			l.reportFailure(s.Group, TopicPartition{Topic: s.Topic, Partition: s.Partition}, s.Err)
 		}
 	}
 }
@@ -271,7 +271,7 @@ func (l *eventLoop) tellParts(p *parts, changes uint64) {
 // changedTopics returns the topics that were deleted, and those that may have changed.
 func (l *eventLoop) changedTopics(meta *metastore.Store) (gone, now []Topic) {
 	deleted := map[storage.Incarnation]Topic{}
-	if !l.following { // the cursor has not seen the topics that know recorded
+	if !l.following { // the cursor has not seen the topics that setBaseline recorded
 		l.following, deleted = true, maps.Clone(l.topics)
 	}
 	changes, _ := meta.TopicChanges(&l.cursor)
@@ -286,19 +286,19 @@ func (l *eventLoop) changedTopics(meta *metastore.Store) (gone, now []Topic) {
 	return slices.Collect(maps.Values(deleted)), now
 }
 
-func (l *eventLoop) tellTopics(gone, now []Topic) {
+func (l *eventLoop) reportTopics(gone, now []Topic) {
 	slices.SortFunc(gone, func(a, b Topic) int { return strings.Compare(a.Name, b.Name) })
 	for _, t := range gone {
 		l.forget(t)
 		if f := l.events.TopicDeleted; f != nil && !t.IsSystem() {
-			l.tell(topicDeleted, func() { f(t) })
+			l.call(topicDeleted, func() { f(t) })
 		}
 	}
 	for _, t := range now {
 		last, known := l.topics[t.Incarnation]
-		l.note(t)
+		l.recordTopic(t)
 		if f := l.events.TopicCreated; (!known || last.IsSystem()) && f != nil && !t.IsSystem() {
-			l.tell(topicCreated, func() { f(t) })
+			l.call(topicCreated, func() { f(t) })
 		}
 		was, is := isRetired(last.State), isRetired(t.State)
 		back := t
@@ -310,10 +310,10 @@ func (l *eventLoop) tellTopics(gone, now []Topic) {
 			back.State, back.Deletion = TopicActive, Deletion{Number: last.Deletion.Number}
 		}
 		if f := l.events.TopicUndeleted; isRetired(last.State) && back.State == TopicActive && f != nil {
-			l.tell(topicUndeleted, func() { f(back) })
+			l.call(topicUndeleted, func() { f(back) })
 		}
 		if f := l.events.TopicRetired; is && !was && f != nil {
-			l.tell(topicRetired, func() { f(t) })
+			l.call(topicRetired, func() { f(t) })
 		}
 	}
 }
@@ -333,32 +333,32 @@ func (l *eventLoop) forget(t Topic) {
 }
 
 func (l *eventLoop) placeMetadata(members []metastore.Member) {
-	var at place
+	var at groupPlacement
 	for _, m := range members {
 		at.replicas = append(at.replicas, metastore.Assignment{Replica: m.Replica, Node: m.Node})
 	}
 	l.groups[raftlog.MetadataGroup] = at
 }
 
-func (l *eventLoop) tellMembers(now []Member) {
+func (l *eventLoop) reportMembers(now []Member) {
 	gone := maps.Clone(l.members)
 	for _, m := range now {
 		m.Liveness.Stamp, m.Liveness.Newest = 0, 0 // these change with heartbeats
 		delete(gone, m.Node)
 		if last := l.members[m.Node]; m != last {
 			l.members[m.Node] = m
-			l.tell(memberChanged, func() { l.events.MemberChanged(MemberChange{From: last, To: m}) })
+			l.call(memberChanged, func() { l.events.MemberChanged(MemberChange{From: last, To: m}) })
 		}
 	}
 	for _, node := range slices.Sorted(maps.Keys(gone)) {
 		delete(l.members, node)
-		l.tell(memberChanged, func() { l.events.MemberChanged(MemberChange{From: gone[node]}) })
+		l.call(memberChanged, func() { l.events.MemberChanged(MemberChange{From: gone[node]}) })
 	}
 }
 
-func (l *eventLoop) tellGroup(id raftlog.GroupID, at place, n groupNews) {
+func (l *eventLoop) reportGroup(id raftlog.GroupID, at groupPlacement, n groupState) {
 	if id != raftlog.MetadataGroup { // its failure is reported as NodeFailed
-		l.tellFailure(id, at.TopicPartition, n.failed)
+		l.reportFailure(id, at.TopicPartition, n.failed)
 	}
 	last := l.leaders[id]
 	if n.leader == last.leader && (n.leader == 0 || n.term == last.term) {
@@ -372,11 +372,11 @@ func (l *eventLoop) tellGroup(id raftlog.GroupID, at place, n groupNews) {
 		}
 	}
 	if f := l.events.LeaderChanged; f != nil {
-		l.tell(leaderChanged, func() { f(change) })
+		l.call(leaderChanged, func() { f(change) })
 	}
 }
 
-func (l *eventLoop) tellFailure(id raftlog.GroupID, at TopicPartition, err error) {
+func (l *eventLoop) reportFailure(id raftlog.GroupID, at TopicPartition, err error) {
 	if err == nil {
 		delete(l.failures, id)
 		return
@@ -386,16 +386,16 @@ func (l *eventLoop) tellFailure(id raftlog.GroupID, at TopicPartition, err error
 	}
 	l.failures[id] = err.Error()
 	if f := l.events.ReplicaFailed; f != nil {
-		l.tell(replicaFailed, func() { f(ReplicaFailure{at, err}) })
+		l.call(replicaFailed, func() { f(ReplicaFailure{at, err}) })
 	}
 }
 
-// tell runs a callback, unless the node is closing.
-func (l *eventLoop) tell(e event, call func()) {
-	if l.node.life.Err() != nil {
+// call runs a callback, unless the node is closing.
+func (l *eventLoop) call(e event, call func()) {
+	if l.node.ctx.Err() != nil {
 		return
 	}
-	l.told[e].Add(1)
+	l.calls[e].Add(1)
 	now := clock.System().Now()
 	l.busySince.Store(&now)
 	defer l.busySince.Store(nil)

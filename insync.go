@@ -28,7 +28,7 @@ import (
 //
 // Errors are those of WaitReady. If ctx ends, the error says what is missing.
 func (n *Node) WaitInSync(ctx context.Context) error {
-	if err := needs(ctx, "Node.WaitInSync"); err != nil {
+	if err := checkContext(ctx, "Node.WaitInSync"); err != nil {
 		return err
 	}
 	check := n.inSync()
@@ -89,7 +89,7 @@ func (n *Node) startInSyncCheck() *insync.Check {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.mu.closed {
-		n.running.Go(func() { check.Run(n.life) })
+		n.running.Go(func() { check.Run(n.ctx) })
 	}
 	return check
 }
@@ -124,7 +124,7 @@ func (p StopPlan) String() string {
 		offline = append(offline, "the metadata")
 	}
 	if len(p.Partitions) > 0 {
-		offline = append(offline, fmt.Sprintf("%d partition(s) (%s)", len(p.Partitions), firstOf(p.Partitions)))
+		offline = append(offline, fmt.Sprintf("%d partition(s) (%s)", len(p.Partitions), formatPartitions(p.Partitions)))
 	}
 	if p.Safe() {
 		return p.Name + " can stop"
@@ -140,7 +140,7 @@ func (p StopPlan) String() string {
 // The error is a *NoMemberError, or has the outcome Retry, as when the metadata has no
 // leader. Do not stop the node after an error.
 func (n *Node) PlanStop(ctx context.Context, name string) (StopPlan, error) {
-	p, m, err := n.find(ctx, "Node.PlanStop", name)
+	p, m, err := n.findMember(ctx, "Node.PlanStop", name)
 	if err != nil {
 		return StopPlan{}, err
 	}

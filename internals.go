@@ -16,7 +16,7 @@ func (n *Node) Internals() adapter.Node {
 }
 
 func (n *Node) components() adapter.Parts {
-	c := adapter.Parts{Cluster: n.store.Identity().ClusterID, Joiner: n.entering.Load()}
+	c := adapter.Parts{Cluster: n.store.Identity().ClusterID, Joiner: n.initialJoiner.Load()}
 	if p := n.parts.Load(); p != nil {
 		c.Meta, c.Topics, c.Groups = p.meta, p.topics, p.groups
 	}
@@ -31,7 +31,7 @@ func (n *Node) awaitComponents(ctx context.Context, call string, version uint64)
 // membershipInterval returns the interval of the membership loops. It is zero,
 // selecting each loop's default, unless package topictest opened the node.
 func (n *Node) membershipInterval() time.Duration {
-	if invariant.From(n.life).FastMembership {
+	if invariant.From(n.ctx).FastMembership {
 		return 200 * time.Millisecond
 	}
 	return 0
@@ -39,7 +39,7 @@ func (n *Node) membershipInterval() time.Duration {
 
 // membershipRules returns r, with short delays if package topictest opened the node.
 func (n *Node) membershipRules(r membership.Rules) membership.Rules {
-	if invariant.From(n.life).FastMembership {
+	if invariant.From(n.ctx).FastMembership {
 		r.CallTimeout, r.FailureMemory, r.ReplaceAfter = time.Second, time.Second, time.Second
 		r.PromoteAfter = r.CallTimeout + n.membershipInterval()
 	}

@@ -119,11 +119,11 @@ func (p *parts) member(name string) (m metastore.Member, err error) {
 		}
 	}
 	if m.Node == 0 {
-		stone, _, err := p.meta.TombstoneNamed(name)
+		tombstone, _, err := p.meta.TombstoneNamed(name)
 		if err != nil {
 			return m, err
 		}
-		return m, &NoMemberError{name, stone.Node}
+		return m, &NoMemberError{name, tombstone.Node}
 	}
 	return m, nil
 }
@@ -160,11 +160,11 @@ const (
 //	Retry    *NoVoteError, or the leader is unreachable
 //	Unknown  ctx or CallTimeout ended, or leadership was lost
 func (n *Node) Promote(ctx context.Context, name string) error {
-	p, m, err := n.find(ctx, "Node.Promote", name)
+	p, m, err := n.findMember(ctx, "Node.Promote", name)
 	if err != nil {
 		return err
 	}
-	err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.orders.Promote(ctx, m.Node) })
+	err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.admin.Promote(ctx, m.Node) })
 	if e := (*NoVoteError)(nil); errors.As(err, &e) {
 		e.Name = m.Name
 	}
@@ -193,11 +193,11 @@ func (n *Node) Forget(ctx context.Context, replica ReplicaID) error {
 	if err != nil {
 		return err
 	}
-	return n.whileOpen(ctx, p, func(ctx context.Context) error { return p.orders.Forget(ctx, replica) })
+	return n.whileOpen(ctx, p, func(ctx context.Context) error { return p.admin.Forget(ctx, replica) })
 }
 
-// find returns the newest member with the given name, after a linearizable read.
-func (n *Node) find(ctx context.Context, call, name string) (*parts, metastore.Member, error) {
+// findMember returns the newest member with the given name, after a linearizable read.
+func (n *Node) findMember(ctx context.Context, call, name string) (*parts, metastore.Member, error) {
 	p, err := n.serving(ctx, call)
 	if err != nil {
 		return nil, metastore.Member{}, err

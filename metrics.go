@@ -53,11 +53,11 @@ func onceJoined[S any](n *Node, t metrics.Table[S], snapshot func(*parts) S) met
 func (n *Node) nodeStats() (metrics.NodeStats, bool) {
 	ready, disk, events := n.Readiness().Ready(), n.diskStatus(), map[string]uint64{}
 	for e, name := range eventNames {
-		events[name] = n.events.told[e].Load()
+		events[name] = n.events.calls[e].Load()
 	}
 	older, rivals := n.net.Rejected()
 	return metrics.NodeStats{
-		Ready: ready, JoinAttempts: n.asked.Load(), Fenced: n.net.Fenced() != nil, FencedPeers: older, RivalPeers: rivals,
+		Ready: ready, JoinAttempts: n.joinRequests.Load(), Fenced: n.net.Fenced() != nil, FencedPeers: older, RivalPeers: rivals,
 		DiskFree: disk.Free, DiskBallast: disk.Ballast, DiskFull: disk.Full, DiskStalled: disk.Stalled > 0,
 		Events: events, EventsSuperseded: n.events.superseded.Load(), EventsPanicked: n.events.panics.Load(), EventRunning: n.events.busy(),
 	}, true
@@ -75,7 +75,7 @@ func (n *Node) clusterStats(p *parts) metrics.ClusterStats {
 			s.Leaving++
 		}
 	}
-	for _, at := range p.leaving() {
+	for _, at := range p.decommissions() {
 		if len(at.Blocked) > 0 {
 			s.Blocked++
 		}

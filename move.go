@@ -43,7 +43,7 @@ var (
 //	         ErrNoMajority
 //	Unknown  ctx ended; the move may have been recorded
 func (n *Node) MoveReplica(ctx context.Context, of TopicPartition, from, to string) error {
-	p, source, err := n.find(ctx, "Node.MoveReplica", from)
+	p, source, err := n.findMember(ctx, "Node.MoveReplica", from)
 	if err != nil {
 		return err
 	}

@@ -54,15 +54,15 @@ type Node struct {
 
 	unregisterMetrics func()
 
-	asked      atomic.Uint64 // join requests sent
-	leaderless leaderless
+	joinRequests atomic.Uint64 // join requests sent
+	leaderless   leaderless
 
-	entering    atomic.Pointer[membership.Joiner]      // used until the node is a member
-	asking      atomic.Pointer[membership.Joiner]      // used by a member; nil before
-	heartbeater atomic.Pointer[membership.Heartbeater] // nil until the node is a member
+	initialJoiner atomic.Pointer[membership.Joiner]      // used until the node is a member
+	memberJoiner  atomic.Pointer[membership.Joiner]      // used by a member; nil before
+	heartbeater   atomic.Pointer[membership.Heartbeater] // nil until the node is a member
 
-	life    context.Context // ends when the node is closed
-	end     context.CancelFunc
+	ctx     context.Context // ends when the node is closed
+	cancel  context.CancelFunc
 	running sync.WaitGroup // background goroutines
 
 	closed chan struct{} // closed when shutdown is complete
@@ -78,18 +78,18 @@ type Node struct {
 
 // parts holds the components that exist once the node is a member of a cluster.
 type parts struct {
-	host    *raftlog.Host
-	meta    *metastore.Store
-	topics  *topic.Manager
-	groups  *group.Service
-	queues  *queue.Service
-	fanout  *fanout.Service
-	txns    *txn.Service
-	ingress *ingress.Service
-	steward *membership.Steward
-	orders  *membership.Orders
-	drains  drains
-	door    door
+	host       *raftlog.Host
+	meta       *metastore.Store
+	topics     *topic.Manager
+	groups     *group.Service
+	queues     *queue.Service
+	fanout     *fanout.Service
+	txns       *txn.Service
+	ingress    *ingress.Service
+	steward    *membership.Steward
+	admin      *membership.Orders
+	drainCache drainCache
+	gate       drainGate
 
 	opened      time.Time
 	versionHeld atomic.Bool // awaitPlacement has timed out
@@ -111,7 +111,7 @@ func (p *parts) failure() error { return errors.Join(p.host.Failed(), p.meta.Fai
 // *FormatError, *DamageError, *HistoryError and network errors. After an error, nothing is left
 // running or locked, but Config.Listener and Config.Transport may still be open.
 func Open(ctx context.Context, cfg Config) (*Node, error) {
-	if err := needs(ctx, "Open"); err != nil {
+	if err := checkContext(ctx, "Open"); err != nil {
 		return nil, err
 	}
 	single := cfg.single()
@@ -134,26 +134,26 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	store, err := storage.Open(storage.Config{
 		FS: cfg.FS, Dir: cfg.Dir, Name: cfg.Name, Cluster: cfg.Cluster,
 		JournalFileSize: cfg.JournalBytes, SegmentSize: cmp.Or(cfg.SegmentBytes, defaultSegment), Logger: cfg.Logger.Named("storage"),
-		Reserve: max(0, cfg.DiskReserve), OnFull: disk.noRoom, MaxOpenFiles: cfg.MaxOpenFiles,
+		Reserve: max(0, cfg.DiskReserve), OnFull: disk.onFull, MaxOpenFiles: cfg.MaxOpenFiles,
 		LogBufferSize: cfg.limits().LogBuffer,
 	})
 	if err != nil {
-		return nil, refusedUnless(err)
+		return nil, withStartupOutcome(err)
 	}
 	n := &Node{cfg: cfg, guard: guard, single: single, clock: clock.System(), log: cfg.Logger, store: store, disk: disk, closed: make(chan struct{})}
 	if c := invariant.From(ctx).Clock; c != nil {
 		n.clock = c
 	}
-	n.life, n.end = context.WithCancel(context.WithoutCancel(ctx))
+	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	n.events = newEventLoop(n)
 	n.inSync = sync.OnceValue(n.startInSyncCheck)
 	n.net = n.newNetwork()
 	if err := n.start(ctx); err != nil {
-		n.end()
+		n.cancel()
 		n.running.Wait()
-		return nil, refusedUnless(errors.Join(err, store.Close()))
+		return nil, withStartupOutcome(errors.Join(err, store.Close()))
 	}
-	n.running.Go(func() { n.watchDisk(n.life) })
+	n.running.Go(func() { n.watchDisk(n.ctx) })
 	n.events.start()
 	return n, nil
 }
@@ -171,10 +171,10 @@ func (c *Config) guardHostCode() (g *hostcall.Guard) {
 	return g
 }
 
-// refusedUnless adds an outcome to a startup error. It is Retry if a resource is temporarily
+// withStartupOutcome adds an outcome to a startup error. It is Retry if a resource is temporarily
 // unavailable (the directory lock, the address, disk space or file descriptors), and Refused
 // otherwise.
-func refusedUnless(err error) error {
+func withStartupOutcome(err error) error {
 	var network *net.OpError
 	switch {
 	case errors.Is(err, ErrRetry) || errors.Is(err, ErrRefused):
@@ -205,7 +205,7 @@ func (n *Node) start(ctx context.Context) error {
 		caller = localGenesis{n}
 	}
 	n.genesis = membership.NewGenesis(membership.GenesisConfig{
-		Cluster: n.cfg.terms(), Name: n.cfg.Name, Peers: n.cfg.peers(), Nonce: id.Nonce, State: state,
+		Cluster: n.cfg.bootstrapKey(), Name: n.cfg.Name, Peers: n.cfg.peers(), Nonce: id.Nonce, State: state,
 		Save: n.saveGenesis, Caller: caller, Clock: n.clock, Logger: n.log.Named("membership"),
 		Random: func(p []byte) { _, _ = rand.Read(p) }, // crypto/rand.Read never fails
 	})
@@ -216,10 +216,10 @@ func (n *Node) start(ctx context.Context) error {
 		state = n.genesis.State()
 	}
 	n.net.Genesis = n.genesis
-	n.process = newProcess()
+	n.process = newProcessID()
 	identity := transport.Identity{Cluster: n.cfg.Cluster, Name: n.cfg.Name, Process: n.process}
 	if state.Belongs() {
-		identity = n.identity(peers.WayOf(state))
+		identity = n.identity(peers.PlanTag(state))
 	}
 	if err := n.net.Transport.Start(identity, n.net); err != nil {
 		return fmt.Errorf("stele: start the network: %w", err)
@@ -227,7 +227,7 @@ func (n *Node) start(ctx context.Context) error {
 	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
 		return errors.Join(err, n.net.Transport.Close())
 	}
-	n.running.Go(n.keepFence)
+	n.running.Go(n.stopWhenFenced)
 	if id.Fenced > id.Epoch {
 		n.net.Fence(peers.Fencing{Epoch: id.Epoch, Current: id.Fenced}, "")
 		n.fail(n.net.Fenced())
@@ -240,8 +240,8 @@ func (n *Node) start(ctx context.Context) error {
 		}
 		return nil
 	}
-	n.store.RetryShortages(n.life.Done())
-	n.running.Go(n.form)
+	n.store.RetryShortages(n.ctx.Done())
+	n.running.Go(n.bootstrapOrJoin)
 	return nil
 }
 
@@ -254,36 +254,36 @@ func (g localGenesis) CallAddr(ctx context.Context, _, _ string, req []byte) ([]
 }
 
 // identity returns the handshake identity of a node that is a member.
-func (n *Node) identity(way uint64) transport.Identity {
+func (n *Node) identity(planTag uint64) transport.Identity {
 	id := n.store.Identity()
 	return transport.Identity{
 		Cluster: n.cfg.Cluster, Name: n.cfg.Name, ClusterID: id.ClusterID,
-		Node: uint64(id.Node), Epoch: peers.WireEpoch(id.Epoch, way), Process: n.process,
+		Node: uint64(id.Node), Epoch: peers.WireEpoch(id.Epoch, planTag), Process: n.process,
 	}
 }
 
-// form bootstraps a cluster with the initial members, or joins an existing one.
-func (n *Node) form() {
+// bootstrapOrJoin bootstraps a cluster with the initial members, or joins an existing one.
+func (n *Node) bootstrapOrJoin() {
 	joiner := n.joiner(nil)
-	n.entering.Store(joiner)
-	state, err := membership.Enter(n.life, n.genesis, joiner)
-	if n.life.Err() != nil {
+	n.initialJoiner.Store(joiner)
+	state, err := membership.Enter(n.ctx, n.genesis, joiner)
+	if n.ctx.Err() != nil {
 		return
 	}
 	if other := (*membership.SettingsError)(nil); errors.As(err, &other) {
-		err = cmp.Or(settings{other.Want}.fit(&n.cfg, "the cluster's value"), err)
+		err = cmp.Or(settings{other.Want}.check(&n.cfg, "the cluster's value"), err)
 	}
 	if err == nil {
-		n.net.Transport.SetIdentity(n.identity(peers.WayOf(state)))
-		err = n.assemble(n.life, state)
+		n.net.Transport.SetIdentity(n.identity(peers.PlanTag(state)))
+		err = n.assemble(n.ctx, state)
 	}
 	n.fail(err)
-	n.noteChange()
+	n.signalChange()
 }
 
 // fail records a permanent failure. The first one is kept.
 func (n *Node) fail(err error) {
-	if err == nil || n.life.Err() != nil {
+	if err == nil || n.ctx.Err() != nil {
 		return
 	}
 	var removed *RemovedError
@@ -297,10 +297,10 @@ func (n *Node) fail(err error) {
 		n.mu.failed = err
 	}
 	n.mu.Unlock()
-	n.noteChange()
+	n.signalChange()
 }
 
-func (n *Node) noteChange() {
+func (n *Node) signalChange() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.changed.Broadcast()
@@ -325,7 +325,7 @@ const versionOfSleep = 4
 
 // assemble opens the components of a node that is a member.
 func (n *Node) assemble(ctx context.Context, state membership.State) error {
-	if err := n.cfg.fits(state.Adopted); err != nil {
+	if err := n.cfg.checkInitialMembers(state.Adopted); err != nil {
 		return err
 	}
 	id := n.store.Identity()
@@ -335,7 +335,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if err := n.store.FS().MkdirAll(metaDir, 0o755); err != nil {
 		return fmt.Errorf("stele: create %s: %w", metaDir, err)
 	}
-	kept, err := keepSettings(n.store.FS(), metaDir, &n.cfg, place.SegmentBytes)
+	kept, err := loadSettings(n.store.FS(), metaDir, &n.cfg, place.SegmentBytes)
 	if err != nil {
 		return err
 	}
@@ -371,7 +371,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		open := n.parts.Load()
 		return open != nil && open.meta.ReplicaDead(g, r)
 	}
-	groups.OnDisk = n.noteChange
+	groups.OnDisk = n.signalChange
 	groups.Sleep = func() bool {
 		open := n.parts.Load()
 		return open != nil && open.meta.ClusterVersion() >= versionOfSleep
@@ -386,7 +386,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 		BarrierTimeout: min(max(5*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), time.Minute),
 		AttemptTimeout: min(max(2*time.Second, 2*time.Duration(n.cfg.ElectionTicks)*n.cfg.Tick), 10*time.Minute),
 		Logger:         n.log.Named("metastore"),
-		Newest:         metastore.NewestOf(n.cfg.MaxVersion), Behind: n.behind,
+		Newest:         metastore.NewestOf(n.cfg.MaxVersion), Behind: n.outdatedMembers,
 		StateHashInterval: n.cfg.MetadataCheckInterval, OnStateSplit: queued(n.events, metadataSplit, n.cfg.Events.MetadataSplit),
 	}); err != nil {
 		return fail(err)
@@ -394,7 +394,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if n.single && n.Addr() == localAddr && len(p.meta.Members()) != 1 {
 		return fail(&ConfigError{"Listen", "", "host:port, because the cluster in " + n.cfg.Dir + " has other members"})
 	}
-	n.store.RetryShortages(n.life.Done()) // not earlier: Open reports a shortage instead of waiting
+	n.store.RetryShortages(n.ctx.Done()) // not earlier: Open reports a shortage instead of waiting
 	if p.topics, err = topic.Open(topic.Config{
 		Meta: p.meta, Host: p.host, Store: n.store, Node: id.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
 		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Validate: n.cfg.Validate,
@@ -416,13 +416,13 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
 		return fail(err)
 	}
-	p.orders = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
-	n.events.know(p.meta.Topics(), n.members(p))
+	p.admin = &membership.Orders{ToLeader: n.toLeader(p, place), Place: place, Timeout: n.cfg.CallTimeout}
+	n.events.setBaseline(p.meta.Topics(), n.members(p))
 	n.parts.Store(p)
 	n.net.Attach(peers.Parts{Host: p.host, Meta: p.meta, Topics: p.topics, Steward: p.steward})
-	n.running.Go(func() { elections.Run(n.life, p.meta) })
+	n.running.Go(func() { elections.Run(n.ctx, p.meta) })
 	n.running.Go(func() { n.announceZone(p.meta, id.Node) })
-	n.live(p, place, state.Joined != nil || state.Recovered != nil)
+	n.startMemberTasks(p, place, state.Joined != nil || state.Recovered != nil)
 	n.log.Info("started as a cluster member", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
 	return nil
 }
@@ -450,9 +450,9 @@ func (n *Node) ready() (*parts, error) {
 	case closed:
 		return nil, raftlog.Retry(ErrClosed)
 	case failed != nil:
-		return nil, refusedUnless(failed)
+		return nil, withStartupOutcome(failed)
 	case p == nil:
-		return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNotReady, n.waiting()))
+		return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNotReady, n.notMemberReason()))
 	default:
 		if cause, ok := errors.AsType[*HistoryError](p.host.Failed()); ok {
 			return nil, raftlog.Refused(cause)
@@ -475,10 +475,10 @@ func (n *Node) ready() (*parts, error) {
 // Close is idempotent. A later call waits again and returns the result of the
 // shutdown; after Abort it does nothing.
 func (n *Node) Close(ctx context.Context) error {
-	if err := needs(ctx, "Node.Close"); err != nil {
+	if err := checkContext(ctx, "Node.Close"); err != nil {
 		return err
 	}
-	n.shut(func(p *parts) error { return p.host.Close(ctx) })
+	n.beginShutdown(func(p *parts) error { return p.host.Close(ctx) })
 	if err := n.guard.Wait(ctx, n.closed); err != nil {
 		return raftlog.Retry(fmt.Errorf("stele: the node is still closing: %w", err))
 	}
@@ -492,7 +492,7 @@ func (n *Node) Abort() {
 	if p := n.parts.Load(); p != nil && n.isClosed() {
 		_ = abort(p) // interrupts the leadership transfers of a running Close
 	}
-	n.shut(abort)
+	n.beginShutdown(abort)
 	<-n.closed
 	_ = n.awaitCallbacks(context.Background())
 }
@@ -513,8 +513,8 @@ func (n *Node) isClosed() bool {
 	return n.mu.closed
 }
 
-// shut starts the shutdown, once. n.closed is closed when it is complete.
-func (n *Node) shut(endHost func(*parts) error) {
+// beginShutdown starts the shutdown, once. n.closed is closed when it is complete.
+func (n *Node) beginShutdown(endHost func(*parts) error) {
 	n.mu.Lock()
 	first := !n.mu.closed
 	n.mu.closed = true
@@ -522,20 +522,20 @@ func (n *Node) shut(endHost func(*parts) error) {
 	if first {
 		go func() {
 			defer close(n.closed)
-			n.result = n.endAll(endHost)
+			n.result = n.shutdown(endHost)
 		}()
 	}
 }
 
-func (n *Node) endAll(endHost func(*parts) error) error {
-	n.end()
+func (n *Node) shutdown(endHost func(*parts) error) error {
+	n.cancel()
 	n.running.Wait()
-	n.noteChange()
+	n.signalChange()
 	n.unregisterMetrics()
 	var errs []error
 	if p := n.parts.Load(); p != nil {
 		errs = append(errs, endHost(p))
-		_ = p.topics.Shutdown(n.life) // n.life has ended, so this does not wait; awaitCallbacks does
+		_ = p.topics.Shutdown(n.ctx) // n.ctx has ended, so this does not wait; awaitCallbacks does
 		errs = append(errs, n.net.Close(), p.meta.Close())
 	} else {
 		errs = append(errs, n.net.Close())

@@ -189,7 +189,7 @@ func (n *Node) ReclaimQuarantined(ctx context.Context, dir string) (Reclaimed, e
 //	Refused  *NilContextError, *AdoptError, ErrNotQuarantined, or an invalid
 //	         data directory; nothing was changed
 func Adopt(ctx context.Context, cfg AdoptConfig) (Adopted, error) {
-	if err := needs(ctx, "Adopt"); err != nil {
+	if err := checkContext(ctx, "Adopt"); err != nil {
 		return Adopted{}, err
 	}
 	if cfg.At.IsZero() {

@@ -101,16 +101,16 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	case errors.As(failed, &fenced):
 		return Readiness{Fenced, failed.Error()}, on
 	case failed != nil:
-		return Readiness{Failed, refusedUnless(failed).Error()}, on
-	case p == nil && n.joins():
-		return Readiness{Joining, n.waiting()}, on
+		return Readiness{Failed, withStartupOutcome(failed).Error()}, on
+	case p == nil && n.isJoining():
+		return Readiness{Joining, n.notMemberReason()}, on
 	case p == nil:
-		return Readiness{WaitingForMembers, n.waiting()}, on
+		return Readiness{WaitingForMembers, n.notMemberReason()}, on
 	}
 	var leader NodeID
 	leader, on.leader = p.meta.Leader() // subscribe before checking for a failure, which signals this channel
 	if err := p.failure(); err != nil {
-		return Readiness{Failed, refusedUnless(err).Error()}, on
+		return Readiness{Failed, withStartupOutcome(err).Error()}, on
 	}
 	if late := p.host.Stalled(); late > 0 {
 		if err := n.store.Shortage(); err != nil {
@@ -127,7 +127,7 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	case membership.UnreadyRemoved: // the joiner is about to ask the cluster for the cause
 		return Readiness{Removed, "this node was removed from the metadata group and can rejoin only with an empty directory"}, on
 	case membership.UnreadyNoLeader:
-		return Readiness{NoLeader, n.unled()}, on
+		return Readiness{NoLeader, n.noLeaderReason()}, on
 	case membership.UnreadySilent:
 		if facts.SinceContact < 0 {
 			return Readiness{LeaderSilent, "no message from the metadata leader yet"}, on
@@ -140,16 +140,16 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	return Readiness{Ready, n.degraded(p)}, on
 }
 
-// joins reports whether the node is joining a running cluster: it has no InitialMembers, or the
+// isJoining reports whether the node is joining a running cluster: it has no InitialMembers, or the
 // cluster was bootstrapped without this data directory.
-func (n *Node) joins() bool {
+func (n *Node) isJoining() bool {
 	return len(n.cfg.InitialMembers) == 0 || n.genesis.State().Renounced
 }
 
-// unled explains why no metadata leader is known, using the responses to the joiner.
-func (n *Node) unled() string {
+// noLeaderReason explains why no metadata leader is known, using the responses to the joiner.
+func (n *Node) noLeaderReason() string {
 	const text = "the metadata group has no leader known to this node"
-	j := n.asking.Load()
+	j := n.memberJoiner.Load()
 	if j == nil {
 		return text
 	}
@@ -165,9 +165,9 @@ func (n *Node) unled() string {
 	return fmt.Sprintf("%s: the leader %s lists this node at %s, but no raft message has arrived: check that other nodes can reach that address", text, taken.By, n.Addr())
 }
 
-// waiting explains why the node is not a member yet, with the last error for each unreachable
+// notMemberReason explains why the node is not a member yet, with the last error for each unreachable
 // initial member.
-func (n *Node) waiting() string {
+func (n *Node) notMemberReason() string {
 	if err := n.store.Shortage(); err != nil {
 		return shortageReason(err)
 	}
@@ -175,7 +175,7 @@ func (n *Node) waiting() string {
 	if text == "" {
 		return "opening the node's metadata and partitions"
 	}
-	if j := n.entering.Load(); j != nil && j.Waiting() != nil {
+	if j := n.initialJoiner.Load(); j != nil && j.Waiting() != nil {
 		text += ": " + j.Waiting().Error()
 	}
 	for _, p := range n.cfg.InitialMembers {
@@ -192,7 +192,7 @@ func (n *Node) waiting() string {
 //
 // A ready node may still be catching up. Use [Node.WaitInSync] before stopping another.
 func (n *Node) WaitReady(ctx context.Context) error {
-	if err := needs(ctx, "Node.WaitReady"); err != nil {
+	if err := checkContext(ctx, "Node.WaitReady"); err != nil {
 		return err
 	}
 	timer := clock.System().NewTimer(n.cfg.Tick)
@@ -213,7 +213,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 			timer.Reset(n.cfg.Tick)
 			again = timer.C()
 		}
-		on.wait(again, n.life.Done(), ctx.Done())
+		on.wait(again, n.ctx.Done(), ctx.Done())
 		if ctx.Err() != nil {
 			return raftlog.Retry(fmt.Errorf("%w: %v: %w", ErrNotReady, n.Readiness(), ctx.Err()))
 		}
@@ -261,7 +261,7 @@ func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 		case <-changed:
 		case <-nodeChanged:
 		case <-leaderChanged:
-		case <-n.life.Done():
+		case <-n.ctx.Done():
 		case <-ctx.Done():
 		case <-limit:
 			expired = true
@@ -271,7 +271,7 @@ func (n *Node) await(ctx context.Context, cond condition) (*parts, error) {
 
 // serving returns the node's parts once its metadata has caught up.
 func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
-	if err := needs(ctx, call); err != nil {
+	if err := checkContext(ctx, call); err != nil {
 		return nil, err
 	}
 	return n.await(ctx, func(p *parts) (<-chan struct{}, error) {
@@ -284,7 +284,7 @@ func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
 
 // servingLocally is serving for calls that work without a quorum.
 func (n *Node) servingLocally(ctx context.Context, call string) (*parts, error) {
-	if err := needs(ctx, call); err != nil {
+	if err := checkContext(ctx, call); err != nil {
 		return nil, err
 	}
 	return n.await(ctx, func(*parts) (<-chan struct{}, error) { return nil, nil })
@@ -297,13 +297,13 @@ func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 	changes := make(chan Readiness, 1)
 	serve := func() {
 		defer close(changes)
-		timer := clock.System().NewTimer(lookAgain)
+		timer := clock.System().NewTimer(pollInterval)
 		defer timer.Stop()
-		var told ReadinessCode
+		var sent ReadinessCode
 		for {
 			r, on := n.readiness()
-			if r.Code != told {
-				told = r.Code
+			if r.Code != sent {
+				sent = r.Code
 				select {
 				case <-changes:
 				default:
@@ -313,8 +313,8 @@ func (n *Node) ReadinessChanges(ctx context.Context) <-chan Readiness {
 			if r.Code == Closed || ctx == nil || ctx.Err() != nil {
 				return
 			}
-			timer.Reset(lookAgain)
-			on.wait(timer.C(), n.life.Done(), ctx.Done())
+			timer.Reset(pollInterval)
+			on.wait(timer.C(), n.ctx.Done(), ctx.Done())
 		}
 	}
 	n.mu.Lock()
@@ -376,5 +376,5 @@ func (n *Node) failure() error {
 	if err == nil || errors.Is(err, ErrRefused) {
 		return err
 	}
-	return refusedUnless(err)
+	return withStartupOutcome(err)
 }

@@ -82,7 +82,7 @@ func SurveyDir(cfg Config) (Survey, error) {
 	cfg = cfg.withDefaults()
 	s, err := surveyDir(&cfg)
 	if err != nil {
-		return Survey{}, refusedUnless(fmt.Errorf("stele: survey of %s: %w", cfg.Dir, err))
+		return Survey{}, withStartupOutcome(fmt.Errorf("stele: survey of %s: %w", cfg.Dir, err))
 	}
 	return s, nil
 }
@@ -104,7 +104,7 @@ func surveyDir(cfg *Config) (_ Survey, err error) {
 	if err := id.Unfinished(cfg.Dir); err != nil && id.Fenced == 0 { // a fenced directory has not been modified yet
 		return Survey{}, err
 	}
-	if err := cfg.isOf(id); err != nil {
+	if err := cfg.checkIdentity(id); err != nil {
 		return Survey{}, err
 	}
 	state, err := membership.DecodeState(id.Genesis)
@@ -153,8 +153,8 @@ func segmentBytesOf(cfg *Config, otherwise int64) (int64, error) {
 	return s.segmentBytes, err
 }
 
-// isOf checks that id has the configured node and cluster names.
-func (c *Config) isOf(id *storage.Identity) error {
+// checkIdentity checks that id has the configured node and cluster names.
+func (c *Config) checkIdentity(id *storage.Identity) error {
 	path := c.FS.PathJoin(c.Dir, "IDENTITY")
 	switch {
 	case id.Name != c.Name:
@@ -223,7 +223,7 @@ func ApplyRecovery(cfg Config, plan *RecoveryPlan) error {
 		JournalFileSize: cfg.JournalBytes, SegmentSize: cmp.Or(cfg.SegmentBytes, defaultSegment), Logger: cfg.Logger.Named("storage"), Recover: true,
 	})
 	if err != nil {
-		return refusedUnless(fmt.Errorf("stele: recover %s: %w", cfg.Dir, err))
+		return withStartupOutcome(fmt.Errorf("stele: recover %s: %w", cfg.Dir, err))
 	}
 	r := &recovery{cfg: &cfg, store: store, plan: plan}
 	if err := errors.Join(r.apply(), store.Close()); err != nil {
@@ -263,7 +263,7 @@ func (r *recovery) apply() error {
 		}
 	}
 	if !r.node.GoesOn {
-		if err := r.beginAnew(); err != nil {
+		if err := r.discardMetadata(); err != nil {
 			return raftlog.Unknown(err)
 		}
 	}
@@ -283,7 +283,7 @@ func (r *recovery) check() (done bool, err error) {
 		return false, &RecoveryError{Code: RefusedMismatch, Reason: fmt.Sprintf(format, args...)}
 	}
 	if r.state, err = membership.DecodeState(id.Genesis); err != nil {
-		return false, refusedUnless(err)
+		return false, withStartupOutcome(err)
 	}
 	begun := id.Recovering
 	switch r.node = r.plan.Of(id.Nonce); {
@@ -292,7 +292,7 @@ func (r *recovery) check() (done bool, err error) {
 	case membership.ID(id.ClusterID) != r.plan.ClusterID || id.Node != r.node.Node:
 		return mismatch("the directory belongs to %v in cluster %v, the plan is for %v in cluster %v", id.Node, id.ClusterID, r.node.Node, r.plan.ClusterID)
 	case begun.Epoch != 0 && id.Fenced == 0 && begun != (storage.Recovering{Epoch: r.plan.To, Plan: r.plan.ID}):
-		return false, refusedUnless(id.Unfinished(r.cfg.Dir))
+		return false, withStartupOutcome(id.Unfinished(r.cfg.Dir))
 	case begun.Epoch == 0 && r.state.Recovered != nil && r.state.Recovered.Plan == r.plan.ID:
 		return true, nil
 	case id.Epoch != r.plan.From:
@@ -330,7 +330,7 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 		}
 		entries, err := raftlog.ForcedEntries(st, f.Term, data...)
 		if err != nil {
-			return nil, refusedUnless(err)
+			return nil, withStartupOutcome(err)
 		}
 		frames = append(frames, raftlog.ForcedFrame(st, entries))
 	}
@@ -342,9 +342,9 @@ func (r *recovery) frames() ([]storage.Frame, error) {
 	return frames, nil
 }
 
-// beginAnew quarantines the node's metadata, so that it receives the recovered metadata from
+// discardMetadata quarantines the node's metadata, so that it receives the recovered metadata from
 // another node.
-func (r *recovery) beginAnew() error {
+func (r *recovery) discardMetadata() error {
 	for _, dir := range []string{metaDB(r.cfg), r.cfg.FS.PathJoin(r.store.Dir(), metastore.MetaLogDir)} {
 		_, err := r.cfg.FS.Stat(dir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -447,11 +447,11 @@ func (e *EpochFencedError) Error() string {
 // Unwrap makes the error match ErrRefused.
 func (e *EpochFencedError) Unwrap() error { return ErrRefused }
 
-// keepFence waits until the node is fenced and then stops it. The network has already blocked
-// its traffic. keepFence records the fence in the directory, so that it survives a restart, and
+// stopWhenFenced waits until the node is fenced and then stops it. The network has already blocked
+// its traffic. stopWhenFenced records the fence in the directory, so that it survives a restart, and
 // notifies the peers of the old epoch.
-func (n *Node) keepFence() {
-	f, ok := n.net.WaitFenced(n.life)
+func (n *Node) stopWhenFenced() {
+	f, ok := n.net.WaitFenced(n.ctx)
 	if !ok {
 		return
 	}
@@ -468,5 +468,5 @@ func (n *Node) keepFence() {
 	if n.store.SetIdentity(id) != nil {
 		n.log.Error("cannot record in the data directory that the node is fenced; it may start unfenced")
 	}
-	n.net.AnnounceEpoch(n.life, err.Current)
+	n.net.AnnounceEpoch(n.ctx, err.Current)
 }

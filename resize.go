@@ -44,11 +44,11 @@ func (n *Node) SetReplicas(ctx context.Context, name string, replicas uint32) (T
 
 // announceZone keeps the node's zone in the metadata equal to Config.Zone.
 func (n *Node) announceZone(meta *metastore.Store, self NodeID) {
-	clock.Loop(n.life, n.clock, meta.CaughtUp(), func() clock.Wake {
+	clock.Loop(n.ctx, n.clock, meta.CaughtUp(), func() clock.Wake {
 		_, changed := meta.Watch()
 		m, ok := meta.Member(self)
 		if ok && m.Zone != n.cfg.Zone && meta.ClusterVersion() >= versionOfResizing {
-			if err := meta.SetZone(n.life, self, m.Nonce, n.cfg.Zone); err != nil {
+			if err := meta.SetZone(n.ctx, self, m.Nonce, n.cfg.Zone); err != nil {
 				n.log.Debug("cannot record the zone; retrying", zap.Error(err))
 				return clock.Wake{After: time.Second}
 			}

@@ -52,17 +52,17 @@ func decodeSettings(path string, text []byte) (settings, error) {
 	return s, nil
 }
 
-// keepSettings returns the directory's settings, and durably writes them on first use. joined
+// loadSettings returns the directory's settings, and durably writes them on first use. joined
 // is the segment size of the cluster that the node joined, or 0. It returns a *ConfigError if
 // cfg conflicts with the settings.
-func keepSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (settings, error) {
+func loadSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (settings, error) {
 	path := fsys.PathJoin(dir, settingsFile)
 	text, err := readSettings(fsys, path)
 	var s settings
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		s.segmentBytes = cmp.Or(joined, cfg.SegmentBytes, defaultSegment)
-		if err := s.fit(cfg, "the cluster's value"); err != nil {
+		if err := s.check(cfg, "the cluster's value"); err != nil {
 			return s, err
 		}
 		err = writeSettings(fsys, dir, s)
@@ -74,11 +74,11 @@ func keepSettings(fsys storage.FS, dir string, cfg *Config, joined int64) (setti
 	if err != nil {
 		return s, fmt.Errorf("stele: settings in %s: %w", path, err)
 	}
-	return s, s.fit(cfg, "the value stored in "+cfg.Dir)
+	return s, s.check(cfg, "the value stored in "+cfg.Dir)
 }
 
-// fit returns a *ConfigError if cfg conflicts with s. why names the source of s.
-func (s settings) fit(cfg *Config, why string) error {
+// check returns a *ConfigError if cfg conflicts with s. why names the source of s.
+func (s settings) check(cfg *Config, why string) error {
 	if cfg.SegmentBytes == 0 || cfg.SegmentBytes == s.segmentBytes {
 		return nil
 	}

@@ -28,7 +28,7 @@ func TestSettingsFormat(t *testing.T) {
 	}
 }
 
-// Property: S11 (red: the number read without comparing the rest of the text)
+// Property: S11
 func FuzzSettings(f *testing.F) {
 	f.Add(settings{segmentBytes: 4096}.encode())
 	f.Add([]byte("stele settings 2\nanything"))

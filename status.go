@@ -57,7 +57,7 @@ func (n *Node) Status() Status {
 		s.MetadataLeader, _ = p.meta.Leader()
 		s.Metadata, s.MetadataDamage = p.meta.GroupStatus(), p.topics.MetadataDamage()
 		s.Partitions = p.topics.Status()
-		s.Lost, s.Recoveries = p.lost(), p.meta.Recoveries()
+		s.Lost, s.Recoveries = p.lostPartitions(), p.meta.Recoveries()
 	}
 	return s
 }
@@ -86,8 +86,8 @@ func (n *Node) report() (r status.Report) {
 	return r
 }
 
-// lost returns the partitions that had no replica left after a forced recovery.
-func (p *parts) lost() (all []TopicPartition) {
+// lostPartitions returns the partitions that had no replica left after a forced recovery.
+func (p *parts) lostPartitions() (all []TopicPartition) {
 	gone := map[raftlog.GroupID]bool{}
 	for _, r := range p.meta.Recoveries() {
 		for _, g := range r.Lost {

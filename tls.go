@@ -17,8 +17,8 @@ type TLS = transport.TLS
 // cause (Err). Open returns it with the outcome Refused.
 type TLSError = transport.TLSError
 
-// validateTrust validates the TLS and Secret settings.
-func (c *Config) validateTrust() error {
+// validateSecurity validates the TLS and Secret settings.
+func (c *Config) validateSecurity() error {
 	if (c.ServerTLS == nil) != (c.ClientTLS == nil) {
 		value := "set" // never the tls.Config, which holds private keys
 		if c.ServerTLS == nil {

@@ -29,12 +29,12 @@ var ErrNotTransferred = topic.ErrNotTransferred
 //	Retry    *TransferError, ErrNotTransferred, or no leader is reachable
 //	Unknown  ctx or CallTimeout ended, or the response was lost
 func (n *Node) TransferLeadership(ctx context.Context, of TopicPartition, to string) error {
-	p, m, err := n.find(ctx, "Node.TransferLeadership", to)
+	p, m, err := n.findMember(ctx, "Node.TransferLeadership", to)
 	if err != nil {
 		return err
 	}
 	if of == (TopicPartition{}) {
-		err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.orders.Transfer(ctx, m.Node) })
+		err = n.whileOpen(ctx, p, func(ctx context.Context) error { return p.admin.Transfer(ctx, m.Node) })
 		if e := (*TransferError)(nil); errors.As(err, &e) {
 			e.Name = m.Name
 		}

@@ -17,9 +17,9 @@ type ClusterVersionError = metastore.ClusterVersionError
 // versionOfMembers is the cluster version that membership changes require.
 const versionOfMembers = 2
 
-// behind returns the members that keep the cluster version from rising. A follower returns the
+// outdatedMembers returns the members that keep the cluster version from rising. A follower returns the
 // leader's last report.
-func (n *Node) behind() []string {
+func (n *Node) outdatedMembers() []string {
 	if p := n.parts.Load(); p != nil {
 		if names, ok := p.steward.Behind(); ok {
 			return names

@@ -11,19 +11,19 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// unansweredError explains to an operator why a bootstrap or join request got no response. It
+// noResponseError explains to an operator why a bootstrap or join request got no response. It
 // describes only what this side observed. A peer of another cluster reveals nothing, so the
 // exact cause may be unknown.
-type unansweredError struct {
+type noResponseError struct {
 	text string
 	err  error
 }
 
-func (e *unansweredError) Error() string { return e.text }
-func (e *unansweredError) Unwrap() error { return e.err }
+func (e *noResponseError) Error() string { return e.text }
+func (e *noResponseError) Unwrap() error { return e.err }
 
-// explained adds a likely cause and remedy to the error of a call to addr.
-func explained(ctx context.Context, cluster, addr string, err error) error {
+// explain adds a likely cause and remedy to the error of a call to addr.
+func explain(ctx context.Context, cluster, addr string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -32,7 +32,7 @@ func explained(ctx context.Context, cluster, addr string, err error) error {
 	text := ""
 	switch {
 	case errors.As(err, &refused):
-		text = addr + " " + misfit(cluster, refused)
+		text = addr + " " + describeHandshake(cluster, refused)
 	case errors.Is(err, io.EOF), errors.Is(err, syscall.ECONNRESET):
 		text = fmt.Sprintf("%s closed the connection: check that it is a node of cluster %q, and that both sides or neither use TLS", addr, cluster)
 	case ctx.Err() != nil:
@@ -42,11 +42,11 @@ func explained(ctx context.Context, cluster, addr string, err error) error {
 	default:
 		return err
 	}
-	return &unansweredError{text, err}
+	return &noResponseError{text, err}
 }
 
-// misfit describes a failed handshake.
-func misfit(cluster string, h *transport.HandshakeError) string {
+// describeHandshake describes a failed handshake.
+func describeHandshake(cluster string, h *transport.HandshakeError) string {
 	because := ""
 	if h.Err != nil {
 		because = ": " + h.Err.Error()

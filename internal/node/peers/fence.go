@@ -45,22 +45,22 @@ type fenced struct {
 // any message is handled. A peer of an older epoch gets only a rejection, and a peer of a newer
 // epoch fences this node.
 type fence struct {
-	fenced  atomic.Pointer[fenced] // set permanently when this node is fenced
-	tripped chan struct{}          // closed when fenced is set
-	tell    chan string            // addresses of older-epoch peers to notify
-	log     *zap.Logger
-	seen    func(FencedPeer) // called whenever an older-epoch peer is logged
-	peers   atomic.Uint64    // calls of seen
+	fenced      atomic.Pointer[fenced] // set permanently when this node is fenced
+	tripped     chan struct{}          // closed when fenced is set
+	toNotify    chan string            // addresses of older-epoch peers to notify
+	log         *zap.Logger
+	onOlderPeer func(FencedPeer) // called whenever an older-epoch peer is logged
+	peers       atomic.Uint64    // calls of onOlderPeer
 
 	rivals atomic.Uint64 // logged contacts from rival recoveries to the same epoch
 
 	mu     sync.Mutex
-	logged map[spoke]time.Time // when each rejection was last logged
+	logged map[rejection]time.Time // when each rejection was last logged
 }
 
-// spoke identifies a rejected peer and the cause, because an older-epoch peer may return
+// rejection identifies a rejected peer and the cause, because an older-epoch peer may return
 // moments later as a member of a rival recovery.
-type spoke struct {
+type rejection struct {
 	node  uint64
 	rival bool
 }
@@ -78,7 +78,7 @@ const (
 )
 
 func newFence(log *zap.Logger, seen func(FencedPeer)) *fence {
-	return &fence{log: log, seen: seen, tripped: make(chan struct{}), tell: make(chan string, 16), logged: map[spoke]time.Time{}}
+	return &fence{log: log, onOlderPeer: seen, tripped: make(chan struct{}), toNotify: make(chan string, 16), logged: map[rejection]time.Time{}}
 }
 
 // Fenced returns why this node is fenced, or nil.
@@ -101,9 +101,9 @@ func (n *Network) Fence(f Fencing, at string) {
 	}
 }
 
-// compare checks a peer's recovery epoch, and returns an error if its messages must be
+// checkEpoch checks a peer's recovery epoch, and returns an error if its messages must be
 // rejected. A peer that is not yet in this cluster passes.
-func (n *Network) compare(from transport.Peer) error {
+func (n *Network) checkEpoch(from transport.Peer) error {
 	if err := n.Fenced(); err != nil {
 		return err
 	}
@@ -111,15 +111,15 @@ func (n *Network) compare(from transport.Peer) error {
 	if r == nil || from.ClusterID != [16]byte(r.cluster) {
 		return nil
 	}
-	switch epoch, way := epochOf(from); {
+	switch epoch, planTag := epochOf(from); {
 	case epoch > r.epoch:
 		n.Fence(Fencing{Epoch: r.epoch, Current: epoch, By: from.Name}, from.Addr)
 		return n.Fenced()
 	case epoch < r.epoch:
-		said, _ := n.standing(from)
-		n.fence.behind(from, r.epoch, said == standsIncluded)
+		status, _ := n.recoveryStatus(from)
+		n.fence.older(from, r.epoch, status == statusIncluded)
 		return n.cfg.FencedError(Fencing{Epoch: epoch, Current: r.epoch})
-	case way != 0 && r.way.Load() != 0 && way != r.way.Load():
+	case planTag != 0 && r.planTag.Load() != 0 && planTag != r.planTag.Load():
 		n.fence.rival(from, r.epoch)
 		return raftlog.Refused(fmt.Errorf("stele: %q reached epoch %d through a different forced recovery than %q", r.cfg.Name, epoch, from.Name))
 	}
@@ -133,39 +133,41 @@ func (n *Network) compare(from transport.Peer) error {
 //	bits 16 to 63    the plan tag; 0 in epoch 0, or if the node joined later and has
 //	                 not yet read the plan ID from the metadata
 
-const wayBits = 48
+const planTagBits = 48
 
-// wayTo returns the nonzero tag of a plan ID.
-func wayTo(plan [16]byte) uint64 { return max(1, binary.BigEndian.Uint64(plan[:])>>(64-wayBits)) }
+// tagOfPlan returns the nonzero tag of a plan ID.
+func tagOfPlan(plan [16]byte) uint64 {
+	return max(1, binary.BigEndian.Uint64(plan[:])>>(64-planTagBits))
+}
 
-// WayOf returns the plan tag of a node that took part in a recovery, or 0.
-func WayOf(state membership.State) uint64 {
+// PlanTag returns the plan tag of a node that took part in a recovery, or 0.
+func PlanTag(state membership.State) uint64 {
 	if state.Recovered == nil {
 		return 0
 	}
-	return wayTo(state.Recovered.Plan)
+	return tagOfPlan(state.Recovered.Plan)
 }
 
 // WireEpoch returns the value for transport.Identity.Epoch.
-func WireEpoch(epoch, way uint64) uint64 { return way<<(64-wayBits) | epoch }
+func WireEpoch(epoch, planTag uint64) uint64 { return planTag<<(64-planTagBits) | epoch }
 
-func epochOf(from transport.Peer) (epoch, way uint64) {
-	return from.Epoch & (1<<(64-wayBits) - 1), from.Epoch >> (64 - wayBits)
+func epochOf(from transport.Peer) (epoch, planTag uint64) {
+	return from.Epoch & (1<<(64-planTagBits) - 1), from.Epoch >> (64 - planTagBits)
 }
 
-// FindWay sets the node's plan tag from the recoveries in the metadata, if it was unknown, and
+// LearnPlanTag sets the node's plan tag from the recoveries in the metadata, if it was unknown, and
 // updates the transport's identity.
-func (n *Network) FindWay(recoveries []metastore.Recovery, identity func(way uint64) transport.Identity) {
+func (n *Network) LearnPlanTag(recoveries []metastore.Recovery, identity func(planTag uint64) transport.Identity) {
 	r := n.roster.Load()
 	for _, past := range recoveries {
-		if past.Epoch == r.epoch && r.way.CompareAndSwap(0, wayTo(past.Plan)) {
-			n.Transport.SetIdentity(identity(r.way.Load()))
+		if past.Epoch == r.epoch && r.planTag.CompareAndSwap(0, tagOfPlan(past.Plan)) {
+			n.Transport.SetIdentity(identity(r.planTag.Load()))
 		}
 	}
 }
 
 // due reports whether the rejection of a peer should be logged now.
-func (f *fence) due(by spoke) bool {
+func (f *fence) due(by rejection) bool {
 	now := clock.System().Now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -179,17 +181,17 @@ func (f *fence) due(by spoke) bool {
 
 // rival records contact from a peer of another recovery to the same epoch.
 func (f *fence) rival(from transport.Peer, epoch uint64) {
-	if f.due(spoke{from.Node, true}) {
+	if f.due(rejection{from.Node, true}) {
 		f.rivals.Add(1)
 		f.log.Error("rejected a peer from another forced recovery to the same epoch: there are two clusters, and one must be abandoned",
 			zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("epoch", epoch))
 	}
 }
 
-// behind records contact from a peer of an older epoch. included is true if the recovery plan
+// older records contact from a peer of an older epoch. included is true if the recovery plan
 // for this epoch includes the peer.
-func (f *fence) behind(from transport.Peer, epoch uint64, included bool) {
-	if !f.due(spoke{from.Node, false}) {
+func (f *fence) older(from transport.Peer, epoch uint64, included bool) {
+	if !f.due(rejection{from.Node, false}) {
 		return
 	}
 	its, _ := epochOf(from)
@@ -199,23 +201,23 @@ func (f *fence) behind(from transport.Peer, epoch uint64, included bool) {
 	}
 	f.log.Warn(what, zap.String("name", from.Name), zap.String("addr", from.Addr), zap.Uint64("its_epoch", its), zap.Uint64("epoch", epoch))
 	f.peers.Add(1)
-	f.seen(FencedPeer{Name: from.Name, Addr: from.Addr, Node: raftlog.NodeID(from.Node), Epoch: its, Included: included})
+	f.onOlderPeer(FencedPeer{Name: from.Name, Addr: from.Addr, Node: raftlog.NodeID(from.Node), Epoch: its, Included: included})
 	select {
-	case f.tell <- from.Addr:
+	case f.toNotify <- from.Addr:
 	default: // it is notified in a minute, or on its next call
 	}
 }
 
-// told handles a peer's error code that reports this node as fenced.
-func (n *Network) told(addr, code string) {
+// handleFenceCode handles a peer's error code that reports this node as fenced.
+func (n *Network) handleFenceCode(addr, code string) {
 	epoch, err := strconv.ParseUint(strings.TrimPrefix(code, fenceCode), 10, 64)
 	if r := n.roster.Load(); err == nil && r != nil && epoch > r.epoch {
 		n.Fence(Fencing{Epoch: r.epoch, Current: epoch}, addr)
 	}
 }
 
-// answerFence handles fenceMethod.
-func (n *Network) answerFence(from transport.Peer, req []byte) ([]byte, error) {
+// handleFence handles fenceMethod.
+func (n *Network) handleFence(from transport.Peer, req []byte) ([]byte, error) {
 	r := n.roster.Load()
 	if len(req) != 8 || r == nil || from.ClusterID != [16]byte(r.cluster) {
 		return nil, raftlog.Refused(fmt.Errorf("stele: malformed %s request from %q", fenceMethod, from.Name))
@@ -231,19 +233,19 @@ func (n *Network) answerFence(from transport.Peer, req []byte) ([]byte, error) {
 func (n *Network) WaitFenced(ctx context.Context) (Fencing, bool) {
 	for {
 		select {
-		case addr := <-n.fence.tell:
+		case addr := <-n.fence.toNotify:
 			if r := n.roster.Load(); r != nil {
-				n.tellEpoch(ctx, addr, r.epoch)
+				n.sendEpoch(ctx, addr, r.epoch)
 			}
 		case <-n.fence.tripped:
-			return n.askWhy(ctx, n.fence.fenced.Load()), true
+			return n.requestFenceReason(ctx, n.fence.fenced.Load()), true
 		case <-ctx.Done():
 			return Fencing{}, false
 		}
 	}
 }
 
-func (n *Network) tellEpoch(ctx context.Context, addr string, epoch uint64) {
+func (n *Network) sendEpoch(ctx context.Context, addr string, epoch uint64) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
@@ -255,13 +257,13 @@ func (n *Network) tellEpoch(ctx context.Context, addr string, epoch uint64) {
 
 // AnnounceEpoch notifies all other members of a newer recovery epoch.
 func (n *Network) AnnounceEpoch(ctx context.Context, epoch uint64) {
-	var telling sync.WaitGroup
+	var wg sync.WaitGroup
 	if r := n.roster.Load(); r != nil {
 		for _, peer := range *r.peers.Load() {
 			if peer.Name != n.cfg.Name {
-				telling.Go(func() { n.tellEpoch(ctx, peer.Addr, epoch) })
+				wg.Go(func() { n.sendEpoch(ctx, peer.Addr, epoch) })
 			}
 		}
 	}
-	telling.Wait()
+	wg.Wait()
 }

@@ -79,14 +79,14 @@ type Network struct {
 	Transport transport.Transport
 	Genesis   *membership.Genesis
 
-	cfg    Config
-	roster atomic.Pointer[roster] // nil before Join
-	parts  atomic.Pointer[Parts]  // nil before Attach
-	asked  sync.Map               // initial member's address -> error of the last genesis request
-	fence  *fence
-	prober *prober
-	relay  relay
-	joins  joinPaths
+	cfg           Config
+	roster        atomic.Pointer[roster] // nil before Join
+	parts         atomic.Pointer[Parts]  // nil before Attach
+	genesisErrors sync.Map               // initial member's address -> error of the last genesis request
+	fence         *fence
+	prober        *prober
+	relay         relay
+	joins         joinPaths
 }
 
 // New returns the Network of a node that is not yet in a cluster.
@@ -110,7 +110,7 @@ func (n *Network) Attach(p Parts) { n.parts.Store(&p) }
 
 // GenesisError returns the error of the last genesis request to addr, if any.
 func (n *Network) GenesisError(addr string) error {
-	v, _ := n.asked.Load(addr)
+	v, _ := n.genesisErrors.Load(addr)
 	err, _ := v.(error)
 	return err
 }
@@ -160,12 +160,12 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 	if err := n.Fenced(); err != nil {
 		return nil, err
 	}
-	answer, err := n.callInForm(ctx, to, addr, method, req)
+	answer, err := n.callCompatible(ctx, to, addr, method, req)
 	if method == membership.Method || method == membership.MethodJoin {
-		err = explained(ctx, n.cfg.Cluster, addr, err)
+		err = explain(ctx, n.cfg.Cluster, addr, err)
 	}
 	if method == membership.Method {
-		n.asked.Store(addr, err)
+		n.genesisErrors.Store(addr, err)
 	}
 	if err == nil {
 		return answer, nil
@@ -174,7 +174,7 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 	var large *transport.TooLargeError
 	switch {
 	case errors.As(err, &remote) && strings.HasPrefix(remote.Code, fenceCode):
-		n.told(addr, remote.Code)
+		n.handleFenceCode(addr, remote.Code)
 		return nil, raftlog.Refused(err)
 	case errors.As(err, &remote) && remote.Code == codeUnsupported:
 		return nil, &metastore.UnsupportedError{Call: method, Cause: err}
@@ -215,27 +215,27 @@ func (n *Network) coded(err error) codedError {
 func (n *Network) HandleFrame(from transport.Peer, class transport.Class, frame []byte) {
 	if n.cfg.NoRelay || !isEnvelope(frame) {
 		n.deliverFrame(from, frame)
-	} else if n.compare(from) == nil {
+	} else if n.checkEpoch(from) == nil {
 		n.relayFrame(from, class, frame)
 	}
 }
 
 func (n *Network) deliverFrame(from transport.Peer, frame []byte) {
-	if n.compare(from) != nil {
+	if n.checkEpoch(from) != nil {
 		return
 	}
 	switch p := n.parts.Load(); {
 	case p == nil:
-		n.met(from)
+		n.recordContact(from)
 	case n.known(from):
 		p.Host.HandleFrame(raftlog.NodeID(from.Node), frame)
 	}
 }
 
-// met reports to the bootstrap protocol that a member of a running cluster has contacted this
+// recordContact reports to the bootstrap protocol that a member of a running cluster has contacted this
 // node, which is not a member. This is usually raft traffic for a predecessor with the same
 // address.
-func (n *Network) met(from transport.Peer) {
+func (n *Network) recordContact(from transport.Peer) {
 	if from.ClusterID != [16]byte{} && n.cfg.CheckAddr(from.Addr) {
 		n.Genesis.Meet(from.Name, from.Addr)
 	}
@@ -255,9 +255,9 @@ func (n *Network) known(from transport.Peer) bool {
 		return false
 	case from.Addr == member.Addr || !n.cfg.CheckAddr(from.Addr):
 	case ok:
-		r.heardOf(raftlog.NodeID(from.Node), from.Addr)
+		r.recordOwnAddr(raftlog.NodeID(from.Node), from.Addr)
 	default:
-		r.unknownAt(from.Addr)
+		r.recordUnknown(from.Addr)
 	}
 	return ok
 }
@@ -272,14 +272,14 @@ func (n *Network) HandleCall(ctx context.Context, from transport.Peer, method st
 }
 
 func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, method string, req []byte) ([]byte, error) {
-	if method == whyMethod { // its callers fail the epoch check
-		return n.answerWhy(from)
+	if method == fenceReasonMethod { // its callers fail the epoch check
+		return n.handleFenceReason(from)
 	}
-	if err := n.compare(from); err != nil {
+	if err := n.checkEpoch(from); err != nil {
 		return nil, err
 	}
 	if method == fenceMethod {
-		return n.answerFence(from, req)
+		return n.handleFence(from, req)
 	}
 	if method == membership.Method {
 		return n.Genesis.HandleCall(ctx, req)
@@ -292,13 +292,13 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	case method == relayMethod && !n.cfg.NoRelay:
 		return n.relayCall(ctx, from, req)
 	case prefix == "member" && p == nil:
-		n.met(from)
+		n.recordContact(from)
 		return membership.Unconfigured(n.cfg.Nonce), nil
 	case prefix == "member":
 		n.known(from)                                 // records the peer's address
 		return p.Steward.HandleCall(ctx, method, req) // non-members may call too, to join
 	case p == nil:
-		n.met(from)
+		n.recordContact(from)
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	case !n.known(from):
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
@@ -348,7 +348,7 @@ func (n *Network) HandleStream(ctx context.Context, from transport.Peer, method 
 }
 
 func (n *Network) serve(ctx context.Context, from transport.Peer, method string, s transport.Stream) error {
-	if err := n.compare(from); err != nil {
+	if err := n.checkEpoch(from); err != nil {
 		return err
 	}
 	p := n.parts.Load()

@@ -145,7 +145,7 @@ func (n *Network) probe(ctx context.Context, along path) {
 			return // another node has that address
 		}
 	case remote != nil && strings.HasPrefix(remote.Code, fenceCode):
-		n.told(addr, remote.Code)
+		n.handleFenceCode(addr, remote.Code)
 		return
 	case remote == nil || along.via != 0 || remote.Code != codeUnsupported && remote.Code != raftlog.OutcomeRefused.String():
 		return

@@ -26,49 +26,49 @@ import (
 // until the metadata changes. A node's own report overrides the others until its address in the
 // metadata changes.
 type roster struct {
-	self    raftlog.NodeID
-	cluster raftlog.ClusterID
-	epoch   uint64
-	way     atomic.Uint64         // the plan tag, or 0 if not known yet
-	came    *membership.Recovered // the recovery that brought this node to epoch, or nil
-	cfg     *Config
-	genesis map[raftlog.NodeID]string // addresses of the initial members, if this node was one
+	self     raftlog.NodeID
+	cluster  raftlog.ClusterID
+	epoch    uint64
+	planTag  atomic.Uint64         // 0 if not known yet
+	recovery *membership.Recovered // the recovery that brought this node to epoch, or nil
+	cfg      *Config
+	genesis  map[raftlog.NodeID]string // addresses of the initial members, if this node was one
 
 	peers atomic.Pointer[map[raftlog.NodeID]Peer] // replaced, never modified
 
 	mu struct {
 		sync.Mutex
-		members []metastore.Member
-		first   map[raftlog.NodeID]string // the metadata's address when it was first seen
-		told    map[raftlog.NodeID]Peer
-		heard   map[raftlog.NodeID]heardAddr
-		unknown []string // addresses of peers missing from the local metadata, newest first
+		members    []metastore.Member
+		first      map[raftlog.NodeID]string // the metadata's address when it was first seen
+		fromLeader map[raftlog.NodeID]Peer
+		own        map[raftlog.NodeID]ownAddr
+		unknown    []string // addresses of peers missing from the local metadata, newest first
 	}
 }
 
 // maxUnknown bounds roster.mu.unknown.
 const maxUnknown = 8
 
-// heardAddr holds the address that a node reported on its own connection, and the metadata's
+// ownAddr holds the address that a node reported on its own connection, and the metadata's
 // address for it at that time.
-type heardAddr struct{ addr, over string }
+type ownAddr struct{ addr, over string }
 
 // Join records the node's identity in its cluster. history holds the member lists known without
 // the metadata, oldest first, and must not be empty.
 func (n *Network) Join(place membership.Joined, state membership.State, history [][]metastore.Member) {
-	r := &roster{self: place.Node, cluster: place.ClusterID, epoch: place.Epoch, came: state.Recovered, cfg: &n.cfg, genesis: map[raftlog.NodeID]string{}}
+	r := &roster{self: place.Node, cluster: place.ClusterID, epoch: place.Epoch, recovery: state.Recovered, cfg: &n.cfg, genesis: map[raftlog.NodeID]string{}}
 	if f := state.Adopted; f != nil {
 		for i, m := range f.Members {
 			r.genesis[raftlog.NodeID(i+1)] = m.Addr
 		}
 	}
 	r.mu.first = map[raftlog.NodeID]string{}
-	r.mu.told = map[raftlog.NodeID]Peer{}
-	r.mu.heard = map[raftlog.NodeID]heardAddr{}
+	r.mu.fromLeader = map[raftlog.NodeID]Peer{}
+	r.mu.own = map[raftlog.NodeID]ownAddr{}
 	for _, members := range history {
-		r.agreed(members)
+		r.setMembers(members)
 	}
-	r.way.Store(WayOf(state))
+	r.planTag.Store(PlanTag(state))
 	n.roster.Store(r)
 }
 
@@ -76,7 +76,7 @@ func (n *Network) Join(place membership.Joined, state membership.State, history 
 func (n *Network) SetMembers(members []metastore.Member) {
 	r := n.roster.Load()
 	before := r.peers.Load()
-	if r.agreed(members); !maps.Equal(*before, *r.peers.Load()) {
+	if r.setMembers(members); !maps.Equal(*before, *r.peers.Load()) {
 		notify.Wake(n.prober.wake)
 	}
 }
@@ -108,21 +108,21 @@ func (r *roster) nodeAt(addr string) (newest raftlog.NodeID) {
 	return newest
 }
 
-// agreed records the members in the current metadata.
-func (r *roster) agreed(members []metastore.Member) {
+// setMembers records the members in the current metadata.
+func (r *roster) setMembers(members []metastore.Member) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, m := range members {
 		if _, seen := r.mu.first[m.Node]; !seen {
 			r.mu.first[m.Node] = m.Addr
 		}
-		delete(r.mu.told, m.Node)
+		delete(r.mu.fromLeader, m.Node)
 	}
-	maps.DeleteFunc(r.mu.heard, func(node raftlog.NodeID, h heardAddr) bool {
+	maps.DeleteFunc(r.mu.own, func(node raftlog.NodeID, h ownAddr) bool {
 		return !slices.ContainsFunc(members, func(m metastore.Member) bool { return m.Node == node && m.Addr == h.over })
 	})
 	r.mu.members = members
-	r.makeLocked()
+	r.rebuildLocked()
 }
 
 // Reach records member addresses reported by the leader.
@@ -134,40 +134,40 @@ func (n *Network) Reach(members []membership.Reached) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, m := range members {
-		r.mu.told[m.Node] = Peer{Name: m.Name, Addr: m.Addr}
+		r.mu.fromLeader[m.Node] = Peer{Name: m.Name, Addr: m.Addr}
 	}
-	r.makeLocked()
+	r.rebuildLocked()
 	notify.Wake(n.prober.wake)
 }
 
-// heardOf records the address that a member reported on its own connection.
-func (r *roster) heardOf(node raftlog.NodeID, addr string) {
+// recordOwnAddr records the address that a member reported on its own connection.
+func (r *roster) recordOwnAddr(node raftlog.NodeID, addr string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, m := range r.mu.members {
 		if m.Node != node {
 			continue
 		}
-		now := heardAddr{addr, m.Addr}
-		if r.mu.heard[node] == now {
+		now := ownAddr{addr, m.Addr}
+		if r.mu.own[node] == now {
 			return
 		}
-		r.mu.heard[node] = now
-		delete(r.mu.told, node)
-		r.makeLocked()
+		r.mu.own[node] = now
+		delete(r.mu.fromLeader, node)
+		r.rebuildLocked()
 		return
 	}
 	// A leader that has just moved may have reported its own previous address.
-	if p, ok := r.mu.told[node]; ok {
-		r.mu.told[node] = Peer{Name: p.Name, Addr: addr}
-		r.makeLocked()
+	if p, ok := r.mu.fromLeader[node]; ok {
+		r.mu.fromLeader[node] = Peer{Name: p.Name, Addr: addr}
+		r.rebuildLocked()
 	}
 }
 
-// unknownAt records the address of a peer that has this cluster's ID but is not in the local
+// recordUnknown records the address of a peer that has this cluster's ID but is not in the local
 // metadata. That copy may be so old that all of its members are gone, and the current leader
 // can then be found only this way.
-func (r *roster) unknownAt(addr string) {
+func (r *roster) recordUnknown(addr string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.mu.unknown) > 0 && r.mu.unknown[0] == addr {
@@ -189,17 +189,17 @@ func (n *Network) Addrs() (all []string) {
 	return append(all, r.mu.unknown...)
 }
 
-func (r *roster) makeLocked() {
-	peers := make(map[raftlog.NodeID]Peer, len(r.mu.members)+len(r.mu.told))
+func (r *roster) rebuildLocked() {
+	peers := make(map[raftlog.NodeID]Peer, len(r.mu.members)+len(r.mu.fromLeader))
 	for _, m := range r.mu.members {
 		peers[m.Node] = Peer{Name: m.Name, Addr: r.addrLocked(m)}
 	}
-	maps.Copy(peers, r.mu.told)
+	maps.Copy(peers, r.mu.fromLeader)
 	r.peers.Store(&peers)
 }
 
 func (r *roster) addrLocked(m metastore.Member) string {
-	if h, ok := r.mu.heard[m.Node]; ok && h.over == m.Addr {
+	if h, ok := r.mu.own[m.Node]; ok && h.over == m.Addr {
 		return h.addr
 	}
 	founded, ok := r.genesis[m.Node]

@@ -36,10 +36,10 @@ func codeOf(err error) string {
 // firstVersion is the only cluster version whose request formats differ from today's.
 const firstVersion = 1
 
-// forms returns the encoding of req to send first, and the fallback, if any. announced returns
+// encodings returns the encoding of req to send first, and the fallback, if any. announced returns
 // the peer's version, or 0. It is called only for methods with an older format, so produce and
 // fetch requests stay cheap.
-func forms(announced func() uint64, method string, req []byte) (first, then []byte) {
+func encodings(announced func() uint64, method string, req []byte) (first, then []byte) {
 	older, has := membership.OlderForm(firstVersion, method, req)
 	switch {
 	case !has:
@@ -50,9 +50,9 @@ func forms(announced func() uint64, method string, req []byte) (first, then []by
 	return req, older
 }
 
-// callInForm makes a call in a format that the peer supports, if there is one.
-func (n *Network) callInForm(ctx context.Context, to raftlog.NodeID, addr, method string, req []byte) ([]byte, error) {
-	first, then := forms(func() uint64 { return n.announced(addr) }, method, req) // before the transport owns req
+// callCompatible makes a call in a format that the peer supports, if there is one.
+func (n *Network) callCompatible(ctx context.Context, to raftlog.NodeID, addr, method string, req []byte) ([]byte, error) {
+	first, then := encodings(func() uint64 { return n.announced(addr) }, method, req) // before the transport owns req
 	answer, err := n.call(ctx, to, addr, method, first)
 	var remote *transport.RemoteError
 	if then != nil && errors.As(err, &remote) && (remote.Code == codeUnsupported || remote.Code == raftlog.OutcomeRefused.String()) {

@@ -96,13 +96,13 @@ func TestFormsOfCalls(t *testing.T) {
 	ask := membership.Ask{Kind: membership.AskGenesis, Name: "a"}.Encode()
 	older := append([]byte{1}, ask[1:]...)
 	for announced, want := range map[uint64][2][]byte{0: {ask, older}, 1: {older, nil}, 2: {ask, older}} {
-		first, then := forms(func() uint64 { return announced }, membership.Method, ask)
+		first, then := encodings(func() uint64 { return announced }, membership.Method, ask)
 		require.Equal(t, want, [2][]byte{first, then}, "%d", announced)
 		got, err := membership.DecodeAsk(first)
 		require.NoError(t, err)
 		require.Equal(t, "a", got.Name)
 	}
-	first, then := forms(func() uint64 { panic("it does not matter") }, "topic.produce", ask)
+	first, then := encodings(func() uint64 { panic("it does not matter") }, "topic.produce", ask)
 	require.Equal(t, ask, first)
 	require.Nil(t, then)
 }

@@ -8,15 +8,15 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// doorstep is a node's metadata and topics. read is called whenever its member was
-// read, and before that is used.
-type doorstep struct {
+// fakeNode stands in for a node's metadata and topics. read is called once, between reading the
+// member and using it.
+type fakeNode struct {
 	departure metastore.Departure
 	shut      bool
 	read      func()
 }
 
-func (s *doorstep) Member(NodeID) (metastore.Member, bool) {
+func (s *fakeNode) Member(NodeID) (metastore.Member, bool) {
 	m := metastore.Member{Liveness: metastore.Liveness{Departure: s.departure}}
 	if read := s.read; read != nil {
 		s.read = nil
@@ -25,16 +25,16 @@ func (s *doorstep) Member(NodeID) (metastore.Member, bool) {
 	return m, true
 }
 
-func (s *doorstep) Drain() uint64 { s.shut = true; return 0 }
-func (s *doorstep) Undrain()      { s.shut = false }
+func (s *fakeNode) Drain() uint64 { s.shut = true; return 0 }
+func (s *fakeNode) Undrain()      { s.shut = false }
 
-// TestTheDoorIsAsTheMetadataSay: the departure changes right after one of the two who
-// use the door read it, and the other one comes as soon as it is let in.
+// The decommissioning state changes right after one user of the gate has read it, and the other
+// user runs as soon as the mutex allows.
 //
 // Property: D1
-func TestTheDoorIsAsTheMetadataSay(t *testing.T) {
-	var d door
-	s := &doorstep{}
+func TestDrainGateIgnoresStaleReads(t *testing.T) {
+	var d drainGate
+	s := &fakeNode{}
 	meanwhile := func(to metastore.Departure, first, other func()) {
 		came := false
 		s.read = func() {
@@ -49,7 +49,7 @@ func TestTheDoorIsAsTheMetadataSay(t *testing.T) {
 			other()
 		}
 	}
-	follow := func() { d.follow(s, s, 1) }
+	follow := func() { d.resume(s, s, 1) }
 	ask := func() { _, _ = d.backlog(s, s, 1) }
 
 	meanwhile(metastore.Drains, follow, func() {
@@ -57,7 +57,7 @@ func TestTheDoorIsAsTheMetadataSay(t *testing.T) {
 		require.True(t, draining)
 		require.Zero(t, bytes)
 	})
-	require.True(t, s.shut, "it said that nothing is left, and takes in nothing")
+	require.True(t, s.shut, "a node that reported an empty backlog must reject writes")
 	meanwhile(metastore.Stays, ask, follow)
-	require.False(t, s.shut, "it stays")
+	require.False(t, s.shut, "a canceled decommission must resume writes")
 }

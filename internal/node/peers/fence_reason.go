@@ -21,37 +21,37 @@ import (
 //	u8          the caller's status, one of the constants below
 //	16 bytes    the plan ID; zeros unless the caller is included
 
-// whyMethod requests the reason why the caller is fenced. The request is empty.
-const whyMethod = "fence.why"
+// fenceReasonMethod requests the reason why the caller is fenced. The request is empty.
+const fenceReasonMethod = "fence.why"
 
 // Statuses of a node of an older epoch.
 const (
-	standsUnknown  = 0
-	standsLeft     = 1 // excluded by the recovery to this epoch
-	standsIncluded = 2 // included in that recovery's plan
+	statusUnknown  = 0
+	statusExcluded = 1 // excluded by the recovery to this epoch
+	statusIncluded = 2 // included in that recovery's plan
 )
 
-// standing returns the status of a peer of an older epoch, and the plan ID if it is included.
-func (n *Network) standing(from transport.Peer) (said byte, plan [16]byte) {
+// recoveryStatus returns the status of a peer of an older epoch, and the plan ID if it is included.
+func (n *Network) recoveryStatus(from transport.Peer) (status byte, plan [16]byte) {
 	r := n.roster.Load()
 	epoch, _ := epochOf(from)
 	switch {
 	case r == nil || from.ClusterID != [16]byte(r.cluster) || from.Node == 0 || epoch >= r.epoch:
-		return standsUnknown, plan
+		return statusUnknown, plan
 	case epoch+1 < r.epoch:
-		return standsLeft, plan // a plan covers only the preceding epoch
+		return statusExcluded, plan // a plan covers only the preceding epoch
 	}
-	if came := r.came; came != nil && came.Epoch == r.epoch {
-		for _, m := range came.Members {
+	if recovery := r.recovery; recovery != nil && recovery.Epoch == r.epoch {
+		for _, m := range recovery.Members {
 			if uint64(m.Node) == from.Node {
-				return standsIncluded, came.Plan
+				return statusIncluded, recovery.Plan
 			}
 		}
-		return standsLeft, plan
+		return statusExcluded, plan
 	}
 	p := n.parts.Load()
 	if p == nil {
-		return standsUnknown, plan
+		return statusUnknown, plan
 	}
 	for _, past := range p.Meta.Recoveries() {
 		if past.Epoch != r.epoch {
@@ -60,27 +60,27 @@ func (n *Network) standing(from transport.Peer) (said byte, plan [16]byte) {
 		// A member that the recovery did not exclude was in its plan.
 		behind := slices.Contains(past.LeftBehind, raftlog.NodeID(from.Node))
 		if !behind && slices.ContainsFunc(p.Meta.Members(), func(m metastore.Member) bool { return uint64(m.Node) == from.Node }) {
-			return standsIncluded, past.Plan
+			return statusIncluded, past.Plan
 		}
-		return standsLeft, plan
+		return statusExcluded, plan
 	}
-	return standsUnknown, plan
+	return statusUnknown, plan
 }
 
-func (n *Network) answerWhy(from transport.Peer) ([]byte, error) {
+func (n *Network) handleFenceReason(from transport.Peer) ([]byte, error) {
 	var epoch uint64
-	said, plan := n.standing(from)
-	if said != standsUnknown {
+	status, plan := n.recoveryStatus(from)
+	if status != statusUnknown {
 		epoch = n.roster.Load().epoch
-		n.fence.behind(from, epoch, said == standsIncluded)
+		n.fence.older(from, epoch, status == statusIncluded)
 	}
-	return append(append(binary.BigEndian.AppendUint64(nil, epoch), said), plan[:]...), nil
+	return append(append(binary.BigEndian.AppendUint64(nil, epoch), status), plan[:]...), nil
 }
 
-// askWhy queries the peers for the reason why this node is fenced. It returns f, with the plan
+// requestFenceReason queries the peers for the reason why this node is fenced. It returns f, with the plan
 // ID added if the plan includes this node. The first definite response counts. Unresponsive
 // peers and older releases are ignored.
-func (n *Network) askWhy(ctx context.Context, f *fenced) Fencing {
+func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 	r := n.roster.Load()
 	if r == nil {
 		return f.Fencing
@@ -99,22 +99,22 @@ func (n *Network) askWhy(ctx context.Context, f *fenced) Fencing {
 	defer clock.System().AfterFunc(fenceCall, cancel).Stop()
 	var mu sync.Mutex
 	found := f.Fencing
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for addr, name := range addrs {
-		asking.Go(func() {
-			answer, failed := n.Transport.Call(ctx, addr, whyMethod, nil)
-			if failed != nil || len(answer) != 8+1+16 || answer[8] == standsUnknown {
+		wg.Go(func() {
+			answer, failed := n.Transport.Call(ctx, addr, fenceReasonMethod, nil)
+			if failed != nil || len(answer) != 8+1+16 || answer[8] == statusUnknown {
 				return
 			}
 			epoch := binary.BigEndian.Uint64(answer)
 			mu.Lock()
 			defer mu.Unlock()
-			if answer[8] == standsIncluded && epoch == f.Current && found == f.Fencing {
+			if answer[8] == statusIncluded && epoch == f.Current && found == f.Fencing {
 				found = Fencing{Epoch: f.Epoch, Current: epoch, By: name, Plan: [16]byte(answer[9:])}
 			}
 			cancel()
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	return found
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// live starts a member's background tasks, which run until the node closes. If a task learns
+// startMemberTasks starts a member's background tasks, which run until the node closes. If a task learns
 // that the node was removed, the node fails.
 //
 //	prober        checks the links to other members; the leader records impairments
@@ -29,34 +29,34 @@ import (
 //	leaderless    measures the time without a metadata leader
 //	seed          applies Config.InitialState
 //	watchFailure  interrupts all calls when the node is removed or fails
-func (n *Node) live(p *parts, place membership.Joined, joined bool) {
+func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) {
 	id := n.store.Identity()
-	says := membership.MemberRequest{Node: place.Node, Nonce: id.Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion)}
+	request := membership.MemberRequest{Node: place.Node, Nonce: id.Nonce, Addr: n.Addr(), Newest: metastore.NewestOf(n.cfg.MaxVersion)}
 	leader := n.toLeader(p, place)
 	log := n.log.Named("membership")
 	run := func(f func(context.Context) error) {
 		n.running.Go(func() {
 			var removed *membership.RemovedError
-			if err := f(n.life); errors.As(err, &removed) {
+			if err := f(n.ctx); errors.As(err, &removed) {
 				p.host.Retire() // raft does not notify a replica that its group has dropped
 				n.fail(err)
 			}
 		})
 	}
-	n.running.Go(func() { n.net.Probe(n.life) })
-	n.running.Go(func() { n.net.RecordImpairments(n.life) })
+	n.running.Go(func() { n.net.Probe(n.ctx) })
+	n.running.Go(func() { n.net.RecordImpairments(n.ctx) })
 	run(p.steward.Run)
-	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: says, Logger: log})
+	heartbeater := membership.NewHeartbeater(membership.HeartbeaterConfig{ToLeader: leader, Says: request, Logger: log})
 	n.heartbeater.Store(heartbeater)
 	run(heartbeater.Run)
 	if !n.cfg.Observer {
 		run(membership.NewPromoter(membership.PromoterConfig{
-			ToLeader: leader, Says: says, Replica: place.Replica, Logger: log, Every: n.membershipInterval(),
+			ToLeader: leader, Says: request, Replica: place.Replica, Logger: log, Every: n.membershipInterval(),
 			Conf: func() raftlog.ConfState { return p.meta.GroupStatus().Conf },
 		}).Run)
 	}
 	joiner := n.joiner(p)
-	n.asking.Store(joiner)
+	n.memberJoiner.Store(joiner)
 	run(func(ctx context.Context) error { return joiner.Run(ctx, joined) })
 	run(func(ctx context.Context) error { return n.followMembers(ctx, p, place.Node) })
 	run(func(ctx context.Context) error { return n.leaderless.watch(ctx, p.meta.Leader) })
@@ -67,14 +67,14 @@ func (n *Node) live(p *parts, place membership.Joined, joined bool) {
 // watchFailure waits until the node is removed, is fenced or fails, and then ends the
 // lifetime that all calls share, with that reason.
 func (n *Node) watchFailure(p *parts) {
-	for n.life.Err() == nil {
+	for n.ctx.Err() == nil {
 		_, on := n.readiness()
 		if err := n.failure(); err != nil {
 			p.meta.Interrupt(err)
 			p.topics.Internals().Fail(err)
 			return
 		}
-		on.wait(nil, n.life.Done())
+		on.wait(nil, n.ctx.Done())
 	}
 }
 
@@ -82,7 +82,7 @@ func (n *Node) watchFailure(p *parts) {
 func (n *Node) whileOpen(ctx context.Context, p *parts, call func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(n.life, cancel)()
+	defer context.AfterFunc(n.ctx, cancel)()
 	defer context.AfterFunc(p.topics.Internals().Env().Life, cancel)()
 	err := call(ctx)
 	if err == nil || OutcomeOf(err) == OutcomeRefused {
@@ -104,7 +104,7 @@ func (n *Node) ended() error {
 	if err := n.failure(); err != nil {
 		return fmt.Errorf("%w: %w", ErrClosed, err)
 	}
-	if n.life.Err() != nil {
+	if n.ctx.Err() != nil {
 		return ErrClosed
 	}
 	return nil
@@ -155,7 +155,7 @@ func (n *Node) addressesChanged(p *parts) bool {
 type joinCaller struct{ n *Node }
 
 func (c joinCaller) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
-	c.n.asked.Add(1)
+	c.n.joinRequests.Add(1)
 	return c.n.net.CallAddr(ctx, addr, method, req)
 }
 
@@ -211,7 +211,7 @@ func (n *Node) stewardConfig(p *parts, place membership.Joined) membership.Stewa
 			CallTimeout:    min(n.cfg.CallTimeout, defaultCallTimeout), // an unreachable learner must time out before it can be promoted
 			CaughtUpWithin: max(5*time.Second, 2*n.cfg.Tick),           // raft measures this in ticks
 		}),
-		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.stuck,
+		OnEvent: queued(n.events, membershipNoticed, n.cfg.Events.MembershipNoticed), Stuck: p.moveBlock,
 		Addr: func(node raftlog.NodeID) string { addr, _ := n.net.Addr(node); return addr },
 		Out:  func() bool { return p.meta.GroupStatus().Role == raftlog.RoleRemoved || n.wasRemoved() },
 	}
@@ -247,7 +247,7 @@ func (g metaGroup) TransferLeadership(ctx context.Context, to raftlog.ReplicaID)
 // accepted records that it has not yet acknowledged or delivered.
 func (p *parts) backlog(self raftlog.NodeID) func() (draining bool, count uint64) {
 	return func() (bool, uint64) {
-		draining, bytes := p.door.backlog(p.meta, p.topics, self)
+		draining, bytes := p.gate.backlog(p.meta, p.topics, self)
 		if draining {
 			bytes += p.ingress.Drain()
 		}
@@ -255,23 +255,23 @@ func (p *parts) backlog(self raftlog.NodeID) func() (draining bool, count uint64
 	}
 }
 
-// door stops and resumes produce requests as the node's decommissioning state changes. Its
+// drainGate stops and resumes produce requests as the node's decommissioning state changes. Its
 // mutex makes reading the state and acting on it atomic, so that a stale read cannot undo a
 // newer decision.
-type door struct{ mu sync.Mutex }
+type drainGate struct{ mu sync.Mutex }
 
-type doorMembers interface {
+type memberSource interface {
 	Member(NodeID) (metastore.Member, bool)
 }
 
-type doorTopics interface {
+type drainer interface {
 	Drain() uint64
 	Undrain()
 }
 
 // backlog stops produce requests if the node is draining, and returns the bytes of those still
 // in flight.
-func (d *door) backlog(members doorMembers, topics doorTopics, self NodeID) (draining bool, bytes uint64) {
+func (d *drainGate) backlog(members memberSource, topics drainer, self NodeID) (draining bool, bytes uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	m, ok := members.Member(self)
@@ -281,8 +281,8 @@ func (d *door) backlog(members doorMembers, topics doorTopics, self NodeID) (dra
 	return true, topics.Drain()
 }
 
-// follow resumes produce requests unless the node is draining.
-func (d *door) follow(members doorMembers, topics doorTopics, self NodeID) {
+// resume accepts produce requests again unless the node is draining.
+func (d *drainGate) resume(members memberSource, topics drainer, self NodeID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if m, ok := members.Member(self); ok && !m.Liveness.Draining() {
@@ -298,9 +298,9 @@ func (n *Node) followMembers(ctx context.Context, p *parts, self NodeID) error {
 		_, changed := meta.Watch()
 		if members := meta.Members(); len(members) > 0 {
 			n.net.SetMembers(members)
-			n.net.FindWay(meta.Recoveries(), n.identity)
+			n.net.LearnPlanTag(meta.Recoveries(), n.identity)
 		}
-		p.door.follow(meta, p.topics, self)
+		p.gate.resume(meta, p.topics, self)
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -334,11 +334,11 @@ func (n *Node) seed(ctx context.Context, meta *metastore.Store) error {
 			n.log.Error("cannot create the cluster's initial state", zap.Error(err))
 			return err
 		}
-		if clock.Sleep(ctx, clock.System(), seedAgain, changed) != nil || ctx.Err() != nil {
+		if clock.Sleep(ctx, clock.System(), seedRetryDelay, changed) != nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
 	}
 }
 
-// seedAgain is the delay before a failed seed is retried, unless the metadata changes sooner.
-const seedAgain = time.Second
+// seedRetryDelay is the delay before a failed seed is retried, unless the metadata changes sooner.
+const seedRetryDelay = time.Second
