@@ -16,10 +16,9 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Who asks to be taken in gets each kind of answer over the hosts' servers, as what it
-// is, from nodes that have reason to give it.
+// Every kind of response to a join request passes unchanged through the hosts' HTTP servers.
 //
-// Property: J12 (red: who is in no cluster answered that somebody else leads; a life that is refused was told to wait)
+// Property: J12
 func TestWhoAsksToJoinIsAnswered(t *testing.T) {
 	if longtest.Quick() {
 		t.Skip("real time: a node joins")

@@ -150,7 +150,7 @@ func (h *history) record(t *testing.T, seed uint64) {
 	clients.Wait()
 }
 
-// Property: T5, K1 (red: the partition ignored conditions)
+// Property: T5, K1
 func TestLinearizable(t *testing.T) {
 	register := porcupine.Model{Init: func() any { return "" }, Step: step}
 	for seed := range *seeds {

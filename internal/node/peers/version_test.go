@@ -50,10 +50,10 @@ func (o *olderNode) HandleCall(_ context.Context, _ transport.Peer, method strin
 	return req, nil
 }
 
-// Every call that version 1 had is served by a node that knows nothing else, in
-// one attempt, whatever it says of the newer form. Every other one ends typed.
+// A node of cluster version 1 serves each of that version's calls in one attempt, however it
+// rejects the newer format. All other calls fail with a typed error.
 //
-// Property: J15 (red: no second attempt; a plain refusal ended the attempt)
+// Property: J15
 func TestEveryCallOfAnOlderNode(t *testing.T) {
 	for _, refusal := range []error{
 		newNetwork().coded(raftlog.Refused(errors.New("membership: malformed: version 2, this build knows 1"))), // version 1 itself

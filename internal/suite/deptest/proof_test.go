@@ -21,10 +21,10 @@ var (
 	minters    = []string{"metastore", "internal/proof/prooftest"}
 )
 
-// TestMintIsClosed: package metastore alone makes proofs, and only the packages
-// that demand one can name the type.
+// Only package metastore can create deletion proofs, and only the packages that require one can
+// import the type.
 //
-// Property: X1 (red: topic imported proof, with a dot; raftlog imported prooftest)
+// Property: X1
 func TestMintIsClosed(t *testing.T) {
 	root := filepath.Join("..", "..", "..")
 	minted := map[string]bool{}
@@ -111,10 +111,10 @@ func isList(x ast.Expr) bool {
 	return ok && (sel.Sel.Name == "all" || sel.Sel.Name == "used")
 }
 
-// TestWhoRemoves: files are removed where that is thought through, and nowhere
-// else: what is in quarantine, and the directories of topics, in one file.
+// Files are removed only in the listed source files. Quarantined and topic directories are
+// removed in just one.
 //
-// Property: X1 (red: topic/reconcile_purge.go called RemoveAll)
+// Property: X1
 func TestWhoRemoves(t *testing.T) {
 	root := filepath.Join("..", "..", "..")
 	for pkg := range allowed {

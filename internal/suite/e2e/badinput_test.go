@@ -23,7 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// badOpen is a way to open a node that fails, and what is said then.
+// badOpen is a failing call of Open and the expected error.
 type badOpen struct {
 	what    string
 	change  func(c *testcluster.Cluster, cfg *stele.Config)
@@ -96,7 +96,7 @@ func (b *badOpen) check(t *testing.T, err error) {
 
 func failChanges(c *testcluster.Cluster, errno syscall.Errno) { failChangesAfter(c, 0, errno) }
 
-// failChangesAfter makes what needs space fail, after so many changes.
+// failChangesAfter makes operations that need space fail after the given number of changes.
 func failChangesAfter(c *testcluster.Cluster, after int64, errno syscall.Errno) {
 	c.Member(0).FS.SetHook(func(op simfs.Op) error {
 		switch op.Kind {
@@ -109,8 +109,7 @@ func failChangesAfter(c *testcluster.Cluster, after int64, errno syscall.Errno) 
 	})
 }
 
-// A first Open on such a disk leaves nothing behind that a later one minds,
-// whichever of its changes is the first to fail.
+// A first Open that fails at any write to a full or read-only disk does not prevent a later Open.
 func TestAFullOrReadOnlyDiskOnTheFirstDay(t *testing.T) {
 	for errno, outcome := range map[syscall.Errno]stele.Outcome{syscall.EROFS: stele.OutcomeRefused, syscall.ENOSPC: stele.OutcomeRetry} {
 		opened := false
@@ -134,7 +133,7 @@ func TestAFullOrReadOnlyDiskOnTheFirstDay(t *testing.T) {
 	}
 }
 
-// onThisMachine is a configuration of one node on real files and TCP.
+// onThisMachine returns the configuration of one node on real files and TCP.
 func onThisMachine(t *testing.T) stele.Config {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -347,7 +346,7 @@ func TestOutcomeOfNoError(t *testing.T) {
 	require.Equal(t, stele.OutcomeUnknown, stele.OutcomeOf(errors.New("of somebody else")))
 }
 
-// Nodes that were given different sizes form no cluster.
+// Nodes with different segment sizes do not form a cluster.
 func TestMembersWithDifferentSegments(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 2, Config: func(cfg *stele.Config) {
 		if cfg.Name == "node-2" {
@@ -362,7 +361,7 @@ func TestMembersWithDifferentSegments(t *testing.T) {
 	})
 }
 
-// sealed ends a text with its checksum.
+// sealed appends the checksum line to a text.
 func sealed(text string) string {
 	return text + fmt.Sprintf("crc32c %08x\n", crc32.Checksum([]byte(text), crc32.MakeTable(crc32.Castagnoli)))
 }
@@ -375,8 +374,7 @@ func writeFile(c *testcluster.Cluster, path, text string) {
 	require.NoError(c.T, f.Close())
 }
 
-// What no topic can be, and no record, is refused by every node, with what, and
-// what would be right.
+// Every node rejects invalid topics and records, and names the value and the allowed range.
 func TestTopicsThatCannotBe(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		t := c.T

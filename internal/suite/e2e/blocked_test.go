@@ -18,11 +18,10 @@ func codes(blocked []stele.Block) (all []stele.BlockCode) {
 	return all
 }
 
-// A decommission that cannot come to its end is refused and says why, on every node
-// alike, and changes nothing. If it is to wait, it shows what for, never goes below
-// three voters, and goes on when a node joins.
+// Every node refuses a blocked decommission with the same reason and changes nothing. With
+// WhenPossible, it reports what it waits for, keeps three voters, and resumes when a node joins.
 //
-// Property: D2 (red: a plan without the floor; the replicas not looked at)
+// Property: D2
 func TestADecommissionThatIsBlocked(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 61}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -76,8 +75,8 @@ func TestADecommissionThatIsBlocked(t *testing.T) {
 	})
 }
 
-// A dead node is not taken out unasked: it cannot say what it has answered. That is
-// said at once, and shown if the node dies halfway.
+// A dead node cannot confirm that its writes have finished, so it is removed only by force. The
+// block is reported at once, and also if the node dies during the decommission.
 func TestADeadNodeWaitsForAPerson(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 62, Nodes: 4}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -112,12 +111,11 @@ func TestADeadNodeWaitsForAPerson(t *testing.T) {
 	})
 }
 
-// Two of five nodes are dead, and with them two of three replicas of a partition,
-// which nobody can move then. A forced decommission of one of them is refused and says
-// so; it shows that it waits for that, too. When the other one is back, it comes to its
-// end.
+// Two of five nodes are dead, so a partition has lost its majority and cannot be moved. Even a
+// forced decommission of one of them is blocked, and says why. It completes when the other
+// returns.
 //
-// Property: D2 (red: partitions without a majority were not looked at)
+// Property: D2
 func TestADecommissionWaitsForPartitionsWithoutAMajority(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 63, Nodes: 5}, func(c *testcluster.Cluster) {
 		t := c.T

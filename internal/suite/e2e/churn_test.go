@@ -31,7 +31,7 @@ var (
 	churnEvery = flag.Int("churn.every", 0, "after how many of them to look at what is left; default: at the end")
 )
 
-// churnRow is what is left after so many topics were created and deleted.
+// churnRow holds the resources in use after a number of topics were created and deleted.
 type churnRow struct {
 	Topics     int
 	HeapBytes  uint64
@@ -44,8 +44,8 @@ type churnRow struct {
 	DBBytes    int64
 }
 
-// churnCluster is three nodes with their data on the machine's disk, in virtual time, and
-// nothing beside them that remembers what they did.
+// churnCluster is three nodes on the real disk, in virtual time, without a history that would use
+// memory.
 type churnCluster struct {
 	t        *testing.T
 	dir      string
@@ -170,13 +170,13 @@ func (c *churnCluster) files(r *churnRow) *churnRow {
 	return r
 }
 
-// Topics of distinct names are created, written and deleted. Nothing is left of them on
-// any node but what the metadata remember: no goroutine, no metric, no file, no row of a
-// journal, and no memory. What 100,000 left is in internal/testkit/testcluster/churn.jsonl.
+// Topics with distinct names are created, written and deleted. Apart from their tombstones in the
+// metadata, no goroutine, metric, file, journal row or memory remains on any node. The results
+// for 100,000 topics are in internal/testkit/testcluster/churn.jsonl.
 //
 //	STELE_LONG=1 go test ./internal/suite/e2e -run TestChurn -churn=100000 -churn.every=5000 -timeout 0 -v
 //
-// Property: I10 (red: nothing was reclaimed; with 10,000 of them: the directories of replicas were remembered)
+// Property: I10
 func TestChurn(t *testing.T) {
 	longtest.Skip(t)
 	dir := t.TempDir()

@@ -11,12 +11,11 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// A node that leads everything is closed: others lead at once, far sooner than an
-// election would take, and records go on. A voter that is dead is not waited for;
-// and when nobody is left to lead, the last one ends all the same. So does a node
-// that leads since a moment before, and has not heard of anybody yet.
+// Closing a node that leads every group transfers leadership much faster than an election, and
+// writes continue. Close does not wait for a dead voter. It also completes on the last node, and
+// on a new leader that has had no responses yet.
 //
-// Property: H10, R16 (red: nothing handed over; a dead voter asked first; one that has just won falls silent at once)
+// Property: H10, R16
 func TestCloseHandsOverAllThatItLeads(t *testing.T) {
 	const election = 500 * time.Millisecond // the least that a follower waits
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 52, Config: func(c *stele.Config) { c.NoLeaderRebalance = true }}, func(c *testcluster.Cluster) {

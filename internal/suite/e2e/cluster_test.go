@@ -194,8 +194,8 @@ func TestReadinessSaysWhatIsMissing(t *testing.T) {
 	})
 }
 
-// A node that misses a deletion must not go on serving the topic: what it has
-// of the metadata is old, and gets older.
+// A node whose metadata has failed must stop serving topics, because it would miss their
+// deletion.
 func TestANodeWhoseMetadataFailedSaysSo(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 3}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -222,7 +222,7 @@ func TestANodeWhoseMetadataFailedSaysSo(t *testing.T) {
 	})
 }
 
-// Property: L4 (red: WaitReady of a node that catches up waiting for that alone)
+// Property: L4
 func TestWaitReadyEndsWhenANodeFailsWhileItCatchesUp(t *testing.T) {
 	// With a small journal the log may write in the background, which does not hold up apply.
 	config := func(cfg *stele.Config) { cfg.JournalBytes = 2 << 20 }
@@ -250,7 +250,7 @@ func TestWaitReadyEndsWhenANodeFailsWhileItCatchesUp(t *testing.T) {
 	})
 }
 
-// failMetadataLog makes writes to the metadata's log fail, once when is closed.
+// failMetadataLog makes writes to the metadata log fail after the channel is closed.
 func failMetadataLog(c *testcluster.Cluster, i int, when <-chan struct{}) {
 	c.Member(i).FS.SetHook(func(op simfs.Op) error {
 		if !strings.Contains(op.Path, "/meta/log/") || op.Kind != simfs.OpWrite && op.Kind != simfs.OpSync {
@@ -263,7 +263,9 @@ func failMetadataLog(c *testcluster.Cluster, i int, when <-chan struct{}) {
 	})
 }
 
-// Property: L3 (red: a second Close waited inside sync.Once: the bubble hung)
+// Concurrent calls of Close return, whenever they are made.
+//
+// Property: L3
 func TestCloseAtAnyMoment(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -303,7 +305,10 @@ func TestCloseAtAnyMoment(t *testing.T) {
 	})
 }
 
-// Property: L2 (red: a collector that describes nothing: closed nodes stayed in the host's registry)
+// Nodes in one process are independent, and a closed node leaves no metrics in the host's
+// registry.
+//
+// Property: L2
 func TestNodesShareNothing(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	testcluster.Run(t, testcluster.Options{Config: func(cfg *stele.Config) { cfg.Metrics = registry }}, func(c *testcluster.Cluster) {
@@ -419,7 +424,7 @@ func TestOpenRefuses(t *testing.T) {
 	})
 }
 
-// An address may change, on all nodes: they serve, and say where they are.
+// After an address is changed in all configurations, the nodes serve and report the new address.
 func TestANodeThatMoved(t *testing.T) {
 	moved := false
 	config := func(cfg *stele.Config) {
@@ -449,7 +454,9 @@ func TestANodeThatMoved(t *testing.T) {
 	})
 }
 
-// Property: S10 (red: the log of each partition read through when it was opened)
+// Opening a node does not scan its partition logs.
+//
+// Property: S10
 func TestReopenReadsNoLog(t *testing.T) {
 	read := func(records int) (topics, journal int64) {
 		testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {

@@ -12,11 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
-// What Config allows, the packages below allow too: at the ends of the ranges a cluster
-// forms, grows and serves. Files of a GiB are left out, as these are in memory.
-//
-// red: with a CallTimeout of 12 s or more the node failed, and with a ContactTimeout above 1 min;
-// with the longest ticks nobody was promoted
+// A cluster forms, grows and serves at the limits of Config's ranges, so the underlying packages
+// must accept them too. GiB-sized files are omitted because the file system is in memory.
 func TestAClusterWorksAtTheEndsOfItsRanges(t *testing.T) {
 	for name, config := range map[string]func(*stele.Config){
 		"lowest": func(c *stele.Config) {

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// grown is a cluster of three with a fourth that has a vote, and a load.
+// grown starts a load on a cluster of three that a fourth voter has joined.
 func grown(c *testcluster.Cluster) (fourth int, l *testcluster.Ledger, load *testcluster.Load) {
 	c.StartAll()
 	mustCreate(c, 0, "orders", 4)
@@ -25,10 +25,10 @@ func grown(c *testcluster.Cluster) (fourth int, l *testcluster.Ledger, load *tes
 	return fourth, l, load
 }
 
-// A node is taken out under load, whatever it is: its partitions go to others,
-// nothing that was acknowledged is lost, and its directory never comes back.
+// A leader or follower is decommissioned under load. Its partitions move, no acknowledged record
+// is lost, and its directory cannot rejoin.
 //
-// Property: D4, D5 (red: a leader that does not hand over before it leaves; tombstones not looked at)
+// Property: D4, D5
 func TestANodeIsDecommissioned(t *testing.T) {
 	for name, leads := range map[string]bool{"one that leads the metadata": true, "one that does not": false} {
 		t.Run(name, func(t *testing.T) {
@@ -80,8 +80,7 @@ func TestANodeIsDecommissioned(t *testing.T) {
 	}
 }
 
-// A decommission that was begun although it would leave fewer than three voters
-// waits, and may be taken back.
+// A decommission that would leave fewer than three voters waits, and can be canceled.
 func TestADecommissionIsTakenBack(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 32}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -108,9 +107,9 @@ func TestADecommissionIsTakenBack(t *testing.T) {
 	})
 }
 
-// What a plan says, and what a decommission waits for, follows what changes.
+// A decommission's plan and blocks follow changes in the metadata.
 //
-// Property: D2 (red: a plan was kept though the metadata had changed)
+// Property: D2
 func TestAPlanIsAsNewAsTheMetadata(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 68}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// diary is what a node told, in order.
+// diary records a node's events in order.
 type diary struct {
 	mu      sync.Mutex
 	lines   []string
@@ -80,7 +80,7 @@ func (d *diary) index(prefix string) int {
 
 func (d *diary) has(prefix string) func() bool { return func() bool { return d.index(prefix) >= 0 } }
 
-// withDiaries gives each member a diary, by name.
+// withDiaries records each member's events, by name.
 func withDiaries(n int, more func(*stele.Config)) (map[string]*diary, testcluster.Options) {
 	diaries := map[string]*diary{}
 	for i := range n {
@@ -140,8 +140,8 @@ func TestEventsTellWhatHappens(t *testing.T) {
 	})
 }
 
-// checkDiary: nothing ran beside another, nothing was told twice in one life,
-// and no term goes back.
+// checkDiary checks that no callbacks overlapped, no event repeated within one process, and no
+// term regressed.
 func checkDiary(t *testing.T, name string, lines []string) {
 	t.Helper()
 	terms := map[string]int{}
@@ -259,7 +259,9 @@ func TestEventsThatPanic(t *testing.T) {
 	require.Contains(t, entries[0].ContextMap()["stack"], "TestEventsThatPanic")
 }
 
-// Property: L3 (red: a Close that waits for the function that calls it; no wait for the function that runs)
+// Close waits for a running callback, unless that callback is its caller.
+//
+// Property: L3
 func TestEventsAndClose(t *testing.T) {
 	for _, how := range []string{"close", "abort", "close beside another"} {
 		t.Run(how, func(t *testing.T) {
@@ -316,7 +318,7 @@ func TestEventsAndClose(t *testing.T) {
 	}
 }
 
-// A Close waits for a function that runs, as long as its context allows.
+// Close waits for a running callback until its context ends.
 func TestCloseWaitsForEvents(t *testing.T) {
 	diaries, opts := withDiaries(1, nil)
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {

@@ -21,8 +21,8 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// smallMount mounts a file system of so many bytes in memory. It skips the test
-// where that is not allowed.
+// smallMount mounts an in-memory file system of the given size, or skips the test if that is not
+// permitted.
 func smallMount(t *testing.T, size int64) string {
 	if longtest.Quick() {
 		t.Skip("takes seconds")
@@ -56,12 +56,12 @@ type zeros struct{}
 
 func (zeros) Read(b []byte) (int, error) { return len(b), nil }
 
-// Three nodes on file systems of 96 MiB, which somebody else fills to the last
-// byte, again and again, while records are produced. Run it alone, as root, with
+// Three nodes run on 96 MiB file systems that another writer repeatedly fills while records are
+// produced. Run it alone, as root:
 //
 //	go test -run TestARealDiskFillsUp -real.disk -v .
 //
-// Property: S6, P7 (red: writes that find no room not written again; producers not refused)
+// Property: S6, P7
 func TestARealDiskFillsUp(t *testing.T) {
 	if !*realDisk {
 		t.Skip("say -real.disk")

@@ -24,12 +24,11 @@ import (
 // pebbleChild names the environment variable of a child process.
 const pebbleChild = "STELE_PEBBLE_FAULT"
 
-// A write of Pebble's that fails ends the node, not the process, which Pebble
-// would exit. The node says so and can be closed, and the others go on. What
-// Pebble leaves behind stays in its process, so it has one of its own. That other
-// faults below Pebble end as this one is shown by the package metastore.
+// A failed Pebble write stops the node, although Pebble would exit the process. The node reports
+// the failure and can be closed, and the others continue. The test uses a child process because
+// Pebble leaks resources afterwards. Package metastore tests the other faults below Pebble.
 //
-// Property: L1 (red: errors below Pebble returned to it; a failed metadata store not counted as the node's failure)
+// Property: L1
 func TestPebbleFailsTheNodeAlone(t *testing.T) {
 	if longtest.Quick() {
 		t.Skip("takes seconds")

@@ -27,7 +27,7 @@ import (
 // bound is within which the others go on, and all after the last fault healed.
 const bound = 10 * time.Second
 
-// within waits until cond holds, no longer than bound.
+// within waits up to bound for cond to hold.
 func within(c *testcluster.Cluster, cond func() bool, what string) {
 	c.T.Helper()
 	for start := time.Now(); !cond(); c.Sleep(20 * time.Millisecond) {
@@ -35,7 +35,7 @@ func within(c *testcluster.Cluster, cond func() bool, what string) {
 	}
 }
 
-// goesOn says that records are acknowledged from now on.
+// goesOn checks that new records are being acknowledged.
 func goesOn(c *testcluster.Cluster, l *testcluster.Ledger, what string) {
 	c.T.Helper()
 	before := l.Acked()
@@ -63,7 +63,7 @@ func leadsOne(c *testcluster.Cluster, topic string) (member int, partition uint3
 	return member, partition
 }
 
-// failOnce makes one operation of a kind, on a path with a part, fail.
+// failOnce fails one operation of the given kind on a matching path.
 func failOnce(kind simfs.OpKind, part string) (hook simfs.Hook, failed func() bool) {
 	var once atomic.Bool
 	return func(op simfs.Op) error {
@@ -84,10 +84,10 @@ func verifyAll(c *testcluster.Cluster, l *testcluster.Ledger, load *testcluster.
 	}
 }
 
-// One write or sync of the journal fails, and the disk is well again at once.
-// The node is done for all the same: what it wrote may be gone.
+// A single failed write or sync of the journal stops the node, even if the disk recovers at once,
+// because written data may be lost.
 //
-// Property: S5, P7 (red: the error of a round taken for a success; a failed sync tried again)
+// Property: S5, P7
 func TestJournalFailsOnTheLeader(t *testing.T) {
 	longtest.Skip(t)
 	for seed, kind := range []simfs.OpKind{simfs.OpWrite, simfs.OpSync} {
@@ -129,10 +129,10 @@ func TestJournalFailsOnTheLeader(t *testing.T) {
 	}
 }
 
-// A log of one partition cannot be written on the node that leads it: that
-// replica ends, and another leads; the node goes on with all else.
+// A write error in one partition's log stops only that replica. Another node takes over the
+// partition, and this node keeps serving the rest.
 //
-// Property: S5 (red: a failed log that fails the node)
+// Property: S5
 func TestSegmentFailsOnTheLeader(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 2}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -188,10 +188,10 @@ func stallJournal(c *testcluster.Cluster, i int) (release func()) {
 	return sync.OnceFunc(func() { c.Member(i).FS.SetHook(nil); close(gate) })
 }
 
-// A node whose disk stops answering leads on as far as its followers can tell.
-// It hands everything over, says so, and comes back by itself.
+// A leader with a stalled disk still looks healthy to its followers. It must transfer its
+// leaderships, report the stall and recover automatically.
 //
-// Property: S7, P7 (red: rounds under way not watched; a stalled node that is ready)
+// Property: S7, P7
 func TestTheDiskOfALeaderStalls(t *testing.T) {
 	longtest.Skip(t)
 	registry := prometheus.NewRegistry()
@@ -229,11 +229,10 @@ func TestTheDiskOfALeaderStalls(t *testing.T) {
 	})
 }
 
-// One node after the other loses power, while another one is cut off or waits
-// for its disk: what a quorum acknowledged may have been durable on the one that
-// was not reached meanwhile, and on the one that lost power.
+// Each node in turn loses power while another is partitioned or stalled. Acknowledged records
+// survive only if the node that lost power had synced them.
 //
-// Property: S2 (red: the sync of the journal skipped)
+// Property: S2
 func TestPowerLossInTurn(t *testing.T) {
 	longtest.Skip(t)
 	from, to := seeds(t)
@@ -259,8 +258,8 @@ func TestPowerLossInTurn(t *testing.T) {
 	require.Positive(t, acked)
 }
 
-// powerLossBeside has one node lose power while another one takes no part, for
-// random times under load, and verifies what comes back.
+// powerLossBeside cuts one node's power at random times under load while another is unavailable,
+// and verifies the records.
 func powerLossBeside(c *testcluster.Cluster, l *testcluster.Ledger, rng *rand.Rand) {
 	c.T.Helper()
 	upTo := func(d time.Duration) { c.Sleep(time.Duration(rng.Int64N(int64(d)))) }
@@ -326,18 +325,17 @@ func smallDisks(t *testing.T, seed uint64, f func(c *testcluster.Cluster)) {
 	})
 }
 
-// fill leaves so many bytes on a member's disk: somebody else took the rest.
+// fill simulates another writer that leaves only the given number of bytes on a member's disk.
 func fill(c *testcluster.Cluster, i int, left int64) {
 	usage, err := c.Member(i).FS.GetDiskUsage("/")
 	require.NoError(c.T, err)
 	c.Member(i).FS.SetSize(int64(usage.UsedBytes) + left)
 }
 
-// The disks of all nodes are full, from one moment to the next: nothing breaks,
-// producers hear why, reading and electing goes on, topics can be deleted; and
-// when there is room the same producers write again.
+// All disks fill up at once. Producers get a clear error, while reads, elections and topic
+// deletion keep working. The same producers resume when space is freed.
 //
-// Property: S6, P7 (red: writes that find no room not written again; producers not refused; deletions refused in the metadata; seals refused)
+// Property: S6, P7
 func TestAllDisksAreFull(t *testing.T) {
 	smallDisks(t, 4, func(c *testcluster.Cluster) {
 		t := c.T
@@ -419,10 +417,9 @@ func TestAllDisksAreFull(t *testing.T) {
 	})
 }
 
-// One disk is full: its node gives its leaderships away and follows as long as
-// there is anything left.
+// A node with a full disk transfers its leaderships and replicates for as long as it has space.
 //
-// Property: S6, P7 (red: a node with a full disk that goes on leading)
+// Property: S6, P7
 func TestOneDiskIsFull(t *testing.T) {
 	longtest.Skip(t)
 	smallDisks(t, 5, func(c *testcluster.Cluster) {
@@ -465,7 +462,7 @@ func TestDiskConfig(t *testing.T) {
 	}
 }
 
-// refusedAsFull has a call refused, one of ten because the disk is full, and
+// refusedAsFull checks that one of up to ten calls is rejected because the disk is full, and
 // returns that error.
 func refusedAsFull(c *testcluster.Cluster, call func(ctx context.Context) error) (err error) {
 	c.T.Helper()

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// seat is what member i is, as member at sees it.
+// seat returns the role of member i in the metadata of member at.
 func seat(c *testcluster.Cluster, at, i int) stele.Seat {
 	for _, m := range c.Node(at).Members() {
 		if m.Name == c.Member(i).Name {
@@ -32,8 +32,8 @@ func holds(c *testcluster.Cluster, i int, topic string) (n int) {
 	return n
 }
 
-// A node joins a running cluster under load: it gets the metadata as a whole,
-// then the log, then a vote, and holds partitions of new topics.
+// A node joins under load. It gets a metadata snapshot, the log and a vote, and holds partitions
+// of new topics.
 func TestANodeJoins(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 21}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -68,11 +68,11 @@ func TestANodeJoins(t *testing.T) {
 	})
 }
 
-// A member whose disk was wiped is a new node, by itself: it waits until its old
-// life was silent for long enough, and takes its place and its vote. The old disk
-// comes back to nothing.
+// A member with a wiped disk rejoins automatically as a new node. Once its predecessor has been
+// unresponsive for long enough, it takes over that node's replicas and vote. The old disk is
+// rejected.
 //
-// Property: J17, R21 (red: the place of a life that was just heard passes on; who was removed told by nobody, and admitted again)
+// Property: J17, R21
 func TestAWipedMemberIsANewNode(t *testing.T) {
 	for _, wiped := range []int{0, 2} {
 		testcluster.Run(t, testcluster.Options{Seed: 9}, func(c *testcluster.Cluster) {
@@ -122,11 +122,10 @@ func TestAWipedMemberIsANewNode(t *testing.T) {
 	}
 }
 
-// A node is closed at any moment of its way into a cluster, again and again, also
-// while it waits for who does not answer: that waits for nobody, and the next start
-// goes on from there.
+// A joining node is closed repeatedly at different points, also while a request is pending. Close
+// waits for no peer, and the next start resumes the join.
 //
-// Property: L3 (red: a question to a peer went on)
+// Property: L3
 func TestANodeIsClosedWhileItJoins(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 134}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -154,10 +153,9 @@ func TestANodeIsClosedWhileItJoins(t *testing.T) {
 	})
 }
 
-// Topics are made while a node that is to hold replicas of them has just been cut off. Who
-// makes them holds none of some of the partitions, and asks others who leads; it waits for
-// the one that is cut off a tenth of CallTimeout at first. Far away from each
-// other they wait longer with each try that is not answered.
+// Topics are created just after a node with some of their replicas is partitioned. For partitions
+// that it does not hold, the creator queries other nodes for the leader. Its first timeout is a
+// tenth of CallTimeout, and grows with each attempt so that slow links work.
 func TestTopicsAreMadeBesideANodeThatIsCutOff(t *testing.T) {
 	const patience = 6 * time.Second // beside which split votes are short
 	patient := func(cfg *stele.Config) { cfg.CallTimeout = 10 * patience }

@@ -16,8 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// checkLogs: each entry has the field node once, with the name of its node, and
-// the name of the part that says it.
+// checkLogs checks that each entry has its node's name once, and the name of its component.
 func checkLogs(t *testing.T, nodes map[string]*observer.ObservedLogs, parts ...string) {
 	t.Helper()
 	heard := map[string]bool{}
@@ -72,7 +71,7 @@ func TestLogsNameTheirNode(t *testing.T) {
 	checkLogs(t, logs, "", "storage", "membership", "metastore", "topic", "raftlog")
 }
 
-// The transport says who knocks with garbage.
+// The transport's log of an invalid handshake includes the node's name.
 func TestTheTransportNamesItsNode(t *testing.T) {
 	core, logs := observer.New(zapcore.DebugLevel)
 	cfg := onThisMachine(t)

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// chronicle is what the nodes told of members and moves.
+// chronicle records the nodes' member and move events.
 type chronicle struct {
 	mu      sync.Mutex
 	changes map[string]map[string][]stele.MemberChangeKind // by the node that told, and the member
@@ -70,8 +70,8 @@ func (c *chronicle) noticed(kind stele.NoticeKind) []stele.MembershipNotice {
 	return slices.Clone(c.notices[kind])
 }
 
-// A member's life is told by every node: it joins, gets a vote, dies, comes back,
-// drains and goes. What only the leader knows the leader tells, and metrics count.
+// Every node reports that a member joins, is promoted, dies, returns, drains and is removed. The
+// leader adds its notices, and the metrics agree.
 func TestEventsOfMembers(t *testing.T) {
 	all := newChronicle()
 	registry := prometheus.NewRegistry()

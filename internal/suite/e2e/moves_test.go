@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// partitions is what member at knows of a topic.
+// partitions returns a topic's partitions in the metadata of member at.
 func partitions(c *testcluster.Cluster, at int, topic string) []metastore.Partition {
 	c.T.Helper()
 	info, err := c.Node(at).DescribeTopic(c.T.Context(), topic)
@@ -22,7 +22,7 @@ func partitions(c *testcluster.Cluster, at int, topic string) []metastore.Partit
 	return info.Partitions
 }
 
-// moving counts the replicas of a topic that are on their way.
+// moving counts a topic's moves in progress.
 func moving(c *testcluster.Cluster, at int, topic string) (n int) {
 	for _, p := range partitions(c, at, topic) {
 		if p.Target != nil {
@@ -59,13 +59,11 @@ func deadFor(c *testcluster.Cluster, at int, node stele.NodeID) bool {
 	return false
 }
 
-// Property: M1, M2, M3 (red: a dead destination was waited for without end; it was given up at once; a node with one replica more gave it away, for ever; what a dead node holds was moved)
+// A new node dies while replicas move to it. The moves are canceled two minutes after it is
+// marked dead. It returns and gets its share, after which no leader plans further moves. When it
+// dies again, it keeps its replicas until an operator removes it.
 //
-// A node joins, is given partitions, and dies while they are on their way: they
-// are waited for two minutes from when its heartbeats were missed for long enough,
-// and then all is as it was. It comes back, and gets its share; then nothing is
-// planned any more, whoever leads. It dies for good: what it holds stays its own
-// until somebody says that it will not return.
+// Property: M1, M2, M3
 func TestANodeDiesWhilePartitionsMoveToIt(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 41}, func(c *testcluster.Cluster) {
@@ -130,10 +128,10 @@ func TestANodeDiesWhilePartitionsMoveToIt(t *testing.T) {
 	})
 }
 
-// A voter that is down keeps nobody from leaving: partitions that it holds move on
-// without its knowing of it.
+// A voter that is down does not block another node's decommission, even in partitions that they
+// share.
 //
-// Property: D1, R21 (red: each move waited until all voters knew of the last change)
+// Property: D1, R21
 func TestANodeLeavesWhileAnotherOneIsDown(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 43}, func(c *testcluster.Cluster) {
@@ -160,10 +158,10 @@ func TestANodeLeavesWhileAnotherOneIsDown(t *testing.T) {
 	})
 }
 
-// A person has a replica of a dead node copied to another one: the dead node stays a
-// member, and the partition has all its replicas.
+// MoveReplica rebuilds a dead node's replica elsewhere. The dead node stays a member, and the
+// partition is fully replicated.
 //
-// Property: M2 (red: a move from a node that is dead was refused)
+// Property: M2
 func TestAReplicaOfADeadNodeIsMovedByAPerson(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 44, Config: func(cfg *stele.Config) { cfg.NoRebalance = true }}, func(c *testcluster.Cluster) {

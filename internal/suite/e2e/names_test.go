@@ -10,10 +10,10 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// A node whose name differs from a member's only in the case of letters is not let
-// in, however long that member is heard or not, and says why.
+// A node whose name differs from a member's only in case is never admitted, even if that member
+// is down, and reports why.
 //
-// Property: J17 (red: it was refused for good with the name of a member that it does not have, which let it in)
+// Property: J17
 func TestANameThatLooksLikeAnothersIsNotLetIn(t *testing.T) {
 	config := func(cfg *stele.Config) {
 		if cfg.Name == "node-4" {
@@ -40,11 +40,11 @@ func TestANameThatLooksLikeAnothersIsNotLetIn(t *testing.T) {
 	})
 }
 
-// A new node is given the name of a healthy one by mistake. That one is never evicted:
-// the new one is refused for good as soon as the healthy one was heard again, also
-// when it asks again later, while the other one is down and somebody else leads.
+// A new node mistakenly has the name of a healthy member, which is never evicted. The new node is
+// permanently rejected after the member's next heartbeat, even if it retries while the member is
+// down and the leader has changed.
 //
-// Property: J17 (red: admitted at once; the refusal was not kept)
+// Property: J17
 func TestAMistypedNameEvictsNobody(t *testing.T) {
 	config := func(cfg *stele.Config) {
 		if cfg.Name == "node-4" {

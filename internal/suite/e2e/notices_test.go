@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// scrape is what all nodes show, by the metric's name and the values of its labels but
-// that of the cluster, in the order of the labels' names.
+// scrape returns the metrics of all nodes, keyed by name and label values. Labels are sorted by
+// name, without the cluster label.
 func scrape(t *testing.T, registry *prometheus.Registry) map[string]float64 {
 	t.Helper()
 	families, err := registry.Gather()
@@ -36,7 +36,7 @@ func scrape(t *testing.T, registry *prometheus.Registry) map[string]float64 {
 	return all
 }
 
-// memberMetrics are what a node shows of the members: by seat, dead, leaving, stray.
+// memberMetrics returns a node's counts of members: by role, dead, leaving and stray.
 func memberMetrics(t *testing.T, all map[string]float64, node string) string {
 	t.Helper()
 	var text []string
@@ -52,12 +52,10 @@ func memberMetrics(t *testing.T, all map[string]float64, node string) string {
 	return strings.Join(text, " ")
 }
 
-// What the leader notices of members and of who wants to be one is told in its kind and
-// words, and the metrics of members have the numbers: of the raised version, a joiner
-// whose build is too old, a replica that no member is and that is forgotten, a lost
-// disk, a name that is taken, a dead member, and one that cannot leave.
+// Membership notices and metrics cover a raised version, an outdated joiner, a stray replica and
+// its removal, a wiped disk, a duplicate name, a dead member and a blocked decommission.
 //
-// Property: D6, J13, J17 (red: each notice was not told or of another kind, one at a time; that a life was refused was told twice; dead, leaving, stray and the seats were not counted)
+// Property: D6, J13, J17
 func TestNoticesOfMembers(t *testing.T) {
 	all := newChronicle()
 	registry := prometheus.NewRegistry()
@@ -142,8 +140,8 @@ func TestNoticesOfMembers(t *testing.T) {
 	})
 }
 
-// The lags have the numbers of entries: of the metadata, that a node knows to be
-// committed and has not applied, and of the replica furthest behind.
+// The lag metrics count the unapplied metadata entries and the entries that the slowest replica
+// lacks.
 func TestLagsHaveNumbers(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	testcluster.Run(t, testcluster.Options{Seed: 93, Config: func(c *stele.Config) { c.Metrics = registry }}, func(c *testcluster.Cluster) {

@@ -13,10 +13,10 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// A learner gets its vote when the leader has led for 12 s, not before, and whoever
-// asks why learns it on any node. An observer never gets one.
+// A learner is promoted only after the leader has led for 12 s, and Promote reports that reason
+// on every node. An observer is never promoted.
 //
-// Property: J10, J11 (red: a leader of one second promoted; an observer was promoted)
+// Property: J10, J11
 func TestAVoteHasToWait(t *testing.T) {
 	observer := ""
 	testcluster.Run(t, testcluster.Options{Seed: 81, Config: func(c *stele.Config) { c.Observer = c.Name == observer }}, func(c *testcluster.Cluster) {
@@ -61,10 +61,10 @@ func TestAVoteHasToWait(t *testing.T) {
 	})
 }
 
-// A voter that no member is does not go by itself, and is not passed over in
-// silence. Forget takes it out, asked for on any node; it takes out nothing else.
+// A voter without a member record is reported but not removed automatically. Forget removes it
+// from any node, and refuses to remove members.
 //
-// Property: D6 (red: a member was forgotten)
+// Property: D6
 func TestAStrayIsForgotten(t *testing.T) {
 	core, logs := observer.New(zap.ErrorLevel)
 	testcluster.Run(t, testcluster.Options{Seed: 82, Logger: zap.New(core)}, func(c *testcluster.Cluster) {

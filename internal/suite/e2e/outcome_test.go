@@ -114,7 +114,7 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// Property: P9 (red: ErrClosed of a closed node without an outcome; what WaitReady says when ctx ends without one)
+// Property: P9
 func TestEveryErrorHasOneOutcome(t *testing.T) {
 	var seen errorsSeen
 	runs := uint64(6)
@@ -175,10 +175,10 @@ func TestEveryErrorHasOneOutcome(t *testing.T) {
 	}
 }
 
-// Close, twice and at once, at moments from the first to long after the last of
-// what a node does first: the calls under way end, all of them with an outcome.
+// Two concurrent Close calls at different points of a node's startup end every call in progress
+// with an outcome.
 //
-// Property: L3, P9 (red: each Close ending the node, not the first alone; ErrClosed of a closed node without an outcome)
+// Property: L3, P9
 func TestCloseDuringEverything(t *testing.T) {
 	var seen errorsSeen
 	step := 130 * time.Millisecond

@@ -15,7 +15,7 @@ import (
 // acksWorkload produces with the weaker acknowledgement levels. A record may be lost
 // until Flush returns, but is never duplicated or reordered.
 //
-// Property: P8 (red: Flush did not wait)
+// Property: P8
 type acksWorkload struct{ feed }
 
 func newAcksWorkload(r *trial) workload { return &acksWorkload{feed{trial: r, topic: "clicks"}} }
@@ -61,7 +61,7 @@ func (p *program) acksWorkload() *acksWorkload {
 // probeAcks gives each member's journal syncs another delay, and checks where records
 // are durable at the moment of their acknowledgement.
 //
-// Property: P8 (red: AcksLeader answered before the leader's sync)
+// Property: P8
 func (p *program) probeAcks() {
 	a := p.acksWorkload()
 	if a == nil || !p.settles() {

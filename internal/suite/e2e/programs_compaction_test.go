@@ -13,7 +13,7 @@ import (
 // compactionWorkload keeps a map in one compacted partition. Clients put and delete keys,
 // some conditionally, and each node follows the map with an open reader.
 //
-// Property: K1, K2, K3, T5 (red: ErrMissedDelete was never returned; conditions were ignored)
+// Property: K1, K2, K3, T5
 type compactionWorkload struct {
 	feed
 	history mapHistory

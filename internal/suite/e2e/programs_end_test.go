@@ -195,7 +195,7 @@ func (p *program) finish() {
 
 // unreclaimed names a directory of a deleted topic that a member still has.
 //
-// Property: I4 (red: the sweeper did not run)
+// Property: I4
 func (p *program) unreclaimed() string {
 	for _, i := range p.members(p.any) {
 		topics := internalsOf(p.c.Node(i)).Meta.Topics()

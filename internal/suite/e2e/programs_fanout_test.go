@@ -21,7 +21,7 @@ const (
 // fanoutWorkload has a delayed child that is always attached, and another that clients
 // keep attaching and detaching.
 //
-// Property: F2, F3 (red: attachments began at offset 0; the delay was ignored)
+// Property: F2, F3
 type fanoutWorkload struct {
 	feed
 	arrivals map[string]time.Time // in the delayed child, when first seen

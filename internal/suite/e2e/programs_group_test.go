@@ -12,7 +12,7 @@ import (
 
 // groupWorkload runs a member of one consumer group on every node.
 //
-// Property: G1, G2, G3, P10 (red: a member kept its partitions after its session expired; a rebalance renumbered all grants; a commit for a lost partition succeeded; a new member got no partitions)
+// Property: G1, G2, G3, P10
 type groupWorkload struct {
 	feed
 	history   groupHistory

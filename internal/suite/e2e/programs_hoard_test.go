@@ -22,7 +22,7 @@ const (
 // A hoard is a queue with a long backlog whose workers keep nearly all that they receive,
 // so that it spends the program at its limit. In the end, retention removes the rest.
 //
-// Property: Q3, Q4 (red: leases were granted beyond the limit; the limit counted from the oldest unsettled offset; removed records were not counted)
+// Property: Q3, Q4
 type hoard struct {
 	*trial
 	history hoardHistory

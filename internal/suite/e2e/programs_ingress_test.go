@@ -13,7 +13,7 @@ import (
 
 // ingressWorkload accepts records on every node, whether or not it is ready.
 //
-// Property: F1, F5 (red: the relay admitted repeated batches; frames were not synced)
+// Property: F1, F5
 type ingressWorkload struct {
 	feed
 	delivered map[*write]bool // Wait returned nil

@@ -21,7 +21,7 @@ const (
 
 // queueWorkload runs a worker of one queue on every node.
 //
-// Property: Q1, Q2, Q3, Q4 (red: an old receipt was accepted)
+// Property: Q1, Q2, Q3, Q4
 type queueWorkload struct {
 	feed
 	leases map[string][]testcluster.Lease // by task

@@ -21,7 +21,7 @@ type forwarder interface {
 // some partitions, and makes it the only survivor. Records may then be lost or repeated,
 // but none that is written afterwards may be skipped.
 //
-// Property: G4 (red: positions were resumed without regard to their epoch)
+// Property: G4
 func (p *program) recoverByForce() {
 	members := p.members(p.any)
 	p.trials = slices.DeleteFunc(p.trials, func(r *trial) bool { _, ok := r.workload.(forwarder); return !ok })

@@ -42,7 +42,7 @@ func (p *program) stallers() (all []staller) {
 // the trimming of its outbox. If the deletion has a grace period, the record must arrive
 // once the topic is back.
 //
-// Property: F4, T1, X6 (red: records for a topic in its grace period were discarded; the spool removed files only in order; a coordinator's log was not trimmed)
+// Property: F4, T1, X6
 func (p *program) stallTarget() {
 	if !p.settles() {
 		return

@@ -142,7 +142,7 @@ func (p *program) wipe() {
 
 // growAndWipeFounder grows a cluster of one node to three and takes the first one's disk.
 //
-// Property: G5 (red: system topics kept one replica)
+// Property: G5
 func (p *program) growAndWipeFounder() {
 	p.join()
 	p.c.Sleep(shortOrLong(p.rng) / 10)

@@ -55,7 +55,7 @@ var (
 // One process per core, each with GOMAXPROCS=1, runs a sweep fastest.
 // A seed fixes the program and the faults, not the order in which goroutines run.
 //
-// Property: M6, P4, P7 (red: a batch that was sent again was appended again; the journal was not synced)
+// Property: M6, P4, P7
 func TestMembershipPrograms(t *testing.T) {
 	n := *programs
 	if testing.Short() {

@@ -13,7 +13,7 @@ import (
 // txnWorkload writes each value to two topics in a transaction. All of its transactors
 // have one name, so they keep fencing each other.
 //
-// Property: T1, T2, T4 (red: a fenced transactor could commit; it could finish a commit in flight)
+// Property: T1, T2, T4
 type txnWorkload struct {
 	feed
 	opened map[string]interval // by writer
@@ -169,7 +169,7 @@ func (x *txnWorkload) pass(ctx context.Context, i int, s stalledTarget) (untrimm
 
 // transformWorkload copies its input to two topics with Transform, on every node.
 //
-// Property: T3 (red: the coordinator did not check ranges)
+// Property: T3
 type transformWorkload struct{ feed }
 
 func newTransformWorkload(r *trial) workload {

@@ -306,7 +306,7 @@ func (p *program) hasTrial() bool { return len(p.running()) > 0 }
 // recreate replaces a workload's topics with new ones of the same names, up to three
 // times and often while a member is down.
 //
-// Property: I4, G3, X6 (red: a topic new to a group inherited the offsets of the previous one)
+// Property: I4, G3, X6
 func (p *program) recreate() {
 	at := slices.Index(p.trials, drawFrom(p.rng, p.running()...))
 	if p.mayFail() && p.rng.IntN(2) == 0 {

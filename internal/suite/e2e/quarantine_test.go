@@ -13,12 +13,11 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// After a forced recovery a topic is deleted, and one that nobody knows lies there,
-// too. Nothing of both goes. A person lists them, looks, has the deleted one's records
-// back as another topic, and gives up the rest of it only when the recovery's hold is
-// over; the unknown one stays for good.
+// After a forced recovery, a deleted topic and an unknown one are both kept in quarantine. An
+// operator lists and reads them, and restores the deleted one as a new topic. It can be reclaimed
+// only after EndHold, and the unknown one never.
 //
-// Property: X1, X2, R33 (red: reclaimQuarantined went on without a proof, which storage refused; examine without held)
+// Property: X1, X2, R33
 func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
 	s := newSweeps()
 	var mu sync.Mutex

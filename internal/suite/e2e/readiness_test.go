@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// probe asks a node's handler, and checks that it says what Readiness says.
+// probe calls a node's ReadyHandler and checks that it agrees with Readiness.
 func probe(t *testing.T, n *stele.Node) (status int, code stele.ReadinessCode) {
 	w := httptest.NewRecorder()
 	n.ReadyHandler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/ready", nil))
@@ -29,7 +29,7 @@ func probe(t *testing.T, n *stele.Node) (status int, code stele.ReadinessCode) {
 	return w.Code, body.Code
 }
 
-// heard takes what a channel of readiness has, and nothing more.
+// heard receives the buffered readiness without blocking.
 func heard(changes <-chan stele.Readiness) (codes []stele.ReadinessCode) {
 	for {
 		select {
@@ -44,10 +44,10 @@ func heard(changes <-chan stele.Readiness) (codes []stele.ReadinessCode) {
 	}
 }
 
-// A node is ready when it hears a leader and has caught up, and no other way: not
-// because time passes, and never after it was removed. Probes and a channel say so.
+// A node is ready only while it is in contact with a leader and has caught up, and never after
+// its removal. ReadyHandler and ReadinessChanges agree.
 //
-// Property: H8, H9 (red: a node without a leader was ready; a removed one said no more than that it had no leader)
+// Property: H8, H9
 func TestReadinessOfANode(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 71}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -115,12 +115,10 @@ func TestReadinessOfANode(t *testing.T) {
 // election timeouts, at most. That is sooner than the time of contact.
 const lost = time.Second
 
-// A node that hears no more of its leader is ready no longer than the rule says: until
-// it has no leader in view, or has not heard it for the time of contact, whichever comes
-// first. Time makes it ready never; the next heartbeat does. It is the same for one that
-// does not vote.
+// A voter or learner stops being ready when it knows no leader or ContactTimeout passes without
+// contact. Only a heartbeat makes it ready again.
 //
-// Property: H8 (red: no leader needed)
+// Property: H8
 func TestReadinessFollowsTheLeader(t *testing.T) {
 	const heartbeat, travels = 100 * time.Millisecond, 20 * time.Millisecond
 	testcluster.Run(t, testcluster.Options{Seed: 72}, func(c *testcluster.Cluster) {

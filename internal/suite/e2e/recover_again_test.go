@@ -18,12 +18,11 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// TestARecoveryAfterARecovery: two of five are left, serve, grow, and lose their
-// majority again; a node that joined since is left alone. All that was acknowledged
-// and that it held is there, ids are of the second epoch, and the nodes of both
-// earlier ones are fenced.
+// Two of five nodes are recovered, grow and lose their majority again, leaving only a node that
+// joined in between. After a second recovery, it has all its acknowledged records, new IDs belong
+// to the second epoch, and nodes of both earlier epochs are fenced.
 //
-// Property: R33 (red: a second recovery led to the epoch of the first; ids had no more than one epoch)
+// Property: R33
 func TestARecoveryAfterARecovery(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 5}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -112,12 +111,11 @@ func TestARecoveryAfterARecovery(t *testing.T) {
 	})
 }
 
-// TestTwoRecoveriesOfOneCluster: two people plan with different survivors, and each
-// applies a plan. Both lead to epoch 1, so that there are two clusters of one id and
-// epoch. They keep apart, whoever is in them since, and say so; and a later recovery
-// is not planned with nodes of both.
+// Two plans with different survivors create two clusters with the same ID and epoch. They reject
+// and report each other, including nodes that join later. A further recovery cannot mix their
+// nodes.
 //
-// Property: R33 (red: the plan was not compared; a node that joined did not say by which plan; nor did its survey; those of the other cluster who spoke not counted)
+// Property: R33
 func TestTwoRecoveriesOfOneCluster(t *testing.T) {
 	longtest.Skip(t)
 	core, logs := observer.New(zap.ErrorLevel)
@@ -195,12 +193,10 @@ func TestTwoRecoveriesOfOneCluster(t *testing.T) {
 	})
 }
 
-// TestPowerFailsAtEveryMomentOfARecovery: the plan is applied to the same directory
-// anew for each operation of the file system, before which power fails. What is left
-// is the directory of before, or one that no node opens; and the plan, applied again,
-// makes of it what it says.
+// Power fails before each file system operation of ApplyRecovery in turn. The directory is then
+// either unchanged or cannot be opened, and applying the plan again completes the recovery.
 //
-// Property: R33 (red: IDENTITY did not say that a recovery has begun; a replica that was forced already was taken for another one)
+// Property: R33
 func TestPowerFailsAtEveryMomentOfARecovery(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 3, Seed: 7}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -247,11 +243,10 @@ func TestPowerFailsAtEveryMomentOfARecovery(t *testing.T) {
 	})
 }
 
-// TestNothingIsToBeRecovered: a recovery loses partitions. While the nodes that went on
-// are a majority no other one is planned for those, be it before the first start or
-// after; when one of the two is lost, it is.
+// Partitions lost in one recovery do not justify another while the survivors have a majority,
+// before or after their first start. Losing one of the two survivors does.
 //
-// Property: R33 (red: a partition that had been lost before was a reason for another recovery; one that was lost now was none)
+// Property: R33
 func TestNothingIsToBeRecovered(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 3, Seed: 8}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -30,11 +30,11 @@ func awaitQuarantine(c *testcluster.Cluster, i int, of stele.Topic) (found stele
 	return found
 }
 
-// A node is down while its replica is moved elsewhere; then all replicas of the partition
-// are lost. The old copy cannot go on, but it is all that is left of the records: it is
-// held in quarantine, with what its journal alone had, also when the topic is deleted.
+// A replica is moved off a node that is down, and then all current replicas are lost. The stale
+// copy cannot be served but holds the only records. It is quarantined, with the entries that were
+// only in its journal, and outlasts the topic's deletion.
 //
-// Property: R33, M5 (red: the copy stayed where nobody sees it; the recovery set it aside as its files were)
+// Property: R33, M5
 func TestAnOldCopyOfALostPartitionIsHeld(t *testing.T) {
 	config := func(cfg *stele.Config) { cfg.NoRebalance = true }
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 9, Config: config}, func(c *testcluster.Cluster) {

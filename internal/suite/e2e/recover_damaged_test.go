@@ -13,12 +13,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// Property: R33, X5 (red: the survey did not say that they are damaged; the plan did not look at that)
+// Of three nodes, one is lost and one has stopped with corrupt metadata. The recovery uses the
+// third node's metadata, and the stopped node rejoins with its records.
 //
-// Of three nodes one is lost for good, and one has stopped since its metadata are
-// damaged: no node is opened with those. They are no majority, and no metadata to go
-// on from. The recovery goes on from the third node's, and the one that had stopped is
-// part of the cluster again, with the records that it has.
+// Property: R33, X5
 func TestARecoveryDoesNotGoOnFromDamagedMetadata(t *testing.T) {
 	const bad, lost = 1, 2
 	config := func(cfg *stele.Config) { cfg.MetadataCheckInterval = 10 * time.Second }
@@ -68,10 +66,10 @@ func TestARecoveryDoesNotGoOnFromDamagedMetadata(t *testing.T) {
 	})
 }
 
-// Property: R33, X1, S1 (red: a replica of a topic that no record names was set aside as its files were)
+// The recovered metadata lacks a topic. Another survivor has its records, only in its journal
+// after a power loss. All of them end up in quarantine.
 //
-// The metadata that a recovery goes on from never heard of a topic. Another survivor has
-// its records, after the loss of power in its journal alone: all are in quarantine.
+// Property: R33, X1, S1
 func TestATopicThatARecoveryLosesIsWholeInQuarantine(t *testing.T) {
 	const stale, bad = 4, 1
 	config := func(cfg *stele.Config) { cfg.MetadataCheckInterval = 10 * time.Second }

@@ -11,14 +11,12 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// All initial members lose their disks, and are started with the configuration that
-// they always had, while those that joined later live on without a majority. They found
-// no second cluster, also if they are started anew while nobody else runs, or seconds
-// after they were lost. When the
-// others are recovered, who runs since before is taken in by that cluster; who was
-// started anew has to be told where it is.
+// All initial members lose their disks and restart with their original configuration, while later
+// members run on without a majority. They never bootstrap a second cluster, even if restarted
+// alone or within seconds. After the others are recovered, a wiped node that kept running joins
+// them, and a restarted one needs their address.
 //
-// Property: J4 (red: who may found was not told of a member that calls; it was told, and did not keep it; frames of raft told it nothing)
+// Property: J4
 func TestAllFoundersAreWiped(t *testing.T) {
 	longtest.Skip(t)
 	t.Run("they run on", func(t *testing.T) { foundersAreWiped(t, 181, false, false) })

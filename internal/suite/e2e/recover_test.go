@@ -18,8 +18,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// recoverFrom forces a recovery from members that do not run: each is surveyed,
-// and the plan applied to each, as a person would carry them between machines.
+// recoverFrom surveys the stopped members, plans a recovery and applies it to each, passing the
+// values as JSON.
 func recoverFrom(c *testcluster.Cluster, left ...int) *stele.RecoveryPlan {
 	c.T.Helper()
 	plan := planFrom(c, left...)
@@ -45,7 +45,7 @@ func planFrom(c *testcluster.Cluster, left ...int) *stele.RecoveryPlan {
 	return plan
 }
 
-// carried is what a value is on another machine.
+// carried returns a value after a JSON round trip.
 func carried[T any](t *testing.T, v *T) {
 	t.Helper()
 	b, err := json.Marshal(v)
@@ -58,7 +58,7 @@ func carried[T any](t *testing.T, v *T) {
 	*v = got
 }
 
-// produceTo appends a record through member i, and returns what it was.
+// produceTo appends a record through member i and returns its value.
 func produceTo(c *testcluster.Cluster, i int, topic string, partition uint32, n int) string {
 	c.T.Helper()
 	p, err := c.Node(i).NewProducer(stele.ProducerConfig{})
@@ -92,11 +92,10 @@ func readAll(c *testcluster.Cluster, i int, topic string, partition uint32) (val
 	return values
 }
 
-// TestOneOfThreeIsLeft is the smallest recovery, with all that follows: the one
-// that is left serves what it had, others join, and what has too few replicas gets
-// them back; those that were left behind are fenced, and say so.
+// The only survivor of three serves its records after a recovery. New nodes join and restore the
+// replica counts. The excluded nodes are fenced and report it.
 //
-// Property: R33 (red: epochs were not compared; that a node is fenced was not noted in its directory)
+// Property: R33
 func TestOneOfThreeIsLeft(t *testing.T) {
 	var met sync.Map // names of those that came back
 	registry := prometheus.NewRegistry()
@@ -174,12 +173,11 @@ func TestOneOfThreeIsLeft(t *testing.T) {
 	})
 }
 
-// TestTwoOfFiveAreLeft: the two are cut off, the others go on and give out ids,
-// then all lose power and three never come back. Of what the two knew nothing is
-// lost, nothing that the others gave out comes again, and when they return, all at
-// one moment and with one of the two in reach, nobody is harmed.
+// Two nodes are partitioned while the other three continue and allocate IDs. All lose power, and
+// the two are recovered. They lose nothing that they had and reuse no ID. The three do no harm
+// when they return together and can reach one of them.
 //
-// Property: R33 (red: epochs were not compared)
+// Property: R33
 func TestTwoOfFiveAreLeft(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 2}, func(c *testcluster.Cluster) {
@@ -332,11 +330,10 @@ func isLost(plan *stele.RecoveryPlan, partition uint32) bool {
 	return false
 }
 
-// TestAPartitionLosesItsMajority: three of five nodes are left and serve, but some
-// partitions had two of three replicas on the lost ones. They are recovered with all
-// that was acknowledged, and the others go on as they are.
+// Three of five nodes survive and serve, but some partitions have lost two of three replicas. A
+// recovery restores those with all acknowledged records and leaves the others unchanged.
 //
-// Property: R33 (red: a majority of the metadata was enough to refuse)
+// Property: R33
 func TestAPartitionLosesItsMajority(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 4}, func(c *testcluster.Cluster) {
@@ -382,12 +379,11 @@ func TestAPartitionLosesItsMajority(t *testing.T) {
 	})
 }
 
-// TestRecoveryIsInterrupted: power fails at operations of the file system while a
-// plan is applied, and again while it is applied once more. Until it is done no
-// node opens the directory, or one of the old epoch does, unchanged; afterwards
-// the cluster is what it would have been.
+// Power fails while a plan is applied, and again during the retry. Until the recovery completes,
+// the directory cannot be opened or is unchanged. The result is that of an uninterrupted
+// recovery.
 //
-// Property: R33 (red: IDENTITY did not say that a recovery has begun)
+// Property: R33
 func TestRecoveryIsInterrupted(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 3}, func(c *testcluster.Cluster) {
 		t := c.T

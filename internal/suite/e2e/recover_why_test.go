@@ -14,14 +14,12 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// TestASurvivorThatWasNotAppliedIsToldSo: two of five are in the plan, which is
-// applied to one. The other is started as it is. It is kept out, by whoever meets it
-// first: one that the plan is about, or one that joined since. But it is told to apply
-// the plan, and nothing else is possible with its directory; those that are not in the
-// plan are told that the cluster went on without them, and are not surveyed into another
-// cluster. In the end it has what it had.
+// A plan includes two of five nodes but is applied to one. The other is rejected, by a survivor
+// or by a newer member, and its error says to apply the plan. Excluded nodes are reported as
+// fenced and cannot be planned into another cluster. Once the plan is applied, the second
+// survivor has all its data.
 //
-// Property: R33 (red: the log of metadata that a recovery set aside was looked for where the new one is; whoever is of an older epoch was said to be left behind; a fenced directory was planned with; the plan that includes the node was not noted in its directory)
+// Property: R33
 func TestASurvivorThatWasNotAppliedIsToldSo(t *testing.T) {
 	var met sync.Map // whether those that came back are in the plan, by name
 	config := func(cfg *stele.Config) {

@@ -16,9 +16,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// lifeLog is what a test knows of the lives of one topic's name, which are numbered from
-// 0, and of what producers and readers met in them. Each record says in which life of
-// the name its call began, and is unlike every other one.
+// lifeLog tracks the incarnations of a topic name, numbered from 0, and what producers and
+// readers saw in them. Each record is unique and names the incarnation in which its call began.
 type lifeLog struct {
 	c          *testcluster.Cluster
 	topic      string
@@ -36,15 +35,15 @@ type lifeLog struct {
 	sessions []*session
 }
 
-// sentRecord is a record that was sent by its name: it may be in one of the lives from
-// first to last, which were there while its call went on.
+// sentRecord is a record produced by topic name. It may be in any incarnation from first to last,
+// which existed during the call.
 type sentRecord struct {
 	first, last int // not before the one that was there when its call began
 	acked       bool
 	at          stele.Position
 }
 
-// session is what one reader gave.
+// session holds the records that one reader returned.
 type session struct {
 	member      int
 	partition   uint32
@@ -97,7 +96,7 @@ func (l *lifeLog) starts(i int) {
 	l.floor[i] = max(l.made, 0)
 }
 
-// lifeLoad is what works with the topic on one member, until its node ends or stop.
+// lifeLoad uses the topic on one member until the node or the load is stopped.
 type lifeLoad struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup

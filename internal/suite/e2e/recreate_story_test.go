@@ -219,7 +219,7 @@ func movesAside(op simfs.Op) bool {
 	return op.Kind == simfs.OpRename && strings.Contains(op.To, "/quarantine/")
 }
 
-// unlinks reports whether an operation unlinks something of what was moved aside.
+// unlinks reports whether an operation removes a quarantined file.
 func unlinks(op simfs.Op) bool {
 	return op.Kind == simfs.OpRemove && strings.Contains(op.Path, "/quarantine/")
 }

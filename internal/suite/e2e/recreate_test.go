@@ -40,13 +40,13 @@ var downSteps = []string{
 // recreations are how often the topic is made again.
 var recreations = []int{1, 2, 5}
 
-// storyCell is one kind of story.
+// storyCell is one kind of scenario.
 type storyCell struct {
 	role, step string
 	again      int
 }
 
-// storyCells are all that there are: nobody is a learner of what was not made.
+// storyCells returns all valid kinds. A topic that does not exist yet has no learner.
 func storyCells() (all []storyCell) {
 	for _, role := range roles {
 		for _, step := range downSteps {
@@ -60,7 +60,7 @@ func storyCells() (all []storyCell) {
 	return all
 }
 
-// storyCounts are how many stories of each cell came to the moment that it names.
+// storyCounts counts the runs of each kind that reached their intended step.
 type storyCounts map[storyCell]int
 
 func (n storyCounts) String() string {
@@ -85,20 +85,16 @@ func (n storyCounts) String() string {
 	return b.String()
 }
 
-// TestRecreate has a topic made, deleted and made again under its name, up to five
-// times, under load, while a member misses some of it: it goes down at a step of the
-// story, comes back, takes stock, and gives back what is over. Then no record, offset or
-// memory of a producer of an earlier life was met in a later one, on any member, at any
-// time; all that was acknowledged in the life that is left is there once; the replicas
-// are equal; and nothing is left on any disk of the lives that are over.
+// A topic is deleted and recreated up to five times under load, while a member goes down at some
+// step and later returns. No record, offset or producer state of an earlier incarnation ever
+// appears in a later one. The last incarnation has each acknowledged record once, on identical
+// replicas, and no files of the others remain. A seed fixes the scenario and the faults but not
+// the goroutine order, so runs that miss their intended step are not counted.
 //
 //	go test ./internal/suite/e2e -run TestRecreate -recreate=1000
 //	go test ./internal/suite/e2e -run TestRecreate -recreate=1 -recreate.seed=17 -v
 //
-// A seed fixes the story and the faults, not the order in which goroutines run. So some
-// stories miss their moment: they go on all the same, and are not counted.
-//
-// Property: I4 (red: no sweeper; no stock was taken at the start; replicas were not set aside; Host.Destroy left out; what a crash left of a directory stayed)
+// Property: I4
 func TestRecreate(t *testing.T) {
 	n := *recreate
 	if testing.Short() {

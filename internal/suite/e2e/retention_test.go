@@ -14,11 +14,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// A topic keeps records for half a minute, on whole nodes: the clocks of the others
-// are asked, all replicas begin alike, readers are told, disks get smaller, and
-// power losses change none of that.
+// With a retention of 30 s, the leader checks the other nodes' clocks, all replicas advance to
+// the same start offset, readers get an error and disk space is freed, also across power losses.
 //
-// Property: S9, P2, S1 (red: clocks were not told)
+// Property: S9, P2, S1
 func TestTopicsKeepWhatTheyAreTold(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	testcluster.Run(t, testcluster.Options{Seed: 71, Config: func(cfg *stele.Config) {

@@ -10,11 +10,10 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// What a cluster begins with is made once, by one of its members, however often they
-// start and whatever they are configured with later: a topic that was deleted does
-// not come back, a setting that was changed stays so, and nothing new is made.
+// InitialState is applied once, regardless of restarts and later configuration changes. A deleted
+// topic stays deleted, a changed setting stays changed, and nothing is added.
 //
-// Property: J19 (red: the mark that it was made not kept; not looked at)
+// Property: J19
 func TestInitialStateIsMadeOnce(t *testing.T) {
 	initial := stele.InitialState{
 		Settings: map[string]string{"region": "north", "tier": "gold"},

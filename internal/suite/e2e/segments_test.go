@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// segmentsOf returns the names of the files of a topic's first partition on member
-// i, which say where its segments begin.
+// segmentsOf returns the segment file names of a topic's first partition on member i. They encode
+// the segment boundaries.
 func segmentsOf(c *testcluster.Cluster, i int, topic string) (names []string) {
 	fs, root := c.Member(i).FS, "/"+testcluster.Dir+"/topics"
 	topics, err := fs.List(root)
@@ -40,9 +40,8 @@ func segmentsOf(c *testcluster.Cluster, i int, topic string) (names []string) {
 	return names
 }
 
-// Segments are cut alike on all nodes of a cluster. A node that would join with
-// another size ends, before anything of it is there, and says both; without one
-// it takes the cluster's, for good.
+// All nodes have the same segment boundaries. A joiner with another SegmentBytes fails before it
+// is admitted and reports both values. Without the setting, it permanently adopts the cluster's.
 func TestAJoinerHasTheSegmentsOfItsCluster(t *testing.T) {
 	given := int64(128 << 10)
 	testcluster.Run(t, testcluster.Options{Seed: 61, Config: func(cfg *stele.Config) {

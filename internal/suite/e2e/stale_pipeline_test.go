@@ -41,7 +41,7 @@ func requireBacklog(c *testcluster.Cluster, member int) {
 
 // After a power loss, a node has a backlog for a topic that its metadata lacks.
 //
-// Property: X6, F1 (red: records for an unknown topic were discarded)
+// Property: X6, F1
 func TestDispatcherRestoredToOlderMetadataDiscardsNothing(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		i, topic := acceptWhileIsolated(c, stele.TopicConfig{Replicas: 1})
@@ -59,7 +59,7 @@ func TestDispatcherRestoredToOlderMetadataDiscardsNothing(t *testing.T) {
 	})
 }
 
-// Property: X6 (red: the dispatcher did not call Confirm)
+// Property: X6
 func TestDispatcherWithCorruptMetadataDiscardsNothing(t *testing.T) {
 	longtest.Skip(t)
 	config := func(cfg *stele.Config) { cfg.MetadataCheckInterval = 24 * time.Hour }
@@ -78,7 +78,7 @@ func TestDispatcherWithCorruptMetadataDiscardsNothing(t *testing.T) {
 // A node wins an election with metadata that lacks the last creation, and is cut off
 // before it can apply the rest of its log.
 //
-// Property: X3, X6 (red: a leader's barrier returned at once)
+// Property: X3, X6
 func TestReplayingLeaderConfirmsNothing(t *testing.T) {
 	for seed, elected := uint64(152), false; !elected; seed++ {
 		require.Less(t, seed, uint64(184), "it was never elected")

@@ -25,7 +25,7 @@ import (
 // that is right by what the node knows, and wrong; each fails if that step is taken
 // without its proof: the reds.
 
-// below lists the directories in one of a member's directories, of one life of a topic.
+// below lists the directories of a topic incarnation under one of a member's directories.
 func below(c *testcluster.Cluster, i int, dir, life string) (dirs []string) {
 	names, _ := c.Member(i).FS.List(filepath.Join(testcluster.Dir, dir))
 	for _, name := range names {
@@ -36,7 +36,7 @@ func below(c *testcluster.Cluster, i int, dir, life string) (dirs []string) {
 	return dirs
 }
 
-// knows reports whether a member's own state has a life of a topic, and it alone.
+// knows reports whether a member's local metadata has the given topic incarnation and no other.
 func knows(c *testcluster.Cluster, i int, life string) bool {
 	for _, t := range c.Node(i).Topics() {
 		if t.Incarnation.String() == life {
@@ -46,8 +46,8 @@ func knows(c *testcluster.Cluster, i int, life string) bool {
 	return false
 }
 
-// endsInCreate makes a topic, and ends members at the moment at which its directory is
-// durable on the last of them, and nothing more. It returns the topic's life.
+// endsInCreate creates a topic and crashes the members as soon as its directory is durable on the
+// last of them. It returns the incarnation.
 func endsInCreate(c *testcluster.Cluster, members ...int) (life string) {
 	var traps []*testcluster.Trap
 	for _, i := range members {
@@ -90,12 +90,11 @@ func endsInCreate(c *testcluster.Cluster, members ...int) (life string) {
 	return life
 }
 
-// A node loses power, and its metadata are older than its topics' directories then: what
-// it had applied was not synced. It starts alone. It takes no stock by this old set of
-// topics, in which the life of a topic that it holds is unknown; it moves nothing aside,
-// and once it hears the others it goes on with the files that it has.
+// After a power loss, a node's metadata lacks a topic whose directory exists. Starting alone, it
+// must not garbage collect or quarantine by that stale metadata. It resumes with its files once
+// it reaches the others.
 //
-// Property: X1, X4, C1 (red: the gate open at once, and the sweep at the start without its barrier; each alone holds)
+// Property: X1, X4, C1
 func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
 	longtest.Skip(t)
 	s := newSweeps()
@@ -128,13 +127,11 @@ func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
 	})
 }
 
-// All lose power in the moment in which a topic was made, and the one whose metadata are
-// older than its directories is elected, and cut off before it could commit in its term.
-// Until its term of office is over it believes that it leads, with a state in which the
-// life of a topic that it holds is unknown. It is told of nobody that this is so, itself
-// included.
+// All nodes lose power just after a topic is created. One whose metadata lacks the topic is
+// elected, and partitioned before it commits in its term. It must not confirm to any node, itself
+// included, that the topic does not exist.
 //
-// Property: X1, X3, C5, C7 (red: a leader's reads answered from its own state, and no look at whether it has committed in its term)
+// Property: X1, X3, C5, C7
 func TestAFreshLeaderGoesByNoOldTopics(t *testing.T) {
 	for seed := range uint64(32) { // in every second one it is not elected
 		if freshLeader(t, 152+seed) {
@@ -144,7 +141,7 @@ func TestAFreshLeaderGoesByNoOldTopics(t *testing.T) {
 	require.FailNow(t, "it was never elected")
 }
 
-// freshLeader tells the story, and reports whether it came to the election.
+// freshLeader runs the scenario and reports whether it reached the election.
 func freshLeader(t *testing.T, seed uint64) (elected bool) {
 	s := newSweeps()
 	testcluster.Run(t, testcluster.Options{Seed: seed, Config: s.config}, func(c *testcluster.Cluster) {
@@ -184,7 +181,7 @@ func freshLeader(t *testing.T, seed uint64) (elected bool) {
 	return elected
 }
 
-// wholeAgain checks that the topic takes and gives records on all members.
+// wholeAgain checks that the topic can be written and read on all members.
 func wholeAgain(c *testcluster.Cluster) {
 	l := c.NewLedger("orders")
 	load := l.StartLoad(2, 2, 50*time.Millisecond)
@@ -195,13 +192,11 @@ func wholeAgain(c *testcluster.Cluster) {
 	}
 }
 
-// A copy moved away and back. Of the node that has it the metadata are damaged then, so
-// that they say of the partition what was true while the copy was away: the replica of
-// today has no place in them, and its id was given out. It sets its copy aside. It
-// destroys nothing of it, as the others do not confirm that this replica is removed, and
-// its own group lists it.
+// A replica moves away and back. The node's metadata is then corrupted to show the state in
+// between. The node detaches its replica but does not delete it, because the other voters do not
+// confirm the removal and the raft group still lists it.
 //
-// Property: M5, X1, X5 (red: reclaim by its own word alone: neither hasLeft nor the tally of Confirm; each alone holds)
+// Property: M5, X1, X5
 func TestACopyThatMovedAwayAndBackIsKept(t *testing.T) {
 	longtest.Skip(t)
 	s := newSweeps()
@@ -263,8 +258,8 @@ func TestACopyThatMovedAwayAndBackIsKept(t *testing.T) {
 	})
 }
 
-// placeOf returns what the metadata of a closed node say of where partition 0 of a topic
-// is, and has them say something else then, if that is given.
+// placeOf returns the assignment of a topic's partition 0 in a closed node's metadata, and
+// overwrites it if a new one is given.
 func placeOf(t *testing.T, fs *simfs.FS, inc storage.Incarnation, say []byte) (said []byte) {
 	t.Helper()
 	db, err := pebble.Open(testcluster.Dir+"/meta/db", &pebble.Options{FS: fs, FormatMajorVersion: pebble.FormatNewest, Logger: quietPebble{}})
@@ -282,12 +277,10 @@ func placeOf(t *testing.T, fs *simfs.FS, inc storage.Incarnation, say []byte) (s
 	return said
 }
 
-// A node misses that a topic is deleted, that its bytes are given back, and that another
-// one gets its name. It comes back alone, and believes that the first one lives, of which
-// it has every record. It shows none of them; and once it hears the others it gives back
-// the bytes of the first, and has the second.
+// A node misses a topic's deletion and recreation. Restarted alone, it serves none of the old
+// records. Once it reaches the others, it removes the old incarnation and replicates the new one.
 //
-// Property: I4, C1 (red: the gate open at once, the sweep at the start without its barrier, and every replica readable after a restart)
+// Property: I4, C1
 func TestANodeThatMissedALifeShowsNothingOfIt(t *testing.T) {
 	s := newSweeps()
 	testcluster.Run(t, testcluster.Options{Seed: 191, Config: s.config}, func(c *testcluster.Cluster) {

@@ -10,11 +10,10 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// A member moves while the cluster cannot agree on anything, because another one
-// is down and its own vote is needed: the others answer where it speaks from, and
-// once they have a leader all agree on its new address.
+// A member changes its address while another is down, so that no leader can be elected without
+// it. Its peer responds to the address that it reports, and the new leader commits that address.
 //
-// Property: R15, J8 (red: frames answered at the address that the metadata say)
+// Property: R15, J8
 func TestAMemberMovesWhileNobodyLeads(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 61}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -34,10 +33,10 @@ func TestAMemberMovesWhileNobodyLeads(t *testing.T) {
 	})
 }
 
-// A member that lost its disk starts with the addresses of its configuration, of
-// which one is old: what that node says of itself is believed.
+// A wiped member starts with an outdated address of a peer in its configuration. The address that
+// the peer reports takes precedence.
 //
-// Property: J8 (red: the configuration of a node that joined believed before the node that it speaks of)
+// Property: J8
 func TestAnOldConfigurationIsNotBelieved(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 63}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -65,11 +64,10 @@ func TestAnOldConfigurationIsNotBelieved(t *testing.T) {
 	})
 }
 
-// A member that lost its disk leads, with a configuration that has old addresses,
-// when another one loses its disk and comes back elsewhere: the leader speaks to it
-// where it said that it is.
+// A wiped member with outdated addresses in its configuration is the leader when another wiped
+// member rejoins at a new address. The leader uses the address from the join request.
 //
-// Property: J17 (red: the configuration believed before what a life said when it joined, and its calls not listened to)
+// Property: J17
 func TestALifeThatJoinedIsWhereItSaid(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 64}, func(c *testcluster.Cluster) {
 		t := c.T

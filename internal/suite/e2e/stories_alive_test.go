@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// deadAt are the members that one of them knows to be dead.
+// deadAt returns the members that are marked dead in one member's metadata.
 func deadAt(c *testcluster.Cluster, at int) (names []string) {
 	for _, m := range c.Node(at).Members() {
 		if m.Liveness.Dead {
@@ -23,8 +23,8 @@ func deadAt(c *testcluster.Cluster, at int) (names []string) {
 	return names
 }
 
-// heardAlike is when the members were heard last, if all nodes have applied the same
-// of the metadata: then all of them must say the same.
+// heardAlike returns the members' heartbeat times, and checks that all nodes agree if they have
+// applied the same metadata.
 func heardAlike(c *testcluster.Cluster) (stamps map[stele.NodeID]metastore.Stamp) {
 	synctest.Wait()
 	for i := range c.Size() {
@@ -45,10 +45,9 @@ func heardAlike(c *testcluster.Cluster) (stamps map[stele.NodeID]metastore.Stamp
 	return stamps
 }
 
-// Nobody can speak to anybody for minutes, and nobody is dead: when the network is
-// back no member is marked, neither at once nor later.
+// After minutes of total network failure, no member is marked dead, either at once or later.
 //
-// Property: H2, H3 (red: a new leadership counted as an hour old, without the breaker)
+// Property: H2, H3
 func TestNobodyIsDeadAfterAStretchWithoutLeader(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 101}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -72,12 +71,11 @@ func TestNobodyIsDeadAfterAStretchWithoutLeader(t *testing.T) {
 	})
 }
 
-// The time of day jumps, by hours and in both directions, on who leads and on who
-// leads next, as when somebody sets it: nobody is marked dead, and who falls silent
-// is, as soon as at any other time. When a member was heard last is what the clock of
-// who leads said, on every node the same.
+// The wall clocks of the leader and its successor jump by hours in both directions. No healthy
+// member is marked dead, and an unresponsive one is marked after the usual time. All nodes store
+// the leader's timestamp for each heartbeat.
 //
-// Property: H1, H2 (red: silence measured by the time of day; each replica stored its own time of day for a heartbeat)
+// Property: H1, H2
 func TestClocksJump(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 104}, func(c *testcluster.Cluster) {
@@ -134,10 +132,10 @@ func TestClocksJump(t *testing.T) {
 	})
 }
 
-// Of five voters two fall silent: both are marked, since three are a majority. They
-// come back, and nobody is dead.
+// Two unresponsive voters of five are both marked dead, because a majority remains. The marks
+// clear when they return.
 //
-// Property: H5, H6 (red: voters never marked while others of them are; a heartbeat that ends no mark)
+// Property: H5, H6
 func TestTwoOfFiveAreMarkedDead(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 102}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -158,11 +156,10 @@ func TestTwoOfFiveAreMarkedDead(t *testing.T) {
 	})
 }
 
-// Seven members, five votes. A voter dies: for ten minutes it keeps its vote, then
-// one that stands by has it, and the dead one is a learner, and a member. A voter
-// leaves: one that stands by has its vote at once.
+// Seven members have five votes. A standby replaces a dead voter after ten minutes, and the dead
+// one becomes a learner. A standby replaces a decommissioned voter at once.
 //
-// Property: J18 (red: nobody takes the vote of a dead one, or of one that leaves)
+// Property: J18
 func TestAStandbyTakesAVote(t *testing.T) {
 	if longtest.Quick() {
 		t.Skip("eleven minutes of seven nodes")

@@ -11,12 +11,10 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// Two nodes that no genesis lists are alone for hours: nobody answers them but each
-// other. They lose power, wait on, and found nothing. Then the initial members start,
-// and the two are members of that cluster, with ids that come after those of the
-// founders.
+// Two joining nodes reach only each other for hours, across a power loss, and never bootstrap a
+// cluster. When the initial members start, both join them and get the next IDs.
 //
-// Property: J1 (red: who joins founded a cluster of its own)
+// Property: J1
 func TestNodesThatJoinAreAloneForHours(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 112}, func(c *testcluster.Cluster) {

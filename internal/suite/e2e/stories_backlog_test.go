@@ -14,12 +14,11 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// A node leaves that took a record in which it cannot deliver: it does not reach who
-// leads the partition. It takes in no more and stays a member, whoever leads the
-// metadata, and every node says what it waits for; once it reaches the partition the
-// record is answered, and it goes.
+// A draining node has accepted a record but cannot reach the partition's leader. It rejects new
+// records and stays a member under any metadata leader, and every node reports the wait. Once the
+// record is acknowledged, the node leaves.
 //
-// Property: D1 (red: a node that drains said that nothing is left; it went on to take records in; Progress left out the step, or what the leader, or the node itself, knows of it)
+// Property: D1
 func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 	all := newChronicle()
 	var muted sync.Map

@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// departure is how far a member is on its way out, as another one knows it.
+// departure returns a member's decommissioning state in another member's metadata.
 func departure(c *testcluster.Cluster, at int, node stele.NodeID) stele.Departure {
 	c.T.Helper()
 	for _, m := range c.Node(at).Members() {
@@ -28,15 +28,13 @@ func departure(c *testcluster.Cluster, at int, node stele.NodeID) stele.Departur
 	return 0
 }
 
-// A decommission is taken back at each of its steps, under load: before anything
-// moved; while a replica that comes in the node's place learns, and while both are of
-// a joint configuration; when the node has no partition any more; when it waits for the
-// node, which is dead, to say that it has answered all; when the node handed the
-// metadata over; and when its removal would be next. Each time the node stays a voter,
-// takes in records, and gets its share of the partitions again; nobody is on the way
-// out, no move is left over, and nothing that was acknowledged is lost.
+// A decommission is canceled under load at each step: before any move, while a new replica is a
+// learner, in a joint configuration, with no replicas left, while waiting for a dead node's
+// backlog, after the leadership transfer, and just before removal. Each time, the node stays a
+// voter, accepts records and regains its share of replicas. No move is left over and no
+// acknowledged record is lost.
 //
-// Property: D1, D3 (red: the door of a node that is called back stayed shut; a dead node that was not asked counted as one that has answered)
+// Property: D1, D3
 func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
 	longtest.Skip(t)
 	// A leader that knows the backlog marks the node in its next pass, which may come right
@@ -129,7 +127,7 @@ func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
 	})
 }
 
-// progresses waits until a decommission, which goes on, is as far as that.
+// progresses waits until a running decommission reaches the given state.
 func progresses(c *testcluster.Cluster, d *stele.Decommission, is func(stele.Progress) bool) {
 	c.T.Helper()
 	for begun := time.Now(); ; c.Sleep(time.Millisecond) {
@@ -143,12 +141,11 @@ func progresses(c *testcluster.Cluster, d *stele.Decommission, is func(stele.Pro
 	}
 }
 
-// Three voters and one that is about to get a vote: who is marked leaving counts on
-// that. Then that one is lost, and the leader too. It stays a voter until another node
-// has joined, or a person forces it; and from when it was forced that is so, whoever
-// leads.
+// A voter is marked leaving while a fourth node is about to be promoted. That node and the leader
+// are then lost. The leaving node stays a voter until another joins or the decommission is
+// forced, which survives leader changes.
 //
-// Property: D2 (red: the leave of a marked one always forced; that it was forced forgotten)
+// Property: D2
 func TestTheFloorHoldsAfterTheMark(t *testing.T) {
 	longtest.Skip(t)
 	for _, c := range []struct {
@@ -171,9 +168,9 @@ func TestTheFloorHoldsAfterTheMark(t *testing.T) {
 	}
 }
 
-// floorAfterMark reports false if the fourth got its vote before the mark: it asks for
-// it every two seconds, and the leader looks every second. Or if the leader has proposed
-// that vote already, which it does a round trip after the mark.
+// floorAfterMark runs the scenario. It reports false if the fourth node was promoted before the
+// mark, or its promotion was already proposed. That race exists because the node requests
+// promotion every two seconds and the leader checks every second.
 func floorAfterMark(t *testing.T, seed uint64, opts stele.DecommissionOptions, helps func(*testcluster.Cluster, int)) (tried bool) {
 	testcluster.Run(t, testcluster.Options{Seed: seed}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// files returns the files below a directory with a suffix, and what is in them.
+// files returns the contents of the files with a suffix under a directory.
 func files(t *testing.T, fs *simfs.FS, dir, suffix string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -41,11 +41,11 @@ func files(t *testing.T, fs *simfs.FS, dir, suffix string) map[string]string {
 	return all
 }
 
-// A member's journal, or both copies of its table, are damaged while it is down. It
-// does not start, says what to do, and leaves everything; with an empty directory it
-// comes back as a wiped one. Nothing that was acknowledged is lost.
+// A stopped member's journal, or both copies of its checkpoint table, are corrupted. Open fails
+// with a remedy and changes nothing. The node rejoins with an empty directory, and no
+// acknowledged record is lost.
 //
-// Property: S4 (red: the error gave no advice)
+// Property: S4
 func TestAMembersJournalIsDamaged(t *testing.T) {
 	longtest.Skip(t)
 	for what, spoil := range map[string]func(t *testing.T, fs *simfs.FS){
@@ -100,10 +100,10 @@ func TestAMembersJournalIsDamaged(t *testing.T) {
 	}
 }
 
-// A member starts with a journal that somebody restored from an older copy, under
-// metadata that are newer: it refuses, says what to do, and leaves everything.
+// A member's journal is restored from a copy older than its metadata. Open fails with a remedy
+// and changes nothing.
 //
-// Property: C8 (red: the refusal had no name and no advice)
+// Property: C8
 func TestAMembersJournalIsAnOlderCopy(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 72}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -18,8 +18,8 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// deaf are the nodes whose calls of one method nobody hears: they are refused where
-// they arrive, and everything else passes.
+// deaf rejects one method's calls from selected nodes at the receiver, and passes everything
+// else.
 type deaf struct {
 	method string
 
@@ -63,12 +63,11 @@ func (h deafHandler) HandleCall(ctx context.Context, from transport.Peer, method
 	return h.Handler.HandleCall(ctx, from, method, req)
 }
 
-// A leader leads on, and hears no heartbeats of a majority of the voters: it marks
-// none of them, however long, says so once, and a gauge shows how many. A member
-// without a vote that falls silent meanwhile is marked. When it hears again that is
-// over; and said again when it comes back.
+// A leader that gets no heartbeats from a majority of the voters marks none of them dead. It
+// reports that once per episode, and a gauge counts them. An unresponsive learner is still
+// marked.
 //
-// Property: H5 (red: no breaker; voters marked all the same; those without a vote not marked; told in every pass; the gauge not set; who fell silent first marked)
+// Property: H5
 func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
 	longtest.Skip(t)
 	heard := &deaf{method: membership.MethodHeartbeat}

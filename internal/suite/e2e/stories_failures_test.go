@@ -23,7 +23,7 @@ func leads(c *testcluster.Cluster, i int) (n int) {
 	return n
 }
 
-// others are the members of a cluster but some.
+// others returns the members except the given ones.
 func others(c *testcluster.Cluster, but ...int) (all []int) {
 	for i := range c.Size() {
 		out := false
@@ -61,8 +61,8 @@ func (c *loaded) goesOn() {
 	c.Eventually(func() bool { return c.ledger.Acked() > before+50 }, "records are taken in")
 }
 
-// underLoad has a story happen to three nodes under load, demands that records
-// are taken in afterwards, and reads all that was acknowledged on every node.
+// underLoad runs a scenario on three nodes under load. It then checks that writes succeed and
+// that every node returns all acknowledged records.
 func underLoad(t *testing.T, seed uint64, story func(c *loaded)) {
 	testcluster.Run(t, testcluster.Options{Seed: seed}, func(cluster *testcluster.Cluster) {
 		cluster.StartAll()
@@ -93,7 +93,7 @@ func underLoad(t *testing.T, seed uint64, story func(c *loaded)) {
 	})
 }
 
-// Property: P7 (red: the journal was not synced)
+// Property: P7
 func TestAFollowerThatLeadsPartitionsDies(t *testing.T) {
 	longtest.Skip(t)
 	underLoad(t, 71, func(c *loaded) {
@@ -107,7 +107,7 @@ func TestAFollowerThatLeadsPartitionsDies(t *testing.T) {
 	})
 }
 
-// Property: P7 (red: the journal was not synced)
+// Property: P7
 func TestTheMetadataLeaderDies(t *testing.T) {
 	underLoad(t, 72, func(c *loaded) {
 		victim := c.MetadataLeader()
@@ -118,10 +118,9 @@ func TestTheMetadataLeaderDies(t *testing.T) {
 	})
 }
 
-// Clients of two nodes produce to a partition that the third one leads, which
-// dies: their records go to the next leader.
+// Two nodes forward records to a leader that dies. The records reach the next leader.
 //
-// Property: P7 (red: the journal was not synced)
+// Property: P7
 func TestANodeThatClientsForwardToDies(t *testing.T) {
 	underLoad(t, 73, func(c *loaded) {
 		t := c.T
@@ -176,10 +175,10 @@ func TestANodeThatClientsForwardToDies(t *testing.T) {
 	})
 }
 
-// Two of three die, three times: nothing is taken in while one is left alone, and
-// all that was is there when another one is back.
+// Two of three nodes die, three times. The remaining node acknowledges nothing alone, and all
+// acknowledged records are there when a second one returns.
 //
-// Property: P4, P7 (red: a batch that was sent again was appended again; the journal was not synced)
+// Property: P4, P7
 func TestTwoOfThreeDie(t *testing.T) {
 	underLoad(t, 74, func(c *loaded) {
 		for round := range 3 {
@@ -203,10 +202,9 @@ func TestTwoOfThreeDie(t *testing.T) {
 	})
 }
 
-// Nodes are closed and started one after the other, and another one dies while one
-// is down.
+// During a rolling restart, a second node dies while one is down.
 //
-// Property: P7 (red: the journal was not synced)
+// Property: P7
 func TestANodeDiesDuringARollingRestart(t *testing.T) {
 	underLoad(t, 75, func(c *loaded) {
 		for i := range c.Size() {
@@ -223,11 +221,10 @@ func TestANodeDiesDuringARollingRestart(t *testing.T) {
 	})
 }
 
-// Two of five lose their disks, one after the other: the second one when every
-// voter of every group knows that the first one was replaced. Nobody has to do
-// anything, and nothing is lost.
+// Two of five nodes lose their disks, the second after every voter knows of the first one's
+// replacement. The cluster heals without an operator and loses nothing.
 //
-// Property: R21 (red: a new life that does not take over the vote of the old one)
+// Property: R21
 func TestTwoOfFiveLoseTheirDisks(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 76}, func(c *testcluster.Cluster) {
@@ -256,8 +253,8 @@ func TestTwoOfFiveLoseTheirDisks(t *testing.T) {
 	})
 }
 
-// settled reports whether every group is as it should be, and every voter of it
-// durably knows: the next disk may be lost.
+// settled reports whether every group has its target configuration, durable on all voters, so
+// that another disk may be lost.
 func settled(c *testcluster.Cluster) bool {
 	led := map[stele.TopicPartition]bool{}
 	for i := range c.Size() {

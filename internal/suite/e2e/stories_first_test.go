@@ -19,16 +19,14 @@ var (
 	startsFrom = flag.Uint64("starts.from", 1, "seed of the first")
 )
 
-// Three members start for the first time, in any order and some of them late. One
-// loses power just before some change of its disk: while it opens, founds, hears of
-// the cluster, adopts it, elects. It comes back with what its disk kept, or with
-// nothing. Whatever the moment, there is one cluster in the end, all are in it, and
-// it is the same one after all lose power. A disk that is lost before the cluster
-// knows what all its members can do is replaced after ten minutes.
+// Three initial members start in any order. One loses power before some disk write during
+// startup, bootstrap or the first election, and returns with its disk or an empty one. The result
+// is always one cluster with all three, which survives a power loss. A disk lost before the
+// cluster version is raised is replaced after ten minutes.
 //
 //	go test ./internal/suite/e2e -run TestMixedFirstStart -starts=500
 //
-// Property: J4 (red: a life that is gone holding the version back for ever)
+// Property: J4
 func TestMixedFirstStart(t *testing.T) {
 	for seed := *startsFrom; seed < *startsFrom+*starts; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { mixedFirstStart(t, seed) })

@@ -17,11 +17,10 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// A new node was told of one member, which has left the cluster since and knows
-// nobody who leads: a node leads that came later. That one names a member which it
-// knew, that one the leader, and the new node is taken in by its first attempt.
+// A new node knows only a removed member, which does not know the current leader. It follows the
+// redirects through another member to the leader, and joins in its first attempt.
 //
-// Property: J7 (red: one hint of an attempt followed; none)
+// Property: J7
 func TestTheLeaderIsFoundOverAChainOfHints(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 131}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -56,7 +55,7 @@ func TestTheLeaderIsFoundOverAChainOfHints(t *testing.T) {
 	})
 }
 
-// hinter answers that the leader is at an address.
+// hinter redirects every request to a leader address.
 type hinter struct {
 	at string
 
@@ -79,11 +78,10 @@ func (*hinter) HandleStream(context.Context, transport.Peer, string, transport.S
 	return nil
 }
 
-// Over TCP, peers name leaders at what is no address: none of these is dialled, and
-// none counts as one of the four hints that an attempt follows. The fifth names one
-// that is.
+// Over TCP, redirects to invalid addresses are neither dialed nor counted toward the limit of
+// four. The fifth redirect is valid.
 //
-// Property: J7 (red: addresses that peers give not looked at; a port of 0 let in; no host; the unspecified one)
+// Property: J7
 func TestAHintThatCannotBeDialledIsIgnored(t *testing.T) {
 	listen := func(h *hinter) (addr string) {
 		ln, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")

@@ -11,11 +11,10 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// A member is down while all that it ever knew leave and others come. What it is
-// configured with, and what its metadata say, are addresses where nobody lives; but
-// the leader speaks to it.
+// While a member is down, all nodes that it knows are replaced. It finds the cluster through the
+// messages that the leader sends to it.
 //
-// Property: J7, J14 (red: who speaks and is not known forgotten)
+// Property: J7, J14
 func TestAMemberWhoseWholeWorldLeft(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 81}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -46,11 +45,10 @@ func TestAMemberWhoseWholeWorldLeft(t *testing.T) {
 	})
 }
 
-// A new node was told of three members, and by the time it starts one of them has
-// moved and the others have left the cluster. They still run, and name those that
-// were beside them.
+// Of a new node's three Join addresses, one has moved and two belong to removed nodes. Those
+// still run, and redirect it to their former peers.
 //
-// Property: J7 (red: a node that was removed names nobody)
+// Property: J7
 func TestTheConfiguredMembersHaveAllGone(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 66}, func(c *testcluster.Cluster) {
 		t := c.T

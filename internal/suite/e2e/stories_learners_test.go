@@ -13,12 +13,11 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// Two of three voters are cut off, and two members that do not vote are in reach,
-// as is the replica that a partition was about to move to: whatever they hold,
-// nothing is agreed on and nothing is acknowledged until a voter is back. Run holds
-// every log, and what every commit rests on, against each other.
+// Two of three voters are partitioned, while two learners and the target of a replica move are
+// reachable. Nothing is committed or acknowledged until a voter returns. Run checks the quorum
+// behind every commit.
 //
-// Property: R10, R7 (red: learners counted by raft)
+// Property: R10, R7
 func TestLearnersAreNoQuorum(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 111, Config: func(cfg *stele.Config) { cfg.NoRebalance = true }}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -79,13 +78,12 @@ func TestLearnersAreNoQuorum(t *testing.T) {
 	})
 }
 
-// A node is down when a topic is created that it is to hold replicas of. One of
-// them is moved away before it is back: that one never starts. The other one starts
-// as the creation said, however late. And when the first one is moved back it is
-// another replica, which begins empty and learns its configuration. Run checks
-// with what each replica begins.
+// A node is down when a topic with two replicas on it is created. One is moved away and never
+// starts. The other starts later with the initial configuration. Moving the first back creates a
+// new replica, which starts empty and gets its configuration from the leader. Run checks each
+// replica's initial state.
 //
-// Property: R32 (red: a replica that moved here begins with the configuration of the creation)
+// Property: R32
 func TestReplicasBeginLate(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 112, Config: func(cfg *stele.Config) { cfg.NoRebalance = true }}, func(c *testcluster.Cluster) {

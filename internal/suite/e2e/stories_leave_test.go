@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// ofFive is a cluster of five under load.
+// ofFive starts a cluster of five under load.
 func ofFive(t *testing.T, seed uint64, story func(ctx context.Context, c *testcluster.Cluster), config ...func(*stele.Config)) {
 	all := func(cfg *stele.Config) {
 		for _, change := range config {
@@ -50,7 +50,7 @@ func decommission(ctx context.Context, c *testcluster.Cluster, at, i int, opts s
 	return d
 }
 
-// Two nodes leave at once; both are gone, one after the other.
+// Two concurrent decommissions both complete, one after the other.
 func TestTwoNodesLeaveAtOnce(t *testing.T) {
 	ofFive(t, 91, func(ctx context.Context, c *testcluster.Cluster) {
 		first := decommission(ctx, c, 0, 3, stele.DecommissionOptions{})
@@ -64,11 +64,10 @@ func TestTwoNodesLeaveAtOnce(t *testing.T) {
 	})
 }
 
-// A node dies in the middle of leaving. Its partitions are moved without it; then
-// it is waited for, because nobody else knows whether it has answered all that it
-// took in; and when it is back it goes.
+// A draining node dies. Its replicas are moved, but the decommission waits because only that node
+// can confirm that its writes have finished. It completes when the node returns.
 //
-// Property: D3 (red: a node that does not answer counted as one with nothing to answer)
+// Property: D3
 func TestANodeDiesWhileItLeaves(t *testing.T) {
 	longtest.Skip(t)
 	ofFive(t, 92, func(ctx context.Context, c *testcluster.Cluster) {
@@ -87,7 +86,7 @@ func TestANodeDiesWhileItLeaves(t *testing.T) {
 	})
 }
 
-// A node that is dead, and will not come back, is taken out by force.
+// A forced decommission removes a dead node.
 func TestADeadNodeIsTakenOutByForce(t *testing.T) {
 	longtest.Skip(t)
 	ofFive(t, 93, func(ctx context.Context, c *testcluster.Cluster) {
@@ -109,14 +108,14 @@ func TestADeadNodeIsTakenOutByForce(t *testing.T) {
 	})
 }
 
-// leadership is who leads a group since when.
+// leadership is a group's leader and term.
 type leadership struct {
 	term   raftlog.Term
 	leader uint64 // a replica of the metadata; a node, of a partition
 }
 
-// terms are the leaderships of all groups, as those see them that have replicas,
-// but for one member. All of them agree.
+// terms returns the leadership of each group, and checks that its replicas agree, ignoring one
+// member.
 func terms(c *testcluster.Cluster, but int) map[stele.TopicPartition]leadership {
 	c.T.Helper()
 	all := map[stele.TopicPartition]leadership{}
@@ -136,10 +135,10 @@ func terms(c *testcluster.Cluster, but int) map[stele.TopicPartition]leadership 
 	return all
 }
 
-// A node that is cut off is taken out meanwhile, and runs on. It is heard again: for
-// a minute it makes nobody elect, in any group; it is told that it is out, and says so.
+// A node is removed while it is partitioned. After it reconnects, it causes no election in any
+// group for a minute, and reports its removal.
 //
-// Property: D5, R20 (red: who was removed told by nobody, and admitted again; frames of strangers let in, and raft without pre-vote and check of the quorum; its replicas not told what the node was told; only one of them told)
+// Property: D5, R20
 func TestARemovedNodeDisturbsNobody(t *testing.T) {
 	longtest.Skip(t)
 	ofFive(t, 98, func(ctx context.Context, c *testcluster.Cluster) {
@@ -167,12 +166,11 @@ func TestARemovedNodeDisturbsNobody(t *testing.T) {
 	}, func(cfg *stele.Config) { cfg.NoLeaderRebalance = true }) // whatever changes hands is somebody's doing
 }
 
-// A node is down while its replicas are moved elsewhere, and starts with its old disk:
-// first alone, for a while, then among the others, then once more. No group of those
-// has to elect; it takes part in none of them, its copies are set aside, and it serves
-// as a client of the others.
+// A node's replicas are moved while it is down. It starts with its old disk: alone, with the
+// others, and once more. It causes no election, detaches its old replicas and serves clients
+// through the other nodes.
 //
-// Property: R20 (red: replicas were opened by metadata that had not caught up)
+// Property: R20
 func TestReplicasThatMovedAwayWhileTheirNodeWasDown(t *testing.T) {
 	longtest.Skip(t)
 	config := func(cfg *stele.Config) { cfg.NoRebalance, cfg.NoLeaderRebalance = true, true }
@@ -230,7 +228,7 @@ func TestReplicasThatMovedAwayWhileTheirNodeWasDown(t *testing.T) {
 	})
 }
 
-// A member that does not vote leaves as any other.
+// An observer is decommissioned like any other member.
 func TestAnObserverLeaves(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 94}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -249,10 +247,9 @@ func TestAnObserverLeaves(t *testing.T) {
 	})
 }
 
-// The leader is started again right after it removed a node: that stays removed,
-// and cannot speak itself back in.
+// The leader restarts right after removing a node, which stays removed and cannot rejoin.
 //
-// Property: D7 (red: tombstones not looked at, neither by who is asked nor when a life is admitted)
+// Property: D7
 func TestTheLeaderRestartsAfterARemoval(t *testing.T) {
 	longtest.Skip(t)
 	ofFive(t, 95, func(ctx context.Context, c *testcluster.Cluster) {
@@ -275,10 +272,9 @@ func TestTheLeaderRestartsAfterARemoval(t *testing.T) {
 	})
 }
 
-// Whoever leads the metadata loses power at each step of a member on its way out:
-// the next leader goes on, to the end.
+// The metadata leader loses power at each step of a decommission, and its successor continues it.
 //
-// Property: D1 (red: a record left to the leader that took its member out; a record never removed)
+// Property: D1
 func TestLeadersDieWhileANodeLeaves(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 97}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -323,11 +319,10 @@ func TestLeadersDieWhileANodeLeaves(t *testing.T) {
 	})
 }
 
-// A move goes to a node that has just died: it is given up after two minutes, and
-// nothing is left of it. Neither an hour by which all clocks jump nor new leaders of
-// the partitions count.
+// A move to a node that has just died is canceled after two minutes and leaves nothing behind.
+// Clock jumps and new partition leaders do not change that time.
 //
-// Property: M3, H2 (red: a destination that is dead for long waited for as one that has just died; the two minutes measured by the time of day)
+// Property: M3, H2
 func TestAMoveToADeadNodeIsGivenUp(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 96}, func(c *testcluster.Cluster) {

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// metadataDamage has what each node told of damage of the metadata's log.
+// metadataDamage records each node's corruption events for the metadata log.
 type metadataDamage struct {
 	sync.Mutex
 	told map[string][]stele.DamageChange
@@ -50,7 +50,7 @@ func (d *metadataDamage) watching(seed uint64, more func(*stele.Config)) testclu
 	}}
 }
 
-// busy makes and deletes topics, so that the metadata's log is of some length.
+// busy creates and deletes topics to lengthen the metadata log.
 func busy(c *testcluster.Cluster, n int) {
 	for i := range n {
 		name := fmt.Sprint("passing-", i)
@@ -59,8 +59,8 @@ func busy(c *testcluster.Cluster, n int) {
 	}
 }
 
-// metadataLog returns the segments of the metadata's log on a node, which is in a
-// directory of its own if it began with a snapshot.
+// metadataLog returns the segments of a node's metadata log, which has its own directory after a
+// snapshot.
 func metadataLog(t *testing.T, fs *simfs.FS) map[string]string {
 	const dir = "/data/meta/log"
 	all := files(t, fs, dir, ".seg")
@@ -74,7 +74,7 @@ func metadataLog(t *testing.T, fs *simfs.FS) map[string]string {
 	return all
 }
 
-// spoilMetadata flips a bit in every so many bytes of the metadata's log on a node.
+// spoilMetadata flips bits at regular intervals in a node's metadata log.
 func spoilMetadata(t *testing.T, fs *simfs.FS, every int) (flips int) {
 	for name, content := range metadataLog(t, fs) {
 		for at := every / 2; at < len(content); at += every {
@@ -85,7 +85,7 @@ func spoilMetadata(t *testing.T, fs *simfs.FS, every int) (flips int) {
 	return flips
 }
 
-// begins reports whether each file of was is the beginning of the one in now.
+// begins reports whether each file in was is a prefix of the same file in now.
 func begins(was, now map[string]string) bool {
 	for name, content := range was {
 		if !strings.HasPrefix(now[name], content) {
@@ -95,12 +95,11 @@ func begins(was, now map[string]string) bool {
 	return true
 }
 
-// Bits of the metadata's log are flipped on one member: while it runs, as a voter, as
-// the leader, or as an observer, and while it is down. Nobody reads the entries; the
-// next round of the verification finds them and gets them from the others, byte for
-// byte, while the member goes on serving.
+// Bits are flipped in the metadata log of a follower, leader, observer or stopped member. The
+// next verification pass finds them and repairs the log from the others, byte for byte, while the
+// member serves.
 //
-// Property: S4 (red: the round left the metadata's log out; no member gave frames of it; nobody was told)
+// Property: S4
 func TestAMembersMetadataLogIsDamaged(t *testing.T) {
 	longtest.Skip(t)
 	for name, hit := range map[string]func(c *testcluster.Cluster) int{
@@ -162,11 +161,10 @@ func TestAMembersMetadataLogIsDamaged(t *testing.T) {
 	}
 }
 
-// The same bits are flipped on two members. The first one's round asks the second, whose
-// read meets its own damage: that is repaired at once, too, a day before its next round,
-// and both from the third.
+// The same bits are flipped on two members. The first one's repair request makes the second find
+// its own corruption, a day before its next pass. Both are repaired from the third.
 //
-// Property: S4 (red: the scrubber did not hear of reads of the metadata's log)
+// Property: S4
 func TestTwoMembersMetadataLogsAreDamaged(t *testing.T) {
 	longtest.Skip(t)
 	var d metadataDamage
@@ -195,10 +193,10 @@ func TestTwoMembersMetadataLogsAreDamaged(t *testing.T) {
 	})
 }
 
-// A node alone has nobody to get its log from: it says so, serves on, and starts again.
-// One that has to apply a damaged entry again does not, and says what to do.
+// A single node cannot repair its log. It reports the corruption, keeps serving and can restart.
+// If it must apply a corrupt entry again, it fails with a remedy.
 //
-// Property: S4 (red: Status said nothing; the readiness gave no advice)
+// Property: S4
 func TestAMetadataLogThatNobodyCanRepair(t *testing.T) {
 	var d metadataDamage
 	opts := d.watching(77, nil)
@@ -227,10 +225,9 @@ func TestAMetadataLogThatNobodyCanRepair(t *testing.T) {
 	})
 }
 
-// A snapshot gives a member another log. Damage that a read meets in that one is repaired
-// at once, too, and not by the next round.
+// Corruption found by a read is repaired at once also in the new log that follows a snapshot.
 //
-// Property: S4 (red: the scrubber heard of reads of the log before the snapshot alone)
+// Property: S4
 func TestAMetadataLogIsDamagedAfterASnapshot(t *testing.T) {
 	var d metadataDamage
 	testcluster.Run(t, d.watching(78, nil), func(c *testcluster.Cluster) {

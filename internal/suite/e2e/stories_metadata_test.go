@@ -12,14 +12,12 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// The metadata of one node are damaged on its disk, so that a topic that lives is
-// dead in them, and it leads when a fourth node joins and asks it for all of them. It
-// gives none: it stops over that, with an error that says what helps, and the fourth
-// node gets from the next leader what the others have. Its copy of the records is
-// there, aside; nothing is destroyed. It is not opened again, and comes back as a node
-// whose disk was replaced.
+// The leader's metadata is corrupted to show a live topic as deleted, and a joining node requests
+// a snapshot. The leader stops with a remedy instead of sending it, and the next leader sends a
+// correct one. No records are deleted. The corrupt node cannot be reopened, and rejoins with an
+// empty disk.
 //
-// Property: X5 (red: one node was believed about removals: all replicas of the topic stopped; the sender gave what it had; a dissent was none)
+// Property: X5
 func TestDamagedMetadataDoNotSpread(t *testing.T) {
 	s := newSweeps()
 	var mu sync.Mutex

@@ -22,10 +22,10 @@ var (
 	reopensFrom = flag.Uint64("reopens.from", 1, "seed of the first")
 )
 
-// A node that has nobody to get anything from is killed, or loses its power, while it
-// starts: again and again, on its first day and with records. It comes up with all of them.
+// A single node, new or with records, is repeatedly killed or loses power during startup. It
+// eventually starts with all its records.
 //
-// Property: S12, R22 (red: Pebble without orderedFS)
+// Property: S12, R22
 func TestCrashesWhileANodeStarts(t *testing.T) {
 	n := *reopens
 	if testing.Short() {
@@ -53,9 +53,8 @@ func TestCrashesWhileANodeStarts(t *testing.T) {
 	}
 }
 
-// crashWhileStarting leaves the only member the disk of a moment of its start, each as
-// likely as any other. What the process did after that moment never was, so the cluster
-// is not told of it.
+// crashWhileStarting gives the only member the disk image of a uniformly random moment of its
+// startup. The history does not see what the process did after it.
 func crashWhileStarting(c *testcluster.Cluster, rng *rand.Rand) {
 	var mu sync.Mutex
 	disk, ops := c.Member(0).FS, 0

@@ -16,9 +16,8 @@ import (
 
 var grows = flag.Uint64("grows", 1, "how often three nodes become five and three again")
 
-// Three nodes become five, lose the leader and a newcomer at one moment, get them
-// back, and become three again, under load all the while: nothing that was
-// acknowledged is lost.
+// Under load, three nodes grow to five, lose the leader and a new node at once, get them back and
+// shrink to three. No acknowledged record is lost.
 //
 //	go test ./internal/suite/e2e -run TestThreeFiveThree -grows=20
 func TestThreeFiveThree(t *testing.T) {
@@ -91,11 +90,10 @@ func threeFiveThree(t *testing.T, seed uint64) {
 	})
 }
 
-// A member that cannot be reached is staged as a learner, and costs nobody
-// anything: with one of three voters down the two others go on, in each fifth of a
-// second, from before it asks until it is out again.
+// An unreachable joiner is only a learner, so it does not affect the quorum. With one of three
+// voters down, writes succeed in every 200 ms from before its join until its removal.
 //
-// Property: J9 (red: who joins was staged as a voter)
+// Property: J9
 func TestAnUnreachableJoiner(t *testing.T) {
 	longtest.Skip(t)
 	const bin = 200 * time.Millisecond

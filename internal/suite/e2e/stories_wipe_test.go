@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// lives are the ids that a name has, as member at sees it.
+// lives returns the node IDs with a name in the metadata of member at.
 func lives(c *testcluster.Cluster, at, i int) (ids []stele.NodeID) {
 	for _, m := range c.Node(at).Members() {
 		if m.Name == c.Member(i).Name {
@@ -21,11 +21,10 @@ func lives(c *testcluster.Cluster, at, i int) (ids []stele.NodeID) {
 	return ids
 }
 
-// A disk is lost while replicas of the same partitions are on their way to a node
-// that has just joined: the moves do not wait for what the lost disk will never
-// know, and the lost replicas are replaced.
+// A disk is lost while replicas of the same partitions move to a new node. The moves do not wait
+// for the lost replicas, which are then replaced.
 //
-// Property: R21 (red: a move that waits until the lost replica knows of the last change)
+// Property: R21
 func TestADiskIsLostWhilePartitionsMove(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 62}, func(c *testcluster.Cluster) {
@@ -55,10 +54,10 @@ func TestADiskIsLostWhilePartitionsMove(t *testing.T) {
 	})
 }
 
-// A disk is lost before the cluster could raise its version, and without that no
-// node is taken in: what the new life of the node says counts for its name.
+// A disk is lost before the cluster has reached the version that admits nodes. The version
+// announced by the wiped node counts for its predecessor.
 //
-// Property: J17, C9 (red: the version waits ten minutes for a life that is over; a heartbeat of before, which version 1 cannot record, kept its place)
+// Property: J17, C9
 func TestADiskIsLostBeforeTheVersionIsRaised(t *testing.T) {
 	k := &capped{versions: map[string]uint64{"node-3": 1}}
 	testcluster.Run(t, testcluster.Options{Seed: 67, Config: k.config}, func(c *testcluster.Cluster) {

@@ -21,7 +21,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// sweeps keeps what nodes told of what they reclaimed.
+// sweeps records the nodes' garbage collection events.
 type sweeps struct {
 	mu       sync.Mutex
 	bytes    map[string]int64
@@ -60,8 +60,8 @@ func (s *sweeps) reasons(name string) []stele.ConfirmReason {
 	return slices.Clone(s.refused[name])
 }
 
-// segments counts the bytes in files of records of a topic's life on a member,
-// wherever they are below its directory.
+// segments returns the size of a topic incarnation's segment files anywhere in a member's
+// directory.
 func segments(t *testing.T, fs *simfs.FS, inc storage.Incarnation) (bytes int64) {
 	t.Helper()
 	var walk func(dir string, inside bool)
@@ -83,11 +83,10 @@ func segments(t *testing.T, fs *simfs.FS, inc storage.Incarnation) (bytes int64)
 	return bytes
 }
 
-// A topic is deleted, and another one gets its name, while a node is down. When the
-// node is back its bytes of the first are moved aside, and gone once the others have
-// confirmed it; the second is whole.
+// A topic is deleted and recreated while a node is down. On its return, the node detaches the old
+// files and removes them after a quorum confirms the deletion. The new topic is intact.
 //
-// Property: I4, X1 (red: the sweeper did not run)
+// Property: I4, X1
 func TestBytesOfADeletedTopicAreGivenBack(t *testing.T) {
 	s := newSweeps()
 	testcluster.Run(t, testcluster.Options{Seed: 141, Config: s.config}, func(c *testcluster.Cluster) {
@@ -137,10 +136,10 @@ func produceMany(c *testcluster.Cluster, name string, n int) {
 	require.NoError(c.T, p.Close(c.T.Context()))
 }
 
-// The node that leads the metadata is cut off with a topic that it has just deleted:
-// as long as it is, it destroys nothing, though it knows that the topic is dead.
+// The metadata leader is partitioned right after deleting a topic. It removes no files until it
+// can reach a quorum.
 //
-// Property: X3 (red: Confirm without its barrier)
+// Property: X3
 func TestALeaderThatIsCutOffDestroysNothing(t *testing.T) {
 	s := newSweeps()
 	testcluster.Run(t, testcluster.Options{Seed: 142, Config: s.config}, func(c *testcluster.Cluster) {
@@ -168,12 +167,10 @@ func TestALeaderThatIsCutOffDestroysNothing(t *testing.T) {
 	})
 }
 
-// The metadata of one node are damaged on its disk, so that a topic that lives is
-// dead in them, and it leads. It moves its own copy aside, as it would a deleted
-// one. It destroys nothing, nor does any other node, and says so; the topic is read
-// from the others.
+// The leader's metadata is corrupted to show a live topic as deleted. It detaches its replica,
+// but no node removes data and the refusal is reported. The topic stays readable from the others.
 //
-// Property: X5 (red: neither a majority nor a dissent counted; a dissent was no reason)
+// Property: X5
 func TestDamagedMetadataDestroyNothing(t *testing.T) {
 	longtest.Skip(t)
 	s := newSweeps()
@@ -213,7 +210,7 @@ func TestDamagedMetadataDestroyNothing(t *testing.T) {
 	})
 }
 
-// quietPebble says nothing of an open by hand.
+// quietPebble silences Pebble when a test opens the database directly.
 type quietPebble struct{}
 
 func (quietPebble) Infof(string, ...any)  {}
@@ -222,7 +219,7 @@ func (quietPebble) Fatalf(format string, args ...any) {
 	panic(fmt.Sprintf(format, args...))
 }
 
-// stateOf returns what the keys of the state in use begin with: 'S' and its generation.
+// stateOf returns the key prefix of the current state: 'S' and its generation.
 func stateOf(t *testing.T, db *pebble.DB) (prefix []byte) {
 	it, err := db.NewIter(nil)
 	require.NoError(t, err)
@@ -235,7 +232,7 @@ func stateOf(t *testing.T, db *pebble.DB) (prefix []byte) {
 	return prefix
 }
 
-// bury writes into the metadata of a closed node that a topic is dead.
+// bury marks a topic as deleted in a closed node's metadata.
 func bury(t *testing.T, fs *simfs.FS, inc storage.Incarnation, name string) {
 	t.Helper()
 	db, err := pebble.Open(testcluster.Dir+"/meta/db", &pebble.Options{FS: fs, FormatMajorVersion: pebble.FormatNewest, Logger: quietPebble{}})
@@ -251,10 +248,10 @@ func bury(t *testing.T, fs *simfs.FS, inc storage.Incarnation, name string) {
 	require.NoError(t, db.Close())
 }
 
-// After a forced recovery nothing is destroyed until a person has looked at what was
-// kept, though what is deleted then is confirmed by all that are left.
+// After a forced recovery, no data is removed before EndHold, even if all survivors confirm its
+// deletion.
 //
-// Property: R33, X2 (red: examine without held; proofs of the epoch before, which storage refused)
+// Property: R33, X2
 func TestARecoveryHoldsWhatIsDeleted(t *testing.T) {
 	s := newSweeps()
 	testcluster.Run(t, testcluster.Options{Seed: 144, Config: s.config}, func(c *testcluster.Cluster) {

@@ -100,7 +100,7 @@ func overTCP(t *testing.T, change func(*stele.Config)) []*stele.Node {
 	return nodes
 }
 
-// serves shows that records cross the cluster.
+// serves checks that records replicate across the cluster.
 func serves(t *testing.T, nodes []*stele.Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -117,8 +117,7 @@ func serves(t *testing.T, nodes []*stele.Node) {
 	}
 }
 
-// refusedBy calls a node as somebody else would who knows all but what proves
-// who he is.
+// refusedBy calls a node as a peer that has the right identity but no valid credentials.
 func refusedBy(t *testing.T, node *stele.Node, cfg transport.TCPConfig) *transport.HandshakeError {
 	t.Helper()
 	stranger, err := transport.NewTCP(cfg)
@@ -132,7 +131,7 @@ func refusedBy(t *testing.T, node *stele.Node, cfg transport.TCPConfig) *transpo
 	return refused
 }
 
-// Property: J16 (red: the root passes no TLS on)
+// Property: J16
 func TestClusterWithTLS(t *testing.T) {
 	ca, other := newAuthority(t), newAuthority(t)
 	nodes := overTCP(t, func(c *stele.Config) { c.TLS = ca.tls(t, c.Name) })
@@ -152,7 +151,7 @@ func TestClusterWithTLS(t *testing.T) {
 	require.Equal(t, transport.RefusedSilently, refused.Reason, "node-3 says that it is node-2")
 }
 
-// Property: J16 (red: the root passes no secret on)
+// Property: J16
 func TestClusterWithSecret(t *testing.T) {
 	secret := func(c *stele.Config) { c.Secret = []byte("0123456789abcdef, at random") }
 	nodes := overTCP(t, secret)
@@ -161,9 +160,9 @@ func TestClusterWithSecret(t *testing.T) {
 	require.Equal(t, transport.RefusedSilently, refusedBy(t, nodes[0], transport.TCPConfig{Secret: []byte("0123456789abcdef, another")}).Reason)
 }
 
-// Whoever is let in as one node cannot take part under the id of another one.
+// A peer that is authenticated as one node cannot use the ID of another.
 //
-// Property: J16 (red: the name of a peer not compared with its id's; recovery epochs not compared)
+// Property: J16
 func TestNamesAndIDsOfPeersAreCompared(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 1}, func(c *testcluster.Cluster) {
 		c.StartAll()
@@ -202,10 +201,9 @@ func TestNamesAndIDsOfPeersAreCompared(t *testing.T) {
 	})
 }
 
-// A node that lives at the address of another one is not taken for it, and the
-// node that waits says so.
+// A node at another node's address is rejected, and the readiness reason reports that.
 //
-// Property: J16 (red: the root names nobody at addresses)
+// Property: J16
 func TestAnotherNodeAtAnAddress(t *testing.T) {
 	open := func(name string, ln net.Listener, members ...stele.Peer) *stele.Node {
 		n, err := stele.Open(t.Context(), stele.Config{Cluster: "orders", Name: name, Dir: t.TempDir(), InitialMembers: members, Listener: ln, JournalBytes: 1 << 20})
@@ -234,7 +232,8 @@ func TestAnotherNodeAtAnAddress(t *testing.T) {
 	}
 }
 
-// hangsUpWith is the address of something that says the same to whoever comes.
+// hangsUpWith starts a server that sends a fixed response to every connection, and returns its
+// address.
 func hangsUpWith(t *testing.T, says string) string {
 	ln, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -253,11 +252,10 @@ func hangsUpWith(t *testing.T, says string) string {
 	return ln.Addr().String()
 }
 
-// A node is given the name, the secret or the address of something else. What it
-// waits for says what to check, in words that are this node's own: what answers
-// there tells it nothing.
+// A node has a wrong cluster name, secret or address. Its readiness reason says what to check,
+// although the peer reveals nothing.
 //
-// Property: J16, J12 (red: what was tried is not in the reason)
+// Property: J16, J12
 func TestANodeSaysWhatToCheck(t *testing.T) {
 	longtest.Skip(t)
 	secret := []byte("0123456789abcdef, at random")

@@ -14,8 +14,8 @@ import (
 
 type operationKey struct{}
 
-// TestTraceIsToldOfOperations: of the whole node, with the caller's values, and
-// of a reader that begins at a time.
+// Trace sees the node's operations with the caller's context values, including a reader that
+// starts at a time.
 func TestTraceIsToldOfOperations(t *testing.T) {
 	var mu sync.Mutex
 	begun, ended := map[string]int{}, map[string]int{}
@@ -59,11 +59,10 @@ func TestTraceIsToldOfOperations(t *testing.T) {
 	require.Equal(t, begun, ended)
 }
 
-// Each node tells its own host's trace, and nobody else's: of a record that goes through
-// one node to the leader on another, the first one's host sees all that its node does,
-// inside of the request, and the other one's host the commit.
+// Each node calls only its own Trace. For a forwarded record, the producer's node traces its work
+// within the request, and the leader's node traces the commit.
 //
-// Property: L2 (red: the first node's trace told by all)
+// Property: L2
 func TestEachNodeTellsItsOwnTrace(t *testing.T) {
 	var mu sync.Mutex
 	told := map[string]map[string]int{}

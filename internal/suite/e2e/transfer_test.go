@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// Leadership of the metadata and of a partition is handed over under load, asked
-// for on any node, and again; nothing is lost. To a node that is silent it is not.
+// Leadership of the metadata and of a partition is transferred under load, repeatedly and from
+// any node, without loss. A transfer to an unresponsive node fails.
 func TestLeadershipIsHandedOver(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 51, Config: func(c *stele.Config) { c.NoLeaderRebalance = true }}, func(c *testcluster.Cluster) {
 		t := c.T

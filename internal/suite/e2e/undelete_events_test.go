@@ -12,9 +12,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// While the host is busy with what it was told, a topic is brought back and deleted
-// again: it is told both, with the grace that there is. A later end of the same grace
-// is not a deletion.
+// While a callback is blocked, a topic is undeleted and deleted again. Both events follow, with
+// the current grace period. Extending a grace period causes no event.
 func TestAHostIsToldOfTheNextDeletion(t *testing.T) {
 	var mu sync.Mutex
 	var told []stele.Topic

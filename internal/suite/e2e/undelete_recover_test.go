@@ -19,7 +19,7 @@ const (
 	passed byte = 12
 )
 
-// tell has the leader of a partition close or open it, whichever node that is.
+// tell closes or reopens a partition through its current leader.
 func tell(c *testcluster.Cluster, t stele.Topic, partition uint32, kind topic.Kind, number uint64) (code byte) {
 	c.T.Helper()
 	c.Eventually(func() bool {
@@ -39,13 +39,11 @@ func tell(c *testcluster.Cluster, t stele.Topic, partition uint32, kind topic.Ki
 	return code
 }
 
-// Property: I11, P9, R33 (red: deletions went on under their old numbers; a partition of a topic that lives was not opened, and records for it were refused as those of a deleted one; UndeleteTopic of one asked no partition)
+// A forced recovery rolls the metadata back behind the partitions' soft-deletion state. A closed
+// partition of an active topic reopens at the next write or UndeleteTopic. Soft-deleted and
+// undeleting topics whose partitions are ahead also continue, and deleted ones stay closed.
 //
-// The metadata lose their end in a forced recovery, and the partitions do not: of
-// two topics that live one has a partition that was closed, which opens when somebody
-// writes, the other one when it is brought back; one that is retired, and one that is
-// being brought back, have partitions that have heard of more. All of them go on, and
-// what is deleted stays closed.
+// Property: I11, P9, R33
 func TestTheMetadataLoseWhatPartitionsHeardOfADeletion(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 3, Seed: 1}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -114,11 +112,11 @@ func TestTheMetadataLoseWhatPartitionsHeardOfADeletion(t *testing.T) {
 	})
 }
 
-// Property: P9, R33 (red: a partition that was sealed was asked again and again to open, until the call's time was over, and the error said that it is one of Retry)
+// A forced recovery loses a permanent deletion that has already sealed one partition. The topic
+// is readable, but that partition rejects writes. UndeleteTopic fails at once with a remedy that
+// works.
 //
-// The metadata lose a deletion without a grace in a forced recovery, of which a
-// partition has the seal. The topic lives, its records are there, and nobody can write
-// to that partition. UndeleteTopic says at once what can be done, and that is so.
+// Property: P9, R33
 func TestTheMetadataLoseADeletionWithoutAGrace(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 3, Seed: 1}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -12,11 +12,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// On whole nodes, which lose power in the grace: a topic is deleted with the grace of
-// the node's configuration, brought back, deleted again and gone when that is over.
-// All nodes tell so, and count it meanwhile.
+// A topic is soft-deleted with Config.DeleteGrace, undeleted, deleted again and removed when the
+// period ends, across power losses. Every node reports the events and the metric.
 //
-// Property: I11, I4, L2, S1 (red: Config.DeleteGrace reached nobody; that a topic was brought back was told at the wrong change)
+// Property: I11, I4, L2, S1
 func TestATopicIsDeletedWithAGrace(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
 	diaries, opts := withDiaries(3, func(cfg *stele.Config) {

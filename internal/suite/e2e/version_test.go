@@ -20,8 +20,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// capped says how high the version of the cluster may be for each member, by
-// name, and keeps what the members log at warn or above.
+// capped sets each member's MaxVersion by name, and records their logs at WARN and above.
 type capped struct {
 	versions map[string]uint64
 	logs     map[string]*observer.ObservedLogs
@@ -36,14 +35,14 @@ func (k *capped) config(cfg *stele.Config) {
 	cfg.Logger, k.logs[cfg.Name] = zap.New(core), logs
 }
 
-// version is what a member says of the cluster's.
+// version returns the cluster version that a member reports.
 func version(c *testcluster.Cluster, i int) uint64 {
 	at, err := c.Node(i).DescribeCluster(c.T.Context())
 	require.NoError(c.T, err)
 	return at.Version
 }
 
-// notReady returns why a member is not, after half a minute.
+// notReady returns why a member is still not ready after 30 s.
 func notReady(c *testcluster.Cluster, i int) error {
 	ctx, cancel := context.WithTimeout(c.T.Context(), 30*time.Second)
 	defer cancel()
@@ -52,8 +51,8 @@ func notReady(c *testcluster.Cluster, i int) error {
 	return err
 }
 
-// firstRelease is the network of a node as builds of version 1 used it: they know
-// no call that came later, and refuse a form that they cannot read.
+// firstRelease imitates the transport of a version 1 release, which refuses newer methods and
+// formats.
 type firstRelease struct {
 	transport.Transport
 	refused atomic.Int64
@@ -95,12 +94,11 @@ type refusedCall struct{}
 func (refusedCall) Error() string     { return "no call" }
 func (refusedCall) ErrorCode() string { return "refused" }
 
-// A member that takes part in version 1 only holds the cluster at that. It serves,
-// and what needs more is refused with that member's name. When it is started
-// without its limit the version rises by itself. It may be one that announces
-// nothing, and cannot read what the others send first.
+// A member limited to version 1 holds the cluster there, even if it announces nothing and cannot
+// parse newer requests. The cluster serves, and newer features fail with that member's name. The
+// version rises automatically when it restarts without the limit.
 //
-// Property: C9, J15 (red: the newest announcement decided; heartbeats were not told who holds it back; a plain refusal ended the attempt)
+// Property: C9, J15
 func TestAMemberHoldsTheVersionBack(t *testing.T) {
 	longtest.Skip(t)
 	t.Run("which announces that", func(t *testing.T) { holdsBack(t, nil) })
@@ -156,10 +154,10 @@ func holdsBack(t *testing.T, older *firstRelease) {
 	})
 }
 
-// Once commands of version 2 were applied, who cannot apply them stays out: a node
-// that would join, and one that was a member, whose directory is left as it is.
+// Once version 2 commands are applied, a version 1 node can neither join nor reopen its
+// directory, which stays unchanged.
 //
-// Property: C9, J13 (red: the newest applied was not compared; it was not looked up when the directory was opened; the joiner said it each time; so did the leader)
+// Property: C9, J13
 func TestAnOlderNodeStaysOut(t *testing.T) {
 	k := &capped{versions: map[string]uint64{"node-4": 1}}
 	testcluster.Run(t, testcluster.Options{Seed: 52, Config: k.config}, func(c *testcluster.Cluster) {

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// red: the exit status not looked at
 func TestAFailureIsKeptAndCounted(t *testing.T) {
 	const child = "SHAKE_TEST_CHILD"
 	if os.Getenv(child) != "" {

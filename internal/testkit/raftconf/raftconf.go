@@ -7,12 +7,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Voters returns who votes in a configuration, in both halves while it is joint.
+// Voters returns a configuration's voters, from both halves if it is joint.
 func Voters(c raftlog.ConfState) []raftlog.ReplicaID {
 	return slices.Concat(c.Voters, c.VotersOutgoing)
 }
 
-// Everyone returns who is in a configuration.
+// Everyone returns a configuration's voters and learners.
 func Everyone(c raftlog.ConfState) []raftlog.ReplicaID {
 	return slices.Concat(c.Voters, c.VotersOutgoing, c.Learners, c.LearnersNext)
 }
@@ -24,8 +24,8 @@ func Same(a, b raftlog.ConfState) bool {
 		a.AutoLeave == b.AutoLeave
 }
 
-// Quorum reports whether those that are in are a quorum, in both halves while
-// the configuration is joint.
+// Quorum reports whether the selected replicas form a quorum, in both halves if the
+// configuration is joint.
 func Quorum(c raftlog.ConfState, in func(raftlog.ReplicaID) bool) bool {
 	majority := func(ids []raftlog.ReplicaID) bool {
 		n := 0

@@ -1,17 +1,16 @@
-// Package testcluster runs whole nodes, unmodified, in one process and in
-// virtual time: real Pebble and real journals on a crashable file system, the
-// memory network between them, a testing/synctest bubble around all of it.
+// Package testcluster runs unmodified nodes in one process and in virtual time. They use real
+// Pebble and journals on a crashable file system and an in-memory network, inside a
+// testing/synctest bubble.
 //
 //	testcluster.Run(t, testcluster.Options{Nodes: 3, Seed: 7}, func(c *testcluster.Cluster) {
 //		c.StartAll()
 //		...
-//		c.PowerLoss(0)     // un-synced bytes are lost, by seed
+//		c.PowerLoss(0) // the seed selects the unsynced bytes that are lost
 //		c.Start(0)
 //	})
 //
-// Time passes only while everything in the bubble waits, so a minute of
-// elections costs what its work costs. The order of goroutines is the
-// scheduler's: a seed fixes the faults, not every interleaving.
+// Time advances only while every goroutine is blocked, so waiting costs nothing. A seed fixes
+// the faults, but not the goroutine order.
 package testcluster
 
 import (
@@ -46,8 +45,7 @@ type Options struct {
 	Name func(i int) string
 	// Config changes the configuration of every node.
 	Config func(*stele.Config)
-	// Applied, if it is not nil, is told of each entry that a member is about to
-	// apply, by goroutines of that node.
+	// Applied, if not nil, is called on a member's goroutines before it applies each entry.
 	Applied func(i int, group raftlog.GroupID, e *raftlog.Entry)
 	// NoMetadataHashes turns off the costly comparison of the members' metadata after
 	// every change.
@@ -69,11 +67,11 @@ type Cluster struct {
 
 	mu struct {
 		sync.Mutex
-		down map[int]bool // told nothing more since the moment of its image
+		down map[int]bool // crashed members, whose later actions are ignored
 	}
 }
 
-// Member is one place in the cluster: a directory that outlives its processes.
+// A Member holds a node's address and file system, which outlive its processes.
 type Member struct {
 	Name string
 	Addr string
@@ -81,8 +79,8 @@ type Member struct {
 	node *stele.Node
 	join []string // nil: an initial member
 
-	history *history     // that its processes are held against
-	off     atomic.Int64 // of its time of day
+	history *history     // records and checks its processes
+	off     atomic.Int64 // wall clock offset
 	damaged atomic.Bool
 }
 
@@ -134,8 +132,8 @@ func (c *Cluster) add(i int) *Member {
 	return m
 }
 
-// Add adds a member that joins the running cluster when it is started, asking at
-// the addresses of those that are there now, and returns its number.
+// Add adds a member that joins through the current members' addresses when it is started, and
+// returns its index.
 func (c *Cluster) Add() int {
 	i := len(c.members)
 	var join []string
@@ -153,7 +151,7 @@ func (c *Cluster) stopAll() {
 		}
 	}
 	for _, l := range c.loads {
-		l.Stop() // a test that failed left it
+		l.Stop() // left running by a failed test
 	}
 }
 
@@ -247,9 +245,8 @@ func (c *Cluster) WaitReadyBut(some ...int) {
 	}
 }
 
-// Acked counts an acknowledgement that a client got through member i: it calls
-// f unless the member was taken down meanwhile. An answer that comes out of a
-// process after the moment whose disk image survives proves nothing.
+// Acked calls f to record an acknowledgement received through member i, unless the member has
+// crashed. A response sent after the crash image was taken does not count.
 func (c *Cluster) Acked(i int, f func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -258,8 +255,8 @@ func (c *Cluster) Acked(i int, f func()) {
 	}
 }
 
-// Violations returns what members did that no cluster may do: see history. Run
-// fails a test for them; this is for one that would rather know at once.
+// Violations returns the safety violations found so far. Run also fails the test for them at
+// the end.
 func (c *Cluster) Violations() (all []string) {
 	held := []*history{c.history}
 	for _, m := range c.members {
@@ -273,13 +270,12 @@ func (c *Cluster) Violations() (all []string) {
 	return all
 }
 
-// Damaged says that the test has damaged the metadata of a member, which may run: they
-// are not held against those of the others any more.
+// Damaged excludes a member from metadata comparisons, because the test has corrupted its copy.
 func (c *Cluster) Damaged(i int) { c.members[i].damaged.Store(true) }
 
-// Recovered says that a forced recovery left these members and no others: they, and
-// who joins them, begin another history. They do not run, or are wiped, in no cluster,
-// and will join. The others go on with theirs.
+// Recovered starts a new history for the survivors of a forced recovery and the nodes that join
+// them. They must be stopped, or wiped and not yet in a cluster. The other members keep the old
+// history.
 func (c *Cluster) Recovered(left ...int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -321,7 +317,7 @@ func (c *Cluster) Began(group raftlog.GroupID, replica raftlog.ReplicaID) bool {
 	return g != nil && g.began[replica] != ""
 }
 
-// takeDown fences member i: from now on nobody hears of it.
+// takeDown isolates member i and ignores its later actions.
 func (c *Cluster) takeDown(i int) {
 	c.mu.Lock()
 	c.mu.down[i] = true
@@ -341,20 +337,20 @@ func (c *Cluster) end(i int, disk *simfs.FS) {
 	}
 }
 
-// Kill ends the process of member i at once; its machine stays up, so un-synced
-// bytes are still in the page cache, and still not durable.
+// Kill crashes member i's process. Unsynced bytes stay in the page cache and are still not
+// durable.
 func (c *Cluster) Kill(i int) {
 	c.takeDown(i)
 	c.end(i, c.members[i].FS.Image(simfs.Kill))
 }
 
-// PowerLoss ends member i at once and loses un-synced bytes as the seed draws.
+// PowerLoss crashes member i and loses the unsynced bytes that the seed selects.
 func (c *Cluster) PowerLoss(i int) {
 	c.takeDown(i)
 	c.end(i, c.members[i].FS.Image(simfs.Random))
 }
 
-// PowerLossAll does that to all running members at one moment.
+// PowerLossAll is PowerLoss for all running members at once.
 func (c *Cluster) PowerLossAll() {
 	disks := map[int]*simfs.FS{}
 	for i, m := range c.members {
@@ -372,7 +368,7 @@ func (c *Cluster) PowerLossAll() {
 	}
 }
 
-// Close ends member i in good order.
+// Close shuts member i down gracefully.
 func (c *Cluster) Close(i int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -381,8 +377,8 @@ func (c *Cluster) Close(i int) {
 	c.members[i].node = nil
 }
 
-// MoveTo gives member i, which must be down, another address. Those that list it
-// as an initial member read that when they are started again.
+// MoveTo changes the address of member i, which must be down. Other nodes get it in
+// InitialMembers at their next start.
 func (c *Cluster) MoveTo(i int, addr string) {
 	m := c.members[i]
 	c.peers = slices.Clone(c.peers)
@@ -394,9 +390,8 @@ func (c *Cluster) MoveTo(i int, addr string) {
 	m.Addr = addr
 }
 
-// Tell gives member i, which must be down and no initial member, the addresses of
-// the others as they are now, to ask there when it is started: what a person does
-// when all those that it was told first are gone.
+// Tell sets the Join addresses of member i to those of the current members. The member must be
+// down and must not be an initial member.
 func (c *Cluster) Tell(i int) {
 	var join []string
 	for j, m := range c.members {
@@ -439,7 +434,7 @@ func (c *Cluster) Eventually(cond func() bool, what string) {
 	c.within(2*time.Minute, 20*time.Millisecond, cond, what)
 }
 
-// EventuallyLong is Eventually for what takes up to twenty minutes.
+// EventuallyLong is like Eventually with a limit of twenty minutes.
 func (c *Cluster) EventuallyLong(cond func() bool, what string) {
 	c.T.Helper()
 	c.within(20*time.Minute, time.Second, cond, what)
@@ -450,7 +445,7 @@ func (c *Cluster) within(d, every time.Duration, cond func() bool, what string) 
 	require.True(c.T, virtual.Until(d, every, cond), "seed %d: not within %v: %s", c.opts.Seed, d, what)
 }
 
-// Sleep lets virtual time pass, and all that is due by then be done.
+// Sleep advances virtual time by d and waits for all work that is due.
 func (c *Cluster) Sleep(d time.Duration) { virtual.Sleep(d) }
 
 // MetadataLeader returns the running member that leads the metadata, or -1.

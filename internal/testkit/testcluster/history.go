@@ -14,26 +14,22 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// history is what all nodes of a cluster did, of every raft group, across their
-// lives, as far as it left a trace: what a node does after the moment whose disk
-// survives is not part of it. Each step is held against it:
+// history records the steps of every raft group on all nodes, across restarts. Steps after a
+// crash image was taken are ignored. It checks each step for these properties:
 //
-//	R1   a term of a group has one leader
-//	R2   a replica grants its vote once a term, whatever disks and processes it had
-//	R7   a leader's commit rests on a quorum of voters that said that they hold it,
-//	     which no learner counts to (R10)
-//	R6   whoever is elected holds what was applied in earlier terms
-//	R8   terms, votes and commits of one process do not go back; a process begins
-//	     in no term below what an earlier one said
-//	R10  what a log holds up to what it knows to be committed, a learner's too, is
-//	     what is committed in every other one
-//	R11  the same entry is applied everywhere at an index, each in its turn, and
-//	     leads to the same configuration; the metadata are equal at equal indices
-//	R30  quorums of one configuration and the next meet
-//	R32  a replica that the creation of its group does not list begins with no
-//	     configuration
+//	R1   A term has at most one leader.
+//	R2   A replica votes once per term, across restarts and disks.
+//	R7   A commit is acknowledged by a quorum of voters, not counting learners (R10).
+//	R6   A new leader has every entry applied in earlier terms.
+//	R8   Term, vote and commit index never regress within a process, and a process
+//	     starts in no lower term than its predecessor sent.
+//	R10  All logs, including learners', agree on their committed entries.
+//	R11  Entries are applied in order and identically everywhere, with the same
+//	     resulting configuration and metadata.
+//	R30  Quorums of successive configurations intersect.
+//	R32  Only a group's initial replicas start with a configuration.
 //
-// and a replica that was in a configuration and is not any more never is again.
+// It also checks that a removed replica never returns to a configuration.
 type history struct {
 	mu     sync.Mutex
 	groups map[raftlog.GroupID]*groupHistory
@@ -44,14 +40,14 @@ type history struct {
 type groupHistory struct {
 	leaders map[raftlog.Term]raftlog.ReplicaID
 	votes   map[vote]raftlog.ReplicaID
-	said    map[raftlog.ReplicaID]raftlog.Term // newest in what a replica sent
+	said    map[raftlog.ReplicaID]raftlog.Term // highest term that each replica has sent
 	entries map[raftlog.Index]seen
 	confs   []confAt
-	created *raftlog.ConfState // that of the creation, once a replica began with it
+	created *raftlog.ConfState // the initial configuration, once a replica has started with it
 	acks    map[ack]raftlog.Index
-	common  map[raftlog.Index]raftlog.Term // of what any log knew to be committed
-	began   map[raftlog.ReplicaID]string   // on which member
-	listed  map[raftlog.ReplicaID]bool     // that ever were in a configuration
+	common  map[raftlog.Index]raftlog.Term // terms of committed entries
+	began   map[raftlog.ReplicaID]string   // the member that ran each replica
+	listed  map[raftlog.ReplicaID]bool     // replicas that were ever in a configuration
 }
 
 type vote struct {
@@ -76,7 +72,7 @@ type confAt struct {
 	conf  raftlog.ConfState
 }
 
-// life is what the history knows of one process.
+// life holds the observed state of one process.
 type life struct {
 	name     string
 	replicas map[raftlog.ReplicaID]*replicaLife
@@ -96,11 +92,11 @@ func (n replicaName) String() string {
 type replicaLife struct {
 	core    *raftlog.Core // a reset opens the replica anew
 	hard    storage.HardState
-	applied raftlog.Index                  // handed out to be applied; 0: nothing yet
+	applied raftlog.Index                  // last index released for applying, or 0
 	log     map[raftlog.Index]raftlog.Term // appended since core was opened
-	leads   raftlog.Term                   // of the last look, if it led then
-	commit  raftlog.Index                  // of the last look
-	conf    raftlog.ConfState              // of the last look
+	leads   raftlog.Term                   // term at the last step, if it was the leader
+	commit  raftlog.Index                  // at the last step
+	conf    raftlog.ConfState              // at the last step
 }
 
 func newHistory() *history {
@@ -120,7 +116,7 @@ func (h *history) violations() []string {
 	return slices.Clone(h.broken)
 }
 
-// watch returns what member i's next process is watched with.
+// watch returns the hooks for member i's next process.
 func (c *Cluster) watch(i int) *invariant.Watch {
 	m := c.members[i] // the list grows when a member is added
 	l := &life{name: m.Name, replicas: map[raftlog.ReplicaID]*replicaLife{}}
@@ -223,10 +219,10 @@ func (h *history) step(l *life, core *raftlog.Core, s *raftlog.Status, e *raftlo
 	r.commit, r.conf = s.Commit, s.Conf
 }
 
-// creationIndex is up to where a log is part of its group's creation.
+// creationIndex is the last index of a group's bootstrap entries.
 const creationIndex raftlog.Index = 1
 
-// begins checks the first that is seen of a replica.
+// begins checks a replica's first observed state.
 func (h *history) begins(g *groupHistory, who replicaName, s *raftlog.Status) {
 	if g.began[s.Replica] != "" {
 		return
@@ -243,9 +239,9 @@ func (h *history) begins(g *groupHistory, who replicaName, s *raftlog.Status) {
 	}
 }
 
-// commits checks what the commit of a leader rests on.
+// commits checks that a quorum has acknowledged a leader's commit index.
 func (h *history) commits(g *groupHistory, r *replicaLife, who replicaName, s *raftlog.Status) {
-	if r.leads != s.Term { // what it knew before
+	if r.leads != s.Term { // committed before this leadership
 		r.leads = s.Term
 		return
 	}
@@ -309,7 +305,7 @@ func (h *history) sent(g *groupHistory, self raftlog.ReplicaID, who replicaName,
 	term := raftlog.Term(m.GetTerm())
 	switch m.GetType() {
 	case pb.MsgPreVote, pb.MsgPreVoteResp:
-		return // of a term that nobody is in yet
+		return // no replica has reached this term yet
 	case pb.MsgVote:
 		to = self
 	case pb.MsgVoteResp:
@@ -349,7 +345,7 @@ func (h *history) apply(g *groupHistory, r *replicaLife, who replicaName, e *raf
 	}
 }
 
-// switches checks what a configuration entry leads to.
+// switches checks the result of a configuration entry.
 func (h *history) switches(g *groupHistory, who replicaName, e *raftlog.Entry) {
 	for _, at := range g.confs {
 		if at.index == e.Index {
@@ -364,7 +360,7 @@ func (h *history) switches(g *groupHistory, who replicaName, e *raftlog.Entry) {
 		last = g.confs[n-1]
 	}
 	if e.Index < last.index {
-		return // before what was seen first of this group
+		return // precedes the group's first observed state
 	}
 	if len(last.conf.Voters) > 0 && !raftconf.Intersect(last.conf, *e.Conf) {
 		h.violate("R30", "%s: entry %d leads from %+v to %+v", who, e.Index, last.conf, *e.Conf)

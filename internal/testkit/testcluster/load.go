@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// Ledger remembers what a load was told: which record is where. It is safe for
+// A Ledger records the position of each acknowledged record of a load. It is safe for
 // concurrent use.
 type Ledger struct {
 	c     *Cluster
@@ -52,7 +52,7 @@ func (l *Ledger) note(i int, positions []stele.Position, values []string) {
 	})
 }
 
-// Acked is how many records were acknowledged.
+// Acked returns the number of acknowledged records.
 func (l *Ledger) Acked() (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -62,15 +62,15 @@ func (l *Ledger) Acked() (n int) {
 	return n
 }
 
-// Partitions are those of which something was acknowledged.
+// Partitions returns the partitions with acknowledged records.
 func (l *Ledger) Partitions() []uint32 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Sorted(maps.Keys(l.acked))
 }
 
-// Series is how many batches of a partition were acknowledged in each bin of time from
-// begin to end.
+// Series returns the number of a partition's batches acknowledged in each interval from begin
+// to end.
 func (l *Ledger) Series(partition uint32, begin, end time.Time, bin time.Duration) []int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,16 +83,15 @@ func (l *Ledger) Series(partition uint32, begin, end time.Time, bin time.Duratio
 	return bins
 }
 
-// Load is a set of producers that go on until Stop.
+// A Load is a set of producers that run until Stop.
 type Load struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
 
-// StartLoad starts so many idempotent producers on each running member. Each
-// sends batches of unique records one after the other; one whose node goes down
-// ends.
+// StartLoad starts the given number of idempotent producers on each running member. Each sends
+// batches of unique records sequentially, until its node goes down.
 func (l *Ledger) StartLoad(perNode, partitions int, think time.Duration) *Load {
 	load := l.newLoad()
 	for i := range l.c.Size() {
@@ -103,8 +102,7 @@ func (l *Ledger) StartLoad(perNode, partitions int, think time.Duration) *Load {
 	return load
 }
 
-// StartLoadOn does that on one member, which runs; it waits for the node to be
-// ready.
+// StartLoadOn is StartLoad for one running member. It waits for the node to be ready.
 func (l *Ledger) StartLoadOn(i, producers, partitions int, think time.Duration) *Load {
 	load := l.newLoad()
 	load.on(l, i, producers, partitions, think)
@@ -192,9 +190,8 @@ func (l *Load) Stop() {
 	l.wg.Wait()
 }
 
-// Verify reads every partition through member i and compares it with the
-// ledger: what was acknowledged is where it was said to be, offsets have no
-// gap, and no record is there twice.
+// Verify reads every partition through member i. It checks that acknowledged records are at
+// their positions, and that there are no gaps or duplicates.
 func (l *Ledger) Verify(i int) {
 	t := l.c.T
 	t.Helper()

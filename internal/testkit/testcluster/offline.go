@@ -40,9 +40,8 @@ func (c *Cluster) CompareOffline() (records int) {
 	return records
 }
 
-// offlineLog returns the frames of a replica's log, checked for gaps. The log of
-// a replica that was given the state as a whole begins behind that, and one whose
-// front was removed behind that.
+// offlineLog returns the frames of a replica's log, checked for gaps. The log starts after the
+// last snapshot or retention point.
 func (c *Cluster) offlineLog(m *Member, o *storage.Offline, r storage.ReplicaState) (frames []storage.OfflineFrame) {
 	next, index := storage.Offset(0), r.Log.StartIndex+1
 	for f, err := range o.Frames(r.Replica) {

@@ -7,10 +7,9 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 )
 
-// PowerLossAllAt arms a power loss of all members just before the n-th change
-// from now of member i's file system, and returns a function that waits for it,
-// for the longest of d, and ends the processes. It reports whether the moment
-// came; if not, all lose power at the end of d.
+// PowerLossAllAt schedules a power loss of all members just before the nth change to member i's
+// file system from now. The returned function waits up to d for that change, crashes the
+// members in any case, and reports whether it occurred.
 func (c *Cluster) PowerLossAllAt(i int, n int64) (await func(d time.Duration) bool) {
 	return c.powerLossAt(i, n, func() (all []int) {
 		for j, m := range c.members {
@@ -22,8 +21,8 @@ func (c *Cluster) PowerLossAllAt(i int, n int64) (await func(d time.Duration) bo
 	})
 }
 
-// PowerLossAt is PowerLossAllAt for member i alone, which may not have been started
-// yet: the moment may come while it opens.
+// PowerLossAt is PowerLossAllAt for member i alone. It may be called before the member starts,
+// to crash it during Open.
 func (c *Cluster) PowerLossAt(i int, n int64) (await func(d time.Duration) bool) {
 	return c.powerLossAt(i, n, func() []int { return []int{i} })
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/simfs"
 )
 
-// Trap ends a member at a moment that a goroutine of the nodes comes by, such as a
-// hook of its file system or Options.Applied.
+// A Trap crashes a member from a hook that runs on a node's goroutine, such as a file system
+// hook or Options.Applied.
 type Trap struct {
 	c    *Cluster
 	i    int
@@ -19,14 +19,14 @@ type Trap struct {
 	disk *simfs.FS
 }
 
-// Trap sets one for member i, which may not have been started yet. Whoever sets it
-// calls Await, and starts the member no other time before that.
+// Trap returns a trap for member i, which need not be running yet. The caller must call Await
+// before it restarts the member.
 func (c *Cluster) Trap(i int, how simfs.Survival) *Trap {
 	return &Trap{c: c, i: i, how: how, done: make(chan struct{})}
 }
 
-// Strike is the moment whose disk survives: from then on nobody hears of the member.
-// The first call counts. It may be called by any goroutine, and returns at once.
+// Strike takes the crash image and isolates the member. Only the first call has an effect. It
+// does not block and may be called from any goroutine.
 func (t *Trap) Strike() {
 	t.once.Do(func() {
 		t.c.takeDown(t.i)
@@ -35,8 +35,8 @@ func (t *Trap) Strike() {
 	})
 }
 
-// Await waits for Strike, for the longest of d, strikes then, and ends the process. It
-// reports whether the moment came by itself.
+// Await waits up to d for Strike, calls it if necessary, and stops the process. It reports
+// whether Strike was called in time.
 func (t *Trap) Await(d time.Duration) (came bool) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -52,7 +52,7 @@ func (t *Trap) Await(d time.Duration) (came bool) {
 	return came
 }
 
-// Struck reports whether the moment has come.
+// Struck reports whether Strike has been called.
 func (t *Trap) Struck() bool {
 	return notify.Closed(t.done)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 )
 
-// wall is the clock of one machine: its time of day is off by so much, and may
-// jump; what measures how long things take does not.
+// wall is a machine's clock. Its wall time has an adjustable offset, which does not affect its
+// monotonic time.
 type wall struct {
 	clock.Clock
 	off   *atomic.Int64 // nanoseconds
@@ -21,10 +21,9 @@ func (w wall) Now() time.Time {
 	return withMonotonic(now.Add(time.Duration(w.off.Load())), now.Sub(w.begun))
 }
 
-// withMonotonic returns the moment t with a monotonic reading, which times in a
-// bubble do not have. Package time cannot be asked for one, so this writes what it
-// keeps: a flag, seconds since 1885 and nanoseconds in one word, and the reading.
-// TestClocksJump would not find its times as it set them, were it to change that.
+// withMonotonic returns t with a monotonic reading, which times in a bubble lack. Package time
+// has no API for that, so this writes its representation: a flag, seconds since 1885 and
+// nanoseconds in one word, then the reading. TestClocksJump fails if that changes.
 func withMonotonic(t time.Time, reading time.Duration) time.Time {
 	const flag, nanoBits = 1 << 63, 30
 	first := time.Date(1885, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -37,10 +36,10 @@ func withMonotonic(t time.Time, reading time.Duration) time.Time {
 	return t
 }
 
-// Jump sets the time of day of member i, which runs or not, forward or back.
+// Jump moves the wall clock of member i forward or back, whether or not it is running.
 func (c *Cluster) Jump(i int, by time.Duration) { c.members[i].off.Add(int64(by)) }
 
-// Clock is that of member i.
+// Clock returns the clock of member i.
 func (c *Cluster) Clock(i int) clock.Clock {
 	return wall{clock.System(), &c.members[i].off, c.begun}
 }

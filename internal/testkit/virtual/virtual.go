@@ -1,10 +1,9 @@
-// Package virtual is how tests wait inside a testing/synctest bubble.
+// Package virtual provides waits for tests inside a testing/synctest bubble.
 //
-// All timers there begin at one instant and have round periods. A test that sleeps for a
-// round time wakes with them, and looks at work that is half done, or not, as the
-// scheduler has it: a file is gone, and its event not yet told. Time goes on only when
-// everything waits, so these functions return a nanosecond later. Unlike synctest.Wait,
-// several goroutines may do that at once.
+// Timers in a bubble start together and have round periods. A test that sleeps for a round
+// duration wakes with them and may see their work half done, such as a removed file whose event
+// is still pending. Time advances only when every goroutine is blocked, so these functions
+// return a nanosecond later. Unlike synctest.Wait, they may be called concurrently.
 package virtual
 
 import (
@@ -13,11 +12,11 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 )
 
-// Sleep lets d pass, and all that is due by then be done.
+// Sleep advances time by d and waits for all work that is due.
 func Sleep(d time.Duration) { <-clock.System().NewTimer(d + time.Nanosecond).C() }
 
-// Until asks at intervals whether something holds, and reports whether it did within
-// limit. What else happens in the same instant has happened then.
+// Until polls a condition and reports whether it held within limit. It returns after all other
+// work of that instant has finished.
 func Until(limit, every time.Duration, holds func() bool) bool {
 	deadline := clock.System().Now().Add(limit)
 	for Sleep(0); !holds(); Sleep(every) {

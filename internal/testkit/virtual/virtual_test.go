@@ -12,7 +12,6 @@ import (
 	"github.com/stelelog/stele/internal/testkit/virtual"
 )
 
-// red: Sleep without its nanosecond
 func TestNoWorkIsSeenHalfDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var steps atomic.Int64

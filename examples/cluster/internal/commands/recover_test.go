@@ -25,10 +25,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Two of three directories are lost: the third goes on with all that it knew. One
-// that comes back is fenced, and harms nobody.
+// Two of three data directories are lost, and the third is recovered with all its records. A lost
+// node that returns is fenced and does no harm.
 //
-// Property: R33 (red: epochs were not compared)
+// Property: R33
 func TestOneProcessIsLeft(t *testing.T) {
 	longtest.Skip(t) // real time: three processes
 	defer http.DefaultClient.CloseIdleConnections()
@@ -162,12 +162,11 @@ func TestOneProcessIsLeft(t *testing.T) {
 	require.Zero(t, c.end(syscall.SIGTERM))
 }
 
-// Of three directories one is lost, and with it the only replica of some partitions.
-// The plan has two nodes; one is started before the plan was applied to its directory:
-// it ends with a status of its own, and again, until that is done. What is left is
-// read, and what is lost is named.
+// One of three directories is lost, with the only replica of some partitions. A survivor that
+// starts before the plan is applied to it exits with a distinct status, every time, until it is.
+// Afterwards the remaining records are readable and the lost partitions are listed.
 //
-// Property: R33 (red: who is in the plan ended with the status of who was left behind)
+// Property: R33
 func TestPlanIsToBeApplied(t *testing.T) {
 	longtest.Skip(t) // real time: three processes
 	defer http.DefaultClient.CloseIdleConnections()
@@ -238,9 +237,9 @@ func TestPlanIsToBeApplied(t *testing.T) {
 	}
 }
 
-// What is lost, and what cannot be known, is said.
+// The printed plan lists lost partitions and counts records that may not have been committed.
 //
-// Property: R33 (red: lost partitions not named; what is kept without being known to be committed not counted)
+// Property: R33
 func TestPlanInWords(t *testing.T) {
 	lines := func(p uint32) membership.PlannedGroup {
 		return membership.PlannedGroup{Topic: "lines", Partition: p, Group: storage.GroupID(10 + p)}
