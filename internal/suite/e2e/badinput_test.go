@@ -42,10 +42,10 @@ var reopened = []badOpen{
 	{"of another cluster", func(_ *testcluster.Cluster, cfg *stele.Config) { cfg.Cluster = "other" },
 		new(*stele.IdentityError), nil, stele.OutcomeRefused, []string{"data/IDENTITY", "cluster name", `"test"`, `"other"`}},
 	{"of a newer release", func(c *testcluster.Cluster, _ *stele.Config) {
-		writeFile(c, "/data/FORMAT", sealed("stele directory 2\nshape round\n"))
+		writeFile(c, "/data/FORMAT", withChecksum("stele directory 2\nshape round\n"))
 	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/FORMAT", "version 2", "knows 1"}},
 	{"whose settings are of a newer release", func(c *testcluster.Cluster, _ *stele.Config) {
-		writeFile(c, "/data/meta/SETTINGS", sealed("stele settings 2\nshape round\n"))
+		writeFile(c, "/data/meta/SETTINGS", withChecksum("stele settings 2\nshape round\n"))
 	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "version 2", "knows 1"}},
 	{"whose settings are damaged", func(c *testcluster.Cluster, _ *stele.Config) {
 		require.NoError(c.T, c.Member(0).FS.Flip("/data/meta/SETTINGS", 30, 1))
@@ -133,8 +133,8 @@ func TestAFullOrReadOnlyDiskOnTheFirstDay(t *testing.T) {
 	}
 }
 
-// onThisMachine returns the configuration of one node on real files and TCP.
-func onThisMachine(t *testing.T) stele.Config {
+// localConfig returns the configuration of one node on real files and TCP.
+func localConfig(t *testing.T) stele.Config {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	addr := l.Addr().String()
@@ -167,7 +167,7 @@ func TestAMachineThatDoesNotFit(t *testing.T) {
 			new(*net.OpError), nil, stele.OutcomeRetry, []string{"192.0.2.1:7942"}},
 	} {
 		t.Run(bad.what, func(t *testing.T) {
-			cfg := onThisMachine(t)
+			cfg := localConfig(t)
 			bad.change(nil, &cfg)
 			_, err := stele.Open(t.Context(), cfg)
 			bad.check(t, err)
@@ -222,7 +222,7 @@ func TestConfigsThatCannotBe(t *testing.T) {
 		{"negative time", func(cfg *stele.Config) { cfg.Tick = -time.Second }, "Config.Tick = -1s: want 5ms to 10s"},
 	} {
 		t.Run(bad.what, func(t *testing.T) {
-			cfg := onThisMachine(t)
+			cfg := localConfig(t)
 			bad.change(&cfg)
 			_, err := stele.Open(t.Context(), cfg)
 			var configError *stele.ConfigError
@@ -235,7 +235,7 @@ func TestConfigsThatCannotBe(t *testing.T) {
 }
 
 func TestAPeerThatCannotBeResolved(t *testing.T) {
-	cfg := onThisMachine(t)
+	cfg := localConfig(t)
 	cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: "b", Addr: "nowhere.invalid:7942"})
 	cfg.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if host, _, _ := net.SplitHostPort(addr); host == "nowhere.invalid" {
@@ -361,8 +361,8 @@ func TestMembersWithDifferentSegments(t *testing.T) {
 	})
 }
 
-// sealed appends the checksum line to a text.
-func sealed(text string) string {
+// withChecksum appends the checksum line to a text.
+func withChecksum(text string) string {
 	return text + fmt.Sprintf("crc32c %08x\n", crc32.Checksum([]byte(text), crc32.MakeTable(crc32.Castagnoli)))
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// grown starts a load on a cluster of three that a fourth voter has joined.
-func grown(c *testcluster.Cluster) (fourth int, l *testcluster.Ledger, load *testcluster.Load) {
+// startFourVoters starts a load on a cluster of three that a fourth voter has joined.
+func startFourVoters(c *testcluster.Cluster) (fourth int, l *testcluster.Ledger, load *testcluster.Load) {
 	c.StartAll()
 	mustCreate(c, 0, "orders", 4)
 	l = c.NewLedger("orders")
@@ -34,7 +34,7 @@ func TestANodeIsDecommissioned(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			testcluster.Run(t, testcluster.Options{Seed: 31}, func(c *testcluster.Cluster) {
 				t := c.T
-				fourth, l, load := grown(c)
+				fourth, l, load := startFourVoters(c)
 				leaver := c.MetadataLeader()
 				if !leads {
 					leaver = (leaver + 1) % fourth
@@ -74,7 +74,7 @@ func TestANodeIsDecommissioned(t *testing.T) {
 				c.Member(leaver).FS = oldDisk
 				c.Start(leaver)
 				c.Eventually(func() bool { return c.Node(leaver).Readiness().Code == stele.Removed }, "its tombstone stays")
-				require.Len(t, lives(c, asked, leaver), 1)
+				require.Len(t, nodeIDsOf(c, asked, leaver), 1)
 			})
 		})
 	}

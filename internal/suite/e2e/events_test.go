@@ -22,15 +22,15 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// diary records a node's events in order.
-type diary struct {
+// eventLog records a node's events in order.
+type eventLog struct {
 	mu      sync.Mutex
 	lines   []string
 	running atomic.Int32
 	before  func(line string) // in the function, before the line is written
 }
 
-func (d *diary) write(format string, args ...any) {
+func (d *eventLog) write(format string, args ...any) {
 	line := fmt.Sprintf(format, args...)
 	if d.running.Add(1) != 1 {
 		line += " BESIDE ANOTHER"
@@ -45,7 +45,7 @@ func (d *diary) write(format string, args ...any) {
 }
 
 // events begins another life of the node: what the one before told may be told again.
-func (d *diary) events() stele.Events {
+func (d *eventLog) events() stele.Events {
 	d.write("started")
 	return stele.Events{
 		ReadinessChanged: func(c stele.ReadinessChange) { d.write("%s -> %s", c.From.Code, c.To.Code) },
@@ -62,14 +62,14 @@ func (d *diary) events() stele.Events {
 	}
 }
 
-func (d *diary) read() []string {
+func (d *eventLog) read() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return append([]string(nil), d.lines...)
 }
 
 // index returns where a line with the prefix is first, or -1.
-func (d *diary) index(prefix string) int {
+func (d *eventLog) index(prefix string) int {
 	for i, line := range d.read() {
 		if strings.HasPrefix(line, prefix) {
 			return i
@@ -78,16 +78,16 @@ func (d *diary) index(prefix string) int {
 	return -1
 }
 
-func (d *diary) has(prefix string) func() bool { return func() bool { return d.index(prefix) >= 0 } }
+func (d *eventLog) has(prefix string) func() bool { return func() bool { return d.index(prefix) >= 0 } }
 
-// withDiaries records each member's events, by name.
-func withDiaries(n int, more func(*stele.Config)) (map[string]*diary, testcluster.Options) {
-	diaries := map[string]*diary{}
+// withEventLogs records each member's events, by name.
+func withEventLogs(n int, more func(*stele.Config)) (map[string]*eventLog, testcluster.Options) {
+	eventLogs := map[string]*eventLog{}
 	for i := range n {
-		diaries[fmt.Sprint("node-", i+1)] = &diary{}
+		eventLogs[fmt.Sprint("node-", i+1)] = &eventLog{}
 	}
-	return diaries, testcluster.Options{Nodes: n, Config: func(cfg *stele.Config) {
-		cfg.Events = diaries[cfg.Name].events()
+	return eventLogs, testcluster.Options{Nodes: n, Config: func(cfg *stele.Config) {
+		cfg.Events = eventLogs[cfg.Name].events()
 		if more != nil {
 			more(cfg)
 		}
@@ -95,12 +95,12 @@ func withDiaries(n int, more func(*stele.Config)) (map[string]*diary, testcluste
 }
 
 func TestEventsTellWhatHappens(t *testing.T) {
-	diaries, opts := withDiaries(3, nil)
+	eventLogs, opts := withEventLogs(3, nil)
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
 		mustCreate(c, 0, "orders", 2)
-		for _, d := range diaries {
+		for _, d := range eventLogs {
 			c.Eventually(d.has("orders/0: leader"), "told")
 			c.Eventually(d.has("orders/1: leader"), "told")
 			require.Less(t, d.index("metadata/0: leader"), d.index("created orders"))
@@ -110,7 +110,7 @@ func TestEventsTellWhatHappens(t *testing.T) {
 
 		victim := c.MetadataLeader()
 		c.PowerLoss(victim)
-		witness := diaries[c.Member((victim+1)%3).Name]
+		witness := eventLogs[c.Member((victim+1)%3).Name]
 		c.Eventually(witness.has("metadata/0: leader 0, term"), "the loss is told")
 		c.Eventually(func() bool {
 			s := c.Node((victim + 1) % 3).Status()
@@ -121,12 +121,12 @@ func TestEventsTellWhatHappens(t *testing.T) {
 		c.Start(victim)
 		c.WaitReady()
 		c.Close(victim)
-		before := len(diaries[c.Member(victim).Name].read())
+		before := len(eventLogs[c.Member(victim).Name].read())
 		c.Start(victim)
 		c.WaitReady()
 		require.NoError(t, c.Node(victim).DeleteTopic(t.Context(), "orders"))
 		mustCreate(c, victim, "orders", 1)
-		back := func() []string { return diaries[c.Member(victim).Name].read()[before:] }
+		back := func() []string { return eventLogs[c.Member(victim).Name].read()[before:] }
 		c.Eventually(func() bool { return strings.Contains(strings.Join(back(), "\n"), "created orders") }, "told")
 		for _, line := range back() { // what the node knew is not told, but its end
 			if strings.HasSuffix(line, " orders") {
@@ -134,15 +134,15 @@ func TestEventsTellWhatHappens(t *testing.T) {
 				break
 			}
 		}
-		for name, d := range diaries {
-			checkDiary(t, name, d.read())
+		for name, d := range eventLogs {
+			checkEventLog(t, name, d.read())
 		}
 	})
 }
 
-// checkDiary checks that no callbacks overlapped, no event repeated within one process, and no
+// checkEventLog checks that no callbacks overlapped, no event repeated within one process, and no
 // term regressed.
-func checkDiary(t *testing.T, name string, lines []string) {
+func checkEventLog(t *testing.T, name string, lines []string) {
 	t.Helper()
 	terms := map[string]int{}
 	for i, line := range lines {
@@ -165,12 +165,12 @@ func checkDiary(t *testing.T, name string, lines []string) {
 func TestEventsOfASlowHost(t *testing.T) {
 	var release, held chan struct{}
 	registry := prometheus.NewRegistry()
-	diaries, opts := withDiaries(3, func(cfg *stele.Config) {
+	eventLogs, opts := withEventLogs(3, func(cfg *stele.Config) {
 		if cfg.Name == "node-1" {
 			cfg.Metrics = registry
 		}
 	})
-	slow := diaries["node-1"]
+	slow := eventLogs["node-1"]
 	slow.before = func(line string) {
 		if line == "created orders" {
 			close(held)
@@ -209,7 +209,7 @@ func TestEventsOfASlowHost(t *testing.T) {
 		let()
 		c.Sleep(time.Second)
 		require.False(t, slow.has("created topic-")(), "they came and went")
-		checkDiary(t, "node-1", slow.read())
+		checkEventLog(t, "node-1", slow.read())
 		for _, s := range c.Node(0).Status().Partitions { // what is told last is what is
 			require.Contains(t, slow.read(), fmt.Sprintf("%s/%d: leader %d, term %d", s.Topic, s.Partition, s.Leader, s.Term))
 		}
@@ -237,10 +237,10 @@ func gathered(t *testing.T, registry *prometheus.Registry, name string) (sum flo
 func TestEventsThatPanic(t *testing.T) {
 	core, logs := observer.New(zapcore.ErrorLevel)
 	registry := prometheus.NewRegistry()
-	diaries, opts := withDiaries(1, func(cfg *stele.Config) {
+	eventLogs, opts := withEventLogs(1, func(cfg *stele.Config) {
 		cfg.Logger, cfg.Metrics = zap.New(core), registry
 	})
-	diaries["node-1"].before = func(line string) {
+	eventLogs["node-1"].before = func(line string) {
 		if line == "created bad" {
 			panic("the host's own")
 		}
@@ -249,7 +249,7 @@ func TestEventsThatPanic(t *testing.T) {
 		c.StartAll()
 		mustCreate(c, 0, "bad", 1)
 		mustCreate(c, 0, "good", 1)
-		c.Eventually(diaries["node-1"].has("created good"), "the node goes on")
+		c.Eventually(eventLogs["node-1"].has("created good"), "the node goes on")
 		require.Equal(c.T, 1.0, gathered(c.T, registry, "stele_events_panicked_total"))
 	})
 	entries := logs.FilterMessage("an Events callback panicked").All()
@@ -265,10 +265,10 @@ func TestEventsThatPanic(t *testing.T) {
 func TestEventsAndClose(t *testing.T) {
 	for _, how := range []string{"close", "abort", "close beside another"} {
 		t.Run(how, func(t *testing.T) {
-			diaries, opts := withDiaries(1, nil)
+			eventLogs, opts := withEventLogs(1, nil)
 			testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 				t := c.T
-				d := diaries["node-1"]
+				d := eventLogs["node-1"]
 				var node atomic.Pointer[stele.Node]
 				inside, ended := make(chan struct{}), make(chan struct{})
 				d.before = func(line string) {
@@ -320,11 +320,11 @@ func TestEventsAndClose(t *testing.T) {
 
 // Close waits for a running callback until its context ends.
 func TestCloseWaitsForEvents(t *testing.T) {
-	diaries, opts := withDiaries(1, nil)
+	eventLogs, opts := withEventLogs(1, nil)
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 		t := c.T
 		release, inside := make(chan struct{}), make(chan struct{})
-		diaries["node-1"].before = func(line string) {
+		eventLogs["node-1"].before = func(line string) {
 			if line == "created last" {
 				close(inside)
 				<-release
@@ -342,19 +342,19 @@ func TestCloseWaitsForEvents(t *testing.T) {
 		require.Equal(t, stele.OutcomeRetry, stele.OutcomeOf(err))
 		close(release)
 		require.NoError(t, node.Close(context.Background()))
-		require.Zero(t, diaries["node-1"].running.Load())
+		require.Zero(t, eventLogs["node-1"].running.Load())
 	})
 }
 
 func TestEventsOfFailures(t *testing.T) {
 	registry := prometheus.NewRegistry()
-	diaries, opts := withDiaries(3, func(cfg *stele.Config) { cfg.Metrics = registry })
+	eventLogs, opts := withEventLogs(3, func(cfg *stele.Config) { cfg.Metrics = registry })
 	testcluster.Run(t, opts, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
 		mustCreate(c, 0, "orders", 1)
 		victim := (c.MetadataLeader() + 1) % 3
-		d := diaries[c.Member(victim).Name]
+		d := eventLogs[c.Member(victim).Name]
 
 		// A replica whose log cannot be written fails, and cannot be opened again.
 		failFiles(c, victim, "/topics/")
@@ -374,7 +374,7 @@ func TestEventsOfFailures(t *testing.T) {
 		c.Eventually(d.has("node failed: "), "the node's failure is told")
 		require.True(t, d.has("ready -> failed")() || d.has("no-leader -> failed")(), "%v", d.read())
 		require.Contains(t, d.read()[d.index("node failed: ")], "EIO")
-		checkDiary(t, "victim", d.read())
+		checkEventLog(t, "victim", d.read())
 		c.Member(victim).FS.SetHook(nil)
 	})
 }

@@ -39,8 +39,8 @@ func smallMount(t *testing.T, size int64) string {
 	return dir
 }
 
-// hog fills a file system to the last byte.
-func hog(t *testing.T, dir string) (free func()) {
+// fillFileSystem fills a file system to the last byte.
+func fillFileSystem(t *testing.T, dir string) (free func()) {
 	path := filepath.Join(dir, "hog")
 	f, err := os.Create(path)
 	require.NoError(t, err)
@@ -138,7 +138,7 @@ func TestARealDiskFillsUp(t *testing.T) {
 		goesOn("records are taken")
 		var free []func()
 		for _, dir := range dirs {
-			free = append(free, hog(t, dir))
+			free = append(free, fillFileSystem(t, dir))
 		}
 		eventually(func(d stele.DiskStatus) bool { return d.Full }, "all are full")
 		_, err := nodes[1].CreateTopic(ctx, "more", stele.TopicConfig{Partitions: 1})

@@ -35,8 +35,8 @@ func within(c *testcluster.Cluster, cond func() bool, what string) {
 	}
 }
 
-// goesOn checks that new records are being acknowledged.
-func goesOn(c *testcluster.Cluster, l *testcluster.Ledger, what string) {
+// requireWritesSucceed checks that new records are being acknowledged.
+func requireWritesSucceed(c *testcluster.Cluster, l *testcluster.Ledger, what string) {
 	c.T.Helper()
 	before := l.Acked()
 	within(c, func() bool { return l.Acked() > before+20 }, what)
@@ -109,7 +109,7 @@ func TestJournalFailsOnTheLeader(t *testing.T) {
 				within(c, failed, "the journal is written")
 				within(c, func() bool { return node.Readiness().Code == stele.Failed }, "it says so")
 				require.Contains(t, node.Readiness().Reason, syscall.EIO.Error())
-				goesOn(c, l, "the others go on")
+				requireWritesSucceed(c, l, "the others go on")
 				s := node.Status()
 				require.False(t, s.Metadata.Role.IsLeader())
 				for _, p := range s.Partitions {
@@ -162,7 +162,7 @@ func TestSegmentFailsOnTheLeader(t *testing.T) {
 			}
 			return leader && other
 		}, "another leads")
-		goesOn(c, l, "all go on")
+		requireWritesSucceed(c, l, "all go on")
 		require.True(t, c.Node(sick).Readiness().Ready(), "the node has other groups")
 		served := 0
 		for _, p := range c.Node(sick).Status().Partitions {
@@ -217,13 +217,13 @@ func TestTheDiskOfALeaderStalls(t *testing.T) {
 		for _, p := range node.Status().Partitions {
 			require.False(t, p.Role.IsLeader())
 		}
-		goesOn(c, l, "the others go on")
+		requireWritesSucceed(c, l, "the others go on")
 		c.Sleep(10 * time.Second)
 		require.Equal(t, stele.DiskStalled, node.Readiness().Code)
 		require.Empty(t, waited)
 		release()
 		require.NoError(t, <-waited)
-		goesOn(c, l, "all go on")
+		requireWritesSucceed(c, l, "all go on")
 		verifyAll(c, l, load)
 		require.Zero(t, gauge(t, registry, "stele_disk_stalled", c.Member(sick).Name))
 	})
@@ -245,7 +245,7 @@ func TestPowerLossInTurn(t *testing.T) {
 				mustCreate(c, 0, "orders", 2)
 				l := c.NewLedger("orders")
 				for range 4 {
-					powerLossBeside(c, l, rng)
+					powerLossWithPeerDown(c, l, rng)
 				}
 				acked += l.Acked()
 				for i := range c.Size() {
@@ -258,9 +258,9 @@ func TestPowerLossInTurn(t *testing.T) {
 	require.Positive(t, acked)
 }
 
-// powerLossBeside cuts one node's power at random times under load while another is unavailable,
+// powerLossWithPeerDown cuts one node's power at random times under load while another is unavailable,
 // and verifies the records.
-func powerLossBeside(c *testcluster.Cluster, l *testcluster.Ledger, rng *rand.Rand) {
+func powerLossWithPeerDown(c *testcluster.Cluster, l *testcluster.Ledger, rng *rand.Rand) {
 	c.T.Helper()
 	upTo := func(d time.Duration) { c.Sleep(time.Duration(rng.Int64N(int64(d)))) }
 	nodes := rng.Perm(c.Size())
@@ -406,7 +406,7 @@ func TestAllDisksAreFull(t *testing.T) {
 		for i := range c.Size() {
 			c.Member(i).FS.SetSize(diskSize)
 		}
-		goesOn(c, l, "they write again by themselves")
+		requireWritesSucceed(c, l, "they write again by themselves")
 		c.Sleep(5 * time.Second)
 		for i := range c.Size() {
 			d := c.Node(i).Status().Disk
@@ -437,11 +437,11 @@ func TestOneDiskIsFull(t *testing.T) {
 			require.False(t, p.Role.IsLeader())
 		}
 		for range 5 {
-			goesOn(c, l, "the others write")
+			requireWritesSucceed(c, l, "the others write")
 		}
 		fill(c, full, 0)
 		c.Sleep(5 * time.Second)
-		goesOn(c, l, "the others write")
+		requireWritesSucceed(c, l, "the others write")
 		require.True(t, c.Node(full).Readiness().Ready(), "it neither fails nor stops serving what it has: %v", c.Node(full).Readiness())
 		c.Member(full).FS.SetSize(diskSize)
 		verifyAll(c, l, load)

@@ -149,7 +149,7 @@ func TestANodeIsClosedWhileItJoins(t *testing.T) {
 		}
 		c.Start(late)
 		c.WaitReady()
-		require.Len(t, lives(c, 0, late), 1)
+		require.Len(t, nodeIDsOf(c, 0, late), 1)
 	})
 }
 

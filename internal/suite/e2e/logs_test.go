@@ -74,7 +74,7 @@ func TestLogsNameTheirNode(t *testing.T) {
 // The transport's log of an invalid handshake includes the node's name.
 func TestTheTransportNamesItsNode(t *testing.T) {
 	core, logs := observer.New(zapcore.DebugLevel)
-	cfg := onThisMachine(t)
+	cfg := localConfig(t)
 	cfg.Logger = zap.New(core)
 	node, err := stele.Open(t.Context(), cfg)
 	require.NoError(t, err)

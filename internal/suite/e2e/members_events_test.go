@@ -13,8 +13,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// chronicle records the nodes' member and move events.
-type chronicle struct {
+// memberEventLog records the nodes' member and move events.
+type memberEventLog struct {
 	mu      sync.Mutex
 	changes map[string]map[string][]stele.MemberChangeKind // by the node that told, and the member
 	notices map[stele.NoticeKind][]stele.MembershipNotice
@@ -22,7 +22,7 @@ type chronicle struct {
 	moves   map[stele.MovePhase]int
 }
 
-func (c *chronicle) events(by string) stele.Events {
+func (c *memberEventLog) events(by string) stele.Events {
 	return stele.Events{
 		MemberChanged: func(m stele.MemberChange) {
 			c.mu.Lock()
@@ -50,21 +50,21 @@ func (c *chronicle) events(by string) stele.Events {
 	}
 }
 
-func newChronicle() *chronicle {
-	return &chronicle{
+func newMemberEventLog() *memberEventLog {
+	return &memberEventLog{
 		changes: map[string]map[string][]stele.MemberChangeKind{}, notices: map[stele.NoticeKind][]stele.MembershipNotice{},
 		told: map[string]int{}, moves: map[stele.MovePhase]int{},
 	}
 }
 
 // of are the changes of a member that a node told, without what it moved between.
-func (c *chronicle) of(by, member string) []stele.MemberChangeKind {
+func (c *memberEventLog) of(by, member string) []stele.MemberChangeKind {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.changes[by][member])
 }
 
-func (c *chronicle) noticed(kind stele.NoticeKind) []stele.MembershipNotice {
+func (c *memberEventLog) noticed(kind stele.NoticeKind) []stele.MembershipNotice {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.notices[kind])
@@ -73,7 +73,7 @@ func (c *chronicle) noticed(kind stele.NoticeKind) []stele.MembershipNotice {
 // Every node reports that a member joins, is promoted, dies, returns, drains and is removed. The
 // leader adds its notices, and the metrics agree.
 func TestEventsOfMembers(t *testing.T) {
-	all := newChronicle()
+	all := newMemberEventLog()
 	registry := prometheus.NewRegistry()
 	config := func(c *stele.Config) { c.Events, c.Metrics = all.events(c.Name), registry }
 	testcluster.Run(t, testcluster.Options{Seed: 91, Config: config}, func(c *testcluster.Cluster) {

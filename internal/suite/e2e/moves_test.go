@@ -136,7 +136,7 @@ func TestANodeLeavesWhileAnotherOneIsDown(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Seed: 43}, func(c *testcluster.Cluster) {
 		t := c.T
-		_, l, load := grown(c)
+		_, l, load := startFourVoters(c)
 		fifth := c.Add()
 		c.Start(fifth)
 		c.WaitReady()

@@ -62,7 +62,7 @@ func TestAMistypedNameEvictsNobody(t *testing.T) {
 		node := c.Node(healthy).Status().Node
 		stays := func(at int) {
 			t.Helper()
-			require.Equal(t, []stele.NodeID{node}, lives(c, at, healthy))
+			require.Equal(t, []stele.NodeID{node}, nodeIDsOf(c, at, healthy))
 			require.Equal(t, stele.SeatVoter, seat(c, at, healthy))
 			require.Len(t, c.Node(at).Members(), 3)
 		}

@@ -57,7 +57,7 @@ func memberMetrics(t *testing.T, all map[string]float64, node string) string {
 //
 // Property: D6, J13, J17
 func TestNoticesOfMembers(t *testing.T) {
-	all := newChronicle()
+	all := newMemberEventLog()
 	registry := prometheus.NewRegistry()
 	config := func(c *stele.Config) {
 		c.Events, c.Metrics = all.events(c.Name), registry

@@ -28,7 +28,7 @@ func TestPlatformFilesAreIgnored(t *testing.T) {
 				added[path.Join(dir, name)] = true
 			}
 			for _, name := range []string{".DS_Store", "._FORMAT", ".gitkeep", ".nfs0001", "Thumbs.db", "desktop.ini"} {
-				writeFile(c, path.Join(dir, name), sealed("other\n"))
+				writeFile(c, path.Join(dir, name), withChecksum("other\n"))
 				added[path.Join(dir, name)] = true
 			}
 		}

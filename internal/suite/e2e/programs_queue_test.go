@@ -25,15 +25,15 @@ const (
 type queueWorkload struct {
 	feed
 	leases map[string][]testcluster.Lease // by task
-	hoard  hoard
+	held   heldQueue
 }
 
 func newQueueWorkload(r *trial) workload {
-	return &queueWorkload{feed: feed{trial: r, topic: "tasks"}, leases: map[string][]testcluster.Lease{}, hoard: hoard{trial: r}}
+	return &queueWorkload{feed: feed{trial: r, topic: "tasks"}, leases: map[string][]testcluster.Lease{}, held: heldQueue{trial: r}}
 }
 
 func (w *queueWorkload) topics() []workloadTopic {
-	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2}}, {name: "failed-tasks"}, {name: hoardTopic}}
+	return []workloadTopic{{w.topic, stele.TopicConfig{Partitions: 2}}, {name: "failed-tasks"}, {name: heldTopic}}
 }
 
 func (w *queueWorkload) prepare(ctx context.Context, n *stele.Node) error {
@@ -47,7 +47,7 @@ func (w *queueWorkload) prepare(ctx context.Context, n *stele.Node) error {
 		return err
 	}
 	defer producer.Close(ctx)
-	if err := w.hoard.prepare(ctx, n, producer); err != nil {
+	if err := w.held.prepare(ctx, n, producer); err != nil {
 		return err
 	}
 	w.writes = []*write{{value: heldTask, effect: happened}}
@@ -73,7 +73,7 @@ func (w *queueWorkload) consume(c *client) {
 			continue
 		}
 		if c.rng.IntN(8) == 0 && w.writing.Err() == nil {
-			_ = c.call(func(ctx context.Context) error { return w.hoard.take(ctx, c) })
+			_ = c.call(func(ctx context.Context) error { return w.held.take(ctx, c) })
 		}
 		asked := time.Now()
 		messages, err := q.Receive(c.ctx, 1+c.rng.IntN(8))
@@ -121,7 +121,7 @@ func (w *queueWorkload) handle(c *client, q *stele.Queue, messages []stele.Queue
 }
 
 func (w *queueWorkload) check(ctx context.Context, n *stele.Node) error {
-	if err := w.hoard.check(ctx, n); err != nil {
+	if err := w.held.check(ctx, n); err != nil {
 		return err
 	}
 	q, err := n.OpenQueue(ctx, w.topic, "workers")

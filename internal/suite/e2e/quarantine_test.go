@@ -19,7 +19,7 @@ import (
 //
 // Property: X1, X2, R33
 func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
-	s := newSweeps()
+	s := newReclaimLog()
 	var mu sync.Mutex
 	var seen []stele.Quarantined
 	var restored []stele.Restored

@@ -29,8 +29,8 @@ func probe(t *testing.T, n *stele.Node) (status int, code stele.ReadinessCode) {
 	return w.Code, body.Code
 }
 
-// heard receives the buffered readiness without blocking.
-func heard(changes <-chan stele.Readiness) (codes []stele.ReadinessCode) {
+// pollReadiness receives the buffered readiness without blocking.
+func pollReadiness(changes <-chan stele.Readiness) (codes []stele.ReadinessCode) {
 	for {
 		select {
 		case r, ok := <-changes:
@@ -64,7 +64,7 @@ func TestReadinessOfANode(t *testing.T) {
 		apart := (c.MetadataLeader() + 1) % 3
 		changes := c.Node(apart).ReadinessChanges(t.Context())
 		c.Sleep(time.Second)
-		require.Equal(t, []stele.ReadinessCode{stele.Ready}, heard(changes))
+		require.Equal(t, []stele.ReadinessCode{stele.Ready}, pollReadiness(changes))
 		c.Isolate(apart)
 		cut := time.Now()
 		c.Eventually(func() bool { return !c.Node(apart).Readiness().Ready() }, "it misses its leader")
@@ -74,11 +74,11 @@ func TestReadinessOfANode(t *testing.T) {
 			status, _ := probe(t, c.Node(apart))
 			require.Equal(t, http.StatusServiceUnavailable, status)
 		}
-		require.NotContains(t, heard(changes), stele.Ready)
+		require.NotContains(t, pollReadiness(changes), stele.Ready)
 		c.Rejoin(apart)
 		c.Eventually(func() bool { return c.Node(apart).Readiness().Ready() }, "it hears a leader again")
 		c.Sleep(2 * time.Second)
-		require.Contains(t, heard(changes), stele.Ready)
+		require.Contains(t, pollReadiness(changes), stele.Ready)
 
 		d, err := c.Node((apart+1)%3).Decommission(t.Context(), c.Member(apart).Name, stele.DecommissionOptions{Force: true})
 		require.NoError(t, err)
@@ -94,7 +94,7 @@ func TestReadinessOfANode(t *testing.T) {
 			require.Equal(t, http.StatusServiceUnavailable, status)
 			require.Equal(t, stele.Removed, code)
 		}
-		all := heard(changes)
+		all := pollReadiness(changes)
 		require.Equal(t, stele.Removed, all[len(all)-1])
 
 		node := c.Node(apart)
@@ -107,7 +107,7 @@ func TestReadinessOfANode(t *testing.T) {
 		c.Close(apart)
 		_, code = probe(t, node)
 		require.Equal(t, stele.Closed, code)
-		require.Equal(t, []stele.ReadinessCode{stele.Closed}, heard(node.ReadinessChanges(t.Context())))
+		require.Equal(t, []stele.ReadinessCode{stele.Closed}, pollReadiness(node.ReadinessChanges(t.Context())))
 	})
 }
 
@@ -142,7 +142,7 @@ func TestReadinessFollowsTheLeader(t *testing.T) {
 			c.Sleep(20 * time.Second)
 			status, _ := probe(t, c.Node(i))
 			require.Equal(t, http.StatusServiceUnavailable, status)
-			require.NotContains(t, heard(changes), stele.Ready)
+			require.NotContains(t, pollReadiness(changes), stele.Ready)
 			c.Rejoin(i)
 			back := time.Now()
 			c.Eventually(func() bool { return c.Node(i).Readiness().Ready() }, "it hears the leader")

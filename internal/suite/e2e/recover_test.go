@@ -36,17 +36,17 @@ func planFrom(c *testcluster.Cluster, left ...int) *stele.RecoveryPlan {
 	for _, i := range left {
 		s, err := stele.SurveyDir(c.Config(i))
 		require.NoError(c.T, err, "survey of %s", c.Member(i).Name)
-		carried(c.T, &s)
+		viaJSON(c.T, &s)
 		surveys = append(surveys, s)
 	}
 	plan, err := stele.PlanRecovery(surveys...)
 	require.NoError(c.T, err)
-	carried(c.T, plan)
+	viaJSON(c.T, plan)
 	return plan
 }
 
-// carried returns a value after a JSON round trip.
-func carried[T any](t *testing.T, v *T) {
+// viaJSON returns a value after a JSON round trip.
+func viaJSON[T any](t *testing.T, v *T) {
 	t.Helper()
 	b, err := json.Marshal(v)
 	require.NoError(t, err)

@@ -51,7 +51,7 @@ func TestASurvivorThatWasNotAppliedIsToldSo(t *testing.T) {
 			t.Helper()
 			s, err := stele.SurveyDir(c.Config(i))
 			require.NoError(t, err)
-			carried(t, &s)
+			viaJSON(t, &s)
 			_, err = stele.PlanRecovery(s)
 			var no *stele.RecoveryError
 			require.ErrorAs(t, err, &no)

@@ -48,7 +48,7 @@ func (s *sealedGroups) clear() {
 }
 
 // returns has the member come back.
-func (s *recreateStory) returns() {
+func (s *recreateScenario) returns() {
 	s.down = false
 	if s.how == "cut off" {
 		s.note("member %d is heard again", s.victim)
@@ -61,7 +61,7 @@ func (s *recreateStory) returns() {
 }
 
 // start starts the member as it was, and has it read at once.
-func (s *recreateStory) start() {
+func (s *recreateScenario) start() {
 	if s.cell.role == "voter" {
 		s.c.Start(s.victim)
 	} else {
@@ -71,7 +71,7 @@ func (s *recreateStory) start() {
 }
 
 // comeHome has the member come back, and go down again first if the story says so.
-func (s *recreateStory) comeHome() {
+func (s *recreateScenario) comeHome() {
 	if !s.down {
 		return
 	}
@@ -88,14 +88,14 @@ func (s *recreateStory) comeHome() {
 }
 
 // again starts the member, and has it go down again.
-func (s *recreateStory) again(step string, spring func(strike func()), d time.Duration) {
+func (s *recreateScenario) again(step string, spring func(strike func()), d time.Duration) {
 	awaited := s.trap(step, spring)
 	s.returns()
 	awaited(d)
 }
 
 // finish demands what the story promised.
-func (s *recreateStory) finish() {
+func (s *recreateScenario) finish() {
 	c, t := s.c, s.c.T
 	c.WaitReady()
 	s.note("all are ready")
@@ -128,7 +128,7 @@ func (s *recreateStory) finish() {
 }
 
 // leftovers is a directory that some member has, and should not.
-func (s *recreateStory) leftovers() string {
+func (s *recreateScenario) leftovers() string {
 	for i := range s.c.Size() {
 		fs := s.c.Member(i).FS
 		for _, dir := range []string{"topics", "quarantine"} {
@@ -147,11 +147,11 @@ func (s *recreateStory) leftovers() string {
 }
 
 // living is the life that is left.
-func (s *recreateStory) living() storage.Incarnation { return s.l.ids[len(s.l.ids)-1] }
+func (s *recreateScenario) living() storage.Incarnation { return s.l.ids[len(s.l.ids)-1] }
 
 // verifyDisk: the journal of a member, which is closed, knows no replica but those of
 // the metadata and of the life that is left.
-func (s *recreateStory) verifyDisk(i int) {
+func (s *recreateScenario) verifyDisk(i int) {
 	o, err := storage.ReadOffline(s.c.Member(i).FS, testcluster.Dir)
 	require.NoError(s.c.T, err)
 	require.Empty(s.c.T, o.Quarantined)

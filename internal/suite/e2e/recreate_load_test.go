@@ -16,13 +16,13 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// lifeLog tracks the incarnations of a topic name, numbered from 0, and what producers and
+// incarnationLog tracks the incarnations of a topic name, numbered from 0, and what producers and
 // readers saw in them. Each record is unique and names the incarnation in which its call began.
-type lifeLog struct {
+type incarnationLog struct {
 	c          *testcluster.Cluster
 	topic      string
 	partitions uint32
-	loads      map[int]*lifeLoad
+	loads      map[int]*incarnationLoad
 	rounds     atomic.Int64 // that producers and readers have left
 
 	mu       sync.Mutex
@@ -52,22 +52,22 @@ type session struct {
 	values      []string // without a gap
 }
 
-func newLifeLog(c *testcluster.Cluster, topic string, partitions uint32) *lifeLog {
-	return &lifeLog{
+func newIncarnationLog(c *testcluster.Cluster, topic string, partitions uint32) *incarnationLog {
+	return &incarnationLog{
 		c: c, topic: topic, partitions: partitions, made: -1, begun: -1, ended: -1,
-		loads: map[int]*lifeLoad{}, floor: map[int]int{}, sent: map[string]*sentRecord{},
+		loads: map[int]*incarnationLoad{}, floor: map[int]int{}, sent: map[string]*sentRecord{},
 	}
 }
 
 // begin and end enclose the creation of the next life.
-func (l *lifeLog) begin() int {
+func (l *incarnationLog) begin() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.begun++
 	return l.begun
 }
 
-func (l *lifeLog) end(inc storage.Incarnation) {
+func (l *incarnationLog) end(inc storage.Incarnation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.made = l.begun
@@ -75,14 +75,14 @@ func (l *lifeLog) end(inc storage.Incarnation) {
 }
 
 // ends notes that a life was deleted.
-func (l *lifeLog) ends(life int) {
+func (l *incarnationLog) ends(life int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ended = life
 }
 
 // newest is the newest life that may be there.
-func (l *lifeLog) newest() int {
+func (l *incarnationLog) newest() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.begun
@@ -90,14 +90,14 @@ func (l *lifeLog) newest() int {
 
 // starts notes that a member's process begins: whatever is read there by its topic's
 // name is of this life or a later one, however long the member was away.
-func (l *lifeLog) starts(i int) {
+func (l *incarnationLog) starts(i int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.floor[i] = max(l.made, 0)
 }
 
-// lifeLoad uses the topic on one member until the node or the load is stopped.
-type lifeLoad struct {
+// incarnationLoad uses the topic on one member until the node or the load is stopped.
+type incarnationLoad struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 }
@@ -106,10 +106,10 @@ const lifeThink = 15 * time.Millisecond
 
 // load has a producer of the member's own name, which waits for the node to be ready,
 // and a reader work on a member.
-func (l *lifeLog) load(i int) {
+func (l *incarnationLog) load(i int) {
 	l.stop(i)
 	ctx, cancel := context.WithCancel(context.Background())
-	load, node := &lifeLoad{cancel: cancel}, l.c.Node(i)
+	load, node := &incarnationLoad{cancel: cancel}, l.c.Node(i)
 	l.loads[i] = load
 	load.wg.Go(func() {
 		if node.WaitReady(ctx) == nil {
@@ -119,7 +119,7 @@ func (l *lifeLog) load(i int) {
 	load.wg.Go(func() { l.read(ctx, i, node) })
 }
 
-func (l *lifeLog) stop(i int) {
+func (l *incarnationLog) stop(i int) {
 	if load := l.loads[i]; load != nil {
 		load.cancel()
 		load.wg.Wait()
@@ -127,7 +127,7 @@ func (l *lifeLog) stop(i int) {
 	}
 }
 
-func (l *lifeLog) stopAll() {
+func (l *incarnationLog) stopAll() {
 	for i := range l.c.Size() {
 		l.stop(i)
 	}
@@ -150,7 +150,7 @@ func restFor(ctx context.Context, d time.Duration) bool {
 const roundsOfLife = 250
 
 // round waits until there is something to do, and reports whether there is.
-func (l *lifeLog) round(ctx context.Context) bool {
+func (l *incarnationLog) round(ctx context.Context) bool {
 	for restFor(ctx, lifeThink) {
 		if l.rounds.Add(-1) >= 0 {
 			return true
@@ -164,7 +164,7 @@ func (l *lifeLog) round(ctx context.Context) bool {
 
 // over reports whether nobody works with a node any more; an error of one that goes on
 // has an outcome.
-func (l *lifeLog) over(node *stele.Node, err error) bool {
+func (l *incarnationLog) over(node *stele.Node, err error) bool {
 	if code := node.Readiness().Code; code == stele.Closed || code == stele.Removed {
 		return true
 	}
@@ -174,7 +174,7 @@ func (l *lifeLog) over(node *stele.Node, err error) bool {
 	return false
 }
 
-func (l *lifeLog) produce(ctx context.Context, i int, node *stele.Node) {
+func (l *incarnationLog) produce(ctx context.Context, i int, node *stele.Node) {
 	p, err := node.NewProducer(stele.ProducerConfig{Name: fmt.Sprint("of-member-", i)})
 	if err != nil {
 		return
@@ -190,7 +190,7 @@ func (l *lifeLog) produce(ctx context.Context, i int, node *stele.Node) {
 	}
 }
 
-func (l *lifeLog) draw(i, n int) (values []string, records []stele.Record) {
+func (l *incarnationLog) draw(i, n int) (values []string, records []stele.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for range n {
@@ -201,7 +201,7 @@ func (l *lifeLog) draw(i, n int) (values []string, records []stele.Record) {
 	return values, records
 }
 
-func (l *lifeLog) sentBy(i int, values []string, positions []stele.Position, err error) {
+func (l *incarnationLog) sentBy(i int, values []string, positions []stele.Position, err error) {
 	l.mu.Lock()
 	for _, v := range values {
 		l.sent[v].last = l.begun
@@ -223,7 +223,7 @@ func (l *lifeLog) sentBy(i int, values []string, positions []stele.Position, err
 }
 
 // read opens readers by the topic's name, one after the other.
-func (l *lifeLog) read(ctx context.Context, i int, node *stele.Node) {
+func (l *incarnationLog) read(ctx context.Context, i int, node *stele.Node) {
 	for n := 0; l.round(ctx); n++ {
 		err := l.readOnce(ctx, i, node, uint32(n)%l.partitions)
 		if ctx.Err() == nil && l.over(node, err) {
@@ -232,7 +232,7 @@ func (l *lifeLog) read(ctx context.Context, i int, node *stele.Node) {
 	}
 }
 
-func (l *lifeLog) readOnce(ctx context.Context, i int, node *stele.Node, partition uint32) error {
+func (l *incarnationLog) readOnce(ctx context.Context, i int, node *stele.Node, partition uint32) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	l.mu.Lock()
@@ -264,14 +264,14 @@ func (l *lifeLog) readOnce(ctx context.Context, i int, node *stele.Node, partiti
 	return nil
 }
 
-func (l *lifeLog) keep(s *session) {
+func (l *incarnationLog) keep(s *session) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.sessions = append(l.sessions, s)
 }
 
 // acked counts the records of the present life that were acknowledged.
-func (l *lifeLog) acked() (n int) {
+func (l *incarnationLog) acked() (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, s := range l.sent {
@@ -285,7 +285,7 @@ func (l *lifeLog) acked() (n int) {
 // verify reads the life that is left through members, and holds against it, and against
 // each other, what producers and readers were told in all lives. Nobody works with the
 // topic any more.
-func (l *lifeLog) verify(members ...int) (records int) {
+func (l *incarnationLog) verify(members ...int) (records int) {
 	t := l.c.T
 	t.Helper()
 	var logs [][]string // by partition
@@ -305,7 +305,7 @@ func (l *lifeLog) verify(members ...int) (records int) {
 	return records
 }
 
-func (l *lifeLog) readAll(i int, p uint32) []string {
+func (l *incarnationLog) readAll(i int, p uint32) []string {
 	ctx, cancel := context.WithTimeout(l.c.T.Context(), time.Minute)
 	defer cancel()
 	return l.c.ReadAll(ctx, i, stele.TopicPartition{Topic: l.topic, Partition: p})
@@ -313,7 +313,7 @@ func (l *lifeLog) readAll(i int, p uint32) []string {
 
 // verifySent: the log of the life that is left holds nothing of an earlier one, nothing
 // twice, and all that was acknowledged in it, where it was said to be.
-func (l *lifeLog) verifySent(t *testing.T, logs [][]string) {
+func (l *incarnationLog) verifySent(t *testing.T, logs [][]string) {
 	t.Helper()
 	now := l.made
 	seen := map[string]stele.Position{}
@@ -343,7 +343,7 @@ func (l *lifeLog) verifySent(t *testing.T, logs [][]string) {
 
 // verifySessions: all that a reader gave is of one life, which may have been there when
 // it was opened, and is where it was acknowledged in that life.
-func (l *lifeLog) verifySessions(t *testing.T) {
+func (l *incarnationLog) verifySessions(t *testing.T) {
 	t.Helper()
 	type place struct {
 		life int

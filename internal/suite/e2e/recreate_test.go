@@ -40,19 +40,19 @@ var downSteps = []string{
 // recreations are how often the topic is made again.
 var recreations = []int{1, 2, 5}
 
-// storyCell is one kind of scenario.
-type storyCell struct {
+// scenarioKind is one kind of scenario.
+type scenarioKind struct {
 	role, step string
 	again      int
 }
 
-// storyCells returns all valid kinds. A topic that does not exist yet has no learner.
-func storyCells() (all []storyCell) {
+// scenarioKinds returns all valid kinds. A topic that does not exist yet has no learner.
+func scenarioKinds() (all []scenarioKind) {
 	for _, role := range roles {
 		for _, step := range downSteps {
 			for _, again := range recreations {
 				if role != "learner" || step != "before" && step != "create" {
-					all = append(all, storyCell{role, step, again})
+					all = append(all, scenarioKind{role, step, again})
 				}
 			}
 		}
@@ -60,10 +60,10 @@ func storyCells() (all []storyCell) {
 	return all
 }
 
-// storyCounts counts the runs of each kind that reached their intended step.
-type storyCounts map[storyCell]int
+// scenarioCounts counts the runs of each kind that reached their intended step.
+type scenarioCounts map[scenarioKind]int
 
-func (n storyCounts) String() string {
+func (n scenarioCounts) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%-10s", "")
 	for _, role := range roles {
@@ -76,8 +76,8 @@ func (n storyCounts) String() string {
 		fmt.Fprintf(&b, "\n%-10s", step)
 		for _, role := range roles {
 			for _, again := range recreations {
-				fmt.Fprintf(&b, "%12d", n[storyCell{role, step, again}])
-				total += n[storyCell{role, step, again}]
+				fmt.Fprintf(&b, "%12d", n[scenarioKind{role, step, again}])
+				total += n[scenarioKind{role, step, again}]
 			}
 		}
 	}
@@ -100,10 +100,10 @@ func TestRecreate(t *testing.T) {
 	if testing.Short() {
 		n = min(n, 2)
 	}
-	counts := storyCounts{}
+	counts := scenarioCounts{}
 	for seed := *recreateSeed; seed < *recreateSeed+n; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := newRecreateStory(seed)
+			s := newRecreateScenario(seed)
 			testcluster.Run(t, s.options(t), s.run)
 			if s.came {
 				counts[s.cell]++

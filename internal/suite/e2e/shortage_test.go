@@ -66,7 +66,7 @@ func TestDescriptorShortageHeals(t *testing.T) {
 				c.Eventually(exhaustDescriptors(c.Member(i).FS, part), "an open fails")
 				within(c, func() bool { return c.Node(i).Readiness().Code == stele.DiskStalled }, "the node is not ready")
 				require.Contains(c.T, c.Node(i).Readiness().Reason, syscall.EMFILE.Error())
-				goesOn(c, l, "the other nodes serve")
+				requireWritesSucceed(c, l, "the other nodes serve")
 				c.Member(i).FS.SetHook(nil)
 				load.Stop()
 				waitHealthy(c, i)
@@ -104,7 +104,7 @@ func TestCloseAndOpenDuringDescriptorShortage(t *testing.T) {
 		require.NoError(c.T, err)
 		l := c.NewLedger("orders")
 		load := l.StartLoad(1, 1, 10*time.Millisecond)
-		goesOn(c, l, "records are written")
+		requireWritesSucceed(c, l, "records are written")
 		c.Eventually(exhaustDescriptors(c.Member(0).FS, "/"), "an open fails")
 		if err := c.Node(0).Close(context.Background()); err != nil {
 			require.ErrorIs(c.T, err, syscall.EMFILE)
@@ -179,7 +179,7 @@ func TestFailedReplicaIsRebuilt(t *testing.T) {
 				require.NoError(c.T, err)
 				l := c.NewLedger("orders")
 				load := l.StartLoadOn(0, 1, 1, 30*time.Millisecond)
-				goesOn(c, l, "records are written")
+				requireWritesSucceed(c, l, "records are written")
 				c.Member(0).FS.SetHook(func(op simfs.Op) error {
 					if op.Kind == tc.op && strings.Contains(op.Path, "/topics/") {
 						return syscall.EIO
@@ -196,7 +196,7 @@ func TestFailedReplicaIsRebuilt(t *testing.T) {
 				require.Contains(c.T, during.Reason, syscall.EIO.Error())
 				load = l.StartLoadOn(0, 1, 1, time.Millisecond)
 				for range 3 { // enough for checkpoints to release the old journal files
-					goesOn(c, l, "records are written again")
+					requireWritesSucceed(c, l, "records are written again")
 				}
 				load.Stop()
 				c.PowerLossAll()

@@ -67,7 +67,7 @@ func TestDispatcherWithCorruptMetadataDiscardsNothing(t *testing.T) {
 		i, topic := acceptWhileIsolated(c, stele.TopicConfig{Partitions: 2, Replicas: 1})
 		c.Close(i)
 		c.Damaged(i)
-		bury(c.T, c.Member(i).FS, topic.Incarnation, "orders")
+		markDeleted(c.T, c.Member(i).FS, topic.Incarnation, "orders")
 		c.Rejoin(i)
 		c.Start(i)
 		requireBacklog(c, i)
@@ -88,7 +88,7 @@ func TestReplayingLeaderConfirmsNothing(t *testing.T) {
 			first := created(c, "orders")
 			require.NoError(c.T, c.Node(0).DeleteTopic(c.T.Context(), "orders"))
 			old := c.MetadataLeader()
-			second := endsInCreate(c, (old+1)%3, (old+2)%3, old)
+			second := crashDuringCreate(c, (old+1)%3, (old+2)%3, old)
 			c.Start((old + 1) % 3)
 			c.Start(old)
 			for c.MetadataLeader() < 0 {

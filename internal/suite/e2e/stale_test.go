@@ -46,9 +46,9 @@ func knows(c *testcluster.Cluster, i int, life string) bool {
 	return false
 }
 
-// endsInCreate creates a topic and crashes the members as soon as its directory is durable on the
+// crashDuringCreate creates a topic and crashes the members as soon as its directory is durable on the
 // last of them. It returns the incarnation.
-func endsInCreate(c *testcluster.Cluster, members ...int) (life string) {
+func crashDuringCreate(c *testcluster.Cluster, members ...int) (life string) {
 	var traps []*testcluster.Trap
 	for _, i := range members {
 		traps = append(traps, c.Trap(i, simfs.Strict))
@@ -97,7 +97,7 @@ func endsInCreate(c *testcluster.Cluster, members ...int) (life string) {
 // Property: X1, X4, C1
 func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
 	longtest.Skip(t)
-	s := newSweeps()
+	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: 151, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -105,7 +105,7 @@ func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
 		created(c, "orders")
 		produceMany(c, "orders", 40)
 		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders"))
-		second := endsInCreate(c, 2)
+		second := crashDuringCreate(c, 2)
 		before := s.reclaimed(c.Member(2).Name)
 		c.Isolate(2)
 		c.Start(2)
@@ -123,7 +123,7 @@ func TestAStartupSweepGoesByNoOldTopics(t *testing.T) {
 		c.Eventually(func() bool { return knows(c, 2, second) }, "it catches up")
 		whole()
 		c.WaitReady()
-		wholeAgain(c)
+		requireTopicWorks(c)
 	})
 }
 
@@ -143,7 +143,7 @@ func TestAFreshLeaderGoesByNoOldTopics(t *testing.T) {
 
 // freshLeader runs the scenario and reports whether it reached the election.
 func freshLeader(t *testing.T, seed uint64) (elected bool) {
-	s := newSweeps()
+	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: seed, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -152,7 +152,7 @@ func freshLeader(t *testing.T, seed uint64) (elected bool) {
 		produceMany(c, "orders", 40)
 		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders"))
 		old := c.MetadataLeader()
-		second := endsInCreate(c, (old+1)%3, (old+2)%3, old)
+		second := crashDuringCreate(c, (old+1)%3, (old+2)%3, old)
 		c.Start((old + 1) % 3)
 		c.Start(old)
 		for c.MetadataLeader() < 0 {
@@ -176,13 +176,13 @@ func freshLeader(t *testing.T, seed uint64) (elected bool) {
 		c.Rejoin(old)
 		c.WaitReady()
 		unmoved()
-		wholeAgain(c)
+		requireTopicWorks(c)
 	})
 	return elected
 }
 
-// wholeAgain checks that the topic can be written and read on all members.
-func wholeAgain(c *testcluster.Cluster) {
+// requireTopicWorks checks that the topic can be written and read on all members.
+func requireTopicWorks(c *testcluster.Cluster) {
 	l := c.NewLedger("orders")
 	load := l.StartLoad(2, 2, 50*time.Millisecond)
 	c.Sleep(2 * time.Second)
@@ -199,7 +199,7 @@ func wholeAgain(c *testcluster.Cluster) {
 // Property: M5, X1, X5
 func TestACopyThatMovedAwayAndBackIsKept(t *testing.T) {
 	longtest.Skip(t)
-	s := newSweeps()
+	s := newReclaimLog()
 	config := func(cfg *stele.Config) { s.config(cfg); cfg.MetadataCheckInterval = 24 * time.Hour }
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 190, Config: config}, func(c *testcluster.Cluster) {
 		t := c.T
@@ -282,7 +282,7 @@ func placeOf(t *testing.T, fs *simfs.FS, inc storage.Incarnation, say []byte) (s
 //
 // Property: I4, C1
 func TestANodeThatMissedALifeShowsNothingOfIt(t *testing.T) {
-	s := newSweeps()
+	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: 191, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

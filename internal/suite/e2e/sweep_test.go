@@ -21,19 +21,19 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// sweeps records the nodes' garbage collection events.
-type sweeps struct {
+// reclaimLog records the nodes' garbage collection events.
+type reclaimLog struct {
 	mu       sync.Mutex
 	bytes    map[string]int64
 	refused  map[string][]stele.ConfirmReason
 	registry *prometheus.Registry
 }
 
-func newSweeps() *sweeps {
-	return &sweeps{bytes: map[string]int64{}, refused: map[string][]stele.ConfirmReason{}, registry: prometheus.NewRegistry()}
+func newReclaimLog() *reclaimLog {
+	return &reclaimLog{bytes: map[string]int64{}, refused: map[string][]stele.ConfirmReason{}, registry: prometheus.NewRegistry()}
 }
 
-func (s *sweeps) config(cfg *stele.Config) {
+func (s *reclaimLog) config(cfg *stele.Config) {
 	name := cfg.Name
 	cfg.Metrics = s.registry
 	cfg.Events.Reclaimed = func(r stele.Reclaimed) {
@@ -48,13 +48,13 @@ func (s *sweeps) config(cfg *stele.Config) {
 	}
 }
 
-func (s *sweeps) reclaimed(name string) int64 {
+func (s *reclaimLog) reclaimed(name string) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.bytes[name]
 }
 
-func (s *sweeps) reasons(name string) []stele.ConfirmReason {
+func (s *reclaimLog) reasons(name string) []stele.ConfirmReason {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.refused[name])
@@ -88,7 +88,7 @@ func segments(t *testing.T, fs *simfs.FS, inc storage.Incarnation) (bytes int64)
 //
 // Property: I4, X1
 func TestBytesOfADeletedTopicAreGivenBack(t *testing.T) {
-	s := newSweeps()
+	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: 141, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -141,7 +141,7 @@ func produceMany(c *testcluster.Cluster, name string, n int) {
 //
 // Property: X3
 func TestALeaderThatIsCutOffDestroysNothing(t *testing.T) {
-	s := newSweeps()
+	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: 142, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -173,7 +173,7 @@ func TestALeaderThatIsCutOffDestroysNothing(t *testing.T) {
 // Property: X5
 func TestDamagedMetadataDestroyNothing(t *testing.T) {
 	longtest.Skip(t)
-	s := newSweeps()
+	s := newReclaimLog()
 	// That they are damaged is not looked for: it shows when they are acted upon.
 	config := func(cfg *stele.Config) { s.config(cfg); cfg.MetadataCheckInterval = 24 * time.Hour }
 	testcluster.Run(t, testcluster.Options{Seed: 143, Config: config}, func(c *testcluster.Cluster) {
@@ -187,7 +187,7 @@ func TestDamagedMetadataDestroyNothing(t *testing.T) {
 		before := segments(t, c.Member(bad).FS, made.Incarnation)
 		c.Close(bad)
 		c.Damaged(bad)
-		bury(t, c.Member(bad).FS, made.Incarnation, "orders")
+		markDeleted(t, c.Member(bad).FS, made.Incarnation, "orders")
 		c.Start(bad)
 		leads := func() bool { return c.MetadataLeader() == bad }
 		for range 20 {
@@ -232,8 +232,8 @@ func stateOf(t *testing.T, db *pebble.DB) (prefix []byte) {
 	return prefix
 }
 
-// bury marks a topic as deleted in a closed node's metadata.
-func bury(t *testing.T, fs *simfs.FS, inc storage.Incarnation, name string) {
+// markDeleted marks a topic as deleted in a closed node's metadata.
+func markDeleted(t *testing.T, fs *simfs.FS, inc storage.Incarnation, name string) {
 	t.Helper()
 	db, err := pebble.Open(testcluster.Dir+"/meta/db", &pebble.Options{FS: fs, FormatMajorVersion: pebble.FormatNewest, Logger: quietPebble{}})
 	require.NoError(t, err)
@@ -253,7 +253,7 @@ func bury(t *testing.T, fs *simfs.FS, inc storage.Incarnation, name string) {
 //
 // Property: R33, X2
 func TestARecoveryHoldsWhatIsDeleted(t *testing.T) {
-	s := newSweeps()
+	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: 144, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

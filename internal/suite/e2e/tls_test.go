@@ -232,9 +232,9 @@ func TestAnotherNodeAtAnAddress(t *testing.T) {
 	}
 }
 
-// hangsUpWith starts a server that sends a fixed response to every connection, and returns its
+// fixedResponseServer starts a server that sends a fixed response to every connection, and returns its
 // address.
-func hangsUpWith(t *testing.T, says string) string {
+func fixedResponseServer(t *testing.T, says string) string {
 	ln, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	var serving sync.WaitGroup
@@ -260,7 +260,7 @@ func TestANodeSaysWhatToCheck(t *testing.T) {
 	longtest.Skip(t)
 	secret := []byte("0123456789abcdef, at random")
 	nodes := overTCP(t, func(c *stele.Config) { c.Secret = secret })
-	other := hangsUpWith(t, "HTTP/1.1 400 Bad Request\r\n\r\n")
+	other := fixedResponseServer(t, "HTTP/1.1 400 Bad Request\r\n\r\n")
 	member := nodes[0].Addr()
 	cases := []struct {
 		name   string

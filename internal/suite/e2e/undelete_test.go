@@ -18,12 +18,12 @@ import (
 // Property: I11, I4, L2, S1
 func TestATopicIsDeletedWithAGrace(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
-	diaries, opts := withDiaries(3, func(cfg *stele.Config) {
+	eventLogs, opts := withEventLogs(3, func(cfg *stele.Config) {
 		events := cfg.Events
-		diary := events.TopicDeleted
+		record := events.TopicDeleted
 		cfg.DeleteGrace = 40 * time.Second
-		cfg.Events.TopicRetired = func(s stele.Topic) { s.Name = "retired " + s.Name; diary(s) }
-		cfg.Events.TopicUndeleted = func(s stele.Topic) { s.Name = "undeleted " + s.Name; diary(s) }
+		cfg.Events.TopicRetired = func(s stele.Topic) { s.Name = "retired " + s.Name; record(s) }
+		cfg.Events.TopicUndeleted = func(s stele.Topic) { s.Name = "undeleted " + s.Name; record(s) }
 		registries[cfg.Name] = prometheus.NewRegistry()
 		cfg.Metrics = registries[cfg.Name]
 	})
@@ -81,7 +81,7 @@ func TestATopicIsDeletedWithAGrace(t *testing.T) {
 		c.Eventually(func() bool { return len(c.Node(1).Topics()) == 0 }, "it is gone when its grace is over")
 		_, err = c.Node(1).UndeleteTopic(t.Context(), "orders")
 		require.ErrorIs(t, err, stele.ErrTopicNotFound)
-		for name, d := range diaries {
+		for name, d := range eventLogs {
 			c.Eventually(d.has("deleted orders"), name)
 			require.Less(t, d.index("deleted retired orders"), d.index("deleted undeleted orders"), name)
 			require.Less(t, d.index("deleted undeleted orders"), d.index("deleted orders"), name)

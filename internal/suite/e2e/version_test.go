@@ -20,13 +20,13 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// capped sets each member's MaxVersion by name, and records their logs at WARN and above.
-type capped struct {
+// versionLimits sets each member's MaxVersion by name, and records their logs at WARN and above.
+type versionLimits struct {
 	versions map[string]uint64
 	logs     map[string]*observer.ObservedLogs
 }
 
-func (k *capped) config(cfg *stele.Config) {
+func (k *versionLimits) config(cfg *stele.Config) {
 	cfg.MaxVersion = k.versions[cfg.Name]
 	if k.logs == nil {
 		k.logs = map[string]*observer.ObservedLogs{}
@@ -106,7 +106,7 @@ func TestAMemberHoldsTheVersionBack(t *testing.T) {
 }
 
 func holdsBack(t *testing.T, older *firstRelease) {
-	k := &capped{versions: map[string]uint64{"node-2": 1}}
+	k := &versionLimits{versions: map[string]uint64{"node-2": 1}}
 	config := func(cfg *stele.Config) {
 		if k.config(cfg); cfg.MaxVersion == 1 && older != nil {
 			older.Transport, cfg.Transport = cfg.Transport, older
@@ -159,7 +159,7 @@ func holdsBack(t *testing.T, older *firstRelease) {
 //
 // Property: C9, J13
 func TestAnOlderNodeStaysOut(t *testing.T) {
-	k := &capped{versions: map[string]uint64{"node-4": 1}}
+	k := &versionLimits{versions: map[string]uint64{"node-4": 1}}
 	testcluster.Run(t, testcluster.Options{Seed: 52, Config: k.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -16,8 +16,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// ofFive starts a cluster of five under load.
-func ofFive(t *testing.T, seed uint64, story func(ctx context.Context, c *testcluster.Cluster), config ...func(*stele.Config)) {
+// startFiveNodes starts a cluster of five under load.
+func startFiveNodes(t *testing.T, seed uint64, story func(ctx context.Context, c *testcluster.Cluster), config ...func(*stele.Config)) {
 	all := func(cfg *stele.Config) {
 		for _, change := range config {
 			change(cfg)
@@ -52,7 +52,7 @@ func decommission(ctx context.Context, c *testcluster.Cluster, at, i int, opts s
 
 // Two concurrent decommissions both complete, one after the other.
 func TestTwoNodesLeaveAtOnce(t *testing.T) {
-	ofFive(t, 91, func(ctx context.Context, c *testcluster.Cluster) {
+	startFiveNodes(t, 91, func(ctx context.Context, c *testcluster.Cluster) {
 		first := decommission(ctx, c, 0, 3, stele.DecommissionOptions{})
 		second := decommission(ctx, c, 1, 4, stele.DecommissionOptions{})
 		require.NoError(c.T, second.Wait(ctx))
@@ -70,7 +70,7 @@ func TestTwoNodesLeaveAtOnce(t *testing.T) {
 // Property: D3
 func TestANodeDiesWhileItLeaves(t *testing.T) {
 	longtest.Skip(t)
-	ofFive(t, 92, func(ctx context.Context, c *testcluster.Cluster) {
+	startFiveNodes(t, 92, func(ctx context.Context, c *testcluster.Cluster) {
 		const leaver = 4
 		d := decommission(ctx, c, 0, leaver, stele.DecommissionOptions{})
 		c.PowerLoss(leaver)
@@ -89,7 +89,7 @@ func TestANodeDiesWhileItLeaves(t *testing.T) {
 // A forced decommission removes a dead node.
 func TestADeadNodeIsTakenOutByForce(t *testing.T) {
 	longtest.Skip(t)
-	ofFive(t, 93, func(ctx context.Context, c *testcluster.Cluster) {
+	startFiveNodes(t, 93, func(ctx context.Context, c *testcluster.Cluster) {
 		const dead = 2
 		c.PowerLoss(dead)
 		c.Eventually(func() bool {
@@ -141,7 +141,7 @@ func terms(c *testcluster.Cluster, but int) map[stele.TopicPartition]leadership 
 // Property: D5, R20
 func TestARemovedNodeDisturbsNobody(t *testing.T) {
 	longtest.Skip(t)
-	ofFive(t, 98, func(ctx context.Context, c *testcluster.Cluster) {
+	startFiveNodes(t, 98, func(ctx context.Context, c *testcluster.Cluster) {
 		removed := (c.MetadataLeader() + 1) % 5
 		asked := c.MetadataLeader()
 		node := c.Node(removed).Status().Node
@@ -252,7 +252,7 @@ func TestAnObserverLeaves(t *testing.T) {
 // Property: D7
 func TestTheLeaderRestartsAfterARemoval(t *testing.T) {
 	longtest.Skip(t)
-	ofFive(t, 95, func(ctx context.Context, c *testcluster.Cluster) {
+	startFiveNodes(t, 95, func(ctx context.Context, c *testcluster.Cluster) {
 		leader := c.MetadataLeader()
 		leaver, asked := (leader+1)%5, (leader+2)%5
 		require.NoError(c.T, decommission(ctx, c, asked, leaver, stele.DecommissionOptions{}).Wait(ctx))
@@ -266,7 +266,7 @@ func TestTheLeaderRestartsAfterARemoval(t *testing.T) {
 		c.Sleep(time.Minute)
 		for _, i := range others(c, leaver) {
 			require.Len(c.T, c.Node(i).Members(), 4)
-			require.Empty(c.T, lives(c, i, leaver))
+			require.Empty(c.T, nodeIDsOf(c, i, leaver))
 		}
 		require.False(c.T, c.Node(leaver).Readiness().Ready())
 	})

@@ -11,36 +11,36 @@ import (
 )
 
 const (
-	hoardTopic = "backlog"
+	heldTopic = "backlog"
 	// maxUnsettled is the documented limit of a queue in one partition.
 	maxUnsettled = 4096
-	hoardBatch   = 512
-	hoardRecords = maxUnsettled + 6*hoardBatch
-	hoardAcks    = 256 // at most
+	heldBatch    = 512
+	heldRecords  = maxUnsettled + 6*heldBatch
+	heldAcks     = 256 // at most
 )
 
-// A hoard is a queue with a long backlog whose workers keep nearly all that they receive,
+// A heldQueue is a queue with a long backlog whose workers keep nearly all that they receive,
 // so that it spends the program at its limit. In the end, retention removes the rest.
 //
 // Property: Q3, Q4
-type hoard struct {
+type heldQueue struct {
 	*trial
-	history hoardHistory
+	history heldQueueHistory
 }
 
-type hoardHistory struct {
+type heldQueueHistory struct {
 	received        []stele.Offset
 	acksSent, acked int64
 	most            int64 // records that were certainly unsettled at once
 }
 
-func (h *hoard) prepare(ctx context.Context, n *stele.Node, producer *stele.Producer) error {
-	if _, err := n.CreateQueue(ctx, hoardTopic, "hoarders", stele.QueueConfig{Visibility: 24 * time.Hour}); err != nil {
+func (h *heldQueue) prepare(ctx context.Context, n *stele.Node, producer *stele.Producer) error {
+	if _, err := n.CreateQueue(ctx, heldTopic, "holders", stele.QueueConfig{Visibility: 24 * time.Hour}); err != nil {
 		return err
 	}
-	batch := slices.Repeat([]stele.Record{{Value: make([]byte, 24)}}, hoardBatch)
-	for next := stele.Offset(0); next < hoardRecords; next += hoardBatch {
-		err := producer.ProduceIf(ctx, stele.TopicPartition{Topic: hoardTopic}, next, batch...)
+	batch := slices.Repeat([]stele.Record{{Value: make([]byte, 24)}}, heldBatch)
+	for next := stele.Offset(0); next < heldRecords; next += heldBatch {
+		err := producer.ProduceIf(ctx, stele.TopicPartition{Topic: heldTopic}, next, batch...)
 		if _, exists := errors.AsType[*stele.ConflictError](err); err != nil && !exists {
 			return err
 		}
@@ -49,7 +49,7 @@ func (h *hoard) prepare(ctx context.Context, n *stele.Node, producer *stele.Prod
 }
 
 // receive leases what it can get within a second.
-func (h *hoard) receive(ctx context.Context, q *stele.Queue, limit int) ([]stele.QueueMessage, error) {
+func (h *heldQueue) receive(ctx context.Context, q *stele.Queue, limit int) ([]stele.QueueMessage, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	messages, err := q.Receive(ctx, limit)
@@ -63,8 +63,8 @@ func (h *hoard) receive(ctx context.Context, q *stele.Queue, limit int) ([]stele
 }
 
 // take receives a batch and acknowledges up to four of its records, but never the first.
-func (h *hoard) take(ctx context.Context, c *client) error {
-	q, err := c.node.OpenQueue(ctx, hoardTopic, "hoarders")
+func (h *heldQueue) take(ctx context.Context, c *client) error {
+	q, err := c.node.OpenQueue(ctx, heldTopic, "holders")
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (h *hoard) take(ctx context.Context, c *client) error {
 	}
 	var n int64
 	h.record(func() {
-		n = min(int64(len(messages)-1), 4, hoardAcks-h.history.acksSent)
+		n = min(int64(len(messages)-1), 4, heldAcks-h.history.acksSent)
 		h.history.acksSent += n
 	})
 	if n == 0 {
@@ -86,8 +86,8 @@ func (h *hoard) take(ctx context.Context, c *client) error {
 	return err
 }
 
-func (h *hoard) check(ctx context.Context, n *stele.Node) error {
-	q, err := n.OpenQueue(ctx, hoardTopic, "hoarders")
+func (h *heldQueue) check(ctx context.Context, n *stele.Node) error {
+	q, err := n.OpenQueue(ctx, heldTopic, "holders")
 	if err != nil {
 		return err
 	}
@@ -102,10 +102,10 @@ func (h *hoard) check(ctx context.Context, n *stele.Node) error {
 	if h.p.c.Config(0).SegmentBytes == 0 {
 		return nil // the only segment cannot be removed
 	}
-	if _, err := n.SetRetention(ctx, hoardTopic, stele.Retention{Bytes: 1}); err != nil {
+	if _, err := n.SetRetention(ctx, heldTopic, stele.Retention{Bytes: 1}); err != nil {
 		return err
 	}
-	ranges, err := n.Offsets(ctx, hoardTopic)
+	ranges, err := n.Offsets(ctx, heldTopic)
 	if err != nil {
 		return err
 	}
@@ -118,14 +118,14 @@ func (h *hoard) check(ctx context.Context, n *stele.Node) error {
 
 // checkBound checks that a queue never exceeded its limit, and that it has reached it
 // although its first record is unsettled.
-func checkBound(h *hoardHistory, s stele.QueueStatus) error {
+func checkBound(h *heldQueueHistory, s stele.QueueStatus) error {
 	distinct := len(slices.Compact(slices.Sorted(slices.Values(h.received))))
 	switch {
 	case h.most > maxUnsettled:
 		return fmt.Errorf("%d records were unsettled at once", h.most)
 	case distinct != len(h.received):
 		return fmt.Errorf("%d records had %d leases", distinct, len(h.received))
-	case s.Leased != maxUnsettled || s.Acked < h.acked || s.Acked > h.acksSent || s.Depth+s.Acked+s.Removed != hoardRecords:
+	case s.Leased != maxUnsettled || s.Acked < h.acked || s.Acked > h.acksSent || s.Depth+s.Acked+s.Removed != heldRecords:
 		return fmt.Errorf("after %d to %d acknowledgements, the status is %+v", h.acked, h.acksSent, s)
 	}
 	return nil

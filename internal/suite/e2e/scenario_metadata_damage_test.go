@@ -50,8 +50,8 @@ func (d *metadataDamage) watching(seed uint64, more func(*stele.Config)) testclu
 	}}
 }
 
-// busy creates and deletes topics to lengthen the metadata log.
-func busy(c *testcluster.Cluster, n int) {
+// growMetadataLog creates and deletes topics to lengthen the metadata log.
+func growMetadataLog(c *testcluster.Cluster, n int) {
 	for i := range n {
 		name := fmt.Sprint("passing-", i)
 		mustCreate(c, 0, name, 1)
@@ -74,8 +74,8 @@ func metadataLog(t *testing.T, fs *simfs.FS) map[string]string {
 	return all
 }
 
-// spoilMetadata flips bits at regular intervals in a node's metadata log.
-func spoilMetadata(t *testing.T, fs *simfs.FS, every int) (flips int) {
+// corruptMetadata flips bits at regular intervals in a node's metadata log.
+func corruptMetadata(t *testing.T, fs *simfs.FS, every int) (flips int) {
 	for name, content := range metadataLog(t, fs) {
 		for at := every / 2; at < len(content); at += every {
 			require.NoError(t, fs.Flip(name, int64(at), uint(at%8)))
@@ -117,7 +117,7 @@ func TestAMembersMetadataLogIsDamaged(t *testing.T) {
 					c.Start(c.Add())
 					c.WaitReady()
 					mustCreate(c, 0, "orders", 2)
-					busy(c, 20)
+					growMetadataLog(c, 20)
 					i := hit(c)
 					who := c.Member(i).Name
 					c.Sleep(2 * time.Minute) // the first round is over
@@ -125,7 +125,7 @@ func TestAMembersMetadataLogIsDamaged(t *testing.T) {
 						c.Close(i)
 					}
 					was := metadataLog(t, c.Member(i).FS)
-					require.Positive(t, spoilMetadata(t, c.Member(i).FS, 512))
+					require.Positive(t, corruptMetadata(t, c.Member(i).FS, 512))
 					c.Damaged(i)
 					require.False(t, begins(was, metadataLog(t, c.Member(i).FS)))
 					if down {
@@ -154,7 +154,7 @@ func TestAMembersMetadataLogIsDamaged(t *testing.T) {
 					c.Close(i)
 					c.Start(i)
 					c.WaitReady()
-					busy(c, 1)
+					growMetadataLog(c, 1)
 				})
 			})
 		}
@@ -175,18 +175,18 @@ func TestTwoMembersMetadataLogsAreDamaged(t *testing.T) {
 	}), func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
-		busy(c, 20)
+		growMetadataLog(c, 20)
 		c.Sleep(2 * time.Minute)
 		was := metadataLog(t, c.Member(2).FS)
 		for i := range 2 {
 			require.True(t, begins(was, metadataLog(t, c.Member(i).FS)))
-			require.Positive(t, spoilMetadata(t, c.Member(i).FS, 512))
+			require.Positive(t, corruptMetadata(t, c.Member(i).FS, 512))
 			c.Damaged(i)
 		}
 		c.EventuallyLong(func() bool {
 			return begins(was, metadataLog(t, c.Member(0).FS)) && begins(was, metadataLog(t, c.Member(1).FS))
 		}, "both are repaired")
-		busy(c, 1)
+		growMetadataLog(c, 1)
 		for i := range c.Size() {
 			require.Equal(t, i < 2, len(d.of(c.Member(i).Name)) > 0)
 		}
@@ -205,19 +205,19 @@ func TestAMetadataLogThatNobodyCanRepair(t *testing.T) {
 		t := c.T
 		c.StartAll()
 		c.Sleep(2 * time.Minute)
-		busy(c, 20)
-		require.Positive(t, spoilMetadata(t, c.Member(0).FS, 512))
+		growMetadataLog(c, 20)
+		require.Positive(t, corruptMetadata(t, c.Member(0).FS, 512))
 		c.Damaged(0)
 		c.EventuallyLong(func() bool { return len(d.of(c.Member(0).Name)) > 0 }, "told")
 		require.ErrorAs(t, c.Node(0).Status().MetadataDamage, new(*stele.DamageError))
 		require.True(t, c.Node(0).Readiness().Ready())
-		busy(c, 1)
+		growMetadataLog(c, 1)
 		c.Close(0)
 		c.Start(0)
 		c.WaitReady()
-		busy(c, 20)
+		growMetadataLog(c, 20)
 		c.Kill(0)
-		spoilMetadata(t, c.Member(0).FS, 512)
+		corruptMetadata(t, c.Member(0).FS, 512)
 		c.Start(0)
 		c.Eventually(func() bool { return c.Node(0).Readiness().Code == stele.Failed }, "it cannot serve")
 		require.Contains(t, c.Node(0).Readiness().Reason, "/meta/log/")
@@ -237,8 +237,8 @@ func TestAMetadataLogIsDamagedAfterASnapshot(t *testing.T) {
 		joined, began := c.Add(), time.Now()
 		c.Start(joined)
 		c.WaitReady()
-		busy(c, 5)
-		require.Positive(t, spoilMetadata(t, c.Member(joined).FS, 512))
+		growMetadataLog(c, 5)
+		require.Positive(t, corruptMetadata(t, c.Member(joined).FS, 512))
 		c.Damaged(joined)
 		require.ErrorAs(t, internalsOf(c.Node(joined)).ReadMetadataLog(), new(*stele.DamageError))
 		c.Sleep(5 * time.Second)

@@ -89,7 +89,7 @@ func TestAMembersJournalIsDamaged(t *testing.T) {
 				c.Wipe(hit) // that is what moving it away does
 				c.Start(hit)
 				c.EventuallyLong(func() bool { return c.Node(hit).Readiness().Ready() }, "it is taken in")
-				c.EventuallyLong(func() bool { now := lives(c, 0, hit); return len(now) == 1 && now[0] != old }, "as a new node")
+				c.EventuallyLong(func() bool { now := nodeIDsOf(c, 0, hit); return len(now) == 1 && now[0] != old }, "as a new node")
 				c.EventuallyLong(func() bool { return holds(c, hit, "orders") == 4 }, "it has its replicas again")
 				load.Stop()
 				for i := range c.Size() {

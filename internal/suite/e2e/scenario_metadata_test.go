@@ -19,7 +19,7 @@ import (
 //
 // Property: X5
 func TestDamagedMetadataDoNotSpread(t *testing.T) {
-	s := newSweeps()
+	s := newReclaimLog()
 	var mu sync.Mutex
 	failed := map[string]error{}
 	config := func(cfg *stele.Config) {
@@ -47,7 +47,7 @@ func TestDamagedMetadataDoNotSpread(t *testing.T) {
 		before := segments(t, c.Member(bad).FS, made.Incarnation)
 		c.Close(bad)
 		c.Damaged(bad)
-		bury(t, c.Member(bad).FS, made.Incarnation, "orders")
+		markDeleted(t, c.Member(bad).FS, made.Incarnation, "orders")
 		c.Start(bad)
 		for range 20 {
 			if c.MetadataLeader() == bad {
@@ -86,7 +86,7 @@ func TestDamagedMetadataDoNotSpread(t *testing.T) {
 		c.Wipe(bad)
 		c.Start(bad)
 		c.Eventually(func() bool { return c.Node(bad).Readiness().Ready() }, "it is taken in")
-		c.Eventually(func() bool { return len(lives(c, 0, bad)) == 1 }, "its old life is over")
+		c.Eventually(func() bool { return len(nodeIDsOf(c, 0, bad)) == 1 }, "its old life is over")
 		l.Verify(0)
 		require.Positive(t, gathered(t, s.registry, "stele_metadata_checks_total"))
 	})

@@ -37,25 +37,25 @@ func others(c *testcluster.Cluster, but ...int) (all []int) {
 	return all
 }
 
-// loaded is a cluster under load.
-type loaded struct {
+// loadedCluster is a cluster under load.
+type loadedCluster struct {
 	*testcluster.Cluster
 	ledger *testcluster.Ledger
 	loads  []*testcluster.Load
 }
 
 // start starts a member, and a producer on it: that of its last life ended with it.
-func (c *loaded) start(i int) {
+func (c *loadedCluster) start(i int) {
 	c.Start(i)
 	c.load(i)
 }
 
-func (c *loaded) load(i int) {
+func (c *loadedCluster) load(i int) {
 	c.loads = append(c.loads, c.ledger.StartLoadOn(i, 1, 6, 20*time.Millisecond))
 }
 
-// goesOn demands that records are taken in from now on.
-func (c *loaded) goesOn() {
+// requireWritesSucceed demands that records are taken in from now on.
+func (c *loadedCluster) goesOn() {
 	c.T.Helper()
 	before := c.ledger.Acked()
 	c.Eventually(func() bool { return c.ledger.Acked() > before+50 }, "records are taken in")
@@ -63,11 +63,11 @@ func (c *loaded) goesOn() {
 
 // underLoad runs a scenario on three nodes under load. It then checks that writes succeed and
 // that every node returns all acknowledged records.
-func underLoad(t *testing.T, seed uint64, story func(c *loaded)) {
+func underLoad(t *testing.T, seed uint64, story func(c *loadedCluster)) {
 	testcluster.Run(t, testcluster.Options{Seed: seed}, func(cluster *testcluster.Cluster) {
 		cluster.StartAll()
 		mustCreate(cluster, 0, "orders", 6)
-		c := &loaded{Cluster: cluster, ledger: cluster.NewLedger("orders")}
+		c := &loadedCluster{Cluster: cluster, ledger: cluster.NewLedger("orders")}
 		for i := range c.Size() {
 			c.load(i)
 		}
@@ -96,7 +96,7 @@ func underLoad(t *testing.T, seed uint64, story func(c *loaded)) {
 // Property: P7
 func TestAFollowerThatLeadsPartitionsDies(t *testing.T) {
 	longtest.Skip(t)
-	underLoad(t, 71, func(c *loaded) {
+	underLoad(t, 71, func(c *loadedCluster) {
 		victim := (c.MetadataLeader() + 1) % 3
 		c.Eventually(func() bool { return leads(c.Cluster, victim) > 0 }, "it leads partitions")
 		c.PowerLoss(victim)
@@ -109,7 +109,7 @@ func TestAFollowerThatLeadsPartitionsDies(t *testing.T) {
 
 // Property: P7
 func TestTheMetadataLeaderDies(t *testing.T) {
-	underLoad(t, 72, func(c *loaded) {
+	underLoad(t, 72, func(c *loadedCluster) {
 		victim := c.MetadataLeader()
 		c.PowerLoss(victim)
 		c.goesOn()
@@ -122,7 +122,7 @@ func TestTheMetadataLeaderDies(t *testing.T) {
 //
 // Property: P7
 func TestANodeThatClientsForwardToDies(t *testing.T) {
-	underLoad(t, 73, func(c *loaded) {
+	underLoad(t, 73, func(c *loadedCluster) {
 		t := c.T
 		var victim int
 		var partition uint32
@@ -180,7 +180,7 @@ func TestANodeThatClientsForwardToDies(t *testing.T) {
 //
 // Property: P4, P7
 func TestTwoOfThreeDie(t *testing.T) {
-	underLoad(t, 74, func(c *loaded) {
+	underLoad(t, 74, func(c *loadedCluster) {
 		for round := range 3 {
 			first := (c.MetadataLeader() + round) % 3
 			second := (first + 1) % 3
@@ -206,7 +206,7 @@ func TestTwoOfThreeDie(t *testing.T) {
 //
 // Property: P7
 func TestANodeDiesDuringARollingRestart(t *testing.T) {
-	underLoad(t, 75, func(c *loaded) {
+	underLoad(t, 75, func(c *loadedCluster) {
 		for i := range c.Size() {
 			c.Close(i)
 			if i == 1 {
@@ -240,7 +240,7 @@ func TestTwoOfFiveLoseTheirDisks(t *testing.T) {
 			c.Wipe(wiped)
 			c.Start(wiped)
 			c.Eventually(func() bool {
-				now := lives(c, 0, wiped)
+				now := nodeIDsOf(c, 0, wiped)
 				return len(now) == 1 && now[0] != old && seat(c, 0, wiped) == stele.SeatVoter
 			}, "a new life has its place")
 			c.Eventually(func() bool { return settled(c) }, "every voter knows")

@@ -18,9 +18,9 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// deaf rejects one method's calls from selected nodes at the receiver, and passes everything
+// callFilter rejects one method's calls from selected nodes at the receiver, and passes everything
 // else.
-type deaf struct {
+type callFilter struct {
 	method string
 
 	mu      sync.Mutex
@@ -28,35 +28,35 @@ type deaf struct {
 	refused int      // calls
 }
 
-func (d *deaf) to(names ...string) {
+func (d *callFilter) to(names ...string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.silent = names
 }
 
-func (d *deaf) config(cfg *stele.Config) { cfg.Transport = deafTransport{cfg.Transport, d} }
+func (d *callFilter) config(cfg *stele.Config) { cfg.Transport = filteredTransport{cfg.Transport, d} }
 
-type deafTransport struct {
+type filteredTransport struct {
 	transport.Transport
-	deaf *deaf
+	filter *callFilter
 }
 
-func (t deafTransport) Start(id transport.Identity, h transport.Handler) error {
-	return t.Transport.Start(id, deafHandler{h, t.deaf})
+func (t filteredTransport) Start(id transport.Identity, h transport.Handler) error {
+	return t.Transport.Start(id, filteredHandler{h, t.filter})
 }
 
-type deafHandler struct {
+type filteredHandler struct {
 	transport.Handler
-	deaf *deaf
+	filter *callFilter
 }
 
-func (h deafHandler) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
-	h.deaf.mu.Lock()
-	refused := method == h.deaf.method && slices.Contains(h.deaf.silent, from.Name)
+func (h filteredHandler) HandleCall(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error) {
+	h.filter.mu.Lock()
+	refused := method == h.filter.method && slices.Contains(h.filter.silent, from.Name)
 	if refused {
-		h.deaf.refused++
+		h.filter.refused++
 	}
-	h.deaf.mu.Unlock()
+	h.filter.mu.Unlock()
 	if refused {
 		return nil, errors.New("not heard")
 	}
@@ -70,8 +70,8 @@ func (h deafHandler) HandleCall(ctx context.Context, from transport.Peer, method
 // Property: H5
 func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
 	longtest.Skip(t)
-	heard := &deaf{method: membership.MethodHeartbeat}
-	told := &chronicle{
+	heard := &callFilter{method: membership.MethodHeartbeat}
+	told := &memberEventLog{
 		changes: map[string]map[string][]stele.MemberChangeKind{}, notices: map[stele.NoticeKind][]stele.MembershipNotice{},
 		told: map[string]int{}, moves: map[stele.MovePhase]int{},
 	}

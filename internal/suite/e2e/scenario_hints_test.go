@@ -49,23 +49,23 @@ func TestTheLeaderIsFoundOverAChainOfHints(t *testing.T) {
 		late := c.Add()
 		c.StartWith(late, func(cfg *stele.Config) { cfg.Join = []string{c.Member(left).Addr} })
 		begun := time.Now()
-		c.Eventually(func() bool { return len(lives(c, leader, late)) == 1 }, "it is taken in")
+		c.Eventually(func() bool { return len(nodeIDsOf(c, leader, late)) == 1 }, "it is taken in")
 		require.Less(t, time.Since(begun), 2*time.Second, "by its first attempt")
 		c.Eventually(func() bool { return c.Node(late).Readiness().Ready() }, "it is ready")
 	})
 }
 
-// hinter redirects every request to a leader address.
-type hinter struct {
+// redirector redirects every request to a leader address.
+type redirector struct {
 	at string
 
 	mu    sync.Mutex
 	asked int
 }
 
-func (*hinter) HandleFrame(transport.Peer, transport.Class, []byte) {}
+func (*redirector) HandleFrame(transport.Peer, transport.Class, []byte) {}
 
-func (h *hinter) HandleCall(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
+func (h *redirector) HandleCall(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
 	if method == membership.MethodJoin {
 		h.mu.Lock()
 		h.asked++
@@ -74,7 +74,7 @@ func (h *hinter) HandleCall(_ context.Context, _ transport.Peer, method string, 
 	return membership.Reply{Kind: membership.ReplyNotLeader, Leader: 7, Addr: h.at}.Encode(), nil
 }
 
-func (*hinter) HandleStream(context.Context, transport.Peer, string, transport.Stream) error {
+func (*redirector) HandleStream(context.Context, transport.Peer, string, transport.Stream) error {
 	return nil
 }
 
@@ -83,7 +83,7 @@ func (*hinter) HandleStream(context.Context, transport.Peer, string, transport.S
 //
 // Property: J7
 func TestAHintThatCannotBeDialledIsIgnored(t *testing.T) {
-	listen := func(h *hinter) (addr string) {
+	listen := func(h *redirector) (addr string) {
 		ln, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		peer, err := transport.NewTCP(transport.TCPConfig{Listener: ln})
@@ -92,12 +92,12 @@ func TestAHintThatCannotBeDialledIsIgnored(t *testing.T) {
 		require.NoError(t, peer.Start(transport.Identity{Cluster: "orders", Name: ln.Addr().String()}, h))
 		return ln.Addr().String()
 	}
-	last := &hinter{}
+	last := &redirector{}
 	good := listen(last)
 	bad := []string{"127.0.0.1:0", "0.0.0.0:7942", ":7942", "nowhere", "127.0.0.1:70000", strings.Repeat("n", 257) + ":7942"}
 	var peers []string
 	for _, at := range append(slices.Clone(bad), good) {
-		peers = append(peers, listen(&hinter{at: at}))
+		peers = append(peers, listen(&redirector{at: at}))
 	}
 	var mu sync.Mutex
 	dialled := map[string]bool{}

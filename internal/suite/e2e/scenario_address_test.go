@@ -77,7 +77,7 @@ func TestALifeThatJoinedIsWhereItSaid(t *testing.T) {
 		c.Wipe(0)
 		c.Start(0)
 		c.Eventually(func() bool {
-			return c.Node(0).Readiness().Ready() && seat(c, 1, 0) == stele.SeatVoter && len(lives(c, 1, 0)) == 1
+			return c.Node(0).Readiness().Ready() && seat(c, 1, 0) == stele.SeatVoter && len(nodeIDsOf(c, 1, 0)) == 1
 		}, "it has its place")
 		require.NoError(t, c.Node(0).TransferLeadership(t.Context(), stele.TopicPartition{}, c.Member(0).Name))
 		c.Kill(1)

@@ -20,7 +20,7 @@ import (
 //
 // Property: D1
 func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
-	all := newChronicle()
+	all := newMemberEventLog()
 	var muted sync.Map
 	config := func(cfg *stele.Config) {
 		cfg.NoLeaderRebalance, cfg.Events = true, all.events(cfg.Name)

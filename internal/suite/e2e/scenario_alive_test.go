@@ -23,9 +23,9 @@ func deadAt(c *testcluster.Cluster, at int) (names []string) {
 	return names
 }
 
-// heardAlike returns the members' heartbeat times, and checks that all nodes agree if they have
+// agreedHeartbeats returns the members' heartbeat times, and checks that all nodes agree if they have
 // applied the same metadata.
-func heardAlike(c *testcluster.Cluster) (stamps map[stele.NodeID]metastore.Stamp) {
+func agreedHeartbeats(c *testcluster.Cluster) (stamps map[stele.NodeID]metastore.Stamp) {
 	synctest.Wait()
 	for i := range c.Size() {
 		if c.Node(i).Status().Metadata.Applied != c.Node(0).Status().Metadata.Applied {
@@ -97,7 +97,7 @@ func TestClocksJump(t *testing.T) {
 					require.Empty(t, deadAt(c, i))
 				}
 				c.Sleep(500 * time.Millisecond)
-				if heard := heardAlike(c); heard != nil {
+				if heard := agreedHeartbeats(c); heard != nil {
 					seen++
 					if by > 0 && time.Since(begun) > 15*time.Second {
 						for _, at := range heard {

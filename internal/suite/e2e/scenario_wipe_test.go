@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 )
 
-// lives returns the node IDs with a name in the metadata of member at.
-func lives(c *testcluster.Cluster, at, i int) (ids []stele.NodeID) {
+// nodeIDsOf returns the node IDs with a name in the metadata of member at.
+func nodeIDsOf(c *testcluster.Cluster, at, i int) (ids []stele.NodeID) {
 	for _, m := range c.Node(at).Members() {
 		if m.Name == c.Member(i).Name {
 			ids = append(ids, m.Node)
@@ -41,7 +41,7 @@ func TestADiskIsLostWhilePartitionsMove(t *testing.T) {
 		c.Start(wiped)
 		c.Start(c.Add())
 		c.Eventually(func() bool { return c.Node(0).Readiness().Ready() && c.Node(wiped).Readiness().Ready() }, "it is taken in")
-		c.Eventually(func() bool { now := lives(c, 0, wiped); return len(now) == 1 && now[0] != old }, "its old life is over")
+		c.Eventually(func() bool { now := nodeIDsOf(c, 0, wiped); return len(now) == 1 && now[0] != old }, "its old life is over")
 		c.Eventually(func() bool {
 			at, err := c.Node(0).DescribeCluster(t.Context())
 			return err == nil && len(at.Moves) == 0
@@ -59,7 +59,7 @@ func TestADiskIsLostWhilePartitionsMove(t *testing.T) {
 //
 // Property: J17, C9
 func TestADiskIsLostBeforeTheVersionIsRaised(t *testing.T) {
-	k := &capped{versions: map[string]uint64{"node-3": 1}}
+	k := &versionLimits{versions: map[string]uint64{"node-3": 1}}
 	testcluster.Run(t, testcluster.Options{Seed: 67, Config: k.config}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()
@@ -73,6 +73,6 @@ func TestADiskIsLostBeforeTheVersionIsRaised(t *testing.T) {
 		c.Start(2)
 		c.Eventually(func() bool { return c.Node(2).Readiness().Ready() }, "it is taken in")
 		require.GreaterOrEqual(t, version(c, 0), uint64(2))
-		c.Eventually(func() bool { return len(lives(c, 0, 2)) == 1 }, "its old life is over")
+		c.Eventually(func() bool { return len(nodeIDsOf(c, 0, 2)) == 1 }, "its old life is over")
 	})
 }

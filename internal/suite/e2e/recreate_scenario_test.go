@@ -23,13 +23,13 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// recreateStory is one run.
-type recreateStory struct {
+// recreateScenario is one run.
+type recreateScenario struct {
 	seed uint64
-	cell storyCell
+	cell scenarioKind
 	rng  *rand.Rand
 	c    *testcluster.Cluster
-	l    *lifeLog
+	l    *incarnationLog
 
 	victim int
 	how    string // it goes down: killed, without power, closed, cut off
@@ -53,9 +53,9 @@ const (
 	storyPartitions = 2
 )
 
-func newRecreateStory(seed uint64) *recreateStory {
-	cells := storyCells()
-	s := &recreateStory{seed: seed, cell: cells[seed*37%uint64(len(cells))], rng: rand.New(rand.NewPCG(seed, 99))}
+func newRecreateScenario(seed uint64) *recreateScenario {
+	cells := scenarioKinds()
+	s := &recreateScenario{seed: seed, cell: cells[seed*37%uint64(len(cells))], rng: rand.New(rand.NewPCG(seed, 99))}
 	s.how = []string{"killed", "without power", "cut off"}[s.rng.IntN(3)]
 	s.first, s.in = s.cell.step, s.rng.IntN(s.cell.again)
 	switch s.cell.step {
@@ -76,7 +76,7 @@ func newRecreateStory(seed uint64) *recreateStory {
 	return s
 }
 
-func (s *recreateStory) options(t *testing.T) testcluster.Options {
+func (s *recreateScenario) options(t *testing.T) testcluster.Options {
 	opts := testcluster.Options{
 		Seed: s.seed, Faults: transport.Faults{MinLatency: 200 * time.Microsecond, MaxLatency: 3 * time.Millisecond},
 		Config:  func(cfg *stele.Config) { cfg.NoRebalance = true },
@@ -91,12 +91,12 @@ func (s *recreateStory) options(t *testing.T) testcluster.Options {
 	return opts
 }
 
-func (s *recreateStory) note(format string, args ...any) {
+func (s *recreateScenario) note(format string, args ...any) {
 	s.script = append(s.script, fmt.Sprintf("%9.4fs  ", time.Since(s.began).Seconds())+fmt.Sprintf(format, args...))
 }
 
-func (s *recreateStory) run(c *testcluster.Cluster) {
-	s.c, s.began, s.l = c, time.Now(), newLifeLog(c, storyTopic, storyPartitions)
+func (s *recreateScenario) run(c *testcluster.Cluster) {
+	s.c, s.began, s.l = c, time.Now(), newIncarnationLog(c, storyTopic, storyPartitions)
 	defer func() {
 		s.l.stopAll()
 		if c.T.Failed() || *recreate == 1 {
@@ -126,12 +126,12 @@ func (s *recreateStory) run(c *testcluster.Cluster) {
 }
 
 // asObserver: what is to be a learner of a partition may be one of the metadata, too.
-func (s *recreateStory) asObserver(cfg *stele.Config) {
+func (s *recreateScenario) asObserver(cfg *stele.Config) {
 	cfg.Observer = s.cell.role == "observer" || s.seed%2 == 0
 }
 
 // at is a member to call: one that is well.
-func (s *recreateStory) at() int {
+func (s *recreateScenario) at() int {
 	all := others(s.c, s.victim)
 	if !s.down {
 		all = append(all, s.victim)
@@ -140,13 +140,13 @@ func (s *recreateStory) at() int {
 }
 
 // is reports whether the member goes down now.
-func (s *recreateStory) is(step string, life int) bool {
+func (s *recreateScenario) is(step string, life int) bool {
 	return s.first == step && s.in == life && !s.down && !s.came
 }
 
 // trap has the member go down when its time has come: spring is called with what ends
 // it. awaited returns when it is down.
-func (s *recreateStory) trap(step string, spring func(strike func())) (awaited func(d time.Duration)) {
+func (s *recreateScenario) trap(step string, spring func(strike func())) (awaited func(d time.Duration)) {
 	t := s.c.Trap(s.victim, simfs.Kill)
 	if s.how == "without power" {
 		t = s.c.Trap(s.victim, simfs.Random)
@@ -154,7 +154,7 @@ func (s *recreateStory) trap(step string, spring func(strike func())) (awaited f
 	return s.await(step, t, spring)
 }
 
-func (s *recreateStory) await(step string, t *testcluster.Trap, spring func(strike func())) (awaited func(d time.Duration)) {
+func (s *recreateScenario) await(step string, t *testcluster.Trap, spring func(strike func())) (awaited func(d time.Duration)) {
 	var cut atomic.Bool
 	struck := make(chan struct{})
 	spring(func() {
@@ -194,13 +194,13 @@ func (s *recreateStory) await(step string, t *testcluster.Trap, spring func(stri
 }
 
 // fall has the member go down now.
-func (s *recreateStory) fall(step string) {
+func (s *recreateScenario) fall(step string) {
 	s.trap(step, func(strike func()) { strike() })(0)
 }
 
 // after has it go down with the n-th change of its file system from now on that is
 // meant.
-func (s *recreateStory) after(n int, meant func(simfs.Op) bool) func(strike func()) {
+func (s *recreateScenario) after(n int, meant func(simfs.Op) bool) func(strike func()) {
 	return func(strike func()) {
 		var seen atomic.Int64
 		s.c.Member(s.victim).FS.SetHook(func(op simfs.Op) error {
@@ -225,7 +225,7 @@ func unlinks(op simfs.Op) bool {
 }
 
 // when has it go down within 2 ms of the time that cond holds.
-func (s *recreateStory) when(ctx context.Context, cond func() bool) func(strike func()) {
+func (s *recreateScenario) when(ctx context.Context, cond func() bool) func(strike func()) {
 	jitter := time.Duration(s.rng.IntN(2000)) * time.Microsecond
 	return func(strike func()) {
 		go func() {
@@ -242,7 +242,7 @@ func (s *recreateStory) when(ctx context.Context, cond func() bool) func(strike 
 }
 
 // makeLife makes the next life of the topic.
-func (s *recreateStory) makeLife(life int) {
+func (s *recreateScenario) makeLife(life int) {
 	ctx, cancel := context.WithTimeout(s.c.T.Context(), 2*time.Minute)
 	defer cancel()
 	awaited := func(time.Duration) {}
@@ -268,7 +268,7 @@ func (s *recreateStory) makeLife(life int) {
 }
 
 // create makes the topic, through other members if the one that is called goes down.
-func (s *recreateStory) create(ctx context.Context, from int) (stele.Topic, error) {
+func (s *recreateScenario) create(ctx context.Context, from int) (stele.Topic, error) {
 	config := stele.TopicConfig{Partitions: storyPartitions}
 	for {
 		node := s.c.Node(from)
@@ -292,7 +292,7 @@ func (s *recreateStory) create(ctx context.Context, from int) (stele.Topic, erro
 	}
 }
 
-func (s *recreateStory) outcome(what string, err error) {
+func (s *recreateScenario) outcome(what string, err error) {
 	s.note("%s: %v", what, err)
 	if !errors.Is(err, stele.ErrRetry) && !errors.Is(err, stele.ErrRefused) && !errors.Is(err, stele.ErrOutcomeUnknown) {
 		s.c.T.Errorf("seed %d: %s: an error without an outcome: %v", s.seed, what, err)
@@ -300,7 +300,7 @@ func (s *recreateStory) outcome(what string, err error) {
 }
 
 // live has a life written and read for a while.
-func (s *recreateStory) live(life int) {
+func (s *recreateScenario) live(life int) {
 	if s.cell.role == "learner" && life == s.in && !s.down && !slices.Contains([]string{"deleting", "sealed", "deleted", "purge", "recreate", "reclaim"}, s.first) {
 		s.learn()
 	}
@@ -326,7 +326,7 @@ func (s *recreateStory) live(life int) {
 
 // learn begins to move a partition to the member, and returns when that is a learner of
 // it.
-func (s *recreateStory) learn() {
+func (s *recreateScenario) learn() {
 	c := s.c
 	at := others(c, s.victim)[0]
 	mine := c.Node(s.victim).Status().Node
@@ -360,7 +360,7 @@ func (s *recreateStory) learn() {
 }
 
 // endLife deletes a life.
-func (s *recreateStory) endLife(life int) {
+func (s *recreateScenario) endLife(life int) {
 	ctx, cancel := context.WithTimeout(s.c.T.Context(), 2*time.Minute)
 	defer cancel()
 	awaited := func(time.Duration) {}
@@ -407,7 +407,7 @@ func (s *recreateStory) endLife(life int) {
 }
 
 // around has the member go down some operations before or after one that is meant.
-func (s *recreateStory) around(meant func(simfs.Op) bool) func(strike func()) {
+func (s *recreateScenario) around(meant func(simfs.Op) bool) func(strike func()) {
 	n := int64(s.rng.IntN(5))
 	return func(strike func()) {
 		var seen atomic.Int64
@@ -420,7 +420,7 @@ func (s *recreateStory) around(meant func(simfs.Op) bool) func(strike func()) {
 	}
 }
 
-func (s *recreateStory) delete(ctx context.Context, from int, inc storage.Incarnation) {
+func (s *recreateScenario) delete(ctx context.Context, from int, inc storage.Incarnation) {
 	for {
 		err := func() error {
 			ctx, cancel := context.WithTimeout(ctx, callWithin)

@@ -39,10 +39,10 @@ func TestADecommissionIsTakenBackAtEachStep(t *testing.T) {
 	longtest.Skip(t)
 	// A leader that knows the backlog marks the node in its next pass, which may come right
 	// after the last move. If it hears of the backlog last, that pass is a second away.
-	backlog := &deaf{method: membership.MethodBacklog}
+	backlog := &callFilter{method: membership.MethodBacklog}
 	testcluster.Run(t, testcluster.Options{Seed: 113, Config: backlog.config}, func(c *testcluster.Cluster) {
 		t := c.T
-		fourth, l, load := grown(c)
+		fourth, l, load := startFourVoters(c)
 		load.Stop()
 		load = l.StartLoad(1, 4, 200*time.Millisecond)
 		settled := func(at, leaver int) bool {
