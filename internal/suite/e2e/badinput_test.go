@@ -46,7 +46,7 @@ var reopened = []badOpen{
 	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/FORMAT", "version 2", "knows 1"}},
 	{"whose settings are of a newer release", func(c *testcluster.Cluster, _ *stele.Config) {
 		writeFile(c, "/data/meta/SETTINGS", withChecksum("stele settings 2\nshape round\n"))
-	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "version 2", "knows 1"}},
+	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "version 2", "supports up to 1"}},
 	{"whose settings are damaged", func(c *testcluster.Cluster, _ *stele.Config) {
 		require.NoError(c.T, c.Member(0).FS.Flip("/data/meta/SETTINGS", 30, 1))
 	}, new(*stele.DamageError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "truncated or corrupt settings"}},
@@ -194,7 +194,7 @@ func TestConfigsThatCannotBe(t *testing.T) {
 		}, "Config.InitialMembers = 6: want 1 to 5 members"},
 		{"a name twice", func(cfg *stele.Config) {
 			cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: "a", Addr: "b:1"})
-		}, `Config.InitialMembers[1].Name = "a": want a name that differs`},
+		}, `Config.InitialMembers[1].Name = "a": want a unique name`},
 		{"a name twice but for its case", func(cfg *stele.Config) {
 			cfg.InitialMembers = append(cfg.InitialMembers, stele.Peer{Name: "A", Addr: "b:1"})
 		}, `Config.InitialMembers[1].Name = "A": want a unique name, ignoring case; "a" is already listed`},
