@@ -8,29 +8,31 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Verdict is what a leader decides of a join.
+// Verdict is the leader's decision on a join request.
 type Verdict uint8
 
 const (
-	// VerdictAdmit: a new member.
+	// VerdictAdmit admits a new member.
 	VerdictAdmit Verdict = iota + 1
-	// VerdictReplace: a new member, in the place of a silent life of its name.
+	// VerdictReplace admits a new member that replaces an unresponsive member of the same name.
 	VerdictReplace
-	// VerdictMember: it is a member already; at most its address changes.
+	// VerdictMember means that the node is already a member. Only its address may change.
 	VerdictMember
-	// VerdictWait: not now; Reason says why.
+	// VerdictWait defers the request. Admission.Reason says why.
 	VerdictWait
-	// VerdictBurn: the life whose name it wants has spoken since it first asked.
-	// It is proposed with the stamp of then, which the state machine refuses, and
-	// with it the nonce for good.
+	// VerdictBurn permanently rejects the node because the member with its name has sent a
+	// heartbeat since the first request. The leader proposes the admission with the outdated
+	// heartbeat timestamp, so that the state machine rejects it and records a tombstone for the
+	// nonce.
 	VerdictBurn
-	// VerdictRemoved: a life that was removed, or refused for good.
+	// VerdictRemoved means that the incarnation was removed or permanently rejected.
 	VerdictRemoved
-	// VerdictOlder: it applies too few types of commands.
+	// VerdictOlder means that the node's build supports too few command types.
 	VerdictOlder
-	// VerdictRefused: it cannot be what it says; Reason says why.
+	// VerdictRefused means that the node's name conflicts with a member record.
+	// Admission.Reason says how.
 	VerdictRefused
-	// VerdictOther: it was given other settings than the cluster has.
+	// VerdictOther means that the node's settings differ from the cluster's.
 	VerdictOther
 )
 
@@ -38,34 +40,38 @@ func (v Verdict) String() string {
 	return enum.Name(v, "verdict(%d)", "none", "admit", "replace", "member", "wait", "burn", "removed", "older", "refused", "other settings")
 }
 
-// Admission is the decision about a join.
+// Admission is the result of Admit.
 type Admission struct {
 	Verdict  Verdict
 	Reason   string
 	Replaces raftlog.NodeID        // VerdictReplace, VerdictBurn
-	Seen     metastore.Stamp       // VerdictReplace, VerdictBurn: the last stamp of that life that this rests on
+	Seen     metastore.Stamp       // VerdictReplace, VerdictBurn: the replaced member's heartbeat timestamp that the decision is based on
 	Member   *Known                // VerdictMember
 	Need     metastore.CommandType // VerdictOlder
 }
 
-// Asked is what a leader remembers of a nonce that wants a taken name.
+// Asked is the leader's record of a join request for a name that is in use.
 type Asked struct {
-	// Seen is the newest stamp of the other life when the nonce first asked.
+	// Seen is the existing member's latest heartbeat timestamp at the time of the first
+	// request.
 	Seen metastore.Stamp
-	// Heard: the other life was heard since.
+	// Heard reports whether the existing member has contacted the leader since then.
 	Heard bool
 }
 
-// Admit decides about a join that reached a leader (f.Leads). t is the
-// tombstone of its nonce, nil: none. The rules, in order:
+// Admit decides a join request on the leader; f.Leads must be true. t is the tombstone of the
+// request's nonce, or nil. The rules apply in this order:
 //
-//	a life that was removed or refused for good stays out (J17)
-//	a member is a member: whatever it is, it stays that (J8, J13)
-//	replicas have equal segments: who would cut them elsewhere stays out
-//	the cluster must be able to record a new member (C9)
-//	who applies less than every member, or than what was applied, is too old (J13)
-//	a name of another life is taken only from one that was silent for
-//	ReplaceAfter of this leadership; who asked before it spoke never gets it (J17)
+//   - A removed or permanently rejected incarnation is rejected.
+//   - A member that is in the configuration keeps its role.
+//   - The node's segment size must equal the cluster's, so that all replicas roll segments at
+//     the same offsets.
+//   - The cluster version must support adding members.
+//   - The node must support as many command types as the oldest member, and every type that was
+//     ever applied.
+//   - A name that is in use is reassigned only after the current leader has had no contact with
+//     its holder for ReplaceAfter. If the holder sends a heartbeat after the first request, the
+//     node is permanently rejected.
 func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admission {
 	if t != nil {
 		return Admission{Verdict: VerdictRemoved, Reason: whyOut(t, r.Name)}
@@ -102,7 +108,7 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 	return f.replace(old, asked)
 }
 
-// whyOut says why a life with a tombstone stays out.
+// tombstoneReason explains why an incarnation with a tombstone is rejected.
 func whyOut(t *metastore.Tombstone, name string) string {
 	if t.Refused {
 		return fmt.Sprintf("this life asked for the place of another node %q that then spoke: it is refused for good; give the node another name, and an empty directory", name)
@@ -110,15 +116,15 @@ func whyOut(t *metastore.Tombstone, name string) string {
 	return "this life of the node was removed from the cluster: it takes part again only with an empty directory"
 }
 
-// versionOfJoining is the cluster version that has the commands for it.
+// versionOfJoining is the cluster version that introduced the membership commands.
 const versionOfJoining = 2
 
-// versionOfForced is the cluster version of which a member that is marked leaving says
-// whether that was forced.
+// versionOfForced is the cluster version from which the leaving mark records whether the
+// decommission was forced.
 const versionOfForced = 3
 
-// needs is the fewest types that a joiner must apply: as many as some member,
-// and all that was ever applied.
+// requiredCommandType returns the newest command type that a joining node must support: that of
+// the oldest member, or the newest ever applied if that is higher.
 func (f *Facts) needs() metastore.CommandType {
 	oldest := ^metastore.CommandType(0)
 	for i := range f.Members {
@@ -130,7 +136,7 @@ func (f *Facts) needs() metastore.CommandType {
 	return max(oldest, f.NewestApplied)
 }
 
-// replace decides about a new life whose name another life has.
+// replace decides a join request for the name of the existing member old.
 func (f *Facts) replace(old *Known, asked Asked) Admission {
 	wait := func(format string, args ...any) Admission {
 		return Admission{Verdict: VerdictWait, Reason: fmt.Sprintf(format, args...)}

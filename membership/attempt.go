@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// Tried is an address that was asked for the leader, and what came of it.
+// Tried is the result of a join request to one address.
 type Tried struct {
 	Addr   string
-	Answer ReplyKind // 0: nothing that can be read; Err says why
-	Names  string    // with ReplyNotLeader: where it says that the leader is; "": it does not know
+	Answer ReplyKind // 0 if there was no valid reply; see Err
+	Names  string    // with ReplyNotLeader: the leader's address, or "" if unknown
 	Err    error
 }
 
@@ -30,8 +30,8 @@ func (t Tried) String() string {
 	return fmt.Sprintf("%s answered %v", t.Addr, t.Answer)
 }
 
-// LeaderlessError is an attempt that met no leader, with all that was asked, in
-// that order. It matches ErrNoLeader, and is Retry.
+// LeaderlessError reports a join attempt that reached no leader. Tried lists the requests in
+// order. It matches ErrNoLeader and raftlog.ErrRetry.
 type LeaderlessError struct{ Tried []Tried }
 
 func (e *LeaderlessError) Error() string {
@@ -45,21 +45,21 @@ func (e *LeaderlessError) Error() string {
 // Unwrap makes the error match ErrNoLeader.
 func (e *LeaderlessError) Unwrap() error { return ErrNoLeader }
 
-// Taken is that a leader counts this node as a member.
+// Taken describes a leader's acceptance of this node as a member.
 type Taken struct {
 	By     string // address of the leader
-	Reason string // what is wrong with this node, as the leader sees it; "": nothing that it knows
+	Reason string // a problem that the leader sees with this node, or ""
 }
 
-// outcome is what the last attempt came to; one of both is set, or none.
+// attemptResult is the result of a join attempt. At most one field is set.
 type outcome struct {
 	taken *Taken
 	err   error
 }
 
-// Waiting is why the last attempt of Enter or Run did not end with this node in
-// the cluster; nil: it did, there was none, or a leader was seen since. It may be
-// called at any time.
+// Waiting returns the error of the last join attempt by Enter or Run. It returns nil if the
+// attempt succeeded, there was none, or a leader has been seen since. It is safe for concurrent
+// use.
 func (j *Joiner) Waiting() error {
 	if o := j.last.Load(); o != nil {
 		return o.err
@@ -67,9 +67,9 @@ func (j *Joiner) Waiting() error {
 	return nil
 }
 
-// Taken is what the last attempt of Run came to, if a leader took it, and no leader
-// has been seen by this node's own replica since: then nothing that the leader sends
-// has arrived. It may be called at any time.
+// Taken reports whether a leader accepted Run's last attempt although the local replica has not
+// seen a leader since. This means that the leader's messages are not arriving. It is safe for
+// concurrent use.
 func (j *Joiner) Taken() (Taken, bool) {
 	if o := j.last.Load(); o != nil && o.taken != nil {
 		return *o.taken, true

@@ -6,27 +6,27 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// The calls of membership, beside MethodOrder. All but MethodBacklog are for the
-// leader; other nodes name it.
+// RPC methods of this package; see also Method and MethodOrder. The leader sends MethodBacklog.
+// The others are sent to the leader, and other nodes reply with a redirect.
 const (
-	MethodJoin      = "member.join"      // a JoinRequest: make me a member
-	MethodPromote   = "member.promote"   // a MemberRequest: make me a voter
-	MethodHeartbeat = "member.heartbeat" // a MemberRequest: I am alive
-	MethodBacklog   = "member.backlog"   // a BacklogRequest of the leader: what have you not answered?
+	MethodJoin      = "member.join"      // carries a JoinRequest
+	MethodPromote   = "member.promote"   // carries a MemberRequest for promotion to voter
+	MethodHeartbeat = "member.heartbeat" // carries a MemberRequest as a heartbeat
+	MethodBacklog   = "member.backlog"   // carries a BacklogRequest
 )
 
-// JoinRequest asks for membership. It may be repeated: a nonce is a member once.
+// JoinRequest is a request to join the cluster. It is idempotent: a nonce maps to one member.
 type JoinRequest struct {
 	Name     string
 	Nonce    raftlog.Nonce
-	Addr     string                // where peers reach it
-	Newest   metastore.CommandType // that it applies
-	Observer bool                  // it never votes
-	// SegmentBytes is the size of its logs' segments; 0: what the cluster has.
+	Addr     string                // advertised address
+	Newest   metastore.CommandType // newest command type that the node supports
+	Observer bool                  // the node never becomes a voter
+	// SegmentBytes is the node's log segment size. Zero accepts the cluster's.
 	SegmentBytes int64
 }
 
-// MemberRequest is what a member says to the leader.
+// MemberRequest identifies a member in a heartbeat or promotion request.
 type MemberRequest struct {
 	Node   raftlog.NodeID
 	Nonce  raftlog.Nonce
@@ -34,45 +34,46 @@ type MemberRequest struct {
 	Newest metastore.CommandType
 }
 
-// BacklogRequest asks one life of a node.
+// BacklogRequest requests the backlog of one incarnation of a node.
 type BacklogRequest struct {
 	Node     raftlog.NodeID
 	Nonce    raftlog.Nonce
-	Draining bool // the leader knows that it is
+	Draining bool // the leader sees the node as draining
 }
 
-// BacklogAnswer says how much a node has accepted and not answered, in bytes of
-// records.
+// BacklogAnswer is the response to a BacklogRequest. Count is the size in bytes of the records
+// that the node has accepted but not yet acknowledged.
 type BacklogAnswer struct {
 	Node  raftlog.NodeID
 	Nonce raftlog.Nonce
-	// Draining: the node knew that it is draining before it counted, so nothing is
-	// added to the count any more.
+	// Draining reports whether the node knew that it was draining before it counted. If so, the
+	// backlog cannot grow.
 	Draining bool
 	Count    uint64
 }
 
-// ReplyKind says what an answer to a join, promotion or heartbeat is.
+// ReplyKind is the type of a Reply.
 type ReplyKind uint8
 
 const (
-	// ReplyAccepted: the leader has taken note; Status says how.
+	// ReplyAccepted means that the leader handled the request. Reply.Status has the result.
 	ReplyAccepted ReplyKind = iota + 1
-	// ReplyNotLeader: another node leads: Leader and Addr, if they are known.
+	// ReplyNotLeader redirects to the leader. Reply.Leader and Reply.Addr are set if known.
 	ReplyNotLeader
-	// ReplyUnconfigured: this node is part of no cluster. Nonce is its life.
+	// ReplyUnconfigured means that the responder is not in a cluster. Reply.Nonce is its nonce.
 	ReplyUnconfigured
-	// ReplyRemoved: the life that asks was removed, or refused, for ever.
+	// ReplyRemoved means that the caller's incarnation was removed or permanently rejected.
 	ReplyRemoved
-	// ReplyOlderRelease: the asker's build applies too little; Need says how much.
+	// ReplyOlderRelease means that the caller's build is too old. Reply.Need is the command
+	// type that it must support.
 	ReplyOlderRelease
-	// ReplyOtherSettings: the asker was given another SegmentBytes than the cluster
-	// has, which the reply says.
+	// ReplyOtherSettings means that the caller's segment size differs from the cluster's, which
+	// is in Reply.SegmentBytes.
 	ReplyOtherSettings
 )
 
-// Code is the status code of an answer for hosts that speak HTTP. Some share
-// one; String tells them apart.
+// Code returns the HTTP status code for k. Several kinds share a code; String distinguishes
+// them.
 func (k ReplyKind) Code() int {
 	switch k {
 	case ReplyAccepted:
@@ -87,22 +88,23 @@ func (k ReplyKind) Code() int {
 	return 500
 }
 
-// String is the answer's name, distinct for each.
+// String returns a distinct name for each kind.
 func (k ReplyKind) String() string {
 	return enum.Name(k, "reply(%d)", "none", "accepted", "not_leader", "unconfigured", "removed", "older_release", "other_settings")
 }
 
-// Status is what a member is, in an answer that accepts.
+// Status is the result of an accepted request.
 type Status uint8
 
 const (
-	// StatusStaged: a member, and a learner or soon one.
+	// StatusStaged means that the node is a member and is, or will soon be, a learner.
 	StatusStaged Status = iota + 1
-	// StatusDeferred: not now, for the reason given.
+	// StatusDeferred means that the request cannot be granted yet. The accompanying Reason says
+	// why.
 	StatusDeferred
-	// StatusPromoted: it became a voter by this call.
+	// StatusPromoted means that this request made the node a voter.
 	StatusPromoted
-	// StatusVoter: it is a voter.
+	// StatusVoter means that the node is already a voter.
 	StatusVoter
 )
 
@@ -110,38 +112,38 @@ func (s Status) String() string {
 	return enum.Name(s, "status(%d)", "none", "staged", "deferred", "promoted", "voter")
 }
 
-// Reply is the answer to a join, a promotion or a heartbeat. Which fields are
-// set depends on Kind.
+// Reply is the response to a join, promotion or heartbeat request. Kind determines which fields
+// are set.
 type Reply struct {
 	Kind   ReplyKind
-	Status Status // accepted
-	Reason string // accepted and deferred, removed, older release, other settings: for a person
+	Status Status // set with ReplyAccepted
+	Reason string // human-readable explanation of a deferral, rejection or problem
 
-	// Accepted, unless the asker is not a member yet (Node 0).
+	// These fields are set with ReplyAccepted if the caller is a member. Otherwise Node is 0.
 	Node      raftlog.NodeID
 	Replica   raftlog.ReplicaID // of group 1
 	ClusterID raftlog.ClusterID
 	Epoch     uint64
-	Members   []Reached // all members, the asker included
-	// SegmentBytes is what all of the cluster have: accepted (0: not said), other
-	// settings.
+	Members   []Reached // all members, including the caller
+	// SegmentBytes is the cluster's log segment size, or 0 if not reported. It is set with
+	// ReplyAccepted and ReplyOtherSettings.
 	SegmentBytes int64
-	// Behind names the members that hold the cluster's version back: accepted.
+	// Behind names the members that block a cluster version upgrade. It is set with
+	// ReplyAccepted.
 	Behind []string
 
-	Leader raftlog.NodeID        // not leader; 0: not known
-	Addr   string                // of the leader; "": not known
-	Nonce  raftlog.Nonce         // unconfigured
-	Need   metastore.CommandType // older release
+	Leader raftlog.NodeID        // with ReplyNotLeader; 0 if unknown
+	Addr   string                // the leader's address; "" if unknown
+	Nonce  raftlog.Nonce         // with ReplyUnconfigured
+	Need   metastore.CommandType // with ReplyOlderRelease
 }
 
-// Unconfigured answers a call of membership on a node that is part of no
-// cluster yet.
+// Unconfigured returns the encoded reply of a node that is not yet in a cluster.
 func Unconfigured(nonce raftlog.Nonce) []byte {
 	return Reply{Kind: ReplyUnconfigured, Nonce: nonce}.Encode()
 }
 
-// Reached is where a member is.
+// Reached holds a member's identity and address.
 type Reached struct {
 	Node    raftlog.NodeID
 	Replica raftlog.ReplicaID
@@ -149,9 +151,8 @@ type Reached struct {
 	Addr    string
 }
 
-// RemovedError says that this life of a node is no member any more, or never
-// will be one, and that asking again is of no use: it needs an empty directory.
-// It is Refused.
+// RemovedError reports that this incarnation of the node was removed or permanently rejected.
+// The node can join again only with an empty data directory. It matches raftlog.ErrRefused.
 type RemovedError struct{ Reason string }
 
 func (e *RemovedError) Error() string { return "membership: not admitted: " + e.Reason }
@@ -159,13 +160,13 @@ func (e *RemovedError) Error() string { return "membership: not admitted: " + e.
 // Unwrap makes the error match raftlog.ErrRefused.
 func (e *RemovedError) Unwrap() error { return raftlog.ErrRefused }
 
-// Joined is what a life that joined knows of its cluster: durable in its
-// IDENTITY, in place of a genesis.
+// Joined is a node's identity in its cluster. A node that joined stores it in its IDENTITY file
+// instead of a Founding.
 type Joined struct {
 	ClusterID raftlog.ClusterID
 	Epoch     uint64
 	Node      raftlog.NodeID
 	Replica   raftlog.ReplicaID // of group 1
-	// SegmentBytes is the size of log segments in the cluster; 0: it was not told.
+	// SegmentBytes is the cluster's log segment size, or 0 if the leader did not report it.
 	SegmentBytes int64
 }

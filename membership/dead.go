@@ -7,27 +7,26 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Judgement is the decision about who is dead.
+// Judgement is the result of MarkDead.
 type Judgement struct {
 	Marks []metastore.DeadMark
-	// Spared are silent voters that are not marked because too few voters would
-	// be left, and Alive how many of the voters are heard.
+	// Spared lists the unresponsive voters that were not marked because no live majority would
+	// remain. Alive of the Voters voters are responsive.
 	Spared []raftlog.NodeID
 	Alive  int
 	Voters int
 }
 
-// MarkDead decides which members are dead. A leader marks nobody before it has
-// led for DeadAfter: whoever lives has been heard by then (H2, H3). If the
-// marks would leave fewer live voters than a majority (of each half, while
-// joint), no voter is marked in this pass: more likely this leader hears badly,
-// and a majority that is dead cannot be helped by marks (H5). Members that do
-// not vote are judged as usual.
+// MarkDead decides which members to mark dead. A leader marks none until it has led for
+// DeadAfter, which gives every live member time to send a heartbeat.
 //
-// Members do not beat in step: to a leader that turns deaf they fall silent one
-// after the other, and the first would be marked while the last still count as
-// alive. So the mark of a voter waits until a majority was heard well after it,
-// by half of DeadAfter. A leader that hears does not wait at all.
+// No voter is marked if that would leave fewer live voters than a majority (of either half of a
+// joint configuration). The fault is then more likely the leader's, and marks would not restore
+// a dead majority. Non-voters are marked regardless.
+//
+// Heartbeats are not synchronized, so members time out one by one on a leader that stops
+// receiving. To avoid marking the first of them, a voter is marked only if a majority has had
+// contact at least DeadAfter/2 later than it. This adds no delay on a healthy leader.
 func MarkDead(f *Facts) Judgement {
 	var j Judgement
 	if !f.Leads || f.LedFor < f.Rules.DeadAfter {
@@ -56,7 +55,7 @@ func MarkDead(f *Facts) Judgement {
 	return j
 }
 
-// String says why voters were spared.
+// String explains why voters were spared.
 func (j Judgement) String() string {
 	return fmt.Sprintf("%d of %d voters were heard, which is no majority: the silent ones %v are not marked dead", j.Alive, j.Voters, j.Spared)
 }

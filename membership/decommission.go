@@ -11,27 +11,28 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Step is what is to be done next for a member that leaves.
+// Step is a step of a member's decommission.
 type Step uint8
 
 const (
-	// StepNone: it does not leave.
+	// StepNone means that the member is not being decommissioned.
 	StepNone Step = iota
-	// StepDrain: it was replaced by a new life: mark it draining.
+	// StepDrain marks a member as draining because a new incarnation replaced it.
 	StepDrain
-	// StepMove: partitions are still to be moved off it.
+	// StepMove waits for partition replicas to move off the member.
 	StepMove
-	// StepBacklog: its backlog is not zero, or not known: ask it.
+	// StepBacklog waits for the member to report an empty backlog.
 	StepBacklog
-	// StepTransfer: it leads group 1: hand leadership over. The next leader goes on.
+	// StepTransfer transfers metadata leadership away from the member. The next leader
+	// continues the decommission.
 	StepTransfer
-	// StepMark: mark it leaving; from then on nothing takes it back.
+	// StepMark marks the member as leaving. The decommission can then no longer be canceled.
 	StepMark
-	// StepLeave: take it out of the configuration, by Change.
+	// StepLeave removes the member from the raft configuration by applying Next.Change.
 	StepLeave
-	// StepRemove: remove its record, and write the tombstone.
+	// StepRemove deletes the member's record and writes its tombstone.
 	StepRemove
-	// StepWait: nothing can be done now; Reason says why.
+	// StepWait means that no step is possible now. Next.Reason says why.
 	StepWait
 )
 
@@ -40,75 +41,74 @@ func (s Step) String() string {
 		"mark it leaving", "take it out of the configuration", "remove its record", "wait")
 }
 
-// Next is the next step of a member that leaves.
+// Next is the next step of a decommission.
 type Next struct {
 	Step   Step
 	Reason string
 	Change raftlog.Change // StepLeave
-	// Blocked: waiting alone will not help; a person must do something. 0: it is
-	// not so.
+	// Blocked is nonzero if the decommission needs an operator's action to continue.
 	Blocked BlockCode
 }
 
-// BlockCode is why a decommission does not go on, for programs.
+// BlockCode is the machine-readable reason that a decommission is blocked.
 type BlockCode uint8
 
 const (
-	// BlockVoters: fewer than MinVoters voters would be left. Add a node, or force
-	// it.
+	// BlockVoters means that fewer than MinVoters voters would remain. Add a node or force the
+	// decommission.
 	BlockVoters BlockCode = iota + 1
-	// BlockLastVoter: no voter would be left. Add a node.
+	// BlockLastVoter means that no voter would remain. Add a node.
 	BlockLastVoter
-	// BlockDead: it is dead, and cannot say whether it has answered all that it
-	// took in. Bring it back, or force it.
+	// BlockDead means that the member is dead and cannot report its backlog. Restart it or
+	// force the decommission.
 	BlockDead
-	// BlockQuorum: too few of the voters that would be left are alive. Bring them
-	// back.
+	// BlockQuorum means that too few of the remaining voters are alive. Restart them.
 	BlockQuorum
-	// BlockBusy: something else is under way, and has to end before.
+	// BlockBusy means that another operation must finish first.
 	BlockBusy
-	// BlockReplicas: partition replicas have no other node. Add one. It is the
-	// partitions' affair, and not found here.
+	// BlockReplicas means that no other node can take some of the member's partition replicas.
+	// Add a node. It is reported through StewardConfig.Stuck.
 	BlockReplicas
-	// BlockMajority: partitions have no majority of replicas on nodes that live, so
-	// that they cannot be moved. Bring those nodes back, or recover. As BlockReplicas.
+	// BlockMajority means that some partitions cannot move because they have no majority of
+	// replicas on live nodes. Restart those nodes or force a recovery. It is reported through
+	// StewardConfig.Stuck.
 	BlockMajority
 )
 
-// String is the reason in a word, distinct for each.
+// String returns a distinct one-word name for each code.
 func (b BlockCode) String() string {
 	return enum.Name(b, "block(%d)", "none", "voters", "last-voter", "dead", "quorum", "busy", "replicas", "majority")
 }
 
-// Block is something that keeps a decommission from going on.
+// Block is a condition that blocks a decommission.
 type Block struct {
 	Code   BlockCode
-	Reason string // for a person: what is wrong, and what helps
+	Reason string // human-readable cause and remedy
 }
 
 func (b Block) String() string { return b.Reason }
 
-// Backlog is what a node answered when it was asked for its backlog: how much its
-// producers accepted and have not answered, in bytes of records.
+// Backlog is the result of a backlog request. Count is the size in bytes of the records that
+// the node has accepted but not yet acknowledged.
 type Backlog struct {
-	Asked bool // it was asked
-	Known bool // it answered, knowing that it is draining
+	Asked bool // a request was sent
+	Known bool // the node responded and knew that it was draining
 	Count uint64
 }
 
-// NextStep decides what is to be done next for a member (D1):
+// NextStep returns the next step of a member's decommission:
 //
-//	draining -> partitions moved off -> backlog zero -> leadership handed off
-//	-> leaving -> out of the configuration -> record removed, tombstone written
+//	draining -> partitions moved off -> backlog zero -> leadership transferred
+//	-> leaving -> removed from the configuration -> record deleted, tombstone written
 //
-// It looks at facts alone, so whoever leads goes on where the last leader
-// stopped. The mark "leaving" is what a cancel races: it is in group 1's own log
-// before the configuration changes, so either the cancel comes first and nothing
-// is removed, or it is refused. An un-drained node is never taken out.
+// It depends only on its arguments, so a new leader resumes where the previous one stopped. The
+// leaving mark is committed to the metadata log before the configuration changes. A concurrent
+// cancel therefore either precedes the mark and prevents the removal, or is rejected. A node is
+// never removed before it has drained.
 //
-// A life that was replaced by a new one of its name goes the same way, as long
-// as it is silent: nobody is there to be asked for a backlog, and its partitions
-// are moved while it leaves. Its vote passes to the new life (Promote).
+// A member that was replaced by a new incarnation takes the same steps while it stays
+// unresponsive, except that its backlog is not requested and its partitions move while it is
+// leaving. Promote passes its vote to the new incarnation.
 func NextStep(f *Facts, node raftlog.NodeID, b Backlog) Next {
 	k := f.member(node)
 	if k == nil || !f.Leads {
@@ -130,7 +130,7 @@ func NextStep(f *Facts, node raftlog.NodeID, b Backlog) Next {
 	return f.draining(k, b)
 }
 
-// draining is the part of the way that can be taken back.
+// draining returns the next step while the decommission can still be canceled.
 func (f *Facts) draining(k *Known, b Backlog) Next {
 	forced := k.Liveness.Departure.Forced()
 	switch {
@@ -146,8 +146,8 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 	if k.Seat == SeatNone {
 		return Next{Step: StepMark}
 	}
-	// Leadership is not handed over before the rest is possible: it would come
-	// back, and go again.
+	// Transfer leadership only when the remaining steps are possible. Otherwise it could bounce
+	// back and forth.
 	next := f.leave(k, forced)
 	switch {
 	case next.Step == StepWait:
@@ -158,13 +158,13 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 	return Next{Step: StepMark}
 }
 
-// leaving is the part of the way that only goes forward.
+// leaving returns the next step after the leaving mark.
 func (f *Facts) leaving(k *Known, replaced bool) Next {
 	switch {
 	case k.Seat == SeatNone && k.Assigned > 0:
 		return Next{Step: StepMove, Reason: fmt.Sprintf("%d partition replicas are to be moved", k.Assigned)}
 	case k.Seat == SeatNone && !f.ConfSafe:
-		// A majority that does not know yet that it is out may need its vote.
+		// Until a majority knows of the removal, an election may need its vote.
 		return Next{Step: StepWait, Reason: "a majority does not yet durably know the configuration without it"}
 	case k.Seat == SeatNone:
 		return Next{Step: StepRemove}
@@ -175,24 +175,24 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 	case k.Seat == SeatVoter && f.heir(k) != nil:
 		return Next{Step: StepWait, Reason: "its vote passes to the life that replaces it"}
 	}
-	// A vote that the mark counted on may take a while to come, under another leader,
-	// or never come; then it waits for one more node, or for a person that forces it.
+	// A voter that was expected when the mark was written may be promoted late, under another
+	// leader, or never. In that case wait for another node or for a forced decommission.
 	next := f.leave(k, replaced || k.Liveness.Departure.Forced())
-	if next.Blocked == BlockVoters && f.Version < versionOfForced { // it may have been forced before
+	if next.Blocked == BlockVoters && f.Version < versionOfForced { // older versions do not record whether it was forced
 		return f.leave(k, true)
 	}
 	return next
 }
 
-// leave takes a member out of the configuration; a standby gets its vote in the
-// same change, if there is one (J18).
+// leave returns the step that removes k from the configuration. If there is a standby, the same
+// change promotes it.
 func (f *Facts) leave(k *Known, forced bool) Next {
 	if ok, why := f.steady(); !ok {
 		return Next{Step: StepWait, Reason: why}
 	}
 	change := raftlog.Change{Remove: []raftlog.ReplicaID{k.Replica}}
 	if k.Seat == SeatLearner {
-		return Next{Step: StepLeave, Change: change} // learners count to no floor (D2)
+		return Next{Step: StepLeave, Change: change} // MinVoters does not apply to learners
 	}
 	if s := f.standby(); s != nil {
 		change.Voters = []raftlog.ReplicaID{s.Replica}
@@ -209,14 +209,14 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 	case !f.quorum(after, f.alive):
 		return Next{Step: StepWait, Blocked: BlockQuorum, Reason: fmt.Sprintf("too few of the %s that would be left are alive: bring them back", voters(len(after.Voters)))}
 	case f.LedFor < f.Rules.DeadAfter && !f.quorum(after, func(k *Known) bool { return f.alive(k) && k.Announced > 0 }):
-		// A new leader counts its predecessor as alive, although that has probably crashed.
+		// A new leader counts its predecessor as alive, although it has probably crashed.
 		return Next{Step: StepWait, Reason: "the leader has not yet heard from a majority of the remaining voters"}
 	}
 	return Next{Step: StepLeave, Change: change}
 }
 
-// coming counts the learners that get a vote without anybody's doing, since they
-// live and there is room: they ask for it, and are caught up soon.
+// promotableLearners counts the learners that will be promoted without intervention, because
+// they are alive, reachable and within MaxVoters.
 func (f *Facts) coming(after raftlog.ConfState) (n int) {
 	for _, r := range after.Learners {
 		k := f.byReplica(r)
@@ -224,7 +224,7 @@ func (f *Facts) coming(after raftlog.ConfState) (n int) {
 			continue
 		}
 		if old := f.member(k.Liveness.Replaces); old != nil && old.Seat == SeatVoter {
-			continue // it takes that one's vote
+			continue // it replaces that voter
 		}
 		if f.alive(k) && !k.Liveness.Observer && !k.Liveness.Draining() && (k.Unreachable < 0 || k.Unreachable >= f.Rules.FailureMemory) {
 			n++
@@ -233,7 +233,7 @@ func (f *Facts) coming(after raftlog.ConfState) (n int) {
 	return min(n, f.Rules.MaxVoters-len(after.Voters))
 }
 
-// voters is a number of them.
+// voters formats a number of voters.
 func voters(n int) string {
 	if n == 1 {
 		return "1 voter"
@@ -241,7 +241,7 @@ func voters(n int) string {
 	return fmt.Sprintf("%d voters", n)
 }
 
-// leavers counts the voters that are marked leaving, and have no heir.
+// leavingVoters counts the voters that are marked leaving and have no replacement.
 func (f *Facts) leavers(voters []raftlog.ReplicaID) (n int) {
 	for _, r := range voters {
 		if k := f.byReplica(r); k != nil && k.Liveness.Leaving() && f.heir(k) == nil {
@@ -251,23 +251,23 @@ func (f *Facts) leavers(voters []raftlog.ReplicaID) (n int) {
 	return n
 }
 
-// Plan says what a decommission of a member would do, in order, and what blocks
-// it. It changes nothing.
+// Plan lists the steps that a decommission would take and the conditions that block it.
 type Plan struct {
 	Node    raftlog.NodeID
-	Steps   []Step // all of them, as if nothing blocked it
+	Steps   []Step // in order, assuming that blocks are resolved
 	Blocked []Block
 }
 
-// PlanDecommission makes the plan of a member, forced or not; what it has is left
-// as it is if it is on its way out already. Of a member that stays, those that are
-// on their way out count as gone. ErrNoMember (Refused) if there is no such member.
+// PlanDecommission simulates the decommission of a member without changing f. A decommission in
+// progress continues from its current step. Otherwise, the plan assumes that all other
+// decommissions in progress finish first. If there is no such member, the error matches
+// ErrNoMember and raftlog.ErrRefused.
 func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 	p := Plan{Node: node}
 	if f.member(node) == nil {
 		return p, raftlog.Refused(fmt.Errorf("%w: %v", ErrNoMember, node))
 	}
-	g := *f // the facts as they would be, one step after the other
+	g := *f // updated as each step is simulated
 	g.Members = slices.Clone(f.Members)
 	k := g.member(node)
 	if k.Liveness.Departure == metastore.Stays {
@@ -308,7 +308,7 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 				}
 				return p, nil
 			}
-			k.force() // to see the rest of the way
+			k.force() // to find the remaining steps
 			continue
 		}
 		p.Steps = append(p.Steps, n.Step)
@@ -319,7 +319,7 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 	return p, nil
 }
 
-// force makes its departure one that was forced, in a plan.
+// force marks k's departure as forced in a simulation.
 func (k *Known) force() {
 	if k.Liveness.Leaving() {
 		k.Liveness.Departure = metastore.LeavesForced
@@ -328,7 +328,7 @@ func (k *Known) force() {
 	}
 }
 
-// goBefore counts all others that are on their way out as leaving.
+// assumeOthersLeave marks all draining members other than k as leaving.
 func (f *Facts) goBefore(k *Known) {
 	for i := range f.Members {
 		if o := &f.Members[i]; o != k && o.Liveness.Draining() {
@@ -337,13 +337,13 @@ func (f *Facts) goBefore(k *Known) {
 	}
 }
 
-// Outline returns the facts that any member can tell from the metadata, for plans:
-// whoever is not marked dead is well, and a learner can take a vote. What only the
-// leader knows passes, or ends in a mark. version is the cluster's, load the number of
-// partition replicas of a node.
+// Outline approximates the leader's Facts from the metadata, so that any member can plan a
+// decommission. It assumes that members not marked dead are healthy and caught up; the
+// conditions that only the leader sees are transient or lead to a dead mark. version is the
+// cluster version, and load returns the number of partition replicas on a node.
 func Outline(r Rules, version uint64, members []metastore.Member, conf raftlog.ConfState, leader raftlog.NodeID, load func(raftlog.NodeID) uint64) *Facts {
 	r = r.WithDefaults()
-	conf.VotersOutgoing = nil // it is left soon
+	conf.VotersOutgoing = nil // a joint configuration is transient
 	f := &Facts{Rules: r, Leads: true, LedFor: time.Hour, Conf: conf, ConfSafe: true, Version: version}
 	for _, m := range members {
 		k := Known{
@@ -358,7 +358,7 @@ func Outline(r Rules, version uint64, members []metastore.Member, conf raftlog.C
 	return f
 }
 
-// elect makes another live voter the leader, in a plan.
+// elect makes a live voter other than but the leader in a simulation.
 func (f *Facts) elect(but *Known) {
 	for i := range f.Members {
 		if k := &f.Members[i]; k != but && k.Seat == SeatVoter && f.alive(k) {
@@ -369,10 +369,11 @@ func (f *Facts) elect(but *Known) {
 	}
 }
 
-// ErrNoMember: there is no member of this id. It comes as Refused.
+// ErrNoMember means that no member has the given ID. Errors that wrap it also match
+// raftlog.ErrRefused.
 var ErrNoMember = errors.New("membership: no such member")
 
-// ForgetError says why a replica cannot be forgotten. It is Refused.
+// ForgetError reports why Forget rejected a replica. It matches raftlog.ErrRefused.
 type ForgetError struct {
 	Replica raftlog.ReplicaID
 	Reason  string
@@ -385,12 +386,12 @@ func (e *ForgetError) Error() string {
 // Unwrap makes the error match raftlog.ErrRefused.
 func (e *ForgetError) Unwrap() error { return raftlog.ErrRefused }
 
-// Forget decides whether a replica that is left over in the configuration of
-// group 1 may be taken out of it, and returns the change. It refuses, with a
-// *ForgetError, whatever has a member record or holds or is to hold a partition
-// (D6): such a member is decommissioned. assigned is the number of assignments,
-// planned ones too, that may be of the replica's node: those of nodes that are no
-// members, since of a replica without a record nobody knows the node.
+// Forget returns the change that removes a leftover replica from the metadata group. It returns
+// a *ForgetError if the replica has a member record, in which case the member must be
+// decommissioned, or if its node may hold partitions.
+//
+// The node of a replica without a record is unknown, so assigned must be the number of current
+// and planned partition replicas on all nodes that are not members.
 func Forget(f *Facts, r raftlog.ReplicaID, assigned uint64) (raftlog.Change, error) {
 	refused := func(format string, args ...any) (raftlog.Change, error) {
 		return raftlog.Change{}, &ForgetError{r, fmt.Sprintf(format, args...)}

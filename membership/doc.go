@@ -1,194 +1,190 @@
-// Package membership decides who is in a cluster: how one is founded, how nodes
-// join it, get a vote, are watched, and leave. It can be used without the package
-// that embeds it all: over a metastore, a raft group and a network of its own (see
-// the example).
+// Package membership manages the members of a cluster: bootstrap, joining, promotion to voter,
+// failure detection and decommissioning.
 //
-// # The life of a node
+// It is a building block. Applications use the methods of stele.Node and need this package only
+// for the types and errors that those methods return. It can also run without a Node, over a
+// metastore, a raft group and any network; see the example.
 //
-//	empty directory ──▶ a nonce: 128 random bits that name this life
+// "Group 1" is the metadata raft group. "The leader" is its leader. Errors are classified by
+// raftlog.ErrRetry (nothing happened; try again), raftlog.ErrRefused (nothing happened;
+// retrying will not help) and raftlog.ErrUnknown (the operation may have taken effect).
+//
+// # Node lifecycle
+//
+//	empty directory ──▶ nonce: 128 random bits that identify the incarnation
 //	      │
-//	      │ initial member                          every other node
+//	      │ initial member                          any other node
 //	      ▼                                              │
-//	   genesis ──── a cluster exists, this ────────────▶ join
-//	      │         life is not in its genesis           │ member.join, every 2 s
+//	   genesis ──── a cluster exists that does ────────▶ join
+//	      │         not list this incarnation            │ member.join, every 2 s
 //	      │ listed                                       ▼
-//	      │                                      admitted: node id, replica id
-//	      │                                              │ the steward adds its replica
+//	      │                                      admitted: node ID, replica ID
+//	      │                                              │ the Steward adds its replica
 //	      │                                              ▼
 //	      │                                           learner ◀────────┐
 //	      │                                              │ member.promote, every 2 s
-//	      ▼                                              ▼             │ dead for long:
+//	      ▼                                              ▼             │ dead for 10 min:
 //	    voter ◀───────────────────────────────────────  voter ─────────┘ demoted
 //	      │
-//	      │ member.heartbeat, every 5 s; silent for 30 s: marked dead; speaks: alive
+//	      │ member.heartbeat, every 5 s; marked dead after 30 s without one
 //	      ▼
-//	   draining ─▶ partitions moved off ─▶ backlog zero ─▶ leadership handed off
-//	      │ (a cancel works until here)
+//	   draining ─▶ partitions moved off ─▶ backlog zero ─▶ leadership transferred
+//	      │ (can be canceled up to here)
 //	      ▼
-//	   leaving ─▶ out of the configuration ─▶ record removed, tombstone written
+//	   leaving ─▶ removed from the configuration ─▶ record deleted, tombstone written
 //
-// Names come back, lives never do. A node id, a replica id and a nonce belong to
-// one life of one directory. A disk that was wiped has a new nonce and is a new
-// node, even under its old name; an old disk that returns is refused for ever by
-// the tombstone of its nonce.
+// An incarnation of a node lasts as long as its data directory. Names can be reused, but a node
+// ID, a replica ID and a nonce belong to one incarnation. A node whose disk was wiped has a new
+// nonce and is a new member, even under its old name. If a removed incarnation returns, the
+// tombstone of its nonce rejects it.
 //
 // # Genesis
 //
-// Each initial member starts with an empty directory. Exactly one of them, the
-// first by name, may found the cluster:
+// Genesis is cluster bootstrap. Each initial member starts with an empty directory. Only the
+// first by name, the founder, may create the initial configuration, a Founding:
 //
 //	founder                          every other initial member
 //	-------                          --------------------------
-//	asks its own listed address: is it me?   (else it probes nobody)
-//	probes all ───── probe{nonce} ──▶ asks the founder's listed address back,
-//	                                  remembers the founder's nonce, syncs it
-//	           ◀──── unconfigured ── answers{name, nonce, hash of its list}
-//	all answered this round, same
-//	lists, distinct nonces: makes the
-//	genesis, syncs it, then
-//	hands it on ──── offer ─────────▶ adopts it if it lists this life and comes
-//	                                  from the founder that it answered last
-//	           ◀──── ask ──────────── (who missed the offer asks, for ever)
+//	checks that its own listed address reaches this process
+//	probes all ───── probe{nonce} ──▶ calls back the founder's listed address,
+//	                                  persists the founder's nonce
+//	           ◀──── unconfigured ── responds {name, nonce, hash of its list}
+//	if all responded in this round with
+//	equal lists and distinct nonces:
+//	creates and persists the Founding
+//	sends it ─────── offer ─────────▶ adopts it if it lists this incarnation and
+//	                                  comes from the founder it last responded to
+//	           ◀──── request ──────── (a member that missed the offer polls)
 //
-// Silence never founds. A genesis names lives, not only names: a member whose
-// disk was wiped has a new nonce, is not listed, and can neither vote nor found a
-// rival. It joins, as does one that meets nodes which are in a cluster but have no
-// genesis to show, because they joined it themselves. Enter is both ways in one.
+// Bootstrap needs a response from every initial member; a timeout never creates a cluster. A
+// Founding lists nonces as well as names, so a member whose disk was wiped can neither vote nor
+// bootstrap a second cluster. It joins instead. So does a member whose peers joined a cluster
+// themselves and have no Founding to send. Enter handles both bootstrap and joining.
 //
-// The awkward case is a founder that founded, handed its genesis to some, lost
-// its disk and came back as a new life that probes the rest. Those remember the
-// new life and would wait for it for ever. So a member that is shown a genesis
-// of another founder than the one that it answered last shows it to that one; a
-// life that sees a cluster in which it is not listed renounces founding for
-// good, syncs that, and says so; then the member is free to adopt.
+// A founder may send its Founding to some members, lose its disk, and probe the rest as a new
+// incarnation. Those members are then bound to the new incarnation and would wait for it
+// forever. So a member that receives a Founding from another founder forwards it to the one it
+// is bound to. An incarnation that sees a Founding without its own nonce durably renounces
+// bootstrapping and responds accordingly. The member may then adopt the Founding.
 //
 // # Joining
 //
-// A Joiner walks over addresses: leaders that it remembers, newest first, then
-// those it was configured with. Whoever does not lead names the leader, and is
-// followed, at most four times in an attempt; no answer of one peer, and no
-// silence, keeps the next from being asked (J6, J7). A node that was removed and
-// still runs is told of no leader any more, and names those that were beside it.
-// The leader decides by Admit:
+// A Joiner tries the addresses of recent leaders, newest first, and then its configured peers.
+// A node that is not the leader redirects it; one attempt follows at most four redirects. An
+// error or timeout from one peer does not end the attempt. A removed node no longer learns of
+// leaders, so it redirects to the members that it last knew. The leader decides with Admit:
 //
-//	who asks                                  answer            code
-//	a life that was removed, or refused       removed           409
-//	a member                                  accepted: staged  200   its address may change, nothing else
-//	                                          or voter
-//	one with segments of another size         otherSettings     409   it ends: they would be cut elsewhere
-//	a build that applies too few commands     olderRelease      409   it keeps asking
-//	a new name                                accepted: staged  200
-//	the name of a life that was silent for    accepted: staged  200   in its place
-//	30 s of this leadership
-//	the name of a life that speaks            accepted:         200   and, once that has spoken after the
-//	                                          deferred                first ask, refused for good: removed
-//	and of nodes that do not lead:            notLeader         421
-//	of nodes that are in no cluster:          unconfigured      412
+//	joining node                          reply               code
+//	removed or rejected incarnation       removed             409
+//	existing member                       accepted: staged    200   only its address may change
+//	                                      or voter
+//	different segment size                otherSettings       409   the joiner gives up
+//	build supports too few commands       olderRelease        409   the joiner keeps trying
+//	new name                              accepted: staged    200
+//	name of a member not heard from       accepted: staged    200   replaces that member
+//	for 30 s under this leader
+//	name of a live member                 accepted: deferred  200   removed, once that member sends a
+//	                                                                heartbeat after the first request
 //
-// A join is idempotent: a nonce is one member, whatever is lost or doubled. That
-// an answer was "accepted" ends nothing: the joiner goes on until its own replica
-// sees a leader, and starts again whenever it saw none for 15 s, because then it
-// may know only addresses that are gone (J5, J14).
+// A node that is not the leader replies notLeader (421). A node that is not in a cluster
+// replies unconfigured (412).
 //
-// # A vote
+// Joining is idempotent: a nonce maps to one member, even if messages are lost or duplicated.
+// After it is accepted, the joiner continues until its own replica sees a leader. It resumes
+// after 15 s without a leader, because the addresses that it knows may be stale.
 //
-// A learner asks for its vote, again and again; nothing promotes one that does not
-// ask, and an observer never does (J10, J11). The leader answers by Promote. It
-// leads for 12 s first, longer than the 10 s after which a call counts as failed:
-// it calls every learner from its first second on, so that by then it knows whom
-// it cannot reach. A voter that no one reaches would cost the cluster a majority.
+// # Promotion
 //
-// At most five members vote; more stand by, and go on asking. A standby takes the vote of a voter
-// that leaves, or that is dead and silent in raft for ten minutes; the dead one is
-// demoted in the same joint change, never removed (J18). A new life takes the vote
-// of the life that it replaces in one joint change, while that one is silent, and
-// only when every other voter durably knows the change before: two changes in
-// flight and one more lost disk could forget both (R21).
+// A learner repeatedly requests promotion. The leader does not promote learners on its own
+// initiative, and observers never request it. The leader decides with Promote. A new leader
+// calls every learner at once and promotes none for 12 s, which exceeds the call timeout of 10
+// s. By then it knows which learners are unreachable; an unreachable voter could cost the
+// cluster its quorum.
 //
-// Learner first, voter later, never both at once, is the way of the Raft
-// dissertation (section 4.2.1, catching up new servers); replacing by joint
-// consensus is its section 4.3. Node ids that are bound to the life of a directory
-// are the directory ids of KIP-853.
+// There are at most five voters. Further learners are standbys and keep requesting promotion. A
+// standby replaces a voter that leaves, or one that is dead and has had no raft contact for ten
+// minutes. The dead voter is demoted in the same joint change, not removed. A new incarnation
+// replaces its unresponsive predecessor in one joint change, but only after every other voter
+// has durably committed the previous change. Otherwise the loss of one more disk could lose
+// both changes.
 //
-// # Who is alive
+// Adding a node as a learner first follows section 4.2.1 of the Raft dissertation, and
+// replacement by joint consensus follows section 4.3. Node IDs that are bound to a data
+// directory correspond to the directory IDs of KIP-853.
 //
-// Every member heartbeats to the leader. The stamp of a heartbeat is the leader's
-// and travels in the log, so that all replicas agree; but silence is judged by the
-// leader's own monotonic clock alone, and only of its own leadership: wall clocks
-// jump, and a new leader has heard nobody yet (H1 to H3). A process that was paused
-// begins its leadership anew. A mark carries the heartbeat that it judged and is
-// refused if a newer one was applied first (H4). If the marks would leave no
-// majority of live voters, no voter is marked: it is more likely that the leader is
-// deaf (H5). A dead mark takes nothing away: replicas stay, and the next heartbeat
-// ends it.
+// # Failure detection
 //
-// Ready says whether a node can serve: it leads, or heard the leader within 5 s,
-// and its metadata has caught up once (H8, H9).
+// Every member sends heartbeats to the leader. The leader timestamps them and writes them to
+// the log, so all replicas agree on them. Timeouts, however, are measured on the leader's
+// monotonic clock and only within its own term, because wall clocks jump and a new leader has
+// received no heartbeats yet. The timers restart after a process pause.
 //
-// # Leaving
+// A dead mark carries the timestamp of the member's last heartbeat and is rejected if a newer
+// heartbeat was applied first. If the marks would leave no majority of live voters, no voter is
+// marked, because the fault is more likely the leader's. A dead mark removes no replicas, and
+// the next heartbeat clears it.
 //
-// NextStep looks at facts only, so a leader that dies between any two steps is
-// followed by one that goes on. What cannot be answered waits: a node that does not
-// say that its backlog is zero is not removed (D3), unless a person forces it; and if
-// it is called back, what it said before counts no more, however soon it leaves. The
-// leader never removes itself; it hands over, and the next one goes on (D4). No
-// decommission leaves fewer than three voters, unless it is forced, and none leaves
-// fewer than a live majority, forced or not (D2). A vote that the mark counted on may be
-// lost after it: then the member stays a voter until another node has joined, or a person
-// forces it.
+// Ready reports whether a node can serve: it is the leader or has had contact with the leader
+// within 5 s, and its metadata has caught up at least once.
 //
-// The mark "leaving" is there because of two races. A cancel may come while the
-// change of the configuration is on its way, whose outcome nobody knows until it is
-// applied; and a replica that is out of a configuration must not come back under
-// its id, since late messages of its first stint would speak for the second. So the
-// mark is written first, in the same log that a cancel goes through (D1).
+// # Decommissioning
 //
-// # When a majority is lost
+// NextStep depends only on Facts, so a new leader resumes where the previous one stopped. A
+// node is not removed until it reports an empty backlog, unless an operator forces the removal.
+// A cancel invalidates earlier reports. The leader never removes itself: it transfers
+// leadership, and the next leader continues.
 //
-// Nothing here founds a cluster anew, or shrinks one to what is left, by itself:
-// silence is never evidence. A person may force it, offline: Survey is what a
-// stopped node's directory holds, PlanRecovery decides from all surveys at once
-// which replica of each group that has no majority goes on alone, and the plan is
-// carried to each directory (recover_plan.go, raftlog/forced_recovery.go). From then on the
-// cluster is in the next recovery epoch. All ids that it gives out have the epoch in
-// their top bits, so none comes again that the lost nodes gave out unheard; every
-// frame and call has the epoch, too, so that the lives that were left behind are
-// fenced when they return (R33). Beside it travels which plan led there: of two
-// clusters that came to one epoch by different plans neither takes in the other's
-// nodes, and no later plan is made of both. They are members that never will be heard again:
-// their places pass on, as in a forced decommission, and tombstones end them.
+// A decommission leaves at least three voters unless it is forced, and it always leaves a live
+// majority. If a remaining voter is lost after the member was marked leaving, the member stays
+// a voter until another node joins or an operator forces the removal.
+//
+// The leaving mark resolves two races. A cancel can arrive while the configuration change is in
+// flight and its outcome is unknown. And a removed replica must not return under the same ID,
+// because delayed messages from before its removal would be attributed to it. So the mark is
+// committed first, in the same log as cancels.
+//
+// # Loss of quorum
+//
+// A cluster never bootstraps again or shrinks to its surviving nodes automatically. An operator
+// can force a recovery offline. A Survey describes the directory of a stopped node.
+// PlanRecovery takes all surveys and chooses one surviving replica for each group that has lost
+// its quorum. The plan is then applied to each directory; see recover_plan.go and
+// raftlog/forced_recovery.go.
+//
+// The cluster continues in the next recovery epoch. New IDs carry the epoch in their top bits,
+// so they cannot collide with IDs that the lost nodes allocated. Every frame and call carries
+// the epoch too, which fences lost nodes that return. The plan ID is sent with it: two clusters
+// that reached the same epoch by different plans reject each other's nodes, and no later plan
+// can combine them. Lost nodes are removed as in a forced decommission and get tombstones.
 //
 // # Versions
 //
-// What this package needs of the metadata came with cluster version 2. The leader
-// raises the version when every member has announced, in this leadership, that it
-// applies the commands; until then nobody joins (NextVersion). A disk that is lost
-// before that does not hold it back: what its new life applies counts, once the old
-// one was silent for as long as for any other replacement. One that is lost for good,
-// and has no new life, does so for ten minutes.
+// The metadata commands that this package uses require cluster version 2; below it, no node can
+// join. The leader raises the version once every member has announced support for it in the
+// current term; see NextVersion. A member that loses its disk does not block the upgrade: its
+// new incarnation counts instead, after the usual replacement timeout. A lost member without a
+// new incarnation blocks it for ten minutes.
 //
-// A caller that does not know the release of whom it asks sends the newest form of
-// a request, and, to who does not know that, OlderForm: it did not happen. Calls says
-// which call came with which version; all but genesis came with version 2.
+// A caller that does not know its peer's release sends the newest encoding of a request. If the
+// peer does not support it, the request has no effect, and the caller sends the result of
+// OlderForm. Calls reports the cluster version that introduced each method.
 //
-// # Who runs what
+// # Concurrency
 //
-// The decisions are pure functions of facts, Admit, Promote, Standby, MarkDead,
-// NextStep, NextVersion, Seats, Strays, Forget, PlanDecommission, Ready, and Walk
-// and Member hold no goroutine, clock, lock or I/O either. Rules has their numbers.
-// Around them, each driver is one call of Run, in a goroutine of the caller's that
-// ends with its context:
+// Admit, Promote, Standby, MarkDead, NextStep, NextVersion, Seats, Strays, Forget,
+// PlanDecommission and Ready are pure functions. Walk and Member use no goroutines, clocks,
+// locks or I/O. Rules holds the thresholds. Each driver runs on the caller's goroutine until
+// its context is done:
 //
-//	Enter        until part of a cluster    genesis, then joining
-//	Joiner       every node                 asks when it sees no leader
-//	Heartbeater  every node
-//	Promoter     every node but observers   asks while it is a learner
-//	Steward      every node                 works while it leads group 1: a pass a second, each after a
-//	                                        barrier; a goroutine for its pulse and one for each node
-//	                                        that it calls, which end with Run
+//	Enter        at startup                 bootstraps or joins a cluster
+//	Joiner       every node                 rejoins while there is no leader
+//	Heartbeater  every node                 sends heartbeats
+//	Promoter     every node but observers   requests promotion while a learner
+//	Steward      every node                 on the leader, reconciles once a second after a read
+//	                                        barrier; starts a pause detector and one goroutine
+//	                                        per outgoing call, which end with Run
 //
-// Steward.HandleCall answers the calls, on the transport's goroutines. It never
-// waits for the node that asks. Lock order: Steward.seats, Steward.mu; no lock is
-// held while the metadata, raft or the network is called, but Steward.seats, which
-// is held while a change of the configuration is made.
+// Steward.HandleCall runs on the transport's goroutines and never waits for the calling node.
+// The lock order is Steward.confLock, Steward.mu. Only confLock is held across calls to the
+// metadata, raft or the network, for the duration of a configuration change.
 package membership

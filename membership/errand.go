@@ -9,25 +9,25 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// NodeCaller asks a node by its id. A call ends with ctx; errors carry an
-// outcome.
+// NodeCaller sends a request to a node by ID. Call must return when ctx is done, and its errors
+// must carry a raftlog outcome.
 type NodeCaller interface {
 	Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error)
 }
 
-// ToLeader is how a member speaks to the leader. All fields must be set.
+// ToLeader routes a member's requests to the leader. All fields must be set.
 type ToLeader struct {
 	Self raftlog.NodeID
-	// Leader is the leader as this node's own replica sees it, and a channel that
-	// is closed when that may have changed.
+	// Leader returns the leader known to the local replica and a channel that is closed when it
+	// may have changed.
 	Leader func() (raftlog.NodeID, <-chan struct{})
-	// Here answers if this node leads: Steward.HandleCall.
+	// Here handles requests when this node is the leader. It is usually Steward.HandleCall.
 	Here   func(ctx context.Context, method string, req []byte) ([]byte, error)
 	Caller NodeCaller
 	Clock  clock.Clock
 }
 
-// ask asks the leader, and whom it names if it leads no more, at most four.
+// callLeader sends req to the leader, following at most maxHints redirects.
 func (l *ToLeader) ask(ctx context.Context, timeout time.Duration, method string, req []byte) (Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -10,15 +10,15 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Seat is what a member is in the configuration of group 1.
+// Seat is a member's role in the metadata group's raft configuration.
 type Seat uint8
 
 const (
-	// SeatNone: it is in no configuration.
+	// SeatNone means that the member is not in the configuration.
 	SeatNone Seat = iota
-	// SeatLearner: it replicates and does not vote.
+	// SeatLearner means that the member replicates the log but does not vote.
 	SeatLearner
-	// SeatVoter: it votes; while joint, in one of the two majorities at least.
+	// SeatVoter means that the member votes, in at least one half of a joint configuration.
 	SeatVoter
 )
 
@@ -33,63 +33,63 @@ func (s Seat) String() string {
 	}
 }
 
-// Known is what a leader knows of a member, at one moment.
+// Known is a snapshot of the leader's view of one member.
 type Known struct {
 	metastore.Member
 	Seat     Seat
-	Self     bool   // it is the leader
-	Assigned uint64 // partition replicas that it has or is to get; of who leaves
+	Self     bool   // the member is the leader
+	Assigned uint64 // current and planned partition replicas; set only for departing members
 
-	// Silent is for how long this leadership has not heard the member: since its
-	// last heartbeat or join, or since the leadership's clock began.
+	// Silent is the time since the member's last heartbeat or join request. It is at most
+	// Facts.LedFor.
 	Silent time.Duration
-	// Announced is the newest command that it said, in this leadership, that it
-	// applies; 0: it was not heard. The recorded one may be an older process's.
+	// Announced is the newest supported command type that the member has reported in this term,
+	// or 0 if none. The value in the member record may come from an earlier process.
 	Announced metastore.CommandType
-	// Wanted is what a new life of its name applies, which asked for its place and
-	// since when it was not heard; 0: none did.
+	// Wanted is the newest command type supported by a node that requested to replace this
+	// member after the member's last contact, or 0 if there is none.
 	Wanted metastore.CommandType
-	// Pending: it was heard, and the stamp of that is not yet applied.
+	// Pending reports whether a heartbeat was received but not yet applied.
 	Pending bool
-	// Idle is for how long raft has not heard it.
+	// Idle is the time since the last raft message from the member.
 	Idle time.Duration
-	// CaughtUp: it had, not long ago, all that the leader then had.
+	// CaughtUp reports whether the member's log matched the leader's within CaughtUpWithin.
 	CaughtUp bool
-	// Unreachable is how long ago the newest call to it failed, if none succeeded
-	// since; negative: none failed.
+	// Unreachable is the time since the latest call to the member failed. It is negative if
+	// that call succeeded or there was none.
 	Unreachable time.Duration
-	// Abstains: it has not asked for a vote within FailureMemory, in this leadership,
-	// and so gets none.
+	// Abstains reports that the member has not requested promotion from this leader within
+	// FailureMemory. Such a member is not chosen as a standby.
 	Abstains bool
 }
 
-// Facts is what a leader knows, at one moment. Every decision of the leader is
-// a pure function of it.
+// Facts is a snapshot of the leader's view of the cluster. The leader's decisions are pure
+// functions of it.
 type Facts struct {
 	Rules Rules
-	// Leads: this node leads group 1, has committed in its term, and passed a
-	// barrier since.
+	// Leads reports whether this node leads the metadata group, has committed an entry in its
+	// term, and has since passed a read barrier.
 	Leads bool
-	// LedFor is how long ago that began; a process that was paused begins anew.
+	// LedFor is how long Leads has been true. It restarts after a process pause.
 	LedFor time.Duration
-	// Members are all members by node id.
+	// Members lists all members, sorted by node ID.
 	Members []Known
-	// Conf is the configuration of group 1.
+	// Conf is the metadata group's raft configuration.
 	Conf raftlog.ConfState
-	// ConfSafe: Conf is not joint, and a majority durably knows it: who is not in it
-	// may stop.
+	// ConfSafe reports whether Conf is not joint and a majority has durably committed it, so
+	// that replicas outside it may stop.
 	ConfSafe bool
-	// Unsettled are the voters that do not durably know Conf, as far as told.
+	// Unsettled lists the voters that are not known to have durably committed Conf.
 	Unsettled []raftlog.ReplicaID
-	// Changing: a change of the configuration or a hand-over is under way.
+	// Changing reports whether a configuration change or leadership transfer is in progress.
 	Changing bool
 
-	SegmentBytes  int64                 // of all logs in the cluster; 0: it does not matter
-	Version       uint64                // the cluster's
-	NewestApplied metastore.CommandType // newest that was ever applied
+	SegmentBytes  int64                 // the cluster's log segment size; 0 accepts any
+	Version       uint64                // cluster version
+	NewestApplied metastore.CommandType // newest command type ever applied
 }
 
-// member returns a member, or nil.
+// member returns the member with the given ID, or nil.
 func (f *Facts) member(node raftlog.NodeID) *Known {
 	i, ok := slices.BinarySearchFunc(f.Members, node, func(k Known, n raftlog.NodeID) int {
 		return cmp.Compare(k.Node, n)
@@ -100,7 +100,7 @@ func (f *Facts) member(node raftlog.NodeID) *Known {
 	return &f.Members[i]
 }
 
-// byNonce returns the member that is this life, or nil.
+// byNonce returns the member with nonce n, or nil.
 func (f *Facts) byNonce(n raftlog.Nonce) *Known {
 	for i := range f.Members {
 		if f.Members[i].Nonce == n {
@@ -110,8 +110,8 @@ func (f *Facts) byNonce(n raftlog.Nonce) *Known {
 	return nil
 }
 
-// holder returns the newest life of a name, or nil. Names that differ only in
-// the case of letters are one name: hosts' files and people mix them up.
+// byName returns the newest incarnation with the given name, or nil. It ignores case, because
+// operators and some file systems do.
 func (f *Facts) holder(name string) (newest *Known) {
 	for i := range f.Members {
 		if strings.EqualFold(f.Members[i].Name, name) {
@@ -121,7 +121,7 @@ func (f *Facts) holder(name string) (newest *Known) {
 	return newest
 }
 
-// successor returns the life that takes the place of a member, or nil.
+// successor returns the newest incarnation that replaces node, or nil.
 func (f *Facts) successor(node raftlog.NodeID) (newest *Known) {
 	if node == 0 {
 		return nil
@@ -134,8 +134,7 @@ func (f *Facts) successor(node raftlog.NodeID) (newest *Known) {
 	return newest
 }
 
-// heir returns the life to which the vote of a member passes, or nil: the one
-// that replaces it, if that one is to vote.
+// votingSuccessor returns k's successor if it is eligible to take over k's vote, or nil.
 func (f *Facts) heir(k *Known) *Known {
 	if s := f.successor(k.Node); s != nil && !s.Liveness.Observer && !s.Liveness.Draining() {
 		return s
@@ -143,19 +142,20 @@ func (f *Facts) heir(k *Known) *Known {
 	return nil
 }
 
-// alive reports whether a member may count to a majority: not dead, and heard.
+// alive reports whether k counts toward a quorum: it is not marked dead and has had recent
+// contact.
 func (f *Facts) alive(k *Known) bool {
 	return k.Self || !k.Liveness.Dead && k.Silent < f.Rules.DeadAfter
 }
 
-// replaceable reports whether the place of a member may pass to a new life of
-// its name: it was silent long enough, in this leadership.
+// replaceable reports whether k has been unresponsive in this term for long enough that a new
+// incarnation may replace it.
 func (f *Facts) replaceable(k *Known) bool {
 	return !k.Self && !k.Pending && min(f.LedFor, k.Silent) >= f.Rules.ReplaceAfter
 }
 
-// quorum reports whether, in each majority of a configuration, enough voters
-// satisfy ok. A voter that no member is counts as one that does not.
+// quorum reports whether a majority of the voters in each half of c satisfies ok. A voter
+// without a member record does not satisfy it.
 func (f *Facts) quorum(c raftlog.ConfState, ok func(*Known) bool) bool {
 	for _, half := range [][]raftlog.ReplicaID{c.Voters, c.VotersOutgoing} {
 		n := 0
@@ -180,7 +180,7 @@ func (f *Facts) byReplica(r raftlog.ReplicaID) *Known {
 	return nil
 }
 
-// steady reports whether a change of voters may begin now, and if not, why.
+// canChangeConf reports whether a configuration change may start now and, if not, why.
 func (f *Facts) steady() (ok bool, why string) {
 	switch {
 	case len(f.Conf.VotersOutgoing) > 0:
@@ -191,9 +191,9 @@ func (f *Facts) steady() (ok bool, why string) {
 	return true, ""
 }
 
-// settled reports whether every voter durably knows the configuration, but those
-// whose place passes to a new life: their disks are lost, and they never will. The
-// others are a majority, as ConfSafe says.
+// settled reports whether every voter has durably committed the configuration. It ignores
+// voters that are being replaced, whose disks are lost. ConfSafe ensures that the rest are a
+// majority.
 func (f *Facts) settled() bool {
 	for _, r := range f.Unsettled {
 		if k := f.byReplica(r); k == nil || !k.Liveness.Leaving() || f.successor(k.Node) == nil {
@@ -203,7 +203,7 @@ func (f *Facts) settled() bool {
 	return f.ConfSafe
 }
 
-// SeatOf returns what a replica is in a configuration.
+// SeatOf returns the role of replica r in configuration c.
 func SeatOf(c raftlog.ConfState, r raftlog.ReplicaID) Seat {
 	switch {
 	case slices.Contains(c.Voters, r), slices.Contains(c.VotersOutgoing, r):

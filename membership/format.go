@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Formats. All integers are unsigned varints unless a size is given; str is a
-// varint length and that many bytes; nonce is 16 bytes. The first byte is the
-// version.
+// Wire and disk formats. Integers are unsigned varints unless a size in bytes is given. A str
+// is a varint length followed by that many bytes. A nonce is 16 bytes. The first byte is the
+// format version.
 //
 // Between initial members:
 //
@@ -19,11 +19,10 @@ import (
 //	Answer   = 1 kind(1) name:str nonce hash(32) process round [founding]   founding: AnswerGenesis
 //	founding = cluster id(16) founder:nonce n {name:str nonce addr:str}
 //
-// An Ask of form 2 comes from a build that knows answers of kind 5, which came with
-// cluster version 2; one of form 1 is answered with kind 4 instead. Nothing else
-// differs.
+// Ask form 2 differs from form 1 only in that the sender understands answer kind 5, which was
+// added in cluster version 2. A sender of form 1 gets kind 4 instead.
 //
-// In the node's IDENTITY, which has a checksum:
+// In the node's IDENTITY file, which is checksummed:
 //
 //	State    = 1 flags(1: 1 renounced, 2 adopted) bound:nonce n {left:nonce} [founding]
 //	State    = 2 flags(1: 1 renounced, 4 joined)  bound:nonce n {left:nonce} [joined]
@@ -31,12 +30,12 @@ import (
 //	joined   = cluster id(16) epoch node replica segment-bytes
 //	recovered = plan(16) joined n {node replica name:str addr:str}
 //
-// Version 3 is of a life that went through a forced recovery. Version 2 is written
-// only by a life that joined, so that a build that knows version 1 alone can go on with every other directory. IDENTITY is replaced as
-// a whole: a crash leaves the state before or after, and a life that forgot that
-// it joined asks again and gets the same ids.
+// Version 3 is written after a forced recovery. Version 2 is written only by a node that
+// joined, so builds that know only version 1 can still open other directories. IDENTITY is
+// replaced atomically. A node that crashes before recording its join sends the request again
+// and gets the same IDs.
 //
-// Between members and who wants to be one:
+// Between members, and from joining nodes:
 //
 //	JoinRequest    = 1 flags(1: 1 observer) name:str nonce addr:str newest segment-bytes
 //	MemberRequest  = 1 node nonce addr:str newest
@@ -50,49 +49,49 @@ const (
 	formatVersion = 1
 	joinedVersion = 2 // of State
 	askForm       = 2 // newest of Ask
-	// recoveredVersion, of State, is that of a life that went through a recovery.
+	// recoveredVersion is the version of a State after a forced recovery.
 	recoveredVersion = 3
 )
 
-// Limits of the decoders: far above what genesis needs.
+// Decoder limits, far above what bootstrap needs.
 const (
 	maxString  = 1 << 10
 	maxMembers = 64
 	maxLeft    = 1 << 16
 )
 
-// AskKind is what a peer wants.
+// AskKind is the type of a bootstrap request.
 type AskKind uint8
 
 const (
-	AskGenesis AskKind = 1 // is there a genesis?
-	AskProbe   AskKind = 2 // remember me as the founder
-	AskShow    AskKind = 3 // founder, there is this genesis of another
-	AskOffer   AskKind = 4 // here is the genesis
+	AskGenesis AskKind = 1 // requests the peer's Founding, if it has one
+	AskProbe   AskKind = 2 // binds the peer to the sender as its founder
+	AskShow    AskKind = 3 // shows a founder another founder's Founding
+	AskOffer   AskKind = 4 // delivers a new Founding
 )
 
-// Ask is a request between initial members.
+// Ask is a bootstrap request between initial members.
 type Ask struct {
 	Kind           AskKind
 	Name           string
 	Nonce          raftlog.Nonce
-	Hash           [32]byte // of the asker's member list
-	Process, Round uint64   // repeated by the answer
+	Hash           [32]byte // ListHash of the sender's initial members
+	Process, Round uint64   // echoed in the Answer
 	Founding       *Founding
 }
 
-// AnswerKind is what a member answers.
+// AnswerKind is the type of a bootstrap response.
 type AnswerKind uint8
 
 const (
-	AnswerUnconfigured AnswerKind = 1 // no cluster known here
-	AnswerGenesis      AnswerKind = 2 // there is one, this
-	AnswerRenounced    AnswerKind = 3 // shown another's genesis: this life will never found
-	AnswerNo           AnswerKind = 4 // not to this asker
-	AnswerMember       AnswerKind = 5 // in a cluster that this life joined: ask it to join
+	AnswerUnconfigured AnswerKind = 1 // the responder knows no cluster
+	AnswerGenesis      AnswerKind = 2 // Answer.Founding is the cluster's initial configuration
+	AnswerRenounced    AnswerKind = 3 // response to AskShow: the responder will never bootstrap a cluster
+	AnswerNo           AnswerKind = 4 // the request is rejected
+	AnswerMember       AnswerKind = 5 // the responder is in a cluster but has no Founding to offer; join instead
 )
 
-// Answer is a member's answer.
+// Answer is the response to an Ask.
 type Answer struct {
 	Kind           AnswerKind
 	Name           string
@@ -132,17 +131,17 @@ func appendHead(b []byte, form, kind byte, name string, nonce raftlog.Nonce, has
 	return b
 }
 
-// Encode returns the message as it travels.
+// Encode returns the wire encoding of a.
 func (a Ask) Encode() []byte {
 	return appendHead(nil, askForm, byte(a.Kind), a.Name, a.Nonce, a.Hash, a.Process, a.Round, a.Founding)
 }
 
-// Encode returns the message as it travels.
+// Encode returns the wire encoding of a.
 func (a Answer) Encode() []byte {
 	return appendHead(nil, formatVersion, byte(a.Kind), a.Name, a.Nonce, a.Hash, a.Process, a.Round, a.Founding)
 }
 
-// DecodeAsk reads what Ask.Encode wrote, or wrote at cluster version 1.
+// DecodeAsk decodes the output of Ask.Encode, including that of cluster version 1.
 func DecodeAsk(b []byte) (a Ask, err error) {
 	r := newReader(b)
 	var kind byte
@@ -157,7 +156,7 @@ func DecodeAsk(b []byte) (a Ask, err error) {
 	return a, r.End()
 }
 
-// DecodeAnswer reads what Answer.Encode wrote.
+// DecodeAnswer decodes the output of Answer.Encode.
 func DecodeAnswer(b []byte) (a Answer, err error) {
 	r := newReader(b)
 	var kind byte
@@ -172,7 +171,7 @@ func DecodeAnswer(b []byte) (a Answer, err error) {
 	return a, r.End()
 }
 
-// Encode returns the state as IDENTITY carries it.
+// Encode returns the encoding of s that is stored in the IDENTITY file.
 func (s State) Encode() []byte {
 	var flags byte
 	if s.Renounced {
@@ -212,7 +211,7 @@ const (
 	flagJoined    = 4
 )
 
-// DecodeState reads what State.Encode wrote; no bytes are the zero State.
+// DecodeState decodes the output of State.Encode. Empty input yields the zero State.
 func DecodeState(b []byte) (s State, err error) {
 	if len(b) == 0 {
 		return State{}, nil

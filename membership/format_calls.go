@@ -9,10 +9,10 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Limits of the decoders of calls.
+// Decoder limits.
 const (
 	maxReached    = 4096
-	minReached    = 4 // bytes of one, at least
+	minReached    = 4 // minimum encoded size of a Reached, in bytes
 	maxReasonText = 1 << 10
 )
 
@@ -23,7 +23,7 @@ func flagOf(on bool) byte {
 	return 0
 }
 
-// Encode returns the request as it travels.
+// Encode returns the wire encoding of j.
 func (j JoinRequest) Encode() []byte {
 	b := codec.AppendBytes([]byte{formatVersion, flagOf(j.Observer)}, j.Name)
 	b = codec.AppendBytes(append(b, j.Nonce[:]...), j.Addr)
@@ -31,7 +31,7 @@ func (j JoinRequest) Encode() []byte {
 	return binary.AppendUvarint(b, uint64(j.SegmentBytes))
 }
 
-// DecodeJoinRequest reads what JoinRequest.Encode wrote.
+// DecodeJoinRequest decodes the output of JoinRequest.Encode.
 func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
 	r := newReader(b)
 	r.version()
@@ -47,14 +47,14 @@ func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
 	return j, r.End()
 }
 
-// Encode returns the request as it travels.
+// Encode returns the wire encoding of m.
 func (m MemberRequest) Encode() []byte {
 	b := binary.AppendUvarint([]byte{formatVersion}, uint64(m.Node))
 	b = codec.AppendBytes(append(b, m.Nonce[:]...), m.Addr)
 	return binary.AppendUvarint(b, uint64(m.Newest))
 }
 
-// DecodeMemberRequest reads what MemberRequest.Encode wrote.
+// DecodeMemberRequest decodes the output of MemberRequest.Encode.
 func DecodeMemberRequest(b []byte) (m MemberRequest, err error) {
 	r := newReader(b)
 	r.version()
@@ -65,13 +65,13 @@ func DecodeMemberRequest(b []byte) (m MemberRequest, err error) {
 	return m, r.End()
 }
 
-// Encode returns the request as it travels.
+// Encode returns the wire encoding of q.
 func (q BacklogRequest) Encode() []byte {
 	b := binary.AppendUvarint([]byte{formatVersion, flagOf(q.Draining)}, uint64(q.Node))
 	return append(b, q.Nonce[:]...)
 }
 
-// DecodeBacklogRequest reads what BacklogRequest.Encode wrote.
+// DecodeBacklogRequest decodes the output of BacklogRequest.Encode.
 func DecodeBacklogRequest(b []byte) (q BacklogRequest, err error) {
 	r := newReader(b)
 	r.version()
@@ -81,13 +81,13 @@ func DecodeBacklogRequest(b []byte) (q BacklogRequest, err error) {
 	return q, r.End()
 }
 
-// Encode returns the answer as it travels.
+// Encode returns the wire encoding of a.
 func (a BacklogAnswer) Encode() []byte {
 	b := binary.AppendUvarint([]byte{formatVersion, flagOf(a.Draining)}, uint64(a.Node))
 	return binary.AppendUvarint(append(b, a.Nonce[:]...), a.Count)
 }
 
-// DecodeBacklogAnswer reads what BacklogAnswer.Encode wrote.
+// DecodeBacklogAnswer decodes the output of BacklogAnswer.Encode.
 func DecodeBacklogAnswer(b []byte) (a BacklogAnswer, err error) {
 	r := newReader(b)
 	r.version()
@@ -98,7 +98,7 @@ func DecodeBacklogAnswer(b []byte) (a BacklogAnswer, err error) {
 	return a, r.End()
 }
 
-// Encode returns the answer as it travels; a reason that is too long is cut.
+// Encode returns the wire encoding of p. It truncates Reason to 1 KiB.
 func (p Reply) Encode() []byte {
 	b := codec.AppendBytes([]byte{formatVersion, byte(p.Kind), byte(p.Status)}, p.Reason[:min(len(p.Reason), maxReasonText)])
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.Node)), uint64(p.Replica))
@@ -119,7 +119,7 @@ func (p Reply) Encode() []byte {
 	return b
 }
 
-// DecodeReply reads what Reply.Encode wrote.
+// DecodeReply decodes the output of Reply.Encode.
 func DecodeReply(b []byte) (p Reply, err error) {
 	r := newReader(b)
 	r.version()
@@ -173,7 +173,7 @@ func (r *reader) joined() *Joined {
 	return &j
 }
 
-// size reads a number of bytes.
+// size decodes a size in bytes.
 func (r *reader) size() int64 { return int64(r.UvarintMax(math.MaxInt64)) }
 
 func (r *reader) commandType() metastore.CommandType {

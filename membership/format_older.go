@@ -8,8 +8,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Calls are the calls of this package, by the version of the cluster that they
-// came with.
+// Calls maps each RPC method of this package to the cluster version that introduced it.
 func Calls() map[string]uint64 {
 	return map[string]uint64{
 		Method:     1,
@@ -17,9 +16,8 @@ func Calls() map[string]uint64 {
 	}
 }
 
-// OlderForm returns a request, which this build encoded, in the form of a lower
-// version of the cluster; ok is false if that has no other form of it. The request
-// is not changed.
+// OlderForm converts a request encoded by this build to the encoding of an older cluster
+// version. ok is false if that version has no different encoding. It does not modify req.
 func OlderForm(version uint64, method string, req []byte) (older []byte, ok bool) {
 	if method != Method || version >= askForm || len(req) == 0 || req[0] != askForm {
 		return nil, false
@@ -29,7 +27,7 @@ func OlderForm(version uint64, method string, req []byte) (older []byte, ok bool
 	return older, true
 }
 
-// unreadable is what a caller is told whose request cannot be decoded.
+// decodeError returns the error for a caller whose request cannot be decoded.
 func unreadable(method string, err error) error {
 	if errors.Is(err, errNewer) {
 		return &metastore.UnsupportedError{Call: method, Cause: err}

@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Encode returns the order as it travels.
+// Encode returns the wire encoding of o.
 func (o Order) Encode() []byte {
 	b := append([]byte{formatVersion, byte(o.Kind)}, o.ClusterID[:]...)
 	for _, n := range []uint64{o.Epoch, uint64(o.Node), uint64(o.Replica)} {
@@ -16,7 +16,7 @@ func (o Order) Encode() []byte {
 	return b
 }
 
-// DecodeOrder reads what Order.Encode wrote.
+// DecodeOrder decodes the output of Order.Encode.
 func DecodeOrder(b []byte) (o Order, err error) {
 	r := newReader(b)
 	r.version()
@@ -32,13 +32,13 @@ func DecodeOrder(b []byte) (o Order, err error) {
 	return o, r.End()
 }
 
-// Encode returns the answer as it travels; a reason that is too long is cut.
+// Encode returns the wire encoding of a. It truncates Reason to 1 KiB.
 func (a OrderAnswer) Encode() []byte {
 	b := codec.AppendBytes([]byte{formatVersion, byte(a.Kind), byte(a.Why)}, a.Reason[:min(len(a.Reason), maxReasonText)])
 	return binary.AppendUvarint(b, uint64(a.Leader))
 }
 
-// DecodeOrderAnswer reads what OrderAnswer.Encode wrote.
+// DecodeOrderAnswer decodes the output of OrderAnswer.Encode.
 func DecodeOrderAnswer(b []byte) (a OrderAnswer, err error) {
 	r := newReader(b)
 	r.version()

@@ -18,32 +18,32 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Method is the name of genesis calls between members.
+// Method is the RPC method of bootstrap requests.
 const Method = "genesis"
 
-// Caller asks the process at an address. A call ends with ctx.
+// Caller sends a request to an address. CallAddr must return when ctx is done.
 type Caller interface {
 	CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error)
 }
 
-// GenesisConfig is what Genesis needs. All fields but the durations must be set.
+// GenesisConfig configures a Genesis. Fields with a default may be zero.
 type GenesisConfig struct {
 	Cluster string
-	Name    string // of this node, one of Peers
-	Peers   []Peer // the initial members, this node included; none: it only joins
+	Name    string // this node's name; it must be in Peers unless Peers is empty
+	Peers   []Peer // the initial members, including this node; if empty, the node only joins
 	Nonce   raftlog.Nonce
-	State   State // as saved last
-	// Save makes a state durable, the directory entry included, before it returns.
+	State   State // the state that was last saved
+	// Save must persist the state, including its directory entry, before it returns.
 	Save   func(State) error
 	Caller Caller
 	Clock  clock.Clock
 	Logger *zap.Logger
-	// Random fills p with random bytes, for the cluster's id and this process.
+	// Random fills p with random bytes. It generates the cluster ID and a process ID.
 	Random func(p []byte)
 
-	Rounds      int           // asked in a row; default 3
+	Rounds      int           // request rounds between pauses; default 3
 	RoundEvery  time.Duration // default 1 s
-	PeerTimeout time.Duration // for one peer's answer; default 2 s
+	PeerTimeout time.Duration // timeout of one request; default 2 s
 	Pause       time.Duration // after Rounds; default 2 s
 }
 
@@ -55,13 +55,13 @@ func (c GenesisConfig) withDefaults() GenesisConfig {
 	return c
 }
 
-// NotListedError says that a cluster exists and this life of the node is not
-// in its genesis: its disk was wiped or replaced. It has to join; see Enter. It
-// is Refused.
+// NotListedError reports that a cluster exists whose initial configuration does not include
+// this incarnation, usually because the node's disk was wiped or replaced. The node must join
+// instead; see Enter. It matches raftlog.ErrRefused.
 type NotListedError struct {
 	Name  string
 	Nonce raftlog.Nonce
-	Addrs []string // of those in the cluster, as far as known
+	Addrs []string // known addresses of the cluster's members
 }
 
 func (e *NotListedError) Error() string {
@@ -71,24 +71,24 @@ func (e *NotListedError) Error() string {
 // Unwrap makes the error match raftlog.ErrRefused.
 func (e *NotListedError) Unwrap() error { return raftlog.ErrRefused }
 
-// Genesis drives a Member: it asks in rounds, answers peers and saves what
-// answers rest on. It is safe for concurrent use.
+// Genesis runs the bootstrap protocol for a Member. It polls peers in rounds, handles their
+// requests, and persists state before responding. It is safe for concurrent use.
 type Genesis struct {
 	cfg     GenesisConfig
 	process uint64
-	wake    chan struct{} // a state that Run waits for may have come
-	adopted chan struct{} // closed when a genesis is adopted
+	wake    chan struct{} // wakes Run after a possible state change
+	adopted chan struct{} // closed when a Founding is adopted
 
 	mu struct {
 		shortage.Mutex // held across Save
 		member         *Member
-		broken         error // Save failed: nothing may be said any more
+		broken         error // set when Save fails; all later requests fail
 		notListed      bool
-		others         []string // addresses in a genesis that does not list this life
+		others         []string // addresses of members of a cluster that does not list this incarnation
 		obstacles      []Obstacle
 	}
-	// waiting holds the results of Waiting and State. It is taken under mu or
-	// alone, and never held while anything is saved: a disk may take its time.
+	// waiting caches the results of Waiting and State, so that they do not block on a slow
+	// Save. It is locked after mu or on its own.
 	waiting struct {
 		sync.Mutex
 		text  string
@@ -96,7 +96,7 @@ type Genesis struct {
 	}
 }
 
-// NewGenesis prepares genesis; nothing is asked before Run.
+// NewGenesis returns a Genesis. It sends no requests until Run is called.
 func NewGenesis(cfg GenesisConfig) *Genesis {
 	g := &Genesis{cfg: cfg.withDefaults(), wake: make(chan struct{}, 1), adopted: make(chan struct{})}
 	var p [8]byte
@@ -113,16 +113,15 @@ func NewGenesis(cfg GenesisConfig) *Genesis {
 	return g
 }
 
-// State returns what this life remembers, as saved last.
+// State returns the state that was last saved.
 func (g *Genesis) State() State {
 	g.waiting.Lock()
 	defer g.waiting.Unlock()
 	return g.waiting.state
 }
 
-// Join makes this life part of a cluster that took it in, durably. It returns
-// ErrAdopted if a genesis that lists this life was adopted first, and the error
-// of a failed Save.
+// Join durably records that a cluster has admitted this node. It returns ErrAdopted if the node
+// adopted a Founding first, or the error from Save.
 func (g *Genesis) Join(j Joined) error {
 	joined := false
 	err := g.saved(func(m *Member) (changed bool) {
@@ -135,26 +134,27 @@ func (g *Genesis) Join(j Joined) error {
 	return err
 }
 
-// ErrAdopted: this life is part of a cluster already. It is Refused.
+// ErrAdopted means that this incarnation already belongs to a cluster. It matches
+// raftlog.ErrRefused.
 var ErrAdopted = raftlog.Refused(errors.New("membership: this life is part of a cluster already"))
 
-// Adopted returns the genesis that this life is part of, or nil.
+// Adopted returns the Founding that this node adopted, or nil.
 func (g *Genesis) Adopted() *Founding {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.member.State.Adopted
 }
 
-// Waiting says, in a sentence for a person, why there is no cluster yet; it is
-// empty once a genesis is adopted.
+// Waiting returns a human-readable reason that the node is not yet in a cluster, or "" if it
+// is.
 func (g *Genesis) Waiting() string {
 	g.waiting.Lock()
 	defer g.waiting.Unlock()
 	return g.waiting.text
 }
 
-// noteLocked keeps what Waiting says. It is called at the end of whatever
-// changes it.
+// publishLocked updates the results of Waiting and State. Call it after every change that
+// affects them.
 func (g *Genesis) noteLocked() {
 	text := g.reasonLocked()
 	g.waiting.Lock()
@@ -186,9 +186,8 @@ func (g *Genesis) reasonLocked() string {
 	return b.String()
 }
 
-// saved runs change under the lock and makes the new state durable before it
-// returns. After a failed save nothing is said any more: what is durable is
-// not known.
+// update runs change under the lock and persists the new state. After a failed save the durable
+// state is unknown, so every later call fails.
 func (g *Genesis) saved(change func(m *Member) (changed bool)) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -206,13 +205,13 @@ func (g *Genesis) saved(change func(m *Member) (changed bool)) error {
 		return g.mu.broken
 	}
 	if before.Adopted == nil && g.mu.member.State.Adopted != nil {
-		g.noteLocked() // before anyone is woken
+		g.noteLocked() // before waking waiters
 		close(g.adopted)
 	}
 	return nil
 }
 
-// HandleCall answers a peer; the answer's basis is durable when it returns.
+// HandleCall handles a peer's bootstrap request. Any state change is durable before it returns.
 func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 	ask, err := DecodeAsk(req)
 	if err != nil {
@@ -233,7 +232,7 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 	var answer Answer
 	err = g.saved(func(m *Member) (changed bool) {
 		if m.Strange(ask) && m.State.Bound != bound {
-			ask.Kind = AskGenesis // another founder came first meanwhile
+			ask.Kind = AskGenesis // concurrently bound to another founder
 		}
 		answer, changed = m.Answer(ask)
 		g.mu.notListed = g.mu.notListed || m.State.Renounced
@@ -243,13 +242,13 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 		return nil, err
 	}
 	if answer.Kind == AnswerMember && form < askForm {
-		answer.Kind = AnswerNo // all that it can read
+		answer.Kind = AnswerNo // the sender cannot decode AnswerMember
 	}
 	return answer.Encode(), nil
 }
 
-// recognise asks the founder's listed address before a strange probe is
-// answered, and returns the founder that was answered last until then.
+// verifyFounder checks that a probe from a new founder comes from the process at the founder's
+// listed address. It returns the nonce that the member was bound to before the check.
 func (g *Genesis) recognise(ctx context.Context, ask Ask) (bound raftlog.Nonce, err error) {
 	g.mu.Lock()
 	bound = g.mu.member.State.Bound
@@ -271,9 +270,9 @@ func (g *Genesis) recognise(ctx context.Context, ask Ask) (bound raftlog.Nonce, 
 	return bound, nil
 }
 
-// Run asks until this life is part of a cluster, and returns its genesis. It
-// returns a *NotListedError if there is a cluster that does not list this life,
-// the cause of ctx if that ends, and the error of a failed Save.
+// Run polls the initial members until this node has adopted a Founding, and returns it. It
+// returns a *NotListedError if a cluster exists that does not list this incarnation, the cause
+// of ctx if ctx is done, or the error from Save.
 func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 	for round := uint64(1); ; round++ {
 		if done, err := g.once(ctx, round); done != nil || err != nil {
@@ -289,7 +288,7 @@ func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 	}
 }
 
-// once is one round: ask all, then found or learn.
+// runRound polls all peers once, and then adopts or creates a Founding if possible.
 func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 	if f, err := g.verdict(); f != nil || err != nil {
 		return f, err
@@ -320,7 +319,7 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 		if f, err := g.verdict(); f != nil || err != nil || !round.Exists() {
 			return f, err
 		}
-		// It may not adopt it, for the sake of a founder that is not there any more.
+		// The member cannot adopt f because it is bound to a founder that is gone.
 	}
 	if round.Exists() {
 		if err := g.handOver(); err != nil {
@@ -351,9 +350,8 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 	return g.verdict()
 }
 
-// look asks the other initial members once for a genesis, without wishing to
-// found one. A life that joins goes on to do so: it may be listed in a genesis
-// that cannot elect without it.
+// pollFounding requests a Founding from each initial member, without probing. A joining node
+// keeps polling, because it may be listed in a cluster that cannot elect a leader without it.
 func (g *Genesis) look(ctx context.Context) {
 	g.mu.Lock()
 	peers, ask := g.mu.member.peers, g.mu.member.Ask(g.process, 0)
@@ -369,13 +367,13 @@ func (g *Genesis) look(ctx context.Context) {
 	}
 }
 
-// Meet says that a member of a cluster of this name, whose name and address are these,
-// has called this life, which is in none, or sent it something. If this is the life that
-// would found one, it never does from then on, durably, and joins that cluster: its
-// directory, and those of all other initial members, may have been wiped while members
-// that joined later live on, and these can show nobody a genesis (J4). The others found
-// nothing anyway, and may hear so from the founder that lists them, which is a member
-// already.
+// Meet reports that a member of a running cluster with the same name contacted this node, which
+// is not in a cluster. name and addr identify that member.
+//
+// If this node is the founder, it durably renounces bootstrapping and joins that cluster. This
+// covers the case in which all initial members were wiped and only members that joined later,
+// which have no Founding, survive. Other initial members ignore the call: they never bootstrap,
+// and the caller may be a founder whose Founding lists them.
 func (g *Genesis) Meet(name, addr string) {
 	met := false
 	err := g.saved(func(m *Member) (changed bool) {
@@ -387,7 +385,7 @@ func (g *Genesis) Meet(name, addr string) {
 		return m.renounce()
 	})
 	switch {
-	case !met: // nor does a save that failed before concern this caller: they may come by the thousand
+	case !met: // do not log an earlier save failure again on each of many calls
 	case err != nil:
 		g.cfg.Logger.Error("a member of a running cluster called, and that could not be kept", zap.String("member", name), zap.Error(err))
 	default:
@@ -397,9 +395,8 @@ func (g *Genesis) Meet(name, addr string) {
 	}
 }
 
-// handOver is what a member does that met a cluster which nobody could show it
-// the genesis of: it never founds from now on, and joins. If that genesis lists
-// it, the cluster knows its nonce and tells it its place.
+// switchToJoin durably renounces bootstrapping after finding a cluster whose Founding is not
+// available. If the Founding lists this node, the join reply returns its existing IDs.
 func (g *Genesis) handOver() error {
 	return g.saved(func(m *Member) (changed bool) {
 		g.mu.notListed = true
@@ -407,7 +404,7 @@ func (g *Genesis) handOver() error {
 	})
 }
 
-// notReached records that this node's own address does not lead to it.
+// noteSelfUnreachable records that this node's listed address does not reach it.
 func (g *Genesis) notReached(round *Round) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -422,7 +419,7 @@ func (g *Genesis) notReached(round *Round) error {
 	return g.mu.broken
 }
 
-// verdict is Run's result, if there is one already.
+// result returns the result of Run, or nil, nil if there is none yet.
 func (g *Genesis) verdict() (*Founding, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -437,8 +434,8 @@ func (g *Genesis) verdict() (*Founding, error) {
 	return nil, nil
 }
 
-// askAll asks every peer at once and waits for all of them, each within
-// PeerTimeout; result[i] is nil if peers[i] gave no proper answer.
+// callAll sends ask to all peers concurrently and waits up to PeerTimeout. Element i of the
+// result is nil if peers[i] gave no valid response.
 func (g *Genesis) askAll(ctx context.Context, peers []Peer, ask Ask) []*Answer {
 	answers := make([]*Answer, len(peers))
 	var wg sync.WaitGroup
@@ -477,8 +474,8 @@ func (g *Genesis) noteOthersLocked(f *Founding) {
 	}
 }
 
-// learn takes a genesis, showing it first to the founder that was answered
-// last if that is another.
+// learn processes a received Founding. If the member is bound to another founder, learn first
+// shows it to that founder.
 func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	var learned Learned
 	var renounced raftlog.Nonce
@@ -504,8 +501,8 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	}
 	switch {
 	case a.Kind == AnswerGenesis && a.Founding != nil:
-		f = a.Founding // that life has founded, too: it is the one to follow
-	case a.Kind == AnswerRenounced, a.Kind == AnswerMember: // who joined has not founded, and never will
+		f = a.Founding // that founder has also bootstrapped, and takes precedence
+	case a.Kind == AnswerRenounced, a.Kind == AnswerMember: // a node that joined never bootstraps
 		renounced = a.Nonce
 	}
 	if err := g.saved(take); err != nil {

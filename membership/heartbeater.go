@@ -12,33 +12,32 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// HeartbeaterConfig is what a Heartbeater needs. All fields but the durations
-// must be set.
+// HeartbeaterConfig configures a Heartbeater. All fields except the durations must be set.
 type HeartbeaterConfig struct {
 	ToLeader
-	Says   MemberRequest // what this node says of itself
+	Says   MemberRequest // the request to send
 	Logger *zap.Logger
 
 	Every   time.Duration // default 5 s
 	Timeout time.Duration // of one call; default 10 s
 }
 
-// Heartbeater tells the leader that this node lives, what it applies and where
-// it is reached.
+// Heartbeater periodically sends the leader this node's address and newest supported command
+// type.
 type Heartbeater struct {
 	cfg    HeartbeaterConfig
-	behind atomic.Pointer[[]string] // as the leader said last
+	behind atomic.Pointer[[]string] // from the leader's last reply
 }
 
-// NewHeartbeater prepares a heartbeater; nothing is sent before Run.
+// NewHeartbeater returns a Heartbeater. It sends nothing until Run is called.
 func NewHeartbeater(cfg HeartbeaterConfig) *Heartbeater {
 	cfg.Every = cmp.Or(cfg.Every, 5*time.Second)
 	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
 	return &Heartbeater{cfg: cfg}
 }
 
-// Behind names the members that hold the cluster's version back, as the leader
-// said last.
+// Behind returns the names of the members that block a cluster version upgrade, as of the
+// leader's last reply.
 func (h *Heartbeater) Behind() []string {
 	if names := h.behind.Load(); names != nil {
 		return *names
@@ -46,15 +45,14 @@ func (h *Heartbeater) Behind() []string {
 	return nil
 }
 
-// A heartbeat that did not arrive is repeated after firstAgain, and then at doubling
-// intervals up to again.
+// Bounds of the exponential backoff after a failed heartbeat.
 const (
 	firstAgain = 25 * time.Millisecond
 	again      = time.Second
 )
 
-// Run heartbeats every Every, and at once to a new leader, until ctx ends. It
-// returns the cause of ctx, or a *RemovedError: this life is no member any more.
+// Run sends a heartbeat at each interval and whenever the leader changes. It returns the cause
+// of ctx when ctx is done, or a *RemovedError if this node was removed.
 func (h *Heartbeater) Run(ctx context.Context) error {
 	req := h.cfg.Says.Encode()
 	var retry time.Duration
@@ -66,7 +64,7 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 			switch {
 			case ctx.Err() != nil:
 				return context.Cause(ctx)
-			case err != nil: // most likely it has just begun to lead
+			case err != nil: // most likely the leader was just elected
 				h.cfg.Logger.Debug("heartbeat not delivered", zap.Error(err))
 				retry = backoff.Next(retry, firstAgain, again)
 				wait = min(wait, retry)
@@ -83,8 +81,8 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 	}
 }
 
-// pause waits for the next heartbeat, or for another leader than before. Not every
-// change is one of leader.
+// pause waits for the given duration or until a node other than before is the leader. The
+// changed channel also fires for other changes.
 func (h *Heartbeater) pause(ctx context.Context, wait time.Duration, before raftlog.NodeID, changed <-chan struct{}) error {
 	timer := h.cfg.Clock.NewTimer(wait)
 	defer timer.Stop()

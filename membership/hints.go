@@ -2,18 +2,18 @@ package membership
 
 import "slices"
 
-// Limits of what a walk believes.
+// Limits on the redirects that a Walk accepts.
 const (
-	maxHints   = 4   // "the leader is there" answers that one attempt follows
-	maxLeaders = 8   // addresses of leaders that are remembered
-	maxAddr    = 261 // bytes of an address
+	maxHints   = 4   // redirects followed per attempt
+	maxLeaders = 8   // leader addresses remembered
+	maxAddr    = 261 // address length in bytes
 )
 
-// Leaders are the addresses at which leaders were found or said to be: at most
-// 8, newest first, each once. The zero value has none.
+// Leaders holds up to 8 distinct addresses of recent or reported leaders, newest first. The
+// zero value is empty.
 type Leaders struct{ addrs []string }
 
-// Remember makes addr the newest.
+// Remember adds addr, or moves it to the front.
 func (l *Leaders) Remember(addr string) {
 	at := slices.Index(l.addrs, addr)
 	if at < 0 {
@@ -25,9 +25,8 @@ func (l *Leaders) Remember(addr string) {
 // All returns the addresses, newest first.
 func (l *Leaders) All() []string { return slices.Clone(l.addrs) }
 
-// Walk is one attempt to find the leader: remembered leaders, then peers, each
-// asked once; an answer that names the leader is followed at once, at most four
-// times. No answer ends a walk but the leader's.
+// Walk orders the addresses of one attempt to find the leader: recent leaders, then peers, each
+// at most once. Up to four redirects are followed immediately.
 type Walk struct {
 	check func(addr string) bool
 	queue []string
@@ -35,8 +34,8 @@ type Walk struct {
 	hints int
 }
 
-// NewWalk begins an attempt. check is the transport's test of an address, nil:
-// every address is good. self is not asked.
+// NewWalk starts an attempt that skips the address self. check validates an address for the
+// transport; if it is nil, all addresses are valid.
 func NewWalk(peers []string, leaders *Leaders, self string, check func(string) bool) *Walk {
 	w := &Walk{check: check, queue: slices.Concat(leaders.addrs, peers)}
 	if self != "" {
@@ -45,7 +44,7 @@ func NewWalk(peers []string, leaders *Leaders, self string, check func(string) b
 	return w
 }
 
-// Next returns whom to ask next; none: the attempt is over.
+// Next returns the next address to try. ok is false if none remain.
 func (w *Walk) Next() (addr string, ok bool) {
 	for len(w.queue) > 0 {
 		addr, w.queue = w.queue[0], w.queue[1:]
@@ -57,9 +56,8 @@ func (w *Walk) Next() (addr string, ok bool) {
 	return "", false
 }
 
-// Hint takes an answer that names the leader's address, and reports whether the
-// walk goes there. A hint that is no address, one too many, or one that was
-// asked already changes nothing.
+// Hint makes the redirect target addr the next address and reports whether it did so. It
+// ignores addresses that are invalid or were already tried, and redirects beyond the limit.
 func (w *Walk) Hint(addr string) bool {
 	if w.hints == maxHints || !w.Good(addr) || slices.Contains(w.asked, addr) {
 		return false
@@ -69,7 +67,7 @@ func (w *Walk) Hint(addr string) bool {
 	return true
 }
 
-// Good reports whether addr can be an address.
+// Good reports whether addr is a valid address.
 func (w *Walk) Good(addr string) bool {
 	return addr != "" && len(addr) <= maxAddr && (w.check == nil || w.check(addr))
 }

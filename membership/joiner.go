@@ -16,54 +16,53 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// JoinerConfig is what a Joiner needs. Name, Nonce, Addr, Newest, Peers, Caller,
-// Clock and Logger must be set.
+// JoinerConfig configures a Joiner. Name, Nonce, Addr, Newest, Peers, Caller, Clock and Logger
+// must be set.
 type JoinerConfig struct {
 	Name     string
 	Nonce    raftlog.Nonce
-	Addr     string // of this node; it is not asked
+	Addr     string // this node's address, which is never tried
 	Newest   metastore.CommandType
 	Observer bool
-	// SegmentBytes is the size of this node's log segments; 0: what the cluster has.
+	// SegmentBytes is this node's log segment size. Zero accepts the cluster's.
 	SegmentBytes int64
-	Peers        []string // addresses to begin with
+	Peers        []string // seed addresses
 	Caller       Caller
-	// Known are addresses of members as this node's own metadata have them, however
-	// old: they are asked when all Peers may be gone. nil: none.
+	// Known returns the member addresses in the local metadata, which may be stale. They are
+	// tried after Peers. It may be nil.
 	Known func() []string
-	// CheckAddr is the transport's test of an address; nil: any is good.
+	// CheckAddr validates an address for the transport. If it is nil, all addresses are valid.
 	CheckAddr func(addr string) bool
-	// Leader is the leader as this node's own replica sees it, and a channel that
-	// is closed when that may have changed. Run needs it.
+	// Leader returns the leader known to the local replica and a channel that is closed when it
+	// may have changed. Run requires it.
 	Leader func() (raftlog.NodeID, <-chan struct{})
-	// Out reports whether this node's own replica knows that it was taken out of
-	// the metadata's group. Then Run asks without waiting for Leaderless: no leader
-	// will ever speak to it again. nil: never.
+	// Out reports whether the local replica knows that it was removed from the metadata group.
+	// No leader will contact it again, so Run then does not wait for Leaderless. It may be nil.
 	Out func() bool
-	// Reached is told where the members are, whenever a leader said so. nil: nobody.
+	// Reached is called with the member list of each accepted join. It may be nil.
 	Reached func([]Reached)
 	Clock   clock.Clock
 	Logger  *zap.Logger
 
 	Every       time.Duration // between attempts; default 2 s
-	PeerTimeout time.Duration // for one peer's answer; default 2 s
-	Leaderless  time.Duration // without a leader before Run asks; default 15 s
+	PeerTimeout time.Duration // timeout of one request; default 2 s
+	Leaderless  time.Duration // time without a leader before Run rejoins; default 15 s
 }
 
-// Joiner asks for membership. Its methods, but for Waiting, are called by one
-// goroutine at a time.
+// Joiner sends join requests. Only Waiting and Taken may be called concurrently with other
+// methods.
 type Joiner struct {
 	cfg     JoinerConfig
 	leaders Leaders
-	members map[raftlog.NodeID]string // addresses, as a leader told last
+	members map[raftlog.NodeID]string // addresses from the last accepted join
 	told    reasons
-	older   bool                    // that this build is too old was logged
-	member  bool                    // Run was called: this node has a place
-	by      string                  // the leader that took this node in the last attempt that came to that
-	last    atomic.Pointer[outcome] // nil: a leader was seen since, or there was none
+	older   bool                    // an OlderReleaseError was logged
+	member  bool                    // Run was called, so this node is a member
+	by      string                  // address of the leader that last accepted this node
+	last    atomic.Pointer[outcome] // nil before the first attempt and after a leader is seen
 }
 
-// NewJoiner prepares a joiner; nobody is asked yet.
+// NewJoiner returns a Joiner. It sends no requests.
 func NewJoiner(cfg JoinerConfig) *Joiner {
 	cfg.Every = cmp.Or(cfg.Every, 2*time.Second)
 	cfg.PeerTimeout = cmp.Or(cfg.PeerTimeout, 2*time.Second)
@@ -72,8 +71,8 @@ func NewJoiner(cfg JoinerConfig) *Joiner {
 	return &Joiner{cfg: cfg, members: map[raftlog.NodeID]string{}}
 }
 
-// OlderReleaseError says that this build is too old for the cluster. It is
-// Refused; a newer build is admitted.
+// OlderReleaseError reports that this build is too old to join the cluster. It matches
+// raftlog.ErrRefused.
 type OlderReleaseError struct {
 	Have, Need metastore.CommandType
 }
@@ -85,8 +84,8 @@ func (e *OlderReleaseError) Error() string {
 // Unwrap makes the error match raftlog.ErrRefused.
 func (e *OlderReleaseError) Unwrap() error { return raftlog.ErrRefused }
 
-// SettingsError says that this life was given another size of log segments than
-// the cluster has. It is Refused: with that size it will never be admitted.
+// SettingsError reports that this node's log segment size differs from the cluster's. It
+// matches raftlog.ErrRefused.
 type SettingsError struct{ SegmentBytes, Want int64 }
 
 func (e *SettingsError) Error() string {
@@ -96,8 +95,8 @@ func (e *SettingsError) Error() string {
 // Unwrap makes the error match raftlog.ErrRefused.
 func (e *SettingsError) Unwrap() error { return raftlog.ErrRefused }
 
-// DeferredError says that the leader does not take this node in now. It is
-// Retry.
+// DeferredError reports that the leader cannot admit this node yet. It matches
+// raftlog.ErrRetry.
 type DeferredError struct{ Reason string }
 
 func (e *DeferredError) Error() string { return "membership: not now: " + e.Reason }
@@ -105,16 +104,16 @@ func (e *DeferredError) Error() string { return "membership: not now: " + e.Reas
 // Unwrap makes the error match raftlog.ErrRetry.
 func (e *DeferredError) Unwrap() error { return raftlog.ErrRetry }
 
-// ErrNoLeader: nobody who answered leads. It is Retry.
+// ErrNoLeader means that no leader was reached. It matches raftlog.ErrRetry.
 var ErrNoLeader = raftlog.Retry(errors.New("membership: none of the peers leads the cluster or knows who does"))
 
-// Once makes one attempt: it walks over the leaders that it remembers, the
-// peers, and the members that it knows, and follows those who name the leader. It returns the leader's
-// acceptance, with this life's place in the cluster; repeating it is harmless.
+// Once makes one attempt to join. It tries recent leaders, the configured peers and known
+// members, and follows redirects, until a leader accepts the node. It returns that leader's
+// reply, which holds the node's IDs. Once is idempotent.
 //
-// *RemovedError, *SettingsError and *OlderReleaseError (Refused), *DeferredError and
-// *LeaderlessError (Retry); the cause of ctx. No answer, whatever it is, keeps the others from
-// being asked.
+// If no leader accepts the node, the error is a *RemovedError, *SettingsError,
+// *OlderReleaseError, *DeferredError or *LeaderlessError, in that order of precedence. If ctx
+// is done, it wraps the cause of ctx.
 func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 	ask := JoinRequest{
 		Name: j.cfg.Name, Nonce: j.cfg.Nonce, Addr: j.cfg.Addr,
@@ -155,8 +154,7 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 	}
 }
 
-// follow takes an answer that is no acceptance, and returns what it means for
-// the attempt.
+// follow handles a reply that does not admit the node, and returns the corresponding error.
 func (j *Joiner) follow(walk *Walk, from string, r Reply) error {
 	switch r.Kind {
 	case ReplyAccepted:
@@ -173,14 +171,14 @@ func (j *Joiner) follow(walk *Walk, from string, r Reply) error {
 		return &OlderReleaseError{j.cfg.Newest, r.Need}
 	case ReplyOtherSettings:
 		if j.cfg.SegmentBytes == 0 {
-			break // it has what the cluster has, whatever that is
+			break // this node accepts any segment size
 		}
 		return &SettingsError{j.cfg.SegmentBytes, r.SegmentBytes}
 	}
 	return ErrNoLeader
 }
 
-// worse returns which of two failures an attempt ends with: the most final one.
+// worse returns the more permanent of two join errors.
 func worse(a, b error) error {
 	rank := func(err error) int {
 		switch err.(type) {
@@ -222,8 +220,8 @@ func (j *Joiner) ask(ctx context.Context, addr string, req []byte) (Reply, error
 	return DecodeReply(b)
 }
 
-// report logs how an attempt failed: what is new at info, a build that is too
-// old once at error.
+// report logs a failed attempt. A new cause is logged at info level, and an outdated build once
+// at error level.
 func (j *Joiner) report(err error) {
 	var older *OlderReleaseError
 	tooOld := errors.As(err, &older)
@@ -242,8 +240,8 @@ func (j *Joiner) report(err error) {
 	}
 }
 
-// gist is what makes an error another one: who exactly did not answer, and how, is
-// not news.
+// logKey returns the text by which repeated errors are recognized. It omits the per-peer
+// details of ErrNoLeader.
 func gist(err error) string {
 	if errors.Is(err, ErrNoLeader) {
 		return ErrNoLeader.Error()
@@ -251,13 +249,14 @@ func gist(err error) string {
 	return err.Error()
 }
 
-// Run keeps a member connected, until ctx ends: whenever its own replica sees no
-// leader for Leaderless, or none and is out of the group, it asks, every Every, to be told where the others are
-// and to tell them where it is (J14). fresh, for a life that joined, at each start: it
-// asks from the first moment on, until its replica saw a leader (J5), as it may
-// know nobody's address.
+// Run keeps a member connected until ctx is done. When the local replica has seen no leader for
+// Leaderless, or has no leader and was removed from the group, Run sends join requests at each
+// interval to exchange addresses with the leader.
 //
-// It returns the cause of ctx, or a *RemovedError.
+// Set fresh at every start of a node that joined, which may know no addresses. Run then sends
+// requests immediately, until the replica first sees a leader.
+//
+// Run returns the cause of ctx or a *RemovedError.
 func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 	j.member = true
 	patience := j.cfg.Leaderless
@@ -265,7 +264,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 		patience = 0
 	}
 	since := j.cfg.Clock.Now()
-	next := since // attempts keep their distance, however often raft changes
+	next := since // rate-limits attempts regardless of raft state changes
 	for {
 		leader, changed := j.cfg.Leader()
 		if leader != 0 {
@@ -285,7 +284,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			if j.cfg.Out() {
 				wait = next.Sub(now)
 			}
-			wait = min(wait, j.cfg.Every) // nobody says when it is
+			wait = min(wait, j.cfg.Every) // Out must be polled
 		}
 		if wait <= 0 {
 			reply, err := j.Once(ctx)
@@ -301,7 +300,8 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 	}
 }
 
-// heard takes the end of an attempt of Run; the error ends that.
+// recordAttempt stores and logs the result of an attempt. It returns an error if the caller
+// must stop trying.
 func (j *Joiner) heard(ctx context.Context, r Reply, err error) error {
 	o := &outcome{err: err}
 	if err == nil {
@@ -322,13 +322,12 @@ func (j *Joiner) heard(ctx context.Context, r Reply, err error) error {
 	return nil
 }
 
-// Enter makes a life part of a cluster, and returns what it remembers of that,
-// which is durable. An initial member takes part in genesis; if there is a
-// cluster already whose genesis does not list it, because its disk was wiped or
-// the cluster has others by now, it joins, as every other node does (J1, J3, J4).
+// Enter makes the node part of a cluster and returns its durable state. An initial member takes
+// part in bootstrap. Other nodes join, as does an initial member that an existing cluster's
+// Founding does not list.
 //
-// It asks for ever. It returns a *RemovedError, a *SettingsError, the cause of
-// ctx, or the error of a failed Save.
+// Enter retries indefinitely. Its error is a *RemovedError, a *SettingsError, the cause of ctx,
+// or the error from Save.
 func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 	if s := g.State(); s.Belongs() {
 		return s, nil
@@ -374,7 +373,7 @@ func (j *Joiner) addPeers(addrs []string) {
 	}
 }
 
-// reasons remembers the last reason that was told, so that it is told once.
+// logDedup remembers the last logged reason, to suppress repeats.
 type reasons struct{ last string }
 
 func (r *reasons) isNew(reason string) bool {

@@ -10,13 +10,14 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Peer is an initial member as the host lists it.
+// Peer is a configured initial member.
 type Peer struct {
 	Name string
 	Addr string
 }
 
-// ListHash is equal for equal lists, whatever their order.
+// ListHash returns a hash of the cluster name and the initial members that does not depend on
+// their order.
 func ListHash(cluster string, peers []Peer) [32]byte {
 	h := sha256.New()
 	write := func(s string) {
@@ -39,21 +40,21 @@ func sorted(peers []Peer) []Peer {
 	return peers
 }
 
-// Founding is what a founder makes: the cluster's id and its first members.
+// Founding is a cluster's initial configuration: its ID and its first members.
 type Founding struct {
 	ClusterID raftlog.ClusterID
 	Founder   raftlog.Nonce
-	Members   []FoundingMember // by name; Members[i] has node id and metadata replica id i+1
+	Members   []FoundingMember // sorted by name; Members[i] has node ID and metadata replica ID i+1
 }
 
-// FoundingMember is one life that a genesis lists.
+// FoundingMember is an incarnation listed in a Founding.
 type FoundingMember struct {
 	Name  string
 	Nonce raftlog.Nonce
 	Addr  string
 }
 
-// lists returns the position of a life in the genesis.
+// lists returns the index of an incarnation in f.Members.
 func (f *Founding) lists(name string, nonce raftlog.Nonce) (int, bool) {
 	for i, m := range f.Members {
 		if m.Name == name && m.Nonce == nonce {
@@ -63,27 +64,26 @@ func (f *Founding) lists(name string, nonce raftlog.Nonce) (int, bool) {
 	return 0, false
 }
 
-// Node returns the node id of a life that the genesis lists.
+// Node returns the node ID of an incarnation and whether f lists it.
 func (f *Founding) Node(name string, nonce raftlog.Nonce) (raftlog.NodeID, bool) {
 	i, ok := f.lists(name, nonce)
 	return raftlog.NodeID(i + 1), ok
 }
 
-// State is what a life remembers of genesis. It is durable before any answer
-// that rests on it.
+// State is a node's bootstrap state. It must be durable before any response that depends on it
+// is sent.
 type State struct {
-	Bound     raftlog.Nonce   // the founder that it answered last
-	Left      []raftlog.Nonce // founders that it answered before; never again
-	Renounced bool            // it saw a cluster that does not list it
-	// At most one of these is set, once, for good.
+	Bound     raftlog.Nonce   // the founder whose probe was last accepted
+	Left      []raftlog.Nonce // earlier founders, whose probes are now rejected
+	Renounced bool            // the node saw a cluster that does not list it, and will never bootstrap
+	// At most one of Adopted and Joined is set, and it never changes.
 	Adopted *Founding
 	Joined  *Joined
-	// Recovered is where a forced recovery, the last one, brought a life that had
-	// adopted a genesis or joined.
+	// Recovered is the node's identity after the latest forced recovery, if any.
 	Recovered *Recovered
 }
 
-// Place returns what a life is in its cluster; ok is false if it is in none yet.
+// Place returns the node's identity in its cluster. ok is false if it is not in one.
 func (s State) Place(name string, nonce raftlog.Nonce) (j Joined, ok bool) {
 	if s.Recovered != nil {
 		return s.Recovered.Joined, true
@@ -98,12 +98,11 @@ func (s State) Place(name string, nonce raftlog.Nonce) (j Joined, ok bool) {
 	return Joined{ClusterID: s.Adopted.ClusterID, Node: node, Replica: raftlog.ReplicaID(node)}, ok
 }
 
-// Belongs reports whether the life is part of a cluster.
+// Belongs reports whether the node is part of a cluster.
 func (s State) Belongs() bool { return s.Adopted != nil || s.Joined != nil }
 
-// Member is one initial member's part in genesis. It is pure: every method
-// returns what to say and whether State changed; a changed State must be
-// durable before anything is said.
+// Member is the bootstrap state machine of one node. It does no I/O. Its methods report whether
+// State changed, and the caller must persist a changed State before sending any message.
 type Member struct {
 	cluster string
 	self    Peer
@@ -113,8 +112,8 @@ type Member struct {
 	State   State
 }
 
-// NewMember returns the member name of peers, in the life nonce. Without peers
-// it is no initial member: it never founds, and only answers.
+// NewMember returns the state machine of the node with the given name and nonce. If peers is
+// empty, the node is not an initial member and only responds to requests.
 func NewMember(cluster, name string, nonce raftlog.Nonce, peers []Peer, state State) *Member {
 	m := &Member{cluster: cluster, self: Peer{Name: name}, nonce: nonce, peers: sorted(peers), hash: ListHash(cluster, peers), State: state}
 	for _, p := range m.peers {
@@ -125,13 +124,13 @@ func NewMember(cluster, name string, nonce raftlog.Nonce, peers []Peer, state St
 	return m
 }
 
-// Founds reports whether this member is the one that may found.
+// Founds reports whether this member may bootstrap the cluster.
 func (m *Member) Founds() bool {
 	return len(m.peers) > 0 && m.peers[0].Name == m.self.Name && !m.State.Renounced && !m.State.Belongs()
 }
 
-// Ask is the request that this member sends to its peers in a round. A probe
-// asks to be remembered as the founder.
+// Ask returns the request to send to peers in a round: a probe if this member is the founder,
+// and otherwise a request for the Founding.
 func (m *Member) Ask(process, round uint64) Ask {
 	kind := AskGenesis
 	if m.Founds() {
@@ -140,12 +139,12 @@ func (m *Member) Ask(process, round uint64) Ask {
 	return Ask{Kind: kind, Name: m.self.Name, Nonce: m.nonce, Hash: m.hash, Process: process, Round: round}
 }
 
-// Answer answers a peer.
+// Answer returns the response to a peer's request and whether State changed.
 func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 	answer = Answer{Name: m.self.Name, Nonce: m.nonce, Hash: m.hash, Process: ask.Process, Round: ask.Round}
 	if m.State.Recovered != nil {
-		// Whoever has not adopted the genesis yet is too late for it: it was left
-		// behind by the recovery.
+		// The Founding is obsolete: a node that has not adopted it yet was excluded by the
+		// recovery.
 		answer.Kind = AnswerMember
 		return answer, false
 	}
@@ -171,21 +170,21 @@ func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 	return answer, false
 }
 
-// Strange reports whether a probe comes from a founder that this member has not
-// answered last. Before it is answered, the founder's listed address must be
-// asked, and answer with that nonce: a late duplicate of a probe, from a life
-// that is gone, would bind this member to a founder that nobody can ask.
+// Strange reports whether ask is a probe from a founder that this member is not bound to.
+// Before passing it to Answer, the caller must check that the founder's listed address responds
+// with the same nonce. Otherwise a delayed probe from a dead incarnation could bind this member
+// to an unreachable founder.
 func (m *Member) Strange(ask Ask) bool {
 	return ask.Kind == AskProbe && len(m.peers) > 0 && !m.State.Belongs() && ask.Name != m.self.Name && ask.Nonce != m.State.Bound
 }
 
-// answerProbe remembers the founder. A founder that was left never gets an
-// answer again: it may have counted an earlier one.
+// answerProbe binds the member to the probing founder. It rejects founders that the member was
+// bound to earlier, which may have counted an earlier response.
 func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 	answer.Kind = AnswerUnconfigured
 	if ask.Hash != m.hash || ask.Name == m.self.Name {
-		// Nothing can be founded on this answer: the lists differ, or it is
-		// this very life asking its own address, or somebody with its name.
+		// This response cannot lead to a bootstrap: the member lists differ, or the probe comes
+		// from this node or another one with its name.
 		return answer, false
 	}
 	if len(m.peers) == 0 || ask.Name != m.peers[0].Name || m.State.Renounced || slices.Contains(m.State.Left, ask.Nonce) {
@@ -202,15 +201,15 @@ func (m *Member) answerProbe(ask Ask, answer Answer) (Answer, bool) {
 	return answer, true
 }
 
-// answerShow is asked of a founder that has founded nothing yet: there is a
-// cluster already. Not being in it, this life renounces.
+// answerShow handles a Founding shown to a founder that has not bootstrapped. The founder
+// renounces unless the Founding lists it.
 func (m *Member) answerShow(ask Ask, answer Answer) (Answer, bool) {
 	if ask.Founding == nil {
 		answer.Kind = AnswerNo
 		return answer, false
 	}
 	if _, ok := ask.Founding.lists(m.self.Name, m.nonce); ok {
-		answer.Kind = AnswerNo // it will ask and adopt by itself
+		answer.Kind = AnswerNo // it will poll for the Founding and adopt it
 		return answer, false
 	}
 	answer.Kind = AnswerRenounced
@@ -223,26 +222,27 @@ func (m *Member) renounce() (changed bool) {
 	return changed
 }
 
-// Learned is what a genesis that was received means for this member.
+// Learned is the result of Member.Learn.
 type Learned uint8
 
 const (
-	// LearnedAdopted: this member is in a cluster now.
+	// LearnedAdopted means that the member is now in a cluster.
 	LearnedAdopted Learned = iota + 1
-	// LearnedNotListed: there is a cluster, and this life is not in it.
+	// LearnedNotListed means that a cluster exists that does not list this incarnation.
 	LearnedNotListed
-	// LearnedShow: it must be shown to the founder that was answered last.
+	// LearnedShow means that the Founding must first be shown to the founder that the member is
+	// bound to.
 	LearnedShow
 )
 
-// Learn takes a genesis from an offer or an answer. renounced is the life that
-// said, shown this genesis, that it will never found.
+// Learn processes a Founding from an offer or a response. renounced is the nonce of a founder
+// that renounced when it was shown f, or zero.
 func (m *Member) Learn(f *Founding, renounced raftlog.Nonce) (l Learned, changed bool) {
 	if m.State.Belongs() {
 		return LearnedAdopted, false
 	}
 	if len(m.peers) == 0 {
-		return LearnedNotListed, false // no initial member, whatever it says
+		return LearnedNotListed, false // not an initial member, even if f lists it
 	}
 	if _, ok := f.lists(m.self.Name, m.nonce); !ok {
 		return LearnedNotListed, m.renounce()
@@ -255,36 +255,34 @@ func (m *Member) Learn(f *Founding, renounced raftlog.Nonce) (l Learned, changed
 	return LearnedAdopted, true
 }
 
-// Round collects the answers of one round of one process.
+// Round collects the responses to one round of bootstrap requests.
 type Round struct {
 	m              *Member
 	process, round uint64
-	answers        map[string]Answer // by the name that was asked
+	answers        map[string]Answer // by the name of the peer that was called
 }
 
-// NewRound begins a round.
+// NewRound starts a round.
 func (m *Member) NewRound(process, round uint64) *Round {
 	return &Round{m: m, process: process, round: round, answers: map[string]Answer{}}
 }
 
-// Add counts the answer of the peer at which a call of this round was aimed;
-// answers to another process or round do not count.
+// Add records peer's response. It ignores responses to another process or round.
 func (r *Round) Add(peer Peer, a Answer) {
 	if a.Process == r.process && a.Round == r.round {
 		r.answers[peer.Name] = a
 	}
 }
 
-// Reached reports whether this life answers at its own listed address. A
-// founder probes nobody before it knows that: a copy of its configuration on
-// another machine would bind the others to a life that they cannot reach.
+// Reached reports whether this incarnation responded at its own listed address. A founder must
+// check this before probing others. Otherwise a copy of its configuration on another machine
+// could bind them to an incarnation that they cannot reach.
 func (r *Round) Reached() bool {
 	a, ok := r.answers[r.m.self.Name]
 	return ok && a.Nonce == r.m.nonce
 }
 
-// Waiting says, for each initial member that keeps the cluster from being
-// founded, why. It is empty if the round may found.
+// Waiting returns an Obstacle for each initial member that blocks the bootstrap.
 func (r *Round) Waiting() []Obstacle {
 	var obstacles []Obstacle
 	seen := map[raftlog.Nonce]string{}
@@ -313,14 +311,14 @@ func (r *Round) Waiting() []Obstacle {
 	return obstacles
 }
 
-// Obstacle is why an initial member keeps the cluster from being founded.
+// Obstacle describes why an initial member blocks the bootstrap.
 type Obstacle struct {
 	Peer Peer
 	Why  string
 }
 
-// Found makes the genesis that this round's answers allow, and adopts it. It
-// returns nil if they do not.
+// Found creates a Founding from this round's responses and adopts it. It returns nil if this
+// member is not the founder or there are obstacles.
 func (r *Round) Found(id raftlog.ClusterID) *Founding {
 	if !r.m.Founds() || len(r.Waiting()) > 0 {
 		return nil
@@ -333,7 +331,7 @@ func (r *Round) Found(id raftlog.ClusterID) *Founding {
 	return f
 }
 
-// Genesis returns a genesis that a peer handed out in this round, if any.
+// Genesis returns a Founding that a peer sent in this round, or nil.
 func (r *Round) Genesis() *Founding {
 	for _, p := range r.m.peers {
 		if a, ok := r.answers[p.Name]; ok && a.Kind == AnswerGenesis {
@@ -343,8 +341,7 @@ func (r *Round) Genesis() *Founding {
 	return nil
 }
 
-// Exists reports whether a peer that answered in this round is in a cluster that
-// it joined: it has no genesis to hand out, but there is a cluster.
+// Exists reports whether a peer responded that it is in a cluster but has no Founding to offer.
 func (r *Round) Exists() bool {
 	for _, a := range r.answers {
 		if a.Kind == AnswerMember {
@@ -354,8 +351,8 @@ func (r *Round) Exists() bool {
 	return false
 }
 
-// Join makes this life part of a cluster that took it in. It reports whether it
-// is: a genesis that lists it may have come first.
+// Join records that a cluster has admitted this node. joined is false if the node already
+// adopted a Founding or joined with other IDs.
 func (m *Member) Join(j Joined) (joined, changed bool) {
 	if m.State.Belongs() {
 		return m.State.Joined != nil && *m.State.Joined == j, false
@@ -364,7 +361,7 @@ func (m *Member) Join(j Joined) (joined, changed bool) {
 	return true, true
 }
 
-// Equal reports whether two foundings are the same one.
+// Equal reports whether f and g have the same contents.
 func (f *Founding) Equal(g *Founding) bool {
 	return f == g || f != nil && g != nil && bytes.Equal(appendFounding(nil, f), appendFounding(nil, g))
 }

@@ -7,13 +7,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Metadata is what membership needs of what the cluster agrees on;
-// *metastore.Store is one, and says what the methods do. All are safe for
-// concurrent use.
+// Metadata is the part of *metastore.Store that this package uses; see that type for the
+// methods. They must be safe for concurrent use.
 type Metadata interface {
 	Barrier(ctx context.Context) error
 	Leader() (raftlog.NodeID, <-chan struct{})
-	Members() []metastore.Member // by node id; not changed by anybody
+	Members() []metastore.Member // sorted by node ID; must not be modified
 	Departures() uint64
 	ClusterVersion() uint64
 	NewestApplied() metastore.CommandType
@@ -31,8 +30,9 @@ type Metadata interface {
 	SetVersion(context.Context, uint64) error
 }
 
-// Group is what membership needs of raft group 1; *raftlog.Group is one. A
-// snapshot replaces that of a metastore.Store, whose Group is asked each time.
+// Group is the part of the metadata's *raftlog.Group that this package uses. Installing a
+// snapshot replaces a metastore.Store's group, so an implementation must look up the group on
+// each call.
 type Group interface {
 	Status() raftlog.Status
 	ChangeMembers(context.Context, raftlog.Change) error

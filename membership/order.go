@@ -10,23 +10,22 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// MethodOrder carries an Order, which a person gave, to the leader.
+// MethodOrder is the RPC method that carries an Order to the leader.
 const MethodOrder = "member.order"
 
-// OrderKind is what a person wants the leader to do.
+// OrderKind is the type of an operator's request.
 type OrderKind uint8
 
 const (
-	// OrderPromote: give the learner Node a vote, as if it had asked.
+	// OrderPromote promotes the learner Order.Node, as if it had requested promotion.
 	OrderPromote OrderKind = iota + 1
-	// OrderForget: take Replica, which no member is, out of group 1.
+	// OrderForget removes Order.Replica, which has no member record, from the metadata group.
 	OrderForget
-	// OrderTransfer: hand the leadership of group 1 over to Node.
+	// OrderTransfer transfers metadata leadership to Order.Node.
 	OrderTransfer
 )
 
-// Order is what a person wants of the leader of one cluster. Which of Node and
-// Replica is set depends on Kind.
+// Order is an operator's request to the leader. Kind determines whether Node or Replica is set.
 type Order struct {
 	Kind      OrderKind
 	ClusterID raftlog.ClusterID
@@ -35,38 +34,38 @@ type Order struct {
 	Replica   raftlog.ReplicaID
 }
 
-// OrderAnswer is what became of an Order that a node took in.
+// OrderAnswer is the response to an Order.
 type OrderAnswer struct {
 	Kind   OrderAnswerKind
-	Why    Deferral // deferred
-	Reason string   // deferred, refused: for a person
+	Why    Deferral // with OrderDeferred
+	Reason string   // human-readable; with OrderDeferred and OrderRefused
 	Leader raftlog.NodeID
 }
 
-// OrderAnswerKind is what became of an Order.
+// OrderAnswerKind is the result of an Order.
 type OrderAnswerKind uint8
 
 const (
-	OrderDone      OrderAnswerKind = iota + 1 // it is so now
-	OrderElsewhere                            // another node leads: Leader; 0: not known
-	OrderDeferred                             // not now: Why, Reason
-	OrderRefused                              // not as things are: Reason
+	OrderDone      OrderAnswerKind = iota + 1 // the order was carried out
+	OrderElsewhere                            // not the leader; see Leader, which is 0 if unknown
+	OrderDeferred                             // not possible yet; see Why and Reason
+	OrderRefused                              // rejected; see Reason
 )
 
-// NoVoteError says why a learner has no vote yet. Nothing happened: it is Retry,
-// but of an observer, which never votes: Refused.
+// NoVoteError reports why a learner was not promoted. It matches raftlog.ErrRefused for an
+// observer, which never votes, and raftlog.ErrRetry otherwise.
 type NoVoteError struct {
 	Node   raftlog.NodeID
-	Name   string // "": who made the error does not know it
+	Name   string // "" if unknown
 	Why    Deferral
-	Reason string // for a person
+	Reason string // human-readable
 }
 
 func (e *NoVoteError) Error() string {
 	return fmt.Sprintf("membership: %s gets no vote yet: %s", called(e.Name, e.Node), e.Reason)
 }
 
-// Unwrap gives the outcome.
+// Unwrap returns raftlog.ErrRefused or raftlog.ErrRetry.
 func (e *NoVoteError) Unwrap() error {
 	if e.Why == DeferredObserver {
 		return raftlog.ErrRefused
@@ -74,11 +73,11 @@ func (e *NoVoteError) Unwrap() error {
 	return raftlog.ErrRetry
 }
 
-// TransferError says why the metadata's leadership is not handed over to a node.
-// It is Retry: another node, or this one later, may lead.
+// TransferError reports why metadata leadership was not transferred to a node. It matches
+// raftlog.ErrRetry.
 type TransferError struct {
 	Node   raftlog.NodeID
-	Name   string // "": who made the error does not know it
+	Name   string // "" if unknown
 	Reason string
 }
 
@@ -89,7 +88,7 @@ func (e *TransferError) Error() string {
 // Unwrap makes the error match raftlog.ErrRetry.
 func (e *TransferError) Unwrap() error { return raftlog.ErrRetry }
 
-// called is a node's name, or its id if that is all that is known.
+// displayName returns name, or the node ID if name is empty.
 func called(name string, node raftlog.NodeID) string {
 	if name != "" {
 		return name
@@ -97,41 +96,41 @@ func called(name string, node raftlog.NodeID) string {
 	return node.String()
 }
 
-// Orders gives orders of a person to the leader, from any member. Its methods are
-// safe for concurrent use. Beside those that they name their errors are:
+// Orders sends an operator's requests from any member to the leader. Its methods are safe for
+// concurrent use. In addition to the errors that they document, they return errors that match:
 //
-//	Retry    ErrNoLeader; the leader could not be reached
-//	Refused  the leader's build knows no orders
-//	Unknown  ctx or Timeout ended, or leadership was lost meanwhile: it may have
-//	         been done, or be done yet, and may be asked for again
+//	raftlog.ErrRetry    there is no leader (ErrNoLeader), or it is unreachable
+//	raftlog.ErrRefused  the leader's build does not support orders
+//	raftlog.ErrUnknown  ctx is done, Timeout passed or leadership was lost; the
+//	                    order may still take effect and is safe to repeat
 type Orders struct {
 	ToLeader
 	Place   Joined
 	Timeout time.Duration // of one order; default 10 s
 }
 
-// Promote gives a learner a vote, if it may have one now (see the function
-// Promote). nil: it votes. *NoVoteError.
+// Promote makes a learner a voter. It returns a *NoVoteError if the function Promote defers the
+// promotion.
 func (o *Orders) Promote(ctx context.Context, node raftlog.NodeID) error {
 	return o.give(ctx, Order{Kind: OrderPromote, Node: node})
 }
 
-// Forget takes a replica that no member is out of the configuration of group 1.
-// nil: it is out. *ForgetError.
+// Forget removes a replica without a member record from the metadata group. It returns a
+// *ForgetError if the leader rejects the request.
 func (o *Orders) Forget(ctx context.Context, r raftlog.ReplicaID) error {
 	return o.give(ctx, Order{Kind: OrderForget, Replica: r})
 }
 
-// Transfer hands the leadership of group 1 over to a voter. nil: it leads.
-// *TransferError.
+// Transfer transfers metadata leadership to a voter. It returns nil once that node leads, and a
+// *TransferError if it cannot take over.
 func (o *Orders) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	return o.give(ctx, Order{Kind: OrderTransfer, Node: node})
 }
 
-// orderAgain is how long is waited when nobody led, or not for long enough.
+// orderRetryDelay is the delay before retrying when no leader is ready.
 const orderAgain = 200 * time.Millisecond
 
-// give tries until there is a leader that takes the order in.
+// send retries until a leader handles the order or the timeout passes.
 func (o *Orders) give(ctx context.Context, order Order) error {
 	order.ClusterID, order.Epoch = o.Place.ClusterID, o.Place.Epoch
 	timeout := o.Timeout
@@ -156,7 +155,7 @@ func (o *Orders) give(ctx context.Context, order Order) error {
 	}
 }
 
-// ask follows the leader as long as nodes name another one, at most four times.
+// callLeader sends order to the leader, following at most maxHints redirects.
 func (o *Orders) ask(ctx context.Context, order []byte) (OrderAnswer, error) {
 	to, _ := o.Leader()
 	for range 1 + maxHints {
@@ -181,7 +180,7 @@ func (o *Orders) ask(ctx context.Context, order []byte) (OrderAnswer, error) {
 	return OrderAnswer{}, ErrNoLeader
 }
 
-// result is the answer as an error, nil if the order was carried out.
+// result converts a to an error, or nil if the order was carried out.
 func (a OrderAnswer) result(o Order) error {
 	switch {
 	case a.Kind == OrderDone:
@@ -194,8 +193,7 @@ func (a OrderAnswer) result(o Order) error {
 	return &TransferError{Node: o.Node, Reason: a.Reason}
 }
 
-// answer is the answer that result turns into err again; ok is false for errors
-// that travel as such.
+// answer is the inverse of result. ok is false if err must be returned as an RPC error instead.
 func (o Order) answer(err error) (a OrderAnswer, ok bool) {
 	var deferred *NoVoteError
 	var forget *ForgetError

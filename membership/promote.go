@@ -7,54 +7,54 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Promotion is the decision about a learner that asks for a vote.
+// Promotion is the result of Promote.
 type Promotion struct {
-	// Status is StatusVoter if it votes already, StatusPromoted if Change makes it
-	// a voter, StatusDeferred if not now: Reason says why.
+	// Status is StatusVoter if the member already votes, StatusPromoted if Change makes it a
+	// voter, and StatusDeferred otherwise.
 	Status Status
 	Why    Deferral // with StatusDeferred
-	Reason string   // the same for a person
+	Reason string   // human-readable form of Why
 	Change raftlog.Change
 }
 
-// Deferral is why a learner gets no vote now, for programs.
+// Deferral is the machine-readable reason that a promotion was deferred.
 type Deferral uint8
 
 const (
-	DeferredNoRecord    Deferral = iota + 1 // no member record of this life
-	DeferredNoLearner                       // it is in no configuration yet
-	DeferredDead                            // it is marked dead
-	DeferredDraining                        // it is on its way out
-	DeferredObserver                        // it never votes
+	DeferredNoRecord    Deferral = iota + 1 // the incarnation has no member record
+	DeferredNoLearner                       // the member is not in the configuration yet
+	DeferredDead                            // the member is marked dead
+	DeferredDraining                        // the member is being decommissioned
+	DeferredObserver                        // the member is an observer
 	DeferredNewLeader                       // the leader has led for less than PromoteAfter
-	DeferredUnreachable                     // a call to it failed within FailureMemory
-	DeferredBehind                          // it is not caught up
-	DeferredStandby                         // there are MaxVoters voters: it stands by
-	DeferredChanging                        // another change of the configuration is under way
-	DeferredOldLife                         // the life that it replaces speaks, or does not leave yet
-	DeferredQuorum                          // too few of the voters after it would be alive
+	DeferredUnreachable                     // a call to the member failed within FailureMemory
+	DeferredBehind                          // the member is not caught up
+	DeferredStandby                         // there are already MaxVoters voters
+	DeferredChanging                        // another configuration change is in progress
+	DeferredOldLife                         // the incarnation being replaced is responsive or not yet leaving
+	DeferredQuorum                          // the new configuration would have no live majority
 	newestDeferral      = DeferredQuorum
 )
 
-// String is the reason in a word, distinct for each.
+// String returns a distinct one-word name for each reason.
 func (d Deferral) String() string {
 	return enum.Name(d, "deferral(%d)", "none", "no-record", "no-learner", "dead", "draining", "observer", "new-leader", "unreachable",
 		"behind", "standby", "changing", "old-life", "quorum")
 }
 
-// Promote decides about a learner that asks a leader (f.Leads) for a vote. It
-// is deferred while any of these holds (J10), in this order:
+// Promote decides a learner's promotion request on the leader; f.Leads must be true. It defers
+// the promotion for the first of these conditions that holds:
 //
-//	its member record is missing, dead or draining, or says observer
-//	the leader leads for less than PromoteAfter
-//	a call to it failed within FailureMemory, and none succeeded since
-//	it is not caught up
-//	the voter limit is reached: it stands by (J18)
-//	another change is under way (R18)
+//   - The member record is missing, dead, draining or that of an observer.
+//   - The leader has led for less than PromoteAfter.
+//   - The latest call to the learner failed within FailureMemory.
+//   - The learner is not caught up.
+//   - There are already MaxVoters voters.
+//   - Another configuration change is in progress.
 //
-// A life that replaces another takes its vote in one joint change, however many
-// voters there are, while the old one is silent and every voter whose disk is not
-// lost has durably committed the change before (J17, R21).
+// A new incarnation replaces its predecessor as a voter in one joint change, regardless of
+// MaxVoters. The predecessor must be unresponsive, and every voter that is not being replaced
+// must have durably committed the previous change.
 func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	deferred := func(why Deferral, format string, args ...any) Promotion {
 		return Promotion{Status: StatusDeferred, Why: why, Reason: fmt.Sprintf(format, args...)}
@@ -95,7 +95,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	return Promotion{Status: StatusPromoted, Change: change}
 }
 
-// unfit says why a learner may not vote now, 0 if it may.
+// ineligible returns why k cannot be promoted now, or 0 if it can.
 func (f *Facts) unfit(k *Known) (Deferral, string) {
 	switch {
 	case k.Seat != SeatLearner:
@@ -116,7 +116,7 @@ func (f *Facts) unfit(k *Known) (Deferral, string) {
 	return 0, ""
 }
 
-// after is the configuration that a change leads to.
+// confAfter returns the configuration that results from c.
 func (f *Facts) after(c raftlog.Change) raftlog.ConfState {
 	gone := map[raftlog.ReplicaID]bool{}
 	for _, rs := range [][]raftlog.ReplicaID{c.Remove, c.Voters, c.Learners} {
@@ -140,9 +140,9 @@ func (f *Facts) after(c raftlog.Change) raftlog.ConfState {
 	return to
 }
 
-// Standby decides whether a standby takes the vote of a voter that is dead and
-// has been silent in raft for VotePasses (J18). The dead one is demoted, never
-// removed. nil: nothing to do.
+// Standby returns a change that promotes a standby in place of a dead voter that has had no
+// raft contact for VotePasses. The dead voter is demoted, not removed. Standby returns nil if
+// no change is due.
 func Standby(f *Facts) *raftlog.Change {
 	if ok, _ := f.steady(); !ok || !f.Leads {
 		return nil
@@ -165,9 +165,8 @@ func Standby(f *Facts) *raftlog.Change {
 	return nil
 }
 
-// standby returns a learner that may take a vote, or nil: of those that are fit and
-// ask for one (J11), the one that was a member first, but no new life of a name whose
-// old one votes, which has a vote to take already.
+// standby returns the oldest member that is eligible for promotion and has requested it, or
+// nil. It skips new incarnations that will take over their predecessor's vote.
 func (f *Facts) standby() *Known {
 	for i := range f.Members {
 		k := &f.Members[i]
@@ -182,9 +181,9 @@ func (f *Facts) standby() *Known {
 	return nil
 }
 
-// Seats returns the learners that are to be: members that are in no
-// configuration and are not on their way out. One that leaves never gets its
-// seat back: that would be a second stint under one replica id. nil: none.
+// Seats returns a change that adds as learners the members that are not in the configuration,
+// or nil if no change is due. It skips departing members, because a removed replica ID must
+// never be added again.
 func Seats(f *Facts) *raftlog.Change {
 	if ok, _ := f.steady(); !ok || !f.Leads {
 		return nil
@@ -202,9 +201,9 @@ func Seats(f *Facts) *raftlog.Change {
 	return &c
 }
 
-// Strays returns the learners that no member is: the change that added them was
-// overtaken by the removal of their record. nil: none. A voter is never taken out
-// like this: it may be needed.
+// Strays returns a change that removes the learners without a member record, or nil if no
+// change is due. They arise when a record is deleted while its learner is being added. Voters
+// are never removed this way, because the quorum may need them.
 func Strays(f *Facts) *raftlog.Change {
 	if ok, _ := f.steady(); !ok || !f.Leads {
 		return nil

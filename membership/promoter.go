@@ -11,13 +11,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// PromoterConfig is what a Promoter needs. All fields but the durations must be
-// set.
+// PromoterConfig configures a Promoter. All fields except the durations must be set.
 type PromoterConfig struct {
 	ToLeader
-	Says    MemberRequest // what this node says of itself
+	Says    MemberRequest // the request to send
 	Replica raftlog.ReplicaID
-	// Conf is the configuration of group 1, as of what this node has applied.
+	// Conf returns the metadata group's configuration as applied on this node.
 	Conf   func() raftlog.ConfState
 	Logger *zap.Logger
 
@@ -25,22 +24,22 @@ type PromoterConfig struct {
 	Timeout time.Duration // of one call; default 10 s
 }
 
-// Promoter asks for a vote while this node is a learner. An observer has none.
+// Promoter requests promotion to voter while this node is a learner. Observers do not run one.
 type Promoter struct {
 	cfg  PromoterConfig
 	told reasons
 }
 
-// NewPromoter prepares a promoter; nobody is asked before Run.
+// NewPromoter returns a Promoter. It sends nothing until Run is called.
 func NewPromoter(cfg PromoterConfig) *Promoter {
 	cfg.Every = cmp.Or(cfg.Every, 2*time.Second)
 	cfg.Timeout = cmp.Or(cfg.Timeout, 10*time.Second)
 	return &Promoter{cfg: cfg}
 }
 
-// Run asks every Every, as long as this node is a learner, until ctx ends: a
-// voter that is demoted asks again, and so does a learner that was restarted. It
-// returns the cause of ctx, or a *RemovedError.
+// Run requests promotion at each interval while this node is a learner, including after a
+// demotion. It returns the cause of ctx when ctx is done, or a *RemovedError if this node was
+// removed.
 func (p *Promoter) Run(ctx context.Context) error {
 	req := p.cfg.Says.Encode()
 	for {
@@ -63,7 +62,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 	}
 }
 
-// report logs an answer, at info if it is another one than the last.
+// report logs r, at info level if it differs from the previous reply.
 func (p *Promoter) report(r Reply) {
 	log := p.cfg.Logger.Debug
 	if p.told.isNew(r.Status.String() + r.Reason) {

@@ -2,32 +2,33 @@ package membership
 
 import "time"
 
-// ReadyFacts is what readiness rests on, at one moment on one node.
+// ReadyFacts is a snapshot of the inputs to a node's readiness.
 type ReadyFacts struct {
-	// Removed: this node was told that it is no member any more.
+	// Removed reports whether this node has learned of its removal from the cluster.
 	Removed bool
-	// Leader: group 1 has a leader in view of this node; Leads: it is this node.
+	// Leader reports whether this node knows a metadata leader, and Leads whether it is that
+	// leader.
 	Leader, Leads bool
-	// SinceContact is how long ago this node heard the present leader of the
-	// present term; negative: not yet.
+	// SinceContact is the time since the last contact with the current term's leader. It is
+	// negative if there has been none.
 	SinceContact time.Duration
-	// CaughtUp is the latch of the metadata.
+	// CaughtUp reports whether the local metadata has caught up at least once.
 	CaughtUp bool
 }
 
-// Unready is why a node is not ready.
+// Unready is the reason that a node is not ready.
 type Unready uint8
 
 const (
-	// UnreadyNot: it is ready.
+	// UnreadyNot means that the node is ready.
 	UnreadyNot Unready = iota
-	// UnreadyRemoved: it is no member any more, for ever.
+	// UnreadyRemoved means that the node was permanently removed from the cluster.
 	UnreadyRemoved
-	// UnreadyNoLeader: it sees no leader of the metadata.
+	// UnreadyNoLeader means that the node knows no metadata leader.
 	UnreadyNoLeader
-	// UnreadySilent: it has not heard the leader for the contact timeout.
+	// UnreadySilent means that the node has had no contact with the leader within the timeout.
 	UnreadySilent
-	// UnreadyCatchingUp: its metadata may be old.
+	// UnreadyCatchingUp means that the node's metadata may be stale.
 	UnreadyCatchingUp
 )
 
@@ -46,9 +47,10 @@ func (u Unready) String() string {
 	}
 }
 
-// Ready decides whether a node can serve: it leads, or heard the leader within
-// contact, and has caught up once. Time alone never makes it ready (H8); a
-// removed node never is (H9).
+// Ready returns UnreadyNot if a node can serve, and otherwise the reason that it cannot. A
+// ready node is the leader or has had contact with the leader within the duration contact, and
+// has caught up at least once. Elapsed time alone never makes a node ready, and a removed node
+// is never ready.
 func Ready(f ReadyFacts, contact time.Duration) Unready {
 	switch {
 	case f.Removed:

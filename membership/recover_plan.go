@@ -12,109 +12,110 @@ import (
 
 // # Forced recovery
 //
-// A cluster that lost the majority of its metadata's voters for good can do
-// nothing by itself; nor can a partition that lost the majority of its replicas,
-// though the rest of the cluster serves. A person stops the nodes that are left,
-// surveys each of their directories, plans with all surveys at once, and applies the
-// one plan to each of the directories. From then on they are the cluster, in the
-// next recovery epoch.
+// A cluster that has permanently lost a majority of its metadata voters cannot make progress.
+// Neither can a partition that has lost a majority of its replicas. To recover, an operator
+// stops the surviving nodes, surveys each data directory, makes one plan from all surveys, and
+// applies it to each directory. Those nodes then form the cluster in the next recovery epoch.
 //
-// The plan is decided here, from the surveys alone. For each group that is left
-// without a majority one replica goes on alone (raftlog.ChooseSurvivor says which,
-// and why it loses nothing that any survivor knows to be committed), and one of
-// group 1 always, as the new epoch has to be the first that it agrees on; every
-// other replica of it is set aside, its files kept. One whose metadata are known to be
-// damaged is never chosen, nor counted: what it alone knows to be committed is lost then,
-// and the plan says how much (ForcedReplica.Gone). A group whose majority is left goes
-// on as it is: it can elect, and nobody but its own replicas can speak to it. Of
-// group 1 all is decided first, as the metadata of its chosen replica say which
-// replicas of partitions count: those that they place, or that a move is bringing.
+// The plan depends only on the surveys. Each group without a quorum is forced to continue from
+// a single replica, and its other replicas are detached with their files kept.
+// raftlog.ChooseSurvivor picks a replica that has every entry that any survivor knows to be
+// committed. A partition that still has a quorum is unchanged: it can elect a leader, and only
+// its own replicas can reach it.
 //
-// What the plan cannot know: an entry that only lost nodes had, acknowledged or
-// not, is gone, and no survivor can tell that it ever was. Of a group that is
-// forced, everything that was acknowledged is kept if one of the survivors that
-// acknowledged it is surveyed, and, of group 1, is not damaged. So whoever leaves a readable directory out of the
-// plan may lose records by that.
+// The metadata group is always forced, because the new epoch must be the first thing that it
+// commits. It is planned first, because the chosen replica's metadata determines which
+// partition replicas count: those that are assigned or being added by a move. A replica with
+// corrupt metadata is never chosen or counted. Committed entries that only it has are lost;
+// ForcedReplica.Gone reports how many.
+//
+// Entries that existed only on lost nodes are lost undetectably, even if they were
+// acknowledged. A forced group keeps an acknowledged entry if a surveyed replica acknowledged
+// it and, for the metadata group, is not corrupt. Omitting a readable directory from the plan
+// can therefore lose records.
 
-// RecoveryPlan is what a forced recovery will do. It is a value that a person
-// reads, and carries to each machine, as JSON.
+// RecoveryPlan describes a forced recovery. An operator reviews it and copies it to each
+// machine as JSON.
 type RecoveryPlan struct {
-	Version   int             `json:"plan"` // of this form: 1
-	ID        ID              `json:"id"`   // random: one recovery has one plan
+	Version   int             `json:"plan"` // format version: 1
+	ID        ID              `json:"id"`   // random; identifies the recovery
 	Cluster   string          `json:"cluster"`
 	ClusterID ID              `json:"cluster_id"`
 	From      uint64          `json:"from_epoch"`
 	To        uint64          `json:"to_epoch"`
-	Stamp     metastore.Stamp `json:"stamp"` // when it was planned, in milliseconds since 1970
+	Stamp     metastore.Stamp `json:"stamp"` // time of planning, in Unix milliseconds
 
-	Nodes      []PlannedNode    `json:"nodes"`       // that are left, by id
-	LeftBehind []SurveyedMember `json:"left_behind"` // that are not, and never return
-	Forced     []PlannedGroup   `json:"forced"`      // partitions that go on from one replica
-	Lost       []PlannedGroup   `json:"lost"`        // partitions of which no replica is left
-	Kept       int              `json:"kept"`        // partitions whose majority is left
+	Nodes      []PlannedNode    `json:"nodes"`       // surviving nodes, sorted by ID
+	LeftBehind []SurveyedMember `json:"left_behind"` // members that are permanently excluded
+	Forced     []PlannedGroup   `json:"forced"`      // partitions that continue from a single replica
+	Lost       []PlannedGroup   `json:"lost"`        // partitions with no surviving replica
+	Kept       int              `json:"kept"`        // number of partitions that still have a quorum
 }
 
-// planVersion is the form that this build writes.
+// planVersion is the format version that this build writes.
 const planVersion = 1
 
-// PlannedNode is what becomes of a node that is left.
+// PlannedNode is the part of a RecoveryPlan for one surviving node.
 type PlannedNode struct {
 	Node  raftlog.NodeID `json:"node"`
 	Name  string         `json:"name"`
 	Nonce ID             `json:"nonce"`
 	Addr  string         `json:"addr"`
-	// Replica of group 1 from now on. One node goes on with the one it has; the
-	// others begin theirs anew, and get the metadata from that node.
+	// Replica is the node's metadata replica after the recovery. One node, for which GoesOn is
+	// true, keeps its replica. The others get new replicas and copy the metadata from that
+	// node.
 	Replica raftlog.ReplicaID `json:"metadata_replica"`
 	GoesOn  bool              `json:"goes_on"`
-	// SegmentBytes is what the directory began with.
+	// SegmentBytes is the segment size that the directory was created with.
 	SegmentBytes int64 `json:"segment_bytes"`
 
-	Forced   []ForcedReplica     `json:"forced"`    // replicas that go on alone; of group 1 too
-	SetAside []raftlog.ReplicaID `json:"set_aside"` // replicas that end
+	Forced   []ForcedReplica     `json:"forced"`    // replicas that become their group's only voter, including that of the metadata
+	SetAside []raftlog.ReplicaID `json:"set_aside"` // replicas that are detached
 }
 
-// ForcedReplica is a replica that goes on alone.
+// ForcedReplica is a replica that becomes its group's only voter.
 type ForcedReplica struct {
 	Group   raftlog.GroupID   `json:"group"`
 	Replica raftlog.ReplicaID `json:"replica"`
-	// Where its log ends, as surveyed.
+	// Last and LastTerm identify the last entry of the surveyed log.
 	Last     raftlog.Index `json:"last"`
 	LastTerm raftlog.Term  `json:"last_term"`
-	// Unsure is how many of its last entries no survivor knows to be committed.
+	// Unsure is the number of trailing entries that no survivor knows to be committed.
 	Unsure uint64 `json:"unsure"`
-	// Gone is how many entries behind its last one a survivor knows to be committed that
-	// cannot go on, as its metadata are damaged. They are lost. 0 but for group 1.
+	// Gone is the number of committed entries after Last that are lost because only a survivor
+	// with corrupt metadata has them. It is 0 for partitions.
 	Gone uint64 `json:"gone,omitempty"`
-	// Term in which it goes on.
+	// Term is the raft term in which the replica continues.
 	Term raftlog.Term `json:"term"`
 }
 
-// PlannedGroup is a partition that does not stay as it is.
+// PlannedGroup is a partition that a recovery forces or declares lost.
 type PlannedGroup struct {
 	Topic     string            `json:"topic"`
 	Partition uint32            `json:"partition"`
 	Group     raftlog.GroupID   `json:"group"`
-	Replica   raftlog.ReplicaID `json:"replica,omitempty"` // that goes on
-	Node      raftlog.NodeID    `json:"node,omitempty"`    // that has it
-	// Before: an earlier recovery lost it. It is no reason for another one.
+	Replica   raftlog.ReplicaID `json:"replica,omitempty"` // the surviving replica
+	Node      raftlog.NodeID    `json:"node,omitempty"`    // the node that holds Replica
+	// Before reports that the partition was already lost in an earlier recovery. It does not
+	// justify another recovery.
 	Before bool `json:"before,omitempty"`
 }
 
-// RecoveryRefusal is why a recovery is not planned or applied, for programs.
+// RecoveryRefusal is the machine-readable reason for a RecoveryError.
 type RecoveryRefusal string
 
-// Why a recovery is refused.
+// Reasons for refusing a recovery.
 const (
-	RefusedMajority RecoveryRefusal = "majority-left"   // of each group that no earlier recovery lost: start the nodes, no recovery is needed
-	RefusedMixed    RecoveryRefusal = "not-one-cluster" // surveys of different clusters, epochs or forms, or one twice
-	RefusedNothing  RecoveryRefusal = "nothing-left"    // no directory has metadata to go on from
-	RefusedStranger RecoveryRefusal = "not-a-member"    // a surveyed node is no member by the metadata that go on
-	RefusedMismatch RecoveryRefusal = "other-directory" // the directory is not what was surveyed
-	RefusedFenced   RecoveryRefusal = "fenced"          // the cluster went on in a newer epoch; see Survey.Fenced
+	RefusedMajority RecoveryRefusal = "majority-left"   // every group not lost earlier has a quorum; start the nodes instead
+	RefusedMixed    RecoveryRefusal = "not-one-cluster" // the surveys differ in cluster, epoch or format, or one is a duplicate
+	RefusedNothing  RecoveryRefusal = "nothing-left"    // no directory has usable metadata
+	RefusedStranger RecoveryRefusal = "not-a-member"    // a surveyed node is not a member in the chosen metadata
+	RefusedMismatch RecoveryRefusal = "other-directory" // the directory does not match its survey
+	RefusedFenced   RecoveryRefusal = "fenced"          // the cluster has moved to a newer epoch; see Survey.Fenced
 )
 
-// RecoveryError refuses a forced recovery; nothing was changed. It is Refused.
+// RecoveryError reports that a forced recovery was refused and nothing was changed. It matches
+// raftlog.ErrRefused.
 type RecoveryError struct {
 	Code   RecoveryRefusal
 	Reason string
@@ -129,9 +130,8 @@ func refused(code RecoveryRefusal, format string, args ...any) error {
 	return &RecoveryError{code, fmt.Sprintf(format, args...)}
 }
 
-// PlanRecovery decides what a forced recovery does to the nodes that were
-// surveyed. All others are left behind: they can never return. id is random, and
-// at the moment, by the clock of whoever plans. *RecoveryError.
+// PlanRecovery plans a forced recovery of the surveyed nodes. All other members are permanently
+// excluded. id must be random, and at is the current time. The error is a *RecoveryError.
 func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, error) {
 	surveys = slices.Clone(surveys)
 	slices.SortFunc(surveys, func(a, b Survey) int { return cmp.Compare(a.Node, b.Node) })
@@ -161,8 +161,8 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 	return p.RecoveryPlan, nil
 }
 
-// nothing refuses a recovery that would change nothing for the better: all that has a
-// replica can elect.
+// notNeededError returns the error for a plan in which every group with a surviving replica has
+// a quorum.
 func (p *planner) nothing() error {
 	text := "nothing is to be recovered: the nodes that are left are a majority, of every partition too"
 	if p.From > 0 {
@@ -189,7 +189,8 @@ func (p *planner) nothing() error {
 
 func byGroup(a, b PlannedGroup) int { return cmp.Compare(a.Group, b.Group) }
 
-// ofOneCluster refuses surveys that do not belong together.
+// checkSameCluster returns an error unless the surveys come from distinct nodes of one cluster
+// and epoch.
 func ofOneCluster(surveys []Survey) error {
 	if len(surveys) == 0 {
 		return refused(RefusedNothing, "no directory was surveyed")
@@ -198,7 +199,7 @@ func ofOneCluster(surveys []Survey) error {
 	for i := range surveys {
 		s := &surveys[i]
 		if knows.Plan == (ID{}) {
-			knows = s // which recovery led to its epoch
+			knows = s // the first survey that records the plan of its epoch
 		}
 		switch {
 		case s.Version != surveyVersion:
@@ -226,15 +227,15 @@ func ofOneCluster(surveys []Survey) error {
 	return nil
 }
 
-// planner is a plan in the making.
+// planner builds a RecoveryPlan.
 type planner struct {
 	*RecoveryPlan
 	surveys  []Survey
-	meta     *SurveyedMetadata // of the replica of group 1 that goes on
-	majority bool              // of group 1 is left
+	meta     *SurveyedMetadata // from the chosen metadata replica
+	majority bool              // the metadata group still has a quorum
 }
 
-// logs returns the live replicas of a group that are left, and by whose survey.
+// logs returns the surveyed replicas of g that are not detached, and the survey index of each.
 func (p *planner) logs(g raftlog.GroupID) (ends []raftlog.LogEnd, of []int) {
 	for i := range p.surveys {
 		for _, e := range p.surveys[i].Logs {
@@ -246,13 +247,13 @@ func (p *planner) logs(g raftlog.GroupID) (ends []raftlog.LogEnd, of []int) {
 	return ends, of
 }
 
-// metadata decides about group 1 and the members.
+// metadata plans the metadata group and the member list.
 func (p *planner) metadata() error {
 	ends, of := p.logs(raftlog.MetadataGroup)
 	left := map[raftlog.ReplicaID]bool{}
 	usable, damaged := slices.Clone(ends), ""
 	for i, e := range ends {
-		if s := &p.surveys[of[i]]; s.Damaged { // it is never opened with them again
+		if s := &p.surveys[of[i]]; s.Damaged { // corrupt metadata is never reopened
 			usable[i].SetAside, damaged = true, s.Name
 			continue
 		}
@@ -297,7 +298,7 @@ func (p *planner) metadata() error {
 	return nil
 }
 
-// force has one replica of a group go on alone.
+// force makes ends[chosen] its group's only voter and detaches the other replicas.
 func (p *planner) force(ends []raftlog.LogEnd, of []int, chosen int) {
 	var term raftlog.Term
 	var known raftlog.Index
@@ -317,18 +318,18 @@ func (p *planner) force(ends []raftlog.LogEnd, of []int, chosen int) {
 	}
 }
 
-// partition decides about a partition.
+// partition plans one partition.
 func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
 	ends, of := p.logs(at.Group)
 	places := map[raftlog.ReplicaID]raftlog.NodeID{}
 	for _, r := range at.Replicas {
 		places[r.Replica] = r.Node
 	}
-	// left is what may take part: replicas that are there, and those that were
-	// never opened and will begin as the creation says.
+	// left holds the replicas that count toward a quorum: those that exist, and initial
+	// replicas that were never opened and will be bootstrapped.
 	left := map[raftlog.ReplicaID]bool{}
 	var candidates []raftlog.LogEnd
-	var from []int // of ends
+	var from []int // index in ends
 	for i, e := range ends {
 		if node, ok := places[e.Replica]; ok && node == p.surveys[of[i]].Node {
 			candidates, from = append(candidates, e), append(from, i)
@@ -351,24 +352,24 @@ func (p *planner) partition(topic string, index uint32, at *SurveyedPartition) {
 		p.Forced = append(p.Forced, group)
 		p.force(ends, of, from[chosen])
 	case len(ends) == 0 && len(left) > len(places)/2 && len(places) > 0:
-		p.Kept++ // it never began, and can
+		p.Kept++ // it was never started and still can be
 	default:
-		group.Before = len(places) == 0 // only a recovery leaves a partition no replica
+		group.Before = len(places) == 0 // only a recovery leaves a partition without replicas
 		p.Lost = append(p.Lost, group)
-		// Copies that have no place are not set aside here, where their files may lack what
-		// the journal has. Their nodes write them out, as all that has moved away.
+		// Unassigned replicas are not detached here, because their files may lack entries that
+		// are still in the journal. Their nodes flush them later, as for any replica that has
+		// moved away.
 	}
 }
 
-// unopened reports whether a node that is left has to hold a replica that its
-// journal does not know.
+// unopened reports whether node survives and its journal has no record of replica r.
 func (p *planner) unopened(node raftlog.NodeID, r raftlog.ReplicaID) bool {
 	i := slices.IndexFunc(p.surveys, func(s Survey) bool { return s.Node == node })
 	return i >= 0 && !slices.ContainsFunc(p.surveys[i].Logs, func(e raftlog.LogEnd) bool { return e.Replica == r })
 }
 
-// Of returns what becomes of the directory whose life has this nonce; nil: it is
-// not part of the plan.
+// Of returns the part of the plan for the directory with the given nonce, or nil if the plan
+// does not include it.
 func (p *RecoveryPlan) Of(nonce raftlog.Nonce) *PlannedNode {
 	i := slices.IndexFunc(p.Nodes, func(n PlannedNode) bool { return n.Nonce == ID(nonce) })
 	if i < 0 {
@@ -377,8 +378,8 @@ func (p *RecoveryPlan) Of(nonce raftlog.Nonce) *PlannedNode {
 	return &p.Nodes[i]
 }
 
-// Check refuses a plan that this build does not know or that was changed by hand
-// into one that contradicts itself. *RecoveryError.
+// Check returns a *RecoveryError if the plan has an unknown format version or is inconsistent,
+// for example after a manual edit.
 func (p *RecoveryPlan) Check() error {
 	if p == nil {
 		return refused(RefusedNothing, "there is no plan: PlanRecovery said why")
@@ -399,8 +400,8 @@ func (p *RecoveryPlan) Check() error {
 	return err
 }
 
-// Command is what the plan says to the metadata: the last entry of the log that
-// goes on.
+// Command returns the metadata command that records the recovery. It becomes the last entry of
+// the surviving metadata log.
 func (p *RecoveryPlan) Command() ([]byte, error) {
 	spec := metastore.RecoverySpec{Epoch: p.To, Plan: p.ID, Stamp: p.Stamp}
 	for _, n := range p.Nodes {
@@ -415,7 +416,7 @@ func (p *RecoveryPlan) Command() ([]byte, error) {
 	return metastore.EncodeRecovery(spec)
 }
 
-// State is what the life of a node that is left remembers from now on.
+// State returns the state that node n must persist after the recovery.
 func (p *RecoveryPlan) State(before State, n *PlannedNode) State {
 	before.Recovered = &Recovered{Plan: p.ID, Joined: Joined{
 		ClusterID: raftlog.ClusterID(p.ClusterID), Epoch: p.To, Node: n.Node, Replica: n.Replica, SegmentBytes: n.SegmentBytes,
@@ -426,5 +427,5 @@ func (p *RecoveryPlan) State(before State, n *PlannedNode) State {
 	return before
 }
 
-// Partitions is how many partitions the plan is about.
+// Partitions returns the number of partitions that the plan covers.
 func (p *RecoveryPlan) Partitions() int { return len(p.Forced) + len(p.Lost) + p.Kept }

@@ -6,11 +6,11 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// Recovered is where a forced recovery brought a life: the same node, in another
-// recovery epoch, with the replica of group 1 that it has there. Members are those
-// that came along, so that it finds them before it has any metadata.
+// Recovered is a node's identity after a forced recovery: the same node ID, with a new epoch
+// and possibly a new metadata replica. Members lists the surviving nodes, so that the node can
+// reach them before it has metadata.
 type Recovered struct {
-	Plan [16]byte // id of the recovery's plan
+	Plan [16]byte // ID of the RecoveryPlan
 	Joined
 	Members []Reached
 }

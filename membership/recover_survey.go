@@ -8,54 +8,52 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Survey is what a stopped node's directory holds, as far as a forced recovery
-// has to know it. It is made on each machine that is left, brought together by a
-// person, as JSON, and planned with by PlanRecovery.
+// Survey describes a stopped node's data directory for a forced recovery. An operator collects
+// one from each surviving machine as JSON and passes them to PlanRecovery.
 type Survey struct {
-	Version   int    `json:"survey"` // of this form: 1
+	Version   int    `json:"survey"` // format version: 1
 	Cluster   string `json:"cluster"`
 	ClusterID ID     `json:"cluster_id"`
-	Epoch     uint64 `json:"epoch"` // recovery epoch that the directory is in
-	Plan      ID     `json:"plan"`  // of the recovery that led there; zero: none, or it is not known here
+	Epoch     uint64 `json:"epoch"` // the directory's recovery epoch
+	Plan      ID     `json:"plan"`  // the plan that began Epoch; zero if none or unknown
 
 	Name  string         `json:"name"`
 	Node  raftlog.NodeID `json:"node"`
-	Nonce ID             `json:"nonce"` // of the directory's life
-	// Replica of group 1.
+	Nonce ID             `json:"nonce"` // identifies the directory's incarnation
+	// Replica is the node's metadata replica.
 	Replica raftlog.ReplicaID `json:"metadata_replica"`
-	// SegmentBytes is what the directory began with.
+	// SegmentBytes is the segment size that the directory was created with.
 	SegmentBytes int64 `json:"segment_bytes"`
 
-	// Fenced is the newer recovery epoch that the node met: the cluster went on in it,
-	// so that a recovery of this directory would make another cluster of the same id.
-	// PlanRecovery refuses that. If the cluster that went on is lost for good as well,
-	// with all of its directories, a person may set Fenced to 0 and plan with this one.
-	// 0: it met none.
+	// Fenced is a newer recovery epoch that the node has seen, or 0. PlanRecovery refuses a
+	// fenced directory, because recovering it would create a second cluster with the same ID.
+	// If all directories of the newer epoch are permanently lost too, an operator may set
+	// Fenced to 0.
 	Fenced uint64 `json:"fenced"`
-	// Damaged: the node's metadata differ from what a majority of the voters had
-	// (metastore.ErrStateDiverged). A recovery does not go on from them, and the node
-	// begins its metadata anew; its partitions count like those of others.
+	// Damaged reports that the node's metadata diverged from that of a majority of the voters;
+	// see metastore.ErrStateDiverged. A recovery discards that metadata but uses the node's
+	// partitions as usual.
 	Damaged bool `json:"damaged,omitempty"`
-	// Awaits is the plan of the recovery to Fenced, if it includes the node and was not
-	// applied to its directory: that is what helps.
+	// Awaits is the ID of the plan that began epoch Fenced, if that plan includes this node but
+	// was not applied to its directory. Applying it lifts the fence.
 	Awaits ID `json:"awaits"`
 
 	Logs     []raftlog.LogEnd `json:"logs"`
 	Metadata SurveyedMetadata `json:"metadata"`
 }
 
-// surveyVersion is the form that this build writes.
+// surveyVersion is the format version that this build writes.
 const surveyVersion = 1
 
 // SurveyedMetadata is the metadata as of the last entry of a node's log.
 type SurveyedMetadata struct {
-	Begun   bool             `json:"begun"` // false: the node never had any
+	Begun   bool             `json:"begun"` // false if the node never had metadata
 	Epoch   uint64           `json:"epoch"`
 	Members []SurveyedMember `json:"members"`
 	Topics  []SurveyedTopic  `json:"topics"`
 }
 
-// SurveyedMember is a member of the cluster.
+// SurveyedMember is a member in a Survey.
 type SurveyedMember struct {
 	Node    raftlog.NodeID    `json:"node"`
 	Name    string            `json:"name"`
@@ -64,27 +62,27 @@ type SurveyedMember struct {
 	Addr    string            `json:"addr"`
 }
 
-// SurveyedTopic is a topic, and where its partitions are.
+// SurveyedTopic is a topic and the placement of its partitions.
 type SurveyedTopic struct {
 	Name       string              `json:"name"`
 	Partitions []SurveyedPartition `json:"partitions"`
 }
 
-// SurveyedPartition is where a partition is.
+// SurveyedPartition is the placement of a partition.
 type SurveyedPartition struct {
 	Group    raftlog.GroupID     `json:"group"`
-	Replicas []SurveyedReplica   `json:"replicas"` // that it has, and one that a move is bringing
-	First    []raftlog.ReplicaID `json:"first"`    // that its group began with
+	Replicas []SurveyedReplica   `json:"replicas"` // current replicas, and any that a move is adding
+	First    []raftlog.ReplicaID `json:"first"`    // the group's initial replicas
 }
 
 // SurveyedReplica is a replica of a partition.
 type SurveyedReplica struct {
 	Replica raftlog.ReplicaID `json:"replica"`
 	Node    raftlog.NodeID    `json:"node"`
-	Coming  bool              `json:"coming,omitempty"` // a move is bringing it
+	Coming  bool              `json:"coming,omitempty"` // a move is adding the replica
 }
 
-// Surveyed returns what a survey says of metadata.
+// Surveyed converts offline metadata to its form in a Survey.
 func Surveyed(o *metastore.Offline) SurveyedMetadata {
 	s := SurveyedMetadata{Begun: !o.ClusterID.IsZero(), Epoch: o.Epoch, Members: []SurveyedMember{}, Topics: []SurveyedTopic{}}
 	for _, m := range o.Members {
@@ -111,7 +109,7 @@ func surveyedPartition(p metastore.Partition) SurveyedPartition {
 	return s
 }
 
-// ID is 16 random bytes that travel as 32 hexadecimal digits.
+// ID is 16 random bytes, encoded in text as 32 hexadecimal digits.
 type ID [16]byte
 
 func (id ID) String() string { return hex.EncodeToString(id[:]) }

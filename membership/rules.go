@@ -8,39 +8,38 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Rules are the numbers of the decisions. The zero value of a field means its
-// default. All durations are of the deciding leader's own monotonic clock.
+// Rules holds the thresholds of membership decisions. A zero field selects its default.
+// Durations are measured on the leader's monotonic clock.
 type Rules struct {
-	// DeadAfter is how long a member is silent before it is marked dead, and how
-	// long a leader leads before it marks anybody. Default 30 s, 1 s to 1 h.
+	// DeadAfter is the time without a heartbeat after which a member is marked dead. A new
+	// leader also waits this long before it marks any member. Default 30 s; range 1 s to 1 h.
 	DeadAfter time.Duration
-	// ReplaceAfter is how long a life of a name is silent, in one leadership,
-	// before a new life of that name takes its place. Default 30 s, 1 s to 1 h.
+	// ReplaceAfter is how long one leader must go without contact from a member before a new
+	// incarnation with its name may replace it. Default 30 s; range 1 s to 1 h.
 	ReplaceAfter time.Duration
-	// PromoteAfter is how long a leader leads before it promotes anybody.
-	// Default 12 s; above CallTimeout, to 10 min. See Promote.
+	// PromoteAfter is how long a new leader waits before it promotes learners. Default 12 s; it
+	// must exceed CallTimeout and be at most 10 min. See Promote.
 	PromoteAfter time.Duration
-	// CallTimeout is after how long a call counts as failed. Default 10 s, 100 ms
-	// to 5 min.
+	// CallTimeout is the timeout of the leader's calls. Default 10 s; range 100 ms to 5 min.
 	CallTimeout time.Duration
-	// FailureMemory is how long a failed call to a learner defers its promotion.
-	// Default 12 s, 1 s to 10 min.
+	// FailureMemory is how long a failed call to a learner defers its promotion. Default 12 s;
+	// range 1 s to 10 min.
 	FailureMemory time.Duration
-	// CaughtUpWithin: a learner is caught up if, this long ago at most, it had all
-	// that the leader then had. Default 5 s, 100 ms to 1 min.
+	// CaughtUpWithin is how recently a learner's log must have matched the leader's for it to
+	// count as caught up. Default 5 s; range 100 ms to 1 min.
 	CaughtUpWithin time.Duration
-	// MaxVoters is how many members vote at most; the others stand by. Default 5,
-	// 1 to 9.
+	// MaxVoters is the maximum number of voters. Further members remain learners, as standbys.
+	// Default 5; range 1 to 9.
 	MaxVoters int
-	// MinVoters is how many voters a decommission leaves at least, unless it is
-	// forced. Default 3, 1 to 9.
+	// MinVoters is the minimum number of voters that an unforced decommission leaves. Default
+	// 3; range 1 to 9.
 	MinVoters int
-	// VotePasses is how long a dead voter is silent in raft before a standby takes
-	// its vote. Default 10 min, 10 s to 24 h.
+	// VotePasses is the time without raft contact after which a standby replaces a dead voter.
+	// Default 10 min; range 10 s to 24 h.
 	VotePasses time.Duration
 }
 
-// ConfigError names a field that is out of range. It is Refused.
+// ConfigError reports a field that is out of range. It matches raftlog.ErrRefused.
 type ConfigError struct {
 	Field   string
 	Value   any
@@ -54,7 +53,7 @@ func (e *ConfigError) Error() string {
 // Unwrap makes the error match raftlog.ErrRefused.
 func (e *ConfigError) Unwrap() error { return raftlog.ErrRefused }
 
-// WithDefaults fills in what is zero.
+// WithDefaults returns r with zero fields set to their defaults.
 func (r Rules) WithDefaults() Rules {
 	r.DeadAfter = cmp.Or(r.DeadAfter, 30*time.Second)
 	r.ReplaceAfter = cmp.Or(r.ReplaceAfter, 30*time.Second)
@@ -70,8 +69,8 @@ func (r Rules) WithDefaults() Rules {
 
 // Validate returns a *ConfigError for the first field that is out of range.
 //
-// PromoteAfter must exceed CallTimeout: a leader has called every learner since
-// it leads, and only after that time does it know whose call failed.
+// PromoteAfter must exceed CallTimeout, so that a new leader's first call to each learner has
+// finished before any promotion.
 func (r Rules) Validate() error {
 	within := func(field string, d, low, high time.Duration) error {
 		if d < low || d > high {

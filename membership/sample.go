@@ -7,23 +7,22 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// sample is what facts are made of, beside the memory of the leadership: taken
-// at one moment, on the leader.
+// sample holds the inputs to Facts other than the leaderState, read at one time.
 type sample struct {
 	rules  Rules
 	self   raftlog.NodeID
-	newest metastore.CommandType // that this node applies
-	tick   time.Duration         // of raft
+	newest metastore.CommandType // newest command type that this node supports
+	tick   time.Duration         // raft tick interval
 	// segmentBytes is the size of log segments.
 	segmentBytes int64
 	status       raftlog.Status
 	members      []metastore.Member
 	version      uint64
 	applied      metastore.CommandType
-	load         func(raftlog.NodeID) uint64 // asked of those who leave
+	load         func(raftlog.NodeID) uint64 // called only for departing members
 }
 
-// facts joins a sample and the memory of the leadership.
+// facts combines s and t into Facts.
 func (t *tenure) facts(s sample, now time.Duration) *Facts {
 	f := &Facts{
 		SegmentBytes: s.segmentBytes,
@@ -50,7 +49,7 @@ func (t *tenure) facts(s sample, now time.Duration) *Facts {
 	return f
 }
 
-// known is what is known of one member.
+// known returns the leader's view of m.
 func (t *tenure) known(m metastore.Member, s sample, progress map[raftlog.ReplicaID]raftlog.Progress, now time.Duration) Known {
 	k := Known{
 		Member: m, Seat: SeatOf(s.status.Conf, m.Replica), Self: m.Node == s.self,

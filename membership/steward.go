@@ -15,79 +15,79 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// StewardConfig is what a Steward needs. All fields but Rules, the durations and
-// the functions that may be nil must be set.
+// StewardConfig configures a Steward. Rules, Every, FlushEvery and the functions documented as
+// optional may be zero. All other fields must be set.
 type StewardConfig struct {
-	Place  Joined // of this node in its cluster
+	Place  Joined // this node's identity in its cluster
 	Nonce  raftlog.Nonce
-	Newest metastore.CommandType // that this build applies
+	Newest metastore.CommandType // newest command type that this build supports
 	Meta   Metadata
 	Group  Group
 	Caller NodeCaller
-	// Backlog says whether this node knows that it is draining and, if so, how many
-	// bytes of records it accepted before and has not answered.
+	// Backlog reports whether this node knows that it is draining and, if so, how many bytes of
+	// accepted records it has not yet acknowledged.
 	Backlog func() (draining bool, bytes uint64)
 	Clock   clock.Clock
 	Logger  *zap.Logger
 	// Random fills p with random bytes.
 	Random func(p []byte)
-	// OnEvent is told what happens to members, by the leader alone. It must not
-	// block. nil: nobody is told.
+	// OnEvent, if not nil, is called on the leader for each membership event. It must not
+	// block.
 	OnEvent func(Event)
-	// Stuck says whether replicas of a node that leaves have nowhere to go, which the
-	// partitions know. nil: they never do.
+	// Stuck, if not nil, reports whether the partition replicas of a departing node cannot be
+	// moved.
 	Stuck func(raftlog.NodeID) (Block, bool)
-	// Addr is where a member is reached, if that is known better than the metadata
-	// do; "": as they say. It must not block. nil: always so.
+	// Addr, if not nil, returns an address that overrides the one in a member's record, or ""
+	// if there is none. It must not block.
 	Addr func(raftlog.NodeID) string
-	// Out reports whether this node knows that it is no member any more. nil: never.
+	// Out, if not nil, reports whether this node knows that it was removed.
 	Out func() bool
 
 	Rules Rules
-	Tick  time.Duration // of the raft group
-	// Every is the time between two passes; default 1 s.
+	Tick  time.Duration // the raft group's tick interval
+	// Every is the interval between reconciliation passes. Default 1 s.
 	Every time.Duration
-	// FlushEvery is how often heartbeats are recorded; default 5 s.
+	// FlushEvery is the interval at which heartbeats are written to the log. Default 5 s.
 	FlushEvery time.Duration
 }
 
-// Steward looks after the members while its node leads group 1, and answers
-// what members and joiners ask. Every node has one; of those that do not lead it
-// only names the leader, and answers for its own node.
+// Steward is the membership controller. Every node runs one. On the metadata leader it admits,
+// promotes, monitors and removes members. On other nodes it redirects requests to the leader
+// and reports the local backlog.
 type Steward struct {
 	cfg   StewardConfig
 	start time.Time
 	poke  chan struct{}
-	// seats is held by who decides about a change of the configuration until it is
-	// applied: two decisions on the same facts could both be right alone.
+	// confLock is held from deciding a configuration change until it is applied. Two changes
+	// decided on the same Facts could each be safe alone but not together.
 	seats chan struct{}
 
 	mu struct {
 		sync.Mutex
-		tenure  *tenure // nil while this node does not lead
+		tenure  *tenure // nil unless this node leads
 		flushed time.Duration
-		urgent  bool // a heartbeat says more than the last one
+		urgent  bool // flush heartbeats without waiting for FlushEvery
 		calling map[raftlog.NodeID]bool
-		spared  bool     // the breaker tripped in the last pass
-		behind  []string // who held the version back when that was said last
+		spared  bool     // the last pass spared unresponsive voters
+		behind  []string // members last logged as blocking an upgrade
 		told    map[string]string
-		// strangers are lives that stay out, by when that was logged.
+		// rejected holds the time at which each rejected joiner was last logged.
 		strangers map[raftlog.Nonce]time.Duration
 		gauges    Gauges
-		named     uint64 // members, by this node when it was none any more
+		named     uint64 // round-robin counter of nextKnownAddr
 	}
 }
 
-// Gauges are what a leader shows of its members.
+// Gauges holds the leader's member counts.
 type Gauges struct {
 	Voters, Learners, Dead int
-	Spared                 int // silent voters that are not marked dead: too few would be left
+	Spared                 int // unresponsive voters not marked dead because no majority would remain
 	Leaving                int
-	Strays                 int // voters that no member is
+	Strays                 int // voters without a member record
 }
 
-// NewSteward prepares a steward; nothing is done before Run. A *ConfigError says
-// which rule is out of range.
+// NewSteward returns a Steward, or a *ConfigError if a setting is out of range. Call Run to
+// start it.
 func NewSteward(cfg StewardConfig) (*Steward, error) {
 	cfg.Rules = cfg.Rules.WithDefaults()
 	if err := cfg.Rules.Validate(); err != nil {
@@ -105,12 +105,12 @@ func NewSteward(cfg StewardConfig) (*Steward, error) {
 	return s, nil
 }
 
-// now is the time since the steward was made, by the monotonic clock.
+// now returns the monotonic time since the Steward was created.
 func (s *Steward) now() time.Duration { return s.cfg.Clock.Now().Sub(s.start) }
 
-// Run looks after the members until ctx ends, and returns its cause. Beside the
-// caller's goroutine there are one that notices pauses of the process and, while
-// this node leads, one for each call to a node.
+// Run reconciles membership until ctx is done, and returns the cause of ctx. It starts one
+// goroutine that detects process pauses and, on the leader, one for each outgoing call. They
+// end before Run returns.
 func (s *Steward) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -126,7 +126,6 @@ func (s *Steward) Run(ctx context.Context) error {
 // Wake starts the next pass without waiting for the interval. It does not block.
 func (s *Steward) Wake() { s.wake() }
 
-// wake has the next pass come at once.
 func (s *Steward) wake() {
 	notify.Wake(s.poke)
 }
@@ -148,9 +147,9 @@ func (s *Steward) pulse(ctx context.Context) {
 	}
 }
 
-// pass is one look at everything. Each begins with a barrier, so that what it
-// decides on is not older than what anybody was told; it is made of steps that
-// the next pass, here or elsewhere, would repeat if they did not come about.
+// pass runs one reconciliation pass. It starts with a read barrier, so that its decisions
+// reflect every acknowledged change. The next pass, on this node or another, retries any step
+// that fails.
 func (s *Steward) pass(ctx context.Context, running *sync.WaitGroup) {
 	st := s.cfg.Group.Status()
 	if st.Role != raftlog.RoleLeaderActive {
@@ -171,13 +170,13 @@ func (s *Steward) pass(ctx context.Context, running *sync.WaitGroup) {
 	s.burn(ctx, f)
 	s.noteStrays(f)
 	for _, change := range []func(*Facts) *raftlog.Change{Seats, Strays, Standby} {
-		_ = s.changeSeats(ctx, change) // what did not come about is decided anew
+		_ = s.changeSeats(ctx, change) // the next pass retries
 	}
 	s.visit(ctx, f, running)
 	s.seeOff(ctx, f)
 }
 
-// retire forgets the leadership.
+// stepDown discards the leader state.
 func (s *Steward) retire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -186,8 +185,8 @@ func (s *Steward) retire() {
 	clear(s.mu.told)
 }
 
-// begin reports whether this node still leads in the term in which a barrier was
-// passed, and begins that leadership.
+// begin reports whether this node still leads in term, in which it passed a barrier. If so, it
+// initializes the leader state for that term.
 func (s *Steward) begin(term raftlog.Term) bool {
 	if st := s.cfg.Group.Status(); st.Term != term || st.Role != raftlog.RoleLeaderActive {
 		return false
@@ -203,8 +202,8 @@ func (s *Steward) begin(term raftlog.Term) bool {
 	return true
 }
 
-// Facts returns what this node knows now. Of a node that does not lead, or has
-// not passed a barrier in its term, they say so.
+// Facts returns this node's current view of the cluster. Facts.Leads is false unless the node
+// leads and has passed a barrier in its term.
 func (s *Steward) Facts() *Facts {
 	take := sample{
 		rules: s.cfg.Rules, self: s.cfg.Place.Node, segmentBytes: s.cfg.Place.SegmentBytes, newest: s.cfg.Newest, tick: s.cfg.Tick,
@@ -220,8 +219,8 @@ func (s *Steward) Facts() *Facts {
 	return t.facts(take, s.now())
 }
 
-// load is how many partition replicas a node has. What cannot be read counts as
-// some: nobody is removed on it.
+// load returns the number of partition replicas on a node. On error it returns 1, which
+// prevents the node's removal.
 func (s *Steward) load(node raftlog.NodeID) uint64 {
 	n, _, err := s.cfg.Meta.Load(node)
 	if err != nil {
@@ -230,7 +229,7 @@ func (s *Steward) load(node raftlog.NodeID) uint64 {
 	return n
 }
 
-// Gauges returns what the last pass counted; zero unless this node leads.
+// Gauges returns the counts from the last pass. They are zero unless this node leads.
 func (s *Steward) Gauges() Gauges {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -260,33 +259,34 @@ func (s *Steward) count(f *Facts) {
 	s.mu.gauges = g
 }
 
-// EventKind is what happened to a member.
+// EventKind is the type of an Event.
 type EventKind string
 
-// What an Event tells.
+// Event kinds.
 const (
-	EventAdmitted EventKind = "admitted" // a new member
-	EventReplaced EventKind = "replaced" // a new member, in the place of a life of its name
-	EventRefused  EventKind = "refused"  // a life that never will be one
-	EventOlder    EventKind = "older"    // a joiner whose build is too old: once a minute
-	EventDeferred EventKind = "deferred" // a learner that asks for a vote and gets none, for a new reason
+	EventAdmitted EventKind = "admitted" // a new member was admitted
+	EventReplaced EventKind = "replaced" // a new incarnation replaced a member with the same name
+	EventRefused  EventKind = "refused"  // a joining node was permanently rejected
+	EventOlder    EventKind = "older"    // a joining node's build is too old; reported once a minute
+	EventDeferred EventKind = "deferred" // a promotion was deferred for a new reason
 	EventPromoted EventKind = "promoted"
 	EventDead     EventKind = "dead"
-	EventSpared   EventKind = "spared" // voters are silent, and not marked: too few would be left
-	EventStep     EventKind = "step"   // of a member that leaves; Reason names it
+	EventSpared   EventKind = "spared" // unresponsive voters were not marked dead because no majority would remain
+	EventStep     EventKind = "step"   // a decommission reached the step in Reason
 	EventBlocked  EventKind = "blocked"
 	EventRemoved  EventKind = "removed"
-	EventVersion  EventKind = "version" // of the cluster
-	// EventStray: a replica that no member is votes on the metadata.
+	EventVersion  EventKind = "version" // the cluster version was raised
+	// EventStray reports a metadata voter without a member record.
 	EventStray EventKind = "stray"
-	// EventForgotten: a replica that no member is was taken out of group 1.
+	// EventForgotten reports that a replica without a member record was removed from the
+	// metadata group.
 	EventForgotten EventKind = "forgotten"
 )
 
-// Event is something that happened to a member, as the leader saw it.
+// Event is a membership event observed by the leader.
 type Event struct {
 	Kind   EventKind
-	Node   raftlog.NodeID // 0: none
+	Node   raftlog.NodeID // 0 if the event has no member
 	Name   string
 	Reason string
 }
@@ -297,19 +297,18 @@ func (s *Steward) tell(e Event) {
 	}
 }
 
-// Plan says what a decommission of a member would do, and what blocks it, as far
-// as any member can tell: it may be asked on every node, and is as new as the
-// metadata there. Errors as of PlanDecommission.
+// Plan returns the steps that a decommission of node would take and the conditions that block
+// it. It works on any member and uses the local metadata, which may be stale. See
+// PlanDecommission for errors.
 func (s *Steward) Plan(node raftlog.NodeID, force bool) (Plan, error) {
 	leader, _ := s.cfg.Meta.Leader()
 	f := Outline(s.cfg.Rules, s.cfg.Meta.ClusterVersion(), s.cfg.Meta.Members(), s.cfg.Group.Status().Conf, leader, s.load)
 	return PlanDecommission(f, node, force)
 }
 
-// Next says what is to be done next for a member that leaves, as far as this node
-// knows: whoever leads knows all of it, the member itself what it has not answered,
-// and others say StepBacklog without a reason as long as they cannot tell. It is
-// StepNone for a member that stays, and for none.
+// Next returns the next step of node's decommission, or StepNone if node is not departing or
+// not a member. Only the leader and the departing node know the backlog. Other nodes return
+// StepBacklog with an empty Reason until the metadata shows progress.
 func (s *Steward) Next(node raftlog.NodeID) Next {
 	departures := s.cfg.Meta.Departures()
 	f := s.Facts()
@@ -330,7 +329,7 @@ func (s *Steward) Next(node raftlog.NodeID) Next {
 	}
 	n := NextStep(f, node, b)
 	if n.Step == StepBacklog && !b.Asked && n.Blocked == 0 {
-		n.Reason = "" // it may have told who leads
+		n.Reason = "" // the node may already have reported to the leader
 	}
 	return n
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// HandleCall answers a call of membership, of a member or of who wants to be
-// one. It may be called before Run, and concurrently. It waits for the metadata
-// only, never for the node that asks.
+// HandleCall handles a membership request from a member or a joining node. It is safe for
+// concurrent use and may be called before Run. It waits only for the metadata, never for the
+// calling node.
 func (s *Steward) HandleCall(ctx context.Context, method string, req []byte) ([]byte, error) {
 	var reply Reply
 	var err error
@@ -47,9 +47,9 @@ func (s *Steward) HandleCall(ctx context.Context, method string, req []byte) ([]
 	return reply.Encode(), nil
 }
 
-// answerBacklog says what this node has not answered. It counts only once it
-// knows that it drains: before that the number may still grow. It must know all that
-// the leader knew who asked: it may have been to stay for a while, and not know yet.
+// handleBacklog reports this node's backlog. The backlog can grow until the node knows that it
+// is draining. The barrier ensures that the node has applied everything that the leader had,
+// including a cancel that preceded the current decommission.
 func (s *Steward) answerBacklog(ctx context.Context, req []byte) ([]byte, error) {
 	q, err := DecodeBacklogRequest(req)
 	if err != nil {
@@ -62,7 +62,8 @@ func (s *Steward) answerBacklog(ctx context.Context, req []byte) ([]byte, error)
 	return a.Encode(), nil
 }
 
-// out answers a life that has a tombstone. Any node may: it is for ever.
+// tombstoneReply returns ReplyRemoved if nonce has a tombstone. Tombstones are permanent, so
+// any node may give this reply.
 func (s *Steward) out(nonce raftlog.Nonce, name string) (Reply, bool, error) {
 	t, ok, err := s.cfg.Meta.Tombstone(nonce)
 	if err != nil || !ok {
@@ -71,13 +72,12 @@ func (s *Steward) out(nonce raftlog.Nonce, name string) (Reply, bool, error) {
 	return Reply{Kind: ReplyRemoved, Reason: whyOut(&t, name)}, true, nil
 }
 
-// elsewhere names the leader, as far as this node knows. One that is no member any
-// more is told of no leader, for ever: it names those that were members beside it,
-// in turn, who know.
+// redirect returns a reply that points to the leader, if it is known. A removed node no longer
+// learns of leaders, so it points to each of its last known members in turn.
 func (s *Steward) elsewhere() Reply {
 	r := Reply{Kind: ReplyNotLeader}
 	if r.Leader, _ = s.cfg.Meta.Leader(); r.Leader == s.cfg.Place.Node {
-		r.Leader = 0 // it is about to lead, or to know that it does not
+		r.Leader = 0 // this node is about to become active or to step down
 	}
 	members := s.cfg.Meta.Members()
 	if r.Leader == 0 && s.cfg.Out != nil && s.cfg.Out() {
@@ -92,8 +92,8 @@ func (s *Steward) elsewhere() Reply {
 	return r
 }
 
-// acquaintance is where another member is that this node knows, the next one each
-// time; "" if it knows none.
+// nextKnownAddr returns the address of another member in round-robin order, or "" if there is
+// none.
 func (s *Steward) acquaintance(members []metastore.Member) string {
 	members = slices.DeleteFunc(slices.Clone(members), func(m metastore.Member) bool {
 		return m.Node == s.cfg.Place.Node || m.Liveness.Draining()
@@ -107,7 +107,7 @@ func (s *Steward) acquaintance(members []metastore.Member) string {
 	return s.addrOf(members[s.mu.named%uint64(len(members))])
 }
 
-// addrOf is where a member is reached.
+// addrOf returns m's current address.
 func (s *Steward) addrOf(m metastore.Member) string {
 	if s.cfg.Addr != nil {
 		if addr := s.cfg.Addr(m.Node); addr != "" {
@@ -117,7 +117,7 @@ func (s *Steward) addrOf(m metastore.Member) string {
 	return m.Addr
 }
 
-// accepted is the answer to a member.
+// accepted builds a ReplyAccepted for m. If all is true, it includes the member list.
 func (s *Steward) accepted(m metastore.Member, status Status, reason string, all bool) Reply {
 	r := Reply{
 		Kind: ReplyAccepted, Status: status, Reason: reason,
@@ -132,7 +132,7 @@ func (s *Steward) accepted(m metastore.Member, status Status, reason string, all
 	return r
 }
 
-// join answers who wants to be a member.
+// join handles a join request.
 func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 	if reply, is, err := s.out(r.Nonce, r.Name); is || err != nil {
 		return reply, err
@@ -168,12 +168,12 @@ func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 	case VerdictOther:
 		s.logStranger(r, "a node with other settings asks to join", a.Reason)
 		return Reply{Kind: ReplyOtherSettings, Reason: a.Reason, SegmentBytes: f.SegmentBytes}, nil
-	default: // it may be taken in when that changes
+	default: // the cause may be temporary
 		return Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: a.Reason}, nil
 	}
 }
 
-// older refuses a joiner whose build is too old, and tells that once a minute.
+// rejectOlder rejects a joiner whose build is too old, and reports it at most once a minute.
 func (s *Steward) older(r JoinRequest, need metastore.CommandType, reason string) Reply {
 	if s.logStranger(r, "a node with an older build asks to join", reason) {
 		s.tell(Event{Kind: EventOlder, Name: r.Name, Reason: reason})
@@ -181,8 +181,8 @@ func (s *Steward) older(r JoinRequest, need metastore.CommandType, reason string
 	return Reply{Kind: ReplyOlderRelease, Reason: reason, Need: need}
 }
 
-// rejoin answers a member that joins again: it is what it was, at most elsewhere
-// (J8). Asking is a sign of life.
+// rejoin handles a join request from an existing member. The request counts as a heartbeat and
+// may change only the member's address.
 func (s *Steward) rejoin(ctx context.Context, r JoinRequest, k *Known) (Reply, error) {
 	s.hear(k.Member, r.Newest)
 	if err := s.moved(ctx, k.Member, r.Addr); err != nil {
@@ -194,8 +194,8 @@ func (s *Steward) rejoin(ctx context.Context, r JoinRequest, k *Known) (Reply, e
 	return s.accepted(k.Member, StatusStaged, s.cutOff(k), true), nil
 }
 
-// cutOff says that calls to a member fail, "" if they do not: it may be reached
-// elsewhere than it says.
+// reachabilityProblem describes failing calls to k, which may have advertised a wrong address.
+// It returns "" if there are none.
 func (s *Steward) cutOff(k *Known) string {
 	if i := k.Liveness.Impairment; i == metastore.NeverReached || i == metastore.Unreachable {
 		return "calls to it at " + s.addrOf(k.Member) + " fail, so it gets no replicas"
@@ -206,7 +206,7 @@ func (s *Steward) cutOff(k *Known) string {
 	return "a call to it at " + s.addrOf(k.Member) + " failed not long ago"
 }
 
-// moved records where a member is reached now.
+// updateAddr records m's address if it has changed.
 func (s *Steward) moved(ctx context.Context, m metastore.Member, addr string) error {
 	if addr == "" || addr == m.Addr {
 		return nil
@@ -214,7 +214,7 @@ func (s *Steward) moved(ctx context.Context, m metastore.Member, addr string) er
 	return s.cfg.Meta.SetAddress(ctx, m.Node, m.Nonce, addr)
 }
 
-// admit proposes a new member. That it is a learner soon is up to the next pass.
+// admit proposes a new member. The next pass adds it as a learner.
 func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply, error) {
 	m, err := s.cfg.Meta.Admit(ctx, metastore.Admission{
 		Name: r.Name, Nonce: r.Nonce, Addr: r.Addr, Newest: r.Newest, Observer: r.Observer, Replaces: a.Replaces, Seen: a.Seen,
@@ -239,7 +239,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 	case errors.As(err, &removed):
 		return Reply{Kind: ReplyRemoved, Reason: whyOut(&metastore.Tombstone{}, r.Name)}, nil
 	case errors.As(err, &older):
-		return s.older(r, older.Needs, older.Error()), nil // the version was raised meanwhile
+		return s.older(r, older.Needs, older.Error()), nil // the version was raised concurrently
 	case errors.As(err, &notLeader):
 		return s.elsewhere(), nil
 	case errors.Is(err, metastore.ErrNameTaken):
@@ -248,8 +248,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 	return Reply{}, err
 }
 
-// logStranger says at most once a minute of each joiner why it stays out, and returns
-// whether it did.
+// logRejected logs a rejection at most once a minute per joiner, and reports whether it logged.
 func (s *Steward) logStranger(r JoinRequest, what, why string) bool {
 	s.mu.Lock()
 	last, known := s.mu.strangers[r.Nonce]
@@ -270,14 +269,14 @@ func (s *Steward) logStranger(r JoinRequest, what, why string) bool {
 	return !quiet
 }
 
-// serve answers a member.
+// serve handles a heartbeat or promotion request.
 func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Reply, error) {
 	if reply, is, err := s.out(r.Nonce, ""); is || err != nil {
 		return reply, err
 	}
 	f := s.Facts()
 	if !f.Leads {
-		s.wake() // if this node was just elected, the next pass begins its tenure
+		s.wake() // if this node was just elected, the next pass initializes its leader state
 		return s.elsewhere(), nil
 	}
 	k := f.member(r.Node)
@@ -305,7 +304,7 @@ func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Re
 	return reply, nil
 }
 
-// promote answers a learner that asks for a vote.
+// promote handles a promotion request.
 func (s *Steward) promote(ctx context.Context, k *Known) (Reply, error) {
 	p, err := s.changeSeat(ctx, k)
 	var notLeader *raftlog.NotLeaderError
@@ -318,7 +317,8 @@ func (s *Steward) promote(ctx context.Context, k *Known) (Reply, error) {
 	return s.accepted(k.Member, p.Status, p.Reason, false), nil
 }
 
-// hear notes a sign of life. One that says something new is recorded soon.
+// noteHeartbeat records contact from m. If that changes the member record, it triggers an
+// immediate flush.
 func (s *Steward) hear(m metastore.Member, newest metastore.CommandType) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -335,7 +335,7 @@ func (s *Steward) hear(m metastore.Member, newest metastore.CommandType) {
 	}
 }
 
-// hurry has the next flush not wait.
+// markUrgent makes the next flush ignore FlushEvery.
 func (s *Steward) hurry() {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// order carries out what a person wants, if this node leads.
+// order handles an operator's request.
 func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 	o, err := DecodeOrder(req)
 	if err != nil {
@@ -29,7 +29,7 @@ func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 	}
 	a, ok := o.answer(err)
 	if a.Kind == OrderElsewhere {
-		s.wake() // if it has just been elected it knows sooner
+		s.wake() // if this node was just elected, start leading sooner
 	}
 	if !ok {
 		return nil, err
@@ -37,9 +37,9 @@ func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 	return a.Encode(), nil
 }
 
-// Promote gives a learner a vote, if it may have one now. nil: it votes.
-// *NoVoteError, *raftlog.NotLeaderError (Retry), and the errors of a change of the
-// configuration.
+// Promote makes a learner a voter. It returns a *NoVoteError if the promotion is deferred, a
+// *raftlog.NotLeaderError if this node is not the leader, or the error from the configuration
+// change.
 func (s *Steward) Promote(ctx context.Context, node raftlog.NodeID) error {
 	f := s.Facts()
 	if !f.Leads {
@@ -59,7 +59,7 @@ func (s *Steward) Promote(ctx context.Context, node raftlog.NodeID) error {
 	return nil
 }
 
-// changeSeat gives a learner a vote, or says why not.
+// tryPromote promotes k or returns why the promotion is deferred.
 func (s *Steward) changeSeat(ctx context.Context, k *Known) (p Promotion, err error) {
 	err = s.changeSeats(ctx, func(f *Facts) *raftlog.Change {
 		if p = Promote(f, k.Node, k.Nonce); p.Status == StatusPromoted {
@@ -81,7 +81,7 @@ func (s *Steward) changeSeat(ctx context.Context, k *Known) (p Promotion, err er
 	return p, nil
 }
 
-// noteDeferred tells why a learner gets no vote, when that is new.
+// noteDeferred reports a deferred promotion if its reason has changed.
 func (s *Steward) noteDeferred(k *Known, p Promotion) {
 	if p.Status != StatusDeferred {
 		return
@@ -97,14 +97,14 @@ func (s *Steward) noteDeferred(k *Known, p Promotion) {
 	}
 }
 
-// Forget takes a replica that is left over, of a node that is no member, out of
-// the configuration of group 1. *ForgetError (Refused), *raftlog.NotLeaderError
-// (Retry), and the errors of a change of the configuration.
+// Forget removes a replica without a member record from the metadata group. It returns a
+// *ForgetError if the replica cannot be removed, a *raftlog.NotLeaderError if this node is not
+// the leader, or the error from the configuration change.
 func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 	if err := s.cfg.Meta.Barrier(ctx); err != nil {
 		return err
 	}
-	assigned, err := s.cfg.Meta.Orphans() // what it may have; whose node it was nobody knows any more
+	assigned, err := s.cfg.Meta.Orphans() // the replica's node is unknown, so any of these may be on it
 	if err != nil {
 		return err
 	}
@@ -126,8 +126,9 @@ func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 	return err
 }
 
-// Transfer hands the leadership of group 1 over to a voter. nil: it leads.
-// *TransferError, *raftlog.NotLeaderError (Retry); Unknown if ctx ends.
+// Transfer transfers metadata leadership to a voter and returns nil once that node leads. It
+// returns a *TransferError if the node cannot take over, or a *raftlog.NotLeaderError if this
+// node is not the leader. If ctx is done, the error matches raftlog.ErrUnknown.
 func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	f := s.Facts()
 	if !f.Leads {
@@ -151,7 +152,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 		switch leader {
 		case node:
 			return nil
-		case 0, s.cfg.Place.Node: // it is being elected
+		case 0, s.cfg.Place.Node: // the election is in progress
 		default:
 			return &TransferError{Node: node, Reason: fmt.Sprintf("%v took over in its place", leader)}
 		}
@@ -163,7 +164,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	}
 }
 
-// noLeader says why a member is not to lead group 1, "" if it may.
+// cannotLead returns why node cannot become the metadata leader, or "" if it can.
 func (f *Facts) noLeader(node raftlog.NodeID) string {
 	switch k := f.member(node); {
 	case k == nil:

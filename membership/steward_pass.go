@@ -16,11 +16,11 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// flush records the heartbeats that were heard since the last time. Most say
-// nothing new, so they wait for each other.
+// flush writes the pending heartbeats to the log in one batch, every FlushEvery unless one is
+// urgent.
 func (s *Steward) flush(ctx context.Context) {
 	if s.cfg.Meta.ClusterVersion() < versionOfJoining {
-		return // there is no command for it yet
+		return // the heartbeat command is not available yet
 	}
 	members := s.cfg.Meta.Members()
 	s.mu.Lock()
@@ -35,8 +35,8 @@ func (s *Steward) flush(ctx context.Context) {
 	var nodes []raftlog.NodeID
 	for _, m := range members {
 		if t.silent(m.Node, proposed) >= s.cfg.Rules.ReplaceAfter {
-			// So old a heartbeat, from before the cluster could record any, is no sign
-			// of life: a new life may be about to take the place.
+			// Drop a stale heartbeat, received before the cluster could record any. A new
+			// incarnation may be about to replace the member.
 			delete(t.pending, m.Node)
 		}
 		if t.pending[m.Node] {
@@ -45,7 +45,7 @@ func (s *Steward) flush(ctx context.Context) {
 		}
 	}
 	s.mu.Unlock()
-	_, err := s.cfg.Meta.RecordHeartbeats(ctx, beats) // who was removed meanwhile is told by its next heartbeat
+	_, err := s.cfg.Meta.RecordHeartbeats(ctx, beats) // a removed member learns of it from its next heartbeat
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil {
@@ -68,11 +68,12 @@ func (s *Steward) raiseVersion(ctx context.Context, f *Facts) {
 	s.cfg.Logger.Info("the version of the cluster was raised", zap.Uint64("version", v))
 	s.tell(Event{Kind: EventVersion, Reason: fmt.Sprint(v)})
 	s.mu.Lock()
-	s.mu.urgent = true // what members announced can be recorded now
+	s.mu.urgent = true // record the members' announced command types now
 	s.mu.Unlock()
 }
 
-// sayBehind says who holds the version back, once all have had time to be heard.
+// logBehind logs the members that block a version upgrade, once all have had time to send a
+// heartbeat.
 func (s *Steward) sayBehind(f *Facts) {
 	names := Behind(f)
 	if f.LedFor < f.Rules.PromoteAfter || len(names) == 0 {
@@ -87,14 +88,14 @@ func (s *Steward) sayBehind(f *Facts) {
 	}
 }
 
-// Behind names the members that hold the cluster's version back; ok is false if
-// this node does not lead, and does not know.
+// Behind returns the names of the members that block a cluster version upgrade. ok is false if
+// this node is not the leader.
 func (s *Steward) Behind() (names []string, ok bool) {
 	f := s.Facts()
 	return Behind(f), f.Leads
 }
 
-// judge marks the dead.
+// markDead proposes the marks that MarkDead decides.
 func (s *Steward) judge(ctx context.Context, f *Facts) {
 	j := MarkDead(f)
 	s.mu.Lock()
@@ -122,7 +123,8 @@ func (s *Steward) judge(ctx context.Context, f *Facts) {
 	}
 }
 
-// burn has those refused for good who asked for a name before its holder spoke.
+// rejectConflicts permanently rejects joiners that requested a name whose holder has since sent
+// a heartbeat.
 func (s *Steward) burn(ctx context.Context, f *Facts) {
 	s.mu.Lock()
 	burnt := s.mu.tenure.burnt(f)
@@ -132,7 +134,7 @@ func (s *Steward) burn(ctx context.Context, f *Facts) {
 		if !errors.Is(err, metastore.ErrNonceRefused) {
 			s.mu.Lock()
 			if w := s.mu.tenure; w != nil && w.asked[a.Nonce] != nil {
-				w.asked[a.Nonce].burned = false // again
+				w.asked[a.Nonce].burned = false // retry in the next pass
 			}
 			s.mu.Unlock()
 			continue
@@ -141,8 +143,8 @@ func (s *Steward) burn(ctx context.Context, f *Facts) {
 	}
 }
 
-// refused tells of a life that was refused for good: once, though its own question and
-// a pass may both have found that.
+// reportRejected reports a permanent rejection once, even if both the join handler and a pass
+// detect it.
 func (s *Steward) refused(name string, life raftlog.Nonce, holder raftlog.NodeID) {
 	key := "refused " + life.String()
 	s.mu.Lock()
@@ -156,8 +158,8 @@ func (s *Steward) refused(name string, life raftlog.Nonce, holder raftlog.NodeID
 	s.tell(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name is that of %v, which lives", holder)})
 }
 
-// noteStrays says that voters are left over which no member is. They are taken out
-// only if a person says so: they may be needed. Each is told once in a leadership.
+// noteStrays reports voters without a member record, once per leadership. Only an operator may
+// remove them, because the quorum may need them.
 func (s *Steward) noteStrays(f *Facts) {
 	strays := 0
 	for _, r := range f.Conf.Voters {
@@ -179,11 +181,10 @@ func (s *Steward) noteStrays(f *Facts) {
 	s.mu.gauges.Strays = strays
 }
 
-// errNothing: a decision was that nothing is to be changed.
+// errNoChange means that no configuration change was due.
 var errNothing = raftlog.Retry(errors.New("membership: nothing to change"))
 
-// changeSeats decides about the configuration on facts that nobody else changes
-// meanwhile, and makes the change.
+// changeConf calls decide on fresh Facts and applies the resulting change, both under confLock.
 func (s *Steward) changeSeats(ctx context.Context, decide func(*Facts) *raftlog.Change) error {
 	select {
 	case s.seats <- struct{}{}:
@@ -217,21 +218,21 @@ func (s *Steward) notLeader() error {
 	return &raftlog.NotLeaderError{Group: raftlog.MetadataGroup, Node: leader}
 }
 
-// failed logs what did not come about; another pass tries again.
+// failed logs a failed step, which a later pass retries.
 func (s *Steward) failed(what string, err error) {
 	s.cfg.Logger.Debug("did not "+what, zap.Error(err))
 }
 
-// visitEvery is how often a node is called whose answers count.
+// probeInterval is the delay after a successful probe of a node.
 const visitEvery = 2 * time.Second
 
-// visit calls the learners, so that a promotion knows who can be reached, and
-// who drains, for its backlog. One call to a node at a time.
+// probeMembers calls learners to check their reachability, and draining members to get their
+// backlog. At most one call per node is in flight.
 func (s *Steward) visit(ctx context.Context, f *Facts, running *sync.WaitGroup) {
 	for i := range f.Members {
 		k := &f.Members[i]
 		drains := k.Liveness.Draining() && f.successor(k.Node) == nil
-		of := s.judged() // before the question
+		of := s.judged() // must be read before the request
 		if k.Self && drains {
 			draining, count := s.cfg.Backlog()
 			s.noteBacklog(k.Node, Backlog{true, draining, count}, of)
@@ -248,7 +249,7 @@ func (s *Steward) visit(ctx context.Context, f *Facts, running *sync.WaitGroup) 
 			s.endCall(node, !reached)
 			if reached {
 				_ = clock.Sleep(ctx, s.cfg.Clock, visitEvery, nil)
-			} // else again at once: the memory of a failure must not end before the next one
+			} // after a failure, retry at once so that FailureMemory does not expire between calls
 			s.mu.Lock()
 			defer s.mu.Unlock()
 			delete(s.mu.calling, node)
@@ -274,7 +275,7 @@ func (s *Steward) endCall(node raftlog.NodeID, failed bool) {
 	}
 }
 
-// judged is what is judged now is of.
+// decisionBasis returns the term and departure count that a decision made now depends on.
 func (s *Steward) judged() metastore.Judged {
 	departures := s.cfg.Meta.Departures()
 	s.mu.Lock()
@@ -282,10 +283,10 @@ func (s *Steward) judged() metastore.Judged {
 	return metastore.Judged{Term: s.mu.tenure.termOf(), Departures: departures}
 }
 
-// noteBacklog keeps the newest answer; no answer is one, too. of is of when it was
-// asked: an answer that comes in another leadership says nothing. While this node did
-// not lead, the member may have stayed, and this node may have learned of that, by a
-// snapshot, without seeing it happen.
+// noteBacklog stores the result of a backlog request, even a failed one. of is the
+// decisionBasis from before the request. A result from an earlier term is dropped: the
+// decommission may have been canceled meanwhile, and this node may have skipped that entry by
+// installing a snapshot.
 func (s *Steward) noteBacklog(node raftlog.NodeID, b Backlog, of metastore.Judged) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -294,8 +295,8 @@ func (s *Steward) noteBacklog(node raftlog.NodeID, b Backlog, of metastore.Judge
 	}
 }
 
-// askBacklog asks one life of a node, and reports whether it was reached: a node
-// that answers anything lives, but for another life at its address.
+// requestBacklog requests a node's backlog and reports whether the node was reached. Any
+// response counts, except one from another incarnation.
 func (s *Steward) askBacklog(ctx context.Context, q BacklogRequest) (b Backlog, reached bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -306,7 +307,7 @@ func (s *Steward) askBacklog(ctx context.Context, q BacklogRequest) (b Backlog, 
 	}
 	a, err := DecodeBacklogAnswer(bytes)
 	switch {
-	case err != nil: // it is not part of the cluster yet
+	case err != nil: // the node is not yet part of the cluster
 		return Backlog{}, true
 	case a.Node != q.Node || a.Nonce != q.Nonce:
 		return Backlog{}, false
@@ -314,7 +315,7 @@ func (s *Steward) askBacklog(ctx context.Context, q BacklogRequest) (b Backlog, 
 	return Backlog{Known: q.Draining && a.Draining, Count: a.Count}, true
 }
 
-// seeOff takes the next step of each member that leaves.
+// advanceDecommissions takes the next step for departing members, until one step succeeds.
 func (s *Steward) seeOff(ctx context.Context, f *Facts) {
 	for i := range f.Members {
 		k := &f.Members[i]
@@ -333,14 +334,14 @@ func (s *Steward) seeOff(ctx context.Context, f *Facts) {
 		}
 		s.note(k, n)
 		if s.take(ctx, k, n, b, of) {
-			s.wake() // there may be more to do at once
-			return   // on other facts
+			s.wake() // the next step may be possible at once
+			return   // f is now stale
 		}
 	}
 }
 
-// take does a step, and reports whether that changed anything. of is what it was
-// judged of.
+// runStep performs step n and reports whether it changed anything. of is the decisionBasis of
+// n.
 func (s *Steward) take(ctx context.Context, k *Known, n Next, b Backlog, of metastore.Judged) bool {
 	var err error
 	switch n.Step {
@@ -371,8 +372,8 @@ func (s *Steward) take(ctx context.Context, k *Known, n Next, b Backlog, of meta
 	return err == nil
 }
 
-// successors are the voters that may lead instead of one that leaves, the most
-// caught-up first.
+// successors returns the voters that can take over leadership from leaver, most caught-up
+// first.
 func (s *Steward) successors(leaver *Known) (to []raftlog.ReplicaID) {
 	f := s.Facts()
 	match := map[raftlog.ReplicaID]raftlog.Index{}
@@ -388,7 +389,7 @@ func (s *Steward) successors(leaver *Known) (to []raftlog.ReplicaID) {
 	return to
 }
 
-// note logs and tells a step, or why there is none, when it is a new one.
+// reportStep logs and emits a decommission step if it differs from the previous one.
 func (s *Steward) note(k *Known, n Next) {
 	text := n.Step.String()
 	if n.Reason != "" {
@@ -396,7 +397,7 @@ func (s *Steward) note(k *Known, n Next) {
 	}
 	news := text
 	if n.Step == StepMove {
-		news = n.Step.String() + n.Blocked.String() // how many are left is no news
+		news = n.Step.String() + n.Blocked.String() // ignore changes in the replica count
 	}
 	s.mu.Lock()
 	is := s.mu.told[k.Node.String()] != news

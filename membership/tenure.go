@@ -10,45 +10,43 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// tenure is what a leader remembers of one leadership, and of nobody else's:
-// whom it heard, who asked for what, whose call failed. It is pure: all times
-// are handed in, as durations since some moment of one monotonic clock. It is
-// not safe for concurrent use.
+// leaderState is the in-memory state of one leadership term: contact times, pending requests
+// and failed calls. It reads no clock; callers pass times as offsets on one monotonic clock. It
+// is not safe for concurrent use.
 //
-// Silence is judged by this memory alone. Stamps in the metadata are of other
-// leaders' wall clocks, which jump; they only order the heartbeats of one member.
+// Timeouts depend only on this state. Heartbeat timestamps in the metadata come from various
+// leaders' wall clocks and serve only to order one member's heartbeats.
 type tenure struct {
 	term  raftlog.Term
-	begun bool          // a barrier passed: the leadership counts from since
-	since time.Duration // when it began, or the process last awoke
-	tick  time.Duration // of the last pulse
+	begun bool          // a barrier has passed in this term
+	since time.Duration // time of that barrier, or of the end of the last process pause
+	tick  time.Duration // time of the last pulse
 
 	heard    map[raftlog.NodeID]time.Duration
-	newest   map[raftlog.NodeID]metastore.CommandType // announced in this leadership
-	pending  map[raftlog.NodeID]bool                  // heard, and the heartbeat is not yet applied
+	newest   map[raftlog.NodeID]metastore.CommandType // announced in this term
+	pending  map[raftlog.NodeID]bool                  // a heartbeat was received but not yet applied
 	failed   map[raftlog.NodeID]time.Duration
-	hands    map[raftlog.NodeID]time.Duration // asked for a vote last
+	hands    map[raftlog.NodeID]time.Duration // time of the last promotion request
 	asked    map[raftlog.Nonce]*wish
 	backlogs map[raftlog.NodeID]answered
 }
 
-// answered is an answer of a member, to a question that was asked in the same
-// leadership, when there were so many departures.
+// backlogReport is a member's backlog and the departure count at the time of the request.
 type answered struct {
 	Backlog
 	departures uint64
 }
 
-// wish is a nonce that wants the name of another life.
+// nameClaim is a join request for the name of an existing member.
 type wish struct {
 	req    JoinRequest
 	of     raftlog.NodeID
 	at     time.Duration
 	seen   metastore.Stamp
-	burned bool // its refusal for good was proposed
+	burned bool // its permanent rejection was proposed
 }
 
-// maxWishes bounds what strangers can make a leader remember.
+// maxNameClaims bounds the memory that joining nodes can consume on the leader.
 const maxWishes = 1024
 
 func newTenure(term raftlog.Term) *tenure {
@@ -59,7 +57,7 @@ func newTenure(term raftlog.Term) *tenure {
 	}
 }
 
-// termOf is the term of a leadership, 0: there is none.
+// termOf returns t's term, or 0 if t is nil.
 func (t *tenure) termOf() raftlog.Term {
 	if t == nil {
 		return 0
@@ -67,18 +65,19 @@ func (t *tenure) termOf() raftlog.Term {
 	return t.term
 }
 
-// begin: the barrier of this leadership passed.
+// begin starts the timers after the term's first barrier.
 func (t *tenure) begin(now time.Duration) {
 	if !t.begun {
 		t.begun, t.since, t.tick = true, now, now
 	}
 }
 
-// pauseLimit is how late a pulse may be before the process counts as paused.
+// pauseLimit is the gap between pulses above which the process is considered to have been
+// paused.
 const pauseLimit = 5 * time.Second
 
-// pulse is called about once a second. A process that was paused heard nobody
-// meanwhile and must not hold that against them: its leadership counts anew.
+// pulse must be called about once a second. After a process pause it restarts the timers,
+// because no heartbeats could be received during the pause.
 func (t *tenure) pulse(now time.Duration) {
 	if now-t.tick > pauseLimit {
 		t.since = now
@@ -86,14 +85,15 @@ func (t *tenure) pulse(now time.Duration) {
 	t.tick = now
 }
 
-// hear notes a sign of life of a member.
+// noteHeartbeat records contact from a member.
 func (t *tenure) hear(node raftlog.NodeID, newest metastore.CommandType, now time.Duration) {
 	t.heard[node] = now
 	t.newest[node] = newest
 	t.pending[node] = true
 }
 
-// silent is for how long a member has not been heard in this leadership.
+// silent returns the time since the last contact from node, or since the timers started if that
+// is later.
 func (t *tenure) silent(node raftlog.NodeID, now time.Duration) time.Duration {
 	last := t.since
 	if h, ok := t.heard[node]; ok {
@@ -102,16 +102,17 @@ func (t *tenure) silent(node raftlog.NodeID, now time.Duration) time.Duration {
 	return max(0, now-last)
 }
 
-// wants notes that a member asks for a vote.
+// notePromoteRequest records a promotion request from node.
 func (t *tenure) wants(node raftlog.NodeID, now time.Duration) { t.hands[node] = now }
 
-// asks reports whether a member asked for a vote within some time.
+// requestedPromotion reports whether node requested promotion within the given duration.
 func (t *tenure) asks(node raftlog.NodeID, within, now time.Duration) bool {
 	at, ok := t.hands[node]
 	return ok && now-at <= within
 }
 
-// flushed notes that the stamps of heartbeats up to now are applied.
+// flushed records that the nodes' heartbeats received up to the time proposed have been
+// applied.
 func (t *tenure) flushed(nodes []raftlog.NodeID, proposed time.Duration) {
 	for _, n := range nodes {
 		if t.heard[n] <= proposed {
@@ -120,7 +121,7 @@ func (t *tenure) flushed(nodes []raftlog.NodeID, proposed time.Duration) {
 	}
 }
 
-// called notes the end of a call to a node.
+// noteCall records the result of a call to a node.
 func (t *tenure) called(node raftlog.NodeID, failed bool, now time.Duration) {
 	if failed {
 		t.failed[node] = now
@@ -129,8 +130,8 @@ func (t *tenure) called(node raftlog.NodeID, failed bool, now time.Duration) {
 	}
 }
 
-// unreachable is how long ago the newest call failed, if none succeeded since;
-// else negative.
+// unreachable returns the time since the latest call to node failed, or -1 if it succeeded or
+// there was none.
 func (t *tenure) unreachable(node raftlog.NodeID, now time.Duration) time.Duration {
 	if at, ok := t.failed[node]; ok {
 		return now - at
@@ -138,10 +139,9 @@ func (t *tenure) unreachable(node raftlog.NodeID, now time.Duration) time.Durati
 	return -1
 }
 
-// ask notes that a life wants the name of another, the first time, and returns
-// what is known since then. What was heard of the other before is applied, or so old
-// that it never will be (old is not Pending): a stamp that comes later would be taken
-// for a sign of life since.
+// claim records a join request for old's name, unless it is already recorded, and returns what
+// has happened since the first request. old must not be Pending: an earlier heartbeat that was
+// applied later would look like a new one.
 func (t *tenure) ask(r JoinRequest, old *Known, now time.Duration) Asked {
 	w := t.asked[r.Nonce]
 	if w == nil || w.of != old.Node {
@@ -150,7 +150,7 @@ func (t *tenure) ask(r JoinRequest, old *Known, now time.Duration) Asked {
 		}
 		w = &wish{req: r, of: old.Node, at: now, seen: old.Liveness.Stamp}
 		t.asked[r.Nonce] = w
-		delete(t.pending, old.Node) // it is none by now
+		delete(t.pending, old.Node) // any pending heartbeat is too old to record
 	}
 	return Asked{Seen: w.seen, Heard: t.heardSince(w)}
 }
@@ -160,8 +160,8 @@ func (t *tenure) heardSince(w *wish) bool {
 	return ok && heard > w.at
 }
 
-// wanted is the newest command that a life applies which asked for the place of a
-// member, and since when that was not heard; 0: there is none.
+// wanted returns the newest command type supported by a joiner that claimed node's name after
+// node's last contact, or 0 if there is none.
 func (t *tenure) wanted(node raftlog.NodeID) (newest metastore.CommandType) {
 	for _, w := range t.asked {
 		if w.of == node && !t.heardSince(w) {
@@ -171,9 +171,9 @@ func (t *tenure) wanted(node raftlog.NodeID) (newest metastore.CommandType) {
 	return newest
 }
 
-// burnt returns the wishes that are to be refused for good, each once: the other
-// life spoke, and the stamp of that is applied. Whoever leads later knows nothing
-// of them (J17).
+// lostClaims returns, once each, the claims to reject permanently because the name's holder has
+// since had a heartbeat applied. They must be proposed now, because later leaders will not know
+// of them.
 func (t *tenure) burnt(f *Facts) (burnt []metastore.Admission) {
 	for _, nonce := range slices.SortedFunc(maps.Keys(t.asked), func(a, b raftlog.Nonce) int { return bytes.Compare(a[:], b[:]) }) {
 		w := t.asked[nonce]
@@ -201,9 +201,8 @@ func (t *tenure) forgetOldestWish() {
 	delete(t.asked, oldest)
 }
 
-// backlogOf returns the last answer of a member that drains. What it answered
-// before it stayed after all says nothing: it may have taken records in since, however
-// soon it was to leave again (D1).
+// backlogOf returns the last backlog report of a draining member. A report from before a
+// canceled decommission is ignored, because the member may have accepted records since.
 func (t *tenure) backlogOf(k *Known, departures uint64) Backlog {
 	if t == nil {
 		return Backlog{}

@@ -6,23 +6,22 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// silentForVersion is how long a member is not heard at all by a leader before it
-// holds a new version of the cluster back no more.
+// silentForVersion is the time without contact after which a member no longer blocks a cluster
+// version upgrade.
 const silentForVersion = 10 * time.Minute
 
-// NextVersion returns the version that the cluster is to have, which may be the
-// present one: the newest that every member can be part of, by what it announced
-// in this leadership, which must include a majority of the voters. Skipping what
-// it cannot apply would make a member differ from the others (C9).
+// NextVersion returns the newest cluster version that every member has announced support for in
+// this term, and at least the current version. A majority of the voters must have made an
+// announcement. Every member must support the version, because one that skipped an unknown
+// command would diverge.
 //
-// A member that was not heard once in ten minutes of this leadership, in raft
-// neither, does not count: before version 2 it could not be replaced, for ever. If
-// it returns with a build that is too old, that stops by itself and says so. One
-// that raft hears is there: builds of version 1 announce nothing.
+// A member is ignored if this leader has had neither a heartbeat nor a raft message from it for
+// ten minutes. Otherwise a lost member could never be replaced before version 2. If it returns
+// with an outdated build, it stops with an error. Raft contact counts because builds of version
+// 1 send no announcements.
 //
-// Of a member whose disk was lost, and whose new life asks for its place, what that
-// one applies counts, as soon as it would get the place (Admit): else a disk that is
-// lost before version 2 is replaced only after those ten minutes.
+// If a new incarnation has requested to replace a member, its supported version counts as soon
+// as Admit would allow the replacement. This avoids the ten-minute wait after a disk is lost.
 func NextVersion(f *Facts) uint64 {
 	if !f.Leads {
 		return f.Version
@@ -44,8 +43,8 @@ func NextVersion(f *Facts) uint64 {
 	return max(f.Version, metastore.VersionOf(oldest))
 }
 
-// applies is what a member, or the life that is about to take its place, said that
-// it applies.
+// supported returns the newest command type announced by k, or by the incarnation that is about
+// to replace it.
 func (f *Facts) applies(k *Known) metastore.CommandType {
 	if k.Wanted > 0 && f.replaceable(k) && k.Idle >= f.Rules.ReplaceAfter {
 		return k.Wanted
@@ -53,14 +52,14 @@ func (f *Facts) applies(k *Known) metastore.CommandType {
 	return k.Announced
 }
 
-// gone reports whether a member holds no version back.
+// gone reports whether k has been absent for so long that it no longer blocks an upgrade.
 func (k *Known) gone() bool {
 	return k.Announced == 0 && min(k.Silent, k.Idle) >= silentForVersion
 }
 
-// Behind returns the names of the members, by node id, that hold the cluster's
-// version below the newest one that this build knows: they have not said, in this
-// leadership, that they can be part of it.
+// Behind returns the names of the members that have not announced, in this term, support for
+// the newest cluster version that this build knows. They are sorted by node ID. It returns nil
+// unless f.Leads.
 func Behind(f *Facts) (names []string) {
 	if !f.Leads || f.Version >= metastore.NewestVersion {
 		return nil

@@ -2,9 +2,8 @@ package transport
 
 import "fmt"
 
-// Validate returns an error that names the field that a handshake could not
-// carry. Every Transport refuses such an identity in Start and ignores it in
-// SetIdentity.
+// Validate returns an error if Cluster or Name is empty or longer than 255 bytes. A Transport
+// must reject such an identity in Start and ignore it in SetIdentity.
 func (id Identity) Validate() error {
 	if n := len(id.Cluster); n < 1 || n > maxShort {
 		return fmt.Errorf("transport: Identity.Cluster has %d bytes, want 1 to %d", n, maxShort)
@@ -15,11 +14,12 @@ func (id Identity) Validate() error {
 	return nil
 }
 
-// Admit is the admission rule of every Transport: 0 if a peer that says theirs
-// may talk to a node that is mine, else why not. Both sides ask it, for every
-// connection, and again for all of them after SetIdentity; what a refused peer
-// is told of it is Told. The order matters: a stranger that does not even know
-// the cluster's name learns nothing, not even that an id differs.
+// Admit returns 0 if a node with identity mine may communicate with a peer with identity
+// theirs, and otherwise the reason to reject it. Every Transport must call it on both sides of
+// each connection, and again for all connections after SetIdentity. Send the peer only the
+// result of Refusal.Told.
+//
+// The cluster name is checked first, so that a peer that does not know it learns nothing else.
 func Admit(mine, theirs Identity) Refusal {
 	switch {
 	case mine.Cluster != theirs.Cluster:
@@ -35,8 +35,8 @@ func Admit(mine, theirs Identity) Refusal {
 	return 0
 }
 
-// Told is what the peer that is refused may know of the reason: RefusedSilently
-// unless it knows the cluster's name already.
+// Told returns the reason that may be disclosed to the rejected peer. It is RefusedSilently
+// unless r is a mismatch of protocol version, cluster ID or process.
 func (r Refusal) Told() Refusal {
 	switch r {
 	case RefusedVersion, RefusedClusterID, RefusedClone:

@@ -1,91 +1,89 @@
-// Package transport moves frames, calls and streams between the nodes of a
-// cluster. It knows addresses and classes of traffic, and no meanings; it
-// imports nothing of this module but the clock.
+// Package transport carries frames, calls and streams between the nodes of a cluster. It deals
+// in addresses and traffic classes and does not interpret payloads.
 //
-//	             ordered     answered   back-pressure   may be lost
-//	Send         per class   no         no (bounded)    silently, counted
-//	Call         no          yes        by deadline     with a typed error
-//	OpenStream   yes         by bytes   yes             with a typed error
+// It is a building block. Most applications only set the network fields of stele.Config. Use
+// this package to tune TCP, to test over an in-memory network, or to implement a Transport.
 //
-// If a host's network must be the only network, it gives TCP the connections of
-// its own (TCPConfig.Dialer and Listener), or writes a Transport, with Admit,
-// Identity.Validate and RemoteErrorOf for the rules that all have; the suite in
-// transporttest says whether it may. examples/httptransport does some of both.
-// Two come with the package:
+//	             ordered     response   backpressure    failure
+//	Send         per class   no         no (bounded)    dropped and counted
+//	Call         no          yes        by deadline     typed error
+//	OpenStream   yes         bytes      yes             typed error
 //
-// Memory lives in a Network in one process, with latency, loss, duplication,
-// reordering, one-way cuts and corruption, all drawn from a seed. In a
-// testing/synctest bubble it runs in virtual time. Bytes cross it, never
-// pointers.
+// To run over the application's own network, either supply its connections through
+// TCPConfig.Dialer and TCPConfig.Listener, or implement Transport. Admit, Identity.Validate and
+// RemoteErrorOf provide the rules common to all implementations, and package transporttest
+// checks conformance. See examples/httptransport for both approaches.
 //
-// TCP gives each peer a connection for each of the lanes control, append,
-// bulk and calls, made when first needed, and one to each stream. So bulk never
-// delays a heartbeat, and a call never waits behind replication:
+// The package has two implementations. Memory runs on a Network within one process and
+// simulates latency, loss, duplication, reordering, one-way partitions and corruption from a
+// seed. It runs in virtual time inside a testing/synctest bubble, and it copies all data.
+//
+// TCP opens a separate connection to each peer, on demand, for control, append and bulk frames
+// and for calls, plus one for each stream. Bulk traffic therefore never delays a heartbeat, and
+// calls never wait behind replication:
 //
 //	Send(peer, Append) --> queue (bytes bounded) --> writer ==TCP==> reader --> HandleFrame
 //	Call(peer)         --> queue (bytes bounded) --> writer ==TCP==> reader --> HandleCall
 //	                                    caller <-- reader <==TCP== writer <-- queue <--'
 //
-// A connection belongs to the side that dialled it; two nodes that talk have
-// one in each direction. The peer that is dialled never sends anything of its
-// own accord on it, but answers and signs of life. format.go draws the bytes.
+// A connection belongs to the side that dialed it, so two communicating nodes have one in each
+// direction. The accepting side sends only responses and pings. See format.go for the wire
+// format.
 //
-// # Who may talk
+// # Authentication
 //
-// Both sides say who they are before anything else: cluster name, node name,
-// cluster id, node id, recovery epoch, process. Names of clusters must be
-// equal, ids must be equal once both are known. A stranger learns nothing, not
-// even a reason, unless it already knows the cluster's name; who does not speak
-// the protocol is hung up on. Peers that passed are trusted not to be
-// malicious, only to be broken: their lengths, kinds and checksums are still
-// judged.
+// In the handshake, each side sends its cluster name, node name, cluster ID, node ID, recovery
+// epoch and process ID. Cluster names must match, and cluster IDs must match once both are
+// known. A rejected peer gets a reason only if it knows the cluster name. A peer that uses
+// another protocol is disconnected. Accepted peers are assumed not to be malicious, but their
+// frame lengths, kinds and checksums are still validated.
 //
-//	                what a peer must have    what it protects
-//	nothing set     the cluster's name       against mistakes
-//	Secret          the join secret          who connects; not what follows, from one
-//	                                         who can change it on its way
-//	TLS             a certificate with its   who connects and as whom, and all that
-//	                node's name              follows, also from being read
+//	setting   the peer needs           protection
+//	none      the cluster name         against misconfiguration
+//	Secret    the join secret          restricts who connects; traffic is neither
+//	                                   encrypted nor protected from tampering
+//	TLS       a certificate for its    authenticates the node name; traffic is
+//	          node name                encrypted and protected from tampering
 //
-// Secret and TLS are proven before anybody says who it is; the dialler proves
-// first (secret.go). Together they are bound to each other.
+// Secret and TLS are verified before identities are exchanged, and the dialer proves the secret
+// first; see secret.go. If both are set, the proof is bound to the TLS session.
 //
 // # Hostile peers
 //
-// A connection has HandshakeTimeout (3 s) for all of its handshakes, whatever
-// it says in the meantime. No more than MaxHandshakes (128) wait for theirs; a
-// further one takes the place of the oldest of the host that has the most (of
-// IPv6: of the /64), so that a flood displaces itself. Accepting never waits
-// for a handshake. Who is refused is counted in Stats.Refused and logged once
-// a minute per host, of at most 1024 hosts a minute.
+// A connection must finish all its handshakes within HandshakeTimeout (3 s). At most
+// MaxHandshakes (128) may be in progress. A further connection evicts the oldest one from the
+// host with the most (for IPv6, the /64 network), so a flood displaces only itself. Accepting
+// never waits for a handshake. Rejections are counted in Stats.Refused and logged once a minute
+// per host, for up to 1024 hosts.
 //
-// A process is refused while another one with the same node id is connected,
-// and shown as an error when both go on to live: see roster.go. Only TCP does
-// that. Memory, and a Transport that just asks Admit, know a clone only when it
-// talks to its original; transporttest asks for no more.
+// TCP rejects a process while another one with the same node ID is connected, and logs an error
+// if both keep running; see roster.go. Memory and other transports that rely on Admit detect
+// such a clone only when it contacts the original. Package transporttest requires no more.
 //
-// # What an error says
+// # Errors
 //
-//	ErrUnreachable   certainly not executed: retry
-//	  *HandshakeError, *TooLargeError are such
-//	ErrInterrupted   perhaps executed
-//	*RemoteError     the handler answered with an error
+//	ErrUnreachable   the request was not executed and is safe to retry;
+//	                 *HandshakeError and *TooLargeError match it
+//	ErrInterrupted   the request may have been executed
+//	*RemoteError     the handler returned an error
 //
-// # Goroutines of TCP
+// # Goroutines and locks
 //
-//	accept      from Start; one, and one for each connection accepted, which
-//	            shakes hands, then reads
-//	send        one for each connection, writes what its queue holds
-//	tend        one for each link (peer and lane) while it has a connection or
-//	            something to send: dials, backs off, then writes
-//	receive     one for each dialled connection
-//	handlers    one for each call that is served
-//	watch       one: pings, and closes connections that are silent or stuck for
-//	            PeerTimeout, or idle for IdleTimeout
+// TCP runs these goroutines:
 //
-// All end with Close, which waits for them, and so for the handlers. Memory has
-// one goroutine for each peer and class that sends to it, and one for each
-// call and stream that is served.
+//	accept      one from Start, and one per accepted connection, which
+//	            performs the handshake and then reads
+//	send        one per accepted connection and stream; writes its queue
+//	run         one per peer and lane while it has a connection or queued
+//	            frames; dials, backs off and writes
+//	receive     one per dialed connection
+//	handlers    one per call being served
+//	watch       one; sends pings, and closes connections that are silent or
+//	            stuck for PeerTimeout or idle for IdleTimeout
 //
-// Locks of TCP are leaves: none is taken while another is held.
+// A lane is a kind of connection: a traffic class, calls, or a stream. Close stops all
+// goroutines and waits for them, including handlers. TCP never holds two of its locks at once.
+//
+// Memory runs one goroutine per sending peer and class, and one per call or stream being
+// served.
 package transport

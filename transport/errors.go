@@ -6,23 +6,23 @@ import (
 	"time"
 )
 
-// DefaultCallTimeout bounds a Call whose context has no deadline.
+// DefaultCallTimeout is the timeout of a Call whose context has no deadline.
 const DefaultCallTimeout = 10 * time.Second
 
 var (
-	// ErrUnreachable: the request was not delivered and will not be. Retrying
-	// is safe.
+	// ErrUnreachable means that the request was not executed and never will be. It is safe to
+	// retry.
 	ErrUnreachable = errors.New("transport: peer unreachable")
-	// ErrInterrupted: the request may or may not have been executed.
+	// ErrInterrupted means that the request may or may not have been executed.
 	ErrInterrupted = errors.New("transport: interrupted")
-	// ErrClosed: this transport was closed. It always comes together with
-	// ErrUnreachable or ErrInterrupted, except from Start.
+	// ErrClosed means that the local transport was closed. Except from Start, an error that
+	// matches it also matches ErrUnreachable or ErrInterrupted.
 	ErrClosed = errors.New("transport: closed")
 )
 
 // RemoteError is an error that the peer's handler returned.
 type RemoteError struct {
-	// Code is the ErrorCode() of the handler's error, "" if it had none.
+	// Code is the result of the error's ErrorCode method, or "" if it has none.
 	Code string
 	// Message is the text of the handler's error.
 	Message string
@@ -35,9 +35,9 @@ func (e *RemoteError) Error() string {
 	return e.Message + " (" + e.Code + ")"
 }
 
-// RemoteErrorOf is what the caller of a Call is told of a handler's error: its
-// text, and the code of the first in its chain that has one. One that the
-// handler had from another node is passed on as it is. nil is nil.
+// RemoteErrorOf converts a handler's error to the error that the caller receives. It keeps the
+// text and the first error code in err's chain. If err wraps a *RemoteError from another node,
+// that error's message is used. It returns nil if err is nil.
 func RemoteErrorOf(err error) *RemoteError {
 	if err == nil {
 		return nil
@@ -45,7 +45,7 @@ func RemoteErrorOf(err error) *RemoteError {
 	told := &RemoteError{Message: err.Error()}
 	var remote *RemoteError
 	if errors.As(err, &remote) {
-		told.Message = remote.Message // do not write the code into the text
+		told.Message = remote.Message // keep the code out of the message
 	}
 	var coded interface{ ErrorCode() string }
 	if errors.As(err, &coded) {
@@ -54,13 +54,13 @@ func RemoteErrorOf(err error) *RemoteError {
 	return told
 }
 
-// ErrorCode keeps the code when a handler passes the error of another peer on.
+// ErrorCode returns e.Code, so that the code survives when a handler forwards e.
 func (e *RemoteError) ErrorCode() string { return e.Code }
 
-// TooLargeError is a request over the limit; it was not sent. It matches
-// ErrUnreachable.
+// TooLargeError reports a request that was not sent because it exceeds the size limit. It
+// matches ErrUnreachable.
 type TooLargeError struct {
-	// Size and Max are bytes.
+	// Size and Max are in bytes.
 	Size, Max int
 }
 
@@ -68,39 +68,39 @@ func (e *TooLargeError) Error() string {
 	return fmt.Sprintf("transport: %d bytes are over the limit of %d", e.Size, e.Max)
 }
 
-// Unwrap makes it match ErrUnreachable: certainly not executed.
+// Unwrap returns ErrUnreachable.
 func (e *TooLargeError) Unwrap() error { return ErrUnreachable }
 
-// Refusal says why a handshake failed.
+// Refusal is the reason that a handshake failed.
 type Refusal uint8
 
 const (
-	// RefusedSilently: the peer tells no reason; most likely it belongs to
-	// another cluster name. Its own log says more.
+	// RefusedSilently means that the peer gave no reason. Most likely its cluster name differs;
+	// its log has details.
 	RefusedSilently Refusal = iota + 1
-	// RefusedVersion: no protocol version is spoken by both.
+	// RefusedVersion means that the two sides have no protocol version in common.
 	RefusedVersion
-	// RefusedClusterID: same cluster name, another cluster id.
+	// RefusedClusterID means that the cluster names match but the cluster IDs differ.
 	RefusedClusterID
-	// RefusedCluster: the peer answered with another cluster name.
+	// RefusedCluster means that the peer has a different cluster name.
 	RefusedCluster
-	// RefusedProtocol: what answered does not speak this protocol.
+	// RefusedProtocol means that the peer does not use this protocol.
 	RefusedProtocol
-	// RefusedTLS: the TLS handshake failed.
+	// RefusedTLS means that the TLS handshake failed.
 	RefusedTLS
-	// RefusedSecret: one side did not prove the join secret, or the other has
-	// none. Nodes of another cluster name cannot prove it either.
+	// RefusedSecret means that the join secrets differ or only one side has one. Different
+	// cluster names also cause it, because the proof depends on the name.
 	RefusedSecret
-	// RefusedName: the peer is not the node that its certificate names, or that
-	// should be at its address.
+	// RefusedName means that the peer's name does not match its certificate or the node
+	// expected at its address.
 	RefusedName
-	// RefusedClone: another process with the same node id is connected, or is
-	// the one that was asked. After a restart the next attempt passes; at a new
-	// address one within TCPConfig's PeerTimeout.
+	// RefusedClone means that the peer is, or is connected to, another process with the same
+	// node ID. After a restart, the next attempt succeeds; at a new address it can take up to
+	// TCPConfig.PeerTimeout.
 	RefusedClone
 )
 
-// String returns a short phrase.
+// String returns a short description of r.
 func (r Refusal) String() string {
 	switch r {
 	case RefusedSilently:
@@ -125,13 +125,13 @@ func (r Refusal) String() string {
 	return fmt.Sprintf("refusal(%d)", uint8(r))
 }
 
-// HandshakeError is a peer that was reached and did not fit. It matches
-// ErrUnreachable: certainly nothing was executed.
+// HandshakeError reports that a peer was reached but the handshake failed. It matches
+// ErrUnreachable.
 type HandshakeError struct {
 	// Addr is the peer's address.
 	Addr   string
 	Reason Refusal
-	// Err is the cause, nil if Reason says all.
+	// Err is the underlying cause, if any.
 	Err error
 }
 
@@ -143,7 +143,7 @@ func (e *HandshakeError) Error() string {
 	return s
 }
 
-// Unwrap makes it match ErrUnreachable and its cause.
+// Unwrap returns ErrUnreachable and the cause, if any.
 func (e *HandshakeError) Unwrap() []error {
 	if e.Err == nil {
 		return []error{ErrUnreachable}
@@ -151,8 +151,8 @@ func (e *HandshakeError) Unwrap() []error {
 	return []error{ErrUnreachable, e.Err}
 }
 
-// callError says what happened to a request to a peer: kind is ErrUnreachable
-// or ErrInterrupted, cause may be nil.
+// callError builds the error of a failed call. kind is ErrUnreachable or ErrInterrupted, and
+// cause may be nil.
 func callError(kind error, to, method string, cause error) error {
 	switch {
 	case cause == nil:

@@ -10,9 +10,9 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// The wire, all integers little endian.
+// Wire format. All integers are little-endian.
 //
-// A connection starts with greetings, see greeting.go. After that both sides
+// A connection starts with handshake messages; see handshake_format.go. After that, both sides
 // send frames:
 //
 //	 0        4      5        9
@@ -21,38 +21,39 @@ import (
 //	| u32    | u8   | u32    | length B       |
 //	+--------+------+--------+----------------+
 //
-// crc32c is over bytes 0 to 4 and the payload. A frame that fails it ends a
-// connection, since the next frame cannot be found with certainty.
+// crc32c covers bytes 0 to 4 and the payload. A checksum failure closes the connection, because
+// the start of the next frame is then uncertain.
 //
 //	kind        payload
-//	 1 message  the frame that was sent
-//	 2 identity an identity as in a hello: the sender's, from here on
+//	 1 message  the frame passed to Send
+//	 2 identity the sender's new identity, encoded as in a hello
 //	 3 request  id u64, timeout in us u64 (0: none), method u8 + B, request
-//	 4 response id u64, answer
+//	 4 response id u64, response
 //	 5 failure  id u64, outcome
 //	 6 cancel   id u64
 //	 7 open     timeout in us u64 (0: none), method u8 + B
 //	 8 data     up to 64 KiB of a stream
-//	 9 end      nothing: no more data from this side
-//	10 finish   outcome: the handler of the stream returned
-//	11 ping     nothing: the sender is alive
+//	 9 end      empty; the sender has no more data
+//	10 finish   outcome of the stream's handler
+//	11 ping     empty; keep-alive
 //
-// An outcome is verdict u8 (0 done, 1 the handler's error, 2 never executed),
-// code u8 + B, and the message up to the end of the payload.
+// An outcome is a status u8 (0 done, 1 handler error, 2 not executed), a code u8 + B, and a
+// message that fills the rest of the payload. "u8 + B" is a length byte followed by that many
+// bytes.
 
 const (
 	frameHeaderSize = 9
-	// maxData is the most bytes of a stream in one frame.
+	// maxData is the maximum stream payload per frame, in bytes.
 	maxData = 64 << 10
 	// maxShort bounds method names, codes, names and addresses.
 	maxShort = 255
-	// maxMessage bounds the text of an error.
+	// maxMessage bounds the length of an error message.
 	maxMessage = 4 << 10
-	// requestFields bounds what a request carries beside its body.
+	// requestFields bounds the size of a request's fields before its body.
 	requestFields = 8 + 8 + 1 + maxShort
 )
 
-// errFormat is the root of all decoding errors; errChecksum is one.
+// All decoding errors match errFormat.
 var (
 	errFormat   = errors.New("transport: malformed")
 	errChecksum = fmt.Errorf("%w: checksum differs", errFormat)
@@ -76,8 +77,7 @@ const (
 	numFrameKinds
 )
 
-// appendFrameHeader writes the header of a frame whose payload is prefix and
-// body, one after the other.
+// appendFrameHeader appends the header of a frame whose payload is prefix followed by body.
 func appendFrameHeader(dst []byte, kind frameKind, prefix, body []byte) []byte {
 	start := len(dst)
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(len(prefix)+len(body)))
@@ -93,7 +93,7 @@ func appendFrame(dst []byte, kind frameKind, prefix, body []byte) []byte {
 	return append(append(dst, prefix...), body...)
 }
 
-// parseFrameHeader judges a header against the limit of its connection.
+// parseFrameHeader validates a header and returns the frame's kind and payload length.
 func parseFrameHeader(h []byte, limit int) (frameKind, int, error) {
 	n, kind := binary.LittleEndian.Uint32(h), frameKind(h[4])
 	switch {
@@ -110,7 +110,7 @@ func frameChecksumOK(h, payload []byte) bool {
 	return sum == binary.LittleEndian.Uint32(h[5:])
 }
 
-// decodeFrame decodes exactly one frame; the payload is part of b.
+// decodeFrame decodes exactly one frame. The payload aliases b.
 func decodeFrame(b []byte, limit int) (frameKind, []byte, error) {
 	if len(b) < frameHeaderSize {
 		return 0, nil, fmt.Errorf("%w: frame of %d bytes", errFormat, len(b))
@@ -147,8 +147,8 @@ func readFrame(r io.Reader, h *[frameHeaderSize]byte, limit int) (frameKind, []b
 	return kind, payload, nil
 }
 
-// readPayload trusts a declared length only up to 1 MiB, then up to four times
-// what has really come: a damaged length costs no more memory than that.
+// readPayload reads n bytes. It allocates at most 1 MiB up front and then at most four times
+// what has arrived, so a corrupt length cannot exhaust memory.
 func readPayload(r io.Reader, n int) ([]byte, error) {
 	if n == 0 {
 		return nil, nil
@@ -176,7 +176,7 @@ func appendRequest(dst []byte, id uint64, timeout time.Duration, method string) 
 	return appendOpen(dst, timeout, method)
 }
 
-// request is a decoded request; body is part of the payload.
+// request is a decoded request. Its body aliases the payload.
 type request struct {
 	id      uint64
 	timeout time.Duration
@@ -191,7 +191,7 @@ func decodeRequest(b []byte) (request, error) {
 	return r, d.End()
 }
 
-// appendOpen rounds a timeout up, because 0 means none.
+// appendOpen appends a timeout and a method. It rounds the timeout up, because 0 means none.
 func appendOpen(dst []byte, timeout time.Duration, method string) []byte {
 	micros := (max(timeout, 0) + time.Microsecond - 1) / time.Microsecond
 	dst = binary.LittleEndian.AppendUint64(dst, uint64(micros))
@@ -206,7 +206,7 @@ func decodeOpen(b []byte) (timeout time.Duration, method string, err error) {
 
 func appendID(dst []byte, id uint64) []byte { return binary.LittleEndian.AppendUint64(dst, id) }
 
-// decodeID splits a payload that starts with the id of a call.
+// decodeID splits a payload into its leading call ID and the rest.
 func decodeID(b []byte) (id uint64, rest []byte, err error) {
 	d := newDecoder(b)
 	id, rest = d.Fixed64(), d.Rest()
@@ -221,13 +221,13 @@ const (
 	verdictNotExecuted
 )
 
-// outcome is how a handler ended.
+// outcome is the result of a handler.
 type outcome struct {
 	verdict       verdict
 	code, message string
 }
 
-// outcomeOf describes a handler's error; nil is done.
+// outcomeOf converts a handler's error, which may be nil, to an outcome.
 func outcomeOf(err error) outcome {
 	if err == nil {
 		return outcome{}
@@ -236,7 +236,7 @@ func outcomeOf(err error) outcome {
 	return outcome{verdict: verdictFailed, code: told.Code, message: told.Message}
 }
 
-// err is the error that the other side sees; nil if done.
+// err returns the error that the caller sees, or nil on success.
 func (o outcome) err() error {
 	switch o.verdict {
 	case verdictDone:
@@ -266,7 +266,7 @@ func decodeOutcome(b []byte) (outcome, error) {
 	return o, d.End()
 }
 
-// appendShort cuts what is too long: callers that care have checked before.
+// appendShort appends a length-prefixed string, truncated to maxShort bytes.
 func appendShort(dst []byte, s string) []byte {
 	s = s[:min(len(s), maxShort)]
 	dst = append(dst, byte(len(s)))
@@ -278,7 +278,7 @@ type decoder struct{ codec.Decoder }
 
 func newDecoder(b []byte) decoder { return decoder{codec.NewDecoder(b, errFormat)} }
 
-// micros reads a timeout; what a Duration cannot hold is malformed.
+// micros decodes a timeout in microseconds. A value that overflows a Duration is an error.
 func (d *decoder) micros() time.Duration {
 	n := d.Fixed64()
 	if n > uint64(1<<63-1)/uint64(time.Microsecond) {

@@ -8,9 +8,9 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// A connection starts with greetings, the dialler first, all integers little
-// endian. Their layout up to the body is the same in every protocol version, so
-// that any two versions can at least refuse each other.
+// A connection starts with handshake messages, the dialer's first. All integers are
+// little-endian. The header has the same layout in every protocol version, so that any two
+// versions can at least reject each other.
 //
 //	 0          4        5        6      7      8        10       14
 //	+----------+--------+--------+------+------+--------+--------+-----------+
@@ -18,25 +18,27 @@ import (
 //	|       4C | u8     | u8     | u8   | u8   | u16    | u32    | length B  |
 //	+----------+--------+--------+------+------+--------+--------+-----------+
 //
-//	newest, oldest   protocol versions that the sender speaks; both sides use
-//	                 the smaller of the two newest, if neither oldest is above
+//	newest, oldest   protocol versions that the sender supports; both sides use
+//	                 the smaller newest, unless it is below either oldest
 //	kind             see below
 //	lane             0 control, 1 append, 2 bulk, 3 calls, 4 stream
 //	crc32c           Castagnoli, over bytes 0 to 9 and the body
 //
-//	kind            from        body
-//	1 hello         dialler     its identity; with a join secret, seal B (32 B)
-//	2 welcome       acceptor    its identity; with a join secret, seal B (32 B)
-//	3 refuse        acceptor    a Refusal u8, in place of any answer
-//	4 knock         dialler     nonce, 32 B
-//	5 challenge     acceptor    nonce, 32 B
-//	6 proof         dialler     seal, 32 B
-//	7 counterproof  acceptor    seal, 32 B
+// The kinds are:
 //
-// Without a join secret hello and welcome are all. With one, 4 to 7 come
-// before, in this order, see secret.go; all greetings of a connection then have
-// the same lane, and all of one side the same versions. Whoever does not even
-// send a greeting gets no answer at all.
+//	kind            from        body
+//	1 hello         dialer      its identity; with a join secret, a MAC (32 B)
+//	2 welcome       acceptor    its identity; with a join secret, a MAC (32 B)
+//	3 refuse        acceptor    a Refusal u8, instead of any response
+//	4 knock         dialer      nonce, 32 B
+//	5 challenge     acceptor    nonce, 32 B
+//	6 proof         dialer      MAC, 32 B
+//	7 counterproof  acceptor    MAC, 32 B
+//
+// Without a join secret, the handshake is only hello and welcome. With one, kinds 4 to 7 come
+// first, in order; see secret.go. All messages of the connection must then have the same lane,
+// and all from one side the same versions. A peer that sends no valid handshake message gets no
+// response.
 //
 // An identity is
 //
@@ -47,11 +49,11 @@ import (
 //	+------------+--------+--------+---------+---------+--------+---------+
 
 const (
-	protocolVersion = 1 // spoken; also the oldest spoken
+	protocolVersion = 1 // the only supported version
 
 	greetingSize = 14
-	// maxGreetingBody is an identity, of 40 fixed bytes and three short
-	// strings, and a seal.
+	// maxHandshakeBody is the size of an identity (40 fixed bytes and three short strings) plus
+	// a MAC.
 	maxGreetingBody = 40 + 3*256 + sealSize
 )
 
@@ -70,7 +72,7 @@ const (
 	numGreetings
 )
 
-// lane is what a connection carries: a class, calls, or one stream.
+// lane is the kind of traffic on a connection: one Class, calls, or one stream.
 type lane uint8
 
 const (
@@ -89,7 +91,7 @@ func (l lane) String() string {
 	return Class(l).String()
 }
 
-// greeting is the decoded fixed part.
+// handshakeHeader is the decoded header of a handshake message.
 type greeting struct {
 	newest, oldest uint8
 	kind           greetingKind
@@ -99,7 +101,7 @@ type greeting struct {
 	raw            [greetingSize]byte
 }
 
-// speaks reports whether this side and the sender share a protocol version.
+// compatible reports whether the sender supports this side's protocol version.
 func (g greeting) speaks() bool {
 	return g.oldest <= protocolVersion && g.newest >= protocolVersion
 }
@@ -114,8 +116,8 @@ func appendGreeting(dst []byte, kind greetingKind, l lane, body []byte) []byte {
 	return append(dst, body...)
 }
 
-// parseGreeting judges the fixed part, so that nothing is allocated or awaited
-// for a stranger beyond it.
+// parseHandshakeHeader validates a header before any memory is allocated for an unauthenticated
+// peer's body.
 func parseGreeting(h [greetingSize]byte) (greeting, error) {
 	if [4]byte(h[:]) != magic {
 		return greeting{}, errMagic
@@ -130,7 +132,7 @@ func parseGreeting(h [greetingSize]byte) (greeting, error) {
 	case g.oldest > g.newest:
 		return g, fmt.Errorf("%w: versions %d to %d", errFormat, g.oldest, g.newest)
 	case !g.speaks():
-		return g, nil // the rest may mean anything
+		return g, nil // other versions may define the remaining fields differently
 	case g.kind == 0 || g.kind >= numGreetings:
 		return g, fmt.Errorf("%w: greeting kind %d", errFormat, g.kind)
 	case g.lane >= numLanes:
@@ -141,12 +143,11 @@ func parseGreeting(h [greetingSize]byte) (greeting, error) {
 	return g, nil
 }
 
-// readGreeting reads one greeting. If the versions do not match it returns
-// before the body.
+// readHandshake reads one handshake message. If the versions are incompatible, it does not read
+// the body.
 func readGreeting(r io.Reader) (greeting, []byte, error) {
 	var h [greetingSize]byte
-	// The magic alone first: a stranger that says less than a greeting, and
-	// waits, is known at once.
+	// Read the magic first, to reject other protocols without waiting for a full header.
 	if _, err := io.ReadFull(r, h[:len(magic)]); err != nil {
 		return greeting{}, nil, err
 	}

@@ -14,27 +14,27 @@ import (
 
 const (
 	refusalLogEvery = time.Minute
-	// maxRefusalPeers bounds the memory that strangers can claim; while it is
-	// full, further ones are refused without a line.
+	// maxRefusalPeers bounds the memory that unauthenticated peers can consume. Further peers
+	// are rejected without being logged.
 	maxRefusalPeers = 1024
 )
 
-// refusalLog writes at most one line per peer and minute.
+// refusalLog logs at most one line per peer per minute.
 type refusalLog struct {
 	log *zap.Logger
 	clk clock.Clock
 
 	mu     sync.Mutex
 	logged map[string]time.Time
-	full   time.Time // when that was last said
+	full   time.Time // when the overflow warning was last logged
 }
 
 func newRefusalLog(log *zap.Logger, clk clock.Clock) *refusalLog {
 	return &refusalLog{log: log, clk: clk, logged: make(map[string]time.Time)}
 }
 
-// note logs that a handshake with a peer failed. peer is what groups lines: a
-// host without its port for those that came, an address for those we dialled.
+// note logs a warning unless one was logged for peer in the last minute. peer is the host of an
+// inbound connection or the address of an outbound one.
 func (l *refusalLog) note(peer, message string, fields ...zap.Field) {
 	if l.due(peer) {
 		l.log.Warn(message, append(fields, zap.String("peer", peer))...)
@@ -55,8 +55,8 @@ func (l *refusalLog) due(peer string) bool {
 	return true
 }
 
-// makeRoomLocked forgets peers that may be logged again. When there are none it
-// says so and does not search again for a minute.
+// evictLocked removes expired entries and reports whether there is space. If not, it logs a
+// warning and skips the scan for a minute.
 func (l *refusalLog) makeRoomLocked(now time.Time) bool {
 	if now.Sub(l.full) < refusalLogEvery {
 		return false
@@ -74,13 +74,13 @@ func (l *refusalLog) makeRoomLocked(now time.Time) bool {
 	return false
 }
 
-// panicError is a handler's panic, which must not end the host.
+// panicError is a recovered panic from a handler.
 type panicError struct{ value any }
 
 func (e *panicError) Error() string     { return fmt.Sprintf("handler panicked: %v", e.value) }
 func (e *panicError) ErrorCode() string { return "panic" }
 
-// guarded calls a handler's methods under recover.
+// guarded calls a Handler and recovers its panics.
 type guarded struct {
 	h   Handler
 	log *zap.Logger

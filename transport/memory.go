@@ -14,17 +14,16 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 )
 
-// DefaultMaxFrame is the limit of a frame, a request and an answer, in bytes.
+// DefaultMaxFrame is the default size limit of a frame, request or response, in bytes.
 const DefaultMaxFrame = 32 << 20
 
-// Memory is a Transport of a Network. What crosses the network is encoded as
-// on a wire and decoded again, so no pointer does. Each peer and class that
-// sends here has a goroutine that delivers in the order of arrival; each call
-// and stream that is served has one. All of them end with Close.
+// Memory is an in-process Transport on a Network. It encodes and decodes all data as a real
+// network would, so sender and receiver share no memory. It runs one delivery goroutine per
+// sending peer and class, and one per call or stream being served. Close stops them all.
 type Memory struct {
 	net  *Network
 	addr string
-	// ctx ends when Close begins.
+	// ctx is canceled when Close is called.
 	ctx    context.Context
 	cancel context.CancelFunc
 	self   atomic.Pointer[self] // nil before Start
@@ -35,12 +34,12 @@ type Memory struct {
 		closed  bool
 		h       guarded
 		inboxes map[inboxKey]*inbox
-		conns   map[*memConn]struct{} // both ends
+		conns   map[*memConn]struct{} // streams opened or served
 	}
 	wg sync.WaitGroup
 }
 
-// self is an identity and its encoding.
+// self is the local identity and its encoding.
 type self struct {
 	Peer
 	encoded []byte
@@ -73,7 +72,7 @@ func (m *Memory) Start(id Identity, h Handler) error {
 		return errStarted
 	}
 	m.mu.h = guarded{h: h, log: zap.NewNop()}
-	m.self.Store(newSelf(m.addr, id)) // before anyone can find this node
+	m.self.Store(newSelf(m.addr, id)) // before peers can reach this node
 	if err := m.net.register(m); err != nil {
 		m.self.Store(nil)
 		return err
@@ -81,7 +80,7 @@ func (m *Memory) Start(id Identity, h Handler) error {
 	return nil
 }
 
-// errStarted: Start was called twice.
+// errStarted is returned by a second call to Start.
 var errStarted = errors.New("transport: already started")
 
 // SetIdentity implements Transport.
@@ -127,7 +126,7 @@ func (m *Memory) openConns() []*memConn {
 	return conns
 }
 
-// spawn starts a goroutine that Close waits for; false after Close.
+// spawn starts a goroutine that Close waits for. It returns false after Close.
 func (m *Memory) spawn(f func(h guarded)) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -162,16 +161,16 @@ type inboxKey struct {
 	class Class
 }
 
-// inbox delivers what one address sends in one class, in order of arrival.
+// inbox delivers the frames of one sender and class in order of arrival.
 type inbox struct {
 	m    *Memory
 	key  inboxKey
 	wake chan struct{} // buffered
 
 	mu      sync.Mutex
-	waiting []delivery // by arrival, equal ones by order of put
+	waiting []delivery // sorted by arrival time, then by insertion
 
-	// What the goroutine knows of the sender: its last identity, decoded.
+	// The sender's last identity, encoded and decoded. Only run uses these fields.
 	sender []byte
 	peer   Peer
 }
@@ -179,12 +178,12 @@ type inbox struct {
 type delivery struct {
 	at     time.Time
 	src    *Memory
-	sender []byte // its identity, encoded
+	sender []byte // the sender's encoded identity
 	frame  []byte
 }
 
-// inbox returns the queue of a sender and starts its goroutine. After Close it
-// returns one that nobody reads.
+// inbox returns a sender's inbox, starting its goroutine if necessary. After Close, the
+// returned inbox is never read.
 func (m *Memory) inbox(from string, class Class) *inbox {
 	key := inboxKey{from, class}
 	m.mu.Lock()
@@ -215,7 +214,7 @@ func (in *inbox) put(d delivery) {
 	poke(in.wake)
 }
 
-// poke wakes the one that waits on a channel with a buffer of one.
+// poke signals ch, which has a buffer of one, without blocking.
 func poke(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:
@@ -236,7 +235,7 @@ func (in *inbox) run(h guarded) {
 			t := in.m.net.clk.NewTimer(wait)
 			select {
 			case <-t.C():
-			case <-in.wake: // something may arrive earlier
+			case <-in.wake: // a new frame may be due earlier
 			case <-in.m.ctx.Done():
 			}
 			t.Stop()
@@ -246,7 +245,7 @@ func (in *inbox) run(h guarded) {
 	}
 }
 
-// next takes the next delivery, or says how long until it arrives.
+// next dequeues the next delivery if it is due, and otherwise returns the time until it is.
 func (in *inbox) next() (d delivery, wait time.Duration, ok bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -282,17 +281,16 @@ func (in *inbox) deliver(h guarded, d delivery) {
 		return
 	}
 	in.m.stats.classes[in.key.class].received.add(1, len(frame))
-	// guarded has logged a panic; the frame is lost, as it would be with a
-	// connection.
+	// If the handler panics, the frame is lost, as it would be over TCP.
 	_ = h.frame(in.peer, in.key.class, frame)
 }
 
-// sleepUntil waits until t, ctx or Close; false if not t.
+// sleepUntil waits until t. It returns false if ctx is done or m is closed first.
 func (m *Memory) sleepUntil(ctx context.Context, t time.Time) bool {
 	return sleep(ctx, m.ctx, m.net.clk, t.Sub(m.net.clk.Now()))
 }
 
-// sleep waits for d unless one of the contexts ends; false if so.
+// sleep waits for d. It returns false if either context is done first.
 func sleep(a, b context.Context, clk clock.Clock, d time.Duration) bool {
 	if d <= 0 {
 		return a.Err() == nil && b.Err() == nil

@@ -28,7 +28,7 @@ func (m *Memory) Call(ctx context.Context, to, method string, req []byte) ([]byt
 	return resp, err
 }
 
-// ended says why a caller must not go on; nil if it may.
+// ended returns an error if m is closed or ctx is done.
 func (m *Memory) ended(ctx context.Context) error {
 	if m.ctx.Err() != nil {
 		return ErrClosed
@@ -36,8 +36,8 @@ func (m *Memory) ended(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// roundTrip returns kind nil if the handler answered; else kind is
-// ErrUnreachable or ErrInterrupted and err the cause.
+// roundTrip performs a call. kind is nil if the handler responded. Otherwise it is
+// ErrUnreachable or ErrInterrupted, and err is the cause.
 func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, method string, req []byte) (resp []byte, kind, err error) {
 	prefix := appendRequest(nil, 0, remaining(ctx, m.net.clk), method)
 	encoded := appendFrame(nil, frameRequest, prefix, req)
@@ -80,7 +80,7 @@ func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, metho
 	return nil, ErrInterrupted, m.ended(ctx)
 }
 
-// receive takes the way back of an encoded answer.
+// receive simulates the delivery of an encoded response and decodes it.
 func (m *Memory) receive(ctx context.Context, to string, answer []byte) (resp []byte, kind, err error) {
 	back := m.net.legFate(to, m.addr)
 	back.apply(answer)
@@ -105,13 +105,13 @@ func (m *Memory) receive(ctx context.Context, to string, answer []byte) (resp []
 	return nil, nil, o.err()
 }
 
-// returned lets a reset take the way back; false if it does not arrive.
+// awaitReset simulates the delivery of a connection reset and reports whether it arrived.
 func (m *Memory) returned(ctx context.Context, to string) bool {
 	back := m.net.legFate(to, m.addr)
 	return !back.lost && m.sleepUntil(ctx, back.at)
 }
 
-// silence waits until the caller gives up.
+// awaitCancel waits until ctx is done or m is closed.
 func (m *Memory) silence(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -120,20 +120,21 @@ func (m *Memory) silence(ctx context.Context) error {
 	return m.ended(ctx)
 }
 
-// servedCall is a call at the side that executes it.
+// servedCall is the server side of a call.
 type servedCall struct {
 	cancel context.CancelFunc
 	answer chan []byte // buffered; one encoded frame
 }
 
-// abandon tells the handler that nobody waits, unless the link is cut.
+// abandon cancels the handler's context, unless the link is cut.
 func (m *Memory) abandon(c *servedCall, to string) {
 	if cut, _ := m.net.isCut(m.addr, to); !cut {
 		c.cancel()
 	}
 }
 
-// serveCall begins to execute an encoded request. A nil call was not accepted.
+// serveCall starts the handler for an encoded request. It returns a nil call if the request was
+// not accepted.
 func (m *Memory) serveCall(from *self, encoded []byte) (*servedCall, Refusal) {
 	kind, payload, err := decodeFrame(encoded, DefaultMaxFrame+requestFields)
 	if err != nil || kind != frameRequest {
@@ -174,7 +175,7 @@ func (m *Memory) serveCall(from *self, encoded []byte) (*servedCall, Refusal) {
 	return c, 0
 }
 
-// checkRequest refuses what no peer would accept.
+// checkRequest rejects a method or request that exceeds the size limits.
 func checkRequest(method string, req []byte, limit int) error {
 	if len(method) > maxShort {
 		return fmt.Errorf("transport: method name: %w", &TooLargeError{Size: len(method), Max: maxShort})
@@ -185,8 +186,8 @@ func checkRequest(method string, req []byte, limit int) error {
 	return nil
 }
 
-// answerTooLarge is a handler's answer over the limit; the caller sees it as
-// a RemoteError.
+// responseTooLarge reports a response that exceeds the size limit. The caller receives it as a
+// RemoteError.
 type answerTooLarge struct{ TooLargeError }
 
 func (e *answerTooLarge) ErrorCode() string { return "answer_too_large" }
@@ -198,7 +199,7 @@ func checkAnswer(resp []byte, limit int) error {
 	return nil
 }
 
-// withCallTimeout gives a call without deadline the default one.
+// withCallTimeout applies DefaultCallTimeout if ctx has no deadline.
 func withCallTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
@@ -206,7 +207,7 @@ func withCallTimeout(ctx context.Context) (context.Context, context.CancelFunc) 
 	return context.WithTimeout(ctx, DefaultCallTimeout)
 }
 
-// withTimeout is a context with a deadline, or with none for 0.
+// withTimeout is like context.WithTimeout, but 0 means no timeout.
 func withTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if d == 0 {
 		return context.WithCancel(ctx)
@@ -214,8 +215,8 @@ func withTimeout(ctx context.Context, d time.Duration) (context.Context, context
 	return context.WithTimeout(ctx, d)
 }
 
-// remaining is the time until ctx's deadline as it travels: never 0 if there
-// is one, 0 if there is none.
+// remaining returns the timeout to send to the peer: 0 if ctx has no deadline, and otherwise a
+// positive duration.
 func remaining(ctx context.Context, clk clock.Clock) time.Duration {
 	deadline, ok := ctx.Deadline()
 	if !ok {

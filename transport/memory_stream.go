@@ -12,14 +12,14 @@ import (
 )
 
 const (
-	// memWindow is how many bytes of a stream wait for a reader.
+	// memWindow is the number of unread bytes at which a stream's writer blocks.
 	memWindow = 256 << 10
 	memChunk  = 32 << 10
 	// memPeerTimeout is how long a stream survives a cut.
 	memPeerTimeout = 5 * time.Second
 )
 
-// memConn is one stream: two pipes and a common fate.
+// memConn is a stream's pair of pipes and their shared failure state.
 type memConn struct {
 	net          *Network
 	client       *Memory
@@ -31,8 +31,8 @@ type memConn struct {
 
 	mu           sync.Mutex
 	why          error         // set once, before severed closes
-	stopWatching func() bool   // of the client's context
-	deadline     clock.Stopper // guarded by net.mu: running while cut
+	stopWatching func() bool   // stops watching the client's context
+	deadline     clock.Stopper // guarded by net.mu; started by a cut
 }
 
 func (c *memConn) otherThan(m *Memory) *Memory {
@@ -42,18 +42,19 @@ func (c *memConn) otherThan(m *Memory) *Memory {
 	return c.client
 }
 
-// runs reports whether the stream needs this direction of the network.
+// uses reports whether the stream depends on the given direction of the network.
 func (c *memConn) runs(from, to string) bool {
 	d := direction{from, to}
 	return d == direction{c.there.from, c.there.to} || d == direction{c.back.from, c.back.to}
 }
 
-// isCutLocked reports a cut in either direction; the network is locked.
+// isCutLocked reports whether either direction is cut. The caller holds net.mu.
 func (c *memConn) isCutLocked() bool {
 	return c.net.mu.cuts[direction{c.there.from, c.there.to}] || c.net.mu.cuts[direction{c.back.from, c.back.to}]
 }
 
-// suspectLocked gives a cut stream its time; the network is locked.
+// startCutTimerLocked breaks the stream if it is still cut after memPeerTimeout. The caller
+// holds net.mu.
 func (c *memConn) suspectLocked() {
 	if c.deadline != nil {
 		c.deadline.Stop()
@@ -68,7 +69,7 @@ func (c *memConn) suspectLocked() {
 	})
 }
 
-// sever ends the stream at both sides at once. The first reason stays.
+// sever breaks the stream at both ends. Only the first reason is kept.
 func (c *memConn) sever(why error) {
 	c.mu.Lock()
 	if c.why != nil {
@@ -100,7 +101,7 @@ func (c *memConn) reason() error {
 	return c.why
 }
 
-// memPipe is one direction, with one reader and one writer.
+// memPipe is one direction of a stream, with one reader and one writer.
 type memPipe struct {
 	net                *Network
 	from, to           string
@@ -110,11 +111,11 @@ type memPipe struct {
 	chunks   []memPiece
 	bytes    int
 	last     time.Time // arrival of the latest piece
-	finished bool      // the writer said the end
-	unwanted bool      // the reader is gone for good
+	finished bool      // the end was queued
+	unwanted bool      // the reader has closed
 }
 
-// memPiece is bytes under way, or the end with its error.
+// memPiece is a chunk of data in flight, or the end of the stream with its error.
 type memPiece struct {
 	at   time.Time
 	data []byte
@@ -126,7 +127,7 @@ func (p *memPipe) init(n *Network, from, to string) {
 	p.readable, p.writable = make(chan struct{}, 1), make(chan struct{}, 1)
 }
 
-// push queues a piece if there is room or it is an end.
+// push queues a piece and reports whether there was space. The end is always accepted.
 func (p *memPipe) push(piece memPiece) (bool, error) {
 	piece.at = p.net.streamArrival(p.from, p.to)
 	p.mu.Lock()
@@ -148,8 +149,8 @@ func (p *memPipe) push(piece memPiece) (bool, error) {
 	return true, nil
 }
 
-// pull copies bytes that have arrived; else it says how long to wait, 0 for
-// until there is something.
+// pull copies data that has arrived into b. If there is none, wait is the time until the next
+// piece arrives, or 0 if none is in flight.
 func (p *memPipe) pull(b []byte) (n int, wait time.Duration, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,7 +174,7 @@ func (p *memPipe) pull(b []byte) (n int, wait time.Duration, err error) {
 	return n, 0, nil
 }
 
-// refuse makes the writer fail from now on.
+// refuse discards queued data and makes later writes fail.
 func (p *memPipe) refuse() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -183,12 +184,12 @@ func (p *memPipe) refuse() {
 	poke(p.readable)
 }
 
-// memStream is one end.
+// memStream is one end of a stream.
 type memStream struct {
 	c       *memConn
 	in, out *memPipe
 	server  bool
-	closed  context.Context // ends with Close of this end
+	closed  context.Context // canceled when this end is closed
 	close   context.CancelFunc
 }
 
@@ -250,7 +251,7 @@ func waitFor[T any](s *memStream, c <-chan T) {
 	}
 }
 
-// ended says why this end is of no use any more; nil if it is.
+// ended returns an error if this end is closed or the stream is broken.
 func (s *memStream) ended() error {
 	if s.closed.Err() != nil {
 		return io.ErrClosedPipe
@@ -275,7 +276,7 @@ func (s *memStream) Close() error {
 		return nil
 	}
 	if s.server {
-		_ = s.CloseWrite() // a severed stream has nothing to end
+		_ = s.CloseWrite() // fails only if the stream is already broken
 		s.in.refuse()
 		s.close()
 		return nil
@@ -314,7 +315,7 @@ func (m *Memory) OpenStream(ctx context.Context, to, method string) (Stream, err
 	return s, nil
 }
 
-// shakeHands takes the way to a peer and back.
+// handshake simulates a round trip to a peer.
 func (m *Memory) shakeHands(ctx context.Context, to string) error {
 	ctx, cancel := context.WithTimeout(ctx, DefaultDialTimeout)
 	defer cancel()
@@ -383,7 +384,7 @@ func (m *Memory) serveStream(h guarded, from Peer, method string, s *memStream) 
 	if end == nil {
 		end = io.EOF
 	}
-	_, _ = s.out.push(memPiece{end: end}) // after CloseWrite the peer has its end
+	_, _ = s.out.push(memPiece{end: end}) // no effect if the handler called CloseWrite
 	s.in.refuse()
 	s.close()
 	m.mu.Lock()

@@ -11,24 +11,23 @@ import (
 	"github.com/stelelog/stele/internal/notify"
 )
 
-// Faults describe a link in one direction. Probabilities are 0 to 1. The zero
-// value is a perfect network without delay.
+// Faults describes the faults of a link in one direction. Probabilities range from 0 to 1. The
+// zero value is a reliable network with no latency.
 type Faults struct {
-	// Every delivery takes a time between MinLatency and MaxLatency.
+	// Each delivery takes between MinLatency and MaxLatency.
 	MinLatency, MaxLatency time.Duration
-	// Loss drops a frame, Duplicate delivers it twice, Reorder lets later
-	// frames overtake it, Corrupt flips one bit of its encoding, which the
-	// receiver's checksum then finds.
+	// Loss, Duplicate, Reorder and Corrupt are the probabilities that a frame is dropped, is
+	// delivered twice, may be overtaken by later frames, or has one bit flipped. The receiver's
+	// checksum detects corruption. Corrupt also applies to calls, which then fail immediately.
 	Loss, Duplicate, Reorder, Corrupt float64
-	// CallLoss loses a request or a response; the caller hears nothing until
-	// its deadline. Corrupt breaks a call too, at once, as a connection would.
+	// CallLoss is the probability that a request or response is dropped. The call then blocks
+	// until its deadline.
 	CallLoss float64
 }
 
-// Network connects Memory transports. All of its faults are drawn from its
-// seed, per link and class, so that what one link does is not changed by
-// traffic of another. Safe for concurrent use. Inside a testing/synctest
-// bubble it runs in virtual time; create it there.
+// Network connects Memory transports. It derives faults from its seed separately for each link
+// and class, so traffic on one link does not affect another. It is safe for concurrent use. If
+// created inside a testing/synctest bubble, it runs in virtual time.
 type Network struct {
 	seed uint64
 	clk  clock.Clock
@@ -51,14 +50,14 @@ type linkKey struct {
 	lane lane
 }
 
-// simLink draws the fate of what one lane of one direction carries.
+// simLink generates the faults of one lane in one direction.
 type simLink struct {
 	rng *rand.Rand
-	// last is when the latest frame that keeps the order arrives.
+	// last is the arrival time of the latest frame that was not reordered.
 	last time.Time
 }
 
-// NewNetwork makes a network without faults; nil for clk is the system clock.
+// NewNetwork returns a Network with no faults. If clk is nil, it uses the system clock.
 func NewNetwork(seed uint64, clk clock.Clock) *Network {
 	if clk == nil {
 		clk = clock.System()
@@ -71,21 +70,19 @@ func NewNetwork(seed uint64, clk clock.Clock) *Network {
 	return n
 }
 
-// Transport makes a transport at addr, not started. After the one that had
-// this address was closed, which stands for a crash, the new one takes its
-// place; nothing that was in flight reaches it.
+// Transport returns a new, unstarted transport at addr. To simulate a crash and restart, close
+// a transport and create another at its address. Messages in flight to the old one are lost.
 func (n *Network) Transport(addr string) *Memory { return newMemory(n, addr) }
 
-// SetFaults replaces the faults of every link, for what is sent from now on.
+// SetFaults sets the faults of every link. It does not affect messages in flight.
 func (n *Network) SetFaults(f Faults) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.mu.faults = f
 }
 
-// Cut silences the direction from one address to another: nothing sent or in
-// flight arrives, and nobody is told. Streams between the two stall and break
-// after five seconds.
+// Cut silently drops all traffic from one address to another, including messages in flight.
+// Streams between the two stall and break after five seconds.
 func (n *Network) Cut(from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -97,7 +94,7 @@ func (n *Network) Cut(from, to string) {
 	}
 }
 
-// Heal ends a Cut of this direction.
+// Heal undoes Cut for one direction.
 func (n *Network) Heal(from, to string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -105,7 +102,7 @@ func (n *Network) Heal(from, to string) {
 	n.announceLocked()
 }
 
-// HealAll ends every Cut.
+// HealAll undoes every Cut.
 func (n *Network) HealAll() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -117,7 +114,8 @@ func (n *Network) announceLocked() {
 	n.mu.changed.Broadcast()
 }
 
-// isCut also returns a channel that is closed at the next Heal.
+// isCut reports whether a direction is cut, and returns a channel that is closed at the next
+// Heal.
 func (n *Network) isCut(from, to string) (bool, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -142,7 +140,7 @@ func (n *Network) unregister(m *Memory) {
 	}
 }
 
-// node returns who listens at addr, nil if nobody does.
+// node returns the transport listening at addr, or nil.
 func (n *Network) node(addr string) *Memory {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -161,15 +159,15 @@ func (n *Network) linkLocked(from, to string, l lane) *simLink {
 	return link
 }
 
-// fate is what happens to one thing on its way.
+// transit describes the simulated delivery of one message.
 type fate struct {
 	at      time.Time // arrival
 	lost    bool
 	corrupt bool
-	bit     uint64 // which bit flips, modulo the length
+	bit     uint64 // the bit to flip, modulo the message's length
 }
 
-// frameFates draws what happens to a frame: no, one or two arrivals.
+// frameTransits returns a frame's deliveries: none, one or two.
 func (n *Network) frameFates(from, to string, class Class) []fate {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -193,7 +191,7 @@ func (n *Network) frameFates(from, to string, class Class) []fate {
 	return fates
 }
 
-// legFate draws what happens to a request or a response.
+// callTransit returns the delivery of a request or response.
 func (n *Network) legFate(from, to string) fate {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -203,7 +201,7 @@ func (n *Network) legFate(from, to string) fate {
 	return ft
 }
 
-// streamArrival draws when bytes of a stream arrive.
+// streamArrival returns the arrival time of stream data sent now.
 func (n *Network) streamArrival(from, to string) time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -227,7 +225,7 @@ func (l *simLink) damage(f Faults, at time.Time) fate {
 	return ft
 }
 
-// apply flips the bit, if any, in place.
+// apply corrupts b in place if the delivery is corrupt.
 func (ft fate) apply(b []byte) {
 	if ft.corrupt {
 		bit := ft.bit % uint64(8*len(b))

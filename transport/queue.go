@@ -5,34 +5,34 @@ import (
 	"sync"
 )
 
-// item is one frame that waits to be written.
+// item is a frame waiting to be written.
 type item struct {
 	kind   frameKind
-	prefix []byte // fields before the body, small
-	body   []byte // never changed by anyone any more
-	call   *call  // of a request; nil else
+	prefix []byte // small fields before the body
+	body   []byte // immutable
+	call   *call  // set for requests
 }
 
-// itemOverhead is what an item costs beside its bytes, so that a budget also
-// bounds the number of empty frames.
+// itemOverhead is added to each item's cost, so that a budget also bounds the number of empty
+// frames.
 const itemOverhead = 64
 
 func (it *item) cost() int { return itemOverhead + len(it.prefix) + len(it.body) }
 
-// sendQueue is what waits for the writer of a connection. It outlives the
-// connection when a peer is dialled again. A cost counts until it is written,
-// so that a budget bounds all memory that a slow peer can hold.
+// sendQueue holds the frames waiting for a connection's writer. It survives reconnects. An item
+// counts against the budget until it is written, so the budget bounds all the memory that a
+// slow peer can hold.
 type sendQueue struct {
 	budget int
 
 	mu     sync.Mutex
-	filled sync.Cond // the writer waits
-	room   sync.Cond // reserve waits
+	filled sync.Cond // signaled for the writer
+	room   sync.Cond // signaled for reserve
 	items  []item
 	head   int
 	cost   int
 	alive  bool // a ping is due
-	// running: a goroutine tends this queue (links only).
+	// running reports whether a link's goroutine is serving this queue.
 	running bool
 	closed  bool
 }
@@ -51,10 +51,10 @@ func (q *sendQueue) addLocked(it item) {
 	q.appendLocked(it)
 }
 
-// appendLocked adds an item whose cost is counted already.
+// appendLocked adds an item whose cost is already counted.
 func (q *sendQueue) appendLocked(it item) {
 	if len(q.items) == cap(q.items) && q.head > len(q.items)/2 {
-		// Under steady load the queue never empties: reuse what was taken.
+		// Under steady load the queue never empties, so reuse the consumed prefix.
 		n := copy(q.items, q.items[q.head:])
 		clear(q.items[n:])
 		q.items, q.head = q.items[:n], 0
@@ -65,8 +65,8 @@ func (q *sendQueue) appendLocked(it item) {
 	}
 }
 
-// offer adds an item if there is room. start: the caller must start the
-// goroutine that tends the queue.
+// offer adds an item if it fits. If start is true, the caller must start the goroutine that
+// serves the queue.
 func (q *sendQueue) offer(it item) (ok, start bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -79,7 +79,7 @@ func (q *sendQueue) offer(it item) (ok, start bool) {
 	return true, start
 }
 
-// put waits for room; false if ctx ended or the queue was closed.
+// put waits for space and adds an item. It returns false if ctx is done or the queue is closed.
 func (q *sendQueue) put(ctx context.Context, it item) bool {
 	if !q.reserve(ctx, &it) {
 		return false
@@ -88,8 +88,8 @@ func (q *sendQueue) put(ctx context.Context, it item) bool {
 	return true
 }
 
-// reserve waits for room and takes it for an item that fill adds later; false
-// if ctx ended or the queue was closed.
+// reserve waits for space and reserves it for a later call to fill. It returns false if ctx is
+// done or the queue is closed.
 func (q *sendQueue) reserve(ctx context.Context, it *item) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -106,14 +106,14 @@ func (q *sendQueue) reserve(ctx context.Context, it *item) bool {
 	return true
 }
 
-// wake makes reserve look at its context again.
+// wake makes reserve recheck its context.
 func (q *sendQueue) wake() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.room.Broadcast()
 }
 
-// fill adds the item that room was reserved for.
+// fill adds an item for which space was reserved.
 func (q *sendQueue) fill(it item) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -122,7 +122,7 @@ func (q *sendQueue) fill(it item) {
 	}
 }
 
-// force adds a small item whatever waits: answers that must not block.
+// force adds a small control item regardless of the budget.
 func (q *sendQueue) force(it item) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -131,10 +131,12 @@ func (q *sendQueue) force(it item) {
 	}
 }
 
-// excess is how far refusals of calls may go over a budget: about ten thousand.
+// excess is the number of bytes by which call rejections may exceed the budget. It allows about
+// ten thousand of them.
 const excess = 1 << 20
 
-// exceed adds a small item even over the budget; false if too much is over it.
+// exceed adds a small item unless the queue is more than excess bytes over its budget, and
+// reports false in that case.
 func (q *sendQueue) exceed(it item) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -147,7 +149,7 @@ func (q *sendQueue) exceed(it item) bool {
 	return true
 }
 
-// ping makes the writer send a sign of life before all that waits.
+// ping makes the writer send a ping ahead of the queued items.
 func (q *sendQueue) ping() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -155,9 +157,8 @@ func (q *sendQueue) ping() {
 	q.filled.Signal()
 }
 
-// take waits for items and moves up to about limit bytes of them to dst, at
-// least one. It returns false when stopped says so (after kick) or the queue
-// is closed.
+// take waits for items and appends at least one, and up to about limit bytes, to dst. It
+// returns false if the queue is closed or stopped returns true; see kick.
 func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -183,14 +184,14 @@ func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bo
 	return dst, true
 }
 
-// kick makes take look at its stopped again.
+// kick makes take recheck its stopped function.
 func (q *sendQueue) kick() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.filled.Broadcast()
 }
 
-// release returns the cost of items that were written or lost.
+// release frees the budget of items that were written or lost.
 func (q *sendQueue) release(items []item) {
 	cost := 0
 	for i := range items {
@@ -204,7 +205,7 @@ func (q *sendQueue) release(items []item) {
 	q.room.Broadcast()
 }
 
-// empty takes all that waits and returns it.
+// drain removes and returns all queued items.
 func (q *sendQueue) empty() []item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -218,7 +219,8 @@ func (q *sendQueue) empty() []item {
 	return items
 }
 
-// rest reports whether nothing waits; then the tending goroutine must end.
+// stopIfEmpty reports whether the queue is empty or closed. If so, the serving goroutine must
+// exit.
 func (q *sendQueue) rest() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -236,7 +238,7 @@ func (q *sendQueue) active() bool {
 	return q.running
 }
 
-// close refuses everything from now on and wakes all that wait.
+// close rejects further items and wakes all waiters.
 func (q *sendQueue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -8,23 +8,21 @@ import (
 	"go.uber.org/zap"
 )
 
-// roster knows which process of each node is connected, so that two that run
-// at the same time with one identity (a copied directory) do not both take
-// part here. The rule:
+// roster tracks which process of each node is connected. It prevents two processes with one
+// identity, as from a copied data directory, from both communicating with this node. The rules
+// are:
 //
-//   - Who is reached by dialling the node's address is the node: connections of
-//     another process are dropped.
-//   - A process that dials is refused while a connection of another one lives.
-//   - When one is refused, the address of the other one is dialled, to see who
-//     is there now.
+//   - The process reached by dialing the node's address wins. Connections of other processes
+//     are dropped.
+//   - An inbound process is rejected while another process has a connection.
+//   - After a rejection, the other process's address is dialed to see which process is there
+//     now.
 //
-// A restart has a new process too. Its predecessor's connections end with the
-// process; if its machine went without a word, or if whoever reads them is busy,
-// they seem to live. Then the new process is refused once, found at its address
-// a moment later, and let in when it tries again. One that is at another
-// address waits until this node dials it there, for which it must have been told
-// of it, or until the connections are dropped, for PeerTimeout. One that is
-// refused for much longer has a living rival, and that is an error to be shown.
+// A restart also creates a new process. The old connections can appear alive if the machine
+// failed silently or their readers are busy. The new process is then rejected once, found at
+// its address, and accepted on its next attempt. If it has a new address, it waits until this
+// node learns and dials that address, or until the old connections time out after PeerTimeout.
+// A process that is rejected for much longer has a live clone, which is logged as an error.
 type roster struct {
 	t *TCP
 
@@ -32,26 +30,26 @@ type roster struct {
 	byNode map[nodeName]*presence // nodes that have connections
 }
 
-// nodeName is whose processes are compared. A peer that says another node's id
-// beside its own name is nobody's clone and keeps nobody out.
+// nodeName is the roster's key. It includes the name, so that a peer claiming another node's ID
+// under its own name cannot lock that node out.
 type nodeName struct {
 	node uint64
 	name string
 }
 
-// presence is the process of a node that may talk.
+// presence records the accepted process of a node.
 type presence struct {
 	process uint64
-	addr    string // where it says it listens; "" if nowhere
+	addr    string // its advertised address, or ""
 	conns   map[*conn]struct{}
 
-	rival      uint64 // the other process that was here last
+	rival      uint64 // the last conflicting process
 	rivalSince time.Time
-	visited    time.Time // when addr was last dialled because of a rival
+	visited    time.Time // when addr was last dialed because of a conflict
 }
 
-// contestedLocked notes that another process is here too, and reports whether
-// both have lived for so long that it is no restart.
+// contestedLocked records a conflicting process and reports whether the conflict has lasted too
+// long to be a restart.
 func (p *presence) contestedLocked(rival uint64, now time.Time, patience time.Duration) bool {
 	if p.rival != rival {
 		p.rival, p.rivalSince = rival, now
@@ -59,8 +57,7 @@ func (p *presence) contestedLocked(rival uint64, now time.Time, patience time.Du
 	return now.Sub(p.rivalSince) > patience
 }
 
-// visitLocked returns the address to be dialled to see who is there, "" if that
-// is not known, or was done a moment ago.
+// probeAddrLocked returns the address to probe, or "" if it is unknown or was probed recently.
 func (p *presence) visitLocked(now time.Time, every time.Duration) string {
 	if !p.visited.IsZero() && now.Sub(p.visited) < every {
 		return ""
@@ -69,8 +66,8 @@ func (p *presence) visitLocked(now time.Time, every time.Duration) string {
 	return p.addr
 }
 
-// enter admits a connection whose peer said who it is, once; it returns a
-// *HandshakeError if another process of that node is here.
+// enter registers a connection whose peer has identified itself. It returns a *HandshakeError
+// if the connection is inbound and another process of that node is connected.
 func (r *roster) enter(c *conn) error {
 	peer := *c.peer.Load()
 	if peer.Node == 0 || peer.Process == 0 {
@@ -115,8 +112,7 @@ func (r *roster) enter(c *conn) error {
 	return nil
 }
 
-// visit dials an address to see which process is there now: dial tells the
-// roster.
+// probe dials addr so that the roster learns which process is there now.
 func (t *TCP) visit(addr string) {
 	nothing := new(sendQueue)
 	nothing.init(0)
@@ -125,7 +121,7 @@ func (t *TCP) visit(addr string) {
 	}
 }
 
-// leave forgets a connection.
+// leave unregisters a connection.
 func (r *roster) leave(c *conn) {
 	peer := c.peer.Load()
 	if peer == nil {
@@ -144,7 +140,7 @@ func (r *roster) leave(c *conn) {
 	}
 }
 
-// noteClone logs that an identity is in use twice, once a minute per node.
+// noteClone logs a duplicate identity, at most once a minute per node.
 func (t *TCP) noteClone(peer Peer, other uint64) {
 	if t.notices.due(fmt.Sprintf("clone of node %d", peer.Node)) {
 		t.cfg.Logger.Error("two processes run with the identity of one node; stop the copy and delete its directory",

@@ -8,32 +8,30 @@ import (
 	"errors"
 )
 
-// The join secret, shown to be known by both sides without being said. The
-// dialler proves first; nobody's identity is said before the other side has
-// proven:
+// The join secret handshake proves that both sides know the secret without sending it. The
+// dialer proves it first, and neither side sends its identity before the other's proof:
 //
-//	dialler                                    acceptor
-//	   | -- knock         32 B at random --------> |
-//	   | <- challenge     32 B at random --------- |
-//	   | -- proof         seal ------------------> |   else: refused, no reason
-//	   | <- counterproof  seal ------------------- |
-//	   | -- hello         identity, seal --------> |   judged as without a secret
-//	   | <- welcome       identity, seal --------- |
+//	dialer                                     acceptor
+//	   | -- knock         32 random bytes -------> |
+//	   | <- challenge     32 random bytes -------- |
+//	   | -- proof         MAC -------------------> |   on mismatch: rejected silently
+//	   | <- counterproof  MAC -------------------- |
+//	   | -- hello         identity, MAC ---------> |   then checked as without a secret
+//	   | <- welcome       identity, MAC ---------- |
 //
-// A seal is HMAC-SHA256, under a key derived from the secret and the name of
-// the cluster (another cluster's node proves nothing, even with the same
-// secret), over
+// Each MAC is HMAC-SHA256 with a key derived from the secret and the cluster name, so a node of
+// another cluster fails even with the same secret. Its input is
 //
-//	which of the four seals | binding, 32 B | all greetings before | identity
+//	label | binding, 32 B | all earlier handshake messages | identity
 //
-// so none can be taken for another: not one of another connection, since both
-// sides put bytes at random into it, nor the other side's (a reflection), nor
-// one for another identity. Nor one for another lane or protocol version: a seal
-// is about all greetings before its own, and the later ones of a side must have
-// the lane and the versions of its first. binding ties it to the TLS connection,
-// if the transport made one (RFC 9266); else, also with TLS that the host's own
-// dialer and listener make, it is zeros, and a man in the middle who passes the
-// greetings on can then change what follows them.
+// The random bytes prevent replay on another connection, and the label prevents reflection. A
+// MAC also cannot be reused for another identity, lane or protocol version: it covers all
+// earlier messages, and each side's later messages must repeat the lane and versions of its
+// first.
+//
+// The binding ties the MAC to the TLS session if the transport created one (RFC 9266).
+// Otherwise it is zero, even if the application's Dialer and Listener use TLS. A man in the
+// middle can then relay the handshake and alter the traffic after it.
 
 const (
 	// MinSecret and MaxSecret bound the length of a join secret, in bytes.
@@ -44,8 +42,8 @@ const (
 	sealSize  = sha256.Size
 )
 
-// The labels of seals; their lengths differ from each other's prefixes by the
-// final zero.
+// MAC labels. They are part of the protocol. The final zero byte keeps any label from being a
+// prefix of another.
 const (
 	labelKey          = "stele join secret 1\x00"
 	labelProof        = "dialler's proof\x00"
@@ -55,13 +53,14 @@ const (
 	labelBinding      = "EXPORTER-Channel-Binding" // RFC 9266
 )
 
-// seals makes and checks the seals of one connection; nil without a secret.
+// authenticator computes and verifies the MACs of one connection. It is nil if there is no
+// secret.
 type seals struct {
 	key     []byte
 	binding [32]byte
-	said    []byte    // all greetings so far, of both sides, in order
-	before  int       // how much of said came before the greeting heard last
-	heard   *greeting // the first
+	said    []byte    // all handshake messages so far, from both sides, in order
+	before  int       // length of transcript before the last received message
+	heard   *greeting // header of the first received message
 }
 
 func newSeals(secret []byte, cluster string) *seals {
@@ -70,8 +69,8 @@ func newSeals(secret []byte, cluster string) *seals {
 	return &seals{key: key.Sum(nil)}
 }
 
-// note remembers a greeting that was heard; false if it is not of one piece with
-// the first.
+// note adds a received message to the transcript. It reports whether the message has the same
+// lane and versions as the first one received.
 func (s *seals) note(g greeting, body []byte) bool {
 	if s.heard == nil {
 		s.heard = &g
@@ -81,7 +80,7 @@ func (s *seals) note(g greeting, body []byte) bool {
 	return g.newest == s.heard.newest && g.oldest == s.heard.oldest && g.lane == s.heard.lane
 }
 
-// bind ties the seals to a TLS connection after its handshake.
+// bind ties the MACs to a TLS connection whose handshake is complete.
 func (s *seals) bind(tc *tls.Conn) error {
 	state := tc.ConnectionState()
 	b, err := state.ExportKeyingMaterial(labelBinding, nil, len(s.binding))
@@ -98,13 +97,12 @@ func (s *seals) seal(label string, said, identity []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// opens reports whether seal is the one that must be in the greeting heard
-// last. It takes the same time whatever differs.
+// verify reports, in constant time, whether mac is valid for the last received message.
 func (s *seals) opens(label string, identity, seal []byte) bool {
 	return hmac.Equal(seal, s.seal(label, s.said[:s.before], identity))
 }
 
-// sealed appends the seal to an identity.
+// sign returns identity followed by its MAC.
 func (s *seals) sealed(label string, identity []byte) []byte {
 	if s == nil {
 		return identity
@@ -112,7 +110,7 @@ func (s *seals) sealed(label string, identity []byte) []byte {
 	return append(identity[:len(identity):len(identity)], s.seal(label, s.said, identity)...)
 }
 
-// unsealed takes a checked seal off an identity.
+// open verifies the MAC at the end of body and returns the identity before it.
 func (s *seals) unsealed(label string, body []byte) ([]byte, error) {
 	if s == nil {
 		return body, nil
@@ -128,11 +126,11 @@ var errSeal = errors.New("it does not prove the join secret of this cluster")
 
 func newNonce() []byte {
 	b := make([]byte, nonceSize)
-	_, _ = rand.Read(b) // never fails: the runtime ends the process instead
+	_, _ = rand.Read(b) // never returns an error
 	return b
 }
 
-// knock proves the secret to the acceptor and hears its proof.
+// knock runs the dialer's side of the secret handshake.
 func (c *conn) knock() error {
 	s := c.seals
 	if err := c.say(greetKnock, newNonce()); err != nil {
@@ -151,8 +149,7 @@ func (c *conn) knock() error {
 	return err
 }
 
-// challenge hears the dialler's proof, its knock having been heard, and answers
-// with this side's.
+// challenge runs the acceptor's side of the secret handshake, after the knock was received.
 func (c *conn) challenge() error {
 	s := c.seals
 	if err := c.say(greetChallenge, newNonce()); err != nil {

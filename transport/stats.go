@@ -2,17 +2,18 @@ package transport
 
 import "sync/atomic"
 
-// Stats are counters since Start.
+// Stats holds a transport's counters since Start.
 type Stats struct {
 	// Classes is indexed by Class.
 	Classes [NumClasses]ClassStats
-	// Calls and Streams count what this side began, Served what it answered.
+	// Calls and Streams count those started by this side. CallsServed and StreamsServed count
+	// those that it handled.
 	Calls, CallsServed, Streams, StreamsServed uint64
-	// Dials counts attempts, DialFailures those that did not end with a
-	// handshake, Reconnects the handshakes after a lost connection.
+	// Dials counts connection attempts, and DialFailures those that did not complete a
+	// handshake. Reconnects counts handshakes that replaced a lost connection.
 	Dials, DialFailures, Reconnects uint64
-	// Accepted counts handshakes of peers, Refused those that this side turned
-	// away (of whatever reason: garbage, another cluster, too slow, too many).
+	// Accepted counts successful inbound handshakes. Refused counts the peers that this side
+	// rejected for any reason, such as invalid data, another cluster, a timeout or overload.
 	Accepted, Refused uint64
 	// Corrupt counts received frames that failed their checksum.
 	Corrupt uint64
@@ -22,12 +23,12 @@ type Stats struct {
 type ClassStats struct {
 	FramesSent, BytesSent         uint64
 	FramesReceived, BytesReceived uint64
-	// Dropped frames never left this side: queue full, over the limit, peer
-	// away, connection lost, closed.
+	// FramesDropped and BytesDropped count frames that were not sent because of a full queue,
+	// the size limit, an unreachable peer, a lost connection or Close.
 	FramesDropped, BytesDropped uint64
 }
 
-// counters is Stats while it is being counted.
+// counters is the atomic form of Stats.
 type counters struct {
 	classes                                    [NumClasses]classCounters
 	calls, callsServed, streams, streamsServed atomic.Uint64

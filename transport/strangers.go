@@ -13,30 +13,29 @@ var (
 	errTooSlow = errors.New("transport: handshake took too long")
 )
 
-// strangers are connections that have not said who they are. When there are
-// too many, the oldest one of the host that has the most goes: an honest peer
-// needs milliseconds and few places, so that a flood from elsewhere cannot push
-// it out at all, and one from its own host not by merely holding places.
+// pendingConns tracks inbound connections that have not finished their handshake. At the limit,
+// it evicts the oldest connection of the host that has the most. A legitimate peer needs few
+// slots, for milliseconds. So a flood from another host cannot evict it, and one from the same
+// host cannot do so just by holding slots.
 type strangers struct {
 	max int
 
 	mu     sync.Mutex
-	all    *list.List     // of *stranger, oldest first
-	byHost map[string]int // how many of all
-	// ending counts admitted ones that have not left: all, and the dropped ones
-	// whose goroutines have not noticed yet.
+	all    *list.List     // of *pendingConn, oldest first
+	byHost map[string]int // number of entries in all, by host
+	// ending counts the connections that were admitted and have not left. It includes evicted
+	// ones whose goroutines are still running.
 	ending int
 }
 
-// crowd is how many may be ending, in multiples of max. Goroutines notice at
-// once that they were dropped, unless the machine is so busy that more of them
-// would not help.
+// endingFactor limits pendingConns.ending to this multiple of max. Evicted goroutines exit at
+// once unless the machine is overloaded, and then starting more would not help.
 const crowd = 8
 
 type stranger struct {
 	raw  net.Conn
 	host string
-	why  error // set before raw is closed by somebody else
+	why  error // set before another goroutine closes raw
 	elem *list.Element
 }
 
@@ -44,7 +43,8 @@ func newStrangers(limit int) *strangers {
 	return &strangers{max: limit, all: list.New(), byHost: make(map[string]int)}
 }
 
-// admit never waits. It returns nil if there is no room even for ending one.
+// admit registers a connection without blocking, evicting another if necessary. It returns nil
+// if too many evicted connections are still ending.
 func (s *strangers) admit(raw net.Conn) *stranger {
 	st := &stranger{raw: raw, host: hostOf(raw.RemoteAddr())}
 	s.mu.Lock()
@@ -67,7 +67,7 @@ func (s *strangers) admit(raw net.Conn) *stranger {
 	return st
 }
 
-// crowderLocked is the oldest stranger of the host that has the most.
+// victimLocked returns the oldest connection of the host that has the most.
 func (s *strangers) crowderLocked() *stranger {
 	var out *stranger
 	for e := s.all.Front(); e != nil; e = e.Next() {
@@ -76,7 +76,7 @@ func (s *strangers) crowderLocked() *stranger {
 			out = st
 		}
 		if s.byHost[out.host] > s.all.Len()/2 {
-			break // none has more
+			break // no other host can have more
 		}
 	}
 	return out
@@ -103,8 +103,8 @@ func (s *strangers) removeLocked(st *stranger, why error) bool {
 	return true
 }
 
-// leave ends being a stranger, once; it returns why the connection was dropped, nil
-// if it was not.
+// leave unregisters a connection and must be called once. It returns the reason that the
+// connection was dropped, or nil.
 func (s *strangers) leave(st *stranger) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -113,12 +113,11 @@ func (s *strangers) leave(st *stranger) error {
 	return st.why
 }
 
-// hostOf is what strangers are counted and logged by: an address without its
-// port, which changes with every try; of IPv6 the network of 64 bits, all of
-// whose addresses one host may have.
+// hostOf returns the key by which inbound connections are counted and logged: the address
+// without its port. For IPv6 it is the /64 network, all of which one host may own.
 func hostOf(a net.Addr) string {
 	if a == nil {
-		return "unknown" // a connection of the host's that does not say
+		return "unknown" // a custom net.Conn may have no address
 	}
 	host, _, err := net.SplitHostPort(a.String())
 	if err != nil {

@@ -13,25 +13,25 @@ import (
 	"go.uber.org/zap"
 )
 
-// TCP is a Transport over TCP, or over whatever the host's dialer and listener
-// give. Connections belong to the side that dialled: it sends frames or
-// requests of one lane to one peer. The package comment lists the goroutines.
+// TCP is a Transport over TCP, or over the connections of a custom Dialer and Listener. Each
+// connection carries one kind of traffic from the dialing side to one peer. The package comment
+// describes its goroutines.
 type TCP struct {
 	cfg      TCPConfig
-	refusals *refusalLog // of strangers
-	notices  *refusalLog // of what this side knows by itself: nobody can crowd them out
+	refusals *refusalLog // inbound rejections
+	notices  *refusalLog // local problems; separate so that a flood cannot suppress them
 	roster   roster
-	keys     *keyring        // nil without TLS of ours; set before self
-	ctx      context.Context // ends when Close begins
+	keys     *keyring        // nil unless cfg.TLS is set; set before self
+	ctx      context.Context // canceled when Close is called
 	cancel   context.CancelFunc
 	self     atomic.Pointer[self] // nil before Start
 	addr     atomic.Pointer[string]
 	callIDs  atomic.Uint64
 	stats    counters
 
-	randMu sync.Mutex // of cfg.Rand
+	randMu sync.Mutex // guards cfg.Rand
 
-	// links is read for every frame, written once per peer and lane.
+	// links is read for every frame and written once per peer and lane.
 	links struct {
 		sync.RWMutex
 		m map[linkTo]*link
@@ -47,7 +47,7 @@ type TCP struct {
 	wg sync.WaitGroup
 }
 
-// NewTCP checks the configuration; nothing runs before Start.
+// NewTCP validates cfg and returns a transport. It does nothing until Start is called.
 func NewTCP(cfg TCPConfig) (*TCP, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -70,7 +70,7 @@ func NewTCP(cfg TCPConfig) (*TCP, error) {
 	return t, nil
 }
 
-// Start implements Transport. An error of Listen is returned wrapped.
+// Start implements Transport. It wraps any error from listening.
 func (t *TCP) Start(id Identity, h Handler) error {
 	if err := id.Validate(); err != nil {
 		return err
@@ -138,7 +138,7 @@ func (t *TCP) Close() error {
 	if first {
 		t.cancel()
 		if ln == nil {
-			ln = t.cfg.Listener // given, never started
+			ln = t.cfg.Listener // Start was not called
 		}
 		if ln != nil {
 			err = ln.Close()
@@ -153,13 +153,13 @@ func (t *TCP) Close() error {
 	t.wg.Wait()
 	if first {
 		for _, l := range t.allLinks() {
-			l.lose(ErrClosed) // what was queued while nobody tended
+			l.lose(ErrClosed) // items queued while no goroutine was running
 		}
 	}
 	return err
 }
 
-// spawn starts a goroutine that Close waits for; false after Close.
+// spawn starts a goroutine that Close waits for. It returns false after Close.
 func (t *TCP) spawn(f func()) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -196,8 +196,7 @@ func (t *TCP) allLinks() []*link {
 	return links
 }
 
-// track lets Close and the watch see a connection; false after Close, its own
-// or the transport's.
+// track registers c for Close and watch. It returns false if c or the transport is closed.
 func (t *TCP) track(c *conn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -214,7 +213,7 @@ func (t *TCP) untrack(c *conn) {
 	delete(t.mu.conns, c)
 }
 
-// watch pings, and drops the connections that are silent, stuck or idle.
+// watch sends pings and closes connections that are silent, stuck or idle.
 func (t *TCP) watch() {
 	ticker := t.cfg.Clock.NewTicker(t.cfg.KeepAlive)
 	defer ticker.Stop()
@@ -231,7 +230,7 @@ func (t *TCP) watch() {
 	}
 }
 
-// jitter is d, less up to half of it.
+// jitter returns a random duration between d/2 and d.
 func (t *TCP) jitter(d time.Duration) time.Duration {
 	t.randMu.Lock()
 	defer t.randMu.Unlock()
@@ -281,7 +280,7 @@ func (t *TCP) Call(ctx context.Context, to, method string, req []byte) ([]byte, 
 			l.offer(item{kind: frameCancel, prefix: appendID(nil, c.id)})
 			return fail(ErrInterrupted, ctx.Err())
 		}
-		<-c.done // the answer came at the same moment
+		<-c.done // the response arrived concurrently
 	}
 	if c.kind != nil {
 		return fail(c.kind, c.err)
@@ -294,7 +293,7 @@ var (
 	errNotStarted = errors.New("transport not started")
 )
 
-// ended says why a caller must not begin; nil if it may.
+// ended returns an error if the transport is not running or ctx is done.
 func (t *TCP) ended(ctx context.Context) error {
 	switch {
 	case t.ctx.Err() != nil:
@@ -305,7 +304,7 @@ func (t *TCP) ended(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// noteRefusal logs and counts a peer that this side turned away.
+// noteRefusal logs and counts a rejected peer.
 func (t *TCP) noteRefusal(remote net.Addr, err error) {
 	t.stats.refused.Add(1)
 	t.refusals.note(hostOf(remote), "refused a connection", zap.Error(err))

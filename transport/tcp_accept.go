@@ -16,7 +16,7 @@ const (
 	maxAcceptPause = time.Second
 )
 
-// accept takes connections until Close.
+// accept accepts connections until Close.
 func (t *TCP) accept(ln net.Listener) {
 	waiting := newStrangers(t.cfg.MaxHandshakes)
 	pause := minAcceptPause
@@ -36,9 +36,8 @@ func (t *TCP) accept(ln net.Listener) {
 		if t.ctx.Err() != nil {
 			return
 		}
-		// Out of descriptors, most likely: the peers' patience is longer than
-		// the shortage. A listener that the host closed ends up here too, once
-		// a second.
+		// The process is most likely out of file descriptors, which is usually temporary. If
+		// the application closed the listener, this retries once a second.
 		t.notices.note("listener", "cannot accept connections", zap.Error(err))
 		if !sleep(t.ctx, t.ctx, t.cfg.Clock, pause) {
 			return
@@ -47,7 +46,7 @@ func (t *TCP) accept(ln net.Listener) {
 	}
 }
 
-// welcome shakes hands with a stranger and serves it.
+// handleInbound performs the handshake on an inbound connection and then serves it.
 func (t *TCP) welcome(waiting *strangers, st *stranger) {
 	stopClose := context.AfterFunc(t.ctx, func() { waiting.drop(st, ErrClosed) })
 	defer stopClose()
@@ -77,7 +76,7 @@ func (t *TCP) welcome(waiting *strangers, st *stranger) {
 	t.serve(c)
 }
 
-// serve uses an accepted connection until it ends.
+// serve serves an accepted connection until it closes.
 func (t *TCP) serve(c *conn) {
 	h := t.handler()
 	var writer sync.WaitGroup
@@ -102,16 +101,16 @@ func (t *TCP) serve(c *conn) {
 	writer.Wait()
 }
 
-// runningCalls are the calls of one connection that its handlers execute, or
-// whose answers wait for room in the queue: what they hold is bounded by
-// MaxCalls, what the queue holds by its budget.
+// runningCalls tracks a connection's calls that are executing or whose responses are waiting
+// for queue space. MaxCalls bounds their number, and the queue's budget bounds the queued
+// responses.
 type runningCalls struct {
 	mu     sync.Mutex
 	cancel map[uint64]context.CancelFunc
 	wg     sync.WaitGroup
 }
 
-// serveCalls returns when the connection ended and its handlers returned.
+// serveCalls serves calls until the connection closes and all its handlers have returned.
 func (t *TCP) serveCalls(c *conn, h guarded) {
 	running := &runningCalls{cancel: make(map[uint64]context.CancelFunc)}
 	c.close(c.receive(t.cfg.MaxFrame+requestFields, func(kind frameKind, payload []byte) error {
@@ -129,7 +128,7 @@ func (t *TCP) serveCalls(c *conn, h guarded) {
 		}
 		return unexpected(kind, c.lane)
 	}))
-	c.out.close() // handlers may wait there
+	c.out.close() // unblock handlers that are waiting for space
 	running.wg.Wait()
 }
 
@@ -144,8 +143,7 @@ func (r *runningCalls) begin(ctx context.Context, req request, limit int) (conte
 	return ctx, true
 }
 
-// interrupt tells a call that nobody waits for it. It runs until its handler
-// returns.
+// interrupt cancels a call's context. The call counts as running until its handler returns.
 func (r *runningCalls) interrupt(id uint64) {
 	r.mu.Lock()
 	cancel := r.cancel[id]
@@ -163,8 +161,8 @@ func (r *runningCalls) end(id uint64) {
 	cancel()
 }
 
-// execute begins a call or refuses it. An error means that the peer does not
-// take even refusals.
+// execute starts or rejects a call. It returns an error if the peer is not even reading
+// rejections.
 func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request) error {
 	ctx, ok := running.begin(c.ctx, req, t.cfg.MaxCalls)
 	if !ok {
@@ -185,9 +183,9 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request) er
 		if err != nil {
 			it = item{kind: frameFailure, prefix: appendOutcome(it.prefix, outcomeOf(err))}
 		}
-		// Nobody waits any more for an answer that gets no room in time. The
-		// call ends before its answer leaves, else the caller's next one could
-		// be refused because of this one.
+		// Drop the response if the caller's deadline passes before there is space. End the call
+		// before sending the response, so that it does not count against the caller's next
+		// call.
 		room := c.out.reserve(ctx, &it)
 		running.end(req.id)
 		if room {

@@ -18,90 +18,87 @@ import (
 	"github.com/stelelog/stele/internal/textfile"
 )
 
-// DefaultDialTimeout bounds dialling with its handshakes.
+// DefaultDialTimeout is the default timeout for dialing, including handshakes.
 const DefaultDialTimeout = 3 * time.Second
 
-// TCPConfig configures NewTCP. The zero value of a field means its default.
+// TCPConfig configures NewTCP. A zero field selects its default.
 type TCPConfig struct {
-	// Listen is host:port; port 0 lets the system choose. With neither Listen
-	// nor Listener the transport only dials.
+	// Listen is the host:port to listen on. Port 0 lets the system choose. If neither Listen
+	// nor Listener is set, the transport only dials.
 	Listen string
-	// Advertise is the address that peers dial, default the listener's. It is
-	// required when Listen names no single host.
+	// Advertise is the address that peers dial. The default is the listener's address. It is
+	// required if Listen is a wildcard address.
 	Advertise string
-	// Listener replaces Listen. Close closes it. Its address is what peers dial,
-	// if Advertise is not set, and may have any form that Dialer understands, in
-	// at most 255 bytes.
+	// Listener is used instead of Listen, and Close closes it. Unless Advertise is set, peers
+	// dial its address, which may have any form that Dialer accepts, up to 255 bytes.
 	Listener net.Listener
 	// Dialer opens connections and must honor ctx. The network is "unix" for a socket
 	// path that starts with "/", "./", "../" or "@", and otherwise "tcp". The default
 	// dials only TCP.
 	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
-	// TLS turns on mutual TLS with the names of nodes in certificates. Its files
-	// are read by Start. Default none.
+	// TLS enables mutual TLS with node names in the certificates. Start reads its files. The
+	// default is no TLS.
 	TLS *TLS
-	// ServerTLS and ClientTLS are for experts, in place of TLS: they are used as
-	// they are for accepted and dialled connections, and nothing compares names
-	// of nodes with certificates. A ClientTLS without ServerName gets the host
-	// of the dialled address.
+	// ServerTLS and ClientTLS are low-level alternatives to TLS, used unchanged for accepted
+	// and dialed connections. Node names are not checked against certificates. If ClientTLS has
+	// no ServerName, the host of the dialed address is used.
 	ServerTLS, ClientTLS *tls.Config
-	// Secret, equal on all nodes, is proven by both sides of every connection
-	// before either says who it is. It must be drawn at random, since whoever
-	// gets a node to dial it can try guesses at leisure: 32 bytes are good,
-	// MinSecret to MaxSecret allowed. It says who may connect and no more: what
-	// follows the handshake is neither encrypted nor protected from somebody
-	// who can change it on its way. That is what TLS is for; both together are
-	// bound to each other. Default none.
+	// Secret is the join secret, which must be the same on all nodes. Both sides of each
+	// connection prove that they know it before exchanging identities. The default is no
+	// secret.
+	//
+	// It must be MinSecret to MaxSecret bytes long; 32 is recommended. It must be random,
+	// because an attacker that a node dials can test guesses offline. It only restricts who may
+	// connect. To encrypt traffic and protect it from tampering, also set TLS; the proof is
+	// then bound to the TLS session.
 	Secret []byte
-	// PeerName, if not nil, says which node should be at an address, "" if that
-	// is not known; whoever else answers there is refused. It is called when
-	// dialling and must not block.
+	// PeerName, if not nil, returns the name of the node expected at an address, or "" if it is
+	// unknown. Any other node at that address is rejected. It is called when dialing and must
+	// not block.
 	PeerName func(addr string) string
 
-	// Logger, default none.
+	// Logger receives the transport's logs. The default discards them.
 	Logger *zap.Logger
-	// Clock, default the system's.
+	// Clock defaults to the system clock.
 	Clock clock.Clock
-	// Rand gives the jitter of back-off; it is called by one goroutine at a
-	// time. Default seeded by the system.
+	// Rand supplies backoff jitter. It is not called concurrently. The default is randomly
+	// seeded.
 	Rand func() uint64
 
-	// MaxFrame limits a frame, a request and an answer, in bytes, default
-	// DefaultMaxFrame. All nodes should have the same.
+	// MaxFrame is the size limit of a frame, request or response, in bytes. It should be the
+	// same on all nodes. The default is DefaultMaxFrame.
 	MaxFrame int
-	// QueueBytes bounds what waits for a peer, for each class, for calls, for
-	// the answers of calls and for a direction of a stream. One frame is always let in.
-	// Defaults 16 MiB, 64 MiB, 64 MiB, 64 MiB, 64 MiB, 256 KiB.
+	// QueueBytes limits the data queued for each peer. An empty queue always accepts one frame.
+	// The defaults are 16 MiB for Control, 256 KiB for Stream, and 64 MiB for the others.
 	QueueBytes QueueBytes
 
-	// DialTimeout bounds dialling with its handshakes, default
-	// DefaultDialTimeout; HandshakeTimeout bounds the accepting side's, default 3 s.
+	// DialTimeout limits dialing, including handshakes. The default is DefaultDialTimeout.
+	// HandshakeTimeout limits the handshakes of an accepted connection. The default is 3 s.
 	DialTimeout, HandshakeTimeout time.Duration
-	// Backoff is waited between attempts to reach a peer, doubling, with
-	// jitter, default 20 ms to 1 s.
+	// Backoff is the delay between attempts to reach a peer. It doubles, with jitter. The
+	// default is 20 ms to 1 s.
 	Backoff Backoff
-	// KeepAlive is how often an idle connection says that it lives, default
-	// 1 s; one that stays silent, or accepts nothing, for PeerTimeout, default
-	// 5 s, is dropped.
+	// KeepAlive is the interval between pings. The default is 1 s. A connection that receives
+	// nothing, or cannot write, for PeerTimeout is closed. The default is five times KeepAlive.
 	KeepAlive, PeerTimeout time.Duration
-	// IdleTimeout closes a connection that carried nothing for so long,
-	// default 5 min.
+	// IdleTimeout is the time after which an unused connection is closed. The default is 5 min.
 	IdleTimeout time.Duration
 
-	// MaxHandshakes bounds connections that have not said who they are; the
-	// oldest of the host that has the most makes room. Default 128.
+	// MaxHandshakes limits concurrent inbound handshakes. A further connection evicts the
+	// oldest one from the host that has the most. The default is 128.
 	MaxHandshakes int
-	// MaxCalls bounds the calls that one peer has running here, default 16384;
-	// more are refused as not executed.
+	// MaxCalls limits the concurrent calls from one peer. Further calls fail with
+	// ErrUnreachable. The default is 16384.
 	MaxCalls int
 }
 
-// QueueBytes are budgets in bytes.
+// QueueBytes holds send queue limits in bytes: one for each Class, for requests (Calls), for
+// responses (Answers), and for each direction of a stream.
 type QueueBytes struct {
 	Control, Append, Bulk, Calls, Answers, Stream int
 }
 
-// Backoff bounds an exponential back-off.
+// Backoff holds the bounds of an exponential backoff.
 type Backoff struct{ Min, Max time.Duration }
 
 func (c TCPConfig) withDefaults() TCPConfig {
@@ -152,7 +149,7 @@ func seededRand() func() uint64 {
 
 const maxMaxFrame = 1 << 30
 
-// validate checks a configuration with defaults.
+// validate checks a configuration whose defaults have been applied.
 func (c TCPConfig) validate() error {
 	bad := func(field string, value any, want string) error {
 		return fmt.Errorf("transport: TCPConfig.%s is %v, want %s", field, value, want)

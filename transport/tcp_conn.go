@@ -13,8 +13,8 @@ import (
 
 const (
 	readBuffer = 32 << 10
-	// writeBatch is about how many bytes one look at the queue takes; pings
-	// wait for no more than that.
+	// writeBatch is the approximate number of bytes dequeued at a time. It bounds the delay of
+	// a ping.
 	writeBatch = 1 << 20
 )
 
@@ -24,46 +24,45 @@ var (
 	errStuck  = errors.New("transport: peer accepts nothing")
 	errIdle   = errors.New("transport: idle")
 	errUnfit  = errors.New("transport: identities no longer fit")
-	// errReplaced ends what a process has here that is not at its address.
+	// errReplaced closes the connections of a process that is no longer at its node's address.
 	errReplaced = errors.New("transport: another process of this node is at its address")
 	errVisited  = errors.New("transport: only looked who is there")
 )
 
-// conn is a connection after its handshake. One goroutine reads, one writes;
-// both have ended when its owner (a link, an accepting goroutine, a stream)
-// lets it go.
+// conn is a connection with one reader and one writer goroutine. Its owner (a link, an
+// accepting goroutine or a stream) waits for both.
 type conn struct {
 	t      *TCP
 	wire   net.Conn // TLS if configured
-	under  net.Conn // closed to end it: closing TLS might wait for the peer
+	under  net.Conn // the raw connection; closing wire could block on the peer
 	br     *bufio.Reader
 	lane   lane
 	dialed bool
 	out    *sendQueue
-	// ctx ends with the connection; its cause is the reason. It is no child
-	// of the transport's, so that the reason is always there first.
+	// ctx is canceled when the connection closes, with the reason as its cause. It is not
+	// derived from the transport's context, so that the cause is always the connection's own.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	// busy, if not nil, reports that the connection is needed though idle.
+	// busy, if not nil, reports whether an idle connection is still needed.
 	busy func() bool
 	peer atomic.Pointer[Peer]
-	// seals are nil without a join secret, and after the handshake; certified
-	// are the names that the peer's certificate is for, nil if TLS is not ours
-	// to judge; expected is whom the dialled address belongs to, if known.
+	// auth is nil without a join secret and after the handshake. certified holds the names in
+	// the peer's certificate; it is nil unless TCPConfig.TLS is set. expected is the node name
+	// for the dialed address, if known.
 	seals     *seals
 	certified []string
 	expected  string
-	said      *self // the identity last written; the writer's
+	said      *self // the identity last sent; owned by the writer
 	header    [frameHeaderSize]byte
-	// unsent are the calls that left the queue and were not begun to be written
-	// when writing broke; whoever ran send settles them.
+	// unsent holds the calls that were dequeued but not written when a write failed. The caller
+	// of send must settle them.
 	unsent []*call
 
 	closing sync.Once
 
-	reads, writes, used atomic.Uint64 // progress
-	reading, writing    atomic.Bool   // in the system call
-	watched             struct {      // the watch's
+	reads, writes, used atomic.Uint64 // progress counters
+	reading, writing    atomic.Bool   // blocked in a read or write
+	watched             struct {      // owned by watch
 		reads, writes, used uint64
 		silent, stuck, idle int
 	}
@@ -76,7 +75,7 @@ func (t *TCP) newConn(wire, under net.Conn) *conn {
 	return c
 }
 
-// metered is the connection's reader as the watch sees it.
+// metered is an io.Reader that records read progress for watch.
 type metered conn
 
 func (m *metered) Read(b []byte) (int, error) {
@@ -87,14 +86,14 @@ func (m *metered) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// close ends the connection; the first reason stays. It never blocks.
+// close closes the connection without blocking. Only the first reason is kept.
 func (c *conn) close(why error) {
 	c.closing.Do(func() {
 		if why == nil {
-			why = ErrClosed // of the queue, which only Close does
+			why = ErrClosed // the queue was closed, which only Close does
 		}
 		c.cancel(why)
-		_ = c.under.Close() // nothing to do about it
+		_ = c.under.Close()
 		if c.out != nil {
 			c.out.kick()
 		}
@@ -105,21 +104,21 @@ func (c *conn) close(why error) {
 
 func (c *conn) closed() bool { return c.ctx.Err() != nil }
 
-// rejudge drops the connection if the identities stopped fitting.
+// recheckPeer closes the connection if the peer's identity is no longer acceptable.
 func (c *conn) rejudge() {
 	if c.judge(*c.peer.Load()) != 0 {
 		c.close(errUnfit)
 	}
 }
 
-// tick is the watch's look at the connection, every KeepAlive.
+// tick sends a ping and checks the connection's timeouts. It is called every KeepAlive.
 func (c *conn) tick() {
 	c.out.ping()
 	w, limit := &c.watched, int(c.t.cfg.PeerTimeout/c.t.cfg.KeepAlive)
-	// A reader that is not in its system call is busy with a handler, or holds
-	// a stream back: that is no silence of the peer.
+	// A reader that is not blocked in Read is running a handler or applying backpressure, so
+	// the peer is not at fault.
 	w.silent = stagnant(w.silent, &w.reads, &c.reads, c.reading.Load())
-	// A stream may be held back for as long as its reader likes.
+	// A stream's reader may apply backpressure indefinitely.
 	w.stuck = stagnant(w.stuck, &w.writes, &c.writes, c.writing.Load() && c.lane != laneStream)
 	w.idle = stagnant(w.idle, &w.used, &c.used, c.busy != nil && !c.busy())
 	switch {
@@ -132,7 +131,8 @@ func (c *conn) tick() {
 	}
 }
 
-// stagnant counts the looks at which a counter stood still although it counts.
+// stagnant returns the number of consecutive ticks in which counter has not changed and counts
+// was true.
 func stagnant(looks int, seen *uint64, counter *atomic.Uint64, counts bool) int {
 	now := counter.Load()
 	same := now == *seen
@@ -143,8 +143,8 @@ func stagnant(looks int, seen *uint64, counter *atomic.Uint64, counts bool) int 
 	return 0
 }
 
-// receive reads frames until the connection ends and hands them over; pings
-// and new identities it takes itself.
+// receive reads frames and passes them to take until the connection closes. It handles pings
+// and identity updates itself.
 func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) error) error {
 	for {
 		kind, payload, err := readFrame(c.br, &c.header, limit)
@@ -153,7 +153,7 @@ func (c *conn) receive(limit int, take func(kind frameKind, payload []byte) erro
 			c.t.stats.corrupt.Add(1)
 			return err
 		case errors.Is(err, io.EOF):
-			return errHungUp // nobody may take it for the end of a stream
+			return errHungUp // io.EOF would look like the clean end of a stream
 		case err != nil:
 			return err
 		case kind == framePing:
@@ -182,7 +182,7 @@ func (c *conn) reidentify(payload []byte) error {
 		return err
 	}
 	if c.closed() {
-		c.t.roster.leave(c) // closed before it entered
+		c.t.roster.leave(c) // it closed before it was registered
 	}
 	return nil
 }
@@ -191,7 +191,7 @@ func unexpected(kind frameKind, l lane) error {
 	return fmt.Errorf("%w: frame kind %d on the %v lane", errFormat, kind, l)
 }
 
-// send writes what the queue holds until the connection or the queue closes.
+// send writes queued items until the connection or the queue closes.
 func (c *conn) send() error {
 	w := frameWriter{c: c, scratch: make([]byte, 0, scratchSize)}
 	var items []item
@@ -211,7 +211,7 @@ func (c *conn) send() error {
 	}
 }
 
-// callsWaiting are the calls of items of which no byte can have been written.
+// callsWaiting returns the calls in items that were definitely not written.
 func callsWaiting(items []item) []*call {
 	var calls []*call
 	for i := range items {
@@ -246,8 +246,8 @@ func (c *conn) countWritten(items []item, err error) {
 
 const (
 	scratchSize = 64 << 10
-	// copyBelow is the size below which copying a body is cheaper than a
-	// vector of its own in the system call (and than a TLS record).
+	// copyBelow is the body size below which copying is cheaper than a separate I/O vector or
+	// TLS record.
 	copyBelow = 8 << 10
 	// maxVector keeps a batch below the system's limit of 1024 vectors.
 	maxVector = 256
@@ -255,15 +255,15 @@ const (
 	maxWrite = 1 << 20
 )
 
-// frameWriter gathers frames: small ones are copied into one buffer, large
-// ones are referred to, and as much as possible goes out in one system call.
+// frameWriter batches frames into as few system calls as possible. It copies small frames into
+// one buffer and references large ones.
 type frameWriter struct {
 	c       *conn
 	scratch []byte
-	from    int // scratch before it is in vec already
+	from    int // scratch[:from] is already in vec
 	size    int
 	vec     net.Buffers
-	writing net.Buffers // what is left of vec during a write
+	writing net.Buffers // the unwritten part of vec during a write
 }
 
 func (w *frameWriter) writeAll(items []item) error {
@@ -273,7 +273,7 @@ func (w *frameWriter) writeAll(items []item) error {
 	for i := range items {
 		it := &items[i]
 		if it.call != nil && !it.call.state.CompareAndSwap(callWaiting, callSent) {
-			continue // given up meanwhile
+			continue // the caller gave up
 		}
 		if err := w.add(it); err != nil {
 			return err
@@ -282,7 +282,7 @@ func (w *frameWriter) writeAll(items []item) error {
 	return w.flush()
 }
 
-// introduce writes the node's identity if it changed since it was last said.
+// sendIdentity writes the local identity if it has changed since it was last sent.
 func (w *frameWriter) introduce() error {
 	me := w.c.t.self.Load()
 	if me == w.c.said || !w.c.dialed || w.c.lane == laneStream {
@@ -325,7 +325,7 @@ func (w *frameWriter) add(it *item) error {
 	return nil
 }
 
-// cut makes what was copied since the last vector a vector.
+// cut appends the pending part of scratch to vec.
 func (w *frameWriter) cut() {
 	if len(w.scratch) > w.from {
 		w.vec = append(w.vec, w.scratch[w.from:])

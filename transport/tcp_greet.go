@@ -10,8 +10,7 @@ import (
 	"slices"
 )
 
-// say writes a greeting. With a secret, what is said and heard is remembered
-// for the seals that follow.
+// sendHandshake writes a handshake message and, with a join secret, adds it to the transcript.
 func (c *conn) say(kind greetingKind, body []byte) error {
 	b := appendGreeting(nil, kind, c.lane, body)
 	if c.seals != nil {
@@ -21,8 +20,9 @@ func (c *conn) say(kind greetingKind, body []byte) error {
 	return err
 }
 
-// hear reads a greeting of one of the kinds. That the peer refuses, or speaks
-// another version, is a *HandshakeError; what does not belong here is errFormat.
+// recvHandshake reads a handshake message of one of the given kinds. It returns a
+// *HandshakeError for a refusal or an incompatible version, and errFormat for an unexpected
+// message.
 func (c *conn) hear(kinds ...greetingKind) (greeting, []byte, error) {
 	g, body, err := readGreeting(c.br)
 	switch {
@@ -49,7 +49,8 @@ func (c *conn) hearSized(kind greetingKind, size int) ([]byte, error) {
 	return body, err
 }
 
-// prepare readies the seals of a connection whose TLS handshake is done.
+// initAuth sets up the authenticator if there is a join secret. Any TLS handshake must be
+// complete.
 func (c *conn) prepare() error {
 	if len(c.t.cfg.Secret) == 0 {
 		return nil
@@ -57,7 +58,7 @@ func (c *conn) prepare() error {
 	c.seals = newSeals(c.t.cfg.Secret, c.t.self.Load().Cluster)
 	tc, ok := c.wire.(*tls.Conn)
 	if !ok || c.wire == c.under {
-		return nil // none, or one of the host's, which the other side may not see
+		return nil // no TLS, or the application's own, which may end before the peer
 	}
 	if err := c.seals.bind(tc); err != nil {
 		return fmt.Errorf("bind the join secret to TLS: %w", err)
@@ -65,7 +66,7 @@ func (c *conn) prepare() error {
 	return nil
 }
 
-// introduced takes the other side's identity out of its hello or welcome.
+// readIdentity verifies and accepts the peer's identity from a hello or welcome.
 func (c *conn) introduced(label string, body []byte) error {
 	body, err := c.seals.unsealed(label, body)
 	if err != nil {
@@ -78,7 +79,7 @@ func (c *conn) introduced(label string, body []byte) error {
 	return c.accept(peer)
 }
 
-// accept judges what the peer says it is, and takes note of it.
+// accept checks the peer's identity and records it.
 func (c *conn) accept(p Peer) error {
 	r := c.judge(p)
 	if r == RefusedClone {
@@ -91,8 +92,8 @@ func (c *conn) accept(p Peer) error {
 	return nil
 }
 
-// judge is what a peer's identity means on this connection: Admit's rule, and
-// that it is whom its certificate, or the address dialled, says, for good.
+// checkPeer applies Admit, and checks that the peer's name matches its certificate and the
+// dialed address. The peer's name and node ID must not change once known.
 func (c *conn) judge(p Peer) Refusal {
 	r := Admit(c.t.self.Load().Identity, p.Identity)
 	switch known := c.peer.Load(); {
@@ -108,7 +109,7 @@ func (c *conn) judge(p Peer) Refusal {
 	return 0
 }
 
-// described says in a log who was refused.
+// described returns the peer's claimed identity as an error detail, or nil if it has no name.
 func described(p Peer) error {
 	if p.Name == "" {
 		return nil
@@ -122,8 +123,8 @@ func (t *TCP) handshakeTLS(ctx context.Context, tc *tls.Conn) (err error) {
 	return tc.HandshakeContext(ctx)
 }
 
-// greetInbound reads who dialled and answers. Whoever does not speak this
-// protocol gets no answer.
+// handshakeInbound runs the acceptor's handshake. A peer that uses another protocol gets no
+// response.
 func (t *TCP) greetInbound(under net.Conn) (*conn, error) {
 	c := t.newConn(under, under)
 	if cfg := t.serverTLS(); cfg != nil {
@@ -140,7 +141,7 @@ func (t *TCP) greetInbound(under net.Conn) (*conn, error) {
 	err := c.admitInbound()
 	var refused *HandshakeError
 	if errors.As(err, &refused) {
-		_ = c.say(greetRefuse, []byte{byte(refused.Reason.Told())}) // refused either way
+		_ = c.say(greetRefuse, []byte{byte(refused.Reason.Told())}) // the connection is closed either way
 	}
 	return c, err
 }
@@ -191,7 +192,7 @@ var (
 	errNoSecret = errors.New("it wants to prove a join secret; this node has none")
 )
 
-// greetOutbound says to the acceptor who this side is, and hears its answer.
+// handshakeOutbound runs the dialer's handshake.
 func (t *TCP) greetOutbound(ctx context.Context, under net.Conn, addr string, l lane) (*conn, error) {
 	c := t.newConn(under, under)
 	c.lane, c.dialed = l, true
@@ -238,7 +239,7 @@ func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 	return err
 }
 
-// handshakeError is what the dialler's caller sees of a failed handshake.
+// handshakeError converts a failed outbound handshake to the error that callers see.
 func handshakeError(addr string, err error) error {
 	var refused *HandshakeError
 	switch {
@@ -255,8 +256,8 @@ func handshakeError(addr string, err error) error {
 	return err
 }
 
-// isAlert reports an alert of TLS: since version 1.3 a client learns only after
-// its own handshake that the server does not accept its certificate.
+// isAlert reports whether err is a TLS alert. In TLS 1.3, a client learns only after its own
+// handshake that the server rejected its certificate.
 func isAlert(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "remote error"

@@ -20,11 +20,9 @@ type linkTo struct {
 	lane lane
 }
 
-// link is what this side sends to one peer in one lane: a queue that outlives
-// connections. A goroutine tends it only while something waits or a connection
-// is up. When the peer cannot be reached, what waited is lost at once (old
-// heartbeats help nobody); what comes during the back-off waits for the next
-// attempt.
+// link is the send queue for one peer and lane. It survives reconnects, and has a goroutine
+// only while it has queued items or a connection. A failed dial drops the queued items, because
+// stale heartbeats are useless. Items queued during the backoff wait for the next attempt.
 type link struct {
 	t *TCP
 	linkTo
@@ -32,28 +30,29 @@ type link struct {
 	idle atomic.Int64 // keep-alive intervals without use or connection
 
 	mu    sync.Mutex
-	calls map[uint64]*call // begun and not finished
+	calls map[uint64]*call // calls in progress
 
-	// Of the goroutine that tends it; the queue's lock hands them on.
+	// These fields are owned by the link's goroutine. The queue's lock orders successive
+	// goroutines.
 	failures  int
 	notBefore time.Time
-	connected bool      // once at least
-	missing   time.Time // since when nobody listens there, before anybody did
+	connected bool      // has ever connected
+	missing   time.Time // time of the first failed dial, if never connected
 }
 
-// The states of a call. Only a waiting one certainly was not executed.
+// Call states. A call that never reached callSent was definitely not executed.
 const (
 	callWaiting uint32 = iota
 	callSent
 	callGivenUp
 )
 
-// call is one Call of this side. Whoever removes it from its link settles it.
+// call is an outgoing Call. The goroutine that removes it from its link must settle it.
 type call struct {
 	id    uint64
 	state atomic.Uint32
 	done  chan struct{}
-	// Valid after done closed: kind is nil if the handler answered.
+	// These fields are valid once done is closed. kind is nil if the handler responded.
 	resp      []byte
 	kind, err error
 }
@@ -85,8 +84,8 @@ func (t *TCP) link(addr string, l lane) *link {
 	return k
 }
 
-// pruneLinks forgets the links that have had no connection and no use for
-// IdleTimeout, once their back-off is over. It is called once per KeepAlive.
+// pruneLinks removes the links that have had no connection and no use for IdleTimeout, once
+// their backoff is over. It is called once per KeepAlive.
 func (t *TCP) pruneLinks() {
 	limit := int64(max(t.cfg.IdleTimeout, t.cfg.Backoff.Max)/t.cfg.KeepAlive) + 1
 	t.links.Lock()
@@ -100,7 +99,7 @@ func (t *TCP) pruneLinks() {
 	}
 }
 
-// offer queues an item and sees to it that somebody sends it.
+// offer queues an item and starts the link's goroutine if necessary.
 func (l *link) offer(it item) bool {
 	ok, start := l.q.offer(it)
 	if start && !l.t.spawn(l.tend) {
@@ -111,7 +110,7 @@ func (l *link) offer(it item) bool {
 	return ok
 }
 
-// busy reports whether a caller waits.
+// busy reports whether any call is in progress.
 func (l *link) busy() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -126,7 +125,8 @@ func (l *link) begin() *call {
 	return c
 }
 
-// finish removes a call; the one who gets it settles it.
+// finish removes and returns a call, or returns nil if it was already removed. The caller must
+// settle it.
 func (l *link) finish(id uint64) *call {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -135,7 +135,7 @@ func (l *link) finish(id uint64) *call {
 	return c
 }
 
-// giveUp withdraws a call that was not sent; false if it was.
+// giveUp withdraws a call and reports whether it was still unsent.
 func (l *link) giveUp(c *call) bool {
 	if !c.state.CompareAndSwap(callWaiting, callGivenUp) {
 		return false
@@ -143,7 +143,7 @@ func (l *link) giveUp(c *call) bool {
 	return l.finish(c.id) != nil
 }
 
-// lose drops what waits, because of an error.
+// lose drops all queued items and fails their calls with err.
 func (l *link) lose(err error) {
 	for _, it := range l.q.empty() {
 		switch {
@@ -155,14 +155,14 @@ func (l *link) lose(err error) {
 	}
 }
 
-// abandon settles a call that was not sent and will not be.
+// abandon fails an unsent call with ErrUnreachable.
 func (l *link) abandon(c *call, err error) {
 	if l.finish(c.id) != nil {
 		c.settle(nil, ErrUnreachable, err)
 	}
 }
 
-// interrupt settles the calls that were sent over a connection that ended.
+// interrupt fails the calls that were sent on a closed connection with ErrInterrupted.
 func (l *link) interrupt(err error) {
 	l.mu.Lock()
 	var sent []*call
@@ -192,7 +192,7 @@ func (l *link) tend() {
 	}
 }
 
-// connect waits out the back-off and dials.
+// connect waits for the backoff to pass and dials.
 func (l *link) connect() (*conn, error) {
 	clk := l.t.cfg.Clock
 	if !sleep(l.t.ctx, l.t.ctx, clk, l.notBefore.Sub(clk.Now())) {
@@ -201,19 +201,19 @@ func (l *link) connect() (*conn, error) {
 	return l.t.dial(l.t.ctx, l.linkTo, &l.q, l.busy)
 }
 
-// backOff sets when the next attempt may be made.
+// backOff schedules the next connection attempt.
 func (l *link) backOff() {
 	d := backoff.Nth(l.failures, l.t.cfg.Backoff.Min, l.t.cfg.Backoff.Max)
 	l.failures++
 	l.notBefore = l.t.cfg.Clock.Now().Add(l.t.jitter(d))
 }
 
-// startsWithin is how long after this node a peer may come up before it is said that
-// it cannot be reached: nodes are started one after the other.
+// startupGrace is how long dial failures to a new peer go unlogged, because nodes do not all
+// start at once.
 const startsWithin = 10 * time.Second
 
-// early reports whether it is too early to complain of a peer that nobody has met
-// and that does not listen yet.
+// inStartupGrace reports whether err is a dial failure within startupGrace for a peer that has
+// never connected.
 func (l *link) early(err error) bool {
 	var dial *net.OpError
 	if l.connected || !errors.As(err, &dial) || dial.Op != "dial" {
@@ -234,7 +234,7 @@ func (l *link) fail(err error) {
 	}
 }
 
-// connection uses c until it ends.
+// useConn sends over c until it closes.
 func (l *link) connection(c *conn) {
 	clk := l.t.cfg.Clock
 	if l.connected {
@@ -254,15 +254,15 @@ func (l *link) connection(c *conn) {
 	if clk.Now().Sub(began) >= l.t.cfg.PeerTimeout {
 		l.failures = 0
 	}
-	// Even a connection that was accepted and dropped counts as a failure,
-	// else a peer that does so would be dialled in a tight loop.
+	// Back off even after a successful dial. Otherwise a peer that accepts and then closes
+	// would be dialed in a tight loop.
 	l.backOff()
 }
 
-// answerLimit bounds what the accepting side sends back on a link.
+// responseLimit returns the size limit of frames from the accepting side.
 func (t *TCP) answerLimit() int { return t.cfg.MaxFrame + requestFields }
 
-// take handles what the accepting side of a link sends.
+// take handles a frame from the accepting side.
 func (l *link) take(kind frameKind, payload []byte) error {
 	if l.lane != laneCalls || kind != frameResponse && kind != frameFailure {
 		return unexpected(kind, l.lane)
@@ -290,8 +290,8 @@ func (l *link) take(kind frameKind, payload []byte) error {
 	return nil
 }
 
-// dial connects, shakes hands and returns a connection that writes from out.
-// All errors match ErrUnreachable.
+// dial connects, performs the handshake and returns a connection that writes from out. All
+// errors match ErrUnreachable.
 func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() bool) (*conn, error) {
 	t.stats.dials.Add(1)
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.DialTimeout)
@@ -325,7 +325,7 @@ func (t *TCP) dialAndGreet(ctx context.Context, addr string, l lane) (*conn, err
 	if err != nil {
 		return nil, err
 	}
-	// From here on, only closing the connection ends what blocks.
+	// The handshake's I/O can be interrupted only by closing the connection.
 	stop := context.AfterFunc(ctx, func() { _ = under.Close() })
 	c, err := t.greetOutbound(ctx, under, addr, l)
 	if !stop() && err == nil {

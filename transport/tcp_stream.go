@@ -10,24 +10,24 @@ import (
 	"time"
 )
 
-// inflight is how many pieces of a stream wait for a reader; then the
-// connection is not read, and TCP holds the peer back.
+// inflight is the number of received chunks that may wait for a stream's reader. Beyond it, TCP
+// flow control blocks the peer.
 const inflight = 4
 
-// tcpStream is one end of a stream; it has a connection to itself.
+// tcpStream is one end of a stream. It has its own connection.
 type tcpStream struct {
 	c      *conn
-	pieces chan []byte // closed at the end of the peer's bytes
-	end    error       // readable after pieces closed
+	pieces chan []byte // closed at the end of the peer's data
+	end    error       // valid once pieces is closed
 
-	rest       []byte          // the reader's
-	unwanted   chan struct{}   // closed: pieces are thrown away
-	close1     sync.Once       // of unwanted
-	writing    context.Context // ends with the connection, and when nothing more may be written
+	rest       []byte          // unread data; owned by the reader
+	unwanted   chan struct{}   // closed when incoming data is to be discarded
+	close1     sync.Once       // closes unwanted
+	writing    context.Context // canceled when the connection closes or writes end
 	stopWrites context.CancelFunc
-	finished   atomic.Bool // the peer's handler returned: it reads no more
+	finished   atomic.Bool // the peer's handler has returned
 	writeEnded atomic.Bool
-	putting    sync.Mutex // held while a piece gets its place: none is behind the end
+	putting    sync.Mutex // held while queueing data, so that none follows the end frame
 }
 
 func newTCPStream(c *conn) *tcpStream {
@@ -36,7 +36,7 @@ func newTCPStream(c *conn) *tcpStream {
 	return s
 }
 
-// receive reads the connection until it ends. It ends pieces exactly once.
+// receive reads the connection until it closes. It closes pieces exactly once.
 func (s *tcpStream) receive() error {
 	open := true
 	finish := func(end error) {
@@ -112,7 +112,7 @@ func (s *tcpStream) isUnwanted() bool {
 	}
 }
 
-// broken is the error of a stream whose connection ended or is about to.
+// broken returns the error of a stream whose connection has failed.
 func (s *tcpStream) broken() error {
 	why := context.Cause(s.c.ctx)
 	if why == nil || errors.Is(why, ErrInterrupted) {
@@ -143,7 +143,7 @@ func (s *tcpStream) writesEnded() bool {
 	return s.writeEnded.Load() || s.finished.Load() || s.isUnwanted()
 }
 
-// put waits for room; false if nothing more may be written.
+// put queues data, waiting for space. It returns false if writes have ended.
 func (s *tcpStream) put(piece []byte) bool {
 	s.putting.Lock()
 	defer s.putting.Unlock()
@@ -164,15 +164,15 @@ func (s *tcpStream) CloseWrite() error {
 	return nil
 }
 
-// Close implements Stream. The serving end lives until its handler returned,
-// because the handler's verdict goes the same way.
+// Close implements Stream. The serving end keeps its connection until the handler returns, in
+// order to send the handler's result.
 func (s *tcpStream) Close() error {
 	s.discard()
 	if s.c.dialed {
 		s.c.close(ErrInterrupted)
 		return nil
 	}
-	_ = s.CloseWrite() // a broken stream has nothing to end
+	_ = s.CloseWrite() // fails only if the stream is already broken
 	return nil
 }
 
@@ -209,7 +209,7 @@ func (t *TCP) OpenStream(ctx context.Context, to, method string) (Stream, error)
 	return s, nil
 }
 
-// runStream keeps the dialling end of a stream until its connection ends.
+// runStream runs the dialing end of a stream until its connection closes.
 func (t *TCP) runStream(ctx context.Context, c *conn, s *tcpStream) {
 	stop := context.AfterFunc(ctx, func() { c.close(ctx.Err()) })
 	defer stop()
@@ -222,8 +222,8 @@ func (t *TCP) runStream(ctx context.Context, c *conn, s *tcpStream) {
 	writer.Wait()
 }
 
-// serveStream serves the accepting end; it returns when the peer has hung up
-// or has had its time to.
+// serveStream runs the accepting end of a stream. It returns when the peer disconnects, or
+// PeerTimeout after the handler returns.
 func (t *TCP) serveStream(c *conn, h guarded) error {
 	timeout, method, err := t.readOpen(c)
 	if err != nil {
@@ -239,15 +239,14 @@ func (t *TCP) serveStream(c *conn, h guarded) error {
 	s.writeEnded.Store(true)
 	s.discard()
 	c.out.force(item{kind: frameFinish, prefix: appendOutcome(nil, outcomeOf(err))})
-	// Closing now could destroy bytes that the peer has not read yet: it hangs
-	// up when it has.
+	// Closing now could discard data that the peer has not read. Wait for it to disconnect.
 	linger := t.cfg.Clock.AfterFunc(t.cfg.PeerTimeout, func() { c.close(ErrInterrupted) })
 	reader.Wait()
 	linger.Stop()
 	return nil
 }
 
-// readOpen reads what the stream is for. It must come as fast as a handshake.
+// readOpen reads the stream's open frame, which must arrive within HandshakeTimeout.
 func (t *TCP) readOpen(c *conn) (timeout time.Duration, method string, err error) {
 	timer := t.cfg.Clock.AfterFunc(t.cfg.HandshakeTimeout, func() { c.close(errTooSlow) })
 	defer timer.Stop()

@@ -17,47 +17,42 @@ import (
 	"github.com/stelelog/stele/internal/textfile"
 )
 
-// TLS is mutual TLS between the nodes of a cluster, version 1.3 or later: each
-// side shows a certificate that the authorities of the other one have signed,
-// and that has among its DNS names, letter by letter, the name of the node. So
-// a node is who its certificate says, whatever it says itself, and whoever
-// dials a member's address speaks to that member or to nobody. Host names and
-// IP addresses in certificates mean nothing, nor do wildcards. Extended key
-// usage, if there is any, must have both server and client authentication.
+// TLS configures mutual TLS 1.3 or later between the nodes of a cluster. Each side presents a
+// certificate that is signed by a CA that the other trusts and that has the node's exact name
+// among its DNS names. The certificate thus authenticates the node name, and dialing a member's
+// address reaches that member or fails. Host names, IP addresses and wildcards in certificates
+// are ignored. If a certificate has extended key usages, they must include both server and
+// client authentication.
 //
-// Cluster names are not in certificates: clusters that must not meet need
-// authorities of their own, or a join secret each.
+// Certificates do not contain the cluster name. To keep clusters apart, give each its own CA or
+// join secret.
 //
-// New certificates and authorities are taken without a restart: they are read
-// again when connections are made, at most once a second, and used for those.
-// What cannot be used (a damaged file, a key that does not belong to its
-// certificate, one of another node, one that has expired) is logged as an error
-// once a minute, and what was there before stays in use. Connections live on
-// with what they were made with: to cut off who is no longer trusted, restart.
+// Certificates and CAs are reloaded without a restart, at most once a second, when a connection
+// is made. Existing connections are not affected; restart the node to disconnect a peer that is
+// no longer trusted.
 //
-// A renewal is also rejected while it is not yet valid, if it lacks one of the
-// key usages, or if it no longer verifies against the node's own authorities.
+// If a reload fails, the previous credentials stay in use and an error is logged once a minute.
+// It fails if a file is corrupt, the key does not match, or the certificate is for another
+// node, has expired, is not yet valid, lacks a key usage, or no longer verifies against the
+// node's own CAs.
 type TLS struct {
-	// CertFile and KeyFile are the node's certificate, with intermediates if
-	// there are any, and its key; CAFile has the certificates of the
-	// authorities that may sign those of peers. PEM, in UTF-8 or UTF-16.
+	// CertFile holds the node's certificate and any intermediates, KeyFile its private key, and
+	// CAFile the CA certificates trusted for peers. The files are PEM, in UTF-8 or UTF-16.
 	CertFile, KeyFile, CAFile string
-	// Load replaces the files, for a host that has its certificates from
-	// elsewhere. It is called by one goroutine at a time, which waits for it;
-	// others go on with what it returned last.
+	// Load, if set, supplies the certificate and CAs instead of the files. It is not called
+	// concurrently. The handshake that calls it waits, while others use its previous result.
 	Load func() (tls.Certificate, *x509.CertPool, error)
 }
 
-// reloadEvery bounds how often certificates are looked at.
+// reloadEvery is the minimum interval between certificate reloads.
 const reloadEvery = time.Second
 
-// protocolName is what both sides ask for by ALPN: who speaks TLS and means
-// something else is not even shown a certificate.
+// protocolName is the ALPN protocol. A client that does not offer it is not sent a certificate.
 const protocolName = "stele/1"
 
-// TLSError is a certificate, a key or an authority that cannot be used.
+// TLSError reports an unusable certificate, key or CA.
 type TLSError struct {
-	// Field is the one of TLS, Value what it holds.
+	// Field names the field of TLS, and Value is its value.
 	Field, Value string
 	Err          error
 }
@@ -69,14 +64,14 @@ func (e *TLSError) Error() string {
 // Unwrap returns the cause.
 func (e *TLSError) Unwrap() error { return e.Err }
 
-// credentials are one state of the files.
+// credentials is one loaded version of the certificate and CAs.
 type credentials struct {
 	cert  tls.Certificate
 	roots *x509.CertPool
-	files [3][]byte // what they were made of
+	files [3][]byte // file contents, for change detection
 }
 
-// keyring holds the node's certificate and the authorities in use.
+// keyring holds the current credentials.
 type keyring struct {
 	t       *TCP
 	cfg     TLS
@@ -87,7 +82,7 @@ type keyring struct {
 	looked  time.Time
 }
 
-// newKeyring reads the certificates for the first time.
+// newKeyring loads the initial credentials.
 func newKeyring(t *TCP, name string) (*keyring, error) {
 	k := &keyring{t: t, cfg: *t.cfg.TLS, looked: t.cfg.Clock.Now()}
 	c, err := k.load(nil, name)
@@ -98,7 +93,7 @@ func newKeyring(t *TCP, name string) (*keyring, error) {
 	return k, nil
 }
 
-// get returns what to use for a new connection.
+// get returns the credentials for a new connection, reloading them if due.
 func (k *keyring) get() *credentials {
 	now := k.t.cfg.Clock.Now()
 	k.mu.Lock()
@@ -113,7 +108,8 @@ func (k *keyring) get() *credentials {
 	return k.current.Load()
 }
 
-// reload waits for a disk, or for the host; other handshakes do not.
+// reload loads new credentials. It may block on the disk or on TLS.Load, but other handshakes
+// do not wait for it.
 func (k *keyring) reload() {
 	old := k.current.Load()
 	c, err := k.load(old, k.t.self.Load().Name)
@@ -131,8 +127,8 @@ func (k *keyring) reload() {
 	k.reading = false
 }
 
-// load returns old if nothing changed. Contents are compared, not times of
-// modification: those have grains, in which a second change would be missed.
+// load returns old if nothing changed. It compares contents, because modification times are too
+// coarse to detect every change.
 func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 	c := &credentials{}
 	if k.cfg.Load != nil {
@@ -171,7 +167,7 @@ func (c *TLS) files() [3]tlsFile {
 	return [3]tlsFile{{"CertFile", c.CertFile}, {"KeyFile", c.KeyFile}, {"CAFile", c.CAFile}}
 }
 
-// ask calls the host's function, which must not end a handshake's goroutine.
+// callLoad calls TLS.Load, recovering any panic, and checks its result.
 func (k *keyring) ask() (cert tls.Certificate, roots *x509.CertPool, err error) {
 	defer guarded{log: k.t.cfg.Logger}.recovered("TLS.Load", &err)
 	cert, roots, err = k.cfg.Load()
@@ -185,10 +181,9 @@ func (k *keyring) ask() (cert tls.Certificate, roots *x509.CertPool, err error) 
 	return cert, roots, err
 }
 
-// check refuses a certificate with which no peer would accept this node. old is
-// nil at startup.
+// check rejects a certificate that no peer would accept from this node. old is nil at startup.
 func (k *keyring) check(c, old *credentials, field, value, name string) error {
-	if c.cert.Leaf == nil { // a host's, or GODEBUG=x509keypairleaf=0
+	if c.cert.Leaf == nil { // from TLS.Load, or with GODEBUG=x509keypairleaf=0
 		var err error
 		if c.cert.Leaf, err = x509.ParseCertificate(c.cert.Certificate[0]); err != nil {
 			return &TLSError{field, value, err}
@@ -214,23 +209,23 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 	return nil
 }
 
-// server configures TLS for an accepted connection, client for a dialled one.
-// No tickets: each connection is judged anew, by what is trusted now.
+// server returns the TLS configuration for accepted connections. Session tickets are disabled,
+// so that each connection is verified against the current CAs.
 func (k *keyring) server() *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.SupportedProtos, protocolName) {
 			return nil, errors.New("the client wants another protocol")
 		}
 		cfg := k.config("", x509.ExtKeyUsageClientAuth)
-		cfg.ClientAuth = tls.RequireAnyClientCert // judged by VerifyConnection, so that no names of authorities are told
+		cfg.ClientAuth = tls.RequireAnyClientCert // VerifyConnection verifies it; this way CA names are not disclosed
 		return cfg, nil
 	}}
 }
 
 func (k *keyring) client(expected string) *tls.Config {
 	cfg := k.config(expected, x509.ExtKeyUsageServerAuth)
-	// VerifyConnection does it: the names that count are not host names. No
-	// server name is sent, since whoever listens could read it.
+	// VerifyConnection verifies the certificate, by node name rather than host name. No server
+	// name is sent, because it would be in the clear.
 	cfg.InsecureSkipVerify = true
 	return cfg
 }
@@ -257,8 +252,7 @@ func (k *keyring) config(expected string, usage x509.ExtKeyUsage) *tls.Config {
 	}
 }
 
-// serverTLS is nil if accepted connections are plain; clientTLS if dialled
-// ones are.
+// serverTLS returns the TLS configuration for accepted connections, or nil for plaintext.
 func (t *TCP) serverTLS() *tls.Config {
 	if k := t.keys; k != nil {
 		return k.server()
@@ -274,7 +268,7 @@ func (t *TCP) clientTLS(addr, expected string) *tls.Config {
 	if cfg == nil || cfg.ServerName != "" {
 		return cfg
 	}
-	// Fills in whom to expect, as tls.Dial does.
+	// Default ServerName to the host, as tls.Dial does.
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		host = addr
@@ -284,8 +278,8 @@ func (t *TCP) clientTLS(addr, expected string) *tls.Config {
 	return cfg
 }
 
-// certify notes the names for which the peer showed a certificate. What a
-// host's own tls.Config verifies is the host's affair.
+// certify records the names in the peer's certificate. It does nothing with ServerTLS or
+// ClientTLS, where verification is up to the application.
 func (c *conn) certify(tc *tls.Conn) {
 	if c.t.keys != nil {
 		c.certified = tc.ConnectionState().PeerCertificates[0].DNSNames

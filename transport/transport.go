@@ -6,19 +6,19 @@ import (
 	"io"
 )
 
-// Class separates traffic that must not delay each other. Each class to each
-// peer has a queue, a budget and (over TCP) a connection of its own.
+// Class separates kinds of traffic that must not delay each other. Each peer and class has its
+// own bounded queue and, over TCP, its own connection.
 type Class uint8
 
 const (
-	// Control is for small frames whose delay costs elections: heartbeats,
-	// votes, read contexts.
+	// Control is for small, latency-sensitive frames such as heartbeats, votes and read index
+	// requests.
 	Control Class = iota
-	// Append is for replication in the steady state.
+	// Append is for steady-state replication.
 	Append
-	// Bulk is for catching up: what may wait.
+	// Bulk is for catch-up replication, which tolerates delay.
 	Bulk
-	// NumClasses is the number of classes; a Class is below it.
+	// NumClasses is the number of classes. Valid classes are less than it.
 	NumClasses
 )
 
@@ -35,110 +35,103 @@ func (c Class) String() string {
 	return fmt.Sprintf("class(%d)", uint8(c))
 }
 
-// Identity is what a node says about itself in every handshake.
+// Identity describes a node in a handshake.
 type Identity struct {
-	// Cluster is the name that the host chose, 1 to 255 bytes. Peers with
-	// another one are refused.
+	// Cluster is the configured cluster name, 1 to 255 bytes. Peers with a different name are
+	// rejected.
 	Cluster string
-	// Name is what the host calls this node, 1 to 255 bytes.
+	// Name is the configured node name, 1 to 255 bytes.
 	Name string
-	// ClusterID is made at genesis; zero until it is known. Peers that know
-	// another one are refused.
+	// ClusterID is generated at cluster bootstrap and is zero until known. Peers with a
+	// different nonzero ID are rejected.
 	ClusterID [16]byte
-	// Node is the node id, 0 until it is known.
+	// Node is the node ID, or 0 until it is known.
 	Node uint64
-	// Epoch is the recovery epoch. It is carried, not judged.
+	// Epoch is the recovery epoch. The transport passes it on without checking it.
 	Epoch uint64
-	// Process is random per start of a process: a peer that sees another one
-	// knows that this node restarted.
+	// Process is chosen randomly at each process start, so that peers can detect a restart.
 	Process uint64
 }
 
-// Peer is the other end of a connection, as it described itself.
+// Peer is the remote end of a connection, as reported in its handshake.
 type Peer struct {
-	// Addr is where the peer says that it can be dialled; "" if it cannot.
+	// Addr is the peer's advertised address, or "" if it cannot be dialed.
 	Addr string
 	Identity
 }
 
-// Handler receives what peers send. Its methods are called from goroutines of
-// the transport, concurrently, from Start until Close returns. It must not
-// call Close. A panic in it ends that call, stream or connection and is logged.
+// Handler receives traffic from peers. The transport calls its methods concurrently, from Start
+// until Close returns. They must not call Close. A panic is logged and ends only that call,
+// stream or connection.
 type Handler interface {
-	// HandleFrame is called for one frame at a time per connection, in the
-	// order of Send; frames may be missing, and over a faulty network they may
-	// come twice or out of order. The handler owns frame. It must not block
-	// for long: the connection is not read meanwhile.
+	// HandleFrame is called for one frame at a time per connection, in the order sent. Frames
+	// may be lost and, on a faulty network, duplicated or reordered. The handler owns frame. It
+	// must return quickly, because the connection is not read meanwhile.
 	HandleFrame(from Peer, class Class, frame []byte)
-	// HandleCall answers a Call, in a goroutine of its own. ctx ends at the
-	// caller's deadline, when the caller gives up, when the connection breaks,
-	// and at Close. The handler owns req; the transport owns the answer. An
-	// error reaches the caller as a *RemoteError with the error's text, and
-	// with a code if the error, or one that it wraps, has a method
-	// ErrorCode() string.
+	// HandleCall handles a Call on its own goroutine. ctx is canceled at the caller's deadline,
+	// when the caller gives up, when the connection breaks, and on Close. The handler owns req,
+	// and the transport owns the response.
+	//
+	// The caller receives an error as a *RemoteError with the same text. Its Code is set if the
+	// error, or one that it wraps, has a method ErrorCode() string.
 	HandleCall(ctx context.Context, from Peer, method string, req []byte) ([]byte, error)
-	// HandleStream serves a stream until it returns; ctx ends as for a call.
-	// Returning nil ends the peer's reads with io.EOF, an error ends them as
-	// HandleCall's does. The stream is closed when it returns.
+	// HandleStream serves a stream, which is closed when it returns. ctx is canceled as for
+	// HandleCall. The peer's reads end with io.EOF if it returns nil, and otherwise with a
+	// *RemoteError.
 	HandleStream(ctx context.Context, from Peer, method string, s Stream) error
 }
 
-// Stream is a pair of byte pipes with back-pressure. One goroutine may read
-// and another write at the same time; Close and CloseWrite may be called from
-// anywhere. A Read that meets the end returns io.EOF only when the peer said
-// so; a broken stream is ErrInterrupted, never io.EOF.
+// Stream is a bidirectional byte stream with backpressure. One goroutine may read while another
+// writes, and any goroutine may call Close or CloseWrite. Read returns io.EOF only if the peer
+// ended the stream cleanly. A broken stream returns ErrInterrupted.
 type Stream interface {
-	// Read blocks until there is at least one byte.
+	// Read blocks until at least one byte is available.
 	io.Reader
-	// Write blocks while the peer does not read. Bytes that it accepted may
-	// still be lost; only an answer of the peer proves otherwise. It does not
-	// keep p.
+	// Write blocks while the peer is not reading, and does not retain p. Written bytes may
+	// still be lost; only a response from the peer confirms delivery.
 	io.Writer
-	// CloseWrite ends the peer's reads with io.EOF after all that was written.
+	// CloseWrite makes the peer's reads return io.EOF after the data already written.
 	CloseWrite() error
-	// Close releases the stream at once, in both directions, and frees who
-	// waits in Read or Write: what was written may be lost. To be sure,
-	// CloseWrite, read to the end, then Close. It is idempotent.
+	// Close immediately closes both directions and unblocks Read and Write. Written data may be
+	// lost; to avoid that, call CloseWrite and read to the end first. Close is idempotent.
 	io.Closer
 }
 
-// Transport moves frames, calls and streams between nodes by address. It knows
-// no meanings. It is safe for concurrent use.
+// Transport carries frames, calls and streams between nodes by address, without interpreting
+// them. It is safe for concurrent use.
 //
-// Slices that are passed in (frame, req) belong to the transport from then on:
-// nobody may change them any more, but one frame may be sent to many peers.
-// Slices that come out belong to the receiver.
+// The caller must not modify a frame or request after passing it in, but may send one frame to
+// several peers. Slices that the transport delivers belong to the receiver.
 type Transport interface {
-	// Start begins to listen and to serve, once. When it returns an error
-	// nothing runs.
+	// Start starts listening and serving. It may succeed only once. If it returns an error,
+	// nothing was started.
 	Start(id Identity, h Handler) error
-	// SetIdentity replaces the identity, for the cluster id and node id that
-	// become known at genesis. What is sent after it returned carries the new
-	// identity. Connections to peers that now do not fit are dropped. Before
-	// Start, and with an identity that Start would refuse, it does nothing.
+	// SetIdentity replaces the local identity, typically once the cluster ID and node ID are
+	// known. Messages sent after it returns carry the new identity. Connections to peers that
+	// Admit now rejects are closed. It does nothing before Start or if the identity is invalid.
 	SetIdentity(id Identity)
-	// Addr is the address that peers dial; if the system chose the port, it is
-	// complete only after Start.
+	// Addr returns the address that peers dial. A port chosen by the system is known only after
+	// Start.
 	Addr() string
-	// Send queues a frame. It never blocks, and the frame may be lost: the
-	// peer is away, the queue is full, the frame is over the limit, the
-	// transport is closed. Stats counts the losses that this side knows.
+	// Send queues a frame without blocking. The frame is dropped if the peer is unreachable,
+	// the queue is full, the frame is too large or the transport is closed. Stats counts the
+	// drops that this side detects.
 	Send(to string, class Class, frame []byte)
-	// Call asks a peer and waits for its answer; the peer executes it at most
-	// once. The deadline of ctx travels; without one, DefaultCallTimeout
-	// holds. Every error is one of: ErrUnreachable (certainly not executed;
-	// *HandshakeError and *TooLargeError are such), ErrInterrupted (perhaps
-	// executed), *RemoteError (the handler's own). If ctx ended the call, the
-	// error also matches ctx.Err(), and ErrClosed if Close did.
+	// Call sends a request and waits for the response. The peer executes it at most once. The
+	// deadline of ctx is propagated to the handler; if there is none, DefaultCallTimeout
+	// applies.
+	//
+	// Every error matches ErrUnreachable (not executed, as with *HandshakeError and
+	// *TooLargeError), matches ErrInterrupted (possibly executed), or is a *RemoteError from
+	// the handler. It also matches ctx.Err() if ctx ended the call, and ErrClosed if Close did.
 	Call(ctx context.Context, to, method string, req []byte) ([]byte, error)
-	// OpenStream opens a stream; errors are those of Call that mean "not
-	// executed". ctx bounds the whole life of the stream, not only its
-	// opening: when it ends the stream breaks at both ends.
+	// OpenStream opens a stream. Its errors match ErrUnreachable. ctx governs the stream's
+	// whole lifetime: when it is done, the stream breaks at both ends.
 	OpenStream(ctx context.Context, to, method string) (Stream, error)
-	// Stats returns counters that only grow.
+	// Stats returns the transport's counters, which never decrease.
 	Stats() Stats
-	// Close stops everything at once, ends the contexts of handlers, loses
-	// what is queued and waits until handlers and goroutines have returned. It
-	// is idempotent; later calls wait too.
+	// Close stops the transport immediately. It cancels handlers' contexts, drops queued data,
+	// and waits for all handlers and goroutines to return. It is idempotent, and later calls
+	// also wait.
 	Close() error
 }

@@ -72,7 +72,8 @@ func answerTooLarge(t *testing.T, net Network) {
 	require.Equal(t, "small", string(resp))
 }
 
-// patientCall makes a handler that says when its context ended.
+// blockingCall installs a call handler that blocks until its context is done and reports the
+// error.
 func patientCall(began chan<- context.Context, ended chan<- error) func(*node) {
 	return func(n *node) {
 		n.call = func(ctx context.Context, _ transport.Peer, _ string, _ []byte) ([]byte, error) {
@@ -88,7 +89,7 @@ func callDeadline(t *testing.T, net Network) {
 	began, ended := make(chan context.Context, 1), make(chan error, 1)
 	a, b := two(t, net, patientCall(began, ended))
 	var err error
-	// As short as this machine reaches the handler in.
+	// Find a deadline that is long enough to reach the handler on this machine.
 	for d := 100 * time.Millisecond; len(began) == 0 && d < time.Minute; d *= 2 {
 		ctx, cancel := context.WithTimeout(context.Background(), d)
 		_, err = a.Call(ctx, b.Addr(), "m", nil)
@@ -275,8 +276,8 @@ func closeServer(t *testing.T, net Network) {
 	require.NotErrorIs(t, err, context.Canceled, "the caller's context did not end")
 }
 
-// A transport that sends again what it had no answer to, because the connection
-// was an old one, executes twice.
+// callOnce checks that a transport does not resend an unanswered request on a new connection,
+// which could execute it twice.
 func callOnce(t *testing.T, net Network) {
 	began, ended := make(chan context.Context, 1), make(chan error, 1)
 	patient := patientCall(began, ended)

@@ -123,7 +123,7 @@ func bulkDelaysNothing(t *testing.T, net Network) {
 	for i := range bulks {
 		a.Send(b.Addr(), transport.Bulk, pattern(i, min(256<<10, net.MaxFrame)))
 	}
-	next(t, blocked) // and all the bulk behind it waits
+	next(t, blocked) // later bulk frames are now blocked too
 	for _, class := range []transport.Class{transport.Control, transport.Append} {
 		a.Send(b.Addr(), class, []byte("urgent"))
 		require.Equal(t, class, next(t, b.frames).class)

@@ -25,7 +25,7 @@ func countAll(reached *atomic.Int64) func(*node) {
 	}
 }
 
-// refused tries everything and returns what a call is told.
+// refused sends every kind of traffic and returns the call's error.
 func refused(t *testing.T, from, to *node) *transport.HandshakeError {
 	t.Helper()
 	for _, class := range classes() {
@@ -95,7 +95,7 @@ func identityLater(t *testing.T, net Network) {
 	a.Send(b.Addr(), transport.Append, nil)
 	require.Equal(t, known, next(t, b.frames).from.Identity)
 
-	// b learns that it belongs elsewhere: a is no longer welcome.
+	// Once b has a different cluster ID, it rejects a.
 	elsewhere := identity("b")
 	elsewhere.ClusterID[0] = 2
 	b.SetIdentity(elsewhere)
@@ -106,7 +106,7 @@ func identityLater(t *testing.T, net Network) {
 	require.Equal(t, transport.RefusedClusterID, refused(t, a, b).Reason)
 	require.Empty(t, froms)
 
-	// And found again.
+	// Restoring the identity restores communication.
 	b.SetIdentity(identity("b"))
 	eventually(t, "a is welcome", func() bool { return call() == nil })
 }

@@ -20,7 +20,7 @@ func starting(t *testing.T, net Network) {
 	a := net.New()
 	t.Cleanup(func() { _ = a.Close() })
 	n := &node{Transport: a}
-	a.Send(net.Nobody, transport.Control, nil) // lost, no harm
+	a.Send(net.Nobody, transport.Control, nil) // dropped
 	_, err := a.Call(within(t), net.Nobody, "m", nil)
 	require.ErrorIs(t, err, transport.ErrUnreachable)
 	for _, bad := range []transport.Identity{{Name: "a"}, {Cluster: "c"}, {Cluster: strings.Repeat("c", 256), Name: "a"}} {
@@ -88,7 +88,7 @@ func peerRestarts(t *testing.T, net Network) {
 		for len(b.frames) > 0 {
 			next(t, b.frames)
 		}
-		// Frames that are still on their way must not disturb the next round.
+		// Keep frames in flight from affecting the next round.
 		mark := fmt.Sprint("mark ", restart)
 		a.Send(b.Addr(), transport.Append, []byte(mark))
 		for string(next(t, b.frames).data) != mark {
@@ -147,14 +147,15 @@ func closeWaits(t *testing.T, net Network) {
 	}
 }
 
-// closeWaitsFor closes a transport while a handler, of whichever kind, runs.
+// closeWaitsFor closes a transport while a handler is running and checks that Close waits for
+// it.
 func closeWaitsFor(t *testing.T, net Network, what string, ask func(a *node, to string)) {
 	began, release := make(chan struct{}, 100), make(chan struct{})
 	var returned, over, late atomic.Bool
 	handle := func() {
 		late.Store(late.Load() || over.Load())
 		began <- struct{}{}
-		<-release // a handler that takes its time, and does not look at its context
+		<-release // a slow handler that ignores its context
 		returned.Store(true)
 	}
 	a, b := two(t, net, func(n *node) {

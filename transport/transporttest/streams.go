@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// echo returns every byte and then ends.
+// echo copies a stream's input back to it.
 func echo(s transport.Stream) error {
 	_, err := io.Copy(struct{ io.Writer }{s}, struct{ io.Reader }{s})
 	return err
@@ -113,8 +113,8 @@ func streamBackPressure(t *testing.T, net Network) {
 	require.Equal(t, fmt.Sprint(size), string(got))
 }
 
-// standsStill waits until a writer waits, or has written all. What is between
-// the ends may take some; then nothing moves during many calls.
+// waitUntilStalled waits until a writer has blocked or finished: it makes no progress during
+// many calls.
 func standsStill(t *testing.T, a, b *node, written *atomic.Int64) {
 	t.Helper()
 	eventually(t, "something is written", func() bool { return written.Load() > 0 })
@@ -169,7 +169,7 @@ func streamHandlerLeaves(t *testing.T, net Network) {
 	})
 	s := open(t, a, b, "m")
 	for err := error(nil); err == nil; {
-		_, err = s.Write(pattern(1, 100_000)) // must not block for ever
+		_, err = s.Write(pattern(1, 100_000)) // must not block forever
 	}
 	n, err := s.Read(make([]byte, 1))
 	require.Zero(t, n)
@@ -194,7 +194,7 @@ func streamBroken(t *testing.T, net Network) {
 			err := readUntilError(s)
 			<-ctx.Done()
 			ended <- err
-			return nil // too late to matter
+			return nil // the stream is already broken
 		}
 	})
 	s := open(t, a, b, "m")
@@ -279,12 +279,12 @@ func streamCloseFrees(t *testing.T, net Network) {
 	release, ended := make(chan struct{}), make(chan error, 1)
 	a, b := two(t, net, func(n *node) {
 		n.stream = func(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
-			<-release // and does not read before
+			<-release // read nothing until released
 			ended <- readUntilError(s)
 			return nil
 		}
 	})
-	ctx, cancel := context.WithCancel(context.Background()) // nothing but Close ends it
+	ctx, cancel := context.WithCancel(context.Background()) // no deadline, so only Close ends the stream
 	t.Cleanup(cancel)
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
@@ -316,7 +316,7 @@ func handlerCloseFrees(t *testing.T, net Network) {
 			return nil
 		}
 	})
-	ctx, cancel := context.WithCancel(context.Background()) // nothing but Close ends it
+	ctx, cancel := context.WithCancel(context.Background()) // no deadline, so only Close ends the stream
 	t.Cleanup(cancel)
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)

@@ -1,5 +1,5 @@
-// Package transporttest is the conformance suite of transport.Transport. Both
-// transports of this module pass it; a host that writes its own runs
+// Package transporttest is a conformance suite for transport.Transport. Only authors of a
+// custom Transport need it:
 //
 //	func TestConformance(t *testing.T) {
 //		transporttest.Run(t, transporttest.Suite{Make: func(t *testing.T) transporttest.Network {
@@ -7,13 +7,13 @@
 //		}})
 //	}
 //
-// The network under test must have no faults of its own during the suite. Each
-// subtest gets a fresh Network and closes every transport that it made. The
-// suite never waits for time to pass, only for things to happen (at most 30 s),
-// so it runs over real networks and, by Suite.In, in a testing/synctest bubble.
+// The network under test must not inject faults. Each subtest gets a new Network and closes
+// every transport that it creates. The suite waits for events, for at most 30 s each, rather
+// than for time to pass. It can therefore run over a real network or, with Suite.In, in a
+// testing/synctest bubble.
 //
-// Not asked for: telling two processes of one node apart while both are
-// connected (a copied directory), which only transport.TCP does.
+// The suite does not require detecting two connected processes of one node, which only
+// transport.TCP does.
 package transporttest
 
 import (
@@ -28,25 +28,25 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Network makes transports that reach each other.
+// Network creates transports that can reach each other.
 type Network struct {
-	// New makes a transport with an address of its own, not started.
+	// New returns an unstarted transport with a unique address.
 	New func() transport.Transport
-	// Again makes a transport, not started, at the address of one that was
-	// closed: the same node after a restart.
+	// Again returns an unstarted transport at the address of a closed one, to simulate a
+	// restart.
 	Again func(addr string) transport.Transport
-	// Nobody is an address of the right form at which nobody listens.
+	// Nobody is a well-formed address with no listener.
 	Nobody string
-	// MaxFrame is the limit of frames, requests and answers, in bytes.
+	// MaxFrame is the size limit of frames, requests and responses, in bytes.
 	MaxFrame int
 }
 
-// Suite is an implementation to test.
+// Suite describes the implementation under test.
 type Suite struct {
-	// Make makes a network for one subtest.
+	// Make returns a Network for one subtest.
 	Make func(t *testing.T) Network
-	// In, if set, runs the body of each subtest, for example in
-	// synctest.Test. Make is called inside.
+	// In, if set, wraps the body of each subtest, for example in synctest.Test. Make is called
+	// inside it.
 	In func(t *testing.T, body func(t *testing.T))
 }
 
@@ -117,11 +117,11 @@ func subtests() []subtest {
 	}
 }
 
-// node is a transport with the handler that records what came.
+// node is a transport with a handler that records received frames.
 type node struct {
 	transport.Transport
 	frames chan frame
-	// call and stream answer; set before start, else everything is echoed.
+	// call and stream, if set before Start, replace the default echo handlers.
 	call   func(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error)
 	stream func(ctx context.Context, from transport.Peer, method string, s transport.Stream) error
 	// frame, if set, replaces the recording.
@@ -160,7 +160,7 @@ func identity(name string) transport.Identity {
 	return transport.Identity{Cluster: "conformance", Name: name, Process: 1}
 }
 
-// begin wraps a transport, starts it and closes it at the end of the test.
+// begin starts a transport as a node and closes it when the test ends.
 func begin(t *testing.T, tr transport.Transport, id transport.Identity, configure ...func(*node)) *node {
 	t.Helper()
 	n := &node{Transport: tr, frames: make(chan frame, 1<<14)}
@@ -172,7 +172,7 @@ func begin(t *testing.T, tr transport.Transport, id transport.Identity, configur
 	return n
 }
 
-// two starts the usual pair.
+// two starts nodes a and b. configure applies to b.
 func two(t *testing.T, net Network, configure ...func(*node)) (a, b *node) {
 	t.Helper()
 	return begin(t, net.New(), identity("a")), begin(t, net.New(), identity("b"), configure...)
@@ -180,7 +180,7 @@ func two(t *testing.T, net Network, configure ...func(*node)) (a, b *node) {
 
 const patience = 30 * time.Second
 
-// within is a context that bounds a test's waiting.
+// within returns a context that bounds a test's wait.
 func within(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	t.Cleanup(cancel)
@@ -199,7 +199,7 @@ func next[T any](t *testing.T, c <-chan T) T {
 	}
 }
 
-// eventually tries until it works.
+// eventually polls try until it returns true.
 func eventually(t *testing.T, what string, try func() bool) {
 	t.Helper()
 	ctx := within(t)
@@ -214,7 +214,7 @@ func eventually(t *testing.T, what string, try func() bool) {
 	}
 }
 
-// together runs f n times at once and waits.
+// together runs n concurrent calls of f and waits for them.
 func together(n int, f func(i int)) {
 	done := make(chan struct{})
 	for i := range n {
@@ -228,7 +228,7 @@ func together(n int, f func(i int)) {
 	}
 }
 
-// pattern is n bytes that differ by seed and position.
+// pattern returns n pseudorandom bytes determined by seed.
 func pattern(seed, n int) []byte {
 	b := make([]byte, n)
 	x := uint32(seed)*2654435761 + 1
@@ -239,7 +239,7 @@ func pattern(seed, n int) []byte {
 	return b
 }
 
-// coded is a handler's error with a code.
+// coded is a handler error with a code.
 type coded struct{ code, text string }
 
 func (e *coded) Error() string     { return e.text }
