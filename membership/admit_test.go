@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Property: J8, J13, J17 (red: a member of the configuration judged as a newcomer; a joiner one type short was admitted; the newest applied not counted; silence counted beyond this leadership; who asked before the old life spoke was let wait)
+// Property: J8, J13, J17
 func TestAdmit(t *testing.T) {
 	newcomer := JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Addr: "z:1", Newest: 21}
 	wiped := JoinRequest{Name: "c", Nonce: raftlog.Nonce{98}, Addr: "c:1", Newest: 21}
@@ -30,18 +30,18 @@ func TestAdmit(t *testing.T) {
 		{"a life that was refused for good", factsOf(3, 3), newcomer, &metastore.Tombstone{Refused: true}, Asked{}, Admission{Verdict: VerdictRemoved}, "another name"},
 		{"before the cluster can record it", factsOf(3, 3).with(func(f *Facts) { f.Version = 1 }), newcomer, nil, Asked{}, Admission{Verdict: VerdictWait}, "at version 1"},
 
-		// J8: a member is a member.
+		// An existing member keeps its role.
 		{"a voter joins again", factsOf(3, 3), JoinRequest{Name: "b", Nonce: raftlog.Nonce{2}, Addr: "new:1", Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictMember, Member: &factsOf(3, 3).Members[1]}, ""},
 		{"a learner joins again", factsOf(4, 3), JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictMember, Member: &factsOf(4, 3).Members[3]}, ""},
 		{"under another name", factsOf(3, 3), JoinRequest{Name: "x", Nonce: raftlog.Nonce{2}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictRefused}, `"b"`},
 		{"under a name that looks like a member's", factsOf(3, 3), JoinRequest{Name: "B", Nonce: raftlog.Nonce{99}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictRefused}, "case of letters"},
 
-		// Segments are cut alike everywhere.
+		// All nodes must have the same segment size.
 		{"with other segments", factsOf(3, 3).with(func(f *Facts) { f.SegmentBytes = 8192 }), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 21, SegmentBytes: 4096}, nil, Asked{}, Admission{Verdict: VerdictOther}, "4096 bytes, those of the cluster 8192"},
 		{"with the same", factsOf(3, 3).with(func(f *Facts) { f.SegmentBytes = 8192 }), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 21, SegmentBytes: 8192}, nil, Asked{}, Admission{Verdict: VerdictAdmit}, ""},
 		{"with those of the cluster", factsOf(3, 3).with(func(f *Facts) { f.SegmentBytes = 8192 }), newcomer, nil, Asked{}, Admission{Verdict: VerdictAdmit}, ""},
 
-		// J13: what it applies.
+		// The joiner must support enough command types.
 		{"less than was applied", factsOf(3, 3), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 18}, nil, Asked{}, Admission{Verdict: VerdictOlder, Need: 21}, "newer build"},
 		{"as much as the oldest member, less than was applied", factsOf(3, 3).with(func(f *Facts) {
 			f.NewestApplied = 16
@@ -57,7 +57,7 @@ func TestAdmit(t *testing.T) {
 		}), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 14}, nil, Asked{}, Admission{Verdict: VerdictAdmit}, ""},
 		{"a member of the configuration never is refused", factsOf(3, 3), JoinRequest{Name: "b", Nonce: raftlog.Nonce{2}, Newest: 1}, nil, Asked{}, Admission{Verdict: VerdictMember, Member: &factsOf(3, 3).Members[1]}, ""},
 
-		// J17: a wiped disk is a new node.
+		// A node with a wiped disk is a new incarnation.
 		{"the old life was heard lately", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Silent = 30*time.Second - 1 }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "silent for 30s"},
 		{"it is silent", factsOf(3, 3).with(silent), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictReplace, Replaces: 3, Seen: 1000}, ""},
 		{"under a leader of 29.9 s", factsOf(3, 3).with(silent).with(func(f *Facts) { f.LedFor = 29900 * time.Millisecond }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "one leader"},

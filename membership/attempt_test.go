@@ -10,9 +10,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Property: J6, J7 (red: the addresses that did not answer left out)
+// A failed attempt lists every address that it tried and the result.
 //
-// Who is not taken in says whom it asked, and what each of them answered.
+// Property: J6, J7
 func TestAnAttemptSaysWhatItMet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -41,9 +41,9 @@ func TestAnAttemptSaysWhatItMet(t *testing.T) {
 	})
 }
 
-// Property: J7 (red: the address of the metadata named, though a newer one was known)
+// A redirect uses the leader's current address, even if the metadata has an older one.
 //
-// A member that does not lead names the leader where it is reached now.
+// Property: J7
 func TestTheLeaderIsNamedWhereItIsReached(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -62,17 +62,16 @@ func TestTheLeaderIsNamedWhereItIsReached(t *testing.T) {
 	})
 }
 
-// Property: J7 (red: one that is out names nobody)
+// A removed node redirects to its last known members in turn, because it may be a joiner's only
+// seed. A member without a leader gives no address.
 //
-// A node that is no member any more names those that were beside it, in turn: it
-// may be the only one that a new node was told of. A member that sees no leader
-// names nobody.
+// Property: J7
 func TestWhoIsOutNamesThoseItKnew(t *testing.T) {
 	in(t, 4, func(t *testing.T, w *town) {
 		w.ready()
 		ask := JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Addr: "z:1", Newest: 21}.Encode()
 		w.mu.Lock()
-		w.members[3].Liveness.Departure = 3 // leaves: d is of no use soon
+		w.members[3].Liveness.Departure = 3 // d is leaving, so it is skipped
 		w.leadLocked(0)
 		w.mu.Unlock()
 		require.Equal(t, Reply{Kind: ReplyNotLeader}, w.ask("b", MethodJoin, ask), "a member")
@@ -91,13 +90,13 @@ func TestWhoIsOutNamesThoseItKnew(t *testing.T) {
 	})
 }
 
-// A node that joined gives an address at which nobody reaches it: it learns from
-// the leader what is wrong, until a leader is seen.
+// A joiner that advertises an unreachable address learns so from the leader's replies, until it
+// sees a leader.
 func TestWhoIsNotReachedIsToldSo(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
 		w.mu.Lock()
-		w.cut["d:1"] = true // its calls go out, nobody's come in
+		w.cut["d:1"] = true // d can call out but cannot be reached
 		w.mu.Unlock()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
 		w.await(5*time.Second, func() bool { return w.member("d").Node != 0 }, "d is a member")

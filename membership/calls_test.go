@@ -64,7 +64,7 @@ func decodeOrderAnswer(b []byte) (any, error) { return DecodeOrderAnswer(b) }
 
 func decodeReply(b []byte) (any, error) { return DecodeReply(b) }
 
-// What a released build wrote or sends stays readable, byte for byte.
+// The encodings of released builds must not change.
 func TestGoldenCalls(t *testing.T) {
 	path := filepath.Join("testdata", "calls.golden")
 	var text strings.Builder
@@ -74,7 +74,7 @@ func TestGoldenCalls(t *testing.T) {
 		require.Equal(t, c.value, got, c.name)
 		for cut := range c.bytes {
 			_, err := c.decode(c.bytes[:cut])
-			if cut > 0 || !strings.HasPrefix(c.name, "state") { // no bytes are the zero state
+			if cut > 0 || !strings.HasPrefix(c.name, "state") { // empty input is the zero State
 				require.Error(t, err, "%s cut at %d", c.name, cut)
 			}
 		}
@@ -90,7 +90,7 @@ func TestGoldenCalls(t *testing.T) {
 	require.Equal(t, string(golden), text.String())
 }
 
-// Property: J12 (red: removed had the code of unconfigured; a status without acceptance decoded)
+// Property: J12
 func TestAnswersAreDistinct(t *testing.T) {
 	codes, names := map[ReplyKind]int{}, map[string]bool{}
 	for k := ReplyAccepted; k <= ReplyOtherSettings; k++ {
@@ -141,7 +141,7 @@ func TestAnswersAreDistinct(t *testing.T) {
 	require.ErrorContains(t, err, "version 3")
 }
 
-// Property: S11 (red: a string without its bound)
+// Property: S11
 func FuzzCalls(f *testing.F) {
 	for _, c := range sampleCalls {
 		f.Add(c.bytes)

@@ -11,12 +11,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// What follows is the metadata and the raft group, as one node sees them.
+// The methods in this file implement Metadata and Group for a testNode.
 
 func (h *house) Leader() (raftlog.NodeID, <-chan struct{}) {
 	h.town.mu.Lock()
 	defer h.town.mu.Unlock()
-	// A node that raft does not reach sees no leader.
+	// A node that raft cannot reach sees no leader.
 	if h.steward == nil || h.cut[h.peer.Addr] || SeatOf(h.conf, h.place.Replica) == SeatNone {
 		return 0, h.changed
 	}
@@ -63,8 +63,7 @@ func (h *house) Barrier(ctx context.Context) error {
 	return nil
 }
 
-// change is a proposal. A leader may crash after it was applied, before it
-// answers.
+// change applies a proposal. The leader may crash after applying it and before responding.
 func (h *house) change(apply func() error) error {
 	h.town.mu.Lock()
 	defer h.town.mu.Unlock()
@@ -265,7 +264,7 @@ func (h *house) Departures() uint64 {
 	return h.departures
 }
 
-// drain is what a person does.
+// drain sets a member's departure, as an operator would.
 func (w *town) drain(name string, d metastore.Departure) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -328,7 +327,7 @@ func (h *house) ChangeMembers(ctx context.Context, c raftlog.Change) error {
 			h.left[r] = true
 		}
 		h.conf = to
-		close(h.changed) // who is out of it sees no leader any more
+		close(h.changed) // a removed replica no longer sees a leader
 		h.changed = make(chan struct{})
 		return nil
 	})

@@ -22,9 +22,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// town is a cluster without raft and metadata: one state that all its nodes see
-// at once, which changes only through the leader and only with a majority of its
-// voters up. Time is virtual, everything else of membership is real.
+// testCluster runs the real membership code in virtual time over fake raft and metadata. All
+// nodes share one state, which changes only through the leader and only while a majority of the
+// voters is up.
 type town struct {
 	t       *testing.T
 	ctx     context.Context
@@ -35,26 +35,26 @@ type town struct {
 
 	mu         sync.Mutex
 	nodes      map[string]*house // by address
-	cut        map[string]bool   // addresses that nobody reaches, though their calls go out
+	cut        map[string]bool   // addresses that can call out but cannot be reached
 	leader     raftlog.NodeID
 	term       raftlog.Term
 	changed    chan struct{}
 	members    []metastore.Member
 	conf       raftlog.ConfState
 	version    uint64
-	needs      metastore.CommandType // of who is admitted, as the metadata find only when they apply it
-	departures uint64                // changes of how far members are on their way out
+	needs      metastore.CommandType // command type that admission requires at apply time
+	departures uint64                // number of departure changes
 	stones     map[raftlog.Nonce]metastore.Tombstone
 	loads      map[raftlog.NodeID]uint64
 	ids        uint64
-	clockOff   time.Duration // of the wall clock that stamps come from
+	clockOff   time.Duration // offset of the wall clock used for heartbeat timestamps
 	events     []Event
-	changes    int                        // of the state, and of the configuration
-	crash      func(nth int) bool         // asked after each: does the leader crash now?
-	left       map[raftlog.ReplicaID]bool // replicas that were taken out of the configuration
+	changes    int                        // number of state and configuration changes
+	crash      func(nth int) bool         // called after each change; true crashes the leader
+	left       map[raftlog.ReplicaID]bool // replicas removed from the configuration
 }
 
-// house is a node of a town: its disk, and what runs on it.
+// testNode is a node of a testCluster: its disk and its drivers.
 type house struct {
 	*town
 	peer     Peer
@@ -69,12 +69,12 @@ type house struct {
 	joiner  *Joiner
 	end     context.CancelFunc
 	ended   sync.WaitGroup
-	removed error // what its drivers ended with
+	removed error // the error that stopped its drivers
 
-	downSince time.Time // zero: up
+	downSince time.Time // zero while the node is up
 }
 
-// newTown is a cluster of n members, a to ..., that runs; a leads.
+// newTestCluster starts a cluster of n members named a, b, and so on, with a as the leader.
 func newTown(t *testing.T, n int) *town {
 	core, logs := observer.New(zapcore.DebugLevel)
 	w := &town{
@@ -106,7 +106,7 @@ func newTown(t *testing.T, n int) *town {
 	return w
 }
 
-// start opens a node on a disk, and what it does then, as the root does it.
+// start starts a node on disk d, as package stele does.
 func (w *town) start(name string, d *disk, options ...func(*house)) *house {
 	h := &house{town: w, peer: Peer{name, name + ":1"}, disk: d, newest: 21, drains: func() (bool, uint64) { return true, 0 }}
 	for _, o := range options {
@@ -146,7 +146,7 @@ func (w *town) start(name string, d *disk, options ...func(*house)) *house {
 	return h
 }
 
-// outsider reports whether the node is no initial member.
+// outsider reports whether the node is not an initial member.
 func (h *house) outsider() bool {
 	return !slices.ContainsFunc(h.founded.Members, func(m FoundingMember) bool { return m.Name == h.peer.Name })
 }
@@ -185,8 +185,7 @@ func (h *house) live(ctx context.Context) {
 	}
 }
 
-// over notes what a driver ended with; the first to be told that the node was
-// removed ends the others.
+// driverDone records a driver's result. The first RemovedError stops the other drivers.
 func (h *house) over(err error) {
 	h.town.mu.Lock()
 	defer h.town.mu.Unlock()
@@ -203,7 +202,7 @@ func (h *house) onEvent(e Event) {
 	h.events = append(h.events, e)
 }
 
-// stop is a crash: nothing is said. The disk stays.
+// stop simulates a crash. The disk is kept.
 func (h *house) stop() {
 	h.town.mu.Lock()
 	if h.downSince.IsZero() {
@@ -223,7 +222,7 @@ func (w *town) house(name string) *house {
 	return w.nodes[name+":1"]
 }
 
-// lead makes a node the leader; 0: nobody leads.
+// lead makes node the leader. Zero means no leader.
 func (w *town) lead(node raftlog.NodeID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -239,7 +238,7 @@ func (w *town) leadLocked(node raftlog.NodeID) {
 	w.changed = make(chan struct{})
 }
 
-// elect makes a voter lead that is up, as an election would.
+// electLocked makes a running voter other than but the leader.
 func (w *town) electLocked(but raftlog.NodeID) {
 	for _, h := range w.nodes {
 		if h.downSince.IsZero() && h.place.Node != but && h.place.Node != 0 && SeatOf(w.conf, h.place.Replica) == SeatVoter && !w.cut[h.peer.Addr] {
@@ -261,7 +260,7 @@ func (w *town) quorumLocked(conf raftlog.ConfState) bool {
 	return n > len(conf.Voters)/2
 }
 
-// CallAddr and Call are the network: a millisecond to whoever is up.
+// CallAddr and Call simulate a network with 1 ms of latency.
 func (h *house) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
 	h.town.mu.Lock()
 	to := h.nodes[addr]
@@ -301,9 +300,10 @@ func (h *house) Call(ctx context.Context, to raftlog.NodeID, method string, req 
 	return h.CallAddr(ctx, addr, method, req)
 }
 
-// Questions of tests.
+// Query helpers.
 
-// voters and learners are names, sorted; a replica without a member is its id.
+// voters and learners return sorted member names. A replica without a member record appears as
+// its ID.
 func (w *town) voters() []string {
 	return w.names(func(c raftlog.ConfState) []raftlog.ReplicaID { return c.Voters })
 }
@@ -338,7 +338,7 @@ func (w *town) member(name string) (newest metastore.Member) {
 	return newest
 }
 
-// happened counts the events of a kind.
+// countEvents counts the events of a kind.
 func (w *town) happened(kind EventKind) (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -350,7 +350,7 @@ func (w *town) happened(kind EventKind) (n int) {
 	return n
 }
 
-// ask is a call of membership at a node that answers.
+// call sends a membership request to a running node.
 func (w *town) ask(name, method string, req []byte) Reply {
 	w.t.Helper()
 	b, err := w.house(name).steward.HandleCall(w.t.Context(), method, req)
@@ -360,7 +360,7 @@ func (w *town) ask(name, method string, req []byte) Reply {
 	return r
 }
 
-// await waits until ok, for d of virtual time at most, and returns how long.
+// await waits up to d of virtual time for ok to return true, and returns the time taken.
 func (w *town) await(d time.Duration, ok func() bool, what string) time.Duration {
 	w.t.Helper()
 	began := time.Now()
@@ -370,12 +370,12 @@ func (w *town) await(d time.Duration, ok func() bool, what string) time.Duration
 	return time.Since(began)
 }
 
-// in runs a story in virtual time.
+// withCluster runs a test against a new testCluster in virtual time.
 func in(t *testing.T, members int, story func(t *testing.T, w *town)) {
 	synctest.Test(t, func(t *testing.T) { story(t, newTown(t, members)) })
 }
 
-// ready waits until the cluster can take nodes in.
+// ready waits until the cluster can admit nodes.
 func (w *town) ready() {
 	w.await(time.Minute, func() bool {
 		w.mu.Lock()
@@ -384,7 +384,7 @@ func (w *town) ready() {
 	}, "version 2")
 }
 
-// What membership asks for is what the packages below have.
+// The real types implement this package's interfaces.
 var (
 	_ Metadata = (*metastore.Store)(nil)
 	_ Group    = (*raftlog.Group)(nil)

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Property: H2, H4, H5 (red: a new leader judged at once; the mark without the stamp; no breaker)
+// Property: H2, H4, H5
 func TestMarkDead(t *testing.T) {
 	quiet := func(d time.Duration, nodes ...int) func(f *Facts) {
 		return func(f *Facts) {
@@ -65,7 +65,7 @@ func TestMarkDead(t *testing.T) {
 	}
 }
 
-// Property: C9 (red: recorded announcements counted; a new life that asks counted however lately the old one was heard)
+// Property: C9
 func TestNextVersion(t *testing.T) {
 	newest := metastore.NewestOf(metastore.NewestVersion)
 	announced := func(f *Facts) {
@@ -114,7 +114,7 @@ func TestNextVersion(t *testing.T) {
 	}
 }
 
-// Property: H8, H9 (red: a contact of another term counted; removed asked last)
+// Property: H8, H9
 func TestReady(t *testing.T) {
 	const contact = 5 * time.Second
 	good := ReadyFacts{Leader: true, SinceContact: time.Second, CaughtUp: true}

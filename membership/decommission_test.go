@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Property: D1, D2, D3, D4, J18 (red: partitions not awaited; no floor; an unanswered question taken for zero; the leader marked itself; the leave of a marked one always forced; never forced)
+// Property: D1, D2, D3, D4, J18
 func TestNextStep(t *testing.T) {
 	zero := Backlog{Known: true}
 	at := func(n, voters, leaver int, d metastore.Departure, change func(f *Facts, k *Known)) *Facts {
@@ -45,13 +45,13 @@ func TestNextStep(t *testing.T) {
 		{"then the record", 4, at(4, 3, 4, metastore.Leaves, func(f *Facts, k *Known) { k.Seat = SeatNone }), Backlog{}, StepRemove, raftlog.Change{}, ""},
 		{"one that was never seated", 4, at(4, 3, 4, metastore.Drains, func(f *Facts, k *Known) { k.Seat = SeatNone }), zero, StepMark, raftlog.Change{}, ""},
 
-		// D2: the floor.
+		// The minimum number of voters.
 		{"three voters", 3, at(3, 3, 3, metastore.Drains, none), zero, StepWait, raftlog.Change{}, "at least 3"},
 		{"three voters, forced", 3, at(3, 3, 3, metastore.DrainsForced, none), zero, StepMark, raftlog.Change{}, ""},
 		{"a learner counts to no floor", 4, at(4, 3, 4, metastore.Drains, none), zero, StepMark, raftlog.Change{}, ""},
 		{"three voters and a standby, which takes the vote", 3, at(4, 3, 3, metastore.Leaves, none), zero, StepLeave,
 			raftlog.Change{Voters: []raftlog.ReplicaID{104}, Remove: []raftlog.ReplicaID{103}}, ""},
-		// the mark counted on a vote that does not come yet
+		// The mark relied on a promotion that has not happened yet.
 		{"a standby, of a new leader", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.LedFor = 0 }), zero, StepWait, raftlog.Change{}, "about to get its vote"},
 		{"a standby that does not ask", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.Members[3].Abstains = true }), zero, StepWait, raftlog.Change{}, "about to get its vote"},
 		{"a standby that died since the mark", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { dead(&f.Members[3]) }), zero, StepWait, raftlog.Change{}, "2 voters would be left"},
@@ -65,14 +65,14 @@ func TestNextStep(t *testing.T) {
 		{"the last voter, forced", 1, at(1, 1, 1, metastore.DrainsForced, none), zero, StepWait, raftlog.Change{}, "last voter"},
 		{"too few would be alive, forced or not", 3, at(4, 4, 3, metastore.DrainsForced, func(f *Facts, _ *Known) { dead(&f.Members[1]); dead(&f.Members[3]) }), zero, StepWait, raftlog.Change{}, "alive"},
 
-		// D3: a question without an answer.
+		// The backlog request gets no response.
 		{"dead and asked", 4, at(4, 4, 4, metastore.Drains, func(_ *Facts, k *Known) { dead(k) }), Backlog{}, StepBacklog, raftlog.Change{}, "force"},
 		{"dead and forced", 4, at(4, 4, 4, metastore.DrainsForced, func(_ *Facts, k *Known) { dead(k) }), Backlog{Asked: true}, StepMark, raftlog.Change{}, ""},
 		{"forced, and not even asked", 4, at(4, 4, 4, metastore.DrainsForced, func(_ *Facts, k *Known) { dead(k) }), Backlog{}, StepBacklog, raftlog.Change{}, "not said"},
 		{"forced, and it has produces to answer", 4, at(4, 4, 4, metastore.DrainsForced, none), Backlog{true, true, 7}, StepBacklog, raftlog.Change{}, "7 bytes"},
 		{"forced, and it does not answer", 4, at(4, 4, 4, metastore.DrainsForced, none), Backlog{Asked: true}, StepMark, raftlog.Change{}, ""},
 
-		// D4: the leader.
+		// The leader is decommissioned.
 		{"the leader hands over", 1, at(4, 4, 1, metastore.Drains, none), zero, StepTransfer, raftlog.Change{}, ""},
 		{"not before it could go", 1, at(3, 3, 1, metastore.Drains, none), zero, StepWait, raftlog.Change{}, "at least 3"},
 		{"not before its backlog is delivered", 1, at(4, 4, 1, metastore.Drains, none), Backlog{}, StepBacklog, raftlog.Change{}, ""},
@@ -89,9 +89,9 @@ func TestNextStep(t *testing.T) {
 	}
 }
 
-// Property: J17 (red: a life that speaks was sent off)
+// Property: J17
 func TestAReplacedLifeGoesByItself(t *testing.T) {
-	// d is the new life of c, which votes and is silent.
+	// d replaces c, which is an unresponsive voter.
 	f := factsOf(4, 3)
 	c, d := &f.Members[2], &f.Members[3]
 	d.Name, d.Liveness.Replaces = "c", c.Node
@@ -107,7 +107,7 @@ func TestAReplacedLifeGoesByItself(t *testing.T) {
 	require.Contains(t, next().Reason, "vote passes", "by Promote")
 	require.Equal(t, StatusPromoted, Promote(f, d.Node, d.Nonce).Status)
 
-	d.Liveness.Observer = true // no heir
+	d.Liveness.Observer = true // an observer does not take over the vote
 	require.Equal(t, raftlog.Change{Remove: []raftlog.ReplicaID{103}}, next().Change)
 	c.Silent = time.Second
 	require.Equal(t, StepWait, next().Step, "it speaks")
@@ -118,7 +118,7 @@ func TestAReplacedLifeGoesByItself(t *testing.T) {
 	require.Equal(t, StepRemove, next().Step)
 }
 
-// Property: D2 (red: the facts themselves changed)
+// Property: D2
 func TestPlanDecommission(t *testing.T) {
 	steps := func(f *Facts, node raftlog.NodeID, force bool) Plan {
 		before := f.Members[node-1]
@@ -137,8 +137,8 @@ func TestPlanDecommission(t *testing.T) {
 	dying := factsOf(4, 4).with(func(f *Facts) { dead(&f.Members[3]) })
 	require.Len(t, steps(dying, 4, false).Blocked, 1)
 	require.Empty(t, steps(dying, 4, true).Blocked)
-	// One that has joined is not caught up yet, and gets its vote by itself: nobody
-	// has to do anything.
+	// A joiner that is still catching up will be promoted without intervention, so the plan is
+	// not blocked.
 	soon := factsOf(4, 3).with(func(f *Facts) { f.Members[2].Liveness.Departure, f.Members[3].CaughtUp = metastore.Drains, false })
 	next := NextStep(soon, 3, Backlog{true, true, 0})
 	require.Equal(t, Next{Step: StepWait, Reason: "2 voters would be left, at least 3 must be: one that has joined is about to get its vote"}, next)
@@ -184,7 +184,7 @@ func TestPlanDecommission(t *testing.T) {
 	require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err))
 }
 
-// Property: D6 (red: assignments not asked; a member forgotten)
+// Property: D6
 func TestForget(t *testing.T) {
 	f := factsOf(4, 4)
 	f.Conf.Learners = []raftlog.ReplicaID{170}
@@ -214,8 +214,7 @@ func TestForget(t *testing.T) {
 	require.ErrorIs(t, err, raftlog.ErrRetry)
 }
 
-// What any member tells from the metadata is what the leader finds, but for what
-// only the leader knows.
+// Outline matches the leader's facts, except for those that only the leader has.
 func TestOutline(t *testing.T) {
 	f := factsOf(5, 4)
 	var members []metastore.Member

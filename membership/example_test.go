@@ -23,25 +23,25 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// node is all that is needed to be in a cluster: a directory, a network, the
-// metadata over a raft group, and membership. It joins them, as package stele does.
+// node combines a data directory, a transport, the metadata store and membership, as package
+// stele does.
 type node struct {
 	name    string
 	net     transport.Transport
 	store   *storage.Store
 	genesis *membership.Genesis
 	host    *raftlog.Host
-	meta    atomic.Pointer[metastore.Store] // nil until it is in a cluster
+	meta    atomic.Pointer[metastore.Store] // nil until the node is in a cluster
 	steward atomic.Pointer[membership.Steward]
-	addrs   sync.Map // where the members are, by node id
+	addrs   sync.Map // member addresses by node ID
 	running sync.WaitGroup
 	end     context.CancelFunc
 }
 
 const tick = 10 * time.Millisecond
 
-// open brings up a node; initial are the members that form the cluster, others
-// who can be asked to join it.
+// open starts a node. initial lists the members that bootstrap the cluster, and others lists
+// addresses to join through.
 func open(network *transport.Network, dir, name string, initial []membership.Peer, others []string) (*node, error) {
 	n := &node{name: name, net: network.Transport(name)}
 	var err error
@@ -74,8 +74,8 @@ func open(network *transport.Network, dir, name string, initial []membership.Pee
 	return n, nil
 }
 
-// live is a node's life: it becomes part of a cluster, opens what belongs to that,
-// and then four loops keep it there.
+// run bootstraps or joins a cluster, opens the metadata, and then runs the four membership
+// drivers.
 func (n *node) live(ctx context.Context, joiner *membership.Joiner) error {
 	state, err := membership.Enter(ctx, n.genesis, joiner)
 	if err != nil {
@@ -85,7 +85,7 @@ func (n *node) live(ctx context.Context, joiner *membership.Joiner) error {
 	place, _ := state.Place(n.name, id.Nonce)
 	n.net.SetIdentity(transport.Identity{Cluster: "hello", Name: n.name, ClusterID: place.ClusterID, Node: uint64(place.Node)})
 	genesis := metastore.Genesis{ClusterID: place.ClusterID, Epoch: place.Epoch}
-	if state.Adopted != nil { // else it begins empty, and gets everything from the others
+	if state.Adopted != nil { // a node that joined starts empty and replicates from the others
 		for i, m := range state.Adopted.Members {
 			genesis.Members = append(genesis.Members, metastore.Member{
 				Node: raftlog.NodeID(i + 1), Replica: raftlog.ReplicaID(i + 1), Name: m.Name, Nonce: m.Nonce, Addr: m.Addr,
@@ -109,9 +109,9 @@ func (n *node) live(ctx context.Context, joiner *membership.Joiner) error {
 	n.meta.Store(meta)
 	steward, err := membership.NewSteward(membership.StewardConfig{
 		Place: place, Nonce: id.Nonce, Newest: metastore.NewestCommand, Meta: meta, Group: group{meta}, Caller: n,
-		Backlog: func() (bool, uint64) { return true, 0 }, // nothing is produced here
+		Backlog: func() (bool, uint64) { return true, 0 }, // this example has no producers
 		Clock:   clock.System(), Logger: zap.NewNop(), Random: random, Tick: tick, Every: 50 * time.Millisecond,
-		// A second for what takes ten or more by default.
+		// Shorter than the defaults, to keep the example fast.
 		Rules: membership.Rules{CallTimeout: 500 * time.Millisecond, PromoteAfter: time.Second},
 	})
 	if err != nil {
@@ -135,14 +135,15 @@ func (n *node) live(ctx context.Context, joiner *membership.Joiner) error {
 		n.running.Go(func() {
 			var removed *membership.RemovedError
 			if errors.As(run(), &removed) {
-				n.end() // this life is no member any more
+				n.end() // the node was removed
 			}
 		})
 	}
 	return nil
 }
 
-// group is the metadata's raft group, through all that a snapshot replaces.
+// group adapts a Store to membership.Group. It looks up the raft group on each call, because a
+// snapshot replaces it.
 type group struct{ *metastore.Store }
 
 func (g group) Status() raftlog.Status { return g.GroupStatus() }
@@ -161,7 +162,7 @@ func (g group) TransferLeadership(ctx context.Context, to raftlog.ReplicaID) err
 
 func random(p []byte) { _, _ = rand.Read(p) }
 
-// save makes what this life remembers durable.
+// save persists the bootstrap state.
 func (n *node) save(s membership.State) error {
 	id := n.store.Identity()
 	id.Genesis = s.Encode()
@@ -178,15 +179,15 @@ func (n *node) leader() (raftlog.NodeID, <-chan struct{}) {
 	return 0, nil
 }
 
-// reached is told the addresses of all members by the leader.
+// reached records the member addresses sent by the leader.
 func (n *node) reached(members []membership.Reached) {
 	for _, m := range members {
 		n.addrs.Store(m.Node, m.Addr)
 	}
 }
 
-// addr is where a member is, by the metadata or, before there is any here, by what
-// the leader said.
+// addr returns a member's address from the metadata or, failing that, from the leader's join
+// reply.
 func (n *node) addr(id raftlog.NodeID) string {
 	if meta := n.meta.Load(); meta != nil {
 		for _, m := range meta.Members() {
@@ -200,7 +201,7 @@ func (n *node) addr(id raftlog.NodeID) string {
 	return text
 }
 
-// The node as the raft host's, the metadata's and membership's way to others.
+// Outgoing traffic of raft, the metadata store and membership.
 
 func (n *node) Send(to raftlog.NodeID, class uint8, frame []byte) {
 	n.net.Send(n.addr(to), transport.Class(class), frame)
@@ -222,7 +223,7 @@ func (n *node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 	return n.net.OpenStream(ctx, n.addr(to), method)
 }
 
-// The node as the transport's handler.
+// The node's transport.Handler methods.
 
 func (n *node) HandleFrame(from transport.Peer, _ transport.Class, frame []byte) {
 	if n.meta.Load() != nil {
@@ -265,15 +266,15 @@ func (n *node) close(ctx context.Context) {
 	_ = n.store.Close()
 }
 
-// await waits until the metadata of a node, as it knows them, are as wished.
+// await waits until the node's metadata satisfies ok.
 func (n *node) await(ok func(*metastore.Store) bool) {
 	for n.meta.Load() == nil || !ok(n.meta.Load()) {
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-// Three nodes form a cluster, a fourth one joins it and gets a vote, then the
-// first one leaves for good.
+// Three nodes bootstrap a cluster. A fourth joins and becomes a voter, and then the first is
+// decommissioned.
 func Example() {
 	check := func(err error) {
 		if err != nil {
@@ -297,7 +298,7 @@ func Example() {
 	b.await(func(m *metastore.Store) bool { return m.ClusterVersion() >= 2 })
 	fmt.Println("founded with", len(b.meta.Load().Members()), "members")
 
-	// An empty directory, and the addresses of some that are in the cluster.
+	// Joining needs an empty directory and the addresses of some members.
 	d, err := open(network, dir, "d", nil, addrs)
 	check(err)
 	defer d.close(ctx)

@@ -11,9 +11,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// factsOf are the facts of a leader of an hour: members 1 (itself) to n with
-// names a, b, ..., nonces and replica ids 100+i; the first voters vote, the others
-// learn. All are well.
+// factsOf returns the facts of a node that has led for an hour. There are n healthy members,
+// named a (the leader), b, and so on, with replica IDs 100+i. The first voters of them are
+// voters and the rest are learners.
 func factsOf(n, voters int) *Facts {
 	f := &Facts{
 		Rules: Rules{}.WithDefaults(), Leads: true, LedFor: time.Hour, ConfSafe: true,

@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Who asks in the form of version 1 is answered with what it can read.
+// A request in the form of version 1 gets a response that version 1 can decode.
 //
-// Property: J15 (red: answered alike in both forms)
+// Property: J15
 func TestTheFormOfAnAskIsAnswered(t *testing.T) {
 	g := NewGenesis(GenesisConfig{
 		Name: "d", Nonce: raftlog.Nonce{4}, State: State{Joined: &Joined{ClusterID: raftlog.ClusterID{1}, Node: 4, Replica: 300}},
@@ -42,7 +42,7 @@ func TestTheFormOfAnAskIsAnswered(t *testing.T) {
 	}
 }
 
-// What a steward handles is what Calls says.
+// Calls lists the methods that a Steward handles.
 func TestCallsAreHandled(t *testing.T) {
 	s := &Steward{}
 	for method := range Calls() {

@@ -18,11 +18,11 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// office connects members in memory: who is up answers at once.
+// fakeNetwork connects members in memory. Running members respond immediately.
 type office struct {
 	mu    sync.Mutex
 	up    map[string]*Genesis
-	calls map[string]int // by address asked
+	calls map[string]int // by destination address
 }
 
 var errNobody = errors.New("nobody answers")
@@ -33,7 +33,7 @@ func (o *office) CallAddr(ctx context.Context, addr, method string, req []byte) 
 	o.calls[addr]++
 	o.mu.Unlock()
 	if g == nil {
-		<-ctx.Done() // a machine that is off: silence
+		<-ctx.Done() // a stopped machine does not respond
 		return nil, errNobody
 	}
 	return g.HandleCall(ctx, req)
@@ -49,7 +49,7 @@ func (o *office) set(addr string, g *Genesis) {
 	}
 }
 
-// disk is what survives a process.
+// disk is the state that survives a restart.
 type disk struct {
 	nonce raftlog.Nonce
 	state []byte
@@ -83,7 +83,7 @@ var three = []Peer{{"a", "a:1"}, {"b", "b:1"}, {"c", "c:1"}}
 
 func newOffice() *office { return &office{up: map[string]*Genesis{}, calls: map[string]int{}} }
 
-// run starts every genesis and returns what each ended with.
+// run runs each Genesis and returns the results.
 func run(ctx context.Context, gs ...*Genesis) ([]*Founding, []error) {
 	fs, errs := make([]*Founding, len(gs)), make([]error, len(gs))
 	var wg sync.WaitGroup
@@ -94,14 +94,14 @@ func run(ctx context.Context, gs ...*Genesis) ([]*Founding, []error) {
 	return fs, errs
 }
 
-// Property: J2, J3 (red: an answer missing in a round counted as agreement)
+// Property: J2, J3
 func TestThreeMembersBecomeOneCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOffice()
 		a := o.start(t, three, "a", &disk{nonce: raftlog.Nonce{1}})
 		b := o.start(t, three, "b", &disk{nonce: raftlog.Nonce{2}})
 
-		// c is off: nothing is founded, however long they wait.
+		// Bootstrap waits indefinitely while c is down.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		_, errs := run(ctx, a, b)
 		cancel()
@@ -124,8 +124,8 @@ func TestThreeMembersBecomeOneCluster(t *testing.T) {
 	})
 }
 
-// askedAt is an office that notes when who was asked. Who is off refuses at once, unless
-// it is silent.
+// timedNetwork is a fakeNetwork that records the time of each call. A stopped node refuses
+// calls immediately, unless it is set to be silent.
 type askedAt struct {
 	*office
 	silent bool
@@ -147,11 +147,10 @@ func (a *askedAt) CallAddr(ctx context.Context, addr, method string, req []byte)
 	return a.office.CallAddr(ctx, addr, method, req)
 }
 
-// An initial member asks three times, each a second after all have answered or two
-// have passed; after the third it waits two seconds; and so on, for ever. So does who
-// founds, and who does not.
+// An initial member, founder or not, polls in cycles of three rounds. A round ends when all
+// peers have responded or after 2 s. The delay is 1 s between rounds and 2 s after the third.
 //
-// Property: J3 (red: four rounds; two seconds between them; no pause behind them; a peer waited for for three seconds)
+// Property: J3
 func TestHowOftenAnInitialMemberAsks(t *testing.T) {
 	const s = time.Second
 	for _, name := range []string{"a", "b"} {
@@ -200,7 +199,7 @@ func TestGenesisSurvivesARestartOfEachMember(t *testing.T) {
 	})
 }
 
-// Property: J2, J3 (red: Learn not checking that the genesis lists this life: the test never ended)
+// Property: J2, J3
 func TestAWipedMemberFoundsNoRival(t *testing.T) {
 	for _, wiped := range []int{0, 2} {
 		t.Run(three[wiped].Name, func(t *testing.T) {
@@ -222,7 +221,7 @@ func TestAWipedMemberFoundsNoRival(t *testing.T) {
 				require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(errs[0]))
 				require.Contains(t, g.Waiting(), "wiped")
 
-				// A restart changes nothing, not even while the others are off.
+				// A restart changes nothing, even while the others are down.
 				for i, p := range three {
 					if i != wiped {
 						o.set(p.Addr, nil)
@@ -258,7 +257,7 @@ func TestACopiedConfigurationFoundsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := newOffice()
 		copied := o.start(t, three, "a", &disk{nonce: raftlog.Nonce{7}})
-		o.start(t, three, "a", &disk{nonce: raftlog.Nonce{1}}) // the machine that a:1 really is
+		o.start(t, three, "a", &disk{nonce: raftlog.Nonce{1}}) // the real a:1
 		o.start(t, three, "b", &disk{nonce: raftlog.Nonce{2}})
 		o.start(t, three, "c", &disk{nonce: raftlog.Nonce{3}})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -314,7 +313,7 @@ func TestFormats(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, s, got)
 	}
-	// Golden: what version 1 wrote stays readable.
+	// The encoding of version 1 must stay readable.
 	golden := "0102" + fmt.Sprintf("%032x", 0) + "00" +
 		"c1000000000000000000000000000000" + "01000000000000000000000000000000" + "03" +
 		"016101000000000000000000000000000000" + "03613a31" +
@@ -326,7 +325,7 @@ func TestFormats(t *testing.T) {
 	require.Equal(t, golden, fmt.Sprintf("%x", recoveredState(nil).Encode()))
 }
 
-// Property: S11 (red: count without its bound)
+// Property: S11
 func FuzzDecode(f *testing.F) {
 	m := NewMember("orders", "a", raftlog.Nonce{1}, three, State{})
 	f.Add(m.Ask(1, 2).Encode())
@@ -382,10 +381,10 @@ func TestWaitingDoesNotWaitForTheDisk(t *testing.T) {
 	})
 }
 
-// Members of a running cluster send frames by the thousand to whom they believe one of
-// them. One that cannot keep what it has heard so says that once, and founds nothing.
+// Members of a running cluster may send thousands of frames to a wiped node. If saving that
+// fact fails, the node logs it once and still does not bootstrap.
 //
-// Property: J4 (red: it said so for each; it forgot that its save had failed)
+// Property: J4
 func TestMeetIsSavedAndToldOnce(t *testing.T) {
 	for _, fail := range []error{nil, errors.New("no space")} {
 		synctest.Test(t, func(t *testing.T) {

@@ -19,12 +19,12 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// script answers at addresses; who is not in it is silent.
+// script serves canned replies by address. Other addresses do not respond.
 type script struct {
 	mu      sync.Mutex
 	answers map[string]func() ([]byte, error)
 	asked   []string
-	at      []time.Duration // since the script was made
+	at      []time.Duration // call times, since the script was created
 	began   time.Time
 }
 
@@ -50,7 +50,7 @@ func (s *script) says(addr string, r Reply) {
 	s.answers[addr] = func() ([]byte, error) { return r.Encode(), nil }
 }
 
-// took returns who was asked since the last time.
+// took returns the addresses called since it was last called.
 func (s *script) took() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,10 +73,10 @@ func acceptance() Reply {
 	}
 }
 
-// Property: J7, R20 (red: only the peers were asked)
+// When all configured peers are gone, a current or former member tries the members in its own
+// metadata. Recent leaders still come first.
 //
-// All peers of the configuration are gone: who is a member, or was one, asks those
-// that its own metadata name, the newest leaders first all the same.
+// Property: J7, R20
 func TestMembersAreAskedWhenAllPeersAreGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -98,12 +98,12 @@ func TestMembersAreAskedWhenAllPeersAreGone(t *testing.T) {
 	})
 }
 
-// Property: J6, J7 (red: garbage ended the walk; the id alone of no use)
+// Property: J6, J7
 func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
 		j := s.joiner("a", "b", "c", "d", "f")
-		// Every kind of useless answer, and the leader at the end of a chain.
+		// Every kind of unhelpful reply, and the leader at the end of a redirect chain.
 		s.says("a", Reply{Kind: ReplyUnconfigured, Nonce: raftlog.Nonce{1}})
 		s.answers["b"] = func() ([]byte, error) { return []byte("garbage"), nil }
 		s.answers["c"] = func() ([]byte, error) { return nil, errors.New("refused") }
@@ -120,7 +120,7 @@ func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
 		require.Equal(t, acceptance(), reply)
 		require.Equal(t, []string{"x", "e:1"}, s.took(), "what was a leader once is asked first")
 
-		// By now nobody names it, and the peers know nothing of it.
+		// The leader is remembered although no peer redirects to it any more.
 		for _, a := range []string{"a", "b", "c", "d", "f", "x"} {
 			s.says(a, Reply{Kind: ReplyNotLeader})
 		}
@@ -128,8 +128,8 @@ func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{"e:1"}, s.took())
 
-		// It lost its address; a peer knows the leader's id, and a leader told once
-		// where that is.
+		// The remembered address is lost. A peer supplies the leader's ID, which an earlier
+		// reply maps to an address.
 		delete(s.answers, "e:1")
 		s.says("a", Reply{Kind: ReplyNotLeader, Leader: 5})
 		j.leaders = Leaders{}
@@ -140,7 +140,7 @@ func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
 	})
 }
 
-// Property: J7 (red: a fifth followed)
+// Property: J7
 func TestFourHintsAreFollowed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -158,7 +158,7 @@ func TestFourHintsAreFollowed(t *testing.T) {
 	})
 }
 
-// Property: J6, J12 (red: removed ended the walk; the last answer counted)
+// Property: J6, J12
 func TestTheMostFinalAnswerOfAnAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -185,7 +185,7 @@ func TestTheMostFinalAnswerOfAnAttempt(t *testing.T) {
 	})
 }
 
-// view is a replica that sees a leader or does not.
+// view is a fake replica's view of the leader.
 type view struct {
 	mu      sync.Mutex
 	leader  raftlog.NodeID
@@ -206,7 +206,7 @@ func (v *view) set(leader raftlog.NodeID) {
 	v.changed = make(chan struct{})
 }
 
-// Property: J5, J14 (red: an acceptance ended it; at once)
+// Property: J5, J14
 func TestAMemberWithoutALeaderAsks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -227,7 +227,7 @@ func TestAMemberWithoutALeaderAsks(t *testing.T) {
 		require.Empty(t, s.took(), "not for long enough")
 		time.Sleep(200 * time.Millisecond)
 		require.Equal(t, []string{"a"}, s.took())
-		for range 10 { // elections come and go
+		for range 10 { // state changes without a leader
 			time.Sleep(100 * time.Millisecond)
 			v.set(0)
 		}
@@ -235,7 +235,7 @@ func TestAMemberWithoutALeaderAsks(t *testing.T) {
 		time.Sleep(59 * time.Second)
 		require.Len(t, s.took(), 30, "every 2 s")
 
-		// A leader accepts it. That alone does not end it.
+		// Acceptance by a leader does not stop the requests.
 		s.says("a", acceptance())
 		time.Sleep(20 * time.Second)
 		require.Len(t, s.took(), 10)
@@ -254,11 +254,11 @@ func TestAMemberWithoutALeaderAsks(t *testing.T) {
 	})
 }
 
-// Property: R20 (red: it was patient, for 15 s)
+// Property: R20
 func TestAMemberThatIsOutOfTheGroupAsksAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
-		s.says("a", acceptance()) // its record is not removed yet
+		s.says("a", acceptance()) // its record has not been removed yet
 		v := &view{leader: 1, changed: make(chan struct{})}
 		var out atomic.Bool
 		j := s.joiner("a")
@@ -285,7 +285,7 @@ func TestAMemberThatIsOutOfTheGroupAsksAtOnce(t *testing.T) {
 	})
 }
 
-// Property: J5 (red: patient from the start)
+// Property: J5
 func TestAFreshMemberAsksUntilItSeesALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -310,7 +310,7 @@ func TestAFreshMemberAsksUntilItSeesALeader(t *testing.T) {
 	})
 }
 
-// Property: J13 (red: said every time)
+// Property: J13
 func TestAnOldBuildSaysSoOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -331,7 +331,7 @@ func TestAnOldBuildSaysSoOnce(t *testing.T) {
 	})
 }
 
-// Property: J1, J3 (red: an offered genesis adopted)
+// Property: J1, J3
 func TestWhoIsNoInitialMemberFoundsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
@@ -342,7 +342,7 @@ func TestWhoIsNoInitialMemberFoundsNothing(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 24*time.Hour)
 		defer cancel()
-		// Even others that want to found a cluster find it unconfigured, and of no use.
+		// A founder that probes it cannot use its response.
 		founder := NewMember("orders", "a", raftlog.Nonce{1}, three, State{})
 		for _, ask := range []Ask{founder.Ask(1, 1), {Kind: AskGenesis}, {Kind: AskShow, Founding: sampleFounding()}, {Kind: AskOffer, Founding: sampleFounding()}} {
 			b, err := g.HandleCall(ctx, ask.Encode())
@@ -361,11 +361,11 @@ func TestWhoIsNoInitialMemberFoundsNothing(t *testing.T) {
 	})
 }
 
-// Property: J2, J3 (red: a joiner looked for no genesis)
+// Property: J2, J3
 func TestAGenesisThatListsItComesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// A member that renounced, as it was shown a genesis of which nobody is left,
-		// is listed in the one that counts, which needs it to elect.
+		// A member renounced after seeing a Founding whose nodes are all gone. It is listed in
+		// the surviving Founding, which needs it to elect a leader.
 		o := newOffice()
 		f := sampleFounding()
 		a := &disk{nonce: raftlog.Nonce{1}, state: State{Adopted: f}.Encode()}
@@ -387,11 +387,11 @@ func TestAGenesisThatListsItComesFirst(t *testing.T) {
 	})
 }
 
-// Property: J3, J4 (red: who joined was taken for unconfigured)
+// Property: J3, J4
 func TestAnInitialMemberMeetsWhoJoined(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		// a is gone; b was wiped and joined, so it has no genesis to show. c comes for
-		// the first time, with an empty directory.
+		// a is gone. b was wiped and joined, so it has no Founding. c starts for the first
+		// time.
 		o := newOffice()
 		o.start(t, three, "b", &disk{nonce: raftlog.Nonce{22}, state: State{Renounced: true, Joined: &Joined{raftlog.ClusterID{1}, 0, 7, 700, 0}}.Encode()})
 		c := &disk{nonce: raftlog.Nonce{33}}
@@ -409,8 +409,8 @@ func TestAnInitialMemberMeetsWhoJoined(t *testing.T) {
 		require.Equal(t, state, saved, "durable")
 		require.Empty(t, g.Waiting())
 
-		// The founder by name comes back with an empty directory, too: nobody answers
-		// it as a founder any more.
+		// The first member by name also returns with an empty directory. No peer accepts it as
+		// the founder.
 		a := o.start(t, three, "a", &disk{nonce: raftlog.Nonce{11}})
 		_, err = a.Run(t.Context())
 		var notListed *NotListedError

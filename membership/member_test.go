@@ -14,20 +14,20 @@ import (
 
 var genesisSeeds = flag.Uint64("genesis.seeds", longtest.Pick[uint64](500, 2000), "how many orders of events to try")
 
-// world is a set of initial members whose messages and crashes a seed orders.
-// Saves are atomic and precede what is said, as Genesis does it.
+// simulation runs initial members with messages and crashes ordered by a seed. As in Genesis,
+// saves are atomic and precede the messages that depend on them.
 type world struct {
 	rng     *rand.Rand
 	peers   []Peer
-	lives   map[string]*life // who answers at an address
-	outside []*life          // copies of a configuration on other machines: they ask, nobody reaches them
-	gone    []*life          // lives whose disk was wiped
+	lives   map[string]*life // by address
+	outside []*life          // copies of a configuration on other machines, which can call but not be reached
+	gone    []*life          // incarnations whose disk was wiped
 	wires   []wire
 	nonces  byte
 	ids     byte
 }
 
-// life is one data directory, and the process that runs on it.
+// incarnation is a data directory and the process that runs on it.
 type life struct {
 	m       *Member
 	process uint64
@@ -35,7 +35,7 @@ type life struct {
 	round   *Round
 }
 
-// wire is a message on its way: a request to an address, or its answer.
+// wire is a request or response in flight.
 type wire struct {
 	from   *life
 	to     Peer
@@ -69,7 +69,7 @@ func (w *world) all() []*life {
 	return append(all, w.outside...)
 }
 
-// current reports whether a life still has its disk.
+// current reports whether an incarnation still has its disk.
 func (w *world) current(l *life) bool {
 	for _, o := range w.all() {
 		if o == l {
@@ -88,7 +88,7 @@ func (w *world) send(from *life, to Peer, ask Ask, then func(Answer)) {
 	}})
 }
 
-// beginRound asks all, as Genesis.once does.
+// beginRound polls all peers, as Genesis.runRound does.
 func (w *world) beginRound(l *life) {
 	if l.m.State.Belongs() {
 		return
@@ -160,7 +160,7 @@ func (w *world) learn(l *life, f *Founding) {
 	})
 }
 
-// deliver moves one message; it is kept for another time if it is doubled.
+// deliver delivers message i. If twice is true, the message also stays in flight.
 func (w *world) deliver(i int, twice bool) {
 	m := w.wires[i]
 	if !twice {
@@ -194,9 +194,8 @@ func (w *world) deliver(i int, twice bool) {
 	})
 }
 
-// elects reports whether a cluster has a majority of its first members, and so a
-// leader that takes others in. A member that never heard of its genesis counts if
-// it joined.
+// elects reports whether a majority of a cluster's initial members remain, so that it can elect
+// a leader and admit nodes. A member that missed the Founding counts if it joined.
 func (w *world) elects(id raftlog.ClusterID) bool {
 	var f *Founding
 	for _, l := range append(w.all(), w.gone...) {
@@ -214,7 +213,7 @@ func (w *world) elects(id raftlog.ClusterID) bool {
 	return n > len(f.Members)/2
 }
 
-// join has a life that renounced join the cluster that its peers are in.
+// join makes an incarnation that renounced join its peers' cluster.
 func (w *world) join(l *life) {
 	if l.m.State.Belongs() || !l.m.State.Renounced {
 		return
@@ -239,7 +238,7 @@ func (w *world) wipe(addr string) {
 	w.lives[addr] = w.newLife(old.m.self.Name)
 }
 
-// check is J2: never two clusters among the lives that have their disks.
+// check verifies that the current incarnations never form two clusters.
 func (w *world) check() error {
 	var first *Founding
 	var joined raftlog.ClusterID
@@ -268,7 +267,7 @@ func (w *world) check() error {
 	return nil
 }
 
-// step does one random thing; wipes and impostors only while allowed.
+// step performs one random event. Wipes and impostors are limited by wipes.
 func (w *world) step(wipes *int) {
 	all := w.all()
 	l := all[w.rng.IntN(len(all))]
@@ -290,7 +289,8 @@ func (w *world) step(wipes *int) {
 		i := w.rng.IntN(len(w.wires))
 		w.wires = append(w.wires[:i:i], w.wires[i+1:]...)
 	case len(w.wires) > 0:
-		// Mostly the newest, so that rounds complete; sometimes a very old one.
+		// Usually deliver the newest message, so that rounds complete, and sometimes a very old
+		// one.
 		i := len(w.wires) - 1
 		if w.rng.IntN(3) == 0 {
 			i = w.rng.IntN(len(w.wires))
@@ -299,7 +299,7 @@ func (w *world) step(wipes *int) {
 	}
 }
 
-// settle lets every member ask in turn over a network without faults.
+// settle lets each member poll in turn over a reliable network.
 func (w *world) settle() {
 	w.wires, w.outside = nil, nil
 	for range 6 {
@@ -319,7 +319,7 @@ func (w *world) settle() {
 	}
 }
 
-// Property: J2 (red: an answer missing in a round counted as agreement; a probe of a strange founder answered unasked: seed 1850)
+// Property: J2
 func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 	seeds := *genesisSeeds
 	if testing.Short() {
@@ -351,9 +351,9 @@ func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 			require.Equal(t, len(w.peers), in, "seed %d: there is a cluster with a leader, all must be in", seed)
 		case in > 0:
 			wiped++
-			// No majority of its first members is left. Whoever can know of the
-			// cluster knows that it is out. Two wipes of the founder's disk may leave
-			// a member bound to a life that nobody can ask any more.
+			// No majority of the initial members remains. Every node that can learn of the
+			// cluster knows that it is not listed. Wiping the founder twice may leave a member
+			// bound to an unreachable incarnation.
 			founders := 0
 			for _, l := range w.gone {
 				if l.m.self == w.peers[0] {
@@ -373,7 +373,7 @@ func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 	require.Greater(t, uint64(wiped), seeds/10)
 }
 
-// Property: J2 (red: Learn adopting whatever lists this life; a left founder answered again)
+// Property: J2
 func TestALeftFounderIsNotFollowed(t *testing.T) {
 	peers := []Peer{{"a", "a"}, {"b", "b"}, {"c", "c"}}
 	c := NewMember("c", "c", raftlog.Nonce{3}, peers, State{})
@@ -385,8 +385,8 @@ func TestALeftFounderIsNotFollowed(t *testing.T) {
 	require.Equal(t, AnswerUnconfigured, probe(2).Kind)
 	require.Equal(t, AnswerNo, probe(1).Kind, "the first life may have counted the earlier answer")
 
-	// The first life founded before its disk was lost; its offer comes late,
-	// when the second may be founding on this member's answer.
+	// The first incarnation bootstrapped before losing its disk. Its offer arrives late, when
+	// the second may be relying on this member's response.
 	first := &Founding{ClusterID: raftlog.ClusterID{1}, Founder: raftlog.Nonce{1}}
 	for i, p := range peers {
 		first.Members = append(first.Members, FoundingMember{Name: p.Name, Nonce: raftlog.Nonce{byte(i + 1)}, Addr: p.Addr})
@@ -401,7 +401,7 @@ func TestALeftFounderIsNotFollowed(t *testing.T) {
 	require.True(t, changed)
 }
 
-// Property: J2 (red: answers counted without comparing process and round)
+// Property: J2
 func TestAnswersCountForTheRoundThatAsked(t *testing.T) {
 	peers := []Peer{{"a", "a"}, {"b", "b"}}
 	a := NewMember("c", "a", raftlog.Nonce{1}, peers, State{})

@@ -10,10 +10,10 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Property: R21, J9, J10, J11, J17 (red: led-for not asked; a failed call forgotten; an observer promoted; the old life not silent; the last change not awaited; no live majority after it)
+// Property: R21, J9, J10, J11, J17
 func TestPromote(t *testing.T) {
 	edit := func(n, voters int, change func(f *Facts)) *Facts { return factsOf(n, voters).with(change) }
-	// d is a new life of c, which votes, leaves and is silent.
+	// d replaces c, which is an unresponsive voter marked leaving.
 	swap := func(change func(f *Facts)) *Facts {
 		return factsOf(4, 3).with(func(f *Facts) {
 			c := &f.Members[2]
@@ -73,9 +73,9 @@ func TestPromote(t *testing.T) {
 	}
 }
 
-// Property: J11, J18 (red: at once; the dead one removed; one that does not ask)
+// Property: J11, J18
 func TestAStandbyTakesAVote(t *testing.T) {
-	// Five voters of which the third is dead, and two standbys.
+	// Five voters, of which the third is dead, and two standbys.
 	facts := func(change func(f *Facts)) *Facts {
 		return factsOf(7, 5).with(func(f *Facts) { dead(&f.Members[2]) }).with(change)
 	}

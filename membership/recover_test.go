@@ -10,8 +10,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// surveyOf is a survey of node n, which has replica n of group 1 among five, and
-// these replicas of partitions.
+// surveyOf returns a survey of node n, which has replica n of five in the metadata group and
+// the given partition replicas.
 func surveyOf(n uint64, last raftlog.Index, logs ...raftlog.LogEnd) Survey {
 	s := Survey{
 		Version: 1, Cluster: "orders", ClusterID: ID{0xc1}, Name: string(rune('a' + n - 1)), Node: raftlog.NodeID(n), Nonce: ID{byte(n)},
@@ -31,7 +31,7 @@ func end(group, replica uint64, last raftlog.Index, voters ...raftlog.ReplicaID)
 	}
 }
 
-// at says where a partition is: replica 10n on node n.
+// at returns a partition with replica 10n on each node n.
 func at(group uint64, nodes ...uint64) SurveyedPartition {
 	p := SurveyedPartition{Group: raftlog.GroupID(group)}
 	for _, n := range nodes {
@@ -42,7 +42,7 @@ func at(group uint64, nodes ...uint64) SurveyedPartition {
 	return p
 }
 
-// unopened is a partition with replicas that no journal knows.
+// unopened returns a partition whose replicas are in no journal.
 func unopened(group uint64, nodes ...uint64) SurveyedPartition {
 	p := at(group, nodes...)
 	for i := range p.Replicas {
@@ -52,7 +52,7 @@ func unopened(group uint64, nodes ...uint64) SurveyedPartition {
 	return p
 }
 
-// TestPlanOfARecovery: what goes on, what is set aside, what is lost.
+// A plan decides which replicas continue, which are detached, and which partitions are lost.
 func TestPlanOfARecovery(t *testing.T) {
 	a := surveyOf(1, 20, end(2, 10, 7, 10, 30, 40), end(3, 10, 7, 10, 20, 30), end(4, 10, 7, 10, 20, 30, 40, 50))
 	b := surveyOf(2, 30, end(3, 20, 9, 10, 20, 30), end(4, 20, 9, 10, 20, 30, 40, 50), end(9, 20, 4, 20, 30, 40))
@@ -96,7 +96,7 @@ func TestPlanOfARecovery(t *testing.T) {
 	require.Equal(t, *plan, again)
 }
 
-// TestRecoveriesThatAreRefused: each with its code, and a reason.
+// Each refusal has its own code and a reason.
 func TestRecoveriesThatAreRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(s []Survey) []Survey
@@ -162,10 +162,10 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 	require.ErrorIs(t, (*RecoveryPlan)(nil).Check(), raftlog.ErrRefused)
 }
 
-// Property: R33 (red: Gone left out: the plan called it certain)
+// Property: R33
 func TestAPlanSaysWhatOnlyDamagedMetadataHad(t *testing.T) {
-	// Three of five are left. The second has the longest log, and knows that it is
-	// committed; but what it made of it is damaged.
+	// Three of five nodes survive. The second has the longest committed log, but its metadata
+	// is corrupt.
 	three := []Survey{surveyOf(1, 20), surveyOf(2, 30), surveyOf(3, 25)}
 	three[1].Logs[0].Commit = 30
 	three[1].Damaged, three[1].Metadata = true, SurveyedMetadata{}
@@ -175,7 +175,7 @@ func TestAPlanSaysWhatOnlyDamagedMetadataHad(t *testing.T) {
 	require.Equal(t, []ForcedReplica{{Group: 1, Replica: 3, Last: 25, LastTerm: 2, Gone: 5, Term: 2 + 1<<32}}, plan.Nodes[2].Forced)
 }
 
-// TestARecoveredLifeHandsOutNoGenesis: who comes too late for it joins.
+// After a recovery, a late initial member must join instead of adopting the Founding.
 func TestARecoveredLifeHandsOutNoGenesis(t *testing.T) {
 	m := NewMember("orders", "a", raftlog.Nonce{1}, three, recoveredState(sampleFounding()))
 	for _, kind := range []AskKind{AskGenesis, AskProbe} {

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// Property: J5, J10 (red: nobody made it a learner; it did not ask)
+// Property: J5, J10
 func TestANodeJoinsAndVotes(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		began := time.Now()
@@ -26,7 +26,7 @@ func TestANodeJoinsAndVotes(t *testing.T) {
 		require.GreaterOrEqual(t, time.Since(began), 12*time.Second, "the leader has led for as long")
 		require.Equal(t, []string{"a", "b", "c", "d"}, w.voters())
 
-		// It is restarted, and is what it was.
+		// A restart keeps its IDs and role.
 		d.stop()
 		w.start("d", d.disk)
 		virtual.Sleep(time.Minute)
@@ -42,7 +42,7 @@ func (w *town) Members() []metastore.Member {
 	return slices.Clone(w.members)
 }
 
-// Property: J10 (red: led-for not asked; every answer logged; the leader's line at info; no line of an answer that is not new)
+// Property: J10
 func TestPromotionWaitsForALeaderOfTwelveSeconds(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -73,13 +73,13 @@ func TestPromotionWaitsForALeaderOfTwelveSeconds(t *testing.T) {
 	})
 }
 
-// Property: J9 (red: promoted uncalled and behind)
+// Property: J9
 func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
 		w.house("c").stop()
 		w.mu.Lock()
-		w.cut["d:1"] = true // its calls go out, nobody's come in
+		w.cut["d:1"] = true // d can call out but cannot be reached
 		w.mu.Unlock()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
 		w.await(5*time.Second, func() bool { return slices.Contains(w.learners(), "d") }, "d is staged")
@@ -92,8 +92,8 @@ func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
 			require.Equal(t, StatusDeferred, r.Status)
 			require.Equal(t, []string{"a", "b", "c"}, w.voters())
 		}
-		// It can be removed: a learner counts to no floor. It cannot be asked what it
-		// has not answered, so it must be forced.
+		// The learner can be removed regardless of MinVoters. It cannot report its backlog, so
+		// the removal must be forced.
 		require.NoError(t, w.drain("d", metastore.Drains))
 		virtual.Sleep(time.Minute)
 		require.Len(t, w.Members(), 4)
@@ -104,19 +104,19 @@ func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
 	})
 }
 
-// Property: J11 (red: an observer stood by; one that never asked took the vote of a dead one)
+// Property: J11
 func TestAnObserverStaysOne(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
 		w.start("o", &disk{nonce: raftlog.Nonce{9}}, func(h *house) { h.observer = true })
 		w.await(5*time.Second, func() bool { return slices.Contains(w.learners(), "o") }, "o learns")
-		// Nothing promotes a learner that never asks either.
+		// A learner that never requests promotion is not promoted either.
 		w.start("d", &disk{nonce: raftlog.Nonce{4}}, func(h *house) { h.observer = true })
 		w.await(5*time.Second, func() bool { return slices.Contains(w.learners(), "d") }, "d learns")
 		w.mu.Lock()
 		w.memberLocked(w.nodes["d:1"].place.Node).Liveness.Observer = false
 		w.mu.Unlock()
-		// A voter is dead for longer than its vote waits for it: no observer is a standby.
+		// An observer does not replace a dead voter, even after VotePasses.
 		w.house("c").stop()
 		virtual.Sleep(11 * time.Minute)
 		require.True(t, w.member("c").Liveness.Dead)
@@ -125,7 +125,7 @@ func TestAnObserverStaysOne(t *testing.T) {
 	})
 }
 
-// Property: J18 (red: a sixth voter; no standby took a vote)
+// Property: J18
 func TestOfEightFiveVote(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -137,7 +137,7 @@ func TestOfEightFiveVote(t *testing.T) {
 		require.Len(t, w.voters(), 5)
 		require.Len(t, w.learners(), 3)
 
-		// One dies: not its record, its vote is given away, after ten minutes.
+		// A dead voter loses its vote after ten minutes but keeps its record.
 		dead := w.voters()[4]
 		w.house(dead).stop()
 		waited := w.await(11*time.Minute, func() bool { return !slices.Contains(w.voters(), dead) }, "its vote passes on")
@@ -148,7 +148,7 @@ func TestOfEightFiveVote(t *testing.T) {
 		virtual.Sleep(time.Minute)
 		require.Contains(t, w.learners(), dead, "it stands by now")
 
-		// Another one is decommissioned: a standby takes its vote in the same change.
+		// A standby replaces a decommissioned voter in the same change.
 		leaver := w.voters()[3]
 		require.NoError(t, w.drain(leaver, metastore.Drains))
 		w.await(time.Minute, func() bool { return w.member(leaver).Node == 0 }, "it is removed")
@@ -156,7 +156,7 @@ func TestOfEightFiveVote(t *testing.T) {
 	})
 }
 
-// Property: H2, H3, H4 (red: silence of before the leadership counted, at once; the mark without the stamp it judged)
+// Property: H2, H3, H4
 func TestNobodyDiesOfALeaderlessStretch(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -166,14 +166,15 @@ func TestNobodyDiesOfALeaderlessStretch(t *testing.T) {
 			w.lead(0)
 			virtual.Sleep(5 * time.Minute)
 			w.mu.Lock()
-			w.clockOff += jump // the wall clock of the next leader
+			w.clockOff += jump // the next leader's wall clock
 			w.mu.Unlock()
 			w.lead(raftlog.NodeID(1 + i%3))
 			virtual.Sleep(5 * time.Minute)
 		}
 		require.Zero(t, w.happened(EventDead)+w.happened(EventSpared))
 
-		// Who is silent is marked, after 30 s, and lives again when it speaks.
+		// A member is marked dead after 30 s without a heartbeat, and its next heartbeat clears
+		// the mark.
 		w.house("d").stop()
 		d := w.house("d").disk
 		waited := w.await(40*time.Second, func() bool { return w.member("d").Liveness.Dead }, "d is dead")
@@ -183,17 +184,17 @@ func TestNobodyDiesOfALeaderlessStretch(t *testing.T) {
 	})
 }
 
-// Property: H5 (red: no breaker; a line in every pass)
+// Property: H5
 func TestTheBreaker(t *testing.T) {
 	in(t, 5, func(t *testing.T, w *town) {
 		w.ready()
 		w.start("o", &disk{nonce: raftlog.Nonce{9}}, func(h *house) { h.observer = true })
 		virtual.Sleep(time.Minute)
 		leader := w.house("a")
-		// Three voters and the observer live, but a does not hear their heartbeats.
+		// Three voters and the observer are alive, but a receives no heartbeats from them.
 		deaf := []string{"c", "d", "e", "o"}
 		for _, n := range deaf {
-			w.house(n).end() // their drivers; raft goes on
+			w.house(n).end() // stops their drivers but not raft
 		}
 		virtual.Sleep(5 * time.Minute)
 		require.True(t, w.member("o").Liveness.Dead, "who does not vote is judged as usual")
@@ -203,7 +204,7 @@ func TestTheBreaker(t *testing.T) {
 		require.Equal(t, 3, leader.steward.Gauges().Spared)
 		spared := w.logs.FilterMessage("voters are silent and not marked dead")
 		require.Equal(t, 1, spared.Len(), "one line per streak")
-		// One speaks again: two of five may be marked.
+		// Once one resumes, two of the five voters may be marked.
 		w.mu.Lock()
 		w.nodes["c:1"].downSince = time.Now()
 		w.mu.Unlock()
@@ -213,9 +214,9 @@ func TestTheBreaker(t *testing.T) {
 	})
 }
 
-// Property: J17 (red: admitted at once; tombstones not asked)
+// Property: J17
 func TestAWipedDiskIsANewNode(t *testing.T) {
-	for _, wiped := range []string{"c", "a"} { // a founded, and leads
+	for _, wiped := range []string{"c", "a"} { // a is the founder and the leader
 		t.Run(wiped, func(t *testing.T) {
 			in(t, 3, func(t *testing.T, w *town) {
 				w.ready()
@@ -234,8 +235,8 @@ func TestAWipedDiskIsANewNode(t *testing.T) {
 				require.Equal(t, []string{"a", "b", "c"}, w.voters())
 				require.Empty(t, w.learners())
 
-				// The old disk is back, at another address: it is told, and a late
-				// duplicate of its join changes nothing.
+				// The old disk returns at another address and learns that it was removed. A
+				// delayed duplicate of its join changes nothing.
 				w.mu.Lock()
 				_, dead := w.stones[old.Nonce]
 				before := w.ids
@@ -253,7 +254,7 @@ func TestAWipedDiskIsANewNode(t *testing.T) {
 	}
 }
 
-// Property: R21 (red: waited for the wiped voter itself)
+// Property: R21
 func TestTwoOfFiveAreWipedAtOnce(t *testing.T) {
 	in(t, 5, func(t *testing.T, w *town) {
 		w.ready()
@@ -274,7 +275,7 @@ func (w *town) stonesNow() map[raftlog.Nonce]metastore.Tombstone {
 	return maps.Clone(w.stones)
 }
 
-// Property: J17 (red: who asked before the old life spoke was only let wait)
+// Property: J17
 func TestAMistypedNameEvictsNobody(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -282,7 +283,7 @@ func TestAMistypedNameEvictsNobody(t *testing.T) {
 		twin := &disk{nonce: raftlog.Nonce{66}}
 		x := w.start("x", twin, func(h *house) { h.peer = Peer{"c", "x:1"} })
 		w.await(15*time.Second, func() bool { return w.stonesNow()[twin.nonce].Refused }, "refused for good")
-		// c reboots for a minute, under another leader that knows nothing of that.
+		// c is down for a minute, under a new leader that never saw the conflicting request.
 		c := w.house("c")
 		node := c.place.Node
 		c.stop()
@@ -298,7 +299,7 @@ func TestAMistypedNameEvictsNobody(t *testing.T) {
 	})
 }
 
-// Property: J13 (red: the leader logged every ask)
+// Property: J13
 func TestAnOldBuildIsNotTakenIn(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -315,10 +316,10 @@ func TestAnOldBuildIsNotTakenIn(t *testing.T) {
 	})
 }
 
-// A node asks to join while the version is being raised: it is too old only where its
-// admission is applied. The host is told all the same.
+// A node joins while the version is being raised, and is found too old only when its admission
+// is applied. OnEvent is still called.
 //
-// Property: J13 (red: what was found at apply was told to the joiner alone)
+// Property: J13
 func TestABuildIsTooOldWhenItIsAdmitted(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -344,7 +345,7 @@ func TestABuildIsTooOldWhenItIsAdmitted(t *testing.T) {
 	})
 }
 
-// Property: C9 (red: who said nothing did not count)
+// Property: C9
 func TestTheVersionWaitsForAllMembers(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.house("c").stop()
@@ -358,7 +359,7 @@ func TestTheVersionWaitsForAllMembers(t *testing.T) {
 	})
 }
 
-// Property: D1, D4, D5, D7 (red: the leader never handed over; the record was never removed; who was removed told by nobody, neither by who is asked nor when it asks to be admitted)
+// Property: D1, D4, D5, D7
 func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 	steps := 0
 	for nth := 0; nth <= max(3, steps); nth++ {
@@ -368,7 +369,7 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 				virtual.Sleep(time.Minute)
 				w.mu.Lock()
 				base := w.changes
-				// All that changes from here on is the decommission, and heartbeats.
+				// From here on, only the decommission and heartbeats change the state.
 				w.crash = func(n int) bool { return nth > 0 && n == base+nth }
 				w.mu.Unlock()
 				a := w.house("a")
@@ -385,14 +386,14 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 				w.crash = nil
 				w.mu.Unlock()
 
-				// Its old disk is started again: it is told, and changes nothing.
+				// Its old disk restarts, learns that it was removed, and changes nothing.
 				w.await(time.Minute, func() bool { h := w.house("a"); w.mu.Lock(); defer w.mu.Unlock(); return h.removed != nil }, "it is told")
 				w.house("a").stop()
 				again := w.start("a", a.disk)
 				w.await(time.Minute, func() bool { w.mu.Lock(); defer w.mu.Unlock(); return again.removed != nil }, "and again")
 				require.Zero(t, w.member("a").Node)
 
-				// A new life under the name is a new node.
+				// A new incarnation with the same name is a new node.
 				again.stop()
 				w.start("a", &disk{nonce: raftlog.Nonce{77}})
 				w.await(2*time.Minute, func() bool { return slices.Contains(w.voters(), "a") }, "a new life")
@@ -403,10 +404,10 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 	require.GreaterOrEqual(t, steps, 3)
 }
 
-// Property: D1 (red: taken out before it was marked leaving)
+// Property: D1
 func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 	late := 0
-	for nth := range 9 { // the cancel comes right after that change; 0 is the order itself
+	for nth := range 9 { // cancel right after the nth change; 0 is the decommission request itself
 		in(t, 4, func(t *testing.T, w *town) {
 			w.ready()
 			virtual.Sleep(time.Minute)
@@ -442,7 +443,7 @@ func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 	require.Less(t, late, 9)
 }
 
-// Property: D3 (red: an unanswered question taken for zero)
+// Property: D3
 func TestAnUnansweredQuestionWaits(t *testing.T) {
 	in(t, 4, func(t *testing.T, w *town) {
 		w.ready()
@@ -465,15 +466,15 @@ func TestAnUnansweredQuestionWaits(t *testing.T) {
 		d.stop()
 		stays("it is dead and says nothing")
 		require.Equal(t, 1, w.happened(EventBlocked), "it is said, once")
-		w.start("d", d.disk) // with no produces of an earlier process
+		w.start("d", d.disk) // a new process has no backlog
 		w.await(2*time.Minute, func() bool { return w.member("d").Node == 0 }, "it went")
 	})
 }
 
-// A decommission is taken back and begun anew at once: what the node answered in the
-// first one says nothing of what it has taken in since.
+// A decommission is canceled and restarted at once. The backlog reported during the first one
+// must not count for the second.
 //
-// Property: D1, D3 (red: the answer to a question of the first one counted)
+// Property: D1, D3
 func TestAnAnswerIsOfItsOwnDecommission(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -481,10 +482,10 @@ func TestAnAnswerIsOfItsOwnDecommission(t *testing.T) {
 		count := uint64(0)
 		w.house("c").drains = func() (bool, uint64) { w.mu.Lock(); defer w.mu.Unlock(); return true, count }
 		require.NoError(t, w.drain("c", metastore.Drains))
-		virtual.Sleep(time.Minute) // it answered, and is kept by the floor
+		virtual.Sleep(time.Minute) // it has reported, and MinVoters blocks the removal
 		require.NoError(t, w.drain("c", metastore.Stays))
 		w.mu.Lock()
-		count = 5 // its door was open for a moment
+		count = 5 // it accepted records in between
 		w.mu.Unlock()
 		require.NoError(t, w.drain("c", metastore.DrainsForced))
 		virtual.Sleep(5 * time.Minute)
@@ -493,10 +494,10 @@ func TestAnAnswerIsOfItsOwnDecommission(t *testing.T) {
 	})
 }
 
-// An answer that was asked for in another leadership comes late: meanwhile the
-// decommission was taken back and begun anew, and who leads again did not see that.
+// A backlog response from an earlier term arrives late. Meanwhile the decommission was canceled
+// and restarted, which the re-elected leader did not see.
 //
-// Property: D1, D3 (red: the answer noted in whatever leadership it comes)
+// Property: D1, D3
 func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -509,7 +510,7 @@ func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
 			first = false
 			w.mu.Unlock()
 			if !was {
-				return true, 5 // its door was open for a moment
+				return true, 5 // it accepted records in between
 			}
 			close(asked)
 			<-late
@@ -518,9 +519,9 @@ func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
 		require.NoError(t, w.drain("c", metastore.DrainsForced))
 		<-asked
 		w.lead(2)
-		virtual.Sleep(time.Second) // c stays, takes records in, and is to leave again
+		virtual.Sleep(time.Second) // c is undrained, accepts records, and is drained again
 		w.lead(1)
-		virtual.Sleep(2 * time.Second) // which counts from now on
+		virtual.Sleep(2 * time.Second) // the new term's timers start now
 		close(late)
 		virtual.Sleep(5 * time.Minute)
 		require.Equal(t, metastore.DrainsForced, w.member("c").Liveness.Departure)
@@ -528,16 +529,15 @@ func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
 	})
 }
 
-// The vote that would be left to three dies with its node after the mark, which
-// nothing takes back, and so does the leader that marked it: the next one waits for
-// another node, or for a person.
+// The standby that would be the third voter dies after the irreversible leaving mark, and so
+// does the leader. The next leader waits for another node or for a forced decommission.
 //
-// Property: D2, J18 (red: the leave of a marked one always forced; one that was forced waited)
+// Property: D2, J18
 func TestAStandbyDiesAfterTheMark(t *testing.T) {
 	for name, helps := range map[string]func(w *town) error{
 		"another node": func(w *town) error { w.start("e", &disk{nonce: raftlog.Nonce{5}}); return nil },
 		"force":        func(w *town) error { return w.drain("c", metastore.DrainsForced) },
-		"forced":       nil, // from the beginning
+		"forced":       nil, // forced from the start
 	} {
 		t.Run(name, func(t *testing.T) {
 			in(t, 3, func(t *testing.T, w *town) {
@@ -548,7 +548,7 @@ func TestAStandbyDiesAfterTheMark(t *testing.T) {
 				second := w.house("b")
 				d := w.start("d", &disk{nonce: raftlog.Nonce{4}})
 				w.await(time.Minute, func() bool { return slices.Contains(w.learners(), "d") }, "it learns")
-				w.lead(2) // who lets nobody vote for 12 s
+				w.lead(2) // a new leader promotes no learner for 12 s
 				virtual.Sleep(time.Second)
 				w.mu.Lock()
 				marked, learns := false, false
@@ -584,7 +584,7 @@ func TestAStandbyDiesAfterTheMark(t *testing.T) {
 	}
 }
 
-// Property: D2 (red: no floor)
+// Property: D2
 func TestNeverBelowThreeVoters(t *testing.T) {
 	in(t, 5, func(t *testing.T, w *town) {
 		w.ready()
@@ -601,7 +601,7 @@ func TestNeverBelowThreeVoters(t *testing.T) {
 	})
 }
 
-// Property: J8 (red: the address not recorded; a voter demoted)
+// Property: J8
 func TestAnAddressChangesAndNothingElse(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -624,7 +624,7 @@ func TestAnAddressChangesAndNothingElse(t *testing.T) {
 	})
 }
 
-// Property: J12 (red: the leader not named)
+// Property: J12
 func TestCallsThatAreNoneOfItsBusiness(t *testing.T) {
 	in(t, 3, func(t *testing.T, w *town) {
 		w.ready()
@@ -644,7 +644,7 @@ func TestCallsThatAreNoneOfItsBusiness(t *testing.T) {
 	})
 }
 
-// Property: D6 (red: assignments not asked)
+// Property: D6
 func TestPlansAndWhatIsForgotten(t *testing.T) {
 	in(t, 4, func(t *testing.T, w *town) {
 		w.ready()

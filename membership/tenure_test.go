@@ -23,7 +23,7 @@ func sampleOf(f *Facts) sample {
 	return s
 }
 
-// Property: J10, H2 (red: silence of before the leadership counted; a success did not end a failure)
+// Property: J10, H2
 func TestWhatALeaderRemembers(t *testing.T) {
 	s := sampleOf(factsOf(4, 3))
 	tn := newTenure(7)
@@ -82,7 +82,7 @@ func TestFactsOfRaft(t *testing.T) {
 	require.True(t, tn.facts(s, time.Minute).Changing)
 }
 
-// Property: H2, H3 (red: a pause counted as silence)
+// Property: H2, H3
 func TestAPauseIsNobodysSilence(t *testing.T) {
 	s := sampleOf(factsOf(3, 3))
 	tn := newTenure(7)
@@ -103,7 +103,7 @@ func TestAPauseIsNobodysSilence(t *testing.T) {
 	require.Empty(t, MarkDead(f).Spared)
 }
 
-// Property: J17 (red: the last ask counted, not the first; proposed again and again)
+// Property: J17
 func TestAWishIsBurntOnce(t *testing.T) {
 	f := factsOf(3, 3)
 	c := &f.Members[2]
@@ -122,7 +122,7 @@ func TestAWishIsBurntOnce(t *testing.T) {
 	require.Equal(t, []metastore.Admission{want}, tn.burnt(f))
 	require.Empty(t, tn.burnt(f))
 
-	for i := range 2 * maxWishes { // strangers cannot make it remember more and more
+	for i := range 2 * maxWishes { // the number of remembered claims is bounded
 		tn.ask(JoinRequest{Nonce: raftlog.Nonce{1, byte(i), byte(i >> 8)}}, c, time.Duration(i)*time.Second)
 	}
 	require.Len(t, tn.asked, maxWishes)

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// sink counts frames and answers calls with what came.
+// sink counts frames and echoes calls.
 type sink struct {
 	left atomic.Int64
 	done chan struct{}
@@ -65,7 +65,7 @@ func BenchmarkSend(b *testing.B) {
 	}
 }
 
-// BenchmarkCall asks one after the other, and 256 at once.
+// BenchmarkCall measures sequential calls and 256 concurrent calls.
 func BenchmarkCall(b *testing.B) {
 	for _, users := range []int{1, 256} {
 		b.Run(fmt.Sprint(users, "-users"), func(b *testing.B) {

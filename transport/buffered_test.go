@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// bufferedPipe is net.Pipe whose writes do not wait for reads, as TLS needs it
-// when both sides have something to say.
+// bufferedPipe is like net.Pipe, but writes do not wait for reads. TLS needs this when both
+// sides write at once.
 func bufferedPipe() (net.Conn, net.Conn) {
 	x, y := newHalf(), newHalf()
 	return &bufferedConn{in: x, out: y}, &bufferedConn{in: y, out: x}
@@ -17,8 +17,8 @@ type half struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	buf     []byte
-	ended   bool // nothing more is written
-	dead    bool // nothing more is read
+	ended   bool // the writer has closed
+	dead    bool // the reader has closed
 }
 
 func newHalf() *half {
@@ -28,7 +28,7 @@ func newHalf() *half {
 }
 
 type bufferedConn struct {
-	net.Conn // none: deadlines are not used
+	net.Conn // nil; deadlines are not used
 	in, out  *half
 }
 

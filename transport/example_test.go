@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// greeter answers what peers send.
+// greeter is a transport.Handler.
 type greeter struct{ frames chan string }
 
 func (g greeter) HandleFrame(from transport.Peer, class transport.Class, frame []byte) {
@@ -21,12 +21,12 @@ func (g greeter) HandleCall(_ context.Context, from transport.Peer, method strin
 }
 
 func (g greeter) HandleStream(_ context.Context, _ transport.Peer, _ string, s transport.Stream) error {
-	_, err := io.Copy(s, s) // bytes back, until the peer closes its half
+	_, err := io.Copy(s, s) // echo until the peer calls CloseWrite
 	return err
 }
 
-// Two nodes over TCP: a frame, which may be lost, and a call, which is answered
-// or tells whether it can have been executed.
+// Two nodes communicate over TCP. A frame may be lost. A call returns a response, or an error
+// that says whether it may have been executed.
 func Example() {
 	check := func(err error) {
 		if err != nil {

@@ -29,20 +29,20 @@ import (
 
 var floodSize = flag.Int("flood", 200, "connections of a flood from a second process")
 
-// What the second process is told by its environment.
+// Environment variables for the second process.
 const (
 	floodAddr  = "STELE_TEST_FLOOD_ADDR"
 	floodFrom  = "STELE_TEST_FLOOD_FROM"
 	floodCount = "STELE_TEST_FLOOD_COUNT"
-	// floodAtOnce is how many connections it holds at most.
+	// floodAtOnce is the maximum number of connections that the flood holds open.
 	floodAtOnce = 600
-	// places is how many without a handshake the node holds at most.
+	// places is the node's MaxHandshakes.
 	places    = 24
 	handshake = 500 * time.Millisecond
 )
 
-// flood connects very often, says something different each time, and holds on
-// until the other side hangs up. Then it says how often it was let in.
+// flood opens many connections, sends different data on each, and holds them until the other
+// side closes. It then prints how many connections it made.
 func flood(addr string) {
 	count, _ := strconv.Atoi(os.Getenv(floodCount))
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(os.Getenv(floodFrom))}}
@@ -80,12 +80,11 @@ func flood(addr string) {
 	fmt.Println(connected.Load())
 }
 
-// A second process opens thousands of connections as fast as it can, and holds
-// on to them, while two nodes talk: every call is answered in time, connections
-// that a third node makes meanwhile get through, and then all that the flood
-// cost is given back.
+// A second process opens and holds connections as fast as it can while two nodes communicate.
+// Every call succeeds in time, a third node can still connect, and all resources are released
+// afterward.
 //
-// Property: J16 (red: no bound of connections without a handshake; the newest that goes in place of the oldest; places kept by who was dropped)
+// Property: J16
 func TestTCPFlood(t *testing.T) {
 	ca := newAuthority(t)
 	for name, c := range map[string]struct {
@@ -147,13 +146,13 @@ func TestTCPFlood(t *testing.T) {
 				if calls%20 != 1 {
 					continue
 				}
-				// A stream is a connection of its own: somebody new.
+				// Each stream needs a new connection.
 				visits++
 				began := clock.System().Now()
 				s, err := a.OpenStream(t.Context(), b.Addr(), "s")
 				if err != nil {
 					late++
-					// On a machine that is too busy it may have been too slow.
+					// On an overloaded machine the handshake may have timed out.
 					if clock.System().Now().Sub(began) < handshake {
 						require.Equal(t, "127.0.0.1", c.from, "pushed out by strangers from elsewhere: %v", err)
 					}
@@ -188,7 +187,7 @@ func TestTCPFlood(t *testing.T) {
 
 type resources struct{ goroutines, files, heap int }
 
-// used is what this process holds.
+// used returns this process's resource usage.
 func used() resources {
 	runtime.GC()
 	var m runtime.MemStats
@@ -196,13 +195,13 @@ func used() resources {
 	return resources{goroutines: runtime.NumGoroutine(), files: openFiles(), heap: int(m.HeapAlloc)}
 }
 
-// openFiles is 0 where there is no /proc.
+// openFiles returns the number of open files, or 0 if there is no /proc.
 func openFiles() int {
 	files, _ := os.ReadDir("/proc/self/fd")
 	return len(files)
 }
 
-// pause lets other goroutines and the system go on between two looks.
+// pause sleeps between polls.
 func pause(t *testing.T, d time.Duration) {
 	timer := clock.System().NewTimer(d)
 	defer timer.Stop()

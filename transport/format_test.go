@@ -19,7 +19,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the golden file anew")
 
-// samples are one of everything on the wire, by name, in order.
+// samples returns one named example of each wire message, in order.
 func samples() []struct {
 	name string
 	b    []byte
@@ -58,11 +58,12 @@ func samples() []struct {
 	}
 }
 
-// greetings is how many of the samples are such; then come frames.
+// handshakeSamples is the number of leading samples that are handshake messages. The rest are
+// frames.
 const greetings = 9
 
-// sealedGreetings are those of a handshake with a secret, in order, whose
-// nonces and binding are not at random.
+// secretHandshake returns the messages of a handshake with a secret, using fixed nonces and
+// binding.
 func sealedGreetings(identity []byte) [][]byte {
 	s := newSeals([]byte("the secret of the golden file"), "orders")
 	s.binding = [32]byte(bytes.Repeat([]byte{0xb1}, 32))
@@ -83,7 +84,7 @@ func sealedGreetings(identity []byte) [][]byte {
 
 const golden = "testdata/wire-v1.golden"
 
-// The bytes of version 1 never change: nodes of two releases talk.
+// The encoding of version 1 must not change, so that different releases can communicate.
 func TestWireGolden(t *testing.T) {
 	var now strings.Builder
 	for _, s := range samples() {
@@ -112,7 +113,7 @@ func TestWireRoundTrip(t *testing.T) {
 	require.Equal(t, time.Microsecond, r.timeout, "a deadline never becomes none")
 }
 
-// Every flipped bit of a frame is found: by its limits or by its checksum.
+// Every single-bit error in a frame is detected, by a limit or by the checksum.
 func TestFrameFindsEveryFlippedBit(t *testing.T) {
 	for _, s := range samples()[greetings:] {
 		for bit := range 8 * len(s.b) {
@@ -132,7 +133,7 @@ func TestFrameFindsEveryFlippedBit(t *testing.T) {
 	}
 }
 
-// allocated is what f allocates, roughly.
+// allocated returns roughly how many bytes f allocates.
 func allocated(f func()) uint64 {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -141,11 +142,11 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// fewBytes is what decoding may allocate beyond a multiple of its input: one
-// trusted mebibyte, and what the runtime does meanwhile.
+// fewBytes is what decoding may allocate beyond a multiple of its input: the initial 1 MiB
+// buffer, plus runtime noise.
 const fewBytes = 1<<20 + 256<<10
 
-// Property: S11 (red: fields read past the end of their input)
+// Property: S11
 func FuzzGreeting(f *testing.F) {
 	for _, s := range samples()[:greetings] {
 		f.Add(s.b)
@@ -167,7 +168,7 @@ func FuzzGreeting(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: a payload allocated at its declared length)
+// Property: S11
 func FuzzFrame(f *testing.F) {
 	for _, s := range samples()[greetings:] {
 		f.Add(s.b)
@@ -194,7 +195,7 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: fields read past the end of their input; a timeout that overflows)
+// Property: S11
 func FuzzPayload(f *testing.F) {
 	for _, s := range samples()[greetings:] {
 		f.Add(s.b[frameHeaderSize:])
@@ -221,7 +222,7 @@ func FuzzPayload(f *testing.F) {
 	})
 }
 
-// A handler's error crosses the wire as its code and its text, cut if absurd.
+// A handler's error is sent as its code and text, truncated if too long.
 func TestOutcomeIsBounded(t *testing.T) {
 	o, err := decodeOutcome(appendOutcome(nil, outcomeOf(errors.New(strings.Repeat("x", 1<<20)))))
 	require.NoError(t, err)
@@ -244,7 +245,7 @@ func TestJudge(t *testing.T) {
 		{id("a", 1), id("a", 1), 0, RefusedSilently},
 		{id("a", 1), id("a", 2), RefusedClusterID, RefusedClusterID},
 		{id("a", 0), id("b", 0), RefusedCluster, RefusedSilently},
-		{id("a", 1), id("b", 2), RefusedCluster, RefusedSilently}, // not even that ids differ
+		{id("a", 1), id("b", 2), RefusedCluster, RefusedSilently}, // the ID mismatch is not disclosed
 		{id("a", 1), id("b", 1), RefusedCluster, RefusedSilently},
 		{id("a", 1), Identity{Cluster: "a"}, RefusedProtocol, RefusedSilently},
 	} {

@@ -13,10 +13,10 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// All nodes of a cluster behind one address come back at once, and all want more
-// places than there are: they displace each other, and all get in.
+// Many nodes behind one address reconnect at once and exceed MaxHandshakes. They evict each
+// other, but all eventually connect.
 func TestTCPHerd(t *testing.T) {
-	const herd = 6 // of four connections
+	const herd = 6 // nodes, with four connections each
 	ca := newAuthority(t)
 	few := func(c *transport.TCPConfig) { c.MaxHandshakes = 8 }
 	b := loopback(t, "127.0.0.1:0", ca.load(t, "b"), withSecret, few)

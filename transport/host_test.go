@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// host is a handler made of functions; what is nil does nothing.
+// host is a Handler made of functions. A nil function does nothing.
 type host struct {
 	frame  func(from transport.Peer, class transport.Class, frame []byte)
 	call   func(ctx context.Context, from transport.Peer, method string, req []byte) ([]byte, error)
@@ -42,7 +42,7 @@ func identity(name string) transport.Identity {
 	return transport.Identity{Cluster: "test", Name: name, Process: 1}
 }
 
-// start starts a transport and closes it at the end.
+// start starts a transport and closes it when the test ends.
 func start(t *testing.T, tr transport.Transport, name string, h *host) {
 	t.Helper()
 	t.Cleanup(func() { _ = tr.Close() })

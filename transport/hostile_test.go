@@ -26,7 +26,7 @@ var joinSecret = []byte("0123456789abcdef, at random")
 
 func withSecret(c *transport.TCPConfig) { c.Secret = joinSecret }
 
-// recorder is a connection that remembers what was written to it.
+// recorder is a connection that records what is written to it.
 type recorder struct {
 	net.Conn
 	mu      sync.Mutex
@@ -46,7 +46,7 @@ func (r *recorder) all() []byte {
 	return bytes.Clone(r.written)
 }
 
-// recorded is all that a dialler said to have one call answered.
+// recorded returns all the bytes that a dialer sends for one successful call.
 func recorded(t *testing.T, p *pipes, addr string, change ...func(*transport.TCPConfig)) []byte {
 	t.Helper()
 	var rec *recorder
@@ -63,11 +63,10 @@ func recorded(t *testing.T, p *pipes, addr string, change ...func(*transport.TCP
 	return rec.all()
 }
 
-// Strangers of every kind at a node that wants proof: each is gone within the
-// handshake's bound, hears nothing that tells anything, changes nothing, is
-// logged once a minute and counted.
+// A node that requires authentication disconnects every kind of unauthenticated peer within
+// HandshakeTimeout and discloses nothing to it. Each is counted, and logged once a minute.
 //
-// Property: J16 (red: no proof demanded; a proof that is not checked; nonces that are always the same; no handshake timeout; a certificate shown to whoever speaks TLS)
+// Property: J16
 func TestTCPHostilePeers(t *testing.T) {
 	ca, other := newAuthority(t), newAuthority(t)
 	identified := identity("friend")
@@ -95,10 +94,10 @@ func TestTCPHostilePeers(t *testing.T) {
 	for name, c := range map[string]struct {
 		node   []func(*transport.TCPConfig)
 		says   []byte
-		does   func(net.Conn) // in place of says
-		hears  int            // bytes; -1: an alert of TLS, and what it encrypts
-		slowly bool           // says a byte a second
-		waits  bool           // only the deadline ends it
+		does   func(net.Conn) // used instead of says
+		hears  int            // expected response size; -1 means a TLS alert and encrypted data
+		slowly bool           // sends one byte per second
+		waits  bool           // only the timeout closes it
 		replay []func(*transport.TCPConfig)
 	}{
 		"plain, slow loris":             {says: hello, slowly: true, waits: true},
@@ -210,7 +209,7 @@ func TestTCPHostilePeers(t *testing.T) {
 	}
 }
 
-// hearing records what is read.
+// readRecorder is a connection that records what is read from it.
 type hearing struct {
 	net.Conn
 	all []byte
@@ -222,17 +221,16 @@ func (h *hearing) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// What answers at a member's address and is not the member learns nothing of
-// the node that dialled, and is given no call.
+// An impostor at a member's address learns nothing about the dialer and receives no call.
 //
-// Property: J16 (red: the hello sent before the counterproof; a counterproof that is not checked; expected names that are not compared)
+// Property: J16
 func TestTCPImpostors(t *testing.T) {
 	ca, other := newAuthority(t), newAuthority(t)
 	expecting := func(c *transport.TCPConfig) { c.PeerName = func(string) string { return "b" } }
 	for name, c := range map[string]struct {
 		dialler  []func(*transport.TCPConfig)
-		impostor func(t *testing.T, p *pipes) // at b:1
-		want     transport.Refusal            // 0: it only hung up, or was too slow
+		impostor func(t *testing.T, p *pipes) // listens at b:1
+		want     transport.Refusal            // 0 if it only disconnects or times out
 	}{
 		"another node": {[]func(*transport.TCPConfig){expecting}, node("c"), transport.RefusedName},
 		"another node, secret": {
@@ -286,7 +284,7 @@ func TestTCPImpostors(t *testing.T) {
 				}
 				require.Equal(t, 1, logs.Len())
 				require.NotContains(t, string(rec.all()), "of the request")
-				if strings.HasPrefix(name, "another node") { // which has proven the secret, if there is one
+				if strings.HasPrefix(name, "another node") { // it has proven the secret, if there is one
 					return
 				}
 				require.NotContains(t, string(rec.all()), "test", "the cluster's name")
@@ -295,7 +293,7 @@ func TestTCPImpostors(t *testing.T) {
 	}
 }
 
-// node makes a real node, called so, at b:1.
+// node starts a real node with the given name at b:1.
 func node(name string, change ...func(*transport.TCPConfig)) func(*testing.T, *pipes) {
 	return func(t *testing.T, p *pipes) {
 		tr := p.tcp(t, "b:1", change...)
@@ -306,7 +304,7 @@ func node(name string, change ...func(*transport.TCPConfig)) func(*testing.T, *p
 	}
 }
 
-// answering makes a listener at b:1 that does something to whoever dials.
+// listenWith starts a listener at b:1 that calls do on each connection.
 func answering(t *testing.T, do func(net.Conn)) func(*testing.T, *pipes) {
 	return func(t *testing.T, p *pipes) {
 		l := p.listen("b:1")
@@ -330,7 +328,7 @@ func answering(t *testing.T, do func(net.Conn)) func(*testing.T, *pipes) {
 	}
 }
 
-// reflect sends a knock back as a challenge, and a proof as a counterproof.
+// reflect returns a knock as the challenge and a proof as the counterproof.
 func reflect(c net.Conn) {
 	for _, kind := range []byte{5, 7} {
 		b := make([]byte, 14+32)
@@ -342,7 +340,7 @@ func reflect(c net.Conn) {
 	_, _ = io.Copy(io.Discard, c)
 }
 
-// says answers every 46 bytes with the next of its answers, then listens.
+// says responds to each 46 bytes with the next response, and then only reads.
 func says(answers ...[]byte) func(net.Conn) {
 	return func(c net.Conn) {
 		for _, a := range answers {

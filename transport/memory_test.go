@@ -17,14 +17,14 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// arrival is a numbered frame and when it came.
+// arrival is a numbered frame and its arrival time.
 type arrival struct {
 	n     uint32
 	after time.Duration
 }
 
-// simulated sends count numbered frames, one every interval, through a network
-// with faults and returns what arrived.
+// simulated sends count numbered frames at the given interval through a faulty network, and
+// returns those that arrived.
 func simulated(t *testing.T, seed uint64, f transport.Faults, count int, every time.Duration) (got []arrival, stats transport.Stats) {
 	synctest.Test(t, func(t *testing.T) {
 		n := transport.NewNetwork(seed, nil)
@@ -45,7 +45,7 @@ func simulated(t *testing.T, seed uint64, f transport.Faults, count int, every t
 	return got, stats
 }
 
-// pass lets virtual time pass.
+// pass advances virtual time.
 func pass(d time.Duration) {
 	if d > 0 {
 		<-clock.System().NewTimer(d).C()
@@ -237,15 +237,15 @@ func TestMemoryStreamsMeetCuts(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, 2*time.Millisecond, took)
 
-		// A short cut is a delay.
+		// A short cut only delays the stream.
 		n.Cut("b", "a")
 		clock.System().AfterFunc(time.Second, func() { n.Heal("b", "a") })
 		took, err = roundTrip()
 		require.NoError(t, err)
 		require.Equal(t, time.Second, took)
-		pass(time.Minute) // and has no late effect
+		pass(time.Minute) // the cut's timer has no later effect
 
-		// A long one breaks it, at both sides.
+		// A long cut breaks the stream at both ends.
 		n.Cut("b", "a")
 		_, err = roundTrip()
 		require.ErrorIs(t, err, transport.ErrInterrupted)

@@ -17,10 +17,10 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// With TLS that proves nothing about the peer, the secret still does: a man in
-// the middle has two TLS connections, and the seals are bound to one.
+// The secret authenticates a peer even if TLS does not. A man in the middle has two TLS
+// sessions, and the MACs are bound to one.
 //
-// Property: J16 (red: seals that are not bound to the TLS connection)
+// Property: J16
 func TestTCPSecretIsBoundToTLS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := newAuthority(t)
@@ -67,9 +67,8 @@ func TestTCPSecretIsBoundToTLS(t *testing.T) {
 	})
 }
 
-// A host may bring connections that are TLS already, or will be, on one side
-// only as far as the transport sees: the secret is proven over them as over any
-// other.
+// The secret works over TLS connections supplied by the application, even if the transport sees
+// TLS on one side only.
 func TestTCPSecretOverTLSOfTheHost(t *testing.T) {
 	ca := newAuthority(t)
 	cfg := &tls.Config{Certificates: []tls.Certificate{ca.issue(t, "b")}, InsecureSkipVerify: true}
@@ -101,10 +100,9 @@ func TestTCPSecretOverTLSOfTheHost(t *testing.T) {
 	}
 }
 
-// A man in the middle who passes the proofs on cannot change who was proven,
-// in either direction.
+// A man in the middle that relays the proofs cannot alter either side's identity.
 //
-// Property: J16 (red: the seals of hello and welcome not checked)
+// Property: J16
 func TestTCPSecretSealsIdentities(t *testing.T) {
 	for name, kind := range map[string]byte{"hello": 1, "welcome": 2, "nothing": 0} {
 		t.Run(name, func(t *testing.T) {
@@ -133,11 +131,10 @@ func TestTCPSecretSealsIdentities(t *testing.T) {
 	}
 }
 
-// A man in the middle who passes the proofs on cannot change for which lane or
-// protocol version they were made, in any greeting: nobody takes the connection
-// for made.
+// A man in the middle that relays the proofs cannot alter the lane or protocol version in any
+// handshake message.
 //
-// Property: J16 (red: the heads of greetings not compared)
+// Property: J16
 func TestTCPSecretSealsHeads(t *testing.T) {
 	const newest, lane = 4, 7
 	for name, c := range map[string]struct {
@@ -166,7 +163,7 @@ func TestTCPSecretSealsHeads(t *testing.T) {
 				require.ErrorIs(t, err, transport.ErrUnreachable)
 				synctest.Wait()
 				require.Zero(t, b.Stats().CallsServed)
-				if c.kind != 2 { // before which the acceptor has all that it needs
+				if c.kind != 2 { // the acceptor is done before it sends the welcome
 					require.Zero(t, b.Stats().Accepted)
 				}
 			})
@@ -176,8 +173,8 @@ func TestTCPSecretSealsHeads(t *testing.T) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// inTheMiddle listens at middle:1 for one connection and passes it on to an
-// address, its greetings changed.
+// startProxy accepts one connection at middle:1 and relays it to an address, applying change to
+// each handshake message.
 func inTheMiddle(t *testing.T, p *pipes, to string, change func(greeting []byte) []byte) {
 	middle := p.listen("middle:1")
 	var passing sync.WaitGroup
@@ -203,7 +200,7 @@ func inTheMiddle(t *testing.T, p *pipes, to string, change func(greeting []byte)
 	})
 }
 
-// passGreetings passes greetings on, changed, then everything.
+// relayHandshake relays handshake messages through change, and then everything else unchanged.
 func passGreetings(dst, src net.Conn, change func(greeting []byte) []byte) {
 	for last := byte(0); last != 1 && last != 2; {
 		head := make([]byte, 14)

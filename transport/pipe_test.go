@@ -13,15 +13,15 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// pipes is a network of net.Pipe: a host's own dialer and listener, and one
-// that works in virtual time.
+// pipes is a network of net.Pipe connections. It provides a custom dialer and listener that
+// work in virtual time.
 type pipes struct {
 	mu        sync.Mutex
 	listeners map[string]*pipeListener
 	dialed    []*pipeConn
-	// wrap, if set, changes what a dialler gets.
+	// wrap, if set, wraps the dialer's end of each connection.
 	wrap func(net.Conn) net.Conn
-	// make makes a connection, net.Pipe unless changed.
+	// make creates a connection. The default is net.Pipe.
 	make func() (net.Conn, net.Conn)
 }
 
@@ -40,7 +40,7 @@ type pipeListener struct {
 	once   sync.Once
 }
 
-// pipeConn is one end; it remembers being closed.
+// pipeConn is one end of a connection. It records when it is closed.
 type pipeConn struct {
 	net.Conn
 	remote pipeAddr
@@ -81,7 +81,7 @@ func (l *pipeListener) Close() error {
 
 var errNobody = errors.New("connection refused")
 
-// dialFrom makes a dialer for a host.
+// dialFrom returns a dialer whose connections come from host.
 func (p *pipes) dialFrom(host string) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	return func(ctx context.Context, _, addr string) (net.Conn, error) {
 		p.mu.Lock()
@@ -110,7 +110,7 @@ func (p *pipes) dialFrom(host string) func(ctx context.Context, network, addr st
 	}
 }
 
-// tcp makes a transport that listens at addr, with changes to its configuration.
+// tcp returns a transport that listens at addr, with change applied to its configuration.
 func (p *pipes) tcp(t *testing.T, addr string, change ...func(*transport.TCPConfig)) *transport.TCP {
 	t.Helper()
 	cfg := transport.TCPConfig{Listener: p.listen(addr), Dialer: p.dialFrom(addr)}
@@ -122,7 +122,7 @@ func (p *pipes) tcp(t *testing.T, addr string, change ...func(*transport.TCPConf
 	return tr
 }
 
-// stranger connects without a transport.
+// dialRaw connects without a transport.
 func (p *pipes) stranger(t *testing.T, host, addr string) net.Conn {
 	t.Helper()
 	c, err := p.dialFrom(host)(context.Background(), "tcp", addr)
@@ -131,7 +131,7 @@ func (p *pipes) stranger(t *testing.T, host, addr string) net.Conn {
 	return c
 }
 
-// answer reads what the other side says until it hangs up.
+// answer reads from c until the other side closes it.
 func answer(c net.Conn) []byte {
 	b, _ := io.ReadAll(c)
 	return b

@@ -26,7 +26,7 @@ func member(t *testing.T, tr transport.Transport, node, process uint64, h *host)
 	require.NoError(t, tr.Start(id, h))
 }
 
-// census counts calls by the process that made them.
+// callCounter counts calls by the calling process.
 type census struct {
 	mu    sync.Mutex
 	calls map[uint64]int
@@ -53,9 +53,8 @@ func errorsOnly() (*zap.Logger, *observer.ObservedLogs) {
 	return zap.New(core), logs
 }
 
-// A copied directory: two processes with one node id at the same time. The one
-// that came first stays, the other one is refused for as long as that lives,
-// and shown once a minute.
+// Two processes run with one node ID, as from a copied directory. The first stays connected.
+// The second is rejected while the first runs, and is logged once a minute.
 func TestTCPCloneIsRefusedAndShown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
@@ -80,15 +79,15 @@ func TestTCPCloneIsRefusedAndShown(t *testing.T) {
 		require.Equal(t, 3, logs.Len())
 		require.Equal(t, map[string]any{"node_id": uint64(1), "name": "n1", "addr": "elsewhere:1", "process": uint64(12), "other_process": uint64(11)}, logs.All()[0].ContextMap())
 
-		// The first one ends: the other one is the node from now on.
+		// When the first exits, the second takes over.
 		require.NoError(t, first.Close())
 		_, err := second.Call(t.Context(), "b:1", "m", nil)
 		require.NoError(t, err)
 	})
 }
 
-// Who answers at the node's address is the node: dialling it ends what a copy
-// elsewhere has, and the copy stays out.
+// The process at the node's address wins. Dialing it closes the connections of a clone
+// elsewhere, which then stays rejected.
 func TestTCPCloneElsewhereGoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
@@ -103,7 +102,7 @@ func TestTCPCloneElsewhereGoes(t *testing.T) {
 		member(t, real, 1, 11, &host{})
 		_, err = b.Call(t.Context(), "a:1", "m", nil)
 		require.NoError(t, err)
-		synctest.Wait() // a call that meets the end of its connection is interrupted
+		synctest.Wait() // a call on a closing connection would be interrupted
 		for range 200 {
 			_, err = clone.Call(t.Context(), "b:1", "m", nil)
 			require.ErrorIs(t, err, transport.ErrUnreachable)
@@ -117,7 +116,7 @@ func TestTCPCloneElsewhereGoes(t *testing.T) {
 	})
 }
 
-// A copy that dials the original, or that the original dials, is known at once.
+// A clone is detected immediately when it dials the original or the original dials it.
 func TestTCPCloneOfThisNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
@@ -137,9 +136,9 @@ func TestTCPCloneOfThisNode(t *testing.T) {
 	})
 }
 
-// A restart is no clone, whether the old process hung up, or its machine went
-// without a word, or nobody reads what it sent last: the new one is in at once.
-// At another address it has to wait until the silence of the old one is noticed.
+// A restarted node is accepted immediately, whether the old process closed its connections,
+// failed silently, or has unread data pending. At a new address it must wait for the old
+// connections to time out.
 func TestTCPRestartIsNoClone(t *testing.T) {
 	for name, c := range map[string]struct {
 		dies, moves, unread bool
@@ -160,7 +159,7 @@ func TestTCPRestartIsNoClone(t *testing.T) {
 				release := make(chan struct{})
 				serving := counts.host()
 				serving.stream = func(context.Context, transport.Peer, string, transport.Stream) error {
-					<-release // and does not read
+					<-release // blocks the reader
 					return nil
 				}
 				b := p.tcp(t, "b:1", func(c *transport.TCPConfig) { c.Logger = logger })
@@ -206,8 +205,7 @@ func TestTCPRestartIsNoClone(t *testing.T) {
 	}
 }
 
-// A process that was stopped for longer than its peers have patience, and goes
-// on, is no clone of itself.
+// A process that resumes after a pause longer than PeerTimeout is not a clone of itself.
 func TestTCPFrozenProcessIsNoClone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
@@ -242,8 +240,7 @@ func TestTCPFrozenProcessIsNoClone(t *testing.T) {
 	})
 }
 
-// Whoever says another node's id beside its own name keeps that node out of
-// nothing.
+// A peer that claims another node's ID under its own name does not lock that node out.
 func TestTCPForeignIDIsNoClone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()

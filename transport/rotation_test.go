@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/transport/transporttest"
 )
 
-// pemOf encodes one certificate, or many, one after the other.
+// pemOf encodes certificates as concatenated PEM blocks.
 func pemOf(ders ...[]byte) []byte {
 	var all []byte
 	for _, der := range ders {
@@ -27,12 +27,12 @@ func pemOf(ders ...[]byte) []byte {
 	return all
 }
 
-// files are what a TLS of files names, in a directory of the test.
+// files returns a TLS configuration with its files in dir.
 func files(dir string) *transport.TLS {
 	return &transport.TLS{CertFile: filepath.Join(dir, "node.pem"), KeyFile: filepath.Join(dir, "node.key"), CAFile: filepath.Join(dir, "ca.pem")}
 }
 
-// write writes a node's files: its certificate by a, trusting all authorities.
+// write writes a node's TLS files, with a certificate signed by a and the given trusted CAs.
 func (a *authority) write(t *testing.T, f *transport.TLS, name string, trusting ...*authority) {
 	t.Helper()
 	cert := a.issue(t, name)
@@ -47,12 +47,11 @@ func (a *authority) write(t *testing.T, f *transport.TLS, name string, trusting 
 	require.NoError(t, os.WriteFile(f.CAFile, bundle, 0o600))
 }
 
-// All certificates and the authority are replaced while two nodes run: bundle
-// with both authorities, new certificates, bundle with the new one only. What
-// is connected stays; what connects later uses what is new; what is broken
-// meanwhile changes nothing.
+// The certificates and the CA are replaced while two nodes run: first a bundle with both CAs,
+// then new certificates, then a bundle with only the new CA. Existing connections survive, new
+// ones use the new files, and a corrupt file has no effect.
 //
-// Property: J16 (red: files read at the start only; a broken file that takes the place of the certificate in use)
+// Property: J16
 func TestTLSRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old, fresh := newAuthority(t), newAuthority(t)
@@ -70,7 +69,7 @@ func TestTLSRotation(t *testing.T) {
 			_, err := a.Call(t.Context(), "b:1", "m", nil)
 			return err
 		}
-		// with tries who can connect now; its certificate is of no file.
+		// with tries to connect with an in-memory certificate from ca.
 		with := func(ca *authority, trusting *authority) error {
 			pass(2 * time.Second)
 			probe := p.tcp(t, "probe:1", func(c *transport.TCPConfig) {
@@ -118,7 +117,7 @@ func TestTLSAndSecretConformance(t *testing.T) {
 		t.Skip("the suite runs over plain TCP")
 	}
 	ca := newAuthority(t)
-	// The suite's nodes have many names: one certificate for all of them.
+	// One certificate covers all the node names that the suite uses.
 	cert := ca.issue(t, "a", func(c *x509.Certificate) {
 		c.DNSNames = []string{"a", "b", "c", "d", "one", "two", "none", "other", "secret-1", "secret-2"}
 		for i := range 10 {

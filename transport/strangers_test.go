@@ -24,8 +24,8 @@ func (c *from) String() string       { return c.addr }
 func (c *from) RemoteAddr() net.Addr { return c }
 func (c *from) Close() error         { c.closed = true; return nil }
 
-// Whoever holds the most places makes room, its oldest connection first; a host
-// with few is never pushed out by one with many, however many it tries.
+// The oldest connection of the host with the most is evicted first. A host with many
+// connections never evicts one with few.
 func TestStrangersMakeRoomFairly(t *testing.T) {
 	s := newStrangers(8)
 	honest := []*from{{addr: "10.0.0.1:1"}, {addr: "10.0.0.2:1"}, {addr: "10.0.0.2:2"}}
@@ -34,7 +34,7 @@ func TestStrangersMakeRoomFairly(t *testing.T) {
 	}
 	var crowd []*from
 	for i := range 40 {
-		c := &from{addr: fmt.Sprintf("[2001:db8::%x]:%d", i, i+1)} // one network, many addresses
+		c := &from{addr: fmt.Sprintf("[2001:db8::%x]:%d", i, i+1)} // many addresses in one network
 		crowd = append(crowd, c)
 		s.admit(c)
 	}
@@ -51,7 +51,7 @@ func TestStrangersMakeRoomFairly(t *testing.T) {
 	require.Len(t, s.byHost, 3)
 }
 
-// Dropped strangers whose goroutines have not ended are bounded too.
+// Evicted connections whose goroutines are still running are bounded too.
 func TestStrangersEnding(t *testing.T) {
 	s := newStrangers(2)
 	var admitted []*stranger
@@ -73,10 +73,9 @@ func TestHostOf(t *testing.T) {
 	require.Equal(t, "unknown", hostOf(nil))
 }
 
-// Memory and lines of the log are bounded however many peers are refused, and
-// that more are refused is said.
+// Memory and log lines are bounded however many peers are rejected, and the overflow is logged.
 //
-// Property: J16 (red: no bound of the peers that are remembered)
+// Property: J16
 func TestRefusalLogIsBounded(t *testing.T) {
 	core, logs := observer.New(zap.WarnLevel)
 	l := newRefusalLog(zap.New(core), clock.System())
@@ -88,7 +87,7 @@ func TestRefusalLogIsBounded(t *testing.T) {
 	require.Equal(t, 1, logs.FilterMessageSnippet("more peers").Len())
 }
 
-// scripted is a connection on which the peer says what it likes.
+// scripted is a connection whose peer sends fixed bytes.
 type scripted struct {
 	net.Conn
 	says []byte
@@ -108,10 +107,10 @@ func (s *scripted) Write(b []byte) (int, error) { s.sent += len(b); return len(b
 func (s *scripted) RemoteAddr() net.Addr        { return &from{addr: "10.0.0.1:1"} }
 func (s *scripted) Close() error                { return nil }
 
-// Nothing that a stranger says is taken for a proof, in either role, and the
-// answer has one of the few lengths that tell nothing.
+// Arbitrary input never passes as a proof, in either role, and the response has one of a few
+// lengths that disclose nothing.
 //
-// Property: J16, S11 (red: a proof that is not checked)
+// Property: J16, S11
 func FuzzSecretHandshake(f *testing.F) {
 	all := sealedGreetings(appendPeer(nil, Peer{Identity: Identity{Cluster: "orders", Name: "x"}}))
 	for dialer := range 2 {

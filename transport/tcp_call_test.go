@@ -21,8 +21,7 @@ import (
 
 var errSnapped = errors.New("broken pipe")
 
-// snapping is a connection whose first write, the hello, waits for a gate and
-// whose write number at fails.
+// failingConn blocks its first write, the hello, on a gate, and fails write number at.
 type snapping struct {
 	net.Conn
 	gate       chan struct{}
@@ -40,8 +39,8 @@ func (s *snapping) Write(b []byte) (int, error) {
 	return s.Conn.Write(b)
 }
 
-// When writing breaks in the middle of a batch, every call of the batch ends at
-// once, and those called unreachable were not executed.
+// When a write fails in the middle of a batch, all its calls fail immediately. Those that fail
+// with ErrUnreachable were not executed.
 func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const count = 100
@@ -62,12 +61,12 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 		var calls sync.WaitGroup
 		for i := range errs {
 			calls.Go(func() {
-				req := make([]byte, 4<<10) // a write takes a part of them
+				req := make([]byte, 4<<10) // one write holds only some of the calls
 				binary.BigEndian.PutUint64(req, uint64(i))
 				_, errs[i] = a.Call(context.Background(), "b:1", "m", req)
 			})
 		}
-		synctest.Wait() // all wait for the handshake: one batch
+		synctest.Wait() // all calls wait for the handshake and form one batch
 		close(gate)
 		calls.Wait()
 		require.Zero(t, clock.System().Now().Sub(began), "nobody waited for a deadline")
@@ -76,8 +75,8 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 		for i, err := range errs {
 			if errors.Is(err, transport.ErrUnreachable) {
 				unreachable++
-				// Whoever sees it first says what it was: the writer, or the reader, which may
-				// find both ends of the pipe closed.
+				// The error comes from the writer or the reader, whichever fails first. The
+				// reader may find both ends of the pipe closed.
 				require.True(t, errors.Is(err, errSnapped) || errors.Is(err, io.ErrClosedPipe) || strings.HasSuffix(err.Error(), "peer hung up"), "%v", err)
 				require.False(t, executed[uint64(i)], i)
 			} else if err != nil {
@@ -89,10 +88,10 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 	})
 }
 
-// deaf is a connection whose reader can stop listening; it counts what it hears.
+// pausableConn is a connection whose reads can be paused. It counts the bytes read.
 type deaf struct {
 	net.Conn
-	resume atomic.Pointer[chan struct{}] // closed: it listens again
+	resume atomic.Pointer[chan struct{}] // closed to resume reading
 	heard  atomic.Int64
 }
 
@@ -105,8 +104,8 @@ func (d *deaf) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Answers that a caller does not take hold their calls' places, until the
-// calls' contexts end; then they are dropped.
+// Responses that the caller does not read count against MaxCalls until the calls' contexts are
+// done. They are then dropped.
 func TestTCPUntakenAnswersAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, maxCalls = 1 << 20, 4
@@ -140,7 +139,7 @@ func TestTCPUntakenAnswersAreBounded(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 			calls.Go(func() {
 				defer cancel()
-				_, _ = a.Call(ctx, "b:1", "m", nil) // the deaf side learns nothing
+				_, _ = a.Call(ctx, "b:1", "m", nil) // the paused side receives no response
 			})
 			synctest.Wait()
 			return cancel
@@ -169,7 +168,7 @@ func TestTCPUntakenAnswersAreBounded(t *testing.T) {
 	})
 }
 
-// A call counts until its handler returned, whatever its caller does.
+// A call counts against MaxCalls until its handler returns, even if the caller cancels.
 func TestTCPCancelledCallCountsWhileItRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
@@ -180,7 +179,7 @@ func TestTCPCancelledCallCountsWhileItRuns(t *testing.T) {
 		start(t, a, "a", &host{})
 		start(t, b, "b", &host{call: func(ctx context.Context, _ transport.Peer, _ string, _ []byte) ([]byte, error) {
 			<-ctx.Done()
-			<-release // it does not hurry
+			<-release // ignores its context
 			return nil, nil
 		}})
 		for _, want := range []error{transport.ErrInterrupted, transport.ErrUnreachable} {
@@ -199,7 +198,7 @@ func TestTCPCancelledCallCountsWhileItRuns(t *testing.T) {
 	})
 }
 
-// A caller that sends on and on, and takes not even refusals, is hung up on.
+// A caller that keeps sending and does not even read rejections is disconnected.
 func TestTCPUntakenRefusalsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
@@ -230,7 +229,7 @@ func TestTCPUntakenRefusalsAreBounded(t *testing.T) {
 		synctest.Wait()
 		hungUp := false
 		select {
-		case <-p.dialed[0].closed: // its writer saw it
+		case <-p.dialed[0].closed: // its writer saw the close
 			hungUp = true
 		default:
 		}

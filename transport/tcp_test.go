@@ -22,9 +22,9 @@ import (
 	"github.com/stelelog/stele/transport/transporttest"
 )
 
-// The whole suite over a host's own dialer and listener, in virtual time.
+// The conformance suite passes over a custom dialer and listener, in virtual time.
 //
-// Property: L4 (red: a sent call that does not look at its context, a stream that does not)
+// Property: L4
 func TestTCPConformanceOverPipes(t *testing.T) {
 	transporttest.Run(t, transporttest.Suite{
 		In: func(t *testing.T, body func(t *testing.T)) { synctest.Test(t, body) },
@@ -60,10 +60,9 @@ func wire(t *testing.T, name string) []byte {
 	return nil
 }
 
-// Strangers of every kind get no answer that tells anything, and one line a
-// minute each.
+// Unauthenticated peers get no informative response, and each is logged once a minute.
 //
-// Property: J16 (red: the reason told to other clusters; a line for every refusal)
+// Property: J16
 func TestTCPStrangers(t *testing.T) {
 	future := wire(t, "hello")
 	future[4], future[5] = 9, 9
@@ -73,7 +72,7 @@ func TestTCPStrangers(t *testing.T) {
 	endless[8], endless[9] = 0xff, 0xff
 	for name, c := range map[string]struct {
 		says, hears []byte
-		incomplete  bool // only its deadline ends it
+		incomplete  bool // only the timeout closes it
 	}{
 		"http":                {says: []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},
 		"tls":                 {says: []byte{22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3, 0, 0}},
@@ -134,8 +133,7 @@ func TestTCPStrangers(t *testing.T) {
 	}
 }
 
-// Connections that say nothing hold at most MaxHandshakes places, and cannot
-// keep an honest peer out.
+// Silent connections hold at most MaxHandshakes slots and cannot lock out a legitimate peer.
 func TestTCPCrowdOfSilentStrangers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
@@ -160,7 +158,7 @@ func TestTCPCrowdOfSilentStrangers(t *testing.T) {
 	})
 }
 
-// blackhole is a connection that can go dead without a word.
+// blackhole is a connection that can fail silently.
 type blackhole struct {
 	net.Conn
 	dead atomic.Bool
@@ -216,7 +214,7 @@ func TestTCPDropsSilentPeers(t *testing.T) {
 			result <- err
 		}()
 		<-arrived
-		pass(10 * time.Minute) // the connection lives although only the call needs it
+		pass(10 * time.Minute) // the pending call keeps the connection open
 		require.Empty(t, result)
 		began := clock.System().Now()
 		hole.dead.Store(true)
@@ -229,13 +227,13 @@ func TestTCPDropsSilentPeers(t *testing.T) {
 	})
 }
 
-// A peer that takes nothing is dropped, what waits for it is bounded, and what
-// is lost is counted.
+// A peer that reads nothing is disconnected. Its queue is bounded, and dropped frames are
+// counted.
 func TestTCPStuckPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
 		const budget, size, count = 100_000, 10_000, 100
-		// A frame that left before the others were queued would fit the peer's buffer.
+		// A frame sent before the others were queued would fit in the peer's buffer.
 		queued := make(chan struct{})
 		a, b := p.tcp(t, "a:1", func(c *transport.TCPConfig) {
 			c.QueueBytes.Append = budget
@@ -260,7 +258,7 @@ func TestTCPStuckPeer(t *testing.T) {
 		dropped := a.Stats().Classes[transport.Append].FramesDropped
 		require.GreaterOrEqual(t, dropped, uint64(count-budget/size))
 		a.Send("b:1", transport.Control, nil)
-		pass(time.Minute) // it is stuck, and dropped after PeerTimeout
+		pass(time.Minute) // the peer is disconnected after PeerTimeout
 		require.Equal(t, uint64(count), a.Stats().Classes[transport.Append].FramesDropped, "all lost, all counted")
 		release()
 		pass(time.Minute)
@@ -281,7 +279,7 @@ func TestTCPClosesIdleConnections(t *testing.T) {
 		_, err := a.Call(context.Background(), "b:1", "m", nil)
 		require.NoError(t, err)
 		for range 10 {
-			pass(4 * time.Minute) // used again before it is idle for long enough
+			pass(4 * time.Minute) // used again before IdleTimeout
 			_, err := a.Call(context.Background(), "b:1", "m", nil)
 			require.NoError(t, err)
 		}
@@ -295,7 +293,7 @@ func TestTCPClosesIdleConnections(t *testing.T) {
 	})
 }
 
-// Attempts to reach a peer become rarer, with jitter from the configuration.
+// Dials back off exponentially, with jitter from TCPConfig.Rand.
 func TestTCPBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dials []time.Duration
@@ -327,7 +325,7 @@ func TestTCPBacksOff(t *testing.T) {
 	})
 }
 
-// Property: L4 (red: a stream dialled without its context)
+// Property: L4
 func TestTCPDialHonoursContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr, err := transport.NewTCP(transport.TCPConfig{Dialer: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -358,7 +356,7 @@ func TestTCPDialHonoursContext(t *testing.T) {
 	})
 }
 
-// flipper damages one byte of what is written after the handshake.
+// flipper corrupts one byte written after the handshake.
 type flipper struct {
 	net.Conn
 	writes, at int

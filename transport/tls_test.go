@@ -53,7 +53,7 @@ func (a *authority) sign(t *testing.T, c *x509.Certificate, key *ecdsa.PrivateKe
 	return cert
 }
 
-// issue makes the certificate of a node.
+// issue returns a certificate for a node.
 func (a *authority) issue(t *testing.T, name string, change ...func(*x509.Certificate)) tls.Certificate {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -67,7 +67,7 @@ func (a *authority) issue(t *testing.T, name string, change ...func(*x509.Certif
 	return tls.Certificate{Certificate: [][]byte{a.sign(t, template, key).Raw}, PrivateKey: key}
 }
 
-// load gives a node the library's own TLS, with a certificate from memory.
+// load configures TCPConfig.TLS with an in-memory certificate.
 func (a *authority) load(t *testing.T, name string) func(*transport.TCPConfig) {
 	cert := a.issue(t, name)
 	return func(c *transport.TCPConfig) {
@@ -75,7 +75,7 @@ func (a *authority) load(t *testing.T, name string) func(*transport.TCPConfig) {
 	}
 }
 
-// configure makes mutual TLS for one node, as an expert would.
+// configure sets up mutual TLS with ServerTLS and ClientTLS.
 func (a *authority) configure(t *testing.T) func(*transport.TCPConfig) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
@@ -91,7 +91,7 @@ func (a *authority) configure(t *testing.T) func(*transport.TCPConfig) {
 	}
 }
 
-// loopback makes a transport over real TCP.
+// loopback returns a transport over real TCP.
 func loopback(t *testing.T, addr string, change ...func(*transport.TCPConfig)) *transport.TCP {
 	t.Helper()
 	cfg := transport.TCPConfig{Listen: addr, MaxFrame: 8 << 20, Backoff: transport.Backoff{Max: 50 * time.Millisecond}}
@@ -139,13 +139,13 @@ func TestTLSRefusals(t *testing.T) {
 			refused := node.Stats().Refused
 			_, err := stranger.Call(context.Background(), node.Addr(), "m", nil)
 			require.ErrorIs(t, err, transport.ErrUnreachable)
-			if name != "no TLS" { // which the server ends without a word
+			if name != "no TLS" { // without TLS the server just disconnects
 				var handshake *transport.HandshakeError
 				require.ErrorAs(t, err, &handshake)
 				require.Equal(t, transport.RefusedTLS, handshake.Reason)
 			}
 			for node.Stats().Refused == refused {
-				// The server may learn it a moment later; the call paces.
+				// The server may notice slightly later. The call paces the polling.
 				_, _ = stranger.Call(context.Background(), node.Addr(), "m", nil)
 			}
 			require.Zero(t, node.Stats().CallsServed)
