@@ -78,14 +78,14 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 	}
 	member := f.byNonce(r.Nonce)
 	if member != nil && member.Name != r.Name {
-		return Admission{Verdict: VerdictRefused, Reason: fmt.Sprintf("this life is recorded with the name %q", member.Name)}
+		return Admission{Verdict: VerdictRefused, Reason: fmt.Sprintf("this data directory is already registered with the name %q", member.Name)}
 	}
 	if member != nil && member.Seat != SeatNone {
 		return Admission{Verdict: VerdictMember, Member: member}
 	}
 	if r.SegmentBytes != f.SegmentBytes && r.SegmentBytes != 0 && f.SegmentBytes != 0 {
 		return Admission{Verdict: VerdictOther, Reason: fmt.Sprintf(
-			"its log segments have %d bytes, those of the cluster %d", r.SegmentBytes, f.SegmentBytes)}
+			"its log segment size is %d bytes, but the cluster's is %d", r.SegmentBytes, f.SegmentBytes)}
 	}
 	if f.Version < versionOfJoining {
 		return Admission{Verdict: VerdictWait, Reason: fmt.Sprintf("nodes can join later: %v",
@@ -93,7 +93,7 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 	}
 	if need := f.needs(); r.Newest < need {
 		return Admission{Verdict: VerdictOlder, Need: need, Reason: fmt.Sprintf(
-			"it applies command types up to %d, the cluster needs %d: start a newer build", r.Newest, need)}
+			"it supports command types up to %d, but the cluster needs %d: start a newer build", r.Newest, need)}
 	}
 	if member != nil {
 		return Admission{Verdict: VerdictMember, Member: member}
@@ -103,7 +103,7 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 	case old == nil:
 		return Admission{Verdict: VerdictAdmit}
 	case old.Name != r.Name:
-		return Admission{Verdict: VerdictRefused, Reason: fmt.Sprintf("a member is called %q, which differs only in the case of letters", old.Name)}
+		return Admission{Verdict: VerdictRefused, Reason: fmt.Sprintf("the name differs only in case from that of member %q", old.Name)}
 	}
 	return f.replace(old, asked)
 }
@@ -111,9 +111,9 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 // tombstoneReason explains why an incarnation with a tombstone is rejected.
 func whyOut(t *metastore.Tombstone, name string) string {
 	if t.Refused {
-		return fmt.Sprintf("this life asked for the place of another node %q that then spoke: it is refused for good; give the node another name, and an empty directory", name)
+		return fmt.Sprintf("this node is permanently rejected because a live member is already named %q; restart it with another name and an empty directory", name)
 	}
-	return "this life of the node was removed from the cluster: it takes part again only with an empty directory"
+	return "this node was removed from the cluster: it can rejoin only with an empty directory"
 }
 
 // versionOfJoining is the cluster version that introduced the membership commands.
@@ -144,11 +144,11 @@ func (f *Facts) replace(old *Known, asked Asked) Admission {
 	switch {
 	case asked.Heard && old.Liveness.Stamp > asked.Seen:
 		return Admission{Verdict: VerdictBurn, Replaces: old.Node, Seen: asked.Seen,
-			Reason: fmt.Sprintf("%v, which has the name, has spoken since", old.Node)}
+			Reason: fmt.Sprintf("the name belongs to %v, which has since sent a heartbeat", old.Node)}
 	case asked.Heard || old.Pending || old.Self:
-		return wait("%v, which has the name, is alive", old.Node)
+		return wait("the name belongs to %v, which is alive", old.Node)
 	case !f.replaceable(old):
-		return wait("the name is that of %v, which must be silent for %v under one leader", old.Node, f.Rules.ReplaceAfter)
+		return wait("the name belongs to %v, which must be silent for %v under one leader before it can be replaced", old.Node, f.Rules.ReplaceAfter)
 	}
 	return Admission{Verdict: VerdictReplace, Replaces: old.Node, Seen: old.Liveness.Stamp}
 }

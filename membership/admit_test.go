@@ -34,10 +34,10 @@ func TestAdmit(t *testing.T) {
 		{"a voter joins again", factsOf(3, 3), JoinRequest{Name: "b", Nonce: raftlog.Nonce{2}, Addr: "new:1", Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictMember, Member: &factsOf(3, 3).Members[1]}, ""},
 		{"a learner joins again", factsOf(4, 3), JoinRequest{Name: "d", Nonce: raftlog.Nonce{4}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictMember, Member: &factsOf(4, 3).Members[3]}, ""},
 		{"under another name", factsOf(3, 3), JoinRequest{Name: "x", Nonce: raftlog.Nonce{2}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictRefused}, `"b"`},
-		{"under a name that looks like a member's", factsOf(3, 3), JoinRequest{Name: "B", Nonce: raftlog.Nonce{99}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictRefused}, "case of letters"},
+		{"under a name that looks like a member's", factsOf(3, 3), JoinRequest{Name: "B", Nonce: raftlog.Nonce{99}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictRefused}, "differs only in case"},
 
 		// All nodes must have the same segment size.
-		{"with other segments", factsOf(3, 3).with(func(f *Facts) { f.SegmentBytes = 8192 }), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 21, SegmentBytes: 4096}, nil, Asked{}, Admission{Verdict: VerdictOther}, "4096 bytes, those of the cluster 8192"},
+		{"with other segments", factsOf(3, 3).with(func(f *Facts) { f.SegmentBytes = 8192 }), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 21, SegmentBytes: 4096}, nil, Asked{}, Admission{Verdict: VerdictOther}, "4096 bytes, but the cluster's is 8192"},
 		{"with the same", factsOf(3, 3).with(func(f *Facts) { f.SegmentBytes = 8192 }), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 21, SegmentBytes: 8192}, nil, Asked{}, Admission{Verdict: VerdictAdmit}, ""},
 		{"with those of the cluster", factsOf(3, 3).with(func(f *Facts) { f.SegmentBytes = 8192 }), newcomer, nil, Asked{}, Admission{Verdict: VerdictAdmit}, ""},
 
@@ -63,7 +63,7 @@ func TestAdmit(t *testing.T) {
 		{"under a leader of 29.9 s", factsOf(3, 3).with(silent).with(func(f *Facts) { f.LedFor = 29900 * time.Millisecond }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "one leader"},
 		{"a heartbeat of it is on its way", factsOf(3, 3).with(silent).with(func(f *Facts) { f.Members[2].Pending = true }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "alive"},
 		{"it spoke after the ask, not applied yet", factsOf(3, 3), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictWait}, "alive"},
-		{"it spoke after the ask", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Liveness.Stamp = 1001 }), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictBurn, Replaces: 3, Seen: 1000}, "has spoken"},
+		{"it spoke after the ask", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Liveness.Stamp = 1001 }), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictBurn, Replaces: 3, Seen: 1000}, "has since sent a heartbeat"},
 		{"it spoke after the ask, and is silent by now", factsOf(3, 3).with(silent).with(func(f *Facts) { f.Members[2].Liveness.Stamp = 1001 }), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictBurn, Replaces: 3, Seen: 1000}, ""},
 		{"the name of the leader", factsOf(3, 3), JoinRequest{Name: "a", Nonce: raftlog.Nonce{97}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictWait}, "alive"},
 		{"wiped twice: the newest life counts", factsOf(4, 3).with(silent).with(func(f *Facts) {

@@ -21,11 +21,11 @@ func (t Tried) String() string {
 	case t.Err != nil:
 		return fmt.Sprintf("%s: %v", t.Addr, t.Err)
 	case t.Answer == ReplyNotLeader && t.Names != "":
-		return fmt.Sprintf("%s does not lead, and names %s", t.Addr, t.Names)
+		return fmt.Sprintf("%s is not the leader and redirects to %s", t.Addr, t.Names)
 	case t.Answer == ReplyNotLeader:
-		return t.Addr + " does not lead, and knows nobody who does"
+		return t.Addr + " is not the leader and knows no leader"
 	case t.Answer == ReplyUnconfigured:
-		return t.Addr + " is in no cluster itself"
+		return t.Addr + " is not in a cluster"
 	}
 	return fmt.Sprintf("%s answered %v", t.Addr, t.Answer)
 }
@@ -39,7 +39,7 @@ func (e *LeaderlessError) Error() string {
 	for _, t := range e.Tried {
 		all = append(all, t.String())
 	}
-	return ErrNoLeader.Error() + ": " + cmp.Or(strings.Join(all, "; "), "there is nobody to ask")
+	return ErrNoLeader.Error() + ": " + cmp.Or(strings.Join(all, "; "), "no peer addresses to try")
 }
 
 // Unwrap makes the error match ErrNoLeader.

@@ -33,7 +33,7 @@ func TestAnAttemptSaysWhatItMet(t *testing.T) {
 		}
 		require.Equal(t, []string{"a", "b", "x", "c", "d", "e"}, asked)
 		for _, says := range []string{
-			"a is in no cluster itself", "b does not lead, and names x", "x does not lead, and knows nobody who does",
+			"a is not in a cluster", "b is not the leader and redirects to x", "x is not the leader and knows no leader",
 			"c: ", "d answered other_settings", "e: ",
 		} {
 			require.ErrorContains(t, err, says)

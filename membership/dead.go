@@ -57,5 +57,5 @@ func MarkDead(f *Facts) Judgement {
 
 // String explains why voters were spared.
 func (j Judgement) String() string {
-	return fmt.Sprintf("%d of %d voters were heard, which is no majority: the silent ones %v are not marked dead", j.Alive, j.Voters, j.Spared)
+	return fmt.Sprintf("only %d of %d voters are responsive, which is not a majority: voters %v are not marked dead", j.Alive, j.Voters, j.Spared)
 }

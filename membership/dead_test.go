@@ -59,7 +59,7 @@ func TestMarkDead(t *testing.T) {
 			require.Equal(t, c.marks, marks)
 			require.Equal(t, c.spared, j.Spared)
 			if len(j.Spared) > 0 {
-				require.Contains(t, j.String(), "no majority")
+				require.Contains(t, j.String(), "not a majority")
 			}
 		})
 	}

@@ -37,8 +37,8 @@ const (
 )
 
 func (s Step) String() string {
-	return enum.Name(s, "step(%d)", "none", "mark it draining", "move its partitions", "deliver its backlog", "hand leadership over",
-		"mark it leaving", "take it out of the configuration", "remove its record", "wait")
+	return enum.Name(s, "step(%d)", "none", "mark it draining", "move its partitions", "deliver its backlog", "transfer leadership",
+		"mark it leaving", "remove it from the configuration", "remove its record", "wait")
 }
 
 // Next is the next step of a decommission.
@@ -121,7 +121,7 @@ func NextStep(f *Facts, node raftlog.NodeID, b Backlog) Next {
 	case k.Liveness.Leaving():
 		return f.leaving(k, replaced)
 	case replaced && !f.replaceable(k):
-		return Next{Step: StepWait, Reason: "a new life took its place, and it is not silent"}
+		return Next{Step: StepWait, Reason: "it is being replaced by a new node of the same name, but has not been silent long enough"}
 	case replaced && !k.Liveness.Draining():
 		return Next{Step: StepDrain}
 	case replaced:
@@ -135,13 +135,13 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 	forced := k.Liveness.Departure.Forced()
 	switch {
 	case k.Assigned > 0:
-		return Next{Step: StepMove, Reason: fmt.Sprintf("%d partition replicas are to be moved", k.Assigned)}
+		return Next{Step: StepMove, Reason: fmt.Sprintf("%d partition replicas remain to be moved", k.Assigned)}
 	case b.Known && b.Count > 0:
-		return Next{Step: StepBacklog, Reason: fmt.Sprintf("it accepted %d bytes of records that it has not answered", b.Count)}
+		return Next{Step: StepBacklog, Reason: fmt.Sprintf("it has %d bytes of accepted records that are not yet acknowledged", b.Count)}
 	case !b.Known && k.Liveness.Dead && !forced:
-		return Next{Step: StepBacklog, Blocked: BlockDead, Reason: "it is dead and cannot say whether it has answered all produces: force it, or bring it back"}
+		return Next{Step: StepBacklog, Blocked: BlockDead, Reason: "it is dead and cannot confirm that all its produce requests completed: force it, or restart it"}
 	case !b.Known && !(forced && b.Asked):
-		return Next{Step: StepBacklog, Reason: "it has not said yet whether it has answered all produces"}
+		return Next{Step: StepBacklog, Reason: "it has not yet confirmed that all its produce requests completed"}
 	}
 	if k.Seat == SeatNone {
 		return Next{Step: StepMark}
@@ -162,18 +162,18 @@ func (f *Facts) draining(k *Known, b Backlog) Next {
 func (f *Facts) leaving(k *Known, replaced bool) Next {
 	switch {
 	case k.Seat == SeatNone && k.Assigned > 0:
-		return Next{Step: StepMove, Reason: fmt.Sprintf("%d partition replicas are to be moved", k.Assigned)}
+		return Next{Step: StepMove, Reason: fmt.Sprintf("%d partition replicas remain to be moved", k.Assigned)}
 	case k.Seat == SeatNone && !f.ConfSafe:
 		// Until a majority knows of the removal, an election may need its vote.
-		return Next{Step: StepWait, Reason: "a majority does not yet durably know the configuration without it"}
+		return Next{Step: StepWait, Reason: "a majority has not yet durably committed its removal"}
 	case k.Seat == SeatNone:
 		return Next{Step: StepRemove}
 	case k.Self: // it became the leader after it was marked
 		return Next{Step: StepTransfer}
 	case replaced && !f.replaceable(k):
-		return Next{Step: StepWait, Reason: "a new life took its place, and it is not silent"}
+		return Next{Step: StepWait, Reason: "it is being replaced by a new node of the same name, but has not been silent long enough"}
 	case k.Seat == SeatVoter && f.heir(k) != nil:
-		return Next{Step: StepWait, Reason: "its vote passes to the life that replaces it"}
+		return Next{Step: StepWait, Reason: "waiting for its replacement to take over its vote"}
 	}
 	// A voter that was expected when the mark was written may be promoted late, under another
 	// leader, or never. In that case wait for another node or for a forced decommission.
@@ -203,11 +203,11 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 	case len(after.Voters) == 0:
 		return Next{Step: StepWait, Blocked: BlockLastVoter, Reason: "it is the last voter: add a node"}
 	case left < f.Rules.MinVoters && !forced && left+f.coming(after) >= f.Rules.MinVoters:
-		return Next{Step: StepWait, Reason: fmt.Sprintf("%s would be left, at least %d must be: one that has joined is about to get its vote", voters(left), f.Rules.MinVoters)}
+		return Next{Step: StepWait, Reason: fmt.Sprintf("%s would be left, but at least %d are required: a learner is about to be promoted", voters(left), f.Rules.MinVoters)}
 	case left < f.Rules.MinVoters && !forced:
-		return Next{Step: StepWait, Blocked: BlockVoters, Reason: fmt.Sprintf("%s would be left, at least %d must be: add a node, or force it", voters(left), f.Rules.MinVoters)}
+		return Next{Step: StepWait, Blocked: BlockVoters, Reason: fmt.Sprintf("%s would be left, but at least %d are required: add a node, or force it", voters(left), f.Rules.MinVoters)}
 	case !f.quorum(after, f.alive):
-		return Next{Step: StepWait, Blocked: BlockQuorum, Reason: fmt.Sprintf("too few of the %s that would be left are alive: bring them back", voters(len(after.Voters)))}
+		return Next{Step: StepWait, Blocked: BlockQuorum, Reason: fmt.Sprintf("too few of the %s that would be left are alive: restart them", voters(len(after.Voters)))}
 	case f.LedFor < f.Rules.DeadAfter && !f.quorum(after, func(k *Known) bool { return f.alive(k) && k.Announced > 0 }):
 		// A new leader counts its predecessor as alive, although it has probably crashed.
 		return Next{Step: StepWait, Reason: "the leader has not yet heard from a majority of the remaining voters"}
@@ -400,9 +400,9 @@ func Forget(f *Facts, r raftlog.ReplicaID, assigned uint64) (raftlog.Change, err
 	case k != nil:
 		return refused("it is the member %q (%v): decommission it", k.Name, k.Node)
 	case assigned > 0:
-		return refused("nodes that are no members have %d partition replicas", assigned)
+		return refused("nodes that are not members still hold %d partition replicas", assigned)
 	case SeatOf(f.Conf, r) == SeatNone:
-		return refused("it is in no configuration")
+		return refused("it is not in the metadata group's configuration")
 	}
 	if ok, why := f.steady(); !ok {
 		return raftlog.Change{}, raftlog.Retry(errors.New("membership: " + why))

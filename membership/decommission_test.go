@@ -35,7 +35,7 @@ func TestNextStep(t *testing.T) {
 		{"who is no member", 9, factsOf(3, 3), zero, StepNone, raftlog.Change{}, ""},
 		{"asked of who does not lead", 4, at(4, 4, 4, metastore.Drains, func(f *Facts, _ *Known) { f.Leads = false }), zero, StepNone, raftlog.Change{}, ""},
 		{"partitions first", 4, at(4, 4, 4, metastore.Drains, func(_ *Facts, k *Known) { k.Assigned = 2 }), Backlog{}, StepMove, raftlog.Change{}, "2 partition"},
-		{"then the backlog: not asked yet", 4, at(4, 4, 4, metastore.Drains, none), Backlog{}, StepBacklog, raftlog.Change{}, "not said"},
+		{"then the backlog: not asked yet", 4, at(4, 4, 4, metastore.Drains, none), Backlog{}, StepBacklog, raftlog.Change{}, "not yet confirmed"},
 		{"not zero", 4, at(4, 4, 4, metastore.Drains, none), Backlog{true, true, 7}, StepBacklog, raftlog.Change{}, "7 bytes"},
 		{"then the mark", 4, at(4, 4, 4, metastore.Drains, none), zero, StepMark, raftlog.Change{}, ""},
 		{"then the configuration", 4, at(4, 4, 4, metastore.Leaves, none), Backlog{}, StepLeave, leave(4), ""},
@@ -52,8 +52,8 @@ func TestNextStep(t *testing.T) {
 		{"three voters and a standby, which takes the vote", 3, at(4, 3, 3, metastore.Leaves, none), zero, StepLeave,
 			raftlog.Change{Voters: []raftlog.ReplicaID{104}, Remove: []raftlog.ReplicaID{103}}, ""},
 		// The mark relied on a promotion that has not happened yet.
-		{"a standby, of a new leader", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.LedFor = 0 }), zero, StepWait, raftlog.Change{}, "about to get its vote"},
-		{"a standby that does not ask", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.Members[3].Abstains = true }), zero, StepWait, raftlog.Change{}, "about to get its vote"},
+		{"a standby, of a new leader", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.LedFor = 0 }), zero, StepWait, raftlog.Change{}, "about to be promoted"},
+		{"a standby that does not ask", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { f.Members[3].Abstains = true }), zero, StepWait, raftlog.Change{}, "about to be promoted"},
 		{"a standby that died since the mark", 3, at(4, 3, 3, metastore.Leaves, func(f *Facts, _ *Known) { dead(&f.Members[3]) }), zero, StepWait, raftlog.Change{}, "2 voters would be left"},
 		{"and it was forced", 3, at(4, 3, 3, metastore.LeavesForced, func(f *Facts, _ *Known) { dead(&f.Members[3]) }), zero, StepLeave, leave(3), ""},
 		{"it was forced, and a standby does not come", 3, at(4, 3, 3, metastore.LeavesForced, func(f *Facts, _ *Known) { f.Members[3].Abstains = true }), zero, StepLeave, leave(3), ""},
@@ -68,7 +68,7 @@ func TestNextStep(t *testing.T) {
 		// The backlog request gets no response.
 		{"dead and asked", 4, at(4, 4, 4, metastore.Drains, func(_ *Facts, k *Known) { dead(k) }), Backlog{}, StepBacklog, raftlog.Change{}, "force"},
 		{"dead and forced", 4, at(4, 4, 4, metastore.DrainsForced, func(_ *Facts, k *Known) { dead(k) }), Backlog{Asked: true}, StepMark, raftlog.Change{}, ""},
-		{"forced, and not even asked", 4, at(4, 4, 4, metastore.DrainsForced, func(_ *Facts, k *Known) { dead(k) }), Backlog{}, StepBacklog, raftlog.Change{}, "not said"},
+		{"forced, and not even asked", 4, at(4, 4, 4, metastore.DrainsForced, func(_ *Facts, k *Known) { dead(k) }), Backlog{}, StepBacklog, raftlog.Change{}, "not yet confirmed"},
 		{"forced, and it has produces to answer", 4, at(4, 4, 4, metastore.DrainsForced, none), Backlog{true, true, 7}, StepBacklog, raftlog.Change{}, "7 bytes"},
 		{"forced, and it does not answer", 4, at(4, 4, 4, metastore.DrainsForced, none), Backlog{Asked: true}, StepMark, raftlog.Change{}, ""},
 
@@ -104,7 +104,7 @@ func TestAReplacedLifeGoesByItself(t *testing.T) {
 	c.Silent, c.Liveness.Departure = time.Minute, metastore.Drains
 	require.Equal(t, StepMark, next().Step, "nobody is there to be asked")
 	c.Liveness.Departure = metastore.Leaves
-	require.Contains(t, next().Reason, "vote passes", "by Promote")
+	require.Contains(t, next().Reason, "take over its vote", "by Promote")
 	require.Equal(t, StatusPromoted, Promote(f, d.Node, d.Nonce).Status)
 
 	d.Liveness.Observer = true // an observer does not take over the vote
@@ -131,7 +131,7 @@ func TestPlanDecommission(t *testing.T) {
 		steps(factsOf(4, 4).with(func(f *Facts) { f.Members[3].Assigned = 3 }), 4, false))
 	require.Equal(t, Plan{Node: 1, Steps: []Step{StepBacklog, StepTransfer, StepMark, StepLeave, StepRemove}}, steps(factsOf(4, 4), 1, false))
 	require.Equal(t, Plan{Node: 3, Steps: []Step{StepBacklog, StepMark, StepLeave, StepRemove}, Blocked: []Block{
-		{BlockVoters, "2 voters would be left, at least 3 must be: add a node, or force it"},
+		{BlockVoters, "2 voters would be left, but at least 3 are required: add a node, or force it"},
 	}}, steps(factsOf(3, 3), 3, false))
 	require.Equal(t, []Step{StepBacklog, StepMark, StepLeave, StepRemove}, steps(factsOf(3, 3), 3, true).Steps)
 	dying := factsOf(4, 4).with(func(f *Facts) { dead(&f.Members[3]) })
@@ -141,7 +141,7 @@ func TestPlanDecommission(t *testing.T) {
 	// not blocked.
 	soon := factsOf(4, 3).with(func(f *Facts) { f.Members[2].Liveness.Departure, f.Members[3].CaughtUp = metastore.Drains, false })
 	next := NextStep(soon, 3, Backlog{true, true, 0})
-	require.Equal(t, Next{Step: StepWait, Reason: "2 voters would be left, at least 3 must be: one that has joined is about to get its vote"}, next)
+	require.Equal(t, Next{Step: StepWait, Reason: "2 voters would be left, but at least 3 are required: a learner is about to be promoted"}, next)
 	for _, never := range []func(k *Known){
 		dead, func(k *Known) { k.Liveness.Observer = true }, func(k *Known) { k.Unreachable = 0 }, func(k *Known) { k.Liveness.Departure = metastore.Drains },
 	} {
@@ -149,7 +149,7 @@ func TestPlanDecommission(t *testing.T) {
 		never(&f.Members[3])
 		require.Equal(t, BlockVoters, NextStep(f, 3, Backlog{true, true, 0}).Blocked)
 	}
-	require.Equal(t, "1 voter would be left, at least 3 must be: add a node, or force it", steps(factsOf(2, 2), 2, false).Blocked[0].Reason)
+	require.Equal(t, "1 voter would be left, but at least 3 are required: add a node, or force it", steps(factsOf(2, 2), 2, false).Blocked[0].Reason)
 	joint := factsOf(4, 4).with(func(f *Facts) { f.Conf.VotersOutgoing = f.Conf.Voters })
 	require.Equal(t, BlockBusy, steps(joint, 4, false).Blocked[0].Code)
 	require.Contains(t, steps(joint, 4, false).Blocked[0].Reason, "joint")

@@ -39,7 +39,7 @@ func (l *ToLeader) ask(ctx context.Context, timeout time.Duration, method string
 		}
 		b, err := l.askOne(ctx, to, method, req)
 		if err != nil {
-			return Reply{}, fmt.Errorf("membership: ask %v: %w", to, err)
+			return Reply{}, fmt.Errorf("membership: request to %v: %w", to, err)
 		}
 		reply, err := DecodeReply(b)
 		if err != nil || reply.Kind != ReplyNotLeader || reply.Leader == to {

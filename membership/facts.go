@@ -184,9 +184,9 @@ func (f *Facts) byReplica(r raftlog.ReplicaID) *Known {
 func (f *Facts) steady() (ok bool, why string) {
 	switch {
 	case len(f.Conf.VotersOutgoing) > 0:
-		return false, "the configuration is joint: another change is not complete"
+		return false, "a joint configuration change is in progress"
 	case f.Changing:
-		return false, "another change of the configuration is under way"
+		return false, "another configuration change is in progress"
 	}
 	return true, ""
 }

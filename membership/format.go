@@ -102,8 +102,8 @@ type Answer struct {
 }
 
 var (
-	errFormat = errors.New("membership: malformed")
-	errNewer  = errors.New("membership: of a newer release")
+	errFormat = errors.New("membership: malformed data")
+	errNewer  = errors.New("membership: format is from a newer release")
 )
 
 func appendFounding(b []byte, f *Founding) []byte {
@@ -148,7 +148,7 @@ func DecodeAsk(b []byte) (a Ask, err error) {
 	kind, a.Name, a.Nonce, a.Hash, a.Process, a.Round = r.head(askForm)
 	a.Kind = AskKind(kind)
 	if a.Kind < AskGenesis || a.Kind > AskOffer {
-		r.Failf("ask of kind %d", kind)
+		r.Failf("invalid request kind %d", kind)
 	}
 	if a.Kind == AskShow || a.Kind == AskOffer {
 		a.Founding = r.founding()
@@ -163,7 +163,7 @@ func DecodeAnswer(b []byte) (a Answer, err error) {
 	kind, a.Name, a.Nonce, a.Hash, a.Process, a.Round = r.head(formatVersion)
 	a.Kind = AnswerKind(kind)
 	if a.Kind < AnswerUnconfigured || a.Kind > AnswerMember {
-		r.Failf("answer of kind %d", kind)
+		r.Failf("invalid response kind %d", kind)
 	}
 	if a.Kind == AnswerGenesis {
 		a.Founding = r.founding()
@@ -223,7 +223,7 @@ func DecodeState(b []byte) (s State, err error) {
 	case version == joinedVersion && flags&^flagRenounced == flagJoined:
 	case version == recoveredVersion && (flags&^flagRenounced == flagJoined || flags&^flagRenounced == flagAdopted):
 	default:
-		r.Failf("state of version %d with flags %#x, this build knows version %d", version, flags, recoveredVersion)
+		r.Failf("unsupported state version %d with flags %#x; this build supports up to version %d", version, flags, recoveredVersion)
 	}
 	s.Renounced = flags&flagRenounced != 0
 	r.Fill(s.Bound[:])
@@ -257,7 +257,7 @@ func (r *reader) version() { r.versionUpTo(formatVersion) }
 func (r *reader) versionUpTo(newest byte) {
 	switch v := r.Byte(); {
 	case v > newest:
-		r.Fail(fmt.Errorf("%w: version %d, this build knows %d", errNewer, v, newest))
+		r.Fail(fmt.Errorf("%w: version %d; this build supports up to %d", errNewer, v, newest))
 	case v == 0:
 		r.Failf("version 0")
 	}

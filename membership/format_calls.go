@@ -42,7 +42,7 @@ func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
 	j.Newest = r.commandType()
 	j.SegmentBytes = r.size()
 	if len(j.Name) == 0 || j.Nonce.IsZero() {
-		r.Failf("a join without a name or a nonce")
+		r.Failf("join request lacks a name or a nonce")
 	}
 	return j, r.End()
 }
@@ -125,10 +125,10 @@ func DecodeReply(b []byte) (p Reply, err error) {
 	r.version()
 	p.Kind, p.Status = ReplyKind(r.Byte()), Status(r.Byte())
 	if p.Kind < ReplyAccepted || p.Kind > ReplyOtherSettings {
-		r.Failf("reply of kind %d", p.Kind)
+		r.Failf("invalid reply kind %d", p.Kind)
 	}
 	if accepted := p.Kind == ReplyAccepted; accepted != (p.Status != 0) || p.Status > StatusVoter {
-		r.Failf("reply of kind %v with status %d", p.Kind, p.Status)
+		r.Failf("reply kind %v has invalid status %d", p.Kind, p.Status)
 	}
 	p.Reason = r.string()
 	p.Node, p.Replica = raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
@@ -145,7 +145,7 @@ func DecodeReply(b []byte) (p Reply, err error) {
 		p.Behind = append(p.Behind, r.string())
 	}
 	if (p.Node == 0) != (p.Replica == 0) || (p.Node == 0) != p.ClusterID.IsZero() {
-		r.Failf("reply with half a place")
+		r.Failf("reply has only some of node ID, replica ID and cluster ID")
 	}
 	return p, r.End()
 }
@@ -168,7 +168,7 @@ func (r *reader) joined() *Joined {
 	j.Epoch, j.Node, j.Replica = r.Uvarint(), raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
 	j.SegmentBytes = r.size()
 	if j.ClusterID.IsZero() || j.Node == 0 || j.Replica == 0 {
-		r.Failf("joined without a place")
+		r.Failf("join state lacks a node ID, replica ID or cluster ID")
 	}
 	return &j
 }

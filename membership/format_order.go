@@ -25,9 +25,9 @@ func DecodeOrder(b []byte) (o Order, err error) {
 	o.Epoch, o.Node, o.Replica = r.Uvarint(), raftlog.NodeID(r.Uvarint()), raftlog.ReplicaID(r.Uvarint())
 	switch forgets := o.Kind == OrderForget; {
 	case o.Kind < OrderPromote || o.Kind > OrderTransfer:
-		r.Failf("order of kind %d", o.Kind)
+		r.Failf("invalid order kind %d", o.Kind)
 	case forgets != (o.Replica != 0) || forgets != (o.Node == 0):
-		r.Failf("order of kind %d about %v and %v", o.Kind, o.Node, o.Replica)
+		r.Failf("order kind %d has invalid targets %v and %v", o.Kind, o.Node, o.Replica)
 	}
 	return o, r.End()
 }
@@ -47,9 +47,9 @@ func DecodeOrderAnswer(b []byte) (a OrderAnswer, err error) {
 	a.Leader = raftlog.NodeID(r.Uvarint())
 	switch {
 	case a.Kind < OrderDone || a.Kind > OrderRefused:
-		r.Failf("answer of kind %d", a.Kind)
+		r.Failf("invalid response kind %d", a.Kind)
 	case (a.Kind == OrderDeferred) != (a.Why != 0):
-		r.Failf("answer of kind %d with deferral %d", a.Kind, a.Why)
+		r.Failf("response kind %d has invalid deferral %d", a.Kind, a.Why)
 	}
 	return a, r.End()
 }

@@ -65,7 +65,7 @@ type NotListedError struct {
 }
 
 func (e *NotListedError) Error() string {
-	return fmt.Sprintf("membership: a cluster exists that does not list this life of %q (nonce %v): its data directory is new or was wiped", e.Name, e.Nonce)
+	return fmt.Sprintf("membership: a cluster exists whose initial configuration does not include this data directory of %q (nonce %v): it is new or was wiped", e.Name, e.Nonce)
 }
 
 // Unwrap makes the error match raftlog.ErrRefused.
@@ -136,7 +136,7 @@ func (g *Genesis) Join(j Joined) error {
 
 // ErrAdopted means that this incarnation already belongs to a cluster. It matches
 // raftlog.ErrRefused.
-var ErrAdopted = raftlog.Refused(errors.New("membership: this life is part of a cluster already"))
+var ErrAdopted = raftlog.Refused(errors.New("membership: this node already belongs to a cluster"))
 
 // Adopted returns the Founding that this node adopted, or nil.
 func (g *Genesis) Adopted() *Founding {
@@ -169,11 +169,11 @@ func (g *Genesis) reasonLocked() string {
 	case g.mu.broken != nil:
 		return "the data directory failed: " + g.mu.broken.Error()
 	case len(g.cfg.Peers) == 0:
-		return "waiting for a running cluster to take this node in"
+		return "waiting for a running cluster to admit this node"
 	case g.mu.notListed:
-		return "a cluster exists that does not list this life of the node: its data directory is new or was wiped; asking to join"
+		return "a cluster exists whose initial configuration does not include this data directory, which is new or was wiped; asking to join"
 	case len(g.mu.obstacles) == 0:
-		return "waiting for " + g.mu.member.peers[0].Name + " to found the cluster"
+		return "waiting for " + g.mu.member.peers[0].Name + " to bootstrap the cluster"
 	}
 	var b strings.Builder
 	b.WriteString("waiting for all initial members: ")
@@ -201,7 +201,7 @@ func (g *Genesis) saved(change func(m *Member) (changed bool)) error {
 	}
 	if err := g.cfg.Save(g.mu.member.State); err != nil {
 		g.mu.member.State = before
-		g.mu.broken = fmt.Errorf("membership: save the state of genesis: %w", err)
+		g.mu.broken = fmt.Errorf("membership: save bootstrap state: %w", err)
 		return g.mu.broken
 	}
 	if before.Adopted == nil && g.mu.member.State.Adopted != nil {
@@ -220,7 +220,7 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 	form := req[0]
 	if ask.Kind == AskOffer {
 		if err := g.learn(ctx, ask.Founding); err != nil {
-			g.cfg.Logger.Debug("offered genesis not adopted", zap.Error(err))
+			g.cfg.Logger.Debug("offered initial configuration not adopted", zap.Error(err))
 		}
 		notify.Wake(g.wake)
 		ask.Kind = AskGenesis
@@ -262,10 +262,10 @@ func (g *Genesis) recognise(ctx context.Context, ask Ask) (bound raftlog.Nonce, 
 	back.Kind = AskGenesis
 	a, err := g.ask(ctx, founder.Addr, back)
 	if err != nil {
-		return bound, raftlog.Retry(fmt.Errorf("membership: %s does not answer at its listed address: %w", founder.Name, err))
+		return bound, raftlog.Retry(fmt.Errorf("membership: %s does not respond at its listed address: %w", founder.Name, err))
 	}
 	if a.Nonce != ask.Nonce {
-		return bound, raftlog.Refused(fmt.Errorf("membership: a probe of %s comes from another life than the one at %s", founder.Name, founder.Addr))
+		return bound, raftlog.Refused(fmt.Errorf("membership: bootstrap probe from %s does not match the data directory of the node at %s", founder.Name, founder.Addr))
 	}
 	return bound, nil
 }
@@ -314,7 +314,7 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 	askInto(peers)
 	if f := round.Genesis(); f != nil {
 		if err := g.learn(ctx, f); err != nil {
-			g.cfg.Logger.Debug("genesis of a peer not adopted", zap.Error(err))
+			g.cfg.Logger.Debug("peer's initial configuration not adopted", zap.Error(err))
 		}
 		if f, err := g.verdict(); f != nil || err != nil || !round.Exists() {
 			return f, err
@@ -342,7 +342,7 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 		return nil, err
 	}
 	if founded != nil {
-		g.cfg.Logger.Info("founded the cluster", zap.Stringer("cluster_id", founded.ClusterID), zap.Int("members", len(founded.Members)))
+		g.cfg.Logger.Info("bootstrapped the cluster", zap.Stringer("cluster_id", founded.ClusterID), zap.Int("members", len(founded.Members)))
 		offer := ask
 		offer.Kind, offer.Founding = AskOffer, founded
 		g.askAll(ctx, peers, offer)
@@ -362,7 +362,7 @@ func (g *Genesis) look(ctx context.Context) {
 			continue
 		}
 		if err := g.learn(ctx, a.Founding); err != nil {
-			g.cfg.Logger.Debug("genesis of a peer not adopted", zap.Error(err))
+			g.cfg.Logger.Debug("peer's initial configuration not adopted", zap.Error(err))
 		}
 	}
 }
@@ -387,9 +387,9 @@ func (g *Genesis) Meet(name, addr string) {
 	switch {
 	case !met: // do not log an earlier save failure again on each of many calls
 	case err != nil:
-		g.cfg.Logger.Error("a member of a running cluster called, and that could not be kept", zap.String("member", name), zap.Error(err))
+		g.cfg.Logger.Error("failed to save bootstrap state after contact from a running cluster", zap.String("member", name), zap.Error(err))
 	default:
-		g.cfg.Logger.Info("a member of a running cluster of this name called: this node founds none, and asks to join that one; if it is not wanted, stop its nodes, and start this one with an empty directory",
+		g.cfg.Logger.Info("contacted by a running cluster of the same name: joining it instead of bootstrapping; to create a new cluster, stop its nodes and restart this one with an empty directory",
 			zap.String("member", name), zap.String("addr", addr))
 		notify.Wake(g.wake)
 	}
@@ -444,7 +444,7 @@ func (g *Genesis) askAll(ctx context.Context, peers []Peer, ask Ask) []*Answer {
 			if a, err := g.ask(ctx, p.Addr, ask); err == nil {
 				answers[i] = a
 			} else {
-				g.cfg.Logger.Debug("no answer from an initial member", zap.String("peer", p.Name), zap.Error(err))
+				g.cfg.Logger.Debug("no response from an initial member", zap.String("peer", p.Name), zap.Error(err))
 			}
 		})
 	}
@@ -464,7 +464,7 @@ func (g *Genesis) ask(ctx context.Context, addr string, ask Ask) (*Answer, error
 	return &a, err
 }
 
-var errOtherFounder = errors.New("membership: this node last answered another founder, which has not renounced")
+var errOtherFounder = errors.New("membership: this node is bound to another node's bootstrap attempt, which is still active")
 
 func (g *Genesis) noteOthersLocked(f *Founding) {
 	for _, m := range f.Members {

@@ -108,7 +108,7 @@ func TestThreeMembersBecomeOneCluster(t *testing.T) {
 		require.ErrorIs(t, errs[0], context.DeadlineExceeded)
 		require.ErrorIs(t, errs[1], context.DeadlineExceeded)
 		require.Contains(t, a.Waiting(), "c (c:1) no answer")
-		require.Contains(t, b.Waiting(), "waiting for a to found the cluster")
+		require.Contains(t, b.Waiting(), "waiting for a to bootstrap the cluster")
 		require.Greater(t, o.calls["c:1"], 700, "it is asked for ever")
 
 		c := o.start(t, three, "c", &disk{nonce: raftlog.Nonce{3}})
@@ -264,7 +264,7 @@ func TestACopiedConfigurationFoundsNothing(t *testing.T) {
 		defer cancel()
 		_, errs := run(ctx, copied)
 		require.ErrorIs(t, errs[0], context.DeadlineExceeded)
-		require.Contains(t, copied.Waiting(), "answered by another process")
+		require.Contains(t, copied.Waiting(), "served by a process other than this one")
 	})
 }
 

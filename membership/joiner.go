@@ -78,7 +78,7 @@ type OlderReleaseError struct {
 }
 
 func (e *OlderReleaseError) Error() string {
-	return fmt.Sprintf("membership: this build applies command types up to %d, the cluster needs %d: start a newer build", e.Have, e.Need)
+	return fmt.Sprintf("membership: this build supports command types up to %d, but the cluster needs %d: start a newer build", e.Have, e.Need)
 }
 
 // Unwrap makes the error match raftlog.ErrRefused.
@@ -89,7 +89,7 @@ func (e *OlderReleaseError) Unwrap() error { return raftlog.ErrRefused }
 type SettingsError struct{ SegmentBytes, Want int64 }
 
 func (e *SettingsError) Error() string {
-	return fmt.Sprintf("membership: this node's log segments have %d bytes, those of the cluster %d: they must be equal", e.SegmentBytes, e.Want)
+	return fmt.Sprintf("membership: this node's log segment size is %d bytes, but the cluster's is %d: they must be equal", e.SegmentBytes, e.Want)
 }
 
 // Unwrap makes the error match raftlog.ErrRefused.
@@ -99,13 +99,13 @@ func (e *SettingsError) Unwrap() error { return raftlog.ErrRefused }
 // raftlog.ErrRetry.
 type DeferredError struct{ Reason string }
 
-func (e *DeferredError) Error() string { return "membership: not now: " + e.Reason }
+func (e *DeferredError) Error() string { return "membership: join deferred: " + e.Reason }
 
 // Unwrap makes the error match raftlog.ErrRetry.
 func (e *DeferredError) Unwrap() error { return raftlog.ErrRetry }
 
 // ErrNoLeader means that no leader was reached. It matches raftlog.ErrRetry.
-var ErrNoLeader = raftlog.Retry(errors.New("membership: none of the peers leads the cluster or knows who does"))
+var ErrNoLeader = raftlog.Retry(errors.New("membership: no peer is the cluster's leader or knows the leader"))
 
 // Once makes one attempt to join. It tries recent leaders, the configured peers and known
 // members, and follows redirects, until a leader accepts the node. It returns that leader's
@@ -137,7 +137,7 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 		case ctx.Err() != nil:
 			return Reply{}, raftlog.UnknownCause(ctx)
 		case err != nil:
-			j.cfg.Logger.Debug("no answer to a join", zap.String("addr", addr), zap.Error(err))
+			j.cfg.Logger.Debug("no response to a join request", zap.String("addr", addr), zap.Error(err))
 		case reply.Kind == ReplyAccepted && reply.Node != 0:
 			j.leaders.Remember(addr)
 			j.learn(reply)
@@ -227,12 +227,12 @@ func (j *Joiner) report(err error) {
 	tooOld := errors.As(err, &older)
 	what := "not in the cluster yet"
 	if j.member {
-		what = "this member sees no leader, and asked others in vain"
+		what = "this member has no leader and failed to rejoin through its peers"
 	}
 	switch {
 	case tooOld && !j.older:
 		j.older = true
-		j.cfg.Logger.Error("the cluster does not take this node in", zap.Error(err))
+		j.cfg.Logger.Error("the cluster rejected this node", zap.Error(err))
 	case !tooOld && j.told.isNew(gist(err)):
 		j.cfg.Logger.Info(what, zap.Error(err))
 	default:
@@ -317,7 +317,7 @@ func (j *Joiner) heard(ctx context.Context, r Reply, err error) error {
 	case err != nil:
 		j.report(err)
 	case j.told.isNew(r.Status.String() + r.Reason):
-		j.cfg.Logger.Info("the leader knows this node", zap.Stringer("status", r.Status), zap.Stringer("id", r.Node), zap.String("but", r.Reason))
+		j.cfg.Logger.Info("the leader accepted this node", zap.Stringer("status", r.Status), zap.Stringer("id", r.Node), zap.String("but", r.Reason))
 	}
 	return nil
 }

@@ -352,7 +352,7 @@ func TestWhoIsNoInitialMemberFoundsNothing(t *testing.T) {
 			require.NotEqual(t, AnswerGenesis, a.Kind)
 			require.NotEqual(t, AnswerMember, a.Kind)
 		}
-		require.Contains(t, g.Waiting(), "take this node in")
+		require.Contains(t, g.Waiting(), "admit this node")
 		state, err := Enter(ctx, g, s.joiner("a", "b"))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.False(t, state.Belongs())

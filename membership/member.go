@@ -293,17 +293,17 @@ func (r *Round) Waiting() []Obstacle {
 		case !ok:
 			add("no answer")
 		case a.Kind != AnswerUnconfigured:
-			add("does not answer this founder")
+			add("rejects this node's bootstrap probe")
 		case a.Name != p.Name:
-			add("answers with the name " + a.Name)
+			add("responds with the name " + a.Name)
 		case a.Hash != r.m.hash:
 			add("lists other initial members, or has other settings")
 		case a.Nonce.IsZero():
-			add("answers without a nonce")
+			add("responds without a nonce")
 		case p.Name == r.m.self.Name && a.Nonce != r.m.nonce:
-			add("is answered by another process than this one")
+			add("is served by a process other than this one")
 		case seen[a.Nonce] != "":
-			add("has the data directory of " + seen[a.Nonce])
+			add("has a copy of the data directory of " + seen[a.Nonce])
 		default:
 			seen[a.Nonce] = p.Name
 		}

@@ -62,7 +62,7 @@ type NoVoteError struct {
 }
 
 func (e *NoVoteError) Error() string {
-	return fmt.Sprintf("membership: %s gets no vote yet: %s", called(e.Name, e.Node), e.Reason)
+	return fmt.Sprintf("membership: %s cannot be promoted yet: %s", called(e.Name, e.Node), e.Reason)
 }
 
 // Unwrap returns raftlog.ErrRefused or raftlog.ErrRetry.
@@ -82,7 +82,7 @@ type TransferError struct {
 }
 
 func (e *TransferError) Error() string {
-	return fmt.Sprintf("membership: %s does not take over the metadata: %s", called(e.Name, e.Node), e.Reason)
+	return fmt.Sprintf("membership: cannot transfer metadata leadership to %s: %s", called(e.Name, e.Node), e.Reason)
 }
 
 // Unwrap makes the error match raftlog.ErrRetry.
@@ -164,12 +164,12 @@ func (o *Orders) ask(ctx context.Context, order []byte) (OrderAnswer, error) {
 		}
 		b, err := o.askOne(ctx, to, MethodOrder, order)
 		if err != nil {
-			return OrderAnswer{}, fmt.Errorf("membership: ask %v: %w", to, err)
+			return OrderAnswer{}, fmt.Errorf("membership: request to %v: %w", to, err)
 		}
 		a, err := DecodeOrderAnswer(b)
 		switch {
 		case err != nil:
-			return a, raftlog.Unknown(fmt.Errorf("membership: the answer of %v: %w", to, err))
+			return a, raftlog.Unknown(fmt.Errorf("membership: response from %v: %w", to, err))
 		case a.Kind != OrderElsewhere:
 			return a, nil
 		case a.Leader == to:

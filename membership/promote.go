@@ -61,7 +61,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	}
 	k := f.member(node)
 	if k == nil || k.Nonce != nonce {
-		return deferred(DeferredNoRecord, "no member record of this life")
+		return deferred(DeferredNoRecord, "it has no member record")
 	}
 	if k.Seat == SeatVoter {
 		return Promotion{Status: StatusVoter}
@@ -72,7 +72,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	old := f.member(k.Liveness.Replaces)
 	takesOver := old != nil && old.Seat == SeatVoter
 	if !takesOver && len(f.Conf.Voters) >= f.Rules.MaxVoters {
-		return deferred(DeferredStandby, "it stands by: there are %d voters of at most %d", len(f.Conf.Voters), f.Rules.MaxVoters)
+		return deferred(DeferredStandby, "it is a standby: there are already %d voters of at most %d", len(f.Conf.Voters), f.Rules.MaxVoters)
 	}
 	if ok, why := f.steady(); !ok {
 		return deferred(DeferredChanging, "%s", why)
@@ -81,16 +81,16 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if takesOver {
 		switch {
 		case !f.replaceable(old):
-			return deferred(DeferredOldLife, "the life that it replaces, %v, must be silent for %v under one leader", old.Node, f.Rules.ReplaceAfter)
+			return deferred(DeferredOldLife, "the member that it replaces, %v, must be silent for %v under one leader", old.Node, f.Rules.ReplaceAfter)
 		case !old.Liveness.Leaving():
-			return deferred(DeferredOldLife, "the life that it replaces, %v, is not leaving yet", old.Node)
+			return deferred(DeferredOldLife, "the member that it replaces, %v, is not leaving yet", old.Node)
 		case !f.settled():
-			return deferred(DeferredChanging, "not every voter has durably committed the last change of the configuration")
+			return deferred(DeferredChanging, "not every voter has durably committed the last configuration change")
 		}
 		change.Remove = []raftlog.ReplicaID{old.Replica}
 	}
 	if after := f.after(change); !f.quorum(after, f.alive) {
-		return deferred(DeferredQuorum, "too few of the %d voters after it would be alive", len(after.Voters))
+		return deferred(DeferredQuorum, "too few of the %d voters in the new configuration are alive", len(after.Voters))
 	}
 	return Promotion{Status: StatusPromoted, Change: change}
 }

@@ -45,9 +45,9 @@ func TestPromote(t *testing.T) {
 		{"not caught up", edit(4, 3, func(f *Facts) { f.Members[3].CaughtUp = false }), StatusDeferred, raftlog.Change{}, "caught up"},
 		{"not heard by raft", edit(4, 3, func(f *Facts) { f.Members[3].Idle = 6 * time.Second }), StatusDeferred, raftlog.Change{}, "caught up"},
 		{"a fifth voter", edit(4, 3, func(f *Facts) { f.Rules.MaxVoters = 4 }), StatusPromoted, one, ""},
-		{"a sixth stands by", edit(4, 3, func(f *Facts) { f.Conf.Voters = append(f.Conf.Voters, 105, 106) }), StatusDeferred, raftlog.Change{}, "stands by"},
+		{"a sixth stands by", edit(4, 3, func(f *Facts) { f.Conf.Voters = append(f.Conf.Voters, 105, 106) }), StatusDeferred, raftlog.Change{}, "is a standby"},
 		{"while joint", edit(4, 3, func(f *Facts) { f.Conf.VotersOutgoing = f.Conf.Voters }), StatusDeferred, raftlog.Change{}, "joint"},
-		{"while leadership moves", edit(4, 3, func(f *Facts) { f.Changing = true }), StatusDeferred, raftlog.Change{}, "under way"},
+		{"while leadership moves", edit(4, 3, func(f *Facts) { f.Changing = true }), StatusDeferred, raftlog.Change{}, "in progress"},
 		{"with one of three voters down", edit(4, 3, func(f *Facts) { dead(&f.Members[2]) }), StatusPromoted, one, ""},
 		{"with two of three voters down", edit(4, 3, func(f *Facts) { dead(&f.Members[1]); dead(&f.Members[2]) }), StatusDeferred, raftlog.Change{}, "alive"},
 

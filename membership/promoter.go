@@ -49,7 +49,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 			case ctx.Err() != nil:
 				return context.Cause(ctx)
 			case err != nil:
-				p.cfg.Logger.Debug("no answer to a request for a vote", zap.Error(err))
+				p.cfg.Logger.Debug("no response to a promotion request", zap.Error(err))
 			case reply.Kind == ReplyRemoved:
 				return &RemovedError{reply.Reason}
 			case reply.Kind == ReplyAccepted:

@@ -39,9 +39,9 @@ func (u Unready) String() string {
 	case UnreadyRemoved:
 		return "removed from the cluster"
 	case UnreadyNoLeader:
-		return "no leader of the metadata in view"
+		return "no known metadata leader"
 	case UnreadySilent:
-		return "the leader of the metadata is silent"
+		return "no recent contact with the metadata leader"
 	default:
 		return "catching up"
 	}

@@ -164,13 +164,13 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 // notNeededError returns the error for a plan in which every group with a surviving replica has
 // a quorum.
 func (p *planner) nothing() error {
-	text := "nothing is to be recovered: the nodes that are left are a majority, of every partition too"
+	text := "nothing to recover: the surviving nodes have a majority of the metadata and of every partition"
 	if p.From > 0 {
-		text = fmt.Sprintf("nothing is to be recovered: the nodes that are left are in recovery epoch %d already, and are a majority, of every partition too", p.From)
+		text = fmt.Sprintf("nothing to recover: the surviving nodes are in recovery epoch %d already and have a majority of the metadata and of every partition", p.From)
 	}
 	text += ": start them"
 	if len(p.LeftBehind) > 0 {
-		text += ", and take out the lost ones by a decommission"
+		text += ", and decommission the lost ones"
 	}
 	const named = 5
 	var lost []string
@@ -182,7 +182,7 @@ func (p *planner) nothing() error {
 		lost = append(lost, fmt.Sprintf("%s/%d", g.Topic, g.Partition))
 	}
 	if len(lost) > 0 {
-		text += fmt.Sprintf(". An earlier recovery lost %s, and no other one brings that back: copy what is left of the topic elsewhere, then delete it", strings.Join(lost, ", "))
+		text += fmt.Sprintf(". An earlier recovery lost %s, which another recovery cannot restore: copy the rest of the topic elsewhere, then delete it", strings.Join(lost, ", "))
 	}
 	return refused(RefusedMajority, "%s", text)
 }
@@ -203,22 +203,22 @@ func ofOneCluster(surveys []Survey) error {
 		}
 		switch {
 		case s.Version != surveyVersion:
-			return refused(RefusedMixed, "the survey of %q has form %d, this build knows %d", s.Name, s.Version, surveyVersion)
+			return refused(RefusedMixed, "the survey of %q has format version %d; this build supports %d", s.Name, s.Version, surveyVersion)
 		case s.Node == 0 || s.ClusterID == ID{}:
-			return refused(RefusedMixed, "%q is part of no cluster: leave it out", s.Name)
+			return refused(RefusedMixed, "%q is not part of a cluster: leave it out", s.Name)
 		case s.ClusterID != first.ClusterID:
-			return refused(RefusedMixed, "%q is of cluster %v, %q of cluster %v", s.Name, s.ClusterID, first.Name, first.ClusterID)
+			return refused(RefusedMixed, "%q belongs to cluster %v, but %q to cluster %v", s.Name, s.ClusterID, first.Name, first.ClusterID)
 		case s.Fenced != 0 && s.Awaits != ID{}:
-			return refused(RefusedFenced, "%q met the cluster in recovery epoch %d, and its plan %v includes this directory: apply that plan to it",
+			return refused(RefusedFenced, "%q has seen the cluster in recovery epoch %d, whose plan %v includes this directory: apply that plan to it",
 				s.Name, s.Fenced, s.Awaits)
 		case s.Fenced != 0:
-			return refused(RefusedFenced, "%q met the cluster, which has gone on in recovery epoch %d without it: a recovery of its directory would make another cluster of the same id. Start it with an empty directory (and if all of that cluster is lost for good, too, set \"fenced\" to 0 in the survey)",
+			return refused(RefusedFenced, "%q has seen the cluster continue in recovery epoch %d without it: recovering its directory would create a second cluster with the same ID. Start it with an empty directory (or, if that cluster is permanently lost too, set \"fenced\" to 0 in the survey)",
 				s.Name, s.Fenced)
 		case s.Epoch != first.Epoch:
-			return refused(RefusedMixed, "%q is in recovery epoch %d, %q in %d: finish that recovery, or leave out who is in the older one",
+			return refused(RefusedMixed, "%q is in recovery epoch %d, %q in %d: finish that recovery, or leave out the nodes in the older epoch",
 				s.Name, s.Epoch, first.Name, first.Epoch)
 		case s.Plan != knows.Plan && s.Plan != ID{}:
-			return refused(RefusedMixed, "%q came to recovery epoch %d by plan %v, %q by plan %v: they are two clusters, of which one has to be given up",
+			return refused(RefusedMixed, "%q reached recovery epoch %d by plan %v, %q by plan %v: they are two clusters, and one must be abandoned",
 				s.Name, s.Epoch, s.Plan, knows.Name, knows.Plan)
 		case i > 0 && s.Node == surveys[i-1].Node:
 			return refused(RefusedMixed, "%v is surveyed twice (%q, %q): one of them is a copy", s.Node, surveys[i-1].Name, s.Name)
@@ -262,21 +262,21 @@ func (p *planner) metadata() error {
 	chosen := raftlog.ChooseSurvivor(usable)
 	switch {
 	case chosen < 0 && damaged != "":
-		return refused(RefusedNothing, "the metadata of %q differ from what a majority of the voters had, and no other node that was surveyed has metadata to go on from: survey one that has, too", damaged)
+		return refused(RefusedNothing, "the metadata of %q diverged from a majority of the voters, and no other surveyed node has usable metadata: add the survey of one that does", damaged)
 	case chosen < 0 || !p.surveys[of[chosen]].Metadata.Begun:
-		return refused(RefusedNothing, "none of the %d nodes has metadata to go on from", len(p.surveys))
+		return refused(RefusedNothing, "none of the %d nodes has usable metadata", len(p.surveys))
 	}
 	p.majority = ends[chosen].HasMajority(func(r raftlog.ReplicaID) bool { return left[r] })
 	p.meta = &p.surveys[of[chosen]].Metadata
 	if p.meta.Epoch != p.From {
-		return refused(RefusedMixed, "the metadata are of recovery epoch %d, the directory says %d", p.meta.Epoch, p.From)
+		return refused(RefusedMixed, "the metadata is in recovery epoch %d, but the directory is in %d", p.meta.Epoch, p.From)
 	}
 	var fresh uint64
 	for i := range p.surveys {
 		s := &p.surveys[i]
 		m := slices.IndexFunc(p.meta.Members, func(m SurveyedMember) bool { return m.Node == s.Node && m.Nonce == s.Nonce })
 		if m < 0 {
-			return refused(RefusedStranger, "%q (%v) is no member by the metadata of %q, which go on: leave it out, and let it join with an empty directory",
+			return refused(RefusedStranger, "%q (%v) is not a member in the surviving metadata of %q: leave it out, and let it join with an empty directory",
 				s.Name, s.Node, p.surveys[of[chosen]].Name)
 		}
 		n := PlannedNode{
@@ -382,7 +382,7 @@ func (p *RecoveryPlan) Of(nonce raftlog.Nonce) *PlannedNode {
 // for example after a manual edit.
 func (p *RecoveryPlan) Check() error {
 	if p == nil {
-		return refused(RefusedNothing, "there is no plan: PlanRecovery said why")
+		return refused(RefusedNothing, "the plan is nil: check the error from PlanRecovery")
 	}
 	goOn := 0
 	for _, n := range p.Nodes {
@@ -392,9 +392,9 @@ func (p *RecoveryPlan) Check() error {
 	}
 	switch {
 	case p.Version != planVersion:
-		return refused(RefusedMixed, "the plan has form %d, this build knows %d", p.Version, planVersion)
+		return refused(RefusedMixed, "the plan has format version %d; this build supports %d", p.Version, planVersion)
 	case p.To != p.From+1 || p.ID == ID{} || p.ClusterID == ID{} || goOn != 1:
-		return refused(RefusedMixed, "the plan contradicts itself (from epoch %d to %d, %d nodes go on)", p.From, p.To, goOn)
+		return refused(RefusedMixed, "the plan contradicts itself (from epoch %d to %d, %d nodes keep their metadata)", p.From, p.To, goOn)
 	}
 	_, err := p.Command()
 	return err

@@ -166,7 +166,7 @@ func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 	case VerdictOlder:
 		return s.older(r, a.Need, a.Reason), nil
 	case VerdictOther:
-		s.logStranger(r, "a node with other settings asks to join", a.Reason)
+		s.logStranger(r, "rejected a joining node with different settings", a.Reason)
 		return Reply{Kind: ReplyOtherSettings, Reason: a.Reason, SegmentBytes: f.SegmentBytes}, nil
 	default: // the cause may be temporary
 		return Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: a.Reason}, nil
@@ -175,7 +175,7 @@ func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 
 // rejectOlder rejects a joiner whose build is too old, and reports it at most once a minute.
 func (s *Steward) older(r JoinRequest, need metastore.CommandType, reason string) Reply {
-	if s.logStranger(r, "a node with an older build asks to join", reason) {
+	if s.logStranger(r, "rejected a joining node with an older build", reason) {
 		s.tell(Event{Kind: EventOlder, Name: r.Name, Reason: reason})
 	}
 	return Reply{Kind: ReplyOlderRelease, Reason: reason, Need: need}
@@ -203,7 +203,7 @@ func (s *Steward) cutOff(k *Known) string {
 	if k.Unreachable < 0 || k.Unreachable >= s.cfg.Rules.FailureMemory {
 		return ""
 	}
-	return "a call to it at " + s.addrOf(k.Member) + " failed not long ago"
+	return "a call to it at " + s.addrOf(k.Member) + " failed recently"
 }
 
 // updateAddr records m's address if it has changed.
@@ -230,7 +230,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 		if a.Replaces != 0 {
 			kind = EventReplaced
 		}
-		s.cfg.Logger.Info("a node joins", zap.String("name", m.Name), zap.Stringer("id", m.Node), zap.Stringer("replaces", a.Replaces))
+		s.cfg.Logger.Info("admitted a node", zap.String("name", m.Name), zap.Stringer("id", m.Node), zap.Stringer("replaces", a.Replaces))
 		s.tell(Event{Kind: kind, Node: m.Node, Name: m.Name})
 		return s.accepted(m, StatusStaged, "", true), nil
 	case errors.Is(err, metastore.ErrNonceRefused):
@@ -243,7 +243,7 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 	case errors.As(err, &notLeader):
 		return s.elsewhere(), nil
 	case errors.Is(err, metastore.ErrNameTaken):
-		return Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: "another life of this name is a member"}, nil
+		return Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: "another member already has this name"}, nil
 	}
 	return Reply{}, err
 }
@@ -281,7 +281,7 @@ func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Re
 	}
 	k := f.member(r.Node)
 	if k == nil || k.Nonce != r.Nonce {
-		return Reply{}, raftlog.Refused(fmt.Errorf("membership: %v with nonce %v is no member", r.Node, r.Nonce))
+		return Reply{}, raftlog.Refused(fmt.Errorf("membership: %v with nonce %v is not a member", r.Node, r.Nonce))
 	}
 	s.hear(k.Member, r.Newest)
 	if method == MethodPromote {

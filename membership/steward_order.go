@@ -17,7 +17,7 @@ func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 		return nil, unreadable(MethodOrder, err)
 	}
 	if o.ClusterID != s.cfg.Place.ClusterID || o.Epoch != s.cfg.Place.Epoch {
-		return nil, raftlog.Refused(fmt.Errorf("membership: an order for another cluster, %v", o.ClusterID))
+		return nil, raftlog.Refused(fmt.Errorf("membership: the request is for another cluster, %v", o.ClusterID))
 	}
 	switch o.Kind {
 	case OrderPromote:
@@ -47,7 +47,7 @@ func (s *Steward) Promote(ctx context.Context, node raftlog.NodeID) error {
 	}
 	k := f.member(node)
 	if k == nil {
-		return &NoVoteError{Node: node, Why: DeferredNoRecord, Reason: "it is no member"}
+		return &NoVoteError{Node: node, Why: DeferredNoRecord, Reason: "it is not a member"}
 	}
 	p, err := s.changeSeat(ctx, k)
 	switch {
@@ -71,11 +71,11 @@ func (s *Steward) changeSeat(ctx context.Context, k *Known) (p Promotion, err er
 	case errors.Is(err, errNothing):
 		s.noteDeferred(k, p)
 	case errors.Is(err, raftlog.ErrChangePending), errors.Is(err, raftlog.ErrNotActive):
-		return Promotion{Status: StatusDeferred, Why: DeferredChanging, Reason: "another change of the configuration is under way"}, nil
+		return Promotion{Status: StatusDeferred, Why: DeferredChanging, Reason: "another configuration change is in progress"}, nil
 	case err != nil:
 		return p, err
 	default:
-		s.cfg.Logger.Info("a learner is a voter", zap.String("name", k.Name), zap.Stringer("id", k.Node))
+		s.cfg.Logger.Info("promoted a learner to voter", zap.String("name", k.Name), zap.Stringer("id", k.Node))
 		s.tell(Event{Kind: EventPromoted, Node: k.Node, Name: k.Name})
 	}
 	return p, nil
@@ -92,7 +92,7 @@ func (s *Steward) noteDeferred(k *Known, p Promotion) {
 	s.mu.told[key] = p.Why.String()
 	s.mu.Unlock()
 	if is {
-		s.cfg.Logger.Debug("a learner gets no vote", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.String("why", p.Reason))
+		s.cfg.Logger.Debug("deferred a learner's promotion", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.String("why", p.Reason))
 		s.tell(Event{Kind: EventDeferred, Node: k.Node, Name: k.Name, Reason: p.Reason})
 	}
 }
@@ -120,8 +120,8 @@ func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 		return refused
 	}
 	if err == nil {
-		s.cfg.Logger.Info("a replica that no member is was taken out of the metadata's group", zap.Stringer("replica", replica))
-		s.tell(Event{Kind: EventForgotten, Reason: fmt.Sprintf("%v is out of the metadata's group", replica)})
+		s.cfg.Logger.Info("removed a replica without a member record from the metadata group", zap.Stringer("replica", replica))
+		s.tell(Event{Kind: EventForgotten, Reason: fmt.Sprintf("%v was removed from the metadata group", replica)})
 	}
 	return err
 }
@@ -143,7 +143,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	err := s.cfg.Group.TransferLeadership(ctx, f.member(node).Replica)
 	switch {
 	case errors.Is(err, raftlog.ErrTransferFailed), errors.Is(err, raftlog.ErrNoTarget):
-		return &TransferError{Node: node, Reason: "it did not take over in time, and the last leader leads on"}
+		return &TransferError{Node: node, Reason: "it did not take over in time; the leader is unchanged"}
 	case err != nil:
 		return err
 	}
@@ -154,7 +154,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 			return nil
 		case 0, s.cfg.Place.Node: // the election is in progress
 		default:
-			return &TransferError{Node: node, Reason: fmt.Sprintf("%v took over in its place", leader)}
+			return &TransferError{Node: node, Reason: fmt.Sprintf("%v was elected instead", leader)}
 		}
 		select {
 		case <-changed:
@@ -168,13 +168,13 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 func (f *Facts) noLeader(node raftlog.NodeID) string {
 	switch k := f.member(node); {
 	case k == nil:
-		return "it is no member"
+		return "it is not a member"
 	case k.Seat != SeatVoter:
-		return "it has no vote"
+		return "it is not a voter"
 	case k.Liveness.Draining():
-		return "it is on its way out"
+		return "it is being decommissioned"
 	case !f.alive(k):
-		return "it is silent"
+		return "it is not responding"
 	}
 	return ""
 }

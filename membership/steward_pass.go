@@ -62,10 +62,10 @@ func (s *Steward) raiseVersion(ctx context.Context, f *Facts) {
 		return
 	}
 	if err := s.cfg.Meta.SetVersion(ctx, v); err != nil {
-		s.failed("raise the version of the cluster", err)
+		s.failed("raise the cluster version", err)
 		return
 	}
-	s.cfg.Logger.Info("the version of the cluster was raised", zap.Uint64("version", v))
+	s.cfg.Logger.Info("raised the cluster version", zap.Uint64("version", v))
 	s.tell(Event{Kind: EventVersion, Reason: fmt.Sprint(v)})
 	s.mu.Lock()
 	s.mu.urgent = true // record the members' announced command types now
@@ -84,7 +84,7 @@ func (s *Steward) sayBehind(f *Facts) {
 	s.mu.behind = names
 	s.mu.Unlock()
 	if !slices.Equal(last, names) {
-		s.cfg.Logger.Info("members hold the version of the cluster back", zap.Uint64("version", f.Version), zap.Strings("behind", names))
+		s.cfg.Logger.Info("members are blocking a cluster version upgrade", zap.Uint64("version", f.Version), zap.Strings("behind", names))
 	}
 }
 
@@ -104,7 +104,7 @@ func (s *Steward) judge(ctx context.Context, f *Facts) {
 	s.mu.gauges.Spared = len(j.Spared)
 	s.mu.Unlock()
 	if first {
-		s.cfg.Logger.Error("voters are silent and not marked dead", zap.Stringer("why", j))
+		s.cfg.Logger.Error("unresponsive voters are not marked dead", zap.Stringer("why", j))
 		s.tell(Event{Kind: EventSpared, Reason: j.String()})
 	}
 	if len(j.Marks) == 0 || f.Version < versionOfJoining {
@@ -117,7 +117,7 @@ func (s *Steward) judge(ctx context.Context, f *Facts) {
 	}
 	for i, m := range j.Marks {
 		if k := f.member(m.Node); i < len(results) && results[i] == nil {
-			s.cfg.Logger.Warn("a member is dead", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.Duration("silent", k.Silent))
+			s.cfg.Logger.Warn("marked a member dead", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.Duration("silent", k.Silent))
 			s.tell(Event{Kind: EventDead, Node: k.Node, Name: k.Name})
 		}
 	}
@@ -154,8 +154,8 @@ func (s *Steward) refused(name string, life raftlog.Nonce, holder raftlog.NodeID
 	if !is {
 		return
 	}
-	s.cfg.Logger.Error("a node that wanted the name of a living member is refused for good", zap.String("name", name), zap.Stringer("holder", holder))
-	s.tell(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name is that of %v, which lives", holder)})
+	s.cfg.Logger.Error("permanently rejected a joining node that has the name of a live member", zap.String("name", name), zap.Stringer("holder", holder))
+	s.tell(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to %v, which is alive", holder)})
 }
 
 // noteStrays reports voters without a member record, once per leadership. Only an operator may
@@ -172,8 +172,8 @@ func (s *Steward) noteStrays(f *Facts) {
 		s.mu.told[r.String()] = "stray"
 		s.mu.Unlock()
 		if is {
-			s.cfg.Logger.Error("a replica that no member is votes on the metadata: it can be forgotten", zap.Stringer("replica", r))
-			s.tell(Event{Kind: EventStray, Reason: fmt.Sprintf("%v votes on the metadata, and no member is it: it can be forgotten", r)})
+			s.cfg.Logger.Error("a metadata voter has no member record: it can be forgotten", zap.Stringer("replica", r))
+			s.tell(Event{Kind: EventStray, Reason: fmt.Sprintf("%v is a metadata voter without a member record: it can be forgotten", r)})
 		}
 	}
 	s.mu.Lock()
@@ -209,7 +209,7 @@ func (s *Steward) changeSeats(ctx context.Context, decide func(*Facts) *raftlog.
 		s.failed("change the configuration", err)
 		return err
 	}
-	s.cfg.Logger.Info("the configuration changed", zap.Any("voters", c.Voters), zap.Any("learners", c.Learners), zap.Any("removed", c.Remove))
+	s.cfg.Logger.Info("changed the metadata group's configuration", zap.Any("voters", c.Voters), zap.Any("learners", c.Learners), zap.Any("removed", c.Remove))
 	return nil
 }
 
@@ -220,7 +220,7 @@ func (s *Steward) notLeader() error {
 
 // failed logs a failed step, which a later pass retries.
 func (s *Steward) failed(what string, err error) {
-	s.cfg.Logger.Debug("did not "+what, zap.Error(err))
+	s.cfg.Logger.Debug("failed to "+what, zap.Error(err))
 }
 
 // probeInterval is the delay after a successful probe of a node.
@@ -406,7 +406,7 @@ func (s *Steward) note(k *Known, n Next) {
 	if !is {
 		return
 	}
-	s.cfg.Logger.Info("a member leaves", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.String("next", text))
+	s.cfg.Logger.Info("decommissioning a member", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.String("next", text))
 	kind := EventStep
 	if n.Blocked != 0 {
 		kind = EventBlocked

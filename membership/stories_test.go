@@ -63,7 +63,7 @@ func TestPromotionWaitsForALeaderOfTwelveSeconds(t *testing.T) {
 		require.Len(t, w.logs.FilterMessage("not a voter yet").FilterLevelExact(zapcore.InfoLevel).All(), len(reasons), "each new reason once: %v", reasons)
 		require.Greater(t, w.logs.FilterMessage("not a voter yet").FilterLevelExact(zapcore.DebugLevel).Len(), 20, "and for who wants to know, each answer")
 		told := map[string]int{}
-		for _, e := range w.logs.FilterMessage("a learner gets no vote").All() {
+		for _, e := range w.logs.FilterMessage("deferred a learner's promotion").All() {
 			require.Equal(t, zapcore.DebugLevel, e.Level, "the leader's line")
 			told[e.ContextMap()["why"].(string)]++
 		}
@@ -202,7 +202,7 @@ func TestTheBreaker(t *testing.T) {
 			require.False(t, w.member(n).Liveness.Dead)
 		}
 		require.Equal(t, 3, leader.steward.Gauges().Spared)
-		spared := w.logs.FilterMessage("voters are silent and not marked dead")
+		spared := w.logs.FilterMessage("unresponsive voters are not marked dead")
 		require.Equal(t, 1, spared.Len(), "one line per streak")
 		// Once one resumes, two of the five voters may be marked.
 		w.mu.Lock()
@@ -306,10 +306,10 @@ func TestAnOldBuildIsNotTakenIn(t *testing.T) {
 		w.start("d", &disk{nonce: raftlog.Nonce{4}}, func(h *house) { h.newest = 9 })
 		virtual.Sleep(10 * time.Minute)
 		require.Len(t, w.Members(), 3)
-		lines := w.logs.FilterMessage("a node with an older build asks to join").Len()
+		lines := w.logs.FilterMessage("rejected a joining node with an older build").Len()
 		require.LessOrEqual(t, lines, 11, "at most once a minute")
 		require.GreaterOrEqual(t, lines, 9)
-		require.Equal(t, 1, w.logs.FilterMessage("the cluster does not take this node in").Len())
+		require.Equal(t, 1, w.logs.FilterMessage("the cluster rejected this node").Len())
 		w.house("d").stop()
 		w.start("d", w.house("d").disk)
 		w.await(time.Minute, func() bool { return slices.Contains(w.voters(), "d") }, "a newer build")
@@ -341,7 +341,7 @@ func TestABuildIsTooOldWhenItIsAdmitted(t *testing.T) {
 		}
 		require.LessOrEqual(t, told, 10, "at most once a minute")
 		require.GreaterOrEqual(t, told, 8)
-		require.Equal(t, told, w.logs.FilterMessage("a node with an older build asks to join").Len())
+		require.Equal(t, told, w.logs.FilterMessage("rejected a joining node with an older build").Len())
 	})
 }
 

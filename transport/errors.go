@@ -104,21 +104,21 @@ const (
 func (r Refusal) String() string {
 	switch r {
 	case RefusedSilently:
-		return "refused without a reason (another cluster name, or not trusted?)"
+		return "refused without a reason (check the cluster name and credentials)"
 	case RefusedVersion:
 		return "no common protocol version"
 	case RefusedClusterID:
-		return "another cluster id"
+		return "cluster ID mismatch"
 	case RefusedCluster:
-		return "another cluster name"
+		return "cluster name mismatch"
 	case RefusedProtocol:
-		return "not this protocol"
+		return "unrecognized protocol"
 	case RefusedTLS:
 		return "TLS handshake failed"
 	case RefusedSecret:
-		return "the join secret is not proven"
+		return "join secret authentication failed"
 	case RefusedName:
-		return "another node than expected"
+		return "unexpected node name"
 	case RefusedClone:
 		return "another process has the same node id"
 	}

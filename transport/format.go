@@ -55,9 +55,9 @@ const (
 
 // All decoding errors match errFormat.
 var (
-	errFormat   = errors.New("transport: malformed")
-	errChecksum = fmt.Errorf("%w: checksum differs", errFormat)
-	errMagic    = fmt.Errorf("%w: not this protocol", errFormat)
+	errFormat   = errors.New("transport: malformed data")
+	errChecksum = fmt.Errorf("%w: checksum mismatch", errFormat)
+	errMagic    = fmt.Errorf("%w: unrecognized protocol", errFormat)
 )
 
 type frameKind uint8
@@ -121,7 +121,7 @@ func decodeFrame(b []byte, limit int) (frameKind, []byte, error) {
 	case err != nil:
 		return 0, nil, err
 	case n != len(payload):
-		return 0, nil, fmt.Errorf("%w: %d bytes where the frame says %d", errFormat, len(payload), n)
+		return 0, nil, fmt.Errorf("%w: payload has %d bytes, but the header says %d", errFormat, len(payload), n)
 	case !frameChecksumOK(b, payload):
 		return 0, nil, errChecksum
 	}
@@ -261,7 +261,7 @@ func decodeOutcome(b []byte) (outcome, error) {
 	}
 	o.code, o.message = d.short(), string(d.Rest())
 	if o.verdict > verdictNotExecuted {
-		return o, fmt.Errorf("%w: verdict %d", errFormat, o.verdict)
+		return o, fmt.Errorf("%w: outcome status %d", errFormat, o.verdict)
 	}
 	return o, d.End()
 }

@@ -134,11 +134,11 @@ func parseGreeting(h [greetingSize]byte) (greeting, error) {
 	case !g.speaks():
 		return g, nil // other versions may define the remaining fields differently
 	case g.kind == 0 || g.kind >= numGreetings:
-		return g, fmt.Errorf("%w: greeting kind %d", errFormat, g.kind)
+		return g, fmt.Errorf("%w: handshake message kind %d", errFormat, g.kind)
 	case g.lane >= numLanes:
-		return g, fmt.Errorf("%w: lane %d", errFormat, g.lane)
+		return g, fmt.Errorf("%w: connection type %d", errFormat, g.lane)
 	case g.length > maxGreetingBody:
-		return g, fmt.Errorf("%w: greeting body of %d bytes, at most %d", errFormat, g.length, maxGreetingBody)
+		return g, fmt.Errorf("%w: handshake message of %d bytes, at most %d", errFormat, g.length, maxGreetingBody)
 	}
 	return g, nil
 }

@@ -70,7 +70,7 @@ func (l *refusalLog) makeRoomLocked(now time.Time) bool {
 		return true
 	}
 	l.full = now
-	l.log.Warn("more peers are refused than are logged one by one", zap.Int("logged", maxRefusalPeers))
+	l.log.Warn("too many refused peers to log individually", zap.Int("logged", maxRefusalPeers))
 	return false
 }
 

@@ -122,7 +122,7 @@ func (s *seals) unsealed(label string, body []byte) ([]byte, error) {
 	return body[:n], nil
 }
 
-var errSeal = errors.New("it does not prove the join secret of this cluster")
+var errSeal = errors.New("peer failed to prove this cluster's join secret")
 
 func newNonce() []byte {
 	b := make([]byte, nonceSize)

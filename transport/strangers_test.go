@@ -84,7 +84,7 @@ func TestRefusalLogIsBounded(t *testing.T) {
 	}
 	require.Len(t, l.logged, maxRefusalPeers)
 	require.Equal(t, maxRefusalPeers+1, logs.Len())
-	require.Equal(t, 1, logs.FilterMessageSnippet("more peers").Len())
+	require.Equal(t, 1, logs.FilterMessageSnippet("too many refused peers").Len())
 }
 
 // scripted is a connection whose peer sends fixed bytes.

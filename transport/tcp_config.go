@@ -210,14 +210,14 @@ func (c TCPConfig) validateTrust(bad func(field string, value any, want string) 
 		return nil
 	}
 	if c.ServerTLS != nil || c.ClientTLS != nil {
-		return bad("TLS", "set", "none beside ServerTLS and ClientTLS")
+		return bad("TLS", "set", "nil when ServerTLS or ClientTLS is set")
 	}
 	for _, f := range c.TLS.files() {
 		if textfile.IsKeyMaterial(f.path) {
 			return bad("TLS."+f.field, "(redacted)", "a file path, not the file's contents")
 		}
 		if c.TLS.Load != nil && f.path != "" {
-			return bad("TLS."+f.field, fmt.Sprintf("%q", f.path), "none beside Load")
+			return bad("TLS."+f.field, fmt.Sprintf("%q", f.path), "an empty path when Load is set")
 		}
 		if c.TLS.Load == nil && f.path == "" {
 			return bad("TLS."+f.field, `""`, "a file, or Load")
@@ -237,7 +237,7 @@ func (c TCPConfig) validateAddresses(bad func(field string, value any, want stri
 	}
 	if c.Listener != nil {
 		if c.Listen != "" {
-			return bad("Listen", fmt.Sprintf("%q", c.Listen), "none beside Listener")
+			return bad("Listen", fmt.Sprintf("%q", c.Listen), "an empty address when Listener is set")
 		}
 		return nil
 	}
@@ -250,7 +250,7 @@ func (c TCPConfig) validateAddresses(bad func(field string, value any, want stri
 	}
 	ip, err := netip.ParseAddr(host)
 	if everywhere := host == "" || err == nil && ip.IsUnspecified(); everywhere && c.Advertise == "" {
-		return bad("Advertise", `""`, fmt.Sprintf("host:port that peers can dial, because Listen %q is no single host", c.Listen))
+		return bad("Advertise", `""`, fmt.Sprintf("host:port that peers can dial, because Listen %q is a wildcard address", c.Listen))
 	}
 	return nil
 }

@@ -21,12 +21,12 @@ const (
 var (
 	errHungUp = errors.New("transport: peer hung up")
 	errSilent = errors.New("transport: peer is silent")
-	errStuck  = errors.New("transport: peer accepts nothing")
-	errIdle   = errors.New("transport: idle")
-	errUnfit  = errors.New("transport: identities no longer fit")
+	errStuck  = errors.New("transport: peer is not reading")
+	errIdle   = errors.New("transport: idle connection closed")
+	errUnfit  = errors.New("transport: peer identity is no longer compatible")
 	// errReplaced closes the connections of a process that is no longer at its node's address.
-	errReplaced = errors.New("transport: another process of this node is at its address")
-	errVisited  = errors.New("transport: only looked who is there")
+	errReplaced = errors.New("transport: a different process now serves the peer's address")
+	errVisited  = errors.New("transport: probe connection closed")
 )
 
 // conn is a connection with one reader and one writer goroutine. Its owner (a link, an
@@ -188,7 +188,7 @@ func (c *conn) reidentify(payload []byte) error {
 }
 
 func unexpected(kind frameKind, l lane) error {
-	return fmt.Errorf("%w: frame kind %d on the %v lane", errFormat, kind, l)
+	return fmt.Errorf("%w: frame kind %d on a %v connection", errFormat, kind, l)
 }
 
 // send writes queued items until the connection or the queue closes.

@@ -33,10 +33,10 @@ func (c *conn) hear(kinds ...greetingKind) (greeting, []byte, error) {
 	case c.dialed && g.kind == greetRefuse && len(body) == 1:
 		return g, nil, &HandshakeError{Reason: Refusal(body[0])}
 	case !slices.Contains(kinds, g.kind):
-		return g, nil, fmt.Errorf("%w: greeting kind %d", errFormat, g.kind)
+		return g, nil, fmt.Errorf("%w: handshake message kind %d", errFormat, g.kind)
 	}
 	if c.seals != nil && !c.seals.note(g, body) {
-		return g, nil, fmt.Errorf("%w: a greeting unlike the first", errFormat)
+		return g, nil, fmt.Errorf("%w: version or connection type changed during the handshake", errFormat)
 	}
 	return g, body, nil
 }
@@ -44,7 +44,7 @@ func (c *conn) hear(kinds ...greetingKind) (greeting, []byte, error) {
 func (c *conn) hearSized(kind greetingKind, size int) ([]byte, error) {
 	g, body, err := c.hear(kind)
 	if err == nil && len(body) != size {
-		err = fmt.Errorf("%w: %d bytes in greeting kind %d", errFormat, len(body), g.kind)
+		err = fmt.Errorf("%w: %d bytes in handshake message kind %d", errFormat, len(body), g.kind)
 	}
 	return body, err
 }
@@ -114,7 +114,7 @@ func described(p Peer) error {
 	if p.Name == "" {
 		return nil
 	}
-	return fmt.Errorf("it says it is %q of cluster %q", p.Name, p.Cluster)
+	return fmt.Errorf("peer identifies as %q in cluster %q", p.Name, p.Cluster)
 }
 
 // handshakeTLS fails the handshake if a callback of the host's tls.Config panics.
@@ -188,8 +188,8 @@ func (c *conn) admitInbound() error {
 }
 
 var (
-	errNoProof  = errors.New("it does not prove the join secret; has it one?")
-	errNoSecret = errors.New("it wants to prove a join secret; this node has none")
+	errNoProof  = errors.New("peer offered no join secret, but this node requires one")
+	errNoSecret = errors.New("peer offered a join secret, but this node has none")
 )
 
 // handshakeOutbound runs the dialer's handshake.

@@ -116,7 +116,7 @@ func (k *keyring) reload() {
 	switch {
 	case err != nil:
 		if k.t.notices.due("the node's own certificate") {
-			k.t.cfg.Logger.Error("the new certificate cannot be used, the old one stays", zap.Error(err))
+			k.t.cfg.Logger.Error("cannot use the new certificate; keeping the old one", zap.Error(err))
 		}
 	case c != old:
 		k.current.Store(c)
@@ -156,7 +156,7 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 	}
 	c.roots = x509.NewCertPool()
 	if !c.roots.AppendCertsFromPEM(c.files[2]) {
-		return nil, &TLSError{"CAFile", k.cfg.CAFile, errors.New("no certificate in it")}
+		return nil, &TLSError{"CAFile", k.cfg.CAFile, errors.New("file contains no certificate")}
 	}
 	return c, k.check(c, old, "CertFile", k.cfg.CertFile, name)
 }
@@ -176,7 +176,7 @@ func (k *keyring) ask() (cert tls.Certificate, roots *x509.CertPool, err error) 
 	case len(cert.Certificate) == 0 || cert.PrivateKey == nil:
 		err = errors.New("it returned no certificate or no key")
 	case roots == nil:
-		err = errors.New("it returned no authorities")
+		err = errors.New("it returned no CA pool")
 	}
 	return cert, roots, err
 }
@@ -214,7 +214,7 @@ func (k *keyring) check(c, old *credentials, field, value, name string) error {
 func (k *keyring) server() *tls.Config {
 	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		if !slices.Contains(hello.SupportedProtos, protocolName) {
-			return nil, errors.New("the client wants another protocol")
+			return nil, errors.New("client does not offer this protocol by ALPN")
 		}
 		cfg := k.config("", x509.ExtKeyUsageClientAuth)
 		cfg.ClientAuth = tls.RequireAnyClientCert // VerifyConnection verifies it; this way CA names are not disclosed

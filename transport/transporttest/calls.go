@@ -32,7 +32,7 @@ func callAnswered(t *testing.T, net Network) {
 		resp, err := a.Call(within(t), b.Addr(), name(i), bytes.Clone(req))
 		require.NoError(t, err)
 		require.Equal(t, len(req), len(resp))
-		require.True(t, bytes.Equal(req, resp), "changed on the way")
+		require.True(t, bytes.Equal(req, resp), "data changed in transit")
 		require.Equal(t, asked{transport.Peer{Addr: a.Addr(), Identity: identity("a")}, name(i)}, next(t, seen))
 	}
 }
@@ -202,7 +202,7 @@ func callPanics(t *testing.T, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
 			if method == "bad" {
-				panic("a bug of the host")
+				panic("handler bug")
 			}
 			return []byte(method), nil
 		}
@@ -332,5 +332,5 @@ func closeCaller(t *testing.T, net Network) {
 	err := next(t, result)
 	require.ErrorIs(t, err, transport.ErrInterrupted)
 	require.ErrorIs(t, err, transport.ErrClosed)
-	require.Error(t, next(t, ended), "the handler learns that nobody waits")
+	require.Error(t, next(t, ended), "the handler's context is canceled")
 }

@@ -46,7 +46,7 @@ func frameSizes(t *testing.T, net Network) {
 		a.Send(b.Addr(), classes()[i%3], want)
 		got := next(t, b.frames)
 		require.Equal(t, size, len(got.data))
-		require.True(t, string(want) == string(got.data), "%d bytes changed on the way", size)
+		require.True(t, string(want) == string(got.data), "%d bytes changed in transit", size)
 	}
 }
 
@@ -92,7 +92,7 @@ func framePanics(t *testing.T, net Network) {
 		record := n.frames
 		n.frame = func(from transport.Peer, class transport.Class, data []byte) {
 			if string(data) == "bad" {
-				panic("a bug of the host")
+				panic("handler bug")
 			}
 			record <- frame{from, class, data}
 		}

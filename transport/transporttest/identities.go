@@ -37,7 +37,7 @@ func refused(t *testing.T, from, to *node) *transport.HandshakeError {
 	require.ErrorIs(t, err, transport.ErrUnreachable)
 	var handshake *transport.HandshakeError
 	require.ErrorAs(t, err, &handshake)
-	require.NotContains(t, err.Error(), "secret", "the answer reveals something")
+	require.NotContains(t, err.Error(), "secret", "the error discloses the peer's identity")
 	return handshake
 }
 
@@ -108,5 +108,5 @@ func identityLater(t *testing.T, net Network) {
 
 	// Restoring the identity restores communication.
 	b.SetIdentity(identity("b"))
-	eventually(t, "a is welcome", func() bool { return call() == nil })
+	eventually(t, "a is accepted", func() bool { return call() == nil })
 }

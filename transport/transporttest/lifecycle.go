@@ -81,7 +81,7 @@ func peerRestarts(t *testing.T, net Network) {
 			a.Send(b.Addr(), transport.Append, []byte("after"))
 			return len(b.frames) > 0
 		})
-		eventually(t, "the new process is known by its number", func() bool {
+		eventually(t, "the new process ID is seen", func() bool {
 			b.Send(a.Addr(), transport.Control, []byte("from b"))
 			return len(a.frames) > 0 && next(t, a.frames).from.Process == restart
 		})

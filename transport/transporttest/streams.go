@@ -42,10 +42,10 @@ func streamEcho(t *testing.T, net Network) {
 		require.NoError(t, err)
 		require.NoError(t, next(t, written))
 		require.Equal(t, size, len(got))
-		require.True(t, bytes.Equal(want, got), "changed on the way")
+		require.True(t, bytes.Equal(want, got), "data changed in transit")
 		n, err := s.Read(make([]byte, 1))
 		require.Zero(t, n)
-		require.Equal(t, io.EOF, err, "the end stays the end")
+		require.Equal(t, io.EOF, err, "Read keeps returning EOF")
 		require.NoError(t, s.Close())
 		require.NoError(t, s.Close())
 		_, err = s.Write([]byte("x"))
@@ -105,7 +105,7 @@ func streamBackPressure(t *testing.T, net Network) {
 		result <- s.CloseWrite()
 	}()
 	standsStill(t, a, b, &written)
-	require.Less(t, written.Load(), int64(size), "nobody reads, so the writer must wait")
+	require.Less(t, written.Load(), int64(size), "the writer must block while the peer is not reading")
 	close(release)
 	require.NoError(t, next(t, result))
 	got, err := io.ReadAll(s)
@@ -134,7 +134,7 @@ func streamErrors(t *testing.T, net Network) {
 				return err
 			}
 			if method == "panic" {
-				panic("a bug of the host")
+				panic("handler bug")
 			}
 			return fmt.Errorf("then: %w", &coded{"damaged", "bad segment"})
 		}
@@ -345,7 +345,7 @@ func streamEndsWhileWritten(t *testing.T, net Network) {
 		require.NoError(t, s.CloseWrite())
 		require.Error(t, next(t, stopped))
 		got, err := io.ReadAll(s)
-		require.NoError(t, err, "what was written after the end?")
+		require.NoError(t, err, "data was sent after CloseWrite")
 		require.Empty(t, got)
 		require.NoError(t, s.Close())
 	}

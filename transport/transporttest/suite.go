@@ -72,45 +72,45 @@ func subtests() []subtest {
 	return []subtest{
 		{"frames arrive in order, per class", framesInOrder},
 		{"frames of every size up to the limit", frameSizes},
-		{"a frame over the limit is lost alone", frameTooLarge},
+		{"an oversized frame is dropped without affecting others", frameTooLarge},
 		{"receivers own their frames", framesAreCopies},
-		{"a panic of a handler does not end the host", framePanics},
+		{"a frame handler's panic is recovered", framePanics},
 		{"bulk does not delay control, append or calls", bulkDelaysNothing},
 		{"a call is answered", callAnswered},
 		{"a node can call itself", callSelf},
 		{"a request over the limit is not sent", callTooLarge},
 		{"an answer over the limit is an error", answerTooLarge},
-		{"the deadline of a call travels", callDeadline},
-		{"a deadline is neither cut nor missing", callDeadlines},
+		{"a call's deadline is propagated", callDeadline},
+		{"deadlines are preserved or defaulted", callDeadlines},
 		{"a cancelled call ends at both sides", callCancelled},
-		{"an ended context calls nobody", callEnded},
+		{"a call with a done context is not sent", callEnded},
 		{"errors of handlers keep code and text", callErrors},
-		{"a panic of a handler ends one call", callPanics},
-		{"slow calls do not hold others back", callsOverlap},
+		{"a handler's panic fails only its call", callPanics},
+		{"slow calls do not block others", callsOverlap},
 		{"an unreachable peer", unreachable},
 		{"a peer restarts", peerRestarts},
 		{"closing the server interrupts calls", closeServer},
-		{"an interrupted call is not made again", callOnce},
+		{"an interrupted call is not retried", callOnce},
 		{"closing the caller interrupts calls", closeCaller},
 		{"bytes flow both ways in a stream", streamEcho},
 		{"either side may end its half first", streamHalves},
-		{"a stream holds its writer back", streamBackPressure},
+		{"a stream applies backpressure", streamBackPressure},
 		{"errors end a stream after its bytes", streamErrors},
 		{"a handler may close its stream", streamHandlerCloses},
 		{"a handler that returned ends writes", streamHandlerLeaves},
-		{"a broken stream does not look like its end", streamBroken},
+		{"a broken stream does not return EOF", streamBroken},
 		{"closing the opener breaks its streams", streamOpenerCloses},
 		{"a context ends a stream at both sides", streamContext},
 		{"closing a stream reaches the handler", streamClosed},
-		{"closing a stream frees who waits in it", streamCloseFrees},
-		{"a handler that closes its stream frees who writes", handlerCloseFrees},
-		{"the end of writes is behind all that was written", streamEndsWhileWritten},
+		{"closing a stream unblocks its reader and writer", streamCloseFrees},
+		{"a handler's Close unblocks its writer", handlerCloseFrees},
+		{"no data follows CloseWrite", streamEndsWhileWritten},
 		{"another cluster is refused and learns nothing", otherCluster},
 		{"cluster ids must agree once both are known", clusterIDs},
 		{"an identity can be learned later", identityLater},
 		{"starting", starting},
 		{"use after close", useAfterClose},
-		{"many users at once", manyUsers},
+		{"concurrent use", manyUsers},
 		{"close waits for handlers", closeWaits},
 		{"close while busy", closeWhileBusy},
 		{"two transports share nothing", shareNothing},
@@ -194,7 +194,7 @@ func next[T any](t *testing.T, c <-chan T) T {
 	case v := <-c:
 		return v
 	case <-within(t).Done():
-		require.FailNow(t, "nothing came")
+		require.FailNow(t, "timed out waiting for a value")
 		panic("unreachable")
 	}
 }
@@ -209,7 +209,7 @@ func eventually(t *testing.T, what string, try func() bool) {
 		select {
 		case <-ticker.C():
 		case <-ctx.Done():
-			require.FailNow(t, "never: "+what)
+			require.FailNow(t, "timed out waiting until "+what)
 		}
 	}
 }

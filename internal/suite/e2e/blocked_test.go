@@ -104,7 +104,7 @@ func TestADeadNodeWaitsForAPerson(t *testing.T) {
 		defer cancel()
 		err = d.Wait(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		require.ErrorContains(t, err, "force it, or bring it back")
+		require.ErrorContains(t, err, "force it, or restart it")
 		d, err = c.Node(asked).Decommission(t.Context(), name, stele.DecommissionOptions{Force: true})
 		require.NoError(t, err)
 		require.NoError(t, d.Wait(t.Context()))

@@ -30,7 +30,7 @@ func TestANameThatLooksLikeAnothersIsNotLetIn(t *testing.T) {
 			c.Sleep(10 * time.Second)
 			r := c.Node(fourth).Readiness()
 			require.Equal(t, stele.Joining, r.Code)
-			require.Contains(t, r.Reason, "differs only in the case of letters")
+			require.Contains(t, r.Reason, "differs only in case")
 			require.Len(t, c.Node(1).Members(), 3)
 		}
 		c.PowerLoss(0) // also when the other one is dead

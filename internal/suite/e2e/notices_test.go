@@ -97,23 +97,23 @@ func TestNoticesOfMembers(t *testing.T) {
 
 		older := c.Add()
 		c.Start(older)
-		needs := fmt.Sprintf("it applies command types up to 9, the cluster needs %d: start a newer build", metastore.NewestCommand)
+		needs := fmt.Sprintf("it supports command types up to 9, but the cluster needs %d: start a newer build", metastore.NewestCommand)
 		told(stele.NoticeOlder, stele.MembershipNotice{Name: "node-4", Reason: needs})
 		c.Close(older)
 
 		leader := c.MetadataLeader()
 		require.NoError(t, internalsOf(c.Node(leader)).AddStray(t.Context(), 4242))
-		told(stele.NoticeStray, stele.MembershipNotice{Reason: "r4242 votes on the metadata, and no member is it: it can be forgotten"})
+		told(stele.NoticeStray, stele.MembershipNotice{Reason: "r4242 is a metadata voter without a member record: it can be forgotten"})
 		numbers("3 voter 0 learner 0 none 0 dead 0 leaving 1 stray")
 		require.NoError(t, c.Node((leader+1)%3).Forget(t.Context(), 4242))
-		told(stele.NoticeForgotten, stele.MembershipNotice{Reason: "r4242 is out of the metadata's group"})
+		told(stele.NoticeForgotten, stele.MembershipNotice{Reason: "r4242 was removed from the metadata group"})
 		numbers("3 voter 0 learner 0 none 0 dead 0 leaving 0 stray")
 
 		c.Sleep(40 * time.Second) // the leader has led for long enough to replace somebody
 		healthy := c.Node(1).Status().Node
 		mistyped := c.Add()
 		c.Start(mistyped)
-		told(stele.NoticeRefused, stele.MembershipNotice{Name: "node-2", Reason: fmt.Sprintf("the name is that of %v, which lives", healthy)})
+		told(stele.NoticeRefused, stele.MembershipNotice{Name: "node-2", Reason: fmt.Sprintf("the name belongs to %v, which is alive", healthy)})
 		c.Close(mistyped)
 
 		wiped := (c.MetadataLeader() + 1) % 3

@@ -80,7 +80,7 @@ func TestAStrayIsForgotten(t *testing.T) {
 		at, err := c.Node(asked).DescribeCluster(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, []stele.ReplicaID{stray}, at.Strays, "nothing takes it out by itself")
-		require.Equal(t, 1, logs.FilterMessageSnippet("no member is").Len(), "logged once")
+		require.Equal(t, 1, logs.FilterMessageSnippet("has no member record").Len(), "logged once")
 
 		for _, m := range at.Members {
 			var refused *stele.ForgetError

@@ -45,7 +45,7 @@ func TestARecoveryDoesNotGoOnFromDamagedMetadata(t *testing.T) {
 		var refused *stele.RecoveryError
 		require.ErrorAs(t, err, &refused)
 		require.Equal(t, stele.RefusedNothing, refused.Code)
-		require.Contains(t, refused.Reason, "survey one that has, too")
+		require.Contains(t, refused.Reason, "add the survey of one that does")
 
 		plan := recoverFrom(c, 0, bad)
 		text, err := json.Marshal(plan)

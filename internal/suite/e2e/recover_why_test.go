@@ -89,7 +89,7 @@ func TestASurvivorThatWasNotAppliedIsToldSo(t *testing.T) {
 		included, _ := met.Load(c.Member(2).Name)
 		require.Equal(t, false, included)
 		c.Close(2)
-		refused(2, stele.RefusedFenced, "another cluster of the same id")
+		refused(2, stele.RefusedFenced, "a second cluster with the same ID")
 
 		require.NoError(t, stele.ApplyRecovery(c.Config(1), plan))
 		c.Start(1)

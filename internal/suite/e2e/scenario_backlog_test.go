@@ -79,7 +79,7 @@ func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 				require.Len(t, shown, 1)
 				require.Equal(t, stele.StepBacklog, shown[0].Step, "member %d shows it", i)
 				if i == leaver || i == c.MetadataLeader() {
-					require.Regexp(t, "drains, with 0 replicas; next: deliver its backlog: it accepted [0-9]+ bytes of records that it has not answered$", shown[0].String())
+					require.Regexp(t, "drains, with 0 replicas; next: deliver its backlog: it has [0-9]+ bytes of accepted records that are not yet acknowledged$", shown[0].String())
 				} else {
 					require.Regexp(t, "; next: deliver its backlog$", shown[0].String(), "member %d does not know more", i)
 				}

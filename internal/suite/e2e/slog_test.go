@@ -25,6 +25,6 @@ func TestANodeLogsToSlog(t *testing.T) {
 		_, err := stele.Open(context.Background(), cfg)
 		require.ErrorContains(c.T, err, "Config.LogHandler = \"*slog.JSONHandler\": want nil when Logger is set")
 	})
-	require.Contains(t, out.String(), `"msg":"founded the cluster","node":"node-1","logger":"membership"`)
+	require.Contains(t, out.String(), `"msg":"bootstrapped the cluster","node":"node-1","logger":"membership"`)
 	require.Contains(t, out.String(), `genesis.go`)
 }

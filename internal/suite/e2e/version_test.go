@@ -177,7 +177,7 @@ func TestAnOlderNodeStaysOut(t *testing.T) {
 			}
 			return n
 		}
-		require.Equal(t, 1, said(joiner, zapcore.ErrorLevel, "does not take this node in"), "the joiner says it once")
+		require.Equal(t, 1, said(joiner, zapcore.ErrorLevel, "the cluster rejected this node"), "the joiner says it once")
 		leader := c.MetadataLeader()
 		require.Contains(t, []int{2, 3}, said(leader, zapcore.WarnLevel, "older build"), "it goes on to ask; the leader says it once a minute")
 		require.Len(t, c.Node(0).Members(), 3)

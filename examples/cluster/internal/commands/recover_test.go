@@ -77,7 +77,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 
 	code, _, errs = runHere(t.Context(), nil, "recover", "-dirs", b.dir+","+c.dir)
 	require.Equal(t, exitFailed, code)
-	require.Contains(t, errs, "are a majority, of every partition too: start them")
+	require.Contains(t, errs, "have a majority of the metadata and of every partition: start them")
 
 	// a is lost for good; b is thought to be, and comes back later.
 	require.NoError(t, os.RemoveAll(a.dir))
@@ -113,7 +113,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	code, _, errs = runHere(t.Context(), nil, "recover", "-dirs", c.dir, "-plan", kept, "-yes")
 	require.Equal(t, exitFailed, code)
 	require.NotContains(t, errs, "applied in part")
-	require.Contains(t, errs, "nothing is to be recovered: the nodes that are left are in recovery epoch 1 already")
+	require.Contains(t, errs, "nothing to recover: the surviving nodes are in recovery epoch 1 already")
 
 	c.start()
 	c.waitReady()
