@@ -74,7 +74,7 @@ type Asked struct {
 //     node is permanently rejected.
 func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admission {
 	if t != nil {
-		return Admission{Verdict: VerdictRemoved, Reason: whyOut(t, r.Name)}
+		return Admission{Verdict: VerdictRemoved, Reason: tombstoneReason(t, r.Name)}
 	}
 	member := f.byNonce(r.Nonce)
 	if member != nil && member.Name != r.Name {
@@ -91,14 +91,14 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 		return Admission{Verdict: VerdictWait, Reason: fmt.Sprintf("nodes can join later: %v",
 			&metastore.ClusterVersionError{Needs: versionOfJoining, Has: f.Version, Behind: Behind(f)})}
 	}
-	if need := f.needs(); r.Newest < need {
+	if need := f.requiredCommandType(); r.Newest < need {
 		return Admission{Verdict: VerdictOlder, Need: need, Reason: fmt.Sprintf(
 			"it supports command types up to %d, but the cluster needs %d: start a newer build", r.Newest, need)}
 	}
 	if member != nil {
 		return Admission{Verdict: VerdictMember, Member: member}
 	}
-	old := f.holder(r.Name)
+	old := f.byName(r.Name)
 	switch {
 	case old == nil:
 		return Admission{Verdict: VerdictAdmit}
@@ -109,7 +109,7 @@ func Admit(f *Facts, r JoinRequest, t *metastore.Tombstone, asked Asked) Admissi
 }
 
 // tombstoneReason explains why an incarnation with a tombstone is rejected.
-func whyOut(t *metastore.Tombstone, name string) string {
+func tombstoneReason(t *metastore.Tombstone, name string) string {
 	if t.Refused {
 		return fmt.Sprintf("this node is permanently rejected because a live member is already named %q; restart it with another name and an empty directory", name)
 	}
@@ -125,7 +125,7 @@ const versionOfForced = 3
 
 // requiredCommandType returns the newest command type that a joining node must support: that of
 // the oldest member, or the newest ever applied if that is higher.
-func (f *Facts) needs() metastore.CommandType {
+func (f *Facts) requiredCommandType() metastore.CommandType {
 	oldest := ^metastore.CommandType(0)
 	for i := range f.Members {
 		oldest = min(oldest, f.Members[i].Liveness.Newest)

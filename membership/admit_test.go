@@ -87,6 +87,6 @@ func TestAdmit(t *testing.T) {
 	}
 }
 
-func TestAFirstMemberCannotBeTooOld(t *testing.T) {
+func TestFirstMemberCannotBeTooOld(t *testing.T) {
 	require.Equal(t, VerdictAdmit, Admit(&Facts{Version: 2}, JoinRequest{Name: "a"}, nil, Asked{}).Verdict)
 }

@@ -91,7 +91,7 @@ func TestGoldenCalls(t *testing.T) {
 }
 
 // Property: J12
-func TestAnswersAreDistinct(t *testing.T) {
+func TestReplyKindsAreDistinct(t *testing.T) {
 	codes, names := map[ReplyKind]int{}, map[string]bool{}
 	for k := ReplyAccepted; k <= ReplyOtherSettings; k++ {
 		codes[k] = k.Code()

@@ -13,9 +13,9 @@ import (
 
 // The methods in this file implement Metadata and Group for a testNode.
 
-func (h *house) Leader() (raftlog.NodeID, <-chan struct{}) {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) Leader() (raftlog.NodeID, <-chan struct{}) {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	// A node that raft cannot reach sees no leader.
 	if h.steward == nil || h.cut[h.peer.Addr] || SeatOf(h.conf, h.place.Replica) == SeatNone {
 		return 0, h.changed
@@ -23,9 +23,9 @@ func (h *house) Leader() (raftlog.NodeID, <-chan struct{}) {
 	return h.leader, h.changed
 }
 
-func (h *house) Status() raftlog.Status {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) Status() raftlog.Status {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	st := raftlog.Status{Role: raftlog.RoleFollower, Term: h.term, Conf: h.conf, ConfSafe: true}
 	if h.place.Node == 0 || h.leader != h.place.Node {
 		return st
@@ -51,12 +51,12 @@ func (h *house) Status() raftlog.Status {
 	return st
 }
 
-func (h *house) Barrier(ctx context.Context) error {
+func (h *testNode) Barrier(ctx context.Context) error {
 	if err := clock.Sleep(ctx, clock.System(), time.Millisecond, nil); err != nil {
 		return raftlog.Retry(err)
 	}
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	if h.leader == 0 || !h.quorumLocked(h.conf) {
 		return raftlog.Retry(errors.New("nobody can be asked"))
 	}
@@ -64,9 +64,9 @@ func (h *house) Barrier(ctx context.Context) error {
 }
 
 // change applies a proposal. The leader may crash after applying it and before responding.
-func (h *house) change(apply func() error) error {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) change(apply func() error) error {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	if h.leader != h.place.Node || h.leader == 0 {
 		return &raftlog.NotLeaderError{Group: raftlog.MetadataGroup, Node: h.leader}
 	}
@@ -87,41 +87,41 @@ func (h *house) change(apply func() error) error {
 	return nil
 }
 
-func (h *house) Members() []metastore.Member {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) Members() []metastore.Member {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	return slices.Clone(h.members)
 }
 
-func (h *house) ClusterVersion() uint64 {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) ClusterVersion() uint64 {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	return h.version
 }
 
-func (h *house) NewestApplied() metastore.CommandType {
+func (h *testNode) NewestApplied() metastore.CommandType {
 	if h.ClusterVersion() == 1 {
 		return 9
 	}
 	return 21
 }
 
-func (h *house) Tombstone(n raftlog.Nonce) (metastore.Tombstone, bool, error) {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
-	t, ok := h.stones[n]
+func (h *testNode) Tombstone(n raftlog.Nonce) (metastore.Tombstone, bool, error) {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
+	t, ok := h.tombstones[n]
 	return t, ok, nil
 }
 
-func (h *house) Load(node raftlog.NodeID) (uint64, uint64, error) {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) Load(node raftlog.NodeID) (uint64, uint64, error) {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	return h.loads[node], 0, nil
 }
 
-func (h *house) Orphans() (n uint64, err error) {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) Orphans() (n uint64, err error) {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	for node, load := range h.loads {
 		if h.memberLocked(node) == nil {
 			n += load
@@ -130,11 +130,11 @@ func (h *house) Orphans() (n uint64, err error) {
 	return n, nil
 }
 
-func (w *town) stampLocked(stored metastore.Stamp) metastore.Stamp {
+func (w *testCluster) stampLocked(stored metastore.Stamp) metastore.Stamp {
 	return max(metastore.Stamp(time.Now().Add(w.clockOff).UnixMilli()), stored+1)
 }
 
-func (w *town) memberLocked(node raftlog.NodeID) *metastore.Member {
+func (w *testCluster) memberLocked(node raftlog.NodeID) *metastore.Member {
 	for i := range w.members {
 		if w.members[i].Node == node {
 			return &w.members[i]
@@ -143,9 +143,9 @@ func (w *town) memberLocked(node raftlog.NodeID) *metastore.Member {
 	return nil
 }
 
-func (h *house) Admit(_ context.Context, a metastore.Admission) (m metastore.Member, err error) {
+func (h *testNode) Admit(_ context.Context, a metastore.Admission) (m metastore.Member, err error) {
 	err = h.change(func() error {
-		if t, ok := h.stones[a.Nonce]; ok {
+		if t, ok := h.tombstones[a.Nonce]; ok {
 			if t.Refused {
 				return metastore.ErrNonceRefused
 			}
@@ -166,7 +166,7 @@ func (h *house) Admit(_ context.Context, a metastore.Admission) (m metastore.Mem
 				return metastore.ErrNameTaken
 			}
 			if holder.Liveness.Stamp != a.Seen {
-				h.stones[a.Nonce] = metastore.Tombstone{Nonce: a.Nonce, Refused: true}
+				h.tombstones[a.Nonce] = metastore.Tombstone{Nonce: a.Nonce, Refused: true}
 				return metastore.ErrNonceRefused
 			}
 		}
@@ -184,9 +184,9 @@ func (h *house) Admit(_ context.Context, a metastore.Admission) (m metastore.Mem
 	return m, err
 }
 
-func (h *house) SetAddress(_ context.Context, node raftlog.NodeID, nonce raftlog.Nonce, addr string) error {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) SetAddress(_ context.Context, node raftlog.NodeID, nonce raftlog.Nonce, addr string) error {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	if m := h.memberLocked(node); m != nil && m.Nonce == nonce {
 		m.Addr = addr
 		return nil
@@ -194,7 +194,7 @@ func (h *house) SetAddress(_ context.Context, node raftlog.NodeID, nonce raftlog
 	return metastore.ErrMemberNotFound
 }
 
-func (h *house) RecordHeartbeats(_ context.Context, beats []metastore.Heartbeat) ([]error, error) {
+func (h *testNode) RecordHeartbeats(_ context.Context, beats []metastore.Heartbeat) ([]error, error) {
 	results := make([]error, len(beats))
 	return results, h.change(func() error {
 		for i, b := range beats {
@@ -209,7 +209,7 @@ func (h *house) RecordHeartbeats(_ context.Context, beats []metastore.Heartbeat)
 	})
 }
 
-func (h *house) MarkDead(_ context.Context, marks []metastore.DeadMark) ([]error, error) {
+func (h *testNode) MarkDead(_ context.Context, marks []metastore.DeadMark) ([]error, error) {
 	results := make([]error, len(marks))
 	return results, h.change(func() error {
 		for i, mark := range marks {
@@ -223,11 +223,11 @@ func (h *house) MarkDead(_ context.Context, marks []metastore.DeadMark) ([]error
 	})
 }
 
-func (h *house) SetDeparture(_ context.Context, node raftlog.NodeID, nonce raftlog.Nonce, d metastore.Departure) error {
+func (h *testNode) SetDeparture(_ context.Context, node raftlog.NodeID, nonce raftlog.Nonce, d metastore.Departure) error {
 	return h.change(func() error { return h.departLocked(node, nonce, d) })
 }
 
-func (h *house) MarkLeaving(_ context.Context, node raftlog.NodeID, nonce raftlog.Nonce, of metastore.Judged) error {
+func (h *testNode) MarkLeaving(_ context.Context, node raftlog.NodeID, nonce raftlog.Nonce, of metastore.Judged) error {
 	return h.change(func() error {
 		if of.Term != h.term {
 			return raftlog.Retry(raftlog.ErrLeadershipLost)
@@ -239,7 +239,7 @@ func (h *house) MarkLeaving(_ context.Context, node raftlog.NodeID, nonce raftlo
 	})
 }
 
-func (w *town) departLocked(node raftlog.NodeID, nonce raftlog.Nonce, d metastore.Departure) error {
+func (w *testCluster) departLocked(node raftlog.NodeID, nonce raftlog.Nonce, d metastore.Departure) error {
 	m := w.memberLocked(node)
 	switch {
 	case m == nil || m.Nonce != nonce:
@@ -258,14 +258,14 @@ func (w *town) departLocked(node raftlog.NodeID, nonce raftlog.Nonce, d metastor
 	return nil
 }
 
-func (h *house) Departures() uint64 {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) Departures() uint64 {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	return h.departures
 }
 
 // drain sets a member's departure, as an operator would.
-func (w *town) drain(name string, d metastore.Departure) error {
+func (w *testCluster) drain(name string, d metastore.Departure) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, m := range w.members {
@@ -276,7 +276,7 @@ func (w *town) drain(name string, d metastore.Departure) error {
 	return metastore.ErrMemberNotFound
 }
 
-func (h *house) RemoveMember(_ context.Context, node raftlog.NodeID) error {
+func (h *testNode) RemoveMember(_ context.Context, node raftlog.NodeID) error {
 	return h.change(func() error {
 		m := h.memberLocked(node)
 		switch {
@@ -287,17 +287,17 @@ func (h *house) RemoveMember(_ context.Context, node raftlog.NodeID) error {
 		case h.loads[node] > 0 || SeatOf(h.conf, m.Replica) != SeatNone:
 			return metastore.ErrMemberInUse
 		}
-		h.stones[m.Nonce] = metastore.Tombstone{Node: node, Nonce: m.Nonce, Name: m.Name}
+		h.tombstones[m.Nonce] = metastore.Tombstone{Node: node, Nonce: m.Nonce, Name: m.Name}
 		h.members = slices.DeleteFunc(slices.Clone(h.members), func(m metastore.Member) bool { return m.Node == node })
 		return nil
 	})
 }
 
-func (h *house) SetVersion(_ context.Context, v uint64) error {
+func (h *testNode) SetVersion(_ context.Context, v uint64) error {
 	return h.change(func() error { h.version = v; return nil })
 }
 
-func (h *house) ChangeMembers(ctx context.Context, c raftlog.Change) error {
+func (h *testNode) ChangeMembers(ctx context.Context, c raftlog.Change) error {
 	if err := clock.Sleep(ctx, clock.System(), 10*time.Millisecond, nil); err != nil {
 		return raftlog.Unknown(err)
 	}
@@ -313,7 +313,7 @@ func (h *house) ChangeMembers(ctx context.Context, c raftlog.Change) error {
 			}
 		}
 		f := &Facts{Conf: h.conf}
-		to := f.after(c)
+		to := f.confAfter(c)
 		if !h.quorumLocked(to) {
 			h.t.Errorf("a change to %v would have stopped the cluster", to.Voters)
 			return raftlog.Unknown(errors.New("no quorum"))
@@ -333,9 +333,9 @@ func (h *house) ChangeMembers(ctx context.Context, c raftlog.Change) error {
 	})
 }
 
-func (h *house) Resign(_ context.Context, successors ...raftlog.ReplicaID) error {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) Resign(_ context.Context, successors ...raftlog.ReplicaID) error {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	if h.leader != h.place.Node {
 		return &raftlog.NotLeaderError{Group: raftlog.MetadataGroup}
 	}
@@ -351,9 +351,9 @@ func (h *house) Resign(_ context.Context, successors ...raftlog.ReplicaID) error
 	return nil
 }
 
-func (h *house) TransferLeadership(_ context.Context, to raftlog.ReplicaID) error {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) TransferLeadership(_ context.Context, to raftlog.ReplicaID) error {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	if h.leader != h.place.Node {
 		return &raftlog.NotLeaderError{Group: raftlog.MetadataGroup}
 	}

@@ -25,7 +25,7 @@ import (
 // testCluster runs the real membership code in virtual time over fake raft and metadata. All
 // nodes share one state, which changes only through the leader and only while a majority of the
 // voters is up.
-type town struct {
+type testCluster struct {
 	t       *testing.T
 	ctx     context.Context
 	running sync.WaitGroup
@@ -34,8 +34,8 @@ type town struct {
 	founded *Founding
 
 	mu         sync.Mutex
-	nodes      map[string]*house // by address
-	cut        map[string]bool   // addresses that can call out but cannot be reached
+	nodes      map[string]*testNode // by address
+	cut        map[string]bool      // addresses that can call out but cannot be reached
 	leader     raftlog.NodeID
 	term       raftlog.Term
 	changed    chan struct{}
@@ -44,7 +44,7 @@ type town struct {
 	version    uint64
 	needs      metastore.CommandType // command type that admission requires at apply time
 	departures uint64                // number of departure changes
-	stones     map[raftlog.Nonce]metastore.Tombstone
+	tombstones map[raftlog.Nonce]metastore.Tombstone
 	loads      map[raftlog.NodeID]uint64
 	ids        uint64
 	clockOff   time.Duration // offset of the wall clock used for heartbeat timestamps
@@ -55,8 +55,8 @@ type town struct {
 }
 
 // testNode is a node of a testCluster: its disk and its drivers.
-type house struct {
-	*town
+type testNode struct {
+	*testCluster
 	peer     Peer
 	disk     *disk
 	newest   metastore.CommandType
@@ -75,11 +75,11 @@ type house struct {
 }
 
 // newTestCluster starts a cluster of n members named a, b, and so on, with a as the leader.
-func newTown(t *testing.T, n int) *town {
+func newTestCluster(t *testing.T, n int) *testCluster {
 	core, logs := observer.New(zapcore.DebugLevel)
-	w := &town{
-		t: t, logs: logs, logger: zap.New(core), nodes: map[string]*house{}, cut: map[string]bool{}, changed: make(chan struct{}),
-		version: 1, stones: map[raftlog.Nonce]metastore.Tombstone{}, loads: map[raftlog.NodeID]uint64{}, ids: 100,
+	w := &testCluster{
+		t: t, logs: logs, logger: zap.New(core), nodes: map[string]*testNode{}, cut: map[string]bool{}, changed: make(chan struct{}),
+		version: 1, tombstones: map[raftlog.Nonce]metastore.Tombstone{}, loads: map[raftlog.NodeID]uint64{}, ids: 100,
 		left: map[raftlog.ReplicaID]bool{},
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -107,8 +107,8 @@ func newTown(t *testing.T, n int) *town {
 }
 
 // start starts a node on disk d, as package stele does.
-func (w *town) start(name string, d *disk, options ...func(*house)) *house {
-	h := &house{town: w, peer: Peer{name, name + ":1"}, disk: d, newest: 21, drains: func() (bool, uint64) { return true, 0 }}
+func (w *testCluster) start(name string, d *disk, options ...func(*testNode)) *testNode {
+	h := &testNode{testCluster: w, peer: Peer{name, name + ":1"}, disk: d, newest: 21, drains: func() (bool, uint64) { return true, 0 }}
 	for _, o := range options {
 		o(h)
 	}
@@ -142,19 +142,19 @@ func (w *town) start(name string, d *disk, options ...func(*house)) *house {
 	})
 	ctx, cancel := context.WithCancel(w.ctx)
 	h.end = cancel
-	h.ended.Go(func() { h.live(ctx) })
+	h.ended.Go(func() { h.run(ctx) })
 	return h
 }
 
 // outsider reports whether the node is not an initial member.
-func (h *house) outsider() bool {
+func (h *testNode) outsider() bool {
 	return !slices.ContainsFunc(h.founded.Members, func(m FoundingMember) bool { return m.Name == h.peer.Name })
 }
 
-func (h *house) live(ctx context.Context) {
+func (h *testNode) run(ctx context.Context) {
 	state, err := Enter(ctx, h.genesis, h.joiner)
 	if err != nil {
-		h.over(err)
+		h.driverDone(err)
 		return
 	}
 	place, ok := state.Place(h.peer.Name, h.disk.nonce)
@@ -165,19 +165,19 @@ func (h *house) live(ctx context.Context) {
 		Random: func(p []byte) { p[0] = 1 }, OnEvent: h.onEvent,
 	})
 	require.NoError(h.t, err)
-	h.town.mu.Lock()
+	h.testCluster.mu.Lock()
 	h.place, h.steward = place, steward
-	h.town.mu.Unlock()
+	h.testCluster.mu.Unlock()
 	says := MemberRequest{Node: place.Node, Nonce: h.disk.nonce, Addr: h.peer.Addr, Newest: h.newest}
 	to := ToLeader{Self: place.Node, Leader: h.Leader, Here: steward.HandleCall, Caller: h, Clock: clock.System()}
-	h.ended.Go(func() { h.over(steward.Run(ctx)) })
-	h.ended.Go(func() { h.over(h.joiner.Run(ctx, state.Joined != nil)) })
+	h.ended.Go(func() { h.driverDone(steward.Run(ctx)) })
+	h.ended.Go(func() { h.driverDone(h.joiner.Run(ctx, state.Joined != nil)) })
 	h.ended.Go(func() {
-		h.over(NewHeartbeater(HeartbeaterConfig{ToLeader: to, Says: says, Logger: h.logger}).Run(ctx))
+		h.driverDone(NewHeartbeater(HeartbeaterConfig{ToLeader: to, Says: says, Logger: h.logger}).Run(ctx))
 	})
 	if !h.observer {
 		h.ended.Go(func() {
-			h.over(NewPromoter(PromoterConfig{
+			h.driverDone(NewPromoter(PromoterConfig{
 				ToLeader: to, Says: says, Replica: place.Replica, Conf: func() raftlog.ConfState { return h.Status().Conf },
 				Logger: h.logger.With(zap.String("node", h.peer.Name)),
 			}).Run(ctx))
@@ -186,9 +186,9 @@ func (h *house) live(ctx context.Context) {
 }
 
 // driverDone records a driver's result. The first RemovedError stops the other drivers.
-func (h *house) over(err error) {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) driverDone(err error) {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	var removed *RemovedError
 	if errors.As(err, &removed) && h.removed == nil {
 		h.removed = err
@@ -196,40 +196,40 @@ func (h *house) over(err error) {
 	}
 }
 
-func (h *house) onEvent(e Event) {
-	h.town.mu.Lock()
-	defer h.town.mu.Unlock()
+func (h *testNode) onEvent(e Event) {
+	h.testCluster.mu.Lock()
+	defer h.testCluster.mu.Unlock()
 	h.events = append(h.events, e)
 }
 
 // stop simulates a crash. The disk is kept.
-func (h *house) stop() {
-	h.town.mu.Lock()
+func (h *testNode) stop() {
+	h.testCluster.mu.Lock()
 	if h.downSince.IsZero() {
 		h.downSince = time.Now()
 	}
 	if h.leader == h.place.Node && h.leader != 0 {
 		h.leadLocked(0)
 	}
-	h.town.mu.Unlock()
+	h.testCluster.mu.Unlock()
 	h.end()
 	h.ended.Wait()
 }
 
-func (w *town) house(name string) *house {
+func (w *testCluster) node(name string) *testNode {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.nodes[name+":1"]
 }
 
 // lead makes node the leader. Zero means no leader.
-func (w *town) lead(node raftlog.NodeID) {
+func (w *testCluster) lead(node raftlog.NodeID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.leadLocked(node)
 }
 
-func (w *town) leadLocked(node raftlog.NodeID) {
+func (w *testCluster) leadLocked(node raftlog.NodeID) {
 	w.leader = node
 	if node != 0 {
 		w.term++
@@ -239,7 +239,7 @@ func (w *town) leadLocked(node raftlog.NodeID) {
 }
 
 // electLocked makes a running voter other than but the leader.
-func (w *town) electLocked(but raftlog.NodeID) {
+func (w *testCluster) electLocked(but raftlog.NodeID) {
 	for _, h := range w.nodes {
 		if h.downSince.IsZero() && h.place.Node != but && h.place.Node != 0 && SeatOf(w.conf, h.place.Replica) == SeatVoter && !w.cut[h.peer.Addr] {
 			w.leadLocked(h.place.Node)
@@ -250,7 +250,7 @@ func (w *town) electLocked(but raftlog.NodeID) {
 }
 
 // quorumLocked reports whether a majority of the voters is up.
-func (w *town) quorumLocked(conf raftlog.ConfState) bool {
+func (w *testCluster) quorumLocked(conf raftlog.ConfState) bool {
 	n := 0
 	for _, h := range w.nodes {
 		if h.downSince.IsZero() && !w.cut[h.peer.Addr] && slices.Contains(conf.Voters, h.place.Replica) {
@@ -261,11 +261,11 @@ func (w *town) quorumLocked(conf raftlog.ConfState) bool {
 }
 
 // CallAddr and Call simulate a network with 1 ms of latency.
-func (h *house) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
-	h.town.mu.Lock()
+func (h *testNode) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
+	h.testCluster.mu.Lock()
 	to := h.nodes[addr]
 	silent := to == nil || !to.downSince.IsZero() || h.cut[addr]
-	h.town.mu.Unlock()
+	h.testCluster.mu.Unlock()
 	if silent {
 		<-ctx.Done()
 		return nil, raftlog.Unknown(ctx.Err())
@@ -273,9 +273,9 @@ func (h *house) CallAddr(ctx context.Context, addr, method string, req []byte) (
 	if err := clock.Sleep(ctx, clock.System(), time.Millisecond, nil); err != nil {
 		return nil, raftlog.Unknown(err)
 	}
-	h.town.mu.Lock()
+	h.testCluster.mu.Lock()
 	steward := to.steward
-	h.town.mu.Unlock()
+	h.testCluster.mu.Unlock()
 	switch {
 	case method == Method:
 		return to.genesis.HandleCall(ctx, req)
@@ -285,15 +285,15 @@ func (h *house) CallAddr(ctx context.Context, addr, method string, req []byte) (
 	return steward.HandleCall(ctx, method, req)
 }
 
-func (h *house) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
-	h.town.mu.Lock()
+func (h *testNode) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	h.testCluster.mu.Lock()
 	addr := ""
 	for _, m := range h.members {
 		if m.Node == to {
 			addr = m.Addr
 		}
 	}
-	h.town.mu.Unlock()
+	h.testCluster.mu.Unlock()
 	if addr == "" {
 		return nil, raftlog.Retry(errors.New("no address"))
 	}
@@ -304,14 +304,14 @@ func (h *house) Call(ctx context.Context, to raftlog.NodeID, method string, req 
 
 // voters and learners return sorted member names. A replica without a member record appears as
 // its ID.
-func (w *town) voters() []string {
+func (w *testCluster) voters() []string {
 	return w.names(func(c raftlog.ConfState) []raftlog.ReplicaID { return c.Voters })
 }
-func (w *town) learners() []string {
+func (w *testCluster) learners() []string {
 	return w.names(func(c raftlog.ConfState) []raftlog.ReplicaID { return c.Learners })
 }
 
-func (w *town) names(of func(raftlog.ConfState) []raftlog.ReplicaID) []string {
+func (w *testCluster) names(of func(raftlog.ConfState) []raftlog.ReplicaID) []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	names := map[string]bool{}
@@ -327,7 +327,7 @@ func (w *town) names(of func(raftlog.ConfState) []raftlog.ReplicaID) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-func (w *town) member(name string) (newest metastore.Member) {
+func (w *testCluster) member(name string) (newest metastore.Member) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, m := range w.members {
@@ -339,7 +339,7 @@ func (w *town) member(name string) (newest metastore.Member) {
 }
 
 // countEvents counts the events of a kind.
-func (w *town) happened(kind EventKind) (n int) {
+func (w *testCluster) countEvents(kind EventKind) (n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, e := range w.events {
@@ -351,9 +351,9 @@ func (w *town) happened(kind EventKind) (n int) {
 }
 
 // call sends a membership request to a running node.
-func (w *town) ask(name, method string, req []byte) Reply {
+func (w *testCluster) call(name, method string, req []byte) Reply {
 	w.t.Helper()
-	b, err := w.house(name).steward.HandleCall(w.t.Context(), method, req)
+	b, err := w.node(name).steward.HandleCall(w.t.Context(), method, req)
 	require.NoError(w.t, err)
 	r, err := DecodeReply(b)
 	require.NoError(w.t, err)
@@ -361,7 +361,7 @@ func (w *town) ask(name, method string, req []byte) Reply {
 }
 
 // await waits up to d of virtual time for ok to return true, and returns the time taken.
-func (w *town) await(d time.Duration, ok func() bool, what string) time.Duration {
+func (w *testCluster) await(d time.Duration, ok func() bool, what string) time.Duration {
 	w.t.Helper()
 	began := time.Now()
 	if !virtual.Until(d, 100*time.Millisecond, ok) {
@@ -371,12 +371,12 @@ func (w *town) await(d time.Duration, ok func() bool, what string) time.Duration
 }
 
 // withCluster runs a test against a new testCluster in virtual time.
-func in(t *testing.T, members int, story func(t *testing.T, w *town)) {
-	synctest.Test(t, func(t *testing.T) { story(t, newTown(t, members)) })
+func withCluster(t *testing.T, members int, test func(t *testing.T, w *testCluster)) {
+	synctest.Test(t, func(t *testing.T) { test(t, newTestCluster(t, members)) })
 }
 
 // ready waits until the cluster can admit nodes.
-func (w *town) ready() {
+func (w *testCluster) ready() {
 	w.await(time.Minute, func() bool {
 		w.mu.Lock()
 		defer w.mu.Unlock()

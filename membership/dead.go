@@ -32,7 +32,7 @@ func MarkDead(f *Facts) Judgement {
 	if !f.Leads || f.LedFor < f.Rules.DeadAfter {
 		return j
 	}
-	deaf := !f.quorum(f.Conf, f.alive)
+	noQuorum := !f.quorum(f.Conf, f.alive)
 	for i := range f.Members {
 		k := &f.Members[i]
 		if k.Seat == SeatVoter {
@@ -48,7 +48,7 @@ func MarkDead(f *Facts) Judgement {
 		switch {
 		case k.Seat != SeatVoter || f.quorum(f.Conf, outlived):
 			j.Marks = append(j.Marks, metastore.DeadMark{Node: k.Node, Judged: k.Liveness.Stamp})
-		case deaf:
+		case noQuorum:
 			j.Spared = append(j.Spared, k.Node)
 		}
 	}

@@ -172,7 +172,7 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 		return Next{Step: StepTransfer}
 	case replaced && !f.replaceable(k):
 		return Next{Step: StepWait, Reason: "it is being replaced by a new node of the same name, but has not been silent long enough"}
-	case k.Seat == SeatVoter && f.heir(k) != nil:
+	case k.Seat == SeatVoter && f.votingSuccessor(k) != nil:
 		return Next{Step: StepWait, Reason: "waiting for its replacement to take over its vote"}
 	}
 	// A voter that was expected when the mark was written may be promoted late, under another
@@ -187,7 +187,7 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 // leave returns the step that removes k from the configuration. If there is a standby, the same
 // change promotes it.
 func (f *Facts) leave(k *Known, forced bool) Next {
-	if ok, why := f.steady(); !ok {
+	if ok, why := f.canChangeConf(); !ok {
 		return Next{Step: StepWait, Reason: why}
 	}
 	change := raftlog.Change{Remove: []raftlog.ReplicaID{k.Replica}}
@@ -197,12 +197,12 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 	if s := f.standby(); s != nil {
 		change.Voters = []raftlog.ReplicaID{s.Replica}
 	}
-	after := f.after(change)
-	left := len(after.Voters) - f.leavers(after.Voters)
+	after := f.confAfter(change)
+	left := len(after.Voters) - f.leavingVoters(after.Voters)
 	switch {
 	case len(after.Voters) == 0:
 		return Next{Step: StepWait, Blocked: BlockLastVoter, Reason: "it is the last voter: add a node"}
-	case left < f.Rules.MinVoters && !forced && left+f.coming(after) >= f.Rules.MinVoters:
+	case left < f.Rules.MinVoters && !forced && left+f.promotableLearners(after) >= f.Rules.MinVoters:
 		return Next{Step: StepWait, Reason: fmt.Sprintf("%s would be left, but at least %d are required: a learner is about to be promoted", voters(left), f.Rules.MinVoters)}
 	case left < f.Rules.MinVoters && !forced:
 		return Next{Step: StepWait, Blocked: BlockVoters, Reason: fmt.Sprintf("%s would be left, but at least %d are required: add a node, or force it", voters(left), f.Rules.MinVoters)}
@@ -217,7 +217,7 @@ func (f *Facts) leave(k *Known, forced bool) Next {
 
 // promotableLearners counts the learners that will be promoted without intervention, because
 // they are alive, reachable and within MaxVoters.
-func (f *Facts) coming(after raftlog.ConfState) (n int) {
+func (f *Facts) promotableLearners(after raftlog.ConfState) (n int) {
 	for _, r := range after.Learners {
 		k := f.byReplica(r)
 		if k == nil {
@@ -242,9 +242,9 @@ func voters(n int) string {
 }
 
 // leavingVoters counts the voters that are marked leaving and have no replacement.
-func (f *Facts) leavers(voters []raftlog.ReplicaID) (n int) {
+func (f *Facts) leavingVoters(voters []raftlog.ReplicaID) (n int) {
 	for _, r := range voters {
-		if k := f.byReplica(r); k != nil && k.Liveness.Leaving() && f.heir(k) == nil {
+		if k := f.byReplica(r); k != nil && k.Liveness.Leaving() && f.votingSuccessor(k) == nil {
 			n++
 		}
 	}
@@ -271,7 +271,7 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 	g.Members = slices.Clone(f.Members)
 	k := g.member(node)
 	if k.Liveness.Departure == metastore.Stays {
-		g.goBefore(k)
+		g.assumeOthersLeave(k)
 	}
 	switch {
 	case force:
@@ -299,7 +299,7 @@ func PlanDecommission(f *Facts, node raftlog.NodeID, force bool) (Plan, error) {
 			k.Self = false
 			g.elect(k)
 		case StepLeave:
-			g.Conf = g.after(n.Change)
+			g.Conf = g.confAfter(n.Change)
 			k.Seat = SeatNone
 		case StepWait:
 			if n.Blocked != BlockVoters {
@@ -329,7 +329,7 @@ func (k *Known) force() {
 }
 
 // assumeOthersLeave marks all draining members other than k as leaving.
-func (f *Facts) goBefore(k *Known) {
+func (f *Facts) assumeOthersLeave(k *Known) {
 	for i := range f.Members {
 		if o := &f.Members[i]; o != k && o.Liveness.Draining() {
 			o.Liveness.Departure = metastore.Leaves
@@ -404,11 +404,11 @@ func Forget(f *Facts, r raftlog.ReplicaID, assigned uint64) (raftlog.Change, err
 	case SeatOf(f.Conf, r) == SeatNone:
 		return refused("it is not in the metadata group's configuration")
 	}
-	if ok, why := f.steady(); !ok {
+	if ok, why := f.canChangeConf(); !ok {
 		return raftlog.Change{}, raftlog.Retry(errors.New("membership: " + why))
 	}
 	c := raftlog.Change{Remove: []raftlog.ReplicaID{r}}
-	if !f.quorum(f.after(c), f.alive) {
+	if !f.quorum(f.confAfter(c), f.alive) {
 		return raftlog.Change{}, raftlog.Retry(errors.New("membership: too few of the voters that would be left are alive"))
 	}
 	return c, nil

@@ -90,7 +90,7 @@ func TestNextStep(t *testing.T) {
 }
 
 // Property: J17
-func TestAReplacedLifeGoesByItself(t *testing.T) {
+func TestReplacedMemberIsDecommissioned(t *testing.T) {
 	// d replaces c, which is an unresponsive voter.
 	f := factsOf(4, 3)
 	c, d := &f.Members[2], &f.Members[3]

@@ -67,7 +67,7 @@ func open(network *transport.Network, dir, name string, initial []membership.Pee
 	ctx, cancel := context.WithCancel(context.Background())
 	n.end = cancel
 	n.running.Go(func() {
-		if err := n.live(ctx, joiner); err != nil && ctx.Err() == nil {
+		if err := n.run(ctx, joiner); err != nil && ctx.Err() == nil {
 			log.Print(name, ": ", err)
 		}
 	})
@@ -76,7 +76,7 @@ func open(network *transport.Network, dir, name string, initial []membership.Pee
 
 // run bootstraps or joins a cluster, opens the metadata, and then runs the four membership
 // drivers.
-func (n *node) live(ctx context.Context, joiner *membership.Joiner) error {
+func (n *node) run(ctx context.Context, joiner *membership.Joiner) error {
 	state, err := membership.Enter(ctx, n.genesis, joiner)
 	if err != nil {
 		return err

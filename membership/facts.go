@@ -112,7 +112,7 @@ func (f *Facts) byNonce(n raftlog.Nonce) *Known {
 
 // byName returns the newest incarnation with the given name, or nil. It ignores case, because
 // operators and some file systems do.
-func (f *Facts) holder(name string) (newest *Known) {
+func (f *Facts) byName(name string) (newest *Known) {
 	for i := range f.Members {
 		if strings.EqualFold(f.Members[i].Name, name) {
 			newest = &f.Members[i]
@@ -135,7 +135,7 @@ func (f *Facts) successor(node raftlog.NodeID) (newest *Known) {
 }
 
 // votingSuccessor returns k's successor if it is eligible to take over k's vote, or nil.
-func (f *Facts) heir(k *Known) *Known {
+func (f *Facts) votingSuccessor(k *Known) *Known {
 	if s := f.successor(k.Node); s != nil && !s.Liveness.Observer && !s.Liveness.Draining() {
 		return s
 	}
@@ -181,7 +181,7 @@ func (f *Facts) byReplica(r raftlog.ReplicaID) *Known {
 }
 
 // canChangeConf reports whether a configuration change may start now and, if not, why.
-func (f *Facts) steady() (ok bool, why string) {
+func (f *Facts) canChangeConf() (ok bool, why string) {
 	switch {
 	case len(f.Conf.VotersOutgoing) > 0:
 		return false, "a joint configuration change is in progress"

@@ -28,7 +28,7 @@ func OlderForm(version uint64, method string, req []byte) (older []byte, ok bool
 }
 
 // decodeError returns the error for a caller whose request cannot be decoded.
-func unreadable(method string, err error) error {
+func decodeError(method string, err error) error {
 	if errors.Is(err, errNewer) {
 		return &metastore.UnsupportedError{Call: method, Cause: err}
 	}

@@ -12,7 +12,7 @@ import (
 // A request in the form of version 1 gets a response that version 1 can decode.
 //
 // Property: J15
-func TestTheFormOfAnAskIsAnswered(t *testing.T) {
+func TestOldRequestFormGetsCompatibleResponse(t *testing.T) {
 	g := NewGenesis(GenesisConfig{
 		Name: "d", Nonce: raftlog.Nonce{4}, State: State{Joined: &Joined{ClusterID: raftlog.ClusterID{1}, Node: 4, Replica: 300}},
 		Random: func([]byte) {},

@@ -109,7 +109,7 @@ func NewGenesis(cfg GenesisConfig) *Genesis {
 	if cfg.State.Adopted != nil {
 		close(g.adopted)
 	}
-	g.noteLocked()
+	g.publishLocked()
 	return g
 }
 
@@ -124,7 +124,7 @@ func (g *Genesis) State() State {
 // adopted a Founding first, or the error from Save.
 func (g *Genesis) Join(j Joined) error {
 	joined := false
-	err := g.saved(func(m *Member) (changed bool) {
+	err := g.update(func(m *Member) (changed bool) {
 		joined, changed = m.Join(j)
 		return changed
 	})
@@ -155,7 +155,7 @@ func (g *Genesis) Waiting() string {
 
 // publishLocked updates the results of Waiting and State. Call it after every change that
 // affects them.
-func (g *Genesis) noteLocked() {
+func (g *Genesis) publishLocked() {
 	text := g.reasonLocked()
 	g.waiting.Lock()
 	defer g.waiting.Unlock()
@@ -188,10 +188,10 @@ func (g *Genesis) reasonLocked() string {
 
 // update runs change under the lock and persists the new state. After a failed save the durable
 // state is unknown, so every later call fails.
-func (g *Genesis) saved(change func(m *Member) (changed bool)) error {
+func (g *Genesis) update(change func(m *Member) (changed bool)) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	defer g.noteLocked()
+	defer g.publishLocked()
 	if g.mu.broken != nil {
 		return g.mu.broken
 	}
@@ -205,7 +205,7 @@ func (g *Genesis) saved(change func(m *Member) (changed bool)) error {
 		return g.mu.broken
 	}
 	if before.Adopted == nil && g.mu.member.State.Adopted != nil {
-		g.noteLocked() // before waking waiters
+		g.publishLocked() // before waking waiters
 		close(g.adopted)
 	}
 	return nil
@@ -215,7 +215,7 @@ func (g *Genesis) saved(change func(m *Member) (changed bool)) error {
 func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 	ask, err := DecodeAsk(req)
 	if err != nil {
-		return nil, unreadable(Method, err)
+		return nil, decodeError(Method, err)
 	}
 	form := req[0]
 	if ask.Kind == AskOffer {
@@ -225,12 +225,12 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 		notify.Wake(g.wake)
 		ask.Kind = AskGenesis
 	}
-	bound, err := g.recognise(ctx, ask)
+	bound, err := g.verifyFounder(ctx, ask)
 	if err != nil {
 		return nil, err
 	}
 	var answer Answer
-	err = g.saved(func(m *Member) (changed bool) {
+	err = g.update(func(m *Member) (changed bool) {
 		if m.Strange(ask) && m.State.Bound != bound {
 			ask.Kind = AskGenesis // concurrently bound to another founder
 		}
@@ -249,7 +249,7 @@ func (g *Genesis) HandleCall(ctx context.Context, req []byte) ([]byte, error) {
 
 // verifyFounder checks that a probe from a new founder comes from the process at the founder's
 // listed address. It returns the nonce that the member was bound to before the check.
-func (g *Genesis) recognise(ctx context.Context, ask Ask) (bound raftlog.Nonce, err error) {
+func (g *Genesis) verifyFounder(ctx context.Context, ask Ask) (bound raftlog.Nonce, err error) {
 	g.mu.Lock()
 	bound = g.mu.member.State.Bound
 	if !g.mu.member.Strange(ask) {
@@ -260,7 +260,7 @@ func (g *Genesis) recognise(ctx context.Context, ask Ask) (bound raftlog.Nonce, 
 	back := g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
 	back.Kind = AskGenesis
-	a, err := g.ask(ctx, founder.Addr, back)
+	a, err := g.call(ctx, founder.Addr, back)
 	if err != nil {
 		return bound, raftlog.Retry(fmt.Errorf("membership: %s does not respond at its listed address: %w", founder.Name, err))
 	}
@@ -275,7 +275,7 @@ func (g *Genesis) recognise(ctx context.Context, ask Ask) (bound raftlog.Nonce, 
 // of ctx if ctx is done, or the error from Save.
 func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 	for round := uint64(1); ; round++ {
-		if done, err := g.once(ctx, round); done != nil || err != nil {
+		if done, err := g.runRound(ctx, round); done != nil || err != nil {
 			return done, err
 		}
 		wait := g.cfg.RoundEvery
@@ -289,8 +289,8 @@ func (g *Genesis) Run(ctx context.Context) (*Founding, error) {
 }
 
 // runRound polls all peers once, and then adopts or creates a Founding if possible.
-func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
-	if f, err := g.verdict(); f != nil || err != nil {
+func (g *Genesis) runRound(ctx context.Context, number uint64) (*Founding, error) {
+	if f, err := g.result(); f != nil || err != nil {
 		return f, err
 	}
 	g.mu.Lock()
@@ -300,7 +300,7 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 	g.mu.Unlock()
 
 	askInto := func(peers []Peer) {
-		for i, a := range g.askAll(ctx, peers, ask) {
+		for i, a := range g.callAll(ctx, peers, ask) {
 			if a != nil {
 				round.Add(peers[i], *a)
 			}
@@ -308,7 +308,7 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 	}
 	if ask.Kind == AskProbe {
 		if askInto([]Peer{self}); !round.Reached() {
-			return nil, g.notReached(round)
+			return nil, g.noteSelfUnreachable(round)
 		}
 	}
 	askInto(peers)
@@ -316,19 +316,19 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 		if err := g.learn(ctx, f); err != nil {
 			g.cfg.Logger.Debug("peer's initial configuration not adopted", zap.Error(err))
 		}
-		if f, err := g.verdict(); f != nil || err != nil || !round.Exists() {
+		if f, err := g.result(); f != nil || err != nil || !round.Exists() {
 			return f, err
 		}
 		// The member cannot adopt f because it is bound to a founder that is gone.
 	}
 	if round.Exists() {
-		if err := g.handOver(); err != nil {
+		if err := g.switchToJoin(); err != nil {
 			return nil, err
 		}
-		return g.verdict()
+		return g.result()
 	}
 	var founded *Founding
-	err := g.saved(func(m *Member) bool {
+	err := g.update(func(m *Member) bool {
 		g.mu.obstacles = nil
 		if m.Founds() {
 			var id raftlog.ClusterID
@@ -345,19 +345,19 @@ func (g *Genesis) once(ctx context.Context, number uint64) (*Founding, error) {
 		g.cfg.Logger.Info("bootstrapped the cluster", zap.Stringer("cluster_id", founded.ClusterID), zap.Int("members", len(founded.Members)))
 		offer := ask
 		offer.Kind, offer.Founding = AskOffer, founded
-		g.askAll(ctx, peers, offer)
+		g.callAll(ctx, peers, offer)
 	}
-	return g.verdict()
+	return g.result()
 }
 
 // pollFounding requests a Founding from each initial member, without probing. A joining node
 // keeps polling, because it may be listed in a cluster that cannot elect a leader without it.
-func (g *Genesis) look(ctx context.Context) {
+func (g *Genesis) pollFounding(ctx context.Context) {
 	g.mu.Lock()
 	peers, ask := g.mu.member.peers, g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
 	ask.Kind = AskGenesis
-	for _, a := range g.askAll(ctx, peers, ask) {
+	for _, a := range g.callAll(ctx, peers, ask) {
 		if a == nil || a.Kind != AnswerGenesis {
 			continue
 		}
@@ -376,7 +376,7 @@ func (g *Genesis) look(ctx context.Context) {
 // and the caller may be a founder whose Founding lists them.
 func (g *Genesis) Meet(name, addr string) {
 	met := false
-	err := g.saved(func(m *Member) (changed bool) {
+	err := g.update(func(m *Member) (changed bool) {
 		if !m.Founds() {
 			return false
 		}
@@ -397,18 +397,18 @@ func (g *Genesis) Meet(name, addr string) {
 
 // switchToJoin durably renounces bootstrapping after finding a cluster whose Founding is not
 // available. If the Founding lists this node, the join reply returns its existing IDs.
-func (g *Genesis) handOver() error {
-	return g.saved(func(m *Member) (changed bool) {
+func (g *Genesis) switchToJoin() error {
+	return g.update(func(m *Member) (changed bool) {
 		g.mu.notListed = true
 		return m.renounce()
 	})
 }
 
 // noteSelfUnreachable records that this node's listed address does not reach it.
-func (g *Genesis) notReached(round *Round) error {
+func (g *Genesis) noteSelfUnreachable(round *Round) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	defer g.noteLocked()
+	defer g.publishLocked()
 	self := g.mu.member.self
 	g.mu.obstacles = nil
 	for _, o := range round.Waiting() {
@@ -420,7 +420,7 @@ func (g *Genesis) notReached(round *Round) error {
 }
 
 // result returns the result of Run, or nil, nil if there is none yet.
-func (g *Genesis) verdict() (*Founding, error) {
+func (g *Genesis) result() (*Founding, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
@@ -436,12 +436,12 @@ func (g *Genesis) verdict() (*Founding, error) {
 
 // callAll sends ask to all peers concurrently and waits up to PeerTimeout. Element i of the
 // result is nil if peers[i] gave no valid response.
-func (g *Genesis) askAll(ctx context.Context, peers []Peer, ask Ask) []*Answer {
+func (g *Genesis) callAll(ctx context.Context, peers []Peer, ask Ask) []*Answer {
 	answers := make([]*Answer, len(peers))
 	var wg sync.WaitGroup
 	for i, p := range peers {
 		wg.Go(func() {
-			if a, err := g.ask(ctx, p.Addr, ask); err == nil {
+			if a, err := g.call(ctx, p.Addr, ask); err == nil {
 				answers[i] = a
 			} else {
 				g.cfg.Logger.Debug("no response from an initial member", zap.String("peer", p.Name), zap.Error(err))
@@ -452,7 +452,7 @@ func (g *Genesis) askAll(ctx context.Context, peers []Peer, ask Ask) []*Answer {
 	return answers
 }
 
-func (g *Genesis) ask(ctx context.Context, addr string, ask Ask) (*Answer, error) {
+func (g *Genesis) call(ctx context.Context, addr string, ask Ask) (*Answer, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer g.cfg.Clock.AfterFunc(g.cfg.PeerTimeout, cancel).Stop()
@@ -487,7 +487,7 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 		}
 		return changed
 	}
-	if err := g.saved(take); err != nil || learned != LearnedShow {
+	if err := g.update(take); err != nil || learned != LearnedShow {
 		return err
 	}
 	g.mu.Lock()
@@ -495,7 +495,7 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	show := g.mu.member.Ask(g.process, 0)
 	g.mu.Unlock()
 	show.Kind, show.Founding = AskShow, f
-	a, err := g.ask(ctx, founder.Addr, show)
+	a, err := g.call(ctx, founder.Addr, show)
 	if err != nil {
 		return err
 	}
@@ -505,7 +505,7 @@ func (g *Genesis) learn(ctx context.Context, f *Founding) error {
 	case a.Kind == AnswerRenounced, a.Kind == AnswerMember: // a node that joined never bootstraps
 		renounced = a.Nonce
 	}
-	if err := g.saved(take); err != nil {
+	if err := g.update(take); err != nil {
 		return err
 	}
 	if learned == LearnedShow {

@@ -19,27 +19,27 @@ import (
 )
 
 // fakeNetwork connects members in memory. Running members respond immediately.
-type office struct {
+type fakeNetwork struct {
 	mu    sync.Mutex
 	up    map[string]*Genesis
 	calls map[string]int // by destination address
 }
 
-var errNobody = errors.New("nobody answers")
+var errNoResponse = errors.New("nobody answers")
 
-func (o *office) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
+func (o *fakeNetwork) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
 	o.mu.Lock()
 	g := o.up[addr]
 	o.calls[addr]++
 	o.mu.Unlock()
 	if g == nil {
 		<-ctx.Done() // a stopped machine does not respond
-		return nil, errNobody
+		return nil, errNoResponse
 	}
 	return g.HandleCall(ctx, req)
 }
 
-func (o *office) set(addr string, g *Genesis) {
+func (o *fakeNetwork) set(addr string, g *Genesis) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if g == nil {
@@ -56,7 +56,7 @@ type disk struct {
 	fail  error
 }
 
-func (o *office) start(t *testing.T, peers []Peer, name string, d *disk) *Genesis {
+func (o *fakeNetwork) start(t *testing.T, peers []Peer, name string, d *disk) *Genesis {
 	state, err := DecodeState(d.state)
 	require.NoError(t, err)
 	g := NewGenesis(GenesisConfig{
@@ -81,7 +81,9 @@ func (o *office) start(t *testing.T, peers []Peer, name string, d *disk) *Genesi
 
 var three = []Peer{{"a", "a:1"}, {"b", "b:1"}, {"c", "c:1"}}
 
-func newOffice() *office { return &office{up: map[string]*Genesis{}, calls: map[string]int{}} }
+func newFakeNetwork() *fakeNetwork {
+	return &fakeNetwork{up: map[string]*Genesis{}, calls: map[string]int{}}
+}
 
 // run runs each Genesis and returns the results.
 func run(ctx context.Context, gs ...*Genesis) ([]*Founding, []error) {
@@ -97,7 +99,7 @@ func run(ctx context.Context, gs ...*Genesis) ([]*Founding, []error) {
 // Property: J2, J3
 func TestThreeMembersBecomeOneCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice()
+		o := newFakeNetwork()
 		a := o.start(t, three, "a", &disk{nonce: raftlog.Nonce{1}})
 		b := o.start(t, three, "b", &disk{nonce: raftlog.Nonce{2}})
 
@@ -126,39 +128,39 @@ func TestThreeMembersBecomeOneCluster(t *testing.T) {
 
 // timedNetwork is a fakeNetwork that records the time of each call. A stopped node refuses
 // calls immediately, unless it is set to be silent.
-type askedAt struct {
-	*office
+type timedNetwork struct {
+	*fakeNetwork
 	silent bool
 
 	mu    sync.Mutex
 	times map[string][]time.Time // by address
 }
 
-func (a *askedAt) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
+func (a *timedNetwork) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
 	a.mu.Lock()
 	a.times[addr] = append(a.times[addr], time.Now())
 	a.mu.Unlock()
-	a.office.mu.Lock()
+	a.fakeNetwork.mu.Lock()
 	off := a.up[addr] == nil
-	a.office.mu.Unlock()
+	a.fakeNetwork.mu.Unlock()
 	if off && !a.silent {
-		return nil, errNobody
+		return nil, errNoResponse
 	}
-	return a.office.CallAddr(ctx, addr, method, req)
+	return a.fakeNetwork.CallAddr(ctx, addr, method, req)
 }
 
 // An initial member, founder or not, polls in cycles of three rounds. A round ends when all
 // peers have responded or after 2 s. The delay is 1 s between rounds and 2 s after the third.
 //
 // Property: J3
-func TestHowOftenAnInitialMemberAsks(t *testing.T) {
+func TestBootstrapPollIntervals(t *testing.T) {
 	const s = time.Second
 	for _, name := range []string{"a", "b"} {
 		for silent, want := range map[bool][]time.Duration{false: {s, s, 2 * s}, true: {3 * s, 3 * s, 4 * s}} {
 			t.Run(fmt.Sprint(name, ", silent ", silent), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					o := newOffice()
-					asked := &askedAt{office: o, silent: silent, times: map[string][]time.Time{}}
+					o := newFakeNetwork()
+					asked := &timedNetwork{fakeNetwork: o, silent: silent, times: map[string][]time.Time{}}
 					g := NewGenesis(GenesisConfig{
 						Cluster: "orders", Name: name, Peers: three, Nonce: raftlog.Nonce{1}, Save: func(State) error { return nil },
 						Caller: asked, Clock: clock.System(), Logger: zap.NewNop(), Random: func([]byte) {},
@@ -181,7 +183,7 @@ func TestHowOftenAnInitialMemberAsks(t *testing.T) {
 
 func TestGenesisSurvivesARestartOfEachMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice()
+		o := newFakeNetwork()
 		disks := []*disk{{nonce: raftlog.Nonce{1}}, {nonce: raftlog.Nonce{2}}, {nonce: raftlog.Nonce{3}}}
 		start := func() []*Genesis {
 			var gs []*Genesis
@@ -200,11 +202,11 @@ func TestGenesisSurvivesARestartOfEachMember(t *testing.T) {
 }
 
 // Property: J2, J3
-func TestAWipedMemberFoundsNoRival(t *testing.T) {
+func TestWipedMemberDoesNotBootstrap(t *testing.T) {
 	for _, wiped := range []int{0, 2} {
 		t.Run(three[wiped].Name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				o := newOffice()
+				o := newFakeNetwork()
 				disks := []*disk{{nonce: raftlog.Nonce{1}}, {nonce: raftlog.Nonce{2}}, {nonce: raftlog.Nonce{3}}}
 				var gs []*Genesis
 				for i, p := range three {
@@ -238,9 +240,9 @@ func TestAWipedMemberFoundsNoRival(t *testing.T) {
 	}
 }
 
-func TestDifferentListsAreNamed(t *testing.T) {
+func TestDifferentMemberListsAreReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice()
+		o := newFakeNetwork()
 		other := []Peer{{"a", "a:1"}, {"b", "b:1"}, {"d", "d:1"}}
 		a := o.start(t, three, "a", &disk{nonce: raftlog.Nonce{1}})
 		o.start(t, other, "b", &disk{nonce: raftlog.Nonce{2}})
@@ -253,9 +255,9 @@ func TestDifferentListsAreNamed(t *testing.T) {
 	})
 }
 
-func TestACopiedConfigurationFoundsNothing(t *testing.T) {
+func TestCopiedConfigurationDoesNotBootstrap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice()
+		o := newFakeNetwork()
 		copied := o.start(t, three, "a", &disk{nonce: raftlog.Nonce{7}})
 		o.start(t, three, "a", &disk{nonce: raftlog.Nonce{1}}) // the real a:1
 		o.start(t, three, "b", &disk{nonce: raftlog.Nonce{2}})
@@ -268,9 +270,9 @@ func TestACopiedConfigurationFoundsNothing(t *testing.T) {
 	})
 }
 
-func TestAFailedSaveSaysNothing(t *testing.T) {
+func TestFailedSaveStopsResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice()
+		o := newFakeNetwork()
 		full := errors.New("no space")
 		b := &disk{nonce: raftlog.Nonce{2}, fail: full}
 		gb := o.start(t, three, "b", b)
@@ -354,7 +356,7 @@ func FuzzDecode(f *testing.F) {
 
 func TestWaitingDoesNotWaitForTheDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newOffice()
+		o := newFakeNetwork()
 		d := &disk{nonce: raftlog.Nonce{1}}
 		g := o.start(t, three[:1], "a", d)
 		save := g.cfg.Save
@@ -385,11 +387,11 @@ func TestWaitingDoesNotWaitForTheDisk(t *testing.T) {
 // fact fails, the node logs it once and still does not bootstrap.
 //
 // Property: J4
-func TestMeetIsSavedAndToldOnce(t *testing.T) {
+func TestMeetIsSavedAndLoggedOnce(t *testing.T) {
 	for _, fail := range []error{nil, errors.New("no space")} {
 		synctest.Test(t, func(t *testing.T) {
 			core, logs := observer.New(zapcore.InfoLevel)
-			o, d := newOffice(), &disk{nonce: raftlog.Nonce{1}}
+			o, d := newFakeNetwork(), &disk{nonce: raftlog.Nonce{1}}
 			g := o.start(t, three[:1], "a", d)
 			g.cfg.Logger = zap.New(core)
 			d.fail = fail

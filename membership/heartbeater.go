@@ -47,8 +47,8 @@ func (h *Heartbeater) Behind() []string {
 
 // Bounds of the exponential backoff after a failed heartbeat.
 const (
-	firstAgain = 25 * time.Millisecond
-	again      = time.Second
+	minHeartbeatRetry = 25 * time.Millisecond
+	maxHeartbeatRetry = time.Second
 )
 
 // Run sends a heartbeat at each interval and whenever the leader changes. It returns the cause
@@ -60,13 +60,13 @@ func (h *Heartbeater) Run(ctx context.Context) error {
 		leader, changed := h.cfg.Leader()
 		wait := h.cfg.Every
 		if leader != 0 {
-			reply, err := h.cfg.ask(ctx, h.cfg.Timeout, MethodHeartbeat, req)
+			reply, err := h.cfg.callLeader(ctx, h.cfg.Timeout, MethodHeartbeat, req)
 			switch {
 			case ctx.Err() != nil:
 				return context.Cause(ctx)
 			case err != nil: // most likely the leader was just elected
 				h.cfg.Logger.Debug("heartbeat not delivered", zap.Error(err))
-				retry = backoff.Next(retry, firstAgain, again)
+				retry = backoff.Next(retry, minHeartbeatRetry, maxHeartbeatRetry)
 				wait = min(wait, retry)
 			case reply.Kind == ReplyRemoved:
 				return &RemovedError{reply.Reason}

@@ -52,14 +52,14 @@ type JoinerConfig struct {
 // Joiner sends join requests. Only Waiting and Taken may be called concurrently with other
 // methods.
 type Joiner struct {
-	cfg     JoinerConfig
-	leaders Leaders
-	members map[raftlog.NodeID]string // addresses from the last accepted join
-	told    reasons
-	older   bool                    // an OlderReleaseError was logged
-	member  bool                    // Run was called, so this node is a member
-	by      string                  // address of the leader that last accepted this node
-	last    atomic.Pointer[outcome] // nil before the first attempt and after a leader is seen
+	cfg         JoinerConfig
+	leaders     Leaders
+	members     map[raftlog.NodeID]string // addresses from the last accepted join
+	logged      logDedup
+	loggedOlder bool                          // an OlderReleaseError was logged
+	member      bool                          // Run was called, so this node is a member
+	acceptedBy  string                        // address of the leader that last accepted this node
+	last        atomic.Pointer[attemptResult] // nil before the first attempt and after a leader is seen
 }
 
 // NewJoiner returns a Joiner. It sends no requests.
@@ -131,7 +131,7 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 		if !ok {
 			return Reply{}, failure
 		}
-		reply, err := j.ask(ctx, addr, ask)
+		reply, err := j.call(ctx, addr, ask)
 		tried := Tried{Addr: addr, Answer: reply.Kind, Err: err}
 		switch {
 		case ctx.Err() != nil:
@@ -141,7 +141,7 @@ func (j *Joiner) Once(ctx context.Context) (Reply, error) {
 		case reply.Kind == ReplyAccepted && reply.Node != 0:
 			j.leaders.Remember(addr)
 			j.learn(reply)
-			j.by = addr
+			j.acceptedBy = addr
 			return reply, nil
 		default:
 			if reply.Addr == "" {
@@ -209,7 +209,7 @@ func (j *Joiner) learn(r Reply) {
 	}
 }
 
-func (j *Joiner) ask(ctx context.Context, addr string, req []byte) (Reply, error) {
+func (j *Joiner) call(ctx context.Context, addr string, req []byte) (Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer j.cfg.Clock.AfterFunc(j.cfg.PeerTimeout, cancel).Stop()
@@ -230,10 +230,10 @@ func (j *Joiner) report(err error) {
 		what = "this member has no leader and failed to rejoin through its peers"
 	}
 	switch {
-	case tooOld && !j.older:
-		j.older = true
+	case tooOld && !j.loggedOlder:
+		j.loggedOlder = true
 		j.cfg.Logger.Error("the cluster rejected this node", zap.Error(err))
-	case !tooOld && j.told.isNew(gist(err)):
+	case !tooOld && j.logged.isNew(logKey(err)):
 		j.cfg.Logger.Info(what, zap.Error(err))
 	default:
 		j.cfg.Logger.Debug(what, zap.Error(err))
@@ -242,7 +242,7 @@ func (j *Joiner) report(err error) {
 
 // logKey returns the text by which repeated errors are recognized. It omits the per-peer
 // details of ErrNoLeader.
-func gist(err error) string {
+func logKey(err error) string {
 	if errors.Is(err, ErrNoLeader) {
 		return ErrNoLeader.Error()
 	}
@@ -259,9 +259,9 @@ func gist(err error) string {
 // Run returns the cause of ctx or a *RemovedError.
 func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 	j.member = true
-	patience := j.cfg.Leaderless
+	delay := j.cfg.Leaderless
 	if fresh {
-		patience = 0
+		delay = 0
 	}
 	since := j.cfg.Clock.Now()
 	next := since // rate-limits attempts regardless of raft state changes
@@ -269,7 +269,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 		leader, changed := j.cfg.Leader()
 		if leader != 0 {
 			j.last.Store(nil)
-			patience = j.cfg.Leaderless
+			delay = j.cfg.Leaderless
 			select {
 			case <-changed:
 				since = j.cfg.Clock.Now()
@@ -279,7 +279,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 			}
 		}
 		now := j.cfg.Clock.Now()
-		wait := max(patience-now.Sub(since), next.Sub(now))
+		wait := max(delay-now.Sub(since), next.Sub(now))
 		if j.cfg.Out != nil && wait > 0 {
 			if j.cfg.Out() {
 				wait = next.Sub(now)
@@ -288,7 +288,7 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 		}
 		if wait <= 0 {
 			reply, err := j.Once(ctx)
-			if err := j.heard(ctx, reply, err); err != nil {
+			if err := j.recordAttempt(ctx, reply, err); err != nil {
 				return err
 			}
 			next = j.cfg.Clock.Now().Add(j.cfg.Every)
@@ -302,10 +302,10 @@ func (j *Joiner) Run(ctx context.Context, fresh bool) error {
 
 // recordAttempt stores and logs the result of an attempt. It returns an error if the caller
 // must stop trying.
-func (j *Joiner) heard(ctx context.Context, r Reply, err error) error {
-	o := &outcome{err: err}
+func (j *Joiner) recordAttempt(ctx context.Context, r Reply, err error) error {
+	o := &attemptResult{err: err}
 	if err == nil {
-		o.taken = &Taken{By: j.by, Reason: r.Reason}
+		o.taken = &Taken{By: j.acceptedBy, Reason: r.Reason}
 	}
 	j.last.Store(o)
 	var removed *RemovedError
@@ -316,7 +316,7 @@ func (j *Joiner) heard(ctx context.Context, r Reply, err error) error {
 		return err
 	case err != nil:
 		j.report(err)
-	case j.told.isNew(r.Status.String() + r.Reason):
+	case j.logged.isNew(r.Status.String() + r.Reason):
 		j.cfg.Logger.Info("the leader accepted this node", zap.Stringer("status", r.Status), zap.Stringer("id", r.Node), zap.String("but", r.Reason))
 	}
 	return nil
@@ -353,10 +353,10 @@ func Enter(ctx context.Context, g *Genesis, j *Joiner) (State, error) {
 			}
 			return g.State(), err
 		}
-		if err := j.heard(ctx, Reply{}, err); err != nil {
+		if err := j.recordAttempt(ctx, Reply{}, err); err != nil {
 			return g.State(), err
 		}
-		if g.look(ctx); g.State().Belongs() {
+		if g.pollFounding(ctx); g.State().Belongs() {
 			return g.State(), nil
 		}
 		if err := clock.Sleep(ctx, j.cfg.Clock, j.cfg.Every, g.adopted); err != nil {
@@ -374,9 +374,9 @@ func (j *Joiner) addPeers(addrs []string) {
 }
 
 // logDedup remembers the last logged reason, to suppress repeats.
-type reasons struct{ last string }
+type logDedup struct{ last string }
 
-func (r *reasons) isNew(reason string) bool {
+func (r *logDedup) isNew(reason string) bool {
 	is := reason != r.last
 	r.last = reason
 	return is

@@ -39,12 +39,12 @@ func (s *script) CallAddr(ctx context.Context, addr, _ string, _ []byte) ([]byte
 	s.mu.Unlock()
 	if answer == nil {
 		<-ctx.Done()
-		return nil, errNobody
+		return nil, errNoResponse
 	}
 	return answer()
 }
 
-func (s *script) says(addr string, r Reply) {
+func (s *script) reply(addr string, r Reply) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.answers[addr] = func() ([]byte, error) { return r.Encode(), nil }
@@ -77,21 +77,21 @@ func acceptance() Reply {
 // metadata. Recent leaders still come first.
 //
 // Property: J7, R20
-func TestMembersAreAskedWhenAllPeersAreGone(t *testing.T) {
+func TestJoinerFallsBackToKnownMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
 		j := s.joiner("a", "b")
 		known := []string{"z:1", "b", "c", "d"}
 		j.cfg.Known = func() []string { return known }
-		s.says("c", Reply{Kind: ReplyNotLeader, Addr: "e"})
-		s.says("e", Reply{Kind: ReplyRemoved, Reason: "gone"})
-		s.says("d", Reply{Kind: ReplyNotLeader})
+		s.reply("c", Reply{Kind: ReplyNotLeader, Addr: "e"})
+		s.reply("e", Reply{Kind: ReplyRemoved, Reason: "gone"})
+		s.reply("d", Reply{Kind: ReplyNotLeader})
 		_, err := j.Once(t.Context())
 		var removed *RemovedError
 		require.ErrorAs(t, err, &removed)
 		require.Equal(t, []string{"a", "b", "c", "e", "d"}, s.took(), "itself not, and nobody twice")
 		known = []string{"f"}
-		s.says("f", acceptance())
+		s.reply("f", acceptance())
 		_, err = j.Once(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, []string{"e", "a", "b", "f"}, s.took())
@@ -99,22 +99,22 @@ func TestMembersAreAskedWhenAllPeersAreGone(t *testing.T) {
 }
 
 // Property: J6, J7
-func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
+func TestJoinerRemembersLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
 		j := s.joiner("a", "b", "c", "d", "f")
 		// Every kind of unhelpful reply, and the leader at the end of a redirect chain.
-		s.says("a", Reply{Kind: ReplyUnconfigured, Nonce: raftlog.Nonce{1}})
+		s.reply("a", Reply{Kind: ReplyUnconfigured, Nonce: raftlog.Nonce{1}})
 		s.answers["b"] = func() ([]byte, error) { return []byte("garbage"), nil }
 		s.answers["c"] = func() ([]byte, error) { return nil, errors.New("refused") }
-		s.says("f", Reply{Kind: ReplyNotLeader, Leader: 2, Addr: "x"})
-		s.says("x", Reply{Kind: ReplyNotLeader, Addr: "bad"})
+		s.reply("f", Reply{Kind: ReplyNotLeader, Leader: 2, Addr: "x"})
+		s.reply("x", Reply{Kind: ReplyNotLeader, Addr: "bad"})
 		_, err := j.Once(t.Context())
 		require.ErrorIs(t, err, ErrNoLeader)
 		require.Equal(t, []string{"a", "b", "c", "d", "f", "x"}, s.took())
 
-		s.says("x", Reply{Kind: ReplyNotLeader, Addr: "e:1"})
-		s.says("e:1", acceptance())
+		s.reply("x", Reply{Kind: ReplyNotLeader, Addr: "e:1"})
+		s.reply("e:1", acceptance())
 		reply, err := j.Once(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, acceptance(), reply)
@@ -122,7 +122,7 @@ func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
 
 		// The leader is remembered although no peer redirects to it any more.
 		for _, a := range []string{"a", "b", "c", "d", "f", "x"} {
-			s.says(a, Reply{Kind: ReplyNotLeader})
+			s.reply(a, Reply{Kind: ReplyNotLeader})
 		}
 		_, err = j.Once(t.Context())
 		require.NoError(t, err)
@@ -131,9 +131,9 @@ func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
 		// The remembered address is lost. A peer supplies the leader's ID, which an earlier
 		// reply maps to an address.
 		delete(s.answers, "e:1")
-		s.says("a", Reply{Kind: ReplyNotLeader, Leader: 5})
+		s.reply("a", Reply{Kind: ReplyNotLeader, Leader: 5})
 		j.leaders = Leaders{}
-		s.says("e:1", acceptance())
+		s.reply("e:1", acceptance())
 		_, err = j.Once(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, []string{"a", "e:1"}, s.took())
@@ -141,14 +141,14 @@ func TestALeaderIsFoundThatNoPeerKnows(t *testing.T) {
 }
 
 // Property: J7
-func TestFourHintsAreFollowed(t *testing.T) {
+func TestJoinerFollowsFourRedirects(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
 		j := s.joiner("h0", "last")
 		for i, h := range []string{"h0", "h1", "h2", "h3", "h4", "h5"} {
-			s.says(h, Reply{Kind: ReplyNotLeader, Addr: "h" + string(rune('1'+i))})
+			s.reply(h, Reply{Kind: ReplyNotLeader, Addr: "h" + string(rune('1'+i))})
 		}
-		s.says("last", Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: "later"})
+		s.reply("last", Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: "later"})
 		_, err := j.Once(t.Context())
 		var deferred *DeferredError
 		require.ErrorAs(t, err, &deferred)
@@ -159,12 +159,12 @@ func TestFourHintsAreFollowed(t *testing.T) {
 }
 
 // Property: J6, J12
-func TestTheMostFinalAnswerOfAnAttempt(t *testing.T) {
+func TestJoinErrorPrecedence(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
-		s.says("a", Reply{Kind: ReplyRemoved, Reason: "gone"})
-		s.says("b", Reply{Kind: ReplyOlderRelease, Need: 20})
-		s.says("c", Reply{Kind: ReplyAccepted, Status: StatusDeferred})
+		s.reply("a", Reply{Kind: ReplyRemoved, Reason: "gone"})
+		s.reply("b", Reply{Kind: ReplyOlderRelease, Need: 20})
+		s.reply("c", Reply{Kind: ReplyAccepted, Status: StatusDeferred})
 		var removed *RemovedError
 		_, err := s.joiner("c", "b", "a", "d").Once(t.Context())
 		require.ErrorAs(t, err, &removed)
@@ -174,7 +174,7 @@ func TestTheMostFinalAnswerOfAnAttempt(t *testing.T) {
 		_, err = s.joiner("b", "c").Once(t.Context())
 		require.ErrorAs(t, err, &older)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
-		s.says("d", acceptance())
+		s.reply("d", acceptance())
 		_, err = s.joiner("a", "d").Once(t.Context())
 		require.NoError(t, err, "who is accepted was not removed")
 
@@ -207,10 +207,10 @@ func (v *view) set(leader raftlog.NodeID) {
 }
 
 // Property: J5, J14
-func TestAMemberWithoutALeaderAsks(t *testing.T) {
+func TestLeaderlessMemberRejoins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
-		s.says("a", Reply{Kind: ReplyNotLeader})
+		s.reply("a", Reply{Kind: ReplyNotLeader})
 		v := &view{leader: 1, changed: make(chan struct{})}
 		j := s.joiner("a")
 		j.cfg.Leader = v.get
@@ -236,7 +236,7 @@ func TestAMemberWithoutALeaderAsks(t *testing.T) {
 		require.Len(t, s.took(), 30, "every 2 s")
 
 		// Acceptance by a leader does not stop the requests.
-		s.says("a", acceptance())
+		s.reply("a", acceptance())
 		time.Sleep(20 * time.Second)
 		require.Len(t, s.took(), 10)
 		synctest.Wait()
@@ -246,7 +246,7 @@ func TestAMemberWithoutALeaderAsks(t *testing.T) {
 		require.Empty(t, s.took())
 
 		v.set(0)
-		s.says("a", Reply{Kind: ReplyRemoved, Reason: "gone"})
+		s.reply("a", Reply{Kind: ReplyRemoved, Reason: "gone"})
 		time.Sleep(16 * time.Second)
 		var removed *RemovedError
 		require.ErrorAs(t, <-ended, &removed)
@@ -255,10 +255,10 @@ func TestAMemberWithoutALeaderAsks(t *testing.T) {
 }
 
 // Property: R20
-func TestAMemberThatIsOutOfTheGroupAsksAtOnce(t *testing.T) {
+func TestRemovedReplicaRejoinsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
-		s.says("a", acceptance()) // its record has not been removed yet
+		s.reply("a", acceptance()) // its record has not been removed yet
 		v := &view{leader: 1, changed: make(chan struct{})}
 		var out atomic.Bool
 		j := s.joiner("a")
@@ -278,7 +278,7 @@ func TestAMemberThatIsOutOfTheGroupAsksAtOnce(t *testing.T) {
 		require.Len(t, s.took(), 1)
 		time.Sleep(20 * time.Second)
 		require.Len(t, s.took(), 10, "every 2 s")
-		s.says("a", Reply{Kind: ReplyRemoved, Reason: "gone"})
+		s.reply("a", Reply{Kind: ReplyRemoved, Reason: "gone"})
 		time.Sleep(2 * time.Second)
 		var removed *RemovedError
 		require.ErrorAs(t, <-ended, &removed)
@@ -286,10 +286,10 @@ func TestAMemberThatIsOutOfTheGroupAsksAtOnce(t *testing.T) {
 }
 
 // Property: J5
-func TestAFreshMemberAsksUntilItSeesALeader(t *testing.T) {
+func TestFreshMemberRejoinsUntilItSeesLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
-		s.says("a", acceptance())
+		s.reply("a", acceptance())
 		v := &view{changed: make(chan struct{})}
 		j := s.joiner("a")
 		j.cfg.Leader = v.get
@@ -311,10 +311,10 @@ func TestAFreshMemberAsksUntilItSeesALeader(t *testing.T) {
 }
 
 // Property: J13
-func TestAnOldBuildSaysSoOnce(t *testing.T) {
+func TestOldBuildLogsRejectionOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
-		s.says("a", Reply{Kind: ReplyOlderRelease, Need: 20})
+		s.reply("a", Reply{Kind: ReplyOlderRelease, Need: 20})
 		core, logs := observer.New(zapcore.InfoLevel)
 		v := &view{changed: make(chan struct{})}
 		j := s.joiner("a")
@@ -332,7 +332,7 @@ func TestAnOldBuildSaysSoOnce(t *testing.T) {
 }
 
 // Property: J1, J3
-func TestWhoIsNoInitialMemberFoundsNothing(t *testing.T) {
+func TestOnlyInitialMembersBootstrap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScript()
 		saves := 0
@@ -362,11 +362,11 @@ func TestWhoIsNoInitialMemberFoundsNothing(t *testing.T) {
 }
 
 // Property: J2, J3
-func TestAGenesisThatListsItComesFirst(t *testing.T) {
+func TestJoinerAdoptsFoundingThatListsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// A member renounced after seeing a Founding whose nodes are all gone. It is listed in
 		// the surviving Founding, which needs it to elect a leader.
-		o := newOffice()
+		o := newFakeNetwork()
 		f := sampleFounding()
 		a := &disk{nonce: raftlog.Nonce{1}, state: State{Adopted: f}.Encode()}
 		o.start(t, three, "a", a)
@@ -376,7 +376,7 @@ func TestAGenesisThatListsItComesFirst(t *testing.T) {
 		var notListed *NotListedError
 		require.ErrorAs(t, err, &notListed)
 		s := newScript()
-		s.says("a:1", Reply{Kind: ReplyNotLeader})
+		s.reply("a:1", Reply{Kind: ReplyNotLeader})
 		state, err := Enter(t.Context(), g, s.joiner("a:1"))
 		require.NoError(t, err)
 		require.True(t, f.Equal(state.Adopted))
@@ -388,16 +388,16 @@ func TestAGenesisThatListsItComesFirst(t *testing.T) {
 }
 
 // Property: J3, J4
-func TestAnInitialMemberMeetsWhoJoined(t *testing.T) {
+func TestInitialMemberJoinsExistingCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// a is gone. b was wiped and joined, so it has no Founding. c starts for the first
 		// time.
-		o := newOffice()
+		o := newFakeNetwork()
 		o.start(t, three, "b", &disk{nonce: raftlog.Nonce{22}, state: State{Renounced: true, Joined: &Joined{raftlog.ClusterID{1}, 0, 7, 700, 0}}.Encode()})
 		c := &disk{nonce: raftlog.Nonce{33}}
 		g := o.start(t, three, "c", c)
 		s := newScript()
-		s.says("b:1", acceptance())
+		s.reply("b:1", acceptance())
 		began := time.Now()
 		state, err := Enter(t.Context(), g, s.joiner("a:1", "b:1"))
 		require.NoError(t, err)

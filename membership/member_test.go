@@ -16,19 +16,19 @@ var genesisSeeds = flag.Uint64("genesis.seeds", longtest.Pick[uint64](500, 2000)
 
 // simulation runs initial members with messages and crashes ordered by a seed. As in Genesis,
 // saves are atomic and precede the messages that depend on them.
-type world struct {
+type simulation struct {
 	rng     *rand.Rand
 	peers   []Peer
-	lives   map[string]*life // by address
-	outside []*life          // copies of a configuration on other machines, which can call but not be reached
-	gone    []*life          // incarnations whose disk was wiped
+	byAddr  map[string]*incarnation // by address
+	outside []*incarnation          // copies of a configuration on other machines, which can call but not be reached
+	gone    []*incarnation          // incarnations whose disk was wiped
 	wires   []wire
 	nonces  byte
 	ids     byte
 }
 
 // incarnation is a data directory and the process that runs on it.
-type life struct {
+type incarnation struct {
 	m       *Member
 	process uint64
 	number  uint64
@@ -37,40 +37,40 @@ type life struct {
 
 // wire is a request or response in flight.
 type wire struct {
-	from   *life
+	from   *incarnation
 	to     Peer
 	ask    Ask
 	answer *Answer
 	then   func(Answer)
 }
 
-func newWorld(seed uint64, members int) *world {
-	w := &world{rng: rand.New(rand.NewPCG(seed, 1)), lives: map[string]*life{}}
+func newSimulation(seed uint64, members int) *simulation {
+	w := &simulation{rng: rand.New(rand.NewPCG(seed, 1)), byAddr: map[string]*incarnation{}}
 	for i := range members {
 		name := string(rune('a' + i))
 		w.peers = append(w.peers, Peer{Name: name, Addr: name})
 	}
 	for _, p := range w.peers {
-		w.lives[p.Addr] = w.newLife(p.Name)
+		w.byAddr[p.Addr] = w.newIncarnation(p.Name)
 	}
 	return w
 }
 
-func (w *world) newLife(name string) *life {
+func (w *simulation) newIncarnation(name string) *incarnation {
 	w.nonces++
-	return &life{m: NewMember("c", name, raftlog.Nonce{w.nonces}, w.peers, State{}), process: uint64(w.nonces) << 32}
+	return &incarnation{m: NewMember("c", name, raftlog.Nonce{w.nonces}, w.peers, State{}), process: uint64(w.nonces) << 32}
 }
 
-func (w *world) all() []*life {
-	var all []*life
+func (w *simulation) all() []*incarnation {
+	var all []*incarnation
 	for _, p := range w.peers {
-		all = append(all, w.lives[p.Addr])
+		all = append(all, w.byAddr[p.Addr])
 	}
 	return append(all, w.outside...)
 }
 
 // current reports whether an incarnation still has its disk.
-func (w *world) current(l *life) bool {
+func (w *simulation) current(l *incarnation) bool {
 	for _, o := range w.all() {
 		if o == l {
 			return true
@@ -79,7 +79,7 @@ func (w *world) current(l *life) bool {
 	return false
 }
 
-func (w *world) send(from *life, to Peer, ask Ask, then func(Answer)) {
+func (w *simulation) send(from *incarnation, to Peer, ask Ask, then func(Answer)) {
 	process := from.process
 	w.wires = append(w.wires, wire{from: from, to: to, ask: ask, then: func(a Answer) {
 		if w.current(from) && from.process == process {
@@ -89,7 +89,7 @@ func (w *world) send(from *life, to Peer, ask Ask, then func(Answer)) {
 }
 
 // beginRound polls all peers, as Genesis.runRound does.
-func (w *world) beginRound(l *life) {
+func (w *simulation) beginRound(l *incarnation) {
 	if l.m.State.Belongs() {
 		return
 	}
@@ -120,7 +120,7 @@ func (w *world) beginRound(l *life) {
 	})
 }
 
-func (w *world) endRound(l *life) {
+func (w *simulation) endRound(l *incarnation) {
 	r := l.round
 	l.round = nil
 	if r == nil || l.m.State.Belongs() {
@@ -145,7 +145,7 @@ func (w *world) endRound(l *life) {
 	}
 }
 
-func (w *world) learn(l *life, f *Founding) {
+func (w *simulation) learn(l *incarnation, f *Founding) {
 	if learned, _ := l.m.Learn(f, raftlog.Nonce{}); learned != LearnedShow {
 		return
 	}
@@ -161,7 +161,7 @@ func (w *world) learn(l *life, f *Founding) {
 }
 
 // deliver delivers message i. If twice is true, the message also stays in flight.
-func (w *world) deliver(i int, twice bool) {
+func (w *simulation) deliver(i int, twice bool) {
 	m := w.wires[i]
 	if !twice {
 		w.wires = append(w.wires[:i:i], w.wires[i+1:]...)
@@ -170,7 +170,7 @@ func (w *world) deliver(i int, twice bool) {
 		m.then(*m.answer)
 		return
 	}
-	l := w.lives[m.to.Addr]
+	l := w.byAddr[m.to.Addr]
 	ask := m.ask
 	if ask.Kind == AskOffer {
 		w.learn(l, ask.Founding)
@@ -196,7 +196,7 @@ func (w *world) deliver(i int, twice bool) {
 
 // elects reports whether a majority of a cluster's initial members remain, so that it can elect
 // a leader and admit nodes. A member that missed the Founding counts if it joined.
-func (w *world) elects(id raftlog.ClusterID) bool {
+func (w *simulation) elects(id raftlog.ClusterID) bool {
 	var f *Founding
 	for _, l := range append(w.all(), w.gone...) {
 		if a := l.m.State.Adopted; a != nil && a.ClusterID == id {
@@ -205,7 +205,7 @@ func (w *world) elects(id raftlog.ClusterID) bool {
 	}
 	n := 0
 	for _, p := range w.peers {
-		m := w.lives[p.Addr].m
+		m := w.byAddr[p.Addr].m
 		if _, ok := f.lists(m.self.Name, m.nonce); ok && m.State.Belongs() {
 			n++
 		}
@@ -214,32 +214,32 @@ func (w *world) elects(id raftlog.ClusterID) bool {
 }
 
 // join makes an incarnation that renounced join its peers' cluster.
-func (w *world) join(l *life) {
+func (w *simulation) join(l *incarnation) {
 	if l.m.State.Belongs() || !l.m.State.Renounced {
 		return
 	}
 	for _, p := range w.peers {
-		if j, ok := w.lives[p.Addr].m.State.Place(p.Name, w.lives[p.Addr].m.nonce); ok && w.elects(j.ClusterID) {
+		if j, ok := w.byAddr[p.Addr].m.State.Place(p.Name, w.byAddr[p.Addr].m.nonce); ok && w.elects(j.ClusterID) {
 			l.m.Join(Joined{ClusterID: j.ClusterID, Node: 99, Replica: 99})
 			return
 		}
 	}
 }
 
-func (w *world) restart(l *life) {
+func (w *simulation) restart(l *incarnation) {
 	l.process++
 	l.round = nil
 	l.m = NewMember("c", l.m.self.Name, l.m.nonce, w.peers, l.m.State)
 }
 
-func (w *world) wipe(addr string) {
-	old := w.lives[addr]
+func (w *simulation) wipe(addr string) {
+	old := w.byAddr[addr]
 	w.gone = append(w.gone, old)
-	w.lives[addr] = w.newLife(old.m.self.Name)
+	w.byAddr[addr] = w.newIncarnation(old.m.self.Name)
 }
 
 // check verifies that the current incarnations never form two clusters.
-func (w *world) check() error {
+func (w *simulation) check() error {
 	var first *Founding
 	var joined raftlog.ClusterID
 	for _, l := range w.all() {
@@ -268,7 +268,7 @@ func (w *world) check() error {
 }
 
 // step performs one random event. Wipes and impostors are limited by wipes.
-func (w *world) step(wipes *int) {
+func (w *simulation) step(wipes *int) {
 	all := w.all()
 	l := all[w.rng.IntN(len(all))]
 	switch n := w.rng.IntN(100); {
@@ -282,9 +282,9 @@ func (w *world) step(wipes *int) {
 		*wipes--
 		w.wipe(w.peers[w.rng.IntN(len(w.peers))].Addr)
 	case n < 31 && n >= 29:
-		w.join(w.lives[w.peers[w.rng.IntN(len(w.peers))].Addr])
+		w.join(w.byAddr[w.peers[w.rng.IntN(len(w.peers))].Addr])
 	case n < 29 && len(w.outside) == 0:
-		w.outside = append(w.outside, w.newLife(w.peers[w.rng.IntN(len(w.peers))].Name))
+		w.outside = append(w.outside, w.newIncarnation(w.peers[w.rng.IntN(len(w.peers))].Name))
 	case n < 36 && len(w.wires) > 0:
 		i := w.rng.IntN(len(w.wires))
 		w.wires = append(w.wires[:i:i], w.wires[i+1:]...)
@@ -300,11 +300,11 @@ func (w *world) step(wipes *int) {
 }
 
 // settle lets each member poll in turn over a reliable network.
-func (w *world) settle() {
+func (w *simulation) settle() {
 	w.wires, w.outside = nil, nil
 	for range 6 {
 		for _, p := range w.peers {
-			l := w.lives[p.Addr]
+			l := w.byAddr[p.Addr]
 			w.restart(l)
 			w.beginRound(l)
 			for len(w.wires) > 0 {
@@ -327,7 +327,7 @@ func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 	}
 	founded, wiped := 0, 0
 	for seed := range seeds {
-		w := newWorld(seed, 3+int(seed%3))
+		w := newSimulation(seed, 3+int(seed%3))
 		wipes := int(seed % 4)
 		for step := range 150 + int(seed%400) {
 			w.step(&wipes)
@@ -374,7 +374,7 @@ func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 }
 
 // Property: J2
-func TestALeftFounderIsNotFollowed(t *testing.T) {
+func TestEarlierFounderIsRejected(t *testing.T) {
 	peers := []Peer{{"a", "a"}, {"b", "b"}, {"c", "c"}}
 	c := NewMember("c", "c", raftlog.Nonce{3}, peers, State{})
 	probe := func(nonce byte) Answer {
@@ -402,7 +402,7 @@ func TestALeftFounderIsNotFollowed(t *testing.T) {
 }
 
 // Property: J2
-func TestAnswersCountForTheRoundThatAsked(t *testing.T) {
+func TestStaleResponsesAreIgnored(t *testing.T) {
 	peers := []Peer{{"a", "a"}, {"b", "b"}}
 	a := NewMember("c", "a", raftlog.Nonce{1}, peers, State{})
 	b := NewMember("c", "b", raftlog.Nonce{2}, peers, State{})

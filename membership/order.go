@@ -62,7 +62,7 @@ type NoVoteError struct {
 }
 
 func (e *NoVoteError) Error() string {
-	return fmt.Sprintf("membership: %s cannot be promoted yet: %s", called(e.Name, e.Node), e.Reason)
+	return fmt.Sprintf("membership: %s cannot be promoted yet: %s", displayName(e.Name, e.Node), e.Reason)
 }
 
 // Unwrap returns raftlog.ErrRefused or raftlog.ErrRetry.
@@ -82,14 +82,14 @@ type TransferError struct {
 }
 
 func (e *TransferError) Error() string {
-	return fmt.Sprintf("membership: cannot transfer metadata leadership to %s: %s", called(e.Name, e.Node), e.Reason)
+	return fmt.Sprintf("membership: cannot transfer metadata leadership to %s: %s", displayName(e.Name, e.Node), e.Reason)
 }
 
 // Unwrap makes the error match raftlog.ErrRetry.
 func (e *TransferError) Unwrap() error { return raftlog.ErrRetry }
 
 // displayName returns name, or the node ID if name is empty.
-func called(name string, node raftlog.NodeID) string {
+func displayName(name string, node raftlog.NodeID) string {
 	if name != "" {
 		return name
 	}
@@ -112,26 +112,26 @@ type Orders struct {
 // Promote makes a learner a voter. It returns a *NoVoteError if the function Promote defers the
 // promotion.
 func (o *Orders) Promote(ctx context.Context, node raftlog.NodeID) error {
-	return o.give(ctx, Order{Kind: OrderPromote, Node: node})
+	return o.send(ctx, Order{Kind: OrderPromote, Node: node})
 }
 
 // Forget removes a replica without a member record from the metadata group. It returns a
 // *ForgetError if the leader rejects the request.
 func (o *Orders) Forget(ctx context.Context, r raftlog.ReplicaID) error {
-	return o.give(ctx, Order{Kind: OrderForget, Replica: r})
+	return o.send(ctx, Order{Kind: OrderForget, Replica: r})
 }
 
 // Transfer transfers metadata leadership to a voter. It returns nil once that node leads, and a
 // *TransferError if it cannot take over.
 func (o *Orders) Transfer(ctx context.Context, node raftlog.NodeID) error {
-	return o.give(ctx, Order{Kind: OrderTransfer, Node: node})
+	return o.send(ctx, Order{Kind: OrderTransfer, Node: node})
 }
 
 // orderRetryDelay is the delay before retrying when no leader is ready.
-const orderAgain = 200 * time.Millisecond
+const orderRetryDelay = 200 * time.Millisecond
 
 // send retries until a leader handles the order or the timeout passes.
-func (o *Orders) give(ctx context.Context, order Order) error {
+func (o *Orders) send(ctx context.Context, order Order) error {
 	order.ClusterID, order.Epoch = o.Place.ClusterID, o.Place.Epoch
 	timeout := o.Timeout
 	if timeout == 0 {
@@ -142,27 +142,27 @@ func (o *Orders) give(ctx context.Context, order Order) error {
 	defer o.Clock.AfterFunc(timeout, func() { cancel(context.DeadlineExceeded) }).Stop()
 	for {
 		_, changed := o.Leader()
-		a, err := o.ask(ctx, order.Encode())
+		a, err := o.callLeader(ctx, order.Encode())
 		if err == nil {
 			return a.result(order)
 		}
 		if !errors.Is(err, ErrNoLeader) {
 			return err
 		}
-		if end := clock.Sleep(ctx, o.Clock, orderAgain, changed); end != nil {
+		if end := clock.Sleep(ctx, o.Clock, orderRetryDelay, changed); end != nil {
 			return raftlog.Retry(fmt.Errorf("%w: %w", ErrNoLeader, end))
 		}
 	}
 }
 
 // callLeader sends order to the leader, following at most maxHints redirects.
-func (o *Orders) ask(ctx context.Context, order []byte) (OrderAnswer, error) {
+func (o *Orders) callLeader(ctx context.Context, order []byte) (OrderAnswer, error) {
 	to, _ := o.Leader()
 	for range 1 + maxHints {
 		if to == 0 {
 			break
 		}
-		b, err := o.askOne(ctx, to, MethodOrder, order)
+		b, err := o.callNode(ctx, to, MethodOrder, order)
 		if err != nil {
 			return OrderAnswer{}, fmt.Errorf("membership: request to %v: %w", to, err)
 		}

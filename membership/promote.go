@@ -66,7 +66,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if k.Seat == SeatVoter {
 		return Promotion{Status: StatusVoter}
 	}
-	if why, text := f.unfit(k); why != 0 {
+	if why, text := f.ineligible(k); why != 0 {
 		return deferred(why, "%s", text)
 	}
 	old := f.member(k.Liveness.Replaces)
@@ -74,7 +74,7 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 	if !takesOver && len(f.Conf.Voters) >= f.Rules.MaxVoters {
 		return deferred(DeferredStandby, "it is a standby: there are already %d voters of at most %d", len(f.Conf.Voters), f.Rules.MaxVoters)
 	}
-	if ok, why := f.steady(); !ok {
+	if ok, why := f.canChangeConf(); !ok {
 		return deferred(DeferredChanging, "%s", why)
 	}
 	change := raftlog.Change{Voters: []raftlog.ReplicaID{k.Replica}}
@@ -89,14 +89,14 @@ func Promote(f *Facts, node raftlog.NodeID, nonce raftlog.Nonce) Promotion {
 		}
 		change.Remove = []raftlog.ReplicaID{old.Replica}
 	}
-	if after := f.after(change); !f.quorum(after, f.alive) {
+	if after := f.confAfter(change); !f.quorum(after, f.alive) {
 		return deferred(DeferredQuorum, "too few of the %d voters in the new configuration are alive", len(after.Voters))
 	}
 	return Promotion{Status: StatusPromoted, Change: change}
 }
 
 // ineligible returns why k cannot be promoted now, or 0 if it can.
-func (f *Facts) unfit(k *Known) (Deferral, string) {
+func (f *Facts) ineligible(k *Known) (Deferral, string) {
 	switch {
 	case k.Seat != SeatLearner:
 		return DeferredNoLearner, "it is not a learner yet"
@@ -117,7 +117,7 @@ func (f *Facts) unfit(k *Known) (Deferral, string) {
 }
 
 // confAfter returns the configuration that results from c.
-func (f *Facts) after(c raftlog.Change) raftlog.ConfState {
+func (f *Facts) confAfter(c raftlog.Change) raftlog.ConfState {
 	gone := map[raftlog.ReplicaID]bool{}
 	for _, rs := range [][]raftlog.ReplicaID{c.Remove, c.Voters, c.Learners} {
 		for _, r := range rs {
@@ -144,12 +144,12 @@ func (f *Facts) after(c raftlog.Change) raftlog.ConfState {
 // raft contact for VotePasses. The dead voter is demoted, not removed. Standby returns nil if
 // no change is due.
 func Standby(f *Facts) *raftlog.Change {
-	if ok, _ := f.steady(); !ok || !f.Leads {
+	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
 		return nil
 	}
 	for i := range f.Members {
 		k := &f.Members[i]
-		if k.Seat != SeatVoter || k.Self || !k.Liveness.Dead || k.Idle < f.Rules.VotePasses || f.heir(k) != nil {
+		if k.Seat != SeatVoter || k.Self || !k.Liveness.Dead || k.Idle < f.Rules.VotePasses || f.votingSuccessor(k) != nil {
 			continue
 		}
 		standby := f.standby()
@@ -157,7 +157,7 @@ func Standby(f *Facts) *raftlog.Change {
 			return nil
 		}
 		c := raftlog.Change{Voters: []raftlog.ReplicaID{standby.Replica}, Learners: []raftlog.ReplicaID{k.Replica}}
-		if !f.quorum(f.after(c), f.alive) {
+		if !f.quorum(f.confAfter(c), f.alive) {
 			return nil
 		}
 		return &c
@@ -170,7 +170,7 @@ func Standby(f *Facts) *raftlog.Change {
 func (f *Facts) standby() *Known {
 	for i := range f.Members {
 		k := &f.Members[i]
-		if why, _ := f.unfit(k); why != 0 || k.Abstains || k.Silent > f.Rules.DeadAfter {
+		if why, _ := f.ineligible(k); why != 0 || k.Abstains || k.Silent > f.Rules.DeadAfter {
 			continue
 		}
 		if old := f.member(k.Liveness.Replaces); old != nil && old.Seat == SeatVoter {
@@ -185,7 +185,7 @@ func (f *Facts) standby() *Known {
 // or nil if no change is due. It skips departing members, because a removed replica ID must
 // never be added again.
 func Seats(f *Facts) *raftlog.Change {
-	if ok, _ := f.steady(); !ok || !f.Leads {
+	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
 		return nil
 	}
 	var c raftlog.Change
@@ -205,7 +205,7 @@ func Seats(f *Facts) *raftlog.Change {
 // change is due. They arise when a record is deleted while its learner is being added. Voters
 // are never removed this way, because the quorum may need them.
 func Strays(f *Facts) *raftlog.Change {
-	if ok, _ := f.steady(); !ok || !f.Leads {
+	if ok, _ := f.canChangeConf(); !ok || !f.Leads {
 		return nil
 	}
 	var c raftlog.Change

@@ -74,7 +74,7 @@ func TestPromote(t *testing.T) {
 }
 
 // Property: J11, J18
-func TestAStandbyTakesAVote(t *testing.T) {
+func TestStandbyReplacesDeadVoter(t *testing.T) {
 	// Five voters, of which the third is dead, and two standbys.
 	facts := func(change func(f *Facts)) *Facts {
 		return factsOf(7, 5).with(func(f *Facts) { dead(&f.Members[2]) }).with(change)
@@ -118,9 +118,9 @@ func TestAStandbyTakesAVote(t *testing.T) {
 			got := Standby(f)
 			require.Equal(t, c.want, got)
 			if got != nil {
-				require.Greater(t, live(f.after(*got)), live(f.Conf), "never fewer live voters than before")
-				require.Len(t, f.after(*got).Voters, len(f.Conf.Voters))
-				require.Contains(t, f.after(*got).Learners, raftlog.ReplicaID(103))
+				require.Greater(t, live(f.confAfter(*got)), live(f.Conf), "never fewer live voters than before")
+				require.Len(t, f.confAfter(*got).Voters, len(f.Conf.Voters))
+				require.Contains(t, f.confAfter(*got).Learners, raftlog.ReplicaID(103))
 			}
 		})
 	}

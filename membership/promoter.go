@@ -26,8 +26,8 @@ type PromoterConfig struct {
 
 // Promoter requests promotion to voter while this node is a learner. Observers do not run one.
 type Promoter struct {
-	cfg  PromoterConfig
-	told reasons
+	cfg    PromoterConfig
+	logged logDedup
 }
 
 // NewPromoter returns a Promoter. It sends nothing until Run is called.
@@ -44,7 +44,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 	req := p.cfg.Says.Encode()
 	for {
 		if SeatOf(p.cfg.Conf(), p.cfg.Replica) == SeatLearner {
-			reply, err := p.cfg.ask(ctx, p.cfg.Timeout, MethodPromote, req)
+			reply, err := p.cfg.callLeader(ctx, p.cfg.Timeout, MethodPromote, req)
 			switch {
 			case ctx.Err() != nil:
 				return context.Cause(ctx)
@@ -65,7 +65,7 @@ func (p *Promoter) Run(ctx context.Context) error {
 // report logs r, at info level if it differs from the previous reply.
 func (p *Promoter) report(r Reply) {
 	log := p.cfg.Logger.Debug
-	if p.told.isNew(r.Status.String() + r.Reason) {
+	if p.logged.isNew(r.Status.String() + r.Reason) {
 		log = p.cfg.Logger.Info
 	}
 	switch r.Status {

@@ -135,7 +135,7 @@ func refused(code RecoveryRefusal, format string, args ...any) error {
 func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, error) {
 	surveys = slices.Clone(surveys)
 	slices.SortFunc(surveys, func(a, b Survey) int { return cmp.Compare(a.Node, b.Node) })
-	if err := ofOneCluster(surveys); err != nil {
+	if err := checkSameCluster(surveys); err != nil {
 		return nil, err
 	}
 	first := &surveys[0]
@@ -156,14 +156,14 @@ func PlanRecovery(surveys []Survey, id ID, at metastore.Stamp) (*RecoveryPlan, e
 	slices.SortFunc(p.Lost, byGroup)
 	fresh := slices.ContainsFunc(p.Lost, func(g PlannedGroup) bool { return !g.Before })
 	if p.majority && len(p.Forced) == 0 && !fresh {
-		return nil, p.nothing()
+		return nil, p.notNeededError()
 	}
 	return p.RecoveryPlan, nil
 }
 
 // notNeededError returns the error for a plan in which every group with a surviving replica has
 // a quorum.
-func (p *planner) nothing() error {
+func (p *planner) notNeededError() error {
 	text := "nothing to recover: the surviving nodes have a majority of the metadata and of every partition"
 	if p.From > 0 {
 		text = fmt.Sprintf("nothing to recover: the surviving nodes are in recovery epoch %d already and have a majority of the metadata and of every partition", p.From)
@@ -191,7 +191,7 @@ func byGroup(a, b PlannedGroup) int { return cmp.Compare(a.Group, b.Group) }
 
 // checkSameCluster returns an error unless the surveys come from distinct nodes of one cluster
 // and epoch.
-func ofOneCluster(surveys []Survey) error {
+func checkSameCluster(surveys []Survey) error {
 	if len(surveys) == 0 {
 		return refused(RefusedNothing, "no directory was surveyed")
 	}

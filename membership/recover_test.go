@@ -53,7 +53,7 @@ func unopened(group uint64, nodes ...uint64) SurveyedPartition {
 }
 
 // A plan decides which replicas continue, which are detached, and which partitions are lost.
-func TestPlanOfARecovery(t *testing.T) {
+func TestPlanRecovery(t *testing.T) {
 	a := surveyOf(1, 20, end(2, 10, 7, 10, 30, 40), end(3, 10, 7, 10, 20, 30), end(4, 10, 7, 10, 20, 30, 40, 50))
 	b := surveyOf(2, 30, end(3, 20, 9, 10, 20, 30), end(4, 20, 9, 10, 20, 30, 40, 50), end(9, 20, 4, 20, 30, 40))
 	b.Metadata.Topics[0].Partitions = []SurveyedPartition{
@@ -97,7 +97,7 @@ func TestPlanOfARecovery(t *testing.T) {
 }
 
 // Each refusal has its own code and a reason.
-func TestRecoveriesThatAreRefused(t *testing.T) {
+func TestRecoveryRefusals(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(s []Survey) []Survey
 		code   RecoveryRefusal
@@ -163,7 +163,7 @@ func TestRecoveriesThatAreRefused(t *testing.T) {
 }
 
 // Property: R33
-func TestAPlanSaysWhatOnlyDamagedMetadataHad(t *testing.T) {
+func TestPlanReportsEntriesLostWithCorruptMetadata(t *testing.T) {
 	// Three of five nodes survive. The second has the longest committed log, but its metadata
 	// is corrupt.
 	three := []Survey{surveyOf(1, 20), surveyOf(2, 30), surveyOf(3, 25)}
@@ -176,7 +176,7 @@ func TestAPlanSaysWhatOnlyDamagedMetadataHad(t *testing.T) {
 }
 
 // After a recovery, a late initial member must join instead of adopting the Founding.
-func TestARecoveredLifeHandsOutNoGenesis(t *testing.T) {
+func TestRecoveredNodeOffersNoFounding(t *testing.T) {
 	m := NewMember("orders", "a", raftlog.Nonce{1}, three, recoveredState(sampleFounding()))
 	for _, kind := range []AskKind{AskGenesis, AskProbe} {
 		answer, changed := m.Answer(Ask{Kind: kind, Name: "b", Nonce: raftlog.Nonce{2}, Hash: m.hash})

@@ -23,7 +23,7 @@ type sample struct {
 }
 
 // facts combines s and t into Facts.
-func (t *tenure) facts(s sample, now time.Duration) *Facts {
+func (t *leaderState) facts(s sample, now time.Duration) *Facts {
 	f := &Facts{
 		SegmentBytes: s.segmentBytes,
 		Rules:        s.rules, Conf: s.status.Conf, Version: s.version, NewestApplied: s.applied,
@@ -50,12 +50,12 @@ func (t *tenure) facts(s sample, now time.Duration) *Facts {
 }
 
 // known returns the leader's view of m.
-func (t *tenure) known(m metastore.Member, s sample, progress map[raftlog.ReplicaID]raftlog.Progress, now time.Duration) Known {
+func (t *leaderState) known(m metastore.Member, s sample, progress map[raftlog.ReplicaID]raftlog.Progress, now time.Duration) Known {
 	k := Known{
 		Member: m, Seat: SeatOf(s.status.Conf, m.Replica), Self: m.Node == s.self,
 		Silent: t.silent(m.Node, now), Announced: t.newest[m.Node], Pending: t.pending[m.Node],
 		Unreachable: t.unreachable(m.Node, now), Wanted: t.wanted(m.Node),
-		Abstains: !t.asks(m.Node, s.rules.FailureMemory, now),
+		Abstains: !t.requestedPromotion(m.Node, s.rules.FailureMemory, now),
 	}
 	if k.Silent >= s.rules.ReplaceAfter {
 		k.Pending = false // see Steward.flush

@@ -60,21 +60,22 @@ type Steward struct {
 	poke  chan struct{}
 	// confLock is held from deciding a configuration change until it is applied. Two changes
 	// decided on the same Facts could each be safe alone but not together.
-	seats chan struct{}
+	confLock chan struct{}
 
 	mu struct {
 		sync.Mutex
-		tenure  *tenure // nil unless this node leads
+		leader  *leaderState // nil unless this node leads
 		flushed time.Duration
 		urgent  bool // flush heartbeats without waiting for FlushEvery
 		calling map[raftlog.NodeID]bool
 		spared  bool     // the last pass spared unresponsive voters
 		behind  []string // members last logged as blocking an upgrade
-		told    map[string]string
+		// reported holds the last report on each subject, to suppress repeats.
+		reported map[string]string
 		// rejected holds the time at which each rejected joiner was last logged.
-		strangers map[raftlog.Nonce]time.Duration
-		gauges    Gauges
-		named     uint64 // round-robin counter of nextKnownAddr
+		rejected map[raftlog.Nonce]time.Duration
+		gauges   Gauges
+		nextAddr uint64 // round-robin counter of nextKnownAddr
 	}
 }
 
@@ -98,10 +99,10 @@ func NewSteward(cfg StewardConfig) (*Steward, error) {
 	}
 	cfg.Every = cmp.Or(cfg.Every, time.Second)
 	cfg.FlushEvery = cmp.Or(cfg.FlushEvery, 5*time.Second)
-	s := &Steward{cfg: cfg, start: cfg.Clock.Now(), poke: make(chan struct{}, 1), seats: make(chan struct{}, 1)}
+	s := &Steward{cfg: cfg, start: cfg.Clock.Now(), poke: make(chan struct{}, 1), confLock: make(chan struct{}, 1)}
 	s.mu.calling = map[raftlog.NodeID]bool{}
-	s.mu.told = map[string]string{}
-	s.mu.strangers = map[raftlog.Nonce]time.Duration{}
+	s.mu.reported = map[string]string{}
+	s.mu.rejected = map[raftlog.Nonce]time.Duration{}
 	return s, nil
 }
 
@@ -124,11 +125,7 @@ func (s *Steward) Run(ctx context.Context) error {
 }
 
 // Wake starts the next pass without waiting for the interval. It does not block.
-func (s *Steward) Wake() { s.wake() }
-
-func (s *Steward) wake() {
-	notify.Wake(s.poke)
-}
+func (s *Steward) Wake() { notify.Wake(s.poke) }
 
 func (s *Steward) pulse(ctx context.Context) {
 	ticker := s.cfg.Clock.NewTicker(time.Second)
@@ -140,8 +137,8 @@ func (s *Steward) pulse(ctx context.Context) {
 			return
 		}
 		s.mu.Lock()
-		if s.mu.tenure != nil {
-			s.mu.tenure.pulse(s.now())
+		if s.mu.leader != nil {
+			s.mu.leader.pulse(s.now())
 		}
 		s.mu.Unlock()
 	}
@@ -153,7 +150,7 @@ func (s *Steward) pulse(ctx context.Context) {
 func (s *Steward) pass(ctx context.Context, running *sync.WaitGroup) {
 	st := s.cfg.Group.Status()
 	if st.Role != raftlog.RoleLeaderActive {
-		s.retire()
+		s.stepDown()
 		return
 	}
 	if s.cfg.Meta.Barrier(ctx) != nil || !s.begin(st.Term) {
@@ -166,23 +163,23 @@ func (s *Steward) pass(ctx context.Context, running *sync.WaitGroup) {
 	}
 	s.count(f)
 	s.raiseVersion(ctx, f)
-	s.judge(ctx, f)
-	s.burn(ctx, f)
+	s.markDead(ctx, f)
+	s.rejectConflicts(ctx, f)
 	s.noteStrays(f)
 	for _, change := range []func(*Facts) *raftlog.Change{Seats, Strays, Standby} {
-		_ = s.changeSeats(ctx, change) // the next pass retries
+		_ = s.changeConf(ctx, change) // the next pass retries
 	}
-	s.visit(ctx, f, running)
-	s.seeOff(ctx, f)
+	s.probeMembers(ctx, f, running)
+	s.advanceDecommissions(ctx, f)
 }
 
 // stepDown discards the leader state.
-func (s *Steward) retire() {
+func (s *Steward) stepDown() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.tenure = nil
+	s.mu.leader = nil
 	s.mu.gauges = Gauges{}
-	clear(s.mu.told)
+	clear(s.mu.reported)
 }
 
 // begin reports whether this node still leads in term, in which it passed a barrier. If so, it
@@ -193,12 +190,12 @@ func (s *Steward) begin(term raftlog.Term) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.tenure == nil || s.mu.tenure.term != term {
-		s.mu.tenure = newTenure(term)
+	if s.mu.leader == nil || s.mu.leader.term != term {
+		s.mu.leader = newLeaderState(term)
 		s.mu.flushed = s.now()
 		s.mu.spared, s.mu.behind = false, nil
 	}
-	s.mu.tenure.begin(s.now())
+	s.mu.leader.begin(s.now())
 	return true
 }
 
@@ -212,9 +209,9 @@ func (s *Steward) Facts() *Facts {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := s.mu.tenure
+	t := s.mu.leader
 	if t == nil {
-		t = newTenure(0)
+		t = newLeaderState(0)
 	}
 	return t.facts(take, s.now())
 }
@@ -291,7 +288,7 @@ type Event struct {
 	Reason string
 }
 
-func (s *Steward) tell(e Event) {
+func (s *Steward) emit(e Event) {
 	if s.cfg.OnEvent != nil {
 		hostcall.Callback(s.cfg.Logger, "OnEvent", s.cfg.OnEvent)(e)
 	}
@@ -316,7 +313,7 @@ func (s *Steward) Next(node raftlog.NodeID) Next {
 	if f.Leads {
 		if k := f.member(node); k != nil {
 			s.mu.Lock()
-			b = s.mu.tenure.backlogOf(k, departures)
+			b = s.mu.leader.backlogOf(k, departures)
 			s.mu.Unlock()
 		}
 	} else {

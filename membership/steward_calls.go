@@ -21,7 +21,7 @@ func (s *Steward) HandleCall(ctx context.Context, method string, req []byte) ([]
 	var err error
 	switch method {
 	case MethodBacklog:
-		return s.answerBacklog(ctx, req)
+		return s.handleBacklog(ctx, req)
 	case MethodOrder:
 		return s.order(ctx, req)
 	case MethodJoin:
@@ -30,14 +30,14 @@ func (s *Steward) HandleCall(ctx context.Context, method string, req []byte) ([]
 			reply, err = s.join(ctx, j)
 			break
 		}
-		err = unreadable(method, err)
+		err = decodeError(method, err)
 	case MethodPromote, MethodHeartbeat:
 		var m MemberRequest
 		if m, err = DecodeMemberRequest(req); err == nil {
 			reply, err = s.serve(ctx, method, m)
 			break
 		}
-		err = unreadable(method, err)
+		err = decodeError(method, err)
 	default:
 		err = &metastore.UnsupportedError{Call: method}
 	}
@@ -50,10 +50,10 @@ func (s *Steward) HandleCall(ctx context.Context, method string, req []byte) ([]
 // handleBacklog reports this node's backlog. The backlog can grow until the node knows that it
 // is draining. The barrier ensures that the node has applied everything that the leader had,
 // including a cancel that preceded the current decommission.
-func (s *Steward) answerBacklog(ctx context.Context, req []byte) ([]byte, error) {
+func (s *Steward) handleBacklog(ctx context.Context, req []byte) ([]byte, error) {
 	q, err := DecodeBacklogRequest(req)
 	if err != nil {
-		return nil, unreadable(MethodBacklog, err)
+		return nil, decodeError(MethodBacklog, err)
 	}
 	a := BacklogAnswer{Node: s.cfg.Place.Node, Nonce: s.cfg.Nonce}
 	if q.Draining && s.cfg.Meta.Barrier(ctx) == nil {
@@ -64,24 +64,24 @@ func (s *Steward) answerBacklog(ctx context.Context, req []byte) ([]byte, error)
 
 // tombstoneReply returns ReplyRemoved if nonce has a tombstone. Tombstones are permanent, so
 // any node may give this reply.
-func (s *Steward) out(nonce raftlog.Nonce, name string) (Reply, bool, error) {
+func (s *Steward) tombstoneReply(nonce raftlog.Nonce, name string) (Reply, bool, error) {
 	t, ok, err := s.cfg.Meta.Tombstone(nonce)
 	if err != nil || !ok {
 		return Reply{}, false, err
 	}
-	return Reply{Kind: ReplyRemoved, Reason: whyOut(&t, name)}, true, nil
+	return Reply{Kind: ReplyRemoved, Reason: tombstoneReason(&t, name)}, true, nil
 }
 
 // redirect returns a reply that points to the leader, if it is known. A removed node no longer
 // learns of leaders, so it points to each of its last known members in turn.
-func (s *Steward) elsewhere() Reply {
+func (s *Steward) redirect() Reply {
 	r := Reply{Kind: ReplyNotLeader}
 	if r.Leader, _ = s.cfg.Meta.Leader(); r.Leader == s.cfg.Place.Node {
 		r.Leader = 0 // this node is about to become active or to step down
 	}
 	members := s.cfg.Meta.Members()
 	if r.Leader == 0 && s.cfg.Out != nil && s.cfg.Out() {
-		r.Addr = s.acquaintance(members)
+		r.Addr = s.nextKnownAddr(members)
 		return r
 	}
 	for _, m := range members {
@@ -94,7 +94,7 @@ func (s *Steward) elsewhere() Reply {
 
 // nextKnownAddr returns the address of another member in round-robin order, or "" if there is
 // none.
-func (s *Steward) acquaintance(members []metastore.Member) string {
+func (s *Steward) nextKnownAddr(members []metastore.Member) string {
 	members = slices.DeleteFunc(slices.Clone(members), func(m metastore.Member) bool {
 		return m.Node == s.cfg.Place.Node || m.Liveness.Draining()
 	})
@@ -103,8 +103,8 @@ func (s *Steward) acquaintance(members []metastore.Member) string {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.named++
-	return s.addrOf(members[s.mu.named%uint64(len(members))])
+	s.mu.nextAddr++
+	return s.addrOf(members[s.mu.nextAddr%uint64(len(members))])
 }
 
 // addrOf returns m's current address.
@@ -134,26 +134,26 @@ func (s *Steward) accepted(m metastore.Member, status Status, reason string, all
 
 // join handles a join request.
 func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
-	if reply, is, err := s.out(r.Nonce, r.Name); is || err != nil {
+	if reply, is, err := s.tombstoneReply(r.Nonce, r.Name); is || err != nil {
 		return reply, err
 	}
 	f := s.Facts()
 	if !f.Leads {
-		return s.elsewhere(), nil
+		return s.redirect(), nil
 	}
 	var asked Asked
-	if old := f.holder(r.Name); old != nil && old.Name == r.Name && old.Nonce != r.Nonce {
+	if old := f.byName(r.Name); old != nil && old.Name == r.Name && old.Nonce != r.Nonce {
 		if old.Pending {
-			s.hurry()
+			s.markUrgent()
 			s.flush(ctx)
 			if f = s.Facts(); !f.Leads || f.member(old.Node) == nil {
-				return s.elsewhere(), nil
+				return s.redirect(), nil
 			}
 		}
 		old = f.member(old.Node)
 		s.mu.Lock()
-		if s.mu.tenure != nil && !old.Pending {
-			asked = s.mu.tenure.ask(r, old, s.now())
+		if s.mu.leader != nil && !old.Pending {
+			asked = s.mu.leader.claim(r, old, s.now())
 		}
 		s.mu.Unlock()
 	}
@@ -164,9 +164,9 @@ func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 	case VerdictAdmit, VerdictReplace, VerdictBurn:
 		return s.admit(ctx, r, a)
 	case VerdictOlder:
-		return s.older(r, a.Need, a.Reason), nil
+		return s.rejectOlder(r, a.Need, a.Reason), nil
 	case VerdictOther:
-		s.logStranger(r, "rejected a joining node with different settings", a.Reason)
+		s.logRejected(r, "rejected a joining node with different settings", a.Reason)
 		return Reply{Kind: ReplyOtherSettings, Reason: a.Reason, SegmentBytes: f.SegmentBytes}, nil
 	default: // the cause may be temporary
 		return Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: a.Reason}, nil
@@ -174,9 +174,9 @@ func (s *Steward) join(ctx context.Context, r JoinRequest) (Reply, error) {
 }
 
 // rejectOlder rejects a joiner whose build is too old, and reports it at most once a minute.
-func (s *Steward) older(r JoinRequest, need metastore.CommandType, reason string) Reply {
-	if s.logStranger(r, "rejected a joining node with an older build", reason) {
-		s.tell(Event{Kind: EventOlder, Name: r.Name, Reason: reason})
+func (s *Steward) rejectOlder(r JoinRequest, need metastore.CommandType, reason string) Reply {
+	if s.logRejected(r, "rejected a joining node with an older build", reason) {
+		s.emit(Event{Kind: EventOlder, Name: r.Name, Reason: reason})
 	}
 	return Reply{Kind: ReplyOlderRelease, Reason: reason, Need: need}
 }
@@ -184,19 +184,19 @@ func (s *Steward) older(r JoinRequest, need metastore.CommandType, reason string
 // rejoin handles a join request from an existing member. The request counts as a heartbeat and
 // may change only the member's address.
 func (s *Steward) rejoin(ctx context.Context, r JoinRequest, k *Known) (Reply, error) {
-	s.hear(k.Member, r.Newest)
-	if err := s.moved(ctx, k.Member, r.Addr); err != nil {
+	s.noteHeartbeat(k.Member, r.Newest)
+	if err := s.updateAddr(ctx, k.Member, r.Addr); err != nil {
 		return Reply{}, err
 	}
 	if k.Seat == SeatVoter {
 		return s.accepted(k.Member, StatusVoter, "", true), nil
 	}
-	return s.accepted(k.Member, StatusStaged, s.cutOff(k), true), nil
+	return s.accepted(k.Member, StatusStaged, s.reachabilityProblem(k), true), nil
 }
 
 // reachabilityProblem describes failing calls to k, which may have advertised a wrong address.
 // It returns "" if there are none.
-func (s *Steward) cutOff(k *Known) string {
+func (s *Steward) reachabilityProblem(k *Known) string {
 	if i := k.Liveness.Impairment; i == metastore.NeverReached || i == metastore.Unreachable {
 		return "calls to it at " + s.addrOf(k.Member) + " fail, so it gets no replicas"
 	}
@@ -207,7 +207,7 @@ func (s *Steward) cutOff(k *Known) string {
 }
 
 // updateAddr records m's address if it has changed.
-func (s *Steward) moved(ctx context.Context, m metastore.Member, addr string) error {
+func (s *Steward) updateAddr(ctx context.Context, m metastore.Member, addr string) error {
 	if addr == "" || addr == m.Addr {
 		return nil
 	}
@@ -224,24 +224,24 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 	var notLeader *raftlog.NotLeaderError
 	switch {
 	case err == nil:
-		s.hear(m, r.Newest)
-		s.wake()
+		s.noteHeartbeat(m, r.Newest)
+		s.Wake()
 		kind := EventAdmitted
 		if a.Replaces != 0 {
 			kind = EventReplaced
 		}
 		s.cfg.Logger.Info("admitted a node", zap.String("name", m.Name), zap.Stringer("id", m.Node), zap.Stringer("replaces", a.Replaces))
-		s.tell(Event{Kind: kind, Node: m.Node, Name: m.Name})
+		s.emit(Event{Kind: kind, Node: m.Node, Name: m.Name})
 		return s.accepted(m, StatusStaged, "", true), nil
 	case errors.Is(err, metastore.ErrNonceRefused):
-		s.refused(r.Name, r.Nonce, a.Replaces)
-		return Reply{Kind: ReplyRemoved, Reason: whyOut(&metastore.Tombstone{Refused: true}, r.Name)}, nil
+		s.reportRejected(r.Name, r.Nonce, a.Replaces)
+		return Reply{Kind: ReplyRemoved, Reason: tombstoneReason(&metastore.Tombstone{Refused: true}, r.Name)}, nil
 	case errors.As(err, &removed):
-		return Reply{Kind: ReplyRemoved, Reason: whyOut(&metastore.Tombstone{}, r.Name)}, nil
+		return Reply{Kind: ReplyRemoved, Reason: tombstoneReason(&metastore.Tombstone{}, r.Name)}, nil
 	case errors.As(err, &older):
-		return s.older(r, older.Needs, older.Error()), nil // the version was raised concurrently
+		return s.rejectOlder(r, older.Needs, older.Error()), nil // the version was raised concurrently
 	case errors.As(err, &notLeader):
-		return s.elsewhere(), nil
+		return s.redirect(), nil
 	case errors.Is(err, metastore.ErrNameTaken):
 		return Reply{Kind: ReplyAccepted, Status: StatusDeferred, Reason: "another member already has this name"}, nil
 	}
@@ -249,18 +249,18 @@ func (s *Steward) admit(ctx context.Context, r JoinRequest, a Admission) (Reply,
 }
 
 // logRejected logs a rejection at most once a minute per joiner, and reports whether it logged.
-func (s *Steward) logStranger(r JoinRequest, what, why string) bool {
+func (s *Steward) logRejected(r JoinRequest, what, why string) bool {
 	s.mu.Lock()
-	last, known := s.mu.strangers[r.Nonce]
+	last, known := s.mu.rejected[r.Nonce]
 	now := s.now()
 	quiet := known && now-last < time.Minute
 	if !quiet {
-		for n, at := range s.mu.strangers {
+		for n, at := range s.mu.rejected {
 			if now-at >= time.Minute {
-				delete(s.mu.strangers, n)
+				delete(s.mu.rejected, n)
 			}
 		}
-		s.mu.strangers[r.Nonce] = now
+		s.mu.rejected[r.Nonce] = now
 	}
 	s.mu.Unlock()
 	if !quiet {
@@ -271,28 +271,28 @@ func (s *Steward) logStranger(r JoinRequest, what, why string) bool {
 
 // serve handles a heartbeat or promotion request.
 func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Reply, error) {
-	if reply, is, err := s.out(r.Nonce, ""); is || err != nil {
+	if reply, is, err := s.tombstoneReply(r.Nonce, ""); is || err != nil {
 		return reply, err
 	}
 	f := s.Facts()
 	if !f.Leads {
-		s.wake() // if this node was just elected, the next pass initializes its leader state
-		return s.elsewhere(), nil
+		s.Wake() // if this node was just elected, the next pass initializes its leader state
+		return s.redirect(), nil
 	}
 	k := f.member(r.Node)
 	if k == nil || k.Nonce != r.Nonce {
 		return Reply{}, raftlog.Refused(fmt.Errorf("membership: %v with nonce %v is not a member", r.Node, r.Nonce))
 	}
-	s.hear(k.Member, r.Newest)
+	s.noteHeartbeat(k.Member, r.Newest)
 	if method == MethodPromote {
 		s.mu.Lock()
-		if s.mu.tenure != nil {
-			s.mu.tenure.wants(k.Node, s.now())
+		if s.mu.leader != nil {
+			s.mu.leader.notePromoteRequest(k.Node, s.now())
 		}
 		s.mu.Unlock()
 		return s.promote(ctx, k)
 	}
-	if err := s.moved(ctx, k.Member, r.Addr); err != nil {
+	if err := s.updateAddr(ctx, k.Member, r.Addr); err != nil {
 		return Reply{}, err
 	}
 	status := StatusStaged
@@ -306,11 +306,11 @@ func (s *Steward) serve(ctx context.Context, method string, r MemberRequest) (Re
 
 // promote handles a promotion request.
 func (s *Steward) promote(ctx context.Context, k *Known) (Reply, error) {
-	p, err := s.changeSeat(ctx, k)
+	p, err := s.tryPromote(ctx, k)
 	var notLeader *raftlog.NotLeaderError
 	switch {
 	case errors.As(err, &notLeader):
-		return s.elsewhere(), nil
+		return s.redirect(), nil
 	case err != nil:
 		return Reply{}, err
 	}
@@ -319,24 +319,24 @@ func (s *Steward) promote(ctx context.Context, k *Known) (Reply, error) {
 
 // noteHeartbeat records contact from m. If that changes the member record, it triggers an
 // immediate flush.
-func (s *Steward) hear(m metastore.Member, newest metastore.CommandType) {
+func (s *Steward) noteHeartbeat(m metastore.Member, newest metastore.CommandType) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	t := s.mu.tenure
+	t := s.mu.leader
 	if t == nil {
 		return
 	}
 	news := m.Liveness.Dead || m.Liveness.Newest != newest || m.Liveness.Stamp == 0
 	first := t.newest[m.Node] != newest // it may allow a new cluster version
-	t.hear(m.Node, newest, s.now())
+	t.noteHeartbeat(m.Node, newest, s.now())
 	if news && (first || !s.mu.urgent) {
 		s.mu.urgent = true
-		s.wake()
+		s.Wake()
 	}
 }
 
 // markUrgent makes the next flush ignore FlushEvery.
-func (s *Steward) hurry() {
+func (s *Steward) markUrgent() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.mu.urgent = true

@@ -14,7 +14,7 @@ import (
 func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 	o, err := DecodeOrder(req)
 	if err != nil {
-		return nil, unreadable(MethodOrder, err)
+		return nil, decodeError(MethodOrder, err)
 	}
 	if o.ClusterID != s.cfg.Place.ClusterID || o.Epoch != s.cfg.Place.Epoch {
 		return nil, raftlog.Refused(fmt.Errorf("membership: the request is for another cluster, %v", o.ClusterID))
@@ -29,7 +29,7 @@ func (s *Steward) order(ctx context.Context, req []byte) ([]byte, error) {
 	}
 	a, ok := o.answer(err)
 	if a.Kind == OrderElsewhere {
-		s.wake() // if this node was just elected, start leading sooner
+		s.Wake() // if this node was just elected, start leading sooner
 	}
 	if !ok {
 		return nil, err
@@ -49,7 +49,7 @@ func (s *Steward) Promote(ctx context.Context, node raftlog.NodeID) error {
 	if k == nil {
 		return &NoVoteError{Node: node, Why: DeferredNoRecord, Reason: "it is not a member"}
 	}
-	p, err := s.changeSeat(ctx, k)
+	p, err := s.tryPromote(ctx, k)
 	switch {
 	case err != nil:
 		return err
@@ -60,15 +60,15 @@ func (s *Steward) Promote(ctx context.Context, node raftlog.NodeID) error {
 }
 
 // tryPromote promotes k or returns why the promotion is deferred.
-func (s *Steward) changeSeat(ctx context.Context, k *Known) (p Promotion, err error) {
-	err = s.changeSeats(ctx, func(f *Facts) *raftlog.Change {
+func (s *Steward) tryPromote(ctx context.Context, k *Known) (p Promotion, err error) {
+	err = s.changeConf(ctx, func(f *Facts) *raftlog.Change {
 		if p = Promote(f, k.Node, k.Nonce); p.Status == StatusPromoted {
 			return &p.Change
 		}
 		return nil
 	})
 	switch {
-	case errors.Is(err, errNothing):
+	case errors.Is(err, errNoChange):
 		s.noteDeferred(k, p)
 	case errors.Is(err, raftlog.ErrChangePending), errors.Is(err, raftlog.ErrNotActive):
 		return Promotion{Status: StatusDeferred, Why: DeferredChanging, Reason: "another configuration change is in progress"}, nil
@@ -76,7 +76,7 @@ func (s *Steward) changeSeat(ctx context.Context, k *Known) (p Promotion, err er
 		return p, err
 	default:
 		s.cfg.Logger.Info("promoted a learner to voter", zap.String("name", k.Name), zap.Stringer("id", k.Node))
-		s.tell(Event{Kind: EventPromoted, Node: k.Node, Name: k.Name})
+		s.emit(Event{Kind: EventPromoted, Node: k.Node, Name: k.Name})
 	}
 	return p, nil
 }
@@ -88,12 +88,12 @@ func (s *Steward) noteDeferred(k *Known, p Promotion) {
 	}
 	key := "vote of " + k.Node.String()
 	s.mu.Lock()
-	is := s.mu.told[key] != p.Why.String()
-	s.mu.told[key] = p.Why.String()
+	is := s.mu.reported[key] != p.Why.String()
+	s.mu.reported[key] = p.Why.String()
 	s.mu.Unlock()
 	if is {
 		s.cfg.Logger.Debug("deferred a learner's promotion", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.String("why", p.Reason))
-		s.tell(Event{Kind: EventDeferred, Node: k.Node, Name: k.Name, Reason: p.Reason})
+		s.emit(Event{Kind: EventDeferred, Node: k.Node, Name: k.Name, Reason: p.Reason})
 	}
 }
 
@@ -109,7 +109,7 @@ func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 		return err
 	}
 	var refused error
-	err = s.changeSeats(ctx, func(f *Facts) *raftlog.Change {
+	err = s.changeConf(ctx, func(f *Facts) *raftlog.Change {
 		var c raftlog.Change
 		if c, refused = Forget(f, replica, assigned); refused != nil {
 			return nil
@@ -121,7 +121,7 @@ func (s *Steward) Forget(ctx context.Context, replica raftlog.ReplicaID) error {
 	}
 	if err == nil {
 		s.cfg.Logger.Info("removed a replica without a member record from the metadata group", zap.Stringer("replica", replica))
-		s.tell(Event{Kind: EventForgotten, Reason: fmt.Sprintf("%v was removed from the metadata group", replica)})
+		s.emit(Event{Kind: EventForgotten, Reason: fmt.Sprintf("%v was removed from the metadata group", replica)})
 	}
 	return err
 }
@@ -137,7 +137,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 	if node == s.cfg.Place.Node {
 		return nil
 	}
-	if why := f.noLeader(node); why != "" {
+	if why := f.cannotLead(node); why != "" {
 		return &TransferError{Node: node, Reason: why}
 	}
 	err := s.cfg.Group.TransferLeadership(ctx, f.member(node).Replica)
@@ -165,7 +165,7 @@ func (s *Steward) Transfer(ctx context.Context, node raftlog.NodeID) error {
 }
 
 // cannotLead returns why node cannot become the metadata leader, or "" if it can.
-func (f *Facts) noLeader(node raftlog.NodeID) string {
+func (f *Facts) cannotLead(node raftlog.NodeID) string {
 	switch k := f.member(node); {
 	case k == nil:
 		return "it is not a member"

@@ -24,13 +24,13 @@ func (s *Steward) flush(ctx context.Context) {
 	}
 	members := s.cfg.Meta.Members()
 	s.mu.Lock()
-	t, proposed := s.mu.tenure, s.now()
+	t, proposed := s.mu.leader, s.now()
 	if t == nil || !s.mu.urgent && proposed-s.mu.flushed < s.cfg.FlushEvery {
 		s.mu.Unlock()
 		return
 	}
 	s.mu.flushed, s.mu.urgent = proposed, false
-	t.hear(s.cfg.Place.Node, s.cfg.Newest, proposed)
+	t.noteHeartbeat(s.cfg.Place.Node, s.cfg.Newest, proposed)
 	var beats []metastore.Heartbeat
 	var nodes []raftlog.NodeID
 	for _, m := range members {
@@ -58,7 +58,7 @@ func (s *Steward) flush(ctx context.Context) {
 func (s *Steward) raiseVersion(ctx context.Context, f *Facts) {
 	v := NextVersion(f)
 	if v == f.Version {
-		s.sayBehind(f)
+		s.logBehind(f)
 		return
 	}
 	if err := s.cfg.Meta.SetVersion(ctx, v); err != nil {
@@ -66,7 +66,7 @@ func (s *Steward) raiseVersion(ctx context.Context, f *Facts) {
 		return
 	}
 	s.cfg.Logger.Info("raised the cluster version", zap.Uint64("version", v))
-	s.tell(Event{Kind: EventVersion, Reason: fmt.Sprint(v)})
+	s.emit(Event{Kind: EventVersion, Reason: fmt.Sprint(v)})
 	s.mu.Lock()
 	s.mu.urgent = true // record the members' announced command types now
 	s.mu.Unlock()
@@ -74,7 +74,7 @@ func (s *Steward) raiseVersion(ctx context.Context, f *Facts) {
 
 // logBehind logs the members that block a version upgrade, once all have had time to send a
 // heartbeat.
-func (s *Steward) sayBehind(f *Facts) {
+func (s *Steward) logBehind(f *Facts) {
 	names := Behind(f)
 	if f.LedFor < f.Rules.PromoteAfter || len(names) == 0 {
 		return
@@ -96,7 +96,7 @@ func (s *Steward) Behind() (names []string, ok bool) {
 }
 
 // markDead proposes the marks that MarkDead decides.
-func (s *Steward) judge(ctx context.Context, f *Facts) {
+func (s *Steward) markDead(ctx context.Context, f *Facts) {
 	j := MarkDead(f)
 	s.mu.Lock()
 	first := len(j.Spared) > 0 && !s.mu.spared
@@ -105,7 +105,7 @@ func (s *Steward) judge(ctx context.Context, f *Facts) {
 	s.mu.Unlock()
 	if first {
 		s.cfg.Logger.Error("unresponsive voters are not marked dead", zap.Stringer("why", j))
-		s.tell(Event{Kind: EventSpared, Reason: j.String()})
+		s.emit(Event{Kind: EventSpared, Reason: j.String()})
 	}
 	if len(j.Marks) == 0 || f.Version < versionOfJoining {
 		return
@@ -118,44 +118,44 @@ func (s *Steward) judge(ctx context.Context, f *Facts) {
 	for i, m := range j.Marks {
 		if k := f.member(m.Node); i < len(results) && results[i] == nil {
 			s.cfg.Logger.Warn("marked a member dead", zap.String("name", k.Name), zap.Stringer("id", k.Node), zap.Duration("silent", k.Silent))
-			s.tell(Event{Kind: EventDead, Node: k.Node, Name: k.Name})
+			s.emit(Event{Kind: EventDead, Node: k.Node, Name: k.Name})
 		}
 	}
 }
 
 // rejectConflicts permanently rejects joiners that requested a name whose holder has since sent
 // a heartbeat.
-func (s *Steward) burn(ctx context.Context, f *Facts) {
+func (s *Steward) rejectConflicts(ctx context.Context, f *Facts) {
 	s.mu.Lock()
-	burnt := s.mu.tenure.burnt(f)
+	lost := s.mu.leader.lostClaims(f)
 	s.mu.Unlock()
-	for _, a := range burnt {
+	for _, a := range lost {
 		_, err := s.cfg.Meta.Admit(ctx, a)
 		if !errors.Is(err, metastore.ErrNonceRefused) {
 			s.mu.Lock()
-			if w := s.mu.tenure; w != nil && w.asked[a.Nonce] != nil {
-				w.asked[a.Nonce].burned = false // retry in the next pass
+			if w := s.mu.leader; w != nil && w.claims[a.Nonce] != nil {
+				w.claims[a.Nonce].rejected = false // retry in the next pass
 			}
 			s.mu.Unlock()
 			continue
 		}
-		s.refused(a.Name, a.Nonce, a.Replaces)
+		s.reportRejected(a.Name, a.Nonce, a.Replaces)
 	}
 }
 
 // reportRejected reports a permanent rejection once, even if both the join handler and a pass
 // detect it.
-func (s *Steward) refused(name string, life raftlog.Nonce, holder raftlog.NodeID) {
-	key := "refused " + life.String()
+func (s *Steward) reportRejected(name string, nonce raftlog.Nonce, holder raftlog.NodeID) {
+	key := "refused " + nonce.String()
 	s.mu.Lock()
-	is := s.mu.told[key] == ""
-	s.mu.told[key] = "refused"
+	is := s.mu.reported[key] == ""
+	s.mu.reported[key] = "refused"
 	s.mu.Unlock()
 	if !is {
 		return
 	}
 	s.cfg.Logger.Error("permanently rejected a joining node that has the name of a live member", zap.String("name", name), zap.Stringer("holder", holder))
-	s.tell(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to %v, which is alive", holder)})
+	s.emit(Event{Kind: EventRefused, Name: name, Reason: fmt.Sprintf("the name belongs to %v, which is alive", holder)})
 }
 
 // noteStrays reports voters without a member record, once per leadership. Only an operator may
@@ -168,12 +168,12 @@ func (s *Steward) noteStrays(f *Facts) {
 		}
 		strays++
 		s.mu.Lock()
-		is := s.mu.told[r.String()] == ""
-		s.mu.told[r.String()] = "stray"
+		is := s.mu.reported[r.String()] == ""
+		s.mu.reported[r.String()] = "stray"
 		s.mu.Unlock()
 		if is {
 			s.cfg.Logger.Error("a metadata voter has no member record: it can be forgotten", zap.Stringer("replica", r))
-			s.tell(Event{Kind: EventStray, Reason: fmt.Sprintf("%v is a metadata voter without a member record: it can be forgotten", r)})
+			s.emit(Event{Kind: EventStray, Reason: fmt.Sprintf("%v is a metadata voter without a member record: it can be forgotten", r)})
 		}
 	}
 	s.mu.Lock()
@@ -182,13 +182,13 @@ func (s *Steward) noteStrays(f *Facts) {
 }
 
 // errNoChange means that no configuration change was due.
-var errNothing = raftlog.Retry(errors.New("membership: nothing to change"))
+var errNoChange = raftlog.Retry(errors.New("membership: nothing to change"))
 
 // changeConf calls decide on fresh Facts and applies the resulting change, both under confLock.
-func (s *Steward) changeSeats(ctx context.Context, decide func(*Facts) *raftlog.Change) error {
+func (s *Steward) changeConf(ctx context.Context, decide func(*Facts) *raftlog.Change) error {
 	select {
-	case s.seats <- struct{}{}:
-		defer func() { <-s.seats }()
+	case s.confLock <- struct{}{}:
+		defer func() { <-s.confLock }()
 	case <-ctx.Done():
 		return raftlog.Retry(context.Cause(ctx))
 	}
@@ -198,7 +198,7 @@ func (s *Steward) changeSeats(ctx context.Context, decide func(*Facts) *raftlog.
 	}
 	c := decide(f)
 	if c == nil {
-		return errNothing
+		return errNoChange
 	}
 	s.cfg.Random(c.ID[:])
 	ctx, cancel := context.WithCancel(ctx)
@@ -224,15 +224,15 @@ func (s *Steward) failed(what string, err error) {
 }
 
 // probeInterval is the delay after a successful probe of a node.
-const visitEvery = 2 * time.Second
+const probeInterval = 2 * time.Second
 
 // probeMembers calls learners to check their reachability, and draining members to get their
 // backlog. At most one call per node is in flight.
-func (s *Steward) visit(ctx context.Context, f *Facts, running *sync.WaitGroup) {
+func (s *Steward) probeMembers(ctx context.Context, f *Facts, running *sync.WaitGroup) {
 	for i := range f.Members {
 		k := &f.Members[i]
 		drains := k.Liveness.Draining() && f.successor(k.Node) == nil
-		of := s.judged() // must be read before the request
+		of := s.decisionBasis() // must be read before the request
 		if k.Self && drains {
 			draining, count := s.cfg.Backlog()
 			s.noteBacklog(k.Node, Backlog{true, draining, count}, of)
@@ -243,12 +243,12 @@ func (s *Steward) visit(ctx context.Context, f *Facts, running *sync.WaitGroup) 
 		}
 		node, req := k.Node, BacklogRequest{Node: k.Node, Nonce: k.Nonce, Draining: drains}
 		running.Go(func() {
-			b, reached := s.askBacklog(ctx, req)
+			b, reached := s.requestBacklog(ctx, req)
 			b.Asked = drains
 			s.noteBacklog(node, b, of)
 			s.endCall(node, !reached)
 			if reached {
-				_ = clock.Sleep(ctx, s.cfg.Clock, visitEvery, nil)
+				_ = clock.Sleep(ctx, s.cfg.Clock, probeInterval, nil)
 			} // after a failure, retry at once so that FailureMemory does not expire between calls
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -270,17 +270,17 @@ func (s *Steward) beginCall(node raftlog.NodeID) bool {
 func (s *Steward) endCall(node raftlog.NodeID, failed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.tenure != nil {
-		s.mu.tenure.called(node, failed, s.now())
+	if s.mu.leader != nil {
+		s.mu.leader.noteCall(node, failed, s.now())
 	}
 }
 
 // decisionBasis returns the term and departure count that a decision made now depends on.
-func (s *Steward) judged() metastore.Judged {
+func (s *Steward) decisionBasis() metastore.Judged {
 	departures := s.cfg.Meta.Departures()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return metastore.Judged{Term: s.mu.tenure.termOf(), Departures: departures}
+	return metastore.Judged{Term: s.mu.leader.termOf(), Departures: departures}
 }
 
 // noteBacklog stores the result of a backlog request, even a failed one. of is the
@@ -290,14 +290,14 @@ func (s *Steward) judged() metastore.Judged {
 func (s *Steward) noteBacklog(node raftlog.NodeID, b Backlog, of metastore.Judged) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.tenure != nil && s.mu.tenure.term == of.Term {
-		s.mu.tenure.backlogs[node] = answered{b, of.Departures}
+	if s.mu.leader != nil && s.mu.leader.term == of.Term {
+		s.mu.leader.backlogs[node] = backlogReport{b, of.Departures}
 	}
 }
 
 // requestBacklog requests a node's backlog and reports whether the node was reached. Any
 // response counts, except one from another incarnation.
-func (s *Steward) askBacklog(ctx context.Context, q BacklogRequest) (b Backlog, reached bool) {
+func (s *Steward) requestBacklog(ctx context.Context, q BacklogRequest) (b Backlog, reached bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer s.cfg.Clock.AfterFunc(s.cfg.Rules.CallTimeout, cancel).Stop()
@@ -316,12 +316,12 @@ func (s *Steward) askBacklog(ctx context.Context, q BacklogRequest) (b Backlog, 
 }
 
 // advanceDecommissions takes the next step for departing members, until one step succeeds.
-func (s *Steward) seeOff(ctx context.Context, f *Facts) {
+func (s *Steward) advanceDecommissions(ctx context.Context, f *Facts) {
 	for i := range f.Members {
 		k := &f.Members[i]
-		of := s.judged()
+		of := s.decisionBasis()
 		s.mu.Lock()
-		b := s.mu.tenure.backlogOf(k, of.Departures)
+		b := s.mu.leader.backlogOf(k, of.Departures)
 		s.mu.Unlock()
 		n := NextStep(f, k.Node, b)
 		if n.Step == StepNone {
@@ -332,9 +332,9 @@ func (s *Steward) seeOff(ctx context.Context, f *Facts) {
 				n.Blocked, n.Reason = b.Code, b.Reason
 			}
 		}
-		s.note(k, n)
-		if s.take(ctx, k, n, b, of) {
-			s.wake() // the next step may be possible at once
+		s.reportStep(k, n)
+		if s.runStep(ctx, k, n, b, of) {
+			s.Wake() // the next step may be possible at once
 			return   // f is now stale
 		}
 	}
@@ -342,7 +342,7 @@ func (s *Steward) seeOff(ctx context.Context, f *Facts) {
 
 // runStep performs step n and reports whether it changed anything. of is the decisionBasis of
 // n.
-func (s *Steward) take(ctx context.Context, k *Known, n Next, b Backlog, of metastore.Judged) bool {
+func (s *Steward) runStep(ctx context.Context, k *Known, n Next, b Backlog, of metastore.Judged) bool {
 	var err error
 	switch n.Step {
 	case StepDrain:
@@ -352,7 +352,7 @@ func (s *Steward) take(ctx context.Context, k *Known, n Next, b Backlog, of meta
 	case StepTransfer:
 		err = s.cfg.Group.Resign(ctx, s.successors(k)...)
 	case StepLeave:
-		err = s.changeSeats(ctx, func(f *Facts) *raftlog.Change {
+		err = s.changeConf(ctx, func(f *Facts) *raftlog.Change {
 			if n := NextStep(f, k.Node, b); n.Step == StepLeave {
 				return &n.Change
 			}
@@ -361,7 +361,7 @@ func (s *Steward) take(ctx context.Context, k *Known, n Next, b Backlog, of meta
 	case StepRemove:
 		if err = s.cfg.Meta.RemoveMember(ctx, k.Node); err == nil {
 			s.cfg.Logger.Info("a member was removed", zap.String("name", k.Name), zap.Stringer("id", k.Node))
-			s.tell(Event{Kind: EventRemoved, Node: k.Node, Name: k.Name})
+			s.emit(Event{Kind: EventRemoved, Node: k.Node, Name: k.Name})
 		}
 	default:
 		return false
@@ -390,7 +390,7 @@ func (s *Steward) successors(leaver *Known) (to []raftlog.ReplicaID) {
 }
 
 // reportStep logs and emits a decommission step if it differs from the previous one.
-func (s *Steward) note(k *Known, n Next) {
+func (s *Steward) reportStep(k *Known, n Next) {
 	text := n.Step.String()
 	if n.Reason != "" {
 		text += ": " + n.Reason
@@ -400,8 +400,8 @@ func (s *Steward) note(k *Known, n Next) {
 		news = n.Step.String() + n.Blocked.String() // ignore changes in the replica count
 	}
 	s.mu.Lock()
-	is := s.mu.told[k.Node.String()] != news
-	s.mu.told[k.Node.String()] = news
+	is := s.mu.reported[k.Node.String()] != news
+	s.mu.reported[k.Node.String()] = news
 	s.mu.Unlock()
 	if !is {
 		return
@@ -411,5 +411,5 @@ func (s *Steward) note(k *Known, n Next) {
 	if n.Blocked != 0 {
 		kind = EventBlocked
 	}
-	s.tell(Event{Kind: kind, Node: k.Node, Name: k.Name, Reason: text})
+	s.emit(Event{Kind: kind, Node: k.Node, Name: k.Name, Reason: text})
 }

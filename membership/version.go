@@ -33,7 +33,7 @@ func NextVersion(f *Facts) uint64 {
 		if k.gone() {
 			continue
 		}
-		if applies := f.applies(k); first || applies < oldest {
+		if applies := f.supported(k); first || applies < oldest {
 			oldest, first = applies, false
 		}
 	}
@@ -45,7 +45,7 @@ func NextVersion(f *Facts) uint64 {
 
 // supported returns the newest command type announced by k, or by the incarnation that is about
 // to replace it.
-func (f *Facts) applies(k *Known) metastore.CommandType {
+func (f *Facts) supported(k *Known) metastore.CommandType {
 	if k.Wanted > 0 && f.replaceable(k) && k.Idle >= f.Rules.ReplaceAfter {
 		return k.Wanted
 	}
@@ -66,7 +66,7 @@ func Behind(f *Facts) (names []string) {
 	}
 	for i := range f.Members {
 		k := &f.Members[i]
-		if !k.gone() && metastore.VersionOf(f.applies(k)) < metastore.NewestVersion {
+		if !k.gone() && metastore.VersionOf(f.supported(k)) < metastore.NewestVersion {
 			names = append(names, k.Name)
 		}
 	}

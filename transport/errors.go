@@ -42,16 +42,16 @@ func RemoteErrorOf(err error) *RemoteError {
 	if err == nil {
 		return nil
 	}
-	told := &RemoteError{Message: err.Error()}
+	result := &RemoteError{Message: err.Error()}
 	var remote *RemoteError
 	if errors.As(err, &remote) {
-		told.Message = remote.Message // keep the code out of the message
+		result.Message = remote.Message // keep the code out of the message
 	}
 	var coded interface{ ErrorCode() string }
 	if errors.As(err, &coded) {
-		told.Code = coded.ErrorCode()
+		result.Code = coded.ErrorCode()
 	}
-	return told
+	return result
 }
 
 // ErrorCode returns e.Code, so that the code survives when a handler forwards e.

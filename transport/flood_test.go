@@ -52,7 +52,7 @@ func flood(addr string) {
 		[]byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
 		bytes.Repeat([]byte{0x5a}, 4096),
 		transport.Hello(transport.Peer{Identity: transport.Identity{Cluster: "other", Name: "x"}}),
-		transport.Greeting(4, make([]byte, 32)),
+		transport.HandshakeMessage(4, make([]byte, 32)),
 		{22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3},
 	}
 	var connected atomic.Int64

@@ -213,17 +213,17 @@ func decodeID(b []byte) (id uint64, rest []byte, err error) {
 	return id, rest, d.End()
 }
 
-type verdict uint8
+type outcomeStatus uint8
 
 const (
-	verdictDone verdict = iota
-	verdictFailed
-	verdictNotExecuted
+	statusDone outcomeStatus = iota
+	statusFailed
+	statusNotExecuted
 )
 
 // outcome is the result of a handler.
 type outcome struct {
-	verdict       verdict
+	status        outcomeStatus
 	code, message string
 }
 
@@ -232,23 +232,23 @@ func outcomeOf(err error) outcome {
 	if err == nil {
 		return outcome{}
 	}
-	told := RemoteErrorOf(err)
-	return outcome{verdict: verdictFailed, code: told.Code, message: told.Message}
+	result := RemoteErrorOf(err)
+	return outcome{status: statusFailed, code: result.Code, message: result.Message}
 }
 
 // err returns the error that the caller sees, or nil on success.
 func (o outcome) err() error {
-	switch o.verdict {
-	case verdictDone:
+	switch o.status {
+	case statusDone:
 		return nil
-	case verdictNotExecuted:
+	case statusNotExecuted:
 		return fmt.Errorf("%w: %s", ErrUnreachable, o.message)
 	}
 	return &RemoteError{Code: o.code, Message: o.message}
 }
 
 func appendOutcome(dst []byte, o outcome) []byte {
-	dst = append(dst, byte(o.verdict))
+	dst = append(dst, byte(o.status))
 	dst = appendShort(dst, o.code)
 	return append(dst, o.message[:min(len(o.message), maxMessage)]...)
 }
@@ -257,11 +257,11 @@ func decodeOutcome(b []byte) (outcome, error) {
 	d := newDecoder(b)
 	var o outcome
 	if v := d.Take(1); v != nil {
-		o.verdict = verdict(v[0])
+		o.status = outcomeStatus(v[0])
 	}
 	o.code, o.message = d.short(), string(d.Rest())
-	if o.verdict > verdictNotExecuted {
-		return o, fmt.Errorf("%w: outcome status %d", errFormat, o.verdict)
+	if o.status > statusNotExecuted {
+		return o, fmt.Errorf("%w: outcome status %d", errFormat, o.status)
 	}
 	return o, d.End()
 }

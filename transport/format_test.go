@@ -28,14 +28,14 @@ func samples() []struct {
 		Cluster: "orders", Name: "orders-1", ClusterID: [16]byte{0: 0xc1, 15: 0xd1}, Node: 3, Epoch: 1, Process: 0x0102030405060708,
 	}}
 	body := appendPeer(nil, me)
-	sealed := sealedGreetings(body)
+	sealed := secretHandshake(body)
 	return []struct {
 		name string
 		b    []byte
 	}{
-		{"hello", appendGreeting(nil, greetHello, lane(Append), body)},
-		{"welcome", appendGreeting(nil, greetWelcome, laneCalls, body)},
-		{"refuse", appendGreeting(nil, greetRefuse, 0, []byte{byte(RefusedClusterID)})},
+		{"hello", appendHandshake(nil, msgHello, lane(Append), body)},
+		{"welcome", appendHandshake(nil, msgWelcome, laneCalls, body)},
+		{"refuse", appendHandshake(nil, msgRefuse, 0, []byte{byte(RefusedClusterID)})},
 		{"knock", sealed[0]},
 		{"challenge", sealed[1]},
 		{"proof", sealed[2]},
@@ -47,8 +47,8 @@ func samples() []struct {
 		{"identity", appendFrame(nil, frameIdentity, nil, body)},
 		{"request", appendFrame(nil, frameRequest, appendRequest(nil, 7, 2*time.Second, "produce"), []byte("batch"))},
 		{"response", appendFrame(nil, frameResponse, appendID(nil, 7), []byte("offset"))},
-		{"failure", appendFrame(nil, frameFailure, appendOutcome(appendID(nil, 7), outcome{verdictFailed, "not_leader", "ask n2"}), nil)},
-		{"failure-busy", appendFrame(nil, frameFailure, appendOutcome(appendID(nil, 8), outcome{verdict: verdictNotExecuted, message: "busy"}), nil)},
+		{"failure", appendFrame(nil, frameFailure, appendOutcome(appendID(nil, 7), outcome{statusFailed, "not_leader", "ask n2"}), nil)},
+		{"failure-busy", appendFrame(nil, frameFailure, appendOutcome(appendID(nil, 8), outcome{status: statusNotExecuted, message: "busy"}), nil)},
 		{"cancel", appendFrame(nil, frameCancel, appendID(nil, 7), nil)},
 		{"open", appendFrame(nil, frameOpen, appendOpen(nil, 0, "segments"), nil)},
 		{"data", appendFrame(nil, frameData, nil, []byte("segment bytes"))},
@@ -60,25 +60,25 @@ func samples() []struct {
 
 // handshakeSamples is the number of leading samples that are handshake messages. The rest are
 // frames.
-const greetings = 9
+const handshakeSamples = 9
 
 // secretHandshake returns the messages of a handshake with a secret, using fixed nonces and
 // binding.
-func sealedGreetings(identity []byte) [][]byte {
-	s := newSeals([]byte("the secret of the golden file"), "orders")
+func secretHandshake(identity []byte) [][]byte {
+	s := newAuthenticator([]byte("the secret of the golden file"), "orders")
 	s.binding = [32]byte(bytes.Repeat([]byte{0xb1}, 32))
 	var all [][]byte
-	say := func(kind greetingKind, body []byte) {
-		b := appendGreeting(nil, kind, lane(Append), body)
-		s.said = append(s.said, b...)
+	say := func(kind handshakeKind, body []byte) {
+		b := appendHandshake(nil, kind, lane(Append), body)
+		s.transcript = append(s.transcript, b...)
 		all = append(all, b)
 	}
-	say(greetKnock, bytes.Repeat([]byte{0xd1}, nonceSize))
-	say(greetChallenge, bytes.Repeat([]byte{0xac}, nonceSize))
-	say(greetProof, s.seal(labelProof, s.said, nil))
-	say(greetCounterproof, s.seal(labelCounterproof, s.said, nil))
-	say(greetHello, s.sealed(labelHello, identity))
-	say(greetWelcome, s.sealed(labelWelcome, identity))
+	say(msgKnock, bytes.Repeat([]byte{0xd1}, nonceSize))
+	say(msgChallenge, bytes.Repeat([]byte{0xac}, nonceSize))
+	say(msgProof, s.mac(labelProof, s.transcript, nil))
+	say(msgCounterproof, s.mac(labelCounterproof, s.transcript, nil))
+	say(msgHello, s.sign(labelHello, identity))
+	say(msgWelcome, s.sign(labelWelcome, identity))
 	return all
 }
 
@@ -100,13 +100,13 @@ func TestWireGolden(t *testing.T) {
 
 func TestWireRoundTrip(t *testing.T) {
 	for _, s := range samples()[:2] {
-		g, body, err := readGreeting(bytes.NewReader(s.b))
+		g, body, err := readHandshake(bytes.NewReader(s.b))
 		require.NoError(t, err)
 		p, err := decodePeer(body)
 		require.NoError(t, err)
 		require.Equal(t, "orders-1", p.Name)
 		require.Equal(t, uint64(3), p.Node)
-		require.True(t, g.speaks())
+		require.True(t, g.compatible())
 	}
 	r, err := decodeRequest(appendRequest(nil, 9, time.Nanosecond, "m"))
 	require.NoError(t, err)
@@ -115,7 +115,7 @@ func TestWireRoundTrip(t *testing.T) {
 
 // Every single-bit error in a frame is detected, by a limit or by the checksum.
 func TestFrameFindsEveryFlippedBit(t *testing.T) {
-	for _, s := range samples()[greetings:] {
+	for _, s := range samples()[handshakeSamples:] {
 		for bit := range 8 * len(s.b) {
 			b := bytes.Clone(s.b)
 			b[bit/8] ^= 1 << (bit % 8)
@@ -123,12 +123,12 @@ func TestFrameFindsEveryFlippedBit(t *testing.T) {
 			require.ErrorIs(t, err, errFormat, "%s, bit %d", s.name, bit)
 		}
 	}
-	for _, s := range samples()[:greetings] {
+	for _, s := range samples()[:handshakeSamples] {
 		for bit := range 8 * len(s.b) {
 			b := bytes.Clone(s.b)
 			b[bit/8] ^= 1 << (bit % 8)
-			g, _, err := readGreeting(bytes.NewReader(b))
-			require.True(t, err != nil || !g.speaks(), "%s, bit %d", s.name, bit)
+			g, _, err := readHandshake(bytes.NewReader(b))
+			require.True(t, err != nil || !g.compatible(), "%s, bit %d", s.name, bit)
 		}
 	}
 }
@@ -148,19 +148,19 @@ const fewBytes = 1<<20 + 256<<10
 
 // Property: S11
 func FuzzGreeting(f *testing.F) {
-	for _, s := range samples()[:greetings] {
+	for _, s := range samples()[:handshakeSamples] {
 		f.Add(s.b)
 	}
 	f.Add([]byte("GET / HTTP/1.1\r\n\r\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bytes.NewReader(b)
-		g, body, err := readGreeting(r)
-		if err != nil || !g.speaks() {
+		g, body, err := readHandshake(r)
+		if err != nil || !g.compatible() {
 			return
 		}
 		require.LessOrEqual(t, len(body), len(b))
 		if g.newest == protocolVersion && g.oldest == protocolVersion {
-			require.Equal(t, b[:len(b)-r.Len()], appendGreeting(nil, g.kind, g.lane, body))
+			require.Equal(t, b[:len(b)-r.Len()], appendHandshake(nil, g.kind, g.lane, body))
 		}
 		if p, err := decodePeer(body); err == nil {
 			require.Equal(t, body, appendPeer(nil, p))
@@ -170,7 +170,7 @@ func FuzzGreeting(f *testing.F) {
 
 // Property: S11
 func FuzzFrame(f *testing.F) {
-	for _, s := range samples()[greetings:] {
+	for _, s := range samples()[handshakeSamples:] {
 		f.Add(s.b)
 	}
 	f.Add([]byte{0xff, 0xff, 0xff, 0x01, 1, 0, 0, 0, 0, 9})
@@ -197,7 +197,7 @@ func FuzzFrame(f *testing.F) {
 
 // Property: S11
 func FuzzPayload(f *testing.F) {
-	for _, s := range samples()[greetings:] {
+	for _, s := range samples()[handshakeSamples:] {
 		f.Add(s.b[frameHeaderSize:])
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -217,7 +217,7 @@ func FuzzPayload(f *testing.F) {
 			if len(o.message) <= maxMessage {
 				require.Equal(t, b, appendOutcome(nil, o))
 			}
-			require.Equal(t, o.verdict == verdictDone, o.err() == nil)
+			require.Equal(t, o.status == statusDone, o.err() == nil)
 		}
 	})
 }

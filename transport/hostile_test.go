@@ -153,9 +153,9 @@ func TestTCPHostilePeers(t *testing.T) {
 				}
 				friends := reached.Load()
 				began := node.Stats()
-				visit := func() {
+				probeAddr := func() {
 					now := clock.System().Now()
-					heard := &hearing{Conn: p.stranger(t, "evil", "a:1")}
+					heard := &readRecorder{Conn: p.dialRaw(t, "evil", "a:1")}
 					var talking sync.WaitGroup
 					talking.Go(func() {
 						switch {
@@ -192,12 +192,12 @@ func TestTCPHostilePeers(t *testing.T) {
 					}
 				}
 				for range 6 {
-					visit()
+					probeAddr()
 					synctest.Wait()
 				}
 				require.Equal(t, 1, logs.Len(), "%v", logs.All())
 				pass(time.Minute)
-				visit()
+				probeAddr()
 				synctest.Wait()
 				require.Equal(t, 2, logs.Len())
 				now := node.Stats()
@@ -210,12 +210,12 @@ func TestTCPHostilePeers(t *testing.T) {
 }
 
 // readRecorder is a connection that records what is read from it.
-type hearing struct {
+type readRecorder struct {
 	net.Conn
 	all []byte
 }
 
-func (h *hearing) Read(b []byte) (int, error) {
+func (h *readRecorder) Read(b []byte) (int, error) {
 	n, err := h.Conn.Read(b)
 	h.all = append(h.all, b[:n]...)
 	return n, err
@@ -241,14 +241,14 @@ func TestTCPImpostors(t *testing.T) {
 			node("b", func(c *transport.TCPConfig) { c.Secret = []byte("0123456789abcdef, another") }), transport.RefusedSilently,
 		},
 		"no secret":  {[]func(*transport.TCPConfig){withSecret}, node("b"), transport.RefusedSilently},
-		"reflection": {[]func(*transport.TCPConfig){withSecret}, answering(t, reflect), transport.RefusedSecret},
+		"reflection": {[]func(*transport.TCPConfig){withSecret}, listenWith(t, reflect), transport.RefusedSecret},
 		"challenge, then a proof made up": {
-			[]func(*transport.TCPConfig){withSecret}, answering(t, says(wire(t, "challenge"), wire(t, "counterproof"))), transport.RefusedSecret,
+			[]func(*transport.TCPConfig){withSecret}, listenWith(t, says(wire(t, "challenge"), wire(t, "counterproof"))), transport.RefusedSecret,
 		},
-		"a welcome at once":       {[]func(*transport.TCPConfig){withSecret}, answering(t, says(wire(t, "welcome"))), transport.RefusedProtocol},
-		"challenge, then welcome": {[]func(*transport.TCPConfig){withSecret}, answering(t, says(wire(t, "challenge"), wire(t, "welcome"))), transport.RefusedProtocol},
-		"http":                    {[]func(*transport.TCPConfig){withSecret}, answering(t, says([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))), transport.RefusedProtocol},
-		"silence":                 {[]func(*transport.TCPConfig){withSecret}, answering(t, says()), 0},
+		"a welcome at once":       {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says(wire(t, "welcome"))), transport.RefusedProtocol},
+		"challenge, then welcome": {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says(wire(t, "challenge"), wire(t, "welcome"))), transport.RefusedProtocol},
+		"http":                    {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))), transport.RefusedProtocol},
+		"silence":                 {[]func(*transport.TCPConfig){withSecret}, listenWith(t, says()), 0},
 		"TLS, another node":       {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("c", ca.load(t, "c")), transport.RefusedTLS},
 		"TLS, another authority":  {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("b", other.load(t, "b")), transport.RefusedTLS},
 		"TLS, a plain node":       {[]func(*transport.TCPConfig){expecting, ca.load(t, "a")}, node("b"), 0},
@@ -305,7 +305,7 @@ func node(name string, change ...func(*transport.TCPConfig)) func(*testing.T, *p
 }
 
 // listenWith starts a listener at b:1 that calls do on each connection.
-func answering(t *testing.T, do func(net.Conn)) func(*testing.T, *pipes) {
+func listenWith(t *testing.T, do func(net.Conn)) func(*testing.T, *pipes) {
 	return func(t *testing.T, p *pipes) {
 		l := p.listen("b:1")
 		var serving sync.WaitGroup
@@ -335,7 +335,7 @@ func reflect(c net.Conn) {
 		if _, err := io.ReadFull(c, b); err != nil {
 			return
 		}
-		_, _ = c.Write(transport.Greeting(kind, b[14:]))
+		_, _ = c.Write(transport.HandshakeMessage(kind, b[14:]))
 	}
 	_, _ = io.Copy(io.Discard, c)
 }

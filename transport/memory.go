@@ -149,7 +149,7 @@ func (m *Memory) Send(to string, class Class, frame []byte) {
 		return
 	}
 	m.stats.classes[class].sent.add(1, len(frame))
-	for _, ft := range m.net.frameFates(m.addr, to, class) {
+	for _, ft := range m.net.frameTransits(m.addr, to, class) {
 		encoded := appendFrame(make([]byte, 0, frameHeaderSize+len(frame)), frameMessage, nil, frame)
 		ft.apply(encoded)
 		dst.inbox(m.addr, class).put(delivery{at: ft.at, src: m, sender: me.encoded, frame: encoded})

@@ -41,24 +41,24 @@ func (m *Memory) ended(ctx context.Context) error {
 func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, method string, req []byte) (resp []byte, kind, err error) {
 	prefix := appendRequest(nil, 0, remaining(ctx, m.net.clk), method)
 	encoded := appendFrame(nil, frameRequest, prefix, req)
-	there := m.net.legFate(m.addr, to)
+	there := m.net.callTransit(m.addr, to)
 	there.apply(encoded)
 	if !m.sleepUntil(ctx, there.at) {
 		return nil, ErrInterrupted, m.ended(ctx)
 	}
 	if cut, _ := m.net.isCut(m.addr, to); there.lost || cut {
-		return nil, ErrInterrupted, m.silence(ctx)
+		return nil, ErrInterrupted, m.awaitCancel(ctx)
 	}
 	if dst == nil {
-		if !m.returned(ctx, to) {
-			return nil, ErrUnreachable, m.silence(ctx)
+		if !m.awaitReset(ctx, to) {
+			return nil, ErrUnreachable, m.awaitCancel(ctx)
 		}
 		return nil, ErrUnreachable, nil
 	}
 	served, refusal := dst.serveCall(me, encoded)
 	if served == nil {
-		if !m.returned(ctx, to) {
-			return nil, ErrInterrupted, m.silence(ctx)
+		if !m.awaitReset(ctx, to) {
+			return nil, ErrInterrupted, m.awaitCancel(ctx)
 		}
 		if refusal != 0 {
 			return nil, ErrUnreachable, &HandshakeError{Addr: to, Reason: refusal}
@@ -70,8 +70,8 @@ func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, metho
 	case answer := <-served.answer:
 		return m.receive(ctx, to, answer)
 	case <-dst.ctx.Done():
-		if !m.returned(ctx, to) {
-			return nil, ErrInterrupted, m.silence(ctx)
+		if !m.awaitReset(ctx, to) {
+			return nil, ErrInterrupted, m.awaitCancel(ctx)
 		}
 		return nil, ErrInterrupted, nil
 	case <-ctx.Done():
@@ -82,13 +82,13 @@ func (m *Memory) roundTrip(ctx context.Context, me *self, dst *Memory, to, metho
 
 // receive simulates the delivery of an encoded response and decodes it.
 func (m *Memory) receive(ctx context.Context, to string, answer []byte) (resp []byte, kind, err error) {
-	back := m.net.legFate(to, m.addr)
+	back := m.net.callTransit(to, m.addr)
 	back.apply(answer)
 	if !m.sleepUntil(ctx, back.at) {
 		return nil, ErrInterrupted, m.ended(ctx)
 	}
 	if cut, _ := m.net.isCut(to, m.addr); back.lost || cut {
-		return nil, ErrInterrupted, m.silence(ctx)
+		return nil, ErrInterrupted, m.awaitCancel(ctx)
 	}
 	k, payload, err := decodeFrame(answer, DefaultMaxFrame+requestFields)
 	if err != nil {
@@ -106,13 +106,13 @@ func (m *Memory) receive(ctx context.Context, to string, answer []byte) (resp []
 }
 
 // awaitReset simulates the delivery of a connection reset and reports whether it arrived.
-func (m *Memory) returned(ctx context.Context, to string) bool {
-	back := m.net.legFate(to, m.addr)
+func (m *Memory) awaitReset(ctx context.Context, to string) bool {
+	back := m.net.callTransit(to, m.addr)
 	return !back.lost && m.sleepUntil(ctx, back.at)
 }
 
 // awaitCancel waits until ctx is done or m is closed.
-func (m *Memory) silence(ctx context.Context) error {
+func (m *Memory) awaitCancel(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 	case <-m.ctx.Done():
@@ -160,7 +160,7 @@ func (m *Memory) serveCall(from *self, encoded []byte) (*servedCall, Refusal) {
 		m.stats.callsServed.Add(1)
 		resp, err := h.call(ctx, peer, req.method, req.body)
 		if err == nil {
-			err = checkAnswer(resp, DefaultMaxFrame)
+			err = checkResponse(resp, DefaultMaxFrame)
 		}
 		if err != nil {
 			c.answer <- appendFrame(nil, frameFailure, appendOutcome(nil, outcomeOf(err)), nil)
@@ -188,13 +188,13 @@ func checkRequest(method string, req []byte, limit int) error {
 
 // responseTooLarge reports a response that exceeds the size limit. The caller receives it as a
 // RemoteError.
-type answerTooLarge struct{ TooLargeError }
+type responseTooLarge struct{ TooLargeError }
 
-func (e *answerTooLarge) ErrorCode() string { return "answer_too_large" }
+func (e *responseTooLarge) ErrorCode() string { return "answer_too_large" }
 
-func checkAnswer(resp []byte, limit int) error {
+func checkResponse(resp []byte, limit int) error {
 	if len(resp) > limit {
-		return &answerTooLarge{TooLargeError{Size: len(resp), Max: limit}}
+		return &responseTooLarge{TooLargeError{Size: len(resp), Max: limit}}
 	}
 	return nil
 }

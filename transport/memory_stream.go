@@ -43,7 +43,7 @@ func (c *memConn) otherThan(m *Memory) *Memory {
 }
 
 // uses reports whether the stream depends on the given direction of the network.
-func (c *memConn) runs(from, to string) bool {
+func (c *memConn) uses(from, to string) bool {
 	d := direction{from, to}
 	return d == direction{c.there.from, c.there.to} || d == direction{c.back.from, c.back.to}
 }
@@ -55,7 +55,7 @@ func (c *memConn) isCutLocked() bool {
 
 // startCutTimerLocked breaks the stream if it is still cut after memPeerTimeout. The caller
 // holds net.mu.
-func (c *memConn) suspectLocked() {
+func (c *memConn) startCutTimerLocked() {
 	if c.deadline != nil {
 		c.deadline.Stop()
 	}
@@ -297,7 +297,7 @@ func (m *Memory) OpenStream(ctx context.Context, to, method string) (Stream, err
 		return fail(err)
 	}
 	dst := m.net.node(to)
-	if err := m.shakeHands(ctx, to); err != nil {
+	if err := m.handshake(ctx, to); err != nil {
 		return fail(err)
 	}
 	if dst == nil || dst.ctx.Err() != nil {
@@ -316,7 +316,7 @@ func (m *Memory) OpenStream(ctx context.Context, to, method string) (Stream, err
 }
 
 // handshake simulates a round trip to a peer.
-func (m *Memory) shakeHands(ctx context.Context, to string) error {
+func (m *Memory) handshake(ctx context.Context, to string) error {
 	ctx, cancel := context.WithTimeout(ctx, DefaultDialTimeout)
 	defer cancel()
 	for _, way := range []direction{{m.addr, to}, {to, m.addr}} {
@@ -325,7 +325,7 @@ func (m *Memory) shakeHands(ctx context.Context, to string) error {
 			return m.ended(ctx)
 		}
 		if cut, _ := m.net.isCut(way.from, way.to); cut {
-			return m.silence(ctx)
+			return m.awaitCancel(ctx)
 		}
 	}
 	return nil
@@ -344,7 +344,7 @@ func (m *Memory) connect(ctx context.Context, me *self, dst *Memory, method stri
 	m.net.mu.Lock()
 	m.net.mu.streams[c] = struct{}{}
 	if c.isCutLocked() {
-		c.suspectLocked()
+		c.startCutTimerLocked()
 	}
 	m.net.mu.Unlock()
 	for _, side := range []*Memory{m, dst} {

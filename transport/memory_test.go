@@ -213,7 +213,7 @@ func TestMemoryCrashLosesWhatIsInFlight(t *testing.T) {
 	})
 }
 
-func TestMemoryStreamsMeetCuts(t *testing.T) {
+func TestMemoryStreamsAcrossCuts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := transport.NewNetwork(1, nil)
 		n.SetFaults(transport.Faults{MinLatency: time.Millisecond})

@@ -88,8 +88,8 @@ func (n *Network) Cut(from, to string) {
 	defer n.mu.Unlock()
 	n.mu.cuts[direction{from, to}] = true
 	for s := range n.mu.streams {
-		if s.runs(from, to) {
-			s.suspectLocked()
+		if s.uses(from, to) {
+			s.startCutTimerLocked()
 		}
 	}
 }
@@ -160,7 +160,7 @@ func (n *Network) linkLocked(from, to string, l lane) *simLink {
 }
 
 // transit describes the simulated delivery of one message.
-type fate struct {
+type transit struct {
 	at      time.Time // arrival
 	lost    bool
 	corrupt bool
@@ -168,7 +168,7 @@ type fate struct {
 }
 
 // frameTransits returns a frame's deliveries: none, one or two.
-func (n *Network) frameFates(from, to string, class Class) []fate {
+func (n *Network) frameTransits(from, to string, class Class) []transit {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f, link := n.mu.faults, n.linkLocked(from, to, lane(class))
@@ -184,19 +184,19 @@ func (n *Network) frameFates(from, to string, class Class) []fate {
 		}
 		link.last = at
 	}
-	fates := []fate{link.damage(f, at)}
+	transits := []transit{link.newTransit(f, at)}
 	if link.chance(f.Duplicate) {
-		fates = append(fates, link.damage(f, at.Add(link.latency(f))))
+		transits = append(transits, link.newTransit(f, at.Add(link.latency(f))))
 	}
-	return fates
+	return transits
 }
 
 // callTransit returns the delivery of a request or response.
-func (n *Network) legFate(from, to string) fate {
+func (n *Network) callTransit(from, to string) transit {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f, link := n.mu.faults, n.linkLocked(from, to, laneCalls)
-	ft := link.damage(f, n.clk.Now().Add(link.latency(f)))
+	ft := link.newTransit(f, n.clk.Now().Add(link.latency(f)))
 	ft.lost = n.mu.cuts[direction{from, to}] || link.chance(f.CallLoss)
 	return ft
 }
@@ -217,8 +217,8 @@ func (l *simLink) latency(f Faults) time.Duration {
 	return f.MinLatency + time.Duration(l.rng.Int64N(int64(f.MaxLatency-f.MinLatency)+1))
 }
 
-func (l *simLink) damage(f Faults, at time.Time) fate {
-	ft := fate{at: at, corrupt: l.chance(f.Corrupt)}
+func (l *simLink) newTransit(f Faults, at time.Time) transit {
+	ft := transit{at: at, corrupt: l.chance(f.Corrupt)}
 	if ft.corrupt {
 		ft.bit = l.rng.Uint64()
 	}
@@ -226,7 +226,7 @@ func (l *simLink) damage(f Faults, at time.Time) fate {
 }
 
 // apply corrupts b in place if the delivery is corrupt.
-func (ft fate) apply(b []byte) {
+func (ft transit) apply(b []byte) {
 	if ft.corrupt {
 		bit := ft.bit % uint64(8*len(b))
 		b[bit/8] ^= 1 << (bit % 8)

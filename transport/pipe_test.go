@@ -79,7 +79,7 @@ func (l *pipeListener) Close() error {
 	return nil
 }
 
-var errNobody = errors.New("connection refused")
+var errConnRefused = errors.New("connection refused")
 
 // dialFrom returns a dialer whose connections come from host.
 func (p *pipes) dialFrom(host string) func(ctx context.Context, network, addr string) (net.Conn, error) {
@@ -88,7 +88,7 @@ func (p *pipes) dialFrom(host string) func(ctx context.Context, network, addr st
 		l := p.listeners[addr]
 		p.mu.Unlock()
 		if l == nil {
-			return nil, errNobody
+			return nil, errConnRefused
 		}
 		x, y := p.make()
 		mine := &pipeConn{Conn: x, remote: pipeAddr(addr), closed: make(chan struct{})}
@@ -96,7 +96,7 @@ func (p *pipes) dialFrom(host string) func(ctx context.Context, network, addr st
 		select {
 		case l.conns <- theirs:
 		case <-l.closed:
-			return nil, errNobody
+			return nil, errConnRefused
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -123,7 +123,7 @@ func (p *pipes) tcp(t *testing.T, addr string, change ...func(*transport.TCPConf
 }
 
 // dialRaw connects without a transport.
-func (p *pipes) stranger(t *testing.T, host, addr string) net.Conn {
+func (p *pipes) dialRaw(t *testing.T, host, addr string) net.Conn {
 	t.Helper()
 	c, err := p.dialFrom(host)(context.Background(), "tcp", addr)
 	require.NoError(t, err)

@@ -25,13 +25,13 @@ func (it *item) cost() int { return itemOverhead + len(it.prefix) + len(it.body)
 type sendQueue struct {
 	budget int
 
-	mu     sync.Mutex
-	filled sync.Cond // signaled for the writer
-	room   sync.Cond // signaled for reserve
-	items  []item
-	head   int
-	cost   int
-	alive  bool // a ping is due
+	mu       sync.Mutex
+	filled   sync.Cond // signaled for the writer
+	hasSpace sync.Cond // signaled for reserve
+	items    []item
+	head     int
+	cost     int
+	pingDue  bool // a ping is due
 	// running reports whether a link's goroutine is serving this queue.
 	running bool
 	closed  bool
@@ -39,7 +39,7 @@ type sendQueue struct {
 
 func (q *sendQueue) init(budget int) {
 	q.budget = budget
-	q.filled.L, q.room.L = &q.mu, &q.mu
+	q.filled.L, q.hasSpace.L = &q.mu, &q.mu
 }
 
 func (q *sendQueue) fitsLocked(it *item) bool {
@@ -97,7 +97,7 @@ func (q *sendQueue) reserve(ctx context.Context, it *item) bool {
 		defer context.AfterFunc(ctx, q.wake)()
 	}
 	for !q.closed && ctx.Err() == nil && !q.fitsLocked(it) {
-		q.room.Wait()
+		q.hasSpace.Wait()
 	}
 	if q.closed || ctx.Err() != nil {
 		return false
@@ -110,7 +110,7 @@ func (q *sendQueue) reserve(ctx context.Context, it *item) bool {
 func (q *sendQueue) wake() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.room.Broadcast()
+	q.hasSpace.Broadcast()
 }
 
 // fill adds an item for which space was reserved.
@@ -153,7 +153,7 @@ func (q *sendQueue) exceed(it item) bool {
 func (q *sendQueue) ping() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.alive = true
+	q.pingDue = true
 	q.filled.Signal()
 }
 
@@ -162,14 +162,14 @@ func (q *sendQueue) ping() {
 func (q *sendQueue) take(dst []item, limit int, stopped func() bool) ([]item, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for q.head == len(q.items) && !q.alive && !q.closed && !stopped() {
+	for q.head == len(q.items) && !q.pingDue && !q.closed && !stopped() {
 		q.filled.Wait()
 	}
 	if q.closed || stopped() {
 		return dst, false
 	}
-	if q.alive {
-		q.alive = false
+	if q.pingDue {
+		q.pingDue = false
 		dst = append(dst, item{kind: framePing})
 	}
 	for took := 0; q.head < len(q.items) && took < limit; q.head++ {
@@ -202,11 +202,11 @@ func (q *sendQueue) release(items []item) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.cost -= cost
-	q.room.Broadcast()
+	q.hasSpace.Broadcast()
 }
 
 // drain removes and returns all queued items.
-func (q *sendQueue) empty() []item {
+func (q *sendQueue) drain() []item {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	items := append([]item(nil), q.items[q.head:]...)
@@ -215,13 +215,13 @@ func (q *sendQueue) empty() []item {
 	for i := range items {
 		q.cost -= items[i].cost()
 	}
-	q.room.Broadcast()
+	q.hasSpace.Broadcast()
 	return items
 }
 
 // stopIfEmpty reports whether the queue is empty or closed. If so, the serving goroutine must
 // exit.
-func (q *sendQueue) rest() bool {
+func (q *sendQueue) stopIfEmpty() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.head < len(q.items) && !q.closed {
@@ -244,5 +244,5 @@ func (q *sendQueue) close() {
 	defer q.mu.Unlock()
 	q.closed = true
 	q.filled.Broadcast()
-	q.room.Broadcast()
+	q.hasSpace.Broadcast()
 }

@@ -45,24 +45,24 @@ type presence struct {
 
 	rival      uint64 // the last conflicting process
 	rivalSince time.Time
-	visited    time.Time // when addr was last dialed because of a conflict
+	probed     time.Time // when addr was last dialed because of a conflict
 }
 
 // contestedLocked records a conflicting process and reports whether the conflict has lasted too
 // long to be a restart.
-func (p *presence) contestedLocked(rival uint64, now time.Time, patience time.Duration) bool {
+func (p *presence) contestedLocked(rival uint64, now time.Time, limit time.Duration) bool {
 	if p.rival != rival {
 		p.rival, p.rivalSince = rival, now
 	}
-	return now.Sub(p.rivalSince) > patience
+	return now.Sub(p.rivalSince) > limit
 }
 
 // probeAddrLocked returns the address to probe, or "" if it is unknown or was probed recently.
-func (p *presence) visitLocked(now time.Time, every time.Duration) string {
-	if !p.visited.IsZero() && now.Sub(p.visited) < every {
+func (p *presence) probeAddrLocked(now time.Time, every time.Duration) string {
+	if !p.probed.IsZero() && now.Sub(p.probed) < every {
 		return ""
 	}
-	p.visited = now
+	p.probed = now
 	return p.addr
 }
 
@@ -88,13 +88,13 @@ func (r *roster) enter(c *conn) error {
 	other, now := p.process, r.t.cfg.Clock.Now()
 	clones := p.contestedLocked(peer.Process, now, 2*r.t.cfg.PeerTimeout)
 	var replaced map[*conn]struct{}
-	visit := ""
+	probeAddr := ""
 	if c.dialed {
 		replaced = p.conns
 		p.process, p.rival, p.conns = peer.Process, p.process, map[*conn]struct{}{c: {}}
 		p.addr = peer.Addr
 	} else {
-		visit = p.visitLocked(now, r.t.cfg.KeepAlive)
+		probeAddr = p.probeAddrLocked(now, r.t.cfg.KeepAlive)
 	}
 	r.mu.Unlock()
 	if clones {
@@ -103,8 +103,8 @@ func (r *roster) enter(c *conn) error {
 	for old := range replaced {
 		old.close(errReplaced)
 	}
-	if visit != "" {
-		r.t.spawn(func() { r.t.visit(visit) })
+	if probeAddr != "" {
+		r.t.spawn(func() { r.t.probe(probeAddr) })
 	}
 	if !c.dialed {
 		return &HandshakeError{Reason: RefusedClone, Err: described(peer)}
@@ -113,11 +113,11 @@ func (r *roster) enter(c *conn) error {
 }
 
 // probe dials addr so that the roster learns which process is there now.
-func (t *TCP) visit(addr string) {
+func (t *TCP) probe(addr string) {
 	nothing := new(sendQueue)
 	nothing.init(0)
 	if c, err := t.dial(t.ctx, linkTo{addr, lane(Control)}, nothing, nil); err == nil {
-		c.close(errVisited)
+		c.close(errProbeDone)
 	}
 }
 

@@ -27,12 +27,12 @@ func member(t *testing.T, tr transport.Transport, node, process uint64, h *host)
 }
 
 // callCounter counts calls by the calling process.
-type census struct {
+type callCounter struct {
 	mu    sync.Mutex
 	calls map[uint64]int
 }
 
-func (s *census) host() *host {
+func (s *callCounter) host() *host {
 	s.calls = map[uint64]int{}
 	return &host{call: func(_ context.Context, from transport.Peer, _ string, _ []byte) ([]byte, error) {
 		s.mu.Lock()
@@ -42,7 +42,7 @@ func (s *census) host() *host {
 	}}
 }
 
-func (s *census) of(process uint64) int {
+func (s *callCounter) of(process uint64) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.calls[process]
@@ -55,11 +55,11 @@ func errorsOnly() (*zap.Logger, *observer.ObservedLogs) {
 
 // Two processes run with one node ID, as from a copied directory. The first stays connected.
 // The second is rejected while the first runs, and is logged once a minute.
-func TestTCPCloneIsRefusedAndShown(t *testing.T) {
+func TestTCPCloneIsRefusedAndLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
 		logger, logs := errorsOnly()
-		var counts census
+		var counts callCounter
 		b := p.tcp(t, "b:1", func(c *transport.TCPConfig) { c.Logger = logger })
 		first, second := p.tcp(t, "a:1"), p.tcp(t, "elsewhere:1")
 		member(t, b, 2, 1, counts.host())
@@ -88,11 +88,11 @@ func TestTCPCloneIsRefusedAndShown(t *testing.T) {
 
 // The process at the node's address wins. Dialing it closes the connections of a clone
 // elsewhere, which then stays rejected.
-func TestTCPCloneElsewhereGoes(t *testing.T) {
+func TestTCPCloneAtOtherAddressIsDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
 		logger, logs := errorsOnly()
-		var counts census
+		var counts callCounter
 		b := p.tcp(t, "b:1", func(c *transport.TCPConfig) { c.Logger = logger })
 		real, clone := p.tcp(t, "a:1"), p.tcp(t, "elsewhere:1")
 		member(t, b, 2, 1, counts.host())
@@ -155,7 +155,7 @@ func TestTCPRestartIsNoClone(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p := newPipes()
 				logger, logs := errorsOnly()
-				var counts census
+				var counts callCounter
 				release := make(chan struct{})
 				serving := counts.host()
 				serving.stream = func(context.Context, transport.Peer, string, transport.Stream) error {
@@ -216,7 +216,7 @@ func TestTCPFrozenProcessIsNoClone(t *testing.T) {
 			holes = append(holes, hole)
 			return hole
 		}
-		var counts census
+		var counts callCounter
 		a, b := p.tcp(t, "a:1"), p.tcp(t, "b:1", func(c *transport.TCPConfig) { c.Logger = logger })
 		member(t, a, 1, 11, &host{})
 		member(t, b, 2, 21, counts.host())
@@ -245,7 +245,7 @@ func TestTCPForeignIDIsNoClone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
 		logger, logs := errorsOnly()
-		var counts census
+		var counts callCounter
 		b := p.tcp(t, "b:1", func(c *transport.TCPConfig) { c.Logger = logger })
 		member(t, b, 2, 1, counts.host())
 		foreign, a := p.tcp(t, "c:1"), p.tcp(t, "a:1")

@@ -151,12 +151,12 @@ func TestTLSStartRefusals(t *testing.T) {
 		"TLS.CertFile is \"/nowhere\"":      func(c *transport.TLS) { c.CertFile = "/nowhere" },
 		"TLS.KeyFile is \"/nowhere\"":       func(c *transport.TLS) { c.KeyFile = "/nowhere" },
 		"TLS.CAFile is \"/nowhere\"":        func(c *transport.TLS) { c.CAFile = "/nowhere" },
-		"file contains no certificate":              func(c *transport.TLS) { c.CAFile = c.KeyFile },
+		"file contains no certificate":      func(c *transport.TLS) { c.CAFile = c.KeyFile },
 		"private key":                       func(c *transport.TLS) { c.KeyFile = c.CertFile },
 		"want \"a\" among them":             func(c *transport.TLS) { ca.write(t, c, "b", ca) },
 		"TLS.Load is \"a function\": oh":    returns(tls.Certificate{}, nil, errors.New("oh")),
 		"it returned no certificate":        returns(tls.Certificate{}, ca.pool, nil),
-		"it returned no CA pool":        returns(ca.issue(t, "a"), nil, nil),
+		"it returned no CA pool":            returns(ca.issue(t, "a"), nil, nil),
 		"the certificate expired at 2020-0": returns(ca.issue(t, "a", expired), ca.pool, nil),
 		"handler panicked": func(c *transport.TLS) {
 			*c = transport.TLS{Load: func() (tls.Certificate, *x509.CertPool, error) { panic("oh") }}

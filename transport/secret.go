@@ -39,7 +39,7 @@ const (
 	MaxSecret = 1024
 
 	nonceSize = 32
-	sealSize  = sha256.Size
+	macSize   = sha256.Size
 )
 
 // MAC labels. They are part of the protocol. The final zero byte keeps any label from being a
@@ -55,74 +55,74 @@ const (
 
 // authenticator computes and verifies the MACs of one connection. It is nil if there is no
 // secret.
-type seals struct {
-	key     []byte
-	binding [32]byte
-	said    []byte    // all handshake messages so far, from both sides, in order
-	before  int       // length of transcript before the last received message
-	heard   *greeting // header of the first received message
+type authenticator struct {
+	key        []byte
+	binding    [32]byte
+	transcript []byte           // all handshake messages so far, from both sides, in order
+	before     int              // length of transcript before the last received message
+	first      *handshakeHeader // header of the first received message
 }
 
-func newSeals(secret []byte, cluster string) *seals {
+func newAuthenticator(secret []byte, cluster string) *authenticator {
 	key := hmac.New(sha256.New, secret)
 	key.Write([]byte(labelKey + cluster))
-	return &seals{key: key.Sum(nil)}
+	return &authenticator{key: key.Sum(nil)}
 }
 
 // note adds a received message to the transcript. It reports whether the message has the same
 // lane and versions as the first one received.
-func (s *seals) note(g greeting, body []byte) bool {
-	if s.heard == nil {
-		s.heard = &g
+func (s *authenticator) note(g handshakeHeader, body []byte) bool {
+	if s.first == nil {
+		s.first = &g
 	}
-	s.before = len(s.said)
-	s.said = append(append(s.said, g.raw[:]...), body...)
-	return g.newest == s.heard.newest && g.oldest == s.heard.oldest && g.lane == s.heard.lane
+	s.before = len(s.transcript)
+	s.transcript = append(append(s.transcript, g.raw[:]...), body...)
+	return g.newest == s.first.newest && g.oldest == s.first.oldest && g.lane == s.first.lane
 }
 
 // bind ties the MACs to a TLS connection whose handshake is complete.
-func (s *seals) bind(tc *tls.Conn) error {
+func (s *authenticator) bind(tc *tls.Conn) error {
 	state := tc.ConnectionState()
 	b, err := state.ExportKeyingMaterial(labelBinding, nil, len(s.binding))
 	copy(s.binding[:], b)
 	return err
 }
 
-func (s *seals) seal(label string, said, identity []byte) []byte {
+func (s *authenticator) mac(label string, transcript, identity []byte) []byte {
 	mac := hmac.New(sha256.New, s.key)
 	mac.Write([]byte(label))
 	mac.Write(s.binding[:])
-	mac.Write(said)
+	mac.Write(transcript)
 	mac.Write(identity)
 	return mac.Sum(nil)
 }
 
 // verify reports, in constant time, whether mac is valid for the last received message.
-func (s *seals) opens(label string, identity, seal []byte) bool {
-	return hmac.Equal(seal, s.seal(label, s.said[:s.before], identity))
+func (s *authenticator) verify(label string, identity, mac []byte) bool {
+	return hmac.Equal(mac, s.mac(label, s.transcript[:s.before], identity))
 }
 
 // sign returns identity followed by its MAC.
-func (s *seals) sealed(label string, identity []byte) []byte {
+func (s *authenticator) sign(label string, identity []byte) []byte {
 	if s == nil {
 		return identity
 	}
-	return append(identity[:len(identity):len(identity)], s.seal(label, s.said, identity)...)
+	return append(identity[:len(identity):len(identity)], s.mac(label, s.transcript, identity)...)
 }
 
 // open verifies the MAC at the end of body and returns the identity before it.
-func (s *seals) unsealed(label string, body []byte) ([]byte, error) {
+func (s *authenticator) open(label string, body []byte) ([]byte, error) {
 	if s == nil {
 		return body, nil
 	}
-	n := len(body) - sealSize
-	if n < 0 || !s.opens(label, body[:n], body[n:]) {
-		return nil, errSeal
+	n := len(body) - macSize
+	if n < 0 || !s.verify(label, body[:n], body[n:]) {
+		return nil, errBadMAC
 	}
 	return body[:n], nil
 }
 
-var errSeal = errors.New("peer failed to prove this cluster's join secret")
+var errBadMAC = errors.New("peer failed to prove this cluster's join secret")
 
 func newNonce() []byte {
 	b := make([]byte, nonceSize)
@@ -132,35 +132,35 @@ func newNonce() []byte {
 
 // knock runs the dialer's side of the secret handshake.
 func (c *conn) knock() error {
-	s := c.seals
-	if err := c.say(greetKnock, newNonce()); err != nil {
+	s := c.auth
+	if err := c.sendHandshake(msgKnock, newNonce()); err != nil {
 		return err
 	}
-	if _, err := c.hearSized(greetChallenge, nonceSize); err != nil {
+	if _, err := c.recvHandshakeSized(msgChallenge, nonceSize); err != nil {
 		return err
 	}
-	if err := c.say(greetProof, s.seal(labelProof, s.said, nil)); err != nil {
+	if err := c.sendHandshake(msgProof, s.mac(labelProof, s.transcript, nil)); err != nil {
 		return err
 	}
-	proof, err := c.hearSized(greetCounterproof, sealSize)
-	if err == nil && !s.opens(labelCounterproof, nil, proof) {
-		err = &HandshakeError{Reason: RefusedSecret, Err: errSeal}
+	proof, err := c.recvHandshakeSized(msgCounterproof, macSize)
+	if err == nil && !s.verify(labelCounterproof, nil, proof) {
+		err = &HandshakeError{Reason: RefusedSecret, Err: errBadMAC}
 	}
 	return err
 }
 
 // challenge runs the acceptor's side of the secret handshake, after the knock was received.
 func (c *conn) challenge() error {
-	s := c.seals
-	if err := c.say(greetChallenge, newNonce()); err != nil {
+	s := c.auth
+	if err := c.sendHandshake(msgChallenge, newNonce()); err != nil {
 		return err
 	}
-	proof, err := c.hearSized(greetProof, sealSize)
+	proof, err := c.recvHandshakeSized(msgProof, macSize)
 	switch {
 	case err != nil:
 		return err
-	case !s.opens(labelProof, nil, proof):
-		return &HandshakeError{Reason: RefusedSecret, Err: errSeal}
+	case !s.verify(labelProof, nil, proof):
+		return &HandshakeError{Reason: RefusedSecret, Err: errBadMAC}
 	}
-	return c.say(greetCounterproof, s.seal(labelCounterproof, s.said, nil))
+	return c.sendHandshake(msgCounterproof, s.mac(labelCounterproof, s.transcript, nil))
 }

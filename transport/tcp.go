@@ -117,7 +117,7 @@ func (t *TCP) SetIdentity(id Identity) {
 	}
 	t.self.Store(newSelf(t.Addr(), id))
 	for _, c := range t.openConns() {
-		c.rejudge()
+		c.recheckPeer()
 	}
 }
 

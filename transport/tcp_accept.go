@@ -18,7 +18,7 @@ const (
 
 // accept accepts connections until Close.
 func (t *TCP) accept(ln net.Listener) {
-	waiting := newStrangers(t.cfg.MaxHandshakes)
+	waiting := newPendingConns(t.cfg.MaxHandshakes)
 	pause := minAcceptPause
 	for {
 		raw, err := ln.Accept()
@@ -26,9 +26,9 @@ func (t *TCP) accept(ln net.Listener) {
 			pause = minAcceptPause
 			st := waiting.admit(raw)
 			if st == nil {
-				t.noteRefusal(raw.RemoteAddr(), errCrowded)
+				t.noteRefusal(raw.RemoteAddr(), errTooManyHandshakes)
 			}
-			if st == nil || !t.spawn(func() { t.welcome(waiting, st) }) {
+			if st == nil || !t.spawn(func() { t.handleInbound(waiting, st) }) {
 				_ = raw.Close()
 			}
 			continue
@@ -47,11 +47,11 @@ func (t *TCP) accept(ln net.Listener) {
 }
 
 // handleInbound performs the handshake on an inbound connection and then serves it.
-func (t *TCP) welcome(waiting *strangers, st *stranger) {
+func (t *TCP) handleInbound(waiting *pendingConns, st *pendingConn) {
 	stopClose := context.AfterFunc(t.ctx, func() { waiting.drop(st, ErrClosed) })
 	defer stopClose()
 	timer := t.cfg.Clock.AfterFunc(t.cfg.HandshakeTimeout, func() { waiting.drop(st, errTooSlow) })
-	c, err := t.greetInbound(st.raw)
+	c, err := t.handshakeInbound(st.raw)
 	timer.Stop()
 	if why := waiting.leave(st); why != nil {
 		err = why
@@ -71,7 +71,7 @@ func (t *TCP) welcome(waiting *strangers, st *stranger) {
 		return
 	}
 	stopClose()
-	c.rejudge()
+	c.recheckPeer()
 	t.stats.accepted.Add(1)
 	t.serve(c)
 }
@@ -166,7 +166,7 @@ func (r *runningCalls) end(id uint64) {
 func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request) error {
 	ctx, ok := running.begin(c.ctx, req, t.cfg.MaxCalls)
 	if !ok {
-		busy := outcome{verdict: verdictNotExecuted, message: "peer is busy"}
+		busy := outcome{status: statusNotExecuted, message: "peer is busy"}
 		if !c.out.exceed(item{kind: frameFailure, prefix: appendOutcome(appendID(nil, req.id), busy)}) {
 			return errStuck
 		}
@@ -177,7 +177,7 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request) er
 		t.stats.callsServed.Add(1)
 		resp, err := h.call(ctx, peer, req.method, req.body)
 		if err == nil {
-			err = checkAnswer(resp, t.cfg.MaxFrame)
+			err = checkResponse(resp, t.cfg.MaxFrame)
 		}
 		it := item{kind: frameResponse, prefix: appendID(nil, req.id), body: resp}
 		if err != nil {
@@ -186,9 +186,9 @@ func (t *TCP) execute(c *conn, h guarded, running *runningCalls, req request) er
 		// Drop the response if the caller's deadline passes before there is space. End the call
 		// before sending the response, so that it does not count against the caller's next
 		// call.
-		room := c.out.reserve(ctx, &it)
+		reserved := c.out.reserve(ctx, &it)
 		running.end(req.id)
-		if room {
+		if reserved {
 			c.out.fill(it)
 		}
 	})

@@ -19,22 +19,22 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-var errSnapped = errors.New("broken pipe")
+var errBrokenPipe = errors.New("broken pipe")
 
 // failingConn blocks its first write, the hello, on a gate, and fails write number at.
-type snapping struct {
+type failingConn struct {
 	net.Conn
 	gate       chan struct{}
 	writes, at int
 }
 
-func (s *snapping) Write(b []byte) (int, error) {
+func (s *failingConn) Write(b []byte) (int, error) {
 	switch s.writes++; s.writes {
 	case 1:
 		<-s.gate
 	case s.at:
 		_ = s.Conn.Close()
-		return 0, errSnapped
+		return 0, errBrokenPipe
 	}
 	return s.Conn.Write(b)
 }
@@ -45,7 +45,7 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const count = 100
 		p, gate := newPipes(), make(chan struct{})
-		p.wrap = func(c net.Conn) net.Conn { return &snapping{Conn: c, gate: gate, at: 3} }
+		p.wrap = func(c net.Conn) net.Conn { return &failingConn{Conn: c, gate: gate, at: 3} }
 		a, b := p.tcp(t, "a:1"), p.tcp(t, "b:1")
 		var mu sync.Mutex
 		executed := make(map[uint64]bool)
@@ -77,7 +77,7 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 				unreachable++
 				// The error comes from the writer or the reader, whichever fails first. The
 				// reader may find both ends of the pipe closed.
-				require.True(t, errors.Is(err, errSnapped) || errors.Is(err, io.ErrClosedPipe) || strings.HasSuffix(err.Error(), "peer hung up"), "%v", err)
+				require.True(t, errors.Is(err, errBrokenPipe) || errors.Is(err, io.ErrClosedPipe) || strings.HasSuffix(err.Error(), "peer hung up"), "%v", err)
 				require.False(t, executed[uint64(i)], i)
 			} else if err != nil {
 				require.ErrorIs(t, err, transport.ErrInterrupted)
@@ -89,13 +89,13 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 }
 
 // pausableConn is a connection whose reads can be paused. It counts the bytes read.
-type deaf struct {
+type pausableConn struct {
 	net.Conn
 	resume atomic.Pointer[chan struct{}] // closed to resume reading
 	heard  atomic.Int64
 }
 
-func (d *deaf) Read(b []byte) (int, error) {
+func (d *pausableConn) Read(b []byte) (int, error) {
 	n, err := d.Conn.Read(b)
 	d.heard.Add(int64(n))
 	if resume := d.resume.Load(); resume != nil {
@@ -106,13 +106,13 @@ func (d *deaf) Read(b []byte) (int, error) {
 
 // Responses that the caller does not read count against MaxCalls until the calls' contexts are
 // done. They are then dropped.
-func TestTCPUntakenAnswersAreBounded(t *testing.T) {
+func TestTCPUnreadResponsesAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, maxCalls = 1 << 20, 4
 		p := newPipes()
-		var line *deaf
+		var line *pausableConn
 		p.wrap = func(c net.Conn) net.Conn {
-			line = &deaf{Conn: c}
+			line = &pausableConn{Conn: c}
 			return line
 		}
 		a := p.tcp(t, "a:1")
@@ -199,12 +199,12 @@ func TestTCPCancelledCallCountsWhileItRuns(t *testing.T) {
 }
 
 // A caller that keeps sending and does not even read rejections is disconnected.
-func TestTCPUntakenRefusalsAreBounded(t *testing.T) {
+func TestTCPUnreadRefusalsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
-		var line *deaf
+		var line *pausableConn
 		p.wrap = func(c net.Conn) net.Conn {
-			line = &deaf{Conn: c}
+			line = &pausableConn{Conn: c}
 			return line
 		}
 		a := p.tcp(t, "a:1")

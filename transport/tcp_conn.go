@@ -19,14 +19,14 @@ const (
 )
 
 var (
-	errHungUp = errors.New("transport: peer hung up")
-	errSilent = errors.New("transport: peer is silent")
-	errStuck  = errors.New("transport: peer is not reading")
-	errIdle   = errors.New("transport: idle connection closed")
-	errUnfit  = errors.New("transport: peer identity is no longer compatible")
+	errHungUp       = errors.New("transport: peer hung up")
+	errSilent       = errors.New("transport: peer is silent")
+	errStuck        = errors.New("transport: peer is not reading")
+	errIdle         = errors.New("transport: idle connection closed")
+	errIncompatible = errors.New("transport: peer identity is no longer compatible")
 	// errReplaced closes the connections of a process that is no longer at its node's address.
-	errReplaced = errors.New("transport: a different process now serves the peer's address")
-	errVisited  = errors.New("transport: probe connection closed")
+	errReplaced  = errors.New("transport: a different process now serves the peer's address")
+	errProbeDone = errors.New("transport: probe connection closed")
 )
 
 // conn is a connection with one reader and one writer goroutine. Its owner (a link, an
@@ -49,11 +49,11 @@ type conn struct {
 	// auth is nil without a join secret and after the handshake. certified holds the names in
 	// the peer's certificate; it is nil unless TCPConfig.TLS is set. expected is the node name
 	// for the dialed address, if known.
-	seals     *seals
-	certified []string
-	expected  string
-	said      *self // the identity last sent; owned by the writer
-	header    [frameHeaderSize]byte
+	auth         *authenticator
+	certified    []string
+	expected     string
+	sentIdentity *self // the identity last sent; owned by the writer
+	header       [frameHeaderSize]byte
 	// unsent holds the calls that were dequeued but not written when a write failed. The caller
 	// of send must settle them.
 	unsent []*call
@@ -105,9 +105,9 @@ func (c *conn) close(why error) {
 func (c *conn) closed() bool { return c.ctx.Err() != nil }
 
 // recheckPeer closes the connection if the peer's identity is no longer acceptable.
-func (c *conn) rejudge() {
-	if c.judge(*c.peer.Load()) != 0 {
-		c.close(errUnfit)
+func (c *conn) recheckPeer() {
+	if c.checkPeer(*c.peer.Load()) != 0 {
+		c.close(errIncompatible)
 	}
 }
 
@@ -267,7 +267,7 @@ type frameWriter struct {
 }
 
 func (w *frameWriter) writeAll(items []item) error {
-	if err := w.introduce(); err != nil {
+	if err := w.sendIdentity(); err != nil {
 		return err
 	}
 	for i := range items {
@@ -283,12 +283,12 @@ func (w *frameWriter) writeAll(items []item) error {
 }
 
 // sendIdentity writes the local identity if it has changed since it was last sent.
-func (w *frameWriter) introduce() error {
+func (w *frameWriter) sendIdentity() error {
 	me := w.c.t.self.Load()
-	if me == w.c.said || !w.c.dialed || w.c.lane == laneStream {
+	if me == w.c.sentIdentity || !w.c.dialed || w.c.lane == laneStream {
 		return nil
 	}
-	w.c.said = me
+	w.c.sentIdentity = me
 	return w.add(&item{kind: frameIdentity, body: me.encoded})
 }
 

@@ -102,7 +102,7 @@ func (t *TCP) pruneLinks() {
 // offer queues an item and starts the link's goroutine if necessary.
 func (l *link) offer(it item) bool {
 	ok, start := l.q.offer(it)
-	if start && !l.t.spawn(l.tend) {
+	if start && !l.t.spawn(l.run) {
 		l.q.close()
 		l.lose(ErrClosed)
 		return false
@@ -145,7 +145,7 @@ func (l *link) giveUp(c *call) bool {
 
 // lose drops all queued items and fails their calls with err.
 func (l *link) lose(err error) {
-	for _, it := range l.q.empty() {
+	for _, it := range l.q.drain() {
 		switch {
 		case it.kind == frameMessage:
 			l.t.stats.classes[l.lane].dropped.add(1, len(it.body))
@@ -178,14 +178,14 @@ func (l *link) interrupt(err error) {
 	}
 }
 
-func (l *link) tend() {
-	for !l.q.rest() {
+func (l *link) run() {
+	for !l.q.stopIfEmpty() {
 		c, err := l.connect()
 		if err != nil {
 			l.fail(err)
 			continue
 		}
-		l.connection(c)
+		l.useConn(c)
 	}
 	if l.t.ctx.Err() != nil {
 		l.lose(ErrClosed)
@@ -210,11 +210,11 @@ func (l *link) backOff() {
 
 // startupGrace is how long dial failures to a new peer go unlogged, because nodes do not all
 // start at once.
-const startsWithin = 10 * time.Second
+const startupGrace = 10 * time.Second
 
 // inStartupGrace reports whether err is a dial failure within startupGrace for a peer that has
 // never connected.
-func (l *link) early(err error) bool {
+func (l *link) inStartupGrace(err error) bool {
 	var dial *net.OpError
 	if l.connected || !errors.As(err, &dial) || dial.Op != "dial" {
 		return false
@@ -223,19 +223,19 @@ func (l *link) early(err error) bool {
 	if l.missing.IsZero() {
 		l.missing = now
 	}
-	return now.Sub(l.missing) < startsWithin
+	return now.Sub(l.missing) < startupGrace
 }
 
 func (l *link) fail(err error) {
 	l.backOff()
 	l.lose(err)
-	if l.t.ctx.Err() == nil && !l.early(err) {
+	if l.t.ctx.Err() == nil && !l.inStartupGrace(err) {
 		l.t.notices.note(l.addr, "cannot reach peer", zap.Error(err))
 	}
 }
 
 // useConn sends over c until it closes.
-func (l *link) connection(c *conn) {
+func (l *link) useConn(c *conn) {
 	clk := l.t.cfg.Clock
 	if l.connected {
 		l.t.stats.reconnects.Add(1)
@@ -243,7 +243,7 @@ func (l *link) connection(c *conn) {
 	l.connected = true
 	began := clk.Now()
 	var reader sync.WaitGroup
-	reader.Go(func() { c.close(c.receive(l.t.answerLimit(), l.take)) })
+	reader.Go(func() { c.close(c.receive(l.t.responseLimit(), l.take)) })
 	c.close(c.send())
 	reader.Wait()
 	why := context.Cause(c.ctx)
@@ -260,7 +260,7 @@ func (l *link) connection(c *conn) {
 }
 
 // responseLimit returns the size limit of frames from the accepting side.
-func (t *TCP) answerLimit() int { return t.cfg.MaxFrame + requestFields }
+func (t *TCP) responseLimit() int { return t.cfg.MaxFrame + requestFields }
 
 // take handles a frame from the accepting side.
 func (l *link) take(kind frameKind, payload []byte) error {
@@ -283,7 +283,7 @@ func (l *link) take(kind frameKind, payload []byte) error {
 		return nil // its caller gave up
 	}
 	var failure error
-	if o.verdict == verdictNotExecuted {
+	if o.status == statusNotExecuted {
 		failure = ErrUnreachable
 	}
 	c.settle(rest, failure, o.err())
@@ -296,11 +296,11 @@ func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() b
 	t.stats.dials.Add(1)
 	ctx, cancel := context.WithTimeout(ctx, t.cfg.DialTimeout)
 	defer cancel()
-	c, err := t.dialAndGreet(ctx, to.addr, to.lane)
+	c, err := t.dialAndHandshake(ctx, to.addr, to.lane)
 	if err == nil {
 		c.out, c.busy = out, busy
 		if err = t.roster.enter(c); err == nil && t.track(c) {
-			c.rejudge()
+			c.recheckPeer()
 			return c, nil
 		}
 		c.close(ErrClosed)
@@ -316,7 +316,7 @@ func (t *TCP) dial(ctx context.Context, to linkTo, out *sendQueue, busy func() b
 	return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 }
 
-func (t *TCP) dialAndGreet(ctx context.Context, addr string, l lane) (*conn, error) {
+func (t *TCP) dialAndHandshake(ctx context.Context, addr string, l lane) (*conn, error) {
 	network := "tcp"
 	if netaddr.IsSocket(addr) {
 		network = "unix"
@@ -327,7 +327,7 @@ func (t *TCP) dialAndGreet(ctx context.Context, addr string, l lane) (*conn, err
 	}
 	// The handshake's I/O can be interrupted only by closing the connection.
 	stop := context.AfterFunc(ctx, func() { _ = under.Close() })
-	c, err := t.greetOutbound(ctx, under, addr, l)
+	c, err := t.handshakeOutbound(ctx, under, addr, l)
 	if !stop() && err == nil {
 		err = ctx.Err()
 	}

@@ -63,7 +63,7 @@ func wire(t *testing.T, name string) []byte {
 // Unauthenticated peers get no informative response, and each is logged once a minute.
 //
 // Property: J16
-func TestTCPStrangers(t *testing.T) {
+func TestTCPUnauthenticatedPeers(t *testing.T) {
 	future := wire(t, "hello")
 	future[4], future[5] = 9, 9
 	damaged := wire(t, "hello")
@@ -98,9 +98,9 @@ func TestTCPStrangers(t *testing.T) {
 					reached.Add(1)
 					return nil, nil
 				}})
-				visit := func() []byte {
+				probeAddr := func() []byte {
 					began := clock.System().Now()
-					s := p.stranger(t, "evil", "a:1")
+					s := p.dialRaw(t, "evil", "a:1")
 					go func() { _, _ = s.Write(c.says) }()
 					heard := answer(s)
 					took := time.Duration(0)
@@ -111,7 +111,7 @@ func TestTCPStrangers(t *testing.T) {
 					synctest.Wait()
 					return heard
 				}
-				heard := visit()
+				heard := probeAddr()
 				if len(c.hears) == 0 {
 					require.Empty(t, heard)
 				} else {
@@ -120,11 +120,11 @@ func TestTCPStrangers(t *testing.T) {
 				}
 				require.Equal(t, 1, logs.Len())
 				for range 5 {
-					visit()
+					probeAddr()
 				}
 				require.Equal(t, 1, logs.Len(), "once a minute")
 				pass(time.Minute)
-				visit()
+				probeAddr()
 				require.Equal(t, 2, logs.Len())
 				require.Equal(t, uint64(7), tr.Stats().Refused)
 				require.Zero(t, reached.Load())
@@ -134,7 +134,7 @@ func TestTCPStrangers(t *testing.T) {
 }
 
 // Silent connections hold at most MaxHandshakes slots and cannot lock out a legitimate peer.
-func TestTCPCrowdOfSilentStrangers(t *testing.T) {
+func TestTCPSilentConnsDoNotBlockPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPipes()
 		a, b := p.tcp(t, "a:1"), p.tcp(t, "b:1", func(c *transport.TCPConfig) { c.MaxHandshakes = 4 })
@@ -143,7 +143,7 @@ func TestTCPCrowdOfSilentStrangers(t *testing.T) {
 		began := clock.System().Now()
 		var crowd []net.Conn
 		for range 40 {
-			crowd = append(crowd, p.stranger(t, "evil", "b:1"))
+			crowd = append(crowd, p.dialRaw(t, "evil", "b:1"))
 		}
 		_, err := a.Call(context.Background(), "b:1", "m", nil)
 		require.NoError(t, err)
@@ -302,7 +302,7 @@ func TestTCPBacksOff(t *testing.T) {
 			Rand: func() uint64 { return 0 }, // no jitter
 			Dialer: func(context.Context, string, string) (net.Conn, error) {
 				dials = append(dials, clock.System().Now().Sub(began))
-				return nil, errNobody
+				return nil, errConnRefused
 			},
 		})
 		require.NoError(t, err)
@@ -310,7 +310,7 @@ func TestTCPBacksOff(t *testing.T) {
 		for range 8 {
 			_, err := tr.Call(context.Background(), "b:1", "m", nil)
 			require.ErrorIs(t, err, transport.ErrUnreachable)
-			require.ErrorIs(t, err, errNobody)
+			require.ErrorIs(t, err, errConnRefused)
 		}
 		ms := time.Millisecond
 		require.Equal(t, []time.Duration{0, 20 * ms, 60 * ms, 140 * ms, 300 * ms, 620 * ms, 1260 * ms, 2260 * ms}, dials)

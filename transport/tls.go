@@ -79,12 +79,12 @@ type keyring struct {
 
 	mu      sync.Mutex
 	reading bool
-	looked  time.Time
+	checked time.Time
 }
 
 // newKeyring loads the initial credentials.
 func newKeyring(t *TCP, name string) (*keyring, error) {
-	k := &keyring{t: t, cfg: *t.cfg.TLS, looked: t.cfg.Clock.Now()}
+	k := &keyring{t: t, cfg: *t.cfg.TLS, checked: t.cfg.Clock.Now()}
 	c, err := k.load(nil, name)
 	if err != nil {
 		return nil, err
@@ -97,9 +97,9 @@ func newKeyring(t *TCP, name string) (*keyring, error) {
 func (k *keyring) get() *credentials {
 	now := k.t.cfg.Clock.Now()
 	k.mu.Lock()
-	due := !k.reading && now.Sub(k.looked) >= reloadEvery
+	due := !k.reading && now.Sub(k.checked) >= reloadEvery
 	if due {
-		k.reading, k.looked = true, now
+		k.reading, k.checked = true, now
 	}
 	k.mu.Unlock()
 	if due {
@@ -133,7 +133,7 @@ func (k *keyring) load(old *credentials, name string) (*credentials, error) {
 	c := &credentials{}
 	if k.cfg.Load != nil {
 		var err error
-		if c.cert, c.roots, err = k.ask(); err != nil {
+		if c.cert, c.roots, err = k.callLoad(); err != nil {
 			return nil, &TLSError{"Load", "a function", err}
 		}
 		if old != nil && slices.EqualFunc(old.cert.Certificate, c.cert.Certificate, bytes.Equal) && old.roots.Equal(c.roots) {
@@ -168,7 +168,7 @@ func (c *TLS) files() [3]tlsFile {
 }
 
 // callLoad calls TLS.Load, recovering any panic, and checks its result.
-func (k *keyring) ask() (cert tls.Certificate, roots *x509.CertPool, err error) {
+func (k *keyring) callLoad() (cert tls.Certificate, roots *x509.CertPool, err error) {
 	defer guarded{log: k.t.cfg.Logger}.recovered("TLS.Load", &err)
 	cert, roots, err = k.cfg.Load()
 	switch {

@@ -55,7 +55,7 @@ func callTooLarge(t *testing.T, net Network) {
 	require.ErrorIs(t, err, transport.ErrUnreachable)
 }
 
-func answerTooLarge(t *testing.T, net Network) {
+func responseTooLarge(t *testing.T, net Network) {
 	a, b := two(t, net, func(n *node) {
 		n.call = func(_ context.Context, _ transport.Peer, method string, _ []byte) ([]byte, error) {
 			if method == "big" {
@@ -74,7 +74,7 @@ func answerTooLarge(t *testing.T, net Network) {
 
 // blockingCall installs a call handler that blocks until its context is done and reports the
 // error.
-func patientCall(began chan<- context.Context, ended chan<- error) func(*node) {
+func blockingCall(began chan<- context.Context, ended chan<- error) func(*node) {
 	return func(n *node) {
 		n.call = func(ctx context.Context, _ transport.Peer, _ string, _ []byte) ([]byte, error) {
 			began <- ctx
@@ -87,7 +87,7 @@ func patientCall(began chan<- context.Context, ended chan<- error) func(*node) {
 
 func callDeadline(t *testing.T, net Network) {
 	began, ended := make(chan context.Context, 1), make(chan error, 1)
-	a, b := two(t, net, patientCall(began, ended))
+	a, b := two(t, net, blockingCall(began, ended))
 	var err error
 	// Find a deadline that is long enough to reach the handler on this machine.
 	for d := 100 * time.Millisecond; len(began) == 0 && d < time.Minute; d *= 2 {
@@ -133,7 +133,7 @@ func callDeadlines(t *testing.T, net Network) {
 
 func callCancelled(t *testing.T, net Network) {
 	began, ended := make(chan context.Context, 1), make(chan error, 1)
-	a, b := two(t, net, patientCall(began, ended))
+	a, b := two(t, net, blockingCall(began, ended))
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
 	go func() {
@@ -262,7 +262,7 @@ func unreachable(t *testing.T, net Network) {
 
 func closeServer(t *testing.T, net Network) {
 	began, ended := make(chan context.Context, 1), make(chan error, 1)
-	a, b := two(t, net, patientCall(began, ended))
+	a, b := two(t, net, blockingCall(began, ended))
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(within(t), b.Addr(), "m", nil)
@@ -280,7 +280,7 @@ func closeServer(t *testing.T, net Network) {
 // which could execute it twice.
 func callOnce(t *testing.T, net Network) {
 	began, ended := make(chan context.Context, 1), make(chan error, 1)
-	patient := patientCall(began, ended)
+	patient := blockingCall(began, ended)
 	a, b := two(t, net, func(n *node) {
 		patient(n)
 		wait := n.call
@@ -321,7 +321,7 @@ func callOnce(t *testing.T, net Network) {
 
 func closeCaller(t *testing.T, net Network) {
 	began, ended := make(chan context.Context, 1), make(chan error, 1)
-	a, b := two(t, net, patientCall(began, ended))
+	a, b := two(t, net, blockingCall(began, ended))
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(within(t), b.Addr(), "m", nil)

@@ -104,7 +104,7 @@ func streamBackPressure(t *testing.T, net Network) {
 		}
 		result <- s.CloseWrite()
 	}()
-	standsStill(t, a, b, &written)
+	waitUntilStalled(t, a, b, &written)
 	require.Less(t, written.Load(), int64(size), "the writer must block while the peer is not reading")
 	close(release)
 	require.NoError(t, next(t, result))
@@ -115,7 +115,7 @@ func streamBackPressure(t *testing.T, net Network) {
 
 // waitUntilStalled waits until a writer has blocked or finished: it makes no progress during
 // many calls.
-func standsStill(t *testing.T, a, b *node, written *atomic.Int64) {
+func waitUntilStalled(t *testing.T, a, b *node, written *atomic.Int64) {
 	t.Helper()
 	eventually(t, "something is written", func() bool { return written.Load() > 0 })
 	for seen, still := int64(0), 0; still < 200; still++ {
@@ -292,7 +292,7 @@ func streamCloseFrees(t *testing.T, net Network) {
 	errs := make(chan error, 2)
 	go func() { errs <- writeUntilError(s, &written) }()
 	go func() { errs <- readUntilError(s) }()
-	standsStill(t, a, b, &written)
+	waitUntilStalled(t, a, b, &written)
 	closed := make(chan error, 1)
 	go func() { closed <- s.Close() }()
 	require.NoError(t, next(t, closed), "Close waits for the writer")
@@ -320,7 +320,7 @@ func handlerCloseFrees(t *testing.T, net Network) {
 	t.Cleanup(cancel)
 	s, err := a.OpenStream(ctx, b.Addr(), "m")
 	require.NoError(t, err)
-	standsStill(t, a, b, &written)
+	waitUntilStalled(t, a, b, &written)
 	close(closing)
 	require.Error(t, next(t, freed))
 	_ = s.Close()

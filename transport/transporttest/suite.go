@@ -79,7 +79,7 @@ func subtests() []subtest {
 		{"a call is answered", callAnswered},
 		{"a node can call itself", callSelf},
 		{"a request over the limit is not sent", callTooLarge},
-		{"an answer over the limit is an error", answerTooLarge},
+		{"an answer over the limit is an error", responseTooLarge},
 		{"a call's deadline is propagated", callDeadline},
 		{"deadlines are preserved or defaulted", callDeadlines},
 		{"a cancelled call ends at both sides", callCancelled},
@@ -178,11 +178,11 @@ func two(t *testing.T, net Network, configure ...func(*node)) (a, b *node) {
 	return begin(t, net.New(), identity("a")), begin(t, net.New(), identity("b"), configure...)
 }
 
-const patience = 30 * time.Second
+const waitTimeout = 30 * time.Second
 
 // within returns a context that bounds a test's wait.
 func within(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }

@@ -85,7 +85,7 @@ func TestANodeThatLeavesDeliversWhatItTookIn(t *testing.T) {
 				}
 			}
 			steps := all.noticed(stele.NoticeStep)
-			require.Contains(t, steps[len(steps)-1].Reason, "deliver its backlog: it accepted")
+			require.Contains(t, steps[len(steps)-1].Reason, "deliver its backlog: it has")
 			require.NoError(t, c.Node(asked).TransferLeadership(ctx, stele.TopicPartition{}, c.Member(asked).Name))
 		}
 		muted.Clear()

@@ -51,25 +51,25 @@ import (
 const (
 	protocolVersion = 1 // the only supported version
 
-	greetingSize = 14
+	handshakeHeaderSize = 14
 	// maxHandshakeBody is the size of an identity (40 fixed bytes and three short strings) plus
 	// a MAC.
-	maxGreetingBody = 40 + 3*256 + sealSize
+	maxHandshakeBody = 40 + 3*256 + macSize
 )
 
 var magic = [4]byte{0xf5, 'S', 'T', 'L'}
 
-type greetingKind uint8
+type handshakeKind uint8
 
 const (
-	greetHello greetingKind = iota + 1
-	greetWelcome
-	greetRefuse
-	greetKnock
-	greetChallenge
-	greetProof
-	greetCounterproof
-	numGreetings
+	msgHello handshakeKind = iota + 1
+	msgWelcome
+	msgRefuse
+	msgKnock
+	msgChallenge
+	msgProof
+	msgCounterproof
+	numHandshakeKinds
 )
 
 // lane is the kind of traffic on a connection: one Class, calls, or one stream.
@@ -92,21 +92,21 @@ func (l lane) String() string {
 }
 
 // handshakeHeader is the decoded header of a handshake message.
-type greeting struct {
+type handshakeHeader struct {
 	newest, oldest uint8
-	kind           greetingKind
+	kind           handshakeKind
 	lane           lane
 	length         int
 	crc            uint32
-	raw            [greetingSize]byte
+	raw            [handshakeHeaderSize]byte
 }
 
 // compatible reports whether the sender supports this side's protocol version.
-func (g greeting) speaks() bool {
+func (g handshakeHeader) compatible() bool {
 	return g.oldest <= protocolVersion && g.newest >= protocolVersion
 }
 
-func appendGreeting(dst []byte, kind greetingKind, l lane, body []byte) []byte {
+func appendHandshake(dst []byte, kind handshakeKind, l lane, body []byte) []byte {
 	start := len(dst)
 	dst = append(dst, magic[:]...)
 	dst = append(dst, protocolVersion, protocolVersion, byte(kind), byte(l))
@@ -118,12 +118,12 @@ func appendGreeting(dst []byte, kind greetingKind, l lane, body []byte) []byte {
 
 // parseHandshakeHeader validates a header before any memory is allocated for an unauthenticated
 // peer's body.
-func parseGreeting(h [greetingSize]byte) (greeting, error) {
+func parseHandshakeHeader(h [handshakeHeaderSize]byte) (handshakeHeader, error) {
 	if [4]byte(h[:]) != magic {
-		return greeting{}, errMagic
+		return handshakeHeader{}, errMagic
 	}
-	g := greeting{
-		newest: h[4], oldest: h[5], kind: greetingKind(h[6]), lane: lane(h[7]),
+	g := handshakeHeader{
+		newest: h[4], oldest: h[5], kind: handshakeKind(h[6]), lane: lane(h[7]),
 		length: int(binary.LittleEndian.Uint16(h[8:])),
 		crc:    binary.LittleEndian.Uint32(h[10:]),
 		raw:    h,
@@ -131,34 +131,34 @@ func parseGreeting(h [greetingSize]byte) (greeting, error) {
 	switch {
 	case g.oldest > g.newest:
 		return g, fmt.Errorf("%w: versions %d to %d", errFormat, g.oldest, g.newest)
-	case !g.speaks():
+	case !g.compatible():
 		return g, nil // other versions may define the remaining fields differently
-	case g.kind == 0 || g.kind >= numGreetings:
+	case g.kind == 0 || g.kind >= numHandshakeKinds:
 		return g, fmt.Errorf("%w: handshake message kind %d", errFormat, g.kind)
 	case g.lane >= numLanes:
 		return g, fmt.Errorf("%w: connection type %d", errFormat, g.lane)
-	case g.length > maxGreetingBody:
-		return g, fmt.Errorf("%w: handshake message of %d bytes, at most %d", errFormat, g.length, maxGreetingBody)
+	case g.length > maxHandshakeBody:
+		return g, fmt.Errorf("%w: handshake message of %d bytes, at most %d", errFormat, g.length, maxHandshakeBody)
 	}
 	return g, nil
 }
 
 // readHandshake reads one handshake message. If the versions are incompatible, it does not read
 // the body.
-func readGreeting(r io.Reader) (greeting, []byte, error) {
-	var h [greetingSize]byte
+func readHandshake(r io.Reader) (handshakeHeader, []byte, error) {
+	var h [handshakeHeaderSize]byte
 	// Read the magic first, to reject other protocols without waiting for a full header.
 	if _, err := io.ReadFull(r, h[:len(magic)]); err != nil {
-		return greeting{}, nil, err
+		return handshakeHeader{}, nil, err
 	}
 	if [4]byte(h[:]) != magic {
-		return greeting{}, nil, errMagic
+		return handshakeHeader{}, nil, errMagic
 	}
 	if _, err := io.ReadFull(r, h[len(magic):]); err != nil {
-		return greeting{}, nil, err
+		return handshakeHeader{}, nil, err
 	}
-	g, err := parseGreeting(h)
-	if err != nil || !g.speaks() {
+	g, err := parseHandshakeHeader(h)
+	if err != nil || !g.compatible() {
 		return g, nil, err
 	}
 	body := make([]byte, g.length)

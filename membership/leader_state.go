@@ -16,49 +16,49 @@ import (
 //
 // Timeouts depend only on this state. Heartbeat timestamps in the metadata come from various
 // leaders' wall clocks and serve only to order one member's heartbeats.
-type tenure struct {
+type leaderState struct {
 	term  raftlog.Term
 	begun bool          // a barrier has passed in this term
 	since time.Duration // time of that barrier, or of the end of the last process pause
 	tick  time.Duration // time of the last pulse
 
-	heard    map[raftlog.NodeID]time.Duration
-	newest   map[raftlog.NodeID]metastore.CommandType // announced in this term
-	pending  map[raftlog.NodeID]bool                  // a heartbeat was received but not yet applied
-	failed   map[raftlog.NodeID]time.Duration
-	hands    map[raftlog.NodeID]time.Duration // time of the last promotion request
-	asked    map[raftlog.Nonce]*wish
-	backlogs map[raftlog.NodeID]answered
+	lastContact     map[raftlog.NodeID]time.Duration
+	newest          map[raftlog.NodeID]metastore.CommandType // announced in this term
+	pending         map[raftlog.NodeID]bool                  // a heartbeat was received but not yet applied
+	failed          map[raftlog.NodeID]time.Duration
+	promoteRequests map[raftlog.NodeID]time.Duration // time of the last promotion request
+	claims          map[raftlog.Nonce]*nameClaim
+	backlogs        map[raftlog.NodeID]backlogReport
 }
 
 // backlogReport is a member's backlog and the departure count at the time of the request.
-type answered struct {
+type backlogReport struct {
 	Backlog
 	departures uint64
 }
 
 // nameClaim is a join request for the name of an existing member.
-type wish struct {
-	req    JoinRequest
-	of     raftlog.NodeID
-	at     time.Duration
-	seen   metastore.Stamp
-	burned bool // its permanent rejection was proposed
+type nameClaim struct {
+	req      JoinRequest
+	holder   raftlog.NodeID
+	at       time.Duration
+	seen     metastore.Stamp
+	rejected bool // its permanent rejection was proposed
 }
 
 // maxNameClaims bounds the memory that joining nodes can consume on the leader.
-const maxWishes = 1024
+const maxNameClaims = 1024
 
-func newTenure(term raftlog.Term) *tenure {
-	return &tenure{
-		term: term, heard: map[raftlog.NodeID]time.Duration{}, newest: map[raftlog.NodeID]metastore.CommandType{},
+func newLeaderState(term raftlog.Term) *leaderState {
+	return &leaderState{
+		term: term, lastContact: map[raftlog.NodeID]time.Duration{}, newest: map[raftlog.NodeID]metastore.CommandType{},
 		pending: map[raftlog.NodeID]bool{},
-		failed:  map[raftlog.NodeID]time.Duration{}, hands: map[raftlog.NodeID]time.Duration{}, asked: map[raftlog.Nonce]*wish{}, backlogs: map[raftlog.NodeID]answered{},
+		failed:  map[raftlog.NodeID]time.Duration{}, promoteRequests: map[raftlog.NodeID]time.Duration{}, claims: map[raftlog.Nonce]*nameClaim{}, backlogs: map[raftlog.NodeID]backlogReport{},
 	}
 }
 
 // termOf returns t's term, or 0 if t is nil.
-func (t *tenure) termOf() raftlog.Term {
+func (t *leaderState) termOf() raftlog.Term {
 	if t == nil {
 		return 0
 	}
@@ -66,7 +66,7 @@ func (t *tenure) termOf() raftlog.Term {
 }
 
 // begin starts the timers after the term's first barrier.
-func (t *tenure) begin(now time.Duration) {
+func (t *leaderState) begin(now time.Duration) {
 	if !t.begun {
 		t.begun, t.since, t.tick = true, now, now
 	}
@@ -78,7 +78,7 @@ const pauseLimit = 5 * time.Second
 
 // pulse must be called about once a second. After a process pause it restarts the timers,
 // because no heartbeats could be received during the pause.
-func (t *tenure) pulse(now time.Duration) {
+func (t *leaderState) pulse(now time.Duration) {
 	if now-t.tick > pauseLimit {
 		t.since = now
 	}
@@ -86,43 +86,45 @@ func (t *tenure) pulse(now time.Duration) {
 }
 
 // noteHeartbeat records contact from a member.
-func (t *tenure) hear(node raftlog.NodeID, newest metastore.CommandType, now time.Duration) {
-	t.heard[node] = now
+func (t *leaderState) noteHeartbeat(node raftlog.NodeID, newest metastore.CommandType, now time.Duration) {
+	t.lastContact[node] = now
 	t.newest[node] = newest
 	t.pending[node] = true
 }
 
 // silent returns the time since the last contact from node, or since the timers started if that
 // is later.
-func (t *tenure) silent(node raftlog.NodeID, now time.Duration) time.Duration {
+func (t *leaderState) silent(node raftlog.NodeID, now time.Duration) time.Duration {
 	last := t.since
-	if h, ok := t.heard[node]; ok {
+	if h, ok := t.lastContact[node]; ok {
 		last = max(last, h)
 	}
 	return max(0, now-last)
 }
 
 // notePromoteRequest records a promotion request from node.
-func (t *tenure) wants(node raftlog.NodeID, now time.Duration) { t.hands[node] = now }
+func (t *leaderState) notePromoteRequest(node raftlog.NodeID, now time.Duration) {
+	t.promoteRequests[node] = now
+}
 
 // requestedPromotion reports whether node requested promotion within the given duration.
-func (t *tenure) asks(node raftlog.NodeID, within, now time.Duration) bool {
-	at, ok := t.hands[node]
+func (t *leaderState) requestedPromotion(node raftlog.NodeID, within, now time.Duration) bool {
+	at, ok := t.promoteRequests[node]
 	return ok && now-at <= within
 }
 
 // flushed records that the nodes' heartbeats received up to the time proposed have been
 // applied.
-func (t *tenure) flushed(nodes []raftlog.NodeID, proposed time.Duration) {
+func (t *leaderState) flushed(nodes []raftlog.NodeID, proposed time.Duration) {
 	for _, n := range nodes {
-		if t.heard[n] <= proposed {
+		if t.lastContact[n] <= proposed {
 			delete(t.pending, n)
 		}
 	}
 }
 
 // noteCall records the result of a call to a node.
-func (t *tenure) called(node raftlog.NodeID, failed bool, now time.Duration) {
+func (t *leaderState) noteCall(node raftlog.NodeID, failed bool, now time.Duration) {
 	if failed {
 		t.failed[node] = now
 	} else {
@@ -132,7 +134,7 @@ func (t *tenure) called(node raftlog.NodeID, failed bool, now time.Duration) {
 
 // unreachable returns the time since the latest call to node failed, or -1 if it succeeded or
 // there was none.
-func (t *tenure) unreachable(node raftlog.NodeID, now time.Duration) time.Duration {
+func (t *leaderState) unreachable(node raftlog.NodeID, now time.Duration) time.Duration {
 	if at, ok := t.failed[node]; ok {
 		return now - at
 	}
@@ -142,29 +144,29 @@ func (t *tenure) unreachable(node raftlog.NodeID, now time.Duration) time.Durati
 // claim records a join request for old's name, unless it is already recorded, and returns what
 // has happened since the first request. old must not be Pending: an earlier heartbeat that was
 // applied later would look like a new one.
-func (t *tenure) ask(r JoinRequest, old *Known, now time.Duration) Asked {
-	w := t.asked[r.Nonce]
-	if w == nil || w.of != old.Node {
-		if len(t.asked) >= maxWishes {
-			t.forgetOldestWish()
+func (t *leaderState) claim(r JoinRequest, old *Known, now time.Duration) Asked {
+	w := t.claims[r.Nonce]
+	if w == nil || w.holder != old.Node {
+		if len(t.claims) >= maxNameClaims {
+			t.evictOldestClaim()
 		}
-		w = &wish{req: r, of: old.Node, at: now, seen: old.Liveness.Stamp}
-		t.asked[r.Nonce] = w
+		w = &nameClaim{req: r, holder: old.Node, at: now, seen: old.Liveness.Stamp}
+		t.claims[r.Nonce] = w
 		delete(t.pending, old.Node) // any pending heartbeat is too old to record
 	}
 	return Asked{Seen: w.seen, Heard: t.heardSince(w)}
 }
 
-func (t *tenure) heardSince(w *wish) bool {
-	heard, ok := t.heard[w.of]
+func (t *leaderState) heardSince(w *nameClaim) bool {
+	heard, ok := t.lastContact[w.holder]
 	return ok && heard > w.at
 }
 
 // wanted returns the newest command type supported by a joiner that claimed node's name after
 // node's last contact, or 0 if there is none.
-func (t *tenure) wanted(node raftlog.NodeID) (newest metastore.CommandType) {
-	for _, w := range t.asked {
-		if w.of == node && !t.heardSince(w) {
+func (t *leaderState) wanted(node raftlog.NodeID) (newest metastore.CommandType) {
+	for _, w := range t.claims {
+		if w.holder == node && !t.heardSince(w) {
 			newest = max(newest, w.req.Newest)
 		}
 	}
@@ -174,36 +176,36 @@ func (t *tenure) wanted(node raftlog.NodeID) (newest metastore.CommandType) {
 // lostClaims returns, once each, the claims to reject permanently because the name's holder has
 // since had a heartbeat applied. They must be proposed now, because later leaders will not know
 // of them.
-func (t *tenure) burnt(f *Facts) (burnt []metastore.Admission) {
-	for _, nonce := range slices.SortedFunc(maps.Keys(t.asked), func(a, b raftlog.Nonce) int { return bytes.Compare(a[:], b[:]) }) {
-		w := t.asked[nonce]
-		old := f.member(w.of)
-		if old == nil || w.burned || !t.heardSince(w) || old.Liveness.Stamp <= w.seen {
+func (t *leaderState) lostClaims(f *Facts) (lost []metastore.Admission) {
+	for _, nonce := range slices.SortedFunc(maps.Keys(t.claims), func(a, b raftlog.Nonce) int { return bytes.Compare(a[:], b[:]) }) {
+		w := t.claims[nonce]
+		old := f.member(w.holder)
+		if old == nil || w.rejected || !t.heardSince(w) || old.Liveness.Stamp <= w.seen {
 			continue
 		}
-		w.burned = true
-		burnt = append(burnt, metastore.Admission{
+		w.rejected = true
+		lost = append(lost, metastore.Admission{
 			Name: w.req.Name, Nonce: nonce, Addr: w.req.Addr, Newest: w.req.Newest, Observer: w.req.Observer,
-			Replaces: w.of, Seen: w.seen,
+			Replaces: w.holder, Seen: w.seen,
 		})
 	}
-	return burnt
+	return lost
 }
 
-func (t *tenure) forgetOldestWish() {
+func (t *leaderState) evictOldestClaim() {
 	var oldest raftlog.Nonce
 	first := true
-	for n, w := range t.asked {
-		if first || w.at < t.asked[oldest].at {
+	for n, w := range t.claims {
+		if first || w.at < t.claims[oldest].at {
 			oldest, first = n, false
 		}
 	}
-	delete(t.asked, oldest)
+	delete(t.claims, oldest)
 }
 
 // backlogOf returns the last backlog report of a draining member. A report from before a
 // canceled decommission is ignored, because the member may have accepted records since.
-func (t *tenure) backlogOf(k *Known, departures uint64) Backlog {
+func (t *leaderState) backlogOf(k *Known, departures uint64) Backlog {
 	if t == nil {
 		return Backlog{}
 	}

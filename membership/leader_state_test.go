@@ -24,9 +24,9 @@ func sampleOf(f *Facts) sample {
 }
 
 // Property: J10, H2
-func TestWhatALeaderRemembers(t *testing.T) {
+func TestLeaderState(t *testing.T) {
 	s := sampleOf(factsOf(4, 3))
-	tn := newTenure(7)
+	tn := newLeaderState(7)
 	require.False(t, tn.facts(s, time.Hour).Leads, "no barrier passed")
 	tn.begin(time.Hour)
 	at := func(d time.Duration) *Facts { tn.tick = time.Hour + d; return tn.facts(s, time.Hour+d) }
@@ -40,7 +40,7 @@ func TestWhatALeaderRemembers(t *testing.T) {
 	require.Zero(t, f.Members[1].Announced)
 	require.Empty(t, MarkDead(f).Marks)
 
-	tn.hear(2, 18, time.Hour+20*time.Second)
+	tn.noteHeartbeat(2, 18, time.Hour+20*time.Second)
 	f = at(40 * time.Second)
 	require.Equal(t, 20*time.Second, f.Members[1].Silent)
 	require.Equal(t, metastore.CommandType(18), f.Members[1].Announced)
@@ -50,13 +50,13 @@ func TestWhatALeaderRemembers(t *testing.T) {
 	tn.flushed([]raftlog.NodeID{2}, time.Hour+20*time.Second)
 	require.False(t, at(40 * time.Second).Members[1].Pending)
 
-	tn.called(4, true, time.Hour+30*time.Second)
+	tn.noteCall(4, true, time.Hour+30*time.Second)
 	require.Equal(t, 10*time.Second, at(40 * time.Second).Members[3].Unreachable)
-	tn.called(4, false, time.Hour+41*time.Second)
+	tn.noteCall(4, false, time.Hour+41*time.Second)
 	require.Negative(t, at(41 * time.Second).Members[3].Unreachable, "one succeeded since")
 
 	require.True(t, f.Members[3].Abstains)
-	tn.wants(4, time.Hour+30*time.Second)
+	tn.notePromoteRequest(4, time.Hour+30*time.Second)
 	require.False(t, at(42 * time.Second).Members[3].Abstains)
 	require.True(t, at(43 * time.Second).Members[3].Abstains, "it asks no more")
 
@@ -64,11 +64,11 @@ func TestWhatALeaderRemembers(t *testing.T) {
 	require.False(t, at(50*time.Second).Leads, "another leadership, another memory")
 }
 
-func TestFactsOfRaft(t *testing.T) {
+func TestFactsFromRaftStatus(t *testing.T) {
 	s := sampleOf(factsOf(4, 3))
 	s.status.Progress = []raftlog.Progress{{Replica: 101}, {Replica: 102, SinceContact: 20, SinceCaughtUp: 100}, {Replica: 103, SinceContact: -1, SinceCaughtUp: -1}, {Replica: 104, SinceCaughtUp: 101}}
 	s.members[3].Liveness.Departure = metastore.Drains
-	tn := newTenure(7)
+	tn := newLeaderState(7)
 	tn.begin(0)
 	f := tn.facts(s, time.Minute)
 	require.Equal(t, time.Second, f.Members[1].Idle)
@@ -83,13 +83,13 @@ func TestFactsOfRaft(t *testing.T) {
 }
 
 // Property: H2, H3
-func TestAPauseIsNobodysSilence(t *testing.T) {
+func TestProcessPauseRestartsTimers(t *testing.T) {
 	s := sampleOf(factsOf(3, 3))
-	tn := newTenure(7)
+	tn := newLeaderState(7)
 	tn.begin(0)
 	for now := time.Duration(0); now <= time.Minute; now += time.Second {
-		tn.hear(2, 19, now)
-		tn.hear(3, 19, now)
+		tn.noteHeartbeat(2, 19, now)
+		tn.noteHeartbeat(3, 19, now)
 		tn.pulse(now)
 	}
 	require.Equal(t, time.Minute, tn.facts(s, time.Minute).LedFor)
@@ -104,26 +104,26 @@ func TestAPauseIsNobodysSilence(t *testing.T) {
 }
 
 // Property: J17
-func TestAWishIsBurntOnce(t *testing.T) {
+func TestNameClaimIsRejectedOnce(t *testing.T) {
 	f := factsOf(3, 3)
 	c := &f.Members[2]
 	wish := JoinRequest{Name: "c", Nonce: raftlog.Nonce{98}, Addr: "x:1", Newest: 19}
-	tn := newTenure(7)
+	tn := newLeaderState(7)
 	tn.begin(0)
-	tn.hear(3, 19, time.Second)
-	require.Equal(t, Asked{Seen: 1000}, tn.ask(wish, c, 2*time.Second), "what was heard before does not count")
-	require.Empty(t, tn.burnt(f))
-	tn.hear(3, 19, 3*time.Second)
-	require.Equal(t, Asked{Seen: 1000, Heard: true}, tn.ask(wish, c, 4*time.Second))
-	require.Empty(t, tn.burnt(f), "the stamp of that is not applied")
+	tn.noteHeartbeat(3, 19, time.Second)
+	require.Equal(t, Asked{Seen: 1000}, tn.claim(wish, c, 2*time.Second), "what was heard before does not count")
+	require.Empty(t, tn.lostClaims(f))
+	tn.noteHeartbeat(3, 19, 3*time.Second)
+	require.Equal(t, Asked{Seen: 1000, Heard: true}, tn.claim(wish, c, 4*time.Second))
+	require.Empty(t, tn.lostClaims(f), "the stamp of that is not applied")
 	c.Liveness.Stamp = 1001
-	require.Equal(t, Asked{Seen: 1000, Heard: true}, tn.ask(wish, c, 5*time.Second), "the first ask counts")
+	require.Equal(t, Asked{Seen: 1000, Heard: true}, tn.claim(wish, c, 5*time.Second), "the first ask counts")
 	want := metastore.Admission{Name: "c", Nonce: raftlog.Nonce{98}, Addr: "x:1", Newest: 19, Replaces: 3, Seen: 1000}
-	require.Equal(t, []metastore.Admission{want}, tn.burnt(f))
-	require.Empty(t, tn.burnt(f))
+	require.Equal(t, []metastore.Admission{want}, tn.lostClaims(f))
+	require.Empty(t, tn.lostClaims(f))
 
-	for i := range 2 * maxWishes { // the number of remembered claims is bounded
-		tn.ask(JoinRequest{Nonce: raftlog.Nonce{1, byte(i), byte(i >> 8)}}, c, time.Duration(i)*time.Second)
+	for i := range 2 * maxNameClaims { // the number of remembered claims is bounded
+		tn.claim(JoinRequest{Nonce: raftlog.Nonce{1, byte(i), byte(i >> 8)}}, c, time.Duration(i)*time.Second)
 	}
-	require.Len(t, tn.asked, maxWishes)
+	require.Len(t, tn.claims, maxNameClaims)
 }

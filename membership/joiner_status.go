@@ -52,7 +52,7 @@ type Taken struct {
 }
 
 // attemptResult is the result of a join attempt. At most one field is set.
-type outcome struct {
+type attemptResult struct {
 	taken *Taken
 	err   error
 }

@@ -11,10 +11,10 @@ import (
 )
 
 // sendHandshake writes a handshake message and, with a join secret, adds it to the transcript.
-func (c *conn) say(kind greetingKind, body []byte) error {
-	b := appendGreeting(nil, kind, c.lane, body)
-	if c.seals != nil {
-		c.seals.said = append(c.seals.said, b...)
+func (c *conn) sendHandshake(kind handshakeKind, body []byte) error {
+	b := appendHandshake(nil, kind, c.lane, body)
+	if c.auth != nil {
+		c.auth.transcript = append(c.auth.transcript, b...)
 	}
 	_, err := c.wire.Write(b)
 	return err
@@ -23,26 +23,26 @@ func (c *conn) say(kind greetingKind, body []byte) error {
 // recvHandshake reads a handshake message of one of the given kinds. It returns a
 // *HandshakeError for a refusal or an incompatible version, and errFormat for an unexpected
 // message.
-func (c *conn) hear(kinds ...greetingKind) (greeting, []byte, error) {
-	g, body, err := readGreeting(c.br)
+func (c *conn) recvHandshake(kinds ...handshakeKind) (handshakeHeader, []byte, error) {
+	g, body, err := readHandshake(c.br)
 	switch {
 	case err != nil:
 		return g, nil, err
-	case !g.speaks():
+	case !g.compatible():
 		return g, nil, &HandshakeError{Reason: RefusedVersion}
-	case c.dialed && g.kind == greetRefuse && len(body) == 1:
+	case c.dialed && g.kind == msgRefuse && len(body) == 1:
 		return g, nil, &HandshakeError{Reason: Refusal(body[0])}
 	case !slices.Contains(kinds, g.kind):
 		return g, nil, fmt.Errorf("%w: handshake message kind %d", errFormat, g.kind)
 	}
-	if c.seals != nil && !c.seals.note(g, body) {
+	if c.auth != nil && !c.auth.note(g, body) {
 		return g, nil, fmt.Errorf("%w: version or connection type changed during the handshake", errFormat)
 	}
 	return g, body, nil
 }
 
-func (c *conn) hearSized(kind greetingKind, size int) ([]byte, error) {
-	g, body, err := c.hear(kind)
+func (c *conn) recvHandshakeSized(kind handshakeKind, size int) ([]byte, error) {
+	g, body, err := c.recvHandshake(kind)
 	if err == nil && len(body) != size {
 		err = fmt.Errorf("%w: %d bytes in handshake message kind %d", errFormat, len(body), g.kind)
 	}
@@ -51,24 +51,24 @@ func (c *conn) hearSized(kind greetingKind, size int) ([]byte, error) {
 
 // initAuth sets up the authenticator if there is a join secret. Any TLS handshake must be
 // complete.
-func (c *conn) prepare() error {
+func (c *conn) initAuth() error {
 	if len(c.t.cfg.Secret) == 0 {
 		return nil
 	}
-	c.seals = newSeals(c.t.cfg.Secret, c.t.self.Load().Cluster)
+	c.auth = newAuthenticator(c.t.cfg.Secret, c.t.self.Load().Cluster)
 	tc, ok := c.wire.(*tls.Conn)
 	if !ok || c.wire == c.under {
 		return nil // no TLS, or the application's own, which may end before the peer
 	}
-	if err := c.seals.bind(tc); err != nil {
+	if err := c.auth.bind(tc); err != nil {
 		return fmt.Errorf("bind the join secret to TLS: %w", err)
 	}
 	return nil
 }
 
 // readIdentity verifies and accepts the peer's identity from a hello or welcome.
-func (c *conn) introduced(label string, body []byte) error {
-	body, err := c.seals.unsealed(label, body)
+func (c *conn) readIdentity(label string, body []byte) error {
+	body, err := c.auth.open(label, body)
 	if err != nil {
 		return &HandshakeError{Reason: RefusedSecret, Err: err}
 	}
@@ -81,7 +81,7 @@ func (c *conn) introduced(label string, body []byte) error {
 
 // accept checks the peer's identity and records it.
 func (c *conn) accept(p Peer) error {
-	r := c.judge(p)
+	r := c.checkPeer(p)
 	if r == RefusedClone {
 		c.t.noteClone(p, c.t.self.Load().Process)
 	}
@@ -94,7 +94,7 @@ func (c *conn) accept(p Peer) error {
 
 // checkPeer applies Admit, and checks that the peer's name matches its certificate and the
 // dialed address. The peer's name and node ID must not change once known.
-func (c *conn) judge(p Peer) Refusal {
+func (c *conn) checkPeer(p Peer) Refusal {
 	r := Admit(c.t.self.Load().Identity, p.Identity)
 	switch known := c.peer.Load(); {
 	case r != 0:
@@ -125,7 +125,7 @@ func (t *TCP) handshakeTLS(ctx context.Context, tc *tls.Conn) (err error) {
 
 // handshakeInbound runs the acceptor's handshake. A peer that uses another protocol gets no
 // response.
-func (t *TCP) greetInbound(under net.Conn) (*conn, error) {
+func (t *TCP) handshakeInbound(under net.Conn) (*conn, error) {
 	c := t.newConn(under, under)
 	if cfg := t.serverTLS(); cfg != nil {
 		tc := tls.Server(under, cfg)
@@ -141,49 +141,49 @@ func (t *TCP) greetInbound(under net.Conn) (*conn, error) {
 	err := c.admitInbound()
 	var refused *HandshakeError
 	if errors.As(err, &refused) {
-		_ = c.say(greetRefuse, []byte{byte(refused.Reason.Told())}) // the connection is closed either way
+		_ = c.sendHandshake(msgRefuse, []byte{byte(refused.Reason.Told())}) // the connection is closed either way
 	}
 	return c, err
 }
 
 func (c *conn) admitInbound() error {
-	if err := c.prepare(); err != nil {
+	if err := c.initAuth(); err != nil {
 		return err
 	}
-	g, body, err := c.hear(greetHello, greetKnock)
+	g, body, err := c.recvHandshake(msgHello, msgKnock)
 	if err != nil {
 		return err
 	}
 	c.lane = g.lane
-	if knocked := g.kind == greetKnock; knocked != (c.seals != nil) {
+	if knocked := g.kind == msgKnock; knocked != (c.auth != nil) {
 		why := errNoProof
 		if knocked {
 			why = errNoSecret
 		}
 		return &HandshakeError{Reason: RefusedSecret, Err: why}
 	}
-	if c.seals != nil {
+	if c.auth != nil {
 		if len(body) != nonceSize {
 			return fmt.Errorf("%w: nonce of %d bytes", errFormat, len(body))
 		}
 		if err := c.challenge(); err != nil {
 			return err
 		}
-		if _, body, err = c.hear(greetHello); err != nil {
+		if _, body, err = c.recvHandshake(msgHello); err != nil {
 			return err
 		}
 	}
 	if c.lane == laneStream {
 		c.out.budget = c.t.cfg.QueueBytes.Stream
 	}
-	if err := c.introduced(labelHello, body); err != nil {
+	if err := c.readIdentity(labelHello, body); err != nil {
 		return err
 	}
 	if err := c.t.roster.enter(c); err != nil {
 		return err
 	}
-	err = c.say(greetWelcome, c.seals.sealed(labelWelcome, c.t.self.Load().encoded))
-	c.seals = nil
+	err = c.sendHandshake(msgWelcome, c.auth.sign(labelWelcome, c.t.self.Load().encoded))
+	c.auth = nil
 	return err
 }
 
@@ -193,7 +193,7 @@ var (
 )
 
 // handshakeOutbound runs the dialer's handshake.
-func (t *TCP) greetOutbound(ctx context.Context, under net.Conn, addr string, l lane) (*conn, error) {
+func (t *TCP) handshakeOutbound(ctx context.Context, under net.Conn, addr string, l lane) (*conn, error) {
 	c := t.newConn(under, under)
 	c.lane, c.dialed = l, true
 	if t.cfg.PeerName != nil {
@@ -218,24 +218,24 @@ func (c *conn) admitOutbound(ctx context.Context, addr string) error {
 		c.wire = tc
 		c.certify(tc)
 	}
-	if err := c.prepare(); err != nil {
+	if err := c.initAuth(); err != nil {
 		return err
 	}
-	if c.seals != nil {
+	if c.auth != nil {
 		if err := c.knock(); err != nil {
 			return err
 		}
 	}
-	c.said = c.t.self.Load()
-	if err := c.say(greetHello, c.seals.sealed(labelHello, c.said.encoded)); err != nil {
+	c.sentIdentity = c.t.self.Load()
+	if err := c.sendHandshake(msgHello, c.auth.sign(labelHello, c.sentIdentity.encoded)); err != nil {
 		return err
 	}
-	_, body, err := c.hear(greetWelcome)
+	_, body, err := c.recvHandshake(msgWelcome)
 	if err != nil {
 		return err
 	}
-	err = c.introduced(labelWelcome, body)
-	c.seals = nil
+	err = c.readIdentity(labelWelcome, body)
+	c.auth = nil
 	return err
 }
 

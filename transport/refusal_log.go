@@ -1,9 +1,6 @@
 package transport
 
 import (
-	"context"
-	"fmt"
-	"runtime/debug"
 	"sync"
 	"time"
 
@@ -48,7 +45,7 @@ func (l *refusalLog) due(peer string) bool {
 	if last, ok := l.logged[peer]; ok && now.Sub(last) < refusalLogEvery {
 		return false
 	}
-	if len(l.logged) >= maxRefusalPeers && !l.makeRoomLocked(now) {
+	if len(l.logged) >= maxRefusalPeers && !l.evictLocked(now) {
 		return false
 	}
 	l.logged[peer] = now
@@ -57,7 +54,7 @@ func (l *refusalLog) due(peer string) bool {
 
 // evictLocked removes expired entries and reports whether there is space. If not, it logs a
 // warning and skips the scan for a minute.
-func (l *refusalLog) makeRoomLocked(now time.Time) bool {
+func (l *refusalLog) evictLocked(now time.Time) bool {
 	if now.Sub(l.full) < refusalLogEvery {
 		return false
 	}
@@ -72,39 +69,4 @@ func (l *refusalLog) makeRoomLocked(now time.Time) bool {
 	l.full = now
 	l.log.Warn("too many refused peers to log individually", zap.Int("logged", maxRefusalPeers))
 	return false
-}
-
-// panicError is a recovered panic from a handler.
-type panicError struct{ value any }
-
-func (e *panicError) Error() string     { return fmt.Sprintf("handler panicked: %v", e.value) }
-func (e *panicError) ErrorCode() string { return "panic" }
-
-// guarded calls a Handler and recovers its panics.
-type guarded struct {
-	h   Handler
-	log *zap.Logger
-}
-
-func (g guarded) recovered(what string, err *error) {
-	if v := recover(); v != nil {
-		*err = &panicError{v}
-		g.log.Error("handler panicked", zap.String("in", what), zap.Any("panic", v), zap.ByteString("stack", debug.Stack()))
-	}
-}
-
-func (g guarded) frame(from Peer, class Class, frame []byte) (err error) {
-	defer g.recovered("frame", &err)
-	g.h.HandleFrame(from, class, frame)
-	return nil
-}
-
-func (g guarded) call(ctx context.Context, from Peer, method string, req []byte) (resp []byte, err error) {
-	defer g.recovered(method, &err)
-	return g.h.HandleCall(ctx, from, method, req)
-}
-
-func (g guarded) stream(ctx context.Context, from Peer, method string, s Stream) (err error) {
-	defer g.recovered(method, &err)
-	return g.h.HandleStream(ctx, from, method, s)
 }

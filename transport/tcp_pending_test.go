@@ -26,8 +26,8 @@ func (c *from) Close() error         { c.closed = true; return nil }
 
 // The oldest connection of the host with the most is evicted first. A host with many
 // connections never evicts one with few.
-func TestStrangersMakeRoomFairly(t *testing.T) {
-	s := newStrangers(8)
+func TestPendingConnsEvictFairly(t *testing.T) {
+	s := newPendingConns(8)
 	honest := []*from{{addr: "10.0.0.1:1"}, {addr: "10.0.0.2:1"}, {addr: "10.0.0.2:2"}}
 	for _, c := range honest {
 		s.admit(c)
@@ -52,14 +52,14 @@ func TestStrangersMakeRoomFairly(t *testing.T) {
 }
 
 // Evicted connections whose goroutines are still running are bounded too.
-func TestStrangersEnding(t *testing.T) {
-	s := newStrangers(2)
-	var admitted []*stranger
-	for range crowd * 2 {
+func TestEvictedConnsAreBounded(t *testing.T) {
+	s := newPendingConns(2)
+	var admitted []*pendingConn
+	for range endingFactor * 2 {
 		admitted = append(admitted, s.admit(&from{addr: "10.0.0.1:1"}))
 	}
 	require.Nil(t, s.admit(&from{addr: "10.0.0.2:1"}))
-	require.ErrorIs(t, s.leave(admitted[0]), errCrowded)
+	require.ErrorIs(t, s.leave(admitted[0]), errTooManyHandshakes)
 	require.NotNil(t, s.admit(&from{addr: "10.0.0.2:1"}))
 }
 
@@ -112,7 +112,7 @@ func (s *scripted) Close() error                { return nil }
 //
 // Property: J16, S11
 func FuzzSecretHandshake(f *testing.F) {
-	all := sealedGreetings(appendPeer(nil, Peer{Identity: Identity{Cluster: "orders", Name: "x"}}))
+	all := secretHandshake(appendPeer(nil, Peer{Identity: Identity{Cluster: "orders", Name: "x"}}))
 	for dialer := range 2 {
 		var script []byte
 		for i := dialer; i < len(all); i += 2 {
@@ -127,10 +127,10 @@ func FuzzSecretHandshake(f *testing.F) {
 		tr.self.Store(newSelf("a:1", Identity{Cluster: "orders", Name: "n1"}))
 		wire := &scripted{says: says}
 		if dials {
-			_, err = tr.greetOutbound(t.Context(), wire, "a:1", laneCalls)
+			_, err = tr.handshakeOutbound(t.Context(), wire, "a:1", laneCalls)
 			require.Contains(t, []int{46, 92}, wire.sent)
 		} else {
-			_, err = tr.greetInbound(wire)
+			_, err = tr.handshakeInbound(wire)
 			require.Contains(t, []int{0, 15, 46, 61}, wire.sent)
 		}
 		require.Error(t, err)

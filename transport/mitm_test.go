@@ -69,7 +69,7 @@ func TestTCPSecretIsBoundToTLS(t *testing.T) {
 
 // The secret works over TLS connections supplied by the application, even if the transport sees
 // TLS on one side only.
-func TestTCPSecretOverTLSOfTheHost(t *testing.T) {
+func TestTCPSecretOverCustomTLS(t *testing.T) {
 	ca := newAuthority(t)
 	cfg := &tls.Config{Certificates: []tls.Certificate{ca.issue(t, "b")}, InsecureSkipVerify: true}
 	for name, client := range map[string]func(*tls.Conn) net.Conn{
@@ -103,7 +103,7 @@ func TestTCPSecretOverTLSOfTheHost(t *testing.T) {
 // A man in the middle that relays the proofs cannot alter either side's identity.
 //
 // Property: J16
-func TestTCPSecretSealsIdentities(t *testing.T) {
+func TestTCPSecretAuthenticatesIdentities(t *testing.T) {
 	for name, kind := range map[string]byte{"hello": 1, "welcome": 2, "nothing": 0} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -111,11 +111,11 @@ func TestTCPSecretSealsIdentities(t *testing.T) {
 				a, b := p.tcp(t, "a:1", withSecret), p.tcp(t, "b:1", withSecret)
 				start(t, a, "alice", &host{})
 				start(t, b, "alibi", &host{})
-				inTheMiddle(t, p, "b:1", func(g []byte) []byte {
+				startProxy(t, p, "b:1", func(g []byte) []byte {
 					if g[6] != kind {
 						return g
 					}
-					return transport.Greeting(kind, bytes.ReplaceAll(g[14:], []byte("ali"), []byte("eve")))
+					return transport.HandshakeMessage(kind, bytes.ReplaceAll(g[14:], []byte("ali"), []byte("eve")))
 				})
 				_, err := a.Call(t.Context(), "middle:1", "m", nil)
 				if kind == 0 {
@@ -135,7 +135,7 @@ func TestTCPSecretSealsIdentities(t *testing.T) {
 // handshake message.
 //
 // Property: J16
-func TestTCPSecretSealsHeads(t *testing.T) {
+func TestTCPSecretAuthenticatesHeaders(t *testing.T) {
 	const newest, lane = 4, 7
 	for name, c := range map[string]struct {
 		kind byte
@@ -151,7 +151,7 @@ func TestTCPSecretSealsHeads(t *testing.T) {
 				a, b := p.tcp(t, "a:1", withSecret), p.tcp(t, "b:1", withSecret)
 				start(t, a, "a", &host{})
 				start(t, b, "b", &host{})
-				inTheMiddle(t, p, "b:1", func(g []byte) []byte {
+				startProxy(t, p, "b:1", func(g []byte) []byte {
 					if g[6] != c.kind {
 						return g
 					}
@@ -175,7 +175,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // startProxy accepts one connection at middle:1 and relays it to an address, applying change to
 // each handshake message.
-func inTheMiddle(t *testing.T, p *pipes, to string, change func(greeting []byte) []byte) {
+func startProxy(t *testing.T, p *pipes, to string, change func(msg []byte) []byte) {
 	middle := p.listen("middle:1")
 	var passing sync.WaitGroup
 	t.Cleanup(func() {
@@ -192,16 +192,16 @@ func inTheMiddle(t *testing.T, p *pipes, to string, change func(greeting []byte)
 			return
 		}
 		passing.Go(func() {
-			passGreetings(on, from, change)
+			relayHandshake(on, from, change)
 			_ = on.Close()
 		})
-		passGreetings(from, on, change)
+		relayHandshake(from, on, change)
 		_ = from.Close()
 	})
 }
 
 // relayHandshake relays handshake messages through change, and then everything else unchanged.
-func passGreetings(dst, src net.Conn, change func(greeting []byte) []byte) {
+func relayHandshake(dst, src net.Conn, change func(msg []byte) []byte) {
 	for last := byte(0); last != 1 && last != 2; {
 		head := make([]byte, 14)
 		if _, err := io.ReadFull(src, head); err != nil {

@@ -28,7 +28,7 @@ type ToLeader struct {
 }
 
 // callLeader sends req to the leader, following at most maxHints redirects.
-func (l *ToLeader) ask(ctx context.Context, timeout time.Duration, method string, req []byte) (Reply, error) {
+func (l *ToLeader) callLeader(ctx context.Context, timeout time.Duration, method string, req []byte) (Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer l.Clock.AfterFunc(timeout, cancel).Stop()
@@ -37,7 +37,7 @@ func (l *ToLeader) ask(ctx context.Context, timeout time.Duration, method string
 		if to == 0 {
 			break
 		}
-		b, err := l.askOne(ctx, to, method, req)
+		b, err := l.callNode(ctx, to, method, req)
 		if err != nil {
 			return Reply{}, fmt.Errorf("membership: request to %v: %w", to, err)
 		}
@@ -50,7 +50,7 @@ func (l *ToLeader) ask(ctx context.Context, timeout time.Duration, method string
 	return Reply{}, ErrNoLeader
 }
 
-func (l *ToLeader) askOne(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
+func (l *ToLeader) callNode(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
 	if to == l.Self {
 		return l.Here(ctx, method, req)
 	}

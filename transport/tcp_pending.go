@@ -9,15 +9,15 @@ import (
 )
 
 var (
-	errCrowded = errors.New("transport: too many connections without a handshake")
-	errTooSlow = errors.New("transport: handshake took too long")
+	errTooManyHandshakes = errors.New("transport: too many connections without a handshake")
+	errTooSlow           = errors.New("transport: handshake took too long")
 )
 
 // pendingConns tracks inbound connections that have not finished their handshake. At the limit,
 // it evicts the oldest connection of the host that has the most. A legitimate peer needs few
 // slots, for milliseconds. So a flood from another host cannot evict it, and one from the same
 // host cannot do so just by holding slots.
-type strangers struct {
+type pendingConns struct {
 	max int
 
 	mu     sync.Mutex
@@ -30,33 +30,33 @@ type strangers struct {
 
 // endingFactor limits pendingConns.ending to this multiple of max. Evicted goroutines exit at
 // once unless the machine is overloaded, and then starting more would not help.
-const crowd = 8
+const endingFactor = 8
 
-type stranger struct {
+type pendingConn struct {
 	raw  net.Conn
 	host string
 	why  error // set before another goroutine closes raw
 	elem *list.Element
 }
 
-func newStrangers(limit int) *strangers {
-	return &strangers{max: limit, all: list.New(), byHost: make(map[string]int)}
+func newPendingConns(limit int) *pendingConns {
+	return &pendingConns{max: limit, all: list.New(), byHost: make(map[string]int)}
 }
 
 // admit registers a connection without blocking, evicting another if necessary. It returns nil
 // if too many evicted connections are still ending.
-func (s *strangers) admit(raw net.Conn) *stranger {
-	st := &stranger{raw: raw, host: hostOf(raw.RemoteAddr())}
+func (s *pendingConns) admit(raw net.Conn) *pendingConn {
+	st := &pendingConn{raw: raw, host: hostOf(raw.RemoteAddr())}
 	s.mu.Lock()
-	if s.ending >= crowd*s.max {
+	if s.ending >= endingFactor*s.max {
 		s.mu.Unlock()
 		return nil
 	}
 	s.ending++
-	var out *stranger
+	var out *pendingConn
 	if s.all.Len() >= s.max {
-		out = s.crowderLocked()
-		s.removeLocked(out, errCrowded)
+		out = s.victimLocked()
+		s.removeLocked(out, errTooManyHandshakes)
 	}
 	st.elem = s.all.PushBack(st)
 	s.byHost[st.host]++
@@ -68,10 +68,10 @@ func (s *strangers) admit(raw net.Conn) *stranger {
 }
 
 // victimLocked returns the oldest connection of the host that has the most.
-func (s *strangers) crowderLocked() *stranger {
-	var out *stranger
+func (s *pendingConns) victimLocked() *pendingConn {
+	var out *pendingConn
 	for e := s.all.Front(); e != nil; e = e.Next() {
-		st := e.Value.(*stranger)
+		st := e.Value.(*pendingConn)
 		if out == nil || s.byHost[st.host] > s.byHost[out.host] {
 			out = st
 		}
@@ -82,7 +82,7 @@ func (s *strangers) crowderLocked() *stranger {
 	return out
 }
 
-func (s *strangers) drop(st *stranger, why error) {
+func (s *pendingConns) drop(st *pendingConn, why error) {
 	s.mu.Lock()
 	was := s.removeLocked(st, why)
 	s.mu.Unlock()
@@ -91,7 +91,7 @@ func (s *strangers) drop(st *stranger, why error) {
 	}
 }
 
-func (s *strangers) removeLocked(st *stranger, why error) bool {
+func (s *pendingConns) removeLocked(st *pendingConn, why error) bool {
 	if st.elem == nil {
 		return false
 	}
@@ -105,7 +105,7 @@ func (s *strangers) removeLocked(st *stranger, why error) bool {
 
 // leave unregisters a connection and must be called once. It returns the reason that the
 // connection was dropped, or nil.
-func (s *strangers) leave(st *stranger) error {
+func (s *pendingConns) leave(st *pendingConn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.ending--

@@ -16,8 +16,8 @@ import (
 )
 
 // Property: J5, J10
-func TestANodeJoinsAndVotes(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestNodeJoinsAndIsPromoted(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		began := time.Now()
 		w.ready()
 		d := w.start("d", &disk{nonce: raftlog.Nonce{4}})
@@ -30,21 +30,21 @@ func TestANodeJoinsAndVotes(t *testing.T) {
 		d.stop()
 		w.start("d", d.disk)
 		virtual.Sleep(time.Minute)
-		require.Equal(t, d.place.Node, w.house("d").place.Node)
+		require.Equal(t, d.place.Node, w.node("d").place.Node)
 		require.Equal(t, []string{"a", "b", "c", "d"}, w.voters())
 		require.Len(t, w.Members(), 4)
 	})
 }
 
-func (w *town) Members() []metastore.Member {
+func (w *testCluster) Members() []metastore.Member {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.members)
 }
 
 // Property: J10
-func TestPromotionWaitsForALeaderOfTwelveSeconds(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestNewLeaderDefersPromotion(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
 		// Leaders change every 11.9 s.
@@ -74,10 +74,10 @@ func TestPromotionWaitsForALeaderOfTwelveSeconds(t *testing.T) {
 }
 
 // Property: J9
-func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestUnreachableJoinerIsNotPromoted(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
-		w.house("c").stop()
+		w.node("c").stop()
 		w.mu.Lock()
 		w.cut["d:1"] = true // d can call out but cannot be reached
 		w.mu.Unlock()
@@ -88,7 +88,7 @@ func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
 			virtual.Sleep(6 * time.Second)
 			require.Greater(t, w.member("a").Liveness.Stamp, before, "the two go on committing")
 			d := w.member("d")
-			r := w.ask("a", MethodPromote, MemberRequest{Node: d.Node, Nonce: d.Nonce, Newest: 19}.Encode())
+			r := w.call("a", MethodPromote, MemberRequest{Node: d.Node, Nonce: d.Nonce, Newest: 19}.Encode())
 			require.Equal(t, StatusDeferred, r.Status)
 			require.Equal(t, []string{"a", "b", "c"}, w.voters())
 		}
@@ -105,19 +105,19 @@ func TestAnUnreachableJoinerWithOneVoterDown(t *testing.T) {
 }
 
 // Property: J11
-func TestAnObserverStaysOne(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestObserverIsNeverPromoted(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
-		w.start("o", &disk{nonce: raftlog.Nonce{9}}, func(h *house) { h.observer = true })
+		w.start("o", &disk{nonce: raftlog.Nonce{9}}, func(h *testNode) { h.observer = true })
 		w.await(5*time.Second, func() bool { return slices.Contains(w.learners(), "o") }, "o learns")
 		// A learner that never requests promotion is not promoted either.
-		w.start("d", &disk{nonce: raftlog.Nonce{4}}, func(h *house) { h.observer = true })
+		w.start("d", &disk{nonce: raftlog.Nonce{4}}, func(h *testNode) { h.observer = true })
 		w.await(5*time.Second, func() bool { return slices.Contains(w.learners(), "d") }, "d learns")
 		w.mu.Lock()
 		w.memberLocked(w.nodes["d:1"].place.Node).Liveness.Observer = false
 		w.mu.Unlock()
 		// An observer does not replace a dead voter, even after VotePasses.
-		w.house("c").stop()
+		w.node("c").stop()
 		virtual.Sleep(11 * time.Minute)
 		require.True(t, w.member("c").Liveness.Dead)
 		require.Equal(t, []string{"a", "b", "c"}, w.voters())
@@ -126,8 +126,8 @@ func TestAnObserverStaysOne(t *testing.T) {
 }
 
 // Property: J18
-func TestOfEightFiveVote(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestAtMostFiveVoters(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
 		for i, name := range []string{"d", "e", "f", "g", "h"} {
 			w.start(name, &disk{nonce: raftlog.Nonce{byte(10 + i)}})
@@ -139,12 +139,12 @@ func TestOfEightFiveVote(t *testing.T) {
 
 		// A dead voter loses its vote after ten minutes but keeps its record.
 		dead := w.voters()[4]
-		w.house(dead).stop()
+		w.node(dead).stop()
 		waited := w.await(11*time.Minute, func() bool { return !slices.Contains(w.voters(), dead) }, "its vote passes on")
 		require.GreaterOrEqual(t, waited, 10*time.Minute-time.Second)
 		require.Len(t, w.voters(), 5)
 		require.Contains(t, w.learners(), dead, "demoted, not removed")
-		w.start(dead, w.house(dead).disk)
+		w.start(dead, w.node(dead).disk)
 		virtual.Sleep(time.Minute)
 		require.Contains(t, w.learners(), dead, "it stands by now")
 
@@ -157,8 +157,8 @@ func TestOfEightFiveVote(t *testing.T) {
 }
 
 // Property: H2, H3, H4
-func TestNobodyDiesOfALeaderlessStretch(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestLeaderlessPeriodMarksNoMemberDead(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
 		virtual.Sleep(time.Minute)
@@ -171,12 +171,12 @@ func TestNobodyDiesOfALeaderlessStretch(t *testing.T) {
 			w.lead(raftlog.NodeID(1 + i%3))
 			virtual.Sleep(5 * time.Minute)
 		}
-		require.Zero(t, w.happened(EventDead)+w.happened(EventSpared))
+		require.Zero(t, w.countEvents(EventDead)+w.countEvents(EventSpared))
 
 		// A member is marked dead after 30 s without a heartbeat, and its next heartbeat clears
 		// the mark.
-		w.house("d").stop()
-		d := w.house("d").disk
+		w.node("d").stop()
+		d := w.node("d").disk
 		waited := w.await(40*time.Second, func() bool { return w.member("d").Liveness.Dead }, "d is dead")
 		require.GreaterOrEqual(t, waited, 25*time.Second)
 		w.start("d", d)
@@ -185,20 +185,20 @@ func TestNobodyDiesOfALeaderlessStretch(t *testing.T) {
 }
 
 // Property: H5
-func TestTheBreaker(t *testing.T) {
-	in(t, 5, func(t *testing.T, w *town) {
+func TestDeadMarksPreserveMajority(t *testing.T) {
+	withCluster(t, 5, func(t *testing.T, w *testCluster) {
 		w.ready()
-		w.start("o", &disk{nonce: raftlog.Nonce{9}}, func(h *house) { h.observer = true })
+		w.start("o", &disk{nonce: raftlog.Nonce{9}}, func(h *testNode) { h.observer = true })
 		virtual.Sleep(time.Minute)
-		leader := w.house("a")
+		leader := w.node("a")
 		// Three voters and the observer are alive, but a receives no heartbeats from them.
-		deaf := []string{"c", "d", "e", "o"}
-		for _, n := range deaf {
-			w.house(n).end() // stops their drivers but not raft
+		noQuorum := []string{"c", "d", "e", "o"}
+		for _, n := range noQuorum {
+			w.node(n).end() // stops their drivers but not raft
 		}
 		virtual.Sleep(5 * time.Minute)
 		require.True(t, w.member("o").Liveness.Dead, "who does not vote is judged as usual")
-		for _, n := range deaf[:3] {
+		for _, n := range noQuorum[:3] {
 			require.False(t, w.member(n).Liveness.Dead)
 		}
 		require.Equal(t, 3, leader.steward.Gauges().Spared)
@@ -208,21 +208,21 @@ func TestTheBreaker(t *testing.T) {
 		w.mu.Lock()
 		w.nodes["c:1"].downSince = time.Now()
 		w.mu.Unlock()
-		w.start("c", w.house("c").disk)
+		w.start("c", w.node("c").disk)
 		w.await(time.Minute, func() bool { return w.member("d").Liveness.Dead && w.member("e").Liveness.Dead }, "both are marked")
 		require.Zero(t, leader.steward.Gauges().Spared)
 	})
 }
 
 // Property: J17
-func TestAWipedDiskIsANewNode(t *testing.T) {
+func TestWipedDiskIsNewNode(t *testing.T) {
 	for _, wiped := range []string{"c", "a"} { // a is the founder and the leader
 		t.Run(wiped, func(t *testing.T) {
-			in(t, 3, func(t *testing.T, w *town) {
+			withCluster(t, 3, func(t *testing.T, w *testCluster) {
 				w.ready()
 				virtual.Sleep(time.Minute)
 				old := w.member(wiped)
-				w.house(wiped).stop()
+				w.node(wiped).stop()
 				w.mu.Lock()
 				if w.leader == 0 {
 					w.electLocked(0)
@@ -238,12 +238,12 @@ func TestAWipedDiskIsANewNode(t *testing.T) {
 				// The old disk returns at another address and learns that it was removed. A
 				// delayed duplicate of its join changes nothing.
 				w.mu.Lock()
-				_, dead := w.stones[old.Nonce]
+				_, dead := w.tombstones[old.Nonce]
 				before := w.ids
 				w.mu.Unlock()
 				require.True(t, dead)
 				for _, h := range []string{"a", "b", "c"} {
-					r := w.ask(h, MethodJoin, JoinRequest{Name: wiped, Nonce: old.Nonce, Newest: 19}.Encode())
+					r := w.call(h, MethodJoin, JoinRequest{Name: wiped, Nonce: old.Nonce, Newest: 19}.Encode())
 					require.Equal(t, ReplyRemoved, r.Kind, "of whoever is asked")
 				}
 				w.mu.Lock()
@@ -256,35 +256,35 @@ func TestAWipedDiskIsANewNode(t *testing.T) {
 
 // Property: R21
 func TestTwoOfFiveAreWipedAtOnce(t *testing.T) {
-	in(t, 5, func(t *testing.T, w *town) {
+	withCluster(t, 5, func(t *testing.T, w *testCluster) {
 		w.ready()
 		virtual.Sleep(time.Minute)
 		for i, name := range []string{"d", "e"} {
-			w.house(name).stop()
+			w.node(name).stop()
 			w.start(name, &disk{nonce: raftlog.Nonce{byte(40 + i)}})
 		}
 		w.await(5*time.Minute, func() bool {
-			return len(w.Members()) == 5 && len(w.learners()) == 0 && len(w.voters()) == 5 && len(w.stonesNow()) == 2
+			return len(w.Members()) == 5 && len(w.learners()) == 0 && len(w.voters()) == 5 && len(w.tombstonesNow()) == 2
 		}, "both are back")
 	})
 }
 
-func (w *town) stonesNow() map[raftlog.Nonce]metastore.Tombstone {
+func (w *testCluster) tombstonesNow() map[raftlog.Nonce]metastore.Tombstone {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return maps.Clone(w.stones)
+	return maps.Clone(w.tombstones)
 }
 
 // Property: J17
-func TestAMistypedNameEvictsNobody(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestDuplicateNameDoesNotEvictMember(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
 		virtual.Sleep(time.Minute)
 		twin := &disk{nonce: raftlog.Nonce{66}}
-		x := w.start("x", twin, func(h *house) { h.peer = Peer{"c", "x:1"} })
-		w.await(15*time.Second, func() bool { return w.stonesNow()[twin.nonce].Refused }, "refused for good")
+		x := w.start("x", twin, func(h *testNode) { h.peer = Peer{"c", "x:1"} })
+		w.await(15*time.Second, func() bool { return w.tombstonesNow()[twin.nonce].Refused }, "refused for good")
 		// c is down for a minute, under a new leader that never saw the conflicting request.
-		c := w.house("c")
+		c := w.node("c")
 		node := c.place.Node
 		c.stop()
 		w.lead(2)
@@ -300,18 +300,18 @@ func TestAMistypedNameEvictsNobody(t *testing.T) {
 }
 
 // Property: J13
-func TestAnOldBuildIsNotTakenIn(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestOldBuildIsRejected(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
-		w.start("d", &disk{nonce: raftlog.Nonce{4}}, func(h *house) { h.newest = 9 })
+		w.start("d", &disk{nonce: raftlog.Nonce{4}}, func(h *testNode) { h.newest = 9 })
 		virtual.Sleep(10 * time.Minute)
 		require.Len(t, w.Members(), 3)
 		lines := w.logs.FilterMessage("rejected a joining node with an older build").Len()
 		require.LessOrEqual(t, lines, 11, "at most once a minute")
 		require.GreaterOrEqual(t, lines, 9)
 		require.Equal(t, 1, w.logs.FilterMessage("the cluster rejected this node").Len())
-		w.house("d").stop()
-		w.start("d", w.house("d").disk)
+		w.node("d").stop()
+		w.start("d", w.node("d").disk)
 		w.await(time.Minute, func() bool { return slices.Contains(w.voters(), "d") }, "a newer build")
 	})
 }
@@ -320,8 +320,8 @@ func TestAnOldBuildIsNotTakenIn(t *testing.T) {
 // is applied. OnEvent is still called.
 //
 // Property: J13
-func TestABuildIsTooOldWhenItIsAdmitted(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestOldBuildIsRejectedAtApply(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
 		w.mu.Lock()
 		w.needs = 22
@@ -346,25 +346,25 @@ func TestABuildIsTooOldWhenItIsAdmitted(t *testing.T) {
 }
 
 // Property: C9
-func TestTheVersionWaitsForAllMembers(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
-		w.house("c").stop()
+func TestVersionWaitsForAllMembers(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
+		w.node("c").stop()
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
 		virtual.Sleep(9 * time.Minute)
-		require.Equal(t, uint64(1), w.house("a").ClusterVersion())
+		require.Equal(t, uint64(1), w.node("a").ClusterVersion())
 		require.Len(t, w.Members(), 3, "nobody can be recorded yet")
-		w.start("c", w.house("c").disk)
-		w.await(10*time.Second, func() bool { return w.house("a").ClusterVersion() == 2 }, "all have announced")
+		w.start("c", w.node("c").disk)
+		w.await(10*time.Second, func() bool { return w.node("a").ClusterVersion() == 2 }, "all have announced")
 		w.await(time.Minute, func() bool { return slices.Contains(w.voters(), "d") }, "d votes")
 	})
 }
 
 // Property: D1, D4, D5, D7
-func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
+func TestDecommissionSurvivesLeaderCrashAtEachStep(t *testing.T) {
 	steps := 0
 	for nth := 0; nth <= max(3, steps); nth++ {
 		t.Run(fmt.Sprint(nth), func(t *testing.T) {
-			in(t, 5, func(t *testing.T, w *town) {
+			withCluster(t, 5, func(t *testing.T, w *testCluster) {
 				w.ready()
 				virtual.Sleep(time.Minute)
 				w.mu.Lock()
@@ -372,7 +372,7 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 				// From here on, only the decommission and heartbeats change the state.
 				w.crash = func(n int) bool { return nth > 0 && n == base+nth }
 				w.mu.Unlock()
-				a := w.house("a")
+				a := w.node("a")
 				require.NoError(t, w.drain("a", metastore.Drains))
 				down := func() bool { w.mu.Lock(); defer w.mu.Unlock(); return !a.downSince.IsZero() }
 				w.await(3*time.Minute, func() bool { return w.member("a").Node == 0 || down() }, "a is gone, or crashed")
@@ -387,8 +387,8 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 				w.mu.Unlock()
 
 				// Its old disk restarts, learns that it was removed, and changes nothing.
-				w.await(time.Minute, func() bool { h := w.house("a"); w.mu.Lock(); defer w.mu.Unlock(); return h.removed != nil }, "it is told")
-				w.house("a").stop()
+				w.await(time.Minute, func() bool { h := w.node("a"); w.mu.Lock(); defer w.mu.Unlock(); return h.removed != nil }, "it is told")
+				w.node("a").stop()
 				again := w.start("a", a.disk)
 				w.await(time.Minute, func() bool { w.mu.Lock(); defer w.mu.Unlock(); return again.removed != nil }, "and again")
 				require.Zero(t, w.member("a").Node)
@@ -405,10 +405,10 @@ func TestTheLeaderIsDecommissionedAndLeadersDieAtEachStep(t *testing.T) {
 }
 
 // Property: D1
-func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
+func TestCancelNeverLosesUndrainedNode(t *testing.T) {
 	late := 0
 	for nth := range 9 { // cancel right after the nth change; 0 is the decommission request itself
-		in(t, 4, func(t *testing.T, w *town) {
+		withCluster(t, 4, func(t *testing.T, w *testCluster) {
 			w.ready()
 			virtual.Sleep(time.Minute)
 			var err error
@@ -444,11 +444,11 @@ func TestACancelNeverLosesAnUndrainedNode(t *testing.T) {
 }
 
 // Property: D3
-func TestAnUnansweredQuestionWaits(t *testing.T) {
-	in(t, 4, func(t *testing.T, w *town) {
+func TestDecommissionWaitsForBacklogReport(t *testing.T) {
+	withCluster(t, 4, func(t *testing.T, w *testCluster) {
 		w.ready()
 		virtual.Sleep(time.Minute)
-		d := w.house("d")
+		d := w.node("d")
 		knows, count := false, uint64(5)
 		d.drains = func() (bool, uint64) { w.mu.Lock(); defer w.mu.Unlock(); return knows, count }
 		require.NoError(t, w.drain("d", metastore.Drains))
@@ -465,7 +465,7 @@ func TestAnUnansweredQuestionWaits(t *testing.T) {
 		stays("it has produces to answer")
 		d.stop()
 		stays("it is dead and says nothing")
-		require.Equal(t, 1, w.happened(EventBlocked), "it is said, once")
+		require.Equal(t, 1, w.countEvents(EventBlocked), "it is said, once")
 		w.start("d", d.disk) // a new process has no backlog
 		w.await(2*time.Minute, func() bool { return w.member("d").Node == 0 }, "it went")
 	})
@@ -475,12 +475,12 @@ func TestAnUnansweredQuestionWaits(t *testing.T) {
 // must not count for the second.
 //
 // Property: D1, D3
-func TestAnAnswerIsOfItsOwnDecommission(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestCancelInvalidatesBacklogReport(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
 		virtual.Sleep(time.Minute)
 		count := uint64(0)
-		w.house("c").drains = func() (bool, uint64) { w.mu.Lock(); defer w.mu.Unlock(); return true, count }
+		w.node("c").drains = func() (bool, uint64) { w.mu.Lock(); defer w.mu.Unlock(); return true, count }
 		require.NoError(t, w.drain("c", metastore.Drains))
 		virtual.Sleep(time.Minute) // it has reported, and MinVoters blocks the removal
 		require.NoError(t, w.drain("c", metastore.Stays))
@@ -498,13 +498,13 @@ func TestAnAnswerIsOfItsOwnDecommission(t *testing.T) {
 // and restarted, which the re-elected leader did not see.
 //
 // Property: D1, D3
-func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestBacklogReportFromEarlierTermIsIgnored(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
 		virtual.Sleep(time.Minute)
 		asked, late := make(chan struct{}), make(chan struct{})
 		first := true
-		w.house("c").drains = func() (bool, uint64) {
+		w.node("c").drains = func() (bool, uint64) {
 			w.mu.Lock()
 			was := first
 			first = false
@@ -533,19 +533,19 @@ func TestAnAnswerIsOfItsOwnLeadership(t *testing.T) {
 // does the leader. The next leader waits for another node or for a forced decommission.
 //
 // Property: D2, J18
-func TestAStandbyDiesAfterTheMark(t *testing.T) {
-	for name, helps := range map[string]func(w *town) error{
-		"another node": func(w *town) error { w.start("e", &disk{nonce: raftlog.Nonce{5}}); return nil },
-		"force":        func(w *town) error { return w.drain("c", metastore.DrainsForced) },
+func TestStandbyDiesAfterLeavingMark(t *testing.T) {
+	for name, helps := range map[string]func(w *testCluster) error{
+		"another node": func(w *testCluster) error { w.start("e", &disk{nonce: raftlog.Nonce{5}}); return nil },
+		"force":        func(w *testCluster) error { return w.drain("c", metastore.DrainsForced) },
 		"forced":       nil, // forced from the start
 	} {
 		t.Run(name, func(t *testing.T) {
-			in(t, 3, func(t *testing.T, w *town) {
+			withCluster(t, 3, func(t *testing.T, w *testCluster) {
 				w.ready()
 				w.mu.Lock()
 				w.version = 3
 				w.mu.Unlock()
-				second := w.house("b")
+				second := w.node("b")
 				d := w.start("d", &disk{nonce: raftlog.Nonce{4}})
 				w.await(time.Minute, func() bool { return slices.Contains(w.learners(), "d") }, "it learns")
 				w.lead(2) // a new leader promotes no learner for 12 s
@@ -574,7 +574,7 @@ func TestAStandbyDiesAfterTheMark(t *testing.T) {
 					virtual.Sleep(5 * time.Minute)
 					require.Equal(t, []string{"a", "b", "c"}, w.voters())
 					require.Equal(t, metastore.Leaves, w.member("c").Liveness.Departure)
-					require.Equal(t, 1, w.happened(EventBlocked), "it is said, once")
+					require.Equal(t, 1, w.countEvents(EventBlocked), "it is said, once")
 					require.NoError(t, helps(w))
 				}
 				w.await(5*time.Minute, func() bool { return w.member("c").Node == 0 }, "it went")
@@ -586,7 +586,7 @@ func TestAStandbyDiesAfterTheMark(t *testing.T) {
 
 // Property: D2
 func TestNeverBelowThreeVoters(t *testing.T) {
-	in(t, 5, func(t *testing.T, w *town) {
+	withCluster(t, 5, func(t *testing.T, w *testCluster) {
 		w.ready()
 		virtual.Sleep(time.Minute)
 		for _, name := range []string{"c", "d", "e"} { // three at once
@@ -602,18 +602,18 @@ func TestNeverBelowThreeVoters(t *testing.T) {
 }
 
 // Property: J8
-func TestAnAddressChangesAndNothingElse(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestRejoinChangesOnlyAddress(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
-		b := w.house("b")
+		b := w.node("b")
 		b.stop()
 		w.mu.Lock()
 		delete(w.nodes, "b:1")
 		w.mu.Unlock()
-		moved := w.start("b", b.disk, func(h *house) { h.peer.Addr = "b:2" })
+		moved := w.start("b", b.disk, func(h *testNode) { h.peer.Addr = "b:2" })
 		w.await(10*time.Second, func() bool { return w.member("b").Addr == "b:2" }, "by its heartbeat")
 		for range 3 {
-			r := w.ask("a", MethodJoin, JoinRequest{Name: "b", Nonce: moved.disk.nonce, Addr: "b:3", Newest: 19}.Encode())
+			r := w.call("a", MethodJoin, JoinRequest{Name: "b", Nonce: moved.disk.nonce, Addr: "b:3", Newest: 19}.Encode())
 			require.Equal(t, StatusVoter, r.Status)
 			require.Equal(t, raftlog.NodeID(2), r.Node)
 			require.Len(t, r.Members, 3)
@@ -625,17 +625,17 @@ func TestAnAddressChangesAndNothingElse(t *testing.T) {
 }
 
 // Property: J12
-func TestCallsThatAreNoneOfItsBusiness(t *testing.T) {
-	in(t, 3, func(t *testing.T, w *town) {
+func TestMisdirectedCalls(t *testing.T) {
+	withCluster(t, 3, func(t *testing.T, w *testCluster) {
 		w.ready()
-		follower := w.house("b").steward
+		follower := w.node("b").steward
 		for _, method := range []string{MethodJoin, MethodPromote, MethodHeartbeat, MethodBacklog, "member.nothing"} {
 			_, err := follower.HandleCall(t.Context(), method, []byte{9})
 			require.ErrorIs(t, err, raftlog.ErrRefused, method)
 		}
-		r := w.ask("b", MethodJoin, JoinRequest{Name: "z", Nonce: raftlog.Nonce{9}}.Encode())
+		r := w.call("b", MethodJoin, JoinRequest{Name: "z", Nonce: raftlog.Nonce{9}}.Encode())
 		require.Equal(t, Reply{Kind: ReplyNotLeader, Leader: 1, Addr: "a:1"}, r)
-		_, err := w.house("a").steward.HandleCall(t.Context(), MethodHeartbeat, MemberRequest{Node: 2, Nonce: raftlog.Nonce{99}}.Encode())
+		_, err := w.node("a").steward.HandleCall(t.Context(), MethodHeartbeat, MemberRequest{Node: 2, Nonce: raftlog.Nonce{99}}.Encode())
 		require.ErrorIs(t, err, raftlog.ErrRefused, "another life")
 		_, err = NewSteward(StewardConfig{Rules: Rules{PromoteAfter: time.Second}, Tick: time.Second})
 		require.ErrorIs(t, err, raftlog.ErrRefused)
@@ -645,13 +645,13 @@ func TestCallsThatAreNoneOfItsBusiness(t *testing.T) {
 }
 
 // Property: D6
-func TestPlansAndWhatIsForgotten(t *testing.T) {
-	in(t, 4, func(t *testing.T, w *town) {
+func TestStewardPlanAndForget(t *testing.T) {
+	withCluster(t, 4, func(t *testing.T, w *testCluster) {
 		w.ready()
 		w.mu.Lock()
 		w.loads[4] = 3
 		w.mu.Unlock()
-		leader, follower := w.house("a").steward, w.house("b").steward
+		leader, follower := w.node("a").steward, w.node("b").steward
 		p, err := leader.Plan(4, false)
 		require.NoError(t, err)
 		require.Equal(t, []Step{StepMove, StepBacklog, StepMark, StepLeave, StepRemove}, p.Steps)
