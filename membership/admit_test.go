@@ -26,8 +26,8 @@ func TestAdmit(t *testing.T) {
 	}{
 		{"a new node", factsOf(3, 3), newcomer, nil, Asked{}, Admission{Verdict: VerdictAdmit}, ""},
 		{"an observer is admitted, too", factsOf(3, 3), JoinRequest{Name: "z", Nonce: raftlog.Nonce{99}, Newest: 21, Observer: true}, nil, Asked{}, Admission{Verdict: VerdictAdmit}, ""},
-		{"a life that was removed", factsOf(3, 3), newcomer, &metastore.Tombstone{Node: 9}, Asked{}, Admission{Verdict: VerdictRemoved}, "was removed"},
-		{"a life that was refused for good", factsOf(3, 3), newcomer, &metastore.Tombstone{Refused: true}, Asked{}, Admission{Verdict: VerdictRemoved}, "another name"},
+		{"a removed incarnation", factsOf(3, 3), newcomer, &metastore.Tombstone{Node: 9}, Asked{}, Admission{Verdict: VerdictRemoved}, "was removed"},
+		{"a permanently rejected incarnation", factsOf(3, 3), newcomer, &metastore.Tombstone{Refused: true}, Asked{}, Admission{Verdict: VerdictRemoved}, "another name"},
 		{"before the cluster can record it", factsOf(3, 3).with(func(f *Facts) { f.Version = 1 }), newcomer, nil, Asked{}, Admission{Verdict: VerdictWait}, "at version 1"},
 
 		// An existing member keeps its role.
@@ -58,15 +58,15 @@ func TestAdmit(t *testing.T) {
 		{"a member of the configuration never is refused", factsOf(3, 3), JoinRequest{Name: "b", Nonce: raftlog.Nonce{2}, Newest: 1}, nil, Asked{}, Admission{Verdict: VerdictMember, Member: &factsOf(3, 3).Members[1]}, ""},
 
 		// A node with a wiped disk is a new incarnation.
-		{"the old life was heard lately", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Silent = 30*time.Second - 1 }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "silent for 30s"},
+		{"the old incarnation had recent contact", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Silent = 30*time.Second - 1 }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "silent for 30s"},
 		{"it is silent", factsOf(3, 3).with(silent), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictReplace, Replaces: 3, Seen: 1000}, ""},
 		{"under a leader of 29.9 s", factsOf(3, 3).with(silent).with(func(f *Facts) { f.LedFor = 29900 * time.Millisecond }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "one leader"},
-		{"a heartbeat of it is on its way", factsOf(3, 3).with(silent).with(func(f *Facts) { f.Members[2].Pending = true }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "alive"},
-		{"it spoke after the ask, not applied yet", factsOf(3, 3), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictWait}, "alive"},
-		{"it spoke after the ask", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Liveness.Stamp = 1001 }), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictBurn, Replaces: 3, Seen: 1000}, "has since sent a heartbeat"},
-		{"it spoke after the ask, and is silent by now", factsOf(3, 3).with(silent).with(func(f *Facts) { f.Members[2].Liveness.Stamp = 1001 }), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictBurn, Replaces: 3, Seen: 1000}, ""},
+		{"its heartbeat is pending", factsOf(3, 3).with(silent).with(func(f *Facts) { f.Members[2].Pending = true }), wiped, nil, Asked{Seen: 1000}, Admission{Verdict: VerdictWait}, "alive"},
+		{"a heartbeat after the request, not applied yet", factsOf(3, 3), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictWait}, "alive"},
+		{"a heartbeat after the request", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Liveness.Stamp = 1001 }), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictBurn, Replaces: 3, Seen: 1000}, "has since sent a heartbeat"},
+		{"a heartbeat after the request, then silence", factsOf(3, 3).with(silent).with(func(f *Facts) { f.Members[2].Liveness.Stamp = 1001 }), wiped, nil, Asked{Seen: 1000, Heard: true}, Admission{Verdict: VerdictBurn, Replaces: 3, Seen: 1000}, ""},
 		{"the name of the leader", factsOf(3, 3), JoinRequest{Name: "a", Nonce: raftlog.Nonce{97}, Newest: 21}, nil, Asked{}, Admission{Verdict: VerdictWait}, "alive"},
-		{"wiped twice: the newest life counts", factsOf(4, 3).with(silent).with(func(f *Facts) {
+		{"wiped twice: the newest incarnation counts", factsOf(4, 3).with(silent).with(func(f *Facts) {
 			f.Members[3].Name, f.Members[3].Liveness.Replaces = "c", 3
 		}), wiped, nil, Asked{}, Admission{Verdict: VerdictWait}, "n4"},
 	} {

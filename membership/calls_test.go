@@ -120,7 +120,7 @@ func TestReplyKindsAreDistinct(t *testing.T) {
 		require.Error(t, err, name)
 	}
 	for name, o := range map[string]Order{
-		"an order of no kind": {Node: 1}, "a kind too new": {Kind: 4, Node: 1}, "to promote nobody": {Kind: OrderPromote},
+		"an order of no kind": {Node: 1}, "a kind too new": {Kind: 4, Node: 1}, "promotion without a node": {Kind: OrderPromote},
 		"to forget a node": {Kind: OrderForget, Node: 1}, "to forget both": {Kind: OrderForget, Node: 1, Replica: 1},
 		"to hand over to a replica": {Kind: OrderTransfer, Replica: 1},
 	} {

@@ -58,7 +58,7 @@ func (h *testNode) Barrier(ctx context.Context) error {
 	h.testCluster.mu.Lock()
 	defer h.testCluster.mu.Unlock()
 	if h.leader == 0 || !h.quorumLocked(h.conf) {
-		return raftlog.Retry(errors.New("nobody can be asked"))
+		return raftlog.Retry(errors.New("no addresses to try"))
 	}
 	return nil
 }

@@ -28,21 +28,21 @@ func TestMarkDead(t *testing.T) {
 		marks  []raftlog.NodeID
 		spared []raftlog.NodeID
 	}{
-		{"all speak", factsOf(3, 3), nil, nil},
+		{"all are responsive", factsOf(3, 3), nil, nil},
 		{"one is silent", factsOf(3, 3).with(silent(3)), nodes(3), nil},
 		{"for 29.9 s", factsOf(3, 3).with(func(f *Facts) { f.Members[2].Silent = 29900 * time.Millisecond }), nil, nil},
 		{"under a leader of 29.9 s", factsOf(3, 3).with(silent(3)).with(func(f *Facts) { f.LedFor = 29900 * time.Millisecond }), nil, nil},
 		{"under one that does not lead", factsOf(3, 3).with(silent(3)).with(func(f *Facts) { f.Leads = false }), nil, nil},
 		{"one that is marked already", factsOf(3, 3).with(silent(3)).with(func(f *Facts) { f.Members[2].Liveness.Dead = true }), nil, nil},
-		{"one whose heartbeat is on its way", factsOf(3, 3).with(silent(3)).with(func(f *Facts) { f.Members[2].Pending = true }), nil, nil},
+		{"one with a pending heartbeat", factsOf(3, 3).with(silent(3)).with(func(f *Facts) { f.Members[2].Pending = true }), nil, nil},
 		{"the leader is never silent", factsOf(3, 3).with(silent(1)), nil, nil},
 		{"two of five", factsOf(5, 5).with(silent(4, 5)), nodes(4, 5), nil},
-		{"three of five: nobody", factsOf(5, 5).with(silent(3, 4, 5)), nil, nodes(3, 4, 5)},
+		{"three of five: none marked", factsOf(5, 5).with(silent(3, 4, 5)), nil, nodes(3, 4, 5)},
 		{"the first of three that fell silent together", factsOf(5, 5).with(silent(3)).with(quiet(25*time.Second, 4, 5)), nil, nil},
 		{"one that fell silent 15 s before two more", factsOf(5, 5).with(silent(3)).with(quiet(15*time.Second, 4, 5)), nodes(3), nil},
 		{"the first of two of five", factsOf(5, 5).with(silent(3)).with(quiet(25*time.Second, 4)), nodes(3), nil},
 		{"a learner before all voters", factsOf(4, 3).with(silent(4)).with(quiet(25*time.Second, 2, 3)), nodes(4), nil},
-		{"two of three: nobody", factsOf(3, 3).with(silent(2, 3)), nil, nodes(2, 3)},
+		{"two of three: none marked", factsOf(3, 3).with(silent(2, 3)), nil, nodes(2, 3)},
 		{"a third after two were marked", factsOf(5, 5).with(silent(3)).with(func(f *Facts) { dead(&f.Members[3]); dead(&f.Members[4]) }), nil, nodes(3)},
 		{"learners all the same", factsOf(5, 3).with(silent(2, 3, 4, 5)), nodes(4, 5), nodes(2, 3)},
 		{"of both halves while joint", factsOf(5, 5).with(silent(4, 5)).with(func(f *Facts) {
@@ -88,21 +88,21 @@ func TestNextVersion(t *testing.T) {
 		{"one did not", old(func(f *Facts) { f.Members[1].Announced = 0 }), 1},
 		{"what is recorded does not count", old(func(f *Facts) { f.Members[1].Announced, f.Members[1].Liveness.Newest = 0, 21 }), 1},
 		{"one applies less", old(func(f *Facts) { f.Members[1].Announced = 18 }), 1},
-		{"one is not heard for 9 min 59 s", old(func(f *Facts) { f.Members[1].Announced, f.Members[1].Silent = 0, 10*time.Minute-1 }), 1},
+		{"one is silent for 9 min 59 s", old(func(f *Facts) { f.Members[1].Announced, f.Members[1].Silent = 0, 10*time.Minute-1 }), 1},
 		{"for ten minutes", old(func(f *Facts) { away(&f.Members[1]) }), metastore.NewestVersion},
-		{"for ten minutes, but raft hears it", old(func(f *Facts) { away(&f.Members[1]); f.Members[1].Idle = time.Second }), 1},
-		{"its new life asks, and would get its place", old(func(f *Facts) { lost(&f.Members[1]) }), metastore.NewestVersion},
-		{"the old life announced less before it fell silent", old(func(f *Facts) { lost(&f.Members[1]); f.Members[1].Announced = 9 }), metastore.NewestVersion},
+		{"for ten minutes, but with raft contact", old(func(f *Facts) { away(&f.Members[1]); f.Members[1].Idle = time.Second }), 1},
+		{"its new incarnation is about to replace it", old(func(f *Facts) { lost(&f.Members[1]) }), metastore.NewestVersion},
+		{"the old incarnation announced less before it fell silent", old(func(f *Facts) { lost(&f.Members[1]); f.Members[1].Announced = 9 }), metastore.NewestVersion},
 		{"and has an old build itself", old(func(f *Facts) { lost(&f.Members[1]); f.Members[1].Wanted = 9 }), 1},
 		{"under a leader of 29 s", old(func(f *Facts) { lost(&f.Members[1]); f.LedFor = 29 * time.Second }), 1},
-		{"and raft hears the old one", old(func(f *Facts) { lost(&f.Members[1]); f.Members[1].Idle = time.Second }), 1},
+		{"and the old one has raft contact", old(func(f *Facts) { lost(&f.Members[1]); f.Members[1].Idle = time.Second }), 1},
 		{"but two of three", old(func(f *Facts) {
 			for _, i := range []int{1, 2} {
 				away(&f.Members[i])
 			}
 		}), 1},
 		{"a learner holds it back, too", factsOf(4, 3).with(announced).with(func(f *Facts) { f.Version, f.Members[3].Announced = 1, 9 }), 1},
-		{"by who does not lead", old(func(f *Facts) { f.Leads = false }), 1},
+		{"on a follower", old(func(f *Facts) { f.Leads = false }), 1},
 		{"it never falls", factsOf(3, 3).with(announced).with(func(f *Facts) { f.Version, f.Members[1].Announced = 2, 9 }), 2},
 	} {
 		require.Equal(t, c.want, NextVersion(c.f), c.name)
@@ -123,13 +123,13 @@ func TestReady(t *testing.T) {
 		change func(f *ReadyFacts)
 		want   Unready
 	}{
-		{"a follower that hears its leader", func(f *ReadyFacts) {}, UnreadyNot},
+		{"a follower in contact with its leader", func(f *ReadyFacts) {}, UnreadyNot},
 		{"for the last time 5 s ago", func(f *ReadyFacts) { f.SinceContact = contact }, UnreadyNot},
 		{"longer ago", func(f *ReadyFacts) { f.SinceContact = contact + 1 }, UnreadySilent},
 		{"not in this term", func(f *ReadyFacts) { f.SinceContact = -1 }, UnreadySilent},
-		{"the leader hears nobody above it", func(f *ReadyFacts) { f.Leads, f.SinceContact = true, -1 }, UnreadyNot},
+		{"the leader needs no contact", func(f *ReadyFacts) { f.Leads, f.SinceContact = true, -1 }, UnreadyNot},
 		{"no leader", func(f *ReadyFacts) { f.Leader = false }, UnreadyNoLeader},
-		{"no leader, though heard just now", func(f *ReadyFacts) { f.Leader, f.SinceContact = false, 0 }, UnreadyNoLeader},
+		{"no leader, despite recent contact", func(f *ReadyFacts) { f.Leader, f.SinceContact = false, 0 }, UnreadyNoLeader},
 		{"not caught up", func(f *ReadyFacts) { f.CaughtUp = false }, UnreadyCatchingUp},
 		{"a leader that has not caught up", func(f *ReadyFacts) { f.Leads, f.CaughtUp = true, false }, UnreadyCatchingUp},
 		{"removed, whatever else", func(f *ReadyFacts) { f.Removed, f.Leads = true, true }, UnreadyRemoved},

@@ -31,9 +31,9 @@ func TestNextStep(t *testing.T) {
 		change raftlog.Change
 		why    string
 	}{
-		{"who stays", 4, at(4, 4, 4, metastore.Stays, none), zero, StepNone, raftlog.Change{}, ""},
-		{"who is no member", 9, factsOf(3, 3), zero, StepNone, raftlog.Change{}, ""},
-		{"asked of who does not lead", 4, at(4, 4, 4, metastore.Drains, func(f *Facts, _ *Known) { f.Leads = false }), zero, StepNone, raftlog.Change{}, ""},
+		{"a member that is not departing", 4, at(4, 4, 4, metastore.Stays, none), zero, StepNone, raftlog.Change{}, ""},
+		{"not a member", 9, factsOf(3, 3), zero, StepNone, raftlog.Change{}, ""},
+		{"on a follower", 4, at(4, 4, 4, metastore.Drains, func(f *Facts, _ *Known) { f.Leads = false }), zero, StepNone, raftlog.Change{}, ""},
 		{"partitions first", 4, at(4, 4, 4, metastore.Drains, func(_ *Facts, k *Known) { k.Assigned = 2 }), Backlog{}, StepMove, raftlog.Change{}, "2 partition"},
 		{"then the backlog: not asked yet", 4, at(4, 4, 4, metastore.Drains, none), Backlog{}, StepBacklog, raftlog.Change{}, "not yet confirmed"},
 		{"not zero", 4, at(4, 4, 4, metastore.Drains, none), Backlog{true, true, 7}, StepBacklog, raftlog.Change{}, "7 bytes"},
@@ -76,7 +76,7 @@ func TestNextStep(t *testing.T) {
 		{"the leader hands over", 1, at(4, 4, 1, metastore.Drains, none), zero, StepTransfer, raftlog.Change{}, ""},
 		{"not before it could go", 1, at(3, 3, 1, metastore.Drains, none), zero, StepWait, raftlog.Change{}, "at least 3"},
 		{"not before its backlog is delivered", 1, at(4, 4, 1, metastore.Drains, none), Backlog{}, StepBacklog, raftlog.Change{}, ""},
-		{"who became the leader after it was marked", 1, at(4, 4, 1, metastore.Leaves, none), Backlog{}, StepTransfer, raftlog.Change{}, ""},
+		{"elected leader after the leaving mark", 1, at(4, 4, 1, metastore.Leaves, none), Backlog{}, StepTransfer, raftlog.Change{}, ""},
 		{"while joint", 4, at(4, 4, 4, metastore.Leaves, func(f *Facts, _ *Known) { f.Conf.VotersOutgoing = f.Conf.Voters }), zero, StepWait, raftlog.Change{}, "joint"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -100,9 +100,9 @@ func TestReplacedMemberIsDecommissioned(t *testing.T) {
 
 	require.Equal(t, StepDrain, next().Step)
 	c.Silent = time.Second
-	require.Equal(t, StepWait, next().Step, "it speaks")
+	require.Equal(t, StepWait, next().Step, "it is responsive")
 	c.Silent, c.Liveness.Departure = time.Minute, metastore.Drains
-	require.Equal(t, StepMark, next().Step, "nobody is there to be asked")
+	require.Equal(t, StepMark, next().Step, "its backlog is not requested")
 	c.Liveness.Departure = metastore.Leaves
 	require.Contains(t, next().Reason, "take over its vote", "by Promote")
 	require.Equal(t, StatusPromoted, Promote(f, d.Node, d.Nonce).Status)
@@ -110,7 +110,7 @@ func TestReplacedMemberIsDecommissioned(t *testing.T) {
 	d.Liveness.Observer = true // an observer does not take over the vote
 	require.Equal(t, raftlog.Change{Remove: []raftlog.ReplicaID{103}}, next().Change)
 	c.Silent = time.Second
-	require.Equal(t, StepWait, next().Step, "it speaks")
+	require.Equal(t, StepWait, next().Step, "it is responsive")
 
 	c.Seat = SeatNone
 	require.Equal(t, StepMove, next().Step, "its partitions")
@@ -169,7 +169,7 @@ func TestPlanDecommission(t *testing.T) {
 	require.Empty(t, codes(steps(marked, 3, true)), "it can be forced still")
 	two := factsOf(4, 4).with(func(f *Facts) { f.Members[3].Liveness.Departure = metastore.Drains })
 	require.Equal(t, []BlockCode{BlockVoters}, codes(steps(two, 3, false)), "another one goes before")
-	require.Empty(t, codes(steps(two, 4, false)), "which is not held up by who stays")
+	require.Empty(t, codes(steps(two, 4, false)), "which other members do not block")
 	require.Equal(t, []BlockCode{BlockLastVoter}, codes(steps(factsOf(1, 1), 1, true)))
 	few := factsOf(4, 4).with(func(f *Facts) { dead(&f.Members[1]); dead(&f.Members[2]) })
 	require.Equal(t, []BlockCode{BlockQuorum}, codes(steps(few, 4, true)))

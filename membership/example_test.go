@@ -316,9 +316,9 @@ func Example() {
 	d.await(func(m *metastore.Store) bool { return len(m.Members()) == 3 && voters(m) == 3 })
 	_, is, err := d.meta.Load().Tombstone(a.Nonce)
 	check(err)
-	fmt.Println("a is gone for good:", is)
+	fmt.Println("a was removed:", is)
 	// Output:
 	// founded with 3 members
 	// d is one of 4 voters
-	// a is gone for good: true
+	// a was removed: true
 }

@@ -85,7 +85,7 @@ func TestSeats(t *testing.T) {
 	f.Conf.Learners = nil
 	f.Members[3].Seat, f.Members[4].Seat = SeatNone, SeatNone
 	f.Members[4].Liveness.Departure = metastore.Leaves
-	require.Equal(t, &raftlog.Change{Learners: []raftlog.ReplicaID{104}}, Seats(f), "who leaves never gets its seat back")
+	require.Equal(t, &raftlog.Change{Learners: []raftlog.ReplicaID{104}}, Seats(f), "a leaving member is never added again")
 	f.Conf.VotersOutgoing = f.Conf.Voters
 	require.Nil(t, Seats(f), "not while joint")
 

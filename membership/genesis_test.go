@@ -25,7 +25,7 @@ type fakeNetwork struct {
 	calls map[string]int // by destination address
 }
 
-var errNoResponse = errors.New("nobody answers")
+var errNoResponse = errors.New("no response")
 
 func (o *fakeNetwork) CallAddr(ctx context.Context, addr, method string, req []byte) ([]byte, error) {
 	o.mu.Lock()
@@ -169,7 +169,7 @@ func TestBootstrapPollIntervals(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 					defer cancel()
 					_, err := g.Run(ctx)
-					require.ErrorIs(t, err, context.DeadlineExceeded, "silence founds nothing")
+					require.ErrorIs(t, err, context.DeadlineExceeded, "a timeout does not bootstrap")
 					times := asked.times["c:1"]
 					require.Greater(t, len(times), 150)
 					for i := range times[1:] {

@@ -89,7 +89,7 @@ func TestJoinerFallsBackToKnownMembers(t *testing.T) {
 		_, err := j.Once(t.Context())
 		var removed *RemovedError
 		require.ErrorAs(t, err, &removed)
-		require.Equal(t, []string{"a", "b", "c", "e", "d"}, s.took(), "itself not, and nobody twice")
+		require.Equal(t, []string{"a", "b", "c", "e", "d"}, s.took(), "skips itself and duplicates")
 		known = []string{"f"}
 		s.reply("f", acceptance())
 		_, err = j.Once(t.Context())
@@ -169,14 +169,14 @@ func TestJoinErrorPrecedence(t *testing.T) {
 		_, err := s.joiner("c", "b", "a", "d").Once(t.Context())
 		require.ErrorAs(t, err, &removed)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
-		require.Equal(t, []string{"c", "b", "a", "d"}, s.took(), "nobody's answer ends the walk")
+		require.Equal(t, []string{"c", "b", "a", "d"}, s.took(), "no reply ends the walk")
 		var older *OlderReleaseError
 		_, err = s.joiner("b", "c").Once(t.Context())
 		require.ErrorAs(t, err, &older)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 		s.reply("d", acceptance())
 		_, err = s.joiner("a", "d").Once(t.Context())
-		require.NoError(t, err, "who is accepted was not removed")
+		require.NoError(t, err, "an accepted node was not removed")
 
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
@@ -268,7 +268,7 @@ func TestRemovedReplicaRejoinsImmediately(t *testing.T) {
 
 		out.Store(true)
 		time.Sleep(time.Hour)
-		require.Empty(t, s.took(), "a leader speaks to it")
+		require.Empty(t, s.took(), "it has a leader")
 		out.Store(false)
 		v.set(0)
 		time.Sleep(5 * time.Second)
@@ -356,7 +356,7 @@ func TestOnlyInitialMembersBootstrap(t *testing.T) {
 		state, err := Enter(ctx, g, s.joiner("a", "b"))
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.False(t, state.Belongs())
-		require.LessOrEqual(t, saves, 1, "that it will never found")
+		require.LessOrEqual(t, saves, 1, "it renounces bootstrapping")
 		require.Greater(t, slices.Index(s.took(), "b"), 0)
 	})
 }

@@ -46,7 +46,7 @@ func TestLeaderState(t *testing.T) {
 	require.Equal(t, metastore.CommandType(18), f.Members[1].Announced)
 	require.True(t, f.Members[1].Pending)
 	tn.flushed([]raftlog.NodeID{2}, time.Hour+19*time.Second)
-	require.True(t, at(40 * time.Second).Members[1].Pending, "it was heard after that")
+	require.True(t, at(40 * time.Second).Members[1].Pending, "it had contact after that")
 	tn.flushed([]raftlog.NodeID{2}, time.Hour+20*time.Second)
 	require.False(t, at(40 * time.Second).Members[1].Pending)
 
@@ -77,7 +77,7 @@ func TestFactsFromRaftStatus(t *testing.T) {
 	require.False(t, f.Members[2].CaughtUp)
 	require.False(t, f.Members[3].CaughtUp, "longer ago")
 	require.Zero(t, f.Members[2].Assigned)
-	require.Equal(t, uint64(4), f.Members[3].Assigned, "of who leaves")
+	require.Equal(t, uint64(4), f.Members[3].Assigned, "only for departing members")
 	s.status.Transferee = 102
 	require.True(t, tn.facts(s, time.Minute).Changing)
 }
@@ -111,7 +111,7 @@ func TestNameClaimIsRejectedOnce(t *testing.T) {
 	tn := newLeaderState(7)
 	tn.begin(0)
 	tn.noteHeartbeat(3, 19, time.Second)
-	require.Equal(t, Asked{Seen: 1000}, tn.claim(wish, c, 2*time.Second), "what was heard before does not count")
+	require.Equal(t, Asked{Seen: 1000}, tn.claim(wish, c, 2*time.Second), "earlier contact does not count")
 	require.Empty(t, tn.lostClaims(f))
 	tn.noteHeartbeat(3, 19, 3*time.Second)
 	require.Equal(t, Asked{Seen: 1000, Heard: true}, tn.claim(wish, c, 4*time.Second))

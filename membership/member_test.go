@@ -345,7 +345,7 @@ func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 		}
 		switch {
 		case len(w.gone) == 0:
-			require.Equal(t, len(w.peers), in, "seed %d: nobody lost a disk, all must be in", seed)
+			require.Equal(t, len(w.peers), in, "seed %d: no disk was lost, so all must be members", seed)
 		case in > 0 && w.elects(cluster):
 			wiped++
 			require.Equal(t, len(w.peers), in, "seed %d: there is a cluster with a leader, all must be in", seed)
@@ -362,7 +362,7 @@ func TestGenesisNeverMakesTwoClusters(t *testing.T) {
 			}
 			for _, l := range w.all() {
 				s := l.m.State
-				require.True(t, s.Belongs() || s.Renounced || founders > 1, "seed %d: %s neither in nor told that it is out", seed, l.m.self.Name)
+				require.True(t, s.Belongs() || s.Renounced || founders > 1, "seed %d: %s is not a member and has not renounced", seed, l.m.self.Name)
 			}
 		}
 		if in > 0 {
@@ -383,7 +383,7 @@ func TestEarlierFounderIsRejected(t *testing.T) {
 	}
 	require.Equal(t, AnswerUnconfigured, probe(1).Kind)
 	require.Equal(t, AnswerUnconfigured, probe(2).Kind)
-	require.Equal(t, AnswerNo, probe(1).Kind, "the first life may have counted the earlier answer")
+	require.Equal(t, AnswerNo, probe(1).Kind, "the first incarnation may have counted the earlier response")
 
 	// The first incarnation bootstrapped before losing its disk. Its offer arrives late, when
 	// the second may be relying on this member's response.
@@ -395,7 +395,7 @@ func TestEarlierFounderIsRejected(t *testing.T) {
 	require.Equal(t, LearnedShow, learned)
 	require.False(t, changed)
 	learned, _ = c.Learn(first, raftlog.Nonce{9})
-	require.Equal(t, LearnedShow, learned, "another life's word does not free it")
+	require.Equal(t, LearnedShow, learned, "another incarnation's renouncement does not unbind it")
 	learned, changed = c.Learn(first, raftlog.Nonce{2})
 	require.Equal(t, LearnedAdopted, learned)
 	require.True(t, changed)

@@ -33,7 +33,7 @@ func TestPromote(t *testing.T) {
 		{"a learner that is well", factsOf(4, 3), StatusPromoted, one, ""},
 		{"a voter", edit(4, 4, func(f *Facts) {}), StatusVoter, raftlog.Change{}, ""},
 		{"no record", edit(4, 3, func(f *Facts) { f.Members = f.Members[:3] }), StatusDeferred, raftlog.Change{}, "no member record"},
-		{"another life", edit(4, 3, func(f *Facts) { f.Members[3].Nonce = raftlog.Nonce{77} }), StatusDeferred, raftlog.Change{}, "no member record"},
+		{"another incarnation", edit(4, 3, func(f *Facts) { f.Members[3].Nonce = raftlog.Nonce{77} }), StatusDeferred, raftlog.Change{}, "no member record"},
 		{"dead", edit(4, 3, func(f *Facts) { f.Members[3].Liveness.Dead = true }), StatusDeferred, raftlog.Change{}, "dead"},
 		{"draining", edit(4, 3, func(f *Facts) { f.Members[3].Liveness.Departure = metastore.Drains }), StatusDeferred, raftlog.Change{}, "draining"},
 		{"an observer", edit(4, 3, func(f *Facts) { f.Members[3].Liveness.Observer = true }), StatusDeferred, raftlog.Change{}, "observer"},
@@ -43,7 +43,7 @@ func TestPromote(t *testing.T) {
 		{"a call failed 11.9 s ago", edit(4, 3, func(f *Facts) { f.Members[3].Unreachable = 11900 * time.Millisecond }), StatusDeferred, raftlog.Change{}, "call to it failed"},
 		{"a call failed 12 s ago", edit(4, 3, func(f *Facts) { f.Members[3].Unreachable = 12 * time.Second }), StatusPromoted, one, ""},
 		{"not caught up", edit(4, 3, func(f *Facts) { f.Members[3].CaughtUp = false }), StatusDeferred, raftlog.Change{}, "caught up"},
-		{"not heard by raft", edit(4, 3, func(f *Facts) { f.Members[3].Idle = 6 * time.Second }), StatusDeferred, raftlog.Change{}, "caught up"},
+		{"no raft contact", edit(4, 3, func(f *Facts) { f.Members[3].Idle = 6 * time.Second }), StatusDeferred, raftlog.Change{}, "caught up"},
 		{"a fifth voter", edit(4, 3, func(f *Facts) { f.Rules.MaxVoters = 4 }), StatusPromoted, one, ""},
 		{"a sixth stands by", edit(4, 3, func(f *Facts) { f.Conf.Voters = append(f.Conf.Voters, 105, 106) }), StatusDeferred, raftlog.Change{}, "is a standby"},
 		{"while joint", edit(4, 3, func(f *Facts) { f.Conf.VotersOutgoing = f.Conf.Voters }), StatusDeferred, raftlog.Change{}, "joint"},
@@ -51,9 +51,9 @@ func TestPromote(t *testing.T) {
 		{"with one of three voters down", edit(4, 3, func(f *Facts) { dead(&f.Members[2]) }), StatusPromoted, one, ""},
 		{"with two of three voters down", edit(4, 3, func(f *Facts) { dead(&f.Members[1]); dead(&f.Members[2]) }), StatusDeferred, raftlog.Change{}, "alive"},
 
-		{"a new life takes the vote", swap(func(f *Facts) {}), StatusPromoted, both, ""},
+		{"a new incarnation takes the vote", swap(func(f *Facts) {}), StatusPromoted, both, ""},
 		{"however many vote", swap(func(f *Facts) { f.Rules.MaxVoters = 3 }), StatusPromoted, both, ""},
-		{"the old one speaks", swap(func(f *Facts) { f.Members[2].Silent = time.Second }), StatusDeferred, raftlog.Change{}, "silent"},
+		{"the old one is responsive", swap(func(f *Facts) { f.Members[2].Silent = time.Second }), StatusDeferred, raftlog.Change{}, "silent"},
 		{"the old one is not leaving", swap(func(f *Facts) { f.Members[2].Liveness.Departure = metastore.Drains }), StatusDeferred, raftlog.Change{}, "not leaving"},
 		{"the last change is not known to a majority", swap(func(f *Facts) { f.ConfSafe = false }), StatusDeferred, raftlog.Change{}, "durably"},
 		{"the last change is not known to all", swap(func(f *Facts) { f.Unsettled = []raftlog.ReplicaID{102, 103} }), StatusDeferred, raftlog.Change{}, "durably"},
@@ -91,18 +91,18 @@ func TestStandbyReplacesDeadVoter(t *testing.T) {
 		{"not if it is not marked dead", func(f *Facts) { f.Members[2].Liveness.Dead = false }, nil},
 		{"the second, if the first is behind", func(f *Facts) { f.Members[5].CaughtUp = false }, &raftlog.Change{Voters: []raftlog.ReplicaID{107}, Learners: []raftlog.ReplicaID{103}}},
 		{"an observer does not stand by", func(f *Facts) { f.Members[5].Liveness.Observer, f.Members[6].Liveness.Observer = true, true }, nil},
-		{"nor who does not ask for a vote", func(f *Facts) { f.Members[5].Abstains, f.Members[6].Abstains = true, true }, nil},
-		{"who drains does not", func(f *Facts) {
+		{"nor a learner that does not request promotion", func(f *Facts) { f.Members[5].Abstains, f.Members[6].Abstains = true, true }, nil},
+		{"not a draining learner", func(f *Facts) {
 			f.Members[5].Liveness.Departure, f.Members[6].Liveness.Departure = metastore.Drains, metastore.Leaves
 		}, nil},
-		{"nor who is silent", func(f *Facts) { f.Members[5].Silent, f.Members[6].Silent = time.Minute, time.Minute }, nil},
-		{"nor who cannot be called", func(f *Facts) { f.Members[5].Unreachable, f.Members[6].Unreachable = 0, 0 }, nil},
-		{"nor who has the vote of its old life to take", func(f *Facts) {
+		{"nor a silent learner", func(f *Facts) { f.Members[5].Silent, f.Members[6].Silent = time.Minute, time.Minute }, nil},
+		{"nor an unreachable learner", func(f *Facts) { f.Members[5].Unreachable, f.Members[6].Unreachable = 0, 0 }, nil},
+		{"nor a learner that replaces another voter", func(f *Facts) {
 			f.Members[5].Liveness.Replaces, f.Members[6].Liveness.Replaces = 2, 2
 		}, nil},
-		{"not from one whose new life takes it", func(f *Facts) { f.Members[6].Liveness.Replaces = 3 }, nil},
+		{"not from a voter that is being replaced", func(f *Facts) { f.Members[6].Liveness.Replaces = 3 }, nil},
 		{"not while joint", func(f *Facts) { f.Conf.VotersOutgoing = f.Conf.Voters }, nil},
-		{"not by who does not lead", func(f *Facts) { f.Leads = false }, nil},
+		{"not on a follower", func(f *Facts) { f.Leads = false }, nil},
 		{"not by a leader of 11.9 s", func(f *Facts) { f.LedFor = 11900 * time.Millisecond }, nil},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -66,7 +66,7 @@ func TestPlanRecovery(t *testing.T) {
 	require.NoError(t, plan.Check())
 	require.Equal(t, [2]uint64{0, 1}, [2]uint64{plan.From, plan.To})
 	require.Equal(t, []PlannedGroup{{"orders", 0, 2, 10, 1, false}, {"orders", 2, 4, 20, 2, false}}, plan.Forced)
-	require.Equal(t, 2, plan.Kept, "a majority of group 3 is left, and of group 6, which nobody has opened")
+	require.Equal(t, 2, plan.Kept, "group 3 and the unopened group 6 keep a majority")
 	lost := []raftlog.GroupID{}
 	for _, g := range plan.Lost {
 		lost = append(lost, g.Group)
@@ -118,7 +118,7 @@ func TestRecoveryRefusals(t *testing.T) {
 		"metadata of another epoch":  {func(s []Survey) []Survey { s[1].Metadata.Epoch = 1; return s }, RefusedMixed},
 		"no metadata":                {func(s []Survey) []Survey { s[1].Metadata = SurveyedMetadata{}; return s }, RefusedNothing},
 		"damaged metadata alone":     {func(s []Survey) []Survey { s[1].Damaged = true; return s[1:] }, RefusedNothing},
-		"who is no member":           {func(s []Survey) []Survey { s[0].Nonce = ID{77}; return s }, RefusedStranger},
+		"not a member":               {func(s []Survey) []Survey { s[0].Nonce = ID{77}; return s }, RefusedStranger},
 		"a log that is part of none": {func(s []Survey) []Survey { s[0].Logs, s[1].Logs = nil, nil; return s }, RefusedNothing},
 	} {
 		_, err := PlanRecovery(c.change([]Survey{surveyOf(1, 20), surveyOf(2, 30)}), ID{7}, 1000)
@@ -139,7 +139,7 @@ func TestRecoveryRefusals(t *testing.T) {
 	three = []Survey{surveyOf(1, 20), surveyOf(2, 30), surveyOf(3, 25)}
 	three[1].Damaged, three[1].Metadata = true, SurveyedMetadata{}
 	plan, err = PlanRecovery(three, ID{7}, 1000)
-	require.NoError(t, err, "who has damaged metadata is not counted")
+	require.NoError(t, err, "corrupt metadata is not counted")
 	for _, n := range plan.Nodes {
 		require.Equal(t, n.Node == 3, n.GoesOn, "and they do not go on")
 		require.Equal(t, n.Node != 3, len(n.SetAside) == 1)

@@ -61,7 +61,7 @@ func TestNewLeaderDefersPromotion(t *testing.T) {
 			}
 		}
 		require.Len(t, w.logs.FilterMessage("not a voter yet").FilterLevelExact(zapcore.InfoLevel).All(), len(reasons), "each new reason once: %v", reasons)
-		require.Greater(t, w.logs.FilterMessage("not a voter yet").FilterLevelExact(zapcore.DebugLevel).Len(), 20, "and for who wants to know, each answer")
+		require.Greater(t, w.logs.FilterMessage("not a voter yet").FilterLevelExact(zapcore.DebugLevel).Len(), 20, "every reply is logged at debug level")
 		told := map[string]int{}
 		for _, e := range w.logs.FilterMessage("deferred a learner's promotion").All() {
 			require.Equal(t, zapcore.DebugLevel, e.Level, "the leader's line")
@@ -180,7 +180,7 @@ func TestLeaderlessPeriodMarksNoMemberDead(t *testing.T) {
 		waited := w.await(40*time.Second, func() bool { return w.member("d").Liveness.Dead }, "d is dead")
 		require.GreaterOrEqual(t, waited, 25*time.Second)
 		w.start("d", d)
-		w.await(3*time.Second, func() bool { return !w.member("d").Liveness.Dead }, "d lives")
+		w.await(3*time.Second, func() bool { return !w.member("d").Liveness.Dead }, "d is alive")
 	})
 }
 
@@ -197,7 +197,7 @@ func TestDeadMarksPreserveMajority(t *testing.T) {
 			w.node(n).end() // stops their drivers but not raft
 		}
 		virtual.Sleep(5 * time.Minute)
-		require.True(t, w.member("o").Liveness.Dead, "who does not vote is judged as usual")
+		require.True(t, w.member("o").Liveness.Dead, "non-voters are marked as usual")
 		for _, n := range noQuorum[:3] {
 			require.False(t, w.member(n).Liveness.Dead)
 		}
@@ -230,8 +230,8 @@ func TestWipedDiskIsNewNode(t *testing.T) {
 				w.mu.Unlock()
 				w.start(wiped, &disk{nonce: raftlog.Nonce{33}})
 				waited := w.await(2*time.Minute, func() bool { return w.member(wiped).Node != old.Node }, "admitted")
-				require.GreaterOrEqual(t, waited, 25*time.Second, "the old life was silent for 30 s")
-				w.await(2*time.Minute, func() bool { return len(w.Members()) == 3 }, "the old life is gone")
+				require.GreaterOrEqual(t, waited, 25*time.Second, "the old incarnation was silent for 30 s")
+				w.await(2*time.Minute, func() bool { return len(w.Members()) == 3 }, "the old incarnation is gone")
 				require.Equal(t, []string{"a", "b", "c"}, w.voters())
 				require.Empty(t, w.learners())
 
@@ -244,7 +244,7 @@ func TestWipedDiskIsNewNode(t *testing.T) {
 				require.True(t, dead)
 				for _, h := range []string{"a", "b", "c"} {
 					r := w.call(h, MethodJoin, JoinRequest{Name: wiped, Nonce: old.Nonce, Newest: 19}.Encode())
-					require.Equal(t, ReplyRemoved, r.Kind, "of whoever is asked")
+					require.Equal(t, ReplyRemoved, r.Kind, "from any node")
 				}
 				w.mu.Lock()
 				require.Equal(t, before, w.ids)
@@ -282,7 +282,7 @@ func TestDuplicateNameDoesNotEvictMember(t *testing.T) {
 		virtual.Sleep(time.Minute)
 		twin := &disk{nonce: raftlog.Nonce{66}}
 		x := w.start("x", twin, func(h *testNode) { h.peer = Peer{"c", "x:1"} })
-		w.await(15*time.Second, func() bool { return w.tombstonesNow()[twin.nonce].Refused }, "refused for good")
+		w.await(15*time.Second, func() bool { return w.tombstonesNow()[twin.nonce].Refused }, "permanently rejected")
 		// c is down for a minute, under a new leader that never saw the conflicting request.
 		c := w.node("c")
 		node := c.place.Node
@@ -352,7 +352,7 @@ func TestVersionWaitsForAllMembers(t *testing.T) {
 		w.start("d", &disk{nonce: raftlog.Nonce{4}})
 		virtual.Sleep(9 * time.Minute)
 		require.Equal(t, uint64(1), w.node("a").ClusterVersion())
-		require.Len(t, w.Members(), 3, "nobody can be recorded yet")
+		require.Len(t, w.Members(), 3, "no member can be recorded yet")
 		w.start("c", w.node("c").disk)
 		w.await(10*time.Second, func() bool { return w.node("a").ClusterVersion() == 2 }, "all have announced")
 		w.await(time.Minute, func() bool { return slices.Contains(w.voters(), "d") }, "d votes")
@@ -387,7 +387,7 @@ func TestDecommissionSurvivesLeaderCrashAtEachStep(t *testing.T) {
 				w.mu.Unlock()
 
 				// Its old disk restarts, learns that it was removed, and changes nothing.
-				w.await(time.Minute, func() bool { h := w.node("a"); w.mu.Lock(); defer w.mu.Unlock(); return h.removed != nil }, "it is told")
+				w.await(time.Minute, func() bool { h := w.node("a"); w.mu.Lock(); defer w.mu.Unlock(); return h.removed != nil }, "it learns of its removal")
 				w.node("a").stop()
 				again := w.start("a", a.disk)
 				w.await(time.Minute, func() bool { w.mu.Lock(); defer w.mu.Unlock(); return again.removed != nil }, "and again")
@@ -396,7 +396,7 @@ func TestDecommissionSurvivesLeaderCrashAtEachStep(t *testing.T) {
 				// A new incarnation with the same name is a new node.
 				again.stop()
 				w.start("a", &disk{nonce: raftlog.Nonce{77}})
-				w.await(2*time.Minute, func() bool { return slices.Contains(w.voters(), "a") }, "a new life")
+				w.await(2*time.Minute, func() bool { return slices.Contains(w.voters(), "a") }, "a new incarnation")
 				require.NotEqual(t, raftlog.NodeID(1), w.member("a").Node)
 			})
 		})
@@ -636,7 +636,7 @@ func TestMisdirectedCalls(t *testing.T) {
 		r := w.call("b", MethodJoin, JoinRequest{Name: "z", Nonce: raftlog.Nonce{9}}.Encode())
 		require.Equal(t, Reply{Kind: ReplyNotLeader, Leader: 1, Addr: "a:1"}, r)
 		_, err := w.node("a").steward.HandleCall(t.Context(), MethodHeartbeat, MemberRequest{Node: 2, Nonce: raftlog.Nonce{99}}.Encode())
-		require.ErrorIs(t, err, raftlog.ErrRefused, "another life")
+		require.ErrorIs(t, err, raftlog.ErrRefused, "another incarnation")
 		_, err = NewSteward(StewardConfig{Rules: Rules{PromoteAfter: time.Second}, Tick: time.Second})
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 		_, err = NewSteward(StewardConfig{})

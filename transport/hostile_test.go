@@ -100,11 +100,11 @@ func TestTCPHostilePeers(t *testing.T) {
 		waits  bool           // only the timeout closes it
 		replay []func(*transport.TCPConfig)
 	}{
-		"plain, slow loris":             {says: hello, slowly: true, waits: true},
-		"plain, http":                   {says: []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},
-		"plain, garbage":                {says: bytes.Repeat([]byte{0x5a}, 10_000)},
-		"plain, a TLS client":           {does: talk(client(ca, "friend", "stele/1"), hello)},
-		"plain, one who wants a secret": {says: knock, hears: 15},
+		"plain, slow loris":           {says: hello, slowly: true, waits: true},
+		"plain, http":                 {says: []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},
+		"plain, garbage":              {says: bytes.Repeat([]byte{0x5a}, 10_000)},
+		"plain, a TLS client":         {does: talk(client(ca, "friend", "stele/1"), hello)},
+		"plain, a peer with a secret": {says: knock, hears: 15},
 
 		"secret, http":                 {node: secret, says: []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n")},
 		"secret, garbage":              {node: secret, says: bytes.Repeat([]byte{0x5a}, 10_000)},

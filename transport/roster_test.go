@@ -98,7 +98,7 @@ func TestTCPCloneAtOtherAddressIsDropped(t *testing.T) {
 		member(t, b, 2, 1, counts.host())
 		member(t, clone, 1, 12, &host{})
 		_, err := clone.Call(t.Context(), "b:1", "m", nil)
-		require.NoError(t, err, "nobody knows better yet")
+		require.NoError(t, err, "no conflict is known yet")
 		member(t, real, 1, 11, &host{})
 		_, err = b.Call(t.Context(), "a:1", "m", nil)
 		require.NoError(t, err)
@@ -253,7 +253,7 @@ func TestTCPForeignIDIsNoClone(t *testing.T) {
 		id := transport.Identity{Cluster: "test", ClusterID: [16]byte{1}, Name: "n3", Node: 1, Process: 31}
 		foreign.SetIdentity(id)
 		_, err := foreign.Call(t.Context(), "b:1", "m", nil)
-		require.NoError(t, err, "who may do what is not the transport's to judge")
+		require.NoError(t, err, "the transport does not check permissions")
 		member(t, a, 1, 11, &host{})
 		for range 200 {
 			_, err = a.Call(t.Context(), "b:1", "m", nil)

@@ -69,7 +69,7 @@ func TestTCPBrokenBatchSettlesItsCalls(t *testing.T) {
 		synctest.Wait() // all calls wait for the handshake and form one batch
 		close(gate)
 		calls.Wait()
-		require.Zero(t, clock.System().Now().Sub(began), "nobody waited for a deadline")
+		require.Zero(t, clock.System().Now().Sub(began), "no call waited for its deadline")
 		synctest.Wait()
 		unreachable := 0
 		for i, err := range errs {
@@ -148,7 +148,7 @@ func TestTCPUnreadResponsesAreBounded(t *testing.T) {
 		for range cap(cancels) {
 			cancels = append(cancels, call())
 		}
-		require.EqualValues(t, 1+maxCalls, made.Load(), "one in the queue, the others wait for room")
+		require.EqualValues(t, 1+maxCalls, made.Load(), "one is queued, the others wait for space")
 
 		cancels[2]()
 		synctest.Wait()
