@@ -132,16 +132,22 @@ func appendHead(b []byte, form, kind byte, name string, nonce raftlog.Nonce, has
 }
 
 // Encode returns the wire encoding of a.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func (a Ask) Encode() []byte {
 	return appendHead(nil, askForm, byte(a.Kind), a.Name, a.Nonce, a.Hash, a.Process, a.Round, a.Founding)
 }
 
 // Encode returns the wire encoding of a.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func (a Answer) Encode() []byte {
 	return appendHead(nil, formatVersion, byte(a.Kind), a.Name, a.Nonce, a.Hash, a.Process, a.Round, a.Founding)
 }
 
 // DecodeAsk decodes the output of Ask.Encode, including that of cluster version 1.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeAsk(b []byte) (a Ask, err error) {
 	r := newReader(b)
 	var kind byte
@@ -157,6 +163,8 @@ func DecodeAsk(b []byte) (a Ask, err error) {
 }
 
 // DecodeAnswer decodes the output of Answer.Encode.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeAnswer(b []byte) (a Answer, err error) {
 	r := newReader(b)
 	var kind byte

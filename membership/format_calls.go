@@ -32,6 +32,8 @@ func (j JoinRequest) Encode() []byte {
 }
 
 // DecodeJoinRequest decodes the output of JoinRequest.Encode.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
 	r := newReader(b)
 	r.version()
@@ -48,6 +50,8 @@ func DecodeJoinRequest(b []byte) (j JoinRequest, err error) {
 }
 
 // Encode returns the wire encoding of m.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func (m MemberRequest) Encode() []byte {
 	b := binary.AppendUvarint([]byte{formatVersion}, uint64(m.Node))
 	b = codec.AppendBytes(append(b, m.Nonce[:]...), m.Addr)
@@ -55,6 +59,8 @@ func (m MemberRequest) Encode() []byte {
 }
 
 // DecodeMemberRequest decodes the output of MemberRequest.Encode.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeMemberRequest(b []byte) (m MemberRequest, err error) {
 	r := newReader(b)
 	r.version()
@@ -72,6 +78,8 @@ func (q BacklogRequest) Encode() []byte {
 }
 
 // DecodeBacklogRequest decodes the output of BacklogRequest.Encode.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeBacklogRequest(b []byte) (q BacklogRequest, err error) {
 	r := newReader(b)
 	r.version()
@@ -82,12 +90,16 @@ func DecodeBacklogRequest(b []byte) (q BacklogRequest, err error) {
 }
 
 // Encode returns the wire encoding of a.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func (a BacklogAnswer) Encode() []byte {
 	b := binary.AppendUvarint([]byte{formatVersion, flagOf(a.Draining)}, uint64(a.Node))
 	return binary.AppendUvarint(append(b, a.Nonce[:]...), a.Count)
 }
 
 // DecodeBacklogAnswer decodes the output of BacklogAnswer.Encode.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeBacklogAnswer(b []byte) (a BacklogAnswer, err error) {
 	r := newReader(b)
 	r.version()
@@ -99,6 +111,8 @@ func DecodeBacklogAnswer(b []byte) (a BacklogAnswer, err error) {
 }
 
 // Encode returns the wire encoding of p. It truncates Reason to 1 KiB.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func (p Reply) Encode() []byte {
 	b := codec.AppendBytes([]byte{formatVersion, byte(p.Kind), byte(p.Status)}, p.Reason[:min(len(p.Reason), maxReasonText)])
 	b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(p.Node)), uint64(p.Replica))

@@ -8,6 +8,8 @@ import (
 )
 
 // Encode returns the wire encoding of o.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func (o Order) Encode() []byte {
 	b := append([]byte{formatVersion, byte(o.Kind)}, o.ClusterID[:]...)
 	for _, n := range []uint64{o.Epoch, uint64(o.Node), uint64(o.Replica)} {
@@ -17,6 +19,8 @@ func (o Order) Encode() []byte {
 }
 
 // DecodeOrder decodes the output of Order.Encode.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeOrder(b []byte) (o Order, err error) {
 	r := newReader(b)
 	r.version()
@@ -33,12 +37,16 @@ func DecodeOrder(b []byte) (o Order, err error) {
 }
 
 // Encode returns the wire encoding of a. It truncates Reason to 1 KiB.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func (a OrderAnswer) Encode() []byte {
 	b := codec.AppendBytes([]byte{formatVersion, byte(a.Kind), byte(a.Why)}, a.Reason[:min(len(a.Reason), maxReasonText)])
 	return binary.AppendUvarint(b, uint64(a.Leader))
 }
 
 // DecodeOrderAnswer decodes the output of OrderAnswer.Encode.
+//
+// Deprecated: The encoding is internal to this package. Transports carry it as opaque bytes.
 func DecodeOrderAnswer(b []byte) (a OrderAnswer, err error) {
 	r := newReader(b)
 	r.version()
