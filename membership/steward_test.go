@@ -192,13 +192,13 @@ func TestDeadMarksPreserveMajority(t *testing.T) {
 		virtual.Sleep(time.Minute)
 		leader := w.node("a")
 		// Three voters and the observer are alive, but a receives no heartbeats from them.
-		noQuorum := []string{"c", "d", "e", "o"}
-		for _, n := range noQuorum {
+		muted := []string{"c", "d", "e", "o"}
+		for _, n := range muted {
 			w.node(n).end() // stops their drivers but not raft
 		}
 		virtual.Sleep(5 * time.Minute)
 		require.True(t, w.member("o").Liveness.Dead, "non-voters are marked as usual")
-		for _, n := range noQuorum[:3] {
+		for _, n := range muted[:3] {
 			require.False(t, w.member(n).Liveness.Dead)
 		}
 		require.Equal(t, 3, leader.steward.Gauges().Spared)
