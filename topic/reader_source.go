@@ -204,6 +204,17 @@ func (r *Reader) elsewhere() storage.NodeID {
 	return nodes[r.away%len(nodes)]
 }
 
+// skipDownNodes advances past the nodes that the metadata list as down. A call to one of
+// them may take its whole timeout, in which the reader would miss new records.
+func (r *Reader) skipDownNodes() {
+	for range r.m.current(r.address, r.place).Replicas {
+		if m, ok := r.m.cfg.Meta.Member(r.elsewhere()); !ok || !m.Liveness.Down() {
+			return
+		}
+		r.away++
+	}
+}
+
 // query asks a replica what it shows.
 type query struct {
 	linearizable bool  // not less than what any replica had shown before the call

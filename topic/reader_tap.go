@@ -103,6 +103,9 @@ func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (storage.Node
 		}
 		l.remote = 0
 		r.away++
+		if err == nil {
+			r.skipDownNodes()
+		}
 		if err != nil && remoteWait > 0 {
 			pause.Wait(ctx, r.m.cfg.Clock, nil)
 		}

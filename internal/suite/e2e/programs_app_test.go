@@ -106,6 +106,25 @@ func (a *application) start(i int, n *stele.Node) {
 	}
 }
 
+// follow keeps a topic reader open on one node, and counts what it reads as handled.
+func (a *application) follow(n *stele.Node, topic string) {
+	a.wg.Go(func() {
+		for sleepIn(a.ctx, time.Second) {
+			r, err := n.NewTopicReader(a.ctx, stele.TopicReaderConfig{Topics: []string{topic}})
+			if err != nil {
+				continue
+			}
+			for record, err := range r.Records(a.ctx) {
+				if err != nil {
+					break
+				}
+				_ = a.handle(string(record.Value), nil) // plain values do not fail
+			}
+			r.Close()
+		}
+	})
+}
+
 func (a *application) stop() {
 	a.release()
 	a.cancel()

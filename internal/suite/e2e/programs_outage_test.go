@@ -39,6 +39,7 @@ const (
 // An outagePlan is what a seed fixes of an outage.
 type outagePlan struct {
 	founders, joiners int
+	follower          int // has the long-lived reader; the last to be hit by a fault
 	faults            []fault
 	rebuildAfter      time.Duration
 }
@@ -96,6 +97,7 @@ func drawOutage(seed uint64, rng *rand.Rand) outagePlan {
 		}
 		rng.Shuffle(len(kinds), func(i, j int) { kinds[i], kinds[j] = kinds[j], kinds[i] })
 		o, victims := oracle{nodes: p.founders}, rng.Perm(p.founders)
+		p.follower = victims[p.founders-1]
 		for k, kind := range kinds {
 			f := fault{kind: kind, node: victims[k%p.founders], total: rng.IntN(2) == 0, after: drawFrom(rng, 0, shortOrLong(rng))}
 			f.peer = (f.node + 1 + rng.IntN(p.founders-1)) % p.founders
@@ -182,7 +184,7 @@ const (
 	slowElectionTicks = 4
 )
 
-func (p *outagePlan) ticksSlowly(seed uint64) bool { return p.founders+p.joiners > 3 || seed%5 > 1 }
+func (p *outagePlan) ticksSlowly(seed uint64) bool { return p.founders+p.joiners > 3 || seed%7 > 0 }
 
 // limit returns the time for one operation.
 func (o *outage) limit() time.Duration {
@@ -301,6 +303,7 @@ func (o *outage) setUp() {
 		o.ids[c.Node(i).Status().Node] = i
 		o.app.start(i, c.Node(i))
 	}
+	o.app.follow(c.Node(o.follower), "orders")
 	for range o.joiners {
 		o.faults.down = append(o.faults.down, c.Add())
 	}
@@ -480,6 +483,9 @@ func (o *outage) recover() {
 	c.WaitReady()
 	for _, i := range o.faults.down {
 		o.app.start(i, c.Node(i))
+		if i == o.follower {
+			o.app.follow(c.Node(i), "orders")
+		}
 	}
 	o.faults = oracle{nodes: c.Size()}
 	o.must("nothing is lost", func(ctx context.Context) error { return o.app.check(ctx, c.Node(0), o.app.acknowledged()) })

@@ -144,7 +144,14 @@ func readUntil(ctx context.Context, n *stele.Node, tp stele.TopicPartition, valu
 func (r *round) probeLog() {
 	all := r.partitionsOf("orders", "pairs")
 	for _, k := range r.rng.Perm(len(all))[:8] {
-		r.write(all[k], plainValue, func(value string, reader int) { r.arrives(uses(reader), 0, reader, all[k], value) })
+		tp := all[k]
+		r.write(tp, plainValue, func(value string, reader int) {
+			r.wg.Go(func() { r.arrives(uses(reader), 0, reader, tp, value) })
+			if tp.Topic == "orders" {
+				what := fmt.Sprintf("node %d follows %s", r.follower, r.describe(tp))
+				r.expect(uses(r.follower, tp), 0, what, func(ctx context.Context) error { return r.app.await(ctx, value) })
+			}
+		})
 	}
 }
 
@@ -307,7 +314,8 @@ func (o *outage) backupNeeds(topics ...string) []stele.TopicPartition {
 }
 
 func (r *round) probeBackup() {
-	i, name := r.caller(), drawFrom(r.rng, "orders", "events", "tasks", "bookings", "invoices", "prices")
+	// Not "prices": a backup holds records that CompactTopic would remove.
+	i, name := r.caller(), drawFrom(r.rng, "orders", "events", "tasks", "bookings", "invoices", "debits")
 	r.wg.Go(func() {
 		r.expect(uses(i, r.backupNeeds(name)...), 0, fmt.Sprintf("node %d, %s", i, name), func(ctx context.Context) error {
 			_, err := backup.Write(ctx, r.c.Node(i), io.Discard, backup.Config{Topics: []string{name}})

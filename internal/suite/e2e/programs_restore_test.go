@@ -105,10 +105,14 @@ func (o *outage) restore() {
 	o.must("install the application again", func(ctx context.Context) error { return install(ctx, n) })
 	resumed := newApplication()
 	defer resumed.stop()
-	resumed.handled = old.handled
+	resumed.handled, resumed.values = old.handled, old.values
 	resumed.release()
 	resumed.start(0, n)
 	o.must("nothing is lost by the restore", func(ctx context.Context) error { return resumed.check(ctx, n, acked) })
+	for _, tp := range o.partitionsOf("purchases", "bookings", "tasks", "events") {
+		o.must("write after the restore", func(ctx context.Context) error { _, err := resumed.produce(ctx, 0, tp, plainValue); return err })
+	}
+	o.must("the application goes on", func(ctx context.Context) error { return resumed.check(ctx, n, resumed.acknowledged()) })
 	resumed.stop()
 	for _, v := range slices.Concat(finished["events"], finished["tasks"], finished["purchases"]) {
 		if resumed.attempts[v] > 0 {
