@@ -202,6 +202,7 @@ func (o *outage) configure(cfg *stele.Config) {
 		cfg.Tick, cfg.ElectionTicks, cfg.HeartbeatTicks = 0, 0, 0
 	}
 	cfg.VerifyInterval, cfg.SweepInterval, cfg.MetadataCheckInterval, cfg.MaxOpenFiles = 0, 0, 0, 0
+	cfg.JournalBytes = max(cfg.JournalBytes, 256<<10)
 	cfg.NoRebalance, cfg.RebuildAfter, cfg.IngressBytes = false, o.rebuildAfter, 1<<20
 	cfg.Transport = firewall{cfg.Transport, &o.dials}
 }
