@@ -32,6 +32,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -54,6 +55,7 @@ type Config struct {
 	Disk          func() metastore.Impairment // NotImpaired, DiskFull or DiskFailing
 	RelayBytes    int                         // bounds the relayed calls and streams in flight to one target
 	NoRelay       bool                        // behave like a release that neither probes nor relays
+	CallTimeout   time.Duration               // the node's; calls to a silent peer end sooner
 
 	// The root package declares the public errors and events.
 	ErrNotReady  error

@@ -36,6 +36,11 @@ type route struct {
 	answered atomic.Bool // a call succeeded in this round, which is as good as a probe
 }
 
+func newRoute(via raftlog.NodeID) *route {
+	ctx, abandon := context.WithCancel(context.Background())
+	return &route{via: via, ctx: ctx, abandon: abandon}
+}
+
 // A contact is the process of a peer that last probed this node directly.
 type contact struct{ process, round uint64 }
 
@@ -119,6 +124,7 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 		p.mu.round++
 		due = p.mu.links.nextRound(p.mu.round + uint64(r.self))
 		clear(p.mu.early)
+		n.abandonSilentLocked()
 	}
 	for node, now := range p.mu.early {
 		if now {
@@ -193,10 +199,24 @@ func (n *Network) publishLocked() {
 			rt = nil
 		}
 		if rt == nil {
-			rt = &route{via: l.via}
-			rt.ctx, rt.abandon = context.WithCancel(context.Background())
+			rt = newRoute(l.via)
 		}
 		routes[node] = rt
+	}
+	p.routes.Store(&routes)
+}
+
+// abandonSilentLocked gives the calls to a peer that has not answered on any path for half
+// of CallTimeout one more round. Otherwise an operation that tries a dead node for several
+// partitions would wait out a whole timeout for each.
+func (n *Network) abandonSilentLocked() {
+	p, patience := n.prober, max(int(n.cfg.CallTimeout/2/probeInterval), brokenAfter+2)
+	routes := maps.Clone(*p.routes.Load())
+	for node, l := range p.mu.links {
+		if rt := routes[node]; rt != nil && rt.via == 0 && l.missed > patience {
+			clock.System().AfterFunc(probeInterval, rt.abandon)
+			routes[node] = newRoute(0)
+		}
 	}
 	p.routes.Store(&routes)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/metastore"
 )
 
 // The disk of a partition's leader hangs. A reader on a node without a replica leaves that
@@ -53,5 +54,24 @@ func TestStalledReplicaHoldsUpNothing(t *testing.T) {
 		within(func(ctx context.Context) error { _, err := producer.Produce(ctx, tp.Topic, r, r); return err })
 		within(func(ctx context.Context) error { _, err := reader.Fetch(ctx, 1<<10); return err })
 		within(func(ctx context.Context) error { return outsider.CompactTopic(ctx, tp.Topic) })
+	})
+}
+
+// Calls to a node that has been silent for a while end early, so an operation that tries
+// it for many partitions is not delayed by a timeout for each.
+func TestSilentNodeCostsOneTimeout(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{NoMetadataHashes: true}, func(c *testcluster.Cluster) {
+		t := c.T
+		c.StartAll()
+		c.Sleep(5 * time.Second)
+		created, err := c.Node(0).CreateTopic(t.Context(), "orders", stele.TopicConfig{Partitions: 3, Replicas: 1})
+		require.NoError(t, err)
+		lost := slices.IndexFunc(created.Partitions, func(p metastore.Partition) bool { return p.Replicas[0].Node == c.Node(2).Status().Node })
+		c.Isolate(2)
+		c.Sleep(7 * time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 2100*time.Millisecond)
+		defer cancel()
+		_, err = c.Node(0).NewReader(ctx, stele.TopicPartition{Topic: "orders", Partition: uint32(lost)}, stele.FromEnd())
+		require.ErrorContains(t, err, "the link is broken")
 	})
 }
