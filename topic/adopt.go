@@ -12,44 +12,41 @@ import (
 	"github.com/stelelog/stele/topic/internal/batch"
 )
 
-// AdoptConfig says what a directory without a marker is, which is on a node that does
-// not run. storage.Adopt has what is compared with it, and why it is enough.
+// AdoptConfig identifies a directory without an incarnation marker on a stopped node, and the
+// topic it belongs to. See [storage.Adopt] for the checks.
 type AdoptConfig struct {
-	// FS is the file system. Default: the machine's.
+	// FS is the file system. The default is the operating system's.
 	FS storage.FS
-	// Dir is the node's directory. Required.
+	// Dir is the node's data directory. It is required.
 	Dir string
-	// Entry is the directory that is meant, relative to Dir: quarantine/<name>~<n>, or
-	// topics/<name>. What comes from elsewhere is copied to quarantine/ first, under any
-	// name that ends with ~ and a number. Required.
+	// Entry is the directory to adopt, relative to Dir: quarantine/<name>~<n> or topics/<name>.
+	// Copy outside data into quarantine/ first, under any name that ends in ~ and a number. It
+	// is required.
 	Entry string
-	// Topic and Incarnation are whose it is said to be. Required.
+	// Topic and Incarnation identify the topic that owns the data. Both are required.
 	Topic       string
 	Incarnation storage.Incarnation
-	// Replica is set if the files of one log are in Entry itself: of this replica, and
-	// of Partition. Default: Entry holds directories <partition>.<replica>.
+	// Replica and Partition identify the log if Entry directly contains its files. If Replica
+	// is 0, Entry contains directories named <partition>.<replica>.
 	Replica   storage.ReplicaID
 	Partition uint32
-	// At is when, for its reason. Default: not known.
+	// At is the time recorded in the quarantine reason. It is optional.
 	At time.Time
-	// DryRun verifies, and changes nothing.
+	// DryRun runs the checks without changing anything.
 	DryRun bool
 }
 
-// Adopt gives a directory without a marker, on a node that does not run, the one that a
-// person says it should have, if nothing that is left of it contradicts: every frame of
-// every log is verified, and every batch has to be of that incarnation. It does not bring
-// the directory back into service: it stays in quarantine, or is moved there, of the kind
-// storage.ReasonAdopted, from where RestoreQuarantined makes a topic of its records. On
-// nil that is durable. It may be repeated. It reads all of the logs, with a buffer of
-// about 256 KiB.
+// Adopt writes the incarnation marker of a directory that lacks one, on a stopped node. It
+// first verifies every frame of every log, using a buffer of about 256 KiB, and checks that all
+// batches belong to the incarnation. It is durable on success and may be repeated.
 //
-//	Retry    storage.ErrLocked: the node runs; what the disk says; ctx ended
-//	Refused  *storage.AdoptError and storage.ErrNotQuarantined: nothing was changed;
-//	         what is wrong with the node's directory as a whole
+// The directory does not return to service. It ends up in quarantine with reason
+// storage.ReasonAdopted, where RestoreQuarantined can copy its records to a new topic. Adopt
+// refuses a corrupt directory, but RestoreQuarantined can restore part of one without a marker.
 //
-// RestoreQuarantined does not ask for a marker: a directory that is damaged, which is
-// refused here, can be restored in part as it is.
+//	Retry    storage.ErrLocked if the node is running; disk errors; ctx ended
+//	Refused  *storage.AdoptError and storage.ErrNotQuarantined, which change nothing;
+//	         problems with the data directory as a whole
 func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 	if ctx == nil {
 		return storage.Adopted{}, ErrNoContext
@@ -71,7 +68,7 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 	switch {
 	case err == nil:
 		return got, nil
-	case errors.As(err, &damage) && damage.Err != nil && !errors.Is(damage.Err, fs.ErrNotExist): // it was not read
+	case errors.As(err, &damage) && damage.Err != nil && !errors.Is(damage.Err, fs.ErrNotExist): // an I/O error
 		return got, raftlog.Retry(err)
 	case ctx.Err() != nil && errors.Is(err, ctx.Err()):
 		return storage.Adopted{}, raftlog.Retry(fmt.Errorf("topic: adopt %q: %w", cfg.Entry, ctx.Err()))
@@ -81,8 +78,8 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 	return got, raftlog.Retry(err)
 }
 
-// tellsIncarnation compares the batch in a frame with the life of a topic: of what was
-// applied as that topic's. What was refused may well be another life's.
+// checkIncarnation verifies that the batch in f belongs to inc, and reports whether it checked.
+// It skips refused entries, which may belong to another incarnation.
 func tellsIncarnation(f *storage.FrameView, inc storage.Incarnation) (told bool, err error) {
 	switch f.Verdict {
 	case storage.VerdictData, storage.VerdictDuplicate, storage.VerdictControl, storage.VerdictBoundary:

@@ -63,7 +63,7 @@ func (h brokerHost) NextSequence(p ext.Partition, id uint64, epoch uint32) (next
 	return next
 }
 
-// local returns the local replica of p if it takes and shows records.
+// local returns the local replica of p if it serves reads and writes.
 func (h brokerHost) local(p ext.Partition) (*replica, error) {
 	r, err := h.m.serving(addressOfPartition(p))
 	if err != nil {

@@ -25,10 +25,10 @@ type compactedLog struct {
 	r            *replica
 	job          compact.Job
 	tombstoneAge time.Duration
-	oldest       int64 // stamp of the first record; 0 until the worker has read it
+	oldest       int64 // append time of the first record; 0 until the worker has read it
 }
 
-// EnableCompaction must be called before r's group is opened.
+// enableCompaction must be called before r's group is opened.
 func (m *Manager) enableCompaction(r *replica, tombstoneAge time.Duration) {
 	r.part.EnableCompaction()
 	r.compaction = &compactedLog{m: m, r: r, tombstoneAge: tombstoneAge}

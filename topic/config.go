@@ -17,106 +17,98 @@ import (
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
-// Caller reaches the managers of other nodes: what Call sends arrives at their
-// HandleCall. Errors carry an outcome; one without counts as unknown. The
-// request belongs to the Caller.
+// A Caller sends requests to [Manager.HandleCall] on other nodes. It takes ownership of
+// request. An error without an outcome counts as unknown.
 type Caller interface {
 	Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error)
 }
 
-// Config says what a Manager is made of. The zero value of a field means its
-// default; Meta, Host, Store, Node and Caller have none.
+// Config configures a [Manager]. Meta, Host, Store, Node and Caller are required. In other
+// fields the zero value selects the default.
+//
+// The On callbacks are optional. They must not block or call the Manager.
 type Config struct {
-	// Meta says which topics there are. It must outlive the Manager.
+	// Meta is the cluster metadata. It must outlive the Manager.
 	Meta *metastore.Store
-	// Host runs the groups of the partitions.
+	// Host runs the partitions' raft groups.
 	Host *raftlog.Host
-	// Store holds the directories of the topics; the Manager neither opens nor
-	// closes it.
+	// Store holds the topic directories. The Manager neither opens nor closes it.
 	Store *storage.Store
-	// Node is this node.
+	// Node is the ID of this node.
 	Node raftlog.NodeID
-	// Caller reaches the other nodes.
+	// Caller sends requests to other nodes.
 	Caller Caller
-	// Streamer opens streams to the other nodes. Nil: replicas that have to be
-	// filled, because a move brings them here, wait.
+	// Streamer opens streams to other nodes. If nil, replicas that move here cannot copy their
+	// logs, and wait.
 	Streamer Streamer
 
-	// OnMove is told how the moves of partitions go on that this node leads, one
-	// call at a time. It must not block, nor call the Manager. Default: nobody is.
+	// OnMove is called when a move of a partition led by this node changes phase. Calls do not
+	// overlap.
 	OnMove func(MoveProgress)
-	// OnDamage is told when some of a replica's log on this node, or of the metadata's,
-	// is found to be damaged, and when it is whole again, one call at a time. It must
-	// not block, nor call the Manager. Default: nobody is.
+	// OnDamage is called when corruption is found in a local partition or metadata log, and
+	// when it is repaired. Calls do not overlap.
 	OnDamage func(DamageChange)
-	// OnReclaimed is told what was given back to the disk, and OnReclaimRefused why
-	// something was not, once for each reason; one call at a time. They must not
-	// block, nor call the Manager. Default: nobody is.
+	// OnReclaimed is called when disk space is freed. OnReclaimRefused is called, once per
+	// reason, when data had to be kept. Calls do not overlap.
 	OnReclaimed      func(Reclaimed)
 	OnReclaimRefused func(ReclaimRefusal)
-	// OnQuarantined is told of each directory in quarantine that this Manager sees for
-	// the first time, those that earlier processes left too, and OnRestored what a
-	// RestoreQuarantined has restored; one call at a time, also beside OnReclaimed. They
-	// must not block, nor call the Manager. Default: nobody is.
+	// OnQuarantined is called when this Manager first sees a directory in quarantine, including
+	// those from earlier runs. OnRestored is called when RestoreQuarantined succeeds. Calls
+	// overlap neither each other nor OnReclaimed.
 	OnQuarantined func(Quarantined)
 	OnRestored    func(Restored)
-	// Trace is told of operations. Default: nobody is, and nothing is spent on it.
+	// Trace is called when an operation begins and ends. If nil, tracing costs nothing.
 	Trace Trace
 	// Validate checks records before they are accepted. If nil, all are valid.
 	Validate Validator
-	// Clock is what timeouts are measured with. Default: the machine's.
+	// Clock measures timeouts. The default is the system clock.
 	Clock clock.Clock
-	// Logger; default: none.
+	// Logger receives log messages. If nil, they are discarded.
 	Logger *zap.Logger
 
-	// CallTimeout bounds a call of another node, and how long records wait for
-	// a partition that has no leader: 100 ms to 10 min. Default 10 s.
+	// CallTimeout bounds a request to another node, and how long records wait for a partition
+	// without a leader: 100 ms to 10 min. Default 10 s.
 	CallTimeout time.Duration
-	// FetchWait is how long a replica holds a reader's question
-	// at the end of the partition before it answers that there is nothing new:
-	// 10 ms to 1 min. Default 5 s.
+	// FetchWait is how long a fetch at the end of a partition waits for new records: 10 ms to 1
+	// min. Default 5 s.
 	FetchWait time.Duration
 	// MaxPendingBytes bounds the records of a partition that wait for a quorum,
 	// in bytes: see PartitionConfig. Default 32 MiB. Compaction uses up to twice
 	// as much for its key map, once per node.
 	MaxPendingBytes int
-	// StartupSweepWait is how long a node that starts waits, before it opens any
-	// replica, until its metadata have caught up and it has taken stock of what
-	// earlier processes left; then that is left to a later sweep. 1 s to 10 min.
-	// Default 1 min.
+	// StartupSweepWait is how long a starting node delays opening replicas while its metadata
+	// catches up and it scans the data from earlier runs. After that the scan is postponed. 1 s
+	// to 10 min. Default 1 min.
 	StartupSweepWait time.Duration
-	// SweepInterval is how often this node looks for what it can give back to the
-	// disk, beside when it has set something aside: 1 s to 24 h. Default 10 min.
+	// SweepInterval is the interval of garbage collection, which also runs whenever a replica
+	// is detached: 1 s to 24 h. Default 10 min.
 	SweepInterval time.Duration
 	// QuarantineGrace is how long the data of a deleted topic stays in quarantine: 0, the
 	// default, to 10 years.
 	QuarantineGrace time.Duration
-	// FillBytesPerSecond bounds what replicas that are being filled get on this
-	// node, and once more what is sent from here to fill others, all of them
-	// together: 1 MiB to 64 GiB. Default 64 MiB.
+	// FillBytesPerSecond limits the total rate at which this node receives log copies for new
+	// replicas, and separately the rate at which it sends them: 1 MiB to 64 GiB. Default 64
+	// MiB.
 	FillBytesPerSecond int64
-	// VerifyInterval is how often all bytes of the logs on this node, those of
-	// partitions and the metadata's, are read and checked: 1 min to 10,000 h. Default 24 h.
+	// VerifyInterval is how often all local partition and metadata logs are read and verified:
+	// 1 min to 10,000 h. Default 24 h.
 	VerifyInterval time.Duration
-	// VerifyBytesPerSecond bounds what is read for that: 64 KiB to 64 GiB. Default
-	// 8 MiB. A round that takes longer than the interval is followed by the next.
+	// VerifyBytesPerSecond limits the read rate of verification: 64 KiB to 64 GiB. Default 8
+	// MiB. If a pass outlasts the interval, the next starts at once.
 	VerifyBytesPerSecond int64
-	// DeleteGrace is how long a topic is kept, and can be brought back, that is deleted
-	// by a call of this node which does not say (WithGrace): 1 s to 10 years. Default:
-	// it is not.
+	// DeleteGrace is how long a deleted topic can be undeleted, for DeleteTopic calls on this
+	// node without WithGrace: 1 s to 10 years. The default, 0, deletes at once.
 	DeleteGrace time.Duration
-	// NoBalance keeps replicas where they are unless their node drains. Else they
-	// are spread over a node that joins. It is heeded by the node that leads the
-	// metadata.
+	// NoBalance stops replicas from moving unless their node drains. By default they also move
+	// to nodes that join. The metadata leader's setting applies.
 	NoBalance bool
 	// RebuildAfter is how long a node is marked dead before its replicas are rebuilt
 	// on other nodes. A negative value or NoBalance disables that. Default 15 min.
 	RebuildAfter time.Duration
-	// NoHandBack keeps leaderships where they are, unless a move needs another
-	// leader. Else this node hands back, a few at a time, those that belong to
-	// another node (see Manager).
+	// NoHandBack stops this node from transferring leadership back to preferred leaders. Moves
+	// may still transfer it.
 	NoHandBack bool
-	// Rand draws ids. Default: the system's.
+	// Rand generates IDs. The default is the system's random source.
 	Rand func() uint64
 }
 

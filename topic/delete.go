@@ -15,35 +15,29 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// The end of a topic's life:
+// Deletion has three steps. See undelete.go for the grace period that may precede them.
 //
-//	active -> deleting   in the metadata: nothing stops it any more; nodes that
-//	                     see it take and show no records (undelete.go has what comes
-//	                     before that if there is a grace)
-//	seal                 in the log of every partition: no entry behind it is
-//	                     a record, on whatever replica and under whatever leader
-//	deleting -> deleted  in the metadata: the name is free; nodes that see it
-//	                     set replicas aside and move directories to quarantine
+//	active -> deleting   in the metadata; irreversible. Nodes stop reads and writes.
+//	seal                 in each partition's log; no later entry appends records.
+//	deleting -> deleted  in the metadata; the name is free. Nodes detach the replicas
+//	                     and move their directories to quarantine.
 //
-// Because of the seal no leader that has not heard of the deletion can
-// acknowledge a record after the call has returned (I11).
+// The seal keeps a leader with stale metadata from acknowledging a record after DeleteTopic has
+// returned.
 
-// DeleteTopic deletes a topic. When it returns nil, no record of this life of
-// its name is ever acknowledged again, and the name is free. It may be called
-// again after an error.
+// DeleteTopic deletes a topic. Once it returns nil, this incarnation of the topic acknowledges
+// no more records and the name is free. It may be repeated after an error.
 //
-// With a grace (WithGrace, or Config.DeleteGrace) the topic keeps its name and all
-// that it holds until that is over, and UndeleteTopic brings it back as it was. When
-// the call returns nil, no record is acknowledged until then. A topic that was
-// deleted with a grace may be deleted again: with another one it is kept until the
-// later of the two ends, without one it is deleted at once.
+// With a grace period (WithGrace or Config.DeleteGrace), the topic keeps its name and data
+// until the period ends, and UndeleteTopic can restore it. It acknowledges no records
+// meanwhile. Deleting it again with a grace period keeps it until the later deadline; deleting
+// it without one takes effect at once.
 //
-// Errors: metastore.ErrTopicNotFound, after a linearizable read. With a grace, also
-// a *metastore.InvalidError; a *metastore.ClusterVersionError before version 3;
-// metastore.ErrTopicDeleting; and Retry while this node's clock is off the others',
-// since the end of the grace would be wrong. If ctx ends,
-// or a partition has no quorum, the outcome is unknown: once the deletion has
-// begun it is finished in the background when there are quorums.
+// It returns metastore.ErrTopicNotFound only after a linearizable read. With a grace period it
+// may also return *metastore.InvalidError, *metastore.ClusterVersionError before version 3,
+// metastore.ErrTopicDeleting, or a Retry error while this node's clock disagrees with the
+// others. If ctx ends or a partition has no quorum, the outcome is unknown, and a deletion that
+// has begun finishes in the background.
 func (m *Manager) DeleteTopic(ctx context.Context, name string, opts ...DeleteOption) error {
 	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpDeleteTopic, Topic: name, Partition: -1})
 	grace := m.cfg.DeleteGrace
@@ -60,8 +54,8 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 	defer cancel()
 	var t metastore.Topic
 	if err == nil {
-		// What this node knows may be an earlier life of the name, which is gone: to
-		// delete that would be done at once, and the name not free.
+		// Stale metadata could name an earlier incarnation. Deleting that would succeed without
+		// freeing the name.
 		t, err = m.findNow(ctx, name)
 	}
 	if staged, ok := m.cfg.Meta.StagedTopic(name); ok && staged.Name == name && errors.Is(err, metastore.ErrTopicNotFound) {
@@ -82,8 +76,7 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 	return nil
 }
 
-// finishDelete seals all partitions and frees the name. It may be done by many
-// at once.
+// finishDelete seals all partitions and frees the name. Several nodes may run it concurrently.
 func (m *Manager) finishDelete(ctx context.Context, t *metastore.Topic) error {
 	// Partitions may have been added between reading t and the start of the deletion.
 	if err := m.cfg.Meta.Session(ctx); err != nil {
@@ -100,10 +93,8 @@ func (m *Manager) finishDelete(ctx context.Context, t *metastore.Topic) error {
 	return m.cfg.Meta.SetTopicDeleted(ctx, t.Incarnation)
 }
 
-// seal seals a partition through its leader, wherever it is, until ctx ends.
-// A seal may be repeated, so that attempts of unknown outcome are. A partition of
-// which a forced recovery left no replica needs none: nothing can be appended to
-// it, and its group never comes back.
+// seal seals a partition through its leader, retrying until ctx ends. Sealing is idempotent. A
+// partition that lost all replicas in a forced recovery needs no seal.
 func (m *Manager) seal(ctx context.Context, name string, a address, p metastore.Partition) error {
 	var b backoff.Request
 	for {
@@ -124,7 +115,7 @@ func (m *Manager) trySeal(ctx context.Context, a address, p metastore.Partition)
 	return m.askLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return r.seal(ctx) })
 }
 
-// askLeader has the leader of a partition do something, here or elsewhere, once.
+// callLeader makes one attempt to run an operation on a partition's leader, local or remote.
 func (m *Manager) askLeader(ctx context.Context, a address, p metastore.Partition, method string, body []byte, here func(*replica) error) error {
 	to := m.leaderOf(a, p)
 	switch {
@@ -141,19 +132,16 @@ func (m *Manager) askLeader(ctx context.Context, a address, p metastore.Partitio
 	return err
 }
 
-// Deletions that nobody finished are looked at this often, and not before they
-// have been seen for that long.
 const (
 	finishEvery  = 2 * time.Second
 	finishTry    = 10 * time.Second
-	finishRarely = time.Minute      // between two tries of one
+	finishRarely = time.Minute      // longest pause between attempts for one topic
 	finishAtOnce = 16               // topics
-	graceEvery   = 10 * time.Second // how often it is looked whether a grace is over
+	graceEvery   = 10 * time.Second // how often grace periods are checked
 )
 
-// finish finishes deletions that others began: their caller gave up or its node
-// died. Every node does so; whoever is first wins, and the others find nothing
-// left to do.
+// finish completes deletions whose caller gave up or whose node died, once they have been
+// pending for finishEvery. Every node runs it.
 func (m *Manager) finish() {
 	seen := map[unfinished]*retry{}
 	inactive := map[raftlog.Incarnation]metastore.Topic{}
@@ -169,7 +157,7 @@ func (m *Manager) finish() {
 		}
 		switch waiting, grace := m.finishDue(inactive, seen); {
 		case waiting:
-			return clock.Wake{After: finishEvery} // all is looked at again soon
+			return clock.Wake{After: finishEvery}
 		case grace:
 			return clock.Wake{After: graceEvery, On: changed}
 		}
@@ -177,9 +165,8 @@ func (m *Manager) finish() {
 	})
 }
 
-// finishDue tries what has been waiting long enough, side by side and each
-// topic less often the longer it waits, and reports whether anything is waiting, and
-// whether a grace lasts.
+// finishDue concurrently retries the topics that are due, with backoff per topic. It reports
+// whether any is unfinished, and whether any is in its grace period.
 func (m *Manager) finishDue(inactive map[raftlog.Incarnation]metastore.Topic, seen map[unfinished]*retry) (waiting, grace bool) {
 	now := m.cfg.Clock.Now()
 	deleting := map[unfinished]bool{}

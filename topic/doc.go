@@ -1,221 +1,150 @@
-// Package topic keeps records in topics: a topic is a number of partitions,
-// and a partition is a raft group whose log readers read.
+// Package topic stores records in topics. A topic is a set of partitions, and each
+// partition is a raft group whose committed log is what readers read.
 //
-// # The way of a record
+// Most programs use the root package, stele, which has aliases for the everyday types
+// documented here: [Producer], [Reader], [Record] and the errors. [Manager] and
+// [Partition] are building blocks for programs that assemble their own node.
+//
+// # The path of a record
 //
 //	Produce ──► batch ───────► leader ───► raft group ──► Apply ──► partition log ──► Fetch
 //	(many       (built by the  (local or   (quorum,       (offset,  (committed        (whole
 //	 callers)    producer)      remote)     synced)        verdict)  entries only)     batches)
 //
-// A [Producer] encodes its own batches. [Partition.Append] is for programs that
-// use a partition without a [Manager].
+// A batch is one raft entry. It has the same bytes in the journal, on the network, in the
+// partition log and in a reader's buffer, except that reads fill in the base offset.
+// Replicas decide each entry's offsets and verdict at apply, from earlier entries alone:
 //
-// One batch is one raft entry, and its bytes stay the same everywhere: in the
-// journal, between nodes, in the partition log and in a reader's buffer
-// (format.go has the diagram). Only the base offset is filled in on the way
-// out, because it is decided where the entry is applied, from the entries
-// before it alone. So are all other decisions:
-//
-//	verdict     what the entry was                                       offsets
-//	data        records, appended                                        count
-//	duplicate   a producer's batch that was appended before              none
-//	refused     other incarnation, sealed or retired, out of order,      none
-//	            not a batch
-//	control     a seal, behind which nothing is appended; a retire,      none
-//	            behind which nothing is until a restore; or a log
-//	            start, which removes what is before it
-//	empty       opens a leader's term                                    none
+//	verdict     entry                                                    offsets
+//	data        records that were appended                               count
+//	duplicate   a batch that its producer had already appended           none
+//	refused     malformed, out of sequence, for another incarnation,     none
+//	            or for a closed partition
+//	control     closes or reopens the partition, or moves its start      none
+//	empty       starts a leader's term                                   none
 //	config      changes the group's configuration                        none
 //
-// Refused and duplicate entries stay in the log, where raft needs them;
-// readers do not see them. Offsets are therefore gapless and equal on all
-// replicas, through elections, repetitions and restarts.
-//
-// # Producers
-//
-// A producer with an identity numbers its records in each partition, and a
-// partition appends each number once: Producers has the rules and their
-// limits. It may have RememberedBatches batches in flight, and repeats one
-// whose outcome is unknown exactly as it was. When it is told
-// ErrUnknownProducer it takes a new identity for that partition: a batch that
-// it never sent before may be sent under it; what became of a batch that it
-// did send is not known.
-//
-// The memory of producers is a function of the log. It is written beside the
-// log at indices that the entries determine, and a reopened replica reads the
-// newest such file and the few entries behind it when it is first given
-// records, not before.
-//
-// # Watermarks
-//
-// A replica shows records up to its high watermark: what it has applied, once
-// a leader of the current term has vouched that this is not less than what
-// was shown before. A reader carries the highest watermark that it has seen,
-// and a replica that is behind it says so.
-//
-// # Times
-//
-// Every batch carries the clock of the leader that proposed it, its append
-// stamp. Along a partition stamps never step back: a leader gives no batch an
-// earlier one than it knows of, and what a leader stamped that did not know all
-// yet is refused where it is applied, and sent again. So the first record since
-// a time (FromTime) is the same on all replicas, and is found by binary search.
-//
-// From cluster version 4, a leader adjusts its clock to that of the majority, and
-// a KindRewind entry sets back an append time that is in the future. The records
-// before that entry count as appended no later than it.
-//
-// # Retention
-//
-// A topic can limit the age and size of its partitions. Committed entries remove
-// the same records on all replicas; see internal/retention and expiry.go.
-// A compacted topic instead keeps the latest record of each key, and its readers
-// see holes in the offsets; see internal/compact.
-//
-// # Managers
-//
-// A Manager is a node's part in all topics. Its reconciler makes the node hold
-// what the metadata assigns to it: it opens replicas, and sets aside, and moves
-// to quarantine, those of topics that were deleted. It is level-triggered,
-// begins only when the metadata have caught up, replaces a directory that is not
-// what was made here (reconcile_foreign.go), and tries again whatever failed,
-// ever less often, without holding up anything else.
-//
-//	call           waits for                                        ends early with
-//	CreateTopic    a quorum of the metadata, a leader in each       ctx (unknown)
-//	               partition
-//	DeleteTopic    a quorum of the metadata and of each partition,  ctx (unknown; finished
-//	UndeleteTopic  which is sealed, or closed, or opened            in the background)
-//	SetRetention   a quorum of the metadata                         ctx (unknown)
-//	Produce        the topic, room in the producer, a quorum of     ctx (retry before the
-//	               the partition                                    records are sent, else
-//	                                                                unknown), CallTimeout
-//	                                                                without a leader (retry)
-//	NewReader      the topic, a replica that can answer             ctx (retry)
-//	Transfer-      a leader, and that the other replica leads       ctx (unknown), CallTimeout
-//	 Leadership                                                     without a leader (retry)
-//	Fetch          a record                                         ctx (retry)
-//	Producer.Close the answers to all that was produced             ctx (unknown)
-//
-// A call whose context has ended before it begins nothing. All calls end with
-// ErrClosed when the manager is closed. That a topic or partition is not there
-// is said only after a linearizable read of the metadata. Names are taken
-// literally, upper and lower case apart, but two topics whose names differ only
-// in case cannot be at the same time.
-//
-// # Moves
-//
-// A partition's replicas move while it serves: because their node is to leave,
-// because another one has joined, or because somebody asks (MoveReplica).
-//
-//	what moves where     Planned, on the node that leads the metadata: a pure function
-//	which step is next   stepOf, on the node that leads the partition: a pure function
-//	who copies           fill: any replica sends, the new one stages, the reconciler
-//	                     puts what came in the log's place
-//
-// The metadata hold the wish, as the partition's target; the partition's group
-// holds its configuration; whoever leads the group brings the one to the other,
-// a step at a time (see internal/move/step.go). A new replica begins with
-// nothing. It gets the log of another one up to what that has applied, whole
-// segments, with the configuration and the producers' memory as of exactly that
-// entry (internal/bootstrap); raft brings the rest. Entries are the same on all
-// replicas, so a copy that was interrupted goes on from another one. Then it
-// takes the old one's place by one joint change. The old one is set aside only
-// when a quorum of the new configuration knows of it, and its files stay.
-//
-// A destination that is to leave, or has been dead for two minutes, is taken out
-// of the group again and the wish is cancelled. What a dead node holds stays its
-// own until Config.RebuildAfter: PartitionStatus.Silent says that copies lag. A topic
-// that is deleted ends its moves.
-//
-// The first replica of a partition is its preferred leader. Who leads in another's
-// place for a while hands the leadership back when that one is there again and
-// has everything, a few at a time, unless its node is to leave.
-//
-// # What is deleted, and when it is gone
-//
-// A topic that is deleted with a grace is kept, and UndeleteTopic brings it back, until
-// that is over: undelete.go has its states, and why it is safe.
-//
-// Nothing that a node set aside is destroyed on its own word: its metadata may be
-// old or damaged. The sweeper asks for a proof (metastore.Store.Confirm), of the
-// death of the topic's incarnation or of the removal of the replica from its group,
-// and for a copy that moved away it asks that group itself, too. With the proof the
-// directory is unlinked, and the journal forgets the replica; without it everything
-// stays, and is tried again (internal/gc). Config.OnReclaimed and OnReclaimRefused
-// tell. When a node starts it takes stock of what earlier processes left before it
-// opens anything.
-//
-// What nobody can prove to be over, and what waits for a person, stays in quarantine
-// and can be listed, read, restored as a topic of another name, and reclaimed by a
-// call (quarantine.go).
+// Readers see only data entries. Offsets therefore have no gaps and are equal on all
+// replicas, across elections, retries and restarts.
 //
 // # Producing
 //
-//	call ─► queue ─► batch ─► leader here   : proposed, up to MaxInFlight at once
-//	       (lane: one          or elsewhere : one request for all lanes to a node
-//	        per partition)
+// A producer keeps a queue per partition. Records occupy its buffer until they have a
+// result. When the buffer is full, calls wait in arrival order, or fail if
+// ProducerConfig.FailWhenFull is set. Space is freed before a callback runs, so a callback
+// may produce.
 //
-// A producer has a lane for each partition that it writes to, and no goroutine
-// while all goes well with a leader on this node: whoever calls, or brings an
-// answer of the group, sends what waits. There is a goroutine for each request
-// to another node (two for each batch below cluster version 4), one for a
-// lane that pauses after a failure, one that calls callbacks, and one that asks
-// the metadata for an identity. Close waits for all of them.
-//
-// Room: what is produced holds its size of the producer's buffer until it is
-// answered. Calls wait for room in the order in which they came, or fail at once
-// (ProducerConfig.FailWhenFull). It is free again before the callback, so that
-// one that produces does not wait for itself.
-//
-// Order: records of one call to one partition, and of calls that follow each
-// other and succeed, have ascending offsets. Calls side by side, and records of
-// different partitions, are in no order. The callbacks of ProduceAsync for one
-// partition come one after the other, in the order of its calls, but for those
+// Within a partition, the records of one call, and of consecutive successful calls, have
+// ascending offsets. Concurrent calls and different partitions are unordered. The
+// ProduceAsync callbacks of a partition run one at a time in call order, except for calls
 // whose context ended.
 //
-// Retries: a batch that was not taken, or whose outcome is unknown, is sent
-// again with its sequence numbers until it is answered or the producer is
-// closed, and is appended once. An attempt at another node ends when the replica
-// here hears of another leader or term; if there is none here, after 2 s, and
-// later ones after twice as long each, up to CallTimeout. The batch's calls hear
-// of this only if their context ends, or if nothing can have been appended for
-// CallTimeout. Without identity (ProducerConfig.Anonymous) only what was
-// certainly not appended is sent again. Nothing is repeated that was refused,
-// nor across lives of a topic: that is for the caller to decide.
+// A batch that was not accepted, or whose outcome is unknown, is resent unchanged until it
+// has a result or the producer is closed. A remote attempt ends when the local replica
+// learns of a new leader or term. Without a local replica it ends after 2 s, doubling up to
+// CallTimeout. Callers see such failures only if their context ends, or if nothing can have
+// been appended for CallTimeout. Refused batches are not resent, nor are batches for an
+// earlier incarnation of the topic.
+//
+// # Idempotence
+//
+// A producer numbers its records in each partition, and the partition appends each number
+// once; [Producers] has the rules and limits. Up to [RememberedBatches] batches may be in
+// flight. After [ErrUnknownProducer] the producer takes a new ID for that partition. Unsent
+// batches use the new ID, and those already sent have an unknown outcome. With
+// ProducerConfig.Anonymous, only batches that were certainly not appended are resent.
+//
+// Producer state is derived from the log, and snapshotted at the same indexes on all
+// replicas. A reopened replica loads it when it first applies records.
 //
 // # Reading
 //
-// A reader has no goroutine between calls: Fetch and Records run in their
-// caller's. It asks the replica on this node and waits there for records; where
-// there is none, or it is behind what the reader has seen elsewhere, or has no
-// watermark yet, other nodes are asked in turn, beginning with the leader's,
-// which hold the question up to FetchWait. After waiting that long in vain at
-// its own replica it asks another one, and reads there as long as its own,
-// perhaps stalled, is behind. Failures are repeated until ctx ends. Offsets
-// ascend without repetitions, and without gaps unless the topic is compacted,
-// whichever replicas answer.
+// A replica serves records up to its high watermark, which is what it has applied. It
+// starts serving once a leader of the current term has confirmed that the watermark has not
+// regressed. A reader sends the highest watermark it has seen, and a replica that is behind
+// it returns an error.
 //
-// # Traces
+// A reader prefers the local replica. If that is missing, behind or not yet readable, the
+// reader tries other nodes, leader first, with long polls of up to FetchWait. After an empty
+// local poll it checks another replica, in case the local one has stalled. Failures are
+// retried until ctx ends. Offsets ascend without repeats, and without gaps unless the topic
+// is compacted.
 //
-// Config.Trace is told when an operation begins and ends: see Operation. Without
-// it nothing is spent.
+// # Append times
 //
-// # Outcomes
+// Every batch carries its append time, from the clock of the leader that proposed it. Append
+// times never decrease within a partition: a batch with an earlier time is refused at apply
+// and resent. [FromTime] is therefore a binary search with the same result on all replicas.
 //
-// Every error tells whether nothing happened (retry), nothing ever will
-// (refused), or it may have happened (unknown): see raftlog.OutcomeOf.
+// From cluster version 4, a leader adjusts its clock to that of the majority, and a
+// [KindRewind] entry corrects an append time that is in the future. Records before that
+// entry count as appended no later than it.
+//
+// # Retention
+//
+// A topic can limit the age and size of its partitions. Committed entries remove the same
+// records on all replicas. A compacted topic instead keeps the latest record of each key.
+//
+// # Managers
+//
+// A [Manager] runs a node's share of all topics. Once the metadata has caught up, its
+// reconciler opens the replicas assigned to the node, and moves those of deleted topics to
+// quarantine. It retries failures with backoff, without delaying other replicas.
+//
+//	call                waits for                             ends early with
+//	CreateTopic         a metadata quorum, and a leader in    ctx (unknown)
+//	                    each partition
+//	DeleteTopic,        a quorum of the metadata and of each  ctx (unknown; finished in
+//	UndeleteTopic       partition                             the background)
+//	SetRetention        a metadata quorum                     ctx (unknown)
+//	Produce             the topic, buffer space, and a        ctx (retry if unsent, else
+//	                    quorum of the partition               unknown); CallTimeout
+//	                                                          without a leader (retry)
+//	NewReader           the topic, and a readable replica     ctx (retry)
+//	TransferLeadership  the new leader to take over           ctx (unknown); CallTimeout
+//	                                                          without a leader (retry)
+//	Fetch               a record                              ctx (retry)
+//	Producer.Close      the results of all records            ctx (unknown)
+//
+// Every error has an outcome: nothing happened (retry), nothing ever will (refused), or the
+// operation may have happened (unknown). See [raftlog.OutcomeOf]. A call whose context has
+// already ended does nothing, and closing the manager ends all calls with [ErrClosed].
+//
+// A missing topic or partition is reported only after a linearizable read. Names are
+// case-sensitive, but two names that differ only in case cannot coexist.
+//
+// # Moves
+//
+// Replicas move while their partition serves: when a node drains or joins, or on
+// [Manager.MoveReplica]. The metadata leader chooses moves with [Planned] and records each as
+// the partition's target. The partition's leader then reconfigures its group step by step.
+//
+// The new replica joins as a learner. It copies the log and producer state of any other
+// replica, resuming from another if interrupted, and gets the rest through raft. One joint
+// configuration change then replaces the old replica. That one is detached, with its files
+// intact, once a quorum of the new configuration knows of the change.
+//
+// A move is canceled if its destination drains or has been dead for two minutes, or if the
+// topic is deleted. The replicas of a dead node stay assigned to it for Config.RebuildAfter.
+//
+// A partition's first replica is its preferred leader. Unless its node is draining, it gets
+// the leadership back once it has caught up.
+//
+// # Deletion
+//
+// A topic deleted with a grace period can be restored with [Manager.UndeleteTopic] until the
+// period ends.
+//
+// A node never destroys data on the evidence of its local metadata, which may be stale or
+// corrupt. The garbage collector first obtains proof from a majority
+// ([metastore.Store.Confirm]) that the topic was deleted or the replica removed. For a moved
+// replica it also checks with the partition's group. Data without such proof stays in
+// quarantine; see [Manager.Quarantine].
 //
 // # Goroutines
 //
-// Those of a Manager and of its producers are in the table at Manager. Between
-// Open and Close it always has seven: the reconciler, the mover, the planner, the
-// scrubber, the sweeper, the retainer, and the finisher of deletions that others began.
-// The mover, scrubber, sweeper and retainer are in the packages move, repair, gc and
-// retention under internal. The first replica of a compacted topic starts one more,
-// the compaction worker.
-//
-// A Partition has none. It runs in the goroutines of its callers and of its
-// group: Apply, Applied and the answers of Append come from the group.
-// Readers that wait hold a channel that is closed when the watermark moves.
+// [Manager] lists its goroutines and those of its producers. A producer whose leaders are
+// local and healthy needs none: its callers and the raft groups send the queued batches.
+// A [Reader] runs in its caller's goroutine. A [Partition] runs in those of its callers and
+// of its group, which calls Apply, Applied and the callbacks of Append.
 package topic

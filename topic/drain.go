@@ -17,19 +17,16 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Drain has the producers of this node take in no more records, which they
-// refuse with ErrDraining, and returns how many bytes of records they took in and
-// have not answered. Once it returned 0 it goes on to, until Undrain.
+// Drain makes this node's producers reject new records with ErrDraining. It returns the bytes
+// of accepted records that have no result yet. Once it returns 0, it does so until Undrain.
 func (m *Manager) Drain() (bytes uint64) { return m.producers.Drain() }
 
-// Undrain takes Drain back.
+// Undrain reverses Drain.
 func (m *Manager) Undrain() { m.producers.Undrain() }
 
-// PlannedDrain says where the replicas of a node go when it is taken out of the
-// cluster: those that are on their way, those that still have to move, and those
-// for which there is no other node. The node may drain already. What is on its way
-// to the node stays where it is: such moves are cancelled. Like Planned it is a pure
-// function.
+// PlannedDrain returns the moves that would empty a node, including those in progress, and the
+// replicas that have no destination. The node may already be draining. Moves to the node count
+// as canceled. Like Planned, it is a pure function.
 func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raftlog.NodeID) Plan {
 	drained := make([]metastore.Member, len(members))
 	copy(drained, members)
@@ -70,7 +67,7 @@ func PlannedDrain(members []metastore.Member, topics []metastore.Topic, node raf
 	return of
 }
 
-// withoutMovesTo are the topics as they are when moves to a node were cancelled.
+// withoutMovesTo returns a copy of topics with the moves to node canceled.
 func withoutMovesTo(topics []metastore.Topic, node raftlog.NodeID) []metastore.Topic {
 	to := func(p metastore.Partition) bool { return p.Target != nil && p.Target.Add.Node == node }
 	topics = slices.Clone(topics)
@@ -89,21 +86,19 @@ func withoutMovesTo(topics []metastore.Topic, node raftlog.NodeID) []metastore.T
 	return topics
 }
 
-// versionOfLeft is the version of the cluster from which on a node can be asked
-// whether a replica has left its group.
+// versionOfLeft is the cluster version that introduced wire.MethodLeft.
 const versionOfLeft = 3
 
-// LongerCopyError keeps the copy of a replica that moved away: it has committed entries
-// that the partition's group, asked by a linearizable read, does not have. So the group
-// has lost what was acknowledged, or the copy is not what it should be; a person has to
-// look at both. A partition that a forced recovery has lost has no entries. It
-// matches raftlog.ErrRetry.
+// LongerCopyError reports that the old copy of a moved replica was kept, because it has
+// committed entries that a linearizable read of its group does not show. Either the group lost
+// acknowledged records or the copy is wrong, and an operator must compare them. A partition
+// lost in a forced recovery counts as empty. The outcome is Retry.
 type LongerCopyError struct {
 	TopicPartition
 	Replica storage.ReplicaID
-	Last    storage.Index // that the copy applied
-	Term    storage.Term  // of Last
-	Commit  storage.Index // that the copy knew to be committed
+	Last    storage.Index // the copy's last applied index
+	Term    storage.Term  // the term of Last
+	Commit  storage.Index // the copy's commit index
 }
 
 func (e *LongerCopyError) Error() string {
@@ -111,21 +106,18 @@ func (e *LongerCopyError) Error() string {
 		e.Replica, e.TopicPartition, e.Last, e.Term, e.Commit)
 }
 
-// Is gives the error its outcome: retry.
+// Is reports whether target is raftlog.ErrRetry.
 func (e *LongerCopyError) Is(target error) bool { return target == raftlog.ErrRetry }
 
-// errListed: the group has the replica, or may.
+// errListed reports that the replica may still be in its group's configuration.
 var errListed = raftlog.Retry(errors.New("topic: the partition's group still lists the replica"))
 
-// hasLeft returns nil if the group of a partition says, by a linearizable read of
-// its own, that it does not list a replica, and that it has all that the replica's copy
-// has; a *LongerCopyError says that it has not. Every node that holds the partition may
-// be asked: the read is confirmed by its leader.
+// hasLeft returns nil if a linearizable read of the partition's group shows that the replica is
+// not in its configuration, and that the group has every entry of the replica's copy. Any
+// replica can answer.
 //
-// The metadata say that a replica has no place only after its group left it out.
-// But the two are different groups: should the word of the metadata come from a
-// damaged state, or from a bug in a move, the one whose data it is has the last
-// one.
+// The metadata drops a replica only after its group has. This second check protects the data
+// from corrupt metadata and from bugs in moves.
 func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 	if err := m.cfg.Meta.Require(versionOfLeft); err != nil {
 		return err
@@ -139,7 +131,7 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 	}
 	a, p := address{Incarnation: what.Incarnation, Partition: what.Partition}, t.Partitions[what.Partition]
 	longer := &LongerCopyError{TopicPartition{t.Name, what.Partition}, what.Replica, what.End.Last, what.End.Term, what.End.Commit}
-	if len(p.Replicas) == 0 { // a forced recovery has lost the partition: the copy is all that is left
+	if len(p.Replicas) == 0 { // lost in a forced recovery: only this copy remains
 		return longer
 	}
 	failed := raftlog.Retry(fmt.Errorf("topic: no replica of %s/%d can be asked", t.Name, what.Partition))
@@ -166,7 +158,7 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 	return failed
 }
 
-// whoHolds returns the nodes that hold a partition, who is believed to lead first.
+// replicaNodes returns the nodes that hold a partition, with the presumed leader first.
 func (m *Manager) whoHolds(a address, p metastore.Partition) (nodes []storage.NodeID) {
 	lead := m.leaderOf(a, p)
 	if lead.here != nil {
@@ -190,14 +182,13 @@ func (m *Manager) askLeft(ctx context.Context, node storage.NodeID, a address, w
 	return request.DecodeWith(wire.DecodeLeftIs, response)
 }
 
-// left says whether the group lists a replica, by a linearizable read: in its
-// configuration as of an entry that is not older than the call, in any half; and
-// whether its log has what the copy has.
+// left reports, after a linearizable read, whether the group lists a replica in either half of
+// its configuration, and whether its log contains the entries of the replica's copy.
 func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.ReplicaID, end wire.CopyEnd) (wire.LeftWord, error) {
 	if have := r.Where().Group; have != g {
 		return 0, raftlog.Refused(fmt.Errorf("topic: this is %v, asked for is %v", have, g))
 	}
-	read, err := r.Group.ReadIndex(ctx) // what was ever known to be committed is not above it
+	read, err := r.Group.ReadIndex(ctx) // at least every earlier commit index
 	if err != nil {
 		return 0, request.ReadError(err)
 	}
@@ -212,7 +203,7 @@ func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.Replic
 	}
 	term, err := r.Group.Log().Term(end.Last)
 	switch {
-	case errors.Is(err, storage.ErrCompacted): // retention removed it, with the group's consent
+	case errors.Is(err, storage.ErrCompacted): // removed by a committed retention entry
 		return wire.LeftWhole, nil
 	case err != nil:
 		return 0, raftlog.Retry(fmt.Errorf("topic: the term of entry %d: %w", end.Last, err))

@@ -120,7 +120,7 @@ func (l *extLeader) handle(ctx context.Context, req []byte) ([]byte, error) {
 	if err == nil || l.life.Err() == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
 		return response, err
 	}
-	if request.IsUnknown(err) { // the caller did not cancel, and must not be told so
+	if request.IsUnknown(err) { // the caller did not cancel, so it must not see context.Canceled
 		return nil, raftlog.Unknown(raftlog.ErrLeadershipLost)
 	}
 	return nil, raftlog.ErrLeadershipLost

@@ -29,32 +29,29 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Manager is a node's part in all topics: it opens the replicas that the
-// metadata assigns to this node, serves other nodes, and is where producers
-// and readers come from. Its methods are safe for concurrent use.
+// A Manager runs a node's share of all topics. It opens the replicas that the metadata assigns
+// to the node, serves other nodes, and creates producers and readers. Its methods are safe for
+// concurrent use.
 //
-//	goroutine    started by     owns                             ends
-//	reconciler   Open           which replicas are open          Close
-//	finisher     Open           deletions that others began      Close
-//	mover        Open           what leaders here do for moves,  Close
-//	                            and which they hand back
-//	planner      Open           which moves begin, on the node   Close
-//	                            that leads the metadata
-//	scrubber     Open           finding and repairing damage     Close
-//	sweeper      Open           what is given back to the disk   Close
-//	mend         reconciler     the log of a replica that cannot  when it is repaired, or
-//	                            be opened for damage             cannot be, Close
-//	retainer     Open           what leaders here remove, and    Close
-//	                            what files may go
-//	fill         reconciler     a log on its way here, its       when it is whole, or of no
-//	                            stream and its watchdog          use, Close
-//	restore      Restore-       some partitions, up to eight     with the call
-//	             Quarantined
-//	forward      a producer     one request to another node      with its answer, Close
-//	leader watch a producer     giving such an attempt up        with it
-//	recovery     a producer     a partition's batches that wait  when they are sent, Close
-//	identity     a producer     the question for an identity     when it is answered, Close
-//	callbacks    a producer     a partition's, one by one        when there are none, Close
+// Close stops all of its goroutines:
+//
+//	goroutine     started by          job
+//	reconciler    Open                opens and closes replicas
+//	finisher      Open                completes abandoned deletions
+//	mover         Open                drives moves and transfers to preferred leaders
+//	planner       Open                starts moves, on the metadata leader
+//	scrubber      Open                finds and repairs corruption
+//	collector     Open                frees disk space
+//	retainer      Open                enforces retention
+//	compactor     reconciler          compacts topics, once there is a compacted one
+//	log repair    reconciler          repairs a log that is too corrupt to open
+//	bootstrap     reconciler          copies a log to this node
+//	restore       RestoreQuarantined  copies up to eight partitions at a time
+//	forward       a producer          sends one request to another node
+//	leader watch  a producer          cancels that request if the leader changes
+//	recovery      a producer          resends a partition's batches after a failure
+//	identity      a producer          requests a producer ID
+//	callbacks     a producer          runs a partition's callbacks in order
 type Manager struct {
 	cfg       Config
 	trace     request.Trace
@@ -65,18 +62,18 @@ type Manager struct {
 	routes    routes
 	ext       extServers
 	opened    notify.Signal // replicas or failures changed
-	broke     notify.Signal // an open replica takes no part any more, or its log cannot be continued
-	aside     notify.Signal // the reconciler set replicas aside, or moved a directory to quarantine
-	stocked   chan struct{} // closed when the reconciler has taken stock
+	broke     notify.Signal // an open replica failed or needs a log copy, or a copy or repair ended
+	aside     notify.Signal // the reconciler detached replicas or quarantined a directory
+	stocked   chan struct{} // closed after the reconciler's startup scan
 	led       notify.Signal // a replica began to lead, or its group's configuration changed
 	stats     counters
-	// stampClock is the clock of the partitions.
+	// stampClock supplies append times.
 	stampClock retention.ClusterClock
 	fetchers   atomic.Int64 // that share the read-ahead budget
 
-	filling chan struct{} // a place for each replica elsewhere that is filled from here
+	filling chan struct{} // one slot per log copy that this node is sending
 	moves   moveBoard
-	kept    keptBoard // what is in quarantine
+	kept    keptBoard
 
 	env       *local.Env
 	mover     *move.Mover
@@ -98,8 +95,8 @@ type Manager struct {
 	}
 }
 
-// Open starts a manager. It waits for nothing: topics are usable when the
-// metadata has caught up. The caller must end it with Close.
+// Open starts a manager without waiting. Topics become usable once the metadata has caught up.
+// The caller must call Close.
 func Open(cfg Config) (*Manager, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -131,11 +128,11 @@ func Open(cfg Config) (*Manager, error) {
 	return m, nil
 }
 
-// Close ends everything that runs, producers and readers included; their calls
-// end with ErrClosed and an outcome. It waits for callbacks of ProduceAsync,
-// unless it is called from one. It is idempotent. The groups are the
-// host's to close, before or after: until it is closed it may still call the
-// state machines.
+// Close stops the manager with its producers and readers, whose calls end with ErrClosed. It
+// waits for ProduceAsync callbacks, unless it is called from one. It is idempotent.
+//
+// Close does not close the raft groups. Close the Host before or after; until then it may still
+// call the state machines.
 func (m *Manager) Close() error { return m.Shutdown(context.Background()) }
 
 // Shutdown is like Close, but waits for ProduceAsync callbacks only until ctx
@@ -198,12 +195,11 @@ func (m *Manager) failure(a address) error {
 	return m.mu.failures[a]
 }
 
-// begin returns why a call is not to begin, nil if it may: the manager was
-// closed or the caller's context has ended or is nil, and nothing happened.
+// begin returns an error if the manager is closed, or ctx is nil or has ended.
 func (m *Manager) begin(ctx context.Context) error { return request.Interrupted(ctx, m.life) }
 
-// whileOpen is a context that also ends when the manager is closed. The error is
-// that of begin.
+// whileOpen returns a context that also ends when the manager is closed, and the error of
+// begin.
 func (m *Manager) whileOpen(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	if err := m.begin(ctx); err != nil {
 		return ctx, func() {}, err
@@ -222,14 +218,12 @@ func (m *Manager) perform(ctx context.Context, f func(context.Context) error, fo
 	return request.Explain(ctx, err, format, args...)
 }
 
-// barrier is metastore.Store.Barrier, and says so where it waited in vain for a
-// leader.
+// barrier is metastore.Store.Barrier with a clearer error when there is no leader.
 func (m *Manager) barrier(ctx context.Context) error {
 	return m.readOf(ctx, m.cfg.Meta.Barrier(ctx))
 }
 
-// find is metastore.Store.FindTopic, and tells a name that no topic can have,
-// like the creation does, from one that none has.
+// find is metastore.Store.FindTopic, but distinguishes an invalid name from an unused one.
 func (m *Manager) find(ctx context.Context, name string) (metastore.Topic, error) {
 	if storage.ValidateName(name) != nil {
 		return metastore.Topic{}, &metastore.InvalidError{Field: "Topic.Name", Value: fmt.Sprintf("%.80q", name), Allowed: allowedName}
@@ -240,7 +234,7 @@ func (m *Manager) find(ctx context.Context, name string) (metastore.Topic, error
 
 const allowedName = "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor .."
 
-// readOf says of the error of a linearizable read that there was no leader.
+// explainNoLeader replaces the error of a linearizable read if the metadata has no leader.
 func (m *Manager) readOf(ctx context.Context, err error) error {
 	if err == nil || ctx.Err() != nil || raftlog.OutcomeOf(err) != raftlog.OutcomeRetry || errors.Is(err, raftlog.ErrClosed) {
 		return err
@@ -251,8 +245,7 @@ func (m *Manager) readOf(ctx context.Context, err error) error {
 	return err
 }
 
-// caughtUp waits until this node knows which topics there are, no longer than
-// CallTimeout.
+// caughtUp waits up to CallTimeout for the local metadata to catch up.
 func (m *Manager) caughtUp(ctx context.Context) error {
 	select {
 	case <-m.cfg.Meta.CaughtUp():
@@ -333,19 +326,19 @@ func (p peerClient) OpenStream(ctx context.Context, to raftlog.NodeID, method st
 
 func (peerClient) StreamError(body []byte) error { return request.StreamError(body) }
 
-// Reclaimed is what a node gave back to its disk for one claim.
+// Reclaimed describes the disk space freed for a deleted topic or a removed replica.
 type Reclaimed struct {
 	Incarnation storage.Incarnation
-	Replica     storage.ReplicaID // 0: all that was here of the incarnation
-	Dirs        []string          // relative to the node's directory, as they were called
-	Bytes       int64             // of the files in them
+	Replica     storage.ReplicaID // 0 for all local data of the incarnation
+	Dirs        []string          // removed directories, relative to the data directory
+	Bytes       int64             // total size of their files
 }
 
-// ReclaimRefusal is why something that could be reclaimed was not, for now.
+// ReclaimRefusal explains why the data of a topic or replica has not been removed yet.
 type ReclaimRefusal struct {
 	Incarnation storage.Incarnation
-	Replica     storage.ReplicaID       // 0: all that is here of the incarnation
-	Reason      metastore.ConfirmReason // "": it was not a confirmation that failed
+	Replica     storage.ReplicaID       // 0 for all local data of the incarnation
+	Reason      metastore.ConfirmReason // empty unless the metadata confirmation failed
 	Err         error
 }
 
@@ -364,7 +357,7 @@ func (o gcOwner) HasLeft(ctx context.Context, what gc.Remains) (longer bool, err
 
 func (o gcOwner) Reclaimed(what gc.Remains, d storage.Destroyed) {
 	o.m.noteReclaimed(Reclaimed{what.Incarnation, what.Replica, d.Dirs, d.Bytes})
-	// Whoever came to know of the incarnation again while its files were there.
+	// Drop cache entries that were added while the files still existed.
 	o.m.keep(o.m.alive)
 }
 
@@ -376,16 +369,15 @@ func (o gcOwner) Refused(what gc.Remains, reason metastore.ConfirmReason, err er
 	}
 }
 
-// DamageChange is what Config.OnDamage tells: some of a replica's log on this node is
-// not what was written, or it is again.
+// DamageChange reports to Config.OnDamage that a local log is corrupt or has been repaired.
 type DamageChange struct {
-	TopicPartition // without a topic: the metadata's log
+	TopicPartition // Topic is empty for the metadata log
 	Replica        storage.ReplicaID
-	// Reason is why it could not be repaired yet; nil: all of it is right again.
+	// Reason is why the log is not repaired yet. It is nil after the repair.
 	Reason error
-	// Entry is the first that is damaged, or was.
+	// Entry is the index of the first corrupt entry.
 	Entry storage.Index
-	// Repaired is how many bytes came from another replica so far.
+	// Repaired is the number of bytes copied from other replicas so far.
 	Repaired int64
 }
 
@@ -410,8 +402,8 @@ func (m *Manager) noteDamage(r *local.Replica, entry storage.Index, reason error
 	}
 }
 
-// MetadataDamage is why some of the metadata's log on this node cannot be read, while it
-// cannot; nil: nothing is known to be damaged. Safe for concurrent use.
+// MetadataDamage returns why part of the local metadata log is unreadable, or nil if no
+// corruption is known.
 func (m *Manager) MetadataDamage() error { return m.repairer.MetadataDamage() }
 
 func (m *Manager) serveSums(_ context.Context, r *replica, _ byte, body []byte) ([]byte, error) {

@@ -19,46 +19,45 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// MovePhase is how far a move is.
+// MovePhase is the stage of a replica move.
 type MovePhase uint8
 
 const (
-	// MoveStarted: it is wanted, and the new replica is not part of the group.
+	// MoveStarted means that the move is recorded, but the new replica is not in the group yet.
 	MoveStarted MovePhase = 1
-	// MoveFills: the new replica learns, and gets what the others have.
+	// MoveFills means that the new replica is a learner and is catching up.
 	MoveFills MovePhase = 2
-	// MoveSwaps: it has all, and takes the old one's place.
+	// MoveSwaps means that the new replica has caught up and is replacing the old one.
 	MoveSwaps MovePhase = 3
-	// MoveFinished: it has it, and the old one is set aside.
+	// MoveFinished means that the new replica has replaced the old one.
 	MoveFinished MovePhase = 4
-	// MoveCancelled: the new replica is taken out of the group again, or was.
+	// MoveCancelled means that the new replica is being removed again, or has been.
 	MoveCancelled MovePhase = 5
 )
 
 func (p MovePhase) String() string { return move.Phase(p).String() }
 
-// MoveProgress is how far a move is, as the partition's leader on this node sees
-// it.
+// MoveProgress is the state of a move, as seen by the partition's leader.
 type MoveProgress struct {
 	TopicPartition
 	Incarnation storage.Incarnation
-	From        raftlog.NodeID // 0: the partition gets one more replica
-	To          raftlog.NodeID // 0: the replica is removed without a replacement
+	From        raftlog.NodeID // 0 if the move only adds a replica
+	To          raftlog.NodeID // 0 if the move only removes a replica
 	Phase       MovePhase
-	Why         string        // what comes next, or what is waited for
-	Missing     storage.Index // entries that the new replica does not have yet
+	Why         string        // the next step, or what the move is waiting for
+	Missing     storage.Index // number of entries that the new replica lacks
 }
 
-// MoveStatus is a move that is under way.
+// MoveStatus describes a move in progress.
 type MoveStatus struct {
-	MoveProgress                   // Phase 0: the partition's leader is on another node, which knows
-	Group        storage.GroupID   // of the partition
-	Replica      storage.ReplicaID // that is to come
-	Started      time.Time         // by the clock of the metadata's leader then
+	MoveProgress                   // Phase is 0 unless this node leads the partition
+	Group        storage.GroupID   // the partition's raft group
+	Replica      storage.ReplicaID // the new replica
+	Started      time.Time         // by the metadata leader's clock
 	Stuck        bool              // it has made no progress for a while; see metastore.Target
 }
 
-// moveBoard is what this node's leaders say of their moves.
+// moveTracker holds the progress of the moves that this node leads.
 type moveBoard struct {
 	mu    sync.Mutex
 	known map[address]MoveProgress
@@ -66,8 +65,8 @@ type moveBoard struct {
 	telling sync.Mutex // held while OnMove runs
 }
 
-// Moves returns the moves that are under way in the cluster, as this node knows
-// them (stale).
+// Moves returns the cluster's moves in progress, according to the local metadata, which may be
+// stale.
 func (m *Manager) Moves() []MoveStatus {
 	var all []MoveStatus
 	for _, mv := range m.cfg.Meta.Moves() {
@@ -86,7 +85,7 @@ func (m *Manager) Moves() []MoveStatus {
 	return all
 }
 
-// progressOf says what a move is about.
+// progressOf returns the partition, source and destination of a move.
 func progressOf(t *metastore.Topic, mv *metastore.Move) MoveProgress {
 	p := MoveProgress{
 		TopicPartition: TopicPartition{t.Name, mv.Partition}, Incarnation: mv.Incarnation, To: mv.Target.Add.Node,
@@ -97,7 +96,7 @@ func progressOf(t *metastore.Topic, mv *metastore.Move) MoveProgress {
 	return p
 }
 
-// noteMove says how far a move is, if it is farther than it was.
+// noteMove records a move's progress and reports a change of phase.
 func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missing storage.Index) {
 	place := r.Where()
 	if place.Target == nil || phase == 0 {
@@ -119,7 +118,7 @@ func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missi
 	}
 }
 
-// note notes how far a move is, and reports whether it is another phase.
+// note records p and reports whether its phase or destination changed.
 func (b *moveBoard) note(a address, p MoveProgress) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -131,7 +130,7 @@ func (b *moveBoard) note(a address, p MoveProgress) bool {
 	return !ok || last.Phase != p.Phase || last.To != p.To
 }
 
-// keep drops what was said of moves that are not this node's to lead any more.
+// keep forgets the moves that this node no longer leads.
 func (b *moveBoard) keep(led map[address]bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -146,15 +145,13 @@ func (b *moveBoard) keep(led map[address]bool) {
 // nodes are dead or unreachable. It is Retry.
 var ErrNoMajority = raftlog.Retry(errors.New("topic: the partition has no majority on live nodes"))
 
-// MoveReplica has the replica of a partition that one node holds replaced by one
-// on another node. It returns when that is decided; the partition's leader
-// carries it out, as it does for moves that are planned, and goes on serving
-// meanwhile. from 0: the partition gets one more replica, if it has fewer than its
-// topic is to have.
+// MoveReplica starts moving a partition's replica from one node to another. It returns once the
+// move is recorded. The partition's leader carries it out while it continues to serve. If from
+// is 0, a replica is added to a partition that has too few.
 //
-// Errors: those of metastore.Store.StartMove, metastore.ErrTopicNotFound,
-// *NoPartitionError; ErrNoReplica (Refused) if from holds none;
-// ErrEnoughReplicas (Refused); ErrNoMajority (Retry).
+// It returns the errors of metastore.Store.StartMove, metastore.ErrTopicNotFound,
+// *NoPartitionError, ErrNoReplica (Refused) if from has no replica, ErrEnoughReplicas
+// (Refused), or ErrNoMajority (Retry).
 func (m *Manager) MoveReplica(ctx context.Context, at TopicPartition, from, to raftlog.NodeID) error {
 	return m.perform(ctx, func(ctx context.Context) error { return m.moveReplica(ctx, at, from, to) }, "move %v from %v to %v", at, from, to)
 }
@@ -186,21 +183,19 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 	if pl := newPlanner(m.cfg.Meta.Members(), []metastore.Topic{t}); p.Target == nil && !pl.hasQuorum(&pl.parts[at.Partition], -1) {
 		return ErrNoMajority
 	}
-	_, err = m.cfg.Meta.StartMove(ctx, request) // of this generation: they are still as many
+	_, err = m.cfg.Meta.StartMove(ctx, request) // the generation guards the checks above
 	return err
 }
 
 const (
-	// planEvery is how long the planner waits after what it wanted was refused.
+	// planEvery is the planner's pause after a move failed to start.
 	planEvery = time.Second
-	// planAfter is how long it lets changes of the metadata pass before it looks:
-	// there may be many at once, and a look may be at all partitions.
+	// planAfter lets metadata changes accumulate, because planning may examine every partition.
 	planAfter = 200 * time.Millisecond
 )
 
-// planMoves begins the moves that Planned says, on the node that leads the
-// metadata. It looks when the metadata change, and after each change that it
-// makes.
+// planMoves starts planned moves while this node leads the metadata. It plans after every
+// metadata change.
 func (m *Manager) planMoves() {
 	var memo planMemo
 	clock.Loop(m.life, m.cfg.Clock, m.cfg.Meta.CaughtUp(), func() clock.Wake {
@@ -223,15 +218,15 @@ func (m *Manager) planMoves() {
 	})
 }
 
-// plan begins what is planned now. What is refused because the metadata have
-// changed is planned anew when this node hears of that.
+// plan starts the moves that are due. A move rejected as stale is planned again when the newer
+// metadata arrives.
 func (m *Manager) plan(memo *planMemo) error {
 	if m.cfg.Meta.ClusterVersion() < 2 {
 		return nil
 	}
 	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
-	if len(m.planned(memo)) == 0 { // most often
+	if len(m.planned(memo)) == 0 { // the common case needs no barrier
 		return nil
 	}
 	if err := m.cfg.Meta.Barrier(ctx); err != nil {

@@ -8,16 +8,16 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// PlanReason says what a planned move is for.
+// PlanReason is the purpose of a planned move.
 type PlanReason uint8
 
 const (
-	// ForDrain empties a node that is to leave.
+	// ForDrain empties a draining node.
 	ForDrain PlanReason = 1
-	// ForBalance gives a node that holds little a part of what another one holds.
+	// ForBalance evens out replicas across nodes and zones.
 	ForBalance PlanReason = 2
-	// ForRepair gives a partition a replica that it should have and has not: after a
-	// forced recovery, a raised replica count, or the loss of a node.
+	// ForRepair adds a missing replica after a forced recovery, a raised replica count or the
+	// loss of a node.
 	ForRepair PlanReason = 3
 	// ForShrink removes a surplus replica.
 	ForShrink PlanReason = 4
@@ -41,53 +41,44 @@ func (r PlanReason) String() string {
 type PlannedMove struct {
 	metastore.MoveRequest
 	Topic  string
-	From   raftlog.NodeID // that holds MoveRequest.Remove
+	From   raftlog.NodeID // the node that holds MoveRequest.Remove
 	Reason PlanReason
 }
 
-// BlockedReplica is a replica on a node that is to leave for which there is no
-// other node: all that are healthy and stay hold one of the partition.
+// BlockedReplica is a replica on a draining node that has no destination, because every healthy
+// remaining node already holds the partition.
 type BlockedReplica struct {
 	TopicPartition
 	Node raftlog.NodeID
 }
 
-// Plan is what Planned says.
+// Plan is the result of Planned.
 type Plan struct {
 	Moves   []PlannedMove
 	Blocked []BlockedReplica
 }
 
-// Planned decides which replicas should move where. It is a pure function of
-// what the metadata say, whatever the order in which they say it, and counts the
-// moves that are under way as if they had ended:
+// Planned decides which replicas should move. It is a pure function, independent of the order
+// of its inputs. It treats moves in progress as finished, so it never plans a move twice and
+// eventually plans none. In order of priority, it:
 //
-//   - at most limit moves are under way, those included unless they are stuck, and one
-//     of a partition;
-//   - nothing moves in a partition that lacks a majority on live, reachable nodes;
-//   - partitions that have fewer replicas than their topic wants get more first,
-//     one at a time, on the nodes that hold least;
-//   - then partitions that have too many lose one, by a move whose To is 0;
-//   - then nodes that drain are emptied: each replica goes to the node that
-//     replaces theirs, if it has one, or to the one that holds least;
-//   - then replicas that share a zone are spread; in every choice of a node, zones
-//     take precedence over load;
-//   - then replicas go from the node that holds most to the one that holds
-//     least while they differ by two or more, so that no move is made in vain,
-//     and none that would have to be undone. Of what could go the topic that is
-//     spread worst goes first, and a replica that is the preferred leader if
-//     the source has more of those;
-//   - nothing goes to a node that is dead, impaired, drains, or holds the partition;
-//   - what a dead node holds stays its own: it may return, and its bytes with it.
-//     A Manager rebuilds it after Config.RebuildAfter.
+//   - adds missing replicas, one at a time, on the least loaded nodes;
+//   - removes surplus replicas, with moves whose To is 0;
+//   - empties draining nodes, onto their replacement or else the least loaded node;
+//   - spreads replicas that share a zone; zones outrank load in every choice of node;
+//   - moves replicas from the most to the least loaded node while they differ by two or more.
+//     It prefers the most unevenly spread topic, and moves preferred leaders if the source has
+//     more of those.
 //
-// So what has been planned and begun is not planned again, and when all moves
-// have ended nothing more is planned.
+// At most limit moves are in progress, not counting stuck ones, and at most one per partition.
+// A partition without a majority on live, reachable nodes does not move. Nothing moves to a
+// node that is dead, impaired or draining, or already holds the partition. A dead node keeps
+// its replicas, since it may return; a Manager rebuilds them after Config.RebuildAfter.
 func Planned(members []metastore.Member, topics []metastore.Topic, limit int) Plan {
 	return newPlanner(members, topics).run(limit, planPolicy{shrink: true, balance: true})
 }
 
-// planner is the state as if all that is under way or planned had ended.
+// planner is the placement that results once all running and planned moves have finished.
 type planner struct {
 	nodes    []*planNode // by id
 	byID     map[raftlog.NodeID]*planNode
@@ -103,18 +94,18 @@ type planNode struct {
 	drains     bool
 	dead       bool
 	zone       string
-	open       bool           // it may be given replicas
-	successor  raftlog.NodeID // a new life of its name; 0: none
+	open       bool           // it may receive replicas
+	successor  raftlog.NodeID // the node that replaces it, or 0
 	holds      int
-	leads      int // as the preferred leader
+	leads      int // partitions for which it is the preferred leader
 	holdsTopic map[raftlog.Incarnation]int
 }
 
 type planPartition struct {
 	topic  *metastore.Topic
 	part   *metastore.Partition
-	places []metastore.Assignment // as if its move had ended
-	busy   bool                   // a move is under way or planned
+	places []metastore.Assignment // the replicas after its move
+	busy   bool                   // a move is in progress or planned
 }
 
 func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
@@ -149,7 +140,7 @@ func newPlanner(members []metastore.Member, topics []metastore.Topic) *planner {
 	return p
 }
 
-// node returns the node; one that is no member may be given nothing.
+// node returns the node with id. A non-member is added as closed to new replicas.
 func (p *planner) node(id raftlog.NodeID) *planNode {
 	n := p.byID[id]
 	if n == nil {
@@ -189,12 +180,12 @@ func (p *planner) count(t *metastore.Topic, id raftlog.NodeID, place, by int) {
 	}
 }
 
-// on returns at which place of a partition a node is, -1: at none.
+// on returns the index of n in pp.places, or -1.
 func (pp *planPartition) on(n raftlog.NodeID) int {
 	return slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Node == n })
 }
 
-// move plans a move of what is at a place of a partition.
+// move plans a move of the replica at index place.
 func (p *planner) move(pp *planPartition, place int, to raftlog.NodeID, why PlanReason) {
 	from := pp.places[place]
 	p.plan.Moves = append(p.plan.Moves, PlannedMove{
@@ -210,8 +201,8 @@ func (p *planner) move(pp *planPartition, place int, to raftlog.NodeID, why Plan
 	pp.busy = true
 }
 
-// repair plans replicas for partitions that have too few. One that has none cannot
-// get any: there is nothing to copy.
+// repair plans replicas for partitions that have too few. A partition without any has nothing
+// to copy from.
 func (p *planner) repair(limit int) {
 	for i := range p.parts {
 		pp := &p.parts[i]
@@ -234,7 +225,7 @@ func (p *planner) repair(limit int) {
 	}
 }
 
-// drain plans moves off the nodes that are to leave, and notes what cannot go.
+// drain plans moves off draining nodes, and records the replicas that are blocked.
 func (p *planner) drain(limit int) {
 	for i := range p.parts {
 		pp := &p.parts[i]
@@ -264,8 +255,8 @@ func (p *planner) drain(limit int) {
 	}
 }
 
-// refuge returns the node that takes over what another one leaves, or nil. from
-// nil: nobody leaves it.
+// destination returns the best node for a replica that leaves from, or nil. from is nil for an
+// added replica.
 func (p *planner) refuge(pp *planPartition, from *planNode) *planNode {
 	if from == nil {
 		from = &planNode{}
@@ -285,8 +276,8 @@ func (p *planner) refuge(pp *planPartition, from *planNode) *planNode {
 	return best
 }
 
-// balance plans one move from a node that holds more, by two at least, than
-// another; false: there is none to plan.
+// balance plans one move between nodes whose loads differ by two or more, and reports whether
+// it found one.
 func (p *planner) balance() bool {
 	var open []*planNode
 	for _, n := range p.nodes {
@@ -311,8 +302,7 @@ func (p *planner) balance() bool {
 	return false
 }
 
-// candidate returns the replica that should go from one node to another, nil if
-// none can.
+// candidate returns the best replica to move between two nodes, or nil.
 func (p *planner) candidate(from, to *planNode) (best *planPartition, place int) {
 	leads := from.leads-to.leads >= 2
 	rank := func(pp *planPartition, place int) int {

@@ -165,7 +165,7 @@ func (p *planner) spread(limit int) {
 // topic, the members and the policy.
 type planMemo struct {
 	cursor  metastore.TopicCursor
-	settled bool // the last plan was empty, with no move under way
+	settled bool // the last plan was empty, with no move in progress
 	members []metastore.Member
 	policy  planPolicy
 }

@@ -17,67 +17,51 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// # Quarantine
+// Data that must not be served moves to quarantine. The garbage collector (internal/gc) removes
+// what is confirmed to be obsolete, and the rest waits for an operator. Whether a directory can
+// be removed depends on its Fate:
 //
-// What may not be served is moved to quarantine, and what is over is reclaimed from
-// there by itself (internal/gc). What stays waits for something, or for a person, who
-// asks four things:
+//	deleted   automatically, once a majority of the metadata voters confirms it, or only
+//	          by ReclaimQuarantined if its Reason requires an operator
+//	lives     a replica's directory, once a majority and its own group confirm that the
+//	          replica was removed; a topic's directory, never
+//	unknown   never
+//	none      never
+//	unread    not yet
 //
-//	what is it?              Quarantine: why and since when it is there, how large it
-//	                         is, and what the metadata say of it (Fate)
-//	can I have its records?  ReadQuarantined, to look; RestoreQuarantined, to have
-//	                         them as a new topic
-//	may it go?               ReclaimQuarantined, which asks the cluster
-//	may I say what it is?    Adopt, of one without a marker, while its node does not run:
-//	                         then it can also be reclaimed
+// No majority can prove that an unknown incarnation is dead. It may have been lost in a forced
+// recovery, belong to another cluster, or still be in creation. So this module never destroys
+// such a directory. An operator can read or restore it, and remove it by hand while the node is
+// stopped; the node does not need it.
 //
-//	Fate      the metadata here say that               it goes
-//	deleted   its topic was deleted                    by itself, when a majority of the voters confirms it;
-//	                                                   by a call, if the kind of its Reason waits for a person
-//	lives     its topic is there                       a replica's: when a majority and its own group say that
-//	                                                   it was removed; a topic's: never
-//	unknown   no topic of this life was ever there     never
-//	none      (its name is no topic's)                 never
-//	unread    nothing: they have not caught up         not now
-//
-// # What nobody can prove
-//
-// "Never" is meant: of an incarnation that the metadata do not know no majority can
-// say that it is dead. It may be a topic's that a forced recovery lost, another
-// cluster's, or one whose creation is still on its way; "there is none" may become
-// false, and a proof must not. So no call of this module destroys it, on a running
-// node or a stopped one. What is left is a person, who knows more than the cluster:
-// it can be read and restored, and the directory can be moved or removed with the
-// means of the system while the node is stopped. Nothing of the node needs it.
-//
-// What RestoreQuarantined makes is another topic, with an incarnation of its own.
-// No call brings a quarantined directory back into service.
+// A quarantined directory never returns to service. RestoreQuarantined copies its records to a
+// new topic.
 
-// Fate is what the metadata here say of a directory in quarantine. They may be old:
-// it explains, and proves nothing.
+// Fate is the state of a quarantined directory's topic in the local metadata. It is
+// informational, since the metadata may be stale.
 type Fate string
 
-// What the metadata here say of a directory in quarantine.
+// The states of a quarantined directory's topic.
 const (
-	FateDeleted Fate = "deleted" // its topic was deleted
-	FateLives   Fate = "lives"   // its topic is there
-	FateUnknown Fate = "unknown" // they know no topic of this life
-	FateNone    Fate = "none"    // its name is no topic's
-	FateUnread  Fate = "unread"  // they have not caught up, or have failed
+	FateDeleted Fate = "deleted" // the topic was deleted
+	FateLives   Fate = "lives"   // the topic exists
+	FateUnknown Fate = "unknown" // the metadata does not know this incarnation
+	FateNone    Fate = "none"    // the directory's name contains no incarnation
+	FateUnread  Fate = "unread"  // the metadata has not caught up, or has failed
 )
 
 // Quarantined is a directory in quarantine.
 type Quarantined struct {
 	storage.QuarantineEntry
 	Fate Fate
-	// Kept is why it was not reclaimed when that was tried last; nil: it was not, or
-	// it is about to go.
+	// Kept is why the last attempt to reclaim the directory failed. It is nil if there was no
+	// attempt, or removal is imminent.
 	Kept error
 }
 
-// Quarantine lists what is in quarantine on this node, by name. It asks nobody, and
-// lists files: a directory that is destroyed meanwhile may be missing. Errors are
-// Retry: what the disk says, ErrClosed, ctx.Err().
+// Quarantine lists this node's quarantined directories, sorted by name. It contacts no other
+// node. A directory that is removed concurrently may be missing. Disk errors, ErrClosed and
+// ctx.Err() all have the outcome Retry.
 func (m *Manager) Quarantine(ctx context.Context) ([]Quarantined, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -113,7 +97,7 @@ func (m *Manager) quarantine(ctx context.Context) ([]Quarantined, error) {
 	return all, nil
 }
 
-// fateOf is what the metadata here say.
+// fateOf looks e up in the local metadata.
 func (m *Manager) fateOf(e *storage.QuarantineEntry) Fate {
 	if e.Incarnation.IsZero() {
 		return FateNone
@@ -130,43 +114,44 @@ func (m *Manager) fateOf(e *storage.QuarantineEntry) Fate {
 	return FateLives
 }
 
-// QuarantineReason is why a call about a directory in quarantine was refused.
+// QuarantineReason is why a quarantined directory could not be reclaimed.
 type QuarantineReason string
 
-// Why a call about a directory in quarantine was refused.
+// The reasons of a ReclaimError.
 const (
-	// QuarantineNameless: its name is not that of a topic's life, so that nobody
-	// can be asked about it.
+	// QuarantineNameless means that the directory's name contains no incarnation to check with
+	// the cluster.
 	QuarantineNameless QuarantineReason = "nameless"
-	// QuarantineUnknown: the metadata know no topic of this life. Nobody can prove
-	// that it is dead.
+	// QuarantineUnknown means that the metadata does not know the incarnation, so its deletion
+	// cannot be proved.
 	QuarantineUnknown QuarantineReason = "unknown"
-	// QuarantineLives: its topic is there, and the directory is not one replica's.
+	// QuarantineLives means that the topic exists and the directory is not that of a single
+	// replica.
 	QuarantineLives QuarantineReason = "lives"
-	// QuarantineForeign: its marker does not say the same as its name.
+	// QuarantineForeign means that the directory's incarnation marker does not match its name.
 	QuarantineForeign QuarantineReason = "foreign"
-	// QuarantineUnconfirmed: it is not confirmed that it is over; Err says why not,
-	// mostly a *metastore.ConfirmError.
+	// QuarantineUnconfirmed means that the cluster did not confirm that the data is obsolete.
+	// Err has the cause, usually a *metastore.ConfirmError.
 	QuarantineUnconfirmed QuarantineReason = "unconfirmed"
-	// QuarantineBusy: it is being read.
+	// QuarantineBusy means that the directory is being read.
 	QuarantineBusy QuarantineReason = "busy"
 )
 
-// ReclaimError says why a directory in quarantine was not reclaimed. Everything of
-// it is where it was. Its outcome is Retry if that may change (unconfirmed, busy),
-// else Refused.
+// ReclaimError reports why a quarantined directory was not reclaimed. The directory is
+// unchanged. The outcome is Retry for QuarantineUnconfirmed and QuarantineBusy, and otherwise
+// Refused.
 type ReclaimError struct {
-	Dir    string // relative to the node's directory
+	Dir    string // relative to the data directory
 	Reason QuarantineReason
-	Detail string // for a person
-	Err    error  // what it was asked and not told, or nil
+	Detail string // human-readable
+	Err    error  // the underlying error, or nil
 }
 
 func (e *ReclaimError) Error() string {
 	return fmt.Sprintf("topic: %s was not reclaimed: %s: %s", e.Dir, e.Reason, e.Detail)
 }
 
-// Is gives the error its outcome.
+// Is reports whether target is the error's outcome.
 func (e *ReclaimError) Is(target error) bool {
 	if e.Reason == QuarantineUnconfirmed || e.Reason == QuarantineBusy {
 		return target == raftlog.ErrRetry
@@ -174,7 +159,7 @@ func (e *ReclaimError) Is(target error) bool {
 	return target == raftlog.ErrRefused
 }
 
-// Unwrap gives the error behind it, without its outcome.
+// Unwrap returns Err without its outcome.
 func (e *ReclaimError) Unwrap() error {
 	if e.Err == nil {
 		return nil
@@ -182,13 +167,13 @@ func (e *ReclaimError) Unwrap() error {
 	return wire.WithoutOutcome(e.Err)
 }
 
-// ReclaimQuarantined destroys one directory in quarantine, which is named in full,
-// if it is confirmed to be over: by a majority of the voters on the metadata, and, if
-// it is a replica's whose topic lives, by its own group. It also reclaims what waits
-// for a person. On nil it is gone, durably.
+// ReclaimQuarantined permanently removes the quarantined directory with the full name dir, even
+// if its reason requires an operator. A majority of the metadata voters must confirm that the
+// data is obsolete. For a replica of an existing topic, so must the partition's group. The
+// removal is durable on success.
 //
-// Errors: *ReclaimError; storage.ErrNotQuarantined (Refused); what the disk says
-// (Retry): some of it may be gone then, and the call may be repeated.
+// It returns *ReclaimError, storage.ErrNotQuarantined (Refused), or a disk error (Retry). After
+// a disk error some files may be gone, and the call may be repeated.
 func (m *Manager) ReclaimQuarantined(ctx context.Context, dir string) (Reclaimed, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -222,7 +207,7 @@ func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 	got.Dirs, got.Bytes = done.Dirs, done.Bytes
 	m.noteReclaimed(got)
 	if len(got.Dirs) > 0 {
-		m.aside.Broadcast() // what the journal says of its replicas goes next
+		m.aside.Broadcast() // the collector then drops the replicas from the journal
 	}
 	switch {
 	case err != nil:
@@ -241,7 +226,7 @@ func unconfirmed(e *storage.QuarantineEntry, err error) error {
 	return &ReclaimError{Dir: e.Dir, Reason: QuarantineUnconfirmed, Detail: wire.ErrorText(err), Err: err}
 }
 
-// describe looks at a directory that a caller named.
+// describe is storage.Store.Describe with outcomes on its errors.
 func (m *Manager) describe(dir string) (storage.QuarantineEntry, error) {
 	e, err := m.cfg.Store.Describe(dir)
 	if errors.Is(err, storage.ErrNotQuarantined) {
@@ -253,8 +238,7 @@ func (m *Manager) describe(dir string) (storage.QuarantineEntry, error) {
 	return e, nil
 }
 
-// reclaimable returns what has to be confirmed before a directory goes, after a
-// linearizable read.
+// reclaimable returns what must be confirmed before e is removed. It makes a linearizable read.
 func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (gc.Remains, error) {
 	refuse := func(why QuarantineReason, format string, args ...any) (gc.Remains, error) {
 		return gc.Remains{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
@@ -284,7 +268,7 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 	return gc.Remains{Incarnation: e.Incarnation, Replica: e.Replica, Group: t.Partitions[e.Partition].Group, Partition: e.Partition}, nil
 }
 
-// noteReclaimed tells of what was reclaimed, by the sweeper or by a call.
+// noteReclaimed counts, logs and reports freed space.
 func (m *Manager) noteReclaimed(got Reclaimed) {
 	if len(got.Dirs) == 0 {
 		return
@@ -303,22 +287,22 @@ func (m *Manager) noteReclaimed(got Reclaimed) {
 // QuarantineTotal sums up the directories in quarantine of one kind.
 type QuarantineTotal struct {
 	Dirs  int
-	Bytes int64 // of the files in them
+	Bytes int64 // total size of their files
 }
 
-// keptKey names what the sweeper may reclaim; replica 0: all of the incarnation.
+// reclaimKey identifies data to reclaim. Replica 0 means the whole incarnation.
 type keptKey struct {
 	incarnation storage.Incarnation
 	replica     storage.ReplicaID
 }
 
-// keptBoard is what the sweeper knows of the quarantine, for others to see.
+// quarantineState caches what the garbage collector knows about the quarantine.
 type keptBoard struct {
 	telling sync.Mutex // held while OnQuarantined, OnReclaimed, OnReclaimRefused or OnRestored is called
 
 	mu     sync.Mutex
-	why    map[keptKey]error // why something stayed when it was tried last
-	bytes  map[string]int64  // of the directories that were seen; what is in one does not change
+	why    map[keptKey]error // why the last attempt to reclaim failed
+	bytes  map[string]int64  // sizes by directory; quarantined data does not change
 	totals map[storage.ReasonKind]QuarantineTotal
 }
 
@@ -332,7 +316,7 @@ func (b *keptBoard) of(e *storage.QuarantineEntry) error {
 	return b.why[keptKey{e.Incarnation, e.Replica}]
 }
 
-// note keeps why something stays; nil: it does not.
+// note records why data was kept. A nil err clears the record.
 func (b *keptBoard) note(k keptKey, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -346,20 +330,20 @@ func (b *keptBoard) note(k keptKey, err error) {
 	b.why[k] = err
 }
 
-// QuarantineTotals returns what was in quarantine when the sweeper looked last, by
-// the kind of the reason: after each of its passes. It is cheap.
+// QuarantineTotals returns the size of the quarantine by kind of reason, as of the last garbage
+// collection pass. It does no I/O.
 func (m *Manager) QuarantineTotals() map[storage.ReasonKind]QuarantineTotal {
 	m.kept.mu.Lock()
 	defer m.kept.mu.Unlock()
 	return maps.Clone(m.kept.totals)
 }
 
-// survey counts what is in quarantine, and tells of what was not there before. What
-// it cannot look at it leaves to the next time.
+// scanQuarantine updates the totals and reports new directories. The next scan retries
+// unreadable ones.
 func (m *Manager) survey() {
 	dirs, err := m.cfg.Store.Quarantined()
 	if err != nil {
-		return // the pass that follows says so
+		return // the following pass reports the error
 	}
 	b := &m.kept
 	seen := map[string]int64{}

@@ -17,40 +17,38 @@ import (
 
 // QuarantineSource names a log in quarantine.
 type QuarantineSource struct {
-	Dir       string // of Quarantined
+	Dir       string // as in Quarantined.Dir
 	Partition uint32
-	// Replica chooses one of several replicas of the partition that are in the
-	// directory. 0: the one that goes farthest.
+	// Replica selects among several replicas of the partition in the directory. If 0, the
+	// longest log is read.
 	Replica storage.ReplicaID
-	// From is the offset of the first record that is wanted. Default: all that there
-	// are.
+	// From is the first offset to read. The default is the start of the log.
 	From storage.Offset
 }
 
-// QuarantineReader reads the records of a log in quarantine. See
-// storage.QuarantineReader for what they are, and what is not among them. It is for
-// one goroutine, and has none. Close has to be called: until then nothing destroys
-// the directory.
+// A QuarantineReader reads the records of a quarantined log. See [storage.QuarantineReader] for
+// which records it includes. It is not safe for concurrent use. The directory cannot be removed
+// until Close is called.
 type QuarantineReader struct {
 	frames *storage.QuarantineReader
 	life   context.Context
 	closed bool
 	next   storage.Offset
 	it     batch.Records
-	of     storage.Incarnation // that all batches are of; zero: none was read
-	ended  bool                // behind damage to the log's end; see recordOrLost
-	inside bool                // what ended the last call is wrong inside of a frame that is right
+	of     storage.Incarnation // of all batches; zero until one is read
+	ended  bool                // corruption extends to the end of the log; see recordOrLost
+	inside bool                // the last error was a bad batch in a valid frame
 
 	survivors *survivors // nil unless compacted records may remain to be read
 }
 
-// QuarantineDamageError says from where on a log in quarantine cannot be read. What
-// is before it was read. It is Refused.
+// QuarantineDamageError reports where a quarantined log becomes unreadable. All earlier records
+// were read. The outcome is Refused.
 type QuarantineDamageError struct {
-	Dir       string // of the log, relative to the node's directory
+	Dir       string // the log's directory, relative to the data directory
 	Partition uint32
-	Offset    storage.Offset // of the first record that cannot be read
-	Entry     storage.Index  // that it is in
+	Offset    storage.Offset // the first unreadable record
+	Entry     storage.Index  // the entry that contains it
 	Err       error          // a *storage.DamageError, or one that matches ErrCorruptBatch
 }
 
@@ -58,15 +56,15 @@ func (e *QuarantineDamageError) Error() string {
 	return fmt.Sprintf("topic: partition %d in %s cannot be read from offset %d (entry %d) on: %s", e.Partition, e.Dir, e.Offset, e.Entry, wire.ErrorText(e.Err))
 }
 
-// Is gives the error its outcome: refused.
+// Is reports whether target is raftlog.ErrRefused.
 func (e *QuarantineDamageError) Is(target error) bool { return target == raftlog.ErrRefused }
 
-// Unwrap gives what is wrong.
+// Unwrap returns Err without its outcome.
 func (e *QuarantineDamageError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
 
-// ReadQuarantined opens a log in quarantine, to look at its records. Nothing is
-// asked, and nothing changed. Errors: storage.ErrNotQuarantined (Refused), also if
-// the directory has no such log; what the disk says (Retry).
+// ReadQuarantined opens a quarantined log for reading. It contacts no other node and changes
+// nothing. It returns storage.ErrNotQuarantined (Refused) if the directory or log does not
+// exist, or a disk error (Retry).
 func (m *Manager) ReadQuarantined(ctx context.Context, from QuarantineSource) (*QuarantineReader, error) {
 	if err := m.begin(ctx); err != nil {
 		return nil, request.Explain(ctx, err, "read %q", from.Dir)
@@ -88,9 +86,9 @@ func (m *Manager) readQuarantined(from QuarantineSource) (*QuarantineReader, err
 	return r, nil
 }
 
-// NewQuarantineReader reads the records of frames from an offset on. Closing it
-// closes frames. It is what Manager.ReadQuarantined does, for directories whose node
-// does not run (storage.Offline).
+// NewQuarantineReader returns a reader of the records in frames, starting at from. Closing it
+// closes frames. Use it with [storage.Offline] in place of Manager.ReadQuarantined when the
+// node is stopped.
 func NewQuarantineReader(frames *storage.QuarantineReader, from storage.Offset) *QuarantineReader {
 	r := &QuarantineReader{frames: frames, life: context.Background(), next: from}
 	if from > 0 {
@@ -101,26 +99,24 @@ func NewQuarantineReader(frames *storage.QuarantineReader, from storage.Offset) 
 	return r
 }
 
-// Source is which log is read, as far as the reader has come.
+// Source returns the log being read, with From set to the current offset.
 func (r *QuarantineReader) Source() QuarantineSource {
 	l := r.frames.Log()
 	return QuarantineSource{Dir: r.frames.Entry().Dir, Partition: l.Partition, Replica: l.Replica, From: r.next}
 }
 
-// Offset is that of the record that comes next.
+// Offset returns the offset of the next record.
 func (r *QuarantineReader) Offset() storage.Offset { return r.next }
 
-// Incarnation is the life of the topic for which the records were appended, as they
-// say themselves; zero: none was read yet.
+// Incarnation returns the topic incarnation stored in the batches, or zero before the first is
+// read.
 func (r *QuarantineReader) Incarnation() storage.Incarnation { return r.of }
 
-// Records returns the records from the reader's offset on, to the end of the log.
-// Only if it cannot go on it yields an error, the last: a *QuarantineDamageError,
-// behind which Skip may find more; ctx.Err(), ErrClosed (Retry); what the disk says
-// (Retry). Breaking out of the loop is not an error; the reader's offset is then
-// behind the last record that was yielded.
+// Records yields the records from the reader's offset to the end of the log. The caller may
+// keep them. After a break, the reader continues after the last record yielded.
 //
-// Records are the caller's to keep.
+// An error ends the sequence. After a *QuarantineDamageError, Skip may find more records. Disk
+// errors, ErrClosed and ctx.Err() have the outcome Retry.
 func (r *QuarantineReader) Records(ctx context.Context) iter.Seq2[ReadRecord, error] {
 	return func(yield func(ReadRecord, error) bool) {
 		for {
@@ -132,7 +128,7 @@ func (r *QuarantineReader) Records(ctx context.Context) iter.Seq2[ReadRecord, er
 	}
 }
 
-// record returns the next record. io.EOF: there is none.
+// record returns the next record, or io.EOF.
 func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 	if r.closed {
 		return ReadRecord{}, raftlog.Retry(fmt.Errorf("%w (%w)", ErrClosed, storage.ErrClosed))
@@ -161,13 +157,13 @@ func (r *QuarantineReader) record(ctx context.Context) (ReadRecord, error) {
 		if err != nil {
 			return ReadRecord{}, err
 		}
-		r.it.Detach() // the last batch's records are the caller's
+		r.it.Detach() // the caller may keep the previous batch's records
 		r.it.Reset(b)
 	}
 }
 
-// batch returns the next batch with records at or behind the reader's offset, whose
-// bytes are nobody else's. io.EOF: there is none.
+// batch returns a copy of the next batch with records at or after the reader's offset, or
+// io.EOF.
 func (r *QuarantineReader) batch(ctx context.Context) (batch.Batch, error) {
 	if r.survivors != nil {
 		if b, err := r.survivorBatch(ctx); err != io.EOF {
@@ -203,7 +199,7 @@ func (r *QuarantineReader) batch(ctx context.Context) (batch.Batch, error) {
 	}
 }
 
-// Of is the batch that a frame holds.
+// batchOf validates and copies the batch in f.
 func (r *QuarantineReader) batchOf(f *storage.FrameView) (batch.Batch, error) {
 	b, rest, err := batch.Read(slices.Clone(f.Payload))
 	switch {
@@ -224,9 +220,9 @@ func (r *QuarantineReader) damaged(entry storage.Index, err error) error {
 	return &QuarantineDamageError{Dir: l.Dir, Partition: l.Partition, Offset: r.next, Entry: entry, Err: err}
 }
 
-// Skip leaves behind what cannot be read, after a *QuarantineDamageError. It reports
-// whether there is more; Offset is then that of the next record: those before it are
-// lost. What it leaves out is a batch, or the rest of a segment.
+// Skip skips the corrupt batch, or the rest of the segment, after a *QuarantineDamageError. It
+// reports whether more data follows. If so, Offset is that of the next record, and the skipped
+// ones are lost.
 func (r *QuarantineReader) Skip() bool {
 	if r.survivors != nil {
 		r.inside = false
@@ -244,7 +240,7 @@ func (r *QuarantineReader) Skip() bool {
 	return true
 }
 
-// Close ends the reader. It is idempotent.
+// Close releases the reader. It is idempotent.
 func (r *QuarantineReader) Close() {
 	r.closed = true
 	r.frames.Close()

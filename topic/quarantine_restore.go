@@ -21,105 +21,76 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// # Restoring
-//
-// RestoreQuarantined makes a new topic, under a name that is free, and appends to it
-// what logs in quarantine on this node hold: each partition to the partition of the
-// same number, in order, with keys, values, headers and timestamps, through the
-// leaders and so on all replicas. Records get new offsets from 0 on, new append
-// times, and no memory of the producers that wrote them. What was a duplicate was
-// none of the topic's records, and is none of these. The directories stay.
-//
-// All logs are read once before anything is made, so that what is damaged or missing
-// is known: without RestoreConfig.Partial the call is refused then. So it is if the
-// number of partitions is neither given nor known: the directories do not say whether
-// other nodes had more.
-//
-// # Going on
-//
-// A call that did not come to its end leaves the topic with what it has appended,
-// which is a beginning of each partition. With RestoreConfig.Resume another call
-// compares that, record for record, with the logs, and appends the rest; a topic that
-// holds anything else is refused. It may be called on another node only if that
-// holds the same directories. While a restore runs nobody else should append: the
-// call notices, and is refused, since the order would be nobody's.
-//
-// A node holds the partitions that were its own. Of a topic with more nodes than
-// replicas each one has a part, which it can restore as a topic of its own.
-
-// RestoreConfig says what RestoreQuarantined restores.
+// RestoreConfig configures [Manager.RestoreQuarantined].
 type RestoreConfig struct {
-	// Dirs are directories in quarantine, all of one life of a topic. Where more
-	// than one log of a partition is in them, it is the one of which most can be
-	// read.
+	// Dirs are quarantined directories of one topic incarnation. If they contain several logs
+	// of a partition, the one with the most readable records is used.
 	Dirs []string
-	// Topic is the name of the topic that is made.
+	// Topic is the name of the new topic.
 	Topic string
-	// Config is what the topic is made with. Partitions: by default as many as the
-	// old one has. Of one that was deleted, or that the metadata never knew, that is
-	// not known: give it, or Partial (RestoreUncounted). Keys keep their partitions
-	// only if it is the number that the old one had.
+	// Config configures the new topic. Partitions defaults to the old topic's count. If the old
+	// topic is deleted or unknown, set Partitions or Partial, or the restore fails with
+	// RestoreUncounted. Keys map to the same partitions only if the count is unchanged.
 	Config metastore.TopicConfig
-	// Partial accepts that some partitions are not in Dirs, or damaged: what can be
-	// read is restored, and the answer says what was lost. If the number of partitions
-	// is neither given nor known, the highest one in Dirs is the last: of any behind
-	// it the answer can say nothing.
+	// Partial allows partitions to be missing or corrupt. Readable records are restored, and
+	// the result lists the losses. If the partition count is unknown, the highest partition in
+	// Dirs is taken as the last, and losses beyond it go unreported.
 	Partial bool
-	// Resume goes on with a restore that did not come to its end. If there is no
-	// such topic it is made.
+	// Resume continues an interrupted restore. It compares the topic with the logs, record by
+	// record, and appends the rest. It refuses a topic with other records, and creates a
+	// missing one. It works on any node that has the same directories.
 	Resume bool
 }
 
-// Restored is what a restore has done.
+// Restored is the result of a restore.
 type Restored struct {
-	Topic metastore.Topic // zero: none was made
-	// Incarnation is the life of which the records were, as they say themselves.
+	Topic metastore.Topic // zero if no topic was created
+	// Incarnation is the old topic's incarnation, as stored in its batches.
 	Incarnation storage.Incarnation
-	Partitions  []RestoredPartition // of the new topic, all
-	Records     uint64              // in the new topic
+	Partitions  []RestoredPartition // one for each partition of the new topic
+	Records     uint64              // total in the new topic
 }
 
-// RestoredPartition is what became of a partition.
+// RestoredPartition is the result of restoring one partition.
 type RestoredPartition struct {
 	Partition uint32
-	Dir       string         // of the log; empty: there is none in the directories
-	Start     storage.Offset // in the log: of its first record, and
-	End       storage.Offset // behind the last one that can be read
-	Records   uint64         // that can be read
-	Restored  uint64         // of them, in the new topic, at the offsets from 0 on
-	Found     uint64         // of these, that were there before the call
-	Lost      []LostRange    // that cannot be read
+	Dir       string         // the log's directory; empty if no log was found
+	Start     storage.Offset // the first offset in the log
+	End       storage.Offset // the offset after the last readable record
+	Records   uint64         // number of readable records
+	Restored  uint64         // number of those in the new topic, from offset 0
+	Found     uint64         // number of those that an earlier call had restored
+	Lost      []LostRange    // unreadable ranges
 }
 
-// LostRange is a part of a log in quarantine that cannot be read.
+// LostRange is an unreadable range of a quarantined log.
 type LostRange struct {
 	From storage.Offset
-	To   storage.Offset // behind it; NoOffset: to the log's end, wherever that was
+	To   storage.Offset // exclusive; NoOffset if the rest of the log is lost
 	Err  error          // a *QuarantineDamageError
 }
 
-// RestoreReason is why a restore did not come to its end.
+// RestoreReason is the cause of a failed restore.
 type RestoreReason string
 
-// Why a restore did not come to its end.
+// The reasons of a RestoreError.
 const (
-	RestoreNothing     RestoreReason = "nothing"     // no log in the directories
-	RestoreMixed       RestoreReason = "mixed"       // the directories are of more than one life of a topic
-	RestoreLost        RestoreReason = "lost"        // damaged or missing; see RestoreConfig.Partial
-	RestoreUncounted   RestoreReason = "uncounted"   // how many partitions there were is not known; see RestoreConfig.Config
-	RestoreDiffers     RestoreReason = "differs"     // the topic holds what was not restored to it
-	RestoreInterrupted RestoreReason = "interrupted" // it was begun; see RestoreConfig.Resume
+	RestoreNothing     RestoreReason = "nothing"     // the directories contain no log
+	RestoreMixed       RestoreReason = "mixed"       // the directories belong to several incarnations
+	RestoreLost        RestoreReason = "lost"        // data is corrupt or missing; see RestoreConfig.Partial
+	RestoreUncounted   RestoreReason = "uncounted"   // the partition count is unknown; see RestoreConfig.Config
+	RestoreDiffers     RestoreReason = "differs"     // the topic contains other records
+	RestoreInterrupted RestoreReason = "interrupted" // the restore is incomplete; see RestoreConfig.Resume
 )
 
-// RestoreError says why a restore did not come to its end. RestoreInterrupted is
-// Unknown, as some of it is done, and RestoreConfig.Resume goes on with it. All
-// others are Refused: nothing was made, but by an earlier call.
+// RestoreError reports a failed restore. With RestoreInterrupted the outcome is Unknown, and
+// RestoreConfig.Resume continues the restore. With other reasons it is Refused.
 type RestoreError struct {
 	Topic     string
 	Reason    RestoreReason
-	Partition int // -1: none in particular
+	Partition int // -1 if not specific to a partition
 	Detail    string
-	Err       error // behind it, or nil
+	Err       error // the underlying error, or nil
 }
 
 func (e *RestoreError) Error() string {
@@ -130,7 +101,7 @@ func (e *RestoreError) Error() string {
 	return fmt.Sprintf("topic: restore to %q: %s: %s%s", e.Topic, e.Reason, where, e.Detail)
 }
 
-// Is gives the error its outcome.
+// Is reports whether target is the error's outcome.
 func (e *RestoreError) Is(target error) bool {
 	if e.Reason == RestoreInterrupted {
 		return target == raftlog.ErrOutcomeUnknown
@@ -138,7 +109,7 @@ func (e *RestoreError) Is(target error) bool {
 	return target == raftlog.ErrRefused
 }
 
-// Unwrap gives the error behind it, without its outcome.
+// Unwrap returns Err without its outcome.
 func (e *RestoreError) Unwrap() error {
 	if e.Err == nil {
 		return nil
@@ -146,16 +117,23 @@ func (e *RestoreError) Unwrap() error {
 	return wire.WithoutOutcome(e.Err)
 }
 
-// restoresAtOnce is how many partitions are restored side by side.
+// restoresAtOnce is how many partitions are restored concurrently.
 const restoresAtOnce = 8
 
-// RestoreQuarantined restores records from quarantine as a new topic: see above.
-// What it returns says what was done, also with an error.
+// RestoreQuarantined creates a topic and copies the records of quarantined logs on this node
+// into it. Records keep their partition, order, key, value, headers and timestamp. They get new
+// offsets from 0 and new append times. Duplicates and producer state are not copied, and the
+// directories remain. A node can restore only the partitions that it held.
 //
-// Errors: *RestoreError; storage.ErrNotQuarantined (Refused); those of CreateTopic,
-// of which metastore.ErrTopicExists says that the name is taken;
-// *metastore.InvalidError for too few partitions. If nothing was made yet, what the
-// disk says, and ctx.Err(), are Retry.
+// All logs are verified before the topic is created. Unless RestoreConfig.Partial is set, the
+// call is refused if data is corrupt or missing, or the partition count is unknown. It also
+// fails if another producer writes to the topic meanwhile. An interrupted call leaves a prefix
+// of each partition; see RestoreConfig.Resume.
+//
+// The result describes the work done, even with an error. Errors are *RestoreError,
+// storage.ErrNotQuarantined (Refused), *metastore.InvalidError for too few partitions, and
+// those of CreateTopic, such as metastore.ErrTopicExists. Before the topic is created, disk
+// errors and ctx.Err() have the outcome Retry.
 func (m *Manager) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Restored, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -179,7 +157,7 @@ type restore struct {
 	m        *Manager
 	cfg      RestoreConfig
 	sources  map[uint32]QuarantineSource
-	counted  bool // the number of partitions was given or is known, and is no guess
+	counted  bool // the partition count was given or is known
 	done     Restored
 	producer *producer.Producer
 	copier   *producer.Copier
@@ -220,7 +198,7 @@ func (rs *restore) survey(ctx context.Context) error {
 	rs.sources = map[uint32]QuarantineSource{}
 	partitions := max(rs.cfg.Config.Partitions, 1)
 	named := rs.cfg.Config.Partitions
-	var life storage.Incarnation // as the directories are named
+	var life storage.Incarnation // from the directory names
 	for _, dir := range rs.cfg.Dirs {
 		e, err := rs.m.describe(dir)
 		if err != nil {
@@ -246,7 +224,7 @@ func (rs *restore) survey(ctx context.Context) error {
 		return rs.fail(RestoreNothing, -1, nil, "there is no log of a partition in %q", rs.cfg.Dirs)
 	}
 	rs.counted = named != 0
-	life = cmp.Or(rs.done.Incarnation, life) // a name may be wrong; the records are not
+	life = cmp.Or(rs.done.Incarnation, life) // trust the batches over the names
 	if t, err := rs.m.cfg.Meta.TopicByIncarnation(life); err == nil && named == 0 {
 		partitions, rs.counted = max(partitions, uint32(len(t.Partitions))), len(t.Partitions) > 0
 	}
@@ -258,12 +236,12 @@ func (rs *restore) survey(ctx context.Context) error {
 	return nil
 }
 
-// less reports whether q has more that can be read.
+// less reports whether q has more readable records than p.
 func (p *RestoredPartition) less(q *RestoredPartition) bool {
 	return cmp.Or(cmp.Compare(p.Records, q.Records), cmp.Compare(len(q.Lost), len(p.Lost))) < 0
 }
 
-// look reads a log to its end.
+// scanLog reads a log to its end and summarizes it.
 func (rs *restore) look(ctx context.Context, source QuarantineSource) (p RestoredPartition, err error) {
 	r, err := rs.m.readQuarantined(source)
 	if err != nil {
@@ -296,8 +274,7 @@ func (rs *restore) look(ctx context.Context, source QuarantineSource) (p Restore
 	return p, nil
 }
 
-// recordOrLost returns the next record, or what of the log cannot be read before the
-// next one. io.EOF: there is no more.
+// recordOrLost returns the next record, or the unreadable range before it, or io.EOF.
 func (r *QuarantineReader) recordOrLost(ctx context.Context) (ReadRecord, *LostRange, error) {
 	record, err := r.record(ctx)
 	var damage *QuarantineDamageError
@@ -311,7 +288,7 @@ func (r *QuarantineReader) recordOrLost(ctx context.Context) (ReadRecord, *LostR
 	return record, lost, nil
 }
 
-// checkLost refuses what is not known to be whole, unless it was asked for.
+// checkLost refuses a restore that may be incomplete, unless Partial is set.
 func (rs *restore) checkLost() error {
 	if rs.cfg.Partial {
 		return nil
@@ -331,7 +308,7 @@ func (rs *restore) checkLost() error {
 	return nil
 }
 
-// make makes the topic, or finds the one that a resumed restore has made.
+// make creates the topic, or finds it when resuming.
 func (rs *restore) make(ctx context.Context) error {
 	name, config := rs.cfg.Topic, rs.cfg.Config
 	config.Partitions = uint32(len(rs.done.Partitions))
@@ -356,12 +333,12 @@ func (rs *restore) make(ctx context.Context) error {
 	return err
 }
 
-// appendAll appends to all partitions, some at a time, and returns the first error.
+// appendAll restores all partitions, several at a time, and returns the first error.
 func (rs *restore) appendAll(ctx context.Context) (err error) {
 	if rs.producer, err = rs.m.producers.New(producer.Config{}); err != nil {
 		return err
 	}
-	defer func() { // ctx may have ended; what is on its way gets an answer or is given up
+	defer func() { // ctx may have ended, so wait for batches in flight with a fresh timeout
 		closing, cancel := clock.WithTimeout(context.WithoutCancel(ctx), rs.m.cfg.Clock, rs.m.cfg.CallTimeout)
 		defer cancel()
 		_ = rs.producer.Close(closing)
@@ -425,7 +402,8 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 	}
 }
 
-// compare goes through what an earlier call has appended.
+// compare checks the records that an earlier call restored against the log, and advances r past
+// them.
 func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *QuarantineReader) error {
 	differs := func(format string, args ...any) error {
 		return rs.fail(RestoreDiffers, int(p.Partition), nil, format, args...)
@@ -469,7 +447,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 	return nil
 }
 
-// surely returns the next record that can be read.
+// nextReadable returns the next record, skipping corrupt ranges.
 func (r *QuarantineReader) surely(ctx context.Context) (ReadRecord, error) {
 	for {
 		record, lost, err := r.recordOrLost(ctx)
@@ -485,8 +463,7 @@ func sameRecord(a, b *Record) bool {
 		slices.EqualFunc(a.Headers, b.Headers, func(a, b Header) bool { return a.Key == b.Key && same(a.Value, b.Value) })
 }
 
-// append appends records that fit into one batch, as often as it takes while nothing
-// happens.
+// append appends one batch of records, retrying while the outcome is Retry.
 func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []Record) error {
 	var pause backoff.Request
 	for {

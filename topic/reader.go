@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Start says where a reader begins.
+// Start is the position at which a reader begins.
 type Start tap.Start
 
 // FromStart begins at the first record that the partition holds.
@@ -29,33 +29,27 @@ func FromStart() Start { return Start{} }
 // FromOffset begins at an offset that the partition holds, or at its end.
 func FromOffset(o storage.Offset) Start { return Start(tap.NewStart(tap.AtOffset, int64(o))) }
 
-// FromEnd begins behind every record that was acknowledged before NewReader was
-// called.
+// FromEnd begins after every record that was acknowledged before NewReader was called.
 func FromEnd() Start { return Start(tap.NewStart(tap.AtEnd, 0)) }
 
-// FromTime begins at the first record that was appended at t or later, as the
-// leader's clock said, to the millisecond; behind every record that was
-// acknowledged before NewReader was called if there is none.
+// FromTime begins at the first record appended at or after t, by the leader's clock and to the
+// millisecond. If there is none, it behaves like FromEnd.
 //
-// Append times never step back along a partition, however the clocks of its
-// leaders differ: a batch counts as appended when the one before it was, at
-// least. So there is one answer, the same on all replicas. The timestamps of
-// records, which producers set, do not matter.
+// Append times never decrease within a partition, even across leaders, so all replicas give the
+// same result. Record timestamps, which producers set, are ignored.
 func FromTime(t time.Time) Start { return Start(tap.NewStart(tap.AtTime, partition.StampOf(t))) }
 
-// ReadRecord is a record and where it is.
+// ReadRecord is a record with its offset.
 type ReadRecord struct {
 	Record
 	Offset storage.Offset
 }
 
-// Reader reads one partition, in one life of its topic: from the replica on
-// this node if there is one and it can answer, else from another node's. The
-// high watermark that it has seen never goes back, whichever replicas it meets,
-// and it meets no gap other than those left by compaction.
+// A Reader reads one partition of one topic incarnation. It uses the local replica if that is
+// readable, and otherwise a remote one. Its high watermark never decreases, and it sees no gaps
+// except those left by compaction.
 //
-// A Reader is for one goroutine; only Close and HighWatermark may be called from
-// others.
+// Only Close and HighWatermark may be called concurrently with other methods.
 type Reader struct {
 	address address // not embedded: that would export its fields and methods
 	m       *Manager
@@ -66,24 +60,23 @@ type Reader struct {
 	close context.CancelFunc
 
 	next   storage.Offset
-	seen   atomic.Int64 // highest watermark; written by the calls, read by anyone
-	away   int          // which replica elsewhere is asked
-	behind bool         // the replica here is, as far as is known
+	seen   atomic.Int64 // highest watermark seen
+	away   int          // selects the remote replica to try
+	behind bool         // the local replica is known to be behind
 	buf    []byte
 	view   View
-	it     batch.Records // of Records
+	it     batch.Records // used by Records
 
 	deletes compact.Guard
 }
 
-// NewReader opens a reader. It takes the topic that has the name now; when that
-// life of the name ends, the reader ends with ErrTopicDeleted.
+// NewReader opens a reader of the topic's current incarnation. If that is deleted later, the
+// reader fails with ErrTopicDeleted. NewReader waits for a readable replica until ctx ends, and
+// then returns an error that matches ctx.Err().
 //
-// Errors: metastore.ErrTopicNotFound and *NoPartitionError (both after a
-// linearizable read), metastore.ErrTopicDeleting, metastore.ErrUnavailable,
-// *OutOfRangeError, *metastore.InvalidError for what is no topic's name. It waits for a replica that can
-// answer until ctx ends; the error then matches ctx.Err(). Nothing happened:
-// they are Retry or Refused.
+// It returns metastore.ErrTopicNotFound and *NoPartitionError only after a linearizable read.
+// Other errors are metastore.ErrTopicDeleting, metastore.ErrUnavailable, *OutOfRangeError, and
+// *metastore.InvalidError for an invalid name. All have the outcome Retry or Refused.
 func (m *Manager) NewReader(ctx context.Context, p TopicPartition, start Start) (*Reader, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -102,7 +95,7 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 		return nil, err
 	}
 	t, err := m.active(ctx, p.Topic)
-	if err == nil && request.CheckPartition(&t, p.Partition) != nil { // in the life that this node knows of
+	if err == nil && request.CheckPartition(&t, p.Partition) != nil { // the local metadata may be stale
 		if err = m.barrier(ctx); err == nil {
 			t, err = m.active(ctx, p.Topic)
 		}
@@ -122,8 +115,8 @@ func (m *Manager) newReader(ctx context.Context, p TopicPartition, start Start) 
 	return r, nil
 }
 
-// start finds the first offset. The end, a time, and an offset that the first
-// replica does not have, need a linearizable read: a replica may be behind.
+// start resolves the first offset. Since a replica may lag, it uses a linearizable read for the
+// end, for a time, and for an offset that seems out of range.
 func (r *Reader) start(ctx context.Context, at Start) error {
 	kind, value := tap.Start(at).Parts()
 	offset := storage.Offset(value)
@@ -152,29 +145,26 @@ func (r *Reader) start(ctx context.Context, at Start) error {
 	return nil
 }
 
-// Offset is that of the record that comes next.
+// Offset returns the offset of the next record.
 func (r *Reader) Offset() storage.Offset { return r.next }
 
-// HighWatermark is the highest watermark that the reader was shown: the offset
-// behind the last record that it may read so far. It may be called beside a
-// call that reads, to watch how far behind that is.
+// HighWatermark returns the highest watermark that the reader has seen: the offset after the
+// last readable record. It may be called concurrently with reads, to monitor lag.
 func (r *Reader) HighWatermark() storage.Offset { return storage.Offset(r.seen.Load()) }
 
-// Close ends the reader: a call that waits ends with ErrClosed, and so do all
-// later ones. It is idempotent.
+// Close closes the reader. Blocked and later calls return ErrClosed. It is idempotent.
 func (r *Reader) Close() { r.close() }
 
-// readBytes is how much Records asks for at once.
+// readBytes is the fetch size of Records.
 const readBytes = 1 << 20
 
-// Records returns the records from the reader's offset on; at the end of the
-// partition it waits for more. It ends with an error, the only one and the last
-// that it yields: one that matches ctx.Err() when ctx ended, ErrTopicDeleted, ErrMissedDelete,
-// *OutOfRangeError, ErrClosed. Breaking out of the loop is not an error; the
-// reader's offset is then behind the last record that was yielded.
+// Records yields the records from the reader's offset on, and waits for more at the end of the
+// partition. The caller may keep them. After a break, the reader continues after the last
+// record yielded.
 //
-// No record is yielded after ctx has ended or the reader was closed. Records are
-// the caller's to keep.
+// The sequence ends with one error, which matches ctx.Err(), ErrTopicDeleted, ErrMissedDelete,
+// *OutOfRangeError or ErrClosed. No record is yielded after ctx has ended or the reader is
+// closed.
 func (r *Reader) Records(ctx context.Context) iter.Seq2[ReadRecord, error] {
 	return func(yield func(ReadRecord, error) bool) {
 		for {
@@ -190,11 +180,11 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[ReadRecord, error] {
 	}
 }
 
-// yieldAll yields the records of batches that nobody else uses.
+// yieldAll yields the records in data, which it takes ownership of.
 func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecord, error) bool) bool {
 	for len(data) > 0 {
 		b, rest := batch.Split(data)
-		r.it.Detach() // the last batch's records are the caller's
+		r.it.Detach() // the caller may keep the previous batch's records
 		for r.it.Reset(b); r.it.Next(); {
 			if r.it.Offset() < r.next {
 				continue
@@ -220,10 +210,9 @@ func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecor
 	return true
 }
 
-// Fetch returns the next records, at least one, and about maxBytes of them at
-// most (the first batch is whole, however large). At the end of the partition
-// it waits. What it returns is valid until the next call of Fetch or Records,
-// and the reader's offset is behind it. Errors are those of Records.
+// Fetch returns at least one record, waiting if necessary, and advances the reader past the
+// result. It returns up to about maxBytes, but always a whole first batch. The View is valid
+// until the next call of Fetch or Records. Errors are those of Records.
 func (r *Reader) Fetch(ctx context.Context, maxBytes int) (*View, error) {
 	f, err := r.fetch(ctx, min(max(maxBytes, 1), maxFetchBytes))
 	if err != nil {
@@ -234,8 +223,8 @@ func (r *Reader) Fetch(ctx context.Context, maxBytes int) (*View, error) {
 	return &r.view, nil
 }
 
-// View is what a Fetch returned: records in a buffer that the reader will use
-// again. Nothing is allocated for a record.
+// A View iterates, without allocating, over the records of a Fetch. The reader reuses its
+// buffer.
 //
 //	for v.Next() {
 //		v.Offset(), v.Record()
@@ -243,7 +232,7 @@ func (r *Reader) Fetch(ctx context.Context, maxBytes int) (*View, error) {
 //	err := v.Err()
 type View struct {
 	data []byte
-	rest []byte // batches not begun
+	rest []byte // remaining batches
 	from storage.Offset
 	end  storage.Offset
 	it   batch.Records
@@ -254,8 +243,7 @@ func (v *View) reset(data []byte, from, end storage.Offset) {
 	v.it.Stop()
 }
 
-// Next goes to the next record. It reports false behind the last one, and on an
-// error.
+// Next advances to the next record. It returns false at the end or on an error.
 func (v *View) Next() bool {
 	for {
 		for v.it.Next() {
@@ -272,23 +260,23 @@ func (v *View) Next() bool {
 	}
 }
 
-// Offset is that of the current record.
+// Offset returns the offset of the current record.
 func (v *View) Offset() storage.Offset { return v.it.Offset() }
 
-// Record is the current record, borrowed until Next; the strings in it are not.
+// Record returns the current record, which is valid until Next. Its strings may be kept.
 func (v *View) Record() *Record { return v.it.Record() }
 
-// Err is what ended the walk early, nil at the end. It matches ErrCorruptBatch.
+// Err returns the error that stopped Next, or nil. It matches ErrCorruptBatch.
 func (v *View) Err() error { return v.it.Err() }
 
-// Bytes are the batches as they lie on disk; the first may begin with records
-// below the offset that was asked for. See ReadBatch.
+// Bytes returns the batches in their disk format; see ReadBatch. The first may include records
+// before the requested offset.
 func (v *View) Bytes() []byte { return v.data }
 
-// End is the offset behind the last record.
+// End returns the offset after the last record.
 func (v *View) End() storage.Offset { return v.end }
 
-// checkFetched refuses an answer that is not what a replica answers.
+// checkFetched validates a fetch response.
 func checkFetched(f partition.Fetched, from storage.Offset) error {
 	next := from
 	for data := f.Data; len(data) > 0; {
@@ -311,7 +299,7 @@ func checkFetched(f partition.Fetched, from storage.Offset) error {
 // String names the partition.
 func (r *Reader) String() string { return TopicPartition{r.name, r.address.Partition}.String() }
 
-// closed returns why the reader can go on no more, or nil.
+// closed returns why the reader cannot continue, or nil.
 func (r *Reader) closed(ctx context.Context) error {
 	if err := request.Interrupted(ctx, r.life); err != nil {
 		return err
@@ -327,7 +315,7 @@ func (r *Reader) outOfRange(at, start, end storage.Offset) error {
 	return &OutOfRangeError{Topic: r.name, Partition: r.address.Partition, Offset: at, Start: start, End: end}
 }
 
-// final reports whether no replica will answer otherwise.
+// final reports whether every replica would return the same error.
 func final(err error) bool {
 	var outOfRange *OutOfRangeError
 	return errors.As(err, &outOfRange) || errors.Is(err, ErrTopicDeleted) || errors.Is(err, ErrMissedDelete)

@@ -16,12 +16,12 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// patience is how long a reader waits for the replica on this node to answer,
-// or to catch up with what it has seen elsewhere, before it asks another node.
+// localReplicaWait is how long a reader waits for the local replica to become readable or catch
+// up before it tries another node.
 const patience = 200 * time.Millisecond
 
-// fetch returns records from the reader's offset on, at least one, in a buffer
-// that it uses again. It waits until ctx ends.
+// fetch returns at least one record from the reader's offset, in a reused buffer. It waits
+// until ctx ends.
 func (r *Reader) fetch(ctx context.Context, maxBytes int) (partition.Fetched, error) {
 	if ctx == nil {
 		return partition.Fetched{}, request.Explain(ctx, ErrNoContext, "read %v", r)
@@ -64,7 +64,7 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (partition.Fetched, er
 			}
 		case final(err):
 			var out *OutOfRangeError
-			if errors.As(err, &out) { // perhaps from another node, without names
+			if errors.As(err, &out) { // a remote error lacks the topic's name
 				err = r.outOfRange(out.Offset, out.Start, out.End)
 			}
 			return partition.Fetched{}, err
@@ -77,10 +77,10 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (partition.Fetched, er
 	}
 }
 
-// compare asks another node after a wait in vain for records on this one: a
-// replica whose disk hangs, or that is cut off, does not know that it is behind.
-// All others are asked in turn, because they may be as well. Where no other one
-// answers, there is nothing new; nor is it waited for when the one here moves.
+// compare checks another node after an empty local poll, because a replica with a stalled disk
+// or network cannot tell that it is behind. Successive calls rotate through the nodes, which
+// may be behind too. It returns no records if the node fails to respond or the local replica
+// advances first.
 func (r *Reader) compare(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
 	nothing := partition.Fetched{Next: req.From, HighWatermark: r.HighWatermark()}
 	replica := r.m.replica(r.address)
@@ -111,8 +111,8 @@ func (r *Reader) compare(ctx context.Context, req partition.FetchRequest) (parti
 	return f, err
 }
 
-// fetchHere asks the replica on this node. It waits for records, and much less
-// for the replica itself, or not at all as long as that is known to be behind.
+// fetchLocal polls the local replica. It waits only briefly for the replica to become readable
+// or catch up, and not at all if it is known to be behind.
 func (r *Reader) fetchHere(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
 	replica := r.m.replica(r.address)
 	if replica == nil {
@@ -150,16 +150,16 @@ func (r *Reader) fetchHere(ctx context.Context, req partition.FetchRequest) (par
 	}
 }
 
-// fetchAway asks another node, which holds the question for a while.
+// fetchRemote long-polls another node.
 func (r *Reader) fetchAway(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
 	wait := r.m.cfg.FetchWait
 	if r.m.replica(r.address) != nil {
-		wait = patience // the one here is to have its turn soon
+		wait = patience // return to the local replica soon
 	}
 	return r.fetchFrom(ctx, req, wait)
 }
 
-// fetchFrom asks another node, which holds the question for as long as wait.
+// fetchFrom long-polls another node for up to wait.
 func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait time.Duration) (partition.Fetched, error) {
 	node := r.elsewhere()
 	if node == 0 {
@@ -172,7 +172,7 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 		f, err = decodeFetched(response)
 	}
 	if err != nil {
-		r.away++ // another one next time
+		r.away++ // try another node next time
 		if follower, ok := errors.AsType[*raftlog.NotLeaderError](err); ok && follower.Node != 0 {
 			r.m.noteRoute(r.address, r.place, node, err)
 			r.away = 0 // the leader
@@ -185,8 +185,8 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 	return f, nil
 }
 
-// elsewhere returns the node to ask: at first where the leader is believed to
-// be, then one after the other; 0: this node alone holds the partition.
+// remoteNode returns the node to try: first the presumed leader, then the others in turn. It
+// returns 0 if no other node holds the partition.
 func (r *Reader) elsewhere() storage.NodeID {
 	place := r.m.current(r.address, r.place)
 	nodes := make([]storage.NodeID, 0, len(place.Replicas)+1)
@@ -204,7 +204,7 @@ func (r *Reader) elsewhere() storage.NodeID {
 	return nodes[r.away%len(nodes)]
 }
 
-// skipDownNodes advances past the nodes that the metadata list as down. A call to one of
+// skipDownNodes advances past the nodes that the metadata lists as down. A call to one of
 // them may take its whole timeout, in which the reader would miss new records.
 func (r *Reader) skipDownNodes() {
 	for range r.m.current(r.address, r.place).Replicas {
@@ -215,14 +215,14 @@ func (r *Reader) skipDownNodes() {
 	}
 }
 
-// query asks a replica what it shows.
+// A query requests a replica's offsets.
 type query struct {
-	linearizable bool  // not less than what any replica had shown before the call
-	searches     bool  // for the first offset of the stamp or a later one; linearizable
+	linearizable bool  // at least what any replica served before the call
+	searches     bool  // also find the first offset appended at or after stamp; linearizable
 	stamp        int64 // ms
 }
 
-// request makes the call of another node that asks the same.
+// request encodes q for a remote replica.
 func (q query) request(a address) (method string, request []byte, decode func([]byte) (offsets, error)) {
 	switch {
 	case q.searches:
@@ -233,7 +233,7 @@ func (q query) request(a address) (method string, request []byte, decode func([]
 	return wire.MethodOffsets, a.Append(nil, 0), wire.DecodeOffsets
 }
 
-// offsets returns what a replica shows, until ctx ends.
+// offsets runs q on any replica, retrying until ctx ends.
 func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	ctx, cancel := request.Bind(ctx, r.life)
 	defer cancel()

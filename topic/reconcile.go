@@ -22,54 +22,53 @@ import (
 )
 
 const (
-	// openAtOnce is how many replicas are opened at the same time: those that
-	// are created share the syncs of the journal.
+	// openAtOnce is how many replicas are opened concurrently. New replicas share journal
+	// syncs.
 	openAtOnce = 128
 
 	firstRetry = 50 * time.Millisecond
 	lastRetry  = 5 * time.Second
 )
 
-// reconciler makes this node hold what the metadata assigns to it. It is
-// level-triggered: a pass examines the topics that changed, or all of them after a
-// failure. What fails is tried again later and holds up nothing else.
+// reconciler makes the local replicas match the metadata's assignments. It is level-triggered:
+// a pass examines the topics that changed, or all topics after a failure. Failures are retried
+// later and delay nothing else.
 //
-// It is the only one to open and to end replicas; its own fields belong to its
-// goroutine.
+// Only the reconciler opens and closes replicas. Its goroutine owns its fields.
 type reconciler struct {
 	m       *Manager
 	cursor  metastore.TopicCursor
 	retries map[address]*retry
-	lapses  map[address]*retry // of replicas that were open: what was waited after the last one, until when
+	lapses  map[address]*retry // backoff of replicas that failed while open
 	dirs    map[storage.Incarnation]*topicDir
 	held    map[storage.ReplicaID]heldReplica
 	heldIDs map[storage.Incarnation]map[storage.ReplicaID]bool // index of held
 	fills   map[storage.ReplicaID]*fill
 	mends   map[address]*mending
-	// restores are replicas that have lost their logs.
+	// restores holds the replicas that have lost their logs.
 	restores map[address]*restoring
 	foreign  strangers
-	swept    bool          // stock was taken of what earlier processes left
-	startBy  time.Time     // then what is assigned is opened without it
-	stockAt  time.Time     // when it is tried again then
+	swept    bool          // the startup scan is done
+	startBy  time.Time     // after this, replicas are opened without the scan
+	stockAt  time.Time     // when a postponed scan is retried
 	pause    time.Duration // after a pass that failed as a whole
 }
 
-// retry is when a replica that could not be opened is tried again.
+// retry is the backoff state of a failed operation.
 type retry struct {
 	pause time.Duration
 	at    time.Time
 }
 
-// topicDir is the directory of a topic's life on this node.
+// topicDir is the local directory of a topic incarnation.
 type topicDir struct {
 	storage.TopicDir
 	replicas map[storage.ReplicaID]bool
-	gone     bool // it was another one, and is in quarantine: a fresh one is due
+	gone     bool // it was foreign and is quarantined; a new one is needed
 }
 
-// run reconciles until the manager is closed. Nothing is opened before the
-// metadata has caught up: an old list must not make anything.
+// run reconciles until the manager is closed. It first waits for the metadata to catch up,
+// because stale assignments must not create replicas.
 func (rc *reconciler) run() {
 	rc.startBy = rc.m.cfg.Clock.Now().Add(rc.m.cfg.StartupSweepWait)
 	rc.heldIDs = map[storage.Incarnation]map[storage.ReplicaID]bool{}
@@ -94,12 +93,11 @@ func nextPause(last time.Duration) time.Duration {
 	return backoff.Next(last, firstRetry, lastRetry)
 }
 
-// pass compares once. It returns when the next one is due whatever happens;
-// 0: none.
+// pass reconciles once. It returns the longest wait until the next pass, or 0 for no limit.
 func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error) {
 	stock, err := rc.takeStock(ctx)
 	if err != nil {
-		return 0, err // and nothing is opened
+		return 0, err
 	}
 	s, err := rc.nextScope(all)
 	if err != nil {
@@ -121,7 +119,7 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 			continue
 		}
 		if r.ID != a.Replica {
-			continue // its own stint here has to end first
+			continue // the earlier replica must be closed first
 		}
 		r.Relocate(&a.Topic.Partitions[a.Partition.Index])
 		rc.m.mover.Check(&r.Replica)
@@ -146,7 +144,7 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 		rc.m.keep(rc.m.alive)
 	}
 	next := rc.openAll(ctx, missing)
-	if len(rc.restores) > 0 && restore == 0 { // since this pass opened what has lost its log
+	if len(rc.restores) > 0 && restore == 0 { // this pass found a replica without its log
 		restore = firstRetry
 	}
 	for _, wait := range [...]time.Duration{stock, restore} {
@@ -160,7 +158,7 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 	return next, nil
 }
 
-// keep forgets what is remembered of topics that are gone.
+// keep drops cached routes and producer state of deleted topics.
 func (m *Manager) keep(lookUp func(storage.Incarnation) bool) {
 	known := map[storage.Incarnation]bool{} // looking up a deleted topic reads the database
 	alive := func(i storage.Incarnation) bool {
@@ -173,7 +171,7 @@ func (m *Manager) keep(lookUp func(storage.Incarnation) bool) {
 	m.producers.Keep(alive)
 }
 
-// alive reports whether the topic may still be there.
+// alive reports whether the topic may still exist.
 func (m *Manager) alive(i storage.Incarnation) bool {
 	t, err := m.cfg.Meta.TopicByIncarnation(i)
 	return err != nil || t.State != metastore.TopicDeleted
@@ -183,7 +181,7 @@ func addressOf(a metastore.NodeAssignment) address {
 	return address{Incarnation: a.Topic.Incarnation, Partition: a.Partition.Index}
 }
 
-// openAll opens replicas side by side, and returns when the next one is due.
+// openAll opens replicas concurrently and returns the time until the next retry.
 func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssignment) time.Duration {
 	now := rc.m.cfg.Clock.Now()
 	var due []metastore.NodeAssignment
@@ -255,9 +253,8 @@ func (rc *reconciler) dir(t storage.TopicDir) *topicDir {
 	return d
 }
 
-// beginOf is how a replica begins that the store does not know: as the command
-// that created the topic says if that lists it, with all that it lists. Every
-// other one begins with nothing, and hears from its group's leader what there is.
+// beginOf returns the initial state of a new replica. The partition's original replicas start
+// as its voters. Any other starts empty and learns the configuration from the leader.
 func beginOf(a metastore.NodeAssignment, dir string) storage.Begin {
 	begin := storage.Begin{Dir: storage.ReplicaDir(dir, a.Partition.Index, a.Replica)}
 	if first := a.Partition.FirstReplicas(); slices.Contains(first, a.Replica) {
@@ -309,8 +306,8 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 	return nil
 }
 
-// noteOpened notes how an attempt ended. A failure is logged when it is first
-// met and then ever less often.
+// noteOpened records the result of opening a replica. It logs an error only if it differs from
+// the last.
 func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 	at := addressOf(a)
 	if err == nil {
@@ -329,7 +326,7 @@ func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 	}
 }
 
-// forgive forgets that a replica could not be opened.
+// clearFailure forgets that a replica failed to open.
 func (rc *reconciler) forgive(at address) {
 	delete(rc.retries, at)
 	rc.m.mu.Lock()
@@ -337,7 +334,7 @@ func (rc *reconciler) forgive(at address) {
 	delete(rc.m.mu.failures, at)
 }
 
-// nextRetry returns how long until a replica is to be tried again, 0: none is.
+// nextRetry returns the time until the next retry, or 0 if there is none.
 func (rc *reconciler) nextRetry() time.Duration {
 	var next time.Duration
 	now := rc.m.cfg.Clock.Now()

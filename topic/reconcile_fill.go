@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// fillsAtOnce is how many replicas of this node are filled at a time. Others
-	// wait: their leaders ask again.
+	// fillsAtOnce is how many local replicas copy a log at a time. The others wait until their
+	// leaders prompt them again.
 	fillsAtOnce = 8
 	// installWait bounds how long a pass waits for a replica to be closed and its
 	// reset to be synced.
@@ -33,7 +33,7 @@ type fill struct {
 	err    error
 }
 
-// startFill begins to fill a replica that has nothing its leader could continue.
+// startFill starts copying a log for a replica that its leader cannot catch up through raft.
 func (m *Manager) startFill(r *replica, leader storage.NodeID) *fill {
 	ctx, cancel := context.WithCancel(m.life)
 	f := &fill{Fill: m.bootstrap.NewFill(&r.Replica), r: r, cancel: cancel, done: make(chan struct{})}
@@ -46,14 +46,12 @@ func (m *Manager) startFill(r *replica, leader storage.NodeID) *fill {
 	return f
 }
 
-// ended reports whether the fill has come to its end.
+// ended reports whether the copy has finished or failed.
 func (f *fill) ended() bool { return notify.Closed(f.done) }
 
-// tendFills begins fills of open replicas that need them, ends those whose
-// replica is gone, and gives a replica the log that a fill brought. It belongs
-// to the reconciler, which alone opens and ends replicas: so a topic that is
-// deleted, or a move that is cancelled, meets a fill between two steps, and its
-// files are gone before the topic's directory is moved.
+// reconcileFills starts, cancels and installs log copies. It runs in the reconciler, so a
+// deletion or canceled move takes effect between steps, and the staged files are gone before
+// the topic's directory moves.
 func (rc *reconciler) tendFills(ctx context.Context) {
 	for id, f := range rc.fills {
 		switch {
@@ -64,7 +62,7 @@ func (rc *reconciler) tendFills(ctx context.Context) {
 			continue
 		case f.err == nil:
 			if !rc.install(ctx, f) {
-				continue // another pass
+				continue // retry in a later pass
 			}
 		case rc.m.life.Err() == nil && !errors.Is(f.err, bootstrap.ErrNoFill):
 			f.Log().Warn("a replica was not filled; its leader asks again", zap.Error(f.err))
@@ -90,7 +88,7 @@ func (rc *reconciler) tendFills(ctx context.Context) {
 	}
 }
 
-// endFills ends the fills of a topic's replicas, and removes what they brought.
+// endFills cancels the log copies of a topic and removes their staged files.
 func (rc *reconciler) endFills(i storage.Incarnation) {
 	rc.endRestores(i)
 	for id, f := range rc.fills {
@@ -103,8 +101,8 @@ func (rc *reconciler) endFills(i storage.Incarnation) {
 	}
 }
 
-// install gives a replica the log that was staged for it, by a reset, and has it
-// opened again in this pass. It reports whether the fill is of no more use.
+// install resets a replica to its staged log and closes it, so that this pass reopens it. It
+// reports whether f can be discarded.
 func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, installWait)
 	defer cancel()
@@ -134,7 +132,7 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 	return true
 }
 
-// later has another pass look at a replica after a while.
+// later schedules a retry for a replica, with backoff.
 func (rc *reconciler) later(at address) {
 	r := rc.retries[at]
 	if r == nil {
@@ -145,7 +143,7 @@ func (rc *reconciler) later(at address) {
 	r.at = rc.m.cfg.Clock.Now().Add(r.pause)
 }
 
-// forget drops a replica that was closed; whoever waits for it looks again.
+// forget drops a closed replica and wakes its waiters.
 func (rc *reconciler) forget(r *replica) {
 	rc.m.mu.Lock()
 	if rc.m.mu.replicas[r.Address] == r {

@@ -14,33 +14,28 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 )
 
-// A topic's directory on this node may turn out to be another one: copied, restored,
-// renamed, or without its marker (package storage, log_foreign.go). It is noticed when
-// the directory is to be used, when a replica is opened in it, or under replicas that
-// are open. Then, in this order:
+// foreignDirs queues reports of foreign directories: topic directories whose incarnation marker
+// is wrong or missing because they were copied, restored or renamed. The reconciler handles
+// each in this order:
 //
-//	1  every replica in it is closed, so nothing is applied, served, filled, or
-//	   read for a digest any more: CloseGroup waits for what is under way, and what it
-//	   stored goes with its Partition. Readers go on elsewhere
-//	2  the directory goes to quarantine, whole, with what its marker said
-//	3  a fresh one is made
-//	4  the replicas are opened again. One that had files has lost its log, and says
-//	   so: it is closed, in none of its group's quorums, until it has a copy of
-//	   another replica's (reconcile_restore.go)
+//	1  Close its replicas. CloseGroup waits for work in progress; readers go elsewhere.
+//	2  Move the directory to quarantine.
+//	3  Create a new one.
+//	4  Reopen the replicas. One that had files has lost its log, and stays closed and out
+//	   of quorums until it has a copy; see lostLog.
 type strangers struct {
 	sync.Mutex
 	all []stranger
 }
 
-// stranger is what was met in the directory of a topic.
+// foreignDir is one report of a foreign directory.
 type stranger struct {
 	incarnation storage.Incarnation
 	marker      *storage.MarkerError
-	under       *replica // whose log was open in it, or nil
+	under       *replica // the replica that was open in it, or nil
 }
 
-// noteForeign notes that the directory of a topic is another one. It is called by
-// whoever notices.
+// noteForeign queues a report if err shows a foreign directory. Any goroutine may call it.
 func (rc *reconciler) noteForeign(i storage.Incarnation, under *replica, err error) {
 	marker := local.ForeignMarker(err)
 	if marker == nil {
@@ -52,11 +47,9 @@ func (rc *reconciler) noteForeign(i storage.Incarnation, under *replica, err err
 	rc.m.broke.Broadcast()
 }
 
-// tendForeign moves the directories aside that were found to be others. All logs of one
-// are told, one after the other, and whoever was about to open or to fill one meets it,
-// too: the last of them may speak of a directory that was replaced already. So it is
-// looked at again. If it is right now, only a replica that is still open in it counts:
-// its log was disowned.
+// reconcileForeign quarantines the reported directories. A directory is reported by each of its
+// users, so a report may concern one that was already replaced. It is therefore checked again,
+// unless the reporting replica is still open: that log is no longer usable.
 func (rc *reconciler) tendForeign(ctx context.Context) error {
 	rc.foreign.Lock()
 	all := rc.foreign.all
@@ -70,7 +63,7 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 		}
 		open := met.under != nil && rc.m.replica(met.under.Address) == met.under
 		if !open {
-			// If the marker cannot be read now, whoever opens a log there next meets it.
+			// If the marker is unreadable now, the next attempt to open a log reports it again.
 			if err := rc.m.cfg.Store.CheckTopicDir(d.Dir); local.ForeignMarker(err) == nil {
 				errs = append(errs, err)
 				continue
@@ -84,8 +77,7 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// setDirAside closes what is open in a directory that is another one, and moves it to
-// quarantine.
+// quarantineForeign closes the replicas in a foreign directory and moves it to quarantine.
 func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *storage.MarkerError) error {
 	rc.m.cfg.Logger.Error("a topic's directory is not what was made here: it is moved to quarantine, and its replicas get copies of others",
 		zap.String("dir", d.Dir), zap.Error(marker))
@@ -115,8 +107,7 @@ func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *stor
 	return nil
 }
 
-// makeDir makes the directory of a topic, or finds it. One that is another is set
-// aside first.
+// makeDir creates or finds a topic's directory. It quarantines a foreign one first.
 func (rc *reconciler) makeDir(ctx context.Context, t *metastore.Topic) (*topicDir, error) {
 	d := rc.dirs[t.Incarnation]
 	if d != nil && !d.gone {

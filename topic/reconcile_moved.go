@@ -14,24 +14,22 @@ import (
 	"github.com/stelelog/stele/topic/internal/partition"
 )
 
-// heldReplica is a replica that this node has, open or not.
+// heldReplica is a local replica, open or not.
 type heldReplica struct {
 	incarnation storage.Incarnation
 	group       storage.GroupID
 	partition   uint32 // set if this process has tried to open it
-	// unwritten: its files may lack something that it knows to be committed, which the
-	// journal has.
+	// unwritten is set if the journal may have committed entries that the log files lack.
 	unwritten bool
 }
 
-// retire sets aside the replicas of topics that live on whose place is elsewhere
-// now: a move took them away, or a move that would have brought them was
-// cancelled. Each is named by an id that is never assigned again, so that nobody
-// is in doubt which stint is meant, and none is given up that the metadata here
-// merely do not know yet. Before, what such a copy knows to be committed is written
-// to its files: should the group turn out to have less, they are what is left of it
-// (property M5). They stay where they are until the sweeper has had it confirmed
-// that they may go.
+// detachMoved detaches the replicas that a finished or canceled move removed from this node.
+// Replica IDs are never reused, so it cannot mistake a replica that the local metadata does not
+// know yet for a removed one.
+//
+// Committed entries are first flushed to the log files, which are the last copy if the group
+// turns out to have lost them. The files stay until the garbage collector has confirmed their
+// removal.
 func (rc *reconciler) retire(ctx context.Context, s *scope) error {
 	assigned := s.assigned
 	wanted := make(map[storage.ReplicaID]bool, len(assigned))
@@ -41,7 +39,7 @@ func (rc *reconciler) retire(ctx context.Context, s *scope) error {
 	if !rc.swept {
 		rc.holdEarlier(assigned)
 	}
-	dead := make(map[storage.ReplicaID]*replica) // open, or nil
+	dead := make(map[storage.ReplicaID]*replica) // nil if not open
 	for _, ids := range within(s, rc.heldIDs) {
 		for id := range ids {
 			if !wanted[id] && rc.m.cfg.Meta.ReplicaDead(rc.held[id].group, id) {
@@ -52,8 +50,8 @@ func (rc *reconciler) retire(ctx context.Context, s *scope) error {
 	return rc.setAsideWhole(ctx, dead)
 }
 
-// setAsideWhole sets replicas aside, open ones and others (nil), each once its files hold
-// what it knows to be committed.
+// flushAndDetach flushes the committed entries of replicas to their files, then detaches them.
+// A nil replica is not open.
 func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.ReplicaID]*replica) error {
 	if len(dead) == 0 {
 		return nil
@@ -94,8 +92,8 @@ func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.Replic
 	return <-errs
 }
 
-// holdEarlier notes what earlier processes left of the groups that are assigned here,
-// while no stock is taken: a copy cannot be written out beside the one that follows it.
+// holdEarlier records the replicas that earlier runs left of the assigned groups, while the
+// startup scan is postponed. An old replica cannot be flushed once its successor is open.
 func (rc *reconciler) holdEarlier(assigned []metastore.NodeAssignment) {
 	groups := make(map[storage.GroupID]storage.Incarnation, len(assigned))
 	for _, a := range assigned {
@@ -108,9 +106,8 @@ func (rc *reconciler) holdEarlier(assigned []metastore.NodeAssignment) {
 	}
 }
 
-// noteUnwritten notes which of the replicas are, or may be, unwritten. One that was
-// stays so: a log that failed says of itself where it ended, not what of it is durable,
-// and is opened again by the next process only.
+// noteUnwritten marks the replicas that may need a flush. Marks are never cleared: a failed log
+// reports where it ended, not what is durable, and only the next process reopens it.
 func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 	mark := func(id storage.ReplicaID) {
 		h := rc.held[id]
@@ -134,9 +131,8 @@ func (rc *reconciler) noteUnwritten(dead map[storage.ReplicaID]*replica) {
 	}
 }
 
-// writeOut ends the work of a replica that is to be set aside, r if it is open, and
-// has its files hold all that it knows to be committed: the journal lets go of its
-// entries once it is set aside. After an error they are in the journal as before.
+// writeOut stops a replica and flushes its committed entries, which the journal drops once it
+// is detached. r is nil if it is not open. After an error the journal still has the entries.
 func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h heldReplica, r *replica) error {
 	ctx, cancel := clock.WithTimeout(ctx, rc.m.cfg.Clock, closeWait)
 	defer cancel()
@@ -145,7 +141,7 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 		if err != nil && ctx.Err() != nil {
 			return err
 		}
-		rc.forget(r) // who waits here goes on elsewhere
+		rc.forget(r) // waiters move on to other replicas
 		return err
 	}
 	if !h.unwritten {
@@ -162,11 +158,11 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 	return err
 }
 
-// replay opens a replica for as long as it takes to write to its files what it knows
-// to be committed. It reaches nobody, and nobody reaches it through this node.
+// replay opens a replica just long enough to flush its committed entries. It exchanges no
+// messages with peers.
 func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldReplica) error {
 	t, err := rc.m.cfg.Meta.TopicByIncarnation(h.incarnation)
-	if errors.Is(err, metastore.ErrTopicNotFound) { // a forced recovery has lost it
+	if errors.Is(err, metastore.ErrTopicNotFound) { // lost in a forced recovery
 		t.Name = h.incarnation.String()
 	} else if err != nil {
 		return err
@@ -186,7 +182,7 @@ func (rc *reconciler) replay(ctx context.Context, id storage.ReplicaID, h heldRe
 		return err
 	}
 	part.Bind(g)
-	return g.Flush(ctx) // who sets it aside, or tries again, closes it
+	return g.Flush(ctx) // detaching or retrying closes the group
 }
 
 // replicaOf returns the open replica with the id, or nil.
@@ -217,7 +213,7 @@ func (rc *reconciler) holdAssigned(a metastore.NodeAssignment) {
 	rc.held[a.Replica] = h
 }
 
-// heldOf returns the replicas of a topic that are held: open, or nil.
+// heldOf returns a topic's local replicas, with nil for those that are not open.
 func (rc *reconciler) heldOf(i storage.Incarnation) map[storage.ReplicaID]*replica {
 	all := map[storage.ReplicaID]*replica{}
 	for id := range rc.heldIDs[i] {
@@ -226,7 +222,7 @@ func (rc *reconciler) heldOf(i storage.Incarnation) map[storage.ReplicaID]*repli
 	return all
 }
 
-// letGo forgets the replicas of a topic that is gone.
+// forgetHeld forgets the replicas of a deleted topic.
 func (rc *reconciler) letGo(i storage.Incarnation) {
 	for id := range rc.heldIDs[i] {
 		delete(rc.held, id)

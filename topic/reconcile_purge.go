@@ -18,9 +18,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 )
 
-// purge ends what no record of the metadata names any more: replicas are set
-// aside, for good and durably, and their directory is moved to quarantine.
-// Nothing is removed: that is the sweeper's, and needs a proof.
+// purge durably detaches the replicas of deleted and unknown topics, and moves their
+// directories to quarantine. It removes nothing: only the garbage collector does, with proof.
 func (rc *reconciler) purge(ctx context.Context, s *scope) error {
 	var errs []error
 	purged := false
@@ -39,15 +38,15 @@ func (rc *reconciler) purge(ctx context.Context, s *scope) error {
 		}
 	}
 	if purged {
-		rc.m.keep(rc.m.alive) // what came to be known since this pass began
+		rc.m.keep(rc.m.alive) // entries may have been cached during this pass
 	}
 	return errors.Join(errs...)
 }
 
-// takeStock sweeps once, when the node starts, before anything is opened or made.
-// If that does not come about within Config.StartupSweepWait, what is assigned is
-// opened first, and it is tried again every Config.SweepInterval. An error holds
-// everything up; else it returns when it is to be called again, 0: never.
+// startupScan runs scanDirs once, before any replica is opened. If that has not succeeded
+// within Config.StartupSweepWait, replicas are opened anyway and the scan is retried every
+// Config.SweepInterval. An error stops the pass. The duration is the time until the retry, or
+// 0.
 func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 	if rc.swept {
 		return 0, nil
@@ -79,9 +78,9 @@ func (rc *reconciler) skipStock(why string, err error) (time.Duration, error) {
 	return rc.m.cfg.SweepInterval, nil
 }
 
-// sweep takes stock of the directories and replicas that earlier processes left.
-// What is unknown after a linearizable read was not made since. What has moved away is
-// left to the pass: a copy that cannot be written out holds nothing else up.
+// scanDirs records the directories and replicas from earlier runs. It lists them before a
+// linearizable read, so an unknown topic cannot simply be new. Moved replicas are left to the
+// pass, so that a failed flush delays nothing else.
 func (rc *reconciler) sweep(ctx context.Context) error {
 	found, err := rc.m.cfg.Store.TopicDirs()
 	if err != nil {
@@ -94,7 +93,7 @@ func (rc *reconciler) sweep(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	lives := map[string]storage.Incarnation{} // by directory, of topics that are to be here
+	lives := map[string]storage.Incarnation{} // assigned topics, by directory
 	named := map[storage.Incarnation]string{}
 	for _, a := range assigned {
 		named[a.Topic.Incarnation] = a.Topic.Name
@@ -116,7 +115,7 @@ func (rc *reconciler) sweep(ctx context.Context) error {
 		}
 	}
 	states := rc.m.cfg.Host.Replicas()
-	if states == nil { // and nothing may be moved whose replicas are not known
+	if states == nil { // a directory must not move while its replicas are unknown
 		return raftlog.Retry(raftlog.ErrClosed)
 	}
 	for _, st := range states {
@@ -129,7 +128,7 @@ func (rc *reconciler) sweep(ctx context.Context) error {
 		for _, d := range rc.dirs {
 			if below(st.Dir, d.Dir) {
 				d.replicas[st.Replica] = true
-				rc.hold(st.Replica, d.Incarnation, st.Group) // its place may be elsewhere since
+				rc.hold(st.Replica, d.Incarnation, st.Group) // it may have moved away since
 			}
 		}
 	}
@@ -141,9 +140,8 @@ func below(replica, topic string) bool {
 	return len(replica) > len(topic) && replica[:len(topic)] == topic && replica[len(topic)] == '/'
 }
 
-// purgeTopic moves the directory of a topic that is no more to quarantine; false:
-// the topic lives. Its replicas that were here may all be elsewhere now: then
-// their directory waits for the topic's end.
+// purgeTopic quarantines the directory of a deleted or unknown topic. It returns false if the
+// topic exists; the directory then stays even if all its replicas have moved away.
 func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, err error) {
 	t, err := rc.m.cfg.Meta.TopicByIncarnation(d.Incarnation)
 	kind, text := storage.ReasonUnknown, "no record of the metadata names it"
@@ -161,7 +159,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 		return false, nil
 	case !errors.Is(err, metastore.ErrTopicNotFound):
 		return false, err
-	default: // nobody has deleted it: its files may be all that is left of its records
+	default: // never deleted, so these files may be the last copy
 		if err := rc.setAsideWhole(ctx, rc.heldOf(d.Incarnation)); err != nil {
 			return false, err
 		}
@@ -178,7 +176,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 func (rc *reconciler) quarantine(t storage.TopicDir, kind storage.ReasonKind, text string) error {
 	err := rc.m.cfg.Store.QuarantineTopic(t, storage.Reason{Kind: kind, Text: text, At: rc.m.cfg.Clock.Now()})
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // an attempt that failed later on has moved it
+		return nil // an earlier attempt moved it and then failed
 	}
 	if err == nil {
 		rc.m.cfg.Logger.Info("a topic's directory was moved to quarantine", zap.String("dir", t.Dir), zap.String("kind", string(kind)), zap.String("reason", text))
@@ -186,7 +184,7 @@ func (rc *reconciler) quarantine(t storage.TopicDir, kind storage.ReasonKind, te
 	return err
 }
 
-// setAside takes all replicas of a topic out of use, side by side.
+// detachAll concurrently detaches all replicas of a topic.
 func (rc *reconciler) setAside(ctx context.Context, d *topicDir) error {
 	rc.drop(d.Incarnation)
 	rc.endFills(d.Incarnation)

@@ -20,20 +20,18 @@ import (
 )
 
 const (
-	// closeWait bounds how long a pass waits for a replica that failed to be
-	// closed: what it was doing may hang.
+	// closeWait bounds how long a pass waits for a failed replica to close, since its I/O may
+	// hang.
 	closeWait = 5 * time.Second
-	// soundAfter is how long a replica that was opened again has to run for its
-	// failures before that not to count.
+	// stableAfter is how long a reopened replica must run before its backoff resets.
 	soundAfter = time.Minute
 )
 
-// closeFailed closes the replicas that failed while they were open, side by
-// side: they are missing then, and are opened again after a pause, which is
-// longer if they fail again soon.
+// closeFailed concurrently closes the replicas that failed while open. A later pass reopens
+// them, with backoff.
 func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.NodeAssignment) {
 	if rc.m.cfg.Host.Failed() != nil {
-		return // nothing can be opened on this node any more
+		return // the host can open nothing anymore
 	}
 	var failed []*replica
 	for _, a := range assigned {
@@ -59,14 +57,13 @@ func (rc *reconciler) closeFailed(ctx context.Context, assigned []metastore.Node
 	}
 }
 
-// due reports whether a replica that failed is not to be left alone for now.
+// due reports whether a failed replica's backoff has elapsed.
 func (rc *reconciler) due(at address) bool {
 	r := rc.retries[at]
 	return r == nil || !rc.m.cfg.Clock.Now().Before(r.at)
 }
 
-// noteFailed has a replica that failed opened again, or if it could not be
-// closed, closed.
+// noteFailed schedules reopening a failed replica, or another attempt to close it.
 func (rc *reconciler) noteFailed(r *replica, closing error) {
 	now := rc.m.cfg.Clock.Now()
 	last := rc.lapses[r.Address]
@@ -83,7 +80,7 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 		return
 	}
 	log.Error("a replica failed; it is opened again", zap.Error(r.Failed()), zap.Duration("in", last.pause))
-	if h, ok := rc.held[r.ID]; ok { // its log may end where no sync has reached
+	if h, ok := rc.held[r.ID]; ok { // the end of its log may not be synced
 		h.unwritten = true
 		rc.held[r.ID] = h
 	}
@@ -97,26 +94,22 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 	rc.mend(r.Name, r.Where(), r.Address, r.ID, r.Failed())
 }
 
-// mending is a replica that cannot be open since what it has to read of its own log is
-// damaged: the segment that is written last is not whole, or the newest side file, or an
-// entry behind it, which the producers' state is made of. A goroutine of its own gets it from
-// the other replicas. If they have let it go meanwhile, the log is as good as lost: see
-// restoring.
+// logRepair is the repair of a replica that cannot open because its active segment, its newest
+// state snapshot or a later entry is corrupt. A goroutine fetches the data from other replicas.
+// If they have already trimmed it, the log counts as lost; see lostLog.
 type mending struct {
-	done chan struct{} // closed when nobody mends any more
-	got  int64         // bytes; then the reconciler's
-	err  error         // why it is not repaired; likewise
+	done chan struct{} // closed when the goroutine ends
+	got  int64         // bytes repaired; valid after done
+	err  error         // valid after done
 
 	pause time.Duration
-	again time.Time // not before, if nothing came
+	again time.Time // earliest retry if nothing was repaired
 }
 
-// lastMend is the longest pause between two tries that were of no help: each reads a
-// segment.
+// maxRepairPause is the longest pause between failed repairs, each of which reads a segment.
 const lastMend = 10 * time.Minute
 
-// mend begins to repair the log of a replica that is closed, if it was refused or
-// failed for damage.
+// startRepair starts repairing the log of a closed replica if refused reports corruption.
 func (rc *reconciler) mend(topic string, place metastore.Partition, at address, replica storage.ReplicaID, refused error) {
 	var damage *storage.DamageError
 	if !errors.As(refused, &damage) {
@@ -159,7 +152,8 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 	})
 }
 
-// mended reports whether a replica is not being repaired. One that was is due at once.
+// repairDone reports whether no repair of a replica is running. A repaired replica is due for
+// opening at once.
 func (rc *reconciler) mended(at address) bool {
 	if rc.restores[at] != nil {
 		return false
@@ -180,19 +174,17 @@ func (rc *reconciler) mended(at address) bool {
 	}
 }
 
-// restoring is a replica that has lost its log: nothing of it is there, though there
-// should be, or what is damaged cannot be had piece by piece. It stays closed, so that
-// it vouches for nothing that it has not, while a fill brings it a copy of another
-// replica's. What it promised beyond that is in the journal, and stays: see
-// raftlog.CheckRestore.
+// lostLog is a replica whose log is missing or cannot be repaired in pieces. It stays closed,
+// so that it confirms no entries that it lacks, while it copies another replica's log. Its raft
+// state stays in the journal; see raftlog.CheckRestore.
 //
-// The copy has to reach what is known here to be committed. Where the others cannot
-// get there without this replica (it is one of two), it waits for a person.
+// The copy must reach the local commit index. If the others cannot get there without this
+// replica, as in a group of two, an operator must intervene.
 type restoring struct {
-	r     *replica // not open: it has neither group nor partition
-	fill  *fill    // nil: none is under way
+	r     *replica // not open: it has no group or partition
+	fill  *fill    // nil unless a copy is in progress
 	pause time.Duration
-	again time.Time // when the next begins
+	again time.Time // when the next copy may start
 }
 
 // restore notes that a replica has lost its log.
@@ -208,8 +200,8 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 		zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", id), zap.Error(lost))
 }
 
-// tendRestores begins, ends and installs what replicas without a log are to get. It
-// returns when it is to be called again whatever happens, 0: never.
+// reconcileRestores starts, cancels and installs the copies for lost logs. It returns the
+// longest wait until the next call, or 0 for no limit.
 func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.NodeAssignment) (next time.Duration) {
 	if len(rc.restores) == 0 {
 		return 0
@@ -253,8 +245,7 @@ func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.Nod
 	return next
 }
 
-// restored gives a replica the log that a fill brought, if it brought one; true: it
-// has it, and can be opened.
+// restored installs a finished copy, and reports whether the replica can be opened.
 func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
 	f := s.fill
 	if f.err != nil {
@@ -289,7 +280,7 @@ func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
 	return false
 }
 
-// end ends the fill that is under way, and removes what it brought.
+// end cancels the copy in progress and removes its staged files.
 func (s *restoring) end() {
 	if s.fill == nil {
 		return
@@ -300,7 +291,7 @@ func (s *restoring) end() {
 	s.fill = nil
 }
 
-// endRestores ends what a topic's replicas are to get.
+// endRestores cancels the copies for a topic's lost logs.
 func (rc *reconciler) endRestores(i storage.Incarnation) {
 	for at, s := range rc.restores {
 		if at.Incarnation == i {

@@ -27,13 +27,12 @@ type replica struct {
 	compaction *compactedLog // nil unless the topic is compacted
 	deliveries cut.Gate      // closed by a backup
 
-	// shut: the topic was deleted with a grace, and was not brought back yet. Records
-	// are neither taken nor shown; all else goes on.
+	// shut is set while the topic is not active. The replica then serves no reads or writes,
+	// but otherwise runs normally.
 	shut atomic.Bool
-	// reopening: a restore is on its way, which nobody waits for.
+	// reopening is set while a restore entry proposed by reopen is in flight.
 	reopening atomic.Bool
-	// behind is the node of the leader that has said that the log here cannot be
-	// continued; 0: none has.
+	// behind is the leader node that reported that this replica needs a log copy, or 0.
 	behind atomic.Uint64
 }
 
@@ -73,7 +72,7 @@ func (r *replica) end() {
 	}
 }
 
-// follow has the replica take and show records, or not, as its topic's state says.
+// follow enables or disables reads and writes according to the topic's state.
 func (r *replica) follow(s metastore.TopicState) {
 	if s == metastore.TopicDeleting {
 		r.end()
@@ -84,7 +83,7 @@ func (r *replica) follow(s metastore.TopicState) {
 	}
 }
 
-// seal ends the partition and waits for it.
+// seal commits a seal entry.
 func (r *replica) seal(ctx context.Context) error {
 	done := make(chan error, 1)
 	if err := r.part.Seal(func(err error) { done <- err }); err != nil {
@@ -107,8 +106,8 @@ func (r *replica) append(ctx context.Context, batch []byte) (storage.Offset, err
 	}
 }
 
-// offsets returns what the replica may show; linearizable: not less than what
-// any replica had shown before the call.
+// offsets returns the readable range. If linearizable is set, it includes everything that any
+// replica served before the call.
 func (r *replica) offsets(ctx context.Context, linearizable bool) (offsets, error) {
 	if linearizable {
 		if _, err := r.Group.ReadIndex(ctx); err != nil {
@@ -144,7 +143,7 @@ func (r *replica) fetch(ctx context.Context, req partition.FetchRequest, buf []b
 	}
 }
 
-// followers notes what the leader here knows of the others.
+// followers adds a leader's view of its followers to of.
 func (r *replica) followers(of *PartitionStatus, presentTicks int) {
 	if !r.Leads() {
 		return

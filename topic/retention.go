@@ -15,15 +15,13 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// SetRetention changes what a topic keeps, and returns the topic. When it returns
-// nil the change is durable on a quorum of the metadata; what is due by it is
-// removed soon after, and what a longer retention would have kept, but the shorter
-// one before it removed, does not come back.
+// SetRetention changes a topic's retention and returns the topic. On success the change is
+// durable on a metadata quorum, and excess records are removed soon after. A longer retention
+// does not restore removed records.
 //
-// Errors: metastore.ErrTopicNotFound, after a linearizable read;
-// metastore.ErrTopicDeleting; *metastore.InvalidError; a
-// *metastore.ClusterVersionError before version 3. If ctx ends the outcome is
-// unknown: it may be repeated.
+// It returns metastore.ErrTopicNotFound only after a linearizable read. Other errors are
+// metastore.ErrTopicDeleting, *metastore.InvalidError, and *metastore.ClusterVersionError
+// before version 3. If ctx ends, the outcome is unknown and the call may be repeated.
 func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Retention) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -37,7 +35,7 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 	return t, request.Explain(ctx, err, "set the retention of %q", name)
 }
 
-// retention fills in what a replica's status says of it.
+// retention fills in the size and retention fields of s.
 func (r *replica) retention(s *PartitionStatus) {
 	segments, err := r.Group.Log().Segments()
 	if err != nil {
@@ -58,7 +56,7 @@ func (m *Manager) serveClock(context.Context, *replica, byte, []byte) ([]byte, e
 	return wire.EncodeClock(m.cfg.Clock.Now()), nil
 }
 
-// noteLogStart is called by a group when this replica's log begins later.
+// noteLogStart is called by the group after it has trimmed the replica's log.
 func (m *Manager) noteLogStart(r *replica, start storage.LogStart, bytes int64) {
 	m.stats.removed.Add(uint64(bytes))
 	r.Logger(m.cfg.Logger).Info("the front of a partition was removed",

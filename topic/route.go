@@ -12,9 +12,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
-// routes remembers where the leaders of partitions are of which this node
-// holds no replica: what answers said last, or else a guess, beginning with the
-// preferred leader. Of the others the replica here knows.
+// routes caches the leaders of partitions without a local replica. Entries come from responses,
+// or are guesses that start with the preferred leader.
 type routes struct {
 	mu    sync.Mutex
 	hints map[address]hint
@@ -22,29 +21,28 @@ type routes struct {
 
 type hint struct {
 	node storage.NodeID
-	// A guess, since a call failed then; zero: the last call there succeeded, or
-	// another node named it.
+	// guessed is when a failed call made node a guess. It is zero if node responded, or another
+	// node named it as leader.
 	guessed time.Time
-	// silent is the last node that did not answer a call, which was given up
-	// then. The others may name it for a while, or nobody, until they have
-	// elected another leader: they are asked again, rather than that one.
+	// silent is the last node that failed to respond, at time since. Others may name it as
+	// leader until they elect a new one, so they are tried instead.
 	silent storage.NodeID
 	since  time.Time
 }
 
-// silence is how long a node that did not answer is not asked again if there are others,
-// even if they name it. If it leads after all, and is slow, they go on to.
+// avoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
+// A slow leader is tried again afterwards.
 const silence = producer.FirstAttempt
 
-// find returns where to send, and whether the leader is believed to be there.
-// Where the last call failed a while ago, it is to be tried again.
+// find returns the node to try, and whether it is believed to lead. An old guess counts as
+// believed, so that it is retried.
 func (r *routes) find(a address, p metastore.Partition, now time.Time) (storage.NodeID, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if h, ok := r.hints[a]; ok {
 		return h.node, h.guessed.IsZero() || now.Sub(h.guessed) >= producer.AvoidFor
 	}
-	if len(p.Replicas) == 0 { // a forced recovery found none of it
+	if len(p.Replicas) == 0 { // lost in a forced recovery
 		return 0, false
 	}
 	return p.Replicas[0].Node, true
@@ -60,9 +58,8 @@ func (r *routes) found(a address, node storage.NodeID) {
 	r.hints[a] = hint{node: node}
 }
 
-// failed notes that node did not lead, and what it said of the leader: the
-// next guess is there, or else at the next replica. A node that said nothing,
-// and perhaps never will, is silent.
+// failed records a failed call to node. The next attempt goes to the leader that it named, or
+// else to the next replica. silent means that it did not respond.
 func (r *routes) failed(a address, p metastore.Partition, node storage.NodeID, now time.Time, silent bool, says *raftlog.NotLeaderError) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,8 +82,7 @@ func (r *routes) failed(a address, p metastore.Partition, node storage.NodeID, n
 	r.hints[a] = h
 }
 
-// next is the node of the replica behind that of another node, but for the
-// silent one.
+// next returns the node of the replica after node's, skipping the silent node.
 func (h *hint) next(p metastore.Partition, node storage.NodeID) storage.NodeID {
 	if len(p.Replicas) == 0 {
 		return 0
@@ -115,12 +111,12 @@ func (r *routes) keep(alive func(storage.Incarnation) bool) {
 	}
 }
 
-// target is where records of a partition are to be sent.
+// target is the presumed leader of a partition.
 type target struct {
-	here *replica       // not nil: this node leads
-	node storage.NodeID // else: who is believed to lead; 0: nobody
-	term storage.Term   // of that leader, as far as it is known
-	sure bool           // there is reason to believe it
+	here *replica       // set if this node leads
+	node storage.NodeID // otherwise the presumed leader, or 0
+	term storage.Term   // that leader's term, if known
+	sure bool           // not merely a guess
 }
 
 // leaderOf returns where the leader of a partition is believed to be.
@@ -136,7 +132,7 @@ func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 	}
 	p = m.current(a, p)
 	node, sure := m.routes.find(a, p, m.cfg.Clock.Now())
-	if node == m.cfg.Node { // it is not open here, or failed: ask another one
+	if node == m.cfg.Node { // the local replica is closed or failed: try another
 		for _, at := range p.Replicas {
 			if at.Node != m.cfg.Node {
 				return target{node: at.Node, sure: false}
@@ -147,8 +143,8 @@ func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 	return target{node: node, sure: sure}
 }
 
-// informed returns the replica here that knows where the leader is, if there is
-// one and it still takes part.
+// informed returns the local replica if it still participates in its group, and so learns of
+// leaders.
 func (m *Manager) informed(a address) *replica {
 	r := m.replica(a)
 	if r == nil {
@@ -161,8 +157,7 @@ func (m *Manager) informed(a address) *replica {
 	return r
 }
 
-// current returns where the replicas of a partition are as the metadata here say
-// now: whoever knew it as p may have known it for long.
+// current returns p's placement from the local metadata, since p may be stale.
 func (m *Manager) current(a address, p metastore.Partition) metastore.Partition {
 	t, err := m.cfg.Meta.TopicByIncarnation(a.Incarnation)
 	if err != nil || uint(a.Partition) >= uint(len(t.Partitions)) {
@@ -174,7 +169,7 @@ func (m *Manager) current(a address, p metastore.Partition) metastore.Partition 
 // noteRoute notes how a call to a partition's leader ended.
 func (m *Manager) noteRoute(a address, p metastore.Partition, node storage.NodeID, err error) {
 	if m.informed(a) != nil {
-		return // it knows better
+		return // the local replica tracks the leader
 	}
 	p = m.current(a, p)
 	var notLeader *raftlog.NotLeaderError

@@ -25,8 +25,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// Calls are the calls and streams of this package, by the version of the cluster
-// that they came with.
+// Calls returns this package's RPC and stream methods, each with the cluster version that
+// introduced it.
 func Calls() map[string]uint64 {
 	return map[string]uint64{
 		wire.MethodProduce: 1, wire.MethodFetch: 1, wire.MethodOffsets: 1, wire.MethodSince: 1, wire.MethodSeal: 1,
@@ -37,8 +37,7 @@ func Calls() map[string]uint64 {
 	}
 }
 
-// maxFetchBytes bounds what one answer to a reader holds, but for its first
-// batch, in bytes.
+// maxFetchBytes bounds a fetch response, except for its first batch.
 const maxFetchBytes = 4 << 20
 
 func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byte) ([]byte, error) {
@@ -58,11 +57,12 @@ func (m *Manager) calls() map[string]func(context.Context, *replica, byte, []byt
 	}
 }
 
-// HandleCall answers a call of another node's manager ("topic.*"). It calls no
-// further node. What became of the call, errors included, is in the response;
-// an error means that the call itself was wrong (Refused), or is not known to this
-// build (*metastore.UnsupportedError), or that forwarded batches have no result yet
-// (Unknown). The manager owns request.
+// HandleCall serves a "topic.*" request from another node's manager, and takes ownership of
+// req. It does not forward the request. The operation's result, including its error, is encoded
+// in the response.
+//
+// A returned error means that the request is malformed (Refused) or unknown to this build
+// (*metastore.UnsupportedError), or that forwarded batches have no result yet (Unknown).
 func (m *Manager) HandleCall(ctx context.Context, from raftlog.NodeID, method string, req []byte) ([]byte, error) {
 	if len(req) > 0 && req[0] > wire.Version {
 		return nil, &metastore.UnsupportedError{Call: method, Cause: fmt.Errorf("version %d, this build knows %d", req[0], wire.Version)}
@@ -129,7 +129,7 @@ func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []b
 		return nil, err
 	}
 	if lead := r.Lead.Load(); lead.Term < term {
-		// The caller has heard of a newer leader than this replica has.
+		// The caller knows a newer leader than this replica does.
 		return nil, &raftlog.NotLeaderError{Group: r.Where().Group}
 	}
 	m.stats.served.Add(1)
@@ -143,7 +143,7 @@ func (m *Manager) serveProduce(ctx context.Context, r *replica, _ byte, body []b
 	return wire.EncodeProduced(base), nil
 }
 
-// traceCommit tells of a batch that another node has sent.
+// traceCommit traces a batch forwarded by another node.
 func (m *Manager) traceCommit(ctx context.Context, r *replica, encoded []byte) (context.Context, func(error)) {
 	if m.trace == nil {
 		return ctx, request.Untraced
@@ -171,8 +171,8 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 		err = cmp.Or(m.refusal(ctx, r), err)
 	}
 	if err == nil && len(f.Data) == 0 && wait > patience {
-		// A follower with a bad disk or link cannot tell that it is behind, so it
-		// refers a reader that has waited in vain to the leader.
+		// A follower with a bad disk or link cannot tell that it is behind, so it redirects the
+		// reader to the leader after an empty poll.
 		_, err = r.activeTerm()
 	}
 	if err != nil {
@@ -220,8 +220,8 @@ func (m *Manager) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) (
 	return wire.ResponseHead(0), nil
 }
 
-// call makes a call to another node and returns its response, the head of which
-// is not read yet. It takes no longer than CallTimeout and extra.
+// call sends a request to another node and returns the undecoded response. It times out after
+// CallTimeout plus extra.
 func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, request []byte, extra time.Duration) ([]byte, error) {
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout+extra)
 	defer cancel()
@@ -239,9 +239,9 @@ func (m *Manager) call(ctx context.Context, to storage.NodeID, method string, re
 	return nil, err
 }
 
-// Stream is a pair of byte pipes between two nodes. One goroutine may read and
-// another write at the same time. A Read returns io.EOF only when the other end
-// has said that it is at its end; Close may lose what was written.
+// A Stream is a bidirectional byte stream between two nodes. One goroutine may read while
+// another writes. Read returns io.EOF only after the peer has called CloseWrite. Close may
+// discard written data.
 type Stream interface {
 	io.Reader
 	io.Writer
@@ -249,20 +249,19 @@ type Stream interface {
 	io.Closer
 }
 
-// Streamer opens streams to the managers of other nodes, where they arrive at
-// HandleStream. ctx bounds the life of the stream, not only its opening.
+// A Streamer opens streams to [Manager.HandleStream] on other nodes. ctx bounds the lifetime of
+// the stream, not only its opening.
 type Streamer interface {
 	OpenStream(ctx context.Context, to raftlog.NodeID, method string) (Stream, error)
 }
 
-// fillsServed is how many replicas of other nodes are filled from here at a
-// time.
+// fillsServed is how many log copies this node sends at a time.
 const fillsServed = 8
 
-// HandleStream serves a stream of another node's manager ("topic.fill",
-// "topic.frames", "topic.aside"), until it is done or ctx ends. What went wrong is in
-// the stream; an error means that the stream itself was wrong (Refused) or broke. The
-// caller closes the stream.
+// HandleStream serves a "topic.fill", "topic.frames" or "topic.aside" stream from another
+// node's manager, until it is done or ctx ends. The operation's errors are written to the
+// stream. A returned error means that the stream is malformed (Refused) or broke. The caller
+// closes the stream.
 func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method string, s Stream) error {
 	send := map[string]func(context.Context, *local.Replica, wire.FillRequest, io.Writer) error{
 		wire.MethodFill: m.bootstrap.SendFill, wire.MethodFrames: m.repairer.SendRange, wire.MethodAside: m.repairer.SendAside,
@@ -298,8 +297,8 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	return s.CloseWrite()
 }
 
-// filler returns the replica that another node's is filled from, or repaired, if it
-// is one of the same group. done is called when nothing is sent any more.
+// copySource reserves a slot and returns the local replica that serves a log copy or repair.
+// The caller calls done after sending.
 func (m *Manager) filler(from raftlog.NodeID, method string, q wire.FillRequest) (r *local.Replica, done func(), err error) {
 	select {
 	case m.filling <- struct{}{}:
@@ -327,7 +326,7 @@ func (m *Manager) filler(from raftlog.NodeID, method string, q wire.FillRequest)
 	return r, done, nil
 }
 
-// gives reports why a replica gives nothing to another node's; nil: it does.
+// checkSource returns an error unless r may send its log to the requesting replica.
 func gives(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) error {
 	place := r.Where()
 	switch {
@@ -376,8 +375,8 @@ func (m *Manager) appendForwarded(ctx context.Context, r *replica, data []byte, 
 	}
 }
 
-// reportRefusal reports why r takes no records. That can need a linearizable read,
-// which the other batches of the request must not wait for.
+// reportRefusal reports why r rejects writes. That can need a linearizable read, which the
+// other batches of the request must not wait for.
 func (m *Manager) reportRefusal(r *replica, to forward.Reporter) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -439,8 +438,8 @@ func putFetched(b []byte, f partition.Fetched) {
 	binary.LittleEndian.PutUint64(b[18:], uint64(f.Next))
 }
 
-// decodeFetched borrows the batches, which it does not look at. Errors of the
-// answer itself are of a read: nothing happened.
+// decodeFetched decodes a fetch response without copying or validating the batches. A malformed
+// response has the outcome Retry.
 func decodeFetched(resp []byte) (f partition.Fetched, err error) {
 	body, err := request.DecodeResponse(resp)
 	if err != nil {

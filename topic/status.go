@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/producer"
 )
 
-// PartitionStatus is a replica that this node holds, or has to hold.
+// PartitionStatus describes a replica that is assigned to this node.
 type PartitionStatus struct {
 	Topic         string
 	Partition     uint32
@@ -27,40 +27,38 @@ type PartitionStatus struct {
 	Replica       storage.ReplicaID
 	Role          raftlog.Role // 0 while the replica is not open
 	Term          storage.Term
-	Leader        raftlog.NodeID // 0: none is known
+	Leader        raftlog.NodeID // 0 if unknown
 	Readable      bool
-	Start         storage.Offset // of the first record that this replica has
-	HighWatermark storage.Offset // the first offset that may not be read yet, if Readable
-	Target        bool           // a move brings this replica here; until it ends it does not count
-	// Silent lists, if this replica leads, the nodes whose replicas it has not
-	// heard from for two election timeouts: the partition has fewer copies that
-	// keep up than it should have.
+	Start         storage.Offset // the replica's first offset
+	HighWatermark storage.Offset // the offset after the last readable record, if Readable
+	Target        bool           // the replica is the destination of an unfinished move
+	// Silent lists, on the leader, the followers' nodes that have not responded for two
+	// election timeouts. The partition is then under-replicated.
 	Silent []raftlog.NodeID
-	// Unsettled lists, if this replica leads, the nodes that do not durably know
-	// yet that the partition's replicas changed. Until it is empty none of its nodes
-	// should lose its disk.
+	// Unsettled lists, on the leader, the nodes that have not durably recorded the latest
+	// configuration change. Until it is empty, none of the partition's nodes should lose its
+	// disk.
 	Unsettled []raftlog.NodeID
-	// Lag is, if this replica leads, how many entries the one furthest behind does
-	// not have yet.
+	// Lag is, on the leader, the number of entries that the slowest follower lacks.
 	Lag storage.Index
-	// Damage is why some of the replica's log cannot be read, while it cannot: it is
-	// being repaired from another replica. All else is served.
+	// Damage is why part of the log is unreadable, or nil. That part is being repaired from
+	// another replica, and the rest is served.
 	Damage error
-	// LogBytes is how many bytes of log the replica has.
+	// LogBytes is the size of the replica's log.
 	LogBytes int64
-	// RetentionWaits is, if this replica leads, why it does not remove what may be
-	// due by the topic's retention or compaction; empty: nothing is, or it does.
+	// RetentionWaits is, on the leader, why retention or compaction is paused. It is empty
+	// otherwise.
 	RetentionWaits string
 	// HeldBy names, if this replica leads, the queue, child topic or backup that needs the
 	// oldest record, and HeldFrom is that record's offset. Retention.Age, compaction and
 	// DeleteRecords stop there. HeldBy is empty if no record is held.
 	HeldBy   string
 	HeldFrom storage.Offset
-	Err      error // why the replica is not open, or takes no part any more; it is opened again
+	Err      error // why the replica is not open or has failed; it will be reopened
 }
 
-// Status returns the replicas of this node, by topic and partition. It is a
-// local snapshot; nil before the metadata has caught up.
+// Status returns a local snapshot of this node's replicas, sorted by topic and partition. It
+// returns nil until the metadata has caught up.
 func (m *Manager) Status() []PartitionStatus {
 	assigned, err := m.cfg.Meta.ListAssignments(m.cfg.Node)
 	if err != nil {
@@ -100,24 +98,24 @@ func (m *Manager) Status() []PartitionStatus {
 
 // Stats are counters since Open.
 type Stats struct {
-	Records, Batches, Bytes   uint64 // of this node's producers, acknowledged; encoded bytes
-	Forwarded                 uint64 // batches sent to a leader elsewhere
+	Records, Batches, Bytes   uint64 // acknowledged to this node's producers; Bytes is the encoded size
+	Forwarded                 uint64 // batches sent to a remote leader
 	ForwardCalls              uint64 // calls that carried them or collected their results
 	Lost                      uint64 // records that failed after AcksLeader or AcksNone acknowledged them
 	Invalid                   uint64 // calls that Config.Validate rejected
-	Served                    uint64 // batches taken in for other nodes
-	Retries                   uint64 // batches sent again
-	FetchedLocal, FetchedAway uint64 // answers with records to this node's readers
-	Fills                     uint64 // replicas here that were given a copy of the log
-	FilledIn, FilledOut       uint64 // bytes that came for fills here, and were sent for others
-	Moved, MovesCancelled     uint64 // moves that this node's leaders ended
-	ReclaimedDirs             uint64 // directories that were destroyed, against proofs
-	ReclaimedBytes            uint64 // of the files in them
-	HandedBack                uint64 // leaderships that were given to the preferred leader
-	Verified, Repaired        uint64 // bytes of logs here that were checked, and that were got from another replica
-	Damages                   uint64 // replicas here of whose log some was found to be damaged
-	Removed                   uint64 // bytes of replicas here that retention let go
-	Restored                  uint64 // records that were appended from quarantine here
+	Served                    uint64 // batches received from other nodes
+	Retries                   uint64 // batches resent
+	FetchedLocal, FetchedAway uint64 // non-empty fetches by this node's readers, from local and remote replicas
+	Fills                     uint64 // log copies installed in local replicas
+	FilledIn, FilledOut       uint64 // bytes of log copies received and sent
+	Moved, MovesCancelled     uint64 // moves finished and canceled by this node's leaders
+	ReclaimedDirs             uint64 // directories removed by garbage collection
+	ReclaimedBytes            uint64 // total size of their files
+	HandedBack                uint64 // leadership transfers to preferred leaders
+	Verified, Repaired        uint64 // bytes of local logs verified, and repaired from other replicas
+	Damages                   uint64 // local replicas in which corruption was found
+	Removed                   uint64 // bytes removed from local replicas by retention
+	Restored                  uint64 // records restored from this node's quarantine
 
 	Conflicts          uint64 // conditional appends of this node's producers that were refused
 	Compactions        uint64 // compaction passes finished by this node's leaders
@@ -131,7 +129,7 @@ type counters struct {
 	fills, reclaimedDirs, reclaimedBytes, removed, restored atomic.Uint64
 }
 
-// Stats returns the counters; it is cheap.
+// Stats returns the current counters. It does no I/O.
 func (m *Manager) Stats() Stats {
 	c := &m.stats
 	return Stats{
@@ -250,14 +248,12 @@ func (m *Manager) HasFailedReplicas() bool {
 	return closed > 0 || m.cfg.Host.Stats().GroupsFailed > 0
 }
 
-// ErrLost: a forced recovery left no replica of a partition: its records are gone, and
-// it serves no more. The topic's other partitions do: a person copies from them what is
-// to be kept, to another topic, deletes this one, and makes it again if its name is
-// wanted. It comes as Retry: the name may come back.
+// ErrLost reports that a forced recovery left no replica of a partition, so its records are
+// gone. The topic's other partitions still work. Copy what you need from them to another topic,
+// then delete this one. The outcome is Retry, because the topic may be recreated.
 var ErrLost = errors.New("topic: a forced recovery left no replica of the partition: copy the other partitions of its topic elsewhere, then delete the topic")
 
-// orLost is err, or if a partition has been lost for good that, and with it what
-// helps.
+// orLost returns ErrLost if a forced recovery lost p, and otherwise err.
 func (m *Manager) orLost(p metastore.Partition, err error) error {
 	for _, r := range m.cfg.Meta.Recoveries() {
 		if slices.Contains(r.Lost, p.Group) {

@@ -17,16 +17,15 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// CreateTopic creates a topic and returns when it is usable from this node:
-// every partition has a leader. It is durable on a quorum then.
+// CreateTopic creates a topic and waits until every partition has a leader. The topic is then
+// durable on a quorum and usable from this node.
 //
-// A name that differs only in case from another topic's is refused. All other
-// calls take a name literally: "Orders" does not find "orders".
+// Names are case-sensitive, but a name that differs only in case from an existing one is
+// refused.
 //
-// Errors: those of metastore.Store.CreateTopic. If ctx ends first the outcome
-// is unknown; with a topic whose Name is not empty it was created, and only
-// its leaders were not waited for. If it has ended before the call the error is
-// Retry, here and in all calls.
+// Errors are those of [metastore.Store.CreateTopic]. If ctx ends during the call, the outcome
+// is unknown; a result with a non-empty Name means that the topic exists but may lack leaders.
+// If ctx had already ended, the outcome is Retry, as in all calls.
 func (m *Manager) CreateTopic(ctx context.Context, name string, config metastore.TopicConfig) (metastore.Topic, error) {
 	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpCreateTopic, Topic: name, Partition: -1})
 	t, err := m.createTopic(ctx, name, config)
@@ -47,9 +46,8 @@ func (m *Manager) createTopic(ctx context.Context, name string, config metastore
 	return t, request.Explain(ctx, m.awaitLeaders(ctx, &t), "%q was created; wait for its leaders", name)
 }
 
-// DescribeTopic returns the topic that has the name. It says that there is none
-// (metastore.ErrTopicNotFound) only after a linearizable read. A name that no
-// topic can have is a *metastore.InvalidError, here and in all calls.
+// DescribeTopic returns the named topic. It returns metastore.ErrTopicNotFound only after a
+// linearizable read. Like all calls, it returns *metastore.InvalidError for an invalid name.
 func (m *Manager) DescribeTopic(ctx context.Context, name string) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -60,7 +58,7 @@ func (m *Manager) DescribeTopic(ctx context.Context, name string) (metastore.Top
 	return t, request.Explain(ctx, err, "describe %q", name)
 }
 
-// ListTopics returns all topics by name, after a linearizable read.
+// ListTopics returns all topics, sorted by name, after a linearizable read.
 func (m *Manager) ListTopics(ctx context.Context) ([]metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
@@ -73,12 +71,11 @@ func (m *Manager) ListTopics(ctx context.Context) ([]metastore.Topic, error) {
 	return slices.DeleteFunc(m.cfg.Meta.Topics(), metastore.Topic.IsSystem), nil
 }
 
-// partitionsAtOnce is how many partitions of a topic are waited for, or sealed,
-// at the same time.
+// partitionsAtOnce is the concurrency of eachPartition.
 const partitionsAtOnce = 128
 
-// eachPartition calls f for all partitions, side by side, and returns the first
-// error, after which it begins no more.
+// eachPartition calls f concurrently for all partitions. It stops starting calls after the
+// first error, which it returns.
 func eachPartition(t *metastore.Topic, f func(address, metastore.Partition) error) error {
 	var (
 		group sync.WaitGroup
@@ -117,7 +114,7 @@ func (m *Manager) awaitLeaders(ctx context.Context, t *metastore.Topic) error {
 
 func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partition) error {
 	_, mine := p.On(m.cfg.Node)
-	patience := m.cfg.CallTimeout / 10 // who is asked first may be the one that cannot be reached
+	patience := m.cfg.CallTimeout / 10 // the first node tried may be unreachable
 	var b backoff.Request
 	for {
 		opened := m.opened.Wait()
@@ -168,7 +165,8 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 	}
 }
 
-// leads returns nil if a node says within patience that it leads a partition.
+// leads returns nil if node responds within timeout that it serves the partition, which
+// requires a leader.
 func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, patience time.Duration) error {
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, patience)
 	defer cancel()
@@ -179,8 +177,8 @@ func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, pat
 	return err
 }
 
-// active returns the topic that has the name and takes records. That there is
-// none, or only one that is being deleted, it says after a linearizable read.
+// active returns the named topic if it is active. It reports a missing or deleted topic only
+// after a linearizable read.
 func (m *Manager) active(ctx context.Context, name string) (metastore.Topic, error) {
 	t, err := m.find(ctx, name)
 	if err == nil && t.State != metastore.TopicActive {

@@ -15,26 +15,25 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// TransferLeadership has the leader of a partition, wherever it is, hand over to
-// the replica on a node. It returns nil when that one leads. Records wait for the
-// length of a round trip meanwhile, and none is lost. A partition whose preferred
-// leader is another node goes back to that one after a while, unless NoHandBack.
+// TransferLeadership makes the replica on node to the partition's leader, and returns nil once
+// it leads. Writes pause for about a round trip, and none is lost. Unless NoHandBack is set,
+// leadership later returns to the preferred leader.
 //
-// Errors: metastore.ErrTopicNotFound, *NoPartitionError; ErrNoReplica (Refused) if
-// the node holds none; Retry if the partition has no leader for CallTimeout;
-// ErrNotTransferred (Retry) if the other one did not take over. If
-// ctx ends, or the answer is lost, the error is Unknown: the call may be repeated.
+// It returns metastore.ErrTopicNotFound, *NoPartitionError, ErrNoReplica (Refused) if the node
+// has no replica, ErrNotTransferred, or a Retry error if the partition has no leader for
+// CallTimeout. If ctx ends or the response is lost, the outcome is unknown and the call may be
+// repeated.
 func (m *Manager) TransferLeadership(ctx context.Context, at TopicPartition, to raftlog.NodeID) error {
 	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "hand over %v to %v", at, to)
 }
 
-// ErrNotTransferred says that the chosen replica did not take over leadership:
-// the last leader leads on, or another one took over. It is Retry.
+// ErrNotTransferred reports that the chosen replica did not become leader. The old leader
+// remains, or a third replica took over. The outcome is Retry.
 var ErrNotTransferred = raftlog.Retry(errors.New("topic: the chosen replica did not take over"))
 
 func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to raftlog.NodeID) error {
 	t, err := m.active(ctx, at.Topic)
-	if err == nil { // who asks knows of a move that this node may not know of yet
+	if err == nil { // the caller may know of a move that this node does not
 		err = m.barrier(ctx)
 	}
 	if err == nil {
@@ -67,7 +66,7 @@ func (m *Manager) transferLeadership(ctx context.Context, at TopicPartition, to 
 	}
 }
 
-// successor returns the replica on a node, which is to lead.
+// successor returns the replica on node to.
 func successor(p metastore.Partition, at TopicPartition, to raftlog.NodeID) (storage.ReplicaID, error) {
 	for _, have := range p.Replicas {
 		if have.Node == to {
@@ -80,7 +79,7 @@ func successor(p metastore.Partition, at TopicPartition, to raftlog.NodeID) (sto
 	return 0, raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v holds none of %v", ErrNoReplica, to, at)))
 }
 
-// tryTransfer asks the node that is believed to lead.
+// tryTransfer sends one request to the presumed leader.
 func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partition, r storage.ReplicaID) error {
 	to := m.leaderOf(a, p)
 	switch {
@@ -101,7 +100,7 @@ func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partit
 	return err
 }
 
-// handOver hands leadership to another replica and waits until that one leads.
+// handOver transfers leadership to another replica and waits until it leads.
 func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
 	before := r.Lead.Load()
 	if !before.Role.IsLeader() {

@@ -21,79 +21,57 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// # Deletions that can be taken back
+// Deletion with a grace period has these steps:
 //
-//	active -> retiring     in the metadata, with the number of the deletion and the end of
-//	                       its grace; nodes that see it take and show no records
-//	retire                 in the log of every partition: nothing is appended behind it,
-//	                       on whatever replica and under whatever leader (closing.go)
+//	active -> retiring     in the metadata, with the deletion's number and deadline
+//	retire                 in each partition's log; closes it to appends
 //	retiring -> retired    in the metadata; DeleteTopic returns
 //
-//	retired -> restoring   in the metadata: from now on it is not purged
-//	restore                in the log of every partition: it takes records again
-//	restoring -> active    in the metadata; nodes that see it take and show records;
-//	                       UndeleteTopic returns
+//	retired -> restoring   in the metadata; the topic can no longer be purged
+//	restore                in each partition's log; reopens it
+//	restoring -> active    in the metadata; UndeleteTopic returns
 //
-//	retired -> deleting    in the metadata, when the grace has ended; delete.go goes on
+//	retired -> deleting    in the metadata, after the deadline; see delete.go
 //
-// Because of the retire no leader that has not heard of the deletion can acknowledge a
-// record between the two calls (I11). What takes the topic from retired is the one
-// command that comes first in the metadata's log: to bring it back or to purge it. All
-// commands and entries name the number of the deletion, so that those that come late
-// change nothing. A call that ends early, or whose node dies, is finished by the
-// finisher of any node.
+// The retire entry keeps a leader with stale metadata from acknowledging a record between the
+// two calls. The metadata log orders a racing undelete and purge. Commands and entries carry
+// the deletion's number, so late ones change nothing. Any node finishes an abandoned call.
 //
-// # While the grace lasts
+// During the grace period:
 //
-//   - The name is taken, and so are the topic's places: its partitions count toward
-//     all limits.
-//   - Everything goes on but records: replicas are open, have leaders, are verified,
-//     repaired, filled, audited, and moved, so that a node may leave.
-//   - Retention removes nothing that it had not decided to remove before: behind the
-//     retire no partition begins later. What has grown too old goes after the topic
-//     was brought back, as it would have.
-//   - Producers are remembered: their memory is counted in the time of the partition's
-//     batches, of which there are none. So who goes on in time is deduplicated. But a
-//     producer ends what it has in flight to a topic that is deleted, and tells what it
-//     does not know; what it sends later it sends under a new identity.
-//   - Readers end (ErrTopicDeleted) when they ask. New ones go on at the same offsets.
-//   - A partition without a quorum keeps the topic retiring, or restoring, until it has
-//     one. Both can be left by another call: a topic that is retiring can be brought
-//     back, one that is restoring deleted again.
-//   - A forced recovery has all partitions be closed, or opened, anew (package
-//     metastore). What it lost of a deletion nobody knows: a topic of which the
-//     metadata lost that it was deleted with a grace lives, and its partitions are
-//     opened when somebody writes to them, or calls UndeleteTopic (reopen). Those that
-//     a deletion without a grace has sealed stay so: UndeleteTopic says so at once
-//     (errEnded). What they hold can be read while the topic is active, and the topic
-//     deleted.
+//   - The name stays taken, and the partitions count toward all limits.
+//   - Replicas stay open, and are verified, repaired and moved as usual. Only reads and writes
+//     stop.
+//   - Retention pauses after the retire entry, and catches up after an undelete.
+//   - Producer state does not expire, since it ages with append times. A producer nevertheless
+//     fails its batches in flight, and uses a new ID for later ones.
+//   - Readers fail with ErrTopicDeleted. After an undelete, new ones see the same offsets.
+//   - A partition without a quorum keeps the topic retiring or restoring. The opposite call is
+//     still allowed.
+//   - A forced recovery closes or reopens all partitions again. If it lost the deletion, the
+//     topic is active, and a write or UndeleteTopic reopens its partitions (see reopen).
+//     Partitions sealed by a lost deletion without a grace period stay sealed
+//     (errSealedForever), but can be read and deleted.
 //
-// # When it ends
-//
-// The end of the grace is counted from the clock of the node that DeleteTopic was
-// called on. A node that leads the metadata purges when its own clock has passed it.
-// Both clocks may be wrong, so neither call nor purge happens while the clock is more
-// than a minute off the median of those of the members that are not dead, or fewer
-// than a majority of them say what theirs is. (retention.ClockDoubt; they are asked when there
-// is something to decide, for two seconds at most.) A clock that is set back later
-// makes the grace longer, never shorter.
+// The deadline comes from the clock of DeleteTopic's node, and the metadata leader purges by
+// its own. Each first polls the live members for up to two seconds, and waits if its clock is
+// over a minute from their median or no majority responds (retention.ClockDoubt). Setting a
+// clock back later only lengthens the period.
 
-// DeleteOption is an option of a call of DeleteTopic.
+// DeleteOption is an option of DeleteTopic.
 type DeleteOption struct{ grace time.Duration }
 
-// WithGrace has the topic be kept for a time in which it can be brought back: 1 s to
-// 10 years, in whole milliseconds (what is left is cut off). 0: for none, whatever
-// Config.DeleteGrace says.
+// WithGrace sets how long the deleted topic can be undeleted: 1 s to 10 years, truncated to
+// milliseconds. Zero deletes it at once, regardless of Config.DeleteGrace.
 func WithGrace(grace time.Duration) DeleteOption { return DeleteOption{grace} }
 
-// isOver reports whether a topic is deleted for who writes and reads, for now or for
-// good.
+// isOver reports whether producers and readers see the topic as deleted, with or without a
+// grace period.
 func isOver(s metastore.TopicState) bool {
 	return s != metastore.TopicActive && s != metastore.TopicRestoring
 }
 
-// refuses returns why a replica neither takes nor shows records, as far as this node
-// knows; nil: it does both.
+// refuses returns why r serves no reads or writes according to the local metadata, or nil.
 func (m *Manager) refuses(r *replica) error {
 	switch {
 	case r.Ending.Load():
@@ -107,8 +85,8 @@ func (m *Manager) refuses(r *replica) error {
 	return request.ErrUndeleting
 }
 
-// refusal is refuses for who asks from another node: that a topic with a grace is
-// deleted ends them, and is said only after a linearizable read.
+// refusal is refuses for remote callers. ErrTopicDeleted is final for them, so a deletion with
+// a grace period is reported only after a linearizable read.
 func (m *Manager) refusal(ctx context.Context, r *replica) error {
 	if err := m.refuses(r); err == nil || r.Ending.Load() {
 		return err
@@ -122,7 +100,7 @@ func (m *Manager) refusal(ctx context.Context, r *replica) error {
 	return request.ErrUndeleting
 }
 
-// retireTopic deletes a topic with a grace.
+// retireTopic deletes a topic with a grace period.
 func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace time.Duration) error {
 	name := t.Name
 	if err := m.cfg.Meta.MayRetire(grace); err != nil {
@@ -151,7 +129,7 @@ func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 	return nil
 }
 
-// findNow is find, not older than any change that was acknowledged before.
+// findNow is find after a linearizable read.
 func (m *Manager) findNow(ctx context.Context, name string) (metastore.Topic, error) {
 	if err := m.barrier(ctx); err != nil {
 		return metastore.Topic{}, err
@@ -159,22 +137,19 @@ func (m *Manager) findNow(ctx context.Context, name string) (metastore.Topic, er
 	return m.find(ctx, name)
 }
 
-// UndeleteTopic brings back a topic that was deleted with a grace, as it was: with its
-// incarnation, its records and their offsets, and what is remembered of producers.
-// When it returns nil, the topic takes and shows records; of one that is not deleted it
-// returns nil at once. It may be called again after an error.
+// UndeleteTopic restores a topic that was deleted with a grace period, with its incarnation,
+// records, offsets and producer state. On success the topic serves reads and writes. For a
+// topic that is not deleted it returns nil at once. It may be repeated after an error.
 //
-// After a forced recovery it opens what a deletion has closed that the metadata lost,
-// also of a topic that is not deleted, which then needs quorums; without one the error
-// is one of Retry. What a deletion without a grace has closed that the metadata lost
-// stays closed. Then the error is one of Refused, also where the topic began to be
-// brought back, and all that is left is to delete it: if it is active its records can be
-// read before. ErrTopicDeleted is what is said of a record for such a partition.
+// If a forced recovery lost the record of such a deletion, UndeleteTopic reopens the partitions
+// even though the topic is active. That needs their quorums, and otherwise fails with Retry. If
+// the lost deletion had no grace period, the partitions stay closed: UndeleteTopic is Refused,
+// and writes fail with ErrTopicDeleted. Such a topic can be read while it is active, and should
+// then be deleted.
 //
-// Errors: metastore.ErrTopicNotFound, after a linearizable read, and ErrTopicDeleted
-// come too late. If ctx ends, or a partition has no quorum, the outcome is unknown:
-// once it has begun it is finished in the background when there are quorums, and the
-// topic is not purged meanwhile.
+// If it is too late, the error is ErrTopicDeleted or, after a linearizable read,
+// metastore.ErrTopicNotFound. If ctx ends or a partition has no quorum, the outcome is unknown.
+// An undelete that has begun finishes in the background, and the topic is not purged meanwhile.
 func (m *Manager) UndeleteTopic(ctx context.Context, name string) (metastore.Topic, error) {
 	ctx, end := m.trace.Begin(ctx, request.Operation{Name: OpUndeleteTopic, Topic: name, Partition: -1})
 	t, err := m.undeleteTopic(ctx, name)
@@ -199,7 +174,7 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 			break
 		}
 		if errors.Is(err, metastore.ErrStale) || errors.Is(err, metastore.ErrTopicNotFound) || errors.Is(err, metastore.ErrTopicDeleting) {
-			err = nil // somebody was faster: whatever it is by now
+			err = nil // the state changed concurrently; read it again
 		}
 	}
 	switch {
@@ -224,12 +199,12 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	return t, nil
 }
 
-// openActive opens the partitions of a topic that lives, if a forced recovery may have
-// left them closed.
+// openActive reopens the partitions of an active topic if a forced recovery may have left them
+// closed.
 func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 	number := m.cfg.Meta.TakenBack(t.Incarnation)
 	if number <= t.Deletion.Number {
-		return nil // it was said when the last one was taken back, or there was none
+		return nil // no deletion is unaccounted for
 	}
 	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errEnded) {
 		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
@@ -239,8 +214,8 @@ func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 	return nil
 }
 
-// reopen returns what became of a batch, and has the partition be opened if that is
-// closed for a deletion that was taken back. It does not block.
+// reopen translates the error of an append. If the partition is still closed by a deletion that
+// was undone, it proposes a restore entry. It does not block.
 func (m *Manager) reopen(r *replica, err error) error {
 	var closed *partition.RetiredError
 	if err == nil || !errors.As(err, &closed) {
@@ -258,9 +233,8 @@ func (m *Manager) reopen(r *replica, err error) error {
 	return request.ErrUndeleting
 }
 
-// awaitRetired is finishRetire, and goes on if the topic was brought back meanwhile and
-// deleted once more, or the cluster recovered, so that its partitions are to be closed
-// for another number: the topic is deleted when all of them are, for whichever deletion.
+// awaitRetired runs finishRetire until all partitions are closed. It starts over if a newer
+// deletion or a forced recovery has changed the deletion's number.
 func (m *Manager) awaitRetired(ctx context.Context, t *metastore.Topic) error {
 	for {
 		err := m.finishRetire(ctx, t)
@@ -278,8 +252,8 @@ func (m *Manager) awaitRetired(ctx context.Context, t *metastore.Topic) error {
 	}
 }
 
-// finishRetire closes all partitions of a topic that is retiring. It may be done by
-// many at once: all of them do it for the same number, whatever was asked since.
+// finishRetire closes all partitions of a retiring topic. Several nodes may run it
+// concurrently; all use Deletion.First, even if the topic was deleted again.
 func (m *Manager) finishRetire(ctx context.Context, t *metastore.Topic) error {
 	if t.State == metastore.TopicRetired {
 		return nil
@@ -290,8 +264,8 @@ func (m *Manager) finishRetire(ctx context.Context, t *metastore.Topic) error {
 	return m.cfg.Meta.SetTopicRetired(ctx, t.Incarnation, t.Deletion.First)
 }
 
-// finishRestore opens all partitions of a topic that is restoring. It may be done by
-// many at once.
+// finishRestore reopens all partitions of a restoring topic. Several nodes may run it
+// concurrently.
 func (m *Manager) finishRestore(ctx context.Context, t *metastore.Topic) error {
 	if err := m.closeAll(ctx, t, KindRestore, t.Deletion.Number); err != nil {
 		return err
@@ -299,15 +273,16 @@ func (m *Manager) finishRestore(ctx context.Context, t *metastore.Topic) error {
 	return m.cfg.Meta.SetTopicRestored(ctx, t.Incarnation, t.Deletion.Number)
 }
 
-// errOtherwise ends an attempt to finish what was taken back, or overtaken.
+// errSuperseded ends an attempt to finish an operation that a later one has replaced.
 var errOtherwise = errors.New("the topic was brought back, or deleted otherwise, meanwhile")
 
-// errEnded ends an attempt to open a partition whose seal is left of a deletion without a
-// grace that a forced recovery lost. No try ends otherwise.
+// errSealedForever reports a partition that was sealed by a deletion without a grace period,
+// whose record a forced recovery lost.
 var errEnded = raftlog.Refused(errors.New("a partition was ended by a deletion without a grace, which a forced recovery lost, and takes no record ever again: delete the topic"))
 
-// ended returns why a sealed partition cannot be opened: the topic is being deleted, or
-// is gone, or its metadata do not know of it. Another error says that this is not known.
+// ended returns why a sealed partition cannot be reopened: errSuperseded if the topic is
+// deleted or unknown, and otherwise errSealedForever. Any other error means that the lookup
+// failed.
 func (m *Manager) ended(ctx context.Context, i storage.Incarnation) error {
 	if err := m.barrier(ctx); err != nil {
 		return err
@@ -322,9 +297,9 @@ func (m *Manager) ended(ctx context.Context, i storage.Incarnation) error {
 	}
 }
 
-// closeAll closes or opens all partitions, wherever their leaders are, until ctx ends
-// or the metadata say that it is of no use any more, or a seal does. A partition of
-// which a forced recovery left no replica is passed over: as of seal.
+// closeAll closes or reopens all partitions through their leaders. It retries until ctx ends,
+// the operation is superseded, or it meets a seal. Like seal, it skips partitions without
+// replicas.
 func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, number uint64) error {
 	body := encodeClose(kind, number)
 	return eachPartition(t, func(a address, p metastore.Partition) error {
@@ -352,9 +327,8 @@ func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 	})
 }
 
-// overtaken reports whether closing, or opening, for a deletion is of no use any more,
-// and why: nil if all of it was done. What this node knows may be older than what it
-// does.
+// superseded reports whether closing or reopening for a deletion can stop. why is nil if the
+// operation has completed. now may be older than the operation.
 func overtaken(kind Kind, number uint64, now *metastore.Topic) (over bool, why error) {
 	s, n := now.State, now.Deletion.Number
 	if kind == KindRetire && (s == metastore.TopicRetiring || s == metastore.TopicRetired) {
@@ -373,7 +347,7 @@ func overtaken(kind Kind, number uint64, now *metastore.Topic) (over bool, why e
 	return s == metastore.TopicRetired, nil
 }
 
-// close closes or opens the partition for a deletion, and waits for it.
+// close commits a retire or restore entry.
 func (r *replica) close(ctx context.Context, kind Kind, number uint64) error {
 	done := make(chan error, 1)
 	if err := r.part.SetClosing(kind, number, func(err error) { done <- err }); err != nil {
@@ -404,11 +378,12 @@ func decodeClose(body []byte) (Kind, uint64, error) {
 	return Kind(body[0]), binary.LittleEndian.Uint64(body[1:]), nil
 }
 
-// soundClock returns this node's time, or why it is not to be relied on.
+// verifiedTime returns the local time, or an error if it disagrees with the other members'
+// clocks.
 func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
 	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, retention.ClockWait)
 	defer cancel()
-	began := m.cfg.Clock.Now().Round(0) // by the clock that can be set, as the answers are
+	began := m.cfg.Clock.Now().Round(0) // wall clock, like the responses
 	var (
 		asked sync.WaitGroup
 		mu    sync.Mutex
@@ -442,8 +417,8 @@ func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
 	return now, nil
 }
 
-// purgeRetired has a topic whose grace is over by this node's clock be deleted, if
-// this node leads the metadata. Before that it does nothing.
+// purgeRetired starts the final deletion of a topic whose grace period has ended, if this node
+// leads the metadata.
 func (m *Manager) purgeRetired(ctx context.Context, t *metastore.Topic) error {
 	if leader, _ := m.cfg.Meta.Leader(); leader != m.cfg.Node || !m.graceOver(t) {
 		return nil
@@ -458,19 +433,19 @@ func (m *Manager) purgeRetired(ctx context.Context, t *metastore.Topic) error {
 	return err
 }
 
-// graceOver reports whether a topic is to be purged, by this node's clock.
+// graceOver reports whether a topic's grace period has ended by the local clock.
 func (m *Manager) graceOver(t *metastore.Topic) bool {
 	return (t.State == metastore.TopicRetiring || t.State == metastore.TopicRetired) && t.Deletion.Until.Time().Before(m.cfg.Clock.Now())
 }
 
-// unfinished names what the finisher of deletions waits for: however often somebody
-// deletes a topic meanwhile, its turn comes.
+// unfinished keys the finisher's backoff. It omits the deletion's number, so that repeated
+// deletions cannot postpone an attempt.
 type unfinished struct {
 	incarnation storage.Incarnation
 	state       metastore.TopicState
 }
 
-// tryFinish takes the next step of a topic that is on its way.
+// tryFinish takes the next step of an unfinished deletion or undelete.
 func (m *Manager) tryFinish(t *metastore.Topic) {
 	ctx, cancel := clock.WithTimeout(m.life, m.cfg.Clock, finishTry)
 	defer cancel()

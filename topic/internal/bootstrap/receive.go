@@ -20,35 +20,32 @@ import (
 )
 
 const (
-	// FillSilence is how long a fill waits for the next bytes before it takes its
-	// sender for gone: longer than the largest batch takes at the least budget.
+	// FillSilence is how long a copy waits for data before it abandons the sender. It exceeds
+	// the time of the largest batch at the lowest rate limit.
 	FillSilence = 30 * time.Second
-	// FillFutile is how long a fill goes on without getting anything. The leader
-	// asks for it again, if it is still needed.
+	// FillFutile is how long a copy keeps trying without progress. The leader triggers a new
+	// one if it is still needed.
 	FillFutile = 2 * time.Minute
 	// maxStorePause bounds the pause after data was received but could not be stored.
 	maxStorePause = 8 * time.Second
 )
 
-// Fill is a replica's log on its way here, from one node after the other until
-// it is whole. Its fields may be used once Run has returned.
-//
-//	OnBehind ──► fill: stream ──► staged log ──► reconciler: reset frame,
-//	(leader)     verified, paced  beside the     replica opened again
-//	                              replica's own
+// Fill copies a log from other replicas into a staged log next to the replica's own. The
+// reconciler then installs it with a reset and reopens the replica. Its fields may be used once
+// Run has returned.
 type Fill struct {
 	svc   *Service
 	r     *local.Replica
 	buf   []byte
-	state []byte // side file, as far as it came
+	state []byte // the snapshot bytes received so far
 
 	unstored bool // data that came in this round could not be stored
 
-	staged *storage.StagedLog // nil: nothing yet
-	start  storage.Index      // that staged begins behind
-	Cut    wire.FillCut       // that staged reaches, if Run returned nil
+	staged *storage.StagedLog // nil until the first cut
+	start  storage.Index      // start index of staged
+	Cut    wire.FillCut       // the end of staged, if Run returned nil
 	Begin  storage.Begin      // the reset that makes staged the replica's log
-	Given  bool               // the reset was handed over: staged may be the replica's by now
+	Given  bool               // the reset was submitted, so staged may now be the replica's log
 
 	Got atomic.Int64 // bytes
 }
@@ -56,8 +53,8 @@ type Fill struct {
 // NewFill prepares to copy a log to r.
 func (svc *Service) NewFill(r *local.Replica) *Fill { return &Fill{svc: svc, r: r} }
 
-// Run asks the leader's node, then those of the other replicas, round after
-// round, as long as bytes come.
+// Run tries the leader's node and then the other replicas, in rounds, as long as it makes
+// progress.
 func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	var b backoff.Request
 	since := f.svc.Env.Clock.Now()
@@ -67,7 +64,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 		for _, node := range f.senders(leader) {
 			err := f.from(ctx, node)
 			if err == nil || errors.Is(err, ErrNoFill) || local.ForeignMarker(err) != nil {
-				return err // of the last, whoever sends: the directory is another one
+				return err // another sender would not change these
 			}
 			if ctx.Err() != nil {
 				return raftlog.Retry(context.Cause(ctx))
@@ -93,10 +90,10 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 	}
 }
 
-// ErrNoFill is the end of a fill that is not, or no longer, of any use.
+// ErrNoFill reports that the replica does not need the copy.
 var ErrNoFill = errors.New("topic: the replica needs no fill")
 
-// senders are the nodes that may have the partition, but for this one.
+// senders returns the other nodes that may have the partition.
 func (f *Fill) senders(leader storage.NodeID) []storage.NodeID {
 	var nodes []storage.NodeID
 	if leader != 0 {
@@ -110,7 +107,7 @@ func (f *Fill) senders(leader storage.NodeID) []storage.NodeID {
 	return nodes
 }
 
-// from gets what is missing from one node.
+// from copies the rest of the log from one node.
 func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -150,8 +147,8 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 
 var errSenderSilent = errors.New("topic: the sender of a fill is silent")
 
-// watch calls f when the timer goes off, until ctx ends. The function that it
-// returns waits for that.
+// watch calls f if the timer fires before ctx ends. The returned function stops the watch and
+// waits for it.
 func watch(ctx context.Context, timer <-chan time.Time, f func()) (wait func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
@@ -166,7 +163,7 @@ func watch(ctx context.Context, timer <-chan time.Time, f func()) (wait func()) 
 	return func() { cancel(); <-ended }
 }
 
-// take takes one message in; true: it was the last.
+// take handles one message, and reports whether it was the last.
 func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err error) {
 	switch kind {
 	case wire.FillRefused:
@@ -200,8 +197,7 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 	return true, err
 }
 
-// begins looks at what a sender has, and stages what follows. That this replica
-// could not take it is seen before any of it comes.
+// begins checks a sender's cut before any frames arrive, and prepares the staged log.
 func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	st, err := f.durable(ctx)
 	if err != nil {
@@ -209,7 +205,7 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	}
 	f.Cut, f.state = cut, nil
 	if f.staged != nil && cut.First != f.staged.Next() {
-		f.Drop() // the log there begins behind what came: all of it is another log now
+		f.Drop() // the sender has trimmed past the staged entries
 		return raftlog.Retry(wire.Malformed("a fill that goes on with entry %d, not where it stopped", cut.First))
 	}
 	reset := f.Begin.Reset
@@ -221,11 +217,11 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	held, err := raftlog.CheckReset(st, storage.Begin{Reset: reset, Index: cut.Last, Term: cut.LastIn, NextOffset: cut.Next, Conf: cut.Conf})
 	switch {
 	case err != nil:
-		return err // another one may have more
-	case held && f.r.Group != nil: // one that is lost holds nothing
+		return err // another sender may have more
+	case held && f.r.Group != nil: // a lost log holds nothing
 		return fmt.Errorf("%w: it holds entry %d", ErrNoFill, cut.Last)
 	case f.staged != nil && cut.Aux < f.start && cut.Start.Index < f.start:
-		f.Drop() // its producer state is of before what is staged here begins with
+		f.Drop() // the sender's snapshot predates the staged log
 		return raftlog.Retry(wire.Malformed("a fill with the producer state of entry %d, behind a log that begins with entry %d", cut.Aux, f.start+1))
 	case f.staged != nil:
 		return nil
@@ -239,8 +235,8 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	return err
 }
 
-// durable is what the replica is known to have: of one that is not open, since it has
-// lost its log, without its tail.
+// durable returns the replica's durable state. For a lost log, whose replica is closed, it
+// omits the tail.
 func (f *Fill) durable(ctx context.Context) (storage.ReplicaState, error) {
 	if f.r.Group != nil {
 		return f.r.Group.State(ctx)
@@ -253,7 +249,7 @@ func (f *Fill) durable(ctx context.Context) (storage.ReplicaState, error) {
 	return storage.ReplicaState{}, wire.ErrNoReplica
 }
 
-// finish makes what came durable.
+// finish validates the copy and makes it durable.
 func (f *Fill) finish() error {
 	cut := &f.Cut
 	switch {
@@ -275,8 +271,8 @@ func (f *Fill) finish() error {
 			return err
 		}
 	}
-	// The first sender may have had more than the last one, of which the copy is to
-	// be: what removed the rest lies between its entries, and is not applied here.
+	// An earlier sender may have had a longer prefix. The log start entry that removes it is
+	// among the copied entries, which are not applied here.
 	err := f.staged.TrimTo(cut.Start)
 	var begin storage.Begin
 	if err == nil {
@@ -295,7 +291,7 @@ func (f *Fill) finish() error {
 	return nil
 }
 
-// Drop removes what came so far, unless it may be the replica's log by now.
+// Drop removes the staged log, unless it may already be the replica's log.
 func (f *Fill) Drop() {
 	if f.staged == nil || f.Given {
 		return

@@ -19,7 +19,7 @@ type Service struct {
 	Env     *local.Env
 	In, Out *clock.Pacer
 	Buffers *local.Buffers
-	// CheckSnapshot validates a side file and returns the index it was taken at.
+	// CheckSnapshot validates a state snapshot and returns the index it was taken at.
 	CheckSnapshot func(data []byte, i storage.Incarnation) (storage.Index, error)
 
 	FilledIn, FilledOut atomic.Uint64 // bytes
@@ -33,7 +33,7 @@ func (svc *Service) SendFill(ctx context.Context, r *local.Replica, q wire.FillR
 	}
 	var state []byte
 	if cut.Aux != 0 {
-		// Now: while the entries are under way it may be replaced by a newer one.
+		// Read it first: a newer one may replace it during the transfer.
 		if state, err = r.Group.Log().ReadAux(cut.Aux); err != nil {
 			return raftlog.Retry(fmt.Errorf("topic: producer state of %v: %w", r.Address, err))
 		}
@@ -54,12 +54,11 @@ func (svc *Service) SendFill(ctx context.Context, r *local.Replica, q wire.FillR
 	return wire.WriteFill(w, wire.FillEnd, nil)
 }
 
-// cutOf decides what to send: all that this replica has applied, as of one look at
-// its group, so that configuration and log are of the same index. Nothing is
-// sent to one that this configuration does not list: it would not take a log in
-// which it does not occur yet, and a stint that is over must not come back.
+// cutOf returns the applied log and configuration as of one index. It refuses a requester
+// outside that configuration: a new replica would reject such a log, and a removed one must not
+// return.
 func cutOf(ctx context.Context, r *local.Replica, q wire.FillRequest) (wire.FillCut, error) {
-	start := r.Group.Log().Start() // before the rest: it only rises
+	start := r.Group.Log().Start() // read first, since it only rises
 	st, err := r.Group.State(ctx)
 	if err != nil {
 		return wire.FillCut{}, err
@@ -78,7 +77,7 @@ func cutOf(ctx context.Context, r *local.Replica, q wire.FillRequest) (wire.Fill
 	}, nil
 }
 
-// sendFrames sends the log up to the cut, without holding it.
+// sendFrames sends the log up to the cut, without locking it.
 func (svc *Service) sendFrames(ctx context.Context, r *local.Replica, cut *wire.FillCut, w io.Writer) error {
 	buf := svc.Buffers.Get()
 	defer svc.Buffers.Put(buf)

@@ -20,56 +20,45 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// # What is reclaimed
+// The reconciler detaches the replicas of deleted topics and those that moved away. The
+// collector then frees their space, once it has proof:
 //
-// The reconciler sets aside what no place of the metadata belongs to any more: the
-// replicas of deleted topics, whose directories it moves to quarantine, and copies
-// that moved elsewhere, whose files stay where they were. The sweeper gives their
-// bytes back to the disk.
+//	local data                       claim to confirm          checked first
+//	directory or replica of a        the incarnation is dead
+//	deleted topic
+//	detached replica of a topic      the replica is removed    by a linearizable read, its
+//	that exists                                                group does not list it and
+//	                                                           has all of its entries
 //
-//	what is here                          claim to confirm             and before that
-//	a directory in quarantine, or a       the incarnation is dead
-//	replica, of a topic that the
-//	metadata here say was deleted
-//	a replica that was set aside, of a    the replica is removed       a linearizable read of
-//	topic that lives                                                   its own group, which no
-//	                                                                   longer lists it, and has
-//	                                                                   all that the copy has
+// The local metadata only selects candidates. metastore.Store.Confirm obtains the proof from a
+// majority of voters, and package storage checks each removal against it. An unknown
+// incarnation stays, because a forced recovery may have lost its topic. A moved replica with
+// committed entries that its group lacks indicates data loss, and is held in quarantine for an
+// operator (storage.QuarantinedDir.Held).
 //
-// What the metadata here say only chooses what is asked. Whether anything may go
-// is for Confirm of package metastore to say, for a majority of its voters, and
-// what goes is for package storage to compare with the proof. What nobody has
-// deleted stays: an incarnation that the metadata do not know may be that of a
-// topic that a forced recovery lost. A copy that moved away and has committed entries
-// that its group has not, or others in their place, tells of a loss: it is moved to
-// quarantine and held there for a person, as is all whose reason says so
-// (storage.QuarantinedDir.Held).
-//
-// It is level-triggered. A pass looks at all that is here, one claim after the
-// other, and up to claimsAtOnce of them: first what was not tried yet, then what was
-// tried longest ago. One that is refused for what it is itself has a pause of its
-// own, which doubles, so that it takes no turn from others. Passes follow when the
-// reconciler has put something aside, when such a pause is over, when the metadata
-// change while something waits, after a pause that doubles while nothing can be
-// confirmed, and every Config.SweepInterval.
+// The collector is level-triggered. A pass tries up to claimsAtOnce claims in sequence: new
+// ones first, then the least recently tried. A claim that fails for its own reasons has its own
+// backoff, so it does not starve others. A pass runs when the reconciler detaches something,
+// when a backoff ends, when the metadata changes while a claim waits, and every
+// Config.SweepInterval.
 const (
 	claimsAtOnce   = 64
-	sweepPause     = time.Second // between two passes of which the first was cut
+	sweepPause     = time.Second // after a pass that reached claimsAtOnce
 	firstSweepWait = time.Second
 	lastSweepWait  = time.Minute
 )
 
-// Remains is something that the sweeper may reclaim.
+// Garbage is local data that the collector may reclaim.
 type Remains struct {
 	Incarnation storage.Incarnation
-	// Replica is the one to go; 0: everything of the incarnation, which is dead.
+	// Replica is the replica to remove, or 0 for all data of a dead incarnation.
 	Replica   storage.ReplicaID
 	Group     storage.GroupID
 	Partition uint32
-	End       wire.CopyEnd // of that one
+	End       wire.CopyEnd // the end of Replica's log
 }
 
-// Claim is what has to be confirmed before they go.
+// Claim returns what must be confirmed before the data is removed.
 func (m Remains) Claim() metastore.Claim {
 	if m.Replica != 0 {
 		return metastore.ReplicaRemoved(m.Group, m.Replica)
@@ -77,19 +66,19 @@ func (m Remains) Claim() metastore.Claim {
 	return metastore.IncarnationDead(m.Incarnation)
 }
 
-// sweepFacts is what a choice of remains rests on.
+// sweepFacts is the input of chooseGarbage.
 type sweepFacts struct {
 	quarantined []storage.QuarantinedDir
 	replicas    []storage.ReplicaState
-	dead        func(storage.Incarnation) bool // a topic that was deleted
+	dead        func(storage.Incarnation) bool // the topic was deleted
 	lives       func(storage.Incarnation) bool
 	removed     func(storage.GroupID, storage.ReplicaID) bool
 	// unmoved holds the topics whose directories are not in quarantine yet.
 	unmoved map[storage.Incarnation]bool
 }
 
-// chooseRemains returns what may be reclaimed, as far as this node knows: dead
-// incarnations first. It is pure.
+// chooseGarbage returns the candidates according to the local metadata, dead incarnations
+// first. It is pure.
 func chooseRemains(f sweepFacts) (all []Remains) {
 	asked := map[storage.Incarnation]bool{}
 	bury := func(i storage.Incarnation, ok bool) {
@@ -153,7 +142,7 @@ type Owner interface {
 	Reclaimed(Remains, storage.Destroyed)
 }
 
-// Collector reclaims. Its fields belong to its goroutine.
+// Collector is the garbage collector. Its goroutine owns its fields.
 type Collector struct {
 	Env      *local.Env
 	Owner    Owner
@@ -162,12 +151,11 @@ type Collector struct {
 	Stocked  <-chan struct{} // closed when the first pass may run
 	Aside    *notify.Signal  // there may be new garbage
 
-	turns turns         // of what was refused
-	wait  time.Duration // after a pass in which nothing could be confirmed
+	turns turns         // retry state of refused claims
+	wait  time.Duration // backoff while nothing can be confirmed
 }
 
-// Run runs until the manager is closed. It begins when the reconciler has taken
-// stock of what earlier processes left.
+// Run runs until the manager is closed. It starts after the reconciler's startup scan.
 func (sw *Collector) Run() {
 	sw.turns = turns{}
 	sw.Owner.Scan()
@@ -184,8 +172,8 @@ func (sw *Collector) Run() {
 	})
 }
 
-// pass goes through what is here once; news: the metadata have changed. It returns
-// when the next pass is due, and whether something waits for what others may change.
+// pass tries the claims that are due. news means that the metadata has changed. It returns the
+// time until the next pass, and whether a metadata change could unblock a claim.
 func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
 	all, ends, err := sw.look()
 	if err != nil {
@@ -194,7 +182,7 @@ func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, 
 		}
 		return sw.later(), false
 	}
-	sw.Owner.Scan() // after look, so that nothing is removed unreported
+	sw.Owner.Scan() // after candidates, so that nothing is removed unreported
 	for _, gone := range sw.turns.keep(all) {
 		sw.Owner.Kept(gone, nil)
 	}
@@ -216,7 +204,7 @@ func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, 
 		own := ownTrouble(err)
 		sw.turns.refused(what, sw.Env.Clock.Now(), own)
 		if !own {
-			return sw.later(), true // of all others it would say the same
+			return sw.later(), true // all other claims would fail the same way
 		}
 	}
 	sw.wait = 0
@@ -244,14 +232,14 @@ func (sw *Collector) withoutGraced(all []Remains, ends map[storage.Incarnation]t
 	return due, wait
 }
 
-// later is the pause after a pass that got stuck.
+// later returns the backoff after a pass that failed as a whole.
 func (sw *Collector) later() time.Duration {
 	sw.wait = backoff.Next(sw.wait, firstSweepWait, lastSweepWait)
 	return min(sw.wait, sw.Interval)
 }
 
-// ownTrouble reports whether an error is of what was to be reclaimed, and not of
-// this node or the metadata.
+// isClaimError reports whether err is specific to one claim, rather than a failure of this node
+// or the metadata.
 func ownTrouble(err error) bool {
 	var refused *metastore.ConfirmError
 	if errors.As(err, &refused) {
@@ -261,7 +249,7 @@ func ownTrouble(err error) bool {
 	return !errors.As(err, &version) && !errors.Is(err, metastore.ErrUnavailable) && !errors.Is(err, storage.ErrClosed)
 }
 
-// look lists what may be reclaimed, and the ends of the grace periods.
+// candidates lists what may be reclaimed, and the ends of the grace periods.
 func (sw *Collector) look() ([]Remains, map[storage.Incarnation]time.Time, error) {
 	states := sw.Env.Host.Replicas()
 	if states == nil {
@@ -274,8 +262,8 @@ func (sw *Collector) look() ([]Remains, map[storage.Incarnation]time.Time, error
 		}
 		return t.State
 	}
-	// The reconciler sets replicas aside and then moves their directory. Looking in
-	// topics/ first finds a directory that moves meanwhile in at least one place.
+	// The reconciler detaches replicas and then moves their directory. Looking in topics/ first
+	// finds a directory that moves meanwhile in at least one place.
 	unmoved := map[storage.Incarnation]bool{}
 	for _, st := range states {
 		i, ok := st.Incarnation()
@@ -299,7 +287,7 @@ func (sw *Collector) look() ([]Remains, map[storage.Incarnation]time.Time, error
 	}), graceEnds(dirs, sw.Grace), nil
 }
 
-// reclaim asks for a proof, and destroys what it proves.
+// reclaim obtains a proof and destroys the data that it covers.
 func (sw *Collector) reclaim(ctx context.Context, what Remains) error {
 	if what.Replica != 0 {
 		longer, err := sw.Owner.HasLeft(ctx, what)
@@ -344,7 +332,7 @@ func (sw *Collector) reclaim(ctx context.Context, what Remains) error {
 	return nil
 }
 
-// asideOf returns the replicas of an incarnation that were set aside here.
+// detachedOf returns the detached local replicas of an incarnation.
 func (sw *Collector) asideOf(i storage.Incarnation) (ids []storage.ReplicaID) {
 	for _, st := range sw.Env.Host.Replicas() {
 		if inc, ok := st.Incarnation(); ok && inc == i && st.Status == storage.ReplicaSetAside {
@@ -354,7 +342,7 @@ func (sw *Collector) asideOf(i storage.Incarnation) (ids []storage.ReplicaID) {
 	return ids
 }
 
-// note tells why something stays, once for each reason.
+// note reports why data is kept, once per reason.
 func (sw *Collector) note(what Remains, err error) {
 	sw.Owner.Kept(what, err)
 	var reason metastore.ConfirmReason
@@ -377,7 +365,7 @@ func (sw *Collector) note(what Remains, err error) {
 	sw.Owner.Refused(what, reason, err)
 }
 
-// holdCopy moves a copy that has more than its group to quarantine, where it is held.
+// holdCopy quarantines a replica that has entries which its group lacks.
 func (sw *Collector) holdCopy(what Remains, longer error) error {
 	for _, st := range sw.Env.Host.Replicas() {
 		if st.Replica != what.Replica {

@@ -7,14 +7,14 @@ import (
 	"github.com/stelelog/stele/internal/backoff"
 )
 
-// turns are those of what could not be reclaimed so far.
+// turns holds the retry state of refused claims.
 type turns map[Remains]*turn
 
-// turn is when something was tried last, and is tried again.
+// turn is the retry state of one claim.
 type turn struct {
-	told  string        // why it was refused
-	at    time.Time     // when it was tried last, in vain; zero: never
-	pause time.Duration // from then on; 0: it was not refused for what it is itself
+	told  string        // the reason last reported
+	at    time.Time     // the last failed attempt, or zero
+	pause time.Duration // backoff after at; 0 unless the failure was specific to this claim
 }
 
 func (t turns) of(what Remains) *turn {
@@ -24,7 +24,7 @@ func (t turns) of(what Remains) *turn {
 	return t[what]
 }
 
-// keep forgets what is not here any more, and returns it.
+// keep forgets the claims that are not in all, and returns them.
 func (t turns) keep(all []Remains) (gone []Remains) {
 	here := make(map[Remains]bool, len(all))
 	for _, what := range all {
@@ -39,8 +39,8 @@ func (t turns) keep(all []Remains) (gone []Remains) {
 	return gone
 }
 
-// due returns what is to be tried now: first what was never tried, then what was tried
-// longest ago. With news of the metadata all pauses begin anew.
+// due returns the claims to try now: new ones first, then the least recently tried. If news is
+// set, all backoffs restart.
 func (t turns) due(all []Remains, now time.Time, news bool) (due []Remains) {
 	last := map[Remains]time.Time{}
 	for _, what := range all {
@@ -59,7 +59,7 @@ func (t turns) due(all []Remains, now time.Time, news bool) (due []Remains) {
 	return due
 }
 
-// refused notes that something was tried in vain; own: for what it is itself.
+// refused records a failed attempt. own means that the failure was specific to the claim.
 func (t turns) refused(what Remains, now time.Time, own bool) {
 	turn := t.of(what)
 	turn.at = now
@@ -68,8 +68,7 @@ func (t turns) refused(what Remains, now time.Time, own bool) {
 	}
 }
 
-// next returns how long it is until something is due that was refused; false: nothing
-// was.
+// next returns the time until the next backoff ends, and whether there is one.
 func (t turns) next(now time.Time) (wait time.Duration, any bool) {
 	for _, turn := range t {
 		if turn.pause == 0 {

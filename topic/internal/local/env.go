@@ -52,7 +52,7 @@ func (e *Env) PresentTicks() int {
 	return 2 * ticks
 }
 
-// Others are the nodes of a partition's replicas but for this one, the leader's first.
+// Others returns the other nodes that hold a partition, with the leader first.
 func (e *Env) Others(p metastore.Partition, leader raftlog.NodeID) (nodes []raftlog.NodeID) {
 	for _, a := range p.Replicas {
 		switch a.Node {

@@ -22,7 +22,7 @@ type Replica struct {
 	Name  string // of the topic
 	Place atomic.Pointer[metastore.Partition]
 	ID    storage.ReplicaID
-	Group *raftlog.Group // set before anybody else sees the replica
+	Group *raftlog.Group // set before the replica is published
 
 	Lead    atomic.Pointer[Leadership]
 	Changed notify.Signal // Lead or the topic's state changed
@@ -55,19 +55,19 @@ func (r *Replica) Logger(log *zap.Logger) *zap.Logger {
 type Leadership struct {
 	Role   raftlog.Role
 	Term   storage.Term
-	Leader storage.ReplicaID // 0: none is known
-	Failed error             // why the replica takes no part any more
-	Conf   storage.Index     // of the entry that made the configuration
-	Since  time.Time         // that it is role, in that term
-	// Learners: the configuration is joint, or has learners.
+	Leader storage.ReplicaID // 0 if unknown
+	Failed error             // why the replica has stopped, or nil
+	Conf   storage.Index     // index of the configuration entry
+	Since  time.Time         // when Role or Term last changed
+	// Learners is set if the configuration is joint or has learners.
 	Learners bool
 }
 
-// Where is where the partition's replicas are.
+// Where returns the partition's placement.
 func (r *Replica) Where() metastore.Partition { return *r.Place.Load() }
 
-// Relocate notes where the partition's replicas are now. It ignores an older
-// generation, since callers read the metadata at different times.
+// Relocate updates the partition's placement. It ignores an older generation, since callers
+// read the metadata at different times.
 func (r *Replica) Relocate(p *metastore.Partition) {
 	r.relocating.Lock()
 	defer r.relocating.Unlock()
@@ -79,7 +79,7 @@ func (r *Replica) Relocate(p *metastore.Partition) {
 	}
 }
 
-// PeersOf says where each replica of a partition is, the one to come too.
+// PeersOf maps the replicas of a partition, including a move's new one, to their nodes.
 func PeersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
 	peers := make(map[storage.ReplicaID]storage.NodeID, len(p.Replicas)+1)
 	for _, a := range p.Replicas {
@@ -91,20 +91,19 @@ func PeersOf(p *metastore.Partition) map[storage.ReplicaID]storage.NodeID {
 	return peers
 }
 
-// Leads reports whether this replica takes records.
+// Leads reports whether the replica is the leader.
 func (r *Replica) Leads() bool { return r.Lead.Load().Role.IsLeader() }
 
-// Failed returns why the replica takes no part any more, or nil.
+// Failed returns why the replica has stopped, or nil.
 func (r *Replica) Failed() error { return r.Lead.Load().Failed }
 
-// Leader returns where the leader is, 0 if that is not known, and its term.
+// Leader returns the leader's node, or 0 if it is unknown, and the term.
 func (r *Replica) Leader() (storage.NodeID, storage.Term) {
 	l := r.Lead.Load()
 	return NodeOf(r.Where(), l.Leader), l.Term
 }
 
-// NodeOf returns the node that holds a replica of the partition, or is to hold
-// it, or 0.
+// NodeOf returns the node of a partition's replica, which may be a move's new one, or 0.
 func NodeOf(p metastore.Partition, id storage.ReplicaID) storage.NodeID {
 	for _, a := range p.Replicas {
 		if a.Replica == id {
@@ -117,10 +116,10 @@ func NodeOf(p metastore.Partition, id storage.ReplicaID) storage.NodeID {
 	return 0
 }
 
-// IsMetadata reports whether it is the replica of the metadata.
+// IsMetadata reports whether r is the metadata group's replica.
 func (r *Replica) IsMetadata() bool { return r.Address == wire.Address{} }
 
-// NoteRetention notes why nothing is removed though it may be due; "": it is not.
+// NoteRetention records why retention is paused. An empty string clears the record.
 func (r *Replica) NoteRetention(why string) {
 	if why == "" {
 		r.Retains.Store(nil)
@@ -134,7 +133,8 @@ func ListsReplica(c *storage.ConfState, r storage.ReplicaID) bool {
 	return slices.Contains(slices.Concat(c.Voters, c.Learners, c.VotersOutgoing, c.LearnersNext), r)
 }
 
-// ForeignMarker returns what in an error says that a directory is another one, or nil.
+// ForeignMarker returns the MarkerError in err if it shows that a directory belongs to
+// something else, and otherwise nil.
 func ForeignMarker(err error) *storage.MarkerError {
 	if marker, ok := errors.AsType[*storage.MarkerError](err); ok && marker.Kind != "" {
 		return marker

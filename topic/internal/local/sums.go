@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Sums are the digests of a replica's segments, as they were verified last.
+// Sums holds the digests of a replica's segments from their last verification.
 type Sums struct {
 	mu  sync.Mutex
 	all map[storage.Index]storage.SegmentSum // by first entry
@@ -24,15 +24,15 @@ func (s *Sums) Note(sum storage.SegmentSum) {
 	s.all[sum.First] = sum
 }
 
-// Has reports whether a segment has a digest.
+// Has reports whether sum is the recorded digest of its segment.
 func (s *Sums) Has(sum storage.SegmentSum) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.all[sum.First] == sum
 }
 
-// From returns those of segments from an entry on, oldest first, and forgets those
-// that are no longer of the log, which begins behind start.
+// From returns the digests of the segments from index first on, oldest first. It forgets those
+// at or below start, which were trimmed.
 func (s *Sums) From(first, start storage.Index) []storage.SegmentSum {
 	s.mu.Lock()
 	defer s.mu.Unlock()

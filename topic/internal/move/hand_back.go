@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// handBack gives leaderships to whom they belong, a few at a time, and returns
-// when to look again; 0: none that this node leads belongs to another one.
+// handBack transfers a few leaderships to their preferred leaders. It returns the time until
+// the next call, or 0 if there are none to transfer.
 func (mv *Mover) handBack() time.Duration {
 	if mv.NoHandBack {
 		return 0
@@ -64,9 +64,8 @@ func (mv *Mover) handTo(ctx context.Context, p ledPartition) error {
 	return err
 }
 
-// foreign returns what is known of the partitions that this node leads in
-// another one's place, as far as the metadata alone do not speak against it:
-// only of those more has to be known.
+// misplaced returns the partitions that this node leads although their preferred leader is on
+// another live node that is not draining.
 func (mv *Mover) foreign() []ledPartition {
 	stays := map[storage.NodeID]bool{}
 	for _, m := range mv.Env.Meta.Members() {
@@ -102,14 +101,14 @@ func (mv *Mover) foreign() []ledPartition {
 	return all
 }
 
-// know takes in what the leader knows of the preferred one.
+// observe records the preferred leader's progress from s.
 func (p *ledPartition) know(s raftlog.Status) {
 	p.busy = p.busy || s.Transferee != 0 || s.Role != raftlog.RoleLeaderActive
 	p.voter = slices.Contains(s.Conf.Voters, p.preferred)
 	for _, of := range s.Progress {
 		if of.Replica == p.preferred {
 			p.sinceContact, p.sinceCaughtUp = of.SinceContact, of.SinceCaughtUp
-			if of.Match >= s.Last { // where nothing comes nothing is acknowledged
+			if of.Match >= s.Last { // an idle follower acknowledges nothing
 				p.sinceCaughtUp = 0
 			}
 		}

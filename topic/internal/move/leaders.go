@@ -9,11 +9,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// The first replica of a partition is its preferred leader: places are chosen so
-// that each node is that of about as many partitions as the others. After a node
-// was away others lead in its place, often one of them nearly everything. So
-// whoever leads in another's place hands the leadership back, when that one is
-// there again for good, a few at a time.
+// A partition's first replica is its preferred leader, and placement spreads those evenly.
+// After an outage one node often leads nearly everything, so leaders transfer back, a few at a
+// time, once the preferred leader is stable again.
 const (
 	handBackEvery = 2 * time.Second
 	// Each time, a node transfers one in handBackShare of the leaderships that are
@@ -22,39 +20,36 @@ const (
 	handBackShare  = 8
 	maxHandBacks   = 256
 
-	// ledFor is how long this node has to lead before: whoever just lost or got
-	// the leadership may still be finding its place.
+	// ledFor is how long this node must lead before a transfer, so that the group settles after
+	// an election.
 	ledFor = 15 * time.Second
-	// handBackAgain is how long a partition is left alone after the other one did
-	// not take over.
+	// handBackAgain is the pause after a failed transfer.
 	handBackAgain = time.Minute
 )
 
 // ledPartition is a partition that this node leads.
 type ledPartition struct {
 	wire.Address
-	led           time.Duration // by this node, without a break
+	led           time.Duration // how long this node has led continuously
 	here          bool          // this node is the preferred leader
 	preferred     storage.ReplicaID
-	stays         bool // the preferred leader's node is neither dead nor to leave
-	voter         bool // it votes
+	stays         bool // the preferred leader's node is neither dead nor draining
+	voter         bool // the preferred leader is a voter
 	sinceContact  int  // ticks; negative: never
 	sinceCaughtUp int
 	presentTicks  int           // limit for both
-	busy          bool          // a move, a change of configuration or a transfer is under way, or the topic ends
+	busy          bool          // a move, configuration change, transfer or deletion is in progress
 	failed        time.Duration // since the last attempt that failed; 0: none
 }
 
-// handsBack reports whether the leadership belongs to another one that can take
-// it.
+// handsBack reports whether the preferred leader can take over now.
 func (p *ledPartition) handsBack() bool {
 	present := func(ticks int) bool { return ticks >= 0 && ticks <= p.presentTicks }
 	return !p.here && p.stays && p.voter && !p.busy && p.led >= ledFor &&
 		present(p.sinceContact) && present(p.sinceCaughtUp) && (p.failed == 0 || p.failed >= handBackAgain)
 }
 
-// handBacks decides which leaderships this node hands back now: those that it
-// has had longest, no more than limit.
+// handBacks chooses up to limit leaderships to transfer, the longest held first.
 func handBacks(led []ledPartition, limit int) []ledPartition {
 	led = slices.DeleteFunc(slices.Clone(led), func(p ledPartition) bool { return !p.handsBack() })
 	slices.SortFunc(led, func(a, b ledPartition) int {

@@ -20,29 +20,27 @@ import (
 )
 
 const (
-	// moveEvery is how often a leader looks at a move that waits for something.
+	// moveEvery is how often a leader checks a waiting move.
 	moveEvery = 200 * time.Millisecond
 	// moveTry bounds one step.
 	moveTry = 10 * time.Second
-	// lostAfter is how long a destination may be dead before the move is given up.
-	// It is counted by this process's clock from when it saw the mark, so that
-	// neither a jump of the wall clock nor a new leader shortens it. A process that
-	// was paused counts anew: it did not see who came back meanwhile.
+	// lostAfter is how long a destination may be dead before the move is canceled. It counts
+	// from when this process saw the mark, so neither a clock jump nor a new leader shortens
+	// it. A paused process restarts the count, since it may have missed the node's return.
 	lostAfter = 2 * time.Minute
-	// deadEvery is how often a process looks at the marks of the dead at least, and
-	// pausedAfter how late it does if it was paused. A pass may take moveTry twice.
+	// deadEvery is the longest interval between checks of dead members. A gap over pausedAfter
+	// means that the process was paused; a pass alone may take moveTry twice.
 	deadEvery   = 5 * time.Second
 	pausedAfter = 2*moveTry + 2*deadEvery
-	// deadAfter is how long a member is unreachable before it counts like one that is
-	// marked dead. That is the silence after which a mark is set by default.
+	// deadAfter is how long a member is unreachable before it counts as dead. It equals the
+	// default timeout for marking a member dead.
 	deadAfter = 30 * time.Second
 )
 
-// Mover carries out moves: on each node, for the partitions that it leads. It is
-// level-triggered: each pass looks at what the metadata want and at what the
-// group's configuration is, and takes one step (stepOf) of each partition, all
-// side by side. Its unexported fields belong to its goroutine, those of a moveWork to
-// whoever takes the step.
+// Mover carries out the moves of the partitions that this node leads. It is level-triggered:
+// each pass compares the metadata's target with the group's configuration, and takes one step
+// (stepOf) for each partition, concurrently. Its goroutine owns the unexported fields, and a
+// running step owns its moveWork.
 type Mover struct {
 	Env        *local.Env
 	NoHandBack bool // disables transfers to preferred leaders
@@ -54,9 +52,9 @@ type Mover struct {
 	Moved, MovesCancelled, HandedBack atomic.Uint64
 
 	works  map[wire.Address]*moveWork
-	dead   map[storage.NodeID]time.Time // since when this process knows
-	looked time.Time                    // at the marks of the dead
-	failed map[wire.Address]time.Time   // when a hand-back failed last
+	dead   map[storage.NodeID]time.Time // when this process first saw each node dead
+	looked time.Time                    // last check of dead members
+	failed map[wire.Address]time.Time   // last failed transfer to the preferred leader
 
 	lastHandBack time.Time
 
@@ -72,9 +70,8 @@ type Mover struct {
 	}
 }
 
-// moveWork is what a leader remembers between two steps of one partition.
-// Nothing of it is needed; it keeps a wish's id, and knows how fast the new
-// replica follows.
+// moveWork is what a leader remembers between the steps of a move: the ID of a configuration
+// change, and how fast the new replica catches up. Losing it is harmless.
 type moveWork struct {
 	r      *local.Replica
 	follow rounds
@@ -97,8 +94,8 @@ func (mv *Mover) Run() {
 	})
 }
 
-// pass takes one step of every partition that needs one, and returns when to
-// look again whatever happens; 0: not.
+// pass takes one step for every partition that needs one. It returns the longest wait until the
+// next pass, or 0 for no limit.
 func (mv *Mover) pass() time.Duration {
 	mv.noteDead()
 	var next time.Duration
@@ -162,8 +159,8 @@ func (mv *Mover) await(steps []chan struct{}) {
 	}
 }
 
-// leading returns the watched replicas that lead and whose topic lives, and sees to
-// it that they know where the others are.
+// leading returns the watched replicas that lead a live topic, after refreshing their
+// placement.
 func (mv *Mover) leading() []*local.Replica {
 	var all []*local.Replica
 	for _, r := range mv.watched() {
@@ -174,8 +171,7 @@ func (mv *Mover) leading() []*local.Replica {
 	return slices.DeleteFunc(all, func(r *local.Replica) bool { return !mv.refresh(r) })
 }
 
-// refresh has a replica know what the metadata say of its partition; false: the
-// topic is no more.
+// refresh updates r's placement from the metadata. It returns false if the topic is deleted.
 func (mv *Mover) refresh(r *local.Replica) bool {
 	t, err := mv.Env.Meta.TopicByIncarnation(r.Incarnation)
 	if err != nil || !t.State.Kept() || uint(r.Partition) >= uint(len(t.Partitions)) {
@@ -185,8 +181,7 @@ func (mv *Mover) refresh(r *local.Replica) bool {
 	return true
 }
 
-// noteDead notes since when this process has known that nodes are dead, without a
-// break.
+// noteDead updates how long each node has continuously been seen dead.
 func (mv *Mover) noteDead() {
 	now := mv.Env.Clock.Now()
 	if now.Sub(mv.looked) > pausedAfter {
@@ -230,9 +225,8 @@ func (mv *Mover) isDead(node storage.NodeID) (d time.Duration, dead bool) {
 	return d, dead && d >= 0
 }
 
-// step takes the next step of one partition. What changes anything is decided
-// again after a linearizable read: what was decided on may have been finished,
-// or cancelled, by another leader whose word this node had not heard yet.
+// step takes the next step of one move. It rechecks any action after a linearizable read,
+// because another leader may already have finished or canceled the move.
 func (mv *Mover) step(w *moveWork) {
 	ctx, cancel := clock.WithTimeout(mv.Env.Life, mv.Env.Clock, moveTry)
 	defer cancel()
@@ -252,7 +246,7 @@ func (mv *Mover) step(w *moveWork) {
 	if err == nil && mv.refresh(w.r) && w.r.Leads() {
 		place = w.r.Where()
 		if place.Target != nil && !place.Target.Adds() {
-			// A deposed leader would take a replica added since for the removed one.
+			// A deposed leader would mistake a newly added replica for the removed one.
 			_, err = w.r.Group.ReadIndex(ctx)
 		}
 		if again := stepOf(mv.facts(w, place, now)); err == nil && again.step == next.step {
@@ -299,7 +293,7 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 	return err
 }
 
-// wishFor returns the id of a wish: the same one as long as the wish is.
+// changeID returns an ID for ch that stays the same across retries of the same change.
 func (w *moveWork) wishFor(ch *raftlog.Change, rand func() uint64) raftlog.ChangeID {
 	if wish := fmt.Sprint(ch.Learners, ch.Voters, ch.Remove); wish != w.wish {
 		w.wish = wish
@@ -312,7 +306,7 @@ func (w *moveWork) wishFor(ch *raftlog.Change, rand func() uint64) raftlog.Chang
 	return w.id
 }
 
-// facts looks at a partition.
+// facts collects the inputs of stepOf.
 func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *moveFacts {
 	s := w.r.Group.Status()
 	f := &moveFacts{
@@ -369,16 +363,15 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 	return f
 }
 
-// givenUp reports whether a node is given up: it is silent, and on its way out. It
-// may have lost its disk, then it never knows of a change; who waited for it
-// would wait for ever, and with it the move that takes its own replica away. It
-// counts as the one disk that may be lost.
+// givenUp reports whether a node is dead and draining. It may have lost its disk and never
+// learn of a change, so waiting for it would block even the move that replaces its replica. It
+// counts as the one disk whose loss is tolerated.
 func (mv *Mover) givenUp(node storage.NodeID) bool {
 	m, ok := mv.Env.Meta.Member(node)
 	return ok && m.Liveness.Dead && m.Liveness.Draining()
 }
 
-// destination says what the metadata say of a node, and since when, as of this pass.
+// destination returns the state of a move's destination as of this pass.
 func (mv *Mover) destination(node storage.NodeID) destination {
 	m, ok := mv.Env.Meta.Member(node)
 	switch {

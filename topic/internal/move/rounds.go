@@ -6,24 +6,23 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// rounds tells whether a replica keeps up with a log that grows: what was in the
-// log at some moment is a round, and it keeps up when it has a round within an
-// election timeout, or nearly (section 4.2.1 of the Raft thesis). That it has all
-// would never be true under load.
+// rounds decides whether a learner has caught up with a growing log, as in section 4.2.1 of the
+// Raft thesis. A round ends when the learner has the entries that the log had at the round's
+// start. It has caught up if a round takes about an election timeout or less. Under load it
+// would never have every entry.
 type rounds struct {
 	election time.Duration // the configured election timeout
-	goal     storage.Index // of this round; 0: none has begun
+	goal     storage.Index // last index of this round; 0 before the first
 	since    time.Time
-	took     time.Duration // the last whole round
-	whole    bool          // there was one
+	took     time.Duration // duration of the last complete round
+	whole    bool          // took is valid
 	missing  storage.Index
 }
 
-// limit is how long a round of one that keeps up takes at most, as it is
-// seen: a leader looks every moveEvery.
+// limit returns the longest acceptable round, allowing for the polling interval.
 func (r *rounds) limit() time.Duration { return max(r.election, 500*time.Millisecond) + moveEvery }
 
-// observe notes what the replica has and where the log ends now.
+// observe records the learner's match index and the leader's last index.
 func (r *rounds) observe(now time.Time, match, last storage.Index) {
 	r.missing = last - min(match, last)
 	switch {
@@ -37,5 +36,5 @@ func (r *rounds) observe(now time.Time, match, last storage.Index) {
 	}
 }
 
-// close reports whether the replica keeps up.
+// caughtUp reports whether the learner keeps up.
 func (r *rounds) close() bool { return r.whole && r.took <= r.limit() }

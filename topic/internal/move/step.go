@@ -10,26 +10,24 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A move replaces a replica of a partition by one on another node. The metadata
-// hold what is wanted, as the partition's target; the partition's group holds
-// what is, as its configuration; and whoever leads the group takes the next step
-// from the one to the other. No step rests on the memory of an earlier one, so
-// it does not matter which leader took that, or how it ended.
+// A move replaces one replica with one on another node. The metadata holds the desired state,
+// the partition's target. The group's leader takes one step at a time from its configuration
+// toward that target. Steps need no memory of earlier ones, so leader changes and failed steps
+// do not matter.
 //
-//	target        configuration       next
-//	add N for O   {A B O}             N learns
-//	              {A B O} + N         N gets a copy, and catches up
-//	              {A B O} + N         if O leads: the leadership goes to A or B
-//	              {A B O}{A B N}      nothing: the group leaves it by itself
-//	              {A B N}             the metadata hear that it is done
-//	none          {A B N}             nothing; O's node sets its replica aside
+//	target        configuration       next step
+//	add N for O   {A B O}             add N as a learner
+//	              {A B O} + N         wait for N to copy the log and catch up
+//	              {A B O} + N         if O leads, transfer to A or B; then swap
+//	              {A B O}{A B N}      wait for the group to leave the joint configuration
+//	              {A B N}             finish the move in the metadata
+//	none          {A B N}             none; O's node detaches its replica
 //
-// A partition of one replica has nobody to hand the leadership to before N
-// votes, so there N votes beside O, leads, and then O goes. A destination that
-// died, or is to leave, is taken out again while it learns, and then the target
-// is cancelled. The target is cancelled only while N is in no configuration, and
-// done only when O is in none that a quorum may still go back to (ConfSafe):
-// its node gives it up for good at once.
+// With a single replica, N first becomes a second voter, then takes over, and then O is
+// removed. If the destination dies or drains, the learner is removed and the move canceled.
+//
+// A move is canceled only while N is in no configuration. It finishes only when no quorum can
+// revert to a configuration with O (ConfSafe), because O's node then detaches it permanently.
 
 // Phase has the values of topic.MovePhase.
 type Phase uint8
@@ -46,30 +44,30 @@ func (p Phase) String() string {
 	return enum.Name(p, "phase(%d)", "unknown", "started", "fills", "swaps", "finished", "cancelled")
 }
 
-// destination is what the metadata say of the node that a move goes to.
+// destination is the state of a move's destination node.
 type destination uint8
 
 const (
 	destinationLives   destination = iota
-	destinationDead                // marked dead, not for long
+	destinationDead                // dead for less than lostAfter
 	destinationLost                // dead for lostAfter
-	destinationLeaving             // it drains, or is no member
-	destinationStuck               // it lives, but the move has been stuck for lostAfter
+	destinationLeaving             // draining, or not a member
+	destinationStuck               // alive, but the move has been stuck for lostAfter
 )
 
-// moveFacts is what a group's leader knows when it looks for the next step.
+// moveFacts is the input of stepOf.
 type moveFacts struct {
 	self        storage.ReplicaID
-	conf        storage.ConfState // as of applied
+	conf        storage.ConfState // as of the applied index
 	safe        bool              // a quorum knows durably that conf is committed
 	unsettled   []storage.ReplicaID
-	orphans     []storage.ReplicaID // learners that no assignment names, nor ever will
+	orphans     []storage.ReplicaID // learners that the metadata has permanently dropped
 	target      *metastore.Target
 	destination destination
-	caughtUp    bool // the target's replica has, but for the last moments, what the leader has
-	successor   bool // a voter that is neither self nor the target's lives
-	ousts       bool // the new replica's node is a new life of the old one's, whose disk is lost
-	contested   bool // ousts, and the old one was heard from
+	caughtUp    bool // the new replica keeps up with the leader
+	successor   bool // another voter is responsive and could lead
+	ousts       bool // the new replica's node replaces the old one's, whose disk is lost
+	contested   bool // replacesLost, but the old replica still responds
 	removal     removalFacts
 }
 
@@ -77,29 +75,29 @@ type moveFacts struct {
 type moveStep uint8
 
 const (
-	stepNone     moveStep = iota // there is nothing to do
-	stepWait                     // for something that comes by itself
-	stepChange                   // the configuration
-	stepTransfer                 // the leadership
-	stepFinish                   // tell the metadata that it is done
-	stepCancel                   // tell the metadata that it will not be
+	stepNone     moveStep = iota // nothing to do
+	stepWait                     // wait for the group or a node
+	stepChange                   // change the configuration
+	stepTransfer                 // transfer leadership
+	stepFinish                   // finish the move in the metadata
+	stepCancel                   // cancel the move in the metadata
 )
 
 func (s moveStep) String() string {
 	return enum.Name(s, "step(%d)", "none", "wait", "change", "transfer", "finish", "cancel")
 }
 
-// nextStep is a step with all that it needs.
+// nextStep is a step with its arguments.
 type nextStep struct {
 	step    moveStep
 	phase   Phase
-	change  raftlog.Change    // without an id
-	to      storage.ReplicaID // of a transfer; 0: the best prepared
+	change  raftlog.Change    // without an ID
+	to      storage.ReplicaID // target of a transfer; 0 for the most up-to-date voter
 	removed storage.ReplicaID // by a removal that finishes
 	why     string
 }
 
-// stepOf decides.
+// stepOf returns the next step of a move. It is pure.
 func stepOf(f *moveFacts) nextStep {
 	switch {
 	case len(f.conf.VotersOutgoing) > 0:
@@ -127,7 +125,7 @@ func stepOf(f *moveFacts) nextStep {
 	return nextStep{step: stepChange, phase: phaseStarted, change: add, why: "the new replica learns"}
 }
 
-// stepOfVoter is for a new replica that votes.
+// stepOfVoter is stepOf once the new replica is a voter.
 func (f *moveFacts) stepOfVoter() nextStep {
 	old := f.target.Remove
 	switch {
@@ -141,7 +139,7 @@ func (f *moveFacts) stepOfVoter() nextStep {
 	return nextStep{step: stepChange, phase: phaseSwaps, change: raftlog.Change{Remove: []storage.ReplicaID{old}}, why: "the old replica goes"}
 }
 
-// stepOfLearner is for a new replica that learns.
+// stepOfLearner is stepOf while the new replica is a learner.
 func (f *moveFacts) stepOfLearner() nextStep {
 	add, old := f.target.Add.Replica, f.target.Remove
 	switch f.destination {
@@ -174,10 +172,9 @@ func (f *moveFacts) isMember(r storage.ReplicaID) bool {
 	return r != 0 && (slices.Contains(f.conf.Voters, r) || slices.Contains(f.conf.Learners, r))
 }
 
-// settledBut reports whether all voters but one that goes anyhow know of the
-// last change: then a quorum of the rest does, whoever of them is lost next. It
-// is asked where a disk is lost (R21). Where all disks are there raft's own rules
-// do, and a voter that is down keeps nobody from moving.
+// settledBut reports whether all voters except the departing one know of the last configuration
+// change, so that a quorum does even after another failure. It is required only after a disk
+// loss. Otherwise raft's rules suffice, and a voter that is down must not block moves.
 func (f *moveFacts) settledBut(goes storage.ReplicaID) bool {
 	return !slices.ContainsFunc(f.unsettled, func(r storage.ReplicaID) bool { return r != goes })
 }

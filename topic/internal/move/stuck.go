@@ -16,8 +16,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// The metadata leader watches all moves, because a partition without a leader cannot
-// speak for itself. It knows no causes, only progress:
+// The metadata leader watches all moves, because a partition without a leader cannot report its
+// own. It observes only progress, not causes:
 //
 //	no progress for 30 s     the move is marked stuck and frees its slot
 //	progress after all       the mark is cleared
@@ -92,8 +92,8 @@ func (mv *Mover) Progress() []byte {
 	return encodeProgress(all)
 }
 
-// best is the furthest that a move has come. Only a new best is progress, so a move
-// that goes round in circles makes none.
+// best is the furthest that a move has come. Only a new best counts as progress, so a move that
+// loops makes none.
 type best struct {
 	progress
 	idle int // polls since the last progress

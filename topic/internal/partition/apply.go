@@ -14,11 +14,10 @@ import (
 )
 
 const (
-	// snapshotEvery is how many bytes of entries follow a side file with the
-	// producer state before the next one is written. A large state waits until
-	// there are snapshotShare times its size, so that it does not outweigh the
-	// log. Nothing but entries counts: the files lie at the same indices on all
-	// replicas, and a reopened one goes on as if it had never stopped.
+	// snapshotEvery is the number of bytes of entries between state snapshots. A large state
+	// waits for snapshotShare times its size, so that snapshots do not outweigh the log. The
+	// schedule depends only on the entries, so all replicas take snapshots at the same indexes,
+	// even across restarts.
 	snapshotEvery = 4 << 20
 	snapshotShare = 8
 
@@ -29,21 +28,21 @@ const (
 // hold the lock because features read the state too.
 type applier struct {
 	shortage.Mutex
-	plain bool // the side file was found to have no feature state
+	plain bool // the snapshot was found to have no feature state
 
 	state *State // nil: not read from the log yet
 	since int    // bytes of entries since the last snapshot
 	every int    // bytes after which the next one is due
 
-	start storage.LogStart // that the log is to begin with; zero: nothing is to be done
+	start storage.LogStart // pending new start of the log, or zero
 
 	snapshot      []byte // not written yet
 	snapshotIndex storage.Index
 	err           error // of the last attempt to write it
 }
 
-// Apply decides about committed entries; see raftlog.StateMachine. The first
-// records that a reopened replica is given make it read the end of its log.
+// Apply implements raftlog.StateMachine. A reopened replica loads its state when it first
+// applies a non-empty entry.
 func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) error {
 	a := &p.applied
 	a.Lock()
@@ -54,7 +53,7 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 	for i := range entries {
 		e := &entries[i]
 		if a.state == nil && (e.Kind != storage.EntryNormal || len(e.Data) == 0) {
-			// It changes nothing, and idle partitions are not to be read.
+			// The entry changes nothing, so an idle partition need not load its state.
 			results[i] = raftlog.Result{}
 			continue
 		}
@@ -74,11 +73,11 @@ func (p *Partition) Apply(entries []raftlog.Entry, results []raftlog.Result) err
 	return nil
 }
 
-// result is what the log and the proposer get of a decision.
+// result converts a decision for the log and the proposer.
 func result(d Decision) raftlog.Result {
 	r := raftlog.Result{Verdict: d.Verdict, BaseOffset: d.Base, Count: d.Count, Value: d.value, Err: d.Err}
 	if d.Verdict == storage.VerdictDuplicate {
-		// In the log a duplicate has no offsets; its proposer gets the first ones.
+		// A duplicate has no offsets in the log. Its proposer gets the original ones.
 		r.BaseOffset, r.Count, r.Value = 0, 0, d.Base
 	}
 	return r
@@ -94,8 +93,8 @@ func (a *applier) apply(term storage.Term, index storage.Index, kind storage.Ent
 	if d.start.Index > a.start.Index {
 		a.start = d.start
 	}
-	// What goes is not to be needed to make the state again: it is written aside
-	// as of the very entry that says so, whatever the log begins with here.
+	// A log start forces a snapshot on every replica, so that rebuilding the state never needs
+	// the trimmed entries.
 	if a.since >= a.every || d.start.Index != 0 || d.snapshot {
 		a.snapshot, a.snapshotIndex = a.state.AppendSnapshot(nil), index
 		a.restart(len(a.snapshot))
@@ -103,13 +102,13 @@ func (a *applier) apply(term storage.Term, index storage.Index, kind storage.Ent
 	return d
 }
 
-// restart begins to count towards the snapshot after one of the given size.
+// restart schedules the next snapshot after one of the given size.
 func (a *applier) restart(size int) {
 	a.since, a.every = 0, max(snapshotEvery, snapshotShare*size)
 }
 
-// Applied publishes what is in the log now, writes the snapshot that is due,
-// and wakes readers; see raftlog.StateMachine.
+// Applied implements raftlog.StateMachine. It writes a pending snapshot, publishes the high
+// watermark and wakes readers.
 func (p *Partition) Applied(storage.Index) {
 	a := &p.applied
 	a.Lock()
@@ -133,7 +132,7 @@ func (p *Partition) Applied(storage.Index) {
 	}
 }
 
-// begin lets go the front of the log, behind what is written aside.
+// begin trims the log to start. The snapshot must have been written.
 func (p *Partition) begin(start storage.LogStart) error {
 	log := p.group.Log()
 	removed, err := log.TrimTo(start)
@@ -143,8 +142,8 @@ func (p *Partition) begin(start storage.LogStart) error {
 	return err
 }
 
-// waitBound waits for Bind; false: Close came instead. Close after Bind does not
-// matter here, since an error would fail the group.
+// waitBound waits for Bind, and returns false if Close came first. It ignores a Close after
+// Bind, since an error would fail the group.
 func (p *Partition) waitBound() bool {
 	select {
 	case <-p.bound:
@@ -154,9 +153,8 @@ func (p *Partition) waitBound() bool {
 	return notify.Closed(p.bound)
 }
 
-// load makes the state of all entries before next: from the side file that the
-// log names, and the entries behind it. Both are bounded by snapshotEvery,
-// however long the log is. If next is 0, it loads the whole log.
+// load rebuilds the state of the entries before next from the newest snapshot and the entries
+// after it, which snapshotEvery bounds. If next is 0, it loads the whole log.
 func (p *Partition) load(next storage.Index) (err error) {
 	defer func() {
 		if err != nil {
@@ -192,7 +190,7 @@ func (p *Partition) load(next storage.Index) (err error) {
 	return nil
 }
 
-// loadSnapshot makes the state of the newest side file, and returns its size.
+// loadSnapshot loads the newest snapshot and returns its size.
 func (p *Partition) loadSnapshot(at storage.LogPosition) (int, error) {
 	p.applied.state = NewState(p.cfg.Incarnation)
 	if at.AuxIndex == 0 {
@@ -228,8 +226,8 @@ func (p *Partition) ViewState(f func(*State)) error {
 	return nil
 }
 
-// Features returns the features that have state. For an idle partition without
-// any, it reads only the side file, once.
+// Features returns the features that have state. For an idle partition without any, it reads
+// only the snapshot, once.
 func (p *Partition) Features() (ids []ext.ID, err error) {
 	a := &p.applied
 	a.Lock()
@@ -255,11 +253,11 @@ func (p *Partition) Features() (ids []ext.ID, err error) {
 	return ids, nil
 }
 
-// FirstIndex is the index with which the log of a partition's first replicas begins: of the
-// configuration that the group was created with.
+// FirstIndex is the index of a group's initial configuration, at which the logs of its original
+// replicas start.
 const FirstIndex = 1
 
-// RebuildSnapshot makes the data of a log's newest side file of what else the log has.
+// RebuildSnapshot recomputes a log's newest snapshot from an older one and the entries.
 func RebuildSnapshot(log *storage.Log, at storage.LogPosition, incarnation storage.Incarnation) ([]byte, error) {
 	state, err := olderState(log, at, incarnation)
 	if err != nil {
@@ -279,8 +277,8 @@ func RebuildSnapshot(log *storage.Log, at storage.LogPosition, incarnation stora
 	return state.AppendSnapshot(nil), nil
 }
 
-// olderState is the newest state of which the log has all later entries, and which is
-// not that of the newest side file.
+// olderState returns the newest readable state before the newest snapshot from which the log
+// can be replayed.
 func olderState(log *storage.Log, at storage.LogPosition, incarnation storage.Incarnation) (*State, error) {
 	all, err := log.Asides()
 	if err != nil {
@@ -304,7 +302,7 @@ func olderState(log *storage.Log, at storage.LogPosition, incarnation storage.In
 	return NewState(incarnation), nil
 }
 
-// CheckSnapshot validates a side file and returns the index it was taken at.
+// CheckSnapshot validates a snapshot and returns the index it was taken at.
 func CheckSnapshot(data []byte, incarnation storage.Incarnation) (storage.Index, error) {
 	state, err := ReadSnapshot(data, incarnation)
 	if err != nil {

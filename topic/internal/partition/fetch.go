@@ -69,8 +69,8 @@ func (p *Partition) readLog(f *Fetched, maxBytes int) error {
 	}
 }
 
-// compact moves the batches of records that may be read to the front of the
-// buffer and gives them their base offsets. It passes over holes.
+// compact moves the readable batches to the front of the buffer and sets their base offsets. It
+// skips holes.
 func (f *Fetched) compact(frames []storage.FrameView) {
 	n := 0
 	for i := range frames {
@@ -103,7 +103,7 @@ func (p *Partition) OutOfRange(from, start, end storage.Offset) error {
 func (p *Partition) fetchError(err error, from, hw storage.Offset) error {
 	var out *storage.OutOfRangeError
 	switch {
-	case errors.As(err, &out): // removed since
+	case errors.As(err, &out): // trimmed concurrently
 		return p.OutOfRange(from, out.Start, max(hw, out.Start))
 	case errors.Is(err, storage.ErrClosed):
 		return record.ErrPartitionClosed
@@ -111,8 +111,8 @@ func (p *Partition) fetchError(err error, from, hw storage.Offset) error {
 	return raftlog.Retry(fmt.Errorf("topic: read %s/%d here: %w", p.cfg.Topic, p.cfg.Partition, err))
 }
 
-// Bounds returns the first offset that is served and the high watermark. In
-// this order: the log begins later only once its records were shown.
+// Bounds returns the first offset that is served and the high watermark. It reads them in that
+// order, so that a concurrent trim cannot put start above hw.
 func (p *Partition) Bounds() (start, hw storage.Offset, err error) {
 	p.mu.Lock()
 	bound := p.mu.isBound && !p.mu.isClosed
@@ -126,8 +126,8 @@ func (p *Partition) Bounds() (start, hw storage.Offset, err error) {
 	return start, hw, err
 }
 
-// HighWatermark is the first offset that may not be read yet on this replica.
-// The error is ErrNotReadable or ErrPartitionClosed.
+// HighWatermark returns the offset after this replica's last readable record. The error is
+// ErrNotReadable or ErrPartitionClosed.
 func (p *Partition) HighWatermark() (storage.Offset, error) {
 	p.mu.Lock()
 	hw, ok := p.mu.hw, p.mu.isBound && !p.mu.isClosed

@@ -54,8 +54,8 @@ func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int6
 	return entries, nil
 }
 
-// AppendLoaded proposes entries in order, as many at once as the partition takes, and
-// waits for them.
+// AppendLoaded proposes entries in order, pipelined up to the partition's limit, and waits for
+// them.
 func (p *Partition) AppendLoaded(ctx context.Context, entries []batch.Batch) error {
 	results := make(chan error, len(entries))
 	call := Waiter{Done: func(a Ack) { results <- loadError(a.Err) }}

@@ -69,20 +69,19 @@ func (c Config) validate() error {
 	return nil
 }
 
-// Group is what a partition needs of its raft group; *raftlog.Group is one.
+// Group is the part of *raftlog.Group that a partition uses.
 type Group interface {
 	// Propose calls done exactly once, never from within Propose.
 	Propose(data []byte, done func(raftlog.Proposal))
-	// Readable reports whether a watermark may be shown.
+	// Readable reports whether the high watermark may be served.
 	Readable() (storage.Index, bool)
 	Log() *storage.Log
 }
 
-// Partition is one replica of one partition on this node. It is the state
-// machine of its group, and the way for records in and out.
+// Partition is the state machine of one local replica, and its interface for appends and reads.
 //
-// Its methods are safe for concurrent use, except that Apply and Applied are
-// the group's to call. It owns no goroutine and closes no group.
+// Its methods are safe for concurrent use, but only the group may call Apply and Applied. It
+// starts no goroutine and does not close the group.
 type Partition struct {
 	cfg     Config
 	batches batcher
@@ -107,8 +106,7 @@ type Partition struct {
 
 var _ raftlog.StateMachine = (*Partition)(nil)
 
-// New makes the state machine to open a group with. It does nothing
-// until Bind.
+// New returns the state machine with which to open a group. It is inactive until Bind.
 func New(cfg Config) (*Partition, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -152,7 +150,7 @@ func (p *Partition) Close() {
 	p.batches.close()
 }
 
-// Incarnation is the life of the topic that the partition belongs to.
+// Incarnation returns the topic incarnation that the partition belongs to.
 func (p *Partition) Incarnation() storage.Incarnation { return p.cfg.Incarnation }
 
 // Append implements topic.Partition.Append.
@@ -220,7 +218,7 @@ func (p *Partition) Done() <-chan struct{} { return p.closed }
 // partition, and which is therefore not decoded again.
 func (p *Partition) AppendChecked(b batch.Batch, call Waiter) error {
 	call.count = int(b.Count())
-	if now := p.cfg.Clock.Now().UnixMilli(); b.Stamp() != now { // it was signed with the one that it has
+	if now := p.cfg.Clock.Now().UnixMilli(); b.Stamp() != now { // avoid recomputing the checksum
 		b.SetStamp(now)
 	}
 	return p.batches.enqueue(b.Bytes(), len(b.Bytes()), call)

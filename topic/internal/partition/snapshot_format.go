@@ -13,16 +13,16 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// The producer state as a side file of the partition log holds it. The file
-// speaks of the log exactly up to an index; storage checks its checksum.
+// A snapshot holds the state as of one log index. Package storage keeps it in an auxiliary file
+// of the log and verifies its checksum.
 //
 //	byte     format               1, 2 or 3; for 4, see snapshotMachines
-//	uvarint  index                of the last entry that is in it
+//	uvarint  index                of the last entry included
 //	uvarint  next offset          of the partition
 //	byte     sealed               0 or 1
-//	uvarint  last deletion        with a grace, that the partition heard of; from
-//	                              format 2, where it is not 0
-//	byte     open                 1: that one was taken back, else 0; from format 2
+//	uvarint  last deletion        number of the latest deletion with a grace period;
+//	                              from format 2, where it is not 0
+//	byte     open                 1 if that deletion was undone, else 0; from format 2
 //	uvarint  first offset         that has not expired; format 3
 //	uvarint  number of corrections (format 3), and for each, oldest first
 //	           uvarint  end offset
@@ -32,7 +32,7 @@ import (
 //	uvarint  latest append stamp  ms
 //	uvarint  highest forgotten producer id
 //	uvarint  highest forgotten producer epoch
-//	uvarint  number of producers, and for each, longest silent first
+//	uvarint  number of producers, and for each, least recently active first
 //	           uvarint  id
 //	           uvarint  epoch
 //	           uvarint  stamp of the last append, as ms before the latest
@@ -42,10 +42,10 @@ import (
 //	                      uvarint  base offset
 const (
 	snapshotFormat   = 1
-	snapshotRetired  = 2 // of a partition that was once closed for a deletion with a grace
+	snapshotRetired  = 2 // the partition was once closed for a deletion with a grace period
 	snapshotTimeline = 3 // of a partition with a non-zero timeline; cluster version 4
 
-	// minProducerSize is a producer with one batch, in bytes.
+	// minProducerSize is the smallest encoding of a producer, in bytes.
 	minProducerSize = 7
 )
 
@@ -174,7 +174,7 @@ func readOffset(c *codec.Decoder) storage.Offset { return storage.Offset(c.Uvari
 // feature's first command.
 type machines [ext.MaxID + 1]ext.Machine
 
-// A side file of format 4 puts feature state in front of one of the other formats:
+// A snapshot of format 4 puts feature state in front of one of the other formats:
 //
 //	byte     format   4
 //	uvarint  number of machines, at least 1, and for each, by rising id
@@ -206,7 +206,7 @@ func (ms *machines) append(buf []byte) []byte {
 	return buf
 }
 
-// readMachines decodes the feature state of a side file, if it has any.
+// readMachines decodes the feature state of a snapshot, if it has any.
 func readMachines(data []byte) (ms machines, rest []byte, err error) {
 	if len(data) == 0 || data[0] != snapshotMachines {
 		return ms, data, nil
@@ -230,7 +230,7 @@ func readMachines(data []byte) (ms machines, rest []byte, err error) {
 	return ms, rest, d.End()
 }
 
-// append encodes t for a side file; see producers_snapshot.go.
+// append encodes t for a snapshot.
 func (t timeline) append(buf []byte) []byte {
 	buf = binary.AppendUvarint(buf, uint64(t.start))
 	buf = binary.AppendUvarint(buf, uint64(len(t.corrections)))

@@ -13,20 +13,18 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// State is what the entries of a partition's group amount to. It is a
-// pure function of them: no clock, no I/O, alike on all replicas.
+// State is the replicated state of a partition. It is a pure function of the log's entries and
+// uses no clock or I/O. Its invariants:
 //
-//   - next is the number of records in all entries with VerdictData, so that
-//     offsets are gapless (P1).
-//   - After a seal no entry has VerdictData; nor between a retire and its restore,
-//     where none begins the log later either: what is deleted with a grace is kept.
-//   - The append stamps of entries with VerdictData never step back, whichever
-//     leaders' clocks they are of, so that an offset can be found by its stamp.
-//     The exceptions are the corrections in the timeline.
+//   - next is the number of records in entries with VerdictData, so offsets have no gaps.
+//   - No entry has VerdictData after a seal, or between a retire and its restore. The log is
+//     not trimmed between those two either, so a soft-deleted topic keeps its records.
+//   - The append times of data entries never decrease, even across leaders, except at the
+//     timeline's corrections. Offsets can therefore be searched by time.
 type State struct {
 	incarnation storage.Incarnation
 	index       storage.Index  // of the last entry
-	next        storage.Offset // that the next record gets
+	next        storage.Offset // offset of the next record
 	closing     closing
 	producers   *Producers
 	timeline    timeline
@@ -34,14 +32,14 @@ type State struct {
 	term        storage.Term // of the entry being applied; set by the caller of apply
 }
 
-// Decision is what applying an entry decided.
+// Decision is the result of applying an entry.
 type Decision struct {
 	Verdict  storage.Verdict
-	Base     storage.Offset // of the records; of a duplicate, those of the first time
+	Base     storage.Offset // first offset; for a duplicate, that of the original
 	Count    uint32
 	Err      error            // why it was refused
-	start    storage.LogStart // of a log start: what the log begins with from now on
-	snapshot bool             // a side file must be written at this entry
+	start    storage.LogStart // the new start of the log, for a log start entry
+	snapshot bool             // a snapshot must be written at this entry
 	value    any              // a command's result
 }
 
@@ -49,8 +47,8 @@ func NewState(incarnation storage.Incarnation) *State {
 	return &State{incarnation: incarnation, producers: NewProducers()}
 }
 
-// Apply decides about the next entry. Whatever the bytes are, it decides alike
-// everywhere: nothing is an error of the state machine.
+// Apply applies the next entry. It is deterministic for any bytes: an invalid entry is refused,
+// never an error.
 func (s *State) Apply(index storage.Index, kind storage.EntryKind, data []byte) Decision {
 	s.index = index
 	switch {
@@ -116,8 +114,8 @@ func (s *State) applyData(b batch.Batch) Decision {
 	return d
 }
 
-// applyStart: a start that the log has passed is applied too, so that nothing
-// but the entry decides what happens.
+// applyStart applies a log start. It accepts one that the local log has already passed, so that
+// the result depends on the entries alone.
 func (s *State) applyStart(start storage.LogStart) Decision {
 	if start.Index >= s.index || start.Offset > s.next {
 		return s.refuse(batch.Corrupt("a log start behind entry %d and offset %d", s.index, s.next))
@@ -128,7 +126,7 @@ func (s *State) applyStart(start storage.LogStart) Decision {
 	if s.machines[ext.Compaction] != nil {
 		return s.refuse(batch.Corrupt("a log start in a compacted partition"))
 	}
-	if !s.timeline.isZero() { // a zero timeline keeps the side file in its older format
+	if !s.timeline.isZero() { // a zero timeline keeps the snapshot in its older format
 		s.timeline.advance(start.Offset)
 	}
 	return Decision{Verdict: storage.VerdictControl, Base: s.next, start: start}
@@ -153,7 +151,7 @@ func (s *State) applyExpire(b batch.Batch) Decision {
 	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
 		return s.refuse(err)
 	}
-	// Only the first expiry writes a side file; see readTimeline.
+	// Only the first expiry writes a snapshot; see readTimeline.
 	d := Decision{Verdict: storage.VerdictControl, Base: s.next, snapshot: s.timeline.start == 0}
 	s.timeline.advance(min(storage.Offset(start), s.HoldOffset()))
 	if b.Flag() {
@@ -183,9 +181,9 @@ func (s *State) Machine(id ext.ID) ext.Machine {
 	return m
 }
 
-// applyCommand gives every command the same verdict, so that a log can be checked
-// without the machines. The first command writes a side file, which tells a
-// restarted leader that it has state to load.
+// applyCommand gives every command the same verdict, so that a log can be checked without the
+// machines. The first command writes a snapshot, from which a restarted leader learns that it
+// has state to load.
 func (s *State) applyCommand(b batch.Batch) Decision {
 	d := Decision{Verdict: storage.VerdictControl, Base: s.next, Err: s.closing.refuses()}
 	if d.Err != nil {

@@ -95,8 +95,8 @@ func (p *Partition) timeline() (timeline, error) {
 	return *p.published.Load(), nil
 }
 
-// readTimeline recovers the timeline from a log. Every correction and the first
-// expiry write a side file, so entries are replayed only if records have expired.
+// readTimeline recovers the timeline from a log. Every correction and the first expiry write a
+// snapshot, so entries are replayed only if records have expired.
 func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, error) {
 	at := log.Position()
 	if at.AuxIndex == 0 {
@@ -170,8 +170,8 @@ func (p *Partition) StampAt(at storage.Offset) (stamp int64, next storage.Offset
 	return batch.Of(frame.Payload).Stamp(), frame.NextOffset(), nil
 }
 
-// StampBefore returns the append stamp of the record before an offset, or, if that
-// one is damaged, of the next one that can be read: which is not older.
+// StampBefore returns the append time of the record before end. If that record is corrupt it
+// uses the one at end, which is no older.
 func (p *Partition) StampBefore(end storage.Offset) (stamp int64, known bool) {
 	for _, at := range []storage.Offset{end - 1, end} {
 		read, err := p.group.Log().ReadAt(at, 1, nil)
@@ -187,14 +187,7 @@ func (p *Partition) StampBefore(end storage.Offset) (stamp int64, known bool) {
 	return 0, false
 }
 
-// A partition is searched for a time by the append stamps of its batches, which
-// are sorted between corrections: by halves, over the offsets that can be
-// read, as one searches a sorted slice. There is no index of times, and so
-// nothing to keep, to rebuild or to read at opening; a search reads one frame for
-// each half, log2 of the number of batches of them. Record timestamps are
-// whatever producers say, and not sorted.
-
-// StampOf returns the first append stamp that is not before t, in ms.
+// StampOf returns the earliest append time that is not before t, in Unix ms.
 func StampOf(t time.Time) int64 {
 	ms := t.UnixMilli()
 	if t.After(time.UnixMilli(ms)) {
@@ -203,8 +196,8 @@ func StampOf(t time.Time) int64 {
 	return ms
 }
 
-// offsetSince returns the first offset from start to before end that was
-// appended at the stamp or later; end if there is none.
+// offsetSince returns the first offset in [start, end) appended at or after stamp, or end.
+// There is no time index to maintain: it is a binary search that reads one frame per step.
 func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage.Offset, error) {
 	if p.compacted {
 		return p.searchCompacted(stamp, start, end)
@@ -251,7 +244,7 @@ func (p *Partition) Since(o *wire.Offsets, stamp int64) error {
 	trusted := func(c correction) bool { return !c.provisional || now < c.from }
 	at, err := t.search(stamp, o.Start, o.End, trusted, p.offsetSince)
 	var gone *record.OutOfRangeError
-	if errors.As(err, &gone) { // removed since, and so is all before it
+	if errors.As(err, &gone) { // trimmed concurrently
 		o.Start = min(p.KnownStart(), o.End)
 		at, err = t.search(stamp, o.Start, o.End, trusted, p.offsetSince)
 	}

@@ -15,12 +15,11 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// The side file of a replica's log, with the producers' state, is a function of the
-// entries up to its own. One that is damaged or missing is made again: of an older one
-// and the entries behind that, of all entries if the log still has the first, or it is
-// another replica's, whose side files are of the same entries.
+// A state snapshot is a function of the entries up to its index. A corrupt or missing one is
+// rebuilt from an older snapshot or from the start of the log. Failing that it is fetched from
+// other replicas, which take snapshots at the same indexes.
 
-// SendAside answers a question for a side file.
+// SendSnapshot serves a request for a state snapshot.
 func (rp *Repairer) SendAside(ctx context.Context, r *local.Replica, q wire.FillRequest, w io.Writer) error {
 	data, err := r.Group.Log().ReadAux(q.Next)
 	if err != nil && q.Next < r.Group.Log().Position().AuxIndex {
@@ -41,8 +40,8 @@ func (rp *Repairer) SendAside(ctx context.Context, r *local.Replica, q wire.Fill
 	return wire.WriteFill(w, wire.FillEnd, nil)
 }
 
-// mendAside makes the newest side file of a log again if it is damaged, and returns
-// how many bytes it has then.
+// repairSnapshot replaces a log's newest snapshot if it is corrupt, and returns the bytes
+// written.
 func (rp *Repairer) mendAside(ctx context.Context, p Target, log *storage.Log) (int64, error) {
 	at := log.Position()
 	if at.AuxIndex == 0 {
@@ -66,8 +65,8 @@ func (rp *Repairer) mendAside(ctx context.Context, p Target, log *storage.Log) (
 	return int64(len(data)), nil
 }
 
-// asideFrom gets a side file's data that two other replicas have, or the only one that
-// can be asked and has it: see vouched.
+// fetchSnapshot fetches a snapshot on which two other replicas agree, or from the only one that
+// can supply it; see agreedFrames.
 func (rp *Repairer) asideFrom(ctx context.Context, p Target, i storage.Index) ([]byte, error) {
 	var answer []byte
 	last := error(wire.ErrNoReplica)

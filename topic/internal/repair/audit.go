@@ -14,27 +14,23 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// # The audit
-//
-// Checksums tell bytes that are not what this node wrote. That it wrote what the
-// others did, they do not: memory may have changed before the checksum was made, and
-// a bug may decide otherwise here than there. So replicas compare the digests of
-// their sealed segments, which are functions of the entries alone, when one of them
-// has verified its log. One that differs from what a majority of the partition's
-// replicas agree upon is damaged, and gets that segment from them. Without such a
-// majority nothing is changed, and a person is told.
+// Checksums show that a node reads what it wrote, but not that it wrote the same as the others:
+// memory can change before the checksum, and a bug can make replicas diverge. So after
+// verifying its log, a replica compares the digests of its sealed segments, which depend only
+// on the entries, with the other replicas. It replaces a segment that differs from the
+// majority's. Without a majority it changes nothing and alerts the operator.
 
-// audited is what the comparison of one segment says.
+// audited is the result of comparing one segment.
 type audited int
 
 const (
-	agrees    audited = iota // or too few are known to tell
-	minority                 // a majority of the replicas has something else
-	undecided                // all are known, and no majority has one of them
+	agrees    audited = iota // or too few digests are known to decide
+	minority                 // a majority has a different digest
+	undecided                // all digests are known, and none has a majority
 )
 
-// audit judges a segment of this replica, one of so many, by what others have that
-// begins at the same entry; agreed is what the majority has. It is pure.
+// audit compares a local segment's digest with those of the other replicas, and returns the
+// majority's. It is pure.
 func audit(mine storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum, replicas int) (result audited, agreed storage.SegmentSum) {
 	count := map[storage.SegmentSum]int{mine: 1}
 	for _, sum := range others {
@@ -95,13 +91,13 @@ func (s *scrubber) sumsOf(node raftlog.NodeID, r *local.Replica, first storage.I
 	return wire.DecodeSums(body)
 }
 
-// audit compares the digests of a replica whose log was just verified with those of
-// the others. What they are to give it is for heal.
+// audit compares the digests of a just verified replica with those of the others, and replaces
+// segments that are in the minority.
 func (s *scrubber) audit(r *local.Replica) {
 	mine := r.Sums.From(0, r.Group.Log().Start().Index)
 	place := r.Where()
 	if len(mine) == 0 || len(place.Replicas) < 3 {
-		return // of two that differ nobody can say which is right
+		return // two replicas cannot outvote each other
 	}
 	known := map[storage.Index]map[raftlog.NodeID]storage.SegmentSum{}
 	for _, node := range s.Env.Others(place, 0) {
@@ -133,8 +129,8 @@ func (s *scrubber) audit(r *local.Replica) {
 	}
 }
 
-// replace gets a segment from nodes that have what the majority agrees upon, and
-// reports whether it is that now, or no longer of the log.
+// replace fetches a segment from the majority's nodes. It reports whether the segment now
+// matches or was trimmed.
 func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum) bool {
 	reason := fmt.Errorf("topic: the entries %d to %d of %v are not what a majority of its replicas has", mine.First, mine.Last, r.Address)
 	s.damaged(r, mine.First, reason)
@@ -166,7 +162,7 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 			_, err = v.Reread()
 		}
 		if err == nil && v.Segment() == mine.First && v.Next() > agreed.Last {
-			_, err = v.Step(1) // what was too much is cut
+			_, err = v.Step(1) // truncates excess bytes
 		}
 		if err == nil && v.Segment() == mine.First && v.Next() == last {
 			err = errors.New("what was written is not there")

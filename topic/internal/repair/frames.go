@@ -16,14 +16,14 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// SendRange answers a question for frames.
+// SendRange serves a request for frames.
 func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.FillRequest, w io.Writer) error {
 	buf := rp.Transfer.Buffers.Get()
 	defer rp.Transfer.Buffers.Put(buf)
 	log := r.Group.Log()
 	var frames []byte
 	var err error
-	for _, most := range [...]int{wire.FillChunk, 1} { // some of what follows the first may be damaged here
+	for _, most := range [...]int{wire.FillChunk, 1} { // later frames may be corrupt here too
 		frames, _, err = log.Frames(q.Next, log.Position().LastIndex+1, most, buf.Bytes[:0])
 		if buf.Bytes = frames; !errors.As(err, new(*storage.DamageError)) {
 			break
@@ -44,20 +44,20 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 	return wire.WriteFill(w, wire.FillFrames, frames)
 }
 
-// Target is a replica of this node of whose log some is damaged.
+// Target is a local replica to repair.
 type Target struct {
 	wire.Address
 	Group   storage.GroupID
 	Replica storage.ReplicaID
-	Others  []raftlog.NodeID // that may have what is missing, the likeliest first
-	agreed  bool             // a majority has what any of the others has
+	Others  []raftlog.NodeID // nodes that may have the data, most likely first
+	agreed  bool             // Others are known to agree with a majority
 }
 
-// repair gets what is damaged at a verifier's place from other replicas. It returns
-// how many bytes were written. storage.ErrCompacted: it is not of the log any more.
+// repair replaces the corrupt frames at v's position from other replicas, and returns the bytes
+// written. It returns storage.ErrCompacted if they were trimmed.
 func (rp *Repairer) repair(ctx context.Context, p Target, log *storage.Log, v *storage.Verifier) (int64, error) {
 	var frames []byte
-	if v.Next() <= log.Position().LastIndex { // else what is there too much is cut
+	if v.Next() <= log.Position().LastIndex { // otherwise only excess bytes are truncated
 		var err error
 		if frames, err = rp.vouched(ctx, p, v); err != nil {
 			return 0, err
@@ -70,10 +70,9 @@ func (rp *Repairer) repair(ctx context.Context, p Target, log *storage.Log, v *s
 	return int64(len(frames)), nil
 }
 
-// vouched gets the frames at a verifier's place that two other replicas have, or the
-// only one that can be asked and has them. One of them alone is not believed where
-// there is a second: that its frames are whole does not say that they are right, and
-// with this replica's it would be a majority for the audit.
+// agreedFrames fetches the frames at v's position on which two other replicas agree, or from
+// the only one that can supply them. Valid checksums do not prove that frames are right, and
+// copying one wrong replica would make it the audit's majority.
 func (rp *Repairer) vouched(ctx context.Context, p Target, v *storage.Verifier) ([]byte, error) {
 	var answers [][]byte
 	last := error(wire.ErrNoReplica)
@@ -90,7 +89,7 @@ func (rp *Repairer) vouched(ctx context.Context, p Target, v *storage.Verifier) 
 			return frames, nil
 		}
 		for _, other := range answers {
-			// Each ends behind a frame, where its sender's damage begins or enough was sent.
+			// Responses end at frame boundaries, but may differ in length.
 			if n := min(len(frames), len(other)); bytes.Equal(frames[:n], other[:n]) {
 				return frames[:n], nil
 			}
@@ -106,8 +105,7 @@ func (rp *Repairer) vouched(ctx context.Context, p Target, v *storage.Verifier) 
 	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas have it, each something else: a person has to look", v.Next(), p.Address, len(answers))
 }
 
-// weightier returns which of two refusals counts: the later one, unless the earlier one
-// says that it is of no use to ask again.
+// preferFinal returns the later of two errors, unless the earlier one makes retrying pointless.
 func weightier(earlier, later error) error {
 	if errors.Is(earlier, wire.ErrLetGo) {
 		return earlier
@@ -115,7 +113,7 @@ func weightier(earlier, later error) error {
 	return later
 }
 
-// framesFrom gets frames of a replica's log, from an entry on, from another node.
+// framesFrom fetches frames from another node, starting at index next.
 func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Target, next storage.Index) (frames []byte, err error) {
 	err = rp.ask(ctx, node, wire.MethodFrames, p, next, bootstrap.FillSilence, func(s io.Reader) error {
 		kind, body, err := wire.ReadFill(s, nil)
@@ -137,8 +135,7 @@ func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Targe
 	return frames, rp.Transfer.In.Take(ctx, len(frames))
 }
 
-// ask opens a stream to a node that may have what a replica's log is missing, and has
-// the answer read, for no longer than limit.
+// request sends a request on a new stream and passes the response to read, within limit.
 func (rp *Repairer) ask(ctx context.Context, node raftlog.NodeID, method string, p Target, next storage.Index, limit time.Duration, read func(io.Reader) error) error {
 	ctx, cancel := clock.WithTimeout(ctx, rp.Env.Clock, limit)
 	defer cancel()

@@ -16,7 +16,7 @@ import (
 type Repairer struct {
 	Env      *local.Env
 	Transfer *bootstrap.Service
-	// RebuildSnapshot recomputes the newest side file of a log from its entries.
+	// RebuildSnapshot recomputes the newest state snapshot of a log from its entries.
 	RebuildSnapshot func(*storage.Log, storage.LogPosition, storage.Incarnation) ([]byte, error)
 	// OnDamage is called when corruption is found, and with a nil reason after its repair.
 	OnDamage func(r *local.Replica, entry storage.Index, reason error)
@@ -27,7 +27,7 @@ type Repairer struct {
 	metadataLog metadataLog
 }
 
-// MendLog verifies what an open reads of a log, and repairs it.
+// RepairLog verifies and repairs the parts of a log that opening it reads.
 func (rp *Repairer) MendLog(p Target, log *storage.Log) (got int64, err error) {
 	if got, err = rp.mendAside(rp.Env.Life, p, log); err != nil {
 		return got, err
@@ -39,7 +39,7 @@ func (rp *Repairer) MendLog(p Target, log *storage.Log) (got int64, err error) {
 		switch {
 		case errors.As(err, new(*storage.DamageError)):
 			if v.Next() == last {
-				return got, err // it was written, and is not there
+				return got, err // the repair did not take effect
 			}
 			last = v.Next()
 			n, err = rp.repair(rp.Env.Life, p, log, v)

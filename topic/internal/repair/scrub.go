@@ -17,29 +17,22 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 )
 
-// The scrubber looks for bytes of the logs on this node, those of partitions and that of
-// the metadata (scrub_metadata.go), that are not what was written: all of them every
-// Config.VerifyInterval, and at once where a read has met
-// some. It writes them again from another replica. Until that succeeded the range is
-// refused to who reads it, here and as a fill, and the replica hands leadership over
-// (raftlog.Group.SetDamaged); it goes on voting and acknowledging, for what that
-// rests on is in the journal and the table.
+// scrubber verifies the local partition and metadata logs every Config.VerifyInterval, and at
+// once where a read has met corruption. It repairs corruption from other replicas, retrying
+// with backoff.
 //
-//	     verified: nothing to do
-//	       │
-//	a read ├──► suspect ──► healed                          told: repaired
-//	       │      │  ▲
-//	round ─┘      ▼  │ no other replica could give it       told: damaged
-//	             ill ┘ (pauses grow to half a minute)
+// Until then, reads and log copies of the range fail, and the replica gives up leadership
+// (raftlog.Group.SetDamaged). It still votes and acknowledges, since that relies on the journal
+// and checkpoint table.
 //
-// It has one goroutine. What it reads in rounds is paced by
-// Config.VerifyBytesPerSecond, what it gets by Config.FillBytesPerSecond.
+// It runs in one goroutine. Config.VerifyBytesPerSecond limits its reads, and
+// Config.FillBytesPerSecond its repairs.
 type scrubber struct {
 	*Repairer
 	every time.Duration     // between rounds
 	round []*local.Replica  // still to be verified in this round
-	r     *local.Replica    // that is being verified
-	v     *storage.Verifier // of it
+	r     *local.Replica    // being verified
+	v     *storage.Verifier // of r
 	due   time.Time         // of the next round
 	rest  time.Duration     // after each scrubBatch logs of this round
 	wake  time.Time         // end of the current rest
@@ -48,32 +41,31 @@ type scrubber struct {
 	ill   map[*local.Replica]*illness
 }
 
-// illness is a replica whose log is damaged, or may be.
+// pendingRepair lists the suspect segments of a replica.
 type illness struct {
 	segments []storage.Index // first entries
 	pause    time.Duration
-	at       time.Time // of the next try
+	at       time.Time // next attempt
 }
 
-// suspects are replicas of which a read was refused, with the first entries of the
-// segments.
+// suspects holds the segments, by first index, in which reads have met corruption.
 type suspects struct {
 	notify.Signal
 	lock sync.Mutex
 	all  map[*local.Replica][]storage.Index
 }
 
-// scrubStep is about how much is read at a time.
+// scrubStep is the approximate size of one read.
 const scrubStep = 128 << 10
 
 // A small log costs more to open than to read. A round therefore rests after every
 // scrubBatch logs, for at most maxRest and at most a quarter of its interval in total.
 const scrubBatch, maxRest = 32, 10 * time.Second
 
-// firstRound is when the first round begins, behind what a start has to do.
+// firstRound delays the first round, to keep it clear of startup.
 const firstRound = time.Minute
 
-// Suspect notes that a read of a replica's log met damage. It is called by readers.
+// Suspect reports that a read met corruption in the segment that starts at index first.
 func (rp *Repairer) Suspect(r *local.Replica, first storage.Index) {
 	s := &rp.suspected
 	s.lock.Lock()
@@ -93,8 +85,8 @@ func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
 	s.due = s.Env.Clock.Now().Add(firstRound)
 	clock.Loop(s.Env.Life, s.Env.Clock, nil, func() clock.Wake {
 		for s.Env.Life.Err() == nil {
-			_, reopened := s.Env.Meta.Leader() // closed when a snapshot has replaced the log, too
-			s.Metadata()                       // so that it is told of reads from now on
+			_, reopened := s.Env.Meta.Leader() // also closed when a snapshot replaces the log
+			s.Metadata()                       // registers for reports of corrupt reads
 			suspected := s.suspected.Wait()
 			s.admit()
 			if wait := min(s.heal(), s.verify()); wait > 0 {
@@ -105,7 +97,7 @@ func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
 	})
 }
 
-// admit takes over what readers met.
+// admit turns the reports of Suspect into pending repairs.
 func (s *scrubber) admit() {
 	s.suspected.lock.Lock()
 	all := s.suspected.all
@@ -125,18 +117,18 @@ func (s *scrubber) admit() {
 	}
 }
 
-// firstHeal and lastHeal bound the pause between two tries: each reads a segment.
+// firstHeal and lastHeal bound the backoff of repairs, each of which reads a segment.
 const firstHeal, lastHeal = 50 * time.Millisecond, 30 * time.Second
 
 // idle is how long the scrubber waits if nothing is due.
 const idle = time.Hour
 
-// heal tries to repair what is due, and returns when it is to be called again.
+// heal attempts the repairs that are due, and returns the time until the next.
 func (s *scrubber) heal() time.Duration {
 	next := idle
 	for r, i := range s.ill {
 		if !s.has(r) || r.Failed() != nil || r.Ending.Load() {
-			delete(s.ill, r) // it is opened again, or gone
+			delete(s.ill, r) // reopened or removed
 			continue
 		}
 		if wait := i.at.Sub(s.Env.Clock.Now()); wait > 0 {
@@ -158,7 +150,7 @@ func (s *scrubber) heal() time.Duration {
 	return next
 }
 
-// healSegment verifies a segment, and repairs what is not right.
+// healSegment verifies and repairs a segment.
 func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 	v := s.verifier(r, first)
 	begin, last := v.Segment(), storage.Index(0)
@@ -168,7 +160,7 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 		var damage *storage.DamageError
 		switch {
 		case errors.As(err, &damage):
-			if v.Next() == last { // it was written, and is not there
+			if v.Next() == last { // the repair did not take effect
 				s.damaged(r, last, damage)
 				r.Group.SetDamaged(true)
 				return damage
@@ -182,7 +174,7 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 		case err != nil:
 			return nil // the log is closed
 		case n == 0:
-			return nil // its end
+			return nil // the end of the log
 		}
 		if s.Env.Life.Err() != nil {
 			return raftlog.ErrClosed
@@ -191,7 +183,7 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 	return nil
 }
 
-// repair gets what is damaged at the verifier's place from another replica.
+// repair repairs the corruption at v's position, and reports a failure.
 func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage.DamageError) error {
 	s.damaged(r, v.Next(), damage)
 	n, err := s.Repairer.repair(s.Env.Life, s.patient(r), r.Group.Log(), v)
@@ -208,7 +200,7 @@ func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage
 	return err
 }
 
-// damaged shows what is known of a damage.
+// damaged records corruption, and reports it if it is new.
 func (s *scrubber) damaged(r *local.Replica, entry storage.Index, reason error) {
 	if r.Damage.Load() == nil {
 		s.Damages.Add(1)
@@ -218,7 +210,7 @@ func (s *scrubber) damaged(r *local.Replica, entry storage.Index, reason error) 
 	r.Damage.Store(&local.Damage{Reason: reason, Entry: entry})
 }
 
-// sound notes that all that was damaged is right.
+// markRepaired records that a replica has no known corruption left.
 func (s *scrubber) sound(r *local.Replica) {
 	was := r.Damage.Swap(nil)
 	r.Group.SetDamaged(false)
@@ -235,7 +227,7 @@ func (s *scrubber) patient(r *local.Replica) Target {
 	return Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, Others: s.Env.Others(r.Where(), leader)}
 }
 
-// verify reads on in the round, and returns when it is to be called again.
+// verify takes one step of the round, and returns the time until the next.
 func (s *scrubber) verify() time.Duration {
 	now := s.Env.Clock.Now()
 	if s.v == nil && s.batch >= scrubBatch {
@@ -268,7 +260,7 @@ func (s *scrubber) verify() time.Duration {
 	return max(s.pace.Due(now, int(n))-clock.PaceSlack, 0)
 }
 
-// aside looks at a replica's newest side file, which is read when it is opened next.
+// checkSnapshot verifies and repairs a replica's newest snapshot, which the next open reads.
 func (s *scrubber) aside(r *local.Replica) {
 	switch n, err := s.mendAside(s.Env.Life, s.patient(r), r.Group.Log()); {
 	case n > 0:
@@ -279,7 +271,7 @@ func (s *scrubber) aside(r *local.Replica) {
 	}
 }
 
-// pick takes the next replica of the round, or begins one that is due.
+// pick selects the round's next replica, starting a new round if one is due.
 func (s *scrubber) pick(now time.Time) bool {
 	if len(s.round) == 0 {
 		if now.Before(s.due) {
@@ -304,7 +296,7 @@ func (s *scrubber) pick(now time.Time) bool {
 	return false
 }
 
-// has reports whether a replica is the one that is open.
+// has reports whether r is still the open replica.
 func (s *scrubber) has(r *local.Replica) bool {
 	if r.IsMetadata() {
 		return s.Metadata() == r
@@ -312,7 +304,7 @@ func (s *scrubber) has(r *local.Replica) bool {
 	return s.Env.Replicas.Get(r.Address) == r
 }
 
-// verifier reads a replica's log from a segment on, and notes the digests.
+// verifier returns a verifier that starts at a segment and records digests.
 func (s *scrubber) verifier(r *local.Replica, first storage.Index) *storage.Verifier {
 	v := r.Group.Log().Verify(first)
 	if !r.IsMetadata() { // only the audit uses and prunes digests, and it skips the metadata log

@@ -9,19 +9,16 @@ import (
 	"github.com/stelelog/stele/topic/internal/local"
 )
 
-// The log of the metadata is one more log on each node, and is verified and repaired as
-// those of partitions are: first in each round, from the other members. It is of no
-// topic: its address is zero, and nothing but frames is asked for under that. Only an
-// entry that has to be applied again when the node starts cannot wait for that: the node
-// does not start.
+// metadataLog presents the metadata log as a replica with the zero address, so that it is
+// verified first in each round and repaired from other members. Corruption in an entry that
+// must be replayed at startup cannot be repaired this way: the node fails to start.
 type metadataLog struct {
 	sync.Mutex
 	now *local.Replica
 }
 
-// Metadata returns this node's replica of the metadata, as far as it needs to be one to
-// be verified, and to give frames to others; nil: it has none. It is another one after a
-// snapshot has replaced the log.
+// Metadata returns the local metadata replica, with only the fields that verification and
+// repair need, or nil. It returns a new one after a snapshot has replaced the log.
 func (rp *Repairer) Metadata() *local.Replica {
 	g := rp.Env.Meta.Group()
 	if g == nil {
@@ -40,7 +37,7 @@ func (rp *Repairer) Metadata() *local.Replica {
 	return r
 }
 
-// metadataReplicas are those of all members, the likeliest to answer first.
+// metadataReplicas returns all members' replicas, the most likely to respond first.
 func (rp *Repairer) metadataReplicas() (all []metastore.Assignment) {
 	leader, _ := rp.Env.Meta.Leader()
 	members := slices.Clone(rp.Env.Meta.Members())

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Interrupted returns an error if ctx or the life of a reader has ended.
+// Interrupted returns an error if ctx is nil, or if ctx or the lifetime context life has ended.
 func Interrupted(ctx, life context.Context) error {
 	switch {
 	case ctx == nil:
@@ -30,15 +30,15 @@ func Interrupted(ctx, life context.Context) error {
 	return nil
 }
 
-// Bind is a context that also ends, with the cause ext.Ended(life), when life does.
+// Bind returns a context that also ends when life does, with the cause ext.Ended(life).
 func Bind(ctx, life context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(life, func() { cancel(ext.Ended(life)) })
 	return ctx, func() { stop(); cancel(nil) }
 }
 
-// MapClosed makes ErrClosed of the error that a context of until brought when its
-// life ended: the caller's context has not.
+// MapClosed replaces context.Canceled with ErrClosed if ctx, which comes from Bind, ended
+// because its lifetime context did.
 func MapClosed(ctx context.Context, err error) error {
 	switch {
 	case !errors.Is(err, context.Canceled) || !errors.Is(context.Cause(ctx), record.ErrClosed):
@@ -49,8 +49,7 @@ func MapClosed(ctx context.Context, err error) error {
 	return raftlog.Retry(ext.Ended(ctx))
 }
 
-// Explain says of the error of a call what that was about; nil stays nil. See
-// MapClosed.
+// Explain applies MapClosed to err and prefixes it with the operation. It returns nil for nil.
 func Explain(ctx context.Context, err error, format string, args ...any) error {
 	if err == nil {
 		return nil
@@ -58,8 +57,7 @@ func Explain(ctx context.Context, err error, format string, args ...any) error {
 	return &CallError{fmt.Sprintf(format, args...), MapClosed(ctx, err)}
 }
 
-// CallError says what a call was about that ended with err, and matches what
-// that does.
+// A CallError wraps an error with the operation that failed.
 type CallError struct {
 	what string
 	err  error
@@ -69,13 +67,13 @@ type CallError struct {
 func Wrap(what string, err error) error { return &CallError{what, err} }
 
 func (e *CallError) Error() string {
-	what := e.what + ": " // which err may say itself
+	what := e.what + ": " // err may already have this prefix
 	return "topic: " + what + strings.TrimPrefix(wire.ErrorText(e.err), what)
 }
 
 func (e *CallError) Unwrap() error { return e.err }
 
-// WithReason adds to the end of a call that waited why it did, as text alone.
+// WithReason appends the text of the last attempt's error to the error that ended the retries.
 func WithReason(end, last error) error {
 	if last == nil {
 		return end
@@ -83,8 +81,7 @@ func WithReason(end, last error) error {
 	return fmt.Errorf("%w (%s)", end, wire.ErrorText(last))
 }
 
-// ReadError gives an error of a read its outcome, unless it was refused:
-// nothing happened.
+// ReadError changes an unknown outcome to Retry, since a read has no effect.
 func ReadError(err error) error {
 	if err == nil || raftlog.OutcomeOf(err) != raftlog.OutcomeUnknown {
 		return err
@@ -92,7 +89,7 @@ func ReadError(err error) error {
 	return raftlog.Retry(wire.WithoutOutcome(err))
 }
 
-// IsUnknown reports whether a call ended with nothing said of what became of it.
+// IsUnknown reports whether err is an error with an unknown outcome.
 func IsUnknown(err error) bool {
 	return err != nil && raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
 }
@@ -111,6 +108,6 @@ func CheckPartition(t *metastore.Topic, partition uint32) error {
 
 func Rand() uint64 {
 	var b [8]byte
-	_, _ = rand.Read(b[:]) // never fails: the runtime ends the process instead
+	_, _ = rand.Read(b[:]) // never fails
 	return binary.LittleEndian.Uint64(b[:])
 }

@@ -21,7 +21,7 @@ const (
 	maxClockSteps = 16
 )
 
-// ClockWait bounds how long the members are waited for that say what their clocks are.
+// ClockWait bounds the wait for the other members' clock readings.
 const ClockWait = 2 * time.Second
 
 // A TimeRange bounds a time, in Unix ms.

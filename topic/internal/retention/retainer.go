@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// versionOfRetention is the version of a cluster from which on log starts are
-// proposed, and clocks asked for.
+// versionOfRetention is the cluster version that introduced log start entries and clock
+// requests.
 const versionOfRetention = 3
 
 // Partition is the state machine of a local replica.
@@ -40,9 +40,8 @@ type Partition interface {
 	Propose(ctx context.Context, entry []byte)
 }
 
-// Retainer has partitions that this node leads begin later when something is due,
-// and sees to it that files that are of no more use are removed. Its fields belong
-// to its goroutine.
+// Retainer enforces retention on the partitions that this node leads, and triggers the
+// checkpoints that delete trimmed files. Its goroutine owns its fields.
 type Retainer struct {
 	Env        *local.Env
 	StampClock *ClusterClock      // kept synchronized by Run
@@ -50,15 +49,15 @@ type Retainer struct {
 
 	rota    local.Rota[Partition]
 	clocks  map[storage.NodeID]clockWord
-	stamps  map[segmentKey]int64       // of the last record, as far as they were read
-	sizes   map[segmentKey]commandSize // as far as they were read
-	waiting time.Time                  // since when files wait to be removed, or since the journal was asked; zero: none do
-	bytes   int64                      // that waited when it was asked
-	asked   int                        // how often in vain: a replica that has failed may keep what it let go
+	stamps  map[segmentKey]int64       // cached append time of each segment's last record
+	sizes   map[segmentKey]commandSize // cached sizes of commands
+	waiting time.Time                  // when trimmed files appeared or a checkpoint was last requested, or zero
+	bytes   int64                      // trimmed bytes at that time
+	asked   int                        // requests without effect; a failed replica may keep its trimmed files
 	repaid  time.Time                  // when past requests will average one per freeEvery
 }
 
-// clockWord is how far a node's clock was ahead of this one's, and when it said so.
+// clockOffset is how far a node's clock was ahead of the local one, and when that was measured.
 type clockWord struct {
 	ahead time.Duration
 	at    time.Time
@@ -173,8 +172,8 @@ func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metasto
 	return entries, why
 }
 
-// due returns where the log is to begin, the zero start if nothing goes, and why
-// something that may be due does not.
+// due returns the log's new start, or zero if nothing is removed, and the reason if retention
+// is paused.
 func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Retention, p *retentionPass) (start storage.LogStart, why string, err error) {
 	r := part.Replica()
 	log := r.Group.Log()
@@ -213,8 +212,7 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 	return start, why, err
 }
 
-// ClockDoubt returns why this node's clock is not to be relied on for a partition,
-// "" if it is, after asking those nodes that have not said what theirs is lately.
+// clockDoubt is ClockDoubt for the nodes of a partition. It first refreshes outdated offsets.
 func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.Time) string {
 	var (
 		others  = r.Where().Replicas
@@ -222,7 +220,7 @@ func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.T
 		asked   sync.WaitGroup
 		nodes   = 0
 	)
-	// Of the wall's time: if that was set meanwhile, what was asked before is of another.
+	// Use the wall clock, so that setting it invalidates earlier offsets.
 	now = now.Round(0)
 	for i, a := range others {
 		nodes++
@@ -249,8 +247,8 @@ func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.T
 	return ClockDoubt(known, nodes)
 }
 
-// AskTime returns how far a node's clock is ahead of this one's. It takes the
-// answer for that of the middle of the call.
+// MeasureOffset returns how far a node's clock is ahead of the local one, assuming that the
+// node read it halfway through the call.
 func (rt *Retainer) AskTime(ctx context.Context, node storage.NodeID, method string, a wire.Address) (time.Duration, error) {
 	before := rt.Env.Clock.Now()
 	response, err := rt.Env.Peers.Call(ctx, node, method, a.Append(nil, 0))
@@ -265,7 +263,7 @@ func (rt *Retainer) AskTime(ctx context.Context, node storage.NodeID, method str
 	return there.Sub(before.Add(took / 2)), nil
 }
 
-// free asks the journal for a new generation as long as files wait to be removed.
+// free requests a checkpoint while trimmed files await deletion.
 func (rt *Retainer) free() {
 	now := monotonicNow()
 	bytes := rt.Env.Store.TrimmedBytes()

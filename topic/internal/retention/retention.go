@@ -10,75 +10,48 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Retention removes the front of a partition's log when it is older than the
-// topic's Retention.Age or more than its Retention.Bytes.
+// Retention trims the front of a log that exceeds Retention.Age or Retention.Bytes. The leader
+// chooses whole closed segments, oldest first, and proposes a log start entry with the index,
+// term and offset of the first segment that stays. Every replica trims when it applies that
+// entry.
 //
-//	what goes      the leader decides, from its own log: whole segments that
-//	               nothing is written to any more, oldest first (keptBytes, passed)
-//	what is said   an entry of the partition's group, a log start: where the first
-//	               segment that stays begins (index, term and offset)
-//	who removes    every replica, the leader too, when it applies that entry
+// # Why all replicas remove the same records
 //
-// # Why all replicas remove the same
+//	1  Segment boundaries depend only on the entries and the cluster-wide segment size.
+//	2  Applying the entry reads no clock or size, and removes corrupt segments too.
+//	3  The start only rises, so the lower of two leaders' starts changes nothing.
+//	4  A log copy adopts the start of its last sender.
 //
-//  1. Where segments begin is a function of the entries and of the segment size,
-//     which is one for a cluster. What begins a segment at the leader does so at
-//     every replica that has applied as much, and the log start lies behind it.
-//  2. The entry says all: neither a clock nor a size is looked at where it is
-//     applied, and a damaged segment goes like any other. A later leader, or a
-//     replica that applies the entry again after a crash, does the same again.
-//  3. Starts only rise. Of two leaders that decided side by side the lower start
-//     changes nothing, on no replica.
-//  4. A replica that is filled gets the log of its sender, from that one's start
-//     on. If it began with what another sender had, of a lower start, it lets that
-//     go before the copy becomes its log.
+// # Why a crash loses nothing
 //
-// # Why nothing is missing after a crash
+//	1  A log start writes a state snapshot, so rebuilding the state needs no earlier entry.
+//	2  Applying it changes the log's start and snapshot together, and deletes no file.
+//	3  A checkpoint syncs snapshot and log, then one copy of the table. A segment is deleted
+//	   only when both copies have a later start, so either copy finds its files.
+//	4  After a crash before that, the journal replays the entry on the intact log.
+//	5  The start is below the commit index. A follower that lacks trimmed entries gets a
+//	   log copy.
 //
-//  1. The producers' memory, the next offset and the seal are made again from the
-//     newest side file and the entries behind it. A log start has them written
-//     aside as of itself, so that nothing below it is ever needed for that, and it
-//     names nothing but entries below it.
-//  2. Applying a log start changes the log's position, its start and its side file
-//     together. No file goes then.
-//  3. A checkpoint makes side file and log durable, then one copy of the table that
-//     names the position. Only when both copies name a start that is as high does a
-//     segment below it go. Whichever copy a crash leaves finds its segments and
-//     its side file.
-//  4. If the crash left a position before the log start, the entry is in the journal
-//     and is applied again, to a log that still has all of its segments.
-//  5. Raft needs entries from the start on. The start is below what is applied, so
-//     below the commit index. A follower that lacks what the leader has removed is
-//     filled anew, as one is that a move brings.
+// An idle node writes no checkpoints, so the retainer requests one once files have waited for
+// freeAfter.
 //
-// An idle node writes no checkpoints. So where bytes have waited for freeAfter the
-// journal is asked to begin a new generation, twice at most.
+// # Readers
 //
-// # What readers see
-//
-// A reader that asks for a removed offset gets an *OutOfRangeError with the
-// start. One that has a segment open goes on reading what it asked for: a file's
-// bytes stay until the last one has closed it. FromStart begins at the start, and
-// FromTime there at the earliest. A replica that has not applied a log start yet
-// may show what others have removed.
+// Reading a removed offset returns an *OutOfRangeError with the new start. A read in progress
+// completes, because its file stays open. A lagging replica may still serve records that others
+// have removed.
 //
 // # Age below cluster version 4
 //
-// From version 4, topic/expiry.go replaces this section.
+// A segment's age is the append time of its last record. Record timestamps are ignored: one in
+// the future would retain everything, and one in 1970 would lose new records. A slowly written
+// partition keeps up to one segment of older records.
 //
-// A segment's age is that of its last record, by its append stamp: the clock of the
-// leader that appended it, which never steps back along a partition. (What
-// producers say, the timestamps of records, is not asked: one record of next year
-// would keep everything before it, and a producer whose clock stands at 1970
-// would lose what it has just written.) The records of a segment are therefore kept
-// for at least Age, and until nothing is written to their segment any more: a
-// partition that is written slowly keeps up to one segment of older ones.
+// Removal by age pauses while the leader's clock is over a minute from the median of the
+// partition's nodes, or no majority responds. They are polled (topic.clock) when something is
+// due, at most once a minute. Records stamped by a slow clock count as older than they are.
 //
-// Removing by age waits while the leader's clock is more than a minute off the
-// median of those of the nodes that hold the partition, its own among them, or
-// fewer than a majority of them say what theirs is. They are asked (topic.clock)
-// when something is due, once a minute at most. What was stamped by a leader
-// whose clock was behind then counts as older than it is.
+// For version 4 and later, see partition/expiry.go.
 
 const (
 	// VersionOfExpiry is the cluster version from which single records expire.
@@ -88,25 +61,24 @@ const (
 	expireEvery = 2 * time.Second
 	// inspectPerPass bounds the idle replicas that one pass reads after a restart.
 	inspectPerPass = 128
-	// Interval is how often leaders look for what is due.
+	// Interval is how often leaders check for segments to remove.
 	Interval = 10 * time.Second
-	// MaxClockOffset is how far a leader's clock may be off the others' median.
+	// MaxClockOffset is how far a leader's clock may differ from the median.
 	MaxClockOffset = time.Minute
-	// clockGood is how long a node's word about its clock is taken for.
+	// clockGood is how long a measured clock offset stays valid.
 	clockGood = time.Minute
-	// freeAfter is how long files that are not needed any more wait for the journal's
-	// own pace.
+	// freeAfter is how long trimmed files wait for a regular checkpoint.
 	freeAfter = 3 * time.Second
-	// freeEvery limits requests for a checkpoint to one per interval on average, in
-	// bursts of up to askAtMost.
+	// freeEvery limits requests for a checkpoint to one per interval on average, in bursts of
+	// up to maxRequests.
 	freeEvery = time.Minute
-	// askAtMost is how often the journal is asked for the same bytes. Twice is
-	// enough, unless a checkpoint fails.
+	// maxRequests bounds the checkpoints requested for the same files. Two suffice unless one
+	// fails.
 	askAtMost = 4
 )
 
-// keptBytes returns how many of the first segments go so that at least keep bytes
-// stay; 0 keeps all. The last one never goes.
+// keptBytes returns how many leading segments can be removed so that at least keep bytes
+// remain. A keep of 0 keeps all. The last segment always stays.
 func keptBytes(segments []storage.SegmentInfo, keep int64) (n int) {
 	if keep == 0 {
 		return 0
@@ -122,14 +94,12 @@ func keptBytes(segments []storage.SegmentInfo, keep int64) (n int) {
 	return n
 }
 
-// passed returns how many of the first segments hold no record that was appended
-// at since or later. stampOf returns the append stamp of a segment's last record,
-// false if that is not known; a segment without records is as old as those around
-// it. The last one never goes.
+// passed returns how many leading segments hold only records appended before since. stampOf
+// returns the append time of a segment's last record, if known. The last segment always stays.
 func passed(segments []storage.SegmentInfo, since int64, stampOf func(i int) (stamp int64, known bool)) (n int) {
 	for i := range max(len(segments)-1, 0) {
 		if segments[i].Offset == segments[i+1].Offset {
-			continue // if a later one goes, this one does
+			continue // no records: removed with the next segment
 		}
 		stamp, known := stampOf(i)
 		if !known || stamp >= since {
@@ -140,10 +110,9 @@ func passed(segments []storage.SegmentInfo, since int64, stampOf func(i int) (st
 	return n
 }
 
-// ClockDoubt returns why a node's clock is not to be relied on; "": it is. offsets
-// are how far those of other nodes are ahead, as far as known, of so many nodes
-// that hold the partition with this one. Of an even number, both of the middle
-// count.
+// ClockDoubt returns why the local clock is unreliable, or "". offsets are the known offsets of
+// other clocks, and nodes is the total including this node. For an even count, both middle
+// values must be within MaxClockOffset.
 func ClockDoubt(offsets []time.Duration, nodes int) string {
 	if known := len(offsets) + 1; 2*known <= nodes {
 		return fmt.Sprintf("the clocks of %d of %d nodes are known", known, nodes)

@@ -34,26 +34,24 @@ func DecodeClock(body []byte) (time.Time, error) {
 	return time.UnixMilli(int64(binary.LittleEndian.Uint64(body))), nil
 }
 
-// CopyEnd is what the copy of a replica that was set aside has at least: all of it
-// was committed.
+// CopyEnd is the committed end of a detached replica's log.
 type CopyEnd struct {
-	Last   storage.Index // that it applied
-	Term   storage.Term  // of last
-	Commit storage.Index // that it knew of
+	Last   storage.Index // last applied index
+	Term   storage.Term  // term of Last
+	Commit storage.Index // commit index
 }
 
-// LeftWord is what a group says of a replica that is said to have left.
+// LeftStatus is a group's response about a replica that the metadata has removed.
 type LeftWord byte
 
 const (
-	LeftWhole  LeftWord = 0 // it is not listed, and the group has all that its copy has
+	LeftWhole  LeftWord = 0 // not in the configuration, and the group has all its entries
 	LeftListed LeftWord = 1
-	LeftLonger LeftWord = 2 // it is not listed, and its copy has what the group has not
+	LeftLonger LeftWord = 2 // not in the configuration, but it has entries that the group lacks
 )
 
-// A question of "topic.left" is, behind the address, group, replica, and of its copy
-// the last applied entry, its term, and the commit, 8 bytes each; the answer a byte,
-// the LeftWord.
+// leftSize is the size of a topic.left request after the address: group, replica, and the
+// fields of CopyEnd, 8 bytes each. The response is one byte, a LeftStatus.
 const leftSize = 40
 
 func EncodeLeft(a Address, g storage.GroupID, r storage.ReplicaID, end CopyEnd) []byte {
@@ -84,7 +82,7 @@ func DecodeLeftIs(body []byte) (LeftWord, error) {
 	return LeftWord(body[0]), nil
 }
 
-// SumSize is how many bytes a digest takes on the wire, MaxSums how many travel.
+// SumSize is the encoded size of a digest. MaxSums bounds the digests in a response.
 const (
 	SumSize = 48
 	MaxSums = 4096

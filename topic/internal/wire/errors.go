@@ -9,8 +9,8 @@ import (
 )
 
 var (
-	// ErrLetGo answers a replica that asks for a piece of a log which is not kept any
-	// more: entries that retention took, a side file that a newer one replaced.
+	// ErrTrimmed reports that the requested entries were removed by retention, or that the
+	// requested snapshot was replaced by a newer one.
 	ErrLetGo = raftlog.Refused(errors.New("topic: it is not kept any more"))
 	// ErrNoReplica is topic.ErrNoReplica.
 	ErrNoReplica = raftlog.Retry(errors.New("topic: this node has no open replica of the partition"))
@@ -23,7 +23,7 @@ type withoutOutcome struct{ err error }
 
 func (e withoutOutcome) Error() string { return e.err.Error() }
 
-// Is matches what the error matches, but outcomes.
+// Is reports whether the wrapped error matches target, unless that is an outcome.
 func (e withoutOutcome) Is(target error) bool {
 	switch target {
 	case raftlog.ErrOutcomeUnknown, raftlog.ErrRetry, raftlog.ErrRefused:

@@ -10,11 +10,9 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A fill is how a replica gets a log that its leader has no longer from the
-// beginning, or whose beginning it never had: a copy of another replica's, up to
-// what that one has applied, over a stream "topic.fill". Integers are
-// little-endian, but for those marked v, which are unsigned varints. The one that
-// is to be filled asks, in 50 bytes:
+// A fill is a log copy, for a new replica or one whose leader has trimmed the entries it needs.
+// Another replica sends its log up to its applied index on a topic.fill stream. Integers are
+// little-endian, except those marked v, which are unsigned varints. The request is 50 bytes:
 //
 //	offset size
 //	     0    4  crc32c        of [4, 50)
@@ -23,10 +21,10 @@ import (
 //	     6   16  incarnation   of the topic
 //	    22    4  partition
 //	    26    8  group
-//	    34    8  replica       the one that asks
-//	    42    8  next          the first entry that it wants; 0: it has none yet
+//	    34    8  replica       the requester
+//	    42    8  next          the first entry wanted; 0 if it has none yet
 //
-// and is answered in messages:
+// The response is a sequence of messages:
 //
 //	     0    4  crc32c        of [4, 9+length)
 //	     4    1  kind
@@ -34,22 +32,20 @@ import (
 //	     9       body
 //
 //	kind        body
-//	1 refused   the response of a call that failed (topic/wire_errors.go); nothing follows
+//	1 refused   an error response (see request/error_format.go); nothing follows
 //	2 cut       replica v, term v (of the sender, in raft), start index v, start
 //	            term v, start offset v, last index v, last term v, next offset v,
-//	            side file v (index; 0: none), first v (entry that follows), and the
-//	            configuration as of exactly the last index: four lists (voters,
-//	            learners, outgoing voters, next learners), each a count v and as
-//	            many replicas v, and a byte, 1 if it leaves by itself
+//	            snapshot index v (0: none), first v (entry that follows), and the
+//	            configuration at the last index: four lists (voters, learners,
+//	            outgoing voters, next learners), each a count v and as many
+//	            replicas v, and an auto-leave byte
 //	3 frames    whole frames of the log, as storage writes them
-//	4 state     a part of the side file's data
+//	4 state     a part of the state snapshot
 //	5 end       nothing
 //
-// in the order cut, frames up to the last index, state, end. The frames have
-// checksums of their own, which the staged log verifies with group, index, term
-// and offset of each. Who was interrupted asks again for what is missing, here or
-// of another replica: the entries up to a replica's applied index are the same
-// everywhere, so parts from several senders make one log.
+// The order is cut, frames up to the last index, state, end. The receiver verifies each frame's
+// checksum, group, index, term and offset. An interrupted copy can resume from any replica,
+// because applied entries are the same on all of them.
 const (
 	MethodFill = "topic.fill"
 
@@ -63,16 +59,15 @@ const (
 	FillState   byte = 4
 	FillEnd     byte = 5
 
-	// FillChunk is about how much a message with frames holds. One that is larger
-	// than that travels alone.
+	// FillChunk is the approximate size of a frames message. A larger frame is sent alone.
 	FillChunk = 256 << 10
-	// maxFillBody bounds what a receiver takes in at once.
+	// maxFillBody bounds the body of a message.
 	maxFillBody = storage.MaxFramePayload + 1<<10
 	// maxFillConf bounds each list of a configuration.
 	maxFillConf = 64
 )
 
-// FillRequest asks for a log.
+// FillRequest requests a log copy, a range of frames or a snapshot.
 type FillRequest struct {
 	Address
 	Group   storage.GroupID
@@ -109,17 +104,17 @@ func DecodeFillRequest(b []byte) (q FillRequest, err error) {
 	return q, nil
 }
 
-// FillCut is what a sender has.
+// FillCut describes the log that a sender is about to send.
 type FillCut struct {
 	Replica storage.ReplicaID
 	Term    storage.Term
 	Start   storage.LogStart
 	Last    storage.Index
-	LastIn  storage.Term // term of last
+	LastIn  storage.Term // term of Last
 	Next    storage.Offset
 	Aux     storage.Index
 	First   storage.Index
-	Conf    storage.ConfState // as of last
+	Conf    storage.ConfState // as of Last
 }
 
 func (c *FillCut) Encode() []byte {
@@ -184,7 +179,7 @@ func WriteFill(w io.Writer, kind byte, body []byte) error {
 	return err
 }
 
-// ReadFill reads one message into buf, which is grown as far as bytes come.
+// ReadFill reads one message into buf. It grows buf only as bytes arrive.
 func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 	var head [fillHead]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -210,15 +205,12 @@ func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 	return kind, body, nil
 }
 
-// A replica of whose log some is damaged gets those entries from another replica,
-// over a stream "topic.frames". It asks with the 50 bytes of a fill's request, where
-// next is the first entry that it wants, and is answered by one message of a fill:
-// 3, frames, from that entry on and at least one, or 1, refused. Of
-// the metadata's log it asks with incarnation and partition zero (repair/scrub_metadata.go).
+// MethodFrames is the stream that fetches entries to repair a corrupt log. The request is a
+// FillRequest whose Next is the first entry wanted. The response is one message: FillFrames
+// with at least one frame, or FillRefused. The zero address selects the metadata log.
 const MethodFrames = "topic.frames"
 
-// Another replica is asked for a side file over a stream "topic.aside", with the 50 bytes of a fill's
-// request, where next is the entry of the side file. It answers with messages of a fill:
-// 4, state, as many as it takes, and 5, end; or 1, refused. It has
-// the file until it has a newer one, and a checkpoint after that.
+// MethodAside is the stream that fetches a state snapshot. The request is a FillRequest whose
+// Next is the snapshot's index. The response is FillState messages and FillEnd, or FillRefused.
+// A replica keeps a snapshot until the checkpoint after a newer one.
 const MethodAside = "topic.aside"

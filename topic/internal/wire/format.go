@@ -20,10 +20,10 @@ import (
 //	     2   16  incarnation   of the topic
 //	    18    4  partition
 //
-// and goes on, by method:
+// The rest depends on the method:
 //
-//	topic.produce   22    8  term          of the leader that the caller believes in; 0: none
-//	                30       batch         as it is to be appended
+//	topic.produce   22    8  term          of the presumed leader; 0 if unknown
+//	                30       batch
 //	topic.fetch     22    8  from          offset
 //	                30    8  seen          the reader's high watermark
 //	                38    4  max bytes
@@ -33,29 +33,28 @@ import (
 //	topic.seal      22                     nothing more
 //	topic.close     22    1  kind          of the entry: 4 retire, 5 restore
 //	                23    8  deletion
-//	topic.transfer  22    8  replica       that is to lead
+//	topic.transfer  22    8  replica       the new leader
 //	topic.left      22    8  group         of the partition
 //	                30    8  replica
 //	topic.clock     22                     nothing more
 //	topic.time      22                     nothing more; incarnation and partition are 0
 //	topic.sums      22    8  from          the first entry of a segment
 //
-// A response says what became of the call, so that errors survive whatever
-// network the host has:
+// A response encodes the operation's error, so that errors work over any transport:
 //
 //	0    1  version       1
-//	1    1  code          0: no error; see topic/wire_errors.go
+//	1    1  code          0: no error; see request/error_format.go
 //
-// and without an error goes on, by method:
+// Without an error, the rest depends on the method:
 //
 //	topic.produce    2    8  base offset   of the batch
 //	topic.fetch      2    8  start         first offset that the partition holds
 //	                10    8  high watermark
-//	                18    8  next          where to go on
+//	                18    8  next          offset of the next fetch
 //	                26       batches
 //	topic.offsets    2    8  start
 //	                10    8  high watermark
-//	topic.since      2    8  start         as of topic.offsets, linearizable
+//	topic.since      2    8  start         as for topic.offsets, linearizable
 //	                10    8  high watermark
 //	                18    8  offset        of the first record appended at the
 //	                                       stamp or later; the high watermark if
@@ -63,9 +62,9 @@ import (
 //	topic.seal       2                     nothing more
 //	topic.close      2                     nothing more
 //	topic.transfer   2                     nothing more
-//	topic.left       2    1  listed        by the group, linearizable: 0 no, 1 yes
+//	topic.left       2    1  status        a LeftStatus, after a linearizable read
 //	topic.clock      2    8  now           by the node's clock, ms since 1970 UTC
-//	topic.time       2    8  now           as of topic.clock, of a node that need not hold
+//	topic.time       2    8  now           as for topic.clock, but the node need not hold
 //	                                       the partition
 //	topic.sums       2   48  per segment from there on that was verified here, oldest
 //	                         first: its first entry (8), its last (8), its SHA-256
@@ -92,7 +91,7 @@ const (
 	CodeNone byte = 0
 )
 
-// Address names one life of a partition.
+// Address identifies a partition of a topic incarnation.
 type Address struct {
 	Incarnation storage.Incarnation
 	Partition   uint32
@@ -119,7 +118,7 @@ func DecodeAddress(req []byte) (a Address, flags byte, rest []byte, err error) {
 	return a, req[1], req[AddressSize:], nil
 }
 
-// Malformed makes an error for bytes that no manager sends.
+// Malformed returns the error for an invalid message. Its outcome is Refused.
 func Malformed(format string, args ...any) error {
 	return raftlog.Refused(fmt.Errorf("topic: call: %s", fmt.Sprintf(format, args...)))
 }
@@ -131,7 +130,7 @@ func EncodeProduce(a Address, term storage.Term, batch []byte) []byte {
 	return append(b, batch...)
 }
 
-// DecodeProduce borrows the batch.
+// DecodeProduce returns a batch that aliases body.
 func DecodeProduce(body []byte) (term storage.Term, batch []byte, err error) {
 	if len(body) < 8 {
 		return 0, nil, Malformed("produce of %d bytes", len(body))
@@ -139,13 +138,13 @@ func DecodeProduce(body []byte) (term storage.Term, batch []byte, err error) {
 	return storage.Term(binary.LittleEndian.Uint64(body)), body[8:], nil
 }
 
-// ResponseHead begins every response without an error.
+// ResponseHead returns the header of a successful response, with capacity for size more bytes.
 func ResponseHead(size int) []byte {
 	return append(make([]byte, 0, HeadSize+size), Version, CodeNone)
 }
 
-// DecodeResponse returns what follows the head, or the error that the other
-// node answered. A response that cannot be read says nothing of the outcome.
+// DecodeResponse returns the body of a response, or the error it carries. A malformed response
+// has an unknown outcome.
 func DecodeResponse(resp []byte, decodeError func(code byte, body []byte) error) ([]byte, error) {
 	switch {
 	case len(resp) < HeadSize:
@@ -167,10 +166,10 @@ func DecodeProduced(body []byte) (storage.Offset, error) {
 	return ReadOffset(body), nil
 }
 
-// Offsets are what a partition holds.
+// Offsets is the readable range of a partition.
 type Offsets struct {
 	Start, End storage.Offset
-	At         storage.Offset // that was searched for
+	At         storage.Offset // result of a search by time
 }
 
 func EncodeSince(a Address, stamp int64) []byte {
