@@ -91,9 +91,9 @@ func tellsIncarnation(f *storage.FrameView, inc storage.Incarnation) (told bool,
 	case err != nil:
 		return false, err
 	case len(rest) > 0 || (b.Kind() == KindData) != (f.Verdict == storage.VerdictData || f.Verdict == storage.VerdictDuplicate) || f.Verdict == storage.VerdictData && b.Count() != f.Count:
-		return false, batch.Corrupt("%d records of kind %d and %d bytes more, in a frame of %d", b.Count(), b.Kind(), len(rest), f.Count)
+		return false, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records", b.Count(), b.Kind(), len(rest), f.Count)
 	case b.Incarnation() != inc:
-		return false, fmt.Errorf("topic: its batch is of incarnation %v", b.Incarnation())
+		return false, fmt.Errorf("topic: batch belongs to incarnation %v", b.Incarnation())
 	}
 	return true, nil
 }

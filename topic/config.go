@@ -158,7 +158,7 @@ func (c Config) validate() error {
 	case c.Node == 0:
 		return errors.New("topic: Config.Node is 0: want the id of this node")
 	case c.Caller == nil:
-		return errors.New("topic: Config.Caller is nil: want a way to other nodes")
+		return errors.New("topic: Config.Caller is nil: want a client for other nodes")
 	case c.CallTimeout < 100*time.Millisecond || c.CallTimeout > 10*time.Minute:
 		return fmt.Errorf("topic: Config.CallTimeout is %v: want 100 ms to 10 min", c.CallTimeout)
 	case c.FetchWait < 10*time.Millisecond || c.FetchWait > time.Minute:

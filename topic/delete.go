@@ -71,7 +71,7 @@ func (m *Manager) deleteTopic(ctx context.Context, name string, grace time.Durat
 		return request.Explain(ctx, err, "delete %q", name)
 	}
 	if err := m.finishDelete(ctx, &t); err != nil {
-		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q: it is finished later", name)))
+		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q (continues in the background)", name)))
 	}
 	return nil
 }

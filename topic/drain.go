@@ -102,7 +102,7 @@ type LongerCopyError struct {
 }
 
 func (e *LongerCopyError) Error() string {
-	return fmt.Sprintf("topic: the copy of %v that moved away from %v has entries up to %d (of term %d, committed up to %d) that its group does not have",
+	return fmt.Sprintf("topic: the old copy of %v in %v has entries up to %d (term %d, commit index %d) that its raft group lacks",
 		e.Replica, e.TopicPartition, e.Last, e.Term, e.Commit)
 }
 
@@ -127,14 +127,14 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 		return err
 	}
 	if uint(what.Partition) >= uint(len(t.Partitions)) || t.Partitions[what.Partition].Group != what.Group {
-		return raftlog.Retry(fmt.Errorf("topic: partition %d of %q is not that of %v", what.Partition, t.Name, what.Group))
+		return raftlog.Retry(fmt.Errorf("topic: partition %d of %q does not belong to %v", what.Partition, t.Name, what.Group))
 	}
 	a, p := address{Incarnation: what.Incarnation, Partition: what.Partition}, t.Partitions[what.Partition]
 	longer := &LongerCopyError{TopicPartition{t.Name, what.Partition}, what.Replica, what.End.Last, what.End.Term, what.End.Commit}
 	if len(p.Replicas) == 0 { // lost in a forced recovery: only this copy remains
 		return longer
 	}
-	failed := raftlog.Retry(fmt.Errorf("topic: no replica of %s/%d can be asked", t.Name, what.Partition))
+	failed := raftlog.Retry(fmt.Errorf("topic: no replica of %s/%d is reachable", t.Name, what.Partition))
 	for _, node := range m.whoHolds(a, p) {
 		var word wire.LeftWord
 		if r := m.replica(a); node == m.cfg.Node && r != nil {
@@ -150,7 +150,7 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 		case err == nil:
 			return nil
 		}
-		failed = raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("topic: has %v left %s/%d? %w", what.Replica, t.Name, what.Partition, err)))
+		failed = raftlog.Retry(wire.WithoutOutcome(fmt.Errorf("topic: check whether %v has left %s/%d: %w", what.Replica, t.Name, what.Partition, err)))
 		if ctx.Err() != nil {
 			break
 		}
@@ -186,7 +186,7 @@ func (m *Manager) askLeft(ctx context.Context, node storage.NodeID, a address, w
 // its configuration, and whether its log contains the entries of the replica's copy.
 func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.ReplicaID, end wire.CopyEnd) (wire.LeftWord, error) {
 	if have := r.Where().Group; have != g {
-		return 0, raftlog.Refused(fmt.Errorf("topic: this is %v, asked for is %v", have, g))
+		return 0, raftlog.Refused(fmt.Errorf("topic: replica belongs to %v, but the request is for %v", have, g))
 	}
 	read, err := r.Group.ReadIndex(ctx) // at least every earlier commit index
 	if err != nil {

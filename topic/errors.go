@@ -58,7 +58,7 @@ var (
 	ErrClosed = record.ErrClosed
 	// ErrEnoughReplicas rejects an additional replica of a partition that already has
 	// metastore.TopicConfig.Replicas.
-	ErrEnoughReplicas = raftlog.Refused(errors.New("topic: the partition has all the replicas that its topic is to have"))
+	ErrEnoughReplicas = raftlog.Refused(errors.New("topic: the partition already has its configured number of replicas"))
 )
 
 // A TooLargeError reports that a record, or records that must share a batch, exceed a size

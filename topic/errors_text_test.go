@@ -120,6 +120,6 @@ func TestNoLeaderIsSaidOfThePartition(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		_, err = p.Produce(ctx, "orders", record("third"))
-		saysWhere(t, err, "orders/0", "deadline exceeded", "none is known")
+		saysWhere(t, err, "orders/0", "deadline exceeded", "no leader is known")
 	})
 }

@@ -110,7 +110,7 @@ func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missi
 	if !m.moves.note(r.Address, p) {
 		return
 	}
-	r.Logger(m.cfg.Logger).Debug("a move goes on", zap.Stringer("phase", p.Phase), zap.Stringer("to", p.To), zap.String("why", p.Why))
+	r.Logger(m.cfg.Logger).Debug("replica move changed phase", zap.Stringer("phase", p.Phase), zap.Stringer("to", p.To), zap.String("why", p.Why))
 	if m.cfg.OnMove != nil {
 		m.moves.telling.Lock()
 		defer m.moves.telling.Unlock()
@@ -175,7 +175,7 @@ func (m *Manager) moveReplica(ctx context.Context, at TopicPartition, from, to r
 		}
 	}
 	if from != 0 && request.Remove == 0 {
-		return raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v holds none of %v", ErrNoReplica, from, at)))
+		return raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v has no replica of %v", ErrNoReplica, from, at)))
 	}
 	if want := int(t.Config.Replicas); from == 0 && len(p.Replicas) >= want {
 		return fmt.Errorf("%w: %d", ErrEnoughReplicas, want)
@@ -208,7 +208,7 @@ func (m *Manager) planMoves() {
 		if leader == m.cfg.Node {
 			_, wake.After = m.lostNodes(m.cfg.Meta.Members())
 			if err := m.plan(&memo); err != nil && m.life.Err() == nil {
-				m.cfg.Logger.Debug("a move did not begin", zap.Error(err))
+				m.cfg.Logger.Debug("failed to start a replica move", zap.Error(err))
 				wake.After = planEvery
 			}
 		} else {
@@ -238,7 +238,7 @@ func (m *Manager) plan(memo *planMemo) error {
 			return fmt.Errorf("topic: move %s/%d from %v to %v: %w", p.Topic, p.Partition, p.From, p.To, err)
 		}
 		if err == nil {
-			m.cfg.Logger.Info("a move begins", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
+			m.cfg.Logger.Info("replica move started", zap.String("topic", p.Topic), zap.Uint32("partition", p.Partition),
 				zap.Stringer("from", p.From), zap.Stringer("to", p.To), zap.Stringer("for", p.Reason))
 		}
 	}

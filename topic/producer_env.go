@@ -50,7 +50,7 @@ func (e producerEnv) WhyNoLeader(a address, p metastore.Partition) error {
 	if err := e.m.failure(a); err != nil {
 		return raftlog.Retry(fmt.Errorf("the replica on this node failed: %w", wire.WithoutOutcome(err)))
 	}
-	return e.m.orLost(p, raftlog.Retry(errors.New("none is known")))
+	return e.m.orLost(p, raftlog.Retry(errors.New("no leader is known")))
 }
 
 func (e producerEnv) Observe(a address, p metastore.Partition, node storage.NodeID, err error) {

@@ -244,7 +244,7 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 		return gc.Remains{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
 	}
 	if e.Incarnation.IsZero() {
-		return refuse(QuarantineNameless, "its name is not that of a topic's life, about which the cluster could be asked")
+		return refuse(QuarantineNameless, "the directory name contains no topic incarnation")
 	}
 	if e.Foreign != nil && e.Files > 0 {
 		return refuse(QuarantineForeign, "%v", e.Foreign)
@@ -255,13 +255,13 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 	t, err := m.cfg.Meta.TopicByIncarnation(e.Incarnation)
 	switch {
 	case errors.Is(err, metastore.ErrTopicNotFound):
-		return refuse(QuarantineUnknown, "the metadata know no topic of the incarnation %v, so that nobody can prove that it is dead", e.Incarnation)
+		return refuse(QuarantineUnknown, "incarnation %v is not in the metadata, so its deletion cannot be proved", e.Incarnation)
 	case err != nil:
 		return gc.Remains{}, unconfirmed(e, err)
 	case t.State == metastore.TopicDeleted:
 		return gc.Remains{Incarnation: e.Incarnation}, nil
 	case !e.OfReplica:
-		return refuse(QuarantineLives, "the topic %q lives, and the directory is not that of one replica", t.Name)
+		return refuse(QuarantineLives, "topic %q still exists, and the directory is not that of a single replica", t.Name)
 	case uint(e.Partition) >= uint(len(t.Partitions)):
 		return refuse(QuarantineUnknown, "the topic %q has no partition %d", t.Name, e.Partition)
 	}
@@ -275,7 +275,7 @@ func (m *Manager) noteReclaimed(got Reclaimed) {
 	}
 	m.stats.reclaimedDirs.Add(uint64(len(got.Dirs)))
 	m.stats.reclaimedBytes.Add(uint64(got.Bytes))
-	m.cfg.Logger.Info("what was set aside was confirmed to be over, and is gone",
+	m.cfg.Logger.Info("removed the data of a deleted topic or moved replica",
 		zap.Stringer("incarnation", got.Incarnation), zap.Stringer("replica", got.Replica), zap.Strings("dirs", got.Dirs), zap.Int64("bytes", got.Bytes))
 	if m.cfg.OnReclaimed != nil {
 		m.kept.telling.Lock()
@@ -358,7 +358,7 @@ func (m *Manager) survey() {
 				continue
 			}
 			if err != nil {
-				m.cfg.Logger.Warn("a directory in quarantine cannot be looked at", zap.String("dir", d.Dir), zap.Error(err))
+				m.cfg.Logger.Warn("cannot inspect quarantined directory", zap.String("dir", d.Dir), zap.Error(err))
 				continue
 			}
 			bytes = e.Bytes

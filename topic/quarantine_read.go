@@ -206,9 +206,9 @@ func (r *QuarantineReader) batchOf(f *storage.FrameView) (batch.Batch, error) {
 	case err != nil:
 		return b, err
 	case len(rest) > 0 || b.Kind() != KindData || b.Count() != f.Count:
-		return b, batch.Corrupt("%d records of kind %d and %d bytes more, in a frame of %d", b.Count(), b.Kind(), len(rest), f.Count)
+		return b, batch.Corrupt("frame has %d records of kind %d and %d trailing bytes, but declares %d records", b.Count(), b.Kind(), len(rest), f.Count)
 	case !r.of.IsZero() && r.of != b.Incarnation():
-		return b, batch.Corrupt("it is of incarnation %v, those before it are of %v", b.Incarnation(), r.of)
+		return b, batch.Corrupt("batch belongs to incarnation %v, but earlier batches to %v", b.Incarnation(), r.of)
 	}
 	r.of = b.Incarnation()
 	b.SetBaseOffset(f.BaseOffset)

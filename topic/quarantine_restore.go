@@ -221,7 +221,7 @@ func (rs *restore) survey(ctx context.Context) error {
 		}
 	}
 	if len(best) == 0 {
-		return rs.fail(RestoreNothing, -1, nil, "there is no log of a partition in %q", rs.cfg.Dirs)
+		return rs.fail(RestoreNothing, -1, nil, "no partition log found in %q", rs.cfg.Dirs)
 	}
 	rs.counted = named != 0
 	life = cmp.Or(rs.done.Incarnation, life) // trust the batches over the names
@@ -266,7 +266,7 @@ func (rs *restore) look(ctx context.Context, source QuarantineSource) (p Restore
 	}
 	is, of := r.Incarnation(), &rs.done.Incarnation
 	if !is.IsZero() && !of.IsZero() && is != *of {
-		return p, rs.fail(RestoreMixed, -1, nil, "the records in %s are of incarnation %v, others of %v", p.Dir, is, *of)
+		return p, rs.fail(RestoreMixed, -1, nil, "the records in %s belong to incarnation %v, but others to %v", p.Dir, is, *of)
 	}
 	if of.IsZero() {
 		*of = is
@@ -296,14 +296,14 @@ func (rs *restore) checkLost() error {
 	for i := range rs.done.Partitions {
 		switch p := &rs.done.Partitions[i]; {
 		case p.Dir == "":
-			return rs.fail(RestoreLost, i, nil, "no log of it is in the directories; a partial restore (Partial) brings what is there")
+			return rs.fail(RestoreLost, i, nil, "its log is not in the directories; set Partial to restore the other partitions")
 		case len(p.Lost) > 0:
-			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; a partial restore (Partial) brings what can be read", wire.ErrorText(p.Lost[0].Err))
+			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; set Partial to restore the readable records", wire.ErrorText(p.Lost[0].Err))
 		}
 	}
 	if !rs.counted {
-		return rs.fail(RestoreUncounted, -1, nil, "it is not known how many partitions the old topic had, and other nodes may hold more than the %d here; "+
-			"give the number (Config.Partitions), or a partial restore (Partial) brings what is here", len(rs.done.Partitions))
+		return rs.fail(RestoreUncounted, -1, nil, "the old topic's partition count is unknown, and other nodes may hold more than the %d here; "+
+			"set Config.Partitions, or set Partial to restore only these", len(rs.done.Partitions))
 	}
 	return nil
 }
@@ -316,7 +316,7 @@ func (rs *restore) make(ctx context.Context) error {
 	if rs.cfg.Resume {
 		rs.done.Topic, err = rs.m.active(ctx, name)
 		if err == nil && len(rs.done.Topic.Partitions) != len(rs.done.Partitions) {
-			err = rs.fail(RestoreDiffers, -1, nil, "the topic has %d partitions, %d were to be restored", len(rs.done.Topic.Partitions), len(rs.done.Partitions))
+			err = rs.fail(RestoreDiffers, -1, nil, "the topic has %d partitions, but the restore has %d", len(rs.done.Topic.Partitions), len(rs.done.Partitions))
 		}
 		if !errors.Is(err, metastore.ErrTopicNotFound) {
 			return err
@@ -327,7 +327,7 @@ func (rs *restore) make(ctx context.Context) error {
 		err = rs.fail(RestoreInterrupted, -1, err, "%s", wire.ErrorText(err))
 	}
 	if err == nil {
-		rs.m.cfg.Logger.Info("a topic was made for records from quarantine", zap.String("topic", name),
+		rs.m.cfg.Logger.Info("created topic for quarantined records", zap.String("topic", name),
 			zap.Stringer("incarnation", rs.done.Topic.Incarnation), zap.Strings("dirs", rs.cfg.Dirs))
 	}
 	return err
@@ -347,7 +347,7 @@ func (rs *restore) appendAll(ctx context.Context) (err error) {
 		return err
 	}
 	if have, want := rs.copier.Incarnation(), rs.done.Topic.Incarnation; have != want {
-		return fmt.Errorf("topic: %q is another topic by now: incarnation %v, not %v", rs.cfg.Topic, have, want)
+		return fmt.Errorf("topic: %q was recreated during the restore: incarnation %v, want %v", rs.cfg.Topic, have, want)
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -420,7 +420,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 	}
 	defer there.Close()
 	if there.address.Incarnation != rs.done.Topic.Incarnation || end.address.Incarnation != there.address.Incarnation {
-		return fmt.Errorf("topic: %q is another topic by now", rs.cfg.Topic)
+		return fmt.Errorf("topic: %q was recreated during the restore", rs.cfg.Topic)
 	}
 	if there.Offset() != 0 {
 		return differs("it begins at offset %d", there.Offset())
@@ -437,7 +437,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 			return err
 		}
 		if err == io.EOF || !sameRecord(&have.Record, &want.Record) {
-			return differs("the record at offset %d is not one of the log's", have.Offset)
+			return differs("the record at offset %d differs from the quarantined log", have.Offset)
 		}
 		p.Restored, p.Found = p.Restored+1, p.Found+1
 		if have.Offset+1 >= end.Offset() {
@@ -470,7 +470,7 @@ func (rs *restore) append(ctx context.Context, p *RestoredPartition, records []R
 		at, err := rs.copier.Append(ctx, p.Partition, records)
 		switch {
 		case err == nil && at[0].Offset != storage.Offset(p.Restored):
-			return rs.fail(RestoreDiffers, int(p.Partition), nil, "records were appended at offset %d instead of %d: somebody else appends to it", at[0].Offset, p.Restored)
+			return rs.fail(RestoreDiffers, int(p.Partition), nil, "records were appended at offset %d instead of %d: another producer is writing to the topic", at[0].Offset, p.Restored)
 		case err == nil:
 			p.Restored += uint64(len(records))
 			return nil

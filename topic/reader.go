@@ -286,12 +286,12 @@ func checkFetched(f partition.Fetched, from storage.Offset) error {
 		}
 		end := b.BaseOffset() + storage.Offset(b.Count())
 		if b.Kind() != KindData || b.BaseOffset() > next && !b.IsCompacted() || end <= next {
-			return raftlog.Retry(fmt.Errorf("topic: a batch of [%d, %d) was answered for offset %d", b.BaseOffset(), end, next))
+			return raftlog.Retry(fmt.Errorf("topic: fetch returned batch [%d, %d) for offset %d", b.BaseOffset(), end, next))
 		}
 		next, data = end, rest
 	}
 	if next != f.Next || next > f.HighWatermark {
-		return raftlog.Retry(fmt.Errorf("topic: records up to %d of %d were answered as up to %d", next, f.HighWatermark, f.Next))
+		return raftlog.Retry(fmt.Errorf("topic: fetch returned records up to offset %d with high watermark %d, but next offset %d", next, f.HighWatermark, f.Next))
 	}
 	return nil
 }

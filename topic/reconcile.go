@@ -81,7 +81,7 @@ func (rc *reconciler) run() {
 		if err != nil && rc.m.life.Err() == nil {
 			rc.pause = nextPause(rc.pause)
 			next = rc.pause
-			rc.m.cfg.Logger.Warn("topics could not be reconciled with the metadata", zap.Error(err), zap.Duration("again_in", next))
+			rc.m.cfg.Logger.Warn("failed to reconcile replicas with the metadata", zap.Error(err), zap.Duration("again_in", next))
 		} else {
 			rc.pause = 0
 		}
@@ -320,7 +320,7 @@ func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 	rc.m.mu.failures[at] = err
 	rc.m.mu.Unlock()
 	if known == nil || known.Error() != err.Error() {
-		rc.m.cfg.Logger.Error("a replica cannot be opened; it is tried again",
+		rc.m.cfg.Logger.Error("failed to open replica; will retry",
 			zap.String("topic", a.Topic.Name), zap.Uint32("partition", a.Partition.Index),
 			zap.Stringer("replica", a.Replica), zap.Error(err))
 	}

@@ -65,7 +65,7 @@ func (rc *reconciler) tendFills(ctx context.Context) {
 				continue // retry in a later pass
 			}
 		case rc.m.life.Err() == nil && !errors.Is(f.err, bootstrap.ErrNoFill):
-			f.Log().Warn("a replica was not filled; its leader asks again", zap.Error(f.err))
+			f.Log().Warn("log copy failed; will retry when the leader requests it", zap.Error(f.err))
 		}
 		f.Drop()
 		f.r.behind.Store(0)
@@ -111,12 +111,12 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 		f.Given = err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeUnknown
 		switch {
 		case err == nil:
-			f.Log().Info("a replica was filled", zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
+			f.Log().Info("installed log copy", zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
 			rc.m.stats.fills.Add(1)
 		case f.Given || raftlog.OutcomeOf(err) == raftlog.OutcomeRetry:
-			f.Log().Warn("a replica's new log is not in its place yet", zap.Error(err))
+			f.Log().Warn("failed to install log copy; will retry", zap.Error(err))
 		default:
-			f.Log().Info("a replica's new log was not needed", zap.Error(err))
+			f.Log().Info("discarding log copy that is no longer needed", zap.Error(err))
 		}
 		if err != nil && !f.Given && raftlog.OutcomeOf(err) == raftlog.OutcomeRetry {
 			rc.later(f.r.Address)
@@ -124,7 +124,7 @@ func (rc *reconciler) install(ctx context.Context, f *fill) bool {
 		}
 	}
 	if err := rc.m.cfg.Host.CloseGroup(ctx, f.r.ID); err != nil {
-		f.Log().Warn("a replica that is to have a new log could not be closed", zap.Error(err))
+		f.Log().Warn("failed to close replica to install its log copy", zap.Error(err))
 		rc.later(f.r.Address)
 		return false
 	}

@@ -70,7 +70,7 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 			}
 		}
 		if err := rc.setDirAside(ctx, d, met.marker); err != nil {
-			errs = append(errs, fmt.Errorf("topic: set %s aside: %w", d.Dir, err))
+			errs = append(errs, fmt.Errorf("topic: quarantine %s: %w", d.Dir, err))
 			rc.noteForeign(met.incarnation, nil, met.marker)
 		}
 	}
@@ -79,7 +79,7 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 
 // quarantineForeign closes the replicas in a foreign directory and moves it to quarantine.
 func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *storage.MarkerError) error {
-	rc.m.cfg.Logger.Error("a topic's directory is not what was made here: it is moved to quarantine, and its replicas get copies of others",
+	rc.m.cfg.Logger.Error("topic directory has a wrong or missing incarnation marker; quarantining it and copying its logs from other replicas",
 		zap.String("dir", d.Dir), zap.Error(marker))
 	rc.m.mu.Lock()
 	var open []*replica

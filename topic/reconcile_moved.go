@@ -87,7 +87,7 @@ func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.Replic
 	for id := range gone {
 		delete(rc.heldIDs[rc.held[id].incarnation], id)
 		delete(rc.held, id)
-		rc.m.cfg.Logger.Info("a replica whose place is elsewhere now was set aside", zap.Stringer("replica", id))
+		rc.m.cfg.Logger.Info("detached replica that is no longer assigned to this node", zap.Stringer("replica", id))
 	}
 	return <-errs
 }
@@ -152,7 +152,7 @@ func (rc *reconciler) writeOut(ctx context.Context, id storage.ReplicaID, h held
 	var marker *storage.MarkerError
 	var state *raftlog.StateError
 	if errors.As(err, &damage) || errors.As(err, &marker) || errors.As(err, &state) {
-		rc.m.cfg.Logger.Error("a replica whose place is elsewhere now is set aside without what its journal alone had", zap.Stringer("replica", id), zap.Error(err))
+		rc.m.cfg.Logger.Error("detaching replica without flushing its committed entries from the journal", zap.Stringer("replica", id), zap.Error(err))
 		return nil
 	}
 	return err

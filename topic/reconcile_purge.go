@@ -57,7 +57,7 @@ func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 	}
 	late := !now.Before(rc.startBy)
 	if late && rc.stockAt.IsZero() {
-		return rc.skipStock("the metadata had not caught up in time, or it failed until then", nil)
+		return rc.skipStock("it did not succeed within StartupSweepWait", nil)
 	}
 	err := rc.sweep(ctx)
 	switch {
@@ -66,13 +66,13 @@ func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
 		close(rc.m.stocked)
 		return 0, nil
 	case late:
-		return rc.skipStock("it failed", err)
+		return rc.skipStock("the scan failed", err)
 	}
 	return 0, err
 }
 
 func (rc *reconciler) skipStock(why string, err error) (time.Duration, error) {
-	rc.m.cfg.Logger.Warn("what earlier processes left is looked at later: "+why,
+	rc.m.cfg.Logger.Warn("postponing the startup scan of topic directories: "+why,
 		zap.Duration("in", rc.m.cfg.SweepInterval), zap.Error(err))
 	rc.stockAt = rc.m.cfg.Clock.Now().Add(rc.m.cfg.SweepInterval)
 	return rc.m.cfg.SweepInterval, nil
@@ -103,7 +103,7 @@ func (rc *reconciler) sweep(ctx context.Context) error {
 		switch {
 		case ok && name == t.Name:
 			if t.Foreign != nil {
-				rc.m.cfg.Logger.Error("a topic's directory is not what its name says", zap.String("dir", t.Dir), zap.Error(t.Foreign))
+				rc.m.cfg.Logger.Error("topic directory's name does not match its incarnation marker", zap.String("dir", t.Dir), zap.Error(t.Foreign))
 			}
 			lives[t.Dir] = t.Incarnation
 		case ok || t.Name == "": // no replica can have been opened in it

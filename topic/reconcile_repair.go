@@ -76,10 +76,10 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 	rc.retries[r.Address] = &retry{pause: last.pause, at: last.at}
 	log := r.Logger(rc.m.cfg.Logger)
 	if closing != nil {
-		log.Warn("a replica that failed could not be closed; it is tried again", zap.Error(closing))
+		log.Warn("cannot close failed replica; will retry", zap.Error(closing))
 		return
 	}
-	log.Error("a replica failed; it is opened again", zap.Error(r.Failed()), zap.Duration("in", last.pause))
+	log.Error("replica failed; will reopen it", zap.Error(r.Failed()), zap.Duration("in", last.pause))
 	if h, ok := rc.held[r.ID]; ok { // the end of its log may not be synced
 		h.unwritten = true
 		rc.held[r.ID] = h
@@ -136,7 +136,7 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 	rc.mends[at] = d
 	p := repair.Target{Address: at, Group: place.Group, Replica: replica, Others: rc.m.env.Others(place, 0)}
 	log := rc.m.cfg.Logger.With(zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", replica))
-	log.Warn("a replica's log is damaged where it has to be read: getting it from another replica", zap.Error(damage))
+	log.Warn("cannot open corrupt replica log; repairing it from other replicas", zap.Error(damage))
 	rc.m.running.Go(func() {
 		defer rc.m.broke.Broadcast()
 		defer close(d.done)
@@ -145,9 +145,9 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 			return err
 		})
 		if d.err != nil && rc.m.life.Err() == nil {
-			log.Error("a replica's log could not be repaired", zap.Error(d.err), zap.Int64("bytes", d.got))
+			log.Error("failed to repair replica log", zap.Error(d.err), zap.Int64("bytes", d.got))
 		} else if d.err == nil {
-			log.Info("a replica's log was repaired; it is opened again", zap.Int64("bytes", d.got))
+			log.Info("repaired replica log; reopening it", zap.Int64("bytes", d.got))
 		}
 	})
 }
@@ -196,7 +196,7 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 	r.Place.Store(&place)
 	r.Lead.Store(&local.Leadership{})
 	rc.restores[at] = &restoring{r: r}
-	rc.m.cfg.Logger.Error("a replica has lost its log: it stays closed until it has a copy of another one's",
+	rc.m.cfg.Logger.Error("replica has lost its log; it stays closed until it has copied another replica's",
 		zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", id), zap.Error(lost))
 }
 
@@ -250,7 +250,7 @@ func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
 	f := s.fill
 	if f.err != nil {
 		if rc.m.life.Err() == nil {
-			f.Log().Warn("a replica that lost its log was not filled; it is tried again", zap.Error(f.err))
+			f.Log().Warn("failed to copy a replacement for a lost log; will retry", zap.Error(f.err))
 		}
 		rc.noteForeign(s.r.Incarnation, nil, f.err)
 		s.end()
@@ -265,12 +265,12 @@ func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
 	}
 	err := rc.m.cfg.Host.RestoreLog(ctx, s.r.ID, f.Begin, f.Cut.Term)
 	if err == nil || f.Given && has() {
-		f.Log().Info("a replica that lost its log has a copy of another one's",
+		f.Log().Info("replaced lost log with a copy from another replica",
 			zap.Uint64("up_to", uint64(f.Begin.Index)), zap.Int64("bytes", f.Got.Load()))
 		rc.m.stats.fills.Add(1)
 		return true
 	}
-	f.Log().Warn("the copy for a replica that lost its log is not in its place yet", zap.Error(err))
+	f.Log().Warn("failed to install the replacement for a lost log", zap.Error(err))
 	switch raftlog.OutcomeOf(err) {
 	case raftlog.OutcomeUnknown:
 		f.Given = true

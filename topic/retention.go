@@ -59,7 +59,7 @@ func (m *Manager) serveClock(context.Context, *replica, byte, []byte) ([]byte, e
 // noteLogStart is called by the group after it has trimmed the replica's log.
 func (m *Manager) noteLogStart(r *replica, start storage.LogStart, bytes int64) {
 	m.stats.removed.Add(uint64(bytes))
-	r.Logger(m.cfg.Logger).Info("the front of a partition was removed",
+	r.Logger(m.cfg.Logger).Info("retention removed log segments",
 		zap.Int64("start", int64(start.Offset)), zap.Int64("bytes", bytes))
 }
 

@@ -420,7 +420,7 @@ func TestWhatOneReplicaAloneSaysIsNotBelieved(t *testing.T) {
 		require.Equal(t, 1, d.readHere(ill))
 		settle(t, "it is told", func() bool {
 			damage := d.status(ill).Damage
-			return damage != nil && strings.Contains(damage.Error(), "each something else")
+			return damage != nil && strings.Contains(damage.Error(), "disagree")
 		})
 		pass(11 * time.Minute) // the audit finds which of them is wrong
 		settle(t, "all have what was written", d.equal)

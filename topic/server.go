@@ -276,7 +276,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	defer cancel()
 	req := make([]byte, wire.FillRequestSize)
 	if _, err := io.ReadFull(s, req); err != nil {
-		return raftlog.Retry(fmt.Errorf("topic: fill of %v: %w", from, err))
+		return raftlog.Retry(fmt.Errorf("topic: read log copy request from %v: %w", from, err))
 	}
 	q, err := wire.DecodeFillRequest(req)
 	if err != nil {
@@ -288,7 +288,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 		done()
 	}
 	if err != nil {
-		m.cfg.Logger.Debug("a replica elsewhere was not filled from here",
+		m.cfg.Logger.Debug("failed to send log data to another replica",
 			zap.Stringer("other", from), zap.Stringer("replica", q.Replica), zap.Error(err))
 		if err := wire.WriteFill(s, wire.FillRefused, request.EncodeError(err)); err != nil {
 			return raftlog.Retry(err)
@@ -303,7 +303,7 @@ func (m *Manager) filler(from raftlog.NodeID, method string, q wire.FillRequest)
 	select {
 	case m.filling <- struct{}{}:
 	default:
-		return nil, nil, raftlog.Retry(fmt.Errorf("%w: %d replicas are being filled from here", ErrOverloaded, fillsServed))
+		return nil, nil, raftlog.Retry(fmt.Errorf("%w: already sending %d log copies", ErrOverloaded, fillsServed))
 	}
 	done = func() { <-m.filling }
 	if q.Group == raftlog.MetadataGroup && method == wire.MethodFrames {
@@ -333,9 +333,9 @@ func gives(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) error {
 	case r.Ending.Load():
 		return ErrTopicDeleted
 	case place.Group != q.Group:
-		return wire.Malformed("fill of %v, the partition's group is %v", q.Group, place.Group)
+		return wire.Malformed("log copy requested for %v, but the partition's group is %v", q.Group, place.Group)
 	case local.NodeOf(place, q.Replica) != from:
-		return raftlog.Retry(fmt.Errorf("topic: fill %v: no assignment known here says that it is on %v", q.Replica, from))
+		return raftlog.Retry(fmt.Errorf("topic: log copy for %v: the local metadata does not assign it to %v", q.Replica, from))
 	}
 	return nil
 }
@@ -414,7 +414,7 @@ func encodeFetch(a address, c fetchCall) []byte {
 
 func decodeFetch(body []byte) (c fetchCall, err error) {
 	if len(body) != 24 {
-		return c, wire.Malformed("fetch of %d bytes", len(body))
+		return c, wire.Malformed("fetch request of %d bytes", len(body))
 	}
 	c.From = wire.ReadOffset(body)
 	c.Seen = wire.ReadOffset(body[8:])
@@ -422,7 +422,7 @@ func decodeFetch(body []byte) (c fetchCall, err error) {
 	c.MaxBytes = int(min(size, maxFetchBytes))
 	c.waitMillis = binary.LittleEndian.Uint32(body[20:])
 	if c.From < 0 || c.Seen < 0 || size == 0 {
-		return c, wire.Malformed("fetch of %d bytes from %d after %d", size, c.From, c.Seen)
+		return c, wire.Malformed("fetch request for %d bytes from offset %d with high watermark %d", size, c.From, c.Seen)
 	}
 	return c, nil
 }
@@ -446,12 +446,12 @@ func decodeFetched(resp []byte) (f partition.Fetched, err error) {
 		return f, err
 	}
 	if len(body) < 24 {
-		return f, raftlog.Retry(wire.Malformed("fetched in %d bytes", len(body)))
+		return f, raftlog.Retry(wire.Malformed("fetch response of %d bytes", len(body)))
 	}
 	f.Start, f.HighWatermark, f.Next = wire.ReadOffset(body), wire.ReadOffset(body[8:]), wire.ReadOffset(body[16:])
 	f.Data = body[24:]
 	if f.Start < 0 || f.Next < f.Start || f.Next > f.HighWatermark {
-		return partition.Fetched{}, raftlog.Retry(wire.Malformed("fetched up to %d of [%d, %d)", f.Next, f.Start, f.HighWatermark))
+		return partition.Fetched{}, raftlog.Retry(wire.Malformed("fetch response with next offset %d outside [%d, %d)", f.Next, f.Start, f.HighWatermark))
 	}
 	return f, nil
 }

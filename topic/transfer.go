@@ -24,7 +24,7 @@ import (
 // CallTimeout. If ctx ends or the response is lost, the outcome is unknown and the call may be
 // repeated.
 func (m *Manager) TransferLeadership(ctx context.Context, at TopicPartition, to raftlog.NodeID) error {
-	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "hand over %v to %v", at, to)
+	return m.perform(ctx, func(ctx context.Context) error { return m.transferLeadership(ctx, at, to) }, "transfer leadership of %v to %v", at, to)
 }
 
 // ErrNotTransferred reports that the chosen replica did not become leader. The old leader
@@ -74,9 +74,9 @@ func successor(p metastore.Partition, at TopicPartition, to raftlog.NodeID) (sto
 		}
 	}
 	if p.Target != nil && p.Target.Add.Node == to {
-		return 0, raftlog.Retry(fmt.Errorf("topic: the replica of %v on %v is still being filled", at, to))
+		return 0, raftlog.Retry(fmt.Errorf("topic: the replica of %v on %v is still catching up", at, to))
 	}
-	return 0, raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v holds none of %v", ErrNoReplica, to, at)))
+	return 0, raftlog.Refused(wire.WithoutOutcome(fmt.Errorf("%w: %v has no replica of %v", ErrNoReplica, to, at)))
 }
 
 // tryTransfer sends one request to the presumed leader.
@@ -124,7 +124,7 @@ func (r *replica) handOver(ctx context.Context, to storage.ReplicaID) error {
 		case now.Leader == to && now.Term > before.Term:
 			return nil
 		case now.Leader != 0 && now.Term > before.Term:
-			return fmt.Errorf("%w: %v did", ErrNotTransferred, now.Leader)
+			return fmt.Errorf("%w: %v became leader instead", ErrNotTransferred, now.Leader)
 		}
 		select {
 		case <-changed:

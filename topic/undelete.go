@@ -124,7 +124,7 @@ func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 		return request.Explain(ctx, err, "delete %q", name)
 	}
 	if err := m.awaitRetired(ctx, &got); err != nil {
-		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q: it is finished later", name)))
+		return raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "delete %q (continues in the background)", name)))
 	}
 	return nil
 }
@@ -191,7 +191,7 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	if err := m.finishRestore(ctx, &t); errors.Is(err, errEnded) {
 		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	} else if err != nil {
-		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is finished later", name)))
+		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q (continues in the background)", name)))
 	}
 	if now, err := m.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil {
 		t = now
@@ -209,7 +209,7 @@ func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errEnded) {
 		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
 	} else if err != nil {
-		return raftlog.Retry(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is not deleted, but of its partitions some may be closed", t.Name)))
+		return raftlog.Retry(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is not deleted, but some of its partitions may be closed", t.Name)))
 	}
 	return nil
 }
@@ -274,11 +274,11 @@ func (m *Manager) finishRestore(ctx context.Context, t *metastore.Topic) error {
 }
 
 // errSuperseded ends an attempt to finish an operation that a later one has replaced.
-var errOtherwise = errors.New("the topic was brought back, or deleted otherwise, meanwhile")
+var errOtherwise = errors.New("topic was concurrently undeleted or deleted")
 
 // errSealedForever reports a partition that was sealed by a deletion without a grace period,
 // whose record a forced recovery lost.
-var errEnded = raftlog.Refused(errors.New("a partition was ended by a deletion without a grace, which a forced recovery lost, and takes no record ever again: delete the topic"))
+var errEnded = raftlog.Refused(errors.New("a partition is permanently sealed by a deletion that a forced recovery lost: delete the topic"))
 
 // ended returns why a sealed partition cannot be reopened: errSuperseded if the topic is
 // deleted or unknown, and otherwise errSealedForever. Any other error means that the lookup
@@ -373,7 +373,7 @@ func encodeClose(kind Kind, number uint64) []byte {
 
 func decodeClose(body []byte) (Kind, uint64, error) {
 	if len(body) != 9 || Kind(body[0]) != KindRetire && Kind(body[0]) != KindRestore {
-		return 0, 0, wire.Malformed("a close of %d bytes", len(body))
+		return 0, 0, wire.Malformed("close request of %d bytes", len(body))
 	}
 	return Kind(body[0]), binary.LittleEndian.Uint64(body[1:]), nil
 }
@@ -408,11 +408,11 @@ func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
 		return time.Time{}, ctx.Err()
 	}
 	if why := retention.ClockDoubt(ahead, nodes); why != "" {
-		return time.Time{}, errors.New("topic: the end of a grace: " + why)
+		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: " + why)
 	}
 	now := m.cfg.Clock.Now().Round(0)
 	if took := now.Sub(began); took < -retention.MaxClockOffset || took > retention.ClockWait+retention.MaxClockOffset {
-		return time.Time{}, errors.New("topic: the end of a grace: this node's clock was set while the others were asked for theirs")
+		return time.Time{}, errors.New("topic: cannot determine the end of the grace period: this node's clock was set during the comparison with other nodes")
 	}
 	return now, nil
 }
@@ -428,7 +428,7 @@ func (m *Manager) purgeRetired(ctx context.Context, t *metastore.Topic) error {
 		err = m.cfg.Meta.PurgeTopic(ctx, t.Incarnation, t.Deletion.Number, now)
 	}
 	if err == nil {
-		m.cfg.Logger.Info("the grace of a deleted topic is over", zap.String("topic", t.Name), zap.Stringer("incarnation", t.Incarnation))
+		m.cfg.Logger.Info("grace period of deleted topic has ended", zap.String("topic", t.Name), zap.Stringer("incarnation", t.Incarnation))
 	}
 	return err
 }
@@ -463,6 +463,6 @@ func (m *Manager) tryFinish(t *metastore.Topic) {
 		}
 	}
 	if err != nil && !errors.Is(err, errOtherwise) && m.life.Err() == nil {
-		m.cfg.Logger.Warn("a topic's deletion, or its end, waits", zap.String("topic", t.Name), zap.Stringer("state", t.State), zap.Error(err))
+		m.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry", zap.String("topic", t.Name), zap.Stringer("state", t.State), zap.Error(err))
 	}
 }

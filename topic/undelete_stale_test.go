@@ -188,7 +188,7 @@ func TestATopicWithASealIsNotBroughtBack(t *testing.T) {
 			require.NoError(t, ctx.Err())
 			if deleting {
 				require.Equal(t, raftlog.OutcomeUnknown, raftlog.OutcomeOf(err), "%v", err)
-				require.ErrorContains(t, err, "deleted otherwise")
+				require.ErrorContains(t, err, "concurrently undeleted or deleted")
 				return
 			}
 			require.Equal(t, raftlog.OutcomeRefused, raftlog.OutcomeOf(err), "%v", err)

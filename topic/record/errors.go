@@ -23,7 +23,7 @@ var (
 	ErrCorruptBatch = raftlog.Refused(errors.New("topic: corrupt batch"))
 	// ErrNewerEntry stops a replica whose log has an entry that this release cannot apply. The
 	// log is unchanged; start a newer release.
-	ErrNewerEntry = raftlog.Refused(errors.New("topic: an entry of a newer build"))
+	ErrNewerEntry = raftlog.Refused(errors.New("topic: entry was written by a newer release"))
 	// ErrUnknownProducer rejects a batch whose producer the partition may have evicted, after
 	// 24 idle hours or 10,000 other producers.
 	ErrUnknownProducer = raftlog.Refused(errors.New("topic: unknown producer"))
@@ -47,7 +47,7 @@ var (
 	// another node.
 	ErrNoReplica = wire.ErrNoReplica
 	// ErrNoContext is returned for a nil context. The outcome is Refused.
-	ErrNoContext = raftlog.Refused(errors.New("topic: the context is nil: want one, context.Background() if there is no other"))
+	ErrNoContext = raftlog.Refused(errors.New("topic: the context is nil: pass context.Background() if there is no other"))
 	// ErrClosed is returned by calls on a closed Manager, Producer or Reader. Its outcome is
 	// Retry if nothing was sent, and Unknown otherwise. It matches raftlog.ErrClosed.
 	ErrClosed error = closedError{}
@@ -69,7 +69,7 @@ var ErrMissedDelete = raftlog.Refused(errors.New("topic: compaction removed tomb
 
 // ErrDraining rejects new records on a node that is being decommissioned. Records that it
 // accepted earlier are still delivered. Retry on another node.
-var ErrDraining = raftlog.Retry(errors.New("topic: the node is leaving its cluster and takes in no more records"))
+var ErrDraining = raftlog.Retry(errors.New("topic: the node is leaving its cluster and accepts no more records"))
 
 // A TooLargeError reports that a record, or records that must share a batch, exceed a size
 // limit. The outcome is Refused.
@@ -202,7 +202,7 @@ type NoLeaderError struct {
 }
 
 func (e *NoLeaderError) Error() string {
-	return fmt.Sprintf("topic: no leader of %v took the records: %s", e.TopicPartition, wire.ErrorText(e.Err))
+	return fmt.Sprintf("topic: no leader of %v accepted the records: %s", e.TopicPartition, wire.ErrorText(e.Err))
 }
 
 // Is matches raftlog.ErrRetry.
@@ -240,7 +240,7 @@ type BufferFullError struct {
 }
 
 func (e *BufferFullError) Error() string {
-	text := fmt.Sprintf("topic: no room for %d bytes in the producer: %d are used, up to %d may be (ProducerConfig.MaxBufferedBytes)", e.Size, e.Used, e.Max)
+	text := fmt.Sprintf("topic: no room for %d bytes in the producer's buffer: %d of %d are used (ProducerConfig.MaxBufferedBytes)", e.Size, e.Used, e.Max)
 	if e.Err != nil {
 		text += ": " + wire.ErrorText(e.Err)
 	}

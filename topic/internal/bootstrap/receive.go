@@ -69,7 +69,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 			if ctx.Err() != nil {
 				return raftlog.Retry(context.Cause(ctx))
 			}
-			f.Log().Debug("a fill was interrupted", zap.Stringer("from", node), zap.Error(err))
+			f.Log().Debug("log copy was interrupted", zap.Stringer("from", node), zap.Error(err))
 			if last = err; f.unstored && shortage.Is(err) {
 				break // another sender would not help
 			}
@@ -79,7 +79,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 			got, since = n, now
 		}
 		if now.Sub(since) >= FillFutile {
-			return raftlog.Retry(fmt.Errorf("topic: nothing came for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
+			return raftlog.Retry(fmt.Errorf("topic: log copy received no data for %v: %w", FillFutile, cmp.Or(last, wire.ErrNoReplica)))
 		}
 		if f.unstored {
 			f.unstored, pause = false, backoff.Next(pause, backoff.MaxRequest, maxStorePause)
@@ -91,7 +91,7 @@ func (f *Fill) Run(ctx context.Context, leader storage.NodeID) error {
 }
 
 // ErrNoFill reports that the replica does not need the copy.
-var ErrNoFill = errors.New("topic: the replica needs no fill")
+var ErrNoFill = errors.New("topic: the replica needs no log copy")
 
 // senders returns the other nodes that may have the partition.
 func (f *Fill) senders(leader storage.NodeID) []storage.NodeID {
@@ -137,7 +137,7 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 		}
 		watchdog.Reset(FillSilence)
 		if first != (kind == wire.FillIsCut) && kind != wire.FillRefused {
-			return wire.Malformed("a fill's message of kind %d out of its order", kind)
+			return wire.Malformed("log copy message of kind %d is out of order", kind)
 		}
 		if end, err := f.take(ctx, kind, body); err != nil || end {
 			return err
@@ -145,7 +145,7 @@ func (f *Fill) from(ctx context.Context, node storage.NodeID) error {
 	}
 }
 
-var errSenderSilent = errors.New("topic: the sender of a fill is silent")
+var errSenderSilent = errors.New("topic: the sender of a log copy stopped responding")
 
 // watch calls f if the timer fires before ctx ends. The returned function stops the watch and
 // waits for it.
@@ -187,7 +187,7 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 		return false, f.svc.In.Take(ctx, len(body))
 	case wire.FillState:
 		if len(f.state)+len(body) > storage.MaxAux {
-			return false, wire.Malformed("a fill's producer state of more than %d bytes", storage.MaxAux)
+			return false, wire.Malformed("log copy with a state snapshot of more than %d bytes", storage.MaxAux)
 		}
 		f.state = append(f.state, body...)
 		return false, nil
@@ -206,7 +206,7 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	f.Cut, f.state = cut, nil
 	if f.staged != nil && cut.First != f.staged.Next() {
 		f.Drop() // the sender has trimmed past the staged entries
-		return raftlog.Retry(wire.Malformed("a fill that goes on with entry %d, not where it stopped", cut.First))
+		return raftlog.Retry(wire.Malformed("log copy resumes at entry %d, not where it stopped", cut.First))
 	}
 	reset := f.Begin.Reset
 	if f.staged == nil {
@@ -222,11 +222,11 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 		return fmt.Errorf("%w: it holds entry %d", ErrNoFill, cut.Last)
 	case f.staged != nil && cut.Aux < f.start && cut.Start.Index < f.start:
 		f.Drop() // the sender's snapshot predates the staged log
-		return raftlog.Retry(wire.Malformed("a fill with the producer state of entry %d, behind a log that begins with entry %d", cut.Aux, f.start+1))
+		return raftlog.Retry(wire.Malformed("log copy has a state snapshot at entry %d, but starts at entry %d", cut.Aux, f.start+1))
 	case f.staged != nil:
 		return nil
 	case cut.First != cut.Start.Index+1:
-		return wire.Malformed("a fill that begins with entry %d of a log that begins with %d", cut.First, cut.Start.Index+1)
+		return wire.Malformed("log copy starts at entry %d, but its log at %d", cut.First, cut.Start.Index+1)
 	}
 	f.staged, err = f.svc.Env.Store.StageLog(st, reset, cut.Start)
 	if err == nil {
@@ -254,14 +254,14 @@ func (f *Fill) finish() error {
 	cut := &f.Cut
 	switch {
 	case f.staged.Next() != cut.Last+1:
-		return wire.Malformed("a fill that ends before entry %d, not behind %d", f.staged.Next(), cut.Last)
+		return wire.Malformed("log copy ends before entry %d, want it to include %d", f.staged.Next(), cut.Last)
 	case (cut.Aux != 0) != (len(f.state) > 0):
-		return wire.Malformed("a fill with %d bytes of producer state as of entry %d", len(f.state), cut.Aux)
+		return wire.Malformed("log copy has %d bytes of state snapshot for entry %d", len(f.state), cut.Aux)
 	}
 	if cut.Aux != 0 {
 		index, err := f.svc.CheckSnapshot(f.state, f.r.Incarnation)
 		if err == nil && index != cut.Aux {
-			err = wire.Malformed("a fill whose producer state is of entry %d, not %d", index, cut.Aux)
+			err = wire.Malformed("log copy's state snapshot has index %d, want %d", index, cut.Aux)
 		}
 		if err != nil {
 			return err
@@ -279,7 +279,7 @@ func (f *Fill) finish() error {
 		begin, err = f.staged.Finish()
 	}
 	if err == nil && (begin.Index != cut.Last || begin.Term != cut.LastIn || begin.NextOffset != cut.Next) {
-		err = wire.Malformed("a fill up to entry %d of term %d and offset %d ends at %d, %d and %d",
+		err = wire.Malformed("log copy should end at entry %d, term %d, offset %d, but ends at %d, %d, %d",
 			cut.Last, cut.LastIn, cut.Next, begin.Index, begin.Term, begin.NextOffset)
 	}
 	if err != nil {
@@ -297,7 +297,7 @@ func (f *Fill) Drop() {
 		return
 	}
 	if err := f.staged.Abandon(); err != nil {
-		f.Log().Warn("what is left of a fill could not be removed; it is when the replica is opened again", zap.Error(err))
+		f.Log().Warn("failed to remove partial log copy; will retry when the replica is reopened", zap.Error(err))
 	}
 	f.staged, f.Begin = nil, storage.Begin{}
 }

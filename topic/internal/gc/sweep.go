@@ -178,7 +178,7 @@ func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, 
 	all, ends, err := sw.look()
 	if err != nil {
 		if sw.Env.Life.Err() == nil {
-			sw.Env.Logger.Warn("what could be reclaimed cannot be listed", zap.Error(err))
+			sw.Env.Logger.Warn("failed to list data for garbage collection", zap.Error(err))
 		}
 		return sw.later(), false
 	}
@@ -361,7 +361,7 @@ func (sw *Collector) note(what Remains, err error) {
 		return
 	}
 	turn.told = key
-	sw.Env.Logger.Info("what was set aside is kept for now", zap.Stringer("claim", what.Claim()), zap.Error(err))
+	sw.Env.Logger.Info("cannot remove the data of a deleted topic or moved replica yet", zap.Stringer("claim", what.Claim()), zap.Error(err))
 	sw.Owner.Refused(what, reason, err)
 }
 
@@ -375,7 +375,7 @@ func (sw *Collector) holdCopy(what Remains, longer error) error {
 		if err := sw.Env.Store.QuarantineReplica(st, why); err != nil {
 			return raftlog.Retry(wire.WithoutOutcome(errors.Join(longer, err)))
 		}
-		sw.Env.Logger.Error("a copy that moved away has more than its group: it is held in quarantine", zap.Error(longer))
+		sw.Env.Logger.Error("moved replica has committed entries that its group lacks; holding it in quarantine", zap.Error(longer))
 	}
 	return longer
 }

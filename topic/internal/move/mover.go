@@ -258,7 +258,7 @@ func (mv *Mover) step(w *moveWork) {
 		text = err.Error()
 	}
 	if err != nil && text != w.err && mv.Env.Life.Err() == nil {
-		w.r.Logger(mv.Env.Logger).Info("a step of a move failed; it is tried again", zap.Stringer("step", next.step), zap.String("why", next.why), zap.Error(err))
+		w.r.Logger(mv.Env.Logger).Info("replica move step failed; will retry", zap.Stringer("step", next.step), zap.String("why", next.why), zap.Error(err))
 	}
 	w.err = text
 }
@@ -288,7 +288,7 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 	}
 	if err == nil {
 		count.Add(1)
-		w.r.Logger(mv.Env.Logger).Info("a move has ended", zap.Stringer("to", place.Target.Add.Node), zap.Stringer("how", next.phase), zap.String("why", next.why))
+		w.r.Logger(mv.Env.Logger).Info("replica move ended", zap.Stringer("to", place.Target.Add.Node), zap.Stringer("how", next.phase), zap.String("why", next.why))
 	}
 	return err
 }

@@ -64,7 +64,7 @@ func (f *moveFacts) stepOfRemoval() nextStep {
 	case !r.quorumWithout(old):
 		return nextStep{step: stepWait, phase: phaseStarted, why: "the remaining replicas would have no quorum"}
 	case old == f.self:
-		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "the surplus replica leads"}
+		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "transferring leadership away from the surplus replica"}
 	case r.corrupt && len(r.assigned) == 2:
 		return nextStep{step: stepWait, phase: phaseStarted, why: "the remaining replica awaits repair"}
 	}

@@ -101,11 +101,11 @@ type nextStep struct {
 func stepOf(f *moveFacts) nextStep {
 	switch {
 	case len(f.conf.VotersOutgoing) > 0:
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "the joint configuration is being left"}
+		return nextStep{step: stepWait, phase: phaseSwaps, why: "leaving the joint configuration"}
 	case !f.safe:
-		return nextStep{step: stepWait, why: "the configuration is not known to a quorum yet"}
+		return nextStep{step: stepWait, why: "waiting for a quorum to learn of the configuration"}
 	case f.target == nil && len(f.orphans) > 0:
-		return nextStep{step: stepChange, change: raftlog.Change{Remove: f.orphans}, why: "learners that are no longer wanted"}
+		return nextStep{step: stepChange, change: raftlog.Change{Remove: f.orphans}, why: "removing unassigned learners"}
 	case f.target == nil:
 		return nextStep{}
 	case !f.target.Adds():
@@ -122,7 +122,7 @@ func stepOf(f *moveFacts) nextStep {
 		return nextStep{step: stepWait, phase: phaseStarted, why: f.destination.String()}
 	}
 	add := raftlog.Change{Learners: []storage.ReplicaID{f.target.Add.Replica}}
-	return nextStep{step: stepChange, phase: phaseStarted, change: add, why: "the new replica learns"}
+	return nextStep{step: stepChange, phase: phaseStarted, change: add, why: "adding the new replica as a learner"}
 }
 
 // stepOfVoter is stepOf once the new replica is a voter.
@@ -130,13 +130,13 @@ func (f *moveFacts) stepOfVoter() nextStep {
 	old := f.target.Remove
 	switch {
 	case !f.isMember(old):
-		return nextStep{step: stepFinish, phase: phaseFinished, why: "the group has the new replica, and not the old one"}
+		return nextStep{step: stepFinish, phase: phaseFinished, why: "the new replica has replaced the old one"}
 	case old == f.self:
-		return nextStep{step: stepTransfer, phase: phaseSwaps, to: f.target.Add.Replica, why: "the old replica leads"}
+		return nextStep{step: stepTransfer, phase: phaseSwaps, to: f.target.Add.Replica, why: "transferring leadership away from the old replica"}
 	case f.ousts && !f.settledBut(old):
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "a voter does not know of the last change yet"}
+		return nextStep{step: stepWait, phase: phaseSwaps, why: "waiting for a voter to learn of the last configuration change"}
 	}
-	return nextStep{step: stepChange, phase: phaseSwaps, change: raftlog.Change{Remove: []storage.ReplicaID{old}}, why: "the old replica goes"}
+	return nextStep{step: stepChange, phase: phaseSwaps, change: raftlog.Change{Remove: []storage.ReplicaID{old}}, why: "removing the old replica"}
 }
 
 // stepOfLearner is stepOf while the new replica is a learner.
@@ -154,18 +154,18 @@ func (f *moveFacts) stepOfLearner() nextStep {
 	case !f.caughtUp:
 		return nextStep{step: stepWait, phase: phaseFills, why: "the new replica is not caught up"}
 	case f.contested:
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "the node whose place another one takes is heard from"}
+		return nextStep{step: stepWait, phase: phaseSwaps, why: "the node being replaced is still responding"}
 	case old == f.self && f.successor:
-		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "the old replica leads"}
+		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "transferring leadership away from the old replica"}
 	case old == f.self && len(f.conf.Voters) > 1:
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "the old replica leads, and no other voter is heard from"}
+		return nextStep{step: stepWait, phase: phaseSwaps, why: "the old replica is the leader, and no other voter is responding"}
 	case f.ousts && !f.settledBut(old):
-		return nextStep{step: stepWait, phase: phaseSwaps, why: "a voter does not know of the last change yet"}
+		return nextStep{step: stepWait, phase: phaseSwaps, why: "waiting for a voter to learn of the last configuration change"}
 	case old != f.self && f.isMember(old):
 		swap.Remove = []storage.ReplicaID{old}
 		return nextStep{step: stepChange, phase: phaseSwaps, change: swap, why: "the new replica replaces the old one"}
 	}
-	return nextStep{step: stepChange, phase: phaseSwaps, change: swap, why: "the new replica votes"}
+	return nextStep{step: stepChange, phase: phaseSwaps, change: swap, why: "promoting the new replica to voter"}
 }
 
 func (f *moveFacts) isMember(r storage.ReplicaID) bool {
@@ -182,13 +182,13 @@ func (f *moveFacts) settledBut(goes storage.ReplicaID) bool {
 func (d destination) String() string {
 	switch d {
 	case destinationLives:
-		return "the destination lives"
+		return "the destination is alive"
 	case destinationDead:
 		return "the destination is dead"
 	case destinationLost:
 		return "the destination has been dead for too long"
 	case destinationLeaving:
-		return "the destination is to leave"
+		return "the destination is leaving the cluster"
 	case destinationStuck:
 		return "the move has been stuck for too long"
 	}

@@ -184,7 +184,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 			mv.blame(m.Target.Add.Node) // before the planner sees the free slot
 		}
 		if err := mv.Env.Meta.SetMoveStuck(ctx, m, stuck); err != nil {
-			log.Debug("a move was not marked", zap.Bool("stuck", stuck), zap.Error(err))
+			log.Debug("failed to update a move's stuck mark", zap.Bool("stuck", stuck), zap.Error(err))
 		} else if stuck {
 			log.Warn("a move is stuck", zap.Stringer("phase", b.phase))
 		} else {

@@ -167,7 +167,7 @@ func (p *Partition) load(next storage.Index) (err error) {
 	a, log := &p.applied, p.group.Log()
 	at := log.Position()
 	if next != 0 && at.LastIndex+1 != next {
-		return fmt.Errorf("topic: the log of %s/%d ends at entry %d, and entry %d is to be applied", p.cfg.Topic, p.cfg.Partition, at.LastIndex, next)
+		return fmt.Errorf("topic: the log of %s/%d ends at entry %d, but the next entry to apply is %d", p.cfg.Topic, p.cfg.Partition, at.LastIndex, next)
 	}
 	size, err := p.loadSnapshot(at)
 	if err != nil {
@@ -185,7 +185,7 @@ func (p *Partition) load(next storage.Index) (err error) {
 		i += storage.Index(len(entries))
 	}
 	if a.state.next != at.NextOffset {
-		return fmt.Errorf("topic: the log of %s/%d ends at offset %d, its entries at %d", p.cfg.Topic, p.cfg.Partition, at.NextOffset, a.state.next)
+		return fmt.Errorf("topic: the log of %s/%d ends at offset %d, but replaying it gives offset %d", p.cfg.Topic, p.cfg.Partition, at.NextOffset, a.state.next)
 	}
 	return nil
 }
@@ -202,7 +202,7 @@ func (p *Partition) loadSnapshot(at storage.LogPosition) (int, error) {
 	}
 	state, err := ReadSnapshot(data, p.cfg.Incarnation)
 	if err == nil && state.index != at.AuxIndex {
-		err = fmt.Errorf("%w: it is that of entry %d", errCorruptSnapshot, state.index)
+		err = fmt.Errorf("%w: snapshot has index %d", errCorruptSnapshot, state.index)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("topic: producer state at entry %d: %w", at.AuxIndex, err)
@@ -297,7 +297,7 @@ func olderState(log *storage.Log, at storage.LogPosition, incarnation storage.In
 		}
 	}
 	if at.StartIndex > FirstIndex {
-		return nil, fmt.Errorf("topic: it begins behind entry %d, and there is no older side file", at.StartIndex)
+		return nil, fmt.Errorf("topic: the log is trimmed up to entry %d and has no older snapshot", at.StartIndex)
 	}
 	return NewState(incarnation), nil
 }

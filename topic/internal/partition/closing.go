@@ -82,4 +82,4 @@ func (s *State) applyClosing(b batch.Batch) Decision {
 
 // ErrSuperseded rejects a retire or restore entry whose deletion was undone or followed by
 // another. The caller must look the topic up again.
-var ErrSuperseded = raftlog.Retry(errors.New("topic: a later deletion was heard of, or this one was taken back"))
+var ErrSuperseded = raftlog.Retry(errors.New("topic: the deletion was undone or superseded by a later one"))

@@ -108,7 +108,7 @@ func (p *Partition) fetchError(err error, from, hw storage.Offset) error {
 	case errors.Is(err, storage.ErrClosed):
 		return record.ErrPartitionClosed
 	}
-	return raftlog.Retry(fmt.Errorf("topic: read %s/%d here: %w", p.cfg.Topic, p.cfg.Partition, err))
+	return raftlog.Retry(fmt.Errorf("topic: read local replica of %s/%d: %w", p.cfg.Topic, p.cfg.Partition, err))
 }
 
 // Bounds returns the first offset that is served and the high watermark. It reads them in that

@@ -56,7 +56,7 @@ func (c Config) withDefaults() Config {
 func (c Config) validate() error {
 	switch {
 	case c.Incarnation.IsZero():
-		return fmt.Errorf("topic: PartitionConfig.Incarnation is zero: it must name a life of %q", c.Topic)
+		return fmt.Errorf("topic: PartitionConfig.Incarnation is zero: want an incarnation of %q", c.Topic)
 	case c.Codec > batch.NewestCodec:
 		return fmt.Errorf("topic: PartitionConfig.Codec is %d: want %s", c.Codec, batch.CodecRange)
 	case c.MaxPendingBytes < 1 || c.MaxPendingBytes > 1<<30:

@@ -120,7 +120,7 @@ func ReadSnapshot(data []byte, incarnation storage.Incarnation) (*State, error) 
 	s.producers.forgottenEpoch = record.ProducerEpoch(c.UvarintMax(math.MaxUint32))
 	n := c.UvarintMax(MaxProducers)
 	if c.Failed() || n > uint64(c.Len())/minProducerSize {
-		return nil, fmt.Errorf("%w: head", errCorruptSnapshot)
+		return nil, fmt.Errorf("%w: invalid header", errCorruptSnapshot)
 	}
 	for i := range n {
 		x := decodeProducer(c, s.producers.now, s.next)
@@ -134,7 +134,7 @@ func ReadSnapshot(data []byte, incarnation storage.Incarnation) (*State, error) 
 		s.producers.pushNewest(x)
 	}
 	if c.Len() != 0 {
-		return nil, fmt.Errorf("%w: %d bytes too many", errCorruptSnapshot, c.Len())
+		return nil, fmt.Errorf("%w: %d trailing bytes", errCorruptSnapshot, c.Len())
 	}
 	s.noteGeneration()
 	return s, nil

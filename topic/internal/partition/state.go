@@ -118,7 +118,7 @@ func (s *State) applyData(b batch.Batch) Decision {
 // the result depends on the entries alone.
 func (s *State) applyStart(start storage.LogStart) Decision {
 	if start.Index >= s.index || start.Offset > s.next {
-		return s.refuse(batch.Corrupt("a log start behind entry %d and offset %d", s.index, s.next))
+		return s.refuse(batch.Corrupt("log start is not before entry %d and offset %d", s.index, s.next))
 	}
 	if err := s.closing.refuses(); err != nil && !s.closing.sealed {
 		return s.refuse(err)
@@ -141,7 +141,7 @@ func (s *State) End() storage.Offset { return s.next }
 
 // errStampBehind rejects a batch that a new leader with a slow clock stamped before it
 // had applied its predecessors' entries. A retry gets a later stamp.
-var errStampBehind = raftlog.Retry(errors.New("topic: the batch was stamped before the last one"))
+var errStampBehind = raftlog.Retry(errors.New("topic: the batch's append time is earlier than the previous batch's"))
 
 func (s *State) applyExpire(b batch.Batch) Decision {
 	start := b.ExpireOffset()

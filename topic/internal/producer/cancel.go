@@ -34,7 +34,7 @@ func (q *queue) cancelLocked(out []completion, ctx context.Context, c *call) []c
 			err = q.notTakenLocked(ctx.Err())
 			break
 		}
-		err = request.Wrap(fmt.Sprintf("the records for %v were sent and not answered", q.at()), q.withDiskFullLocked(raftlog.UnknownCause(ctx)))
+		err = request.Wrap(fmt.Sprintf("the records for %v were sent but not acknowledged", q.at()), q.withDiskFullLocked(raftlog.UnknownCause(ctx)))
 	default:
 		return out
 	}

@@ -248,7 +248,7 @@ func (q *queue) notTakenLocked(end error) error {
 		end = raftlog.Retry(request.WithReason(end, last))
 	}
 	if q.mu.awaitingID {
-		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v wait for the producer's identity", q.at()), wire.WithoutOutcome(end)))
+		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v are waiting for the producer's identity", q.at()), wire.WithoutOutcome(end)))
 	}
 	return raftlog.Retry(&record.NoLeaderError{q.at(), end})
 }

@@ -55,7 +55,7 @@ func (rp *Repairer) mendAside(ctx context.Context, p Target, log *storage.Log) (
 	if err != nil {
 		var e error
 		if data, e = rp.asideFrom(ctx, p, at.AuxIndex); e != nil {
-			return 0, fmt.Errorf("%w; it cannot be made of the log (%w), and no other replica has given it: %w", damage, err, e)
+			return 0, fmt.Errorf("%w; rebuilding it from the log failed (%w), and so did fetching it from another replica: %w", damage, err, e)
 		}
 	}
 	if err := log.RewriteAux(at.AuxIndex, data); err != nil {
@@ -81,13 +81,13 @@ func (rp *Repairer) asideFrom(ctx context.Context, p Target, i storage.Index) ([
 		case err != nil:
 			last = weightier(last, err)
 		case index != i:
-			last = wire.Malformed("the producer state of entry %d, not %d", index, i)
+			last = wire.Malformed("state snapshot has index %d, want %d", index, i)
 		case answer == nil:
 			answer = data
 		case bytes.Equal(answer, data):
 			return data, nil
 		default:
-			return nil, fmt.Errorf("topic: producer state of %v at entry %d: two other replicas have it, each something else: a person has to look", p.Address, i)
+			return nil, fmt.Errorf("topic: producer state of %v at entry %d: two other replicas disagree; manual inspection needed", p.Address, i)
 		}
 	}
 	if answer == nil {
@@ -107,7 +107,7 @@ func (rp *Repairer) readAside(ctx context.Context, s io.Reader, data *[]byte) er
 		case kind == wire.FillEnd:
 			return nil
 		case kind != wire.FillState || len(*data)+len(body) > storage.MaxAux:
-			return wire.Malformed("a producer state, %d bytes of it, as a message of kind %d with %d", len(*data), kind, len(body))
+			return wire.Malformed("after %d bytes of a state snapshot, message of kind %d and %d bytes", len(*data), kind, len(body))
 		}
 		*data = append(*data, body...)
 		rp.Transfer.FilledIn.Add(uint64(len(body)))

@@ -53,7 +53,7 @@ func audit(mine storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum
 // ServeSums responds to a request for the digests of r.
 func ServeSums(r *local.Replica, body []byte) ([]byte, error) {
 	if len(body) != 8 {
-		return nil, wire.Malformed("sums with %d bytes", len(body))
+		return nil, wire.Malformed("digest request of %d bytes", len(body))
 	}
 	all := r.Sums.From(storage.Index(binary.LittleEndian.Uint64(body)), r.Group.Log().Start().Index)
 	all = all[:min(len(all), wire.MaxSums)]
@@ -105,7 +105,7 @@ func (s *scrubber) audit(r *local.Replica) {
 			return s.sumsOf(node, r, first)
 		})
 		if err != nil {
-			r.Logger(s.Env.Logger).Debug("digests are not compared with another replica's in this round", zap.Stringer("other", node), zap.Error(err))
+			r.Logger(s.Env.Logger).Debug("failed to get another replica's segment digests; skipping it in this round", zap.Stringer("other", node), zap.Error(err))
 		}
 		for _, sum := range theirs {
 			if known[sum.First] == nil {
@@ -121,7 +121,7 @@ func (s *scrubber) audit(r *local.Replica) {
 			wrong = !s.replace(r, sum, agreed, known[sum.First]) || wrong
 		case undecided:
 			wrong = true
-			s.damaged(r, sum.First, fmt.Errorf("topic: the replicas of %v differ in the entries %d to %d, and no majority agrees: a person has to look", r.Address, sum.First, sum.Last))
+			s.damaged(r, sum.First, fmt.Errorf("topic: the replicas of %v differ in entries %d to %d, and no majority agrees; manual inspection needed", r.Address, sum.First, sum.Last))
 		}
 	}
 	if !wrong && s.ill[r] == nil {
@@ -132,7 +132,7 @@ func (s *scrubber) audit(r *local.Replica) {
 // replace fetches a segment from the majority's nodes. It reports whether the segment now
 // matches or was trimmed.
 func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, others map[raftlog.NodeID]storage.SegmentSum) bool {
-	reason := fmt.Errorf("topic: the entries %d to %d of %v are not what a majority of its replicas has", mine.First, mine.Last, r.Address)
+	reason := fmt.Errorf("topic: entries %d to %d of %v differ from those of the majority of replicas", mine.First, mine.Last, r.Address)
 	s.damaged(r, mine.First, reason)
 	kept, err := r.Group.Log().Preserve(mine)
 	if errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
@@ -165,10 +165,10 @@ func (s *scrubber) replace(r *local.Replica, mine, agreed storage.SegmentSum, ot
 			_, err = v.Step(1) // truncates excess bytes
 		}
 		if err == nil && v.Segment() == mine.First && v.Next() == last {
-			err = errors.New("what was written is not there")
+			err = errors.New("the repair did not take effect")
 		}
 		if err != nil {
-			s.damaged(r, last, fmt.Errorf("%w; got from those, it is not right: %w", reason, err))
+			s.damaged(r, last, fmt.Errorf("%w; repair from the majority failed: %w", reason, err))
 			r.Group.SetDamaged(true)
 			return false // the next round tries again
 		}

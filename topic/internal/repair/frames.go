@@ -102,7 +102,7 @@ func (rp *Repairer) vouched(ctx context.Context, p Target, v *storage.Verifier) 
 	case 1:
 		return answers[0], nil
 	}
-	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas have it, each something else: a person has to look", v.Next(), p.Address, len(answers))
+	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas all disagree; manual inspection needed", v.Next(), p.Address, len(answers))
 }
 
 // preferFinal returns the later of two errors, unless the earlier one makes retrying pointless.
@@ -123,7 +123,7 @@ func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Targe
 		case kind == wire.FillRefused:
 			return rp.Env.Peers.StreamError(body)
 		case kind != wire.FillFrames:
-			return wire.Malformed("frames as a message of kind %d", kind)
+			return wire.Malformed("message of kind %d instead of frames", kind)
 		}
 		frames = body
 		return nil

@@ -190,9 +190,9 @@ func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage
 	if r.Repaired.Add(n); err == nil || s.Env.Life.Err() != nil || errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 		return err
 	}
-	reason := fmt.Errorf("%w; no other replica has given it: %w", damage, err)
+	reason := fmt.Errorf("%w; no other replica could supply the data: %w", damage, err)
 	if s.ill[r].pause == 0 {
-		r.Logger(s.Env.Logger).Error("some of a replica's log is damaged, and no other replica could give it yet", zap.Error(reason))
+		r.Logger(s.Env.Logger).Error("replica log is corrupt, and no other replica could supply the data yet", zap.Error(reason))
 		s.OnDamage(r, v.Next(), reason)
 	}
 	s.damaged(r, v.Next(), reason)
@@ -204,7 +204,7 @@ func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage
 func (s *scrubber) damaged(r *local.Replica, entry storage.Index, reason error) {
 	if r.Damage.Load() == nil {
 		s.Damages.Add(1)
-		r.Logger(s.Env.Logger).Warn("some of a replica's log is not what was written: getting it from another replica", zap.Error(reason))
+		r.Logger(s.Env.Logger).Warn("replica log is corrupt; repairing it from other replicas", zap.Error(reason))
 		defer s.OnDamage(r, entry, reason)
 	}
 	r.Damage.Store(&local.Damage{Reason: reason, Entry: entry})
@@ -217,7 +217,7 @@ func (s *scrubber) sound(r *local.Replica) {
 	if was == nil {
 		return
 	}
-	r.Logger(s.Env.Logger).Info("a replica's log is whole again", zap.Int64("bytes", r.Repaired.Load()))
+	r.Logger(s.Env.Logger).Info("repaired replica log", zap.Int64("bytes", r.Repaired.Load()))
 	s.OnDamage(r, was.Entry, nil)
 	r.Repaired.Store(0)
 }
@@ -265,9 +265,9 @@ func (s *scrubber) aside(r *local.Replica) {
 	switch n, err := s.mendAside(s.Env.Life, s.patient(r), r.Group.Log()); {
 	case n > 0:
 		s.Damages.Add(1)
-		r.Logger(s.Env.Logger).Warn("the producers' state beside a replica's log was not what was written: it was made again", zap.Int64("bytes", n))
+		r.Logger(s.Env.Logger).Warn("rebuilt corrupt state snapshot", zap.Int64("bytes", n))
 	case err != nil && s.Env.Life.Err() == nil:
-		r.Logger(s.Env.Logger).Error("the producers' state beside a replica's log is not what was written, and could not be made again", zap.Error(err))
+		r.Logger(s.Env.Logger).Error("failed to rebuild corrupt state snapshot", zap.Error(err))
 	}
 }
 

@@ -136,7 +136,7 @@ func classify(err error) (byte, []uint64) {
 // decodeError is EncodeError's inverse. It never returns nil.
 func decodeError(code byte, body []byte) error {
 	if len(body) < 2 || int(body[1]) > maxErrorFields || len(body) < 2+8*int(body[1]) {
-		return raftlog.Unknown(wire.Malformed("an error of %d bytes", len(body)))
+		return raftlog.Unknown(wire.Malformed("error response of %d bytes", len(body)))
 	}
 	var f [maxErrorFields]uint64
 	for i := range int(body[1]) {
@@ -215,5 +215,5 @@ func StreamError(body []byte) error {
 	if _, err := DecodeResponse(body); err != nil {
 		return err
 	}
-	return raftlog.Unknown(fmt.Errorf("topic: a fill was refused without a reason"))
+	return raftlog.Unknown(fmt.Errorf("topic: a log copy was refused without a reason"))
 }

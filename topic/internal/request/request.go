@@ -96,7 +96,7 @@ func IsUnknown(err error) bool {
 
 // ErrUndeleting reports that a soft-deleted topic is being undeleted, or that this node has
 // not yet learned that it was.
-var ErrUndeleting = raftlog.Retry(errors.New("topic: the topic is being brought back"))
+var ErrUndeleting = raftlog.Retry(errors.New("topic: the topic is being undeleted"))
 
 // CheckPartition returns a *NoPartitionError, or nil.
 func CheckPartition(t *metastore.Topic, partition uint32) error {

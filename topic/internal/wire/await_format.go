@@ -21,7 +21,7 @@ func EncodeAwait(a Address, offset storage.Offset, wait time.Duration) []byte {
 // DecodeAwait decodes the part of the request after the address.
 func DecodeAwait(body []byte) (offset storage.Offset, wait time.Duration, err error) {
 	if len(body) != 12 {
-		return 0, 0, Malformed("await of %d bytes", len(body))
+		return 0, 0, Malformed("await request of %d bytes", len(body))
 	}
 	return ReadOffset(body), time.Duration(binary.LittleEndian.Uint32(body[8:])) * time.Millisecond, nil
 }

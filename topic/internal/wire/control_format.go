@@ -14,11 +14,11 @@ func EncodeTransfer(a Address, to storage.ReplicaID) []byte {
 
 func DecodeTransfer(body []byte) (storage.ReplicaID, error) {
 	if len(body) != 8 {
-		return 0, Malformed("transfer of %d bytes", len(body))
+		return 0, Malformed("transfer request of %d bytes", len(body))
 	}
 	to := storage.ReplicaID(binary.LittleEndian.Uint64(body))
 	if to == 0 {
-		return 0, Malformed("transfer to no replica")
+		return 0, Malformed("transfer request without a target replica")
 	}
 	return to, nil
 }
@@ -29,7 +29,7 @@ func EncodeClock(now time.Time) []byte {
 
 func DecodeClock(body []byte) (time.Time, error) {
 	if len(body) != 8 {
-		return time.Time{}, raftlog.Retry(Malformed("clock in %d bytes", len(body)))
+		return time.Time{}, raftlog.Retry(Malformed("clock response of %d bytes", len(body)))
 	}
 	return time.UnixMilli(int64(binary.LittleEndian.Uint64(body))), nil
 }
@@ -64,20 +64,20 @@ func EncodeLeft(a Address, g storage.GroupID, r storage.ReplicaID, end CopyEnd) 
 
 func DecodeLeft(body []byte) (g storage.GroupID, r storage.ReplicaID, end CopyEnd, err error) {
 	if len(body) != leftSize {
-		return 0, 0, end, Malformed("left of %d bytes", len(body))
+		return 0, 0, end, Malformed("removal check of %d bytes", len(body))
 	}
 	at := func(i int) uint64 { return binary.LittleEndian.Uint64(body[8*i:]) }
 	g, r = storage.GroupID(at(0)), storage.ReplicaID(at(1))
 	end = CopyEnd{Last: storage.Index(at(2)), Term: storage.Term(at(3)), Commit: storage.Index(at(4))}
 	if g == 0 || r == 0 || end.Commit < end.Last {
-		return 0, 0, end, Malformed("replica %d of group %d, applied %d of %d", r, g, end.Last, end.Commit)
+		return 0, 0, end, Malformed("removal check for replica %d of group %d with applied index %d and commit index %d", r, g, end.Last, end.Commit)
 	}
 	return g, r, end, nil
 }
 
 func DecodeLeftIs(body []byte) (LeftWord, error) {
 	if len(body) != 1 || LeftWord(body[0]) > LeftLonger {
-		return 0, raftlog.Retry(Malformed("left in %d bytes", len(body)))
+		return 0, raftlog.Retry(Malformed("removal check response of %d bytes", len(body)))
 	}
 	return LeftWord(body[0]), nil
 }
@@ -100,7 +100,7 @@ func EncodeSums(all []storage.SegmentSum) []byte {
 
 func DecodeSums(b []byte) ([]storage.SegmentSum, error) {
 	if len(b)%SumSize != 0 || len(b)/SumSize > MaxSums {
-		return nil, Malformed("sums of %d bytes", len(b))
+		return nil, Malformed("digest response of %d bytes", len(b))
 	}
 	all := make([]storage.SegmentSum, len(b)/SumSize)
 	for i := range all {
@@ -109,7 +109,7 @@ func DecodeSums(b []byte) ([]storage.SegmentSum, error) {
 		all[i].Last = storage.Index(binary.LittleEndian.Uint64(part[8:]))
 		copy(all[i].Sum[:], part[16:])
 		if all[i].First == 0 || all[i].Last < all[i].First || i > 0 && all[i].First <= all[i-1].Last {
-			return nil, Malformed("sum of entries %d to %d", all[i].First, all[i].Last)
+			return nil, Malformed("digest of entries %d to %d", all[i].First, all[i].Last)
 		}
 	}
 	return all, nil

@@ -90,11 +90,11 @@ func (q FillRequest) Encode() []byte {
 func DecodeFillRequest(b []byte) (q FillRequest, err error) {
 	switch {
 	case len(b) != FillRequestSize:
-		return q, Malformed("fill of %d bytes", len(b))
+		return q, Malformed("log copy request of %d bytes", len(b))
 	case binary.LittleEndian.Uint32(b) != codec.Checksum(b[4:]):
-		return q, Malformed("fill whose checksum differs")
+		return q, Malformed("log copy request with a bad checksum")
 	case b[4] != fillVersion || b[5] != 0:
-		return q, Malformed("fill of version %d.%d, this build knows %d", b[4], b[5], fillVersion)
+		return q, Malformed("log copy request of version %d.%d, this build knows %d", b[4], b[5], fillVersion)
 	}
 	copy(q.Incarnation[:], b[6:])
 	q.Partition = binary.LittleEndian.Uint32(b[22:])
@@ -154,10 +154,10 @@ func DecodeFillCut(b []byte) (FillCut, error) {
 	c.Conf.AutoLeave = in.UvarintMax(1) == 1
 	switch {
 	case in.Failed() || in.Len() != 0:
-		return c, Malformed("the cut of a fill of %d bytes", len(b))
+		return c, Malformed("log copy header of %d bytes", len(b))
 	case c.Last < c.Start.Index || c.LastIn < c.Start.Term || c.Term < c.LastIn || c.Next < c.Start.Offset ||
 		c.Aux > c.Last || c.First <= c.Start.Index || c.First > c.Last+1:
-		return c, Malformed("a fill of entries %d to %d of a log of entries %d to %d", c.First, c.Last, c.Start.Index+1, c.Last)
+		return c, Malformed("log copy of entries %d to %d from a log of entries %d to %d", c.First, c.Last, c.Start.Index+1, c.Last)
 	}
 	return c, nil
 }
@@ -187,7 +187,7 @@ func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 	}
 	length := int(binary.LittleEndian.Uint32(head[5:]))
 	if kind = head[4]; kind < FillRefused || kind > FillEnd || length < 0 || length > maxFillBody {
-		return 0, buf, Malformed("a fill's message of kind %d and %d bytes", kind, length)
+		return 0, buf, Malformed("log copy message of kind %d and %d bytes", kind, length)
 	}
 	body = buf[:0]
 	for len(body) < length {
@@ -200,7 +200,7 @@ func ReadFill(r io.Reader, buf []byte) (kind byte, body []byte, err error) {
 	}
 	crc := codec.UpdateChecksum(codec.Checksum(head[4:]), body)
 	if crc != binary.LittleEndian.Uint32(head[:]) {
-		return 0, body, Malformed("a fill's message whose checksum differs")
+		return 0, body, Malformed("log copy message with a bad checksum")
 	}
 	return kind, body, nil
 }

@@ -120,7 +120,7 @@ func DecodeAddress(req []byte) (a Address, flags byte, rest []byte, err error) {
 
 // Malformed returns the error for an invalid message. Its outcome is Refused.
 func Malformed(format string, args ...any) error {
-	return raftlog.Refused(fmt.Errorf("topic: call: %s", fmt.Sprintf(format, args...)))
+	return raftlog.Refused(fmt.Errorf("topic: malformed message: %s", fmt.Sprintf(format, args...)))
 }
 
 // EncodeProduce copies the batch.
@@ -133,7 +133,7 @@ func EncodeProduce(a Address, term storage.Term, batch []byte) []byte {
 // DecodeProduce returns a batch that aliases body.
 func DecodeProduce(body []byte) (term storage.Term, batch []byte, err error) {
 	if len(body) < 8 {
-		return 0, nil, Malformed("produce of %d bytes", len(body))
+		return 0, nil, Malformed("produce request of %d bytes", len(body))
 	}
 	return storage.Term(binary.LittleEndian.Uint64(body)), body[8:], nil
 }
@@ -161,7 +161,7 @@ func EncodeProduced(base storage.Offset) []byte { return AppendOffset(ResponseHe
 
 func DecodeProduced(body []byte) (storage.Offset, error) {
 	if len(body) != 8 || ReadOffset(body) < 0 {
-		return 0, raftlog.Unknown(Malformed("produced in %d bytes", len(body)))
+		return 0, raftlog.Unknown(Malformed("produce response of %d bytes", len(body)))
 	}
 	return ReadOffset(body), nil
 }
@@ -178,7 +178,7 @@ func EncodeSince(a Address, stamp int64) []byte {
 
 func DecodeSince(body []byte) (stamp int64, err error) {
 	if len(body) != 8 {
-		return 0, Malformed("since of %d bytes", len(body))
+		return 0, Malformed("time search request of %d bytes", len(body))
 	}
 	return int64(ReadOffset(body)), nil
 }
@@ -189,11 +189,11 @@ func EncodeSinceIs(o Offsets) []byte {
 
 func DecodeSinceIs(body []byte) (o Offsets, err error) {
 	if len(body) != 24 {
-		return o, raftlog.Retry(Malformed("since in %d bytes", len(body)))
+		return o, raftlog.Retry(Malformed("time search response of %d bytes", len(body)))
 	}
 	o = Offsets{Start: ReadOffset(body), End: ReadOffset(body[8:]), At: ReadOffset(body[16:])}
 	if o.Start < 0 || o.At < o.Start || o.End < o.At {
-		return o, raftlog.Retry(Malformed("offset %d of [%d, %d)", o.At, o.Start, o.End))
+		return o, raftlog.Retry(Malformed("time search result %d outside [%d, %d)", o.At, o.Start, o.End))
 	}
 	return o, nil
 }
@@ -204,7 +204,7 @@ func EncodeOffsets(o Offsets) []byte {
 
 func DecodeOffsets(body []byte) (o Offsets, err error) {
 	if len(body) != 16 {
-		return o, raftlog.Retry(Malformed("offsets in %d bytes", len(body)))
+		return o, raftlog.Retry(Malformed("offsets response of %d bytes", len(body)))
 	}
 	o = Offsets{Start: ReadOffset(body), End: ReadOffset(body[8:])}
 	if o.Start < 0 || o.End < o.Start {
