@@ -58,7 +58,7 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 			if ctx.Err() != nil {
 				return false, ctx.Err()
 			}
-			return tellsIncarnation(f, cfg.Incarnation)
+			return checkIncarnation(f, cfg.Incarnation)
 		},
 	})
 	var refused *storage.AdoptError
@@ -80,7 +80,7 @@ func Adopt(ctx context.Context, cfg AdoptConfig) (storage.Adopted, error) {
 
 // checkIncarnation verifies that the batch in f belongs to inc, and reports whether it checked.
 // It skips refused entries, which may belong to another incarnation.
-func tellsIncarnation(f *storage.FrameView, inc storage.Incarnation) (told bool, err error) {
+func checkIncarnation(f *storage.FrameView, inc storage.Incarnation) (checked bool, err error) {
 	switch f.Verdict {
 	case storage.VerdictData, storage.VerdictDuplicate, storage.VerdictControl, storage.VerdictBoundary:
 	default:

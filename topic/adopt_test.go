@@ -19,7 +19,7 @@ import (
 // restored as a topic, and never is a replica's again. In the place of a topic that
 // lives, too: its replica does not go on with what was vouched for by a person.
 //
-// Property: I9 (red: tellsIncarnation without its look at the incarnation, and with one at what was refused; mark left it in topics/; the log read by the journal's row of its replica, which lives on: six of eight times)
+// Property: I9 (red: checkIncarnation without its look at the incarnation, and with one at what was refused; mark left it in topics/; the log read by the journal's row of its replica, which lives on: six of eight times)
 func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 1, 91, nil)

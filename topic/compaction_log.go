@@ -36,7 +36,7 @@ func (m *Manager) enableCompaction(r *replica, tombstoneAge time.Duration) {
 	w.started.Do(func() {
 		w.Env, w.Partitions = m.env, m.compactedLeaders
 		w.Limits = compact.LimitsFor(2 * int64(r.part.Config().MaxPendingBytes))
-		w.Sending = func() bool { return len(m.filling) > 0 }
+		w.Sending = func() bool { return len(m.copySlots) > 0 }
 		extHost{m}.Go(w.Run)
 	})
 }

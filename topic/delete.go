@@ -112,15 +112,15 @@ func (m *Manager) seal(ctx context.Context, name string, a address, p metastore.
 }
 
 func (m *Manager) trySeal(ctx context.Context, a address, p metastore.Partition) error {
-	return m.askLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return r.seal(ctx) })
+	return m.callLeader(ctx, a, p, wire.MethodSeal, nil, func(r *replica) error { return r.seal(ctx) })
 }
 
 // callLeader makes one attempt to run an operation on a partition's leader, local or remote.
-func (m *Manager) askLeader(ctx context.Context, a address, p metastore.Partition, method string, body []byte, here func(*replica) error) error {
+func (m *Manager) callLeader(ctx context.Context, a address, p metastore.Partition, method string, body []byte, here func(*replica) error) error {
 	to := m.leaderOf(a, p)
 	switch {
-	case to.here != nil:
-		return here(to.here)
+	case to.local != nil:
+		return here(to.local)
 	case to.node == 0:
 		return raftlog.Retry(&raftlog.NotLeaderError{Group: p.Group})
 	}

@@ -118,7 +118,7 @@ var errListed = raftlog.Retry(errors.New("topic: the partition's group still lis
 //
 // The metadata drops a replica only after its group has. This second check protects the data
 // from corrupt metadata and from bugs in moves.
-func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
+func (m *Manager) hasLeft(ctx context.Context, what gc.Garbage) error {
 	if err := m.cfg.Meta.Require(versionOfLeft); err != nil {
 		return err
 	}
@@ -135,17 +135,17 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 		return longer
 	}
 	failed := raftlog.Retry(fmt.Errorf("topic: no replica of %s/%d is reachable", t.Name, what.Partition))
-	for _, node := range m.whoHolds(a, p) {
-		var word wire.LeftWord
+	for _, node := range m.replicaNodes(a, p) {
+		var left wire.LeftStatus
 		if r := m.replica(a); node == m.cfg.Node && r != nil {
-			word, err = r.left(ctx, what.Group, what.Replica, what.End)
+			left, err = r.left(ctx, what.Group, what.Replica, what.End)
 		} else {
-			word, err = m.askLeft(ctx, node, a, what)
+			left, err = m.callLeft(ctx, node, a, what)
 		}
 		switch {
-		case err == nil && word == wire.LeftListed:
+		case err == nil && left == wire.LeftListed:
 			return errListed
-		case err == nil && word == wire.LeftLonger:
+		case err == nil && left == wire.LeftLonger:
 			return longer
 		case err == nil:
 			return nil
@@ -159,9 +159,9 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Remains) error {
 }
 
 // replicaNodes returns the nodes that hold a partition, with the presumed leader first.
-func (m *Manager) whoHolds(a address, p metastore.Partition) (nodes []storage.NodeID) {
+func (m *Manager) replicaNodes(a address, p metastore.Partition) (nodes []storage.NodeID) {
 	lead := m.leaderOf(a, p)
-	if lead.here != nil {
+	if lead.local != nil {
 		nodes = append(nodes, m.cfg.Node)
 	}
 	for _, at := range p.Replicas {
@@ -174,17 +174,17 @@ func (m *Manager) whoHolds(a address, p metastore.Partition) (nodes []storage.No
 	return nodes
 }
 
-func (m *Manager) askLeft(ctx context.Context, node storage.NodeID, a address, what gc.Remains) (wire.LeftWord, error) {
+func (m *Manager) callLeft(ctx context.Context, node storage.NodeID, a address, what gc.Garbage) (wire.LeftStatus, error) {
 	response, err := m.call(ctx, node, wire.MethodLeft, wire.EncodeLeft(a, what.Group, what.Replica, what.End), 0)
 	if err != nil {
 		return 0, err
 	}
-	return request.DecodeWith(wire.DecodeLeftIs, response)
+	return request.DecodeWith(wire.DecodeLeftResponse, response)
 }
 
 // left reports, after a linearizable read, whether the group lists a replica in either half of
 // its configuration, and whether its log contains the entries of the replica's copy.
-func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.ReplicaID, end wire.CopyEnd) (wire.LeftWord, error) {
+func (r *replica) left(ctx context.Context, g storage.GroupID, id storage.ReplicaID, end wire.CopyEnd) (wire.LeftStatus, error) {
 	if have := r.Where().Group; have != g {
 		return 0, raftlog.Refused(fmt.Errorf("topic: replica belongs to %v, but the request is for %v", have, g))
 	}
@@ -220,9 +220,9 @@ func (m *Manager) serveLeft(ctx context.Context, r *replica, _ byte, body []byte
 	}
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, m.cfg.CallTimeout)
 	defer cancel()
-	word, err := r.left(ctx, g, id, end)
+	left, err := r.left(ctx, g, id, end)
 	if err != nil {
 		return nil, err
 	}
-	return append(wire.ResponseHead(1), byte(word)), nil
+	return append(wire.ResponseHead(1), byte(left)), nil
 }

@@ -30,12 +30,12 @@ func (m *Manager) Group(i storage.Incarnation, partition uint32) *raftlog.Group 
 
 // HasLeft asks a partition's group whether a replica has left it.
 func (m *Manager) HasLeft(ctx context.Context, i storage.Incarnation, partition uint32, g storage.GroupID, r storage.ReplicaID) error {
-	return m.hasLeft(ctx, gc.Remains{Incarnation: i, Replica: r, Group: g, Partition: partition})
+	return m.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: r, Group: g, Partition: partition})
 }
 
 // HasLeftWith is HasLeft with what the replica's copy has.
 func (m *Manager) HasLeftWith(ctx context.Context, i storage.Incarnation, g storage.GroupID, last storage.Index, term storage.Term, commit storage.Index) error {
-	return m.hasLeft(ctx, gc.Remains{Incarnation: i, Replica: 999, Group: g, End: wire.CopyEnd{Last: last, Term: term, Commit: commit}})
+	return m.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: 999, Group: g, End: wire.CopyEnd{Last: last, Term: term, Commit: commit}})
 }
 
 // ChangeFill is a writer of a fill's messages that changes the entry of which the cut

@@ -145,8 +145,8 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	}
 	to := m.leaderOf(a, p)
 	switch {
-	case to.here != nil:
-		return h.handle(ctx, to.here, q.Feature, q.Body)
+	case to.local != nil:
+		return h.handle(ctx, to.local, q.Feature, q.Body)
 	case to.node == 0:
 		return nil, m.orLost(p, &raftlog.NotLeaderError{Group: p.Group})
 	}

@@ -27,7 +27,7 @@ import (
 func TestALongerCopyIsHeld(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
-		c, told := startSwept(t, 4, 66, nil)
+		c, checked := startSwept(t, 4, 66, nil)
 		made := c.create("orders", 1)
 		p := producer(t, c.node(1), topic.ProducerConfig{})
 		var want []string
@@ -105,7 +105,7 @@ func TestALongerCopyIsHeld(t *testing.T) {
 		require.True(t, ok)
 		require.Equal(t, old, id)
 		var longer *topic.LongerCopyError
-		_, refused := told.told()
+		_, refused := checked.told()
 		require.NotEmpty(t, refused)
 		require.ErrorAs(t, refused[len(refused)-1].Err, &longer)
 		oneOutcome(t, longer)

@@ -62,18 +62,18 @@ type Manager struct {
 	routes    routes
 	ext       extServers
 	opened    notify.Signal // replicas or failures changed
-	broke     notify.Signal // an open replica failed or needs a log copy, or a copy or repair ended
-	aside     notify.Signal // the reconciler detached replicas or quarantined a directory
-	stocked   chan struct{} // closed after the reconciler's startup scan
+	needsPass notify.Signal // an open replica failed or needs a log copy, or a copy or repair ended
+	detached  notify.Signal // the reconciler detached replicas or quarantined a directory
+	scanned   chan struct{} // closed after the reconciler's startup scan
 	led       notify.Signal // a replica began to lead, or its group's configuration changed
 	stats     counters
 	// stampClock supplies append times.
 	stampClock retention.ClusterClock
 	fetchers   atomic.Int64 // that share the read-ahead budget
 
-	filling chan struct{} // one slot per log copy that this node is sending
-	moves   moveBoard
-	kept    keptBoard
+	copySlots   chan struct{} // one slot per log copy that this node is sending
+	moves       moveTracker
+	quarantined quarantineState
 
 	env       *local.Env
 	mover     *move.Mover
@@ -103,9 +103,9 @@ func Open(cfg Config) (*Manager, error) {
 		return nil, raftlog.Refused(err)
 	}
 	m := &Manager{
-		cfg:     cfg.guarded(),
-		stocked: make(chan struct{}),
-		filling: make(chan struct{}, fillsServed),
+		cfg:       cfg.guarded(),
+		scanned:   make(chan struct{}),
+		copySlots: make(chan struct{}, fillsServed),
 	}
 	m.buffers.MaxBytes = 2 * maxFetchBytes
 	m.stampClock.Clock = cfg.Clock
@@ -117,9 +117,9 @@ func Open(cfg Config) (*Manager, error) {
 	m.sender = send.New(cfg.Clock, cfg.CallTimeout)
 	m.forwarded = m.newForwardServer()
 	rc := &reconciler{
-		m: m, retries: map[address]*retry{}, lapses: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},
-		held: map[storage.ReplicaID]heldReplica{}, fills: map[storage.ReplicaID]*fill{}, mends: map[address]*mending{},
-		restores: map[address]*restoring{},
+		m: m, retries: map[address]*retry{}, reopens: map[address]*retry{}, dirs: map[storage.Incarnation]*topicDir{},
+		held: map[storage.ReplicaID]heldReplica{}, fills: map[storage.ReplicaID]*fill{}, repairs: map[address]*logRepair{},
+		restores: map[address]*lostLog{},
 	}
 	m.startWorkers()
 	m.running.Go(rc.run)
@@ -220,7 +220,7 @@ func (m *Manager) perform(ctx context.Context, f func(context.Context) error, fo
 
 // barrier is metastore.Store.Barrier with a clearer error when there is no leader.
 func (m *Manager) barrier(ctx context.Context) error {
-	return m.readOf(ctx, m.cfg.Meta.Barrier(ctx))
+	return m.explainNoLeader(ctx, m.cfg.Meta.Barrier(ctx))
 }
 
 // find is metastore.Store.FindTopic, but distinguishes an invalid name from an unused one.
@@ -229,13 +229,13 @@ func (m *Manager) find(ctx context.Context, name string) (metastore.Topic, error
 		return metastore.Topic{}, &metastore.InvalidError{Field: "Topic.Name", Value: fmt.Sprintf("%.80q", name), Allowed: allowedName}
 	}
 	t, err := m.cfg.Meta.FindTopic(ctx, name)
-	return t, m.readOf(ctx, err)
+	return t, m.explainNoLeader(ctx, err)
 }
 
 const allowedName = "1 to 179 of A-Z a-z 0-9 . _ -, and neither . nor .."
 
 // explainNoLeader replaces the error of a linearizable read if the metadata has no leader.
-func (m *Manager) readOf(ctx context.Context, err error) error {
+func (m *Manager) explainNoLeader(ctx context.Context, err error) error {
 	if err == nil || ctx.Err() != nil || raftlog.OutcomeOf(err) != raftlog.OutcomeRetry || errors.Is(err, raftlog.ErrClosed) {
 		return err
 	}
@@ -281,7 +281,7 @@ func (m *Manager) startWorkers() {
 		Out: &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 	}
 	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
-	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Stocked: m.stocked, Aside: &m.aside}
+	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Scanned: m.scanned, Detached: &m.detached}
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)
 	m.running.Go(m.retainer.Run)
@@ -345,26 +345,26 @@ type ReclaimRefusal struct {
 // gcOwner implements gc.Owner.
 type gcOwner struct{ m *Manager }
 
-func (o gcOwner) Scan() { o.m.survey() }
-func (o gcOwner) Kept(what gc.Remains, why error) {
-	o.m.kept.note(keptKey{what.Incarnation, what.Replica}, why)
+func (o gcOwner) Scan() { o.m.scanQuarantine() }
+func (o gcOwner) Kept(what gc.Garbage, why error) {
+	o.m.quarantined.note(reclaimKey{what.Incarnation, what.Replica}, why)
 }
 
-func (o gcOwner) HasLeft(ctx context.Context, what gc.Remains) (longer bool, err error) {
+func (o gcOwner) HasLeft(ctx context.Context, what gc.Garbage) (longer bool, err error) {
 	err = o.m.hasLeft(ctx, what)
 	return errors.As(err, new(*LongerCopyError)), err
 }
 
-func (o gcOwner) Reclaimed(what gc.Remains, d storage.Destroyed) {
+func (o gcOwner) Reclaimed(what gc.Garbage, d storage.Destroyed) {
 	o.m.noteReclaimed(Reclaimed{what.Incarnation, what.Replica, d.Dirs, d.Bytes})
 	// Drop cache entries that were added while the files still existed.
 	o.m.keep(o.m.alive)
 }
 
-func (o gcOwner) Refused(what gc.Remains, reason metastore.ConfirmReason, err error) {
+func (o gcOwner) Refused(what gc.Garbage, reason metastore.ConfirmReason, err error) {
 	if f := o.m.cfg.OnReclaimRefused; f != nil {
-		o.m.kept.telling.Lock()
-		defer o.m.kept.telling.Unlock()
+		o.m.quarantined.callbackMu.Lock()
+		defer o.m.quarantined.callbackMu.Unlock()
 		f(ReclaimRefusal{what.Incarnation, what.Replica, reason, err})
 	}
 }

@@ -216,8 +216,8 @@ func (x *chaos) verify() int {
 			}
 			order[who] = n
 		}
-		for _, told := range []map[topic.Position]string{x.acked, x.shown} {
-			for at, value := range told {
+		for _, checked := range []map[topic.Position]string{x.acked, x.shown} {
+			for at, value := range checked {
 				if at.Partition == part {
 					require.Less(t, int(at.Offset), len(want), "%q at %v is lost", value, at)
 					require.Equal(t, value, want[at.Offset], "%v", at)

@@ -58,11 +58,11 @@ type MoveStatus struct {
 }
 
 // moveTracker holds the progress of the moves that this node leads.
-type moveBoard struct {
+type moveTracker struct {
 	mu    sync.Mutex
 	known map[address]MoveProgress
 
-	telling sync.Mutex // held while OnMove runs
+	callbackMu sync.Mutex // held while OnMove runs
 }
 
 // Moves returns the cluster's moves in progress, according to the local metadata, which may be
@@ -112,14 +112,14 @@ func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missi
 	}
 	r.Logger(m.cfg.Logger).Debug("replica move changed phase", zap.Stringer("phase", p.Phase), zap.Stringer("to", p.To), zap.String("why", p.Why))
 	if m.cfg.OnMove != nil {
-		m.moves.telling.Lock()
-		defer m.moves.telling.Unlock()
+		m.moves.callbackMu.Lock()
+		defer m.moves.callbackMu.Unlock()
 		m.cfg.OnMove(p)
 	}
 }
 
 // note records p and reports whether its phase or destination changed.
-func (b *moveBoard) note(a address, p MoveProgress) bool {
+func (b *moveTracker) note(a address, p MoveProgress) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	last, ok := b.known[a]
@@ -131,7 +131,7 @@ func (b *moveBoard) note(a address, p MoveProgress) bool {
 }
 
 // keep forgets the moves that this node no longer leads.
-func (b *moveBoard) keep(led map[address]bool) {
+func (b *moveTracker) keep(led map[address]bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for a := range b.known {

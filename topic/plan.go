@@ -80,13 +80,13 @@ func Planned(members []metastore.Member, topics []metastore.Topic, limit int) Pl
 
 // planner is the placement that results once all running and planned moves have finished.
 type planner struct {
-	nodes    []*planNode // by id
-	byID     map[raftlog.NodeID]*planNode
-	parts    []planPartition        // by topic name, incarnation and index
-	underWay int                    // moves that are not stuck
-	stuck    map[raftlog.NodeID]int // see planPolicy
-	staying  uint32                 // members that do not drain
-	plan     Plan
+	nodes      []*planNode // by id
+	byID       map[raftlog.NodeID]*planNode
+	parts      []planPartition        // by topic name, incarnation and index
+	inProgress int                    // moves that are not stuck
+	stuck      map[raftlog.NodeID]int // see planPolicy
+	staying    uint32                 // members that do not drain
+	plan       Plan
 }
 
 type planNode struct {
@@ -154,7 +154,7 @@ func (p *planner) add(t *metastore.Topic, part *metastore.Partition) {
 	pp := planPartition{topic: t, part: part, places: slices.Clone(part.Replicas), busy: !t.State.Kept()}
 	if part.Target != nil {
 		if !part.Target.Stuck {
-			p.underWay++
+			p.inProgress++
 		}
 		pp.busy = true
 		if i := slices.IndexFunc(pp.places, func(a metastore.Assignment) bool { return a.Replica == part.Target.Remove }); i >= 0 && part.Target.Add.Node == 0 {
@@ -209,7 +209,7 @@ func (p *planner) repair(limit int) {
 		if len(pp.places) >= int(pp.topic.Config.Replicas) || !p.mayStart(pp, limit) {
 			continue
 		}
-		to := p.refuge(pp, nil)
+		to := p.destination(pp, nil)
 		if to == nil {
 			continue
 		}
@@ -237,7 +237,7 @@ func (p *planner) drain(limit int) {
 			if !from.drains {
 				continue
 			}
-			to := p.refuge(pp, from)
+			to := p.destination(pp, from)
 			switch {
 			case to == nil && p.hasSurplus(pp): // shrink removes it in its turn
 			case to == nil && p.expendable(pp, place):
@@ -257,7 +257,7 @@ func (p *planner) drain(limit int) {
 
 // destination returns the best node for a replica that leaves from, or nil. from is nil for an
 // added replica.
-func (p *planner) refuge(pp *planPartition, from *planNode) *planNode {
+func (p *planner) destination(pp *planPartition, from *planNode) *planNode {
 	if from == nil {
 		from = &planNode{}
 	}

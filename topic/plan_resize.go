@@ -26,7 +26,7 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 	p.rebuild(limit, policy.lost)
 	if policy.balance {
 		p.spread(limit)
-		for len(p.plan.Moves)+p.underWay < limit && p.balance() {
+		for len(p.plan.Moves)+p.inProgress < limit && p.balance() {
 		}
 	}
 	return p.plan
@@ -35,7 +35,7 @@ func (p *planner) run(limit int, policy planPolicy) Plan {
 // mayStart reports whether a move of pp can begin and make progress. Without a
 // quorum it would only occupy one of the limited slots.
 func (p *planner) mayStart(pp *planPartition, limit int) bool {
-	return !pp.busy && len(p.plan.Moves)+p.underWay < limit && p.hasQuorum(pp, -1)
+	return !pp.busy && len(p.plan.Moves)+p.inProgress < limit && p.hasQuorum(pp, -1)
 }
 
 // hasQuorum reports whether most replicas, ignoring one place, are on live nodes.
@@ -134,7 +134,7 @@ func (p *planner) rebuild(limit int, lost []raftlog.NodeID) {
 		for i := range p.parts {
 			pp := &p.parts[i]
 			if place := pp.on(id); place >= 0 && p.mayStart(pp, limit) {
-				if to := p.refuge(pp, p.byID[id]); to != nil {
+				if to := p.destination(pp, p.byID[id]); to != nil {
 					p.move(pp, place, to.id, ForRepair)
 				}
 			}
@@ -153,7 +153,7 @@ func (p *planner) spread(limit int) {
 			if crowding == 0 || !from.open || !p.mayStart(pp, limit) {
 				continue
 			}
-			if to := p.refuge(pp, from); to != nil && p.crowding(pp, to, from) < crowding {
+			if to := p.destination(pp, from); to != nil && p.crowding(pp, to, from) < crowding {
 				p.move(pp, place, to.id, ForBalance)
 			}
 		}
@@ -183,7 +183,7 @@ func (m *Manager) planned(memo *planMemo) []PlannedMove {
 	}
 	p := newPlanner(members, meta.Topics())
 	moves := p.run(metastore.MaxMoves, policy).Moves
-	memo.settled, memo.members, memo.policy = len(moves)+p.underWay == 0, members, policy
+	memo.settled, memo.members, memo.policy = len(moves)+p.inProgress == 0, members, policy
 	return moves
 }
 
@@ -208,7 +208,7 @@ func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, po
 		p.spread(metastore.MaxMoves)
 	}
 	policy.balance = false
-	return len(p.run(metastore.MaxMoves, policy).Moves)+p.underWay == 0
+	return len(p.run(metastore.MaxMoves, policy).Moves)+p.inProgress == 0
 }
 
 // balanced reports whether the members that accept replicas differ by at most one.

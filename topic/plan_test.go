@@ -21,13 +21,13 @@ import (
 //	topics   "a:123 231 312; b:12>4"  places by node, the first is preferred; ">" begins a move that replaces the last one
 func world(members, topics string) ([]metastore.Member, []metastore.Topic) {
 	var ms []metastore.Member
-	for word := range strings.FieldsSeq(members) {
-		m := metastore.Member{Node: raftlog.NodeID(word[0] - '0')}
-		m.Liveness.Dead = strings.Contains(word, "dead")
-		if strings.Contains(word, "drains") {
+	for left := range strings.FieldsSeq(members) {
+		m := metastore.Member{Node: raftlog.NodeID(left[0] - '0')}
+		m.Liveness.Dead = strings.Contains(left, "dead")
+		if strings.Contains(left, "drains") {
 			m.Liveness.Departure = metastore.Drains
 		}
-		if _, old, ok := strings.Cut(word, "="); ok {
+		if _, old, ok := strings.Cut(left, "="); ok {
 			m.Liveness.Replaces = raftlog.NodeID(old[0] - '0')
 		}
 		ms = append(ms, m)

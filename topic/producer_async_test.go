@@ -175,15 +175,15 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 				}
 			}()
 			for range 20 {
-				var told atomic.Int64
+				var checked atomic.Int64
 				for i := range 40 {
 					p.ProduceAsync(t.Context(), "orders", topic.Record{Key: keyFor(uint32(i%4), 4), Value: make([]byte, 100)}, func(_ topic.Position, err error) {
 						pass(time.Millisecond)
-						told.Add(1)
+						checked.Add(1)
 					})
 				}
 				require.NoError(t, p.Flush(t.Context()))
-				require.EqualValues(t, 40, told.Load())
+				require.EqualValues(t, 40, checked.Load())
 			}
 			stop()
 			<-ended
@@ -200,18 +200,18 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 		pass(3 * time.Second)
 		impatient, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		var told atomic.Int64
+		var checked atomic.Int64
 		for range 10 {
-			p.ProduceAsync(impatient, "orders", topic.Record{Key: keyFor(0, 4)}, func(topic.Position, error) { told.Add(1) })
+			p.ProduceAsync(impatient, "orders", topic.Record{Key: keyFor(0, 4)}, func(topic.Position, error) { checked.Add(1) })
 		}
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err = p.Flush(short)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		oneOutcome(t, err)
-		require.Zero(t, told.Load())
+		require.Zero(t, checked.Load())
 		require.NoError(t, p.Flush(t.Context()))
-		require.EqualValues(t, 10, told.Load())
+		require.EqualValues(t, 10, checked.Load())
 		c.isolate(1, false)
 	})
 }
@@ -296,15 +296,15 @@ func TestCallbacksThatEndTheirGoroutine(t *testing.T) {
 		c := startCluster(t, 1, 1)
 		c.create("orders", 1)
 		p := producer(t, c.node(1), topic.ProducerConfig{})
-		var told atomic.Int64
+		var checked atomic.Int64
 		for range 100 {
 			p.ProduceAsync(t.Context(), "orders", record("x"), func(topic.Position, error) {
-				told.Add(1)
+				checked.Add(1)
 				runtime.Goexit()
 			})
 		}
 		require.NoError(t, p.Close(t.Context()))
-		require.EqualValues(t, 100, told.Load())
+		require.EqualValues(t, 100, checked.Load())
 	})
 }
 
@@ -317,19 +317,19 @@ func TestCloseWaitsForCallbacks(t *testing.T) {
 		c := startCluster(t, 1, 1)
 		c.create("orders", 1)
 		p := producer(t, c.node(1), topic.ProducerConfig{})
-		var told atomic.Bool
+		var checked atomic.Bool
 		p.ProduceAsync(t.Context(), "orders", record("x"), func(topic.Position, error) {
 			pass(5 * time.Second)
-			told.Store(true)
+			checked.Store(true)
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		err := p.Close(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		oneOutcome(t, err)
-		require.False(t, told.Load())
+		require.False(t, checked.Load())
 		require.NoError(t, c.node(1).topics.Close())
-		require.True(t, told.Load())
+		require.True(t, checked.Load())
 		require.NoError(t, p.Close(t.Context()))
 	})
 }

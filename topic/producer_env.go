@@ -40,8 +40,8 @@ func (e producerEnv) Active(ctx context.Context, name string) (metastore.Topic, 
 func (e producerEnv) Leader(a address, p metastore.Partition) producer.Target {
 	t := e.m.leaderOf(a, p)
 	to := producer.Target{Node: t.node, Term: t.term, Sure: t.sure}
-	if t.here != nil {
-		to.Local = localLeader{t.here}
+	if t.local != nil {
+		to.Local = localLeader{t.local}
 	}
 	return to
 }

@@ -108,7 +108,7 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 				})
 				n := c.node(1)
 				p := producer(t, n, topic.ProducerConfig{Acks: topic.Acks(seed % 3), MaxBatchBytes: 1024, MaxInFlight: 3})
-				var want, told [4][]string
+				var want, checked [4][]string
 				for i := range 400 {
 					part, value := i%4, fmt.Sprintf("%0200d", i)
 					want[part] = append(want[part], value)
@@ -117,7 +117,7 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 						if at.Offset != topic.NoOffset && int(at.Offset) != i/4 {
 							t.Errorf("record %d is at %v", i, at)
 						}
-						told[part] = append(told[part], value)
+						checked[part] = append(checked[part], value)
 					})
 					if i == 200 {
 						c.transfer(c.orders, c.follower(c.orders.Partitions[0], c.leader("orders", 0)).id)
@@ -125,7 +125,7 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 					pass(200 * time.Microsecond)
 				}
 				require.NoError(t, p.Close(t.Context()))
-				require.Equal(t, want, told)
+				require.Equal(t, want, checked)
 				for part := range want {
 					require.Equal(t, want[part], n.dump("orders", uint32(part)))
 				}

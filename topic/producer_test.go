@@ -244,7 +244,7 @@ func TestAnonymousProducersAreNotRepeated(t *testing.T) {
 		c.mu.Lock()
 		c.loss = 0.3
 		c.mu.Unlock()
-		told, maybe := map[string]bool{}, 0
+		checked, maybe := map[string]bool{}, 0
 		for i := range 60 {
 			_, err := p.Produce(t.Context(), "orders", record(fmt.Sprint(i)))
 			if err != nil {
@@ -253,7 +253,7 @@ func TestAnonymousProducersAreNotRepeated(t *testing.T) {
 				maybe++
 				continue
 			}
-			told[fmt.Sprint(i)] = true
+			checked[fmt.Sprint(i)] = true
 		}
 		c.mu.Lock()
 		c.loss = 0
@@ -263,9 +263,9 @@ func TestAnonymousProducersAreNotRepeated(t *testing.T) {
 		for _, v := range n.dump("orders", 0) {
 			require.False(t, seen[v])
 			seen[v] = true
-			delete(told, v)
+			delete(checked, v)
 		}
-		require.Empty(t, told)
+		require.Empty(t, checked)
 	})
 }
 
@@ -385,12 +385,12 @@ func TestCallbacks(t *testing.T) {
 			p.ProduceAsync(t.Context(), "orders", record("ignored"), nil)
 			p.ProduceAsync(t.Context(), "nothing", record("ignored"), nil)
 			for _, name := range []string{"orders", "nothing"} {
-				told := make(chan error, 1)
+				checked := make(chan error, 1)
 				p.ProduceAsync(t.Context(), name, record("panics"), func(_ topic.Position, err error) {
-					told <- err
+					checked <- err
 					panic("in the host's callback")
 				})
-				require.Equal(t, name == "orders", <-told == nil)
+				require.Equal(t, name == "orders", <-checked == nil)
 			}
 			synctest.Wait()
 			_, err := p.Produce(t.Context(), "orders", record("after"))

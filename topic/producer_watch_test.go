@@ -64,14 +64,14 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		defer cancel()
 		ends, end := countedContext(t.Context())
 		defer end()
-		told := make(chan error, 1000)
+		checked := make(chan error, 1000)
 		kept := 1
 		produce := func(ctx context.Context, value string) {
-			p.ProduceAsync(ctx, "orders", record(value), func(_ topic.Position, err error) { told <- err })
+			p.ProduceAsync(ctx, "orders", record(value), func(_ topic.Position, err error) { checked <- err })
 		}
 		for range 20 { // one after the other
 			produce(stays, "kept")
-			require.NoError(t, <-told)
+			require.NoError(t, <-checked)
 			kept++
 		}
 		require.EqualValues(t, 1, stays.asked[0].Load())
@@ -84,27 +84,27 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		}
 		end()
 		for range 10 {
-			err := <-told
+			err := <-checked
 			require.ErrorIs(t, err, context.Canceled)
 			require.ErrorIs(t, err, raftlog.ErrRetry, "it was not sent")
 		}
 		release()
 		for range 10 {
-			require.NoError(t, <-told)
+			require.NoError(t, <-checked)
 		}
 		require.EqualValues(t, 1, ends.asked[0].Load())
 		require.EqualValues(t, 1, stays.asked[0].Load())
 
 		late, end := countedContext(t.Context())
 		produce(late, "kept")
-		require.NoError(t, <-told)
+		require.NoError(t, <-checked)
 		kept++
 		end()
 		synctest.Wait()
 		late.denies.Store(true)
 		release = hold(t, group)
 		produce(late, "gone")
-		require.ErrorIs(t, <-told, context.Canceled)
+		require.ErrorIs(t, <-checked, context.Canceled)
 		release()
 		require.Len(t, n.dump("orders", 0), kept)
 		require.NotContains(t, n.dump("orders", 0), "gone")
@@ -115,11 +115,11 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		produce(stays, "kept")
 		synctest.Wait()
 		end()
-		require.ErrorIs(t, <-told, raftlog.ErrOutcomeUnknown)
+		require.ErrorIs(t, <-checked, raftlog.ErrOutcomeUnknown)
 		c.isolate(n.id, false)
-		require.NoError(t, <-told)
+		require.NoError(t, <-checked)
 		require.NoError(t, p.Flush(t.Context()))
-		require.Empty(t, told)
+		require.Empty(t, checked)
 	})
 }
 
@@ -134,17 +134,17 @@ func TestProduceToAsync(t *testing.T) {
 			at  topic.Position
 			err error
 		}
-		told := make(chan answer, 10)
+		checked := make(chan answer, 10)
 		produce := func(partition uint32) {
-			p.ProduceToAsync(t.Context(), "orders", partition, topic.Record{Key: []byte("k"), Value: []byte("v")}, func(at topic.Position, err error) { told <- answer{at, err} })
+			p.ProduceToAsync(t.Context(), "orders", partition, topic.Record{Key: []byte("k"), Value: []byte("v")}, func(at topic.Position, err error) { checked <- answer{at, err} })
 		}
 		for i := range uint32(3) {
 			produce(i)
-			require.Equal(t, answer{at: topic.Position{Partition: i}}, <-told)
+			require.Equal(t, answer{at: topic.Position{Partition: i}}, <-checked)
 		}
 		produce(3)
-		require.Len(t, told, 1, "what is not accepted is told at once")
-		a := <-told
+		require.Len(t, checked, 1, "what is not accepted is told at once")
+		a := <-checked
 		var none *topic.NoPartitionError
 		require.ErrorAs(t, a.err, &none)
 		require.Equal(t, topic.Position{Partition: 3, Offset: topic.NoOffset}, a.at)

@@ -108,7 +108,7 @@ func (p *produced) note(who string, base storage.Offset, values []string) error 
 // produce appends batches of numbered records one after the other, up to
 // RememberedBatches in flight, and repeats each as it was until its outcome is
 // known. An anonymous one does not repeat.
-func produce(r *replica, id topic.ProducerID, who string, rng *rand.Rand, told *produced) error {
+func produce(r *replica, id topic.ProducerID, who string, rng *rand.Rand, checked *produced) error {
 	type sent struct {
 		batch  topic.ProducerBatch
 		values []string
@@ -155,7 +155,7 @@ func produce(r *replica, id topic.ProducerID, who string, rng *rand.Rand, told *
 			if a.Count != len(s.values) {
 				return fmt.Errorf("%d records became %d", len(s.values), a.Count)
 			}
-			if err := told.note(who, a.Base, s.values); err != nil {
+			if err := checked.note(who, a.Base, s.values); err != nil {
 				return err
 			}
 		}
@@ -176,7 +176,7 @@ func runUnsteady(t *testing.T, seed uint64) {
 	cfg := topic.PartitionConfig{MaxInFlight: 1 + int(seed%7), Codec: topic.Codec(seed % 3)}
 	g := &unsteady{replica: open(t, cfg), rng: rand.New(rand.NewPCG(seed, 2))}
 	g.arrived = make(chan struct{}, 1)
-	told := &produced{offsets: map[storage.Offset]string{}, order: map[string][]storage.Offset{}}
+	checked := &produced{offsets: map[storage.Offset]string{}, order: map[string][]storage.Offset{}}
 	ctx, cancel := context.WithCancel(t.Context())
 	var producers, group sync.WaitGroup
 	var failed [2]error
@@ -186,7 +186,7 @@ func runUnsteady(t *testing.T, seed uint64) {
 		id := topic.ProducerID(max(0, i-5))
 		rng := rand.New(rand.NewPCG(seed, uint64(100+i)))
 		producers.Go(func() {
-			err := produce(g.replica, id, fmt.Sprint("producer ", i), rng, told)
+			err := produce(g.replica, id, fmt.Sprint("producer ", i), rng, checked)
 			mu.Lock()
 			defer mu.Unlock()
 			failed[1] = errors.Join(failed[1], err)
@@ -202,15 +202,15 @@ func runUnsteady(t *testing.T, seed uint64) {
 	seen := map[string]int{}
 	for i, r := range all {
 		require.Equal(t, storage.Offset(i), r.offset)
-		if want, ok := told.offsets[r.offset]; ok {
+		if want, ok := checked.offsets[r.offset]; ok {
 			require.Equal(t, want, string(r.Value))
 		}
 		seen[string(r.Value)]++
 	}
 	for i := range 12 {
 		who := fmt.Sprint("producer ", i)
-		require.IsIncreasing(t, append([]storage.Offset{-1}, told.order[who]...))
-		for n := 0; i > 5 && n < len(told.order[who]); n++ {
+		require.IsIncreasing(t, append([]storage.Offset{-1}, checked.order[who]...))
+		for n := 0; i > 5 && n < len(checked.order[who]); n++ {
 			require.Equal(t, 1, seen[who+" "+strconv.Itoa(n)], "once and no more")
 		}
 	}

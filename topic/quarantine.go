@@ -92,7 +92,7 @@ func (m *Manager) quarantine(ctx context.Context) ([]Quarantined, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, Quarantined{e, m.fateOf(&e), m.kept.of(&e)})
+		all = append(all, Quarantined{e, m.fateOf(&e), m.quarantined.of(&e)})
 	}
 	return all, nil
 }
@@ -207,7 +207,7 @@ func (m *Manager) reclaimQuarantined(ctx context.Context, dir string) (Reclaimed
 	got.Dirs, got.Bytes = done.Dirs, done.Bytes
 	m.noteReclaimed(got)
 	if len(got.Dirs) > 0 {
-		m.aside.Broadcast() // the collector then drops the replicas from the journal
+		m.detached.Broadcast() // the collector then drops the replicas from the journal
 	}
 	switch {
 	case err != nil:
@@ -239,9 +239,9 @@ func (m *Manager) describe(dir string) (storage.QuarantineEntry, error) {
 }
 
 // reclaimable returns what must be confirmed before e is removed. It makes a linearizable read.
-func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (gc.Remains, error) {
-	refuse := func(why QuarantineReason, format string, args ...any) (gc.Remains, error) {
-		return gc.Remains{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
+func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (gc.Garbage, error) {
+	refuse := func(why QuarantineReason, format string, args ...any) (gc.Garbage, error) {
+		return gc.Garbage{}, &ReclaimError{Dir: e.Dir, Reason: why, Detail: fmt.Sprintf(format, args...)}
 	}
 	if e.Incarnation.IsZero() {
 		return refuse(QuarantineNameless, "the directory name contains no topic incarnation")
@@ -250,22 +250,22 @@ func (m *Manager) reclaimable(ctx context.Context, e *storage.QuarantineEntry) (
 		return refuse(QuarantineForeign, "%v", e.Foreign)
 	}
 	if err := m.barrier(ctx); err != nil {
-		return gc.Remains{}, unconfirmed(e, err)
+		return gc.Garbage{}, unconfirmed(e, err)
 	}
 	t, err := m.cfg.Meta.TopicByIncarnation(e.Incarnation)
 	switch {
 	case errors.Is(err, metastore.ErrTopicNotFound):
 		return refuse(QuarantineUnknown, "incarnation %v is not in the metadata, so its deletion cannot be proved", e.Incarnation)
 	case err != nil:
-		return gc.Remains{}, unconfirmed(e, err)
+		return gc.Garbage{}, unconfirmed(e, err)
 	case t.State == metastore.TopicDeleted:
-		return gc.Remains{Incarnation: e.Incarnation}, nil
+		return gc.Garbage{Incarnation: e.Incarnation}, nil
 	case !e.OfReplica:
 		return refuse(QuarantineLives, "topic %q still exists, and the directory is not that of a single replica", t.Name)
 	case uint(e.Partition) >= uint(len(t.Partitions)):
 		return refuse(QuarantineUnknown, "the topic %q has no partition %d", t.Name, e.Partition)
 	}
-	return gc.Remains{Incarnation: e.Incarnation, Replica: e.Replica, Group: t.Partitions[e.Partition].Group, Partition: e.Partition}, nil
+	return gc.Garbage{Incarnation: e.Incarnation, Replica: e.Replica, Group: t.Partitions[e.Partition].Group, Partition: e.Partition}, nil
 }
 
 // noteReclaimed counts, logs and reports freed space.
@@ -278,8 +278,8 @@ func (m *Manager) noteReclaimed(got Reclaimed) {
 	m.cfg.Logger.Info("removed the data of a deleted topic or moved replica",
 		zap.Stringer("incarnation", got.Incarnation), zap.Stringer("replica", got.Replica), zap.Strings("dirs", got.Dirs), zap.Int64("bytes", got.Bytes))
 	if m.cfg.OnReclaimed != nil {
-		m.kept.telling.Lock()
-		defer m.kept.telling.Unlock()
+		m.quarantined.callbackMu.Lock()
+		defer m.quarantined.callbackMu.Unlock()
 		m.cfg.OnReclaimed(got)
 	}
 }
@@ -291,33 +291,33 @@ type QuarantineTotal struct {
 }
 
 // reclaimKey identifies data to reclaim. Replica 0 means the whole incarnation.
-type keptKey struct {
+type reclaimKey struct {
 	incarnation storage.Incarnation
 	replica     storage.ReplicaID
 }
 
 // quarantineState caches what the garbage collector knows about the quarantine.
-type keptBoard struct {
-	telling sync.Mutex // held while OnQuarantined, OnReclaimed, OnReclaimRefused or OnRestored is called
+type quarantineState struct {
+	callbackMu sync.Mutex // held while OnQuarantined, OnReclaimed, OnReclaimRefused or OnRestored is called
 
 	mu     sync.Mutex
-	why    map[keptKey]error // why the last attempt to reclaim failed
-	bytes  map[string]int64  // sizes by directory; quarantined data does not change
+	why    map[reclaimKey]error // why the last attempt to reclaim failed
+	bytes  map[string]int64     // sizes by directory; quarantined data does not change
 	totals map[storage.ReasonKind]QuarantineTotal
 }
 
 // of returns why a directory was kept, or nil.
-func (b *keptBoard) of(e *storage.QuarantineEntry) error {
+func (b *quarantineState) of(e *storage.QuarantineEntry) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := b.why[keptKey{e.Incarnation, 0}]; err != nil || !e.OfReplica {
+	if err := b.why[reclaimKey{e.Incarnation, 0}]; err != nil || !e.OfReplica {
 		return err
 	}
-	return b.why[keptKey{e.Incarnation, e.Replica}]
+	return b.why[reclaimKey{e.Incarnation, e.Replica}]
 }
 
 // note records why data was kept. A nil err clears the record.
-func (b *keptBoard) note(k keptKey, err error) {
+func (b *quarantineState) note(k reclaimKey, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err == nil {
@@ -325,7 +325,7 @@ func (b *keptBoard) note(k keptKey, err error) {
 		return
 	}
 	if b.why == nil {
-		b.why = map[keptKey]error{}
+		b.why = map[reclaimKey]error{}
 	}
 	b.why[k] = err
 }
@@ -333,19 +333,19 @@ func (b *keptBoard) note(k keptKey, err error) {
 // QuarantineTotals returns the size of the quarantine by kind of reason, as of the last garbage
 // collection pass. It does no I/O.
 func (m *Manager) QuarantineTotals() map[storage.ReasonKind]QuarantineTotal {
-	m.kept.mu.Lock()
-	defer m.kept.mu.Unlock()
-	return maps.Clone(m.kept.totals)
+	m.quarantined.mu.Lock()
+	defer m.quarantined.mu.Unlock()
+	return maps.Clone(m.quarantined.totals)
 }
 
 // scanQuarantine updates the totals and reports new directories. The next scan retries
 // unreadable ones.
-func (m *Manager) survey() {
+func (m *Manager) scanQuarantine() {
 	dirs, err := m.cfg.Store.Quarantined()
 	if err != nil {
 		return // the following pass reports the error
 	}
-	b := &m.kept
+	b := &m.quarantined
 	seen := map[string]int64{}
 	totals := map[storage.ReasonKind]QuarantineTotal{}
 	for _, d := range dirs {
@@ -362,7 +362,7 @@ func (m *Manager) survey() {
 				continue
 			}
 			bytes = e.Bytes
-			m.tellQuarantined(Quarantined{QuarantineEntry: e, Fate: m.fateOf(&e)})
+			m.notifyQuarantined(Quarantined{QuarantineEntry: e, Fate: m.fateOf(&e)})
 		}
 		seen[d.Dir] = bytes
 		t := totals[d.Reason.Kind]
@@ -374,11 +374,11 @@ func (m *Manager) survey() {
 	b.bytes, b.totals = seen, totals
 }
 
-func (m *Manager) tellQuarantined(q Quarantined) {
+func (m *Manager) notifyQuarantined(q Quarantined) {
 	if m.cfg.OnQuarantined == nil {
 		return
 	}
-	m.kept.telling.Lock()
-	defer m.kept.telling.Unlock()
+	m.quarantined.callbackMu.Lock()
+	defer m.quarantined.callbackMu.Unlock()
 	m.cfg.OnQuarantined(q)
 }

@@ -145,8 +145,8 @@ func (m *Manager) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Re
 		return rs.done, request.Explain(ctx, err, "restore to %q", cfg.Topic)
 	}
 	if m.cfg.OnRestored != nil {
-		m.kept.telling.Lock()
-		defer m.kept.telling.Unlock()
+		m.quarantined.callbackMu.Lock()
+		defer m.quarantined.callbackMu.Unlock()
 		m.cfg.OnRestored(rs.done)
 	}
 	return rs.done, nil
@@ -207,7 +207,7 @@ func (rs *restore) survey(ctx context.Context) error {
 		life = cmp.Or(life, e.Incarnation)
 		for _, l := range e.Logs {
 			source := QuarantineSource{Dir: e.Dir, Partition: l.Partition, Replica: l.Replica}
-			p, err := rs.look(ctx, source)
+			p, err := rs.scanLog(ctx, source)
 			if err != nil {
 				return err
 			}
@@ -242,7 +242,7 @@ func (p *RestoredPartition) less(q *RestoredPartition) bool {
 }
 
 // scanLog reads a log to its end and summarizes it.
-func (rs *restore) look(ctx context.Context, source QuarantineSource) (p RestoredPartition, err error) {
+func (rs *restore) scanLog(ctx context.Context, source QuarantineSource) (p RestoredPartition, err error) {
 	r, err := rs.m.readQuarantined(source)
 	if err != nil {
 		return p, err
@@ -384,7 +384,7 @@ func (rs *restore) appendPartition(ctx context.Context, p *RestoredPartition) er
 	var chunk []Record
 	size, limit := 0, rs.copier.BatchBytes(p.Partition)
 	for {
-		record, err := r.surely(ctx)
+		record, err := r.nextReadable(ctx)
 		n := record.Size() + wire.RecordOverhead
 		if len(chunk) > 0 && (err != nil || size+n > limit) {
 			if err := rs.append(ctx, p, chunk); err != nil {
@@ -432,7 +432,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 		if err != nil {
 			return err
 		}
-		want, err := r.surely(ctx)
+		want, err := r.nextReadable(ctx)
 		if err != nil && err != io.EOF {
 			return err
 		}
@@ -448,7 +448,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 }
 
 // nextReadable returns the next record, skipping corrupt ranges.
-func (r *QuarantineReader) surely(ctx context.Context) (ReadRecord, error) {
+func (r *QuarantineReader) nextReadable(ctx context.Context) (ReadRecord, error) {
 	for {
 		record, lost, err := r.recordOrLost(ctx)
 		if lost == nil {

@@ -383,7 +383,7 @@ func TestARestoreGoesOn(t *testing.T) {
 // Property: X1, X2 (red: reclaimQuarantined without hasLeft; without Confirm's error)
 func TestReclaimNamesOneDirectory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, told := startSwept(t, 4, 74, nil)
+		c, checked := startSwept(t, 4, 74, nil)
 		made := c.create("orders", 1)
 		from, to := c.on("orders", 0)[2], c.off("orders", 0)
 		old := c.partition("orders", 0).Replicas[2].Replica
@@ -490,7 +490,7 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 		_, err = n.topics.ReclaimQuarantined(t.Context(), own)
 		require.ErrorIs(t, err, storage.ErrNotQuarantined)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
-		reclaimed, _ := told.told()
+		reclaimed, _ := checked.told()
 		var all []string
 		for _, r := range reclaimed {
 			all = append(all, r.Dirs...)
@@ -547,7 +547,7 @@ func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 			}
 		})
 		n := c.node(1)
-		told := func(want ...string) {
+		checked := func(want ...string) {
 			t.Helper()
 			mu.Lock()
 			defer mu.Unlock()
@@ -562,7 +562,7 @@ func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 		}
 		first := n.leave("orders", strange, leftover{0, 7, variety("zero", 3)})
 		pass(11 * time.Minute) // a sweep is every ten
-		told(first)
+		checked(first)
 		total := n.topics.QuarantineTotals()
 		require.Len(t, total, 1)
 		require.Equal(t, 1, total[storage.ReasonForeign].Dirs)
@@ -573,7 +573,7 @@ func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 		c.crash(1, simfs.Strict)
 		n = c.start(1)
 		pass(11 * time.Minute)
-		told(first)
+		checked(first)
 		require.Equal(t, total, n.topics.QuarantineTotals())
 		_, err := n.topics.RestoreQuarantined(t.Context(), topic.RestoreConfig{Dirs: []string{first}, Topic: "back", Partial: true})
 		require.NoError(t, err)

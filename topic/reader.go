@@ -59,13 +59,13 @@ type Reader struct {
 	life  context.Context
 	close context.CancelFunc
 
-	next   storage.Offset
-	seen   atomic.Int64 // highest watermark seen
-	away   int          // selects the remote replica to try
-	behind bool         // the local replica is known to be behind
-	buf    []byte
-	view   View
-	it     batch.Records // used by Records
+	next        storage.Offset
+	seen        atomic.Int64 // highest watermark seen
+	remoteIndex int          // selects the remote replica to try
+	behind      bool         // the local replica is known to be behind
+	buf         []byte
+	view        View
+	it          batch.Records // used by Records
 
 	deletes compact.Guard
 }

@@ -18,7 +18,7 @@ import (
 
 // localReplicaWait is how long a reader waits for the local replica to become readable or catch
 // up before it tries another node.
-const patience = 200 * time.Millisecond
+const localReplicaWait = 200 * time.Millisecond
 
 // fetch returns at least one record from the reader's offset, in a reused buffer. It waits
 // until ctx ends.
@@ -43,12 +43,12 @@ func (r *Reader) await(ctx context.Context, maxBytes int) (partition.Fetched, er
 			return partition.Fetched{}, request.WithReason(err, last)
 		}
 		req := partition.FetchRequest{From: r.next, MaxBytes: maxBytes, Seen: r.HighWatermark()}
-		f, err := r.fetchHere(ctx, req)
+		f, err := r.fetchLocal(ctx, req)
 		switch {
 		case err == nil && len(f.Data) == 0 && r.closed(ctx) == nil:
 			f, err = r.compare(ctx, req)
 		case err != nil && !final(err):
-			f, err = r.fetchAway(ctx, req)
+			f, err = r.fetchRemote(ctx, req)
 		}
 		if err == nil {
 			err = checkFetched(f, r.next)
@@ -107,18 +107,18 @@ func (r *Reader) compare(ctx context.Context, req partition.FetchRequest) (parti
 		return nothing, nil
 	}
 	r.behind = err == nil && len(f.Data) > 0
-	r.away++
+	r.remoteIndex++
 	return f, err
 }
 
 // fetchLocal polls the local replica. It waits only briefly for the replica to become readable
 // or catch up, and not at all if it is known to be behind.
-func (r *Reader) fetchHere(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
+func (r *Reader) fetchLocal(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
 	replica := r.m.replica(r.address)
 	if replica == nil {
 		return partition.Fetched{}, ErrNoReplica
 	}
-	timer := r.m.cfg.Clock.NewTimer(patience)
+	timer := r.m.cfg.Clock.NewTimer(localReplicaWait)
 	defer timer.Stop()
 	ctx, cancel := clock.WithTimeout(ctx, r.m.cfg.Clock, r.m.cfg.FetchWait)
 	defer cancel()
@@ -151,17 +151,17 @@ func (r *Reader) fetchHere(ctx context.Context, req partition.FetchRequest) (par
 }
 
 // fetchRemote long-polls another node.
-func (r *Reader) fetchAway(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
+func (r *Reader) fetchRemote(ctx context.Context, req partition.FetchRequest) (partition.Fetched, error) {
 	wait := r.m.cfg.FetchWait
 	if r.m.replica(r.address) != nil {
-		wait = patience // return to the local replica soon
+		wait = localReplicaWait // return to the local replica soon
 	}
 	return r.fetchFrom(ctx, req, wait)
 }
 
 // fetchFrom long-polls another node for up to wait.
 func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait time.Duration) (partition.Fetched, error) {
-	node := r.elsewhere()
+	node := r.remoteNode()
 	if node == 0 {
 		return partition.Fetched{}, ErrNoReplica
 	}
@@ -172,25 +172,25 @@ func (r *Reader) fetchFrom(ctx context.Context, req partition.FetchRequest, wait
 		f, err = decodeFetched(response)
 	}
 	if err != nil {
-		r.away++ // try another node next time
+		r.remoteIndex++ // try another node next time
 		if follower, ok := errors.AsType[*raftlog.NotLeaderError](err); ok && follower.Node != 0 {
 			r.m.noteRoute(r.address, r.place, node, err)
-			r.away = 0 // the leader
+			r.remoteIndex = 0 // the leader
 		}
 		return partition.Fetched{}, request.ReadError(err)
 	}
 	if len(f.Data) > 0 {
-		r.m.stats.fetchedAway.Add(1)
+		r.m.stats.fetchedRemote.Add(1)
 	}
 	return f, nil
 }
 
 // remoteNode returns the node to try: first the presumed leader, then the others in turn. It
 // returns 0 if no other node holds the partition.
-func (r *Reader) elsewhere() storage.NodeID {
+func (r *Reader) remoteNode() storage.NodeID {
 	place := r.m.current(r.address, r.place)
 	nodes := make([]storage.NodeID, 0, len(place.Replicas)+1)
-	if to := r.m.leaderOf(r.address, place); to.here == nil && to.node != 0 {
+	if to := r.m.leaderOf(r.address, place); to.local == nil && to.node != 0 {
 		nodes = append(nodes, to.node)
 	}
 	for _, at := range place.Replicas {
@@ -201,17 +201,17 @@ func (r *Reader) elsewhere() storage.NodeID {
 	if len(nodes) == 0 {
 		return 0
 	}
-	return nodes[r.away%len(nodes)]
+	return nodes[r.remoteIndex%len(nodes)]
 }
 
 // skipDownNodes advances past the nodes that the metadata lists as down. A call to one of
 // them may take its whole timeout, in which the reader would miss new records.
 func (r *Reader) skipDownNodes() {
 	for range r.m.current(r.address, r.place).Replicas {
-		if m, ok := r.m.cfg.Meta.Member(r.elsewhere()); !ok || !m.Liveness.Down() {
+		if m, ok := r.m.cfg.Meta.Member(r.remoteNode()); !ok || !m.Liveness.Down() {
 			return
 		}
-		r.away++
+		r.remoteIndex++
 	}
 }
 
@@ -226,7 +226,7 @@ type query struct {
 func (q query) request(a address) (method string, request []byte, decode func([]byte) (offsets, error)) {
 	switch {
 	case q.searches:
-		return wire.MethodSince, wire.EncodeSince(a, q.stamp), wire.DecodeSinceIs
+		return wire.MethodSince, wire.EncodeSince(a, q.stamp), wire.DecodeSinceResponse
 	case q.linearizable:
 		return wire.MethodOffsets, a.Append(nil, wire.FlagLinearizable), wire.DecodeOffsets
 	}
@@ -243,11 +243,11 @@ func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 		if err := r.closed(ctx); err != nil {
 			return offsets{}, request.WithReason(err, last)
 		}
-		o, err := r.offsetsHere(ctx, q)
+		o, err := r.offsetsLocal(ctx, q)
 		if err == nil {
 			return o, nil
 		}
-		if node := r.elsewhere(); node != 0 {
+		if node := r.remoteNode(); node != 0 {
 			method, req, decode := q.request(r.address)
 			var response []byte
 			response, err = r.m.call(ctx, node, method, req, 0)
@@ -257,7 +257,7 @@ func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 			if err == nil {
 				return o, nil
 			}
-			r.away++
+			r.remoteIndex++
 		}
 		if final(err) {
 			return offsets{}, err
@@ -269,7 +269,7 @@ func (r *Reader) offsets(ctx context.Context, q query) (offsets, error) {
 	}
 }
 
-func (r *Reader) offsetsHere(ctx context.Context, q query) (offsets, error) {
+func (r *Reader) offsetsLocal(ctx context.Context, q query) (offsets, error) {
 	replica := r.m.replica(r.address)
 	switch {
 	case replica == nil:

@@ -102,7 +102,7 @@ func (l *tapLog) Await(ctx context.Context, offset storage.Offset) (storage.Node
 			return node, err
 		}
 		l.remote = 0
-		r.away++
+		r.remoteIndex++
 		if err == nil {
 			r.skipDownNodes()
 		}
@@ -118,7 +118,7 @@ func (l *tapLog) localWait(offset storage.Offset) time.Duration {
 	case l.remote != 0:
 		return 0
 	case l.r.HighWatermark() > offset:
-		return patience
+		return localReplicaWait
 	}
 	return l.r.m.cfg.FetchWait
 }
@@ -126,7 +126,7 @@ func (l *tapLog) localWait(offset storage.Offset) time.Duration {
 // awaitRemote waits on one remote replica, and on local unless that is nil. It
 // returns the node that has records, or 0.
 func (l *tapLog) awaitRemote(ctx context.Context, local *replica, offset storage.Offset, wait time.Duration) (storage.NodeID, error) {
-	m, node := l.r.m, l.r.elsewhere()
+	m, node := l.r.m, l.r.remoteNode()
 	if node == 0 || ctx.Err() != nil {
 		return 0, ErrNoReplica
 	}
@@ -211,13 +211,13 @@ func (l *tapLog) Read(ctx context.Context, node storage.NodeID, from tap.Positio
 		return tap.Read{}, err
 	case err != nil:
 		if l.skipLocal = local; !local {
-			r.away++
+			r.remoteIndex++
 		}
 		return tap.Read{}, raftlog.Retry(err)
 	case local:
 		r.m.stats.fetchedLocal.Add(1)
 	default:
-		r.m.stats.fetchedAway.Add(1)
+		r.m.stats.fetchedRemote.Add(1)
 		l.remote, l.remoteEnd = node, f.HighWatermark
 	}
 	from.Offset = f.Next
@@ -241,7 +241,7 @@ func (l *tapLog) fetch(ctx context.Context, node storage.NodeID, req partition.F
 	if local == nil {
 		return partition.Fetched{}, ErrNoReplica
 	}
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, patience)
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, localReplicaWait)
 	defer cancel()
 	buf := m.buffers.Get()
 	defer m.buffers.Put(buf)

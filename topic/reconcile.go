@@ -39,18 +39,18 @@ type reconciler struct {
 	m       *Manager
 	cursor  metastore.TopicCursor
 	retries map[address]*retry
-	lapses  map[address]*retry // backoff of replicas that failed while open
+	reopens map[address]*retry // backoff of replicas that failed while open
 	dirs    map[storage.Incarnation]*topicDir
 	held    map[storage.ReplicaID]heldReplica
 	heldIDs map[storage.Incarnation]map[storage.ReplicaID]bool // index of held
 	fills   map[storage.ReplicaID]*fill
-	mends   map[address]*mending
+	repairs map[address]*logRepair
 	// restores holds the replicas that have lost their logs.
-	restores map[address]*restoring
-	foreign  strangers
-	swept    bool          // the startup scan is done
+	restores map[address]*lostLog
+	foreign  foreignDirs
+	scanned  bool          // the startup scan is done
 	startBy  time.Time     // after this, replicas are opened without the scan
-	stockAt  time.Time     // when a postponed scan is retried
+	scanAt   time.Time     // when a postponed scan is retried
 	pause    time.Duration // after a pass that failed as a whole
 }
 
@@ -76,8 +76,8 @@ func (rc *reconciler) run() {
 	clock.Loop(rc.m.life, rc.m.cfg.Clock, rc.m.cfg.Meta.CaughtUp(), func() clock.Wake {
 		_, changed := rc.m.cfg.Meta.Watch()
 		previous := failed
-		failed = rc.m.broke.Wait()
-		next, err := rc.pass(rc.m.life, notify.Closed(previous) || rc.pause > 0 || !rc.swept)
+		failed = rc.m.needsPass.Wait()
+		next, err := rc.pass(rc.m.life, notify.Closed(previous) || rc.pause > 0 || !rc.scanned)
 		if err != nil && rc.m.life.Err() == nil {
 			rc.pause = nextPause(rc.pause)
 			next = rc.pause
@@ -95,7 +95,7 @@ func nextPause(last time.Duration) time.Duration {
 
 // pass reconciles once. It returns the longest wait until the next pass, or 0 for no limit.
 func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error) {
-	stock, err := rc.takeStock(ctx)
+	scanWait, err := rc.startupScan(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -105,13 +105,13 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 	}
 	assigned := s.assigned
 	var missing []metastore.NodeAssignment
-	strange := rc.tendForeign(ctx)
+	foreignErr := rc.reconcileForeign(ctx)
 	rc.closeFailed(ctx, assigned)
-	moved := rc.retire(ctx, &s)
+	moved := rc.detachMoved(ctx, &s)
 	if s.all {
-		rc.tendFills(ctx)
+		rc.reconcileFills(ctx)
 	}
-	restore := rc.tendRestores(ctx, assigned)
+	restore := rc.reconcileRestores(ctx, assigned)
 	for _, a := range assigned {
 		r := rc.m.replica(addressOf(a))
 		if r == nil {
@@ -127,17 +127,17 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 	}
 	for at := range rc.retries {
 		if s.unassigned(at.Incarnation) {
-			rc.forgive(at)
+			rc.clearFailure(at)
 		}
 	}
-	for at := range rc.mends {
-		if s.unassigned(at.Incarnation) && rc.mended(at) {
-			delete(rc.mends, at)
+	for at := range rc.repairs {
+		if s.unassigned(at.Incarnation) && rc.repairDone(at) {
+			delete(rc.repairs, at)
 		}
 	}
-	for at := range rc.lapses {
+	for at := range rc.reopens {
 		if s.unassigned(at.Incarnation) {
-			delete(rc.lapses, at)
+			delete(rc.reopens, at)
 		}
 	}
 	if s.deleted {
@@ -147,12 +147,12 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 	if len(rc.restores) > 0 && restore == 0 { // this pass found a replica without its log
 		restore = firstRetry
 	}
-	for _, wait := range [...]time.Duration{stock, restore} {
+	for _, wait := range [...]time.Duration{scanWait, restore} {
 		if wait > 0 && (next == 0 || wait < next) {
 			next = wait
 		}
 	}
-	if err := errors.Join(strange, moved, rc.purge(ctx, &s)); err != nil {
+	if err := errors.Join(foreignErr, moved, rc.purge(ctx, &s)); err != nil {
 		return 0, err
 	}
 	return next, nil
@@ -186,7 +186,7 @@ func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssig
 	now := rc.m.cfg.Clock.Now()
 	var due []metastore.NodeAssignment
 	for _, a := range missing {
-		if !rc.mended(addressOf(a)) {
+		if !rc.repairDone(addressOf(a)) {
 			continue
 		}
 		if r := rc.retries[addressOf(a)]; r == nil || !now.Before(r.at) {
@@ -214,7 +214,7 @@ func (rc *reconciler) openAll(ctx context.Context, missing []metastore.NodeAssig
 	for i, a := range due {
 		rc.noteOpened(a, errs[i])
 		rc.noteForeign(a.Topic.Incarnation, nil, errs[i])
-		rc.mend(a.Topic.Name, a.Partition, addressOf(a), a.Replica, errs[i])
+		rc.startRepair(a.Topic.Name, a.Partition, addressOf(a), a.Replica, errs[i])
 	}
 	if len(due) > 0 {
 		rc.m.opened.Broadcast()
@@ -311,7 +311,7 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 	at := addressOf(a)
 	if err == nil {
-		rc.forgive(at)
+		rc.clearFailure(at)
 		return
 	}
 	rc.later(at)
@@ -327,7 +327,7 @@ func (rc *reconciler) noteOpened(a metastore.NodeAssignment, err error) {
 }
 
 // clearFailure forgets that a replica failed to open.
-func (rc *reconciler) forgive(at address) {
+func (rc *reconciler) clearFailure(at address) {
 	delete(rc.retries, at)
 	rc.m.mu.Lock()
 	defer rc.m.mu.Unlock()

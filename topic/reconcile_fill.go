@@ -39,7 +39,7 @@ func (m *Manager) startFill(r *replica, leader storage.NodeID) *fill {
 	f := &fill{Fill: m.bootstrap.NewFill(&r.Replica), r: r, cancel: cancel, done: make(chan struct{})}
 	m.running.Go(func() {
 		defer cancel()
-		defer m.broke.Broadcast()
+		defer m.needsPass.Broadcast()
 		defer close(f.done)
 		f.err = f.Run(ctx, leader)
 	})
@@ -52,7 +52,7 @@ func (f *fill) ended() bool { return notify.Closed(f.done) }
 // reconcileFills starts, cancels and installs log copies. It runs in the reconciler, so a
 // deletion or canceled move takes effect between steps, and the staged files are gone before
 // the topic's directory moves.
-func (rc *reconciler) tendFills(ctx context.Context) {
+func (rc *reconciler) reconcileFills(ctx context.Context) {
 	for id, f := range rc.fills {
 		switch {
 		case rc.m.replica(f.r.Address) != f.r || f.r.Ending.Load():

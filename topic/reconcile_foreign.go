@@ -23,13 +23,13 @@ import (
 //	3  Create a new one.
 //	4  Reopen the replicas. One that had files has lost its log, and stays closed and out
 //	   of quorums until it has a copy; see lostLog.
-type strangers struct {
+type foreignDirs struct {
 	sync.Mutex
-	all []stranger
+	all []foreignDir
 }
 
 // foreignDir is one report of a foreign directory.
-type stranger struct {
+type foreignDir struct {
 	incarnation storage.Incarnation
 	marker      *storage.MarkerError
 	under       *replica // the replica that was open in it, or nil
@@ -42,15 +42,15 @@ func (rc *reconciler) noteForeign(i storage.Incarnation, under *replica, err err
 		return
 	}
 	rc.foreign.Lock()
-	rc.foreign.all = append(rc.foreign.all, stranger{i, marker, under})
+	rc.foreign.all = append(rc.foreign.all, foreignDir{i, marker, under})
 	rc.foreign.Unlock()
-	rc.m.broke.Broadcast()
+	rc.m.needsPass.Broadcast()
 }
 
 // reconcileForeign quarantines the reported directories. A directory is reported by each of its
 // users, so a report may concern one that was already replaced. It is therefore checked again,
 // unless the reporting replica is still open: that log is no longer usable.
-func (rc *reconciler) tendForeign(ctx context.Context) error {
+func (rc *reconciler) reconcileForeign(ctx context.Context) error {
 	rc.foreign.Lock()
 	all := rc.foreign.all
 	rc.foreign.all = nil
@@ -69,7 +69,7 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 				continue
 			}
 		}
-		if err := rc.setDirAside(ctx, d, met.marker); err != nil {
+		if err := rc.quarantineForeign(ctx, d, met.marker); err != nil {
 			errs = append(errs, fmt.Errorf("topic: quarantine %s: %w", d.Dir, err))
 			rc.noteForeign(met.incarnation, nil, met.marker)
 		}
@@ -78,7 +78,7 @@ func (rc *reconciler) tendForeign(ctx context.Context) error {
 }
 
 // quarantineForeign closes the replicas in a foreign directory and moves it to quarantine.
-func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *storage.MarkerError) error {
+func (rc *reconciler) quarantineForeign(ctx context.Context, d *topicDir, marker *storage.MarkerError) error {
 	rc.m.cfg.Logger.Error("topic directory has a wrong or missing incarnation marker; quarantining it and copying its logs from other replicas",
 		zap.String("dir", d.Dir), zap.Error(marker))
 	rc.m.mu.Lock()
@@ -103,7 +103,7 @@ func (rc *reconciler) setDirAside(ctx context.Context, d *topicDir, marker *stor
 		return err
 	}
 	d.gone = true
-	rc.m.aside.Broadcast()
+	rc.m.detached.Broadcast()
 	return nil
 }
 
@@ -116,7 +116,7 @@ func (rc *reconciler) makeDir(ctx context.Context, t *metastore.Topic) (*topicDi
 	dir, err := rc.m.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)
 	if marker := local.ForeignMarker(err); marker != nil {
 		d = rc.dir(storage.TopicDir{Dir: marker.Dir, Name: t.Name, Incarnation: t.Incarnation})
-		if err := rc.setDirAside(ctx, d, marker); err != nil {
+		if err := rc.quarantineForeign(ctx, d, marker); err != nil {
 			return nil, err
 		}
 		dir, err = rc.m.cfg.Store.CreateTopicDir(t.Name, t.Incarnation)

@@ -38,7 +38,7 @@ func TestALateFindingSetsNoFreshDirectoryAside(t *testing.T) {
 	for range 2 { // together
 		rc.noteForeign(life.Incarnation, nil, met)
 	}
-	require.NoError(t, rc.tendForeign(t.Context()))
+	require.NoError(t, rc.reconcileForeign(t.Context()))
 	require.True(t, d.gone)
 	d, err = rc.makeDir(t.Context(), life)
 	require.NoError(t, err)
@@ -50,9 +50,9 @@ func TestALateFindingSetsNoFreshDirectoryAside(t *testing.T) {
 		}
 		return nil
 	})
-	require.ErrorIs(t, rc.tendForeign(t.Context()), syscall.EIO, "a marker that cannot be read says nothing")
+	require.ErrorIs(t, rc.reconcileForeign(t.Context()), syscall.EIO, "a marker that cannot be read says nothing")
 	fs.SetHook(nil)
-	require.NoError(t, rc.tendForeign(t.Context()))
+	require.NoError(t, rc.reconcileForeign(t.Context()))
 	require.False(t, d.gone)
 	require.NoError(t, store.CheckTopicDir(d.Dir))
 	aside, err := store.Quarantined()

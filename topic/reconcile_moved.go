@@ -30,13 +30,13 @@ type heldReplica struct {
 // Committed entries are first flushed to the log files, which are the last copy if the group
 // turns out to have lost them. The files stay until the garbage collector has confirmed their
 // removal.
-func (rc *reconciler) retire(ctx context.Context, s *scope) error {
+func (rc *reconciler) detachMoved(ctx context.Context, s *scope) error {
 	assigned := s.assigned
 	wanted := make(map[storage.ReplicaID]bool, len(assigned))
 	for _, a := range assigned {
 		wanted[a.Replica] = true
 	}
-	if !rc.swept {
+	if !rc.scanned {
 		rc.holdEarlier(assigned)
 	}
 	dead := make(map[storage.ReplicaID]*replica) // nil if not open
@@ -47,12 +47,12 @@ func (rc *reconciler) retire(ctx context.Context, s *scope) error {
 			}
 		}
 	}
-	return rc.setAsideWhole(ctx, dead)
+	return rc.flushAndDetach(ctx, dead)
 }
 
 // flushAndDetach flushes the committed entries of replicas to their files, then detaches them.
 // A nil replica is not open.
-func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.ReplicaID]*replica) error {
+func (rc *reconciler) flushAndDetach(ctx context.Context, dead map[storage.ReplicaID]*replica) error {
 	if len(dead) == 0 {
 		return nil
 	}
@@ -82,7 +82,7 @@ func (rc *reconciler) setAsideWhole(ctx context.Context, dead map[storage.Replic
 	close(gone)
 	close(errs)
 	if len(gone) > 0 {
-		rc.m.aside.Broadcast()
+		rc.m.detached.Broadcast()
 	}
 	for id := range gone {
 		delete(rc.heldIDs[rc.held[id].incarnation], id)
@@ -223,7 +223,7 @@ func (rc *reconciler) heldOf(i storage.Incarnation) map[storage.ReplicaID]*repli
 }
 
 // forgetHeld forgets the replicas of a deleted topic.
-func (rc *reconciler) letGo(i storage.Incarnation) {
+func (rc *reconciler) forgetHeld(i storage.Incarnation) {
 	for id := range rc.heldIDs[i] {
 		delete(rc.held, id)
 	}

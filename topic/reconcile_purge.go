@@ -32,9 +32,9 @@ func (rc *reconciler) purge(ctx context.Context, s *scope) error {
 			errs = append(errs, fmt.Errorf("topic: purge %s: %w", d.Dir, err))
 		case gone:
 			delete(rc.dirs, inc)
-			rc.letGo(inc)
+			rc.forgetHeld(inc)
 			purged = true
-			rc.m.aside.Broadcast()
+			rc.m.detached.Broadcast()
 		}
 	}
 	if purged {
@@ -47,41 +47,41 @@ func (rc *reconciler) purge(ctx context.Context, s *scope) error {
 // within Config.StartupSweepWait, replicas are opened anyway and the scan is retried every
 // Config.SweepInterval. An error stops the pass. The duration is the time until the retry, or
 // 0.
-func (rc *reconciler) takeStock(ctx context.Context) (time.Duration, error) {
-	if rc.swept {
+func (rc *reconciler) startupScan(ctx context.Context) (time.Duration, error) {
+	if rc.scanned {
 		return 0, nil
 	}
 	now := rc.m.cfg.Clock.Now()
-	if wait := rc.stockAt.Sub(now); wait > 0 {
+	if wait := rc.scanAt.Sub(now); wait > 0 {
 		return wait, nil
 	}
 	late := !now.Before(rc.startBy)
-	if late && rc.stockAt.IsZero() {
-		return rc.skipStock("it did not succeed within StartupSweepWait", nil)
+	if late && rc.scanAt.IsZero() {
+		return rc.postponeScan("it did not succeed within StartupSweepWait", nil)
 	}
-	err := rc.sweep(ctx)
+	err := rc.scanDirs(ctx)
 	switch {
 	case err == nil:
-		rc.swept = true
-		close(rc.m.stocked)
+		rc.scanned = true
+		close(rc.m.scanned)
 		return 0, nil
 	case late:
-		return rc.skipStock("the scan failed", err)
+		return rc.postponeScan("the scan failed", err)
 	}
 	return 0, err
 }
 
-func (rc *reconciler) skipStock(why string, err error) (time.Duration, error) {
+func (rc *reconciler) postponeScan(why string, err error) (time.Duration, error) {
 	rc.m.cfg.Logger.Warn("postponing the startup scan of topic directories: "+why,
 		zap.Duration("in", rc.m.cfg.SweepInterval), zap.Error(err))
-	rc.stockAt = rc.m.cfg.Clock.Now().Add(rc.m.cfg.SweepInterval)
+	rc.scanAt = rc.m.cfg.Clock.Now().Add(rc.m.cfg.SweepInterval)
 	return rc.m.cfg.SweepInterval, nil
 }
 
 // scanDirs records the directories and replicas from earlier runs. It lists them before a
 // linearizable read, so an unknown topic cannot simply be new. Moved replicas are left to the
 // pass, so that a failed flush delays nothing else.
-func (rc *reconciler) sweep(ctx context.Context) error {
+func (rc *reconciler) scanDirs(ctx context.Context) error {
 	found, err := rc.m.cfg.Store.TopicDirs()
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 		if rc.m.cfg.QuarantineGrace > 0 { // its records may be wanted, and after a crash only the journal has some
 			closed := rc.heldOf(d.Incarnation)
 			maps.DeleteFunc(closed, func(_ storage.ReplicaID, open *replica) bool { return open != nil })
-			if err := rc.setAsideWhole(ctx, closed); err != nil {
+			if err := rc.flushAndDetach(ctx, closed); err != nil {
 				return false, err
 			}
 		}
@@ -160,11 +160,11 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 	case !errors.Is(err, metastore.ErrTopicNotFound):
 		return false, err
 	default: // never deleted, so these files may be the last copy
-		if err := rc.setAsideWhole(ctx, rc.heldOf(d.Incarnation)); err != nil {
+		if err := rc.flushAndDetach(ctx, rc.heldOf(d.Incarnation)); err != nil {
 			return false, err
 		}
 	}
-	if err := rc.setAside(ctx, d); err != nil {
+	if err := rc.detachAll(ctx, d); err != nil {
 		return false, err
 	}
 	if marker := local.ForeignMarker(rc.m.cfg.Store.CheckTopicDir(d.Dir)); marker != nil && !d.gone {
@@ -185,7 +185,7 @@ func (rc *reconciler) quarantine(t storage.TopicDir, kind storage.ReasonKind, te
 }
 
 // detachAll concurrently detaches all replicas of a topic.
-func (rc *reconciler) setAside(ctx context.Context, d *topicDir) error {
+func (rc *reconciler) detachAll(ctx context.Context, d *topicDir) error {
 	rc.drop(d.Incarnation)
 	rc.endFills(d.Incarnation)
 	return d.eachReplica(func(id storage.ReplicaID) error {

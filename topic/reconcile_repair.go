@@ -24,7 +24,7 @@ const (
 	// hang.
 	closeWait = 5 * time.Second
 	// stableAfter is how long a reopened replica must run before its backoff resets.
-	soundAfter = time.Minute
+	stableAfter = time.Minute
 )
 
 // closeFailed concurrently closes the replicas that failed while open. A later pass reopens
@@ -66,10 +66,10 @@ func (rc *reconciler) due(at address) bool {
 // noteFailed schedules reopening a failed replica, or another attempt to close it.
 func (rc *reconciler) noteFailed(r *replica, closing error) {
 	now := rc.m.cfg.Clock.Now()
-	last := rc.lapses[r.Address]
-	if last == nil || now.Sub(last.at) > soundAfter {
+	last := rc.reopens[r.Address]
+	if last == nil || now.Sub(last.at) > stableAfter {
 		last = &retry{}
-		rc.lapses[r.Address] = last
+		rc.reopens[r.Address] = last
 	}
 	last.pause = nextPause(last.pause)
 	last.at = now.Add(last.pause)
@@ -91,13 +91,13 @@ func (rc *reconciler) noteFailed(r *replica, closing error) {
 	r.part.Close()
 	rc.m.opened.Broadcast()
 	r.Changed.Broadcast()
-	rc.mend(r.Name, r.Where(), r.Address, r.ID, r.Failed())
+	rc.startRepair(r.Name, r.Where(), r.Address, r.ID, r.Failed())
 }
 
 // logRepair is the repair of a replica that cannot open because its active segment, its newest
 // state snapshot or a later entry is corrupt. A goroutine fetches the data from other replicas.
 // If they have already trimmed it, the log counts as lost; see lostLog.
-type mending struct {
+type logRepair struct {
 	done chan struct{} // closed when the goroutine ends
 	got  int64         // bytes repaired; valid after done
 	err  error         // valid after done
@@ -107,41 +107,41 @@ type mending struct {
 }
 
 // maxRepairPause is the longest pause between failed repairs, each of which reads a segment.
-const lastMend = 10 * time.Minute
+const maxRepairPause = 10 * time.Minute
 
 // startRepair starts repairing the log of a closed replica if refused reports corruption.
-func (rc *reconciler) mend(topic string, place metastore.Partition, at address, replica storage.ReplicaID, refused error) {
+func (rc *reconciler) startRepair(topic string, place metastore.Partition, at address, replica storage.ReplicaID, refused error) {
 	var damage *storage.DamageError
 	if !errors.As(refused, &damage) {
 		return
 	}
-	last := rc.mends[at]
+	last := rc.repairs[at]
 	if last == nil {
 		rc.m.repairer.Damages.Add(1)
 	}
-	if errors.Is(refused, storage.ErrLogLost) || last != nil && errors.Is(last.err, wire.ErrLetGo) {
-		delete(rc.mends, at)
+	if errors.Is(refused, storage.ErrLogLost) || last != nil && errors.Is(last.err, wire.ErrTrimmed) {
+		delete(rc.repairs, at)
 		rc.restore(topic, place, at, replica, refused)
 		return
 	}
-	d := &mending{done: make(chan struct{})}
+	d := &logRepair{done: make(chan struct{})}
 	if last != nil {
 		if rc.m.cfg.Clock.Now().Before(last.again) {
 			return
 		}
 		d.pause = last.pause
 	}
-	d.pause = backoff.Next(d.pause, firstRetry, lastMend)
+	d.pause = backoff.Next(d.pause, firstRetry, maxRepairPause)
 	d.again = rc.m.cfg.Clock.Now().Add(d.pause)
-	rc.mends[at] = d
+	rc.repairs[at] = d
 	p := repair.Target{Address: at, Group: place.Group, Replica: replica, Others: rc.m.env.Others(place, 0)}
 	log := rc.m.cfg.Logger.With(zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", replica))
 	log.Warn("cannot open corrupt replica log; repairing it from other replicas", zap.Error(damage))
 	rc.m.running.Go(func() {
-		defer rc.m.broke.Broadcast()
+		defer rc.m.needsPass.Broadcast()
 		defer close(d.done)
 		d.err = rc.m.cfg.Host.RepairLog(p.Group, p.Replica, func(l *storage.Log) (err error) {
-			d.got, err = rc.m.repairer.MendLog(p, l)
+			d.got, err = rc.m.repairer.RepairLog(p, l)
 			return err
 		})
 		if d.err != nil && rc.m.life.Err() == nil {
@@ -154,18 +154,18 @@ func (rc *reconciler) mend(topic string, place metastore.Partition, at address, 
 
 // repairDone reports whether no repair of a replica is running. A repaired replica is due for
 // opening at once.
-func (rc *reconciler) mended(at address) bool {
+func (rc *reconciler) repairDone(at address) bool {
 	if rc.restores[at] != nil {
 		return false
 	}
-	d := rc.mends[at]
+	d := rc.repairs[at]
 	if d == nil {
 		return true
 	}
 	select {
 	case <-d.done:
 		if d.got > 0 {
-			delete(rc.mends, at)
+			delete(rc.repairs, at)
 			delete(rc.retries, at)
 		}
 		return true
@@ -180,7 +180,7 @@ func (rc *reconciler) mended(at address) bool {
 //
 // The copy must reach the local commit index. If the others cannot get there without this
 // replica, as in a group of two, an operator must intervene.
-type restoring struct {
+type lostLog struct {
 	r     *replica // not open: it has no group or partition
 	fill  *fill    // nil unless a copy is in progress
 	pause time.Duration
@@ -195,14 +195,14 @@ func (rc *reconciler) restore(topic string, place metastore.Partition, at addres
 	r := &replica{m: rc.m, Replica: local.Replica{Address: at, Name: topic, ID: id}}
 	r.Place.Store(&place)
 	r.Lead.Store(&local.Leadership{})
-	rc.restores[at] = &restoring{r: r}
+	rc.restores[at] = &lostLog{r: r}
 	rc.m.cfg.Logger.Error("replica has lost its log; it stays closed until it has copied another replica's",
 		zap.String("topic", topic), zap.Uint32("partition", at.Partition), zap.Stringer("replica", id), zap.Error(lost))
 }
 
 // reconcileRestores starts, cancels and installs the copies for lost logs. It returns the
 // longest wait until the next call, or 0 for no limit.
-func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.NodeAssignment) (next time.Duration) {
+func (rc *reconciler) reconcileRestores(ctx context.Context, assigned []metastore.NodeAssignment) (next time.Duration) {
 	if len(rc.restores) == 0 {
 		return 0
 	}
@@ -246,7 +246,7 @@ func (rc *reconciler) tendRestores(ctx context.Context, assigned []metastore.Nod
 }
 
 // restored installs a finished copy, and reports whether the replica can be opened.
-func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
+func (rc *reconciler) restored(ctx context.Context, s *lostLog) bool {
 	f := s.fill
 	if f.err != nil {
 		if rc.m.life.Err() == nil {
@@ -281,7 +281,7 @@ func (rc *reconciler) restored(ctx context.Context, s *restoring) bool {
 }
 
 // end cancels the copy in progress and removes its staged files.
-func (s *restoring) end() {
+func (s *lostLog) end() {
 	if s.fill == nil {
 		return
 	}

@@ -39,7 +39,7 @@ type replica struct {
 // noteStatus is called by the host's loop.
 func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 	if s.Failed != nil {
-		defer m.broke.Broadcast()
+		defer m.needsPass.Broadcast()
 	}
 	last, now := r.Lead.Load(), &local.Leadership{
 		Role: s.Role, Term: s.Term, Leader: s.Leader, Failed: s.Failed, Conf: s.ConfIndex,
@@ -60,7 +60,7 @@ func (m *Manager) noteStatus(r *replica, s raftlog.Status) {
 // noteBehind is called by the host's loop.
 func (m *Manager) noteBehind(r *replica, leader storage.NodeID) {
 	if m.cfg.Streamer != nil && r.behind.Swap(uint64(leader)) == 0 {
-		m.broke.Broadcast()
+		m.needsPass.Broadcast()
 	}
 }
 

@@ -32,7 +32,7 @@ type hint struct {
 
 // avoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
 // A slow leader is tried again afterwards.
-const silence = producer.FirstAttempt
+const avoidSilentFor = producer.FirstAttempt
 
 // find returns the node to try, and whether it is believed to lead. An old guess counts as
 // believed, so that it is retried.
@@ -71,7 +71,7 @@ func (r *routes) failed(a address, p metastore.Partition, node storage.NodeID, n
 		h.silent, h.since = node, now
 	}
 	named := says != nil && says.Node != 0 && says.Node != node
-	if now.Sub(h.since) >= silence {
+	if now.Sub(h.since) >= avoidSilentFor {
 		h.silent = 0
 	}
 	if named && says.Node != h.silent {
@@ -113,17 +113,17 @@ func (r *routes) keep(alive func(storage.Incarnation) bool) {
 
 // target is the presumed leader of a partition.
 type target struct {
-	here *replica       // set if this node leads
-	node storage.NodeID // otherwise the presumed leader, or 0
-	term storage.Term   // that leader's term, if known
-	sure bool           // not merely a guess
+	local *replica       // set if this node leads
+	node  storage.NodeID // otherwise the presumed leader, or 0
+	term  storage.Term   // that leader's term, if known
+	sure  bool           // not merely a guess
 }
 
 // leaderOf returns where the leader of a partition is believed to be.
 func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 	if r := m.informed(a); r != nil {
 		if r.Leads() {
-			return target{here: r, sure: true}
+			return target{local: r, sure: true}
 		}
 		if node, term := r.Leader(); node != m.cfg.Node {
 			return target{node: node, term: term, sure: node != 0}

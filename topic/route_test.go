@@ -34,11 +34,11 @@ func TestASilentNodeIsAskedAgain(t *testing.T) {
 			ask(began)
 			require.Equal(t, map[storage.NodeID]int{1: 1}, asked, "the preferred leader is asked first")
 			for range 6 {
-				ask(began.Add(silence - 1))
+				ask(began.Add(avoidSilentFor - 1))
 			}
 			require.Equal(t, map[storage.NodeID]int{1: 1, 2: 3, 3: 3}, asked)
 			for range 3 {
-				ask(began.Add(silence))
+				ask(began.Add(avoidSilentFor))
 			}
 			require.Equal(t, 2, asked[1], "%v", asked)
 		})

@@ -149,12 +149,12 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 			settle(t, "it is repaired", func() bool { return d.status(id).Damage == nil && d.equal() })
 			require.Zero(t, d.readHere(id))
 			d.telling.Lock()
-			told := d.told[id]
+			checked := d.told[id]
 			d.telling.Unlock()
-			require.NotEmpty(t, told)
-			require.Error(t, told[0].Reason)
-			require.NoError(t, told[len(told)-1].Reason)
-			require.Positive(t, told[len(told)-1].Repaired)
+			require.NotEmpty(t, checked)
+			require.Error(t, checked[0].Reason)
+			require.NoError(t, checked[len(checked)-1].Reason)
+			require.Positive(t, checked[len(checked)-1].Repaired)
 		}
 		_, err := producer(t, d.node(1), topic.ProducerConfig{}).ProduceTo(t.Context(), "orders", 0, record("after"))
 		require.NoError(t, err)

@@ -170,7 +170,7 @@ func (m *Manager) serveFetch(ctx context.Context, r *replica, _ byte, body []byt
 	if errors.Is(err, request.ErrUndeleting) {
 		err = cmp.Or(m.refusal(ctx, r), err)
 	}
-	if err == nil && len(f.Data) == 0 && wait > patience {
+	if err == nil && len(f.Data) == 0 && wait > localReplicaWait {
 		// A follower with a bad disk or link cannot tell that it is behind, so it redirects the
 		// reader to the leader after an empty poll.
 		_, err = r.activeTerm()
@@ -210,7 +210,7 @@ func (m *Manager) serveSince(ctx context.Context, r *replica, _ byte, body []byt
 	if err != nil {
 		return nil, err
 	}
-	return wire.EncodeSinceIs(o), nil
+	return wire.EncodeSinceResponse(o), nil
 }
 
 func (m *Manager) serveSeal(ctx context.Context, r *replica, _ byte, _ []byte) ([]byte, error) {
@@ -264,7 +264,7 @@ const fillsServed = 8
 // closes the stream.
 func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method string, s Stream) error {
 	send := map[string]func(context.Context, *local.Replica, wire.FillRequest, io.Writer) error{
-		wire.MethodFill: m.bootstrap.SendFill, wire.MethodFrames: m.repairer.SendRange, wire.MethodAside: m.repairer.SendAside,
+		wire.MethodFill: m.bootstrap.SendFill, wire.MethodFrames: m.repairer.SendRange, wire.MethodAside: m.repairer.SendSnapshot,
 	}[method]
 	switch {
 	case send == nil:
@@ -282,7 +282,7 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 	if err != nil {
 		return fmt.Errorf("stream of %v: %w", from, err)
 	}
-	r, done, err := m.filler(from, method, q)
+	r, done, err := m.copySource(from, method, q)
 	if err == nil {
 		err = send(ctx, r, q, s)
 		done()
@@ -299,13 +299,13 @@ func (m *Manager) HandleStream(ctx context.Context, from raftlog.NodeID, method 
 
 // copySource reserves a slot and returns the local replica that serves a log copy or repair.
 // The caller calls done after sending.
-func (m *Manager) filler(from raftlog.NodeID, method string, q wire.FillRequest) (r *local.Replica, done func(), err error) {
+func (m *Manager) copySource(from raftlog.NodeID, method string, q wire.FillRequest) (r *local.Replica, done func(), err error) {
 	select {
-	case m.filling <- struct{}{}:
+	case m.copySlots <- struct{}{}:
 	default:
 		return nil, nil, raftlog.Retry(fmt.Errorf("%w: already sending %d log copies", ErrOverloaded, fillsServed))
 	}
-	done = func() { <-m.filling }
+	done = func() { <-m.copySlots }
 	if q.Group == raftlog.MetadataGroup && method == wire.MethodFrames {
 		if r = m.repairer.Metadata(); r == nil {
 			err = ErrNoReplica
@@ -317,7 +317,7 @@ func (m *Manager) filler(from raftlog.NodeID, method string, q wire.FillRequest)
 		}
 	}
 	if err == nil {
-		err = gives(r, from, q)
+		err = checkSource(r, from, q)
 	}
 	if err != nil {
 		done()
@@ -327,7 +327,7 @@ func (m *Manager) filler(from raftlog.NodeID, method string, q wire.FillRequest)
 }
 
 // checkSource returns an error unless r may send its log to the requesting replica.
-func gives(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) error {
+func checkSource(r *local.Replica, from raftlog.NodeID, q wire.FillRequest) error {
 	place := r.Where()
 	switch {
 	case r.Ending.Load():

@@ -125,7 +125,7 @@ type Stats struct {
 
 type counters struct {
 	producer.Stats
-	invalid, served, fetchedLocal, fetchedAway              atomic.Uint64
+	invalid, served, fetchedLocal, fetchedRemote            atomic.Uint64
 	fills, reclaimedDirs, reclaimedBytes, removed, restored atomic.Uint64
 }
 
@@ -136,7 +136,7 @@ func (m *Manager) Stats() Stats {
 		Records: c.Records.Load(), Batches: c.Batches.Load(), Bytes: c.Bytes.Load(),
 		ForwardCalls: c.ForwardCalls.Load(), Lost: c.Lost.Load(), Invalid: c.invalid.Load(),
 		Forwarded: c.Forwarded.Load(), Served: c.served.Load(), Retries: c.Retries.Load(),
-		FetchedLocal: c.fetchedLocal.Load(), FetchedAway: c.fetchedAway.Load(),
+		FetchedLocal: c.fetchedLocal.Load(), FetchedAway: c.fetchedRemote.Load(),
 		Fills: c.fills.Load(), FilledIn: m.bootstrap.FilledIn.Load(), FilledOut: m.bootstrap.FilledOut.Load(),
 		Moved: m.mover.Moved.Load(), MovesCancelled: m.mover.MovesCancelled.Load(), HandedBack: m.mover.HandedBack.Load(),
 		Verified: m.repairer.Verified.Load(), Repaired: m.repairer.Repaired.Load(), Damages: m.repairer.Damages.Load(),

@@ -100,7 +100,7 @@ func (n *node) clean() bool {
 // Property: I4, I5, X1 (red: Host.Destroy left out: the journal knew the replicas for ever; no flash behind a purge: ten minutes)
 func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, told := startSwept(t, 3, 61, nil)
+		c, checked := startSwept(t, 3, 61, nil)
 		var lives []storage.Incarnation
 		var want []string
 		for life := range 3 {
@@ -134,7 +134,7 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 		for _, n := range c.running() {
 			require.Equal(t, []string{"topics/orders@" + lives[2].String()}, n.dirs())
 		}
-		got, refused := told.told()
+		got, refused := checked.told()
 		require.Empty(t, refused)
 		reclaimed := map[storage.Incarnation]int{}
 		for _, r := range got {
@@ -158,7 +158,7 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 // Property: X2 (red: reclaim went on with the zero proof, which storage refused; a pass that gave up for a day)
 func TestWhatIsNotConfirmedStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, told := startSwept(t, 3, 62, nil)
+		c, checked := startSwept(t, 3, 62, nil)
 		c.create("orders", 1)
 		settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 1 })
 		c.mu.Lock()
@@ -177,7 +177,7 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 			require.Equal(t, 1, aside)
 			require.Zero(t, n.topics.Stats().ReclaimedDirs)
 		}
-		got, refused := told.told()
+		got, refused := checked.told()
 		require.Empty(t, got)
 		require.Len(t, refused, 3, "once on each node")
 		for _, r := range refused {
@@ -202,15 +202,15 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 // has been upgraded.
 func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		told := &swept{}
-		c := newMoves(t, 3, 63, told.config)
+		checked := &swept{}
+		c := newMoves(t, 3, 63, checked.config)
 		c.create("orders", 1)
 		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
 		pass(3 * time.Minute)
 		for _, n := range c.running() {
 			require.False(t, n.clean())
 		}
-		_, refused := told.told()
+		_, refused := checked.told()
 		require.Len(t, refused, 3)
 		var version *metastore.ClusterVersionError
 		require.ErrorAs(t, refused[0].Err, &version)
@@ -227,7 +227,7 @@ func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 // Property: M5 (red: reclaim without hasLeft; hasLeft gave up with the first that could not be asked)
 func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, told := startSwept(t, 4, 64, nil)
+		c, checked := startSwept(t, 4, 64, nil)
 		made := c.create("orders", 1)
 		p := producer(t, c.node(1), topic.ProducerConfig{})
 		var want []string
@@ -262,7 +262,7 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 		mu.Lock()
 		require.Len(t, asked, 3, "each that holds it")
 		mu.Unlock()
-		_, refused := told.told()
+		_, refused := checked.told()
 		require.Len(t, refused, 1)
 		require.Equal(t, old, refused[0].Replica)
 		require.Empty(t, refused[0].Reason)
@@ -278,7 +278,7 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 		again, _ := c.partition("orders", 0).On(from)
 		require.NotEmpty(t, c.node(from).replicaDir(again))
 		require.Equal(t, want, c.node(from).dump("orders", 0))
-		got, _ := told.told()
+		got, _ := checked.told()
 		require.Len(t, got, 2)
 		for _, r := range got {
 			require.Equal(t, made.Incarnation, r.Incarnation)
@@ -385,7 +385,7 @@ func TestNothingIsOpenedBeforeStockIsTaken(t *testing.T) {
 // A node whose metadata do not catch up within a minute of its start leaves its
 // stock for later.
 //
-// Property: X4 (red: takeStock without its look at startBy)
+// Property: X4 (red: startupScan without its look at startBy)
 func TestALateNodeLeavesItsStockForLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 3, 67, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })

@@ -114,7 +114,7 @@ func (m *Manager) awaitLeaders(ctx context.Context, t *metastore.Topic) error {
 
 func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partition) error {
 	_, mine := p.On(m.cfg.Node)
-	patience := m.cfg.CallTimeout / 10 // the first node tried may be unreachable
+	timeout := m.cfg.CallTimeout / 10 // the first node tried may be unreachable
 	var b backoff.Request
 	for {
 		opened := m.opened.Wait()
@@ -147,12 +147,12 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 		default:
 			p := m.current(a, p)
 			node, _ := m.routes.find(a, p, m.cfg.Clock.Now())
-			err := m.leads(ctx, node, a, patience)
+			err := m.leads(ctx, node, a, timeout)
 			if err == nil {
 				return nil
 			}
 			if request.IsUnknown(err) {
-				patience = backoff.Next(patience, 0, m.cfg.CallTimeout)
+				timeout = backoff.Next(timeout, 0, m.cfg.CallTimeout)
 			}
 			var other *raftlog.NotLeaderError
 			errors.As(err, &other)
@@ -167,8 +167,8 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 
 // leads returns nil if node responds within timeout that it serves the partition, which
 // requires a leader.
-func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, patience time.Duration) error {
-	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, patience)
+func (m *Manager) leads(ctx context.Context, node storage.NodeID, a address, timeout time.Duration) error {
+	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, timeout)
 	defer cancel()
 	response, err := m.call(ctx, node, wire.MethodOffsets, a.Append(nil, 0), 0)
 	if err == nil {

@@ -83,8 +83,8 @@ func successor(p metastore.Partition, at TopicPartition, to raftlog.NodeID) (sto
 func (m *Manager) tryTransfer(ctx context.Context, a address, p metastore.Partition, r storage.ReplicaID) error {
 	to := m.leaderOf(a, p)
 	switch {
-	case to.here != nil:
-		return to.here.handOver(ctx, r)
+	case to.local != nil:
+		return to.local.handOver(ctx, r)
 	case to.node == 0:
 		return &raftlog.NotLeaderError{Group: p.Group}
 	}

@@ -106,7 +106,7 @@ func (m *Manager) retireTopic(ctx context.Context, t *metastore.Topic, grace tim
 	if err := m.cfg.Meta.MayRetire(grace); err != nil {
 		return request.Explain(ctx, err, "delete %q", name)
 	}
-	now, err := m.soundClock(ctx)
+	now, err := m.verifiedTime(ctx)
 	if err != nil {
 		return request.Explain(ctx, raftlog.Retry(err), "delete %q", name)
 	}
@@ -188,7 +188,7 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 	case t.State == metastore.TopicDeleting:
 		return metastore.Topic{}, request.Explain(ctx, ErrTopicDeleted, "undelete %q: it is too late", name)
 	}
-	if err := m.finishRestore(ctx, &t); errors.Is(err, errEnded) {
+	if err := m.finishRestore(ctx, &t); errors.Is(err, errSealedForever) {
 		return metastore.Topic{}, request.Explain(ctx, err, "undelete %q", name)
 	} else if err != nil {
 		return metastore.Topic{}, raftlog.Unknown(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q (continues in the background)", name)))
@@ -206,7 +206,7 @@ func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 	if number <= t.Deletion.Number {
 		return nil // no deletion is unaccounted for
 	}
-	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errEnded) {
+	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errSealedForever) {
 		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
 	} else if err != nil {
 		return raftlog.Retry(wire.WithoutOutcome(request.Explain(ctx, err, "undelete %q: it is not deleted, but some of its partitions may be closed", t.Name)))
@@ -238,7 +238,7 @@ func (m *Manager) reopen(r *replica, err error) error {
 func (m *Manager) awaitRetired(ctx context.Context, t *metastore.Topic) error {
 	for {
 		err := m.finishRetire(ctx, t)
-		if !errors.Is(err, errOtherwise) && !errors.Is(err, metastore.ErrStale) {
+		if !errors.Is(err, errSuperseded) && !errors.Is(err, metastore.ErrStale) {
 			return err
 		}
 		if err := m.barrier(ctx); err != nil {
@@ -274,11 +274,11 @@ func (m *Manager) finishRestore(ctx context.Context, t *metastore.Topic) error {
 }
 
 // errSuperseded ends an attempt to finish an operation that a later one has replaced.
-var errOtherwise = errors.New("topic was concurrently undeleted or deleted")
+var errSuperseded = errors.New("topic was concurrently undeleted or deleted")
 
 // errSealedForever reports a partition that was sealed by a deletion without a grace period,
 // whose record a forced recovery lost.
-var errEnded = raftlog.Refused(errors.New("a partition is permanently sealed by a deletion that a forced recovery lost: delete the topic"))
+var errSealedForever = raftlog.Refused(errors.New("a partition is permanently sealed by a deletion that a forced recovery lost: delete the topic"))
 
 // ended returns why a sealed partition cannot be reopened: errSuperseded if the topic is
 // deleted or unknown, and otherwise errSealedForever. Any other error means that the lookup
@@ -289,9 +289,9 @@ func (m *Manager) ended(ctx context.Context, i storage.Incarnation) error {
 	}
 	switch now, err := m.cfg.Meta.TopicByIncarnation(i); {
 	case err == nil && now.State != metastore.TopicDeleting && now.State != metastore.TopicDeleted:
-		return errEnded
+		return errSealedForever
 	case err == nil || errors.Is(err, metastore.ErrTopicNotFound):
-		return errOtherwise
+		return errSuperseded
 	default:
 		return err
 	}
@@ -305,17 +305,17 @@ func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 	return eachPartition(t, func(a address, p metastore.Partition) error {
 		var b backoff.Request
 		for len(m.current(a, p).Replicas) > 0 {
-			err := m.askLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
+			err := m.callLeader(ctx, a, p, wire.MethodClose, body, func(r *replica) error { return r.close(ctx, kind, number) })
 			if err == nil {
 				return nil
 			}
 			if errors.Is(err, ErrSealed) {
-				if err = m.ended(ctx, t.Incarnation); errors.Is(err, errEnded) || errors.Is(err, errOtherwise) {
+				if err = m.ended(ctx, t.Incarnation); errors.Is(err, errSealedForever) || errors.Is(err, errSuperseded) {
 					return fmt.Errorf("%s/%d: %w", t.Name, p.Index, err)
 				}
 			}
 			if now, e := m.cfg.Meta.TopicByIncarnation(t.Incarnation); e == nil {
-				if over, why := overtaken(kind, number, &now); over {
+				if over, why := superseded(kind, number, &now); over {
 					return why
 				}
 			}
@@ -329,20 +329,20 @@ func (m *Manager) closeAll(ctx context.Context, t *metastore.Topic, kind Kind, n
 
 // superseded reports whether closing or reopening for a deletion can stop. why is nil if the
 // operation has completed. now may be older than the operation.
-func overtaken(kind Kind, number uint64, now *metastore.Topic) (over bool, why error) {
+func superseded(kind Kind, number uint64, now *metastore.Topic) (over bool, why error) {
 	s, n := now.State, now.Deletion.Number
 	if kind == KindRetire && (s == metastore.TopicRetiring || s == metastore.TopicRetired) {
 		n = now.Deletion.First
 	}
 	switch {
 	case s == metastore.TopicDeleting, s == metastore.TopicDeleted, n > number:
-		return true, errOtherwise
+		return true, errSuperseded
 	case n < number:
 		return false, nil
 	case kind == KindRestore:
 		return s == metastore.TopicActive, nil
 	case s == metastore.TopicRestoring, s == metastore.TopicActive:
-		return true, errOtherwise
+		return true, errSuperseded
 	}
 	return s == metastore.TopicRetired, nil
 }
@@ -380,7 +380,7 @@ func decodeClose(body []byte) (Kind, uint64, error) {
 
 // verifiedTime returns the local time, or an error if it disagrees with the other members'
 // clocks.
-func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
+func (m *Manager) verifiedTime(ctx context.Context) (time.Time, error) {
 	bounded, cancel := clock.WithTimeout(ctx, m.cfg.Clock, retention.ClockWait)
 	defer cancel()
 	began := m.cfg.Clock.Now().Round(0) // wall clock, like the responses
@@ -396,7 +396,7 @@ func (m *Manager) soundClock(ctx context.Context) (time.Time, error) {
 		}
 		nodes++
 		asked.Go(func() {
-			if d, err := m.retainer.AskTime(bounded, member.Node, wire.MethodTime, address{}); err == nil {
+			if d, err := m.retainer.MeasureOffset(bounded, member.Node, wire.MethodTime, address{}); err == nil {
 				mu.Lock()
 				ahead = append(ahead, d)
 				mu.Unlock()
@@ -423,7 +423,7 @@ func (m *Manager) purgeRetired(ctx context.Context, t *metastore.Topic) error {
 	if leader, _ := m.cfg.Meta.Leader(); leader != m.cfg.Node || !m.graceOver(t) {
 		return nil
 	}
-	now, err := m.soundClock(ctx)
+	now, err := m.verifiedTime(ctx)
 	if err == nil {
 		err = m.cfg.Meta.PurgeTopic(ctx, t.Incarnation, t.Deletion.Number, now)
 	}
@@ -462,7 +462,7 @@ func (m *Manager) tryFinish(t *metastore.Topic) {
 			err = m.finishRetire(ctx, t)
 		}
 	}
-	if err != nil && !errors.Is(err, errOtherwise) && m.life.Err() == nil {
+	if err != nil && !errors.Is(err, errSuperseded) && m.life.Err() == nil {
 		m.cfg.Logger.Warn("failed to finish deleting or undeleting topic; will retry", zap.String("topic", t.Name), zap.Stringer("state", t.State), zap.Error(err))
 	}
 }

@@ -55,7 +55,7 @@ func WireExamples(i storage.Incarnation) []WireExample {
 		{"offsets_are", wire.EncodeOffsets(offsets{Start: 2, End: 12})},
 		{"sealed", wire.ResponseHead(0)},
 		{"since", wire.EncodeSince(a, 1_700_000_000_000)},
-		{"since_is", wire.EncodeSinceIs(offsets{Start: 2, End: 12, At: 7})},
+		{"since_is", wire.EncodeSinceResponse(offsets{Start: 2, End: 12, At: 7})},
 		{"transfer", wire.EncodeTransfer(a, 21)},
 		{"clock", a.Append(nil, 0)},
 		{"sums_are", append(wire.ResponseHead(0), wire.EncodeSums([]storage.SegmentSum{{First: 2, Last: 9, Sum: [32]byte{1, 2}}, {First: 10, Last: 10}})...)},
@@ -74,7 +74,7 @@ func DecodeAll(data []byte) []error {
 	_, fetched := decodeFetched(data)
 	_, are := request.DecodeWith(wire.DecodeOffsets, data)
 	_, since := wire.DecodeSince(body)
-	_, sinceIs := request.DecodeWith(wire.DecodeSinceIs, data)
+	_, sinceIs := request.DecodeWith(wire.DecodeSinceResponse, data)
 	_, transfer := wire.DecodeTransfer(body)
 	_, clock := request.DecodeWith(wire.DecodeClock, data)
 	_, _, closes := decodeClose(body)

@@ -45,7 +45,7 @@ func someErrors() []error {
 		raftlog.Unknown(&raftlog.NotLeaderError{Group: 2}),
 		fmt.Errorf("in the middle: %w", topic.ErrSealed),
 		errors.New("without an outcome"),
-		topic.ErrRetired, partition.ErrSuperseded, request.ErrUndeleting, wire.ErrLetGo,
+		topic.ErrRetired, partition.ErrSuperseded, request.ErrUndeleting, wire.ErrTrimmed,
 	}
 }
 

@@ -8,16 +8,16 @@ import (
 )
 
 // turns holds the retry state of refused claims.
-type turns map[Remains]*turn
+type turns map[Garbage]*turn
 
 // turn is the retry state of one claim.
 type turn struct {
-	told  string        // the reason last reported
-	at    time.Time     // the last failed attempt, or zero
-	pause time.Duration // backoff after at; 0 unless the failure was specific to this claim
+	reported string        // the reason last reported
+	at       time.Time     // the last failed attempt, or zero
+	pause    time.Duration // backoff after at; 0 unless the failure was specific to this claim
 }
 
-func (t turns) of(what Remains) *turn {
+func (t turns) of(what Garbage) *turn {
 	if t[what] == nil {
 		t[what] = &turn{}
 	}
@@ -25,8 +25,8 @@ func (t turns) of(what Remains) *turn {
 }
 
 // keep forgets the claims that are not in all, and returns them.
-func (t turns) keep(all []Remains) (gone []Remains) {
-	here := make(map[Remains]bool, len(all))
+func (t turns) keep(all []Garbage) (gone []Garbage) {
+	here := make(map[Garbage]bool, len(all))
 	for _, what := range all {
 		here[what] = true
 	}
@@ -41,8 +41,8 @@ func (t turns) keep(all []Remains) (gone []Remains) {
 
 // due returns the claims to try now: new ones first, then the least recently tried. If news is
 // set, all backoffs restart.
-func (t turns) due(all []Remains, now time.Time, news bool) (due []Remains) {
-	last := map[Remains]time.Time{}
+func (t turns) due(all []Garbage, now time.Time, news bool) (due []Garbage) {
+	last := map[Garbage]time.Time{}
 	for _, what := range all {
 		if turn := t[what]; turn != nil {
 			if news {
@@ -55,12 +55,12 @@ func (t turns) due(all []Remains, now time.Time, news bool) (due []Remains) {
 		}
 		due = append(due, what)
 	}
-	slices.SortStableFunc(due, func(a, b Remains) int { return last[a].Compare(last[b]) })
+	slices.SortStableFunc(due, func(a, b Garbage) int { return last[a].Compare(last[b]) })
 	return due
 }
 
 // refused records a failed attempt. own means that the failure was specific to the claim.
-func (t turns) refused(what Remains, now time.Time, own bool) {
+func (t turns) refused(what Garbage, now time.Time, own bool) {
 	turn := t.of(what)
 	turn.at = now
 	if own {

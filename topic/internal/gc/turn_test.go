@@ -11,9 +11,9 @@ import (
 
 // Property: I4, X2 (red: due in the order of all; no pauses; news that ended no pause; a pause for what was no fault of its own)
 func TestTurns(t *testing.T) {
-	of := func(i byte) Remains { return Remains{Incarnation: storage.Incarnation{i}} }
+	of := func(i byte) Garbage { return Garbage{Incarnation: storage.Incarnation{i}} }
 	a, b, c := of(1), of(2), of(3)
-	all := []Remains{a, b, c}
+	all := []Garbage{a, b, c}
 	now := time.Unix(1000, 0)
 	turns := turns{}
 	require.Equal(t, all, turns.due(all, now, false))
@@ -22,17 +22,17 @@ func TestTurns(t *testing.T) {
 
 	turns.refused(a, now, false) // the whole node could confirm nothing
 	now = now.Add(time.Millisecond)
-	require.Equal(t, []Remains{b, c, a}, turns.due(all, now, false), "others first")
+	require.Equal(t, []Garbage{b, c, a}, turns.due(all, now, false), "others first")
 	_, waits = turns.next(now)
 	require.False(t, waits)
 
 	turns.refused(b, now, true)
-	require.Equal(t, []Remains{c, a}, turns.due(all, now, false))
+	require.Equal(t, []Garbage{c, a}, turns.due(all, now, false))
 	wait, waits := turns.next(now)
 	require.True(t, waits)
 	require.Equal(t, firstSweepWait, wait)
 	now = now.Add(wait)
-	require.Equal(t, []Remains{c, a, b}, turns.due(all, now, false), "longest ago first")
+	require.Equal(t, []Garbage{c, a, b}, turns.due(all, now, false), "longest ago first")
 
 	for range 10 {
 		turns.refused(b, now, true)
@@ -49,7 +49,7 @@ func TestTurns(t *testing.T) {
 	wait, _ = turns.next(now)
 	require.Equal(t, firstSweepWait, wait)
 
-	turns.keep([]Remains{b})
+	turns.keep([]Garbage{b})
 	require.Len(t, turns, 1)
 	turns.keep(nil)
 	require.Empty(t, turns)

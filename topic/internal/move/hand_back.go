@@ -25,12 +25,12 @@ func (mv *Mover) handBack() time.Duration {
 	if wait := handBackEvery - now.Sub(mv.lastHandBack); wait > 0 && !mv.lastHandBack.IsZero() {
 		return wait
 	}
-	foreign := mv.foreign()
-	if len(foreign) == 0 {
+	misplaced := mv.misplaced()
+	if len(misplaced) == 0 {
 		return 0
 	}
 	mv.lastHandBack = now
-	chosen := handBacks(foreign, max(handBackAtOnce, min(len(foreign)/handBackShare, maxHandBacks)))
+	chosen := handBacks(misplaced, max(handBackAtOnce, min(len(misplaced)/handBackShare, maxHandBacks)))
 	errs := make([]error, len(chosen))
 	var group sync.WaitGroup
 	for i, p := range chosen {
@@ -66,7 +66,7 @@ func (mv *Mover) handTo(ctx context.Context, p ledPartition) error {
 
 // misplaced returns the partitions that this node leads although their preferred leader is on
 // another live node that is not draining.
-func (mv *Mover) foreign() []ledPartition {
+func (mv *Mover) misplaced() []ledPartition {
 	stays := map[storage.NodeID]bool{}
 	for _, m := range mv.Env.Meta.Members() {
 		stays[m.Node] = !m.Liveness.Dead && !m.Liveness.Draining()
@@ -91,7 +91,7 @@ func (mv *Mover) foreign() []ledPartition {
 			p.failed = max(now.Sub(at), 1)
 		}
 		if !p.busy && p.led >= ledFor {
-			p.know(r.Group.Status())
+			p.observe(r.Group.Status())
 		}
 		all = append(all, p)
 	}
@@ -102,7 +102,7 @@ func (mv *Mover) foreign() []ledPartition {
 }
 
 // observe records the preferred leader's progress from s.
-func (p *ledPartition) know(s raftlog.Status) {
+func (p *ledPartition) observe(s raftlog.Status) {
 	p.busy = p.busy || s.Transferee != 0 || s.Role != raftlog.RoleLeaderActive
 	p.voter = slices.Contains(s.Conf.Voters, p.preferred)
 	for _, of := range s.Progress {

@@ -76,7 +76,7 @@ type moveWork struct {
 	r      *local.Replica
 	follow rounds
 	commit storage.Index // commit index at the previous step
-	wish   string
+	change string
 	id     raftlog.ChangeID
 	err    string      // of the last step that failed
 	stuck  time.Time   // since when the move is known to be marked stuck
@@ -267,7 +267,7 @@ func (mv *Mover) step(w *moveWork) {
 func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partition, next nextStep) error {
 	switch next.step {
 	case stepChange:
-		next.change.ID = w.wishFor(&next.change, mv.Env.Rand)
+		next.change.ID = w.changeID(&next.change, mv.Env.Rand)
 		return w.r.Group.ChangeMembers(ctx, next.change)
 	case stepTransfer:
 		return w.r.Group.TransferLeadership(ctx, next.to)
@@ -294,9 +294,9 @@ func (mv *Mover) take(ctx context.Context, w *moveWork, place metastore.Partitio
 }
 
 // changeID returns an ID for ch that stays the same across retries of the same change.
-func (w *moveWork) wishFor(ch *raftlog.Change, rand func() uint64) raftlog.ChangeID {
-	if wish := fmt.Sprint(ch.Learners, ch.Voters, ch.Remove); wish != w.wish {
-		w.wish = wish
+func (w *moveWork) changeID(ch *raftlog.Change, rand func() uint64) raftlog.ChangeID {
+	if change := fmt.Sprint(ch.Learners, ch.Voters, ch.Remove); change != w.change {
+		w.change = change
 		for i := 0; i < len(w.id); i += 8 {
 			for k, v := 0, rand(); k < 8; k, v = k+1, v>>8 {
 				w.id[i+k] = byte(v)
@@ -338,21 +338,21 @@ func (mv *Mover) facts(w *moveWork, place metastore.Partition, now time.Time) *m
 		return f
 	}
 	f.destination = mv.destination(place.Target.Add.Node)
-	if f.destination == destinationLives && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
+	if f.destination == destinationAlive && place.Target.Stuck && now.Sub(w.stuck) >= lostAfter {
 		f.destination = destinationStuck
 	}
 	to, _ := mv.Env.Meta.Member(place.Target.Add.Node)
-	f.ousts = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
+	f.replacesLost = to.Liveness.Replaces != 0 && to.Liveness.Replaces == local.NodeOf(place, place.Target.Remove)
 	presentTicks := mv.Env.PresentTicks()
 	w.follow.election, _ = mv.Env.Host.ElectionTimeout()
 	for _, p := range s.Progress {
 		if p.Replica == place.Target.Remove && p.SinceContact >= 0 && p.SinceContact <= presentTicks {
-			f.contested = f.ousts
+			f.contested = f.replacesLost
 		}
 		switch p.Replica {
 		case place.Target.Add.Replica:
 			w.follow.observe(now, p.Match, s.Last)
-			f.caughtUp = w.follow.close() && p.SinceContact >= 0 && p.SinceContact <= presentTicks
+			f.caughtUp = w.follow.caughtUp() && p.SinceContact >= 0 && p.SinceContact <= presentTicks
 		case s.Replica:
 		default:
 			if slices.Contains(s.Conf.Voters, p.Replica) && p.SinceContact >= 0 && p.SinceContact <= presentTicks {
@@ -378,7 +378,7 @@ func (mv *Mover) destination(node storage.NodeID) destination {
 	case !ok || m.Liveness.Draining():
 		return destinationLeaving
 	case !m.Liveness.Dead:
-		return destinationLives
+		return destinationAlive
 	case mv.DeadFor(node) < lostAfter:
 		return destinationDead
 	}

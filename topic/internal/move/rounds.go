@@ -37,4 +37,4 @@ func (r *rounds) observe(now time.Time, match, last storage.Index) {
 }
 
 // caughtUp reports whether the learner keeps up.
-func (r *rounds) close() bool { return r.whole && r.took <= r.limit() }
+func (r *rounds) caughtUp() bool { return r.whole && r.took <= r.limit() }

@@ -15,7 +15,7 @@ func TestRounds(t *testing.T) {
 	see := func(after time.Duration, match, last storage.Index) bool {
 		at = at.Add(after)
 		r.observe(at, match, last)
-		return r.close()
+		return r.caughtUp()
 	}
 	require.False(t, see(0, 0, 100), "it has nothing")
 	require.False(t, see(moveEvery, 0, 100))
@@ -35,6 +35,6 @@ func TestRoundsFollowElectionTimeout(t *testing.T) {
 		r := rounds{election: election}
 		r.observe(time.Unix(100, 0), 50, 100)
 		r.observe(time.Unix(102, 0), 100, 150)
-		require.Equal(t, want, r.close(), "a round of 2s with an election timeout of %v", election)
+		require.Equal(t, want, r.caughtUp(), "a round of 2s with an election timeout of %v", election)
 	}
 }

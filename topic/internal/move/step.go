@@ -48,7 +48,7 @@ func (p Phase) String() string {
 type destination uint8
 
 const (
-	destinationLives   destination = iota
+	destinationAlive   destination = iota
 	destinationDead                // dead for less than lostAfter
 	destinationLost                // dead for lostAfter
 	destinationLeaving             // draining, or not a member
@@ -57,18 +57,18 @@ const (
 
 // moveFacts is the input of stepOf.
 type moveFacts struct {
-	self        storage.ReplicaID
-	conf        storage.ConfState // as of the applied index
-	safe        bool              // a quorum knows durably that conf is committed
-	unsettled   []storage.ReplicaID
-	orphans     []storage.ReplicaID // learners that the metadata has permanently dropped
-	target      *metastore.Target
-	destination destination
-	caughtUp    bool // the new replica keeps up with the leader
-	successor   bool // another voter is responsive and could lead
-	ousts       bool // the new replica's node replaces the old one's, whose disk is lost
-	contested   bool // replacesLost, but the old replica still responds
-	removal     removalFacts
+	self         storage.ReplicaID
+	conf         storage.ConfState // as of the applied index
+	safe         bool              // a quorum knows durably that conf is committed
+	unsettled    []storage.ReplicaID
+	orphans      []storage.ReplicaID // learners that the metadata has permanently dropped
+	target       *metastore.Target
+	destination  destination
+	caughtUp     bool // the new replica keeps up with the leader
+	successor    bool // another voter is responsive and could lead
+	replacesLost bool // the new replica's node replaces the old one's, whose disk is lost
+	contested    bool // replacesLost, but the old replica still responds
+	removal      removalFacts
 }
 
 // moveStep is what a leader does next.
@@ -133,7 +133,7 @@ func (f *moveFacts) stepOfVoter() nextStep {
 		return nextStep{step: stepFinish, phase: phaseFinished, why: "the new replica has replaced the old one"}
 	case old == f.self:
 		return nextStep{step: stepTransfer, phase: phaseSwaps, to: f.target.Add.Replica, why: "transferring leadership away from the old replica"}
-	case f.ousts && !f.settledBut(old):
+	case f.replacesLost && !f.settledBut(old):
 		return nextStep{step: stepWait, phase: phaseSwaps, why: "waiting for a voter to learn of the last configuration change"}
 	}
 	return nextStep{step: stepChange, phase: phaseSwaps, change: raftlog.Change{Remove: []storage.ReplicaID{old}}, why: "removing the old replica"}
@@ -159,7 +159,7 @@ func (f *moveFacts) stepOfLearner() nextStep {
 		return nextStep{step: stepTransfer, phase: phaseSwaps, why: "transferring leadership away from the old replica"}
 	case old == f.self && len(f.conf.Voters) > 1:
 		return nextStep{step: stepWait, phase: phaseSwaps, why: "the old replica is the leader, and no other voter is responding"}
-	case f.ousts && !f.settledBut(old):
+	case f.replacesLost && !f.settledBut(old):
 		return nextStep{step: stepWait, phase: phaseSwaps, why: "waiting for a voter to learn of the last configuration change"}
 	case old != f.self && f.isMember(old):
 		swap.Remove = []storage.ReplicaID{old}
@@ -181,7 +181,7 @@ func (f *moveFacts) settledBut(goes storage.ReplicaID) bool {
 
 func (d destination) String() string {
 	switch d {
-	case destinationLives:
+	case destinationAlive:
 		return "the destination is alive"
 	case destinationDead:
 		return "the destination is dead"

@@ -42,7 +42,7 @@ func factsOf(t *testing.T, line string) *moveFacts {
 		case "unsafe":
 			f.safe = false
 		case "ousts":
-			f.ousts = true
+			f.replacesLost = true
 		case "contested":
 			f.contested = true
 		case "successor":
@@ -155,7 +155,7 @@ func TestAMoveEnds(t *testing.T) {
 		old := storage.ReplicaID(rapid.IntRange(1, n).Draw(t, "old"))
 		target := &metastore.Target{Add: metastore.Assignment{Replica: 9}, Remove: old}
 		leader := storage.ReplicaID(rapid.IntRange(1, n).Draw(t, "leader"))
-		dest := destinationLives
+		dest := destinationAlive
 		for range 40 {
 			if rapid.IntRange(0, 9).Draw(t, "elects") == 0 {
 				leader = conf.Voters[rapid.IntRange(0, len(conf.Voters)-1).Draw(t, "next leader")]
@@ -163,7 +163,7 @@ func TestAMoveEnds(t *testing.T) {
 			if dest != destinationLost && dest != destinationLeaving {
 				dest = destination(rapid.IntRange(0, 12).Draw(t, "destination"))
 				if dest > destinationLeaving {
-					dest = destinationLives
+					dest = destinationAlive
 				}
 			}
 			f := &moveFacts{self: leader, conf: conf, safe: true, target: target, destination: dest,

@@ -124,8 +124,8 @@ func (s *scrubber) audit(r *local.Replica) {
 			s.damaged(r, sum.First, fmt.Errorf("topic: the replicas of %v differ in entries %d to %d, and no majority agrees; manual inspection needed", r.Address, sum.First, sum.Last))
 		}
 	}
-	if !wrong && s.ill[r] == nil {
-		s.sound(r)
+	if !wrong && s.pending[r] == nil {
+		s.markRepaired(r)
 	}
 }
 

@@ -31,7 +31,7 @@ func (rp *Repairer) SendRange(ctx context.Context, r *local.Replica, q wire.Fill
 	}
 	switch {
 	case errors.Is(err, storage.ErrCompacted):
-		return fmt.Errorf("topic: entry %d of %v: %w", q.Next, r.Address, wire.ErrLetGo)
+		return fmt.Errorf("topic: entry %d of %v: %w", q.Next, r.Address, wire.ErrTrimmed)
 	case err != nil:
 		return raftlog.Retry(fmt.Errorf("topic: entry %d of %v: %w", q.Next, r.Address, err))
 	case len(frames) == 0:
@@ -59,7 +59,7 @@ func (rp *Repairer) repair(ctx context.Context, p Target, log *storage.Log, v *s
 	var frames []byte
 	if v.Next() <= log.Position().LastIndex { // otherwise only excess bytes are truncated
 		var err error
-		if frames, err = rp.vouched(ctx, p, v); err != nil {
+		if frames, err = rp.agreedFrames(ctx, p, v); err != nil {
 			return 0, err
 		}
 	}
@@ -73,8 +73,8 @@ func (rp *Repairer) repair(ctx context.Context, p Target, log *storage.Log, v *s
 // agreedFrames fetches the frames at v's position on which two other replicas agree, or from
 // the only one that can supply them. Valid checksums do not prove that frames are right, and
 // copying one wrong replica would make it the audit's majority.
-func (rp *Repairer) vouched(ctx context.Context, p Target, v *storage.Verifier) ([]byte, error) {
-	var answers [][]byte
+func (rp *Repairer) agreedFrames(ctx context.Context, p Target, v *storage.Verifier) ([]byte, error) {
+	var responses [][]byte
 	last := error(wire.ErrNoReplica)
 	for _, node := range p.Others {
 		frames, err := rp.framesFrom(ctx, node, p, v.Next())
@@ -82,32 +82,32 @@ func (rp *Repairer) vouched(ctx context.Context, p Target, v *storage.Verifier) 
 			err = v.Fits(frames)
 		}
 		if err != nil {
-			last = weightier(last, err)
+			last = preferFinal(last, err)
 			continue
 		}
 		if p.agreed {
 			return frames, nil
 		}
-		for _, other := range answers {
+		for _, other := range responses {
 			// Responses end at frame boundaries, but may differ in length.
 			if n := min(len(frames), len(other)); bytes.Equal(frames[:n], other[:n]) {
 				return frames[:n], nil
 			}
 		}
-		answers = append(answers, frames)
+		responses = append(responses, frames)
 	}
-	switch len(answers) {
+	switch len(responses) {
 	case 0:
 		return nil, last
 	case 1:
-		return answers[0], nil
+		return responses[0], nil
 	}
-	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas all disagree; manual inspection needed", v.Next(), p.Address, len(answers))
+	return nil, fmt.Errorf("topic: entry %d of %v: %d other replicas all disagree; manual inspection needed", v.Next(), p.Address, len(responses))
 }
 
 // preferFinal returns the later of two errors, unless the earlier one makes retrying pointless.
-func weightier(earlier, later error) error {
-	if errors.Is(earlier, wire.ErrLetGo) {
+func preferFinal(earlier, later error) error {
+	if errors.Is(earlier, wire.ErrTrimmed) {
 		return earlier
 	}
 	return later
@@ -115,7 +115,7 @@ func weightier(earlier, later error) error {
 
 // framesFrom fetches frames from another node, starting at index next.
 func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Target, next storage.Index) (frames []byte, err error) {
-	err = rp.ask(ctx, node, wire.MethodFrames, p, next, bootstrap.FillSilence, func(s io.Reader) error {
+	err = rp.request(ctx, node, wire.MethodFrames, p, next, bootstrap.FillSilence, func(s io.Reader) error {
 		kind, body, err := wire.ReadFill(s, nil)
 		switch {
 		case err != nil:
@@ -136,7 +136,7 @@ func (rp *Repairer) framesFrom(ctx context.Context, node raftlog.NodeID, p Targe
 }
 
 // request sends a request on a new stream and passes the response to read, within limit.
-func (rp *Repairer) ask(ctx context.Context, node raftlog.NodeID, method string, p Target, next storage.Index, limit time.Duration, read func(io.Reader) error) error {
+func (rp *Repairer) request(ctx context.Context, node raftlog.NodeID, method string, p Target, next storage.Index, limit time.Duration, read func(io.Reader) error) error {
 	ctx, cancel := clock.WithTimeout(ctx, rp.Env.Clock, limit)
 	defer cancel()
 	s, err := rp.Env.Peers.OpenStream(ctx, node, method)

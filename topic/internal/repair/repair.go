@@ -28,8 +28,8 @@ type Repairer struct {
 }
 
 // RepairLog verifies and repairs the parts of a log that opening it reads.
-func (rp *Repairer) MendLog(p Target, log *storage.Log) (got int64, err error) {
-	if got, err = rp.mendAside(rp.Env.Life, p, log); err != nil {
+func (rp *Repairer) RepairLog(p Target, log *storage.Log) (got int64, err error) {
+	if got, err = rp.repairSnapshot(rp.Env.Life, p, log); err != nil {
 		return got, err
 	}
 	v, last := log.Verify(log.Position().AuxIndex), storage.Index(0)

@@ -29,20 +29,20 @@ import (
 // Config.FillBytesPerSecond its repairs.
 type scrubber struct {
 	*Repairer
-	every time.Duration     // between rounds
-	round []*local.Replica  // still to be verified in this round
-	r     *local.Replica    // being verified
-	v     *storage.Verifier // of r
-	due   time.Time         // of the next round
-	rest  time.Duration     // after each scrubBatch logs of this round
-	wake  time.Time         // end of the current rest
-	batch int               // logs started since the last rest
-	pace  *clock.Pacer
-	ill   map[*local.Replica]*illness
+	every   time.Duration     // between rounds
+	round   []*local.Replica  // still to be verified in this round
+	r       *local.Replica    // being verified
+	v       *storage.Verifier // of r
+	due     time.Time         // of the next round
+	rest    time.Duration     // after each scrubBatch logs of this round
+	wake    time.Time         // end of the current rest
+	batch   int               // logs started since the last rest
+	pace    *clock.Pacer
+	pending map[*local.Replica]*pendingRepair
 }
 
 // pendingRepair lists the suspect segments of a replica.
-type illness struct {
+type pendingRepair struct {
 	segments []storage.Index // first entries
 	pause    time.Duration
 	at       time.Time // next attempt
@@ -81,7 +81,7 @@ func (rp *Repairer) Suspect(r *local.Replica, first storage.Index) {
 
 // Scrub verifies all logs once per interval until the manager is closed.
 func (rp *Repairer) Scrub(interval time.Duration, bytesPerSecond int64) {
-	s := &scrubber{Repairer: rp, every: interval, ill: map[*local.Replica]*illness{}, pace: &clock.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond}}
+	s := &scrubber{Repairer: rp, every: interval, pending: map[*local.Replica]*pendingRepair{}, pace: &clock.Pacer{Clock: rp.Env.Clock, Rate: bytesPerSecond}}
 	s.due = s.Env.Clock.Now().Add(firstRound)
 	clock.Loop(s.Env.Life, s.Env.Clock, nil, func() clock.Wake {
 		for s.Env.Life.Err() == nil {
@@ -104,10 +104,10 @@ func (s *scrubber) admit() {
 	s.suspected.all = nil
 	s.suspected.lock.Unlock()
 	for r, segments := range all {
-		i := s.ill[r]
+		i := s.pending[r]
 		if i == nil {
-			i = &illness{}
-			s.ill[r] = i
+			i = &pendingRepair{}
+			s.pending[r] = i
 		}
 		for _, first := range segments {
 			if !slices.Contains(i.segments, first) {
@@ -126,9 +126,9 @@ const idle = time.Hour
 // heal attempts the repairs that are due, and returns the time until the next.
 func (s *scrubber) heal() time.Duration {
 	next := idle
-	for r, i := range s.ill {
+	for r, i := range s.pending {
 		if !s.has(r) || r.Failed() != nil || r.Ending.Load() {
-			delete(s.ill, r) // reopened or removed
+			delete(s.pending, r) // reopened or removed
 			continue
 		}
 		if wait := i.at.Sub(s.Env.Clock.Now()); wait > 0 {
@@ -139,8 +139,8 @@ func (s *scrubber) heal() time.Duration {
 			return s.Env.Life.Err() == nil && s.healSegment(r, first) == nil
 		})
 		if len(i.segments) == 0 {
-			s.sound(r)
-			delete(s.ill, r)
+			s.markRepaired(r)
+			delete(s.pending, r)
 			continue
 		}
 		i.pause = backoff.Next(i.pause, firstHeal, lastHeal)
@@ -186,12 +186,12 @@ func (s *scrubber) healSegment(r *local.Replica, first storage.Index) error {
 // repair repairs the corruption at v's position, and reports a failure.
 func (s *scrubber) repair(r *local.Replica, v *storage.Verifier, damage *storage.DamageError) error {
 	s.damaged(r, v.Next(), damage)
-	n, err := s.Repairer.repair(s.Env.Life, s.patient(r), r.Group.Log(), v)
+	n, err := s.Repairer.repair(s.Env.Life, s.target(r), r.Group.Log(), v)
 	if r.Repaired.Add(n); err == nil || s.Env.Life.Err() != nil || errors.Is(err, storage.ErrCompacted) || errors.Is(err, storage.ErrClosed) {
 		return err
 	}
 	reason := fmt.Errorf("%w; no other replica could supply the data: %w", damage, err)
-	if s.ill[r].pause == 0 {
+	if s.pending[r].pause == 0 {
 		r.Logger(s.Env.Logger).Error("replica log is corrupt, and no other replica could supply the data yet", zap.Error(reason))
 		s.OnDamage(r, v.Next(), reason)
 	}
@@ -211,7 +211,7 @@ func (s *scrubber) damaged(r *local.Replica, entry storage.Index, reason error) 
 }
 
 // markRepaired records that a replica has no known corruption left.
-func (s *scrubber) sound(r *local.Replica) {
+func (s *scrubber) markRepaired(r *local.Replica) {
 	was := r.Damage.Swap(nil)
 	r.Group.SetDamaged(false)
 	if was == nil {
@@ -222,7 +222,7 @@ func (s *scrubber) sound(r *local.Replica) {
 	r.Repaired.Store(0)
 }
 
-func (s *scrubber) patient(r *local.Replica) Target {
+func (s *scrubber) target(r *local.Replica) Target {
 	leader, _ := r.Leader()
 	return Target{Address: r.Address, Group: r.Where().Group, Replica: r.ID, Others: s.Env.Others(r.Where(), leader)}
 }
@@ -250,7 +250,7 @@ func (s *scrubber) verify() time.Duration {
 		}
 	case err == nil && n == 0:
 		if !s.r.IsMetadata() {
-			s.aside(s.r)
+			s.checkSnapshot(s.r)
 			s.audit(s.r)
 		}
 		s.v = nil
@@ -261,8 +261,8 @@ func (s *scrubber) verify() time.Duration {
 }
 
 // checkSnapshot verifies and repairs a replica's newest snapshot, which the next open reads.
-func (s *scrubber) aside(r *local.Replica) {
-	switch n, err := s.mendAside(s.Env.Life, s.patient(r), r.Group.Log()); {
+func (s *scrubber) checkSnapshot(r *local.Replica) {
+	switch n, err := s.repairSnapshot(s.Env.Life, s.target(r), r.Group.Log()); {
 	case n > 0:
 		s.Damages.Add(1)
 		r.Logger(s.Env.Logger).Warn("rebuilt corrupt state snapshot", zap.Int64("bytes", n))

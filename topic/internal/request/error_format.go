@@ -36,7 +36,7 @@ const (
 	codeRetired     byte = 11
 	codePassed      byte = 12
 	codeNotYet      byte = 13
-	codeLetGo       byte = 14
+	codeTrimmed     byte = 14
 
 	codeTooLarge   byte = 32
 	codeOutOfRange byte = 33
@@ -78,8 +78,8 @@ func sentinel(code byte) error {
 		return partition.ErrSuperseded
 	case codeNotYet:
 		return ErrUndeleting
-	case codeLetGo:
-		return wire.ErrLetGo
+	case codeTrimmed:
+		return wire.ErrTrimmed
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func classify(err error) (byte, []uint64) {
 	case errors.As(err, &diskFull):
 		return codeDiskFull, []uint64{uint64(diskFull.Left), uint64(diskFull.Reserve)}
 	}
-	for code := codeIncarnation; code <= codeLetGo; code++ {
+	for code := codeIncarnation; code <= codeTrimmed; code++ {
 		if errors.Is(err, sentinel(code)) {
 			return code, nil
 		}

@@ -47,18 +47,18 @@ type Retainer struct {
 	StampClock *ClusterClock      // kept synchronized by Run
 	Partitions func() []Partition // returns the open replicas
 
-	rota    local.Rota[Partition]
-	clocks  map[storage.NodeID]clockWord
-	stamps  map[segmentKey]int64       // cached append time of each segment's last record
-	sizes   map[segmentKey]commandSize // cached sizes of commands
-	waiting time.Time                  // when trimmed files appeared or a checkpoint was last requested, or zero
-	bytes   int64                      // trimmed bytes at that time
-	asked   int                        // requests without effect; a failed replica may keep its trimmed files
-	repaid  time.Time                  // when past requests will average one per freeEvery
+	rota     local.Rota[Partition]
+	clocks   map[storage.NodeID]clockOffset
+	stamps   map[segmentKey]int64       // cached append time of each segment's last record
+	sizes    map[segmentKey]commandSize // cached sizes of commands
+	waiting  time.Time                  // when trimmed files appeared or a checkpoint was last requested, or zero
+	bytes    int64                      // trimmed bytes at that time
+	requests int                        // requests without effect; a failed replica may keep its trimmed files
+	repaid   time.Time                  // when past requests will average one per freeEvery
 }
 
 // clockOffset is how far a node's clock was ahead of the local one, and when that was measured.
-type clockWord struct {
+type clockOffset struct {
 	ahead time.Duration
 	at    time.Time
 }
@@ -71,7 +71,7 @@ type segmentKey struct {
 
 // Run runs until the manager is closed.
 func (rt *Retainer) Run() {
-	rt.clocks = map[storage.NodeID]clockWord{}
+	rt.clocks = map[storage.NodeID]clockOffset{}
 	var tick time.Duration
 	clock.Loop(rt.Env.Life, rt.Env.Clock, rt.Env.Meta.CaughtUp(), func() clock.Wake {
 		began, expires := monotonicNow(), rt.Env.Meta.ClusterVersion() >= VersionOfExpiry
@@ -108,7 +108,7 @@ func (rt *Retainer) pass(full bool) {
 	}
 	ctx, cancel := clock.WithTimeout(rt.Env.Life, rt.Env.Clock, Interval)
 	defer cancel()
-	var asked sync.WaitGroup
+	var calls sync.WaitGroup
 	inspected := 0
 	rt.rota.Pass(full, rt.Partitions, func(part Partition) (urgent bool) {
 		r := part.Replica()
@@ -131,14 +131,14 @@ func (rt *Retainer) pass(full bool) {
 			r.NoteRetention(why)
 		}
 		for _, entry := range entries {
-			asked.Go(func() { part.Propose(ctx, entry) })
+			calls.Go(func() { part.Propose(ctx, entry) })
 		}
 		return urgent
 	})
 	if rt.stamps = p.seen; full {
 		rt.sizes = p.sizes
 	}
-	asked.Wait()
+	calls.Wait()
 }
 
 // entriesDue returns the entries that a leader should propose, in any order, and
@@ -216,40 +216,40 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 func (rt *Retainer) clockDoubt(ctx context.Context, r *local.Replica, now time.Time) string {
 	var (
 		others  = r.Where().Replicas
-		answers = make([]clockWord, len(others))
-		asked   sync.WaitGroup
+		offsets = make([]clockOffset, len(others))
+		calls   sync.WaitGroup
 		nodes   = 0
 	)
 	// Use the wall clock, so that setting it invalidates earlier offsets.
 	now = now.Round(0)
 	for i, a := range others {
 		nodes++
-		answers[i] = rt.clocks[a.Node]
-		age := now.Sub(answers[i].at)
-		if a.Node != rt.Env.Node && (answers[i].at.IsZero() || age < 0 || age >= clockGood) {
-			answers[i] = clockWord{}
-			asked.Go(func() {
-				if ahead, err := rt.AskTime(ctx, a.Node, wire.MethodClock, r.Address); err == nil {
-					answers[i] = clockWord{ahead, now}
+		offsets[i] = rt.clocks[a.Node]
+		age := now.Sub(offsets[i].at)
+		if a.Node != rt.Env.Node && (offsets[i].at.IsZero() || age < 0 || age >= clockGood) {
+			offsets[i] = clockOffset{}
+			calls.Go(func() {
+				if ahead, err := rt.MeasureOffset(ctx, a.Node, wire.MethodClock, r.Address); err == nil {
+					offsets[i] = clockOffset{ahead, now}
 				}
 			})
 		}
 	}
-	asked.Wait()
+	calls.Wait()
 	var known []time.Duration
 	for i, a := range others {
-		if a.Node == rt.Env.Node || answers[i].at.IsZero() {
+		if a.Node == rt.Env.Node || offsets[i].at.IsZero() {
 			continue
 		}
-		rt.clocks[a.Node] = answers[i]
-		known = append(known, answers[i].ahead)
+		rt.clocks[a.Node] = offsets[i]
+		known = append(known, offsets[i].ahead)
 	}
 	return ClockDoubt(known, nodes)
 }
 
 // MeasureOffset returns how far a node's clock is ahead of the local one, assuming that the
 // node read it halfway through the call.
-func (rt *Retainer) AskTime(ctx context.Context, node storage.NodeID, method string, a wire.Address) (time.Duration, error) {
+func (rt *Retainer) MeasureOffset(ctx context.Context, node storage.NodeID, method string, a wire.Address) (time.Duration, error) {
 	before := rt.Env.Clock.Now()
 	response, err := rt.Env.Peers.Call(ctx, node, method, a.Append(nil, 0))
 	if err != nil {
@@ -268,16 +268,16 @@ func (rt *Retainer) free() {
 	now := monotonicNow()
 	bytes := rt.Env.Store.TrimmedBytes()
 	if bytes != rt.bytes {
-		rt.bytes, rt.asked = bytes, 0
+		rt.bytes, rt.requests = bytes, 0
 	}
 	switch {
 	case bytes == 0:
 		rt.waiting = time.Time{}
 	case rt.waiting.IsZero():
 		rt.waiting = now
-	case now.Sub(rt.waiting) >= freeAfter && rt.asked < askAtMost && rt.repaid.Sub(now) <= (askAtMost-1)*freeEvery:
+	case now.Sub(rt.waiting) >= freeAfter && rt.requests < maxRequests && rt.repaid.Sub(now) <= (maxRequests-1)*freeEvery:
 		rt.repaid = now.Add(max(rt.repaid.Sub(now), 0) + freeEvery)
-		rt.waiting, rt.asked = now, rt.asked+1
+		rt.waiting, rt.requests = now, rt.requests+1
 		rt.Env.Host.CutJournal()
 	}
 }

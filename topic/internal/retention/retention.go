@@ -74,7 +74,7 @@ const (
 	freeEvery = time.Minute
 	// maxRequests bounds the checkpoints requested for the same files. Two suffice unless one
 	// fails.
-	askAtMost = 4
+	maxRequests = 4
 )
 
 // keptBytes returns how many leading segments can be removed so that at least keep bytes

@@ -42,12 +42,12 @@ type CopyEnd struct {
 }
 
 // LeftStatus is a group's response about a replica that the metadata has removed.
-type LeftWord byte
+type LeftStatus byte
 
 const (
-	LeftWhole  LeftWord = 0 // not in the configuration, and the group has all its entries
-	LeftListed LeftWord = 1
-	LeftLonger LeftWord = 2 // not in the configuration, but it has entries that the group lacks
+	LeftWhole  LeftStatus = 0 // not in the configuration, and the group has all its entries
+	LeftListed LeftStatus = 1
+	LeftLonger LeftStatus = 2 // not in the configuration, but it has entries that the group lacks
 )
 
 // leftSize is the size of a topic.left request after the address: group, replica, and the
@@ -75,11 +75,11 @@ func DecodeLeft(body []byte) (g storage.GroupID, r storage.ReplicaID, end CopyEn
 	return g, r, end, nil
 }
 
-func DecodeLeftIs(body []byte) (LeftWord, error) {
-	if len(body) != 1 || LeftWord(body[0]) > LeftLonger {
+func DecodeLeftResponse(body []byte) (LeftStatus, error) {
+	if len(body) != 1 || LeftStatus(body[0]) > LeftLonger {
 		return 0, raftlog.Retry(Malformed("removal check response of %d bytes", len(body)))
 	}
-	return LeftWord(body[0]), nil
+	return LeftStatus(body[0]), nil
 }
 
 // SumSize is the encoded size of a digest. MaxSums bounds the digests in a response.

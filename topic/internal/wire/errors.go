@@ -11,7 +11,7 @@ import (
 var (
 	// ErrTrimmed reports that the requested entries were removed by retention, or that the
 	// requested snapshot was replaced by a newer one.
-	ErrLetGo = raftlog.Refused(errors.New("topic: the requested log data has been removed"))
+	ErrTrimmed = raftlog.Refused(errors.New("topic: the requested log data has been removed"))
 	// ErrNoReplica is topic.ErrNoReplica.
 	ErrNoReplica = raftlog.Retry(errors.New("topic: this node has no open replica of the partition"))
 )

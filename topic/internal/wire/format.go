@@ -183,11 +183,11 @@ func DecodeSince(body []byte) (stamp int64, err error) {
 	return int64(ReadOffset(body)), nil
 }
 
-func EncodeSinceIs(o Offsets) []byte {
+func EncodeSinceResponse(o Offsets) []byte {
 	return AppendOffset(AppendOffset(AppendOffset(ResponseHead(24), o.Start), o.End), o.At)
 }
 
-func DecodeSinceIs(body []byte) (o Offsets, err error) {
+func DecodeSinceResponse(body []byte) (o Offsets, err error) {
 	if len(body) != 24 {
 		return o, raftlog.Retry(Malformed("time search response of %d bytes", len(body)))
 	}

@@ -20,10 +20,10 @@ import (
 // other replicas, which take snapshots at the same indexes.
 
 // SendSnapshot serves a request for a state snapshot.
-func (rp *Repairer) SendAside(ctx context.Context, r *local.Replica, q wire.FillRequest, w io.Writer) error {
+func (rp *Repairer) SendSnapshot(ctx context.Context, r *local.Replica, q wire.FillRequest, w io.Writer) error {
 	data, err := r.Group.Log().ReadAux(q.Next)
 	if err != nil && q.Next < r.Group.Log().Position().AuxIndex {
-		return fmt.Errorf("topic: producer state of %v at entry %d: %w", r.Address, q.Next, wire.ErrLetGo)
+		return fmt.Errorf("topic: producer state of %v at entry %d: %w", r.Address, q.Next, wire.ErrTrimmed)
 	}
 	if err != nil {
 		return raftlog.Retry(fmt.Errorf("topic: producer state of %v at entry %d: %w", r.Address, q.Next, err))
@@ -42,7 +42,7 @@ func (rp *Repairer) SendAside(ctx context.Context, r *local.Replica, q wire.Fill
 
 // repairSnapshot replaces a log's newest snapshot if it is corrupt, and returns the bytes
 // written.
-func (rp *Repairer) mendAside(ctx context.Context, p Target, log *storage.Log) (int64, error) {
+func (rp *Repairer) repairSnapshot(ctx context.Context, p Target, log *storage.Log) (int64, error) {
 	at := log.Position()
 	if at.AuxIndex == 0 {
 		return 0, nil
@@ -54,7 +54,7 @@ func (rp *Repairer) mendAside(ctx context.Context, p Target, log *storage.Log) (
 	data, err := rp.RebuildSnapshot(log, at, p.Incarnation)
 	if err != nil {
 		var e error
-		if data, e = rp.asideFrom(ctx, p, at.AuxIndex); e != nil {
+		if data, e = rp.fetchSnapshot(ctx, p, at.AuxIndex); e != nil {
 			return 0, fmt.Errorf("%w; rebuilding it from the log failed (%w), and so did fetching it from another replica: %w", damage, err, e)
 		}
 	}
@@ -67,36 +67,36 @@ func (rp *Repairer) mendAside(ctx context.Context, p Target, log *storage.Log) (
 
 // fetchSnapshot fetches a snapshot on which two other replicas agree, or from the only one that
 // can supply it; see agreedFrames.
-func (rp *Repairer) asideFrom(ctx context.Context, p Target, i storage.Index) ([]byte, error) {
-	var answer []byte
+func (rp *Repairer) fetchSnapshot(ctx context.Context, p Target, i storage.Index) ([]byte, error) {
+	var response []byte
 	last := error(wire.ErrNoReplica)
 	for _, node := range p.Others {
 		var data []byte
-		err := rp.ask(ctx, node, wire.MethodAside, p, i, bootstrap.FillFutile, func(s io.Reader) error { return rp.readAside(ctx, s, &data) })
+		err := rp.request(ctx, node, wire.MethodAside, p, i, bootstrap.FillFutile, func(s io.Reader) error { return rp.readSnapshot(ctx, s, &data) })
 		var index storage.Index
 		if err == nil {
 			index, err = rp.Transfer.CheckSnapshot(data, p.Incarnation)
 		}
 		switch {
 		case err != nil:
-			last = weightier(last, err)
+			last = preferFinal(last, err)
 		case index != i:
 			last = wire.Malformed("state snapshot has index %d, want %d", index, i)
-		case answer == nil:
-			answer = data
-		case bytes.Equal(answer, data):
+		case response == nil:
+			response = data
+		case bytes.Equal(response, data):
 			return data, nil
 		default:
 			return nil, fmt.Errorf("topic: producer state of %v at entry %d: two other replicas disagree; manual inspection needed", p.Address, i)
 		}
 	}
-	if answer == nil {
+	if response == nil {
 		return nil, last
 	}
-	return answer, nil
+	return response, nil
 }
 
-func (rp *Repairer) readAside(ctx context.Context, s io.Reader, data *[]byte) error {
+func (rp *Repairer) readSnapshot(ctx context.Context, s io.Reader, data *[]byte) error {
 	for {
 		kind, body, err := wire.ReadFill(s, nil)
 		switch {

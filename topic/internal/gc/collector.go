@@ -49,7 +49,7 @@ const (
 )
 
 // Garbage is local data that the collector may reclaim.
-type Remains struct {
+type Garbage struct {
 	Incarnation storage.Incarnation
 	// Replica is the replica to remove, or 0 for all data of a dead incarnation.
 	Replica   storage.ReplicaID
@@ -59,7 +59,7 @@ type Remains struct {
 }
 
 // Claim returns what must be confirmed before the data is removed.
-func (m Remains) Claim() metastore.Claim {
+func (m Garbage) Claim() metastore.Claim {
 	if m.Replica != 0 {
 		return metastore.ReplicaRemoved(m.Group, m.Replica)
 	}
@@ -79,13 +79,13 @@ type sweepFacts struct {
 
 // chooseGarbage returns the candidates according to the local metadata, dead incarnations
 // first. It is pure.
-func chooseRemains(f sweepFacts) (all []Remains) {
+func chooseGarbage(f sweepFacts) (all []Garbage) {
 	asked := map[storage.Incarnation]bool{}
-	bury := func(i storage.Incarnation, ok bool) {
+	addDead := func(i storage.Incarnation, ok bool) {
 		if ok && !asked[i] {
 			asked[i] = true
 			if f.dead(i) && !f.unmoved[i] {
-				all = append(all, Remains{Incarnation: i})
+				all = append(all, Garbage{Incarnation: i})
 			}
 		}
 	}
@@ -95,21 +95,21 @@ func chooseRemains(f sweepFacts) (all []Remains) {
 			held[r] = true
 		}
 		if !d.Held() {
-			bury(d.Incarnation())
+			addDead(d.Incarnation())
 		}
 	}
-	var moved []Remains
+	var moved []Garbage
 	for i := range f.replicas {
 		st := &f.replicas[i]
 		inc, ok := st.Incarnation()
 		if st.Status != storage.ReplicaSetAside || !ok {
 			continue
 		}
-		bury(inc, true)
+		addDead(inc, true)
 		if f.lives(inc) && f.removed(st.Group, st.Replica) && !held[st.Replica] {
 			partition, _ := st.Partition()
 			end := wire.CopyEnd{Last: st.Log.LastIndex, Term: st.Log.LastTerm, Commit: max(st.Hard.Commit, st.Log.LastIndex)}
-			moved = append(moved, Remains{inc, st.Replica, st.Group, partition, end})
+			moved = append(moved, Garbage{inc, st.Replica, st.Group, partition, end})
 		}
 	}
 	return append(all, moved...)
@@ -131,15 +131,15 @@ func graceEnds(dirs []storage.QuarantinedDir, grace time.Duration) map[storage.I
 type Owner interface {
 	// HasLeft returns a nil error if a replica's group no longer needs it. With an
 	// error, longer reports that the local copy has entries which the group lacks.
-	HasLeft(context.Context, Remains) (longer bool, err error)
+	HasLeft(context.Context, Garbage) (longer bool, err error)
 	// Scan reports what is in quarantine. It is called before a pass removes anything,
 	// and after it.
 	Scan()
 	// Kept records why data was not removed. A nil error clears the record.
-	Kept(Remains, error)
+	Kept(Garbage, error)
 	// Refused is called once for each distinct reason to keep data.
-	Refused(Remains, metastore.ConfirmReason, error)
-	Reclaimed(Remains, storage.Destroyed)
+	Refused(Garbage, metastore.ConfirmReason, error)
+	Reclaimed(Garbage, storage.Destroyed)
 }
 
 // Collector is the garbage collector. Its goroutine owns its fields.
@@ -148,23 +148,23 @@ type Collector struct {
 	Owner    Owner
 	Interval time.Duration   // maximum time between passes
 	Grace    time.Duration   // how long a deleted topic stays in quarantine
-	Stocked  <-chan struct{} // closed when the first pass may run
-	Aside    *notify.Signal  // there may be new garbage
+	Scanned  <-chan struct{} // closed when the first pass may run
+	Detached *notify.Signal  // there may be new garbage
 
 	turns turns         // retry state of refused claims
 	wait  time.Duration // backoff while nothing can be confirmed
 }
 
 // Run runs until the manager is closed. It starts after the reconciler's startup scan.
-func (sw *Collector) Run() {
-	sw.turns = turns{}
-	sw.Owner.Scan()
+func (c *Collector) Run() {
+	c.turns = turns{}
+	c.Owner.Scan()
 	var changed <-chan struct{}
-	clock.Loop(sw.Env.Life, sw.Env.Clock, sw.Stocked, func() clock.Wake {
-		news, put := notify.Closed(changed), sw.Aside.Wait()
-		_, changed = sw.Env.Meta.Watch()
-		again, waiting := sw.pass(sw.Env.Life, news)
-		sw.Owner.Scan()
+	clock.Loop(c.Env.Life, c.Env.Clock, c.Scanned, func() clock.Wake {
+		news, put := notify.Closed(changed), c.Detached.Wait()
+		_, changed = c.Env.Meta.Watch()
+		again, waiting := c.pass(c.Env.Life, news)
+		c.Owner.Scan()
 		if !waiting {
 			changed = nil
 		}
@@ -174,41 +174,41 @@ func (sw *Collector) Run() {
 
 // pass tries the claims that are due. news means that the metadata has changed. It returns the
 // time until the next pass, and whether a metadata change could unblock a claim.
-func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
-	all, ends, err := sw.look()
+func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, waiting bool) {
+	all, ends, err := c.candidates()
 	if err != nil {
-		if sw.Env.Life.Err() == nil {
-			sw.Env.Logger.Warn("failed to list data for garbage collection", zap.Error(err))
+		if c.Env.Life.Err() == nil {
+			c.Env.Logger.Warn("failed to list data for garbage collection", zap.Error(err))
 		}
-		return sw.later(), false
+		return c.later(), false
 	}
-	sw.Owner.Scan() // after candidates, so that nothing is removed unreported
-	for _, gone := range sw.turns.keep(all) {
-		sw.Owner.Kept(gone, nil)
+	c.Owner.Scan() // after candidates, so that nothing is removed unreported
+	for _, gone := range c.turns.keep(all) {
+		c.Owner.Kept(gone, nil)
 	}
-	all, limit := sw.withoutGraced(all, ends)
-	for n, what := range sw.turns.due(all, sw.Env.Clock.Now(), news) {
+	all, limit := c.withoutGraced(all, ends)
+	for n, what := range c.turns.due(all, c.Env.Clock.Now(), news) {
 		if n == claimsAtOnce {
 			return sweepPause, false
 		}
-		err := sw.reclaim(ctx, what)
-		if sw.Env.Life.Err() != nil {
+		err := c.reclaim(ctx, what)
+		if c.Env.Life.Err() != nil {
 			return lastSweepWait, false
 		}
 		if err == nil {
-			delete(sw.turns, what)
-			sw.wait = 0
+			delete(c.turns, what)
+			c.wait = 0
 			continue
 		}
-		sw.note(what, err)
-		own := ownTrouble(err)
-		sw.turns.refused(what, sw.Env.Clock.Now(), own)
+		c.note(what, err)
+		own := isClaimError(err)
+		c.turns.refused(what, c.Env.Clock.Now(), own)
 		if !own {
-			return sw.later(), true // all other claims would fail the same way
+			return c.later(), true // all other claims would fail the same way
 		}
 	}
-	sw.wait = 0
-	next, waiting := sw.turns.next(sw.Env.Clock.Now())
+	c.wait = 0
+	next, waiting := c.turns.next(c.Env.Clock.Now())
 	if !waiting {
 		next = limit
 	}
@@ -217,30 +217,30 @@ func (sw *Collector) pass(ctx context.Context, news bool) (again time.Duration, 
 
 // withoutGraced drops the topics whose grace period lasts, and returns the longest
 // wait for the next pass.
-func (sw *Collector) withoutGraced(all []Remains, ends map[storage.Incarnation]time.Time) (due []Remains, wait time.Duration) {
-	now, wait := sw.Env.Clock.Now(), sw.Interval
+func (c *Collector) withoutGraced(all []Garbage, ends map[storage.Incarnation]time.Time) (due []Garbage, wait time.Duration) {
+	now, wait := c.Env.Clock.Now(), c.Interval
 	for _, what := range all {
 		end := ends[what.Incarnation]
 		if what.Replica != 0 || !now.Before(end) {
 			due = append(due, what)
 			continue
 		}
-		sw.turns.of(what).pause = 0
-		sw.Owner.Kept(what, raftlog.Retry(fmt.Errorf("QuarantineGrace keeps it until %s", end.UTC().Format(time.RFC3339))))
+		c.turns.of(what).pause = 0
+		c.Owner.Kept(what, raftlog.Retry(fmt.Errorf("QuarantineGrace keeps it until %s", end.UTC().Format(time.RFC3339))))
 		wait = min(wait, end.Sub(now))
 	}
 	return due, wait
 }
 
 // later returns the backoff after a pass that failed as a whole.
-func (sw *Collector) later() time.Duration {
-	sw.wait = backoff.Next(sw.wait, firstSweepWait, lastSweepWait)
-	return min(sw.wait, sw.Interval)
+func (c *Collector) later() time.Duration {
+	c.wait = backoff.Next(c.wait, firstSweepWait, lastSweepWait)
+	return min(c.wait, c.Interval)
 }
 
 // isClaimError reports whether err is specific to one claim, rather than a failure of this node
 // or the metadata.
-func ownTrouble(err error) bool {
+func isClaimError(err error) bool {
 	var refused *metastore.ConfirmError
 	if errors.As(err, &refused) {
 		return refused.Reason == metastore.ConfirmNotSo || refused.Reason == metastore.ConfirmDissent
@@ -250,13 +250,13 @@ func ownTrouble(err error) bool {
 }
 
 // candidates lists what may be reclaimed, and the ends of the grace periods.
-func (sw *Collector) look() ([]Remains, map[storage.Incarnation]time.Time, error) {
-	states := sw.Env.Host.Replicas()
+func (c *Collector) candidates() ([]Garbage, map[storage.Incarnation]time.Time, error) {
+	states := c.Env.Host.Replicas()
 	if states == nil {
 		return nil, nil, raftlog.Retry(raftlog.ErrClosed)
 	}
 	state := func(i storage.Incarnation) metastore.TopicState {
-		t, err := sw.Env.Meta.TopicByIncarnation(i)
+		t, err := c.Env.Meta.TopicByIncarnation(i)
 		if err != nil {
 			return 0
 		}
@@ -268,37 +268,37 @@ func (sw *Collector) look() ([]Remains, map[storage.Incarnation]time.Time, error
 	for _, st := range states {
 		i, ok := st.Incarnation()
 		if _, checked := unmoved[i]; ok && !checked && st.Status == storage.ReplicaSetAside {
-			fs := sw.Env.Store.FS()
-			_, err := fs.Stat(fs.PathJoin(sw.Env.Store.Dir(), path.Dir(st.Dir)))
+			fs := c.Env.Store.FS()
+			_, err := fs.Stat(fs.PathJoin(c.Env.Store.Dir(), path.Dir(st.Dir)))
 			unmoved[i] = err == nil
 		}
 	}
-	dirs, err := sw.Env.Store.Quarantined()
+	dirs, err := c.Env.Store.Quarantined()
 	if err != nil {
 		return nil, nil, err
 	}
-	return chooseRemains(sweepFacts{
-		quarantined: dirs, replicas: states, unmoved: unmoved, removed: sw.Env.Meta.ReplicaDead,
+	return chooseGarbage(sweepFacts{
+		quarantined: dirs, replicas: states, unmoved: unmoved, removed: c.Env.Meta.ReplicaDead,
 		dead: func(i storage.Incarnation) bool { return state(i) == metastore.TopicDeleted },
 		lives: func(i storage.Incarnation) bool {
 			s := state(i)
 			return s.Kept() || s == metastore.TopicDeleting
 		},
-	}), graceEnds(dirs, sw.Grace), nil
+	}), graceEnds(dirs, c.Grace), nil
 }
 
 // reclaim obtains a proof and destroys the data that it covers.
-func (sw *Collector) reclaim(ctx context.Context, what Remains) error {
+func (c *Collector) reclaim(ctx context.Context, what Garbage) error {
 	if what.Replica != 0 {
-		longer, err := sw.Owner.HasLeft(ctx, what)
+		longer, err := c.Owner.HasLeft(ctx, what)
 		if longer {
-			return sw.holdCopy(what, err)
+			return c.holdCopy(what, err)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	p, err := sw.Env.Meta.Confirm(ctx, what.Claim())
+	p, err := c.Env.Meta.Confirm(ctx, what.Claim())
 	if err != nil {
 		return err
 	}
@@ -311,21 +311,21 @@ func (sw *Collector) reclaim(ctx context.Context, what Remains) error {
 	}
 	ids := []storage.ReplicaID{what.Replica}
 	if what.Replica == 0 {
-		d, e := sw.Env.Store.DestroyTopic(p)
+		d, e := c.Env.Store.DestroyTopic(p)
 		add(d)
 		err = errors.Join(err, e)
-		ids = sw.asideOf(what.Incarnation)
+		ids = c.detachedOf(what.Incarnation)
 	}
 	for _, id := range ids {
-		d, e := sw.Env.Host.Destroy(ctx, id, p)
+		d, e := c.Env.Host.Destroy(ctx, id, p)
 		add(d)
 		if !errors.Is(e, raftlog.ErrUnknownReplica) {
 			err = errors.Join(err, e)
 		}
 	}
-	sw.turns.of(what).told = ""
-	sw.Owner.Kept(what, nil)
-	sw.Owner.Reclaimed(what, got)
+	c.turns.of(what).reported = ""
+	c.Owner.Kept(what, nil)
+	c.Owner.Reclaimed(what, got)
 	if err != nil {
 		return raftlog.Retry(wire.WithoutOutcome(err))
 	}
@@ -333,8 +333,8 @@ func (sw *Collector) reclaim(ctx context.Context, what Remains) error {
 }
 
 // detachedOf returns the detached local replicas of an incarnation.
-func (sw *Collector) asideOf(i storage.Incarnation) (ids []storage.ReplicaID) {
-	for _, st := range sw.Env.Host.Replicas() {
+func (c *Collector) detachedOf(i storage.Incarnation) (ids []storage.ReplicaID) {
+	for _, st := range c.Env.Host.Replicas() {
 		if inc, ok := st.Incarnation(); ok && inc == i && st.Status == storage.ReplicaSetAside {
 			ids = append(ids, st.Replica)
 		}
@@ -343,8 +343,8 @@ func (sw *Collector) asideOf(i storage.Incarnation) (ids []storage.ReplicaID) {
 }
 
 // note reports why data is kept, once per reason.
-func (sw *Collector) note(what Remains, err error) {
-	sw.Owner.Kept(what, err)
+func (c *Collector) note(what Garbage, err error) {
+	c.Owner.Kept(what, err)
 	var reason metastore.ConfirmReason
 	key := err.Error()
 	var refused *metastore.ConfirmError
@@ -356,26 +356,26 @@ func (sw *Collector) note(what Remains, err error) {
 	if errors.As(err, &version) {
 		key = "version"
 	}
-	turn := sw.turns.of(what)
-	if turn.told == key {
+	turn := c.turns.of(what)
+	if turn.reported == key {
 		return
 	}
-	turn.told = key
-	sw.Env.Logger.Info("cannot remove the data of a deleted topic or moved replica yet", zap.Stringer("claim", what.Claim()), zap.Error(err))
-	sw.Owner.Refused(what, reason, err)
+	turn.reported = key
+	c.Env.Logger.Info("cannot remove the data of a deleted topic or moved replica yet", zap.Stringer("claim", what.Claim()), zap.Error(err))
+	c.Owner.Refused(what, reason, err)
 }
 
 // holdCopy quarantines a replica that has entries which its group lacks.
-func (sw *Collector) holdCopy(what Remains, longer error) error {
-	for _, st := range sw.Env.Host.Replicas() {
+func (c *Collector) holdCopy(what Garbage, longer error) error {
+	for _, st := range c.Env.Host.Replicas() {
 		if st.Replica != what.Replica {
 			continue
 		}
-		why := storage.Reason{Kind: storage.ReasonLonger, Text: longer.Error(), At: sw.Env.Clock.Now()}
-		if err := sw.Env.Store.QuarantineReplica(st, why); err != nil {
+		why := storage.Reason{Kind: storage.ReasonLonger, Text: longer.Error(), At: c.Env.Clock.Now()}
+		if err := c.Env.Store.QuarantineReplica(st, why); err != nil {
 			return raftlog.Retry(wire.WithoutOutcome(errors.Join(longer, err)))
 		}
-		sw.Env.Logger.Error("moved replica has committed entries that its group lacks; holding it in quarantine", zap.Error(longer))
+		c.Env.Logger.Error("moved replica has committed entries that its group lacks; holding it in quarantine", zap.Error(longer))
 	}
 	return longer
 }
