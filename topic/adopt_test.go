@@ -14,12 +14,11 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// A directory that lost its marker is adopted only as that of the life of which its
-// records are, and only while the node does not run. Then it says whose it is: it is
-// restored as a topic, and never is a replica's again. In the place of a topic that
-// lives, too: its replica does not go on with what was vouched for by a person.
+// An unmarked directory is adopted only on a stopped node, and only for the incarnation of its
+// batches. It can then be restored as a new topic, but never becomes a replica again, even if
+// its topic still exists.
 //
-// Property: I9 (red: checkIncarnation without its look at the incarnation, and with one at what was refused; mark left it in topics/; the log read by the journal's row of its replica, which lives on: six of eight times)
+// Property: I9
 func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 1, 91, nil)
@@ -93,7 +92,7 @@ func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 			all  []topic.Record
 		}{"orders-back": {lost.Dir, 1, copies(one)}, "bills-back": {found.Dir, 0, mine}} {
 			restore := topic.RestoreConfig{Dirs: []string{want.dir}, Topic: name}
-			if want.dir == lost.Dir { // of the other one the metadata know it
+			if want.dir == lost.Dir { // the metadata knows the other one's partition count
 				restore.Config.Partitions = 2
 			}
 			done, err := n.topics.RestoreQuarantined(t.Context(), restore)

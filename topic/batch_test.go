@@ -194,7 +194,7 @@ func TestBatchGolden(t *testing.T) {
 	}
 }
 
-// golden returns the bytes of a file in testdata, written first if asked.
+// golden returns a file in testdata, after rewriting it if requested.
 func golden(t *testing.T, name string, data []byte) []byte {
 	t.Helper()
 	path := filepath.Join("testdata", name)
@@ -207,8 +207,8 @@ func golden(t *testing.T, name string, data []byte) []byte {
 	return out
 }
 
-// TestReadBatchRefuses changes one field of a valid batch at a time, with the
-// checksum made right again where the field is under it.
+// TestReadBatchRefuses corrupts one field of a valid batch at a time, and fixes the checksum if
+// it covers the field.
 func TestReadBatchRefuses(t *testing.T) {
 	put32 := func(off int, v uint32) func([]byte) {
 		return func(b []byte) { binary.LittleEndian.PutUint32(b[off:], v) }
@@ -277,8 +277,8 @@ func TestEncodingAllocatesOnlyTheBatch(t *testing.T) {
 				t.Fatal(n, it.Err())
 			}
 		}
-		// The least of many: what a pool lends is lost to it now and then, by a
-		// collection or under the race detector.
+		// Take the minimum, because garbage collection and the race detector sometimes empty
+		// the pool.
 		least := testing.AllocsPerRun(1, round)
 		for range 20 {
 			least = min(least, testing.AllocsPerRun(1, round))
@@ -319,8 +319,7 @@ func TestFitting(t *testing.T) {
 	require.Equal(t, topic.TooLargeError{Size: topic.MaxRecordSize + 1, Max: topic.MaxRecordSize}, *tooLarge)
 }
 
-// TestLargestRecordTravels shows that the limit of a record is one that its
-// batch's decoder accepts.
+// A record of the maximum size can be decoded.
 func TestLargestRecordTravels(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
 		r := topic.Record{Key: make([]byte, 1<<20), Value: make([]byte, 15<<20-2*12-5), Headers: []topic.Header{{Key: "hdr"}, {Value: []byte("ab")}}}
@@ -335,7 +334,9 @@ func TestLargestRecordTravels(t *testing.T) {
 	}
 }
 
-// Property: S11 (red: a number of headers believed before there are bytes for them)
+// A declared header count must not cause allocation before its bytes are present.
+//
+// Property: S11
 func TestHeadersAreBounded(t *testing.T) {
 	data := encode(topic.BatchInfo{}, someTime, topic.Record{Value: make([]byte, 300)})
 	at := bytes.Index(data[80:], []byte{0xad, 0x02}) + 80 // the value's length, which becomes 0
@@ -356,7 +357,7 @@ func allocated() uint64 {
 	return m.TotalAlloc
 }
 
-// spoil adds data and its neighbours: each byte replaced in turn.
+// addMutations seeds f with data, and with each of its bytes replaced in turn.
 func spoil(f *testing.F, data []byte) {
 	f.Add(data)
 	for i := range data {
@@ -368,7 +369,7 @@ func spoil(f *testing.F, data []byte) {
 	}
 }
 
-// Property: S11 (red: the lengths of keys and values not checked against what is left)
+// Property: S11
 func FuzzBatch(f *testing.F) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
 		spoil(f, encode(topic.BatchInfo{Codec: codec}, someTime, goldenRecords()...))
@@ -393,7 +394,7 @@ func FuzzBatch(f *testing.F) {
 			return
 		}
 		require.Empty(t, rest)
-		if b.Kind() == topic.KindLogStart { // nothing but what it says is applied
+		if b.Kind() == topic.KindLogStart { // must have no other effect
 			start := b.LogStart()
 			again := batch.NewLogStart(b.Incarnation(), start, time.UnixMilli(b.Stamp()))
 			state := partition.NewState(b.Incarnation())
@@ -403,7 +404,7 @@ func FuzzBatch(f *testing.F) {
 			require.Equal(t, start.Index < 300 && start.Offset == 0, got.Verdict == storage.VerdictControl)
 			return
 		}
-		if b.Kind() == topic.KindRetire || b.Kind() == topic.KindRestore { // as of a log start
+		if b.Kind() == topic.KindRetire || b.Kind() == topic.KindRestore { // likewise
 			again := batch.NewClosing(b.Kind(), b.Incarnation(), b.Deletion(), time.UnixMilli(b.Stamp()))
 			one, two := partition.NewState(b.Incarnation()), partition.NewState(b.Incarnation())
 			require.Equal(t, one.Apply(3, storage.EntryNormal, data), two.Apply(3, storage.EntryNormal, again))
@@ -429,7 +430,7 @@ func FuzzBatch(f *testing.F) {
 	})
 }
 
-// resign makes the checksum of mutated bytes right.
+// fixChecksum recomputes the checksum of a mutated batch.
 func resign(data []byte) {
 	b := batch.Of(data)
 	batch.Batch(b).Sign()

@@ -17,7 +17,7 @@ import (
 
 var anonymous topic.ProducerBatch
 
-// acks collects what calls are answered, in order.
+// acks collects results in order.
 type acks struct{ got []topic.Ack }
 
 func (a *acks) done(ack topic.Ack) { a.got = append(a.got, ack) }
@@ -100,7 +100,7 @@ func TestProducersDoNotWaitForEachOther(t *testing.T) {
 	require.Len(t, a.got, 8)
 }
 
-// Property: P4 (red: a duplicate answered with the offset of its own entry)
+// Property: P4
 func TestRepeatedBatchHasItsOffsets(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var (
@@ -136,7 +136,7 @@ func TestInFlightBytes(t *testing.T) {
 	}
 }
 
-// Property: R26, P9 (red: the bytes of answered records not given back; the node's budget: TestOverload in raftlog)
+// Property: R26, P9
 func TestOverload(t *testing.T) {
 	r := open(t, topic.PartitionConfig{MaxPendingBytes: 1 << 20})
 	var (
@@ -161,7 +161,7 @@ func TestOverload(t *testing.T) {
 	}
 }
 
-// Property: R14, P9 (red: a refusal at apply not given to the caller; a real loss of leadership: TestNodesFailUnderLoad)
+// Property: R14, P9
 func TestOutcomes(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var (
@@ -237,7 +237,7 @@ func TestCloseEndsWhatWaits(t *testing.T) {
 	require.ErrorIs(t, r.partition.Seal(func(error) {}), topic.ErrPartitionClosed)
 }
 
-// Property: I7 (red: the incarnation not compared)
+// Property: I7
 func TestAppendBatch(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var (
@@ -250,10 +250,10 @@ func TestAppendBatch(t *testing.T) {
 	}
 	own := topic.ProducerBatch{ID: 9, Epoch: 1}
 	for _, data := range [][]byte{
-		build(topic.BatchInfo{}, 2, 10),                       // goes at once
+		build(topic.BatchInfo{}, 2, 10),                       // proposed at once
 		build(topic.BatchInfo{Codec: topic.CodecS2}, 3, 1000), // waits, and is joined by
 		build(topic.BatchInfo{}, 4, 10),
-		build(topic.BatchInfo{}, 1, 200<<10), // as it is
+		build(topic.BatchInfo{}, 1, 200<<10), // proposed unchanged
 		build(topic.BatchInfo{Producer: own}, 5, 10),
 	} {
 		require.NoError(t, r.partition.AppendBatch(data, a.done))
@@ -293,7 +293,7 @@ func miscounted(data []byte, count byte) []byte {
 	return data
 }
 
-// eager is a group that has always committed already.
+// instantGroup commits every proposal at once.
 type eager struct {
 	*replica
 	next storage.Offset
@@ -308,8 +308,7 @@ func (g *eager) Propose(data []byte, done func(raftlog.Proposal)) {
 	done(raftlog.Proposal{Result: raftlog.Result{Verdict: storage.VerdictData, BaseOffset: base}, Err: err})
 }
 
-// BenchmarkAppend is the way of a record through a batcher and back, with a
-// batch of its own and in company.
+// BenchmarkAppend measures a record's round trip through the batcher, alone and batched.
 func BenchmarkAppend(b *testing.B) {
 	setup := func(b *testing.B) *topic.Partition {
 		r := &replica{fs: simfs.New(1), cfg: topic.PartitionConfig{Topic: "orders", Incarnation: someIncarnation}}

@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// TestDeletionsThatWaitHoldUpNoOthers: many topics cannot be sealed, because
-// the only node that holds them is down; the last one by name can.
+// Topics that cannot be sealed because their only node is down do not delay the deletion of
+// another.
 func TestDeletionsThatWaitHoldUpNoOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)

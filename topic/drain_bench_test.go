@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// BenchmarkPlannedDrain is a look at a node that leaves a cluster of as many
-// partitions as there may be, with seven nodes.
+// BenchmarkPlannedDrain plans the drain of one of seven nodes with the maximum number of
+// partitions.
 func BenchmarkPlannedDrain(b *testing.B) {
 	const nodes, perTopic = 7, 10_000
 	var members []metastore.Member

@@ -10,8 +10,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Where the replicas of a node go that leaves: elsewhere if there is room, and what
-// was on its way to it does not come.
+// A draining node's replicas move to other nodes where possible, and moves to it are dropped.
 func TestPlannedDrain(t *testing.T) {
 	on := func(nodes ...storage.NodeID) (p metastore.Partition) {
 		for _, n := range nodes {

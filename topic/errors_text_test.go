@@ -14,8 +14,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// saysWhere checks that an error says of what it is, and not in numbers that
-// only stele knows.
+// saysWhere checks that an error names its subject and contains no internal IDs.
 func saysWhere(t *testing.T, err error, texts ...string) {
 	t.Helper()
 	require.Error(t, err)
@@ -97,7 +96,7 @@ func TestErrorsSayWhatTheyAreAbout(t *testing.T) {
 	})
 }
 
-// TestNoLeaderIsSaidOfThePartition and not of a number.
+// A missing leader is reported by partition name, not by group ID.
 func TestNoLeaderIsSaidOfThePartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)

@@ -10,14 +10,13 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// alone is the network of a node that has no peers.
+// alone is the transport of a node without peers.
 type alone struct{}
 
 func (alone) Send(raftlog.NodeID, uint8, []byte) {}
 
-// One partition in a raft group of the program's own, here of one node. Where
-// partitions have names and places that a cluster agrees on, open a Manager
-// over a metastore.Store instead.
+// This example runs one partition in the program's own single-node raft group. For named topics
+// that a cluster places, open a Manager over a metastore.Store instead.
 func Example() {
 	check := func(err error) {
 		if err != nil {
@@ -34,7 +33,7 @@ func Example() {
 	check(err)
 	defer host.Abort()
 
-	life := storage.Incarnation{1} // random, for each topic that is made
+	life := storage.Incarnation{1} // should be random for each new topic
 	topicDir, err := store.CreateTopicDir("orders", life)
 	check(err)
 	partition, err := topic.NewPartition(topic.PartitionConfig{Topic: "orders", Incarnation: life})
@@ -48,11 +47,11 @@ func Example() {
 		},
 		Machine: partition,
 		OnStatus: func(s raftlog.Status) {
-			partition.Wake() // readers look again
+			partition.Wake() // wake blocked readers
 			if s.Role == raftlog.RoleLeaderActive {
 				select {
 				case leads <- struct{}{}:
-				default: // it must not block
+				default: // must not block
 				}
 			}
 		},

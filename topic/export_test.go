@@ -28,18 +28,18 @@ func (m *Manager) Group(i storage.Incarnation, partition uint32) *raftlog.Group 
 	return m.replica(address{Incarnation: i, Partition: partition}).Group
 }
 
-// HasLeft asks a partition's group whether a replica has left it.
+// HasLeft checks with a partition's group that a replica has left it.
 func (m *Manager) HasLeft(ctx context.Context, i storage.Incarnation, partition uint32, g storage.GroupID, r storage.ReplicaID) error {
 	return m.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: r, Group: g, Partition: partition})
 }
 
-// HasLeftWith is HasLeft with what the replica's copy has.
+// HasLeftWith is HasLeft for a copy with the given end.
 func (m *Manager) HasLeftWith(ctx context.Context, i storage.Incarnation, g storage.GroupID, last storage.Index, term storage.Term, commit storage.Index) error {
 	return m.hasLeft(ctx, gc.Garbage{Incarnation: i, Replica: 999, Group: g, End: wire.CopyEnd{Last: last, Term: term, Commit: commit}})
 }
 
-// ChangeFill is a writer of a fill's messages that changes the entry of which the cut
-// says that the producer state is, and tells when the fill has ended.
+// ChangeFill returns a writer of log copy messages that alters the snapshot index in the cut,
+// and calls ended after the last message.
 func ChangeFill(w io.Writer, change func(aux *storage.Index), ended func()) io.Writer {
 	return &fillChanger{w: w, change: change, ended: ended}
 }
@@ -57,7 +57,7 @@ func (f *fillChanger) Write(b []byte) (int, error) {
 		in := bytes.NewReader(f.buf)
 		kind, body, err := wire.ReadFill(in, nil)
 		if err != nil {
-			return len(b), nil // the rest of it comes
+			return len(b), nil // incomplete message
 		}
 		f.buf = f.buf[len(f.buf)-in.Len():]
 		if kind == wire.FillIsCut {

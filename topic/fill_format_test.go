@@ -25,7 +25,7 @@ func exampleFill() (wire.FillRequest, wire.FillCut) {
 	return q, c
 }
 
-// wire returns a whole fill.
+// exampleWire returns the messages of a complete log copy.
 func exampleWire(t require.TestingT) []byte {
 	q, c := exampleFill()
 	var b bytes.Buffer
@@ -73,8 +73,7 @@ func TestAFillIsReadAsItWasWritten(t *testing.T) {
 	require.Equal(t, []byte{wire.FillIsCut, wire.FillFrames, wire.FillState, wire.FillEnd, wire.FillRefused}, kinds)
 }
 
-// Whatever bit of a fill is changed, somebody notices: the frames' own bits, when
-// they are staged, at the latest.
+// Any flipped bit of a log copy is detected, at the latest when its frames are staged.
 func TestEveryBitOfAFillIsCovered(t *testing.T) {
 	data := exampleWire(t)
 	whole := func(data []byte) error {
@@ -110,7 +109,7 @@ func TestEveryBitOfAFillIsCovered(t *testing.T) {
 	}
 }
 
-// FuzzFill: an error, never a panic, and no more memory than what came justifies.
+// FuzzFill checks that decoding never panics or allocates out of proportion to its input.
 func FuzzFill(f *testing.F) {
 	data := exampleWire(f)
 	f.Add(data[:wire.FillRequestSize])

@@ -13,10 +13,9 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Two fills together keep to a node's rate: those that one node gets from two
-// senders, and those that two nodes get from one.
+// Concurrent log copies share a node's rate limit, both when it receives and when it sends.
 //
-// Property: R24 (red: what is received not paced; what is sent not paced)
+// Property: R24
 func TestFillsKeepToTheirRate(t *testing.T) {
 	const rate = 1 << 20
 	for _, what := range []string{"of two senders", "of one sender"} {
@@ -26,7 +25,7 @@ func TestFillsKeepToTheirRate(t *testing.T) {
 				_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Partitions: 12, Replicas: 1})
 				require.NoError(t, err)
 				home := func(p uint32) raftlog.NodeID { return c.on("orders", p)[0] }
-				other := uint32(1) // the partition that is moved beside the first
+				other := uint32(1) // moved concurrently with the first
 				for (home(other) == home(0)) != (what == "of one sender") {
 					other++
 				}
@@ -55,7 +54,7 @@ func TestFillsKeepToTheirRate(t *testing.T) {
 
 				var mu sync.Mutex
 				var begun, ended time.Time
-				var got, first int64 // bytes of all, and of what came at once
+				var got, first int64 // total bytes, and those of the initial burst
 				c.onFlow(func(_, _ raftlog.NodeID, b []byte) error {
 					mu.Lock()
 					defer mu.Unlock()

@@ -19,8 +19,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// strangerOf makes the directory of a topic, with logs of other bytes for the replicas
-// that a node has of t, on a disk of its own.
+// foreignTopicDir creates, on a separate disk, a directory for a topic with different logs for
+// a node's replicas.
 func strangerOf(t *testing.T, of metastore.Topic, name string, inc storage.Incarnation, id raftlog.NodeID) *simfs.FS {
 	fs := simfs.New(77)
 	s, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: "x", Cluster: "other", JournalFileSize: 256 << 10, SegmentSize: 16 << 10})
@@ -74,14 +74,12 @@ func contents(t *testing.T, fs storage.FS, dir string) map[string]string {
 	return all
 }
 
-// The directory of a topic is another one: a copy of another cluster's, another
-// topic's by rename, with a marker of another name, without one, or with a damaged
-// one; on a node that is down, and under replicas that are open. Nothing of it is
-// shown, whoever reads through that node; it goes to quarantine as it was found, with
-// its kind, and the replicas get copies of the others', so that in the end all are
-// equal, also when the topic goes on meanwhile.
+// A topic's directory is swapped for another cluster's or another topic's, or its marker is
+// wrong, missing or corrupt, on a stopped node or under open replicas. None of its records are
+// served. It moves to quarantine unchanged, and the replicas copy the others' logs and
+// converge, even under writes.
 //
-// Property: I3 (red: the reconciler left foreign directories where they were; it was not told of those of open logs; a copy was refused because the journal's tail has its last entry)
+// Property: I3
 func TestADirectoryThatIsAnothersIsReplaced(t *testing.T) {
 	longtest.Skip(t)
 	type swap struct {
@@ -159,7 +157,7 @@ func replaced(t *testing.T, kinds map[string]storage.ReasonKind, do func(*testin
 		return true
 	}
 	settle(t, "all have all", func() bool { return opened(c.node(1)) && opened(c.node(2)) && opened(c.node(3)) })
-	for id := raftlog.NodeID(1); id <= 3; id++ { // the tables have it
+	for id := raftlog.NodeID(1); id <= 3; id++ { // checkpoint
 		_ = c.node(id).host.Close(t.Context())
 		c.crash(id, simfs.Kill)
 	}
@@ -179,7 +177,7 @@ func replaced(t *testing.T, kinds map[string]storage.ReasonKind, do func(*testin
 	swap()
 	if !open {
 		c.start(2)
-		produce(5) // else it is to be filled with what its journal has already
+		produce(5) // otherwise the copy has nothing beyond the journal
 	}
 	show := func(n *node) {
 		for to, values := range want {
@@ -187,7 +185,7 @@ func replaced(t *testing.T, kinds map[string]storage.ReasonKind, do func(*testin
 		}
 	}
 	show(c.node(2))
-	pass(2 * time.Minute) // a round of the verification reads what nobody has read
+	pass(2 * time.Minute) // verification reads the rest
 	settle(t, "replaced", func() bool {
 		all, err := c.node(2).store.Quarantined()
 		require.NoError(t, err)
@@ -211,7 +209,7 @@ func replaced(t *testing.T, kinds map[string]storage.ReasonKind, do func(*testin
 		delete(have, "REASON")
 		require.Equal(t, found[name], have, "as it was found")
 	}
-	// It takes part as before: with another one down, what it says counts.
+	// The replica counts toward the quorum again.
 	c.crash(3, simfs.Strict)
 	produce(5)
 	show(c.node(2))

@@ -17,8 +17,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestLimitsOfTopics: each refusal names the field, its value and what is
-// allowed, at whatever node it is asked.
+// On every node, a refusal names the field, its value and the allowed range.
 func TestLimitsOfTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -57,7 +56,7 @@ func TestLimitsOfTopics(t *testing.T) {
 	})
 }
 
-// TestRecordsThatAreTooLarge: for any topic, or for one.
+// Both the global and a topic's size limit apply.
 func TestRecordsThatAreTooLarge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -91,7 +90,7 @@ func TestRecordsThatAreTooLarge(t *testing.T) {
 	})
 }
 
-// TestANilContextIsRefused by every call that takes one.
+// Every call that takes a context refuses a nil one.
 func TestANilContextIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, n, calls := startCalls(t)
@@ -106,7 +105,7 @@ func TestANilContextIsRefused(t *testing.T) {
 			err := call(none)
 			require.ErrorIs(t, err, raftlog.ErrRefused, name)
 			oneOutcome(t, err)
-			if name != "call of a node" { // that is malformed, too
+			if name != "call of a node" { // that request is also malformed
 				require.ErrorIs(t, err, topic.ErrNoContext, name)
 			}
 		}
@@ -115,10 +114,10 @@ func TestANilContextIsRefused(t *testing.T) {
 	})
 }
 
-// TestCloseDuringEverything: by several at once, while every call is made by
-// others. All calls end, with one outcome, and so they do afterwards.
+// Close is called concurrently with itself and all other calls. Each call ends with exactly one
+// outcome, as do later calls.
 //
-// Property: P9, L4 (red: what ended with the manager had no outcome)
+// Property: P9, L4
 func TestCloseDuringEverything(t *testing.T) {
 	for seed := range runs(5) {
 		synctest.Test(t, func(t *testing.T) {

@@ -19,11 +19,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// A copy that moved away, and knows to be committed what its group does not have, is
-// held in quarantine: no sweep takes it, nor does the end of its topic. All else of
-// the topic goes.
+// A moved replica with committed entries that its group lacks is flushed and held in
+// quarantine. Neither garbage collection nor the topic's deletion removes it.
 //
-// Property: M5, S5 (red: left without its look at the commit; destroy without its look at what is held; a node that was down at the move did not set its copy aside; the files were not synced; it was set aside without what its journal alone had; after a sync of it had failed)
+// Property: M5, S5
 func TestALongerCopyIsHeld(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -48,7 +47,8 @@ func TestALongerCopyIsHeld(t *testing.T) {
 		require.NoError(t, c.running()[0].topics.MoveReplica(t.Context(), at("orders", 0), from, to))
 		c.moved("orders", 0)
 
-		// What the others acknowledged, and then lost; its journal alone has it.
+		// Records that the others acknowledged and then lost. Only this node's journal has
+		// them.
 		var lost []string
 		fs := c.disks[from]
 		s, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: fmt.Sprint("node-", from), Cluster: "test", JournalFileSize: 256 << 10, SegmentSize: 256 << 10})
@@ -119,7 +119,7 @@ func TestALongerCopyIsHeld(t *testing.T) {
 			require.Equal(t, v, string(records[i].Value))
 		}
 
-		for _, kind := range []simfs.Survival{simfs.Strict, simfs.Kill} { // nor does a start
+		for _, kind := range []simfs.Survival{simfs.Strict, simfs.Kill} { // nor does a restart remove it
 			pass(11 * time.Minute)
 			require.Equal(t, files, contents(t, c.disks[from], "data/"+d.Dir))
 			require.Empty(t, c.node(from).replicaDir(old))
@@ -139,9 +139,9 @@ func TestALongerCopyIsHeld(t *testing.T) {
 	})
 }
 
-// A group says of a copy that left whether it has what the copy has, by its own log.
+// A group compares a removed replica's commit index and last term with its own log.
 //
-// Property: M5 (red: left without its look at the term)
+// Property: M5
 func TestACopyIsComparedWithItsGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 3, 67, nil)

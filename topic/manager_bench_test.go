@@ -14,8 +14,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// BenchmarkProduce is 512 callers on one node in memory: what produce costs
-// besides disks and networks.
+// BenchmarkProduce measures 512 callers on one in-memory node, without disk or network costs.
 func BenchmarkProduce(b *testing.B) {
 	for _, partitions := range []uint32{1, 16, 128} {
 		b.Run(fmt.Sprint("partitions=", partitions), func(b *testing.B) { benchmarkProduce(b, partitions) })

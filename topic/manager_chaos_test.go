@@ -20,7 +20,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// ledger is what producers were told and readers were shown.
+// ledger records the results of producers and the records that readers saw.
 type ledger struct {
 	mu    sync.Mutex
 	acked map[topic.Position]string
@@ -37,7 +37,7 @@ func (l *ledger) ack(at topic.Position, value string) {
 	l.acked[at] = value
 }
 
-// show notes what a reader saw: the same for ever.
+// show records a read, and checks that it never changes.
 func (l *ledger) show(at topic.Position, value string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -53,7 +53,7 @@ func (l *ledger) fail(format string, args ...any) {
 	l.errs = append(l.errs, fmt.Errorf(format, args...))
 }
 
-// chaos is load from every node while nodes fail.
+// chaos runs load on every node while nodes fail.
 type chaos struct {
 	*cluster
 	ledger
@@ -79,7 +79,7 @@ func newChaosWith(t *testing.T, seed uint64, config func(*topic.Config)) *chaos 
 	return x
 }
 
-// load starts producers and a reader on a node; they end with it.
+// load starts producers and a reader that run until the node stops.
 func (x *chaos) load(n *node, seed uint64) {
 	rng := rand.New(rand.NewPCG(seed, uint64(x.made)))
 	for part := range uint32(x.partitions) {
@@ -95,7 +95,7 @@ func (x *chaos) load(n *node, seed uint64) {
 func (x *chaos) produce(p *topic.Producer, who int, partition uint32, pace time.Duration) {
 	defer p.Close(x.ctx)
 	window := make(chan struct{}, 32)
-	var last atomic.Int64 // that was told
+	var last atomic.Int64 // the last record with a result
 	for i := 0; x.ctx.Err() == nil; i++ {
 		value := fmt.Sprintf("%d/%d", who, i)
 		select {
@@ -104,10 +104,10 @@ func (x *chaos) produce(p *topic.Producer, who int, partition uint32, pace time.
 			return
 		}
 		ended := make(chan bool, 1)
-		// A key that goes to the partition; all of one producer are in order.
+		// Use one key, so that a producer's records are ordered in one partition.
 		p.ProduceAsync(x.ctx, "orders", topic.Record{Key: keyFor(partition, x.partitions), Value: []byte(value)}, func(at topic.Position, err error) {
 			<-window
-			if before := last.Swap(int64(i)); int64(i) < before && x.ctx.Err() == nil && !errors.Is(err, topic.ErrClosed) { // which calls may be told at once
+			if before := last.Swap(int64(i)); int64(i) < before && x.ctx.Err() == nil && !errors.Is(err, topic.ErrClosed) { // some results may be delivered immediately
 				x.fail("the callback of %q came after that of %d", value, before)
 			}
 			switch {
@@ -195,7 +195,7 @@ func (x *chaos) verify() int {
 	for part := range uint32(x.partitions) {
 		p := producer(t, x.node(1), topic.ProducerConfig{})
 		var err error
-		for range 10 { // elections take their time
+		for range 10 { // allow for elections
 			if _, err = p.ProduceTo(t.Context(), "orders", part, record("last/0")); !errors.Is(err, raftlog.ErrRetry) {
 				break
 			}
@@ -236,7 +236,10 @@ func runs(full int) uint64 {
 	return uint64(full)
 }
 
-// Property: P1, P3, P4, P6, P7, P8, P9 (red: offsets of calls that shared a batch not told apart; readers sent no watermark; a batch repeated with new numbers; calls queued newest first; nothing sent again after a failure; acknowledged when proposed; retention: TestRetentionByBytesUnderLoad; replicas that begin with a copy: TestReplicasMoveWhileNodesFail)
+// Under node failures, acknowledged records are stored once, in order and at their offsets, and
+// readers never go back.
+//
+// Property: P1, P3, P4, P6, P7, P8, P9
 func TestNodesFailUnderLoad(t *testing.T) {
 	longtest.Skip(t)
 	for seed := range runs(10) {
@@ -264,7 +267,7 @@ func TestNodesFailUnderLoad(t *testing.T) {
 	}
 }
 
-// disturb does something bad to a node, and makes it good again.
+// disturb injects a fault into a node and then heals it.
 func (x *chaos) disturb(rng *rand.Rand, seed uint64) { x.disturbAmong(rng, seed, 3) }
 
 func (x *chaos) disturbAmong(rng *rand.Rand, seed uint64, nodes int) {
@@ -283,7 +286,7 @@ func (x *chaos) disturbAmong(rng *rand.Rand, seed uint64, nodes int) {
 		for _, n := range x.running() {
 			x.load(n, seed)
 		}
-	case 2: // the leader of a partition, in good order
+	case 2: // a graceful leadership transfer
 		n := x.leader("orders", uint32(rng.IntN(x.partitions)))
 		require.NoError(x.t, n.host.Close(x.t.Context()))
 		x.crash(n.id, simfs.Kill)

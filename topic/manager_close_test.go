@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// calls are all ways into a node's topics, but for those of its own.
+// calls returns every client call of a node's manager.
 func calls(n *node, p *topic.Producer, r *topic.Reader) map[string]func(context.Context) error {
 	return map[string]func(context.Context) error{
 		"produce":    func(ctx context.Context) error { _, err := p.Produce(ctx, "orders", record("x")); return err },
@@ -94,16 +94,17 @@ func TestCallsOfWhatIsClosedSaySo(t *testing.T) {
 			err := call(t.Context())
 			require.ErrorIs(t, err, topic.ErrClosed, name)
 			require.ErrorIs(t, err, raftlog.ErrClosed, name)
-			require.NotErrorIs(t, err, context.Canceled, name) // the caller's has not ended
+			require.NotErrorIs(t, err, context.Canceled, name) // the caller's context has not ended
 			require.ErrorIs(t, err, raftlog.ErrRetry, name)
 			oneOutcome(t, err)
 		}
 	})
 }
 
-// TestCallsThatWaitEndWithTheManager: whatever they wait for.
+// Closing the manager ends every blocked call, with an outcome that reflects whether it was
+// sent.
 //
-// Property: P9 (red: a call that was not sent got the outcome of one that was)
+// Property: P9
 func TestCallsThatWaitEndWithTheManager(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, n, calls := startCalls(t)
@@ -112,8 +113,8 @@ func TestCallsThatWaitEndWithTheManager(t *testing.T) {
 		pass(5 * time.Second)
 		delete(calls, "records") // a reader is for one goroutine
 		delete(calls, "describe")
-		delete(calls, "flush") // all is answered then
-		delete(calls, "open")  // it may read what was shown here
+		delete(calls, "flush") // nothing is pending by then
+		delete(calls, "open")  // it can succeed from the local replica
 		errs := map[string]chan error{}
 		for name, call := range calls {
 			ended := make(chan error, 1)

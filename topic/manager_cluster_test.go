@@ -24,8 +24,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// cluster is nodes with real raft, journals, databases and managers, on
-// simulated disks and a network that takes a millisecond, in virtual time.
+// cluster runs nodes with real raft, journals, databases and managers in virtual time, on
+// simulated disks and a network with 1 ms latency.
 type cluster struct {
 	t       *testing.T
 	genesis metastore.Genesis
@@ -37,15 +37,13 @@ type cluster struct {
 	nodes map[raftlog.NodeID]*node // running
 	disks map[raftlog.NodeID]*simfs.FS
 	cut   map[raftlog.NodeID]bool
-	// loss makes calls end unknown: before they arrive or after they were
-	// served, each with this probability.
+	// loss is the probability of dropping a request, and again its response.
 	loss float64
-	// meet, if not nil, sees every call that arrives; an error refuses it.
+	// onCall, if set, sees every incoming request, and rejects it by returning an error.
 	meet func(from, to raftlog.NodeID, method string) error
-	// flow, if not nil, sees what streams bring to a node, and may change it; an
-	// error breaks one.
+	// flow, if set, sees and may modify incoming stream data. An error breaks the stream.
 	flow func(to, from raftlog.NodeID, b []byte) error
-	// speak, if not nil, is given what a node answers in a stream.
+	// wrapStream, if set, wraps the writer of a stream's response.
 	speak   func(from, to raftlog.NodeID, w io.Writer) io.Writer
 	streams []stream
 }
@@ -100,7 +98,7 @@ func (c *cluster) start(id raftlog.NodeID) *node {
 	fs := c.disks[id]
 	store, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: fmt.Sprint("node-", id), Cluster: "test", JournalFileSize: 256 << 10, SegmentSize: cmp.Or(c.segment, 256<<10)})
 	require.NoError(c.t, err)
-	if self := store.Identity(); self.Node == 0 { // a proof is of a cluster
+	if self := store.Identity(); self.Node == 0 { // proofs name a cluster
 		self.ClusterID, self.Node = c.genesis.ClusterID, id
 		require.NoError(c.t, store.SetIdentity(self))
 	}
@@ -140,7 +138,7 @@ func (c *cluster) running() (all []*node) {
 	return all
 }
 
-// crash stops a node without warning; its disk is as survival leaves it.
+// crash kills a node. survival decides which unsynced data remains.
 func (c *cluster) crash(id raftlog.NodeID, survival simfs.Survival) {
 	c.crashAll(survival, id)
 }
@@ -170,7 +168,7 @@ func (c *cluster) crashAll(survival simfs.Survival, ids ...raftlog.NodeID) {
 	}
 }
 
-// isolate cuts a node off, or joins it again.
+// isolate disconnects or reconnects a node.
 func (c *cluster) isolate(id raftlog.NodeID, cut bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -189,7 +187,7 @@ func (c *cluster) loses() bool {
 	return c.rng.Float64() < c.loss
 }
 
-// Send is the node's raftlog.Sender.
+// Send implements raftlog.Sender.
 func (n *node) Send(to raftlog.NodeID, _ uint8, frame []byte) {
 	clock.System().AfterFunc(time.Millisecond, func() {
 		target := n.cluster.node(to)
@@ -199,7 +197,7 @@ func (n *node) Send(to raftlog.NodeID, _ uint8, frame []byte) {
 	})
 }
 
-// Call is the node's way to other nodes.
+// Call implements topic.Caller.
 func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	c := n.cluster
 	travel(ctx)
@@ -239,7 +237,7 @@ func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 	return response, err
 }
 
-// travel takes as long as a way through the network.
+// networkDelay waits for one network hop.
 func travel(ctx context.Context) {
 	timer := clock.System().NewTimer(time.Millisecond)
 	defer timer.Stop()
@@ -251,7 +249,7 @@ func travel(ctx context.Context) {
 
 func pass(d time.Duration) { virtual.Sleep(d) }
 
-// create creates a topic, from whatever node can.
+// create creates a topic from any node that can.
 func (c *cluster) create(name string, partitions uint32) metastore.Topic {
 	c.t.Helper()
 	t, err := c.running()[0].topics.CreateTopic(c.t.Context(), name, metastore.TopicConfig{Partitions: partitions})
@@ -312,7 +310,7 @@ func producer(t *testing.T, n *node, cfg topic.ProducerConfig) *topic.Producer {
 
 func record(value string) topic.Record { return topic.Record{Value: []byte(value)} }
 
-// oneOutcome checks that an error says what it means.
+// oneOutcome checks that an error has exactly one outcome.
 func oneOutcome(t *testing.T, err error) {
 	t.Helper()
 	matches := 0

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestAReplicaThatFailedSaysWhy, where it is and to who wants to write to it.
+// A failed replica reports its cause in the status and to producers.
 func TestAReplicaThatFailedSaysWhy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 2, 1)
@@ -38,8 +38,8 @@ func TestAReplicaThatFailedSaysWhy(t *testing.T) {
 			p := producer(t, n, topic.ProducerConfig{Anonymous: true})
 			var noLeader *topic.NoLeaderError
 			settle(t, "without a leader", func() bool {
-				// What reached the log before it failed, again each time that it
-				// is opened, has an unknown outcome.
+				// A write that reached the log before a failure has an unknown outcome, after
+				// each reopening too.
 				_, err := p.Produce(t.Context(), "orders", record("x"))
 				require.Error(t, err)
 				require.NoError(t, outcomes(err))
@@ -56,9 +56,9 @@ func TestAReplicaThatFailedSaysWhy(t *testing.T) {
 	})
 }
 
-// TestAReplicaThatFailedIsOpenedAgain, ever less often as long as it fails.
+// A replica that keeps failing is reopened with backoff.
 //
-// Property: P7 (red: what failed while it was open stayed as it was; moves: TestReplicasMoveWhileNodesFail)
+// Property: P7
 func TestAReplicaThatFailedIsOpenedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 1)

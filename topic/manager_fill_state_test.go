@@ -27,7 +27,7 @@ func (n *node) sendAs(top metastore.Topic, p topic.ProducerBatch, value string) 
 	return topic.DecodeProduced(response)
 }
 
-// hands has a node lead a partition 0.
+// makeLeader makes a node the leader of partition 0.
 func (c *cluster) hands(top metastore.Topic, to raftlog.NodeID) {
 	c.t.Helper()
 	settle(c.t, "it leads", func() bool {
@@ -41,11 +41,10 @@ func (c *cluster) hands(top metastore.Topic, to raftlog.NodeID) {
 	})
 }
 
-// Property: R24, P4 (red: the state was left out; it was said to be of the last entry; what producers did behind it was forgotten)
+// The copy of a trimmed log includes the producer state. As leader, the new replica recognizes
+// every batch and epoch.
 //
-// A log that no longer has its first entries is filled: what producers did in them
-// comes with it, as of an entry, and what they did behind it is in the entries. The
-// new replica leads, and knows each batch and each epoch.
+// Property: R24, P4
 func TestAFillBringsWhatProducersDid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 1, nil)
@@ -68,7 +67,7 @@ func TestAFillBringsWhatProducersDid(t *testing.T) {
 		load.end(t)
 		log := func(id raftlog.NodeID) *storage.Log { return c.node(id).topics.OpenGroup(top.Incarnation, 0).Log() }
 		settle(t, "its front is gone", func() bool { return log(leader.id).Start().Offset > 10 })
-		pass(10 * time.Second) // and stays as it is
+		pass(10 * time.Second) // let it settle
 		late := sent(leader, topic.ProducerBatch{ID: 77, Epoch: 5, First: 1}, "late")
 		state := log(leader.id).Position()
 		require.Greater(t, state.LastIndex, state.AuxIndex, "the last batch is behind the state")
@@ -110,10 +109,10 @@ func TestAFillBringsWhatProducersDid(t *testing.T) {
 	})
 }
 
-// Property: R24 (red: the entry in the state was not compared)
+// A copy whose snapshot does not match its declared index is discarded, and another sender is
+// used.
 //
-// A sender says that its producer state is of the entry before the one that it is of:
-// nothing of that becomes the replica's, and another sender gives what is right.
+// Property: R24
 func TestAFillWithTheStateOfAnotherEntry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 1, nil)

@@ -21,8 +21,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// filledPartition starts four nodes and fills a partition of three replicas with
-// a few megabytes; to is the node without one. Fills take a megabyte a second.
+// filledPartition starts four nodes and writes a few megabytes to a partition with three
+// replicas. to is the spare node. Log copies run at 1 MiB/s.
 func filledPartition(t *testing.T) (c *cluster, top metastore.Topic, to raftlog.NodeID, want map[storage.Offset]string) {
 	c = newMoves(t, 4, 1, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
 	top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
@@ -32,14 +32,14 @@ func filledPartition(t *testing.T) (c *cluster, top metastore.Topic, to raftlog.
 	return c, top, c.off("orders", 0), load.end(t)
 }
 
-// onFlow has a function see what streams bring.
+// onFlow installs an observer of stream data.
 func (c *cluster) onFlow(f func(to, from raftlog.NodeID, b []byte) error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.flow = f
 }
 
-// stagedDirs are the staged logs on a node's disk.
+// stagedDirs returns the staged logs on a node's disk.
 func (c *cluster) stagedDirs(id raftlog.NodeID) (dirs []string) {
 	var walk func(dir string)
 	walk = func(dir string) {
@@ -59,10 +59,9 @@ func (c *cluster) stagedDirs(id raftlog.NodeID) (dirs []string) {
 	return dirs
 }
 
-// Property: R24 (red: a fill that was interrupted began anew)
+// A log copy resumes from another sender after two streams break, without resending data.
 //
-// Streams of two senders break in the middle of a fill: it goes on from another
-// one, and what came is not sent again.
+// Property: R24
 func TestAFillGoesOnElsewhere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
@@ -86,7 +85,7 @@ func TestAFillGoesOnElsewhere(t *testing.T) {
 	})
 }
 
-// A node that cannot store a copy asks for it less and less often.
+// A node that cannot store a copy backs off.
 func TestAFillBacksOffOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
@@ -112,11 +111,10 @@ func TestAFillBacksOffOnAFullDisk(t *testing.T) {
 	})
 }
 
-// Property: R24 (red: the staged log was not synced before its reset)
+// The receiver loses power at any point of a log copy, including just after installing it. It
+// ends up with the whole log and no leftovers.
 //
-// The one that is filled loses power, at any moment of it, also when its new log
-// is just in its place: it is filled again, has everything, and nothing is left of
-// the first attempt.
+// Property: R24
 func TestAFillOfANodeThatLosesPower(t *testing.T) {
 	longtest.Skip(t)
 	for _, at := range []int64{1, 1_000_000, 3_000_000, -1} {
@@ -148,10 +146,10 @@ func TestAFillOfANodeThatLosesPower(t *testing.T) {
 	}
 }
 
-// Property: R24 (red: payloads were not verified, and a record was read wrong; nobody but the leader was asked)
+// A flipped bit on the sender's disk or on the wire is detected, and the copy continues from
+// another sender.
 //
-// A bit of what one sender sends is wrong, on the wire or on its disk: it is
-// noticed, and the rest comes from another one.
+// Property: R24
 func TestAFillPassesOverDamage(t *testing.T) {
 	for _, where := range []string{"on the wire", "on the disk"} {
 		t.Run(where, func(t *testing.T) {
@@ -193,10 +191,10 @@ func TestAFillPassesOverDamage(t *testing.T) {
 	}
 }
 
-// segments are the segment files of the partition on a node's disk, in order.
+// segments returns the partition's segment files on a node, in order.
 func (c *cluster) segments(id raftlog.NodeID) []string { return c.files(id, ".seg") }
 
-// files are the files below the topics on a node's disk whose names end so, in order.
+// files returns a node's topic files with the given suffix, in order.
 func (c *cluster) files(id raftlog.NodeID, suffix string) (paths []string) {
 	var walk func(dir string)
 	walk = func(dir string) {
@@ -217,7 +215,7 @@ func (c *cluster) files(id raftlog.NodeID, suffix string) (paths []string) {
 	return paths
 }
 
-// read returns what is in files on a node's disk, behind their names.
+// read returns the name and contents of each file.
 func (c *cluster) read(id raftlog.NodeID, paths []string) (all []string) {
 	for _, path := range paths {
 		f, err := c.disks[id].Open(path)

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// late is the clock of a process that finds more time gone by than it ran.
+// pausedClock is the clock of a process that can be paused.
 type late struct {
 	clock.Clock
 	by atomic.Int64 // nanoseconds
@@ -23,12 +23,10 @@ type late struct {
 
 func (l *late) Now() time.Time { return l.Clock.Now().Add(time.Duration(l.by.Load())) }
 
-// Property: M3, H2 (red: the time of a pause counted as time for which the destination was dead)
+// A new leader that has seen the destination dead for 90 s keeps waiting. After its process is
+// paused for an hour, the two minutes restart, since it may have missed the node's return.
 //
-// A destination is dead for a minute and a half when another node comes to lead the
-// partition, which has seen the mark as long: the move is waited for as if nothing
-// had been. The process of that node is paused for an hour, and then the two minutes
-// begin anew, for who came back meanwhile and died again was not seen.
+// Property: M3, H2
 func TestAPauseIsNoTimeForWhichADestinationIsDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*late{}

@@ -20,8 +20,7 @@ import (
 
 var allLives = flag.Bool("move.lives", false, "delete a topic at each step of a move, with each node down")
 
-// moment is a step of a move, told by what the partition's leader says of it or
-// by how much of the log came.
+// movePoint is a point in a move, identified by the reported phase or the bytes copied.
 type moment struct {
 	phase topic.MovePhase
 	bytes int64
@@ -34,12 +33,11 @@ func moments() []moment {
 	}
 }
 
-// Property: M4, I8 (red: a directory whose replicas had all moved away was forgotten, and never moved to quarantine; a source asked neither whose replica nor of which group it was; reclaiming: sweep_test.go)
+// A topic is deleted and recreated at each step of a move, also with the source or destination
+// down. Nothing of the old incarnation is served, listed or left behind, and the new one can be
+// written, read and moved.
 //
-// A topic is deleted, and made again, at each step of a move, also while the
-// node that gets the replica, or the one that gives it up, is down: nothing of the
-// old life is served, listed or left in the way, and the new one is written, read
-// and moved.
+// Property: M4, I8
 func TestATopicIsDeletedWhileAReplicaMoves(t *testing.T) {
 	for i, m := range moments() {
 		for k, down := range []string{"nobody", "the new one", "the old one"} {
@@ -107,7 +105,7 @@ func deleteAt(t *testing.T, m moment, down string) {
 	c.startAll()
 	require.Empty(t, c.node(1).meta.Moves())
 
-	// Nobody has the old life, serves it, or gives it to a replica of its own.
+	// No node holds, serves or sends the old incarnation.
 	for _, n := range c.running() {
 		settle(t, "quarantined", func() bool {
 			return !slices.ContainsFunc(n.dirs(), func(d string) bool { return strings.Contains(d, old.Incarnation.String()) })
@@ -119,7 +117,7 @@ func deleteAt(t *testing.T, m moment, down string) {
 		}
 		require.Equal(t, []string{"new"}, n.dump("orders", 0))
 	}
-	// The new life moves as if nothing had been.
+	// The new incarnation moves normally.
 	if cancelled {
 		c.depart(to, metastore.Stays)
 	}
@@ -137,7 +135,7 @@ func targetOf(p metastore.Partition) (all []metastore.Assignment) {
 	return all
 }
 
-// fillRefused asks a node for the log of a partition, as the replica's node would.
+// fillRefused requests a log copy from n on behalf of a replica.
 func (n *node) fillRefused(g raftlog.GroupID, i raftlog.Incarnation, a metastore.Assignment) error {
 	s, err := n.cluster.node(a.Node).OpenStream(n.cluster.t.Context(), n.id, "topic.fill")
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// newMoves starts nodes of which all but the first three hold nothing at first.
+// newMoves starts a cluster in which only the first three nodes hold replicas.
 func newMoves(t *testing.T, n int, seed uint64, config func(*topic.Config)) *cluster {
 	c := newCluster(t, n, seed)
 	c.config = func(cfg *topic.Config) {
@@ -35,7 +35,7 @@ func newMoves(t *testing.T, n int, seed uint64, config func(*topic.Config)) *clu
 	return c
 }
 
-// upgrade lets the cluster use what moves need.
+// upgrade raises the cluster version to one that supports moves.
 func (c *cluster) upgrade() { c.upgradeTo(2) }
 
 // upgradeTo raises the version of the cluster.
@@ -53,7 +53,7 @@ func (c *cluster) upgradeTo(version uint64) {
 	})
 }
 
-// partition returns what the metadata say of a partition.
+// partition returns a partition's metadata.
 func (c *cluster) partition(name string, index uint32) metastore.Partition {
 	c.t.Helper()
 	n := c.running()[0]
@@ -83,7 +83,7 @@ func (c *cluster) off(name string, index uint32) raftlog.NodeID {
 	return 0
 }
 
-// moved waits until no move of the partition is under way.
+// moved waits until the partition has no move in progress.
 func (c *cluster) moved(name string, index uint32) {
 	c.t.Helper()
 	settle(c.t, "moved", func() bool {
@@ -92,8 +92,8 @@ func (c *cluster) moved(name string, index uint32) {
 	})
 }
 
-// awaitConf waits until all replicas of the partition know the same
-// configuration: those that the metadata assign, all voting.
+// awaitConf waits until all replicas have a configuration of exactly the assigned replicas as
+// voters.
 func (c *cluster) awaitConf(t *testing.T, top metastore.Topic, index uint32) {
 	t.Helper()
 	settle(t, "the group is what the metadata say", func() bool {
@@ -122,9 +122,8 @@ func (c *cluster) awaitConf(t *testing.T, top metastore.Topic, index uint32) {
 	})
 }
 
-// produceUntil appends records without end to a partition, until it is told to
-// stop, and returns what was acknowledged. The longest wait between two of them
-// is in the result too.
+// steady is a background producer. It records what was acknowledged, and the longest wait for
+// an acknowledgement.
 type steady struct {
 	stop    context.CancelFunc
 	work    sync.WaitGroup
@@ -175,7 +174,7 @@ func requireOn(t *testing.T, n *node, top metastore.Topic, index uint32, want ma
 	requireRange(t, n, top, index, 0, want)
 }
 
-// requireFrom is requireOn of a partition 0 that begins with the offset.
+// requireFrom is requireOn for a partition 0 that starts at the given offset.
 func requireFrom(t *testing.T, n *node, top metastore.Topic, start storage.Offset, want map[storage.Offset]string) {
 	t.Helper()
 	requireRange(t, n, top, 0, start, want)
@@ -216,11 +215,10 @@ func requireRange(t *testing.T, n *node, top metastore.Topic, index uint32, star
 	}
 }
 
-// Property: M1, R32 (red: the old replica was not set aside; a replica that a move brings began with the configuration of the creation)
+// A follower or leader moves to an empty node under load. The new replica has all records and
+// the producer state, the old one is detached, and writes pause only briefly.
 //
-// A replica moves to an empty node while records come, follower or leader: the
-// new one has every record at its offset, and the producers' memory; the old one
-// is set aside; nobody waits long.
+// Property: M1, R32
 func TestAReplicaMoves(t *testing.T) {
 	for _, what := range []string{"a follower", "the leader", "the only one"} {
 		t.Run(what, func(t *testing.T) {
@@ -251,7 +249,7 @@ func TestAReplicaMoves(t *testing.T) {
 						from = c.on("orders", 0)[1]
 					}
 				}
-				// A batch that will be repeated: the copy knows that it is one.
+				// This batch is resent later, to check that the copy deduplicates it.
 				batch := func() []byte {
 					info := topic.BatchInfo{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: 0}}
 					return encode(info, time.Now(), record("once"))
@@ -280,11 +278,11 @@ func TestAReplicaMoves(t *testing.T) {
 				require.EqualValues(t, 1, c.node(to).topics.Stats().Fills)
 				require.GreaterOrEqual(t, len(phases), 4)
 				require.Equal(t, topic.MoveFinished, phases[len(phases)-1])
-				if what != "the leader" { // the next one tells anew
+				if what != "the leader" { // a new leader reports the phases again
 					require.True(t, slices.IsSorted(phases), "%v", phases)
 				}
 
-				// The old replica is gone for good, its bytes are not.
+				// The old replica is detached, but its files remain.
 				settle(t, "set aside", func() bool { return c.node(from).topics.OpenGroup(top.Incarnation, 0) == nil })
 				settle(t, "set aside durably", func() bool {
 					states := c.node(from).host.Replicas()
@@ -296,7 +294,7 @@ func TestAReplicaMoves(t *testing.T) {
 					require.NotEqual(t, "orders", s.Topic)
 				}
 
-				// The new one leads, and the batch is a repetition.
+				// The new replica leads and recognizes the duplicate.
 				settle(t, "the new one leads", func() bool {
 					l := c.leader("orders", 0)
 					if l.id == to {
@@ -310,7 +308,7 @@ func TestAReplicaMoves(t *testing.T) {
 				require.NoError(t, err)
 				require.Equal(t, first, again)
 
-				// And it is what a restart finds.
+				// The same holds after a restart.
 				c.crash(to, simfs.Strict)
 				c.start(to)
 				requireOn(t, c.node(to), top, 0, want)
@@ -320,10 +318,10 @@ func TestAReplicaMoves(t *testing.T) {
 	}
 }
 
-// Property: M3 (red: a destination that is dead was waited for without end)
+// A move to a dead node is canceled after two minutes by the leader's clock, leaving the
+// partition unchanged.
 //
-// A destination that dies is waited for, two minutes by the leader's own clock,
-// and then the partition is as it was.
+// Property: M3
 func TestAMoveToADeadNodeIsCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 1, nil)
@@ -345,7 +343,7 @@ func TestAMoveToADeadNodeIsCancelled(t *testing.T) {
 		require.Less(t, time.Since(begun), 10*time.Second)
 		require.Equal(t, before.Replicas, c.partition("orders", 0).Replicas)
 		c.awaitConf(t, top, 0)
-		// The node comes back, and gives up what it was to hold.
+		// The node returns and drops the replica.
 		c.start(to)
 		settle(t, "nothing is left", func() bool { return c.node(to).topics.OpenGroup(top.Incarnation, 0) == nil })
 		_, err = producer(t, c.running()[0], topic.ProducerConfig{}).Produce(t.Context(), "orders", record("x"))
@@ -353,8 +351,7 @@ func TestAMoveToADeadNodeIsCancelled(t *testing.T) {
 	})
 }
 
-// A partition gets no more replicas than its topic is to have, not even when
-// somebody asks.
+// MoveReplica cannot exceed the topic's replica count.
 func TestAPartitionHasEnoughReplicas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 1, nil)
@@ -384,7 +381,7 @@ func (c *cluster) markDead(id raftlog.NodeID) {
 	})
 }
 
-// depart has a node drain, or stay after all.
+// depart starts or cancels a node's drain.
 func (c *cluster) depart(id raftlog.NodeID, d metastore.Departure) {
 	c.t.Helper()
 	settle(c.t, "departure", func() bool {
@@ -394,11 +391,10 @@ func (c *cluster) depart(id raftlog.NodeID, d metastore.Departure) {
 	})
 }
 
-// Property: M1, M2 (red: nothing was planned)
+// A draining node is emptied under load, with at most eight moves at a time. An empty node gets
+// its share. A dead node keeps its replicas, and their partitions report it as silent.
 //
-// A node that drains is emptied, eight moves at a time at most, while records
-// come; one that is there for new replicas gets its share; a dead one keeps what
-// it had, and its partitions say that they lack a copy.
+// Property: M1, M2
 func TestANodeIsEmptiedAndFilled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 4, 1)
@@ -512,8 +508,7 @@ func TestReplicasMoveWhileNodesFail(t *testing.T) {
 	}
 }
 
-// A node that was away has its leaderships back after a while, a few at a time,
-// and none while it drains.
+// A node regains its leaderships gradually after an outage, but not while it drains.
 func TestLeadershipsAreHandedBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -529,8 +524,8 @@ func TestLeadershipsAreHandedBack(t *testing.T) {
 			}
 			return m
 		}
-		// Not only as many as they should: one that leads in another's place since
-		// before the crash may hand back at once.
+		// Check each partition, not only the count: a leadership that was misplaced before the
+		// crash may transfer at once.
 		asPreferred := func() bool {
 			top, err := c.node(1).meta.Topic("orders")
 			require.NoError(t, err)
@@ -567,6 +562,5 @@ func TestLeadershipsAreHandedBack(t *testing.T) {
 	})
 }
 
-// ledForTest is below the 15 s that a leader leads before it hands back: not all
-// were elected at one moment.
+// ledForTest is below the 15 s before a transfer, because the elections were not simultaneous.
 const ledForTest = 10 * time.Second

@@ -11,12 +11,12 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// pipe is one end of a stream between two nodes. It breaks when one of them
-// stops, and says nothing more when one is cut off.
+// pipe is one end of a stream between two nodes. It breaks when either stops, and stalls when
+// either is cut off.
 type pipe struct {
 	r    *io.PipeReader
 	w    *io.PipeWriter
-	out  io.Writer // w, or what changes what is written
+	out  io.Writer // w, possibly wrapped
 	cut  func() bool
 	meet func(b []byte) error // sees, and may change, what is read here
 }
@@ -43,7 +43,7 @@ func (p *pipe) Close() error {
 	return p.w.CloseWithError(errors.New("the stream broke"))
 }
 
-// onStream has a function change what nodes answer in streams that begin from now on.
+// onStream wraps the response writers of future streams.
 func (c *cluster) onStream(f func(from, to raftlog.NodeID, w io.Writer) io.Writer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -69,7 +69,7 @@ func (c *cluster) breakStreams(ids []raftlog.NodeID) {
 	})
 }
 
-// OpenStream is the node's topic.Streamer.
+// OpenStream implements topic.Streamer.
 func (n *node) OpenStream(ctx context.Context, to raftlog.NodeID, method string) (topic.Stream, error) {
 	c := n.cluster
 	travel(ctx)

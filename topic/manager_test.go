@@ -69,7 +69,8 @@ func TestManyPartitionsOpenQuickly(t *testing.T) {
 		begun := time.Now()
 		c.create("orders", 300)
 		took := time.Since(begun) // virtual
-		// An election takes up to a second. Of so many some split their votes, now and then thrice.
+		// An election takes up to a second, and among so many a few have up to three split
+		// votes.
 		most, atOnce := 0, 0
 		for _, s := range c.node(1).topics.Status() {
 			elections := int(s.Term) - 1
@@ -90,13 +91,13 @@ func TestManyPartitionsOpenQuickly(t *testing.T) {
 	})
 }
 
-// Property: C1 (red: the reconciler opened what the old state of the metadata listed)
+// Property: C1
 func TestNothingIsOpenedBeforeTheMetadataHasCaughtUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
 		c.create("orders", 2)
 		c.crashAll(simfs.Strict, 1, 2, 3)
-		n := c.start(1) // alone: no quorum tells it what it missed
+		n := c.start(1) // alone, so its metadata cannot catch up
 		pass(30 * time.Second)
 		require.Empty(t, n.topics.Status())
 		require.Zero(t, n.host.Stats().Groups-1, "only the metadata's group is open")
@@ -112,10 +113,9 @@ func TestNothingIsOpenedBeforeTheMetadataHasCaughtUp(t *testing.T) {
 	})
 }
 
-// TestALeaderThatMissesTheDeletionTakesNoRecords: what replicas do not know,
-// their log knows.
+// A leader with stale metadata accepts no records, because its log is sealed.
 //
-// Property: I11 (red: DeleteTopic sealed nothing; moves: TestATopicIsDeletedWhileAReplicaMoves)
+// Property: I11
 func TestALeaderThatMissesTheDeletionTakesNoRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -130,7 +130,7 @@ func TestALeaderThatMissesTheDeletionTakesNoRecords(t *testing.T) {
 			return err
 		}
 		require.NoError(t, produce())
-		// All are busy with the directory of another topic, and look at nothing else.
+		// Block every reconciler on another topic's directory.
 		blocked := make(chan struct{})
 		release := sync.OnceFunc(func() { close(blocked) })
 		defer release()
@@ -177,7 +177,7 @@ func TestDeletedTopicsTakeNoRecords(t *testing.T) {
 				}
 			})
 		}
-		// A node that hears nothing of the deletion still leads, or believes so.
+		// This node misses the deletion and believes that it still leads.
 		deaf := c.leader("orders", 0)
 		r, err := deaf.topics.NewReader(t.Context(), at("orders", 0), topic.FromStart())
 		require.NoError(t, err)
@@ -232,7 +232,7 @@ func TestDeletionWaitsForAQuorum(t *testing.T) {
 		require.ErrorIs(t, err, metastore.ErrTopicDeleting)
 		_, err = other.topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})
 		require.ErrorIs(t, err, metastore.ErrTopicDeleting)
-		// Whoever leads the partition finishes what the caller left.
+		// The deletion finishes in the background.
 		settle(t, "deleted", func() bool {
 			_, err := other.topics.DescribeTopic(t.Context(), "orders")
 			return errors.Is(err, metastore.ErrTopicNotFound)
@@ -240,7 +240,7 @@ func TestDeletionWaitsForAQuorum(t *testing.T) {
 	})
 }
 
-// TestCallsEndWhenOthersDeletedTheTopic: what they wait for never comes.
+// Blocked calls end when another node deletes the topic.
 func TestCallsEndWhenOthersDeletedTheTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -256,9 +256,9 @@ func TestCallsEndWhenOthersDeletedTheTopic(t *testing.T) {
 		c.mu.Unlock()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		require.NoError(t, n.topics.DeleteTopic(ctx, "orders")) // whoever leads has sealed it
+		require.NoError(t, n.topics.DeleteTopic(ctx, "orders")) // the leader has sealed it
 
-		// Partitions without a replica here never have a leader that answers.
+		// Partitions without a local replica never get a responsive leader.
 		created := make(chan error, 1)
 		go func() {
 			_, err := n.topics.CreateTopic(ctx, "more", metastore.TopicConfig{Partitions: 3, Replicas: 1})
@@ -273,7 +273,7 @@ func TestCallsEndWhenOthersDeletedTheTopic(t *testing.T) {
 	})
 }
 
-// Property: I4 (red: no sweep of what earlier processes left; reclaiming: sweep_test.go; open: consumers)
+// Property: I4
 func TestRecreatedTopicsShareNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -283,7 +283,7 @@ func TestRecreatedTopicsShareNothing(t *testing.T) {
 			_, err := p.Produce(t.Context(), "orders", record(fmt.Sprint("old ", i)))
 			require.NoError(t, err)
 		}
-		c.crash(3, simfs.Strict) // it will know nothing of all this
+		c.crash(3, simfs.Strict) // it misses everything below
 		for life := range 3 {
 			require.NoError(t, c.node(2).topics.DeleteTopic(t.Context(), "orders"))
 			c.create("orders", 1)
@@ -304,7 +304,7 @@ func TestRecreatedTopicsShareNothing(t *testing.T) {
 		q, err := n.store.Quarantined()
 		require.NoError(t, err)
 		require.Len(t, q, 1)
-		// The replica that went is not damage to the next process.
+		// The next process does not treat the removed replica as corruption.
 		c.crash(3, simfs.Strict)
 		c.start(3)
 		require.Len(t, c.node(3).dump("orders", 0), 3)
@@ -332,7 +332,7 @@ func TestStrangeDirectoriesAreMovedAside(t *testing.T) {
 	})
 }
 
-// Property: L4 (red: a produce waited for its answer alone)
+// Property: L4
 func TestCallsEndWithTheirContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)

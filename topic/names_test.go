@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestNamesThatNoTopicHas are refused as such, wherever they are given.
+// Every call rejects an invalid name as invalid.
 func TestNamesThatNoTopicHas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1)
@@ -42,7 +42,7 @@ func TestNamesThatNoTopicHas(t *testing.T) {
 				oneOutcome(t, err)
 			}
 		}
-		// Names are told apart by their case, but for two topics at once.
+		// Names are case-sensitive, but two that differ only in case cannot coexist.
 		c.create("orders", 1)
 		_, err := p.Produce(t.Context(), "Orders", record("x"))
 		require.ErrorIs(t, err, metastore.ErrTopicNotFound)

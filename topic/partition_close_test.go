@@ -9,10 +9,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestClosingFailsNoGroup: until its group is closed too, a partition that is
-// closed goes on applying; an error would count as the group's failure.
+// A closed partition keeps applying until its group is closed, since an error would fail the
+// group.
 func TestClosingFailsNoGroup(t *testing.T) {
-	for range 50 { // of two ways to go on one must never be taken
+	for range 50 { // select chooses randomly between two ready cases
 		r := open(t, topic.PartitionConfig{})
 		r.partition.Close()
 		var h history

@@ -24,9 +24,8 @@ func seeds(n int) int {
 	return n
 }
 
-// randomEntries fills a history with batches of all sorts, and what a group
-// puts between them. Some batches are large, so that producer state is written
-// aside in between.
+// randomEntries fills a history with batches of all kinds and raft's own entries. Some batches
+// are large enough to trigger snapshots.
 func randomEntries(rng *rand.Rand, h *history) {
 	now := someTime
 	next := map[int]int{}
@@ -68,7 +67,10 @@ func randomEntries(rng *rand.Rand, h *history) {
 	}
 }
 
-// Property: P1, P2, P4, P5, R11 (red: duplicates counted into the offsets; red: the entries behind the side file not replayed; red: the side file ignored; elections and other nodes: TestNodesFailUnderLoad)
+// Replicas reach the same verdicts and offsets, whatever their apply batches, snapshots and
+// restarts.
+//
+// Property: P1, P2, P4, P5, R11
 func TestReplicasAgree(t *testing.T) {
 	for seed := range seeds(20) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -108,7 +110,7 @@ func TestReplicasAgree(t *testing.T) {
 	}
 }
 
-// requireSameRecords compares what two replicas show, read in different steps.
+// requireSameRecords compares the records of two replicas, read with different fetch sizes.
 func requireSameRecords(t *testing.T, a, b *replica) {
 	t.Helper()
 	one, err := a.readAll(1)
@@ -124,7 +126,7 @@ func requireSameRecords(t *testing.T, a, b *replica) {
 	require.Equal(t, int(hw), len(one))
 }
 
-// Property: I7, I11, P9 (red: the incarnation not compared; red: the seal forgotten at a snapshot; a whole DeleteTopic: TestDeletedTopicsTakeNoRecords)
+// Property: I7, I11, P9
 func TestRefusedAtApply(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
@@ -167,7 +169,7 @@ func TestRefusedAtApply(t *testing.T) {
 	require.Len(t, all, 2)
 }
 
-// Property: S10 (red: all entries replayed; the node's part: TestReopenReadsNoLog of the root)
+// Property: S10
 func TestReopenReadsBounded(t *testing.T) {
 	reads := func(batches int) (opened, first int64) {
 		r := open(t, topic.PartitionConfig{})
@@ -201,7 +203,7 @@ func TestReopenReadsBounded(t *testing.T) {
 	require.InDelta(t, firstSmall, firstLarge, 2<<20)
 }
 
-// Property: P3, P9 (red: the reader's watermark ignored; red: Readable ignored; across nodes: TestASessionNeverGoesBack)
+// Property: P3, P9
 func TestFetch(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
@@ -253,8 +255,8 @@ func TestFetch(t *testing.T) {
 	require.Equal(t, raftlog.OutcomeRetry, raftlog.OutcomeOf(err))
 }
 
-// TestFetchStopsAtTheWatermark reads between the writing of the log and the
-// word that it may be read.
+// TestFetchStopsAtTheWatermark reads after the log is written but before the high watermark
+// advances.
 func TestFetchStopsAtTheWatermark(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
@@ -292,7 +294,7 @@ func TestFetchStopsAtTheWatermark(t *testing.T) {
 	<-r.partition.Changed()
 }
 
-// Property: P9, S4 (red: the damage passed on as it is)
+// Property: P9, S4
 func TestFetchOfDamage(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history
@@ -322,7 +324,7 @@ func TestPartitionConfig(t *testing.T) {
 	}
 }
 
-// TestClosedBeforeBound shows that an opening that failed holds up nobody.
+// Closing a partition that was never bound unblocks its waiters.
 func TestClosedBeforeBound(t *testing.T) {
 	p, err := topic.NewPartition(topic.PartitionConfig{Incarnation: someIncarnation})
 	require.NoError(t, err)

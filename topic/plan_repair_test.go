@@ -8,8 +8,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestPlannedRepairs: partitions that a recovery left with too few replicas get
-// more, before anything else is moved.
+// Under-replicated partitions get replicas before anything else moves.
 func TestPlannedRepairs(t *testing.T) {
 	for name, c := range map[string]struct {
 		members, topics string

@@ -15,10 +15,11 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// world is members and topics in a line each, for tables:
+// parseCluster parses the members and topics of a table test:
 //
-//	members  "1 2 3dead 4drains 5=2" (a new life of 2's name)
-//	topics   "a:123 231 312; b:12>4"  places by node, the first is preferred; ">" begins a move that replaces the last one
+//	members  "1 2 3dead 4drains 5=2"  node 5 replaces node 2
+//	topics   "a:123 231 312; b:12>4"  replicas by node, preferred leader first; ">" is a
+//	                                  move that replaces the last one
 func world(members, topics string) ([]metastore.Member, []metastore.Topic) {
 	var ms []metastore.Member
 	for left := range strings.FieldsSeq(members) {
@@ -58,7 +59,7 @@ func world(members, topics string) ([]metastore.Member, []metastore.Topic) {
 	return ms, ts
 }
 
-// told is a plan in a line: "a/0 1>4 drain", and "a/1 1!" for what is blocked.
+// formatPlan prints a move as "a/0 1>4 drain" and a blocked replica as "a/1 1!".
 func told(p topic.Plan) string {
 	var words []string
 	for _, m := range p.Moves {
@@ -70,7 +71,7 @@ func told(p topic.Plan) string {
 	return strings.Join(words, ", ")
 }
 
-// Property: M1, M2 (red: a dead node was given replicas; a node with one replica more gave it away)
+// Property: M1, M2
 func TestPlanned(t *testing.T) {
 	for name, c := range map[string]struct {
 		members, topics string
@@ -104,7 +105,7 @@ func TestPlanned(t *testing.T) {
 	}
 }
 
-// begin makes a plan's moves those that are under way.
+// begin marks a plan's moves as in progress.
 func begin(ts []metastore.Topic, plan topic.Plan, next *raftlog.ReplicaID) {
 	for _, m := range plan.Moves {
 		p := partitionOf(ts, m.Incarnation, m.Partition)
@@ -190,10 +191,10 @@ func holds(ts []metastore.Topic) map[raftlog.NodeID]int {
 	return h
 }
 
-// Property: M1 (red: moves under way not counted to the limit)
+// Planning terminates in whatever order moves finish. Draining nodes are then empty, except for
+// replicas without a destination or a majority.
 //
-// However the moves end, one by one and in any order, planning comes to an end,
-// and nodes that drain are empty then, but for what has nowhere to go or no majority.
+// Property: M1
 func TestPlansComeToAnEnd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ms, ts := drawWorld(t)
@@ -261,9 +262,9 @@ func TestPlansComeToAnEnd(t *testing.T) {
 	})
 }
 
-// Property: M1 (red: a node with one replica more gave it away)
+// Without constraints, the number of moves is minimal.
 //
-// Where nothing stands in the way the number of moves is the least possible.
+// Property: M1
 func TestPlansMoveTheLeast(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 6).Draw(t, "nodes")
@@ -280,7 +281,7 @@ func TestPlansMoveTheLeast(t *testing.T) {
 		ts := []metastore.Topic{top}
 		counts := holds(ts)
 		mean, rest := len(top.Partitions)/n, len(top.Partitions)%n
-		// At the end rest nodes hold mean+1: best those that hold most now.
+		// In the end, rest nodes hold mean+1, ideally those that are fullest now.
 		loads := make([]int, 0, n)
 		for i := 1; i <= n; i++ {
 			loads = append(loads, counts[raftlog.NodeID(i)])

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Property: P8 (red: no early reply from a remote leader)
+// Property: P8
 func TestAcksLeaderSurvivesPowerLossOfTheLeader(t *testing.T) {
 	for _, remote := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -43,7 +43,7 @@ func TestAcksLeaderSurvivesPowerLossOfTheLeader(t *testing.T) {
 	}
 }
 
-// Property: P8 (red: records not copied; a conditional append acknowledged early)
+// Property: P8
 func TestFlushAndProduceIfWaitForAQuorum(t *testing.T) {
 	for _, acks := range []topic.Acks{topic.AcksLeader, topic.AcksNone} {
 		synctest.Test(t, func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// answers are callbacks that check their order.
+// callbackLog collects callbacks and checks their order.
 type answers struct {
 	t     *testing.T
 	asked int
@@ -50,7 +50,7 @@ func (a *answers) next(wait time.Duration) func(topic.Position, error) {
 	}
 }
 
-// Property: P6 (red: callbacks called by whoever brought the answer)
+// Property: P6
 func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 	for _, from := range []string{"the leader", "a follower", "a node without a replica"} {
 		t.Run(from, func(t *testing.T) {
@@ -87,10 +87,10 @@ func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// TestAnExpiredRecordIsNotToldOfBeforeThoseAhead: they are in doubt as long as
-// there is no leader, and what waits behind them is certainly not appended.
+// An expired record's callback waits for those of earlier records, whose outcome is unknown
+// while there is no leader.
 //
-// Property: P6 (red: what expired was told so beside what was in doubt)
+// Property: P6
 func TestAnExpiredRecordIsNotToldOfBeforeThoseAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
@@ -103,7 +103,7 @@ func TestAnExpiredRecordIsNotToldOfBeforeThoseAhead(t *testing.T) {
 		require.NoError(t, err)
 		c.isolate(leader.id, true)
 		a := &answers{t: t}
-		for range 3 { // one is on its way, two wait
+		for range 3 { // one in flight, two queued
 			p.ProduceAsync(t.Context(), "orders", record("async"), a.next(0))
 			synctest.Wait()
 		}
@@ -123,9 +123,9 @@ func TestAnExpiredRecordIsNotToldOfBeforeThoseAhead(t *testing.T) {
 	})
 }
 
-// TestCallbacksMayProduce: with a full buffer, which others fill as well.
+// Callbacks may produce, even while other callers keep the buffer full.
 //
-// Property: L4 (red: callbacks called in the goroutine of the answer)
+// Property: L4
 func TestCallbacksMayProduce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -155,9 +155,9 @@ func TestCallbacksMayProduce(t *testing.T) {
 	})
 }
 
-// TestFlushWaitsForWhatCameBefore and for nothing else.
+// Flush waits for earlier records only.
 //
-// Property: P6 (red: a mark passed those that it was behind; red: Flush waited until the buffer was empty)
+// Property: P6
 func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -167,7 +167,7 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 			require.NoError(t, p.Flush(t.Context()), "of nothing")
 			ctx, stop := context.WithCancel(t.Context())
 			ended := make(chan bool)
-			go func() { // one that never pauses
+			go func() { // a producer that never pauses
 				defer close(ended)
 				for ctx.Err() == nil {
 					p.ProduceAsync(t.Context(), "orders", topic.Record{Value: make([]byte, 700)}, nil)
@@ -190,8 +190,8 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 			require.NoError(t, p.Close(t.Context()))
 			require.NoError(t, p.Flush(t.Context()), "of what was closed: all is answered")
 		}
-		// Without a quorum it ends with its context; calls that give up do not
-		// hold it up, nor are those before it told twice.
+		// Without a quorum, Flush ends with its context. Canceled calls neither delay it nor
+		// cause repeated callbacks.
 		n := c.node(1)
 		p := producer(t, n, topic.ProducerConfig{})
 		_, err := p.ProduceTo(t.Context(), "orders", 0, record("first"))
@@ -216,7 +216,7 @@ func TestFlushWaitsForWhatCameBefore(t *testing.T) {
 	})
 }
 
-// TestFailWhenFull: with a typed error, and without waiting.
+// A full buffer gives a typed error at once.
 func TestFailWhenFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -254,9 +254,9 @@ func TestFailWhenFull(t *testing.T) {
 	})
 }
 
-// TestLargeCallsAreNotOvertakenForEver: room is given in the order of the calls.
+// Buffer space is granted in call order.
 //
-// Property: L4 (red: whoever found room took it)
+// Property: L4
 func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -280,7 +280,7 @@ func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
 		given, cancel := context.WithCancel(t.Context())
 		go p.Produce(given, "orders", topic.Record{Value: make([]byte, 100<<10)})
 		pass(time.Millisecond)
-		cancel() // what gives up does not hold up those behind it
+		cancel() // a canceled call does not block later ones
 		_, err = p.Produce(short, "orders", topic.Record{Value: make([]byte, 100<<10)})
 		require.NoError(t, err)
 		stop()
@@ -288,9 +288,10 @@ func TestLargeCallsAreNotOvertakenForEver(t *testing.T) {
 	})
 }
 
-// TestCallbacksThatEndTheirGoroutine harm nobody: a failed assertion does so.
+// A callback that calls runtime.Goexit, as a failed assertion does, does not stop later
+// callbacks.
 //
-// Property: L4 (red: the next callbacks were never called)
+// Property: L4
 func TestCallbacksThatEndTheirGoroutine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1)
@@ -308,10 +309,9 @@ func TestCallbacksThatEndTheirGoroutine(t *testing.T) {
 	})
 }
 
-// TestCloseWaitsForCallbacks: as long as its context says, and the manager's
-// does without limit.
+// Producer.Close waits for callbacks until its context ends. Manager.Close waits without limit.
 //
-// Property: L2 (red: the manager was closed while a callback ran)
+// Property: L2
 func TestCloseWaitsForCallbacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1)

@@ -15,12 +15,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestWhatExpiresWithoutNumbersLeavesNoGap: a batch that was to get other
-// numbers ends before it got them, while the metadata give out no identity. The
-// records behind it begin where the new identity begins, and not where the
-// batch's old numbers were: that would cost them yet another identity.
+// A batch expires while it waits for a new producer ID. Later records must start at the new
+// ID's first sequence, or they would need yet another ID.
 //
-// Property: P4 (red: what follows a batch that had lost its numbers began at the old ones)
+// Property: P4
 func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
@@ -30,7 +28,7 @@ func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
 		const part = 0
 		top := c.create("orders", 1)
 		metadata, _ := c.node(1).meta.Leader()
-		n := c.node(metadata%3 + 1) // it leads the partition, and has to ask another node for an identity
+		n := c.node(metadata%3 + 1) // it leads the partition, but must request IDs from another node
 		c.transfer(top, n.id)
 		produce := func(p *topic.Producer, value string) error {
 			_, err := p.ProduceTo(t.Context(), "orders", part, record(value))
@@ -56,7 +54,7 @@ func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
 		c.mu.Unlock()
 		expired, kept := make(chan error, 1), make(chan error, 1)
 		go func() { expired <- produce(p, "expired") }()
-		pass(9 * time.Second) // the metadata say no after 10 s
+		pass(9 * time.Second) // the request for an ID fails after 10 s
 		go func() { kept <- produce(p, "kept") }()
 		err := <-expired
 		require.ErrorIs(t, err, raftlog.ErrRetry)
@@ -68,7 +66,7 @@ func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
 	})
 }
 
-// producerOf returns who wrote the batch that holds an offset.
+// producerOf returns the producer of the batch that contains an offset.
 func (n *node) producerOf(at topic.TopicPartition, o int64) topic.ProducerBatch {
 	t := n.cluster.t
 	r, err := n.topics.NewReader(t.Context(), at, topic.FromOffset(storage.Offset(o)))

@@ -83,7 +83,7 @@ func noError(t *testing.T) func(topic.Position, error) {
 	}
 }
 
-// Property: P4 (red: later batches ran ahead of an unanswered one without limit)
+// Property: P4
 func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 	for seed := range *forwardSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -97,7 +97,7 @@ func TestForwardingKeepsOrderUnderFaults(t *testing.T) {
 						return nil, raftlog.Retry(errors.New("not sent"))
 					case 1: // overtaken
 						pass(time.Duration(rng.IntN(30)) * time.Millisecond)
-					case 2: // answered late
+					case 2: // delayed response
 						defer pass(20 * time.Millisecond)
 					case 3:
 						_, _ = next()

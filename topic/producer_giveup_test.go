@@ -15,10 +15,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestCallsThatGiveUpLeaveTheOthersInOrder: from the front, the middle and the
-// end of what waits, and from what was claimed.
+// Calls are canceled at the front, middle and end of the queue, and after being claimed for a
+// batch.
 //
-// Property: P6 (red: calls that gave up stayed in the queue)
+// Property: P6
 func TestCallsThatGiveUpLeaveTheOthersInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)

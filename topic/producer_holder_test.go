@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// A producer that was replaced gets no epoch, and so fences nobody.
+// A replaced producer gets no new epoch, so it cannot fence its successor.
 func TestAReplacedProducerDoesNotFenceTheNewerOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)

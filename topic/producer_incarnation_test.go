@@ -12,10 +12,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestALateLookUpChangesNothing: a goroutine found the topic's first life and
-// goes on in the second one.
+// A lookup that found the topic's first incarnation completes during the second, and must not
+// replace the cached view.
 //
-// Property: P4 (red: a view was replaced by whatever was found; named ones: TestAWayThatEndedIsNotBegunAgain)
+// Property: P4
 func TestALateLookUpChangesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -38,10 +38,10 @@ func TestALateLookUpChangesNothing(t *testing.T) {
 	})
 }
 
-// TestAWayThatEndedIsNotBegunAgain: what numbered batches of a partition once
-// does not number others from the beginning.
+// A partition queue that has failed is not recreated with the same producer ID, which would
+// reuse sequence numbers.
 //
-// Property: P4 (red: the next lane of a partition began with the identity of the last; fail-over: TestNodesFailUnderLoad)
+// Property: P4
 func TestAWayThatEndedIsNotBegunAgain(t *testing.T) {
 	for _, name := range []string{"", "biller"} {
 		t.Run(name, func(t *testing.T) {
@@ -54,7 +54,7 @@ func TestAWayThatEndedIsNotBegunAgain(t *testing.T) {
 				c.mu.Lock()
 				c.meet = func(_, _ raftlog.NodeID, method string) error {
 					if method == "topic.produce" && wrong.Swap(false) {
-						return topic.ErrTopicDeleted // which it is not
+						return topic.ErrTopicDeleted // although it is not deleted
 					}
 					return nil
 				}
@@ -74,7 +74,7 @@ func TestAWayThatEndedIsNotBegunAgain(t *testing.T) {
 	}
 }
 
-// Property: I10 (red: a producer forgot a topic only when its name was looked up again; 100,000 of them, files, metrics: TestChurn of the root)
+// Property: I10
 func TestProducersForgetDeletedTopics(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)

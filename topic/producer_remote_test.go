@@ -12,11 +12,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestProducersElsewhereFollowTheLeader: the one that records were sent to is
-// cut off and does not answer, and neither the replica here nor, without one,
-// the producer itself waits for it as long as for a call.
+// When a remote leader is cut off, a producer switches to the new one well within CallTimeout,
+// with or without a local replica.
 //
-// Property: P4, P7 (red: no attempt ended with a change of leader; none ended after a while; the one that did not answer tried again while others elect; links that lose and are cut: TestNodesFailUnderLoad)
+// Property: P4, P7
 func TestProducersElsewhereFollowTheLeader(t *testing.T) {
 	for _, from := range []string{"a follower", "a node without a replica"} {
 		t.Run(from, func(t *testing.T) {
@@ -43,7 +42,7 @@ func TestProducersElsewhereFollowTheLeader(t *testing.T) {
 				elected := time.Now()
 				require.NoError(t, <-ended)
 				if elected.Before(attempt) {
-					elected = attempt // to the one that is cut off
+					elected = attempt // the attempt at the isolated node
 				}
 				require.Less(t, time.Since(elected), time.Second) // virtual
 				c.isolate(leader.id, false)
@@ -53,7 +52,7 @@ func TestProducersElsewhereFollowTheLeader(t *testing.T) {
 	}
 }
 
-// leadsBut reports whether a node other than one leads the first partition.
+// leadsBut reports whether a node other than other leads the first partition.
 func (c *cluster) leadsBut(other *node, name string) bool {
 	for _, n := range c.running() {
 		for _, s := range n.topics.Status() {

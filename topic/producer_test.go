@@ -22,7 +22,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestKeysGoWhereKafkaPutsThem: hashes as other implementations publish them.
+// The key hashes match those published by other Kafka clients.
 func TestKeysGoWhereKafkaPutsThem(t *testing.T) {
 	for key, hash := range map[string]int32{
 		"21": -973932308, "foobar": -790332482, "a-little-bit-long-string": -985981536,
@@ -107,7 +107,7 @@ func TestCallsShareBatches(t *testing.T) {
 	})
 }
 
-// Property: M2 (red: records without a key went to partitions without a leader)
+// Property: M2
 func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
@@ -132,7 +132,7 @@ func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
 		oneOutcome(t, err)
 		require.ErrorIs(t, err, raftlog.ErrRetry)
 		require.Less(t, time.Since(begun), 2*time.Second)
-		go p.Produce(t.Context(), "orders", topic.Record{Key: keyFor(0, 3)}) // keeps asking
+		go p.Produce(t.Context(), "orders", topic.Record{Key: keyFor(0, 3)}) // keeps retrying
 		pass(50 * time.Millisecond)
 		for range 20 {
 			begun := time.Now()
@@ -149,7 +149,7 @@ func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
 	})
 }
 
-// Property: P4 (red: a batch was repeated with new sequence numbers; what producers know travels with a replica: TestAReplicaMoves)
+// Property: P4
 func TestAnswersThatAreLostDoubleNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
@@ -290,7 +290,7 @@ func TestCloseFlushes(t *testing.T) {
 		oneOutcome(t, err)
 		require.Len(t, c.node(2).dump("orders", 0), 100)
 
-		// Without a quorum it gives up with its context, and says so.
+		// Without a quorum, the call ends with its context's error.
 		p = producer(t, c.node(1), topic.ProducerConfig{})
 		c.isolate(1, true)
 		pass(3 * time.Second)
@@ -327,8 +327,7 @@ func TestAFullBufferHoldsCallsBack(t *testing.T) {
 	})
 }
 
-// TestGivingUp: a call whose records were not sent takes them back, so that
-// they are never appended; of others the outcome is unknown.
+// A canceled call withdraws its unsent records. Records already sent have an unknown outcome.
 func TestGivingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -370,8 +369,7 @@ func TestGivingUp(t *testing.T) {
 	})
 }
 
-// TestCallbacks: a nil one is told nothing, and one that panics harms only
-// itself, wherever it is called from.
+// A nil callback is allowed, and a panicking one affects nothing else.
 func TestCallbacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		core, logs := observer.New(zap.ErrorLevel)

@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestBatchesAreFormedInTheTurn: what is produced until the loop takes proposals
-// in shares a batch, and one that gives up until then is not in it.
+// Records produced before the raft loop takes proposals share a batch, which excludes calls
+// canceled by then.
 func TestBatchesAreFormedInTheTurn(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2} {
 		synctest.Test(t, func(t *testing.T) {

@@ -11,11 +11,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// What producers know of a topic, on each node, outlives any number of heartbeats
-// that are recorded. A member that moved, is dead, lives again or drains has them
-// look anew.
+// Heartbeats do not invalidate producers' cached topics. A member that moves, dies, returns or
+// drains does.
 //
-// Property: H7 (red: every heartbeat was loud; the end of a dead mark was quiet)
+// Property: H7
 func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 3, 1, nil)
@@ -69,7 +68,7 @@ func TestHeartbeatsKeepTheViewsOfProducers(t *testing.T) {
 				require.Greater(t, now.Liveness.Stamp, m.Liveness.Stamp)
 			}
 		}
-		hear(2) // says first which release it is
+		hear(2) // the first heartbeat records the release
 		learn()
 		require.Equal(t, 3, know())
 		for range 10 {

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// hold makes the loop of a partition's leader wait until it is released.
+// hold blocks the raft loop of a partition's leader until it is released.
 func hold(t *testing.T, g *raftlog.Group) (release func()) {
 	held, gate := make(chan struct{}), make(chan struct{})
 	require.True(t, g.OnTurn(func() { close(held); <-gate }))
@@ -20,8 +20,8 @@ func hold(t *testing.T, g *raftlog.Group) (release func()) {
 	return func() { close(gate) }
 }
 
-// counted is a context of a kind that cannot be compared. It counts who wants to
-// hear of its end, and denies it once if it is told to.
+// counted is a non-comparable context. It counts AfterFunc registrations, and can hide its
+// cancellation once.
 type counted struct {
 	context.Context
 	asked  []atomic.Int32
@@ -33,7 +33,7 @@ func (c counted) AfterFunc(f func()) func() bool {
 	return context.AfterFunc(c.Context, f)
 }
 
-func (c counted) Value(any) any { return nil } // so that AfterFunc is what is asked
+func (c counted) Value(any) any { return nil } // forces the use of AfterFunc
 
 func (c counted) Err() error {
 	if c.denies.CompareAndSwap(true, false) {
@@ -47,10 +47,10 @@ func countedContext(parent context.Context) (counted, context.CancelFunc) {
 	return counted{Context: ctx, asked: make([]atomic.Int32, 1), denies: new(atomic.Bool)}, cancel
 }
 
-// TestCallsOfAContextEndWithIt, those of others do not, and a context is asked
-// once for all its calls.
+// Canceling a context ends its calls and no others, even one that starts just as it ends. A
+// context is watched once for all its calls.
 //
-// Property: L4 (red: a call that came when its context had just ended was never told)
+// Property: L4
 func TestCallsOfAContextEndWithIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -58,7 +58,7 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		n := c.leader("orders", 0)
 		group := n.topics.Group(orders.Incarnation, 0)
 		p := producer(t, n, topic.ProducerConfig{MaxInFlight: 1})
-		_, err := p.Produce(t.Context(), "orders", record("kept")) // and finds the topic
+		_, err := p.Produce(t.Context(), "orders", record("kept")) // also caches the topic
 		require.NoError(t, err)
 		stays, cancel := countedContext(t.Context())
 		defer cancel()
@@ -69,7 +69,7 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 		produce := func(ctx context.Context, value string) {
 			p.ProduceAsync(ctx, "orders", record(value), func(_ topic.Position, err error) { checked <- err })
 		}
-		for range 20 { // one after the other
+		for range 20 { // sequentially
 			produce(stays, "kept")
 			require.NoError(t, <-checked)
 			kept++
@@ -123,7 +123,7 @@ func TestCallsOfAContextEndWithIt(t *testing.T) {
 	})
 }
 
-// TestProduceToAsync: to the partition that was named, whatever the key says.
+// ProduceToAsync uses the given partition regardless of the key.
 func TestProduceToAsync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)

@@ -19,9 +19,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// unsteady is a group that commits what is proposed after a random while, and
-// loses its leadership now and then: then some of the proposals are committed
-// by the next leader and the others are not, and all end unknown.
+// flakyGroup commits proposals after a random delay and sometimes loses leadership. Pending
+// proposals then end with an unknown outcome, and only some are committed.
 type unsteady struct {
 	*replica
 	history
@@ -84,7 +83,7 @@ func pause(d time.Duration) {
 	<-t.C()
 }
 
-// produced is what a producer was told: a value and where it is.
+// produced records the positions acknowledged to producers.
 type produced struct {
 	mu      sync.Mutex
 	offsets map[storage.Offset]string
@@ -105,9 +104,8 @@ func (p *produced) note(who string, base storage.Offset, values []string) error 
 	return nil
 }
 
-// produce appends batches of numbered records one after the other, up to
-// RememberedBatches in flight, and repeats each as it was until its outcome is
-// known. An anonymous one does not repeat.
+// produce appends batches of numbered records, with up to RememberedBatches in flight. Unless
+// anonymous, it resends each unchanged until its outcome is known.
 func produce(r *replica, id topic.ProducerID, who string, rng *rand.Rand, checked *produced) error {
 	type sent struct {
 		batch  topic.ProducerBatch
@@ -163,7 +161,7 @@ func produce(r *replica, id topic.ProducerID, who string, rng *rand.Rand, checke
 	return nil
 }
 
-// Property: P1, P4, P5, P6 (red: records of a call joined to the wrong place of the batch; red: queued entries proposed out of order; red: gaps let in at apply; real fail-over: TestNodesFailUnderLoad)
+// Property: P1, P4, P5, P6
 func TestProducersOverAnUnsteadyGroup(t *testing.T) {
 	for seed := range seeds(30) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// requireSetAside stops a node and looks at its directory: all replicas of
-// partitions are set aside for ever, and carry nothing.
+// requireSetAside stops a node and checks that all its partition replicas are permanently
+// detached and empty.
 func (c *cluster) requireSetAside(id storage.NodeID, replicas int) {
 	c.crash(id, simfs.Strict)
 	offline, err := storage.ReadOffline(c.disks[id], "data")
@@ -53,7 +53,7 @@ func TestReplicasOfDeletedTopicsAreSetAside(t *testing.T) {
 				n := c.node(3)
 				settle(t, "quarantined", func() bool { return len(n.dirs()) == 0 })
 				c.requireSetAside(3, 2)
-				// The directory that is missing now is not damage, and the name is free.
+				// The missing directory does not count as corruption, and the name is free.
 				c.start(3)
 				c.create("orders", 2)
 				settle(t, "opened", func() bool { return len(c.node(3).topics.Status()) == 2 })

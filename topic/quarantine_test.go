@@ -23,18 +23,17 @@ import (
 
 var strange = storage.Incarnation{0xaa, 0xbb}
 
-// leftover is a log that is left in quarantine of a topic that nobody knows.
+// leftover is a quarantined log of an unknown topic.
 type leftover struct {
 	partition uint32
 	replica   storage.ReplicaID
 	batches   [][]topic.Record
 }
 
-// leave puts a topic's directory with logs into quarantine on a node, and returns it.
-// Between the batches are entries that are no records: empty ones, changes of the
-// configuration, duplicates, and what was refused.
+// leave creates a quarantined topic directory on a node and returns it. Empty, configuration,
+// duplicate and refused entries lie between the batches.
 func (n *node) leave(name string, inc storage.Incarnation, logs ...leftover) string {
-	pass(time.Minute) // the sweep of the start is over, which would move it, too
+	pass(time.Minute) // wait for the startup scan, which would also move the directory
 	t := n.cluster.t
 	t.Helper()
 	dir, err := n.store.CreateTopicDir(name, inc)
@@ -73,7 +72,7 @@ func (n *node) leave(name string, inc storage.Incarnation, logs ...leftover) str
 	return ""
 }
 
-// variety are n batches of records of all kinds.
+// variedBatches returns n batches with records of all kinds.
 func variety(who string, n int) (batches [][]topic.Record) {
 	for i := range n {
 		at := someTime.Add(time.Duration(i) * time.Minute)
@@ -138,11 +137,10 @@ func (n *node) read(from topic.QuarantineSource) (all []topic.Record, err error)
 	return all, nil
 }
 
-// What is in quarantine is listed, looked at, and restored as another topic: exactly
-// the records, with all that they have, and nothing of what was no record. What
-// nobody can prove to be dead stays.
+// Quarantined data can be listed, read and restored as a new topic with exactly its records.
+// Data of an unknown incarnation is never reclaimed.
 //
-// Property: X1 (red: reclaimable took the unknown for dead, which Confirm refused)
+// Property: X1
 func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 1, 71, nil)
@@ -247,8 +245,8 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 	})
 }
 
-// Damage is told with its place. What can be read before and behind it is restored if
-// that is asked for, and the answer says what was lost.
+// Corruption is reported with its position. A partial restore copies the records around it and
+// lists the loss.
 func TestDamageInQuarantineIsToldAndRestoredAround(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 72)
@@ -301,10 +299,10 @@ func TestDamageInQuarantineIsToldAndRestoredAround(t *testing.T) {
 	})
 }
 
-// A restore whose quorum is lost says so, and goes on later with what is missing, and
-// not with a topic to which somebody else appended.
+// A restore that loses its quorum can be resumed, unless another producer has written to the
+// topic.
 //
-// Property: P4 (red: Resume without compare; append without its look at the offset)
+// Property: P4
 func TestARestoreGoesOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 3, 73, nil)
@@ -358,7 +356,7 @@ func TestARestoreGoesOn(t *testing.T) {
 		require.Equal(t, topic.RestoreDiffers, failed.Reason)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
 
-		// Somebody appends while it runs.
+		// Another producer writes during the restore.
 		meddled := make(chan error, 1)
 		go func() {
 			for {
@@ -377,10 +375,10 @@ func TestARestoreGoesOn(t *testing.T) {
 	})
 }
 
-// A call reclaims what is confirmed to be over, one directory and no other, and says
-// why it does not.
+// ReclaimQuarantined removes exactly one directory, and only with confirmation. Otherwise it
+// explains why not.
 //
-// Property: X1, X2 (red: reclaimQuarantined without hasLeft; without Confirm's error)
+// Property: X1, X2
 func TestReclaimNamesOneDirectory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startSwept(t, 4, 74, nil)
@@ -393,7 +391,8 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 		n := c.node(from)
 		settle(t, "its copy is reclaimed", n.clean)
 
-		// Directories of single replicas of a topic that lives: one has left, one is there.
+		// Directories of single replicas of an existing topic: one was removed, one is still
+		// assigned.
 		fs := c.disks[from]
 		marker := fileOf(t, fs, "data/topics/orders@"+made.Incarnation.String()+"/INCARNATION")
 		byHand := func(name string, marker []byte) string {
@@ -414,7 +413,7 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 			got, err := n.topics.ReclaimQuarantined(t.Context(), dir)
 			var refused *topic.ReclaimError
 			if dir == gone && errors.Is(err, storage.ErrNotQuarantined) {
-				return got, nil // a pass of the sweeper was faster
+				return got, nil // the collector was faster
 			}
 			if err != nil {
 				oneOutcome(t, err)
@@ -472,7 +471,7 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 			return all[i].Fate == topic.FateDeleted && errors.As(all[i].Kept, &noMajority)
 		})
 		require.NoError(t, fs.MkdirAll("data/"+own+"/0.5", 0o755))
-		pass(3*time.Minute + 10*time.Millisecond) // the sweeper tries once a minute by now
+		pass(3*time.Minute + 10*time.Millisecond) // the collector's backoff is one minute by now
 		r, err := n.topics.ReadQuarantined(t.Context(), topic.QuarantineSource{Dir: own})
 		require.NoError(t, err)
 		meet("")
@@ -519,7 +518,7 @@ func putFile(t *testing.T, fs storage.FS, path string, b []byte) {
 	require.NoError(t, f.Close())
 }
 
-// reclaimedBut reports whether one directory is all that is in quarantine.
+// reclaimedBut reports whether dir is the only directory in quarantine.
 func (n *node) reclaimedBut(dir string) func() bool {
 	return func() bool {
 		dirs, aside := n.quarantined()
@@ -527,8 +526,8 @@ func (n *node) reclaimedBut(dir string) func() bool {
 	}
 }
 
-// Each directory is told once by a process, those too that it found, and counted by
-// its kind until it is gone.
+// Each process reports each quarantined directory once, including existing ones, and counts it
+// by kind until it is removed.
 func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
@@ -553,7 +552,7 @@ func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 			defer mu.Unlock()
 			var dirs []string
 			for _, q := range seen {
-				if q.Topic == "orders" { // the other is told if a sweep meets it before it goes
+				if q.Topic == "orders" { // the other is reported only if a scan sees it before its removal
 					dirs = append(dirs, q.Dir)
 				}
 			}
@@ -561,7 +560,7 @@ func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 			seen = nil
 		}
 		first := n.leave("orders", strange, leftover{0, 7, variety("zero", 3)})
-		pass(11 * time.Minute) // a sweep is every ten
+		pass(11 * time.Minute) // the collector runs every ten minutes
 		checked(first)
 		total := n.topics.QuarantineTotals()
 		require.Len(t, total, 1)

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// session is a reader that goes on, and what it must not see.
+// session is a long-lived reader with checks of its guarantees.
 type session struct {
 	r     *topic.Reader
 	bytes int
@@ -23,7 +23,7 @@ type session struct {
 	wrong []string
 }
 
-// look checks the watermark that the session shows now.
+// look checks that the high watermark has not decreased.
 func (s *session) look() {
 	hw := int64(s.r.HighWatermark())
 	if hw < s.seen {
@@ -32,7 +32,7 @@ func (s *session) look() {
 	s.seen = max(s.seen, hw)
 }
 
-// fetch reads what is there.
+// fetch reads the available records.
 func (s *session) fetch(t *testing.T) {
 	v, err := s.r.Fetch(t.Context(), s.bytes)
 	if err != nil {
@@ -51,11 +51,11 @@ func (s *session) fetch(t *testing.T) {
 	}
 }
 
-// Property: P3, P6 (red: what the session had seen was not sent along)
+// Readers continue while a new replica slowly catches up, becomes a voter and then leads. One
+// reads on the old leader's node and two on the new one. No watermark decreases, and each
+// record arrives once, in order.
 //
-// A replica is filled, slowly, votes, and leads, while sessions go on that began
-// before: one through the leader's node, two through the node of the new replica. No
-// watermark falls, and each record comes once, in its order.
+// Property: P3, P6
 func TestSessionsWhileALearnerTakesOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 1, func(cfg *topic.Config) {
@@ -71,7 +71,7 @@ func TestSessionsWhileALearnerTakesOver(t *testing.T) {
 		for _, through := range []struct {
 			id    raftlog.NodeID
 			start topic.Start
-			bytes int // the last one reads what is old, and lags
+			bytes int // the last reader lags
 		}{{leader.id, topic.FromEnd(), 64 << 10}, {to, topic.FromEnd(), 64 << 10}, {to, topic.FromStart(), 1}} {
 			r, err := c.node(through.id).topics.NewReader(t.Context(), at("orders", 0), through.start)
 			require.NoError(t, err)
@@ -81,7 +81,7 @@ func TestSessionsWhileALearnerTakesOver(t *testing.T) {
 			require.Greater(t, s.seen, int64(500))
 			sessions = append(sessions, s)
 		}
-		roles := map[raftlog.Role]int64{} // of the new replica: how far the session there read meanwhile
+		roles := map[raftlog.Role]int64{} // the reader's progress during each role of the new replica
 		read := func() {
 			t.Helper()
 			before := sessions[1].next

@@ -14,10 +14,9 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// TestReadersLeaveAStalledReplica: its watermark may be shown and does not move,
-// because the disk hangs. When it has caught up it is read from again.
+// A reader leaves a local replica whose disk hangs, and returns once it has caught up.
 //
-// Property: P7 (red: a reader waited at the replica here for as long as it had; a node that is cut off: TestASessionNeverGoesBack)
+// Property: P7
 func TestReadersLeaveAStalledReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
@@ -44,7 +43,7 @@ func TestReadersLeaveAStalledReplica(t *testing.T) {
 			next++
 		}
 		exchange(time.Second)
-		pass(time.Minute) // nothing is asked while nobody reads
+		pass(time.Minute) // an idle reader sends no requests
 
 		healed := make(chan struct{})
 		heal := sync.OnceFunc(func() { close(healed) })

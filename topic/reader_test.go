@@ -109,7 +109,7 @@ func TestReadersWaitAtTheEnd(t *testing.T) {
 	})
 }
 
-// Property: P3 (red: the reader did not keep the watermark of its start; learners: reader_learner_test.go)
+// Property: P3
 func TestASessionNeverGoesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
@@ -135,7 +135,7 @@ func TestASessionNeverGoesBack(t *testing.T) {
 		require.NoError(t, err)
 		defer r.Close()
 		require.Equal(t, storage.Offset(10), r.HighWatermark())
-		// Those that have all are gone; the one that is behind is not.
+		// The up-to-date replicas are down, and only the lagging one remains.
 		c.crash(leader.id, simfs.Strict)
 		c.isolate(reading.id, true)
 		c.isolate(behind.id, false)
@@ -197,7 +197,7 @@ func TestPartitionsThatAreNotThere(t *testing.T) {
 				oneOutcome(t, err)
 			}
 		}
-		// A node that has not heard of the topic's next life asks before it refuses.
+		// A node that has missed the topic's recreation refreshes its metadata before refusing.
 		leads, _ := c.node(1).meta.Leader()
 		deaf, by := c.node(leads%3+1), c.node(leads)
 		p := producer(t, deaf, topic.ProducerConfig{})

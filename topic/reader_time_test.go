@@ -24,7 +24,7 @@ type stamped struct {
 	stamp time.Time
 }
 
-// batches returns all batches of a partition, as a node shows them.
+// batches returns all batches of a partition, read through a node.
 func (n *node) batches(at topic.TopicPartition) (all []stamped, end storage.Offset) {
 	t := n.cluster.t
 	t.Helper()
@@ -48,10 +48,10 @@ func (n *node) batches(at topic.TopicPartition) (all []stamped, end storage.Offs
 	return all, end
 }
 
-// TestReadersBeginAtATime: at every node, with a replica or without, after
-// changes of leaders whose clocks differ, and after a restart.
+// FromTime gives the same offset on every node, across leaders with different clocks and a
+// restart.
 //
-// Property: P1, P8 (red: leaders stamped by their own clock alone; red: the search took a replica's word for its end; retention: TestRetentionByAgeWaitsForTheClock)
+// Property: P1, P8
 func TestReadersBeginAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 4, 1)
@@ -93,7 +93,7 @@ func TestReadersBeginAtATime(t *testing.T) {
 			c.start(lead.id)
 		}
 		require.Greater(t, len(leaders), 1)
-		// A follower that does not know what others have acknowledged.
+		// This follower misses acknowledged records.
 		cut := c.follower(made.Partitions[0], c.leader("orders", 0))
 		settle(t, "readable", func() bool { s := cut.topics.Status(); return len(s) == 1 && s[0].Readable })
 		c.isolate(cut.id, true)
@@ -133,10 +133,10 @@ func TestReadersBeginAtATime(t *testing.T) {
 	})
 }
 
-// TestASearchForATimeReadsLittle: frames, not segments, and nothing at opening; as much
-// of a log that is four times as long.
+// A search by time reads a few frames, and hardly more in a log four times as long. Opening
+// reads nothing.
 //
-// Property: S10 (red: the search read on from where it looked; it looked at one batch after the other)
+// Property: S10
 func TestASearchForATimeReadsLittle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 1, 1)

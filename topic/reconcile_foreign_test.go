@@ -14,10 +14,9 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Whoever meets a directory that is another one says so, and the last of them may come
-// when it has been replaced already, by one that is in use.
+// A late report of a foreign directory must not quarantine its replacement.
 //
-// Property: I3 (red: the directory was not looked at again; any error of that look was a finding)
+// Property: I3
 func TestALateFindingSetsNoFreshDirectoryAside(t *testing.T) {
 	fs := simfs.New(1)
 	store, err := storage.Open(storage.Config{FS: fs, Dir: "data"})

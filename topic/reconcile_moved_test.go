@@ -17,8 +17,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// movedWhileDown makes "orders", kills a node whose journal alone has its records, and
-// moves the replica away from there.
+// movedWhileDown creates "orders", kills a node that has its records only in the journal, and
+// moves that replica away.
 func (c *cluster) movedWhileDown(t *testing.T) (from, to raftlog.NodeID, old storage.ReplicaID) {
 	c.create("orders", 1)
 	p := producer(t, c.node(1), topic.ProducerConfig{})
@@ -36,17 +36,17 @@ func (c *cluster) movedWhileDown(t *testing.T) (from, to raftlog.NodeID, old sto
 	return from, to, old
 }
 
-// keepsLive reports whether a replica is in a node's journal, and not set aside.
+// keepsLive reports whether a replica is in a node's journal and not detached.
 func (n *node) keepsLive(id storage.ReplicaID) bool {
 	return slices.ContainsFunc(n.host.Replicas(), func(st storage.ReplicaState) bool {
 		return st.Replica == id && st.Status == storage.ReplicaLive
 	})
 }
 
-// A copy that moved away and cannot be written out stays in the journal. The node
-// opens its other replicas at once, and reclaims what is deleted.
+// A moved replica that cannot be flushed stays in the journal. The node still opens its other
+// replicas and reclaims deleted topics.
 //
-// Property: R27, S5 (red: no stock was taken until all that moved away was set aside)
+// Property: R27, S5
 func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 4, 68, nil)
@@ -66,10 +66,10 @@ func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
 	})
 }
 
-// A partition comes back to a node that has left its stock for later. The old copy is
-// written out first: it cannot be opened beside the new one.
+// A partition returns to a node whose startup scan is postponed. The old replica is flushed
+// first, since it cannot be opened alongside the new one.
 //
-// Property: M5 (red: retire knew of no replica of an earlier process before stock was taken)
+// Property: M5
 func TestAPartitionComesBackBeforeStockIsTaken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 4, 69, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
@@ -88,10 +88,10 @@ func TestAPartitionComesBackBeforeStockIsTaken(t *testing.T) {
 	})
 }
 
-// A replica whose log could not be synced at a checkpoint is closed, and then moves away.
-// It has applied all that is committed, but only the journal has that for sure.
+// A replica fails to sync its log at a checkpoint, is closed, and then moves away. It must
+// still be flushed, because only the journal has its entries durably.
 //
-// Property: M5, S5 (red: a replica that failed and was closed counted as written out)
+// Property: M5, S5
 func TestACopyThatFailedBeforeItMovedIsWrittenOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 4, 70, nil)

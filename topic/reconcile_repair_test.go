@@ -17,12 +17,11 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Property: S4 (red: a log without its first segment was not lost; the others did not say
-// that they have let go what was asked for)
+// A stopped node's corruption cannot be repaired in pieces, because the log's start is unknown
+// or the others have trimmed those entries. The replica copies a whole log and rejoins the
+// quorum.
 //
-// What is damaged of a node that is down cannot be had piece by piece: nobody knows where
-// its log began, or retention has taken those entries from the others meanwhile. The
-// replica gets a copy of a whole log, and counts again.
+// Property: S4
 func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 	longtest.Skip(t)
 	remove := func(d *damaged, paths []string) (err error) {
@@ -34,7 +33,7 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 	}
 	last := func(d *damaged) string { all := d.segments(2); return all[len(all)-1] }
 	for name, tt := range map[string]struct {
-		before, meanwhile int // MiB that are written, of which one is kept
+		before, meanwhile int // MiB written, of which one is retained
 		spoil             func(*damaged) error
 	}{
 		"the first segment":      {0, 0, func(d *damaged) error { return remove(d, d.segments(2)[:1]) }},
@@ -57,7 +56,7 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 						require.NoError(t, err)
 					}
 					if mib > 0 {
-						pass(2 * time.Minute) // retention lets go, and the files are removed
+						pass(2 * time.Minute) // retention trims the logs and deletes the files
 					}
 				}
 				caughtUp := func() bool {
@@ -65,10 +64,10 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 					return g != nil && g.Log().NextOffset() == d.leader("orders", 0).topics.Group(d.top.Incarnation, 0).Log().NextOffset()
 				}
 				write(tt.before)
-				require.NoError(t, d.node(2).host.Close(t.Context())) // what is applied is in the table
+				require.NoError(t, d.node(2).host.Close(t.Context())) // checkpoint the applied state
 				d.crash(2, simfs.Kill)
 				d.start(2)
-				for range 2 { // and this is to be applied again, for which the log is read
+				for range 2 { // replaying these entries reads the log
 					write(0)
 					settle(t, "it has applied it", caughtUp)
 				}
@@ -86,8 +85,8 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 	}
 }
 
-// endsAlike reports whether the segments on a node are the last ones of another, which
-// may not have removed yet what it has let go.
+// endsAlike reports whether a node's segments are a suffix of another's, which may still have
+// trimmed files.
 func (d *damaged) endsAlike(id, other raftlog.NodeID) bool {
 	own, theirs := d.content(id), d.content(other)
 	return len(own) > 0 && len(own) <= len(theirs) && slices.Equal(own, theirs[len(theirs)-len(own):])

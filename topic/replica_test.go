@@ -29,15 +29,15 @@ func (h *history) commit(kind storage.EntryKind, data []byte) raftlog.Entry {
 	return e
 }
 
-// after returns the entries behind an index.
+// after returns the entries after an index.
 func (h *history) after(i storage.Index) []raftlog.Entry {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.entries[i-1:]
 }
 
-// replica is a partition with a real log on a simulated disk. Its group is the
-// test's: a proposal waits until the test commits or fails it.
+// replica is a partition with a real log on a simulated disk and a fake group. Proposals wait
+// until the test commits or fails them.
 type replica struct {
 	fs         *simfs.FS
 	store      *storage.Store
@@ -50,7 +50,7 @@ type replica struct {
 
 	mu        sync.Mutex
 	proposals []proposal
-	arrived   chan struct{} // not nil: told of each proposal
+	arrived   chan struct{} // if set, signaled for each proposal
 }
 
 type proposal struct {
@@ -103,20 +103,20 @@ func (r *replica) stop(t require.TestingT) {
 	require.NoError(t, r.store.Close())
 }
 
-// checkpoint makes what the log holds the point that a restart goes back to.
+// checkpoint makes the current log the state that restart returns to.
 func (r *replica) checkpoint(t require.TestingT) {
 	r.state.Log = r.log.Position()
 	require.NoError(t, r.log.Sync())
 }
 
-// restart goes on from the last checkpoint, and returns its index.
+// restart reopens the last checkpoint and returns its index.
 func (r *replica) restart(t require.TestingT) storage.Index {
 	r.stop(t)
 	r.start(t)
 	return r.state.Log.LastIndex
 }
 
-// Propose, Readable and Log are the topic.Group of the partition.
+// Propose, Readable and Log implement topic.Group.
 func (r *replica) Propose(data []byte, done func(raftlog.Proposal)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -155,7 +155,7 @@ func (r *replica) take(n int) []proposal {
 	return out
 }
 
-// apply does with committed entries what a group does.
+// apply applies committed entries as a group does.
 func (r *replica) apply(entries []raftlog.Entry) ([]raftlog.Result, error) {
 	results := make([]raftlog.Result, len(entries))
 	if err := r.partition.Apply(entries, results); err != nil {
@@ -193,7 +193,7 @@ func (r *replica) write(entries []raftlog.Entry, results []raftlog.Result) error
 	return r.log.Append(out)
 }
 
-// commit commits and applies the oldest n proposals as one batch, and answers.
+// commit commits, applies and completes the oldest n proposals as one batch.
 func (r *replica) commit(t require.TestingT, h *history, n int) []raftlog.Result {
 	taken := r.take(n)
 	var entries []raftlog.Entry

@@ -15,8 +15,8 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// startSomewhere has a replica propose that the log begins with one of its
-// segments, and returns the entry; nil if there is but one.
+// startSomewhere proposes a log start at one of the segments and returns the entry, or nil if
+// there is only one segment.
 func (r *replica) startSomewhere(t require.TestingT, rng *rand.Rand) []byte {
 	segments, err := r.log.Segments()
 	require.NoError(t, err)
@@ -29,11 +29,10 @@ func (r *replica) startSomewhere(t require.TestingT, rng *rand.Rand) []byte {
 	return r.take(1)[0].data
 }
 
-// Property: S9, P1, P2, P4, R11, I11 (red: no side file with a log start: offsets and producers were lost; each replica took its own start)
+// Replicas apply the same log starts in different batches and across restarts. They end with
+// the same start, segments and producer state, even for producers whose records were removed.
 //
-// A replica decides where the log begins. Others apply the same entries in other
-// steps, and go on from checkpoints: they begin with the same record, hold the same
-// segments, and know the same of producers, also of those whose records are gone.
+// Property: S9, P1, P2, P4, R11, I11
 func TestReplicasRemoveTheSame(t *testing.T) {
 	for seed := range seeds(20) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -43,7 +42,7 @@ func TestReplicasRemoveTheSame(t *testing.T) {
 			steady, restarted := openWith(t, 16<<10), openWith(t, 16<<10)
 			var want []raftlog.Result
 			for _, e := range all.after(1) {
-				if len(e.Data) > 100<<10 { // large batches alone would be segments of their own
+				if len(e.Data) > 100<<10 { // large batches would each fill a segment
 					e.Data = nil
 				}
 				entries := []raftlog.Entry{h.commit(e.Kind, e.Data)}
@@ -92,7 +91,7 @@ func TestReplicasRemoveTheSame(t *testing.T) {
 			for _, r := range []*replica{steady, restarted} {
 				start := r.log.StartOffset()
 				if start == 0 {
-					continue // what went had no records
+					continue // no records were removed
 				}
 				_, err := r.partition.Fetch(topic.FetchRequest{From: start - 1, MaxBytes: 1}, nil)
 				require.Equal(t, &topic.OutOfRangeError{Topic: "orders", Offset: start - 1, Start: start, End: hw}, err)
@@ -121,7 +120,7 @@ func requireSameLog(t *testing.T, a, b *replica) {
 	require.Len(t, records, int(hw-from))
 }
 
-// Property: C9 (red: it was refused, as bytes are that are no batch)
+// Property: C9
 func TestAnEntryOfANewerBuildEndsTheReplica(t *testing.T) {
 	r := open(t, topic.PartitionConfig{})
 	var h history

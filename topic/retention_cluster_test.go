@@ -18,15 +18,14 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// newRetaining starts nodes that may remove records, whose clocks are off by so
-// much.
+// newRetaining starts a cluster that supports retention, with the given clock errors.
 func newRetaining(t *testing.T, n int, seed uint64, off map[raftlog.NodeID]time.Duration) *cluster {
 	c := newMoves(t, n, seed, func(cfg *topic.Config) { cfg.Clock = offClock{clock.System(), off[cfg.Node]} })
 	c.upgradeTo(3)
 	return c
 }
 
-// offClock is a clock that is off.
+// skewedClock is a clock with an offset.
 type offClock struct {
 	clock.Clock
 	by time.Duration
@@ -34,8 +33,7 @@ type offClock struct {
 
 func (c offClock) Now() time.Time { return c.Clock.Now().Add(c.by) }
 
-// starts returns where the replicas of orders/0 begin, on the nodes that hold
-// one.
+// starts returns the first offset of each replica of orders/0.
 func (c *cluster) starts(top metastore.Topic) (all map[raftlog.NodeID]storage.LogStart) {
 	all = map[raftlog.NodeID]storage.LogStart{}
 	for _, id := range c.on("orders", 0) {
@@ -46,8 +44,7 @@ func (c *cluster) starts(top metastore.Topic) (all map[raftlog.NodeID]storage.Lo
 	return all
 }
 
-// awaitStart waits until all replicas of orders/0 begin with the same record, at
-// least this one.
+// awaitStart waits until all replicas of orders/0 have the same start, at or above least.
 func (c *cluster) awaitStart(top metastore.Topic, least storage.Offset) (same storage.LogStart) {
 	c.t.Helper()
 	settle(c.t, "all begin alike", func() bool {
@@ -68,7 +65,7 @@ func (c *cluster) awaitStart(top metastore.Topic, least storage.Offset) (same st
 	return same
 }
 
-// status returns what a node says of its replica of orders/0.
+// status returns the status of a node's replica of orders/0.
 func (n *node) status() topic.PartitionStatus {
 	for _, s := range n.topics.Status() {
 		if s.Topic == "orders" {
@@ -102,13 +99,11 @@ func (c *cluster) transfer(top metastore.Topic, to raftlog.NodeID) {
 	})
 }
 
-// Property: S9, P1, P2, P4, R9, R24, X1 (red: the leader removed by itself; files went with the log start, before a checkpoint; an idle journal was not asked)
+// A partition retains half a megabyte under load. One follower falls behind the start, another
+// and the leader lose power, and a replica moves. All end with the same start, earlier reads
+// fail, and removed batches are still deduplicated. No disk keeps excess data.
 //
-// A partition keeps half a megabyte under load: a follower is cut off until its log
-// ends below the start, another one loses power, so does the leader, and a replica
-// comes on a fourth node. All begin with the same record, whoever asks for an
-// earlier one is told, and a batch whose records are gone is still known to be a
-// repetition. At the end no disk holds more than it has to.
+// Property: S9, P1, P2, P4, R9, R24, X1
 func TestRetentionByBytesUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newRetaining(t, 4, 1, nil)
@@ -161,7 +156,7 @@ func TestRetentionByBytesUnderLoad(t *testing.T) {
 		pass(11 * time.Second)
 		want := load.end(t)
 		c.awaitConf(t, top, 0)
-		pass(11 * time.Second) // what is due now goes
+		pass(11 * time.Second) // retention runs
 
 		start := c.awaitStart(top, gone+1)
 		for _, id := range c.on("orders", 0) {
@@ -183,7 +178,7 @@ func TestRetentionByBytesUnderLoad(t *testing.T) {
 		require.Equal(t, first, again, "a batch that is gone is known")
 		require.Positive(t, c.leader("orders", 0).topics.Stats().Removed)
 
-		pass(160 * time.Second) // without load nothing else frees what was let go
+		pass(160 * time.Second) // without load, only a requested checkpoint frees the trimmed files
 		for _, id := range c.on("orders", 0) {
 			require.Zero(t, c.node(id).store.TrimmedBytes())
 			require.Less(t, c.bytesOf(id, top), int64(keep+segment))
@@ -204,10 +199,10 @@ func TestRetentionByBytesUnderLoad(t *testing.T) {
 	})
 }
 
-// Property: S9, R24 (red: what the first sender had more of stayed)
+// A log copy is interrupted, and resumes after the senders have trimmed part of what it had
+// received. It ends with their start.
 //
-// A fill breaks off, and goes on from another sender after all replicas have removed
-// some of what had come: the copy begins where they do.
+// Property: S9, R24
 func TestAFillGoesOnBehindALogStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 3, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
@@ -259,10 +254,10 @@ func TestAFillGoesOnBehindALogStart(t *testing.T) {
 	})
 }
 
-// Property: S9, P8 (red: no clock was asked; this node's own was the only one in the median)
+// Retention.Age is 90 s. A leader whose clock is an hour ahead removes nothing, and retention
+// resumes under the next leader.
 //
-// Records are kept for a minute and a half. A leader whose clock is an hour ahead
-// takes over: by it all is due, and nothing goes before another one leads.
+// Property: S9, P8
 func TestRetentionByAgeWaitsForTheClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		off := map[raftlog.NodeID]time.Duration{}
@@ -278,7 +273,7 @@ func TestRetentionByAgeWaitsForTheClock(t *testing.T) {
 		c.crash(ahead, simfs.Kill)
 		off[ahead] = time.Hour
 		c.start(ahead)
-		// It may have led the metadata, without which a producer does not begin.
+		// It may have led the metadata, which a new producer needs.
 		require.NoError(t, sound.meta.Barrier(t.Context()))
 		began := time.Now()
 		load := sound.produceSteadily(t, "orders", 0, 8000)
@@ -319,9 +314,9 @@ func TestRetentionByAgeWaitsForTheClock(t *testing.T) {
 	})
 }
 
-// Before version 3 of the cluster a topic cannot have a retention, nor get one.
+// Retention cannot be set below cluster version 3.
 //
-// Property: C9 (red: a command of version 2 set it)
+// Property: C9
 func TestRetentionNeedsAVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 1, 3, nil)

@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A node that did not answer is left out for a while, also if others name it, and is then
-// asked again: it may lead, and be far away.
+// An unresponsive node is skipped for a while, even if others name it as leader. It is then
+// retried, since it may only be slow.
 func TestASilentNodeIsAskedAgain(t *testing.T) {
 	a := address{Incarnation: storage.Incarnation{1}}
 	p := metastore.Partition{Replicas: []metastore.Assignment{{Replica: 11, Node: 1}, {Replica: 12, Node: 2}, {Replica: 13, Node: 3}}}

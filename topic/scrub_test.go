@@ -28,7 +28,8 @@ var damageFlips = flag.Int("damage.flips", 5, "how many bits are flipped one by 
 
 var damageMiB = flag.Int("damage.mib", 2, "size of the log that is damaged, in MiB")
 
-// damaged is three nodes with one partition of some MiB, and what each was told.
+// repairCluster has three nodes with one partition of a few MiB, and records their corruption
+// events.
 type damaged struct {
 	*cluster
 	top  metastore.Topic
@@ -41,7 +42,7 @@ type damaged struct {
 func newDamaged(t *testing.T, seed uint64, mib int) *damaged {
 	d := &damaged{told: map[raftlog.NodeID][]topic.DamageChange{}}
 	d.cluster = newCluster(t, 3, seed)
-	d.segment = int64(mib) << 18 // four of them, and a bit
+	d.segment = int64(mib) << 18 // a little over four segments
 	d.config = func(cfg *topic.Config) {
 		node := cfg.Node
 		cfg.NoBalance, cfg.NoHandBack = true, true
@@ -79,13 +80,13 @@ func newDamaged(t *testing.T, seed uint64, mib int) *damaged {
 // content returns the segments of the partition's log on a node, with their names.
 func (d *damaged) content(id raftlog.NodeID) []string { return d.read(id, d.segments(id)) }
 
-// equal reports whether the logs are, byte for byte.
+// equal reports whether the logs are identical.
 func (d *damaged) equal() bool {
 	one := d.content(1)
 	return slices.Equal(one, d.content(2)) && slices.Equal(one, d.content(3))
 }
 
-// flipEvery flips a bit in every so many bytes of the log on a node.
+// flipEvery flips one bit per distance bytes of a node's log.
 func (d *damaged) flipEvery(id raftlog.NodeID, distance int64, rng *rand.Rand) (flips int) {
 	for _, path := range d.segments(id) {
 		info, err := d.disks[id].Stat(path)
@@ -98,15 +99,15 @@ func (d *damaged) flipEvery(id raftlog.NodeID, distance int64, rng *rand.Rand) (
 	return flips
 }
 
-// status is that of the partition on a node.
+// status returns the partition's status on a node.
 func (d *damaged) status(id raftlog.NodeID) topic.PartitionStatus {
 	all := d.node(id).topics.Status()
 	require.Len(d.t, all, 1)
 	return all[0]
 }
 
-// readHere reads all of the partition from the replica on a node alone, and returns
-// how many reads were refused. What is not refused is right.
+// readHere reads and checks the partition from one node's replica, and returns the number of
+// failed reads.
 func (d *damaged) readHere(id raftlog.NodeID) (refused int) {
 	g := d.node(id).topics.OpenGroup(d.top.Incarnation, 0)
 	require.NotNil(d.t, g)
@@ -131,12 +132,10 @@ func (d *damaged) readHere(id raftlog.NodeID) (refused int) {
 	return refused
 }
 
-// Property: S4 (red: what a read met was not looked at; that it is repaired was not
-// told)
+// One bit per 4 KiB is flipped in a leader's or follower's log. It is repaired from other
+// replicas, and readers never see wrong data meanwhile.
 //
-// A bit is flipped in every 4 KiB of a replica's log, of the leader's and of a
-// follower's: the round finds it, other replicas give it, and nobody reads anything
-// else than what was written, while they do.
+// Property: S4
 func TestDamageIsFoundAndRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 1, *damageMiB)
@@ -161,10 +160,9 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 	})
 }
 
-// Property: S4 (red: there was one round; damage ended a log's part in the round)
+// Periodic verification finds each kind of corruption in data that is never read.
 //
-// What nobody reads is found by the next round. The damage is of every kind, one at a
-// time.
+// Property: S4
 func TestARoundFindsWhatNobodyReads(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -191,9 +189,9 @@ func TestARoundFindsWhatNobodyReads(t *testing.T) {
 	})
 }
 
-// One bit at a time, anywhere in the log of any replica.
+// One bit at a time is flipped, anywhere in any replica's log.
 //
-// Property: S4 (red: there was one round)
+// Property: S4
 func TestOneBitAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 6, *damageMiB)
@@ -216,11 +214,11 @@ func TestOneBitAtATime(t *testing.T) {
 	})
 }
 
-// Property: S4 (red: the leader stayed; the replica was not asked again)
+// While no replica can supply corrupt data, reads of it fail and the status reports it. The
+// replica gives up leadership but still votes and acknowledges. It is repaired as soon as
+// possible.
 //
-// While nobody can give what is damaged, the range is refused and shown, the leader
-// hands over, and the replica goes on voting and acknowledging. It is repaired as soon
-// as somebody can.
+// Property: S4
 func TestWhatNobodyCanGiveIsRefusedUntilSomebodyCan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 3, 1)
@@ -240,7 +238,7 @@ func TestWhatNobodyCanGiveIsRefusedUntilSomebodyCan(t *testing.T) {
 		require.ErrorAs(t, d.status(leader.id).Damage, new(*storage.DamageError))
 
 		other := d.leader("orders", 0)
-		for id := raftlog.NodeID(1); id <= 3; id++ { // of the three, two are needed
+		for id := raftlog.NodeID(1); id <= 3; id++ { // a quorum needs two of the three
 			if id != leader.id && id != other.id {
 				d.isolate(id, true)
 			}
@@ -263,10 +261,9 @@ func TestWhatNobodyCanGiveIsRefusedUntilSomebodyCan(t *testing.T) {
 	})
 }
 
-// Property: S4 (red: one sender that had it damaged ended the repair; a sender with
-// damage behind the frame that was asked for gave nothing)
+// All replicas are corrupt, but every entry is intact on at least one.
 //
-// Each replica is damaged, no entry in all: together they have everything.
+// Property: S4
 func TestReplicasRepairEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 4, 1)
@@ -298,11 +295,10 @@ func TestReplicasRepairEachOther(t *testing.T) {
 	})
 }
 
-// Property: S4 (red: what an open met was not repaired; what failed a replica was not)
+// The end of a stopped node's log is corrupt, truncated or missing. After the restart it is
+// repaired from the others and rejoins.
 //
-// A node is down while the end of its log is damaged, which it has to read before it
-// can apply anything, or cut off, or gone: the replica is repaired from the others and
-// takes part again.
+// Property: S4
 func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 5, 1)
@@ -314,7 +310,7 @@ func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
 			for d.node(2).topics.OpenGroup(d.top.Incarnation, 0) == nil {
 				pass(100 * time.Millisecond)
 			}
-			d.node(2).host.Close(t.Context()) // what is applied is in the table
+			d.node(2).host.Close(t.Context()) // checkpoint the applied state
 			d.crash(2, simfs.Kill)
 			paths := d.segments(2)
 			require.NoError(t, spoil(d.disks[2], paths[len(paths)-1]), what)
@@ -332,8 +328,8 @@ func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
 	})
 }
 
-// forge changes every record in a segment on a node, and its checksums: as if the
-// node had decided otherwise.
+// forge changes every record of a segment and fixes the checksums, simulating a diverged
+// replica.
 func (d *damaged) forge(id raftlog.NodeID, k int, bit byte) {
 	t := d.t
 	path := d.segments(id)[k]
@@ -361,16 +357,14 @@ func (d *damaged) forge(id raftlog.NodeID, k int, bit byte) {
 	require.NoError(t, errors.Join(f.Sync(), f.Close()))
 }
 
-// Property: S4 (red: digests were not compared; half of the replicas were a majority;
-// what follows what was written over was read on, and passed over)
+// A replica whose records differ despite valid checksums gets the segment from the other two.
+// If all three differ, that is reported and nothing changes.
 //
-// One replica has another record than the two others, with checksums that are right:
-// it gets the segment from them. If all three differ nothing is changed, and it is
-// shown.
+// Property: S4
 func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 7, 4) // segments are longer than what is got at a time
+		d := newDamaged(t, 7, 4) // segments are larger than one repair request
 		want := d.content(1)
 		for id := raftlog.NodeID(1); id <= 3; id++ {
 			d.forge(id, 1, 4)
@@ -404,11 +398,10 @@ func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 	})
 }
 
-// Property: S4 (red: what the first replica gave was believed)
+// A corrupt replica must not copy from a single source, here a diverged leader with valid
+// checksums. That would make the wrong data the majority.
 //
-// A replica's segment is damaged, and the leader, which is asked first, has something
-// else there than was written, with checksums that are right: its word alone is not
-// taken, and does not become that of a majority.
+// Property: S4
 func TestWhatOneReplicaAloneSaysIsNotBelieved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 8, 1)

@@ -15,16 +15,14 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Property: S4 (red: it was not made of the log; it was made of the entries that are left
-// of a log that begins later; other replicas were not asked; the round did not look at it)
+// A corrupt or missing state snapshot, on a stopped or running node, is rebuilt from the log,
+// or fetched from other replicas if the log is trimmed. It is identical on all replicas.
 //
-// The side file with the producers' state is damaged or gone on a node that is down,
-// and on one that runs: it is made again of the log, or, where that has no longer the
-// entries, it comes from the other replicas. What it holds is the same everywhere.
+// Property: S4
 func TestASideFileIsMadeAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDamaged(t, 9, 5)
-		d.closeAll() // what is applied is in the tables
+		d.closeAll() // checkpoint the applied state
 		require.Len(t, d.files(2, ".aux"), 1)
 		newest := func(id raftlog.NodeID) string {
 			files := d.files(id, ".aux")
@@ -33,7 +31,7 @@ func TestASideFileIsMadeAgain(t *testing.T) {
 		flip := func(path string) error { return d.disks[2].Flip(path, 40, 3) }
 		remove := func(path string) error { return d.disks[2].Remove(path) }
 		again := func(what string, spoil func(path string) error, end func()) {
-			pass(time.Minute) // it has its name
+			pass(time.Minute) // the checkpoint table now names it
 			for _, path := range d.files(2, ".aux") {
 				require.NoError(t, spoil(path), what)
 			}
@@ -70,7 +68,7 @@ func TestASideFileIsMadeAgain(t *testing.T) {
 			return true
 		})
 		d.closeAll()
-		down() // the tables say it, too
+		down() // checkpoint this too
 		for _, spoil := range []func(string) error{flip, remove} {
 			d.closeAll()
 			again("a log without its first entries", spoil, down)
@@ -79,7 +77,7 @@ func TestASideFileIsMadeAgain(t *testing.T) {
 	})
 }
 
-// closeAll ends all nodes as processes that have time for it.
+// closeAll shuts all nodes down gracefully.
 func (d *damaged) closeAll() {
 	for _, n := range d.running() {
 		for n.topics.OpenGroup(d.top.Incarnation, 0) == nil {

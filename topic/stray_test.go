@@ -15,12 +15,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Whatever a node may be asked by another one about a partition, by call or stream: if
-// it is of another life of the topic, of one that never was, or of a partition that is
-// not there, it is refused, and nothing comes of it. So is what names the right life and
-// another group, or another stint than that of the node that asks.
+// Every request and stream is refused without effect if it names another incarnation, a missing
+// partition, the wrong group, or a replica that is not the sender's.
 //
-// Property: I8, I4 (red: serving found the replica by the partition's number alone; gives without its look at the group, and at whose the replica is; serveLeft's without its look at the group)
+// Property: I8, I4
 func TestRequestsForOthersAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 3, 92, nil)
@@ -92,7 +90,7 @@ func TestRequestsForOthersAreDropped(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, []string{"mine", "mine, too"}, n.dump("orders", 0))
 
-		// What names it rightly is answered.
+		// Correctly addressed requests are served.
 		for _, method := range []string{"topic.fetch", "topic.offsets", "topic.sums", "topic.fill"} {
 			request, err := topic.ForeignRequest(method, made.Incarnation, 0, part.Group, asker.Replica, nil)
 			require.NoError(t, err)

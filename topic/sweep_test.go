@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// swept is what the nodes of a cluster told of what they reclaimed.
+// reclaimLog records the reclaim events of a cluster.
 type swept struct {
 	mu      sync.Mutex
 	got     []topic.Reclaimed
@@ -46,7 +46,7 @@ func (s *swept) told() ([]topic.Reclaimed, []topic.ReclaimRefusal) {
 	return append([]topic.Reclaimed{}, s.got...), append([]topic.ReclaimRefusal{}, s.refused...)
 }
 
-// startSwept starts a cluster in which what is dead can be confirmed.
+// startReclaiming starts a cluster whose version supports garbage collection.
 func startSwept(t *testing.T, n int, seed uint64, config func(*topic.Config)) (*cluster, *swept) {
 	s := &swept{}
 	c := newMoves(t, n, seed, func(cfg *topic.Config) {
@@ -72,8 +72,7 @@ func (c *cluster) raise(version uint64) {
 	})
 }
 
-// quarantined returns what is in quarantine on a node, and how many replicas its
-// journal knows that were set aside.
+// quarantined returns a node's quarantined directories and its number of detached replicas.
 func (n *node) quarantined() (dirs []string, aside int) {
 	all, err := n.store.Quarantined()
 	require.NoError(n.cluster.t, err)
@@ -93,11 +92,10 @@ func (n *node) clean() bool {
 	return len(dirs) == 0 && aside == 0
 }
 
-// A topic is deleted, and comes again under its name, while a node is down, more
-// than once. That node moves what it has of it aside, and gives its bytes back once
-// the others confirmed it; as do those that were there. The last life is whole.
+// A topic is deleted and recreated several times while a node is down. Every node frees the old
+// incarnations after confirmation, and the last one is intact.
 //
-// Property: I4, I5, X1 (red: Host.Destroy left out: the journal knew the replicas for ever; no flash behind a purge: ten minutes)
+// Property: I4, I5, X1
 func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startSwept(t, 3, 61, nil)
@@ -152,10 +150,10 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 	})
 }
 
-// While nobody can confirm it nothing is destroyed; it is when somebody can again,
-// without being asked. Why not is told once.
+// Nothing is removed without confirmation, and the reason is reported once. Removal resumes
+// when confirmation becomes possible.
 //
-// Property: X2 (red: reclaim went on with the zero proof, which storage refused; a pass that gave up for a day)
+// Property: X2
 func TestWhatIsNotConfirmedStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startSwept(t, 3, 62, nil)
@@ -198,8 +196,7 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 	})
 }
 
-// A cluster with a member of an older release destroys nothing, and does when that
-// has been upgraded.
+// Nothing is removed until the cluster's oldest member is upgraded.
 func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		checked := &swept{}
@@ -221,10 +218,10 @@ func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 	})
 }
 
-// A copy that moved away goes only when its own group says that it has left, too,
-// and when it is confirmed. It may come back meanwhile: that stint stays.
+// A moved replica is removed only after both its group and the metadata confirm it. A new
+// replica that returns to the node meanwhile stays.
 //
-// Property: M5 (red: reclaim without hasLeft; hasLeft gave up with the first that could not be asked)
+// Property: M5
 func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, checked := startSwept(t, 4, 64, nil)
@@ -267,7 +264,7 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 		require.Equal(t, old, refused[0].Replica)
 		require.Empty(t, refused[0].Reason)
 
-		// It comes back while the old copy is there.
+		// The partition returns while the old copy still exists.
 		require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), to, from))
 		c.moved("orders", 0)
 		c.mu.Lock()
@@ -287,7 +284,7 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 	})
 }
 
-// replicaDir is the directory of a replica in topics/, empty if it is not there.
+// replicaDir returns a replica's directory under topics/, or "".
 func (n *node) replicaDir(id storage.ReplicaID) string {
 	for _, dir := range n.dirs() {
 		names, err := n.cluster.disks[n.id].List("data/" + dir)
@@ -301,10 +298,10 @@ func (n *node) replicaDir(id storage.ReplicaID) string {
 	return ""
 }
 
-// Whatever the metadata say, a replica that its group lists stays: here they say it
-// of one that is only cut off.
+// A replica that its group lists has not left, whatever the metadata says. Here it is only cut
+// off.
 //
-// Property: M5 (red: hasLeft without its look at the answer; lists without its linearizable read)
+// Property: M5
 func TestAListedReplicaHasNotLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 3, 65, nil)
@@ -328,11 +325,10 @@ func TestAListedReplicaHasNotLeft(t *testing.T) {
 	})
 }
 
-// A node that starts takes stock before it opens anything: what an earlier process
-// left, which no record names, is moved aside first. Should that not succeed, it
-// waits for a minute, and then serves without.
+// A starting node quarantines unknown directories before it opens any replica. If the scan
+// fails, it opens them after a minute anyway.
 //
-// Property: X4 (red: what is assigned was opened without it; no startBy: nothing was ever opened)
+// Property: X4
 func TestNothingIsOpenedBeforeStockIsTaken(t *testing.T) {
 	for _, heals := range []time.Duration{30 * time.Second, 90 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
@@ -373,7 +369,7 @@ func TestNothingIsOpenedBeforeStockIsTaken(t *testing.T) {
 			}
 			settle(t, "opened", open)
 			settle(t, "the life that is gone is reclaimed", func() bool {
-				dirs, _ := n.quarantined() // through which it goes
+				dirs, _ := n.quarantined() // on its way to removal
 				return len(n.dirs()) == 1 && len(dirs) <= 1
 			})
 			dirs, _ := n.quarantined()
@@ -382,10 +378,9 @@ func TestNothingIsOpenedBeforeStockIsTaken(t *testing.T) {
 	}
 }
 
-// A node whose metadata do not catch up within a minute of its start leaves its
-// stock for later.
+// A node whose metadata does not catch up within a minute postpones its startup scan.
 //
-// Property: X4 (red: startupScan without its look at startBy)
+// Property: X4
 func TestALateNodeLeavesItsStockForLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := startSwept(t, 3, 67, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })

@@ -13,10 +13,10 @@ import (
 	"github.com/stelelog/stele/metastore"
 )
 
-// More directories than are tried in a pass cannot go, because somebody has damaged
-// them: they keep nothing of what comes behind them, and are tried ever less often.
+// More directories fail to be reclaimed than one pass tries. They back off and do not starve
+// the others.
 //
-// Property: I4, X2 (red: passes in the order of the directories, without pauses of their own: what came behind never went; no pauses: 12,224 tries instead of 350)
+// Property: I4, X2
 func TestWhatCannotGoTakesNoTurns(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// span is an operation that a host was told of.
+// span is one traced operation.
 type span struct {
 	topic.Operation
 	inside *span
@@ -28,7 +28,7 @@ type span struct {
 
 type spanKey struct{}
 
-// spans are what a host was told, by all nodes.
+// spans collects the traces of all nodes.
 type spans struct {
 	mu  sync.Mutex
 	all []*span
@@ -48,7 +48,7 @@ func (s *spans) trace(ctx context.Context, op topic.Operation) (context.Context,
 	}
 }
 
-// check reports what is not as Operation says.
+// check verifies the spans against the documentation of Operation.
 func (s *spans) check(t *testing.T) map[string]int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -80,7 +80,9 @@ func (s *spans) check(t *testing.T) map[string]int {
 	return names
 }
 
-// Property: L2 (red: an attempt that was given up had no end)
+// Every span ends, including those of abandoned attempts.
+//
+// Property: L2
 func TestSpansAreBalanced(t *testing.T) {
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -112,8 +114,7 @@ func TestSpansAreBalanced(t *testing.T) {
 	}
 }
 
-// TestSpansSayWhatHappens: one call of each kind, with its attributes and its
-// outcome.
+// Each kind of call is traced with its attributes and outcome.
 func TestSpansSayWhatHappens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var s spans
@@ -137,7 +138,7 @@ func TestSpansSayWhatHappens(t *testing.T) {
 		}
 		require.Equal(t, topic.Operation{Name: topic.OpProduce, Topic: "orders", Partition: 0, Records: 2, Bytes: 3}, find(topic.OpProduce).Operation)
 		commit := find(topic.OpCommit)
-		forward := commit.inside // one before it may have gone where there is no leader
+		forward := commit.inside // an earlier attempt may have reached a follower
 		require.Equal(t, topic.OpForward, forward.Name)
 		require.Equal(t, topic.Operation{Name: topic.OpForward, Topic: "orders", Records: 2, Bytes: forward.Bytes, Leader: leader.id}, forward.Operation)
 		require.Equal(t, topic.Operation{Name: topic.OpCommit, Topic: "orders", Records: 2, Bytes: forward.Bytes, Leader: leader.id}, commit.Operation)
@@ -149,7 +150,7 @@ func TestSpansSayWhatHappens(t *testing.T) {
 	})
 }
 
-// TestWithoutTraceNothingIsSpent on it.
+// Without a Trace, tracing does not allocate.
 func TestWithoutTraceNothingIsSpent(t *testing.T) {
 	ctx, op := t.Context(), topic.Operation{Name: topic.OpProduce, Topic: "orders"}
 	require.Zero(t, testing.AllocsPerRun(100, func() { topic.Trace(nil).Begin(ctx, op) }))

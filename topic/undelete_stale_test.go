@@ -17,10 +17,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// Property: I11, I4 (red: it was looked up in what the node knew, and a topic that was gone was deleted at once)
+// A node misses a topic's deletion and recreation. DeleteTopic on that node deletes the current
+// incarnation.
 //
-// A node is cut off while a name is deleted and created anew. What it is asked to
-// delete then, before it knows, is the topic that there is.
+// Property: I11, I4
 func TestADeletionIsOfTheTopicThatThereIs(t *testing.T) {
 	for _, grace := range []time.Duration{0, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
@@ -65,11 +65,10 @@ func (c *cluster) createAt(n *node, name string) metastore.Topic {
 	return top
 }
 
-// Property: I11, P9 (red: a topic that was deleted once more kept the number of its deletion; a deletion that was overtaken ended with an unknown outcome)
+// A delayed undelete has no effect once the topic has been deleted again. Two concurrent
+// deletions both succeed.
 //
-// What was asked to bring a topic back comes late, after the topic was deleted again
-// while it was retired still: it changes nothing. And two deletions side by side, of
-// which one overtakes the other, both end well.
+// Property: I11, P9
 func TestALateUndeleteOfARetiredTopic(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
@@ -102,16 +101,15 @@ func TestALateUndeleteOfARetiredTopic(t *testing.T) {
 	})
 }
 
-// Property: P9, I11 (red: the number that a topic is closed for followed its last deletion; the finisher began to wait anew with each number)
+// A deletion finishes although partitions close slowly and DeleteTopic is repeated constantly.
+// Earlier undeletes are superseded, and a new one succeeds.
 //
-// Partitions are closed slowly, and somebody deletes the topic again and again, each
-// time without waiting for the end of that: it is deleted all the same. What was asked
-// meanwhile to bring it back is passed, and whoever asks now gets it.
+// Property: P9, I11
 func TestATopicIsDeletedHoweverOftenItIsAskedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		var top metastore.Topic
-		for i, alone := 0, true; alone; i++ { // no node is to close all partitions by itself
+		for i, alone := 0, true; alone; i++ { // no node may close all partitions by itself
 			require.Less(t, i, 20)
 			top = c.create(fmt.Sprint("orders-", i), 3)
 			alone = c.leader(top.Name, 0) == c.leader(top.Name, 1) && c.leader(top.Name, 0) == c.leader(top.Name, 2)
@@ -151,11 +149,11 @@ func TestATopicIsDeletedHoweverOftenItIsAskedFor(t *testing.T) {
 	})
 }
 
-// Property: P9 (red: a partition that was sealed was asked again and again to open, until the call's time was over; one that is sealed since the topic is being deleted was taken for one of which that was lost)
+// A soft-deleted topic has a sealed partition that the metadata does not know of. UndeleteTopic
+// fails at once and DeleteTopic works. An undelete that races with the deletion does not report
+// a permanent seal.
 //
-// A partition of a topic that is retired has a seal, of which the metadata do not know:
-// it cannot be brought back, which is said at once. It can be deleted; and who brings it
-// back while that happens is not told that it is damaged.
+// Property: P9
 func TestATopicWithASealIsNotBroughtBack(t *testing.T) {
 	for _, deleting := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -200,10 +198,10 @@ func TestATopicWithASealIsNotBroughtBack(t *testing.T) {
 	}
 }
 
-// Property: P9, C9 (red: the clocks were asked first)
+// An invalid or unsupported grace period is refused before clocks are compared, which older
+// clusters cannot do.
 //
-// What can never be is said before it is asked whose clock is right: a cluster of
-// another version does not even know the question.
+// Property: P9, C9
 func TestAGraceThatCannotBeIsRefusedWhateverTheClocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*atomic.Int64{1: {}, 2: {}, 3: {}}
@@ -221,10 +219,9 @@ func TestAGraceThatCannotBeIsRefusedWhateverTheClocks(t *testing.T) {
 	})
 }
 
-// Property: S9, X1 (red: nothing was compared; only whether it was set ahead was)
+// A deletion fails if the node's clock is set while it is being compared with the others.
 //
-// The clock of a node is set while it asks the others for theirs, after they have
-// answered that it is right: the grace is not counted from what it says then.
+// Property: S9, X1
 func TestAClockThatIsSetWhileTheOthersAreAsked(t *testing.T) {
 	for _, by := range []time.Duration{2 * time.Hour, -2 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {

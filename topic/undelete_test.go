@@ -34,8 +34,7 @@ type setClock struct {
 
 func (c setClock) Now() time.Time { return c.Clock.Now().Add(time.Duration(c.by.Load())) }
 
-// newUndeletes starts nodes whose topics can be brought back. The clocks of their
-// managers can be set.
+// newUndeletes starts a cluster that supports undeleting, with settable clocks.
 func newUndeletes(t *testing.T, n int, seed uint64) (*cluster, map[raftlog.NodeID]*atomic.Int64) {
 	clocks := map[raftlog.NodeID]*atomic.Int64{}
 	for i := 1; i <= n; i++ {
@@ -46,7 +45,7 @@ func newUndeletes(t *testing.T, n int, seed uint64) (*cluster, map[raftlog.NodeI
 	return c, clocks
 }
 
-// batchOf is a batch of producer 77, which begins anew with each sequence.
+// batchOf returns a batch of producer 77 with the given sequence.
 func (n *node) batchOf(t *testing.T, top metastore.Topic, first int, value string) (storage.Offset, error) {
 	info := topic.BatchInfo{Incarnation: top.Incarnation, Producer: topic.ProducerBatch{ID: 77, First: topic.Sequence(first)}}
 	response, err := n.topics.HandleCall(t.Context(), 99, "topic.produce", topic.EncodeProduce(top.Incarnation, 0, encode(info, time.Now(), record(value))))
@@ -54,7 +53,7 @@ func (n *node) batchOf(t *testing.T, top metastore.Topic, first int, value strin
 	return topic.DecodeProduced(response)
 }
 
-// describe returns what a node says of a topic.
+// describe returns a topic as seen by a node.
 func (n *node) describe(t *testing.T, name string) metastore.Topic {
 	t.Helper()
 	top, err := n.topics.DescribeTopic(t.Context(), name)
@@ -62,12 +61,11 @@ func (n *node) describe(t *testing.T, name string) metastore.Topic {
 	return top
 }
 
-// Property: I11, I1, I3, P1, P2, P4, P6, C6 (red: DeleteTopic closed nothing; replicas of a topic that was brought back refused on; its partitions were not opened; a restart in the grace forgot the deletion)
+// A topic is soft-deleted and undeleted twice under load. In between, no node serves it and its
+// name stays taken. Afterwards its incarnation, records, offsets and producer state are
+// unchanged.
 //
-// A topic is deleted with a grace under load, and brought back, twice. Between the two
-// calls nothing is acknowledged or shown, whichever node is asked, and the name is
-// taken. Behind them all is as it was: the incarnation, the records and their offsets,
-// what is known of a producer; a reader goes on where one ended.
+// Property: I11, I1, I3, P1, P2, P4, P6, C6
 func TestATopicIsDeletedAndBroughtBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
@@ -198,11 +196,10 @@ func TestATopicIsDeletedAndBroughtBack(t *testing.T) {
 	})
 }
 
-// Property: I11, C4 (red: nothing was closed; a node that had not heard that a topic was brought back said that it was deleted)
+// A leader that misses a deletion is stopped by its log. One that misses an undelete returns a
+// retryable error, not ErrTopicDeleted.
 //
-// A leader that looks at nothing misses the deletion, and its log refuses. Then one
-// misses that the topic was brought back, and who asks it hears that it is to ask
-// again, and not that the topic is deleted.
+// Property: I11, C4
 func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
@@ -258,10 +255,10 @@ func TestALeaderThatMissesADeletionWithAGrace(t *testing.T) {
 	})
 }
 
-// Property: I4, I5, C7, M4 (red: a topic in its grace was not wanted by nodes, and purged as one that is gone)
+// A node that is down during a deletion and undelete keeps its replica. One that is down during
+// a purge and recreation does not serve its old data.
 //
-// A node is down while a topic is deleted and brought back: it goes on with it. It is
-// down while one is deleted, purged, and created anew: what it has is not shown.
+// Property: I4, I5, C7, M4
 func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
@@ -294,7 +291,7 @@ func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
 		settle(t, "what it had of it is gone", func() bool { return c.node(3).clean() && len(c.node(3).dirs()) == 2 })
 		require.Equal(t, kept.Incarnation, c.node(3).describe(t, "kept").Incarnation)
 
-		// And down at the deletion, back in the grace.
+		// The node is down at the deletion and returns during the grace period.
 		c.crash(3, simfs.Strict)
 		require.NoError(t, n.topics.DeleteTopic(t.Context(), "kept", topic.WithGrace(time.Minute)))
 		c.start(3)
@@ -307,11 +304,11 @@ func TestANodeMissesWhatBecameOfADeletion(t *testing.T) {
 	})
 }
 
-// Property: S9, X1, I11, P9 (red: the purge asked no clock; the deletion asked none)
+// While the leader's clock is past the deadline by mistake, it neither purges nor soft-deletes.
+// A slow clock lengthens the grace period. With a correct clock the topic is purged, and never
+// early.
 //
-// The leader's clock jumps ahead, past the end of the grace: nothing is purged, and it
-// deletes nothing else with a grace. It jumps back: the grace lasts longer. When it is
-// right again the topic goes, not before its time.
+// Property: S9, X1, I11, P9
 func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, clocks := newUndeletes(t, 3, 1)
@@ -345,7 +342,7 @@ func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
 		clocks[l.id].Store(0)
 		settle(t, "gone", func() bool { _, err := l.meta.Topic("orders"); return errors.Is(err, metastore.ErrTopicNotFound) })
 
-		// Of a leader whose clock is right it ends in time.
+		// A leader with a correct clock purges on time.
 		require.NoError(t, other.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(20*time.Second)))
 		require.NoError(t, other.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(40*time.Second)), "the later end counts")
 		require.NoError(t, l.topics.DeleteTopic(t.Context(), "other", topic.WithGrace(time.Second)))
@@ -366,10 +363,10 @@ func TestAGraceEndsByAClockThatIsRight(t *testing.T) {
 	})
 }
 
-// Property: I11, X1 (red: the partitions of a topic that was brought back were not opened; that a purge leaves one alone that is being brought back, the table of package metastore shows)
+// Undeletes from all nodes race with the end of the grace period. Each topic ends up intact or
+// gone, as its call reported.
 //
-// Topics are brought back at all moments around the end of their grace, from all
-// nodes: each is either as it was or gone, as the call said.
+// Property: I11, X1
 func TestUndeleteAgainstPurge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
@@ -427,10 +424,10 @@ func TestUndeleteAgainstPurge(t *testing.T) {
 	})
 }
 
-// Property: D1, M1, M4 (red: a topic in its grace was not planned for; its leaders began no moves; they refused to fill)
+// Draining a follower or leader moves the replicas of a soft-deleted topic, which is intact
+// after an undelete.
 //
-// A node is emptied while a topic that it holds is in its grace: the replica moves, and
-// what it brought is there when the topic is brought back. A leader is emptied, too.
+// Property: D1, M1, M4
 func TestANodeIsEmptiedOfATopicInItsGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 4, 1)
@@ -468,11 +465,10 @@ func TestANodeIsEmptiedOfATopicInItsGrace(t *testing.T) {
 	})
 }
 
-// Property: I11, P9 (red: a topic that was retiring could not be brought back; a late close ended what was open again)
+// One of two partitions has no quorum, so deletion and undelete have unknown outcomes and
+// writes fail. Both finish when the quorum returns, and delayed requests change nothing.
 //
-// Of two partitions one has no quorum: the deletion is unknown, and so is what brings
-// the topic back. It takes no records until the quorum is there. Then all goes on by
-// itself, and what was asked of the partition before changes nothing.
+// Property: I11, P9
 func TestADeletionIsTakenBackWithoutAQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 5, 1)
@@ -528,7 +524,7 @@ func TestADeletionIsTakenBackWithoutAQuorum(t *testing.T) {
 			require.Equal(t, []string{"old", "new"}, n.dump(top.Name, part))
 		}
 
-		// What cannot be brought back for want of a quorum can be deleted for good.
+		// A topic that cannot be undeleted without a quorum can still be deleted permanently.
 		require.NoError(t, n.topics.DeleteTopic(t.Context(), top.Name, topic.WithGrace(5*time.Minute)))
 		require.NoError(t, n.topics.DeleteTopic(t.Context(), top.Name))
 		_, err = n.topics.DescribeTopic(t.Context(), top.Name)
@@ -536,9 +532,9 @@ func TestADeletionIsTakenBackWithoutAQuorum(t *testing.T) {
 	})
 }
 
-// Property: C9, P9 (red: at version 2 it was deleted without a grace)
+// A grace period that is out of range, or used at cluster version 2, is refused without effect.
 //
-// What a grace may be, and what a cluster of version 2 says of one: nothing happens.
+// Property: C9, P9
 func TestAGraceThatCannotBe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 1, 1, func(cfg *topic.Config) { cfg.DeleteGrace = 10 * time.Second })
@@ -566,12 +562,11 @@ func TestAGraceThatCannotBe(t *testing.T) {
 	}
 }
 
-// Property: I11, P1, P4, P6, P7, P9, R11 (red: partitions of a topic that was brought back were not opened; with a forced recovery: TestTheMetadataLoseWhatPartitionsHeardOfADeletion of the root)
+// All nodes delete, undelete and write while requests are lost and nodes lose power. Nothing is
+// acknowledged between a deletion and the next undelete. In the end the topic has each
+// acknowledged record once, in order.
 //
-// Topics are deleted with a grace, brought back and written to from all nodes, while
-// calls get lost and nodes lose power. Nothing is acknowledged between a deletion that
-// returned and the next call that brings the topic back; at the end it is brought back
-// and has what was acknowledged, once, in the order in which it was.
+// Property: I11, P1, P4, P6, P7, P9, R11
 func TestDeletionsAreTakenBackInTrouble(t *testing.T) {
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -591,7 +586,7 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 	var (
 		mu     sync.Mutex
 		acked  = map[storage.Offset]string{}
-		closed bool // a deletion returned, and nobody has begun to bring it back
+		closed bool // a deletion returned, and no undelete has begun
 		work   sync.WaitGroup
 	)
 	load := func(n *node) {
@@ -600,7 +595,8 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 		work.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				value := fmt.Sprint(n.id, "/", time.Now().UnixMilli(), "/", i)
-				// Not with ctx: what is given up at the end may be appended while the logs are compared.
+				// Do not use ctx: a canceled record could be appended while the logs are
+				// compared.
 				at, err := p.Produce(t.Context(), "orders", record(value))
 				if errors.Is(err, raftlog.ErrClosed) {
 					return
@@ -621,8 +617,7 @@ func deletionsInTrouble(t *testing.T, seed uint64) {
 	for _, n := range c.running() {
 		load(n)
 	}
-	// An undelete whose outcome is unknown may come about at any time, but for later
-	// deletions.
+	// An undelete with an unknown outcome may take effect at any time until a later deletion.
 	var doubt uint64
 	number := func() (highest uint64) {
 		for _, n := range c.running() {

@@ -14,9 +14,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/wire"
 )
 
-// What the tests of the calls see of them.
+// Wire formats, exported for tests.
 
-// EncodeError is an error as a response says it.
+// EncodeError returns the response that carries err.
 func EncodeError(err error) []byte { return request.EncodeError(err) }
 
 // DecodeResponse returns the error of a response, or nil.
@@ -65,7 +65,7 @@ func WireExamples(i storage.Incarnation) []WireExample {
 	}
 }
 
-// DecodeAll reads data as whatever may arrive.
+// DecodeAll runs every decoder on data.
 func DecodeAll(data []byte) []error {
 	_, _, body, err := wire.DecodeAddress(data)
 	_, _, produce := wire.DecodeProduce(body)
@@ -81,43 +81,43 @@ func DecodeAll(data []byte) []error {
 	return []error{err, produce, fetch, produced, fetched, are, since, sinceIs, transfer, clock, closes}
 }
 
-// EncodeProduce is the call that appends a batch.
+// EncodeProduce encodes a produce request.
 func EncodeProduce(i storage.Incarnation, partition uint32, batch []byte) []byte {
 	return wire.EncodeProduce(address{Incarnation: i, Partition: partition}, 0, batch)
 }
 
-// DecodeProduced is its answer.
+// DecodeProduced decodes a produce response.
 func DecodeProduced(resp []byte) (storage.Offset, error) {
 	return request.DecodeWith(wire.DecodeProduced, resp)
 }
 
-// EncodeClose closes or opens a partition for a deletion.
+// EncodeClose encodes a retire or restore request.
 func EncodeClose(i storage.Incarnation, partition uint32, kind Kind, number uint64) []byte {
 	return append(address{Incarnation: i, Partition: partition}.Append(nil, 0), encodeClose(kind, number)...)
 }
 
-// EncodeSeal has a partition be sealed.
+// EncodeSeal encodes a seal request.
 func EncodeSeal(i storage.Incarnation, partition uint32) []byte {
 	return address{Incarnation: i, Partition: partition}.Append(nil, 0)
 }
 
-// EncodeFetch asks for records from an offset on.
+// EncodeFetch encodes a fetch request.
 func EncodeFetch(i storage.Incarnation, index uint32, from storage.Offset) []byte {
 	return encodeFetch(address{Incarnation: i, Partition: index}, fetchCall{partition.FetchRequest{From: from, MaxBytes: 1 << 20}, 100})
 }
 
-// DecodeFetched returns the batches of the answer.
+// DecodeFetched returns the batches of a fetch response.
 func DecodeFetched(resp []byte) ([]byte, error) {
 	f, err := decodeFetched(resp)
 	return f.Data, err
 }
 
-// EncodeFill asks for the log of a partition, on behalf of a replica.
+// EncodeFill encodes a replica's request for a log copy.
 func EncodeFill(i storage.Incarnation, partition uint32, g storage.GroupID, r storage.ReplicaID) []byte {
 	return wire.FillRequest{Address: address{Incarnation: i, Partition: partition}, Group: g, Replica: r}.Encode()
 }
 
-// RefusedFill returns why a fill is refused; nil: it is not.
+// RefusedFill returns the error in the response to a log copy request, or nil.
 func RefusedFill(r io.Reader) error {
 	kind, body, err := wire.ReadFill(r, nil)
 	if err == nil && kind == wire.FillRefused {
@@ -126,7 +126,7 @@ func RefusedFill(r io.Reader) error {
 	return err
 }
 
-// CallsHandled are the calls that a manager answers, and the streams.
+// CallsHandled returns the RPC and stream methods that a manager serves.
 func CallsHandled() (names []string) {
 	for name := range (&Manager{}).calls() {
 		names = append(names, name)
@@ -134,8 +134,8 @@ func CallsHandled() (names []string) {
 	return append(names, wire.MethodFill, wire.MethodFrames, wire.MethodAside, wire.MethodTime, "topic.forward", "topic.collect", "topic.broker", "topic.moves")
 }
 
-// ForeignRequest is a request of a method about a partition, whole and well formed, that
-// names a replica of a group where it names one; for a stream, what its asker sends.
+// ForeignRequest returns a well-formed request of any RPC or stream method, for the given
+// partition, group and replica.
 func ForeignRequest(method string, i storage.Incarnation, partition uint32, g storage.GroupID, r storage.ReplicaID, batch []byte) ([]byte, error) {
 	a := address{Incarnation: i, Partition: partition}
 	switch method {

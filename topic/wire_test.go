@@ -26,7 +26,7 @@ import (
 
 var rewriteWire = flag.Bool("rewrite-wire", false, "write the golden file of the calls anew")
 
-// someErrors are errors as calls answer them.
+// someErrors returns errors that responses can carry.
 func someErrors() []error {
 	return []error{
 		topic.ErrTopicIncarnationMismatch, topic.ErrSealed, topic.ErrCorruptBatch, topic.ErrUnknownProducer,
@@ -72,7 +72,7 @@ func TestCallsSayWhichVersionTheyCameWith(t *testing.T) {
 	require.ElementsMatch(t, topic.CallsHandled(), slices.Collect(maps.Keys(topic.Calls())))
 }
 
-// wireGolden is every call and answer as it was first released.
+// wireGolden returns every request and response, for comparison with the released encoding.
 func wireGolden() string {
 	var b strings.Builder
 	for _, call := range topic.WireExamples(someIncarnation) {
@@ -94,7 +94,7 @@ func TestCallsKeepTheirFormat(t *testing.T) {
 	require.Equal(t, string(want), wireGolden())
 }
 
-// Property: S11 (red: fetched did not check the length)
+// Property: S11
 func FuzzCalls(f *testing.F) {
 	for _, call := range topic.WireExamples(someIncarnation) {
 		f.Add(call.Bytes)
@@ -111,7 +111,7 @@ func FuzzCalls(f *testing.F) {
 	})
 }
 
-// Property: P9 (red: malformed requests were answered without an outcome)
+// Property: P9
 func TestStrangeCallsAreRefused(t *testing.T) {
 	m := new(topic.Manager)
 	_, err := m.HandleCall(context.Background(), 2, "topic.nonsense", nil)

@@ -39,7 +39,7 @@ type idleServer struct{}
 func (idleServer) Run(context.Context)                            {}
 func (idleServer) Handle(context.Context, []byte) ([]byte, error) { return nil, nil }
 
-// Property: X6 (red: old revisions were accepted)
+// Property: X6
 func TestStaleAttachEpochSkipsNothing(t *testing.T) {
 	withCluster(t, 1, stele.TopicConfig{}, func(f *fixture, c *topictest.Cluster) {
 		f.attach("child", 0)
@@ -55,7 +55,7 @@ func TestStaleAttachEpochSkipsNothing(t *testing.T) {
 	})
 }
 
-// Property: F2 (red: a detached child admitted batches)
+// Property: F2
 func TestLateBatchAfterDetach(t *testing.T) {
 	withCluster(t, 1, stele.TopicConfig{}, func(f *fixture, c *topictest.Cluster) {
 		f.attach("child", 0)
@@ -71,7 +71,7 @@ func TestLateBatchAfterDetach(t *testing.T) {
 	})
 }
 
-// Property: F3 (red: later batches were sent with the first; the local clock was trusted)
+// Property: F3
 func TestDelayWithClockJump(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
 		c.StartAll()
@@ -147,7 +147,7 @@ func TestUnavailableChildBlocksNoOther(t *testing.T) {
 
 // Node 0 survives with a current replica of one topic and an old replica of the other.
 //
-// Property: F2, G4 (red: positions were not converted to the new recovery epoch)
+// Property: F2, G4
 func TestForcedRecovery(t *testing.T) {
 	longtest.Skip(t)
 	for _, behind := range []string{"parent", "child"} {

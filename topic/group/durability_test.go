@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Property: G3, I4 (red: a topic new to the group inherited the offsets of the previous one)
+// Property: G3, I4
 func TestRecreatedTopicHasNoOffsets(t *testing.T) {
 	run(t, 3, 1, func(t *testing.T, f *fixture) {
 		f.write(3, 0)
@@ -32,7 +32,7 @@ func TestRecreatedTopicHasNoOffsets(t *testing.T) {
 	})
 }
 
-// Property: X6 (red: offsets were forgotten for a topic that could still be undeleted)
+// Property: X6
 func TestOffsetsSurviveUndelete(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		f.write(3, 0)
@@ -59,7 +59,7 @@ func TestIsolatedNodeDoesNotReportMissingGroup(t *testing.T) {
 	})
 }
 
-// Property: G5 (red: groups were stored in a topic fixed at one replica)
+// Property: G5
 func TestOffsetsFollowClusterGrowth(t *testing.T) {
 	run(t, 1, 1, func(t *testing.T, f *fixture) {
 		f.write(3, 0)
@@ -93,7 +93,7 @@ func (l lossyTransport) Send(to string, class transport.Class, frame []byte) {
 
 // The survivor has the group's offset, but not all the records below it.
 //
-// Property: G4 (red: stored positions were resumed without regard to their epoch)
+// Property: G4
 func TestForcedRecoverySkipsNothing(t *testing.T) {
 	beforeStart := func(stele.Config) {}
 	run(t, 3, 1, func(t *testing.T, f *fixture) {

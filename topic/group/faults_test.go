@@ -99,7 +99,7 @@ func owned(t *testing.T, consumers []*stele.Consumer) int {
 	return len(seen)
 }
 
-// Property: P10, G1, G3 (red: a member that was cut off kept its partitions)
+// Property: P10, G1, G3
 func TestRandomFaults(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -133,7 +133,7 @@ func (h *history) check(f *fixture, tasks int) {
 	require.Equal(f, stele.QueueStatus{Config: s.Config, Acked: int64(tasks - len(letters)), DeadLettered: int64(len(letters))}, s)
 }
 
-// Property: Q1, Q2, Q3 (red: the relay admitted repeated batches)
+// Property: Q1, Q2, Q3
 func TestFaults(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Property: S11 (red: the size that an s2 block declares not checked)
+// Property: S11
 func TestDecompressIsBounded(t *testing.T) {
 	bomb := binary.AppendUvarint(nil, 1<<31)
 	bomb = append(bomb, 0, 'x')
@@ -27,9 +27,9 @@ func TestDecompressIsBounded(t *testing.T) {
 	require.ErrorIs(t, err, record.ErrCorruptBatch)
 }
 
-// TestZstdIsBounded: whatever a frame says of itself, and whatever it becomes.
+// Decompression is bounded, whatever size and window a frame declares or expands to.
 //
-// Property: S11 (red: as large as the frame becomes; red: any window)
+// Property: S11
 func TestZstdIsBounded(t *testing.T) {
 	encoder := func(options ...zstd.EOption) *zstd.Encoder {
 		e, err := zstd.NewWriter(nil, append([]zstd.EOption{zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false), zstd.WithWindowSize(1 << 20)}, options...)...)
@@ -41,7 +41,7 @@ func TestZstdIsBounded(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, make([]byte, 100), got)
 
-	var stream bytes.Buffer // says nothing of its size, and is of 64 MiB
+	var stream bytes.Buffer // declares no size and expands to 64 MiB
 	writer := encoder()
 	writer.Reset(&stream)
 	for range 64 {
@@ -49,7 +49,7 @@ func TestZstdIsBounded(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.NoError(t, writer.Close())
-	large := encoder().EncodeAll(make([]byte, 64<<20), nil) // says 64 MiB
+	large := encoder().EncodeAll(make([]byte, 64<<20), nil) // declares 64 MiB
 	require.Less(t, len(large), 1<<15)
 	lies := bytes.Clone(encoder(zstd.WithSingleSegment(true)).EncodeAll(make([]byte, 250), nil))
 	require.EqualValues(t, 250, lies[5], "its size, of one byte")

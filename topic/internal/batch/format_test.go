@@ -51,8 +51,8 @@ func FuzzClauses(f *testing.F) {
 	})
 }
 
-// What a build does not know stops it, and what is no batch is decided alike by
-// all.
+// An entry from a newer release stops the replica, while a malformed one is refused by all
+// replicas alike.
 func TestNewerEntries(t *testing.T) {
 	incarnation := storage.Incarnation{1}
 	entry := func(change func(Batch)) []byte {

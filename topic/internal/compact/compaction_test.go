@@ -63,7 +63,7 @@ func TestReadAcrossHoles(t *testing.T) {
 	})
 }
 
-// Property: K3 (red: Admit always returned true)
+// Property: K3
 func TestTombstonesExpire(t *testing.T) {
 	run(t, single, stele.TopicConfig{Compact: true, TombstoneAge: 10 * time.Second}, func(t *testing.T, f *fixture) {
 		p := f.producer(0, stele.ProducerConfig{})
@@ -109,7 +109,7 @@ func TestLargestRecord(t *testing.T) {
 	})
 }
 
-// Property: K1, K2 (red: a restarted replica did not load the index of survivors)
+// Property: K1, K2
 func TestInterruptedPasses(t *testing.T) {
 	for seed := range *seeds {
 		var countdown atomic.Int64 // entries that are applied before the next fault
@@ -172,7 +172,7 @@ func TestMoveCompactedReplica(t *testing.T) {
 	})
 }
 
-// Property: K2 (red: a corrupt side file made the log's start the partition's)
+// Property: K2
 func TestRepairCompactedReplica(t *testing.T) {
 	run(t, testcluster.Options{}, compacted, func(t *testing.T, f *fixture) {
 		f.write(f.producer(0, smallBatches), f.random(300))

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// Property: T5 (red: the partition ignored conditions)
+// Property: T5
 func TestConditionalAppendsRace(t *testing.T) {
 	for seed := range *seeds {
 		run(t, testcluster.Options{Seed: seed}, stele.TopicConfig{}, func(t *testing.T, f *fixture) {

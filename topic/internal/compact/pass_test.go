@@ -153,7 +153,7 @@ func (r *modelReader) read(m *model, g Generation) bool {
 	return true
 }
 
-// Property: K1, K3 (red: Keep did not have to continue the pass; Admit always returned true)
+// Property: K1, K3
 func TestPassesUnderFaults(t *testing.T) {
 	missed := 0
 	for seed := range uint64(longtest.Pick(40, 2000)) {

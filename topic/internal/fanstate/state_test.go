@@ -34,7 +34,7 @@ func apply(t testing.TB, s *State, e ext.Entry, command []byte) error {
 // A child is attached at odd revisions and detached at even ones. Commands and batches
 // arrive late, repeatedly and in any order.
 //
-// Property: F2, X6 (red: old revisions were accepted; positions were not compared; a detached child admitted batches)
+// Property: F2, X6
 func TestRandomHistories(t *testing.T) {
 	for seed := range *seeds {
 		var (

@@ -9,7 +9,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Property: I4, X2 (red: due in the order of all; no pauses; news that ended no pause; a pause for what was no fault of its own)
+// Refused claims back off individually and are retried oldest first. A metadata change resets
+// the backoff.
+//
+// Property: I4, X2
 func TestTurns(t *testing.T) {
 	of := func(i byte) Garbage { return Garbage{Incarnation: storage.Incarnation{i}} }
 	a, b, c := of(1), of(2), of(3)
@@ -20,7 +23,7 @@ func TestTurns(t *testing.T) {
 	_, waits := turns.next(now)
 	require.False(t, waits)
 
-	turns.refused(a, now, false) // the whole node could confirm nothing
+	turns.refused(a, now, false) // a failure of the whole node
 	now = now.Add(time.Millisecond)
 	require.Equal(t, []Garbage{b, c, a}, turns.due(all, now, false), "others first")
 	_, waits = turns.next(now)

@@ -86,7 +86,7 @@ func randomCommand(rng *rand.Rand, s *State, history []Request) Request {
 	return commit(p, s.slots()[p], rng.IntN(len(history)+1), rng.IntN(3) == 0)
 }
 
-// Property: G1, G2, G3 (red: a rebalance took partitions from their owners; the grant was not compared; a late commit lowered the offset)
+// Property: G1, G2, G3
 func TestRandomCommands(t *testing.T) {
 	for seed := range uint64(longtest.Pick(10, 500)) {
 		rng, s := rand.New(rand.NewPCG(seed, 0)), newState()

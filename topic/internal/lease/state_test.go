@@ -91,7 +91,7 @@ func (p *partition) receive(q *Queue, n int) []Item {
 	return p.lease(q, p.candidates(q, n)...)
 }
 
-// Property: Q1, Q2, Q3 (red: leases were not compared; an ack left the record ready; attempts were not limited)
+// Property: Q1, Q2, Q3
 func TestRandomCommands(t *testing.T) {
 	for seed := range longtest.Pick[uint64](20, 2000) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { randomCommands(t, rand.New(rand.NewPCG(seed, 0)), Format(seed%2)) })
@@ -159,7 +159,7 @@ func randomCommands(t *testing.T, rng *rand.Rand, format Format) {
 	require.LessOrEqual(t, q.Removed, uint64(p.command.Start))
 }
 
-// Property: Q4 (red: leases were granted beyond the limit)
+// Property: Q4
 func TestUnsettledRecordsAreBounded(t *testing.T) {
 	p := newPartition(t, 10_000_000)
 	q := p.create("q")

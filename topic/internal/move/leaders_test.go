@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestHandBacks has all that speaks against handing a leadership back.
+// TestHandBacks covers each condition that prevents a transfer to the preferred leader.
 func TestHandBacks(t *testing.T) {
 	ready := ledPartition{led: time.Minute, preferred: 7, stays: true, voter: true, sinceContact: 1, sinceCaughtUp: 20, presentTicks: 20}
 	for name, c := range map[string]struct {

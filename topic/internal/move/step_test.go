@@ -77,7 +77,7 @@ func (n nextStep) String() string {
 	return s
 }
 
-// TestStepOfAMove has every state that a leader may meet.
+// TestStepOfAMove covers every state that a leader may encounter.
 func TestStepOfAMove(t *testing.T) {
 	for line, want := range map[string]string{
 		"123 self 1":                                             "none",
@@ -108,7 +108,8 @@ func TestStepOfAMove(t *testing.T) {
 		"124 self 1 add 4 for 3 unsafe":                          "wait",
 		"124 self 1 add 4 for 3 lost":                            "finish",
 		"124 self 1 add 4 for 3 unsettled 2":                     "finish",
-		// One replica: the new one votes beside the old one, leads, and is alone.
+		// With one replica, the new one becomes a second voter, then leader, then the only
+		// voter.
 		"1+4 self 1 add 4 for 1 caught":            "change vote 4",
 		"14 self 1 add 4 for 1":                    "transfer 4",
 		"14 self 4 add 4 for 1":                    "change remove 1",
@@ -116,10 +117,10 @@ func TestStepOfAMove(t *testing.T) {
 		"145 self 4 add 4 for 1 ousts unsettled 5": "wait",
 		"145 self 4 add 4 for 1 unsettled 5":       "change remove 1",
 		"4 self 4 add 4 for 1":                     "finish",
-		"124+5 self 1 add 5 for 3 caught":          "change vote 5", // the old one went before
-		"123+4 self 1 add 4 caught":                "change vote 4", // one more
+		"124+5 self 1 add 5 for 3 caught":          "change vote 5", // the old one was already removed
+		"123+4 self 1 add 4 caught":                "change vote 4", // adds a replica
 		"1234 self 1 add 4":                        "finish",
-		"123+4 self 3 add 4 for 3 caught":          "wait", // no other voter lives
+		"123+4 self 3 add 4 for 3 caught":          "wait", // no other voter responds
 	} {
 		t.Run(line, func(t *testing.T) {
 			require.Equal(t, want, stepOf(factsOf(t, line)).String())
@@ -127,8 +128,7 @@ func TestStepOfAMove(t *testing.T) {
 	}
 }
 
-// applyStep does what raft does with a change: a simple one, or a joint one that
-// is left.
+// applyStep applies a simple or joint configuration change, as raft does.
 func applyStep(conf storage.ConfState, ch raftlog.Change) storage.ConfState {
 	without := func(list []storage.ReplicaID, gone ...storage.ReplicaID) []storage.ReplicaID {
 		return slices.DeleteFunc(slices.Clone(list), func(r storage.ReplicaID) bool { return slices.Contains(gone, r) })
@@ -141,9 +141,8 @@ func applyStep(conf storage.ConfState, ch raftlog.Change) storage.ConfState {
 	return next
 }
 
-// Whatever happens to the destination meanwhile and whoever leads, a move ends:
-// with the new replica in the old one's place, or with the configuration as it
-// was, and the metadata hear of it only then.
+// Whatever happens to the destination or the leadership, a move ends with the replica replaced
+// or the configuration unchanged. The metadata is updated only then.
 func TestAMoveEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 5).Draw(t, "replicas")
@@ -200,7 +199,7 @@ func TestAMoveEnds(t *testing.T) {
 				require.Fail(t, "a target is never forgotten")
 			}
 		}
-		// It was never caught up, or the destination was never there for long.
+		// The learner never caught up, or the destination kept failing.
 		require.True(t, dest == destinationDead || len(conf.Learners) > 0 || len(conf.Voters) > n || slices.Equal(before, conf.Voters))
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/spool"
 )
 
-// Property: F1 (red: a restarted node did not resume its backlog)
+// Property: F1
 func TestAcceptWhileCutOff(t *testing.T) {
 	run(t, 3, func(f *fixture) {
 		f.Partition(0)
@@ -41,7 +41,7 @@ func TestAcceptWhileCutOff(t *testing.T) {
 // The node restarts with metadata in which one topic is deleted, which has since
 // returned, and another exists, which has since been replaced.
 //
-// Property: X6 (red: records were discarded without proof; a starting node trusted its metadata)
+// Property: X6
 func TestDispatcherWithOldMetadataDiscardsNothing(t *testing.T) {
 	run(t, 3, func(f *fixture) {
 		other := f.Node(1)
@@ -68,7 +68,7 @@ func TestDispatcherWithOldMetadataDiscardsNothing(t *testing.T) {
 	})
 }
 
-// Property: F5 (red: the backlog was not reported)
+// Property: F5
 func TestDecommissionWaitsForTheBacklog(t *testing.T) {
 	longtest.Skip(t)
 	var last stele.Config

@@ -116,7 +116,7 @@ func TestTransformCompactedInput(t *testing.T) {
 	})
 }
 
-// Property: T3 (red: the coordinator did not check ranges)
+// Property: T3
 func TestDelayedCommitOfAFormerOwner(t *testing.T) {
 	run(t, 3, func(f *fixture) {
 		f.accept("in", "0")
@@ -162,7 +162,7 @@ func TestTransformThroughCrashes(t *testing.T) {
 // A topic in its grace period refuses records, but may return. The output outlasts
 // that, the trimming of its log entry, and a crash of every node.
 //
-// Property: T1, F4 (red: output was discarded when its target refused it)
+// Property: T1, F4
 func TestStuckTransactionTarget(t *testing.T) {
 	longtest.Skip(t)
 	run(t, 3, func(f *fixture) {

@@ -26,12 +26,11 @@ func oneRecord(p record.ProducerBatch) []byte {
 	return b.Build(batch.Info{Incarnation: closingIncarnation, Producer: p})
 }
 
-// Property: I11, R11 (red: a retire that came late closed what had been opened since; a restore of an earlier deletion opened; a passed retire was answered as done; a seal was opened; a snapshot forgot the deletion)
+// Retire, restore and seal entries of several deletions arrive repeatedly and in any order. The
+// highest deletion number decides whether the partition is open. Nothing is appended between an
+// acknowledged retire and its restore, or a later one. A replica loaded from a snapshot agrees.
 //
-// Entries of several deletions in any order, each any number of times, with a seal now
-// and then: what is open is what the highest number says, whatever came last. Between
-// a retire that was answered as done and the restore of that deletion or a later one
-// nothing is appended. A replica that was made from a snapshot decides the same.
+// Property: I11, R11
 func TestLateEntriesOfDeletionsChangeNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := NewState(closingIncarnation)
@@ -45,7 +44,7 @@ func TestLateEntriesOfDeletionsChangeNothing(t *testing.T) {
 			require.Equal(t, s.AppendSnapshot(nil), copied.AppendSnapshot(nil))
 			return want
 		}
-		var highest uint64 // twice the number, and one more if it was opened
+		var highest uint64 // twice the number, plus one if restored
 		sealed := false
 		for range rapid.IntRange(1, 40).Draw(t, "entries") {
 			n := rapid.Uint64Range(1, 4).Draw(t, "number")
@@ -80,10 +79,9 @@ func TestLateEntriesOfDeletionsChangeNothing(t *testing.T) {
 	})
 }
 
-// Property: P4, P1 (red: a restore forgot the producers)
+// Producer state and the next offset survive an undelete.
 //
-// What is remembered of producers, and the next offset, are the same behind a deletion
-// that was taken back: a batch of before is a repetition, the next one follows.
+// Property: P4, P1
 func TestAProducerGoesOnBehindADeletion(t *testing.T) {
 	s := NewState(closingIncarnation)
 	index := storage.Index(0)
@@ -103,10 +101,9 @@ func TestAProducerGoesOnBehindADeletion(t *testing.T) {
 	require.Equal(t, storage.Offset(3), next.Base)
 }
 
-// Property: S9, X1 (red: a log start behind a retire was applied)
+// A log start is refused after a retire, but applies after a restore or a seal.
 //
-// What is deleted with a grace begins no later behind the retire, whoever decided that
-// it should; behind the restore it does, and behind a seal.
+// Property: S9, X1
 func TestNothingIsRemovedBehindADeletion(t *testing.T) {
 	s := NewState(closingIncarnation)
 	index := storage.Index(0)

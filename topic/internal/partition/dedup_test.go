@@ -19,7 +19,7 @@ type machine struct {
 	state *State
 	index storage.Index
 	now   time.Time
-	last  time.Time // append stamp, which never steps back
+	last  time.Time // append time, which never decreases
 }
 
 func newMachine() *machine {
@@ -43,7 +43,7 @@ func (m *machine) batch(id, epoch, first, count int) []byte {
 	return encode(info, m.last, make([]record.Record, count)...)
 }
 
-// reopen goes on with a state that was encoded and decoded.
+// reopen continues from a snapshot of the state.
 func (m *machine) reopen(t require.TestingT) {
 	data := m.state.AppendSnapshot(nil)
 	state, err := ReadSnapshot(data, someIncarnation)
@@ -73,7 +73,7 @@ func requireRefused(t require.TestingT, d Decision, want error, outcome raftlog.
 	require.Equal(t, outcome, raftlog.OutcomeOf(d.Err))
 }
 
-// Property: P4, P9 (red: a newer epoch kept the batches of the older one; fail-over: TestNodesFailUnderLoad)
+// Property: P4, P9
 func TestProducerRules(t *testing.T) {
 	m := newMachine()
 	require.Equal(t, data(0, 3), m.send(0, 0, 0, 3), "anonymous")
@@ -91,7 +91,7 @@ func TestProducerRules(t *testing.T) {
 		return &record.OutOfOrderError{Producer: 7, Epoch: epoch, First: first, Next: next}
 	}
 	requireRefused(t, m.send(7, 0, 7, 1), order(0, 7, 6), raftlog.OutcomeRetry)   // a gap
-	requireRefused(t, m.send(7, 0, 0, 3), order(0, 0, 6), raftlog.OutcomeUnknown) // grouped otherwise
+	requireRefused(t, m.send(7, 0, 0, 3), order(0, 0, 6), raftlog.OutcomeUnknown) // batched differently
 	requireRefused(t, m.send(7, 0, 1, 3), order(0, 1, 6), raftlog.OutcomeUnknown)
 	requireRefused(t, m.send(7, 0, 4, 9), order(0, 4, 6), raftlog.OutcomeUnknown)
 
@@ -106,7 +106,7 @@ func TestProducerRules(t *testing.T) {
 	}
 }
 
-// Property: P4 (red: one batch fewer remembered; red: expiry at half the time; red: the newest producer forgotten instead of the oldest)
+// Property: P4
 func TestProducerLimits(t *testing.T) {
 	t.Run("batches", func(t *testing.T) {
 		m := newMachine()
@@ -125,7 +125,7 @@ func TestProducerLimits(t *testing.T) {
 		m.now = m.now.Add(ProducerExpiry)
 		require.Equal(t, duplicate(0, 1), m.send(5, 0, 0, 1), "a duplicate does not prolong")
 		m.now = m.now.Add(time.Millisecond)
-		m.send(0, 0, 0, 1) // time passes by any batch
+		m.send(0, 0, 0, 1) // any batch advances the time
 		m.now = someTime   // and never goes back
 		m.reopen(t)
 		requireRefused(t, m.send(5, 0, 1, 1), record.ErrUnknownProducer, raftlog.OutcomeRefused)
@@ -139,7 +139,7 @@ func TestProducerLimits(t *testing.T) {
 		for id := 1; id <= MaxProducers; id++ {
 			m.send(id, 0, 0, 1)
 		}
-		m.send(1, 0, 1, 1) // 2 is the one that has not written for longest
+		m.send(1, 0, 1, 1) // 2 is now the least recently active
 		m.reopen(t)
 		m.send(MaxProducers+1, 0, 0, 1)
 		require.Equal(t, MaxProducers, m.state.producers.Len())
@@ -153,8 +153,7 @@ func TestProducerLimits(t *testing.T) {
 // attempt is one batch that a producer of the model has sent.
 type attempt struct{ id, epoch, first, count int }
 
-// producersModel knows all that ever was appended, and nothing of how a
-// partition remembers it.
+// producersModel records every append, independently of the partition's bounded state.
 type producersModel struct {
 	*machine
 	next     storage.Offset
@@ -169,7 +168,7 @@ type producersModel struct {
 	freshID  int
 }
 
-// Property: P1, P4 (red: a forgotten producer taken for a new one; red: an older epoch let in; red: the base of the newest batch returned for every duplicate)
+// Property: P1, P4
 func TestProducersModel(t *testing.T) {
 	full := newMachine() // one short of the limit, so that every new producer costs an old one
 	for id := 1; id <= MaxProducers-3; id++ {
@@ -199,8 +198,7 @@ func TestProducersModel(t *testing.T) {
 	})
 }
 
-// sendSome sends a batch of a producer that is new or was drawn, with a
-// sequence that may or may not be the right one.
+// sendSome sends a batch from a new or random producer, with a right or wrong sequence.
 func (m *producersModel) sendSome(t *rapid.T) {
 	a := attempt{count: rapid.IntRange(1, 4).Draw(t, "count")}
 	switch {
@@ -244,7 +242,7 @@ func (m *producersModel) try(t *rapid.T, a attempt) {
 	}
 }
 
-// checkAppend is what must hold however little is remembered.
+// checkAppend checks the invariants that hold even for forgotten producers.
 func (m *producersModel) checkAppend(t *rapid.T, a attempt, d Decision) {
 	require.Equal(t, m.next, d.Base, "gapless")
 	require.Equal(t, uint32(a.count), d.Count)
@@ -256,8 +254,7 @@ func (m *producersModel) checkAppend(t *rapid.T, a attempt, d Decision) {
 	}
 }
 
-// checkPromises is what must hold of a producer within the limits, and of one
-// that is new.
+// checkPromises checks the guarantees for new producers and those within the limits.
 func (m *producersModel) checkPromises(t *rapid.T, a attempt, d Decision, known bool) {
 	end := m.ends[[2]int{a.id, a.epoch}]
 	switch _, ever := m.last[a.id]; {
@@ -295,7 +292,7 @@ func (m *producersModel) noteAppend(a attempt) {
 	m.recent = append(m.recent, a.id)
 }
 
-// known: it wrote within the last 24 hours and is among the last 10,000.
+// known reports whether a producer wrote within 24 hours and is among the last 10,000.
 func (m *producersModel) known(id int) bool {
 	at, ok := m.last[id]
 	if !ok || at.Before(m.clock.Add(-ProducerExpiry)) {
@@ -309,7 +306,7 @@ func (m *producersModel) known(id int) bool {
 	return false
 }
 
-// remembered: one of the last batches of its producer.
+// remembered reports whether a is one of its producer's last batches.
 func (m *producersModel) remembered(a attempt) bool {
 	n := 0
 	for i := len(m.order) - 1; i >= 0; i-- {
@@ -343,7 +340,7 @@ func TestSnapshotGolden(t *testing.T) {
 	require.Equal(t, 2, m.state.producers.Len())
 }
 
-// A partition that was closed for a deletion is written in another form.
+// A partition that was once soft-deleted uses another snapshot format.
 func TestSnapshotGoldenOfADeletion(t *testing.T) {
 	m := newMachine()
 	m.send(9, 4, 0, 200)
@@ -363,7 +360,7 @@ func TestSnapshotGoldenOfADeletion(t *testing.T) {
 	require.Equal(t, storage.VerdictData, m.send(0, 0, 0, 1).Verdict)
 }
 
-// Property: S11 (red: the number of batches of a producer not checked)
+// Property: S11
 func FuzzSnapshot(f *testing.F) {
 	m := newMachine()
 	f.Add(m.state.AppendSnapshot(nil))

@@ -34,7 +34,7 @@ func encode(info batch.Info, now time.Time, records ...record.Record) []byte {
 	return b.Build(info)
 }
 
-// golden returns the bytes of a file in testdata, written first if asked.
+// golden returns a file in testdata, after rewriting it if requested.
 func golden(t *testing.T, name string, data []byte) []byte {
 	t.Helper()
 	path := filepath.Join("testdata", name)
@@ -47,7 +47,7 @@ func golden(t *testing.T, name string, data []byte) []byte {
 	return out
 }
 
-// spoil adds data and its neighbours: each byte replaced in turn.
+// addMutations seeds f with data, and with each of its bytes replaced in turn.
 func spoil(f *testing.F, data []byte) {
 	f.Add(data)
 	for i := range data {

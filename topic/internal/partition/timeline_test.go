@@ -63,10 +63,9 @@ func TestTimelineRefusesExpiry(t *testing.T) {
 	require.Equal(t, storage.VerdictBoundary, expire(5))
 }
 
-// TestStampsNeverStepBack: what a leader stamped with a clock that is behind is
-// refused by all replicas alike, and sent again.
+// All replicas refuse a batch stamped by a slow clock, with an error that allows a retry.
 //
-// Property: P1, R11 (red: it was appended)
+// Property: P1, R11
 func TestStampsNeverStepBack(t *testing.T) {
 	m := newMachine()
 	m.send(0, 0, 0, 3)

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Property: S4 (red: half of the replicas were enough; what is not known was taken for another digest)
+// Property: S4
 func TestAuditRepairsTheMinorityAlone(t *testing.T) {
 	sum := func(n byte) storage.SegmentSum { return storage.SegmentSum{First: 2, Last: 9, Sum: [32]byte{n}} }
 	short := sum(1)

@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// segmentsOf makes segments of so many bytes, each with a record, but for those
-// of a negative number.
+// segmentsOf returns segments of the given sizes. Each has one record, unless its size is
+// negative.
 func segmentsOf(sizes ...int64) (all []storage.SegmentInfo) {
 	next := storage.Offset(0)
 	for i, size := range sizes {
@@ -22,7 +22,7 @@ func segmentsOf(sizes ...int64) (all []storage.SegmentInfo) {
 	return all
 }
 
-// Property: S9 (red: less than Bytes stayed)
+// Property: S9
 func TestCommandsHaveTheirOwnLimit(t *testing.T) {
 	// Each segment has 10 records in 1 MiB, and 40 MiB of commands.
 	var segments []storage.SegmentInfo
@@ -52,7 +52,7 @@ func TestKeptBytes(t *testing.T) {
 		want  int
 	}{
 		{nil, 1, 0},
-		{[]int64{10}, 1, 0}, // the one that is written
+		{[]int64{10}, 1, 0}, // the active segment
 		{[]int64{10, 10}, 0, 0},
 		{[]int64{10, 10}, 10, 1},
 		{[]int64{10, 10}, 11, 0},
@@ -60,13 +60,13 @@ func TestKeptBytes(t *testing.T) {
 		{[]int64{10, 10, 10, 1}, 11, 2},
 		{[]int64{10, 10, 10, 1}, 1, 3},
 		{[]int64{10, 10, 10, 1}, 1 << 60, 0},
-		{[]int64{0, 10, 10}, 20, 1}, // damaged: of no size
+		{[]int64{0, 10, 10}, 20, 1}, // a corrupt segment has no size
 	} {
 		require.Equal(t, c.want, keptBytes(segmentsOf(c.sizes...), c.keep), "%+v", c)
 	}
 }
 
-// Property: S9 (red: a segment without records stopped it; the last one was looked at; an unknown stamp counted as old)
+// Property: S9
 func TestPassed(t *testing.T) {
 	const unknown = -1
 	for _, c := range []struct {
@@ -74,7 +74,7 @@ func TestPassed(t *testing.T) {
 		want   int     // of those before 100
 	}{
 		{nil, 0},
-		{[]int64{10}, 0}, // the one that is written
+		{[]int64{10}, 0}, // the active segment
 		{[]int64{10, 20}, 1},
 		{[]int64{99, 100, 101}, 1},
 		{[]int64{100, 101}, 0},
@@ -95,7 +95,7 @@ func TestPassed(t *testing.T) {
 	}
 }
 
-// Property: S9 (red: the mean instead of the median; one of two was enough; one middle of two)
+// Property: S9
 func TestClockDoubt(t *testing.T) {
 	const ok, far = 59 * time.Second, 61 * time.Second
 	for _, c := range []struct {

@@ -73,7 +73,7 @@ func (f *fixture) deliver(i uint32) []string {
 
 // The clock stands still, so sequences depend on the files alone.
 //
-// Property: F1 (red: frames were not synced)
+// Property: F1
 func TestPowerLoss(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for seed := range *seeds {
@@ -113,7 +113,7 @@ func TestPowerLoss(t *testing.T) {
 	})
 }
 
-// Property: F4 (red: live items were never moved)
+// Property: F4
 func TestStuckTargetPinsOnlyItsItems(t *testing.T) {
 	f := newFixture(t, 1)
 	for range 50 {

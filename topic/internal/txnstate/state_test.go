@@ -67,7 +67,7 @@ func (r *replica) copyNext(id SessionID, sequence uint64) Request {
 
 // Requests are delayed, repeated and declined while names and the partition change hands.
 //
-// Property: T1, T2, T3, T4 (red: ranges, sequences or fences were not checked)
+// Property: T1, T2, T3, T4
 func TestRandomHistories(t *testing.T) {
 	for seed := range *seeds {
 		rng, r := rand.New(rand.NewPCG(seed, 0)), newReplica()

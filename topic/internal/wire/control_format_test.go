@@ -8,7 +8,9 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Property: S11 (red: an order that no log has was taken)
+// Digests must be in log order.
+//
+// Property: S11
 func FuzzSums(f *testing.F) {
 	f.Add(EncodeSums(nil))
 	f.Add(EncodeSums([]storage.SegmentSum{{First: 2, Last: 9, Sum: [32]byte{1}}, {First: 10, Last: 10}}))
