@@ -21,10 +21,10 @@ import (
 // Property: I9
 func TestAnUnmarkedDirectoryIsAdoptedAndRestored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 1, 91, nil)
+		c, _ := startReclaiming(t, 1, 91, nil)
 		n := c.node(1)
 		settle(t, "caught up", func() bool { return n.meta.Barrier(t.Context()) == nil })
-		zero, one := variety("zero", 8), variety("one", 3)
+		zero, one := variedBatches("zero", 8), variedBatches("one", 3)
 		left := n.leave("orders", strange, leftover{0, 7, zero}, leftover{1, 8, one})
 		top := c.create("bills", 1)
 		p := producer(t, n, topic.ProducerConfig{})

@@ -16,7 +16,7 @@ import (
 func TestAuditReachesTheNewestSegments(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
-		d := &damaged{cluster: newCluster(t, 3, 1)}
+		d := &repairCluster{cluster: newCluster(t, 3, 1)}
 		d.segment = 4 << 10
 		d.config = func(cfg *topic.Config) { cfg.VerifyInterval, cfg.VerifyBytesPerSecond = time.Minute, 1<<30 }
 		d.startAll()

@@ -341,7 +341,7 @@ func TestHeadersAreBounded(t *testing.T) {
 	data := encode(topic.BatchInfo{}, someTime, topic.Record{Value: make([]byte, 300)})
 	at := bytes.Index(data[80:], []byte{0xad, 0x02}) + 80 // the value's length, which becomes 0
 	copy(data[at:], []byte{0x81, 0x00, 0xff, 0xff, 0xff, 0x7f})
-	resign(data)
+	fixChecksum(data)
 	b, _, err := topic.ReadBatch(data)
 	require.NoError(t, err)
 	before := allocated()
@@ -358,7 +358,7 @@ func allocated() uint64 {
 }
 
 // addMutations seeds f with data, and with each of its bytes replaced in turn.
-func spoil(f *testing.F, data []byte) {
+func addMutations(f *testing.F, data []byte) {
 	f.Add(data)
 	for i := range data {
 		for _, to := range []byte{1, 0xff} {
@@ -372,21 +372,21 @@ func spoil(f *testing.F, data []byte) {
 // Property: S11
 func FuzzBatch(f *testing.F) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2, topic.CodecZstd} {
-		spoil(f, encode(topic.BatchInfo{Codec: codec}, someTime, goldenRecords()...))
+		addMutations(f, encode(topic.BatchInfo{Codec: codec}, someTime, goldenRecords()...))
 		f.Add(encode(topic.BatchInfo{Codec: codec}, someTime, make([]topic.Record, 100)...))
 	}
 	f.Add(batch.NewSeal(someIncarnation, someTime))
-	spoil(f, batch.NewExpire(someIncarnation, 9, true, someTime))
-	spoil(f, batch.NewRewind(someIncarnation, true, someTime))
-	spoil(f, batch.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 9}, someTime))
-	spoil(f, batch.NewClosing(topic.KindRetire, someIncarnation, 3, someTime))
-	spoil(f, batch.NewClosing(topic.KindRestore, someIncarnation, 3, someTime))
+	addMutations(f, batch.NewExpire(someIncarnation, 9, true, someTime))
+	addMutations(f, batch.NewRewind(someIncarnation, true, someTime))
+	addMutations(f, batch.NewLogStart(someIncarnation, storage.LogStart{Index: 300, Term: 7, Offset: 9}, someTime))
+	addMutations(f, batch.NewClosing(topic.KindRetire, someIncarnation, 3, someTime))
+	addMutations(f, batch.NewClosing(topic.KindRestore, someIncarnation, 3, someTime))
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		data = bytes.Clone(data)
 		if len(data) >= 80 && len(data) <= topic.MaxBatchSize { // let mutations past length and checksum
 			binary.LittleEndian.PutUint32(data[8:], uint32(len(data)))
-			resign(data)
+			fixChecksum(data)
 		}
 		b, rest, err := topic.ReadBatch(data)
 		if err != nil {
@@ -431,7 +431,7 @@ func FuzzBatch(f *testing.F) {
 }
 
 // fixChecksum recomputes the checksum of a mutated batch.
-func resign(data []byte) {
+func fixChecksum(data []byte) {
 	b := batch.Of(data)
 	batch.Batch(b).Sign()
 }

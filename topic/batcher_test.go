@@ -289,17 +289,17 @@ func TestAppendBatch(t *testing.T) {
 // miscounted changes the count that a batch declares.
 func miscounted(data []byte, count byte) []byte {
 	data[20] = count
-	resign(data)
+	fixChecksum(data)
 	return data
 }
 
 // instantGroup commits every proposal at once.
-type eager struct {
+type instantGroup struct {
 	*replica
 	next storage.Offset
 }
 
-func (g *eager) Propose(data []byte, done func(raftlog.Proposal)) {
+func (g *instantGroup) Propose(data []byte, done func(raftlog.Proposal)) {
 	b, _, err := topic.ReadBatch(data)
 	base := g.next
 	if err == nil {
@@ -317,7 +317,7 @@ func BenchmarkAppend(b *testing.B) {
 		b.Cleanup(func() { r.stop(b) })
 		p, err := topic.NewPartition(r.cfg)
 		require.NoError(b, err)
-		p.Bind(&eager{replica: r})
+		p.Bind(&instantGroup{replica: r})
 		return p
 	}
 	record := []topic.Record{benchmarkRecord()}

@@ -97,7 +97,7 @@ func TestErrorsSayWhatTheyAreAbout(t *testing.T) {
 }
 
 // A missing leader is reported by partition name, not by group ID.
-func TestNoLeaderIsSaidOfThePartition(t *testing.T) {
+func TestNoLeaderErrorNamesThePartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
 		c.config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }

@@ -225,7 +225,7 @@ func TestExpiryPassesCorruptSegment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newAgingCluster(t, 1, 4, 5*time.Second)
 		c.writeRecords(150)
-		first := (&damaged{cluster: c.cluster, top: c.top}).segments(1)[0]
+		first := (&repairCluster{cluster: c.cluster, top: c.top}).segments(1)[0]
 		require.NoError(t, c.disks[1].Truncate(first, 10))
 		pass(10 * time.Second)
 		c.requireOffset(topic.FromStart(), 150)

@@ -38,7 +38,7 @@ func exampleWire(t require.TestingT) []byte {
 	return b.Bytes()
 }
 
-func TestTheFormatOfAFillIsPinned(t *testing.T) {
+func TestLogCopyGolden(t *testing.T) {
 	have := hex.Dump(exampleWire(t))
 	path := filepath.Join("testdata", "fill-v1.hex")
 	if os.Getenv("STELE_REWRITE") != "" {
@@ -49,7 +49,7 @@ func TestTheFormatOfAFillIsPinned(t *testing.T) {
 	require.Equal(t, string(want), have)
 }
 
-func TestAFillIsReadAsItWasWritten(t *testing.T) {
+func TestLogCopyRoundTrip(t *testing.T) {
 	wantRequest, wantCut := exampleFill()
 	data := exampleWire(t)
 	q, err := wire.DecodeFillRequest(data[:wire.FillRequestSize])
@@ -74,7 +74,7 @@ func TestAFillIsReadAsItWasWritten(t *testing.T) {
 }
 
 // Any flipped bit of a log copy is detected, at the latest when its frames are staged.
-func TestEveryBitOfAFillIsCovered(t *testing.T) {
+func TestLogCopyChecksumsCoverEveryBit(t *testing.T) {
 	data := exampleWire(t)
 	whole := func(data []byte) error {
 		if _, err := wire.DecodeFillRequest(data[:wire.FillRequestSize]); err != nil {

@@ -16,7 +16,7 @@ import (
 // Concurrent log copies share a node's rate limit, both when it receives and when it sends.
 //
 // Property: R24
-func TestFillsKeepToTheirRate(t *testing.T) {
+func TestLogCopiesShareTheRateLimit(t *testing.T) {
 	const rate = 1 << 20
 	for _, what := range []string{"of two senders", "of one sender"} {
 		t.Run(what, func(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 
 // foreignTopicDir creates, on a separate disk, a directory for a topic with different logs for
 // a node's replicas.
-func strangerOf(t *testing.T, of metastore.Topic, name string, inc storage.Incarnation, id raftlog.NodeID) *simfs.FS {
+func foreignTopicDir(t *testing.T, of metastore.Topic, name string, inc storage.Incarnation, id raftlog.NodeID) *simfs.FS {
 	fs := simfs.New(77)
 	s, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: "x", Cluster: "other", JournalFileSize: 256 << 10, SegmentSize: 16 << 10})
 	require.NoError(t, err)
@@ -80,7 +80,7 @@ func contents(t *testing.T, fs storage.FS, dir string) map[string]string {
 // converge, even under writes.
 //
 // Property: I3
-func TestADirectoryThatIsAnothersIsReplaced(t *testing.T) {
+func TestForeignDirectoryIsReplaced(t *testing.T) {
 	longtest.Skip(t)
 	type swap struct {
 		kinds map[string]storage.ReasonKind // by the topic's name
@@ -88,7 +88,7 @@ func TestADirectoryThatIsAnothersIsReplaced(t *testing.T) {
 	}
 	replaceBy := func(name string, inc func(metastore.Topic) storage.Incarnation) func(*testing.T, *simfs.FS, metastore.Topic, metastore.Topic) {
 		return func(t *testing.T, fs *simfs.FS, orders, _ metastore.Topic) {
-			other := strangerOf(t, orders, name, inc(orders), 2)
+			other := foreignTopicDir(t, orders, name, inc(orders), 2)
 			require.NoError(t, fs.Rename(dirOf(orders), "data/elsewhere"))
 			from := fmt.Sprintf("data/topics/%s@%v", name, inc(orders))
 			_, err := vfs.Clone(other, fs, from, dirOf(orders))

@@ -26,7 +26,7 @@ import (
 func TestALongerCopyIsHeld(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
-		c, checked := startSwept(t, 4, 66, nil)
+		c, checked := startReclaiming(t, 4, 66, nil)
 		made := c.create("orders", 1)
 		p := producer(t, c.node(1), topic.ProducerConfig{})
 		var want []string
@@ -105,7 +105,7 @@ func TestALongerCopyIsHeld(t *testing.T) {
 		require.True(t, ok)
 		require.Equal(t, old, id)
 		var longer *topic.LongerCopyError
-		_, refused := checked.told()
+		_, refused := checked.events()
 		require.NotEmpty(t, refused)
 		require.ErrorAs(t, refused[len(refused)-1].Err, &longer)
 		oneOutcome(t, longer)
@@ -144,7 +144,7 @@ func TestALongerCopyIsHeld(t *testing.T) {
 // Property: M5
 func TestACopyIsComparedWithItsGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 3, 67, nil)
+		c, _ := startReclaiming(t, 3, 67, nil)
 		made := c.create("orders", 1)
 		p := producer(t, c.node(1), topic.ProducerConfig{})
 		for range 5 {

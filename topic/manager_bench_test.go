@@ -21,21 +21,21 @@ func BenchmarkProduce(b *testing.B) {
 	}
 }
 
-type nobody struct{ metastore.Caller }
+type noPeers struct{ metastore.Caller }
 
-func (nobody) Send(raftlog.NodeID, uint8, []byte) {}
+func (noPeers) Send(raftlog.NodeID, uint8, []byte) {}
 
 func benchmarkProduce(b *testing.B, partitions uint32) {
 	fs := simfs.New(1)
 	store, err := storage.Open(storage.Config{FS: fs, Dir: "data", Name: "n", Cluster: "c"})
 	require.NoError(b, err)
-	host, err := raftlog.Open(raftlog.Config{Node: 1, Store: store, Sender: nobody{}})
+	host, err := raftlog.Open(raftlog.Config{Node: 1, Store: store, Sender: noPeers{}})
 	require.NoError(b, err)
 	require.NoError(b, fs.MkdirAll("data/meta", 0o755))
 	genesis := metastore.Genesis{ClusterID: raftlog.ClusterID{1}, Members: []metastore.Member{{Node: 1, Replica: 1, Name: "n", Nonce: raftlog.Nonce{1}}}}
-	meta, err := metastore.Open(b.Context(), metastore.Config{Host: host, FS: fs, Dir: "data/meta/db", Node: 1, Replica: 1, Genesis: genesis, Caller: nobody{}})
+	meta, err := metastore.Open(b.Context(), metastore.Config{Host: host, FS: fs, Dir: "data/meta/db", Node: 1, Replica: 1, Genesis: genesis, Caller: noPeers{}})
 	require.NoError(b, err)
-	m, err := topic.Open(topic.Config{Meta: meta, Host: host, Store: store, Node: 1, Caller: nobody{}})
+	m, err := topic.Open(topic.Config{Meta: meta, Host: host, Store: store, Node: 1, Caller: noPeers{}})
 	require.NoError(b, err)
 	defer func() {
 		host.Abort()

@@ -40,12 +40,12 @@ type cluster struct {
 	// loss is the probability of dropping a request, and again its response.
 	loss float64
 	// onCall, if set, sees every incoming request, and rejects it by returning an error.
-	meet func(from, to raftlog.NodeID, method string) error
+	onCall func(from, to raftlog.NodeID, method string) error
 	// flow, if set, sees and may modify incoming stream data. An error breaks the stream.
 	flow func(to, from raftlog.NodeID, b []byte) error
 	// wrapStream, if set, wraps the writer of a stream's response.
-	speak   func(from, to raftlog.NodeID, w io.Writer) io.Writer
-	streams []stream
+	wrapStream func(from, to raftlog.NodeID, w io.Writer) io.Writer
+	streams    []stream
 }
 
 type node struct {
@@ -200,7 +200,7 @@ func (n *node) Send(to raftlog.NodeID, _ uint8, frame []byte) {
 // Call implements topic.Caller.
 func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, request []byte) ([]byte, error) {
 	c := n.cluster
-	travel(ctx)
+	networkDelay(ctx)
 	target := c.node(to)
 	if target == nil {
 		return nil, raftlog.Retry(errors.New("it cannot be reached"))
@@ -210,7 +210,7 @@ func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 		return nil, raftlog.UnknownCause(ctx)
 	}
 	c.mu.Lock()
-	meet := c.meet
+	meet := c.onCall
 	c.mu.Unlock()
 	if meet != nil {
 		if err := meet(n.id, to, method); err != nil {
@@ -231,14 +231,14 @@ func (n *node) Call(ctx context.Context, to raftlog.NodeID, method string, reque
 		<-ctx.Done()
 		return nil, raftlog.UnknownCause(ctx)
 	}
-	if travel(ctx); ctx.Err() != nil {
+	if networkDelay(ctx); ctx.Err() != nil {
 		return nil, raftlog.UnknownCause(ctx)
 	}
 	return response, err
 }
 
 // networkDelay waits for one network hop.
-func travel(ctx context.Context) {
+func networkDelay(ctx context.Context) {
 	timer := clock.System().NewTimer(time.Millisecond)
 	defer timer.Stop()
 	select {

@@ -28,7 +28,7 @@ func (n *node) sendAs(top metastore.Topic, p topic.ProducerBatch, value string) 
 }
 
 // makeLeader makes a node the leader of partition 0.
-func (c *cluster) hands(top metastore.Topic, to raftlog.NodeID) {
+func (c *cluster) makeLeader(top metastore.Topic, to raftlog.NodeID) {
 	c.t.Helper()
 	settle(c.t, "it leads", func() bool {
 		l := c.leader(top.Name, 0)
@@ -45,7 +45,7 @@ func (c *cluster) hands(top metastore.Topic, to raftlog.NodeID) {
 // every batch and epoch.
 //
 // Property: R24, P4
-func TestAFillBringsWhatProducersDid(t *testing.T) {
+func TestLogCopyIncludesProducerState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 1, nil)
 		c.upgradeTo(3)
@@ -86,12 +86,12 @@ func TestAFillBringsWhatProducersDid(t *testing.T) {
 		}
 		require.Equal(t, of(leader.id), of(to))
 
-		c.hands(top, to)
+		c.makeLeader(top, to)
 		for _, restarted := range []bool{false, true} {
 			if restarted {
 				c.crash(to, simfs.Strict)
 				c.start(to)
-				c.hands(top, to)
+				c.makeLeader(top, to)
 			}
 			n := c.node(to)
 			require.Equal(t, early, sent(n, topic.ProducerBatch{ID: 77, Epoch: 5}, "early"), "of before the state")
@@ -113,7 +113,7 @@ func TestAFillBringsWhatProducersDid(t *testing.T) {
 // used.
 //
 // Property: R24
-func TestAFillWithTheStateOfAnotherEntry(t *testing.T) {
+func TestLogCopyRejectsMismatchedSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 1, nil)
 		top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})

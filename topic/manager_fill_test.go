@@ -62,7 +62,7 @@ func (c *cluster) stagedDirs(id raftlog.NodeID) (dirs []string) {
 // A log copy resumes from another sender after two streams break, without resending data.
 //
 // Property: R24
-func TestAFillGoesOnElsewhere(t *testing.T) {
+func TestLogCopyResumesFromAnotherSender(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var got atomic.Int64
@@ -86,7 +86,7 @@ func TestAFillGoesOnElsewhere(t *testing.T) {
 }
 
 // A node that cannot store a copy backs off.
-func TestAFillBacksOffOnAFullDisk(t *testing.T) {
+func TestLogCopyBacksOffOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, top, to, want := filledPartition(t)
 		var refused atomic.Int64

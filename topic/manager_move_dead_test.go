@@ -16,22 +16,22 @@ import (
 )
 
 // pausedClock is the clock of a process that can be paused.
-type late struct {
+type pausedClock struct {
 	clock.Clock
 	by atomic.Int64 // nanoseconds
 }
 
-func (l *late) Now() time.Time { return l.Clock.Now().Add(time.Duration(l.by.Load())) }
+func (l *pausedClock) Now() time.Time { return l.Clock.Now().Add(time.Duration(l.by.Load())) }
 
 // A new leader that has seen the destination dead for 90 s keeps waiting. After its process is
 // paused for an hour, the two minutes restart, since it may have missed the node's return.
 //
 // Property: M3, H2
-func TestAPauseIsNoTimeForWhichADestinationIsDead(t *testing.T) {
+func TestPauseRestartsDeadDestinationTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		clocks := map[raftlog.NodeID]*late{}
+		clocks := map[raftlog.NodeID]*pausedClock{}
 		c := newMoves(t, 4, 1, func(cfg *topic.Config) {
-			clocks[cfg.Node] = &late{Clock: clock.System()}
+			clocks[cfg.Node] = &pausedClock{Clock: clock.System()}
 			cfg.Clock = clocks[cfg.Node]
 		})
 		top, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{})

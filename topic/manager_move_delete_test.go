@@ -21,13 +21,13 @@ import (
 var allLives = flag.Bool("move.lives", false, "delete a topic at each step of a move, with each node down")
 
 // movePoint is a point in a move, identified by the reported phase or the bytes copied.
-type moment struct {
+type movePoint struct {
 	phase topic.MovePhase
 	bytes int64
 }
 
-func moments() []moment {
-	return []moment{
+func movePoints() []movePoint {
+	return []movePoint{
 		{phase: topic.MoveStarted}, {phase: topic.MoveFills}, {bytes: 1}, {bytes: 700_000}, {bytes: 1_400_000},
 		{phase: topic.MoveSwaps}, {phase: topic.MoveFinished}, {phase: topic.MoveCancelled},
 	}
@@ -39,7 +39,7 @@ func moments() []moment {
 //
 // Property: M4, I8
 func TestATopicIsDeletedWhileAReplicaMoves(t *testing.T) {
-	for i, m := range moments() {
+	for i, m := range movePoints() {
 		for k, down := range []string{"nobody", "the new one", "the old one"} {
 			if k != i%3 && !*allLives || testing.Short() && i%3 != 0 {
 				continue
@@ -51,7 +51,7 @@ func TestATopicIsDeletedWhileAReplicaMoves(t *testing.T) {
 	}
 }
 
-func deleteAt(t *testing.T, m moment, down string) {
+func deleteAt(t *testing.T, m movePoint, down string) {
 	reached := make(chan struct{})
 	reach := sync.OnceFunc(func() { close(reached) })
 	filling := make(chan struct{})

@@ -14,11 +14,11 @@ import (
 // pipe is one end of a stream between two nodes. It breaks when either stops, and stalls when
 // either is cut off.
 type pipe struct {
-	r    *io.PipeReader
-	w    *io.PipeWriter
-	out  io.Writer // w, possibly wrapped
-	cut  func() bool
-	meet func(b []byte) error // sees, and may change, what is read here
+	r      *io.PipeReader
+	w      *io.PipeWriter
+	out    io.Writer // w, possibly wrapped
+	cut    func() bool
+	onRead func(b []byte) error // sees, and may change, what is read here
 }
 
 func (p *pipe) Read(b []byte) (int, error) {
@@ -26,8 +26,8 @@ func (p *pipe) Read(b []byte) (int, error) {
 	for p.cut() {
 		pass(100 * time.Millisecond)
 	}
-	if err == nil && p.meet != nil {
-		if err := p.meet(b[:n]); err != nil {
+	if err == nil && p.onRead != nil {
+		if err := p.onRead(b[:n]); err != nil {
 			return 0, err
 		}
 	}
@@ -47,7 +47,7 @@ func (p *pipe) Close() error {
 func (c *cluster) onStream(f func(from, to raftlog.NodeID, w io.Writer) io.Writer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.speak = f
+	c.wrapStream = f
 }
 
 // stream is a pair of pipes that breaks with either of its nodes.
@@ -72,7 +72,7 @@ func (c *cluster) breakStreams(ids []raftlog.NodeID) {
 // OpenStream implements topic.Streamer.
 func (n *node) OpenStream(ctx context.Context, to raftlog.NodeID, method string) (topic.Stream, error) {
 	c := n.cluster
-	travel(ctx)
+	networkDelay(ctx)
 	target := c.node(to)
 	if target == nil || !c.connected(n.id, to) {
 		return nil, raftlog.Retry(errors.New("it cannot be reached"))
@@ -82,15 +82,15 @@ func (n *node) OpenStream(ctx context.Context, to raftlog.NodeID, method string)
 	there.r, here.w = io.Pipe()
 	here.out, there.out = here.w, there.w
 	c.mu.Lock()
-	if c.speak != nil {
-		there.out = c.speak(to, n.id, there.w)
+	if c.wrapStream != nil {
+		there.out = c.wrapStream(to, n.id, there.w)
 	}
 	c.mu.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
 	gone := func() bool { return c.node(to) != target || c.node(n.id) != n }
 	cut := func() bool { return !c.connected(n.id, to) && ctx.Err() == nil && !gone() }
 	here.cut, there.cut = cut, cut
-	here.meet = func(b []byte) error {
+	here.onRead = func(b []byte) error {
 		if gone() {
 			return errors.New("the stream broke")
 		}

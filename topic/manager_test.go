@@ -214,7 +214,7 @@ func TestDeletionWaitsForAQuorum(t *testing.T) {
 		c.create("orders", 1)
 		// The partition's group has no quorum, the metadata has one.
 		c.mu.Lock()
-		c.meet = func(_, _ raftlog.NodeID, method string) error {
+		c.onCall = func(_, _ raftlog.NodeID, method string) error {
 			if method == "topic.seal" {
 				return raftlog.Retry(errors.New("not now"))
 			}
@@ -247,7 +247,7 @@ func TestCallsEndWhenOthersDeletedTheTopic(t *testing.T) {
 		c.create("orders", 1)
 		n := c.running()[int(c.leader("orders", 0).id)%3]
 		c.mu.Lock()
-		c.meet = func(from, _ raftlog.NodeID, method string) error {
+		c.onCall = func(from, _ raftlog.NodeID, method string) error {
 			if from == n.id && strings.HasPrefix(method, "topic.") {
 				return raftlog.Retry(errors.New("not from you"))
 			}

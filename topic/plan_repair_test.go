@@ -25,7 +25,7 @@ func TestPlannedRepairs(t *testing.T) {
 		"and not beside it":            {"1 2drains 3 4 5", "a:12", 8, "a/0 0>3 repair"},
 		"no more than there may be":    {"1 2 3", "a:1 1 1", 2, "a/0 0>2 repair, a/1 0>3 repair"},
 	} {
-		ms, ts := world(c.members, c.topics)
+		ms, ts := parseCluster(c.members, c.topics)
 		for i := range ts {
 			ts[i].Config.Replicas = 3
 			for k := range ts[i].Partitions {
@@ -34,6 +34,6 @@ func TestPlannedRepairs(t *testing.T) {
 				}
 			}
 		}
-		require.Equal(t, c.want, told(topic.Planned(ms, ts, c.limit)), name)
+		require.Equal(t, c.want, formatPlan(topic.Planned(ms, ts, c.limit)), name)
 	}
 }

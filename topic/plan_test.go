@@ -20,7 +20,7 @@ import (
 //	members  "1 2 3dead 4drains 5=2"  node 5 replaces node 2
 //	topics   "a:123 231 312; b:12>4"  replicas by node, preferred leader first; ">" is a
 //	                                  move that replaces the last one
-func world(members, topics string) ([]metastore.Member, []metastore.Topic) {
+func parseCluster(members, topics string) ([]metastore.Member, []metastore.Topic) {
 	var ms []metastore.Member
 	for left := range strings.FieldsSeq(members) {
 		m := metastore.Member{Node: raftlog.NodeID(left[0] - '0')}
@@ -60,7 +60,7 @@ func world(members, topics string) ([]metastore.Member, []metastore.Topic) {
 }
 
 // formatPlan prints a move as "a/0 1>4 drain" and a blocked replica as "a/1 1!".
-func told(p topic.Plan) string {
+func formatPlan(p topic.Plan) string {
 	var words []string
 	for _, m := range p.Moves {
 		words = append(words, fmt.Sprintf("%s/%d %d>%d %v", m.Topic, m.Partition, m.From, m.To, m.Reason))
@@ -99,8 +99,8 @@ func TestPlanned(t *testing.T) {
 		"drained before balanced":     {"1 2drains 3", "a:1 1 1 1 1; b:2", 1, "b/0 2>3 drain"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			ms, ts := world(c.members, c.topics)
-			require.Equal(t, c.want, told(topic.Planned(ms, ts, c.limit)))
+			ms, ts := parseCluster(c.members, c.topics)
+			require.Equal(t, c.want, formatPlan(topic.Planned(ms, ts, c.limit)))
 		})
 	}
 }
@@ -146,7 +146,7 @@ func cloneTopics(ts []metastore.Topic) []metastore.Topic {
 	return ts
 }
 
-func drawWorld(t *rapid.T) ([]metastore.Member, []metastore.Topic) {
+func drawCluster(t *rapid.T) ([]metastore.Member, []metastore.Topic) {
 	n := rapid.IntRange(1, 7).Draw(t, "nodes")
 	var ms []metastore.Member
 	for i := 1; i <= n; i++ {
@@ -197,7 +197,7 @@ func holds(ts []metastore.Topic) map[raftlog.NodeID]int {
 // Property: M1
 func TestPlansComeToAnEnd(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		ms, ts := drawWorld(t)
+		ms, ts := drawCluster(t)
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "order"), 2))
 		open := map[raftlog.NodeID]bool{}
 		drains, dead := map[raftlog.NodeID]bool{}, map[raftlog.NodeID]bool{}

@@ -19,7 +19,7 @@ import (
 )
 
 // callbackLog collects callbacks and checks their order.
-type answers struct {
+type callbackLog struct {
 	t     *testing.T
 	asked int
 	told  atomic.Int64
@@ -28,7 +28,7 @@ type answers struct {
 	errs  int
 }
 
-func (a *answers) next(wait time.Duration) func(topic.Position, error) {
+func (a *callbackLog) next(wait time.Duration) func(topic.Position, error) {
 	n := a.asked
 	a.asked++
 	return func(at topic.Position, err error) {
@@ -64,7 +64,7 @@ func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 				leader := c.leader("orders", 0)
 				n := map[string]*node{"the leader": leader, "a follower": c.follower(made.Partitions[0], leader), "a node without a replica": c.outside(made.Partitions[0])}[from]
 				p := producer(t, n, topic.ProducerConfig{MaxInFlight: 5, MaxBatchBytes: 1 << 10})
-				a := &answers{t: t}
+				a := &callbackLog{t: t}
 				c.mu.Lock()
 				c.loss = 0.1
 				c.mu.Unlock()
@@ -91,7 +91,7 @@ func TestCallbacksOfAPartitionKeepTheirOrder(t *testing.T) {
 // while there is no leader.
 //
 // Property: P6
-func TestAnExpiredRecordIsNotToldOfBeforeThoseAhead(t *testing.T) {
+func TestExpiredRecordKeepsCallbackOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
 		c.config = func(cfg *topic.Config) { cfg.CallTimeout = time.Second }
@@ -102,7 +102,7 @@ func TestAnExpiredRecordIsNotToldOfBeforeThoseAhead(t *testing.T) {
 		_, err := p.Produce(t.Context(), "orders", record("first"))
 		require.NoError(t, err)
 		c.isolate(leader.id, true)
-		a := &answers{t: t}
+		a := &callbackLog{t: t}
 		for range 3 { // one in flight, two queued
 			p.ProduceAsync(t.Context(), "orders", record("async"), a.next(0))
 			synctest.Wait()

@@ -19,7 +19,7 @@ import (
 // ID's first sequence, or they would need yet another ID.
 //
 // Property: P4
-func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
+func TestExpiredBatchLeavesNoSequenceGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
 		late := &lateClock{Clock: clock.System()}
@@ -45,7 +45,7 @@ func TestWhatExpiresWithoutNumbersLeavesNoGap(t *testing.T) {
 		var deaf atomic.Bool
 		deaf.Store(true)
 		c.mu.Lock()
-		c.meet = func(from, _ raftlog.NodeID, method string) error {
+		c.onCall = func(from, _ raftlog.NodeID, method string) error {
 			if deaf.Load() && from == n.id && method == "meta.propose" {
 				return raftlog.Retry(errors.New("it cannot be reached"))
 			}

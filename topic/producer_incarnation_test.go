@@ -42,7 +42,7 @@ func TestALateLookUpChangesNothing(t *testing.T) {
 // reuse sequence numbers.
 //
 // Property: P4
-func TestAWayThatEndedIsNotBegunAgain(t *testing.T) {
+func TestFailedQueueDoesNotReuseSequences(t *testing.T) {
 	for _, name := range []string{"", "biller"} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -52,7 +52,7 @@ func TestAWayThatEndedIsNotBegunAgain(t *testing.T) {
 				p := producer(t, c.node(leader.id%3+1), topic.ProducerConfig{Name: name})
 				var wrong atomic.Bool
 				c.mu.Lock()
-				c.meet = func(_, _ raftlog.NodeID, method string) error {
+				c.onCall = func(_, _ raftlog.NodeID, method string) error {
 					if method == "topic.produce" && wrong.Swap(false) {
 						return topic.ErrTopicDeleted // although it is not deleted
 					}

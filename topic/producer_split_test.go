@@ -77,7 +77,7 @@ func TestSplitCallLeavesNoHole(t *testing.T) {
 				defer cancel()
 				var requests atomic.Int64
 				c.mu.Lock()
-				c.meet = func(_, _ raftlog.NodeID, method string) error {
+				c.onCall = func(_, _ raftlog.NodeID, method string) error {
 					if method != "topic.produce" || requests.Add(1) != 3 {
 						return nil
 					}
@@ -118,7 +118,7 @@ func TestSplitCallDropsPipelinedBatches(t *testing.T) {
 		pass(time.Second)
 		var refused atomic.Bool
 		c.mu.Lock()
-		c.meet = func(_, _ raftlog.NodeID, method string) error {
+		c.onCall = func(_, _ raftlog.NodeID, method string) error {
 			if method == "topic.produce" && !refused.Swap(true) {
 				return raftlog.Refused(errors.New("injected"))
 			}

@@ -150,7 +150,7 @@ func TestKeylessRecordsAvoidPartitionsWithoutLeader(t *testing.T) {
 }
 
 // Property: P4
-func TestAnswersThatAreLostDoubleNothing(t *testing.T) {
+func TestLostResponsesCauseNoDuplicates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1)
 		c.config = func(cfg *topic.Config) { cfg.CallTimeout = 300 * time.Millisecond }

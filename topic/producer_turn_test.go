@@ -14,7 +14,7 @@ import (
 
 // Records produced before the raft loop takes proposals share a batch, which excludes calls
 // canceled by then.
-func TestBatchesAreFormedInTheTurn(t *testing.T) {
+func TestBatchesFormOnTheRaftLoop(t *testing.T) {
 	for _, codec := range []topic.Codec{topic.CodecNone, topic.CodecS2} {
 		synctest.Test(t, func(t *testing.T) {
 			c := startCluster(t, 3, 1)

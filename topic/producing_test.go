@@ -21,13 +21,13 @@ import (
 
 // flakyGroup commits proposals after a random delay and sometimes loses leadership. Pending
 // proposals then end with an unknown outcome, and only some are committed.
-type unsteady struct {
+type flakyGroup struct {
 	*replica
 	history
 	rng *rand.Rand
 }
 
-func (g *unsteady) run(ctx context.Context) error {
+func (g *flakyGroup) run(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -44,7 +44,7 @@ func (g *unsteady) run(ctx context.Context) error {
 }
 
 // step ends the oldest n proposals.
-func (g *unsteady) step(n int) error {
+func (g *flakyGroup) step(n int) error {
 	lost := g.rng.IntN(4) == 0
 	taken := g.take(n)
 	committed := n
@@ -165,14 +165,14 @@ func produce(r *replica, id topic.ProducerID, who string, rng *rand.Rand, checke
 func TestProducersOverAnUnsteadyGroup(t *testing.T) {
 	for seed := range seeds(30) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { runUnsteady(t, uint64(seed)) })
+			synctest.Test(t, func(t *testing.T) { runFlakyGroup(t, uint64(seed)) })
 		})
 	}
 }
 
-func runUnsteady(t *testing.T, seed uint64) {
+func runFlakyGroup(t *testing.T, seed uint64) {
 	cfg := topic.PartitionConfig{MaxInFlight: 1 + int(seed%7), Codec: topic.Codec(seed % 3)}
-	g := &unsteady{replica: open(t, cfg), rng: rand.New(rand.NewPCG(seed, 2))}
+	g := &flakyGroup{replica: open(t, cfg), rng: rand.New(rand.NewPCG(seed, 2))}
 	g.arrived = make(chan struct{}, 1)
 	checked := &produced{offsets: map[storage.Offset]string{}, order: map[string][]storage.Offset{}}
 	ctx, cancel := context.WithCancel(t.Context())

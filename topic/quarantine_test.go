@@ -73,7 +73,7 @@ func (n *node) leave(name string, inc storage.Incarnation, logs ...leftover) str
 }
 
 // variedBatches returns n batches with records of all kinds.
-func variety(who string, n int) (batches [][]topic.Record) {
+func variedBatches(who string, n int) (batches [][]topic.Record) {
 	for i := range n {
 		at := someTime.Add(time.Duration(i) * time.Minute)
 		batches = append(batches, []topic.Record{
@@ -143,10 +143,10 @@ func (n *node) read(from topic.QuarantineSource) (all []topic.Record, err error)
 // Property: X1
 func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 1, 71, nil)
+		c, _ := startReclaiming(t, 1, 71, nil)
 		n := c.node(1)
 		settle(t, "caught up", func() bool { return n.meta.Barrier(t.Context()) == nil })
-		zero, two := variety("zero", 40), variety("two", 3)
+		zero, two := variedBatches("zero", 40), variedBatches("two", 3)
 		dir := n.leave("orders", strange, leftover{0, 7, zero}, leftover{2, 8, two}, leftover{2, 9, two[:2]})
 
 		all, err := n.topics.Quarantine(t.Context())
@@ -230,7 +230,7 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 		_, failed = restore(topic.RestoreConfig{Dirs: []string{dir}, Topic: "back", Partial: true, Resume: true})
 		require.Equal(t, topic.RestoreDiffers, failed.Reason, "another number of partitions")
 
-		other := n.leave("orders", storage.Incarnation{0xcc}, leftover{1, 905, variety("one", 1)})
+		other := n.leave("orders", storage.Incarnation{0xcc}, leftover{1, 905, variedBatches("one", 1)})
 		_, failed = restore(topic.RestoreConfig{Dirs: []string{dir, other}, Topic: "mixed"})
 		require.Equal(t, topic.RestoreMixed, failed.Reason)
 		for _, d := range []string{dir, other} {
@@ -247,14 +247,14 @@ func TestRecordsAreRestoredFromQuarantine(t *testing.T) {
 
 // Corruption is reported with its position. A partial restore copies the records around it and
 // lists the loss.
-func TestDamageInQuarantineIsToldAndRestoredAround(t *testing.T) {
+func TestPartialRestoreSkipsCorruption(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, 72)
 		c.segment = 8 << 10
 		c.startAll()
 		n := c.node(1)
 		settle(t, "caught up", func() bool { return n.meta.Barrier(t.Context()) == nil })
-		want := variety("zero", 40)
+		want := variedBatches("zero", 40)
 		dir := n.leave("orders", strange, leftover{0, 7, want})
 		fs, path := c.disks[1], "data/"+dir+"/0.7/"
 		names, err := fs.List(path)
@@ -303,11 +303,11 @@ func TestDamageInQuarantineIsToldAndRestoredAround(t *testing.T) {
 // topic.
 //
 // Property: P4
-func TestARestoreGoesOn(t *testing.T) {
+func TestRestoreResumes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 3, 73, nil)
 		n := c.node(1)
-		want := variety("zero", 60)
+		want := variedBatches("zero", 60)
 		for i := range want { // batches of their own
 			want[i][0].Value = slices.Repeat([]byte("large "), 4_000)
 		}
@@ -381,7 +381,7 @@ func TestARestoreGoesOn(t *testing.T) {
 // Property: X1, X2
 func TestReclaimNamesOneDirectory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, checked := startSwept(t, 4, 74, nil)
+		c, checked := startReclaiming(t, 4, 74, nil)
 		made := c.create("orders", 1)
 		from, to := c.on("orders", 0)[2], c.off("orders", 0)
 		old := c.partition("orders", 0).Replicas[2].Replica
@@ -426,7 +426,7 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 		meet := func(broken string) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.meet = func(_, _ raftlog.NodeID, method string) error {
+			c.onCall = func(_, _ raftlog.NodeID, method string) error {
 				if broken != "" && strings.HasSuffix(method, broken) {
 					return errors.New("the connection broke")
 				}
@@ -489,7 +489,7 @@ func TestReclaimNamesOneDirectory(t *testing.T) {
 		_, err = n.topics.ReclaimQuarantined(t.Context(), own)
 		require.ErrorIs(t, err, storage.ErrNotQuarantined)
 		require.ErrorIs(t, err, raftlog.ErrRefused)
-		reclaimed, _ := checked.told()
+		reclaimed, _ := checked.events()
 		var all []string
 		for _, r := range reclaimed {
 			all = append(all, r.Dirs...)
@@ -528,12 +528,12 @@ func (n *node) reclaimedBut(dir string) func() bool {
 
 // Each process reports each quarantined directory once, including existing ones, and counts it
 // by kind until it is removed.
-func TestTheQuarantineIsToldAndCounted(t *testing.T) {
+func TestQuarantineIsReportedAndCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		var seen []topic.Quarantined
 		var restored []topic.Restored
-		c, _ := startSwept(t, 1, 75, func(cfg *topic.Config) {
+		c, _ := startReclaiming(t, 1, 75, func(cfg *topic.Config) {
 			cfg.OnQuarantined = func(q topic.Quarantined) {
 				mu.Lock()
 				defer mu.Unlock()
@@ -559,7 +559,7 @@ func TestTheQuarantineIsToldAndCounted(t *testing.T) {
 			require.Equal(t, want, dirs)
 			seen = nil
 		}
-		first := n.leave("orders", strange, leftover{0, 7, variety("zero", 3)})
+		first := n.leave("orders", strange, leftover{0, 7, variedBatches("zero", 3)})
 		pass(11 * time.Minute) // the collector runs every ten minutes
 		checked(first)
 		total := n.topics.QuarantineTotals()

@@ -102,7 +102,7 @@ func TestSessionsWhileALearnerTakesOver(t *testing.T) {
 		require.NotContains(t, c.on("orders", 0), leader.id, "it leads no more")
 		require.Positive(t, roles[raftlog.RoleObserver], "%v", roles)
 		require.Positive(t, roles[raftlog.RoleFollower]+roles[raftlog.RoleLeaderActive], "%v", roles)
-		c.hands(top, to)
+		c.makeLeader(top, to)
 		for range 20 {
 			read()
 		}

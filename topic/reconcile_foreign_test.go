@@ -17,7 +17,7 @@ import (
 // A late report of a foreign directory must not quarantine its replacement.
 //
 // Property: I3
-func TestALateFindingSetsNoFreshDirectoryAside(t *testing.T) {
+func TestLateForeignReportIsIgnored(t *testing.T) {
 	fs := simfs.New(1)
 	store, err := storage.Open(storage.Config{FS: fs, Dir: "data"})
 	require.NoError(t, err)

@@ -49,7 +49,7 @@ func (n *node) keepsLive(id storage.ReplicaID) bool {
 // Property: R27, S5
 func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 4, 68, nil)
+		c, _ := startReclaiming(t, 4, 68, nil)
 		c.create("others", 4)
 		from, _, old := c.movedWhileDown(t)
 		c.disks[from].SetHook(func(op simfs.Op) error {
@@ -70,9 +70,9 @@ func TestACopyThatCannotBeWrittenOutHoldsNothingUp(t *testing.T) {
 // first, since it cannot be opened alongside the new one.
 //
 // Property: M5
-func TestAPartitionComesBackBeforeStockIsTaken(t *testing.T) {
+func TestPartitionReturnsBeforeStartupScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 4, 69, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
+		c, _ := startReclaiming(t, 4, 69, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
 		from, to, old := c.movedWhileDown(t)
 		c.isolate(from, true)
 		n := c.start(from)
@@ -94,7 +94,7 @@ func TestAPartitionComesBackBeforeStockIsTaken(t *testing.T) {
 // Property: M5, S5
 func TestACopyThatFailedBeforeItMovedIsWrittenOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 4, 70, nil)
+		c, _ := startReclaiming(t, 4, 70, nil)
 		made := c.create("orders", 1)
 		c.create("others", 4)
 		a := c.partition("orders", 0).Replicas[2]

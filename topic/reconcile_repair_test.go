@@ -24,27 +24,27 @@ import (
 // Property: S4
 func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 	longtest.Skip(t)
-	remove := func(d *damaged, paths []string) (err error) {
+	remove := func(d *repairCluster, paths []string) (err error) {
 		require.NotEmpty(d.t, paths)
 		for _, path := range paths {
 			err = errors.Join(err, d.disks[2].Remove(path))
 		}
 		return err
 	}
-	last := func(d *damaged) string { all := d.segments(2); return all[len(all)-1] }
+	last := func(d *repairCluster) string { all := d.segments(2); return all[len(all)-1] }
 	for name, tt := range map[string]struct {
 		before, meanwhile int // MiB written, of which one is retained
-		spoil             func(*damaged) error
+		addMutations      func(*repairCluster) error
 	}{
-		"the first segment":      {0, 0, func(d *damaged) error { return remove(d, d.segments(2)[:1]) }},
-		"all segments":           {0, 0, func(d *damaged) error { return remove(d, d.segments(2)) }},
-		"an end that was let go": {0, 5, func(d *damaged) error { return d.disks[2].Truncate(last(d), 100) }},
-		"a bit that was let go":  {0, 5, func(d *damaged) error { return d.disks[2].Flip(last(d), 100, 3) }},
-		"an old side file":       {5, 9, func(d *damaged) error { return remove(d, d.files(2, ".aux")) }},
+		"the first segment":      {0, 0, func(d *repairCluster) error { return remove(d, d.segments(2)[:1]) }},
+		"all segments":           {0, 0, func(d *repairCluster) error { return remove(d, d.segments(2)) }},
+		"an end that was let go": {0, 5, func(d *repairCluster) error { return d.disks[2].Truncate(last(d), 100) }},
+		"a bit that was let go":  {0, 5, func(d *repairCluster) error { return d.disks[2].Flip(last(d), 100, 3) }},
+		"an old side file":       {5, 9, func(d *repairCluster) error { return remove(d, d.files(2, ".aux")) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				d := newDamaged(t, 10, 1)
+				d := newRepairCluster(t, 10, 1)
 				d.upgradeTo(3)
 				_, err := d.node(1).topics.SetRetention(t.Context(), "orders", metastore.Retention{Bytes: 1 << 20})
 				require.NoError(t, err)
@@ -72,7 +72,7 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 					settle(t, "it has applied it", caughtUp)
 				}
 				d.crash(2, simfs.Kill)
-				require.NoError(t, tt.spoil(d))
+				require.NoError(t, tt.addMutations(d))
 				write(tt.meanwhile)
 
 				d.start(2)
@@ -87,7 +87,7 @@ func TestWhatCannotBeRepairedIsCopied(t *testing.T) {
 
 // endsAlike reports whether a node's segments are a suffix of another's, which may still have
 // trimmed files.
-func (d *damaged) endsAlike(id, other raftlog.NodeID) bool {
+func (d *repairCluster) endsAlike(id, other raftlog.NodeID) bool {
 	own, theirs := d.content(id), d.content(other)
 	return len(own) > 0 && len(own) <= len(theirs) && slices.Equal(own, theirs[len(theirs)-len(own):])
 }

@@ -20,18 +20,18 @@ import (
 
 // newRetaining starts a cluster that supports retention, with the given clock errors.
 func newRetaining(t *testing.T, n int, seed uint64, off map[raftlog.NodeID]time.Duration) *cluster {
-	c := newMoves(t, n, seed, func(cfg *topic.Config) { cfg.Clock = offClock{clock.System(), off[cfg.Node]} })
+	c := newMoves(t, n, seed, func(cfg *topic.Config) { cfg.Clock = skewedClock{clock.System(), off[cfg.Node]} })
 	c.upgradeTo(3)
 	return c
 }
 
 // skewedClock is a clock with an offset.
-type offClock struct {
+type skewedClock struct {
 	clock.Clock
 	by time.Duration
 }
 
-func (c offClock) Now() time.Time { return c.Clock.Now().Add(c.by) }
+func (c skewedClock) Now() time.Time { return c.Clock.Now().Add(c.by) }
 
 // starts returns the first offset of each replica of orders/0.
 func (c *cluster) starts(top metastore.Topic) (all map[raftlog.NodeID]storage.LogStart) {
@@ -203,7 +203,7 @@ func TestRetentionByBytesUnderLoad(t *testing.T) {
 // received. It ends with their start.
 //
 // Property: S9, R24
-func TestAFillGoesOnBehindALogStart(t *testing.T) {
+func TestLogCopyResumesAfterTrim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 4, 3, func(cfg *topic.Config) { cfg.FillBytesPerSecond = 1 << 20 })
 		c.upgradeTo(3)

@@ -30,7 +30,7 @@ var damageMiB = flag.Int("damage.mib", 2, "size of the log that is damaged, in M
 
 // repairCluster has three nodes with one partition of a few MiB, and records their corruption
 // events.
-type damaged struct {
+type repairCluster struct {
 	*cluster
 	top  metastore.Topic
 	want []string
@@ -39,8 +39,8 @@ type damaged struct {
 	told    map[raftlog.NodeID][]topic.DamageChange
 }
 
-func newDamaged(t *testing.T, seed uint64, mib int) *damaged {
-	d := &damaged{told: map[raftlog.NodeID][]topic.DamageChange{}}
+func newRepairCluster(t *testing.T, seed uint64, mib int) *repairCluster {
+	d := &repairCluster{told: map[raftlog.NodeID][]topic.DamageChange{}}
 	d.cluster = newCluster(t, 3, seed)
 	d.segment = int64(mib) << 18 // a little over four segments
 	d.config = func(cfg *topic.Config) {
@@ -78,16 +78,16 @@ func newDamaged(t *testing.T, seed uint64, mib int) *damaged {
 }
 
 // content returns the segments of the partition's log on a node, with their names.
-func (d *damaged) content(id raftlog.NodeID) []string { return d.read(id, d.segments(id)) }
+func (d *repairCluster) content(id raftlog.NodeID) []string { return d.read(id, d.segments(id)) }
 
 // equal reports whether the logs are identical.
-func (d *damaged) equal() bool {
+func (d *repairCluster) equal() bool {
 	one := d.content(1)
 	return slices.Equal(one, d.content(2)) && slices.Equal(one, d.content(3))
 }
 
 // flipEvery flips one bit per distance bytes of a node's log.
-func (d *damaged) flipEvery(id raftlog.NodeID, distance int64, rng *rand.Rand) (flips int) {
+func (d *repairCluster) flipEvery(id raftlog.NodeID, distance int64, rng *rand.Rand) (flips int) {
 	for _, path := range d.segments(id) {
 		info, err := d.disks[id].Stat(path)
 		require.NoError(d.t, err)
@@ -100,7 +100,7 @@ func (d *damaged) flipEvery(id raftlog.NodeID, distance int64, rng *rand.Rand) (
 }
 
 // status returns the partition's status on a node.
-func (d *damaged) status(id raftlog.NodeID) topic.PartitionStatus {
+func (d *repairCluster) status(id raftlog.NodeID) topic.PartitionStatus {
 	all := d.node(id).topics.Status()
 	require.Len(d.t, all, 1)
 	return all[0]
@@ -108,7 +108,7 @@ func (d *damaged) status(id raftlog.NodeID) topic.PartitionStatus {
 
 // readHere reads and checks the partition from one node's replica, and returns the number of
 // failed reads.
-func (d *damaged) readHere(id raftlog.NodeID) (refused int) {
+func (d *repairCluster) readHere(id raftlog.NodeID) (refused int) {
 	g := d.node(id).topics.OpenGroup(d.top.Incarnation, 0)
 	require.NotNil(d.t, g)
 	at := 0
@@ -138,7 +138,7 @@ func (d *damaged) readHere(id raftlog.NodeID) (refused int) {
 // Property: S4
 func TestDamageIsFoundAndRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 1, *damageMiB)
+		d := newRepairCluster(t, 1, *damageMiB)
 		rng := rand.New(rand.NewPCG(1, 1))
 		for id := raftlog.NodeID(1); id <= 3; id++ {
 			require.True(t, d.equal(), "node %v", id)
@@ -163,10 +163,10 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 // Periodic verification finds each kind of corruption in data that is never read.
 //
 // Property: S4
-func TestARoundFindsWhatNobodyReads(t *testing.T) {
+func TestVerificationFindsUnreadCorruption(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 2, 1)
+		d := newRepairCluster(t, 2, 1)
 		disk, paths := d.disks[2], d.segments(2)
 		require.Greater(t, len(paths), 3)
 		remove := func(path string) error {
@@ -194,7 +194,7 @@ func TestARoundFindsWhatNobodyReads(t *testing.T) {
 // Property: S4
 func TestOneBitAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 6, *damageMiB)
+		d := newRepairCluster(t, 6, *damageMiB)
 		for k := range *damageFlips {
 			rng := rand.New(rand.NewPCG(uint64(k), 6))
 			id := raftlog.NodeID(1 + rng.IntN(3))
@@ -219,9 +219,9 @@ func TestOneBitAtATime(t *testing.T) {
 // possible.
 //
 // Property: S4
-func TestWhatNobodyCanGiveIsRefusedUntilSomebodyCan(t *testing.T) {
+func TestRepairWaitsForASource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 3, 1)
+		d := newRepairCluster(t, 3, 1)
 		var cut sync.Map
 		cut.Store("all", true)
 		d.onFlow(func(_, _ raftlog.NodeID, _ []byte) error {
@@ -266,7 +266,7 @@ func TestWhatNobodyCanGiveIsRefusedUntilSomebodyCan(t *testing.T) {
 // Property: S4
 func TestReplicasRepairEachOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 4, 1)
+		d := newRepairCluster(t, 4, 1)
 		for k := range d.segments(1) {
 			for id := raftlog.NodeID(1); id <= 3; id++ {
 				path := d.segments(id)[k]
@@ -301,7 +301,7 @@ func TestReplicasRepairEachOther(t *testing.T) {
 // Property: S4
 func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 5, 1)
+		d := newRepairCluster(t, 5, 1)
 		for what, spoil := range map[string]func(disk *simfs.FS, last string) error{
 			"bits":   func(disk *simfs.FS, last string) error { return disk.Flip(last, 2_000, 3) },
 			"an end": func(disk *simfs.FS, last string) error { return disk.Truncate(last, 1_001) },
@@ -330,7 +330,7 @@ func TestAReplicaThatCannotGoOnForDamageIsRepaired(t *testing.T) {
 
 // forge changes every record of a segment and fixes the checksums, simulating a diverged
 // replica.
-func (d *damaged) forge(id raftlog.NodeID, k int, bit byte) {
+func (d *repairCluster) forge(id raftlog.NodeID, k int, bit byte) {
 	t := d.t
 	path := d.segments(id)[k]
 	f, err := d.disks[id].OpenReadWrite(path, "")
@@ -364,7 +364,7 @@ func (d *damaged) forge(id raftlog.NodeID, k int, bit byte) {
 func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 7, 4) // segments are larger than one repair request
+		d := newRepairCluster(t, 7, 4) // segments are larger than one repair request
 		want := d.content(1)
 		for id := raftlog.NodeID(1); id <= 3; id++ {
 			d.forge(id, 1, 4)
@@ -402,9 +402,9 @@ func TestTheAuditRepairsTheOneThatDiffers(t *testing.T) {
 // checksums. That would make the wrong data the majority.
 //
 // Property: S4
-func TestWhatOneReplicaAloneSaysIsNotBelieved(t *testing.T) {
+func TestRepairNeedsTwoAgreeingSources(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 8, 1)
+		d := newRepairCluster(t, 8, 1)
 		want := d.content(1)
 		leader := d.leader("orders", 0).id
 		ill := leader%3 + 1

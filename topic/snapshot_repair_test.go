@@ -19,9 +19,9 @@ import (
 // or fetched from other replicas if the log is trimmed. It is identical on all replicas.
 //
 // Property: S4
-func TestASideFileIsMadeAgain(t *testing.T) {
+func TestCorruptSnapshotIsRebuilt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDamaged(t, 9, 5)
+		d := newRepairCluster(t, 9, 5)
 		d.closeAll() // checkpoint the applied state
 		require.Len(t, d.files(2, ".aux"), 1)
 		newest := func(id raftlog.NodeID) string {
@@ -78,7 +78,7 @@ func TestASideFileIsMadeAgain(t *testing.T) {
 }
 
 // closeAll shuts all nodes down gracefully.
-func (d *damaged) closeAll() {
+func (d *repairCluster) closeAll() {
 	for _, n := range d.running() {
 		for n.topics.OpenGroup(d.top.Incarnation, 0) == nil {
 			pass(100 * time.Millisecond)

@@ -21,7 +21,7 @@ import (
 // Property: I8, I4
 func TestRequestsForOthersAreDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 3, 92, nil)
+		c, _ := startReclaiming(t, 3, 92, nil)
 		old := c.create("orders", 1)
 		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
 		made := c.create("orders", 1)

@@ -20,13 +20,13 @@ import (
 )
 
 // reclaimLog records the reclaim events of a cluster.
-type swept struct {
+type reclaimLog struct {
 	mu      sync.Mutex
 	got     []topic.Reclaimed
 	refused []topic.ReclaimRefusal
 }
 
-func (s *swept) config(cfg *topic.Config) {
+func (s *reclaimLog) config(cfg *topic.Config) {
 	cfg.NoBalance, cfg.NoHandBack = true, true
 	cfg.OnReclaimed = func(r topic.Reclaimed) {
 		s.mu.Lock()
@@ -40,15 +40,15 @@ func (s *swept) config(cfg *topic.Config) {
 	}
 }
 
-func (s *swept) told() ([]topic.Reclaimed, []topic.ReclaimRefusal) {
+func (s *reclaimLog) events() ([]topic.Reclaimed, []topic.ReclaimRefusal) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return append([]topic.Reclaimed{}, s.got...), append([]topic.ReclaimRefusal{}, s.refused...)
 }
 
 // startReclaiming starts a cluster whose version supports garbage collection.
-func startSwept(t *testing.T, n int, seed uint64, config func(*topic.Config)) (*cluster, *swept) {
-	s := &swept{}
+func startReclaiming(t *testing.T, n int, seed uint64, config func(*topic.Config)) (*cluster, *reclaimLog) {
+	s := &reclaimLog{}
 	c := newMoves(t, n, seed, func(cfg *topic.Config) {
 		s.config(cfg)
 		if config != nil {
@@ -98,7 +98,7 @@ func (n *node) clean() bool {
 // Property: I4, I5, X1
 func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, checked := startSwept(t, 3, 61, nil)
+		c, checked := startReclaiming(t, 3, 61, nil)
 		var lives []storage.Incarnation
 		var want []string
 		for life := range 3 {
@@ -132,7 +132,7 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 		for _, n := range c.running() {
 			require.Equal(t, []string{"topics/orders@" + lives[2].String()}, n.dirs())
 		}
-		got, refused := checked.told()
+		got, refused := checked.events()
 		require.Empty(t, refused)
 		reclaimed := map[storage.Incarnation]int{}
 		for _, r := range got {
@@ -156,11 +156,11 @@ func TestWhatWasDeletedIsReclaimed(t *testing.T) {
 // Property: X2
 func TestWhatIsNotConfirmedStays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, checked := startSwept(t, 3, 62, nil)
+		c, checked := startReclaiming(t, 3, 62, nil)
 		c.create("orders", 1)
 		settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 1 })
 		c.mu.Lock()
-		c.meet = func(_, _ raftlog.NodeID, method string) error {
+		c.onCall = func(_, _ raftlog.NodeID, method string) error {
 			if method == metastore.MethodConfirm {
 				return errors.New("the connection broke")
 			}
@@ -175,7 +175,7 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 			require.Equal(t, 1, aside)
 			require.Zero(t, n.topics.Stats().ReclaimedDirs)
 		}
-		got, refused := checked.told()
+		got, refused := checked.events()
 		require.Empty(t, got)
 		require.Len(t, refused, 3, "once on each node")
 		for _, r := range refused {
@@ -184,7 +184,7 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 		}
 		// A node that is cut off has no linearizable read.
 		c.mu.Lock()
-		c.meet = nil
+		c.onCall = nil
 		c.mu.Unlock()
 		c.isolate(3, true)
 		pass(3 * time.Minute)
@@ -199,7 +199,7 @@ func TestWhatIsNotConfirmedStays(t *testing.T) {
 // Nothing is removed until the cluster's oldest member is upgraded.
 func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		checked := &swept{}
+		checked := &reclaimLog{}
 		c := newMoves(t, 3, 63, checked.config)
 		c.create("orders", 1)
 		require.NoError(t, c.node(1).topics.DeleteTopic(t.Context(), "orders"))
@@ -207,7 +207,7 @@ func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 		for _, n := range c.running() {
 			require.False(t, n.clean())
 		}
-		_, refused := checked.told()
+		_, refused := checked.events()
 		require.Len(t, refused, 3)
 		var version *metastore.ClusterVersionError
 		require.ErrorAs(t, refused[0].Err, &version)
@@ -224,7 +224,7 @@ func TestNothingIsReclaimedBeforeItsVersion(t *testing.T) {
 // Property: M5
 func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, checked := startSwept(t, 4, 64, nil)
+		c, checked := startReclaiming(t, 4, 64, nil)
 		made := c.create("orders", 1)
 		p := producer(t, c.node(1), topic.ProducerConfig{})
 		var want []string
@@ -240,7 +240,7 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 		var mu sync.Mutex
 		asked := map[raftlog.NodeID]bool{}
 		c.mu.Lock()
-		c.meet = func(_, to raftlog.NodeID, method string) error {
+		c.onCall = func(_, to raftlog.NodeID, method string) error {
 			if strings.HasSuffix(method, ".left") {
 				mu.Lock()
 				defer mu.Unlock()
@@ -259,7 +259,7 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 		mu.Lock()
 		require.Len(t, asked, 3, "each that holds it")
 		mu.Unlock()
-		_, refused := checked.told()
+		_, refused := checked.events()
 		require.Len(t, refused, 1)
 		require.Equal(t, old, refused[0].Replica)
 		require.Empty(t, refused[0].Reason)
@@ -268,14 +268,14 @@ func TestACopyThatMovedAwayIsReclaimed(t *testing.T) {
 		require.NoError(t, c.node(1).topics.MoveReplica(t.Context(), at("orders", 0), to, from))
 		c.moved("orders", 0)
 		c.mu.Lock()
-		c.meet = nil
+		c.onCall = nil
 		c.mu.Unlock()
 		settle(t, "reclaimed", func() bool { return c.node(from).clean() && c.node(to).clean() })
 		require.Empty(t, c.node(from).replicaDir(old))
 		again, _ := c.partition("orders", 0).On(from)
 		require.NotEmpty(t, c.node(from).replicaDir(again))
 		require.Equal(t, want, c.node(from).dump("orders", 0))
-		got, _ := checked.told()
+		got, _ := checked.events()
 		require.Len(t, got, 2)
 		for _, r := range got {
 			require.Equal(t, made.Incarnation, r.Incarnation)
@@ -304,7 +304,7 @@ func (n *node) replicaDir(id storage.ReplicaID) string {
 // Property: M5
 func TestAListedReplicaHasNotLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 3, 65, nil)
+		c, _ := startReclaiming(t, 3, 65, nil)
 		made := c.create("orders", 1)
 		c.leader("orders", 0)
 		p := made.Partitions[0]
@@ -329,10 +329,10 @@ func TestAListedReplicaHasNotLeft(t *testing.T) {
 // fails, it opens them after a minute anyway.
 //
 // Property: X4
-func TestNothingIsOpenedBeforeStockIsTaken(t *testing.T) {
+func TestNothingIsOpenedBeforeStartupScan(t *testing.T) {
 	for _, heals := range []time.Duration{30 * time.Second, 90 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
-			c, _ := startSwept(t, 3, 66, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
+			c, _ := startReclaiming(t, 3, 66, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
 			c.create("gone", 1)
 			settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 1 })
 			c.crash(3, simfs.Strict)
@@ -381,9 +381,9 @@ func TestNothingIsOpenedBeforeStockIsTaken(t *testing.T) {
 // A node whose metadata does not catch up within a minute postpones its startup scan.
 //
 // Property: X4
-func TestALateNodeLeavesItsStockForLater(t *testing.T) {
+func TestLateNodePostponesStartupScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 3, 67, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
+		c, _ := startReclaiming(t, 3, 67, func(cfg *topic.Config) { cfg.SweepInterval = 2 * time.Minute })
 		c.create("gone", 1)
 		settle(t, "held", func() bool { return len(c.node(3).topics.Status()) == 1 })
 		c.crash(3, simfs.Strict)

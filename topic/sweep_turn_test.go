@@ -17,10 +17,10 @@ import (
 // the others.
 //
 // Property: I4, X2
-func TestWhatCannotGoTakesNoTurns(t *testing.T) {
+func TestStuckClaimsDoNotStarveOthers(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := startSwept(t, 3, 68, nil)
+		c, _ := startReclaiming(t, 3, 68, nil)
 		n := c.node(3)
 		const bad = 70
 		for i := range bad {

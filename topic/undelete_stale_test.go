@@ -21,7 +21,7 @@ import (
 // incarnation.
 //
 // Property: I11, I4
-func TestADeletionIsOfTheTopicThatThereIs(t *testing.T) {
+func TestDeleteUsesCurrentIncarnation(t *testing.T) {
 	for _, grace := range []time.Duration{0, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
 			c, _ := newUndeletes(t, 3, 1)
@@ -116,7 +116,7 @@ func TestATopicIsDeletedHoweverOftenItIsAskedFor(t *testing.T) {
 		}
 		n := c.node(1)
 		c.mu.Lock()
-		c.meet = func(from, _ raftlog.NodeID, method string) error {
+		c.onCall = func(from, _ raftlog.NodeID, method string) error {
 			switch {
 			case method == "topic.close" && from == n.id:
 				return raftlog.Retry(errors.New("it takes longer than the caller waits"))
@@ -154,7 +154,7 @@ func TestATopicIsDeletedHoweverOftenItIsAskedFor(t *testing.T) {
 // a permanent seal.
 //
 // Property: P9
-func TestATopicWithASealIsNotBroughtBack(t *testing.T) {
+func TestSealedTopicCannotBeUndeleted(t *testing.T) {
 	for _, deleting := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			c, _ := newUndeletes(t, 3, 1)
@@ -169,7 +169,7 @@ func TestATopicWithASealIsNotBroughtBack(t *testing.T) {
 			}
 			if deleting {
 				c.mu.Lock()
-				c.meet = func(from, to raftlog.NodeID, method string) error {
+				c.onCall = func(from, to raftlog.NodeID, method string) error {
 					if from == n.id && to == lead.id && method == "topic.close" {
 						require.NoError(t, lead.meta.SetTopicDeleting(t.Context(), top.Incarnation))
 						seal()
@@ -202,7 +202,7 @@ func TestATopicWithASealIsNotBroughtBack(t *testing.T) {
 // clusters cannot do.
 //
 // Property: P9, C9
-func TestAGraceThatCannotBeIsRefusedWhateverTheClocks(t *testing.T) {
+func TestInvalidGraceIsRefusedBeforeClockCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clocks := map[raftlog.NodeID]*atomic.Int64{1: {}, 2: {}, 3: {}}
 		c := newMoves(t, 3, 1, func(cfg *topic.Config) { cfg.Clock = setClock{clock.System(), clocks[cfg.Node]} })
@@ -230,7 +230,7 @@ func TestAClockThatIsSetWhileTheOthersAreAsked(t *testing.T) {
 			n := c.node(1)
 			var asked atomic.Int64
 			c.mu.Lock()
-			c.meet = func(from, to raftlog.NodeID, method string) error {
+			c.onCall = func(from, to raftlog.NodeID, method string) error {
 				if from == n.id && method == "topic.time" && asked.Add(1) == 4 {
 					pass(time.Second)
 					clocks[n.id].Store(int64(by))

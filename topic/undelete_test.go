@@ -66,7 +66,7 @@ func (n *node) describe(t *testing.T, name string) metastore.Topic {
 // unchanged.
 //
 // Property: I11, I1, I3, P1, P2, P4, P6, C6
-func TestATopicIsDeletedAndBroughtBack(t *testing.T) {
+func TestDeleteAndUndelete(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 3, 1)
 		top := c.create("orders", 1)
@@ -469,7 +469,7 @@ func TestANodeIsEmptiedOfATopicInItsGrace(t *testing.T) {
 // writes fail. Both finish when the quorum returns, and delayed requests change nothing.
 //
 // Property: I11, P9
-func TestADeletionIsTakenBackWithoutAQuorum(t *testing.T) {
+func TestUndeleteWithoutAQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, _ := newUndeletes(t, 5, 1)
 		var top metastore.Topic
@@ -535,7 +535,7 @@ func TestADeletionIsTakenBackWithoutAQuorum(t *testing.T) {
 // A grace period that is out of range, or used at cluster version 2, is refused without effect.
 //
 // Property: C9, P9
-func TestAGraceThatCannotBe(t *testing.T) {
+func TestInvalidGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newMoves(t, 1, 1, func(cfg *topic.Config) { cfg.DeleteGrace = 10 * time.Second })
 		c.create("orders", 1)
@@ -567,7 +567,7 @@ func TestAGraceThatCannotBe(t *testing.T) {
 // acknowledged record once, in order.
 //
 // Property: I11, P1, P4, P6, P7, P9, R11
-func TestDeletionsAreTakenBackInTrouble(t *testing.T) {
+func TestUndeleteUnderFaults(t *testing.T) {
 	for seed := range runs(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { deletionsInTrouble(t, seed) })

@@ -366,12 +366,12 @@ func FuzzSnapshot(f *testing.F) {
 	f.Add(m.state.AppendSnapshot(nil))
 	closed := newMachine()
 	closed.state.Apply(1, storage.EntryNormal, batch.NewClosing(record.KindRetire, someIncarnation, 300, closed.now))
-	spoil(f, closed.state.AppendSnapshot(nil))
+	addMutations(f, closed.state.AppendSnapshot(nil))
 	for i := range 20 {
 		m.send(i%4, 0, i/4, 1)
 	}
-	spoil(f, m.state.AppendSnapshot(nil))
-	spoil(f, rewoundMachine().state.AppendSnapshot(nil))
+	addMutations(f, m.state.AppendSnapshot(nil))
+	addMutations(f, rewoundMachine().state.AppendSnapshot(nil))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		state, err := ReadSnapshot(data, someIncarnation)
 		if err != nil {

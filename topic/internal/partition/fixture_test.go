@@ -48,7 +48,7 @@ func golden(t *testing.T, name string, data []byte) []byte {
 }
 
 // addMutations seeds f with data, and with each of its bytes replaced in turn.
-func spoil(f *testing.F, data []byte) {
+func addMutations(f *testing.F, data []byte) {
 	f.Add(data)
 	for i := range data {
 		for _, to := range []byte{1, 0xff} {
