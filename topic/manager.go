@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/repair"
 	"github.com/stelelog/stele/topic/internal/request"
 	"github.com/stelelog/stele/topic/internal/retention"
+	"github.com/stelelog/stele/topic/internal/route"
 	"github.com/stelelog/stele/topic/internal/send"
 	"github.com/stelelog/stele/topic/internal/wire"
 )
@@ -59,7 +60,7 @@ type Manager struct {
 	sender    *send.Sender
 	builders  batch.Builders
 	buffers   local.Buffers
-	routes    routes
+	routes    route.Cache
 	ext       extServers
 	opened    notify.Signal // replicas or failures changed
 	needsPass notify.Signal // an open replica failed or needs a log copy, or a copy or repair ended

@@ -167,7 +167,7 @@ func (m *Manager) keep(lookUp func(storage.Incarnation) bool) {
 		}
 		return known[i]
 	}
-	m.routes.keep(alive)
+	m.routes.Keep(alive)
 	m.producers.Keep(alive)
 }
 

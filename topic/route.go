@@ -2,114 +2,12 @@ package topic
 
 import (
 	"errors"
-	"sync"
-	"time"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
-	"github.com/stelelog/stele/topic/internal/producer"
 	"github.com/stelelog/stele/topic/internal/request"
 )
-
-// routes caches the leaders of partitions without a local replica. Entries come from responses,
-// or are guesses that start with the preferred leader.
-type routes struct {
-	mu    sync.Mutex
-	hints map[address]hint
-}
-
-type hint struct {
-	node storage.NodeID
-	// guessed is when a failed call made node a guess. It is zero if node responded, or another
-	// node named it as leader.
-	guessed time.Time
-	// silent is the last node that failed to respond, at time since. Others may name it as
-	// leader until they elect a new one, so they are tried instead.
-	silent storage.NodeID
-	since  time.Time
-}
-
-// avoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
-// A slow leader is tried again afterwards.
-const avoidSilentFor = producer.FirstAttempt
-
-// find returns the node to try, and whether it is believed to lead. An old guess counts as
-// believed, so that it is retried.
-func (r *routes) find(a address, p metastore.Partition, now time.Time) (storage.NodeID, bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if h, ok := r.hints[a]; ok {
-		return h.node, h.guessed.IsZero() || now.Sub(h.guessed) >= producer.AvoidFor
-	}
-	if len(p.Replicas) == 0 { // lost in a forced recovery
-		return 0, false
-	}
-	return p.Replicas[0].Node, true
-}
-
-// found notes that the leader is at node.
-func (r *routes) found(a address, node storage.NodeID) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.hints == nil {
-		r.hints = map[address]hint{}
-	}
-	r.hints[a] = hint{node: node}
-}
-
-// failed records a failed call to node. The next attempt goes to the leader that it named, or
-// else to the next replica. silent means that it did not respond.
-func (r *routes) failed(a address, p metastore.Partition, node storage.NodeID, now time.Time, silent bool, says *raftlog.NotLeaderError) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.hints == nil {
-		r.hints = map[address]hint{}
-	}
-	h := r.hints[a]
-	if silent {
-		h.silent, h.since = node, now
-	}
-	named := says != nil && says.Node != 0 && says.Node != node
-	if now.Sub(h.since) >= avoidSilentFor {
-		h.silent = 0
-	}
-	if named && says.Node != h.silent {
-		h.node, h.guessed = says.Node, time.Time{}
-	} else {
-		h.node, h.guessed = h.next(p, node), now
-	}
-	r.hints[a] = h
-}
-
-// next returns the node of the replica after node's, skipping the silent node.
-func (h *hint) next(p metastore.Partition, node storage.NodeID) storage.NodeID {
-	if len(p.Replicas) == 0 {
-		return 0
-	}
-	at := 0
-	for i, replica := range p.Replicas {
-		if replica.Node == node {
-			at = i + 1
-		}
-	}
-	next := p.Replicas[at%len(p.Replicas)].Node
-	if next == h.silent {
-		next = p.Replicas[(at+1)%len(p.Replicas)].Node
-	}
-	return next
-}
-
-// keep forgets the partitions of topics that are gone.
-func (r *routes) keep(alive func(storage.Incarnation) bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for a := range r.hints {
-		if !alive(a.Incarnation) {
-			delete(r.hints, a)
-		}
-	}
-}
 
 // target is the presumed leader of a partition.
 type target struct {
@@ -131,7 +29,7 @@ func (m *Manager) leaderOf(a address, p metastore.Partition) target {
 		return target{}
 	}
 	p = m.current(a, p)
-	node, sure := m.routes.find(a, p, m.cfg.Clock.Now())
+	node, sure := m.routes.Find(a, p, m.cfg.Clock.Now())
 	if node == m.cfg.Node { // the local replica is closed or failed: try another
 		for _, at := range p.Replicas {
 			if at.Node != m.cfg.Node {
@@ -175,10 +73,10 @@ func (m *Manager) noteRoute(a address, p metastore.Partition, node storage.NodeI
 	var notLeader *raftlog.NotLeaderError
 	switch {
 	case err == nil:
-		m.routes.found(a, node)
+		m.routes.Found(a, node)
 	case errors.As(err, &notLeader):
-		m.routes.failed(a, p, node, m.cfg.Clock.Now(), false, notLeader)
+		m.routes.Failed(a, p, node, m.cfg.Clock.Now(), false, notLeader)
 	case raftlog.OutcomeOf(err) != raftlog.OutcomeRefused:
-		m.routes.failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), nil)
+		m.routes.Failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), nil)
 	}
 }

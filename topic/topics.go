@@ -146,7 +146,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			}
 		default:
 			p := m.current(a, p)
-			node, _ := m.routes.find(a, p, m.cfg.Clock.Now())
+			node, _ := m.routes.Find(a, p, m.cfg.Clock.Now())
 			err := m.leads(ctx, node, a, timeout)
 			if err == nil {
 				return nil
@@ -156,7 +156,7 @@ func (m *Manager) awaitLeader(ctx context.Context, a address, p metastore.Partit
 			}
 			var other *raftlog.NotLeaderError
 			errors.As(err, &other)
-			m.routes.failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), other)
+			m.routes.Failed(a, p, node, m.cfg.Clock.Now(), request.IsUnknown(err), other)
 			b.Wait(ctx, m.cfg.Clock, known)
 		}
 		if ctx.Err() != nil {

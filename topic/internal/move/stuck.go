@@ -194,7 +194,7 @@ func (mv *Mover) judge(moves []metastore.Move, known map[moveID]*best) map[moveI
 	return now
 }
 
-// poll asks the nodes that take part in moves. One that fails to answer reports nothing.
+// poll collects progress from the nodes that take part in moves, ignoring failed calls.
 func (mv *Mover) poll(moves []metastore.Move) map[moveID][]progress {
 	nodes := map[storage.NodeID]bool{}
 	for _, m := range moves {

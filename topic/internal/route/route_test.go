@@ -1,4 +1,4 @@
-package topic
+package route
 
 import (
 	"testing"
@@ -9,26 +9,27 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/wire"
 )
 
 // An unresponsive node is skipped for a while, even if others name it as leader. It is then
 // retried, since it may only be slow.
 func TestASilentNodeIsAskedAgain(t *testing.T) {
-	a := address{Incarnation: storage.Incarnation{1}}
+	a := wire.Address{Incarnation: storage.Incarnation{1}}
 	p := metastore.Partition{Replicas: []metastore.Assignment{{Replica: 11, Node: 1}, {Replica: 12, Node: 2}, {Replica: 13, Node: 3}}}
 	began := time.Unix(0, 0)
 	for name, says := range map[string]*raftlog.NotLeaderError{"nobody names it": nil, "others name it": {Node: 1}} {
 		t.Run(name, func(t *testing.T) {
-			var r routes
+			var r Cache
 			asked := map[storage.NodeID]int{}
 			ask := func(now time.Time) {
-				node, _ := r.find(a, p, now)
+				node, _ := r.Find(a, p, now)
 				asked[node]++
 				silent := node == 1
 				if silent {
-					r.failed(a, p, node, now, true, nil)
+					r.Failed(a, p, node, now, true, nil)
 				} else {
-					r.failed(a, p, node, now, false, says)
+					r.Failed(a, p, node, now, false, says)
 				}
 			}
 			ask(began)

@@ -1,0 +1,113 @@
+// Package route finds the leaders of partitions that have no local replica.
+package route
+
+import (
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/producer"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// A Cache holds the presumed leaders of partitions. Entries come from responses, or are
+// guesses that start with the preferred leader. The zero value is ready to use, and it is
+// safe for concurrent use.
+type Cache struct {
+	mu    sync.Mutex
+	hints map[wire.Address]hint
+}
+
+type hint struct {
+	node storage.NodeID
+	// guessed is when a failed call made node a guess. It is zero if node responded, or another
+	// node named it as leader.
+	guessed time.Time
+	// silent is the last node that failed to respond, at time since. Others may name it as
+	// leader until they elect a new one, so they are tried instead.
+	silent storage.NodeID
+	since  time.Time
+}
+
+// avoidSilentFor is how long an unresponsive node is avoided, even if others name it as leader.
+// A slow leader is tried again afterwards.
+const avoidSilentFor = producer.FirstAttempt
+
+// Find returns the node to try, and whether it is believed to lead. An old guess counts as
+// believed, so that it is retried.
+func (c *Cache) Find(a wire.Address, p metastore.Partition, now time.Time) (storage.NodeID, bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if h, ok := c.hints[a]; ok {
+		return h.node, h.guessed.IsZero() || now.Sub(h.guessed) >= producer.AvoidFor
+	}
+	if len(p.Replicas) == 0 { // lost in a forced recovery
+		return 0, false
+	}
+	return p.Replicas[0].Node, true
+}
+
+// Found notes that the leader is at node.
+func (c *Cache) Found(a wire.Address, node storage.NodeID) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.hints == nil {
+		c.hints = map[wire.Address]hint{}
+	}
+	c.hints[a] = hint{node: node}
+}
+
+// Failed records a failed call to node. The next attempt goes to the leader that it named, or
+// else to the next replica. silent means that it did not respond.
+func (c *Cache) Failed(a wire.Address, p metastore.Partition, node storage.NodeID, now time.Time, silent bool, says *raftlog.NotLeaderError) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.hints == nil {
+		c.hints = map[wire.Address]hint{}
+	}
+	h := c.hints[a]
+	if silent {
+		h.silent, h.since = node, now
+	}
+	named := says != nil && says.Node != 0 && says.Node != node
+	if now.Sub(h.since) >= avoidSilentFor {
+		h.silent = 0
+	}
+	if named && says.Node != h.silent {
+		h.node, h.guessed = says.Node, time.Time{}
+	} else {
+		h.node, h.guessed = h.next(p, node), now
+	}
+	c.hints[a] = h
+}
+
+// next returns the node of the replica after node's, skipping the silent node.
+func (h *hint) next(p metastore.Partition, node storage.NodeID) storage.NodeID {
+	if len(p.Replicas) == 0 {
+		return 0
+	}
+	at := 0
+	for i, replica := range p.Replicas {
+		if replica.Node == node {
+			at = i + 1
+		}
+	}
+	next := p.Replicas[at%len(p.Replicas)].Node
+	if next == h.silent {
+		next = p.Replicas[(at+1)%len(p.Replicas)].Node
+	}
+	return next
+}
+
+// Keep forgets the partitions of topics that are gone.
+func (c *Cache) Keep(alive func(storage.Incarnation) bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for a := range c.hints {
+		if !alive(a.Incarnation) {
+			delete(c.hints, a)
+		}
+	}
+}
