@@ -54,7 +54,7 @@ import (
 //     (errSealedForever), but can be read and deleted.
 //
 // The deadline comes from the clock of DeleteTopic's node, and the metadata leader purges by
-// its own. Each first polls the live members for up to two seconds, and waits if its clock is
+// its own. Each first polls the live members for up to two seconds, and stops if its clock is
 // over a minute from their median or no majority responds (retention.ClockDoubt). Setting a
 // clock back later only lengthens the period.
 

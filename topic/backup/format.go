@@ -35,7 +35,7 @@ import (
 //	           max record bytes | retention age | retention bytes | compact (1) |
 //	           tombstone age | list of each partition's end in the parent, or 0
 //	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record)
-//	3 batches  topic | partition | batches, as readers get them; see topic/format.go
+//	3 batches  topic | partition | batches, as readers get them; see topic/internal/batch
 //	4 end      id (16) | list of topics
 //	    topic  name | incarnation (16) | list of start | end | epoch | guard
 //	5 queues   topic | partition | the state of package lease

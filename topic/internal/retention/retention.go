@@ -27,7 +27,7 @@ import (
 //	1  A log start writes a state snapshot, so rebuilding the state needs no earlier entry.
 //	2  Applying it changes the log's start and snapshot together, and deletes no file.
 //	3  A checkpoint syncs snapshot and log, then one copy of the table. A segment is deleted
-//	   only when both copies have a later start, so either copy finds its files.
+//	   only when both copies start after it, so either copy finds its files.
 //	4  After a crash before that, the journal replays the entry on the intact log.
 //	5  The start is below the commit index. A follower that lacks trimmed entries gets a
 //	   log copy.
