@@ -115,7 +115,7 @@ func TestNoLeaderErrorNamesThePartition(t *testing.T) {
 		}
 		pass(5 * time.Second)
 		_, err = p.Produce(t.Context(), "orders", record("second"))
-		require.EqualError(t, err, "topic: no leader of orders/0 took the records: none is known")
+		require.EqualError(t, err, "topic: no leader of orders/0 accepted the records: no leader is known")
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		_, err = p.Produce(ctx, "orders", record("third"))
