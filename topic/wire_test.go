@@ -72,6 +72,24 @@ func TestCallsSayWhichVersionTheyCameWith(t *testing.T) {
 	require.ElementsMatch(t, topic.CallsHandled(), slices.Collect(maps.Keys(topic.Calls())))
 }
 
+// releasedTexts has the wording in the golden file of errors that were reworded since. Peers
+// identify an error by its code and only display its text.
+var releasedTexts = map[error]string{
+	topic.ErrOverloaded:     "topic: the partition: raftlog: overloaded: too many bytes wait to be applied",
+	partition.ErrSuperseded: "topic: a later deletion was heard of, or this one was taken back",
+	request.ErrUndeleting:   "topic: the topic is being brought back",
+	wire.ErrTrimmed:         "topic: it is not kept any more",
+}
+
+// textError replaces the text of an error.
+type textError struct {
+	err  error
+	text string
+}
+
+func (e textError) Error() string { return e.text }
+func (e textError) Unwrap() error { return e.err }
+
 // wireGolden returns every request and response, for comparison with the released encoding.
 func wireGolden() string {
 	var b strings.Builder
@@ -79,6 +97,9 @@ func wireGolden() string {
 		fmt.Fprintf(&b, "%s %s\n", call.Name, hex.EncodeToString(call.Bytes))
 	}
 	for _, err := range someErrors() {
+		if text, ok := releasedTexts[err]; ok {
+			err = textError{err, text}
+		}
 		fmt.Fprintf(&b, "error %s\n", hex.EncodeToString(topic.EncodeError(err)))
 	}
 	return b.String()
