@@ -296,14 +296,14 @@ func (rs *restore) checkLost() error {
 	for i := range rs.done.Partitions {
 		switch p := &rs.done.Partitions[i]; {
 		case p.Dir == "":
-			return rs.fail(RestoreLost, i, nil, "its log is not in the directories; set Partial to restore the other partitions")
+			return rs.fail(RestoreLost, i, nil, "its log is not in the directories; a partial restore (Partial) copies the other partitions")
 		case len(p.Lost) > 0:
-			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; set Partial to restore the readable records", wire.ErrorText(p.Lost[0].Err))
+			return rs.fail(RestoreLost, i, p.Lost[0].Err, "%s; a partial restore (Partial) copies the readable records", wire.ErrorText(p.Lost[0].Err))
 		}
 	}
 	if !rs.counted {
 		return rs.fail(RestoreUncounted, -1, nil, "the old topic's partition count is unknown, and other nodes may hold more than the %d here; "+
-			"set Config.Partitions, or set Partial to restore only these", len(rs.done.Partitions))
+			"give the number (Config.Partitions), or a partial restore (Partial) copies only these", len(rs.done.Partitions))
 	}
 	return nil
 }
