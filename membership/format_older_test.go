@@ -55,5 +55,5 @@ func TestCallsAreHandled(t *testing.T) {
 		require.ErrorContains(t, err, "version 9", method)
 	}
 	_, err := s.HandleCall(t.Context(), "member.other", []byte{1})
-	require.ErrorContains(t, err, `"member.other" is not known`)
+	require.ErrorContains(t, err, `does not support method "member.other"`)
 }
