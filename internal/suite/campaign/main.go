@@ -39,6 +39,7 @@ func main() {
 	flag.StringVar(&o.dir, "dir", "", "where the nodes have their directories (default: a temporary one, which goes away if all is well)")
 	flag.StringVar(&o.binary, "binary", "", "the program examples/cluster (default: it is built)")
 	flag.StringVar(&o.old, "old", "", "for -story upgrade: that program as of an earlier release (default: it is built from the history of this repository)")
+	flag.Uint64Var(&o.oldVersion, "old.version", oldVersion, "the newest cluster version that -old supports")
 	flag.StringVar(&o.out, "out", "", "append a JSON line for each round to this file")
 	flag.Parse()
 	if known(o.story) {
@@ -60,6 +61,7 @@ type options struct {
 	seed                                      uint64
 	pause, soakFor                            time.Duration
 	network, dir, binary, old, out, story     string
+	oldVersion                                uint64
 	times                                     int
 }
 

@@ -15,8 +15,8 @@ import (
 const (
 	upgradeName = "upgrade"
 	// oldCommit is the last release, and oldVersion its newest cluster version.
-	oldCommit  = "0cd4e86"
-	oldVersion = 3
+	oldCommit  = "5b78e14"
+	oldVersion = 4
 )
 
 // buildOld builds the program of an earlier release from the history of the
@@ -88,7 +88,7 @@ func upgradeStory(ctx context.Context, c *campaign) error {
 			return err
 		}
 	}
-	if err := c.stepUntil(ctx, "the cluster's version rises", func(s *clusterState) bool { return s.Version > oldVersion }); err != nil {
+	if err := c.stepUntil(ctx, "the cluster's version rises", func(s *clusterState) bool { return s.Version > c.oldVersion }); err != nil {
 		return err
 	}
 	fourth := c.cluster.outsiders()[0]
@@ -139,7 +139,7 @@ func (u *upgrade) versionHeld(ctx context.Context) error {
 			continue
 		}
 		fmt.Printf("         %s leads the metadata\n", s.Leader)
-		if s.Version > oldVersion {
+		if s.Version > u.oldVersion {
 			return fmt.Errorf("the cluster's version is %d while a node of the earlier release is in it", s.Version)
 		}
 		return nil
