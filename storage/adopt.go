@@ -11,105 +11,89 @@ import (
 	"time"
 )
 
-// # Adopting
+// # Adoption
 //
-// A topic's directory without a marker is nobody's: it may have lost it, be half of a
-// copy, or another cluster's. A node never opens one, nor gives it a marker: it sets it
-// aside as unmarked (log_foreign.go), and no proof destroys it there. Adopt is how a
-// person says what it is. It is a call of its own, about a stopped node's directory.
+// A topic directory without a marker has no known owner: it may have lost the marker, be a
+// partial copy, or come from another cluster. A node never opens or marks it. It quarantines it
+// as unmarked (log_foreign.go), and no proof can destroy it. With Adopt, an operator identifies
+// such a directory while the node is stopped.
 //
-// What the person says is compared with all that is left to ask, before anything is
-// changed:
+// Before anything changes, the operator's claim is checked against:
 //
-//	the directory's name      of a topic, or of a replica: it has to say the same. Any
-//	                          other name says nothing
-//	what is in it             one log of each replica, and no directory beside them
-//	every frame of every log  its checksums, that it continues the one before, and that
-//	                          its group is that of all frames of the partition, and of no
-//	                          other partition in the directory
-//	every batch               the incarnation that it is stamped with (AdoptConfig.Frame);
-//	                          one at least has to say it
-//	the journal, of a replica that its topic's life, partition and group are these, and
-//	that it knows             that the log goes as far as was promised
+//   - The directory name, if it has the form of a topic or replica directory.
+//   - The layout: one log per replica and no other directories.
+//   - Every frame: its checksums, its continuity, and one distinct group per partition.
+//   - The incarnation in every batch (AdoptConfig.Frame). At least one must have it.
+//   - The journal, if it knows the replica: incarnation, partition, group and log end.
 //
-// A topic's name is in no frame. If the directory's name is lost, the person's word is
-// all that there is for it.
+// Frames do not contain the topic name, so a lost name cannot be verified.
 //
-// # Why it stays in quarantine
+// An adopted directory stays in quarantine, as ReasonAdopted. The checks show that its entries
+// were committed, but not that none is missing at the end, so it must not vote or count towards
+// a quorum. An operator restores its records to a new topic. Its replica, if still assigned,
+// copies its log from the other replicas.
 //
-// It would be little work to put the directory back where its replica's log is looked
-// for. But a replica answers for what its log holds: it votes, and its acknowledgements
-// count towards a quorum. The checks above show that what is there was committed in that
-// group, and not that nothing is missing behind it. So an adopted directory is one in
-// quarantine like others, of the kind ReasonAdopted: no replica opens it, it waits for a
-// person, and what it holds comes back as a new topic, through a quorum. Its replica, if
-// that still has a place, gets its log from others.
+// The steps, in crash-safe order:
 //
-// # Why a crash adopts nothing
+//	1  sync the verified files
+//	2  write REASON (in topics/, the next start quarantines it as unmarked)
+//	3  rename the directory into quarantine, if necessary
+//	4  write the marker atomically
 //
-//	1  what was verified is made durable   nothing can be seen of it
-//	2  REASON: adopted, by whose word      without a marker, as before. In topics/ the next
-//	                                       start sets it aside as unmarked
-//	3  its name in quarantine, if it has   without a marker, in quarantine, where nothing
-//	   another one yet                     opens it
-//	4  the marker, under a temporary name, done
-//	   synced, renamed
-//
-// The marker is last, because it alone makes a directory somebody's: never is there one
-// with a marker that was not verified, and never one in topics/. A call that ended early
-// is repeated, with the name that the directory has then.
+// The marker comes last, so a directory that has it is verified and never in topics/. An
+// interrupted call is repeated with the directory's current name.
 
-// AdoptConfig says what a directory without a marker is.
+// AdoptConfig identifies a directory that has no marker (INCARNATION file).
 type AdoptConfig struct {
-	// FS is the file system. Default: the machine's.
+	// FS is the file system. The default is [DiskFS].
 	FS FS
-	// Dir is the directory of a node that does not run. Required.
+	// Dir is the data directory of a stopped node. It is required.
 	Dir string
-	// Entry is the directory that is meant, relative to Dir: quarantine/<name>~<n>, or
-	// topics/<name>. What comes from elsewhere is copied to quarantine/ first, under any
-	// name that ends with ~ and a number. Required.
+	// Entry is the directory to adopt, relative to Dir: quarantine/<name>~<n> or topics/<name>.
+	// Copy a directory from elsewhere into quarantine/ first, under any name that ends in ~ and
+	// a number. It is required.
 	Entry string
-	// Topic and Incarnation are whose it is said to be. Required.
+	// Topic and Incarnation identify the topic that owns the data. Both are required.
 	Topic       string
 	Incarnation Incarnation
-	// Replica is set if the files of one log are in Entry itself, of this replica and
-	// of Partition. Default: Entry holds directories <partition>.<replica>.
+	// Replica and Partition identify the log if its files are directly in Entry. If Replica is
+	// zero, Entry holds directories named <partition>.<replica>.
 	Replica   ReplicaID
 	Partition uint32
-	// At is when, by the caller's clock. Default: not known.
+	// At is the time to record for the adoption. It is optional.
 	At time.Time
-	// DryRun verifies, and changes nothing but LOCK.
+	// DryRun only verifies. It writes nothing but the LOCK file.
 	DryRun bool
-	// Frame says whether a frame of a log is of the topic's incarnation: told, it says
-	// so; else it says nothing. An error refuses the directory. Only the state machine
-	// knows what is in frames. Required.
+	// Frame checks a frame against the topic's incarnation. It returns true if the frame names
+	// the incarnation, false if it names none, and an error to reject the directory. It is
+	// required, because storage cannot decode payloads.
 	Frame func(log QuarantinedLog, f *FrameView) (told bool, err error)
 }
 
-// Adopted is a directory that has the marker that a person gave it.
+// Adopted describes the result of [Adopt].
 type Adopted struct {
-	// Dir is what it is called now, relative to the node's. With DryRun, and with an error
-	// of the disk, what it is to be called.
+	// Dir is the new path, relative to the data directory. After a dry run or an I/O error it
+	// is the path that the directory would get.
 	Dir  string
-	Logs []AdoptedLog // all, by partition and replica
+	Logs []AdoptedLog // sorted by partition and replica
 }
 
-// AdoptedLog is a log that was verified from its first frame to its last.
+// AdoptedLog describes a log whose frames were all verified.
 type AdoptedLog struct {
 	QuarantinedLog
-	Group GroupID // 0: it has no frames
-	Next  Index   // behind its last entry
-	End   Offset  // behind its last record
+	Group GroupID // 0 if the log is empty
+	Next  Index   // index after the last entry
+	End   Offset  // offset after the last record
 }
 
-// AdoptError refuses an adoption. Nothing was changed.
+// AdoptError reports why [Adopt] rejected a directory. Nothing was changed.
 type AdoptError struct {
-	Dir     string // of the node
+	Dir     string // the data directory
 	Entry   string
-	Field   string // of AdoptConfig, or what of Entry does not agree
+	Field   string // the AdoptConfig field or the part of Entry that was rejected
 	Value   string
 	Allowed string
-	Err     error // why; nil: Value says it
+	Err     error // underlying error; may be nil
 }
 
 func (e *AdoptError) Error() string {
@@ -122,13 +106,14 @@ func (e *AdoptError) Error() string {
 
 func (e *AdoptError) Unwrap() error { return e.Err }
 
-// Adopt gives a directory without a marker the one that cfg says, if nothing that is left
-// of it contradicts. It stays in quarantine, or is moved there. On nil that is durable.
-// A directory that Adopt gave the same marker is verified again, and that is all.
+// Adopt verifies an unmarked directory against cfg, moves it to quarantine if necessary, and
+// writes its marker. The result is durable on success. Repeating a successful call only
+// verifies the directory again.
 //
-// Errors: *AdoptError, and what tells of a directory that is no node's, is damaged, or
-// needs a newer build: nothing was changed. ErrLocked: its node runs. ErrNotQuarantined.
-// What the disk says: repeat it.
+// Adopt returns ErrLocked if the node is running, ErrNotQuarantined if Entry is not in
+// quarantine, and an *AdoptError if verification fails. It changes nothing in these cases, or
+// if Dir is not a data directory, is corrupt or needs a newer release. After an I/O error,
+// repeat the call.
 func Adopt(cfg AdoptConfig) (Adopted, error) {
 	if cfg.FS == nil {
 		cfg.FS = DiskFS()
@@ -137,7 +122,7 @@ func Adopt(cfg AdoptConfig) (Adopted, error) {
 	if err := a.validate(); err != nil {
 		return Adopted{}, err
 	}
-	if err := readFormat(a.FS, a.Dir); err != nil { // before a LOCK is left in it
+	if err := readFormat(a.FS, a.Dir); err != nil { // before creating a LOCK file
 		return Adopted{}, fmt.Errorf("storage: adopt in %s: %w", a.Dir, err)
 	}
 	lock, err := lockDir(a.FS, a.Dir)
@@ -151,14 +136,14 @@ func Adopt(cfg AdoptConfig) (Adopted, error) {
 	return a.done, err
 }
 
-// adoption is one call of Adopt.
+// adoption holds the state of one Adopt call.
 type adoption struct {
 	AdoptConfig
 	journal  []ReplicaState
-	rel      string // of the directory, relative to the node's
-	stem     string // of its name in quarantine
-	misnamed bool   // it has to be renamed
-	marked   bool   // an earlier call came to its end
+	rel      string // path relative to the data directory
+	stem     string // name in quarantine, without the number
+	misnamed bool   // the directory must be renamed
+	marked   bool   // an earlier call completed
 	entry    QuarantineEntry
 	done     Adopted
 }
@@ -231,7 +216,7 @@ func (a *adoption) run() error {
 	return nil
 }
 
-// find looks for the directory, and compares its name.
+// find locates the directory and checks its name.
 func (a *adoption) find() error {
 	if base, ok := strings.CutPrefix(a.Entry, topicsDir+"/"); ok {
 		return a.findTopic(base)
@@ -275,7 +260,7 @@ func (a *adoption) path(more ...string) string {
 	return a.FS.PathJoin(append([]string{a.Dir, a.rel}, more...)...)
 }
 
-// readMarker refuses a directory that has a marker, but for what this made.
+// readMarker rejects a directory that has a marker, unless Adopt wrote the same one.
 func (a *adoption) readMarker() error {
 	const allowed = "none: a directory with one is not adopted"
 	text, err := readSmall(a.FS, a.path(markerFile), maxSealedText)
@@ -297,7 +282,7 @@ func (a *adoption) readMarker() error {
 	return nil
 }
 
-// walk lists the logs as whose they are said to be.
+// walk lists the logs and checks the directory layout.
 func (a *adoption) walk() error {
 	e := &a.entry
 	e.Dir, e.Topic, e.Incarnation = a.rel, a.Topic, a.Incarnation
@@ -321,8 +306,8 @@ func (a *adoption) walk() error {
 	return a.noneElse(a.path(), a.rel, dirs, allowed)
 }
 
-// noneElse refuses directories in which nobody looks: what has the marker may be
-// destroyed one day as what the marker says.
+// noneElse rejects subdirectories that are not in dirs. They would not be verified, but could
+// later be destroyed with the topic.
 func (a *adoption) noneElse(path, rel string, dirs map[string]bool, allowed string) error {
 	names, err := listSorted(a.FS, path)
 	if err != nil {
@@ -379,7 +364,7 @@ func (a *adoption) verify() error {
 	return nil
 }
 
-// compareJournal compares what is said of a log with the journal's row of its replica.
+// compareJournal checks a log's incarnation and partition against the journal.
 func (a *adoption) compareJournal(l *QuarantinedLog) error {
 	for i := range a.journal {
 		st := &a.journal[i]
@@ -395,14 +380,14 @@ func (a *adoption) compareJournal(l *QuarantinedLog) error {
 	return nil
 }
 
-// verifyLog reads the log of a replica to its end.
+// verifyLog reads and verifies the whole log of a replica.
 func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLog, told bool, err error) {
 	r, err := openQuarantinedLog(a.FS, a.Dir, a.entry, partition, replica, a.journal)
 	if err != nil {
 		return got, false, err
 	}
 	defer r.Close()
-	promised := r.group // by the journal; 0: by none
+	promised := r.group // the group in the journal, or 0
 	r.group = 0
 	for {
 		f, err := r.Read()
@@ -410,7 +395,7 @@ func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLo
 		switch {
 		case err == io.EOF:
 			return AdoptedLog{QuarantinedLog: r.Log(), Group: r.Group(), Next: r.Next(), End: r.Offset()}, told, nil
-		case errors.As(err, &damage) && damage.Err == nil: // else it was not read
+		case errors.As(err, &damage) && damage.Err == nil: // corruption, not an I/O error
 			return got, false, a.refuse("log", fmt.Sprintf("damaged at entry %d", r.Next()), "one of which every frame is as it was written", err)
 		case err != nil:
 			return got, false, err
@@ -425,14 +410,14 @@ func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLo
 	}
 }
 
-// mark makes it an adopted directory in quarantine: see above.
+// mark performs the four steps described at the top of this file.
 func (a *adoption) mark(s *logSet) error {
 	if err := s.syncBelow(a.path()); err != nil {
 		return err
 	}
 	why := Reason{ReasonAdopted, "a person said that it is of the topic " + a.Topic + ", and nothing in it contradicts; it was called " + a.rel + " and had no marker", a.At}
 	if before, err := readReason(a.FS, a.path()); err == nil && before.Kind == ReasonAdopted {
-		why.Text = before.Text // an earlier call began
+		why.Text = before.Text // from an interrupted call
 	}
 	if a.misnamed {
 		if err := s.moveAside(a.path(), a.stem, why); err != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// checkpoint writes the table at the start of a generation, and returns its
-// rows if it did: with a *LogsFailedError too.
+// checkpoint writes the table for the start of a generation. It returns the rows if the table
+// was written, which includes the case of a *LogsFailedError.
 func (j *journal) checkpoint(
 	generation uint64, states []ReplicaState, syncRows func([]*ReplicaState) []error,
 ) (rows []ReplicaState, err error) {
@@ -51,8 +51,8 @@ func (j *journal) syncLogs(rows []ReplicaState, syncRows func([]*ReplicaState) [
 		}
 	}
 	for i, err := range syncRows(live) {
-		// A log that ended meanwhile is not missed: the frame that ended it is
-		// durable, and lies behind the generation's start.
+		// A log that was reset or removed meanwhile is not needed: the frame that ended it is
+		// durable and follows the generation's start.
 		if st := live[i]; err != nil && !j.isSwitched(st) {
 			failed.Replicas = append(failed.Replicas, st.Replica)
 			failed.Errs = append(failed.Errs, fmt.Errorf("log of %v in %v: %w", st.Replica, st.Group, err))
@@ -61,7 +61,7 @@ func (j *journal) syncLogs(rows []ReplicaState, syncRows func([]*ReplicaState) [
 	return failed
 }
 
-// watchSwitches keeps what rounds switch until the checkpoint is over.
+// watchSwitches retains mu.switched until stop is called.
 func (j *journal) watchSwitches() (stop func()) {
 	set := func(on bool) {
 		j.mu.Lock()
@@ -81,16 +81,15 @@ func (j *journal) olderSlot() int {
 	return 0
 }
 
-// newestNamed returns the newest generation that the table names.
+// newestNamed returns the newest generation in either copy of the table.
 func (j *journal) newestNamed() uint64 {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return max(j.mu.copies[0].generation, j.mu.copies[1].generation)
 }
 
-// writeCopy writes a copy of the table over the one in the slot and syncs it.
-// The slot's copy is of no use from the first byte on: the other one must be
-// durable, or hold the same.
+// writeCopy overwrites and syncs the copy of the table in slot. A crash can tear it, so the
+// other copy must be durable or identical.
 func (j *journal) writeCopy(slot int, t *tableCopy) error {
 	b := encodeTable(nil, t)
 	path := j.path(tableName(slot))

@@ -5,18 +5,16 @@ import (
 	"fmt"
 )
 
-// ErrLocked is the error of opening a directory that is open already, here or
-// in another process.
+// ErrLocked is returned when the directory is already open, in this or another process.
 var ErrLocked = errors.New("storage: the directory is in use")
 
-// DamageError says that stored bytes are not what was written there, or cannot
-// be read. It is never a torn tail, which no promise rests on: what is damaged
-// was promised to be durable. Nothing is changed where damage was found.
+// DamageError reports that stored data is corrupt or unreadable. It concerns only data that was
+// durable, never a torn write at the end of the journal. The affected files are left unchanged.
 type DamageError struct {
-	Path   string // of the file or directory
-	Offset int64  // in the file, where the damaged unit begins; 0 if all of it is
+	Path   string // the file or directory
+	Offset int64  // start of the corrupt unit in the file; 0 for the whole file
 	Reason string
-	Err    error // from the file system; nil if the bytes were read and are wrong
+	Err    error // the file system's error; nil if the data was read and is invalid
 }
 
 func (e *DamageError) Error() string {
@@ -29,8 +27,8 @@ func (e *DamageError) Error() string {
 
 func (e *DamageError) Unwrap() error { return e.Err }
 
-// FormatError says that an intact file is of a format that this release does
-// not read: most likely a newer release wrote it.
+// FormatError reports an intact file in an unsupported format, most likely written by a newer
+// release.
 type FormatError struct {
 	Path   string
 	Reason string

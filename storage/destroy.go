@@ -13,40 +13,30 @@ import (
 	"github.com/stelelog/stele/internal/proof"
 )
 
-// What is destroyed is destroyed here, and nowhere else: the files of a topic, or
-// of one replica of it, that are in quarantine.
+// Only this file deletes the directory of a topic or replica, and only in quarantine:
 //
-//	quarantine/<name>@<incarnation>~<n>/                        a topic's directory
-//	quarantine/<name>@<incarnation>.<partition>.<replica>~<n>/  a replica's, out of a
-//	                                                            topic's that goes on
-//	  INCARNATION   of which topic's life it is, as in topics/
-//	  REASON        why it was moved aside
-//	  ...           the logs, or the log
+//	quarantine/<name>@<incarnation>~<n>/                        a whole topic
+//	quarantine/<name>@<incarnation>.<partition>.<replica>~<n>/  a single replica
+//	  INCARNATION   the marker, as in topics/
+//	  REASON        why it was quarantined
+//	  ...           the logs
 //
-// Each call demands a proof (package proof), of this cluster and of the recovery
-// epoch that the node is in, and compares what it says with the directory's name
-// and with its marker. What does not agree stays where it is.
+// Each call requires a proof (package proof) for this cluster and the current recovery epoch. A
+// directory is kept unless both its name and its marker match the proof.
 //
-// # Why a crash leaves nothing that nobody may take away
+// The contents are removed and synced first, then the marker, then the directory. A crash
+// therefore leaves a directory with its marker, an empty one, or none, and the next call can
+// finish the job.
 //
-// A directory is emptied from below: everything but the marker, and that is made
-// durable; then the marker; then the directory. Whenever power fails there is
-//
-//	a directory with its marker   which says what it is: the next call goes on
-//	an empty one                  of which the name says it, and there is nothing
-//	                              that the marker could be needed for
-//	none
-//
-// The journal's row of a replica that was set aside goes last, when its files are
-// gone (raftlog.Host.Destroy). Until then the row says that there is something to
-// be done. A row whose directory is gone already is no damage.
+// A detached replica's row leaves the journal last (raftlog.Host.Destroy), so it records the
+// pending work. A row whose directory is already gone is not corruption.
 
-// Destroyed is what a call took away. Calls that are repeated find less.
+// Destroyed describes what one call deleted.
 type Destroyed struct {
-	Dirs  []string // relative to the node's, as they were called
-	Bytes int64    // of the files in them
-	// Kept are directories that by their name are what the proof speaks of, and by
-	// their markers are not, or that have none. They need a person.
+	Dirs  []string // former paths, relative to the data directory
+	Bytes int64    // total size of the deleted files
+	// Kept lists the directories that match by name but were not deleted, because their marker
+	// is missing or differs, or because they are being read.
 	Kept []KeptDir
 }
 
@@ -54,16 +44,16 @@ type Destroyed struct {
 type KeptDir struct {
 	Dir    string
 	Reason string
-	Busy   bool // it is being read; else it needs a person
+	Busy   bool // it is being read; if false, an operator must inspect it
 }
 
-// DestroyTopic unlinks all that is in quarantine of the incarnation that p says is
-// dead: its directories, however often it was moved aside, and those of single
-// replicas. It touches nothing in topics/, and leaves what is held for a person
-// (QuarantinedDir.Held): DestroyQuarantined takes that. What is gone is durably gone on return.
-// After an error of the disk some of it may be gone; the call may be repeated. A
-// *proof.Error, which matches proof.ErrRefused: nothing was touched. Safe for
-// concurrent use; it blocks for as long as the disk needs.
+// DestroyTopic deletes all quarantined directories of the incarnation that p proves dead,
+// including those of single replicas. It does not touch topics/, and skips directories held for
+// an operator ([QuarantinedDir.Held]); use DestroyQuarantined for those.
+//
+// The deletion is durable on success. After an I/O error it may be partial, and the call can be
+// repeated. If p is rejected, nothing changes and the error is a *proof.Error that matches
+// proof.ErrRefused. DestroyTopic blocks on disk I/O and is safe for concurrent use.
 func (s *Store) DestroyTopic(p proof.Proof) (Destroyed, error) {
 	id := s.home.current()
 	inc, err := p.DeadIncarnation(id.ClusterID, id.Epoch)
@@ -73,14 +63,14 @@ func (s *Store) DestroyTopic(p proof.Proof) (Destroyed, error) {
 	return s.logs.destroy(true, func(_ string, q quarantinedName) bool { return q.incarnation == inc })
 }
 
-// DestroyReplica unlinks the directory of a replica that was set aside, and what
-// is in quarantine of it. p says that this replica was removed from its group, or
-// that its topic's incarnation is dead. The directory is moved to quarantine
-// first, with the time at by the caller's clock, so that nothing is ever unlinked
-// in topics/. What is held for a person stays. Errors as of DestroyTopic.
+// DestroyReplica deletes the files of a detached replica (ReplicaSetAside), including those in
+// quarantine. p must prove that the replica was removed from its group or that its topic
+// incarnation is dead. The directory is first quarantined, with the timestamp at, so that
+// nothing is deleted in topics/. Directories held for an operator are kept. Errors are as for
+// DestroyTopic.
 //
-// The state is that of the replica in the journal: raftlog.Host.Destroy is who
-// calls, and lets the journal forget it then.
+// st is the replica's state in the journal. The caller, raftlog.Host.Destroy, removes it from
+// the journal afterwards.
 func (s *Store) DestroyReplica(p proof.Proof, st ReplicaState, at time.Time) (Destroyed, error) {
 	id := s.home.current()
 	inc, _ := st.Incarnation()
@@ -97,10 +87,10 @@ func (s *Store) DestroyReplica(p proof.Proof, st ReplicaState, at time.Time) (De
 	return d, err
 }
 
-// DestroyQuarantined unlinks one directory in quarantine. p says that the incarnation
-// in its name is dead, or, of the directory of one replica, that this replica was
-// removed from the group. ErrNotQuarantined: there is none of that name. All else is
-// as of DestroyTopic.
+// DestroyQuarantined deletes one quarantined directory. p must prove that the incarnation in
+// its name is dead or, for a replica's directory, that the replica was removed from group. It
+// returns ErrNotQuarantined if dir does not exist. Durability and other errors are as for
+// DestroyTopic.
 func (s *Store) DestroyQuarantined(p proof.Proof, dir string, group GroupID) (Destroyed, error) {
 	base, _, err := inQuarantine(s.logs.fs, s.logs.root, dir)
 	if err != nil {
@@ -115,8 +105,8 @@ func (s *Store) DestroyQuarantined(p proof.Proof, dir string, group GroupID) (De
 	return s.logs.destroy(false, func(b string, _ quarantinedName) bool { return b == base })
 }
 
-// Incarnation returns the life of the topic in whose directory the replica's log
-// is; false: in none.
+// Incarnation returns the incarnation ID of the replica's topic. It reports false if the log is
+// not in a topic directory.
 func (st *ReplicaState) Incarnation() (Incarnation, bool) {
 	_, base, ok := topicOf(st.Dir)
 	if !ok {
@@ -126,8 +116,8 @@ func (st *ReplicaState) Incarnation() (Incarnation, bool) {
 	return inc, ok
 }
 
-// Partition returns the partition that the name of the replica's directory says;
-// false: it is not in that of a topic.
+// Partition returns the partition number in the name of the replica's directory. It reports
+// false if the log is not in a topic directory.
 func (st *ReplicaState) Partition() (uint32, bool) {
 	topic, _, ok := topicOf(st.Dir)
 	base := strings.TrimPrefix(st.Dir, topic+"/")
@@ -139,15 +129,15 @@ func (st *ReplicaState) Partition() (uint32, bool) {
 	return uint32(n), err == nil
 }
 
-// Incarnation returns the life of the topic whose directory, or whose replica's,
-// this is by its name; false: of none.
+// Incarnation returns the topic incarnation ID in the directory's name. It reports false if the
+// name has none.
 func (d QuarantinedDir) Incarnation() (Incarnation, bool) {
 	q, ok := parseQuarantinedName(strings.TrimPrefix(d.Dir, quarantineDir+"/"))
 	return q.incarnation, ok
 }
 
-// Replica returns the replica whose directory this is by its name; false: it is not
-// that of one replica.
+// Replica returns the replica ID in the directory's name. It reports false unless the directory
+// belongs to a single replica.
 func (d QuarantinedDir) Replica() (ReplicaID, bool) {
 	q, _ := parseQuarantinedName(strings.TrimPrefix(d.Dir, quarantineDir+"/"))
 	_, text, ok := strings.Cut(q.replica, ".")
@@ -155,9 +145,9 @@ func (d QuarantinedDir) Replica() (ReplicaID, bool) {
 	return ReplicaID(r), ok && err == nil
 }
 
-// Held reports whether nothing destroys it of its own accord: its reason waits for a
-// person (ReasonKind.HeldForPerson), or is there and cannot be read. One without a
-// reason was about to be destroyed when power failed.
+// Held reports whether the directory is exempt from automatic deletion, because its reason
+// needs an operator ([ReasonKind.HeldForPerson]) or is unreadable. A directory without a REASON
+// file is not held: its deletion was interrupted.
 func (d QuarantinedDir) Held() bool { return isHeld(d.Reason, d.ReasonErr) }
 
 func isHeld(why Reason, err error) bool {
@@ -176,15 +166,15 @@ func readReason(fsys FS, path string) (why Reason, err error) {
 	return why, err
 }
 
-// quarantinedName is what the name of a directory in quarantine says.
+// quarantinedName is the parsed name of a quarantined directory.
 type quarantinedName struct {
 	name        string
 	incarnation Incarnation
-	replica     string // "<partition>.<replica>"; empty: the whole topic's
+	replica     string // "<partition>.<replica>"; empty for a whole topic
 }
 
-// parseQuarantinedName reads a name with its number; false: it is not that of a
-// topic's directory or a replica's.
+// parseQuarantinedName parses a name, including its number. It reports false if the name is not
+// that of a topic or replica directory.
 func parseQuarantinedName(base string) (q quarantinedName, ok bool) {
 	stem, _, ok := parseQuarantined(base)
 	if !ok {
@@ -206,7 +196,7 @@ func parseQuarantinedName(base string) (q quarantinedName, ok bool) {
 	return q, isReplicaBase(q.replica)
 }
 
-// isReplicaBase reports whether a name is one that ReplicaDir makes.
+// isReplicaBase reports whether base has the form "<partition>.<replica>".
 func isReplicaBase(base string) bool {
 	p, r, found := strings.Cut(base, ".")
 	partition, err := strconv.ParseUint(p, 10, 32)
@@ -214,8 +204,8 @@ func isReplicaBase(base string) bool {
 	return found && errors.Join(err, err2) == nil && ReplicaDir("", uint32(partition), ReplicaID(replica)) == "/"+base
 }
 
-// destroyReplica moves a replica's directory to quarantine, if it is in topics/,
-// and destroys what is there of it.
+// destroyReplica quarantines a replica's directory if it is in topics/, and then deletes all of
+// the replica's quarantined directories.
 func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error) {
 	topic, base, ok := topicOf(st.Dir)
 	name, inc, named := parseTopicBase(base)
@@ -230,7 +220,7 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 	return s.destroy(true, func(_ string, q quarantinedName) bool { return q.incarnation == inc && q.replica == replica })
 }
 
-// asideReplica moves the directory of a replica out of its topic's.
+// asideReplica moves a replica's directory from its topic directory to quarantine.
 func (s *logSet) asideReplica(st ReplicaState, topic, name string, inc Incarnation, stem string, why Reason) (kept Destroyed, err error) {
 	from, err := s.path(st.Dir)
 	if err != nil {
@@ -238,11 +228,11 @@ func (s *logSet) asideReplica(st ReplicaState, topic, name string, inc Incarnati
 	}
 	s.topics.Lock()
 	defer s.topics.Unlock()
-	if s.isOpenIn(st.Dir) { // perhaps without a file yet
+	if s.isOpenIn(st.Dir) { // an open log may have no files yet
 		return kept, errors.New("its log is open")
 	}
 	if found, err := exists(s.fs, from); err != nil || !found {
-		return kept, err // it never had files, or they are gone or aside
+		return kept, err // never created, deleted or already moved
 	}
 	if err := s.checkMarker(topic); err != nil {
 		var foreign *MarkerError
@@ -258,11 +248,12 @@ func (s *logSet) asideReplica(st ReplicaState, topic, name string, inc Incarnati
 	return kept, s.moveAside(from, stem, why)
 }
 
-// QuarantineReplica moves the directory of a replica that was set aside out of that of
-// its topic, which goes on, with a marker of its own. One that is not there was moved
-// before, or never had files: nil. A topic directory that is another one: a
-// *MarkerError, and nothing is moved. The move, and all that is in the files, is durable
-// on return; after another error it may or may not have happened. Safe for concurrent use.
+// QuarantineReplica moves the directory of a detached replica to quarantine and gives it its
+// own marker. The rest of the topic stays. It returns nil if the directory does not exist, and
+// a *MarkerError, without moving anything, if the topic directory's marker does not match.
+//
+// The move and the files are durable on success. After another error the move may or may not
+// have happened. It is safe for concurrent use.
 func (s *Store) QuarantineReplica(st ReplicaState, why Reason) error {
 	topic, base, ok := topicOf(st.Dir)
 	name, inc, named := parseTopicBase(base)
@@ -290,9 +281,8 @@ func (s *Store) QuarantineReplica(st ReplicaState, why Reason) error {
 	return nil
 }
 
-// syncBelow makes the files durable that are below a directory, and their names. A
-// partition log's need not be: they rest on the journal, which forgets a replica's
-// entries when it is set aside.
+// syncBelow recursively syncs the files and directories in dir. Unsynced log data relies on the
+// journal, which drops a replica's entries when it is detached.
 func (s *logSet) syncBelow(dir string) error {
 	names, err := listSorted(s.fs, dir)
 	if isMissing(err) {
@@ -324,7 +314,7 @@ func (s *logSet) syncFile(path string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// isOpenIn reports whether the log of a replica's directory is open or staged.
+// isOpenIn reports whether a log in the replica directory rel is open or staged.
 func (s *logSet) isOpenIn(rel string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -338,8 +328,8 @@ func (s *logSet) isOpenIn(rel string) bool {
 	return false
 }
 
-// destroy unlinks the directories in quarantine whose names are meant, if their
-// markers agree. sweeping: what is held for a person stays.
+// destroy deletes the selected quarantined directories whose markers match their names. If
+// sweeping is true, it skips those held for an operator.
 func (s *logSet) destroy(sweeping bool, meant func(base string, q quarantinedName) bool) (all Destroyed, err error) {
 	s.destroying.Lock()
 	defer s.destroying.Unlock()
@@ -375,14 +365,14 @@ func (s *logSet) destroy(sweeping bool, meant func(base string, q quarantinedNam
 		}
 		all.Dirs = append(all.Dirs, quarantineDir+"/"+base)
 	}
-	// Also of what an earlier call unlinked and did not live to sync.
+	// This also covers deletions that an interrupted call did not sync.
 	if len(bases) > 0 {
 		err = syncDir(s.fs, root)
 	}
 	return all, err
 }
 
-// isNot says why a directory in quarantine is not what its name says; "": it is.
+// isNot returns why a directory's marker does not match its name, or "" if it does.
 func (s *logSet) isNot(q quarantinedName, path string) (why string, err error) {
 	text, err := readSmall(s.fs, s.fs.PathJoin(path, markerFile), maxSealedText)
 	switch {
@@ -405,11 +395,10 @@ func (s *logSet) isNot(q quarantinedName, path string) (why string, err error) {
 	return "", nil
 }
 
-// unlink empties a directory, its marker last, and removes it. It returns the
-// bytes of the files that are gone. Of a link to a directory, which a person may have
-// put in the place of what was moved to another disk, only the link goes.
+// unlink deletes a directory, its marker last, and returns the size of the deleted files. If
+// path is a symbolic link, only the link is removed.
 func (s *logSet) unlink(path string) (bytes int64, err error) {
-	if s.fs.Remove(path) == nil { // nothing else that holds anything can be removed so
+	if s.fs.Remove(path) == nil { // a link or an empty directory
 		s.forgetName(path)
 		return 0, nil
 	}
@@ -432,7 +421,7 @@ func (s *logSet) unlink(path string) (bytes int64, err error) {
 	return bytes, err
 }
 
-// unlinkIn removes what is in a directory, but for names that stay.
+// unlinkIn recursively removes the entries of a directory that stays does not select.
 func (s *logSet) unlinkIn(path string, stays func(string) bool) (bytes int64, err error) {
 	names, err := listSorted(s.fs, path)
 	if err != nil {
@@ -445,10 +434,10 @@ func (s *logSet) unlinkIn(path string, stays func(string) bool) (bytes int64, er
 		at := s.fs.PathJoin(path, name)
 		info, err := s.fs.Stat(at)
 		switch {
-		case errors.Is(err, fs.ErrNotExist): // or it is a link that leads nowhere
+		case errors.Is(err, fs.ErrNotExist): // already gone, or a dangling link
 			err = nil
 		case err == nil && info.IsDir():
-			// A link to a directory goes like a file, and nothing that it leads to.
+			// Remove a link to a directory without following it.
 			if s.fs.Remove(at) == nil {
 				s.forgetName(at)
 				continue

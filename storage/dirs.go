@@ -10,19 +10,17 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// A topic's directory is named after the topic and its incarnation, and holds
-// a marker that says the same:
+// A topic directory has the topic's name and incarnation both in its own name and in a marker
+// file:
 //
 //	topics/<name>@<incarnation>/INCARNATION
 //	topics/<name>@<incarnation>/<partition>.<replica>/   the partition logs
 //
-// A name that comes back has another incarnation, so another directory; a late
-// write of the old one cannot land in it. The marker tells a directory that was
-// copied, restored or renamed from one that was made here. A directory is made
-// under a temporary name ("~" cannot begin a topic's) and renamed once its
-// marker is synced, so there is never one without a marker that a later topic
-// could take for its own. What a crash leaves under a temporary name is removed when
-// the store is opened.
+// A recreated topic has a new incarnation and thus a new directory, out of reach of late writes
+// to the old one. The marker exposes a directory that was copied, restored or renamed. A
+// directory is created under a temporary name (no topic name starts with "~") and renamed once
+// its marker is synced, so it is never visible without one. Open removes temporary directories
+// left by a crash.
 const (
 	topicsDir     = "topics"
 	markerFile    = "INCARNATION"
@@ -31,12 +29,11 @@ const (
 	tempPrefix    = "~"
 )
 
-// MaxNameLength is the largest length of a topic's name, in bytes: a file name
-// has at most 255, and a name in quarantine adds 76 to it ("@", incarnation,
-// partition, replica, number).
+// MaxNameLength is the maximum length of a topic name in bytes. A file name has at most 255
+// bytes, and quarantine adds up to 76 to the topic name.
 const MaxNameLength = 179
 
-// NameError says that a name cannot be a topic's.
+// NameError reports an invalid topic name.
 type NameError struct {
 	Name   string
 	Reason string
@@ -46,8 +43,8 @@ func (e *NameError) Error() string {
 	return fmt.Sprintf("storage: topic name %q: %s", e.Name, e.Reason)
 }
 
-// ValidateName returns a *NameError unless the name is 1 to MaxNameLength of
-// the characters A-Z a-z 0-9 . _ - and neither "." nor "..".
+// ValidateName returns a *NameError unless name consists of 1 to MaxNameLength of the
+// characters A-Z a-z 0-9 . _ - and is neither "." nor "..".
 func ValidateName(name string) error {
 	if name == "" || len(name) > MaxNameLength {
 		return &NameError{name, fmt.Sprintf("its length is %d, allowed are 1 to %d", len(name), MaxNameLength)}
@@ -74,14 +71,15 @@ func validateStoredName(name string) error {
 	return ValidateName(name)
 }
 
-// MarkerError says that a topic directory is not what its name says.
+// MarkerError reports that a topic directory's marker, its INCARNATION file, does not confirm
+// the topic and incarnation in the directory's name.
 type MarkerError struct {
-	Dir string // relative to the node's
-	// Kind is misnamed, unmarked, foreign or damaged; empty: the marker could not be
-	// read, or is of a newer release, and may be right.
+	Dir string // relative to the data directory
+	// Kind is ReasonMisnamed, ReasonUnmarked, ReasonForeign or ReasonDamaged. It is empty if
+	// the marker may be valid but is unreadable or from a newer release.
 	Kind   ReasonKind
 	Reason string
-	Err    error // nil: the marker was read
+	Err    error // underlying error; may be nil
 }
 
 func (e *MarkerError) Error() string {
@@ -96,14 +94,14 @@ func (e *MarkerError) Unwrap() error { return e.Err }
 
 // TopicDir is a directory in topics/.
 type TopicDir struct {
-	Dir         string // relative to the node's
-	Name        string // of the topic; empty if Dir's name is no topic's
+	Dir         string // relative to the data directory
+	Name        string // the topic name; empty if Dir is not a valid name
 	Incarnation Incarnation
-	Foreign     error // nil: the marker says the same; else a *MarkerError
+	Foreign     error // a *MarkerError, or nil if the marker matches the name
 }
 
-// ReplicaDir is the directory of a replica's log in a topic directory, both
-// relative to the node's.
+// ReplicaDir returns the path of a replica's log in topicDir. Both are relative to the data
+// directory.
 func ReplicaDir(topicDir string, partition uint32, r ReplicaID) string {
 	return topicDir + "/" + strconv.FormatUint(uint64(partition), 10) + "." + strconv.FormatUint(uint64(r), 10)
 }
@@ -120,8 +118,8 @@ func parseTopicBase(base string) (name string, inc Incarnation, ok bool) {
 	return name, inc, true
 }
 
-// topicOf returns the topic directory that a log's directory is in; ok is false
-// if it is in none. base is the last element of topic.
+// topicOf returns the topic directory that contains rel, and its last path element. It reports
+// false if rel is not in a topic directory.
 func topicOf(rel string) (topic, base string, ok bool) {
 	rest, ok := strings.CutPrefix(rel, topicsDir+"/")
 	if !ok {
@@ -157,8 +155,8 @@ func decodeMarker(text []byte) (name string, inc Incarnation, err error) {
 	return v[0], inc, err
 }
 
-// checkMarker compares the marker of the topic directory that a log's directory
-// is in with its name. A directory outside of topics/ has none.
+// checkMarker checks the marker of the topic directory that contains rel. It returns nil for a
+// directory outside topics/.
 func (s *logSet) checkMarker(rel string) error {
 	topic, base, ok := topicOf(rel)
 	if !ok {
@@ -192,10 +190,9 @@ func (s *logSet) checkMarker(rel string) error {
 	return nil
 }
 
-// CreateTopicDir makes the directory of one incarnation of a topic and returns
-// it, relative to the node's. It is durable on return. If it is there already,
-// made by whichever process, nothing else happens; with a marker that says
-// otherwise it is a *MarkerError. Safe for concurrent use.
+// CreateTopicDir durably creates the directory of a topic incarnation and returns its path
+// relative to the data directory. If the directory exists, it only checks the marker and
+// returns a *MarkerError on a mismatch. It is safe for concurrent use.
 func (s *Store) CreateTopicDir(name string, inc Incarnation) (relDir string, err error) {
 	return s.logs.createTopicDir(name, inc)
 }
@@ -240,8 +237,8 @@ func (s *logSet) makeTopicDir(path, temp string, marker []byte) error {
 	return s.fs.Rename(temp, path)
 }
 
-// TopicDirs lists the directories in topics/, sorted by name. Unfinished ones
-// of CreateTopicDir are left out. Safe for concurrent use.
+// TopicDirs lists the directories in topics/, sorted by name, except those still being created.
+// It is safe for concurrent use.
 func (s *Store) TopicDirs() ([]TopicDir, error) { return s.logs.topicDirs() }
 
 func (s *logSet) topicDirs() ([]TopicDir, error) {
@@ -268,7 +265,7 @@ func (s *logSet) topicDirs() ([]TopicDir, error) {
 	return dirs, nil
 }
 
-// subdirs lists the directories in dir, sorted; none if there is no dir.
+// subdirs returns the sorted subdirectories of dir, or nil if dir does not exist.
 func subdirs(fsys FS, dir string) ([]string, error) {
 	names, err := listSorted(fsys, dir)
 	if isMissing(err) {
@@ -284,7 +281,7 @@ func subdirs(fsys FS, dir string) ([]string, error) {
 		}
 		info, err := fsys.Stat(fsys.PathJoin(dir, name))
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // renamed away just now
+			continue // renamed concurrently
 		}
 		if err != nil {
 			return nil, fmt.Errorf("storage: list %s: %w", dir, err)

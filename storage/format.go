@@ -9,16 +9,15 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// The formats of the journal and of the checkpoint table. Integers in headers
-// are little-endian; "uvarint" is Go's. Both begin each unit with a header of
-// 64 bytes, which lies in one sector.
+// This file defines the formats of the journal and the checkpoint table. Integers in headers
+// are little-endian, and "uvarint" is that of encoding/binary. Each unit starts with a 64-byte
+// header that lies within one sector.
 //
 // # Journal file: <dir>/journal/<number>.journal
 //
-// A file holds one generation of the journal at a time. When the checkpoint
-// table no longer needs it, it is written over from its beginning by a later
-// generation, so behind the last round there may be zeros or anything of an
-// earlier life.
+// A file holds one generation of the journal at a time. Once the checkpoint table no longer
+// needs it, a later generation overwrites it from the start, so zeros or stale data may follow
+// the last round.
 //
 //	      page 0                       page k
 //	+----------------------------+   +----------------+   +----
@@ -41,10 +40,9 @@ import (
 //	60  u32  crc32c of the body
 //	64  ...  body: frames, one behind the other; none: the round is a mark
 //
-// A round is valid if both checksums hold, generation and salt are those of
-// the file's first round, and the offset is its own. The key is drawn once for
-// a directory and kept in the checkpoint table alone: nobody who merely chooses
-// the bytes of a record can make a page of them that looks like a round.
+// A round is valid if both checksums match, its generation and salt equal those of the file's
+// first round, and its offset field is its position. The key is random per directory and stored
+// only in the checkpoint table, so a producer cannot craft a record that looks like a round.
 //
 // # Frame
 //
@@ -75,11 +73,12 @@ import (
 //	48  16   zeros
 //	64  ...  rows, by replica
 //
-// A row: u8 status (1: live; 2: set aside; 3: live, and its log failed or has no files), uvarint group, replica, length and bytes of the directory,
-// term, vote, commit; configuration; uvarint reset, start index, start term,
-// last index, last term, next offset, segment index, segment offset, segment
-// bytes, aux index; u8: 1 if files exist. With status 3 there follow the entries
-// above the last index that were applied when the generation began, as in an
+// A row holds: u8 status (1: live; 2: detached; 3: live, and its log failed or has no files);
+// uvarint group, replica, length and bytes of the directory, term, vote, commit; configuration;
+// uvarint reset, start index, start term, last index, last term, next offset, segment index,
+// segment offset, segment bytes, aux index; u8 1 if files exist. With status 3, the entries
+// above the last index that were applied when the generation began follow, as in an append:
+// first index, count, entries.
 // append: index of the first, count, entries.
 const (
 	headerSize   = 64
@@ -87,14 +86,14 @@ const (
 	journalMagic = uint32('S') | uint32('J')<<8 | uint32('R')<<16 | 1<<24
 	tableMagic   = uint32('S') | uint32('C')<<8 | uint32('T')<<16 | 1<<24
 
-	// versionMask leaves the letters of a magic number.
+	// versionMask clears the version byte of a magic number.
 	versionMask = 1<<24 - 1
 )
 
-// errTruncated says that a unit ends inside a value.
+// errTruncated reports input that ends inside a value.
 var errTruncated = errors.New("ends inside a value")
 
-// errUnknown says that an intact unit holds what this build does not know.
+// errUnknown reports an intact unit with a value that this release does not support.
 var errUnknown = errors.New("is not known to this build")
 
 // roundHeader is the header of a round.
@@ -102,13 +101,12 @@ type roundHeader struct {
 	generation uint64
 	salt       uint64
 	offset     int64
-	prev       position // of a first round: the proven end of the predecessor
+	prev       position // first round only: the proven end of the predecessor
 	bodyLen    uint32
 	bodyCRC    uint32
 }
 
-// position is a point in the journal, at the beginning of a round or at the end
-// of one.
+// position is a round boundary in the journal.
 type position struct {
 	generation uint64
 	salt       uint64
@@ -122,7 +120,7 @@ func (h roundHeader) end() int64 {
 
 func pageAlign(n int64) int64 { return (n + pageSize - 1) &^ (pageSize - 1) }
 
-// headerCRC is the checksum of a round's header by the directory's key.
+// headerCRC returns the checksum of a round header, seeded with the directory's key.
 func headerCRC(key uint64, header []byte) uint32 {
 	return codec.UpdateChecksum(uint32(key)^uint32(key>>32), header[4:headerSize])
 }
@@ -142,8 +140,8 @@ func putRoundHeader(b []byte, key uint64, h roundHeader) {
 	le.PutUint32(b[0:], headerCRC(key, b))
 }
 
-// parseRoundHeader reads a header and reports whether it is one. Whether it
-// stands where it should is the caller's to ask.
+// parseRoundHeader parses a header and reports whether it is valid. The caller must check its
+// generation, salt and offset.
 func parseRoundHeader(b []byte, key uint64) (h roundHeader, ok bool) {
 	le := binary.LittleEndian
 	if len(b) < headerSize || le.Uint32(b[4:]) != journalMagic || le.Uint32(b) != headerCRC(key, b) {
@@ -169,7 +167,7 @@ type decoder struct{ codec.Decoder }
 
 func newDecoder(b []byte) decoder { return decoder{codec.NewLenientDecoder(b, errTruncated)} }
 
-// bool refuses what is neither 0 nor 1.
+// bool decodes a byte that must be 0 or 1.
 func (d *decoder) bool() bool {
 	v := d.Byte()
 	if v > 1 {

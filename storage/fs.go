@@ -7,23 +7,21 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// FS is the file-system seam: Pebble's, which the metadata store uses as it
-// is, and the one operation more that a segment file needs. Implementations
-// are safe for concurrent use.
+// FS is the file system that a Store uses: Pebble's vfs.FS, which the metadata store shares,
+// plus Truncate. Implementations must be safe for concurrent use.
 type FS interface {
 	vfs.FS
-	// Truncate sets the size of the file at name, which exists. The new size
-	// is durable after the next Sync of a handle of that file.
+	// Truncate sets the size of an existing file. The new size is durable after the next Sync
+	// of any handle of the file.
 	Truncate(name string, size int64) error
 }
 
-// DiskFS is the machine's file system.
+// DiskFS returns the operating system's file system.
 func DiskFS() FS { return diskFS{vfs.Default} }
 
 type diskFS struct{ vfs.FS }
 
-// canonical returns dir in the one form in which the paths below it are
-// compared.
+// canonical normalizes dir so that paths below it can be compared.
 func canonical(fsys FS, dir string) (string, error) {
 	if _, ok := fsys.(diskFS); ok {
 		return filepath.Abs(dir)

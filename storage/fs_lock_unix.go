@@ -8,10 +8,9 @@ import (
 	"syscall"
 )
 
-// Lock locks the file at name, which it makes if it is missing, until the
-// result is closed. The lock belongs to the open file, not to the process or to
-// the path (flock, not fcntl): a second one fails in this process too, and under
-// whatever name the directory is reached, and a failed one releases nothing.
+// Lock creates the file if necessary and locks it until the result is closed. It uses flock,
+// not fcntl, so a second Lock also fails within this process or through another path, and a
+// failed attempt releases nothing.
 func (diskFS) Lock(name string) (io.Closer, error) {
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR|syscall.O_CLOEXEC, 0o644)
 	if err != nil {
@@ -19,7 +18,7 @@ func (diskFS) Lock(name string) (io.Closer, error) {
 	}
 	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		_ = f.Close()
-		return nil, err // a bare errno: EWOULDBLOCK if another has it
+		return nil, err // a bare errno, EWOULDBLOCK if the lock is held
 	}
 	return f, nil
 }

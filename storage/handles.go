@@ -9,21 +9,19 @@ import (
 	"github.com/stelelog/stele/internal/shortage"
 )
 
-// handles keeps the files of all segments of a store that were used last open,
-// so that ten thousand logs need few descriptors. Safe for concurrent use.
+// handles is an LRU cache of open segment files, shared by all logs of a store. It is safe for
+// concurrent use.
 //
-// A file with bytes that are not synced is synced before it is closed: once
-// the last descriptor is gone, the system may forget that it failed to write
-// them back, and a later sync would claim what is not so. Only those who write
-// or sync a log close such a file: a reader may be one who cannot wait for a
-// sync, and has its own file to close if there is no other.
+// A dirty file is synced before it is closed: after the last descriptor is closed, the kernel
+// may forget a writeback error and a later sync would falsely succeed. Only writers evict dirty
+// files. A reader must not wait for a sync, and closes its own file if no other is clean.
 type handles struct {
 	fs  FS
-	max int // open files that are kept; pinned ones may exceed it
+	max int // capacity; pinned files may exceed it
 
 	mu struct {
 		sync.Mutex
-		used list.List // of *handle, the last used in front
+		used list.List // of *handle, most recently used first
 	}
 }
 
@@ -34,12 +32,11 @@ type handle struct {
 
 	// Guarded by handles.mu.
 	pins int
-	elem *list.Element // nil: no longer kept; the last pin closes it
-	sync bool          // when it was taken out: before it is closed
+	elem *list.Element // nil once evicted; the last unpin then closes the file
+	sync bool          // set at eviction: sync before closing
 }
 
-// needsSync reports whether a sync that is still to come will claim bytes of
-// the file.
+// needsSync reports whether the file is dirty and its log can still be synced.
 func (hd *handle) needsSync() bool { return hd.seg.dirty() && !hd.seg.log.ended.Load() }
 
 func newHandles(fsys FS, max int) *handles {
@@ -71,12 +68,12 @@ func (h *handles) pinFor(s *segment, maySync bool) (*handle, error) {
 	file, err := s.open(h.fs)
 	if err != nil {
 		if _, retired := h.kept(s); retired != nil {
-			err = retired // it was removed meanwhile
+			err = retired // removed concurrently
 		}
 		return nil, err
 	}
 	h.mu.Lock()
-	if s.handle != nil || s.retired { // another was faster
+	if s.handle != nil || s.retired { // lost a race with another pin or a removal
 		h.mu.Unlock()
 		file.Close()
 		return h.pinFor(s, maySync)
@@ -104,8 +101,8 @@ func (h *handles) kept(s *segment) (*handle, error) {
 	return hd, nil
 }
 
-// unpin lets go of a file and syncs none. A writer that opens the next file
-// makes up for those that are too many.
+// unpin releases a file. It never syncs, so excess dirty files stay open until a writer next
+// opens a file.
 func (h *handles) unpin(hd *handle) {
 	h.mu.Lock()
 	hd.pins--
@@ -128,9 +125,8 @@ func (h *handles) unpin(hd *handle) {
 // searchDepth bounds the search for a file that can be closed without a sync.
 const searchDepth = 32
 
-// evictLocked takes out the files that are too many: the least used of those
-// that need no sync; if there is none among the least used, and maySync, the
-// least used.
+// evictLocked removes files until the cache is within its capacity. It prefers the least
+// recently used clean files, and takes dirty ones only if maySync is true.
 func (h *handles) evictLocked(maySync bool) []*handle {
 	var victims []*handle
 	for h.mu.used.Len() > h.max {
@@ -160,7 +156,7 @@ func (h *handles) victimLocked(maySync bool) *handle {
 			dirty = hd
 		}
 		depth++
-		if !maySync { // the next reader finds the clean ones sooner
+		if !maySync { // shorten the next reader's search for a clean file
 			h.mu.used.MoveToFront(hd.elem)
 		}
 	}
@@ -179,14 +175,13 @@ func (h *handles) removeLocked(hd *handle) {
 func closeAll(victims []*handle) {
 	for _, hd := range victims {
 		if hd.sync {
-			_ = hd.seg.syncFile(hd.file) // a failure is the log's from now on
+			_ = hd.seg.syncFile(hd.file) // a failure is recorded in the log
 		}
 		hd.file.Close()
 	}
 }
 
-// renew closes the file of the segment, once it is not pinned: the next pin opens
-// what is there by then.
+// renew closes the segment's file once it is unpinned, so that the next pin reopens it by name.
 func (h *handles) renew(s *segment) {
 	h.mu.Lock()
 	var victims []*handle
@@ -200,7 +195,7 @@ func (h *handles) renew(s *segment) {
 	closeAll(victims)
 }
 
-// isRetired reports whether the segment is no longer of its log.
+// isRetired reports whether the segment was trimmed or its log closed.
 func (s *segment) isRetired() bool {
 	h := s.log.logs.files
 	h.mu.Lock()
@@ -208,7 +203,7 @@ func (s *segment) isRetired() bool {
 	return s.retired
 }
 
-// retire closes the file of the segment, once it is not pinned, for good.
+// retire closes the segment's file once it is unpinned, and rejects later pins.
 func (h *handles) retire(s *segment) {
 	h.mu.Lock()
 	s.retired = true

@@ -10,27 +10,27 @@ import (
 	"strconv"
 )
 
-// Identity says whose a directory is. A fresh one has only the nonce and the
-// names; the rest is set once, when the node is adopted by a cluster.
+// Identity identifies the node that owns a data directory. A new directory has only the nonce
+// and the names. The rest is set when the node joins a cluster.
 type Identity struct {
-	Nonce     Nonce  // of this life of the directory; never changes
-	Name      string // what the host calls the node; never changes
-	Cluster   string // name of the cluster; never changes
+	Nonce     Nonce  // random ID of this data directory; immutable
+	Name      string // the node's configured name; immutable
+	Cluster   string // the cluster's name; immutable
 	ClusterID ClusterID
 	Epoch     uint64 // recovery epoch
-	Node      NodeID // 0: not known yet
-	Genesis   []byte // the adopted genesis, opaque here; nil: none
+	Node      NodeID // 0 until assigned
+	Genesis   []byte // the cluster's initial configuration, opaque to storage; nil until known
 
-	// Recovering is the forced recovery that has begun to change the directory, and
-	// has not ended; if Fenced is set, too, it includes the directory and has not
-	// begun to change it. Until it has ended Open refuses. The zero value: none.
+	// Recovering is the unfinished forced recovery, or zero if there is none. Open fails while
+	// it is set. If Fenced is also set, the recovery includes this directory but has not been
+	// applied to it yet.
 	Recovering Recovering
-	// Fenced is a newer recovery epoch than Epoch that the node has met: its
-	// cluster went on without it, or without what Recovering has to make of it. 0: none.
+	// Fenced is a recovery epoch newer than Epoch that the node has seen, or 0. It means that
+	// the cluster was recovered without this node, or before Recovering was applied here.
 	Fenced uint64
 }
 
-// IdentityError says that a directory is not the one that was asked for.
+// IdentityError reports that a data directory does not match the configuration.
 type IdentityError struct {
 	Path  string
 	Field string // "format version", "node name", "cluster name", "nonce"
@@ -46,29 +46,29 @@ const (
 	identityFile    = "IDENTITY"
 	identityKind    = "identity"
 	identityVersion = 1
-	// recoveredVersion is of an identity that says something of a recovery which
-	// a build of version 1 must not overlook.
+	// recoveredVersion is used when an identity has recovery fields, which releases that know
+	// only version 1 must not ignore.
 	recoveredVersion = 2
 )
 
-// encodeIdentity makes the sealed text
+// encodeIdentity returns the sealed text
 //
 //	stele identity 1
 //	nonce <32 hexadecimal digits>
 //	name "<node name>"
 //	cluster "<cluster name>"
-//	cluster-id <32 hexadecimal digits, zeros: none yet>
+//	cluster-id <32 hexadecimal digits, zeros if unset>
 //	epoch <decimal>
-//	node <decimal, 0: none yet>
-//	genesis <hexadecimal digits, none: not adopted>
+//	node <decimal, 0 if unset>
+//	genesis <hexadecimal digits, empty if unset>
 //	crc32c <8 hexadecimal digits>
 //
-// or, while a recovery is under way or once the node was fenced, as version 2
-// with three more lines before the last one:
+// During a forced recovery, or once the node is fenced, it writes version 2, with three more
+// lines before the checksum:
 //
-//	recovering <decimal: the epoch to be, 0: none>
-//	plan <32 hexadecimal digits: of that recovery>
-//	fenced <decimal: the newer epoch that was met, 0: none>
+//	recovering <decimal: the target epoch, or 0>
+//	plan <32 hexadecimal digits: the recovery's plan ID>
+//	fenced <decimal: the newer epoch seen, or 0>
 func encodeIdentity(id Identity) []byte {
 	fields := []field{
 		{"nonce", id.Nonce.String()},
@@ -103,7 +103,7 @@ func decodeIdentity(text []byte) (Identity, error) {
 		return id, err
 	}
 	var node uint64
-	var errs [10]error // of the fields
+	var errs [10]error // one per field
 	errs[0] = decodeHex(id.Nonce[:], v[0])
 	id.Name, errs[1] = strconv.Unquote(v[1])
 	id.Cluster, errs[2] = strconv.Unquote(v[2])
@@ -158,7 +158,7 @@ func readIdentity(fsys FS, dir string) (Identity, error) {
 	return id, nil
 }
 
-// newIdentity begins a life: the nonce and the names are durable on return.
+// newIdentity durably writes the identity of a new directory, with a random nonce.
 func newIdentity(fsys FS, dir, name, cluster string, random func() uint64) (Identity, error) {
 	id := Identity{Name: name, Cluster: cluster}
 	for id.Nonce.IsZero() {
@@ -179,17 +179,16 @@ func (id Identity) check(path, name, cluster string) error {
 	return nil
 }
 
-// Identity returns what the directory's IDENTITY says. The Genesis is shared
-// and must not be changed. Safe for concurrent use.
+// Identity returns the contents of the IDENTITY file. The caller must not modify Genesis. It is
+// safe for concurrent use.
 func (s *Store) Identity() Identity { return s.home.current() }
 
-// Fresh reports whether this Open found an empty directory and began its life.
+// Fresh reports whether Open found the directory empty and initialized it.
 func (s *Store) Fresh() bool { return s.home.fresh }
 
-// SetIdentity replaces the directory's IDENTITY, whole or not at all; it is
-// durable on return. The nonce and the names cannot change (*IdentityError).
-// After another error the old one or the new one is on the disk, and Identity
-// still returns the old one. Safe for concurrent use.
+// SetIdentity atomically and durably replaces the IDENTITY file. Changing the nonce or a name
+// is an *IdentityError. After another error, the disk holds either version and Identity still
+// returns the old one. It is safe for concurrent use.
 func (s *Store) SetIdentity(id Identity) error {
 	// Each attempt writes a new file, so none relies on the sync of an earlier one.
 	return s.logs.retrier.Do(func() error { return s.home.set(id) })
@@ -224,5 +223,5 @@ func (h *home) set(id Identity) error {
 	return nil
 }
 
-// isMissing reports whether err says that there is no such file.
+// isMissing reports whether err is fs.ErrNotExist.
 func isMissing(err error) bool { return errors.Is(err, fs.ErrNotExist) }

@@ -15,14 +15,13 @@ const (
 	lockFile      = "LOCK"
 	formatFile    = "FORMAT"
 	formatKind    = "directory"
-	formatVersion = 1 // of the layout of a node's directory
+	formatVersion = 1 // version of the directory layout
 )
 
-// home is a node's directory: locked, of a known format, and with an identity.
+// home is a locked data directory with a supported format and an identity.
 //
-// The files are made in the order LOCK, FORMAT, IDENTITY, and each is durable
-// before the next; whatever is made later is made in a directory that has an
-// identity. So a directory without one that holds anything else has lost it.
+// LOCK, FORMAT and IDENTITY are created in that order, each durable before the next and before
+// any other file. A directory with other files but no identity has therefore lost it.
 type home struct {
 	fs    FS
 	dir   string
@@ -35,22 +34,22 @@ type home struct {
 	}
 }
 
-// ForeignError says that a directory holds something and was never a node's.
-// Nothing was made or changed in it.
+// ForeignError reports a directory that is neither empty nor a Stele data directory. Nothing in
+// it was changed.
 type ForeignError struct {
 	Dir   string
-	Entry string // one of those that are not ours
+	Entry string // one of the unexpected entries
 }
 
 func (e *ForeignError) Error() string {
 	return fmt.Sprintf("storage: %s is not empty and not a Stele directory: it holds %q", e.Dir, e.Entry)
 }
 
-// openHome locks the directory, which is made if it is missing, and reads its
-// identity, or begins a life if it is empty. A LOCK, a FORMAT and temporary
-// files alone count as empty. On an error nothing stays locked.
+// openHome creates the directory if necessary, locks it and reads its identity, or initializes
+// it if it is empty. LOCK, FORMAT and temporary files do not count as content. On error the
+// lock is released.
 func openHome(fsys FS, dir, name, cluster string, random func() uint64) (_ *home, err error) {
-	// Even a LOCK would be too much to leave in a stranger's directory.
+	// Do not leave a LOCK file in an unrelated directory.
 	if err := checkForeign(fsys, dir); err != nil {
 		return nil, err
 	}
@@ -81,7 +80,7 @@ func (h *home) identify(name, cluster string, random func() uint64) error {
 			return fmt.Errorf("storage: write %s: %w", path, err)
 		}
 	case isMissing(err):
-		if err := checkForeign(h.fs, h.dir); err != nil { // it came just now
+		if err := checkForeign(h.fs, h.dir); err != nil { // files may have appeared since the first check
 			return err
 		}
 		return &DamageError{Path: h.fs.PathJoin(h.dir, formatFile), Reason: "is missing", Err: err}
@@ -105,7 +104,7 @@ func (h *home) identify(name, cluster string, random func() uint64) error {
 			return err
 		}
 	}
-	// The process that made these names may have died before it synced them.
+	// An earlier process may have crashed before syncing the directory.
 	if err := syncDir(h.fs, h.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", h.dir, err)
 	}
@@ -113,7 +112,8 @@ func (h *home) identify(name, cluster string, random func() uint64) error {
 	return nil
 }
 
-// isEmpty reports whether nothing in the directory can have been relied on.
+// isEmpty reports whether the directory holds at most the remains of an interrupted
+// initialization.
 func isEmpty(fsys FS, dir string) (bool, error) {
 	names, err := fsys.List(dir)
 	if err != nil {
@@ -122,13 +122,13 @@ func isEmpty(fsys FS, dir string) (bool, error) {
 	return !slices.ContainsFunc(names, isReliable), nil
 }
 
-// isReliable reports whether something of the name can have been relied on.
+// isReliable reports whether an entry makes a data directory non-empty.
 func isReliable(name string) bool {
 	return !ignoredInHome(name) && name != lockFile && strings.TrimSuffix(name, tempSuffix) != formatFile && name != identityFile+tempSuffix
 }
 
-// checkForeign returns a *ForeignError if there is something in the directory
-// and nothing that every node's has. One that lost only some of it is damaged.
+// checkForeign returns a *ForeignError if the directory is not empty and has none of FORMAT,
+// IDENTITY and the journal. If only some are missing, it is corrupt instead.
 func checkForeign(fsys FS, dir string) error {
 	names, err := listSorted(fsys, dir)
 	if isMissing(err) {
@@ -174,8 +174,8 @@ func lockDir(fsys FS, dir string) (io.Closer, error) {
 	if err == nil {
 		return lock, nil
 	}
-	// A file that cannot be made is a *fs.PathError; a lock that another holds
-	// is a bare errno or text, and EAGAIN in any case.
+	// Failing to create the file is a *fs.PathError. A held lock is a bare errno, plain text,
+	// or EAGAIN in any form.
 	var pathErr *fs.PathError
 	if errors.As(err, &pathErr) && !errors.Is(err, syscall.EAGAIN) {
 		return nil, fmt.Errorf("storage: lock %s: %w", path, err)
@@ -183,9 +183,8 @@ func lockDir(fsys FS, dir string) (io.Closer, error) {
 	return nil, fmt.Errorf("%w: %s: %w", ErrLocked, path, err)
 }
 
-// makeDirs makes a directory and its missing parents, and makes all of their
-// names durable, also that of dir if it was there: the process that made it
-// may have died before it synced it.
+// makeDirs creates dir and its missing parents and makes their names durable. It does so even
+// if dir exists, because its creator may have crashed before syncing.
 func makeDirs(fsys FS, dir string) error {
 	var made []string // innermost first
 	for at := dir; ; {
@@ -211,9 +210,8 @@ func makeDirs(fsys FS, dir string) error {
 	return nil
 }
 
-// syncParent makes the name of path durable. The parent of a mount point or of
-// the root may be closed to us; what is above a directory that was there before
-// is the host's.
+// syncParent makes the name of path durable. It ignores permission errors: the parent of a
+// mount point may be inaccessible, and is the operator's responsibility.
 func syncParent(fsys FS, path string) error {
 	parent := fsys.PathDir(path)
 	if parent == path {

@@ -6,16 +6,16 @@ import (
 	"strconv"
 )
 
-// NodeID names one life of one data directory. It is allocated once per life
-// nonce and never reused.
+// NodeID identifies one data directory in a cluster. It is allocated once per [Nonce] and never
+// reused.
 type NodeID uint64
 
-// GroupID names one raft group for all time.
+// GroupID identifies a raft group. It is never reused.
 type GroupID uint64
 
-// ReplicaID names one stint of a node in one raft group. It is the id that
-// raft, the journal and every message use, and it is never reused: a delayed
-// answer of an earlier stint must not vouch for a later, emptier log.
+// ReplicaID identifies one membership of a node in a raft group, and is the ID that raft uses.
+// It is never reused, so that a delayed response from a removed replica cannot count for a
+// newer one with a shorter log.
 type ReplicaID uint64
 
 // MetadataGroup is the group of the metadata log; every node has a replica.
@@ -24,22 +24,23 @@ const MetadataGroup GroupID = 1
 // Term is a raft term.
 type Term uint64
 
-// Index is a position in a raft log. The first entry of a group that the
-// creating command lists is 2: index 1 of term 1 stands for its creation.
+// Index is a position in a raft log. For a group's initial members, index 1 in term 1
+// represents the group's creation and the first entry is 2.
 type Index uint64
 
 // Offset is a record's position in a partition, assigned without gaps from 0.
 type Offset int64
 
-// Incarnation names one life of a topic name: 128 random bits chosen by the
-// proposer of the topic's creation.
+// Incarnation distinguishes topics that had the same name at different times. It is 128 random
+// bits, chosen when the topic's creation is proposed.
 type Incarnation [16]byte
 
-// Nonce names one life of a data directory before it has a NodeID: 128 random
-// bits, written before anything else.
+// Nonce identifies a data directory before it has a NodeID. It is 128 random bits, written when
+// the directory is initialized.
 type Nonce [16]byte
 
-// ClusterID is made at genesis and carried by every frame once it is known.
+// ClusterID identifies a cluster. It is chosen at bootstrap and sent with every network frame
+// once it is known.
 type ClusterID [16]byte
 
 func (n NodeID) String() string    { return "n" + strconv.FormatUint(uint64(n), 10) }
@@ -59,7 +60,7 @@ func (n Nonce) IsZero() bool { return n == Nonce{} }
 // IsZero reports whether the cluster id is not known yet.
 func (c ClusterID) IsZero() bool { return c == ClusterID{} }
 
-// ParseIncarnation reads what String wrote.
+// ParseIncarnation parses the result of [Incarnation.String].
 func ParseIncarnation(s string) (Incarnation, error) {
 	var i Incarnation
 	b, err := hex.DecodeString(s)

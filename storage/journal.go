@@ -19,21 +19,20 @@ const (
 	journalDir    = "journal"
 	journalSuffix = ".journal"
 
-	// growBy is how far a file's first life is filled with zeros ahead of the
-	// rounds: a round that overwrites syncs in half the time of one that makes
-	// the file longer.
+	// growBy is how far a new file is zero-filled ahead of the rounds. Syncing an overwrite
+	// takes half as long as syncing a write that extends the file.
 	growBy = 4 << 20
 	// largeRound is the average round size above which writing the zeros costs more
 	// than it saves.
 	largeRound = 32 << 10
 	// keepBuffer is the largest buffer that is kept for the next round.
 	keepBuffer = 16 << 20
-	// spareFiles is how many free files are kept to be written again.
+	// spareFiles is the number of free files kept for reuse.
 	spareFiles = 2
 )
 
-// journal writes rounds, generations and the checkpoint table. What it writes,
-// and in which order, is what recovery.go argues from.
+// journal writes rounds, generations and the checkpoint table. The argument in recovery.go
+// depends on the order of its writes.
 type journal struct {
 	fs     FS
 	direct DirectFS // may be nil
@@ -43,11 +42,11 @@ type journal struct {
 	rand   func() uint64
 	logger *zap.Logger
 
-	// writing is held for the length of a round or a rotation.
+	// writing is held during a round or a rotation.
 	writing struct {
 		sync.Mutex
 		gate gate
-		file vfs.File // of the generation at; nil before the first and once closed
+		file vfs.File // the current generation; nil before the first and once closed
 		name string
 		at   position // end of the last synced round
 		size int64    // of the file
@@ -57,8 +56,8 @@ type journal struct {
 		average int64        // moving average of the round size
 		synced  syncedEnd
 	}
-	// checkpointing is held for the length of a checkpoint. It guards rescued:
-	// what the rows of the newest copy have of failed logs.
+	// checkpointing is held during a checkpoint. It guards rescued, the rows of failed logs in
+	// the newest copy of the table.
 	checkpointing sync.Mutex
 	rescued       map[ReplicaID]ReplicaState
 	// mu is a leaf.
@@ -66,10 +65,10 @@ type journal struct {
 		sync.Mutex
 		failed     error // sticky
 		files      []journalFile
-		lastNumber uint64 // of a file
+		lastNumber uint64 // highest file number used
 		copies     [2]tableAt
-		// switched tells a running checkpoint which logs are gone since its
-		// states were captured: the replica's newest reset, or gone.
+		// switched lists the logs that were replaced or removed since a running checkpoint's
+		// states were captured. The value is the newest reset ID, or gone.
 		switched      map[ReplicaID]uint64
 		checkpointing bool
 	}
@@ -79,21 +78,21 @@ type journal struct {
 type journalFile struct {
 	number     uint64
 	size       int64
-	generation uint64 // that it holds, complete or being written; 0: none
+	generation uint64 // complete or being written; 0 if none
 	salt       uint64
 }
 
-// tableAt is what a copy of the table names; the zero value: nothing.
+// tableAt identifies the generation that a copy of the table refers to, if any.
 type tableAt struct{ generation, salt uint64 }
 
-// gone stands for the log of a replica that was destroyed or set aside.
+// gone is the reset ID recorded for a destroyed or detached replica.
 const gone = math.MaxUint64
 
 func journalName(number uint64) string {
 	return strconv.FormatUint(number, 10) + journalSuffix
 }
 
-// parseJournalName is the reverse of journalName and knows no other spelling.
+// parseJournalName is the inverse of journalName. It accepts only the canonical form.
 func parseJournalName(name string) (number uint64, ok bool) {
 	digits, ok := strings.CutSuffix(name, journalSuffix)
 	if !ok {
@@ -121,7 +120,7 @@ func (j *journal) failure() error {
 	return j.mu.failed
 }
 
-// writeRound writes frames behind the last round and syncs.
+// writeRound appends frames as one round and syncs it.
 func (j *journal) writeRound(frames []Frame) error {
 	w := &j.writing
 	w.Lock()
@@ -140,7 +139,7 @@ func (j *journal) writeRound(frames []Frame) error {
 	return nil
 }
 
-// rotate begins a generation behind prev and returns its number.
+// rotate starts a new generation and returns its number.
 func (j *journal) rotate(states []ReplicaState, frames []Frame) (uint64, error) {
 	w := &j.writing
 	w.Lock()
@@ -197,7 +196,7 @@ func (j *journal) begin(generation uint64, prev position, states []ReplicaState,
 	return old.Close()
 }
 
-// emptyRound returns buf with room for a header and nothing else.
+// emptyRound resets buf to a zeroed round header.
 func emptyRound(buf []byte) []byte {
 	var header [headerSize]byte
 	return append(buf[:0], header[:]...)
@@ -221,7 +220,7 @@ func carryFrames(states []ReplicaState) []Frame {
 	return frames
 }
 
-// putRound seals the round in buf, writes it at h.offset and syncs it. The
+// putRound fills in the header of the round in buf, writes it at h.offset and syncs it. The
 // caller holds writing.
 func (j *journal) putRound(h roundHeader) error {
 	w := &j.writing
@@ -260,19 +259,18 @@ func (j *journal) finishRound(h roundHeader) error {
 	return nil
 }
 
-// padPage appends zeros up to a whole number of pages, so that a round never
-// makes the system read what it overwrites.
+// padPage pads b with zeros to whole pages, which avoids a read-modify-write.
 func padPage(b []byte) []byte {
 	var zeros [pageSize]byte
 	return append(b, zeros[:pageAlign(int64(len(b)))-int64(len(b))]...)
 }
 
-// growFile makes the file longer than a round that ends at end, if it is
-// shorter, by zeros behind that round. The round's own sync makes the size
-// durable. On a full disk, or if rounds are large, it does without the zeros.
+// growFile extends the file with zeros after end if a round that ends there would not fit. The
+// round's sync makes the size durable. It skips the zeros on a full disk or if rounds are
+// large.
 func (j *journal) growFile(end int64) error {
 	w := &j.writing
-	f := unreserved(w.file) // zeros are worth no ballast
+	f := unreserved(w.file) // do not spend ballast on zeros
 	if end <= w.size {
 		return nil
 	}
@@ -284,7 +282,7 @@ func (j *journal) growFile(end int64) error {
 	for at := end; at < size; {
 		n := min(size-at, int64(len(zeros)))
 		if err := w.direct.write(f, zeros[:n], at); isNoSpace(err) {
-			size = at // nothing was promised of the zeros: the round itself may find room
+			size = at // the zeros are optional, and the round may still fit
 			break
 		} else if err != nil {
 			return err
@@ -309,8 +307,7 @@ func (j *journal) needsRotation() bool {
 	return j.writing.at.offset >= j.target
 }
 
-// noteSwitched records for a running checkpoint which logs the synced frames
-// ended.
+// noteSwitched records the logs that the synced frames replaced or removed.
 func (j *journal) noteSwitched(frames []Frame) {
 	for i := range frames {
 		f := &frames[i]
@@ -332,8 +329,8 @@ func (j *journal) noteSwitched(frames []Frame) {
 	}
 }
 
-// forgetSwitched is called when states were captured that know of all that was
-// switched; a checkpoint that still runs has older ones.
+// forgetSwitched clears mu.switched after new states were captured, unless a checkpoint of
+// older states is still running.
 func (j *journal) forgetSwitched() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -342,7 +339,7 @@ func (j *journal) forgetSwitched() {
 	}
 }
 
-// isSwitched reports whether the log that st names is gone.
+// isSwitched reports whether the log in st was replaced or removed.
 func (j *journal) isSwitched(st *ReplicaState) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -350,8 +347,7 @@ func (j *journal) isSwitched(st *ReplicaState) bool {
 	return ok && (to == gone || to != st.Log.Reset)
 }
 
-// close waits for the round and the checkpoint that run; later calls fail with
-// ErrClosed.
+// close waits for a running round and checkpoint. Later calls return ErrClosed.
 func (j *journal) close() error {
 	_ = j.fail(ErrClosed)
 	j.checkpointing.Lock()

@@ -8,10 +8,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// takeFile returns the file for a new generation: one that lies behind the
-// older copy of the table, whoever falls back to that, or a new one. Whatever
-// the sync of the new generation says, the file is not taken again before it
-// lies behind the older copy.
+// takeFile returns a free or new file for a generation. Even if writing the generation fails,
+// the file is not reused until both copies of the table are past it.
 func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -27,8 +25,8 @@ func (j *journal) takeFile(generation, salt uint64) (_ journalFile, isNew bool) 
 	return f, true
 }
 
-// freeLocked returns the files that hold no generation which a copy of the
-// table still needs, the largest first: they are whole already.
+// freeLocked returns the files that neither copy of the table needs, largest first because
+// those need not grow.
 func (j *journal) freeLocked() []*journalFile {
 	needed := min(j.mu.copies[0].generation, j.mu.copies[1].generation)
 	var free []*journalFile
@@ -41,9 +39,8 @@ func (j *journal) freeLocked() []*journalFile {
 	return free
 }
 
-// dropFiles removes the free files that are too many or too large to be kept.
-// A removal that a crash undoes brings back a file that is as free as before,
-// so there is nothing to sync, and one that fails costs only the space.
+// dropFiles removes the free files that are too many or too large to keep. It does not sync,
+// and only logs errors: a file that survives is still free.
 func (j *journal) dropFiles() {
 	for _, f := range j.surplus() {
 		if err := j.fs.Remove(j.path(journalName(f.number))); err != nil && !isMissing(err) {
@@ -53,8 +50,8 @@ func (j *journal) dropFiles() {
 	}
 }
 
-// surplus takes the files that are to be removed out of the list. Their numbers
-// are not used again by this process.
+// surplus removes the files to delete from the list and returns them. This process does not
+// reuse their numbers.
 func (j *journal) surplus() []journalFile {
 	j.mu.Lock()
 	defer j.mu.Unlock()

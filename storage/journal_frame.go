@@ -32,7 +32,7 @@ func appendFrameHead(b []byte, kind FrameKind, group GroupID, replica ReplicaID)
 	return binary.AppendUvarint(b, uint64(replica))
 }
 
-// appendStaged appends what a Begin does not say of a log.
+// appendStaged appends the fields of p that Begin does not have.
 func appendStaged(b []byte, p *LogPosition) []byte {
 	for _, v := range [...]uint64{uint64(p.StartIndex), uint64(p.StartTerm), uint64(p.SegIndex), uint64(p.SegOffset),
 		uint64(p.SegBytes), uint64(p.AuxIndex)} {
@@ -126,7 +126,7 @@ func (d *decoder) frame() Frame {
 	return f
 }
 
-// staged reads where the log of a reset stands.
+// staged decodes the position of a reset's staged log.
 func (d *decoder) staged(g *Begin) *LogPosition {
 	p := &LogPosition{
 		Reset: g.Reset, LastIndex: g.Index, LastTerm: g.Term, NextOffset: g.NextOffset, Exists: true,

@@ -5,20 +5,19 @@ import (
 	"fmt"
 )
 
-// gate keeps what recovery would refuse, or misread, out of the journal: there
-// it would stop the node at its next start. It knows of each replica what the
-// journal says of it.
+// gate validates frames before they are written. A frame that recovery would reject or misread
+// would otherwise stop the node at its next start.
 //
-// A refusal is a bug of the caller. It is as final as a failed write, because
-// the caller's idea of what is durable is wrong.
+// A rejection is a bug in the caller. It fails the journal like a write error, because the
+// caller's view of the durable state is wrong.
 type gate struct {
 	replicas  map[ReplicaID]*progress
 	destroyed destroyedIDs
 }
 
-// DestroyedError refuses to begin a replica under the id of one that was
-// destroyed: late messages of that one would vouch for the new one's log. Ids are
-// allocated once, so this is a bug of whoever allocates them.
+// DestroyedError reports an attempt to create a replica with the ID of a destroyed one, whose
+// delayed messages could count for the new log. IDs must never be reused, so it indicates a bug
+// in their allocation.
 type DestroyedError struct {
 	Group   GroupID
 	Replica ReplicaID
@@ -28,12 +27,11 @@ func (e *DestroyedError) Error() string {
 	return fmt.Sprintf("storage: %v of %v was destroyed: no replica begins under its id again", e.Replica, e.Group)
 }
 
-// destroyedIDs are the last replicas that were destroyed: in this process, and in
-// the journal that it replayed. They are not all, since a node may destroy any
-// number of them: who allocates ids must not rest on it.
+// destroyedIDs remembers the most recently destroyed replicas, including those seen during
+// replay. It is bounded, so ID allocation must not rely on it.
 type destroyedIDs struct {
 	known map[ReplicaID]bool
-	order []ReplicaID // a ring, once it is full
+	order []ReplicaID // a ring buffer once full
 	next  int
 }
 
@@ -56,7 +54,7 @@ func (d *destroyedIDs) add(r ReplicaID) {
 	d.known[r] = true
 }
 
-// progress is the end of what the journal holds of a replica.
+// progress is a replica's latest state in the journal.
 type progress struct {
 	group GroupID
 	live  bool
@@ -76,7 +74,7 @@ func newGate(states []ReplicaState, destroyed destroyedIDs) gate {
 	return g
 }
 
-// admit takes the frames of a round, in order.
+// admit validates the frames of a round in order and records their effect.
 func (g *gate) admit(frames []Frame) error {
 	for i := range frames {
 		if err := g.admitFrame(&frames[i]); err != nil {
@@ -148,9 +146,8 @@ func (p *progress) append(hard HardState, entries []Entry) error {
 	return nil
 }
 
-// admitCapture takes the states that begin a generation. They must be those of
-// all replicas, at the end of what is durable: what they lack is lost once the
-// table names the generation.
+// admitCapture validates the states that start a generation. They must cover all replicas and
+// match the end of the journal, because anything they omit is lost at the next checkpoint.
 func (g *gate) admitCapture(states []ReplicaState) error {
 	if len(states) != len(g.replicas) {
 		return fmt.Errorf("storage: the states of %d replicas were captured, there are %d", len(states), len(g.replicas))
@@ -173,7 +170,7 @@ func (g *gate) admitCapture(states []ReplicaState) error {
 		}
 	}
 	for i := range states {
-		// What was applied is committed, whether or not a frame has said so yet.
+		// Applied entries are committed, even if no frame has recorded that yet.
 		if p := g.replicas[states[i].Replica]; p.live {
 			p.hard.Commit = states[i].Hard.Commit
 		}

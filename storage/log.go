@@ -10,16 +10,13 @@ import (
 	"github.com/stelelog/stele/internal/shortage"
 )
 
-// Log is the partition log of one replica: its committed and applied entries,
-// and nothing else, so it is only ever appended to. What is appended is
-// readable but not durable before Sync: after a crash a log is cut at the position
-// in the checkpoint table and written again from the journal.
+// Log is the partition log of one replica. It holds only committed and applied entries, so it
+// is append-only. Appended entries are readable at once and durable after Sync. After a crash,
+// the log is truncated at its checkpointed position and refilled from the journal.
 //
-// One writer at a time, and any number of readers, which never see half a
-// frame: they read below the position that the writer published. A reader that
-// meets bytes that are not what was written gets a *DamageError and the log
-// goes on; after any error of Append, WriteAux or Sync the log has failed, and
-// all later calls of those three return that error.
+// A Log supports one writer and any number of readers, which never see a partial frame. Reading
+// corrupt data returns a *DamageError and leaves the log usable. A failed Append, WriteAux or
+// Sync fails the log: all three return that error from then on.
 type Log struct {
 	logs    *logSet
 	group   GroupID
@@ -39,21 +36,21 @@ type Log struct {
 	linked   atomic.Bool // the entry for dir in its parent is durable
 
 	abandoned atomic.Bool // closed without a sync
-	ended     atomic.Bool // mu.err is set: no sync claims anything any more
+	ended     atomic.Bool // mu.err is set, so no further sync can succeed
 	hints     hints
 	onDamage  atomic.Pointer[func(Index)]
 	onForeign atomic.Pointer[func(error)]
-	foreign   atomic.Pointer[LogClosedError] // not nil: disowned
+	foreign   atomic.Pointer[LogClosedError] // set once the directory's marker mismatches
 
 	mu struct {
 		sync.RWMutex
-		segments []*segment // oldest first; a reader may keep it, so what it holds never changes
-		start    waypoint   // of the first one, or where that will begin
-		trimmed  []*segment // oldest first: no longer of the log, and their files wait for the table
+		segments []*segment // oldest first; readers share the array, so elements never change
+		start    waypoint   // start of the first segment, even if it does not exist yet
+		trimmed  []*segment // oldest first; deleted once the checkpoint table no longer needs them
 		pos      LogPosition
 		unsynced []*segment // written since the last sync, oldest first
-		newNames bool       // files were made, renamed or removed since then
-		aux      []Index    // side files that have no final name yet
+		newNames bool       // files were created, renamed or removed since the last sync
+		aux      []Index    // state snapshots that still have a temporary name
 		err      error      // sticky
 	}
 }
@@ -77,14 +74,14 @@ func (l *Log) view() (view, error) {
 	return view{l.mu.segments, l.mu.start, l.mu.pos}, nil
 }
 
-// OpenLog opens the partition log of a live replica at st.Log: everything
-// beyond it is cut. No frame is read, whatever the log's size, and no side file:
-// one that is missing is for who reads it. A log that is shorter, or missing though it exists, is a *DamageError; a topic directory
-// without the marker of its name a *MarkerError. A replica's log can be open
-// once. Files and directories are made by the first write that needs them.
-// Logs of the replica that st.Log.Reset does not name are unlinked: those that a
-// reset replaced, and those that were staged for one that did not come.
-// Safe for concurrent use.
+// OpenLog opens the partition log of a live replica and truncates it at st.Log. It reads no
+// frames or state snapshots, and files and directories are created by the first write that
+// needs them. It deletes the replica's other logs: those replaced by a reset and those staged
+// for a reset that did not happen.
+//
+// It returns a *DamageError if the log is missing or too short, and a *MarkerError if the topic
+// directory's marker does not match. A log can be open only once at a time. OpenLog is safe for
+// concurrent use.
 func (s *Store) OpenLog(st ReplicaState) (*Log, error) {
 	open := func() (*Log, error) { return s.logs.openLog(st, false) }
 	if _, _, ok := topicOf(st.Dir); ok {
@@ -93,9 +90,8 @@ func (s *Store) OpenLog(st ReplicaState) (*Log, error) {
 	return shortage.Get(s.logs.retrier, open) // the node cannot run without its metadata log
 }
 
-// OpenDamagedLog opens a log that OpenLog refuses because the segment that is written
-// last is missing or ends too early: what is missing is damage that a Verifier finds.
-// Until it was repaired nothing may be appended. All else is as with OpenLog.
+// OpenDamagedLog is like OpenLog, but accepts a missing or short active segment. A Verifier
+// reports the missing part as corruption. The caller must not append until it is repaired.
 func (s *Store) OpenDamagedLog(st ReplicaState) (*Log, error) { return s.logs.openLog(st, true) }
 
 func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
@@ -109,7 +105,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
 	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir, buffer: logBuffer{pool: &s.pool}}
 	s.topics.RLock()
 	defer s.topics.RUnlock()
-	// Once it is registered a checkpoint may sync it: not before it is made.
+	// A checkpoint can find the log once it is registered, and must wait until it is open.
 	l.syncing.Lock()
 	defer l.syncing.Unlock()
 	if err := s.own(st.Dir); err != nil {
@@ -129,7 +125,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
 		s.unregister(l)
 		return nil, err
 	}
-	s.unstage(st.Replica, dir) // if that is the log which is open now
+	s.unstage(st.Replica, dir) // in case the staged log was just opened
 	s.unlinkOthers(st, names)
 	return l, nil
 }
@@ -142,20 +138,19 @@ func (l *Log) Position() LogPosition {
 	return l.mu.pos
 }
 
-// StartOffset is the offset of the first record, NextOffset the one behind the
-// last. Safe for concurrent use.
+// StartOffset returns the offset of the first record. It is safe for concurrent use.
 func (l *Log) StartOffset() Offset {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.mu.start.offset
 }
 
-// NextOffset is the offset that the next record gets.
+// NextOffset returns the offset of the next record to be appended.
 func (l *Log) NextOffset() Offset { return l.Position().NextOffset }
 
-// OnDamage has f told when a read meets bytes that are not what was written, with the
-// first entry of their segment; nil: nobody is. It comes again with each such read. It
-// is called by readers, so it must not block. Safe for concurrent use.
+// OnDamage sets f to be called for each read that finds corruption, with the first index of the
+// affected segment. A nil f removes the callback. f runs on the reader's goroutine and must not
+// block. OnDamage is safe for concurrent use.
 func (l *Log) OnDamage(f func(first Index)) {
 	if f == nil {
 		l.onDamage.Store(nil)
@@ -164,7 +159,7 @@ func (l *Log) OnDamage(f func(first Index)) {
 	l.onDamage.Store(&f)
 }
 
-// met tells of an error of a read in a segment, if that is of damage.
+// met calls the OnDamage callback if err is a *DamageError.
 func (l *Log) met(err error, s *segment) {
 	var damage *DamageError
 	if f := l.onDamage.Load(); f != nil && errors.As(err, &damage) {
@@ -172,7 +167,7 @@ func (l *Log) met(err error, s *segment) {
 	}
 }
 
-// failed returns the error that ended the writing of this log.
+// failed returns the error that failed or closed the log, or nil.
 func (l *Log) failed() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -190,9 +185,9 @@ func (l *Log) fail(err error) error {
 	return l.mu.err
 }
 
-// Close syncs what was appended and closes the files, once no reader uses them.
-// Every later call fails with ErrClosed. After a failed Close the log cannot
-// be opened again before RewindLog: what its files hold is not known.
+// Close syncs the log and closes its files once no reader uses them. Later calls fail with
+// ErrClosed. If Close fails, the files are in an unknown state and the log cannot be reopened
+// before RewindLog.
 func (l *Log) Close() error {
 	err := l.Sync()
 	l.abandon()
@@ -202,7 +197,7 @@ func (l *Log) Close() error {
 // abandon closes the files without a sync.
 func (l *Log) abandon() {
 	l.abandoned.Store(true)
-	l.writing.Lock() // no Append is under way, and no later one begins
+	l.writing.Lock() // wait for a running Append
 	defer l.writing.Unlock()
 	l.flushing.Lock()
 	l.logs.unregister(l)
@@ -213,7 +208,7 @@ func (l *Log) abandon() {
 	l.stream.signal()
 	l.stream.exited.Wait()
 	l.mu.RLock()
-	segments := slices.Concat(l.mu.trimmed, l.mu.segments, l.writer.sealed) // the last of a failed Append
+	segments := slices.Concat(l.mu.trimmed, l.mu.segments, l.writer.sealed) // writer.sealed is left over from a failed Append
 	l.mu.RUnlock()
 	for _, s := range segments {
 		l.logs.files.retire(s)

@@ -5,18 +5,18 @@ import "fmt"
 // maxPending is how many encoded bytes an Append holds before it writes them.
 const maxPending = 1 << 20
 
-// writer is the state of the one who appends. It runs ahead of what is
-// published, by at most one Append.
+// writer is the append state of a log. It is at most one Append ahead of the position that
+// readers see.
 type writer struct {
 	log    *Log
 	pos    LogPosition
-	sealed []*segment // made by this Append, not published yet; the last is active
+	sealed []*segment // created by this Append and not yet published; the last is active
 	mark   int64      // position of the last waypoint in the active segment
 }
 
-// Append writes entries behind the last one, which they continue in index,
-// term and offset. They are readable on return, not durable. Payloads are
-// copied. One call at a time; it may run beside all other methods.
+// Append appends entries, which must continue the log in index, term and offset. They are
+// readable on return and durable after Sync. Payloads are copied. Only one Append may run at a
+// time; readers and Sync may run concurrently.
 func (l *Log) Append(entries []LogEntry) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -33,7 +33,7 @@ func (l *Log) Append(entries []LogEntry) error {
 	return nil
 }
 
-// publish shows the readers what the writer wrote.
+// publish makes the writer's position visible to readers.
 func (l *Log) publish() {
 	w := &l.writer
 	l.mu.Lock()
@@ -85,7 +85,7 @@ func (w *writer) append(entries []LogEntry) error {
 	return w.flush(buf)
 }
 
-// check refuses an entry that does not continue the log.
+// check rejects an entry that is malformed or does not continue the log.
 func (w *writer) check(f *FrameView) error {
 	if err := f.checkShape(); err != nil {
 		return err
@@ -98,7 +98,7 @@ func (w *writer) next() waypoint {
 	return waypoint{w.pos.LastIndex + 1, w.pos.NextOffset, w.pos.SegBytes, w.pos.LastTerm}
 }
 
-// active is the segment that is written; nil if there is none yet.
+// active returns the segment being written, or nil.
 func (w *writer) active() *segment {
 	if n := len(w.sealed); n > 0 {
 		return w.sealed[n-1]
@@ -110,7 +110,7 @@ func (w *writer) active() *segment {
 	return nil
 }
 
-// place moves the position behind the frame.
+// place advances the position past the frame.
 func (w *writer) place(f *FrameView, size int64) {
 	if at := w.next(); at.pos-w.mark >= waypointDistance {
 		w.active().addWritten(at)
@@ -139,8 +139,8 @@ func (w *writer) roll() error {
 	return nil
 }
 
-// makeDir makes the log's directory. The one that it is in is there: a topic's
-// directory that was moved away must not come back without its marker.
+// makeDir creates the log's directory. It checks the marker first, so that a topic directory
+// that was moved away is not recreated without one.
 func (l *Log) makeDir() error {
 	if err := l.logs.retrier.Do(l.own); err != nil {
 		return err
@@ -164,8 +164,8 @@ func (w *writer) flush(frames []byte) error {
 	return w.log.writeThrough(s, pos, frames)
 }
 
-// noteWrite notes what the next Sync has to do, while the file is still pinned:
-// a sync that began before the write must not count for it.
+// noteWrite records a write for the next Sync; a sync that started earlier does not cover it.
+// The file must still be pinned.
 func (l *Log) noteWrite(s *segment, upTo int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -8,12 +8,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// MaxAux is the largest side file of a log, in bytes of data.
+// MaxAux is the maximum size in bytes of a state snapshot passed to [Log.WriteAux].
 const MaxAux = 256 << 20
 
-// WriteAux writes what the state machine knows at the entry i, which is at or
-// below LastIndex and above all side files before, and makes it the position's
-// AuxIndex. Sync makes it durable. One call at a time, and none beside Append.
+// WriteAux stores a snapshot of the state machine at entry i in an auxiliary file and sets the
+// position's AuxIndex to i. i must be above the previous AuxIndex and at most LastIndex. The
+// snapshot is durable after Sync. WriteAux must not be called concurrently with itself or
+// Append.
 func (l *Log) WriteAux(i Index, data []byte) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -36,9 +37,8 @@ func (l *Log) WriteAux(i Index, data []byte) error {
 	return nil
 }
 
-// writeAux writes under a temporary name, so that a side file that has its own
-// name is whole. The name, and the sync, are left to Sync: a state machine
-// that writes aside need not wait for the disk.
+// writeAux writes a snapshot under a temporary name, so that a file with its final name is
+// always complete. Sync syncs and renames it, so the state machine does not wait for the disk.
 func (l *Log) writeAux(i Index, data []byte) error {
 	if err := l.makeDir(); err != nil { // a log without entries has no files
 		return err
@@ -53,7 +53,7 @@ func (l *Log) writeAux(i Index, data []byte) error {
 
 func (l *Log) auxPath(i Index) string { return l.logs.fs.PathJoin(l.dir, auxName(i)) }
 
-// settleAux syncs a side file and gives it its name, which is not durable yet.
+// settleAux syncs a snapshot and renames it. It does not sync the directory.
 func (l *Log) settleAux(i Index) error {
 	temp := l.auxPath(i) + tempSuffix
 	f, err := l.logs.retrying().OpenReadWrite(temp, vfs.WriteCategoryUnspecified)
@@ -66,11 +66,10 @@ func (l *Log) settleAux(i Index) error {
 	return l.logs.retrying().Rename(temp, l.auxPath(i))
 }
 
-// RewriteAux writes the side file that the position names again, for one that is
-// not as it was written: data is what it held. It is durable on return. Safe beside
-// all other methods.
+// RewriteAux durably replaces the corrupt snapshot at the position's AuxIndex. data must be its
+// original content. It is safe for concurrent use.
 func (l *Log) RewriteAux(i Index, data []byte) error {
-	l.syncing.Lock() // what was written aside has its name, or waits for it
+	l.syncing.Lock() // no Sync is renaming a snapshot
 	defer l.syncing.Unlock()
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -96,8 +95,8 @@ func (l *Log) RewriteAux(i Index, data []byte) error {
 	return nil
 }
 
-// Asides returns the entries of the side files that have a name, oldest first: those
-// that ReadAux may read. Only names are looked at.
+// Asides returns the indexes of the synced state snapshots, oldest first, for use with ReadAux.
+// It does not read their contents.
 func (l *Log) Asides() (all []Index, err error) {
 	names, err := listSorted(l.logs.fs, l.dir)
 	if isMissing(err) {
@@ -111,9 +110,9 @@ func (l *Log) Asides() (all []Index, err error) {
 	return all, err
 }
 
-// ReadAux returns what WriteAux wrote at the entry i. One that is not there is
-// fs.ErrNotExist; if the position names it, or it is not as it was written, it is a
-// *DamageError. Safe beside all other methods.
+// ReadAux returns the snapshot that WriteAux stored at entry i. It returns a *DamageError if
+// the snapshot is corrupt, or is missing although it is the position's AuxIndex. Any other
+// missing snapshot is fs.ErrNotExist. It is safe for concurrent use.
 func (l *Log) ReadAux(i Index) ([]byte, error) {
 	view, err := l.view()
 	if err != nil {
@@ -127,7 +126,7 @@ func (l *Log) ReadAux(i Index) ([]byte, error) {
 	if isMissing(err) {
 		b, err = readSmall(l.logs.fs, path+tempSuffix, auxHeader+MaxAux)
 	}
-	if isMissing(err) { // it was given its name just now
+	if isMissing(err) { // it may have been renamed just now
 		b, err = readSmall(l.logs.fs, path, auxHeader+MaxAux)
 	}
 	if isMissing(err) && i == view.pos.AuxIndex {
@@ -143,18 +142,16 @@ func (l *Log) ReadAux(i Index) ([]byte, error) {
 	return data, nil
 }
 
-// named is what a row of the table says of a log's beginning.
+// named holds the fields of a table row that determine which files a log needs.
 type named struct {
-	reset uint64 // of the log
+	reset uint64 // the log's reset ID
 	start Index  // the log holds entries above it
-	aux   Index  // the side file; 0: none
+	aux   Index  // the state snapshot, or 0
 }
 
-// checkpointed is called with the rows of the newest copy of the table once they
-// are durable. The other copy names what the rows before named, so the side
-// files and the trimmed segments of the same log below both are needed no more.
-// A failure to remove one is no failure: it is removed at the next open, a side
-// file with the next.
+// checkpointed is called with the rows of a newly durable copy of the table. It deletes the
+// snapshots and trimmed segments that neither these rows nor the previous ones need. Errors are
+// ignored: a leftover is deleted after the next open or with the next snapshot.
 func (s *logSet) checkpointed(rows []ReplicaState) {
 	now := map[ReplicaID]named{}
 	for i := range rows {
@@ -182,7 +179,7 @@ func (s *logSet) checkpointed(rows []ReplicaState) {
 	}
 }
 
-// removeAux removes the side files below keep.
+// removeAux removes the state snapshots below keep.
 func (l *Log) removeAux(keep Index) {
 	names, err := l.logs.fs.List(l.dir)
 	if err != nil || l.own() != nil {

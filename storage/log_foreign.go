@@ -5,32 +5,26 @@ import (
 	"fmt"
 )
 
-// A topic's directory may turn out to be another one than was made here: copied,
-// restored, renamed, or without its marker. The marker is compared when the
-// directory is made or found, when a log in it is opened, and whenever a file of an
-// open log is: files are opened lazily and closed again, so a log that was right
-// when it was opened need not be later. It is compared, too, before anything is
-// removed or repaired by name. A marker that cannot be read says nothing: that call
-// fails, and no more.
+// A topic directory may be replaced, restored or renamed, or lose its marker, at any time.
+// Because files are opened lazily, the marker is checked whenever a file is opened, removed or
+// repaired by name, as well as when the directory or a log in it is opened. An unreadable
+// marker fails only the current call.
 //
-// Then all logs of the directory are disowned: every call of them, from that moment
-// on, is a *LogClosedError, and no byte of the directory is read, written or removed.
-// Their owner closes them and moves the directory to quarantine. What they had is
-// lost to this node, and a log that is opened in a new directory says so: it is
-// damage (ErrLogLost), unless there was nothing in it. So a replica never goes on
-// with less than it vouched for.
+// On a mismatch, all logs in the directory are disowned: their calls return a *LogClosedError
+// and no longer touch the files. The owner closes them and quarantines the directory. Reopening
+// a non-empty log in a new directory fails with ErrLogLost, so a replica never continues with
+// less than it acknowledged.
 
-// ErrLogClosed is matched by the *LogClosedError of a log that was disowned. It is
-// no statement about records: they are to be read elsewhere, or later.
+// ErrLogClosed matches a *LogClosedError. The records may still be available on other replicas,
+// or later on this node.
 var ErrLogClosed = errors.New("storage: the log was closed: its directory is not what was made here")
 
-// ErrLogLost is matched by the *DamageError of opening a log of which nothing is
-// there, though there should be, or not its first segment. It has to come from another
-// replica as a whole.
+// ErrLogLost matches the *DamageError from opening a log whose directory or first segment is
+// missing. The whole log must be copied from another replica.
 var ErrLogLost = errors.New("the log is lost")
 
-// LogClosedError is the error of all calls of a log that was disowned. It matches
-// ErrLogClosed, and ErrClosed.
+// LogClosedError is returned by all calls on a log after its topic directory's marker was found
+// not to match. It matches ErrLogClosed and ErrClosed.
 type LogClosedError struct {
 	Replica ReplicaID
 	Err     *MarkerError
@@ -42,35 +36,34 @@ func (e *LogClosedError) Error() string {
 
 func (e *LogClosedError) Unwrap() error { return e.Err }
 
-// Is matches what a closed log is, too.
+// Is reports whether target is ErrLogClosed or ErrClosed.
 func (e *LogClosedError) Is(target error) bool { return target == ErrLogClosed || target == ErrClosed }
 
-// CheckTopicDir compares the marker of a directory of topics/ with its name. A
-// *MarkerError with a Kind says that it is another one; all open logs in it are
-// disowned then.
-// Safe for concurrent use.
+// CheckTopicDir checks the marker of a directory in topics/ against its name. A *MarkerError
+// with a Kind reports a mismatch, and all open logs in the directory then return a
+// *LogClosedError. It is safe for concurrent use.
 func (s *Store) CheckTopicDir(relDir string) error {
-	s.logs.topics.RLock() // else it might be another one until its logs are disowned
+	s.logs.topics.RLock() // keep the directory in place until its logs are disowned
 	defer s.logs.topics.RUnlock()
 	return s.logs.own(relDir)
 }
 
-// OnForeign has f told, once, when the log is disowned: with a *LogClosedError; nil:
-// nobody is. It is called by whoever noticed, so it must not block. Safe for
-// concurrent use.
+// OnForeign sets f to be called once, with a *LogClosedError, when the topic directory's marker
+// is found not to match. A nil f removes the callback. f runs on the goroutine that found the
+// mismatch and must not block. OnForeign is safe for concurrent use.
 func (l *Log) OnForeign(f func(error)) {
 	if f == nil {
 		l.onForeign.Store(nil)
 		return
 	}
 	l.onForeign.Store(&f)
-	if e := l.foreign.Load(); e != nil { // before it was asked for
+	if e := l.foreign.Load(); e != nil { // already disowned
 		f(e)
 	}
 }
 
-// own compares the marker of the directory that the log is in. The error is what the
-// caller of the log gets.
+// own checks the marker of the log's topic directory, disowns its logs on a mismatch, and
+// returns the error for the log's caller.
 func (l *Log) own() error {
 	err := l.logs.checkMarker(l.rel)
 	var marker *MarkerError
@@ -83,8 +76,8 @@ func (l *Log) own() error {
 	return err
 }
 
-// own is checkMarker, and disowns the logs of a directory that it refuses. The caller
-// holds topics.
+// own is like checkMarker, but disowns the directory's logs on a mismatch. The caller holds
+// topics.
 func (s *logSet) own(rel string) error {
 	err := s.checkMarker(rel)
 	var marker *MarkerError
@@ -94,12 +87,12 @@ func (s *logSet) own(rel string) error {
 	return err
 }
 
-// disown ends all that is open or staged in a topic's directory. Nothing is closed
-// yet: whoever notices may be in the middle of a call of one of the logs.
+// disown fails all open and staged logs in a topic directory. It does not close them, because
+// the caller may be inside one of their methods.
 //
-// The directory is still the one whose marker was read: the caller holds topics, or by
-// is the log that read it and is in use. A directory is moved only when no log in it is,
-// so a log that is closed meanwhile disowns nothing: what is open now is in the next one.
+// The directory must be the one whose marker was read: either the caller holds topics, or by is
+// the log that read it. A directory moves only when none of its logs is open, so if by was
+// closed meanwhile, the open logs may belong to a replacement and disown does nothing.
 func (s *logSet) disown(marker *MarkerError, by *Log) {
 	s.mu.Lock()
 	if by != nil && s.mu.open[by.replica] != by && s.mu.staged[by.replica] != by {
@@ -127,8 +120,8 @@ func (s *logSet) disown(marker *MarkerError, by *Log) {
 	}
 }
 
-// lost is what a log is that was written to a directory which was not its own: what of
-// it is durable, and where, nobody knows.
+// lost returns an ErrLogLost error if the log was disowned after data was written, since it is
+// unknown where that data went.
 func (l *Log) lost() error {
 	if l.foreign.Load() == nil || !l.Position().Exists {
 		return nil

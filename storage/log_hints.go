@@ -2,19 +2,18 @@ package storage
 
 import "sync"
 
-// hintCount is how many readers of one log can go on without a lookup.
+// hintCount is the number of sequential readers per log that can avoid a lookup.
 const hintCount = 8
 
-// hints remember where the last reads ended: one that goes on from there finds
-// its place at once. What is forgotten costs a lookup.
+// hints caches where recent reads ended, so that a sequential read needs no lookup.
 type hints struct {
 	mu   sync.Mutex
-	last []hint // made by the first read: most logs are never read
-	next int    // slot of the next one
+	last []hint // allocated by the first read; most logs are never read
+	next int    // slot to fill next
 }
 
 type hint struct {
-	seg *segment // nil: free
+	seg *segment // nil if the slot is free
 	at  waypoint
 }
 
@@ -28,9 +27,8 @@ func (h *hints) add(s *segment, at waypoint) {
 	h.next = (h.next + 1) % hintCount
 }
 
-// take returns the place in the segment where the entry index begins, or, if
-// index is 0, a frame of the offset. The reader's next hint takes its slot, so
-// that a fast reader does not drive out the others'.
+// take returns the cached position of index or, if index is 0, of offset. The reader's next
+// hint reuses the slot, so a fast reader does not evict the others.
 func (h *hints) take(s *segment, offset Offset, index Index) (waypoint, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -8,9 +8,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// cut makes the files what pos says: later segments and side files are removed,
-// the last segment is truncated. Only names and sizes are looked at. It returns
-// the names that it found.
+// cut truncates the log at pos: it removes later segments and snapshots and shortens the last
+// segment. It inspects only names and sizes, and returns the names it found.
 func (l *Log) cut(pos LogPosition) (names []string, err error) {
 	if err := checkPosition(pos); err != nil {
 		return nil, fmt.Errorf("storage: log of %v: %w", l.replica, err)
@@ -30,7 +29,7 @@ func (l *Log) cut(pos LogPosition) (names []string, err error) {
 		return nil, &DamageError{Path: l.dir, Reason: err.Error()}
 	}
 	if pos.Exists {
-		// Only its name said with which offset the log begins, so it cannot be made again.
+		// Only the first segment's name records the start offset, so it cannot be repaired.
 		if first := plan.segments[0].index; first != pos.StartIndex+1 {
 			return nil, lostError(l.dir, fmt.Sprintf("the first segment begins with entry %d, not %d", first, pos.StartIndex+1), nil)
 		}
@@ -47,8 +46,8 @@ func (l *Log) cut(pos LogPosition) (names []string, err error) {
 	return names, nil
 }
 
-// onlyStaged reports whether a log's directory holds none of its segments, and a log
-// that was staged to take its place: what was lost is still lost if that ended halfway.
+// onlyStaged reports whether a directory has a staged log but no segments, as after an
+// interrupted attempt to replace a lost log.
 func onlyStaged(names []string) (staged bool) {
 	for _, name := range names {
 		if _, _, ok := parseSegmentName(name); ok {
@@ -59,7 +58,7 @@ func onlyStaged(names []string) (staged bool) {
 	return staged
 }
 
-// fillActive makes the last segment as long as it was, with zeros.
+// fillActive extends the active segment with zeros to its expected size.
 func (l *Log) fillActive(pos LogPosition) error {
 	names, err := l.logs.fs.List(l.dir)
 	if !pos.Exists || isMissing(err) || onlyStaged(names) {
@@ -146,7 +145,7 @@ func (l *Log) begin(pos LogPosition, plan cutPlan) {
 	l.writer = writer{log: l, pos: pos}
 }
 
-// checkPosition refuses a position that no log can have.
+// checkPosition rejects an inconsistent position.
 func checkPosition(p LogPosition) error {
 	ok := p.LastIndex >= p.StartIndex && p.LastTerm >= p.StartTerm && p.NextOffset >= 0 && p.AuxIndex <= p.LastIndex
 	if p.Exists {
@@ -163,13 +162,13 @@ func checkPosition(p LogPosition) error {
 
 // cutPlan says what to do with the files of a log's directory.
 type cutPlan struct {
-	segments []waypoint // that stay, oldest first
+	segments []waypoint // to keep, oldest first
 	trimmed  []waypoint // below the start: a copy of the table may still name them
 	remove   []string
 }
 
-// planCut decides by name (they are sorted) which files of a directory belong to the log at pos.
-// Names that are not the log's are left alone.
+// planCut decides from the sorted names which files belong to the log at pos. It ignores
+// unrelated files.
 func planCut(names []string, pos LogPosition) (cutPlan, error) {
 	var plan cutPlan
 	for _, name := range names {
@@ -195,8 +194,7 @@ func planCut(names []string, pos LogPosition) (cutPlan, error) {
 	return plan, plan.check(pos)
 }
 
-// check compares the segments that stay with the position. The names' order is
-// that of the indexes, since they are padded with zeros.
+// check compares the kept segments with pos. Names are zero-padded, so they sort by index.
 func (plan *cutPlan) check(pos LogPosition) error {
 	if !pos.Exists {
 		return nil

@@ -7,35 +7,35 @@ import (
 	"sort"
 )
 
-// ErrCompacted is the error of asking for entries that the log no longer has.
+// ErrCompacted is returned for entries that were trimmed from the log.
 var ErrCompacted = errors.New("storage: the entry is below the start of the log")
 
-// ErrBeyond is the error of asking for entries that the log does not have yet.
+// ErrBeyond is returned for entries after the end of the log.
 var ErrBeyond = errors.New("storage: the entry is beyond the end of the log")
 
-// OutOfRangeError says that a log has no record at an offset.
+// OutOfRangeError reports an offset outside the log.
 type OutOfRangeError struct {
 	Offset     Offset
-	Start, End Offset // the log has the records from Start to before End
+	Start, End Offset // the log holds the offsets [Start, End)
 }
 
 func (e *OutOfRangeError) Error() string {
 	return fmt.Sprintf("storage: offset %d is not in [%d, %d)", e.Offset, e.Start, e.End)
 }
 
-// Read is what ReadAt found. Its payloads alias Buf.
+// Read is the result of [Log.ReadAt]. The payloads of Frames alias Buf.
 type Read struct {
 	Buf    []byte
 	Frames []FrameView
 }
 
-// ReadAt reads whole frames, from the one that holds the offset from on, and
-// appends their bytes to buf, which is grown if they do not fit: about maxBytes
-// of frames, but at least one if there is any, and none beyond the end of a
-// segment. Frames without records are among them. At NextOffset there are
-// none; outside of the log it is an *OutOfRangeError. Every checksum is
-// verified: what fails it is a *DamageError. The caller owns Buf and Frames.
-// Safe for concurrent use.
+// ReadAt reads whole frames, starting with the one that contains the offset from, and appends
+// their bytes to buf. It returns about maxBytes, and at least one frame unless from is
+// NextOffset. It stops at the end of a segment. Frames without records are included. The caller
+// owns the result.
+//
+// It returns an *OutOfRangeError if from is outside the log, and a *DamageError if a checksum
+// does not match. It is safe for concurrent use.
 func (l *Log) ReadAt(from Offset, maxBytes int, buf []byte) (Read, error) {
 	v, err := l.view()
 	if err != nil {
@@ -55,10 +55,9 @@ func (l *Log) ReadAt(from Offset, maxBytes int, buf []byte) (Read, error) {
 	return Read{Buf: r.buf, Frames: r.frames}, err
 }
 
-// Entries returns the entries of [lo, hi): about maxBytes of frames, but at
-// least one, and none beyond the end of a segment, so there may be fewer than
-// would fit. Entries that are below the start are ErrCompacted, beyond the end
-// ErrBeyond. The entries are the caller's; they share one buffer. Safe for
+// Entries returns a prefix of the entries in [lo, hi): about maxBytes of frames, at least one
+// entry, and none past the end of a segment. It returns ErrCompacted or ErrBeyond if the range
+// is outside the log. The caller owns the entries, which share one buffer. It is safe for
 // concurrent use.
 func (l *Log) Entries(lo, hi Index, maxBytes int) ([]Entry, error) {
 	v, err := l.view()
@@ -87,26 +86,26 @@ func (l *Log) Entries(lo, hi Index, maxBytes int) ([]Entry, error) {
 	return entries, nil
 }
 
-// reading is one ReadAt or Entries.
+// reading holds the state of one read.
 type reading struct {
 	view
 	log      *Log
 	maxBytes int64
-	skipTo   Offset // frames that end at or before it come before the first
-	from     Index  // and those below it; 0: any
-	limit    Index  // no frame at or beyond it
+	skipTo   Offset // if from is 0, skip frames that end at or before this offset
+	from     Index  // first index to read; 0 to read by offset
+	limit    Index  // exclusive upper bound
 
 	buf    []byte
 	frames []FrameView
 }
 
-// before reports whether a frame comes before the first that is wanted.
+// before reports whether f precedes the requested range.
 func (r *reading) before(f *FrameView) bool {
 	return f.Index < r.from || r.from == 0 && f.NextOffset() <= r.skipTo
 }
 
-// run reads from the frame that is wanted first. after reports whether a
-// waypoint lies behind the start of that frame.
+// run performs the read. after reports whether a waypoint is past the start of the first
+// requested frame.
 func (r *reading) run(after func(waypoint) bool) error {
 	k := sort.Search(len(r.segments), func(k int) bool { return after(r.segments[k].first) }) - 1
 	kept := len(r.buf)
@@ -121,7 +120,7 @@ func (r *reading) run(after func(waypoint) bool) error {
 			r.log.met(err, r.segments[k])
 			return err
 		}
-		k++ // there were only frames before the first
+		k++ // all frames in this segment were skipped
 	}
 }
 
@@ -172,11 +171,10 @@ func (r *reading) pin(k int) (hd segmentReader, end int64, err error) {
 	return hd, end, nil
 }
 
-// minRead is the least that is read at a time: a header alone is not worth it.
+// minRead is the minimum read size, which avoids a system call for a header alone.
 const minRead = 4 << 10
 
-// readChunk reads frames at the place at, at least one, and returns the place
-// behind the last one.
+// readChunk reads at least one frame from at and returns the position after the last.
 func (r *reading) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint, error) {
 	base := len(r.buf)
 	size := min(max(r.maxBytes, minRead), r.boundary(hd.seg, at, end)-at.pos)
@@ -206,7 +204,7 @@ func (r *reading) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint
 	return next, err
 }
 
-// boundary is a place at or behind the last frame that is wanted.
+// boundary returns a file position at or after the end of the last requested frame.
 func (r *reading) boundary(s *segment, at waypoint, end int64) int64 {
 	_, next, ok := s.pointBefore(func(p waypoint) bool { return p.index >= r.limit })
 	if ok && next.pos > at.pos && next.pos < end {
@@ -215,8 +213,8 @@ func (r *reading) boundary(s *segment, at waypoint, end int64) int64 {
 	return end
 }
 
-// take verifies the frames of b, which begins at the place at, and keeps those
-// that are wanted and whole.
+// take verifies the frames in b, which starts at the waypoint at, and keeps the complete ones
+// in the requested range.
 func (r *reading) take(s *segment, b []byte, at waypoint, end int64) (waypoint, error) {
 	r.frames = make([]FrameView, 0, countFrames(b, r.maxBytes))
 	var taken int64
@@ -254,8 +252,8 @@ func (r *reading) take(s *segment, b []byte, at waypoint, end int64) (waypoint, 
 	return at, nil
 }
 
-// countFrames counts the frames that begin in the first maxBytes of b, by their
-// sizes alone, which nobody vouches for yet.
+// countFrames estimates the number of frames that start in the first maxBytes of b from their
+// unverified sizes.
 func countFrames(b []byte, maxBytes int64) (n int) {
 	b = b[:min(int64(len(b)), maxBytes)]
 	for len(b) >= frameHeader {
@@ -279,7 +277,7 @@ func (r *reading) checkEnd(k int, at waypoint, end int64) error {
 	return nil
 }
 
-// grow makes b longer by n bytes, whose values are not defined.
+// grow extends b by n bytes of unspecified content.
 func grow(b []byte, n int64) []byte {
 	return slices.Grow(b, int(n))[:len(b)+int(n)]
 }

@@ -5,10 +5,9 @@ import (
 	"slices"
 )
 
-// Sync makes durable what was appended and written aside before the call: the
-// files, oldest first, and the names of new ones up to the node's directory.
-// It may run beside all other methods, so what is appended meanwhile need not
-// wait for it.
+// Sync makes the entries and state snapshots written before the call durable, including new
+// directory entries up to the data directory. It is safe for concurrent use and does not block
+// Append.
 func (l *Log) Sync() error {
 	l.syncing.Lock()
 	defer l.syncing.Unlock()

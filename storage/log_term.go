@@ -5,9 +5,9 @@ import (
 	"sort"
 )
 
-// Term returns the term of the entry i, of [StartIndex, LastIndex]. Terms never
-// fall, so between two places of the same term no file is read. The errors are
-// those of Entries. Safe for concurrent use.
+// Term returns the term of entry i, which must be in [StartIndex, LastIndex]. It reads no file
+// if the nearest known positions on both sides have the same term. Errors are as for Entries.
+// It is safe for concurrent use.
 func (l *Log) Term(i Index) (Term, error) {
 	v, err := l.view()
 	switch {
@@ -39,7 +39,7 @@ func (l *Log) Term(i Index) (Term, error) {
 	return r.term(k)
 }
 
-// term reads the term of the frame that is wanted, in segment k.
+// term reads the term of entry r.from from segment k.
 func (r *reading) term(k int) (Term, error) {
 	s := r.segments[k]
 	t, err := r.termOnce(k)

@@ -5,21 +5,20 @@ import (
 	"slices"
 )
 
-// Trim lets go the front of the log: if more than limit bytes of entries at or
-// below upTo are there, as many whole segments as leave keep bytes of them, and
-// never the one that is written. What is let go cannot be read any more, and the
-// position's StartIndex says so; whoever relies on the log must not need entries
-// at or below upTo. One call at a time, and none beside Append.
+// Trim drops whole segments from the start of the log if the entries up to upTo exceed limit
+// bytes. It keeps at least keep bytes of those entries, and always the active segment. Dropped
+// entries become unreadable and StartIndex advances, so the caller must no longer need entries
+// up to upTo. Trim must not be called concurrently with itself or Append.
 //
-// The files are removed behind the checkpoint that makes both copies of the
-// table name the new start, so whichever copy a crash leaves finds its segments.
+// The files are deleted once both copies of the checkpoint table have the new start, so that
+// either copy can be recovered.
 func (l *Log) Trim(upTo Index, limit, keep int64) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
 	if err := l.failed(); err != nil {
 		return err
 	}
-	segments := l.mu.segments // only who holds writing changes the list
+	segments := l.mu.segments // only the holder of writing changes the list
 	whole, sizes, err := l.sizesUpTo(segments, upTo)
 	if err != nil {
 		return fmt.Errorf("storage: trim %s: %w", l.dir, err)
@@ -36,8 +35,8 @@ func (l *Log) Trim(upTo Index, limit, keep int64) error {
 	return nil
 }
 
-// sizesUpTo returns how many segments hold nothing above upTo, but for the one
-// that is written, and the sizes of all that hold nothing above it.
+// sizesUpTo returns the number of sealed segments with no entry above upTo, and their sizes,
+// followed by the active segment's size if it also qualifies.
 func (l *Log) sizesUpTo(segments []*segment, upTo Index) (whole int, sizes []int64, err error) {
 	for whole+1 < len(segments) && segments[whole+1].first.index <= upTo+1 {
 		size, err := segments[whole].sealedSize()
@@ -53,7 +52,7 @@ func (l *Log) sizesUpTo(segments []*segment, upTo Index) (whole int, sizes []int
 	return whole, sizes, nil
 }
 
-// trimCount decides how many of the first whole segments go.
+// trimCount returns how many of the sealed segments to drop.
 func trimCount(sizes []int64, whole int, limit, keep int64) (n int) {
 	total := int64(0)
 	for _, s := range sizes {
@@ -69,15 +68,11 @@ func trimCount(sizes []int64, whole int, limit, keep int64) (n int) {
 	return n
 }
 
-// TrimTo lets go all segments that hold nothing but entries at or below
-// start.Index, never the one that is written, and returns how many bytes those
-// were. start is where a segment began in the log of a replica, as
-// SegmentStart returned it, and is a segment's begin in all others': then
-// all of them let go the same. What does not begin there, because its segments
-// are of another size, lets go whole segments below, and needs their terms. A
-// start that the log has passed changes nothing. For the rest see Trim.
-//
-// No frame of what goes is read: it may be damaged.
+// TrimTo drops the sealed segments that have no entry above start.Index and returns their total
+// size. start comes from SegmentStart on any replica. Replicas with the same segment size drop
+// the same segments without reading them, so they may be corrupt. If no segment begins at
+// start, TrimTo stops at the previous boundary and must look up its term. A start before the
+// log's own has no effect. See Trim for concurrency and file deletion.
 func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -103,7 +98,7 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 		first.termBefore = start.Term
 	}
 	for _, s := range segments[:n] {
-		if size, err := s.sealedSize(); err == nil { // a missing one has none
+		if size, err := s.sealedSize(); err == nil { // a missing file counts as empty
 			removed += size
 		}
 	}
@@ -111,7 +106,7 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 	return removed, nil
 }
 
-// letGo makes the log begin with its segment n. Whoever calls it holds writing.
+// letGo makes segment n the first of the log. The caller holds writing.
 func (l *Log) letGo(n int, start waypoint) {
 	pos := &l.writer.pos
 	pos.StartIndex, pos.StartTerm = start.index-1, start.termBefore
@@ -130,9 +125,8 @@ type SegmentInfo struct {
 	Bytes  int64
 }
 
-// Segments returns the segments of the log, oldest first; the last one is the
-// one that is written. A segment whose size cannot be read, since it is damaged,
-// counts nothing. Safe for concurrent use.
+// Segments returns the log's segments, oldest first. The last is the active one. Bytes is 0 for
+// a segment whose size cannot be read. It is safe for concurrent use.
 func (l *Log) Segments() ([]SegmentInfo, error) {
 	v, err := l.view()
 	if err != nil {
@@ -150,8 +144,8 @@ func (l *Log) Segments() ([]SegmentInfo, error) {
 	return all, nil
 }
 
-// SegmentStart is where the log would begin if it began with a segment. The
-// errors are those of Term. Safe for concurrent use.
+// SegmentStart returns the start that the log would have if s were its first segment. Errors
+// are as for Term. It is safe for concurrent use.
 func (l *Log) SegmentStart(s SegmentInfo) (LogStart, error) {
 	term, err := l.Term(s.First - 1)
 	return LogStart{Index: s.First - 1, Term: term, Offset: s.Offset}, err
@@ -170,9 +164,8 @@ func (s *segment) sealedSize() (int64, error) {
 	return info.Size(), nil
 }
 
-// TrimmedBytes returns how many bytes of files wait to be removed, of all open
-// logs: they were let go, and a copy of the table still names them. Two
-// checkpoints let them go. Safe for concurrent use.
+// TrimmedBytes returns the total size of the trimmed segments of open logs that await deletion.
+// They are deleted after two checkpoints. It is safe for concurrent use.
 func (s *Store) TrimmedBytes() (bytes int64) {
 	if s.logs.trimmed.Load() == 0 {
 		return 0

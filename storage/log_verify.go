@@ -14,44 +14,39 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// A Verifier reads a log from a place on, checks every frame, and writes what is
-// damaged again from frames that another replica has.
+// A Verifier checks every frame of a log and repairs corrupt ones with frames from another
+// replica. It must be used by one goroutine at a time, and may run concurrently with other
+// users of the log.
 //
-// # Why what it writes is what was there
+// A repair restores the original bytes because:
 //
-//  1. The place of the first frame that is not right is known: the verifier went
-//     there from the start of a segment, whose name says which entry begins it, over
-//     frames that were all right. What the index of waypoints says is not used.
-//  2. The entries of a log are committed, and each is the same on all replicas, as
-//     are the verdict and the base offset in its frame, and where a segment ends. So
-//     the frame of an entry is the same bytes, and has the same place in its
-//     segment, on all replicas that have it.
-//  3. What comes is checked as what was there: group, checksums, and that index,
-//     term and base offset continue the frame before the place. It is written over
-//     what is at that place and nowhere else, then synced.
-//  4. A crash, or a reader in between, meets frames whose checksums are right or
-//     wrong, as before. So nothing is made worse, and the repair begins again.
+//   - The position of the first bad frame is exact. The Verifier reached it over valid frames
+//     from the start of the segment, without using the index file.
+//   - Entries are committed, and their verdicts, offsets and segment boundaries are
+//     deterministic, so a frame has the same bytes and position on every replica.
+//   - Replacement frames are checked like stored ones (group, checksums, index, term and
+//     offset), written only at that position, and synced.
+//   - A crash or a concurrent reader sees frames that pass or fail their checksums, as before,
+//     and the repair can be repeated.
 //
-// A file that is missing is made again, one that ends too early is filled, one that
-// goes on behind its last entry is cut there. A segment whose name is missing begins
-// where the one before it has no room for its first entry, as it did.
-//
-// A Verifier is used by one goroutine at a time, beside all others that use the log.
+// A missing file is recreated, a short one extended and an overlong one truncated. A segment
+// that was missing when the log was opened starts where its first entry does not fit in the
+// previous one.
 type Verifier struct {
 	log *Log
-	in  Index    // first entry of the segment that is read
-	at  waypoint // of the next frame; all frames before it in the segment are right
+	in  Index    // first index of the current segment
+	at  waypoint // the next frame; earlier frames in the segment are valid
 	buf []byte
 	sum hash.Hash // of the segment's bytes before at
 	fix Index     // the last entry that Repair wrote
 
-	// OnSealed, if it is set before the first Step, is called by Step for each segment
-	// that was read whole and is not written any more.
+	// OnSealed, if set before the first Step, is called by Step for each sealed segment that it
+	// has read completely.
 	OnSealed func(SegmentSum)
 }
 
-// SegmentSum is a digest of a whole segment. Replicas of a partition whose segments
-// hold the same entries have the same digests of them.
+// SegmentSum is the SHA-256 digest of a segment. It is equal on all replicas whose segments
+// hold the same entries.
 type SegmentSum struct {
 	First, Last Index
 	Sum         [sha256.Size]byte
@@ -65,7 +60,7 @@ func (l *Log) Verify(from Index) *Verifier {
 	return v
 }
 
-// seek goes to the start of the segment that an entry belongs to.
+// seek moves to the start of the segment that contains entry i.
 func (v *Verifier) seek(i Index) {
 	l := v.log
 	l.mu.RLock()
@@ -83,29 +78,29 @@ func (v *Verifier) begin(first waypoint) {
 	v.sum.Reset()
 }
 
-// segmentOf returns which of the segments an entry belongs to: the last that begins
-// at or before it; -1: none.
+// segmentOf returns the index of the last segment that starts at or before entry i, or -1.
 func segmentOf(segments []*segment, i Index) int {
 	return sort.Search(len(segments), func(k int) bool { return segments[k].first.index > i }) - 1
 }
 
-// Next is the entry that is read next: behind an error, the first that is not right.
+// Next returns the index of the next entry to verify. After an error it is the first bad entry.
 func (v *Verifier) Next() Index { return v.at.index }
 
-// Repaired is the last entry that Repair wrote, which Step has to read.
+// Repaired returns the index of the last entry that Repair wrote.
+//
+// Deprecated: Use [Verifier.Reread] to verify the repaired entries.
 func (v *Verifier) Repaired() Index { return v.fix }
 
-// Segment is the first entry of the segment that is read.
+// Segment returns the first index of the segment being verified.
 func (v *Verifier) Segment() Index { return v.in }
 
-// Step reads on, about maxBytes, and returns how many bytes were right. At the end
-// of the log that is 0, without an error; more may be appended. It goes on with the
-// log's start if its place was trimmed meanwhile. A *DamageError says that the frame
-// of entry Next is not what was written, or not there: Repair, or Skip. ErrClosed:
-// the log is.
+// Step verifies about maxBytes and returns the number of valid bytes. It returns 0 and nil at
+// the current end of the log. If its position was trimmed, it continues at the log's start. A
+// *DamageError means that entry Next is corrupt or missing; call Repair or Skip. It returns
+// ErrClosed if the log is closed.
 func (v *Verifier) Step(maxBytes int) (n int64, err error) { return v.step(maxBytes, math.MaxUint64) }
 
-// Reread reads what Repair wrote, and no more. The errors are those of Step.
+// Reread verifies only the entries that Repair wrote. Errors are as for Step.
 func (v *Verifier) Reread() (n int64, err error) {
 	until := v.fix + 1
 	for v.at.index < until {
@@ -119,7 +114,7 @@ func (v *Verifier) Reread() (n int64, err error) {
 
 const rereadChunk = 128 << 10
 
-// step reads on, but no entry at or beyond until.
+// step is like Step, but stops before entry until.
 func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 	for n < int64(maxBytes) && v.at.index < until {
 		view, err := v.log.view()
@@ -149,8 +144,8 @@ func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 	return n, nil
 }
 
-// segment reads on in segment k, up to the reading's limit, and goes to the next one
-// behind its end, where the entry last begins.
+// segment verifies segment k up to r.limit, and moves to the next segment at its end. last is
+// the index after the segment's last entry.
 func (v *Verifier) segment(r *reading, k int, last Index) (n int64, err error) {
 	hd, end, err := r.pin(k)
 	if err != nil {
@@ -199,18 +194,17 @@ func (v *Verifier) segment(r *reading, k int, last Index) (n int64, err error) {
 	return n, nil
 }
 
-// Repair writes frames, as Log.Frames of another replica returned them, from that of
-// entry Next on: over what is there, as far as they belong to its segment. They are
-// durable on return; Step reads them and goes on behind. Of a segment that goes on
-// behind its last entry it needs none.
+// Repair durably overwrites the current segment, from entry Next on, with frames that
+// Log.Frames returned on another replica. It ignores frames that belong to later segments, and
+// needs none to remove trailing garbage. Step then verifies them and continues. Repair must
+// directly follow the Step that reported the corruption.
 //
-// If the file was shortened or removed meanwhile it does nothing, and Step begins with
-// the segment again. After an error of the frames nothing has changed, after one of the disk it is as
-// before or repaired. ErrCompacted: the place was trimmed meanwhile. Between the
-// damage and Repair nothing else may be called.
+// If the file was shortened or removed meanwhile, Repair does nothing and Step restarts the
+// segment. It returns ErrCompacted if the position was trimmed. Invalid frames change nothing.
+// After an I/O error the segment is still corrupt or repaired.
 func (v *Verifier) Repair(frames []byte) error {
 	l := v.log
-	l.writing.Lock() // nothing is trimmed, and the log not closed, meanwhile
+	l.writing.Lock() // exclude Trim and Close
 	defer l.writing.Unlock()
 	if err := l.failed(); err != nil {
 		return err
@@ -230,7 +224,7 @@ func (v *Verifier) Repair(frames []byte) error {
 
 func (v *Verifier) repair(frames []byte) error {
 	l := v.log
-	segments, pos := l.mu.segments, l.writer.pos // only who holds writing changes them
+	segments, pos := l.mu.segments, l.writer.pos // only the holder of writing changes them
 	k := segmentOf(segments, v.in)
 	if k < 0 || segments[k].first.index != v.in || v.at.index <= pos.StartIndex {
 		return ErrCompacted
@@ -243,7 +237,7 @@ func (v *Verifier) repair(frames []byte) error {
 	if err != nil {
 		return err
 	}
-	if v.at.pos > max(size, 0) { // what was read there is in a file that has no name any more
+	if v.at.pos > max(size, 0) { // the verified bytes were in a file that has since been truncated or unlinked
 		l.logs.files.renew(s)
 		v.begin(s.first)
 		return nil
@@ -282,8 +276,8 @@ func (v *Verifier) repair(frames []byte) error {
 	return nil
 }
 
-// Fits reports why frames do not continue what is before entry Next; nil: they do, so
-// that Repair would take the first of them.
+// Fits returns nil if frames are valid and start with entry Next, so that Repair would accept
+// them.
 func (v *Verifier) Fits(frames []byte) error {
 	var err error
 	for rest, at := frames, v.at; len(rest) > 0 && err == nil; {
@@ -301,7 +295,7 @@ func (v *Verifier) Fits(frames []byte) error {
 	return err
 }
 
-// insert puts a segment in behind segment k whose name is missing, and repairs it.
+// insert adds a missing segment after segment k and repairs it.
 func (v *Verifier) insert(k int, frames []byte) error {
 	l := v.log
 	first := v.at
@@ -326,8 +320,8 @@ func (s *segment) fileSize() (int64, error) {
 	return info.Size(), nil
 }
 
-// fitting checks the frames of b, which continue a place, and returns those up to the
-// entry last or where the segment has no room, and the place behind them.
+// fitting verifies the frames in b, which must start at the waypoint at. It returns those up to
+// entry last that fit in a segment of room bytes, and the position after them.
 func fitting(b []byte, g GroupID, at waypoint, last Index, room int64) ([]byte, waypoint, error) {
 	rest := b
 	for len(rest) > 0 && at.index <= last {
@@ -344,8 +338,8 @@ func fitting(b []byte, g GroupID, at waypoint, last Index, room int64) ([]byte, 
 	return b[:len(b)-len(rest)], at, nil
 }
 
-// rewrite writes frames at a place of the file, which is made if it is missing (its
-// size is -1), and ends it behind them if it is sealed there.
+// rewrite durably writes frames at pos. It creates the file if size is -1, and truncates it
+// after the frames if sealed is true.
 func (s *segment) rewrite(fsys FS, frames []byte, pos int64, sealed bool, size int64) error {
 	f, err := fsys.OpenReadWrite(s.path, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -369,8 +363,8 @@ func (s *segment) rewrite(fsys FS, frames []byte, pos int64, sealed bool, size i
 	return err
 }
 
-// Skip leaves what is damaged behind: it goes on with the next segment. It reports
-// whether there is one.
+// Skip moves to the next segment without repairing the current one. It reports whether there is
+// one.
 func (v *Verifier) Skip() bool {
 	l := v.log
 	l.mu.RLock()

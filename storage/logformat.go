@@ -27,18 +27,16 @@ import (
 //	+------------------+------------------------+-------+-------+-------+------
 //	                                                             of the payload
 //
-// The first checksum covers bytes 4 to 52, so the size is believed before the
-// payload is read and a walk may skip payloads; the payload's own checksum is
-// among the bytes that it covers. The group is there because a frame that the
-// disk returns from another log would pass all other checks.
+// The first checksum covers bytes 4 to 52, including the size and the payload's checksum, so a
+// scan can skip payloads. The group detects a frame that the disk returns from another log,
+// which would pass all other checks.
 //
-// Where a segment ends is a function of the entries and the segment size alone:
-// before the frame that would pass the size or that has VerdictBoundary, never
-// empty. So the segments of two replicas can be compared byte by byte.
+// Segment boundaries depend only on the entries and the segment size: a non-empty segment ends
+// before a frame that would exceed the size or has VerdictBoundary. The segments of two
+// replicas can therefore be compared byte by byte.
 //
-// Beside a segment lies an index of waypoints (.idx) that is only ever a hint:
-// it is not synced and not missed. Each record is one place where a frame
-// begins:
+// Each segment has a sparse index (.idx). It is only a hint: it is never synced and may be
+// missing. Each record, a waypoint, is the position of one frame:
 //
 //	 0          4       8               16              24              32
 //	+----------+-------+---------------+---------------+---------------+---------------+
@@ -47,14 +45,14 @@ import (
 //
 // and its checksum covers bytes 4 to 40 and then the group.
 //
-// A side file (.aux) holds what the state machine knows at one index:
+// A state snapshot (.aux) holds the state machine's state at one index:
 //
 //	 0          4      5         8               16              24
 //	+----------+------+---------+---------------+---------------+-------------
 //	| crc32c   | form | zero    | group         | index         | data ...
 //	+----------+------+---------+---------------+---------------+-------------
 //
-// with a checksum over all behind it.
+// Its checksum covers the rest of the file.
 const (
 	frameHeader   = 52
 	frameFormat   = 1
@@ -66,8 +64,8 @@ const (
 	auxSuffix     = ".aux"
 )
 
-// MaxFramePayload is the largest payload of a log's frame, in bytes. A batch
-// is at most 16 MiB, so this is never met by a healthy caller.
+// MaxFramePayload is the maximum payload size of a log frame in bytes. It is well above the
+// maximum batch size of 16 MiB.
 const MaxFramePayload = 64 << 20
 
 // FrameView is one frame of a partition log. The Payload is borrowed from the
@@ -82,7 +80,7 @@ type FrameView struct {
 	Payload    []byte
 }
 
-// NextOffset is the offset behind the frame.
+// NextOffset returns the offset after the frame's last record.
 func (f *FrameView) NextOffset() Offset { return f.BaseOffset + Offset(f.Count) }
 
 // startsSegment reports whether f must start a new segment when the current one
@@ -91,7 +89,7 @@ func (f *FrameView) startsSegment(room int64) bool {
 	return f.Verdict == VerdictBoundary || int64(frameHeader+len(f.Payload)) > room
 }
 
-// checkShape refuses what no state machine decides and no disk should hold.
+// checkShape rejects a frame with invalid or inconsistent fields.
 func (f *FrameView) checkShape() error {
 	switch {
 	case f.Kind > EntryConfChangeV2:
@@ -163,14 +161,13 @@ func decodeHeader(b []byte, g GroupID) (f FrameView, size int, err error) {
 	return f, int(length), nil
 }
 
-// payloadSize is what the header at the start of b says of its payload's size;
-// at most MaxFramePayload, and nobody vouches for it.
+// payloadSize returns the unverified payload size in the header at the start of b, capped at
+// MaxFramePayload.
 func payloadSize(b []byte) int {
 	return int(min(binary.LittleEndian.Uint32(b[44:]), MaxFramePayload))
 }
 
-// setPayload takes the payload of the frame whose header is at the start of b;
-// b holds all of it.
+// setPayload sets and verifies the payload. b must start with the whole frame.
 func (f *FrameView) setPayload(b []byte, size int) error {
 	f.Payload = b[frameHeader : frameHeader+size : frameHeader+size]
 	if binary.LittleEndian.Uint32(b[48:]) != codec.Checksum(f.Payload) {
@@ -179,7 +176,7 @@ func (f *FrameView) setPayload(b []byte, size int) error {
 	return nil
 }
 
-// follows checks that f is the frame that belongs at the place p.
+// follows checks that f has the index, offset and term expected at p.
 func (f *FrameView) follows(p waypoint) error {
 	switch {
 	case f.Index != p.index:
@@ -210,8 +207,8 @@ func waypointChecksum(b []byte, g GroupID) uint32 {
 	return codec.UpdateChecksum(codec.Checksum(b), group[:])
 }
 
-// decodeWaypoints returns the waypoints of an index file. What is not whole, or
-// not of this group, is left out.
+// decodeWaypoints decodes an index file, skipping records that are corrupt or belong to another
+// group.
 func decodeWaypoints(b []byte, g GroupID) []waypoint {
 	var points []waypoint
 	for ; len(b) >= waypointSize; b = b[waypointSize:] {
@@ -228,7 +225,7 @@ func decodeWaypoints(b []byte, g GroupID) []waypoint {
 	return points
 }
 
-// encodeAux makes a side file.
+// encodeAux encodes a state snapshot file.
 func encodeAux(g GroupID, i Index, data []byte) []byte {
 	b := make([]byte, auxHeader, auxHeader+len(data))
 	b[4] = auxFormat
@@ -239,7 +236,7 @@ func encodeAux(g GroupID, i Index, data []byte) []byte {
 	return b
 }
 
-// decodeAux returns the data of a side file, which aliases b.
+// decodeAux returns the data of a state snapshot file. The result aliases b.
 func decodeAux(b []byte, g GroupID, i Index) ([]byte, error) {
 	switch {
 	case len(b) < auxHeader:

@@ -13,11 +13,10 @@ import (
 	"github.com/stelelog/stele/internal/shortage"
 )
 
-// logSet is what the partition logs of a store share: their file handles, their
-// buffers, and who is open.
+// logSet tracks the open logs of a store and their shared file handles and buffers.
 //
-// Lock order: destroying, creating, topics, Log.writing, Log.syncing, Log.flushing, then any of the
-// small ones (mu of logSet, Log, logBuffer, logStream, segment, handles), which are leaves.
+// Lock order: destroying, creating, topics, Log.writing, Log.syncing, Log.flushing, then the
+// leaf locks (mu of logSet, Log, logBuffer, logStream, segment and handles).
 type logSet struct {
 	fs          FS
 	root        string // the node's directory
@@ -46,7 +45,7 @@ type logSet struct {
 		sync.Mutex
 		open    map[ReplicaID]*Log
 		staged  map[ReplicaID]*Log      // being staged, or waiting for their reset
-		failed  map[ReplicaID]failedLog // closed with an error: not to be opened again
+		failed  map[ReplicaID]failedLog // closed with an error; cannot be reopened
 		durable map[string]bool         // directories whose names this process synced
 		named   map[ReplicaID]named
 		use     quarantineUse
@@ -54,7 +53,7 @@ type logSet struct {
 	}
 }
 
-// failedLog is a log whose files nobody knows any more, and the reset that began it.
+// failedLog records the reset ID and error of a log whose files are in an unknown state.
 type failedLog struct {
 	reset uint64
 	err   error
@@ -94,7 +93,7 @@ func (s *logSet) allOpen() []*Log {
 	return slices.Collect(maps.Values(s.mu.open))
 }
 
-// path turns a directory of a ReplicaState into one of the file system.
+// path converts a ReplicaState.Dir to a file system path.
 func (s *logSet) path(rel string) (string, error) {
 	parts := strings.Split(rel, "/")
 	for _, p := range parts {
@@ -105,8 +104,8 @@ func (s *logSet) path(rel string) (string, error) {
 	return s.fs.PathJoin(slices.Insert(parts, 0, s.root)...), nil
 }
 
-// logDir is where the files of a replica's log are: its directory, or, since a
-// reset, the one below it that is named after the reset.
+// logDir returns the directory of a replica's log: the replica's own or, after a reset, the
+// subdirectory named after it.
 func (s *logSet) logDir(st ReplicaState) (string, error) {
 	dir, err := s.path(st.Dir)
 	if err != nil || st.Log.Reset == 0 {
@@ -117,13 +116,12 @@ func (s *logSet) logDir(st ReplicaState) (string, error) {
 
 const resetSuffix = ".reset"
 
-// resetName is what the log of a reset is called in its replica's directory.
+// resetName returns the name of a reset's subdirectory.
 func resetName(reset uint64) string { return fmt.Sprintf("%020d%s", reset, resetSuffix) }
 
-// unlinkOthers removes the logs in a replica's directory that its state does not
-// name. The state is durable, so nothing will ever ask for them. What cannot be
-// removed costs its space until the next open, and what a crash brings back too.
-// names are those in the directory of the log that the state names.
+// unlinkOthers removes the logs in a replica's directory other than the one in st, which must
+// be durable. names lists that log's directory. Errors are ignored, and the next open removes
+// any leftovers.
 func (s *logSet) unlinkOthers(st ReplicaState, names []string) {
 	dir, err := s.path(st.Dir)
 	if err == nil && st.Log.Reset != 0 {
@@ -140,8 +138,8 @@ func (s *logSet) unlinkOthers(st ReplicaState, names []string) {
 	}
 }
 
-// isOtherLog reports whether a name in a replica's directory is of a log that
-// another reset began, or none. Names that are not of logs are left alone.
+// isOtherLog reports whether an entry of a replica's directory belongs to a log with a
+// different reset ID.
 func isOtherLog(name string, reset uint64) bool {
 	if digits, ok := strings.CutSuffix(name, resetSuffix); ok {
 		n, err := strconv.ParseUint(digits, 10, 64)
@@ -172,7 +170,7 @@ func (s *logSet) register(l *Log, reset uint64) error {
 	case s.mu.open[l.replica] != nil:
 		return fmt.Errorf("storage: log of %v is open already", l.replica)
 	}
-	delete(s.mu.failed, l.replica) // a reset put another log in its place
+	delete(s.mu.failed, l.replica) // a reset replaced the failed log
 	s.mu.open[l.replica] = l
 	return nil
 }
@@ -250,15 +248,14 @@ func (s *logSet) syncNames(fsys FS, dir string) error {
 	return nil
 }
 
-// forgetName is called when a directory without others in it is renamed away or
-// removed.
+// forgetName must be called when a directory without subdirectories is renamed or removed.
 func (s *logSet) forgetName(dir string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.mu.durable, dir)
 }
 
-// forgetNames is called when a directory is renamed away, with all below it.
+// forgetNames must be called when a directory tree is renamed.
 func (s *logSet) forgetNames(dir string) {
 	below := strings.TrimSuffix(s.fs.PathJoin(dir, "x"), "x")
 	s.mu.Lock()

@@ -9,16 +9,15 @@ import (
 	"slices"
 )
 
-// Offline is what a closed directory, or a copy of one, holds: for tools, and
-// for tests that check what a crash left. Nothing is locked, repaired, cut or
-// written, so the directory must not be open anywhere.
+// Offline is a read-only view of a closed data directory or a copy of one, for tools and tests.
+// It takes no lock and repairs nothing, so the directory must not be open in any process.
 type Offline struct {
 	Identity    Identity
-	Replicas    []ReplicaState // as the journal has them, Tail included; by replica
+	Replicas    []ReplicaState // recovered from the journal, including Tail; sorted by replica
 	TopicDirs   []TopicDir
 	Quarantined []QuarantinedDir
 	Tables      [2]OfflineTable  // the copies of the checkpoint table
-	Journal     []OfflineJournal // its files, by name
+	Journal     []OfflineJournal // the journal's files, in order of their numbers
 
 	fs   FS
 	root string
@@ -27,20 +26,20 @@ type Offline struct {
 // OfflineTable is one copy of the checkpoint table.
 type OfflineTable struct {
 	Path       string
-	Generation uint64 // of the journal, where replay begins
-	Err        error  // why the copy is not whole: a crash while it was written, or damage; the other one is whole
+	Generation uint64 // the journal generation at which replay starts
+	Err        error  // why this copy is torn or corrupt; the other copy is then intact
 }
 
 // OfflineJournal is one file of the journal.
 type OfflineJournal struct {
 	Path       string
 	Bytes      int64
-	Generation uint64 // that it holds; 0: none that is needed and whole
+	Generation uint64 // 0 if the file holds no complete generation that is still needed
 }
 
-// ReadOffline reads what all of a directory rests on: format, identity, table
-// and journal, with every checksum. The logs are read by Frames. Errors: those
-// of Open, but for ErrLocked.
+// ReadOffline reads and verifies the format, identity, checkpoint table and journal of a data
+// directory. Use [Offline.Frames] to read the logs. Errors are as for Open, except that it
+// never returns ErrLocked.
 func ReadOffline(fsys FS, dir string) (*Offline, error) {
 	if err := readFormat(fsys, dir); err != nil {
 		return nil, offlineError(dir, err)
@@ -66,7 +65,7 @@ func ReadOffline(fsys FS, dir string) (*Offline, error) {
 
 func offlineError(dir string, err error) error { return fmt.Errorf("storage: read %s: %w", dir, err) }
 
-// noteJournal notes what the journal's directory holds.
+// noteJournal fills in Tables and Journal.
 func (o *Offline) noteJournal(r *recovered) {
 	path := func(name string) string { return o.fs.PathJoin(o.root, journalDir, name) }
 	for slot, c := range r.copies {
@@ -80,8 +79,8 @@ func (o *Offline) noteJournal(r *recovered) {
 	}
 }
 
-// SideFiles reads the side files of a replica's log that the table vouches for,
-// and returns what is wrong with them: *DamageErrors, joined.
+// SideFiles verifies the checkpointed state snapshots of a replica (see [Log.WriteAux]). It
+// returns a *DamageError for each bad one, joined.
 func (o *Offline) SideFiles(r ReplicaID) error {
 	i := slices.IndexFunc(o.Replicas, func(st ReplicaState) bool { return st.Replica == r })
 	if i < 0 {
@@ -96,7 +95,7 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 		return err
 	}
 	names, err := listSorted(o.fs, dir)
-	if err != nil && !isMissing(err) { // a missing directory is told by Frames
+	if err != nil && !isMissing(err) { // Frames reports a missing directory
 		return err
 	}
 	var errs []error
@@ -122,29 +121,26 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 	return errors.Join(errs...)
 }
 
-// succeeded reports whether the directory of a replica's log is another's by now.
-// That of group 1 is always the same: where a forced recovery set a replica aside, its
-// files went into quarantine, and the next one begins in their place.
+// succeeded reports whether a detached replica's directory now belongs to another replica. This
+// happens to the metadata group, whose path is fixed, after a forced recovery.
 func (o *Offline) succeeded(st ReplicaState) bool {
 	return st.Status == ReplicaSetAside && slices.ContainsFunc(o.Replicas, func(other ReplicaState) bool {
 		return other.Replica != st.Replica && other.Dir == st.Dir
 	})
 }
 
-// OfflineFrame is a frame of a log as it was found.
+// OfflineFrame is a frame read by [Offline.Frames].
 type OfflineFrame struct {
-	FrameView // its Payload is the caller's
-	// Proven: it is below the position in the checkpoint table, so it was
-	// durable. Others were in the files, valid and in order, though nothing was
-	// promised of the files there: what was promised is in the Tail too.
+	FrameView // the caller owns Payload
+	// Proven reports whether the frame is within the checkpointed position and was therefore
+	// synced. Later frames are valid, but their durable copy is in Tail.
 	Proven bool
 }
 
-// Frames reads a replica's log from its start: every frame up to the position
-// in the table, and after that as many as are whole, up to the commit; none of a
-// replica that was set aside and whose place another one has. At most
-// one error, the last: a *DamageError where a proven frame is not as it was
-// written, or one that says that log and journal have different entries.
+// Frames iterates over a replica's log: all frames up to the checkpointed position, then any
+// further valid ones up to the commit index. It yields nothing for a detached replica whose
+// directory was reused. Iteration ends at the first error, which is a *DamageError for a
+// corrupt checkpointed frame or reports a mismatch between the log and the journal.
 func (o *Offline) Frames(r ReplicaID) iter.Seq2[OfflineFrame, error] {
 	return func(yield func(OfflineFrame, error) bool) {
 		i := slices.IndexFunc(o.Replicas, func(st ReplicaState) bool { return st.Replica == r })
@@ -159,14 +155,14 @@ func (o *Offline) Frames(r ReplicaID) iter.Seq2[OfflineFrame, error] {
 	}
 }
 
-// offlineScan reads the files of one log by itself, not as a Log does, so that
-// neither hides the other's mistakes.
+// offlineScan reads one log. It is deliberately independent of Log, so that neither hides the
+// other's bugs.
 type offlineScan struct {
 	o       *Offline
 	st      ReplicaState
 	yield   func(OfflineFrame, error) bool
 	at      waypoint // of the next frame; its pos is in the segment
-	stopped bool     // by the caller, or at the end of what is whole
+	stopped bool     // the caller stopped, or the valid frames ended
 }
 
 func (s *offlineScan) run() error {
@@ -254,7 +250,7 @@ func (s *offlineScan) segment(path string, i Index, offset Offset) error {
 	return nil
 }
 
-// frame reads the frame at s.at and goes behind it.
+// frame reads the frame at s.at and advances past it.
 func (s *offlineScan) frame(path string, f io.ReaderAt, end int64) (*FrameView, error) {
 	damage := func(err error) error { return &DamageError{Path: path, Offset: s.at.pos, Reason: err.Error()} }
 	b := make([]byte, min(frameHeader, end-s.at.pos))
@@ -282,7 +278,7 @@ func (s *offlineScan) frame(path string, f io.ReaderAt, end int64) (*FrameView, 
 	return &frame, nil
 }
 
-// compare holds a frame against the journal's entry of the same index.
+// compare checks a frame against the journal's entry with the same index.
 func (s *offlineScan) compare(path string, f *FrameView) error {
 	tail := s.st.Tail
 	if len(tail) == 0 || f.Index < tail[0].Index || f.Index > tail[len(tail)-1].Index || f.Index > s.st.Hard.Commit {

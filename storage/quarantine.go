@@ -6,35 +6,36 @@ import (
 	"strings"
 )
 
-// What must not be served is moved aside, and removed only by destroy.go:
+// Directories that must not be served are moved to quarantine, where only destroy.go deletes
+// them:
 //
-//	quarantine/<name>@<incarnation>~<n>/    with a file REASON
-//	quarantine/<name>@<incarnation>.<partition>.<replica>~<n>/   of one replica
+//	quarantine/<name>@<incarnation>~<n>/                         a whole topic
+//	quarantine/<name>@<incarnation>.<partition>.<replica>~<n>/   a single replica
 //
-// n counts from 1, so that the same incarnation can be moved aside again. The
-// reason (reason.go) is written before the directory is renamed: whatever is in
-// quarantine says why. Nothing in it is ever opened as a log.
+// n counts from 1, so an incarnation can be quarantined repeatedly. The REASON file (reason.go)
+// is written before the rename, so every directory has one. Quarantined files are never opened
+// as a Log.
 const (
 	quarantineDir = "quarantine"
 
-	// maxQuarantined is the length to which a name is cut that no topic has.
+	// maxQuarantined is the length to which an invalid, overlong name is truncated.
 	maxQuarantined = 240
 )
 
-// QuarantinedDir is a directory that was moved aside.
+// QuarantinedDir describes a directory in quarantine.
 type QuarantinedDir struct {
-	Dir    string // relative to the node's
-	From   string // what it was called in topics/, of a replica with '.' for '/'
-	Number uint64 // n of its name
-	// Reason is why it is there. ReasonErr says that there is none to be read:
-	// it is missing, or not whole, and Reason is zero.
+	Dir    string // relative to the data directory
+	From   string // former name in topics/; for a replica, with '.' in place of '/'
+	Number uint64 // the number after '~' in Dir
+	// Reason is why the directory was quarantined. If the REASON file is missing or corrupt,
+	// Reason is zero and ReasonErr is set.
 	Reason    Reason
 	ReasonErr error
 }
 
-// QuarantineTopic moves a directory of topics/ aside, whatever is in it. The
-// move is durable on return; after an error it may or may not have happened. No
-// log in it may be open. Safe for concurrent use.
+// QuarantineTopic moves a directory from topics/ to quarantine, regardless of its content. No
+// log in it may be open. The move is durable on success; after an error it may or may not have
+// happened. It is safe for concurrent use.
 func (s *Store) QuarantineTopic(dir TopicDir, reason Reason) error {
 	return s.logs.quarantine(dir.Dir, reason)
 }
@@ -83,14 +84,14 @@ func (s *logSet) moveAside(from, base string, reason Reason) error {
 		return err
 	}
 	s.forgetNames(from)
-	// The new name first: a crash between the two must not lose both.
+	// Sync the new name first, so that a crash cannot lose both.
 	if err := syncDir(s.fs, to); err != nil {
 		return err
 	}
 	return syncDir(s.fs, s.fs.PathDir(from))
 }
 
-// nextNumber is above all that are taken for the stem.
+// nextNumber returns a number higher than any in use for stem.
 func (s *logSet) nextNumber(dir, stem string) (uint64, error) {
 	names, err := s.fs.List(dir)
 	if err != nil {
@@ -114,7 +115,7 @@ func parseQuarantined(name string) (stem string, number uint64, ok bool) {
 	return name[:i], number, err == nil
 }
 
-// Quarantined lists what was moved aside, sorted by name. Safe for concurrent
+// Quarantined lists the directories in quarantine, sorted by name. It is safe for concurrent
 // use.
 func (s *Store) Quarantined() ([]QuarantinedDir, error) {
 	return listQuarantined(s.logs.fs, s.logs.root)
@@ -134,8 +135,7 @@ func listQuarantined(fsys FS, root string) ([]QuarantinedDir, error) {
 	return dirs, nil
 }
 
-// readQuarantined reads what a directory says of itself, whose base parseQuarantined
-// takes.
+// readQuarantined reads a directory's name and reason. base must be valid for parseQuarantined.
 func readQuarantined(fsys FS, root, base string) QuarantinedDir {
 	d := QuarantinedDir{Dir: quarantineDir + "/" + base}
 	d.From, d.Number, _ = parseQuarantined(base)

@@ -9,12 +9,11 @@ import (
 	"strings"
 )
 
-// ErrNotQuarantined says that nothing of a name is in quarantine, or no longer.
+// ErrNotQuarantined is returned when the requested directory is not in quarantine.
 var ErrNotQuarantined = errors.New("storage: there is no such directory in quarantine")
 
-// QuarantineNameError says that a name is not one that a directory in quarantine
-// has: "quarantine/<name>~<number>", or only what is behind the slash. It matches
-// ErrNotQuarantined.
+// QuarantineNameError reports a name that is neither "quarantine/<name>~<number>" nor
+// "<name>~<number>". It matches ErrNotQuarantined.
 type QuarantineNameError struct {
 	Name   string
 	Reason string
@@ -27,48 +26,46 @@ func (e *QuarantineNameError) Error() string {
 // Is matches ErrNotQuarantined.
 func (e *QuarantineNameError) Is(target error) bool { return target == ErrNotQuarantined }
 
-// QuarantineEntry is what can be said of a directory in quarantine from the names
-// and sizes in it, and from its REASON and marker. No log was read.
+// QuarantineEntry describes a quarantined directory from its file names and sizes, its REASON
+// file and its marker. The logs are not read.
 type QuarantineEntry struct {
 	QuarantinedDir
 
-	// What the directory's name says. Topic is empty if that is neither a topic's nor
-	// a replica's; then so are the others.
+	// These fields are parsed from the directory's name. They are zero if it is not the name of
+	// a topic or replica directory.
 	Topic       string
 	Incarnation Incarnation
-	OfReplica   bool // of one replica alone; else of all that were here of the topic
+	OfReplica   bool // the directory holds one replica, not a whole topic
 	Partition   uint32
 	Replica     ReplicaID
 
-	// Foreign is why the marker does not say the same as the name: a *MarkerError;
-	// nil: it does. With Foreign, MarkerTopic and MarkerIncarnation are what a marker
-	// that is whole says.
+	// Foreign is a *MarkerError if the marker does not match the name, and nil otherwise.
+	// MarkerTopic and MarkerIncarnation are the marker's content if it is intact.
 	Foreign           error
 	MarkerTopic       string
 	MarkerIncarnation Incarnation
 
-	Bytes int64 // of all files in it
+	Bytes int64 // total size of the files
 	Files int
 	Logs  []QuarantinedLog // by partition and replica
 }
 
-// QuarantinedLog is a partition log in quarantine, by the names of its files.
+// QuarantinedLog describes a partition log in quarantine, based on its file names.
 type QuarantinedLog struct {
 	Partition uint32
 	Replica   ReplicaID
-	Dir       string // relative to the node's
-	Reset     uint64 // the reset that began it; 0: none did
+	Dir       string // relative to the data directory
+	Reset     uint64 // ID of the reset that started the log, or 0
 	Segments  int
 	Bytes     int64
-	First     Index  // that its first segment begins with; 0: there is none
-	Start     Offset // of the first record in it
-	Last      Index  // that its last segment begins with
+	First     Index  // first index of the first segment; 0 without segments
+	Start     Offset // offset of the first record
+	Last      Index  // first index of the last segment
 }
 
-// Describe says what a directory in quarantine holds. It lists directories and reads
-// two small files, however large the logs are. Errors: ErrNotQuarantined, and what
-// the disk says. Safe for concurrent use; what is destroyed meanwhile may be missing
-// in the answer.
+// Describe returns the contents of a quarantined directory. It only lists directories and reads
+// two small files. It returns ErrNotQuarantined if dir does not exist. It is safe for
+// concurrent use, but may omit files that are being deleted.
 func (s *Store) Describe(dir string) (QuarantineEntry, error) {
 	return describeQuarantined(s.logs.fs, s.logs.root, dir)
 }
@@ -78,8 +75,8 @@ func (o *Offline) Describe(dir string) (QuarantineEntry, error) {
 	return describeQuarantined(o.fs, o.root, dir)
 }
 
-// quarantinedBase returns the last element of the path of a directory in
-// quarantine. It admits no way out of the quarantine.
+// quarantinedBase returns the last path element of a quarantined directory. It rejects paths
+// that lead outside the quarantine.
 func quarantinedBase(dir string) (base string, err error) {
 	base = strings.TrimPrefix(dir, quarantineDir+"/")
 	switch _, _, ok := parseQuarantined(base); {
@@ -91,7 +88,7 @@ func quarantinedBase(dir string) (base string, err error) {
 	return base, nil
 }
 
-// inQuarantine returns the base and the path of a directory that is there.
+// inQuarantine returns the base name and path of an existing quarantined directory.
 func inQuarantine(fsys FS, root, dir string) (base, path string, err error) {
 	if base, err = quarantinedBase(dir); err != nil {
 		return "", "", err
@@ -157,7 +154,7 @@ func (e *QuarantineEntry) readMarker(fsys FS, path string) {
 	}
 }
 
-// parseReplicaBase is the inverse of what ReplicaDir makes.
+// parseReplicaBase parses "<partition>.<replica>".
 func parseReplicaBase(base string) (uint32, ReplicaID, bool) {
 	if !isReplicaBase(base) {
 		return 0, 0, false
@@ -168,11 +165,10 @@ func parseReplicaBase(base string) (uint32, ReplicaID, bool) {
 	return uint32(partition), ReplicaID(replica), true
 }
 
-// maxWalk bounds how deep a directory in quarantine is looked into: what a node made
-// has four levels.
+// maxWalk limits the depth of a walk. A node creates at most four levels.
 const maxWalk = 16
 
-// quarantineWalk sums up what is in a directory.
+// quarantineWalk collects the logs and sizes in a quarantined directory.
 type quarantineWalk struct {
 	fs FS
 	e  *QuarantineEntry
@@ -181,7 +177,7 @@ type quarantineWalk struct {
 func (w *quarantineWalk) dir(path, rel string, depth int) error {
 	names, err := listSorted(w.fs, path)
 	if isMissing(err) || depth > maxWalk {
-		return nil // destroyed just now
+		return nil // deleted concurrently, or too deep
 	}
 	if err != nil {
 		return err
@@ -216,7 +212,8 @@ func (w *quarantineWalk) dir(path, rel string, depth int) error {
 	return nil
 }
 
-// log says whose log a directory holds, by its name; false: it holds none.
+// log identifies the log in a directory from its path. It reports false if the path is not that
+// of a log.
 func (w *quarantineWalk) log(rel string, depth int) (l QuarantinedLog, ok bool) {
 	l.Dir = rel
 	at := strings.LastIndexByte(rel, '/')
@@ -231,7 +228,7 @@ func (w *quarantineWalk) log(rel string, depth int) (l QuarantinedLog, ok bool) 
 	return l, ok
 }
 
-// replicaOf returns whose directory this is by its name.
+// replicaOf returns the partition and replica that a directory's path identifies.
 func (w *quarantineWalk) replicaOf(rel string, depth int) (uint32, ReplicaID, bool) {
 	switch {
 	case depth == 0:
@@ -242,9 +239,8 @@ func (w *quarantineWalk) replicaOf(rel string, depth int) (uint32, ReplicaID, bo
 	return 0, 0, false
 }
 
-// newestLogs leaves one log of each replica: a replica's directory may hold more than
-// one, of which a reset has replaced the others, or would have. It is the one whose
-// files go farthest.
+// newestLogs returns one log per replica, the one whose last segment starts latest. A completed
+// or abandoned reset can leave several.
 func newestLogs(logs []QuarantinedLog) (kept []QuarantinedLog) {
 	for _, l := range logs {
 		i := slices.IndexFunc(kept, func(k QuarantinedLog) bool { return k.Partition == l.Partition && k.Replica == l.Replica })

@@ -12,41 +12,31 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// A log in quarantine is never opened as a log: it is read, and nothing about it is
-// changed, by a QuarantineReader. What it yields is what the log holds, and no more:
+// A QuarantineReader reads a quarantined log without modifying it. It yields the entries that
+// this replica applied, all of which were committed. Entries that were only in the journal are
+// absent, including committed ones that were not yet applied; another replica may have those.
 //
-//	yielded     entries that were committed in the log's group, and applied by this
-//	            replica: a log never holds others
-//	not there   what the replica had in the journal alone: entries that were not
-//	            committed, and the last committed ones, if it was set aside before it
-//	            had applied them. Another replica may have these
+// Every frame is verified as in a live log: both checksums, and continuity of index, term and
+// offset. The group comes from the journal or else from the first valid frame. If the journal
+// knows the replica, anything missing or invalid up to its checkpointed index is corruption.
+// Invalid trailing bytes are always reported too, because a torn write cannot be told from lost
+// data.
 //
-// Every frame is verified as in a log that serves: both checksums, and that index,
-// term and base offset continue the frame before it. Of which group the log is its
-// first whole frame says, unless the node's journal still does. Where the journal
-// knows the replica it vouches for the log up to an entry: what is missing or wrong
-// below that is damage. Behind it, and in a log of which the journal knows nothing,
-// bytes at the end that are no frame are told as well, because nothing tells what a
-// crash left from what was lost.
-//
-// # Beside a destroy
-//
-// Both may be asked for at the same time, on a node that runs. A directory that is
-// being read is kept by a destroy (Destroyed.Kept), which can be repeated; one that
-// is being destroyed is not opened any more (ErrNotQuarantined). So no reader meets
-// half of what was there and takes it for damage, and Close has to be called.
+// Reading and deletion exclude each other. Deletion skips a directory that is being read
+// (Destroyed.Kept), and a directory that is being deleted cannot be opened (ErrNotQuarantined).
+// A reader thus never mistakes a partial deletion for corruption, but it must be closed.
 
-// beingRead is why a destroy keeps a directory.
+// beingRead is the KeptDir.Reason of a directory with an open reader.
 const beingRead = "it is being read"
 
-// quarantineUse says which directories in quarantine are in use, by their bases. It
-// is guarded by logSet.mu.
+// quarantineUse tracks, by base name, the directories being read or deleted. It is guarded by
+// logSet.mu.
 type quarantineUse struct {
 	readers map[string]int
 	ending  map[string]bool
 }
 
-// startReading keeps a directory from being destroyed; false: it is just now.
+// startReading protects a directory from deletion. It reports false if one is in progress.
 func (s *logSet) startReading(base string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,7 +58,7 @@ func (s *logSet) endReading(base string) {
 	}
 }
 
-// startEnding keeps a directory from being read; false: it is just now.
+// startEnding blocks new readers of a directory. It reports false if it has readers.
 func (s *logSet) startEnding(base string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,9 +78,8 @@ func (s *logSet) endEnding(base string) {
 	delete(s.mu.use.ending, base)
 }
 
-// QuarantineReader reads one log in quarantine from its start, or from an offset on.
-// It is for one goroutine. It holds one open file and a buffer of about 256 KiB, or
-// of the largest frame that it met.
+// QuarantineReader reads one quarantined log sequentially. It is not safe for concurrent use.
+// It holds one open file and a buffer of 256 KiB, or of the largest frame read so far.
 type QuarantineReader struct {
 	fs      FS
 	entry   QuarantineEntry
@@ -99,25 +88,24 @@ type QuarantineReader struct {
 	names   []string
 	release func()
 
-	group   GroupID // 0: not known yet
-	vouched Index   // up to which the journal vouches; 0: for nothing
+	group   GroupID // 0 until known
+	vouched Index   // last index that the journal records as durable, or 0
 
-	k    int      // the segment that is read, of names
-	file vfs.File // nil: it is not open
+	k    int      // index in names of the current segment
+	file vfs.File // nil if not open
 	size int64    // of the file
 	at   waypoint // of the next frame
-	buf  []byte   // of the file, from bufAt on
+	buf  []byte   // cached file content
 	from int64    // where buf begins in the file
 	err  error    // sticky, until Skip
 }
 
-// ReadQuarantined opens the log of a replica in quarantine. If the directory holds
-// several replicas of the partition, and replica is 0, it is the one whose files go
-// farthest. journal is what the node's journal says of the replicas that it knows
-// (raftlog.Host.Replicas), to say how much of the log it vouches for; it may be nil.
+// ReadQuarantined opens the log of a replica in a quarantined directory. If replica is 0, it
+// picks the partition's log whose last segment starts latest. journal, from
+// raftlog.Host.Replicas, lets the reader detect a log that is too short; it may be nil.
 //
-// Errors: ErrNotQuarantined, also if the directory has no such log; what the disk
-// says. The caller has to call Close: until then nothing destroys the directory.
+// It returns ErrNotQuarantined if the directory or log does not exist. The caller must close
+// the reader; the directory cannot be deleted until then.
 func (s *Store) ReadQuarantined(dir string, partition uint32, replica ReplicaID, journal []ReplicaState) (*QuarantineReader, error) {
 	base, err := quarantinedBase(dir)
 	if err != nil {
@@ -149,7 +137,7 @@ func readQuarantinedLog(fsys FS, root, dir string, partition uint32, replica Rep
 	return openQuarantinedLog(fsys, root, e, partition, replica, journal)
 }
 
-// openQuarantinedLog opens a log of a directory that was walked.
+// openQuarantinedLog opens one of the logs listed in e.
 func openQuarantinedLog(fsys FS, root string, e QuarantineEntry, partition uint32, replica ReplicaID, journal []ReplicaState) (*QuarantineReader, error) {
 	r := &QuarantineReader{fs: fsys, entry: e, release: func() {}}
 	r.entry.Logs = newestLogs(e.Logs)
@@ -159,7 +147,7 @@ func openQuarantinedLog(fsys FS, root string, e QuarantineEntry, partition uint3
 			r.log, found = l, true
 		}
 	}
-	if st := r.known(journal); st != nil { // which of the replica's logs is the log
+	if st := r.known(journal); st != nil { // the journal knows which reset is current
 		for _, l := range e.Logs {
 			if l.Replica == r.log.Replica && l.Partition == partition && l.Reset == st.Log.Reset {
 				r.log = l
@@ -176,8 +164,7 @@ func openQuarantinedLog(fsys FS, root string, e QuarantineEntry, partition uint3
 	return r, r.open(root, journal)
 }
 
-// open lists the segments. Those that the journal says the log has let go are left
-// out.
+// open lists the segments, omitting those that the journal records as trimmed.
 func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 	var start Index
 	if st := r.known(journal); st != nil {
@@ -203,9 +190,8 @@ func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 	return nil
 }
 
-// known returns what the journal says of the replica, if it is of this directory. That
-// of a replica that lives is not of one that was adopted: Adopt compared them, and since
-// then the replica has gone on with a log of its own.
+// known returns the journal's state for this log, or nil. A live replica's state does not apply
+// to an adopted directory, because the replica has since continued with another log.
 func (r *QuarantineReader) known(journal []ReplicaState) *ReplicaState {
 	i := slices.IndexFunc(journal, func(st ReplicaState) bool { return st.Replica == r.log.Replica })
 	if i < 0 {
@@ -229,8 +215,8 @@ func (r *QuarantineReader) begin(k int) {
 	r.at = waypoint{index: i, offset: o, termBefore: r.at.termBefore}
 }
 
-// Seek goes to the segment that holds an offset, or to the first one. The frames
-// before the offset in it are read, too.
+// Seek moves to the start of the segment that contains offset o, or of the first segment. Read
+// may therefore return frames before o.
 func (r *QuarantineReader) Seek(o Offset) {
 	to := 0
 	for k := range r.names {
@@ -244,28 +230,27 @@ func (r *QuarantineReader) Seek(o Offset) {
 	}
 }
 
-// Entry is the directory that is read, as it was when the reader was opened.
+// Entry describes the directory as it was when the reader was opened.
 func (r *QuarantineReader) Entry() QuarantineEntry { return r.entry }
 
-// Log is which of its logs.
+// Log describes the log being read.
 func (r *QuarantineReader) Log() QuarantinedLog { return r.log }
 
-// Group is the raft group of the log; 0: it is not known yet, or there are no frames.
+// Group returns the log's raft group, or 0 if it is not known yet.
 func (r *QuarantineReader) Group() GroupID { return r.group }
 
-// Vouched is the last entry for which the node's journal vouches; 0: none.
+// Vouched returns the last index that the node's journal records as durable in this log, or 0.
 func (r *QuarantineReader) Vouched() Index { return r.vouched }
 
-// Next is the entry that is read next, and Offset the offset that the next record
-// has: behind an error, of the first that cannot be read.
+// Next returns the index of the next entry. After an error it is the first unreadable entry.
 func (r *QuarantineReader) Next() Index { return r.at.index }
 
-// Offset is the offset that the next record has.
+// Offset returns the offset of the next record.
 func (r *QuarantineReader) Offset() Offset { return r.at.offset }
 
-// Read returns the next frame. Its Payload is borrowed until the next call. The
-// error is io.EOF behind the last frame; a *DamageError where what is there is not
-// the frame of entry Next, or is missing: later calls return it again, until Skip.
+// Read returns the next frame, whose Payload is valid until the next call. It returns io.EOF
+// after the last frame, and a *DamageError if entry Next is corrupt or missing. The error
+// repeats until Skip is called.
 func (r *QuarantineReader) Read() (FrameView, error) {
 	if r.err != nil {
 		return FrameView{}, r.err
@@ -298,13 +283,13 @@ func (r *QuarantineReader) read() (FrameView, error) {
 		}
 		i, o, _ := parseSegmentName(r.names[r.k])
 		if i != r.at.index || o != r.at.offset {
-			r.k-- // Skip goes on with the next one
+			r.k-- // so that Skip moves to that segment
 			return FrameView{}, r.damage(fmt.Sprintf("entry %d at offset %d should follow it, the next segment is %s", r.at.index, r.at.offset, r.names[r.k+1]), nil)
 		}
 	}
 }
 
-// atEnd is what there is to say behind the last segment.
+// atEnd returns io.EOF, or a *DamageError if the journal expects more entries.
 func (r *QuarantineReader) atEnd() error {
 	if r.at.index <= r.vouched {
 		return &DamageError{Path: r.path, Reason: fmt.Sprintf("the log ends before entry %d, the journal has it to %d", r.at.index, r.vouched)}
@@ -345,7 +330,7 @@ func (r *QuarantineReader) damage(reason string, err error) error {
 	return &DamageError{Path: path, Offset: r.at.pos, Reason: reason, Err: err}
 }
 
-// frame reads the frame at r.at and goes behind it.
+// frame reads the frame at r.at and advances past it.
 func (r *QuarantineReader) frame() (FrameView, error) {
 	b, err := r.bytes(min(frameHeader, r.size-r.at.pos))
 	if err != nil {
@@ -375,7 +360,7 @@ func (r *QuarantineReader) frame() (FrameView, error) {
 	return f, nil
 }
 
-// groupOf is the group that a whole frame header names; 0: it is none.
+// groupOf returns the group in a frame header, or 0 if the header is invalid.
 func groupOf(b []byte) GroupID {
 	if len(b) < frameHeader || binary.LittleEndian.Uint32(b) != codec.Checksum(b[4:frameHeader]) {
 		return 0
@@ -386,7 +371,7 @@ func groupOf(b []byte) GroupID {
 // quarantineChunk is how much is read at a time.
 const quarantineChunk = 256 << 10
 
-// bytes returns n bytes at r.at, which the file has.
+// bytes returns n bytes at r.at. They must be within the file.
 func (r *QuarantineReader) bytes(n int64) ([]byte, error) {
 	at := r.at.pos - r.from
 	if at < 0 || at+n > int64(len(r.buf)) {
@@ -401,9 +386,8 @@ func (r *QuarantineReader) bytes(n int64) ([]byte, error) {
 	return r.buf[at : at+n], nil
 }
 
-// Skip leaves what cannot be read behind and goes on with the next segment, whose
-// name says what it begins with. It reports whether there is one. Next and Offset
-// say where it goes on.
+// Skip moves to the start of the next segment and reports whether there is one. Next and Offset
+// return the new position.
 func (r *QuarantineReader) Skip() bool {
 	if r.k+1 >= len(r.names) {
 		return false
@@ -412,7 +396,7 @@ func (r *QuarantineReader) Skip() bool {
 	return true
 }
 
-// Close ends the reader, and lets the directory be destroyed. It is idempotent.
+// Close closes the reader and allows the directory to be deleted. It is idempotent.
 func (r *QuarantineReader) Close() {
 	r.closeFile()
 	r.k, r.names, r.err, r.buf = 0, nil, ErrClosed, nil

@@ -6,19 +6,18 @@ import (
 	"time"
 )
 
-// Why a directory is in quarantine is in its file REASON, a sealed text (see
+// The REASON file records why a directory was quarantined. It is a sealed text (see
 // sealedtext.go):
 //
 //	stele quarantine 2
-//	from "<name in topics/>"       of a replica with '.' for '/'
-//	kind <word>                    a-z and '-', at most 32 of them
-//	time <decimal>                 Unix time in milliseconds; 0: not known
+//	from "<name in topics/>"       for a replica, with '.' in place of '/'
+//	kind <word>                    up to 32 of a-z and '-'
+//	time <decimal>                 Unix time in milliseconds, or 0
 //	reason "<sentence>"
 //	crc32c <8 hexadecimal digits>
 //
-// Version 1 had neither kind nor time, and its reasons are read as of kind
-// "other". A word that this release does not know is kept as it is: a newer one
-// wrote it.
+// Version 1 has no kind or time and is read as kind "other". An unknown kind, written by a
+// newer release, is preserved.
 const (
 	reasonFile    = "REASON"
 	reasonName    = "quarantine"
@@ -31,34 +30,33 @@ const (
 type ReasonKind string
 
 const (
-	// ReasonOther is of a text without a kind: an older release wrote it.
+	// ReasonOther means that an older release recorded no kind.
 	ReasonOther ReasonKind = "other"
-	// ReasonDeleted: its topic was deleted.
+	// ReasonDeleted means that the topic was deleted.
 	ReasonDeleted ReasonKind = "deleted"
-	// ReasonUnknown: no record of the metadata names its incarnation.
+	// ReasonUnknown means that the cluster metadata has no record of the incarnation.
 	ReasonUnknown ReasonKind = "unknown"
-	// ReasonMovedAway: the replica's place is elsewhere, and its group agrees.
+	// ReasonMovedAway means that the replica was reassigned and its group confirmed it.
 	ReasonMovedAway ReasonKind = "moved-away"
-	// ReasonLonger: the replica's place is elsewhere, but it holds what its group
-	// does not have.
+	// ReasonLonger means that the replica was reassigned but holds entries that its group
+	// lacks.
 	ReasonLonger ReasonKind = "longer-than-promoted"
-	// ReasonMisnamed: its name is not that of a topic and an incarnation.
+	// ReasonMisnamed means that the directory's name is not <topic>@<incarnation>.
 	ReasonMisnamed ReasonKind = "misnamed"
-	// ReasonUnmarked: there is no marker in it.
+	// ReasonUnmarked means that the directory has no marker (INCARNATION file).
 	ReasonUnmarked ReasonKind = "unmarked"
-	// ReasonForeign: its marker names another topic, or another life of it.
+	// ReasonForeign means that the marker names another topic or incarnation.
 	ReasonForeign ReasonKind = "foreign"
-	// ReasonDamaged: its marker, or what is in it, is not what was written.
+	// ReasonDamaged means that the marker or the data is corrupt.
 	ReasonDamaged ReasonKind = "damaged"
-	// ReasonAdopted: a person gave it the marker that it has; see Adopt.
+	// ReasonAdopted means that an operator supplied the marker with [Adopt].
 	ReasonAdopted ReasonKind = "adopted"
-	// ReasonRecovery: a forced recovery went on without it.
+	// ReasonRecovery means that a forced recovery excluded the directory.
 	ReasonRecovery ReasonKind = "recovery"
 )
 
-// HeldForPerson reports whether what is in quarantine for this reason waits for
-// a person, whatever becomes of its topic: nothing destroys it of its own accord.
-// So it is with every kind that this release does not know.
+// HeldForPerson reports whether a directory quarantined for this reason is kept until an
+// operator deletes it, even if its topic is deleted. It is true for unknown kinds.
 func (k ReasonKind) HeldForPerson() bool {
 	switch k {
 	case ReasonOther, ReasonDeleted, ReasonUnknown, ReasonMovedAway:
@@ -81,11 +79,11 @@ func (k ReasonKind) validate() error {
 // Reason is why, and when, a directory was moved to quarantine.
 type Reason struct {
 	Kind ReasonKind
-	Text string    // a sentence for people
-	At   time.Time // by the caller's clock, in whole milliseconds; zero: not known
+	Text string    // human-readable explanation
+	At   time.Time // set by the caller, stored in milliseconds; zero if unknown
 }
 
-// encodeReason makes the text. The kind is one that validate admits.
+// encodeReason encodes a REASON file. r.Kind must be valid.
 func encodeReason(from string, r Reason) []byte {
 	var at int64
 	if !r.At.IsZero() {

@@ -6,39 +6,32 @@ import (
 	"io"
 )
 
-// A forced recovery changes a stopped node's directory: its journal, its
-// identity, and of some nodes the place of the metadata. No file system makes
-// that one step, so the identity says that it has begun, before anything else is
-// changed, and Open refuses the directory from then on:
+// A forced recovery changes a stopped node's journal, its identity and, on some nodes, its
+// metadata directory. That cannot be atomic, so it first marks the identity, and Open rejects
+// the directory until the mark is cleared. Each step is durable before the next:
 //
-//	1  IDENTITY: recovering, for which plan         durable before 2
-//	2  one round of the journal: what becomes of    whole or not at all
-//	   each replica
-//	3  the directory of the metadata, of nodes that durable, with its reason
-//	   begin theirs anew: into quarantine
-//	4  IDENTITY: the new epoch, no longer           durable: it is done
-//	   recovering
+//	1  IDENTITY: recovering, with the plan ID
+//	2  one journal round with the outcome for each replica
+//	3  quarantine the metadata directory, on nodes that must rebuild it
+//	4  IDENTITY: the new epoch, no longer recovering
 //
-// Each step looks whether it was done, so a recovery that a crash interrupted is
-// begun again from 1 with the same plan and ends as if nothing had happened. A
-// build that does not know of recoveries does not know the version of such an
-// identity either, and refuses the directory too.
+// The steps are idempotent, so an interrupted recovery is repeated from step 1 with the same
+// plan. Releases without forced recovery do not know the marked identity's version and also
+// reject the directory.
 
-// Recovering is a forced recovery that is under way: the epoch that it leads to,
-// and its plan's id.
+// Recovering identifies an unfinished forced recovery by its target epoch and plan ID.
 type Recovering struct {
 	Epoch uint64
 	Plan  [16]byte
 }
 
-// RecoveringError refuses a directory that a forced recovery has begun to change:
-// it is neither what it was nor what it will be. The recovery has to be finished,
-// with the same plan. If it was met elsewhere only, and includes this directory,
-// nothing was changed yet, and the plan has to be applied as well.
+// RecoveringError reports that a directory cannot be opened until a forced recovery's plan has
+// been applied to it. Either applying it was interrupted, or it includes this directory and was
+// only applied on other nodes.
 type RecoveringError struct {
 	Dir string
 	Recovering
-	Met bool // the node met the cluster that has gone on; the directory is as it was
+	Met bool // the node learned of the recovery from its peers; the plan was not applied here
 }
 
 func (e *RecoveringError) Error() string {
@@ -50,7 +43,8 @@ func (e *RecoveringError) Error() string {
 		e.Dir, e.Epoch, hex.EncodeToString(e.Plan[:]))
 }
 
-// Unfinished is why a directory must not be opened, nil if no recovery is in the way.
+// Unfinished returns a *RecoveringError for dir if a forced recovery is pending, and nil
+// otherwise.
 func (id *Identity) Unfinished(dir string) error {
 	if id.Recovering.Epoch == 0 {
 		return nil
@@ -58,8 +52,8 @@ func (id *Identity) Unfinished(dir string) error {
 	return &RecoveringError{dir, id.Recovering, id.Fenced != 0}
 }
 
-// LockDir locks the directory of a stopped node until the Closer is closed, so
-// that it can be read offline. Errors: ErrLocked; what the file system says.
+// LockDir locks the data directory of a stopped node, for reading it offline, until the result
+// is closed. It returns ErrLocked if the directory is in use.
 func LockDir(fsys FS, dir string) (io.Closer, error) {
 	dir, err := canonical(fsys, dir)
 	if err != nil {
@@ -68,10 +62,9 @@ func LockDir(fsys FS, dir string) (io.Closer, error) {
 	return lockDir(fsys, dir)
 }
 
-// QuarantineDir moves a directory beside topics/, whatever is in it, into
-// quarantine. A directory that is not there was moved before, or never made:
-// nil. The move is durable on return; after an error it may or may not have
-// happened. Nothing in it may be open.
+// QuarantineDir moves a top-level subdirectory of the data directory to quarantine. Nothing in
+// it may be open. It returns nil if the directory does not exist. The move is durable on
+// success; after an error it may or may not have happened.
 func (s *Store) QuarantineDir(name string, reason Reason) error {
 	from, err := s.logs.path(name)
 	if err != nil {

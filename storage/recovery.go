@@ -9,113 +9,93 @@ import (
 	"go.uber.org/zap"
 )
 
-// # Why nothing promised is lost
+// # Crash recovery
 //
-// The enemy: power fails at any operation, also while a directory is opened,
-// again and again. Then every sector that was written since the last good sync
-// of its file is as it was before or as it was written, each by itself. Or the
-// process alone dies: then all that was written can be read, none of it need be
-// on the disk, and a sync that failed before has made the system forget that.
-// So what was read is not thereby durable, and an answer that rests on it would
-// be a lie after the next power failure.
+// Failure model. Power may fail at any operation, repeatedly, even during Open. Each sector
+// written since its file's last successful sync then independently holds the old or the new
+// data. Alternatively only the process dies: all writes are then readable but may not be on
+// disk, and the kernel may have forgotten a failed sync. Data that can be read is therefore not
+// necessarily durable.
 //
-// Words. A round is one write and one sync, the next one is written only after
-// that sync returned. A generation is one life of a journal file. The proven
-// end P is the start of the last valid round; if that is the first round of its
-// generation, P is the proven end of the predecessor that its header names. A
-// copy of the table that names a generation proves its first round.
+// Terms. A round is one write and one sync, and the next round starts only after that sync
+// returns. A generation is one use of a journal file. The proven end P is the start of the last
+// valid round or, if that is the first of its generation, the predecessor's proven end from its
+// header. A copy of the table proves the first round of its generation.
 //
-//  1. All below P is durable, for a round is written only after the sync of
-//     what is before it. All at or above P may be nothing but page cache.
-//  2. A promise (an answer that left this process) rests on rounds whose sync
-//     returned. Those form a prefix, and reading finds at least that prefix:
-//     the sectors are on the disk, the checksum covers generation, salt and
-//     offset, so nothing of an earlier life of the file stands in for a round
-//     or ends the reading early. Reading may find one round more than was
-//     promised; that is allowed, for whoever sent its entries does not know.
-//  3. Open makes a new generation that follows P, not the end that was read:
-//     its first round holds the states as of P (carries) and the frames behind
-//     P. Only after its sync does raft see any of it. It exists only when all
-//     of that round is valid, so a crash leaves the old journal or the new one.
-//     Nothing is ever written behind a tear.
-//  4. Until then no file is reused that holds a complete generation above P (it
-//     may hold promises that only it can prove), nor one at or above the older
-//     copy of the table. Both are one rule here: only files below the older
-//     copy, or without a complete generation, are free.
-//  5. A generation's start is a checkpoint position: the table's rows are the
-//     states there, and the first round carries what is not in the logs. So
-//     replay from the generation that the newest copy names gives everything.
-//     The logs were synced up to the rows' positions before the copy was
-//     written, the copy is synced before files are freed, and they are freed
-//     behind the other, older copy, so that a torn copy costs nothing.
-//     A log that cannot be synced counts up to where the copy before had it, and
-//     its row has the entries from there to the captured position: see rescue.go.
-//  6. The newest copy may itself be page cache alone. Open first writes and
-//     syncs one: the torn one, else that newest one, over itself with the same
-//     bytes (a sync alone would not do: see the enemy). The other is never
-//     touched before, so at any moment one durable copy has all it needs.
-//  7. Damage and tear are told apart by 1: if reading stops at a bad round, and
-//     anywhere a valid round is found that was written after it (behind it, or
-//     in a later generation, other than as a first round, which open may have
-//     written on a lesser proof), then the bad round had been synced, and it is
-//     damage. A predecessor that ends short of its proven end is damage too.
-//     So is a journal that ends before the recorded synced end (synced_end.go).
-//     Else the tail is torn and is cut.
+//	1. Everything below P is durable, because a round is written only after the
+//	   previous sync. Anything from P on may exist only in the page cache.
+//	2. Acknowledgements depend only on synced rounds. These form a prefix, and
+//	   replay finds all of it: the checksum covers generation, salt and offset, so
+//	   stale file content can neither pose as a round nor end replay early. Replay
+//	   may find one unacknowledged round more, which is harmless.
+//	3. Open writes a new generation that follows P, not the end that it read. Its
+//	   first round holds the states at P (carry frames) and the frames after P, and
+//	   is synced before raft sees any of it. A generation exists only if that round
+//	   is valid, so a crash leaves the old journal or the new one. Nothing is ever
+//	   appended after a torn round.
+//	4. Until then Open reuses no file with a complete generation above P, which may
+//	   be the only record of acknowledged rounds, and none that the older copy of
+//	   the table needs. So a file is free only if it is below the older copy or has
+//	   no complete generation.
+//	5. The table's rows are the states at a generation's start, and its first round
+//	   carries the entries that are not in the logs, so replay from the newest copy
+//	   is complete. Logs are synced before the copy is written, and the copy before
+//	   files are freed. Files are freed only below the older copy, so a torn copy
+//	   loses nothing. A log that fails to sync keeps its previous position, and its
+//	   row holds the later entries (rescue.go).
+//	6. The newest copy may itself exist only in the page cache. Open first rewrites
+//	   and syncs one copy: the torn one if any, or else the newest with identical
+//	   bytes, since a sync alone may do nothing. The other is untouched until then,
+//	   so one durable, usable copy always exists.
+//	7. Rule 1 separates corruption from a torn write. If replay stops at a bad
+//	   round and any valid round was written after it, the bad round had been synced
+//	   and is corrupt. First rounds of later generations do not count, because Open
+//	   may have written them after an earlier P. It is also corruption if a
+//	   predecessor ends before its proven end, or the journal before the synced end
+//	   (synced_end.go). Otherwise the tail is torn and is discarded.
 //
 // # Resets
 //
-// A reset puts another log in the place of a replica's: one that begins at a
-// snapshot, empty or with the files that were staged for it. The two logs are in
-// different directories, the new one in that of the reset's id, and the replayed
-// state says which one it is (LogPosition.Reset). So the frame is the switch:
+// A reset replaces a replica's log with one that starts at a snapshot, either empty or staged
+// in advance. The new log has its own directory, and LogPosition.Reset selects it, so the reset
+// frame is the atomic switch:
 //
-//	1. the staged files, and their names, are synced
-//	2. the round of the frame is synced
-//	3. the replica is opened: the log that its state does not name is unlinked
+//	1. sync the staged files and their names
+//	2. sync the round with the frame
+//	3. open the replica, which deletes the other log
 //
-// A crash before 2 leaves the old log, whole, and a staged one that no state
-// names. After it, the new one; its files were synced in 1. Nothing is unlinked
-// that a state may still name: a log is opened, in 3, over a state that is
-// durable, by this process's round or by the generation that open wrote. Rows of
-// the table that still name the old log are harmless, since replay from them
-// comes to the frame; a checkpoint whose states were captured before it must not
-// miss a log that is gone (journal.isSwitched). What the reset drops is in no
-// later carry: a rotation captures what the rounds before it left.
+// A crash before 2 leaves the old log intact, and one after it the new log. Step 3 runs only on
+// a durable state, so it deletes nothing that recovery could need. Table rows that still refer
+// to the old log are harmless, because replay from them reaches the frame. A checkpoint of
+// states captured before the frame must tolerate the missing log (journal.isSwitched). Later
+// carry frames omit the entries that the reset dropped.
 //
 // # Trimmed logs
 //
-// A log that lets go its front says so in its position, and so in the next row of
-// the table. The files go only when both copies of the table have such a row,
-// since whichever a crash leaves must find the segments that it names; open
-// removes what is below the start of the copy that it takes.
+// Trimming changes a log's position and thus its next row. Files are deleted only when both
+// copies of the table have the new start, because recovery may use either. Segments below the
+// recovered start are deleted after opening.
 //
-// # Where this departs from the usual
+// # Design notes
 //
-//   - A carry holds every entry above the log position that the row names,
-//     committed or not, since offsets and verdicts are decided by the state
-//     machine: the store cannot refill a log, so {log up to the position} +
-//     {carry} + {later frames} must be everything. Logs are cut at the row's
-//     position and refilled through raft, never trusted because their bytes
-//     look right. This is safe because it only carries more.
-//   - Hence the generation that open writes needs nothing before it, and open
-//     rewrites both copies at it, with the log positions of the copy that it
-//     read: those logs are synced. So restarts do not make the chain longer.
-//   - If open finds two or more complete generations above P, earlier opens
-//     were killed before they could prove theirs. Then the newest of them is
-//     first written again over itself, same bytes in the same place, and
-//     synced; both copies name it, and all other files are free. Each of the
-//     others is left alone until then. So not even an open that is killed
-//     always at the same operation pins ever more files.
-//   - A first round may be larger than the file size that was asked for; the
-//     file grows. A file is never written over while it is needed, so where
-//     its end lies is of no meaning to the above.
-//   - Files grow by zeros ahead of small rounds. Zeros are no round, and what is
-//     behind the last round is of no meaning.
-//   - A set-aside frame keeps the replica's row and drops its entries: nothing
-//     is promised by it any more, and its directory may be gone.
+//   - A carry frame holds every entry above the row's log position, committed or not. Only the
+//     state machine can compute offsets and verdicts, so logs are truncated at that position
+//     and refilled through raft, even if later bytes look valid. The log up to the position,
+//     the carry and later frames must be complete.
+//   - The generation that Open writes therefore needs no earlier one. Open points both copies
+//     at it, with the already synced log positions, so restarts do not lengthen the chain.
+//   - Two or more complete generations above P mean that earlier Opens were killed. Open then
+//     rewrites the newest in place, syncs it and points both copies at it, which frees the
+//     others. A crash loop thus cannot accumulate files.
+//   - A first round may exceed the target file size, and the file grows. A file is never
+//     overwritten while it is needed, so its size does not matter.
+//   - Files are zero-filled ahead of small rounds. Zeros are never a valid round, and bytes
+//     after the last round are ignored.
+//   - FrameSetAside keeps the replica's row but drops its entries. The replica no longer takes
+//     part in raft, and its directory may be gone.
 
-// openJournal recovers the journal of a node's directory, or makes one. The
-// returned states are durable: raft may answer on them.
+// openJournal recovers or creates the journal of a data directory. The returned states are
+// durable, so raft may act on them.
 func openJournal(cfg Config, adopted bool) (*journal, []ReplicaState, error) {
 	j := &journal{
 		fs: cfg.FS, dir: cfg.FS.PathJoin(cfg.Dir, journalDir), target: cfg.JournalFileSize,
@@ -154,7 +134,7 @@ func (j *journal) logRepairs(r *recovered) {
 	}
 }
 
-// settle makes durable what was read, on new ground.
+// settle makes the recovered state durable by writing it as a new generation.
 func (j *journal) settle(r *recovered) error {
 	t := r.copies[r.newest]
 	j.key = t.key
@@ -172,7 +152,7 @@ func (j *journal) settle(r *recovered) error {
 	if err != nil {
 		return err
 	}
-	// The process that made the newest file may have died before this.
+	// The process that created the newest file may have crashed before this sync.
 	if err := syncDir(j.fs, j.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", j.dir, err)
 	}
@@ -197,9 +177,8 @@ func (j *journal) proveCopy(r *recovered) (slot int, err error) {
 	return slot, j.writeCopy(slot, r.copies[r.newest])
 }
 
-// moveTable makes both copies of the table name the generation, which is
-// durable and was written by this open; the copy that is known to be durable
-// is the second. The states are those at the generation's start.
+// moveTable points both copies of the table at a durable generation that this Open wrote,
+// overwriting the copy in slot durable last. states are those at the generation's start.
 func (j *journal) moveTable(at position, states []ReplicaState, durable int) error {
 	t := &tableCopy{generation: at.generation, salt: at.salt, key: j.key, rows: rowsOf(states)}
 	for _, slot := range [...]int{1 - durable, durable} {
@@ -211,8 +190,8 @@ func (j *journal) moveTable(at position, states []ReplicaState, durable int) err
 	return nil
 }
 
-// proveNewest writes the newest generation, which has only a first round, over
-// itself. It is proven then.
+// proveNewest makes the newest generation, which has only one round, durable by rewriting it in
+// place.
 func (j *journal) proveNewest(r *recovered, durable int) error {
 	for _, note := range r.files {
 		if note.generation != r.end.generation || note.salt != r.end.salt {
@@ -239,9 +218,9 @@ func (j *journal) proveNewest(r *recovered, durable int) error {
 	return nil
 }
 
-// ensure makes the journal of a directory that has none yet. Only a directory
-// that holds nothing else, and was never adopted, can be in that state: the
-// journal is made before anything is promised, under a temporary name.
+// ensure creates the journal if it is missing. That is legitimate only in an otherwise empty
+// directory that never joined a cluster, because the journal is created atomically before
+// anything is acknowledged.
 func (j *journal) ensure(home string, adopted bool) error {
 	ok, err := exists(j.fs, j.dir)
 	if err != nil {

@@ -6,13 +6,13 @@ import (
 	"slices"
 )
 
-// recovered is what the files of a journal say, before anything is changed.
+// recovered is the result of reading a journal, before any repair.
 type recovered struct {
-	copies    [2]*tableCopy // nil: torn
+	copies    [2]*tableCopy // nil if torn
 	torn      [2]error      // why a copy is nil
 	newest    int           // index of the copy that was replayed from
 	files     []journalFile
-	highest   uint64   // no number of a generation above it was seen
+	highest   uint64   // highest generation number seen
 	end       position // of the last valid round
 	lastRound *round   // the last valid round
 	proven    position // see recovery.go
@@ -27,8 +27,7 @@ type recovered struct {
 	syncedEndCorrupt bool // the SYNCED file exists and holds no valid record
 }
 
-// link is a generation that is replayed, from its beginning to end; the newest
-// to its first bad round.
+// link is one generation to replay, up to end or, if open, to its first bad round.
 type link struct {
 	file *scannedFile
 	end  int64
@@ -128,8 +127,8 @@ func (r *recovered) readFiles(s *scan) error {
 	return nil
 }
 
-// chain walks from the newest generation to the one that a copy of the table
-// names; the result begins with that one.
+// chain returns the generations from to through newest, oldest first, by following their
+// predecessor links.
 func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 	unreachable := &DamageError{Path: s.dir, Reason: fmt.Sprintf(
 		"the checkpoint table names generation %d of the journal, which is not there", to.generation)}
@@ -185,8 +184,8 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 	return p, nil
 }
 
-// settleProven decides what of the rounds is proven, and captures the states
-// there and at the end.
+// settleProven determines the proven end, and captures the states there and at the end of the
+// journal.
 func (r *recovered) settleProven(p *replay) error {
 	last := r.lastRound
 	switch {

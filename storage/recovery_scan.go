@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// scan is a journal's files as they are read, never written.
+// scan gives read-only access to a journal's files.
 type scan struct {
 	fs    FS
 	dir   string
@@ -28,7 +28,7 @@ type scannedFile struct {
 	path     string
 	size     int64
 	file     vfs.File
-	first    roundHeader // generation 0: none
+	first    roundHeader // zero if the header is invalid
 	complete bool        // the first round is valid
 }
 
@@ -46,8 +46,8 @@ func (r *round) applyTo(p *replay) error {
 	return nil
 }
 
-// scanFiles opens all journal files and reads the headers of their first
-// rounds; the bodies only where it matters, from the generation needed on.
+// scanFiles opens all journal files and reads their first round headers. It verifies the bodies
+// only of generations from needed on.
 func scanFiles(fsys FS, dir string, key, needed uint64) (_ *scan, err error) {
 	s := &scan{fs: fsys, dir: dir, key: key}
 	defer func() {
@@ -132,7 +132,7 @@ func (s *scan) newest() *scannedFile {
 	return newest
 }
 
-// read fills b from offset at; behind the end of the file it reads zeros.
+// read fills b from offset at, with zeros past the end of the file.
 func (f *scannedFile) read(b []byte, at int64) error {
 	n, err := f.file.ReadAt(b, at)
 	if err != nil && err != io.EOF {
@@ -142,7 +142,7 @@ func (f *scannedFile) read(b []byte, at int64) error {
 	return nil
 }
 
-// body returns the body that belongs to the header, or nil if it is not there.
+// body returns the round's body, or nil if it is incomplete or fails its checksum.
 func (f *scannedFile) body(h roundHeader) ([]byte, error) {
 	at := h.offset + headerSize
 	if at > f.size || int64(h.bodyLen) > f.size-at {
@@ -158,8 +158,8 @@ func (f *scannedFile) body(h roundHeader) ([]byte, error) {
 	return body, nil
 }
 
-// header reads the header at offset at; ok says that a round of the file's
-// generation may begin there.
+// header reads the header at offset at and reports whether it is valid for that offset and the
+// file's generation.
 func (f *scannedFile) header(at int64) (h roundHeader, ok bool, err error) {
 	if at+headerSize > f.size {
 		return h, false, nil
@@ -194,11 +194,10 @@ func (f *scannedFile) round(at int64) (*round, error) {
 // searchChunk is the most that a search reads at a time: whole pages.
 const searchChunk = 1 << 20
 
-// search looks for a round that can only have been written after the one that
-// should be at reached, the first that is not valid in the newest generation,
-// was synced: then that is not a torn tail.
+// search returns a *DamageError if any valid round was written after the invalid one at offset
+// reached in newest. That round had then been synced and is not a torn tail.
 func (s *scan) search(newest *scannedFile, reached int64) error {
-	// Chunks begin on pages, as rounds do, whatever size a crash left a file with.
+	// Keep chunks page-aligned, like rounds, whatever the file sizes are.
 	size := int64(pageSize)
 	for _, f := range s.files {
 		size = max(size, min(pageAlign(f.size), searchChunk))

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// replay is what the frames read so far say of all replicas.
+// replay accumulates replica states from journal frames.
 type replay struct {
 	states    map[ReplicaID]*ReplicaState
 	destroyed destroyedIDs
@@ -21,8 +21,8 @@ func newReplay(rows []ReplicaState) *replay {
 	return r
 }
 
-// apply applies the frames of a round. An error says that they are not what
-// the gate admits, so that something before them is missing or wrong.
+// apply applies the frames of a round. The gate validated them when they were written, so an
+// error means that earlier data is missing or corrupt.
 func (r *replay) apply(frames []Frame) error {
 	for i := range frames {
 		f := &frames[i]
@@ -72,7 +72,7 @@ func createdState(f *Frame) *ReplicaState {
 	}
 }
 
-// After returns the state of a live replica whose log a reset began anew.
+// After returns the state of a live replica after the given reset.
 func (st ReplicaState) After(reset *Begin) ReplicaState {
 	st.Log = reset.position()
 	st.Hard = beginHard(st.Hard, reset)
@@ -81,7 +81,7 @@ func (st ReplicaState) After(reset *Begin) ReplicaState {
 	return st
 }
 
-// position is that of a log that begins at g: still empty, or as it was staged.
+// position returns the position of the empty or staged log that g describes.
 func (g *Begin) position() LogPosition {
 	if g.Log != nil {
 		return *g.Log
@@ -96,9 +96,8 @@ func (g *Begin) position() LogPosition {
 	}
 }
 
-// beginHard is the hard state of a replica with the hard state h whose log
-// begins at g: raft takes no index for stored above its commit, nor a term
-// above its own.
+// beginHard adjusts h for a log that starts at g. Raft requires the commit index and term to be
+// at least those of the snapshot.
 func beginHard(h HardState, g *Begin) HardState {
 	if g.Term > h.Term {
 		h.Term, h.Vote = g.Term, 0
@@ -147,8 +146,7 @@ func (st *ReplicaState) append(hard HardState, entries []Entry) error {
 	return nil
 }
 
-// capture returns all states, by replica. They stay as they are when more
-// frames are applied.
+// capture returns a copy of all states, sorted by replica. Later frames do not affect it.
 func (r *replay) capture() []ReplicaState {
 	states := make([]ReplicaState, 0, len(r.states))
 	for _, st := range r.states {

@@ -6,14 +6,12 @@ import (
 	"slices"
 )
 
-// LogsFailedError is what Checkpoint returns if it made a checkpoint though
-// some partition logs cannot be synced. It is as good as one without an error:
-// journal files are let go as ever. But the logs stay failed, and what is above
-// their last proven position is carried from table to table until RewindLog is
-// called or the node is opened again.
+// LogsFailedError is returned by a Checkpoint that succeeded although some partition logs could
+// not be synced. Journal files are freed as usual. The logs remain failed, and every checkpoint
+// stores their unsynced entries until RewindLog is called or the store is reopened.
 type LogsFailedError struct {
-	Replicas []ReplicaID // whose logs failed, by replica
-	Errs     []error     // of the logs, in that order
+	Replicas []ReplicaID // replicas whose logs failed, sorted
+	Errs     []error     // the corresponding errors
 }
 
 func (e *LogsFailedError) Error() string {
@@ -22,17 +20,13 @@ func (e *LogsFailedError) Error() string {
 
 func (e *LogsFailedError) Unwrap() []error { return e.Errs }
 
-// rescue makes the rows of logs that cannot be synced true without them. Such a
-// log counts up to its proven position, the one in the newest copy of the
-// table, to which it was synced before that copy was written. What the row's
-// state had applied above it is in the journal still, between the generation
-// that this copy names and the one that the next will name. It goes into the
-// row itself. So
+// rescue rewrites the rows of logs that failed to sync. Such a log is durable up to its
+// position in the newest copy of the table. The entries applied since then are still in the
+// journal, and rescue copies them into the row. Then
 //
 //	{log up to the row's position} + {the row's entries} + {carry} + {later frames}
 //
-// is everything, as recovery needs it, and no generation before the new one is
-// needed for the row. The caller holds checkpointing.
+// is complete, and the row needs no earlier generation. The caller holds checkpointing.
 func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) error {
 	rescued := make(map[ReplicaID]ReplicaState, len(failed))
 	missing := map[ReplicaID]bool{}
@@ -69,8 +63,8 @@ func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) er
 	return nil
 }
 
-// rescuedRow cuts the replayed state behind what was applied, which alone is
-// sure not to be replaced by the carry.
+// rescuedRow truncates the replayed state after the applied entries. The carry frame may
+// replace later ones.
 func rescuedRow(st *ReplicaState, applied *LogPosition) (ReplicaState, error) {
 	if st == nil || st.Log.Reset != applied.Reset || st.Log.LastIndex > applied.LastIndex || st.lastIndex() < applied.LastIndex {
 		return ReplicaState{}, fmt.Errorf("the journal does not lead to entry %d of its log", applied.LastIndex)
@@ -78,14 +72,13 @@ func rescuedRow(st *ReplicaState, applied *LogPosition) (ReplicaState, error) {
 	r := *st
 	r.Tail = slices.Clone(st.Tail[:applied.LastIndex-st.Log.LastIndex])
 	for i := range r.Tail {
-		r.Tail[i].Data = bytes.Clone(r.Tail[i].Data) // not the whole round
+		r.Tail[i].Data = bytes.Clone(r.Tail[i].Data) // do not retain the round's buffer
 	}
 	return r, nil
 }
 
-// replayTo replays the frames of some replicas, from the newest copy of the
-// table to the start of a later generation: rounds that were synced, in files
-// that nobody takes or changes before this checkpoint is over.
+// replayTo replays the given replicas from the newest copy of the table to the start of
+// generation to. Those rounds are synced, and their files are not reused during the checkpoint.
 func (j *journal) replayTo(to tableAt, replicas map[ReplicaID]bool) (_ *replay, err error) {
 	slot := 1 - j.olderSlot()
 	path := j.path(tableName(slot))
@@ -121,7 +114,7 @@ func (j *journal) replayTo(to tableAt, replicas map[ReplicaID]bool) (_ *replay, 
 	return p, nil
 }
 
-// replayOf replays the frames of some replicas of a closed generation.
+// replayOf replays the given replicas' frames in a finished generation.
 func (l *link) replayOf(replicas map[ReplicaID]bool, p *replay) error {
 	for at := int64(0); at < l.end; {
 		r, err := l.file.round(at)

@@ -16,9 +16,8 @@ import (
 	"github.com/stelelog/stele/internal/shortage"
 )
 
-// The reserve is the last bytes of the disk, which are for the node's own needs.
-// Half of it is held in ballast files, in pieces, because whoever else fills the
-// disk does not wait for a poll:
+// The reserve is disk space kept for the node's own needs. Half of it is held in ballast files,
+// because other programs can fill the disk between two polls:
 //
 //	           Free                         ballast
 //	+------------------------------+--+--+--+--+--+--+--+--+
@@ -26,41 +25,38 @@ import (
 //	+------------------------------+--+--+--+--+--+--+--+--+     together are below Reserve
 //	                                 reserve/16 each, 8 of them
 //
-// A piece is given back when less than one is free, and when a write of the
-// node's, the journal's, a log's or Pebble's, finds no room: the rest of it is
-// then written again. That is no second try of a failed write, which must never
-// be believed (S5): a write that finds no room has put a prefix of its bytes, or
-// none, into the page cache, has lost nothing, and says so. An error of a sync
-// is passed on, of whatever kind.
+// A piece is deleted when less than one piece is free, and when a write by the journal, a log
+// or Pebble fails for lack of space. The write then resumes. That is safe because such a write
+// reports how many bytes it accepted and loses none. A failed sync is never retried.
 //
-// The naive way is to poll and to refuse producers below a threshold. A disk of
-// which others write a gigabyte a second is full before the next poll; then the
-// journal fails, and the node with it. To give the ballast back at the threshold
-// is no better: those others take that too.
+// Only rejecting producers below a threshold would not be enough: a fast writer fills the disk
+// before the next poll, and the journal fails. Releasing all ballast at the threshold would
+// just hand it to that writer.
 const (
 	reserveDir     = "reserve"
 	ballastSuffix  = ".ballast"
-	ballastPieces  = 8  // that make up half of the reserve
-	rebuildPatient = 10 // polls without a new piece after a write found no room
+	ballastPieces  = 8  // together half of the reserve
+	rebuildPatient = 10 // polls to wait before adding ballast after the disk was full
 )
 
-// Space is what is left of the file system for a node.
+// Space describes the disk space available to a node.
 type Space struct {
-	Free    int64 // bytes that the file system would give now
-	Ballast int64 // bytes in files that are given back when there is no room
+	Free    int64 // bytes available in the file system
+	Ballast int64 // bytes in files that the store deletes when the disk is full
 	Reserve int64 // Config.Reserve
-	// Low: Free and Ballast together are below Reserve, or a write found no room
-	// and the ballast is not whole again. It ends at an eighth above Reserve.
+	// Low is set when Free plus Ballast falls below Reserve, and cleared when it is an eighth
+	// above Reserve. It is also set from a write that found the disk full until the ballast is
+	// rebuilt.
 	Low bool
 }
 
-// Left is how many bytes the node can still write.
+// Left returns how many bytes the node can still write.
 func (s Space) Left() int64 { return s.Free + s.Ballast }
 
 type reserve struct {
-	fs     FS // without a reserve
+	fs     FS // not wrapped in reserveFS
 	root   string
-	size   int64 // 0: none
+	size   int64 // 0 disables the reserve
 	piece  int64
 	onFull func()
 	logger *zap.Logger
@@ -69,7 +65,7 @@ type reserve struct {
 		sync.Mutex
 		pieces  []int // numbers of the files that exist
 		found   bool  // pieces was read from the directory
-		met     bool  // a write found no room since the ballast was whole
+		met     bool  // the disk was full since the ballast was last complete
 		patient int   // polls before the next piece is made
 		low     bool
 	}
@@ -86,7 +82,7 @@ func (r *reserve) path(piece int) string {
 	return r.fs.PathJoin(r.root, reserveDir, strconv.Itoa(piece)+ballastSuffix)
 }
 
-// poll keeps the ballast and says what is left.
+// poll adds or deletes a piece of ballast as needed and returns the available space.
 func (r *reserve) poll() (Space, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -125,8 +121,8 @@ func (r *reserve) free() (int64, error) {
 	return int64(min(usage.AvailBytes, 1<<62)), nil
 }
 
-// giveBack removes a piece because a write found no room, and reports whether
-// there was one.
+// giveBack deletes a piece after a write found the disk full, and reports whether there was
+// one.
 func (r *reserve) giveBack() bool {
 	if r.size == 0 {
 		return false
@@ -142,8 +138,8 @@ func (r *reserve) giveBack() bool {
 	return gave
 }
 
-// findLocked finds the ballast of an earlier process. Pieces that a crash left
-// half made, that are sparse or of another size, are removed.
+// findLocked finds the ballast of an earlier process, and removes pieces that are sparse or
+// have the wrong size.
 func (r *reserve) findLocked() {
 	if r.mu.found {
 		return
@@ -156,7 +152,7 @@ func (r *reserve) findLocked() {
 		case info.Size() == r.piece && !isSparse(info, r.piece):
 			r.mu.pieces = append(r.mu.pieces, i)
 		default:
-			_ = r.fs.Remove(r.path(i)) // else it is written over
+			_ = r.fs.Remove(r.path(i)) // on failure it is overwritten later
 		}
 	}
 }
@@ -175,9 +171,8 @@ func (r *reserve) dropLocked() bool {
 	return true
 }
 
-// addLocked makes a piece. It is synced, and so is its name: after a power loss
-// a file of that size must really take that space, and a node that starts on a
-// full disk needs its ballast most.
+// addLocked creates a piece and syncs it and its name, so that a node restarting on a full disk
+// after a power loss still has its ballast.
 func (r *reserve) addLocked() error {
 	dir := r.fs.PathJoin(r.root, reserveDir)
 	if err := r.fs.MkdirAll(dir, 0o755); err != nil {
@@ -202,8 +197,7 @@ func (r *reserve) addLocked() error {
 	return errors.Join(syncDir(r.fs, dir), syncDir(r.fs, r.root))
 }
 
-// fill makes the file take a piece's space. Where space cannot be had without
-// writing it is written, with bytes that no file system compresses.
+// fill allocates the piece's space, by preallocation or else by writing incompressible data.
 func (r *reserve) fill(f vfs.File, piece int) error {
 	if runtime.GOOS == "linux" {
 		err := f.Preallocate(0, r.piece)
@@ -253,20 +247,19 @@ func (r *reserve) checkRoom(size int64) error {
 	return nil
 }
 
-// isNoSpace reports whether err says that there is no room on the disk, or none
-// of the owner's quota.
+// isNoSpace reports whether err means that the disk is full or a quota is exceeded.
 func isNoSpace(err error) bool {
 	return shortage.OfSpace(err)
 }
 
-// reserveFS is a file system whose writes get room from the reserve. Whoever
-// writes in the node's directory goes through it.
+// reserveFS deletes ballast when a write finds the disk full. All writes to the data directory
+// go through it.
 type reserveFS struct {
 	FS
 	reserve *reserve
 }
 
-// again runs f until it found room or there is none left to give back.
+// again retries f while it fails for lack of space and ballast can be deleted.
 func (fs reserveFS) again(f func() error) {
 	for isNoSpace(f()) && fs.reserve.giveBack() {
 	}
@@ -321,7 +314,7 @@ type reserveFile struct {
 	fs reserveFS
 }
 
-// unreserved is f for writes that may find no room.
+// unreserved returns f without ballast or retries, for writes that may fail on a full disk.
 func unreserved(f vfs.File) vfs.File {
 	if r, ok := f.(retryFile); ok {
 		f = r.File
@@ -332,7 +325,7 @@ func unreserved(f vfs.File) vfs.File {
 	return f
 }
 
-// Write goes on behind what was written when the disk was full.
+// Write resumes a short write after deleting ballast.
 func (f reserveFile) Write(b []byte) (done int, err error) {
 	f.fs.again(func() error {
 		var n int

@@ -15,20 +15,18 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// The small files of a node's directory (FORMAT, IDENTITY, the markers and
-// reasons) are sealed texts, so that a person can read them and a changed one
-// is noticed:
+// The small files of a data directory (FORMAT, IDENTITY, markers and reasons) are "sealed
+// texts": human-readable and protected by a checksum.
 //
 //	stele <kind> <version>\n
-//	<key> <value>\n          keys in the order of the kind's version; values
-//	...                      that are chosen by people are quoted as in Go
-//	crc32c <8 hexadecimal digits>\n      of all bytes before this line
+//	<key> <value>\n                  keys in a fixed order per kind and version;
+//	...                              user-supplied values are quoted as in Go
+//	crc32c <8 hexadecimal digits>\n  covers all preceding bytes
 //
-// A reader looks at the version first: another version may look different from
-// the second line on.
+// Readers check the version first, because it determines the format of the other lines.
 
-// maxSealedText bounds what is read of a sealed text. A genesis is the largest
-// value, some hundred bytes for each initial member.
+// maxSealedText is the maximum size of a sealed text. The largest value is the initial cluster
+// configuration, at a few hundred bytes per member.
 const maxSealedText = 4 << 20
 
 // field is one line of a sealed text.
@@ -45,7 +43,7 @@ func encodeSealed(kind string, version int, fields []field) []byte {
 	return b.Bytes()
 }
 
-// errSealed is wrapped by every error about a text that is not whole.
+// errSealed is wrapped by all errors for a malformed sealed text.
 var errSealed = errors.New("not a whole text")
 
 // sealedVersion reads the first line of a sealed text of the kind.
@@ -70,8 +68,8 @@ func sealHolds(text []byte) bool {
 	return n >= 0 && string(text[n:]) == fmt.Sprintf("crc32c %08x\n", codec.Checksum(text[:n]))
 }
 
-// decodeSealed checks the seal and returns the values of the keys, which are
-// all there, in that order, and no other.
+// decodeSealed verifies the checksum and returns the values of keys. The text must have exactly
+// those keys, in order.
 func decodeSealed(text []byte, keys ...string) ([]string, error) {
 	if len(text) < sealSize {
 		return nil, fmt.Errorf("%w: %d bytes", errSealed, len(text))
@@ -111,8 +109,7 @@ func readSmall(fsys FS, path string, limit int64) ([]byte, error) {
 	return text, nil
 }
 
-// replaceFile puts data at path, whole or not at all: after a crash there is
-// what was there before, or data. It is durable on return.
+// replaceFile atomically and durably replaces the file at path with data.
 func replaceFile(fsys FS, path string, data []byte) error {
 	temp := path + tempSuffix
 	if err := writeSynced(fsys, temp, data); err != nil {
@@ -124,7 +121,7 @@ func replaceFile(fsys FS, path string, data []byte) error {
 	return syncDir(fsys, fsys.PathDir(path))
 }
 
-// tempSuffix ends the name of a file that is not in use yet.
+// tempSuffix is the suffix of temporary files.
 const tempSuffix = ".tmp"
 
 // writeSynced writes a new file and syncs its content. Its name is not durable.
@@ -133,7 +130,7 @@ func writeSynced(fsys FS, path string, data []byte) error {
 	if err != nil {
 		return err
 	}
-	// Write may scribble on what it is given.
+	// vfs.File.Write may modify its argument.
 	if _, err = f.Write(bytes.Clone(data)); err == nil {
 		err = f.Sync()
 	}

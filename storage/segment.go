@@ -12,18 +12,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// waypoint is a place in a segment where a frame begins, or where the next one
-// will.
+// waypoint is a frame boundary in a segment.
 type waypoint struct {
 	index      Index // of the frame
 	offset     Offset
 	pos        int64
-	termBefore Term // of the entry before it; 0: not known
+	termBefore Term // term of the previous entry; 0 if unknown
 }
 
-// waypointDistance is how far apart waypoints are, in bytes: what a lookup
-// walks at most, unless frames are larger. A full segment of 64 MiB has 1,024
-// waypoints of 32 bytes.
+// waypointDistance is the spacing of waypoints in bytes, which bounds the scan of a lookup
+// unless frames are larger. A 64 MiB segment has 1,024 waypoints of 32 bytes.
 const waypointDistance = 64 << 10
 
 // segment is one file of a log.
@@ -32,13 +30,13 @@ type segment struct {
 	name     string
 	path     string
 	first    waypoint // its start
-	writable bool     // it is, or was in this process, the one that is written
-	found    int64    // bytes that were there when the log was opened; -1: its size
+	writable bool     // it is or was the active segment in this process
+	found    int64    // size when the log was opened; -1 if it was already sealed
 
-	size    atomic.Int64 // once it is sealed; -1: not looked up yet
-	written atomic.Int64 // by this process, up to
+	size    atomic.Int64 // set once sealed; -1 if not known yet
+	written atomic.Int64 // end of the bytes written to the file
 	synced  atomic.Int64
-	syncing sync.Mutex // held from the sync to the record of its failure
+	syncing sync.Mutex // held until a sync's failure is recorded
 
 	handle  *handle // guarded by handles.mu
 	retired bool    // guarded by handles.mu
@@ -60,7 +58,7 @@ func newSegment(l *Log, first waypoint, writable bool) *segment {
 	return s
 }
 
-// open opens the file. Only the writer's first use of a new segment makes it.
+// open opens the file. It creates it only for the first write to a new segment.
 func (s *segment) open(fsys FS) (vfs.File, error) {
 	if err := s.log.own(); err != nil {
 		return nil, err
@@ -116,12 +114,12 @@ func (s *segment) end(f vfs.File) (int64, error) {
 	return info.Size(), nil
 }
 
-// damage makes the error of a segment that is not as it was written.
+// damage returns a *DamageError for position pos of the segment.
 func (s *segment) damage(pos int64, err error) error {
 	return &DamageError{Path: s.path, Offset: pos, Reason: err.Error()}
 }
 
-// readAt fills b with the bytes at pos, which are there unless it is damaged.
+// readAt fills b with the bytes at pos. A short read is corruption.
 func (s *segment) readAt(f io.ReaderAt, b []byte, pos int64) error {
 	n, err := f.ReadAt(b, pos)
 	switch {
@@ -137,8 +135,8 @@ func (s *segment) readAt(f io.ReaderAt, b []byte, pos int64) error {
 // walkChunk is how much a walk reads at a time.
 const walkChunk = 32 << 10
 
-// walk goes from header to header, from the waypoint p up to end, until visit
-// returns false. It returns the frame's place where it stopped.
+// walk visits the frame headers from p to end until visit returns false, and returns the
+// position at which it stopped.
 func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*FrameView) bool) (waypoint, error) {
 	chunk := s.log.logs.borrow(walkChunk)
 	defer s.log.logs.giveBack(chunk)
@@ -174,7 +172,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 	return p, nil
 }
 
-// behind is the place behind the frame at p.
+// behind returns the waypoint after the frame f at p.
 func (p waypoint) behind(f *FrameView, size int) waypoint {
 	return waypoint{
 		index:      f.Index + 1,
@@ -184,8 +182,8 @@ func (p waypoint) behind(f *FrameView, size int) waypoint {
 	}
 }
 
-// pointBefore returns the last waypoint for which after is false, and the one
-// behind it, if any. after is monotonic, and false for the start.
+// pointBefore returns the last waypoint for which after is false, and the next one, if any.
+// after must be monotonic and false for the segment's start.
 func (s *segment) pointBefore(after func(waypoint) bool) (at, next waypoint, hasNext bool) {
 	s.mu.Lock()
 	points := s.mu.points
@@ -197,8 +195,8 @@ func (s *segment) pointBefore(after func(waypoint) bool) (at, next waypoint, has
 	return points[i-1], waypoint{}, false
 }
 
-// addPoint notes a waypoint. Readers may hold the old slice: what it holds is
-// never overwritten.
+// addPoint inserts a waypoint. It never overwrites elements, because readers may hold the old
+// slice.
 func (s *segment) addPoint(p waypoint) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -212,7 +210,7 @@ func (s *segment) addPoint(p waypoint) {
 	}
 }
 
-// addWritten is addPoint by the writer.
+// addWritten is like addPoint, but also queues p for the index file.
 func (s *segment) addWritten(p waypoint) {
 	s.addPoint(p)
 	s.mu.Lock()

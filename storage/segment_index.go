@@ -13,9 +13,8 @@ const maxIndexFile = 8 << 20
 
 func (s *segment) indexPath() string { return s.path[:len(s.path)-len(segmentSuffix)] + indexSuffix }
 
-// saveIndex adds the new waypoints to the index file. Without it a lookup in
-// an old segment is slower, so a failure is no failure. The file is opened by its
-// name, which may lead to another directory by now.
+// saveIndex appends the new waypoints to the index file. It ignores errors, which only slow
+// down lookups. It checks the marker first because it opens the file by name.
 func (s *segment) saveIndex() {
 	s.mu.Lock()
 	points := s.mu.unsaved
@@ -73,16 +72,15 @@ func (s *segment) loadIndex(end int64) {
 	all = slices.CompactFunc(all, func(a, b waypoint) bool { return a.index == b.index })
 	for i := 1; i < len(all); i++ {
 		if all[i].pos <= all[i-1].pos || all[i].offset < all[i-1].offset {
-			return // not of this segment: walk instead
+			return // inconsistent index; scan the segment instead
 		}
 	}
 	s.mu.points = all
 	s.mu.hinted = len(points) > 0
 }
 
-// forgetIndex drops the waypoints if some came from an index file: what they
-// led to was wrong, and it may be they who were. It reports whether it is worth
-// another try.
+// forgetIndex drops the waypoints if any came from the index file, which may be the cause of a
+// failed read. It reports whether the read should be retried.
 func (s *segment) forgetIndex() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -5,37 +5,32 @@ import (
 	"fmt"
 )
 
-// A staged log is a copy of a partition log, made beside a replica's own while
-// that goes on:
+// A staged log is a copy of a partition log, built while the replica's current log stays in
+// use:
 //
-//	<the replica's directory>/<reset, 20 digits>.reset/<segments, side files>
+//	<replica directory>/<reset, 20 digits>.reset/<segments and state snapshots>
 //
-// It becomes the replica's log by one frame of the journal, the reset, that
-// names it and says where it ends. Its files hold what they would if the entries
-// had been applied here, since segments are a function of the entries alone.
+// A reset frame with its ID and end position makes it the replica's log. Its files are the same
+// as if the entries had been applied locally.
 //
-// # Why a crash leaves the old log or the new one
+// A crash leaves either the old log or the new one:
 //
-//  1. The reset frame is written after Finish returned, and Finish returns after
-//     all files of the staged log, its directory, and all names above it were
-//     synced.
-//  2. A crash before the frame is durable leaves the old log, which staging
-//     never touched; the directory is a leftover then, which OpenLog removes.
-//  3. Behind the frame, replay finds a log that ends where it was staged. What
-//     was appended to it since is cut, and comes again from the journal, as with
-//     any position of the table.
-//  4. Until OpenLog has opened it, nobody in this process removes it: neither an
-//     OpenLog of the old log, nor a quarantine of the topic.
+//   - The reset frame is written only after Finish has synced all files and directories.
+//   - Until the frame is durable, the old log is current and untouched. OpenLog removes the
+//     leftover directory after a restart.
+//   - After the frame, replay finds a log that ends where staging ended. Later appends are
+//     truncated and reapplied from the journal, as usual.
+//   - Until OpenLog opens the staged log, neither opening the old log nor quarantining the
+//     topic removes it.
 
-// stageSyncEvery is how many bytes of frames are staged between two syncs, so
-// that the last one does not have them all to write.
+// stageSyncEvery is the number of bytes staged between syncs, which keeps the final sync short.
 const stageSyncEvery = 16 << 20
 
 // LogStart is where a log begins: it holds the entries above Index.
 type LogStart struct {
 	Index  Index
-	Term   Term   // of Index
-	Offset Offset // that the first record has
+	Term   Term   // term of entry Index
+	Offset Offset // offset of the first record
 }
 
 // Start returns where the log begins. Safe for concurrent use.
@@ -45,19 +40,19 @@ func (l *Log) Start() LogStart {
 	return LogStart{Index: l.mu.pos.StartIndex, Term: l.mu.pos.StartTerm, Offset: l.mu.start.offset}
 }
 
-// StagedLog is a log that is made to become a replica's by a reset. One
-// goroutine at a time uses it, beside whoever uses the replica's own log.
+// StagedLog is a log being built to replace a replica's log in a reset. It must be used by one
+// goroutine at a time, independently of the replica's current log.
 type StagedLog struct {
 	log      *Log
 	reserve  *reserve
-	next     waypoint // of the frame that continues it
+	next     waypoint // position of the next frame
 	unsynced int      // bytes
 }
 
-// StageLog begins a log for a replica that lives, open or not. reset is random,
-// never 0, and of no earlier log of it. Nothing is durable before Finish. The
-// caller ends it with Abandon, or with an OpenLog behind the reset frame. A
-// replica has one staged log at a time.
+// StageLog starts a staged log for a live replica, whose own log may be open. reset must be
+// random, non-zero and new for the replica. Nothing is durable before Finish. The caller must
+// either call Abandon, or write the reset frame and call OpenLog. A replica can have one staged
+// log at a time.
 func (s *Store) StageLog(st ReplicaState, reset uint64, start LogStart) (*StagedLog, error) {
 	g, err := s.logs.stage(st, reset, start)
 	if err != nil {
@@ -117,7 +112,7 @@ func (s *logSet) registerStaged(l *Log) error {
 	return nil
 }
 
-// unstage forgets the staged log of a replica that is in the directory.
+// unstage unregisters the replica's staged log if it is in dir.
 func (s *logSet) unstage(r ReplicaID, dir string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -142,12 +137,9 @@ func (g *StagedLog) Next() Index { return g.next.index }
 // be abandoned.
 func (g *StagedLog) Err() error { return g.log.failed() }
 
-// Append appends whole frames, as Log.Frames returned them, that continue the
-// log. Every checksum is verified, and group, index, term and offset of each
-// frame are compared with where it goes: a frame that is not right is an error
-// after which nothing of this call was appended, and the right ones may follow.
-// The same holds for ENOSPC when the frames would use the reserve. Any other
-// error of the disk is final.
+// Append appends whole frames from Log.Frames. It verifies their checksums, group, index, term
+// and offset. If a frame is invalid, or the frames would use the reserve (ENOSPC), it appends
+// nothing and can be called again. Any other I/O error fails the log.
 func (g *StagedLog) Append(frames []byte) error {
 	entries, next, err := g.decode(frames)
 	if err == nil {
@@ -184,8 +176,8 @@ func (g *StagedLog) decode(b []byte) ([]LogEntry, waypoint, error) {
 	return entries, at, nil
 }
 
-// nextFrame returns the frame at the start of b, which is whole, right, and continues
-// a place; size is its payload's.
+// nextFrame decodes and verifies the frame at the start of b, which must follow at. It also
+// returns the payload size.
 func nextFrame(b []byte, g GroupID, at waypoint) (f FrameView, size int, err error) {
 	f, size, err = decodeHeader(b, g)
 	if err == nil {
@@ -203,15 +195,15 @@ func nextFrame(b []byte, g GroupID, at waypoint) (f FrameView, size int, err err
 // WriteAux is Log.WriteAux.
 func (g *StagedLog) WriteAux(i Index, data []byte) error { return g.log.WriteAux(i, data) }
 
-// TrimTo is Log.TrimTo: a sender may have begun later than the one before it.
+// TrimTo is like Log.TrimTo. It is needed when a new sender's log starts later than the
+// previous sender's.
 func (g *StagedLog) TrimTo(start LogStart) error {
 	_, err := g.log.TrimTo(start)
 	return err
 }
 
-// Finish makes all of the log durable and closes it. It returns what a reset
-// frame for it says, but for the configuration: that of its last entry. Nothing
-// may be appended any more.
+// Finish syncs and closes the log, and returns the Begin for its reset frame. The caller must
+// set Conf to the configuration at the last entry.
 func (g *StagedLog) Finish() (Begin, error) {
 	l := g.log
 	if err := l.Sync(); err != nil {
@@ -226,9 +218,9 @@ func (g *StagedLog) Finish() (Begin, error) {
 	return begin, nil
 }
 
-// Abandon closes the log and removes its files. It must not be called once a
-// reset frame that names the log was handed over. It is idempotent; a failure
-// leaves files that the next OpenLog removes.
+// Abandon closes the log and removes its files. It must not be called once the log's reset
+// frame was submitted. It is idempotent, and the next OpenLog removes any files left by a
+// failure.
 func (g *StagedLog) Abandon() error {
 	l := g.log
 	l.abandon()

@@ -1,11 +1,10 @@
 package storage
 
-// Frames appends to buf the frames of the entries of [lo, hi), byte for byte as
-// they are in the log and verified: about maxBytes of them, but at least one,
-// and none beyond the end of a segment. next is the entry behind the last. The
-// errors are those of Entries; ErrCompacted also says that the entries were let
-// go meanwhile. The log is not locked while files are read, and is appended to
-// beside it. The caller owns the bytes. Safe for concurrent use.
+// Frames appends to buf the verified, encoded frames of a prefix of the entries in [lo, hi):
+// about maxBytes, at least one frame, and none past the end of a segment. next is the index
+// after the last frame. The caller owns the result. Errors are as for Entries, including
+// ErrCompacted for entries trimmed during the call. It is safe for concurrent use and does not
+// block Append.
 func (l *Log) Frames(lo, hi Index, maxBytes int, buf []byte) (_ []byte, next Index, err error) {
 	v, err := l.view()
 	switch {

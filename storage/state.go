@@ -17,7 +17,7 @@ const (
 	EntryConfChangeV2 EntryKind = 2
 )
 
-// Entry is one raft entry. Its Data is immutable once it was handed over.
+// Entry is a raft entry. Data must not be modified once it is passed to the store.
 type Entry struct {
 	Index Index
 	Term  Term
@@ -25,7 +25,7 @@ type Entry struct {
 	Data  []byte
 }
 
-// HardState is what a replica has promised.
+// HardState is the raft state that a replica must persist before responding.
 type HardState struct {
 	Term   Term
 	Vote   ReplicaID // 0: none
@@ -36,67 +36,65 @@ type HardState struct {
 type ConfState struct {
 	Voters         []ReplicaID
 	Learners       []ReplicaID
-	VotersOutgoing []ReplicaID // not empty: joint
+	VotersOutgoing []ReplicaID // non-empty in a joint configuration
 	LearnersNext   []ReplicaID
 	AutoLeave      bool
 }
 
-// ReplicaStatus says whether a replica is still of use.
+// ReplicaStatus tells whether a replica is in use.
 type ReplicaStatus uint8
 
 const (
 	// ReplicaLive takes part in its group.
 	ReplicaLive ReplicaStatus = 1
-	// ReplicaSetAside was taken out of use: its directory may be in
-	// quarantine, and a missing directory is not damage.
+	// ReplicaSetAside is detached from its group. Its directory may be quarantined or missing.
 	ReplicaSetAside ReplicaStatus = 2
 )
 
-// ReplicaState is all that is known of one replica: what Recover returns, what
-// a rotation captures, and (without Tail, unless its log failed or has no files) a
-// row of the checkpoint table.
+// ReplicaState is the persistent state of one replica, as returned by [Store.Replicas] and
+// passed to [Store.Rotate]. A row of the checkpoint table stores it without Tail, unless the
+// log failed or has no files.
 //
-// Invariants: Log.LastIndex <= Hard.Commit; Tail is contiguous and starts at
-// Log.LastIndex+1; Conf is the configuration as of Log.LastIndex.
+// Log.LastIndex is at most Hard.Commit. Tail is contiguous and starts at Log.LastIndex+1. Conf
+// is the configuration as of Log.LastIndex.
 type ReplicaState struct {
 	Group   GroupID
 	Replica ReplicaID
 	Status  ReplicaStatus
-	Dir     string // of its log, relative to the node's directory, '/' separated
+	Dir     string // slash-separated path of the log, relative to the data directory
 	Hard    HardState
 	Conf    ConfState
 	Log     LogPosition
 	Tail    []Entry // entries above Log.LastIndex
 }
 
-// LogPosition is a point in a partition log at which everything before it has
-// been applied.
+// LogPosition describes the extent of a partition log. All entries up to LastIndex are applied.
 type LogPosition struct {
-	Reset      uint64 // id of the reset that began this log; 0: none yet
+	Reset      uint64 // ID of the reset that started this log, or 0
 	StartIndex Index  // the log holds entries above it
 	StartTerm  Term   // term of StartIndex
 	LastIndex  Index  // last entry written; StartIndex if none
 	LastTerm   Term   // its term
 	NextOffset Offset // the offset that the next record gets
-	SegIndex   Index  // name of the active segment: index of its first entry, and
-	SegOffset  Offset // NextOffset at its start; meaningless while !Exists
+	SegIndex   Index  // first index of the active segment; valid if Exists
+	SegOffset  Offset // first offset of the active segment; valid if Exists
 	SegBytes   int64  // bytes of the active segment that belong to the log
-	Exists     bool   // files exist; false: nothing was ever written
-	AuxIndex   Index  // newest state-machine side file (producer state) at or below LastIndex; 0: none
+	Exists     bool   // false if nothing was ever appended
+	AuxIndex   Index  // index of the newest state snapshot (see Log.WriteAux), or 0
 }
 
 // FrameKind is a kind of journal frame. Unknown kinds are refused.
 type FrameKind uint8
 
 const (
-	FrameAppend    FrameKind = 1 // entries and hard state; without entries: hard state
-	FrameCreated   FrameKind = 2 // a replica begins; precedes its first vote
-	FrameDestroyed FrameKind = 3 // a replica ended for good
-	FrameReset     FrameKind = 4 // the log begins anew at a snapshot; in files, 7 if the staged log holds entries
-	FrameCarry     FrameKind = 5 // state as of the start of a generation; written by rotation alone
-	FrameSetAside  FrameKind = 6 // a replica was taken out of use
+	FrameAppend    FrameKind = 1 // hard state and, optionally, entries
+	FrameCreated   FrameKind = 2 // a replica is created; precedes its first vote
+	FrameDestroyed FrameKind = 3 // a replica is permanently deleted
+	FrameReset     FrameKind = 4 // the log restarts at a snapshot; stored as 7 with a non-empty staged log
+	FrameCarry     FrameKind = 5 // a replica's state at the start of a generation; written only by the store
+	FrameSetAside  FrameKind = 6 // a replica is detached
 
-	// frameStaged is how a reset whose Begin has a Log is written.
+	// frameStaged is the stored kind of a reset whose Begin has a Log.
 	frameStaged FrameKind = 7
 )
 
@@ -112,19 +110,18 @@ type Frame struct {
 
 // Begin is where a replica's log begins: at its creation or at a snapshot.
 type Begin struct {
-	Dir        string // created
-	Reset      uint64 // reset: id, never 0, and the name of the staged log
+	Dir        string // FrameCreated only
+	Reset      uint64 // FrameReset only: non-zero ID, which names the staged log
 	Index      Index  // the log holds entries above it
 	Term       Term
 	NextOffset Offset
 	Conf       ConfState // as of Index
-	// Log, of a reset alone, is where the staged log stands if it holds entries:
-	// below Index, up to it. Its Reset, LastIndex, LastTerm and NextOffset are
-	// those above, and its files are durable. Nil: there are none.
+	// Log is the position of a reset's staged log, whose files must be durable, or nil if that
+	// log is empty. Its Reset, LastIndex, LastTerm and NextOffset must match the fields above.
 	Log *LogPosition
 }
 
-// Validate refuses what no reset can be.
+// Validate returns an error if g is not a valid reset.
 func (g *Begin) Validate() error {
 	switch {
 	case g.Reset == 0 || g.Reset == gone || g.Index == 0 || g.Dir != "":
@@ -138,16 +135,16 @@ func (g *Begin) Validate() error {
 	return checkPosition(*g.Log)
 }
 
-// Verdict is what applying decided about an entry.
+// Verdict is the outcome of applying an entry.
 type Verdict uint8
 
 const (
 	VerdictData      Verdict = 1 // records with offsets
-	VerdictDuplicate Verdict = 2 // a produce seen before: kept for raft, skipped by readers
+	VerdictDuplicate Verdict = 2 // a retried produce request; skipped by readers
 	VerdictEmpty     Verdict = 3
 	VerdictConfig    Verdict = 4
-	VerdictRefused   Verdict = 5 // refused at apply (other incarnation, sealed, out of order): no offsets
-	VerdictControl   Verdict = 6 // the state machine's own entry (seal): no offsets
+	VerdictRefused   Verdict = 5 // rejected at apply (wrong incarnation, sealed, out of order); no offsets
+	VerdictControl   Verdict = 6 // a state machine command, such as a seal; no offsets
 	VerdictBoundary  Verdict = 7 // like VerdictControl, and the entry starts a new segment
 )
 

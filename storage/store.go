@@ -13,23 +13,21 @@ import (
 // ErrClosed is the error of a call on a closed Store or Log.
 var ErrClosed = errors.New("storage: closed")
 
-// Config describes a Store. A zero field has its default.
+// Config configures a Store. Zero fields select their defaults.
 type Config struct {
-	// FS is the file system. Default: the machine's.
+	// FS is the file system. The default is [DiskFS].
 	FS FS
-	// Dir is the node's directory; it is made if missing. Required.
+	// Dir is the data directory, which is created if necessary. It is required.
 	Dir string
-	// Name and Cluster are what the host calls the node and its cluster. A
-	// fresh directory takes them for its life; later they must be the same.
+	// Name and Cluster are the names of the node and its cluster. A new directory stores them,
+	// and later Opens must pass the same.
 	Name    string
 	Cluster string
-	// JournalFileSize is the size in bytes at which the journal goes on in
-	// another file: 16 KiB to 1 GiB. Default 128 MiB. A round that needs more
-	// gets more.
+	// JournalFileSize is the size in bytes at which the journal moves to another file: 16 KiB
+	// to 1 GiB. The default is 128 MiB. A large round may exceed it.
 	JournalFileSize int64
-	// SegmentSize is the size in bytes of a segment of a partition log: 4 KiB
-	// to 1 GiB. Default 64 MiB. Segments can be compared between nodes that
-	// have the same.
+	// SegmentSize is the size in bytes of a partition log segment: 4 KiB to 1 GiB. The default
+	// is 64 MiB. Only nodes with the same size can compare segments.
 	SegmentSize int64
 	// MaxOpenFiles bounds the open segment files of all partition logs
 	// together: 8 to 1,048,576. The default is a quarter of RLIMIT_NOFILE, at
@@ -41,20 +39,20 @@ type Config struct {
 	// write in the background. If Reserve is set, at most a quarter of that is
 	// used. If zero, every Append writes to the log's file.
 	LogBufferSize int64
-	// Reserve is how many bytes of the disk are kept for what keeps the node
-	// alive: half of it in ballast files below Dir, which are made by Space, and
-	// given back when a write finds no room. 1 MiB to 1 TiB. Default: none.
+	// Reserve is the disk space, in bytes, kept for the node's own operation: 1 MiB to 1 TiB,
+	// or 0 for none. [Store.Space] allocates half of it as ballast files in Dir, which are
+	// deleted when a write finds the disk full.
 	Reserve int64
-	// OnFull is called when a write found no room, from the goroutine that
-	// writes: it must not block. Space then says Low. Default: none.
+	// OnFull, if not nil, is called when a write finds the disk full and Reserve is set. It
+	// runs on the writing goroutine and must not block. Space then reports Low.
 	OnFull func()
-	// Logger gets what an operator should know. Default: none.
+	// Logger receives messages for operators. If nil, nothing is logged.
 	Logger *zap.Logger
-	// Rand makes nonces and salts, which must not come again, not even after a
-	// restart. Default: the system's random source.
+	// Rand generates nonces and salts, which must not repeat, even across restarts. The default
+	// is crypto/rand.
 	Rand func() uint64
-	// Recover opens a directory that a forced recovery has begun to change, to
-	// finish it. Else that is a *RecoveringError.
+	// Recover allows opening a halted directory, or one with an unfinished forced recovery, in
+	// order to apply a recovery plan.
 	Recover bool
 
 	direct     DirectFS // FS before it is wrapped; nil if it is no DirectFS
@@ -123,9 +121,8 @@ func systemRand() uint64 {
 	return binary.LittleEndian.Uint64(b[:])
 }
 
-// Store is a node's directory: its identity, its journal with the checkpoint
-// table, and the partition logs. See the package documentation for who may call
-// what at the same time.
+// Store is an open data directory: its identity, journal, checkpoint table and partition logs.
+// See the package documentation for the concurrency rules.
 type Store struct {
 	home    *home
 	fs      FS
@@ -135,19 +132,24 @@ type Store struct {
 
 	mu struct {
 		sync.Mutex
-		replicas []ReplicaState // recovered, until they are handed over
+		replicas []ReplicaState // recovered states, until Replicas returns them
 		closed   bool
 	}
 }
 
-// Open opens a node's directory, which is made if it is missing, and locks it
-// until Close. What it returns is durable: whatever an earlier process did not
-// live to sync is synced or cut.
+// Open opens a data directory, creating it if necessary, and locks it until Close. The
+// recovered state is durable: data that an earlier process left unsynced is synced or
+// discarded.
 //
-// Errors: ErrLocked; *ForeignError, if the directory holds something else;
-// *FormatError, of a newer release; *IdentityError, if it is another node's;
-// *RecoveringError, if a forced recovery has begun and not ended; *HistoryError, after Halt;
-// *DamageError, if what was durable is not what was written. After any error nothing stays locked, and trying again is harmless.
+// After an error the directory is unlocked and Open can be retried. Errors include:
+//
+//   - ErrLocked if the directory is in use.
+//   - *ForeignError if it is not a data directory.
+//   - *FormatError if a newer release wrote it.
+//   - *IdentityError if it belongs to another node.
+//   - *RecoveringError if a forced recovery is unfinished.
+//   - *HistoryError after Halt.
+//   - *DamageError if durable data is corrupt.
 func Open(cfg Config) (*Store, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -189,13 +191,12 @@ func Open(cfg Config) (*Store, error) {
 	return s, nil
 }
 
-// Dir is the node's directory: absolute on the machine's file system, whatever
-// the process's working directory becomes.
+// Dir returns the data directory. With DiskFS the path is absolute.
 func (s *Store) Dir() string { return s.home.dir }
 
-// SetSegmentSize is for who learns it only when the directory is open: before any
-// log is, and not while another call is under way. The error is that of Open for
-// a Config with this SegmentSize.
+// SetSegmentSize changes Config.SegmentSize, for callers that learn it only after Open. It must
+// be called before any log is opened, and not concurrently with other methods. It returns an
+// error if bytes is out of range.
 func (s *Store) SetSegmentSize(bytes int64) error {
 	if bytes < minSegment || bytes > maxSegment {
 		return outOfRange("SegmentSize", bytes, minSegment, maxSegment)
@@ -204,14 +205,13 @@ func (s *Store) SetSegmentSize(bytes int64) error {
 	return nil
 }
 
-// FS is the file system through which whoever else writes below Dir has to go,
-// so that its writes too find room in the reserve.
+// FS returns the file system that other writers in Dir must use, so that they too can draw on
+// the reserve.
 func (s *Store) FS() FS { return s.logs.retrying() }
 
-// Space says what is left of the disk. Call it every second or so, and more often
-// when it says Low: it also gives ballast back when the disk is nearly full, and
-// makes it, a piece with each call, while there is room. It blocks for some
-// system calls, and for a sync when it makes a piece.
+// Space returns the available disk space and maintains the ballast: each call may add a piece,
+// or delete one if the disk is nearly full. Call it about once a second, and more often while
+// it reports Low. Adding a piece blocks for a sync.
 func (s *Store) Space() (Space, error) {
 	s.mu.Lock()
 	closed := s.mu.closed
@@ -222,9 +222,8 @@ func (s *Store) Space() (Space, error) {
 	return s.reserve.poll()
 }
 
-// Replicas returns what is known of every replica, by replica: what Open has
-// recovered, not what was written since. It hands them over, so that their
-// entries can be dropped: a later call returns nil.
+// Replicas returns the states that Open recovered, sorted by replica. The store then drops them
+// to free their entries, so later calls return nil.
 func (s *Store) Replicas() []ReplicaState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -233,54 +232,44 @@ func (s *Store) Replicas() []ReplicaState {
 	return r
 }
 
-// WriteRound appends the frames to the journal, all or none of them, and syncs:
-// they are durable on nil. Without frames it writes a mark, behind which
-// nothing is taken for a torn tail; an idle node writes one. Blocks for one
-// write and one sync. One goroutine at a time calls WriteRound and Rotate.
+// WriteRound atomically appends frames to the journal with one write and one sync. They are
+// durable on success, and are not retained. An empty round proves that the previous one was
+// synced, so that its corruption is not mistaken for a torn tail; an idle node writes one. Only
+// one goroutine at a time may call WriteRound and Rotate.
 //
-// After an error nothing is known of these frames before the next Open, and all
-// later calls fail with it. That includes a frame that recovery would refuse:
-// of an unknown replica, with a gap, of a lower term.
-//
-// Neither the frames nor what they point to is kept.
+// After an error, the frames may or may not be durable, and all later calls return that error.
+// This includes invalid frames, such as those with an unknown replica, an index gap or a lower
+// term.
 func (s *Store) WriteRound(frames []Frame) error { return s.journal.writeRound(frames) }
 
 // NeedsRotation reports whether the current generation of the journal has
 // reached JournalFileSize: the next round should be a Rotate.
 func (s *Store) NeedsRotation() bool { return s.journal.needsRotation() }
 
-// Rotate does what WriteRound does, at the beginning of a new generation of the
-// journal, whose number it returns. The states are those of all replicas, those
-// set aside too, as of the last round, with every entry above Log.LastIndex in
-// Tail; frames are what comes after. Entries above Log.LastIndex that are
-// missing would be lost, so states that are not where the journal is are an
-// error, and final as any other.
+// Rotate is like WriteRound, but starts a new journal generation and returns its number. states
+// must describe all replicas, including detached ones, as of the last round, with every entry
+// above Log.LastIndex in Tail. frames are written after them. States that do not match the
+// journal would lose entries, and fail the Store.
 //
-// A Checkpoint should follow. States may be changed after the call, but the
-// Checkpoint needs them as they were.
+// The caller should then call Checkpoint with the same states. Rotate does not retain them.
 func (s *Store) Rotate(states []ReplicaState, frames []Frame) (generation uint64, err error) {
 	return s.journal.rotate(states, frames)
 }
 
-// Checkpoint makes the table name the generation and the states that began it:
-// as they were given to the Rotate that returned it, but for Tail, which is not
-// looked at. It first syncs the open logs of the live replicas, and then lets go
-// the journal files that no copy of the table needs. Blocks for all of these
-// syncs; runs beside WriteRound and Rotate, one Checkpoint at a time.
+// Checkpoint records that replay starts at generation. states must be those passed to the
+// Rotate that returned it; Tail is ignored. Checkpoint syncs the open logs of the live
+// replicas, writes the table and frees the journal files that neither copy of the table needs.
+// It blocks for those syncs. One Checkpoint may run at a time, concurrently with WriteRound and
+// Rotate.
 //
-// A log that fails to sync, or has failed before, holds up nothing: the table
-// keeps the position to which the log was synced for the checkpoint before, and
-// takes the entries from there to st.Log.LastIndex from the journal into the
-// row. They are there: the journal from the checkpoint before on is let go only
-// behind this one. They are final, since they were applied. A node that is
-// opened again gets them in Tail, and its log is cut and written again from
-// them. The error is then a *LogsFailedError, and the checkpoint is made. It
-// costs the space of these entries, in memory and in each table, until the
-// replica ends, is rewound (RewindLog) or the node is opened again; they are at most what the journal
-// held when the log failed. Should the journal not be readable, the error is
-// another, the table stays as it was, and a later checkpoint may be tried.
+// A failed log does not prevent the checkpoint, which then returns a *LogsFailedError. The
+// log's row keeps its previous position and stores the entries from there to Log.LastIndex,
+// read back from the journal; Open returns them in Tail. They take space in memory and in each
+// table until the replica is removed or rewound (RewindLog) or the store is reopened, at most
+// what the journal held when the log failed. If they cannot be read back, Checkpoint returns
+// another error, leaves the table unchanged and can be retried.
 //
-// If the table fails, the Store has failed as with WriteRound.
+// An error writing the table fails the Store, as in WriteRound.
 func (s *Store) Checkpoint(generation uint64, states []ReplicaState) error {
 	rows, err := s.journal.checkpoint(generation, states, s.logs.syncRows)
 	if rows != nil {
@@ -289,11 +278,10 @@ func (s *Store) Checkpoint(generation uint64, states []ReplicaState) error {
 	return err
 }
 
-// Close waits for the round and the checkpoint that run, closes what is open
-// and unlocks the directory. It writes buffered records to their files, ignoring
-// errors, and syncs nothing: what was promised is durable, and
-// the next Open starts from that. Later calls do nothing and return nil; other
-// methods fail with ErrClosed from then on.
+// Close waits for a running round and checkpoint, closes all files and unlocks the directory.
+// It writes buffered records to their files, ignoring errors, and syncs nothing, because
+// acknowledged data is already durable. Later calls of Close return nil, and other methods
+// return ErrClosed.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	closed := s.mu.closed

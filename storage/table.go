@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 )
 
-// tableCopy is one copy of the checkpoint table: what all replicas were at the
-// start of a generation of the journal.
+// tableCopy is one copy of the checkpoint table: the states of all replicas at the start of a
+// journal generation.
 type tableCopy struct {
 	generation uint64
 	salt       uint64
@@ -16,8 +16,8 @@ type tableCopy struct {
 	rows       []ReplicaState // by replica; Tail only of a log that failed or has no files
 }
 
-// rowTail is the status of a row of a live replica whose log failed or has no files:
-// the entries follow that it applied and its log does not have for sure.
+// rowTail is the stored status of a live replica whose log failed or has no files. The row is
+// followed by the applied entries that are not durable in the log.
 const rowTail = 3
 
 // encodeTable appends the encoded copy to b, which is empty.
@@ -62,8 +62,8 @@ func appendRow(b []byte, r *ReplicaState) []byte {
 	return b
 }
 
-// decodeTable reads a copy. An error that is errUnknown means that the copy is
-// intact; any other that it is torn, damaged, or was never written.
+// decodeTable decodes a copy. An errUnknown error means that it is intact but unsupported, and
+// any other that it is torn, corrupt or was never written.
 func decodeTable(b []byte) (*tableCopy, error) {
 	le := binary.LittleEndian
 	if len(b) < headerSize {

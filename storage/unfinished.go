@@ -6,15 +6,14 @@ import (
 	"strings"
 )
 
-// clearUnfinished removes what a crash left of directories that were being made:
-// nothing was ever in them but the marker. Nobody else uses the store yet. One that
-// holds anything else stays, as does one that cannot be removed: it is in nobody's
-// way, and the next process tries again.
+// clearUnfinished removes the temporary topic directories left by a crash. It runs during Open,
+// and skips directories that hold more than a marker. Errors are ignored: leftovers are
+// harmless, and the next Open tries again.
 func (s *logSet) clearUnfinished() {
 	root := s.fs.PathJoin(s.root, topicsDir)
 	bases, err := subdirs(s.fs, root)
 	if err != nil {
-		return // whoever needs the list meets the error
+		return // TopicDirs reports the error
 	}
 	for _, base := range bases {
 		made, unfinished := strings.CutPrefix(base, tempPrefix)
