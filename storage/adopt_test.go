@@ -19,8 +19,8 @@ import (
 
 const unmarkedBase = "quarantine/lost~1"
 
-// stopped is a node that does not run, with what somebody copied to unmarkedBase: a topic's
-// directory without its marker, with the logs of two partitions.
+// stopped returns a stopped node with an unmarked topic directory at unmarkedBase, which holds
+// the logs of two partitions.
 func stopped(t require.TestingT, seed uint64) (*simfs.FS, storage.AdoptConfig) {
 	fs := simfs.New(seed)
 	s := openMember(t, fs)
@@ -37,7 +37,7 @@ func stopped(t require.TestingT, seed uint64) (*simfs.FS, storage.AdoptConfig) {
 	require.NoError(t, fs.Remove("/node/"+dir+"/INCARNATION"))
 	require.NoError(t, fs.MkdirAll("/node/quarantine", 0o755))
 	require.NoError(t, fs.Rename("/node/"+dir, "/node/"+unmarkedBase))
-	// All of that is on the disk, but for what was copied last.
+	// Everything is durable except the last copy.
 	last := "/node/" + unmarkedBase + "/1.71/"
 	files := segmentFiles(t, fs, last)
 	last += slices.Max(slices.Collect(maps.Keys(files)))
@@ -52,16 +52,15 @@ func stopped(t require.TestingT, seed uint64) (*simfs.FS, storage.AdoptConfig) {
 	return fs, storage.AdoptConfig{FS: fs, Dir: "/node", Entry: unmarkedBase, Topic: "orders", Incarnation: testIncarnation, At: asideAt, Frame: telling}
 }
 
-// telling is the word of a state machine whose entries all say the incarnation.
+// confirmAll is an AdoptConfig.Frame that finds the incarnation in every entry.
 func telling(_ storage.QuarantinedLog, f *storage.FrameView) (bool, error) {
 	return f.Verdict == storage.VerdictData, nil
 }
 
-// A directory without a marker becomes what a person says that it is, and no more than
-// something in quarantine: no replica opens it, no sweep takes it, and a proof that the
-// life is over does. What it was is in its reason.
+// An adopted directory stays in quarantine and records its former name. No replica opens it and
+// garbage collection skips it, but a proof can destroy it by name.
 //
-// Property: I9 (red: the kind of the reason was that of a deleted topic)
+// Property: I9
 func TestAnUnmarkedDirectoryIsAdopted(t *testing.T) {
 	for _, entry := range []string{unmarkedBase, "lost~1", "topics/lost", "topics/orders@" + testIncarnation.String(), "quarantine/orders@" + testIncarnation.String() + "~4"} {
 		fs, cfg := stopped(t, 1)
@@ -118,7 +117,7 @@ func TestAnUnmarkedDirectoryIsAdopted(t *testing.T) {
 	}
 }
 
-// Of the files of one replica's log a person says whose they are, too.
+// The directory of a single replica can be adopted too.
 func TestAnUnmarkedLogIsAdopted(t *testing.T) {
 	fs, cfg := stopped(t, 1)
 	require.NoError(t, fs.Rename("/node/"+unmarkedBase+"/1.71", "/node/quarantine/part~9"))
@@ -140,9 +139,9 @@ func TestAnUnmarkedLogIsAdopted(t *testing.T) {
 	require.Empty(t, damaged)
 }
 
-// Whatever contradicts what is said refuses it, says what does, and changes nothing.
+// Any mismatch rejects the adoption, is named in the error, and changes nothing.
 //
-// Property: I9 (red: find without its look at the name, in quarantine and in topics/; readMarker took any marker; compareJournal left out; verify without its look at the groups, and at whether anything told; verifyLog without its look at Frame's error, and at the journal's group, and over damage; without the lock; noneElse left out; more than one log of a replica; an error of the disk for damage)
+// Property: I9
 func TestWhatContradictsAnAdoption(t *testing.T) {
 	other := "orders@" + otherIncarnation.String()
 	log := "/node/" + unmarkedBase + "/0.70"
@@ -233,7 +232,7 @@ func TestWhatContradictsAnAdoption(t *testing.T) {
 		require.Equal(t, before, contents(t, fs, "/node"), what)
 	}
 
-	// A disk that cannot be read contradicts nothing.
+	// A read error is not a mismatch.
 	fs, cfg := stopped(t, 1)
 	fs.SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpRead && strings.HasPrefix(op.Path, log) {
@@ -274,7 +273,7 @@ func intoTopics(t *testing.T, fs *simfs.FS, cfg *storage.AdoptConfig, base strin
 	require.NoError(t, fs.Rename("/node/"+unmarkedBase, "/node/"+cfg.Entry))
 }
 
-// journalHas lets the journal of a stopped node know a replica.
+// journalHas adds a replica to the journal of a stopped node.
 func journalHas(t *testing.T, fs *simfs.FS, group storage.GroupID, replica storage.ReplicaID, dir string) {
 	s := openMember(t, fs)
 	require.NoError(t, s.WriteRound([]storage.Frame{{Kind: storage.FrameCreated, Group: group, Replica: replica,
@@ -302,10 +301,10 @@ func copyDir(t *testing.T, fs *simfs.FS, from, to string) {
 	}
 }
 
-// Wherever power fails, the directory has no marker, or is in quarantine with one and
-// whole; never is there a marker in topics/. The call that is repeated ends it.
+// After a power loss, the directory is either unmarked, or marked, complete and in quarantine.
+// Repeating the call finishes the adoption.
 //
-// Property: I9, I2 (red: the marker was written before the move; it was written in place; what was verified was not synced)
+// Property: I9, I2
 func TestACrashAdoptsNothing(t *testing.T) {
 	for _, inTopics := range []bool{false, true} {
 		whole := func(fs *simfs.FS, dir string) map[string]string {

@@ -27,8 +27,7 @@ const (
 	appendSome
 )
 
-// script is a short life with all that a journal does. Fault n is the nth of
-// its operations.
+// script is a short run that covers all journal operations. Fault n hits the nth.
 func script(w *world) error {
 	steps := []func() error{
 		w.open,
@@ -76,9 +75,8 @@ func injected(err error) bool {
 	return errors.Is(err, simfs.ErrCrashed) || errors.Is(err, errInjected)
 }
 
-// everywhere runs the script with a fault at each of its operations, and then
-// opens what is left with a crash at each of the operations of that; then what
-// that leaves must hold what was promised.
+// everywhere injects a fault at each operation of the script, then crashes each operation of
+// the following Open, and checks that no acknowledged data is lost.
 func everywhere(seed uint64, cfg storage.Config, every int64) error {
 	for n := 1 + int64(seed)%every; ; n += every {
 		for _, fault := range []error{simfs.ErrCrashed, errInjected} {
@@ -103,8 +101,7 @@ func everywhere(seed uint64, cfg storage.Config, every int64) error {
 	}
 }
 
-// openEverywhere crashes the opening of what w left at every second of its
-// operations, beginning at from.
+// openEverywhere crashes Open at every second operation, starting at from.
 func openEverywhere(w *world, seed uint64, from int64) error {
 	for _, kind := range []simfs.Survival{simfs.Strict, simfs.Random, simfs.Kill} {
 		for m := 1 + (from+int64(kind))%2; ; m += 2 {
@@ -131,8 +128,7 @@ func openEverywhere(w *world, seed uint64, from int64) error {
 	return nil
 }
 
-// killedOpens opens again and again, killed or failed each time at the same
-// sync, then loses power while it opens.
+// killedOpens repeatedly kills or fails Open at the same sync, then loses power during Open.
 func killedOpens(seed uint64, cfg storage.Config) error {
 	w := newWorld(seed, cfg, 8)
 	if err := script(w); err != nil {
@@ -180,10 +176,9 @@ func killedAtSync(w *world, seed uint64, fault error, n int64) error {
 	return nil
 }
 
-// openTwice opens what a killed or failed checkpoint left, kills that at each
-// operation, opens again, takes the power at each operation of that, and opens.
-// So every page of the table that is only in the page cache has its chance to
-// be missed.
+// openTwice follows a killed or failed checkpoint with an Open that is killed at each
+// operation, and then with one that loses power at each operation. This exposes table pages
+// that exist only in the page cache.
 func openTwice(seed uint64, cfg storage.Config) error {
 	for _, fault := range []error{nil, simfs.ErrCrashed, errInjected} {
 		w := newWorld(seed, cfg, 8)
@@ -237,8 +232,8 @@ func killAndCut(w *world, seed uint64) error {
 	}
 }
 
-// damaged changes one place of the journal at a time, after the last mark was
-// written, and opens.
+// damaged corrupts one position of the journal at a time, after a final empty round, and opens
+// the store.
 func damaged(seed uint64, cfg storage.Config) error {
 	w := newWorld(seed, cfg, 8)
 	if err := script(w); err != nil {
@@ -278,10 +273,9 @@ func damaged(seed uint64, cfg storage.Config) error {
 	return nil
 }
 
-// Property: S3 (red: chunks of 5000 bytes were searched, so that most pages were not)
+// A synced round after a corrupt one is found whatever the journal's file size.
 //
-// Journal files may be of any size: what was synced behind a damaged round is
-// found all the same.
+// Property: S3
 func TestDamageIsFoundInFilesOfOddSizes(t *testing.T) {
 	for _, size := range []int64{40<<10 + 1, 40<<10 + 4095, 1<<20 - 1, 1<<20 + 1, 2<<20 + 5000} {
 		fs := simfs.New(1)
@@ -309,19 +303,19 @@ func seeds(n uint64) uint64 {
 	return n
 }
 
-// Property: R2, S1 (red: a round was answered before its sync; a carry had no vote)
-// Property: R23 (red: an append left the entries behind it)
-// Property: S8 (red: a new file was used before its name was synced; the directory that was found was not synced)
-// Property: S12 (red: a round of an earlier life of a file was read)
+// Property: R2, S1
+// Property: R23
+// Property: S8
+// Property: S12
 func TestCrashesAtRandom(t *testing.T) {
 	for seed := range seeds(120) {
 		require.NoError(t, randomly(seed, testConfig(nil)), "seed %d", seed)
 	}
 }
 
-// Property: R31 (red: open went on behind what it had read)
-// Property: R22 (red: a reset left the commit where it was; raft's own restart: TestClusterLosesPower in raftlog)
-// Property: S8 (red: the new journal's name was not synced)
+// Property: R31
+// Property: R22
+// Property: S8
 func TestCrashesEverywhere(t *testing.T) {
 	every := int64(1)
 	if longtest.Quick() {
@@ -330,19 +324,19 @@ func TestCrashesEverywhere(t *testing.T) {
 	require.NoError(t, everywhere(1, testConfig(nil), every))
 }
 
-// Property: S12 (red: open did not write the table's copy again)
+// Property: S12
 func TestCrashesInOpen(t *testing.T) {
 	for seed := range seeds(2) {
 		require.NoError(t, openTwice(seed, testConfig(nil)), "seed %d", seed)
 	}
 }
 
-// Property: S12 (red: generations of killed opens were kept; the newest of them was believed without a write)
+// Property: S12
 func TestKilledOpensPinNoFiles(t *testing.T) {
 	require.NoError(t, killedOpens(1, testConfig(nil)))
 }
 
-// Property: S3 (red: nothing was looked for behind the first bad round; a closed generation could end short)
+// Property: S3
 func TestDamageIsNoTornTail(t *testing.T) {
 	for seed := range seeds(3) {
 		require.NoError(t, damaged(seed, testConfig(nil)), "seed %d", seed)

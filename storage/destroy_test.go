@@ -56,11 +56,10 @@ func quarantined(t require.TestingT, s *storage.Store) (dirs []string) {
 	return dirs
 }
 
-// A proof that an incarnation is dead takes all that was moved aside of it, as
-// often as that was, and nothing else: not the next life of the name, nor what
-// goes by its name and is marked as something else.
+// DestroyTopic deletes every quarantined directory of the dead incarnation. It keeps later
+// incarnations, and directories whose marker does not match their name.
 //
-// Property: X1, I5 (red: meant by the topic's name; isNot without its look at the marker; DestroyTopic without its look at the proof)
+// Property: X1, I5
 func TestDestroyTakesWhatTheProofNames(t *testing.T) {
 	fs := simfs.New(1)
 	s := openMember(t, fs)
@@ -88,7 +87,7 @@ func TestDestroyTakesWhatTheProofNames(t *testing.T) {
 	}
 	require.Equal(t, before, fs.Ops(), "the disk was not touched")
 
-	// One of another life, and one without a marker, that go by this one's name.
+	// Two directories with this name: one marked as another incarnation, one unmarked.
 	for n, change := range map[int]func(path string){
 		3: func(path string) {
 			writeFile(t, fs, path+"/INCARNATION", storage.EncodeMarker("orders", otherIncarnation))
@@ -127,10 +126,10 @@ func TestDestroyTakesWhatTheProofNames(t *testing.T) {
 	require.Zero(t, again.Bytes)
 }
 
-// A replica's directory is taken out of that of a topic that lives, whose other
-// replicas stay, and whose own later stint does.
+// Destroying a replica keeps the topic's other replicas, including a later one of the same
+// partition.
 //
-// Property: X1, M5 (red: asideReplica without its look at the marker, and at open logs; destroyReplica by the partition alone; DestroyReplica of a live one)
+// Property: X1, M5
 func TestDestroyOneReplica(t *testing.T) {
 	fs := simfs.New(1)
 	s := openMember(t, fs)
@@ -177,7 +176,7 @@ func TestDestroyOneReplica(t *testing.T) {
 	require.Zero(t, got.Bytes, "it is gone")
 	require.NoError(t, l.Close())
 
-	// By the death of the topic, and not out of a directory that is another's.
+	// A proof of the topic's deletion works too, but not in a directory with a wrong marker.
 	writeFile(t, fs, "/node/"+topicDir+"/INCARNATION", storage.EncodeMarker("orders", otherIncarnation))
 	got, err = s.DestroyReplica(dead(testIncarnation), later, asideAt)
 	require.NoError(t, err)
@@ -190,11 +189,10 @@ func TestDestroyOneReplica(t *testing.T) {
 	require.Empty(t, quarantined(t, s))
 }
 
-// Power fails at every operation, and again at every one of the repetition: at any
-// time what is left is found and goes with the next call, and the next life of the
-// topic, and what is of others in quarantine, is whole.
+// After power losses at any operation of the deletion and its retry, the next call finishes the
+// job. Other incarnations and quarantined directories stay intact.
 //
-// Property: S8, X1 (red: the marker was unlinked with the rest; the directory was not synced before its marker; quarantine/ was not synced)
+// Property: S8, X1
 func TestDestroySurvivesACrashAtEveryOperation(t *testing.T) {
 	prepare := func(seed uint64) (*simfs.FS, storage.ReplicaState) {
 		fs := simfs.New(seed)

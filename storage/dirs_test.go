@@ -49,12 +49,10 @@ func TestCreateTopicDirIsIdempotent(t *testing.T) {
 	require.ErrorAs(t, err, &name)
 }
 
-// Property: I2, S8 (red: the directory was made under its own name; its marker was
-// not synced, nor it before the rename, nor topics/ behind it)
+// After a power loss while creating a topic directory and its first log, the directory is
+// absent or has its marker, and completed calls are durable.
 //
-// Power fails at every operation of creating a topic's directory and the first
-// log in it: there is never a directory without its marker, and what was
-// returned is there.
+// Property: I2, S8
 func TestTopicDirsAreNeverUnmarked(t *testing.T) {
 	for at := int64(1); ; at++ {
 		fs := simfs.New(uint64(at))
@@ -89,11 +87,10 @@ func TestTopicDirsAreNeverUnmarked(t *testing.T) {
 	}
 }
 
-// Power fails at every operation of creating a topic's directory: what is left under
-// its temporary name is gone when the store was opened again, which may itself lose
-// power on the way. What holds anything but a marker stays.
+// Open removes the temporary directory left by a power loss, even if it is interrupted itself.
+// It keeps one that holds more than a marker.
 //
-// Property: I4, I10 (red: Open left it; what held something else was removed, too)
+// Property: I4, I10
 func TestUnfinishedTopicDirsAreRemoved(t *testing.T) {
 	unfinished := func(fs *simfs.FS) (all []string) {
 		names, err := fs.List("/node/topics")
@@ -140,7 +137,7 @@ func TestUnfinishedTopicDirsAreRemoved(t *testing.T) {
 	require.Len(t, unfinished(fs), 2)
 }
 
-// A directory that is not what its name says is never opened.
+// A directory whose marker does not match its name is never opened.
 func TestForeignTopicDirsAreRefused(t *testing.T) {
 	marker := "/node/topics/orders@" + testIncarnation.String() + "/INCARNATION"
 	for name, change := range map[string]func(t *testing.T, fs *simfs.FS){
@@ -225,10 +222,10 @@ func TestQuarantineKeepsEverything(t *testing.T) {
 	require.Len(t, names, 1)
 }
 
-// Property: S8 (red: neither directory was synced after the rename; the reason was not written)
+// After a power loss, the directory is intact in exactly one place, and has its reason if it is
+// in quarantine.
 //
-// Power fails at every operation of a quarantine: the directory is in one place
-// or the other, whole, and in quarantine only with its reason.
+// Property: S8
 func TestQuarantineSurvivesACrashAtEveryOperation(t *testing.T) {
 	for at := int64(1); ; at++ {
 		fs := simfs.New(uint64(at))

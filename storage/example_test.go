@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A promise survives: what WriteRound returned from is there when the directory
-// is opened again, and goes to the log that readers read once it is applied.
+// Entries written with WriteRound survive a restart. Applying them appends them to the
+// partition log, where readers find them.
 func Example() {
 	check := func(err error) {
 		if err != nil {
@@ -21,7 +21,7 @@ func Example() {
 	defer os.RemoveAll(dir)
 	config := storage.Config{Dir: dir, Name: "node-1", Cluster: "hello"}
 
-	// Replica 7 of group 2 begins, and promises two entries of term 1.
+	// Create replica 7 of group 2 and persist two entries of term 1.
 	store, err := storage.Open(config)
 	check(err)
 	check(store.WriteRound([]storage.Frame{
@@ -35,7 +35,7 @@ func Example() {
 				{Index: 3, Term: 1, Data: []byte("world")},
 			}},
 	})) // one write and one sync, for however many replicas
-	check(store.Close()) // syncs nothing: it could as well have been a crash
+	check(store.Close()) // syncs nothing, just like a crash
 
 	store, err = storage.Open(config)
 	check(err)
@@ -44,7 +44,7 @@ func Example() {
 		fmt.Println(replica.Replica, "voted for", replica.Hard.Vote, "and has committed", replica.Hard.Commit)
 		partition, err := store.OpenLog(replica)
 		check(err)
-		for _, e := range replica.Tail { // promised, and not in the log
+		for _, e := range replica.Tail { // durable in the journal, but not yet in the log
 			check(partition.Append([]storage.LogEntry{{
 				Entry: e, Verdict: storage.VerdictData, BaseOffset: partition.NextOffset(), Count: 1,
 			}}))

@@ -26,7 +26,7 @@ func EncodeTable(rows []ReplicaState) []byte {
 	return encodeTable(nil, &tableCopy{generation: 1, salt: 2, key: 3, rows: rows})
 }
 
-// SealTable makes a table's checksum right.
+// SealTable fixes a table's checksum.
 func SealTable(b []byte) []byte {
 	if len(b) >= headerSize {
 		size := min(uint64(len(b)-headerSize), binary.LittleEndian.Uint64(b[32:]))
@@ -35,8 +35,8 @@ func SealTable(b []byte) []byte {
 	return b
 }
 
-// SealRounds makes the checksums of what looks like a round right, for the key
-// of EncodeTable.
+// SealRounds fixes the checksums of anything that looks like a round, using the key of
+// EncodeTable.
 func SealRounds(b []byte) []byte {
 	for at := 0; at+headerSize <= len(b); at += pageSize {
 		h := b[at:]
@@ -59,7 +59,7 @@ func ReadJournal(fs FS, dir string) ([]ReplicaState, error) {
 	return r.states, nil
 }
 
-// TrimCount decides how many segments a Trim lets go.
+// TrimCount returns how many segments Trim drops.
 func TrimCount(sizes []int64, whole int, limit, keep int64) int {
 	return trimCount(sizes, whole, limit, keep)
 }

@@ -78,7 +78,7 @@ func readFile(t testing.TB, fs storage.FS, path string) []byte {
 	return b
 }
 
-// dump is b for people: lines of zeros are left out.
+// dump returns a hex dump of b without lines of zeros.
 func dump(b []byte) string {
 	var out strings.Builder
 	for at := 0; at < len(b); at += 16 {
@@ -127,7 +127,7 @@ func TestUnknownKindsAreRefused(t *testing.T) {
 	}
 }
 
-// Property: S11 (red: the count of a list was believed)
+// Property: S11
 func TestDecodersAllocateWhatTheInputJustifies(t *testing.T) {
 	huge := binary.AppendUvarint(nil, 1<<40)
 	table := storage.EncodeTable(nil)
@@ -154,7 +154,7 @@ func TestDecodersAllocateWhatTheInputJustifies(t *testing.T) {
 	}
 }
 
-// The entries of a row follow its log.
+// A row's entries must directly follow its log.
 func TestARowHasNoGap(t *testing.T) {
 	whole := failedRow()
 	rows, err := storage.DecodeTable(storage.EncodeTable([]storage.ReplicaState{whole}))
@@ -166,7 +166,7 @@ func TestARowHasNoGap(t *testing.T) {
 	require.ErrorContains(t, err, "do not follow")
 }
 
-// Property: S11 (red: a value that is cut off was read)
+// Property: S11
 func FuzzFrames(f *testing.F) {
 	for _, frames := range everyKind() {
 		for body := storage.EncodeFrames(frames); len(body) > 0; body = body[:len(body)-1] {
@@ -185,7 +185,7 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: the length of the rows was believed)
+// Property: S11
 func FuzzTable(f *testing.F) {
 	f.Add(storage.EncodeTable(nil))
 	long := storage.EncodeTable(nil)
@@ -210,9 +210,9 @@ func FuzzTable(f *testing.F) {
 	})
 }
 
-// FuzzJournal recovers from a file of rounds with any content.
+// FuzzJournal recovers from rounds with arbitrary content.
 //
-// Property: S11 (red: a gap between entries was not looked at)
+// Property: S11
 func FuzzJournal(f *testing.F) {
 	gap := storage.EncodeFrames([]storage.Frame{{Kind: storage.FrameAppend, Group: 2, Replica: 7,
 		Entries: []storage.Entry{entry(100, 1, "")}}})
@@ -246,8 +246,7 @@ func writeJournal(t testing.TB, fs storage.FS, rows []storage.ReplicaState, jour
 	}
 }
 
-// forge makes a file of pages, each the length of its content and the content,
-// that are rounds of the generation that EncodeTable names.
+// forge turns length-prefixed chunks of b into rounds of the generation that EncodeTable uses.
 func forge(b []byte) []byte {
 	var file []byte
 	for len(b) > 0 && len(file) < 1<<20 {

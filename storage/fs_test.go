@@ -10,8 +10,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A directory is locked under all of its names, and a path with detours names
-// the same one.
+// The lock applies to every path that leads to the directory.
 func TestADirectoryIsLockedUnderAllItsNames(t *testing.T) {
 	base := t.TempDir()
 	dir := filepath.Join(base, "a")

@@ -91,7 +91,7 @@ func TestOpenRefusesADamagedIdentity(t *testing.T) {
 			require.NoError(t, fs.Flip(file, int64(i), uint(i%8)))
 			_, err := storage.Open(logConfig(fs))
 			if i < len("stele identity 1") && err != nil {
-				require.Error(t, err) // another version, by its look
+				require.Error(t, err) // looks like another version
 			} else {
 				require.ErrorAs(t, err, &damage, "byte %d", i)
 			}
@@ -104,9 +104,9 @@ func TestOpenRefusesADamagedIdentity(t *testing.T) {
 	}
 }
 
-// A lock and unfinished files are no life: the directory counts as empty.
+// A directory with only a lock and temporary files counts as empty.
 //
-// Property: D5 (red: a lock counted as something; an unfinished identity did; FORMAT was made before it was judged)
+// Property: D5
 func TestEmptinessIsJudgedBeforeAnythingIsMade(t *testing.T) {
 	fs := simfs.New(1)
 	require.NoError(t, fs.MkdirAll("/node", 0o755))
@@ -128,10 +128,10 @@ func TestEmptinessIsJudgedBeforeAnythingIsMade(t *testing.T) {
 	}
 }
 
-// A node dies at any moment of the first open of its directory. The next one finds
-// it empty, and begins a life, or finds the life that began: never damage.
+// After a crash at any point of the first Open, the next one initializes the directory or finds
+// it initialized. It never reports corruption.
 //
-// Property: D5 (red: FORMAT counted as something; IDENTITY was made in its place)
+// Property: D5
 func TestTheFirstOpenDiesAtAnyMoment(t *testing.T) {
 	for _, survival := range []simfs.Survival{simfs.Strict, simfs.Kill, simfs.Random} {
 		fresh := map[bool]int{}
@@ -152,7 +152,7 @@ func TestTheFirstOpenDiesAtAnyMoment(t *testing.T) {
 	}
 }
 
-// A stranger's directory is told from a damaged one, and stays as it is.
+// An unrelated directory is not reported as corrupt, and is left unchanged.
 func TestAForeignDirectoryIsLeftAlone(t *testing.T) {
 	for name, fs := range map[string]storage.FS{"memory": simfs.New(1), "disk": storage.DiskFS()} {
 		cfg := logConfig(fs)
@@ -186,12 +186,10 @@ func TestADirectoryIsOpenOnce(t *testing.T) {
 	}
 }
 
-// Property: S8 (red: replaceFile did not sync the directory, the file; the node's directory
-// was not synced into its parent)
+// After a power loss during the first Open or SetIdentity, the directory opens and completed
+// calls are durable.
 //
-// Power fails at every operation of a first Open and an adoption. Once Open has
-// returned, its nonce is the directory's; once SetIdentity has, its identity
-// is; and the directory can always be opened.
+// Property: S8
 func TestIdentitySurvivesACrashAtEveryOperation(t *testing.T) {
 	for at := int64(1); ; at++ {
 		fs := simfs.New(uint64(at))

@@ -26,7 +26,7 @@ func BenchmarkJournalRound(b *testing.B) {
 			w := benchWriter{b: b, s: s, data: make([]byte, 1<<20)}
 			require.NoError(b, s.WriteRound([]storage.Frame{
 				{Kind: storage.FrameCreated, Group: 2, Replica: 7, Begin: &storage.Begin{Dir: "logs/7"}}}))
-			for range 5 * 32 { // every file has had its first life
+			for range 5 * 32 { // write every file once
 				w.round()
 			}
 			w.data = w.data[:size-128]
@@ -64,8 +64,8 @@ func (w *benchWriter) round() {
 	w.last++
 }
 
-// BenchmarkBareFdatasync overwrites a file that is whole already, round and
-// round, and syncs each time: as fast as the disk gets.
+// BenchmarkBareFdatasync overwrites and syncs a preallocated file, as an upper bound for the
+// disk.
 func BenchmarkBareFdatasync(b *testing.B) {
 	for _, size := range benchSizes {
 		b.Run(fmt.Sprintf("%dKiB", size>>10), func(b *testing.B) {

@@ -9,11 +9,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// An id that was a replica's which was destroyed begins no other: not in the same
-// round, not later, not in the process that replays the journal, for another group
-// neither. Nothing of the refused round is in the journal.
+// A destroyed replica's ID cannot be reused: in the same round, later, after a restart or in
+// another group. The rejected round is not written.
 //
-// Property: R12 (red: the gate forgot who was destroyed; the replay did not tell the gate; open: what older processes destroyed)
+// Property: R12
 func TestADestroyedReplicaIsNotCreatedAgain(t *testing.T) {
 	destroyed := storage.Frame{Kind: storage.FrameDestroyed, Group: 2, Replica: 7}
 	again := storage.Frame{Kind: storage.FrameCreated, Group: 2, Replica: 7, Begin: &storage.Begin{Dir: "logs/again"}}
@@ -62,12 +61,12 @@ func TestADestroyedReplicaIsNotCreatedAgain(t *testing.T) {
 	}
 }
 
-// restart stands for the end of a process among rounds.
+// restart marks a process restart in a list of rounds.
 const restart storage.FrameKind = 200
 
-// What is remembered of destroyed replicas is bounded, the newest of them.
+// Only a bounded number of recently destroyed replicas is remembered.
 //
-// Property: I10 (red: none was ever forgotten; on whole nodes: TestChurn of the root)
+// Property: I10
 func TestFewDestroyedReplicasAreRemembered(t *testing.T) {
 	const first, many = 1000, 8193
 	s := openTest(t, simfs.New(1))

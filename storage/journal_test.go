@@ -48,7 +48,7 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-// Property: R8 (red: a lower term was admitted; within a core: TestSeeds in internal/suite/sim)
+// Property: R8
 func TestWhatRecoveryWouldRefuseIsNotWritten(t *testing.T) {
 	hard := storage.HardState{Term: 2, Vote: 8, Commit: 2}
 	of := func(kind storage.FrameKind) storage.Frame {
@@ -91,7 +91,7 @@ func TestWhatRecoveryWouldRefuseIsNotWritten(t *testing.T) {
 	}
 }
 
-// Property: R22 (red: a commit below the log's end was captured; raft's own restart: TestOpensFromWhatACrashLeaves in raftlog)
+// Property: R22
 func TestStatesThatLackSomethingAreNotCaptured(t *testing.T) {
 	for name, change := range map[string]func(*storage.ReplicaState){
 		"entry missing":      func(st *storage.ReplicaState) { st.Tail = st.Tail[:1] },
@@ -119,7 +119,7 @@ func TestStatesThatLackSomethingAreNotCaptured(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// Property: S5 (red: a failed sync was tried once more; the node resigns: TestJournalFailsOnTheLeader of the root)
+// Property: S5
 func TestAFailureIsFinal(t *testing.T) {
 	for _, kind := range []simfs.OpKind{simfs.OpWrite, simfs.OpSync} {
 		fs := simfs.New(1)
@@ -210,10 +210,9 @@ func (f *failingLogs) checkpoint() error {
 	return f.s.Checkpoint(g, states)
 }
 
-// Property: S5 (red: a checkpoint failed with the log; the row lacked the entries; the node resigns: TestJournalFailsOnTheLeader of the root)
+// A log that fails to sync neither keeps journal files from being freed nor loses entries.
 //
-// A log that fails to sync holds up nothing: files are let go, and nothing of
-// the replica is lost.
+// Property: S5
 func TestAFailedLogHoldsUpNoCheckpoint(t *testing.T) {
 	f := newFailingLogs(t)
 	for range 3 {
@@ -225,7 +224,7 @@ func TestAFailedLogHoldsUpNoCheckpoint(t *testing.T) {
 	}
 	for n := range 12 {
 		if n > 0 && n < 4 {
-			f.write(0, false) // what was on its way
+			f.write(0, false) // a write in flight
 			want = append(want, f.states[0].Tail[n-1])
 		}
 		f.write(1, true)
@@ -250,14 +249,14 @@ func TestAFailedLogHoldsUpNoCheckpoint(t *testing.T) {
 		require.NoError(t, l.Append([]storage.LogEntry{{Entry: want[0], Verdict: storage.VerdictControl}}))
 		require.NoError(t, s.Close())
 	}
-	// Set aside, the replica is not waited for.
+	// A detached replica's log is not synced.
 	require.NoError(t, f.s.WriteRound([]storage.Frame{{Kind: storage.FrameSetAside, Group: 7, Replica: 7}}))
 	f.states[0].Status, f.states[0].Tail = storage.ReplicaSetAside, nil
 	require.NoError(t, f.checkpoint())
 	require.NoError(t, f.s.Close())
 }
 
-// Without the journal that has the entries there is no checkpoint.
+// The checkpoint fails if the failed log's entries cannot be read from the journal.
 func TestAFailedLogNeedsItsJournal(t *testing.T) {
 	f := newFailingLogs(t)
 	f.write(0, true)
@@ -278,7 +277,7 @@ func TestAFailedLogNeedsItsJournal(t *testing.T) {
 	require.NoError(t, f.s.Close())
 }
 
-// TestTheJournalIsMissing: what was adopted, or holds anything, had one.
+// A missing journal is corruption if the node joined a cluster or has any data.
 func TestTheJournalIsMissing(t *testing.T) {
 	for name, change := range map[string]func(*testing.T, *storage.Store){
 		"adopted": func(t *testing.T, s *storage.Store) {
@@ -303,8 +302,7 @@ func TestTheJournalIsMissing(t *testing.T) {
 	}
 }
 
-// Rounds, rotations and checkpoints beside each other; what is there in the end
-// is what was written.
+// Concurrent rounds, rotations and checkpoints lose nothing.
 func TestRoundsBesideCheckpoints(t *testing.T) {
 	fs := simfs.New(1)
 	s, err := storage.Open(testConfig(fs))

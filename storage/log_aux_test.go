@@ -12,13 +12,13 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// aside writes a side file at the end of a log.
+// snapshot writes a state snapshot at the end of a log.
 func (f *failingLogs) aside(i int) {
 	require.NoError(f.t, f.logs[i].WriteAux(f.states[i].Log.LastIndex, nil))
 	f.states[i].Log = f.logs[i].Position()
 }
 
-// sideFiles lists the side files of a replica that have their names.
+// snapshotFiles lists a replica's synced state snapshots.
 func (f *failingLogs) sideFiles(i int) (names []string) {
 	all, err := f.fs.List("/node/" + f.states[i].Dir)
 	require.NoError(f.t, err)
@@ -31,9 +31,8 @@ func (f *failingLogs) sideFiles(i int) (names []string) {
 	return names
 }
 
-// A side file goes when neither copy of the table names it any more, and stays
-// as long as one does: a log that failed is opened with that of its last
-// position.
+// A state snapshot is deleted only when neither copy of the table refers to it. A failed log
+// reopens with the snapshot of its last durable position.
 func TestSideFilesGoBehindTheOlderCheckpoint(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)
@@ -72,8 +71,7 @@ func TestSideFilesGoBehindTheOlderCheckpoint(t *testing.T) {
 	require.NoError(t, f.s.Close())
 }
 
-// A log that was opened again stands at a side file that no copy of the table
-// names yet.
+// A reopened log may have a state snapshot that no copy of the table refers to yet.
 func TestSideFilesOfALogThatIsOpenedAgain(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)

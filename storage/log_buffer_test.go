@@ -263,7 +263,7 @@ func TestBufferedLogsSurviveCrashes(t *testing.T) {
 					}
 					require.LessOrEqual(t, s.BufferedBytes(), cfg.LogBufferSize)
 				}
-				err = errors.Join(err, s.checkpoint()) // must not vouch for a log that failed
+				err = errors.Join(err, s.checkpoint()) // must not count a failed log as synced
 				require.True(t, err == nil || injected(err), "%v", err)
 				direct += logCounts(fs).BytesDirect
 				fs = fs.Crash(simfs.Survival(rng.IntN(4)))

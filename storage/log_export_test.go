@@ -48,8 +48,8 @@ func EncodeReason(from string, why Reason) []byte { return encodeReason(from, wh
 
 func DecodeReason(b []byte) (string, Reason, error) { return decodeReason(b) }
 
-// The seals make the checksums of an input right, so that a fuzz test gets past
-// them. They change b or return a copy.
+// The Seal functions fix an input's checksums, so that fuzzing gets past them. They modify b or
+// return a copy.
 
 func SealFrame(b []byte) []byte {
 	if len(b) >= frameHeader {

@@ -14,8 +14,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// swaps are ways in which the directory of a topic becomes one that was not made here.
-// The strangers hold, under the same names, whole logs of the same group.
+// swaps lists ways to make a topic directory's marker mismatch. The replacement directories
+// hold valid logs of the same group under the same names.
 var swaps = map[string]struct {
 	kind storage.ReasonKind
 	swap func(t *testing.T, fs *simfs.FS, dir string, stranger func(marker []byte))
@@ -40,8 +40,8 @@ var swaps = map[string]struct {
 	}},
 }
 
-// swap puts a stranger's directory, with logs of the replicas 7 and 8 that have other
-// bytes, in the place of the topic's.
+// swap replaces the topic's directory with one whose logs of replicas 7 and 8 have different
+// payloads.
 func swap(t *testing.T, fs *simfs.FS, name string) {
 	dir := "/node/topics/orders@" + testIncarnation.String()
 	swaps[name].swap(t, fs, dir, func(marker []byte) {
@@ -66,8 +66,7 @@ func swap(t *testing.T, fs *simfs.FS, name string) {
 	})
 }
 
-// strange has the indexes, terms, offsets and sizes of native, and other bytes, so
-// that every checksum holds and every frame continues the one before.
+// foreignEntries differs from ownEntries only in its payloads, so all frame checks pass.
 func native() []storage.LogEntry { return history(1, 150, 300) }
 
 func strange() []storage.LogEntry {
@@ -100,13 +99,11 @@ func contents(t *testing.T, fs storage.FS, dir string) map[string]string {
 	return all
 }
 
-// A directory that is another one under logs that are open: the first file that is
-// opened of it ends them all, also the one that was not asked. No byte of it is read,
-// written or removed, nor is any of the logs' own that were open by chance taken for
-// a gap. Once closed, it goes to quarantine whole, and what is opened in the fresh
-// directory is lost, not empty.
+// If the directory is replaced under open logs, the next file open fails all of them. The
+// replacement is not read or modified, and no read reports a gap. It can then be quarantined,
+// and a log opened in a new directory is lost, not empty.
 //
-// Property: I3 (red: segment.open, ReadAux and Repair, each without its look at the marker; what was closed was read as a gap; disown ended only the log that had noticed; what had been disowned could be opened again, empty; a log that is lost was refused before the marker was looked at)
+// Property: I3
 func TestADirectoryThatIsAnotherUnderOpenLogs(t *testing.T) {
 	notices := map[string]func(l *storage.Log) error{
 		"a read":      func(l *storage.Log) error { _, err := l.ReadAt(0, 1<<20, nil); return err },
@@ -202,10 +199,10 @@ func TestADirectoryThatIsAnotherUnderOpenLogs(t *testing.T) {
 	}
 }
 
-// Between the look at a marker that is another's and what follows from it the directory
-// is replaced, as someone else saw it, too: the logs in the fresh one are not disowned.
+// If the directory is replaced between reading a wrong marker and acting on it, the logs in the
+// new directory are not disowned.
 //
-// Property: I3 (red: disown did not ask whether the log that had looked is still in use)
+// Property: I3
 func TestALateLookDisownsNoFreshLog(t *testing.T) {
 	fs := &lookedAtFS{FS: simfs.New(1)}
 	s := openStore(t, fs)
@@ -263,8 +260,7 @@ func (f lookedAtFile) Close() error {
 	return f.File.Close()
 }
 
-// requireRestored gives replica 7 the log again that it lost, as another replica
-// would send it.
+// requireRestored restores the lost log of replica 7, as if from another replica.
 func requireRestored(t *testing.T, s *storage.Store, lost *storage.Log) {
 	st := replicaAt(7, lost.Position())
 	require.NoError(t, s.WriteRound([]storage.Frame{{Kind: storage.FrameCreated, Group: 3, Replica: 7, Begin: &storage.Begin{Dir: st.Dir, Index: 1, Term: 1}}}))
@@ -278,11 +274,9 @@ func requireRestored(t *testing.T, s *storage.Store, lost *storage.Log) {
 	require.NoError(t, l.Close())
 }
 
-// A log that is synced while its directory is another one by name leaves nothing in
-// that: its records are in the files that it has open, and the index beside them, which
-// is opened by name, is not written.
+// Syncing a log after its directory was replaced writes no index file into the replacement.
 //
-// Property: I3 (red: saveIndex without its look at the marker)
+// Property: I3
 func TestASyncLeavesNothingInAnotherDirectory(t *testing.T) {
 	for name := range swaps {
 		t.Run(name, func(t *testing.T) {
@@ -322,9 +316,9 @@ func withWaypoints(t *testing.T, fs *simfs.FS) (*storage.Store, *storage.Log) {
 	return s, l
 }
 
-// The same before a start: nothing is opened, of no replica, and nothing is changed.
+// If the directory was replaced before the start, no log opens and nothing changes.
 //
-// Property: I3 (red: the name in the marker was not compared)
+// Property: I3
 func TestADirectoryThatIsAnotherIsNotOpened(t *testing.T) {
 	for name, how := range swaps {
 		fs := simfs.New(1)
@@ -353,10 +347,10 @@ func TestADirectoryThatIsAnotherIsNotOpened(t *testing.T) {
 	}
 }
 
-// A node stops while a copy of a log that was lost comes in: it is lost at the next
-// open, too, and is not taken for one of which some is damaged.
+// If a node stops while copying a lost log, the next open reports it as lost, not as partly
+// corrupt.
 //
-// Property: S4 (red: a directory with a staged log was that of the log)
+// Property: S4
 func TestALostLogIsLostUntilItsCopyIsThere(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)
@@ -381,10 +375,9 @@ func TestALostLogIsLostUntilItsCopyIsThere(t *testing.T) {
 	}
 }
 
-// That a marker cannot be read says nothing of the directory: the call fails, the log
-// goes on.
+// An unreadable marker fails the call but not the log.
 //
-// Property: I3, S5 (red: a marker that could not be read, and one of a newer release, disowned the log)
+// Property: I3, S5
 func TestAMarkerThatCannotBeReadIsNotAnothers(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)
@@ -408,10 +401,9 @@ func TestAMarkerThatCannotBeReadIsNotAnothers(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// No name that a topic can have is the name of something in quarantine, nor the
-// other way round, and a directory in topics/ with such a name is no topic's.
+// Topic names and quarantine names cannot collide.
 //
-// Property: I3 (red: '~' and '@' were allowed in names)
+// Property: I3
 func TestNoTopicIsCalledLikeOneInQuarantine(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)
@@ -438,10 +430,9 @@ func TestNoTopicIsCalledLikeOneInQuarantine(t *testing.T) {
 	}
 }
 
-// What was appended to a log that was disowned is durable nowhere but in the journal:
-// a checkpoint does not count it, while the log is still open and when it is closed.
+// A checkpoint does not count a disowned log as synced, whether it is open or closed.
 //
-// Property: I3, S1 (red: the checkpoint took the log for one that was closed whole)
+// Property: I3, S1
 func TestACheckpointDoesNotCountADisownedLog(t *testing.T) {
 	for _, closes := range []bool{false, true} {
 		fs := simfs.New(1)

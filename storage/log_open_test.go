@@ -17,9 +17,9 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Property: S10 (red: OpenLog looked up its last entry; the whole node: TestReopenReadsNoLog of the root)
+// Reopening reads markers but no log data.
 //
-// A reopen reads markers, and nothing of the logs, whatever their size.
+// Property: S10
 func TestOpenLogReadsNoFrame(t *testing.T) {
 	reopen := func(n int) (simfs.Counts, int) {
 		fs := simfs.New(1)
@@ -54,8 +54,7 @@ func TestOpenLogReadsNoFrame(t *testing.T) {
 	require.Less(t, large.BytesRead, int64(1000))
 }
 
-// A segment's index file makes the first lookup after a restart cheap, and is
-// believed only where it is right.
+// The index file speeds up the first lookup after a restart, and a wrong one is harmless.
 func TestIndexFileIsAHint(t *testing.T) {
 	cfg := func(fs storage.FS) storage.Config {
 		c := logConfig(fs)
@@ -101,7 +100,7 @@ func TestIndexFileIsAHint(t *testing.T) {
 	require.NoError(t, fs.Remove(index))
 	require.Greater(t, readLast(fs, pos, entries), int64(1<<20), "without it the segment is walked")
 
-	// One that lies with good checksums is found out too.
+	// A wrong index with valid checksums is detected too.
 	writeFile(t, fs, index, storage.EncodeWaypoints(3, 1000, 2000, 30000))
 	readLast(fs, pos, entries)
 }
@@ -115,8 +114,7 @@ func writeFile(t require.TestingT, fs storage.FS, path string, b []byte) {
 	require.NoError(t, f.Close())
 }
 
-// Damage anywhere in the files is an error of the reads that meet it, at open or
-// later, and never other entries.
+// Corruption causes errors, at open or when read, and never wrong entries.
 func TestDamageIsNeverRead(t *testing.T) {
 	seeds := uint64(300)
 	if longtest.Quick() {
@@ -214,7 +212,7 @@ func damageOne(t *testing.T, fs *simfs.FS, rng *rand.Rand) string {
 	}
 }
 
-// A frame of another group's log, valid in itself, is not this log's.
+// A valid frame of another group counts as corruption.
 func TestFramesOfAnotherGroupAreDamage(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)
@@ -234,8 +232,7 @@ func TestFramesOfAnotherGroupAreDamage(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// A sync or write that fails is final: it is not tried again, and the replica's
-// log cannot be opened anew by this process.
+// A failed write or sync is not retried, and the log cannot be reopened.
 func TestFailedWritesAreFinal(t *testing.T) {
 	for _, kind := range []simfs.OpKind{simfs.OpWrite, simfs.OpSync, simfs.OpSyncDir, simfs.OpCreate} {
 		fs := simfs.New(1)
@@ -324,8 +321,7 @@ func (c *countingFS) OpenReadWrite(path string, cat vfs.DiskWriteCategory, opts 
 	return c.count(path, f, err)
 }
 
-// Hundreds of logs need few open files, and what was pushed out before it was
-// synced is durable when Sync says so.
+// Hundreds of logs share a few open files, and Sync covers files that were evicted.
 func TestManyLogsShareFewFiles(t *testing.T) {
 	fs := &countingFS{FS: simfs.New(1)}
 	s := openStore(t, fs)
@@ -362,15 +358,14 @@ func TestManyLogsShareFewFiles(t *testing.T) {
 	require.Zero(t, fs.open.Load())
 }
 
-// A reader may be one who must not wait for a disk: it never syncs what others
-// wrote, and still leaves no more open than may be.
+// Reads never sync, and still respect the limit on open files.
 func TestAReadSyncsNothing(t *testing.T) {
 	for _, most := range []int{8, 100} {
 		readAmongDirtyFiles(t, most)
 	}
 }
 
-// readAmongDirtyFiles reads logs while as many as may be open are not synced.
+// readAmongDirtyFiles reads logs while the file cache is full of dirty files.
 func readAmongDirtyFiles(t *testing.T, most int) {
 	sim := simfs.New(1)
 	fs := &countingFS{FS: sim}
@@ -414,8 +409,7 @@ func readAmongDirtyFiles(t *testing.T, most int) {
 	require.Zero(t, fs.open.Load())
 }
 
-// A file that is pushed out is synced first. If that fails, its log has failed,
-// though nobody had called it.
+// If the sync of an evicted file fails, its log fails.
 func TestAFailedSyncOfAPushedOutFileIsItsLogs(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)

@@ -50,7 +50,7 @@ func openLog(t require.TestingT, s *storage.Store, pos storage.LogPosition) *sto
 	return l
 }
 
-// history makes n entries behind index 1 of term 1, of all kinds and sizes.
+// history returns n entries of all kinds and sizes, following index 1 of term 1.
 func history(seed uint64, n, maxPayload int) []storage.LogEntry {
 	rng := rand.New(rand.NewPCG(seed, 9))
 	entries := make([]storage.LogEntry, n)
@@ -178,7 +178,7 @@ func TestLogReadsWhatWasAppended(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrClosed)
 }
 
-// A read puts frames behind what the buffer holds and keeps to it if they fit.
+// ReadAt appends to the buffer and reuses it if the frames fit.
 func TestReadAtAppendsToTheBuffer(t *testing.T) {
 	s := openStore(t, simfs.New(1))
 	defer s.Close()
@@ -233,12 +233,10 @@ func TestLogRefusesWhatDoesNotContinueIt(t *testing.T) {
 	}
 }
 
-// Property: P2 (red: Sync synced the newest segment alone; a reader's hint was
-// believed for another segment; a trimmed log was searched below its
-// start)
+// Random appends, syncs, reopens and crashes are compared with a slice. A position saved after
+// Sync stands in for the checkpoint table.
 //
-// Any program of appends, syncs, reopens and crashes, against a slice. A
-// position that was saved after a Sync is what a checkpoint table would hold.
+// Property: P2
 func TestLogAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		entries := history(rapid.Uint64().Draw(t, "history"), 300, rapid.SampledFrom([]int{10, 200, 9000}).Draw(t, "payload"))
@@ -359,7 +357,7 @@ func fileBytes(t require.TestingT, fs storage.FS, path string) []byte {
 	return b
 }
 
-// The files are a function of the entries, whatever restarts and crashes.
+// The files depend only on the entries, not on restarts or crashes.
 func TestSegmentsDependOnTheEntriesAlone(t *testing.T) {
 	entries := history(5, 200, 700)
 	fs := simfs.New(1)
@@ -402,11 +400,9 @@ func TestSegmentsDependOnTheEntriesAlone(t *testing.T) {
 	}
 }
 
-// Property: S8 (red: Sync left out the log's directory; it left out the directories
-// above; it renamed a side file that was not synced)
+// Whatever a completed Sync covered survives a power loss at any operation.
 //
-// Power fails at every operation, everything un-synced is lost, or any part of
-// it. What a Sync that returned covered is there.
+// Property: S8
 func TestLogSurvivesACrashAtEveryOperation(t *testing.T) {
 	entries := history(3, 60, 700)
 	run := func(fs *simfs.FS) (saved storage.LogPosition) {

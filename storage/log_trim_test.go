@@ -13,10 +13,10 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Property: P2 (red: the position was published before the bytes were written)
+// Readers never see a partial or wrong frame while the writer appends and trims. A reader that
+// falls behind gets the log's new start.
 //
-// One writer, who trims too, and readers: none ever sees half a frame, or a wrong
-// one; who comes too late is told where the log begins. For the race detector too.
+// Property: P2
 func TestReadersBesideTheWriter(t *testing.T) {
 	entries := history(4, 2000, 200)
 	s := openStore(t, simfs.New(1))
@@ -85,10 +85,10 @@ func TestReadersBesideTheWriter(t *testing.T) {
 	requireLog(t, l, entries)
 }
 
-// A committed start means the same for every replica: also for one whose first
-// segments are damaged or missing, and for one that has passed it.
+// TrimTo has the same result on every replica, even one whose first segments are corrupt,
+// missing or already trimmed.
 //
-// Property: S9 (red: the segment that is written was let go; the term of what goes was read)
+// Property: S9
 func TestAStartIsTheSameForAllReplicas(t *testing.T) {
 	entries := history(8, 400, 300)
 	disks := []*simfs.FS{simfs.New(1), simfs.New(2), simfs.New(3)}
@@ -146,7 +146,7 @@ func TestAStartIsTheSameForAllReplicas(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Of a start that does not fit the log's offsets nothing is believed.
+// A start whose offset does not match the log is rejected.
 func TestAStartThatIsNotTheLogsIsRefused(t *testing.T) {
 	s := openStore(t, simfs.New(1))
 	defer s.Close()

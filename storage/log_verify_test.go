@@ -17,8 +17,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// verify reads all of a log, and repairs it from another replica's. It returns how
-// many damages it met.
+// verify verifies a log, repairs it from other, and returns the number of repairs.
 func verify(t require.TestingT, l, other *storage.Log, chunk int) (damages int) {
 	v := l.Verify(0)
 	for {
@@ -43,7 +42,7 @@ func verify(t require.TestingT, l, other *storage.Log, chunk int) (damages int) 
 	}
 }
 
-// damage spoils a file of a log in one of many ways, and says how.
+// damageFile corrupts a log file in a random way and describes it.
 func damageFile(t require.TestingT, fs *simfs.FS, rng *rand.Rand, path string) string {
 	content := fileBytes(t, fs, path)
 	size := int64(len(content))
@@ -89,12 +88,10 @@ func damageFile(t require.TestingT, fs *simfs.FS, rng *rand.Rand, path string) s
 	}
 }
 
-// Property: S4 (red: nothing was synced, the directory neither; the frames of a
-// segment whose name is missing went into the one before; the end of a file that goes
-// on was not cut)
+// Reads of a corrupt log are correct or fail, and Repair durably restores the exact bytes from
+// another replica.
 //
-// However a log is damaged, what is read is right or refused, and it can be made what
-// it was from another replica's, which it is then to the byte, also after a crash.
+// Property: S4
 func TestVerifyRepairsWhateverIsDamaged(t *testing.T) {
 	entries := history(5, 300, 900)
 	for i := range entries {
@@ -126,7 +123,7 @@ func TestVerifyRepairsWhateverIsDamaged(t *testing.T) {
 				names := slices.Sorted(maps.Keys(files))
 				name := names[rng.IntN(len(names))]
 				if !open && (name == names[len(names)-1] || name == names[0]) {
-					continue // those a node does not open without
+					continue // the log would not open without these
 				}
 				what = append(what, damageFile(t, fs, rng, "/node/"+replicaAt(7, pos).Dir+"/"+name))
 				delete(files, name)
@@ -139,7 +136,7 @@ func TestVerifyRepairsWhateverIsDamaged(t *testing.T) {
 		l := openLog(t, s, pos)
 		if seed%2 == 1 {
 			if rng.IntN(2) == 0 {
-				requireLog(t, l, entries) // files are open, and places known
+				requireLog(t, l, entries) // open the files and load the waypoints
 			}
 			spoil(true)
 		}
@@ -259,7 +256,7 @@ func TestVerifyBesideTheWriter(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// Frames that are not those of the place change nothing.
+// Repair with frames for another position changes nothing.
 func TestRepairRefusesOtherFrames(t *testing.T) {
 	entries := history(5, 100, 900)
 	good := openLog(t, openStore(t, simfs.New(1)), emptyPosition())

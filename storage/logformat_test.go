@@ -20,8 +20,7 @@ func goldenFrame() *storage.FrameView {
 		BaseOffset: 1000, Count: 3, Payload: []byte("a batch of three")}
 }
 
-// The formats of version 1, to the byte: a directory that was written is read by
-// every later release.
+// The version 1 formats are fixed, so that later releases can read them.
 func TestGoldenFormats(t *testing.T) {
 	id := storage.Identity{Nonce: storage.Nonce{1, 2, 3}, Name: "orders-1", Cluster: "or\"ders",
 		ClusterID: storage.ClusterID{4, 5}, Epoch: 1, Node: 7, Genesis: []byte{0, 1, 255}}
@@ -62,7 +61,7 @@ func TestGoldenFormats(t *testing.T) {
 	require.Equal(t, 0, storage.DecodeWaypoints(storage.EncodeWaypoints(3, 17, 1000, 65536), 4))
 }
 
-// Every bit of a frame and of a side file is covered.
+// Checksums cover every bit of a frame and a state snapshot.
 func TestEveryBitIsCovered(t *testing.T) {
 	frame := storage.EncodeFrame(3, goldenFrame())
 	aux := storage.EncodeAux(3, 17, []byte("what it knows"))
@@ -80,7 +79,7 @@ func TestEveryBitIsCovered(t *testing.T) {
 	}
 }
 
-// Property: S11 (red: the length of the input was not looked at, nor compared with the frame's)
+// Property: S11
 func FuzzFrame(f *testing.F) {
 	f.Add(storage.EncodeFrame(3, goldenFrame()))
 	f.Add(storage.EncodeFrame(3, goldenFrame())[:60])
@@ -96,7 +95,7 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: a waypoint that is cut off was read)
+// Property: S11
 func FuzzWaypoints(f *testing.F) {
 	f.Add(storage.EncodeWaypoints(3, 17, 1000, 65536))
 	f.Add(storage.EncodeWaypoints(3, 17, 1000, 65536)[:20])
@@ -106,7 +105,7 @@ func FuzzWaypoints(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: the length of a side file was not looked at)
+// Property: S11
 func FuzzAux(f *testing.F) {
 	f.Add(storage.EncodeAux(3, 17, []byte("x")))
 	f.Add(storage.EncodeAux(3, 17, []byte("x"))[:10])
@@ -119,7 +118,7 @@ func FuzzAux(f *testing.F) {
 	})
 }
 
-// Property: S11 (red: the number of lines was not looked at)
+// Property: S11
 func FuzzSealedTexts(f *testing.F) {
 	f.Add(storage.EncodeIdentity(storage.Identity{Name: "n", Genesis: []byte("g")}))
 	f.Add(storage.EncodeIdentity(storage.Identity{Name: "n", Recovering: storage.Recovering{Epoch: 1}, Fenced: 1}))

@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// model is all that a node has promised.
+// model is the state that a node has acknowledged.
 type model map[storage.ReplicaID]*replicaModel
 
 // replicaModel is one replica: all of its entries, wherever they are.
@@ -91,7 +91,7 @@ func (r *replicaModel) apply(f *storage.Frame) {
 	}
 }
 
-// emptyLog is where a log begins, empty but for what was staged.
+// emptyLog returns the initial position of a log, including any staged entries.
 func emptyLog(b *storage.Begin) storage.LogPosition {
 	if b.Log != nil {
 		return *b.Log

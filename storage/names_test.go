@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// A store remembers nothing of topics that were moved to quarantine.
+// A store keeps no state for quarantined topics.
 //
-// Property: I10 (red: the directories of replicas were remembered for ever; on whole nodes: TestChurn of the root)
+// Property: I10
 func TestNamesOfWhatIsGoneAreForgotten(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)

@@ -74,14 +74,13 @@ func TestReadOfflineFindsEverything(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// After a crash what was not synced is there or not; what was is an error if it
-// is not as it was written.
+// After a crash, unsynced frames may be missing. A corrupt synced frame is an error.
 func TestReadOfflineAfterCrashAndDamage(t *testing.T) {
 	entries := history(1, 60, 300)
 	for seed := range uint64(60) {
 		fs := offlineNode(t, entries, 30, 45, 50)
 		for range seed {
-			fs.Image(simfs.Random) // draw on
+			fs.Image(simfs.Random) // advance the random source
 		}
 		img := fs.Crash(simfs.Random)
 		o, err := storage.ReadOffline(img, "/node")
@@ -132,8 +131,7 @@ func TestReadOfflineComparesLogAndJournal(t *testing.T) {
 	require.ErrorContains(t, last, "another than the journal's")
 }
 
-// The journal's files and both copies of the table are told, and which copy is
-// not whole.
+// ReadOffline lists the journal files and table copies, and reports a torn copy.
 func TestReadOfflineJournal(t *testing.T) {
 	fs := offlineNode(t, history(1, 60, 300), 30, 45, 50)
 	o, err := storage.ReadOffline(fs, "/node")
@@ -154,7 +152,7 @@ func TestReadOfflineJournal(t *testing.T) {
 	}
 }
 
-// Side files that the table names are read, and what is wrong is named.
+// SideFiles verifies the checkpointed state snapshots and names the bad ones.
 func TestReadOfflineSideFiles(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)

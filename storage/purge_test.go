@@ -21,8 +21,8 @@ var purges = flag.Int("purges", longtest.Pick(200, 1000), "how many interleaving
 
 var purgeSeed = flag.Uint64("purges.seed", 0, "the first of their seeds")
 
-// turns lets goroutines take turns at the operations of a file system, in an order that
-// is drawn. Who waits for a lock of another one is passed over.
+// scheduler interleaves the file system operations of goroutines in a random order. It skips a
+// goroutine that is blocked on a lock.
 type turns struct {
 	rng     *rand.Rand
 	mu      sync.Mutex
@@ -50,12 +50,12 @@ func (s *turns) hook(op simfs.Op) error {
 	return nil
 }
 
-// run runs them to their ends, and returns what tells the order from others.
+// run runs the functions to completion and returns a fingerprint of the interleaving.
 func (s *turns) run(all ...func()) uint64 {
 	s.on, s.ended = true, 0
 	for _, f := range all {
 		go func() {
-			defer func() { // also of one that a failed check ends
+			defer func() { // also if a failed check ends the goroutine
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				s.ended++
@@ -92,15 +92,12 @@ func (s *turns) run(all ...func()) uint64 {
 	}
 }
 
-// A life of a name is opened, lazily and late, while it is purged and destroyed, and the
-// next life is made and opened: in every order of their steps on the disk that is drawn.
-// As long as a log is open its directory is where it was, with its files and its marker;
-// nothing of the old life is ever in the new one, and all of it goes.
+// An incarnation is opened while it is being quarantined and destroyed and while the next one
+// is created, in random interleavings. An open log keeps its directory, nothing of the old
+// incarnation reaches the new one, and all of it is deleted. The -purges flag sets the number
+// of interleavings.
 //
-// At commit 5abbf08 all of 10,000 passed, seeds 0 to 9,999, each another order:
-// go test ./storage -run TestPurgeBesideOpen -purges 10000, 45 s.
-//
-// Property: I6, I5 (red: quarantine without its look at open logs; openLog without the lock that keeps its directory in place)
+// Property: I6, I5
 func TestPurgeBesideOpen(t *testing.T) {
 	runs := *purges
 	if testing.Short() {
@@ -149,12 +146,12 @@ func (p *purge) state(n byte, who uint64) storage.ReplicaState {
 	return storage.ReplicaState{Group: 5, Replica: r, Status: storage.ReplicaLive, Dir: storage.ReplicaDir(p.dir(n), 0, r), Log: emptyPosition()}
 }
 
-// open makes the directory, and opens and fills a log in it; nil: it could not be.
+// open creates the directory and writes a log in it. It returns nil on failure.
 func (p *purge) open(n byte, who uint64) *storage.Log {
 	if _, err := p.s.CreateTopicDir("orders", p.inc(n)); err != nil {
 		return nil
 	}
-	_ = p.turns.hook(simfs.Op{}) // whoever opens pauses here as well
+	_ = p.turns.hook(simfs.Op{}) // an extra scheduling point
 	l, err := p.s.OpenLog(p.state(n, who))
 	if err != nil {
 		return nil // it was purged meanwhile
@@ -163,7 +160,7 @@ func (p *purge) open(n byte, who uint64) *storage.Log {
 	return l
 }
 
-// holds checks a log that is open: what is where its name leads is what it wrote.
+// holds checks that the files at an open log's path are those it wrote.
 func (p *purge) holds(n byte, l *storage.Log, st storage.ReplicaState) {
 	require.NoError(p.t, l.Sync(), "seed %d", p.seed)
 	requireLog(p.t, l, history(p.seed, 3, 10))
@@ -173,7 +170,8 @@ func (p *purge) holds(n byte, l *storage.Log, st storage.ReplicaState) {
 	require.NoError(p.t, p.s.CheckTopicDir(p.dir(n)), "seed %d", p.seed)
 }
 
-// life lets one life of the name end, beside the next one, and returns the order.
+// incarnation deletes one incarnation while creating the next, and returns the interleaving's
+// fingerprint.
 func (p *purge) life() uint64 {
 	const old, next = 1, 2
 	p.opened, p.late = 0, 0
@@ -184,7 +182,7 @@ func (p *purge) life() uint64 {
 					*count++
 					p.holds(old, l, p.state(old, who))
 					require.NoError(p.t, l.Close(), "seed %d", p.seed)
-					return // nobody opens a log that was there with an empty position
+					return // an existing log is never opened at an empty position
 				}
 			}
 		}

@@ -20,9 +20,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// asideLog is a node with a topic in quarantine, whose partition 0 has the entries.
-// It returns the directory, what the journal says of the replica, and the path of the
-// log's files.
+// quarantinedLog creates a node with a quarantined topic whose partition 0 holds entries. It
+// returns the directory, the replica's journal state and the log's path.
 func asideLog(t require.TestingT, fs storage.FS, entries []storage.LogEntry) (s *storage.Store, dir string, st storage.ReplicaState, path string) {
 	s = openMember(t, fs)
 	l := openLog(t, s, emptyPosition())
@@ -35,8 +34,8 @@ func asideLog(t require.TestingT, fs storage.FS, entries []storage.LogEntry) (s 
 	return s, dir, st, "/node/" + dir + "/0.7"
 }
 
-// readAll reads a log in quarantine to its end, over what cannot be read. damaged are
-// the first entries that could not be, each with how it went on: 0, it did not.
+// readAll reads a quarantined log to its end, skipping corruption. damaged has the first bad
+// index of each skip, with the index at which reading resumed, or 0.
 func readAll(t require.TestingT, r *storage.QuarantineReader, entries []storage.LogEntry) (read int, damaged [][2]storage.Index) {
 	for {
 		at := r.Next()
@@ -98,7 +97,7 @@ func TestAQuarantineIsDescribed(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, e, again)
 
-	// Of one replica; with another marker, with none, with half of one.
+	// A replica's directory, and markers that are wrong, missing or truncated.
 	base := "/node/quarantine/orders@" + testIncarnation.String()
 	for n, c := range []struct {
 		suffix, foreign string
@@ -130,7 +129,7 @@ func TestAQuarantineIsDescribed(t *testing.T) {
 		require.ErrorContains(t, e.Foreign, c.foreign)
 		require.Equal(t, n == 1, e.MarkerIncarnation == otherIncarnation)
 	}
-	// Whatever else may be there.
+	// Unrelated entries.
 	for _, name := range []string{"meta~1", "no topic @ all\n~7", "~1", "..~1"} {
 		require.NoError(t, fs.MkdirAll("/node/quarantine/"+name+"/0.7", 0o755))
 		e, err := s.Describe(name)
@@ -157,9 +156,9 @@ func segmentFiles(t require.TestingT, fs storage.FS, dir string) map[string][]by
 	return files
 }
 
-// No name leads out of the quarantine, whoever gives it.
+// No name can escape the quarantine directory.
 //
-// Property: X1 (red: quarantinedBase without its look for separators)
+// Property: X1
 func TestNoNameLeadsOutOfTheQuarantine(t *testing.T) {
 	fs := simfs.New(1)
 	s, dir, _, _ := asideLog(t, fs, history(3, 5, 10))
@@ -185,8 +184,7 @@ func TestNoNameLeadsOutOfTheQuarantine(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNotQuarantined, "no such replica")
 }
 
-// A log in quarantine is read as it was written, from its start or from an offset, on
-// a node that runs and on a stopped one.
+// A quarantined log can be read from its start or an offset, online and offline.
 func TestAQuarantinedLogIsRead(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(4, 80, 900)
@@ -236,8 +234,8 @@ func TestAQuarantinedLogIsRead(t *testing.T) {
 	require.Equal(t, r.Entry(), e)
 }
 
-// Wherever a byte is changed, all before the entry that it belongs to is read, and
-// nothing else but what the next segment begins with.
+// After any byte is corrupted, the reader returns the entries before it and resumes at the next
+// segment.
 func TestDamageInQuarantineIsFound(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(5, 40, 700)
@@ -284,13 +282,13 @@ func spanOf(entries []storage.LogEntry, files map[string][]byte, name string) (f
 	return first, last
 }
 
-// What is missing is told: in the middle always, at the end as far as the journal
-// vouches for it, or as it shows.
+// Missing data is always reported in the middle of a log, and at its end if the journal or a
+// partial frame reveals it.
 func TestWhatIsMissingInQuarantineIsTold(t *testing.T) {
 	entries := history(6, 40, 700)
 	for what, c := range map[string]struct {
 		harm            func(fs *simfs.FS, names []string)
-		alone, vouched  int // damages, without a journal and with one
+		alone, vouched  int // errors without and with the journal
 		lost, lostAtEnd bool
 	}{
 		"nothing":             {harm: func(*simfs.FS, []string) {}},
@@ -348,9 +346,9 @@ func shorten(fs *simfs.FS, name string, by int64) {
 	}
 }
 
-// A frame that claims more than its file has is refused before there is room for it.
+// A frame that claims to be larger than its file is rejected before memory is allocated for it.
 //
-// Property: S11 (red: frame without its look at the file's size)
+// Property: S11
 func TestAQuarantinedFrameClaimsNoMemory(t *testing.T) {
 	fs := simfs.New(1)
 	s, dir, _, path := asideLog(t, fs, history(7, 3, 10))
@@ -372,7 +370,7 @@ func TestAQuarantinedFrameClaimsNoMemory(t *testing.T) {
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4<<20))
 }
 
-// A directory that is read is not destroyed, and one that is destroyed is not read.
+// Reading and destroying a directory exclude each other.
 func TestReadersKeepWhatTheyRead(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(8, 40, 700)
@@ -403,7 +401,7 @@ func TestReadersKeepWhatTheyRead(t *testing.T) {
 	require.Empty(t, damaged)
 	r.Close()
 
-	// In the middle of it nobody begins to read.
+	// No reader can start during the deletion.
 	var met error
 	fs.SetHook(func(op simfs.Op) error {
 		if op.Kind == simfs.OpRemove && met == nil && strings.HasPrefix(op.Path, "/node/"+dir) {
@@ -422,7 +420,7 @@ func TestReadersKeepWhatTheyRead(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNotQuarantined)
 }
 
-// Who removes a directory by hand meanwhile does not make it damaged.
+// A directory that is removed by hand during a read is not reported as corrupt.
 func TestAQuarantineThatVanishesIsNotDamaged(t *testing.T) {
 	fs := simfs.New(1)
 	s, dir, _, _ := asideLog(t, fs, history(9, 40, 700))
@@ -441,10 +439,10 @@ func TestAQuarantineThatVanishesIsNotDamaged(t *testing.T) {
 	require.ErrorIs(t, err, storage.ErrNotQuarantined)
 }
 
-// Links that somebody made in a directory in quarantine go with it; what they lead to
-// stays. A link that leads back up ends a description, too.
+// Destroying a directory removes symbolic links but not their targets. Describe terminates on a
+// link cycle.
 //
-// Property: X1 (red: unlinkIn went into the directory behind a link)
+// Property: X1
 func TestDestroyFollowsNoLink(t *testing.T) {
 	root, disk := t.TempDir(), storage.DiskFS()
 	cfg := logConfig(disk)
@@ -473,11 +471,9 @@ func TestDestroyFollowsNoLink(t *testing.T) {
 	require.FileExists(t, filepath.Join(outside, "file"))
 }
 
-// A directory in quarantine that is only a link, to where a person has moved it, goes
-// as a link: the sweep takes the link, and a call that names it does; what it leads to
-// stays, the marker first of all.
+// If a quarantined directory is itself a symbolic link, only the link is removed.
 //
-// Property: X1 (red: unlink went on into the directory behind the link)
+// Property: X1
 func TestDestroyTakesALinkForALink(t *testing.T) {
 	for what, destroy := range map[string]func(s *storage.Store, dir string) (storage.Destroyed, error){
 		"by its life": func(s *storage.Store, _ string) (storage.Destroyed, error) {
@@ -514,9 +510,9 @@ func TestDestroyTakesALinkForALink(t *testing.T) {
 	}
 }
 
-// A call that names one directory takes that one, with a proof of it.
+// DestroyQuarantined deletes only the named directory, and requires a proof for it.
 //
-// Property: X1 (red: DestroyQuarantined without Covers; meant by incarnation)
+// Property: X1
 func TestDestroyQuarantinedTakesOne(t *testing.T) {
 	fs := simfs.New(1)
 	s, dir, _, _ := asideLog(t, fs, history(1, 5, 10))
@@ -557,8 +553,7 @@ func TestDestroyQuarantinedTakesOne(t *testing.T) {
 	require.Equal(t, []string{"meta~1", strings.TrimPrefix(strings.TrimSuffix(dir, "1"), "quarantine/") + "2"}, quarantined(t, s))
 }
 
-// A replica's directory may hold the logs of more than one reset: read is the one that
-// the journal names, else the one that goes farthest.
+// Of several logs of a replica, the reader picks the one in the journal, or else the longest.
 func TestTheLogOfAResetIsRead(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(10, 40, 700)

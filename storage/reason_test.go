@@ -14,12 +14,12 @@ import (
 
 var asideAt = time.UnixMilli(1_796_000_000_123).UTC()
 
-// because is a reason of a topic that was deleted.
+// deletedReason returns a Reason of kind ReasonDeleted.
 func because(text string) storage.Reason {
 	return storage.Reason{Kind: storage.ReasonDeleted, Text: text, At: asideAt}
 }
 
-// What an older release wrote, which had neither kinds nor times, is read.
+// A version 1 REASON file, without kind and time, is readable.
 func TestAnOlderReasonIsRead(t *testing.T) {
 	b, err := os.ReadFile(filepath.Join("testdata", "logs", "REASON.1"))
 	require.NoError(t, err)
@@ -30,7 +30,7 @@ func TestAnOlderReasonIsRead(t *testing.T) {
 	require.False(t, why.Kind.HeldForPerson(), "as it was before there were kinds")
 }
 
-// A reason comes back as it was written; a time to the millisecond, and none as none.
+// A Reason round-trips, with its time in milliseconds or zero.
 func TestAReasonIsReadAsItWasWritten(t *testing.T) {
 	for _, why := range []storage.Reason{
 		because("x"),
@@ -54,7 +54,7 @@ func TestAReasonIsReadAsItWasWritten(t *testing.T) {
 	}
 }
 
-// Property: S11 (red: a time with a sign was taken)
+// Property: S11
 func FuzzReason(f *testing.F) {
 	f.Add([]byte("stele quarantine 1\nfrom \"a\"\nreason \"b\"\n"))
 	f.Add([]byte("stele quarantine 2\nfrom \"a\"\nkind deleted\ntime 123\nreason \"b\"\n"))

@@ -9,9 +9,9 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// TestADirectoryInRecoveryIsNotOpened: but by who finishes the recovery.
+// A directory with an unfinished forced recovery opens only with Config.Recover.
 //
-// Property: R33 (red: Open did not look)
+// Property: R33
 func TestADirectoryInRecoveryIsNotOpened(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)
@@ -48,7 +48,7 @@ func TestADirectoryInRecoveryIsNotOpened(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// TestADirectoryIsMovedIntoQuarantine: durably, with its reason, once.
+// QuarantineDir is durable and idempotent, and records the reason.
 func TestADirectoryIsMovedIntoQuarantine(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)
@@ -68,7 +68,7 @@ func TestADirectoryIsMovedIntoQuarantine(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// TestADirectoryIsLockedForReading: as by a node.
+// LockDir takes the same lock as Open.
 func TestADirectoryIsLockedForReading(t *testing.T) {
 	fs := simfs.New(1)
 	require.NoError(t, openStore(t, fs).Close())

@@ -37,14 +37,14 @@ func space(t *testing.T, s *storage.Store) storage.Space {
 	return sp
 }
 
-// used is what lies on a disk.
+// used returns the bytes in use on a disk.
 func used(t *testing.T, fs *simfs.FS) int64 {
 	u, err := fs.GetDiskUsage("/")
 	require.NoError(t, err)
 	return int64(u.UsedBytes)
 }
 
-// Property: S6 (red: low ends where it begins; ballast made before there is room for it and the rest)
+// Property: S6
 func TestSpaceIsLowBeforeItIsGone(t *testing.T) {
 	fs := simfs.New(1)
 	fs.SetSize(64 * mib)
@@ -57,7 +57,7 @@ func TestSpaceIsLowBeforeItIsGone(t *testing.T) {
 	base := used(t, fs)
 	require.Equal(t, 64*mib-base, sp.Free)
 
-	fs.SetSize(base + reserve/2) // somebody else fills the disk
+	fs.SetSize(base + reserve/2) // another program fills the disk
 	require.False(t, space(t, s).Low, "what is left is all of the reserve")
 	fs.SetSize(base + reserve/2 - 4096)
 	sp = space(t, s)
@@ -69,7 +69,7 @@ func TestSpaceIsLowBeforeItIsGone(t *testing.T) {
 	fs.SetSize(base + reserve/2 + reserve/8)
 	require.False(t, space(t, s).Low)
 
-	// It gives back before nothing is free, and takes again when there is enough.
+	// Ballast is deleted before the disk is full, and rebuilt when there is space.
 	fs.SetSize(base + 4096)
 	for i := range 3 {
 		sp = space(t, s)
@@ -83,17 +83,17 @@ func TestSpaceIsLowBeforeItIsGone(t *testing.T) {
 	require.False(t, space(t, s).Low)
 }
 
-// Others have filled the disk to the last byte since the last poll: no write of
-// the node finds out. It ends when there is room again.
+// Writes succeed although another program has filled the disk since the last poll. Low ends
+// once there is space again.
 //
-// Property: S6 (red: nothing given back; the whole buffer written again instead of the rest; low ended before the ballast was whole; the names of ballast not synced)
+// Property: S6
 func TestWritesFindRoomInTheReserve(t *testing.T) {
 	fs := simfs.New(1)
 	fs.SetSize(64 * mib)
 	var full atomic.Int64
 	s := openWithReserve(t, fs, func() { full.Add(1) })
 	require.NoError(t, s.WriteRound([]storage.Frame{{Kind: storage.FrameCreated, Group: 1, Replica: 7, Begin: begin(1, 7)}}))
-	fs.SetSize(used(t, fs)) // somebody else
+	fs.SetSize(used(t, fs)) // another program fills the disk
 
 	last := storage.Index(1)
 	big := make([]byte, 300<<10)
@@ -122,7 +122,7 @@ func TestWritesFindRoomInTheReserve(t *testing.T) {
 	require.NoError(t, f.Close())
 	require.Equal(t, slices.Concat(text, text, text), readFile(t, fs, "/node/other"))
 
-	// The reserve too has an end.
+	// The reserve can run out.
 	f, err = s.FS().Create("/node/glutton", vfs.WriteCategoryUnspecified)
 	require.NoError(t, err)
 	_, err = f.Write(make([]byte, reserve))
@@ -150,10 +150,9 @@ func TestWritesFindRoomInTheReserve(t *testing.T) {
 	require.True(t, space(t, s).Low)
 }
 
-// A sync that fails is final, whatever it fails with, and so is a write that
-// fails with anything but a lack of room.
+// Failed syncs are never retried, nor are writes that fail for any reason but lack of space.
 //
-// Property: S5 (red: syncs tried again from the reserve; writes tried again whatever their error)
+// Property: S5
 func TestTheReserveHidesNoFailure(t *testing.T) {
 	for _, fault := range []struct {
 		kind simfs.OpKind
@@ -178,10 +177,9 @@ func TestTheReserveHidesNoFailure(t *testing.T) {
 	}
 }
 
-// A file that is to be filled with zeros ahead of the rounds needs no room that
-// the rounds do not.
+// Zero-filling the journal does not fail a round that would fit on the disk.
 //
-// Property: S6 (red: a round failed by the zeros behind it)
+// Property: S6
 func TestAJournalGrowsAsFarAsThereIsRoom(t *testing.T) {
 	fs := simfs.New(1)
 	cfg := testConfig(fs)
@@ -210,8 +208,7 @@ func TestReserveOfBadSize(t *testing.T) {
 	}
 }
 
-// Ballast of a reserve of another size, and what a crash left half made, is
-// replaced.
+// Ballast files of the wrong size are replaced.
 func TestBallastOfAnotherSize(t *testing.T) {
 	fs := simfs.New(1)
 	s := openWithReserve(t, fs, nil)

@@ -68,9 +68,10 @@ func TestResetsThatRecoveryWouldMisreadAreRefused(t *testing.T) {
 	}
 }
 
-// What a caller has to keep of a reset is seen to be needed.
+// Data is lost if the caller does not sync the staged log before the reset frame, or deletes
+// the old log before it.
 //
-// Property: S12 (red: the staged log was not synced before the frame; the old one was unlinked before it)
+// Property: S12
 func TestResetsNeedTheirOrder(t *testing.T) {
 	for _, rule := range []string{"", stagedNotSynced, unlinkedEarly} {
 		found := false
@@ -185,11 +186,10 @@ func TestTrimmedSegmentsGoBehindTheOlderCheckpoint(t *testing.T) {
 	}
 }
 
-// Property: S12 (red: segments below the start were removed when the log was opened)
+// Reopening a trimmed log keeps the segments that either copy of the table needs after a power
+// loss. Later checkpoints delete them.
 //
-// A log is opened again in the process that trimmed it, before both copies of the table
-// name its new start, then power fails: whichever copy is left finds its segments. They
-// go behind the checkpoints after that.
+// Property: S12
 func TestATrimmedLogThatIsOpenedAgainKeepsWhatTheTableNames(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)
@@ -226,7 +226,7 @@ func TestATrimmedLogThatIsOpenedAgainKeepsWhatTheTableNames(t *testing.T) {
 	require.NoError(t, f.s.Close())
 }
 
-// A reader that looked before a trim finds its segments gone.
+// A reader that started before a trim gets an error for the deleted segments.
 func TestReadersOfATrimmedLogAreTold(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)
@@ -254,7 +254,7 @@ func TestTrimCount(t *testing.T) {
 		want        int
 	}{
 		{nil, 0, 64, 16, 0},
-		{[]int64{64}, 0, 0, 0, 0},               // the one that is written
+		{[]int64{64}, 0, 0, 0, 0},               // the active segment
 		{[]int64{64, 0}, 1, 64, 16, 0},          // not above the limit
 		{[]int64{64, 1}, 1, 64, 16, 0},          // too little would stay
 		{[]int64{64, 16}, 1, 64, 16, 1},         //

@@ -43,7 +43,7 @@ func copyFrames(src *storage.Log, to *storage.StagedLog, last storage.Index, max
 
 const testReset = 77
 
-// createEmpty makes replica 7 as one that no creating command lists.
+// createEmpty creates replica 7 as one that is not an initial member of its group.
 func createEmpty(s *storage.Store) (storage.ReplicaState, error) {
 	st := replicaAt(7, storage.LogPosition{})
 	if _, err := s.CreateTopicDir("orders", testIncarnation); err != nil {
@@ -54,8 +54,8 @@ func createEmpty(s *storage.Store) (storage.ReplicaState, error) {
 	})
 }
 
-// fill stages the source's entries up to last and resets the replica to them.
-// It returns the replica's state behind that.
+// bootstrap stages the source's entries up to last, resets the replica to them and returns its
+// new state.
 func fill(s *storage.Store, st storage.ReplicaState, src *storage.Log, last storage.Index, aux []byte) (storage.ReplicaState, error) {
 	staged, err := s.StageLog(st, testReset, src.Start())
 	if err != nil {
@@ -101,7 +101,7 @@ func TestAStagedLogBecomesTheReplicas(t *testing.T) {
 	require.Equal(t, storage.HardState{Term: entries[last-2].Term, Commit: last}, st.Hard)
 	require.Equal(t, []storage.ReplicaID{7}, st.Conf.Learners)
 
-	// In the same process, and in the next one, before and behind a checkpoint.
+	// Check in this process and the next, before and after a checkpoint.
 	for round := range 3 {
 		if round > 0 {
 			fs = fs.Crash(simfs.Strict)
@@ -141,11 +141,10 @@ func TestAStagedLogBecomesTheReplicas(t *testing.T) {
 	}
 }
 
-// Property: R22, R24, S8, S12 (red: Finish synced nothing; the log's directory not synced;
-// its name not synced; whole nodes: TestAFillOfANodeThatLosesPower in topic)
+// After a power loss during a replica bootstrap, the replica has either its old log or the
+// complete new one, and the other is deleted.
 //
-// Power fails at every operation of a fill: the replica has its old log or all
-// of the new one, never a part of it, and nothing is left of the other.
+// Property: R22, R24, S8, S12
 func TestAFillSurvivesACrashAtEveryOperation(t *testing.T) {
 	entries := history(5, 60, 700)
 	src := source(t, entries)
@@ -235,10 +234,9 @@ func logNames(t require.TestingT, fs *simfs.FS, below string) []string {
 	return names
 }
 
-// Property: I8, S4 (red: a gap taken; the payload's checksum not verified; whole nodes: TestAFillPassesOverDamage in topic)
+// An Append with an invalid frame is rejected as a whole and can be retried with valid ones.
 //
-// Frames that are not what continues the log are refused, whole calls at a
-// time, and the right ones can be sent after them.
+// Property: I8, S4
 func TestStagedFramesAreVerified(t *testing.T) {
 	entries := history(6, 50, 200)
 	src := source(t, entries)
@@ -270,7 +268,9 @@ func TestStagedFramesAreVerified(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// Property: M4 (red: the leftovers of a replica that is opened again were all removed; a quarantine did not look at staged logs; the manager's part: TestATopicIsDeletedWhileAReplicaMoves in topic)
+// Neither reopening the replica nor quarantining its topic removes a staged log.
+//
+// Property: M4
 func TestAStagedLogIsLeftAlone(t *testing.T) {
 	entries := history(6, 50, 200)
 	src := source(t, entries)
@@ -302,7 +302,7 @@ func TestAStagedLogIsLeftAlone(t *testing.T) {
 	require.NoError(t, staged.Abandon())
 	require.Empty(t, logNames(t, fs, ""))
 
-	// The id may be used again, and what an earlier process left goes.
+	// The ID can be reused, and leftovers of an earlier process are removed.
 	staged, err = s.StageLog(st, testReset, src.Start())
 	require.NoError(t, err)
 	require.NoError(t, copyFrames(src, staged, 20, 700))
@@ -343,7 +343,7 @@ func TestTheLogThatAResetReplacedIsRemoved(t *testing.T) {
 	}
 }
 
-// Frames are read beside the writer, and are always those that were appended.
+// Frames returns the appended bytes while the writer is running.
 func TestFramesAreReadBesideTheWriter(t *testing.T) {
 	entries := history(7, 300, 300)
 	s := openStore(t, simfs.New(1))

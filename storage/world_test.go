@@ -15,9 +15,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// world is a node that is driven at random and crashed, beside a model of what
-// it has promised: what a WriteRound or Rotate that returned nil held, or an
-// Open that returned.
+// crashSim drives a node with random operations and crashes, and compares it with a model of
+// what successful WriteRound, Rotate and Open calls made durable.
 type world struct {
 	cfg  storage.Config
 	rng  *rand.Rand
@@ -28,12 +27,12 @@ type world struct {
 	failed map[storage.ReplicaID]bool // whose logs failed in this process
 
 	promised model
-	maybe    model // promised and the round that failed; nil: none did
+	maybe    model // the model plus the failed round; nil if none failed
 
 	capture     []storage.ReplicaState // of a rotation whose checkpoint is due
 	captured    uint64
 	nextReplica storage.ReplicaID
-	force       []int          // choices of the next frames, instead of the dice
+	force       []int          // choices for the next frames, overriding the random source
 	fault       simfs.Hook     // what goes wrong next
 	between     func(simfs.Op) // called before an operation
 	replicas    int            // at most
@@ -55,7 +54,7 @@ func newWorld(seed uint64, cfg storage.Config, replicas int) *world {
 	return &world{cfg: cfg, rng: rng, fs: simfs.New(seed), promised: model{}, replicas: replicas}
 }
 
-// fork returns a world that goes on from an image of this one's disk.
+// fork returns a crashSim that continues from an image of this one's disk.
 func (w *world) fork(kind simfs.Survival, salt uint64) *world {
 	f := *w
 	f.rng = rand.New(rand.NewPCG(salt, 2))
@@ -102,8 +101,7 @@ func (w *world) countFiles(most int) error {
 
 var errInjected = errors.New("injected")
 
-// crash ends the process, or the power, and starts again, perhaps to be crashed
-// again while it opens.
+// crash kills the process or cuts the power, and restarts. Open may be crashed too.
 func (w *world) crash() error {
 	for {
 		w.fs = w.fs.Crash(simfs.Survival(w.rng.IntN(4)))
@@ -122,8 +120,8 @@ func (w *world) crash() error {
 	}
 }
 
-// drawFault draws what goes wrong within about so many operations. Half of the
-// faults aim: at the sync behind a write, where most rules have their reason.
+// drawFault picks a fault within about that many operations. Half of the faults target the sync
+// after a write, which most recovery rules concern.
 func (w *world) drawFault(within int64) simfs.Hook {
 	err := simfs.ErrCrashed
 	if w.rng.IntN(5) == 0 {
@@ -145,7 +143,7 @@ func (w *world) drawFault(within int64) simfs.Hook {
 			return op.Kind == simfs.OpSync && strings.HasPrefix(op.Path, "/node/logs/")
 		})
 	}
-	if err == errInjected { // of all others only files and journals: a directory's stays
+	if err == errInjected { // other errors affect only files and the journal, not directories
 		return failNth(1+n/3, err, func(op simfs.Op) bool {
 			return op.Kind == simfs.OpSync || op.Kind == simfs.OpWrite
 		})
@@ -166,7 +164,7 @@ func (w *world) setFault(h simfs.Hook) {
 	})
 }
 
-// failNth fails the nth operation that is aimed at.
+// failNth fails the nth operation that aim selects.
 func failNth(n int64, err error, aim func(simfs.Op) bool) simfs.Hook {
 	return func(op simfs.Op) error {
 		if aim(op) {
@@ -217,7 +215,7 @@ func (w *world) step() error {
 		if err := w.round(true); err != nil || w.rng.IntN(3) > 0 {
 			return err
 		}
-		return simfs.ErrCrashed // just behind a first round
+		return simfs.ErrCrashed // just after a first round
 	case n < 16:
 		return w.checkpoint()
 	case n < 17:
@@ -274,7 +272,7 @@ func (w *world) round(rotate bool) error {
 	return w.follow(frames)
 }
 
-// states is what the node would capture: the promised states.
+// states returns the acknowledged states, as the node would capture them.
 func (w *world) states() []storage.ReplicaState {
 	var states []storage.ReplicaState
 	for _, id := range w.promised.ids(false) {
@@ -339,7 +337,7 @@ func (w *world) frame(m model) ([]storage.Frame, error) {
 	return []storage.Frame{f}, nil
 }
 
-// stage writes the log of a reset beside the one in use, and makes it durable.
+// stage writes and syncs the staged log of a reset.
 func (w *world) stage(r *replicaModel, b *storage.Begin) error {
 	n := storage.Index(1 + w.rng.IntN(int(min(b.Index, 3))))
 	pos := emptyLog(b)
@@ -419,8 +417,8 @@ func (w *world) appendFrame(r *replicaModel, f *storage.Frame) {
 	f.Hard.Commit += storage.Index(w.rng.IntN(int(last-f.Hard.Commit) + 1))
 }
 
-// follow does what may be done once the frames are durable: the logs that they
-// end are unlinked, those that a reset replaced by the next open of the log.
+// follow deletes the logs that durable frames have ended. A log replaced by a reset is deleted
+// by the next OpenLog.
 func (w *world) follow(frames []storage.Frame) error {
 	for i := range frames {
 		f := &frames[i]
@@ -433,7 +431,7 @@ func (w *world) follow(frames []storage.Frame) error {
 		if r := w.promised[f.Replica]; f.Kind == storage.FrameReset && r != nil && !r.aside {
 			delete(w.failed, f.Replica) // it has another log now
 			if w.rng.IntN(2) == 0 {
-				continue // the node falls before it opens the log
+				continue // the node crashes before it opens the log
 			}
 			if _, err := w.openLog(f.Replica, r); err != nil {
 				return err
