@@ -97,7 +97,7 @@ type AdoptError struct {
 }
 
 func (e *AdoptError) Error() string {
-	s := fmt.Sprintf("storage: adopt %q in %s: %s is %s, allowed is %s", e.Entry, e.Dir, e.Field, e.Value, e.Allowed)
+	s := fmt.Sprintf("storage: adopt %q in %s: %s is %s, want %s", e.Entry, e.Dir, e.Field, e.Value, e.Allowed)
 	if e.Err != nil {
 		s += ": " + e.Err.Error()
 	}
@@ -155,20 +155,20 @@ func (a *adoption) refuse(field, value, allowed string, err error) error {
 func (a *adoption) validate() error {
 	dir, err := canonical(a.FS, a.Dir)
 	if err != nil || a.Dir == "" {
-		return a.refuse("Dir", strconv.Quote(a.Dir), "the directory of a node", err)
+		return a.refuse("Dir", strconv.Quote(a.Dir), "a node's data directory", err)
 	}
 	a.Dir = dir
 	if err := validateStoredName(a.Topic); err != nil {
-		return a.refuse("Topic", fmt.Sprintf("%.80q", a.Topic), "the name of a topic", err)
+		return a.refuse("Topic", fmt.Sprintf("%.80q", a.Topic), "a valid topic name", err)
 	}
 	if a.Incarnation.IsZero() {
-		return a.refuse("Incarnation", "zero", "the id of a topic's life", nil)
+		return a.refuse("Incarnation", "zero", "a topic incarnation ID", nil)
 	}
 	if a.Replica == 0 && a.Partition != 0 {
-		return a.refuse("Partition", strconv.FormatUint(uint64(a.Partition), 10), "one with a Replica", nil)
+		return a.refuse("Partition", strconv.FormatUint(uint64(a.Partition), 10), "0 unless Replica is set", nil)
 	}
 	if a.Frame == nil {
-		return a.refuse("Frame", "nil", "who knows what is in frames", nil)
+		return a.refuse("Frame", "nil", "a function that checks frames", nil)
 	}
 	a.stem = topicBase(a.Topic, a.Incarnation)
 	if a.Replica != 0 {
@@ -229,13 +229,13 @@ func (a *adoption) find() error {
 	stem, _, _ := parseQuarantined(base)
 	a.misnamed = stem != a.stem
 	if _, ok := parseQuarantinedName(base); ok && a.misnamed {
-		return a.refuse("Entry", strconv.Quote(stem), strconv.Quote(a.stem)+", which is what is said of it", nil)
+		return a.refuse("Entry", strconv.Quote(stem), strconv.Quote(a.stem)+", as given by Topic, Incarnation and Replica", nil)
 	}
 	return nil
 }
 
 func (a *adoption) findTopic(base string) error {
-	what := "a directory of a topic"
+	what := "a topic directory"
 	a.rel, a.misnamed = topicsDir+"/"+base, true
 	if base == "" || base == "." || base == ".." || strings.HasPrefix(base, tempPrefix) || strings.ContainsAny(base, "/\\\x00") {
 		return a.refuse("Entry", strconv.Quote(a.Entry), what, nil)
@@ -248,10 +248,10 @@ func (a *adoption) findTopic(base string) error {
 		return fmt.Errorf("storage: %s: %w", a.rel, err)
 	}
 	if a.Replica != 0 {
-		return a.refuse("Replica", a.Replica.String(), "0 for what is in "+topicsDir, nil)
+		return a.refuse("Replica", a.Replica.String(), "0 for a directory in "+topicsDir, nil)
 	}
 	if _, _, ok := parseTopicBase(base); ok && base != a.stem {
-		return a.refuse("Entry", strconv.Quote(base), strconv.Quote(a.stem)+", which is what is said of it", nil)
+		return a.refuse("Entry", strconv.Quote(base), strconv.Quote(a.stem)+", as given by Topic, Incarnation and Replica", nil)
 	}
 	return nil
 }
@@ -262,17 +262,17 @@ func (a *adoption) path(more ...string) string {
 
 // readMarker rejects a directory that has a marker, unless Adopt wrote the same one.
 func (a *adoption) readMarker() error {
-	const allowed = "none: a directory with one is not adopted"
+	const allowed = "a directory without a marker"
 	text, err := readSmall(a.FS, a.path(markerFile), maxSealedText)
 	if isMissing(err) {
 		return nil
 	}
 	if err != nil {
-		return a.refuse("marker", "there", allowed, err)
+		return a.refuse("marker", "present", allowed, err)
 	}
 	name, inc, err := decodeMarker(text)
 	if err != nil {
-		return a.refuse("marker", "there", allowed, err)
+		return a.refuse("marker", "present", allowed, err)
 	}
 	why, err := readReason(a.FS, a.path())
 	a.marked = err == nil && why.Kind == ReasonAdopted && name == a.Topic && inc == a.Incarnation && !a.misnamed
@@ -295,13 +295,13 @@ func (a *adoption) walk() error {
 	for _, l := range e.Logs {
 		segments, dirs[l.Dir] = segments+l.Segments, true
 	}
-	const allowed = "one with logs in directories <partition>.<replica>, or with Replica, a log"
+	const allowed = "logs in <partition>.<replica> directories or, if Replica is set, a single log"
 	if segments == 0 {
-		return a.refuse("Entry", "without a segment of a log", allowed, nil)
+		return a.refuse("Entry", "a directory without log segments", allowed, nil)
 	}
 	if newest := newestLogs(e.Logs); len(newest) < len(e.Logs) {
 		i := slices.IndexFunc(e.Logs, func(l QuarantinedLog) bool { return !slices.Contains(newest, l) })
-		return a.refuse("Entry", "with more than one log of a replica, one in "+e.Logs[i].Dir, "one of each: move the others away", nil)
+		return a.refuse("Entry", "a directory with several logs of one replica, including "+e.Logs[i].Dir, "one log per replica (move the others away)", nil)
 	}
 	return a.noneElse(a.path(), a.rel, dirs, allowed)
 }
@@ -323,7 +323,7 @@ func (a *adoption) noneElse(path, rel string, dirs map[string]bool, allowed stri
 			continue
 		}
 		if !dirs[below] {
-			return a.refuse("Entry", "with the directory "+below, allowed+", and no others", nil)
+			return a.refuse("Entry", "a directory that contains "+below, allowed+", and no other directories", nil)
 		}
 		if err := a.noneElse(at, below, dirs, allowed); err != nil {
 			return err
@@ -351,7 +351,7 @@ func (a *adoption) verify() error {
 		if got.Group != 0 {
 			for p, g := range groups {
 				if (p == l.Partition) != (g == got.Group) {
-					return a.refuse("group", fmt.Sprintf("%v in %s", got.Group, got.Dir), fmt.Sprintf("one for each partition, and partition %d has %v", p, g), nil)
+					return a.refuse("group", fmt.Sprintf("%v in %s", got.Group, got.Dir), fmt.Sprintf("one distinct group per partition (partition %d has %v)", p, g), nil)
 				}
 			}
 			groups[l.Partition] = got.Group
@@ -359,7 +359,7 @@ func (a *adoption) verify() error {
 		a.done.Logs = append(a.done.Logs, got)
 	}
 	if !told {
-		return a.refuse("Incarnation", a.Incarnation.String(), "that of a record, and there is none", nil)
+		return a.refuse("Incarnation", a.Incarnation.String(), "an incarnation confirmed by a record (none was found)", nil)
 	}
 	return nil
 }
@@ -374,7 +374,7 @@ func (a *adoption) compareJournal(l *QuarantinedLog) error {
 		inc, ok := st.Incarnation()
 		partition, of := st.Partition()
 		if !ok || !of || inc != a.Incarnation || partition != l.Partition {
-			return a.refuse("Replica", l.Replica.String()+" of partition "+strconv.FormatUint(uint64(l.Partition), 10), "that of "+st.Dir+", where the journal has it", nil)
+			return a.refuse("Replica", l.Replica.String()+" of partition "+strconv.FormatUint(uint64(l.Partition), 10), "the topic and partition in the journal ("+st.Dir+")", nil)
 		}
 	}
 	return nil
@@ -396,15 +396,15 @@ func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLo
 		case err == io.EOF:
 			return AdoptedLog{QuarantinedLog: r.Log(), Group: r.Group(), Next: r.Next(), End: r.Offset()}, told, nil
 		case errors.As(err, &damage) && damage.Err == nil: // corruption, not an I/O error
-			return got, false, a.refuse("log", fmt.Sprintf("damaged at entry %d", r.Next()), "one of which every frame is as it was written", err)
+			return got, false, a.refuse("log", fmt.Sprintf("corrupt at entry %d", r.Next()), "an intact log", err)
 		case err != nil:
 			return got, false, err
 		case promised != 0 && r.Group() != promised:
-			return got, false, a.refuse("group", fmt.Sprintf("%v in %s", r.Group(), r.Log().Dir), fmt.Sprintf("%v, which the journal has of %v", promised, replica), nil)
+			return got, false, a.refuse("group", fmt.Sprintf("%v in %s", r.Group(), r.Log().Dir), fmt.Sprintf("%v, the journal's group for %v", promised, replica), nil)
 		}
 		said, err := a.Frame(r.Log(), &f)
 		if err != nil {
-			return got, false, a.refuse("log", fmt.Sprintf("%s at entry %d", r.Log().Dir, f.Index), "one of the incarnation "+a.Incarnation.String(), err)
+			return got, false, a.refuse("log", fmt.Sprintf("%s at entry %d", r.Log().Dir, f.Index), "a log of incarnation "+a.Incarnation.String(), err)
 		}
 		told = told || said
 	}

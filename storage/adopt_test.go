@@ -178,7 +178,7 @@ func TestWhatContradictsAnAdoption(t *testing.T) {
 		"no logs": {func(fs *simfs.FS, cfg *storage.AdoptConfig) {
 			require.NoError(t, fs.Rename(log, "/node/"+unmarkedBase+"/x"))
 			require.NoError(t, fs.Rename("/node/"+unmarkedBase+"/1.71", "/node/"+unmarkedBase+"/y"))
-		}, "Entry", "without a segment"},
+		}, "Entry", "without log segments"},
 		"a log that nobody looks for": {func(fs *simfs.FS, _ *storage.AdoptConfig) {
 			require.NoError(t, fs.MkdirAll("/node/"+unmarkedBase+"/backup", 0o755))
 			require.NoError(t, fs.Rename("/node/"+unmarkedBase+"/1.71", "/node/"+unmarkedBase+"/backup/1.71"))
@@ -191,7 +191,7 @@ func TestWhatContradictsAnAdoption(t *testing.T) {
 				require.NoError(t, fs.Flip(log+"/"+name, 60, 1))
 				break
 			}
-		}, "log", "damaged at entry"},
+		}, "log", "corrupt at entry"},
 		"one group for two partitions": {func(fs *simfs.FS, cfg *storage.AdoptConfig) {
 			require.NoError(t, fs.RemoveAll("/node/"+unmarkedBase+"/1.71"))
 			copyDir(t, fs, log, "/node/"+unmarkedBase+"/1.71")

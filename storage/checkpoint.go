@@ -23,12 +23,12 @@ func (j *journal) checkpoint(
 		return nil, err
 	}
 	if newest := j.newestNamed(); generation <= newest {
-		return nil, fmt.Errorf("storage: a checkpoint at generation %d after one at %d", generation, newest)
+		return nil, fmt.Errorf("storage: checkpoint generation %d is not newer than %d", generation, newest)
 	}
 	rows = rowsOf(states)
 	failed := j.syncLogs(rows, syncRows)
 	if err := j.rescue(rows, failed.Replicas, tableAt{generation, salt}); err != nil {
-		return nil, fmt.Errorf("storage: checkpoint: logs failed (%w), and what they lack cannot be had: %w", failed.Errs[0], err)
+		return nil, fmt.Errorf("storage: checkpoint: logs failed (%w), and their entries cannot be read from the journal: %w", failed.Errs[0], err)
 	}
 	t := &tableCopy{generation: generation, salt: salt, key: j.key, rows: rows}
 	if err := j.writeCopy(j.olderSlot(), t); err != nil {

@@ -35,5 +35,5 @@ type FormatError struct {
 }
 
 func (e *FormatError) Error() string {
-	return fmt.Sprintf("storage: %s: %s: is it of a newer release?", e.Path, e.Reason)
+	return fmt.Sprintf("storage: %s: %s (written by a newer release?)", e.Path, e.Reason)
 }

@@ -78,7 +78,7 @@ func (s *Store) DestroyReplica(p proof.Proof, st ReplicaState, at time.Time) (De
 		return Destroyed{}, fmt.Errorf("storage: destroy %v: %w", st.Replica, err)
 	}
 	if st.Status != ReplicaSetAside {
-		return Destroyed{}, fmt.Errorf("storage: destroy %v: it was not set aside", st.Replica)
+		return Destroyed{}, fmt.Errorf("storage: destroy %v: replica is not detached", st.Replica)
 	}
 	d, err := s.logs.destroyReplica(st, at)
 	if err != nil {
@@ -211,7 +211,7 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 	name, inc, named := parseTopicBase(base)
 	replica := strings.TrimPrefix(st.Dir, topic+"/")
 	if !ok || !named || !isReplicaBase(replica) || !strings.HasSuffix(replica, "."+strconv.FormatUint(uint64(st.Replica), 10)) {
-		return Destroyed{}, errors.New("its directory is not one that a replica has")
+		return Destroyed{}, errors.New("invalid replica directory name")
 	}
 	kept, err := s.asideReplica(st, topic, name, inc, base+"."+replica, Reason{ReasonMovedAway, "its place is elsewhere", at})
 	if err != nil || len(kept.Kept) > 0 {
@@ -259,7 +259,7 @@ func (s *Store) QuarantineReplica(st ReplicaState, why Reason) error {
 	name, inc, named := parseTopicBase(base)
 	replica := strings.TrimPrefix(st.Dir, topic+"/")
 	if !ok || !named || !isReplicaBase(replica) || st.Status != ReplicaSetAside {
-		return fmt.Errorf("storage: quarantine %v in %q: it was not set aside, or is in no topic", st.Replica, st.Dir)
+		return fmt.Errorf("storage: quarantine %v in %q: replica is not detached or not in a topic directory", st.Replica, st.Dir)
 	}
 	if err := s.CheckTopicDir(st.Dir); err != nil {
 		return err
@@ -388,7 +388,7 @@ func (s *logSet) isNot(q quarantinedName, path string) (why string, err error) {
 	name, inc, err := decodeMarker(text)
 	switch {
 	case err != nil:
-		return "its marker is not whole: " + err.Error(), nil
+		return "its marker is corrupt: " + err.Error(), nil
 	case name != q.name || inc != q.incarnation:
 		return "its marker names " + topicBase(name, inc), nil
 	}

@@ -110,7 +110,7 @@ func TestDestroyTakesWhatTheProofNames(t *testing.T) {
 	require.Equal(t, []string{"quarantine/" + base + "~1", "quarantine/" + base + "~2"}, got.Dirs)
 	require.Greater(t, got.Bytes, int64(2*3*10))
 	require.Len(t, got.Kept, 3)
-	for i, why := range []string{"its marker names " + other, "it has no marker", "its marker is not whole"} {
+	for i, why := range []string{"its marker names " + other, "it has no marker", "its marker is corrupt"} {
 		require.Equal(t, fmt.Sprintf("quarantine/%s~%d", base, i+3), got.Kept[i].Dir)
 		require.Contains(t, got.Kept[i].Reason, why)
 	}
@@ -150,7 +150,7 @@ func TestDestroyOneReplica(t *testing.T) {
 	live := st
 	live.Status = storage.ReplicaLive
 	_, err = s.DestroyReplica(removed(7), live, asideAt)
-	require.ErrorContains(t, err, "not set aside")
+	require.ErrorContains(t, err, "not detached")
 	_, err = s.DestroyReplica(removed(70), later, asideAt)
 	require.ErrorContains(t, err, "is open", "before it has a file")
 	require.NoError(t, l.Append(history(1, 3, 10)))

@@ -47,7 +47,7 @@ func (e *NameError) Error() string {
 // characters A-Z a-z 0-9 . _ - and is neither "." nor "..".
 func ValidateName(name string) error {
 	if name == "" || len(name) > MaxNameLength {
-		return &NameError{name, fmt.Sprintf("its length is %d, allowed are 1 to %d", len(name), MaxNameLength)}
+		return &NameError{name, fmt.Sprintf("length is %d, want 1 to %d", len(name), MaxNameLength)}
 	}
 	if name == "." || name == ".." {
 		return &NameError{name, "it is reserved"}
@@ -56,7 +56,7 @@ func ValidateName(name string) error {
 		switch {
 		case 'a' <= c && c <= 'z', 'A' <= c && c <= 'Z', '0' <= c && c <= '9', c == '.', c == '_', c == '-':
 		default:
-			return &NameError{name, fmt.Sprintf("it contains %q, allowed are A-Z a-z 0-9 . _ -", c)}
+			return &NameError{name, fmt.Sprintf("contains %q, want only A-Z a-z 0-9 . _ -", c)}
 		}
 	}
 	return nil
@@ -142,7 +142,7 @@ func encodeMarker(name string, inc Incarnation) []byte {
 func decodeMarker(text []byte) (name string, inc Incarnation, err error) {
 	version, err := sealedVersion(markerKind, text)
 	if err == nil && version != markerVersion {
-		err = fmt.Errorf("format version %d, this build knows %d", version, markerVersion)
+		err = fmt.Errorf("format version %d, this release supports %d", version, markerVersion)
 	}
 	if err != nil {
 		return "", inc, err
@@ -164,7 +164,7 @@ func (s *logSet) checkMarker(rel string) error {
 	}
 	name, inc, ok := parseTopicBase(base)
 	if !ok {
-		return &MarkerError{Dir: topic, Kind: ReasonMisnamed, Reason: "its name is not that of a topic and an incarnation"}
+		return &MarkerError{Dir: topic, Kind: ReasonMisnamed, Reason: "its name is not <topic>@<incarnation>"}
 	}
 	path, err := s.path(topic)
 	if err != nil {
@@ -179,10 +179,10 @@ func (s *logSet) checkMarker(rel string) error {
 	}
 	haveName, haveInc, err := decodeMarker(text)
 	if version, e := sealedVersion(markerKind, text); e == nil && version > markerVersion && sealHolds(text) {
-		return &MarkerError{Dir: topic, Reason: "its marker is of a newer release", Err: err}
+		return &MarkerError{Dir: topic, Reason: "its marker was written by a newer release", Err: err}
 	}
 	if err != nil {
-		return &MarkerError{Dir: topic, Kind: ReasonDamaged, Reason: "its marker is not whole", Err: err}
+		return &MarkerError{Dir: topic, Kind: ReasonDamaged, Reason: "its marker is corrupt", Err: err}
 	}
 	if haveName != name || haveInc != inc {
 		return &MarkerError{Dir: topic, Kind: ReasonForeign, Reason: "its marker names " + topicBase(haveName, haveInc)}

@@ -91,10 +91,10 @@ const (
 )
 
 // errTruncated reports input that ends inside a value.
-var errTruncated = errors.New("ends inside a value")
+var errTruncated = errors.New("unexpected end of data")
 
 // errUnknown reports an intact unit with a value that this release does not support.
-var errUnknown = errors.New("is not known to this build")
+var errUnknown = errors.New("is not supported by this release")
 
 // roundHeader is the header of a round.
 type roundHeader struct {

@@ -213,7 +213,7 @@ func (h *home) set(id Identity) error {
 	}
 	text := encodeIdentity(id)
 	if len(text) > maxSealedText {
-		return fmt.Errorf("storage: %s: %d bytes are more than %d", path, len(text), maxSealedText)
+		return fmt.Errorf("storage: %s: size %d exceeds the limit of %d bytes", path, len(text), maxSealedText)
 	}
 	if err := replaceFile(h.fs, path, text); err != nil {
 		return fmt.Errorf("storage: write %s: %w", path, err)

@@ -54,7 +54,7 @@ func openHome(fsys FS, dir, name, cluster string, random func() uint64) (_ *home
 		return nil, err
 	}
 	if err := makeDirs(fsys, dir); err != nil {
-		return nil, fmt.Errorf("storage: make %s: %w", dir, err)
+		return nil, fmt.Errorf("storage: create %s: %w", dir, err)
 	}
 	h := &home{fs: fsys, dir: dir}
 	if h.lock, err = lockDir(fsys, dir); err != nil {
@@ -158,7 +158,7 @@ func readFormat(fsys FS, dir string) error {
 	version, err := sealedVersion(formatKind, text)
 	if err == nil {
 		if version > formatVersion {
-			return &FormatError{Path: path, Reason: fmt.Sprintf("format version %d, this one knows %d", version, formatVersion)}
+			return &FormatError{Path: path, Reason: fmt.Sprintf("format version %d, this release supports %d", version, formatVersion)}
 		}
 		_, err = decodeSealed(text)
 	}

@@ -44,7 +44,7 @@ func (j *journal) freeLocked() []*journalFile {
 func (j *journal) dropFiles() {
 	for _, f := range j.surplus() {
 		if err := j.fs.Remove(j.path(journalName(f.number))); err != nil && !isMissing(err) {
-			j.logger.Warn("cannot remove a journal file that is of no use any more",
+			j.logger.Warn("cannot remove an obsolete journal file",
 				zap.String("file", journalName(f.number)), zap.Error(err))
 		}
 	}

@@ -24,7 +24,7 @@ type DestroyedError struct {
 }
 
 func (e *DestroyedError) Error() string {
-	return fmt.Sprintf("storage: %v of %v was destroyed: no replica begins under its id again", e.Replica, e.Group)
+	return fmt.Sprintf("storage: %v of %v was destroyed and its ID cannot be reused", e.Replica, e.Group)
 }
 
 // destroyedIDs remembers the most recently destroyed replicas, including those seen during
@@ -93,23 +93,23 @@ func (g *gate) admitFrame(f *Frame) error {
 	case p == nil && f.Kind != FrameCreated:
 		return errors.New("no such replica")
 	case p != nil && p.group != f.Group:
-		return fmt.Errorf("the replica is of %v", p.group)
+		return fmt.Errorf("replica belongs to %v", p.group)
 	case p != nil && !p.live && f.Kind != FrameDestroyed:
-		return errors.New("the replica was set aside")
+		return errors.New("replica is detached")
 	}
 	switch f.Kind {
 	case FrameAppend:
 		return p.append(f.Hard, f.Entries)
 	case FrameCreated:
 		if p != nil || f.Begin == nil || f.Begin.Dir == "" || f.Begin.Reset != 0 || f.Begin.Log != nil || f.Replica == 0 {
-			return errors.New("a replica begins once, by an id, with a directory")
+			return errors.New("creating a replica requires a new non-zero ID, a directory and no reset")
 		}
 		g.replicas[f.Replica] = &progress{
 			group: f.Group, live: true, hard: beginHard(HardState{}, f.Begin), last: f.Begin.Index,
 		}
 	case FrameReset:
 		if f.Begin == nil || f.Begin.Reset == p.reset || f.Begin.Index < p.hard.Commit {
-			return errors.New("a reset has an id of its own and loses nothing that is committed")
+			return errors.New("a reset requires a new ID and must not drop committed entries")
 		}
 		if err := f.Begin.Validate(); err != nil {
 			return err
@@ -121,7 +121,7 @@ func (g *gate) admitFrame(f *Frame) error {
 	case FrameSetAside:
 		p.live = false
 	default:
-		return errors.New("not a kind that a caller writes")
+		return errors.New("invalid frame kind")
 	}
 	return nil
 }
@@ -140,7 +140,7 @@ func (p *progress) append(hard HardState, entries []Entry) error {
 			hard.Term, hard.Vote, p.hard.Term, p.hard.Vote)
 	}
 	if hard.Commit < p.hard.Commit || hard.Commit > last {
-		return fmt.Errorf("commit %d after %d, of a log that ends at %d", hard.Commit, p.hard.Commit, last)
+		return fmt.Errorf("commit index %d is outside [%d, %d]", hard.Commit, p.hard.Commit, last)
 	}
 	p.last, p.hard = last, hard
 	return nil
@@ -150,22 +150,22 @@ func (p *progress) append(hard HardState, entries []Entry) error {
 // match the end of the journal, because anything they omit is lost at the next checkpoint.
 func (g *gate) admitCapture(states []ReplicaState) error {
 	if len(states) != len(g.replicas) {
-		return fmt.Errorf("storage: the states of %d replicas were captured, there are %d", len(states), len(g.replicas))
+		return fmt.Errorf("storage: rotate: got %d replica states, want %d", len(states), len(g.replicas))
 	}
 	for i := range states {
 		st := &states[i]
 		p := g.replicas[st.Replica]
 		switch {
 		case p == nil || p.group != st.Group:
-			return fmt.Errorf("storage: the state of %v in %v was captured, which the journal does not know",
+			return fmt.Errorf("storage: rotate: %v of %v is not in the journal",
 				st.Replica, st.Group)
 		case p.live != (st.Status == ReplicaLive):
-			return fmt.Errorf("storage: the state of %v was captured with status %d", st.Replica, st.Status)
+			return fmt.Errorf("storage: rotate: status of %v is %d, which does not match the journal", st.Replica, st.Status)
 		case !p.live:
 		case st.lastIndex() != p.last || st.Log.Reset != p.reset ||
 			st.Hard.Term != p.hard.Term || st.Hard.Vote != p.hard.Vote ||
 			st.Hard.Commit < p.hard.Commit || st.Hard.Commit > p.last || st.Hard.Commit < st.Log.LastIndex:
-			return fmt.Errorf("storage: the state of %v was captured at entry %d (log: %d) with %+v, the journal is at %d with %+v",
+			return fmt.Errorf("storage: rotate: state of %v is at entry %d (log: %d) with %+v, but the journal is at %d with %+v",
 				st.Replica, st.lastIndex(), st.Log.LastIndex, st.Hard, p.last, p.hard)
 		}
 	}

@@ -23,11 +23,11 @@ func (l *Log) WriteAux(i Index, data []byte) error {
 	}
 	pos := &l.writer.pos
 	if i > pos.LastIndex || i <= pos.AuxIndex || len(data) > MaxAux {
-		return fmt.Errorf("storage: side file of %d bytes at entry %d: the log ends at %d, the last one is of %d",
+		return fmt.Errorf("storage: invalid state snapshot of %d bytes at entry %d: the log ends at %d and the previous snapshot is at %d",
 			len(data), i, pos.LastIndex, pos.AuxIndex)
 	}
 	if err := l.writeAux(i, data); err != nil {
-		return l.fail(fmt.Errorf("storage: write aside in %s: %w", l.dir, err))
+		return l.fail(fmt.Errorf("storage: write state snapshot in %s: %w", l.dir, err))
 	}
 	pos.AuxIndex = i
 	l.publish()
@@ -80,7 +80,7 @@ func (l *Log) RewriteAux(i Index, data []byte) error {
 	unsettled := slices.Contains(l.mu.aux, i)
 	l.mu.RUnlock()
 	if i == 0 || i != l.writer.pos.AuxIndex || unsettled || len(data) > MaxAux {
-		return fmt.Errorf("storage: side file of %d bytes at entry %d cannot be written again: that of entry %d is the last", len(data), i, l.writer.pos.AuxIndex)
+		return fmt.Errorf("storage: cannot rewrite state snapshot of %d bytes at entry %d: only the latest (entry %d) can be rewritten, once it is synced", len(data), i, l.writer.pos.AuxIndex)
 	}
 	err := l.writeAux(i, data)
 	if err == nil {
@@ -90,7 +90,7 @@ func (l *Log) RewriteAux(i Index, data []byte) error {
 		err = syncDir(l.logs.retrying(), l.dir)
 	}
 	if err != nil {
-		return l.fail(fmt.Errorf("storage: write aside in %s: %w", l.dir, err))
+		return l.fail(fmt.Errorf("storage: write state snapshot in %s: %w", l.dir, err))
 	}
 	return nil
 }

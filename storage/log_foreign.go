@@ -17,7 +17,7 @@ import (
 
 // ErrLogClosed matches a *LogClosedError. The records may still be available on other replicas,
 // or later on this node.
-var ErrLogClosed = errors.New("storage: the log was closed: its directory is not what was made here")
+var ErrLogClosed = errors.New("storage: the log was closed: its topic directory was replaced or has an invalid marker")
 
 // ErrLogLost matches the *DamageError from opening a log whose directory or first segment is
 // missing. The whole log must be copied from another replica.
@@ -126,7 +126,7 @@ func (l *Log) lost() error {
 	if l.foreign.Load() == nil || !l.Position().Exists {
 		return nil
 	}
-	return lostError(l.dir, "its directory was another one's", nil)
+	return lostError(l.dir, "its topic directory was replaced or has an invalid marker", nil)
 }
 
 func lostError(path, reason string, err error) *DamageError {

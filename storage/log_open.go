@@ -22,7 +22,7 @@ func (l *Log) cut(pos LogPosition) (names []string, err error) {
 		return nil, lostError(l.dir, "the log's directory is missing", err)
 	}
 	if pos.Exists && onlyStaged(names) {
-		return nil, lostError(l.dir, "its files are missing, and a copy of them was begun", nil)
+		return nil, lostError(l.dir, "its files are missing and the replacement copy is incomplete", nil)
 	}
 	plan, err := planCut(names, pos)
 	if err != nil {
@@ -39,7 +39,7 @@ func (l *Log) cut(pos LogPosition) (names []string, err error) {
 	}
 	for _, name := range plan.remove {
 		if err := l.logs.fs.Remove(l.logs.fs.PathJoin(l.dir, name)); err != nil {
-			return nil, fmt.Errorf("storage: cut: %w", err)
+			return nil, fmt.Errorf("storage: truncate log: %w", err)
 		}
 	}
 	l.begin(pos, plan)
@@ -97,13 +97,13 @@ func (l *Log) cutActive(pos LogPosition) error {
 	}
 	if info.Size() < pos.SegBytes {
 		return &DamageError{Path: path, Offset: info.Size(),
-			Reason: fmt.Sprintf("the file ends where %d bytes more belong", pos.SegBytes-info.Size())}
+			Reason: fmt.Sprintf("the file is %d bytes too short", pos.SegBytes-info.Size())}
 	}
 	if info.Size() == pos.SegBytes {
 		return nil
 	}
 	if err := l.logs.fs.Truncate(path, pos.SegBytes); err != nil {
-		return fmt.Errorf("storage: cut: %w", err)
+		return fmt.Errorf("storage: truncate log: %w", err)
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func checkPosition(p LogPosition) error {
 		ok = ok && p.LastIndex == p.StartIndex
 	}
 	if !ok {
-		return fmt.Errorf("no log can be at %+v", p)
+		return fmt.Errorf("invalid log position %+v", p)
 	}
 	return nil
 }

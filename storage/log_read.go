@@ -188,7 +188,7 @@ func (r *reading) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint
 	}
 	if need := int64(frameHeader + payload); need > size {
 		if need > end-at.pos {
-			return at, hd.seg.damage(at.pos, fmt.Errorf("entry %d is cut off", first.Index))
+			return at, hd.seg.damage(at.pos, fmt.Errorf("entry %d is truncated", first.Index))
 		}
 		r.buf = grow(r.buf, need-size)
 		if err := hd.readAt(r.buf[base+int(size):], at.pos+size); err != nil {
@@ -235,7 +235,7 @@ func (r *reading) take(s *segment, b []byte, at waypoint, end int64) (waypoint, 
 		}
 		if int64(len(b)) < whole {
 			if at.pos+whole > end {
-				return at, s.damage(at.pos, fmt.Errorf("entry %d is cut off", f.Index))
+				return at, s.damage(at.pos, fmt.Errorf("entry %d is truncated", f.Index))
 			}
 			break
 		}

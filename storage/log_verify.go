@@ -253,9 +253,9 @@ func (v *Verifier) repair(frames []byte) error {
 		s.size.Store(v.at.pos)
 		return v.insert(k, frames)
 	case len(first) == 0 && v.at.index <= last:
-		return fmt.Errorf("no frame of entry %d", v.at.index)
+		return fmt.Errorf("no frame for entry %d", v.at.index)
 	case len(first) == 0 && size <= v.at.pos:
-		return errors.New("the segment holds all of its entries: what follows it is not what belongs there")
+		return errors.New("the segment is complete, but the next one does not continue it")
 	case last == pos.LastIndex && (end.pos > pos.SegBytes || end.index > last && end.pos != pos.SegBytes):
 		return fmt.Errorf("entry %d would end at byte %d of %d", end.index-1, end.pos, pos.SegBytes)
 	}
@@ -287,7 +287,7 @@ func (v *Verifier) Fits(frames []byte) error {
 		rest = rest[len(segment):]
 	}
 	if len(frames) == 0 {
-		err = fmt.Errorf("no frame of entry %d", v.at.index)
+		err = fmt.Errorf("no frame for entry %d", v.at.index)
 	}
 	if err != nil {
 		err = fmt.Errorf("storage: frames for %s: %w", v.log.dir, err)

@@ -131,11 +131,11 @@ func appendFrameHeader(b []byte, g GroupID, f *FrameView) []byte {
 // frame has no Payload yet; size is the payload's.
 func decodeHeader(b []byte, g GroupID) (f FrameView, size int, err error) {
 	if len(b) < frameHeader {
-		return f, 0, fmt.Errorf("a frame header is cut off after %d bytes", len(b))
+		return f, 0, fmt.Errorf("frame header is truncated after %d bytes", len(b))
 	}
 	h := b[:frameHeader]
 	if binary.LittleEndian.Uint32(h) != codec.Checksum(h[4:]) {
-		return f, 0, fmt.Errorf("the checksum of a frame header differs")
+		return f, 0, fmt.Errorf("frame header checksum mismatch")
 	}
 	if h[4] != frameFormat || h[7] != 0 {
 		return f, 0, fmt.Errorf("unknown frame format %d.%d", h[4], h[7])
@@ -171,7 +171,7 @@ func payloadSize(b []byte) int {
 func (f *FrameView) setPayload(b []byte, size int) error {
 	f.Payload = b[frameHeader : frameHeader+size : frameHeader+size]
 	if binary.LittleEndian.Uint32(b[48:]) != codec.Checksum(f.Payload) {
-		return fmt.Errorf("the checksum of the payload of entry %d differs", f.Index)
+		return fmt.Errorf("payload checksum mismatch in entry %d", f.Index)
 	}
 	return nil
 }
@@ -180,7 +180,7 @@ func (f *FrameView) setPayload(b []byte, size int) error {
 func (f *FrameView) follows(p waypoint) error {
 	switch {
 	case f.Index != p.index:
-		return fmt.Errorf("entry %d where entry %d belongs", f.Index, p.index)
+		return fmt.Errorf("found entry %d, want %d", f.Index, p.index)
 	case f.BaseOffset != p.offset:
 		return fmt.Errorf("entry %d has base offset %d, want %d", f.Index, f.BaseOffset, p.offset)
 	case f.Term < p.termBefore:
@@ -240,13 +240,13 @@ func encodeAux(g GroupID, i Index, data []byte) []byte {
 func decodeAux(b []byte, g GroupID, i Index) ([]byte, error) {
 	switch {
 	case len(b) < auxHeader:
-		return nil, fmt.Errorf("cut off after %d bytes", len(b))
+		return nil, fmt.Errorf("truncated after %d bytes", len(b))
 	case binary.LittleEndian.Uint32(b) != codec.Checksum(b[4:]):
-		return nil, fmt.Errorf("the checksum differs")
+		return nil, fmt.Errorf("checksum mismatch")
 	case b[4] != auxFormat || b[5]|b[6]|b[7] != 0:
 		return nil, fmt.Errorf("unknown format %d", b[4])
 	case GroupID(binary.LittleEndian.Uint64(b[8:])) != g || Index(binary.LittleEndian.Uint64(b[16:])) != i:
-		return nil, fmt.Errorf("it is of entry %d of group %d", binary.LittleEndian.Uint64(b[16:]),
+		return nil, fmt.Errorf("snapshot belongs to entry %d of group %d", binary.LittleEndian.Uint64(b[16:]),
 			binary.LittleEndian.Uint64(b[8:]))
 	}
 	return b[auxHeader:], nil

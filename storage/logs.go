@@ -98,7 +98,7 @@ func (s *logSet) path(rel string) (string, error) {
 	parts := strings.Split(rel, "/")
 	for _, p := range parts {
 		if p == "" || p == "." || p == ".." || strings.ContainsAny(p, "\\\x00") {
-			return "", fmt.Errorf("storage: %q is not a directory below the node's", rel)
+			return "", fmt.Errorf("storage: %q is not a path within the data directory", rel)
 		}
 	}
 	return s.fs.PathJoin(slices.Insert(parts, 0, s.root)...), nil

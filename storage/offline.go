@@ -203,7 +203,7 @@ func (s *offlineScan) run() error {
 		}
 	}
 	if s.proven() && !s.stopped {
-		return &DamageError{Path: dir, Reason: fmt.Sprintf("the log ends before entry %d, the table has it to %d",
+		return &DamageError{Path: dir, Reason: fmt.Sprintf("the log ends before entry %d, but the checkpoint records entries up to %d",
 			s.at.index, pos.LastIndex)}
 	}
 	return nil
@@ -218,7 +218,7 @@ func (s *offlineScan) segment(path string, i Index, offset Offset) error {
 		if s.stopped {
 			return nil
 		}
-		return &DamageError{Path: path, Reason: fmt.Sprintf("entry %d at offset %d should begin it", s.at.index, s.at.offset)}
+		return &DamageError{Path: path, Reason: fmt.Sprintf("segment should start with entry %d at offset %d", s.at.index, s.at.offset)}
 	}
 	f, err := s.o.fs.Open(path)
 	if err != nil {
@@ -262,7 +262,7 @@ func (s *offlineScan) frame(path string, f io.ReaderAt, end int64) (*FrameView, 
 		err = frame.follows(s.at)
 	}
 	if err == nil && int64(frameHeader+size) > end-s.at.pos {
-		err = fmt.Errorf("entry %d is cut off", frame.Index)
+		err = fmt.Errorf("entry %d is truncated", frame.Index)
 	}
 	if err != nil {
 		return nil, damage(err)
@@ -286,7 +286,7 @@ func (s *offlineScan) compare(path string, f *FrameView) error {
 	}
 	e := tail[f.Index-tail[0].Index]
 	if e.Term != f.Term || e.Kind != f.Kind || !bytes.Equal(e.Data, f.Payload) {
-		return fmt.Errorf("storage: %s: entry %d of term %d is another than the journal's of term %d",
+		return fmt.Errorf("storage: %s: entry %d of term %d differs from the journal's entry of term %d",
 			path, f.Index, f.Term, e.Term)
 	}
 	return nil

@@ -128,7 +128,7 @@ func TestReadOfflineComparesLogAndJournal(t *testing.T) {
 	for _, err := range o.Frames(7) {
 		last = err
 	}
-	require.ErrorContains(t, last, "another than the journal's")
+	require.ErrorContains(t, last, "differs from the journal's")
 }
 
 // ReadOffline lists the journal files and table copies, and reports a torn copy.
@@ -146,7 +146,7 @@ func TestReadOfflineJournal(t *testing.T) {
 		require.NoError(t, fs.Flip(o.Tables[1-slot].Path, 9, 0))
 		o, err := storage.ReadOffline(fs, "/node")
 		require.NoError(t, err)
-		require.ErrorContains(t, o.Tables[1-slot].Err, "checksum differs")
+		require.ErrorContains(t, o.Tables[1-slot].Err, "checksum mismatch")
 		require.Equal(t, newest, o.Tables[slot].Generation)
 		break
 	}

@@ -20,7 +20,7 @@ type QuarantineNameError struct {
 }
 
 func (e *QuarantineNameError) Error() string {
-	return fmt.Sprintf("storage: %q is no directory in quarantine: %s", e.Name, e.Reason)
+	return fmt.Sprintf("storage: %q is not a quarantined directory: %s", e.Name, e.Reason)
 }
 
 // Is matches ErrNotQuarantined.
@@ -81,7 +81,7 @@ func quarantinedBase(dir string) (base string, err error) {
 	base = strings.TrimPrefix(dir, quarantineDir+"/")
 	switch _, _, ok := parseQuarantined(base); {
 	case strings.ContainsAny(base, "/\\\x00"):
-		return "", &QuarantineNameError{dir, "it has more than one element"}
+		return "", &QuarantineNameError{dir, "it contains a path separator"}
 	case !ok:
 		return "", &QuarantineNameError{dir, "it does not end with ~ and a number"}
 	}
@@ -148,7 +148,7 @@ func (e *QuarantineEntry) readMarker(fsys FS, path string) {
 	switch {
 	case err != nil:
 		e.MarkerTopic, e.MarkerIncarnation = "", Incarnation{}
-		e.Foreign = &MarkerError{Dir: e.Dir, Reason: "its marker is not whole", Err: err}
+		e.Foreign = &MarkerError{Dir: e.Dir, Reason: "its marker is corrupt", Err: err}
 	case e.MarkerTopic != e.Topic || e.MarkerIncarnation != e.Incarnation:
 		e.Foreign = &MarkerError{Dir: e.Dir, Reason: "its marker names " + topicBase(e.MarkerTopic, e.MarkerIncarnation)}
 	}

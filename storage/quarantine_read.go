@@ -284,7 +284,7 @@ func (r *QuarantineReader) read() (FrameView, error) {
 		i, o, _ := parseSegmentName(r.names[r.k])
 		if i != r.at.index || o != r.at.offset {
 			r.k-- // so that Skip moves to that segment
-			return FrameView{}, r.damage(fmt.Sprintf("entry %d at offset %d should follow it, the next segment is %s", r.at.index, r.at.offset, r.names[r.k+1]), nil)
+			return FrameView{}, r.damage(fmt.Sprintf("want entry %d at offset %d next, but the next segment is %s", r.at.index, r.at.offset, r.names[r.k+1]), nil)
 		}
 	}
 }
@@ -292,7 +292,7 @@ func (r *QuarantineReader) read() (FrameView, error) {
 // atEnd returns io.EOF, or a *DamageError if the journal expects more entries.
 func (r *QuarantineReader) atEnd() error {
 	if r.at.index <= r.vouched {
-		return &DamageError{Path: r.path, Reason: fmt.Sprintf("the log ends before entry %d, the journal has it to %d", r.at.index, r.vouched)}
+		return &DamageError{Path: r.path, Reason: fmt.Sprintf("the log ends before entry %d, but the journal records entries up to %d", r.at.index, r.vouched)}
 	}
 	return io.EOF
 }
@@ -301,7 +301,7 @@ func (r *QuarantineReader) openFile() error {
 	f, err := r.fs.Open(r.fs.PathJoin(r.path, r.names[r.k]))
 	if isMissing(err) {
 		if there, e := exists(r.fs, r.path); e == nil && !there {
-			return fmt.Errorf("%w any more: %s", ErrNotQuarantined, r.log.Dir)
+			return fmt.Errorf("%w: %s was removed", ErrNotQuarantined, r.log.Dir)
 		}
 	}
 	if err != nil {
@@ -345,7 +345,7 @@ func (r *QuarantineReader) frame() (FrameView, error) {
 	}
 	whole := int64(frameHeader + size)
 	if err == nil && whole > r.size-r.at.pos {
-		err = fmt.Errorf("entry %d is cut off", f.Index)
+		err = fmt.Errorf("entry %d is truncated", f.Index)
 	}
 	if err != nil {
 		return FrameView{}, r.damage(err.Error(), nil)

@@ -106,7 +106,7 @@ func TestAQuarantineIsDescribed(t *testing.T) {
 		{".3.9~1", "", storage.EncodeMarker("orders", testIncarnation)},
 		{"~2", "its marker names orders@" + otherIncarnation.String(), storage.EncodeMarker("orders", otherIncarnation)},
 		{"~3", "it has no marker", nil},
-		{"~4", "its marker is not whole", []byte("stele topic 1\n")},
+		{"~4", "its marker is corrupt", []byte("stele topic 1\n")},
 	} {
 		require.NoError(t, fs.MkdirAll(base+c.suffix, 0o755))
 		if c.marker != nil {
@@ -366,7 +366,7 @@ func TestAQuarantinedFrameClaimsNoMemory(t *testing.T) {
 	runtime.ReadMemStats(&before)
 	_, err = r.Read()
 	runtime.ReadMemStats(&after)
-	require.ErrorContains(t, err, "cut off")
+	require.ErrorContains(t, err, "is truncated")
 	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(4<<20))
 }
 

@@ -108,7 +108,7 @@ func decodeReason(text []byte) (from string, r Reason, err error) {
 	case reasonVersion:
 		v, err = decodeSealed(text, "from", "kind", "time", "reason")
 	default:
-		err = fmt.Errorf("format version %d, this build knows 1 to %d", version, reasonVersion)
+		err = fmt.Errorf("format version %d, this release supports 1 to %d", version, reasonVersion)
 	}
 	if err != nil {
 		return "", r, err

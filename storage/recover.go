@@ -39,7 +39,7 @@ func (e *RecoveringError) Error() string {
 		return fmt.Sprintf("storage: %s: a forced recovery to epoch %d includes this directory and was not applied to it: apply its plan %s, and do not empty it, as it may hold what no other node has",
 			e.Dir, e.Epoch, hex.EncodeToString(e.Plan[:]))
 	}
-	return fmt.Sprintf("storage: %s: a forced recovery to epoch %d has begun and not ended: apply its plan %s again",
+	return fmt.Sprintf("storage: %s: a forced recovery to epoch %d is unfinished: apply its plan %s again",
 		e.Dir, e.Epoch, hex.EncodeToString(e.Plan[:]))
 }
 
@@ -72,7 +72,7 @@ func (s *Store) QuarantineDir(name string, reason Reason) error {
 	}
 	switch name {
 	case topicsDir, quarantineDir, journalDir, reserveDir:
-		return fmt.Errorf("storage: quarantine %s: it is not to be moved", name)
+		return fmt.Errorf("storage: quarantine %s: this directory cannot be quarantined", name)
 	}
 	s.logs.topics.Lock()
 	defer s.logs.topics.Unlock()

@@ -208,7 +208,7 @@ func (j *journal) proveNewest(r *recovered, durable int) error {
 			}
 		}
 		if err := errors.Join(err, f.Close()); err != nil {
-			return fmt.Errorf("storage: write %s again: %w", j.path(journalName(note.number)), err)
+			return fmt.Errorf("storage: rewrite %s: %w", j.path(journalName(note.number)), err)
 		}
 	}
 	if err := j.moveTable(r.end, r.atProven, durable); err != nil {
@@ -240,7 +240,7 @@ func (j *journal) ensure(home string, adopted bool) error {
 		}
 	}
 	if err := j.create(home); err != nil {
-		return fmt.Errorf("storage: make %s: %w", j.dir, err)
+		return fmt.Errorf("storage: create %s: %w", j.dir, err)
 	}
 	return nil
 }

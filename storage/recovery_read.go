@@ -86,7 +86,7 @@ func (r *recovered) readTables(fsys FS, dir string) error {
 			"no copy of the checkpoint table is intact: %v; %v", r.torn[0], r.torn[1])}
 	case a != nil && b != nil && a.key != b.key:
 		return &DamageError{Path: fsys.PathJoin(dir, tableName(1)),
-			Reason: "the two copies of the checkpoint table are of different directories"}
+			Reason: "the two copies of the checkpoint table belong to different data directories"}
 	case a == nil || b != nil && b.generation > a.generation:
 		r.newest = 1
 	}
@@ -131,7 +131,7 @@ func (r *recovered) readFiles(s *scan) error {
 // predecessor links.
 func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 	unreachable := &DamageError{Path: s.dir, Reason: fmt.Sprintf(
-		"the checkpoint table names generation %d of the journal, which is not there", to.generation)}
+		"journal generation %d, which the checkpoint table needs, is missing", to.generation)}
 	if newest == nil {
 		return nil, unreachable
 	}
@@ -148,7 +148,7 @@ func (s *scan) chain(newest *scannedFile, to tableAt) ([]link, *DamageError) {
 		f := s.find(first.prev.generation, first.prev.salt)
 		if f == nil {
 			return nil, &DamageError{Path: s.dir, Reason: fmt.Sprintf(
-				"generation %d of the journal, which generation %d follows, is not there",
+				"journal generation %d, the predecessor of generation %d, is missing",
 				first.prev.generation, first.generation)}
 		}
 		chain = append(chain, link{file: f, end: first.prev.offset})
@@ -177,7 +177,7 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 		}
 		if !l.open && at != l.end {
 			return nil, &DamageError{Path: l.file.path, Offset: at, Reason: fmt.Sprintf(
-				"generation %d should have rounds up to byte %d", l.file.first.generation, l.end)}
+				"journal generation %d ends early, want data up to byte %d", l.file.first.generation, l.end)}
 		}
 		r.end = position{l.file.first.generation, l.file.first.salt, at}
 	}

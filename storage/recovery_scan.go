@@ -233,7 +233,7 @@ func (f *scannedFile) searchPages(chunk []byte, at int64, newest *scannedFile, r
 		}
 		if body != nil {
 			return &DamageError{Path: newest.path, Offset: reached, Reason: fmt.Sprintf(
-				"no valid round of generation %d, though one of generation %d follows at byte %d of %s",
+				"invalid write in journal generation %d is followed by a valid one of generation %d at byte %d of %s",
 				newest.first.generation, h.generation, h.offset, f.path)}
 		}
 	}

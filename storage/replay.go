@@ -37,7 +37,7 @@ func (r *replay) applyFrame(f *Frame) error {
 	st := r.states[f.Replica]
 	if f.Kind == FrameCreated {
 		if st != nil {
-			return fmt.Errorf("the replica is there already")
+			return fmt.Errorf("replica already exists")
 		}
 		r.states[f.Replica] = createdState(f)
 		return nil
@@ -139,7 +139,7 @@ func (st *ReplicaState) append(hard HardState, entries []Entry) error {
 		return fmt.Errorf("term %d follows %d", hard.Term, st.Hard.Term)
 	}
 	if st.Status == ReplicaLive && hard.Commit > st.lastIndex() {
-		return fmt.Errorf("commit %d of a log that ends at %d", hard.Commit, st.lastIndex())
+		return fmt.Errorf("commit index %d is beyond the last entry %d", hard.Commit, st.lastIndex())
 	}
 	hard.Commit = max(hard.Commit, st.Hard.Commit)
 	st.Hard = hard

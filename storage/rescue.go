@@ -15,7 +15,7 @@ type LogsFailedError struct {
 }
 
 func (e *LogsFailedError) Error() string {
-	return fmt.Sprintf("storage: a checkpoint without the logs of %v, the first because of: %v", e.Replicas, e.Errs[0])
+	return fmt.Sprintf("storage: checkpoint could not sync the logs of %v; first error: %v", e.Replicas, e.Errs[0])
 }
 
 func (e *LogsFailedError) Unwrap() []error { return e.Errs }
@@ -67,7 +67,7 @@ func (j *journal) rescue(rows []ReplicaState, failed []ReplicaID, to tableAt) er
 // replace later ones.
 func rescuedRow(st *ReplicaState, applied *LogPosition) (ReplicaState, error) {
 	if st == nil || st.Log.Reset != applied.Reset || st.Log.LastIndex > applied.LastIndex || st.lastIndex() < applied.LastIndex {
-		return ReplicaState{}, fmt.Errorf("the journal does not lead to entry %d of its log", applied.LastIndex)
+		return ReplicaState{}, fmt.Errorf("replaying the journal does not reach entry %d", applied.LastIndex)
 	}
 	r := *st
 	r.Tail = slices.Clone(st.Tail[:applied.LastIndex-st.Log.LastIndex])
@@ -123,7 +123,7 @@ func (l *link) replayOf(replicas map[ReplicaID]bool, p *replay) error {
 		}
 		if r == nil {
 			return &DamageError{Path: l.file.path, Offset: at, Reason: fmt.Sprintf(
-				"generation %d should have rounds up to byte %d", l.file.first.generation, l.end)}
+				"journal generation %d ends early, want data up to byte %d", l.file.first.generation, l.end)}
 		}
 		r.frames = slices.DeleteFunc(r.frames, func(f Frame) bool { return !replicas[f.Replica] })
 		if err := r.applyTo(p); err != nil {

@@ -100,7 +100,7 @@ func (r *reserve) poll() (Space, error) {
 	default:
 		if err := r.addLocked(); err != nil {
 			r.mu.patient = rebuildPatient
-			r.logger.Warn("cannot make ballast", zap.String("dir", r.root), zap.Error(err))
+			r.logger.Warn("cannot create a ballast file for the disk reserve", zap.String("dir", r.root), zap.Error(err))
 		}
 	}
 	if free, err = r.free(); err != nil {
@@ -165,7 +165,7 @@ func (r *reserve) dropLocked() bool {
 	piece := r.mu.pieces[n-1]
 	r.mu.pieces = r.mu.pieces[:n-1]
 	if err := r.fs.Remove(r.path(piece)); err != nil && !isMissing(err) {
-		r.logger.Error("cannot give ballast back", zap.String("file", r.path(piece)), zap.Error(err))
+		r.logger.Error("cannot delete a ballast file to free disk space", zap.String("file", r.path(piece)), zap.Error(err))
 		return false
 	}
 	return true

@@ -44,7 +44,7 @@ func encodeSealed(kind string, version int, fields []field) []byte {
 }
 
 // errSealed is wrapped by all errors for a malformed sealed text.
-var errSealed = errors.New("not a whole text")
+var errSealed = errors.New("malformed file")
 
 // sealedVersion reads the first line of a sealed text of the kind.
 func sealedVersion(kind string, text []byte) (version int, err error) {
@@ -75,7 +75,7 @@ func decodeSealed(text []byte, keys ...string) ([]string, error) {
 		return nil, fmt.Errorf("%w: %d bytes", errSealed, len(text))
 	}
 	if !sealHolds(text) {
-		return nil, fmt.Errorf("%w: checksum differs", errSealed)
+		return nil, fmt.Errorf("%w: checksum mismatch", errSealed)
 	}
 	lines := strings.Split(string(text[:len(text)-sealSize]), "\n")
 	if len(lines) != len(keys)+2 || lines[len(lines)-1] != "" {

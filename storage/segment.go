@@ -126,7 +126,7 @@ func (s *segment) readAt(f io.ReaderAt, b []byte, pos int64) error {
 	case n == len(b):
 		return nil
 	case err == nil || errors.Is(err, io.EOF):
-		return s.damage(pos+int64(n), fmt.Errorf("the file ends where %d bytes more belong", len(b)-n))
+		return s.damage(pos+int64(n), fmt.Errorf("the file is %d bytes too short", len(b)-n))
 	default:
 		return &DamageError{Path: s.path, Offset: pos, Reason: "cannot be read", Err: err}
 	}
@@ -154,7 +154,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 			err = frame.follows(p)
 		}
 		if err == nil && int64(frameHeader+size) > end-p.pos {
-			err = fmt.Errorf("entry %d is cut off", frame.Index)
+			err = fmt.Errorf("entry %d is truncated", frame.Index)
 		}
 		if err != nil {
 			return p, s.damage(p.pos, err)

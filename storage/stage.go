@@ -91,7 +91,7 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 		return nil, err
 	}
 	if found {
-		return nil, fmt.Errorf("there is a log of reset %d", reset)
+		return nil, fmt.Errorf("a log for reset %d already exists", reset)
 	}
 	if err := s.registerStaged(l); err != nil {
 		return nil, err
@@ -106,7 +106,7 @@ func (s *logSet) registerStaged(l *Log) error {
 	case s.mu.closed:
 		return ErrClosed
 	case s.mu.staged[l.replica] != nil:
-		return errors.New("another one is staged")
+		return errors.New("another log is already staged")
 	}
 	s.mu.staged[l.replica] = l
 	return nil
@@ -184,7 +184,7 @@ func nextFrame(b []byte, g GroupID, at waypoint) (f FrameView, size int, err err
 		err = f.follows(at)
 	}
 	if err == nil && len(b) < frameHeader+size {
-		err = fmt.Errorf("entry %d is cut off", f.Index)
+		err = fmt.Errorf("entry %d is truncated", f.Index)
 	}
 	if err == nil {
 		err = f.setPayload(b, size)

@@ -125,7 +125,7 @@ type Begin struct {
 func (g *Begin) Validate() error {
 	switch {
 	case g.Reset == 0 || g.Reset == gone || g.Index == 0 || g.Dir != "":
-		return errors.New("a reset has an id and an index, and no directory of its own")
+		return errors.New("a reset requires an ID and an index, and Dir must be empty")
 	case g.Log == nil:
 		return nil
 	case !g.Log.Exists || g.Log.Reset != g.Reset || g.Log.LastIndex != g.Index || g.Log.LastTerm != g.Term ||

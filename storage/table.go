@@ -67,11 +67,11 @@ func appendRow(b []byte, r *ReplicaState) []byte {
 func decodeTable(b []byte) (*tableCopy, error) {
 	le := binary.LittleEndian
 	if len(b) < headerSize {
-		return nil, fmt.Errorf("%d bytes are no table", len(b))
+		return nil, fmt.Errorf("%d bytes are too short for a checkpoint table", len(b))
 	}
 	magic := le.Uint32(b[4:])
 	if magic&versionMask != tableMagic&versionMask {
-		return nil, fmt.Errorf("begins with %q", b[4:8])
+		return nil, fmt.Errorf("bad magic number %q", b[4:8])
 	}
 	size, n := le.Uint64(b[32:]), le.Uint64(b[40:])
 	if size > uint64(len(b)-headerSize) {
@@ -79,7 +79,7 @@ func decodeTable(b []byte) (*tableCopy, error) {
 	}
 	b = b[:headerSize+size]
 	if codec.Checksum(b[4:]) != le.Uint32(b) {
-		return nil, fmt.Errorf("checksum differs")
+		return nil, fmt.Errorf("checksum mismatch")
 	}
 	if magic != tableMagic {
 		return nil, fmt.Errorf("version %d %w", magic>>24, errUnknown)

@@ -60,7 +60,7 @@ func TestQuarantineCommands(t *testing.T) {
 		says string
 	}{
 		{"show -entry gone~1 -http " + http, 1, "nothing of the name"},
-		{"show -entry ../../topics -partition 0 -http " + http, 1, "no directory in quarantine"},
+		{"show -entry ../../topics -partition 0 -http " + http, 1, "not a quarantined directory"},
 		{"show -entry " + entry + " -partition 7 -http " + http, 1, "no log of partition 7"},
 		{"show -entry " + entry + " -http a:1,b:2", 2, "the one node"},
 		{"reclaim -entry " + entry + " -http " + http, 1, "its marker names"},
@@ -97,7 +97,7 @@ func TestQuarantineCommands(t *testing.T) {
 	require.DirExists(t, path)
 	code, _, errs = runHere(t.Context(), nil, "quarantine", "reclaim", "-dir", l.dir, "-entry", "../topics", "-yes")
 	require.Equal(t, exitFailed, code)
-	require.Contains(t, errs, "no directory in quarantine")
+	require.Contains(t, errs, "not a quarantined directory")
 	adopt := func(more ...string) (int, string, string) {
 		return runHere(t.Context(), nil, append([]string{"quarantine", "adopt", "-dir", l.dir, "-topic", "lines"}, more...)...)
 	}
@@ -106,7 +106,7 @@ func TestQuarantineCommands(t *testing.T) {
 	require.NoError(t, os.CopyFS(copied, os.DirFS(made[0])))
 	code, _, errs = adopt("-entry", "copied~1", "-incarnation", id)
 	require.Equal(t, exitFailed, code)
-	require.Contains(t, errs, "a directory with one is not adopted")
+	require.Contains(t, errs, "want a directory without a marker")
 	require.NoError(t, os.Remove(filepath.Join(copied, "INCARNATION")))
 	for _, c := range []struct {
 		args []string
