@@ -15,7 +15,7 @@ import (
 //
 // A topic directory without a marker has no known owner: it may have lost the marker, be a
 // partial copy, or come from another cluster. A node never opens or marks it. It quarantines it
-// as unmarked (log_foreign.go), and no proof can destroy it. With Adopt, an operator identifies
+// as unmarked (log_marker.go), and no proof can destroy it. With Adopt, an operator identifies
 // such a directory while the node is stopped.
 //
 // Before anything changes, the operator's claim is checked against:
@@ -67,7 +67,7 @@ type AdoptConfig struct {
 	// Frame checks a frame against the topic's incarnation. It returns true if the frame names
 	// the incarnation, false if it names none, and an error to reject the directory. It is
 	// required, because storage cannot decode payloads.
-	Frame func(log QuarantinedLog, f *FrameView) (told bool, err error)
+	Frame func(log QuarantinedLog, f *FrameView) (confirmed bool, err error)
 }
 
 // Adopted describes the result of [Adopt].
@@ -148,27 +148,27 @@ type adoption struct {
 	done     Adopted
 }
 
-func (a *adoption) refuse(field, value, allowed string, err error) error {
+func (a *adoption) reject(field, value, allowed string, err error) error {
 	return &AdoptError{Dir: a.Dir, Entry: a.Entry, Field: field, Value: value, Allowed: allowed, Err: err}
 }
 
 func (a *adoption) validate() error {
 	dir, err := canonical(a.FS, a.Dir)
 	if err != nil || a.Dir == "" {
-		return a.refuse("Dir", strconv.Quote(a.Dir), "a node's data directory", err)
+		return a.reject("Dir", strconv.Quote(a.Dir), "a node's data directory", err)
 	}
 	a.Dir = dir
 	if err := validateStoredName(a.Topic); err != nil {
-		return a.refuse("Topic", fmt.Sprintf("%.80q", a.Topic), "a valid topic name", err)
+		return a.reject("Topic", fmt.Sprintf("%.80q", a.Topic), "a valid topic name", err)
 	}
 	if a.Incarnation.IsZero() {
-		return a.refuse("Incarnation", "zero", "a topic incarnation ID", nil)
+		return a.reject("Incarnation", "zero", "a topic incarnation ID", nil)
 	}
 	if a.Replica == 0 && a.Partition != 0 {
-		return a.refuse("Partition", strconv.FormatUint(uint64(a.Partition), 10), "0 unless Replica is set", nil)
+		return a.reject("Partition", strconv.FormatUint(uint64(a.Partition), 10), "0 unless Replica is set", nil)
 	}
 	if a.Frame == nil {
-		return a.refuse("Frame", "nil", "a function that checks frames", nil)
+		return a.reject("Frame", "nil", "a function that checks frames", nil)
 	}
 	a.stem = topicBase(a.Topic, a.Incarnation)
 	if a.Replica != 0 {
@@ -229,7 +229,7 @@ func (a *adoption) find() error {
 	stem, _, _ := parseQuarantined(base)
 	a.misnamed = stem != a.stem
 	if _, ok := parseQuarantinedName(base); ok && a.misnamed {
-		return a.refuse("Entry", strconv.Quote(stem), strconv.Quote(a.stem)+", as given by Topic, Incarnation and Replica", nil)
+		return a.reject("Entry", strconv.Quote(stem), strconv.Quote(a.stem)+", as given by Topic, Incarnation and Replica", nil)
 	}
 	return nil
 }
@@ -238,20 +238,20 @@ func (a *adoption) findTopic(base string) error {
 	what := "a topic directory"
 	a.rel, a.misnamed = topicsDir+"/"+base, true
 	if base == "" || base == "." || base == ".." || strings.HasPrefix(base, tempPrefix) || strings.ContainsAny(base, "/\\\x00") {
-		return a.refuse("Entry", strconv.Quote(a.Entry), what, nil)
+		return a.reject("Entry", strconv.Quote(a.Entry), what, nil)
 	}
 	info, err := a.FS.Stat(a.FS.PathJoin(a.Dir, topicsDir, base))
 	if isMissing(err) || err == nil && !info.IsDir() {
-		return a.refuse("Entry", strconv.Quote(a.Entry), what, err)
+		return a.reject("Entry", strconv.Quote(a.Entry), what, err)
 	}
 	if err != nil {
 		return fmt.Errorf("storage: %s: %w", a.rel, err)
 	}
 	if a.Replica != 0 {
-		return a.refuse("Replica", a.Replica.String(), "0 for a directory in "+topicsDir, nil)
+		return a.reject("Replica", a.Replica.String(), "0 for a directory in "+topicsDir, nil)
 	}
 	if _, _, ok := parseTopicBase(base); ok && base != a.stem {
-		return a.refuse("Entry", strconv.Quote(base), strconv.Quote(a.stem)+", as given by Topic, Incarnation and Replica", nil)
+		return a.reject("Entry", strconv.Quote(base), strconv.Quote(a.stem)+", as given by Topic, Incarnation and Replica", nil)
 	}
 	return nil
 }
@@ -268,16 +268,16 @@ func (a *adoption) readMarker() error {
 		return nil
 	}
 	if err != nil {
-		return a.refuse("marker", "present", allowed, err)
+		return a.reject("marker", "present", allowed, err)
 	}
 	name, inc, err := decodeMarker(text)
 	if err != nil {
-		return a.refuse("marker", "present", allowed, err)
+		return a.reject("marker", "present", allowed, err)
 	}
 	why, err := readReason(a.FS, a.path())
 	a.marked = err == nil && why.Kind == ReasonAdopted && name == a.Topic && inc == a.Incarnation && !a.misnamed
 	if !a.marked {
-		return a.refuse("marker", topicBase(name, inc), allowed, nil)
+		return a.reject("marker", topicBase(name, inc), allowed, nil)
 	}
 	return nil
 }
@@ -297,18 +297,18 @@ func (a *adoption) walk() error {
 	}
 	const allowed = "logs in <partition>.<replica> directories or, if Replica is set, a single log"
 	if segments == 0 {
-		return a.refuse("Entry", "a directory without log segments", allowed, nil)
+		return a.reject("Entry", "a directory without log segments", allowed, nil)
 	}
 	if newest := newestLogs(e.Logs); len(newest) < len(e.Logs) {
 		i := slices.IndexFunc(e.Logs, func(l QuarantinedLog) bool { return !slices.Contains(newest, l) })
-		return a.refuse("Entry", "a directory with several logs of one replica, including "+e.Logs[i].Dir, "one log per replica (move the others away)", nil)
+		return a.reject("Entry", "a directory with several logs of one replica, including "+e.Logs[i].Dir, "one log per replica (move the others away)", nil)
 	}
-	return a.noneElse(a.path(), a.rel, dirs, allowed)
+	return a.checkNoOtherDirs(a.path(), a.rel, dirs, allowed)
 }
 
-// noneElse rejects subdirectories that are not in dirs. They would not be verified, but could
+// checkNoOtherDirs rejects subdirectories that are not in dirs. They would not be verified, but could
 // later be destroyed with the topic.
-func (a *adoption) noneElse(path, rel string, dirs map[string]bool, allowed string) error {
+func (a *adoption) checkNoOtherDirs(path, rel string, dirs map[string]bool, allowed string) error {
 	names, err := listSorted(a.FS, path)
 	if err != nil {
 		return fmt.Errorf("storage: list %s: %w", rel, err)
@@ -323,9 +323,9 @@ func (a *adoption) noneElse(path, rel string, dirs map[string]bool, allowed stri
 			continue
 		}
 		if !dirs[below] {
-			return a.refuse("Entry", "a directory that contains "+below, allowed+", and no other directories", nil)
+			return a.reject("Entry", "a directory that contains "+below, allowed+", and no other directories", nil)
 		}
-		if err := a.noneElse(at, below, dirs, allowed); err != nil {
+		if err := a.checkNoOtherDirs(at, below, dirs, allowed); err != nil {
 			return err
 		}
 	}
@@ -334,7 +334,7 @@ func (a *adoption) noneElse(path, rel string, dirs map[string]bool, allowed stri
 
 // verify reads all logs.
 func (a *adoption) verify() error {
-	told := false
+	confirmed := false
 	groups := map[uint32]GroupID{}
 	slices.SortFunc(a.entry.Logs, func(l, m QuarantinedLog) int {
 		return cmp.Or(cmp.Compare(l.Partition, m.Partition), strings.Compare(l.Dir, m.Dir))
@@ -343,23 +343,23 @@ func (a *adoption) verify() error {
 		if err := a.compareJournal(&l); err != nil {
 			return err
 		}
-		got, said, err := a.verifyLog(l.Partition, l.Replica)
+		got, confirms, err := a.verifyLog(l.Partition, l.Replica)
 		if err != nil {
 			return err
 		}
-		told = told || said
+		confirmed = confirmed || confirms
 		if got.Group != 0 {
 			for p, g := range groups {
 				if (p == l.Partition) != (g == got.Group) {
-					return a.refuse("group", fmt.Sprintf("%v in %s", got.Group, got.Dir), fmt.Sprintf("one distinct group per partition (partition %d has %v)", p, g), nil)
+					return a.reject("group", fmt.Sprintf("%v in %s", got.Group, got.Dir), fmt.Sprintf("one distinct group per partition (partition %d has %v)", p, g), nil)
 				}
 			}
 			groups[l.Partition] = got.Group
 		}
 		a.done.Logs = append(a.done.Logs, got)
 	}
-	if !told {
-		return a.refuse("Incarnation", a.Incarnation.String(), "an incarnation confirmed by a record (none was found)", nil)
+	if !confirmed {
+		return a.reject("Incarnation", a.Incarnation.String(), "an incarnation confirmed by a record (none was found)", nil)
 	}
 	return nil
 }
@@ -374,39 +374,39 @@ func (a *adoption) compareJournal(l *QuarantinedLog) error {
 		inc, ok := st.Incarnation()
 		partition, of := st.Partition()
 		if !ok || !of || inc != a.Incarnation || partition != l.Partition {
-			return a.refuse("Replica", l.Replica.String()+" of partition "+strconv.FormatUint(uint64(l.Partition), 10), "the topic and partition in the journal ("+st.Dir+")", nil)
+			return a.reject("Replica", l.Replica.String()+" of partition "+strconv.FormatUint(uint64(l.Partition), 10), "the topic and partition in the journal ("+st.Dir+")", nil)
 		}
 	}
 	return nil
 }
 
 // verifyLog reads and verifies the whole log of a replica.
-func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLog, told bool, err error) {
+func (a *adoption) verifyLog(partition uint32, replica ReplicaID) (got AdoptedLog, confirmed bool, err error) {
 	r, err := openQuarantinedLog(a.FS, a.Dir, a.entry, partition, replica, a.journal)
 	if err != nil {
 		return got, false, err
 	}
 	defer r.Close()
-	promised := r.group // the group in the journal, or 0
+	journalGroup := r.group // the group in the journal, or 0
 	r.group = 0
 	for {
 		f, err := r.Read()
 		var damage *DamageError
 		switch {
 		case err == io.EOF:
-			return AdoptedLog{QuarantinedLog: r.Log(), Group: r.Group(), Next: r.Next(), End: r.Offset()}, told, nil
+			return AdoptedLog{QuarantinedLog: r.Log(), Group: r.Group(), Next: r.Next(), End: r.Offset()}, confirmed, nil
 		case errors.As(err, &damage) && damage.Err == nil: // corruption, not an I/O error
-			return got, false, a.refuse("log", fmt.Sprintf("corrupt at entry %d", r.Next()), "an intact log", err)
+			return got, false, a.reject("log", fmt.Sprintf("corrupt at entry %d", r.Next()), "an intact log", err)
 		case err != nil:
 			return got, false, err
-		case promised != 0 && r.Group() != promised:
-			return got, false, a.refuse("group", fmt.Sprintf("%v in %s", r.Group(), r.Log().Dir), fmt.Sprintf("%v, the journal's group for %v", promised, replica), nil)
+		case journalGroup != 0 && r.Group() != journalGroup:
+			return got, false, a.reject("group", fmt.Sprintf("%v in %s", r.Group(), r.Log().Dir), fmt.Sprintf("%v, the journal's group for %v", journalGroup, replica), nil)
 		}
-		said, err := a.Frame(r.Log(), &f)
+		confirms, err := a.Frame(r.Log(), &f)
 		if err != nil {
-			return got, false, a.refuse("log", fmt.Sprintf("%s at entry %d", r.Log().Dir, f.Index), "a log of incarnation "+a.Incarnation.String(), err)
+			return got, false, a.reject("log", fmt.Sprintf("%s at entry %d", r.Log().Dir, f.Index), "a log of incarnation "+a.Incarnation.String(), err)
 		}
-		told = told || said
+		confirmed = confirmed || confirms
 	}
 }
 
@@ -420,7 +420,7 @@ func (a *adoption) mark(s *logSet) error {
 		why.Text = before.Text // from an interrupted call
 	}
 	if a.misnamed {
-		if err := s.moveAside(a.path(), a.stem, why); err != nil {
+		if err := s.moveToQuarantine(a.path(), a.stem, why); err != nil {
 			return err
 		}
 		a.rel = a.done.Dir

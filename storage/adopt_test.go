@@ -49,11 +49,11 @@ func stopped(t require.TestingT, seed uint64) (*simfs.FS, storage.AdoptConfig) {
 	_, err = f.Write(copied)
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
-	return fs, storage.AdoptConfig{FS: fs, Dir: "/node", Entry: unmarkedBase, Topic: "orders", Incarnation: testIncarnation, At: asideAt, Frame: telling}
+	return fs, storage.AdoptConfig{FS: fs, Dir: "/node", Entry: unmarkedBase, Topic: "orders", Incarnation: testIncarnation, At: asideAt, Frame: confirmAll}
 }
 
 // confirmAll is an AdoptConfig.Frame that finds the incarnation in every entry.
-func telling(_ storage.QuarantinedLog, f *storage.FrameView) (bool, error) {
+func confirmAll(_ storage.QuarantinedLog, f *storage.FrameView) (bool, error) {
 	return f.Verdict == storage.VerdictData, nil
 }
 
@@ -107,10 +107,10 @@ func TestAnUnmarkedDirectoryIsAdopted(t *testing.T) {
 		require.Equal(t, asideAt, e.Reason.At)
 		require.Contains(t, e.Reason.Text, strings.TrimPrefix(entry, "quarantine/"), "what it was called")
 		require.True(t, e.Held())
-		swept, err := s.DestroyTopic(dead(testIncarnation))
+		swept, err := s.DestroyTopic(deadProof(testIncarnation))
 		require.NoError(t, err)
 		require.Empty(t, swept.Dirs)
-		taken, err := s.DestroyQuarantined(dead(testIncarnation), got.Dir, 0)
+		taken, err := s.DestroyQuarantined(deadProof(testIncarnation), got.Dir, 0)
 		require.NoError(t, err)
 		require.Equal(t, []string{got.Dir}, taken.Dirs)
 		require.NoError(t, s.Close())

@@ -15,10 +15,10 @@ import (
 
 // randomly runs one seed of a random program with random faults.
 func randomly(seed uint64, cfg storage.Config) error {
-	return newWorld(seed, cfg, 4).run(120)
+	return newCrashSim(seed, cfg, 4).run(120)
 }
 
-// Choices of world.frame.
+// Choices of crashSim.frame.
 const (
 	create = iota
 	destroy
@@ -28,7 +28,7 @@ const (
 )
 
 // script is a short run that covers all journal operations. Fault n hits the nth.
-func script(w *world) error {
+func script(w *crashSim) error {
 	steps := []func() error{
 		w.open,
 		w.rounds(create, create, create, create, appendSome, appendSome, appendSome),
@@ -53,7 +53,7 @@ func script(w *world) error {
 	return nil
 }
 
-func (w *world) rounds(choices ...int) func() error {
+func (w *crashSim) rounds(choices ...int) func() error {
 	return func() error {
 		for w.force = choices; len(w.force) > 0; {
 			if err := w.round(false); err != nil {
@@ -64,7 +64,7 @@ func (w *world) rounds(choices ...int) func() error {
 	}
 }
 
-func (w *world) rotation(choices ...int) func() error {
+func (w *crashSim) rotation(choices ...int) func() error {
 	return func() error {
 		w.force = choices
 		return w.round(true)
@@ -80,7 +80,7 @@ func injected(err error) bool {
 func everywhere(seed uint64, cfg storage.Config, every int64) error {
 	for n := 1 + int64(seed)%every; ; n += every {
 		for _, fault := range []error{simfs.ErrCrashed, errInjected} {
-			w := newWorld(seed, cfg, 8)
+			w := newCrashSim(seed, cfg, 8)
 			w.setFault(func(op simfs.Op) error {
 				if op.Seq == n && (fault != errInjected || op.Kind == simfs.OpSync || op.Kind == simfs.OpWrite) {
 					return fault
@@ -102,7 +102,7 @@ func everywhere(seed uint64, cfg storage.Config, every int64) error {
 }
 
 // openEverywhere crashes Open at every second operation, starting at from.
-func openEverywhere(w *world, seed uint64, from int64) error {
+func openEverywhere(w *crashSim, seed uint64, from int64) error {
 	for _, kind := range []simfs.Survival{simfs.Strict, simfs.Random, simfs.Kill} {
 		for m := 1 + (from+int64(kind))%2; ; m += 2 {
 			f := w.fork(kind, seed)
@@ -130,7 +130,7 @@ func openEverywhere(w *world, seed uint64, from int64) error {
 
 // killedOpens repeatedly kills or fails Open at the same sync, then loses power during Open.
 func killedOpens(seed uint64, cfg storage.Config) error {
-	w := newWorld(seed, cfg, 8)
+	w := newCrashSim(seed, cfg, 8)
 	if err := script(w); err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func killedOpens(seed uint64, cfg storage.Config) error {
 	return nil
 }
 
-func killedAtSync(w *world, seed uint64, fault error, n int64) error {
+func killedAtSync(w *crashSim, seed uint64, fault error, n int64) error {
 	f := w
 	for opens := range 8 {
 		f = f.fork(simfs.Kill, seed)
@@ -181,7 +181,7 @@ func killedAtSync(w *world, seed uint64, fault error, n int64) error {
 // that exist only in the page cache.
 func openTwice(seed uint64, cfg storage.Config) error {
 	for _, fault := range []error{nil, simfs.ErrCrashed, errInjected} {
-		w := newWorld(seed, cfg, 8)
+		w := newCrashSim(seed, cfg, 8)
 		n := 0
 		w.setFault(func(op simfs.Op) error {
 			if op.Kind == simfs.OpSync && strings.Contains(op.Path, "journal/checkpoint.") {
@@ -201,7 +201,7 @@ func openTwice(seed uint64, cfg storage.Config) error {
 	return nil
 }
 
-func killAndCut(w *world, seed uint64) error {
+func killAndCut(w *crashSim, seed uint64) error {
 	for m := int64(1); ; m++ {
 		f := w.fork(simfs.Kill, seed)
 		f.setFault(simfs.CrashAt(m))
@@ -235,7 +235,7 @@ func killAndCut(w *world, seed uint64) error {
 // damaged corrupts one position of the journal at a time, after a final empty round, and opens
 // the store.
 func damaged(seed uint64, cfg storage.Config) error {
-	w := newWorld(seed, cfg, 8)
+	w := newCrashSim(seed, cfg, 8)
 	if err := script(w); err != nil {
 		return err
 	}

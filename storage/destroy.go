@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -55,7 +56,7 @@ type KeptDir struct {
 // repeated. If p is rejected, nothing changes and the error is a *proof.Error that matches
 // proof.ErrRefused. DestroyTopic blocks on disk I/O and is safe for concurrent use.
 func (s *Store) DestroyTopic(p proof.Proof) (Destroyed, error) {
-	id := s.home.current()
+	id := s.dataDir.current()
 	inc, err := p.DeadIncarnation(id.ClusterID, id.Epoch)
 	if err != nil {
 		return Destroyed{}, fmt.Errorf("storage: destroy a topic: %w", err)
@@ -72,7 +73,7 @@ func (s *Store) DestroyTopic(p proof.Proof) (Destroyed, error) {
 // st is the replica's state in the journal. The caller, raftlog.Host.Destroy, removes it from
 // the journal afterwards.
 func (s *Store) DestroyReplica(p proof.Proof, st ReplicaState, at time.Time) (Destroyed, error) {
-	id := s.home.current()
+	id := s.dataDir.current()
 	inc, _ := st.Incarnation()
 	if err := p.Covers(id.ClusterID, id.Epoch, inc, uint64(st.Group), uint64(st.Replica)); err != nil {
 		return Destroyed{}, fmt.Errorf("storage: destroy %v: %w", st.Replica, err)
@@ -96,7 +97,7 @@ func (s *Store) DestroyQuarantined(p proof.Proof, dir string, group GroupID) (De
 	if err != nil {
 		return Destroyed{}, err
 	}
-	id := s.home.current()
+	id := s.dataDir.current()
 	q, _ := parseQuarantinedName(base)
 	_, replica, _ := parseReplicaBase(q.replica)
 	if err := p.Covers(id.ClusterID, id.Epoch, q.incarnation, uint64(group), uint64(replica)); err != nil {
@@ -213,15 +214,15 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 	if !ok || !named || !isReplicaBase(replica) || !strings.HasSuffix(replica, "."+strconv.FormatUint(uint64(st.Replica), 10)) {
 		return Destroyed{}, errors.New("invalid replica directory name")
 	}
-	kept, err := s.asideReplica(st, topic, name, inc, base+"."+replica, Reason{ReasonMovedAway, "its place is elsewhere", at})
+	kept, err := s.quarantineReplica(st, topic, name, inc, base+"."+replica, Reason{ReasonMovedAway, "its place is elsewhere", at})
 	if err != nil || len(kept.Kept) > 0 {
 		return kept, err
 	}
 	return s.destroy(true, func(_ string, q quarantinedName) bool { return q.incarnation == inc && q.replica == replica })
 }
 
-// asideReplica moves a replica's directory from its topic directory to quarantine.
-func (s *logSet) asideReplica(st ReplicaState, topic, name string, inc Incarnation, stem string, why Reason) (kept Destroyed, err error) {
+// quarantineReplica moves a replica's directory from its topic directory to quarantine.
+func (s *logSet) quarantineReplica(st ReplicaState, topic, name string, inc Incarnation, stem string, why Reason) (kept Destroyed, err error) {
 	from, err := s.path(st.Dir)
 	if err != nil {
 		return kept, err
@@ -245,7 +246,7 @@ func (s *logSet) asideReplica(st ReplicaState, topic, name string, inc Incarnati
 	if err := replaceFile(s.fs, s.fs.PathJoin(from, markerFile), encodeMarker(name, inc)); err != nil {
 		return kept, err
 	}
-	return kept, s.moveAside(from, stem, why)
+	return kept, s.moveToQuarantine(from, stem, why)
 }
 
 // QuarantineReplica moves the directory of a detached replica to quarantine and gives it its
@@ -270,7 +271,7 @@ func (s *Store) QuarantineReplica(st ReplicaState, why Reason) error {
 	}
 	var kept Destroyed
 	if err == nil {
-		kept, err = s.logs.asideReplica(st, topic, name, inc, base+"."+replica, why)
+		kept, err = s.logs.quarantineReplica(st, topic, name, inc, base+"."+replica, why)
 	}
 	if err == nil && len(kept.Kept) > 0 {
 		err = errors.New(kept.Kept[0].Reason)
@@ -330,7 +331,7 @@ func (s *logSet) isOpenIn(rel string) bool {
 
 // destroy deletes the selected quarantined directories whose markers match their names. If
 // sweeping is true, it skips those held for an operator.
-func (s *logSet) destroy(sweeping bool, meant func(base string, q quarantinedName) bool) (all Destroyed, err error) {
+func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantinedName) bool) (all Destroyed, err error) {
 	s.destroying.Lock()
 	defer s.destroying.Unlock()
 	root := s.fs.PathJoin(s.root, quarantineDir)
@@ -340,25 +341,25 @@ func (s *logSet) destroy(sweeping bool, meant func(base string, q quarantinedNam
 	}
 	for _, base := range bases {
 		q, ok := parseQuarantinedName(base)
-		if !ok || !meant(base, q) {
+		if !ok || !selected(base, q) {
 			continue
 		}
 		path := s.fs.PathJoin(root, base)
-		if sweeping && isHeld(readReason(s.fs, path)) {
+		if skipHeld && isHeld(readReason(s.fs, path)) {
 			continue
 		}
-		if why, err := s.isNot(q, path); err != nil {
+		if why, err := s.markerMismatch(q, path); err != nil {
 			return all, err
 		} else if why != "" {
 			all.Kept = append(all.Kept, KeptDir{Dir: quarantineDir + "/" + base, Reason: why})
 			continue
 		}
-		if !s.startEnding(base) {
+		if !s.startDeleting(base) {
 			all.Kept = append(all.Kept, KeptDir{quarantineDir + "/" + base, beingRead, true})
 			continue
 		}
 		bytes, err := s.unlink(path)
-		s.endEnding(base)
+		s.endDeleting(base)
 		all.Bytes += bytes
 		if err != nil {
 			return all, fmt.Errorf("storage: destroy %s/%s: %w", quarantineDir, base, err)
@@ -372,8 +373,8 @@ func (s *logSet) destroy(sweeping bool, meant func(base string, q quarantinedNam
 	return all, err
 }
 
-// isNot returns why a directory's marker does not match its name, or "" if it does.
-func (s *logSet) isNot(q quarantinedName, path string) (why string, err error) {
+// markerMismatch returns why a directory's marker does not match its name, or "" if it does.
+func (s *logSet) markerMismatch(q quarantinedName, path string) (why string, err error) {
 	text, err := readSmall(s.fs, s.fs.PathJoin(path, markerFile), maxSealedText)
 	switch {
 	case isMissing(err):
@@ -422,13 +423,13 @@ func (s *logSet) unlink(path string) (bytes int64, err error) {
 }
 
 // unlinkIn recursively removes the entries of a directory that stays does not select.
-func (s *logSet) unlinkIn(path string, stays func(string) bool) (bytes int64, err error) {
+func (s *logSet) unlinkIn(path string, keep func(string) bool) (bytes int64, err error) {
 	names, err := listSorted(s.fs, path)
 	if err != nil {
 		return 0, err
 	}
 	for _, name := range names {
-		if stays(name) {
+		if keep(name) {
 			continue
 		}
 		at := s.fs.PathJoin(path, name)
@@ -457,4 +458,32 @@ func (s *logSet) unlinkIn(path string, stays func(string) bool) (bytes int64, er
 		}
 	}
 	return bytes, nil
+}
+
+// clearUnfinished removes the temporary topic directories left by a crash. It runs during Open,
+// and skips directories that hold more than a marker. Errors are ignored: leftovers are
+// harmless, and the next Open tries again.
+func (s *logSet) clearUnfinished() {
+	root := s.fs.PathJoin(s.root, topicsDir)
+	bases, err := subdirs(s.fs, root)
+	if err != nil {
+		return // TopicDirs reports the error
+	}
+	for _, base := range bases {
+		made, unfinished := strings.CutPrefix(base, tempPrefix)
+		if _, _, ok := parseTopicBase(made); !ok || !unfinished {
+			continue
+		}
+		path := s.fs.PathJoin(root, base)
+		names, err := s.fs.List(path)
+		if err != nil || slices.ContainsFunc(names, func(name string) bool { return name != markerFile }) {
+			continue
+		}
+		for _, name := range names {
+			err = errors.Join(err, s.fs.Remove(s.fs.PathJoin(path, name)))
+		}
+		if err == nil {
+			_ = s.fs.Remove(path)
+		}
+	}
 }

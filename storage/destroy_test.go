@@ -25,7 +25,7 @@ func openMember(t require.TestingT, fs storage.FS) *storage.Store {
 	return s
 }
 
-func dead(inc storage.Incarnation) proof.Proof {
+func deadProof(inc storage.Incarnation) proof.Proof {
 	return prooftest.Dead(storage.ClusterID{0xc1}, 2, inc)
 }
 
@@ -43,8 +43,8 @@ func topicWithLog(t require.TestingT, s *storage.Store, name string, inc storage
 	return st
 }
 
-func aside(t require.TestingT, s *storage.Store, name string, inc storage.Incarnation) {
-	require.NoError(t, s.QuarantineTopic(storage.TopicDir{Dir: "topics/" + name + "@" + inc.String()}, because("deleted")))
+func quarantineTopic(t require.TestingT, s *storage.Store, name string, inc storage.Incarnation) {
+	require.NoError(t, s.QuarantineTopic(storage.TopicDir{Dir: "topics/" + name + "@" + inc.String()}, deletedReason("deleted")))
 }
 
 func quarantined(t require.TestingT, s *storage.Store) (dirs []string) {
@@ -67,11 +67,11 @@ func TestDestroyTakesWhatTheProofNames(t *testing.T) {
 	base := "orders@" + testIncarnation.String()
 	for range 2 {
 		topicWithLog(t, s, "orders", testIncarnation)
-		aside(t, s, "orders", testIncarnation)
+		quarantineTopic(t, s, "orders", testIncarnation)
 	}
 	topicWithLog(t, s, "orders", testIncarnation)
 	topicWithLog(t, s, "orders", otherIncarnation)
-	aside(t, s, "orders", otherIncarnation)
+	quarantineTopic(t, s, "orders", otherIncarnation)
 	other := "orders@" + otherIncarnation.String()
 	topicWithLog(t, s, "orders", otherIncarnation)
 
@@ -105,7 +105,7 @@ func TestDestroyTakesWhatTheProofNames(t *testing.T) {
 		require.NoError(t, fs.MkdirAll("/node/quarantine/"+name, 0o755))
 	}
 	strangers := len(quarantined(t, s)) - 6
-	got, err := s.DestroyTopic(dead(testIncarnation))
+	got, err := s.DestroyTopic(deadProof(testIncarnation))
 	require.NoError(t, err)
 	require.Equal(t, []string{"quarantine/" + base + "~1", "quarantine/" + base + "~2"}, got.Dirs)
 	require.Greater(t, got.Bytes, int64(2*3*10))
@@ -120,7 +120,7 @@ func TestDestroyTakesWhatTheProofNames(t *testing.T) {
 	dirs, err := s.TopicDirs()
 	require.NoError(t, err)
 	require.Len(t, dirs, 2, "nothing in topics/ is touched")
-	again, err := s.DestroyTopic(dead(testIncarnation))
+	again, err := s.DestroyTopic(deadProof(testIncarnation))
 	require.NoError(t, err)
 	require.Empty(t, again.Dirs)
 	require.Zero(t, again.Bytes)
@@ -143,7 +143,7 @@ func TestDestroyOneReplica(t *testing.T) {
 	removed := func(r storage.ReplicaID) proof.Proof {
 		return prooftest.Removed(storage.ClusterID{0xc1}, 2, uint64(st.Group), uint64(r))
 	}
-	for _, p := range []proof.Proof{{}, removed(70), dead(otherIncarnation), prooftest.Removed(storage.ClusterID{0xc1}, 3, uint64(st.Group), 7)} {
+	for _, p := range []proof.Proof{{}, removed(70), deadProof(otherIncarnation), prooftest.Removed(storage.ClusterID{0xc1}, 3, uint64(st.Group), 7)} {
 		_, err := s.DestroyReplica(p, st, asideAt)
 		require.ErrorIs(t, err, proof.ErrRefused)
 	}
@@ -178,12 +178,12 @@ func TestDestroyOneReplica(t *testing.T) {
 
 	// A proof of the topic's deletion works too, but not in a directory with a wrong marker.
 	writeFile(t, fs, "/node/"+topicDir+"/INCARNATION", storage.EncodeMarker("orders", otherIncarnation))
-	got, err = s.DestroyReplica(dead(testIncarnation), later, asideAt)
+	got, err = s.DestroyReplica(deadProof(testIncarnation), later, asideAt)
 	require.NoError(t, err)
 	require.Len(t, got.Kept, 1)
 	require.Empty(t, got.Dirs)
 	writeFile(t, fs, "/node/"+topicDir+"/INCARNATION", storage.EncodeMarker("orders", testIncarnation))
-	got, err = s.DestroyReplica(dead(testIncarnation), later, asideAt)
+	got, err = s.DestroyReplica(deadProof(testIncarnation), later, asideAt)
 	require.NoError(t, err)
 	require.Len(t, got.Dirs, 2)
 	require.Empty(t, quarantined(t, s))
@@ -198,15 +198,15 @@ func TestDestroySurvivesACrashAtEveryOperation(t *testing.T) {
 		fs := simfs.New(seed)
 		s := openMember(t, fs)
 		topicWithLog(t, s, "orders", testIncarnation)
-		aside(t, s, "orders", testIncarnation)
+		quarantineTopic(t, s, "orders", testIncarnation)
 		topicWithLog(t, s, "orders", otherIncarnation)
-		aside(t, s, "orders", otherIncarnation)
+		quarantineTopic(t, s, "orders", otherIncarnation)
 		st := topicWithLog(t, s, "bills", otherIncarnation)
 		require.NoError(t, s.Close())
 		return fs, st
 	}
 	destroy := func(s *storage.Store, st storage.ReplicaState) error {
-		_, err := s.DestroyTopic(dead(testIncarnation))
+		_, err := s.DestroyTopic(deadProof(testIncarnation))
 		if err == nil {
 			_, err = s.DestroyReplica(prooftest.Removed(storage.ClusterID{0xc1}, 2, uint64(st.Group), uint64(st.Replica)), st, asideAt)
 		}

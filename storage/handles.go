@@ -181,8 +181,8 @@ func closeAll(victims []*handle) {
 	}
 }
 
-// renew closes the segment's file once it is unpinned, so that the next pin reopens it by name.
-func (h *handles) renew(s *segment) {
+// invalidate closes the segment's file once it is unpinned, so that the next pin reopens it by name.
+func (h *handles) invalidate(s *segment) {
 	h.mu.Lock()
 	var victims []*handle
 	if hd := s.handle; hd != nil {
@@ -217,3 +217,11 @@ func (h *handles) retire(s *segment) {
 	h.mu.Unlock()
 	closeAll(victims)
 }
+
+// defaultOpenFiles returns the size of the handle cache for a process that may
+// have limit files open. Three quarters are left to the host program, to
+// connections and to the metadata database.
+func defaultOpenFiles(limit uint64) int { return int(min(max(limit/4, 8), 16384)) }
+
+// assumedFileLimit stands in for RLIMIT_NOFILE where that is not available.
+const assumedFileLimit = 4096

@@ -181,26 +181,26 @@ func (id Identity) check(path, name, cluster string) error {
 
 // Identity returns the contents of the IDENTITY file. The caller must not modify Genesis. It is
 // safe for concurrent use.
-func (s *Store) Identity() Identity { return s.home.current() }
+func (s *Store) Identity() Identity { return s.dataDir.current() }
 
 // Fresh reports whether Open found the directory empty and initialized it.
-func (s *Store) Fresh() bool { return s.home.fresh }
+func (s *Store) Fresh() bool { return s.dataDir.fresh }
 
 // SetIdentity atomically and durably replaces the IDENTITY file. Changing the nonce or a name
 // is an *IdentityError. After another error, the disk holds either version and Identity still
 // returns the old one. It is safe for concurrent use.
 func (s *Store) SetIdentity(id Identity) error {
 	// Each attempt writes a new file, so none relies on the sync of an earlier one.
-	return s.logs.retrier.Do(func() error { return s.home.set(id) })
+	return s.logs.retrier.Do(func() error { return s.dataDir.set(id) })
 }
 
-func (h *home) current() Identity {
+func (h *dataDir) current() Identity {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.mu.identity
 }
 
-func (h *home) set(id Identity) error {
+func (h *dataDir) set(id Identity) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	path := h.fs.PathJoin(h.dir, identityFile)

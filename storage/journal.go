@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"strconv"
-	"strings"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -74,33 +72,11 @@ type journal struct {
 	}
 }
 
-// journalFile is a file of the journal.
-type journalFile struct {
-	number     uint64
-	size       int64
-	generation uint64 // complete or being written; 0 if none
-	salt       uint64
-}
-
 // tableAt identifies the generation that a copy of the table refers to, if any.
 type tableAt struct{ generation, salt uint64 }
 
-// gone is the reset ID recorded for a destroyed or detached replica.
-const gone = math.MaxUint64
-
-func journalName(number uint64) string {
-	return strconv.FormatUint(number, 10) + journalSuffix
-}
-
-// parseJournalName is the inverse of journalName. It accepts only the canonical form.
-func parseJournalName(name string) (number uint64, ok bool) {
-	digits, ok := strings.CutSuffix(name, journalSuffix)
-	if !ok {
-		return 0, false
-	}
-	number, err := strconv.ParseUint(digits, 10, 64)
-	return number, err == nil && number > 0 && journalName(number) == name
-}
+// resetRemoved is the reset ID recorded for a destroyed or detached replica.
+const resetRemoved = math.MaxUint64
 
 func (j *journal) path(name string) string { return j.fs.PathJoin(j.dir, name) }
 
@@ -316,7 +292,7 @@ func (j *journal) noteSwitched(frames []Frame) {
 		case FrameReset:
 			to = f.Begin.Reset
 		case FrameDestroyed, FrameSetAside:
-			to = gone
+			to = resetRemoved
 		default:
 			continue
 		}
@@ -344,7 +320,7 @@ func (j *journal) isSwitched(st *ReplicaState) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	to, ok := j.mu.switched[st.Replica]
-	return ok && (to == gone || to != st.Log.Reset)
+	return ok && (to == resetRemoved || to != st.Log.Reset)
 }
 
 // close waits for a running round and checkpoint. Later calls return ErrClosed.

@@ -4,9 +4,33 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 
 	"go.uber.org/zap"
 )
+
+// journalFile is a file of the journal.
+type journalFile struct {
+	number     uint64
+	size       int64
+	generation uint64 // complete or being written; 0 if none
+	salt       uint64
+}
+
+func journalName(number uint64) string {
+	return strconv.FormatUint(number, 10) + journalSuffix
+}
+
+// parseJournalName is the inverse of journalName. It accepts only the canonical form.
+func parseJournalName(name string) (number uint64, ok bool) {
+	digits, ok := strings.CutSuffix(name, journalSuffix)
+	if !ok {
+		return 0, false
+	}
+	number, err := strconv.ParseUint(digits, 10, 64)
+	return number, err == nil && number > 0 && journalName(number) == name
+}
 
 // takeFile returns a free or new file for a generation. Even if writing the generation fails,
 // the file is not reused until both copies of the table are past it.

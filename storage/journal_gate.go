@@ -11,7 +11,7 @@ import (
 // A rejection is a bug in the caller. It fails the journal like a write error, because the
 // caller's view of the durable state is wrong.
 type gate struct {
-	replicas  map[ReplicaID]*progress
+	replicas  map[ReplicaID]*replicaProgress
 	destroyed destroyedIDs
 }
 
@@ -54,8 +54,8 @@ func (d *destroyedIDs) add(r ReplicaID) {
 	d.known[r] = true
 }
 
-// progress is a replica's latest state in the journal.
-type progress struct {
+// replicaProgress is a replica's latest state in the journal.
+type replicaProgress struct {
 	group GroupID
 	live  bool
 	reset uint64
@@ -64,10 +64,10 @@ type progress struct {
 }
 
 func newGate(states []ReplicaState, destroyed destroyedIDs) gate {
-	g := gate{replicas: make(map[ReplicaID]*progress, len(states)), destroyed: destroyed}
+	g := gate{replicas: make(map[ReplicaID]*replicaProgress, len(states)), destroyed: destroyed}
 	for i := range states {
 		st := &states[i]
-		g.replicas[st.Replica] = &progress{
+		g.replicas[st.Replica] = &replicaProgress{
 			group: st.Group, live: st.Status == ReplicaLive, reset: st.Log.Reset, hard: st.Hard, last: st.lastIndex(),
 		}
 	}
@@ -104,7 +104,7 @@ func (g *gate) admitFrame(f *Frame) error {
 		if p != nil || f.Begin == nil || f.Begin.Dir == "" || f.Begin.Reset != 0 || f.Begin.Log != nil || f.Replica == 0 {
 			return errors.New("creating a replica requires a new non-zero ID, a directory and no reset")
 		}
-		g.replicas[f.Replica] = &progress{
+		g.replicas[f.Replica] = &replicaProgress{
 			group: f.Group, live: true, hard: beginHard(HardState{}, f.Begin), last: f.Begin.Index,
 		}
 	case FrameReset:
@@ -126,7 +126,7 @@ func (g *gate) admitFrame(f *Frame) error {
 	return nil
 }
 
-func (p *progress) append(hard HardState, entries []Entry) error {
+func (p *replicaProgress) append(hard HardState, entries []Entry) error {
 	last := p.last
 	for i := range entries {
 		e := &entries[i]

@@ -108,7 +108,7 @@ func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
 	// A checkpoint can find the log once it is registered, and must wait until it is open.
 	l.syncing.Lock()
 	defer l.syncing.Unlock()
-	if err := s.own(st.Dir); err != nil {
+	if err := s.verifyMarker(st.Dir); err != nil {
 		return nil, err
 	}
 	if err := s.register(l, st.Log.Reset); err != nil {
@@ -116,10 +116,10 @@ func (s *logSet) openLog(st ReplicaState, damaged bool) (*Log, error) {
 	}
 	var names []string
 	if damaged {
-		err = l.fillActive(st.Log)
+		err = l.padActive(st.Log)
 	}
 	if err == nil {
-		names, err = l.cut(st.Log)
+		names, err = l.truncateTo(st.Log)
 	}
 	if err != nil {
 		s.unregister(l)
@@ -159,8 +159,8 @@ func (l *Log) OnDamage(f func(first Index)) {
 	l.onDamage.Store(&f)
 }
 
-// met calls the OnDamage callback if err is a *DamageError.
-func (l *Log) met(err error, s *segment) {
+// reportCorruption calls the OnDamage callback if err is a *DamageError.
+func (l *Log) reportCorruption(err error, s *segment) {
 	var damage *DamageError
 	if f := l.onDamage.Load(); f != nil && errors.As(err, &damage) {
 		(*f)(s.first.index)

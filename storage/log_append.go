@@ -45,8 +45,8 @@ func (l *Log) publish() {
 }
 
 func (w *writer) append(entries []LogEntry) error {
-	b := w.log.logs.borrow(frameHeader)
-	defer func() { w.log.logs.giveBack(b) }()
+	b := w.log.logs.getBuffer(frameHeader)
+	defer func() { w.log.logs.putBuffer(b) }()
 	buf := (*b)[:0]
 	stream := w.log.shouldStream(entries)
 	defer func() { *b = buf[:0] }()
@@ -142,7 +142,7 @@ func (w *writer) roll() error {
 // makeDir creates the log's directory. It checks the marker first, so that a topic directory
 // that was moved away is not recreated without one.
 func (l *Log) makeDir() error {
-	if err := l.logs.retrier.Do(l.own); err != nil {
+	if err := l.logs.retrier.Do(l.verifyMarker); err != nil {
 		return err
 	}
 	if err := l.logs.retrying().MkdirAll(l.dir, 0o755); err != nil {

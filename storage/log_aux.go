@@ -53,8 +53,8 @@ func (l *Log) writeAux(i Index, data []byte) error {
 
 func (l *Log) auxPath(i Index) string { return l.logs.fs.PathJoin(l.dir, auxName(i)) }
 
-// settleAux syncs a snapshot and renames it. It does not sync the directory.
-func (l *Log) settleAux(i Index) error {
+// commitAux syncs a snapshot and renames it. It does not sync the directory.
+func (l *Log) commitAux(i Index) error {
 	temp := l.auxPath(i) + tempSuffix
 	f, err := l.logs.retrying().OpenReadWrite(temp, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -84,7 +84,7 @@ func (l *Log) RewriteAux(i Index, data []byte) error {
 	}
 	err := l.writeAux(i, data)
 	if err == nil {
-		err = l.settleAux(i)
+		err = l.commitAux(i)
 	}
 	if err == nil {
 		err = syncDir(l.logs.retrying(), l.dir)
@@ -118,7 +118,7 @@ func (l *Log) ReadAux(i Index) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := l.own(); err != nil {
+	if err := l.verifyMarker(); err != nil {
 		return nil, err
 	}
 	path := l.auxPath(i)
@@ -142,8 +142,8 @@ func (l *Log) ReadAux(i Index) ([]byte, error) {
 	return data, nil
 }
 
-// named holds the fields of a table row that determine which files a log needs.
-type named struct {
+// rowFiles holds the fields of a table row that determine which files a log needs.
+type rowFiles struct {
 	reset uint64 // the log's reset ID
 	start Index  // the log holds entries above it
 	aux   Index  // the state snapshot, or 0
@@ -153,10 +153,10 @@ type named struct {
 // snapshots and trimmed segments that neither these rows nor the previous ones need. Errors are
 // ignored: a leftover is deleted after the next open or with the next snapshot.
 func (s *logSet) checkpointed(rows []ReplicaState) {
-	now := map[ReplicaID]named{}
+	now := map[ReplicaID]rowFiles{}
 	for i := range rows {
 		if p := &rows[i].Log; p.AuxIndex != 0 || p.StartIndex > 1 {
-			now[rows[i].Replica] = named{p.Reset, p.StartIndex, p.AuxIndex}
+			now[rows[i].Replica] = rowFiles{p.Reset, p.StartIndex, p.AuxIndex}
 		}
 	}
 	s.mu.Lock()
@@ -182,7 +182,7 @@ func (s *logSet) checkpointed(rows []ReplicaState) {
 // removeAux removes the state snapshots below keep.
 func (l *Log) removeAux(keep Index) {
 	names, err := l.logs.fs.List(l.dir)
-	if err != nil || l.own() != nil {
+	if err != nil || l.verifyMarker() != nil {
 		return
 	}
 	for _, name := range names {

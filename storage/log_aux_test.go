@@ -13,13 +13,13 @@ import (
 )
 
 // snapshot writes a state snapshot at the end of a log.
-func (f *failingLogs) aside(i int) {
+func (f *failingLogs) snapshot(i int) {
 	require.NoError(f.t, f.logs[i].WriteAux(f.states[i].Log.LastIndex, nil))
 	f.states[i].Log = f.logs[i].Position()
 }
 
 // snapshotFiles lists a replica's synced state snapshots.
-func (f *failingLogs) sideFiles(i int) (names []string) {
+func (f *failingLogs) snapshotFiles(i int) (names []string) {
 	all, err := f.fs.List("/node/" + f.states[i].Dir)
 	require.NoError(f.t, err)
 	slices.Sort(all)
@@ -44,7 +44,7 @@ func TestSideFilesGoBehindTheOlderCheckpoint(t *testing.T) {
 		for i := range f.states {
 			if i == 1 || n < 3 {
 				f.write(i, true)
-				f.aside(i)
+				f.snapshot(i)
 			}
 		}
 		states := slices.Clone(f.states)
@@ -52,12 +52,12 @@ func TestSideFilesGoBehindTheOlderCheckpoint(t *testing.T) {
 		require.NoError(t, err)
 		if n == 2 { // it goes on until the checkpoint finds that it failed
 			f.write(0, true)
-			f.aside(0)
+			f.snapshot(0)
 		}
 		err = f.s.Checkpoint(g, states)
 		require.Equal(t, n >= 2, errors.As(err, &failed), "%v", err)
-		require.Len(t, f.sideFiles(1), want)
-		require.Len(t, f.sideFiles(0), min(want, 2))
+		require.Len(t, f.snapshotFiles(1), want)
+		require.Len(t, f.snapshotFiles(0), min(want, 2))
 	}
 	s, err := storage.Open(testConfig(f.fs.Image(simfs.Strict)))
 	require.NoError(t, err)
@@ -76,20 +76,20 @@ func TestSideFilesOfALogThatIsOpenedAgain(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)
 	f.write(1, true)
-	f.aside(1)
+	f.snapshot(1)
 	require.NoError(t, f.checkpoint())
 	f.write(1, true)
-	f.aside(1)
+	f.snapshot(1)
 	states := slices.Clone(f.states)
 	g, err := f.s.Rotate(states, nil)
 	require.NoError(t, err)
 	f.write(1, true)
-	f.aside(1)
+	f.snapshot(1)
 	require.NoError(t, f.logs[1].Close())
 	f.logs[1], err = f.s.OpenLog(f.states[1])
 	require.NoError(t, err)
 	require.NoError(t, f.s.Checkpoint(g, states))
-	require.Len(t, f.sideFiles(1), 3)
+	require.Len(t, f.snapshotFiles(1), 3)
 	require.NoError(t, f.s.Close())
 
 	f.s, err = storage.Open(testConfig(f.fs))

@@ -8,9 +8,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// cut truncates the log at pos: it removes later segments and snapshots and shortens the last
+// truncateTo truncates the log at pos: it removes later segments and snapshots and shortens the last
 // segment. It inspects only names and sizes, and returns the names it found.
-func (l *Log) cut(pos LogPosition) (names []string, err error) {
+func (l *Log) truncateTo(pos LogPosition) (names []string, err error) {
 	if err := checkPosition(pos); err != nil {
 		return nil, fmt.Errorf("storage: log of %v: %w", l.replica, err)
 	}
@@ -24,7 +24,7 @@ func (l *Log) cut(pos LogPosition) (names []string, err error) {
 	if pos.Exists && onlyStaged(names) {
 		return nil, lostError(l.dir, "its files are missing and the replacement copy is incomplete", nil)
 	}
-	plan, err := planCut(names, pos)
+	plan, err := planTruncation(names, pos)
 	if err != nil {
 		return nil, &DamageError{Path: l.dir, Reason: err.Error()}
 	}
@@ -33,7 +33,7 @@ func (l *Log) cut(pos LogPosition) (names []string, err error) {
 		if first := plan.segments[0].index; first != pos.StartIndex+1 {
 			return nil, lostError(l.dir, fmt.Sprintf("the first segment begins with entry %d, not %d", first, pos.StartIndex+1), nil)
 		}
-		if err := l.cutActive(pos); err != nil {
+		if err := l.truncateActive(pos); err != nil {
 			return nil, err
 		}
 	}
@@ -58,8 +58,8 @@ func onlyStaged(names []string) (staged bool) {
 	return staged
 }
 
-// fillActive extends the active segment with zeros to its expected size.
-func (l *Log) fillActive(pos LogPosition) error {
+// padActive extends the active segment with zeros to its expected size.
+func (l *Log) padActive(pos LogPosition) error {
 	names, err := l.logs.fs.List(l.dir)
 	if !pos.Exists || isMissing(err) || onlyStaged(names) {
 		return nil
@@ -88,8 +88,8 @@ func (l *Log) fillActive(pos LogPosition) error {
 	return nil
 }
 
-// cutActive truncates the last segment.
-func (l *Log) cutActive(pos LogPosition) error {
+// truncateActive truncates the last segment.
+func (l *Log) truncateActive(pos LogPosition) error {
 	path := l.logs.fs.PathJoin(l.dir, segmentName(pos.SegIndex, pos.SegOffset))
 	info, err := l.logs.fs.Stat(path)
 	if err != nil {
@@ -109,7 +109,7 @@ func (l *Log) cutActive(pos LogPosition) error {
 }
 
 // begin sets the state of a log whose files are at pos.
-func (l *Log) begin(pos LogPosition, plan cutPlan) {
+func (l *Log) begin(pos LogPosition, plan truncationPlan) {
 	l.mu.Lock() // a checkpoint can already find the log
 	defer l.mu.Unlock()
 	l.mu.start = waypoint{index: pos.StartIndex + 1, offset: pos.NextOffset, termBefore: pos.StartTerm}
@@ -160,17 +160,17 @@ func checkPosition(p LogPosition) error {
 	return nil
 }
 
-// cutPlan says what to do with the files of a log's directory.
-type cutPlan struct {
+// truncationPlan says what to do with the files of a log's directory.
+type truncationPlan struct {
 	segments []waypoint // to keep, oldest first
 	trimmed  []waypoint // below the start: a copy of the table may still name them
 	remove   []string
 }
 
-// planCut decides from the sorted names which files belong to the log at pos. It ignores
+// planTruncation decides from the sorted names which files belong to the log at pos. It ignores
 // unrelated files.
-func planCut(names []string, pos LogPosition) (cutPlan, error) {
-	var plan cutPlan
+func planTruncation(names []string, pos LogPosition) (truncationPlan, error) {
+	var plan truncationPlan
 	for _, name := range names {
 		stem := strings.TrimSuffix(name, indexSuffix)
 		if i, o, ok := parseSegmentName(name); ok {
@@ -195,7 +195,7 @@ func planCut(names []string, pos LogPosition) (cutPlan, error) {
 }
 
 // check compares the kept segments with pos. Names are zero-padded, so they sort by index.
-func (plan *cutPlan) check(pos LogPosition) error {
+func (plan *truncationPlan) check(pos LogPosition) error {
 	if !pos.Exists {
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sort"
+	"sync"
 )
 
 // ErrCompacted is returned for entries that were trimmed from the log.
@@ -47,7 +48,7 @@ func (l *Log) ReadAt(from Offset, maxBytes int, buf []byte) (Read, error) {
 	if from == v.pos.NextOffset {
 		return Read{Buf: buf}, nil
 	}
-	r := reading{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), buf: buf, skipTo: from, limit: v.pos.LastIndex + 1}
+	r := readOp{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), buf: buf, skipTo: from, limit: v.pos.LastIndex + 1}
 	err = r.run(func(p waypoint) bool { return p.offset > from })
 	if errors.Is(err, ErrCompacted) { // trimmed meanwhile
 		err = &OutOfRangeError{Offset: from, Start: l.StartOffset(), End: v.pos.NextOffset}
@@ -71,7 +72,7 @@ func (l *Log) Entries(lo, hi Index, maxBytes int) ([]Entry, error) {
 	case lo >= hi:
 		return nil, nil
 	}
-	r := reading{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), from: lo, limit: hi}
+	r := readOp{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), from: lo, limit: hi}
 	if err := r.run(func(p waypoint) bool { return p.index > lo }); err != nil {
 		return nil, err
 	}
@@ -86,8 +87,8 @@ func (l *Log) Entries(lo, hi Index, maxBytes int) ([]Entry, error) {
 	return entries, nil
 }
 
-// reading holds the state of one read.
-type reading struct {
+// readOp holds the state of one read.
+type readOp struct {
 	view
 	log      *Log
 	maxBytes int64
@@ -100,13 +101,13 @@ type reading struct {
 }
 
 // before reports whether f precedes the requested range.
-func (r *reading) before(f *FrameView) bool {
+func (r *readOp) before(f *FrameView) bool {
 	return f.Index < r.from || r.from == 0 && f.NextOffset() <= r.skipTo
 }
 
 // run performs the read. after reports whether a waypoint is past the start of the first
 // requested frame.
-func (r *reading) run(after func(waypoint) bool) error {
+func (r *readOp) run(after func(waypoint) bool) error {
 	k := sort.Search(len(r.segments), func(k int) bool { return after(r.segments[k].first) }) - 1
 	kept := len(r.buf)
 	for {
@@ -117,14 +118,14 @@ func (r *reading) run(after func(waypoint) bool) error {
 			continue
 		}
 		if err != nil || len(r.frames) > 0 || k+1 == len(r.segments) {
-			r.log.met(err, r.segments[k])
+			r.log.reportCorruption(err, r.segments[k])
 			return err
 		}
 		k++ // all frames in this segment were skipped
 	}
 }
 
-func (r *reading) readSegment(k int, after func(waypoint) bool) error {
+func (r *readOp) readSegment(k int, after func(waypoint) bool) error {
 	s := r.segments[k]
 	hd, end, err := r.pin(k)
 	if err != nil {
@@ -156,7 +157,7 @@ func (r *reading) readSegment(k int, after func(waypoint) bool) error {
 }
 
 // pin returns a reader of segment k, to be closed, and where its frames end.
-func (r *reading) pin(k int) (hd segmentReader, end int64, err error) {
+func (r *readOp) pin(k int) (hd segmentReader, end int64, err error) {
 	hd.seg = r.segments[k]
 	if k+1 == len(r.segments) {
 		return hd, r.pos.SegBytes, nil
@@ -175,7 +176,7 @@ func (r *reading) pin(k int) (hd segmentReader, end int64, err error) {
 const minRead = 4 << 10
 
 // readChunk reads at least one frame from at and returns the position after the last.
-func (r *reading) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint, error) {
+func (r *readOp) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint, error) {
 	base := len(r.buf)
 	size := min(max(r.maxBytes, minRead), r.boundary(hd.seg, at, end)-at.pos)
 	r.buf = grow(r.buf, size)
@@ -184,11 +185,11 @@ func (r *reading) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint
 	}
 	first, payload, err := decodeHeader(r.buf[base:], r.log.group)
 	if err != nil {
-		return at, hd.seg.damage(at.pos, err)
+		return at, hd.seg.corruptionError(at.pos, err)
 	}
 	if need := int64(frameHeader + payload); need > size {
 		if need > end-at.pos {
-			return at, hd.seg.damage(at.pos, fmt.Errorf("entry %d is truncated", first.Index))
+			return at, hd.seg.corruptionError(at.pos, fmt.Errorf("entry %d is truncated", first.Index))
 		}
 		r.buf = grow(r.buf, need-size)
 		if err := hd.readAt(r.buf[base+int(size):], at.pos+size); err != nil {
@@ -205,7 +206,7 @@ func (r *reading) readChunk(hd *segmentReader, at waypoint, end int64) (waypoint
 }
 
 // boundary returns a file position at or after the end of the last requested frame.
-func (r *reading) boundary(s *segment, at waypoint, end int64) int64 {
+func (r *readOp) boundary(s *segment, at waypoint, end int64) int64 {
 	_, next, ok := s.pointBefore(func(p waypoint) bool { return p.index >= r.limit })
 	if ok && next.pos > at.pos && next.pos < end {
 		return next.pos
@@ -215,7 +216,7 @@ func (r *reading) boundary(s *segment, at waypoint, end int64) int64 {
 
 // take verifies the frames in b, which starts at the waypoint at, and keeps the complete ones
 // in the requested range.
-func (r *reading) take(s *segment, b []byte, at waypoint, end int64) (waypoint, error) {
+func (r *readOp) take(s *segment, b []byte, at waypoint, end int64) (waypoint, error) {
 	r.frames = make([]FrameView, 0, countFrames(b, r.maxBytes))
 	var taken int64
 	for at.index < r.limit && len(b) > 0 {
@@ -227,7 +228,7 @@ func (r *reading) take(s *segment, b []byte, at waypoint, end int64) (waypoint, 
 			err = f.follows(at)
 		}
 		if err != nil {
-			return at, s.damage(at.pos, err)
+			return at, s.corruptionError(at.pos, err)
 		}
 		whole := int64(frameHeader + size)
 		if taken > 0 && taken+whole > r.maxBytes {
@@ -235,19 +236,19 @@ func (r *reading) take(s *segment, b []byte, at waypoint, end int64) (waypoint, 
 		}
 		if int64(len(b)) < whole {
 			if at.pos+whole > end {
-				return at, s.damage(at.pos, fmt.Errorf("entry %d is truncated", f.Index))
+				return at, s.corruptionError(at.pos, fmt.Errorf("entry %d is truncated", f.Index))
 			}
 			break
 		}
 		if err := f.setPayload(b, size); err != nil {
-			return at, s.damage(at.pos, err)
+			return at, s.corruptionError(at.pos, err)
 		}
 		if !r.before(&f) {
 			r.frames = append(r.frames, f)
 			taken += whole
 		}
 		b = b[whole:]
-		at = at.behind(&f, size)
+		at = at.advance(&f, size)
 	}
 	return at, nil
 }
@@ -264,14 +265,14 @@ func countFrames(b []byte, maxBytes int64) (n int) {
 }
 
 // checkEnd compares the end of a sealed segment with the start of the next.
-func (r *reading) checkEnd(k int, at waypoint, end int64) error {
+func (r *readOp) checkEnd(k int, at waypoint, end int64) error {
 	if k+1 == len(r.segments) {
 		return nil
 	}
 	next := r.segments[k+1].first
 	whole := at.index == next.index && at.offset == next.offset
 	if (at.pos == end) != whole {
-		return r.segments[k].damage(at.pos, fmt.Errorf("entry %d follows at byte %d of %d, the next segment begins with %d",
+		return r.segments[k].corruptionError(at.pos, fmt.Errorf("entry %d follows at byte %d of %d, the next segment begins with %d",
 			at.index, at.pos, end, next.index))
 	}
 	return nil
@@ -280,4 +281,133 @@ func (r *reading) checkEnd(k int, at waypoint, end int64) error {
 // grow extends b by n bytes of unspecified content.
 func grow(b []byte, n int64) []byte {
 	return slices.Grow(b, int(n))[:len(b)+int(n)]
+}
+
+// Frames appends to buf the verified, encoded frames of a prefix of the entries in [lo, hi):
+// about maxBytes, at least one frame, and none past the end of a segment. next is the index
+// after the last frame. The caller owns the result. Errors are as for Entries, including
+// ErrCompacted for entries trimmed during the call. It is safe for concurrent use and does not
+// block Append.
+func (l *Log) Frames(lo, hi Index, maxBytes int, buf []byte) (_ []byte, next Index, err error) {
+	v, err := l.view()
+	switch {
+	case err != nil:
+		return buf, lo, err
+	case lo <= v.pos.StartIndex:
+		return buf, lo, ErrCompacted
+	case hi > v.pos.LastIndex+1:
+		return buf, lo, ErrBeyond
+	case lo >= hi:
+		return buf, lo, nil
+	}
+	r := readOp{view: v, log: l, maxBytes: int64(max(maxBytes, 1)), buf: buf, from: lo, limit: hi}
+	if err := r.run(func(p waypoint) bool { return p.index > lo }); err != nil {
+		return buf, lo, err
+	}
+	return r.buf, r.frames[len(r.frames)-1].Index + 1, nil
+}
+
+// Term returns the term of entry i, which must be in [StartIndex, LastIndex]. It reads no file
+// if the nearest known positions on both sides have the same term. Errors are as for Entries.
+// It is safe for concurrent use.
+func (l *Log) Term(i Index) (Term, error) {
+	v, err := l.view()
+	switch {
+	case err != nil:
+		return 0, err
+	case i < v.pos.StartIndex:
+		return 0, ErrCompacted
+	case i > v.pos.LastIndex:
+		return 0, ErrBeyond
+	case i == v.pos.StartIndex:
+		return v.pos.StartTerm, nil
+	case i == v.pos.LastIndex || v.pos.StartTerm == v.pos.LastTerm:
+		return v.pos.LastTerm, nil
+	}
+	k := sort.Search(len(v.segments), func(k int) bool { return v.segments[k].first.index > i }) - 1
+	s := v.segments[k]
+	termAfter := v.pos.LastTerm
+	if k+1 < len(v.segments) {
+		termAfter = v.segments[k+1].first.termBefore
+	}
+	at, next, ok := s.pointBefore(func(p waypoint) bool { return p.index > i })
+	if ok {
+		termAfter = next.termBefore
+	}
+	if at.termBefore != 0 && at.termBefore == termAfter {
+		return termAfter, nil
+	}
+	r := readOp{view: v, log: l, maxBytes: 1, from: i, limit: i + 1}
+	return r.term(k)
+}
+
+// term reads the term of entry r.from from segment k.
+func (r *readOp) term(k int) (Term, error) {
+	s := r.segments[k]
+	t, err := r.termOnce(k)
+	var damage *DamageError
+	if errors.As(err, &damage) && s.forgetIndex() {
+		t, err = r.termOnce(k)
+	}
+	r.log.reportCorruption(err, s)
+	return t, err
+}
+
+func (r *readOp) termOnce(k int) (term Term, err error) {
+	s := r.segments[k]
+	hd, end, err := r.pin(k)
+	if err != nil {
+		return 0, err
+	}
+	defer hd.close()
+	at := s.lookup(func(p waypoint) bool { return p.index > r.from }, end)
+	at, err = s.walk(&hd, at, end, func(f *FrameView) bool {
+		term = f.Term
+		return f.Index < r.from
+	})
+	if err == nil && at.index != r.from {
+		err = s.corruptionError(at.pos, errEndsEarly)
+	}
+	return term, err
+}
+
+var errEndsEarly = errors.New("the segment ends too early")
+
+// hintCount is the number of sequential readers per log that can avoid a lookup.
+const hintCount = 8
+
+// hints caches where recent reads ended, so that a sequential read needs no lookup.
+type hints struct {
+	mu   sync.Mutex
+	last []hint // allocated by the first read; most logs are never read
+	next int    // slot to fill next
+}
+
+type hint struct {
+	seg *segment // nil if the slot is free
+	at  waypoint
+}
+
+func (h *hints) add(s *segment, at waypoint) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.last == nil {
+		h.last = make([]hint, hintCount)
+	}
+	h.last[h.next] = hint{s, at}
+	h.next = (h.next + 1) % hintCount
+}
+
+// take returns the cached position of index or, if index is 0, of offset. The reader's next
+// hint reuses the slot, so a fast reader does not evict the others.
+func (h *hints) take(s *segment, offset Offset, index Index) (waypoint, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for i, hint := range h.last {
+		if hint.seg == s && (index != 0 && hint.at.index == index || index == 0 && hint.at.offset == offset) {
+			h.next = i
+			return hint.at, true
+		}
+	}
+	return waypoint{}, false
 }

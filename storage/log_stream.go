@@ -198,7 +198,7 @@ func (l *Log) writeDirectLocked(s *segment, buffered io.WriterAt, p []byte, pos 
 // MaxOpenFiles already.
 func (l *Log) openDirectLocked(s *segment) {
 	set := l.logs
-	if set.directFiles.Add(1) > int64(set.files.max/8) || set.direct == nil || l.own() != nil {
+	if set.directFiles.Add(1) > int64(set.files.max/8) || set.direct == nil || l.verifyMarker() != nil {
 		set.directFiles.Add(-1)
 		return
 	}

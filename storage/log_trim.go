@@ -31,7 +31,7 @@ func (l *Log) Trim(upTo Index, limit, keep int64) error {
 	if start.termBefore, err = l.Term(start.index - 1); err != nil {
 		return fmt.Errorf("storage: trim %s: %w", l.dir, err)
 	}
-	l.letGo(n, start)
+	l.dropSegments(n, start)
 	return nil
 }
 
@@ -102,12 +102,12 @@ func (l *Log) TrimTo(start LogStart) (removed int64, err error) {
 			removed += size
 		}
 	}
-	l.letGo(n, first)
+	l.dropSegments(n, first)
 	return removed, nil
 }
 
-// letGo makes segment n the first of the log. The caller holds writing.
-func (l *Log) letGo(n int, start waypoint) {
+// dropSegments makes segment n the first of the log. The caller holds writing.
+func (l *Log) dropSegments(n int, start waypoint) {
 	pos := &l.writer.pos
 	pos.StartIndex, pos.StartTerm = start.index-1, start.termBefore
 	l.mu.Lock()
@@ -191,7 +191,7 @@ func (l *Log) dropTrimmed(start Index) {
 	l.logs.trimmed.Add(-int64(n))
 	l.mu.trimmed = slices.Clone(l.mu.trimmed[n:])
 	l.mu.Unlock()
-	if n > 0 && l.own() != nil {
+	if n > 0 && l.verifyMarker() != nil {
 		return
 	}
 	for _, s := range drop {

@@ -129,7 +129,7 @@ func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 			v.seek(v.at.index)
 			continue
 		}
-		r := reading{view: view, log: v.log, maxBytes: int64(maxBytes) - n, buf: v.buf, limit: view.pos.LastIndex + 1, skipTo: -1}
+		r := readOp{view: view, log: v.log, maxBytes: int64(maxBytes) - n, buf: v.buf, limit: view.pos.LastIndex + 1, skipTo: -1}
 		if k+1 < len(view.segments) {
 			r.limit = view.segments[k+1].first.index
 		}
@@ -146,7 +146,7 @@ func (v *Verifier) step(maxBytes int, until Index) (n int64, err error) {
 
 // segment verifies segment k up to r.limit, and moves to the next segment at its end. last is
 // the index after the segment's last entry.
-func (v *Verifier) segment(r *reading, k int, last Index) (n int64, err error) {
+func (v *Verifier) segment(r *readOp, k int, last Index) (n int64, err error) {
 	hd, end, err := r.pin(k)
 	if err != nil {
 		return 0, err
@@ -209,7 +209,7 @@ func (v *Verifier) Repair(frames []byte) error {
 	if err := l.failed(); err != nil {
 		return err
 	}
-	if err := l.own(); err != nil {
+	if err := l.verifyMarker(); err != nil {
 		return err
 	}
 	if err := l.drain(); err != nil {
@@ -238,11 +238,11 @@ func (v *Verifier) repair(frames []byte) error {
 		return err
 	}
 	if v.at.pos > max(size, 0) { // the verified bytes were in a file that has since been truncated or unlinked
-		l.logs.files.renew(s)
+		l.logs.files.invalidate(s)
 		v.begin(s.first)
 		return nil
 	}
-	first, end, err := fitting(frames, l.group, v.at, last, l.logs.segmentSize)
+	first, end, err := framesThatFit(frames, l.group, v.at, last, l.logs.segmentSize)
 	switch {
 	case err != nil:
 		return err
@@ -265,7 +265,7 @@ func (v *Verifier) repair(frames []byte) error {
 	}
 	v.fix = end.index - 1
 	if size < 0 {
-		l.logs.files.renew(s)
+		l.logs.files.invalidate(s)
 	}
 	if last != pos.LastIndex {
 		s.size.Store(max(size, end.pos))
@@ -283,7 +283,7 @@ func (v *Verifier) Fits(frames []byte) error {
 	for rest, at := frames, v.at; len(rest) > 0 && err == nil; {
 		var segment []byte
 		at.pos = 0 // the frames may span segments
-		segment, at, err = fitting(rest, v.log.group, at, math.MaxUint64, math.MaxInt64)
+		segment, at, err = framesThatFit(rest, v.log.group, at, math.MaxUint64, math.MaxInt64)
 		rest = rest[len(segment):]
 	}
 	if len(frames) == 0 {
@@ -320,9 +320,9 @@ func (s *segment) fileSize() (int64, error) {
 	return info.Size(), nil
 }
 
-// fitting verifies the frames in b, which must start at the waypoint at. It returns those up to
+// framesThatFit verifies the frames in b, which must start at the waypoint at. It returns those up to
 // entry last that fit in a segment of room bytes, and the position after them.
-func fitting(b []byte, g GroupID, at waypoint, last Index, room int64) ([]byte, waypoint, error) {
+func framesThatFit(b []byte, g GroupID, at waypoint, last Index, room int64) ([]byte, waypoint, error) {
 	rest := b
 	for len(rest) > 0 && at.index <= last {
 		f, size, err := nextFrame(rest, g, at)
@@ -333,7 +333,7 @@ func fitting(b []byte, g GroupID, at waypoint, last Index, room int64) ([]byte, 
 			break
 		}
 		rest = rest[frameHeader+size:]
-		at = at.behind(&f, size)
+		at = at.advance(&f, size)
 	}
 	return b[:len(b)-len(rest)], at, nil
 }

@@ -33,7 +33,7 @@ func TestGoldenFormats(t *testing.T) {
 		"sidefile.hex": storage.EncodeAux(3, 17, []byte("what it knows")),
 		"IDENTITY":     storage.EncodeIdentity(id),
 		"INCARNATION":  storage.EncodeMarker("orders", testIncarnation),
-		"REASON":       storage.EncodeReason("orders@00", because("no record\nnames it")),
+		"REASON":       storage.EncodeReason("orders@00", deletedReason("no record\nnames it")),
 		"FORMAT":       storage.EncodeFormat(),
 	} {
 		path := filepath.Join("testdata", "logs", name)
@@ -123,7 +123,7 @@ func FuzzSealedTexts(f *testing.F) {
 	f.Add(storage.EncodeIdentity(storage.Identity{Name: "n", Genesis: []byte("g")}))
 	f.Add(storage.EncodeIdentity(storage.Identity{Name: "n", Recovering: storage.Recovering{Epoch: 1}, Fenced: 1}))
 	f.Add(storage.EncodeMarker("orders", testIncarnation))
-	f.Add(storage.EncodeReason("a", because("b")))
+	f.Add(storage.EncodeReason("a", deletedReason("b")))
 	f.Add(storage.EncodeFormat())
 	f.Add([]byte("stele topic 1\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {

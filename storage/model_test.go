@@ -117,7 +117,7 @@ func (m model) apply(frames []storage.Frame) {
 }
 
 // compare returns the model as the store recovered it, or how it differs.
-func (w *world) compare(states []storage.ReplicaState, want model) (model, error) {
+func (w *crashSim) compare(states []storage.ReplicaState, want model) (model, error) {
 	if len(states) != len(want) {
 		return nil, fmt.Errorf("%d replicas, want %d", len(states), len(want))
 	}
@@ -135,7 +135,7 @@ func (w *world) compare(states []storage.ReplicaState, want model) (model, error
 	return now, nil
 }
 
-func (w *world) compareOne(st *storage.ReplicaState, r *replicaModel) error {
+func (w *crashSim) compareOne(st *storage.ReplicaState, r *replicaModel) error {
 	if st.Group != r.group || st.Dir != r.dir || (st.Status == storage.ReplicaSetAside) != r.aside {
 		return fmt.Errorf("is %+v", st)
 	}
@@ -168,7 +168,7 @@ func (w *world) compareOne(st *storage.ReplicaState, r *replicaModel) error {
 }
 
 // compareLog opens the replica's log and reads all of it.
-func (w *world) compareLog(st *storage.ReplicaState, r *replicaModel) error {
+func (w *crashSim) compareLog(st *storage.ReplicaState, r *replicaModel) error {
 	if l := w.logs[st.Replica]; l != nil {
 		delete(w.logs, st.Replica) // of the comparison before
 		if err := l.Close(); err != nil {

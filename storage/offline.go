@@ -87,7 +87,7 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 		return fmt.Errorf("storage: no replica %v in %s", r, o.root)
 	}
 	st := o.Replicas[i]
-	if o.succeeded(st) {
+	if o.dirReused(st) {
 		return nil
 	}
 	dir, err := newLogSet(o.fs, o.root, 0, 0).logDir(st)
@@ -121,9 +121,9 @@ func (o *Offline) SideFiles(r ReplicaID) error {
 	return errors.Join(errs...)
 }
 
-// succeeded reports whether a detached replica's directory now belongs to another replica. This
+// dirReused reports whether a detached replica's directory now belongs to another replica. This
 // happens to the metadata group, whose path is fixed, after a forced recovery.
-func (o *Offline) succeeded(st ReplicaState) bool {
+func (o *Offline) dirReused(st ReplicaState) bool {
 	return st.Status == ReplicaSetAside && slices.ContainsFunc(o.Replicas, func(other ReplicaState) bool {
 		return other.Replica != st.Replica && other.Dir == st.Dir
 	})
@@ -166,7 +166,7 @@ type offlineScan struct {
 }
 
 func (s *offlineScan) run() error {
-	if s.o.succeeded(s.st) {
+	if s.o.dirReused(s.st) {
 		return nil
 	}
 	pos := s.st.Log
@@ -274,7 +274,7 @@ func (s *offlineScan) frame(path string, f io.ReaderAt, end int64) (*FrameView, 
 	if err := frame.setPayload(b, size); err != nil {
 		return nil, damage(err)
 	}
-	s.at = s.at.behind(&frame, size)
+	s.at = s.at.advance(&frame, size)
 	return &frame, nil
 }
 

@@ -23,7 +23,7 @@ var purgeSeed = flag.Uint64("purges.seed", 0, "the first of their seeds")
 
 // scheduler interleaves the file system operations of goroutines in a random order. It skips a
 // goroutine that is blocked on a lock.
-type turns struct {
+type scheduler struct {
 	rng     *rand.Rand
 	mu      sync.Mutex
 	on      bool
@@ -37,7 +37,7 @@ type turn struct {
 	wake chan struct{}
 }
 
-func (s *turns) hook(op simfs.Op) error {
+func (s *scheduler) hook(op simfs.Op) error {
 	s.mu.Lock()
 	if !s.on {
 		s.mu.Unlock()
@@ -51,7 +51,7 @@ func (s *turns) hook(op simfs.Op) error {
 }
 
 // run runs the functions to completion and returns a fingerprint of the interleaving.
-func (s *turns) run(all ...func()) uint64 {
+func (s *scheduler) run(all ...func()) uint64 {
 	s.on, s.ended = true, 0
 	for _, f := range all {
 		go func() {
@@ -111,9 +111,9 @@ func TestPurgeBesideOpen(t *testing.T) {
 		s := openMember(t, fs)
 		p := &purge{t: t, fs: fs, s: s}
 		for range min(each, runs) {
-			p.seed, p.turns = seed, turns{rng: rand.New(rand.NewPCG(seed, 11))}
+			p.seed, p.turns = seed, scheduler{rng: rand.New(rand.NewPCG(seed, 11))}
 			fs.SetHook(p.turns.hook)
-			orders[p.life()] = true
+			orders[p.incarnation()] = true
 			opened, late = opened+p.opened, late+p.late
 			seed++
 		}
@@ -131,7 +131,7 @@ type purge struct {
 	fs           *simfs.FS
 	s            *storage.Store
 	seed         uint64
-	turns        turns
+	turns        scheduler
 	opened, late int
 }
 
@@ -172,7 +172,7 @@ func (p *purge) holds(n byte, l *storage.Log, st storage.ReplicaState) {
 
 // incarnation deletes one incarnation while creating the next, and returns the interleaving's
 // fingerprint.
-func (p *purge) life() uint64 {
+func (p *purge) incarnation() uint64 {
 	const old, next = 1, 2
 	p.opened, p.late = 0, 0
 	use := func(who uint64, count *int) func() {
@@ -193,12 +193,12 @@ func (p *purge) life() uint64 {
 		use(2, &p.late),
 		func() {
 			for range 3 {
-				_ = p.s.QuarantineTopic(storage.TopicDir{Dir: p.dir(old)}, because("deleted")) // or it is open, or not there
+				_ = p.s.QuarantineTopic(storage.TopicDir{Dir: p.dir(old)}, deletedReason("deleted")) // or it is open, or not there
 			}
 		},
 		func() {
 			for range 2 {
-				_, err := p.s.DestroyTopic(dead(p.inc(old)))
+				_, err := p.s.DestroyTopic(deadProof(p.inc(old)))
 				require.NoError(p.t, err, "seed %d", p.seed)
 			}
 		},
@@ -214,10 +214,10 @@ func (p *purge) life() uint64 {
 		require.NoError(p.t, d.Foreign, "seed %d", p.seed)
 	}
 	for _, n := range []byte{old, next} {
-		if err := p.s.QuarantineTopic(storage.TopicDir{Dir: p.dir(n)}, because("deleted")); err != nil {
+		if err := p.s.QuarantineTopic(storage.TopicDir{Dir: p.dir(n)}, deletedReason("deleted")); err != nil {
 			require.ErrorContains(p.t, err, "not exist", "seed %d", p.seed)
 		}
-		_, err := p.s.DestroyTopic(dead(p.inc(n)))
+		_, err := p.s.DestroyTopic(deadProof(p.inc(n)))
 		require.NoError(p.t, err, "seed %d", p.seed)
 	}
 	require.Empty(p.t, quarantined(p.t, p.s), "seed %d", p.seed)

@@ -54,13 +54,13 @@ func (s *logSet) quarantine(rel string, reason Reason) error {
 	if l := s.openBelow(rel); l != nil {
 		return fmt.Errorf("storage: quarantine %s: the log of replica %v is open", rel, l.replica)
 	}
-	if err := s.moveAside(from, base, reason); err != nil {
+	if err := s.moveToQuarantine(from, base, reason); err != nil {
 		return fmt.Errorf("storage: quarantine %s: %w", rel, err)
 	}
 	return nil
 }
 
-func (s *logSet) moveAside(from, base string, reason Reason) error {
+func (s *logSet) moveToQuarantine(from, base string, reason Reason) error {
 	if err := reason.Kind.validate(); err != nil {
 		return err
 	}

@@ -32,15 +32,15 @@ const beingRead = "it is being read"
 // quarantineUse tracks, by base name, the directories being read or deleted. It is guarded by
 // logSet.mu.
 type quarantineUse struct {
-	readers map[string]int
-	ending  map[string]bool
+	readers  map[string]int
+	deleting map[string]bool
 }
 
 // startReading protects a directory from deletion. It reports false if one is in progress.
 func (s *logSet) startReading(base string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.use.ending[base] {
+	if s.mu.use.deleting[base] {
 		return false
 	}
 	if s.mu.use.readers == nil {
@@ -58,24 +58,24 @@ func (s *logSet) endReading(base string) {
 	}
 }
 
-// startEnding blocks new readers of a directory. It reports false if it has readers.
-func (s *logSet) startEnding(base string) bool {
+// startDeleting blocks new readers of a directory. It reports false if it has readers.
+func (s *logSet) startDeleting(base string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.use.readers[base] > 0 {
 		return false
 	}
-	if s.mu.use.ending == nil {
-		s.mu.use.ending = map[string]bool{}
+	if s.mu.use.deleting == nil {
+		s.mu.use.deleting = map[string]bool{}
 	}
-	s.mu.use.ending[base] = true
+	s.mu.use.deleting[base] = true
 	return true
 }
 
-func (s *logSet) endEnding(base string) {
+func (s *logSet) endDeleting(base string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.mu.use.ending, base)
+	delete(s.mu.use.deleting, base)
 }
 
 // QuarantineReader reads one quarantined log sequentially. It is not safe for concurrent use.
@@ -89,7 +89,7 @@ type QuarantineReader struct {
 	release func()
 
 	group   GroupID // 0 until known
-	vouched Index   // last index that the journal records as durable, or 0
+	durable Index   // last index that the journal records as durable, or 0
 
 	k    int      // index in names of the current segment
 	file vfs.File // nil if not open
@@ -147,7 +147,7 @@ func openQuarantinedLog(fsys FS, root string, e QuarantineEntry, partition uint3
 			r.log, found = l, true
 		}
 	}
-	if st := r.known(journal); st != nil { // the journal knows which reset is current
+	if st := r.journalState(journal); st != nil { // the journal knows which reset is current
 		for _, l := range e.Logs {
 			if l.Replica == r.log.Replica && l.Partition == partition && l.Reset == st.Log.Reset {
 				r.log = l
@@ -167,10 +167,10 @@ func openQuarantinedLog(fsys FS, root string, e QuarantineEntry, partition uint3
 // open lists the segments, omitting those that the journal records as trimmed.
 func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 	var start Index
-	if st := r.known(journal); st != nil {
+	if st := r.journalState(journal); st != nil {
 		r.group = st.Group
 		if st.Log.Exists && st.Log.Reset == r.log.Reset {
-			r.vouched, start = st.Log.LastIndex, st.Log.StartIndex
+			r.durable, start = st.Log.LastIndex, st.Log.StartIndex
 		}
 	}
 	r.path = r.fs.PathJoin(root, r.log.Dir)
@@ -190,9 +190,9 @@ func (r *QuarantineReader) open(root string, journal []ReplicaState) error {
 	return nil
 }
 
-// known returns the journal's state for this log, or nil. A live replica's state does not apply
+// journalState returns the journal's state for this log, or nil. A live replica's state does not apply
 // to an adopted directory, because the replica has since continued with another log.
-func (r *QuarantineReader) known(journal []ReplicaState) *ReplicaState {
+func (r *QuarantineReader) journalState(journal []ReplicaState) *ReplicaState {
 	i := slices.IndexFunc(journal, func(st ReplicaState) bool { return st.Replica == r.log.Replica })
 	if i < 0 {
 		return nil
@@ -240,7 +240,7 @@ func (r *QuarantineReader) Log() QuarantinedLog { return r.log }
 func (r *QuarantineReader) Group() GroupID { return r.group }
 
 // Vouched returns the last index that the node's journal records as durable in this log, or 0.
-func (r *QuarantineReader) Vouched() Index { return r.vouched }
+func (r *QuarantineReader) Vouched() Index { return r.durable }
 
 // Next returns the index of the next entry. After an error it is the first unreadable entry.
 func (r *QuarantineReader) Next() Index { return r.at.index }
@@ -284,15 +284,15 @@ func (r *QuarantineReader) read() (FrameView, error) {
 		i, o, _ := parseSegmentName(r.names[r.k])
 		if i != r.at.index || o != r.at.offset {
 			r.k-- // so that Skip moves to that segment
-			return FrameView{}, r.damage(fmt.Sprintf("want entry %d at offset %d next, but the next segment is %s", r.at.index, r.at.offset, r.names[r.k+1]), nil)
+			return FrameView{}, r.corruptionError(fmt.Sprintf("want entry %d at offset %d next, but the next segment is %s", r.at.index, r.at.offset, r.names[r.k+1]), nil)
 		}
 	}
 }
 
 // atEnd returns io.EOF, or a *DamageError if the journal expects more entries.
 func (r *QuarantineReader) atEnd() error {
-	if r.at.index <= r.vouched {
-		return &DamageError{Path: r.path, Reason: fmt.Sprintf("the log ends before entry %d, but the journal records entries up to %d", r.at.index, r.vouched)}
+	if r.at.index <= r.durable {
+		return &DamageError{Path: r.path, Reason: fmt.Sprintf("the log ends before entry %d, but the journal records entries up to %d", r.at.index, r.durable)}
 	}
 	return io.EOF
 }
@@ -305,11 +305,11 @@ func (r *QuarantineReader) openFile() error {
 		}
 	}
 	if err != nil {
-		return r.damage("cannot be opened", err)
+		return r.corruptionError("cannot be opened", err)
 	}
 	info, err := f.Stat()
 	if err != nil {
-		return errors.Join(r.damage("cannot be read", err), f.Close())
+		return errors.Join(r.corruptionError("cannot be read", err), f.Close())
 	}
 	r.file, r.size, r.buf, r.from = f, info.Size(), r.buf[:0], 0
 	return nil
@@ -322,7 +322,7 @@ func (r *QuarantineReader) closeFile() {
 	}
 }
 
-func (r *QuarantineReader) damage(reason string, err error) error {
+func (r *QuarantineReader) corruptionError(reason string, err error) error {
 	path := r.path
 	if r.k < len(r.names) {
 		path = r.fs.PathJoin(path, r.names[r.k])
@@ -348,15 +348,15 @@ func (r *QuarantineReader) frame() (FrameView, error) {
 		err = fmt.Errorf("entry %d is truncated", f.Index)
 	}
 	if err != nil {
-		return FrameView{}, r.damage(err.Error(), nil)
+		return FrameView{}, r.corruptionError(err.Error(), nil)
 	}
 	if b, err = r.bytes(whole); err != nil {
 		return FrameView{}, err
 	}
 	if err := f.setPayload(b, size); err != nil {
-		return FrameView{}, r.damage(err.Error(), nil)
+		return FrameView{}, r.corruptionError(err.Error(), nil)
 	}
-	r.at = r.at.behind(&f, size)
+	r.at = r.at.advance(&f, size)
 	return f, nil
 }
 
@@ -379,7 +379,7 @@ func (r *QuarantineReader) bytes(n int64) ([]byte, error) {
 		r.buf = grow(r.buf[:0], size)
 		if _, err := r.file.ReadAt(r.buf, r.at.pos); err != nil {
 			r.buf = r.buf[:0]
-			return nil, r.damage("cannot be read", err)
+			return nil, r.corruptionError("cannot be read", err)
 		}
 		r.from, at = r.at.pos, 0
 	}

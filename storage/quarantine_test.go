@@ -22,13 +22,13 @@ import (
 
 // quarantinedLog creates a node with a quarantined topic whose partition 0 holds entries. It
 // returns the directory, the replica's journal state and the log's path.
-func asideLog(t require.TestingT, fs storage.FS, entries []storage.LogEntry) (s *storage.Store, dir string, st storage.ReplicaState, path string) {
+func quarantinedLog(t require.TestingT, fs storage.FS, entries []storage.LogEntry) (s *storage.Store, dir string, st storage.ReplicaState, path string) {
 	s = openMember(t, fs)
 	l := openLog(t, s, emptyPosition())
 	require.NoError(t, l.Append(entries))
 	st = replicaAt(7, l.Position())
 	require.NoError(t, l.Close())
-	aside(t, s, "orders", testIncarnation)
+	quarantineTopic(t, s, "orders", testIncarnation)
 	st.Status = storage.ReplicaSetAside
 	dir = "quarantine/orders@" + testIncarnation.String() + "~1"
 	return s, dir, st, "/node/" + dir + "/0.7"
@@ -68,7 +68,7 @@ func readAll(t require.TestingT, r *storage.QuarantineReader, entries []storage.
 func TestAQuarantineIsDescribed(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(3, 60, 400)
-	s, dir, _, path := asideLog(t, fs, entries)
+	s, dir, _, path := quarantinedLog(t, fs, entries)
 	defer s.Close()
 	e, err := s.Describe(dir)
 	require.NoError(t, err)
@@ -161,7 +161,7 @@ func segmentFiles(t require.TestingT, fs storage.FS, dir string) map[string][]by
 // Property: X1
 func TestNoNameLeadsOutOfTheQuarantine(t *testing.T) {
 	fs := simfs.New(1)
-	s, dir, _, _ := asideLog(t, fs, history(3, 5, 10))
+	s, dir, _, _ := quarantinedLog(t, fs, history(3, 5, 10))
 	defer s.Close()
 	require.NoError(t, fs.MkdirAll("/node/topics/x~1", 0o755))
 	require.NoError(t, fs.MkdirAll("/node/quarantine/a/b~1", 0o755))
@@ -174,7 +174,7 @@ func TestNoNameLeadsOutOfTheQuarantine(t *testing.T) {
 		require.ErrorIs(t, err, storage.ErrNotQuarantined, "%q", name)
 		_, err = s.ReadQuarantined(name, 0, 0, nil)
 		require.ErrorIs(t, err, storage.ErrNotQuarantined, "%q", name)
-		_, err = s.DestroyQuarantined(dead(testIncarnation), name, 0)
+		_, err = s.DestroyQuarantined(deadProof(testIncarnation), name, 0)
 		require.ErrorIs(t, err, storage.ErrNotQuarantined, "%q", name)
 	}
 	require.Len(t, quarantined(t, s), 1)
@@ -188,7 +188,7 @@ func TestNoNameLeadsOutOfTheQuarantine(t *testing.T) {
 func TestAQuarantinedLogIsRead(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(4, 80, 900)
-	s, dir, st, _ := asideLog(t, fs, entries)
+	s, dir, st, _ := quarantinedLog(t, fs, entries)
 	for _, journal := range [][]storage.ReplicaState{nil, {st}} {
 		r, err := s.ReadQuarantined(dir, 0, 0, journal)
 		require.NoError(t, err)
@@ -239,7 +239,7 @@ func TestAQuarantinedLogIsRead(t *testing.T) {
 func TestDamageInQuarantineIsFound(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(5, 40, 700)
-	s, dir, _, path := asideLog(t, fs, entries)
+	s, dir, _, path := quarantinedLog(t, fs, entries)
 	defer s.Close()
 	files := segmentFiles(t, fs, path)
 	require.Greater(t, len(files), 3)
@@ -302,7 +302,7 @@ func TestWhatIsMissingInQuarantineIsTold(t *testing.T) {
 		"the last one's size": {harm: func(fs *simfs.FS, names []string) { _ = fs.Truncate(names[len(names)-1], 0) }, vouched: 1, lost: true, lostAtEnd: true},
 	} {
 		fs := simfs.New(1)
-		s, dir, st, path := asideLog(t, fs, entries)
+		s, dir, st, path := quarantinedLog(t, fs, entries)
 		var names []string
 		list, err := fs.List(path)
 		require.NoError(t, err)
@@ -351,7 +351,7 @@ func shorten(fs *simfs.FS, name string, by int64) {
 // Property: S11
 func TestAQuarantinedFrameClaimsNoMemory(t *testing.T) {
 	fs := simfs.New(1)
-	s, dir, _, path := asideLog(t, fs, history(7, 3, 10))
+	s, dir, _, path := quarantinedLog(t, fs, history(7, 3, 10))
 	defer s.Close()
 	files := segmentFiles(t, fs, path)
 	for name := range files {
@@ -374,7 +374,7 @@ func TestAQuarantinedFrameClaimsNoMemory(t *testing.T) {
 func TestReadersKeepWhatTheyRead(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(8, 40, 700)
-	s, dir, st, _ := asideLog(t, fs, entries)
+	s, dir, st, _ := quarantinedLog(t, fs, entries)
 	defer s.Close()
 	r, err := s.ReadQuarantined(dir, 0, 0, nil)
 	require.NoError(t, err)
@@ -383,12 +383,12 @@ func TestReadersKeepWhatTheyRead(t *testing.T) {
 	second.Close()
 	second.Close()
 	for _, destroy := range []func() (storage.Destroyed, error){
-		func() (storage.Destroyed, error) { return s.DestroyTopic(dead(testIncarnation)) },
-		func() (storage.Destroyed, error) { return s.DestroyQuarantined(dead(testIncarnation), dir, 0) },
+		func() (storage.Destroyed, error) { return s.DestroyTopic(deadProof(testIncarnation)) },
+		func() (storage.Destroyed, error) { return s.DestroyQuarantined(deadProof(testIncarnation), dir, 0) },
 		func() (storage.Destroyed, error) {
 			st := st
 			st.Dir = "topics/orders@" + testIncarnation.String() + "/0.7"
-			return s.DestroyTopic(dead(testIncarnation))
+			return s.DestroyTopic(deadProof(testIncarnation))
 		},
 	} {
 		got, err := destroy()
@@ -410,7 +410,7 @@ func TestReadersKeepWhatTheyRead(t *testing.T) {
 		}
 		return nil
 	})
-	got, err := s.DestroyQuarantined(dead(testIncarnation), dir, 0)
+	got, err := s.DestroyQuarantined(deadProof(testIncarnation), dir, 0)
 	fs.SetHook(nil)
 	require.NoError(t, err)
 	require.Equal(t, []string{dir}, got.Dirs)
@@ -423,7 +423,7 @@ func TestReadersKeepWhatTheyRead(t *testing.T) {
 // A directory that is removed by hand during a read is not reported as corrupt.
 func TestAQuarantineThatVanishesIsNotDamaged(t *testing.T) {
 	fs := simfs.New(1)
-	s, dir, _, _ := asideLog(t, fs, history(9, 40, 700))
+	s, dir, _, _ := quarantinedLog(t, fs, history(9, 40, 700))
 	defer s.Close()
 	r, err := s.ReadQuarantined(dir, 0, 0, nil)
 	require.NoError(t, err)
@@ -454,7 +454,7 @@ func TestDestroyFollowsNoLink(t *testing.T) {
 	id.ClusterID, id.Epoch, id.Node = storage.ClusterID{0xc1}, 2, 1
 	require.NoError(t, s.SetIdentity(id))
 	topicWithLog(t, s, "orders", testIncarnation)
-	aside(t, s, "orders", testIncarnation)
+	quarantineTopic(t, s, "orders", testIncarnation)
 	dir := "quarantine/orders@" + testIncarnation.String() + "~1"
 	outside := filepath.Join(root, "outside", "below")
 	require.NoError(t, os.MkdirAll(outside, 0o755))
@@ -464,7 +464,7 @@ func TestDestroyFollowsNoLink(t *testing.T) {
 	}
 	_, err = s.Describe(dir)
 	require.NoError(t, err)
-	got, err := s.DestroyTopic(dead(testIncarnation))
+	got, err := s.DestroyTopic(deadProof(testIncarnation))
 	require.NoError(t, err)
 	require.Equal(t, []string{dir}, got.Dirs)
 	require.NoDirExists(t, filepath.Join(cfg.Dir, dir))
@@ -477,10 +477,10 @@ func TestDestroyFollowsNoLink(t *testing.T) {
 func TestDestroyTakesALinkForALink(t *testing.T) {
 	for what, destroy := range map[string]func(s *storage.Store, dir string) (storage.Destroyed, error){
 		"by its life": func(s *storage.Store, _ string) (storage.Destroyed, error) {
-			return s.DestroyTopic(dead(testIncarnation))
+			return s.DestroyTopic(deadProof(testIncarnation))
 		},
 		"by its name": func(s *storage.Store, dir string) (storage.Destroyed, error) {
-			return s.DestroyQuarantined(dead(testIncarnation), dir, 0)
+			return s.DestroyQuarantined(deadProof(testIncarnation), dir, 0)
 		},
 	} {
 		root, disk := t.TempDir(), storage.DiskFS()
@@ -492,7 +492,7 @@ func TestDestroyTakesALinkForALink(t *testing.T) {
 		id.ClusterID, id.Epoch, id.Node = storage.ClusterID{0xc1}, 2, 1
 		require.NoError(t, s.SetIdentity(id))
 		topicWithLog(t, s, "orders", testIncarnation)
-		aside(t, s, "orders", testIncarnation)
+		quarantineTopic(t, s, "orders", testIncarnation)
 		dir := "quarantine/orders@" + testIncarnation.String() + "~1"
 		outside := filepath.Join(root, "outside")
 		require.NoError(t, os.Rename(filepath.Join(cfg.Dir, dir), outside))
@@ -515,10 +515,10 @@ func TestDestroyTakesALinkForALink(t *testing.T) {
 // Property: X1
 func TestDestroyQuarantinedTakesOne(t *testing.T) {
 	fs := simfs.New(1)
-	s, dir, _, _ := asideLog(t, fs, history(1, 5, 10))
+	s, dir, _, _ := quarantinedLog(t, fs, history(1, 5, 10))
 	defer s.Close()
 	topicWithLog(t, s, "orders", testIncarnation)
-	aside(t, s, "orders", testIncarnation)
+	quarantineTopic(t, s, "orders", testIncarnation)
 	replica := "orders@" + testIncarnation.String() + ".0.9~1"
 	require.NoError(t, fs.MkdirAll("/node/quarantine/"+replica, 0o755))
 	writeFile(t, fs, "/node/quarantine/"+replica+"/INCARNATION", storage.EncodeMarker("orders", testIncarnation))
@@ -531,12 +531,12 @@ func TestDestroyQuarantinedTakesOne(t *testing.T) {
 		p     proof.Proof
 	}{
 		"the zero value":                  {dir, 0, proof.Proof{}},
-		"another incarnation":             {dir, 0, dead(otherIncarnation)},
+		"another incarnation":             {dir, 0, deadProof(otherIncarnation)},
 		"an older epoch":                  {dir, 0, prooftest.Dead(cluster, 1, testIncarnation)},
 		"a replica, for a topic":          {dir, 3, prooftest.Removed(cluster, 2, 3, 7)},
 		"another replica":                 {replica, 3, prooftest.Removed(cluster, 2, 3, 7)},
 		"another group":                   {replica, 4, prooftest.Removed(cluster, 2, 3, 9)},
-		"no topic's name":                 {"meta~1", 0, dead(testIncarnation)},
+		"no topic's name":                 {"meta~1", 0, deadProof(testIncarnation)},
 		"no topic's name, and no replica": {"meta~1", 3, prooftest.Removed(cluster, 2, 3, 9)},
 	} {
 		_, err := s.DestroyQuarantined(c.p, c.dir, c.group)
@@ -546,7 +546,7 @@ func TestDestroyQuarantinedTakesOne(t *testing.T) {
 	got, err := s.DestroyQuarantined(prooftest.Removed(cluster, 2, 3, 9), replica, 3)
 	require.NoError(t, err)
 	require.Equal(t, []string{"quarantine/" + replica}, got.Dirs)
-	got, err = s.DestroyQuarantined(dead(testIncarnation), dir, 0)
+	got, err = s.DestroyQuarantined(deadProof(testIncarnation), dir, 0)
 	require.NoError(t, err)
 	require.Equal(t, []string{dir}, got.Dirs)
 	require.Positive(t, got.Bytes)
@@ -557,7 +557,7 @@ func TestDestroyQuarantinedTakesOne(t *testing.T) {
 func TestTheLogOfAResetIsRead(t *testing.T) {
 	fs := simfs.New(1)
 	entries := history(10, 40, 700)
-	s, dir, st, path := asideLog(t, fs, entries)
+	s, dir, st, path := quarantinedLog(t, fs, entries)
 	defer s.Close()
 	later := path + "/" + fmt.Sprintf("%020d.reset", 77)
 	require.NoError(t, fs.MkdirAll(later, 0o755))

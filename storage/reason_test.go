@@ -15,7 +15,7 @@ import (
 var asideAt = time.UnixMilli(1_796_000_000_123).UTC()
 
 // deletedReason returns a Reason of kind ReasonDeleted.
-func because(text string) storage.Reason {
+func deletedReason(text string) storage.Reason {
 	return storage.Reason{Kind: storage.ReasonDeleted, Text: text, At: asideAt}
 }
 
@@ -33,7 +33,7 @@ func TestAnOlderReasonIsRead(t *testing.T) {
 // A Reason round-trips, with its time in milliseconds or zero.
 func TestAReasonIsReadAsItWasWritten(t *testing.T) {
 	for _, why := range []storage.Reason{
-		because("x"),
+		deletedReason("x"),
 		{Kind: storage.ReasonLonger, Text: "\"a\"\nb\xff"},
 		{Kind: "of-a-newer-release", At: asideAt},
 		{Kind: storage.ReasonForeign, At: time.UnixMilli(-1).UTC()},
@@ -43,7 +43,7 @@ func TestAReasonIsReadAsItWasWritten(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, why, have)
 		_, _, err = storage.DecodeReason(storage.SealText([]byte(strings.Replace(string(b[:len(b)-16]), " 2\n", " 3\n", 1))))
-		require.ErrorContains(t, err, "format version 3, this build knows 1 to 2")
+		require.ErrorContains(t, err, "format version 3, this release supports 1 to 2")
 	}
 	_, have, err := storage.DecodeReason(storage.EncodeReason("a", storage.Reason{Kind: "k", At: asideAt.Add(time.Microsecond)}))
 	require.NoError(t, err)

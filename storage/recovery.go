@@ -111,7 +111,7 @@ func openJournal(cfg Config, adopted bool) (*journal, []ReplicaState, error) {
 	j.logger.Info("journal recovered", zap.Int("replicas", len(r.states)),
 		zap.Uint64("generation", r.end.generation), zap.Int64("end", r.end.offset), zap.Int64("proven", r.proven.offset))
 	j.logRepairs(r)
-	if err := j.settle(r); err != nil {
+	if err := j.makeDurable(r); err != nil {
 		return nil, nil, errors.Join(err, j.close())
 	}
 	if err := j.openSyncedEnd(); err != nil {
@@ -134,8 +134,8 @@ func (j *journal) logRepairs(r *recovered) {
 	}
 }
 
-// settle makes the recovered state durable by writing it as a new generation.
-func (j *journal) settle(r *recovered) error {
+// makeDurable makes the recovered state durable by writing it as a new generation.
+func (j *journal) makeDurable(r *recovered) error {
 	t := r.copies[r.newest]
 	j.key = t.key
 	j.mu.files = r.files
@@ -156,7 +156,7 @@ func (j *journal) settle(r *recovered) error {
 	if err := syncDir(j.fs, j.dir); err != nil {
 		return fmt.Errorf("storage: sync %s: %w", j.dir, err)
 	}
-	if r.rivals >= 2 {
+	if r.unproven >= 2 {
 		if err := j.proveNewest(r, durable); err != nil {
 			return err
 		}
@@ -234,7 +234,7 @@ func (j *journal) ensure(home string, adopted bool) error {
 		return fmt.Errorf("storage: list %s: %w", home, err)
 	}
 	for _, n := range names {
-		known := ignoredInHome(n) || n == lockFile || n == formatFile || n == identityFile || strings.HasSuffix(n, tempSuffix)
+		known := ignoredInDataDir(n) || n == lockFile || n == formatFile || n == identityFile || strings.HasSuffix(n, tempSuffix)
 		if adopted || !known {
 			return &DamageError{Path: j.dir, Reason: "is missing"}
 		}

@@ -16,7 +16,7 @@ type recovered struct {
 	end       position // of the last valid round
 	lastRound *round   // the last valid round
 	proven    position // see recovery.go
-	rivals    int      // complete generations above proven, the newest included
+	unproven  int      // complete generations above proven, the newest included
 
 	atProven []ReplicaState // as of proven
 	after    []Frame        // what follows proven, without carries
@@ -120,7 +120,7 @@ func (r *recovered) readFiles(s *scan) error {
 	if err := s.search(newest, r.end.offset); err != nil {
 		return err
 	}
-	if err := r.settleProven(p); err != nil {
+	if err := r.findProvenEnd(p); err != nil {
 		return err
 	}
 	r.noteFiles(s)
@@ -184,9 +184,9 @@ func (r *recovered) replayChain(s *scan, chain []link) (*replay, error) {
 	return p, nil
 }
 
-// settleProven determines the proven end, and captures the states there and at the end of the
+// findProvenEnd determines the proven end, and captures the states there and at the end of the
 // journal.
-func (r *recovered) settleProven(p *replay) error {
+func (r *recovered) findProvenEnd(p *replay) error {
 	last := r.lastRound
 	switch {
 	case last.offset > 0:
@@ -218,7 +218,7 @@ func (r *recovered) noteFiles(s *scan) {
 		if f.complete {
 			note.generation, note.salt = f.first.generation, f.first.salt
 			if f.first.generation > r.proven.generation {
-				r.rivals++
+				r.unproven++
 			}
 		}
 		r.files = append(r.files, note)

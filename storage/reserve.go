@@ -33,10 +33,10 @@ import (
 // before the next poll, and the journal fails. Releasing all ballast at the threshold would
 // just hand it to that writer.
 const (
-	reserveDir     = "reserve"
-	ballastSuffix  = ".ballast"
-	ballastPieces  = 8  // together half of the reserve
-	rebuildPatient = 10 // polls to wait before adding ballast after the disk was full
+	reserveDir    = "reserve"
+	ballastSuffix = ".ballast"
+	ballastPieces = 8  // together half of the reserve
+	rebuildDelay  = 10 // polls to wait before adding ballast after the disk was full
 )
 
 // Space describes the disk space available to a node.
@@ -99,7 +99,7 @@ func (r *reserve) poll() (Space, error) {
 		r.mu.patient--
 	default:
 		if err := r.addLocked(); err != nil {
-			r.mu.patient = rebuildPatient
+			r.mu.patient = rebuildDelay
 			r.logger.Warn("cannot create a ballast file for the disk reserve", zap.String("dir", r.root), zap.Error(err))
 		}
 	}
@@ -121,15 +121,15 @@ func (r *reserve) free() (int64, error) {
 	return int64(min(usage.AvailBytes, 1<<62)), nil
 }
 
-// giveBack deletes a piece after a write found the disk full, and reports whether there was
+// releaseBallast deletes a piece after a write found the disk full, and reports whether there was
 // one.
-func (r *reserve) giveBack() bool {
+func (r *reserve) releaseBallast() bool {
 	if r.size == 0 {
 		return false
 	}
 	r.mu.Lock()
 	r.findLocked()
-	r.mu.met, r.mu.patient = true, rebuildPatient
+	r.mu.met, r.mu.patient = true, rebuildDelay
 	gave := r.dropLocked()
 	r.mu.Unlock()
 	if r.onFull != nil {
@@ -259,44 +259,44 @@ type reserveFS struct {
 	reserve *reserve
 }
 
-// again retries f while it fails for lack of space and ballast can be deleted.
-func (fs reserveFS) again(f func() error) {
-	for isNoSpace(f()) && fs.reserve.giveBack() {
+// retry retries f while it fails for lack of space and ballast can be deleted.
+func (fs reserveFS) retry(f func() error) {
+	for isNoSpace(f()) && fs.reserve.releaseBallast() {
 	}
 }
 
 func (fs reserveFS) Create(name string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
-	fs.again(func() error { f, err = fs.FS.Create(name, c); return err })
+	fs.retry(func() error { f, err = fs.FS.Create(name, c); return err })
 	return fs.file(f, err)
 }
 
 func (fs reserveFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (f vfs.File, err error) {
-	fs.again(func() error { f, err = fs.FS.OpenReadWrite(name, c, opts...); return err })
+	fs.retry(func() error { f, err = fs.FS.OpenReadWrite(name, c, opts...); return err })
 	return fs.file(f, err)
 }
 
 func (fs reserveFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
-	fs.again(func() error { f, err = fs.FS.ReuseForWrite(from, to, c); return err })
+	fs.retry(func() error { f, err = fs.FS.ReuseForWrite(from, to, c); return err })
 	return fs.file(f, err)
 }
 
 func (fs reserveFS) Link(from, to string) (err error) {
-	fs.again(func() error { err = fs.FS.Link(from, to); return err })
+	fs.retry(func() error { err = fs.FS.Link(from, to); return err })
 	return err
 }
 
 func (fs reserveFS) Rename(from, to string) (err error) {
-	fs.again(func() error { err = fs.FS.Rename(from, to); return err })
+	fs.retry(func() error { err = fs.FS.Rename(from, to); return err })
 	return err
 }
 
 func (fs reserveFS) Truncate(name string, size int64) (err error) {
-	fs.again(func() error { err = fs.FS.Truncate(name, size); return err })
+	fs.retry(func() error { err = fs.FS.Truncate(name, size); return err })
 	return err
 }
 
 func (fs reserveFS) MkdirAll(dir string, perm os.FileMode) (err error) {
-	fs.again(func() error { err = fs.FS.MkdirAll(dir, perm); return err })
+	fs.retry(func() error { err = fs.FS.MkdirAll(dir, perm); return err })
 	return err
 }
 
@@ -327,7 +327,7 @@ func unreserved(f vfs.File) vfs.File {
 
 // Write resumes a short write after deleting ballast.
 func (f reserveFile) Write(b []byte) (done int, err error) {
-	f.fs.again(func() error {
+	f.fs.retry(func() error {
 		var n int
 		n, err = f.File.Write(b[done:])
 		done += n
@@ -337,7 +337,7 @@ func (f reserveFile) Write(b []byte) (done int, err error) {
 }
 
 func (f reserveFile) WriteAt(b []byte, off int64) (done int, err error) {
-	f.fs.again(func() error {
+	f.fs.retry(func() error {
 		var n int
 		n, err = f.File.WriteAt(b[done:], off+int64(done))
 		done += n
@@ -347,6 +347,6 @@ func (f reserveFile) WriteAt(b []byte, off int64) (done int, err error) {
 }
 
 func (f reserveFile) Preallocate(off, length int64) (err error) {
-	f.fs.again(func() error { err = f.File.Preallocate(off, length); return err })
+	f.fs.retry(func() error { err = f.File.Preallocate(off, length); return err })
 	return err
 }

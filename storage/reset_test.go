@@ -76,7 +76,7 @@ func TestResetsNeedTheirOrder(t *testing.T) {
 	for _, rule := range []string{"", stagedNotSynced, unlinkedEarly} {
 		found := false
 		for seed := range uint64(20) {
-			w := newWorld(seed, testConfig(nil), 4)
+			w := newCrashSim(seed, testConfig(nil), 4)
 			w.broken = rule
 			for _, step := range []func() error{
 				w.open, w.rounds(create, appendSome, appendSome, appendSome), w.applySome, w.applySome,

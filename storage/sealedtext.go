@@ -62,8 +62,8 @@ func sealedVersion(kind string, text []byte) (version int, err error) {
 
 const sealSize = len("crc32c 00000000\n")
 
-// sealHolds reports whether a text's last line is the checksum of what is before it.
-func sealHolds(text []byte) bool {
+// checksumMatches reports whether a text's last line is the checksum of what is before it.
+func checksumMatches(text []byte) bool {
 	n := len(text) - sealSize
 	return n >= 0 && string(text[n:]) == fmt.Sprintf("crc32c %08x\n", codec.Checksum(text[:n]))
 }
@@ -74,7 +74,7 @@ func decodeSealed(text []byte, keys ...string) ([]string, error) {
 	if len(text) < sealSize {
 		return nil, fmt.Errorf("%w: %d bytes", errSealed, len(text))
 	}
-	if !sealHolds(text) {
+	if !checksumMatches(text) {
 		return nil, fmt.Errorf("%w: checksum mismatch", errSealed)
 	}
 	lines := strings.Split(string(text[:len(text)-sealSize]), "\n")

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -60,7 +61,7 @@ func newSegment(l *Log, first waypoint, writable bool) *segment {
 
 // open opens the file. It creates it only for the first write to a new segment.
 func (s *segment) open(fsys FS) (vfs.File, error) {
-	if err := s.log.own(); err != nil {
+	if err := s.log.verifyMarker(); err != nil {
 		return nil, err
 	}
 	if !s.writable {
@@ -114,8 +115,8 @@ func (s *segment) end(f vfs.File) (int64, error) {
 	return info.Size(), nil
 }
 
-// damage returns a *DamageError for position pos of the segment.
-func (s *segment) damage(pos int64, err error) error {
+// corruptionError returns a *DamageError for position pos of the segment.
+func (s *segment) corruptionError(pos int64, err error) error {
 	return &DamageError{Path: s.path, Offset: pos, Reason: err.Error()}
 }
 
@@ -126,7 +127,7 @@ func (s *segment) readAt(f io.ReaderAt, b []byte, pos int64) error {
 	case n == len(b):
 		return nil
 	case err == nil || errors.Is(err, io.EOF):
-		return s.damage(pos+int64(n), fmt.Errorf("the file is %d bytes too short", len(b)-n))
+		return s.corruptionError(pos+int64(n), fmt.Errorf("the file is %d bytes too short", len(b)-n))
 	default:
 		return &DamageError{Path: s.path, Offset: pos, Reason: "cannot be read", Err: err}
 	}
@@ -138,8 +139,8 @@ const walkChunk = 32 << 10
 // walk visits the frame headers from p to end until visit returns false, and returns the
 // position at which it stopped.
 func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*FrameView) bool) (waypoint, error) {
-	chunk := s.log.logs.borrow(walkChunk)
-	defer s.log.logs.giveBack(chunk)
+	chunk := s.log.logs.getBuffer(walkChunk)
+	defer s.log.logs.putBuffer(chunk)
 	var b []byte // what is left of the chunk: the bytes at p.pos
 	last := p.pos
 	for p.pos < end {
@@ -157,7 +158,7 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 			err = fmt.Errorf("entry %d is truncated", frame.Index)
 		}
 		if err != nil {
-			return p, s.damage(p.pos, err)
+			return p, s.corruptionError(p.pos, err)
 		}
 		if p.pos-last >= waypointDistance {
 			s.addPoint(p)
@@ -167,13 +168,13 @@ func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*Fram
 			return p, nil
 		}
 		b = b[min(len(b), frameHeader+size):]
-		p = p.behind(&frame, size)
+		p = p.advance(&frame, size)
 	}
 	return p, nil
 }
 
-// behind returns the waypoint after the frame f at p.
-func (p waypoint) behind(f *FrameView, size int) waypoint {
+// advance returns the waypoint after the frame f at p.
+func (p waypoint) advance(f *FrameView, size int) waypoint {
 	return waypoint{
 		index:      f.Index + 1,
 		offset:     f.NextOffset(),
@@ -216,4 +217,153 @@ func (s *segment) addWritten(p waypoint) {
 	s.mu.Lock()
 	s.mu.unsaved = append(s.mu.unsaved, p)
 	s.mu.Unlock()
+}
+
+// maxIndexFile bounds what is read of an index file: enough for the waypoints
+// of a segment of 1 GiB, written a few times over.
+const maxIndexFile = 8 << 20
+
+func (s *segment) indexPath() string { return s.path[:len(s.path)-len(segmentSuffix)] + indexSuffix }
+
+// saveIndex appends the new waypoints to the index file. It ignores errors, which only slow
+// down lookups. It checks the marker first because it opens the file by name.
+func (s *segment) saveIndex() {
+	s.mu.Lock()
+	points := s.mu.unsaved
+	s.mu.unsaved = nil
+	s.mu.Unlock()
+	if len(points) == 0 || s.log.verifyMarker() != nil {
+		return
+	}
+	var b []byte
+	for _, p := range points {
+		b = appendWaypoint(b, s.log.group, p)
+	}
+	f, err := s.log.logs.fs.OpenReadWrite(s.indexPath(), vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return
+	}
+	defer f.Close()
+	if info, err := f.Stat(); err == nil {
+		_, _ = f.WriteAt(b, info.Size()/waypointSize*waypointSize)
+	}
+}
+
+// lookup returns the last waypoint for which after is false. end is where the
+// segment's frames end now.
+func (s *segment) lookup(after func(waypoint) bool, end int64) waypoint {
+	if s.found < 0 {
+		s.loadIndex(end)
+	} else {
+		s.loadIndex(s.found)
+	}
+	at, _, _ := s.pointBefore(after)
+	return at
+}
+
+// loadIndex reads the waypoints that an earlier process left below end, once.
+func (s *segment) loadIndex(end int64) {
+	s.mu.Lock()
+	loaded := s.mu.loaded
+	s.mu.loaded = true
+	s.mu.Unlock()
+	if loaded {
+		return
+	}
+	b, err := readSmall(s.log.logs.fs, s.indexPath(), maxIndexFile)
+	if err != nil {
+		return
+	}
+	points := slices.DeleteFunc(decodeWaypoints(b, s.log.group), func(p waypoint) bool {
+		return p.pos >= end || p.pos <= 0
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all := slices.Concat(s.mu.points, points)
+	slices.SortStableFunc(all, func(a, b waypoint) int { return cmp.Compare(a.index, b.index) })
+	all = slices.CompactFunc(all, func(a, b waypoint) bool { return a.index == b.index })
+	for i := 1; i < len(all); i++ {
+		if all[i].pos <= all[i-1].pos || all[i].offset < all[i-1].offset {
+			return // inconsistent index; scan the segment instead
+		}
+	}
+	s.mu.points = all
+	s.mu.hinted = len(points) > 0
+}
+
+// forgetIndex drops the waypoints if any came from the index file, which may be the cause of a
+// failed read. It reports whether the read should be retried.
+func (s *segment) forgetIndex() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	hinted := s.mu.hinted
+	if hinted {
+		s.mu.points = []waypoint{s.first}
+		s.mu.hinted = false
+	}
+	return hinted
+}
+
+// segmentReader reads a segment from its log's buffer and from its file, which it
+// opens on first use. The caller must close it.
+type segmentReader struct {
+	seg      *segment
+	handle   *handle
+	fromFile int64 // bytes read from the file
+	uncached bool  // read written bytes from the file even if they are in memory
+}
+
+func (r *segmentReader) openFile() (err error) {
+	if r.handle != nil {
+		return nil
+	}
+	l := r.seg.log
+	r.handle, err = l.logs.files.pin(r.seg)
+	if errors.Is(err, ErrClosed) && !errors.Is(err, ErrLogClosed) && !l.abandoned.Load() {
+		return ErrCompacted // trimmed since the view was taken, and its file is gone
+	}
+	return err
+}
+
+// readAt fills b with the bytes at pos.
+func (r *segmentReader) readAt(b []byte, pos int64) error {
+	s := r.seg
+	n, err := s.log.buffer.read(s, b, pos)
+	if r.uncached {
+		n = int(min(max(int64(n), s.written.Load()-pos), int64(len(b))))
+	} else {
+		s.log.stream.read.Store(true)
+	}
+	if err != nil || n == 0 {
+		return err
+	}
+	if err := r.openFile(); err != nil {
+		return err
+	}
+	r.fromFile += int64(n)
+	return s.readAt(r.handle.file, b[:n], pos)
+}
+
+// currentSize returns the size of the file that has the segment's name now, which
+// may differ from a cached size or an open handle.
+func (r *segmentReader) currentSize() (int64, error) {
+	if err := r.openFile(); err != nil {
+		return 0, err
+	}
+	size, err := r.seg.fileSize()
+	switch {
+	case err != nil:
+		return 0, &DamageError{Path: r.seg.path, Reason: "its size cannot be read", Err: err}
+	case size < 0 && r.seg.isRetired():
+		return 0, ErrCompacted
+	case size < 0:
+		return 0, &DamageError{Path: r.seg.path, Reason: "is missing"}
+	}
+	return size, nil
+}
+
+func (r *segmentReader) close() {
+	if r.handle != nil {
+		r.seg.log.logs.files.unpin(r.handle)
+	}
 }

@@ -80,10 +80,10 @@ func (s *logSet) stage(st ReplicaState, reset uint64, start LogStart) (*StagedLo
 		return nil, err
 	}
 	l := &Log{logs: s, group: st.Group, replica: st.Replica, rel: st.Dir, dir: dir, buffer: logBuffer{pool: &s.pool}}
-	l.begin(st.Log, cutPlan{})
+	l.begin(st.Log, truncationPlan{})
 	s.topics.RLock()
 	defer s.topics.RUnlock()
-	if err := s.own(st.Dir); err != nil {
+	if err := s.verifyMarker(st.Dir); err != nil {
 		return nil, err
 	}
 	found, err := exists(s.fs, dir)
@@ -171,7 +171,7 @@ func (g *StagedLog) decode(b []byte) ([]LogEntry, waypoint, error) {
 			Verdict: f.Verdict, BaseOffset: f.BaseOffset, Count: f.Count}
 		entries = append(entries, e)
 		b = b[frameHeader+size:]
-		at = at.behind(&f, size)
+		at = at.advance(&f, size)
 	}
 	return entries, at, nil
 }

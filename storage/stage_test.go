@@ -56,7 +56,7 @@ func createEmpty(s *storage.Store) (storage.ReplicaState, error) {
 
 // bootstrap stages the source's entries up to last, resets the replica to them and returns its
 // new state.
-func fill(s *storage.Store, st storage.ReplicaState, src *storage.Log, last storage.Index, aux []byte) (storage.ReplicaState, error) {
+func bootstrap(s *storage.Store, st storage.ReplicaState, src *storage.Log, last storage.Index, aux []byte) (storage.ReplicaState, error) {
 	staged, err := s.StageLog(st, testReset, src.Start())
 	if err != nil {
 		return st, err
@@ -95,7 +95,7 @@ func TestAStagedLogBecomesTheReplicas(t *testing.T) {
 	require.NoError(t, err)
 	own, err := s.OpenLog(st)
 	require.NoError(t, err)
-	st, err = fill(s, st, src, last, []byte("what it knew"))
+	st, err = bootstrap(s, st, src, last, []byte("what it knew"))
 	require.NoError(t, err)
 	require.NoError(t, own.Close())
 	require.Equal(t, storage.HardState{Term: entries[last-2].Term, Commit: last}, st.Hard)
@@ -163,7 +163,7 @@ func TestAFillSurvivesACrashAtEveryOperation(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		st, err = fill(s, st, src, 41, aux)
+		st, err = bootstrap(s, st, src, 41, aux)
 		if err != nil {
 			return err
 		}
@@ -294,7 +294,7 @@ func TestAStagedLogIsLeftAlone(t *testing.T) {
 	require.Equal(t, []string{name}, reopen())
 	dirs, err := s.TopicDirs()
 	require.NoError(t, err)
-	require.ErrorContains(t, s.QuarantineTopic(dirs[0], because("because")), "is open")
+	require.ErrorContains(t, s.QuarantineTopic(dirs[0], deletedReason("because")), "is open")
 	_, err = staged.Finish()
 	require.NoError(t, err)
 	require.Equal(t, []string{name}, reopen(), "finished and not yet taken")
@@ -309,7 +309,7 @@ func TestAStagedLogIsLeftAlone(t *testing.T) {
 	require.NoError(t, staged.Abandon())
 	require.NoError(t, fs.MkdirAll("/node/"+st.Dir+"/00000000000000000005.reset", 0o755))
 	require.Empty(t, reopen())
-	require.NoError(t, s.QuarantineTopic(dirs[0], because("because")))
+	require.NoError(t, s.QuarantineTopic(dirs[0], deletedReason("because")))
 	_, err = s.StageLog(st, testReset, src.Start())
 	var marker *storage.MarkerError
 	require.ErrorAs(t, err, &marker, "the topic is gone")
@@ -332,7 +332,7 @@ func TestTheLogThatAResetReplacedIsRemoved(t *testing.T) {
 	require.NoError(t, old.Append(entries[:30]))
 	require.NoError(t, old.WriteAux(20, []byte("x")))
 	require.NoError(t, old.Close())
-	st, err = fill(s, st, src, 51, nil)
+	st, err = bootstrap(s, st, src, 51, nil)
 	require.NoError(t, err)
 	l, err := s.OpenLog(st)
 	require.NoError(t, err)

@@ -124,7 +124,7 @@ func systemRand() uint64 {
 // Store is an open data directory: its identity, journal, checkpoint table and partition logs.
 // See the package documentation for the concurrency rules.
 type Store struct {
-	home    *home
+	dataDir *dataDir
 	fs      FS
 	reserve *reserve
 	journal *journal
@@ -165,7 +165,7 @@ func Open(cfg Config) (*Store, error) {
 		// A checkpoint must be able to write the buffers when the disk is full.
 		cfg.LogBufferSize = min(cfg.LogBufferSize, cfg.Reserve/4)
 	}
-	h, err := openHome(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Rand)
+	h, err := openDataDir(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Rand)
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +184,7 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, errors.Join(err, h.close())
 	}
-	s := &Store{home: h, fs: logs.fs, reserve: spare, journal: j, logs: logs}
+	s := &Store{dataDir: h, fs: logs.fs, reserve: spare, journal: j, logs: logs}
 	s.logs.clearUnfinished()
 	s.logs.checkpointed(replicas)
 	s.mu.replicas = replicas
@@ -192,7 +192,7 @@ func Open(cfg Config) (*Store, error) {
 }
 
 // Dir returns the data directory. With DiskFS the path is absolute.
-func (s *Store) Dir() string { return s.home.dir }
+func (s *Store) Dir() string { return s.dataDir.dir }
 
 // SetSegmentSize changes Config.SegmentSize, for callers that learn it only after Open. It must
 // be called before any log is opened, and not concurrently with other methods. It returns an
@@ -292,5 +292,38 @@ func (s *Store) Close() error {
 	}
 	err := s.journal.close()
 	s.logs.close()
-	return errors.Join(err, s.home.close())
+	return errors.Join(err, s.dataDir.close())
+}
+
+// ErrLocked is returned when the directory is already open, in this or another process.
+var ErrLocked = errors.New("storage: the directory is in use")
+
+// DamageError reports that stored data is corrupt or unreadable. It concerns only data that was
+// durable, never a torn write at the end of the journal. The affected files are left unchanged.
+type DamageError struct {
+	Path   string // the file or directory
+	Offset int64  // start of the corrupt unit in the file; 0 for the whole file
+	Reason string
+	Err    error // the file system's error; nil if the data was read and is invalid
+}
+
+func (e *DamageError) Error() string {
+	s := fmt.Sprintf("storage: %s is damaged at byte %d: %s", e.Path, e.Offset, e.Reason)
+	if e.Err != nil {
+		s += ": " + e.Err.Error()
+	}
+	return s
+}
+
+func (e *DamageError) Unwrap() error { return e.Err }
+
+// FormatError reports an intact file in an unsupported format, most likely written by a newer
+// release.
+type FormatError struct {
+	Path   string
+	Reason string
+}
+
+func (e *FormatError) Error() string {
+	return fmt.Sprintf("storage: %s: %s (written by a newer release?)", e.Path, e.Reason)
 }

@@ -30,7 +30,7 @@ func overwriteAt(fs *simfs.FS, path string, b []byte, at int64) error {
 // lostTails kills a process and removes the tail of each journal file in every
 // way. Open must refuse the directory or recover all that was acknowledged.
 func lostTails(seed uint64, cfg storage.Config) error {
-	w := newWorld(seed, cfg, 8)
+	w := newCrashSim(seed, cfg, 8)
 	if err := script(w); err != nil {
 		return err
 	}

@@ -90,16 +90,15 @@ func mints(file *ast.File, imp *ast.ImportSpec) (found bool) {
 // removers are the files of a node's packages that remove files, and what.
 var removers = map[string]string{
 	"metastore/database_fs.go": "the files that Pebble removes",
-	"storage/destroy.go":       "what is in quarantine, against a proof",
+	"storage/destroy.go":       "quarantined directories, given a proof, and temporary topic directories with only a marker",
 	"storage/journal_files.go": "journal files that no copy of the table needs",
-	"storage/log_aux.go":       "side files that newer ones replaced",
-	"storage/log_open.go":      "segments that the table does not vouch for",
-	"storage/log_trim.go":      "segments that a committed command let go",
-	"storage/logs.go":          "logs in a replica's directory that its state does not name",
+	"storage/log_aux.go":       "superseded state snapshots",
+	"storage/log_open.go":      "segments after the checkpointed position",
+	"storage/log_trim.go":      "segments trimmed by a committed command",
+	"storage/logset.go":        "logs in a replica's directory that its state does not name",
 	"storage/recovery.go":      "a journal that was not finished",
 	"storage/reserve.go":       "ballast",
-	"storage/stage.go":         "a log that was staged in vain",
-	"storage/unfinished.go":    "topics' directories that were being made, with nothing but a marker",
+	"storage/stage.go":         "an abandoned staged log",
 
 	"topic/ingress/drain.go":        "the empty marker of a cancelled decommission",
 	"topic/internal/spool/write.go": "ingress files whose records were delivered, copied, or discarded against a proof",

@@ -52,7 +52,7 @@ func swap(t *testing.T, fs *simfs.FS, name string) {
 		for _, r := range []storage.ReplicaID{7, 8} {
 			l, err := s.OpenLog(replicaAt(r, emptyPosition()))
 			require.NoError(t, err)
-			require.NoError(t, l.Append(strange()))
+			require.NoError(t, l.Append(foreignEntries()))
 			require.NoError(t, l.Close())
 		}
 		require.NoError(t, s.Close())
@@ -67,10 +67,10 @@ func swap(t *testing.T, fs *simfs.FS, name string) {
 }
 
 // foreignEntries differs from ownEntries only in its payloads, so all frame checks pass.
-func native() []storage.LogEntry { return history(1, 150, 300) }
+func ownEntries() []storage.LogEntry { return history(1, 150, 300) }
 
-func strange() []storage.LogEntry {
-	entries := native()
+func foreignEntries() []storage.LogEntry {
+	entries := ownEntries()
 	for i := range entries {
 		if entries[i].Kind == 0 && entries[i].Data != nil {
 			entries[i].Data = bytes.Repeat([]byte{'!'}, len(entries[i].Data))
@@ -109,7 +109,7 @@ func TestADirectoryThatIsAnotherUnderOpenLogs(t *testing.T) {
 		"a read":      func(l *storage.Log) error { _, err := l.ReadAt(0, 1<<20, nil); return err },
 		"a side file": func(l *storage.Log) error { _, err := l.ReadAux(100); return err },
 		"another one to write": func(l *storage.Log) error {
-			e := native()[len(native())-1]
+			e := ownEntries()[len(ownEntries())-1]
 			e.Index, e.BaseOffset, e.Data = e.Index+1, e.BaseOffset+storage.Offset(e.Count), make([]byte, testSegment)
 			e.Verdict, e.Kind, e.Count = storage.VerdictData, 0, 1
 			return l.Append([]storage.LogEntry{e})
@@ -125,16 +125,16 @@ func TestADirectoryThatIsAnotherUnderOpenLogs(t *testing.T) {
 				rel, err := s.CreateTopicDir("orders", testIncarnation)
 				require.NoError(t, err)
 				var logs []*storage.Log
-				told := make([]error, 3)
+				notified := make([]error, 3)
 				for i, r := range []storage.ReplicaID{7, 8, 9} {
 					l, err := s.OpenLog(replicaAt(r, emptyPosition()))
 					require.NoError(t, err)
 					if r != 9 {
-						require.NoError(t, l.Append(native()))
+						require.NoError(t, l.Append(ownEntries()))
 						require.NoError(t, l.WriteAux(100, []byte("what it knows")))
 						require.NoError(t, l.Sync())
 					}
-					l.OnForeign(func(err error) { told[i] = errors.Join(told[i], err) })
+					l.OnForeign(func(err error) { notified[i] = errors.Join(notified[i], err) })
 					logs = append(logs, l)
 				}
 				swap(t, fs, name)
@@ -152,10 +152,10 @@ func TestADirectoryThatIsAnotherUnderOpenLogs(t *testing.T) {
 					require.ErrorIs(t, err, storage.ErrLogClosed)
 					_, err = l.Entries(2, 3, 1<<20)
 					require.ErrorIs(t, err, storage.ErrLogClosed)
-					require.ErrorIs(t, l.Append(native()[:1]), storage.ErrLogClosed)
+					require.ErrorIs(t, l.Append(ownEntries()[:1]), storage.ErrLogClosed)
 					require.ErrorIs(t, l.Sync(), storage.ErrLogClosed)
 				}
-				for i, err := range told {
+				for i, err := range notified {
 					require.ErrorIs(t, err, storage.ErrLogClosed)
 					require.NotContains(t, err.Error(), "\n", "log %d was told once", i)
 				}
@@ -163,7 +163,7 @@ func TestADirectoryThatIsAnotherUnderOpenLogs(t *testing.T) {
 				logs[0].OnForeign(func(error) { late = true })
 				require.True(t, late, "who asks late is told, too")
 
-				require.ErrorContains(t, s.QuarantineTopic(storage.TopicDir{Dir: rel}, because("x")), "is open")
+				require.ErrorContains(t, s.QuarantineTopic(storage.TopicDir{Dir: rel}, deletedReason("x")), "is open")
 				for _, l := range logs {
 					require.ErrorIs(t, l.Close(), storage.ErrLogClosed)
 				}
@@ -204,13 +204,13 @@ func TestADirectoryThatIsAnotherUnderOpenLogs(t *testing.T) {
 //
 // Property: I3
 func TestALateLookDisownsNoFreshLog(t *testing.T) {
-	fs := &lookedAtFS{FS: simfs.New(1)}
+	fs := &markerReadFS{FS: simfs.New(1)}
 	s := openStore(t, fs)
 	defer s.Close()
 	rel, err := s.CreateTopicDir("orders", testIncarnation)
 	require.NoError(t, err)
 	late := openLog(t, s, emptyPosition())
-	require.NoError(t, late.Append(native()))
+	require.NoError(t, late.Append(ownEntries()))
 	require.NoError(t, late.WriteAux(100, []byte("what it knows")))
 	swap(t, fs.FS, "another topic's, renamed")
 
@@ -219,7 +219,7 @@ func TestALateLookDisownsNoFreshLog(t *testing.T) {
 		var marker *storage.MarkerError
 		require.ErrorAs(t, s.CheckTopicDir(rel), &marker)
 		require.ErrorIs(t, late.Close(), storage.ErrLogClosed)
-		require.NoError(t, s.QuarantineTopic(storage.TopicDir{Dir: rel}, because("x")))
+		require.NoError(t, s.QuarantineTopic(storage.TopicDir{Dir: rel}, deletedReason("x")))
 		_, err := s.CreateTopicDir("orders", testIncarnation)
 		require.NoError(t, err)
 		fresh, err = s.OpenLog(replicaAt(9, emptyPosition()))
@@ -228,34 +228,34 @@ func TestALateLookDisownsNoFreshLog(t *testing.T) {
 	}
 	_, err = late.ReadAux(100)
 	require.ErrorIs(t, err, storage.ErrLogClosed)
-	require.NoError(t, fresh.Append(native()))
+	require.NoError(t, fresh.Append(ownEntries()))
 	require.NoError(t, fresh.Sync())
-	requireLog(t, fresh, native())
+	requireLog(t, fresh, ownEntries())
 	require.NoError(t, fresh.Close())
 }
 
-// lookedAtFS calls looked, once, when a marker has been read.
-type lookedAtFS struct {
+// markerReadFS calls looked, once, when a marker has been read.
+type markerReadFS struct {
 	*simfs.FS
 	looked func()
 }
 
-func (l *lookedAtFS) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
+func (l *markerReadFS) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := l.FS.Open(path, opts...)
 	if err != nil || l.looked == nil || !strings.HasSuffix(path, "/INCARNATION") {
 		return f, err
 	}
 	looked := l.looked
 	l.looked = nil
-	return lookedAtFile{f, looked}, nil
+	return markerReadFile{f, looked}, nil
 }
 
-type lookedAtFile struct {
+type markerReadFile struct {
 	vfs.File
 	looked func()
 }
 
-func (f lookedAtFile) Close() error {
+func (f markerReadFile) Close() error {
 	f.looked()
 	return f.File.Close()
 }
@@ -264,9 +264,9 @@ func (f lookedAtFile) Close() error {
 func requireRestored(t *testing.T, s *storage.Store, lost *storage.Log) {
 	st := replicaAt(7, lost.Position())
 	require.NoError(t, s.WriteRound([]storage.Frame{{Kind: storage.FrameCreated, Group: 3, Replica: 7, Begin: &storage.Begin{Dir: st.Dir, Index: 1, Term: 1}}}))
-	entries := native()
+	entries := ownEntries()
 	src := source(t, entries)
-	st, err := fill(s, st, src, entries[len(entries)-1].Index, nil)
+	st, err := bootstrap(s, st, src, entries[len(entries)-1].Index, nil)
 	require.NoError(t, err)
 	l, err := s.OpenLog(st)
 	require.NoError(t, err)
@@ -324,7 +324,7 @@ func TestADirectoryThatIsAnotherIsNotOpened(t *testing.T) {
 		fs := simfs.New(1)
 		s := openStore(t, fs)
 		l := openLog(t, s, emptyPosition())
-		require.NoError(t, l.Append(native()))
+		require.NoError(t, l.Append(ownEntries()))
 		require.NoError(t, l.Close())
 		require.NoError(t, s.Close())
 		swap(t, fs, name)
@@ -355,7 +355,7 @@ func TestALostLogIsLostUntilItsCopyIsThere(t *testing.T) {
 	fs := simfs.New(1)
 	s := openStore(t, fs)
 	l := openLog(t, s, emptyPosition())
-	require.NoError(t, l.Append(native()))
+	require.NoError(t, l.Append(ownEntries()))
 	require.NoError(t, l.Close())
 	require.NoError(t, s.Close())
 	st := replicaAt(7, l.Position())
@@ -366,7 +366,7 @@ func TestALostLogIsLostUntilItsCopyIsThere(t *testing.T) {
 		require.ErrorIs(t, err, storage.ErrLogLost)
 		_, err = s.OpenDamagedLog(st)
 		require.ErrorIs(t, err, storage.ErrLogLost)
-		src := source(t, native())
+		src := source(t, ownEntries())
 		staged, err := s.StageLog(st, testReset+round, src.Start())
 		require.NoError(t, err)
 		require.NoError(t, copyFrames(src, staged, 40, 1<<10))

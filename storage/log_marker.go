@@ -45,7 +45,7 @@ func (e *LogClosedError) Is(target error) bool { return target == ErrLogClosed |
 func (s *Store) CheckTopicDir(relDir string) error {
 	s.logs.topics.RLock() // keep the directory in place until its logs are disowned
 	defer s.logs.topics.RUnlock()
-	return s.logs.own(relDir)
+	return s.logs.verifyMarker(relDir)
 }
 
 // OnForeign sets f to be called once, with a *LogClosedError, when the topic directory's marker
@@ -62,9 +62,9 @@ func (l *Log) OnForeign(f func(error)) {
 	}
 }
 
-// own checks the marker of the log's topic directory, disowns its logs on a mismatch, and
+// verifyMarker checks the marker of the log's topic directory, disowns its logs on a mismatch, and
 // returns the error for the log's caller.
-func (l *Log) own() error {
+func (l *Log) verifyMarker() error {
 	err := l.logs.checkMarker(l.rel)
 	var marker *MarkerError
 	if errors.As(err, &marker) && marker.Kind != "" {
@@ -76,9 +76,9 @@ func (l *Log) own() error {
 	return err
 }
 
-// own is like checkMarker, but disowns the directory's logs on a mismatch. The caller holds
+// verifyMarker is like checkMarker, but disowns the directory's logs on a mismatch. The caller holds
 // topics.
-func (s *logSet) own(rel string) error {
+func (s *logSet) verifyMarker(rel string) error {
 	err := s.checkMarker(rel)
 	var marker *MarkerError
 	if errors.As(err, &marker) && marker.Kind != "" {

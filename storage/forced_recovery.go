@@ -82,7 +82,7 @@ func (s *Store) QuarantineDir(name string, reason Reason) error {
 	if there, err := exists(s.fs, from); err != nil || !there {
 		return err
 	}
-	if err := s.logs.moveAside(from, name, reason); err != nil {
+	if err := s.logs.moveToQuarantine(from, name, reason); err != nil {
 		return fmt.Errorf("storage: quarantine %s: %w", name, err)
 	}
 	return nil

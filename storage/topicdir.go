@@ -178,7 +178,7 @@ func (s *logSet) checkMarker(rel string) error {
 		return &MarkerError{Dir: topic, Reason: "its marker cannot be read", Err: err}
 	}
 	haveName, haveInc, err := decodeMarker(text)
-	if version, e := sealedVersion(markerKind, text); e == nil && version > markerVersion && sealHolds(text) {
+	if version, e := sealedVersion(markerKind, text); e == nil && version > markerVersion && checksumMatches(text) {
 		return &MarkerError{Dir: topic, Reason: "its marker was written by a newer release", Err: err}
 	}
 	if err != nil {
@@ -211,7 +211,7 @@ func (s *logSet) createTopicDir(name string, inc Incarnation) (string, error) {
 	defer s.topics.RUnlock()
 	found, err := exists(s.fs, path)
 	if err == nil && found {
-		err = s.own(rel)
+		err = s.verifyMarker(rel)
 	} else if err == nil {
 		err = s.makeTopicDir(path, s.fs.PathJoin(s.root, topicsDir, tempPrefix+base), encodeMarker(name, inc))
 	}

@@ -47,7 +47,7 @@ type logSet struct {
 		staged  map[ReplicaID]*Log      // being staged, or waiting for their reset
 		failed  map[ReplicaID]failedLog // closed with an error; cannot be reopened
 		durable map[string]bool         // directories whose names this process synced
-		named   map[ReplicaID]named
+		named   map[ReplicaID]rowFiles
 		use     quarantineUse
 		closed  bool
 	}
@@ -68,8 +68,8 @@ func newLogSet(fsys FS, root string, segmentSize int64, maxOpenFiles int) *logSe
 	return s
 }
 
-// borrow returns a buffer of at least size bytes of capacity.
-func (s *logSet) borrow(size int) *[]byte {
+// getBuffer returns a buffer of at least size bytes of capacity.
+func (s *logSet) getBuffer(size int) *[]byte {
 	if b, ok := s.buffers.Get().(*[]byte); ok && cap(*b) >= size {
 		*b = (*b)[:size]
 		return b
@@ -81,7 +81,7 @@ func (s *logSet) borrow(size int) *[]byte {
 // maxKeptBuffer keeps one large batch from holding its memory for ever.
 const maxKeptBuffer = 2 << 20
 
-func (s *logSet) giveBack(b *[]byte) {
+func (s *logSet) putBuffer(b *[]byte) {
 	if cap(*b) <= maxKeptBuffer {
 		s.buffers.Put(b)
 	}

@@ -17,7 +17,7 @@ import (
 
 // crashSim drives a node with random operations and crashes, and compares it with a model of
 // what successful WriteRound, Rotate and Open calls made durable.
-type world struct {
+type crashSim struct {
 	cfg  storage.Config
 	rng  *rand.Rand
 	fs   *simfs.FS
@@ -45,17 +45,17 @@ const (
 	unlinkedEarly   = "the old log is unlinked before the reset"
 )
 
-func newWorld(seed uint64, cfg storage.Config, replicas int) *world {
+func newCrashSim(seed uint64, cfg storage.Config, replicas int) *crashSim {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	cfg.Rand = rng.Uint64
 	if seed%4 < 2 {
 		cfg = storage.WithLogBuffer(cfg, 32<<10)
 	}
-	return &world{cfg: cfg, rng: rng, fs: simfs.New(seed), promised: model{}, replicas: replicas}
+	return &crashSim{cfg: cfg, rng: rng, fs: simfs.New(seed), promised: model{}, replicas: replicas}
 }
 
 // fork returns a crashSim that continues from an image of this one's disk.
-func (w *world) fork(kind simfs.Survival, salt uint64) *world {
+func (w *crashSim) fork(kind simfs.Survival, salt uint64) *crashSim {
 	f := *w
 	f.rng = rand.New(rand.NewPCG(salt, 2))
 	f.cfg.Rand = f.rng.Uint64
@@ -65,7 +65,7 @@ func (w *world) fork(kind simfs.Survival, salt uint64) *world {
 }
 
 // open opens the node until it is open, through crashes, and compares.
-func (w *world) open() error {
+func (w *crashSim) open() error {
 	w.cfg.FS = w.fs
 	s, err := storage.Open(w.cfg)
 	if err != nil {
@@ -88,7 +88,7 @@ func (w *world) open() error {
 }
 
 // countFiles bounds what opens leave behind.
-func (w *world) countFiles(most int) error {
+func (w *crashSim) countFiles(most int) error {
 	names, err := w.fs.List("/node/journal")
 	if err != nil {
 		return nil
@@ -102,7 +102,7 @@ func (w *world) countFiles(most int) error {
 var errInjected = errors.New("injected")
 
 // crash kills the process or cuts the power, and restarts. Open may be crashed too.
-func (w *world) crash() error {
+func (w *crashSim) crash() error {
 	for {
 		w.fs = w.fs.Crash(simfs.Survival(w.rng.IntN(4)))
 		w.setFault(nil)
@@ -122,7 +122,7 @@ func (w *world) crash() error {
 
 // drawFault picks a fault within about that many operations. Half of the faults target the sync
 // after a write, which most recovery rules concern.
-func (w *world) drawFault(within int64) simfs.Hook {
+func (w *crashSim) drawFault(within int64) simfs.Hook {
 	err := simfs.ErrCrashed
 	if w.rng.IntN(5) == 0 {
 		err = errInjected
@@ -151,7 +151,7 @@ func (w *world) drawFault(within int64) simfs.Hook {
 	return simfs.CrashAt(w.fs.Ops() + n)
 }
 
-func (w *world) setFault(h simfs.Hook) {
+func (w *crashSim) setFault(h simfs.Hook) {
 	w.fault = h
 	w.fs.SetHook(func(op simfs.Op) error {
 		if w.between != nil {
@@ -177,7 +177,7 @@ func failNth(n int64, err error, aim func(simfs.Op) bool) simfs.Hook {
 }
 
 // run drives the node for a number of steps and returns what it lost.
-func (w *world) run(steps int) error {
+func (w *crashSim) run(steps int) error {
 	if err := w.crash(); err != nil { // before anything was there
 		return err
 	}
@@ -199,13 +199,13 @@ func (w *world) run(steps int) error {
 }
 
 // plan chooses the next fault; sometimes none.
-func (w *world) plan() {
+func (w *crashSim) plan() {
 	if w.rng.IntN(10) > 0 {
 		w.setFault(w.drawFault(60))
 	}
 }
 
-func (w *world) step() error {
+func (w *crashSim) step() error {
 	switch n := w.rng.IntN(20); {
 	case n < 7:
 		return w.round(false)
@@ -226,14 +226,14 @@ func (w *world) step() error {
 	return w.round(false)
 }
 
-func (w *world) reopen() error {
+func (w *crashSim) reopen() error {
 	if err := w.s.Close(); err != nil {
 		return err
 	}
 	return w.open()
 }
 
-func (w *world) mark() error {
+func (w *crashSim) mark() error {
 	w.maybe = w.promised
 	if err := w.s.WriteRound(nil); err != nil {
 		return err
@@ -243,7 +243,7 @@ func (w *world) mark() error {
 }
 
 // round writes a few frames, at the beginning of a generation if rotate.
-func (w *world) round(rotate bool) error {
+func (w *crashSim) round(rotate bool) error {
 	states := w.states()
 	next := w.promised.clone()
 	var frames []storage.Frame
@@ -273,7 +273,7 @@ func (w *world) round(rotate bool) error {
 }
 
 // states returns the acknowledged states, as the node would capture them.
-func (w *world) states() []storage.ReplicaState {
+func (w *crashSim) states() []storage.ReplicaState {
 	var states []storage.ReplicaState
 	for _, id := range w.promised.ids(false) {
 		r := w.promised[id]
@@ -292,7 +292,7 @@ func (w *world) states() []storage.ReplicaState {
 }
 
 // frame makes frames for one replica.
-func (w *world) frame(m model) ([]storage.Frame, error) {
+func (w *crashSim) frame(m model) ([]storage.Frame, error) {
 	live := m.ids(true)
 	n := w.rng.IntN(40)
 	if len(w.force) > 0 {
@@ -338,7 +338,7 @@ func (w *world) frame(m model) ([]storage.Frame, error) {
 }
 
 // stage writes and syncs the staged log of a reset.
-func (w *world) stage(r *replicaModel, b *storage.Begin) error {
+func (w *crashSim) stage(r *replicaModel, b *storage.Begin) error {
 	n := storage.Index(1 + w.rng.IntN(int(min(b.Index, 3))))
 	pos := emptyLog(b)
 	pos.StartIndex, pos.StartTerm, pos.Exists = b.Index-n, b.Term-1, true
@@ -390,7 +390,7 @@ func stagedEntries(b *storage.Begin) (entries []storage.Entry) {
 	return entries
 }
 
-func (w *world) appendFrame(r *replicaModel, f *storage.Frame) {
+func (w *crashSim) appendFrame(r *replicaModel, f *storage.Frame) {
 	f.Kind = storage.FrameAppend
 	f.Hard = r.hard
 	last := r.last()
@@ -419,7 +419,7 @@ func (w *world) appendFrame(r *replicaModel, f *storage.Frame) {
 
 // follow deletes the logs that durable frames have ended. A log replaced by a reset is deleted
 // by the next OpenLog.
-func (w *world) follow(frames []storage.Frame) error {
+func (w *crashSim) follow(frames []storage.Frame) error {
 	for i := range frames {
 		f := &frames[i]
 		if f.Kind != storage.FrameDestroyed && f.Kind != storage.FrameSetAside && f.Kind != storage.FrameReset {
@@ -445,7 +445,7 @@ func (w *world) follow(frames []storage.Frame) error {
 	return nil
 }
 
-func (w *world) closeLog(id storage.ReplicaID) error {
+func (w *crashSim) closeLog(id storage.ReplicaID) error {
 	l := w.logs[id]
 	if l == nil {
 		return nil
@@ -458,7 +458,7 @@ func (w *world) closeLog(id storage.ReplicaID) error {
 }
 
 // openLog returns the log of a live replica, open.
-func (w *world) openLog(id storage.ReplicaID, r *replicaModel) (*storage.Log, error) {
+func (w *crashSim) openLog(id storage.ReplicaID, r *replicaModel) (*storage.Log, error) {
 	if l := w.logs[id]; l != nil {
 		return l, nil
 	}
@@ -472,7 +472,7 @@ func (w *world) openLog(id storage.ReplicaID, r *replicaModel) (*storage.Log, er
 }
 
 // otherLogs checks that a log which was opened is the only one of its replica.
-func (w *world) otherLogs(r *replicaModel) error {
+func (w *crashSim) otherLogs(r *replicaModel) error {
 	names, err := w.fs.List("/node/" + r.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -489,7 +489,7 @@ func (w *world) otherLogs(r *replicaModel) error {
 }
 
 // unlinkSegments removes the segments in a replica's directory.
-func (w *world) unlinkSegments(dir string) error {
+func (w *crashSim) unlinkSegments(dir string) error {
 	names, err := w.fs.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -507,7 +507,7 @@ func (w *world) unlinkSegments(dir string) error {
 }
 
 // unlinkLogs removes what is in a replica's directory.
-func (w *world) unlinkLogs(dir string) error {
+func (w *crashSim) unlinkLogs(dir string) error {
 	names, err := w.fs.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -523,7 +523,7 @@ func (w *world) unlinkLogs(dir string) error {
 }
 
 // applySome writes committed entries to a log.
-func (w *world) applySome() error {
+func (w *crashSim) applySome() error {
 	live := w.promised.ids(true)
 	if len(live) == 0 {
 		return nil
@@ -562,7 +562,7 @@ func (w *world) applySome() error {
 
 // checkpoint writes the table for the last rotation; in the middle of it there
 // may be a round, which may be a rotation.
-func (w *world) checkpoint() error {
+func (w *crashSim) checkpoint() error {
 	if w.capture == nil {
 		return nil
 	}

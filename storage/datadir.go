@@ -18,11 +18,11 @@ const (
 	formatVersion = 1 // version of the directory layout
 )
 
-// home is a locked data directory with a supported format and an identity.
+// dataDir is a locked data directory with a supported format and an identity.
 //
 // LOCK, FORMAT and IDENTITY are created in that order, each durable before the next and before
 // any other file. A directory with other files but no identity has therefore lost it.
-type home struct {
+type dataDir struct {
 	fs    FS
 	dir   string
 	lock  io.Closer
@@ -45,10 +45,10 @@ func (e *ForeignError) Error() string {
 	return fmt.Sprintf("storage: %s is not empty and not a Stele directory: it holds %q", e.Dir, e.Entry)
 }
 
-// openHome creates the directory if necessary, locks it and reads its identity, or initializes
+// openDataDir creates the directory if necessary, locks it and reads its identity, or initializes
 // it if it is empty. LOCK, FORMAT and temporary files do not count as content. On error the
 // lock is released.
-func openHome(fsys FS, dir, name, cluster string, random func() uint64) (_ *home, err error) {
+func openDataDir(fsys FS, dir, name, cluster string, random func() uint64) (_ *dataDir, err error) {
 	// Do not leave a LOCK file in an unrelated directory.
 	if err := checkForeign(fsys, dir); err != nil {
 		return nil, err
@@ -56,7 +56,7 @@ func openHome(fsys FS, dir, name, cluster string, random func() uint64) (_ *home
 	if err := makeDirs(fsys, dir); err != nil {
 		return nil, fmt.Errorf("storage: create %s: %w", dir, err)
 	}
-	h := &home{fs: fsys, dir: dir}
+	h := &dataDir{fs: fsys, dir: dir}
 	if h.lock, err = lockDir(fsys, dir); err != nil {
 		return nil, err
 	}
@@ -66,9 +66,9 @@ func openHome(fsys FS, dir, name, cluster string, random func() uint64) (_ *home
 	return h, nil
 }
 
-func (h *home) close() error { return h.lock.Close() }
+func (h *dataDir) close() error { return h.lock.Close() }
 
-func (h *home) identify(name, cluster string, random func() uint64) error {
+func (h *dataDir) identify(name, cluster string, random func() uint64) error {
 	empty, err := isEmpty(h.fs, h.dir)
 	if err != nil {
 		return fmt.Errorf("storage: list %s: %w", h.dir, err)
@@ -119,12 +119,12 @@ func isEmpty(fsys FS, dir string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	return !slices.ContainsFunc(names, isReliable), nil
+	return !slices.ContainsFunc(names, countsAsContent), nil
 }
 
-// isReliable reports whether an entry makes a data directory non-empty.
-func isReliable(name string) bool {
-	return !ignoredInHome(name) && name != lockFile && strings.TrimSuffix(name, tempSuffix) != formatFile && name != identityFile+tempSuffix
+// countsAsContent reports whether an entry makes a data directory non-empty.
+func countsAsContent(name string) bool {
+	return !ignoredInDataDir(name) && name != lockFile && strings.TrimSuffix(name, tempSuffix) != formatFile && name != identityFile+tempSuffix
 }
 
 // checkForeign returns a *ForeignError if the directory is not empty and has none of FORMAT,
@@ -142,7 +142,7 @@ func checkForeign(fsys FS, dir string) error {
 			return nil
 		}
 	}
-	if i := slices.IndexFunc(names, isReliable); i >= 0 {
+	if i := slices.IndexFunc(names, countsAsContent); i >= 0 {
 		return &ForeignError{Dir: dir, Entry: names[i]}
 	}
 	return nil
@@ -222,4 +222,23 @@ func syncParent(fsys FS, path string) error {
 		return nil
 	}
 	return err
+}
+
+// isPlatformEntry reports whether name is one that file systems, operating systems
+// and backup tools create by themselves. No topic directory has such a name.
+func isPlatformEntry(name string) bool {
+	switch strings.ToLower(name) {
+	case "lost+found", ".snapshot", ".snapshots", "~snapshot", ".snap", ".zfs", "aquota.user", "aquota.group", "cachedir.tag",
+		"system volume information", "$recycle.bin", "thumbs.db", "desktop.ini",
+		".appledouble", ".fseventsd", ".spotlight-v100", ".trashes", "__macosx",
+		"@eadir", "#recycle", "#snapshot":
+		return true
+	}
+	return false
+}
+
+// ignoredInDataDir reports whether an entry at the top of a node's directory belongs
+// to other software and is left alone. Stele creates no hidden files there.
+func ignoredInDataDir(name string) bool {
+	return strings.HasPrefix(name, ".") || isPlatformEntry(name)
 }
