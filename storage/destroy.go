@@ -330,7 +330,7 @@ func (s *logSet) isOpenIn(rel string) bool {
 }
 
 // destroy deletes the selected quarantined directories whose markers match their names. If
-// sweeping is true, it skips those held for an operator.
+// skipHeld is true, it skips those held for an operator.
 func (s *logSet) destroy(skipHeld bool, selected func(base string, q quarantinedName) bool) (all Destroyed, err error) {
 	s.destroying.Lock()
 	defer s.destroying.Unlock()
@@ -422,7 +422,7 @@ func (s *logSet) unlink(path string) (bytes int64, err error) {
 	return bytes, err
 }
 
-// unlinkIn recursively removes the entries of a directory that stays does not select.
+// unlinkIn recursively removes the entries of a directory that keep does not select.
 func (s *logSet) unlinkIn(path string, keep func(string) bool) (bytes int64, err error) {
 	names, err := listSorted(s.fs, path)
 	if err != nil {

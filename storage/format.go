@@ -38,7 +38,7 @@ import (
 //	48  u64  first round: proven end of the predecessor, in bytes, else 0
 //	56  u32  length of the body
 //	60  u32  crc32c of the body
-//	64  ...  body: frames, one behind the other; none: the round is a mark
+//	64  ...  body: consecutive frames; may be empty
 //
 // A round is valid if both checksums match, its generation and salt equal those of the file's
 // first round, and its offset field is its position. The key is random per directory and stored
@@ -68,7 +68,7 @@ import (
 //	 8  u64  generation of the journal at whose start the rows are true
 //	16  u64  its salt
 //	24  u64  key
-//	32  u64  length of the rows in bytes; what lies behind them is of no meaning
+//	32  u64  length of the rows in bytes; any later bytes are ignored
 //	40  u64  number of rows
 //	48  16   zeros
 //	64  ...  rows, by replica

@@ -66,7 +66,7 @@ type journal struct {
 		lastNumber uint64 // highest file number used
 		copies     [2]tableAt
 		// switched lists the logs that were replaced or removed since a running checkpoint's
-		// states were captured. The value is the newest reset ID, or gone.
+		// states were captured. The value is the newest reset ID, or resetRemoved.
 		switched      map[ReplicaID]uint64
 		checkpointing bool
 	}
