@@ -174,7 +174,7 @@ func TestWhatContradictsAnAdoption(t *testing.T) {
 		}, "marker", "orders@"},
 		"half of a marker": {func(fs *simfs.FS, cfg *storage.AdoptConfig) {
 			writeFile(t, fs, "/node/"+unmarkedBase+"/INCARNATION", []byte("stele topic 1\n"))
-		}, "marker", "there"},
+		}, "marker", "present"},
 		"no logs": {func(fs *simfs.FS, cfg *storage.AdoptConfig) {
 			require.NoError(t, fs.Rename(log, "/node/"+unmarkedBase+"/x"))
 			require.NoError(t, fs.Rename("/node/"+unmarkedBase+"/1.71", "/node/"+unmarkedBase+"/y"))
