@@ -100,7 +100,7 @@ func (k *link) hasUnsent() bool { return k.up() && len(k.session.unsent) > 0 }
 
 // nextPing returns a ping with up to limit unsent records, and counts them as sent.
 func (k *link) nextPing(process uint64, limit int) ping {
-	p := ping{process: process, session: k.local, echo: k.remote}
+	p := ping{receiver: k.node & pingReceiverMask, process: process, session: k.local, echo: k.remote}
 	if s := k.session; s != nil {
 		n := min(limit, len(s.unsent))
 		p.sequence, p.records = s.sent, s.unsent[:n:n]
@@ -116,7 +116,8 @@ func (k *link) nextPing(process uint64, limit int) ping {
 //
 //	ping    version 1 (= 3) | flags v | process v | session v | echo v | sequence v | record ...
 //	record  kind v | group v | from v | to v | period v | term v | index v
-//	flags   bit 0 busy | bit 1 full | bits 8 to 39 election timeout in milliseconds
+//	flags   bit 0 busy | bit 1 full | bits 8 to 39 election timeout in milliseconds |
+//	        bits 40 to 63 low bits of the receiver's node id
 //
 // "1" is one byte and "v" an unsigned varint. Kind 1 is sleep and kind 2 is wake, which
 // has term and index 0. Other flags and kinds are ignored; release 0.2.0 knows only busy.
@@ -126,7 +127,9 @@ const (
 	pingFlagBusy = 1 << iota
 	pingFlagFull
 
-	pingTimeoutShift = 8
+	pingTimeoutShift  = 8
+	pingReceiverShift = 40
+	pingReceiverMask  = 1<<24 - 1
 )
 
 // ping shows that a host is alive and carries its sleep and wake records.
@@ -134,12 +137,17 @@ type ping struct {
 	busy     bool          // the sender's loop is late
 	full     bool          // the sender's disk has no space for appends
 	timeout  time.Duration // the sender's election timeout, in whole milliseconds; 0 if unknown
+	receiver NodeID        // masked with pingReceiverMask; 0 if unknown
 	process  uint64        // random for each Host
 	session  uint64        // the sender's session id for this link
 	echo     uint64        // the receiver's session id, or 0 if the sender does not hear it
 	sequence uint64        // number of records sent earlier in this session
 	records  []sleepRecord
 }
+
+// isFor reports whether p may be meant for node. A node that replaced another at the
+// same address also gets the pings for that one, which belong to a different link.
+func (p ping) isFor(node NodeID) bool { return p.receiver == 0 || p.receiver == node&pingReceiverMask }
 
 type sleepKind uint64
 
@@ -171,6 +179,7 @@ func appendUvarints(b []byte, values ...uint64) []byte {
 
 func (p ping) encode() []byte {
 	flags := uint64(min(p.timeout.Milliseconds(), math.MaxUint32)) << pingTimeoutShift
+	flags |= uint64(p.receiver) << pingReceiverShift
 	if p.busy {
 		flags |= pingFlagBusy
 	}
@@ -196,6 +205,7 @@ func decodePing(frame []byte) (p ping, err error) {
 	}
 	p.busy, p.full = flags&pingFlagBusy != 0, flags&pingFlagFull != 0
 	p.timeout = time.Duration(uint32(flags>>pingTimeoutShift)) * time.Millisecond
+	p.receiver = NodeID(flags >> pingReceiverShift)
 	for r.more() {
 		var kind, group, from, to, periodID, term, index uint64
 		if !r.uvarints(&kind, &group, &from, &to, &periodID, &term, &index) {

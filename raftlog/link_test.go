@@ -19,7 +19,7 @@ func goldenPing() ping {
 }
 
 func goldenPingWithFlags() ping {
-	return ping{full: true, timeout: 500 * time.Millisecond, process: 1, session: 2}
+	return ping{full: true, timeout: 500 * time.Millisecond, receiver: 5, process: 1, session: 2}
 }
 
 func TestPingGolden(t *testing.T) {

@@ -211,6 +211,9 @@ func (h *Host) handlePing(from NodeID, frame []byte) {
 		h.cfg.Logger.Warn("dropped a malformed frame", zap.Stringer("from", from), zap.Error(err))
 		return
 	}
+	if !p.isFor(h.cfg.Node) {
+		return
+	}
 	h.mailbox.post(func(in *inbox) { in.calls = append(in.calls, func() { h.loop.receivePing(from, p) }) })
 }
 

@@ -132,6 +132,35 @@ func TestWipedNode(t *testing.T) {
 	})
 }
 
+// A wiped node shares its address with its predecessor, which stays a member while
+// partitions without a majority list it. Traffic for the predecessor disturbs nothing.
+func TestWipedNodeKeepsLeaders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var changes atomic.Int64
+		c := topictest.Start(t, 3, func(cfg *stele.Config) {
+			cfg.NoLeaderRebalance = true
+			cfg.Events.LeaderChanged = func(change stele.LeaderChange) {
+				if change.Topic != "pairs" {
+					changes.Add(1)
+				}
+			}
+		})
+		for name, replicas := range map[string]uint32{"orders": 3, "pairs": 2} {
+			_, err := c.Node(0).CreateTopic(t.Context(), name, stele.TopicConfig{Partitions: 3, Replicas: replicas})
+			require.NoError(t, err)
+		}
+		c.Stop(2)
+		c.Wipe(2)
+		c.Restart(2)
+		require.NoError(t, waitInSync(t, c.Node(2), time.Minute))
+		time.Sleep(5 * time.Second)
+		require.Len(t, c.Node(0).Members(), 4)
+		changes.Store(0)
+		time.Sleep(10 * time.Second)
+		require.Zero(t, changes.Load(), "leader changes in an idle cluster")
+	})
+}
+
 func TestPlanStopOfRelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := start(t)
