@@ -116,7 +116,7 @@ func TestQuarantineCommands(t *testing.T) {
 		{nil, 2, "-entry is missing"},
 		{[]string{"-entry", "copied~1"}, 2, "-incarnation"},
 		{[]string{"-entry", "copied~1", "-incarnation", "xyz"}, 2, "-incarnation"},
-		{[]string{"-entry", "copied~1", "-incarnation", strings.Repeat("f", 32), "-yes"}, 1, "where the journal has it"},
+		{[]string{"-entry", "copied~1", "-incarnation", strings.Repeat("f", 32), "-yes"}, 1, "want the topic and partition in the journal"},
 	} {
 		code, _, errs = adopt(c.args...)
 		require.Equal(t, c.code, code, errs)
