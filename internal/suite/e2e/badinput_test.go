@@ -43,7 +43,7 @@ var reopened = []badOpen{
 		new(*stele.IdentityError), nil, stele.OutcomeRefused, []string{"data/IDENTITY", "cluster name", `"test"`, `"other"`}},
 	{"of a newer release", func(c *testcluster.Cluster, _ *stele.Config) {
 		writeFile(c, "/data/FORMAT", withChecksum("stele directory 2\nshape round\n"))
-	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/FORMAT", "version 2", "knows 1"}},
+	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/FORMAT", "version 2", "supports 1"}},
 	{"whose settings are of a newer release", func(c *testcluster.Cluster, _ *stele.Config) {
 		writeFile(c, "/data/meta/SETTINGS", withChecksum("stele settings 2\nshape round\n"))
 	}, new(*stele.FormatError), nil, stele.OutcomeRefused, []string{"data/meta/SETTINGS", "version 2", "supports up to 1"}},
