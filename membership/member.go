@@ -235,8 +235,8 @@ const (
 	LearnedShow
 )
 
-// Learn processes a Founding from an offer or a response. renounced is the nonce of a founder
-// that renounced when it was shown f, or zero.
+// Learn processes a cluster's initial state, received from a peer. renounced is the nonce of
+// the node that gave up bootstrapping a cluster of its own when it saw f, or zero.
 func (m *Member) Learn(f *Founding, renounced raftlog.Nonce) (l Learned, changed bool) {
 	if m.State.Belongs() {
 		return LearnedAdopted, false

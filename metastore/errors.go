@@ -22,7 +22,7 @@ var (
 	ErrTopicDeleting = raftlog.Retry(errors.New("metastore: the topic is being deleted"))
 	// ErrTopicRestoring means that the topic is being undeleted. It can be read and written
 	// afterwards. The outcome is Retry.
-	ErrTopicRestoring = raftlog.Retry(errors.New("metastore: the topic is being brought back"))
+	ErrTopicRestoring = raftlog.Retry(errors.New("metastore: the topic is being undeleted"))
 	// ErrMemberNotFound means that no member has the given node ID and nonce. Its outcome is
 	// Refused.
 	ErrMemberNotFound = raftlog.Refused(errors.New("metastore: no such member"))
@@ -53,7 +53,7 @@ var (
 	// ErrNonceRefused permanently rejects a joining node because the member that it was to
 	// replace has sent a heartbeat meanwhile. The name is probably mistyped. The outcome is
 	// Refused.
-	ErrNonceRefused = raftlog.Refused(errors.New("metastore: this life of a node asked for the name of another that lives, and is refused for good"))
+	ErrNonceRefused = raftlog.Refused(errors.New("metastore: node permanently rejected: a live member has its name"))
 	// ErrNameTaken means that the name belongs to a member other than the one being replaced.
 	// Its outcome is Retry.
 	ErrNameTaken = raftlog.Retry(errors.New("metastore: another node has the name"))

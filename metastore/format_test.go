@@ -112,7 +112,7 @@ func goldenResponses() []proposeResponse {
 		{index: 15, err: &RemovedError{3, "node-3"}},
 		{index: 16, err: &ClusterVersionError{Needs: 2, Has: 1}},
 		{index: 17, err: &OlderReleaseError{typeCreateLimited, typeSeed}},
-		{index: 18, err: ErrNonceRefused}, {index: 19, err: named(ErrNameTaken, "node-3")}, {index: 20, err: ErrStale},
+		{index: 18, err: releasedText{ErrNonceRefused, "metastore: this life of a node asked for the name of another that lives, and is refused for good"}}, {index: 19, err: named(ErrNameTaken, "node-3")}, {index: 20, err: ErrStale},
 		{index: 21, err: ErrMemberDead}, {index: 22, err: ErrMemberDraining}, {index: 23, err: ErrMemberLeaving},
 		{index: 24, err: ErrNotDraining}, {index: 25, err: ErrNotLeaving}, {index: 26, err: ErrMemberInUse},
 		{index: 27, err: ErrMovePending}, {index: 28, err: ErrTooManyMoves}, {index: 29, err: ErrReplicaExists},
@@ -121,7 +121,7 @@ func goldenResponses() []proposeResponse {
 		failedResponse(raftlog.Unknown(raftlog.ErrLeadershipLost)),
 		{index: 31, value: &retired},
 		{index: 32, err: &TopicRetiredError{"orders", inc(7), 1000, 61_000}},
-		{index: 33, err: named(ErrTopicRestoring, "orders")},
+		{index: 33, err: releasedText{ErrTopicRestoring, `metastore: the topic is being brought back: "orders"`}},
 		{index: 34, err: ErrAttachCycle}, {index: 35, err: ErrAttachConflict},
 		{index: 36, value: attachedHead().topic(inc(7))},
 		{index: 37, value: &staged},
@@ -170,6 +170,15 @@ func TestGoldenResponses(t *testing.T) {
 	}
 	golden(t, "answers.v1", b.String())
 }
+
+// releasedText is an error as an earlier release worded it. Peers identify it by its code.
+type releasedText struct {
+	error
+	text string
+}
+
+func (e releasedText) Error() string { return e.text }
+func (e releasedText) Unwrap() error { return e.error }
 
 // requireSameError checks that an error survived encoding and decoding.
 func requireSameError(t *testing.T, want, got error) {

@@ -46,7 +46,7 @@ func encodeSealed(kind string, version int, fields []field) []byte {
 // errSealed is wrapped by all errors for a malformed sealed text.
 var errSealed = errors.New("malformed file")
 
-// sealedVersion reads the first line of a sealed text of the kind.
+// sealedVersion returns the format version in the first line of a checksummed text file.
 func sealedVersion(kind string, text []byte) (version int, err error) {
 	line, _, ok := bytes.Cut(text, []byte("\n"))
 	number, found := strings.CutPrefix(string(line), "stele "+kind+" ")

@@ -239,7 +239,8 @@ func (p *Partition) Since(o *wire.Offsets, stamp int64) error {
 	if err != nil {
 		return p.fetchError(err, o.Start, o.End)
 	}
-	// A single clock that reaches the stamps it corrected may have been behind.
+	// A correction made by one clock alone is ignored once that clock reaches the original
+	// append times, because it may simply have been slow.
 	now := p.cfg.Clock.Now().UnixMilli()
 	trusted := func(c correction) bool { return !c.provisional || now < c.from }
 	at, err := t.search(stamp, o.Start, o.End, trusted, p.offsetSince)
