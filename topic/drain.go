@@ -130,7 +130,7 @@ func (m *Manager) hasLeft(ctx context.Context, what gc.Garbage) error {
 		return raftlog.Retry(fmt.Errorf("topic: partition %d of %q does not belong to %v", what.Partition, t.Name, what.Group))
 	}
 	a, p := address{Incarnation: what.Incarnation, Partition: what.Partition}, t.Partitions[what.Partition]
-	longer := &LongerCopyError{TopicPartition{t.Name, what.Partition}, what.Replica, what.End.Last, what.End.Term, what.End.Commit}
+	longer := &LongerCopyError{TopicPartition{Topic: t.Name, Partition: what.Partition}, what.Replica, what.End.Last, what.End.Term, what.End.Commit}
 	if len(p.Replicas) == 0 { // lost in a forced recovery: only this copy remains
 		return longer
 	}

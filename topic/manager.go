@@ -397,7 +397,7 @@ func (c DamageChange) String() string {
 func (m *Manager) noteDamage(r *local.Replica, entry storage.Index, reason error) {
 	if f := m.cfg.OnDamage; f != nil {
 		f(DamageChange{
-			TopicPartition: TopicPartition{r.Name, r.Partition}, Replica: r.ID,
+			TopicPartition: TopicPartition{Topic: r.Name, Partition: r.Partition}, Replica: r.ID,
 			Reason: reason, Entry: entry, Repaired: r.Repaired.Load(),
 		})
 	}

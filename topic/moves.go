@@ -88,7 +88,7 @@ func (m *Manager) Moves() []MoveStatus {
 // progressOf returns the partition, source and destination of a move.
 func progressOf(t *metastore.Topic, mv *metastore.Move) MoveProgress {
 	p := MoveProgress{
-		TopicPartition: TopicPartition{t.Name, mv.Partition}, Incarnation: mv.Incarnation, To: mv.Target.Add.Node,
+		TopicPartition: TopicPartition{Topic: t.Name, Partition: mv.Partition}, Incarnation: mv.Incarnation, To: mv.Target.Add.Node,
 	}
 	if uint(mv.Partition) < uint(len(t.Partitions)) {
 		p.From = local.NodeOf(t.Partitions[mv.Partition], mv.Target.Remove)
@@ -103,7 +103,7 @@ func (m *Manager) noteMove(r *local.Replica, phase move.Phase, why string, missi
 		return
 	}
 	p := MoveProgress{
-		TopicPartition: TopicPartition{r.Name, r.Partition}, Incarnation: r.Incarnation,
+		TopicPartition: TopicPartition{Topic: r.Name, Partition: r.Partition}, Incarnation: r.Incarnation,
 		From: local.NodeOf(place, place.Target.Remove), To: place.Target.Add.Node,
 		Phase: MovePhase(phase), Why: why, Missing: missing,
 	}

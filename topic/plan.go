@@ -246,7 +246,7 @@ func (p *planner) drain(limit int) {
 					place--
 				}
 			case to == nil:
-				at := TopicPartition{pp.topic.Name, pp.part.Index}
+				at := TopicPartition{Topic: pp.topic.Name, Partition: pp.part.Index}
 				p.plan.Blocked = append(p.plan.Blocked, BlockedReplica{at, from.id})
 			case p.mayStart(pp, limit):
 				p.move(pp, place, to.id, ForDrain)

@@ -408,7 +408,7 @@ func (rs *restore) compare(ctx context.Context, p *RestoredPartition, r *Quarant
 	differs := func(format string, args ...any) error {
 		return rs.fail(RestoreDiffers, int(p.Partition), nil, format, args...)
 	}
-	at := TopicPartition{rs.cfg.Topic, p.Partition}
+	at := TopicPartition{Topic: rs.cfg.Topic, Partition: p.Partition}
 	end, err := rs.m.newReader(ctx, at, FromEnd())
 	if err != nil {
 		return err

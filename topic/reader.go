@@ -297,7 +297,9 @@ func checkFetched(f partition.Fetched, from storage.Offset) error {
 }
 
 // String names the partition.
-func (r *Reader) String() string { return TopicPartition{r.name, r.address.Partition}.String() }
+func (r *Reader) String() string {
+	return TopicPartition{Topic: r.name, Partition: r.address.Partition}.String()
+}
 
 // closed returns why the reader cannot continue, or nil.
 func (r *Reader) closed(ctx context.Context) error {

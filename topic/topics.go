@@ -106,7 +106,7 @@ func eachPartition(t *metastore.Topic, f func(address, metastore.Partition) erro
 func (m *Manager) awaitLeaders(ctx context.Context, t *metastore.Topic) error {
 	return eachPartition(t, func(a address, p metastore.Partition) error {
 		if err := m.awaitLeader(ctx, a, p); err != nil {
-			return fmt.Errorf("%v: %w", TopicPartition{t.Name, p.Index}, err)
+			return fmt.Errorf("%v: %w", TopicPartition{Topic: t.Name, Partition: p.Index}, err)
 		}
 		return nil
 	})

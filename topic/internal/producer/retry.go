@@ -218,7 +218,9 @@ func (q *queue) expireFlightLocked(out []completion, limit time.Time, err error)
 }
 
 // at returns the queue's partition.
-func (q *queue) at() record.TopicPartition { return record.TopicPartition{q.topic, q.Partition} }
+func (q *queue) at() record.TopicPartition {
+	return record.TopicPartition{Topic: q.topic, Partition: q.Partition}
+}
 
 // annotate adds the partition to err, unless err is nil or already names it.
 func (q *queue) annotate(err error) error {
@@ -250,7 +252,7 @@ func (q *queue) notTakenLocked(end error) error {
 	if q.mu.awaitingID {
 		return raftlog.Retry(request.Wrap(fmt.Sprintf("the records for %v are waiting for the producer's identity", q.at()), wire.WithoutOutcome(end)))
 	}
-	return raftlog.Retry(&record.NoLeaderError{q.at(), end})
+	return raftlog.Retry(&record.NoLeaderError{TopicPartition: q.at(), Err: end})
 }
 
 // notSent turns an Unknown outcome into Retry, for a call that was not sent.
