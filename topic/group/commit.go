@@ -171,7 +171,13 @@ func (c *Consumer) sendCommits() error {
 	claims := c.claimsLocked(func(k *claim) bool { return !k.released && (!k.owned() || k.committed.Before(k.processed)) })
 	for _, k := range claims {
 		r.ID = k.member // the same for all
-		r.Commits = append(r.Commits, groupstate.Commit{Partition: k.partition(), Grant: k.grant, Position: k.processed, Release: !k.owned()})
+		// Release only once the position is confirmed. The retry of a request that did both
+		// would be fenced, and the commit would seem to have failed.
+		release := !k.owned() && !k.committed.Before(k.processed)
+		if !k.owned() && !release {
+			c.committer.urgent.set()
+		}
+		r.Commits = append(r.Commits, groupstate.Commit{Partition: k.partition(), Grant: k.grant, Position: k.processed, Release: release})
 	}
 	c.committer.sending = len(claims) > 0
 	c.mu.Unlock()
