@@ -115,7 +115,7 @@ func TestALeaderThatIsDeafMarksNoVoter(t *testing.T) {
 			}
 			require.Equal(t, leader, c.MetadataLeader(), "raft goes on")
 			require.Len(t, told.noticed(stele.NoticeSpared), streak+1, "once")
-			require.Contains(t, told.noticed(stele.NoticeSpared)[streak].Reason, "2 of 5 voters were heard")
+			require.Contains(t, told.noticed(stele.NoticeSpared)[streak].Reason, "2 of 5 voters are responsive")
 			mustCreate(c, leader, []string{"first", "second"}[streak], 1)
 			heard.to()
 			c.Sleep(10 * time.Second)

@@ -210,18 +210,28 @@ func requireInterrupted(c *testcluster.Cluster, n *stele.Node, calls blockingCal
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
+	stopped := func() bool { code := n.Readiness().Code; return code == stele.Removed || code == stele.Failed }
 	results := map[string]chan error{}
 	for name, call := range calls {
 		result := make(chan error, 1)
 		results[name] = result
-		running.Go(func() { result <- call(ctx) })
+		running.Go(func() {
+			for {
+				// A call may reach a timeout of its own before the node learns that it must stop.
+				began, err := time.Now(), call(ctx)
+				if time.Since(began) <= time.Second || stopped() || ctx.Err() != nil || isReason(err) {
+					result <- err
+					return
+				}
+			}
+		})
 	}
 	c.Sleep(time.Second)
 	for name, result := range results {
 		assert.Zero(t, len(result), "%s does not block", name)
 	}
 	stop()
-	c.Eventually(func() bool { code := n.Readiness().Code; return code == stele.Removed || code == stele.Failed }, "the node stops")
+	c.Eventually(stopped, "the node stops")
 	require.Error(t, n.WaitReady(ctx)) // a removed node may still have to ask why
 	c.Sleep(50 * time.Millisecond)
 	for _, name := range slices.Sorted(maps.Keys(results)) {

@@ -148,7 +148,7 @@ func holdsBack(t *testing.T, older *firstRelease) {
 		c.Start(1)
 		c.WaitReady() // the joiner, too
 		for i := range c.Size() {
-			require.Equal(t, uint64(4), version(c, i))
+			require.EqualValues(t, metastore.NewestVersion, version(c, i))
 			l.Verify(i)
 		}
 	})
