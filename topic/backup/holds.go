@@ -88,6 +88,8 @@ func (h *holds) renew(ctx context.Context) (left int) {
 		}
 		return nil
 	})
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	return len(h.from)
 }
 

@@ -122,6 +122,7 @@ func TestGroupRunsAgainAfterALateWake(t *testing.T) {
 		}
 		g.Wake(7)
 		time.Sleep(time.Second)
+		synctest.Wait()
 		require.EqualValues(t, 2, opened.Load())
 		require.EqualValues(t, 1, failures.Load())
 		require.Empty(t, g.woken)
