@@ -91,9 +91,10 @@ var jobs = map[string]job{
 		f.create("wide", stele.TopicConfig{Partitions: uint32(n)})
 		return func() {
 			for _, r := range keyed(10 * n) {
-				f.ok(f.node().Accept(f.ctx, "wide", r))
+				d, err := f.node().Accept(f.ctx, "wide", r)
+				f.NoError(err)
+				f.NoError(d.Wait(f.ctx)) // or scheduling would decide how many share a request
 			}
-			f.NoError(f.node().FlushIngress(f.ctx))
 		}
 	},
 	"delayed records": func(f *fixture, n int) func() {
