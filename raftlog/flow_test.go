@@ -68,6 +68,9 @@ func (c *cluster) catchesUpWithin(limit time.Duration, n *node) {
 
 func TestLeaderBacksOff(t *testing.T) {
 	const round = resendGroups * resendEntry // one message per group
+	// Before it backs off, each of up to two leading nodes sends its catch-up budget of
+	// 4 rounds. Up to 12 probes and the heartbeats follow in the first 10 s.
+	const first = 24 * round
 	full := &raftlog.DiskFullError{Left: 1 << 20, Reserve: 64 << 20}
 
 	t.Run("full disk", func(t *testing.T) {
@@ -84,7 +87,7 @@ func TestLeaderBacksOff(t *testing.T) {
 		withLaggingNode(t, false, func(c *cluster, n *node) {
 			n.host.SetDiskFull(full)
 			c.net.isolate(n.id, false)
-			require.Less(c.t, c.sentIn(10*time.Second), 16*round)
+			require.Less(c.t, c.sentIn(10*time.Second), first)
 			require.Less(c.t, c.sentIn(10*time.Second), 7*round)
 			n.host.SetDiskFull(nil)
 			c.catchesUpWithin(3*time.Second, n)
@@ -111,7 +114,7 @@ func TestLeaderBacksOff(t *testing.T) {
 			}
 			virtual.Sleep(tick)
 			c.net.isolate(n.id, false)
-			require.Less(c.t, c.sentIn(10*time.Second), 16*round)
+			require.Less(c.t, c.sentIn(10*time.Second), first)
 			release()
 			c.within(4*time.Second, "commits", func() bool {
 				s := c.leader(c.groups[0]).group(c.groups[0]).Status()
