@@ -103,14 +103,15 @@ func (p *parts) view() insync.View {
 	return insync.View{Members: p.meta.Members(), Conf: p.meta.GroupStatus().Conf, Topics: p.meta.Topics()}
 }
 
-// A StopPlan says what would lack a caught-up majority if a node stopped now.
+// A StopPlan describes what would lose its quorum of caught-up replicas if a node stopped now.
 type StopPlan struct {
 	Name string
 	Node NodeID
-	// Metadata reports that the cluster's metadata would.
+	// Metadata reports whether the metadata group would lose its quorum.
 	Metadata bool
-	// Partitions lists those of the node's partitions that would, including the internal
-	// ones of consumer groups and transactions. One or two replicas never leave a majority.
+	// Partitions lists the node's partitions that would lose their quorum, including the
+	// internal ones of consumer groups and transactions. A partition with one or two replicas
+	// always would.
 	Partitions []TopicPartition
 }
 
@@ -132,13 +133,14 @@ func (p StopPlan) String() string {
 	return fmt.Sprintf("stopping %s would leave %s without a caught-up majority", p.Name, strings.Join(offline, " and "))
 }
 
-// PlanStop reports whether the named node, which may be this one, can stop now, and what
-// it would take offline. It asks all members, and counts one that is not ready or does not
-// respond as down. An unsafe result takes at least two election timeouts, in which replicas
-// may catch up. PlanStop reserves nothing: callers must take turns to stop nodes.
+// PlanStop reports whether the named node, which may be this one, can stop now, and what it
+// would take offline. It queries all members, and counts one that is not ready or does not
+// respond as down. Before it reports that stopping is unsafe, it gives replicas at least two
+// election timeouts to catch up. PlanStop reserves nothing: callers must take turns to stop
+// nodes.
 //
-// The error is a *NoMemberError, or has the outcome Retry, as when the metadata has no
-// leader. Do not stop the node after an error.
+// The error is a *NoMemberError, or has the outcome Retry, as when the metadata has no leader.
+// Do not stop the node after an error.
 func (n *Node) PlanStop(ctx context.Context, name string) (StopPlan, error) {
 	p, m, err := n.findMember(ctx, "Node.PlanStop", name)
 	if err != nil {

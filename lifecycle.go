@@ -38,7 +38,7 @@ func (n *Node) startMemberTasks(p *parts, place membership.Joined, joined bool) 
 		n.running.Go(func() {
 			var removed *membership.RemovedError
 			if err := f(n.ctx); errors.As(err, &removed) {
-				p.host.Retire() // raft does not notify a replica that its group has dropped
+				p.host.Retire() // raft does not notify a replica of its removal from a group
 				n.fail(err)
 			}
 		})

@@ -497,9 +497,9 @@ func (n *Node) Abort() {
 	_ = n.awaitCallbacks(context.Background())
 }
 
-// awaitCallbacks waits, after shutdown, for the Events functions and ProduceAsync
-// callbacks that still run. An Events function waits for neither, because a
-// callback that also closes the node waits for it.
+// awaitCallbacks waits, after shutdown, for the Events functions and ProduceAsync callbacks
+// that still run. Called from an Events function, it does not wait: a ProduceAsync callback
+// that also closes the node would be waiting for that function.
 func (n *Node) awaitCallbacks(ctx context.Context) (err error) {
 	if p := n.parts.Load(); p != nil && !n.events.inside() {
 		err = p.topics.Shutdown(ctx)

@@ -64,10 +64,10 @@ const (
 	zoneWait = 5 * time.Second
 )
 
-// awaitPlacement delays a creation in a new cluster until it has agreed on its version
-// and knows its zones. A topic created earlier would ignore zones and never follow the
-// cluster. Creation does not require that, so the wait takes at most half of the caller's
-// time, and is not repeated once it has run out in full.
+// awaitPlacement delays the creation of a topic in a new cluster until the cluster has agreed
+// on its version and knows its zones. A topic created earlier would ignore zones, and its
+// default replica count would not rise as nodes join. The wait is optional, so it takes at most
+// half of the caller's time, and is not repeated once it has timed out in full.
 func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	matters := n.cfg.Zone != "" || cfg.Replicas == 0 && len(p.meta.Members()) < 3
 	if !matters || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
