@@ -78,7 +78,7 @@ func (m *Manager) compactTopic(ctx context.Context, name string) error {
 	if !t.Config.Compact {
 		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "false", Allowed: "true"}
 	}
-	var calls errgroup.Group // a held partition must not keep the others from compaction
+	var calls errgroup.Group // an error in one partition must not cancel the others
 	calls.SetLimit(32)
 	for _, p := range t.Partitions {
 		calls.Go(func() (err error) {
@@ -192,8 +192,10 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 	return before, err
 }
 
-// serveCompact gives a holder the time of two requests to pass the target. The first
-// starts no pass meanwhile, so that one pass is enough for a child that keeps up.
+// serveCompact requests compaction up to target, and returns 0 when done or else the offset to
+// request again. If a child topic or backup still needs records below target, only the second
+// request fails. The first starts no pass meanwhile, so that one pass is enough for a child
+// that keeps up.
 func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, target storage.Offset) (storage.Offset, error) {
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()

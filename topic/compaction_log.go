@@ -44,7 +44,8 @@ func (m *Manager) enableCompaction(r *replica, tombstoneAge time.Duration) {
 func (m *Manager) compactedLeaders() (all []compact.Partition) {
 	for _, r := range m.allReplicas() {
 		if l := r.compaction; l != nil && !r.shut.Load() {
-			// A staged partition may end with a hole, which a pass could not cover.
+			// A partition being restored may end with offsets without records, which compaction
+			// cannot handle.
 			if _, err := r.activeTerm(); err == nil && !m.isStaged(r) {
 				all = append(all, compact.Partition{Log: l, Job: &l.job, Replica: &r.Replica})
 			}

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// superviseEvery is the interval at which leaders start missing servers and
-	// trim logs of commands.
+	// superviseEvery is the interval at which leaders start missing feature servers and trim
+	// logs that hold no records.
 	superviseEvery = 2 * time.Second
 	// superviseAll is the number of passes after which partitions without features
 	// are checked again although no leadership has changed and no server has started.
@@ -158,7 +158,7 @@ func (l *extLeader) Barrier(ctx context.Context) error {
 		return request.ReadError(err)
 	}
 	if s := l.replica.Group.Status(); s.Term != l.term || !s.Role.IsLeader() {
-		return raftlog.ErrLeadershipLost // a follower's read succeeds too
+		return raftlog.ErrLeadershipLost // ReadIndex also succeeds on a follower
 	}
 	return nil
 }

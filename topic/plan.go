@@ -85,7 +85,7 @@ type planner struct {
 	parts      []planPartition        // by topic name, incarnation and index
 	inProgress int                    // moves that are not stuck
 	stuck      map[raftlog.NodeID]int // see planPolicy
-	staying    uint32                 // members that do not drain
+	staying    uint32                 // number of members that are not draining
 	plan       Plan
 }
 
@@ -239,7 +239,7 @@ func (p *planner) drain(limit int) {
 			}
 			to := p.destination(pp, from)
 			switch {
-			case to == nil && p.hasSurplus(pp): // shrink removes it in its turn
+			case to == nil && p.hasSurplus(pp): // surplus, so shrink removes it later
 			case to == nil && p.expendable(pp, place):
 				if p.mayStart(pp, limit) {
 					p.remove(pp, place, ForDrain)

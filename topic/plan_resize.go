@@ -38,7 +38,7 @@ func (p *planner) mayStart(pp *planPartition, limit int) bool {
 	return !pp.busy && len(p.plan.Moves)+p.inProgress < limit && p.hasQuorum(pp, -1)
 }
 
-// hasQuorum reports whether most replicas, ignoring one place, are on live nodes.
+// hasQuorum reports whether most replicas, except the one at index ignore, are on live nodes.
 func (p *planner) hasQuorum(pp *planPartition, ignore int) bool {
 	margin := 0
 	for i, a := range pp.places {
@@ -66,8 +66,8 @@ func (p *planner) crowding(pp *planPartition, n, leaving *planNode) (count int) 
 	return count
 }
 
-// hasSurplus reports whether pp has more replicas than its topic needs. It anticipates
-// the count of a topic that follows the cluster, for a drain that has not begun.
+// hasSurplus reports whether pp has more replicas than its topic needs. If that count depends
+// on the cluster size, it uses the count that will apply once a planned drain has begun.
 func (p *planner) hasSurplus(pp *planPartition) bool {
 	want := pp.topic.Config.Replicas
 	if least := pp.topic.MinReplicas; least != 0 {
@@ -195,7 +195,7 @@ func (memo *planMemo) holdsFor(members []metastore.Member, policy planPolicy) bo
 		})
 }
 
-// needNoMoves reports whether the changed topics are at rest, ignoring load balance.
+// needNoMoves reports whether the changed topics need no move, except for load balance.
 func needNoMoves(changes []metastore.TopicChange, members []metastore.Member, policy planPolicy) bool {
 	var topics []metastore.Topic
 	for _, c := range changes {

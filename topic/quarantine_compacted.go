@@ -14,18 +14,18 @@ import (
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
-// survivors reads the records below the start of a compacted log in quarantine.
-// They are in the Keep entries of a finished pass, between newer records.
+// survivors reads the records that compaction kept from the trimmed part of a quarantined log.
+// They are in the Keep entries of a finished compaction pass, between newer records.
 type survivors struct {
 	from   storage.Offset // requested by the caller
-	pass   storage.Index  // its Begin entry; 0 until located
+	pass   storage.Index  // index of the pass's Begin entry; 0 until located
 	cut    storage.Offset
-	keep   compact.Command // with the batches not read yet
-	damage error           // the last that was skipped
+	keep   compact.Command // current Keep command, with the batches not read yet
+	damage error           // the last corruption that was skipped
 }
 
-// detectCompaction prepares r to read survivors if the log may have any. Each pass
-// begins a segment, so only the first frame of each segment is read.
+// detectCompaction prepares r to read compacted records if the log may have any. Each
+// compaction pass begins a segment, so only the first frame of each segment is read.
 func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 	start := r.frames.Offset()
 	if max(from, 0) >= start {
@@ -92,7 +92,7 @@ func (r *QuarantineReader) locatePass(ctx context.Context) error {
 	return nil
 }
 
-// survivorBatch returns the next batch of survivors, or io.EOF after the last.
+// survivorBatch returns the next batch of compacted records, or io.EOF after the last.
 func (r *QuarantineReader) survivorBatch(ctx context.Context) (batch.Batch, error) {
 	s := r.survivors
 	if s.pass == 0 {

@@ -35,7 +35,7 @@ type QuarantineReader struct {
 	closed bool
 	next   storage.Offset
 	it     batch.Records
-	of     storage.Incarnation // of all batches; zero until one is read
+	of     storage.Incarnation // incarnation of all batches; zero until one is read
 	ended  bool                // corruption extends to the end of the log; see recordOrLost
 	inside bool                // the last error was a bad batch in a valid frame
 

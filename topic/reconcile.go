@@ -64,7 +64,7 @@ type retry struct {
 type topicDir struct {
 	storage.TopicDir
 	replicas map[storage.ReplicaID]bool
-	gone     bool // it was foreign and is quarantined; a new one is needed
+	gone     bool // it had a wrong marker and is quarantined; a new one is needed
 }
 
 // run reconciles until the manager is closed. It first waits for the metadata to catch up,

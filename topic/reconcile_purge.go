@@ -148,7 +148,7 @@ func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, e
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
 		kind, text = storage.ReasonDeleted, "its topic was deleted"
-		if rc.m.cfg.QuarantineGrace > 0 { // its records may be wanted, and after a crash only the journal has some
+		if rc.m.cfg.QuarantineGrace > 0 { // the records may be restored later, and after a crash some are only in the journal
 			closed := rc.heldOf(d.Incarnation)
 			maps.DeleteFunc(closed, func(_ storage.ReplicaID, open *replica) bool { return open != nil })
 			if err := rc.flushAndDetach(ctx, closed); err != nil {

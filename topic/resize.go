@@ -13,8 +13,8 @@ import (
 // replicas and rebuilds those of dead nodes.
 const versionOfResizing = 4
 
-// AddPartitions raises a topic's number of partitions to total and waits until the
-// new ones have leaders and the topic's queues. See [metastore.Store.AddPartitions] for
+// AddPartitions raises a topic's number of partitions to total and waits until the new ones
+// have leaders and are covered by the topic's queues. See [metastore.Store.AddPartitions] for
 // errors. If ctx ends, the outcome is unknown and the call may be repeated.
 func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) (metastore.Topic, error) {
 	ctx, cancel, err := m.whileOpen(ctx)

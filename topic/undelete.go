@@ -204,7 +204,7 @@ func (m *Manager) undeleteTopic(ctx context.Context, name string) (metastore.Top
 func (m *Manager) openActive(ctx context.Context, t metastore.Topic) error {
 	number := m.cfg.Meta.TakenBack(t.Incarnation)
 	if number <= t.Deletion.Number {
-		return nil // no deletion is unaccounted for
+		return nil // no recovery can have left a partition closed
 	}
 	if err := m.closeAll(ctx, &t, KindRestore, number); errors.Is(err, errSealedForever) {
 		return request.Explain(ctx, err, "undelete %q: it is not deleted, and its records can be read; copy what is needed", t.Name)
