@@ -17,7 +17,7 @@ type Builder struct {
 	stamp   int64
 	last    int64 // timestamp of the last record, ms
 	max     int64
-	final   []byte // if not nil, the batch that records is part of; see Reserve
+	final   []byte // if not nil, the result of Build, which records points into; see Reserve
 	scratch []byte // the reusable buffer, while final is set
 }
 
@@ -104,7 +104,7 @@ func (b *Builder) Build(info Info) []byte {
 	return out.data
 }
 
-// newBatch allocates a batch. The caller fills in the remaining fields and signs it.
+// newBatch allocates a batch. The caller fills in the remaining fields and the checksum.
 func newBatch(kind record.Kind, info Info, records []byte) Batch {
 	data := make([]byte, HeaderSize+len(records))
 	copy(data[HeaderSize:], records)
@@ -168,15 +168,16 @@ func (p *Builders) PutRecords(it *Records) {
 	}
 }
 
-// NewHole returns an unsigned batch that occupies count offsets without records.
+// NewHole returns a batch that occupies count offsets but has no records. Its checksum is not
+// set.
 func NewHole(incarnation storage.Incarnation, count uint32) Batch {
 	b := newBatch(record.KindData, Info{Incarnation: incarnation}, nil)
 	binary.LittleEndian.PutUint32(b.data[offCount:], count)
 	return b
 }
 
-// CopyFor returns b's records as an unsigned batch of another topic, without producer
-// and clauses.
+// CopyFor returns b's records as a batch of another topic, without producer and clauses. Its
+// checksum is not set.
 func (b Batch) CopyFor(to storage.Incarnation, stamp int64) Batch {
 	out := newBatch(record.KindData, Info{Incarnation: to}, b.records())
 	out.data[offCodec] = b.data[offCodec]

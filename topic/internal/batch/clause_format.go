@@ -34,8 +34,8 @@ const (
 	clauseFormat   = 2
 	offClausesSize = offReserved
 
-	// maxEnvelope is the room beyond MaxBatchSize for clauses, and for a command
-	// that contains a batch.
+	// maxEnvelope is the extra space beyond the size limit of a batch, for clauses and for a
+	// command that contains a batch.
 	maxEnvelope = 512
 )
 
@@ -152,8 +152,8 @@ func (b Batch) Conflict(next storage.Offset) error {
 
 func (b Batch) IsCompacted() bool { return b.Clause(ClauseCompacted) != nil }
 
-// CheckDeletes returns ErrMissedDelete if a reader must not continue with the
-// checked batches in data, which are all of one origin.
+// CheckDeletes returns ErrMissedDelete if compaction may have removed a tombstone that the
+// reader of data needs. The batches in data must be valid and have the same compact.Origin.
 func CheckDeletes(g *compact.Guard, position storage.Offset, data []byte) error {
 	if len(data) == 0 {
 		return nil

@@ -41,7 +41,7 @@ type Fill struct {
 
 	unstored bool // data that came in this round could not be stored
 
-	staged *storage.StagedLog // nil until the first cut
+	staged *storage.StagedLog // nil until a sender has described its log
 	start  storage.Index      // start index of staged
 	Cut    wire.FillCut       // the end of staged, if Run returned nil
 	Begin  storage.Begin      // the reset that makes staged the replica's log
@@ -197,7 +197,8 @@ func (f *Fill) take(ctx context.Context, kind byte, body []byte) (end bool, err 
 	return true, err
 }
 
-// begins checks a sender's cut before any frames arrive, and prepares the staged log.
+// begins checks a sender's description of its log before any frames arrive, and prepares the
+// staged log.
 func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	st, err := f.durable(ctx)
 	if err != nil {
@@ -218,7 +219,7 @@ func (f *Fill) begins(ctx context.Context, cut wire.FillCut) error {
 	switch {
 	case err != nil:
 		return err // another sender may have more
-	case held && f.r.Group != nil: // a lost log holds nothing
+	case held && f.r.Group != nil: // a replica that lost its log has no entries
 		return fmt.Errorf("%w: it holds entry %d", ErrNoFill, cut.Last)
 	case f.staged != nil && cut.Aux < f.start && cut.Start.Index < f.start:
 		f.Drop() // the sender's snapshot predates the staged log

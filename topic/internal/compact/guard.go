@@ -9,12 +9,11 @@ type Origin struct {
 	Horizon storage.Offset // tombstones below it have been removed
 }
 
-// A Guard detects that a reader may have missed the deletion of a key it has read.
-// It is 0 before the first batch, and then one more than the lowest clean point
-// read under.
+// A Guard detects that a reader may have missed the deletion of a key it has read. It is 0
+// before the first batch, and then one more than the lowest Origin.Clean of the batches read.
 //
-// An unread tombstone for such a key lies at or after the reader's position. It
-// also lies at or after that clean point, or the key would not have been read.
+// An unread tombstone for such a key lies at or after the reader's position. It also lies at or
+// after that Origin.Clean, or compaction would have removed the key before it was read.
 type Guard uint64
 
 // Admit notes that a reader at position is about to read a batch. If a tombstone

@@ -14,7 +14,7 @@ type Record struct {
 	Tombstone bool
 }
 
-// A Range is the records in [From, To) as of a generation.
+// A Range is the records in [From, To) as of one finished compaction pass.
 type Range struct {
 	In       *Generation
 	From, To storage.Offset
@@ -73,7 +73,7 @@ func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	switch {
 	case err != nil:
 		return false, err
-	case resumed && clean != p.Clean: // the previous leader had more memory
+	case resumed && clean != p.Clean: // the previous leader had more memory, so start the pass again
 		return true, log.Propose(ctx, begin)
 	}
 	return true, l.copySurvivors(ctx, log, &f.State, superseded, clean)

@@ -13,14 +13,14 @@ const (
 	idleBytesPerMs = 1 << 10
 )
 
-// Facts describe a partition at one moment.
+// Facts holds the inputs of the decision to start a compaction pass.
 type Facts struct {
 	State
 	End          storage.Offset // of the partition
 	Hold         storage.Offset // first offset that must not be removed
-	Wanted       storage.Offset // clean point that a caller waits for
-	LogBytes     int64          // from Current.Begin on
-	Now, Oldest  int64          // Unix ms; Oldest is the first record's stamp if no pass has finished
+	Wanted       storage.Offset // offset up to which a caller has requested compaction
+	LogBytes     int64          // size of the log from entry Current.Begin on
+	Now, Oldest  int64          // Unix ms; Oldest is the first record's append time if no pass has finished
 	TombstoneAge time.Duration
 }
 
@@ -50,7 +50,7 @@ func (f *Facts) due() bool {
 	if min(f.Wanted, limit) > clean || dirty >= max(f.LogBytes-dirty, minDirtyBytes) {
 		return true
 	}
-	// A stamp in the future is from a wrong clock and must not hold passes up.
+	// An append time in the future is from a wrong clock and must not delay compaction.
 	age := f.Now - max(f.Finished, f.Oldest)
 	rested := max(age, -age) > max(f.TombstoneAge.Milliseconds(), f.LogBytes/idleBytesPerMs)
 	return rested && (limit > clean || f.horizon() > f.Current.Horizon)

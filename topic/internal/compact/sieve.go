@@ -8,9 +8,9 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Every pass copies all survivors. If it cleaned only as many keys as fit in memory, the
-// bytes copied would grow with the square of the keys. A sieve instead scans the log once
-// for each slice of the key space, and keeps one bit per record.
+// Every pass copies all records that it keeps. If it deduplicated only as many keys as fit in
+// memory, the bytes copied would grow with the square of the number of keys. A sieve instead
+// scans the log once for each slice of the key space, and keeps one bit per record.
 const (
 	// Bounds on the records that a sieve covers, in multiples of Limits.Keys. The first
 	// bounds the number of scans, and the second the bits, to half the size of the key map.
@@ -47,7 +47,7 @@ type sieve struct {
 	log          Log
 	dirtyRange   Range
 	resume       storage.Offset // where copying begins
-	clean, dirty marks          // below and in dirtyRange
+	clean, dirty marks          // for the records below dirtyRange, and in it
 	latest       map[digest]int // the last record of each key in the slice
 }
 

@@ -42,7 +42,7 @@ var (
 	errIndexFull = raftlog.Refused(errors.New("topic: the partition is too large to compact"))
 )
 
-// An Extent locates the survivors from the end of the previous extent to End.
+// An Extent locates the records kept from the end of the previous extent to End.
 type Extent struct {
 	End   storage.Offset
 	Entry storage.Index // of the Keep command
@@ -56,7 +56,7 @@ type Generation struct {
 	Origin
 	Extents    []Extent
 	CleanBytes int64          // size of the extents that start below Clean
-	Tombstones storage.Offset // follows the last tombstone that this pass was first to clean, or 0
+	Tombstones storage.Offset // offset after the last tombstone that no earlier pass covered, or 0
 }
 
 // Covered returns the offset up to which survivors have been copied.
@@ -73,7 +73,8 @@ func (g *Generation) Find(at storage.Offset) storage.Index {
 	return g.Extents[sort.Search(len(g.Extents), func(i int) bool { return g.Extents[i].End > at })].Entry
 }
 
-// A Cohort records that the tombstones below End were cleaned by Stamp (Unix ms).
+// A Cohort records that by the time Stamp (Unix ms), the records deleted by the tombstones
+// below End had been removed.
 type Cohort struct {
 	End   storage.Offset
 	Stamp int64
@@ -85,7 +86,7 @@ type State struct {
 	Revision storage.Index // last accepted Begin or Finish
 	Current  Generation    // serves reads below its cut
 	Pending  Generation    // being written
-	Finished int64         // when Current was, Unix ms
+	Finished int64         // when Current was finished, Unix ms
 	Cohorts  []Cohort      // by rising End, all above Current.Horizon
 }
 

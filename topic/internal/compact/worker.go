@@ -25,14 +25,14 @@ const (
 	followerStall = 4 * time.Second
 )
 
-// A Job is the worker's memory of one replica. The zero value is ready to use.
+// A Job is the worker's state for one replica. The zero value is ready to use.
 type Job struct {
 	Wanted  atomic.Int64          // see Facts.Wanted
 	Failure atomic.Pointer[error] // of the last attempt, or nil
 
 	waitingFor   storage.Index // the pass that waits for followers
 	waitingSince time.Time
-	missing      storage.Index // entries that those followers lacked at advanced
+	missing      storage.Index // entries that those followers lacked when they last advanced
 	advanced     time.Time
 }
 

@@ -125,9 +125,10 @@ func updateLease(ctx context.Context, l Leader, r Request) error {
 	return err
 }
 
-// A Gate delays the relayed batches of one replica while a backup has paused them. It is
-// not replicated: a backup checks that no delivery crossed its cut, and pauses only to
-// make that likely. The zero value is open. It is safe for concurrent use.
+// A Gate delays the batches that other partitions deliver to one replica while a backup has
+// paused them. It is not replicated: a backup verifies that its partitions are consistent with
+// each other, and pauses only to make that likely. The zero value is open. It is safe for
+// concurrent use.
 type Gate struct {
 	mu      sync.Mutex
 	until   map[uint64]time.Time // monotonic, by backup

@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// Stopped returns the cause with which Env.Life ends when the node is removed or
-// fails. It matches ErrClosed, reason and also. Its outcome is Retry, on another node.
+// Stopped returns the cause with which Env.Life ends when the node is removed or fails. It
+// matches ErrClosed and the errors passed in. Its outcome is Retry, on another node.
 func Stopped(reason error, also ...error) error {
 	return raftlog.Retry(&stoppedError{reason, append(also, record.ErrClosed, reason)})
 }

@@ -42,7 +42,7 @@ type Span struct {
 type Cursor struct {
 	Epoch    uint64
 	Anchor   ext.Mark
-	Position Position // confirmed by the child, or the anchor
+	Position Position // confirmed by the child, or where the attachment started
 }
 
 // State is a partition's ext.Machine.
@@ -113,9 +113,9 @@ func (s *State) sync(e ext.Entry, c Sync) {
 	}
 }
 
-// anchor returns where a new cursor starts. An attachment that predates a forced
-// recovery may have lost its anchor. It gets a mark of the previous recovery epoch,
-// which resumes before the first record written since.
+// anchor returns the position at which a new cursor starts. A forced recovery may have lost the
+// starting position of an older attachment. Such an attachment gets a position in the previous
+// recovery epoch, which resumes before the first record written since.
 func (c Child) anchor(e ext.Entry, revision uint64) ext.Mark {
 	m, perRecovery := ext.Mark{Epoch: ext.EpochOf(e.Term), Offset: e.Next}, metastore.RecoveryID(1, 0)
 	if c.FromStart {

@@ -1,11 +1,11 @@
-// Package fetch merges many partitions into one sequence of records, in which the
-// partitions take turns.
+// Package fetch merges many partitions into one sequence of records, served round-robin.
 //
-// Each partition has a goroutine that waits for records without a buffer. To read, it
-// passes the gate of the node that has them, so a node that hangs delays only the reads
-// sent to it. It puts the chunk in its lane, and the lane in line for a turn. While the
-// Fetcher is over its budget, it keeps the gate until that turn. A Fetcher therefore
-// buffers its budget and about one chunk per node, whatever the number of partitions.
+// Each partition has a goroutine that waits for records without holding a buffer. Reads from
+// one node are serialized by a lock (gate), so a node that hangs delays only the reads sent to
+// it. The goroutine appends what it has read (a chunk) to the partition's buffer (lane), which
+// then queues for its turn. While the Fetcher is over its memory budget, the goroutine keeps
+// the node's lock until that turn. A Fetcher therefore buffers its budget and about one chunk
+// per node, whatever the number of partitions.
 package fetch
 
 import (
@@ -30,7 +30,7 @@ import (
 const (
 	minRead = 4 << 10
 	maxRead = 512 << 10
-	// fairRead is the size down to which reads shrink so that more lanes fit the budget.
+	// fairRead is the size down to which reads shrink so that more partitions fit the budget.
 	fairRead = 32 << 10
 )
 
@@ -39,8 +39,8 @@ type Fetcher struct {
 	source      tap.Source
 	turnRecords int
 	ready       chan struct{}
-	room        notify.Signal // the bytes have fallen or a turn has begun
-	reading     atomic.Int64  // runs that are at a gate or through it
+	room        notify.Signal // buffered bytes were freed, or a turn has begun
+	reading     atomic.Int64  // goroutines that are reading or waiting at a gate
 
 	// Owned by the caller of Next, which changes current with mu held.
 	current *lane
@@ -50,15 +50,15 @@ type Fetcher struct {
 	mu struct {
 		sync.Mutex
 		gates map[storage.NodeID]*gate
-		line  []*lane // those with chunks, except current
-		bytes int     // in all lanes
+		line  []*lane // round-robin queue of the lanes with chunks, except current
+		bytes int     // buffered in all lanes
 	}
 }
 
 // A gate serializes the reads from one node.
 type gate struct {
 	pass   chan struct{}
-	failed notify.Signal // sends waiting streams back to choosing a replica
+	failed notify.Signal // a read timed out, so waiting streams choose a replica again
 }
 
 // New returns a Fetcher that has a share of the node's budget until life ends. A
@@ -71,8 +71,9 @@ func New(life context.Context, source tap.Source, turnRecords int) *Fetcher {
 	return f
 }
 
-// budget returns the bytes that the lanes may hold. A stalled fetcher keeps what it read
-// when shares were larger, so it is only a part of the share.
+// budget returns the number of bytes that may be buffered. It is only a part of the Fetcher's
+// share of the node's budget, because a stalled Fetcher keeps what it read when shares were
+// larger.
 func (f *Fetcher) budget() int { return f.source.Share(0) / 4 }
 
 // gate returns a node's gate and the size of the next read.
@@ -91,7 +92,8 @@ type Stream struct {
 	Topic *metastore.Topic
 	Index uint32
 	From  tap.Position
-	// SkipRemoved continues when retention or tombstone removal passes the stream.
+	// SkipRemoved continues when retention or compaction removes records or tombstones that
+	// have not been read.
 	SkipRemoved bool
 	// Bounded, if not nil, stops the stream at the partition's current end. It is
 	// called once, when that end is known or the stream has failed.
@@ -123,7 +125,8 @@ func (f *Fetcher) Start(ctx context.Context, s *Stream) {
 	})
 }
 
-// A run is the state of a stream's goroutine. Another run takes over if its lane is dropped.
+// A run is the state of a stream's goroutine. If its buffer is dropped to save memory, a new
+// run reads the records again.
 type run struct {
 	*Fetcher
 	*Stream
@@ -223,7 +226,7 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	if out, ok := errors.AsType[*topic.OutOfRangeError](err); ok && out.Start > from && (r.fresh || r.SkipRemoved) {
 		if r.at.Offset = out.Start; !r.fresh {
 			r.send(chunk{to: r.at, skipped: int64(out.Start - from)})
-		} else if out.Start == out.End { // empty, as in begin
+		} else if out.Start == out.End { // the partition is empty; see begin
 			r.fresh = false
 			r.send(chunk{to: r.at})
 		}
@@ -237,7 +240,7 @@ func (r *run) read(ctx context.Context, node storage.NodeID) error {
 	if err != nil {
 		return err
 	}
-	r.end = max(r.end, got.Clean) // or a key rewritten after the end would be missing
+	r.end = max(r.end, got.Clean) // read on, or a key whose latest record is after the end would be missing
 	r.at, r.fresh = got.Next, false
 	r.at.Offset = min(r.at.Offset, r.end)
 	r.limit = min(2*max(r.limit, minRead), maxRead)

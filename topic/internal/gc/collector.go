@@ -215,7 +215,7 @@ func (c *Collector) pass(ctx context.Context, news bool) (again time.Duration, w
 	return min(next, limit), waiting
 }
 
-// withoutGraced drops the topics whose grace period lasts, and returns the longest
+// withoutGraced drops the topics that are still in their grace period, and returns the longest
 // wait for the next pass.
 func (c *Collector) withoutGraced(all []Garbage, ends map[storage.Incarnation]time.Time) (due []Garbage, wait time.Duration) {
 	now, wait := c.Env.Clock.Now(), c.Interval

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// A share is the part of one topic that is targeted at one subscriber.
+// A share is the set of one topic's partitions that one member should consume.
 type share struct {
 	member MemberID
 	slots  []*Slot
@@ -86,7 +86,8 @@ func (g *Group) shares(t *Topic, members map[MemberID]int, totals []int) []*shar
 			all = append(all, &byMember[i+1])
 		}
 	}
-	// Slots that are moving anyway go on top, to be moved first.
+	// Partitions that are changing owner anyway are pushed last, so that they are the first to
+	// be reassigned.
 	for _, moving := range []bool{false, true} {
 		for i := range t.Slots {
 			s := &t.Slots[i]
@@ -100,12 +101,13 @@ func (g *Group) shares(t *Topic, members map[MemberID]int, totals []int) []*shar
 	return all
 }
 
-// evenTopic moves one slot if two shares differ by more than one.
+// evenTopic reassigns one partition if two members' shares of a topic differ by more than one.
 func evenTopic(shares []*share) bool {
 	return move(shares, func(from, to *share) bool { return len(from.slots) > len(to.slots)+1 })
 }
 
-// evenTotals moves one slot of a remainder if that brings two totals closer.
+// evenTotals reassigns one of a topic's leftover partitions if that brings two members' totals
+// closer.
 func evenTotals(shares []*share) bool {
 	return move(shares, func(from, to *share) bool {
 		return len(from.slots) > len(to.slots) && *from.total > *to.total+1

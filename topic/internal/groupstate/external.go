@@ -6,10 +6,10 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 )
 
-// A group whose consumers assign partitions among themselves, as Kafka clients do,
-// has a single member without topics: its holder. The holder stands for all of them,
-// keeps other members out, and may store any position. It takes a new ID whenever
-// partitions move, which fences the commits that are still on their way.
+// A group whose consumers assign partitions among themselves, as Kafka clients do, has a single
+// member without topics: its holder. The holder represents all of those consumers, keeps other
+// members out, and may commit any offset. It takes a new ID whenever partitions move, which
+// fences the commits that are still in flight.
 
 var errMixed = &ext.Refusal{Code: ErrActive.Code, Text: "consumer group cannot have both Kafka and native members"}
 

@@ -16,7 +16,7 @@ type Command struct {
 	Start  storage.Offset // records below it were removed
 	Ops    []Op
 
-	// From V2:
+	// Fields added in format V2:
 	Wall  Millis // the cluster's Unix time; 0 if unknown
 	Grace Millis // no current lease ends before this time
 }
@@ -31,14 +31,14 @@ const (
 	Nack    Kind = 3 // Items, Wait
 	Extend  Kind = 4 // Items, Wait
 	Reject  Kind = 5 // Items
-	Release Kind = 6 // Items; takes the attempt back
-	Confirm Kind = 7 // Token: the last failure that was relayed
+	Release Kind = 6 // Items; the delivery does not count as an attempt
+	Confirm Kind = 7 // Token: the last failure copied to the dead-letter topic
 	Create  Kind = 8 // one Definition: Settings, Starts
 	Replay  Kind = 9 // one Definition: Starts
 	Delete  Kind = 10
 	Sync    Kind = 11 // Token: the revision; Definitions
 
-	// From V2:
+	// Operations added in format V2:
 	Update Kind = 12 // one Definition: Settings
 	GiveUp Kind = 13 // Items; rejects them, or discards them if there is no dead-letter topic
 )
@@ -51,7 +51,7 @@ type Op struct {
 	Wait        Millis
 	Items       []Item
 	Definitions []Definition
-	Cause       string // from V2; for the dead letters that the op gives rise to
+	Cause       string // from V2; recorded in the dead letters that the op causes
 }
 
 // Skip marks an item of a Lease whose record is meant for another queue.
@@ -67,7 +67,7 @@ type Item struct {
 const (
 	Valid   byte = 0
 	Stale   byte = 1 // the lease has ended, and the record will be or was leased again
-	Failing byte = 2 // the record is on its way to the dead-letter topic
+	Failing byte = 2 // the record is being moved to the dead-letter topic
 	Gone    byte = 3 // the record is settled
 )
 

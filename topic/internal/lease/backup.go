@@ -12,7 +12,8 @@ func (s *State) Issued(t Token, term storage.Term) bool {
 	return t.Compare(Token{Epoch: ext.EpochOf(term), Sequence: s.issued}) <= 0
 }
 
-// ConfirmDelivered settles the failures that a target has received on a channel.
+// ConfirmDelivered settles the failed records up to last, which the dead-letter topic has
+// received on a relay channel.
 func (s *State) ConfirmDelivered(channel uint64, last Token) {
 	for _, q := range s.Queues {
 		if uint64(q.Channel) == channel {
@@ -21,10 +22,11 @@ func (s *State) ConfirmDelivered(channel uint64, last Token) {
 	}
 }
 
-// Follow gives s, the state of a partition other than 0, the queues of a catalog.
+// Follow copies the queue definitions of catalog, the state of partition 0, into s, the state
+// of another partition.
 func (s *State) Follow(catalog *State, partition uint32, e ext.Entry) {
 	s.Format, s.Revision = V2, Token{}
-	_ = (&step{State: s, format: V2, entry: e}).sync(catalog.Revision, catalog.Catalog(int(partition))) // a catalog is in order
+	_ = (&step{State: s, format: V2, entry: e}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
 }
 
 // Restore prepares s for a partition of a new topic in a recovery epoch. Tokens are issued

@@ -32,7 +32,8 @@ func (s *State) Queue(id Token) (*Queue, error) {
 	return nil, ErrNotFound
 }
 
-// Catalog returns the definitions as a partition is to receive them.
+// Catalog returns the queue definitions to send to a partition, with only that partition's
+// start offsets.
 func (s *State) Catalog(partition int) []Definition {
 	all := make([]Definition, len(s.Queues))
 	for i, q := range s.Queues {

@@ -10,12 +10,12 @@ import (
 // retries alternate, and retries go in rounds, so none waits for ever behind others.
 // It is not replicated. The zero value is ready to use.
 type Schedule struct {
-	round   []storage.Offset // retries that have not had their turn
+	round   []storage.Offset // retries remaining in the current round
 	retried bool             // the last record taken was a retry
 
-	// What the next command will lease.
+	// The records taken for the next command.
 	taken map[storage.Offset]bool // retries
-	next  storage.Offset          // after its last new record
+	next  storage.Offset          // offset after the last new record taken
 }
 
 // A Candidate is a record that can be leased.
@@ -42,7 +42,8 @@ func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate 
 	return all
 }
 
-// retries returns the first n of the round. If it is too short, the next round follows.
+// retries returns the next n records to retry. If the current round has fewer, it adds the next
+// round.
 func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offset {
 	valid, seen := 0, 0
 	for ; seen < len(s.round) && valid < n; seen++ {
@@ -81,5 +82,6 @@ func (s *Schedule) Take(candidates []Candidate) {
 	}
 }
 
-// Flush closes a command. Peek must not be called until that was applied or has failed.
+// Flush ends the selection of records for one command. Peek must not be called until that
+// command was applied or has failed.
 func (s *Schedule) Flush() { s.taken, s.next = nil, 0 }

@@ -104,8 +104,8 @@ type Queue struct {
 	next    storage.Offset
 	records []record // by rising offset, all below next
 
-	// Derived from Failed and records. Commands maintain them, so that their cost does
-	// not depend on the records that they leave alone; index computes them anew.
+	// The following are derived from Failed and records. Commands update them incrementally, so
+	// that their cost does not depend on unaffected records; index recomputes them.
 	causes int // bytes
 	counts [settled + 1]int
 	due    Millis // no timer is earlier

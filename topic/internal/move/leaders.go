@@ -14,8 +14,8 @@ import (
 // time, once the preferred leader is stable again.
 const (
 	handBackEvery = 2 * time.Second
-	// Each time, a node transfers one in handBackShare of the leaderships that are
-	// not its own, but at least handBackAtOnce and at most maxHandBacks.
+	// In each pass, a node transfers 1/handBackShare of the partitions that it leads without
+	// being their preferred leader, but at least handBackAtOnce and at most maxHandBacks.
 	handBackAtOnce = 4
 	handBackShare  = 8
 	maxHandBacks   = 256

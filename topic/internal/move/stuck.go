@@ -92,8 +92,8 @@ func (mv *Mover) Progress() []byte {
 	return encodeProgress(all)
 }
 
-// best is the furthest that a move has come. Only a new best counts as progress, so a move that
-// loops makes none.
+// best is the furthest state that a move has reached. Only exceeding it counts as progress, so
+// a move that keeps restarting makes none.
 type best struct {
 	progress
 	idle int // polls since the last progress

@@ -53,7 +53,8 @@ func (r *Router) Topic(ctx context.Context, name string) (metastore.Topic, error
 
 // NewBuffer returns an empty buffer for limit bytes.
 func (r *Router) NewBuffer(limit int) *Buffer {
-	// Scrambled, so that callers who alternate between topics reach all partitions.
+	// The counter is hashed, so that the keyless records of callers that alternate between
+	// topics reach all partitions.
 	keyless := uint32(r.turn.Add(1) * 0x9e3779b97f4a7c15 >> 32)
 	return &Buffer{router: r, limit: limit, keyless: keyless, batches: map[ext.Partition]*topic.BatchBuilder{}}
 }
@@ -140,8 +141,8 @@ func Targets(items []relay.Item) []ext.Partition {
 	return targets
 }
 
-// CheckTargets returns topic.ErrTopicDeleted if the local metadata say that one of the
-// targets is gone for good.
+// CheckTargets returns topic.ErrTopicDeleted if the local metadata shows that one of the
+// targets was permanently deleted.
 func CheckTargets(meta *metastore.Store, targets ...ext.Partition) error {
 	for _, to := range targets {
 		t, err := meta.TopicByIncarnation(to.Incarnation)

@@ -52,7 +52,7 @@ type Dispatcher struct {
 	streams send.Group[ext.Partition]
 }
 
-// Wake tells the dispatcher that a target has new items.
+// Wake notifies the dispatcher that a target has new items.
 func (d *Dispatcher) Wake(to ext.Partition) {
 	d.start.Do(func() {
 		d.streams = send.Group[ext.Partition]{Life: d.Life, Sender: d.Host.Env().Sender, Go: d.Host.Go, Open: d.open}
@@ -115,8 +115,8 @@ func (t target) deliver(ctx context.Context, stream relay.Stream, batch []byte, 
 	return err
 }
 
-// provenDead reports whether a majority confirms that the topic is gone for good. A
-// refusal by the target does not show that: the topic may be undeleted.
+// provenDead reports whether a majority of the metadata voters confirms that the topic was
+// permanently deleted. A refusal by the target does not show that: the topic may be undeleted.
 func (d *Dispatcher) provenDead(to ext.Partition) bool {
 	meta := d.Host.Env().Meta
 	if !errors.Is(CheckTargets(meta, to), topic.ErrTopicDeleted) {

@@ -15,8 +15,8 @@ func (s *State) Compaction() *compact.State {
 	return s.Machine(ext.Compaction).(*compact.State)
 }
 
-// applyCompaction is applyCommand with a pass's effects on the log. Even a refused
-// Begin starts a segment, so that verdicts do not depend on the machine.
+// applyCompaction is applyCommand plus the effects of a compaction pass on the log. Even a
+// refused Begin starts a segment, so that verdicts do not depend on the compaction state.
 func (s *State) applyCompaction(b batch.Batch) Decision {
 	op := batch.CompactionOf(b.Bytes()).Op
 	if op == compact.OpFinish && s.HoldOffset() < s.Compaction().Pending.Clean {
@@ -33,7 +33,8 @@ func (s *State) applyCompaction(b batch.Batch) Decision {
 	return d
 }
 
-// noteGeneration puts the output of the last pass in the timeline, for readers.
+// noteGeneration stores the output of the last compaction pass in the timeline, where readers
+// find it.
 func (s *State) noteGeneration() {
 	if g := s.Compaction().Current; g.Begin != 0 {
 		s.timeline.compacted = &g

@@ -147,7 +147,8 @@ func (p *Partition) searchEpoch(epoch uint32, lo, hi storage.Offset) (storage.Of
 	return hi, nil
 }
 
-// UnsavedBoundaries returns the ends of the epochs before current that only the log shows.
+// UnsavedBoundaries returns the offsets at which the recovery epochs before current ended, for
+// those that are not stored in the state yet.
 func (p *Partition) UnsavedBoundaries(current uint32) (marks []ext.Mark, err error) {
 	log := p.group.Log()
 	start, end := log.Start(), log.NextOffset()
@@ -159,7 +160,7 @@ func (p *Partition) UnsavedBoundaries(current uint32) (marks []ext.Mark, err err
 		if err != nil {
 			return nil, err
 		}
-		if m.Offset > 0 { // Resume falls back to an offset that skips nothing
+		if m.Offset > 0 { // 0 need not be stored: Resume's fallback skips no record
 			marks = append(marks, m)
 		}
 	}

@@ -40,7 +40,7 @@ func (t *timeline) advance(start storage.Offset) {
 	}
 }
 
-// lastRun returns the offset from which no record is expired or corrected.
+// lastRun returns the offset from which no record has expired or had its append time corrected.
 func (t timeline) lastRun() storage.Offset {
 	if n := len(t.corrections); n > 0 {
 		return t.corrections[n-1].end
@@ -53,8 +53,8 @@ func (t timeline) lastRun() storage.Offset {
 // bound of that offset.
 type runSearch func(stamp int64, start, end storage.Offset) (storage.Offset, error)
 
-// search is a runSearch over a range that may contain corrections. Those that are
-// not trusted only separate sorted runs.
+// search is a runSearch over a range that may contain corrections. An untrusted correction does
+// not change append times; it only separates two sorted ranges.
 func (t timeline) search(stamp int64, start, end storage.Offset, trusted func(correction) bool, in runSearch) (storage.Offset, error) {
 	for _, c := range t.corrections {
 		if c.to < stamp && trusted(c) {

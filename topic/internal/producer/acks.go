@@ -10,7 +10,8 @@ import (
 	"github.com/stelelog/stele/topic/record"
 )
 
-// detach ends c and returns a call that takes its place, with a copy of its records.
+// detach ends c, so that it can be acknowledged early, and returns a call that takes its place
+// with a copy of its records.
 func (c *call) detach(q *queue) *call {
 	d := c.pool.get(nil, c.size)
 	d.records = append(d.one[:0], c.records...)
@@ -61,12 +62,12 @@ func (q *queue) ackSyncedLocked(out []completion) []completion {
 	return out
 }
 
-// endAcked frees a call whose caller was already answered, and reports its failure.
+// endAcked frees a call that was acknowledged early, and reports its failure, if any.
 func (q *queue) endAcked(e completion) {
 	if e.err != nil {
 		n := uint64(e.call.acked)
 		q.p.env.Stats.Lost.Add(n)
-		if total := q.p.lost.Add(n); bits.Len64(total) > bits.Len64(total-n) { // log when it doubles
+		if total := q.p.lost.Add(n); bits.Len64(total) > bits.Len64(total-n) { // log each time that the total doubles
 			q.p.env.Logger.Warn("acknowledged records may be lost", zap.String("topic", q.topic), zap.Uint32("partition", q.Partition),
 				zap.Stringer("acks", q.p.cfg.Acks), zap.Uint64("total", total), zap.Error(e.err))
 		}

@@ -99,7 +99,8 @@ func (g *gate) openLocked() {
 }
 
 func (g *gate) open() {
-	// Let the callbacks run, and then the callers they wake: their next records join.
+	// Yield to the callbacks, and then to the callers that they wake, so that their next
+	// records join the batches.
 	runtime.Gosched()
 	runtime.Gosched()
 	g.mu.Lock()

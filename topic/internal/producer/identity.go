@@ -24,8 +24,8 @@ type identity struct {
 	token [16]byte // random; distinguishes the producer from others of its name
 }
 
-// identifyLocked reports whether the queue has a usable identity. If not, the queue is pumped
-// when it gets one.
+// identifyLocked reports whether the queue has a usable identity. If not, the queue resumes
+// sending when it gets one.
 func (q *queue) identifyLocked() bool {
 	if q.p.cfg.Anonymous || q.mu.identity.id != 0 && !q.mu.identity.used {
 		return true
@@ -153,7 +153,7 @@ type producerName struct {
 	created int // producers so far; guarded by Pool.mu
 
 	turn   chan struct{} // a lock, held while requesting an epoch; guards the rest
-	holder int           // rank of the last producer that received one
+	holder int           // rank of the last producer that received an epoch
 	held   identity
 }
 

@@ -347,7 +347,7 @@ func (p *Producer) reserve(ctx context.Context, size int) error {
 	if err := p.buffer.acquire(ctx, p.life, size); err != nil {
 		return err
 	}
-	if p.pool.draining.Load() { // checked after acquiring, so that Drain counts the call or is seen
+	if p.pool.draining.Load() { // checked after acquiring, so that either Drain counts this call or the call sees Drain
 		p.buffer.release(size)
 		return record.ErrDraining
 	}

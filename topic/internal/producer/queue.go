@@ -233,8 +233,8 @@ func (q *queue) fullLocked() bool {
 	case q.mu.built-q.mu.batches[0].ordinal >= maxInFlight:
 		return true
 	}
-	// A small batch for a remote leader fills until the one before it is answered,
-	// or acknowledged early.
+	// A small batch for a remote leader keeps growing until the previous one has a response or
+	// is acknowledged early.
 	return q.mu.to.Local == nil && !q.hasLargeBatch() && !q.mu.batches[q.mu.inFlight-1].synced
 }
 

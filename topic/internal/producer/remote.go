@@ -118,7 +118,7 @@ type link struct {
 
 	mu struct {
 		sync.Mutex
-		due      []*queue  // to be pumped for the next request
+		due      []*queue  // queues that add batches to the next request
 		attempts []attempt // for the next request
 		running  bool      // dispatch is forming requests
 	}
@@ -147,7 +147,7 @@ func (q *queue) linkLocked(node storage.NodeID) *link {
 	return q.mu.link
 }
 
-// schedule has q pumped just before the next request is built.
+// schedule arranges for q to add its batches just before the next request is built.
 func (k *link) schedule(q *queue) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -188,7 +188,7 @@ func (k *link) dispatch() {
 	}
 }
 
-// gather pumps the queues that are due and takes the batches to send.
+// gather collects the batches to send from the queues that are due.
 func (k *link) gather() []attempt {
 	k.mu.Lock()
 	due := k.mu.due
@@ -286,7 +286,7 @@ func (x *exchange) begin() (context.Context, []byte) {
 	}
 	env.Stats.Forwarded.Add(uint64(len(x.attempts)))
 	ctx, x.cancel = context.WithCancelCause(ctx)
-	if !p.cfg.Anonymous { // which cannot resend, and so waits for the response
+	if !p.cfg.Anonymous { // an anonymous producer cannot resend, so it waits for the response
 		x.mu.Lock()
 		x.began, x.timer = env.Clock.Now(), env.Clock.AfterFunc(watchInterval, x.watchSoon)
 		x.mu.Unlock()

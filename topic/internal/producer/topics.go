@@ -129,7 +129,7 @@ func (p *Producer) keep(alive func(storage.Incarnation) bool) {
 	}
 }
 
-// end fails the queues of the incarnations that are over.
+// end fails the queues of the topic incarnations that were deleted.
 func (p *Producer) end(over func(storage.Incarnation) bool) {
 	for _, q := range p.allQueues() {
 		if over(q.Incarnation) {

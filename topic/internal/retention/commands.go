@@ -75,8 +75,9 @@ func (rt *Retainer) commandBytes(part Partition, s storage.SegmentInfo, end stor
 	return min(size.bytes, s.Bytes)
 }
 
-// splitBytes returns how many leading segments go, given the size of the commands in
-// each. It also returns by how much holds keep the commands above their limit.
+// splitBytes returns how many leading segments to remove, given the size of the commands in
+// each. It also returns by how many bytes the commands still exceed their limit because records
+// are held.
 func splitBytes(segments []storage.SegmentInfo, commands []int64, keep int64, held storage.Offset) (n int, excess int64) {
 	ofRecords, ofCommands := slices.Clone(segments), slices.Clone(segments)
 	for i := range segments {

@@ -54,7 +54,7 @@ type Retainer struct {
 	waiting  time.Time                  // when trimmed files appeared or a checkpoint was last requested, or zero
 	bytes    int64                      // trimmed bytes at that time
 	requests int                        // requests without effect; a failed replica may keep its trimmed files
-	repaid   time.Time                  // when past requests will average one per freeEvery
+	repaid   time.Time                  // rate limit: when past checkpoint requests will average one per freeEvery
 }
 
 // clockOffset is how far a node's clock was ahead of the local one, and when that was measured.
@@ -81,7 +81,7 @@ func (rt *Retainer) Run() {
 			}
 			rt.free()
 		} else if expires {
-			_, _ = rt.syncClock() // ahead of the first stamps; each pass retries and reports
+			_, _ = rt.syncClock() // before any batch needs an append time; each pass retries and reports errors
 		}
 		tick++
 		return clock.Wake{After: max(expireEvery-monotonicNow().Sub(began), 1)}
@@ -160,7 +160,7 @@ func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metasto
 		add(nil, p.clockErr)
 	}
 	if p.expires {
-		keep.Age = 0 // segments follow the expired records
+		keep.Age = 0 // segments are removed once their records have expired
 	}
 	if p.full && (!keep.IsZero() || part.Start() > part.Replica().Group.Log().StartOffset()) {
 		start, doubt, err := rt.due(ctx, part, keep, p)

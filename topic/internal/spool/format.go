@@ -38,7 +38,7 @@ func parseName(name string) (stream storage.Incarnation, number uint64, ok bool)
 	return stream, number, name == segmentName(stream, number)
 }
 
-// A placed item knows the offset of its batch in a segment.
+// A placed is an item with the offset of its batch in a segment.
 type placed struct {
 	relay.Item
 	offset int
@@ -83,7 +83,7 @@ func frameAt(number uint64, data []byte, offset int) []byte {
 type contents struct {
 	items []placed
 	end   int  // of the last intact frame
-	gaps  bool // something else precedes an intact frame
+	gaps  bool // corrupt bytes precede an intact frame
 	torn  bool // something other than zeros follows end
 }
 

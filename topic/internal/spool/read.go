@@ -24,8 +24,9 @@ func Open(cfg Config) (*Spool, error) {
 	s := &Spool{cfg: cfg}
 	s.mu.queues, s.mu.progress = map[ext.Partition]*queue{}, map[ext.Partition]uint64{}
 	s.mu.topics = map[storage.Incarnation]int64{}
-	// Sequences start at the time, so that a directory that lost its end or was restored
-	// from a copy does not reuse any. Targets would take the new records for duplicates.
+	// Sequence numbers start at the current time, so that a directory that lost its last writes
+	// or was restored from a copy does not reuse any. Targets would take the new records for
+	// duplicates.
 	s.mu.issued = uint64(max(cfg.Clock.Now().UnixNano(), 0))
 	if err := s.list(); err != nil {
 		return nil, err
@@ -50,7 +51,7 @@ func Open(cfg Config) (*Spool, error) {
 		})
 		last := settled[to]
 		for _, r := range refs {
-			if r.sequence > last { // of a moved item's copies, only the first is known to be synced
+			if r.sequence > last { // use the first copy of a moved item: only that one is known to be synced
 				s.chargeLocked(to, int(r.size), 1)
 				q := s.mu.queues[to]
 				q.refs, last = append(q.refs, r.count(1)), r.sequence

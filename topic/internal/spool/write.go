@@ -196,8 +196,9 @@ func (s *Spool) clean() {
 	}
 }
 
-// victim returns a segment without live items or, once most of the spool is dead, the
-// mostly dead one with the fewest. A stuck target therefore pins only its own items.
+// victim returns a segment to remove: one without undelivered items or, once most of the spool
+// is delivered, the mostly delivered one with the fewest left. An unavailable target therefore
+// retains only its own items on disk.
 func (s *Spool) victim() (victim *segment) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -66,7 +66,7 @@ const (
 	Again     Status = 1 // repeat OpWait, or OpOpen with Response.Session
 	Fenced    Status = 2 // not committed: the name has a newer session
 	Conflict  Status = 3 // not committed: a range was refused
-	Full      Status = 4 // not committed: there is no room
+	Full      Status = 4 // not committed: the backlog is full
 	Forgotten Status = 5 // the session or sequence is no longer known
 	Discarded Status = 6 // settled, but perhaps discarded for a deleted topic
 )
@@ -102,8 +102,9 @@ func (q *queue) after(m relay.Mark) int {
 
 // State holds the transactions of one coordinator partition.
 type State struct {
-	// channel is the first session's nonce. A lost partition is replaced by an empty
-	// one whose marks start over, which must not continue the old relay streams.
+	// channel identifies the relay streams, and is the first session's nonce. A lost partition
+	// is replaced by an empty one whose marks start over, so it must not continue the old
+	// streams.
 	channel         uint64
 	opened          SessionID
 	last, discarded relay.Mark
@@ -292,7 +293,7 @@ func (s *State) Oldest(to ext.Partition, after relay.Mark, maxBytes int) (items 
 
 // Progress returns Again, OK or Discarded for a committed transaction.
 func (s *State) Progress(m relay.Mark) Status {
-	if s.last.Compare(m) < 0 { // it has no items because it has not been applied here
+	if s.last.Compare(m) < 0 { // not applied on this replica yet
 		return Again
 	}
 	for _, q := range s.queues {
