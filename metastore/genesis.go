@@ -20,8 +20,8 @@ type Genesis struct {
 	ClusterID raftlog.ClusterID
 	Epoch     uint64   // recovery epoch, below 65536; 0 unless there was a forced recovery
 	Members   []Member // at least one, with distinct IDs, names and nonces
-	// Recovered is the epoch of the last forced recovery applied to this node since, or 0. It
-	// is local and not part of the replicated state.
+	// Recovered is the epoch of the last forced recovery applied to this node, or 0. It is
+	// local and not part of the replicated state.
 	Recovered uint64
 }
 

@@ -221,10 +221,10 @@ type Topic struct {
 	Config      TopicConfig // defaults filled in
 	Partitions  []Partition // sorted by index; empty if the topic is deleted
 	Deletion    Deletion    // the latest soft deletion
-	// MinReplicas is nonzero if Config.Replicas follows the number of members that
-	// are not draining, between MinReplicas and 3. From cluster version 4, a topic
-	// created with default replicas on one or two members does, and MinReplicas is
-	// the number it started with.
+	// MinReplicas is nonzero if Config.Replicas tracks the number of members that are not
+	// draining, between MinReplicas and 3. From cluster version 4, that applies to a topic
+	// created with default replicas on one or two members. MinReplicas is the number that it
+	// started with.
 	MinReplicas uint32
 
 	links  links

@@ -161,7 +161,7 @@ func (c setReplicas) apply(t *tx) (any, error) {
 	return t.readPartitions(head.topic(c.Incarnation)), nil
 }
 
-// applyDefaults fills in the configuration and decides whether the topic follows
+// applyDefaults fills in the configuration and decides whether the topic's replica count tracks
 // the size of the cluster.
 func (t *topicHead) applyDefaults(members []Member, version uint64) {
 	follows := t.Config.Replicas == 0 && version >= versionOfResizing
@@ -174,14 +174,14 @@ func (t *topicHead) applyDefaults(members []Member, version uint64) {
 	}
 }
 
-// followedReplicas returns the replica count of a topic that follows the cluster.
-// Dead members count: an outage must not lower it.
+// followedReplicas returns the replica count of a topic with MinReplicas. Dead members count:
+// an outage must not lower it.
 func followedReplicas(minimum uint32, members []Member) uint32 {
 	return max(minimum, uint32(min(defaultReplicas, clusterSize(nonDraining(members)))))
 }
 
-// followCluster updates the topics that follow the cluster, after a command that may
-// have changed its size. There are none below version 4.
+// followCluster updates the replica counts of the topics with MinReplicas, after a command that
+// may have changed the size of the cluster. There are none below version 4.
 func (t *tx) followCluster(after CommandType) {
 	if after != typeAdmit && after != typeSetDeparture && after != typeRecover && after != typeSetImpairment {
 		return
@@ -195,7 +195,7 @@ func (t *tx) followCluster(after CommandType) {
 	}
 }
 
-// followingTopics returns the topics that follow the cluster, without partitions.
+// followingTopics returns the topics with MinReplicas, without their partitions.
 func (t *tx) followingTopics() (topics []*Topic) {
 	t.fail(t.scan([]byte{tableTopic}, func(key, value []byte) error {
 		d := newDecoder(value)
