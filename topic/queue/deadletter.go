@@ -117,7 +117,8 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 // Redrive sends the queue's dead letters back to it and returns their number. It
 // takes those that are in the dead-letter topic when it is called and that no earlier
 // call has sent, so it is safe to repeat after an error or to call on several nodes.
-// The dead-letter topic keeps them.
+// The dead-letter topic keeps them. Concurrent calls each count the letters that they
+// sent; only if one of them loses a response can both count a letter.
 //
 // Each record is appended to its original partition and starts again at attempt 1.
 // The topic's other queues skip it. Readers, consumer groups and child topics see it
@@ -265,7 +266,7 @@ func (d *redrive) send(ctx context.Context, to ext.Partition, t *redriveTarget) 
 	for i := range letters {
 		b.Append(&letters[i].Record)
 	}
-	last, err := s.sendAgain(ctx, to, span, b.Build(topic.BatchInfo{Incarnation: to.Incarnation}))
+	last, appended, err := s.sendAgain(ctx, to, span, b.Build(topic.BatchInfo{Incarnation: to.Incarnation}))
 	next := ext.Mark{Epoch: last.Epoch, Offset: storage.Offset(last.Sequence)}
 	if err == nil && next.Offset > 0 && next.Epoch != d.epoch {
 		next, err = s.host.Resume(ctx, d.stream.Source, next)
@@ -273,27 +274,28 @@ func (d *redrive) send(ctx context.Context, to ext.Partition, t *redriveTarget) 
 	if err != nil {
 		return fmt.Errorf("partition %d: %w", to.Index, err)
 	}
-	before := len(t.pending)
-	t.pending = slices.DeleteFunc(t.pending, func(r topic.ReadRecord) bool { return r.Offset < next.Offset })
-	if t.asked {
-		t.sent += before - len(t.pending)
+	if appended {
+		t.sent += len(letters)
 	}
+	t.pending = slices.DeleteFunc(t.pending, func(r topic.ReadRecord) bool { return r.Offset < next.Offset })
 	t.asked, t.next = true, next.Offset
 	return nil
 }
 
-// sendAgain repeats relay.Send for up to CallTimeout.
-func (s *Service) sendAgain(ctx context.Context, to ext.Partition, span relay.Span, batch []byte) (relay.Mark, error) {
+// sendAgain repeats relay.Offer for up to CallTimeout. After an attempt with an unknown
+// outcome, the batch counts as appended if the stream ends with it.
+func (s *Service) sendAgain(ctx context.Context, to ext.Partition, span relay.Span, batch []byte) (_ relay.Mark, appended bool, _ error) {
 	ctx, cancel := clock.WithTimeout(ctx, s.env.Clock, s.env.CallTimeout)
 	defer cancel()
 	var pause backoff.Request
-	for {
-		last, err := relay.Send(ctx, s.host, to, span, batch)
+	for doubt := false; ; {
+		last, appended, err := relay.Offer(ctx, s.host, to, span, batch)
 		if err == nil || refused(err) || errors.Is(err, topic.ErrLost) {
-			return last, err
+			return last, appended || doubt && last == span.Last && last != relay.Mark{}, err
 		}
+		doubt = doubt || unknown(err)
 		if pause.Wait(ctx, s.env.Clock, nil); s.check(ctx) != nil {
-			return last, raftlog.Unknown(fmt.Errorf("%w: %v", cmp.Or(context.Cause(ctx), s.check(ctx)), err))
+			return last, false, raftlog.Unknown(fmt.Errorf("%w: %v", cmp.Or(context.Cause(ctx), s.check(ctx)), err))
 		}
 	}
 }

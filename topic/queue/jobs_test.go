@@ -14,6 +14,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
@@ -109,6 +111,23 @@ func TestLateAck(t *testing.T) {
 		require.ErrorIs(f, f.q.Ack(f.ctx, late[0]), stele.ErrStaleReceipt, "it was leased again")
 		require.NoError(f, f.q.Ack(f.ctx, late[1], again[0]))
 		require.Zero(f, f.status().Depth)
+	})
+}
+
+// The letter may have arrived while its confirmation has not, so no Ack can recall it.
+func TestLateAckOfTheLastAttempt(t *testing.T) {
+	withNode(t, stele.TopicConfig{}, stele.QueueConfig{DeadLetter: "dead", MaxAttempts: 1, Visibility: time.Second}, func(f *fixture, _ *topictest.Cluster) {
+		f.produce(0, numbered(0, 1)...)
+		require.NoError(f, f.node.DeleteTopic(f.ctx, "dead", stele.WithGrace(time.Hour)))
+		late := f.receive(1)
+		time.Sleep(2 * time.Second)
+		require.EqualValues(f, 1, f.status().Failed)
+		require.ErrorIs(f, f.q.Ack(f.ctx, late...), stele.ErrStaleReceipt)
+		f.ok(f.node.UndeleteTopic(f.ctx, "dead"))
+		s := f.drained()
+		require.ErrorIs(f, f.q.Ack(f.ctx, late...), stele.ErrStaleReceipt)
+		require.Equal(f, []int64{0, 1}, []int64{s.Acked, s.DeadLettered})
+		require.Len(f, f.deadLetters(), 1)
 	})
 }
 
@@ -294,6 +313,58 @@ func TestHungHandlerDelaysOnlyItsTask(t *testing.T) {
 	})
 }
 
+func TestHungHandlerWithoutTimeout(t *testing.T) {
+	longtest.Skip(t)
+	synctest.Test(t, func(t *testing.T) {
+		core, logs := observer.New(zap.WarnLevel)
+		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.Logger = 250*time.Millisecond, zap.New(core) })
+		f := newFixture(t, c.Node(0), stele.TopicConfig{}, stele.QueueConfig{Visibility: 15 * time.Minute})
+		f.ctx = t.Context()
+		f.produce(0, numbered(0, 10)...)
+		release := make(chan struct{})
+		defer f.work(2, func(_ context.Context, m stele.QueueMessage) error {
+			if m.Offset == 0 && m.Attempt == 1 {
+				<-release
+			}
+			return nil
+		})()
+		defer close(release)
+		time.Sleep(59 * time.Minute)
+		require.EqualValues(f, 9, f.status().Acked)
+		require.Zero(f, logs.FilterMessageSnippet("blocks its worker").Len())
+		time.Sleep(17 * time.Minute)
+		require.EqualValues(f, 10, f.status().Acked, "the other worker took the record")
+		require.Equal(f, 1, logs.FilterMessageSnippet("blocks its worker").Len())
+	})
+}
+
+// A record that is not settled keeps the entries behind it, and the status says so.
+func TestEntriesBehindAHeldRecord(t *testing.T) {
+	longtest.Skip(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.Tick, cfg.SegmentBytes = 100*time.Millisecond, 1<<20 })
+		f := newFixture(t, c.Node(0), stele.TopicConfig{Retention: stele.Retention{Bytes: 1 << 20}}, stele.QueueConfig{})
+		status := func() stele.PartitionStatus {
+			all := f.node.Status().Partitions
+			return all[slices.IndexFunc(all, func(p stele.PartitionStatus) bool { return p.Topic == "tasks" })]
+		}
+		f.produce(0, numbered(0, 1)...)
+		held := slices.Repeat(f.receive(1), 4096)
+		for status().LogBytes < 68<<20 {
+			require.NoError(f, f.q.Extend(f.ctx, time.Hour, held...))
+		}
+		time.Sleep(15 * time.Second)
+		require.Contains(f, status().RetentionWaits, "the record at offset 0 is still needed")
+		require.Zero(f, status().Start)
+
+		require.NoError(f, f.q.Ack(f.ctx, held[0]))
+		time.Sleep(15 * time.Second)
+		require.Empty(f, status().RetentionWaits)
+		require.Less(f, status().LogBytes, int64(66<<20))
+		require.Zero(f, f.status().Removed)
+	})
+}
+
 func TestRedrive(t *testing.T) {
 	withNode(t, stele.TopicConfig{Partitions: 2}, stele.QueueConfig{DeadLetter: "dead"}, func(f *fixture, c *topictest.Cluster) {
 		redrives := func(want int) {
@@ -312,10 +383,16 @@ func TestRedrive(t *testing.T) {
 			f.drained()
 		}
 		var callers sync.WaitGroup
-		for range 2 {
-			callers.Go(func() { assert.NoError(f, errOf(f.q.Redrive(f.ctx))) })
+		var sent atomic.Int64
+		for range 4 {
+			callers.Go(func() {
+				n, err := f.q.Redrive(f.ctx)
+				assert.NoError(f, err)
+				sent.Add(int64(n))
+			})
 		}
 		callers.Wait()
+		require.EqualValues(f, 4, sent.Load())
 		require.EqualValues(f, 4, f.status().Depth)
 		back := f.receive(4)
 		require.Equal(f, []any{record, uint32(1), 1}, []any{back[3].Record, back[3].Partition, back[3].Attempt})

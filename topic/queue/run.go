@@ -44,9 +44,10 @@ const (
 // after ctx has ended does not count as an attempt.
 //
 // Without Config.Timeout, handle runs on the calling goroutine. Its context and its
-// lease end after an hour or Config.Visibility, whichever is longer. With a Timeout,
-// it runs on a goroutine of its own and its context ends after that time. If it has
-// not returned a second later, the attempt fails and the worker goes on without it.
+// lease end after an hour or Config.Visibility, whichever is longer. If it still does
+// not return, that is logged and the worker keeps waiting. With a Timeout, handle runs
+// on a goroutine of its own and its context ends after that time. If it has not
+// returned a second later, the attempt fails and the worker goes on without it.
 //
 // Run finishes the current message and returns when Receive would fail, with that
 // error. If ctx ended, the error matches ctx.Err(). Run also returns, with a
@@ -124,7 +125,13 @@ func (w *worker) process(ctx context.Context, m Message) error {
 	defer context.AfterFunc(running, func() { cancel(context.Cause(running)) })()
 	// Most handlers return before the first extension, and need no goroutine.
 	defer env.Clock.AfterFunc(m.timing.extendEvery(), func() {
-		w.service.host.Go(func() { cancel(w.keepAlive(running, m)) })
+		w.service.host.Go(func() {
+			reason := w.keepAlive(running, m)
+			cancel(reason)
+			if m.timing.timeout == 0 && errors.Is(reason, context.DeadlineExceeded) && clock.Sleep(running, env.Clock, timeoutGrace, nil) == nil {
+				w.warn("queue handler ignores the end of its context and blocks its worker; set QueueConfig.Timeout", m, reason)
+			}
+		})
 	}).Stop()
 	if m.timing.timeout > 0 {
 		return w.callWithTimeout(ctx, m)

@@ -18,10 +18,10 @@ import (
 // accepts a record that it then finds settled, even by another worker.
 //
 // Ack, Nack, Extend and Reject succeed even after a lease has expired, unless the
-// record was leased again or, after its last attempt, dead-lettered. They skip such
-// messages, act on the others, and then return ErrStaleReceipt. They retry across
-// changes of leader until ctx ends, or for about the node's CallTimeout if it has no
-// deadline.
+// record was leased again or that was its last attempt, whose expiry dead-letters it.
+// They skip such messages, act on the others, and then return ErrStaleReceipt. They
+// retry across changes of leader until ctx ends, or for about the node's CallTimeout
+// if it has no deadline.
 func (q *Queue) Ack(ctx context.Context, messages ...Message) (err error) {
 	defer q.annotate(&err, "ack in")
 	return q.settle(ctx, lease.Ack, 0, messages)

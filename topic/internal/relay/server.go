@@ -16,6 +16,9 @@ import (
 // closeEvery is the interval at which a target looks for deleted sources.
 const closeEvery = time.Minute
 
+// offerVersion is the first byte of Offer's request.
+const offerVersion = 2
+
 var errSourceDeleted = raftlog.Refused(errors.New("relay: the source topic was deleted"))
 
 // Send makes one attempt to append an encoded batch, built for the target's
@@ -24,14 +27,29 @@ var errSourceDeleted = raftlog.Refused(errors.New("relay: the source topic was d
 //
 // The request is a version byte, the span and the batch. The response is a mark.
 func Send(ctx context.Context, h ext.Host, to ext.Partition, span Span, batch []byte) (Mark, error) {
-	body := append(span.Append([]byte{version}), batch...)
+	last, _, err := call(ctx, h, to, version, span, batch)
+	return last, err
+}
+
+// Offer is Send for a stream that has several senders. It also reports whether this
+// call appended the batch. It requires ext.Version5.
+//
+// The request has the version offerVersion, and the response ends with a byte: 1 if
+// the batch was appended, otherwise 0.
+func Offer(ctx context.Context, h ext.Host, to ext.Partition, span Span, batch []byte) (last Mark, appended bool, err error) {
+	return call(ctx, h, to, offerVersion, span, batch)
+}
+
+func call(ctx context.Context, h ext.Host, to ext.Partition, v byte, span Span, batch []byte) (last Mark, appended bool, err error) {
+	body := append(span.Append([]byte{v}), batch...)
 	response, err := h.Call(ctx, ext.Request{To: to, Feature: ext.Relay, Body: body, Once: true})
 	if err != nil {
-		return Mark{}, err
+		return Mark{}, false, err
 	}
 	d := codec.NewDecoder(response, errMalformed)
-	last := ReadMark(&d)
-	return last, d.End()
+	last = ReadMark(&d)
+	appended = v == offerVersion && d.Bool()
+	return last, appended, d.End()
 }
 
 // Serve lets the partitions that a node leads receive streams.
@@ -48,7 +66,7 @@ type server struct {
 
 func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	d := codec.NewDecoder(request, errMalformed)
-	d.Version(version)
+	v := d.Version(offerVersion)
 	span, batch := readSpan(&d), d.Rest()
 	if err := d.End(); err != nil {
 		return nil, err
@@ -56,11 +74,15 @@ func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	if s.deleted(span.Stream.Source.Incarnation) {
 		return nil, errSourceDeleted
 	}
-	if err := s.leader.Append(ctx, batch, span.Append(nil)); err != nil && !errors.Is(err, errDelivered) {
+	err := s.leader.Append(ctx, batch, span.Append(nil))
+	if err != nil && !errors.Is(err, errDelivered) {
 		return nil, err
 	}
 	var last Mark
 	s.leader.View(func(m ext.Machine) { last = m.(*State).last[span.Stream] })
+	if v == offerVersion {
+		return codec.AppendBool(last.Append(nil), err == nil), nil
+	}
 	return last.Append(nil), nil
 }
 
