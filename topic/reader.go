@@ -66,6 +66,7 @@ type Reader struct {
 	buf         []byte
 	view        View
 	it          batch.Records // used by Records
+	appended    time.Time     // of the last record that Records yielded
 
 	deletes compact.Guard
 }
@@ -148,6 +149,10 @@ func (r *Reader) start(ctx context.Context, at Start) error {
 // Offset returns the offset of the next record.
 func (r *Reader) Offset() storage.Offset { return r.next }
 
+// AppendTime returns when the record that Records yielded last was appended, by the leader's
+// clock and to the millisecond. Before the first record it returns the zero time.
+func (r *Reader) AppendTime() time.Time { return r.appended }
+
 // HighWatermark returns the highest watermark that the reader has seen: the offset after the
 // last readable record. It may be called concurrently with reads, to monitor lag.
 func (r *Reader) HighWatermark() storage.Offset { return storage.Offset(r.seen.Load()) }
@@ -195,7 +200,7 @@ func (r *Reader) yieldAll(ctx context.Context, data []byte, yield func(ReadRecor
 			}
 			record := ReadRecord{Record: *r.it.Record(), Offset: r.it.Offset()}
 			record.Headers = slices.Clone(record.Headers)
-			r.next = record.Offset + 1
+			r.next, r.appended = record.Offset+1, r.it.AppendTime()
 			if !yield(record, nil) {
 				return false
 			}
@@ -262,6 +267,9 @@ func (v *View) Next() bool {
 
 // Offset returns the offset of the current record.
 func (v *View) Offset() storage.Offset { return v.it.Offset() }
+
+// AppendTime returns when the current record was appended; see Reader.AppendTime.
+func (v *View) AppendTime() time.Time { return v.it.AppendTime() }
 
 // Record returns the current record, which is valid until Next. Its strings may be kept.
 func (v *View) Record() *Record { return v.it.Record() }

@@ -29,7 +29,12 @@ type Record struct {
 	claim    *claim
 	after    tap.Position
 	previous storage.Offset // of the record delivered before it, or -1
+	stamp    int64          // append time, Unix ms
 }
+
+// AppendTime returns when the record was appended, by its leader's clock and to the
+// millisecond.
+func (r Record) AppendTime() time.Time { return time.UnixMilli(r.stamp) }
 
 // A poller is the state of Poll and Run. The holder of turn owns the fields below revoke.
 type poller struct {
@@ -145,6 +150,7 @@ func (c *Consumer) tryNext(r *Record) bool {
 		case k == nil:
 		case step.IsRecord:
 			r.previous, k.delivered, k.last = k.last, step.At, step.At.Offset-1
+			r.stamp = step.Stamp
 		case step.Err != nil:
 			p.failed = step
 		default:

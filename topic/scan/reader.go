@@ -78,6 +78,7 @@ type Reader struct {
 	streams  map[*fetch.Stream]*progress // not finished
 	metadata <-chan struct{}             // closed when partitions may have been added
 	lost     error                       // reported after all other partitions
+	appended time.Time                   // of the last record yielded
 }
 
 // NewReader opens a Reader, which must be closed. ctx bounds only the call.
@@ -202,7 +203,7 @@ func (r *Reader) Records(ctx context.Context) iter.Seq2[Record, error] {
 			step, ok := r.fetcher.Next(&record.Record)
 			switch s := step.Stream; {
 			case step.IsRecord:
-				r.streams[s].positions[s.Index] = step.At
+				r.streams[s].positions[s.Index], r.appended = step.At, time.UnixMilli(step.Stamp)
 				record.Topic, record.Partition, record.Offset = s.Topic.Name, s.Index, step.At.Offset-1
 				if !yield(record, nil) {
 					return
@@ -267,6 +268,10 @@ func (r *Reader) interrupted(ctx context.Context) error {
 	}
 	return raftlog.Retry(ctx.Err())
 }
+
+// AppendTime returns when the last record yielded was appended, by its leader's clock and
+// to the millisecond. Before the first record it returns the zero time.
+func (r *Reader) AppendTime() time.Time { return r.appended }
 
 // Cursor returns the position after the last record yielded. It may be called inside
 // the loop, after an error and after Close.

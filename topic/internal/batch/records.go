@@ -17,6 +17,7 @@ type Records struct {
 	scratch []byte // holds decompressed records
 	in      cursor // unread bytes; a field because creating one per record is slow
 	base    storage.Offset
+	stamp   int64
 	count   uint64
 	next    uint64 // smallest offset delta allowed
 	delta   uint64
@@ -35,7 +36,7 @@ const (
 
 // Reset starts iterating over b. A decoding error is reported by Next and Err.
 func (it *Records) Reset(b Batch) {
-	it.base, it.count = b.BaseOffset(), uint64(b.Count())
+	it.base, it.count, it.stamp = b.BaseOffset(), uint64(b.Count()), b.Stamp()
 	it.next, it.delta, it.last = 0, 0, 0
 	in, err := it.decompress(b.Codec(), it.scratch, b.records(), b.RecordsSize())
 	it.in, it.err = newCursor(in), err
@@ -103,6 +104,9 @@ func (it *Records) intern(key []byte) string {
 
 // Offset returns the offset of the current record.
 func (it *Records) Offset() storage.Offset { return it.base + storage.Offset(it.delta) }
+
+// AppendTime returns the append time of the batch.
+func (it *Records) AppendTime() time.Time { return time.UnixMilli(it.stamp) }
 
 // Record returns the current record. All of it but the header keys is borrowed.
 func (it *Records) Record() *record.Record { return &it.record }

@@ -24,6 +24,7 @@ type Step struct {
 	Stream   *Stream
 	At       tap.Position // after the step, unless Last or Err is set
 	IsRecord bool
+	Stamp    int64 // append time of the record, Unix ms
 	Skipped  int64 // offsets that retention removed unread
 	Last     bool  // the stream has ended
 	Err      error // the stream has failed, and must be stopped
@@ -76,7 +77,7 @@ func (f *Fetcher) Next(r *topic.Record) (Step, bool) {
 	if w.next(r) {
 		f.turn.records++
 		f.turn.bytes += r.Size()
-		return Step{Stream: l.stream, At: w.at, IsRecord: true}, true
+		return Step{Stream: l.stream, At: w.at, IsRecord: true, Stamp: w.stamp}, true
 	}
 	step := Step{Stream: l.stream, At: w.to, Skipped: w.skipped, Last: w.last, Err: w.err}
 	f.finish(l)

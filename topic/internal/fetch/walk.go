@@ -24,7 +24,8 @@ type walker struct {
 	chunk
 	at         tap.Position // after the last record returned
 	records    topic.BatchRecords
-	count      int // of the batch
+	count      int   // of the batch
+	stamp      int64 // its append time, Unix ms
 	inBatch    bool
 	compressed bool
 }
@@ -56,7 +57,7 @@ func (w *walker) next(r *topic.Record) bool {
 		var b topic.Batch
 		if b, w.batches, w.err = topic.ReadBatch(w.batches); w.err == nil {
 			w.records.Reset(b)
-			w.inBatch, w.compressed, w.count = true, b.Codec() != topic.CodecNone, int(b.Count())
+			w.inBatch, w.compressed, w.count, w.stamp = true, b.Codec() != topic.CodecNone, int(b.Count()), b.Stamp()
 		}
 	}
 	return false
