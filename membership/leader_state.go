@@ -20,7 +20,7 @@ type leaderState struct {
 	term  raftlog.Term
 	begun bool          // a barrier has passed in this term
 	since time.Duration // time of that barrier, or of the end of the last process pause
-	tick  time.Duration // time of the last pulse
+	tick  time.Duration // time of the last call to pulse
 
 	lastContact     map[raftlog.NodeID]time.Duration
 	newest          map[raftlog.NodeID]metastore.CommandType // announced in this term
@@ -72,8 +72,8 @@ func (t *leaderState) begin(now time.Duration) {
 	}
 }
 
-// pauseLimit is the gap between pulses above which the process is considered to have been
-// paused.
+// pauseLimit is the gap between calls to pulse above which the process is considered to have
+// been paused.
 const pauseLimit = 5 * time.Second
 
 // pulse must be called about once a second. After a process pause it restarts the timers,
@@ -142,8 +142,8 @@ func (t *leaderState) unreachable(node raftlog.NodeID, now time.Duration) time.D
 }
 
 // claim records a join request for old's name, unless it is already recorded, and returns what
-// has happened since the first request. old must not be Pending: an earlier heartbeat that was
-// applied later would look like a new one.
+// has happened since the first request. old must have no unapplied heartbeat (Known.Pending):
+// once applied, it would look like a new one.
 func (t *leaderState) claim(r JoinRequest, old *Known, now time.Duration) Asked {
 	w := t.claims[r.Nonce]
 	if w == nil || w.holder != old.Node {

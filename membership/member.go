@@ -143,8 +143,8 @@ func (m *Member) Ask(process, round uint64) Ask {
 func (m *Member) Answer(ask Ask) (answer Answer, changed bool) {
 	answer = Answer{Name: m.self.Name, Nonce: m.nonce, Hash: m.hash, Process: ask.Process, Round: ask.Round}
 	if m.State.Recovered != nil {
-		// The Founding is obsolete: a node that has not adopted it yet was excluded by the
-		// recovery.
+		// The initial configuration is obsolete: a node that has not adopted it yet was
+		// excluded by the recovery.
 		answer.Kind = AnswerMember
 		return answer, false
 	}

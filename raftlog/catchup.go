@@ -14,8 +14,8 @@ const (
 	maxBatchReads = 64
 	// batchesPerWindow lets reading, sending and the follower's sync overlap.
 	batchesPerWindow = 4
-	// probeAfterHeartbeats is how long a flight may stay unacknowledged before the
-	// leader probes the follower.
+	// probeAfterHeartbeats is how long sent entries may stay unacknowledged before the leader
+	// probes the follower.
 	probeAfterHeartbeats = 2
 )
 
@@ -39,7 +39,7 @@ type catchUpPeer struct {
 	followers int
 	queue     []*follower // waiting for a read, served round-robin
 	reading   bool        // a batch is being read
-	inflight  int         // bytes in the flights of its followers
+	inflight  int         // unacknowledged bytes sent to its followers
 }
 
 // follower is a lagging replica of a group that this node leads.
@@ -50,7 +50,7 @@ type follower struct {
 	flights   []flight
 	queued    bool // in peer.queue or in the batch being read
 	urgent    bool // it is served first and not paced
-	diverged  bool // it rejected the last flight
+	diverged  bool // it rejected the last entries sent
 	notBefore int  // tick of the next attempt after a read that sent nothing
 	window    int  // limit on the bytes in flight since it dropped some; 0 if it has not
 }
@@ -212,7 +212,7 @@ func (c *catchUp) updateFollower(f *follower) bool {
 	return false
 }
 
-// observe releases the flights that m rejects.
+// observe stops counting the in-flight entries that m rejects.
 func (c *catchUp) observe(g *Group, m *pb.Message) {
 	if m.GetType() != pb.MsgAppResp || !m.GetReject() {
 		return
@@ -271,8 +271,8 @@ func (c *catchUp) startBatch(p *catchUpPeer, limit int, now time.Time) {
 			c.update(f.group)
 			continue
 		}
-		// Under load the tail would move on during every read, and the follower
-		// would never reach it.
+		// Pin the entries in memory. Under load more would be evicted during every read, and
+		// the follower would never reach those in memory.
 		f.group.loop.core.tail.pinned += share * batchesPerWindow
 		followers, reads = append(followers, f), append(reads, r)
 	}

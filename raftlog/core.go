@@ -161,7 +161,7 @@ type Core struct {
 	leaderConfirmed bool  // a current leader has confirmed the commit index since the start
 	replayEnd       Index // last index at the start, lowered if a leader truncates the log
 
-	deferredTicks int // since the last contact, and not given to raft; see coast
+	deferredTicks int // ticks since the last contact that raft has not seen; see coast
 
 	ticks          int
 	leaderHeard    int    // tick of the last message from a leader, or 0

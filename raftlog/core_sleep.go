@@ -18,9 +18,9 @@ func (c *Core) reading() bool {
 	return c.reads.active || len(c.reads.queued) > 0 || len(c.reads.inRound) > 0
 }
 
-// leaderMaySleep reports whether this replica is an idle leader whose followers need
-// nothing from it. Each follower must be either linked and up to date, or unlinked
-// and silent, and the former must make a quorum.
+// leaderMaySleep reports whether this replica is an idle leader whose followers need nothing
+// from it. Each follower must be either up to date on a connected node, or silent on a
+// disconnected one, and the former must make a quorum.
 func (c *Core) leaderMaySleep(linked func(ReplicaID) bool) bool {
 	if !c.leaderActive() || c.disk != DiskGood || c.transferring() || c.confPending() || !c.confSafe() ||
 		!c.idle() || !c.quorum(linked) {
@@ -129,7 +129,7 @@ func successionRank(group GroupID, voters []ReplicaID, leader, self ReplicaID) i
 // crowdedGroups is the number of awake groups above which a host lets them coast.
 const crowdedGroups = 64
 
-// mayCoast reports whether g coasts in this tick.
+// mayCoast reports whether g may defer its tick and send fewer heartbeats.
 func (l *loop) mayCoast(g *Group) bool {
 	return l.links.enabled && len(l.awake) > crowdedGroups && g.id != MetadataGroup &&
 		len(g.loop.transfers) == 0 && len(g.loop.lagging) == 0 && g.loop.core.mayCoast()

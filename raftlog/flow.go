@@ -23,7 +23,7 @@ type commitPace struct {
 	appended  time.Time     // when entries were last sent
 	committed time.Time     // of the first empty append since then; zero if there was none
 	window    time.Duration // from appended to committed
-	streaming bool          // the last entries came within the window
+	streaming bool          // the last entries followed the previous commit within the window
 }
 
 func (p *commitPace) append(now time.Time) {

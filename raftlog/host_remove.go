@@ -95,16 +95,16 @@ func (l *loop) park(r ReplicaID) *Group {
 	return g
 }
 
-// leaving is a close, detach, destroy or reset that waits for its frames to be durable. A
-// replica has at most one, and concurrent requests wait for it.
+// leaving is a request to close, detach, destroy or reset a replica that waits for its frames
+// to be durable. A replica has at most one, and concurrent requests wait for it.
 type leaving struct {
 	permanent bool
 	done      []func(error)
 	then      []func() // requests that need further work afterwards
 }
 
-// settle makes a parked replica dormant, or detaches a parked or dormant one, once all its
-// frames are durable.
+// settle waits until all frames of a replica are durable. It then marks a closing replica as
+// closed, or detaches a closing or closed one.
 func (l *loop) settle(r ReplicaID, permanent bool, done func(error)) {
 	if op := l.leaving[r]; op != nil {
 		if permanent && !op.permanent {

@@ -15,8 +15,8 @@ type groupSleep struct {
 	last   Index        // end of the log at the last tick
 	quiet  int          // ticks since the log grew or the replica woke
 
-	reviewAt int  // tick of the pending review, or 0
-	lostTerm Term // term whose leader was lost, until the review
+	reviewAt int  // tick at which to re-evaluate the group after a link change, or 0
+	lostTerm Term // term whose leader was lost; cleared at reviewAt
 }
 
 // sleepPeriod is one period of sleep of a replica. It is immutable.
@@ -234,8 +234,8 @@ func (l *loop) scheduleReview(g *Group, ticks int) {
 	s.reviewAt = min(s.reviewAt, at)
 }
 
-// runReviews runs the reviews that are due. Those that find nothing to do count against
-// the limit too, which keeps second-ranked voters behind the first-ranked ones.
+// runReviews re-evaluates the groups affected by link changes. Those that need nothing count
+// against the limit too, so that second-ranked voters do not campaign before first-ranked ones.
 func (l *loop) runReviews() {
 	var leaders, others int
 	l.reviews = slices.DeleteFunc(l.reviews, func(g *Group) bool {

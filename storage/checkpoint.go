@@ -61,7 +61,8 @@ func (j *journal) syncLogs(rows []ReplicaState, syncRows func([]*ReplicaState) [
 	return failed
 }
 
-// watchSwitches retains mu.switched until stop is called.
+// watchSwitches keeps the record of replaced and removed logs (mu.switched) from being cleared
+// until stop is called.
 func (j *journal) watchSwitches() (stop func()) {
 	set := func(on bool) {
 		j.mu.Lock()

@@ -75,8 +75,8 @@ func (l *Log) inline(row *ReplicaState) bool {
 	return true
 }
 
-// prepareDir creates the directory that held frames need. It reports whether the
-// next Sync would sync the parent directory. Errors are left for Sync to find.
+// prepareDir creates the directory for a log whose frames are still in memory. It reports
+// whether the next Sync would sync the parent directory. Errors are left for Sync to find.
 func (l *Log) prepareDir() bool {
 	if l.linked.Load() {
 		return false

@@ -58,7 +58,7 @@ type journal struct {
 	// the newest copy of the table.
 	checkpointing sync.Mutex
 	rescued       map[ReplicaID]ReplicaState
-	// mu is a leaf.
+	// No other lock is taken while mu is held.
 	mu struct {
 		sync.Mutex
 		failed     error // sticky

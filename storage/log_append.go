@@ -152,7 +152,7 @@ func (l *Log) makeDir() error {
 	return nil
 }
 
-// flush writes or holds the frames that end at the position.
+// flush writes or buffers the frames that end at the writer's position.
 func (w *writer) flush(frames []byte) error {
 	if len(frames) == 0 {
 		return nil

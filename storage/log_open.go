@@ -130,8 +130,8 @@ func (l *Log) begin(pos LogPosition, plan truncationPlan) {
 		}
 		l.mu.segments = append(l.mu.segments, s)
 	}
-	// A log may be opened again in the process that trimmed it, before both copies of
-	// the table name the new start: see Trim.
+	// A log may be opened again in the process that trimmed it, before both copies of the
+	// checkpoint table have the new start; see Trim.
 	l.logs.trimmed.Add(int64(len(plan.trimmed)))
 	for _, first := range plan.trimmed {
 		l.mu.trimmed = append(l.mu.trimmed, newSegment(l, first, false))
@@ -163,7 +163,7 @@ func checkPosition(p LogPosition) error {
 // truncationPlan says what to do with the files of a log's directory.
 type truncationPlan struct {
 	segments []waypoint // to keep, oldest first
-	trimmed  []waypoint // below the start: a copy of the table may still name them
+	trimmed  []waypoint // below the start; a copy of the checkpoint table may still need them
 	remove   []string
 }
 

@@ -17,8 +17,9 @@ import (
 const (
 	// streamIdle is the pause in appends after which a log stops streaming.
 	streamIdle = 200 * time.Millisecond
-	// loadPerBlock is the ratio of a log's load to its block size. The loads of all
-	// logs add up to one or two journal files, which bounds the open blocks too.
+	// loadPerBlock is the ratio of a log's load (recently appended bytes) to its block size.
+	// The loads of all logs add up to one or two journal files, which bounds the partly filled
+	// blocks too.
 	loadPerBlock = 12
 	// While half of the buffer pool is free, logs stream from 1/eagerFactor of the
 	// threshold. They get blocks as large as at the threshold: a direct write of less
@@ -38,7 +39,7 @@ type logStream struct {
 
 	// Guarded by Log.flushing.
 	direct    directWriter
-	directSeg *segment // that direct is for; counted in logSet.directFiles unless nil
+	directSeg *segment // the segment that direct has open; counted in logSet.directFiles unless nil
 
 	mu struct {
 		sync.Mutex
@@ -188,14 +189,14 @@ func (l *Log) writeDirectLocked(s *segment, buffered io.WriterAt, p []byte, pos 
 		l.closeDirectLocked()
 		l.openDirectLocked(s)
 	}
-	if err := l.failed(); err != nil { // opening may have disowned the log
+	if err := l.failed(); err != nil { // opening the file may have found a wrong topic marker
 		return err
 	}
 	return l.stream.direct.write(buffered, p, pos)
 }
 
-// openDirectLocked opens a direct handle, unless they number an eighth of
-// MaxOpenFiles already.
+// openDirectLocked opens a handle for direct I/O, unless the store already has MaxOpenFiles/8
+// of them.
 func (l *Log) openDirectLocked(s *segment) {
 	set := l.logs
 	if set.directFiles.Add(1) > int64(set.files.max/8) || set.direct == nil || l.verifyMarker() != nil {

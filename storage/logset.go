@@ -78,7 +78,8 @@ func (s *logSet) getBuffer(size int) *[]byte {
 	return &b
 }
 
-// maxKeptBuffer keeps one large batch from holding its memory for ever.
+// maxKeptBuffer limits the size of pooled buffers, so that one large batch does not retain its
+// memory.
 const maxKeptBuffer = 2 << 20
 
 func (s *logSet) putBuffer(b *[]byte) {
@@ -197,7 +198,7 @@ func (s *logSet) lookup(r ReplicaID) (*Log, error) {
 	return s.mu.open[r], s.mu.failed[r].err
 }
 
-// sync makes durable what was appended to the replica's log in this process.
+// sync makes everything that this process appended to the replica's log durable.
 func (s *logSet) sync(r ReplicaID) error {
 	l, err := s.lookup(r)
 	if l == nil {

@@ -168,7 +168,7 @@ func (j *journal) makeDurable(r *recovered) error {
 	return j.moveTable(j.writing.at, r.atProven, durable)
 }
 
-// proveCopy makes a copy of the table durable, rule 6, and returns its slot.
+// proveCopy makes a copy of the table durable (rule 6 above) and returns its slot.
 func (j *journal) proveCopy(r *recovered) (slot int, err error) {
 	slot = r.newest
 	if r.copies[1-slot] == nil {

@@ -18,11 +18,11 @@ type recovered struct {
 	proven    position // see recovery.go
 	unproven  int      // complete generations above proven, the newest included
 
-	atProven []ReplicaState // as of proven
-	after    []Frame        // what follows proven, without carries
-	states   []ReplicaState // as of the end
+	atProven []ReplicaState // the states at the proven end
+	after    []Frame        // the frames after the proven end, without carry frames
+	states   []ReplicaState // the states at the end of the journal
 
-	destroyed destroyedIDs // in what was replayed
+	destroyed destroyedIDs // replicas destroyed by the replayed frames
 
 	syncedEndCorrupt bool // the SYNCED file exists and holds no valid record
 }

@@ -114,11 +114,11 @@ func (st *ReplicaState) lastIndex() Index {
 	return st.Log.LastIndex
 }
 
-// append applies an append or a carry. A carry repeats entries that are there
-// already: an entry at an index replaces all from that index on.
+// append applies an append or carry frame. A carry frame repeats entries that are already
+// present: an entry at an index replaces all from that index on.
 func (st *ReplicaState) append(hard HardState, entries []Entry) error {
 	for len(entries) > 0 && entries[0].Index <= st.Log.LastIndex {
-		entries = entries[1:] // applied, hence committed, hence the same
+		entries = entries[1:] // already applied, so committed and identical
 	}
 	if st.Status != ReplicaLive {
 		entries = nil

@@ -66,7 +66,7 @@ type reserve struct {
 		pieces  []int // numbers of the files that exist
 		found   bool  // pieces was read from the directory
 		met     bool  // the disk was full since the ballast was last complete
-		patient int   // polls before the next piece is made
+		patient int   // polls to wait before the next piece is created
 		low     bool
 	}
 }

@@ -84,7 +84,7 @@ func (s *segment) opened(f vfs.File, err error) (vfs.File, error) {
 
 func (s *segment) dirty() bool { return s.written.Load() > s.synced.Load() }
 
-// syncFile makes durable what was written before the call. A failure is final.
+// syncFile makes all earlier writes durable. A failure is final.
 func (s *segment) syncFile(f vfs.File) error {
 	s.syncing.Lock()
 	defer s.syncing.Unlock()
@@ -141,7 +141,7 @@ const walkChunk = 32 << 10
 func (s *segment) walk(r *segmentReader, p waypoint, end int64, visit func(*FrameView) bool) (waypoint, error) {
 	chunk := s.log.logs.getBuffer(walkChunk)
 	defer s.log.logs.putBuffer(chunk)
-	var b []byte // what is left of the chunk: the bytes at p.pos
+	var b []byte // the rest of the chunk, starting at p.pos
 	last := p.pos
 	for p.pos < end {
 		if len(b) < frameHeader {

@@ -13,7 +13,7 @@ type tableCopy struct {
 	generation uint64
 	salt       uint64
 	key        uint64
-	rows       []ReplicaState // by replica; Tail only of a log that failed or has no files
+	rows       []ReplicaState // sorted by replica; Tail is set only for a log that failed or has no files
 }
 
 // rowTail is the stored status of a live replica whose log failed or has no files. The row is
