@@ -12,7 +12,7 @@ import (
 
 // A replica that contradicts its leader (core_history.go) halts its whole node,
 // because all replicas share the disk. The mark in the directory keeps the node
-// from voting after a restart, when the leader that knew better may be gone.
+// from voting after a restart, when the leader that detected the conflict may be gone.
 //
 // A forgotten vote can give one term two leaders, whose entries differ only in
 // content. So a replica that meets a leader elected in its absence also sends a

@@ -192,7 +192,7 @@ func (j *job) take() (response []byte, more bool) {
 	return response, j.open > 0
 }
 
-// park keeps a job for its next collect call. If there is no room, that call fails
+// park keeps a job for its next collect call. If too many wait, that call fails
 // as Unknown.
 func (s *Server) park(j *job) {
 	s.mu.Lock()

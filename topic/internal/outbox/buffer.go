@@ -25,7 +25,7 @@ import (
 // bounds the overhead of the encoding.
 const RecordOverhead = 40
 
-// ErrFull reports that an outbox has no room.
+// ErrFull reports that an outbox is full.
 var ErrFull = raftlog.Retry(errors.New("the backlog of undelivered records is full"))
 
 // A Router resolves topics and creates buffers. It is safe for concurrent use.
