@@ -172,8 +172,8 @@ func (s *Steward) noteStrays(f *Facts) {
 		s.mu.reported[r.String()] = "stray"
 		s.mu.Unlock()
 		if is {
-			s.cfg.Logger.Error("a metadata voter has no member record: it can be forgotten", zap.Stringer("replica", r))
-			s.emit(Event{Kind: EventStray, Reason: fmt.Sprintf("%v is a metadata voter without a member record: it can be forgotten", r)})
+			s.cfg.Logger.Error("a metadata voter has no member record: remove it with Forget", zap.Stringer("replica", r))
+			s.emit(Event{Kind: EventStray, Reason: fmt.Sprintf("%v is a metadata voter without a member record: remove it with Forget", r)})
 		}
 	}
 	s.mu.Lock()

@@ -222,7 +222,7 @@ func (s *Store) confirm(ctx context.Context, c Claim, read error) (claimCheck, *
 	}
 	switch {
 	case own.held:
-		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "a forced recovery holds destruction on this node; see EndHold"}
+		return own, &ConfirmError{Reason: ConfirmHeld, Detail: "a forced recovery has suspended the removal of data on this node; see EndHold"}
 	case !own.supported:
 		return own, &ConfirmError{Reason: ConfirmNotSo, Detail: fmt.Sprintf("the local metadata at index %d does not support the claim", own.after)}
 	}

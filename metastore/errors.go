@@ -59,13 +59,13 @@ var (
 	ErrNameTaken = raftlog.Retry(errors.New("metastore: another node has the name"))
 	// ErrStale means that the change was based on outdated state. Read the state again. The
 	// outcome is Refused.
-	ErrStale = raftlog.Refused(errors.New("metastore: the state has moved on"))
+	ErrStale = raftlog.Refused(errors.New("metastore: the change is based on outdated metadata"))
 	// ErrMemberDead means that the member is marked dead. Its outcome is Retry.
 	ErrMemberDead = raftlog.Retry(errors.New("metastore: the member is dead"))
 	// ErrMemberDraining means that the member is draining or leaving. Its outcome is Retry.
 	ErrMemberDraining = raftlog.Retry(errors.New("metastore: the member is draining"))
 	// ErrMemberLeaving means that the member's removal has begun. Its outcome is Refused.
-	ErrMemberLeaving = raftlog.Refused(errors.New("metastore: the member is leaving, which cannot be taken back"))
+	ErrMemberLeaving = raftlog.Refused(errors.New("metastore: the member's removal has begun and cannot be canceled"))
 	// ErrNotDraining means that the member must drain before it can leave. Its outcome is
 	// Retry.
 	ErrNotDraining = raftlog.Retry(errors.New("metastore: the member is not draining"))
@@ -77,9 +77,9 @@ var (
 	ErrMemberInUse = raftlog.Retry(errors.New("metastore: the member is in use"))
 	// ErrMovePending means that the partition already has a move in progress. Its outcome is
 	// Retry.
-	ErrMovePending = raftlog.Retry(errors.New("metastore: a move of the partition is under way"))
+	ErrMovePending = raftlog.Retry(errors.New("metastore: a move of the partition is in progress"))
 	// ErrTooManyMoves means that MaxMoves moves are in progress. Its outcome is Retry.
-	ErrTooManyMoves = raftlog.Retry(fmt.Errorf("metastore: %d moves are under way", MaxMoves))
+	ErrTooManyMoves = raftlog.Retry(fmt.Errorf("metastore: %d moves are already in progress", MaxMoves))
 	// ErrReplicaExists means that the node already holds a replica of the partition. Its
 	// outcome is Refused.
 	ErrReplicaExists = raftlog.Refused(errors.New("metastore: the node holds a replica of the partition"))
@@ -136,7 +136,7 @@ func (e *ClusterVersionError) Error() string {
 	case n > 1:
 		behind = strings.Join(e.Behind, ", ") + " have not announced support for it"
 	}
-	return fmt.Sprintf("metastore: the cluster is at version %d, this needs %d: %s", e.Has, e.Needs, behind)
+	return fmt.Sprintf("metastore: the cluster is at version %d, but the operation needs %d: %s", e.Has, e.Needs, behind)
 }
 
 // Unwrap returns raftlog.ErrRetry.
@@ -179,7 +179,7 @@ type InvalidError struct {
 }
 
 func (e *InvalidError) Error() string {
-	return fmt.Sprintf("metastore: %s is %s: allowed is %s", e.Field, e.Value, e.Allowed)
+	return fmt.Sprintf("metastore: %s is %s: want %s", e.Field, e.Value, e.Allowed)
 }
 
 // Unwrap returns raftlog.ErrRefused.

@@ -415,7 +415,7 @@ func (a *adoption) mark(s *logSet) error {
 	if err := s.syncBelow(a.path()); err != nil {
 		return err
 	}
-	why := Reason{ReasonAdopted, "a person said that it is of the topic " + a.Topic + ", and nothing in it contradicts; it was called " + a.rel + " and had no marker", a.At}
+	why := Reason{ReasonAdopted, "an operator assigned it to the topic " + a.Topic + ", which its contents do not contradict; it was named " + a.rel + " and had no marker", a.At}
 	if before, err := readReason(a.FS, a.path()); err == nil && before.Kind == ReasonAdopted {
 		why.Text = before.Text // from an interrupted call
 	}

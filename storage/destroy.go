@@ -214,7 +214,7 @@ func (s *logSet) destroyReplica(st ReplicaState, at time.Time) (Destroyed, error
 	if !ok || !named || !isReplicaBase(replica) || !strings.HasSuffix(replica, "."+strconv.FormatUint(uint64(st.Replica), 10)) {
 		return Destroyed{}, errors.New("invalid replica directory name")
 	}
-	kept, err := s.quarantineReplica(st, topic, name, inc, base+"."+replica, Reason{ReasonMovedAway, "its place is elsewhere", at})
+	kept, err := s.quarantineReplica(st, topic, name, inc, base+"."+replica, Reason{ReasonMovedAway, "the replica is no longer assigned to this node", at})
 	if err != nil || len(kept.Kept) > 0 {
 		return kept, err
 	}

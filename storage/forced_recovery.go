@@ -36,7 +36,7 @@ type RecoveringError struct {
 
 func (e *RecoveringError) Error() string {
 	if e.Met {
-		return fmt.Sprintf("storage: %s: a forced recovery to epoch %d includes this directory and was not applied to it: apply its plan %s, and do not empty it, as it may hold what no other node has",
+		return fmt.Sprintf("storage: %s: a forced recovery to epoch %d includes this directory and was not applied to it: apply its plan %s, and do not empty it, because it may hold the only copy of some data",
 			e.Dir, e.Epoch, hex.EncodeToString(e.Plan[:]))
 	}
 	return fmt.Sprintf("storage: %s: a forced recovery to epoch %d is unfinished: apply its plan %s again",

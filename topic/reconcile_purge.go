@@ -107,7 +107,7 @@ func (rc *reconciler) scanDirs(ctx context.Context) error {
 			}
 			lives[t.Dir] = t.Incarnation
 		case ok || t.Name == "": // no replica can have been opened in it
-			if err := rc.quarantine(t, storage.ReasonMisnamed, "its name is not that of a topic"); err != nil {
+			if err := rc.quarantine(t, storage.ReasonMisnamed, "its name is not <topic>@<incarnation>"); err != nil {
 				return err
 			}
 		default:
@@ -144,7 +144,7 @@ func below(replica, topic string) bool {
 // topic exists; the directory then stays even if all its replicas have moved away.
 func (rc *reconciler) purgeTopic(ctx context.Context, d *topicDir) (gone bool, err error) {
 	t, err := rc.m.cfg.Meta.TopicByIncarnation(d.Incarnation)
-	kind, text := storage.ReasonUnknown, "no record of the metadata names it"
+	kind, text := storage.ReasonUnknown, "the metadata has no record of its topic"
 	switch {
 	case err == nil && t.State == metastore.TopicDeleted:
 		kind, text = storage.ReasonDeleted, "its topic was deleted"

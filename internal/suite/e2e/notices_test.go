@@ -103,7 +103,7 @@ func TestNoticesOfMembers(t *testing.T) {
 
 		leader := c.MetadataLeader()
 		require.NoError(t, internalsOf(c.Node(leader)).AddStray(t.Context(), 4242))
-		told(stele.NoticeStray, stele.MembershipNotice{Reason: "r4242 is a metadata voter without a member record: it can be forgotten"})
+		told(stele.NoticeStray, stele.MembershipNotice{Reason: "r4242 is a metadata voter without a member record: remove it with Forget"})
 		numbers("3 voter 0 learner 0 none 0 dead 0 leaving 1 stray")
 		require.NoError(t, c.Node((leader+1)%3).Forget(t.Context(), 4242))
 		told(stele.NoticeForgotten, stele.MembershipNotice{Reason: "r4242 was removed from the metadata group"})

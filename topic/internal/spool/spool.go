@@ -116,7 +116,7 @@ func (s *Spool) Append(items []relay.Item) (*Write, error) {
 			return nil, fmt.Errorf("%w: %d bytes for partition %d, the limit is %d", outbox.ErrFull, u.Partition, item.To.Index, limit)
 		}
 		if !(send.Quota{Limit: s.cfg.Limit, Share: topicShare}).Admits(u, n) {
-			return nil, fmt.Errorf("%w: the topic has %d bytes, which is its share of %d", outbox.ErrFull, u.Topic, s.cfg.Limit)
+			return nil, fmt.Errorf("%w: the topic has %d undelivered bytes, the most that one topic may use of the limit of %d", outbox.ErrFull, u.Topic, s.cfg.Limit)
 		}
 		size += n
 	}
