@@ -1,5 +1,5 @@
-// Cluster runs one node of a replicated topic log per process, over TCP, and
-// talks to any of them over a small HTTP API that belongs to this example.
+// Cluster runs one node of a replicated topic log per process, over TCP. It is also a
+// client for the nodes, through a small HTTP API that belongs to this example.
 //
 // # Three nodes in three terminals
 //
@@ -7,8 +7,8 @@
 //
 //	mkdir -p /tmp/stele && go build -o /tmp/stele/cluster ./examples/cluster
 //
-// In three terminals; what is not said defaults to three nodes on this machine,
-// with directories below cluster-data:
+// Then, in three terminals. By default the cluster has three nodes on this machine, with
+// directories below cluster-data:
 //
 //	cd /tmp/stele && ./cluster node -name a
 //	cd /tmp/stele && ./cluster node -name b
@@ -22,7 +22,7 @@
 //	./cluster consume -topic lines | sort -n | tail -n 1
 //	./cluster status
 //
-// A topic keeps everything, unless it is told how much:
+// A topic keeps all records unless it has retention limits:
 //
 //	./cluster create -topic events -keep-age 7d -keep-bytes 10GiB
 //	./cluster resize -topic lines -partitions 12
@@ -31,22 +31,21 @@
 //
 // -keep-bytes removes whole segments of 64 MiB, never the last one of a partition.
 //
-// A topic that is deleted with a grace can be brought back until that is over:
+// A topic that is deleted with a grace period can be undeleted until the period ends:
 //
 //	./cluster delete -topic events -grace 72h
 //	./cluster topics
 //	./cluster undelete -topic events
 //
-// Kill any node (kill -9) while produce runs, and start it again: the others go
-// on, and it catches up. Ctrl-C in the three terminals stops the nodes in good
-// order; then
+// Kill any node (kill -9) while produce runs, and start it again: the others continue, and
+// it catches up. Ctrl-C in the three terminals stops the nodes gracefully. Then
 //
 //	./cluster inspect cluster-data/a cluster-data/b cluster-data/c
 //
 // verifies what they hold and compares the replicas.
 //
-// On three machines all nodes get the same -peers, and clients the addresses
-// behind the @:
+// On three machines, all nodes get the same -peers, and clients use the addresses after
+// the @:
 //
 //	PEERS=a=10.0.0.1:7100@10.0.0.1:8100,b=10.0.0.2:7100@10.0.0.2:8100,c=10.0.0.3:7100@10.0.0.3:8100
 //	./cluster node -name a -dir /var/lib/cluster -peers $PEERS
@@ -130,120 +129,113 @@
 //	./cluster members
 //	./cluster status -http 127.0.0.1:8101,127.0.0.1:8104
 //
-// It gets the metadata, first without a vote (a learner), then with one (a voter),
-// and is ready; with -observer it stays without. New topics are placed on it too,
-// and partitions move to it until all nodes hold about as many. One address in
-// -join that answers is enough; it is needed again only when the node is out of
-// touch with the others.
+// It replicates the metadata, first as a learner and then as a voter; with -observer it
+// remains a learner. New topics are placed on it too, and replicas move to it until all
+// nodes hold about the same number. One reachable address in -join is enough. It is needed
+// again only if the node loses contact with the others.
 //
-//	./cluster promote -name d                  why it has no vote yet, if it has none
-//	./cluster transfer -to d                   it leads the metadata
-//	./cluster transfer -to d -topic lines      and a partition, until that goes back
-//	./cluster decommission -name d -plan       what would happen, and what is in the way
+//	./cluster promote -name d                  explain why it is not a voter yet
+//	./cluster transfer -to d                   make it the metadata leader
+//	./cluster transfer -to d -topic lines      make it a partition's leader, temporarily
+//	./cluster decommission -name d -plan       show the steps and what blocks them
 //	./cluster decommission -name d -wait
 //
-// The last one takes it out: it gets no more replicas, those that it has move to the others, it
-// leaves the metadata's raft group, and its process ends with status 3. Whoever
-// leads the metadata goes on with that, whatever happens to who began it.
-// -cancel takes it back until the node begins to leave the metadata's group. What
-// could not come to its end is refused, unless -when-possible, and says what helps:
-// a node that is lost for good, say, is decommissioned with -force, from any other.
-// The exit status of -plan is 5 if something is in the way, unless -when-possible goes
-// with it.
+// The last command removes the node. Its replicas move to the others, it leaves the
+// metadata's raft group, and its process exits with status 3. The metadata leader does the
+// work, so it continues if the client stops. -cancel works until the node begins to leave
+// the metadata group. A decommission that cannot complete is refused, with a remedy,
+// unless -when-possible is given. For example, a permanently lost node is decommissioned
+// with -force, through any other node. -plan exits with status 5 if something blocks the
+// decommission, unless -when-possible is given.
 //
-// members says how long ago each node was heard. One that was killed is alive until
-// that is 30 s; status asks the nodes themselves, and knows at once. While the metadata
-// has no leader, members shows what one node knows, which may be old, and its exit status
-// is 7. Nodes of several clusters are told apart, and not shown as one.
+// members shows the time since each node's last heartbeat. A killed node counts as alive
+// for 30 s; status queries the nodes themselves, and shows the failure at once. While the
+// metadata has no leader, members shows one node's view, which may be stale, and exits
+// with status 7. Nodes of different clusters are never shown as one cluster.
 //
-// A node whose disk was lost is started as before, on an empty directory, with the
-// same -name: it waits until the cluster counts its old life as dead, and takes its
-// place.
+// To replace a lost disk, start the node as before, with the same -name and an empty
+// directory. It waits until the cluster considers the old member dead, and then replaces
+// it.
 //
 // # When a majority is lost
 //
-// Of the voters, or of a partition's replicas, for good, disks and all: stop all that
-// is left. If its directories are on one machine,
+// If a majority of the voters, or of a partition's replicas, is permanently lost with its
+// disks, stop all surviving nodes. If their directories are on one machine:
 //
-//	./cluster recover -dirs cluster-data/c         what would happen, and what is lost
-//	./cluster recover -dirs cluster-data/c -yes    do it; the plan is kept in recovery-plan-1.json
+//	./cluster recover -dirs cluster-data/c         show the plan and what is lost
+//	./cluster recover -dirs cluster-data/c -yes    apply it, and save it in recovery-plan-1.json
 //
-// and else, so that all of them are in one plan,
+// Otherwise, make one plan for all of them:
 //
 //	./cluster recover survey -dir DIR > c.json             on each machine
-//	./cluster recover plan c.json d.json > plan.json       once; in words to standard error
+//	./cluster recover plan c.json d.json > plan.json       once; explained on standard error
 //	./cluster recover apply -plan plan.json -dir DIR       on each machine
 //
-// Then start the nodes as before. apply is repeated, with the same plan, if it was
-// interrupted: until then no node starts on the directory. Of all these the exit
-// status is 0 if it is done; 1 if it was refused or failed, and the last line says
-// whether the plan was not applied or has to be applied again; 2 if the command
-// line makes no sense. It is refused while the cluster and every partition have a
-// majority left.
+// Then start the nodes as before. If apply is interrupted, repeat it with the same plan;
+// until then no node starts on the directory. These commands exit with status 0 on success
+// and 2 for an invalid command line. Status 1 means a refusal or failure, and the last
+// line says whether the plan was not applied or must be applied again. Recovery is refused
+// while the metadata and every partition still have a majority.
 //
-// A node that was left behind and comes back is fenced: it says so when it meets one
-// of the others, and its process ends with status 4. Such a node takes part again only
-// with an empty directory. One that is in the plan, and was started before the plan was
-// applied to its directory, ends with status 6: apply it, and do not empty that
-// directory, as it may hold what no other node has. The cluster grows back with nodes on
-// empty directories, new ones or the lost ones under their names, which -join nodes that
-// were recovered: the plan names their addresses. Without -join they join only if one of
-// the -peers goes on; else they found a second, empty cluster. members shows the recovery. What was set aside stays until somebody who needs no
-// more of it says
+// An excluded node that returns is fenced when it contacts one of the others, and exits
+// with status 4. It can rejoin only with an empty directory. A node that is in the plan,
+// but was started before the plan was applied to its directory, exits with status 6. Apply
+// the plan, and do not empty that directory: it may hold the only copy of some data.
+//
+// To grow the cluster again, start nodes with empty directories, under new or old names,
+// and -join the recovered nodes; the plan lists their addresses. Without -join they join
+// only if one of their -peers survived, and otherwise bootstrap a second, empty cluster.
+// members shows the recovery. The data that it detached is kept until you release it:
 //
 //	./cluster recover end-hold -epoch 1
 //
-// A node that took the metadata of another one keeps its own in quarantine/meta~1 for
-// ever: with the node stopped,
+// A node that received the metadata from another one keeps its own copy in
+// quarantine/meta~1. To remove that, stop the node and run:
 //
 //	./cluster quarantine reclaim -dir cluster-data/d -entry meta~1 -yes
 //
-// removes it.
-//
 // # Quarantine
 //
-// What a node may not serve any more it moves aside, into its directory quarantine.
-// What a deleted topic left goes by itself; all else waits for a person:
+// A node moves data that it may no longer serve to its quarantine directory. The data of a
+// deleted topic is removed automatically; anything else waits for an operator:
 //
-//	./cluster quarantine list                                   on the nodes of -http: what, why, since when
-//	./cluster quarantine show -http H -entry NAME               one directory, and what may be done
-//	./cluster quarantine show -http H -entry NAME -partition 0  its records
-//	./cluster quarantine restore -http H -entry NAME -topic new its records as a new topic
-//	./cluster quarantine reclaim -http H -entry NAME            destroy it, if the cluster confirms that it is over
+//	./cluster quarantine list                                   list the directories on the nodes of -http
+//	./cluster quarantine show -http H -entry NAME               describe one, with the possible actions
+//	./cluster quarantine show -http H -entry NAME -partition 0  print its records
+//	./cluster quarantine restore -http H -entry NAME -topic new copy its records to a new topic
+//	./cluster quarantine reclaim -http H -entry NAME            remove it, if the cluster confirms that it is obsolete
 //
-// -http names the one node whose it is. Of a stopped node list and show read the
-// directory that -dir names. To restore a topic that is gone, say how many -partitions
-// it had, or take what this node has of it with -partial.
+// -http names the node that has the directory. For a stopped node, list and show take -dir
+// instead. To restore a deleted topic, give the number of -partitions that it had, or use
+// -partial to restore what this node has.
 //
-// Of some directories nobody can prove that they are over: those of a life of a topic
-// that the cluster does not know, and those without a name. No call of the library
-// destroys them. A person who is sure of it says so, with the node stopped, and the
-// directory named in full:
+// The cluster cannot confirm that a directory is obsolete if it does not know the topic
+// incarnation, or if the directory's name has none. The library never removes such a
+// directory. An operator can, with the node stopped and the directory's full name:
 //
 //	./cluster quarantine reclaim -dir cluster-data/a -entry NAME -yes
 //
-// A directory without a marker is nobody's. Who knows whose it is says so, with the node
-// stopped; what is in it is verified, and it can be restored when the node runs again:
+// A directory without a marker (its INCARNATION file) belongs to no topic. With the node
+// stopped, an operator can assign it to one. Its contents are verified, and can be
+// restored once the node runs again:
 //
 //	./cluster quarantine adopt -dir cluster-data/a -entry NAME -topic T -incarnation ID -yes
 //
 // # Inspect
 //
-// Inspect works on the directories of stopped nodes, or on copies, and changes
-// nothing. It reads, with all checksums: FORMAT and IDENTITY, both copies of the
-// checkpoint table, the journal, the marker of each topic directory, and of each
-// partition the segments and the side files with the state of its producers. It
-// decides again what became of every entry, and holds the log against that and
-// against the journal.
+// Inspect works on the directories of stopped nodes, or on copies, and changes nothing. It
+// verifies the checksums of FORMAT and IDENTITY, both copies of the checkpoint table, the
+// journal, the marker of each topic directory, and each partition's segments and producer
+// state snapshots. It recomputes the result of every entry, and compares that with the log
+// and the journal.
 //
-// It does not read the database of the metadata (meta/db, which has checksums of
-// its own and is opened and judged when the node starts), the index files (.idx:
-// hints, of which each is checked before it is followed, and which a node goes
-// without if they are gone or wrong), temporary files and what is in quarantine.
+// It does not read the metadata database (meta/db, which is checked when the node starts),
+// the index files (.idx, which are only hints that a node verifies before use), temporary
+// files or the quarantine.
 //
-// Of several directories it compares each replica with the longest one of its
-// partition, up to its own end. What fewer than two directories hold is not
-// compared, and the last line does not count it as equal.
+// Given several directories, it compares each replica, up to its own end, with the longest
+// one of its partition. A partition that is in only one directory is not compared, and the
+// last line does not count it as equal.
 //
 // # The HTTP API
 //
@@ -251,24 +243,24 @@
 //	GET    /in-sync                         200 once the node has caught up, so that another may stop
 //	GET    /metrics                         for Prometheus
 //	GET    /ui                              the status page; the API token is its password
-//	GET    /status[?topic=T]                what this node knows of itself and its replicas
-//	GET    /members[?local=true]            the cluster: who is in it, and what is on its way; local:
-//	                                        what this node knows, asking nobody
+//	GET    /status[?topic=T]                the state of this node and its replicas
+//	GET    /members[?local=true]            the members and the replica moves in progress;
+//	                                        local: this node's view, which needs no quorum
 //	GET    /members/NAME/stop               whether it can stop now, and what would go offline
-//	GET    /members/NAME/decommission       what would happen, and what is in the way: [?force=true]
-//	POST   /members/NAME/decommission       take a node out: [?force=true][?when-possible=true];
-//	                                        asked again: where it stands
-//	DELETE /members/NAME/decommission       take that back
-//	POST   /members/NAME/promote            give it a vote, or say why not
-//	POST   /metadata/leader?to=NAME         hand the metadata's leadership over
-//	DELETE /strays/REPLICA                  take out a replica of the metadata that no member is
-//	DELETE /recoveries/EPOCH/hold           end what forced recoveries up to an epoch hold
+//	GET    /members/NAME/decommission       the steps, and what blocks them: [?force=true]
+//	POST   /members/NAME/decommission       remove a node: [?force=true][?when-possible=true];
+//	                                        if repeated, returns the progress
+//	DELETE /members/NAME/decommission       cancel the decommission
+//	POST   /members/NAME/promote            make it a voter, or explain why it cannot be one
+//	POST   /metadata/leader?to=NAME         transfer the metadata leadership
+//	DELETE /strays/REPLICA                  remove a metadata replica that belongs to no member
+//	DELETE /recoveries/EPOCH/hold           release the data kept by forced recoveries up to an epoch
 //	GET    /quarantine                      what is in quarantine on this node
-//	GET    /quarantine/NAME/records?partition=N    the records of one of its logs, as consume answers:
+//	GET    /quarantine/NAME/records?partition=N    the records of one of its logs, as for consume:
 //	                                        [&replica=R][&from=OFFSET][&n=MAX]
-//	POST   /quarantine/restore              make a topic of records: {"dirs": [NAME, ...], "topic": T,
+//	POST   /quarantine/restore              copy records to a new topic: {"dirs": [NAME, ...], "topic": T,
 //	                                        "partitions": 6, "replicas": 3, "partial": true, "resume": true}
-//	DELETE /quarantine/NAME                 destroy it, if that is confirmed
+//	DELETE /quarantine/NAME                 remove it, if the cluster confirms that it is obsolete
 //	GET    /topics                          all topics
 //	GET    /topics/T                        one topic
 //	POST   /topics/T                        create: {"partitions": 6, "replicas": 3, "keep_age": "168h",
@@ -278,10 +270,10 @@
 //	GET    /topics/T/attachments            its parent or children, with lag
 //	PUT    /topics/T/attachments/C          attach child C; optionally ?delay=1m
 //	DELETE /topics/T/attachments/C          detach child C
-//	PUT    /topics/T/retention              what it keeps: {"keep_age": "168h", "keep_bytes": 0}; none: all
-//	DELETE /topics/T                        delete: [?grace=168h], in which it can be brought back
-//	POST   /topics/T/undelete               bring it back
-//	POST   /topics/T/leader?to=NAME         hand a partition's leadership over: [&partition=N]
+//	PUT    /topics/T/retention              set the limits: {"keep_age": "168h", "keep_bytes": 0}; default none
+//	DELETE /topics/T                        delete, optionally with a grace period: [?grace=168h]
+//	POST   /topics/T/undelete               undelete during the grace period
+//	POST   /topics/T/leader?to=NAME         transfer a partition's leadership: [&partition=N]
 //	POST   /topics/T/records                produce
 //	GET    /topics/T/records?partition=N    consume
 //	DELETE /topics/T/records?partition=N    delete the records below an offset: &before=X
@@ -314,28 +306,28 @@
 // at most. Except on the probes, /metrics and /ui, malformed, unknown and repeated parameters
 // are rejected with status 400. So are empty ones in a request that changes anything.
 //
-// An error is an answer of 400 or more with {"error": ..., "outcome": ...}. The
-// outcome says what it means for the request: retry (nothing happened, here or
-// elsewhere it may succeed), refused (nothing happened, nothing ever will),
-// unknown (it may have happened, or may yet). 409 is an answer, whatever its outcome:
-// a name that is taken, a decommission that is blocked, a vote that has to wait. An answer that does not arrive, or
-// not whole, is unknown.
+// An error has a status of 400 or more and the body {"error": ..., "outcome": ...}. The
+// outcome is retry (no effect; the request may succeed later or on another node), refused
+// (no effect, and it will never succeed) or unknown (it may have taken effect, or still
+// may). Status 409 is a definite response of the cluster, whatever its outcome: a name is
+// taken, a decommission is blocked, or a promotion is deferred. A missing or incomplete
+// response means unknown.
 //
-// A node that stops answers what it has taken in, then everything with 503 and retry,
-// and Connection: close, until it has handed over what it leads.
+// A stopping node completes the requests that it has accepted. Until it has transferred
+// its leaderships, it responds to new ones with 503, retry and Connection: close.
 //
 // # Produce
 //
 //	POST /topics/T/records[?partition=N][&key-separator=S][&acks=quorum|leader|none]
 //
-// The body has a record in each line, of any bytes but the line feed; the last
-// line feed may be missing. It has at most 17 MiB and 100,000 lines. With a
-// key-separator what is before the first one in a line is the record's key, and
-// a line without one has no key. A key chooses the partition, unless one is given;
-// lines without keys go to any, about 1 MiB of a request to the same.
+// Each line of the body is a record, and may contain any byte but the line feed. The last
+// line feed is optional. The body is limited to 17 MiB and 100,000 lines. With
+// key-separator, the text before the first separator is the record's key, and a line
+// without one has no key. The key selects the partition, unless one is given. Lines
+// without keys go to any partition, in groups of about 1 MiB.
 //
-// The answer, status 200, has a line for each run of records to which the same
-// happened, in the order of the records, and a last line with their number:
+// The response has status 200 and one line for each run of records with the same result,
+// in the order of the records. The last line gives their number:
 //
 //	ok COUNT PARTITION OFFSET     COUNT records at OFFSET, OFFSET+1, ...
 //	retry COUNT SENTENCE          not appended; it may succeed later
@@ -343,22 +335,21 @@
 //	unknown COUNT SENTENCE        perhaps appended, now or later
 //	end TOTAL
 //
-// ok means synced by a majority of the replicas. With acks=leader it means synced by
-// the leader, with acks=none buffered, and OFFSET is -1. Nothing is answered before all
-// of the request's records are. Records of one request for one partition are
-// appended in their order; without keys none behind one that failed is sent.
-// All requests of a node with the same acks share one idempotent producer,
-// so what it repeats is
-// appended once; but what a client sends again is another record.
+// ok means synced by a majority of the replicas. With acks=leader it means synced by the
+// leader, with acks=none buffered, and OFFSET is -1. The response is sent once all records
+// have a result. The records of one request for one partition are appended in order.
+// Records without keys are not sent after one that failed. All requests to a node with the
+// same acks share one idempotent producer, so the node's retries create no duplicates, but
+// a client's do.
 //
 // # Consume
 //
 //	GET /topics/T/records?partition=N[&from=start|end|OFFSET][&n=MAX][&follow=true]
 //
-// The answer, with the header Stele-Offset for the first offset, has a JSON object
-// in each line: partition, offset, timestamp (ms), key and value. A key or value
-// that is null is not there; one that is not UTF-8 is key64 or value64, in
-// base64. The last line is {"next": OFFSET}, where to go on, with error and
-// outcome if that is why it ended. Without follow it ends with the last record
-// that was acknowledged before the request; with it, never.
+// The header Stele-Offset gives the first offset. Each line of the response is a JSON
+// object with partition, offset, timestamp (ms), key and value. A null key or value is
+// omitted, and one that is not UTF-8 is sent in base64 as key64 or value64. The last line
+// is {"next": OFFSET}, the offset at which to continue, with error and outcome if an error
+// ended the response. Without follow, the response ends with the last record acknowledged
+// before the request. With follow, it waits for new records.
 package main
