@@ -38,6 +38,9 @@ type (
 	//	Retention       when old records are deleted; default never
 	//	Compact         keep only the latest record of each key; excludes Retention
 	//	TombstoneAge    how long a compacted topic keeps a tombstone; default 24 h
+	//
+	// DeduplicationWindow is how long the message IDs of Producer.ProduceOnce are remembered:
+	// 1 s to 30 days. By default the topic takes none.
 	TopicConfig = metastore.TopicConfig
 	// Retention limits each partition by Age (a time.Duration, 1 s or more) and by Bytes on
 	// disk. The oldest records are deleted when either limit is exceeded. Zero means no limit.
@@ -250,6 +253,23 @@ func (n *Node) UndeleteTopic(ctx context.Context, name string) (Topic, error) {
 // outcome is Unknown. The call is idempotent.
 func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topic, error) {
 	return request(ctx, n, "Node.SetRetention", func(p *parts) (Topic, error) { return p.topics.SetRetention(ctx, name, r) })
+}
+
+// SetDeduplicationWindow changes how long a topic remembers the message IDs of
+// Producer.ProduceOnce, and returns the updated topic. The window is 1 s to 30 days, or 0 to
+// refuse message IDs. It also applies to the IDs that are still remembered. When the call
+// returns nil, the change is durable on a quorum.
+//
+// Errors include ErrTopicNotFound, *InvalidError and *ClusterVersionError. If ctx ends, the
+// outcome is Unknown. The call is idempotent.
+func (n *Node) SetDeduplicationWindow(ctx context.Context, name string, window time.Duration) (Topic, error) {
+	return request(ctx, n, "Node.SetDeduplicationWindow", func(p *parts) (Topic, error) {
+		t, err := p.meta.FindTopic(ctx, name)
+		if err != nil {
+			return Topic{}, err
+		}
+		return p.meta.SetDeduplicationWindow(ctx, t.Incarnation, window)
+	})
 }
 
 // NewProducer returns a producer. By default, it acknowledges records once a quorum has synced

@@ -35,7 +35,8 @@ func essential(command []byte) bool {
 	}
 	switch CommandType(binary.BigEndian.Uint16(command)) {
 	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained,
-		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach, typeStageTopic, typeRestoreAttachment:
+		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach, typeStageTopic, typeRestoreAttachment,
+		typeCreateVersion5, typeSeedVersion5:
 		return false
 	}
 	return true
@@ -59,14 +60,15 @@ func decodeCommand(b []byte, newest CommandType) (command, error) {
 
 // unassigned reports whether c is a reserved number that has no command.
 func (c CommandType) unassigned() bool {
-	return c == typeConfirms || c == typeVersion4 || c == typeVersion5
+	d := newDecoder(nil)
+	return c != typeNoop && d.command(c).kind() == typeNoop
 }
 
 func (d *decoder) command(kind CommandType) command {
 	switch kind {
 	case typeGenesis:
 		return d.genesis()
-	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeCreateExtended:
+	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeCreateExtended, typeCreateVersion5:
 		return d.createTopic(kind)
 	case typeTopicDeleting:
 		return topicDeleting{d.id16()}
@@ -103,8 +105,10 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return finishMove{d.endMove()}
 	case typeCancelMove:
 		return cancelMove{d.endMove()}
-	case typeSeed, typeSeedRetained, typeSeedExtended:
+	case typeSeed, typeSeedRetained, typeSeedExtended, typeSeedVersion5:
 		return d.seed(kind)
+	case typeSetDeduplication:
+		return d.setDeduplication()
 	case typeSetRetention:
 		return d.setRetention()
 	case typeRetireTopic:
@@ -168,6 +172,8 @@ type createTopic struct {
 // that do not use it.
 func (c createTopic) kind() CommandType {
 	switch {
+	case c.Config.needsVersion5():
+		return typeCreateVersion5
 	case c.Config.Compact || c.Config.TombstoneAge != 0 || isSystemName(c.Name):
 		return typeCreateExtended
 	case !c.Config.Retention.IsZero():

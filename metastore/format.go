@@ -72,12 +72,15 @@ import (
 //	36 set zone        node nonce:id zone:str
 //	37 attach          parent:id child:id delay seen    delay: ms; seen: the child's revision
 //	38 detach          child:id epoch
-//	39 stage topic     as 3, with any config            created, but not found by name
+//	39 stage topic     as 3, with fields up to 8        created, but not found by name
 //	40 settle topics   publish(1) n {incarnation:id}    1 publishes staged topics, 0 begins their deletion
 //	42 restore attachment  as 37                        between staged topics; the next 37 may change its delay
 //	43 set impairment  node impairment(1)               0 none  2 unreachable  3 disk full  4 disk failing
 //	44 admit unreached as 11                            a new member gets impairment 1, never reached
 //	45 set move stuck  incarnation:id index generation stuck(1)
+//	59 create topic    as 31, with a field of config above 8
+//	60 seed            as 32, with a field above 8 of some config
+//	61 set deduplication  incarnation:id window         as field 16; 0: none
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
 //	member = node replica nonce:id name:str addr:str
@@ -89,6 +92,7 @@ import (
 //	         5 retention age, ms  6 retention bytes: in commands of types 23 and 25, and
 //	           the records that 23 to 25 write
 //	         7 compact, always 1  8 tombstone age, ms: from version 4
+//	         16 deduplication window, ms: from version 5
 //
 // The state is a sorted key space. The first byte of a key selects its table. In Pebble, keys
 // are prefixed with 'S' and the generation (u32), so that a snapshot can be stored next to the
@@ -123,6 +127,8 @@ import (
 //	                                            from the topic's first attachment on; 2^40 is added to
 //	                                            the delay of a restored one until its first command 37
 //	                                          5 as 4                            while the topic is staged
+//	                                          6 as 4, then staged(1) n {partitions}
+//	                                            once the topic has grown with field 16; its earlier sizes, ascending
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
 //	                                          6 restoring only from the first soft deletion on
 //	'v'                        moves          number in progress and not stuck; absent if 0
@@ -184,7 +190,7 @@ import (
 //	      5 each      n { 0 or 1, error as above }      0: done
 //	      6 move      index partition-value
 //	      7 flag      0 or 1
-//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 5
+//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 6
 //
 // The request of a "meta.confirm" call (cluster version 3) is
 //
@@ -217,7 +223,7 @@ const (
 	snapshotVersion  = 1
 	recordVersion    = 1
 	partitionVersion = 2 // newest version of a partition record
-	topicVersion     = 5 // newest version of a topic record
+	topicVersion     = 6 // newest version of a topic record
 	memberVersion    = 2 // newest version of a member record
 	commandVersion   = 1
 	responseVersion  = 1
@@ -283,11 +289,14 @@ const (
 	typeSetImpairment     CommandType = 43
 	typeAdmitUnreached    CommandType = 44
 	typeSetMoveStuck      CommandType = 45
+	typeCreateVersion5    CommandType = 59
+	typeSeedVersion5      CommandType = 60
+	typeSetDeduplication  CommandType = 61
 )
 
 // NewestCommand is the newest command type that this build supports. A node announces it when
 // joining and in heartbeats.
-const NewestCommand = typeSetMoveStuck
+const NewestCommand = typeSetDeduplication
 
 // errMalformed is wrapped by every decoding error.
 var errMalformed = errors.New("metastore: malformed")

@@ -82,6 +82,9 @@ func goldenCommands() []command {
 		setImpairment{4, DiskFull},
 		admitUnreached{admit{Admission{"node-4", raftlog.Nonce{4}, "host:4", typeSetMoveStuck, true, 0, 0}, 1000}},
 		setMoveStuck{inc(7), 3, 300, true},
+		createTopic{inc(7), "orders", TopicConfig{DeduplicationWindow: time.Minute}},
+		seed{Topics: []createTopic{{inc(7), "orders", TopicConfig{DeduplicationWindow: time.Minute}}}},
+		setDeduplication{inc(7), time.Minute},
 	}
 }
 
@@ -94,8 +97,9 @@ func movedPartition() Partition {
 }
 
 func goldenResponses() []proposeResponse {
-	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}, false}
-	retired, staged := *topic, *topic
+	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}, false, nil}
+	retired, staged, grown := *topic, *topic, *topic
+	grown.Config.DeduplicationWindow, grown.grownFrom = time.Minute, []uint32{1}
 	staged.staged = true
 	retired.State, retired.Deletion = TopicRetired, Deletion{300, 298, 1000, 61_000}
 	return []proposeResponse{
@@ -125,6 +129,7 @@ func goldenResponses() []proposeResponse {
 		{index: 34, err: ErrAttachCycle}, {index: 35, err: ErrAttachConflict},
 		{index: 36, value: attachedHead().topic(inc(7))},
 		{index: 37, value: &staged},
+		{index: 38, value: &grown},
 	}
 }
 
@@ -393,11 +398,12 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(0), append([]byte{5, 1}, huge...))
 	f.Add(byte(6), append([]byte{recordVersion, 7}, huge...))
 	f.Add(byte(3), encodeMember(testGenesis(1).Members[0]))
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0}, Deletion{}, 0, links{}, false}.encode())
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1, links{}, false}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0, 0}, Deletion{}, 0, links{}, false, nil}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1, links{}, false, nil}.encode())
 	f.Add(byte(5), attachedHead().encode())
+	f.Add(byte(5), topicHead{State: TopicActive, Name: "orders", Config: TopicConfig{Partitions: 4, DeduplicationWindow: time.Minute}, grownFrom: []uint32{1, 3}}.encode())
 	f.Add(byte(3), encodeMember(Member{Name: "node-1", Zone: "east"}))
-	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0, links{}, false}.encode())
+	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0, links{}, false, nil}.encode())
 	f.Add(byte(8), namedProducer{producer{9, 2}, [16]byte{7}}.encode())
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))

@@ -132,7 +132,8 @@ func (c TopicConfig) limitsRecords() bool {
 func appendConfig(b []byte, c TopicConfig) []byte {
 	fields := [...]uint64{uint64(c.Partitions), uint64(c.Replicas), uint64(c.MaxBatchBytes), 0,
 		uint64(c.Retention.rounded().Age.Milliseconds()), uint64(c.Retention.Bytes),
-		0, uint64((c.TombstoneAge + time.Millisecond - 1).Milliseconds())}
+		0, ceilMillis(c.TombstoneAge),
+		15: ceilMillis(c.DeduplicationWindow)}
 	if c.Compact {
 		fields[6] = 1
 	}
@@ -198,6 +199,11 @@ func (d *decoder) config() (c TopicConfig) {
 				d.Failf("config field %d is %d", id, v)
 			}
 			c.TombstoneAge = time.Duration(v) * time.Millisecond
+		case 16:
+			if v > ceilMillis(maxDeduplicationWindow) {
+				d.Failf("config field %d is %d", id, v)
+			}
+			c.DeduplicationWindow = time.Duration(v) * time.Millisecond
 		default:
 			d.Failf("config field %d is not known", id)
 		}
@@ -214,20 +220,23 @@ type topicHead struct {
 	MinReplicas uint32
 	links       links
 	staged      bool
+	grownFrom   []uint32
 }
 
 func (t Topic) head() topicHead {
-	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas, t.links, t.staged}
+	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas, t.links, t.staged, t.grownFrom}
 }
 
 // topic returns the topic without its partitions.
 func (t topicHead) topic(i raftlog.Incarnation) *Topic {
-	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links, staged: t.staged}
+	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links, staged: t.staged, grownFrom: t.grownFrom}
 }
 
 // version returns the oldest record version that can hold t.
 func (t topicHead) version() byte {
 	switch {
+	case len(t.grownFrom) > 0:
+		return 6
 	case t.staged:
 		return 5
 	case t.links.revision != 0:
@@ -269,6 +278,12 @@ func (t topicHead) encode() []byte {
 	if version >= 4 {
 		b = t.links.append(b)
 	}
+	if version >= 6 {
+		b = appendUint(codec.AppendBool(b, t.staged), uint64(len(t.grownFrom)))
+		for _, n := range t.grownFrom {
+			b = appendUint(b, uint64(n))
+		}
+	}
 	return b
 }
 
@@ -284,7 +299,10 @@ func (d *decoder) topicRecord() (t topicHead) {
 	if version >= 4 {
 		t.links = d.links()
 	}
-	if t.staged = version == 5; version != t.version() {
+	if t.staged = version == 5; version >= 6 {
+		t.staged, t.grownFrom = d.Bool(), d.grownFrom(t.Config.Partitions)
+	}
+	if version != t.version() {
 		d.Failf("a topic of version %d is encoded as version %d", t.version(), version)
 	}
 	if t.Deletion.Number == 0 && t.State > TopicDeleted {

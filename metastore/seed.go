@@ -26,6 +26,9 @@ type seed struct {
 }
 
 func (c seed) kind() CommandType {
+	if slices.ContainsFunc(c.Topics, func(t createTopic) bool { return t.Config.needsVersion5() }) {
+		return typeSeedVersion5
+	}
 	if slices.ContainsFunc(c.Topics, func(t createTopic) bool { return t.kind() == typeCreateExtended }) {
 		return typeSeedExtended
 	}

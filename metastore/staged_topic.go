@@ -57,6 +57,9 @@ func (c stageTopic) check() error {
 	if err := checkTopicName(c.Name); err != nil {
 		return err
 	}
+	if c.Config.needsVersion5() { // the command has version 4
+		return invalid("TopicConfig", c.Config, "no setting of cluster version 5; change those after staging")
+	}
 	return c.createTopic.check()
 }
 

@@ -109,7 +109,15 @@ type TopicConfig struct {
 	// earlier records of its key: 1 s to 100 years, rounded up to milliseconds. It
 	// requires Compact. Default 24 h.
 	TombstoneAge time.Duration
+	// DeduplicationWindow is how long the topic remembers the message IDs given to
+	// topic.Producer.ProduceOnce: 1 s to 30 days, rounded up to milliseconds. It can be changed
+	// with Store.SetDeduplicationWindow, and requires cluster version 5. By default the topic
+	// takes no message IDs.
+	DeduplicationWindow time.Duration
 }
+
+// needsVersion5 reports whether c has a setting that cluster version 4 lacks.
+func (c TopicConfig) needsVersion5() bool { return c.DeduplicationWindow != 0 }
 
 // Retention limits how much of each partition is kept. Records are removed when either limit is
 // exceeded, and the zero value keeps everything. Records older than Age stop being served
@@ -183,6 +191,9 @@ func (c TopicConfig) validate(members int) error {
 	if err := c.checkCompaction(); err != nil {
 		return err
 	}
+	if err := checkDeduplicationWindow(c.DeduplicationWindow); err != nil {
+		return err
+	}
 	return c.Retention.check()
 }
 
@@ -227,8 +238,9 @@ type Topic struct {
 	// started with.
 	MinReplicas uint32
 
-	links  links
-	staged bool // see Store.StageTopic
+	links     links
+	staged    bool     // see Store.StageTopic
+	grownFrom []uint32 // see EarlierPartitions
 }
 
 // Partition describes a partition and its replica assignment.

@@ -3,6 +3,7 @@ package metastore
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/raftlog"
@@ -125,6 +126,9 @@ func (t *tx) grow(topic *Topic, total uint32) error {
 		p.Index += have
 		topic.Partitions = append(topic.Partitions, p)
 		t.put(keyPartition(topic.Incarnation, p.Index), appendPartition(nil, p))
+	}
+	if topic.Config.DeduplicationWindow != 0 {
+		topic.grownFrom = append(slices.Clip(topic.grownFrom), have)
 	}
 	topic.Config.Partitions = total
 	t.put(keyIncarnation(tableTopic, topic.Incarnation), topic.head().encode())

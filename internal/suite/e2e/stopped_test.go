@@ -160,6 +160,9 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"Node.ListTopics":    func(ctx context.Context) error { return errOf(n.ListTopics(ctx)) },
 		"Node.DeleteTopic":   func(ctx context.Context) error { return n.DeleteTopic(ctx, "new") },
 		"Node.UndeleteTopic": func(ctx context.Context) error { return errOf(n.UndeleteTopic(ctx, "new")) },
+		"Node.SetDeduplicationWindow": func(ctx context.Context) error {
+			return errOf(n.SetDeduplicationWindow(ctx, "orders", time.Minute))
+		},
 		"Node.SetRetention": func(ctx context.Context) error {
 			return errOf(n.SetRetention(ctx, "orders", stele.Retention{Age: time.Hour}))
 		},
