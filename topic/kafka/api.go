@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -38,8 +39,8 @@ func init() {
 		kmsg.ListOffsets:     {1, 6, bounded((*call).listOffsets)},
 		kmsg.Metadata:        {0, 9, bounded((*call).metadata)},
 		kmsg.InitProducerID:  {0, 4, bounded((*call).initProducerID)},
-		kmsg.ApiVersions:     {0, 3, bounded((*call).apiVersions)},
-		kmsg.DescribeCluster: {0, 0, bounded((*call).describeCluster)},
+		kmsg.ApiVersions:     {0, 4, bounded((*call).apiVersions)},
+		kmsg.DescribeCluster: {0, 1, bounded((*call).describeCluster)},
 
 		kmsg.SASLHandshake:    {0, 1, immediate((*call).saslHandshake)},
 		kmsg.SASLAuthenticate: {0, 2, immediate((*call).saslAuthenticate)},
@@ -51,17 +52,25 @@ func init() {
 		kmsg.LeaveGroup:      {0, 4, bounded((*call).leaveGroup)},
 		kmsg.OffsetCommit:    {0, 8, bounded((*call).offsetCommit)},
 		kmsg.OffsetFetch:     {0, 7, bounded((*call).offsetFetch)},
+		kmsg.OffsetDelete:    {0, 0, bounded((*call).offsetDelete)},
 		kmsg.DescribeGroups:  {0, 5, bounded((*call).describeGroups)},
-		kmsg.ListGroups:      {0, 4, bounded((*call).listGroups)},
+		kmsg.ListGroups:      {0, 5, bounded((*call).listGroups)},
 		kmsg.DeleteGroups:    {0, 2, bounded((*call).deleteGroups)},
 
 		kmsg.CreateTopics:            {0, 6, bounded((*call).createTopics)},
 		kmsg.DeleteTopics:            {0, 5, bounded((*call).deleteTopics)},
 		kmsg.CreatePartitions:        {0, 3, bounded((*call).createPartitions)},
 		kmsg.DeleteRecords:           {0, 2, bounded((*call).deleteRecords)},
-		kmsg.DescribeConfigs:         {0, 4, bounded((*call).describeConfigs)},
+		kmsg.DescribeConfigs:         {0, 4, bounded((*call).describeResources)},
 		kmsg.AlterConfigs:            {0, 2, bounded((*call).alterConfigs)},
 		kmsg.IncrementalAlterConfigs: {0, 1, bounded((*call).incrementalAlterConfigs)},
+
+		kmsg.DescribeLogDirs:              {0, 4, bounded((*call).describeLogDirs)},
+		kmsg.ListPartitionReassignments:   {0, 0, bounded((*call).listReassignments)},
+		kmsg.DescribeACLs:                 {0, 3, bounded((*call).describeACLs)},
+		kmsg.DescribeClientQuotas:         {0, 1, bounded((*call).describeQuotas)},
+		kmsg.DescribeUserSCRAMCredentials: {0, 0, bounded((*call).describeCredentials)},
+		kmsg.ListTransactions:             {0, 1, bounded((*call).listTransactions)},
 	}
 }
 
@@ -186,7 +195,9 @@ func entries(req kmsg.Request) (n int) {
 	return n
 }
 
-func (c *call) apiVersions(_ context.Context, _ *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+func (c *call) apiVersions(_ context.Context, req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	software := req.ClientSoftwareName + " " + req.ClientSoftwareVersion
+	c.librdkafka = strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka")
 	resp.ApiKeys = supportedVersions()
 }
 

@@ -170,3 +170,51 @@ func (c *call) committedPartitions(ctx context.Context, g *groupstate.Group) (to
 	}
 	return topics
 }
+
+// offsetDelete removes offsets in the topics that no member subscribes to.
+func (c *call) offsetDelete(ctx context.Context, req *kmsg.OffsetDeleteRequest, resp *kmsg.OffsetDeleteResponse) {
+	command := groupstate.Request{Op: groupstate.OpOverwrite, Group: req.Group}
+	subscribed, err := c.subscriptions(ctx, &command)
+	if resp.ErrorCode = groupCodeOf(err); err != nil {
+		return
+	}
+	for _, in := range req.Topics {
+		t, err := c.topic(ctx, Read, in.Topic)
+		if err == nil && subscribed(t) {
+			err = refuse(errGroupSubscribedToTopic, "a member subscribes to the topic")
+		}
+		out := kmsg.OffsetDeleteResponseTopic{Topic: in.Topic}
+		var slots []groupstate.Slot
+		for _, p := range in.Partitions {
+			failed := err
+			if failed == nil {
+				_, failed = partitionOf(t, p.Partition)
+			}
+			if failed == nil {
+				slots = append(slots, groupstate.Slot{Index: uint32(p.Partition), Position: tap.Oldest()})
+			}
+			out.Partitions = append(out.Partitions, kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: groupCodeOf(failed)})
+		}
+		if resp.Topics = append(resp.Topics, out); len(slots) > 0 {
+			command.Topics = append(command.Topics, groupstate.Topic{Incarnation: t.Incarnation, Slots: slots})
+		}
+	}
+	if len(command.Topics) > 0 {
+		_, err = c.coordinator.call(ctx, command)
+	}
+	if resp.ErrorCode = groupCodeOf(err); err != nil {
+		resp.Topics = nil
+	}
+}
+
+// subscriptions authorizes a deletion of offsets, and tells which topics it must spare.
+func (c *call) subscriptions(ctx context.Context, command *groupstate.Request) (func(*metastore.Topic) bool, error) {
+	if err := c.checkGroup(ctx, Delete, command.Group); err != nil {
+		return nil, err
+	}
+	g, err := c.coordinator.stored(ctx, command.Group)
+	if err == nil && g == nil {
+		err = groupstate.ErrNotFound
+	}
+	return func(*metastore.Topic) bool { return len(g.Members) > 0 }, err
+}

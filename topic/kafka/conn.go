@@ -52,7 +52,10 @@ type conn struct {
 
 	calls   chan *call
 	pending atomic.Int32 // calls not answered yet
-	fetches int          // used by the writer
+
+	// Used by the writer.
+	fetches    int
+	librdkafka bool // the client is that library, or a binding of it
 }
 
 // A call is a request in progress.

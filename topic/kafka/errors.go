@@ -21,6 +21,7 @@ const (
 	errNotLeader                   int16 = 6
 	errRequestTimedOut             int16 = 7
 	errMessageTooLarge             int16 = 10
+	errOffsetMetadataTooLarge      int16 = 12
 	errCoordinatorLoading          int16 = 14
 	errCoordinatorNotAvailable     int16 = 15
 	errNotCoordinator              int16 = 16
@@ -49,6 +50,8 @@ const (
 	errOutOfOrderSequence          int16 = 45
 	errDuplicateSequence           int16 = 46
 	errInvalidProducerEpoch        int16 = 47
+	errTransactionalIDDenied       int16 = 53
+	errSecurityDisabled            int16 = 54
 	errStorage                     int16 = 56
 	errSASLAuthenticationFailed    int16 = 58
 	errUnknownProducerID           int16 = 59
@@ -56,8 +59,13 @@ const (
 	errGroupIDNotFound             int16 = 69
 	errFetchSessionIDNotFound      int16 = 70
 	errUnsupportedCompressionType  int16 = 76
+	errMemberIDRequired            int16 = 79
 	errGroupMaxSizeReached         int16 = 81
+	errFencedInstanceID            int16 = 82
+	errGroupSubscribedToTopic      int16 = 86
 	errInvalidRecord               int16 = 87
+	errResourceNotFound            int16 = 91
+	errMismatchedEndpointType      int16 = 114
 )
 
 // A refusal is an error that names its Kafka error code.

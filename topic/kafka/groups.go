@@ -15,6 +15,7 @@ import (
 
 const (
 	consumerProtocolType = "consumer"
+	classicGroup         = "classic"
 	nativeProtocol       = "stele"
 )
 
@@ -27,7 +28,13 @@ func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 		out.Group = names[i]
 		err := c.checkGroup(ctx, Describe, out.Group)
 		var remote bool
+		if req.IncludeAuthorizedOperations {
+			out.AuthorizedOperations = 0
+		}
 		if err == nil {
+			if req.IncludeAuthorizedOperations {
+				out.AuthorizedOperations = c.authorizedOperations(ctx, groupPermissions, "", out.Group)
+			}
 			remote, err = c.describeGroup(ctx, out)
 		}
 		if out.ErrorCode = groupCodeOf(err); remote {
@@ -119,10 +126,14 @@ func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp
 			resp.ErrorCode, resp.Groups = groupCodeOf(errs[i]), nil
 			return
 		}
-		if len(req.StatesFilter) == 0 || slices.ContainsFunc(req.StatesFilter, func(s string) bool { return strings.EqualFold(s, g.State) }) {
-			resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: g.Group, ProtocolType: g.ProtocolType, GroupState: g.State})
+		if passes(req.StatesFilter, g.State) && passes(req.TypesFilter, classicGroup) {
+			resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: g.Group, ProtocolType: g.ProtocolType, GroupState: g.State, GroupType: classicGroup})
 		}
 	}
+}
+
+func passes(filter []string, value string) bool {
+	return len(filter) == 0 || slices.ContainsFunc(filter, func(s string) bool { return strings.EqualFold(strings.TrimSpace(s), value) })
 }
 
 func (c *call) deleteGroups(ctx context.Context, req *kmsg.DeleteGroupsRequest, resp *kmsg.DeleteGroupsResponse) {

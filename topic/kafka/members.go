@@ -18,6 +18,8 @@ func (c *call) findCoordinator(ctx context.Context, req *kmsg.FindCoordinatorReq
 	err := errTransactions
 	if req.CoordinatorType == groupCoordinator {
 		err = c.checkGroup(ctx, Describe, req.CoordinatorKey)
+	} else if c.librdkafka { // it reports the text with this code, and retries in silence after others
+		err = refuse(errTransactionalIDDenied, "%v", err)
 	}
 	var e *endpoint
 	if err == nil {

@@ -3,7 +3,6 @@ package kafka
 import (
 	"context"
 	"encoding/base64"
-	"math"
 	"slices"
 	"time"
 
@@ -54,6 +53,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 			resp.Topics[i].Partitions = v.describe(t)
 		}
 	}
+	c.addOperations(ctx, req, resp)
 }
 
 // awaitLeaders returns a fresh view, if possible one in which all partitions of the
@@ -102,9 +102,14 @@ func (v *view) describe(t *metastore.Topic) []kmsg.MetadataResponseTopicPartitio
 	return partitions
 }
 
-func (c *call) describeCluster(ctx context.Context, _ *kmsg.DescribeClusterRequest, resp *kmsg.DescribeClusterResponse) {
+func (c *call) describeCluster(ctx context.Context, req *kmsg.DescribeClusterRequest, resp *kmsg.DescribeClusterResponse) {
+	const controllers = 2
+	if req.EndpointType == controllers {
+		resp.ErrorCode, resp.ErrorMessage = errMismatchedEndpointType, new("this is a broker, and there are no controller endpoints")
+		return
+	}
 	v := c.awaitLeaders(ctx, nil)
-	resp.ClusterID, resp.ControllerID, resp.ClusterAuthorizedOperations = c.clusterID(), c.controller(v), math.MinInt32
+	resp.ClusterID, resp.ControllerID, resp.ClusterAuthorizedOperations = c.clusterID(), c.controller(v), c.clusterOperations(req.IncludeClusterAuthorizedOperations)
 	for _, e := range v.brokers {
 		resp.Brokers = append(resp.Brokers, kmsg.DescribeClusterResponseBroker{NodeID: brokerID(e.node), Host: e.host, Port: e.port, Rack: e.rack()})
 	}

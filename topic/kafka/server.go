@@ -75,12 +75,13 @@ func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
 
 // A server is the state that the connections of one listener share.
 type server struct {
-	cfg     Config
-	node    *stele.Node
-	host    broker.Host
-	env     ext.Env
-	cluster storage.ClusterID
-	log     *zap.Logger
+	cfg      Config
+	node     *stele.Node
+	host     broker.Host
+	env      ext.Env
+	cluster  storage.ClusterID
+	replicas func() []topic.PartitionStatus // the local ones
+	log      *zap.Logger
 
 	life    context.Context
 	running sync.WaitGroup
@@ -103,7 +104,7 @@ func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 	host := parts.Topics.Internals()
 	log := host.Env().Logger.Named("kafka")
 	s := &server{
-		cfg: cfg, node: node, host: host, env: host.Env(), cluster: parts.Cluster,
+		cfg: cfg, node: node, host: host, env: host.Env(), cluster: parts.Cluster, replicas: parts.Topics.Status,
 		// Clients decide how often there is something to log.
 		log: log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 			return zapcore.NewSamplerWithOptions(c, time.Minute, 10, 0)

@@ -67,7 +67,7 @@ func TestConnectionLimits(t *testing.T) {
 		f.serve(Config{MaxConnections: 1, MaxRequestBytes: 2 << 20}, 0)
 		c := f.dial(0)
 		f.dial(0).requireClosed(nil)
-		future := &kmsg.ApiVersionsRequest{Version: 4}
+		future := &kmsg.ApiVersionsRequest{Version: apis[kmsg.ApiVersions].max + 1}
 		c.send(future)
 		resp := c.receive(&kmsg.ApiVersionsRequest{}).(*kmsg.ApiVersionsResponse)
 		require.Equal(t, errUnsupportedVersion, resp.ErrorCode)
@@ -153,6 +153,7 @@ func requests() []kmsg.Request {
 		&kmsg.SyncGroupRequest{Group: "g"},
 		&kmsg.HeartbeatRequest{Group: "g"},
 		&kmsg.LeaveGroupRequest{Group: "g"},
+		&kmsg.OffsetDeleteRequest{Group: "g", Topics: []kmsg.OffsetDeleteRequestTopic{{Topic: "t", Partitions: make([]kmsg.OffsetDeleteRequestTopicPartition, 1)}}},
 	}
 }
 
@@ -165,7 +166,7 @@ func TestEveryRequestIsAuthorized(t *testing.T) {
 		}}, 0)
 		require.NoError(t, f.Node(0).ResetGroup(f.ctx, "g", "t", stele.FromStart()))
 		want := strings.Fields(`write:t read:t describe:t describe:t create:t alter:t delete:t describe:t alter:t alter:t delete:t
-			describe:g read:g describe:g describe:g delete:g read:g read:g read:g read:g`)
+			describe:g read:g describe:g describe:g delete:g read:g read:g read:g read:g delete:g`)
 		c := f.dial(0)
 		for i, req := range requests() {
 			require.Regexp(t, `ErrorCode:(29|30)\b`, fmt.Sprintf("%+v", c.do(req)), "%T", req)
