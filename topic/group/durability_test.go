@@ -3,6 +3,9 @@ package group_test
 import (
 	"bytes"
 	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -128,4 +131,49 @@ func TestForcedRecoverySkipsNothing(t *testing.T) {
 		cfg.NoLeaderRebalance, cfg.Transport = true, lossyTransport{cfg.Transport, cfg.InitialMembers[2].Addr}
 		beforeStart(*cfg)
 	})
+}
+
+// A forgetfulTransport loses the first response to each request while lose is set.
+type forgetfulTransport struct {
+	transport.Transport
+	lose *atomic.Bool
+	lost *sync.Map
+}
+
+func (l forgetfulTransport) Call(ctx context.Context, addr, method string, request []byte) ([]byte, error) {
+	lose := l.lose.Load() && method == "topic.request"
+	response, err := l.Transport.Call(ctx, addr, method, request)
+	if lose && err == nil {
+		if _, repeated := l.lost.LoadOrStore(string(request), true); !repeated {
+			return nil, errors.New("response lost")
+		}
+	}
+	return response, err
+}
+
+// The commit completes a handover, and its response is lost.
+func TestStoredCommitIsNotReportedAsRevoked(t *testing.T) {
+	var lose atomic.Bool
+	var lost sync.Map
+	run(t, 2, 2, func(t *testing.T, f *fixture) {
+		for f.via = range 2 { // one of them does not lead the coordinator
+			f.write(3, 0, 1)
+			first := f.join(stele.ConsumerConfig{})
+			f.poll(first, 6)
+			second := f.join(stele.ConsumerConfig{})
+			time.Sleep(time.Second)
+			lose.Store(true)
+			require.NoError(t, first.Commit(f.ctx))
+			lose.Store(false)
+			end := stele.Offset(3 * (f.via + 1))
+			f.requireOffsets(end, end)
+			f.pollNothing(second)
+			require.NoError(t, errors.Join(first.Close(f.ctx), second.Close(f.ctx)))
+		}
+		responses := 0
+		for range lost.Range {
+			responses++
+		}
+		require.NotZero(t, responses)
+	}, func(cfg *stele.Config) { cfg.Transport = forgetfulTransport{cfg.Transport, &lose, &lost} })
 }
