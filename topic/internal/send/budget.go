@@ -50,6 +50,23 @@ func (b *budget) warningDue(now time.Time) bool {
 	return due
 }
 
+// reserve takes bytes from the node's budget, unless that is used up.
+func (s *Sender) reserve(bytes int) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	ok := s.inFlight < nodeBudgets*int64(s.limit)
+	if ok {
+		s.inFlight += int64(bytes)
+	}
+	return ok
+}
+
+func (s *Sender) unreserve(bytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.inFlight -= int64(bytes)
+}
+
 // A grant is the part of a budget that one request holds.
 type grant struct {
 	budget *budget
@@ -100,12 +117,13 @@ type Quota struct {
 // Usage is the size in bytes of a backlog, and of its parts for a topic and a partition.
 type Usage struct{ Total, Topic, Partition int64 }
 
-// Admits reports whether a partition may get a batch of the given size. A topic that is
-// past its share can still get small batches for partitions with hardly any backlog, so
-// that its available partitions keep working. Admits does not enforce Limit itself.
-func (q Quota) Admits(u Usage, size int64) bool {
+// Admits reports whether a partition may get a batch, of which atRisk bytes count as if
+// they will not be delivered. A topic that is past its share can still get batches for
+// partitions that are left with hardly any backlog, so that its available partitions keep
+// working. Admits does not enforce Limit itself.
+func (q Quota) Admits(u Usage, atRisk int64) bool {
 	share := q.Share
-	if u.Partition+size <= q.Limit/1024 {
+	if u.Partition+atRisk <= q.Limit/1024 {
 		share = (1 + share) / 2
 	}
 	return u.Topic == 0 || float64(u.Topic) < share*float64(q.Limit-(u.Total-u.Topic))

@@ -1,11 +1,14 @@
 // Package send runs the streams in which a node copies stored records to partitions:
 // transaction output, ingress, fan-out and dead letters.
 //
-// Each stream has its own goroutine and one request in flight. Streams share only the
+// Each stream has its own goroutine and one request in flight. Streams wait only for the
 // memory budget of their destination topic, so an unavailable topic delays no other.
 // Within a topic, small requests need no budget, and a request without a response stops
 // counting after a tenth of its timeout. A topic's large requests therefore hold at most
-// ten times its budget.
+// eleven times its budget.
+//
+// The node has a budget too, which nothing waits for. While it is used up, each topic
+// starts one large request at a time.
 package send
 
 import (
@@ -25,6 +28,9 @@ const (
 	SmallRequest = 16 << 10
 	// largeRequest is the size up to which batches are merged while there is budget.
 	largeRequest = 1 << 20
+
+	// nodeBudgets is the node's budget, in budgets of a topic. One topic cannot use it up.
+	nodeBudgets = 12
 
 	// maxReads bounds the concurrent calls of Source.Next, whose results are not yet
 	// charged to a budget.
@@ -73,9 +79,10 @@ type Sender struct {
 	timeout time.Duration
 	reads   chan struct{}
 
-	mu      sync.Mutex
-	limit   int // bytes per topic
-	budgets map[string]*budget
+	mu       sync.Mutex
+	limit    int // bytes per topic
+	budgets  map[string]*budget
+	inFlight int64 // bytes charged to the node's budget
 }
 
 // New returns a Sender whose attempts last at most timeout.
@@ -130,9 +137,19 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bo
 		maxBytes = largeRequest
 	}
 	r, err := s.next(source, maxBytes)
-	for err == nil && r.Bytes > SmallRequest && !g.resize(r.Bytes) {
-		// Wait without the batch, and without budget, which could deadlock.
+	for err == nil && r.Bytes > SmallRequest {
 		need := r.Bytes
+		if s.reserve(need) {
+			if g.resize(need) {
+				defer s.unreserve(need)
+				defer s.clock.AfterFunc(s.timeout/10, g.release).Stop()
+				break
+			}
+			s.unreserve(need)
+		} else if need = int(b.limit); g.resize(need) {
+			break
+		}
+		// Wait without the batch, and without budget, which could deadlock.
 		r = Request{}
 		if err = g.acquire(ctx, need); err == nil {
 			r, err = s.next(source, min(need, maxBytes))
@@ -143,8 +160,6 @@ func (s *Sender) attempt(ctx context.Context, b *budget, source Source, merge bo
 	}
 	if r.Bytes <= SmallRequest {
 		g.release()
-	} else {
-		defer s.clock.AfterFunc(s.timeout/10, g.release).Stop()
 	}
 	ctx, cancel := clock.WithTimeout(ctx, s.clock, s.timeout)
 	defer cancel()

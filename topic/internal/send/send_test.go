@@ -3,12 +3,14 @@ package send
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -90,6 +92,31 @@ func TestUnresponsiveDestination(t *testing.T) {
 		require.NotZero(t, logs.Len())
 		require.LessOrEqual(t, logs.Len(), 5, "one warning per topic and minute")
 		require.Empty(t, s.budgets)
+	})
+}
+
+func TestManyUnresponsiveTopics(t *testing.T) {
+	const topics, budget = 30, 4
+	synctest.Test(t, func(t *testing.T) {
+		s, stuck := New(clock.System(), timeout), &gauge{delay: time.Hour}
+		s.SetBudget(budget << 20)
+		ctx, cancel := context.WithCancel(t.Context())
+		var streams sync.WaitGroup
+		for i := range 16 * topics {
+			streams.Go(func() {
+				s.Run(ctx, Stream{Source: &batches{1, 1 << 20, stuck.send}, Topic: fmt.Sprint(i % topics), Logger: zap.NewNop()})
+			})
+		}
+		for range 10 {
+			time.Sleep(7 * time.Second)
+			began := time.Now()
+			s.Run(ctx, Stream{Source: &batches{3, 16 << 20, new(gauge).send}, Topic: "healthy"})
+			assert.Zero(t, time.Since(began))
+		}
+		cancel()
+		streams.Wait()
+		require.LessOrEqual(t, stuck.peak, nodeBudgets*budget+topics)
+		require.Zero(t, s.inFlight)
 	})
 }
 
