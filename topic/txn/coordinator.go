@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/outbox"
 	"github.com/stelelog/stele/topic/internal/relay"
 	"github.com/stelelog/stele/topic/internal/txnstate"
@@ -69,7 +70,8 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 			return nil, err
 		}
 	}
-	if c.await(ctx, func(s *txnstate.State) bool { return s.Fits(r.Items) && c.quota.reserve(s, r.Items) }) {
+	short := c.reserve(ctx, r.Items)
+	if short == nil {
 		response, err := c.propose(ctx, request)
 		c.quota.release(r.Items)
 		if _, full := errors.AsType[*raftlog.DiskFullError](err); !full {
@@ -77,8 +79,50 @@ func (c *coordinator) commit(ctx context.Context, r *txnstate.Request, request [
 		}
 	}
 	// Only the log can refuse: another copy of the request may have been committed.
-	return c.propose(ctx, txnstate.Request{Op: txnstate.OpDecline, Session: r.Session, Sequence: r.Sequence}.Encode())
+	result, err := c.leader.Propose(ctx, txnstate.Request{Op: txnstate.OpDecline, Session: r.Session, Sequence: r.Sequence}.Encode())
+	if err != nil {
+		return nil, err
+	}
+	response := result.(txnstate.Response)
+	if response.Status == txnstate.Full && short != nil && short.item >= 0 {
+		response.Blame(short.item)
+	}
+	return response.Encode(), nil
 }
+
+// reserve waits up to maxHold for room for items; see quota.reserve.
+func (c *coordinator) reserve(ctx context.Context, items []relay.Item) (short *shortage) {
+	var available []bool
+	try := func(s *txnstate.State) bool {
+		short = c.quota.reserve(s, items, available)
+		return short == nil
+	}
+	if c.view(func(s *txnstate.State) { try(s) }); short == nil {
+		return nil
+	}
+	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
+	defer cancel()
+	if short.share {
+		available = c.probe(ctx, items)
+	}
+	c.await(ctx, try)
+	return short
+}
+
+// probe reports for each item whether its partition has a leader that responds.
+func (c *coordinator) probe(ctx context.Context, items []relay.Item) []bool {
+	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime()/2)
+	defer cancel()
+	available := make([]bool, len(items))
+	_ = fetch.Each(ctx, len(items), func(ctx context.Context, i int) error { // fails only with ctx
+		_, err := c.host.Resume(ctx, items[i].To, ext.Mark{Epoch: ext.EpochOf(c.leader.Term())})
+		available[i] = err == nil
+		return nil
+	})
+	return available
+}
+
+func (c *coordinator) holdTime() time.Duration { return min(maxHold, c.env.CallTimeout/2) }
 
 func (c *coordinator) propose(ctx context.Context, command []byte) ([]byte, error) {
 	result, err := c.leader.Propose(ctx, command)
@@ -95,7 +139,7 @@ func (c *coordinator) await(ctx context.Context, condition func(*txnstate.State)
 	if c.view(check); ok {
 		return true
 	}
-	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, min(maxHold, c.env.CallTimeout/2))
+	ctx, cancel := clock.WithTimeout(ctx, c.env.Clock, c.holdTime())
 	defer cancel()
 	c.waiters.Add()
 	defer c.waiters.Done()

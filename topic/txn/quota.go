@@ -3,6 +3,7 @@ package txn
 import (
 	"iter"
 	"maps"
+	"slices"
 	"sync"
 
 	"github.com/stelelog/stele/storage"
@@ -23,9 +24,22 @@ type quota struct {
 	total    int
 }
 
-// reserve reports whether the topics of items have space. If so, the items count until
-// release is called.
-func (q *quota) reserve(s *txnstate.State, items []relay.Item) bool {
+// A shortage is why a commit has no room.
+type shortage struct {
+	item  int  // index of an item whose partition or topic is full, or -1 if the coordinator is
+	share bool // its topic is past its share
+}
+
+// reserve returns nil if there is room for items. They then count until release is called.
+// available is nil, or tells for each item whether its partition has just responded.
+func (q *quota) reserve(s *txnstate.State, items []relay.Item, available []bool) *shortage {
+	if !s.Fits(items) {
+		full := map[ext.Partition]bool{}
+		for to, size := range s.Backlogs() {
+			full[to] = size >= txnstate.TargetBacklog
+		}
+		return &shortage{item: slices.IndexFunc(items, func(it relay.Item) bool { return full[it.To] })}
+	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	total := int64(s.Backlog() + q.total)
@@ -37,15 +51,19 @@ func (q *quota) reserve(s *txnstate.State, items []relay.Item) bool {
 				partitions[to] += int64(size)
 			}
 		}
-		for _, item := range items {
+		for i, item := range items {
 			u := send.Usage{Total: total, Topic: topics[item.To.Incarnation], Partition: partitions[item.To]}
-			if !topicQuota.Admits(u, int64(txnstate.Size(item))) {
-				return false
+			atRisk := int64(txnstate.Size(item))
+			if available != nil && available[i] {
+				atRisk = 0
+			}
+			if !topicQuota.Admits(u, atRisk) {
+				return &shortage{item: i, share: true}
 			}
 		}
 	}
 	q.addLocked(items, 1)
-	return true
+	return nil
 }
 
 func (q *quota) release(items []relay.Item) {

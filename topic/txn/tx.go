@@ -3,6 +3,7 @@ package txn
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/stelelog/stele/internal/notify"
@@ -141,7 +142,7 @@ func (tx *Tx) commit(ctx context.Context) error {
 	switch {
 	case !notify.Closed(a.done):
 		return raftlog.UnknownCause(ctx)
-	case a.err != ErrBacklogFull:
+	case !errors.Is(a.err, ErrBacklogFull):
 		tx.output = nil
 	case a.abandoned.Err() != nil:
 		return ErrDone
@@ -170,7 +171,7 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 	r.Sequence = t.sequence
 	a.abandoned, a.abandon = context.WithCancel(context.Background())
 	started := t.service.host.Go(func() {
-		a.mark, a.err = t.decide(r.Encode(), tx.input, a.abandoned)
+		a.mark, a.err = t.decide(r.Encode(), a.targets, tx.input, a.abandoned)
 		t.endTurn()
 		close(a.done)
 	})
@@ -194,7 +195,7 @@ func (tx *Tx) prepare(ctx context.Context, targets []ext.Partition) ([]groupstat
 }
 
 // decide sends a commit and brings the consumer in line with its result.
-func (t *Transactor) decide(request []byte, input txnstate.Input[group.Record], abandoned context.Context) (relay.Mark, error) {
+func (t *Transactor) decide(request []byte, targets []ext.Partition, input txnstate.Input[group.Record], abandoned context.Context) (relay.Mark, error) {
 	rollBack := func() {
 		t.service.aborted.Add(1)
 		input.Rewind()
@@ -214,13 +215,29 @@ func (t *Transactor) decide(request []byte, input txnstate.Input[group.Record], 
 		return r.Mark, nil
 	case r.Status == txnstate.Full:
 		context.AfterFunc(abandoned, rollBack)
-		return r.Mark, ErrBacklogFull
+		return r.Mark, t.backlogFull(r, targets)
 	case r.Status == txnstate.Conflict:
 		input.Abandon()
 		err = group.ErrRevoked
 	}
 	rollBack()
 	return r.Mark, raftlog.Refused(cmp.Or(err, ErrFenced))
+}
+
+// backlogFull returns ErrBacklogFull with the topic that has no room, or else with the
+// first of the transaction.
+func (t *Transactor) backlogFull(r txnstate.Response, targets []ext.Partition) error {
+	name := func(i int) string {
+		found, _ := t.service.env.Meta.TopicByIncarnation(targets[i].Incarnation) // prepare has found it
+		return found.Name
+	}
+	if i, ok := r.Blamed(len(targets)); ok {
+		return fmt.Errorf("%w: no room for partition %d of topic %q", ErrBacklogFull, targets[i].Index, name(i))
+	}
+	if len(targets) > 0 {
+		return fmt.Errorf("%w: the coordinator has no room for the output to topic %q", ErrBacklogFull, name(0))
+	}
+	return ErrBacklogFull
 }
 
 // Wait waits until all records of a committed transaction are in their partitions. It

@@ -1,6 +1,7 @@
 package outbox_test
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -48,9 +49,22 @@ func TestUnavailableTopicLeavesBacklogForOthers(t *testing.T) {
 				err = way.write("stuck", lost[i%len(lost)], padded("x", way.size))
 			}
 			f.ErrorIs(err, stele.ErrBacklogFull, name)
+			f.ErrorContains(err, `"stuck"`, name)
 			f.NoError(way.write("a", 0, padded("1", 4*way.size)), name)
 			f.NoError(way.write("stuck", available[0], words("1")[0]), name)
+			for range 5 {
+				time.Sleep(time.Second) // for the delivery
+				f.NoError(way.write("stuck", available[0], padded("1", way.size)), name)
+			}
+			f.ErrorIs(way.write("stuck", lost[len(lost)-1], padded("x", way.size)), stele.ErrBacklogFull, name)
 		}
+		mixed := tr.Begin()
+		for _, name := range []string{"in", "a", "b"} {
+			f.NoError(mixed.Produce(f.ctx, name, words("x")...))
+		}
+		f.NoError(mixed.ProduceTo(f.ctx, "stuck", lost[0], words("x")...))
+		f.ErrorContains(mixed.Commit(f.ctx), fmt.Sprintf(`no room for partition %d of topic "stuck"`, lost[0]))
+		mixed.Abort()
 		largest := tr.Begin()
 		f.NoError(largest.Produce(f.ctx, "b", padded("1", stele.MaxTxSize-100)))
 		f.finish(largest)

@@ -115,7 +115,8 @@ func (s *Spool) Append(items []relay.Item) (*Write, error) {
 		if limit := s.cfg.Limit / targetShare; u.Partition > 0 && u.Partition >= limit {
 			return nil, fmt.Errorf("%w: %d bytes for partition %d, the limit is %d", outbox.ErrFull, u.Partition, item.To.Index, limit)
 		}
-		if !(send.Quota{Limit: s.cfg.Limit, Share: topicShare}).Admits(u, n) {
+		// Accepting asks no other node, so a partition without a backlog counts as available.
+		if !(send.Quota{Limit: s.cfg.Limit, Share: topicShare}).Admits(u, 0) {
 			return nil, fmt.Errorf("%w: the topic has %d undelivered bytes, the most that one topic may use of the limit of %d", outbox.ErrFull, u.Topic, s.cfg.Limit)
 		}
 		size += n

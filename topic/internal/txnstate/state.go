@@ -74,8 +74,17 @@ const (
 // A Response answers a Request.
 type Response struct {
 	Status  Status
-	Session SessionID  // of OpOpen
+	Session SessionID  // of OpOpen; see also Blame
 	Mark    relay.Mark // of a committed transaction
+}
+
+// Blame notes in a response with status Full the index of an item that had no room. It
+// uses Session, which older releases ignore there.
+func (r *Response) Blame(item int) { r.Session = SessionID(item + 1) }
+
+// Blamed returns the index that was given to Blame, if it is below n.
+func (r Response) Blamed(n int) (item int, ok bool) {
+	return int(r.Session - 1), r.Session > 0 && r.Session <= SessionID(n)
 }
 
 // A session remembers its last decision, even a refusal, so that a repeated request
