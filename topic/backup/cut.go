@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -120,9 +122,17 @@ func (c *cutter) find(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		pause = min(firstPause<<max(attempt-2, 0), cut.MaxPause)
+		if pause = pauseAfter(attempt); pause > firstPause && attempt+1 < maxAttempts {
+			c.Logger.Warn("a backup found no consistent cut, and pauses deliveries for longer", zap.Duration("pause", pause))
+		}
 	}
 	return errMoving
+}
+
+// pauseAfter returns the pause that follows a failed attempt, counted from 0. It grows so
+// that a cluster too slow to be read within firstPause can still be backed up under load.
+func pauseAfter(attempt int) time.Duration {
+	return min(firstPause<<max(attempt-2, 0), cut.MaxPause)
 }
 
 // acquire holds the records of all planned partitions.

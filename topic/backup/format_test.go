@@ -5,9 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -127,6 +129,62 @@ func TestRestoreBoundsOffsets(t *testing.T) {
 		require.ErrorContains(t, s.restore(RestoreConfig{}, encodeFrames(f)), "2^44 offsets")
 		require.Empty(t, s.names())
 	})
+}
+
+// Real records pay for their offsets: 4 MiB of them allow a partition to end at 2^48.
+func TestRecordsPayForOffsets(t *testing.T) {
+	require.NoError(t, new(restore).charge(1<<48, 4<<20))
+	require.ErrorAs(t, new(restore).charge(1<<48, 1<<20), new(*stele.InvalidError))
+}
+
+// A heapMeter notes the live heap when it has been read to the end.
+type heapMeter struct {
+	io.Reader
+	live int64
+}
+
+func liveHeap() int64 {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int64(m.HeapAlloc)
+}
+
+func (h *heapMeter) Read(p []byte) (int, error) {
+	n, err := h.Reader.Read(p)
+	if err == io.EOF {
+		h.live = liveHeap()
+	}
+	return n, err
+}
+
+func TestVerifyKeepsNoGroups(t *testing.T) {
+	f := goldenFrames()
+	groups := make([]frame, longtest.Pick(100_000, 1_000_000))
+	for i := range groups {
+		g := groupOffsets{fmt.Sprintf("%07d", i), 0, []storage.Offset{1, 2}}
+		groups[i] = frame{frameGroup, g.encode()}
+	}
+	archive := encodeFrames(slices.Concat(f[:1], groups, f[2:]))
+	repeated := bytes.NewReader(encodeFrames(slices.Concat(f[:1], slices.Repeat(f[1:2], len(groups)), f[2:])))
+
+	before, meter := liveHeap(), &heapMeter{Reader: bytes.NewReader(archive)}
+	_, err := Verify(meter)
+	require.NoError(t, err)
+	require.NotZero(t, meter.live)
+	t.Logf("%d bytes held for an archive of %d", meter.live-before, len(archive))
+	require.Less(t, meter.live-before, int64(len(archive)/2))
+
+	_, err = Verify(repeated)
+	require.ErrorIs(t, err, ErrCorrupt)
+	require.Less(t, repeated.Size()-int64(repeated.Len()), int64(64<<10), "it stops at the first repeat")
+}
+
+func TestPauseGrowsOnlyAfterThreeFailures(t *testing.T) {
+	for attempt := range 3 {
+		require.Less(t, pauseAfter(attempt), time.Second)
+	}
+	require.Equal(t, 8*time.Second, pauseAfter(maxAttempts))
 }
 
 func golden(t *testing.T, name string, got []byte) []byte {
