@@ -173,3 +173,18 @@ func TestPlanStopOfRelay(t *testing.T) {
 		require.True(t, planStop(t, c.Node(0), "node-1").Safe())
 	})
 }
+
+// A topic in its deletion grace period is kept, but must not keep a rollout from going on.
+func TestRolloutBesideADeletedTopic(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t)
+		require.NoError(t, c.Node(0).DeleteTopic(t.Context(), "orders", stele.WithGrace(time.Hour)))
+		c.Stop(2)
+		require.Contains(t, planStop(t, c.Node(0), "node-1").String(), "2 partition(s)")
+		c.Restart(2)
+		require.NoError(t, waitInSync(t, c.Node(2), time.Minute))
+		for deadline := time.Now().Add(time.Minute); !planStop(t, c.Node(0), "node-1").Safe(); time.Sleep(time.Second) {
+			require.True(t, time.Now().Before(deadline))
+		}
+	})
+}
