@@ -176,7 +176,7 @@ func (c *catalog) apply(changes []change, now summary) error {
 			switch {
 			case ch.config != nil:
 				changed.Config, changed.MinReplicas, changed.links = ch.config.Config, ch.config.MinReplicas, ch.config.links
-				changed.staged = ch.config.staged
+				changed.staged, changed.wasCompacted = ch.config.staged, ch.config.wasCompacted
 			case ch.moved != nil:
 				changed.Partitions = slices.Clone(topic.Partitions)
 				changed.Partitions[ch.moved.Index] = *ch.moved

@@ -36,7 +36,7 @@ func essential(command []byte) bool {
 	switch CommandType(binary.BigEndian.Uint16(command)) {
 	case typeCreateTopic, typeCreateLimited, typeCreateRetained, typeAllocateProducer, typeSeed, typeSeedRetained,
 		typeCreateExtended, typeSeedExtended, typeAddPartitions, typeAttach, typeStageTopic, typeRestoreAttachment,
-		typeCreateVersion5, typeSeedVersion5:
+		typeGrowTopic, typeCreateVersion5, typeSeedVersion5:
 		return false
 	}
 	return true
@@ -137,6 +137,10 @@ func (d *decoder) memberCommand(kind CommandType) command {
 		return detach{d.id16(), d.Uvarint()}
 	case typeStageTopic:
 		return stageTopic{d.createTopicBody()}
+	case typeUpdateTopic:
+		return updateTopic{d.id16(), d.config(), d.config()}
+	case typeGrowTopic:
+		return growTopic{addPartitions{d.id16(), d.Uvarint32()}}
 	case typeSettleTopics:
 		return d.settleTopics()
 	case typeSetImpairment:

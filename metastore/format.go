@@ -78,8 +78,10 @@ import (
 //	43 set impairment  node impairment(1)               0 none  2 unreachable  3 disk full  4 disk failing
 //	44 admit unreached as 11                            a new member gets impairment 1, never reached
 //	45 set move stuck  incarnation:id index generation stuck(1)
-//	59 create topic    as 31, with a field of config above 8
-//	60 seed            as 32, with a field above 8 of some config
+//	46 update topic    incarnation:id config config     from and to, without fields 1 and 2
+//	47 grow topic      as 33                            also if the topic is compacted
+//	59 create topic    as 31, with a field of config above 8, or both compaction and retention
+//	60 seed            as 32, with some config as in 59
 //	61 set deduplication  incarnation:id window         as field 16; 0: none
 //
 //	stamp  = Unix milliseconds by the proposing leader's clock
@@ -92,6 +94,7 @@ import (
 //	         5 retention age, ms  6 retention bytes: in commands of types 23 and 25, and
 //	           the records that 23 to 25 write
 //	         7 compact, always 1  8 tombstone age, ms: from version 4
+//	         9 min compaction lag, ms  10 max compaction lag, ms  11 properties, as text
 //	         16 deduplication window, ms: from version 5
 //
 // The state is a sorted key space. The first byte of a key selects its table. In Pebble, keys
@@ -129,6 +132,7 @@ import (
 //	                                          5 as 4                            while the topic is staged
 //	                                          6 as 4, then staged(1) n {partitions}
 //	                                            once the topic has grown with field 16; its earlier sizes, ascending
+//	                                          7 as 6                            once compaction has been turned off
 //	                                          states: 1 active, 2 deleting, 3 deleted; 4 retiring, 5 retired and
 //	                                          6 restoring only from the first soft deletion on
 //	'v'                        moves          number in progress and not stuck; absent if 0
@@ -190,7 +194,7 @@ import (
 //	      5 each      n { 0 or 1, error as above }      0: done
 //	      6 move      index partition-value
 //	      7 flag      0 or 1
-//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 6
+//	      8 topic     incarnation:id topic-value n partition-value      topic-value: of 't', in version 2 to 7
 //
 // The request of a "meta.confirm" call (cluster version 3) is
 //
@@ -223,7 +227,7 @@ const (
 	snapshotVersion  = 1
 	recordVersion    = 1
 	partitionVersion = 2 // newest version of a partition record
-	topicVersion     = 6 // newest version of a topic record
+	topicVersion     = 7 // newest version of a topic record
 	memberVersion    = 2 // newest version of a member record
 	commandVersion   = 1
 	responseVersion  = 1
@@ -289,6 +293,8 @@ const (
 	typeSetImpairment     CommandType = 43
 	typeAdmitUnreached    CommandType = 44
 	typeSetMoveStuck      CommandType = 45
+	typeUpdateTopic       CommandType = 46
+	typeGrowTopic         CommandType = 47
 	typeCreateVersion5    CommandType = 59
 	typeSeedVersion5      CommandType = 60
 	typeSetDeduplication  CommandType = 61

@@ -85,6 +85,9 @@ func goldenCommands() []command {
 		createTopic{inc(7), "orders", TopicConfig{DeduplicationWindow: time.Minute}},
 		seed{Topics: []createTopic{{inc(7), "orders", TopicConfig{DeduplicationWindow: time.Minute}}}},
 		setDeduplication{inc(7), time.Minute},
+		createTopic{inc(7), "window", TopicConfig{Compact: true, Retention: Retention{Age: time.Hour}, MinCompactionLag: time.Second, MaxCompactionLag: time.Minute, Properties: "a=b\n"}},
+		updateTopic{inc(7), TopicConfig{MaxBatchBytes: 1 << 20}, TopicConfig{MaxBatchBytes: 1 << 10, Compact: true, TombstoneAge: time.Hour}},
+		growTopic{addPartitions{inc(7), 300}},
 	}
 }
 
@@ -97,10 +100,12 @@ func movedPartition() Partition {
 }
 
 func goldenResponses() []proposeResponse {
-	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}, false, nil}
+	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}, false, nil, false}
 	retired, staged, grown := *topic, *topic, *topic
 	grown.Config.DeduplicationWindow, grown.grownFrom = time.Minute, []uint32{1}
 	staged.staged = true
+	uncompacted := *topic
+	uncompacted.wasCompacted = true
 	retired.State, retired.Deletion = TopicRetired, Deletion{300, 298, 1000, 61_000}
 	return []proposeResponse{
 		{index: 5},
@@ -130,6 +135,7 @@ func goldenResponses() []proposeResponse {
 		{index: 36, value: attachedHead().topic(inc(7))},
 		{index: 37, value: &staged},
 		{index: 38, value: &grown},
+		{index: 39, value: &uncompacted},
 	}
 }
 
@@ -398,12 +404,12 @@ func FuzzRecords(f *testing.F) {
 	f.Add(byte(0), append([]byte{5, 1}, huge...))
 	f.Add(byte(6), append([]byte{recordVersion, 7}, huge...))
 	f.Add(byte(3), encodeMember(testGenesis(1).Members[0]))
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0, 0}, Deletion{}, 0, links{}, false, nil}.encode())
-	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1, links{}, false, nil}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{1, 2, 3, 1 << 10, Retention{time.Hour, 9}, false, 0, 0, 0, 0, "a=b"}, Deletion{}, 0, links{}, false, nil, false}.encode())
+	f.Add(byte(5), topicHead{TopicActive, "orders", TopicConfig{Compact: true, TombstoneAge: time.Hour}, Deletion{}, 1, links{}, false, nil, false}.encode())
 	f.Add(byte(5), attachedHead().encode())
 	f.Add(byte(5), topicHead{State: TopicActive, Name: "orders", Config: TopicConfig{Partitions: 4, DeduplicationWindow: time.Minute}, grownFrom: []uint32{1, 3}}.encode())
 	f.Add(byte(3), encodeMember(Member{Name: "node-1", Zone: "east"}))
-	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0, links{}, false, nil}.encode())
+	f.Add(byte(5), topicHead{TopicRetired, "orders", TopicConfig{Partitions: 1}, Deletion{300, 298, 1000, 61_000}, 0, links{}, false, nil, false}.encode())
 	f.Add(byte(8), namedProducer{producer{9, 2}, [16]byte{7}}.encode())
 	f.Add(byte(6), appendPartition(nil, Partition{Index: 0, Group: 7, Replicas: []Assignment{{1, 2}}}))
 	f.Add(byte(6), appendPartition(nil, movedPartition()))

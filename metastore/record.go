@@ -129,10 +129,13 @@ func (c TopicConfig) limitsRecords() bool {
 	return c.MaxRecordBytes != 0 && c.MaxRecordBytes != MaxRecordBytes
 }
 
+// fieldProperties is the only config field whose value is not a number.
+const fieldProperties = 11
+
 func appendConfig(b []byte, c TopicConfig) []byte {
 	fields := [...]uint64{uint64(c.Partitions), uint64(c.Replicas), uint64(c.MaxBatchBytes), 0,
 		uint64(c.Retention.rounded().Age.Milliseconds()), uint64(c.Retention.Bytes),
-		0, ceilMillis(c.TombstoneAge),
+		0, ceilMillis(c.TombstoneAge), ceilMillis(c.MinCompactionLag), ceilMillis(c.MaxCompactionLag),
 		15: ceilMillis(c.DeduplicationWindow)}
 	if c.Compact {
 		fields[6] = 1
@@ -140,6 +143,7 @@ func appendConfig(b []byte, c TopicConfig) []byte {
 	if c.limitsRecords() {
 		fields[3] = uint64(c.MaxRecordBytes)
 	}
+	fields[fieldProperties-1] = uint64(len(c.Properties))
 	n := 0
 	for _, v := range fields {
 		if v != 0 {
@@ -150,6 +154,9 @@ func appendConfig(b []byte, c TopicConfig) []byte {
 	for i, v := range fields {
 		if v != 0 {
 			value := appendUint(nil, v)
+			if i+1 == fieldProperties {
+				value = []byte(c.Properties)
+			}
 			b = append(appendUint(appendUint(b, uint64(i+1)), uint64(len(value))), value...)
 		}
 	}
@@ -160,6 +167,12 @@ func (d *decoder) config() (c TopicConfig) {
 	last := uint64(0)
 	for range d.Count(3) { // minimum bytes per field
 		id := d.Uvarint()
+		if id == fieldProperties && last < id {
+			if last, c.Properties = id, d.String(maxProperties); c.Properties == "" {
+				d.Failf("config field %d is empty", id)
+			}
+			continue
+		}
 		value := newDecoder(d.Bytes(binary.MaxVarintLen64))
 		v := value.UvarintMax(MaxRetentionBytes)
 		if err := value.End(); err != nil && d.Err() == nil {
@@ -194,11 +207,11 @@ func (d *decoder) config() (c TopicConfig) {
 			if c.Compact = true; v != 1 {
 				d.Failf("config field %d is %d", id, v)
 			}
-		case 8:
+		case 8, 9, 10:
 			if v > uint64(MaxRetentionAge.Milliseconds()) {
 				d.Failf("config field %d is %d", id, v)
 			}
-			c.TombstoneAge = time.Duration(v) * time.Millisecond
+			*[]*time.Duration{&c.TombstoneAge, &c.MinCompactionLag, &c.MaxCompactionLag}[id-8] = time.Duration(v) * time.Millisecond
 		case 16:
 			if v > ceilMillis(maxDeduplicationWindow) {
 				d.Failf("config field %d is %d", id, v)
@@ -221,20 +234,24 @@ type topicHead struct {
 	links       links
 	staged      bool
 	grownFrom   []uint32
+
+	wasCompacted bool
 }
 
 func (t Topic) head() topicHead {
-	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas, t.links, t.staged, t.grownFrom}
+	return topicHead{t.State, t.Name, t.Config, t.Deletion, t.MinReplicas, t.links, t.staged, t.grownFrom, t.wasCompacted}
 }
 
 // topic returns the topic without its partitions.
 func (t topicHead) topic(i raftlog.Incarnation) *Topic {
-	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links, staged: t.staged, grownFrom: t.grownFrom}
+	return &Topic{Name: t.Name, Incarnation: i, State: t.State, Config: t.Config, Deletion: t.Deletion, MinReplicas: t.MinReplicas, links: t.links, staged: t.staged, grownFrom: t.grownFrom, wasCompacted: t.wasCompacted}
 }
 
 // version returns the oldest record version that can hold t.
 func (t topicHead) version() byte {
 	switch {
+	case t.wasCompacted:
+		return 7
 	case len(t.grownFrom) > 0:
 		return 6
 	case t.staged:
@@ -302,7 +319,7 @@ func (d *decoder) topicRecord() (t topicHead) {
 	if t.staged = version == 5; version >= 6 {
 		t.staged, t.grownFrom = d.Bool(), d.grownFrom(t.Config.Partitions)
 	}
-	if version != t.version() {
+	if t.wasCompacted = version == 7; version != t.version() {
 		d.Failf("a topic of version %d is encoded as version %d", t.version(), version)
 	}
 	if t.Deletion.Number == 0 && t.State > TopicDeleted {

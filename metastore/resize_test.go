@@ -61,7 +61,7 @@ func TestInvalidTopicChanges(t *testing.T) {
 	for field, commands := range map[string][]command{
 		"TopicConfig.Partitions":   {addPartitions{inc(1), 0}, addPartitions{inc(1), 1}, addPartitions{inc(1), MaxPartitions + 1}, addPartitions{inc(2), 2}},
 		"TopicConfig.Replicas":     {setReplicas{inc(1), 4}},
-		"TopicConfig.Retention":    {setRetention{inc(2), Retention{Bytes: 1}}, create(TopicConfig{Compact: true, Retention: Retention{Age: time.Hour}})},
+		"TopicConfig.Retention":    {setRetention{inc(2), Retention{Bytes: 1}}},
 		"TopicConfig.TombstoneAge": {create(TopicConfig{TombstoneAge: time.Hour}), create(TopicConfig{Compact: true, TombstoneAge: time.Millisecond})},
 		"Topic.Name": {
 			topicDeleting{inc(3)}, retireTopic{inc(3), 1, 1000, 61_000}, setRetention{inc(3), Retention{Bytes: 1}},

@@ -3,6 +3,7 @@ package metastore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -81,6 +82,7 @@ const (
 	defaultReplicas   = 3
 
 	defaultTombstoneAge = 24 * time.Hour
+	maxProperties       = 4 << 10
 )
 
 // TopicConfig configures a topic. The zero value of a field selects its default.
@@ -102,8 +104,8 @@ type TopicConfig struct {
 	// be changed with Store.SetRetention, and requires cluster version 3.
 	Retention Retention
 	// Compact keeps only the latest record of each key. Every record needs a key. It
-	// is fixed at creation, excludes Retention and adding partitions, and requires
-	// cluster version 4.
+	// excludes adding partitions, and requires cluster version 4. Together with Retention,
+	// which then removes old records even if they are the latest, it requires version 5.
 	Compact bool
 	// TombstoneAge is how long a compacted topic keeps a tombstone after removing the
 	// earlier records of its key: 1 s to 100 years, rounded up to milliseconds. It
@@ -114,10 +116,23 @@ type TopicConfig struct {
 	// with Store.SetDeduplicationWindow, and requires cluster version 5. By default the topic
 	// takes no message IDs.
 	DeduplicationWindow time.Duration
+	// MinCompactionLag is how long after it was appended a record neither is removed by
+	// compaction nor supersedes another: up to 100 years, rounded up to milliseconds. It
+	// requires Compact and cluster version 5. Default 0.
+	MinCompactionLag time.Duration
+	// MaxCompactionLag is how long new records wait at most for a compaction pass to be due:
+	// MinCompactionLag to 100 years, rounded up to milliseconds. It requires Compact and
+	// cluster version 5. If it is zero or longer than TombstoneAge, that applies.
+	MaxCompactionLag time.Duration
+	// Properties is up to 4 KiB of text that is stored with the topic. Package topic/kafka keeps
+	// Kafka's topic configurations in it, as lines of name=value. It requires cluster version 5.
+	Properties string
 }
 
 // needsVersion5 reports whether c has a setting that cluster version 4 lacks.
-func (c TopicConfig) needsVersion5() bool { return c.DeduplicationWindow != 0 }
+func (c TopicConfig) needsVersion5() bool {
+	return c.DeduplicationWindow != 0 || c.Compact && !c.Retention.IsZero() || c.MinCompactionLag != 0 || c.MaxCompactionLag != 0 || c.Properties != ""
+}
 
 // Retention limits how much of each partition is kept. Records are removed when either limit is
 // exceeded, and the zero value keeps everything. Records older than Age stop being served
@@ -188,6 +203,9 @@ func (c TopicConfig) validate(members int) error {
 	if c.MaxRecordBytes < 1 || c.MaxRecordBytes > MaxRecordBytes {
 		return invalid("TopicConfig.MaxRecordBytes", c.MaxRecordBytes, "1 to %d", MaxRecordBytes)
 	}
+	if len(c.Properties) > maxProperties {
+		return invalid("TopicConfig.Properties", fmt.Sprintf("%d bytes", len(c.Properties)), "up to %d bytes", maxProperties)
+	}
 	if err := c.checkCompaction(); err != nil {
 		return err
 	}
@@ -203,8 +221,10 @@ func (c TopicConfig) checkCompaction() error {
 		return invalid("TopicConfig.TombstoneAge", c.TombstoneAge, "0 unless Compact is set")
 	case c.Compact && (c.TombstoneAge < MinRetentionAge || c.TombstoneAge > MaxRetentionAge):
 		return invalid("TopicConfig.TombstoneAge", c.TombstoneAge, "%v to %v (100 years)", MinRetentionAge, MaxRetentionAge)
-	case c.Compact && !c.Retention.IsZero():
-		return invalid("TopicConfig.Retention", c.Retention, "none in a compacted topic")
+	case c.MinCompactionLag != 0 && (!c.Compact || c.MinCompactionLag < 0 || c.MinCompactionLag > MaxRetentionAge):
+		return invalid("TopicConfig.MinCompactionLag", c.MinCompactionLag, "0, or with Compact up to %v (100 years)", MaxRetentionAge)
+	case c.MaxCompactionLag != 0 && (!c.Compact || c.MaxCompactionLag < c.MinCompactionLag || c.MaxCompactionLag > MaxRetentionAge):
+		return invalid("TopicConfig.MaxCompactionLag", c.MaxCompactionLag, "0, or with Compact %v to %v (100 years)", c.MinCompactionLag, MaxRetentionAge)
 	}
 	return nil
 }
@@ -241,6 +261,8 @@ type Topic struct {
 	links     links
 	staged    bool     // see Store.StageTopic
 	grownFrom []uint32 // see EarlierPartitions
+
+	wasCompacted bool // Config.Compact has been cleared at some time
 }
 
 // Partition describes a partition and its replica assignment.

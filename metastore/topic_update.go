@@ -89,7 +89,9 @@ func (c addPartitions) check() error {
 	return nil
 }
 
-func (c addPartitions) apply(t *tx) (any, error) {
+func (c addPartitions) apply(t *tx) (any, error) { return c.add(t, false) }
+
+func (c addPartitions) add(t *tx, evenCompacted bool) (any, error) {
 	head, err := t.changeable(c.Incarnation)
 	if err != nil {
 		return nil, err
@@ -98,7 +100,7 @@ func (c addPartitions) apply(t *tx) (any, error) {
 	switch {
 	case c.Total == have:
 		return topic, nil
-	case head.Config.Compact:
+	case head.Config.Compact && !evenCompacted:
 		return nil, invalid("TopicConfig.Partitions", c.Total, "%d: the keys of a compacted topic cannot change partition", have)
 	case c.Total < have:
 		return nil, invalid("TopicConfig.Partitions", c.Total, "%d to %d: partitions cannot be removed", have, MaxPartitions)
@@ -242,9 +244,8 @@ func (c setRetention) apply(t *tx) (any, error) {
 		return nil, err
 	}
 	if head.Config.Retention != c.Retention {
-		head.Config.Retention = c.Retention
-		if err := head.Config.checkCompaction(); err != nil {
-			return nil, err
+		if head.Config.Retention = c.Retention; head.Config.Compact && !c.Retention.IsZero() { // that takes an updateTopic
+			return nil, invalid("TopicConfig.Retention", c.Retention, "none in a compacted topic")
 		}
 		t.putConfig(c.Incarnation, head)
 	}
@@ -260,6 +261,11 @@ func (c setRetention) apply(t *tx) (any, error) {
 func (s *Store) SetRetention(ctx context.Context, i raftlog.Incarnation, r Retention) (Topic, error) {
 	if err := r.check(); err != nil {
 		return Topic{}, err
+	}
+	if s.Require(typeUpdateTopic.needs()) == nil {
+		if t, err := s.TopicByIncarnation(i); err != nil || t.Config.Compact { // the local state may be behind
+			return s.UpdateTopic(ctx, i, func(c *TopicConfig) { c.Retention = r })
+		}
 	}
 	return s.proposeTopic(ctx, setRetention{i, r.rounded()})
 }

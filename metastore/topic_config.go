@@ -1,0 +1,128 @@
+package metastore
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+// UpdateTopic changes the configuration of topic incarnation i and returns the topic. On
+// success, the change is durable on a quorum.
+//
+// It calls change with the current configuration, and again if another change intervenes.
+// change may set any field but Partitions and Replicas. Zero selects a field's default, and
+// clearing Compact also clears the fields that require it.
+//
+// Errors: *InvalidError, also if a child topic could no longer store what its parent accepts,
+// ErrTopicNotFound, those of Topic.Refusal, and *ClusterVersionError below version 5.
+func (s *Store) UpdateTopic(ctx context.Context, i raftlog.Incarnation, change func(*TopicConfig)) (Topic, error) {
+	if change == nil {
+		return Topic{}, invalid("change", nil, "a function")
+	}
+	for {
+		if err := s.Barrier(ctx); err != nil {
+			return Topic{}, err
+		}
+		t, err := s.TopicByIncarnation(i)
+		if err == nil && t.State != TopicActive {
+			err = t.Refusal()
+		}
+		if err != nil {
+			return Topic{}, err
+		}
+		from, to := t.Config, t.Config
+		switch change(&to); {
+		case to.Partitions != from.Partitions:
+			return Topic{}, invalid("TopicConfig.Partitions", to.Partitions, "%d; use AddPartitions", from.Partitions)
+		case to.Replicas != from.Replicas:
+			return Topic{}, invalid("TopicConfig.Replicas", to.Replicas, "%d; use SetReplicas", from.Replicas)
+		case from.Compact && !to.Compact:
+			to.TombstoneAge, to.MinCompactionLag, to.MaxCompactionLag = 0, 0, 0
+		}
+		if t, err = s.proposeTopic(ctx, updateTopic{i, from.settings(), to.settings()}); !errors.Is(err, ErrStale) {
+			return t, err
+		}
+	}
+}
+
+// settings returns the fields that UpdateTopic can change, as they are stored.
+func (c TopicConfig) settings() TopicConfig {
+	c = c.withDefaults(1)
+	c.Partitions, c.Replicas, c.Retention = 0, 0, c.Retention.rounded()
+	for _, d := range []*time.Duration{&c.TombstoneAge, &c.MinCompactionLag, &c.MaxCompactionLag, &c.DeduplicationWindow} {
+		*d = Retention{Age: *d}.rounded().Age
+	}
+	return c
+}
+
+// HasGaps reports whether the topic is or has been compacted, so that offsets may be
+// missing between its records.
+func (t Topic) HasGaps() bool { return t.Config.Compact || t.wasCompacted }
+
+// updateTopic is a compare-and-swap, so that concurrent changes of different fields are
+// all kept.
+type updateTopic struct {
+	Incarnation raftlog.Incarnation
+	From, To    TopicConfig // see TopicConfig.settings
+}
+
+func (updateTopic) kind() CommandType { return typeUpdateTopic }
+func (c updateTopic) check() error    { return c.To.check() }
+
+func (c updateTopic) appendBody(b []byte) []byte {
+	return appendConfig(appendConfig(append(b, c.Incarnation[:]...), c.From), c.To)
+}
+
+func (c updateTopic) apply(t *tx) (any, error) {
+	head, err := t.changeable(c.Incarnation)
+	if err != nil {
+		return nil, err
+	}
+	switch old, to := head.Config, c.To.settings(); old.settings() {
+	case to:
+	case c.From.settings():
+		to.Partitions, to.Replicas = old.Partitions, old.Replicas
+		head.Config, head.wasCompacted = to, head.wasCompacted || old.Compact && !to.Compact
+		if err := t.checkAttached(c.Incarnation, head); err != nil {
+			return nil, err
+		}
+		t.putConfig(c.Incarnation, head)
+	default:
+		return nil, ErrStale
+	}
+	return t.readPartitions(head.topic(c.Incarnation)), nil
+}
+
+// checkAttached checks a topic's new configuration against its parent or children.
+func (t *tx) checkAttached(i raftlog.Incarnation, head topicHead) error {
+	for _, a := range head.links.all {
+		parent, child := head, head
+		if a.Parent == i {
+			child, _ = t.topic(a.Child)
+		} else {
+			parent, _ = t.topic(a.Parent)
+		}
+		if parent.State == TopicDeleting || child.State == TopicDeleting {
+			continue
+		}
+		if e, ok := errors.AsType[*InvalidError](checkChildConfig(parent.Config, child.Config)); ok {
+			return invalid(e.Field, e.Value, "in %q, the child of %q: %s", child.Name, parent.Name, e.Allowed)
+		}
+	}
+	return nil
+}
+
+// GrowTopic is AddPartitions that also accepts a compacted topic. Most keys then map to
+// another partition, and their last records in the old one are never superseded.
+//
+// It returns *ClusterVersionError below version 5.
+func (s *Store) GrowTopic(ctx context.Context, i raftlog.Incarnation, total uint32) (Topic, error) {
+	return s.proposeTopic(ctx, growTopic{addPartitions{i, total}})
+}
+
+type growTopic struct{ addPartitions }
+
+func (growTopic) kind() CommandType          { return typeGrowTopic }
+func (c growTopic) apply(t *tx) (any, error) { return c.add(t, true) }
