@@ -36,7 +36,7 @@ func init() {
 		// librdkafka compresses only if version 0 is listed. Its records are refused.
 		kmsg.Produce:         {0, 8, immediate((*call).produce)},
 		kmsg.Fetch:           {4, 12, unbounded((*call).fetch)},
-		kmsg.ListOffsets:     {1, 6, bounded((*call).listOffsets)},
+		kmsg.ListOffsets:     {1, 7, bounded((*call).listOffsets)},
 		kmsg.Metadata:        {0, 9, bounded((*call).metadata)},
 		kmsg.InitProducerID:  {0, 4, bounded((*call).initProducerID)},
 		kmsg.ApiVersions:     {0, 4, bounded((*call).apiVersions)},

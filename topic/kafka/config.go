@@ -9,6 +9,7 @@ import (
 	"strconv"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/internal/broker"
 )
 
@@ -29,6 +30,14 @@ type Config struct {
 	// each topic or group of each request, so it should be fast. If nil, everything
 	// is allowed.
 	Authorize func(ctx context.Context, a Access) bool
+
+	// AutoCreateTopics creates a missing topic when a client asks for its metadata, unless
+	// the client opts out. Authorize must allow Describe and Create.
+	AutoCreateTopics bool
+
+	// DefaultPartitions is the number of partitions of a topic that is created automatically
+	// or without naming one. It is 1 to 10,000. The default is 1.
+	DefaultPartitions int
 
 	// MaxConnections bounds open connections; further ones are closed at once.
 	// It is 1 to 1,000,000. The default is 1,024.
@@ -71,6 +80,7 @@ const (
 
 // complete fills in the defaults and validates the result.
 func (c *Config) complete(listener net.Addr, nodeAddr string) error {
+	c.DefaultPartitions = cmp.Or(c.DefaultPartitions, 1)
 	c.MaxConnections = cmp.Or(c.MaxConnections, 1024)
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 100<<20)
 	c.MemoryBytes = cmp.Or(c.MemoryBytes, 256<<20)
@@ -80,6 +90,8 @@ func (c *Config) complete(listener net.Addr, nodeAddr string) error {
 	switch _, _, ok := splitAddr(c.Advertise); {
 	case !ok:
 		return invalid("Config.Advertise", fmt.Sprintf("%.80q", c.Advertise), "a host:port that clients can dial")
+	case c.DefaultPartitions < 1 || c.DefaultPartitions > metastore.MaxPartitions:
+		return invalid("Config.DefaultPartitions", c.DefaultPartitions, "1 to 10000")
 	case c.MaxConnections < 1 || c.MaxConnections > 1e6:
 		return invalid("Config.MaxConnections", c.MaxConnections, "1 to 1000000")
 	case c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > 1<<30:

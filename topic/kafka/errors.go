@@ -26,6 +26,7 @@ const (
 	errCoordinatorNotAvailable     int16 = 15
 	errNotCoordinator              int16 = 16
 	errInvalidTopic                int16 = 17
+	errNotEnoughReplicas           int16 = 19
 	errInvalidRequiredAcks         int16 = 21
 	errIllegalGeneration           int16 = 22
 	errInconsistentGroupProtocol   int16 = 23
@@ -36,6 +37,7 @@ const (
 	errInvalidCommitOffsetSize     int16 = 28
 	errTopicAuthorizationFailed    int16 = 29
 	errGroupAuthorizationFailed    int16 = 30
+	errInvalidTimestamp            int16 = 32
 	errUnsupportedSASLMechanism    int16 = 33
 	errIllegalSASLState            int16 = 34
 	errUnsupportedVersion          int16 = 35

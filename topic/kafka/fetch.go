@@ -143,7 +143,7 @@ func (c *call) read(ctx context.Context, p *fetching, conv *converter, room int,
 		return false, err
 	}
 	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(f.End), int64(f.End), int64(f.Start)
-	if *records, full, err = conv.toKafka(*records, f.Batches, from, room, len(*records) == 0); err != nil {
+	if *records, full, err = conv.toKafka(*records, f.Batches, from, room, len(*records) == 0, usesAppendTimes(p.topic)); err != nil {
 		return false, refuse(errStorage, "%v", err)
 	}
 	return full || room == 0 && from < f.End, nil

@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -68,12 +67,11 @@ func FuzzRecords(f *testing.F) {
 	for codec := codecGzip; codec <= codecZstd; codec++ {
 		f.Add(compressed(batch, codec))
 	}
-	target := &metastore.Topic{Config: stele.TopicConfig{MaxBatchBytes: 1 << 16, MaxRecordBytes: 1 << 16}}
 	var c converter
 	convert := func(data []byte) (native []byte, records []stele.Record, err error) {
 		b, err := parseBatch(data)
 		if err == nil {
-			native, err = c.toNative(b, target, topic.BatchInfo{}, time.UnixMilli(1), func(r *topic.Record) error {
+			native, err = c.toNative(b, topic.BatchInfo{}, time.UnixMilli(1), func(r *topic.Record) error {
 				records = append(records, stele.Record{Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value), Headers: make([]stele.Header, len(r.Headers))})
 				return nil
 			})
@@ -89,7 +87,7 @@ func FuzzRecords(f *testing.F) {
 			require.NotEqual(t, errRequestTimedOut, codeOf(err, errNotLeader), "a client would repeat it")
 			return
 		}
-		back, full, err := c.toKafka(nil, native, 0, 1<<20, false)
+		back, full, err := c.toKafka(nil, native, 0, 1<<20, false, false)
 		require.NoError(t, err)
 		require.False(t, full)
 		if len(back) < 1<<16 {

@@ -2,20 +2,19 @@ package kafka
 
 import (
 	"context"
-	"time"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/metastore"
-	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/fetch"
-	"github.com/stelelog/stele/topic/internal/tap"
 )
 
 // Special timestamps in a ListOffsets request.
 const (
 	latestOffset   = -1
 	earliestOffset = -2
+	newestRecord   = -3 // the one with the highest timestamp
 )
 
 // listOffsets answers linearizably, and so on any node.
@@ -23,6 +22,7 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 	ctx, cancel := withTimeout(ctx, 2*electionWait)
 	defer cancel()
 	var lookups []func()
+	var early atomic.Int64
 	resp.Topics = make([]kmsg.ListOffsetsResponseTopic, len(req.Topics))
 	for i, in := range req.Topics {
 		t, err := c.topic(ctx, Describe, in.Topic)
@@ -31,7 +31,7 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 			out := &resp.Topics[i].Partitions[j]
 			out.Default()
 			if out.Partition, out.ErrorCode = p.Partition, codeOf(err, errNotLeader); err == nil {
-				lookups = append(lookups, func() { out.ErrorCode = codeOf(c.listOffset(ctx, t, p.Timestamp, out), errNotLeader) })
+				lookups = append(lookups, func() { out.ErrorCode = codeOf(c.listOffset(ctx, t, p.Timestamp, &early, out), errNotLeader) })
 			}
 		}
 	}
@@ -46,7 +46,7 @@ func each(ctx context.Context, n int, f func(i int)) {
 	})
 }
 
-func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int64, out *kmsg.ListOffsetsResponseTopicPartition) error {
+func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int64, early *atomic.Int64, out *kmsg.ListOffsetsResponseTopicPartition) error {
 	p, err := partitionOf(t, out.Partition)
 	if err != nil {
 		return err
@@ -62,36 +62,17 @@ func (c *call) listOffset(ctx context.Context, t *metastore.Topic, timestamp int
 	case timestamp == earliestOffset:
 		out.Offset = int64(start)
 		return nil
-	case timestamp < 0:
+	case timestamp < newestRecord:
 		return refuse(errUnsupportedVersion, "timestamp %d is not supported", timestamp)
 	}
-	at, err := log.Locate(ctx, tap.Start(topic.FromTime(time.UnixMilli(timestamp))))
-	if err != nil || at.Offset >= end {
-		return err
+	search, found := timeSearch{&c.times, early, p, log, start, end, usesAppendTimes(t)}, noMatch
+	if timestamp == newestRecord {
+		found, err = search.newest(ctx)
+	} else {
+		found, err = search.first(ctx, timestamp)
 	}
-	return firstRecord(ctx, log, at, out)
-}
-
-// firstRecord fills in the offset and timestamp of the first record from at on.
-func firstRecord(ctx context.Context, log tap.Log, at tap.Position, out *kmsg.ListOffsetsResponseTopicPartition) error {
-	node, err := log.Await(ctx, at.Offset)
-	if err != nil {
-		return err
+	if err == nil {
+		out.Offset, out.Timestamp = int64(found.offset), found.timestamp
 	}
-	read, err := log.Read(ctx, node, at, 1)
-	if err != nil {
-		return errElsewhere // even if retention has just removed it, the client should ask again
-	}
-	b, _, err := topic.ReadBatch(read.Batches)
-	if err != nil {
-		return errElsewhere
-	}
-	var records topic.BatchRecords
-	for records.Reset(b); records.Next(); {
-		if records.Offset() >= at.Offset {
-			out.Offset, out.Timestamp = int64(records.Offset()), records.Record().Timestamp.UnixMilli()
-			return nil
-		}
-	}
-	return errElsewhere
+	return err
 }

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"slices"
@@ -34,10 +35,14 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 		names = append(names, *t.Topic) // not null in the supported versions
 	}
 	var topics []*metastore.Topic
+	notCreated := c.createMissing(ctx, req)
 	for _, name := range distinct(names) {
 		t, err := c.topic(ctx, Describe, name)
 		if err != nil && all {
 			continue
+		}
+		if err != nil {
+			err = cmp.Or(notCreated[name], err)
 		}
 		out := kmsg.NewMetadataResponseTopic()
 		out.Topic, out.ErrorCode = &name, codeOf(err, errLeaderNotAvailable)

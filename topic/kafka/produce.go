@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"sync"
 	"time"
 
@@ -27,8 +28,32 @@ const (
 // An appending is a batch on its way into a partition.
 type appending struct {
 	out   *kmsg.ProduceResponseTopicPartition
+	topic *destination
+	to    route // zero if it was not found
 	count int
 	done  chan appended // receives one value
+}
+
+// A destination is a topic with the configurations that govern a request's batches.
+type destination struct {
+	*metastore.Topic
+	overrides
+	minReplicas int // that must have a batch when it is acknowledged
+}
+
+// timestampCheck returns the check of records that are appended at a time, in Unix ms.
+func (d *destination) timestampCheck(at int64) func(*topic.Record) error {
+	differs := d.number(timestampDiffers)
+	lo, hi := at-min(d.number(timestampBefore), differs), at+min(d.number(timestampAfter), differs, math.MaxInt64-at)
+	appendTimes := d.value(timestampType) == logAppendTime
+	return func(r *topic.Record) error {
+		if appendTimes {
+			r.Timestamp = time.Time{}
+		} else if ms := r.Timestamp.UnixMilli(); !r.Timestamp.IsZero() && (ms < lo || ms > hi) {
+			return refuse(errInvalidTimestamp, "timestamp %d: want %d to %d", ms, lo, hi)
+		}
+		return nil
+	}
 }
 
 type appended struct {
@@ -54,7 +79,7 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 		t, err := c.writable(ctx, req, in.Topic)
 		resp.Topics[i] = kmsg.ProduceResponseTopic{Topic: in.Topic, Partitions: make([]kmsg.ProduceResponseTopicPartition, len(in.Partitions))}
 		for j, p := range in.Partitions {
-			a := appending{out: &resp.Topics[i].Partitions[j], done: make(chan appended, 1)}
+			a := appending{out: &resp.Topics[i].Partitions[j], topic: t, done: make(chan appended, 1)}
 			a.out.Default()
 			a.out.Partition = p.Partition
 			failed := err
@@ -71,7 +96,7 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 	c.finish = func() (kmsg.Response, error) {
 		var failed error
 		for _, a := range started {
-			failed = cmp.Or(failed, a.wait(ctx))
+			failed = cmp.Or(failed, c.awaitAppend(ctx, a))
 		}
 		if !silent {
 			return resp, nil
@@ -83,7 +108,7 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 	}
 }
 
-func (c *call) writable(ctx context.Context, req *kmsg.ProduceRequest, name string) (*metastore.Topic, error) {
+func (c *call) writable(ctx context.Context, req *kmsg.ProduceRequest, name string) (*destination, error) {
 	switch {
 	case req.TransactionID != nil && *req.TransactionID != "":
 		return nil, errTransactions
@@ -94,14 +119,25 @@ func (c *call) writable(ctx context.Context, req *kmsg.ProduceRequest, name stri
 	if err != nil {
 		return nil, err
 	}
-	return t, admit.Topic(t)
+	d := &destination{Topic: t, overrides: storedOverrides(t.Config)}
+	if req.Acks == -1 {
+		d.minReplicas = int(d.number(minInSync))
+	}
+	return d, admit.Topic(t)
 }
 
 // startAppend reports to a.done, unless it returns an error.
-func (c *call) startAppend(ctx context.Context, t *metastore.Topic, in kmsg.ProduceRequestTopicPartition, a *appending, forwards *sync.WaitGroup) error {
-	to, err := c.route(ctx, t, in.Partition)
+func (c *call) startAppend(ctx context.Context, t *destination, in kmsg.ProduceRequestTopicPartition, a *appending, forwards *sync.WaitGroup) error {
+	to, err := c.route(ctx, t.Topic, in.Partition)
 	if err != nil {
 		return err
+	}
+	a.to = to
+	if replicas := len(t.Partitions[to.Index].Replicas); quorum(replicas) < t.minReplicas {
+		return refuse(errNotEnoughReplicas, "%s is %d, and the partition has %d replicas", minInSync, t.minReplicas, replicas)
+	}
+	if limit := t.batchLimit(t.Config); int64(len(in.Records)) > limit {
+		return refuse(errMessageTooLarge, "the batch has %d bytes, and %s is %d", len(in.Records), maxMessageBytes, limit)
 	}
 	b, err := parseBatch(in.Records)
 	if err != nil {
@@ -151,7 +187,7 @@ func (c *call) startAppend(ctx context.Context, t *metastore.Topic, in kmsg.Prod
 }
 
 // convert returns the native form of b, and what it took of the append budget.
-func (c *call) convert(ctx context.Context, t *metastore.Topic, b recordBatch, producer topic.ProducerBatch) (batch []byte, taken int64, err error) {
+func (c *call) convert(ctx context.Context, t *destination, b recordBatch, producer topic.ProducerBatch) (batch []byte, taken int64, err error) {
 	turn, err := c.converters.take(ctx, 1)
 	if err != nil {
 		return nil, 0, err
@@ -159,8 +195,15 @@ func (c *call) convert(ctx context.Context, t *metastore.Topic, b recordBatch, p
 	defer c.converters.give(turn)
 	conv := c.getConverter()
 	defer c.putConverter(conv)
-	info := topic.BatchInfo{Incarnation: t.Incarnation, Producer: producer}
-	batch, err = conv.toNative(b, t, info, c.env.Clock.Now(), func(r *topic.Record) error { return c.env.Admit.Check(ctx, t, *r) })
+	info := topic.BatchInfo{Incarnation: t.Incarnation, Producer: producer, Codec: b.storedCodec(t.value(compressionType))}
+	at := c.env.Clock.Now()
+	checkTimestamp := t.timestampCheck(at.UnixMilli())
+	batch, err = conv.toNative(b, info, at, func(r *topic.Record) error {
+		if err := checkTimestamp(r); err != nil {
+			return err
+		}
+		return c.env.Admit.Check(ctx, t.Topic, *r)
+	})
 	if err != nil {
 		return nil, 0, err
 	}
@@ -188,8 +231,8 @@ func untilAdmitted(ctx context.Context, f func() error) error {
 	}
 }
 
-// wait fills in the response, and returns the error of the append.
-func (a appending) wait(ctx context.Context) error {
+// awaitAppend fills in the response, and returns the error of the append.
+func (c *call) awaitAppend(ctx context.Context, a appending) error {
 	var r appended
 	select {
 	case r = <-a.done:
@@ -207,5 +250,29 @@ func (a appending) wait(ctx context.Context) error {
 	if e, ok := errors.AsType[*topic.OutOfOrderError](r.err); ok && e.First+topic.Sequence(a.count) <= e.Next {
 		a.out.ErrorCode = errDuplicateSequence // appended too long ago for its offset to be known
 	}
+	if e, ok := errors.AsType[*recordError](r.err); ok && a.out.ErrorCode != errMessageTooLarge {
+		a.out.ErrorRecords = []kmsg.ProduceResponseTopicPartitionErrorRecord{{RelativeOffset: int32(e.index), ErrorMessage: a.out.ErrorMessage}}
+	}
+	if r.err == nil && a.topic.value(timestampType) == logAppendTime {
+		a.out.LogAppendTime = c.appendTime(ctx, a.to, r.base)
+	}
+	// Clients need the start to recover from this error. Otherwise it is not worth a remote call.
+	if a.to.changed != nil || a.out.ErrorCode == errUnknownProducerID {
+		if f, err := c.host.Fetch(ctx, a.to.node, a.to.Partition, 0, 0, nil); err == nil {
+			a.out.LogStartOffset = int64(f.Start)
+		}
+	}
 	return r.err
+}
+
+// appendTime returns when the record at an offset was appended, in Unix ms. If it cannot be
+// read any more, the current time is close.
+func (c *call) appendTime(ctx context.Context, to route, offset storage.Offset) int64 {
+	buf := c.buffers.Get()
+	defer c.buffers.Put(buf)
+	f, _ := c.host.Fetch(ctx, to.node, to.Partition, offset, 1, &buf.Bytes)
+	if b, _, err := topic.ReadBatch(f.Batches); err == nil {
+		return b.Stamp()
+	}
+	return c.env.Clock.Now().UnixMilli()
 }

@@ -145,12 +145,12 @@ func TestBadBatchesAreRefusedWhole(t *testing.T) {
 			{append(batchOf(good...), batchOf(good...)...), errInvalidRecord},
 			{batchOf(good[0], stele.Record{Key: []byte("k"), Value: []byte("bad")}), errInvalidRecord},
 			{batchOf(good[0], stele.Record{Value: []byte("no key")}), errInvalidRecord},
-			{batchOf(valuesOf(2, 2100)...), errMessageTooLarge},
+			{batchOf(valuesOf(2, 4100)...), errMessageTooLarge},
 			{batchOf(valuesOf(1, 8000)...), errMessageTooLarge},
 		}
 		for codec := codecGzip; codec <= codecZstd; codec++ {
 			cases = append(cases,
-				refused{compressed(batchOf(valuesOf(2, 100_000)...), codec), errMessageTooLarge},
+				refused{compressed(batchOf(valuesOf(2, 8000)...), codec), errMessageTooLarge},
 				refused{resign(changed(offAttributes+1, byte(codec))), errInvalidRecord})
 		}
 		for i, bad := range cases {
@@ -159,7 +159,7 @@ func TestBadBatchesAreRefusedWhole(t *testing.T) {
 		require.Equal(t, outcome{-1, errUnknownTopicOrPartition}, c.produce("missing", batchOf(good...)))
 		require.Equal(t, outcome{-1, errInvalidTopic}, c.produce("+coord", batchOf(good...)))
 		require.Equal(t, outcome{-1, errUnknownTopicOrPartition}, outcomeOf(c.do(produceRequest("small", 1, batchOf(good...)))))
-		require.Equal(t, outcome{0, 0}, c.produce("small", batchOf(valuesOf(1, 7999)...)))
+		require.Equal(t, outcome{0, 0}, c.produce("small", batchOf(valuesOf(1, 7900)...)))
 		for codec := codecGzip; codec <= codecZstd; codec++ {
 			require.Equal(t, outcome{int64(2*codec - 1), 0}, c.produce("small", compressed(batchOf(good...), codec)))
 		}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
 )
@@ -31,6 +30,7 @@ const (
 	magic = 2
 
 	attrCodec         = 0x07
+	attrAppendTime    = 0x08
 	attrTransactional = 0x10
 	attrControl       = 0x20
 
@@ -75,12 +75,12 @@ func (b recordBatch) producer() (id int64, epoch int16, sequence int32) {
 	return int64(be.Uint64(b[offProducer:])), int16(be.Uint16(b[offProducerEpoch:])), int32(be.Uint32(b[offSequence:]))
 }
 
-// storedCodec returns the native codec that is closest to the batch's.
-func (b recordBatch) storedCodec() topic.Codec {
-	switch b.codec() {
-	case codecNone:
+// storedCodec returns the native codec that is closest to the topic's compression.type.
+func (b recordBatch) storedCodec(compression string) topic.Codec {
+	switch asSent := compression == "producer"; {
+	case compression == "uncompressed", asSent && b.codec() == codecNone:
 		return topic.CodecNone
-	case codecZstd:
+	case compression == "zstd", asSent && b.codec() == codecZstd:
 		return topic.CodecZstd
 	}
 	return topic.CodecS2
@@ -105,11 +105,8 @@ func (s *server) putConverter(c *converter) {
 
 // toNative converts a Kafka batch into one native batch, so that it is appended
 // atomically and recognized when it is repeated. check is called for each record.
-func (c *converter) toNative(b recordBatch, t *metastore.Topic, info topic.BatchInfo, at time.Time, check func(*topic.Record) error) ([]byte, error) {
-	limit := int(t.Config.MaxBatchBytes)
-	if b.count() == 1 { // as for native producers, a larger record travels alone
-		limit = int(t.Config.MaxRecordBytes) + recordFraming
-	}
+func (c *converter) toNative(b recordBatch, info topic.BatchInfo, at time.Time, check func(*topic.Record) error) ([]byte, error) {
+	const limit = topic.MaxRecordSize + recordFraming
 	records, err := c.decompress(b.codec(), b[batchHeader:], limit)
 	c.large = c.large || max(len(records), len(c.out)) > maxFetchBytes
 	switch {
@@ -129,19 +126,26 @@ func (c *converter) toNative(b recordBatch, t *metastore.Topic, info topic.Batch
 			return nil, errMalformedRecords
 		}
 		if err := check(&r); err != nil {
-			return nil, admit.At(i, err)
+			return nil, &recordError{i, admit.At(i, err)}
 		}
 		c.builder.Append(&r)
 	}
 	if d.Len() > 0 {
 		return nil, errMalformedRecords
 	}
-	if size, limit := c.builder.Size(), topic.MaxRecordSize+recordFraming; size > limit {
+	if size := c.builder.Size(); size > limit {
 		return nil, &topic.TooLargeError{Record: -1, Size: size, Max: limit}
 	}
-	info.Codec = b.storedCodec()
 	return c.builder.Build(info), nil
 }
+
+// A recordError is the refusal of a batch because of one of its records.
+type recordError struct {
+	index int
+	error
+}
+
+func (e *recordError) Unwrap() error { return e.error }
 
 // readRecord decodes a record, which borrows from d and c.
 func (c *converter) readRecord(d *decoder, base int64, r *topic.Record) bool {

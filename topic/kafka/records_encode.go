@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math"
 	"math/bits"
+	"time"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
@@ -12,9 +13,9 @@ import (
 
 // toKafka appends the records of native batches from an offset on to out, in at most
 // room bytes. If force is set, the first record is appended whatever its size. full
-// reports that records were left out.
-func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force bool) (_ []byte, full bool, err error) {
-	w := batchWriter{out: out, start: -1}
+// reports that records were left out. If appendTimes is set, those replace the timestamps.
+func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force, appendTimes bool) (_ []byte, full bool, err error) {
+	w := batchWriter{out: out, start: -1, appendTimes: appendTimes}
 	limit := len(out) + room
 	for len(batches) > 0 && !full {
 		var b topic.Batch
@@ -27,6 +28,9 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 		}
 		for c.walk.Reset(b); !full && c.walk.Next(); {
 			r := c.walk.Record()
+			if appendTimes {
+				r.Timestamp = time.UnixMilli(b.Stamp())
+			}
 			c.large = c.large || len(r.Value) > maxFetchBytes
 			if offset := c.walk.Offset(); offset >= from {
 				full = !w.append(offset, r, limit, force && len(w.out) == len(out))
@@ -48,11 +52,12 @@ type batchWriter struct {
 	base, last    storage.Offset
 	first, newest int64 // timestamps
 	count         uint32
+	appendTimes   bool // clients then take newest for the timestamp of every record
 }
 
 // append adds a record, unless out would exceed limit and force is not set.
 func (w *batchWriter) append(offset storage.Offset, r *topic.Record, limit int, force bool) bool {
-	if w.start >= 0 && offset-w.base > math.MaxInt32 {
+	if w.start >= 0 && (offset-w.base > math.MaxInt32 || w.appendTimes && r.Timestamp.UnixMilli() != w.first) {
 		w.close()
 	}
 	ms, header := r.Timestamp.UnixMilli(), 0
@@ -93,6 +98,9 @@ func (w *batchWriter) close() {
 	be.PutUint32(b[offLength:], uint32(len(b)-offLeaderEpoch))
 	be.PutUint32(b[offLeaderEpoch:], math.MaxUint32)
 	b[offMagic] = magic
+	if w.appendTimes {
+		b[offAttributes+1] |= attrAppendTime
+	}
 	be.PutUint32(b[offLastDelta:], uint32(w.last-w.base))
 	be.PutUint64(b[offFirstTimestamp:], uint64(w.first))
 	be.PutUint64(b[offMaxTimestamp:], uint64(w.newest))

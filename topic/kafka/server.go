@@ -94,6 +94,7 @@ type server struct {
 	// without waiting for an earlier one.
 	requests, converters, appends, responses budget
 
+	times   timeIndex
 	buffers local.Buffers
 	codecs  sync.Pool // of *converter
 

@@ -200,8 +200,8 @@ func (s *server) brokerConfigs() (configs []kmsg.DescribeConfigsResponseResource
 	flag := func(name string, v bool) { add(kmsg.ConfigTypeBoolean, name, strconv.FormatBool(v)) }
 
 	self, _ := s.env.Meta.Member(s.env.Node)
-	replicas := int64(min(len(s.env.Meta.Members()), 3))
-	flag("auto.create.topics.enable", false)
+	replicas := int64(min(len(s.env.Meta.Members()), defaultReplicas))
+	flag("auto.create.topics.enable", s.cfg.AutoCreateTopics)
 	number("broker.id", int64(brokerID(s.env.Node)))
 	text("broker.rack", self.Zone)
 	text("compression.type", "producer")
@@ -220,10 +220,10 @@ func (s *server) brokerConfigs() (configs []kmsg.DescribeConfigsResponseResource
 	number("log.retention.bytes", -1)
 	number("log.retention.ms", -1)
 	number("max.connections", int64(s.cfg.MaxConnections))
-	number("message.max.bytes", topic.TargetBatchSize)
+	number("message.max.bytes", topic.MaxRecordSize)
 	number("min.insync.replicas", replicas/2+1)
 	number("node.id", int64(brokerID(s.env.Node)))
-	number("num.partitions", 1)
+	number("num.partitions", int64(s.cfg.DefaultPartitions))
 	number("offsets.retention.minutes", math.MaxInt32)
 	number("socket.request.max.bytes", int64(s.cfg.MaxRequestBytes))
 	flag("unclean.leader.election.enable", false)

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -11,7 +12,14 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-var errAssignment = refuse(errInvalidReplicaAssignment, "the cluster places replicas itself")
+var (
+	errAssignment = refuse(errInvalidReplicaAssignment, "the cluster places replicas itself")
+	errRepeated   = refuse(errInvalidRequest, "the request names the topic more than once")
+)
+
+// defaultReplicas is the replication factor of a topic that names none, in a cluster that is
+// large enough.
+const defaultReplicas = 3
 
 // adminResult returns the code and message for the error of an administrative request.
 func adminResult(err error) (int16, *string) { return codeOf(err, errRequestTimedOut), messageOf(err) }
@@ -19,17 +27,24 @@ func adminResult(err error) (int16, *string) { return codeOf(err, errRequestTime
 func (c *call) createTopics(ctx context.Context, req *kmsg.CreateTopicsRequest, resp *kmsg.CreateTopicsResponse) {
 	_ = c.catchUp(ctx)
 	resp.Topics = make([]kmsg.CreateTopicsResponseTopic, len(req.Topics))
+	named := map[string]int{}
+	for _, in := range req.Topics {
+		named[in.Topic]++
+	}
 	each(ctx, len(req.Topics), func(i int) {
 		out := &resp.Topics[i]
 		out.Default()
-		cfg, err := c.createTopic(ctx, &req.Topics[i], req.ValidateOnly)
 		out.Topic = req.Topics[i].Topic
+		cfg, err := metastore.TopicConfig{}, errRepeated
+		if named[out.Topic] == 1 {
+			cfg, err = c.createTopic(ctx, &req.Topics[i], req.ValidateOnly)
+		}
 		if out.ErrorCode, out.ErrorMessage = adminResult(err); err != nil {
 			return
 		}
 		out.NumPartitions, out.ReplicationFactor = int32(cfg.Partitions), int16(cfg.Replicas)
-		for _, s := range settings {
-			out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: s.name, Value: new(s.get(cfg)), ReadOnly: !s.mutable, Source: int8(s.source(cfg))})
+		for _, s := range describeTopic(cfg, nil, false) {
+			out.Configs = append(out.Configs, kmsg.CreateTopicsResponseTopicConfig{Name: s.Name, Value: s.Value, Source: int8(s.Source)})
 		}
 	})
 }
@@ -39,15 +54,15 @@ func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopi
 		return cfg, err
 	}
 	members := len(c.env.Meta.Members())
-	if cfg, err = topicConfig(in, members); err != nil {
+	if cfg, err = c.topicConfig(in, members); err != nil {
 		return cfg, err
 	}
 	if validateOnly {
 		if _, err := c.env.Meta.Topic(in.Topic); err == nil {
 			return cfg, refuse(errTopicAlreadyExists, "topic %q exists", in.Topic)
 		}
-		if cfg.Partitions = max(cfg.Partitions, 1); cfg.Replicas == 0 {
-			cfg.Replicas = uint32(min(members, 3))
+		if cfg.Replicas == 0 {
+			cfg.Replicas = uint32(min(members, defaultReplicas))
 		}
 		return cfg, nil
 	}
@@ -55,11 +70,44 @@ func (c *call) createTopic(ctx context.Context, in *kmsg.CreateTopicsRequestTopi
 	if errors.Is(err, metastore.ErrTopicExists) || errors.Is(err, metastore.ErrTopicDeleting) || is[*metastore.TopicRetiredError](err) {
 		err = refuse(errTopicAlreadyExists, "%v", err)
 	}
-	return t.Config, err
+	return t.Config, asConfigError(err)
+}
+
+// createMissing creates the topics that a Metadata request names, if the listener and the
+// request allow that. It returns why some were not created.
+func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map[string]error {
+	if !c.cfg.AutoCreateTopics || req.Version >= 4 && !req.AllowAutoTopicCreation {
+		return nil
+	}
+	var missing []string
+	for _, in := range req.Topics {
+		if _, err := c.env.Meta.Topic(*in.Topic); err != nil {
+			if _, err := c.topic(ctx, Describe, *in.Topic); err == errNoPartition {
+				missing = append(missing, *in.Topic)
+			}
+		}
+	}
+	missing = distinct(missing)
+	ctx, cancel := withTimeout(ctx, electionWait)
+	defer cancel()
+	errs := make([]error, len(missing))
+	each(ctx, len(missing), func(i int) {
+		_, errs[i] = c.createTopic(ctx, &kmsg.CreateTopicsRequestTopic{Topic: missing[i], NumPartitions: -1, ReplicationFactor: -1}, false)
+	})
+	failed := map[string]error{}
+	for i, err := range errs {
+		if err != nil && codeOf(err, errLeaderNotAvailable) != errTopicAlreadyExists {
+			failed[missing[i]] = err
+		}
+	}
+	if len(missing) > 0 {
+		c.caughtUp = nil // another client may have been first
+	}
+	return failed
 }
 
 // topicConfig translates a creation request. Kafka's -1 selects the default.
-func topicConfig(in *kmsg.CreateTopicsRequestTopic, members int) (cfg metastore.TopicConfig, err error) {
+func (s *server) topicConfig(in *kmsg.CreateTopicsRequestTopic, members int) (cfg metastore.TopicConfig, err error) {
 	switch n, replicas := in.NumPartitions, int(in.ReplicationFactor); {
 	case len(in.ReplicaAssignment) > 0:
 		return cfg, errAssignment
@@ -68,13 +116,13 @@ func topicConfig(in *kmsg.CreateTopicsRequestTopic, members int) (cfg metastore.
 	case replicas != -1 && (replicas < 1 || replicas > members):
 		return cfg, refuse(errInvalidReplicationFactor, "replication factor %d: want 1 to %d", replicas, members)
 	}
-	cfg.Partitions, cfg.Replicas = uint32(max(in.NumPartitions, 0)), uint32(max(in.ReplicationFactor, 0))
-	for _, entry := range in.Configs {
-		if err := configure(&cfg, entry.Name, entry.Value, true); err != nil {
-			return cfg, err
+	cfg.Partitions, cfg.Replicas = uint32(cmp.Or(max(int(in.NumPartitions), 0), s.cfg.DefaultPartitions)), uint32(max(in.ReplicationFactor, 0))
+	return configure(cfg, cmp.Or(int(cfg.Replicas), min(members, defaultReplicas)), s.atVersion5(), func(o overrides) (err error) {
+		for _, entry := range in.Configs {
+			err = cmp.Or(err, o.change(kmsg.IncrementalAlterConfigOpSet, entry.Name, entry.Value))
 		}
-	}
-	return cfg, reconcile(&cfg)
+		return err
+	})
 }
 
 func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopicsResponse) {
@@ -94,23 +142,40 @@ func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, 
 
 func (c *call) createPartitions(ctx context.Context, req *kmsg.CreatePartitionsRequest, resp *kmsg.CreatePartitionsResponse) {
 	_ = c.catchUp(ctx)
+	named := map[string]int{}
+	for _, in := range req.Topics {
+		named[in.Topic]++
+	}
 	for _, in := range req.Topics {
 		t, err := c.topic(ctx, Alter, in.Topic)
 		switch {
 		case err != nil:
+		case named[in.Topic] > 1:
+			err = errRepeated
 		case len(in.Assignment) > 0:
 			err = errAssignment
-		case t.Config.Compact:
-			err = refuse(errInvalidPartitions, "a compacted topic cannot grow")
+		case t.Config.Compact && !c.atVersion5():
+			err = refuse(errInvalidPartitions, "a compacted topic cannot grow below cluster version 5")
 		case int(in.Count) <= len(t.Partitions) || in.Count > metastore.MaxPartitions:
 			err = refuse(errInvalidPartitions, "%d partitions: want %d to %d", in.Count, len(t.Partitions)+1, metastore.MaxPartitions)
 		case !req.ValidateOnly:
-			_, err = c.node.AddPartitions(ctx, in.Topic, uint32(in.Count))
+			err = c.grow(ctx, t, uint32(in.Count))
 		}
 		out := kmsg.CreatePartitionsResponseTopic{Topic: in.Topic}
 		out.ErrorCode, out.ErrorMessage = adminResult(err)
 		resp.Topics = append(resp.Topics, out)
 	}
+}
+
+// grow adds partitions even to a compacted topic, as Kafka does.
+func (c *call) grow(ctx context.Context, t *metastore.Topic, total uint32) (err error) {
+	if t.Config.Compact {
+		_, err = c.env.Meta.GrowTopic(ctx, t.Incarnation, total)
+	}
+	if err == nil {
+		_, err = c.node.AddPartitions(ctx, t.Name, total) // also extends its queues and children
+	}
+	return err
 }
 
 func (c *call) deleteRecords(ctx context.Context, req *kmsg.DeleteRecordsRequest, resp *kmsg.DeleteRecordsResponse) {
@@ -133,6 +198,12 @@ func (c *call) truncate(ctx context.Context, t *metastore.Topic, in kmsg.DeleteR
 	p, err := partitionOf(t, in.Partition)
 	if err != nil {
 		return topic.NoOffset, err
+	}
+	switch {
+	case t.Config.Compact && t.Config.Retention.IsZero():
+		return topic.NoOffset, refuse(errPolicyViolation, "%s does not include delete", cleanupPolicy)
+	case in.Offset < latestOffset:
+		return topic.NoOffset, &topic.OutOfRangeError{Offset: storage.Offset(in.Offset)}
 	}
 	start, end, err := c.host.Open(t, p.Index).Bounds(ctx)
 	before := storage.Offset(in.Offset)

@@ -39,7 +39,7 @@ func TestTopicAdministration(t *testing.T) {
 	require.ErrorIs(t, err, kerr.TopicAlreadyExists)
 	_, err = admin.CreateTopic(ctx, 1, 4, nil, "wide")
 	require.ErrorIs(t, err, kerr.InvalidReplicationFactor)
-	_, err = admin.CreateTopic(ctx, 1, 1, map[string]*string{"segment.ms": new("1")}, "odd")
+	_, err = admin.CreateTopic(ctx, 1, 1, map[string]*string{"segment.ms": new("0")}, "odd")
 	require.ErrorIs(t, err, kerr.InvalidConfig)
 	checked, err := admin.ValidateCreateTopics(ctx, 1, 1, nil, "dry")
 	require.NoError(t, errors.Join(err, checked.Error()))
@@ -59,7 +59,7 @@ func TestTopicAdministration(t *testing.T) {
 	altered, err = admin.AlterTopicConfigsState(ctx, []kadm.AlterConfig{{Name: "retention.ms", Value: new("7200000")}}, "orders")
 	require.NoError(t, errors.Join(err, altered[0].Err))
 	require.Equal(t, stele.Retention{Age: 2 * time.Hour}, config().Retention)
-	altered, err = admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}, "orders")
+	altered, err = admin.AlterTopicConfigs(ctx, []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("shred")}}, "orders")
 	require.NoError(t, err)
 	require.ErrorIs(t, altered[0].Err, kerr.InvalidConfig)
 

@@ -51,7 +51,7 @@ func (k *kafkaFlags) serve(node *stele.Node, l net.Listener, access server.Acces
 	if l == nil {
 		return func() {}
 	}
-	cfg := kafka.Config{Advertise: k.advertise}
+	cfg := kafka.Config{Advertise: k.advertise, AutoCreateTopics: true}
 	if access.Token != nil {
 		want := sha256.Sum256(access.Token)
 		cfg.Authenticate = func(_ context.Context, _, password string) error {
