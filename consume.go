@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/stelelog/stele/topic/group"
@@ -108,6 +109,7 @@ var (
 //
 // Errors include *InvalidError, ErrTopicNotFound, ErrGroupLimit and ErrGroupActive.
 func (n *Node) NewConsumer(ctx context.Context, cfg ConsumerConfig) (*Consumer, error) {
+	cfg.Name = cmp.Or(cfg.Name, n.cfg.Name)
 	return request(ctx, n, "Node.NewConsumer", func(p *parts) (*Consumer, error) { return p.groups.NewConsumer(ctx, cfg) })
 }
 

@@ -315,7 +315,7 @@ func (n *Node) Decommission(ctx context.Context, name string, opts DecommissionO
 // sorted by node ID.
 func (n *Node) Decommissions() []Progress {
 	p := n.parts.Load()
-	if p == nil {
+	if p == nil || n.client != nil {
 		return nil
 	}
 	return p.decommissions()

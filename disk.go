@@ -73,7 +73,7 @@ func (n *Node) diskStatus() (s DiskStatus) {
 	if err := n.disk.err.Load(); err != nil {
 		s.Err = *err
 	}
-	if p := n.parts.Load(); p != nil {
+	if p := n.parts.Load(); p != nil && p.host != nil {
 		s.Stalled = p.host.Stalled()
 	}
 	return s

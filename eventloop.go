@@ -261,7 +261,7 @@ func (l *eventLoop) reportCluster(p *parts, changes uint64) {
 			l.reportGroup(id, at, pending[id])
 		}
 	}
-	if l.events.ReplicaFailed != nil && p.failure() == nil && (len(l.failures) > 0 || p.topics.HasFailedReplicas()) {
+	if l.events.ReplicaFailed != nil && p.host != nil && p.failure() == nil && (len(l.failures) > 0 || p.topics.HasFailedReplicas()) {
 		for _, s := range p.topics.Status() {
 			l.reportFailure(s.Group, TopicPartition{Topic: s.Topic, Partition: s.Partition}, s.Err)
 		}
@@ -452,4 +452,40 @@ func goroutineID() uint64 {
 	digits, _, _ := bytes.Cut(b, []byte(" "))
 	id, _ := strconv.ParseUint(string(digits), 10, 64)
 	return id
+}
+
+// Events that cannot be derived from the current state wait in a bounded queue.
+
+// maxQueuedEvents is the capacity of the event queue.
+const maxQueuedEvents = 256
+
+// queued returns a callback that queues a call of f without blocking, or nil if f is nil.
+func queued[T any](l *eventLoop, e event, f func(T)) func(T) {
+	if f == nil {
+		return nil
+	}
+	return func(v T) { l.enqueue(func() { l.call(e, func() { f(v) }) }) }
+}
+
+// enqueue adds a callback to the queue. If the queue is full, it drops the oldest.
+func (l *eventLoop) enqueue(callback func()) {
+	l.mu.Lock()
+	if len(l.mu.queue) >= maxQueuedEvents {
+		l.mu.queue = slices.Delete(l.mu.queue, 0, 1)
+		l.superseded.Add(1)
+	}
+	l.mu.queue = append(l.mu.queue, callback)
+	l.mu.Unlock()
+	notify.Wake(l.wake)
+}
+
+// reportQueued runs the queued callbacks.
+func (l *eventLoop) reportQueued() {
+	l.mu.Lock()
+	queue := l.mu.queue
+	l.mu.queue = nil
+	l.mu.Unlock()
+	for _, callback := range queue {
+		callback()
+	}
 }

@@ -31,6 +31,9 @@ func (n *Node) WaitInSync(ctx context.Context) error {
 	if err := checkContext(ctx, "Node.WaitInSync"); err != nil {
 		return err
 	}
+	if n.client != nil { // it has no replicas
+		return n.WaitReady(ctx)
+	}
 	check := n.inSync()
 	for {
 		r, on := n.readiness()
@@ -58,6 +61,9 @@ func (n *Node) WaitInSync(ctx context.Context) error {
 // is {"code": "in-sync" or "not-in-sync", "reason": ...}. Calling InSyncHandler starts
 // the background check.
 func (n *Node) InSyncHandler() http.Handler {
+	if n.client != nil {
+		return n.ReadyHandler()
+	}
 	check := n.inSync()
 	return probeHandler(func() (ok bool, code, reason string) {
 		if reason = check.Missing(); n.isClosed() || n.failure() != nil {

@@ -12,11 +12,11 @@ import (
 // Internals is reserved for the packages of this module. Its result may change in any
 // release.
 func (n *Node) Internals() adapter.Node {
-	return adapter.Node{Parts: n.components(), Await: n.awaitComponents, Status: n.statusSource}
+	return adapter.Node{Parts: n.components(), Await: n.awaitComponents, Status: n.statusSource, RequireMember: n.requireMember}
 }
 
 func (n *Node) components() adapter.Parts {
-	c := adapter.Parts{Cluster: n.store.Identity().ClusterID, Joiner: n.initialJoiner.Load()}
+	c := adapter.Parts{Cluster: n.ids().ClusterID, Joiner: n.initialJoiner.Load()}
 	if p := n.parts.Load(); p != nil {
 		c.Meta, c.Topics, c.Groups = p.meta, p.topics, p.groups
 	}

@@ -105,7 +105,7 @@ func (n *Node) DescribeCluster(ctx context.Context) (Cluster, error) {
 	}
 	leader, _ := p.meta.Leader()
 	return Cluster{
-		ID: n.store.Identity().ClusterID, Version: p.meta.ClusterVersion(), Leader: leader,
+		ID: n.ids().ClusterID, Version: p.meta.ClusterVersion(), Leader: leader,
 		Members: n.members(p), Moves: p.meta.Moves(), Strays: p.strays(),
 		Epoch: p.meta.Epoch(), Recoveries: p.meta.Recoveries(),
 	}, nil
@@ -189,7 +189,7 @@ type ForgetError = membership.ForgetError
 //	         or the leader is unreachable
 //	Unknown  ctx or CallTimeout ended, or leadership was lost
 func (n *Node) Forget(ctx context.Context, replica ReplicaID) error {
-	p, err := n.serving(ctx, "Node.Forget")
+	p, err := n.servingAsMember(ctx, "Node.Forget")
 	if err != nil {
 		return err
 	}
@@ -198,7 +198,7 @@ func (n *Node) Forget(ctx context.Context, replica ReplicaID) error {
 
 // findMember returns the newest member with the given name, after a linearizable read.
 func (n *Node) findMember(ctx context.Context, call, name string) (*parts, metastore.Member, error) {
-	p, err := n.serving(ctx, call)
+	p, err := n.servingAsMember(ctx, call)
 	if err != nil {
 		return nil, metastore.Member{}, err
 	}

@@ -19,6 +19,9 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 	if n.cfg.Metrics == nil {
 		return func() {}, nil
 	}
+	if n.client != nil {
+		return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name, n.clientMetrics()...)
+	}
 	return metrics.Register(n.cfg.Metrics, n.cfg.Cluster, n.cfg.Name,
 		metrics.Node.From(n.nodeStats),
 		metrics.Transport.From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
@@ -38,6 +41,21 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		}),
 		onceJoined(n, metrics.Cluster, n.clusterStats),
 	)
+}
+
+// clientMetrics returns the metrics that describe a client's own work. It leaves out those of
+// the cluster, which would multiply with the clients, and those that alerts on members use.
+func (n *Node) clientMetrics() []metrics.Source {
+	return []metrics.Source{
+		metrics.Client.From(func() (metrics.ClientStats, bool) {
+			return metrics.ClientStats{Ready: n.Readiness().Ready(), Links: n.net.Links()}, true
+		}),
+		metrics.Node.Only("events_").From(n.nodeStats),
+		metrics.Transport.Only("transport_reconnects", "transport_corrupt").From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
+		onceJoined(n, metrics.Topics.Only("produce", "validation_", "fetched_away", "append_"), func(p *parts) topic.Stats { return p.topics.Stats() }),
+		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
+		onceJoined(n, metrics.Transactions.Only("transactions_"), func(p *parts) txn.Stats { return p.txns.Stats() }),
+	}
 }
 
 // onceJoined binds a table that is omitted until the node is part of a cluster.

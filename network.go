@@ -14,10 +14,15 @@ const versionOfRelay = 5
 func (n *Node) newNetwork() *peers.Network {
 	onFenced := queued(n.events, peerFenced, n.cfg.Events.PeerFenced)
 	return peers.New(peers.Config{
-		Cluster: n.cfg.Cluster, Name: n.cfg.Name, Nonce: n.store.Identity().Nonce, Initial: n.cfg.peers(),
+		Cluster: n.cfg.Cluster, Name: n.cfg.Name, Nonce: n.ids().Nonce, Initial: n.cfg.peers(),
 		CheckAddr: n.cfg.checkAddr, Logger: n.log, ErrNotReady: ErrNotReady, Report: n.report, Disk: n.diskImpairment,
 		RelayBytes: n.cfg.limits().SendQueue, NoRelay: n.cfg.MaxVersion < versionOfRelay, CallTimeout: n.cfg.CallTimeout,
-		FencedError: func(f peers.Fencing) error { return (*EpochFencedError)(&f) },
+		FencedError: func(f peers.Fencing) error {
+			if n.client != nil {
+				return &clientFencedError{EpochFencedError(f)}
+			}
+			return (*EpochFencedError)(&f)
+		},
 		FencedEpoch: func(err error) (uint64, bool) {
 			if e, ok := errors.AsType[*EpochFencedError](err); ok {
 				return e.Current, true

@@ -35,14 +35,15 @@ import (
 	"github.com/stelelog/stele/transport"
 )
 
-// A Node is a member of a cluster, running in this process. Its methods are safe for concurrent
-// use.
+// A Node is a member of a cluster, running in this process, or a client of one; see [Open] and
+// [Connect]. Its methods are safe for concurrent use.
 type Node struct {
 	cfg     Config
 	single  bool // configured without InitialMembers and Join
 	clock   clock.Clock
 	log     *zap.Logger
-	store   *storage.Store
+	store   *storage.Store    // nil on a client
+	client  *storage.Identity // nil on a member
 	net     *peers.Network
 	parts   atomic.Pointer[parts] // nil until the node is part of a cluster
 	process uint64                // random ID of this run
@@ -76,7 +77,8 @@ type Node struct {
 	}
 }
 
-// parts holds the components that exist once the node is a member of a cluster.
+// parts holds the components that exist once the node is a member of a cluster. A client has
+// no host, ingress, steward or admin.
 type parts struct {
 	host       *raftlog.Host
 	meta       *metastore.Store
@@ -96,7 +98,14 @@ type parts struct {
 }
 
 // failure returns the error that stopped the raft host or the metadata store, if any.
-func (p *parts) failure() error { return errors.Join(p.host.Failed(), p.meta.Failed()) }
+func (p *parts) failure() error { return errors.Join(p.hostFailure(), p.meta.Failed()) }
+
+func (p *parts) hostFailure() error {
+	if p.host == nil {
+		return nil
+	}
+	return p.host.Failed()
+}
 
 // Open starts a node: it locks and recovers the data directory and starts listening. It does
 // not wait for other nodes; see [Node.WaitReady]. ctx bounds only the call. The caller must
@@ -253,9 +262,9 @@ func (g localGenesis) CallAddr(ctx context.Context, _, _ string, req []byte) ([]
 	return g.node.genesis.HandleCall(ctx, req)
 }
 
-// identity returns the handshake identity of a node that is a member.
+// identity returns the handshake identity of a member or client.
 func (n *Node) identity(planTag uint64) transport.Identity {
-	id := n.store.Identity()
+	id := n.ids()
 	return transport.Identity{
 		Cluster: n.cfg.Cluster, Name: n.cfg.Name, ClusterID: id.ClusterID,
 		Node: uint64(id.Node), Epoch: peers.WireEpoch(id.Epoch, planTag), Process: n.process,
@@ -407,10 +416,8 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	}); err != nil {
 		return fail(err)
 	}
-	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
-	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
-	p.groups = group.NewService(p.topics)
-	if err := n.openPipelines(p); err != nil {
+	n.openServices(p)
+	if err := n.openIngress(p); err != nil {
 		return fail(err)
 	}
 	if p.steward, err = membership.NewSteward(n.stewardConfig(p, place)); err != nil {
@@ -425,6 +432,14 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 	n.startMemberTasks(p, place, state.Joined != nil || state.Recovered != nil)
 	n.log.Info("started as a cluster member", zap.Stringer("cluster_id", place.ClusterID), zap.Stringer("id", id.Node))
 	return nil
+}
+
+// openServices opens the features that run on members and clients alike.
+func (n *Node) openServices(p *parts) {
+	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
+	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
+	p.groups = group.NewService(p.topics)
+	p.txns = txn.NewService(p.topics, p.groups)
 }
 
 // stepHooks returns a hook that calls a and b. Either may be nil.
@@ -454,7 +469,7 @@ func (n *Node) ready() (*parts, error) {
 	case p == nil:
 		return nil, raftlog.Retry(fmt.Errorf("%w: %s", ErrNotReady, n.notMemberReason()))
 	default:
-		if cause, ok := errors.AsType[*HistoryError](p.host.Failed()); ok {
+		if cause, ok := errors.AsType[*HistoryError](p.hostFailure()); ok {
 			return nil, raftlog.Refused(cause)
 		}
 		return p, nil
@@ -489,7 +504,7 @@ func (n *Node) Close(ctx context.Context) error {
 // when the node has stopped. It is idempotent, and interrupts a Close in progress.
 func (n *Node) Abort() {
 	abort := func(p *parts) error { p.host.Abort(); return nil }
-	if p := n.parts.Load(); p != nil && n.isClosed() {
+	if p := n.parts.Load(); p != nil && p.host != nil && n.isClosed() {
 		_ = abort(p) // interrupts the leadership transfers of a running Close
 	}
 	n.beginShutdown(abort)
@@ -534,18 +549,23 @@ func (n *Node) shutdown(endHost func(*parts) error) error {
 	n.unregisterMetrics()
 	var errs []error
 	if p := n.parts.Load(); p != nil {
-		errs = append(errs, endHost(p))
+		if p.host != nil {
+			errs = append(errs, endHost(p))
+		}
 		_ = p.topics.Shutdown(n.ctx) // n.ctx has ended, so this does not wait; awaitCallbacks does
 		errs = append(errs, n.net.Close(), p.meta.Close())
 	} else {
 		errs = append(errs, n.net.Close())
 	}
-	return errors.Join(append(errs, n.store.Close())...)
+	if n.store != nil {
+		errs = append(errs, n.store.Close())
+	}
+	return errors.Join(errs...)
 }
 
 // Name returns the node's name.
 func (n *Node) Name() string { return n.cfg.Name }
 
 // Addr returns the address at which peers reach the node, or "local" for a single node without
-// an address.
+// an address. A client normally has none.
 func (n *Node) Addr() string { return n.net.Transport.Addr() }

@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/stelelog/stele/topic/ingress"
@@ -56,6 +57,7 @@ func (n *Node) NewTransactor(ctx context.Context, cfg TransactorConfig) (*Transa
 // It leaves the group and returns an error when ctx ends, f fails or the node closes.
 // See [txn.Transactor.Run] and [Node.NewConsumer] for the errors.
 func (n *Node) Transform(ctx context.Context, cfg ConsumerConfig, f TransformFunc) error {
+	cfg.Name = cmp.Or(cfg.Name, n.cfg.Name)
 	return n.perform(ctx, "Node.Transform", func(p *parts) error { return p.txns.Transform(ctx, cfg, f) })
 }
 
@@ -109,9 +111,7 @@ func (n *Node) FlushIngress(ctx context.Context) error {
 	return p.ingress.Flush(ctx)
 }
 
-// openPipelines starts transactions and ingress.
-func (n *Node) openPipelines(p *parts) (err error) {
-	p.txns = txn.NewService(p.topics, p.groups)
+func (n *Node) openIngress(p *parts) (err error) {
 	fs := n.store.FS()
 	p.ingress, err = ingress.Open(p.topics, ingress.Config{FS: fs, Dir: fs.PathJoin(n.store.Dir(), "ingress"), MaxBytes: n.cfg.IngressBytes})
 	return err

@@ -155,6 +155,9 @@ func (n *Node) ReadQuarantined(ctx context.Context, from QuarantineSource) (*Qua
 //	Retry    a disk error or the end of ctx, before anything was created
 //	Unknown  *RestoreError with RestoreInterrupted, or the topic may have been created
 func (n *Node) RestoreQuarantined(ctx context.Context, cfg RestoreConfig) (Restored, error) {
+	if _, err := n.servingAsMember(ctx, "Node.RestoreQuarantined"); err != nil {
+		return Restored{}, err
+	}
 	return request(ctx, n, "Node.RestoreQuarantined", func(p *parts) (Restored, error) { return p.topics.RestoreQuarantined(ctx, cfg) })
 }
 

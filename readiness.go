@@ -1,6 +1,7 @@
 package stele
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -111,6 +112,9 @@ func (n *Node) readiness() (r Readiness, on signals) {
 	leader, on.leader = p.meta.Leader() // subscribe before checking for a failure, which signals this channel
 	if err := p.failure(); err != nil {
 		return Readiness{Failed, withStartupOutcome(err).Error()}, on
+	}
+	if n.client != nil {
+		return n.clientReadiness(p.meta, leader), on
 	}
 	if late := p.host.Stalled(); late > 0 {
 		if err := n.store.Shortage(); err != nil {
@@ -282,9 +286,17 @@ func (n *Node) serving(ctx context.Context, call string) (*parts, error) {
 	})
 }
 
-// servingLocally is serving for calls that work without a quorum.
+// servingAsMember is serving for calls that a client cannot make.
+func (n *Node) servingAsMember(ctx context.Context, call string) (*parts, error) {
+	if err := cmp.Or(checkContext(ctx, call), n.requireMember(call)); err != nil {
+		return nil, err
+	}
+	return n.serving(ctx, call)
+}
+
+// servingLocally is servingAsMember for calls that work without a quorum.
 func (n *Node) servingLocally(ctx context.Context, call string) (*parts, error) {
-	if err := checkContext(ctx, call); err != nil {
+	if err := cmp.Or(checkContext(ctx, call), n.requireMember(call)); err != nil {
 		return nil, err
 	}
 	return n.await(ctx, func(*parts) (<-chan struct{}, error) { return nil, nil })

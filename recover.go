@@ -391,7 +391,7 @@ func genesisOf(state membership.State, name string, nonce raftlog.Nonce) metasto
 // newest recovery that the operator has reviewed, from Cluster.Recoveries. The holds of later
 // recoveries remain.
 func (n *Node) EndHold(ctx context.Context, epoch uint64) error {
-	p, err := n.serving(ctx, "Node.EndHold")
+	p, err := n.servingAsMember(ctx, "Node.EndHold")
 	if err != nil {
 		return err
 	}

@@ -70,7 +70,7 @@ const (
 // half of the caller's time, and is not repeated once it has timed out in full.
 func (n *Node) awaitPlacement(ctx context.Context, p *parts, cfg TopicConfig) {
 	matters := n.cfg.Zone != "" || cfg.Replicas == 0 && len(p.meta.Members()) < 3
-	if !matters || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
+	if !matters || n.client != nil || n.cfg.MaxVersion < versionOfResizing || p.versionHeld.Load() {
 		return
 	}
 	wait := placementWait

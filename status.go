@@ -51,7 +51,7 @@ type Status struct {
 
 // Status returns the node's local state without contacting other nodes.
 func (n *Node) Status() Status {
-	id := n.store.Identity()
+	id := n.ids()
 	s := Status{Name: n.cfg.Name, Addr: n.Addr(), Node: id.Node, ClusterID: id.ClusterID, Readiness: n.Readiness(), Disk: n.diskStatus()}
 	if p := n.parts.Load(); p != nil {
 		s.MetadataLeader, _ = p.meta.Leader()
@@ -63,7 +63,7 @@ func (n *Node) Status() Status {
 }
 
 func (n *Node) statusSource() status.Source {
-	s := status.Source{Cluster: n.cfg.Cluster, Node: n.store.Identity().Node, Local: n.report, Call: n.net.Call}
+	s := status.Source{Cluster: n.cfg.Cluster, Node: n.ids().Node, Client: n.client != nil, Local: n.report, Call: n.net.Call}
 	if p := n.parts.Load(); p != nil {
 		s.Topics = p.meta.Topics()
 	}
@@ -78,6 +78,7 @@ func (n *Node) report() (r status.Report) {
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free
+	r.Clients = n.net.Clients()
 	for _, l := range n.net.Links() {
 		if l.Via != "" {
 			r.Relays = append(r.Relays, l.Via)

@@ -272,11 +272,19 @@ const maxChangeLog = 4096
 
 // A changeLog lists the most recently changed topics, oldest first.
 type changeLog struct {
-	first  uint64 // sequence number of topics[0]
-	topics []raftlog.Incarnation
+	first   uint64 // sequence number of topics[0]
+	topics  []raftlog.Incarnation
+	indexes []raftlog.Index // for each of topics, the end of the batch that changed it
+	since   raftlog.Index   // the log has all changes after this index
 }
 
-func (l *changeLog) add(changes []change) {
+// restart empties the log when the state is replaced by the one at index.
+func (l *changeLog) restart(index raftlog.Index) {
+	*l = changeLog{first: l.first + uint64(len(l.topics)), since: index}
+}
+
+// add records the changes of the batch that ends at index.
+func (l *changeLog) add(index raftlog.Index, changes []change) {
 	for _, c := range changes {
 		if t := cmp.Or(c.created, c.replaced); t != nil {
 			l.topics = append(l.topics, t.Incarnation)
@@ -284,9 +292,13 @@ func (l *changeLog) add(changes []change) {
 			l.topics = append(l.topics, c.topic)
 		}
 	}
+	for len(l.indexes) < len(l.topics) {
+		l.indexes = append(l.indexes, index)
+	}
 	if len(l.topics) > maxChangeLog {
 		drop := len(l.topics) - maxChangeLog/2
 		l.first, l.topics = l.first+uint64(drop), slices.Clone(l.topics[drop:])
+		l.since, l.indexes = l.indexes[drop-1], slices.Clone(l.indexes[drop:])
 	}
 }
 

@@ -28,7 +28,7 @@ func TestTopicChangesReproduceTheCatalog(t *testing.T) {
 			}
 			applyTo(t, m, r, log, to)
 			if overflow {
-				m.mu.changeLog.add(make([]change, maxChangeLog+1))
+				m.mu.changeLog.add(m.mu.at.Index, make([]change, maxChangeLog+1))
 				require.LessOrEqual(t, len(m.mu.changeLog.topics), maxChangeLog)
 			}
 			changes, rescanned := s.TopicChanges(&cursor)

@@ -130,6 +130,12 @@
 // [Store.Barrier]; see also [Store.FindTopic]. All are served from memory, except for
 // tombstones, loads and settings.
 //
+// # Mirrors
+//
+// A node that is not a member can keep a copy of the topics and members in memory; see
+// [OpenMirror]. It long-polls any member for the changes since its applied index, so members
+// keep no state for it.
+//
 // # Errors
 //
 // Every error of a call matches exactly one of raftlog.ErrRetry, raftlog.ErrRefused and

@@ -278,13 +278,15 @@ func keyRecovery(epoch uint64) []byte {
 	return binary.BigEndian.AppendUint64([]byte{tableRecovery}, epoch)
 }
 
-func (t *tx) putRecovery(r Recovery) {
+func (t *tx) putRecovery(r Recovery) { t.put(keyRecovery(r.Epoch), r.encode()) }
+
+func (r Recovery) encode() []byte {
 	b := append(codec.AppendBool([]byte{recordVersion}, r.DestructionHeld), r.Plan[:]...)
 	b = appendUint(appendUint(b, uint64(r.Stamp)), uint64(len(r.LeftBehind)))
 	for _, n := range r.LeftBehind {
 		b = appendUint(b, uint64(n))
 	}
-	t.put(keyRecovery(r.Epoch), appendGroups(b, r.Forced, r.Lost))
+	return appendGroups(b, r.Forced, r.Lost)
 }
 
 // recoveryRecord reads a recovery's value; its epoch is in the key.

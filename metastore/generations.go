@@ -197,6 +197,9 @@ func (d *database) commit(sync *pebble.WriteOptions, fill func(*pebble.Batch) er
 // readCurrent runs f on the current state. If a snapshot replaces the state meanwhile, f may
 // have seen a partial state and is run again. An error has the outcome Retry.
 func readCurrent[T any](d *database, f func(*tx) T) (T, error) {
+	if d == nil {
+		return *new(T), errMirror
+	}
 	found, err := query(d, func() (T, error) {
 		for {
 			g := d.generation()

@@ -17,7 +17,7 @@ import (
 // Until it fails, at and catalog match the database's latest batch, at never decreases, and
 // every entry after the genesis is applied exactly once, in order.
 type machine struct {
-	db     *database
+	db     *database   // nil in a mirror
 	newest CommandType // newest type that this node applies
 	log    *zap.Logger
 	watch  func(raftlog.Index, uint64, error) // test hook; may be nil
@@ -37,6 +37,7 @@ type machine struct {
 		catalog    *catalog
 		changeLog  changeLog
 		changes    uint64        // number of catalog changes, excluding heartbeats
+		changedAt  raftlog.Index // of the last such change, or later
 		departures uint64        // number of departure changes
 		progress   notify.Signal // broadcast when at advances
 		changed    notify.Signal // broadcast when changes increases
@@ -56,7 +57,8 @@ func openMachine(db *database, newest CommandType, log *zap.Logger) (*machine, e
 	if err != nil {
 		return nil, err
 	}
-	m.mu.at, m.mu.catalog = at, c
+	m.mu.at, m.mu.catalog, m.mu.changedAt = at, c, at.Index
+	m.mu.changeLog.restart(at.Index)
 	return m, nil
 }
 
@@ -324,7 +326,7 @@ func (m *machine) step(f func(*tx) error, then func() error) error {
 		if err := m.mu.catalog.apply(t.changes, now); err != nil {
 			return err
 		}
-		m.mu.changeLog.add(t.changes)
+		m.mu.changeLog.add(at.Index, t.changes)
 		m.mu.departures += t.departures()
 		m.publishLocked(at, t.notifies())
 		return nil
@@ -336,6 +338,7 @@ func (m *machine) publishLocked(at applied, changed bool) {
 	m.mu.progress.Broadcast()
 	if changed {
 		m.mu.changes++
+		m.mu.changedAt = at.Index
 		m.mu.changed.Broadcast()
 	}
 }
@@ -352,6 +355,9 @@ func (m *machine) stop(err error) {
 
 // failure returns the error that stopped the machine, or nil.
 func (m *machine) failure() error {
+	if m.db == nil {
+		return nil
+	}
 	if err := m.db.failure(); err != nil {
 		return err
 	}

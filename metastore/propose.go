@@ -372,7 +372,7 @@ const MethodPropose = "meta.propose"
 // Calls maps this package's call and stream methods to the cluster version that introduced
 // them.
 func Calls() map[string]uint64 {
-	return map[string]uint64{MethodPropose: 1, MethodSnapshot: 2, MethodConfirm: versionOfProofs, MethodStateHash: versionOfAgreement}
+	return map[string]uint64{MethodPropose: 1, MethodSnapshot: 2, MethodConfirm: versionOfProofs, MethodStateHash: versionOfAgreement, MethodMirror: versionOfMirrors}
 }
 
 // HandleCall serves a call from another node's store. It never forwards the call. It returns an
@@ -382,6 +382,8 @@ func (s *Store) HandleCall(ctx context.Context, from raftlog.NodeID, method stri
 	case MethodPropose:
 	case MethodConfirm:
 		return s.serveConfirm(ctx, from, request)
+	case MethodMirror:
+		return s.serveMirror(ctx, request)
 	case MethodStateHash:
 		return s.serveStateHash(ctx, from, request)
 	default:

@@ -74,6 +74,9 @@ func (s *Store) TopicByIncarnation(i raftlog.Incarnation) (Topic, error) {
 	if t != nil {
 		return *t, nil
 	}
+	if s.mirror != nil {
+		return s.mirror.deleted(i)
+	}
 	t, err := readCurrent(s.machine.db, func(t *tx) *Topic {
 		if name, dead := t.tombstone(i); dead {
 			return &Topic{Name: name, Incarnation: i, State: TopicDeleted}
@@ -323,6 +326,9 @@ func (s *Store) Session(ctx context.Context) error {
 
 // waitApplied waits until the state machine's own applied index reaches index.
 func (s *Store) waitApplied(ctx context.Context, index raftlog.Index) error {
+	if s.mirror != nil {
+		return s.mirror.reach(ctx, index)
+	}
 	for {
 		at, progress := s.machine.progress()
 		if at >= index {

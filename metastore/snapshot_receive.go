@@ -131,6 +131,7 @@ func (st *staging) use(c *catalog) error {
 		st.m.mu.Lock()
 		defer st.m.mu.Unlock()
 		st.m.mu.catalog = c
+		st.m.mu.changeLog.restart(at.Index)
 		st.m.mu.departures++
 		st.m.publishLocked(at, true)
 		return nil

@@ -22,6 +22,7 @@ type Store struct {
 	openGroup openGroup
 	group     openedGroup
 	gate      *gate
+	mirror    *mirror // nil on a member
 	sources   *sources
 	hashes    *hashes
 	kick      chan struct{}       // wakes the gate
@@ -211,6 +212,9 @@ func (s *Store) noteStatus(st raftlog.Status) {
 func (s *Store) Close() error {
 	s.stop(ErrClosed)
 	s.running.Wait()
+	if s.mirror != nil {
+		return nil
+	}
 	s.sources.close()
 	return s.machine.db.close()
 }

@@ -28,7 +28,8 @@ type Caller interface {
 //
 // The On callbacks are optional. They must not block or call the Manager.
 type Config struct {
-	// Meta is the cluster metadata. It must outlive the Manager.
+	// Meta is the cluster metadata. It must outlive the Manager. If it is a mirror, the
+	// Manager holds no replicas, needs no Host or Store, and must not use its quarantine.
 	Meta *metastore.Store
 	// Host runs the partitions' raft groups.
 	Host *raftlog.Host
@@ -151,9 +152,9 @@ func (c Config) validate() error {
 	switch {
 	case c.Meta == nil:
 		return errors.New("topic: Config.Meta is nil: want the node's metadata")
-	case c.Host == nil:
+	case c.Host == nil && !c.Meta.IsMirror():
 		return errors.New("topic: Config.Host is nil: want the node's raft groups")
-	case c.Store == nil:
+	case c.Store == nil && !c.Meta.IsMirror():
 		return errors.New("topic: Config.Store is nil: want the node's directory")
 	case c.Node == 0:
 		return errors.New("topic: Config.Node is 0: want the id of this node")

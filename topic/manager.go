@@ -122,7 +122,9 @@ func Open(cfg Config) (*Manager, error) {
 		held: map[storage.ReplicaID]heldReplica{}, fills: map[storage.ReplicaID]*fill{}, repairs: map[address]*logRepair{},
 		restores: map[address]*lostLog{},
 	}
-	m.startWorkers()
+	if m.startWorkers(); cfg.Meta.IsMirror() {
+		return m, nil
+	}
 	m.running.Go(rc.run)
 	m.running.Go(m.finish)
 	m.running.Go(m.planMoves)
@@ -282,6 +284,12 @@ func (m *Manager) startWorkers() {
 		Out: &clock.Pacer{Clock: c.Clock, Rate: c.FillBytesPerSecond},
 	}
 	m.repairer = &repair.Repairer{Env: m.env, Transfer: m.bootstrap, RebuildSnapshot: partition.RebuildSnapshot, OnDamage: m.noteDamage}
+	if c.Meta.IsMirror() { // no reconciler drops the cached state of deleted topics
+		m.running.Go(func() {
+			clock.Loop(m.life, c.Clock, nil, func() (next clock.Wake) { _, next.On = c.Meta.Watch(); m.keep(m.alive); return next })
+		})
+		return
+	}
 	collector := &gc.Collector{Env: m.env, Owner: gcOwner{m}, Interval: c.SweepInterval, Grace: c.QuarantineGrace, Scanned: m.scanned, Detached: &m.detached}
 	m.running.Go(m.mover.Run)
 	m.running.Go(m.mover.Watch)

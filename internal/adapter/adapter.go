@@ -22,6 +22,8 @@ type Node struct {
 	Await func(ctx context.Context, call string, version uint64) (Parts, error)
 	// Status returns the node's current view for the status page.
 	Status func() status.Source
+	// RequireMember returns a *stele.MemberOnlyError for call if the node is a client.
+	RequireMember func(call string) error
 }
 
 // Parts holds the components of a node.

@@ -23,6 +23,7 @@ type Report struct {
 	Moves             []Move
 	Quarantine        []Quarantine
 	Relays            []string `json:",omitempty"` // members through which it reaches others
+	Clients           int      `json:",omitempty"` // that are connected to it
 }
 
 // A Leader describes a partition that the node leads.
@@ -95,6 +96,7 @@ type Reporter interface {
 type Source struct {
 	Cluster string
 	Node    storage.NodeID
+	Client  bool              // the node is not a member
 	Topics  []metastore.Topic // including system topics
 	Local   func() Report
 	Call    func(ctx context.Context, to storage.NodeID, method string, request []byte) ([]byte, error)

@@ -63,6 +63,9 @@ func Serve(ctx context.Context, node *stele.Node, l net.Listener, cfg Config) er
 }
 
 func awaitNode(ctx context.Context, node *stele.Node) (adapter.Parts, error) {
+	if err := node.Internals().RequireMember("kafka.Serve"); err != nil {
+		return adapter.Parts{}, err
+	}
 	var pause backoff.Request
 	for {
 		parts, err := node.Internals().Await(ctx, "kafka.Serve", ext.Version)

@@ -31,7 +31,7 @@ func gather(ctx context.Context, node *stele.Node) survey {
 	ctx, cancel := clock.WithTimeout(ctx, clock.System(), reportTimeout)
 	defer cancel()
 	source, members := node.Internals().Status(), node.Members()
-	if !slices.ContainsFunc(members, func(m stele.Member) bool { return m.Node == source.Node }) {
+	if !source.Client && !slices.ContainsFunc(members, func(m stele.Member) bool { return m.Node == source.Node }) {
 		var self stele.Member // joining or removed
 		self.Node, self.Name, self.Addr = source.Node, node.Name(), node.Addr()
 		members = append(members, self)

@@ -44,6 +44,7 @@ type Cluster struct {
 	sim      *testcluster.Cluster
 	isolated []int         // one side of the current partition
 	cuts     map[link]bool // links cut by Cut and CutOneWay
+	clients  []*client
 
 	mu    sync.Mutex
 	nodes []*stele.Node // the latest process of each node
@@ -204,9 +205,12 @@ func (c *Cluster) CutOneWay(from, to int) {
 	c.applyCuts()
 }
 
-// Heal ends the partition and all cuts.
+// Heal ends the partition and all cuts, including those of clients.
 func (c *Cluster) Heal() {
 	clear(c.cuts)
+	for _, cl := range c.clients {
+		clear(cl.cutFrom)
+	}
 	c.Partition()
 }
 
@@ -307,6 +311,7 @@ func (c *Cluster) applyCuts() {
 			}
 		}
 	}
+	c.applyClientCuts()
 }
 
 // reaches reports whether what node i sends arrives at node j.

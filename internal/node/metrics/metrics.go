@@ -7,6 +7,8 @@ package metrics
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -64,6 +66,13 @@ func collectAs[S any](kind prometheus.ValueType, series func(S, Emit)) func(S, *
 	return func(s S, desc *prometheus.Desc, out chan<- prometheus.Metric) {
 		series(s, func(v float64, labels ...string) { out <- prometheus.MustNewConstMetric(desc, kind, v, labels...) })
 	}
+}
+
+// Only returns the metrics of t whose names start with one of the prefixes.
+func (t Table[S]) Only(prefixes ...string) Table[S] {
+	return slices.DeleteFunc(slices.Clone(t), func(m Metric[S]) bool {
+		return !slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(m.name, p) })
+	})
 }
 
 // A Source is a Table bound to the function that takes its snapshots.

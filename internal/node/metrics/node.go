@@ -73,6 +73,23 @@ var Links = Table[*peers.Network]{
 	Counter("relay_refused_total", "Calls and streams that the node was too busy to pass on.", func(n *peers.Network) uint64 { return n.Relayed().Refused }),
 }
 
+// ClientStats is a client's view of its cluster.
+type ClientStats struct {
+	Ready bool
+	Links []peers.Link
+}
+
+// Client covers a client's contact with the members. Its names differ from those of Node and
+// Links, whose disappearance raises alerts.
+var Client = Table[ClientStats]{
+	Flag("client_ready", "1 if the client is in contact with the cluster.", func(s ClientStats) bool { return s.Ready }),
+	GaugeVec("client_link_up", "1 if the member answers this client directly.", func(s ClientStats, emit Emit) {
+		for _, l := range s.Links {
+			emit(float64(one(l.Up)), l.Peer)
+		}
+	}, "peer"),
+}
+
 func emitAll[K ~string](emit Emit, counts map[K]uint64) {
 	for label, n := range counts {
 		emit(float64(n), string(label))

@@ -112,6 +112,8 @@ func (n *Network) checkEpoch(from transport.Peer) error {
 		return nil
 	}
 	switch epoch, planTag := epochOf(from); {
+	case isClient(from.Node):
+		return n.checkClientEpoch(from, r)
 	case epoch > r.epoch:
 		n.Fence(Fencing{Epoch: r.epoch, Current: epoch, By: from.Name}, from.Addr)
 		return n.Fenced()

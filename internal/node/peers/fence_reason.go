@@ -82,7 +82,7 @@ func (n *Network) handleFenceReason(from transport.Peer) ([]byte, error) {
 // peers and older releases are ignored.
 func (n *Network) requestFenceReason(ctx context.Context, f *fenced) Fencing {
 	r := n.roster.Load()
-	if r == nil {
+	if r == nil || isClient(uint64(r.self)) {
 		return f.Fencing
 	}
 	addrs := map[string]string{} // address to name

@@ -163,7 +163,7 @@ func (n *Network) callNode(ctx context.Context, to raftlog.NodeID, addr, method 
 		return nil, err
 	}
 	answer, err := n.callCompatible(ctx, to, addr, method, req)
-	if method == membership.Method || method == membership.MethodJoin {
+	if method == membership.Method || method == membership.MethodJoin || method == clientMethod {
 		err = explain(ctx, n.cfg.Cluster, addr, err)
 	}
 	if method == membership.Method {
@@ -238,7 +238,7 @@ func (n *Network) deliverFrame(from transport.Peer, frame []byte) {
 // node, which is not a member. This is usually raft traffic for a predecessor with the same
 // address.
 func (n *Network) recordContact(from transport.Peer) {
-	if from.ClusterID != [16]byte{} && n.cfg.CheckAddr(from.Addr) {
+	if from.ClusterID != [16]byte{} && !isClient(from.Node) && n.cfg.CheckAddr(from.Addr) {
 		n.Genesis.Meet(from.Name, from.Addr)
 	}
 }
@@ -248,7 +248,7 @@ func (n *Network) recordContact(from transport.Peer) {
 // address that the peer reports.
 func (n *Network) known(from transport.Peer) bool {
 	r := n.roster.Load()
-	if epoch, _ := epochOf(from); r == nil || from.ClusterID != [16]byte(r.cluster) || epoch != r.epoch {
+	if epoch, _ := epochOf(from); r == nil || from.ClusterID != [16]byte(r.cluster) || epoch != r.epoch || isClient(from.Node) {
 		return false
 	}
 	member, ok := r.peer(raftlog.NodeID(from.Node))
@@ -293,6 +293,10 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 		return n.answerProbe(from, direct)
 	case method == relayMethod && !n.cfg.NoRelay:
 		return n.relayCall(ctx, from, req)
+	case method == clientMethod && p == nil:
+		return nil, raftlog.Retry(n.cfg.ErrNotReady)
+	case method == clientMethod:
+		return p.Meta.HandleCall(ctx, raftlog.NodeID(from.Node), metastore.MethodMirror, req)
 	case prefix == "member" && p == nil:
 		n.recordContact(from)
 		return membership.Unconfigured(n.cfg.Nonce), nil
@@ -302,7 +306,7 @@ func (n *Network) route(ctx context.Context, from transport.Peer, direct bool, m
 	case p == nil:
 		n.recordContact(from)
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
-	case !n.known(from):
+	case !n.serves(from):
 		return nil, raftlog.Retry(n.cfg.ErrNotReady)
 	case method == status.Method:
 		return n.cfg.Report().Encode()
@@ -354,7 +358,7 @@ func (n *Network) serve(ctx context.Context, from transport.Peer, method string,
 		return err
 	}
 	p := n.parts.Load()
-	if p == nil || !n.known(from) {
+	if p == nil || !n.serves(from) {
 		return raftlog.Retry(n.cfg.ErrNotReady)
 	}
 	if method == relayMethod && !n.cfg.NoRelay {

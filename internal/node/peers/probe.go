@@ -55,7 +55,8 @@ type prober struct {
 		round    uint64
 		links    links
 		contacts map[raftlog.NodeID]contact
-		early    map[raftlog.NodeID]bool // true: to be probed now; false: that was done in this round
+		clients  map[raftlog.NodeID]uint64 // the round of each one's last probe
+		early    map[raftlog.NodeID]bool   // true: to be probed now; false: that was done in this round
 
 		disk         metastore.Impairment // of this node
 		stalledUntil uint64               // round
@@ -124,6 +125,7 @@ func (n *Network) dueProbes(newRound bool) (due []path) {
 		p.mu.round++
 		due = p.mu.links.nextRound(p.mu.round + uint64(r.self))
 		clear(p.mu.early)
+		p.forgetClientsLocked()
 		n.abandonSilentLocked()
 	}
 	for node, now := range p.mu.early {
@@ -237,6 +239,9 @@ func (n *Network) answerProbe(from transport.Peer, direct bool) ([]byte, error) 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	reply := probeReply{node: r.self, disk: p.mu.disk}
+	if isClient(from.Node) && n.serves(from) {
+		p.noteClientLocked(node)
+	}
 	if l := p.mu.links[node]; l != nil && member && direct {
 		p.mu.contacts[node] = contact{from.Process, p.mu.round}
 		if _, done := p.mu.early[node]; !l.up() && !done { // it may have just started
@@ -288,8 +293,10 @@ func (n *Network) Links() (all []Link) {
 		}
 		byName[k.Peer] = k
 	}
-	delete(byName, "")         // no longer a member
-	delete(byName, n.cfg.Name) // this node's predecessor
+	delete(byName, "") // no longer a member
+	if r := n.roster.Load(); r == nil || !isClient(uint64(r.self)) {
+		delete(byName, n.cfg.Name) // this node's predecessor
+	}
 	return slices.SortedFunc(maps.Values(byName), func(a, b Link) int { return strings.Compare(a.Peer, b.Peer) })
 }
 

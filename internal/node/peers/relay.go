@@ -171,8 +171,12 @@ func (n *Network) Relayed() RelayStats {
 }
 
 // reserve takes cost bytes of a target's budget. Topic traffic leaves an eighth of it
-// for probes, heartbeats and metadata. One request of any size always fits.
+// for probes, heartbeats and metadata, and clients leave half. One request of any size
+// always fits.
 func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error) {
+	if isClient(e.origin.Node) {
+		budget /= 2
+	}
 	if strings.HasPrefix(e.method, "topic.") {
 		budget -= budget / 8
 	}
@@ -195,7 +199,7 @@ func (r *relay) reserve(e envelope, cost, budget int) (release func(), err error
 // readdress checks that this node may relay e, and returns the envelope for the second
 // hop and the target's address. The origin is what the transport has authenticated.
 func (n *Network) readdress(from transport.Peer, e envelope) (envelope, string, error) {
-	if n.parts.Load() == nil || e.method != membership.MethodJoin && !n.known(from) {
+	if n.parts.Load() == nil || e.method != membership.MethodJoin && !n.serves(from) {
 		return e, "", raftlog.Retry(n.cfg.ErrNotReady)
 	}
 	if e.to == 0 {

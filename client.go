@@ -1,0 +1,264 @@
+package stele
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/transport"
+)
+
+// ClientConfig configures a client; see [Connect]. Only Addrs is required. The fields that
+// [Config] also has mean the same, and have the same defaults and ranges.
+type ClientConfig struct {
+	// Addrs lists 1 to 64 addresses of members, or of load balancers in front of them. The
+	// client learns the members' own addresses there, and must be able to dial those. It
+	// returns to Addrs if none of them responds.
+	Addrs []string
+	// Cluster is the name of the cluster. The default is "stele".
+	Cluster string
+	// Name appears in logs, metrics and consumer groups. With TLS, it must be among the DNS
+	// names of the certificate. Any number of clients may share it. The default is "client".
+	Name string
+
+	// Dialer replaces net.Dialer.
+	Dialer func(ctx context.Context, network, addr string) (net.Conn, error)
+	// TLS and Secret authenticate the client, as they do a member.
+	TLS    *TLS
+	Secret []byte
+	// ClientTLS is the alternative to TLS if the members set Config.ServerTLS.
+	ClientTLS *tls.Config
+	// Transport replaces the built-in TCP transport. It need not accept connections. The
+	// client starts it, and closes it. If Connect fails, the caller should close it.
+	Transport transport.Transport
+
+	// Logger or LogHandler receives the client's log. By default, nothing is logged.
+	Logger     *zap.Logger
+	LogHandler slog.Handler
+	// Events holds optional callbacks. A client calls ReadinessChanged, NodeFailed,
+	// MemberChanged and those of topics.
+	Events Events
+	// Trace, if not nil, is called at the start of each [Operation].
+	Trace topic.Trace
+	// Validate is called for each record that the client writes. The members do not apply
+	// their own Config.Validate to those records.
+	Validate topic.Validator
+	// Metrics, if not nil, is where the client registers its metrics. Clients that share a
+	// registry need different names.
+	Metrics prometheus.Registerer
+
+	// CallTimeout limits one request to a member. Default 10 s.
+	CallTimeout time.Duration
+	// MemoryBytes sizes the buffers of producers, readers and the transport, which are
+	// allocated as needed. Default 512 MiB.
+	MemoryBytes int64
+	// DeleteGrace is the grace period of DeleteTopic calls without [WithGrace].
+	DeleteGrace time.Duration
+}
+
+// config returns the equivalent Config, with defaults.
+func (c *ClientConfig) config() (Config, error) {
+	cfg := Config{
+		Cluster: c.Cluster, Name: cmp.Or(c.Name, "client"), Join: c.Addrs,
+		Dialer: c.Dialer, TLS: c.TLS, Secret: c.Secret, ServerTLS: c.ClientTLS, ClientTLS: c.ClientTLS, Transport: c.Transport,
+		Logger: c.Logger, LogHandler: c.LogHandler, Events: c.Events, Trace: c.Trace, Validate: c.Validate, Metrics: c.Metrics,
+		CallTimeout: c.CallTimeout, MemoryBytes: c.MemoryBytes, DeleteGrace: c.DeleteGrace,
+	}.withDefaults()
+	switch n := len(c.Addrs); {
+	case n < 1 || n > maxJoin:
+		return cfg, &ConfigError{"Addrs", n, fmt.Sprintf("1 to %d addresses", maxJoin)}
+	case storage.ValidateName(cfg.Cluster) != nil:
+		return cfg, &ConfigError{"Cluster", cfg.Cluster, nameRule}
+	case storage.ValidateName(cfg.Name) != nil:
+		return cfg, &ConfigError{"Name", cfg.Name, nameRule}
+	case cfg.LogHandler != nil:
+		return cfg, &ConfigError{"LogHandler", fmt.Sprintf("%T", cfg.LogHandler), "nil when Logger is set"}
+	}
+	for i, addr := range c.Addrs {
+		if !cfg.checkAddr(addr) {
+			return cfg, &ConfigError{fmt.Sprintf("Addrs[%d]", i), addr, dialableRule}
+		}
+	}
+	return cfg, cmp.Or(cfg.validateSecurity(), cfg.validateRanges())
+}
+
+// MemberOnlyError reports that a call needs a member of the cluster, and was made on a
+// client; see [Connect]. The outcome is Refused.
+type MemberOnlyError struct {
+	Call string // such as "Node.Accept"
+}
+
+func (e *MemberOnlyError) Error() string {
+	return fmt.Sprintf("stele: %s needs a member of the cluster, but this node is a client", e.Call)
+}
+
+// Unwrap makes the error match ErrRefused.
+func (e *MemberOnlyError) Unwrap() error { return ErrRefused }
+
+// Connect starts a client: a Node that is not a member of the cluster. It has no disk, holds
+// no replicas and accepts no connections, so it can start and die at any time without
+// affecting the cluster. The caller must stop it with Close or Abort.
+//
+// A client runs producers, readers, consumers, queues and transactions, and manages topics,
+// with the same guarantees as a member. Accept, the quarantine and the calls that manage
+// members and replicas fail with a *MemberOnlyError.
+//
+// Connect returns once the client has the cluster's metadata. It retries until ctx ends, or
+// for 30 seconds if ctx has no deadline; ctx bounds only the call. The client then reconnects
+// by itself, except after a forced recovery, when it fails with an *EpochFencedError.
+//
+// Errors include *ConfigError, *TLSError, ErrNotReady with the reason for each address, and
+// *ClusterVersionError below cluster version 5. If every address rejects the client's
+// credentials or cluster name, Connect fails at once with the outcome Refused.
+func Connect(ctx context.Context, config ClientConfig) (*Node, error) {
+	if err := checkContext(ctx, "Connect"); err != nil {
+		return nil, err
+	}
+	cfg, err := config.config()
+	if err != nil {
+		return nil, err
+	}
+	cfg.Logger = cfg.Logger.With(zap.String("node", cfg.Name))
+	guard := cfg.guardHostCode()
+	n := &Node{
+		cfg: cfg, guard: guard, clock: clock.System(), log: cfg.Logger, disk: newDiskWatch(), closed: make(chan struct{}),
+		process: newProcessID(), client: &storage.Identity{Node: peers.NewClientID()},
+	}
+	n.ctx, n.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	n.events = newEventLoop(n)
+	n.net = n.newNetwork()
+	if err := n.connect(ctx); err != nil {
+		n.cancel()
+		return nil, withStartupOutcome(err)
+	}
+	n.events.start()
+	return n, nil
+}
+
+// connect starts a client's network and opens its components.
+func (n *Node) connect(ctx context.Context) (err error) {
+	if n.net.Transport, err = n.cfg.transport(n.net.NameAt); err != nil {
+		return err
+	}
+	client := peers.NewClient(n.net, n.cfg.Join)
+	if err := n.net.Transport.Start(n.identity(0), client); err != nil {
+		return fmt.Errorf("stele: start the network: %w", err)
+	}
+	p := &parts{}
+	defer func() {
+		if err == nil {
+			return
+		}
+		if p.topics != nil {
+			_ = p.topics.Close() // it has no callbacks to wait for
+		}
+		if p.meta != nil {
+			_ = p.meta.Close() // a mirror's Close does not fail
+		}
+		err = errors.Join(err, n.net.Close())
+	}()
+	if p.meta, err = n.openMirror(ctx, client); err != nil {
+		return err
+	}
+	n.client.ClusterID, _ = p.meta.Mirrored()
+	n.client.Epoch = p.meta.Epoch()
+	n.net.Transport.SetIdentity(n.identity(client.Join(n.client.Node, p.meta)))
+	if p.topics, err = topic.Open(topic.Config{
+		Meta: p.meta, Node: n.client.Node, Caller: n.net, Streamer: peers.TopicStreams{Net: n.net}, Clock: n.clock,
+		CallTimeout: n.cfg.CallTimeout, Logger: n.log.Named("topic"), Trace: n.cfg.Trace, Validate: n.cfg.Validate,
+		DeleteGrace: n.cfg.DeleteGrace, MaxPendingBytes: n.cfg.limits().Pending,
+	}); err != nil {
+		return err
+	}
+	n.openServices(p)
+	n.events.setBaseline(p.meta.Topics(), n.members(p))
+	n.parts.Store(p)
+	if n.unregisterMetrics, err = n.registerMetrics(); err != nil {
+		return err
+	}
+	n.running.Go(func() { n.net.Probe(n.ctx) })
+	n.running.Go(func() { _ = n.followMembers(n.ctx, p, n.client.Node) }) // until the node closes
+	n.running.Go(func() { n.watchFailure(p) })
+	n.running.Go(func() {
+		if _, ok := n.net.WaitFenced(n.ctx); ok {
+			n.fail(n.net.Fenced())
+		}
+	})
+	n.log.Info("connected as a client", zap.Stringer("cluster_id", n.client.ClusterID))
+	return nil
+}
+
+func (n *Node) openMirror(ctx context.Context, client *peers.Client) (*metastore.Store, error) {
+	bounded := ctx
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		bounded, cancel = clock.WithTimeout(ctx, n.clock, defaultWait)
+		defer cancel()
+	}
+	meta, err := metastore.OpenMirror(bounded, metastore.Config{
+		Caller: client, Clock: n.clock, Logger: n.log.Named("metastore"), ProposeTimeout: n.cfg.CallTimeout,
+	})
+	switch {
+	case err == nil:
+		return meta, nil
+	case OutcomeOf(err) == OutcomeRefused:
+		return nil, fmt.Errorf("stele: connect: %w", err)
+	case ctx.Err() != nil:
+		return nil, fmt.Errorf("%w: connect: %w: %w", ErrNotReady, err, ctx.Err())
+	}
+	return nil, fmt.Errorf("%w: connect: %w", ErrNotReady, err)
+}
+
+// clientFencedError is an EpochFencedError with the advice for a client.
+type clientFencedError struct{ cause EpochFencedError }
+
+func (e *clientFencedError) Error() string {
+	return fmt.Sprintf("stele: fenced: a forced recovery took the cluster from epoch %d to %d, and may have reused offsets: close the client and connect again",
+		e.cause.Epoch, e.cause.Current)
+}
+
+func (e *clientFencedError) Unwrap() error { return &e.cause }
+
+// ids returns the IDs of the node and its cluster.
+func (n *Node) ids() storage.Identity {
+	if n.client != nil {
+		return *n.client
+	}
+	return n.store.Identity()
+}
+
+// requireMember returns a *MemberOnlyError if n is a client.
+func (n *Node) requireMember(call string) error {
+	if n.client != nil {
+		return &MemberOnlyError{call}
+	}
+	return nil
+}
+
+// clientReadiness reports whether a client is in contact with a member that knows the
+// metadata leader.
+func (n *Node) clientReadiness(meta *metastore.Store, leader raftlog.NodeID) Readiness {
+	if leader != 0 {
+		return Readiness{Ready, strings.Join(n.net.BrokenLinks(), "; ")}
+	}
+	reason := "no member that knows the metadata leader has responded lately"
+	if _, err := meta.Mirrored(); err != nil {
+		reason += ": " + err.Error()
+	}
+	return Readiness{NoLeader, reason}
+}

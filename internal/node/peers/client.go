@@ -1,0 +1,187 @@
+package peers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/stelelog/stele/membership"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/transport"
+)
+
+// A client is a node that is not a member. It picks a random node ID from a range that
+// members never reach, and only dials. It probes the members like a member, which lets it
+// abandon calls to a dead one and use a relay, and lets them count it. They store nothing
+// else about it.
+
+const (
+	// clientMethod is metastore.MethodMirror for a client that knows only an address.
+	// Releases without clients pass the prefix "member" on even if a stranger calls, and
+	// so reject it as unsupported.
+	clientMethod = "member.client"
+	// clientPrefix is the top byte of clients' node IDs. A member's would have it after
+	// 65,280 forced recoveries.
+	clientPrefix = 0xFF << 56
+	// clientRounds is the number of rounds after its last probe in which a client counts.
+	clientRounds = 5
+	// maxClients bounds the clients that a member counts. Further ones are served too.
+	maxClients = 1 << 16
+)
+
+// NewClientID returns a node ID for a client.
+func NewClientID() raftlog.NodeID { return raftlog.NodeID(clientPrefix | rand.Uint64()>>8) }
+
+func isClient(node uint64) bool { return node&clientPrefix == clientPrefix }
+
+// The member's side.
+
+// serves reports whether a peer may send requests: it is a member, or a client of this
+// cluster and recovery epoch.
+func (n *Network) serves(from transport.Peer) bool {
+	if !isClient(from.Node) {
+		return n.known(from)
+	}
+	r := n.roster.Load()
+	epoch, _ := epochOf(from)
+	return r != nil && from.ClusterID == [16]byte(r.cluster) && epoch == r.epoch
+}
+
+// checkClientEpoch is checkEpoch for a client. Unlike a member, it cannot fence this node,
+// and its rejection needs no operator.
+func (n *Network) checkClientEpoch(from transport.Peer, r *roster) error {
+	switch epoch, planTag := epochOf(from); {
+	case epoch < r.epoch:
+		return n.cfg.FencedError(Fencing{Epoch: epoch, Current: r.epoch})
+	case epoch > r.epoch, planTag != 0 && r.planTag.Load() != 0 && planTag != r.planTag.Load():
+		return raftlog.Retry(fmt.Errorf("stele: %q did not take part in the client's forced recovery to epoch %d", r.cfg.Name, epoch))
+	}
+	return nil
+}
+
+// noteClientLocked records a client's probe.
+func (p *prober) noteClientLocked(node raftlog.NodeID) {
+	if p.mu.clients == nil {
+		p.mu.clients = map[raftlog.NodeID]uint64{}
+	}
+	if _, known := p.mu.clients[node]; known || len(p.mu.clients) < maxClients {
+		p.mu.clients[node] = p.mu.round
+	}
+}
+
+// forgetClientsLocked drops the clients that have fallen silent.
+func (p *prober) forgetClientsLocked() {
+	for node, round := range p.mu.clients {
+		if p.mu.round-round > clientRounds {
+			delete(p.mu.clients, node)
+		}
+	}
+	if len(p.mu.clients) == 0 {
+		p.mu.clients = nil
+	}
+}
+
+// Clients returns the number of clients that have probed this node in the last few seconds.
+func (n *Network) Clients() int {
+	n.prober.mu.Lock()
+	defer n.prober.mu.Unlock()
+	return len(n.prober.mu.clients)
+}
+
+// The client's side.
+
+// A Client is the metastore.Caller of a client. It sends the calls for node 0 to the
+// configured addresses, and moves on to the next after a failure. It is also the client's
+// transport.Handler, for transports that accept connections, and rejects everything.
+type Client struct {
+	net   *Network
+	addrs []string
+
+	mu   sync.Mutex
+	next int
+	errs []error // of the last call to each address
+}
+
+// NewClient returns a Client that tries addrs in random order, so that clients spread over
+// the members.
+func NewClient(n *Network, addrs []string) *Client {
+	c := &Client{net: n, addrs: slices.Clone(addrs), errs: make([]error, len(addrs))}
+	rand.Shuffle(len(addrs), func(i, j int) { c.addrs[i], c.addrs[j] = c.addrs[j], c.addrs[i] })
+	return c
+}
+
+// Join records the cluster that meta mirrors, and returns the client's plan tag.
+func (c *Client) Join(self raftlog.NodeID, meta *metastore.Store) (planTag uint64) {
+	place := membership.Joined{Node: self, Epoch: meta.Epoch()}
+	place.ClusterID, _ = meta.Mirrored()
+	c.net.Join(place, membership.State{}, [][]metastore.Member{meta.Members()})
+	for _, past := range meta.Recoveries() {
+		if past.Epoch == place.Epoch {
+			planTag = tagOfPlan(past.Plan)
+		}
+	}
+	c.net.roster.Load().planTag.Store(planTag)
+	return planTag
+}
+
+// Call implements metastore.Caller.
+func (c *Client) Call(ctx context.Context, to raftlog.NodeID, method string, req []byte) ([]byte, error) {
+	if to != 0 || method != metastore.MethodMirror {
+		return c.net.Call(ctx, to, method, req)
+	}
+	c.mu.Lock()
+	i := c.next
+	c.mu.Unlock()
+	response, err := c.net.CallAddr(ctx, c.addrs[i], clientMethod, req)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.errs[i] = err; err == nil {
+		return response, nil
+	}
+	c.next = (i + 1) % len(c.addrs)
+	if errors.As(err, new(*metastore.UnsupportedError)) {
+		low := &metastore.ClusterVersionError{Needs: 5, Has: 4, Behind: []string{c.addrs[i]}}
+		return nil, fmt.Errorf("%s runs release 0.2.0 or older, which serves no clients: %w", c.addrs[i], low)
+	}
+	return nil, summarize(c.addrs, c.errs)
+}
+
+// summarize returns one error for the last calls to addrs. It is Refused, and matches
+// *transport.HandshakeError, if all of them rejected the handshake.
+func summarize(addrs []string, errs []error) error {
+	var reasons []string
+	var handshake *transport.HandshakeError
+	rejected := 0
+	for i, err := range errs {
+		if _, explained := errors.AsType[*noResponseError](err); explained {
+			reasons = append(reasons, err.Error())
+		} else if err != nil {
+			reasons = append(reasons, addrs[i]+": "+err.Error())
+		}
+		if errors.As(err, &handshake) {
+			rejected++
+		}
+	}
+	text := strings.Join(reasons, "; ")
+	if rejected == len(addrs) {
+		return raftlog.Refused(&noResponseError{text, handshake})
+	}
+	return raftlog.Retry(errors.New(text))
+}
+
+var errClient = raftlog.Refused(errors.New("stele: this node is a client, and serves no requests"))
+
+func (*Client) HandleFrame(transport.Peer, transport.Class, []byte) {}
+
+func (*Client) HandleCall(context.Context, transport.Peer, string, []byte) ([]byte, error) {
+	return nil, codedError{errClient, codeOf(errClient)}
+}
+
+func (*Client) HandleStream(context.Context, transport.Peer, string, transport.Stream) error {
+	return codedError{errClient, codeOf(errClient)}
+}

@@ -1,0 +1,358 @@
+package metastore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+)
+
+const (
+	// mirrorWait is how long a member holds a mirror's request if there is no news.
+	mirrorWait = 2 * time.Second
+	// mirrorPause is the least time between two such requests. It merges bursts of changes.
+	mirrorPause = 20 * time.Millisecond
+	// mirrorMaxPause bounds the delay after failed requests.
+	mirrorMaxPause = 500 * time.Millisecond
+	// minTombstones is the number of deleted topics that a mirror remembers, at least.
+	minTombstones = 4096
+)
+
+var errMirror = raftlog.Refused(errors.New("metastore: a mirror has no replica of the metadata"))
+
+// A mirror keeps a Store's catalog up to date by asking members. It takes the place of
+// the raft group, so that reads and proposals run the same code as on a member.
+//
+// Updates may arrive from different members and in any order. One is applied only if it
+// is newer than the catalog, which therefore always equals the state at some applied
+// index, and never goes back.
+type mirror struct {
+	s *Store
+
+	mu struct {
+		sync.Mutex
+		loaded  bool           // the Caller can resolve members from now on
+		source  raftlog.NodeID // the member to ask; 0 leaves the choice to the Caller
+		term    raftlog.Term
+		leader  raftlog.ReplicaID
+		contact time.Time // of the last response from a member that knew the leader
+		err     error     // of the last request
+	}
+
+	// Recent and older deletions, with the topics' names if known. Guarded by machine.mu.
+	tombstones [2]map[raftlog.Incarnation]string
+}
+
+// OpenMirror returns a Store for a node that is not a member. It has no disk and no raft
+// replica: it keeps the topics and members in memory, and polls a member for changes. It
+// is for package stele, and requires cluster version 5.
+//
+// Of config, it requires Caller and uses Clock, Rand, Logger and the timeouts. The Caller
+// must accept node ID 0, for a member of its choice.
+//
+// OpenMirror returns once it has the metadata. It retries until ctx ends or a call is
+// refused, and then returns the last error. A mirror proposes changes and reads at all
+// three consistency levels, except for settings, loads, members' tombstones and proofs.
+// It reports no leader after ContactTimeout without news of one. It serves no calls.
+func OpenMirror(ctx context.Context, config Config) (*Store, error) {
+	if config = config.withDefaults(); config.Caller == nil {
+		return nil, invalid("Config.Caller", "", "not nil")
+	}
+	s := &Store{config: config, machine: &machine{newest: config.Newest, log: config.Logger}, failed: make(chan struct{})}
+	s.machine.mu.catalog = &catalog{names: map[string]*Topic{}, topics: map[raftlog.Incarnation]*Topic{}}
+	s.lifetime, s.stop = context.WithCancelCause(context.Background())
+	s.gate = &gate{open: make(chan struct{})}
+	close(s.gate.open)
+	m := &mirror{s: s}
+	s.mirror = m
+	s.group.set(m)
+	if err := m.load(ctx); err != nil {
+		s.stop(ErrClosed)
+		return nil, err
+	}
+	m.mu.loaded = true // no other goroutine has m yet
+	s.running.Go(m.follow)
+	return s, nil
+}
+
+// IsMirror reports whether s was opened with [OpenMirror].
+func (s *Store) IsMirror() bool { return s.mirror != nil }
+
+// Mirrored returns the ID of the cluster that a mirror follows, and the error of its last
+// request to a member, if any. It returns zero values if s is not a mirror.
+func (s *Store) Mirrored() (id raftlog.ClusterID, err error) {
+	if s.mirror == nil {
+		return id, nil
+	}
+	s.machine.read(func(c *catalog) { id = c.cluster.ID })
+	s.mirror.mu.Lock()
+	defer s.mirror.mu.Unlock()
+	return id, s.mirror.mu.err
+}
+
+// load gets the first copy of the metadata.
+func (m *mirror) load(ctx context.Context) (last error) {
+	for failures := 1; ; failures++ {
+		_, err := m.ask(ctx, mirrorRequest{}, m.patience(failures))
+		if err == nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+			return err
+		}
+		// A low cluster version explains more than the next address being down.
+		if low := new(*ClusterVersionError); last == nil || errors.As(err, low) || ctx.Err() == nil && !errors.As(last, low) {
+			last = err
+		}
+		if clock.Sleep(ctx, m.s.config.Clock, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
+			return retriable(last)
+		}
+	}
+}
+
+// follow polls for changes until the store is closed.
+func (m *mirror) follow() {
+	s, connected := m.s, true
+	for failures := 1; ; {
+		m.mu.Lock()
+		q := mirrorRequest{term: m.mu.term, leader: m.mu.leader}
+		m.mu.Unlock()
+		if failures == 1 {
+			q.wait = min(mirrorWait, s.config.ContactTimeout/3)
+		}
+		_, err := m.ask(s.lifetime, q, q.wait+m.patience(failures))
+		if failures++; err == nil {
+			failures = 1
+		}
+		if now := m.Status().Leader != 0; now != connected && s.lifetime.Err() == nil {
+			if connected = now; connected {
+				s.config.Logger.Info("in contact with the cluster again")
+			} else {
+				s.config.Logger.Warn("lost contact with the cluster", zap.Error(err))
+			}
+			s.leaderMayHaveChanged()
+		}
+		if clock.Sleep(s.lifetime, s.config.Clock, backoff.Nth(failures-1, mirrorPause, mirrorMaxPause), nil) != nil {
+			return
+		}
+	}
+}
+
+// patience returns the timeout of the nth attempt in a row. It grows, because a complete
+// update may be large.
+func (m *mirror) patience(n int) time.Duration {
+	c := &m.s.config
+	return backoff.Nth((n-1)/3, c.AttemptTimeout, max(c.AttemptTimeout, c.ProposeTimeout))
+}
+
+// ask sends one request and applies the update, whose index it returns. After a failure, the
+// next request goes to another member.
+func (m *mirror) ask(ctx context.Context, q mirrorRequest, timeout time.Duration) (raftlog.Index, error) {
+	m.mu.Lock()
+	source := m.mu.source
+	m.mu.Unlock()
+	bounded, cancel := clock.WithTimeout(ctx, m.s.config.Clock, timeout)
+	defer cancel()
+	defer context.AfterFunc(m.s.lifetime, cancel)()
+	q.since = m.s.machine.applied().Index
+	u, err := m.fetch(bounded, source, q)
+	if err == nil {
+		err = m.apply(u)
+	}
+	if err == nil {
+		err = m.noteLeader(u)
+	}
+	if err == nil {
+		return u.index, nil
+	}
+	if ctx.Err() == nil {
+		next := nextSource(m.s.Members(), source, rand.Int())
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.mu.err = err; m.mu.loaded && m.mu.source == source {
+			m.mu.source = next
+		}
+	}
+	return 0, err
+}
+
+func (m *mirror) fetch(ctx context.Context, source raftlog.NodeID, q mirrorRequest) (*mirrorUpdate, error) {
+	response, err := m.s.config.Caller.Call(ctx, source, MethodMirror, q.encode())
+	if err != nil {
+		return nil, withCause(ctx, err)
+	}
+	u, err := decodeMirrorUpdate(response)
+	switch {
+	case err != nil:
+		return nil, raftlog.Retry(fmt.Errorf("metastore: %s response: %s", MethodMirror, err.Error()))
+	case u.refusal != nil:
+		return nil, u.refusal
+	}
+	return u, nil
+}
+
+// nextSource returns the member to ask after failed, in the order of their IDs. After the
+// last comes 0, in case that all have moved, and then a random one. It skips members that
+// are down.
+func nextSource(members []Member, failed raftlog.NodeID, random int) raftlog.NodeID {
+	members = slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.Node <= failed || m.Liveness.Down() })
+	switch {
+	case len(members) == 0:
+		return 0
+	case failed == 0:
+		return members[random%len(members)].Node
+	}
+	return members[0].Node
+}
+
+// noteLeader records the responder's view of the metadata group. It returns an error if that
+// member is out of touch, so that another is asked.
+func (m *mirror) noteLeader(u *mirrorUpdate) error {
+	m.mu.Lock()
+	if u.leader == 0 || u.term < m.mu.term {
+		m.mu.Unlock()
+		return fmt.Errorf("%w: %v knows no current metadata leader", ErrUnavailable, u.responder)
+	}
+	changed := u.leader != m.leaderLocked()
+	m.mu.term, m.mu.leader, m.mu.contact, m.mu.err = u.term, u.leader, m.s.config.Clock.Now(), nil
+	if m.mu.loaded && m.mu.source == 0 {
+		m.mu.source = u.responder
+	}
+	m.mu.Unlock()
+	if changed {
+		m.s.leaderMayHaveChanged()
+	}
+	return nil
+}
+
+// apply brings the catalog to the update's index, unless it is there already.
+func (m *mirror) apply(u *mirrorUpdate) error {
+	mc := m.s.machine
+	mc.mu.Lock()
+	defer mc.mu.Unlock()
+	c, had := mc.mu.catalog, mc.mu.at.Index
+	if had != 0 && (u.cluster.ID != c.cluster.ID || u.cluster.Epoch != c.cluster.Epoch) {
+		return fmt.Errorf("%w: %v belongs to cluster %v epoch %d", ErrUnavailable, u.responder, u.cluster.ID, u.cluster.Epoch)
+	}
+	if u.index <= had {
+		return nil
+	}
+	deleted := u.deleted
+	if u.complete {
+		kept := make(map[raftlog.Incarnation]bool, len(u.topics))
+		for _, t := range u.topics {
+			kept[t.Incarnation] = true
+		}
+		for i := range c.topics {
+			if !kept[i] {
+				deleted = append(deleted, i)
+			}
+		}
+	}
+	changes := make([]change, 0, len(deleted)+len(u.topics))
+	for _, i := range deleted { // first: a new topic may have the same name
+		m.buryLocked(c, i)
+		changes = append(changes, change{topic: i})
+	}
+	for _, t := range u.topics {
+		c.moves = without(c.moves, func(mv Move) bool { return mv.Incarnation == t.Incarnation })
+		c.put(t)
+		for _, p := range t.Partitions {
+			if p.Target != nil {
+				c.updateMove(t.Incarnation, p)
+			}
+		}
+		changes = append(changes, change{topic: t.Incarnation})
+	}
+	if u.recoveries == nil {
+		u.recoveries = c.recoveries
+	}
+	c.summary = u.summary
+	mc.mu.changeLog.add(u.index, changes)
+	mc.publishLocked(applied{Index: u.index, Conf: u.conf}, u.changedAt > had)
+	return nil
+}
+
+// buryLocked replaces a topic with a tombstone.
+func (m *mirror) buryLocked(c *catalog, i raftlog.Incarnation) {
+	name, _ := m.tombstoneLocked(i)
+	if t := c.topics[i]; t != nil {
+		name = t.Name
+		c.drop(t)
+	}
+	if n := len(m.tombstones[0]); n == 0 || n >= minTombstones {
+		m.tombstones = [2]map[raftlog.Incarnation]string{{}, m.tombstones[0]}
+	}
+	m.tombstones[0][i] = name
+}
+
+func (m *mirror) tombstoneLocked(i raftlog.Incarnation) (name string, ok bool) {
+	if name, ok = m.tombstones[0][i]; !ok {
+		name, ok = m.tombstones[1][i]
+	}
+	return name, ok
+}
+
+// deleted is TopicByIncarnation for a topic that is not in the catalog.
+func (m *mirror) deleted(i raftlog.Incarnation) (Topic, error) {
+	var name string
+	var ok bool
+	m.s.machine.read(func(*catalog) { name, ok = m.tombstoneLocked(i) })
+	if !ok {
+		return Topic{}, m.s.absent(i.String())
+	}
+	return Topic{Name: name, Incarnation: i, State: TopicDeleted}, nil
+}
+
+// reach brings the catalog to index. The polls of follow would not: they wait for changes
+// that concern watchers.
+func (m *mirror) reach(ctx context.Context, index raftlog.Index) error {
+	for s := m.s; s.machine.applied().Index < index; {
+		if _, err := m.ask(ctx, mirrorRequest{atLeast: index}, s.config.AttemptTimeout); err != nil && s.pause(ctx, nil) != nil {
+			if cause := s.stopped(); cause != nil {
+				return raftlog.Retry(cause)
+			}
+			return raftlog.Retry(context.Cause(ctx))
+		}
+	}
+	return nil
+}
+
+// ReadIndex implements group. The catalog has reached the index when it returns.
+func (m *mirror) ReadIndex(ctx context.Context) (raftlog.Index, error) {
+	return m.ask(ctx, mirrorRequest{linearizable: true}, m.s.config.AttemptTimeout)
+}
+
+// Status implements group.
+func (m *mirror) Status() raftlog.Status {
+	at := m.s.machine.applied()
+	st := raftlog.Status{Group: raftlog.MetadataGroup, Applied: at.Index, Conf: at.Conf}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	st.Term, st.Leader = m.mu.term, m.leaderLocked()
+	return st
+}
+
+func (m *mirror) leaderLocked() raftlog.ReplicaID {
+	if c := &m.s.config; c.Clock.Now().Sub(m.mu.contact) > c.ContactTimeout {
+		return 0
+	}
+	return m.mu.leader
+}
+
+func (*mirror) ProposeIn(_ raftlog.Term, _ []byte, done func(raftlog.Proposal)) {
+	done(raftlog.Proposal{Err: &raftlog.NotLeaderError{Group: raftlog.MetadataGroup}})
+}
+
+func (*mirror) State(context.Context) (raftlog.ReplicaState, error) {
+	return raftlog.ReplicaState{}, errMirror
+}
+
+func (*mirror) UpdatePeers(map[raftlog.ReplicaID]raftlog.NodeID) {}
+func (*mirror) TrimLog(raftlog.Index, int64, int64) error        { return errMirror }

@@ -1,0 +1,238 @@
+package metastore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/raftlog"
+)
+
+// MethodMirror is the call that updates a mirror; see [OpenMirror]. The member keeps
+// nothing between calls, and any member can continue where another left off.
+//
+// Notation and records are those of format.go.
+//
+//	request   version:1 since linearizable:bool at-least wait-ms term leader
+//	response  version:1 refused:bool (has n name:str | update)
+//	update    responder term leader index changed-at cluster newest conf
+//	          n (member-record liveness)
+//	          n (epoch recovery)
+//	          complete:bool n (incarnation:id topic-record n partition) n deleted:id
+//
+// since is the applied index that the mirror has, or 0. The update holds the state at
+// index: all members, and the topics that changed after since. If complete is set, it
+// holds all topics instead. Recoveries are omitted unless changed-at, the index of the
+// last change that wakes watchers, is after since. leader is a replica ID, or 0.
+//
+// The member responds once it has applied at-least, after a linearizable read if one is
+// requested. It then waits up to wait-ms while there is no news: nothing has changed after
+// since, and it has the request's term and leader.
+//
+// A member refuses below cluster version 5, and names those that hold the version back.
+const MethodMirror = "meta.mirror"
+
+const (
+	mirrorVersion    = 1
+	versionOfMirrors = 5
+	maxMirrorWait    = time.Minute
+)
+
+type mirrorRequest struct {
+	since, atLeast raftlog.Index
+	linearizable   bool
+	wait           time.Duration
+	term           raftlog.Term
+	leader         raftlog.ReplicaID
+}
+
+func (q mirrorRequest) encode() []byte {
+	b := codec.AppendBool(appendUint([]byte{mirrorVersion}, uint64(q.since)), q.linearizable)
+	b = appendUint(appendUint(b, uint64(q.atLeast)), uint64(q.wait.Milliseconds()))
+	return appendUint(appendUint(b, uint64(q.term)), uint64(q.leader))
+}
+
+func decodeMirrorRequest(b []byte) (q mirrorRequest, err error) {
+	d := newDecoder(b)
+	d.Version(mirrorVersion)
+	q.since, q.linearizable, q.atLeast = raftlog.Index(d.Uvarint()), d.Bool(), raftlog.Index(d.Uvarint())
+	q.wait = time.Duration(d.UvarintMax(uint64(maxMirrorWait.Milliseconds()))) * time.Millisecond
+	q.term, q.leader = raftlog.Term(d.Uvarint()), raftlog.ReplicaID(d.Uvarint())
+	return q, d.End()
+}
+
+// A mirrorUpdate takes any state from the request's since to the state at index.
+type mirrorUpdate struct {
+	refusal *ClusterVersionError // if set, the other fields are not
+
+	responder        raftlog.NodeID
+	term             raftlog.Term
+	leader           raftlog.ReplicaID
+	index, changedAt raftlog.Index
+	conf             raftlog.ConfState
+	summary          // without nextReplica
+	complete         bool
+	topics           []*Topic
+	deleted          []raftlog.Incarnation
+}
+
+func (u *mirrorUpdate) encode() []byte {
+	b := codec.AppendBool([]byte{mirrorVersion}, u.refusal != nil)
+	if e := u.refusal; e != nil {
+		b = appendUint(appendUint(b, e.Has), uint64(len(e.Behind)))
+		for _, name := range e.Behind {
+			b = codec.AppendBytes(b, name)
+		}
+		return b
+	}
+	for _, v := range [...]uint64{uint64(u.responder), uint64(u.term), uint64(u.leader), uint64(u.index), uint64(u.changedAt)} {
+		b = appendUint(b, v)
+	}
+	b = appendConf(appendUint(append(b, u.cluster.encode()...), uint64(u.newest)), u.conf)
+	b = appendUint(b, uint64(len(u.members)))
+	for _, m := range u.members {
+		b = appendLiveness(append(b, encodeMember(m)...), m.Liveness)
+	}
+	b = appendUint(b, uint64(len(u.recoveries)))
+	for _, r := range u.recoveries {
+		b = append(appendUint(b, r.Epoch), r.encode()...)
+	}
+	b = appendUint(codec.AppendBool(b, u.complete), uint64(len(u.topics)))
+	for _, t := range u.topics {
+		b = appendUint(append(append(b, t.Incarnation[:]...), t.head().encode()...), uint64(len(t.Partitions)))
+		for _, p := range t.Partitions {
+			b = appendPartition(b, p)
+		}
+	}
+	b = appendUint(b, uint64(len(u.deleted)))
+	for _, i := range u.deleted {
+		b = append(b, i[:]...)
+	}
+	return b
+}
+
+func decodeMirrorUpdate(b []byte) (*mirrorUpdate, error) {
+	d, u := newDecoder(b), &mirrorUpdate{}
+	if d.Version(mirrorVersion); d.Bool() {
+		u.refusal = &ClusterVersionError{Needs: versionOfMirrors, Has: d.Uvarint()}
+		for range d.Count(1) {
+			u.refusal.Behind = append(u.refusal.Behind, d.String(maxMemberName))
+		}
+		return u, d.End()
+	}
+	u.responder, u.term, u.leader = raftlog.NodeID(d.Uvarint()), raftlog.Term(d.Uvarint()), raftlog.ReplicaID(d.Uvarint())
+	u.index, u.changedAt = raftlog.Index(d.Uvarint()), raftlog.Index(d.Uvarint())
+	u.cluster, u.newest, u.conf = d.cluster(), d.commandType(), d.conf()
+	for range d.Count(minMemberBytes) {
+		m := d.memberRecord()
+		m.Liveness = d.liveness()
+		u.members = append(u.members, m)
+	}
+	for range d.Count(16) {
+		epoch := d.Uvarint()
+		r := d.recoveryRecord()
+		r.Epoch = epoch
+		u.recoveries = append(u.recoveries, r)
+	}
+	u.complete = d.Bool()
+	for range d.Count(16) {
+		u.topics = append(u.topics, d.topic((*decoder).topicRecord))
+	}
+	for range d.Count(16) {
+		u.deleted = append(u.deleted, d.id16())
+	}
+	return u, d.End()
+}
+
+// serveMirror serves MethodMirror.
+func (s *Store) serveMirror(ctx context.Context, request []byte) ([]byte, error) {
+	if len(request) > 0 && request[0] > mirrorVersion {
+		return nil, &UnsupportedError{Call: MethodMirror}
+	}
+	q, err := decodeMirrorRequest(request)
+	if err != nil {
+		return nil, raftlog.Refused(fmt.Errorf("metastore: %s request: %w", MethodMirror, err))
+	}
+	if !s.AppliedCaughtUp() || s.Failed() != nil {
+		return nil, s.unavailable()
+	}
+	if low, ok := errors.AsType[*ClusterVersionError](s.Require(versionOfMirrors)); ok {
+		return (&mirrorUpdate{refusal: low}).encode(), nil
+	}
+	if host := s.config.Host; host != nil && host.Stalled() > 0 { // it knows a leader, but applies nothing
+		return nil, raftlog.Retry(raftlog.ErrDiskStalled)
+	}
+	if q.linearizable {
+		err = s.Barrier(ctx)
+	}
+	if err == nil {
+		err = s.waitApplied(ctx, max(q.since, q.atLeast))
+	}
+	if err != nil {
+		return nil, err
+	}
+	st := s.awaitNews(ctx, q)
+	if err := s.stopped(); err != nil {
+		return nil, raftlog.Retry(err)
+	}
+	u := s.machine.changesSince(q.since)
+	u.responder, u.term, u.leader = s.config.Node, st.Term, st.Leader
+	return u.encode(), nil
+}
+
+// awaitNews waits up to q.wait for something that the mirror does not know, and returns
+// the status of the metadata group.
+func (s *Store) awaitNews(ctx context.Context, q mirrorRequest) raftlog.Status {
+	ctx, cancel := clock.WithTimeout(ctx, s.config.Clock, q.wait)
+	defer cancel()
+	for m := s.machine; ; {
+		leaderChanged := s.leaderChange()
+		m.mu.Lock()
+		changedAt, changed := m.mu.changedAt, m.mu.changed.Wait()
+		m.mu.Unlock()
+		st := s.group.Status()
+		if q.wait == 0 || changedAt > q.since || st.Term != q.term || st.Leader != q.leader || ctx.Err() != nil || s.stopped() != nil {
+			return st
+		}
+		select {
+		case <-changed:
+		case <-leaderChanged:
+		case <-ctx.Done():
+		case <-s.lifetime.Done():
+		}
+	}
+}
+
+// changesSince returns the update from an applied index to the current one. Its cost is
+// proportional to the number of changes, unless the change log does not reach back that far.
+func (m *machine) changesSince(since raftlog.Index) *mirrorUpdate {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	c, log := m.mu.catalog, &m.mu.changeLog
+	u := &mirrorUpdate{index: m.mu.at.Index, changedAt: m.mu.changedAt, conf: m.mu.at.Conf, summary: c.summary}
+	if u.nextReplica = 0; u.changedAt <= since {
+		u.recoveries = nil
+	}
+	if u.complete = since == 0 || since < log.since; u.complete {
+		u.topics = slices.Collect(maps.Values(c.topics))
+		return u
+	}
+	first, _ := slices.BinarySearch(log.indexes, since+1)
+	listed := map[raftlog.Incarnation]bool{}
+	for _, i := range log.topics[first:] {
+		switch t := c.topics[i]; {
+		case listed[i]:
+		case t != nil:
+			u.topics = append(u.topics, t)
+		default:
+			u.deleted = append(u.deleted, i)
+		}
+		listed[i] = true
+	}
+	return u
+}
