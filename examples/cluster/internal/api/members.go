@@ -7,21 +7,21 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// ClusterAnswer is the cluster as it travels.
+// ClusterAnswer is the JSON form of the cluster's membership.
 type ClusterAnswer struct {
 	ClusterID string       `json:"cluster_id"`
-	Version   uint64       `json:"version"`          // what all members agreed to apply
-	Leader    string       `json:"leader,omitempty"` // of the metadata; empty: none in view
+	Version   uint64       `json:"version"`          // the cluster version
+	Leader    string       `json:"leader,omitempty"` // of the metadata; empty if unknown
 	Members   []MemberInfo `json:"members"`
 	Moves     []MoveInfo   `json:"moves"`
-	Strays    []uint64     `json:"strays,omitempty"` // replicas in the metadata's group that no member is
-	// Local names the node that answered from what it has, asking nobody: it may be old.
+	Strays    []uint64     `json:"strays,omitempty"` // metadata replicas that belong to no member
+	// Local names the responding node if it used only its own state, which may be stale.
 	Local string `json:"local,omitempty"`
-	// Recoveries are those that were forced, by epoch.
+	// Recoveries lists the forced recoveries, sorted by epoch.
 	Recoveries []RecoveryInfo `json:"recoveries,omitempty"`
 }
 
-// BlockInfo is something that keeps a node from leaving.
+// BlockInfo is an obstacle to a decommission.
 type BlockInfo struct {
 	Code   string `json:"code"`
 	Reason string `json:"reason"`
@@ -34,39 +34,38 @@ type MemberInfo struct {
 	Seat      string    `json:"seat"` // voter, learner or none, in the metadata's raft group
 	Observer  bool      `json:"observer,omitempty"`
 	State     string    `json:"state"` // see stateOf
-	Heard     time.Time `json:"heard"` // last, by the clock of whoever led the metadata then
+	Heard     time.Time `json:"heard"` // last heartbeat, by the metadata leader's clock
 	Addr      string    `json:"addr"`
 	Zone      string    `json:"zone,omitempty"`
 	Replicas  int       `json:"replicas"`  // of partitions
-	MovesIn   int       `json:"moves_in"`  // replicas that it is getting
-	MovesOut  int       `json:"moves_out"` // replicas that are to go when others have them
+	MovesIn   int       `json:"moves_in"`  // replicas moving to it
+	MovesOut  int       `json:"moves_out"` // replicas moving off it
 	Departure string    `json:"departure,omitempty"`
-	// Next is what is to be done next for a node that leaves, as far as the node that
-	// answers knows, and what it waits for.
+	// Next describes the next step of the member's decommission, as far as the responding node
+	// knows.
 	Next string `json:"next,omitempty"`
-	// Blocked is what a node that leaves waits for, if that does not come by itself.
+	// Blocked lists the obstacles to the decommission that waiting will not clear.
 	Blocked []BlockInfo `json:"blocked,omitempty"`
 }
 
-// MoveInfo is a replica on its way.
+// MoveInfo is a replica move in progress.
 type MoveInfo struct {
 	Topic     string `json:"topic"`
 	Partition uint32 `json:"partition"`
 	To        string `json:"to"`
-	From      string `json:"from,omitempty"` // empty: none goes in exchange
+	From      string `json:"from,omitempty"` // empty if the move only adds a replica
 }
 
-// DepartureAnswer is where a decommission stands.
+// DepartureAnswer is the progress of a decommission.
 type DepartureAnswer struct {
 	Name      string `json:"name"`
 	ID        uint64 `json:"id"`
 	Departure string `json:"departure"`
-	Replicas  uint64 `json:"replicas"` // of partitions, that are still to be moved off
-	Done      bool   `json:"done"`     // it is no member any more
-	// Next is what is to be done next, as far as the node that answers knows, and what
-	// it waits for.
+	Replicas  uint64 `json:"replicas"` // partition replicas left to move
+	Done      bool   `json:"done"`     // the node has been removed
+	// Next describes the next step, as far as the responding node knows.
 	Next string `json:"next,omitempty"`
-	// Blocked is what it waits for and what does not come by itself.
+	// Blocked lists the obstacles that waiting will not clear.
 	Blocked []BlockInfo `json:"blocked,omitempty"`
 }
 
@@ -79,7 +78,7 @@ type PlanAnswer struct {
 	Blocked []BlockInfo `json:"blocked"`
 }
 
-// StopAnswer says what would lack a caught-up majority if a node stopped now.
+// StopAnswer lists what would lack a caught-up majority if a node stopped now.
 type StopAnswer struct {
 	Safe       bool     `json:"safe"`
 	Reason     string   `json:"reason"`
@@ -94,7 +93,7 @@ func BlocksOf(blocked []stele.Block) (all []BlockInfo) {
 	return all
 }
 
-// seatOf is a seat in one word.
+// seatOf returns the name of a raft role.
 func seatOf(s stele.Seat) string {
 	switch s {
 	case stele.SeatVoter:
@@ -105,8 +104,8 @@ func seatOf(s stele.Seat) string {
 	return "none"
 }
 
-// stateOf says how a member is: alive or dead, how far it is on its way out, and
-// which new life takes its place, if one does.
+// stateOf describes a member: whether it is alive, its decommissioning state, and any member
+// that replaces it.
 func stateOf(l stele.Liveness, successor stele.NodeID) string {
 	switch {
 	case successor != 0:
@@ -121,7 +120,7 @@ func stateOf(l stele.Liveness, successor stele.NodeID) string {
 	return "alive"
 }
 
-// DescribeMembers puts together who is a member and what each holds.
+// DescribeMembers lists the members with their replicas and moves.
 func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Progress) ClusterAnswer {
 	a := ClusterAnswer{ClusterID: c.ID.String(), Version: c.Version, Members: []MemberInfo{}, Moves: []MoveInfo{}, Recoveries: RecoveriesOf(c.Recoveries)}
 	for _, r := range c.Strays {
@@ -178,8 +177,7 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 	return a
 }
 
-// NamesOfMembers are the members' names; of several lives of a name each has its
-// id behind it.
+// NamesOfMembers returns the members' names, with the ID appended if a name is not unique.
 func NamesOfMembers(members []stele.Member) map[stele.NodeID]string {
 	lives, names := map[string]int{}, map[stele.NodeID]string{}
 	for _, m := range members {

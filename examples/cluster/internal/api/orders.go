@@ -1,6 +1,6 @@
 package api
 
-// OrderAnswer is what became of an order.
+// OrderAnswer is the result of an administrative request.
 type OrderAnswer struct {
 	Done string `json:"done"` // a sentence
 }

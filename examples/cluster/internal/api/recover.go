@@ -9,15 +9,15 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// RecoveryInfo is a forced recovery that the cluster went through.
+// RecoveryInfo describes a past forced recovery.
 type RecoveryInfo struct {
-	Epoch      uint64    `json:"epoch"`       // that it began
+	Epoch      uint64    `json:"epoch"`       // the recovery epoch that it started
 	Plan       string    `json:"plan"`        // its plan's id, as recover prints it
-	Planned    time.Time `json:"planned"`     // by the clock of whoever planned it
-	LeftBehind []uint64  `json:"left_behind"` // ids of members that did not come along
-	Forced     int       `json:"forced"`      // partitions that went on from one replica
-	Lost       int       `json:"lost"`        // partitions of which none was left
-	Held       bool      `json:"held"`        // what was set aside may not be destroyed
+	Planned    time.Time `json:"planned"`     // by the clock of the machine that planned it
+	LeftBehind []uint64  `json:"left_behind"` // IDs of the excluded members
+	Forced     int       `json:"forced"`      // partitions that continued from one replica
+	Lost       int       `json:"lost"`        // partitions with no surviving replica
+	Held       bool      `json:"held"`        // the data that it detached may not be removed yet
 }
 
 func RecoveriesOf(recoveries []stele.Recovery) (all []RecoveryInfo) {
@@ -34,7 +34,7 @@ func RecoveriesOf(recoveries []stele.Recovery) (all []RecoveryInfo) {
 	return all
 }
 
-// HeldBy is the epoch of the newest recovery that holds what was set aside; 0: none does.
+// HeldBy returns the epoch of the newest recovery that still keeps detached data, or 0.
 func HeldBy(recoveries []RecoveryInfo) (epoch uint64) {
 	for _, r := range recoveries {
 		if r.Held {
@@ -44,12 +44,12 @@ func HeldBy(recoveries []RecoveryInfo) (epoch uint64) {
 	return epoch
 }
 
-// HeldUntil says of a directory what ends its hold.
+// HeldUntil explains how to release a directory that a recovery keeps.
 func HeldUntil(epoch uint64) string {
 	return fmt.Sprintf("a forced recovery holds it, with all that is set aside, until `cluster recover end-hold -epoch %d`", epoch)
 }
 
-// HoldEnded says what ending the holds up to an epoch did, and what is held still.
+// HoldEnded describes the result of ending the holds up to an epoch, and any that remain.
 func HoldEnded(before []RecoveryInfo, epoch uint64) string {
 	did, left := "no hold was left of", "nothing is held: what was set aside may be destroyed"
 	if slices.ContainsFunc(before, func(r RecoveryInfo) bool { return r.Held && r.Epoch <= epoch }) {

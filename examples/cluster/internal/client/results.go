@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// DecodeResults reads what encodeResults wrote, for n records. Whatever else it
-// is given, it takes nothing for acknowledged: the error is unknown.
+// DecodeResults decodes the response to a produce request of n records. If it is malformed, no
+// record counts as acknowledged and the outcome is unknown.
 func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 	broken := func(format string, args ...any) error {
 		return &RemoteError{stele.OutcomeUnknown, "the answer: " + fmt.Sprintf(format, args...), true}

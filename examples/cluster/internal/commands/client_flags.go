@@ -42,8 +42,8 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 	}
 }
 
-// ask is a command that asks nodes: it parses the arguments, refuses those that wrong
-// has words against, and calls do. It is called when all flags are defined.
+// ask runs a command that sends requests to nodes. It parses the arguments, rejects them if
+// wrong returns a message, and calls do. Call it after defining all flags.
 func (f *flags) ask(args []string, wrong func() string, do func(c *client.Client) error) error {
 	finish := clientFlags(f)
 	if err := f.parse(args, false); err != nil {
@@ -60,7 +60,7 @@ func (f *flags) ask(args []string, wrong func() string, do func(c *client.Client
 	return do(c)
 }
 
-// missing is what is wrong with a flag that has to be given.
+// missing returns the message for a required flag that is absent.
 func missing(flag string, is bool) string {
 	if is {
 		return flag + " is missing"

@@ -81,15 +81,15 @@ const (
 	exitFailed = 1
 	exitUsage  = 2
 	exitUnread = 2 // of inspect
-	exitGone   = 3 // of a node: it is no member any more
-	exitFenced = 4 // of a node: a forced recovery left it behind
-	exitApply  = 6 // of a node: the plan of a forced recovery has to be applied to its directory
-	exitLocal  = 7 // of members: no leader was found, and it shows what one node knows
-	exitBlocks = 5 // of decommission -plan and can-stop: something is in the way
+	exitGone   = 3 // node: it was removed from the cluster
+	exitFenced = 4 // node: a forced recovery excluded it
+	exitApply  = 6 // node: a recovery plan must be applied to its directory
+	exitLocal  = 7 // members: no leader was found, so the output is one node's view
+	exitBlocks = 5 // decommission -plan and can-stop: something blocks it
 )
 
-// usageError is a command line that makes no sense. It was explained already if
-// it has no text.
+// usageError reports an invalid command line. If it has no text, the message was already
+// printed.
 type usageError struct{ text string }
 
 func (e *usageError) Error() string { return e.text }

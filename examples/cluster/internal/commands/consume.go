@@ -27,7 +27,7 @@ that cannot be read is named, and the others are read all the same: then the exi
 status is 1.
 `
 
-// consuming is a run of consume.
+// consuming holds the state of one consume command.
 type consuming struct {
 	client *client.Client
 	topic  string
@@ -35,9 +35,9 @@ type consuming struct {
 	follow bool
 	json   bool
 	errs   io.Writer
-	cancel context.CancelFunc // when enough was printed
+	cancel context.CancelFunc // called when enough records were printed
 
-	mu   sync.Mutex // of what follows: partitions are read side by side
+	mu   sync.Mutex // guards the following; partitions are read concurrently
 	out  *bufio.Writer
 	left int64 // records to print
 	err  error // of out
@@ -74,7 +74,7 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// partitions are those to read.
+// partitions returns the partitions to read.
 func (c *consuming) partitions(ctx context.Context, only int64) ([]uint32, error) {
 	if only >= 0 {
 		return []uint32{uint32(only)}, nil
@@ -99,7 +99,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.left <= 0 {
-			return // it was stopped by that
+			return // the error only reflects the cancellation
 		}
 		bad++
 		last = fmt.Errorf("%s/%d: %w", c.topic, p, err)
@@ -123,7 +123,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 			if err := c.partition(ctx, p); err != nil {
 				failed(p, err)
 				if !client.HasAnswered(err) {
-					break // nobody is there for the others either
+					break // no node responds, so the other partitions would fail too
 				}
 			}
 			if c.enough() {
@@ -139,20 +139,19 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 	return errors.Join(last, c.err, c.out.Flush())
 }
 
-// wanted is how many records are still to be printed.
+// wanted returns the number of records left to print.
 func (c *consuming) wanted() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.left
 }
 
-// enough reports whether all that was asked for is printed.
+// enough reports whether all requested records were printed.
 func (c *consuming) enough() bool {
 	return c.wanted() <= 0
 }
 
-// partition prints one partition. After each piece that any node gave it has
-// the whole timeout again.
+// partition prints one partition. The timeout restarts whenever a node delivers data.
 func (c *consuming) partition(ctx context.Context, partition uint32) error {
 	remote, at := c.client.Fork(), c.from
 	for {
@@ -173,14 +172,13 @@ func (c *consuming) partition(ctx context.Context, partition uint32) error {
 	}
 }
 
-// piece is what became of a stream.
+// piece is the result of reading one response.
 type piece struct {
-	next string // where to go on; empty: it did not begin
+	next string // where to continue; empty if the response did not begin
 	last bool   // there is no more
 }
 
-// stream prints what one node has to give. opening bounds only the time until
-// that begins.
+// stream prints the records of one response. opening limits only the time until it begins.
 func (c *consuming) stream(ctx, opening context.Context, remote *client.Client, addr string, partition uint32, from string) (got piece, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -59,7 +59,7 @@ func runInspect(_ context.Context, args []string, io console) error {
 	return nil
 }
 
-// unreadError says that not all could be read. Nothing of it is damage.
+// unreadError reports that something could not be read, but no corruption was found.
 type unreadError struct{ text string }
 
 func (e *unreadError) Error() string { return e.text }

@@ -56,14 +56,14 @@ func runMembers(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// unledHint says what to do about metadata without a leader.
+// unledHint is the advice for metadata without a leader.
 const unledHint = "Start the nodes of a majority of the voters. If they are lost for good see `cluster recover -h`, and \"Forced recovery\" in docs/recovery.md"
 
-// leaderPatience is how long a leader is looked for before a node is asked what it knows.
+// leaderPatience is how long to look for a leader before using one node's own view.
 const leaderPatience = 10 * time.Second
 
-// fetchMembers asks who is in the cluster, and where there is no leader the first node that
-// answers what it knows by itself.
+// fetchMembers returns the members. Without a leader, it returns the view of the first node
+// that responds.
 func fetchMembers(c *client.Client, ctx context.Context) (a api.ClusterAnswer, err error) {
 	asks := c.Fork()
 	asks.Timeout = min(c.Timeout, leaderPatience)
@@ -116,7 +116,7 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 	return nil
 }
 
-// memberSeat is a member's seat for a person.
+// memberSeat describes a member's raft role.
 func memberSeat(m *api.MemberInfo, leader string) string {
 	switch {
 	case m.Seat == "voter" && m.Name == leader:
@@ -127,8 +127,8 @@ func memberSeat(m *api.MemberInfo, leader string) string {
 	return m.Seat
 }
 
-// memberHeard is how long ago a member was heard last, as far as two clocks tell. That is
-// recorded every 5 s.
+// memberHeard returns the time since a member's last heartbeat, which is recorded every 5 s.
+// Clock skew affects it.
 func memberHeard(m *api.MemberInfo, now time.Time) string {
 	if m.Heard.UnixMilli() <= 0 {
 		return "-"
@@ -216,9 +216,8 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// watchOut tells how a node leaves, until it is no member any more. It asks the
-// nodes in turn: the one that leaves ends, and who cannot answer is passed over
-// for as long as another one can.
+// watchOut prints the progress of a decommission until the node is removed. It polls the nodes
+// in turn, and skips those that fail, such as the one that is leaving.
 func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, out io.Writer) error {
 	for {
 		var a api.ClusterAnswer
@@ -278,7 +277,7 @@ func memberByID(a *api.ClusterAnswer, id uint64) (api.MemberInfo, bool) {
 	return api.MemberInfo{}, false
 }
 
-// printRecovery says of the newest recovery what it was, and what is held still.
+// printRecovery describes the newest recovery and whether it still keeps data.
 func printRecovery(a *api.ClusterAnswer, out io.Writer) {
 	if len(a.Recoveries) == 0 {
 		return

@@ -134,7 +134,7 @@ func (n *nodeFlags) complete() error {
 	return n.completeAny()
 }
 
-// completeAny checks what all nodes have.
+// completeAny checks the flags that all nodes have.
 func (n *nodeFlags) completeAny() error {
 	addr, scheme, err := httpAddr(n.http)
 	if err != nil {
@@ -165,7 +165,7 @@ func newLogger(w zapcore.WriteSyncer, level zapcore.Level) *zap.Logger {
 	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(enc), zapcore.Lock(w), level))
 }
 
-// runJoin is node, of which it expects -join.
+// runJoin is runNode with -join required.
 func runJoin(ctx context.Context, args []string, io console) error {
 	asks := func(a string) bool {
 		flag, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(a, "-"), "-"), "=")
@@ -177,7 +177,7 @@ func runJoin(ctx context.Context, args []string, io console) error {
 	return runNode(ctx, args, io)
 }
 
-// runNode is the only command that stays.
+// runNode runs a node until it is stopped.
 func runNode(ctx context.Context, args []string, io console) error {
 	n, err := parseNode(args, io)
 	if err != nil {
@@ -224,7 +224,7 @@ func runNode(ctx context.Context, args []string, io console) error {
 	return errors.Join(err, s.Stop(n.stop, signals, log))
 }
 
-// codeError is an end with an exit code of its own.
+// codeError is an error with its own exit code.
 type codeError struct {
 	code int
 	text string
@@ -232,16 +232,16 @@ type codeError struct {
 
 func (e *codeError) Error() string { return e.text }
 
-// unledAfter is how long a member may see no leader before that is said.
+// unledAfter is how long a member may be without a metadata leader before it logs a warning.
 const unledAfter = 15 * time.Second
 
-// silence is for how long a member has seen no leader of the metadata.
+// silence measures how long a member has been without a metadata leader.
 type silence struct {
-	since time.Time // zero: it sees one, or is no member yet
+	since time.Time // zero if it has one, or is not a member yet
 	said  bool
 }
 
-// long reports whether that is to be said now: once, until there was a leader again.
+// long reports whether to log the warning now, which is once per outage.
 func (s *silence) long(code stele.ReadinessCode, now time.Time) bool {
 	switch {
 	case code != stele.NoLeader:
@@ -255,8 +255,8 @@ func (s *silence) long(code stele.ReadinessCode, now time.Time) bool {
 	return false
 }
 
-// watch returns when the node is to be stopped: nil for a signal, an error if
-// it cannot serve any more.
+// watch waits until the node must stop. It returns nil for a signal, and an error if the node
+// can no longer serve.
 func watch(node *stele.Node, dir string, log *zap.Logger, signals <-chan os.Signal, served <-chan error) error {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
@@ -274,7 +274,7 @@ func watch(node *stele.Node, dir string, log *zap.Logger, signals <-chan os.Sign
 			case stele.Failed:
 				return fmt.Errorf("the node cannot go on: %v", r)
 			case stele.Removed:
-				return &codeError{exitGone, r.Reason} // where a decommission ends
+				return &codeError{exitGone, r.Reason} // the normal end of a decommission
 			case stele.Fenced:
 				return &codeError{exitFenced, r.Reason}
 			case stele.NotRecovered:

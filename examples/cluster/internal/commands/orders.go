@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/client"
 )
 
-// give sends an order, and prints what became of it.
+// give sends an administrative request and prints its result.
 func give(c *client.Client, ctx context.Context, io console, method, path string, q url.Values, body any) error {
 	var a api.OrderAnswer
 	if err := c.CallJSON(ctx, method, path, q, body, &a); err != nil {

@@ -30,7 +30,7 @@ answer is awaited nobody knows whether those lines were appended: produce stops
 and says which they are, unless -at-least-once is given.
 `
 
-// A request carries as many lines as are there, up to these.
+// A request carries the lines that are available, up to these limits.
 const (
 	batchLines = 5000
 	batchBytes = 1 << 20
@@ -38,7 +38,7 @@ const (
 
 const readBuffer = 256 << 10
 
-// producing is a run of produce.
+// producing holds the state of one produce command.
 type producing struct {
 	client      *client.Client
 	topic       string
@@ -91,7 +91,7 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// run sends what there is to read until the end.
+// run sends the input until it ends.
 func (p *producing) run(ctx context.Context, in io.Reader) error {
 	in, err := withoutBOM(in)
 	if err == io.EOF {
@@ -165,8 +165,8 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 	return batch, nil
 }
 
-// readLine reads up to a line feed, or the end if there is anything before it.
-// It stops reading where a line cannot be a record any more.
+// readLine reads up to a line feed or the end of the input. It stops reading once the line is
+// too long for a record.
 func readLine(r *bufio.Reader) ([]byte, error) {
 	var text []byte
 	for {
@@ -185,12 +185,12 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 	}
 }
 
-// sendAll sends lines until each is acknowledged. It gives up when for the
-// client's timeout none was.
+// sendAll sends lines until each is acknowledged. It gives up if none is for the client's
+// timeout.
 func (p *producing) sendAll(ctx context.Context, batch []line) error {
 	until := time.Now().Add(p.client.Timeout)
 	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
-		// A node that hangs is to leave time for another one.
+		// Leave time for another node in case this one hangs.
 		attempt, cancel := context.WithTimeout(ctx, min(p.client.Timeout/3, time.Until(until)))
 		rest, why, err := p.send(attempt, batch)
 		cancel()
@@ -207,8 +207,7 @@ func (p *producing) sendAll(ctx context.Context, batch []line) error {
 	}
 }
 
-// send makes one request and returns the lines that are to be sent again, and
-// why.
+// send makes one request and returns the lines to send again, and why.
 func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, err error) {
 	results, err := p.request(ctx, batch)
 	if err != nil {
@@ -244,7 +243,7 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 	case len(refused) > 0:
 		return nil, nil, fmt.Errorf("%s refused: %w", describe(refused), why)
 	}
-	if err == nil && len(rest) > 0 { // it answered, and did not take them: perhaps another one does
+	if err == nil && len(rest) > 0 { // the node rejected them; another may accept them
 		p.client.GoOn()
 	}
 	return rest, why, nil
@@ -262,7 +261,7 @@ func describe(lines []line) string {
 	return fmt.Sprintf("%d lines from %d to %d", len(lines), first, last)
 }
 
-// request sends lines to the first node that takes them.
+// request sends lines to the first node that accepts them.
 func (p *producing) request(ctx context.Context, batch []line) (results []api.Result, err error) {
 	q := url.Values{}
 	if p.partition >= 0 {

@@ -76,14 +76,14 @@ func runQuarantine(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// quarantinePath is the path of a directory in quarantine, or of something of it.
+// quarantinePath returns the URL path of a quarantined directory, or of a resource below it.
 func quarantinePath(entry, more string) string {
 	return "/quarantine/" + url.PathEscape(short(entry)) + more
 }
 
 func short(entry string) string { return strings.TrimPrefix(entry, "quarantine/") }
 
-// oneNode is what is wrong if -http names more than the node that is meant.
+// oneNode returns an error unless -http names exactly one node.
 func oneNode(c *client.Client) error {
 	if len(c.Addrs) != 1 {
 		return &usageError{fmt.Sprintf("-http: want the address of the one node whose quarantine it is, these are %d", len(c.Addrs))}
@@ -136,7 +136,7 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 		}
 		if names := unlisted(members, nodes); names != "" {
 			how := "were not asked"
-			if failed != nil { // whose address that was is not known
+			if failed != nil { // the failed address cannot be mapped to a name
 				how += ", or did not answer"
 			}
 			fmt.Fprintf(io.err, "cluster quarantine list: members that %s: %s; give their addresses in -http\n", how, names)
@@ -145,7 +145,7 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// unlisted names the members of which there is no answer, each once.
+// unlisted returns the distinct names of the members that did not respond.
 func unlisted(members []api.MemberAnswer, answers []api.QuarantineAnswer) string {
 	var names []string
 	for _, m := range members {
@@ -186,7 +186,7 @@ func quarantinedSince(q *api.QuarantinedInfo) string {
 	return q.Since.UTC().Format(time.RFC3339)
 }
 
-// quarantinedName is the directory's, quoted if a terminal might make something else of it.
+// quarantinedName returns the directory's name, quoted if it is not safe for a terminal.
 func quarantinedName(q *api.QuarantinedInfo) string {
 	if quoted := fmt.Sprintf("%q", q.Dir); quoted != `"`+q.Dir+`"` {
 		return quoted
@@ -194,7 +194,8 @@ func quarantinedName(q *api.QuarantinedInfo) string {
 	return q.Dir
 }
 
-// showQuarantined tells a person all of it, and what may be done; held is as of heldBy.
+// showQuarantined prints a directory's details and the possible actions. held is the result of
+// api.HeldBy.
 func showQuarantined(q *api.QuarantinedInfo, out io.Writer, held uint64) {
 	fmt.Fprintf(out, "%s\n  why: %s (%s), since %s\n", quarantinedName(q), q.Reason, orDash(q.Kind), quarantinedSince(q))
 	if q.Topic != "" {
@@ -213,7 +214,7 @@ func showQuarantined(q *api.QuarantinedInfo, out io.Writer, held uint64) {
 	fmt.Fprintf(out, "  %s\n", quarantineAdvice(q, held))
 }
 
-// quarantineAdvice is what may be done with it.
+// quarantineAdvice describes the possible actions for a directory.
 func quarantineAdvice(q *api.QuarantinedInfo, held uint64) string {
 	const giveUp = "nobody can prove that it is over, so that only a person can give it up, with the node stopped: reclaim -dir"
 	byHand := "it can be read and restored; " + giveUp
@@ -320,7 +321,7 @@ type shownRecords struct {
 	left int64 // 0: any number
 }
 
-// line prints one; false: that was the last one that is wanted.
+// line prints a record, and reports whether more are wanted.
 func (s *shownRecords) line(l *api.RecordLine) bool {
 	if s.json {
 		enc := json.NewEncoder(s.out)

@@ -38,8 +38,8 @@ func (s *shownRecords) offline(ctx context.Context, dir string, source stele.Qua
 	})
 }
 
-// reclaimByHand removes a directory that a person names in full. That is no call of
-// the library, which has none without a proof.
+// reclaimByHand removes a directory that the operator names in full. It does so itself, because
+// the library removes nothing without the cluster's confirmation.
 func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 	return withOffline(dir, func(off *storage.Offline) error {
 		e, err := off.Describe(entry)
@@ -114,7 +114,7 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// offlineQuarantine is what is in quarantine in the directory of a stopped node.
+// offlineQuarantine lists the quarantine of a stopped node.
 func offlineQuarantine(dir string) (a api.QuarantineAnswer, err error) {
 	err = withOffline(dir, func(off *storage.Offline) error {
 		a.Node, a.Quarantined = off.Identity.Name, []api.QuarantinedInfo{}
@@ -130,8 +130,7 @@ func offlineQuarantine(dir string) (a api.QuarantineAnswer, err error) {
 	return a, err
 }
 
-// withOffline calls f with what the directory of a stopped node holds, which is locked
-// meanwhile.
+// withOffline locks a stopped node's directory and calls f with its contents.
 func withOffline(dir string, f func(off *storage.Offline) error) error {
 	dir = filepath.Clean(dir)
 	if err := inspect.IsNodeDir(dir); err != nil {

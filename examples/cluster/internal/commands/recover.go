@@ -94,7 +94,7 @@ func runRecover(ctx context.Context, args []string, io console) error {
 	return runRecoverAll(args, io)
 }
 
-// runRecoverAll is a recovery whose directories are all on this machine.
+// runRecoverAll recovers directories that are all on this machine.
 func runRecoverAll(args []string, io console) error {
 	f := newFlags("recover", recoverAbout, io)
 	list := f.String("dirs", "", "`directories` of all nodes that are left, in one call: DIR,DIR,...")
@@ -130,8 +130,8 @@ func runRecoverAll(args []string, io console) error {
 		fmt.Fprintln(io.out, "Nothing was changed. With -yes it is done.")
 		return nil
 	}
-	// Some directories may be done and others not when the machine stops, and then
-	// no other plan will do: so it is durable before the first one is begun.
+	// A crash may leave only some directories recovered, and only the same plan can finish the
+	// rest. So the plan is made durable first.
 	if err := keepPlan(*file, plan); err != nil {
 		return fmt.Errorf("the plan could not be kept, nothing was changed: %w", err)
 	}
@@ -143,8 +143,8 @@ func runRecoverAll(args []string, io console) error {
 	return nil
 }
 
-// unlessBegun adds to the error of planning what goes on with a recovery that some of the
-// directories are through and others are not.
+// unlessBegun adds advice to a planning error if an earlier recovery was applied to only some
+// of the directories.
 func unlessBegun(err error, surveys []stele.Survey, dirs []string) error {
 	newest := slices.MaxFunc(surveys, func(a, b stele.Survey) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	var behind []string
@@ -231,7 +231,7 @@ func runEndHold(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// survey surveys a directory, whose node and cluster it names itself.
+// survey surveys a directory, using the node and cluster names stored in it.
 func survey(dir string) (stele.Survey, error) {
 	cfg, err := configOf(dir)
 	if err != nil {
@@ -240,7 +240,7 @@ func survey(dir string) (stele.Survey, error) {
 	return stele.SurveyDir(cfg)
 }
 
-// configOf is the configuration of a stopped node, as far as recoveries need it.
+// configOf returns the parts of a stopped node's configuration that a recovery needs.
 func configOf(dir string) (stele.Config, error) {
 	dir = filepath.Clean(dir)
 	if err := inspect.IsNodeDir(dir); err != nil {
@@ -274,8 +274,8 @@ func applyTo(dir string, plan *stele.RecoveryPlan, out io.Writer) error {
 	return fmt.Errorf("the plan was not applied: %w", err)
 }
 
-// keepPlan writes a plan durably into a file that is not there yet: one that is
-// there may be that of a recovery which has not come to its end.
+// keepPlan durably writes a plan to a new file. An existing file may hold the plan of an
+// unfinished recovery, and is never replaced.
 func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	var text bytes.Buffer
 	if err := writeIndented(&text, plan); err != nil {
@@ -292,7 +292,7 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	dir, err := os.Open(filepath.Dir(file)) // which holds its name
+	dir, err := os.Open(filepath.Dir(file)) // sync the directory entry too
 	if err != nil {
 		return err
 	}
@@ -305,15 +305,15 @@ func writeIndented(out io.Writer, v any) error {
 	return enc.Encode(v)
 }
 
-// readValue reads a survey or a plan strictly, so that neither is taken for the
-// other, and half of one for all of it.
+// readValue strictly decodes a survey or a plan, so that the wrong kind of file or a truncated
+// one is rejected.
 func readValue(file string, v any) error {
 	text, err := textfile.Read(file)
 	if err != nil {
 		return err
 	}
 	var has struct{ Survey, Plan json.RawMessage }
-	_ = json.Unmarshal(text, &has) // what is wrong is found below
+	_ = json.Unmarshal(text, &has) // the strict decoding below reports errors
 	switch _, wantsPlan := v.(*stele.RecoveryPlan); {
 	case wantsPlan && has.Survey != nil:
 		return fmt.Errorf("%s is a survey, not a plan: recover plan makes a plan of all surveys", file)

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// printPlan says what a plan does, to the person who decides whether to do it.
+// printPlan explains a plan to the operator.
 func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 	line := func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
 	line("Recovery of cluster %q (%v) from recovery epoch %d to %d, plan %v", p.Cluster, p.ClusterID, p.From, p.To, p.ID)

@@ -28,7 +28,7 @@ Nodes of several clusters are not shown as one: it says which node is of which, 
 exit status is 1.
 `
 
-// patience is how long one node may take to answer about itself.
+// patience is how long one node may take to return its status.
 const patience = 2 * time.Second
 
 func runStatus(ctx context.Context, args []string, io console) error {
@@ -46,7 +46,7 @@ func runStatus(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// nodeView is what a node says of itself, or why it says nothing.
+// nodeView is a node's status, or the error from requesting it.
 type nodeView struct {
 	api.StatusAnswer
 	http string
@@ -60,8 +60,8 @@ type view struct {
 	nodes  map[string]*nodeView // by HTTP address
 }
 
-// ask asks all nodes whose addresses are known, until no new ones turn up. The
-// error is that of the first one, if none answers.
+// ask queries all nodes with known addresses, until no new ones appear. If none responds, it
+// returns the first error.
 func (v *view) ask(ctx context.Context) error {
 	var first error
 	answered := false
@@ -87,7 +87,7 @@ func (v *view) ask(ctx context.Context) error {
 	return nil
 }
 
-// askAll asks nodes at the same time.
+// askAll queries nodes concurrently.
 func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 	ctx, cancel := context.WithTimeout(ctx, min(patience, v.client.Timeout))
 	defer cancel()
@@ -104,8 +104,7 @@ func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 	return fresh
 }
 
-// ofOneCluster refuses addresses of nodes that are of several clusters. Who does not
-// answer is none of them.
+// ofOneCluster returns an error if the nodes that respond belong to different clusters.
 func ofOneCluster(c *client.Client, ctx context.Context) error {
 	if len(c.Addrs) < 2 {
 		return nil
@@ -115,15 +114,15 @@ func ofOneCluster(c *client.Client, ctx context.Context) error {
 	return v.mixed()
 }
 
-// clusterView is some nodes that are of one cluster.
+// clusterView is a set of nodes of one cluster.
 type clusterView struct {
 	id    string
 	plans map[uint64]string // of its forced recoveries, by epoch
 	nodes []string
 }
 
-// has reports whether a node may be of the cluster: who knows of fewer recoveries only
-// lags, but one epoch was begun by one plan.
+// has reports whether a node may belong to the cluster. A node that knows fewer recoveries only
+// lags, but an epoch has exactly one plan.
 func (c *clusterView) has(n *nodeView) bool {
 	for _, r := range n.Recoveries {
 		if plan, ok := c.plans[r.Epoch]; ok && plan != r.Plan {
@@ -142,14 +141,14 @@ func (c *clusterView) String() string {
 	return text + ": " + strings.Join(c.nodes, ", ")
 }
 
-// mixed says that the nodes that answered are of several clusters, and which of which.
-// After a forced recovery two clusters may have one id, and each its own plan.
+// mixed returns an error that lists the responding nodes by cluster, if there are several.
+// After a forced recovery, two clusters may have the same ID but different plans.
 func (v *view) mixed() error {
 	var all []*clusterView
 	for _, addr := range slices.Sorted(maps.Keys(v.nodes)) {
 		n := v.nodes[addr]
 		if n.err != nil || n.ID == 0 {
-			continue // it says nothing, or is in none yet
+			continue // it did not respond, or is not in a cluster yet
 		}
 		i := slices.IndexFunc(all, func(c *clusterView) bool { return c.has(n) })
 		if i < 0 {
@@ -170,7 +169,7 @@ func (v *view) mixed() error {
 	return errors.New(text)
 }
 
-// names are the nodes' names: of all that are listed anywhere, in order.
+// names returns the sorted names of all nodes that any node lists.
 func (v *view) names() []string {
 	all := map[string]bool{}
 	for _, n := range v.nodes {
@@ -184,7 +183,7 @@ func (v *view) names() []string {
 	return slices.Sorted(maps.Keys(all))
 }
 
-// node is what the node of a name says, or nil.
+// node returns the status of the named node, or nil.
 func (v *view) node(name string) *nodeView {
 	for _, n := range v.nodes {
 		if n.err == nil && n.Name == name {
@@ -194,7 +193,7 @@ func (v *view) node(name string) *nodeView {
 	return nil
 }
 
-// silence is why nothing is known of a node.
+// silence returns why a node's status is unknown.
 func (v *view) silence(name string) string {
 	for _, n := range v.nodes {
 		for _, m := range n.Members {
@@ -229,19 +228,19 @@ func (v *view) print(out io.Writer) error {
 	return v.printGroups(out)
 }
 
-// groupView is a group with what each node says of its replica.
+// groupView is a raft group with each node's report on its replica.
 type groupView struct {
 	topic     string
 	partition uint32
-	leader    string // of the highest term that anybody knows; empty: none
+	leader    string // of the highest known term; empty if none
 	term      uint64
-	start     int64 // highest that anybody says: what is below is gone
+	start     int64 // highest start offset that any replica reports
 	watermark int64
 	on        map[string]api.GroupAnswer // by the node's name
-	known     api.PartitionInfo          // of a partition, as the nodes that answer know it
+	known     api.PartitionInfo          // the partition's placement, from the responding nodes
 }
 
-// led is who leads, or why nobody is known to.
+// led returns the leader, or why none is known.
 func (g *groupView) led() string {
 	switch {
 	case g.known.Lost:
@@ -252,7 +251,7 @@ func (g *groupView) led() string {
 	return cmp.Or(g.leader, "none")
 }
 
-// note says what helps a partition without a leader, "" if it has one.
+// note returns advice for a group without a leader, or "".
 func (g *groupView) note() string {
 	switch led := g.led(); {
 	case led == "lost":
@@ -267,7 +266,7 @@ func (g *groupView) note() string {
 	return ""
 }
 
-// newest is what the node says whose metadata are newest.
+// newest returns the status of the node with the newest metadata.
 func (v *view) newest() (a api.StatusAnswer) {
 	newest := int64(-1)
 	for _, n := range v.nodes {
@@ -311,7 +310,7 @@ func (v *view) groups() []*groupView {
 func (v *view) printGroups(out io.Writer) error {
 	groups, names := v.groups(), v.names()
 	if len(groups) == 0 {
-		return nil // no cluster yet; the nodes' readiness said why
+		return nil // no cluster yet; the nodes' readiness gives the reason
 	}
 	if id := v.newest().ClusterID; id != "" {
 		fmt.Fprintf(out, "cluster %s\n", id)
@@ -350,11 +349,11 @@ func (v *view) printGroups(out io.Writer) error {
 	return nil
 }
 
-// cell is what a node's replica does, and how far it is behind.
+// cell describes the role and lag of a node's replica.
 func (v *view) cell(g *groupView, node string) string {
 	r, ok := g.on[node]
 	behind := g.watermark - r.HighWatermark
-	if r.Role == "observer" { // raft's word; to a user that is a node that never votes
+	if r.Role == "observer" { // to a user, an observer is a node that never votes
 		r.Role = "learner"
 	}
 	switch {
@@ -376,10 +375,10 @@ func (v *view) cell(g *groupView, node string) string {
 	return r.Role
 }
 
-// isLeader reads a role that travelled as a word.
+// isLeader reports whether a role's name is that of a leader.
 func isLeader(role string) bool { return strings.HasPrefix(role, "leader-") }
 
-// printLeaving says of a member that it leaves, and for what that waits.
+// printLeaving prints the next step of a decommission and what blocks it.
 func printLeaving(l *api.LeavingInfo, out io.Writer) {
 	if l.Next != "" {
 		fmt.Fprintf(out, "%s leaves; next: %s\n", l.Name, l.Next)

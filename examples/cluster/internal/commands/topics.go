@@ -45,7 +45,7 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// keepFlags are those that say what a topic keeps.
+// keepFlags defines the retention flags.
 func keepFlags(f *flags) func() api.KeepRequest {
 	age := f.Duration("keep-age", 0, "remove records that were appended longer ago than this `duration`, such as 7d; 0: none")
 	bytes := f.bytes("keep-bytes", "remove the oldest records of a partition as long as this `size` stays, such as 10GB; 0: none")
@@ -81,7 +81,7 @@ func runDelete(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodDelete, client.TopicPath(topic, ""), q, nil, nil); err != nil {
 			return err
 		}
-		var t api.TopicAnswer // is asked for, as the grace may be the node's
+		var t api.TopicAnswer // requested because the grace period may be the node's default
 		back := ""
 		switch err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, ""), nil, nil, &t); {
 		case t.Until != "":

@@ -7,7 +7,7 @@ import (
 	"text/tabwriter"
 )
 
-// Print tells a person what was found.
+// Print writes the results as text.
 func (all *Inspection) Print(out io.Writer) error {
 	for _, d := range all.Directories {
 		if err := d.print(out); err != nil {
@@ -72,7 +72,7 @@ func (d *directory) print(out io.Writer) error {
 	return nil
 }
 
-// printJournal tells which generations there are, and where replay begins.
+// printJournal prints the journal's generations and where replay begins.
 func (d *directory) printJournal(out io.Writer) {
 	for _, f := range d.Journal {
 		what := "free"
@@ -90,7 +90,7 @@ func (d *directory) printJournal(out io.Writer) {
 	}
 }
 
-// remark is what is unusual about a replica.
+// remark describes anything unusual about a replica.
 func (g *group) remark() string {
 	var parts []string
 	if g.Compaction > 0 {
@@ -111,7 +111,7 @@ func (g *group) remark() string {
 	return strings.Join(parts, "; ")
 }
 
-// sizes sums up files.
+// sizes formats the number and total size of files.
 func sizes(files []segment) string {
 	total := int64(0)
 	for _, f := range files {
@@ -120,7 +120,7 @@ func sizes(files []segment) string {
 	return fmt.Sprintf("%d, %.1f MB", len(files), float64(total)/1e6)
 }
 
-// Verdict is why the exit status is not 0.
+// Verdict returns the reason for a nonzero exit status, if any.
 func (all *Inspection) Verdict() string {
 	damage, different, unread := 0, 0, 0
 	for _, d := range all.Directories {

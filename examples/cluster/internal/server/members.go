@@ -23,7 +23,7 @@ func (s *Server) members(ctx context.Context, _ *http.Request, p *params) (a api
 // allTopics includes the internal topics, whose replicas the status page counts too.
 func (s *Server) allTopics() []stele.Topic { return s.node.Internals().Status().Topics }
 
-// localMembers is the cluster as this node knows it.
+// localMembers returns this node's view of the cluster.
 func (s *Server) localMembers() api.ClusterAnswer {
 	st := s.node.Status()
 	known := stele.Cluster{ID: st.ClusterID, Leader: st.MetadataLeader, Members: s.node.Members(), Recoveries: st.Recoveries}
@@ -32,7 +32,7 @@ func (s *Server) localMembers() api.ClusterAnswer {
 	return a
 }
 
-// decommission begins one, or looks at the one that is under way.
+// decommission starts a decommission, or reports on the one in progress.
 func (s *Server) decommission(ctx context.Context, r *http.Request, p *params) (a api.DepartureAnswer, err error) {
 	opts := stele.DecommissionOptions{Force: p.flag("force"), WhenPossible: p.flag("when-possible")}
 	if p.err != nil {
@@ -45,7 +45,7 @@ func (s *Server) decommission(ctx context.Context, r *http.Request, p *params) (
 	return departureOf(d)
 }
 
-// planDecommission says what one would do.
+// planDecommission reports what a decommission would do.
 func (s *Server) planDecommission(ctx context.Context, r *http.Request, p *params) (a api.PlanAnswer, err error) {
 	opts := stele.DecommissionOptions{Force: p.flag("force")}
 	if p.err != nil {
@@ -75,7 +75,7 @@ func (s *Server) planStop(ctx context.Context, r *http.Request, _ *params) (api.
 	return a, err
 }
 
-// cancelDecommission takes it back. A member that is not leaving stays.
+// cancelDecommission cancels a decommission. It does nothing for a member that is not leaving.
 func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *params) (a api.DepartureAnswer, err error) {
 	name := r.PathValue("member")
 	m, err := s.newestLife(ctx, name)
@@ -85,7 +85,7 @@ func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *par
 	if !m.Liveness.Draining() {
 		return api.DepartureAnswer{Name: name, ID: uint64(m.Node), Departure: m.Liveness.Departure.String()}, nil
 	}
-	d, err := s.node.Decommission(ctx, name, stele.DecommissionOptions{}) // the one that is under way
+	d, err := s.node.Decommission(ctx, name, stele.DecommissionOptions{}) // returns the one in progress
 	if err != nil {
 		return a, err
 	}
@@ -95,19 +95,19 @@ func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *par
 	return departureOf(d)
 }
 
-// newestLife is the member of a name; of several, as after the loss of a disk,
-// the newest.
+// newestLife returns the newest member with a name. There can be several after the loss of a
+// disk.
 func (s *Server) newestLife(ctx context.Context, name string) (stele.Member, error) {
 	c, err := s.node.DescribeCluster(ctx)
 	if err != nil {
 		return stele.Member{}, err
 	}
-	for i := len(c.Members) - 1; i >= 0; i-- { // they are in the order of their ids
+	for i := len(c.Members) - 1; i >= 0; i-- { // sorted by ID
 		if c.Members[i].Name == name {
 			return c.Members[i], nil
 		}
 	}
-	_, err = s.node.PlanDecommission(ctx, name, stele.DecommissionOptions{}) // it knows whether there was one
+	_, err = s.node.PlanDecommission(ctx, name, stele.DecommissionOptions{}) // its error names a removed member
 	return stele.Member{}, err
 }
 

@@ -12,15 +12,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// desk counts the requests that a server works on, and takes no more in when the
-// node stops. It is safe for concurrent use.
+// desk counts the requests in progress, and rejects new ones when the node stops. It is safe
+// for concurrent use.
 type desk struct {
 	sync.Mutex
 	busy  int
-	empty chan struct{} // nil: it takes requests in; closed when none is worked on any more
+	empty chan struct{} // nil until close; closed when no request is in progress
 }
 
-// enter takes a request in; leave is called behind it.
+// enter admits a request. The caller must then call leave.
 func (d *desk) enter() bool {
 	d.Lock()
 	defer d.Unlock()
@@ -39,7 +39,7 @@ func (d *desk) leave() {
 	}
 }
 
-// close takes no more in. The channel is closed when what was taken in has ended.
+// close rejects further requests. The channel is closed when those in progress have ended.
 func (d *desk) close() <-chan struct{} {
 	d.Lock()
 	defer d.Unlock()
@@ -52,19 +52,19 @@ func (d *desk) close() <-chan struct{} {
 	return d.empty
 }
 
-// lastOfConnection has the client send no more on this connection if the node stops:
-// what it sends while connections are closed is lost, and it would not know whether
-// anything came of it. It is called before the answer begins.
+// lastOfConnection closes the connection after this response if the node is stopping. A request
+// sent while connections are being closed would have an unknown outcome. Call it before writing
+// the response.
 func (s *Server) lastOfConnection(w http.ResponseWriter) {
 	if s.life.Err() != nil {
 		w.Header().Set("Connection", "close")
 	}
 }
 
-// Stop ends the node in good order. What was taken in is answered, and readers that
-// follow are told to go elsewhere; then leaderships are handed over, while whoever asks
-// is still told, by an answer, to ask another node. Only then connections are closed. It
-// becomes an abort after the timeout, or with a second signal.
+// Stop shuts the node down gracefully. It completes the requests in progress and redirects
+// following readers. It then transfers leaderships, while new requests get a response that
+// sends them to another node, and only then closes connections. It aborts after the timeout or
+// on a second signal.
 func (s *Server) Stop(timeout time.Duration, signals <-chan os.Signal, log *zap.Logger) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -90,7 +90,7 @@ func (s *Server) Stop(timeout time.Duration, signals <-chan os.Signal, log *zap.
 	handOver, enough := context.WithTimeout(ctx, timeout/2)
 	select {
 	case <-answered:
-	case <-handOver.Done(): // who does not read, or waits for a quorum, gets no more than half of it
+	case <-handOver.Done(): // slow clients and requests without a quorum get at most half of the timeout
 	}
 	enough()
 	err := errors.Join(s.node.Close(ctx), s.http.Shutdown(ctx))
