@@ -5,7 +5,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// mutateAppend breaks what happens when a frame is handed out.
+// mutateAppend injects a bug when a frame is passed to the journal.
 func (w *world) mutateAppend(r *replica, a *raftlog.Append) {
 	switch w.opts.Mutant {
 	case MutantAckBeforeSync:
@@ -25,8 +25,7 @@ func (w *world) mutateAppend(r *replica, a *raftlog.Append) {
 	}
 }
 
-// askEarly sends the vote request that raft hands out with the frame, and that
-// the Core holds back.
+// askEarly sends the vote request that raft returns with the frame, and that the Core delays.
 func (w *world) askEarly(r, to *replica) {
 	last := r.said.last()
 	m := &pb.Message{
@@ -37,7 +36,7 @@ func (w *world) askEarly(r, to *replica) {
 	w.net.send(r, m)
 }
 
-// mutateSynced says up to where a core is told that its frames are durable.
+// mutateSynced returns the frame up to which a core is notified of durability.
 func (w *world) mutateSynced(wr write) raftlog.Seq {
 	seq := wr.seq
 	if w.opts.Mutant == MutantTwoRounds {
@@ -50,7 +49,7 @@ func (w *world) mutateSynced(wr write) raftlog.Seq {
 	return seq
 }
 
-// mutateDisk breaks what a restart finds.
+// mutateDisk corrupts the state that a restart finds.
 func (w *world) mutateDisk(r *replica) {
 	if r.n.life == 1 {
 		return
@@ -85,7 +84,7 @@ func (w *world) mutateDisk(r *replica) {
 	}
 }
 
-// mutateMachine breaks the state that a restarted machine begins with.
+// mutateMachine corrupts the state of a restarted state machine.
 func (r *replica) mutateMachine() {
 	if r.doubled {
 		r.doubled = false
@@ -97,8 +96,7 @@ func (r *replica) mutateMachine() {
 	}
 }
 
-// comeBack begins another stint of a replica that was destroyed, under its old
-// id and with nothing.
+// comeBack recreates a destroyed replica, empty but with its old ID.
 func (w *world) comeBack(r *replica) {
 	w.trace.note(w.now, r.name, "comes back", uint64(r.id), 0, 0, 0)
 	r.gone = false

@@ -4,11 +4,11 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// oldMessages is how many messages of the past the network can bring back.
+// oldMessages is how many past messages the network keeps for redelivery.
 const oldMessages = 256
 
-// network loses, doubles, delays and reorders, cuts single directions, and
-// now and then delivers a message of any age once more, or to the wrong one.
+// network drops, duplicates, delays and reorders messages, and cuts single directions. It
+// occasionally redelivers a message of any age, possibly to the wrong replica.
 type network struct {
 	w    *world
 	cut  [][]bool // from, to
@@ -73,7 +73,7 @@ func (k *network) remember(m *pb.Message) {
 	}
 }
 
-// ghost brings an old message back.
+// ghost redelivers an old message.
 func (k *network) ghost() {
 	w := k.w
 	if w.faults.ghostEvery == 0 {
@@ -92,8 +92,8 @@ func (k *network) ghost() {
 	k.deliver(to, m)
 }
 
-// copyMessage makes what another process would have decoded: entries and bytes
-// are immutable and may be shared, slices that raft may append to are not.
+// copyMessage returns what another process would have decoded. Entries and bytes are immutable
+// and shared; slices that raft may append to are copied.
 func copyMessage(m *pb.Message) *pb.Message {
 	n := len(m.GetEntries())
 	return &pb.Message{

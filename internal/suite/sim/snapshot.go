@@ -5,8 +5,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// snapshot is what a replica had applied at an index, as it travels beside
-// raft.
+// snapshot is a replica's applied state at an index. It is sent outside raft.
 type snapshot struct {
 	index raftlog.Index
 	term  raftlog.Term
@@ -17,7 +16,7 @@ type snapshot struct {
 	sender raftlog.Term // of the sender, after it was taken
 }
 
-// snapshot takes one, or nil if there is nothing.
+// snapshot takes a snapshot, or returns nil if there is no state.
 func (r *replica) snapshot() *snapshot {
 	i := r.applied
 	if i == 0 {
@@ -31,7 +30,7 @@ func (r *replica) snapshot() *snapshot {
 	return s
 }
 
-// behind has a leader tell a replica that it needs a snapshot.
+// behind makes a leader notify a replica that it needs a snapshot.
 func (w *world) behind(r *replica, id raftlog.ReplicaID) {
 	to, leader, term, start := r.g.byID(uint64(id)), r.id, r.status.Term, r.core.Status().LogStart
 	w.trace.note(w.now, r.name, "says behind", uint64(id), uint64(term), 0, 0)
@@ -43,8 +42,7 @@ func (w *world) behind(r *replica, id raftlog.ReplicaID) {
 	})
 }
 
-// fetch gets a snapshot, begun to be taken now or when it comes, and now and
-// then an old one instead.
+// fetch gets a snapshot that is taken now or on arrival, or occasionally an old one.
 func (w *world) fetch(to, from *replica) {
 	to.fetching = true
 	opening, life := to.opening, to.n.life
@@ -67,7 +65,7 @@ func (w *world) fetch(to, from *replica) {
 	}})
 }
 
-// oldSnapshot brings any snapshot that ever was taken to anyone.
+// oldSnapshot delivers a random earlier snapshot to a random replica.
 func (w *world) oldSnapshot(g *group) {
 	to := g.kept[w.rng.IntN(len(g.kept))]
 	if old := g.members.old; len(old) > 0 && to.core != nil {
@@ -75,8 +73,8 @@ func (w *world) oldSnapshot(g *group) {
 	}
 }
 
-// install closes a replica and, once all that it handed out is durable, begins
-// its log anew, or not.
+// install closes a replica and, once its frames are durable, resets its log unless the snapshot
+// is rejected.
 func (w *world) install(r *replica, s *snapshot) {
 	w.trace.note(w.now, r.name, "gets a snapshot", uint64(s.index), uint64(s.term), 0, 0)
 	r.close()
@@ -87,7 +85,7 @@ func (w *world) install(r *replica, s *snapshot) {
 	w.write(r, write{then: func() { w.reset(r, s) }})
 }
 
-// write has something of a closed replica written, in one round.
+// write writes frames of a closed replica in one round.
 func (w *world) write(r *replica, all ...write) {
 	for _, wr := range all {
 		wr.r, wr.sync = r, true
@@ -124,7 +122,7 @@ func (w *world) reset(r *replica, s *snapshot) {
 	w.write(r, all...)
 }
 
-// beginAnew is a reset that became durable.
+// beginAnew handles a reset that became durable.
 func (r *replica) beginAnew(s *snapshot) {
 	w := r.w
 	w.result.Resets++
@@ -162,7 +160,7 @@ func (w *world) reopen(r *replica) {
 	w.pump(r)
 }
 
-// trim lets the front of a log go, as far as nobody here needs it.
+// trim removes the entries at the start of a log that this node no longer needs.
 func (w *world) trim(r *replica) {
 	if !w.faults.trim || !w.chance(0.3) {
 		return
