@@ -46,17 +46,17 @@ func HeldBy(recoveries []RecoveryInfo) (epoch uint64) {
 
 // HeldUntil explains how to release a directory that a recovery keeps.
 func HeldUntil(epoch uint64) string {
-	return fmt.Sprintf("a forced recovery holds it, with all that is set aside, until `cluster recover end-hold -epoch %d`", epoch)
+	return fmt.Sprintf("a forced recovery holds it, like all detached data, until `cluster recover end-hold -epoch %d`", epoch)
 }
 
 // HoldEnded describes the result of ending the holds up to an epoch, and any that remain.
 func HoldEnded(before []RecoveryInfo, epoch uint64) string {
-	did, left := "no hold was left of", "nothing is held: what was set aside may be destroyed"
+	did, left := "no hold was left of", "nothing is held: detached data may be removed"
 	if slices.ContainsFunc(before, func(r RecoveryInfo) bool { return r.Held && r.Epoch <= epoch }) {
 		did = "ended the hold of"
 	}
 	if later := HeldBy(before); later > epoch {
-		left = fmt.Sprintf("a later one still holds all that was set aside: recover end-hold -epoch %d", later)
+		left = fmt.Sprintf("a later one still holds all detached data: recover end-hold -epoch %d", later)
 	}
 	return fmt.Sprintf("%s recoveries up to epoch %d; %s", did, epoch, left)
 }

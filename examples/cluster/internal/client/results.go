@@ -29,7 +29,7 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 		switch string(word) {
 		case "end":
 			if count != n || len(results) != n {
-				return nil, broken("it is about %d records of %d", len(results), n)
+				return nil, broken("it covers %d records of %d", len(results), n)
 			}
 			return results, nil
 		case "ok":
@@ -50,7 +50,7 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 			}
 		}
 		if len(results) > n {
-			return nil, broken("it is about more than %d records", n)
+			return nil, broken("it covers more than %d records", n)
 		}
 	}
 	return nil, broken("it ends early: %v", lines.Err())

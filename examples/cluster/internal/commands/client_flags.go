@@ -10,7 +10,7 @@ import (
 
 // clientFlags adds the flags that all clients have.
 func clientFlags(f *flags) (finish func() (*client.Client, error)) {
-	addrs := f.String("http", defaultHTTP, "HTTP `addresses` of nodes, a,b,c: if one cannot serve the next one is asked\n")
+	addrs := f.String("http", defaultHTTP, "HTTP `addresses` of nodes, a,b,c: if one cannot serve, the next one is tried\n")
 	timeout := f.Duration("timeout", 30*time.Second, "how long to try")
 	secure := clientSecurityFlags(f)
 	return func() (*client.Client, error) {

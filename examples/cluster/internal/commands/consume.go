@@ -19,12 +19,11 @@ import (
 )
 
 const consumeAbout = `
-Consume prints the values of records, a line each, up to all that was
-acknowledged before it began; with -follow it then waits for more. Without
--partition it reads all of them: one after the other, or with -follow side by
-side. If its node goes away it goes on at the next one, where it was. A partition
-that cannot be read is named, and the others are read all the same: then the exit
-status is 1.
+Consume prints one record value per line, up to the last record acknowledged before
+it began. With -follow it then waits for more. Without -partition it reads all
+partitions: in turn, or concurrently with -follow. If its node fails, it continues
+at the same offset on the next one. A partition that cannot be read is reported, the
+others are still read, and the exit status is 1.
 `
 
 // consuming holds the state of one consume command.
@@ -50,7 +49,7 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	partition := f.Int64("partition", -1, "`number` of the partition; -1: all")
 	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end or an `offset`")
 	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
-	n := f.Int64("n", 0, "print at most so many records; 0: all")
+	n := f.Int64("n", 0, "print at most this many records; 0: all")
 	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
 	return f.ask(args, func() string {
 		switch _, err := api.ParseFrom(c.from); {

@@ -19,23 +19,22 @@ import (
 )
 
 const membersAbout = `
-Members lists the nodes of the cluster: what each is in the metadata's raft group
-(a voter, or a learner that has no vote), when it was heard last, how many
-partitions it holds (also the internal ones of groups and transactions), and the
-replicas that are on their way to or from it. Of two
-lives of one name, as after the loss of a disk, the higher ID is the newer one.
-A node that was killed is alive, and then dead, when it was not heard for 30 s.
-Below it says what is to be done next for a node that leaves, and what that waits
-for; whether a recovery was forced, and what it still holds. What the node took in
-and has not answered is known to itself and to the one that leads: ask that one.
+Members lists the nodes of the cluster: each one's role in the metadata's raft group
+(voter or learner), its last heartbeat, its number of replicas (including the
+internal ones of groups and transactions), and the replicas moving to or from it. If
+two members have one name, as after the loss of a disk, the higher ID is the newer.
+A killed node counts as alive for 30 s.
 
-If no leader of the metadata is found within 10 s (-timeout, if that is less), it shows
-what one node knows by itself, which may be old, and says so; the exit status is 7 then.
+Below the list it shows the next step of each decommission and any forced recovery.
+A leaving node's backlog is known only to that node and to the metadata leader.
+
+If no metadata leader is found within 10 s (or -timeout, if that is less), it shows
+one node's view, which may be stale, and exits with status 7.
 `
 
 func runMembers(ctx context.Context, args []string, io console) error {
 	f := newFlags("members", membersAbout, io)
-	asJSON := f.Bool("json", false, "print JSON, as GET /members answers")
+	asJSON := f.Bool("json", false, "print JSON, as for GET /members")
 	return f.ask(args, nothing, func(c *client.Client) error {
 		if err := ofOneCluster(c, ctx); err != nil {
 			return err
@@ -50,14 +49,14 @@ func runMembers(ctx context.Context, args []string, io console) error {
 			err = printCluster(&a, io.out, time.Now())
 		}
 		if err == nil && a.Local != "" {
-			err = &codeError{exitLocal, fmt.Sprintf("no leader of the metadata was found: this is what %s knows, and it may be old. %s", a.Local, unledHint)}
+			err = &codeError{exitLocal, fmt.Sprintf("no leader of the metadata was found: this is the view of %s, which may be stale. %s", a.Local, unledHint)}
 		}
 		return err
 	})
 }
 
 // unledHint is the advice for metadata without a leader.
-const unledHint = "Start the nodes of a majority of the voters. If they are lost for good see `cluster recover -h`, and \"Forced recovery\" in docs/recovery.md"
+const unledHint = "Start the nodes of a majority of the voters. If they are permanently lost, see `cluster recover -h`, and \"Forced recovery\" in docs/recovery.md"
 
 // leaderPatience is how long to look for a leader before using one node's own view.
 const leaderPatience = 10 * time.Second
@@ -84,7 +83,7 @@ func fetchMembers(c *client.Client, ctx context.Context) (a api.ClusterAnswer, e
 
 func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 	if a.Local != "" {
-		fmt.Fprintf(out, "As %s knows it, which may be old: no leader of the metadata was found\n\n", a.Local)
+		fmt.Fprintf(out, "View of %s, which may be stale: no leader of the metadata was found\n\n", a.Local)
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tID\tSEAT\tSTATE\tHEARD\tADDRESS\tREPLICAS\tMOVES")
@@ -103,13 +102,13 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 		if m.From != "" {
 			instead = ", instead of " + m.From
 		}
-		fmt.Fprintf(out, "%s/%d is on its way to %s%s\n", m.Topic, m.Partition, m.To, instead)
+		fmt.Fprintf(out, "%s/%d is moving to %s%s\n", m.Topic, m.Partition, m.To, instead)
 	}
 	for _, m := range a.Members {
 		printLeaving((&api.LeavingInfo{Name: m.Name, Next: m.Next, Blocked: m.Blocked}), out)
 	}
 	for _, r := range a.Strays {
-		fmt.Fprintf(out, "replica %d is in the metadata's group, and no member is it: forget -replica %d\n", r, r)
+		fmt.Fprintf(out, "replica %d is in the metadata group but belongs to no member: forget -replica %d\n", r, r)
 	}
 	printRecovery(a, out)
 	fmt.Fprintf(out, "cluster %s\n", a.ClusterID)
@@ -148,33 +147,33 @@ func memberMoves(m *api.MemberInfo) string {
 }
 
 const decommissionAbout = `
-Decommission takes a node out of the cluster: its partitions move to the others,
-it leaves the metadata's raft group, and its process ends with status 3. Its
-directory can never come back; its name can, with an empty one. It returns when
-that has begun, durably: the cluster goes on with it by itself. -wait watches it
-to its end. -plan says what would happen, and what is in the way, and does nothing:
-its exit status is 5 if something is, unless -when-possible goes with it.
+Decommission removes a node from the cluster: its replicas move to the others, it
+leaves the metadata's raft group, and its process exits with status 3. Its directory
+can never rejoin, but its name can be reused with an empty one. The command returns
+once the request is durable, and the cluster does the rest. -wait follows it to the
+end. -plan only shows the steps and what blocks them, and exits with status 5 if
+something does, unless -when-possible is given.
 
-It is refused while something is in the way that only a person can change; the
-answer says what helps. With -when-possible it begins all the same, and waits.
+It is refused, with a remedy, while it is blocked by something that needs an
+operator. With -when-possible it starts anyway, and waits.
 `
 
 func runDecommission(ctx context.Context, args []string, io console) error {
 	f := newFlags("decommission", decommissionAbout, io)
 	name := f.String("name", "", "`name` of the node")
-	force := f.Bool("force", false, "go on with fewer than three voters, and without a node that is dead")
-	cancel := f.Bool("cancel", false, "take it back: the node stays, with what it still has")
-	plan := f.Bool("plan", false, "say what would happen and what is in the way, and do nothing")
-	whenPossible := f.Bool("when-possible", false, "begin also if something is in the way, and go on when that is gone")
-	wait := f.Bool("wait", false, "return when the node is out, however long that takes")
+	force := f.Bool("force", false, "proceed even if fewer than three voters remain, or the node is dead")
+	cancel := f.Bool("cancel", false, "cancel the decommission; the node stays, with its remaining replicas")
+	plan := f.Bool("plan", false, "only show the steps and what blocks them")
+	whenPossible := f.Bool("when-possible", false, "start even if it is blocked, and continue when the block clears")
+	wait := f.Bool("wait", false, "wait, without a time limit, until the node is removed")
 	return f.ask(args, func() string {
 		switch {
 		case *name == "":
 			return "-name is missing"
 		case *cancel && (*wait || *force || *whenPossible || *plan):
-			return "-cancel goes with no other flag"
+			return "-cancel cannot be combined with other flags"
 		case *plan && *wait:
-			return "-plan does nothing: it goes with -force and -when-possible alone"
+			return "-plan can be combined only with -force and -when-possible"
 		}
 		return ""
 	}, func(c *client.Client) error {
@@ -198,7 +197,7 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 			}
 			printDecommissionPlan(&a, io.out)
 			if len(a.Blocked) > 0 && !*whenPossible {
-				return &codeError{exitBlocks, a.Name + " cannot leave as things are"}
+				return &codeError{exitBlocks, a.Name + " cannot leave: the decommission is blocked"}
 			}
 			return nil
 		}
@@ -222,7 +221,7 @@ func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, o
 	for {
 		var a api.ClusterAnswer
 		if err := c.CallJSON(ctx, http.MethodGet, "/members", nil, nil, &a); err != nil {
-			return fmt.Errorf("the decommission goes on, and where it stands is not known: %w", err)
+			return fmt.Errorf("the decommission continues, but its progress is unknown: %w", err)
 		}
 		m, ok := memberByID(&a, last.ID)
 		switch {
@@ -230,7 +229,7 @@ func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, o
 			fmt.Fprintf(out, "%s is out\n", last.Name)
 			return nil
 		case m.Departure == "":
-			return fmt.Errorf("the decommission of %s was taken back", last.Name)
+			return fmt.Errorf("the decommission of %s was canceled", last.Name)
 		case m.Departure != last.Departure || uint64(m.Replicas) != last.Replicas || m.Next != last.Next || !slices.Equal(m.Blocked, last.Blocked):
 			last.Departure, last.Replicas, last.Next, last.Blocked = m.Departure, uint64(m.Replicas), m.Next, m.Blocked
 			printDeparture(&last, out)
@@ -285,8 +284,8 @@ func printRecovery(a *api.ClusterAnswer, out io.Writer) {
 	r := a.Recoveries[len(a.Recoveries)-1]
 	held := "nothing is held"
 	if epoch := api.HeldBy(a.Recoveries); epoch != 0 {
-		held = fmt.Sprintf("what was set aside is held: recover end-hold -epoch %d", epoch)
+		held = fmt.Sprintf("detached data is held: recover end-hold -epoch %d", epoch)
 	}
 	fmt.Fprintf(out, "recovery epoch %d, plan %s of %s: left behind %s; %s from one replica, %d lost; %s\n", r.Epoch, r.Plan, r.Planned.Format(time.RFC3339),
-		api.Plural(len(r.LeftBehind), "node", "nodes"), api.Plural(r.Forced, "partition went on", "partitions went on"), r.Lost, held)
+		api.Plural(len(r.LeftBehind), "node", "nodes"), api.Plural(r.Forced, "partition continued", "partitions continued"), r.Lost, held)
 }

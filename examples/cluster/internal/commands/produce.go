@@ -21,13 +21,13 @@ import (
 )
 
 const produceAbout = `
-Produce appends each line of standard input as a record; an empty line is an
-empty record. A line holds at most 16 MiB, and any byte but the line feed.
-A byte order mark at the start is dropped, and UTF-16 that has one becomes UTF-8.
+Produce appends each line of standard input as a record; an empty line is an empty
+record. A line holds at most 16 MiB, and any byte but the line feed. A byte order
+mark at the start is dropped, and UTF-16 that has one becomes UTF-8.
 
-What no node took is sent to the next one. If the connection breaks while an
-answer is awaited nobody knows whether those lines were appended: produce stops
-and says which they are, unless -at-least-once is given.
+Lines that a node rejects are sent to the next one. If the connection breaks before
+the response, it is unknown whether the lines were appended. Produce then stops and
+names them, unless -at-least-once is given.
 `
 
 // A request carries the lines that are available, up to these limits.
@@ -64,8 +64,8 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	var p producing
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1: by key, and without one any")
-	f.StringVar(&p.separator, "key-separator", "", "what is before the first `separator` of a line is its key (default none: lines have no keys)")
-	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "send again what may have been appended; it may be there twice then")
+	f.StringVar(&p.separator, "key-separator", "", "the text before the first `separator` in a line is its key (default none: lines have no keys)")
+	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which may duplicate them")
 	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, or leader or none, which can lose records")
 	return f.ask(args, func() string {
 		var err error

@@ -20,12 +20,12 @@ import (
 )
 
 const statusAbout = `
-Status asks the given nodes, and those that they name, and shows who leads what
-and how many records each replica is behind. A partition of which no node that
-answers has a replica is unreachable; one of which a forced recovery left none is
-lost. The metadata is a group like each partition. Numbers of a busy cluster are a moment apart.
-Nodes of several clusters are not shown as one: it says which node is of which, and the
-exit status is 1.
+Status queries the given nodes, and those that they name, and shows each group's
+leader and how many records each replica is behind. The metadata is a group like
+each partition. A partition is unreachable if no responding node has a replica, and
+lost if a forced recovery left none. In a busy cluster, the numbers are from
+slightly different moments. If the nodes belong to different clusters, it lists them
+by cluster and exits with status 1.
 `
 
 // patience is how long one node may take to return its status.
@@ -162,7 +162,7 @@ func (v *view) mixed() error {
 	if len(all) < 2 {
 		return nil
 	}
-	text := fmt.Sprintf("these nodes are of %d clusters. One has to be given up, or the addresses are not what was meant: ask the nodes of one alone", len(all))
+	text := fmt.Sprintf("these nodes are of %d clusters. Either the addresses are wrong or one cluster must be abandoned: query the nodes of only one", len(all))
 	for _, c := range all {
 		text += "\n  " + c.String()
 	}
@@ -257,11 +257,11 @@ func (g *groupView) note() string {
 	case led == "lost":
 		return "is lost: a forced recovery left no replica of it; copy the other partitions of its topic elsewhere, then delete it"
 	case led == "unreachable":
-		return "is unreachable: it is on " + strings.Join(g.known.On, ", ") + ", and none of them answers; start their nodes, or if they are lost for good see `cluster recover -h`"
+		return "is unreachable: it is on " + strings.Join(g.known.On, ", ") + ", and none of them answers; start their nodes, or if they are permanently lost, see `cluster recover -h`"
 	case led == "none" && g.topic == "":
 		return "has no leader: nothing of the cluster can be changed. " + unledHint
 	case led == "none":
-		return "has no leader: it needs a majority of its replicas; start their nodes, or if they are lost for good see `cluster recover -h`"
+		return "has no leader: it needs a majority of its replicas; start their nodes, or if they are permanently lost, see `cluster recover -h`"
 	}
 	return ""
 }

@@ -143,7 +143,7 @@ func (c *comparison) text() string {
 	case c.Even():
 		return ""
 	}
-	return "equal, each as far as it goes: " + c.ends()
+	return "equal, each up to its own end: " + c.ends()
 }
 
 func (c *comparison) ends() string {
@@ -194,7 +194,7 @@ func (all *Inspection) Summary() string {
 	for _, c := range all.Compared {
 		by[c.Result]++
 	}
-	text := fmt.Sprintf("%d of %d partitions are equal on all replicas given, each as far as it goes", by[ResultEqual], len(all.Compared))
+	text := fmt.Sprintf("%d of %d partitions are equal on all replicas given, each up to its own end", by[ResultEqual], len(all.Compared))
 	for _, of := range []struct{ result, text string }{
 		{resultDifferent, "different"},
 		{resultPartly, "compared only in part"},

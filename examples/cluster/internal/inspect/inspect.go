@@ -156,7 +156,7 @@ func Dir(dir string) *directory {
 	if err := id.Unfinished(dir); err != nil {
 		d.Identity.Recovery = err.Error()
 	} else if id.Fenced != 0 {
-		d.Identity.Recovery = fmt.Sprintf("its node was fenced: the cluster went on without it in recovery epoch %d", id.Fenced)
+		d.Identity.Recovery = fmt.Sprintf("its node was fenced: the cluster continued without it in recovery epoch %d", id.Fenced)
 	}
 	for _, t := range off.Tables {
 		line := table{File: t.Path, Generation: t.Generation}
@@ -219,7 +219,7 @@ func IsNodeDir(dir string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s is no directory of a node: it has no FORMAT, IDENTITY and journal", dir)
+	return fmt.Errorf("%s is not a node's directory: it has no FORMAT, IDENTITY and journal", dir)
 }
 
 // LockStopped locks a directory, so that its node cannot start. It fails if the node is

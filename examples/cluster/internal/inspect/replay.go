@@ -123,6 +123,6 @@ func (r *replay) check(f *storage.FrameView, verdict storage.Verdict, base stora
 	if f.Verdict == verdict && (verdict != storage.VerdictData || f.BaseOffset == base && f.NextOffset() == r.next) {
 		return nil
 	}
-	return fmt.Errorf("the log has verdict %d and offsets [%d, %d), by the entries before it they are %d and [%d, %d)",
+	return fmt.Errorf("the log has verdict %d and offsets [%d, %d), but replaying the earlier entries gives %d and [%d, %d)",
 		f.Verdict, f.BaseOffset, f.NextOffset(), verdict, base, r.next)
 }

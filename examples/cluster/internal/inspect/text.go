@@ -58,7 +58,7 @@ func (d *directory) print(out io.Writer) error {
 		return err
 	}
 	if aside > 0 {
-		fmt.Fprintf(out, "  set aside, as their topics were deleted, they moved to other nodes, or a forced recovery ended them: %d\n", aside)
+		fmt.Fprintf(out, "  detached, because their topics were deleted, they moved to other nodes, or a forced recovery excluded them: %d\n", aside)
 	}
 	if len(d.Damage)+len(d.CannotRead) == 0 {
 		fmt.Fprintln(out, "  no damage")
@@ -83,7 +83,7 @@ func (d *directory) printJournal(out io.Writer) {
 	}
 	for _, t := range d.Tables {
 		if t.Torn != "" {
-			fmt.Fprintf(out, "  %s: not whole (%s), as a crash may leave it; the other copy is\n", t.File, t.Torn)
+			fmt.Fprintf(out, "  %s: incomplete (%s), which a crash may cause; the other copy is intact\n", t.File, t.Torn)
 			continue
 		}
 		fmt.Fprintf(out, "  %s: replay begins at generation %d\n", t.File, t.Generation)

@@ -114,7 +114,7 @@ func (s *Server) newestLife(ctx context.Context, name string) (stele.Member, err
 func departureOf(d *stele.Decommission) (api.DepartureAnswer, error) {
 	at, err := d.Progress()
 	if err != nil {
-		return api.DepartureAnswer{}, fmt.Errorf("it has begun; where it stands is not known: %w", err)
+		return api.DepartureAnswer{}, fmt.Errorf("the decommission has started, but its progress is unknown: %w", err)
 	}
 	return api.DepartureAnswer{
 		Name: at.Name, ID: uint64(at.Node), Departure: at.Departure.String(),

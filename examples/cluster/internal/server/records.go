@@ -42,7 +42,7 @@ func (s *Server) produce(w http.ResponseWriter, r *http.Request) error {
 		size = api.MaxBody
 	}
 	if !s.bodies.take(size) {
-		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "too many records are on their way through this node"}
+		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "too many records are in flight on this node"}
 	}
 	defer s.bodies.give(size)
 	body, err := readAll(w, r, api.MaxBody)
@@ -187,7 +187,7 @@ func leaderless(st stele.Status, topic string) string {
 	if len(without) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("node %s has no leader in view of %s: are a majority of the nodes up?", st.Name, strings.Join(without, ", "))
+	return fmt.Sprintf("node %s knows no leader of %s: is a majority of the nodes up?", st.Name, strings.Join(without, ", "))
 }
 
 // notedError is an error with a likely cause.

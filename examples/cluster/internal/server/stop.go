@@ -85,7 +85,7 @@ func (s *Server) Stop(timeout time.Duration, signals <-chan os.Signal, log *zap.
 	s.endLife()
 	answered := s.desk.close()
 	if err := s.closeProducer(min(timeout/2, 3*time.Second)); err != nil {
-		log.Warn("some records were not answered", zap.Error(err))
+		log.Warn("some records have no result", zap.Error(err))
 	}
 	handOver, enough := context.WithTimeout(ctx, timeout/2)
 	select {
