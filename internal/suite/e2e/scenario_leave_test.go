@@ -87,7 +87,7 @@ func TestANodeDiesWhileItLeaves(t *testing.T) {
 }
 
 // A forced decommission removes a dead node.
-func TestADeadNodeIsTakenOutByForce(t *testing.T) {
+func TestADeadNodeIsDecommissionedByForce(t *testing.T) {
 	longtest.Skip(t)
 	startFiveNodes(t, 93, func(ctx context.Context, c *testcluster.Cluster) {
 		const dead = 2
@@ -139,7 +139,7 @@ func terms(c *testcluster.Cluster, but int) map[stele.TopicPartition]leadership 
 // group for a minute, and reports its removal.
 //
 // Property: D5, R20
-func TestARemovedNodeDisturbsNobody(t *testing.T) {
+func TestARemovedNodeDoesNotDisruptTheCluster(t *testing.T) {
 	longtest.Skip(t)
 	startFiveNodes(t, 98, func(ctx context.Context, c *testcluster.Cluster) {
 		removed := (c.MetadataLeader() + 1) % 5
