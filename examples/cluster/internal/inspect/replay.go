@@ -8,9 +8,10 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// replay applies the entries of a partition from the first one on, as its replicas did. The
-// results check the log, and give offsets to the entries that are only in the journal. It does
-// not use the code that wrote the log, so that neither hides the other's bugs.
+// replay decides about the entries of a partition from its first one on, as its
+// replicas did: what a log holds can be checked against that, and what only the
+// journal holds has offsets by it. It does not use the code that wrote the log,
+// so that neither hides the other's mistakes.
 type replay struct {
 	incarnation storage.Incarnation
 	producers   *topic.Producers
@@ -18,16 +19,16 @@ type replay struct {
 	attachment  attachment
 	index       storage.Index // of the entry
 	next        storage.Offset
-	latest      int64 // latest append time
+	latest      int64 // stamp
 	sealed      bool
-	deletion    uint64 // number of the last soft deletion, or 0
-	restored    bool   // that deletion was undone
+	deletion    uint64 // the last with a grace; 0: none
+	restored    bool   // from it
 }
 
 // closed reports whether no records are appended.
 func (r *replay) closed() bool { return r.sealed || r.deletion > 0 && !r.restored }
 
-// control applies a control entry.
+// control decides about an entry that is for the partition itself.
 func (r *replay) control(b topic.Batch) storage.Verdict {
 	if op, _ := compactionOp(b.Bytes()); op == compactionBegin {
 		return storage.VerdictBoundary
@@ -70,8 +71,8 @@ func newReplay(incarnation storage.Incarnation) *replay {
 	return &replay{incarnation: incarnation, producers: topic.NewProducers(), relayed: relayMarks{}}
 }
 
-// apply applies the next entry. If it takes offsets, apply returns the batch and its base
-// offset.
+// apply decides about the next entry, and returns the batch if it has offsets,
+// with the first of them.
 func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte) (storage.Verdict, topic.Batch, storage.Offset) {
 	var none topic.Batch
 	r.index = index
@@ -118,11 +119,11 @@ func conflicts(b topic.Batch, next storage.Offset) bool {
 	return data[16] == 2 && data[80] == 1 && binary.LittleEndian.Uint64(data[82:]) != uint64(next)
 }
 
-// check compares the result stored in the log with the recomputed one.
+// check holds what the log says of an entry against what was decided.
 func (r *replay) check(f *storage.FrameView, verdict storage.Verdict, base storage.Offset) error {
 	if f.Verdict == verdict && (verdict != storage.VerdictData || f.BaseOffset == base && f.NextOffset() == r.next) {
 		return nil
 	}
-	return fmt.Errorf("the log has verdict %d and offsets [%d, %d), but replaying the earlier entries gives %d and [%d, %d)",
+	return fmt.Errorf("the log has verdict %d and offsets [%d, %d), by the entries before it they are %d and [%d, %d)",
 		f.Verdict, f.BaseOffset, f.NextOffset(), verdict, base, r.next)
 }
