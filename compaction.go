@@ -11,6 +11,9 @@ import (
 type ConflictError = topic.ConflictError
 
 var (
+	// ErrDeduplicationFull rejects a record of Producer.ProduceOnce because its partition
+	// holds as many message IDs as it may. The outcome is Retry: older IDs expire.
+	ErrDeduplicationFull = topic.ErrDeduplicationFull
 	// ErrKeyRequired rejects a record with a nil key on a compacted topic. The
 	// outcome is Refused.
 	ErrKeyRequired = topic.ErrKeyRequired

@@ -21,6 +21,8 @@ var (
 	ErrSealed = record.ErrSealed
 	// ErrRetired rejects a batch because its topic is in the grace period of a deletion.
 	ErrRetired = record.ErrRetired
+	// ErrDeduplicationFull rejects a new message ID in a partition that can hold no more.
+	ErrDeduplicationFull = record.ErrDeduplicationFull
 	// ErrKeyRequired rejects a record with a nil key on a compacted topic. No
 	// record of the call is appended. The outcome is Refused.
 	ErrKeyRequired = record.ErrKeyRequired

@@ -158,6 +158,19 @@ func (p *Producer) ProduceIf(ctx context.Context, tp TopicPartition, next storag
 	return (*producer.Producer)(p).ProduceIf(ctx, tp, next, records...)
 }
 
+// ProduceOnce appends a record, unless any producer has appended one with the same message ID
+// within the topic's DeduplicationWindow. It then returns that record's position, and duplicate
+// is true. Either record is durable on a quorum. After any error, the call may be repeated.
+//
+// The ID has 1 to 1,024 bytes, and is stored in a last header named "stele-message-id". Calls
+// with one ID must have the same key; records without a key are partitioned by their ID.
+//
+// Errors are those of Produce, ErrDeduplicationFull, and *metastore.InvalidError for an
+// invalid ID, a topic without a window or a producer with a Name.
+func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, record Record) (at Position, duplicate bool, err error) {
+	return (*producer.Producer)(p).ProduceOnce(ctx, topic, id, record)
+}
+
 // Claim takes over the producer's name now instead of at its first write, and
 // returns once that is durable on a quorum. Use it to fix the order of producers
 // on different nodes: the last to claim a name wins.

@@ -112,7 +112,7 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 	if _, err := r.activeTerm(); err != nil {
 		return err
 	}
-	c := stage.Chunk{From: wire.ReadOffset(request), To: wire.ReadOffset(request[8:]), Batches: request[16:]}
+	c := stage.Chunk{From: wire.ReadOffset(request), To: wire.ReadOffset(request[8:]), Batches: request[16:], MessageIDs: m.cfg.Meta.Require(ext.Version5) == nil}
 	records := m.builders.GetRecords()
 	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), m.stampClock.Now().UnixMilli(), records)
 	m.builders.PutRecords(records)

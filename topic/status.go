@@ -52,9 +52,10 @@ type PartitionStatus struct {
 	// HeldBy names, if this replica leads, the queue, child topic or backup that needs the
 	// oldest record, and HeldFrom is that record's offset. Retention.Age, compaction and
 	// DeleteRecords stop there. HeldBy is empty if no record is held.
-	HeldBy   string
-	HeldFrom storage.Offset
-	Err      error // why the replica is not open or has failed; it will be reopened
+	HeldBy     string
+	HeldFrom   storage.Offset
+	MessageIDs int   // held in memory for Producer.ProduceOnce
+	Err        error // why the replica is not open or has failed; it will be reopened
 }
 
 // Status returns a local snapshot of this node's replicas, sorted by topic and partition. It
@@ -79,6 +80,7 @@ func (m *Manager) Status() []PartitionStatus {
 			s.HighWatermark, s.Readable = hw, err == nil
 			r.followers(&s, m.env.PresentTicks())
 			r.retention(&s)
+			s.MessageIDs, _ = r.part.MessageIDs()
 			if s.Role.IsLeader() {
 				if h := r.part.KnownHold(); h.Offset < hw {
 					s.HeldBy, s.HeldFrom = m.holder(r, h), max(h.Offset, s.Start)
@@ -118,6 +120,8 @@ type Stats struct {
 	Restored                  uint64 // records restored from this node's quarantine
 
 	Conflicts          uint64 // conditional appends of this node's producers that were refused
+	Duplicates         uint64 // calls of ProduceOnce that found their message ID
+	DeduplicationFull  uint64 // calls of ProduceOnce that returned ErrDeduplicationFull
 	Compactions        uint64 // compaction passes finished by this node's leaders
 	CompactionFailures uint64 // attempts that failed and will be retried
 	CompactionBytes    uint64 // bytes of surviving records that were copied
@@ -142,6 +146,7 @@ func (m *Manager) Stats() Stats {
 		Verified: m.repairer.Verified.Load(), Repaired: m.repairer.Repaired.Load(), Damages: m.repairer.Damages.Load(),
 		ReclaimedDirs: c.reclaimedDirs.Load(), ReclaimedBytes: c.reclaimedBytes.Load(),
 		Removed: c.removed.Load(), Restored: c.restored.Load(), Conflicts: c.Conflicts.Load(),
+		Duplicates: c.Duplicates.Load(), DeduplicationFull: c.DeduplicationFull.Load(),
 		Compactions: m.compactor.Passes.Load(), CompactionFailures: m.compactor.Failures.Load(), CompactionBytes: m.compactor.Copied.Load(),
 	}
 }

@@ -18,3 +18,14 @@ func (m *Mutex) Lock() {
 
 // Unlock unlocks m, which must be locked.
 func (m *Mutex) Unlock() { <-m.held }
+
+// TryLock locks m if that needs no wait, and reports whether it did.
+func (m *Mutex) TryLock() bool {
+	m.once.Do(func() { m.held = make(chan struct{}, 1) })
+	select {
+	case m.held <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
@@ -30,10 +31,12 @@ import (
 // In the bodies, numbers are uvarints, a string is a length and bytes, and a list is a
 // count and elements. Times and ages are in milliseconds.
 //
-//	1 header   id (16) | parent id (16; zero in a full archive) | time | list of topics
+//	1 header   id (16) | parent id (16; zero in a full archive) | time | list of topics |
+//	           any number of settings, sorted; none in version 1
 //	    topic  name | incarnation (16) | replicas (0: default) | max batch bytes |
 //	           max record bytes | retention age | retention bytes | compact (1) |
 //	           tombstone age | list of each partition's end in the parent, or 0
+//	  setting  topic | key | value, not 0; key 16 is the deduplication window
 //	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record)
 //	3 batches  topic | partition | batches, as readers get them; see topic/internal/batch
 //	4 end      id (16) | list of topics
@@ -183,6 +186,11 @@ func (h *header) encode() []byte {
 		b = codec.AppendBool(appendNumbers(b, c.Retention.Age.Milliseconds(), c.Retention.Bytes), c.Compact)
 		b = appendNumbers(appendNumbers(b, c.TombstoneAge.Milliseconds(), int64(len(t.from))), t.from...)
 	}
+	for i, t := range h.topics {
+		if w := t.config.DeduplicationWindow; w != 0 {
+			b = appendNumbers(b, int64(i), settingDeduplication, w.Milliseconds())
+		}
+	}
 	return b
 }
 
@@ -208,7 +216,31 @@ func readHeader(d *codec.Decoder) (h header) {
 		t.config.Partitions = uint32(len(t.from))
 		h.topics = append(h.topics, t)
 	}
+	h.readSettings(d)
 	return h
+}
+
+// The keys of the settings in a header.
+const settingDeduplication = 16
+
+// readSettings reads the topic settings that version 1 lacks.
+func (h *header) readSettings(d *codec.Decoder) {
+	for last := []int{0, 0}; d.Len() > 0 && !d.Failed(); {
+		i, key := readIndex(d), readIndex(d)
+		if i >= len(h.topics) || slices.Compare([]int{i, key}, last) <= 0 {
+			d.Failf("setting %d of topic %d is out of range or order", key, i)
+			return
+		}
+		last[0], last[1] = i, key
+		c := &h.topics[i].config
+		before := *c
+		if key == settingDeduplication {
+			c.DeduplicationWindow = readAge(d)
+		}
+		if *c == before {
+			d.Failf("setting %d is unknown or zero", key)
+		}
+	}
 }
 
 func (g *groupOffsets) encode() []byte {

@@ -222,6 +222,7 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	switch {
 	case t == nil:
 		config := h.config
+		config.DeduplicationWindow = 0 // see below
 		config.Replicas, config.Retention = cmp.Or(r.cfg.Replicas, config.Replicas), metastore.Retention{}
 		created, err := r.loader.Create(ctx, r.nameOf(h.name), config)
 		if err != nil {
@@ -237,6 +238,14 @@ func (r *restore) stage(ctx context.Context, h topicHeader) error {
 			return err
 		}
 		t.Topic = grown
+	}
+	// The window is set now, so that the topic records its growth in later archives.
+	if window := h.config.DeduplicationWindow; window != t.Config.DeduplicationWindow {
+		changed, err := r.Meta.SetDeduplicationWindow(ctx, t.Incarnation, window)
+		if err != nil {
+			return err
+		}
+		t.Topic = changed
 	}
 	t.tails = append(t.tails, make([]tail, len(h.from)-len(t.tails))...)
 	return nil

@@ -270,3 +270,7 @@ func (e *ValidationError) Unwrap() error { return wire.WithoutOutcome(e.Err) }
 
 // Is reports whether target is raftlog.ErrRefused.
 func (e *ValidationError) Is(target error) bool { return target == raftlog.ErrRefused }
+
+// ErrDeduplicationFull rejects a record with a new message ID because its partition holds as
+// many IDs as it may. There is room again as they expire. The outcome is Retry.
+var ErrDeduplicationFull = raftlog.Retry(errors.New("topic: the partition cannot remember more message IDs: shorten the deduplication window, add partitions or raise the memory budget"))

@@ -29,6 +29,8 @@ var Topics = Table[topic.Stats]{
 	Counter("restored_records_total", "Records restored from quarantine.", func(s topic.Stats) uint64 { return s.Restored }),
 	Counter("removed_bytes_total", "Log bytes released by retention, compaction and DeleteRecords.", func(s topic.Stats) uint64 { return s.Removed }),
 	Counter("append_conflicts_total", "Conditional appends that were refused.", func(s topic.Stats) uint64 { return s.Conflicts }),
+	Counter("produce_duplicates_total", "Calls of ProduceOnce that found their message ID.", func(s topic.Stats) uint64 { return s.Duplicates }),
+	Counter("produce_deduplication_full_total", "Calls of ProduceOnce refused because a partition held too many message IDs.", func(s topic.Stats) uint64 { return s.DeduplicationFull }),
 	Counter("compactions_total", "Compaction passes finished.", func(s topic.Stats) uint64 { return s.Compactions }),
 	Counter("compaction_failures_total", "Compaction attempts that failed and will be retried.", func(s topic.Stats) uint64 { return s.CompactionFailures }),
 	Counter("compaction_copied_bytes_total", "Bytes of surviving records copied by compaction.", func(s topic.Stats) uint64 { return s.CompactionBytes }),
@@ -42,6 +44,7 @@ var Topics = Table[topic.Stats]{
 type ReplicaStats struct {
 	led, failed, silent, damaged, waits int
 	lag, metadataLag                    raftlog.Index
+	messageIDs, mostMessageIDs          int
 	removing                            float64
 }
 
@@ -61,6 +64,7 @@ func ReadReplicas(store *storage.Store, meta raftlog.Status, topics *topic.Manag
 		r.damaged += one(s.Damage != nil)
 		r.waits += one(s.RetentionWaits != "")
 		r.lag = max(r.lag, s.Lag)
+		r.messageIDs, r.mostMessageIDs = r.messageIDs+s.MessageIDs, max(r.mostMessageIDs, s.MessageIDs)
 	}
 	return r
 }
@@ -75,6 +79,8 @@ var Replicas = Table[ReplicaStats]{
 	Gauge("replicas_silent", "Replicas of partitions that the node leads, silent for two election timeouts.", func(s ReplicaStats) int { return s.silent }),
 	Gauge("logs_damaged", "Logs with unrepaired corruption.", func(s ReplicaStats) int { return s.damaged }),
 	Gauge("retention_waits", "Partitions led by the node whose retention is paused.", func(s ReplicaStats) int { return s.waits }),
+	Gauge("message_ids", "Message IDs that the local replicas hold in memory.", func(s ReplicaStats) int { return s.messageIDs }),
+	Gauge("message_ids_partition_max", "Message IDs in the local replica that holds the most.", func(s ReplicaStats) int { return s.mostMessageIDs }),
 	Gauge("removing_bytes", "Released bytes whose files wait for a checkpoint.", func(s ReplicaStats) float64 { return s.removing }),
 	Gauge("replication_lag_entries", "Lag of the slowest replica in the groups that the node leads.", func(s ReplicaStats) raftlog.Index { return s.lag }),
 	Gauge("metadata_lag_entries", "Metadata entries committed but not yet applied.", func(s ReplicaStats) raftlog.Index { return s.metadataLag }),

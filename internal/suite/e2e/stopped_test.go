@@ -49,7 +49,7 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 	ctx := t.Context()
 	record, orders := stele.Record{Value: []byte("x")}, stele.TopicPartition{Topic: "orders"}
 	check := func(err error) { t.Helper(); require.NoError(t, err) }
-	check(errOf(n.CreateTopic(ctx, "orders", stele.TopicConfig{})))
+	check(errOf(n.CreateTopic(ctx, "orders", stele.TopicConfig{DeduplicationWindow: time.Hour})))
 	check(errOf(n.CreateTopic(ctx, "dead", stele.TopicConfig{})))
 	check(errOf(n.CreateTopic(ctx, "idle", stele.TopicConfig{})))
 	check(errOf(n.CreateTopic(ctx, "table", stele.TopicConfig{Compact: true})))
@@ -122,8 +122,12 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		return <-done
 	}
 	return idle, blockingCalls{
-		"Producer.Produce":      func(ctx context.Context) error { return errOf(p.Produce(ctx, "orders", record)) },
-		"Producer.ProduceTo":    func(ctx context.Context) error { return errOf(unused.ProduceTo(ctx, "orders", 0, record)) },
+		"Producer.Produce":   func(ctx context.Context) error { return errOf(p.Produce(ctx, "orders", record)) },
+		"Producer.ProduceTo": func(ctx context.Context) error { return errOf(unused.ProduceTo(ctx, "orders", 0, record)) },
+		"Producer.ProduceOnce": func(ctx context.Context) error {
+			_, _, err := p.ProduceOnce(ctx, "orders", "id", record)
+			return err
+		},
 		"Producer.ProduceIf":    func(ctx context.Context) error { return p.ProduceIf(ctx, orders, 99, record) },
 		"Producer.ProduceAsync": func(ctx context.Context) error { return async(ctx, p, record) },
 		"Producer.ProduceAsync, full buffer": func(ctx context.Context) error {

@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/dedup"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -28,6 +29,7 @@ import (
 //	                 have holes. It appears in logs inside Keep commands and in
 //	                 restored topics, where it may have no records; see staged.go
 //	4 fan-out        a span; see package fanstate
+//	5 message IDs    the terms of package dedup; needs cluster version 5
 //
 // An unknown type stops the replica, as an unknown kind does.
 const (
@@ -42,10 +44,11 @@ const (
 type clauseType uint8
 
 const (
-	clauseCondition clauseType = 1
-	ClauseRelay     clauseType = 2
-	ClauseCompacted clauseType = 3
-	ClauseFanout    clauseType = 4
+	clauseCondition  clauseType = 1
+	ClauseRelay      clauseType = 2
+	ClauseCompacted  clauseType = 3
+	ClauseFanout     clauseType = 4
+	ClauseMessageIDs clauseType = 5
 )
 
 // sizes returns the range of a body's length, or zeros for an unknown type.
@@ -59,6 +62,8 @@ func (t clauseType) sizes() (least, most int) {
 		return 2, 18
 	case ClauseFanout:
 		return 7, 58
+	case ClauseMessageIDs:
+		return dedup.TermsSize, dedup.TermsSize
 	}
 	return 0, 0
 }

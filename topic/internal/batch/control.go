@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/dedup"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fanstate"
 	"github.com/stelelog/stele/topic/internal/groupstate"
@@ -150,6 +151,8 @@ func MachineDecoder(id ext.ID) ext.Decoder {
 		return relay.Decode
 	case ext.Holds:
 		return hold.Decode
+	case ext.MessageIDs:
+		return dedup.Decode
 	}
 	return nil
 }

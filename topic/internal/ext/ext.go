@@ -41,8 +41,9 @@ const (
 	Transactions ID = 5 // its commits are refused on a full disk too
 	Fanout       ID = 6
 	Holds        ID = 7 // needs Version5
+	MessageIDs   ID = 8 // needs Version5
 
-	MaxID = Holds
+	MaxID = MessageIDs
 )
 
 const (

@@ -121,6 +121,7 @@ func (p *Partition) Applied(storage.Index) {
 		p.Wake()
 		return
 	}
+	p.publishMessageIDs()
 	p.mu.Lock()
 	p.publishTimeline(a.state.timeline)
 	p.mu.hw = a.state.next
@@ -174,6 +175,7 @@ func (p *Partition) load(next storage.Index) (err error) {
 		return err
 	}
 	a.restart(size)
+	a.state.builders = p.cfg.Builders
 	for i := max(a.state.index, at.StartIndex) + 1; i <= at.LastIndex; {
 		entries, err := log.Entries(i, at.LastIndex+1, replayBytes)
 		if err != nil {
@@ -187,6 +189,7 @@ func (p *Partition) load(next storage.Index) (err error) {
 	if a.state.next != at.NextOffset {
 		return fmt.Errorf("topic: the log of %s/%d ends at offset %d, but replaying it gives offset %d", p.cfg.Topic, p.cfg.Partition, at.NextOffset, a.state.next)
 	}
+	p.publishMessageIDs()
 	return nil
 }
 

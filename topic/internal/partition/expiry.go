@@ -164,9 +164,12 @@ func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage
 // commandSegment is the size in bytes at which a log without records starts a new segment.
 const commandSegment = 4 << 20
 
-// TrimDue returns the next entry that shortens a log without records, or nil. One closed
-// segment stays, so that a slow follower needs no log copy.
+// TrimDue returns the next entry that frees expired message IDs or shortens a log without
+// records, or nil. One closed segment stays, so that a slow follower needs no log copy.
 func (p *Partition) TrimDue() []byte {
+	if entry := p.forgetDue(); entry != nil {
+		return entry
+	}
 	log := p.group.Log()
 	segments, err := log.Segments()
 	n := len(segments)

@@ -15,22 +15,26 @@ import (
 )
 
 // LoadEntries validates a chunk and returns the entries that append it, with base
-// offsets set. Append stamps are kept unless they are later than now.
+// offsets set. Append stamps are kept unless they are later than now. Message IDs are kept
+// if c.MessageIDs is set.
 func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int64, records *batch.Records) (entries []batch.Batch, err error) {
 	if c.From < 0 || c.To < c.From || c.To > stage.MaxOffset {
 		return nil, batch.Corrupt("a chunk of offsets [%d, %d)", c.From, c.To)
 	}
 	next := c.From
-	add := func(b batch.Batch, sparse bool) {
+	add := func(b batch.Batch, sparse bool, terms []byte) {
 		if b = b.WithCondition(next); sparse {
 			b = b.WithClause(batch.ClauseCompacted, compact.Origin{}.Encode())
+		}
+		if terms != nil && c.MessageIDs {
+			b = b.WithClause(batch.ClauseMessageIDs, terms)
 		}
 		b.SetBaseOffset(next)
 		entries, next = append(entries, b), b.End()
 	}
 	skipTo := func(end storage.Offset) {
 		for next < end {
-			add(batch.NewHole(to, uint32(min(end-next, math.MaxUint32))), true)
+			add(batch.NewHole(to, uint32(min(end-next, math.MaxUint32))), true, nil)
 		}
 	}
 	for rest := c.Batches; len(rest) > 0; {
@@ -45,7 +49,7 @@ func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int6
 			return nil, err
 		}
 		skipTo(b.BaseOffset())
-		add(b.CopyFor(to, min(b.Stamp(), now)), compacted)
+		add(b.CopyFor(to, min(b.Stamp(), now)), compacted, restoredTerms(b, now))
 	}
 	if compacted && next < c.To {
 		return nil, batch.Corrupt("a chunk of a compacted partition ends with a hole")

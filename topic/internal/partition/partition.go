@@ -90,6 +90,7 @@ type Partition struct {
 
 	compacted bool                     // records below the log's start are in Keep entries; set before Bind
 	published atomic.Pointer[timeline] // nil until applied or read from the log
+	heldIDs   atomic.Int64             // see MessageIDs
 
 	bound  chan struct{} // closed by Bind: group is set
 	closed chan struct{} // closed by Close
@@ -181,6 +182,9 @@ func (p *Partition) AppendEncoded(data []byte, call Waiter) error {
 	if err := records.CheckProposal(encoded); err != nil {
 		return err
 	}
+	if encoded.Clause(batch.ClauseMessageIDs) != nil {
+		return p.appendWithIDs(encoded, call.Done)
+	}
 	return p.batches.appendBatch(encoded, records, call)
 }
 
@@ -217,6 +221,9 @@ func (p *Partition) Done() <-chan struct{} { return p.closed }
 // AppendChecked is AppendBatch for a batch that this process built for this
 // partition, and which is therefore not decoded again.
 func (p *Partition) AppendChecked(b batch.Batch, call Waiter) error {
+	if b.Clause(batch.ClauseMessageIDs) != nil {
+		return p.appendWithIDs(b, call.Done)
+	}
 	call.count = int(b.Count())
 	if now := p.cfg.Clock.Now().UnixMilli(); b.Stamp() != now { // avoid recomputing the checksum
 		b.SetStamp(now)

@@ -29,7 +29,8 @@ type State struct {
 	producers   *Producers
 	timeline    timeline
 	machines    machines
-	term        storage.Term // of the entry being applied; set by the caller of apply
+	term        storage.Term    // of the entry being applied; set by the caller of apply
+	builders    *batch.Builders // decodes batches with message IDs; created on demand
 }
 
 // Decision is the result of applying an entry.
@@ -110,7 +111,12 @@ func (s *State) applyData(b batch.Batch) Decision {
 	if err := s.admitRelayed(b, &d); err != nil {
 		return s.refuse(err)
 	}
-	s.next += storage.Offset(b.Count())
+	plain := b.HasClauses() && s.machines.count() == 0
+	if err := s.admitMessageIDs(b); err != nil {
+		d = s.refuse(err)
+	}
+	d.snapshot = d.snapshot || plain && s.machines.count() > 0 // as for the first command
+	s.next += storage.Offset(d.Count)
 	return d
 }
 
@@ -164,6 +170,9 @@ func (s *State) applyRewind(b batch.Batch) Decision {
 	d := Decision{Verdict: storage.VerdictControl, Base: s.next}
 	from := s.producers.now
 	s.producers.Rewind(b.Stamp())
+	if m := s.messageIDs(); m != nil {
+		m.Rewind(s.producers.now)
+	}
 	if t := &s.timeline; s.producers.now < from && s.next > t.lastRun() {
 		c := correction{end: s.next, from: from, to: s.producers.now, provisional: b.Flag()}
 		t.corrections = append(slices.Clip(t.corrections), c)
@@ -196,6 +205,9 @@ func (s *State) applyCommand(b batch.Batch) Decision {
 	d.value, d.Err = s.machines[id].Apply(e, b.Command())
 	if id == ext.Holds {
 		s.afterHolds(&d)
+	}
+	if id == ext.MessageIDs {
+		s.afterMessageIDs(&d)
 	}
 	return d
 }

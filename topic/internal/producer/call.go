@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/dedup"
 	"github.com/stelelog/stele/topic/record"
 )
 
@@ -21,6 +22,7 @@ type call struct {
 	share   *share          // set if the call is one of several pieces for its partition
 
 	condition *storage.Offset // see ProduceIf; such a call has a batch to itself
+	message   *message        // see ProduceOnce
 	acked     int             // if not 0, the call stands for this many records that were acknowledged early
 
 	// Guarded by the queue's lock:
@@ -77,7 +79,7 @@ func (p *callPool) getAsync(record record.Record, done func(record.Position, err
 func (c *call) free() {
 	c.queue, c.records, c.batch, c.values, c.watch = nil, nil, nil, nil, nil
 	c.async, c.done, c.one[0], c.share = false, nil, record.Record{}, nil
-	c.condition, c.acked = nil, 0
+	c.condition, c.message, c.acked = nil, nil, 0
 	c.pool.pool.Put(c)
 }
 
@@ -109,6 +111,8 @@ type pendingBatch struct {
 	ticket    ticket    // valid while inFlight
 	behind    bool      // when last sent, an earlier batch was in flight
 	synced    bool      // a leader has had it in its journal; only with AcksLeader
+
+	terms dedup.Terms // zero in the plain lane
 
 	share     *share // of its last call
 	abandoned error  // why an earlier piece of share failed

@@ -239,6 +239,9 @@ func (q *queue) reencode(b *pendingBatch) error {
 		}
 	}
 	b.data = builder.Build(batch.Info{Incarnation: q.Incarnation, Codec: q.p.cfg.Codec, Producer: old.Producer()})
+	if q.lane != plainLane {
+		b.data = withTerms(b.data, b.terms)
+	}
 	b.withdrawn, b.handedOff = nil, false
 	return records.Err()
 }

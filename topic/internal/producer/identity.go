@@ -27,7 +27,7 @@ type identity struct {
 // identifyLocked reports whether the queue has a usable identity. If not, the queue resumes
 // sending when it gets one.
 func (q *queue) identifyLocked() bool {
-	if q.p.cfg.Anonymous || q.mu.identity.id != 0 && !q.mu.identity.used {
+	if q.p.cfg.Anonymous || q.lane != plainLane || q.mu.identity.id != 0 && !q.mu.identity.used {
 		return true
 	}
 	if q.mu.awaitingID {

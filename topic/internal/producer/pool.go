@@ -42,6 +42,7 @@ type Env struct {
 // Stats holds the counters of topic.Stats that producers update.
 type Stats struct {
 	Records, Batches, Bytes, Forwarded, ForwardCalls, Retries, Conflicts, Lost atomic.Uint64
+	Duplicates, DeduplicationFull                                              atomic.Uint64
 }
 
 // Topics looks up topics.

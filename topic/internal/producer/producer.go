@@ -6,8 +6,8 @@
 //	queue.go    queue the records, build a batch, send it, deliver the result
 //
 // The other files handle what leaves that path: remote leaders (remote.go), failures
-// (retry.go), cancellation (cancel.go), calls of several batches (split.go) and
-// asynchronous results (callback.go).
+// (retry.go), cancellation (cancel.go), calls of several batches (split.go), asynchronous
+// results (callback.go) and message IDs (once.go).
 //
 // Locks are taken in the order queue, gate or link, producer. Goroutines exist only while
 // they have work: a request to another node, a retry, a request for an identity, or a
@@ -107,7 +107,7 @@ type Producer struct {
 		sync.Mutex
 		links         map[storage.NodeID]*link
 		views         map[string]*topicView
-		queues        map[wire.Address]*queue   // open queues
+		queues        map[queueKey]*queue       // open queues
 		callingBack   map[*queue]bool           // queues with a callback goroutine
 		callbacksDone notify.Signal             // callingBack became empty
 		spent         map[wire.Address]identity // identities used by closed queues
@@ -130,7 +130,7 @@ func (pool *Pool) New(cfg Config) (*Producer, error) {
 	p.buffer.max, p.buffer.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
 	p.backlog.max, p.backlog.fail = cfg.MaxBufferedBytes, cfg.FailWhenFull
 	p.life, p.stop = context.WithCancelCause(context.Background())
-	p.mu.views, p.mu.queues, p.mu.spent = map[string]*topicView{}, map[wire.Address]*queue{}, map[wire.Address]identity{}
+	p.mu.views, p.mu.queues, p.mu.spent = map[string]*topicView{}, map[queueKey]*queue{}, map[wire.Address]identity{}
 	p.mu.callingBack, p.mu.links = map[*queue]bool{}, map[storage.NodeID]*link{}
 	p.gate.p = p
 	pool.mu.Lock()

@@ -42,7 +42,9 @@ type queue struct {
 	topic string
 	place metastore.Partition
 	limit int // size limit of a batch's records
+	lane  lane
 
+	cleared  atomic.Uint32             // number of partitions for which probes are no longer needed
 	waiting  atomic.Int64              // bytes in mu.calls
 	failedAt atomic.Pointer[time.Time] // time of the last failure; nil after a success
 	over     atomic.Bool               // the queue is closed
@@ -105,7 +107,7 @@ func (q *queue) enqueue(ctx context.Context, since time.Time, pieces ...*call) {
 			out = append(out, completion{c, result{record.NoOffset, notSent(err)}})
 			continue
 		}
-		if q.p.cfg.Acks == record.AcksNone && c.condition == nil {
+		if q.p.cfg.Acks == record.AcksNone && c.condition == nil && q.lane == plainLane {
 			out = append(out, completion{c, result{base: record.NoOffset}})
 			c, done = c.detach(q), nil
 		}
@@ -276,6 +278,8 @@ claiming:
 			b.after = append(b.after, completion{call: c})
 		case b.size > 0 && (b.size+c.size > q.limit || c.condition != nil || condition != nil):
 			break claiming
+		case b.size > 0 && c.message != nil && c.message.terms != b.terms:
+			break claiming
 		case b.share != nil: // it may be abandoned, which must not affect other calls
 			break claiming
 		default:
@@ -288,6 +292,9 @@ claiming:
 			c.state, c.batch, c.place = callClaimed, b, len(b.calls)
 			b.calls, b.counts = append(b.calls, c), append(b.counts, len(c.records))
 			b.share, condition = c.share, c.condition
+			if c.message != nil {
+				b.terms = c.message.terms
+			}
 			b.size += c.size
 			b.count += len(c.records)
 			c.records = nil
@@ -304,6 +311,10 @@ claiming:
 	if condition != nil {
 		b.data = batch.Of(b.data).WithCondition(*condition).Bytes()
 	}
+	if q.lane != plainLane {
+		b.terms.Writer = uint32(request.Rand())
+		b.data = withTerms(b.data, b.terms)
+	}
 	b.first, b.numbered = q.mu.next, true
 	if q.mu.identity.id != 0 {
 		q.mu.next += record.Sequence(b.count)
@@ -315,7 +326,7 @@ claiming:
 // inPlaceSizeLocked bounds the size of the next batch's records if it is worth
 // building in place, and returns 0 otherwise. The bound is loose for small records.
 func (q *queue) inPlaceSizeLocked() int {
-	if q.p.cfg.Codec != record.CodecNone {
+	if q.p.cfg.Codec != record.CodecNone || q.lane != plainLane {
 		return 0
 	}
 	size, count := 0, 0
@@ -409,6 +420,7 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 	q.mu.inFlight--
 	b.inFlight = false
 	b.ticket.leave()
+	results, err := resultsOf(b, err)
 	_, conflict := errors.AsType[*record.ConflictError](err)
 	if err == nil || conflict {
 		q.mu.pause, q.mu.last, q.mu.rejection = backoff.Request{}, nil, diskRejection{}
@@ -420,6 +432,8 @@ func (q *queue) completeLocked(out []completion, b *pendingBatch, base storage.O
 		b.unknown = false
 		q.p.env.Stats.Conflicts.Add(1)
 		out = q.removeLocked(out, b, record.NoOffset, err)
+	} else if err == nil && q.lane != plainLane {
+		out = q.answerLocked(out, b, base, results)
 	} else if err == nil {
 		s := q.p.env.Stats
 		s.Batches.Add(1)

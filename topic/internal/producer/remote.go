@@ -55,7 +55,7 @@ func (q *queue) completeRemote(node storage.NodeID, b *pendingBatch, base storag
 	if request.IsUnknown(err) {
 		b.timeouts++ // the attempt owns b until it completes
 	}
-	q.p.env.Router.Observe(q.Address, q.place, node, err)
+	q.p.env.Router.Observe(q.Address, q.place, node, request.Failure(err))
 	q.complete(b, base, err)
 }
 

@@ -30,6 +30,8 @@ func (q *queue) failedLocked(out []completion, b *pendingBatch, err error) []com
 	case errors.As(err, &fenced):
 		q.p.refuseCalls(err) // before any caller sees the error and writes elsewhere
 		return q.endLocked(out, err)
+	case q.lane != plainLane:
+		return q.failedMessagesLocked(out, b, err)
 	case q.p.cfg.Anonymous:
 		if outcome != raftlog.OutcomeRetry {
 			return q.removeLocked(out, b, record.NoOffset, err)
@@ -141,6 +143,9 @@ func (q *queue) settleLocked(out []completion) []completion {
 		q.renumberLocked(0)
 		q.mu.renew = false
 		q.mu.identity.used = true
+	}
+	if q.lane == writeLane {
+		out = q.giveUpMessagesLocked(out)
 	}
 	return q.expireLocked(q.dropWithdrawnLocked(out))
 }
@@ -308,7 +313,7 @@ func (q *queue) dropLocked() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	q.over.Store(true)
-	delete(p.mu.queues, q.Address)
+	delete(p.mu.queues, queueKey{q.Address, q.lane})
 	if spent := q.mu.identity; spent.id != 0 {
 		spent.used = true
 		p.mu.spent[q.Address] = spent

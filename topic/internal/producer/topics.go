@@ -153,12 +153,20 @@ func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
 	if q := v.queues[partition].Load(); q != nil && !q.over.Load() {
 		return q
 	}
+	q := p.openQueue(v, partition, plainLane)
+	v.queues[partition].Store(q)
+	return q
+}
+
+// openQueue returns the queue of a lane, and creates it if necessary.
+func (p *Producer) openQueue(v *topicView, partition uint32, l lane) *queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at := wire.Address{Incarnation: v.topic.Incarnation, Partition: partition}
-	q := p.mu.queues[at]
+	q := p.mu.queues[queueKey{at, l}]
 	if q == nil {
 		q = newQueue(p, v, partition)
+		q.lane = l
 		switch {
 		case p.mu.failed != nil:
 			q.mu.ended = p.mu.failed
@@ -167,11 +175,12 @@ func (p *Producer) queueFor(v *topicView, partition uint32) *queue {
 		case !p.env.Topics.Alive(at.Incarnation):
 			q.mu.ended = q.annotate(record.ErrTopicDeleted)
 		default:
-			q.mu.identity = p.mu.spent[at]
-			p.mu.queues[at] = q
+			if l == plainLane {
+				q.mu.identity = p.mu.spent[at]
+			}
+			p.mu.queues[queueKey{at, l}] = q
 		}
 	}
-	v.queues[partition].Store(q)
 	return q
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/dedup"
 	"github.com/stelelog/stele/topic/internal/partition"
 	"github.com/stelelog/stele/topic/internal/wire"
 	"github.com/stelelog/stele/topic/record"
@@ -21,7 +22,8 @@ import (
 //	            text           the rest
 //
 // A decoded error has the type or sentinel, the outcome and the text of the original. An error
-// of an unlisted type keeps only its outcome and text.
+// of an unlisted type keeps only its outcome and text. Code 40 answers a batch with message IDs,
+// and is followed by the results of package dedup instead.
 const (
 	codeOther       byte = 1
 	codeIncarnation byte = 2
@@ -46,6 +48,7 @@ const (
 	codeNotLeader  byte = 37
 	codeDiskFull   byte = 38
 	codeConflict   byte = 39
+	codeResults    byte = 40
 
 	maxErrorText   = 1 << 12
 	maxErrorFields = 4
@@ -86,6 +89,9 @@ func sentinel(code byte) error {
 
 // EncodeError returns a response that carries err.
 func EncodeError(err error) []byte {
+	if results, ok := errors.AsType[dedup.Results](err); ok {
+		return results.Append([]byte{wire.Version, codeResults})
+	}
 	code, fields := classify(err)
 	b := []byte{wire.Version, code, byte(raftlog.OutcomeOf(err)), byte(len(fields))}
 	for _, f := range fields {
@@ -135,6 +141,13 @@ func classify(err error) (byte, []uint64) {
 
 // decodeError is EncodeError's inverse. It never returns nil.
 func decodeError(code byte, body []byte) error {
+	if code == codeResults {
+		results, err := dedup.DecodeResults(body)
+		if err != nil {
+			return raftlog.Unknown(wire.WithoutOutcome(err))
+		}
+		return results
+	}
 	if len(body) < 2 || int(body[1]) > maxErrorFields || len(body) < 2+8*int(body[1]) {
 		return raftlog.Unknown(wire.Malformed("error response of %d bytes", len(body)))
 	}

@@ -2,8 +2,10 @@ package request
 
 import (
 	"context"
+	"errors"
 
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/dedup"
 )
 
 // Operation is topic.Operation, which documents the fields.
@@ -40,9 +42,18 @@ func (t Trace) Begin(ctx context.Context, op Operation) (context.Context, func(e
 		inside = ctx
 	}
 	if end == nil {
-		end = Untraced
+		return inside, Untraced
 	}
-	return inside, end
+	return inside, func(err error) { end(Failure(err)) }
+}
+
+// Failure returns the error of an attempt to append, or nil if that error is only the answer
+// to a batch with message IDs.
+func Failure(err error) error {
+	if _, answered := errors.AsType[dedup.Results](err); answered {
+		return nil
+	}
+	return err
 }
 
 func Untraced(error) {}

@@ -35,4 +35,6 @@ type Loader interface {
 type Chunk struct {
 	From, To storage.Offset
 	Batches  []byte // of any topic, with base offsets and append stamps
+	// MessageIDs makes the partition remember the batches' message IDs. Its leader sets it.
+	MessageIDs bool
 }

@@ -17,6 +17,7 @@ type replay struct {
 	producers   *topic.Producers
 	relayed     relayMarks
 	attachment  attachment
+	ids         messageIDs
 	index       storage.Index // of the entry
 	next        storage.Offset
 	latest      int64 // stamp
@@ -35,6 +36,7 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 	}
 	if !r.closed() {
 		r.attachment.command(b.Bytes())
+		r.ids.command(b.Bytes())
 	}
 	fits := true
 	switch n := b.Deletion; b.Kind() {
@@ -52,6 +54,7 @@ func (r *replay) control(b topic.Batch) storage.Verdict {
 	case topic.KindRewind:
 		r.latest = min(r.latest, max(b.Stamp(), 0))
 		r.producers.Rewind(b.Stamp())
+		r.ids.rewind(r.latest)
 	case topic.KindRetire:
 		if fits = n() > r.deletion || n() == r.deletion && !r.restored; fits {
 			r.deletion, r.restored = n(), false
@@ -105,7 +108,7 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	}
 	base := r.next
 	r.producers.Appended(b.Producer(), b.Count(), base)
-	if conflicts(b, base) || !r.relayed.admit(b) || !r.attachment.admit(b.Bytes()) {
+	if conflicts(b, base) || !r.relayed.admit(b) || !r.attachment.admit(b.Bytes()) || !r.ids.admit(b) {
 		return storage.VerdictRefused, none, r.next
 	}
 	r.next += storage.Offset(b.Count())

@@ -1,0 +1,228 @@
+package partition
+
+import (
+	"errors"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/ext"
+)
+
+// This file connects package dedup to the state and to the leader's appends.
+
+// readMessageIDs returns the terms and IDs of a batch with ClauseMessageIDs.
+func readMessageIDs(b batch.Batch, records *batch.Records) (dedup.Terms, []dedup.Digest, error) {
+	terms, err := dedup.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
+	if err != nil || b.Producer().ID != 0 {
+		return terms, nil, batch.Corrupt("invalid terms for message IDs")
+	}
+	ids := make([]dedup.Digest, 0, min(b.Count(), 1<<16))
+	for records.Reset(b); records.Next(); {
+		h := records.Record().Headers
+		if len(h) == 0 || h[len(h)-1].Key != dedup.Header {
+			break
+		}
+		ids = append(ids, dedup.DigestOf(h[len(h)-1].Value))
+	}
+	if len(ids) != int(b.Count()) {
+		return terms, nil, batch.Corrupt("no message ID in record %d", len(ids))
+	}
+	return terms, ids, records.Err()
+}
+
+// messageIDs returns the state of feature ext.MessageIDs, or nil.
+func (s *State) messageIDs() *dedup.State {
+	m, _ := s.machines[ext.MessageIDs].(*dedup.State)
+	return m
+}
+
+// admitMessageIDs remembers the message IDs of a batch, or returns why it must not be
+// appended. It accepts a batch without IDs.
+func (s *State) admitMessageIDs(b batch.Batch) error {
+	if b.Clause(batch.ClauseMessageIDs) == nil {
+		return nil
+	}
+	if s.builders == nil {
+		s.builders = new(batch.Builders)
+	}
+	records := s.builders.GetRecords()
+	defer s.builders.PutRecords(records)
+	terms, ids, err := readMessageIDs(b, records)
+	if err != nil {
+		return err
+	}
+	s.machines[ext.MessageIDs] = s.Machine(ext.MessageIDs)
+	if results := s.messageIDs().Admit(terms, ids, b.Stamp(), s.next); results != nil {
+		return results
+	}
+	return nil
+}
+
+// afterMessageIDs drops an empty state, so that the partition can be idle again. The
+// snapshot replaces one that may be large.
+func (s *State) afterMessageIDs(d *Decision) {
+	if s.messageIDs().IsEmpty() {
+		s.machines[ext.MessageIDs], d.snapshot = nil, true
+	}
+}
+
+// MessageIDs returns how many message IDs the replica holds in memory, and how many it
+// accepts as the leader. It does not block.
+func (p *Partition) MessageIDs() (held, limit int) {
+	return int(p.heldIDs.Load()), min(p.cfg.MaxPendingBytes/8, dedup.MaxLimit)
+}
+
+// publishMessageIDs updates the result of MessageIDs. The caller holds the applier's lock.
+func (p *Partition) publishMessageIDs() {
+	held := 0
+	if m := p.applied.state.messageIDs(); m != nil {
+		held = m.Len()
+	}
+	p.heldIDs.Store(int64(held))
+}
+
+// expiryTime returns the time by which message IDs expire, in Unix ms.
+func (p *Partition) expiryTime() int64 {
+	if cluster, ok := p.cfg.Clock.(interface{ Reached() (time.Time, bool) }); ok {
+		if now, known := cluster.Reached(); known {
+			return max(now.UnixMilli(), 0)
+		}
+	}
+	return max(p.cfg.Clock.Now().UnixMilli(), 0)
+}
+
+// forgetDue returns an entry that frees expired message IDs, or nil.
+func (p *Partition) forgetDue() []byte {
+	held, limit := p.MessageIDs()
+	var command []byte
+	if held > 0 {
+		_ = p.ViewState(func(s *State) { // already loaded
+			if m := s.messageIDs(); m != nil {
+				command = m.ExpireDue(p.expiryTime(), limit)
+			}
+		})
+	}
+	if command == nil {
+		return nil
+	}
+	return batch.NewCommand(p.cfg.Incarnation, ext.MessageIDs, command, p.cfg.Clock.Now())
+}
+
+// An idAppend appends the records of a batch whose message IDs are new. Each refusal
+// settles at least one record, and the others are proposed again.
+type idAppend struct {
+	p       *Partition
+	done    func(Ack)
+	terms   dedup.Terms
+	batch   batch.Batch   // the records that are still New
+	results dedup.Results // of the original batch; nil until a record is settled
+}
+
+// appendWithIDs is AppendChecked for a batch with ClauseMessageIDs. Unless all records are
+// appended, the error of the Ack, or the returned one, is a dedup.Results.
+func (p *Partition) appendWithIDs(b batch.Batch, done func(Ack)) error {
+	records := p.cfg.Builders.GetRecords()
+	terms, ids, err := readMessageIDs(b, records)
+	p.cfg.Builders.PutRecords(records)
+	if err != nil {
+		return err
+	}
+	if terms.Mode == dedup.Restore {
+		return batch.Corrupt("a restored batch from a producer")
+	}
+	_, limit := p.MessageIDs()
+	terms.Limit, terms.Now = uint32(limit), p.expiryTime()
+	a := &idAppend{p: p, done: done, terms: terms, batch: b}
+	return a.propose(p.checkMessageIDs(terms, ids))
+}
+
+// checkMessageIDs keeps known duplicates out of the log. Its caller may be the raft loop,
+// so it does not wait for the state: applying the batch checks it in any case.
+func (p *Partition) checkMessageIDs(terms dedup.Terms, ids []dedup.Digest) dedup.Results {
+	a := &p.applied
+	if !a.TryLock() {
+		return nil
+	}
+	defer a.Unlock()
+	if a.state == nil || a.state.closing.refuses() != nil || a.state.messageIDs() == nil || !a.state.messageIDs().Indexed() {
+		return nil
+	}
+	return a.state.messageIDs().Check(terms, ids)
+}
+
+// propose proposes the records that refusal, which may be nil, leaves New. If there are
+// none, it returns the final results.
+func (a *idAppend) propose(refusal dedup.Results) error {
+	if refusal != nil && !a.settle(refusal) {
+		return a.finish(0)
+	}
+	a.terms.Append(a.batch.Clause(batch.ClauseMessageIDs)[:0]) // in place
+	a.batch.SetStamp(a.p.cfg.Clock.Now().UnixMilli())
+	return a.p.batches.enqueue(a.batch.Bytes(), len(a.batch.Bytes()), Waiter{count: int(a.batch.Count()), Done: a.applied})
+}
+
+func (a *idAppend) applied(ack Ack) {
+	if refusal, ok := errors.AsType[dedup.Results](ack.Err); ok {
+		if ack.Err = a.propose(refusal); ack.Err == nil {
+			return
+		}
+	} else if ack.Err == nil && a.results != nil {
+		ack = Ack{Err: a.finish(ack.Base)}
+	}
+	a.done(ack)
+}
+
+// settle records the results for a.batch and reduces it to its New records. It reports
+// whether there are any.
+func (a *idAppend) settle(refusal dedup.Results) bool {
+	if a.results == nil {
+		a.results = refusal // only the first refusal can have a Repeat
+	} else {
+		rest := refusal
+		for i := range a.results {
+			if a.results[i].Status == dedup.New {
+				a.results[i], rest = rest[0], rest[1:]
+			}
+		}
+	}
+	builders := a.p.cfg.Builders
+	builder, records := builders.Get(a.p.cfg.Clock.Now()), builders.GetRecords()
+	defer builders.Put(builder)
+	defer builders.PutRecords(records)
+	for records.Reset(a.batch); records.Next(); refusal = refusal[1:] {
+		if refusal[0].Status == dedup.New {
+			builder.Append(records.Record())
+		}
+	}
+	if builder.Count() == 0 {
+		return false
+	}
+	data := builder.Build(batch.Info{Incarnation: a.batch.Incarnation(), Codec: a.batch.Codec()})
+	a.batch = batch.Of(data).WithClause(batch.ClauseMessageIDs, make([]byte, dedup.TermsSize))
+	return true
+}
+
+// finish returns the final results, given that the New records were appended at base.
+func (a *idAppend) finish(base storage.Offset) dedup.Results {
+	for i, r := range a.results {
+		if r.Status == dedup.New {
+			a.results[i] = dedup.Result{Status: dedup.Appended, Offset: base}
+			base++
+		}
+	}
+	a.results.Resolve()
+	return a.results
+}
+
+// restoredTerms returns the clause with which a batch from a backup keeps its message IDs,
+// or nil if it has none that are within their window.
+func restoredTerms(b batch.Batch, now int64) []byte {
+	terms, err := dedup.DecodeTerms(b.Clause(batch.ClauseMessageIDs))
+	if err != nil || b.Stamp() < now-int64(terms.Window) {
+		return nil
+	}
+	terms.Mode, terms.Now = dedup.Restore, 0
+	return terms.Append(nil)
+}

@@ -1,0 +1,233 @@
+package producer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/dedup"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+	"github.com/stelelog/stele/topic/record"
+)
+
+// A lane is one of a producer's queues for a partition. Batches with message IDs have no
+// sequence numbers and cannot hold other records, so they travel apart. Their calls are
+// synchronous and of one record, and need no order.
+type lane uint8
+
+const (
+	plainLane lane = iota
+	writeLane      // records with message IDs
+	probeLane      // lookups of message IDs after the topic has grown
+)
+
+// A queueKey identifies an open queue.
+type queueKey struct {
+	wire.Address
+	lane lane
+}
+
+// A message is the state of one ProduceOnce. See package dedup for the protocol.
+type message struct {
+	record [1]record.Record
+	header [1]record.Header // backs the record's headers if it has no others
+
+	terms dedup.Terms // of the current call, without Writer
+
+	// Set under the queue's lock, before the call ends:
+	status  dedup.Status
+	inDoubt bool // an attempt without a response may yet append the record
+}
+
+func newMessage(id string, r record.Record) *message {
+	m := &message{record: [1]record.Record{r}, header: [1]record.Header{{Key: dedup.Header, Value: []byte(id)}}}
+	if m.record[0].Headers = m.header[:]; len(r.Headers) > 0 {
+		m.record[0].Headers = slices.Concat(r.Headers, m.header[:])
+	}
+	return m
+}
+
+// ProduceOnce implements topic.Producer.ProduceOnce.
+func (p *Producer) ProduceOnce(ctx context.Context, topic, id string, r record.Record) (at record.Position, duplicate bool, err error) {
+	m := newMessage(id, r)
+	if p.env.Trace != nil {
+		var end func(error)
+		ctx, end = p.traceProduce(ctx, topic, -1, m.record[:])
+		defer func() { end(err) }()
+	}
+	switch {
+	case id == "" || len(id) > dedup.MaxID:
+		err = &metastore.InvalidError{Field: "id", Value: fmt.Sprintf("%d bytes", len(id)), Allowed: fmt.Sprintf("1 to %d bytes", dedup.MaxID)}
+	case p.cfg.Name != "":
+		err = &metastore.InvalidError{Field: "ProducerConfig.Name", Value: p.cfg.Name, Allowed: "none for ProduceOnce, which is not fenced"}
+	default:
+		at, err = p.produceOnce(ctx, topic, m)
+	}
+	if err == nil {
+		return at, m.status == dedup.Duplicate, nil
+	}
+	if m.inDoubt && !request.IsUnknown(err) {
+		err = raftlog.Unknown(wire.WithoutOutcome(request.Wrap("the record may have been appended", err)))
+	}
+	return record.Position{Partition: at.Partition, Offset: record.NoOffset}, false, request.Explain(ctx, err, "produce to %q", topic)
+}
+
+// produceOnce places m, and starts again whenever the local metadata proves outdated.
+func (p *Producer) produceOnce(ctx context.Context, topic string, m *message) (at record.Position, err error) {
+	var last *topicView
+	for {
+		v, err := p.prepare(ctx, topic, m.record[:])
+		if err != nil {
+			return at, err
+		}
+		unchanged := last != nil && last.topic.Incarnation == v.topic.Incarnation && last.topic.Config == v.topic.Config
+		switch window := v.topic.Config.DeduplicationWindow; {
+		case window == 0 && unchanged:
+			return at, &metastore.InvalidError{Field: "TopicConfig.DeduplicationWindow", Value: "0", Allowed: "1s or more for ProduceOnce"}
+		case unchanged: // a forced recovery has lost the metadata of added partitions
+			return at, raftlog.Refused(fmt.Errorf("topic: the topic once had more than %d partitions: add them again", len(v.queues)))
+		case window != 0:
+			if at, err = p.place(ctx, v, m); err != nil || m.status != dedup.Fenced {
+				return at, err
+			}
+		}
+		if err := p.barrier(ctx); err != nil {
+			return at, err
+		}
+		last = v
+	}
+}
+
+func (p *Producer) barrier(ctx context.Context) error {
+	ctx, cancel := request.Bind(ctx, p.env.Life)
+	defer cancel()
+	return request.ReadError(request.MapClosed(ctx, p.env.Topics.Barrier(ctx)))
+}
+
+// place looks for m's ID in the partitions that m mapped to earlier, and then writes it.
+func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.Position, error) {
+	key := m.record[0].Key
+	if key == nil {
+		key = m.header[0].Value
+	}
+	n := uint32(len(v.queues))
+	home := PartitionOf(key, n)
+	m.terms = dedup.Terms{Mode: dedup.Probe, Window: uint32(v.topic.Config.DeduplicationWindow.Milliseconds()), Partitions: n}
+	for _, earlier := range v.topic.EarlierPartitions() {
+		old := PartitionOf(key, earlier)
+		if old == home {
+			continue
+		}
+		q := p.openQueue(v, old, probeLane)
+		if q.cleared.Load() == n {
+			continue
+		}
+		switch at, err := p.sendMessage(ctx, q, m, []record.Record{{Headers: m.header[:]}}); {
+		case err != nil:
+			return at, notSent(err)
+		case m.status == dedup.Cleared:
+			q.cleared.Store(n)
+		case m.status != dedup.Absent:
+			return at, nil
+		}
+	}
+	m.terms.Mode = dedup.Write
+	return p.sendMessage(ctx, p.openQueue(v, home, writeLane), m, m.record[:])
+}
+
+// sendMessage makes one call for m, and sets m.status if that succeeds.
+func (p *Producer) sendMessage(ctx context.Context, q *queue, m *message, records []record.Record) (at record.Position, err error) {
+	_, size := fitting(records, q.limit)
+	c := p.calls.get(records, size)
+	c.message, at.Partition = m, q.Partition
+	if err = p.begin(ctx, q, c); err == nil {
+		at.Offset, err = c.wait(ctx)
+	}
+	switch {
+	case err != nil:
+	case m.status == dedup.Duplicate:
+		p.env.Stats.Duplicates.Add(1)
+	case m.status == dedup.Full:
+		p.env.Stats.DeduplicationFull.Add(1)
+		err = q.annotate(record.ErrDeduplicationFull)
+	}
+	return at, err
+}
+
+// withTerms adds the clause of a batch with message IDs.
+func withTerms(data []byte, terms dedup.Terms) []byte {
+	var body [dedup.TermsSize]byte
+	return batch.Of(data).WithClause(batch.ClauseMessageIDs, terms.Append(body[:0])).Bytes()
+}
+
+// answerLocked ends the calls of a batch with message IDs. Without results, all of its
+// records were appended.
+func (q *queue) answerLocked(out []completion, b *pendingBatch, base storage.Offset, results dedup.Results) []completion {
+	appended, next := 0, 0
+	for i, c := range b.calls {
+		if b.counts[i] == 0 { // withdrawn
+			continue
+		}
+		r := dedup.Result{Status: dedup.Appended, Offset: base + storage.Offset(next)}
+		if results != nil {
+			r = results[next]
+		}
+		if next++; r.Status == dedup.Appended {
+			appended++
+		}
+		if c != nil {
+			c.message.status, c.message.inDoubt = r.Status, c.message.inDoubt || b.unknown
+			c.state, b.calls[i] = callEnded, nil
+			out = append(out, completion{c, result{base: r.Offset}})
+		}
+	}
+	if s := q.p.env.Stats; appended > 0 {
+		s.Batches.Add(1)
+		s.Records.Add(uint64(appended))
+		s.Bytes.Add(uint64(len(b.data)) * uint64(appended) / uint64(b.count))
+	}
+	return q.removeLocked(out, b, base, nil)
+}
+
+// resultsOf separates the results of b's records from the failure of an attempt.
+func resultsOf(b *pendingBatch, err error) (dedup.Results, error) {
+	results, ok := errors.AsType[dedup.Results](err)
+	switch {
+	case !ok:
+		return nil, err
+	case len(results) != b.count:
+		return nil, raftlog.Unknown(wire.Malformed("%d results for %d records", len(results), b.count))
+	}
+	return results, nil
+}
+
+// failedMessagesLocked is failedLocked for a batch with message IDs.
+func (q *queue) failedMessagesLocked(out []completion, b *pendingBatch, err error) []completion {
+	if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+		return q.removeLocked(out, b, record.NoOffset, err)
+	}
+	b.unknown = b.unknown || q.lane == writeLane && request.IsUnknown(err)
+	q.mu.recovering = true
+	return out
+}
+
+// giveUpMessagesLocked ends the batches that have been in doubt for half their window. A
+// later resend might arrive after the partition has forgotten the IDs of the first copy.
+func (q *queue) giveUpMessagesLocked(out []completion) []completion {
+	for _, b := range slices.Clone(q.mu.batches) {
+		if b.unknown && q.p.env.Clock.Now().Sub(b.since) > time.Duration(b.terms.Window)*time.Millisecond/2 {
+			err := request.WithReason(errHalfWindow, q.mu.last)
+			out = q.removeLocked(out, b, record.NoOffset, err)
+		}
+	}
+	return out
+}
+
+var errHalfWindow = raftlog.Unknown(errors.New("topic: no acknowledgement within half of the deduplication window"))
