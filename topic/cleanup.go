@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/partition"
@@ -97,7 +99,7 @@ func (m *Manager) compactTopic(ctx context.Context, name string) error {
 
 // cleanupTarget looks a topic up linearizably.
 func (m *Manager) cleanupTarget(ctx context.Context, name string) (metastore.Topic, error) {
-	if err := m.barrier(ctx); err != nil {
+	if err := cmp.Or(admit.Ordinary(ctx, name), m.barrier(ctx)); err != nil {
 		return metastore.Topic{}, err
 	}
 	return m.active(ctx, name)

@@ -1,11 +1,13 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/request"
 )
 
@@ -20,7 +22,7 @@ func (m *Manager) AddPartitions(ctx context.Context, name string, total uint32) 
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
 	var t metastore.Topic
-	if err == nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, name)); err == nil {
 		t, err = m.findNow(ctx, name)
 	}
 	before := len(t.Partitions)

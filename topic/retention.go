@@ -1,6 +1,7 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/local"
 	"github.com/stelelog/stele/topic/internal/request"
@@ -26,7 +28,7 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 	ctx, cancel, err := m.whileOpen(ctx)
 	defer cancel()
 	var t metastore.Topic
-	if err == nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, name)); err == nil {
 		t, err = m.active(ctx, name)
 	}
 	if err == nil {

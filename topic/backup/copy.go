@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -49,11 +50,19 @@ func (p *partitionCopy) begin(ctx context.Context, start, end storage.Offset) er
 		at.Offset = start
 	}
 	p.start, p.end, p.first, p.target = max(p.start, start), at, at.Offset, end
-	if start > at.Offset {
+	switch {
+	case start <= at.Offset:
+	case p.snapshotted():
+		p.end.Offset, p.first = start, start
+	default:
 		return p.removed(start)
 	}
 	return nil
 }
+
+// snapshotted reports whether the partition belongs to a state machine, whose snapshots
+// replace the records that were trimmed before the backup began.
+func (p *partitionCopy) snapshotted() bool { return reserved.Is(p.w.topics[p.topic].Name) }
 
 // removed handles the removal of records below start that have not been copied. A topic
 // has no holes, so a restore also loses those that were copied before.

@@ -289,10 +289,10 @@ func (c *cutter) receives(v *view) bool {
 }
 
 // consistent reports whether the sources know of all that was delivered during the attempt,
-// and the queues have their records.
+// and the queues and state machines have their records.
 func (c *cutter) consistent() bool {
 	for _, v := range c.parts {
-		if v.slipped && v.queues != nil {
+		if v.slipped && (v.queues != nil || v.snapshotted()) {
 			return false
 		}
 		for stream, mark := range v.delivered.Streams() {

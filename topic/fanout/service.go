@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fanstate"
 )
@@ -66,7 +68,7 @@ func NewService(topics *topic.Manager, bufferBytes int) *Service {
 func (s *Service) Attach(ctx context.Context, parent, child string, cfg Config) (err error) {
 	defer annotate(&err, "attach %.80q to %.80q", child, parent)
 	ids, err := s.resolve(ctx, parent, child)
-	if err != nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, parent), admit.Ordinary(ctx, child)); err != nil {
 		return err
 	}
 	if err := s.env.Meta.Attach(ctx, ids[0], ids[1], cfg.Delay); err != nil {

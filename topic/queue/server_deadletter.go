@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -24,7 +25,7 @@ const relayRecords = 512
 func (s *Service) deadLetterTarget(ctx context.Context, name string) (ext.Partition, error) {
 	t, err := s.topics.DescribeTopic(ctx, name)
 	if err == nil {
-		err = admit.Topic(&t)
+		err = cmp.Or(admit.Topic(&t), admit.Ordinary(ctx, name))
 	}
 	return letterPartition(t, err)
 }

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/admit"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
@@ -79,7 +81,7 @@ func (s *Service) Stats() Stats {
 func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config) (q *Queue, err error) {
 	defer annotate(&err, "create", topicName, name)
 	settings, err := cfg.settings(topicName, name)
-	if err != nil {
+	if err = cmp.Or(err, admit.Ordinary(ctx, topicName)); err != nil {
 		return nil, err
 	}
 	t, found, err := s.open(ctx, topicName, name)

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/topic/record"
 )
@@ -28,6 +29,9 @@ func (r Rules) Check(ctx context.Context, t *metastore.Topic, records ...record.
 	if err := Size(records, int(t.Config.MaxRecordBytes)); err != nil {
 		return err
 	}
+	if reserved.Is(t.Name) {
+		return Ordinary(ctx, t.Name)
+	}
 	for i := 0; t.Config.Compact && i < len(records); i++ {
 		if records[i].Key == nil {
 			return noKey(i)
@@ -42,6 +46,15 @@ func Topic(t *metastore.Topic) error {
 		return t.Refusal()
 	}
 	return t.CheckWritable()
+}
+
+// Ordinary returns a *metastore.InvalidError if a topic is reserved for state machines,
+// unless the library itself makes the call.
+func Ordinary(ctx context.Context, topic string) error {
+	if reserved.Is(topic) && !reserved.Permitted(ctx) {
+		return &metastore.InvalidError{Field: "topic", Value: topic, Allowed: reserved.Allowed}
+	}
+	return nil
 }
 
 // Size returns a *record.TooLargeError if a record exceeds limit bytes.

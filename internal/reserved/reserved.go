@@ -1,0 +1,25 @@
+// Package reserved names the topics that hold replicated state machines. They are listed,
+// replicated, backed up and deleted like other topics, but only the library writes to them.
+package reserved
+
+import (
+	"context"
+	"strings"
+)
+
+// Prefix starts the name of each such topic.
+const Prefix = "_stele."
+
+// Allowed describes the other names, for errors.
+const Allowed = `a name that does not start with "` + Prefix + `"; such topics hold state machines`
+
+// Is reports whether a topic's name is reserved.
+func Is(topic string) bool { return strings.HasPrefix(topic, Prefix) }
+
+type key struct{}
+
+// Permit returns a context whose calls may write to reserved topics.
+func Permit(ctx context.Context) context.Context { return context.WithValue(ctx, key{}, key{}) }
+
+// Permitted reports whether ctx comes from Permit.
+func Permitted(ctx context.Context) bool { return ctx != nil && ctx.Value(key{}) != nil }
