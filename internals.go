@@ -18,7 +18,7 @@ func (n *Node) Internals() adapter.Node {
 func (n *Node) components() adapter.Parts {
 	c := adapter.Parts{Cluster: n.ids().ClusterID, Joiner: n.initialJoiner.Load()}
 	if p := n.parts.Load(); p != nil {
-		c.Meta, c.Topics, c.Groups = p.meta, p.topics, p.groups
+		c.Meta, c.Topics, c.Groups, c.States = p.meta, p.topics, p.groups, p.states
 	}
 	return c
 }

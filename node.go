@@ -31,6 +31,7 @@ import (
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/ingress"
 	"github.com/stelelog/stele/topic/queue"
+	"github.com/stelelog/stele/topic/statehost"
 	"github.com/stelelog/stele/topic/txn"
 	"github.com/stelelog/stele/transport"
 )
@@ -84,6 +85,7 @@ type parts struct {
 	meta       *metastore.Store
 	topics     *topic.Manager
 	groups     *group.Service
+	states     *statehost.Service
 	queues     *queue.Service
 	fanout     *fanout.Service
 	txns       *txn.Service
@@ -436,6 +438,11 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 
 // openServices opens the features that run on members and clients alike.
 func (n *Node) openServices(p *parts) {
+	states := statehost.Config{MemoryBytes: n.cfg.MemoryBytes}
+	if n.store != nil {
+		states.FS, states.Dir = n.store.FS(), n.cfg.FS.PathJoin(n.store.Dir(), "state")
+	}
+	p.states = statehost.NewService(p.topics, states)
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
 	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
 	p.groups = group.NewService(p.topics)

@@ -32,6 +32,7 @@ type extServers struct {
 	running    sync.Map               // serverKey to *extLeader
 	started    atomic.Bool            // a server has started since the last pass of supervise
 	advertised atomic.Pointer[string] // see broker.Host.Advertise
+	stores     atomic.Pointer[ext.ReplicaHandler]
 
 	shortage.Mutex // guards the following, and starting a server
 	afterAdd       []func(context.Context, metastore.Topic) error
@@ -145,6 +146,8 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	}
 	to := m.leaderOf(a, p)
 	switch {
+	case q.Node != 0:
+		to = target{node: q.Node}
 	case to.local != nil:
 		return h.handle(ctx, to.local, q.Feature, q.Body)
 	case to.node == 0:
@@ -152,7 +155,7 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	}
 	attempt, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if r := m.informed(a); r != nil {
+	if r := m.informed(a); r != nil && q.Node == 0 {
 		go func() { r.awaitOtherLeader(attempt, to); cancel() }()
 	}
 	req := append(a.Append(make([]byte, 0, wire.AddressSize+len(q.Body)), byte(q.Feature)), q.Body...)
@@ -160,7 +163,7 @@ func (h extHost) attempt(ctx context.Context, q ext.Request) ([]byte, error) {
 	if err == nil {
 		response, err = request.DecodeResponse(response)
 	}
-	if ctx.Err() == nil {
+	if ctx.Err() == nil && q.Node == 0 {
 		m.noteRoute(a, p, to.node, err)
 	}
 	switch {
@@ -195,20 +198,22 @@ func (h extHost) handle(ctx context.Context, r *replica, id ext.ID, request []by
 	if err := h.m.refusal(ctx, r); err != nil {
 		return nil, err
 	}
-	if id == featureResume {
+	switch id {
+	case featureResume:
 		return r.serveResume(request)
-	}
-	if id == featureLoad {
+	case featureLoad:
 		return nil, h.m.serveLoad(ctx, r, request)
-	}
-	if id == featureImport {
+	case featureImport:
 		return nil, h.m.serveImport(ctx, r, request)
-	}
-	if id == ext.Holds {
+	case ext.Holds:
 		return h.m.serveCut(ctx, r, request)
-	}
-	if id == ext.Compaction {
+	case ext.Compaction:
 		return h.m.serveCleanup(ctx, r, request)
+	case ext.Stores:
+		if serve := h.m.ext.stores.Load(); serve != nil {
+			return (*serve)(ctx, ext.Partition{Incarnation: r.Incarnation, Index: r.Partition}, request)
+		}
+		return nil, errNoServer
 	}
 	if id > ext.MaxID {
 		return nil, wire.Malformed("unknown feature %d", id)

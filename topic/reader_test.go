@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-func TestReaderStartPositions(t *testing.T) {
+func TestReadersStartWhereTheyAreTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1)
 		_, err := c.node(1).topics.CreateTopic(t.Context(), "orders", metastore.TopicConfig{Replicas: 1})

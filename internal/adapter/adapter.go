@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/group"
+	"github.com/stelelog/stele/topic/statehost"
 )
 
 // Node is the result of stele.Node.Internals.
@@ -33,4 +34,5 @@ type Parts struct {
 	Meta    *metastore.Store
 	Topics  *topic.Manager
 	Groups  *group.Service
+	States  *statehost.Service
 }

@@ -113,3 +113,13 @@ func (s Source) Ask(ctx context.Context, node storage.NodeID) (Report, error) {
 	}
 	return Decode(body)
 }
+
+// A Machine describes a state machine or store that runs on the node.
+type Machine struct {
+	Topic   string
+	Applied int64  // offset of the next entry
+	Serving bool   // it has caught up
+	Failure string `json:",omitempty"` // why it has stopped
+
+	Snapshots, SnapshotFailures, Restores uint64 `json:",omitempty"` // since it was opened
+}

@@ -25,6 +25,8 @@ type Topics struct {
 	// was removed or has failed. The replicas go on replicating and voting until the
 	// manager is closed, but hand over their leadership: they serve no requests.
 	Fail func(reason error)
+	// ServeStores registers the handler of requests to feature ext.Stores.
+	ServeStores func(ext.ReplicaHandler)
 	// ReadIndex waits until the local replica of a partition has applied everything that
 	// was committed before the call.
 	ReadIndex func(ctx context.Context, topic storage.Incarnation, partition uint32) error

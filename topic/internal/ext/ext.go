@@ -46,6 +46,13 @@ const (
 	MaxID = MessageIDs
 )
 
+// Stores addresses the library's state machines on any replica; see Request.Node. It has
+// no commands, and needs Version5.
+const Stores ID = 253
+
+// A ReplicaHandler answers a request to a local replica, which need not lead.
+type ReplicaHandler func(ctx context.Context, p Partition, request []byte) ([]byte, error)
+
 const (
 	// Version is the cluster version that commands and calls require.
 	Version = 4
@@ -147,6 +154,8 @@ type Request struct {
 	To      Partition
 	Feature ID
 	Body    []byte
+	// Node, if not zero, is another node whose replica gets the request in place of the leader.
+	Node storage.NodeID
 	// Idempotent allows another attempt after an unknown outcome.
 	Idempotent bool
 	// Once limits the call to a single attempt.

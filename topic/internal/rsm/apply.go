@@ -1,0 +1,198 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// follow brings the machine up to date and keeps it so. It returns why it stopped.
+func (r *Replica[R]) follow(ctx context.Context) error {
+	resumed, err := r.resume(ctx)
+	for ; err == nil; resumed = false {
+		if !resumed {
+			err = r.restore(ctx)
+		}
+		if err == nil {
+			err = r.applyLog(ctx)
+		}
+		if errors.Is(err, errTrimmed) {
+			err = nil
+		}
+	}
+	return err
+}
+
+// call runs code of the machine. Its error or panic stops the replica.
+func (r *Replica[R]) call(what string, f func() error) error {
+	if err := r.site.Do(f); err != nil {
+		return fmt.Errorf("%w: %s: %w", ErrFailed, what, wire.WithoutOutcome(err))
+	}
+	return nil
+}
+
+// resume sets the starting position, and reports whether the machine had stored one.
+func (r *Replica[R]) resume(ctx context.Context) (bool, error) {
+	var stored []byte
+	if r.durable != nil {
+		if err := r.call("Position", func() (err error) { stored, err = r.durable.Position(); return err }); err != nil {
+			return false, err
+		}
+	}
+	at := position{incarnation: r.log.topic.Incarnation}
+	if len(stored) > 0 {
+		var err error
+		if at, err = decodePosition(stored); err != nil {
+			return false, r.refusePosition(ctx, err.Error())
+		}
+	}
+	if at.incarnation != r.log.topic.Incarnation {
+		return false, r.refusePosition(ctx, "the machine was deleted or restored, or this is another cluster")
+	}
+	var mark ext.Mark
+	err := r.retry(ctx, func() (err error) {
+		mark, err = r.log.host.Resume(ctx, r.log.Commands(), ext.Mark{Epoch: at.recovery, Offset: at.next})
+		return err
+	})
+	if err != nil {
+		return false, err
+	}
+	if mark.Offset < at.next {
+		return false, r.refusePosition(ctx, fmt.Sprintf("a forced recovery lost the commands from offset %d, which it has applied", mark.Offset))
+	}
+	at.recovery = mark.Epoch
+	r.state.Lock()
+	defer r.state.Unlock()
+	r.state.position = at
+	return len(stored) > 0, nil
+}
+
+// refusePosition returns ErrPosition only if the state can be rebuilt, because its owner
+// will then discard it.
+func (r *Replica[R]) refusePosition(ctx context.Context, why string) error {
+	if _, err := r.log.findSnapshot(ctx); err != nil {
+		return err
+	}
+	return fmt.Errorf("%w: %s", ErrPosition, why)
+}
+
+// restore replaces the state with a snapshot, unless the log is complete and has none.
+func (r *Replica[R]) restore(ctx context.Context) error {
+	m, err := r.log.findSnapshot(ctx)
+	if err != nil || m == nil {
+		return err
+	}
+	source := r.log.readSnapshot(ctx, *m)
+	if err = r.call("Restore", func() error { return r.machine.Restore(source) }); err == nil {
+		_, _ = io.Copy(io.Discard, source) // to verify it
+	}
+	if source.err != nil && source.err != io.EOF {
+		return source.err
+	}
+	if err != nil {
+		return err
+	}
+	r.state.Lock()
+	defer r.state.Unlock()
+	r.state.position.progress = m.progress
+	r.restores.Add(1)
+	r.logger.Info("restored a snapshot", zap.Int64("offset", int64(m.next)), zap.Int64("bytes", m.size))
+	return r.commit(nil)
+}
+
+// applyLog applies entries until that fails. It serves once it has reached the present end.
+func (r *Replica[R]) applyLog(ctx context.Context) error {
+	_, end, err := r.log.bounds(ctx, commands)
+	if err != nil {
+		return err
+	}
+	c := r.log.newCursor(commands, r.state.position.next)
+	if c.next > end {
+		return r.refusePosition(ctx, fmt.Sprintf("it is at offset %d, but the log ends at %d", c.next, end))
+	}
+	r.publish(c.next, nil)
+	for c.next < end && err == nil {
+		err = r.applyNext(ctx, c)
+	}
+	if err != nil {
+		return err
+	}
+	defer r.beginService(ctx)()
+	for err == nil {
+		err = r.applyNext(ctx, c)
+	}
+	return err
+}
+
+// applyNext waits for entries, and applies and commits them.
+func (r *Replica[R]) applyNext(ctx context.Context, c *cursor) (err error) {
+	if err := c.fetch(ctx); err != nil {
+		return err
+	}
+	r.state.Lock()
+	defer r.state.Unlock()
+	readable := r.state.readable
+	r.state.readable = false // and stays so if the machine fails halfway
+	var results []result[R]
+	if failed := r.call("Apply", func() error { results, err = r.applyFetched(c); return nil }); failed != nil {
+		return fmt.Errorf("%w (offset %d)", failed, c.next-1)
+	}
+	if err == nil {
+		err = r.commit(results)
+	}
+	r.state.readable = readable && err == nil
+	return err
+}
+
+// applyFetched returns the results that local proposers wait for.
+func (r *Replica[R]) applyFetched(c *cursor) (results []result[R], _ error) {
+	for at := &r.state.position; ; {
+		record, err := c.step()
+		if record == nil {
+			return results, err
+		}
+		e, err := decodeEnvelope(record.Key)
+		if err != nil {
+			return nil, err
+		}
+		at.advance(c.next-1, e, len(record.Value))
+		if e.kind == kindMarker {
+			m, err := decodeMarker(record.Value)
+			if err != nil {
+				return nil, err
+			}
+			at.noteSnapshot(m.extent())
+			continue
+		}
+		value, err := r.machine.Apply(Entry{Command: record.Value, Offset: c.next - 1, Epoch: at.epoch, Time: time.UnixMilli(c.stamp).UTC()})
+		if f, ok := errors.AsType[*failure](err); ok {
+			return nil, fmt.Errorf("%w: Apply: %w (offset %d)", ErrFailed, wire.WithoutOutcome(f), c.next-1)
+		}
+		if e.session == r.session {
+			results = append(results, result[R]{e.sequence, value, err})
+		}
+	}
+}
+
+// commit stores the position and then releases the results. r.state is locked.
+func (r *Replica[R]) commit(results []result[R]) error {
+	at := &r.state.position
+	if r.durable != nil {
+		if err := r.call("Commit", func() error { return r.durable.Commit(at.encode()) }); err != nil {
+			return err
+		}
+	}
+	r.publish(at.next, results)
+	if at.snapshotDue(r.snapshotBytes) {
+		notify.Wake(r.snapshotWake)
+	}
+	return nil
+}

@@ -1,0 +1,140 @@
+package rsm
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+)
+
+// Formats, from cluster version 5. A size in parentheses is in bytes, and other numbers
+// are uvarints.
+//
+//	partition 0  key    version(1) | kind(1) | tag | recovery epoch | session(8) | sequence
+//	             value  kind 1: the command
+//	                    kind 2: id(8) | first chunk | last chunk | size | CRC-32C | progress
+//	partition 1  key    version(1) | id(8) | next offset | chunk number
+//	             value  up to 512 KiB of the snapshot
+//
+//	position     version(1) | incarnation(16) | recovery epoch | progress
+//	progress     next offset | tag | base | epoch | bytes | last extent | previous extent
+//	extent       next offset | first chunk | size
+const version = 1
+
+var errMalformed = raftlog.Refused(errors.New("state: malformed data, or data of a newer release"))
+
+type kind uint8
+
+const (
+	kindCommand kind = 1
+	kindMarker  kind = 2
+)
+
+// An envelope is the key of an entry.
+type envelope struct {
+	kind     kind
+	tag      uint32 // from the topic's incarnation; not 0
+	recovery uint32 // the cluster's recovery epoch
+	proposal
+}
+
+// A proposal identifies a command to the replica that waits for its result. It is zero
+// if none does.
+type proposal struct{ session, sequence uint64 }
+
+// A marker commits a snapshot.
+type marker struct {
+	id          uint64
+	first, last storage.Offset // of its chunks, between which other snapshots may have theirs
+	size        int64
+	checksum    uint32
+	progress    // as of the snapshot
+}
+
+func (m *marker) extent() extent { return extent{m.next, m.first, m.size} }
+
+// A chunkKey is the key of a part of a snapshot.
+type chunkKey struct {
+	id     uint64
+	next   storage.Offset // as in the marker
+	number uint64
+}
+
+func appendUints(b []byte, values ...uint64) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, v)
+	}
+	return b
+}
+
+func newDecoder(b []byte) codec.Decoder {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	return d
+}
+
+func readInt(d *codec.Decoder) int64             { return int64(d.UvarintMax(math.MaxInt64)) }
+func readOffset(d *codec.Decoder) storage.Offset { return storage.Offset(readInt(d)) }
+
+func (e envelope) encode() []byte {
+	b := appendUints(append(make([]byte, 0, 32), version, byte(e.kind)), uint64(e.tag), uint64(e.recovery))
+	return appendUints(binary.LittleEndian.AppendUint64(b, e.session), e.sequence)
+}
+
+func decodeEnvelope(b []byte) (envelope, error) {
+	d := newDecoder(b)
+	e := envelope{kind(d.Byte()), d.Uvarint32(), d.Uvarint32(), proposal{d.Fixed64(), d.Uvarint()}}
+	if e.kind != kindCommand && e.kind != kindMarker {
+		d.Failf("entry of kind %d", e.kind)
+	}
+	return e, d.End()
+}
+
+func (p *progress) append(b []byte) []byte {
+	b = appendUints(b, uint64(p.next), uint64(p.tag), uint64(p.base), uint64(p.epoch), uint64(p.bytes))
+	for _, e := range [...]extent{p.last, p.previous} {
+		b = appendUints(b, uint64(e.next), uint64(e.first), uint64(e.size))
+	}
+	return b
+}
+
+func readProgress(d *codec.Decoder) progress {
+	readExtent := func() extent { return extent{readOffset(d), readOffset(d), readInt(d)} }
+	return progress{readOffset(d), d.Uvarint32(), d.Uvarint32(), d.Uvarint32(), readInt(d), readExtent(), readExtent()}
+}
+
+func (p *position) encode() []byte {
+	b := append(append(make([]byte, 0, 64), version), p.incarnation[:]...)
+	return p.append(appendUints(b, uint64(p.recovery)))
+}
+
+func decodePosition(b []byte) (p position, err error) {
+	d := newDecoder(b)
+	d.Fill(p.incarnation[:])
+	p.recovery, p.progress = d.Uvarint32(), readProgress(&d)
+	return p, d.End()
+}
+
+func (m *marker) encode() []byte {
+	b := binary.LittleEndian.AppendUint64(nil, m.id)
+	return m.append(appendUints(b, uint64(m.first), uint64(m.last), uint64(m.size), uint64(m.checksum)))
+}
+
+func decodeMarker(b []byte) (marker, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	m := marker{d.Fixed64(), readOffset(&d), readOffset(&d), readInt(&d), d.Uvarint32(), readProgress(&d)}
+	return m, d.End()
+}
+
+func (k chunkKey) encode() []byte {
+	return appendUints(binary.LittleEndian.AppendUint64([]byte{version}, k.id), uint64(k.next), k.number)
+}
+
+func decodeChunkKey(b []byte) (chunkKey, error) {
+	d := newDecoder(b)
+	k := chunkKey{d.Fixed64(), readOffset(&d), d.Uvarint()}
+	return k, d.End()
+}

@@ -1,0 +1,361 @@
+package rsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/hostcall"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/request"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// Config configures a Replica.
+type Config struct {
+	// SnapshotBytes is the least growth of the log between snapshots. The default is 8 MiB.
+	SnapshotBytes int64
+	// Serve, if not nil, runs whenever the replica serves. Restore waits for it to return.
+	Serve func(context.Context)
+}
+
+// A Replica applies a log to a Machine on one node. It is safe for concurrent use.
+type Replica[R any] struct {
+	log           *Log
+	machine       Machine[R]
+	durable       Durable // nil if machine is not
+	serve         func(context.Context)
+	snapshotBytes int64
+	session       uint64
+	logger        *zap.Logger
+	site          *hostcall.Site
+
+	stop         context.CancelCauseFunc
+	done         chan struct{}
+	snapshotWake chan struct{}
+	snapshotting chan struct{} // has a value while a snapshot is written
+
+	snapshots, snapshotFailures, restores atomic.Uint64
+
+	// state guards the machine. Only the goroutine that applies entries changes its fields.
+	state struct {
+		sync.RWMutex
+		position position
+		readable bool
+	}
+
+	mu struct {
+		sync.Mutex
+		applied  storage.Offset // of the next entry
+		service  *service       // nil while the replica catches up
+		err      error          // why it stopped
+		changed  notify.Signal
+		sequence uint64
+		waiters  map[uint64]*waiter[R]
+	}
+}
+
+// A service is the time between catching up and the next Restore.
+type service struct {
+	life  context.Context
+	calls sync.WaitGroup
+}
+
+type result[R any] struct {
+	sequence uint64
+	value    R
+	err      error
+}
+
+// A waiter is a local proposal.
+type waiter[R any] struct {
+	offset storage.Offset // math.MaxInt64 until it is known
+	done   chan struct{}
+	result[R]
+}
+
+// Start starts to apply l to m, until Stop is called, the node closes or an error occurs.
+func Start[R any](l *Log, m Machine[R], cfg Config) *Replica[R] {
+	r := &Replica[R]{
+		log: l, machine: m, serve: cfg.Serve, snapshotBytes: cmp.Or(cfg.SnapshotBytes, 8<<20), session: l.env.Rand() | 1,
+		logger: l.env.Logger.With(zap.String("topic", l.topic.Name)),
+		done:   make(chan struct{}), snapshotWake: make(chan struct{}, 1), snapshotting: make(chan struct{}, 1),
+	}
+	r.durable, _ = m.(Durable)
+	r.site = hostcall.NewSite(r.logger, "state machine")
+	r.mu.waiters = map[uint64]*waiter[R]{}
+	var ctx context.Context
+	ctx, r.stop = context.WithCancelCause(l.env.Life)
+	go func() {
+		err := fmt.Errorf("%w: it ended its goroutine", ErrFailed)
+		defer func() { r.finish(ctx, err) }()
+		err = r.follow(ctx)
+	}()
+	return r
+}
+
+func (r *Replica[R]) finish(ctx context.Context, err error) {
+	switch {
+	case errors.Is(err, ErrFailed), ctx.Err() == nil && !errors.Is(err, topic.ErrTopicDeleted) && !errors.Is(err, ErrPosition):
+		r.logger.Error("a state machine has stopped on this node", zap.Error(err))
+	case r.log.env.Life.Err() != nil:
+		err = raftlog.Retry(ext.Ended(r.log.env.Life))
+	case ctx.Err() != nil:
+		err = ErrClosed
+	}
+	r.stop(nil)
+	r.mu.Lock()
+	r.mu.err = err
+	r.mu.changed.Broadcast()
+	r.mu.Unlock()
+	close(r.done)
+}
+
+// Stop asks the replica to stop.
+func (r *Replica[R]) Stop() { r.stop(nil) }
+
+// Done returns a channel that is closed when the replica has stopped and makes no more
+// calls of its machine.
+func (r *Replica[R]) Done() <-chan struct{} { return r.done }
+
+// Err returns why the replica stopped, or nil.
+func (r *Replica[R]) Err() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.err
+}
+
+// retry repeats f until it succeeds, is refused or ctx ends.
+func (r *Replica[R]) retry(ctx context.Context, f func() error) error {
+	for pause := new(backoff.Request); ; pause.Wait(ctx, r.log.env.Clock, nil) {
+		if err := f(); err == nil || ctx.Err() != nil || raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+			return err
+		}
+	}
+}
+
+// beginService admits reads and starts the background work. The result ends both.
+func (r *Replica[R]) beginService(ctx context.Context) (end func()) {
+	life, cancel := context.WithCancel(ctx)
+	s := &service{life: life}
+	r.setService(s)
+	s.calls.Go(func() { r.takeSnapshots(life) })
+	if r.serve != nil {
+		s.calls.Go(func() { r.site.Run(func() { r.serve(life) }) })
+	}
+	return func() {
+		r.setService(nil)
+		cancel()
+		s.calls.Wait()
+	}
+}
+
+func (r *Replica[R]) setService(s *service) {
+	r.state.Lock()
+	r.state.readable = s != nil
+	r.state.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mu.service = s
+	r.mu.changed.Broadcast()
+}
+
+// publish reports that the entries below next have been applied or restored.
+func (r *Replica[R]) publish(next storage.Offset, results []result[R]) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, res := range results {
+		r.resolve(res)
+	}
+	if r.mu.service == nil { // a snapshot may have skipped some
+		for sequence, w := range r.mu.waiters {
+			if w.offset < next {
+				r.resolve(result[R]{sequence: sequence, err: ErrResultLost})
+			}
+		}
+	}
+	r.mu.applied = next
+	r.mu.changed.Broadcast()
+}
+
+// resolve gives a waiter its result, if it still waits. r.mu is locked.
+func (r *Replica[R]) resolve(res result[R]) {
+	if w := r.mu.waiters[res.sequence]; w != nil {
+		delete(r.mu.waiters, res.sequence)
+		w.result = res
+		close(w.done)
+	}
+}
+
+// Propose commits a command and returns the result of applying it. rejected reports
+// whether err comes from the machine.
+func (r *Replica[R]) Propose(ctx context.Context, command []byte) (value R, rejected bool, err error) {
+	w := &waiter[R]{offset: math.MaxInt64, done: make(chan struct{})}
+	r.mu.Lock()
+	r.mu.sequence++
+	sequence := r.mu.sequence
+	if err = r.mu.err; err == nil {
+		r.mu.waiters[sequence] = w
+	}
+	r.mu.Unlock()
+	if err != nil {
+		return value, false, err
+	}
+	offset, err := r.log.append(ctx, kindCommand, proposal{r.session, sequence}, command)
+	switch stopped := r.Err(); {
+	case err == nil:
+		err = r.awaitResult(ctx, w, sequence, offset)
+	case stopped != nil && request.IsUnknown(err): // the owner has closed the log
+		err = raftlog.Unknown(wire.WithoutOutcome(stopped))
+	case stopped != nil:
+		err = stopped
+	}
+	if err != nil {
+		r.mu.Lock()
+		delete(r.mu.waiters, sequence)
+		r.mu.Unlock()
+	}
+	if notify.Closed(w.done) {
+		return w.value, w.err != nil && w.err != ErrResultLost, w.err
+	}
+	return value, false, err
+}
+
+func (r *Replica[R]) awaitResult(ctx context.Context, w *waiter[R], sequence uint64, offset storage.Offset) error {
+	r.mu.Lock()
+	if w.offset = offset; offset < r.mu.applied {
+		r.resolve(result[R]{sequence: sequence, err: ErrResultLost}) // unless it has its result
+	}
+	r.mu.Unlock()
+	select {
+	case <-w.done:
+		return nil
+	case <-r.done:
+		return raftlog.Unknown(wire.WithoutOutcome(r.Err()))
+	case <-ctx.Done():
+		return raftlog.UnknownCause(ctx)
+	}
+}
+
+// enter waits until the replica serves and has applied the entries below next. The caller
+// must call calls.Done on the result.
+func (r *Replica[R]) enter(ctx context.Context, next storage.Offset) (*service, error) {
+	if ctx == nil {
+		return nil, topic.ErrNoContext
+	}
+	for ctx.Err() == nil {
+		r.mu.Lock()
+		s, err := r.mu.service, r.mu.err
+		if s != nil && r.mu.applied >= next {
+			s.calls.Add(1)
+			r.mu.Unlock()
+			return s, nil
+		}
+		changed := r.mu.changed.Wait()
+		r.mu.Unlock()
+		if err != nil {
+			return nil, err
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return nil, raftlog.Retry(ctx.Err())
+}
+
+// Await waits until the replica serves and has applied the entries below next.
+func (r *Replica[R]) Await(ctx context.Context, next storage.Offset) error {
+	s, err := r.enter(ctx, next)
+	if err == nil {
+		s.calls.Done()
+	}
+	return err
+}
+
+// End returns the offset after everything that was committed before the call. A read that
+// has waited for it is linearizable.
+func (r *Replica[R]) End(ctx context.Context) (storage.Offset, error) {
+	if ctx == nil {
+		return 0, topic.ErrNoContext
+	}
+	if err := r.Err(); err != nil {
+		return 0, err
+	}
+	_, end, err := r.log.bounds(ctx, commands)
+	return end, request.ReadError(err)
+}
+
+// Read calls f after Await, while no method of the machine runs.
+func (r *Replica[R]) Read(ctx context.Context, next storage.Offset, f func()) error {
+	for {
+		s, err := r.enter(ctx, next)
+		if err != nil {
+			return err
+		}
+		if r.readIn(s, f) {
+			return nil
+		}
+		select { // the service is ending
+		case <-s.life.Done():
+		case <-ctx.Done():
+		}
+	}
+}
+
+func (r *Replica[R]) readIn(s *service, f func()) bool {
+	defer s.calls.Done()
+	r.state.RLock()
+	defer r.state.RUnlock()
+	if r.state.readable {
+		f()
+	}
+	return r.state.readable
+}
+
+// Use calls f after Await, concurrently with Apply and Commit. Restore cancels the context
+// of f and waits for it.
+func (r *Replica[R]) Use(ctx context.Context, next storage.Offset, f func(context.Context) error) error {
+	s, err := r.enter(ctx, next)
+	if err != nil {
+		return err
+	}
+	defer s.calls.Done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.life, cancel)()
+	return f(ctx)
+}
+
+// Serving reports whether the replica has caught up and not stopped.
+func (r *Replica[R]) Serving() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.service != nil
+}
+
+// Status describes the replica. It does not wait for the machine.
+func (r *Replica[R]) Status() status.Machine {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := status.Machine{
+		Topic: r.log.topic.Name, Applied: int64(r.mu.applied), Serving: r.mu.service != nil,
+		Snapshots: r.snapshots.Load(), SnapshotFailures: r.snapshotFailures.Load(), Restores: r.restores.Load(),
+	}
+	if r.mu.err != nil {
+		s.Failure = r.mu.err.Error()
+	}
+	return s
+}

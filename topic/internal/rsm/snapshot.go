@@ -1,0 +1,155 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"io"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+)
+
+const (
+	// standby is the least time that a replica leaves due work to the leader's.
+	standby = 3 * time.Second
+	// trimRetry is the interval between attempts to trim a log that a backup holds.
+	trimRetry = 10 * time.Second
+)
+
+// Standby returns how long this node leaves work that any replica can do to the others: not
+// at all if it leads the log, and otherwise a random time of 3 to 6 s.
+func (l *Log) Standby() time.Duration {
+	if l.Leads() {
+		return 0
+	}
+	return standby + time.Duration(l.env.Rand()%uint64(standby))
+}
+
+func (r *Replica[R]) progress() progress {
+	r.state.RLock()
+	defer r.state.RUnlock()
+	return r.state.position.progress
+}
+
+// takeSnapshots takes the snapshots that are due, and trims the log behind them.
+func (r *Replica[R]) takeSnapshots(ctx context.Context) {
+	var pause time.Duration
+	var untrimmed extent
+	for ctx.Err() == nil {
+		switch {
+		case r.isTurn(ctx):
+			behind, err := r.snapshot(ctx)
+			if err == nil {
+				pause, untrimmed = 0, behind
+			} else if ctx.Err() == nil {
+				r.logger.Warn("cannot take a snapshot; the log grows until one succeeds", zap.Error(err))
+				pause = backoff.Next(pause, time.Second, 10*time.Minute)
+				_ = clock.Sleep(ctx, r.log.env.Clock, pause, nil) // the loop checks ctx
+			}
+			if r.log.trim(ctx, untrimmed) == nil {
+				untrimmed = extent{}
+			}
+		case untrimmed != extent{}:
+			if clock.Sleep(ctx, r.log.env.Clock, trimRetry, r.snapshotWake) == nil && r.log.trim(ctx, untrimmed) == nil {
+				untrimmed = extent{}
+			}
+		default:
+			select {
+			case <-r.snapshotWake:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// isTurn reports whether a snapshot is due and no other replica seems to write one.
+// Concurrent snapshots only waste work.
+func (r *Replica[R]) isTurn(ctx context.Context) bool {
+	for seen := storage.Offset(-1); ; {
+		if p := r.progress(); !p.snapshotDue(r.snapshotBytes) {
+			return false
+		}
+		wait := r.log.Standby()
+		if wait == 0 {
+			return true
+		}
+		_, end, err := r.log.bounds(ctx, snapshots)
+		if err == nil && end == seen {
+			return true
+		}
+		if seen = end; clock.Sleep(ctx, r.log.env.Clock, wait, nil) != nil {
+			return false
+		}
+	}
+}
+
+// Snapshot takes a snapshot now. It also trims the log, unless a backup holds it.
+func (r *Replica[R]) Snapshot(ctx context.Context) error {
+	end, err := r.End(ctx)
+	if err != nil {
+		return err
+	}
+	return r.Use(ctx, end, func(ctx context.Context) error {
+		behind, err := r.snapshot(ctx)
+		if err == nil {
+			err = r.log.trim(ctx, behind)
+		}
+		if errors.Is(err, topic.ErrRecordsHeld) {
+			return nil
+		}
+		return err
+	})
+}
+
+// snapshot commits a snapshot, and returns the one to which the log may then be trimmed.
+func (r *Replica[R]) snapshot(ctx context.Context) (behind extent, err error) {
+	select {
+	case r.snapshotting <- struct{}{}:
+		defer func() { <-r.snapshotting }()
+	case <-ctx.Done():
+		return behind, raftlog.Retry(ctx.Err())
+	}
+	var offset storage.Offset
+	source, at, err := r.capture()
+	if err == nil {
+		offset, err = r.log.writeSnapshot(ctx, at, func(w io.Writer) error {
+			return r.runSnapshot(func() error { _, err := source.WriteTo(w); return err })
+		})
+		if c, ok := source.(io.Closer); ok {
+			err = errors.Join(err, r.runSnapshot(c.Close))
+		}
+	}
+	if err == nil {
+		err = r.Await(ctx, offset+1)
+	}
+	if err != nil {
+		r.snapshotFailures.Add(1)
+		return behind, err
+	}
+	r.snapshots.Add(1)
+	return r.progress().previous, nil
+}
+
+// runSnapshot runs the machine's code for a snapshot, whose failure does not stop it.
+func (r *Replica[R]) runSnapshot(f func() error) error {
+	if err := r.site.Do(f); err != nil {
+		return raftlog.Retry(err)
+	}
+	return nil
+}
+
+func (r *Replica[R]) capture() (source io.WriterTo, at progress, err error) {
+	r.state.Lock()
+	defer r.state.Unlock()
+	if !r.state.readable {
+		return nil, at, raftlog.Retry(errors.New("state: the machine has stopped serving"))
+	}
+	err = r.runSnapshot(func() (err error) { source, err = r.machine.Snapshot(); return err })
+	return source, r.state.position.progress, err
+}

@@ -1,0 +1,203 @@
+package rsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+)
+
+const chunkBytes = 512 << 10
+
+// A snapshotWriter appends a snapshot's chunks, one at a time.
+type snapshotWriter struct {
+	ctx      context.Context
+	log      *Log
+	producer *topic.Producer
+	marker   marker
+	chunks   uint64
+	buf      []byte
+	err      error
+}
+
+// writeSnapshot stores a snapshot that was taken at p, and returns the offset of its marker.
+func (l *Log) writeSnapshot(ctx context.Context, p progress, write func(io.Writer) error) (storage.Offset, error) {
+	producer, err := l.manager.NewProducer(topic.ProducerConfig{Codec: topic.CodecS2})
+	if err != nil {
+		return 0, err
+	}
+	defer abort(producer)
+	w := &snapshotWriter{ctx: ctx, log: l, producer: producer, marker: marker{id: l.env.Rand(), progress: p}}
+	if err := write(w); err != nil && w.err == nil {
+		return 0, err
+	}
+	if w.flush(); w.err != nil {
+		return 0, w.err
+	}
+	return l.append(ctx, kindMarker, proposal{}, w.marker.encode())
+}
+
+func (w *snapshotWriter) Write(p []byte) (n int, _ error) {
+	for n < len(p) && w.err == nil {
+		if len(w.buf) == chunkBytes {
+			w.flush()
+			continue
+		}
+		take := min(len(p)-n, chunkBytes-len(w.buf))
+		w.buf = append(w.buf, p[n:n+take]...)
+		n += take
+	}
+	return n, w.err
+}
+
+func (w *snapshotWriter) flush() {
+	if w.err != nil {
+		return
+	}
+	m := &w.marker
+	key := chunkKey{m.id, m.next, w.chunks}.encode()
+	if m.last, w.err = w.log.produce(w.ctx, w.producer, snapshots, topic.Record{Key: key, Value: w.buf}); w.chunks == 0 {
+		m.first = m.last
+	}
+	m.size, m.checksum = m.size+int64(len(w.buf)), codec.UpdateChecksum(m.checksum, w.buf)
+	w.chunks, w.buf = w.chunks+1, w.buf[:0]
+}
+
+// A snapshotReader streams a snapshot. It verifies it before it returns io.EOF.
+type snapshotReader struct {
+	ctx      context.Context
+	marker   marker
+	cursor   *cursor
+	chunks   uint64
+	size     int64
+	checksum uint32
+	buf      []byte
+	err      error
+}
+
+func (l *Log) readSnapshot(ctx context.Context, m marker) *snapshotReader {
+	return &snapshotReader{ctx: ctx, marker: m, cursor: l.newCursor(snapshots, m.first)}
+}
+
+func (r *snapshotReader) Read(p []byte) (int, error) {
+	for len(r.buf) == 0 && r.err == nil {
+		r.err = r.nextChunk()
+	}
+	if len(r.buf) == 0 {
+		return 0, r.err
+	}
+	n := copy(p, r.buf)
+	r.buf = r.buf[n:]
+	return n, nil
+}
+
+func (r *snapshotReader) nextChunk() error {
+	m := &r.marker
+	if r.cursor.next > m.last {
+		if r.size != m.size || r.checksum != m.checksum {
+			return fmt.Errorf("%w: the snapshot at offset %d fails its checksum", errMalformed, m.next)
+		}
+		return io.EOF
+	}
+	record, err := r.cursor.read(r.ctx)
+	if err != nil {
+		return err
+	}
+	key, err := decodeChunkKey(record.Key)
+	if err == nil && key == (chunkKey{m.id, m.next, r.chunks}) {
+		r.buf, r.chunks = record.Value, r.chunks+1
+		r.size, r.checksum = r.size+int64(len(r.buf)), codec.UpdateChecksum(r.checksum, r.buf)
+	}
+	return err
+}
+
+// A search looks for a snapshot within the bounds that the partitions had when it began.
+type search struct {
+	*Log
+	start, end [2]storage.Offset // by partition
+}
+
+func (l *Log) newSearch(ctx context.Context) (s search, err error) {
+	s.Log = l
+	// In this order, the chunks of every marker that is found are within the bounds.
+	for p := uint32(commands); p <= snapshots && err == nil; p++ {
+		s.start[p], s.end[p], err = l.bounds(ctx, p)
+	}
+	return s, err
+}
+
+// findSnapshot returns a snapshot from which the log continues. It returns nil if there is
+// none and the log is complete, and otherwise ErrNoSnapshot.
+func (l *Log) findSnapshot(ctx context.Context) (*marker, error) {
+	for failed := (search{}); ; {
+		s, err := l.newSearch(ctx)
+		if err != nil {
+			return nil, err
+		}
+		m, err := s.run(ctx)
+		switch {
+		case errors.Is(err, errTrimmed):
+		case m != nil || err != nil || s.start[commands] == 0:
+			return m, err
+		case s.start == failed.start: // so no trim has crossed the search
+			return nil, ErrNoSnapshot
+		default:
+			failed = s
+		}
+	}
+}
+
+// run first tries the snapshot that wrote the newest chunk, whose marker is near the end.
+func (s *search) run(ctx context.Context) (*marker, error) {
+	if s.start[snapshots] == s.end[snapshots] {
+		return nil, nil
+	}
+	newest, err := s.chunkAt(ctx, s.end[snapshots]-1)
+	if err != nil {
+		return nil, err
+	}
+	from := min(max(newest.next, s.start[commands]), s.end[commands])
+	if m, err := s.scan(ctx, from, s.end[commands]); m != nil || err != nil {
+		return m, err
+	}
+	return s.scan(ctx, s.start[commands], from)
+}
+
+// scan returns the first marker in a range of the log whose snapshot can be restored.
+func (s *search) scan(ctx context.Context, from, to storage.Offset) (*marker, error) {
+	for c := s.newCursor(commands, from); c.next < to; {
+		record, err := c.read(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if e, err := decodeEnvelope(record.Key); err != nil {
+			return nil, err
+		} else if e.kind != kindMarker {
+			continue
+		}
+		m, err := decodeMarker(record.Value)
+		if err != nil {
+			return nil, err
+		}
+		if m.next < s.start[commands] || m.first < s.start[snapshots] || m.last >= s.end[snapshots] {
+			continue
+		}
+		// Its offsets may have been reused. If the last chunk is there, so are the others.
+		if last, err := s.chunkAt(ctx, m.last); err != nil || last.id == m.id {
+			return &m, err
+		}
+	}
+	return nil, nil
+}
+
+func (l *Log) chunkAt(ctx context.Context, offset storage.Offset) (chunkKey, error) {
+	record, err := l.newCursor(snapshots, offset).read(ctx)
+	if err != nil {
+		return chunkKey{}, err
+	}
+	return decodeChunkKey(record.Key)
+}

@@ -1,0 +1,40 @@
+// Package statehost runs the key-value stores and schedules that a node has replicas of.
+//
+// It is a building block of package stele. Applications use packages topic/state, topic/kv,
+// topic/lease and topic/schedule instead.
+package statehost
+
+import (
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/stores"
+)
+
+// Config configures a Service.
+type Config struct {
+	// FS and Dir hold the local copies of the stores. Dir is created when it is first
+	// needed. FS is nil on a node that has no replicas.
+	FS  storage.FS
+	Dir string
+	// MemoryBytes is the node's memory budget, of which the stores take a share.
+	MemoryBytes int64
+}
+
+// A Service runs the stores of a node. It is safe for concurrent use, and ends with its
+// manager.
+type Service struct{ stores *stores.Service }
+
+// NewService starts the service of a manager.
+func NewService(m *topic.Manager, cfg Config) *Service {
+	kinds := []stores.Kind{}
+	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, Kinds: kinds})}
+}
+
+// Status describes the state machines and stores that run on this node. It is reserved for
+// the packages of this module.
+func (s *Service) Status() []status.Machine { return s.stores.Status() }
+
+// Internals is reserved for the packages of this module. Its result may change in any
+// release.
+func (s *Service) Internals() *stores.Service { return s.stores }
