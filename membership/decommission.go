@@ -175,9 +175,8 @@ func (f *Facts) leaving(k *Known, replaced bool) Next {
 	case k.Seat == SeatVoter && f.votingSuccessor(k) != nil:
 		return Next{Step: StepWait, Reason: "waiting for its replacement to take over its vote"}
 	}
-	// A learner that was expected to become a voter when the member was marked as leaving may
-	// be promoted late, under another leader, or never. Wait for another node or for a forced
-	// decommission.
+	// A voter that was expected when the mark was written may be promoted late, under another
+	// leader, or never. In that case wait for another node or for a forced decommission.
 	next := f.leave(k, replaced || k.Liveness.Departure.Forced())
 	if next.Blocked == BlockVoters && f.Version < versionOfForced { // older versions do not record whether it was forced
 		return f.leave(k, true)

@@ -230,8 +230,8 @@ const (
 	LearnedAdopted Learned = iota + 1
 	// LearnedNotListed means that a cluster exists that does not list this incarnation.
 	LearnedNotListed
-	// LearnedShow means that the initial configuration must first be sent to the other
-	// bootstrapping node whose probe this member has accepted.
+	// LearnedShow means that the Founding must first be shown to the founder that the member is
+	// bound to.
 	LearnedShow
 )
 

@@ -303,7 +303,7 @@ func TestTheJournalIsMissing(t *testing.T) {
 }
 
 // Concurrent rounds, rotations and checkpoints lose nothing.
-func TestRoundsConcurrentWithCheckpoints(t *testing.T) {
+func TestRoundsBesideCheckpoints(t *testing.T) {
 	fs := simfs.New(1)
 	s, err := storage.Open(testConfig(fs))
 	require.NoError(t, err)

@@ -33,7 +33,7 @@ func (f *failingLogs) snapshotFiles(i int) (names []string) {
 
 // A state snapshot is deleted only when neither copy of the table refers to it. A failed log
 // reopens with the snapshot of its last durable position.
-func TestStateSnapshotsAreRemovedAfterTheOlderCheckpoint(t *testing.T) {
+func TestSideFilesGoBehindTheOlderCheckpoint(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)
 	var failed *storage.LogsFailedError
@@ -72,7 +72,7 @@ func TestStateSnapshotsAreRemovedAfterTheOlderCheckpoint(t *testing.T) {
 }
 
 // A reopened log may have a state snapshot that no copy of the table refers to yet.
-func TestStateSnapshotsOfAReopenedLog(t *testing.T) {
+func TestSideFilesOfALogThatIsOpenedAgain(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)
 	f.write(1, true)

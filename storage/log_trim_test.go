@@ -17,7 +17,7 @@ import (
 // falls behind gets the log's new start.
 //
 // Property: P2
-func TestReadersConcurrentWithTheWriter(t *testing.T) {
+func TestReadersBesideTheWriter(t *testing.T) {
 	entries := history(4, 2000, 200)
 	s := openStore(t, simfs.New(1))
 	defer s.Close()

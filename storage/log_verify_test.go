@@ -180,7 +180,7 @@ func requireRightOrRefused(t require.TestingT, l *storage.Log, entries []storage
 }
 
 // A log is verified and repaired while it is appended to, read and trimmed.
-func TestVerifyConcurrentWithTheWriter(t *testing.T) {
+func TestVerifyBesideTheWriter(t *testing.T) {
 	entries := history(6, 2000, 300)
 	good := openLog(t, openStore(t, simfs.New(1)), emptyPosition())
 	fs := simfs.New(2)

@@ -17,7 +17,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-var purges = flag.Int("purges", longtest.Pick(200, 1000), "how many interleavings TestPurgeConcurrentWithOpen goes through; 10000 for all that is promised")
+var purges = flag.Int("purges", longtest.Pick(200, 1000), "how many interleavings TestPurgeBesideOpen goes through; 10000 for all that is promised")
 
 var purgeSeed = flag.Uint64("purges.seed", 0, "the first of their seeds")
 
@@ -98,7 +98,7 @@ func (s *scheduler) run(all ...func()) uint64 {
 // of interleavings.
 //
 // Property: I6, I5
-func TestPurgeConcurrentWithOpen(t *testing.T) {
+func TestPurgeBesideOpen(t *testing.T) {
 	runs := *purges
 	if testing.Short() {
 		runs = min(runs, 200)

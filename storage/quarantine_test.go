@@ -284,7 +284,7 @@ func spanOf(entries []storage.LogEntry, files map[string][]byte, name string) (f
 
 // Missing data is always reported in the middle of a log, and at its end if the journal or a
 // partial frame reveals it.
-func TestMissingDataInQuarantineIsReported(t *testing.T) {
+func TestWhatIsMissingInQuarantineIsTold(t *testing.T) {
 	entries := history(6, 40, 700)
 	for what, c := range map[string]struct {
 		harm            func(fs *simfs.FS, names []string)

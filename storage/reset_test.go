@@ -227,7 +227,7 @@ func TestATrimmedLogThatIsOpenedAgainKeepsWhatTheTableNames(t *testing.T) {
 }
 
 // A reader that started before a trim gets an error for the deleted segments.
-func TestReadersOfATrimmedLogGetAnError(t *testing.T) {
+func TestReadersOfATrimmedLogAreTold(t *testing.T) {
 	f := newFailingLogs(t)
 	f.fs.SetHook(nil)
 	f.grow(1, 4)

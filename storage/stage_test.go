@@ -344,7 +344,7 @@ func TestTheLogThatAResetReplacedIsRemoved(t *testing.T) {
 }
 
 // Frames returns the appended bytes while the writer is running.
-func TestFramesConcurrentWithTheWriter(t *testing.T) {
+func TestFramesAreReadBesideTheWriter(t *testing.T) {
 	entries := history(7, 300, 300)
 	s := openStore(t, simfs.New(1))
 	defer s.Close()

@@ -19,7 +19,7 @@ import (
 // Every kind of response to a join request passes unchanged through the hosts' HTTP servers.
 //
 // Property: J12
-func TestJoinRequestIsAnswered(t *testing.T) {
+func TestWhoAsksToJoinIsAnswered(t *testing.T) {
 	if longtest.Quick() {
 		t.Skip("real time: a node joins")
 	}

@@ -84,7 +84,7 @@ func (f freezer) Read(p []byte) (int, error) {
 
 // gRPC queues the end of a stream behind its data, and gives a handler no way to
 // reset it. Only the server's keepalives, which the manual sets, get rid of the client.
-func TestGracefulStopWithAFrozenPeer(t *testing.T) {
+func TestGracefulStopBesideAFrozenPeer(t *testing.T) {
 	h := serve(t, grpc.KeepaliveParams(keepalive.ServerParameters{Time: time.Second, Timeout: 2 * time.Second}))
 	var frozen atomic.Bool
 	_, server := h.connect(t, grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {

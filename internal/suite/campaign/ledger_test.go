@@ -109,8 +109,8 @@ func TestPausesAreFound(t *testing.T) {
 	})
 }
 
-// TestClientErrorsAreSummarized: sentences that differ in numbers and nodes are one.
-func TestClientErrorsAreSummarized(t *testing.T) {
+// TestWhatClientsWereTold: sentences that differ in numbers and nodes are one.
+func TestWhatClientsWereTold(t *testing.T) {
 	l := newLedger(1)
 	l.failed(-1, &failure{typed, "a", "retry", "partition 3 has no leader in view of b"}, 2)
 	l.failed(-1, &failure{kind: lost, node: "a", sentence: "EOF"}, 3)
@@ -124,9 +124,9 @@ func TestClientErrorsAreSummarized(t *testing.T) {
 	require.Empty(t, violations)
 }
 
-// TestAllowedClientErrors while people do things in good order: errors to repeat; and
+// TestWhatClientsMayBeTold while people do things in good order: errors to repeat; and
 // nothing from the node that they stop, or that is out.
-func TestAllowedClientErrors(t *testing.T) {
+func TestWhatClientsMayBeTold(t *testing.T) {
 	eof := &failure{kind: lost, node: "b", sentence: "EOF"}
 	late := &failure{kind: silent, node: "b", sentence: "deadline"}
 	unknown := &failure{typed, "b", "unknown", "it ended in between"}

@@ -98,7 +98,7 @@ func TestTopicLayers(t *testing.T) {
 
 func TestLibraryImportsNeitherRootNorRigs(t *testing.T) {
 	root := filepath.Join("..", "..", "..")
-	optional := []string{"topic/backup", "topic/kafka", "topic/statuspage"}
+	optional := []string{"topic/backup", "topic/kafka", "topic/kv", "topic/lease", "topic/schedule", "topic/state", "topic/statuspage"}
 	rig := regexp.MustCompile(`^internal/(testkit|suite|bench)/`)
 	for _, pkg := range append(slices.Collect(maps.Keys(allowed)), "internal") {
 		for _, file := range sources(t, root, pkg) {

@@ -77,7 +77,7 @@ func TestADecommissionThatIsBlocked(t *testing.T) {
 
 // A dead node cannot confirm that its writes have finished, so it is removed only by force. The
 // block is reported at once, and also if the node dies during the decommission.
-func TestADeadNodeWaitsForAnOperator(t *testing.T) {
+func TestADeadNodeWaitsForAPerson(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 62, Nodes: 4}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

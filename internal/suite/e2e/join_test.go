@@ -156,7 +156,7 @@ func TestANodeIsClosedWhileItJoins(t *testing.T) {
 // Topics are created just after a node with some of their replicas is partitioned. For partitions
 // that it does not hold, the creator queries other nodes for the leader. Its first timeout is a
 // tenth of CallTimeout, and grows with each attempt so that slow links work.
-func TestTopicsAreCreatedWhileANodeIsCutOff(t *testing.T) {
+func TestTopicsAreMadeBesideANodeThatIsCutOff(t *testing.T) {
 	const patience = 6 * time.Second // beside which split votes are short
 	patient := func(cfg *stele.Config) { cfg.CallTimeout = 10 * patience }
 	testcluster.Run(t, testcluster.Options{Nodes: 5, Seed: 171, Config: patient}, func(c *testcluster.Cluster) {

@@ -162,7 +162,7 @@ func TestANodeLeavesWhileAnotherOneIsDown(t *testing.T) {
 // partition is fully replicated.
 //
 // Property: M2
-func TestAnOperatorMovesAReplicaOfADeadNode(t *testing.T) {
+func TestAReplicaOfADeadNodeIsMovedByAPerson(t *testing.T) {
 	longtest.Skip(t)
 	testcluster.Run(t, testcluster.Options{Nodes: 4, Seed: 44, Config: func(cfg *stele.Config) { cfg.NoRebalance = true }}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -45,7 +45,7 @@ func TestANameThatLooksLikeAnothersIsNotLetIn(t *testing.T) {
 // down and the leader has changed.
 //
 // Property: J17
-func TestAMistypedNameEvictsNoMember(t *testing.T) {
+func TestAMistypedNameEvictsNobody(t *testing.T) {
 	config := func(cfg *stele.Config) {
 		if cfg.Name == "node-4" {
 			cfg.Name = "node-3"

@@ -18,7 +18,7 @@ import (
 // only after EndHold, and the unknown one never.
 //
 // Property: X1, X2, R33
-func TestAnOperatorManagesTheQuarantine(t *testing.T) {
+func TestAPersonDecidesAboutTheQuarantine(t *testing.T) {
 	s := newReclaimLog()
 	var mu sync.Mutex
 	var seen []stele.Quarantined

@@ -20,7 +20,7 @@ import (
 // survivor has all its data.
 //
 // Property: R33
-func TestASurvivorReportsAnUnappliedPlan(t *testing.T) {
+func TestASurvivorThatWasNotAppliedIsToldSo(t *testing.T) {
 	var met sync.Map // whether those that came back are in the plan, by name
 	config := func(cfg *stele.Config) {
 		cfg.Events.PeerFenced = func(p stele.FencedPeer) { met.Store(p.Name, p.Included) }

@@ -18,7 +18,7 @@ import (
 // the same start offset, readers get an error and disk space is freed, also across power losses.
 //
 // Property: S9, P2, S1
-func TestTopicsFollowTheirRetention(t *testing.T) {
+func TestTopicsKeepWhatTheyAreTold(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	testcluster.Run(t, testcluster.Options{Seed: 71, Config: func(cfg *stele.Config) {
 		cfg.SegmentBytes, cfg.Metrics = 64<<10, registry

@@ -14,7 +14,7 @@ import (
 // it. Its peer responds to the address that it reports, and the new leader commits that address.
 //
 // Property: R15, J8
-func TestAMemberChangesAddressWithoutALeader(t *testing.T) {
+func TestAMemberMovesWhileNobodyLeads(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 61}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -48,7 +48,7 @@ func agreedHeartbeats(c *testcluster.Cluster) (stamps map[stele.NodeID]metastore
 // After minutes of total network failure, no member is marked dead, either at once or later.
 //
 // Property: H2, H3
-func TestNoMemberIsMarkedDeadAfterALeaderlessPeriod(t *testing.T) {
+func TestNobodyIsDeadAfterAStretchWithoutLeader(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Seed: 101}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

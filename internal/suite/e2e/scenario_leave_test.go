@@ -87,7 +87,7 @@ func TestANodeDiesWhileItLeaves(t *testing.T) {
 }
 
 // A forced decommission removes a dead node.
-func TestADeadNodeIsDecommissionedByForce(t *testing.T) {
+func TestADeadNodeIsTakenOutByForce(t *testing.T) {
 	longtest.Skip(t)
 	startFiveNodes(t, 93, func(ctx context.Context, c *testcluster.Cluster) {
 		const dead = 2
@@ -139,7 +139,7 @@ func terms(c *testcluster.Cluster, but int) map[stele.TopicPartition]leadership 
 // group for a minute, and reports its removal.
 //
 // Property: D5, R20
-func TestARemovedNodeDoesNotDisruptTheCluster(t *testing.T) {
+func TestARemovedNodeDisturbsNobody(t *testing.T) {
 	longtest.Skip(t)
 	startFiveNodes(t, 98, func(ctx context.Context, c *testcluster.Cluster) {
 		removed := (c.MetadataLeader() + 1) % 5

@@ -197,7 +197,7 @@ func TestTwoMembersMetadataLogsAreDamaged(t *testing.T) {
 // If it must apply a corrupt entry again, it fails with a remedy.
 //
 // Property: S4
-func TestAnUnrepairableMetadataLog(t *testing.T) {
+func TestAMetadataLogThatNobodyCanRepair(t *testing.T) {
 	var d metadataDamage
 	opts := d.watching(77, nil)
 	opts.Nodes = 1

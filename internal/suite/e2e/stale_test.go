@@ -281,7 +281,7 @@ func placeOf(t *testing.T, fs *simfs.FS, inc storage.Incarnation, say []byte) (s
 // records. Once it reaches the others, it removes the old incarnation and replicates the new one.
 //
 // Property: I4, C1
-func TestANodeThatMissedAnIncarnationServesNoneOfIt(t *testing.T) {
+func TestANodeThatMissedALifeShowsNothingOfIt(t *testing.T) {
 	s := newReclaimLog()
 	testcluster.Run(t, testcluster.Options{Seed: 191, Config: s.config}, func(c *testcluster.Cluster) {
 		t := c.T

@@ -16,7 +16,7 @@ type operationKey struct{}
 
 // Trace sees the node's operations with the caller's context values, including a reader that
 // starts at a time.
-func TestTraceIsCalledForOperations(t *testing.T) {
+func TestTraceIsToldOfOperations(t *testing.T) {
 	var mu sync.Mutex
 	begun, ended := map[string]int{}, map[string]int{}
 	trace := func(ctx context.Context, op stele.Operation) (context.Context, func(error)) {
@@ -63,7 +63,7 @@ func TestTraceIsCalledForOperations(t *testing.T) {
 // within the request, and the leader's node traces the commit.
 //
 // Property: L2
-func TestEachNodeCallsItsOwnTrace(t *testing.T) {
+func TestEachNodeTellsItsOwnTrace(t *testing.T) {
 	var mu sync.Mutex
 	told := map[string]map[string]int{}
 	config := func(cfg *stele.Config) {

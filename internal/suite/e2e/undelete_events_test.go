@@ -14,7 +14,7 @@ import (
 
 // While a callback is blocked, a topic is undeleted and deleted again. Both events follow, with
 // the current grace period. Extending a grace period causes no event.
-func TestEventsReportTheNextDeletion(t *testing.T) {
+func TestAHostIsToldOfTheNextDeletion(t *testing.T) {
 	var mu sync.Mutex
 	var told []stele.Topic
 	var busy, begun chan struct{}

@@ -44,7 +44,7 @@ func setPartitionClosed(c *testcluster.Cluster, t stele.Topic, partition uint32,
 // undeleting topics whose partitions are ahead also continue, and deleted ones stay closed.
 //
 // Property: I11, P9, R33
-func TestTheMetadataLosesADeletionThatPartitionsApplied(t *testing.T) {
+func TestTheMetadataLoseWhatPartitionsHeardOfADeletion(t *testing.T) {
 	testcluster.Run(t, testcluster.Options{Nodes: 3, Seed: 1}, func(c *testcluster.Cluster) {
 		t := c.T
 		c.StartAll()

@@ -11,7 +11,7 @@ type (
 	hardState = storage.HardState
 )
 
-// opened checks a replica that was reopened from its disk.
+// opened checks a replica that was opened over what its disk held.
 func (r *replica) opened(st storage.ReplicaState) {
 	w, s := r.w, r.core.Status()
 	floor := max(r.promised.Commit, s.Applied)
@@ -33,8 +33,8 @@ func (r *replica) opened(st storage.ReplicaState) {
 	}
 }
 
-// checkState compares the state that a journal rotation would carry over with the durable
-// state.
+// checkState compares what a rotation of the journal would carry over with
+// what is durable.
 func (r *replica) checkState() {
 	if r.core == nil {
 		return
@@ -53,7 +53,7 @@ func (r *replica) checkState() {
 	}
 }
 
-// mustServe requires that some leader accepts, commits and applies a proposal within limit.
+// mustServe demands that within limit some leader accepts, commits and applies.
 func (g *group) mustServe(limit int64) {
 	w := g.w
 	end := w.now + limit
@@ -72,12 +72,14 @@ func (g *group) mustServe(limit int64) {
 	w.violate("R15", "group %d: nobody served within %d ms", g.id, limit/millisecond)
 }
 
-// lags reports whether a replica in the configuration has not applied all committed entries.
+// lags reports whether some replica of the configuration has not applied all
+// there is.
 func (g *group) lags() bool {
 	return slices.ContainsFunc(g.kept, func(r *replica) bool { return g.counts(r) && r.applied != g.committed })
 }
 
-// mustAgree requires that every replica in the configuration has applied all committed entries.
+// mustAgree demands that every replica of the configuration has applied all
+// there is.
 func (g *group) mustAgree() {
 	for _, r := range g.kept {
 		if g.counts(r) && r.applied != g.committed {
@@ -86,7 +88,7 @@ func (g *group) mustAgree() {
 	}
 }
 
-// mustEnd requires that every call on a running process has ended.
+// mustEnd demands that every call on a process that still lives has ended.
 func (w *world) mustEnd() {
 	for i, p := range w.props {
 		if p.state < proposalAcked && p.r.core != nil && p.r.n.life == p.life {

@@ -13,9 +13,9 @@ type proposalState uint8
 const (
 	proposalSent proposalState = iota
 	proposalPlaced
-	proposalAcked   // this and the following states are final
-	proposalLost    // outcome unknown
-	proposalRefused // no effect
+	proposalAcked   // and all that follow: ended
+	proposalLost    // unknown
+	proposalRefused // nothing happened
 	proposalDead    // its process crashed
 )
 
@@ -35,12 +35,12 @@ type proposal struct {
 type readCall struct {
 	r     *replica
 	life  uint64
-	floor raftlog.Index // highest index acknowledged before it began
-	at    raftlog.Index // read index, once confirmed; otherwise 0
+	floor raftlog.Index // acknowledged before it began
+	at    raftlog.Index // confirmed, waits to be applied; 0: not yet
 	done  bool
 }
 
-// client makes some calls and reschedules itself.
+// client makes some calls and comes back.
 func (w *world) client() {
 	if w.faults.clientEvery == 0 {
 		return
@@ -175,7 +175,7 @@ func (w *world) proposalEvent(r *replica, ev raftlog.ProposalEvent) {
 	}
 }
 
-// nothingHappened checks that a proposal reported as having no effect was not applied.
+// nothingHappened holds the node to its word.
 func (w *world) nothingHappened(r *replica, ev raftlog.ProposalEvent) {
 	p := &w.props[ev.ID-1]
 	p.state = proposalRefused
@@ -200,7 +200,7 @@ func (w *world) committedProposal(e raftlog.Entry) {
 	}
 }
 
-// acknowledge reports an applied entry to its proposer.
+// acknowledge tells a proposer of its entry.
 func (w *world) acknowledge(r *replica, id raftlog.ProposalID, e raftlog.Entry) {
 	p := &w.props[id-1]
 	if p.state != proposalPlaced || p.index != e.Index || p.term != e.Term || p.r != r || p.life != r.n.life ||

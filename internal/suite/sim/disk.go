@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// disk is a node's journal. A round writes and syncs the queued frames, and the next starts
-// when the sync has returned.
+// disk is a node's journal: frames gather, a round writes and syncs them, and
+// the next round starts when the sync returned.
 type disk struct {
 	waiting []write // in order
 	round   []write // being written
@@ -16,19 +16,19 @@ type disk struct {
 
 	slow         int64 // mean time of a round; 0: fast
 	stalledUntil int64
-	ticks        int  // duration of the round in progress
-	full         bool // the node considers the disk full
+	ticks        int  // that the round being written is under way
+	full         bool // the node thinks so
 	told         raftlog.DiskState
 }
 
 type write struct {
 	r       *replica
 	seq     raftlog.Seq
-	opening int // the opening of the replica that waits for it
+	opening int // of the replica, that waits for it
 	frame   storage.Frame
 	sync    bool
 	begin   *snapshot // a reset
-	then    func()    // for a closed replica, called once the write is durable
+	then    func()    // of a replica that is closed: what follows once this is durable
 }
 
 func (d *disk) restart() {
@@ -44,7 +44,7 @@ func (w *world) watchDisk(n *node) {
 	w.tellDisk(n)
 }
 
-// tellDisk passes the disk state to the cores.
+// tellDisk tells the cores what the disk is good for.
 func (w *world) tellDisk(n *node) {
 	d, now := &n.disk, raftlog.DiskGood
 	switch {
@@ -79,8 +79,8 @@ func (d *disk) holdsEntriesOf(r *replica) bool {
 	return false
 }
 
-// startRound begins a round if one is needed and none is in progress. It includes the frames
-// that need no sync of their own.
+// startRound begins a round if one is wanted and none is under way. Frames
+// that nobody waits for ride along.
 func (w *world) startRound(n *node) {
 	d := &n.disk
 	if d.writing || len(d.waiting) == 0 {
@@ -113,7 +113,7 @@ func (w *world) kickDisk(n *node) {
 	}
 }
 
-// synced handles the completion of a round's sync.
+// synced is the return of a round's sync.
 func (w *world) synced(n *node) {
 	d := &n.disk
 	if !d.writing || d.stalledUntil > w.now {
@@ -148,8 +148,8 @@ func (w *world) synced(n *node) {
 	w.startRound(n)
 }
 
-// tells reports whether the replica waits for the write. It does not if it was closed or
-// reopened since.
+// tells reports whether the replica waits to hear of it: it may be closed, or
+// open anew.
 func (wr *write) tells() bool { return wr.r.core != nil && wr.seq != 0 && wr.opening == wr.r.opening }
 
 // lastOf reports whether round[i] is its replica's last frame there.
@@ -192,8 +192,8 @@ func (r *replica) keep(f storage.Frame) {
 	}
 }
 
-// checkpoint captures the log positions, as a rotation does. checkpointed runs once the logs
-// and the table are synced.
+// checkpoint captures how far logs are, as a rotation does; checkpointed is
+// when they and the table are synced.
 func (w *world) checkpoint(n *node, e event) {
 	if !n.up || n.life != e.life {
 		return
@@ -213,8 +213,7 @@ func (w *world) checkpoint(n *node, e event) {
 			r.logSynced = max(r.logSynced, raftlog.Index(captured[i].index))
 			w.trim(r)
 			if r.g.own {
-				// The state machine's database syncs independently, so it may be behind the log
-				// or ahead of it.
+				// Its database syncs when it likes: behind the log or ahead of it.
 				r.ownSynced = max(r.ownSynced, raftlog.Index(w.between(int64(r.ownSynced), int64(r.applied)+1)))
 			}
 		}

@@ -1,8 +1,10 @@
-// Package sim runs whole raft groups in one goroutine under a virtual clock, injects faults
-// around them, and checks their invariants after every step.
+// Package sim runs whole raft groups in one goroutine under a virtual clock,
+// breaks everything that may break around them, and checks after every step
+// what must never be otherwise.
 //
-// The groups use the production raftlog.Core. Its surroundings are simulated, and one seed
-// determines all timing, ordering and failures:
+// The groups are made of the production step, raftlog.Core; what surrounds it
+// in production is replaced by a world in which all time, all order and all
+// failure is drawn from one seed:
 //
 //	         proposals, reads, transfers
 //	                    |
@@ -14,26 +16,28 @@
 //	                    |
 //	                 state machine: a chain of hashes
 //
-// With Options.Members, replicas are added and removed. They start empty, get snapshots outside
-// raft, and vote. Once a leader has confirmed its removal, a replica either keeps running or is
-// destroyed. Old snapshots are redelivered like old messages.
+// Replicas come and go if Options.Members says so: they are made with nothing, get
+// snapshots beside raft, vote, are taken out, run on or are destroyed, and old
+// snapshots turn up as old messages do. What those know who ask a leader decides
+// when a replica is destroyed.
 //
-// Nodes crash, lose power, pause, tick fast or slow, and may batch their effects. In three runs
-// of four they detect a stalled or full disk and report it to their cores. The kinds of faults
-// are random too: some runs have many and some one, because faults that are always on hide each
-// other.
+// Nodes crash and lose power, pause, tick fast or slow, batch their effects or
+// not. In three runs of four they notice a disk that stalls or is full, and tell
+// their cores. The faults of a run are themselves drawn: some runs have many kinds,
+// some one, because faults that are always on hide one another.
 //
-// The checker (checks.go and history.go) keeps the history of every group. Each check names its
-// property in ../properties.md: R1 to R14, R16 to R22, R24 to R26, R29, R30. All checks are
-// incremental, and logs are compared by chained hashes, so the cost of a step does not depend
-// on their length.
+// The checker (checks.go and history.go) keeps the history of every group
+// and states each property where it is checked, by its id: R1 to R14, R16 to
+// R22, R24 to R26, R29, R30. All checks are incremental; logs are compared by
+// chained hashes, so a step costs the same however long the logs are.
 //
 // A run is a pure function of its seed and Options: the same seed gives the
 // same trace (L5), if crypto/rand, from which raft draws its election
 // timeouts, is made repeatable (testing/cryptotest.SetGlobalRandom).
 //
-// Mutants test the checker. Each is a named bug around the Core, and must be detected within a
-// budget of seeds.
+// A checker that finds nothing proves little, so there are mutants: named ways
+// to break what is around the Core, or what it says. Each must be found within
+// a budget of seeds.
 //
 // TestSearch complements the random runs with a bounded exhaustive search; see
 // search_test.go.

@@ -2,16 +2,16 @@ package sim
 
 import "github.com/stelelog/stele/raftlog"
 
-// faults selects the faults of a run. The seed determines all of it.
+// faults says what may go wrong in a run. All of it is drawn from the seed.
 type faults struct {
 	every       int64   // mean time between two faults
-	lastFor     []int64 // mean durations of a fault
+	lastFor     []int64 // mean times that one lasts
 	clientEvery int64
 
 	crash, power, pause, cutOne, partition, slow, stall bool
 
 	drop, double, late float64 // per message
-	ghostEvery         int64   // interval at which old messages are redelivered; 0: never
+	ghostEvery         int64   // old messages come back; 0: never
 	olderError         float64 // per read of the partition log
 	transfer           bool
 	skew, lazy         bool
@@ -24,8 +24,8 @@ type faults struct {
 	core            raftlog.CoreOptions
 }
 
-// drawFaults picks the kinds of faults of this run. Each kind dominates in some runs, since
-// faults hide each other.
+// drawFaults picks the kinds of faults of this run: each alone has runs in
+// which it dominates, since faults hide each other.
 func (w *world) drawFaults() {
 	f := &w.faults
 	f.applyTime, f.checkpointEvery = 300*microsecond, 500*millisecond
@@ -86,7 +86,7 @@ func (w *world) drawFaults() {
 	}
 }
 
-// fault injects a fault and schedules its repair.
+// fault breaks something and plans its repair.
 func (w *world) fault() {
 	if w.faults.clientEvery == 0 {
 		return // all is healed
@@ -142,7 +142,7 @@ func (w *world) fault() {
 	}
 }
 
-// cutFor partitions the network, and later heals all cuts at once.
+// cutFor cuts, and later heals all cuts at once.
 func (w *world) cutFor(d int64, cut func()) {
 	cut()
 	w.trace.note(w.now, "net", "cuts", uint64(d), 0, 0, 0)

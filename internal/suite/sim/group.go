@@ -7,14 +7,14 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// group is one raft group and its observed history.
+// group is one raft group and all that was ever seen of it.
 type group struct {
 	w        *world
 	index    int
 	id       raftlog.GroupID
-	own      bool       // its state machine persists its own state
-	replicas []*replica // all replicas that ever existed, by ID
-	kept     []*replica // those that were not destroyed
+	own      bool       // its state machine keeps a state of its own
+	replicas []*replica // every stint there ever was, by id
+	kept     []*replica // that were not destroyed
 	members  membership
 
 	leaders   map[raftlog.Term]reign
@@ -26,7 +26,7 @@ type group struct {
 	acked     raftlog.Index // highest entry reported applied to its proposer
 }
 
-// reign identifies the leader of a term: a process, not just a replica.
+// reign is who leads a term: a process, not just a replica.
 type reign struct {
 	replica raftlog.ReplicaID
 	life    uint64
@@ -56,7 +56,7 @@ func newGroup(w *world, index int) *group {
 	return g
 }
 
-// replicaID returns the ID of the group's nth replica, from 0.
+// replicaID is the id of the stint of that number, from 0.
 func (g *group) replicaID(stint int) raftlog.ReplicaID {
 	return raftlog.ReplicaID(1000*(g.index+1) + stint + 1)
 }
@@ -69,7 +69,7 @@ func (g *group) byID(id uint64) *replica {
 	return g.replicas[i]
 }
 
-// addReplica creates a replica, with the group's initial configuration or empty.
+// addReplica begins a stint: with the group's creation, or with nothing.
 func (g *group) addReplica(n *node, created bool) *replica {
 	stint := len(g.replicas)
 	r := &replica{w: g.w, n: n, g: g, id: g.replicaID(stint), name: fmt.Sprintf("n%d.g%d", n.index+1, g.index+1)}
@@ -89,7 +89,8 @@ func (g *group) addReplica(n *node, created bool) *replica {
 	return r
 }
 
-// journalled checks a new frame against the replica's earlier frames and every other log.
+// journalled checks a frame as it is handed out, against all that its replica
+// said before and against every other log.
 func (r *replica) journalled(f frame, before raftlog.Status) {
 	w, g := r.w, r.g
 	w.trace.note(w.now, r.name, "journals", uint64(f.Hard.Term), uint64(f.Hard.Vote), uint64(f.Hard.Commit), uint64(len(f.Entries)))
@@ -126,7 +127,7 @@ func (r *replica) journalled(f frame, before raftlog.Status) {
 	r.last = f.Hard
 }
 
-// checkCut checks the first entry of a frame, which truncates the log from its index on.
+// checkCut looks at the first entry of a frame, which cuts what is behind it.
 func (r *replica) checkCut(at raftlog.Index, term raftlog.Term, leads bool) {
 	last := r.said.last()
 	switch {
@@ -161,8 +162,8 @@ func (g *group) seen(r *replica, i raftlog.Index) {
 	g.logs[i] = append(g.logs[i], seenEntry{term, hash})
 }
 
-// commits checks a raised commit index: against the durable logs of a quorum if it is new, and
-// otherwise against the committed entries.
+// commits checks a commit index that moved, against the durable logs of a
+// quorum if nobody knew it before, else against what was committed.
 func (r *replica) commits(to raftlog.Index) {
 	w, g := r.w, r.g
 	hash := r.said.hash(to)
@@ -226,7 +227,7 @@ func (r *replica) sends(m *pb.Message) {
 	}
 }
 
-// votes checks that an outgoing vote is durable and the only one of its term.
+// votes notes a vote that leaves: it is durable, and the only one of its term.
 func (r *replica) votes(term raftlog.Term, who raftlog.ReplicaID) {
 	w := r.w
 	if term == r.promised.Term && r.promised.Vote != who {
@@ -251,7 +252,7 @@ func (r *replica) durableVote(h hardState) {
 	r.promised = h
 }
 
-// changed checks a reported status change.
+// changed checks what observers are told.
 func (r *replica) changed(before raftlog.Status) {
 	w, g, now := r.w, r.g, r.status
 	w.trace.note(w.now, r.name, now.Role.String(), uint64(now.Term), uint64(now.Leader), uint64(now.Commit), uint64(now.Last))

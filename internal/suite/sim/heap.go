@@ -22,8 +22,8 @@ const (
 	evTold
 )
 
-// event is something that happens at a virtual time. Events of a node's earlier process are
-// ignored.
+// event is something that happens at a virtual time. Events of a node's
+// earlier life are void.
 type event struct {
 	at   int64
 	seq  uint64 // order among events of one time

@@ -7,17 +7,17 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// history is the checker's copy of a log: terms and chained hashes, so that two logs are equal
-// up to an index if their hashes there are.
+// history is a log as the checker keeps it: terms, and hashes that chain, so
+// that two logs are equal up to an index if their hashes there are.
 type history struct {
-	base   raftlog.Index  // index of the group's creation or of the last snapshot, or 0
+	base   raftlog.Index  // the creation, the snapshot it began anew at, or 0: nothing
 	terms  []raftlog.Term // from base
 	hashes []uint64
 }
 
 func newHistory() history { return historyAt(1, 1, 1) }
 
-// historyAt returns a log that begins after an entry.
+// historyAt is a log that begins behind an entry.
 func historyAt(base raftlog.Index, term raftlog.Term, hash uint64) history {
 	return history{base: base, terms: []raftlog.Term{term}, hashes: []uint64{hash}}
 }
@@ -26,8 +26,8 @@ func (h *history) last() raftlog.Index               { return h.base + raftlog.I
 func (h *history) term(i raftlog.Index) raftlog.Term { return h.terms[i-h.base] }
 func (h *history) hash(i raftlog.Index) uint64       { return h.hashes[i-h.base] }
 
-// holds reports whether the log up to i has the given hash. Entries below a snapshot are
-// committed, and so match.
+// holds reports whether the log up to i is the one with that hash. What is below
+// a snapshot was committed.
 func (h *history) holds(i raftlog.Index, hash uint64) bool {
 	return i < h.base || i <= h.last() && h.hash(i) == hash
 }
@@ -40,7 +40,7 @@ func (h *history) set(e storage.Entry) {
 	h.hashes = append(h.hashes[:n], mix(prev, entryHash(e.Index, e.Term, e.Kind, e.Data)))
 }
 
-// rewrite replaces an entry but keeps the later ones, which a correct log never does.
+// rewrite replaces an entry and leaves what follows, as no log should.
 func (h *history) rewrite(e storage.Entry) {
 	n := int(e.Index - h.base)
 	h.terms[n] = e.Term

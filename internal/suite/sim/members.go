@@ -12,13 +12,13 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// membership is the history of a group's configuration.
+// membership is the history of a group's configuration, and who is in it.
 type membership struct {
-	confs  []confPoint // as first applied by any replica
+	confs  []confPoint // as applied by the first that applied it
 	wishes []*wish
 	listed []raftlog.ReplicaID // that ever were in a configuration
 	dead   map[raftlog.ReplicaID]bool
-	old    []*snapshot // all snapshots taken
+	old    []*snapshot // that were taken
 }
 
 // confPoint is an entry and the configuration that it led to.
@@ -27,11 +27,11 @@ type confPoint struct {
 	conf  raftlog.ConfState
 }
 
-// wish is a requested configuration change, which may be submitted several times.
+// wish is a change that somebody asked for, once or again.
 type wish struct {
 	change    raftlog.Change
 	index     raftlog.Index // where it was applied; 0: it was not
-	open      int           // calls that may have taken effect
+	open      int           // calls that did not end as "nothing happened"
 	committed bool
 }
 
@@ -106,20 +106,21 @@ func (m *membership) committed(g *group, e raftlog.Entry) {
 	}
 }
 
-// wasOut reports whether a replica was removed from the configuration. It must never return.
+// wasOut reports whether a replica was in a configuration and is not any more:
+// it never comes back.
 func (g *group) wasOut(id raftlog.ReplicaID) bool {
 	return slices.Contains(g.members.listed, id) && !inConf(g.conf(), id)
 }
 
-// agrees compares the configuration that a replica reports with that of the others.
+// agrees compares what a replica is told with what all are.
 func (m *membership) agrees(r *replica, e raftlog.Entry) {
 	if want := r.g.confAt(e.Index); !sameConf(want, *e.Conf) {
 		r.w.violate("R11", "%s: entry %d leads to %+v here, elsewhere to %+v", r.name, e.Index, *e.Conf, want)
 	}
 }
 
-// bury records that a leader has confirmed a replica's removal. Some such replicas are
-// destroyed, and some keep running.
+// bury notes that a replica is out of its group for good, as those know who ask
+// a leader. Some are destroyed then, some run on.
 func (m *membership) bury(g *group, id raftlog.ReplicaID) {
 	if m.dead[id] {
 		return
@@ -137,7 +138,7 @@ func (m *membership) bury(g *group, id raftlog.ReplicaID) {
 	}
 }
 
-// destroy deletes a replica and its data.
+// destroy takes a replica and its bytes away.
 func (w *world) destroy(r *replica) {
 	if r.gone {
 		return
@@ -153,14 +154,14 @@ func (w *world) destroy(r *replica) {
 // memberView is what the checker keeps of one replica's configuration.
 type memberView struct {
 	at    raftlog.Index   // applied by its core
-	since []raftlog.Index // values of at since the effects were last checked
+	since []raftlog.Index // where that stood, since effects were last looked at
 	confs []raftlog.Index // configuration entries in its log
 
-	resigned   raftlog.Term // the term in which it resigned as leader
+	resigned   raftlog.Term // that it led when it resigned
 	resignedAt raftlog.Index
 }
 
-// open initializes the view from a new core.
+// open begins with what a core begins with.
 func (v *memberView) open(r *replica) {
 	*v = memberView{at: r.logSynced}
 	if r.g.own {
@@ -177,8 +178,8 @@ func (v *memberView) applied(last raftlog.Index) { v.since, v.at = append(v.sinc
 
 func (v *memberView) seen() { v.since = v.since[:0] }
 
-// quorum reports whether a quorum satisfies a condition, in any configuration that the replica
-// has had since it was last checked.
+// quorum reports whether a quorum of a configuration that the replica had since
+// it was last looked at is as it should be.
 func (v *memberView) quorum(r *replica, is func(*replica) bool) bool {
 	if r.g.quorum(r.g.confAt(v.at), is) {
 		return true
@@ -190,13 +191,13 @@ func (g *group) quorum(conf raftlog.ConfState, is func(*replica) bool) bool {
 	return quorum(conf, func(id raftlog.ReplicaID) bool { return is(g.byID(uint64(id))) })
 }
 
-// appended checks an entry that a replica passes to the journal.
+// appended checks an entry as a replica hands it out.
 func (v *memberView) appended(r *replica, e storage.Entry, leads bool) {
 	for n := len(v.confs); n > 0 && v.confs[n-1] >= e.Index; n-- {
 		v.confs = v.confs[:n-1]
 	}
 	if len(voters(r.g.confAt(v.at))) == 1 {
-		v.resigned = 0 // the last other voter was removed, so it remains leader
+		v.resigned = 0 // the last other voter went: there is nobody to resign to
 	}
 	if leads && v.resigned == r.status.Term && e.Index > v.resignedAt {
 		r.w.violate("R16", "%s: appends entry %d to term %d, from which it resigned at %d", r.name, e.Index, r.status.Term, v.resignedAt)
@@ -215,8 +216,8 @@ func (v *memberView) appended(r *replica, e storage.Entry, leads bool) {
 	v.confs = append(v.confs, e.Index)
 }
 
-// told checks what a leader reports of its configuration, and runs the actions that wait for
-// that.
+// told checks what a leader says of its configuration, and lets those act on it
+// who wait for that.
 func (v *memberView) told(r *replica) {
 	s, g := &r.status, r.g
 	if !s.Role.IsLeader() || !s.ConfSafe {
@@ -244,7 +245,7 @@ func (v *memberView) told(r *replica) {
 	}
 }
 
-// changeEvent checks the result that a leader reports for a change.
+// changeEvent holds a leader to its word.
 func (w *world) changeEvent(r *replica, ev raftlog.ChangeEvent) {
 	c := &w.changes[ev.ID-firstChange]
 	w.trace.note(w.now, r.name, "change ends", uint64(ev.ID-firstChange)+1, boolBit(ev.Err == nil), 0, 0)
@@ -283,7 +284,7 @@ func (w *world) changeEvent(r *replica, ev raftlog.ChangeEvent) {
 // change asks a replica to change its group's configuration.
 func (w *world) change(r *replica, wi *wish) {
 	if r.core == nil {
-		return // it was destroyed to make way for another
+		return // it made room for another
 	}
 	wi.open++
 	w.changes = append(w.changes, changeCall{r: r, life: r.n.life, wish: wi})
@@ -306,8 +307,8 @@ func (w *world) resign(r *replica, successors ...raftlog.ReplicaID) error {
 	return err
 }
 
-// stranger notifies a removed replica that still sends messages, from a node that no longer
-// knows it.
+// stranger has a replica that speaks up and is out told so, by a node where
+// nobody knows it.
 func (w *world) stranger(r *replica, m *pb.Message) {
 	g := r.g
 	from := g.byID(m.GetFrom())
@@ -323,7 +324,7 @@ func (w *world) stranger(r *replica, m *pb.Message) {
 	})
 }
 
-// tell sends a notice, which is a message outside raft.
+// tell sends what nodes tell each other beside raft.
 func (w *world) tell(from *node, to *replica, do func()) {
 	if w.net.cut[from.index][to.n.index] || w.chance(w.faults.drop) {
 		return

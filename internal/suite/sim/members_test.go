@@ -71,7 +71,7 @@ func voting(g *group) []raftlog.ReplicaID { return g.conf().Voters }
 // arbitrary messages.
 //
 // Property: R19
-func TestJointConfigurationIsLeftAfterAnyCrash(t *testing.T) {
+func TestJointIsLeftWhoeverDies(t *testing.T) {
 	for seed := uint64(1); seed <= 60; seed++ {
 		w, leader, learner := grown(t, seed)
 		g := w.groups[0]
@@ -251,7 +251,7 @@ func TestARemovedVoteIsNeededUntilAQuorumKnows(t *testing.T) {
 // has another ID.
 //
 // Property: R12, R10
-func TestResponsesOfAnEarlierReplicaID(t *testing.T) {
+func TestAnswersOfAnEarlierStint(t *testing.T) {
 	stint := func(t *testing.T, seed uint64, sameID bool) *world {
 		w, leader, learner := grown(t, seed)
 		if sameID {

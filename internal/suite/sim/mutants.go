@@ -5,7 +5,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// mutateAppend injects a bug when a frame is passed to the journal.
+// mutateAppend breaks what happens when a frame is handed out.
 func (w *world) mutateAppend(r *replica, a *raftlog.Append) {
 	switch w.opts.Mutant {
 	case MutantAckBeforeSync:
@@ -25,7 +25,8 @@ func (w *world) mutateAppend(r *replica, a *raftlog.Append) {
 	}
 }
 
-// askEarly sends the vote request that raft returns with the frame, and that the Core delays.
+// askEarly sends the vote request that raft hands out with the frame, and that
+// the Core holds back.
 func (w *world) askEarly(r, to *replica) {
 	last := r.said.last()
 	m := &pb.Message{
@@ -36,7 +37,7 @@ func (w *world) askEarly(r, to *replica) {
 	w.net.send(r, m)
 }
 
-// mutateSynced returns the frame up to which a core is notified of durability.
+// mutateSynced says up to where a core is told that its frames are durable.
 func (w *world) mutateSynced(wr write) raftlog.Seq {
 	seq := wr.seq
 	if w.opts.Mutant == MutantTwoRounds {
@@ -49,7 +50,7 @@ func (w *world) mutateSynced(wr write) raftlog.Seq {
 	return seq
 }
 
-// mutateDisk corrupts the state that a restart finds.
+// mutateDisk breaks what a restart finds.
 func (w *world) mutateDisk(r *replica) {
 	if r.n.life == 1 {
 		return
@@ -84,7 +85,7 @@ func (w *world) mutateDisk(r *replica) {
 	}
 }
 
-// mutateMachine corrupts the state of a restarted state machine.
+// mutateMachine breaks the state that a restarted machine begins with.
 func (r *replica) mutateMachine() {
 	if r.doubled {
 		r.doubled = false
@@ -96,7 +97,8 @@ func (r *replica) mutateMachine() {
 	}
 }
 
-// comeBack recreates a destroyed replica, empty but with its old ID.
+// comeBack begins another stint of a replica that was destroyed, under its old
+// id and with nothing.
 func (w *world) comeBack(r *replica) {
 	w.trace.note(w.now, r.name, "comes back", uint64(r.id), 0, 0, 0)
 	r.gone = false

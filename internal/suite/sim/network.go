@@ -4,11 +4,11 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// oldMessages is how many past messages the network keeps for redelivery.
+// oldMessages is how many messages of the past the network can bring back.
 const oldMessages = 256
 
-// network drops, duplicates, delays and reorders messages, and cuts single directions. It
-// occasionally redelivers a message of any age, possibly to the wrong replica.
+// network loses, doubles, delays and reorders, cuts single directions, and
+// now and then delivers a message of any age once more, or to the wrong one.
 type network struct {
 	w    *world
 	cut  [][]bool // from, to
@@ -73,7 +73,7 @@ func (k *network) remember(m *pb.Message) {
 	}
 }
 
-// ghost redelivers an old message.
+// ghost brings an old message back.
 func (k *network) ghost() {
 	w := k.w
 	if w.faults.ghostEvery == 0 {
@@ -92,8 +92,8 @@ func (k *network) ghost() {
 	k.deliver(to, m)
 }
 
-// copyMessage returns what another process would have decoded. Entries and bytes are immutable
-// and shared; slices that raft may append to are copied.
+// copyMessage makes what another process would have decoded: entries and bytes
+// are immutable and may be shared, slices that raft may append to are not.
 func copyMessage(m *pb.Message) *pb.Message {
 	n := len(m.GetEntries())
 	return &pb.Message{

@@ -10,11 +10,11 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// node is a process with a disk, which outlives it.
+// node is a process with a disk; it comes and goes, the disk stays.
 type node struct {
 	w           *world
 	index       int
-	life        uint64 // number of the process, from 1
+	life        uint64 // of the process, from 1
 	up          bool
 	restarting  bool // a restart is planned, or was overtaken
 	pausedUntil int64
@@ -33,7 +33,7 @@ func newNode(w *world, index int) *node {
 	return n
 }
 
-// replica is one core with its stored state.
+// replica is one core with what its node keeps for it.
 type replica struct {
 	w    *world
 	n    *node
@@ -44,36 +44,36 @@ type replica struct {
 	core    *raftlog.Core // nil: the node is down, or the replica is closed
 	gone    bool          // it was destroyed
 	fx      raftlog.Effects
-	opening int // number of times the core was opened
+	opening int // of the core, from 1
 	pumpDue bool
 	status  raftlog.Status
 
-	// Durable state: the journal's contents, and the positions of the log and the state machine
-	// at their last sync.
+	// Durable: what the journal holds, and how far log and machine had come
+	// when they were last synced.
 	hard        storage.HardState
-	entries     []storage.Entry // after durable.base
+	entries     []storage.Entry // behind durable.base
 	durable     history
 	reset       uint64             // id of the last reset
-	baseConf    *raftlog.ConfState // the configuration of that reset
+	baseConf    *raftlog.ConfState // that came with it
 	logSynced   raftlog.Index
 	ownSynced   raftlog.Index // machine with a state of its own
 	startSynced raftlog.Index // of the partition log
 
 	// Not durable.
-	said    history           // all frames passed to the journal, synced or not
+	said    history           // all frames handed out, synced or not
 	last    storage.HardState // of the last frame
-	log     []storage.Entry   // the partition log, after durable.base
-	start   raftlog.Index     // entries up to here were trimmed
+	log     []storage.Entry   // the partition log, behind durable.base
+	start   raftlog.Index     // what is at or below was let go
 	states  []uint64          // machine state by index, from durable.base
 	applied raftlog.Index     // machine
 	queue   []batch
 	busy    bool
 
-	fetching bool // a snapshot is in flight
+	fetching bool // a snapshot is on its way
 
-	// The checker's state.
-	promised   storage.HardState // as last made durable, even if a mutant corrupts the disk
-	handedOver bool              // a MsgTimeoutNow arrived
+	// The checker's own.
+	promised   storage.HardState // as last made durable, whatever the disk makes of it
+	handedOver bool              // a MsgTimeoutNow came
 	placed     int               // bytes of proposals placed and not applied
 	firstCall  int               // earlier proposals have ended
 	firstRead  int               // earlier reads have ended
@@ -85,7 +85,7 @@ type replica struct {
 	doubled, skipped bool
 }
 
-// batch holds the entries to apply from one Effects.
+// batch is what one Effects asked to apply.
 type batch struct {
 	entries []raftlog.Entry
 	owners  []raftlog.ProposalID
@@ -142,7 +142,7 @@ func (r *replica) close() {
 	r.core, r.queue, r.busy, r.pumpDue, r.placed, r.fetching = nil, nil, false, false, 0, false
 }
 
-// recovered returns the state that a store would recover.
+// recovered is what a store would find.
 func (r *replica) recovered() (storage.ReplicaState, *raftlog.AppliedState) {
 	st := storage.ReplicaState{
 		Group: r.g.id, Replica: r.id, Status: storage.ReplicaLive, Hard: r.hard, Conf: r.confAt(r.logSynced),
@@ -162,7 +162,7 @@ func (r *replica) confAt(i raftlog.Index) raftlog.ConfState {
 	return r.g.confAt(i)
 }
 
-// position returns a position in the partition log, which begins after start.
+// position is a point in the partition log, which begins behind start.
 func (r *replica) position(start, last raftlog.Index) storage.LogPosition {
 	return storage.LogPosition{
 		Reset: r.reset, StartIndex: start, StartTerm: r.durable.term(start), LastIndex: last, LastTerm: r.durable.term(last),
@@ -228,8 +228,8 @@ func (r *replica) Term(i raftlog.Index) (raftlog.Term, error) {
 	return r.durable.term(i), nil
 }
 
-// readError fails some reads, but not those of a state machine that replays its own log, which
-// would correctly fail the replica.
+// readError fails some reads, but not those of a machine that catches up with
+// its own log: a replica whose log cannot be read at all is to fail.
 func (r *replica) readError() error {
 	if r.core == nil || r.core.Status().Applied < r.logSynced || !r.w.chance(r.w.faults.olderError) {
 		return nil
@@ -237,7 +237,7 @@ func (r *replica) readError() error {
 	return errors.New("sim: read error")
 }
 
-// gets records the state changes that a message permits.
+// gets notes what a message may lead to.
 func (r *replica) gets(m *pb.Message) {
 	if m.GetType() == pb.MsgTimeoutNow {
 		r.handedOver = true
@@ -257,8 +257,7 @@ func (w *world) applyNext(r *replica) {
 	w.after(w.exp(w.faults.applyTime), event{kind: evApplied, node: r.n.index, life: r.n.life, r: r})
 }
 
-// applyDone does the work of a group's applier: it applies entries, appends them to the log and
-// completes proposals.
+// applyDone does what the applier of a group does: machine, log, answers.
 func (w *world) applyDone(r *replica) {
 	if r.core == nil || !r.busy {
 		return // closed meanwhile

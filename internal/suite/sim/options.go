@@ -8,17 +8,17 @@ type Options struct {
 	Groups  int // 1; every second group's state machine keeps a state of its own
 	Seconds int // of virtual time with faults, before all heals; 60
 	Voters  int // nodes that each group begins with; all
-	// Members enables membership changes and log trimming.
+	// Members: replicas come and go, and logs are cut in front.
 	Members bool
-	// Mutant injects a bug. If empty, there is none.
+	// Mutant breaks something on purpose; empty: nothing.
 	Mutant Mutant
-	// Ignore names properties that are not checked, so that a mutant is detected by its
-	// consequences and not by its direct effect.
+	// Ignore names properties that are not checked, so that a mutant is seen
+	// through what it leads to and not through what it does.
 	Ignore []string
-	// Storm injects frequent, brief leader isolations, disk stalls and power losses, so that
-	// crashes coincide with elections.
+	// Storm: leaders are cut off, disks stall and power fails, again and again
+	// and for moments only, so that crashes fall into elections.
 	Storm bool
-	// Quiet disables all faults and clients except those that a test adds.
+	// Quiet: no faults and no clients but those that a test makes itself.
 	Quiet bool
 }
 
@@ -38,7 +38,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Result is the result of a run.
+// Result is what became of a run.
 type Result struct {
 	Seed      uint64
 	TraceHash uint64
@@ -50,7 +50,7 @@ type Result struct {
 	Reads     int // confirmed
 	Crashes   int
 	Changes   int        // of configurations, that were committed
-	Resets    int        // logs that were reset to a snapshot
+	Resets    int        // logs that began anew at a snapshot
 	Violation *Violation // nil: nothing was found
 }
 
@@ -73,9 +73,9 @@ type Mutant string
 // The mutants. Each acts around the Core, never in it.
 const (
 	MutantNone           Mutant = ""
-	MutantAckBeforeSync  Mutant = "ack before sync"         // frames count as durable before they are written
+	MutantAckBeforeSync  Mutant = "ack before sync"         // frames count as durable when they are handed out
 	MutantVoteBeforeSync Mutant = "vote before sync"        // the same for frames without entries
-	MutantAskBeforeSync  Mutant = "ask before sync"         // MsgVote is sent before the candidate's own vote is durable
+	MutantAskBeforeSync  Mutant = "ask before sync"         // MsgVote leaves with the frame that it speaks of
 	MutantVoteLost       Mutant = "vote lost"               // a restart forgets the vote
 	MutantTermLost       Mutant = "term lost"               // a restart forgets frames without entries
 	MutantCommitLost     Mutant = "commit lost"             // a restart forgets the commit index
@@ -83,18 +83,18 @@ const (
 	MutantEntrySkipped   Mutant = "entry skipped"           // a restart skips an entry
 	MutantNoTruncation   Mutant = "no truncation"           // a conflicting entry does not discard what follows it
 	MutantTailLost       Mutant = "tail lost"               // a restart forgets the last durable entry
-	MutantStaleRead      Mutant = "stale read"              // a leader serves reads without confirming its leadership
+	MutantStaleRead      Mutant = "stale read"              // whoever believes that it leads answers reads
 	MutantWiped          Mutant = "wiped, with its old id"  // a restart finds an empty disk
-	MutantTwoRounds      Mutant = "answer the wrong round"  // a finished round counts for later frames too
+	MutantTwoRounds      Mutant = "answer the wrong round"  // a finished round counts for the frames behind it too
 	MutantReply          Mutant = "unknown told as refused" // a lost proposal is reported as "nothing happened"
 
-	MutantSameStint   Mutant = "the same id for another stint" // a node rejoins a group empty, with its old replica ID
-	MutantAnySnapshot Mutant = "any snapshot"                  // a snapshot always replaces the log
+	MutantSameStint   Mutant = "the same id for another stint" // a node comes back to a group as who it was, with nothing
+	MutantAnySnapshot Mutant = "any snapshot"                  // a snapshot becomes the log, whatever the log has
 	MutantLateConf    Mutant = "snapshot of another index"     // a snapshot has the newest configuration instead of its own
-	MutantNotTold     Mutant = "removed and not told"          // a removed replica is never notified
+	MutantNotTold     Mutant = "removed and not told"          // nobody tells a replica that it is out
 )
 
-// Mutants lists all mutants.
+// Mutants are all of them.
 func Mutants() []Mutant {
 	return []Mutant{
 		MutantAckBeforeSync, MutantVoteBeforeSync, MutantAskBeforeSync, MutantVoteLost, MutantTermLost,

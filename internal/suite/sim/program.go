@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/raftlog"
 )
 
-// member takes a random membership action: it requests a change, valid or not, repeats one,
-// makes a leader resign, or delivers an old snapshot.
+// member takes a step of a program of changes: it asks for one, sensible or
+// not, asks again, makes a leader resign, or brings an old snapshot.
 func (w *world) member() {
 	if w.faults.memberEvery == 0 {
 		return
@@ -31,7 +31,7 @@ func (w *world) member() {
 	case p < 0.05:
 		_ = w.resign(l, g.kept[w.rng.IntN(len(g.kept))].id)
 	case p < 0.15 && len(m.wishes) > 0:
-		// Replicas remember only recent changes, so retry soon.
+		// Of what came to pass long ago nobody knows any more, so one asks soon.
 		n := min(len(m.wishes), 10)
 		wi := m.wishes[len(m.wishes)-1-w.rng.IntN(n)]
 		if (!wi.committed || wi == m.wishes[len(m.wishes)-1]) && !slices.ContainsFunc(wi.change.Learners, g.wasOut) {
@@ -42,7 +42,7 @@ func (w *world) member() {
 	}
 }
 
-// wishFor records a requested change.
+// wishFor makes a wish of a change.
 func (w *world) wishFor(g *group, ch raftlog.Change) *wish {
 	binary.LittleEndian.PutUint64(ch.ID[:], w.rng.Uint64())
 	binary.LittleEndian.PutUint64(ch.ID[8:], w.rng.Uint64())
@@ -73,15 +73,15 @@ func (w *world) newWish(g *group, conf raftlog.ConfState) *wish {
 		ch.Remove = one(everyone(conf))
 	case p < 0.92:
 		ch.Learners = one(conf.Voters)
-	default: // an arbitrary change
+	default: // whatever comes to mind
 		known := slices.DeleteFunc(slices.Clone(g.members.listed), g.wasOut) // ids are never used again
 		ch = raftlog.Change{Learners: one(known), Voters: one(everyone(conf)), Remove: one(everyone(conf))}
 	}
 	return w.wishFor(g, ch)
 }
 
-// newcomer finds a replica that could be added, or creates an empty one. It returns 0 if the
-// node already has one in the group.
+// newcomer finds a replica that could be added, or makes one with nothing; 0: on
+// that node there is one that takes part.
 func (w *world) newcomer(g *group) raftlog.ReplicaID {
 	n := w.nodes[w.rng.IntN(len(w.nodes))]
 	for _, r := range g.kept {
@@ -92,7 +92,7 @@ func (w *world) newcomer(g *group) raftlog.ReplicaID {
 		case !g.wasOut(r.id):
 			return r.id // it was made before, and never added as far as is known
 		case !g.members.dead[r.id]:
-			return 0 // it is being removed
+			return 0 // it is on its way out
 		default:
 			w.destroy(r)
 		}
@@ -111,9 +111,9 @@ func (w *world) newcomer(g *group) raftlog.ReplicaID {
 	return r.id
 }
 
-// mustBeSettled requires that a group settles after membership changes: the configuration is
-// not joint, all voters know of the last change, and removed voters have been notified and do
-// not disrupt the group.
+// mustBeSettled demands that a group of which replicas came and went comes to
+// rest: no joint configuration, all voters know of the last change, and those
+// that are out have heard so if they had a vote, and disturb nobody.
 func (g *group) mustBeSettled() {
 	w := g.w
 	if !w.opts.Members || w.violation != nil {

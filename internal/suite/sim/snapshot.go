@@ -5,7 +5,8 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// snapshot is a replica's applied state at an index. It is sent outside raft.
+// snapshot is what a replica had applied at an index, as it travels beside
+// raft.
 type snapshot struct {
 	index raftlog.Index
 	term  raftlog.Term
@@ -16,7 +17,7 @@ type snapshot struct {
 	sender raftlog.Term // of the sender, after it was taken
 }
 
-// snapshot takes a snapshot, or returns nil if there is no state.
+// snapshot takes one, or nil if there is nothing.
 func (r *replica) snapshot() *snapshot {
 	i := r.applied
 	if i == 0 {
@@ -30,7 +31,7 @@ func (r *replica) snapshot() *snapshot {
 	return s
 }
 
-// behind makes a leader notify a replica that it needs a snapshot.
+// behind has a leader tell a replica that it needs a snapshot.
 func (w *world) behind(r *replica, id raftlog.ReplicaID) {
 	to, leader, term, start := r.g.byID(uint64(id)), r.id, r.status.Term, r.core.Status().LogStart
 	w.trace.note(w.now, r.name, "says behind", uint64(id), uint64(term), 0, 0)
@@ -42,7 +43,8 @@ func (w *world) behind(r *replica, id raftlog.ReplicaID) {
 	})
 }
 
-// fetch gets a snapshot that is taken now or on arrival, or occasionally an old one.
+// fetch gets a snapshot, begun to be taken now or when it comes, and now and
+// then an old one instead.
 func (w *world) fetch(to, from *replica) {
 	to.fetching = true
 	opening, life := to.opening, to.n.life
@@ -65,7 +67,7 @@ func (w *world) fetch(to, from *replica) {
 	}})
 }
 
-// oldSnapshot delivers a random earlier snapshot to a random replica.
+// oldSnapshot brings any snapshot that ever was taken to anyone.
 func (w *world) oldSnapshot(g *group) {
 	to := g.kept[w.rng.IntN(len(g.kept))]
 	if old := g.members.old; len(old) > 0 && to.core != nil {
@@ -73,8 +75,8 @@ func (w *world) oldSnapshot(g *group) {
 	}
 }
 
-// install closes a replica and, once its frames are durable, resets its log unless the snapshot
-// is rejected.
+// install closes a replica and, once all that it handed out is durable, begins
+// its log anew, or not.
 func (w *world) install(r *replica, s *snapshot) {
 	w.trace.note(w.now, r.name, "gets a snapshot", uint64(s.index), uint64(s.term), 0, 0)
 	r.close()
@@ -85,7 +87,7 @@ func (w *world) install(r *replica, s *snapshot) {
 	w.write(r, write{then: func() { w.reset(r, s) }})
 }
 
-// write writes frames of a closed replica in one round.
+// write has something of a closed replica written, in one round.
 func (w *world) write(r *replica, all ...write) {
 	for _, wr := range all {
 		wr.r, wr.sync = r, true
@@ -122,7 +124,7 @@ func (w *world) reset(r *replica, s *snapshot) {
 	w.write(r, all...)
 }
 
-// beginAnew handles a reset that became durable.
+// beginAnew is a reset that became durable.
 func (r *replica) beginAnew(s *snapshot) {
 	w := r.w
 	w.result.Resets++
@@ -160,7 +162,7 @@ func (w *world) reopen(r *replica) {
 	w.pump(r)
 }
 
-// trim removes the entries at the start of a log that this node no longer needs.
+// trim lets the front of a log go, as far as nobody here needs it.
 func (w *world) trim(r *replica) {
 	if !w.faults.trim || !w.chance(0.3) {
 		return

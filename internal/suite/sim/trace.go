@@ -20,7 +20,7 @@ func (e traceEvent) String() string {
 	return fmt.Sprintf("%10.3f ms  %-7s %-16s %d %d %d %d", float64(e.at)/1000, e.who, e.what, e.a, e.b, e.c, e.d)
 }
 
-// trace hashes all events and keeps the most recent ones.
+// trace hashes all that happens and remembers the end of it.
 type trace struct {
 	hash uint64
 	ring [traceLines]traceEvent

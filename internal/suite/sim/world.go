@@ -104,11 +104,11 @@ func (w *world) between(lo, hi int64) int64 { return lo + w.rng.Int64N(max(hi-lo
 
 func (w *world) chance(p float64) bool { return p > 0 && w.rng.Float64() < p }
 
-// run advances the simulation by d, or until a violation.
+// run lets the world go on for d, or until a violation.
 func (w *world) run(d int64) { w.runUntil(d, func() bool { return false }) }
 
-// runUntil advances the simulation until done, for at most d. It reports whether done became
-// true.
+// runUntil lets the world go on until done, for at most d. It reports whether
+// done became true.
 func (w *world) runUntil(d int64, done func() bool) bool {
 	end := w.now + d
 	for len(w.events) > 0 && w.violation == nil && w.events[0].at <= end {
@@ -138,7 +138,7 @@ func (w *world) handle(e event) {
 	}
 	if n.pausedUntil > w.now {
 		if e.kind == evTick {
-			w.after(n.tick, e) // the tick is lost, as in a stopped process
+			w.after(n.tick, e) // lost, as a stopped process loses them
 		} else {
 			w.postpone(n, e)
 		}
@@ -181,13 +181,13 @@ func (w *world) handleWorld(e event) {
 	}
 }
 
-// postpone reschedules e for when a paused node resumes, or for an earlier check, since the
+// postpone brings e back when a paused node goes on, or to look again: the
 // pause may end early.
 func (w *world) postpone(n *node, e event) {
 	w.after(min(n.pausedUntil-w.now, 100*millisecond), e)
 }
 
-// deliver delivers a message, now or when a paused node resumes.
+// deliver hands over a message, now or when a paused node goes on.
 func (w *world) deliver(n *node, e event) {
 	if n.pausedUntil > w.now {
 		w.postpone(n, e)
@@ -289,14 +289,14 @@ func (w *world) violate(property, format string, args ...any) {
 	}
 }
 
-// settle heals all faults and requires that every group gets a leader, logs become equal and
-// every call ends.
+// settle heals everything and demands that all comes to rest: leaders, equal
+// logs, an end of every call.
 func (w *world) settle() {
 	if w.violation != nil || w.opts.Quiet {
 		return
 	}
 	w.heal()
-	w.run(5 * second) // let pending work complete
+	w.run(5 * second) // what waited is sent, read and applied
 	for _, g := range w.groups {
 		if w.violation != nil {
 			return
@@ -339,8 +339,8 @@ func (w *world) leaderOf(g *group) *replica {
 	return best
 }
 
-// deposedOf finds a replica that still considers itself the leader although it has been
-// replaced.
+// deposedOf finds a replica that leads and, for all it knows, is the leader,
+// while others have moved on.
 func (w *world) deposedOf(g *group) *replica {
 	for _, r := range g.kept {
 		if l := w.leaderOf(g); r.core != nil && r.status.Role.IsLeader() && l != r {

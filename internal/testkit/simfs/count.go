@@ -2,7 +2,7 @@ package simfs
 
 import "strings"
 
-// Counts counts the operations on a set of files.
+// Counts is what was asked of a set of files.
 type Counts struct {
 	Reads, BytesRead     int64
 	Writes, BytesWritten int64
@@ -20,9 +20,9 @@ func (c *Counts) add(o Counts) {
 	c.BytesSynced += o.BytesSynced
 }
 
-// Counts returns the sum over all files whose absolute path, as opened, begins with prefix ("/"
-// for all; "/data/log-" is a prefix too). An image starts at zero, so after a crash it shows
-// the cost of reopening.
+// Counts returns the sum over all files whose absolute path, as they were
+// opened, begins with prefix ("/" for all; "/data/log-" is a prefix too). An
+// image starts at zero, so after a crash it tells what the reopen cost.
 func (fs *FS) Counts(prefix string) Counts {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()

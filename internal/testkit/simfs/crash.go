@@ -5,26 +5,27 @@ import (
 	"math/rand/v2"
 )
 
-// Survival selects which unsynced state survives a crash.
+// Survival says what of the un-synced state a crash leaves.
 type Survival int
 
 const (
 	// Strict is a power loss that loses all that was not synced.
 	Strict Survival = iota
-	// Random is a power loss in which the seed decides whether each unsynced sector, file size
-	// and directory change is kept.
+	// Random is a power loss in which every un-synced sector, file size and
+	// directory change is kept or lost by the seed.
 	Random
-	// Lucky is a power loss just after a complete writeback. Only data that a failed sync
-	// dropped is lost.
+	// Lucky is a power loss just after the system wrote back all it had:
+	// only what a failed sync dropped is lost.
 	Lucky
-	// Kill ends only the process. The page cache survives but is still not durable, so a later
-	// power loss can lose it.
+	// Kill is the death of the process. The page cache survives, and is as
+	// un-synced as before: a later power loss can still take it.
 	Kill
 )
 
-// Crash stops fs and returns the file system that the next process finds, with no lock held and
-// all counters at zero. Every later operation on fs and its open files fails with ErrCrashed.
-// Crashing fs again gives another random image of the same instant.
+// Crash stops fs and returns the file system that the next process finds, with
+// no lock held and all counters at zero. Every later operation on fs and its
+// open files fails with ErrCrashed. Crashing fs again gives another image of
+// the same instant, drawn anew.
 func (fs *FS) Crash(s Survival) *FS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -32,9 +33,9 @@ func (fs *FS) Crash(s Survival) *FS {
 	return fs.imageLocked(s)
 }
 
-// Image is like Crash, but leaves fs running; later changes are not in the image. Called from a
-// Hook, it simulates a crash in the middle of an operation while letting the old process shut
-// down cleanly.
+// Image is Crash that leaves fs running: what fs does later is not in the
+// image. Taken in a Hook, it is a crash in mid-flight after which the old
+// process, say a store that cannot be closed on a failing disk, still ends well.
 func (fs *FS) Image(s Survival) *FS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -95,8 +96,8 @@ func (fs *FS) cloneLocked() *FS {
 	return img
 }
 
-// settleTree reverts dir and everything below it to the state on disk, in name order. A file
-// with two links is settled once.
+// settleTree makes what the disk has the content of dir and all below it, in
+// the order of the names. A second link finds its file settled.
 func settleTree(dir *inode, s Survival, rng *rand.Rand) {
 	dir.entries, dir.syncErr = maps.Clone(dir.durable), nil
 	for _, name := range sortedKeys(dir.entries) {
@@ -108,14 +109,14 @@ func settleTree(dir *inode, s Survival, rng *rand.Rand) {
 	}
 }
 
-// settle replaces the file's content with one possible state of the disk.
+// settle makes one possible content of the disk the content of the file.
 func (n *inode) settle(s Survival, rng *rand.Rand) {
 	base := min(n.diskSize, n.minSize)
 	cut := base < n.diskSize // a truncation is not durable
 	size := n.size
 	switch {
 	case s == Strict, s == Random && cut && rng.IntN(2) == 0:
-		// If the truncation is lost, so are the blocks allocated after it.
+		// Without the truncation no block behind it was given anew.
 		size = n.diskSize
 	case s == Random:
 		size, cut = drawSize(rng, base, n.size), false
@@ -152,8 +153,9 @@ func (n *inode) settle(s Survival, rng *rand.Rand) {
 	n.trim(size)
 }
 
-// settlePage keeps the sectors of mask. If cut is set, the truncation to base was lost, along
-// with everything written beyond it. Otherwise lost sectors beyond base read as zeros.
+// settlePage keeps the sectors of mask. If cut, the truncation to base was
+// lost and with it all that was written behind it; else the disk reads as
+// zeros behind base where nothing was kept.
 func (n *inode) settlePage(no int64, pg *page, mask uint8, base int64, cut bool) {
 	in := int(max(0, min(base-no*pageSize, pageSize)))
 	disk := pg.disk
@@ -182,8 +184,8 @@ func (n *inode) trim(size int64) {
 	}
 }
 
-// drawSize picks the size on disk of a file that grew: the old one, the new one, or a page
-// boundary in between.
+// drawSize draws the size on disk of a file that grew: the old one, the new
+// one, or that of some page in between.
 func drawSize(rng *rand.Rand, from, to int64) int64 {
 	if from >= to {
 		return to
@@ -198,9 +200,9 @@ func drawSize(rng *rand.Rand, from, to int64) int64 {
 	return max(from, mid-mid%pageSize)
 }
 
-// draw decides for each of n unsynced changes, in order, whether it is kept. Independent
-// choices would almost never lose just one sector of a large write, or keep just its beginning,
-// so it picks a pattern first.
+// draw says for each of n un-synced things, in order, whether it is kept. Fair
+// coins alone would never lose only one sector of a large write, nor keep only
+// its beginning, so the pattern is drawn first.
 func draw(rng *rand.Rand, n int) []bool {
 	kept := make([]bool, n)
 	if n == 0 {

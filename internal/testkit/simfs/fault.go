@@ -39,8 +39,9 @@ func (k OpKind) changes() bool { return k < OpOpen }
 
 // Op is one operation, about to happen.
 type Op struct {
-	// Seq numbers the operations that change something or sync, from 1. It is 0 for the others,
-	// since a crash before a read equals a crash after the previous operation.
+	// Seq numbers the operations that change something or sync, from 1. It is
+	// 0 for the others: a crash before a read is a crash after the operation
+	// before it.
 	Seq    int64
 	Kind   OpKind
 	Path   string // absolute
@@ -62,7 +63,7 @@ type Op struct {
 //   - ErrCrashed crashes the file system before the operation.
 type Hook func(Op) error
 
-// SetHook installs h as the hook; nil removes it. An image starts with none.
+// SetHook makes h the hook; nil takes it away. An image starts with none.
 func (fs *FS) SetHook(h Hook) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -79,16 +80,16 @@ func CrashAt(n int64) Hook {
 	}
 }
 
-// Ops returns the number of operations with a Seq so far.
+// Ops returns how many operations with a Seq there were.
 func (fs *FS) Ops() int64 {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	return fs.ops
 }
 
-// begin passes op to the hook. On success it returns with the lock held. On error the lock is
-// released, and if the error came from the hook, onError (which may be nil) has run under the
-// lock.
+// begin announces op to the hook and returns with the lock held and the file
+// system alive, or with an error and the lock free. In the second case
+// onError, which may be nil, has run under the lock if it was the hook's error.
 func (fs *FS) begin(op Op, onError func(error)) error {
 	fs.mu.Lock()
 	if fs.crashed {
@@ -124,7 +125,8 @@ func (fs *FS) begin(op Op, onError func(error)) error {
 	return err
 }
 
-// Flip inverts one bit (0..7) of the byte at off, in both the page cache and the disk.
+// Flip inverts one bit (0..7) of the byte at off, in the page cache and on the
+// disk alike: damage at rest.
 func (fs *FS) Flip(path string, off int64, bit uint) error {
 	return fs.damage("flip", path, off, func(b *block) { b[off%pageSize] ^= 1 << (bit % 8) })
 }

@@ -103,7 +103,8 @@ func (f *file) ReadAt(p []byte, off int64) (int, error) {
 	return n, err
 }
 
-// WriteAt writes to the page cache. If a Hook fails it, the first n bytes are still written.
+// WriteAt writes to the page cache. If a Hook fails it, the first n bytes are
+// written all the same.
 func (f *file) WriteAt(p []byte, off int64) (n int, err error) {
 	op := Op{Kind: OpWrite, Offset: off, Length: int64(len(p))}
 	err = f.begin("write", op, func(error) {
@@ -174,14 +175,14 @@ func (f *file) syncDir() error {
 	return nil
 }
 
-// SyncData is the same as Sync, because reading the data needs the size.
+// SyncData is Sync: the size, which reading the data needs, is part of it.
 func (f *file) SyncData() error { return f.Sync() }
 
-// SyncTo makes nothing durable. On a real disk it only starts a writeback, so code that relies
-// on it must fail the tests.
+// SyncTo starts a write-back on a real disk and promises nothing, so here
+// nothing is durable: whoever relies on it is found.
 func (f *file) SyncTo(int64) (fullSync bool, err error) { return false, nil }
 
-// Preallocate does not change the size. Only a Hook can fail it.
+// Preallocate reserves space and leaves the size: only a Hook can fail it.
 func (f *file) Preallocate(off, length int64) error {
 	op := Op{Kind: OpPreallocate, Offset: off, Length: length}
 	if err := f.begin("preallocate", op, nil); err != nil {

@@ -1,9 +1,10 @@
-// Package simfs is an in-memory file system that simulates power loss.
+// Package simfs is a file system in memory that loses power.
 //
-// Every state that a crash returns is one that POSIX allows, and the seed passed to New selects
-// it. The same operations in the same order, with the same seed, give the same image byte for
-// byte. It implements storage.FS, so the metadata store and the segment files can share one
-// instance and one crash covers both.
+// It is what the disk is to a crash test: every state that it returns from a
+// crash is one that a careful reader of POSIX must expect, and the seed of New
+// decides which. The same operations in the same order, with the same seed,
+// give the same image to the byte. It implements storage.FS, so the metadata
+// store and the segment files can share one instance and one crash covers both.
 //
 //	fs := simfs.New(seed)
 //	fs.SetHook(simfs.CrashAt(17))  // or any other fault
@@ -18,10 +19,10 @@
 //	an entry: create, link, mkdir,          Sync of the directory; a rename between
 //	  rename, remove                        two directories: of either
 //
-// Syncing a file does not make its name durable. Syncing a directory makes neither its own name
-// nor the content of its files durable.
+// Sync of a file says nothing of its name, and Sync of a directory nothing of
+// the name of that directory nor of the content of the files in it.
 //
-// A power loss keeps or loses each unsynced change independently:
+// A power loss takes each un-synced thing by itself:
 //
 //   - A sector is kept or lost as a whole; a write of many is torn anywhere.
 //     A lost sector is what it was at the last sync.
@@ -33,11 +34,12 @@
 //     type change). A rename is one change: afterwards there is the old name or
 //     the new one. Create over an existing file is two: remove and create.
 //
-// A killed process loses nothing, but unsynced data stays unsynced.
+// A killed process loses nothing, but what was un-synced is un-synced still.
 //
-// Permissions and torn sectors are not modeled. A sector written twice since its last sync is
-// either lost or has its latest content. Modification times count changes, in nanoseconds from
-// 1970. SyncTo and Preallocate do nothing.
+// Not modelled: a sector that was written twice since its last sync is lost or
+// has its last content, not the one in between; sectors tear nowhere;
+// permissions; modification times are counted from 1970 in nanoseconds, one
+// for each change. SyncTo and Preallocate promise nothing, and do nothing.
 //
 // There are no goroutines. One mutex guards a file system; it is held for no
 // longer than a copy of the bytes, never while a Hook runs, so all of it works
@@ -70,9 +72,9 @@ type FS struct {
 	ticks   int64
 	crashed bool
 	direct  bool  // OpenDirect is supported
-	size    int64 // of the disk, in bytes; 0 means 1 TiB without accounting
+	size    int64 // of the disk, bytes; 0: 1 TiB, and nobody counts
 
-	named []*inode // files with a name, cached by usedLocked; nil after a name changes
+	named []*inode // that have a name, cached by usedLocked; nil after a name changes
 }
 
 var _ vfs.FS = (*FS)(nil)
@@ -290,8 +292,8 @@ func (fs *FS) Rename(oldname, newname string) error {
 		}
 	}
 	if n.isDir() && from != to {
-		// As in the kernel, moves of directories are ordered. Otherwise a crash could keep two
-		// that put each directory below the other.
+		// As the kernel does: moves of directories wait for each other, or two
+		// that were never true at once could put each below the other.
 		c.nodes = append(c.nodes, fs.root)
 	}
 	fs.changeLocked(c)
@@ -390,7 +392,7 @@ func (fs *FS) MkdirAll(dir string, _ os.FileMode) error {
 	return nil
 }
 
-// Truncate implements storage.FS.
+// Truncate is storage.FS's.
 func (fs *FS) Truncate(name string, size int64) error {
 	name = clean(name)
 	err := fs.begin(Op{Kind: OpTruncate, Path: name, Offset: size}, nil)
@@ -444,8 +446,8 @@ func (fs *FS) Stat(name string) (vfs.FileInfo, error) {
 	return n.info(name), nil
 }
 
-// GetDiskUsage reports a disk of 1 TiB, or of the size given to SetSize. Files occupy whole
-// pages.
+// GetDiskUsage reports a disk of 1 TiB, or of SetSize, on which files take what
+// their size needs in pages.
 func (fs *FS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -469,5 +471,5 @@ func (fs *FS) PathJoin(elem ...string) string { return path.Join(elem...) }
 // PathDir is path.Dir.
 func (fs *FS) PathDir(p string) string { return path.Dir(p) }
 
-// Unwrap returns nil, because no file system is wrapped.
+// Unwrap returns nil: there is nothing below.
 func (fs *FS) Unwrap() vfs.FS { return nil }

@@ -12,8 +12,8 @@ import (
 type inode struct {
 	modTime time.Time
 
-	// A directory: its entries as the process sees them, and as they are on disk. The
-	// difference is in FS.pending.
+	// A directory: the names as the process sees them, and as the disk has
+	// them. What lies between the two is in FS.pending.
 	entries map[string]*inode // nil for a file
 	durable map[string]*inode
 	syncErr error // a sync of this directory failed: all later ones fail too
@@ -111,8 +111,8 @@ func (n *inode) truncate(size int64) {
 	n.minSize = min(n.minSize, size)
 }
 
-// sync makes content and size durable and returns the bytes written to the disk. Its cost is
-// proportional to the dirty data, not to the file.
+// sync makes content and size durable and returns the bytes that went to the
+// disk. Its cost follows what is dirty, not the file.
 func (n *inode) sync() int64 {
 	sectors := 0
 	for _, no := range n.toSync {
@@ -127,8 +127,9 @@ func (n *inode) sync() int64 {
 	return int64(sectors) * sectorSize
 }
 
-// failSync simulates a failed sync: the pages are marked clean and will not be written again.
-// The size, which is metadata, remains dirty.
+// failSync is a sync that returned an error: the system counts the pages as
+// clean and will not write them again. The size, which is metadata, stays to
+// be written.
 func (n *inode) failSync() {
 	for _, no := range n.toSync {
 		n.pages[no].failSync()
@@ -155,7 +156,7 @@ func (n *inode) cloneContent() *inode {
 	return &c
 }
 
-// pageAt returns page no, creating it if necessary.
+// pageAt returns page no, made if it was absent.
 func (n *inode) pageAt(no int64) *page {
 	pg := n.pages[no]
 	if pg == nil {

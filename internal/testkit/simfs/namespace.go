@@ -10,11 +10,13 @@ type edit struct {
 // change is one namespace operation that no directory sync has made durable.
 // It reaches the disk as a whole or not at all, so that a rename is atomic.
 //
-// Changes may reach the disk out of order, as far as a journaling file system allows. A later
-// change waits for an earlier one if they set the same entry, if they name the same file (a
-// link is never lost while the unlink of the older name is kept), or if it removes the
-// directory that the earlier one changed. In particular, a directory's entries and the entry
-// that names it are independent.
+// On the way there changes may overtake each other, as far as a journalling
+// file system could be seen to let them. A later change waits for an earlier
+// one if they set the same entry, if they name the same file (a link is never
+// lost while the unlink of the older name is kept), or if it removes the
+// directory that the earlier one changed. In particular the entries of a
+// directory do not wait for the entry that names the directory, nor that for
+// them.
 type change struct {
 	edits   []edit
 	nodes   []*inode // files and directories whose name changes
@@ -61,7 +63,7 @@ func (f footprint) add(c *change) {
 	}
 }
 
-// meets reports whether c and a change of f affect the same entry or file.
+// meets says that c and a change of f name the same entry or the same file.
 func (f footprint) meets(c *change) bool {
 	for _, e := range c.edits {
 		if f.entries[entryKey{e.dir, e.name}] {
@@ -76,12 +78,12 @@ func (f footprint) meets(c *change) bool {
 	return false
 }
 
-// waitsFor reports whether c cannot be durable before some change of the earlier f.
+// waitsFor says that c cannot be durable before some change of the earlier f.
 func (c *change) waitsFor(f footprint) bool {
 	return f.meets(c) || c.emptied != nil && f.dirs[c.emptied]
 }
 
-// neededBy reports whether some change of the later f cannot be durable before c.
+// neededBy says that some change of the later f cannot be durable before c.
 func (c *change) neededBy(f footprint) bool {
 	for _, e := range c.edits {
 		if f.emptied[e.dir] {

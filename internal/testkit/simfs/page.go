@@ -29,8 +29,9 @@ type page struct {
 
 func (p *page) unsynced() uint8 { return p.dirty | p.failed }
 
-// own makes the cache private to this page and returns it. If fill is false the current content
-// is not copied, because the caller overwrites all of it.
+// own makes the cache private to this page and returns it; fill says whether
+// it must hold the present content (a caller that overwrites all of it saves
+// the copy).
 func (p *page) own(fill bool) *block {
 	if p.cache == nil || p.cache == p.disk {
 		b := new(block)

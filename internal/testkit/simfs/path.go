@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// clean returns the canonical absolute form of p.
+// clean returns the absolute form of p, under which it is known everywhere.
 func clean(p string) string { return path.Clean("/" + p) }
 
 func split(abs string) []string {
@@ -51,7 +51,7 @@ func pathError(op, name string, err error) error {
 	return &os.PathError{Op: op, Path: name, Err: err}
 }
 
-// cause unwraps a PathError, for use in an error that names two paths.
+// cause takes the error out of a PathError, for one that names both paths.
 func cause(err error) error {
 	var pe *os.PathError
 	if errors.As(err, &pe) {

@@ -2,16 +2,18 @@ package simfs
 
 import "math"
 
-// SetSize sets the size of the disk in bytes; 0 means unlimited. Creating or extending a file
-// on a full disk fails with ENOSPC, after a write has stored the whole pages that fit. The size
-// may be below the space in use, as if another program had filled the disk. Images inherit it.
+// SetSize makes the disk so large, in bytes; 0 makes it as large as nobody
+// counts. What makes a file longer, or a new one, fails with ENOSPC when there
+// is no room, a write after as many whole pages as there is room for. A disk may
+// become smaller than what is on it, as if somebody else had filled it. Images
+// are of the same size.
 func (fs *FS) SetSize(size int64) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	fs.size = size
 }
 
-// roomLocked returns the number of free bytes.
+// roomLocked is how many bytes are free.
 func (fs *FS) roomLocked() int64 {
 	if fs.size == 0 {
 		return math.MaxInt64
@@ -38,7 +40,8 @@ func (fs *FS) usedLocked() (sum int64) {
 	return sum
 }
 
-// fitsLocked returns how far a file can be extended, up to end.
+// fitsLocked returns how far a file that is to end at end can be extended: to
+// end, or less.
 func (fs *FS) fitsLocked(n *inode, end int64) int64 {
 	has := pagesOf(n.size)
 	if fs.size == 0 || end <= has {

@@ -233,7 +233,7 @@ func (c *Cluster) WaitReady() {
 	c.WaitReadyBut()
 }
 
-// WaitReadyBut is like WaitReady, but ignores the given members.
+// WaitReadyBut is WaitReady for all but some.
 func (c *Cluster) WaitReadyBut(some ...int) {
 	c.T.Helper()
 	ctx, cancel := context.WithTimeout(c.T.Context(), time.Minute)

@@ -30,19 +30,19 @@ type Step struct {
 	Err      error // the stream has failed, and must be stopped
 }
 
-// A lane buffers the records of one partition that Next has not returned yet.
+// A lane holds what one run has read and Next has not returned.
 type lane struct {
 	stream *Stream
 	parent context.Context // of the stream
 	life   context.Context // of the run
 	stop   context.CancelFunc
 	wake   chan struct{} // the run may read again
-	walker *walker       // decodes chunks[0], or nil before it is begun; owned by the caller of Next
+	walker *walker       // of chunks[0] once it is begun; owned by the caller of Next
 
 	// Guarded by Fetcher.mu.
 	chunks   []chunk
 	size     int            // counted in Fetcher.mu.bytes
-	unpacked int            // the part of size that is the walker's decompressed batch
+	unpacked int            // the part of size that stands for the walker
 	end      storage.Offset // of a bounded stream
 	inLine   bool
 }
@@ -51,7 +51,7 @@ type lane struct {
 type turn struct {
 	began          time.Time
 	records, bytes int
-	overtime       int // bytes delivered past the limit because the turn could not end
+	overtime       int // bytes of earlier turns that could not end
 }
 
 func (t *turn) late() bool { return clock.System().Now().Sub(t.began) >= turnTime }
@@ -122,9 +122,9 @@ func (f *Fetcher) rotate() *lane {
 	return l
 }
 
-// yieldLocked ends l's turn in the middle of a chunk, and reports whether it did. If the rest
-// does not fit the budget, it is dropped and read again later. Since that rereads a whole
-// batch, such a turn first lasts for all of turnTime, which bounds the rate of repeated reads.
+// yieldLocked takes the turn from l in the middle of a chunk, and reports whether it did.
+// If there is no room to keep the rest, that has to be read again. A batch is read whole,
+// so the turn then lasts its full time, which bounds the rate of repeated reads.
 func (f *Fetcher) yieldLocked(l *lane) bool {
 	unpacked := l.walker.unpacked()
 	switch {
@@ -177,7 +177,7 @@ func (f *Fetcher) resizeLocked(l *lane, delta int) {
 	}
 }
 
-// push adds a chunk to l, and queues l for a turn unless it is queued or current.
+// push adds a chunk to l, which gets in line unless it is there or has the turn.
 func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -192,7 +192,7 @@ func (f *Fetcher) push(l *lane, c chunk, end storage.Offset) {
 	}
 }
 
-// remove forgets a lane whose context has ended.
+// remove forgets a lane whose life has ended.
 func (f *Fetcher) remove(l *lane) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -204,9 +204,8 @@ func (f *Fetcher) remove(l *lane) {
 	l.chunks, l.inLine = nil, false
 }
 
-// awaitDemand waits until the next read for l should start: when l is empty, or is delivering
-// its last chunk and no other lane is queued. Another lane's turn would hide the latency of the
-// read.
+// awaitDemand waits until l is empty, or is delivering its last chunk with no other lane
+// in line, whose turn would cover the time of the next read.
 func (f *Fetcher) awaitDemand(l *lane) error {
 	for {
 		f.mu.Lock()
@@ -223,7 +222,7 @@ func (f *Fetcher) awaitDemand(l *lane) error {
 	}
 }
 
-// awaitRoom waits while l is queued for a turn and the Fetcher is over its budget.
+// awaitRoom waits while l is in line and the Fetcher is over its budget.
 func (f *Fetcher) awaitRoom(l *lane) {
 	for l.life.Err() == nil {
 		room := f.room.Wait()

@@ -86,7 +86,7 @@ func (s *server) Handle(ctx context.Context, request []byte) ([]byte, error) {
 	return last.Append(nil), nil
 }
 
-// deleted reports whether a topic was permanently deleted.
+// deleted reports whether a topic is gone for good.
 func (s *server) deleted(source storage.Incarnation) bool {
 	t, err := s.env.Meta.TopicByIncarnation(source)
 	return err == nil && t.State == metastore.TopicDeleted
@@ -98,7 +98,7 @@ func (s *server) Run(ctx context.Context) {
 	var deleted []storage.Incarnation
 	for clock.Sleep(ctx, s.env.Clock, closeEvery, nil) == nil {
 		for _, source := range deleted {
-			_, _ = s.leader.Propose(ctx, append([]byte{version}, source[:]...)) // on failure, the next interval retries
+			_, _ = s.leader.Propose(ctx, append([]byte{version}, source[:]...)) // found again if it fails
 		}
 		sources := map[storage.Incarnation]bool{}
 		s.leader.View(func(m ext.Machine) {

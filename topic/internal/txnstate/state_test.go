@@ -138,7 +138,7 @@ func TestReplayingLeaderConfirmsNothing(t *testing.T) {
 	require.Equal(t, OK, replaying.Progress(at))
 }
 
-func TestDelayedOpenFencesNoSession(t *testing.T) {
+func TestDelayedOpenFencesNobody(t *testing.T) {
 	r := newReplica()
 	first := Request{Op: OpOpen, Group: "g", Name: "a", Nonce: 1}
 	require.Equal(t, r.do(first), r.do(first))

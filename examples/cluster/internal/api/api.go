@@ -9,7 +9,7 @@ import (
 
 func Itoa[T ~int64 | ~uint32](n T) string { return strconv.FormatInt(int64(n), 10) }
 
-// Plural formats a count with its noun.
+// Plural is a number and what it counts.
 func Plural[N ~int | ~uint32 | ~uint64](n N, one, many string) string {
 	if n == 1 {
 		return "1 " + one
@@ -25,7 +25,7 @@ const (
 	MaxTimeout = 5 * time.Minute
 )
 
-// AnswerError is the JSON form of an error.
+// AnswerError is an error as it travels.
 type AnswerError struct {
 	Error   string `json:"error"`
 	Outcome string `json:"outcome"` // retry, refused or unknown

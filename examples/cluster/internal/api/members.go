@@ -7,21 +7,21 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// ClusterAnswer is the JSON form of the cluster's membership.
+// ClusterAnswer is the cluster as it travels.
 type ClusterAnswer struct {
 	ClusterID string       `json:"cluster_id"`
-	Version   uint64       `json:"version"`          // the cluster version
-	Leader    string       `json:"leader,omitempty"` // of the metadata; empty if unknown
+	Version   uint64       `json:"version"`          // what all members agreed to apply
+	Leader    string       `json:"leader,omitempty"` // of the metadata; empty: none in view
 	Members   []MemberInfo `json:"members"`
 	Moves     []MoveInfo   `json:"moves"`
-	Strays    []uint64     `json:"strays,omitempty"` // metadata replicas that belong to no member
-	// Local names the responding node if it used only its own state, which may be stale.
+	Strays    []uint64     `json:"strays,omitempty"` // replicas in the metadata's group that no member is
+	// Local names the node that answered from what it has, asking nobody: it may be old.
 	Local string `json:"local,omitempty"`
-	// Recoveries lists the forced recoveries, sorted by epoch.
+	// Recoveries are those that were forced, by epoch.
 	Recoveries []RecoveryInfo `json:"recoveries,omitempty"`
 }
 
-// BlockInfo is an obstacle to a decommission.
+// BlockInfo is something that keeps a node from leaving.
 type BlockInfo struct {
 	Code   string `json:"code"`
 	Reason string `json:"reason"`
@@ -34,38 +34,39 @@ type MemberInfo struct {
 	Seat      string    `json:"seat"` // voter, learner or none, in the metadata's raft group
 	Observer  bool      `json:"observer,omitempty"`
 	State     string    `json:"state"` // see stateOf
-	Heard     time.Time `json:"heard"` // last heartbeat, by the metadata leader's clock
+	Heard     time.Time `json:"heard"` // last, by the clock of whoever led the metadata then
 	Addr      string    `json:"addr"`
 	Zone      string    `json:"zone,omitempty"`
 	Replicas  int       `json:"replicas"`  // of partitions
-	MovesIn   int       `json:"moves_in"`  // replicas moving to it
-	MovesOut  int       `json:"moves_out"` // replicas moving off it
+	MovesIn   int       `json:"moves_in"`  // replicas that it is getting
+	MovesOut  int       `json:"moves_out"` // replicas that are to go when others have them
 	Departure string    `json:"departure,omitempty"`
-	// Next describes the next step of the member's decommission, as far as the responding node
-	// knows.
+	// Next is what is to be done next for a node that leaves, as far as the node that
+	// answers knows, and what it waits for.
 	Next string `json:"next,omitempty"`
-	// Blocked lists the obstacles to the decommission that waiting will not clear.
+	// Blocked is what a node that leaves waits for, if that does not come by itself.
 	Blocked []BlockInfo `json:"blocked,omitempty"`
 }
 
-// MoveInfo is a replica move in progress.
+// MoveInfo is a replica on its way.
 type MoveInfo struct {
 	Topic     string `json:"topic"`
 	Partition uint32 `json:"partition"`
 	To        string `json:"to"`
-	From      string `json:"from,omitempty"` // empty if the move only adds a replica
+	From      string `json:"from,omitempty"` // empty: none goes in exchange
 }
 
-// DepartureAnswer is the progress of a decommission.
+// DepartureAnswer is where a decommission stands.
 type DepartureAnswer struct {
 	Name      string `json:"name"`
 	ID        uint64 `json:"id"`
 	Departure string `json:"departure"`
-	Replicas  uint64 `json:"replicas"` // partition replicas left to move
-	Done      bool   `json:"done"`     // the node has been removed
-	// Next describes the next step, as far as the responding node knows.
+	Replicas  uint64 `json:"replicas"` // of partitions, that are still to be moved off
+	Done      bool   `json:"done"`     // it is no member any more
+	// Next is what is to be done next, as far as the node that answers knows, and what
+	// it waits for.
 	Next string `json:"next,omitempty"`
-	// Blocked lists the obstacles that waiting will not clear.
+	// Blocked is what it waits for and what does not come by itself.
 	Blocked []BlockInfo `json:"blocked,omitempty"`
 }
 
@@ -78,7 +79,7 @@ type PlanAnswer struct {
 	Blocked []BlockInfo `json:"blocked"`
 }
 
-// StopAnswer lists what would lack a caught-up majority if a node stopped now.
+// StopAnswer says what would lack a caught-up majority if a node stopped now.
 type StopAnswer struct {
 	Safe       bool     `json:"safe"`
 	Reason     string   `json:"reason"`
@@ -93,7 +94,7 @@ func BlocksOf(blocked []stele.Block) (all []BlockInfo) {
 	return all
 }
 
-// seatOf returns the name of a raft role.
+// seatOf is a seat in one word.
 func seatOf(s stele.Seat) string {
 	switch s {
 	case stele.SeatVoter:
@@ -104,8 +105,8 @@ func seatOf(s stele.Seat) string {
 	return "none"
 }
 
-// stateOf describes a member: whether it is alive, its decommissioning state, and any member
-// that replaces it.
+// stateOf says how a member is: alive or dead, how far it is on its way out, and
+// which new life takes its place, if one does.
 func stateOf(l stele.Liveness, successor stele.NodeID) string {
 	switch {
 	case successor != 0:
@@ -120,7 +121,7 @@ func stateOf(l stele.Liveness, successor stele.NodeID) string {
 	return "alive"
 }
 
-// DescribeMembers lists the members with their replicas and moves.
+// DescribeMembers puts together who is a member and what each holds.
 func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Progress) ClusterAnswer {
 	a := ClusterAnswer{ClusterID: c.ID.String(), Version: c.Version, Members: []MemberInfo{}, Moves: []MoveInfo{}, Recoveries: RecoveriesOf(c.Recoveries)}
 	for _, r := range c.Strays {
@@ -177,7 +178,8 @@ func DescribeMembers(c stele.Cluster, topics []stele.Topic, leaving []stele.Prog
 	return a
 }
 
-// NamesOfMembers returns the members' names, with the ID appended if a name is not unique.
+// NamesOfMembers are the members' names; of several lives of a name each has its
+// id behind it.
 func NamesOfMembers(members []stele.Member) map[stele.NodeID]string {
 	lives, names := map[string]int{}, map[stele.NodeID]string{}
 	for _, m := range members {

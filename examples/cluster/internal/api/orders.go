@@ -1,6 +1,6 @@
 package api
 
-// OrderAnswer is the result of an administrative request.
+// OrderAnswer is what became of an order.
 type OrderAnswer struct {
 	Done string `json:"done"` // a sentence
 }

@@ -21,12 +21,12 @@ type QuarantinedInfo struct {
 	Dir         string               `json:"dir"` // below quarantine/
 	Kind        string               `json:"kind"`
 	Reason      string               `json:"reason"`
-	Since       *time.Time           `json:"since,omitempty"` // by the node's clock; nil if unknown
+	Since       *time.Time           `json:"since,omitempty"` // by the node's clock; none: not known
 	Topic       string               `json:"topic,omitempty"`
 	Incarnation string               `json:"incarnation,omitempty"`
-	Fate        string               `json:"fate,omitempty"` // the topic's state in the node's metadata; empty for a stopped node
+	Fate        string               `json:"fate,omitempty"` // what the metadata of the node say of it; none of a stopped node
 	Marker      string               `json:"marker,omitempty"`
-	Kept        string               `json:"kept,omitempty"` // why the last attempt to reclaim it failed
+	Kept        string               `json:"kept,omitempty"` // why it was not reclaimed, when that was tried last
 	Bytes       int64                `json:"bytes"`
 	Logs        []quarantinedLogInfo `json:"logs"`
 }
@@ -38,21 +38,21 @@ type quarantinedLogInfo struct {
 	Start     int64  `json:"start_offset"`
 }
 
-// RestoreRequest names the directories to restore and the new topic.
+// RestoreRequest says what is restored to which topic.
 type RestoreRequest struct {
 	Dirs       []string `json:"dirs"`
 	Topic      string   `json:"topic"`
-	Partitions uint32   `json:"partitions,omitempty"` // 0 selects the old topic's count
+	Partitions uint32   `json:"partitions,omitempty"` // 0: as many as are known
 	Replicas   uint32   `json:"replicas,omitempty"`
 	Partial    bool     `json:"partial,omitempty"`
 	Resume     bool     `json:"resume,omitempty"`
 }
 
-// RestoreAnswer is the result of a restore. It includes an error if the restore is incomplete.
+// RestoreAnswer is what was restored, all or a part: then there is an error.
 type RestoreAnswer struct {
 	Topic       string              `json:"topic"`
-	Incarnation string              `json:"incarnation"` // of the old topic
-	Records     uint64              `json:"records"`     // in the new topic
+	Incarnation string              `json:"incarnation"` // of which the records were
+	Records     uint64              `json:"records"`     // in the topic
 	Partitions  []restoredPartition `json:"partitions"`
 	Error       string              `json:"error,omitempty"`
 	Outcome     string              `json:"outcome,omitempty"`
@@ -86,7 +86,7 @@ func QuarantinedOf(q *stele.Quarantined) QuarantinedInfo {
 	return info
 }
 
-// IsHeld reports whether a forced recovery kept a directory from being reclaimed.
+// IsHeld reports whether something was not reclaimed for a forced recovery.
 func IsHeld(err error) bool {
 	var unconfirmed *stele.ConfirmError
 	return errors.As(err, &unconfirmed) && unconfirmed.Reason == stele.ConfirmHeld
@@ -94,12 +94,12 @@ func IsHeld(err error) bool {
 
 type restoredPartition struct {
 	Partition uint32   `json:"partition"`
-	Dir       string   `json:"dir,omitempty"` // empty if no directory has the partition
-	Start     int64    `json:"start_offset"`  // first offset in the quarantined log
+	Dir       string   `json:"dir,omitempty"` // none: it was in none of the directories
+	Start     int64    `json:"start_offset"`  // of what was there
 	End       int64    `json:"end_offset"`
-	Records   uint64   `json:"records"` // readable records
+	Records   uint64   `json:"records"` // that can be read
 	Restored  uint64   `json:"restored"`
-	Found     uint64   `json:"found,omitempty"` // records that an earlier call restored
+	Found     uint64   `json:"found,omitempty"` // that an earlier call has restored
 	Lost      []string `json:"lost,omitempty"`
 }
 

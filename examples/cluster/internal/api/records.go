@@ -8,8 +8,8 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// RecordLine is the JSON form of a record. A key or value that is not UTF-8 is sent in base64,
-// and a null one is omitted.
+// RecordLine is a record as it travels. A key or value that is not UTF-8 goes
+// as base64 instead; one that is null goes not at all.
 type RecordLine struct {
 	Partition uint32  `json:"partition"`
 	Offset    int64   `json:"offset"`
@@ -28,14 +28,14 @@ func LineOf(partition uint32, at stele.Offset, r *stele.Record) RecordLine {
 	return l
 }
 
-// LastLine ends a response with records.
+// LastLine ends an answer of records.
 type LastLine struct {
-	Next    *int64 `json:"next"` // the offset at which to continue
+	Next    *int64 `json:"next"` // the offset to go on from
 	Error   string `json:"error,omitempty"`
 	Outcome string `json:"outcome,omitempty"`
 }
 
-// Result is the result of producing one record.
+// Result is what became of one record.
 type Result struct {
 	At  stele.Position
 	Err error
@@ -51,7 +51,7 @@ func TextOrBytes(b []byte) (*string, []byte) {
 	return nil, b
 }
 
-// OffsetHeader is the HTTP header with the first offset of a response.
+// OffsetHeader says where an answer of records begins.
 const OffsetHeader = "Stele-Offset"
 
 // ParseFrom reads start, end or an offset.

@@ -9,15 +9,15 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// RecoveryInfo describes a past forced recovery.
+// RecoveryInfo is a forced recovery that the cluster went through.
 type RecoveryInfo struct {
-	Epoch      uint64    `json:"epoch"`       // the recovery epoch that it started
+	Epoch      uint64    `json:"epoch"`       // that it began
 	Plan       string    `json:"plan"`        // its plan's id, as recover prints it
-	Planned    time.Time `json:"planned"`     // by the clock of the machine that planned it
-	LeftBehind []uint64  `json:"left_behind"` // IDs of the excluded members
-	Forced     int       `json:"forced"`      // partitions that continued from one replica
-	Lost       int       `json:"lost"`        // partitions with no surviving replica
-	Held       bool      `json:"held"`        // the data that it detached may not be removed yet
+	Planned    time.Time `json:"planned"`     // by the clock of whoever planned it
+	LeftBehind []uint64  `json:"left_behind"` // ids of members that did not come along
+	Forced     int       `json:"forced"`      // partitions that went on from one replica
+	Lost       int       `json:"lost"`        // partitions of which none was left
+	Held       bool      `json:"held"`        // what was set aside may not be destroyed
 }
 
 func RecoveriesOf(recoveries []stele.Recovery) (all []RecoveryInfo) {
@@ -34,7 +34,7 @@ func RecoveriesOf(recoveries []stele.Recovery) (all []RecoveryInfo) {
 	return all
 }
 
-// HeldBy returns the epoch of the newest recovery that still keeps detached data, or 0.
+// HeldBy is the epoch of the newest recovery that holds what was set aside; 0: none does.
 func HeldBy(recoveries []RecoveryInfo) (epoch uint64) {
 	for _, r := range recoveries {
 		if r.Held {
@@ -44,19 +44,19 @@ func HeldBy(recoveries []RecoveryInfo) (epoch uint64) {
 	return epoch
 }
 
-// HeldUntil explains how to release a directory that a recovery keeps.
+// HeldUntil says of a directory what ends its hold.
 func HeldUntil(epoch uint64) string {
-	return fmt.Sprintf("a forced recovery holds it, like all detached data, until `cluster recover end-hold -epoch %d`", epoch)
+	return fmt.Sprintf("a forced recovery holds it, with all that is set aside, until `cluster recover end-hold -epoch %d`", epoch)
 }
 
-// HoldEnded describes the result of ending the holds up to an epoch, and any that remain.
+// HoldEnded says what ending the holds up to an epoch did, and what is held still.
 func HoldEnded(before []RecoveryInfo, epoch uint64) string {
-	did, left := "no hold was left of", "nothing is held: detached data may be removed"
+	did, left := "no hold was left of", "nothing is held: what was set aside may be destroyed"
 	if slices.ContainsFunc(before, func(r RecoveryInfo) bool { return r.Held && r.Epoch <= epoch }) {
 		did = "ended the hold of"
 	}
 	if later := HeldBy(before); later > epoch {
-		left = fmt.Sprintf("a later one still holds all detached data: recover end-hold -epoch %d", later)
+		left = fmt.Sprintf("a later one still holds all that was set aside: recover end-hold -epoch %d", later)
 	}
 	return fmt.Sprintf("%s recoveries up to epoch %d; %s", did, epoch, left)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// StatusAnswer is the JSON form of a node's status.
+// StatusAnswer is what a node knows of itself, as it travels.
 type StatusAnswer struct {
 	Name      string `json:"name"`
 	Addr      string `json:"addr"`
@@ -20,20 +20,20 @@ type StatusAnswer struct {
 	Reason     string              `json:"reason,omitempty"`
 	Members    []MemberAnswer      `json:"members"`
 	Groups     []GroupAnswer       `json:"groups"` // the metadata first
-	// Known lists all partitions of the cluster, from the node's metadata.
+	// Known are all partitions of the cluster, as the node knows them.
 	Known []PartitionInfo `json:"known"`
-	// Leaving lists the members that are being decommissioned.
+	// Leaving are the members that are taken out, as the node knows.
 	Leaving []LeavingInfo `json:"leaving,omitempty"`
 }
 
-// LeavingInfo is a member that is being decommissioned.
+// LeavingInfo is a member on its way out.
 type LeavingInfo struct {
 	Name    string      `json:"name"`
-	Next    string      `json:"next,omitempty"` // the next step, as far as the node knows
+	Next    string      `json:"next,omitempty"` // what is to be done, as far as the node knows
 	Blocked []BlockInfo `json:"blocked,omitempty"`
 }
 
-// PartitionInfo describes the placement of a partition.
+// PartitionInfo is a partition, wherever it is.
 type PartitionInfo struct {
 	Topic     string   `json:"topic"`
 	Partition uint32   `json:"partition"`
@@ -60,11 +60,11 @@ type GroupAnswer struct {
 	Leader      string `json:"leader,omitempty"` // name of its node; empty: none is known
 	Readable    bool   `json:"readable"`
 	Start       int64  `json:"start"`
-	// HighWatermark is the offset after the last readable record. For the metadata, which has
-	// no offsets, it is the applied index.
+	// HighWatermark is the first offset that may not be read yet; of the
+	// metadata, which have no offsets, the index of the last entry applied.
 	HighWatermark int64  `json:"high_watermark"`
 	Error         string `json:"error,omitempty"`           // why the replica is not open
-	Waits         string `json:"retention_waits,omitempty"` // why retention is paused
+	Waits         string `json:"retention_waits,omitempty"` // why nothing is removed that may be due
 }
 
 func LeavingOf(leaving []stele.Progress) (all []LeavingInfo) {
@@ -74,7 +74,7 @@ func LeavingOf(leaving []stele.Progress) (all []LeavingInfo) {
 	return all
 }
 
-// KnownPartitions returns the partitions of a topic, or of all topics if the name is empty.
+// KnownPartitions are the partitions of one topic, or if it has no name of all.
 func KnownPartitions(topics []stele.Topic, lost []stele.TopicPartition, names map[stele.NodeID]string, only string) []PartitionInfo {
 	all := []PartitionInfo{}
 	for _, t := range topics {

@@ -7,31 +7,31 @@ import (
 	"github.com/stelelog/stele"
 )
 
-// TopicAnswer is the JSON form of a topic.
+// TopicAnswer is a topic as it travels.
 type TopicAnswer struct {
 	Name        string `json:"name"`
 	Incarnation string `json:"incarnation"`
 	State       string `json:"state"`
 	Partitions  uint32 `json:"partitions"`
 	Replicas    uint32 `json:"replicas"`
-	Until       string `json:"until,omitempty"` // end of a deletion's grace period
+	Until       string `json:"until,omitempty"` // when the grace of a deletion ends
 	KeepRequest
 	Compaction
 }
 
-// UndeleteAnswer is the result of undeleting a topic.
+// UndeleteAnswer is a topic that was brought back.
 type UndeleteAnswer struct {
 	TopicAnswer
 	Idle bool `json:"idle,omitempty"` // it was not deleted
 }
 
-// KeepRequest holds a topic's retention limits. The zero value keeps all records.
+// KeepRequest is what a topic keeps; all, if it is empty.
 type KeepRequest struct {
 	KeepAge   string `json:"keep_age,omitempty"`   // see ParseDuration
 	KeepBytes int64  `json:"keep_bytes,omitempty"` // of each partition
 }
 
-// CreateRequest configures a new topic. A zero field selects the library's default.
+// CreateRequest is what a topic's creator decides; 0 is the library's default.
 type CreateRequest struct {
 	Partitions    uint32 `json:"partitions"`
 	Replicas      uint32 `json:"replicas"`

@@ -22,8 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/clock"
 )
 
-// Client sends requests to the first of several nodes that responds. It is not safe for
-// concurrent use.
+// Client talks to the first of some nodes that answers. It is for one goroutine.
 type Client struct {
 	Addrs   []string
 	Timeout time.Duration // of a call, all attempts together
@@ -47,14 +46,14 @@ func New(addrs []string, timeout time.Duration, creds Credentials) *Client {
 	}}}
 }
 
-// Close closes idle connections.
+// Close lets go of idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// RemoteError is an error that a node returned, or the reason that none responded.
+// RemoteError is an error that a node answered, or why none did.
 type RemoteError struct {
 	Outcome  stele.Outcome
 	Text     string
-	Answered bool // a node returned it
+	Answered bool // by a node
 }
 
 func (e *RemoteError) Error() string { return e.Text }
@@ -67,27 +66,28 @@ func RemoteOutcome(err error) stele.Outcome {
 	return stele.OutcomeUnknown
 }
 
-// HasAnswered reports whether a node returned the error.
+// HasAnswered reports whether a node answered with the error.
 func HasAnswered(err error) bool {
 	var remote *RemoteError
 	return errors.As(err, &remote) && remote.Answered
 }
 
-// Fork returns a copy of the client for another goroutine.
+// Fork is a client for another goroutine.
 func (c *Client) Fork() *Client {
 	return &Client{Addrs: c.Addrs, Timeout: c.Timeout, http: c.http, at: c.at, creds: c.creds}
 }
 
-// GoOn makes the client try the next address first.
+// GoOn makes the next address the first.
 func (c *Client) GoOn() { c.at = (c.at + 1) % len(c.Addrs) }
 
-// ReadPatience is how long one of several nodes may take to respond to a read before the next
-// one is tried.
+// ReadPatience is how long one of several nodes may take to answer a request
+// that only reads, before the next one is asked.
 const ReadPatience = 3 * time.Second
 
-// AnyNode calls f for each address in turn until the outcome is not retry, the timeout passes
-// or ctx ends. It then returns the last error that a node returned or, if there is none, the
-// last one that is not a timeout. each limits one attempt; if it is 0, only the timeout does.
+// AnyNode calls f for one address after the other until the outcome of its error
+// is not retry, in rounds, until the timeout or ctx ends. Then it returns the last
+// error that a node answered; if none did, the last one that is not about time. each
+// bounds one attempt; 0: the timeout does.
 func (c *Client) AnyNode(ctx context.Context, each time.Duration, f func(ctx context.Context, addr string) error) error {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
@@ -121,9 +121,10 @@ func (c *Client) attempt(ctx context.Context, each time.Duration, f func(ctx con
 	return f(ctx, c.Addrs[c.at])
 }
 
-// Do sends one request to one node. On success, the caller closes the response's body. The
-// outcome is retry if the node was not reached. If the connection broke later it is unknown,
-// unless the request only reads.
+// Do sends one request to one node. The caller closes the body of an answer
+// that is not an error. Whoever was not reached at all cannot have done
+// anything: that is retry; a connection that broke later is unknown, except
+// where the request only reads.
 func (c *Client) Do(ctx context.Context, addr, method, path string, query url.Values, body []byte) (*http.Response, error) {
 	if body == nil {
 		return c.Stream(ctx, addr, method, path, query, nil)
@@ -138,7 +139,7 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	if query == nil {
 		query = url.Values{}
 	}
-	if deadline, ok := ctx.Deadline(); ok { // less than our own, so that the node's response arrives in time
+	if deadline, ok := ctx.Deadline(); ok { // less than we have, so that the node's answer still finds us
 		left := max(time.Until(deadline)*3/4, time.Millisecond)
 		query.Set("timeout", min(left, api.MaxTimeout).String())
 	}
@@ -179,13 +180,13 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 	if err != nil || told.Error == "" {
 		return nil, &RemoteError{stele.OutcomeUnknown, fmt.Sprintf("%s answered %s: %.200s", addr, answer.Status, text), true}
 	}
-	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone { // a definite response, which another node would repeat
+	if answer.StatusCode == http.StatusConflict || answer.StatusCode == http.StatusGone { // an answer; whoever wants another one asks again later
 		return nil, &RemoteError{stele.OutcomeRefused, told.Error, true}
 	}
 	return nil, &RemoteError{ParseOutcome(told.Outcome), told.Error, true}
 }
 
-// describeError explains why a node did not respond.
+// describeError says why a node did not answer.
 func describeError(ctx context.Context, addr string, err error) string {
 	var wrapped *url.Error
 	if errors.As(err, &wrapped) {
@@ -201,7 +202,7 @@ func describeError(ctx context.Context, addr string, err error) string {
 	return text
 }
 
-// ParseOutcome parses the name of an outcome.
+// ParseOutcome reads the word that an outcome travels as.
 func ParseOutcome(s string) stele.Outcome {
 	for _, o := range []stele.Outcome{stele.OutcomeRetry, stele.OutcomeRefused} {
 		if s == o.String() {
@@ -211,7 +212,7 @@ func ParseOutcome(s string) stele.Outcome {
 	return stele.OutcomeUnknown
 }
 
-// CallJSON sends a request to any node, and decodes the response into v unless that is nil.
+// CallJSON asks any node, and reads its answer into v, if that is not nil.
 func (c *Client) CallJSON(ctx context.Context, method, path string, query url.Values, body, v any) error {
 	var content []byte
 	if body != nil {
@@ -229,7 +230,7 @@ func (c *Client) CallJSON(ctx context.Context, method, path string, query url.Va
 	})
 }
 
-// JSONFrom is like CallJSON for one node.
+// JSONFrom asks one node.
 func (c *Client) JSONFrom(ctx context.Context, addr, method, path string, query url.Values, body []byte, v any) error {
 	answer, err := c.Do(ctx, addr, method, path, query, body)
 	if err != nil {
@@ -245,5 +246,5 @@ func (c *Client) JSONFrom(ctx context.Context, addr, method, path string, query 
 	return nil
 }
 
-// TopicPath returns the URL path of a topic, or of a resource below it.
+// TopicPath is a topic's path, or with more that of something of it.
 func TopicPath(topic string, more string) string { return "/topics/" + url.PathEscape(topic) + more }

@@ -11,8 +11,8 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// DecodeResults decodes the response to a produce request of n records. If it is malformed, no
-// record counts as acknowledged and the outcome is unknown.
+// DecodeResults reads what encodeResults wrote, for n records. Whatever else it
+// is given, it takes nothing for acknowledged: the error is unknown.
 func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 	broken := func(format string, args ...any) error {
 		return &RemoteError{stele.OutcomeUnknown, "the answer: " + fmt.Sprintf(format, args...), true}
@@ -29,7 +29,7 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 		switch string(word) {
 		case "end":
 			if count != n || len(results) != n {
-				return nil, broken("it covers %d records of %d", len(results), n)
+				return nil, broken("it is about %d records of %d", len(results), n)
 			}
 			return results, nil
 		case "ok":
@@ -50,7 +50,7 @@ func DecodeResults(r io.Reader, n int) ([]api.Result, error) {
 			}
 		}
 		if len(results) > n {
-			return nil, broken("it covers more than %d records", n)
+			return nil, broken("it is about more than %d records", n)
 		}
 	}
 	return nil, broken("it ends early: %v", lines.Err())

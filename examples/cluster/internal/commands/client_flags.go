@@ -10,7 +10,7 @@ import (
 
 // clientFlags adds the flags that all clients have.
 func clientFlags(f *flags) (finish func() (*client.Client, error)) {
-	addrs := f.String("http", defaultHTTP, "HTTP `addresses` of nodes, a,b,c: if one cannot serve, the next one is tried\n")
+	addrs := f.String("http", defaultHTTP, "HTTP `addresses` of nodes, a,b,c: if one cannot serve the next one is asked\n")
 	timeout := f.Duration("timeout", 30*time.Second, "how long to try")
 	secure := clientSecurityFlags(f)
 	return func() (*client.Client, error) {
@@ -42,8 +42,8 @@ func clientFlags(f *flags) (finish func() (*client.Client, error)) {
 	}
 }
 
-// ask runs a command that sends requests to nodes. It parses the arguments, rejects them if
-// wrong returns a message, and calls do. Call it after defining all flags.
+// ask is a command that asks nodes: it parses the arguments, refuses those that wrong
+// has words against, and calls do. It is called when all flags are defined.
 func (f *flags) ask(args []string, wrong func() string, do func(c *client.Client) error) error {
 	finish := clientFlags(f)
 	if err := f.parse(args, false); err != nil {
@@ -60,7 +60,7 @@ func (f *flags) ask(args []string, wrong func() string, do func(c *client.Client
 	return do(c)
 }
 
-// missing returns the message for a required flag that is absent.
+// missing is what is wrong with a flag that has to be given.
 func missing(flag string, is bool) string {
 	if is {
 		return flag + " is missing"

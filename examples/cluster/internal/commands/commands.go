@@ -31,9 +31,9 @@ func commands() []command {
 		{"attach", "-topic T -child C [-delay D]", "copy new records to a child topic", runAttach},
 		{"detach", "-topic T -child C", "stop copying to a child topic", runDetach},
 		{"attachments", "-topic T", "list attachments with their lag", runAttachments},
-		{"retain", "-topic T [-keep-age D] [-keep-bytes N]", "set a topic's retention limits", runRetain},
+		{"retain", "-topic T [-keep-age D] [-keep-bytes N]", "change what a topic keeps", runRetain},
 		{"delete", "-topic T [-grace D]", "delete a topic", runDelete},
-		{"undelete", "-topic T", "restore a topic during the grace period of its deletion", runUndelete},
+		{"undelete", "-topic T", "bring back a topic that was deleted with a grace", runUndelete},
 		{"topics", "", "list the topics", runTopics},
 		{"produce", "-topic T", "append the lines of standard input", runProduce},
 		{"put", "-topic T -key K -value V|-delete", "append one keyed record, optionally at a given offset only", runPut},
@@ -49,16 +49,16 @@ func commands() []command {
 		{"flush", "", "wait for the delivery of accepted records", runFlush},
 		{"backup", "-out FILE [-since FILE]", "write a full or incremental backup", runBackup},
 		{"restore", "FILE...", "create the topics of a backup", runRestore},
-		{"status", "", "show the leaders and the lag of replicas", runStatus},
-		{"members", "", "list the members and their state", runMembers},
-		{"decommission", "-name NAME [-plan|-wait|...]", "remove a node from the cluster", runDecommission},
+		{"status", "", "who leads what, and who is behind", runStatus},
+		{"members", "", "who is in the cluster, and how it is", runMembers},
+		{"decommission", "-name NAME [-plan|-wait|...]", "take a node out of the cluster", runDecommission},
 		{"can-stop", "-name NAME", "say whether a node can stop now without an outage", runCanStop},
-		{"promote", "-name NAME", "make a node a voter, or explain why it cannot be one yet", runPromote},
-		{"transfer", "-to NAME [-topic T]", "transfer the leadership of a partition or the metadata", runTransfer},
-		{"forget", "-replica N", "remove a metadata replica that belongs to no member", runForget},
+		{"promote", "-name NAME", "give a node its vote, or say why it has none yet", runPromote},
+		{"transfer", "-to NAME [-topic T]", "have another node lead a partition, or the metadata", runTransfer},
+		{"forget", "-replica N", "take out a replica of the metadata that no member is", runForget},
 		{"inspect", "DIR...", "read the directories of stopped nodes, verify and compare them", runInspect},
-		{"quarantine", "list|show|restore|reclaim|adopt ...", "list, read, restore or remove quarantined data", runQuarantine},
-		{"recover", "-dirs DIR,... [-yes] | STEP ...", "recover a cluster that has lost its majority", runRecover},
+		{"quarantine", "list|show|restore|reclaim|adopt ...", "what nodes have set aside: list, look, restore, give up", runQuarantine},
+		{"recover", "-dirs DIR,... [-yes] | STEP ...", "make a cluster again whose majority is lost", runRecover},
 	}
 }
 
@@ -81,15 +81,15 @@ const (
 	exitFailed = 1
 	exitUsage  = 2
 	exitUnread = 2 // of inspect
-	exitGone   = 3 // node: it was removed from the cluster
-	exitFenced = 4 // node: a forced recovery excluded it
-	exitApply  = 6 // node: a recovery plan must be applied to its directory
-	exitLocal  = 7 // members: no leader was found, so the output is one node's view
-	exitBlocks = 5 // decommission -plan and can-stop: something blocks it
+	exitGone   = 3 // of a node: it is no member any more
+	exitFenced = 4 // of a node: a forced recovery left it behind
+	exitApply  = 6 // of a node: the plan of a forced recovery has to be applied to its directory
+	exitLocal  = 7 // of members: no leader was found, and it shows what one node knows
+	exitBlocks = 5 // of decommission -plan and can-stop: something is in the way
 )
 
-// usageError reports an invalid command line. If it has no text, the message was already
-// printed.
+// usageError is a command line that makes no sense. It was explained already if
+// it has no text.
 type usageError struct{ text string }
 
 func (e *usageError) Error() string { return e.text }

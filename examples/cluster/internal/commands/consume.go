@@ -19,14 +19,15 @@ import (
 )
 
 const consumeAbout = `
-Consume prints one record value per line, up to the last record acknowledged before
-it began. With -follow it then waits for more. Without -partition it reads all
-partitions: in turn, or concurrently with -follow. If its node fails, it continues
-at the same offset on the next one. A partition that cannot be read is reported, the
-others are still read, and the exit status is 1.
+Consume prints the values of records, a line each, up to all that was
+acknowledged before it began; with -follow it then waits for more. Without
+-partition it reads all of them: one after the other, or with -follow side by
+side. If its node goes away it goes on at the next one, where it was. A partition
+that cannot be read is named, and the others are read all the same: then the exit
+status is 1.
 `
 
-// consuming holds the state of one consume command.
+// consuming is a run of consume.
 type consuming struct {
 	client *client.Client
 	topic  string
@@ -34,9 +35,9 @@ type consuming struct {
 	follow bool
 	json   bool
 	errs   io.Writer
-	cancel context.CancelFunc // called when enough records were printed
+	cancel context.CancelFunc // when enough was printed
 
-	mu   sync.Mutex // guards the following; partitions are read concurrently
+	mu   sync.Mutex // of what follows: partitions are read side by side
 	out  *bufio.Writer
 	left int64 // records to print
 	err  error // of out
@@ -49,7 +50,7 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	partition := f.Int64("partition", -1, "`number` of the partition; -1: all")
 	f.StringVar(&c.from, "from", "start", "where to begin in each partition: start, end or an `offset`")
 	f.BoolVar(&c.follow, "follow", false, "wait for more at the end")
-	n := f.Int64("n", 0, "print at most this many records; 0: all")
+	n := f.Int64("n", 0, "print at most so many records; 0: all")
 	f.BoolVar(&c.json, "json", false, "print JSON objects with partition, offset, timestamp, key and value")
 	return f.ask(args, func() string {
 		switch _, err := api.ParseFrom(c.from); {
@@ -73,7 +74,7 @@ func runConsume(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// partitions returns the partitions to read.
+// partitions are those to read.
 func (c *consuming) partitions(ctx context.Context, only int64) ([]uint32, error) {
 	if only >= 0 {
 		return []uint32{uint32(only)}, nil
@@ -98,7 +99,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.left <= 0 {
-			return // the error only reflects the cancellation
+			return // it was stopped by that
 		}
 		bad++
 		last = fmt.Errorf("%s/%d: %w", c.topic, p, err)
@@ -122,7 +123,7 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 			if err := c.partition(ctx, p); err != nil {
 				failed(p, err)
 				if !client.HasAnswered(err) {
-					break // no node responds, so the other partitions would fail too
+					break // nobody is there for the others either
 				}
 			}
 			if c.enough() {
@@ -138,19 +139,20 @@ func (c *consuming) run(ctx context.Context, partitions []uint32) error {
 	return errors.Join(last, c.err, c.out.Flush())
 }
 
-// wanted returns the number of records left to print.
+// wanted is how many records are still to be printed.
 func (c *consuming) wanted() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.left
 }
 
-// enough reports whether all requested records were printed.
+// enough reports whether all that was asked for is printed.
 func (c *consuming) enough() bool {
 	return c.wanted() <= 0
 }
 
-// partition prints one partition. The timeout restarts whenever a node delivers data.
+// partition prints one partition. After each piece that any node gave it has
+// the whole timeout again.
 func (c *consuming) partition(ctx context.Context, partition uint32) error {
 	remote, at := c.client.Fork(), c.from
 	for {
@@ -171,13 +173,14 @@ func (c *consuming) partition(ctx context.Context, partition uint32) error {
 	}
 }
 
-// piece is the result of reading one response.
+// piece is what became of a stream.
 type piece struct {
-	next string // where to continue; empty if the response did not begin
+	next string // where to go on; empty: it did not begin
 	last bool   // there is no more
 }
 
-// stream prints the records of one response. opening limits only the time until it begins.
+// stream prints what one node has to give. opening bounds only the time until
+// that begins.
 func (c *consuming) stream(ctx, opening context.Context, remote *client.Client, addr string, partition uint32, from string) (got piece, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

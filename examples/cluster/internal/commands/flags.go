@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// flags holds the flags of a command and the text that its -h begins with.
+// flags are the flags of a command, with the sentence that its -h begins with.
 type flags struct {
 	*flag.FlagSet
 	io console
@@ -20,7 +20,7 @@ type flags struct {
 
 func newFlags(name, about string, out console) *flags {
 	f := &flags{flag.NewFlagSet(name, flag.ContinueOnError), out}
-	f.SetOutput(io.Discard) // Run reports errors
+	f.SetOutput(io.Discard) // errors are told by run
 	f.Usage = func() {
 		var list strings.Builder
 		f.SetOutput(&list)
@@ -46,7 +46,7 @@ func (v value[T]) Set(s string) (err error) {
 }
 
 func (v value[T]) String() string {
-	if v.p == nil { // package flag calls a zero value, to omit that default
+	if v.p == nil { // package flag asks a zero value, to omit that default
 		return fmt.Sprint(*new(T))
 	}
 	return fmt.Sprint(*v.p)
@@ -82,7 +82,8 @@ func (f *flags) given(name string) bool {
 	return found
 }
 
-// parse parses the flags. It rejects further arguments unless positional is set.
+// parse refuses what is left behind the flags, unless positional says that it is
+// wanted.
 func (f *flags) parse(args []string, positional bool) error {
 	usage := f.Usage
 	f.Usage = func() {} // a wrong flag gets one line, not a page

@@ -10,15 +10,16 @@ import (
 )
 
 const inspectAbout = `
-Inspect reads the directories of stopped nodes and describes their contents. It
-changes nothing. It verifies the checksums of the identity, markers, checkpoint
-table, journal, state snapshots and all records, and recomputes the result of every
-log entry. Given several directories, it also compares each replica, up to its own
-end, with the longest one of its partition. It does not read the metadata database,
-the index files (which are only hints) or the quarantine.
+Inspect reads the directories of stopped nodes and tells what they hold. It
+verifies the checksums of identity, markers, checkpoint table, journal, side files
+and every record in the logs; it decides again what became of every entry, and holds
+that against the logs. Nothing is changed. Of several directories it also compares
+the replicas of each partition, each as far as it goes, with the longest one. It does
+not read the database of the metadata, the index files beside the logs, which are
+hints and can be made again, and what is in quarantine.
 
-Exit status: 1 if anything is corrupt or replicas differ; otherwise 2 if anything
-could not be read, for example because its node is running.
+Exit status: 1 if anything is damaged or replicas differ, and where; else 2 if
+anything could not be read, as while a node runs.
 `
 
 func runInspect(_ context.Context, args []string, io console) error {
@@ -58,7 +59,7 @@ func runInspect(_ context.Context, args []string, io console) error {
 	return nil
 }
 
-// unreadError reports that something could not be read, but no corruption was found.
+// unreadError says that not all could be read. Nothing of it is damage.
 type unreadError struct{ text string }
 
 func (e *unreadError) Error() string { return e.text }

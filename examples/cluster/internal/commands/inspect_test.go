@@ -106,14 +106,14 @@ func TestSummary(t *testing.T) {
 	copied := filepath.Join(t.TempDir(), "copy")
 	require.NoError(t, os.CopyFS(copied, os.DirFS(l.dir)))
 	out := mustRun(t, "", "inspect", l.dir, copied)
-	require.Contains(t, out, "\n2 of 2 partitions are equal on all replicas given, each up to its own end\n")
+	require.Contains(t, out, "\n2 of 2 partitions are equal on all replicas given, each as far as it goes\n")
 
 	code, out, errs := runHere(t.Context(), nil, "inspect", l.dir, filepath.Join(copied, "nothing"))
 	require.Equal(t, exitUnread, code)
 	require.Contains(t, errs, "cluster inspect: places that cannot be read: 1\n")
 	require.Contains(t, out, "  cannot read: open ")
 	require.Contains(t, out, "t/0: not compared: fewer than two replicas; ")
-	require.Contains(t, out, "\n0 of 2 partitions are equal on all replicas given, each up to its own end; not compared: 2\n")
+	require.Contains(t, out, "\n0 of 2 partitions are equal on all replicas given, each as far as it goes; not compared: 2\n")
 
 	_, all := inspectJSON(t, copied)
 	segments, err := filepath.Glob(filepath.Join(copied, filepath.FromSlash(all.Directories[0].Groups[1].Dir), "*.seg"))
@@ -123,5 +123,5 @@ func TestSummary(t *testing.T) {
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, errs, "places that are damaged: 1; partitions that differ: 0\n")
 	require.Contains(t, out, "t/0: compared only up to 0 of 3, as "+copied+" cannot be read further\n")
-	require.Contains(t, out, "\n1 of 2 partitions are equal on all replicas given, each up to its own end; compared only in part: 1\n")
+	require.Contains(t, out, "\n1 of 2 partitions are equal on all replicas given, each as far as it goes; compared only in part: 1\n")
 }

@@ -19,22 +19,23 @@ import (
 )
 
 const membersAbout = `
-Members lists the nodes of the cluster: each one's role in the metadata's raft group
-(voter or learner), its last heartbeat, its number of replicas (including the
-internal ones of groups and transactions), and the replicas moving to or from it. If
-two members have one name, as after the loss of a disk, the higher ID is the newer.
-A killed node counts as alive for 30 s.
+Members lists the nodes of the cluster: what each is in the metadata's raft group
+(a voter, or a learner that has no vote), when it was heard last, how many
+partitions it holds (also the internal ones of groups and transactions), and the
+replicas that are on their way to or from it. Of two
+lives of one name, as after the loss of a disk, the higher ID is the newer one.
+A node that was killed is alive, and then dead, when it was not heard for 30 s.
+Below it says what is to be done next for a node that leaves, and what that waits
+for; whether a recovery was forced, and what it still holds. What the node took in
+and has not answered is known to itself and to the one that leads: ask that one.
 
-Below the list it shows the next step of each decommission and any forced recovery.
-A leaving node's backlog is known only to that node and to the metadata leader.
-
-If no metadata leader is found within 10 s (or -timeout, if that is less), it shows
-one node's view, which may be stale, and exits with status 7.
+If no leader of the metadata is found within 10 s (-timeout, if that is less), it shows
+what one node knows by itself, which may be old, and says so; the exit status is 7 then.
 `
 
 func runMembers(ctx context.Context, args []string, io console) error {
 	f := newFlags("members", membersAbout, io)
-	asJSON := f.Bool("json", false, "print JSON, as for GET /members")
+	asJSON := f.Bool("json", false, "print JSON, as GET /members answers")
 	return f.ask(args, nothing, func(c *client.Client) error {
 		if err := ofOneCluster(c, ctx); err != nil {
 			return err
@@ -49,20 +50,20 @@ func runMembers(ctx context.Context, args []string, io console) error {
 			err = printCluster(&a, io.out, time.Now())
 		}
 		if err == nil && a.Local != "" {
-			err = &codeError{exitLocal, fmt.Sprintf("no leader of the metadata was found: this is the view of %s, which may be stale. %s", a.Local, unledHint)}
+			err = &codeError{exitLocal, fmt.Sprintf("no leader of the metadata was found: this is what %s knows, and it may be old. %s", a.Local, unledHint)}
 		}
 		return err
 	})
 }
 
-// unledHint is the advice for metadata without a leader.
-const unledHint = "Start the nodes of a majority of the voters. If they are permanently lost, see `cluster recover -h`, and \"Forced recovery\" in docs/recovery.md"
+// unledHint says what to do about metadata without a leader.
+const unledHint = "Start the nodes of a majority of the voters. If they are lost for good see `cluster recover -h`, and \"Forced recovery\" in docs/recovery.md"
 
-// leaderPatience is how long to look for a leader before using one node's own view.
+// leaderPatience is how long a leader is looked for before a node is asked what it knows.
 const leaderPatience = 10 * time.Second
 
-// fetchMembers returns the members. Without a leader, it returns the view of the first node
-// that responds.
+// fetchMembers asks who is in the cluster, and where there is no leader the first node that
+// answers what it knows by itself.
 func fetchMembers(c *client.Client, ctx context.Context) (a api.ClusterAnswer, err error) {
 	asks := c.Fork()
 	asks.Timeout = min(c.Timeout, leaderPatience)
@@ -83,7 +84,7 @@ func fetchMembers(c *client.Client, ctx context.Context) (a api.ClusterAnswer, e
 
 func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 	if a.Local != "" {
-		fmt.Fprintf(out, "View of %s, which may be stale: no leader of the metadata was found\n\n", a.Local)
+		fmt.Fprintf(out, "As %s knows it, which may be old: no leader of the metadata was found\n\n", a.Local)
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "NAME\tID\tSEAT\tSTATE\tHEARD\tADDRESS\tREPLICAS\tMOVES")
@@ -102,20 +103,20 @@ func printCluster(a *api.ClusterAnswer, out io.Writer, now time.Time) error {
 		if m.From != "" {
 			instead = ", instead of " + m.From
 		}
-		fmt.Fprintf(out, "%s/%d is moving to %s%s\n", m.Topic, m.Partition, m.To, instead)
+		fmt.Fprintf(out, "%s/%d is on its way to %s%s\n", m.Topic, m.Partition, m.To, instead)
 	}
 	for _, m := range a.Members {
 		printLeaving((&api.LeavingInfo{Name: m.Name, Next: m.Next, Blocked: m.Blocked}), out)
 	}
 	for _, r := range a.Strays {
-		fmt.Fprintf(out, "replica %d is in the metadata group but belongs to no member: forget -replica %d\n", r, r)
+		fmt.Fprintf(out, "replica %d is in the metadata's group, and no member is it: forget -replica %d\n", r, r)
 	}
 	printRecovery(a, out)
 	fmt.Fprintf(out, "cluster %s\n", a.ClusterID)
 	return nil
 }
 
-// memberSeat describes a member's raft role.
+// memberSeat is a member's seat for a person.
 func memberSeat(m *api.MemberInfo, leader string) string {
 	switch {
 	case m.Seat == "voter" && m.Name == leader:
@@ -126,8 +127,8 @@ func memberSeat(m *api.MemberInfo, leader string) string {
 	return m.Seat
 }
 
-// memberHeard returns the time since a member's last heartbeat, which is recorded every 5 s.
-// Clock skew affects it.
+// memberHeard is how long ago a member was heard last, as far as two clocks tell. That is
+// recorded every 5 s.
 func memberHeard(m *api.MemberInfo, now time.Time) string {
 	if m.Heard.UnixMilli() <= 0 {
 		return "-"
@@ -147,33 +148,33 @@ func memberMoves(m *api.MemberInfo) string {
 }
 
 const decommissionAbout = `
-Decommission removes a node from the cluster: its replicas move to the others, it
-leaves the metadata's raft group, and its process exits with status 3. Its directory
-can never rejoin, but its name can be reused with an empty one. The command returns
-once the request is durable, and the cluster does the rest. -wait follows it to the
-end. -plan only shows the steps and what blocks them, and exits with status 5 if
-something does, unless -when-possible is given.
+Decommission takes a node out of the cluster: its partitions move to the others,
+it leaves the metadata's raft group, and its process ends with status 3. Its
+directory can never come back; its name can, with an empty one. It returns when
+that has begun, durably: the cluster goes on with it by itself. -wait watches it
+to its end. -plan says what would happen, and what is in the way, and does nothing:
+its exit status is 5 if something is, unless -when-possible goes with it.
 
-It is refused, with a remedy, while it is blocked by something that needs an
-operator. With -when-possible it starts anyway, and waits.
+It is refused while something is in the way that only a person can change; the
+answer says what helps. With -when-possible it begins all the same, and waits.
 `
 
 func runDecommission(ctx context.Context, args []string, io console) error {
 	f := newFlags("decommission", decommissionAbout, io)
 	name := f.String("name", "", "`name` of the node")
-	force := f.Bool("force", false, "proceed even if fewer than three voters remain, or the node is dead")
-	cancel := f.Bool("cancel", false, "cancel the decommission; the node stays, with its remaining replicas")
-	plan := f.Bool("plan", false, "only show the steps and what blocks them")
-	whenPossible := f.Bool("when-possible", false, "start even if it is blocked, and continue when the block clears")
-	wait := f.Bool("wait", false, "wait, without a time limit, until the node is removed")
+	force := f.Bool("force", false, "go on with fewer than three voters, and without a node that is dead")
+	cancel := f.Bool("cancel", false, "take it back: the node stays, with what it still has")
+	plan := f.Bool("plan", false, "say what would happen and what is in the way, and do nothing")
+	whenPossible := f.Bool("when-possible", false, "begin also if something is in the way, and go on when that is gone")
+	wait := f.Bool("wait", false, "return when the node is out, however long that takes")
 	return f.ask(args, func() string {
 		switch {
 		case *name == "":
 			return "-name is missing"
 		case *cancel && (*wait || *force || *whenPossible || *plan):
-			return "-cancel cannot be combined with other flags"
+			return "-cancel goes with no other flag"
 		case *plan && *wait:
-			return "-plan can be combined only with -force and -when-possible"
+			return "-plan does nothing: it goes with -force and -when-possible alone"
 		}
 		return ""
 	}, func(c *client.Client) error {
@@ -197,7 +198,7 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 			}
 			printDecommissionPlan(&a, io.out)
 			if len(a.Blocked) > 0 && !*whenPossible {
-				return &codeError{exitBlocks, a.Name + " cannot leave: the decommission is blocked"}
+				return &codeError{exitBlocks, a.Name + " cannot leave as things are"}
 			}
 			return nil
 		}
@@ -215,13 +216,14 @@ func runDecommission(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// watchOut prints the progress of a decommission until the node is removed. It polls the nodes
-// in turn, and skips those that fail, such as the one that is leaving.
+// watchOut tells how a node leaves, until it is no member any more. It asks the
+// nodes in turn: the one that leaves ends, and who cannot answer is passed over
+// for as long as another one can.
 func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, out io.Writer) error {
 	for {
 		var a api.ClusterAnswer
 		if err := c.CallJSON(ctx, http.MethodGet, "/members", nil, nil, &a); err != nil {
-			return fmt.Errorf("the decommission continues, but its progress is unknown: %w", err)
+			return fmt.Errorf("the decommission goes on, and where it stands is not known: %w", err)
 		}
 		m, ok := memberByID(&a, last.ID)
 		switch {
@@ -229,7 +231,7 @@ func watchOut(c *client.Client, ctx context.Context, last api.DepartureAnswer, o
 			fmt.Fprintf(out, "%s is out\n", last.Name)
 			return nil
 		case m.Departure == "":
-			return fmt.Errorf("the decommission of %s was canceled", last.Name)
+			return fmt.Errorf("the decommission of %s was taken back", last.Name)
 		case m.Departure != last.Departure || uint64(m.Replicas) != last.Replicas || m.Next != last.Next || !slices.Equal(m.Blocked, last.Blocked):
 			last.Departure, last.Replicas, last.Next, last.Blocked = m.Departure, uint64(m.Replicas), m.Next, m.Blocked
 			printDeparture(&last, out)
@@ -276,7 +278,7 @@ func memberByID(a *api.ClusterAnswer, id uint64) (api.MemberInfo, bool) {
 	return api.MemberInfo{}, false
 }
 
-// printRecovery describes the newest recovery and whether it still keeps data.
+// printRecovery says of the newest recovery what it was, and what is held still.
 func printRecovery(a *api.ClusterAnswer, out io.Writer) {
 	if len(a.Recoveries) == 0 {
 		return
@@ -284,8 +286,8 @@ func printRecovery(a *api.ClusterAnswer, out io.Writer) {
 	r := a.Recoveries[len(a.Recoveries)-1]
 	held := "nothing is held"
 	if epoch := api.HeldBy(a.Recoveries); epoch != 0 {
-		held = fmt.Sprintf("detached data is held: recover end-hold -epoch %d", epoch)
+		held = fmt.Sprintf("what was set aside is held: recover end-hold -epoch %d", epoch)
 	}
 	fmt.Fprintf(out, "recovery epoch %d, plan %s of %s: left behind %s; %s from one replica, %d lost; %s\n", r.Epoch, r.Plan, r.Planned.Format(time.RFC3339),
-		api.Plural(len(r.LeftBehind), "node", "nodes"), api.Plural(r.Forced, "partition continued", "partitions continued"), r.Lost, held)
+		api.Plural(len(r.LeftBehind), "node", "nodes"), api.Plural(r.Forced, "partition went on", "partitions went on"), r.Lost, held)
 }

@@ -59,12 +59,12 @@ c     3   voter              dead, replaced by 6   1m30s ago  c:1      0        
 d     4   learner, observer  alive                 1m30s ago  d:1      0         1 in
 e     5   none               dead, drains, forced  1m30s ago  e:1      0         -
 c     6   learner            alive                 1m30s ago  c:1      0         -
-lines/3 is moving to d, instead of b
+lines/3 is on its way to d, instead of b
 b leaves; next: move its partitions: 1 partition replicas are to be moved
 b waits to leave: add a node
 e leaves; next: deliver its backlog
 e waits to leave: it is dead
-replica 77 is in the metadata group but belongs to no member: forget -replica 77
+replica 77 is in the metadata's group, and no member is it: forget -replica 77
 cluster 00000000000000000000000000000000
 `, "\n"), out.String())
 }
@@ -270,7 +270,7 @@ func TestMembersAPI(t *testing.T) {
 	code, out, errs := runHere(t.Context(), nil, "decommission", "-name", "a", "-plan", "-http", web)
 	require.Equal(t, exitBlocks, code, errs)
 	require.Contains(t, out, "in the way: ")
-	require.Contains(t, errs, "a cannot leave: the decommission is blocked")
+	require.Contains(t, errs, "a cannot leave as things are")
 	require.Contains(t, mustRun(t, "", "decommission", "-name", "a", "-plan", "-when-possible", "-http", web), "in the way: ")
 }
 

@@ -24,24 +24,19 @@ import (
 )
 
 const nodeAbout = `
-Node runs one node until SIGTERM or Ctrl-C; a second signal aborts it. All nodes get
-the same -peers, and the cluster is bootstrapped once all of them are running.
+Node runs one node until SIGTERM or Ctrl-C; a second one aborts. All nodes get
+the same -peers, and the cluster is founded when all of them were up once.
 
-With -join instead of -peers, a node with an empty directory joins a running
-cluster. After a restart it is the same member.
+With -join in place of -peers a node with an empty directory becomes a member of
+a cluster that runs. Started again, it is still the one that it became.
 
-With neither, it is one of three nodes on this machine: run it three times, with
--name a, b and c.
-
-Exit status:
-
-  0  clean stop
-  1  the node failed or was aborted; the last line says why
-  2  invalid command line
-  3  the node was removed; it can rejoin only with an empty directory
-  4  a forced recovery excluded it; it can rejoin only with an empty directory
-  6  a recovery plan must be applied to its directory; see recover, and do not empty
-     that directory, because it may hold the only copy of some data
+Without both it is one of three nodes on this machine: run it three times, with
+-name a, b and c. Exit status: 0 after a clean stop; 1 if the node failed or was
+aborted, and the last line says why; 2 if the command line makes no sense; 3 if
+the node is no member any more, and 4 if a forced recovery left it behind: it takes
+part again only with an empty directory; 6 if the plan of a forced recovery, which
+includes the node, is to be applied to its directory: see recover, and do not empty
+that directory, as it may hold what no other node has.
 `
 
 // nodeFlags is the command line of a node.
@@ -62,13 +57,13 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 	f.StringVar(&n.config.Cluster, "cluster", "example", "`name` of the cluster: nodes of another one are refused")
 	f.StringVar(&n.config.Dir, "dir", "", "data `directory` of this node (default cluster-data/NAME)")
 	f.StringVar(&n.config.Listen, "listen", "", "`address` to listen on for the other nodes (default that in -peers, or -advertise)")
-	f.StringVar(&n.http, "http", "", "`address` of the HTTP API (default the one after @ in -peers; required with -join)")
-	f.StringVar(&n.config.Advertise, "advertise", "", "`address` at which the others reach this node (default the one in -peers; required with -join)")
+	f.StringVar(&n.http, "http", "", "`address` of the HTTP API (default that behind @ in -peers; with -join there is none, and it has to be given)")
+	f.StringVar(&n.config.Advertise, "advertise", "", "`address` at which the others reach this node: has to be given with -join, and is that in -peers else")
 	join := f.String("join", "", "`addresses` of nodes of a running cluster, not of their HTTP APIs, to become a member there: addr,...")
 	f.BoolVar(&n.config.Observer, "observer", false, "hold partitions, and never vote on the metadata: for a node that joins")
 	peers := f.String("peers", defaultPeers, "all initial `members`, this one too, equal on all: name=addr[@http-addr],...\n")
 	level := f.String("log", "info", "`level` of the log: debug, info, warn or error")
-	f.DurationVar(&n.config.DeleteGrace, "delete-grace", 0, "default grace period in which a topic deleted through this node can be undeleted; 0: none")
+	f.DurationVar(&n.config.DeleteGrace, "delete-grace", 0, "how long a topic that is deleted through this node can be brought back, unless delete -grace says otherwise; 0: it cannot")
 	f.StringVar(&n.config.Zone, "zone", "", "`name` of this node's rack or availability zone; replicas are spread over zones")
 	f.DurationVar(&n.config.RebuildAfter, "rebuild-after", 15*time.Minute, "how long a node is dead before its replicas are rebuilt elsewhere; negative disables it")
 	f.DurationVar(&n.stop, "stop-timeout", 10*time.Second, "how long a clean stop may take before it becomes an abort")
@@ -93,7 +88,7 @@ func parseNode(args []string, io console) (*nodeFlags, error) {
 	}
 	if n.config.Join = splitAddrs(*join); len(n.config.Join) > 0 {
 		if f.given("peers") {
-			return nil, &usageError{"-join and -peers: use one or the other"}
+			return nil, &usageError{"-join and -peers: a cluster is joined, or founded"}
 		}
 		return &n, n.completeJoin()
 	}
@@ -139,7 +134,7 @@ func (n *nodeFlags) complete() error {
 	return n.completeAny()
 }
 
-// completeAny checks the flags that all nodes have.
+// completeAny checks what all nodes have.
 func (n *nodeFlags) completeAny() error {
 	addr, scheme, err := httpAddr(n.http)
 	if err != nil {
@@ -170,7 +165,7 @@ func newLogger(w zapcore.WriteSyncer, level zapcore.Level) *zap.Logger {
 	return zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(enc), zapcore.Lock(w), level))
 }
 
-// runJoin is runNode with -join required.
+// runJoin is node, of which it expects -join.
 func runJoin(ctx context.Context, args []string, io console) error {
 	asks := func(a string) bool {
 		flag, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(a, "-"), "-"), "=")
@@ -182,7 +177,7 @@ func runJoin(ctx context.Context, args []string, io console) error {
 	return runNode(ctx, args, io)
 }
 
-// runNode runs a node until it is stopped.
+// runNode is the only command that stays.
 func runNode(ctx context.Context, args []string, io console) error {
 	n, err := parseNode(args, io)
 	if err != nil {
@@ -229,7 +224,7 @@ func runNode(ctx context.Context, args []string, io console) error {
 	return errors.Join(err, s.Stop(n.stop, signals, log))
 }
 
-// codeError is an error with its own exit code.
+// codeError is an end with an exit code of its own.
 type codeError struct {
 	code int
 	text string
@@ -237,16 +232,16 @@ type codeError struct {
 
 func (e *codeError) Error() string { return e.text }
 
-// unledAfter is how long a member may be without a metadata leader before it logs a warning.
+// unledAfter is how long a member may see no leader before that is said.
 const unledAfter = 15 * time.Second
 
-// silence measures how long a member has been without a metadata leader.
+// silence is for how long a member has seen no leader of the metadata.
 type silence struct {
-	since time.Time // zero if it has one, or is not a member yet
+	since time.Time // zero: it sees one, or is no member yet
 	said  bool
 }
 
-// long reports whether to log the warning now, which is once per outage.
+// long reports whether that is to be said now: once, until there was a leader again.
 func (s *silence) long(code stele.ReadinessCode, now time.Time) bool {
 	switch {
 	case code != stele.NoLeader:
@@ -260,8 +255,8 @@ func (s *silence) long(code stele.ReadinessCode, now time.Time) bool {
 	return false
 }
 
-// watch waits until the node must stop. It returns nil for a signal, and an error if the node
-// can no longer serve.
+// watch returns when the node is to be stopped: nil for a signal, an error if
+// it cannot serve any more.
 func watch(node *stele.Node, dir string, log *zap.Logger, signals <-chan os.Signal, served <-chan error) error {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
@@ -270,16 +265,16 @@ func watch(node *stele.Node, dir string, log *zap.Logger, signals <-chan os.Sign
 	for {
 		r := node.Readiness()
 		if unled.long(r.Code, time.Now()) {
-			log.Warn("no leader of the metadata for "+unledAfter.String()+": a majority of the voters is not up, or does not reach this node. Do not empty its directory: it may hold the only copy of some data. "+unledHint, zap.String("dir", dir))
+			log.Warn("no leader of the metadata for "+unledAfter.String()+": a majority of the voters is not up, or does not reach this node. Do not empty its directory: it may hold what is left. "+unledHint, zap.String("dir", dir))
 		}
 		if r != last {
 			last = r
 			log.Info(r.String())
 			switch r.Code {
 			case stele.Failed:
-				return fmt.Errorf("the node cannot continue: %v", r)
+				return fmt.Errorf("the node cannot go on: %v", r)
 			case stele.Removed:
-				return &codeError{exitGone, r.Reason} // the normal end of a decommission
+				return &codeError{exitGone, r.Reason} // where a decommission ends
 			case stele.Fenced:
 				return &codeError{exitFenced, r.Reason}
 			case stele.NotRecovered:

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/client"
 )
 
-// give sends an administrative request and prints its result.
+// give sends an order, and prints what became of it.
 func give(c *client.Client, ctx context.Context, io console, method, path string, q url.Values, body any) error {
 	var a api.OrderAnswer
 	if err := c.CallJSON(ctx, method, path, q, body, &a); err != nil {
@@ -22,9 +22,9 @@ func give(c *client.Client, ctx context.Context, io console, method, path string
 }
 
 const promoteAbout = `
-Promote makes a node a voter of the metadata group, or explains why it cannot be one
-yet. Unless it was started with -observer, a node requests promotion itself every
-two seconds, so this mainly serves to learn the cause of a delay.
+Promote gives a node a vote on the metadata, if it may have one now, and else says
+why not. A node asks for its vote itself, every two seconds, unless it was started
+with -observer: so this is to learn why it has none yet.
 `
 
 func runPromote(ctx context.Context, args []string, io console) error {
@@ -60,9 +60,9 @@ func runCanStop(ctx context.Context, args []string, io console) error {
 }
 
 const forgetAbout = `
-Forget removes a replica that belongs to no member from the metadata's raft group.
-"cluster members" lists such replicas, which exist only after a fault. To remove a
-member, use decommission.
+Forget takes a replica out of the metadata's raft group that is left over there and
+that no member is: members lists such replicas, and there are none unless something
+went wrong. It refuses members: those are decommissioned.
 `
 
 func runForget(ctx context.Context, args []string, io console) error {
@@ -74,9 +74,9 @@ func runForget(ctx context.Context, args []string, io console) error {
 }
 
 const transferAbout = `
-Transfer makes a node the leader of a partition or of the metadata, and returns when
-it leads. A partition's leadership later returns to its preferred leader, if that is
-healthy.
+Transfer hands the leadership of a partition, or of the metadata, over to a node;
+it returns when that node leads. Some time later a partition goes back to the node
+that is its preferred leader, if that is well.
 `
 
 func runTransfer(ctx context.Context, args []string, io console) error {
@@ -89,7 +89,7 @@ func runTransfer(ctx context.Context, args []string, io console) error {
 		case *to == "":
 			return "-to is missing"
 		case *topic == "" && f.given("partition"):
-			return "-partition needs -topic"
+			return "-partition goes with -topic"
 		}
 		return ""
 	}, func(c *client.Client) error {

@@ -8,13 +8,13 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/server"
 )
 
-// The defaults of all commands: three nodes on this machine.
+// Three nodes on this machine: what all commands take if they are told nothing.
 const (
 	defaultPeers = "a=127.0.0.1:7101@127.0.0.1:8101,b=127.0.0.1:7102@127.0.0.1:8102,c=127.0.0.1:7103@127.0.0.1:8103"
 	defaultHTTP  = "127.0.0.1:8101,127.0.0.1:8102,127.0.0.1:8103"
 )
 
-// parsePeers parses name=addr[@http],... The library validates names and addresses.
+// parsePeers reads name=addr[@http],...; the library judges names and addresses.
 func parsePeers(s string) ([]server.Peer, error) {
 	var peers []server.Peer
 	for _, item := range strings.Split(s, ",") {

@@ -232,7 +232,7 @@ func TestThreeProcesses(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, answer.Body.Close())
 	require.Contains(t, string(text), "retry 1 ")
-	require.Contains(t, string(text), "knows no leader of")
+	require.Contains(t, string(text), "has no leader in view of")
 	require.Zero(t, a.end(syscall.SIGTERM))
 }
 

@@ -21,16 +21,16 @@ import (
 )
 
 const produceAbout = `
-Produce appends each line of standard input as a record; an empty line is an empty
-record. A line holds at most 16 MiB, and any byte but the line feed. A byte order
-mark at the start is dropped, and UTF-16 that has one becomes UTF-8.
+Produce appends each line of standard input as a record; an empty line is an
+empty record. A line holds at most 16 MiB, and any byte but the line feed.
+A byte order mark at the start is dropped, and UTF-16 that has one becomes UTF-8.
 
-Lines that a node rejects are sent to the next one. If the connection breaks before
-the response, it is unknown whether the lines were appended. Produce then stops and
-names them, unless -at-least-once is given.
+What no node took is sent to the next one. If the connection breaks while an
+answer is awaited nobody knows whether those lines were appended: produce stops
+and says which they are, unless -at-least-once is given.
 `
 
-// A request carries the lines that are available, up to these limits.
+// A request carries as many lines as are there, up to these.
 const (
 	batchLines = 5000
 	batchBytes = 1 << 20
@@ -38,7 +38,7 @@ const (
 
 const readBuffer = 256 << 10
 
-// producing holds the state of one produce command.
+// producing is a run of produce.
 type producing struct {
 	client      *client.Client
 	topic       string
@@ -64,8 +64,8 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	var p producing
 	f.StringVar(&p.topic, "topic", "", "`name` of the topic")
 	f.Int64Var(&p.partition, "partition", -1, "`number` of the partition; -1: by key, and without one any")
-	f.StringVar(&p.separator, "key-separator", "", "the text before the first `separator` in a line is its key (default none: lines have no keys)")
-	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "resend lines whose outcome is unknown, which may duplicate them")
+	f.StringVar(&p.separator, "key-separator", "", "what is before the first `separator` of a line is its key (default none: lines have no keys)")
+	f.BoolVar(&p.atLeastOnce, "at-least-once", false, "send again what may have been appended; it may be there twice then")
 	acks := f.String("acks", "quorum", "acknowledgement `level`: quorum, or leader or none, which can lose records")
 	return f.ask(args, func() string {
 		var err error
@@ -91,7 +91,7 @@ func runProduce(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// run sends the input until it ends.
+// run sends what there is to read until the end.
 func (p *producing) run(ctx context.Context, in io.Reader) error {
 	in, err := withoutBOM(in)
 	if err == io.EOF {
@@ -165,8 +165,8 @@ func (p *producing) readBatch(r *bufio.Reader) (batch []line, err error) {
 	return batch, nil
 }
 
-// readLine reads up to a line feed or the end of the input. It stops reading once the line is
-// too long for a record.
+// readLine reads up to a line feed, or the end if there is anything before it.
+// It stops reading where a line cannot be a record any more.
 func readLine(r *bufio.Reader) ([]byte, error) {
 	var text []byte
 	for {
@@ -185,12 +185,12 @@ func readLine(r *bufio.Reader) ([]byte, error) {
 	}
 }
 
-// sendAll sends lines until each is acknowledged. It gives up if none is for the client's
-// timeout.
+// sendAll sends lines until each is acknowledged. It gives up when for the
+// client's timeout none was.
 func (p *producing) sendAll(ctx context.Context, batch []line) error {
 	until := time.Now().Add(p.client.Timeout)
 	for pause := 50 * time.Millisecond; ; pause = backoff.Next(pause, 0, time.Second) {
-		// Leave time for another node in case this one hangs.
+		// A node that hangs is to leave time for another one.
 		attempt, cancel := context.WithTimeout(ctx, min(p.client.Timeout/3, time.Until(until)))
 		rest, why, err := p.send(attempt, batch)
 		cancel()
@@ -207,7 +207,8 @@ func (p *producing) sendAll(ctx context.Context, batch []line) error {
 	}
 }
 
-// send makes one request and returns the lines to send again, and why.
+// send makes one request and returns the lines that are to be sent again, and
+// why.
 func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, err error) {
 	results, err := p.request(ctx, batch)
 	if err != nil {
@@ -243,7 +244,7 @@ func (p *producing) send(ctx context.Context, batch []line) (rest []line, why, e
 	case len(refused) > 0:
 		return nil, nil, fmt.Errorf("%s refused: %w", describe(refused), why)
 	}
-	if err == nil && len(rest) > 0 { // the node rejected them; another may accept them
+	if err == nil && len(rest) > 0 { // it answered, and did not take them: perhaps another one does
 		p.client.GoOn()
 	}
 	return rest, why, nil
@@ -261,7 +262,7 @@ func describe(lines []line) string {
 	return fmt.Sprintf("%d lines from %d to %d", len(lines), first, last)
 }
 
-// request sends lines to the first node that accepts them.
+// request sends lines to the first node that takes them.
 func (p *producing) request(ctx context.Context, batch []line) (results []api.Result, err error) {
 	q := url.Values{}
 	if p.partition >= 0 {

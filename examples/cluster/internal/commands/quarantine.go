@@ -22,47 +22,50 @@ import (
 )
 
 const quarantineAbout = `
-Quarantine manages the data that nodes keep but no longer serve:
+Quarantine shows what nodes have set aside: what they may not serve any more, and
+did not destroy. Its steps:
 
-  cluster quarantine list                                     list the directories, with reasons
-  cluster quarantine show -http H -entry NAME                 describe one, with the possible actions
-  cluster quarantine show -http H -entry NAME -partition N    print its records
-  cluster quarantine restore -http H -entry NAME -topic T     copy its records to a new topic
-  cluster quarantine reclaim -http H -entry NAME              remove it, if the cluster confirms that it is obsolete
-  cluster quarantine adopt -dir D -entry NAME ...             assign one without a marker to a topic, on a stopped node
+  cluster quarantine list                                     what there is, and why
+  cluster quarantine show -http H -entry NAME                 one directory, and what may be done with it
+  cluster quarantine show -http H -entry NAME -partition N    the records in it
+  cluster quarantine restore -http H -entry NAME -topic T     make a new topic of its records
+  cluster quarantine reclaim -http H -entry NAME              destroy it, if the cluster confirms that it is over
+  cluster quarantine adopt -dir D -entry NAME ...             say whose a directory without a marker is, its node stopped
 
 "cluster quarantine STEP -h" explains each.
 `
 
 const quarantineListAbout = `
-List prints the quarantine of each node in -http, or of a stopped node (-dir). The
-data of a deleted topic is removed automatically, unless a forced recovery holds it.
-Members that were not queried are named on standard error.
+List prints what is in quarantine on each of the nodes that -http names, or in the
+directory of a stopped node (-dir). What a deleted topic left goes by itself, unless a
+forced recovery holds it. Members that were not asked are named on standard error.
 `
 
 const quarantineShowAbout = `
-Show describes a quarantined directory of one node, or of a stopped one (-dir). With
--partition it instead prints the records that the node had applied, like consume. It
-stops at corrupt data, reports the position and exits with status 1.
+Show prints what is known of a directory in quarantine of one node, or of a stopped
+one (-dir). With -partition it prints the records of a log in it instead, as consume
+does: those that the node had applied, and so were committed. Where the log is
+damaged it ends, says where, and the exit status is 1.
 `
 
 const quarantineRestoreAbout = `
-Restore copies the records of quarantined directories on one node to a new topic. It
-keeps keys, values, headers, timestamps, partitions and order, and assigns new
-offsets from 0. The directories stay. Corrupt or missing partitions are refused
-without -partial. If the old topic is deleted or unknown, give its number of
--partitions, or use -partial to restore what this node has. After an interruption,
-repeat the command with -resume.
+Restore makes a new topic of the records of directories in quarantine on one node:
+keys, values, headers and timestamps, in order, each partition to the one of its
+number, with new offsets from 0. The directories stay. What is damaged, or of which
+there is no log, is refused without -partial. Of a topic that was deleted, or that the
+cluster never knew, it is not known how many partitions it had: say it with
+-partitions, or take what is here with -partial. After an interruption repeat it with
+-resume: it goes on behind what is there.
 `
 
 const quarantineReclaimAbout = `
-Reclaim permanently removes a quarantined directory of one node, if a majority of
-the cluster confirms that its topic was deleted or its replica removed. Otherwise it
-keeps the directory and says why.
+Reclaim destroys a directory in quarantine of one node, for ever, if a majority of
+the cluster confirms that it is over: that its topic was deleted, or that the replica
+was removed. What nobody can confirm stays, and it says why.
 
-With -dir it works on a stopped node and needs no confirmation. It shows what it
-would remove, and removes it with -yes. Be sure that the data is not needed: it may
-be the last copy of records that a forced recovery lost.
+With -dir it is a person's word instead: for the directory of a stopped node. It says
+what would go; with -yes it goes, whatever it was. Be sure that nobody needs it: it
+may be the last copy of records that a forced recovery has lost.
 `
 
 func runQuarantine(ctx context.Context, args []string, io console) error {
@@ -73,17 +76,17 @@ func runQuarantine(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// quarantinePath returns the URL path of a quarantined directory, or of a resource below it.
+// quarantinePath is the path of a directory in quarantine, or of something of it.
 func quarantinePath(entry, more string) string {
 	return "/quarantine/" + url.PathEscape(short(entry)) + more
 }
 
 func short(entry string) string { return strings.TrimPrefix(entry, "quarantine/") }
 
-// oneNode returns an error unless -http names exactly one node.
+// oneNode is what is wrong if -http names more than the node that is meant.
 func oneNode(c *client.Client) error {
 	if len(c.Addrs) != 1 {
-		return &usageError{fmt.Sprintf("-http: want the address of exactly one node, got %d", len(c.Addrs))}
+		return &usageError{fmt.Sprintf("-http: want the address of the one node whose quarantine it is, these are %d", len(c.Addrs))}
 	}
 	return nil
 }
@@ -133,7 +136,7 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 		}
 		if names := unlisted(members, nodes); names != "" {
 			how := "were not asked"
-			if failed != nil { // the failed address cannot be mapped to a name
+			if failed != nil { // whose address that was is not known
 				how += ", or did not answer"
 			}
 			fmt.Fprintf(io.err, "cluster quarantine list: members that %s: %s; give their addresses in -http\n", how, names)
@@ -142,7 +145,7 @@ func runQuarantineList(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// unlisted returns the distinct names of the members that did not respond.
+// unlisted names the members of which there is no answer, each once.
 func unlisted(members []api.MemberAnswer, answers []api.QuarantineAnswer) string {
 	var names []string
 	for _, m := range members {
@@ -183,7 +186,7 @@ func quarantinedSince(q *api.QuarantinedInfo) string {
 	return q.Since.UTC().Format(time.RFC3339)
 }
 
-// quarantinedName returns the directory's name, quoted if it is not safe for a terminal.
+// quarantinedName is the directory's, quoted if a terminal might make something else of it.
 func quarantinedName(q *api.QuarantinedInfo) string {
 	if quoted := fmt.Sprintf("%q", q.Dir); quoted != `"`+q.Dir+`"` {
 		return quoted
@@ -191,8 +194,7 @@ func quarantinedName(q *api.QuarantinedInfo) string {
 	return q.Dir
 }
 
-// showQuarantined prints a directory's details and the possible actions. held is the result of
-// api.HeldBy.
+// showQuarantined tells a person all of it, and what may be done; held is as of heldBy.
 func showQuarantined(q *api.QuarantinedInfo, out io.Writer, held uint64) {
 	fmt.Fprintf(out, "%s\n  why: %s (%s), since %s\n", quarantinedName(q), q.Reason, orDash(q.Kind), quarantinedSince(q))
 	if q.Topic != "" {
@@ -211,9 +213,9 @@ func showQuarantined(q *api.QuarantinedInfo, out io.Writer, held uint64) {
 	fmt.Fprintf(out, "  %s\n", quarantineAdvice(q, held))
 }
 
-// quarantineAdvice describes the possible actions for a directory.
+// quarantineAdvice is what may be done with it.
 func quarantineAdvice(q *api.QuarantinedInfo, held uint64) string {
-	const giveUp = "the cluster cannot confirm that it is obsolete, so only an operator can remove it, with the node stopped: reclaim -dir"
+	const giveUp = "nobody can prove that it is over, so that only a person can give it up, with the node stopped: reclaim -dir"
 	byHand := "it can be read and restored; " + giveUp
 	if len(q.Logs) == 0 {
 		byHand = giveUp
@@ -224,23 +226,23 @@ func quarantineAdvice(q *api.QuarantinedInfo, held uint64) string {
 			return "its topic was deleted, and it can be restored: " + api.HeldUntil(held)
 		}
 		if storage.ReasonKind(q.Kind).HeldForPerson() {
-			return "its topic was deleted; it waits for an operator: restore or reclaim"
+			return "its topic was deleted; it waits for a person: restore or reclaim"
 		}
-		return "its topic was deleted: it is removed automatically once a majority confirms that; until then it can be restored"
+		return "its topic was deleted: it goes by itself when a majority confirms that; until then it can be restored"
 	case stele.FateLives:
 		if held != 0 {
-			return "its topic exists, and it can be read and restored: " + api.HeldUntil(held)
+			return "its topic lives, and it can be read and restored: " + api.HeldUntil(held)
 		}
-		return "its topic exists: the data of a removed replica can be reclaimed; anything else can only be read and restored"
+		return "its topic lives: what a replica had here that was removed can be reclaimed, all else only be read and restored"
 	case stele.FateUnknown:
-		return "the cluster does not know this topic incarnation: " + byHand
+		return "the cluster knows no such life of a topic: " + byHand
 	case stele.FateNone:
 		if strings.HasPrefix(q.Dir, "meta~") {
 			return "metadata that this node had before it took another one's: " + giveUp
 		}
-		return "its name identifies no topic: if you know the topic, adopt it with the node stopped, and then restore it; " + giveUp
+		return "its name is no topic's: if you know whose it is, adopt it with the node stopped, and then restore it; " + giveUp
 	}
-	return "the state of its topic is unknown here: query its node while it is running"
+	return "what the cluster says of it is not known here: ask its node while that runs"
 }
 
 func runQuarantineShow(ctx context.Context, args []string, io console) error {
@@ -250,7 +252,7 @@ func runQuarantineShow(ctx context.Context, args []string, io console) error {
 	partition := f.Int64("partition", -1, "print the records of this partition's `number`")
 	replica := f.Uint64("replica", 0, "of several logs of the partition, that of this replica's `number`; 0: the longest")
 	from := f.Uint64("from", 0, "begin at this `offset`")
-	n := f.Int64("n", 0, "print at most this many records; 0: all")
+	n := f.Int64("n", 0, "print at most so many records; 0: all")
 	asJSON := f.Bool("json", false, "print JSON")
 	return f.ask(args, func() string {
 		switch {
@@ -308,7 +310,7 @@ func showEntry(ctx context.Context, c *client.Client, dir, entry string, asJSON 
 			return nil
 		}
 	}
-	return fmt.Errorf("%s has no directory named %q in quarantine", a.Node, short(entry))
+	return fmt.Errorf("%s has nothing of the name %q in quarantine", a.Node, short(entry))
 }
 
 // shownRecords prints records.
@@ -318,7 +320,7 @@ type shownRecords struct {
 	left int64 // 0: any number
 }
 
-// line prints a record, and reports whether more are wanted.
+// line prints one; false: that was the last one that is wanted.
 func (s *shownRecords) line(l *api.RecordLine) bool {
 	if s.json {
 		enc := json.NewEncoder(s.out)
@@ -362,12 +364,12 @@ func (s *shownRecords) online(ctx context.Context, c *client.Client, source stel
 
 func runQuarantineRestore(ctx context.Context, args []string, io console) error {
 	f := newFlags("quarantine restore", quarantineRestoreAbout, io)
-	entries := f.String("entry", "", "`names` of directories, all of one topic incarnation: a,b,c")
+	entries := f.String("entry", "", "`names` of directories, all of one life of a topic: a,b,c")
 	name := f.String("topic", "", "`name` of the new topic")
-	partitions := f.Uint("partitions", 0, "how many partitions it gets; 0: as many as the old one, if that is known. Keys keep\ntheir partitions only if the number is unchanged")
+	partitions := f.Uint("partitions", 0, "how many partitions it gets; 0: as many as the old one, if that is known. Keys keep\ntheir partitions only if it is the number that that one had")
 	replicas := f.Uint("replicas", 0, "how many nodes hold each partition; 0: three, or all if there are fewer")
 	partial := f.Bool("partial", false, "restore what there is, although partitions are missing or damaged")
-	resume := f.Bool("resume", false, "continue an interrupted restore")
+	resume := f.Bool("resume", false, "go on with a restore that was interrupted")
 	asJSON := f.Bool("json", false, "print what was done as JSON")
 	return f.ask(args, func() string {
 		switch {
@@ -399,7 +401,7 @@ func runQuarantineRestore(ctx context.Context, args []string, io console) error 
 			printRestore(&a, io.out)
 		}
 		if a.Error != "" {
-			return fmt.Errorf("%s (continue with -resume)", a.Error)
+			return fmt.Errorf("%s (it can be gone on with: -resume)", a.Error)
 		}
 		return nil
 	})
@@ -415,7 +417,7 @@ func printRestore(a *api.RestoreAnswer, out io.Writer) {
 	for _, p := range a.Partitions {
 		switch {
 		case p.Dir == "":
-			fmt.Fprintf(out, "  partition %d: no log was found\n", p.Partition)
+			fmt.Fprintf(out, "  partition %d: nothing of it was there\n", p.Partition)
 		default:
 			fmt.Fprintf(out, "  partition %d: %d of %s, that were at offsets %d to %d\n", p.Partition, p.Restored, api.Plural(p.Records, "record", "records"), p.Start, p.End)
 		}
@@ -428,14 +430,14 @@ func printRestore(a *api.RestoreAnswer, out io.Writer) {
 func runQuarantineReclaim(ctx context.Context, args []string, io console) error {
 	f := newFlags("quarantine reclaim", quarantineReclaimAbout, io)
 	entry := f.String("entry", "", "`name` of the directory, as list prints it")
-	dir := f.String("dir", "", "data `directory` of a stopped node: reclaim without the cluster's confirmation")
+	dir := f.String("dir", "", "data `directory` of a stopped node: reclaim on your own word")
 	yes := f.Bool("yes", false, "with -dir: do it")
 	return f.ask(args, func() string {
 		switch {
 		case *entry == "":
 			return "-entry is missing: list prints the names"
 		case *yes && *dir == "":
-			return "-yes needs -dir: a running node asks the cluster"
+			return "-yes goes with -dir: a running node asks the cluster"
 		}
 		return ""
 	}, func(c *client.Client) error {

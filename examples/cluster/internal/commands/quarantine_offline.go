@@ -38,8 +38,8 @@ func (s *shownRecords) offline(ctx context.Context, dir string, source stele.Qua
 	})
 }
 
-// reclaimByHand removes a directory that the operator names in full. It does so itself, because
-// the library removes nothing without the cluster's confirmation.
+// reclaimByHand removes a directory that a person names in full. That is no call of
+// the library, which has none without a proof.
 func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 	return withOffline(dir, func(off *storage.Offline) error {
 		e, err := off.Describe(entry)
@@ -50,10 +50,10 @@ func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 		showQuarantined(&q, out, 0)
 		path := filepath.Join(dir, "quarantine", q.Dir)
 		if info, err := os.Lstat(path); err != nil || !info.IsDir() {
-			return errors.Join(err, fmt.Errorf("%s is not a directory", path))
+			return errors.Join(err, fmt.Errorf("%s is no directory", path))
 		}
 		if !yes {
-			fmt.Fprintln(out, "Nothing was removed: -yes removes it permanently")
+			fmt.Fprintln(out, "Nothing was removed: with -yes it goes, for ever")
 			return nil
 		}
 		if err := os.RemoveAll(path); err != nil {
@@ -65,11 +65,11 @@ func reclaimByHand(dir, entry string, yes bool, out io.Writer) error {
 }
 
 const quarantineAdoptAbout = `
-Adopt assigns a directory without a marker to a topic. The directory has either lost
-its marker, or was copied to quarantine/ under a name that ends with ~ and a number.
-Its node must be stopped. Adopt verifies the contents and describes them; with -yes
-it writes the marker. The directory stays in quarantine and is never served, but
-restore can copy its records to a new topic once the node runs.
+Adopt says whose a directory without a marker is: a topic's that lost it, or one that
+was copied to quarantine/ from elsewhere, under any name that ends with ~ and a number.
+Its node must not run. All that is in it is verified, and must agree. It says what it
+found; with -yes the directory gets its marker. It stays in quarantine, from where
+restore makes a topic of its records when the node runs: it is never served itself.
 `
 
 func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
@@ -77,10 +77,10 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 	var cfg stele.AdoptConfig
 	f.StringVar(&cfg.Dir, "dir", "", "data `directory` of the stopped node")
 	entry := f.String("entry", "", "`name` of the directory, as list prints it, or topics/NAME")
-	f.StringVar(&cfg.Topic, "topic", "", "`name` of the topic that it belongs to")
-	life := f.String("incarnation", "", "`id` of the topic incarnation, 32 hexadecimal digits")
-	replica := f.Uint64("replica", 0, "`number` of the replica, if the directory directly holds one log")
-	partition := f.Uint64("partition", 0, "`number` of the partition, with -replica")
+	f.StringVar(&cfg.Topic, "topic", "", "`name` of the topic that it is of")
+	life := f.String("incarnation", "", "`id` of the topic's life, 32 hexadecimal digits")
+	replica := f.Uint64("replica", 0, "the files of one log are in it, of this replica's `number`")
+	partition := f.Uint64("partition", 0, "with -replica: of this partition's `number`")
 	yes := f.Bool("yes", false, "do it")
 	return f.ask(args, func() string {
 		id, err := storage.ParseIncarnation(*life)
@@ -114,7 +114,7 @@ func runQuarantineAdopt(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// offlineQuarantine lists the quarantine of a stopped node.
+// offlineQuarantine is what is in quarantine in the directory of a stopped node.
 func offlineQuarantine(dir string) (a api.QuarantineAnswer, err error) {
 	err = withOffline(dir, func(off *storage.Offline) error {
 		a.Node, a.Quarantined = off.Identity.Name, []api.QuarantinedInfo{}
@@ -130,7 +130,8 @@ func offlineQuarantine(dir string) (a api.QuarantineAnswer, err error) {
 	return a, err
 }
 
-// withOffline locks a stopped node's directory and calls f with its contents.
+// withOffline calls f with what the directory of a stopped node holds, which is locked
+// meanwhile.
 func withOffline(dir string, f func(off *storage.Offline) error) error {
 	dir = filepath.Clean(dir)
 	if err := inspect.IsNodeDir(dir); err != nil {

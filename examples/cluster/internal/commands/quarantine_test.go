@@ -47,7 +47,7 @@ func TestQuarantineCommands(t *testing.T) {
 	}
 	code, out, errs := step("show")
 	require.Zero(t, code, errs)
-	require.Contains(t, out, "the cluster does not know this topic incarnation")
+	require.Contains(t, out, "the cluster knows no such life of a topic")
 	code, out, errs = step("show", "-partition", "0")
 	require.Zero(t, code, errs)
 	require.Equal(t, want, out)
@@ -59,14 +59,14 @@ func TestQuarantineCommands(t *testing.T) {
 		code int
 		says string
 	}{
-		{"show -entry gone~1 -http " + http, 1, "has no directory named"},
+		{"show -entry gone~1 -http " + http, 1, "nothing of the name"},
 		{"show -entry ../../topics -partition 0 -http " + http, 1, "not a quarantined directory"},
 		{"show -entry " + entry + " -partition 7 -http " + http, 1, "no log of partition 7"},
-		{"show -entry " + entry + " -http a:1,b:2", 2, "exactly one node"},
+		{"show -entry " + entry + " -http a:1,b:2", 2, "the one node"},
 		{"reclaim -entry " + entry + " -http " + http, 1, "its marker names"},
-		{"reclaim -entry x -yes -http " + http, 2, "-yes needs -dir"},
+		{"reclaim -entry x -yes -http " + http, 2, "-yes goes with -dir"},
 		{"restore -entry " + entry + " -topic lines -http " + http, 1, "exists"},
-		{"restore -entry " + entry + " -topic back -partitions 0 -http a:1,b:2", 2, "exactly one node"},
+		{"restore -entry " + entry + " -topic back -partitions 0 -http a:1,b:2", 2, "the one node"},
 		{"restore -entry " + entry + " -topic back -partitions 2 -http " + http, 1, "a partial restore (-partial)"},
 		{"list -dir " + l.dir, 1, "stop its node first"},
 		{"frobnicate", 2, "want list, show, restore, reclaim or adopt"},

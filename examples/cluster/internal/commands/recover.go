@@ -24,24 +24,24 @@ import (
 )
 
 const recoverAbout = `
-Recover is the last resort when a majority of the voters, or of a partition's
-replicas, is permanently lost with its disks. It rebuilds the cluster, in a new
-recovery epoch, from the directories of the surviving nodes, which must be stopped.
-Data that only lost nodes had is gone. It is refused while the metadata and every
-partition have a majority.
+Recover is the last resort: the majority of the cluster's voters is lost for good,
+disks and all, or that of a partition's replicas, so that nothing can be elected any
+more. From the directories of stopped nodes that are left it makes the cluster again,
+in another recovery epoch. What only lost nodes had is gone. While the cluster and
+every partition have a majority it is refused.
 
-For directories on one machine, use -dirs. Without -yes it prints the plan and
-changes nothing; with -yes it saves the plan in a file and applies it to all. For
-directories on several machines, run these steps:
+Directories on one machine, with -dirs: without -yes it prints what would happen and
+changes nothing; with -yes it keeps the plan in a file and then applies it to all.
+Directories on several machines, one step after the other:
 
   cluster recover survey -dir DIR > a.json           on each machine
-  cluster recover plan a.json b.json > plan.json     once, with all surveys; review its output
+  cluster recover plan a.json b.json > plan.json     once, with all surveys: read what it says
   cluster recover apply -plan plan.json -dir DIR     on each machine; then start the nodes
 
-  cluster recover end-hold -epoch N    later, to allow the removal of detached data
+  cluster recover end-hold -epoch N    what was set aside may be destroyed from now on
 
 Exit status: 1 if it was refused or failed, and the last line says whether the same
-plan must be applied again; 2 for an invalid command line.
+plan is to be applied again; 2 if the command line makes no sense.
 `
 
 const surveyAbout = `
@@ -50,21 +50,22 @@ Nothing is changed.
 `
 
 const planAbout = `
-Plan plans a recovery of the surveyed directories. It prints the plan as JSON for
-recover apply, and explains it on standard error. Give the surveys of all readable
-directories: data that is in none of them is lost, and other nodes can never rejoin.
+Plan decides what a recovery does to the directories that were surveyed, and prints
+that as JSON for recover apply, and in words to standard error. Give the surveys of
+all directories that can still be read: what is in none of them is lost, and nodes
+that are not among them can never return.
 `
 
 const applyAbout = `
-Apply applies a plan to the directory of a stopped node. It removes nothing:
-discarded data is detached or quarantined. After a crash, repeat it with the same
-plan; until then no node starts on the directory. Repeating it is harmless.
+Apply makes the directory of a stopped node what the plan says. Nothing is removed:
+what does not go on is set aside. After a crash it is to be repeated, with the same
+plan, and until then no node starts on the directory; once more is harmless.
 `
 
 const endHoldAbout = `
-End-hold lets the nodes of a running cluster remove the data that a recovery
-detached or quarantined. Run it once that data is no longer needed. "cluster
-members" names the epoch.
+End-hold ends what a recovery holds: from now on the nodes may destroy what was set
+aside or is in quarantine. It is asked of a cluster that runs, by a person who has
+looked at that and needs no more of it. "cluster members" names the epoch.
 `
 
 func runRecover(ctx context.Context, args []string, io console) error {
@@ -86,14 +87,14 @@ func runRecover(ctx context.Context, args []string, io console) error {
 	}
 	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
 		if _, err := os.Stat(args[0]); err == nil {
-			return &usageError{fmt.Sprintf("unexpected argument %q: give directories with -dirs", args[0])}
+			return &usageError{fmt.Sprintf("unexpected argument %q: directories go behind -dirs", args[0])}
 		}
 		return &usageError{fmt.Sprintf("unexpected argument %q: want -dirs, or one of survey, plan, apply and end-hold", args[0])}
 	}
 	return runRecoverAll(args, io)
 }
 
-// runRecoverAll recovers directories that are all on this machine.
+// runRecoverAll is a recovery whose directories are all on this machine.
 func runRecoverAll(args []string, io console) error {
 	f := newFlags("recover", recoverAbout, io)
 	list := f.String("dirs", "", "`directories` of all nodes that are left, in one call: DIR,DIR,...")
@@ -107,7 +108,7 @@ func runRecoverAll(args []string, io console) error {
 	case len(dirs) == 0:
 		return &usageError{"-dirs is missing, or one of survey, plan, apply and end-hold"}
 	case !*yes && f.given("plan"):
-		return &usageError{"-plan needs -yes: without it no plan is saved"}
+		return &usageError{"-plan goes with -yes: nothing is kept without it"}
 	}
 	var surveys []stele.Survey
 	for _, dir := range dirs {
@@ -129,21 +130,21 @@ func runRecoverAll(args []string, io console) error {
 		fmt.Fprintln(io.out, "Nothing was changed. With -yes it is done.")
 		return nil
 	}
-	// A crash may leave only some directories recovered, and only the same plan can finish the
-	// rest. So the plan is made durable first.
+	// Some directories may be done and others not when the machine stops, and then
+	// no other plan will do: so it is durable before the first one is begun.
 	if err := keepPlan(*file, plan); err != nil {
 		return fmt.Errorf("the plan could not be kept, nothing was changed: %w", err)
 	}
 	for i, dir := range dirs {
 		if err := applyTo(dir, plan, io.out); err != nil {
-			return fmt.Errorf("%w; to finish, run cluster recover apply -plan %s -dir DIR, for %s", err, *file, strings.Join(dirs[i:], " and "))
+			return fmt.Errorf("%w; it is left to do: cluster recover apply -plan %s -dir DIR, for %s", err, *file, strings.Join(dirs[i:], " and "))
 		}
 	}
 	return nil
 }
 
-// unlessBegun adds advice to a planning error if an earlier recovery was applied to only some
-// of the directories.
+// unlessBegun adds to the error of planning what goes on with a recovery that some of the
+// directories are through and others are not.
 func unlessBegun(err error, surveys []stele.Survey, dirs []string) error {
 	newest := slices.MaxFunc(surveys, func(a, b stele.Survey) int { return cmp.Compare(a.Epoch, b.Epoch) })
 	var behind []string
@@ -155,7 +156,7 @@ func unlessBegun(err error, surveys []stele.Survey, dirs []string) error {
 	if len(behind) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w; if recovery %d was interrupted, continue with its plan %v, which -yes saved in recovery-plan-%d.json or in the file that -plan named: cluster recover apply -plan FILE -dir DIR, for %s",
+	return fmt.Errorf("%w; if recovery %d was interrupted, go on with its plan %v, which -yes had kept in recovery-plan-%d.json or in the file that -plan named: cluster recover apply -plan FILE -dir DIR, for %s",
 		err, newest.Epoch, newest.Plan, newest.Epoch, strings.Join(behind, " and "))
 }
 
@@ -219,7 +220,7 @@ func runApply(_ context.Context, args []string, io console) error {
 
 func runEndHold(ctx context.Context, args []string, io console) error {
 	f := newFlags("recover end-hold", endHoldAbout, io)
-	epoch := f.Uint64("epoch", 0, "the newest recovery `epoch` that you have reviewed; the holds of later ones remain")
+	epoch := f.Uint64("epoch", 0, "the newest recovery `epoch` that you know of; what later ones hold stays held")
 	return f.ask(args, func() string {
 		if *epoch == 0 {
 			return "-epoch is missing: `cluster members` names it"
@@ -230,7 +231,7 @@ func runEndHold(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// survey surveys a directory, using the node and cluster names stored in it.
+// survey surveys a directory, whose node and cluster it names itself.
 func survey(dir string) (stele.Survey, error) {
 	cfg, err := configOf(dir)
 	if err != nil {
@@ -239,7 +240,7 @@ func survey(dir string) (stele.Survey, error) {
 	return stele.SurveyDir(cfg)
 }
 
-// configOf returns the parts of a stopped node's configuration that a recovery needs.
+// configOf is the configuration of a stopped node, as far as recoveries need it.
 func configOf(dir string) (stele.Config, error) {
 	dir = filepath.Clean(dir)
 	if err := inspect.IsNodeDir(dir); err != nil {
@@ -273,8 +274,8 @@ func applyTo(dir string, plan *stele.RecoveryPlan, out io.Writer) error {
 	return fmt.Errorf("the plan was not applied: %w", err)
 }
 
-// keepPlan durably writes a plan to a new file. An existing file may hold the plan of an
-// unfinished recovery, and is never replaced.
+// keepPlan writes a plan durably into a file that is not there yet: one that is
+// there may be that of a recovery which has not come to its end.
 func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	var text bytes.Buffer
 	if err := writeIndented(&text, plan); err != nil {
@@ -282,7 +283,7 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	}
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("%w: if it is the plan of a recovery that was interrupted, continue with cluster recover apply -plan %s -dir DIR, for each directory; else name another file by -plan", err, file)
+		return fmt.Errorf("%w: if it is the plan of a recovery that was interrupted, go on with cluster recover apply -plan %s -dir DIR, for each directory; else name another file by -plan", err, file)
 	}
 	if err != nil {
 		return err
@@ -291,7 +292,7 @@ func keepPlan(file string, plan *stele.RecoveryPlan) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}
-	dir, err := os.Open(filepath.Dir(file)) // sync the directory entry too
+	dir, err := os.Open(filepath.Dir(file)) // which holds its name
 	if err != nil {
 		return err
 	}
@@ -304,15 +305,15 @@ func writeIndented(out io.Writer, v any) error {
 	return enc.Encode(v)
 }
 
-// readValue strictly decodes a survey or a plan, so that the wrong kind of file or a truncated
-// one is rejected.
+// readValue reads a survey or a plan strictly, so that neither is taken for the
+// other, and half of one for all of it.
 func readValue(file string, v any) error {
 	text, err := textfile.Read(file)
 	if err != nil {
 		return err
 	}
 	var has struct{ Survey, Plan json.RawMessage }
-	_ = json.Unmarshal(text, &has) // the strict decoding below reports errors
+	_ = json.Unmarshal(text, &has) // what is wrong is found below
 	switch _, wantsPlan := v.(*stele.RecoveryPlan); {
 	case wantsPlan && has.Survey != nil:
 		return fmt.Errorf("%s is a survey, not a plan: recover plan makes a plan of all surveys", file)
@@ -325,7 +326,7 @@ func readValue(file string, v any) error {
 		return fmt.Errorf("%s: %w", file, err)
 	}
 	if _, err := dec.Token(); err != io.EOF {
-		return fmt.Errorf("%s: unexpected data after the JSON value", file)
+		return fmt.Errorf("%s: there is more behind its end", file)
 	}
 	return nil
 }

@@ -68,8 +68,8 @@ func TestOneProcessIsLeft(t *testing.T) {
 	kill(a, b)
 	code, shown, errs := runHere(t.Context(), nil, "members", "-http", a.http+","+c.http, "-timeout", "2s")
 	require.Equal(t, exitLocal, code, errs)
-	require.Regexp(t, `^View of c, which may be stale: .*\n\nNAME .*\na +1 +voter.*\nb +2 +voter.*\nc +3 +voter`, shown)
-	require.Contains(t, errs, "this is the view of c, which may be stale. "+unledHint)
+	require.Regexp(t, `^As c knows it, which may be old: .*\n\nNAME .*\na +1 +voter.*\nb +2 +voter.*\nc +3 +voter`, shown)
+	require.Contains(t, errs, "this is what c knows, and it may be old. "+unledHint)
 	require.Eventually(t, func() bool {
 		return strings.Contains(mustRun(t, "", "status", "-http", c.http), "metadata has no leader: nothing of the cluster can be changed. "+unledHint)
 	}, 20*time.Second, 200*time.Millisecond)
@@ -93,7 +93,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	code, other, words := runHere(t.Context(), nil, "recover", "plan", survey)
 	require.Zero(t, code, words)
 	require.Regexp(t, `(?m)^  metadata: r3 on c, whose log ends with entry \d+ of term \d+`, words)
-	require.Contains(t, words, "none of the 3 partitions in the metadata")
+	require.Contains(t, words, "none of the 3 partitions that the metadata know")
 	code, _, errs = runHere(t.Context(), nil, "recover", "apply", "-plan", survey, "-dir", c.dir)
 	require.Equal(t, exitFailed, code)
 	require.Contains(t, errs, "c.json is a survey, not a plan")
@@ -120,7 +120,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	require.ElementsMatch(t, want, consumed())
 	produce(100)
 	require.ElementsMatch(t, want, consumed())
-	require.Regexp(t, `(?m)^recovery epoch 1, plan [0-9a-f]{32} of .*: left behind 2 nodes; 3 partitions continued from one replica, 0 lost; detached data is held: recover end-hold -epoch 1$`,
+	require.Regexp(t, `(?m)^recovery epoch 1, plan [0-9a-f]{32} of .*: left behind 2 nodes; 3 partitions went on from one replica, 0 lost; what was set aside is held: recover end-hold -epoch 1$`,
 		mustRun(t, "", "members", "-http", c.http))
 
 	// What is deleted now is held too, so that no sweeper takes it meanwhile.
@@ -142,7 +142,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 		code, out, errs = runHere(t.Context(), nil, "quarantine", step, "-entry", entry, "-http", c.http)
 		require.Equal(t, want, code, errs)
 		require.Contains(t, out+errs, "recover end-hold -epoch 1")
-		require.NotRegexp(t, "EndHold|removed automatically", out+errs)
+		require.NotRegexp(t, "EndHold|goes by itself", out+errs)
 	}
 
 	require.NoError(t, os.Rename(away, b.dir))
@@ -153,7 +153,7 @@ func TestOneProcessIsLeft(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(text), "fenced: the cluster moved to recovery epoch 1")
 	for _, did := range []string{"ended the hold of", "no hold was left of"} {
-		require.Equal(t, did+" recoveries up to epoch 1; nothing is held: detached data may be removed\n",
+		require.Equal(t, did+" recoveries up to epoch 1; nothing is held: what was set aside may be destroyed\n",
 			mustRun(t, "", "recover", "end-hold", "-epoch", "1", "-http", b.http+","+c.http))
 	}
 	require.Contains(t, mustRun(t, "", "members", "-http", b.http+","+c.http), "nothing is held")
@@ -255,31 +255,31 @@ func TestPlanInWords(t *testing.T) {
 	})
 	require.Equal(t, strings.ReplaceAll(`Recovery of cluster "example" (ID) from recovery epoch 1 to 2, plan ID
 
-Surviving nodes:
-  a (n1, at a:1) with its own metadata; replicas detached: 0
-  b (n2, at b:1) with the metadata of a; replicas detached: 1
+Who goes on:
+  a (n1, at a:1) with its own metadata; replicas set aside: 0
+  b (n2, at b:1) with the metadata of a; replicas set aside: 1
 
-Permanently excluded, because their directories were not given. If one is still readable, stop and include it: it may hold data that the others lack
+Left out, never to return: no directory of these was given. Can one still be read? Then stop, and give it, too: it may hold what the others do not
   c (n3, at c:1)
 
-Continues from one replica:
+Goes on from one replica:
   metadata: r1 on a, whose log ends with entry 9 of term 2
-  lines/1: r7 on b, whose log ends with entry 5 of term 3; at its end 1 entry is kept that no survivor knows to be committed
-4 partitions continue as before, with a surviving majority
+  lines/1: r7 on b, whose log ends with entry 5 of term 3; of its end 1 entry is kept that nobody left knows to be committed
+4 partitions go on as before, by the majority that is left
 
 Lost, with all records: no replica is left. Copy the other partitions of their topics elsewhere, then delete them
   lines/2
   old/0, since an earlier recovery
 
 What cannot be known:
-  records, topics and members that only lost nodes had are gone, acknowledged or not, and cannot be listed
-  whether the entries that are kept but not known to be committed were acknowledged: 1 entry. They now count as committed
+  what only lost nodes had is gone, acknowledged or not: records, topics, members. Nobody can list it
+  whether what is kept without being known to be committed was acknowledged: 1 entry. From now on it counts
 
 The cluster grows back with nodes on empty directories, new ones or the lost ones under their names:
   node -name NAME -join a:1,b:1 -advertise ITS_ADDRESS -http ...
-Without -join they join only if one of their -peers survived; otherwise they bootstrap a second, empty cluster.
+Without -join they join only if one of their -peers goes on; else they found a second, empty cluster.
 
-Keep the excluded machines off. Wipe their directories last, once you have checked the new cluster and need none of their data.
+The others must not meet these nodes: keep their machines off. Destroy their directories last, when the new cluster was looked at and nothing of them is needed.
 
 `, "ID", strings.Repeat("0", 32)), out.String())
 	out.Reset()
@@ -290,7 +290,7 @@ Keep the excluded machines off. Wipe their directories last, once you have check
 	}}, nil, nil)
 	out.Reset()
 	printRecovery(&a, &out)
-	require.Equal(t, "recovery epoch 2, plan "+strings.Repeat("0", 32)+" of 1970-01-01T00:00:00Z: left behind 1 node; 0 partitions continued from one replica, 0 lost; detached data is held: recover end-hold -epoch 1\n", out.String())
+	require.Equal(t, "recovery epoch 2, plan "+strings.Repeat("0", 32)+" of 1970-01-01T00:00:00Z: left behind 1 node; 0 partitions went on from one replica, 0 lost; what was set aside is held: recover end-hold -epoch 1\n", out.String())
 	a.Recoveries[1].Held = true
-	require.Equal(t, "ended the hold of recoveries up to epoch 1; a later one still holds all detached data: recover end-hold -epoch 2", api.HoldEnded(a.Recoveries, 1))
+	require.Equal(t, "ended the hold of recoveries up to epoch 1; a later one still holds all that was set aside: recover end-hold -epoch 2", api.HoldEnded(a.Recoveries, 1))
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// printPlan explains a plan to the operator.
+// printPlan says what a plan does, to the person who decides whether to do it.
 func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 	line := func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
 	line("Recovery of cluster %q (%v) from recovery epoch %d to %d, plan %v", p.Cluster, p.ClusterID, p.From, p.To, p.ID)
@@ -21,15 +21,15 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 			metadata = n.Name
 		}
 	}
-	line("\nSurviving nodes:")
+	line("\nWho goes on:")
 	for _, n := range p.Nodes {
 		what := "with the metadata of " + metadata
 		if n.GoesOn {
 			what = "with its own metadata"
 		}
-		line("  %s (%v, at %s) %s; replicas detached: %d", n.Name, n.Node, n.Addr, what, len(n.SetAside))
+		line("  %s (%v, at %s) %s; replicas set aside: %d", n.Name, n.Node, n.Addr, what, len(n.SetAside))
 	}
-	line("\nPermanently excluded, because their directories were not given. If one is still readable, stop and include it: it may hold data that the others lack")
+	line("\nLeft out, never to return: no directory of these was given. Can one still be read? Then stop, and give it, too: it may hold what the others do not")
 	for _, m := range p.LeftBehind {
 		line("  %s (%v, at %s)", m.Name, m.Node, m.Addr)
 	}
@@ -39,7 +39,7 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		group[uint64(g.Group)] = fmt.Sprintf("%s/%d", g.Topic, g.Partition)
 	}
 	var unsure, gone uint64
-	line("\nContinues from one replica:")
+	line("\nGoes on from one replica:")
 	for _, n := range p.Nodes {
 		for _, f := range n.Forced {
 			name, ok := group[uint64(f.Group)]
@@ -49,20 +49,20 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 			unsure += f.Unsure
 			unknown := ""
 			if f.Unsure > 0 {
-				unknown = fmt.Sprintf("; at its end %s kept that no survivor knows to be committed", api.Plural(f.Unsure, "entry is", "entries are"))
+				unknown = fmt.Sprintf("; of its end %s kept that nobody left knows to be committed", api.Plural(f.Unsure, "entry is", "entries are"))
 			}
 			if f.Gone > 0 {
 				gone += f.Gone
-				unknown += fmt.Sprintf("; %s lost after it that a node with corrupt metadata knows to be committed", api.Plural(f.Gone, "entry is", "entries are"))
+				unknown += fmt.Sprintf("; %s lost behind it that a node whose metadata are damaged knows to be committed", api.Plural(f.Gone, "entry is", "entries are"))
 			}
 			line("  %s: %v on %s, whose log ends with entry %d of term %d%s", name, f.Replica, n.Name, f.Last, f.LastTerm, unknown)
 		}
 	}
 	if p.Kept > 0 {
-		line("%s as before, with a surviving majority", api.Plural(p.Kept, "partition continues", "partitions continue"))
+		line("%s as before, by the majority that is left", api.Plural(p.Kept, "partition goes on", "partitions go on"))
 	}
 	if len(p.Lost) == 0 {
-		line("\nLost: none of the %s in the metadata", api.Plural(p.Partitions(), "partition", "partitions"))
+		line("\nLost: none of the %s that the metadata know", api.Plural(p.Partitions(), "partition", "partitions"))
 	} else {
 		line("\nLost, with all records: no replica is left. Copy the other partitions of their topics elsewhere, then delete them")
 	}
@@ -74,18 +74,18 @@ func printPlan(out io.Writer, p *stele.RecoveryPlan) {
 		line("  %s/%d%s", g.Topic, g.Partition, since)
 	}
 	line("\nWhat cannot be known:")
-	line("  records, topics and members that only lost nodes had are gone, acknowledged or not, and cannot be listed")
+	line("  what only lost nodes had is gone, acknowledged or not: records, topics, members. Nobody can list it")
 	if gone > 0 {
-		line("  the contents of the lost %s of the metadata: recent changes to topics, members and moves", api.Plural(gone, "entry", "entries"))
+		line("  what the %s of the metadata said that are lost: topics, members and moves of the last while", api.Plural(gone, "entry", "entries"))
 	}
 	if unsure > 0 {
-		line("  whether the entries that are kept but not known to be committed were acknowledged: %s. They now count as committed", api.Plural(unsure, "entry", "entries"))
+		line("  whether what is kept without being known to be committed was acknowledged: %s. From now on it counts", api.Plural(unsure, "entry", "entries"))
 	}
 	var join []string
 	for _, n := range p.Nodes {
 		join = append(join, n.Addr)
 	}
 	line("\nThe cluster grows back with nodes on empty directories, new ones or the lost ones under their names:\n  node -name NAME -join %s -advertise ITS_ADDRESS -http ...", strings.Join(join, ","))
-	line("Without -join they join only if one of their -peers survived; otherwise they bootstrap a second, empty cluster.")
-	line("\nKeep the excluded machines off. Wipe their directories last, once you have checked the new cluster and need none of their data.\n")
+	line("Without -join they join only if one of their -peers goes on; else they found a second, empty cluster.")
+	line("\nThe others must not meet these nodes: keep their machines off. Destroy their directories last, when the new cluster was looked at and nothing of them is needed.\n")
 }

@@ -20,15 +20,15 @@ import (
 )
 
 const statusAbout = `
-Status queries the given nodes, and those that they name, and shows each group's
-leader and how many records each replica is behind. The metadata is a group like
-each partition. A partition is unreachable if no responding node has a replica, and
-lost if a forced recovery left none. In a busy cluster, the numbers are from
-slightly different moments. If the nodes belong to different clusters, it lists them
-by cluster and exits with status 1.
+Status asks the given nodes, and those that they name, and shows who leads what
+and how many records each replica is behind. A partition of which no node that
+answers has a replica is unreachable; one of which a forced recovery left none is
+lost. The metadata is a group like each partition. Numbers of a busy cluster are a moment apart.
+Nodes of several clusters are not shown as one: it says which node is of which, and the
+exit status is 1.
 `
 
-// patience is how long one node may take to return its status.
+// patience is how long one node may take to answer about itself.
 const patience = 2 * time.Second
 
 func runStatus(ctx context.Context, args []string, io console) error {
@@ -46,7 +46,7 @@ func runStatus(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// nodeView is a node's status, or the error from requesting it.
+// nodeView is what a node says of itself, or why it says nothing.
 type nodeView struct {
 	api.StatusAnswer
 	http string
@@ -60,8 +60,8 @@ type view struct {
 	nodes  map[string]*nodeView // by HTTP address
 }
 
-// ask queries all nodes with known addresses, until no new ones appear. If none responds, it
-// returns the first error.
+// ask asks all nodes whose addresses are known, until no new ones turn up. The
+// error is that of the first one, if none answers.
 func (v *view) ask(ctx context.Context) error {
 	var first error
 	answered := false
@@ -87,7 +87,7 @@ func (v *view) ask(ctx context.Context) error {
 	return nil
 }
 
-// askAll queries nodes concurrently.
+// askAll asks nodes at the same time.
 func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 	ctx, cancel := context.WithTimeout(ctx, min(patience, v.client.Timeout))
 	defer cancel()
@@ -104,7 +104,8 @@ func (v *view) askAll(ctx context.Context, addrs []string) []*nodeView {
 	return fresh
 }
 
-// ofOneCluster returns an error if the nodes that respond belong to different clusters.
+// ofOneCluster refuses addresses of nodes that are of several clusters. Who does not
+// answer is none of them.
 func ofOneCluster(c *client.Client, ctx context.Context) error {
 	if len(c.Addrs) < 2 {
 		return nil
@@ -114,15 +115,15 @@ func ofOneCluster(c *client.Client, ctx context.Context) error {
 	return v.mixed()
 }
 
-// clusterView is a set of nodes of one cluster.
+// clusterView is some nodes that are of one cluster.
 type clusterView struct {
 	id    string
 	plans map[uint64]string // of its forced recoveries, by epoch
 	nodes []string
 }
 
-// has reports whether a node may belong to the cluster. A node that knows fewer recoveries only
-// lags, but an epoch has exactly one plan.
+// has reports whether a node may be of the cluster: who knows of fewer recoveries only
+// lags, but one epoch was begun by one plan.
 func (c *clusterView) has(n *nodeView) bool {
 	for _, r := range n.Recoveries {
 		if plan, ok := c.plans[r.Epoch]; ok && plan != r.Plan {
@@ -141,14 +142,14 @@ func (c *clusterView) String() string {
 	return text + ": " + strings.Join(c.nodes, ", ")
 }
 
-// mixed returns an error that lists the responding nodes by cluster, if there are several.
-// After a forced recovery, two clusters may have the same ID but different plans.
+// mixed says that the nodes that answered are of several clusters, and which of which.
+// After a forced recovery two clusters may have one id, and each its own plan.
 func (v *view) mixed() error {
 	var all []*clusterView
 	for _, addr := range slices.Sorted(maps.Keys(v.nodes)) {
 		n := v.nodes[addr]
 		if n.err != nil || n.ID == 0 {
-			continue // it did not respond, or is not in a cluster yet
+			continue // it says nothing, or is in none yet
 		}
 		i := slices.IndexFunc(all, func(c *clusterView) bool { return c.has(n) })
 		if i < 0 {
@@ -162,14 +163,14 @@ func (v *view) mixed() error {
 	if len(all) < 2 {
 		return nil
 	}
-	text := fmt.Sprintf("these nodes are of %d clusters. Either the addresses are wrong or one cluster must be abandoned: query the nodes of only one", len(all))
+	text := fmt.Sprintf("these nodes are of %d clusters. One has to be given up, or the addresses are not what was meant: ask the nodes of one alone", len(all))
 	for _, c := range all {
 		text += "\n  " + c.String()
 	}
 	return errors.New(text)
 }
 
-// names returns the sorted names of all nodes that any node lists.
+// names are the nodes' names: of all that are listed anywhere, in order.
 func (v *view) names() []string {
 	all := map[string]bool{}
 	for _, n := range v.nodes {
@@ -183,7 +184,7 @@ func (v *view) names() []string {
 	return slices.Sorted(maps.Keys(all))
 }
 
-// node returns the status of the named node, or nil.
+// node is what the node of a name says, or nil.
 func (v *view) node(name string) *nodeView {
 	for _, n := range v.nodes {
 		if n.err == nil && n.Name == name {
@@ -193,7 +194,7 @@ func (v *view) node(name string) *nodeView {
 	return nil
 }
 
-// silence returns why a node's status is unknown.
+// silence is why nothing is known of a node.
 func (v *view) silence(name string) string {
 	for _, n := range v.nodes {
 		for _, m := range n.Members {
@@ -228,19 +229,19 @@ func (v *view) print(out io.Writer) error {
 	return v.printGroups(out)
 }
 
-// groupView is a raft group with each node's report on its replica.
+// groupView is a group with what each node says of its replica.
 type groupView struct {
 	topic     string
 	partition uint32
-	leader    string // of the highest known term; empty if none
+	leader    string // of the highest term that anybody knows; empty: none
 	term      uint64
-	start     int64 // highest start offset that any replica reports
+	start     int64 // highest that anybody says: what is below is gone
 	watermark int64
 	on        map[string]api.GroupAnswer // by the node's name
-	known     api.PartitionInfo          // the partition's placement, from the responding nodes
+	known     api.PartitionInfo          // of a partition, as the nodes that answer know it
 }
 
-// led returns the leader, or why none is known.
+// led is who leads, or why nobody is known to.
 func (g *groupView) led() string {
 	switch {
 	case g.known.Lost:
@@ -251,22 +252,22 @@ func (g *groupView) led() string {
 	return cmp.Or(g.leader, "none")
 }
 
-// note returns advice for a group without a leader, or "".
+// note says what helps a partition without a leader, "" if it has one.
 func (g *groupView) note() string {
 	switch led := g.led(); {
 	case led == "lost":
 		return "is lost: a forced recovery left no replica of it; copy the other partitions of its topic elsewhere, then delete it"
 	case led == "unreachable":
-		return "is unreachable: it is on " + strings.Join(g.known.On, ", ") + ", and none of them answers; start their nodes, or if they are permanently lost, see `cluster recover -h`"
+		return "is unreachable: it is on " + strings.Join(g.known.On, ", ") + ", and none of them answers; start their nodes, or if they are lost for good see `cluster recover -h`"
 	case led == "none" && g.topic == "":
 		return "has no leader: nothing of the cluster can be changed. " + unledHint
 	case led == "none":
-		return "has no leader: it needs a majority of its replicas; start their nodes, or if they are permanently lost, see `cluster recover -h`"
+		return "has no leader: it needs a majority of its replicas; start their nodes, or if they are lost for good see `cluster recover -h`"
 	}
 	return ""
 }
 
-// newest returns the status of the node with the newest metadata.
+// newest is what the node says whose metadata are newest.
 func (v *view) newest() (a api.StatusAnswer) {
 	newest := int64(-1)
 	for _, n := range v.nodes {
@@ -310,7 +311,7 @@ func (v *view) groups() []*groupView {
 func (v *view) printGroups(out io.Writer) error {
 	groups, names := v.groups(), v.names()
 	if len(groups) == 0 {
-		return nil // no cluster yet; the nodes' readiness gives the reason
+		return nil // no cluster yet; the nodes' readiness said why
 	}
 	if id := v.newest().ClusterID; id != "" {
 		fmt.Fprintf(out, "cluster %s\n", id)
@@ -349,11 +350,11 @@ func (v *view) printGroups(out io.Writer) error {
 	return nil
 }
 
-// cell describes the role and lag of a node's replica.
+// cell is what a node's replica does, and how far it is behind.
 func (v *view) cell(g *groupView, node string) string {
 	r, ok := g.on[node]
 	behind := g.watermark - r.HighWatermark
-	if r.Role == "observer" { // to a user, an observer is a node that never votes
+	if r.Role == "observer" { // raft's word; to a user that is a node that never votes
 		r.Role = "learner"
 	}
 	switch {
@@ -375,10 +376,10 @@ func (v *view) cell(g *groupView, node string) string {
 	return r.Role
 }
 
-// isLeader reports whether a role's name is that of a leader.
+// isLeader reads a role that travelled as a word.
 func isLeader(role string) bool { return strings.HasPrefix(role, "leader-") }
 
-// printLeaving prints the next step of a decommission and what blocks it.
+// printLeaving says of a member that it leaves, and for what that waits.
 func printLeaving(l *api.LeavingInfo, out io.Writer) {
 	if l.Next != "" {
 		fmt.Fprintf(out, "%s leaves; next: %s\n", l.Name, l.Next)

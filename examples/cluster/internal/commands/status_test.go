@@ -52,8 +52,8 @@ lines/0   a            2     0      7    leader     ?  -
 lines/1   none         5     0      7    candidate  -  ?
 lines/2   unreachable  0     0      0    -          ?  ?
 lines/3   lost         0     0      0    -          -  -
-lines/1 has no leader: it needs a majority of its replicas; start their nodes, or if they are permanently lost, see `+"`cluster recover -h`"+`
-lines/2 is unreachable: it is on b, c, and none of them answers; start their nodes, or if they are permanently lost, see `+"`cluster recover -h`"+`
+lines/1 has no leader: it needs a majority of its replicas; start their nodes, or if they are lost for good see `+"`cluster recover -h`"+`
+lines/2 is unreachable: it is on b, c, and none of them answers; start their nodes, or if they are lost for good see `+"`cluster recover -h`"+`
 lines/3 is lost: a forced recovery left no replica of it; copy the other partitions of its topic elsewhere, then delete it
 b leaves; next: move its partitions
 b waits to leave: add a node
@@ -85,7 +85,7 @@ func TestStatusOfTwoClusters(t *testing.T) {
 	require.NoError(t, v.mixed())
 	add("d", "1d", "q1")
 	add("e", "2e")
-	require.EqualError(t, v.mixed(), `these nodes are of 3 clusters. Either the addresses are wrong or one cluster must be abandoned: query the nodes of only one
+	require.EqualError(t, v.mixed(), `these nodes are of 3 clusters. One has to be given up, or the addresses are not what was meant: ask the nodes of one alone
   cluster 1d, recovered to epoch 2 by plan p2: a (a:2), b (b:2), c (c:2)
   cluster 1d, recovered to epoch 1 by plan q1: d (d:2)
   cluster 2e: e (e:2)`)

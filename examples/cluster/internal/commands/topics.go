@@ -45,16 +45,16 @@ func runCreate(ctx context.Context, args []string, io console) error {
 	})
 }
 
-// keepFlags defines the retention flags.
+// keepFlags are those that say what a topic keeps.
 func keepFlags(f *flags) func() api.KeepRequest {
 	age := f.Duration("keep-age", 0, "remove records that were appended longer ago than this `duration`, such as 7d; 0: none")
-	bytes := f.bytes("keep-bytes", "remove the oldest records of a partition beyond this `size`, such as 10GB; 0: none")
+	bytes := f.bytes("keep-bytes", "remove the oldest records of a partition as long as this `size` stays, such as 10GB; 0: none")
 	return func() api.KeepRequest { return api.Keeps(stele.Retention{Age: *age, Bytes: *bytes}) }
 }
 
 const retainAbout = `
-Retain sets a topic's retention limits. Without -keep-age and -keep-bytes the topic
-keeps everything. Excess records are permanently removed within seconds.
+Retain changes what a topic keeps; without -keep-age and -keep-bytes that is
+everything. Whole segments go, within some seconds, and do not come back.
 `
 
 func runRetain(ctx context.Context, args []string, io console) error {
@@ -72,7 +72,7 @@ func runRetain(ctx context.Context, args []string, io console) error {
 
 func runDelete(ctx context.Context, args []string, io console) error {
 	f := newFlags("delete", deleteAbout, io)
-	grace := f.Duration("grace", 0, "`duration` for which the topic can be undeleted, such as 7d; 0: delete it permanently (default the node's -delete-grace)")
+	grace := f.Duration("grace", 0, "keep it so that it can be brought back for this `duration`, such as 7d; 0: delete it for good. Without this flag the node's -delete-grace counts")
 	return f.askTopic(args, func(c *client.Client, topic string) error {
 		q := url.Values{}
 		if f.given("grace") {
@@ -81,13 +81,13 @@ func runDelete(ctx context.Context, args []string, io console) error {
 		if err := c.CallJSON(ctx, http.MethodDelete, client.TopicPath(topic, ""), q, nil, nil); err != nil {
 			return err
 		}
-		var t api.TopicAnswer // requested because the grace period may be the node's default
+		var t api.TopicAnswer // is asked for, as the grace may be the node's
 		back := ""
 		switch err := c.CallJSON(ctx, http.MethodGet, client.TopicPath(topic, ""), nil, nil, &t); {
 		case t.Until != "":
-			back = fmt.Sprintf("; until %s `cluster undelete -topic %s` restores it", t.Until, topic)
+			back = fmt.Sprintf("; until %s `cluster undelete -topic %s` brings it back", t.Until, topic)
 		case err != nil && client.RemoteOutcome(err) != stele.OutcomeRefused:
-			back = "; `cluster topics` shows whether it can be undeleted"
+			back = "; `cluster topics` says whether it can be brought back"
 		}
 		fmt.Fprintf(io.out, "deleted %s%s\n", topic, back)
 		return nil
@@ -95,13 +95,13 @@ func runDelete(ctx context.Context, args []string, io console) error {
 }
 
 const deleteAbout = `
-Delete deletes a topic. When it returns, nothing more is appended to the topic. With
-a grace period the topic keeps its name and records until the period ends, and
-undelete can restore it. Deleting it again without one takes effect at once.
+Delete ends a topic. When it returns, nothing is ever appended to it again. With a
+grace it keeps its name and its records until that is over, and undelete brings it
+back; to delete it again without one ends that at once.
 `
 
 func runUndelete(ctx context.Context, args []string, io console) error {
-	f := newFlags("undelete", "Undelete restores a deleted topic, with its records, during the grace period.", io)
+	f := newFlags("undelete", "Undelete brings back a topic that was deleted with a grace, as it was.", io)
 	return f.askTopic(args, func(c *client.Client, topic string) error {
 		var t api.UndeleteAnswer
 		if err := c.CallJSON(ctx, http.MethodPost, client.TopicPath(topic, "/undelete"), nil, nil, &t); err != nil {

@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// comparison is the result of comparing the replicas of one partition.
+// comparison is what the replicas of one partition have in common.
 type comparison struct {
 	Topic       string             `json:"topic"`
 	Partition   uint32             `json:"partition"`
 	Incarnation string             `json:"incarnation"`
 	Replicas    []*comparedReplica `json:"replicas"`
-	End         int64              `json:"end"` // the highest of their high watermarks
+	End         int64              `json:"end"` // the highest watermark that any of them has
 	Result      string             `json:"result"`
 	// Why it was not compared, or what was left out.
 	Why string `json:"why,omitempty"`
@@ -21,8 +21,8 @@ type comparison struct {
 
 // Results of a comparison.
 const (
-	// resultEqual: all replicas have the same records up to their own ends, and at least two
-	// have records. Lag is not corruption.
+	// resultEqual: all replicas have the same records, each as far as it goes,
+	// and at least two have any. One that lags is no damage.
 	ResultEqual     = "equal"
 	resultDifferent = "different"
 	// resultPartly: the same records, as far as they could be read, and one could
@@ -31,13 +31,13 @@ const (
 	resultNotCompared = "not compared"
 )
 
-// comparedReplica is a replica compared with the longest one of its partition.
+// comparedReplica is a replica beside the longest one of its partition.
 type comparedReplica struct {
 	Dir           string `json:"dir"`
 	Start         int64  `json:"start_offset"`
 	HighWatermark int64  `json:"high_watermark"`  // up to which it was read, and compared
 	Broken        string `json:"error,omitempty"` // why it was not read to its end
-	Same          bool   `json:"same"`            // equal to the longest one, up to its own high watermark
+	Same          bool   `json:"same"`            // as the longest one, up to its high watermark
 }
 
 type placeKey struct {
@@ -84,7 +84,7 @@ func compareGroups(groups []*group) *comparison {
 		if g.Broken != "" {
 			broken++
 		}
-		if g.HighWatermark == 0 { // it has no records, so its start offset does not matter
+		if g.HighWatermark == 0 { // it has none of the records, wherever they begin
 			continue
 		}
 		begun++
@@ -118,8 +118,8 @@ func compareGroups(groups []*group) *comparison {
 	return c
 }
 
-// sumAt returns the hash of the records below an offset. It reports false if no entry of this
-// replica ends there, which means that it differs from a replica in which one does.
+// sumAt is the hash of the records below an offset; false if no entry of this
+// replica ends there, though one of another does: then they differ.
 func (g *group) sumAt(next int64) (digest, bool) {
 	if next == g.Start {
 		return newRecordHash().sum(), true
@@ -131,7 +131,7 @@ func (g *group) sumAt(next int64) (digest, bool) {
 	return g.states[i].sum, true
 }
 
-// text describes a comparison that is noteworthy.
+// text says what is worth saying of a comparison.
 func (c *comparison) text() string {
 	switch {
 	case c.Result == resultDifferent:
@@ -143,7 +143,7 @@ func (c *comparison) text() string {
 	case c.Even():
 		return ""
 	}
-	return "equal, each up to its own end: " + c.ends()
+	return "equal, each as far as it goes: " + c.ends()
 }
 
 func (c *comparison) ends() string {
@@ -164,8 +164,8 @@ func (c *comparison) brokenEnds() string {
 	return strings.Join(ends, ", ")
 }
 
-// differences names the replicas that differ from the longest one, which may itself be the
-// wrong one.
+// differences names the replicas that are not as the longest one, which may be
+// the wrong one itself.
 func (c *comparison) differences() string {
 	var as, others []string
 	for _, r := range c.Replicas {
@@ -178,7 +178,7 @@ func (c *comparison) differences() string {
 	return fmt.Sprintf("%s from %s", strings.Join(others, ", "), strings.Join(as, " and "))
 }
 
-// Even reports whether no replica is ahead of another.
+// Even reports whether no replica knows more than another.
 func (c *comparison) Even() bool {
 	for _, r := range c.Replicas {
 		if r.HighWatermark != c.End {
@@ -188,13 +188,14 @@ func (c *comparison) Even() bool {
 	return true
 }
 
-// Summary counts the partitions by result. Only those that were compared count as equal.
+// Summary counts the partitions by result. It claims equality of those only that
+// were compared.
 func (all *Inspection) Summary() string {
 	by := map[string]int{}
 	for _, c := range all.Compared {
 		by[c.Result]++
 	}
-	text := fmt.Sprintf("%d of %d partitions are equal on all replicas given, each up to its own end", by[ResultEqual], len(all.Compared))
+	text := fmt.Sprintf("%d of %d partitions are equal on all replicas given, each as far as it goes", by[ResultEqual], len(all.Compared))
 	for _, of := range []struct{ result, text string }{
 		{resultDifferent, "different"},
 		{resultPartly, "compared only in part"},

@@ -5,8 +5,7 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// attachment holds the state that decides whether a child topic appends a batch from its
-// parent.
+// attachment is what decides whether a child topic appends a batch from its parent.
 type attachment struct {
 	revision, epoch uint64
 	open            bool

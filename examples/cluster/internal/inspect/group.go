@@ -14,12 +14,12 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// groupScan reads one replica: the frames of its log, then the entries that are only in the
-// journal.
+// groupScan reads one replica: the frames of its log, and behind them what only
+// the journal has.
 type groupScan struct {
 	*group
 	st      storage.ReplicaState
-	replay  *replay // nil for the metadata, and for a log whose first entries were trimmed
+	replay  *replay // nil: of the metadata, or of a log that begins later than its partition
 	hash    *recordHash
 	reached storage.Index // of the last entry that was read
 	begun   bool          // Start is known
@@ -47,7 +47,7 @@ func inspectGroup(off *storage.Offline, st storage.ReplicaState) (*group, error)
 // firstIndex is the index above which the entries of a partition begin.
 const firstIndex = 1
 
-// readFrames reads the log's files.
+// readFrames reads what is in the files.
 func (s *groupScan) readFrames(off *storage.Offline) error {
 	if s.Topic != "" && s.replay == nil {
 		if err := s.readSurvivors(off); err != nil {
@@ -68,7 +68,7 @@ func (s *groupScan) readFrames(off *storage.Offline) error {
 	return nil
 }
 
-// frame processes a frame with valid checksums.
+// frame takes a frame, whose checksums are right.
 func (s *groupScan) frame(f *storage.FrameView) error {
 	s.Entries++
 	s.reached = f.Index
@@ -88,7 +88,7 @@ func (s *groupScan) frame(f *storage.FrameView) error {
 	return s.records(verdict, b, base)
 }
 
-// records processes the result of applying an entry.
+// records takes what an entry has decided to be.
 func (s *groupScan) records(verdict storage.Verdict, b topic.Batch, base storage.Offset) error {
 	if s.Topic == "" || verdict != storage.VerdictData {
 		return nil
@@ -102,8 +102,8 @@ func (s *groupScan) records(verdict storage.Verdict, b topic.Batch, base storage
 	return err
 }
 
-// readTail reads the entries that are only in the journal. Up to the commit index, they count
-// like those in the log.
+// readTail reads what only the journal has: up to the commit it is as good as
+// the rest.
 func (s *groupScan) readTail() error {
 	for _, e := range s.st.Tail {
 		switch {
@@ -146,9 +146,10 @@ func (g *group) setPlace(st storage.ReplicaState) (incarnation storage.Incarnati
 	return incarnation
 }
 
-// recordHash is a running hash of records. It covers each record's offset, timestamp in Unix
-// ms, key, value, number of headers, and each header's key and value. Integers have 8 bytes and
-// are little-endian. A byte string is its length and its bytes; null has the length 2^64-1.
+// recordHash is a running hash of records. Of each it takes, as integers of 8
+// bytes, little-endian: offset, timestamp in ms since 1970 UTC, then key, value,
+// number of headers, and key and value of each header. A byte string is its
+// length and its bytes; null has the length 2^64-1.
 type recordHash struct {
 	hash  hash.Hash
 	count uint64
@@ -177,7 +178,7 @@ func (h *recordHash) bytes(b []byte) {
 	h.buf = append(h.buf, b...)
 }
 
-// batch hashes the records of a batch with the given base offset.
+// batch takes the records of a batch that has the base offset.
 func (h *recordHash) batch(b topic.Batch, base storage.Offset) error {
 	for h.it.Reset(b); h.it.Next(); {
 		r := h.it.Record()

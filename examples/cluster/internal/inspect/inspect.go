@@ -13,11 +13,11 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Inspection holds the results of inspect.
+// Inspection is all that inspect found.
 type Inspection struct {
 	Directories []*directory  `json:"directories"`
 	Compared    []*comparison `json:"compared,omitempty"` // of several directories
-	Damaged     bool          `json:"damaged"`            // corruption was found, or replicas differ
+	Damaged     bool          `json:"damaged"`            // or different
 	Unread      bool          `json:"unread"`             // something could not be read
 }
 
@@ -30,8 +30,8 @@ type directory struct {
 	Groups      []*group     `json:"groups"`
 	Topics      []topicDir   `json:"topics"`
 	Quarantined []quarantine `json:"quarantined"`
-	Damage      []string     `json:"damage"`                // each corruption and its location
-	CannotRead  []string     `json:"cannot_read,omitempty"` // what could not be read, and why; this is not corruption
+	Damage      []string     `json:"damage"`                // what is wrong and where; empty: nothing
+	CannotRead  []string     `json:"cannot_read,omitempty"` // what was not read, and why: that is no damage
 }
 
 type identity struct {
@@ -41,14 +41,14 @@ type identity struct {
 	Node      uint64 `json:"node"` // 0: not part of a cluster yet
 	Nonce     string `json:"nonce"`
 	Epoch     uint64 `json:"recovery_epoch"`
-	Recovery  string `json:"recovery,omitempty"` // the action that a pending recovery needs, if any
+	Recovery  string `json:"recovery,omitempty"` // what is to be done about one; empty: nothing
 }
 
 // table is a copy of the checkpoint table.
 type table struct {
 	File       string `json:"file"`
 	Generation uint64 `json:"generation"`     // of the journal, where replay begins
-	Torn       string `json:"torn,omitempty"` // why this copy is incomplete; the other one is then used
+	Torn       string `json:"torn,omitempty"` // why it is not whole; the other one is, so that it is not needed
 }
 
 // journal is a file of the journal.
@@ -78,31 +78,34 @@ type group struct {
 	Group       uint64    `json:"group"`
 	Replica     uint64    `json:"replica"`
 	Dir         string    `json:"dir"`
-	SetAside    bool      `json:"set_aside,omitempty"` // detached, because its topic was deleted, it moved, or a forced recovery excluded it
+	SetAside    bool      `json:"set_aside,omitempty"` // of no use any more: its topic was deleted, it moved, or a forced recovery ended it
 	Segments    []segment `json:"segments"`
 
 	Term   uint64 `json:"term"`
 	Commit uint64 `json:"commit"` // index of the last entry that this replica knows to be committed
 
-	// Entries counts the entries up to Commit. The last JournalOnly of them are missing from
-	// the log's files or incomplete there, as after a crash; the node would rewrite them from
-	// the journal. Unjudged counts those whose result cannot be recomputed because the log's
-	// first entries were trimmed; their records are not counted. Tail counts the journal's
-	// entries after Commit, which are durable here but not known to be committed, and
-	// TailRecords their records.
+	// Entries are all up to Commit. The last ones of them, JournalOnly many, are
+	// not in the files of the log yet, or not whole there, as after a crash: the
+	// node would write them again from the journal. Unjudged ones of those are in
+	// a log that does not begin with the partition's first entry, so that what
+	// became of them cannot be decided here: their records are not counted. Tail
+	// are those behind Commit, which the journal holds: they are durable, and who
+	// knows whether the others have them; TailRecords is how many records they are
+	// if they count.
 	Entries     uint64 `json:"entries"`
 	JournalOnly uint64 `json:"journal_only_entries"`
 	Unjudged    uint64 `json:"unjudged_entries,omitempty"`
 	Tail        uint64 `json:"tail_entries"`
 	TailRecords uint64 `json:"tail_records"`
 
-	// In a compacted log, the records below CompactedBelow are those kept by the pass that
-	// began at entry Compaction.
+	// In a compacted log, the records below CompactedBelow are the survivors of the
+	// pass that began at entry Compaction.
 	Compaction     uint64 `json:"compaction_entry,omitempty"`
 	CompactedBelow int64  `json:"compacted_below,omitempty"`
 
-	// The committed records have the offsets [Start, HighWatermark). Those below Proven are in
-	// files that the checkpoint table records as synced.
+	// The records up to Commit are those of offsets Start to before HighWatermark,
+	// of which those before Proven are in files that the checkpoint table vouches
+	// for.
 	Start         int64  `json:"start_offset"`
 	Proven        int64  `json:"proven_offset"`
 	HighWatermark int64  `json:"high_watermark"`
@@ -110,7 +113,7 @@ type group struct {
 	SHA256        string `json:"sha256"`          // of the records in order: see recordHash
 	Broken        string `json:"error,omitempty"` // why it was not read to its end
 
-	states []recordState // after each entry with records, for comparisons
+	states []recordState // behind each entry with records, to compare
 }
 
 // segment is a file of a log.
@@ -125,7 +128,7 @@ type recordState struct {
 	sum  digest
 }
 
-// Name returns a readable name of the group.
+// Name is a group's name for people.
 func (g *group) Name() string {
 	if g.Topic == "" {
 		return "metadata"
@@ -156,7 +159,7 @@ func Dir(dir string) *directory {
 	if err := id.Unfinished(dir); err != nil {
 		d.Identity.Recovery = err.Error()
 	} else if id.Fenced != 0 {
-		d.Identity.Recovery = fmt.Sprintf("its node was fenced: the cluster continued without it in recovery epoch %d", id.Fenced)
+		d.Identity.Recovery = fmt.Sprintf("its node was fenced: the cluster went on without it in recovery epoch %d", id.Fenced)
 	}
 	for _, t := range off.Tables {
 		line := table{File: t.Path, Generation: t.Generation}
@@ -188,8 +191,8 @@ func Dir(dir string) *directory {
 	return d
 }
 
-// note records an error, if any, once. It counts as corruption unless the data was unreadable
-// or is from a newer release.
+// note notes what is wrong, if anything is, once: damage, unless the bytes could
+// not be looked at, or are of a newer release.
 func (d *directory) note(err error) {
 	var newer *storage.FormatError
 	switch {
@@ -201,15 +204,15 @@ func (d *directory) note(err error) {
 	}
 }
 
-// unread records, once, that something could not be read.
+// unread notes what was not read, once.
 func (d *directory) unread(err error) {
 	if !slices.Contains(d.CannotRead, err.Error()) {
 		d.CannotRead = append(d.CannotRead, err.Error())
 	}
 }
 
-// IsNodeDir returns an error unless a path is a node's data directory. A directory with any of
-// the files that every node has counts as one that has lost the others.
+// IsNodeDir is why there is nothing in a path to judge. A directory that has any
+// of what every node's has is a node's, and what it lacks was lost.
 func IsNodeDir(dir string) error {
 	if _, err := os.ReadDir(dir); err != nil {
 		return err
@@ -219,15 +222,15 @@ func IsNodeDir(dir string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s is not a node's directory: it has no FORMAT, IDENTITY and journal", dir)
+	return fmt.Errorf("%s is no directory of a node: it has no FORMAT, IDENTITY and journal", dir)
 }
 
-// LockStopped locks a directory, so that its node cannot start. It fails if the node is
-// running, and creates no lock file.
+// LockStopped keeps a node from being started meanwhile. It refuses a directory
+// whose node runs, and makes no file where there is none.
 func LockStopped(dir string) (unlock func(), err error) {
 	disk, name := storage.DiskFS(), filepath.Join(dir, "LOCK")
 	if _, err := disk.Stat(name); err != nil {
-		return func() {}, nil // perhaps a copy; reading it reports what is missing
+		return func() {}, nil // perhaps a copy; what is missing is told by reading
 	}
 	lock, err := disk.Lock(name)
 	switch {
@@ -239,8 +242,8 @@ func LockStopped(dir string) (unlock func(), err error) {
 	return func() { _ = lock.Close() }, nil
 }
 
-// filesOf lists the files of a log, which are in a subdirectory if it was copied from another
-// node. Read errors are reported elsewhere.
+// filesOf lists the files of a log, which are in a directory below if it was
+// copied from another node; what cannot be read is told elsewhere.
 func filesOf(dir string) []segment {
 	files := []segment{}
 	_ = filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {

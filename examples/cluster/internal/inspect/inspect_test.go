@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/storage"
 )
 
-// Replicas that know different amounts are equal, each up to its own end; ones
+// Replicas that know different amounts are equal, each as far as it goes; ones
 // with different records are not; and nothing is said to be equal that was not
 // compared.
 func TestCompare(t *testing.T) {
@@ -35,12 +35,12 @@ func TestCompare(t *testing.T) {
 		{[]*group{replica(short...), replica(short...)}, 5, ResultEqual, ""},
 		{[]*group{replica(), replica()}, 0, ResultEqual, ""},
 		{[]*group{replica(short...), replica(recordState{5, b})}, 5, resultDifferent, "DIFFERENT: 1 below offset 5 from 0"},
-		{[]*group{replica(long...), replica(short...)}, 9, ResultEqual, "equal, each up to its own end: 0 has [0, 9), 1 has [0, 5)"},
+		{[]*group{replica(long...), replica(short...)}, 9, ResultEqual, "equal, each as far as it goes: 0 has [0, 9), 1 has [0, 5)"},
 		{[]*group{replica(recordState{4, a}, recordState{9, b}), replica(short...)}, 9, resultDifferent, "DIFFERENT: 1 below offset 5 from 0"},
 		{[]*group{replica(short...)}, 5, resultNotCompared, "not compared: fewer than two replicas; 0 has [0, 5)"},
 		{[]*group{replica(short...), replica()}, 5, resultNotCompared, "not compared: only one replica has records; 0 has [0, 5), 1 has [0, 0)"},
 		// One that has nothing yet does not keep the others from being compared.
-		{[]*group{replica(long...), replica(long...), replica()}, 9, ResultEqual, "equal, each up to its own end"},
+		{[]*group{replica(long...), replica(long...), replica()}, 9, ResultEqual, "equal, each as far as it goes"},
 		{[]*group{replica(long...), replica(recordState{9, a}), replica()}, 9, resultDifferent, "DIFFERENT: 1 below offset 9 from 0 and 2"},
 		{[]*group{broken(replica()), replica(long...), replica(long...)}, 9, resultPartly, "compared only up to 0 of 9, as 0 cannot be read further"},
 		{[]*group{replica(long...), broken(replica(short...))}, 9, resultPartly, "compared only up to 5 of 9, as 1 cannot be read further"},

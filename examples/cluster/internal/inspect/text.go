@@ -7,7 +7,7 @@ import (
 	"text/tabwriter"
 )
 
-// Print writes the results as text.
+// Print tells a person what was found.
 func (all *Inspection) Print(out io.Writer) error {
 	for _, d := range all.Directories {
 		if err := d.print(out); err != nil {
@@ -58,7 +58,7 @@ func (d *directory) print(out io.Writer) error {
 		return err
 	}
 	if aside > 0 {
-		fmt.Fprintf(out, "  detached, because their topics were deleted, they moved to other nodes, or a forced recovery excluded them: %d\n", aside)
+		fmt.Fprintf(out, "  set aside, as their topics were deleted, they moved to other nodes, or a forced recovery ended them: %d\n", aside)
 	}
 	if len(d.Damage)+len(d.CannotRead) == 0 {
 		fmt.Fprintln(out, "  no damage")
@@ -72,7 +72,7 @@ func (d *directory) print(out io.Writer) error {
 	return nil
 }
 
-// printJournal prints the journal's generations and where replay begins.
+// printJournal tells which generations there are, and where replay begins.
 func (d *directory) printJournal(out io.Writer) {
 	for _, f := range d.Journal {
 		what := "free"
@@ -83,14 +83,14 @@ func (d *directory) printJournal(out io.Writer) {
 	}
 	for _, t := range d.Tables {
 		if t.Torn != "" {
-			fmt.Fprintf(out, "  %s: incomplete (%s), which a crash may cause; the other copy is intact\n", t.File, t.Torn)
+			fmt.Fprintf(out, "  %s: not whole (%s), as a crash may leave it; the other copy is\n", t.File, t.Torn)
 			continue
 		}
 		fmt.Fprintf(out, "  %s: replay begins at generation %d\n", t.File, t.Generation)
 	}
 }
 
-// remark describes anything unusual about a replica.
+// remark is what is unusual about a replica.
 func (g *group) remark() string {
 	var parts []string
 	if g.Compaction > 0 {
@@ -111,7 +111,7 @@ func (g *group) remark() string {
 	return strings.Join(parts, "; ")
 }
 
-// sizes formats the number and total size of files.
+// sizes sums up files.
 func sizes(files []segment) string {
 	total := int64(0)
 	for _, f := range files {
@@ -120,7 +120,7 @@ func sizes(files []segment) string {
 	return fmt.Sprintf("%d, %.1f MB", len(files), float64(total)/1e6)
 }
 
-// Verdict returns the reason for a nonzero exit status, if any.
+// Verdict is why the exit status is not 0.
 func (all *Inspection) Verdict() string {
 	damage, different, unread := 0, 0, 0
 	for _, d := range all.Directories {

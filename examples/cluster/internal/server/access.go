@@ -49,7 +49,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 }
 
 func hasToken(r *http.Request, want []byte) bool {
-	// Browsers cannot send a bearer token. They resend a password automatically, so only the
+	// Browsers cannot send a bearer token. They resend a password unasked, so only the
 	// read-only page accepts one.
 	if _, password, ok := r.BasicAuth(); ok && r.URL.Path == pagePath {
 		return subtle.ConstantTimeCompare([]byte(password), want) == 1

@@ -2,7 +2,7 @@ package server
 
 import "github.com/stelelog/stele"
 
-// Peer is an initial member, with the address of its HTTP API if known.
+// Peer is an initial member, and where its HTTP API is, if that is known.
 type Peer struct {
 	stele.Peer
 	HTTP string

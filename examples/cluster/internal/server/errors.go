@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// requestError rejects a request before it reaches the library.
+// requestError refuses a request that the library was not asked about.
 type requestError struct {
 	status  int
 	outcome stele.Outcome
@@ -23,7 +23,7 @@ func badRequest(format string, args ...any) error {
 	return &requestError{http.StatusBadRequest, stele.OutcomeRefused, fmt.Sprintf(format, args...)}
 }
 
-// outcomeOf returns an error's outcome.
+// outcomeOf is an error's outcome in one word.
 func outcomeOf(err error) stele.Outcome {
 	var request *requestError
 	if errors.As(err, &request) {
@@ -32,7 +32,7 @@ func outcomeOf(err error) stele.Outcome {
 	outcome := stele.OutcomeOf(err)
 	var fenced *stele.EpochFencedError
 	if outcome == stele.OutcomeRefused && errors.As(err, &fenced) {
-		return stele.OutcomeRetry // never on this node, but on one that the recovery included
+		return stele.OutcomeRetry // not here, ever: at a node that came along
 	}
 	return outcome
 }
@@ -45,7 +45,7 @@ func writeError(w http.ResponseWriter, err error) {
 	var stays *stele.ReclaimError
 	var restore *stele.RestoreError
 	var retired *stele.TopicRetiredError
-	status := http.StatusInternalServerError // the outcome is unknown
+	status := http.StatusInternalServerError // it may have happened
 	switch outcome := outcomeOf(err); {
 	case errors.As(err, &request):
 		status = request.status

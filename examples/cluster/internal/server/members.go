@@ -23,7 +23,7 @@ func (s *Server) members(ctx context.Context, _ *http.Request, p *params) (a api
 // allTopics includes the internal topics, whose replicas the status page counts too.
 func (s *Server) allTopics() []stele.Topic { return s.node.Internals().Status().Topics }
 
-// localMembers returns this node's view of the cluster.
+// localMembers is the cluster as this node knows it.
 func (s *Server) localMembers() api.ClusterAnswer {
 	st := s.node.Status()
 	known := stele.Cluster{ID: st.ClusterID, Leader: st.MetadataLeader, Members: s.node.Members(), Recoveries: st.Recoveries}
@@ -32,7 +32,7 @@ func (s *Server) localMembers() api.ClusterAnswer {
 	return a
 }
 
-// decommission starts a decommission, or reports on the one in progress.
+// decommission begins one, or looks at the one that is under way.
 func (s *Server) decommission(ctx context.Context, r *http.Request, p *params) (a api.DepartureAnswer, err error) {
 	opts := stele.DecommissionOptions{Force: p.flag("force"), WhenPossible: p.flag("when-possible")}
 	if p.err != nil {
@@ -45,7 +45,7 @@ func (s *Server) decommission(ctx context.Context, r *http.Request, p *params) (
 	return departureOf(d)
 }
 
-// planDecommission reports what a decommission would do.
+// planDecommission says what one would do.
 func (s *Server) planDecommission(ctx context.Context, r *http.Request, p *params) (a api.PlanAnswer, err error) {
 	opts := stele.DecommissionOptions{Force: p.flag("force")}
 	if p.err != nil {
@@ -75,7 +75,7 @@ func (s *Server) planStop(ctx context.Context, r *http.Request, _ *params) (api.
 	return a, err
 }
 
-// cancelDecommission cancels a decommission. It does nothing for a member that is not leaving.
+// cancelDecommission takes it back. A member that is not leaving stays.
 func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *params) (a api.DepartureAnswer, err error) {
 	name := r.PathValue("member")
 	m, err := s.newestLife(ctx, name)
@@ -85,7 +85,7 @@ func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *par
 	if !m.Liveness.Draining() {
 		return api.DepartureAnswer{Name: name, ID: uint64(m.Node), Departure: m.Liveness.Departure.String()}, nil
 	}
-	d, err := s.node.Decommission(ctx, name, stele.DecommissionOptions{}) // returns the one in progress
+	d, err := s.node.Decommission(ctx, name, stele.DecommissionOptions{}) // the one that is under way
 	if err != nil {
 		return a, err
 	}
@@ -95,26 +95,26 @@ func (s *Server) cancelDecommission(ctx context.Context, r *http.Request, _ *par
 	return departureOf(d)
 }
 
-// newestLife returns the newest member with a name. There can be several after the loss of a
-// disk.
+// newestLife is the member of a name; of several, as after the loss of a disk,
+// the newest.
 func (s *Server) newestLife(ctx context.Context, name string) (stele.Member, error) {
 	c, err := s.node.DescribeCluster(ctx)
 	if err != nil {
 		return stele.Member{}, err
 	}
-	for i := len(c.Members) - 1; i >= 0; i-- { // sorted by ID
+	for i := len(c.Members) - 1; i >= 0; i-- { // they are in the order of their ids
 		if c.Members[i].Name == name {
 			return c.Members[i], nil
 		}
 	}
-	_, err = s.node.PlanDecommission(ctx, name, stele.DecommissionOptions{}) // its error names a removed member
+	_, err = s.node.PlanDecommission(ctx, name, stele.DecommissionOptions{}) // it knows whether there was one
 	return stele.Member{}, err
 }
 
 func departureOf(d *stele.Decommission) (api.DepartureAnswer, error) {
 	at, err := d.Progress()
 	if err != nil {
-		return api.DepartureAnswer{}, fmt.Errorf("the decommission has started, but its progress is unknown: %w", err)
+		return api.DepartureAnswer{}, fmt.Errorf("it has begun; where it stands is not known: %w", err)
 	}
 	return api.DepartureAnswer{
 		Name: at.Name, ID: uint64(at.Node), Departure: at.Departure.String(),

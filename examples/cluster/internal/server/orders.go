@@ -19,7 +19,7 @@ func (s *Server) forget(ctx context.Context, r *http.Request, _ *params) (string
 	if err != nil || id == 0 {
 		return "", badRequest("replica %q: want a number above 0", text)
 	}
-	return "replica " + text + " was removed from the metadata group", s.node.Forget(ctx, stele.ReplicaID(id))
+	return "replica " + text + " is out of the metadata's group", s.node.Forget(ctx, stele.ReplicaID(id))
 }
 
 func (s *Server) transferMetadata(ctx context.Context, _ *http.Request, p *params) (string, error) {

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/textfile"
 )
 
-// readJSON strictly decodes a small body. An empty body leaves the zero value.
+// readJSON reads a small body strictly; none at all is the zero value.
 func readJSON(w http.ResponseWriter, r *http.Request, v any) error {
 	body, err := readAll(w, r, 64<<10)
 	if err != nil || len(body) == 0 {
@@ -31,8 +31,8 @@ func readJSON(w http.ResponseWriter, r *http.Request, v any) error {
 	return nil
 }
 
-// params are the parameters of a request. Unknown names are an error, so that a typo does not
-// go unnoticed.
+// params are the parameters of a request. Names that the request does not have
+// are an error, so that a mistyped one does not go unnoticed.
 type params struct {
 	values url.Values
 	err    error
@@ -64,7 +64,7 @@ func (p *params) fail(format string, args ...any) {
 	}
 }
 
-// number parses a parameter from 0 to most. It returns absent if there is none.
+// number is a parameter from 0 to most; absent if there is none.
 func (p *params) number(name string, most, absent int64) int64 {
 	s := p.values.Get(name)
 	if s == "" {
@@ -89,7 +89,7 @@ func (p *params) flag(name string) bool {
 	return v
 }
 
-// within returns the request's context, with its timeout.
+// within is the request's context, with its timeout.
 func (p *params) within(r *http.Request) (context.Context, context.CancelFunc) {
 	d := defaultTimeout
 	if s := p.values.Get("timeout"); s != "" {

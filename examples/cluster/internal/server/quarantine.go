@@ -23,7 +23,7 @@ func (s *Server) listQuarantine(ctx context.Context, _ *http.Request, _ *params)
 	return answer, err
 }
 
-// readQuarantined responds with records, in the format of consume.
+// readQuarantined answers records as consume does.
 func (s *Server) readQuarantined(w http.ResponseWriter, r *http.Request) error {
 	p := newParams(r, "partition", "replica", "from", "n")
 	from := stele.QuarantineSource{
@@ -46,7 +46,7 @@ func (s *Server) readQuarantined(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// quarantined writes up to limit records.
+// quarantined writes records, at most limit.
 func (o *recordWriter) quarantined(ctx context.Context, reader *topic.QuarantineReader, limit int64) error {
 	if limit == 0 {
 		return nil
@@ -63,8 +63,7 @@ func (o *recordWriter) quarantined(ctx context.Context, reader *topic.Quarantine
 	return nil
 }
 
-// restoreQuarantined responds with 200 and the progress if the topic was created, even after an
-// error.
+// restoreQuarantined answers 200 as soon as a topic is there, with how far it came.
 func (s *Server) restoreQuarantined(ctx context.Context, _ *http.Request, q api.RestoreRequest) (api.RestoreAnswer, error) {
 	done, err := s.node.RestoreQuarantined(ctx, stele.RestoreConfig{
 		Dirs: q.Dirs, Topic: q.Topic, Partial: q.Partial, Resume: q.Resume,

@@ -18,8 +18,9 @@ import (
 	"github.com/stelelog/stele/topic"
 )
 
-// produce appends the records of the body and reports the result of each. It writes nothing
-// until all have a result, so a truncated or missing response means unknown.
+// produce appends the records of the body, and says of each what became of it.
+// Nothing is written before all are answered, so an answer that is cut off, or
+// none, means unknown.
 func (s *Server) produce(w http.ResponseWriter, r *http.Request) error {
 	p := newParams(r, "partition", "key-separator", "acks")
 	acks, err := api.ParseAcks(p.values.Get("acks"))
@@ -42,7 +43,7 @@ func (s *Server) produce(w http.ResponseWriter, r *http.Request) error {
 		size = api.MaxBody
 	}
 	if !s.bodies.take(size) {
-		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "too many records are in flight on this node"}
+		return &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "too many records are on their way through this node"}
 	}
 	defer s.bodies.give(size)
 	body, err := readAll(w, r, api.MaxBody)
@@ -75,13 +76,13 @@ func (s *Server) produce(w http.ResponseWriter, r *http.Request) error {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	limitTime(w, r)
 	s.lastOfConnection(w)
-	_, _ = w.Write(encodeResults(results)) // the client may be gone
+	_, _ = w.Write(encodeResults(results)) // a client that went away needs no answer
 	return nil
 }
 
-// linesOf converts each line to a record. The text before the first separator is the key, and a
-// line without a separator has no key. A byte order mark, which may start each file that was
-// sent, is not part of a key.
+// linesOf makes a record of each line. What is before the first separator is
+// the key; a line without one, and all if there is no separator, has none. A byte order
+// mark, which starts each file that was sent, is no part of a key.
 func linesOf(body []byte, separator string) []stele.Record {
 	var records []stele.Record
 	for len(body) > 0 {
@@ -98,7 +99,7 @@ func linesOf(body []byte, separator string) []stele.Record {
 	return records
 }
 
-// byKey sends records to the partitions of their keys. Each has its own outcome.
+// byKey sends records where their keys belong. Each has an outcome of its own.
 func byKey(ctx context.Context, p *stele.Producer, name string, records []stele.Record) []api.Result {
 	results := make([]api.Result, len(records))
 	var wg sync.WaitGroup
@@ -113,9 +114,9 @@ func byKey(ctx context.Context, p *stele.Producer, name string, records []stele.
 	return results
 }
 
-// inBatches calls produce for one batch at a time, so that the records keep their order, a
-// batch stays in one partition, and each record has the outcome of its batch. It stops at the
-// first batch that fails.
+// inBatches calls produce for a batch after the other, so that the records keep
+// their order, a batch is in one partition, and each record has the outcome of
+// its batch. What is behind a batch that failed is not sent.
 func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Position, error)) []api.Result {
 	var results []api.Result
 	for len(records) > 0 {
@@ -126,7 +127,7 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 		}
 		n = max(n, 1)
 		for i := range n {
-			if err == nil || i < len(at) && at[i].Offset != topic.NoOffset { // part of it, if the topic's batches are smaller
+			if err == nil || i < len(at) && at[i].Offset != topic.NoOffset { // some of it, if the topic's batches are smaller
 				results = append(results, api.Result{At: at[i]})
 			} else {
 				results = append(results, api.Result{Err: err})
@@ -142,10 +143,10 @@ func inBatches(records []stele.Record, produce func([]stele.Record) ([]stele.Pos
 	return results
 }
 
-// explain adds likely causes, from this node's view of the topic's partitions, to the results
-// that timed out.
+// explain adds, to what ended because there was no more time, what this node
+// knows of the topic's partitions that may be why.
 func (s *Server) explain(results []api.Result, topic string) {
-	late := func(r api.Result) bool { // and does not already name a lost partition
+	late := func(r api.Result) bool { // and does not say itself what is lost
 		return errors.Is(r.Err, context.DeadlineExceeded) && !errors.Is(r.Err, stele.ErrPartitionLost)
 	}
 	if !slices.ContainsFunc(results, late) {
@@ -159,13 +160,14 @@ func (s *Server) explain(results []api.Result, topic string) {
 	}
 }
 
-// lostNote describes a lost partition and the remedy.
+// lostNote says of a lost partition what is to be done.
 func lostNote(at stele.TopicPartition) string {
 	return fmt.Sprintf("a forced recovery left no replica of %v: copy the other partitions of its topic elsewhere, then delete it", at)
 }
 
-// leaderless describes the local replicas of a topic that know no leader, usually for lack of a
-// majority. It returns "" if there are none.
+// leaderless says of which partitions of a topic a node sees no leader: without
+// a majority of its replicas a partition has none. Empty: it sees all that it
+// has a replica of.
 func leaderless(st stele.Status, topic string) string {
 	var without []string
 	for _, p := range st.Partitions {
@@ -187,10 +189,10 @@ func leaderless(st stele.Status, topic string) string {
 	if len(without) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("node %s knows no leader of %s: is a majority of the nodes up?", st.Name, strings.Join(without, ", "))
+	return fmt.Sprintf("node %s has no leader in view of %s: are a majority of the nodes up?", st.Name, strings.Join(without, ", "))
 }
 
-// notedError is an error with a likely cause.
+// notedError is an error and what else is known.
 type notedError struct {
 	error
 	note string
@@ -227,7 +229,7 @@ func encodeResults(results []api.Result) []byte {
 	return fmt.Appendf(b, "end %d\n", len(results))
 }
 
-// follows reports whether r is the nth result of a run that begins with first.
+// follows reports whether r is the n-th of a run that begins with first.
 func follows(r *api.Result, first api.Result, n int) bool {
 	if first.Err == nil && first.At.Offset == stele.NoOffset {
 		return r.Err == nil && r.At == first.At
@@ -238,8 +240,8 @@ func follows(r *api.Result, first api.Result, n int) bool {
 	return r.Err != nil && r.Err.Error() == first.Err.Error() && outcomeOf(r.Err) == outcomeOf(first.Err)
 }
 
-// consume writes one JSON object per record, and a last line with the offset at which to
-// continue.
+// consume writes records, one JSON object a line, and a last line that says
+// where to go on.
 func (s *Server) consume(w http.ResponseWriter, r *http.Request) error {
 	p := newParams(r, "partition", "from", "n", "follow")
 	tp := stele.TopicPartition{Topic: r.PathValue("topic"), Partition: uint32(p.number("partition", math.MaxUint32, 0))}
@@ -258,7 +260,7 @@ func (s *Server) consume(w http.ResponseWriter, r *http.Request) error {
 		return &requestError{http.StatusGone, stele.OutcomeRetry, lostNote(tp)}
 	}
 	end := stele.Offset(math.MaxInt64)
-	if !follow { // stop after the records acknowledged before the request
+	if !follow { // up to all that was acknowledged before
 		atEnd, err := s.node.NewReader(opening, tp, stele.FromEnd())
 		if err != nil {
 			return err
@@ -295,7 +297,7 @@ func (s *Server) sendRecords(w http.ResponseWriter, r *http.Request, partition u
 
 var errStopping = &requestError{http.StatusServiceUnavailable, stele.OutcomeRetry, "the node is stopping"}
 
-// recordWriter writes lines, and flushes them after each fetch.
+// recordWriter writes lines, and sends them on after each fetch.
 type recordWriter struct {
 	w         http.ResponseWriter
 	control   *http.ResponseController
@@ -303,11 +305,12 @@ type recordWriter struct {
 	buf       bytes.Buffer
 }
 
-// copy writes up to limit records from the reader's offset to end, and returns the next offset.
+// copy writes records from the reader's offset to end, at most limit, and
+// returns where it came to.
 func (o *recordWriter) copy(ctx context.Context, reader *stele.Reader, end stele.Offset, limit int64) (stele.Offset, error) {
 	next := reader.Offset()
 	for next < end && limit > 0 {
-		if err := o.flush(); err != nil { // also before the first wait, so that the client gets the header
+		if err := o.flush(); err != nil { // also before the first wait: the client learns that it is served
 			return next, err
 		}
 		view, err := reader.Fetch(ctx, 1<<20)
@@ -332,7 +335,7 @@ func (o *recordWriter) copy(ctx context.Context, reader *stele.Reader, end stele
 func (o *recordWriter) record(at stele.Offset, r *stele.Record) {
 	o.line(api.LineOf(o.partition, at, r))
 	if o.buf.Len() >= 64<<10 {
-		_ = o.send() // the next flush repeats an error
+		_ = o.send() // an error comes again with the next one
 	}
 }
 
@@ -358,7 +361,7 @@ func (o *recordWriter) flush() error {
 	return o.control.Flush()
 }
 
-// last writes the last line, unless the client is gone.
+// last writes the last line; a client that went away does not get it.
 func (o *recordWriter) last(next stele.Offset, err error) {
 	n := int64(next)
 	line := api.LastLine{Next: &n}

@@ -22,8 +22,8 @@ const (
 	maxBodies = 256 << 20 // of all produce requests together
 
 	bodyTimeout    = 30 * time.Second // to receive a request
-	writeTimeout   = 30 * time.Second // to send one piece of a response
-	defaultTimeout = 10 * time.Second // of a call without ?timeout=
+	writeTimeout   = 30 * time.Second // to take a piece of an answer
+	defaultTimeout = 10 * time.Second // of a call, if ?timeout= says nothing
 )
 
 // Server is the HTTP API of one node. Command cluster documents it.
@@ -31,7 +31,7 @@ type Server struct {
 	node     *stele.Node
 	config   *Config
 	http     *http.Server
-	life     context.Context // ends when the node begins to stop
+	life     context.Context // ends when the node is to stop
 	endLife  context.CancelFunc
 	bodies   budget
 	desk     desk
@@ -106,7 +106,7 @@ func New(node *stele.Node, config *Config, registry *prometheus.Registry) *Serve
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			limitTime(w, r)
 			s.lastOfConnection(w)
-			if pattern != "GET /ready" { // that handler reports the shutdown itself
+			if pattern != "GET /ready" { // which says that the node stops
 				if !s.desk.enter() {
 					writeError(w, errStopping)
 					return
@@ -144,7 +144,7 @@ func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
 	case "POST /topics/{topic}", "POST /topics/{topic}/records", "POST /topics/{topic}/put", "PUT /topics/{topic}/size", "PUT /topics/{topic}/retention", "POST /quarantine/restore":
 	case "POST /transactions", "POST /ingress", "POST /backup", "POST /restore":
 	default:
-		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete permanently.
+		// Ignoring the body of `curl -X DELETE -d grace=72h` would delete for good.
 		if readJSON(w, r, &struct{}{}) != nil {
 			return badRequest("%s takes no body: put parameters in the URL", r.Pattern)
 		}
@@ -156,18 +156,18 @@ func (s *Server) precheck(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// limitTime bounds how long a client may take to send a body and to receive a response.
-// Handlers that wait in between extend the second deadline.
+// limitTime bounds how long a client may take to send a body and to take an
+// answer. Handlers that wait in between move the second limit.
 func limitTime(w http.ResponseWriter, r *http.Request) {
 	control := http.NewResponseController(w)
-	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout)) // fails only on a broken connection
+	_ = control.SetWriteDeadline(time.Now().Add(writeTimeout)) // a connection that has no deadlines has broken
 	if r.ContentLength != 0 {
 		_ = control.SetReadDeadline(time.Now().Add(bodyTimeout))
 	}
 }
 
-// readAll reads a body of limited size. It then clears the read deadline, because the response
-// may take a long time.
+// readAll reads a body of at most so many bytes. Behind it nothing limits how
+// long the connection is silent: the answer may take its time.
 func readAll(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, most))
 	var large *http.MaxBytesError
@@ -181,7 +181,7 @@ func readAll(w http.ResponseWriter, r *http.Request, most int64) ([]byte, error)
 	return body, nil
 }
 
-// budget bounds the bytes that are held at the same time.
+// budget bounds bytes that are held at the same time.
 type budget struct {
 	sync.Mutex
 	left int64
@@ -203,8 +203,8 @@ func (b *budget) give(n int64) {
 	b.left += n
 }
 
-// theProducer returns the producer that all requests with these acks share, so that their
-// records are batched together.
+// theProducer is the one that all requests with these acks share, so that what they bring for
+// the same partition travels together.
 func (s *Server) theProducer(acks stele.Acks) (*stele.Producer, error) {
 	s.producer.Lock()
 	defer s.producer.Unlock()
@@ -221,7 +221,7 @@ func (s *Server) theProducer(acks stele.Acks) (*stele.Producer, error) {
 	return s.producer.byAcks[acks], nil
 }
 
-// closeProducer waits until all produced records have a result.
+// closeProducer waits until what was produced is answered.
 func (s *Server) closeProducer(timeout time.Duration) error {
 	s.producer.Lock()
 	producers := s.producer.byAcks
@@ -243,10 +243,10 @@ func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.WriteHeader(status)
 	enc := json.NewEncoder(w)
 	enc.SetEscapeHTML(false)
-	_ = enc.Encode(v) // the client may be gone
+	_ = enc.Encode(v) // a client that went away needs no answer
 }
 
-// ready responds with 200 if the node can serve, and otherwise with 503 and the reason.
+// ready answers 200 if the node can serve, else 503, and why.
 func (s *Server) ready(w http.ResponseWriter, _ *http.Request) error {
 	r := s.node.Readiness()
 	answer := struct {

@@ -7,8 +7,8 @@ import (
 	"github.com/stelelog/stele/examples/cluster/internal/api"
 )
 
-// members returns the cluster's members or, before it exists, those of the flags. HTTP
-// addresses come only from the flags.
+// members are the cluster's, or before there is one those of the flags. Only the
+// flags know where an HTTP API is.
 func (n *Config) members(known []stele.Member) []api.MemberAnswer {
 	all := []api.MemberAnswer{}
 	web := map[string]string{}
@@ -25,7 +25,7 @@ func (n *Config) members(known []stele.Member) []api.MemberAnswer {
 			i = len(all)
 			at[m.Name], all = i, append(all, api.MemberAnswer{})
 		}
-		all[i] = api.MemberAnswer{Name: m.Name, Addr: m.Addr, HTTP: web[m.Name]} // the newest member with the name wins
+		all[i] = api.MemberAnswer{Name: m.Name, Addr: m.Addr, HTTP: web[m.Name]} // of several lives of a name the newest
 	}
 	return all
 }

@@ -12,15 +12,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// desk counts the requests in progress, and rejects new ones when the node stops. It is safe
-// for concurrent use.
+// desk counts the requests that a server works on, and takes no more in when the
+// node stops. It is safe for concurrent use.
 type desk struct {
 	sync.Mutex
 	busy  int
-	empty chan struct{} // nil until close; closed when no request is in progress
+	empty chan struct{} // nil: it takes requests in; closed when none is worked on any more
 }
 
-// enter admits a request. The caller must then call leave.
+// enter takes a request in; leave is called behind it.
 func (d *desk) enter() bool {
 	d.Lock()
 	defer d.Unlock()
@@ -39,7 +39,7 @@ func (d *desk) leave() {
 	}
 }
 
-// close rejects further requests. The channel is closed when those in progress have ended.
+// close takes no more in. The channel is closed when what was taken in has ended.
 func (d *desk) close() <-chan struct{} {
 	d.Lock()
 	defer d.Unlock()
@@ -52,19 +52,19 @@ func (d *desk) close() <-chan struct{} {
 	return d.empty
 }
 
-// lastOfConnection closes the connection after this response if the node is stopping. A request
-// sent while connections are being closed would have an unknown outcome. Call it before writing
-// the response.
+// lastOfConnection has the client send no more on this connection if the node stops:
+// what it sends while connections are closed is lost, and it would not know whether
+// anything came of it. It is called before the answer begins.
 func (s *Server) lastOfConnection(w http.ResponseWriter) {
 	if s.life.Err() != nil {
 		w.Header().Set("Connection", "close")
 	}
 }
 
-// Stop shuts the node down gracefully. It completes the requests in progress and redirects
-// following readers. It then transfers leaderships, while new requests get a response that
-// sends them to another node, and only then closes connections. It aborts after the timeout or
-// on a second signal.
+// Stop ends the node in good order. What was taken in is answered, and readers that
+// follow are told to go elsewhere; then leaderships are handed over, while whoever asks
+// is still told, by an answer, to ask another node. Only then connections are closed. It
+// becomes an abort after the timeout, or with a second signal.
 func (s *Server) Stop(timeout time.Duration, signals <-chan os.Signal, log *zap.Logger) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -85,12 +85,12 @@ func (s *Server) Stop(timeout time.Duration, signals <-chan os.Signal, log *zap.
 	s.endLife()
 	answered := s.desk.close()
 	if err := s.closeProducer(min(timeout/2, 3*time.Second)); err != nil {
-		log.Warn("some records have no result", zap.Error(err))
+		log.Warn("some records were not answered", zap.Error(err))
 	}
 	handOver, enough := context.WithTimeout(ctx, timeout/2)
 	select {
 	case <-answered:
-	case <-handOver.Done(): // slow clients and requests without a quorum get at most half of the timeout
+	case <-handOver.Done(): // who does not read, or waits for a quorum, gets no more than half of it
 	}
 	enough()
 	err := errors.Join(s.node.Close(ctx), s.http.Shutdown(ctx))

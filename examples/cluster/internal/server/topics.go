@@ -58,7 +58,7 @@ func (s *Server) setRetention(ctx context.Context, r *http.Request, k api.KeepRe
 
 func (s *Server) undeleteTopic(ctx context.Context, r *http.Request, _ *params) (api.UndeleteAnswer, error) {
 	name := r.PathValue("topic")
-	was, _ := s.node.DescribeTopic(ctx, name) // the next call reports any error
+	was, _ := s.node.DescribeTopic(ctx, name) // what is wrong is found below
 	t, err := s.node.UndeleteTopic(ctx, name)
 	return api.UndeleteAnswer{TopicAnswer: api.AnswerOf(t), Idle: was.Incarnation == t.Incarnation && was.State == stele.TopicActive}, err
 }

@@ -1,0 +1,148 @@
+// Statemachine replicates the balances of a bank. The part to copy is bank.go.
+//
+// It runs three nodes. Two race to empty an account while the third crashes. That node
+// then restarts, restores a snapshot and checks the balances.
+//
+//	go run ./examples/statemachine
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/state"
+)
+
+const funds = 300
+
+func main() {
+	if err := run(); err != nil {
+		log.Fatal(err)
+	}
+}
+
+// A branch is a node with its copy of the bank.
+type branch struct {
+	node    *stele.Node
+	bank    Bank
+	replica *state.Replica[int]
+}
+
+func (b *branch) openBank(ctx context.Context) (err error) {
+	b.bank = Bank{}
+	// The default is 8 MiB. A small value makes this short run take snapshots.
+	b.replica, err = state.Open(ctx, b.node, "bank", b.bank, state.Config{SnapshotBytes: 4 << 10})
+	return err
+}
+
+func (b *branch) transfer(ctx context.Context, t Transfer) (balance int, err error) {
+	command, err := json.Marshal(t)
+	if err != nil {
+		return 0, err
+	}
+	return b.replica.Propose(ctx, command)
+}
+
+func run() error {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	dir, err := os.MkdirTemp("", "stele-statemachine-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	configs, err := configure(dir)
+	if err != nil {
+		return err
+	}
+	branches := make([]branch, 3)
+	for i := range branches {
+		if branches[i].node, err = stele.Open(ctx, configs[i]); err != nil {
+			return err
+		}
+		defer branches[i].node.Close(ctx)
+	}
+	for i := range branches {
+		if err := branches[i].openBank(ctx); err != nil {
+			return err
+		}
+	}
+	if _, err := branches[0].transfer(ctx, Transfer{To: "savings", Amount: funds}); err != nil {
+		return err
+	}
+
+	// Each transfer is applied once, so the results count the transfers that succeeded.
+	done := make(chan error)
+	for _, b := range branches[1:] {
+		go func() {
+			for {
+				balance, err := b.transfer(ctx, Transfer{From: "savings", To: "checking", Amount: 1})
+				if balance == funds/2 {
+					branches[0].node.Abort()
+					fmt.Println("crashed a node at", balance)
+				}
+				if err != nil {
+					done <- err
+					return
+				}
+			}
+		}()
+	}
+	for range 2 {
+		if err := <-done; !errors.Is(err, errInsufficientFunds) {
+			return err
+		}
+	}
+	if err := branches[1].replica.Snapshot(ctx); err != nil {
+		return err
+	}
+	return restartAndVerify(ctx, configs[0])
+}
+
+func restartAndVerify(ctx context.Context, cfg stele.Config) (err error) {
+	var b branch
+	cfg.Listener = nil // closed by the crash; the node listens on its member address
+	if b.node, err = stele.Open(ctx, cfg); err != nil {
+		return err
+	}
+	defer b.node.Close(ctx)
+	if err := b.openBank(ctx); err != nil {
+		return err
+	}
+	var balances Bank
+	if err := b.replica.Read(ctx, func() { balances = maps.Clone(b.bank) }); err != nil {
+		return err
+	}
+	fmt.Println("balances on the restarted node:", balances)
+	if want := (Bank{"savings": 0, "checking": funds}); !maps.Equal(balances, want) {
+		return fmt.Errorf("the balances should be %v", want)
+	}
+	return nil
+}
+
+// configure returns the configurations of three nodes on loopback ports.
+func configure(dir string) ([]stele.Config, error) {
+	configs, peers := make([]stele.Config, 3), make([]stele.Peer, 3)
+	for i := range configs {
+		listener, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			return nil, err
+		}
+		name := fmt.Sprint("node-", i+1)
+		peers[i] = stele.Peer{Name: name, Addr: listener.Addr().String()}
+		configs[i] = stele.Config{
+			Cluster: "statemachine", Name: name, Dir: filepath.Join(dir, name), InitialMembers: peers, Listener: listener,
+			JournalBytes: 4 << 20, DiskReserve: 4 << 20, // small files for a short run
+		}
+	}
+	return configs, nil
+}
