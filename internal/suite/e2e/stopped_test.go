@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -42,6 +44,11 @@ type idleListener chan struct{}
 func (l idleListener) Accept() (net.Conn, error) { <-l; return nil, net.ErrClosed }
 func (l idleListener) Close() error              { close(l); return nil }
 func (l idleListener) Addr() net.Addr            { return &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 9092} }
+
+// onRead is an empty reader that calls a function.
+type onRead func()
+
+func (f onRead) Read([]byte) (int, error) { f(); return 0, io.EOF }
 
 // blockingCallsOf prepares every call of n that can block. The idle ones wait for records
 // on a healthy node. The others block once n is cut off.
@@ -116,6 +123,8 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 	committed, open := transactor(nil).Begin(), transactor(nil).Begin()
 	check(errors.Join(committed.Produce(ctx, "orders", record), committed.Commit(ctx), open.Produce(ctx, "orders", record)))
 	accepted := sync.OnceValues(func() (stele.Delivery, error) { return n.Accept(ctx, "orders", record) })
+	var archive bytes.Buffer
+	check(errOf(backup.Write(ctx, n, &archive, backup.Config{Topics: []string{"table"}})))
 	async := func(ctx context.Context, p *stele.Producer, r stele.Record) error {
 		done := make(chan error, 1)
 		p.ProduceAsync(ctx, "orders", r, func(_ stele.Position, err error) { done <- err })
@@ -155,6 +164,9 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 			return n.FlushIngress(ctx)
 		},
 		"backup.Write": func(ctx context.Context) error { return errOf(backup.Write(ctx, n, io.Discard, backup.Config{})) },
+		"backup.Restore": func(ctx context.Context) error {
+			return errOf(backup.Restore(ctx, n, backup.RestoreConfig{Rename: map[string]string{"table": "restored"}}, bytes.NewReader(archive.Bytes())))
+		},
 
 		"Node.WaitReady":     n.WaitReady,
 		"Node.WaitInSync":    n.WaitInSync,
@@ -217,7 +229,9 @@ func requireInterrupted(c *testcluster.Cluster, n *stele.Node, calls blockingCal
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
-	stopped := func() bool { code := n.Readiness().Code; return code == stele.Removed || code == stele.Failed }
+	stopped := func() bool {
+		return slices.Contains([]stele.ReadinessCode{stele.Removed, stele.Fenced, stele.Failed}, n.Readiness().Code)
+	}
 	results := map[string]chan error{}
 	for name, call := range calls {
 		result := make(chan error, 1)
@@ -290,6 +304,50 @@ func TestStoppedNodeInterruptsCalls(t *testing.T) {
 		c.Sleep(5 * time.Second)
 		decommission(c, stele.DecommissionOptions{Force: true})
 		requireInterrupted(c, n, all, func() { c.Rejoin(3) }, isRemoved)
+	})
+	run("fenced", func(c *testcluster.Cluster, n *stele.Node, _, all blockingCalls) {
+		c.Isolate(3)
+		c.Sleep(time.Second)
+		for i := range 3 {
+			c.Kill(i)
+		}
+		recoverFrom(c, 0)
+		c.Start(0)
+		requireInterrupted(c, n, all, func() { c.Rejoin(3) }, func(err error) bool { return errors.As(err, new(*stele.EpochFencedError)) })
+	})
+	// These block although the node has its network.
+	run("stalled disks", func(c *testcluster.Cluster, n *stele.Node, _, _ blockingCalls) {
+		ctx, record := c.T.Context(), stele.Record{Value: []byte("x")}
+		var archive bytes.Buffer
+		require.NoError(c.T, errOf(backup.Write(ctx, n, &archive, backup.Config{Topics: []string{"orders"}})))
+		fail, resume := make(chan struct{}), make(chan struct{})
+		defer close(resume)
+		var loading atomic.Bool
+		c.Member(3).FS.SetHook(func(op simfs.Op) error {
+			switch {
+			case op.Kind != simfs.OpSync:
+			case strings.Contains(op.Path, "/ingress/"):
+				<-resume
+			case strings.Contains(op.Path, "/journal/") && loading.Load():
+				<-fail
+				return syscall.EIO
+			}
+			return nil
+		})
+		// The last frames arrive once the topic is staged.
+		tail := archive.Len() - 20
+		source := io.MultiReader(bytes.NewReader(archive.Bytes()[:tail]), onRead(func() {
+			loading.Store(true)
+			mustCreate(c, 0, "stalls", 1)
+			c.Isolate(3)
+		}), bytes.NewReader(archive.Bytes()[tail:]))
+		requireInterrupted(c, n, blockingCalls{
+			"Node.Accept":   func(ctx context.Context) error { return errOf(n.Accept(ctx, "orders", record)) },
+			"Node.AcceptTo": func(ctx context.Context) error { return errOf(n.AcceptTo(ctx, "orders", 0, record)) },
+			"backup.Restore": func(ctx context.Context) error {
+				return errOf(backup.Restore(ctx, n, backup.RestoreConfig{NoGroups: true, Rename: map[string]string{"orders": "restored"}}, source))
+			},
+		}, func() { c.Eventually(loading.Load, "the topic is staged"); c.Sleep(3 * time.Second); close(fail) }, func(err error) bool { return errors.Is(err, syscall.EIO) })
 	})
 	run("journal fails", func(c *testcluster.Cluster, n *stele.Node, _, all blockingCalls) {
 		fail := make(chan struct{})
