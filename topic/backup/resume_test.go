@@ -21,6 +21,8 @@ import (
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/cut"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/transport"
 )
 
@@ -389,5 +391,25 @@ func TestRoundsLeakNoGoroutines(t *testing.T) {
 			counts = append(counts, runtime.NumGoroutine())
 		}
 		require.LessOrEqual(t, counts[len(counts)-1], counts[0], counts)
+	})
+}
+
+// An accepted record whose partition has not received it is in no archive.
+func TestUndeliveredIngressStaysOutside(t *testing.T) {
+	withSites(t, 1, 1, func(t *testing.T, source, target *site) {
+		source.create("log", stele.TopicConfig{})
+		source.ok(source.node().Accept(source.ctx, "log", numbers(0, 1)...))
+		require.NoError(t, source.node().FlushIngress(source.ctx))
+		topic, err := source.node().DescribeTopic(source.ctx, "log")
+		require.NoError(t, err)
+		pause := cut.Request{Op: cut.OpPause, Backup: 1, Pause: cut.MaxPause}
+		source.ok(cut.Call(source.ctx, source.node().Internals().Topics.Internals(), ext.Partition{Incarnation: topic.Incarnation}, pause))
+		source.ok(source.node().Accept(source.ctx, "log", numbers(1, 1)...))
+		archive, _ := source.backup("")
+
+		require.NoError(t, target.restore(RestoreConfig{}, archive))
+		require.NoError(t, source.node().FlushIngress(source.ctx))
+		require.Equal(t, []int{0, 1}, source.values("log"))
+		require.Equal(t, []int{0}, target.values("log"))
 	})
 }
