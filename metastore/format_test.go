@@ -100,6 +100,7 @@ func movedPartition() Partition {
 }
 
 func goldenResponses() []proposeResponse {
+	stale := releasedText{ErrStale, "metastore: the state has moved on"}
 	topic := &Topic{"orders", inc(7), TopicActive, TopicConfig{Partitions: 2, Replicas: 1, MaxBatchBytes: 1 << 20, MaxRecordBytes: MaxRecordBytes}, []Partition{{Index: 0, Group: 2, Replicas: []Assignment{{14, 1}}}, {Index: 1, Group: 3, Replicas: []Assignment{{15, 2}}}}, Deletion{}, 0, links{}, false, nil, false}
 	retired, staged, grown := *topic, *topic, *topic
 	grown.Config.DeduplicationWindow, grown.grownFrom = time.Minute, []uint32{1}
@@ -115,16 +116,19 @@ func goldenResponses() []proposeResponse {
 		{index: 9, err: invalid("TopicConfig.Replicas", 4, "1 to 3")},
 		{index: 10, err: &ProducerFencedError{"billing", 3, 300}},
 		{index: 11, value: Member{4, "node-4", raftlog.Nonce{4}, 300, "host:4", Liveness{1000, typeSeed, true, true, Drains, 3, 0}, ""}},
-		{index: 12, value: []error{nil, ErrStale, &RemovedError{3, "node-3"}}},
+		{index: 12, value: []error{nil, stale, &RemovedError{3, "node-3"}}},
 		{index: 13, value: movedPartition()},
 		{index: 14, value: true},
 		{index: 15, err: &RemovedError{3, "node-3"}},
 		{index: 16, err: &ClusterVersionError{Needs: 2, Has: 1}},
 		{index: 17, err: &OlderReleaseError{typeCreateLimited, typeSeed}},
-		{index: 18, err: releasedText{ErrNonceRefused, "metastore: this life of a node asked for the name of another that lives, and is refused for good"}}, {index: 19, err: named(ErrNameTaken, "node-3")}, {index: 20, err: ErrStale},
-		{index: 21, err: ErrMemberDead}, {index: 22, err: ErrMemberDraining}, {index: 23, err: ErrMemberLeaving},
+		{index: 18, err: releasedText{ErrNonceRefused, "metastore: this life of a node asked for the name of another that lives, and is refused for good"}}, {index: 19, err: named(ErrNameTaken, "node-3")}, {index: 20, err: stale},
+		{index: 21, err: ErrMemberDead}, {index: 22, err: ErrMemberDraining},
+		{index: 23, err: releasedText{ErrMemberLeaving, "metastore: the member is leaving, which cannot be taken back"}},
 		{index: 24, err: ErrNotDraining}, {index: 25, err: ErrNotLeaving}, {index: 26, err: ErrMemberInUse},
-		{index: 27, err: ErrMovePending}, {index: 28, err: ErrTooManyMoves}, {index: 29, err: ErrReplicaExists},
+		{index: 27, err: releasedText{ErrMovePending, "metastore: a move of the partition is under way"}},
+		{index: 28, err: releasedText{ErrTooManyMoves, "metastore: 8 moves are under way"}},
+		{index: 29, err: ErrReplicaExists},
 		{index: 30, err: ErrTooFewNodes},
 		failedResponse(&raftlog.NotLeaderError{Group: 1, Leader: 12, Node: 2}),
 		failedResponse(raftlog.Unknown(raftlog.ErrLeadershipLost)),
