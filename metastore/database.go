@@ -6,41 +6,29 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/pebbledb"
 	"github.com/stelelog/stele/raftlog"
 )
 
-// database stores the state in Pebble and keeps Pebble's failures from ending the process.
-//
-// Every call into Pebble goes through run, on its own goroutine. On an unrecoverable error
-// Pebble calls Fatalf, which must not return, so that goroutine blocks forever with its locks
-// held, and others may block behind it. A failed write blocks likewise (see failStopFS).
-// Callers are not blocked, because run returns as soon as the database fails.
-//
-// A failed database is abandoned: Pebble is not closed, and its goroutines and memory remain
-// until the process exits. close still releases its files and directory lock (see revocableFS).
+// database stores the state in Pebble. Every call into Pebble goes through run, so that Pebble's
+// failures cannot end the process or block a caller.
 //
 // Commits do not sync the write-ahead log (see write).
 type database struct {
+	guard  *pebbledb.Guard
 	pebble *pebble.DB
-	fs     *revocableFS
-	log    *zap.Logger
-	failed chan struct{} // closed when err is set
+	failed <-chan struct{}
 
 	mu struct {
 		sync.Mutex
-		err        error // why the database failed
-		closed     bool
 		generation uint32
 	}
-	running sync.WaitGroup // calls into Pebble; Add only under mu and before closed
 }
 
 const (
@@ -48,35 +36,31 @@ const (
 	prefixLocal = 'L'
 )
 
-// pebbleFormat is part of the directory format. Pebble upgrades a database
-// irreversibly, so following FormatNewest would let a dependency update in the
-// host program prevent a rollback.
-const pebbleFormat = pebble.FormatValueSeparation
+func newDatabase(fs vfs.FS, log *zap.Logger) *database {
+	g := pebbledb.NewGuard(pebbledb.Config{
+		Name: "metastore", What: "metadata database", FS: fs, Logger: log, ErrClosed: ErrClosed, Corrupt: corruptionError,
+	})
+	return &database{guard: g, failed: g.Failed()}
+}
 
 // openDatabase opens or creates the database in dir. It closes it again if ctx has ended
 // meanwhile.
 func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (*database, error) {
-	d := &database{fs: newRevocableFS(fs), log: log, failed: make(chan struct{})}
+	d := newDatabase(fs, log)
 	cache := pebble.NewCache(4 << 20)
 	defer cache.Unref()
-	var armed atomic.Bool
 	opts := &pebble.Options{
-		FS:                 orderedFS{failStopFS{d.fs, d, &armed}},
-		Cache:              cache,
-		FormatMajorVersion: pebbleFormat,
-		Logger:             pebbleLogger{d},
-		MemTableSize:       1 << 20, // small, because metadata is small and the process belongs to the host
-		MaxOpenFiles:       64,
-		EventListener:      d.events(),
+		Cache:        cache,
+		MemTableSize: 1 << 20, // small, because metadata is small and the process belongs to the host
+		MaxOpenFiles: 64,
 	}
 	err := d.run(func() (err error) {
-		if d.pebble, err = pebble.Open(dir, opts); err != nil {
-			return openError(dir, err)
+		if d.pebble, err = d.guard.Open(dir, opts); err != nil {
+			return err
 		}
 		if err := syncParents(fs, dir); err != nil {
 			return err
 		}
-		armed.Store(true)
 		return d.readGeneration()
 	})
 	if err != nil {
@@ -94,106 +78,22 @@ func openDatabase(ctx context.Context, fs vfs.FS, dir string, log *zap.Logger) (
 func syncParents(fs vfs.FS, dir string) error {
 	for range 2 {
 		dir = fs.PathDir(dir)
-		if err := syncDir(fs, dir); err != nil {
-			return err
+		if err := pebbledb.SyncDir(fs, dir); err != nil {
+			return fmt.Errorf("metastore: %w", err)
 		}
 	}
 	return nil
 }
 
-// run calls f and returns its error. Only such functions may use Pebble. If the database fails,
-// run returns the failure at once while f may still be running, so f must not write anything
-// that the caller uses afterwards. Use query to get a result.
-func (d *database) run(f func() error) error {
-	d.mu.Lock()
-	if d.mu.err != nil || d.mu.closed {
-		defer d.mu.Unlock()
-		if d.mu.err != nil {
-			return d.mu.err
-		}
-		return ErrClosed
-	}
-	d.running.Add(1)
-	d.mu.Unlock()
-	return d.start(func() error {
-		defer d.running.Done()
-		return f()
-	})
-}
+// run and query are those of pebbledb.Guard.
+func (d *database) run(f func() error) error { return d.guard.Run(f) }
 
-// query is like run for a function with a result. On error it returns the zero value, because f
-// may still be running.
-func query[T any](d *database, f func() (T, error)) (T, error) {
-	var result, none T
-	err := d.run(func() (err error) {
-		result, err = f()
-		return err
-	})
-	if err != nil {
-		return none, err
-	}
-	return result, nil
-}
-
-func (d *database) start(f func() error) error {
-	done := make(chan error, 1)
-	go func() {
-		defer func() {
-			if p := recover(); p != nil {
-				d.fail(fmt.Errorf("metastore: pebble panicked: %v", p))
-			}
-		}()
-		done <- f()
-	}()
-	select {
-	case err := <-done:
-		return err
-	case <-d.failed:
-		return d.failure()
-	}
-}
-
-// fail makes all running and future calls return err. Only the first error is kept.
-func (d *database) fail(err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.mu.err == nil {
-		d.mu.err = err
-		close(d.failed)
-		d.log.Error("metadata database failed and was abandoned", zap.Error(err))
-	}
-}
+func query[T any](d *database, f func() (T, error)) (T, error) { return pebbledb.Query(d.guard, f) }
 
 // failure returns the error that failed the database, or nil.
-func (d *database) failure() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.mu.err
-}
+func (d *database) failure() error { return d.guard.Err() }
 
-// close waits for running calls and closes Pebble. If the database has failed, close abandons
-// it and returns the failure. It is idempotent.
-func (d *database) close() error {
-	defer func() {
-		if d.failure() != nil {
-			d.fs.revoke()
-		}
-	}()
-	d.mu.Lock()
-	if d.mu.err != nil || d.mu.closed {
-		defer d.mu.Unlock()
-		return d.mu.err
-	}
-	d.mu.closed = true
-	d.mu.Unlock()
-	return d.start(func() error {
-		d.running.Wait()
-		if d.pebble == nil {
-			return nil
-		}
-		return d.pebble.Close()
-	})
-}
+func (d *database) close() error { return d.guard.Close() }
 
 // The functions below must be called inside run.
 
@@ -305,46 +205,6 @@ func commit(b *pebble.Batch) error {
 	return nil
 }
 
-// pebbleLogger implements pebble.Logger.
-type pebbleLogger struct{ d *database }
-
-func (pebbleLogger) Infof(string, ...any) {}
-
-func (l pebbleLogger) Errorf(format string, args ...any) {
-	l.d.log.Error("pebble: " + fmt.Sprintf(format, args...))
-}
-
-// Fatalf fails the database and blocks forever, because Pebble cannot continue.
-func (l pebbleLogger) Fatalf(format string, args ...any) {
-	l.d.fail(fmt.Errorf("metastore: pebble: "+format, args...))
-	select {}
-}
-
-// events returns the listener for Pebble's errors. It uses only their text,
-// because formatting them any other way adds a stack trace.
-func (d *database) events() *pebble.EventListener {
-	return &pebble.EventListener{
-		BackgroundError: func(err error) {
-			d.log.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
-		},
-		DataCorruption: func(info pebble.DataCorruptionInfo) {
-			d.fail(corruptionError(info.Path, info.Details))
-			select {} // as in Fatalf; a compaction would retry without pause
-		},
-	}
-}
-
 func corruptionError(path string, cause error) error {
 	return &raftlog.DamageError{Path: path, Reason: "corrupt metadata database: " + cause.Error()}
-}
-
-// openError classifies an error of pebble.Open. Pebble does not mark missing or
-// truncated tables as corruption, so those are recognized by their text.
-func openError(dir string, err error) error {
-	text := err.Error()
-	if pebble.IsCorruptionError(err) || strings.Contains(text, "object size mismatch") ||
-		strings.Contains(text, "unknown to the objstorage provider") {
-		return corruptionError(dir, err)
-	}
-	return fmt.Errorf("metastore: open %s: %w", dir, err)
 }

@@ -171,13 +171,13 @@ func TestFailedCallSharesNoDataWithItsGoroutine(t *testing.T) {
 				db := s.machine.db
 				err := call(s)
 				require.NoError(t, err)
-				go db.fail(syscall.EIO)
+				go db.guard.Fail(syscall.EIO)
 				for err == nil {
 					err = call(s)
 				}
 				require.ErrorIs(t, err, syscall.EIO)
 				require.ErrorIs(t, s.Close(), syscall.EIO)
-				db.running.Wait()
+				db.guard.Wait()
 			}
 		})
 	}

@@ -51,13 +51,10 @@ func ReadOffline(config OfflineConfig) (*Offline, error) {
 	if there, err := isDatabase(config.FS, config.Dir); err != nil || !there {
 		return offlineOver(config, emptyView{}, err)
 	}
-	d := &database{fs: newRevocableFS(config.FS), log: zap.NewNop(), failed: make(chan struct{})}
+	d := newDatabase(config.FS, zap.NewNop())
 	o, err := query(d, func() (_ *Offline, err error) {
-		// As in openDatabase, Pebble must not end the process.
-		if d.pebble, err = pebble.Open(config.Dir, &pebble.Options{
-			FS: d.fs, ReadOnly: true, EventListener: d.events(), Logger: pebbleLogger{d}, MaxOpenFiles: 64,
-		}); err != nil {
-			return nil, openError(config.Dir, err)
+		if d.pebble, err = d.guard.Open(config.Dir, &pebble.Options{ReadOnly: true, MaxOpenFiles: 64}); err != nil {
+			return nil, err
 		}
 		if err := d.checkNotDiverged(); err != nil {
 			if o := new(Offline); errors.As(err, &o.Diverged) {

@@ -1,11 +1,10 @@
-package metastore
+package pebbledb
 
 import (
 	"errors"
 	"fmt"
 	"io"
 	"sync"
-	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -25,20 +24,19 @@ import (
 // removals.
 type failStopFS struct {
 	vfs.FS
-	d     *database
-	armed *atomic.Bool
+	g *Guard
 }
 
 // pass returns err until fs is armed. After that it returns nil, or blocks forever if the
 // database has failed.
 func (fs failStopFS) pass(what, name string, err error) error {
-	if !fs.armed.Load() {
+	if !fs.g.armed.Load() {
 		return err
 	}
 	if err != nil {
-		fs.d.fail(fmt.Errorf("metastore: %s %s: %w", what, name, err))
+		fs.g.Fail(fmt.Errorf("%s: %s %s: %w", fs.g.cfg.Name, what, name, err))
 	}
-	if notify.Closed(fs.d.failed) {
+	if notify.Closed(fs.g.failed) {
 		select {}
 	}
 	return nil
@@ -119,14 +117,14 @@ func (f failStopFile) Close() error { return f.fs.pass("close", f.name, f.File.C
 type orderedFS struct{ vfs.FS }
 
 func (fs orderedFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
-	if err := syncDir(fs.FS, fs.PathDir(name)); err != nil {
+	if err := SyncDir(fs.FS, fs.PathDir(name)); err != nil {
 		return nil, err
 	}
 	return fs.FS.Create(name, c)
 }
 
 func (fs orderedFS) Remove(name string) error {
-	if err := syncDir(fs.FS, fs.PathDir(name)); err != nil {
+	if err := SyncDir(fs.FS, fs.PathDir(name)); err != nil {
 		return err
 	}
 	return fs.FS.Remove(name)
@@ -134,14 +132,14 @@ func (fs orderedFS) Remove(name string) error {
 
 func (fs orderedFS) Unwrap() vfs.FS { return fs.FS }
 
-// syncDir makes the entries of a directory durable.
-func syncDir(fs vfs.FS, dir string) error {
+// SyncDir makes the entries of a directory durable.
+func SyncDir(fs vfs.FS, dir string) error {
 	d, err := fs.OpenDir(dir)
 	if err == nil {
 		err = errors.Join(d.Sync(), d.Close())
 	}
 	if err != nil {
-		return fmt.Errorf("metastore: sync %s: %w", dir, err)
+		return fmt.Errorf("sync %s: %w", dir, err)
 	}
 	return nil
 }

@@ -1,0 +1,212 @@
+// Package pebbledb keeps the failures of a Pebble database from ending the process.
+//
+// Every call into Pebble goes through [Guard.Run], on its own goroutine. On an unrecoverable
+// error Pebble calls Fatalf, which must not return, so that goroutine blocks forever with its
+// locks held, and others may block behind it. A failed write blocks likewise (see failStopFS).
+// Callers are not blocked, because Run returns as soon as the database fails.
+//
+// A failed database is abandoned: Pebble is not closed, and its goroutines and memory remain
+// until the process exits. Close still releases its files and directory lock (see revocableFS).
+package pebbledb
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"go.uber.org/zap"
+)
+
+// format is part of the directory format. Pebble upgrades a database irreversibly, so
+// following FormatNewest would let a dependency update in the host program prevent a rollback.
+const format = pebble.FormatValueSeparation
+
+// Config configures a Guard. All fields are required.
+type Config struct {
+	Name   string // prefix of errors
+	What   string // the database, in logs
+	FS     vfs.FS
+	Logger *zap.Logger
+	// ErrClosed is the error of Run after Close.
+	ErrClosed error
+	// Corrupt returns the error for a corrupt file or directory.
+	Corrupt func(path string, cause error) error
+}
+
+// A Guard runs the calls into one database. It is safe for concurrent use.
+type Guard struct {
+	cfg    Config
+	fs     *revocableFS
+	db     *pebble.DB
+	armed  atomic.Bool   // db is open
+	failed chan struct{} // closed when err is set
+
+	mu struct {
+		sync.Mutex
+		err    error // why the database failed
+		closed bool
+	}
+	running sync.WaitGroup // calls into Pebble; Add only under mu and before closed
+}
+
+// NewGuard returns a guard without a database. The caller must close it.
+func NewGuard(cfg Config) *Guard {
+	return &Guard{cfg: cfg, fs: newRevocableFS(cfg.FS), failed: make(chan struct{})}
+}
+
+// Open opens or creates the database. It must be called once, inside Run. It sets the file
+// system, format, logger and event listener of opts.
+func (g *Guard) Open(dir string, opts *pebble.Options) (db *pebble.DB, err error) {
+	opts.FS, opts.Logger, opts.EventListener = g.fs, logger{g}, g.events()
+	if !opts.ReadOnly {
+		opts.FS, opts.FormatMajorVersion = orderedFS{failStopFS{g.fs, g}}, format
+	}
+	if g.db, err = pebble.Open(dir, opts); err != nil {
+		return nil, g.openError(dir, err)
+	}
+	g.armed.Store(true)
+	return g.db, nil
+}
+
+// openError classifies an error of pebble.Open. Pebble does not mark missing or
+// truncated tables as corruption, so those are recognized by their text.
+func (g *Guard) openError(dir string, err error) error {
+	text := err.Error()
+	if pebble.IsCorruptionError(err) || strings.Contains(text, "object size mismatch") ||
+		strings.Contains(text, "unknown to the objstorage provider") {
+		return g.cfg.Corrupt(dir, err)
+	}
+	return fmt.Errorf("%s: open %s: %w", g.cfg.Name, dir, err)
+}
+
+// Run calls f and returns its error. Only such functions may use Pebble. If the database fails,
+// Run returns the failure at once while f may still be running, so f must not write anything
+// that the caller uses afterwards. Use Query to get a result.
+func (g *Guard) Run(f func() error) error {
+	g.mu.Lock()
+	if g.mu.err != nil || g.mu.closed {
+		defer g.mu.Unlock()
+		if g.mu.err != nil {
+			return g.mu.err
+		}
+		return g.cfg.ErrClosed
+	}
+	g.running.Add(1)
+	g.mu.Unlock()
+	return g.start(func() error {
+		defer g.running.Done()
+		return f()
+	})
+}
+
+// Query is like Run for a function with a result. On error it returns the zero value, because f
+// may still be running.
+func Query[T any](g *Guard, f func() (T, error)) (T, error) {
+	var result, none T
+	err := g.Run(func() (err error) {
+		result, err = f()
+		return err
+	})
+	if err != nil {
+		return none, err
+	}
+	return result, nil
+}
+
+func (g *Guard) start(f func() error) error {
+	done := make(chan error, 1)
+	go func() {
+		defer func() {
+			if p := recover(); p != nil {
+				g.Fail(fmt.Errorf("%s: pebble panicked: %v", g.cfg.Name, p))
+			}
+		}()
+		done <- f()
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-g.failed:
+		return g.Err()
+	}
+}
+
+// Fail makes all running and future calls return err. Only the first error is kept.
+func (g *Guard) Fail(err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.mu.err == nil {
+		g.mu.err = err
+		close(g.failed)
+		g.cfg.Logger.Error(g.cfg.What+" failed and was abandoned", zap.Error(err))
+	}
+}
+
+// Failed returns a channel that is closed when the database fails.
+func (g *Guard) Failed() <-chan struct{} { return g.failed }
+
+// Err returns the error that failed the database, or nil.
+func (g *Guard) Err() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.mu.err
+}
+
+// Wait waits until the functions given to Run have returned. After a failure, they may never.
+func (g *Guard) Wait() { g.running.Wait() }
+
+// Close waits for running calls and closes Pebble. If the database has failed, Close abandons
+// it and returns the failure. It is idempotent.
+func (g *Guard) Close() error {
+	defer func() {
+		if g.Err() != nil {
+			g.fs.revoke()
+		}
+	}()
+	g.mu.Lock()
+	if g.mu.err != nil || g.mu.closed {
+		defer g.mu.Unlock()
+		return g.mu.err
+	}
+	g.mu.closed = true
+	g.mu.Unlock()
+	return g.start(func() error {
+		g.Wait()
+		if g.db == nil {
+			return nil
+		}
+		return g.db.Close()
+	})
+}
+
+// logger implements pebble.Logger.
+type logger struct{ g *Guard }
+
+func (logger) Infof(string, ...any) {}
+
+func (l logger) Errorf(format string, args ...any) {
+	l.g.cfg.Logger.Error("pebble: " + fmt.Sprintf(format, args...))
+}
+
+// Fatalf fails the database and blocks forever, because Pebble cannot continue.
+func (l logger) Fatalf(format string, args ...any) {
+	l.g.Fail(fmt.Errorf(l.g.cfg.Name+": pebble: "+format, args...))
+	select {}
+}
+
+// events returns the listener for Pebble's errors. It uses only their text,
+// because formatting them any other way adds a stack trace.
+func (g *Guard) events() *pebble.EventListener {
+	return &pebble.EventListener{
+		BackgroundError: func(err error) {
+			g.cfg.Logger.Error("pebble: background job failed; retrying", zap.String("error", err.Error()))
+		},
+		DataCorruption: func(info pebble.DataCorruptionInfo) {
+			g.Fail(g.cfg.Corrupt(info.Path, info.Details))
+			select {} // as in Fatalf; a compaction would retry without pause
+		},
+	}
+}
