@@ -1,0 +1,91 @@
+package pebblestore
+
+import (
+	"bytes"
+	"cmp"
+
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// A Reader reads keys during a call of View or Update, which returns its first error. After
+// an error it finds nothing.
+type Reader struct {
+	from pebble.Reader
+	err  error
+}
+
+func (r *Reader) firstError(err error) error { return cmp.Or(r.err, err) }
+
+func (r *Reader) fail(err error) { r.err = r.firstError(err) }
+
+// Get returns a copy of a key's value, or nil if there is none. An empty value is not nil.
+func (r *Reader) Get(key []byte) (value []byte) {
+	r.Peek(key, func(v []byte) { value = append([]byte{}, v...) })
+	return value
+}
+
+// Peek calls f with a key's value, if there is one. The value is valid until f returns.
+func (r *Reader) Peek(key []byte, f func(value []byte)) {
+	if r.err != nil {
+		return
+	}
+	value, closer, err := r.from.Get(key)
+	if err == nil {
+		f(value)
+		err = closer.Close()
+	}
+	if err != pebble.ErrNotFound {
+		r.fail(err)
+	}
+}
+
+// Scan calls f for the keys in [first, end), in order, until it returns false. A nil end is
+// no bound. The arguments of f are valid until it returns. It may write to the batch, which
+// does not affect the scan.
+//
+// Scan steps over deleted keys until they are compacted. To consume keys like a queue, start
+// behind the last one deleted.
+func (r *Reader) Scan(first, end []byte, f func(key, value []byte) bool) {
+	if r.err != nil || end != nil && bytes.Compare(first, end) >= 0 {
+		return
+	}
+	it, err := r.from.NewIter(&pebble.IterOptions{LowerBound: first, UpperBound: end})
+	if err != nil {
+		r.fail(err)
+		return
+	}
+	for it.First(); it.Valid(); it.Next() {
+		value, err := it.ValueAndErr()
+		if r.fail(err); r.err != nil || !f(it.Key(), value) {
+			break
+		}
+	}
+	r.fail(it.Close())
+}
+
+// A Batch holds the writes since the last Commit. Its reads see them. It copies its arguments.
+type Batch struct {
+	Reader
+	writes *pebble.Batch
+}
+
+// Set sets a key's value.
+func (b *Batch) Set(key, value []byte) { b.fail(b.writes.Set(key, value, nil)) }
+
+// Delete deletes a key, if it exists.
+func (b *Batch) Delete(key []byte) { b.fail(b.writes.Delete(key, nil)) }
+
+// DeleteRange deletes the keys in [first, end). Each call slows all reads until the next
+// flush, so it is for rare and large deletions.
+func (b *Batch) DeleteRange(first, end []byte) { b.fail(b.writes.DeleteRange(first, end, nil)) }
+
+// PrefixEnd returns the least key after all that have a prefix, or nil if there is none.
+func PrefixEnd(prefix []byte) []byte {
+	end := bytes.Clone(prefix)
+	for i := len(end) - 1; i >= 0; i-- {
+		if end[i]++; end[i] != 0 {
+			return end[:i+1]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,127 @@
+package pebblestore
+
+import (
+	"bufio"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/pebbledb"
+)
+
+// A snapshot holds the store's keys in order. The engine adds checksums. Lengths are uvarints.
+//
+//	version(1) | { key length | key | value length | value }... | 0
+const snapshotVersion = 1
+
+const (
+	// chunkBytes is how much of a snapshot is read at once.
+	chunkBytes = 256 << 10
+	// maxField bounds the keys and values of a snapshot. No command is as large.
+	maxField = 32 << 20
+)
+
+var errMalformed = errors.New("store: malformed snapshot")
+
+type snapshot struct {
+	guard *pebbledb.Guard
+	state *pebble.Snapshot
+}
+
+// Snapshot captures the committed state. The caller must close the result.
+func (db *DB) Snapshot() (io.WriterTo, error) {
+	return pebbledb.Query(db.guard, func() (io.WriterTo, error) { return snapshot{db.guard, db.pebble.NewSnapshot()}, nil })
+}
+
+func (s snapshot) Close() error { return s.guard.Run(s.state.Close) }
+
+// WriteTo calls w outside the guard, so that it is not used after a failure.
+func (s snapshot) WriteTo(w io.Writer) (written int64, _ error) {
+	for chunk, next := []byte{snapshotVersion}, firstKey; next != nil; chunk = chunk[:0] {
+		err := s.guard.Run(func() error {
+			r, first := Reader{from: s.state}, next
+			next = nil
+			r.Scan(first, nil, func(key, value []byte) bool {
+				if len(chunk) >= chunkBytes {
+					next = slices.Clone(key)
+					return false
+				}
+				chunk = codec.AppendBytes(codec.AppendBytes(chunk, key), value)
+				return true
+			})
+			return r.err
+		})
+		if err != nil {
+			return written, err
+		}
+		if next == nil {
+			chunk = append(chunk, 0)
+		}
+		n, err := w.Write(chunk)
+		if written += int64(n); err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// Restore replaces the state with a snapshot. The database has no position until the next
+// Commit, and Open empties a database without one.
+func (db *DB) Restore(from io.Reader) error {
+	if err := db.update(func() error { db.discard(); return db.clear() }); err != nil {
+		return err
+	}
+	r := bufio.NewReader(from)
+	if version, err := r.ReadByte(); err != nil {
+		return err
+	} else if version != snapshotVersion {
+		return fmt.Errorf("%w: version %d", errMalformed, version)
+	}
+	var key, value []byte
+	for done := false; !done; {
+		b := new(pebble.Batch)
+		for b.Len() < db.memtable/8 {
+			var err error
+			if key, err = readField(r, key); err != nil {
+				return err
+			}
+			if done = len(key) == 0; done {
+				break
+			}
+			if key[0] == 0 {
+				return fmt.Errorf("%w: reserved key", errMalformed)
+			}
+			if value, err = readField(r, value); err == nil {
+				err = b.Set(key, value, nil)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		if err := db.update(func() error { return db.pebble.Apply(b, pebble.NoSync) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readField reads a key or value into the memory of buf.
+func readField(r *bufio.Reader, buf []byte) ([]byte, error) {
+	n, err := binary.ReadUvarint(r)
+	if err == nil && n > maxField {
+		return nil, fmt.Errorf("%w: field of %d bytes", errMalformed, n)
+	}
+	if err == nil {
+		buf = slices.Grow(buf[:0], int(n))[:n]
+		_, err = io.ReadFull(r, buf)
+	}
+	if err == io.EOF {
+		err = io.ErrUnexpectedEOF
+	}
+	return buf, err
+}
