@@ -45,6 +45,8 @@ type Env struct {
 	// Standby returns how long this replica should leave overdue work to the others: not
 	// at all on the leader, and otherwise a few seconds. Such work must be idempotent.
 	Standby func() time.Duration
+	// Fail stops the local copy like an error of Apply. It does not block.
+	Fail func(error)
 }
 
 // A Store is the local copy of a state machine. Only Query, Run and the result of Snapshot

@@ -1,6 +1,7 @@
 package stores
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -90,10 +91,12 @@ func (w *worker) run() {
 // runCopy opens the store and applies its log. It returns why that ended.
 func (w *worker) runCopy() error {
 	s := w.service
+	life, fail := context.WithCancelCause(w.life)
+	defer fail(nil)
 	var store Store
 	err := s.cfg.FS.MkdirAll(w.dir, 0o755)
 	if err == nil {
-		env := Env{Env: s.env, Topics: s.topics, Topic: w.topic, FS: s.cfg.FS, Dir: w.dir, Handle: w.Handle, Standby: w.log.Standby}
+		env := Env{Env: s.env, Topics: s.topics, Topic: w.topic, FS: s.cfg.FS, Dir: w.dir, Handle: w.Handle, Standby: w.log.Standby, Fail: fail}
 		err = s.site.Do(func() (err error) { store, err = w.kind.Open(env); return err })
 	}
 	if err != nil {
@@ -104,9 +107,9 @@ func (w *worker) runCopy() error {
 	c.replica = rsm.Start(w.log, c.store, rsm.Config{SnapshotBytes: s.cfg.SnapshotBytes, Serve: store.Run})
 	w.current.Store(c)
 	defer w.current.Store(nil)
-	defer context.AfterFunc(w.life, c.replica.Stop)()
+	defer context.AfterFunc(life, c.replica.Stop)()
 	<-c.replica.Done()
-	return errors.Join(c.replica.Err(), s.site.Do(store.Close))
+	return errors.Join(cmp.Or(context.Cause(life), c.replica.Err()), s.site.Do(store.Close))
 }
 
 func (w *worker) status() status.Machine {
