@@ -1,19 +1,26 @@
 package kafka
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math"
 	"math/bits"
+	"sync"
 	"time"
+
+	"github.com/klauspost/compress/gzip"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
 )
 
 // toKafka appends the records of native batches from an offset on to out, in at most
 // room bytes. If force is set, the first record is appended whatever its size. full
 // reports that records were left out. If appendTimes is set, those replace the timestamps.
+//
+// A batch that compresses well is sent compressed, and like a record is not divided.
 func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force, appendTimes bool) (_ []byte, full bool, err error) {
 	w := batchWriter{out: out, start: -1, appendTimes: appendTimes}
 	limit := len(out) + room
@@ -22,10 +29,17 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 		if b, batches, err = topic.ReadBatch(batches); err != nil {
 			return out, false, err
 		}
-		if len(w.out) > len(out) && len(w.out)+len(b.Bytes()) > limit {
+		size := batch.Batch(b).RecordsSize()
+		first, compress := len(w.out) == len(out), size >= 2*len(b.Bytes())
+		if (!first || compress && !force) && len(w.out)+len(b.Bytes()) > limit {
 			full = true // the next fetch would have to decode it again
 			break
 		}
+		if compress {
+			w.close()
+			w.compress, c.large = true, c.large || size > maxFetchBytes
+		}
+		start := len(w.out)
 		for c.walk.Reset(b); !full && c.walk.Next(); {
 			r := c.walk.Record()
 			if appendTimes {
@@ -33,18 +47,25 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 			}
 			c.large = c.large || len(r.Value) > maxFetchBytes
 			if offset := c.walk.Offset(); offset >= from {
-				full = !w.append(offset, r, limit, force && len(w.out) == len(out))
+				full = !w.append(offset, r, limit, compress || force && len(w.out) == len(out))
 			}
 		}
 		if err := c.walk.Err(); err != nil {
 			return out, false, err
+		}
+		if compress {
+			w.close()
+			w.compress = false
+			if full = len(w.out) > limit && !(force && first); full {
+				w.out = w.out[:start]
+			}
 		}
 	}
 	w.close()
 	return w.out, full, nil
 }
 
-// A batchWriter encodes uncompressed Kafka record batches. Offsets may have gaps,
+// A batchWriter encodes Kafka record batches. Offsets may have gaps,
 // as in a compacted Kafka log.
 type batchWriter struct {
 	out           []byte
@@ -53,6 +74,7 @@ type batchWriter struct {
 	first, newest int64 // timestamps
 	count         uint32
 	appendTimes   bool // clients then take newest for the timestamp of every record
+	compress      bool // the open batch
 }
 
 // append adds a record, unless out would exceed limit and force is not set.
@@ -92,6 +114,9 @@ func (w *batchWriter) close() {
 	if w.start < 0 {
 		return
 	}
+	if w.compress {
+		w.gzip()
+	}
 	b := w.out[w.start:]
 	w.start = -1
 	be.PutUint64(b, uint64(w.base))
@@ -109,6 +134,35 @@ func (w *batchWriter) close() {
 	}
 	be.PutUint32(b[offCount:], w.count)
 	be.PutUint32(b[offCRC:], codec.Checksum(b[offAttributes:]))
+}
+
+// A compressor takes about 1 MiB, so fetches hold one only while they use it.
+type compressor struct {
+	out  bytes.Buffer
+	gzip *gzip.Writer
+}
+
+var compressors = sync.Pool{New: func() any {
+	c := new(compressor)
+	c.gzip, _ = gzip.NewWriterLevel(&c.out, gzip.BestSpeed) // the level is valid
+	return c
+}}
+
+// gzip compresses the records of the open batch, if that makes them smaller. It is the
+// only codec that every client reads without a plug-in.
+func (w *batchWriter) gzip() {
+	c, records := compressors.Get().(*compressor), w.out[w.start+batchHeader:]
+	c.out.Reset()
+	c.gzip.Reset(&c.out)
+	_, _ = c.gzip.Write(records) // a Buffer does not fail
+	_ = c.gzip.Close()
+	if c.out.Len() < len(records) {
+		w.out = append(w.out[:w.start+batchHeader], c.out.Bytes()...)
+		w.out[w.start+offAttributes+1] |= codecGzip
+	}
+	if c.out.Cap() <= maxFetchBytes {
+		compressors.Put(c)
+	}
 }
 
 func appendNullable(b, v []byte) []byte {

@@ -1,0 +1,53 @@
+package kafka
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele"
+)
+
+func TestFetchKeepsBatchesCompressed(t *testing.T) {
+	// A span is a batch of a response: its first offset, number of records and codec.
+	type span [3]int
+	spansOf := func(t *testing.T, p kmsg.FetchResponseTopicPartition) (spans []span) {
+		require.Zero(t, p.ErrorCode)
+		for rest := p.RecordBatches; len(rest) > 0; {
+			n := offLeaderEpoch + be.Uint32(rest[offLength:])
+			b, err := parseBatch(rest[:n])
+			require.NoError(t, err)
+			records, err := new(decompressor).decompress(b.codec(), b[batchHeader:], 1<<20)
+			require.NoError(t, err)
+			require.Equal(t, b.count(), len(records)/1000)
+			spans, rest = append(spans, span{int(be.Uint64(b)), b.count(), b.codec()}), rest[n:]
+		}
+		return spans
+	}
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		f.create("two", stele.TopicConfig{Partitions: 2})
+		c, plain := f.dial(0), batchOf(valuesOf(10, 1000)...)
+		for p := range int32(2) {
+			for _, b := range [][]byte{plain, compressed(plain, codecSnappy), compressed(plain, codecZstd), plain, plain} {
+				require.Zero(t, outcomeOf(c.do(produceRequest("two", p, b))).code)
+			}
+		}
+		require.Equal(t, []span{{0, 10, codecNone}, {10, 10, codecGzip}, {20, 10, codecGzip}, {30, 20, codecNone}},
+			spansOf(t, fetched(c.do(fetchRequest("two", 0)))[0]))
+
+		// The first batch of a response is sent whatever its size, and no other is.
+		req := fetchRequest("two", 13, 13)
+		req.Topics[0].Partitions[0].PartitionMaxBytes, req.Topics[0].Partitions[1].PartitionMaxBytes = 1, 1
+		parts := fetched(c.do(req))
+		require.Equal(t, []span{{13, 7, codecGzip}}, spansOf(t, parts[0]))
+		require.Empty(t, spansOf(t, parts[1]))
+
+		req = fetchRequest("two", 0)
+		for limit := int32(10_000); limit < 11_000; limit += 10 {
+			req.MaxBytes = limit
+			require.LessOrEqual(t, len(fetched(c.do(req))[0].RecordBatches), int(limit))
+		}
+	})
+}
