@@ -58,8 +58,8 @@ func TestFetchLimits(t *testing.T) {
 			return counts
 		}
 		req := fetchRequest("three", 0, 0, 4)
-		req.MaxBytes = 1 // each partition gets its turn, with one record
-		require.Equal(t, [][]int{{1, 0, 0}, {0, 1, 0}, {0, 0, 1}}, [][]int{counts(req), counts(req), counts(req)})
+		req.MaxBytes = 1 // each partition gets its turn, with one batch
+		require.Equal(t, [][]int{{10, 0, 0}, {0, 10, 0}, {0, 0, 6}}, [][]int{counts(req), counts(req), counts(req)})
 		req.MaxBytes = 15_000
 		require.Equal(t, []int{10, 4, 0}, counts(req))
 		req.MaxBytes, req.Topics[0].Partitions[0].PartitionMaxBytes = 1<<20, 2500

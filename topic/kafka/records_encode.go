@@ -17,10 +17,10 @@ import (
 )
 
 // toKafka appends the records of native batches from an offset on to out, in at most
-// room bytes. If force is set, the first record is appended whatever its size. full
+// room bytes. If force is set, the first batch is appended whatever its size. full
 // reports that records were left out. If appendTimes is set, those replace the timestamps.
 //
-// A batch that compresses well is sent compressed, and like a record is not divided.
+// A batch that compresses well is sent compressed, and is not divided.
 func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, force, appendTimes bool) (_ []byte, full bool, err error) {
 	w := batchWriter{out: out, start: -1, appendTimes: appendTimes}
 	limit := len(out) + room
@@ -47,7 +47,7 @@ func (c *converter) toKafka(out, batches []byte, from storage.Offset, room int, 
 			}
 			c.large = c.large || len(r.Value) > maxFetchBytes
 			if offset := c.walk.Offset(); offset >= from {
-				full = !w.append(offset, r, limit, compress || force && len(w.out) == len(out))
+				full = !w.append(offset, r, limit, compress || force && first)
 			}
 		}
 		if err := c.walk.Err(); err != nil {

@@ -45,7 +45,7 @@ func TestFetchKeepsBatchesCompressed(t *testing.T) {
 		require.Empty(t, spansOf(t, parts[1]))
 
 		req = fetchRequest("two", 0)
-		for limit := int32(10_000); limit < 11_000; limit += 10 {
+		for limit := int32(10_200); limit < 11_000; limit += 10 {
 			req.MaxBytes = limit
 			require.LessOrEqual(t, len(fetched(c.do(req))[0].RecordBatches), int(limit))
 		}
