@@ -12,6 +12,7 @@ import (
 var modes = map[string]func(*run, context.Context) error{
 	"produce":       (*run).produce,
 	"keyed":         (*run).keyed,
+	"dedup":         (*run).dedup,
 	"live":          (*run).live,
 	"latency":       (*run).latency,
 	"consume":       (*run).consume,

@@ -53,7 +53,7 @@ func TestCommand(t *testing.T) {
 func TestSubjects(t *testing.T) {
 	t.Parallel()
 	for subject, sequence := range map[string]string{
-		"stele":          "group queue consume coldread produce keyed live idle failover",
+		"stele":          "group queue consume coldread produce keyed dedup live idle failover",
 		"nats-tcp":       "group queue consume produce live",
 		"dragonboat-tcp": "produce",
 		"hraft-tcp":      "consume produce",

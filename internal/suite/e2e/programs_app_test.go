@@ -34,7 +34,9 @@ const (
 // drawTopics returns the topics of an outage. They have mixed replica counts, and many
 // more partitions than can move at once.
 func drawTopics(rng *rand.Rand, nodes int) map[string]stele.TopicConfig {
-	topics := map[string]stele.TopicConfig{"orders": {Partitions: 8, Replicas: 3}, "pairs": {Partitions: 12, Replicas: 2}}
+	topics := map[string]stele.TopicConfig{
+		"orders": {Partitions: 8, Replicas: 3, DeduplicationWindow: programWindow}, "pairs": {Partitions: 12, Replicas: 2},
+	}
 	for _, name := range []string{
 		retiredTopic, "bookings", "credits", "debits", "events", "failed-tasks", "invoices", "mirror", "prices",
 		"purchases", "reminders", "samples", "signups", "tasks",

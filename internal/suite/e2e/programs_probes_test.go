@@ -28,6 +28,7 @@ var probes = map[string]func(*round){
 	"ingress":    (*round).probeIngress,
 	"fanout":     (*round).probeFanout,
 	"compaction": (*round).probeCompaction,
+	"dedup":      (*round).probeDedup,
 	"backup":     (*round).probeBackup,
 }
 

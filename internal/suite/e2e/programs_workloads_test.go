@@ -42,6 +42,7 @@ type workloadTopic struct {
 var workloads = map[string]func(*trial) workload{
 	"acks":       newAcksWorkload,
 	"compaction": newCompactionWorkload,
+	"dedup":      newDedupWorkload,
 	"fanout":     newFanoutWorkload,
 	"group":      newGroupWorkload,
 	"ingress":    newIngressWorkload,
@@ -50,17 +51,17 @@ var workloads = map[string]func(*trial) workload{
 	"txn":        newTxnWorkload,
 }
 
-// drawWorkloads returns the names of a program's workloads. Seeds 1 to 4 cover all of
-// them, as do 5 to 8 and so on.
+// drawWorkloads returns the names of a program's workloads. From seed 1 on, each half as
+// many seeds as there are workloads, rounded up, cover all of them.
 func drawWorkloads(seed uint64) []string {
 	if *programsWorkloads != "" {
 		return strings.Split(*programsWorkloads, ",")
 	}
 	names := slices.Sorted(maps.Keys(workloads))
-	half := uint64(len(names) / 2)
+	half := uint64(len(names)+1) / 2
 	rng := rand.New(rand.NewPCG((seed-1)/half, math.MaxUint64-1))
 	rng.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
-	return names[2*(seed%half):][:2]
+	return append(names, names[0])[2*(seed%half):][:2]
 }
 
 // A trial is a workload on one incarnation of its topics. The next trial uses the same

@@ -51,6 +51,8 @@ func markdown(all []*workload) string {
 	for _, t := range []table{
 		rateTable("Produce, records per second", inModes(all, "produce"), p50, p99, cpu),
 		keyedTable(all),
+		subjectTable("Writes with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate}, extra("Without IDs", "plain_ops_per_s", 1),
+			extra("Share", "share", 1), cpu, extra("CPU s/M without IDs", "plain_cpu_s_per_mop", 1)),
 		rateTable("Produce with a live consumer, records received per second", inModes(all, "live"), p50, p99, cpu),
 		subjectTable("Latency from producer to consumer", inModes(all, "latency"),
 			column{"Records/s", result.Rate}, p50, p99, column{"p99.9 ms", func(r result.Result) float64 { return r.P999us / 1e3 }}),

@@ -67,7 +67,7 @@ func (w *workload) String() string {
 	size, partitions := byteSize(int64(w.ValueSize)), count(w.Partitions, "partition")
 	var terms []string
 	switch w.Mode {
-	case "produce", "keyed", "live":
+	case "produce", "keyed", "dedup", "live":
 		terms = []string{size, partitions, thousands(w.Inflight) + " in flight"}
 		if w.Batch > 1 {
 			terms = append(terms, "batches of "+thousands(w.Batch))
