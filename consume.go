@@ -12,7 +12,7 @@ import (
 type (
 	// TopicReader reads all partitions of some topics; see [Node.NewTopicReader].
 	//
-	// Methods: [scan.Reader.Close], [scan.Reader.Cursor], [scan.Reader.Records].
+	// Methods: [scan.Reader.AppendTime], [scan.Reader.Close], [scan.Reader.Cursor], [scan.Reader.Records].
 	TopicReader = scan.Reader
 	// TopicReaderConfig configures a TopicReader.
 	//
@@ -76,7 +76,7 @@ type (
 	// ConsumerRecord is a record delivered to a Consumer. It embeds a Record and adds its
 	// Topic, Partition and Offset. The caller may keep it.
 	//
-	// Methods: [record.Record.Size].
+	// Methods: [group.Record.AppendTime], [record.Record.Size].
 	ConsumerRecord = group.Record
 	// GroupInfo describes a consumer group: its Name, Members, Partitions, total Lag in
 	// records, and whether it is Rebalancing.

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -21,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic/backup"
+	"github.com/stelelog/stele/topic/topictest"
 )
 
 // onceRig writes to the topic "once" with ProduceOnce.
@@ -253,6 +255,26 @@ func TestOutdatedMetadataCausesNoDuplicates(t *testing.T) {
 	})
 }
 
+func TestMessageIDsSurviveARestoreOfACompactedTopic(t *testing.T) {
+	runOnce(t, testcluster.Options{Nodes: 1}, stele.TopicConfig{Compact: true, DeduplicationWindow: time.Hour}, func(r onceRig) {
+		t, ctx, p := r.T, r.T.Context(), r.producer(0, stele.ProducerConfig{})
+		write := func(topic, id string, want stele.Offset) {
+			at, _, err := p.ProduceOnce(ctx, topic, id, stele.Record{Key: []byte("k"), Value: []byte(id)})
+			require.NoError(t, err)
+			require.Equal(t, want, at.Offset)
+		}
+		write("once", "a", 0)
+		write("once", "b", 1)
+		require.NoError(t, r.Node(0).CompactTopic(ctx, "once"))
+		write("once", "c", 2)
+		var archive bytes.Buffer
+		require.NoError(t, errOf(backup.Write(ctx, r.Node(0), &archive, backup.Config{})))
+		require.NoError(t, errOf(backup.Restore(ctx, r.Node(0), backup.RestoreConfig{Rename: map[string]string{"once": "again"}}, &archive)))
+		write("again", "c", 2)
+		write("again", "d", 3)
+	})
+}
+
 func TestMessageIDsSurviveARestore(t *testing.T) {
 	runOnce(t, testcluster.Options{Nodes: 1}, stele.TopicConfig{Partitions: 2, DeduplicationWindow: time.Minute}, func(r onceRig) {
 		t, ctx := r.T, r.T.Context()
@@ -272,6 +294,64 @@ func TestMessageIDsSurviveARestore(t *testing.T) {
 		r.requireKnown(0, append(want, more...))
 		_, duplicates := r.write(0, 100, 110)
 		require.Zero(t, duplicates, "these had expired")
+	})
+}
+
+// Other writers, and the cluster's own copies, treat the header of an ID as data.
+func TestOnlyProduceOnceDeduplicates(t *testing.T) {
+	cfg := stele.TopicConfig{DeduplicationWindow: time.Minute}
+	runOnce(t, testcluster.Options{Nodes: 1}, cfg, func(r onceRig) {
+		t, ctx, n := r.T, r.T.Context(), r.Node(0)
+		require.NoError(t, errOf(n.CreateTopic(ctx, "child", cfg)))
+		require.NoError(t, n.Attach(ctx, "once", "child", stele.AttachConfig{}))
+		want, _ := r.write(0, 0, 1)
+		copied := stele.Record{Headers: []stele.Header{{Key: "stele-message-id", Value: []byte("0")}}}
+		require.NoError(t, errOf(r.producer(0, stele.ProducerConfig{}).Produce(ctx, "once", copied)))
+		require.NoError(t, errOf(n.Accept(ctx, "once", copied)))
+		transactor, err := n.NewTransactor(ctx, stele.TransactorConfig{})
+		require.NoError(t, err)
+		tx := transactor.Begin()
+		require.NoError(t, errors.Join(tx.Produce(ctx, "once", copied), tx.Commit(ctx)))
+		r.requireKnown(0, want)
+		r.Eventually(func() bool {
+			records, _ := readTopic(ctx, n, "child")
+			return len(records) == 4
+		}, "the child has all four records")
+	})
+}
+
+// A call that is canceled while the disk is full leaves its batch, and the others go on.
+func TestProduceOnceWaitsForAFullDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := topictest.Start(t, 1), t.Context()
+		require.NoError(t, errOf(c.Node(0).CreateTopic(ctx, "once", stele.TopicConfig{DeduplicationWindow: time.Hour})))
+		p, err := c.Node(0).NewProducer(stele.ProducerConfig{})
+		require.NoError(t, err)
+		write := func(id int, patience time.Duration) (bool, error) {
+			ctx, cancel := context.WithTimeout(ctx, patience)
+			defer cancel()
+			_, duplicate, err := p.ProduceOnce(ctx, "once", fmt.Sprint(id), stele.Record{})
+			return duplicate, err
+		}
+		require.NoError(t, errOf(write(-1, time.Minute)))
+		c.FillDisk(0)
+		time.Sleep(5 * time.Second)
+		var wg sync.WaitGroup
+		errs := make([]error, 20)
+		for i := range errs {
+			wg.Go(func() { _, errs[i] = write(i, time.Second+time.Duration(i%2)*time.Minute) })
+		}
+		time.Sleep(3 * time.Second)
+		c.FreeDisk(0)
+		wg.Wait()
+		for i, first := range errs {
+			duplicate, err := write(i, time.Minute)
+			require.NoError(t, err)
+			require.Equal(t, i%2 == 1, first == nil, "ID %d: %v", i, first)
+			if first == nil || stele.OutcomeOf(first) != stele.OutcomeUnknown {
+				require.Equal(t, first == nil, duplicate, "ID %d: %v", i, first)
+			}
+		}
 	})
 }
 
@@ -410,7 +490,9 @@ func TestFullPartitionRefusesNewMessageIDs(t *testing.T) {
 		r.StartAll()
 		_, duplicates := r.write(0, 1, 11)
 		require.Equal(t, 10, duplicates)
-		require.Equal(t, limit, r.heldIDs(0))
+		_, _, err := r.producer(0, stele.ProducerConfig{}).ProduceOnce(t.Context(), "once", "new", stele.Record{})
+		require.ErrorIs(t, err, stele.ErrDeduplicationFull)
+		r.Eventually(func() bool { return r.heldIDs(0) == limit }, "all IDs are back")
 		r.Sleep(time.Minute + time.Second)
 		_, duplicates = r.write(0, 0, 10)
 		require.Zero(t, duplicates)
