@@ -3,6 +3,7 @@ package stele
 import (
 	"github.com/stelelog/stele/internal/node/metrics"
 	"github.com/stelelog/stele/internal/node/peers"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/topic"
@@ -29,6 +30,7 @@ func (n *Node) registerMetrics() (unregister func(), err error) {
 		onceJoined(n, metrics.Raft, func(p *parts) raftlog.Stats { return p.host.Stats() }),
 		onceJoined(n, metrics.Topics, func(p *parts) topic.Stats { return p.topics.Stats() }),
 		onceJoined(n, metrics.Fanout, func(p *parts) fanout.Stats { return p.fanout.Stats() }),
+		onceJoined(n, metrics.Machines, func(p *parts) []status.Machine { return p.states.Status() }),
 		onceJoined(n, metrics.Queues, func(p *parts) queue.Stats { return p.queues.Stats() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
 		onceJoined(n, metrics.ConsumerLag, func(*parts) metrics.LagStats { return metrics.ReadLag(n.statusSource()) }),
@@ -54,6 +56,7 @@ func (n *Node) clientMetrics() []metrics.Source {
 		metrics.Transport.Only("transport_reconnects", "transport_corrupt").From(func() (transport.Stats, bool) { return n.net.Transport.Stats(), true }),
 		onceJoined(n, metrics.Topics.Only("produce", "validation_", "fetched_away", "append_"), func(p *parts) topic.Stats { return p.topics.Stats() }),
 		onceJoined(n, metrics.Consumers, func(p *parts) group.Stats { return p.groups.Stats() }),
+		onceJoined(n, metrics.Machines, func(p *parts) []status.Machine { return p.states.Status() }),
 		onceJoined(n, metrics.Transactions.Only("transactions_"), func(p *parts) txn.Stats { return p.txns.Stats() }),
 	}
 }

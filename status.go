@@ -75,6 +75,7 @@ func (n *Node) report() (r status.Report) {
 	ready := n.Readiness()
 	if p := n.parts.Load(); p != nil {
 		r = p.topics.Internals().Status()
+		r.Machines = p.states.Status()
 		r.LeadsMetadata = ready.Ready() && p.meta.GroupStatus().Role.IsLeader()
 	}
 	r.Readiness, r.Reason, r.DiskFree = string(ready.Code), ready.Reason, n.diskStatus().Free

@@ -220,6 +220,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Consumer group {{ $labels.consumer_group }} is not keeping up. Add consumers, or delete the group if it is unused."
+      - alert: SteleStateMachineFailed
+        expr: stele_state_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The state machine in {{ $labels.topic }} has stopped on node {{ $labels.node }}."
       - alert: SteleFanoutLostRecords
         expr: increase(stele_fanout_lost_total[1h]) > 0
         labels: {severity: warning}

@@ -21,6 +21,7 @@ type Report struct {
 	Following         []storage.GroupID // partitions with a known remote leader
 	Faults            []Fault
 	Moves             []Move
+	Machines          []Machine `json:",omitempty"`
 	Quarantine        []Quarantine
 	Relays            []string `json:",omitempty"` // members through which it reaches others
 	Clients           int      `json:",omitempty"` // that are connected to it
@@ -118,8 +119,13 @@ func (s Source) Ask(ctx context.Context, node storage.NodeID) (Report, error) {
 type Machine struct {
 	Topic   string
 	Applied int64  // offset of the next entry
+	Lag     int64  `json:",omitempty"` // entries that the local log has beyond Applied
 	Serving bool   // it has caught up
 	Failure string `json:",omitempty"` // why it has stopped
 
 	Snapshots, SnapshotFailures, Restores uint64 `json:",omitempty"` // since it was opened
+
+	// A store counts its keys, leases or scheduled records, and the records that it could
+	// not deliver.
+	Items, Lost uint64 `json:",omitempty"`
 }

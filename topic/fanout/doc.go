@@ -1,5 +1,6 @@
 // Package fanout copies the records of a parent topic to its attached children,
-// exactly once, in order, and optionally after a delay.
+// exactly once, in order, and optionally after a delay. Applications use it through
+// stele.Node.Attach and need not import it.
 //
 //	metadata           which topics are attached, each under an epoch
 //	parent partition   per child, the anchor and a cursor that holds the backlog

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/internal/testkit/virtual"
+	"github.com/stelelog/stele/topic/state"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
@@ -143,5 +144,23 @@ func TestRequestsBeforeTheClusterForms(t *testing.T) {
 			require.Equal(c.T, http.StatusBadRequest, request(h, "GET", bad).Code, bad)
 		}
 		require.Equal(c.T, http.StatusServiceUnavailable, request(Handler(nil), "GET", "").Code)
+	})
+}
+
+type panicking struct{ state.Machine[int] }
+
+func (panicking) Apply(state.Entry) (int, error) { panic("<b>bug</b>") }
+
+func TestPageShowsAFailedStateMachine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node := topictest.Start(t, 1).Node(0)
+		r, err := state.Open(t.Context(), node, "bank", panicking{}, state.Config{})
+		require.NoError(t, err)
+		show := func() string { return request(Handler(node), "GET", "").Body.String() }
+		require.Contains(t, section(t, show(), "machines"), "_stele.state.bank "+node.Name()+" serving 0 0")
+		_, err = r.Propose(t.Context(), nil)
+		require.ErrorIs(t, err, state.ErrFailed)
+		require.Contains(t, section(t, show(), "machines"), " failed 0 1")
+		require.Contains(t, show(), "&lt;b&gt;bug")
 	})
 }

@@ -161,6 +161,11 @@ func (s *snapshot) diagnose() {
 		text := fmt.Sprintf("%s of %s replica moves stuck", number(stuck), number(len(s.Moves)))
 		s.Problems = append(s.Problems, problem{warning, text, "A stuck move is planned again once its partition can cancel it.", "#moves"})
 	}
+	for _, m := range s.Machines {
+		if m.Failure != "" {
+			s.Problems = append(s.Problems, problem{warning, fmt.Sprintf("Node %s: %s has stopped", m.Node, m.Topic), m.Failure, "#machines"})
+		}
+	}
 	for _, q := range s.Quarantine {
 		if q.Held() {
 			detail := fmt.Sprintf("%s of %s data needs a decision.", size(q.Bytes), q.Kind)

@@ -51,12 +51,14 @@ func render(w io.Writer, s *snapshot, q query) error {
 		Partitions table[*partition]
 		Groups     table[groupRow]
 		Queues     table[*queueRow]
+		Machines   table[machineRow]
 	}{
 		s, q,
 		paginate(q, "topics", s.Topics, func(t *topicRow) bool { return q.matches(t.Name) }),
 		paginate(q, "partitions", s.Partitions, q.matchesPartition),
 		paginate(q, "groups", s.Groups, func(g groupRow) bool { return q.matches(g.Name) || q.matches(strings.Split(g.TopicNames, ", ")...) }),
 		paginate(q, "queues", s.Queues, func(r *queueRow) bool { return q.matches(r.Name, r.Topic) }),
+		paginate(q, "machines", s.Machines, func(m machineRow) bool { return q.matches(m.Topic) }),
 	})
 }
 

@@ -28,6 +28,7 @@ type snapshot struct {
 	Partitions []*partition
 	Groups     []groupRow
 	Queues     []*queueRow
+	Machines   []machineRow
 	Moves      []moveRow
 	Quarantine []quarantineRow
 }
@@ -76,6 +77,23 @@ type queueRow struct {
 	status.Queue
 	Topic   string
 	Missing int // partitions that are not counted
+}
+
+// A machineRow is one node's copy of a state machine or store.
+type machineRow struct {
+	status.Machine
+	Node string
+}
+
+// State returns the condition of the copy.
+func (m machineRow) State() condition {
+	switch {
+	case m.Failure != "":
+		return condition{critical, "failed"}
+	case !m.Serving:
+		return condition{warning, "catching up"}
+	}
+	return condition{good, "serving"}
 }
 
 type moveRow struct {
@@ -140,6 +158,9 @@ func summarize(in survey) *snapshot {
 	slices.SortStableFunc(s.Partitions, func(a, b *partition) int { return cmp.Compare(b.State.Level, a.State.Level) })
 	slices.SortFunc(s.Groups, func(a, b groupRow) int { return cmp.Or(cmp.Compare(b.Lag, a.Lag), cmp.Compare(a.Name, b.Name)) })
 	slices.SortStableFunc(s.Queues, func(a, b *queueRow) int { return cmp.Compare(b.Depth, a.Depth) })
+	slices.SortFunc(s.Machines, func(a, b machineRow) int {
+		return cmp.Or(cmp.Compare(b.State().Level, a.State().Level), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Node, b.Node))
+	})
 	slices.SortStableFunc(s.Quarantine, func(a, b quarantineRow) int {
 		return cmp.Or(cmp.Compare(b.level(), a.level()), cmp.Compare(a.Node, b.Node))
 	})
@@ -176,6 +197,9 @@ func (b builder) addMember(r response) {
 	}
 	for _, mv := range r.Moves {
 		b.partition(mv.Group).move = mv
+	}
+	for _, machine := range r.Machines {
+		b.Machines = append(b.Machines, machineRow{machine, m.Name})
 	}
 	for _, q := range r.Quarantine {
 		b.Quarantine = append(b.Quarantine, quarantineRow{q, m.Name})

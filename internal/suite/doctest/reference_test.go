@@ -12,7 +12,11 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
+	"github.com/stelelog/stele/topic/state"
 )
+
+// stateless is a state machine that is never used.
+type stateless struct{ state.Machine[int] }
 
 func TestMetricsTable(t *testing.T) {
 	var documented []string
@@ -25,6 +29,8 @@ func TestMetricsTable(t *testing.T) {
 	var gathered, events []string
 	testcluster.Run(t, testcluster.Options{Nodes: 1, Config: func(cfg *stele.Config) { cfg.Metrics = registry }}, func(c *testcluster.Cluster) {
 		c.StartAll()
+		_, err := state.Open(c.T.Context(), c.Node(0), "m", stateless{}, state.Config{})
+		require.NoError(c.T, err)
 		families, err := registry.Gather()
 		require.NoError(c.T, err)
 		for _, f := range families {

@@ -22,8 +22,12 @@ import (
 var imports = map[string]string{
 	"context": "context", "errors": "errors", "fmt": "fmt", "http": "net/http", "log": "log", "net": "net", "os": "os",
 	"slices": "slices", "slog": "log/slog", "synctest": "testing/synctest", "testing": "testing", "time": "time",
-	"tls": "crypto/tls",
+	"io": "io", "strconv": "strconv", "strings": "strings", "tls": "crypto/tls",
 
+	"kv":         module + "/topic/kv",
+	"lease":      module + "/topic/lease",
+	"schedule":   module + "/topic/schedule",
+	"state":      module + "/topic/state",
 	"backup":     module + "/topic/backup",
 	"kafka":      module + "/topic/kafka",
 	"prometheus": "github.com/prometheus/client_golang/prometheus",

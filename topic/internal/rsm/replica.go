@@ -346,16 +346,23 @@ func (r *Replica[R]) Serving() bool {
 	return r.mu.service != nil
 }
 
+// A Describer is a Machine that adds to its status. Describe may be called at any time, and
+// must not block.
+type Describer interface{ Describe(*status.Machine) }
+
 // Status describes the replica. It does not wait for the machine.
 func (r *Replica[R]) Status() status.Machine {
+	s := status.Machine{Topic: r.log.topic.Name, Snapshots: r.snapshots.Load(), SnapshotFailures: r.snapshotFailures.Load(), Restores: r.restores.Load()}
 	r.mu.Lock()
-	defer r.mu.Unlock()
-	s := status.Machine{
-		Topic: r.log.topic.Name, Applied: int64(r.mu.applied), Serving: r.mu.service != nil,
-		Snapshots: r.snapshots.Load(), SnapshotFailures: r.snapshotFailures.Load(), Restores: r.restores.Load(),
-	}
-	if r.mu.err != nil {
+	if s.Applied, s.Serving = int64(r.mu.applied), r.mu.service != nil; r.mu.err != nil {
 		s.Failure = r.mu.err.Error()
+	}
+	r.mu.Unlock()
+	if local, err := r.log.host.Fetch(r.log.env.Life, r.log.env.Node, r.log.Commands(), 0, 0, nil); err == nil {
+		s.Lag = max(int64(local.End)-s.Applied, 0)
+	}
+	if d, ok := r.machine.(Describer); ok {
+		d.Describe(&s)
 	}
 	return s
 }

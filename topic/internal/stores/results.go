@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/rsm"
 )
@@ -47,6 +48,13 @@ func (r *recorder) Apply(e rsm.Entry) (struct{}, error) {
 	}
 	r.results, r.bytes = append(r.results, result{e.Offset, now, data}), r.bytes+len(data)+resultOverhead
 	return struct{}{}, nil
+}
+
+// Describe implements rsm.Describer if the store does.
+func (r *recorder) Describe(m *status.Machine) {
+	if d, ok := r.Store.(rsm.Describer); ok {
+		d.Describe(m)
+	}
 }
 
 // result returns the result of the command at an offset that has been applied.

@@ -88,6 +88,8 @@ tests:
       - {series: 'stele_consumer_lag{cluster="bad",node="b",consumer_group="g"}', values: _x63 100001x7}
       - {series: 'stele_consumer_lag{cluster="good",consumer_group="g"}', values: 100000x60 200000x9}
       - {series: 'stele_consumer_lag{cluster="good",consumer_group="+other"}', values: 200000x70}
+      - {series: 'stele_state_failed{cluster="bad"}', values: 1x70}
+      - {series: 'stele_state_failed{cluster="good"}', values: 0x70}
       - {series: 'stele_fanout_lost_total{cluster="bad"}', values: 0+1x70}
       - {series: 'stele_fanout_lost_total{cluster="good"}', values: 5x70}
     promql_expr_test:
@@ -133,4 +135,5 @@ tests:
           - {labels: '{alertname="SteleIngressCorrupt",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleQueueLostRecords",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleConsumerLagging",cluster="bad"}', value: 1}
+          - {labels: '{alertname="SteleStateMachineFailed",cluster="bad"}', value: 1}
           - {labels: '{alertname="SteleFanoutLostRecords",cluster="bad"}', value: 1}
