@@ -212,7 +212,7 @@ func (s *Service) Delete(ctx context.Context, group string) error {
 // none. It needs cluster version 5.
 //
 // Errors include ErrNotFound, metastore.ErrTopicNotFound, and ErrActive if a member lists
-// the topic or is a Kafka client.
+// the topic. Kafka clients other than consumers list every topic.
 func (s *Service) DeleteOffsets(ctx context.Context, group, name string) (err error) {
 	defer func() { err = wrap(err, "delete offsets", group) }()
 	topics, err := s.source.Topics(ctx, name)
@@ -238,7 +238,7 @@ func (s *Service) evictCrashed(ctx context.Context, c client, g *groupstate.Grou
 		return nil
 	}
 	for _, m := range g.Members {
-		if m.Node == s.env.Node && m.Process != s.process {
+		if g.Abandoned(&m, s.env.Node, s.process) {
 			if _, err := c.call(ctx, groupstate.Request{Op: groupstate.OpLeave, ID: m.ID}); err != nil {
 				return err
 			}

@@ -48,7 +48,7 @@ func TestInvalidInputChangesNothing(t *testing.T) {
 		topics := []string{"orders"}
 		for _, cfg := range []stele.ConsumerConfig{
 			{Topics: topics},
-			{Group: "a b", Topics: topics},
+			{Group: "a\nb", Topics: topics},
 			{Group: "g"},
 			{Group: "g", Topics: []string{"+coord"}},
 			{Group: "g", Topics: topics, Name: strings.Repeat("x", 180)},

@@ -14,8 +14,8 @@ import (
 
 // Config configures a Consumer. Group and Topics are required.
 type Config struct {
-	// Group names the group, which is created on first use. The rules for topic names
-	// apply.
+	// Group names the group, which is created on first use, in 1 to 255 bytes of text
+	// without control characters. Before cluster version 5, the rules for topic names apply.
 	Group string
 	// Topics lists 1 to 256 topics. Members of a group may list different ones.
 	Topics []string
@@ -86,7 +86,7 @@ func (c Config) withDefaults() Config {
 
 func (c Config) validate() error {
 	return cmp.Or(
-		checkName("ConsumerConfig.Group", c.Group),
+		checkGroupName("ConsumerConfig.Group", c.Group),
 		fetch.CheckTopics("ConsumerConfig.Topics", c.Topics, groupstate.MaxTopics),
 		checkRange("len(ConsumerConfig.Name)", len(c.Name), 0, groupstate.MaxName),
 		checkRange("ConsumerConfig.CommitInterval", c.CommitInterval, time.Millisecond, time.Hour),

@@ -24,6 +24,8 @@ const (
 	// Bounds on the interval between a coordinator's passes over its groups.
 	minPass = 100 * time.Millisecond
 	maxPass = time.Minute
+	// vacantAge is how long a Kafka group without members and offsets is kept.
+	vacantAge = 10 * time.Minute
 )
 
 // A coordinator serves the groups of one partition for one term.
@@ -34,6 +36,8 @@ type coordinator struct {
 
 	mu      sync.Mutex // taken inside view
 	rosters map[string]*roster
+
+	vacant map[groupstate.Revision]time.Time // since when; used by Run
 }
 
 func (c *coordinator) view(f func(*groupstate.State)) {
@@ -46,7 +50,7 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 	if err != nil {
 		return nil, err
 	}
-	if r.Op == groupstate.OpForget {
+	if r.NeedsVersion5() && !r.Op.IsQuery() {
 		if err := c.env.Meta.Require(ext.Version5); err != nil {
 			return nil, raftlog.Retry(err) // the caller's metadata are ahead
 		}
@@ -61,10 +65,7 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 		return c.heartbeat(ctx, r)
 	}
 	c.view(func(s *groupstate.State) {
-		out := groupstate.Response{Group: s.Group(r.Group)}
-		if r.Op == groupstate.OpSummary {
-			out.Group = out.Group.Summary(r.Member.Node, r.Member.Process)
-		}
+		out := groupstate.Response{Group: s.View(r)}
 		if r.Op == groupstate.OpList {
 			for g := range s.Groups() {
 				out.Names = append(out.Names, g.Name)
@@ -80,7 +81,7 @@ func (c *coordinator) Handle(ctx context.Context, request []byte) (response []by
 func (c *coordinator) propose(ctx context.Context, r groupstate.Request) ([]byte, error) {
 	var result any
 	var err error
-	if (r.Op == groupstate.OpCommit || r.Op == groupstate.OpOverwrite) && !slices.ContainsFunc(r.Commits, func(c groupstate.Commit) bool { return c.Release }) {
+	if (r.Op == groupstate.OpCommit || r.Op == groupstate.OpOverwrite || r.Op == groupstate.OpStore) && !slices.ContainsFunc(r.Commits, func(c groupstate.Commit) bool { return c.Release }) {
 		result, err = c.leader.Propose(ctx, r.Encode())
 	} else {
 		done := make(chan struct{})
@@ -175,11 +176,11 @@ func (c *coordinator) Run(ctx context.Context) {
 		_, metadata := c.env.Meta.Watch()
 		revised := c.revised.Wait()
 		commands, wait := c.expire()
-		commands = append(commands, c.resizes()...)
+		commands = slices.Concat(commands, c.resizes(), c.deletions())
 		_ = fetch.Each(ctx, len(commands), func(ctx context.Context, i int) error {
 			if _, err := c.leader.Propose(ctx, commands[i].Encode()); err == nil {
 				c.announce(commands[i])
-			} else if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused {
+			} else if raftlog.OutcomeOf(err) == raftlog.OutcomeRefused && commands[i].Op != groupstate.OpDelete {
 				c.env.Logger.Error("cannot update consumer group", zap.String("group", commands[i].Group), zap.Error(err))
 			}
 			return nil
@@ -229,6 +230,28 @@ func (c *coordinator) expire() (commands []groupstate.Request, wait time.Duratio
 		c.env.Logger.Warn("consumer session expired", zap.String("group", m.group), zap.String("member", m.name))
 	}
 	return commands, wait
+}
+
+// deletions returns commands that delete the groups that Kafka clients left long ago
+// without committing. They are refused if the group is used meanwhile.
+func (c *coordinator) deletions() (commands []groupstate.Request) {
+	vacant := map[groupstate.Revision]time.Time{}
+	c.view(func(s *groupstate.State) {
+		for g := range s.Groups() {
+			if g.Roster == nil || len(g.Members) > 0 || len(g.Topics) > 0 {
+				continue
+			}
+			since, ok := c.vacant[g.Revision]
+			if !ok {
+				since = now()
+			}
+			if vacant[g.Revision] = since; now().Sub(since) >= vacantAge {
+				commands = append(commands, groupstate.Request{Op: groupstate.OpDelete, Group: g.Name, Revision: g.Revision})
+			}
+		}
+	})
+	c.vacant = vacant
+	return commands
 }
 
 // resizes returns commands that add new partitions and forget deleted topics.

@@ -63,6 +63,13 @@ func checkName(field, name string) error {
 	return nil
 }
 
+func checkGroupName(field, name string) error {
+	if !groupstate.ValidGroupName(name) {
+		return invalid(field, fmt.Sprintf("%.80q", name), groupstate.GroupNameRule)
+	}
+	return nil
+}
+
 // unknown returns the error of a wait that ctx cut short.
 func unknown(ctx context.Context, what string) error {
 	return fmt.Errorf("%s: %w", what, raftlog.UnknownCause(ctx))
@@ -73,5 +80,5 @@ func wrap(err error, op, group string) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("group %.179q: %s: %w", group, op, err)
+	return fmt.Errorf("group %.255q: %s: %w", group, op, err)
 }

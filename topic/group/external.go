@@ -19,8 +19,8 @@ func (s *Service) Internals() access.Groups[Consumer, Record] {
 }
 
 func (s *Service) callExternal(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {
-	c, err := s.client(ctx, r.Group, r.Op == groupstate.OpHold || r.Op == groupstate.OpOverwrite)
-	if errors.Is(err, ErrNotFound) && r.Op == groupstate.OpDescribe {
+	c, err := s.client(ctx, r.Group, creates(r.Op))
+	if errors.Is(err, ErrNotFound) && (r.Op == groupstate.OpDescribe || r.Op == groupstate.OpLoad) {
 		return groupstate.Response{}, nil
 	} else if err != nil {
 		return groupstate.Response{}, err
@@ -28,4 +28,9 @@ func (s *Service) callExternal(ctx context.Context, r groupstate.Request) (group
 	c.timeout = min(externalAttempt, s.env.CallTimeout)
 	r.Member.Node, r.Member.Process = s.env.Node, s.process
 	return c.call(ctx, r)
+}
+
+// creates reports whether a broker's request may create a group.
+func creates(op groupstate.Op) bool {
+	return op == groupstate.OpHold || op == groupstate.OpPublish || op == groupstate.OpOverwrite || op == groupstate.OpStore
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 )
 
@@ -17,8 +18,12 @@ func (s *Service) restore(ctx context.Context, group string, topics []groupstate
 	case err != nil:
 		return err
 	case len(topics) > 0:
+		op := groupstate.OpReset
+		if s.env.Meta.ClusterVersion() >= ext.Version5 {
+			op = groupstate.OpRestore
+		}
 		return c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
-			return groupstate.Request{Op: groupstate.OpReset, Topics: topics}, s.evictCrashed(ctx, c, g)
+			return groupstate.Request{Op: op, Topics: topics}, s.evictCrashed(ctx, c, g)
 		})
 	}
 	g, err := c.describe(ctx)

@@ -91,7 +91,7 @@ type client struct {
 // client finds a group's coordinator. If the cluster has never had a group, it
 // creates the hidden topic or returns ErrNotFound.
 func (s *Service) client(ctx context.Context, group string, create bool) (client, error) {
-	if err := checkName("group", group); err != nil {
+	if err := s.checkGroup(ctx, group); err != nil {
 		return client{}, err
 	}
 	t, err := s.coordinators(ctx, create)
@@ -103,6 +103,23 @@ func (s *Service) client(ctx context.Context, group string, create bool) (client
 	}
 	index := topic.PartitionOf([]byte(group), uint32(len(t.Partitions)))
 	return client{Service: s, to: ext.Partition{Incarnation: t.Incarnation, Index: index}, group: group}, nil
+}
+
+// checkGroup validates a name. One that is no topic name needs cluster version 5.
+func (s *Service) checkGroup(ctx context.Context, name string) error {
+	narrow := checkName("group", name)
+	if err := checkGroupName("group", name); err != nil || narrow == nil {
+		return err
+	}
+	if s.env.Meta.ClusterVersion() < ext.Version5 {
+		if _, err := s.source.Topics(ctx); err != nil { // catch up
+			return err
+		}
+	}
+	if s.env.Meta.ClusterVersion() < ext.Version5 {
+		return narrow
+	}
+	return nil
 }
 
 // call sends a request. Every operation may be repeated.

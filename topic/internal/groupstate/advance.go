@@ -33,7 +33,7 @@ func (s *State) Advance(group string, ranges []Range) bool {
 		slots[i] = slot
 	}
 	for i, slot := range slots {
-		slot.Position = ranges[i].To
+		slot.move(ranges[i].To, "")
 	}
 	return true
 }

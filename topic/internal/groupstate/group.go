@@ -8,7 +8,10 @@ package groupstate
 
 import (
 	"slices"
+	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/tap"
@@ -17,13 +20,24 @@ import (
 // Limits. Replicas must agree on them, so changing one needs a cluster version.
 const (
 	MaxMembers = 1000 // per group
-	MaxTopics  = 256  // per group
+	MaxTopics  = 256  // per group; see also MaxHeldTopics
 	MaxName    = 179  // bytes
+	// MaxGroupName is in bytes. Before cluster version 5, the rules for topic names apply.
+	MaxGroupName = 255
 
 	// maxSize bounds the sum of Group.size in one State. Members and added
 	// partitions of existing groups may take as much again.
 	maxSize = 4 << 20
 )
+
+// GroupNameRule describes the names that ValidGroupName accepts.
+const GroupNameRule = "1 to 255 bytes of UTF-8 without control characters, and neither . nor .."
+
+// ValidGroupName reports whether a group may have a name, from cluster version 5 on.
+func ValidGroupName(name string) bool {
+	return name != "" && name != "." && name != ".." && len(name) <= MaxGroupName &&
+		utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+}
 
 // A MemberID identifies one session of a consumer. Zero means none.
 type MemberID uint64
@@ -37,6 +51,7 @@ type Group struct {
 	Revision Revision // of the last change other than a plain commit
 	Members  []Member
 	Topics   []Topic
+	Roster   *Roster // nil unless the last member was a holder that published one
 }
 
 // A Member is a consumer in a group. It is immutable.
@@ -53,6 +68,7 @@ type Member struct {
 type Topic struct {
 	Incarnation storage.Incarnation
 	Slots       []Slot // by index; a subset in requests and assignments
+	Unlisted    bool   // none of the holder's clients subscribes to it
 }
 
 // A Slot is a group's state for one partition.
@@ -61,7 +77,13 @@ type Slot struct {
 	Owner, Target MemberID
 	Grant         Revision // when Owner received the partition; 0 without an owner
 	Position      tap.Position
+	Metadata      string // committed with Position
 }
+
+// Committed reports whether anything was committed to s.
+func (s Slot) Committed() bool { return !s.Position.IsOldest() || s.Metadata != "" }
+
+func (s *Slot) move(to tap.Position, metadata string) { s.Position, s.Metadata = to, metadata }
 
 // Member returns a member, or nil. g may be nil.
 func (g *Group) Member(id MemberID) *Member {
@@ -94,12 +116,19 @@ func (g *Group) Assignment(id MemberID) *Group {
 		owned := Topic{Incarnation: t.Incarnation}
 		for _, s := range t.Slots {
 			if s.Owner == id {
+				s.Metadata = ""
 				owned.Slots = append(owned.Slots, s)
 			}
 		}
 		a.Topics = append(a.Topics, owned)
 	}
 	return a
+}
+
+// Abandoned reports whether an earlier process of a node left m behind. A holder with a
+// roster does not count, because its clients outlive it.
+func (g *Group) Abandoned(m *Member, node storage.NodeID, process uint64) bool {
+	return m.Node == node && m.Process != process && g.Roster == nil
 }
 
 // Summary returns what a joining member needs to know of g: its topics without slots,
@@ -110,7 +139,7 @@ func (g *Group) Summary(node storage.NodeID, process uint64) *Group {
 	}
 	s := &Group{Name: g.Name, Revision: g.Revision}
 	for i := range g.Members {
-		if m := &g.Members[i]; m.Node == node && m.Process != process {
+		if m := &g.Members[i]; g.Abandoned(m, node, process) {
 			s.Members = append(s.Members, *m)
 		}
 	}
@@ -121,15 +150,17 @@ func (g *Group) Summary(node storage.NodeID, process uint64) *Group {
 }
 
 // Unlisted reports whether g has members, and none of them is known to consume a topic.
-// A holder may consume any.
 func (g *Group) Unlisted(id storage.Incarnation) bool {
-	return len(g.Members) > 0 && g.Holder() == nil &&
-		!slices.ContainsFunc(g.Members, func(m Member) bool { return slices.Contains(m.Topics, id) })
+	if g.Holder() != nil {
+		t := g.Topic(id)
+		return t != nil && t.Unlisted
+	}
+	return len(g.Members) > 0 && !slices.ContainsFunc(g.Members, func(m Member) bool { return slices.Contains(m.Topics, id) })
 }
 
 // clone returns a copy that shares the members, which may be appended to but not changed.
 func (g *Group) clone() *Group {
-	c := &Group{g.Name, g.Revision, g.Members, slices.Clone(g.Topics)}
+	c := &Group{g.Name, g.Revision, g.Members, slices.Clone(g.Topics), g.Roster}
 	for i := range c.Topics {
 		c.Topics[i].Slots = slices.Clone(c.Topics[i].Slots)
 	}
@@ -137,12 +168,15 @@ func (g *Group) clone() *Group {
 }
 
 // size bounds the encoding of g, whatever is committed later, and approximates its
-// memory. g may be nil.
+// memory, apart from a roster's clients and the slots' metadata. g may be nil.
 func (g *Group) size() int {
 	if g == nil {
 		return 0
 	}
 	n := 128 + len(g.Name)
+	if r := g.Roster; r != nil {
+		n += 32 + len(r.ProtocolType) + len(r.Protocol)
+	}
 	for _, m := range g.Members {
 		n += 80 + len(m.Name) + 16*len(m.Topics)
 	}

@@ -43,10 +43,30 @@ const (
 	// These need cluster version 5.
 	OpForget  Op = 12 // forget Topic, if no member lists it and the group is at Revision
 	OpSummary Op = 13 // return the group's Summary for Member.Node and Member.Process
+	OpStore   Op = 14 // OpOverwrite with metadata
+	OpRestore Op = 15 // OpReset with metadata
+	OpErase   Op = 16 // remove the positions of the slots in Topics, if the group is at Revision
+	OpPublish Op = 17 // OpHold with Roster and Unlisted, if the holder is ID, or there is none and ID is 0
+	OpLoad    Op = 18 // return the group with its roster's clients, and its topics without slots
 )
 
+// NeedsVersion5 reports whether release 0.2.0 might refuse r.
+func (r Request) NeedsVersion5() bool {
+	return r.Op >= OpForget || r.Op != OpList && storage.ValidateName(r.Group) != nil
+}
+
+// MaxTopics returns the number of topics that op may carry, and let a group grow to.
+func (op Op) MaxTopics() int {
+	if op >= OpStore {
+		return MaxHeldTopics
+	}
+	return MaxTopics
+}
+
 // IsQuery reports whether op leaves the State unchanged.
-func (op Op) IsQuery() bool { return op >= OpHeartbeat && op <= OpList || op == OpSummary }
+func (op Op) IsQuery() bool {
+	return op >= OpHeartbeat && op <= OpList || op == OpSummary || op == OpLoad
+}
 
 // A Request is a command or query. Op determines which fields are used.
 type Request struct {
@@ -59,6 +79,8 @@ type Request struct {
 	Commits    []Commit
 	Topic      storage.Incarnation
 	Partitions uint32
+	Roster     *Roster
+	Unlisted   []storage.Incarnation
 }
 
 // A Commit stores a position under a grant, and optionally ends the grant.
@@ -89,6 +111,25 @@ func (s *State) Group(name string) *Group { return s.groups[name] }
 // Groups returns all groups in no particular order.
 func (s *State) Groups() iter.Seq[*Group] { return maps.Values(s.groups) }
 
+// View returns the group that answers OpDescribe, OpSummary or OpLoad, or nil. The caller
+// must not change it.
+func (s *State) View(r Request) *Group {
+	g := s.groups[r.Group]
+	switch {
+	case g == nil:
+		return nil
+	case r.Op == OpSummary:
+		return g.Summary(r.Member.Node, r.Member.Process)
+	case r.Op == OpLoad:
+		view := g.Summary(0, 0)
+		view.Members, view.Roster = g.Members, g.Roster
+		return view
+	}
+	view := *g
+	view.Roster = g.Roster.WithoutClients()
+	return &view
+}
+
 // Holds implements ext.Machine. Groups do not delay retention.
 func (s *State) Holds() []ext.Hold { return nil }
 
@@ -105,16 +146,18 @@ func (s *State) Apply(_ ext.Entry, command []byte) (any, error) {
 		err = s.join(r)
 	case OpLeave:
 		err = s.leave(r)
-	case OpReset:
+	case OpReset, OpRestore:
 		err = s.reset(r)
 	case OpDelete:
 		err = s.delete(r)
 	case OpResize:
 		err = s.resize(r)
-	case OpHold:
+	case OpHold, OpPublish:
 		err = s.hold(r)
-	case OpOverwrite:
+	case OpOverwrite, OpStore:
 		err = s.overwrite(r)
+	case OpErase:
+		err = s.erase(r)
 	case OpForget:
 		err = s.forget(r)
 	default:
@@ -132,13 +175,16 @@ func (s *State) draft(name string) *Group {
 }
 
 // store rebalances and installs a draft, unless it exceeds a limit.
-func (s *State) store(g *Group, limit int) error {
-	size := s.size - s.groups[g.Name].size() + g.size()
+func (s *State) store(g *Group, limit int) error { return s.storeUpTo(g, limit, MaxTopics) }
+
+func (s *State) storeUpTo(g *Group, limit, topics int) error {
+	old := s.groups[g.Name]
+	size := s.size - old.size() + g.size()
 	switch {
 	case len(g.Members) > MaxMembers:
 		return exceeded("members", len(g.Members), MaxMembers)
-	case len(g.Topics) > MaxTopics:
-		return exceeded("topics", len(g.Topics), MaxTopics)
+	case len(g.Topics) > topics && (old == nil || len(g.Topics) > len(old.Topics)):
+		return exceeded("topics", len(g.Topics), topics)
 	case size > limit && size > s.size:
 		return exceeded("bytes of coordinator state", size, limit)
 	}
@@ -183,7 +229,7 @@ func (s *State) join(r Request) error {
 			return ErrChanged
 		}
 	}
-	g.Members = append(g.Members, r.Member)
+	g.Members, g.Roster = append(g.Members, r.Member), nil
 	limit := maxSize
 	if old := s.groups[r.Group]; old != nil && len(old.Topics) == len(g.Topics) {
 		limit = 2 * maxSize // a full coordinator must not lock out restarting consumers
@@ -198,7 +244,7 @@ func (g *Group) setPositions(from Topic) {
 	t := g.Topic(from.Incarnation)
 	for _, s := range from.Slots {
 		t.grow(s.Index + 1)
-		t.Slots[s.Index].Position = s.Position
+		t.Slots[s.Index].move(s.Position, s.Metadata)
 	}
 }
 
@@ -206,13 +252,14 @@ func (s *State) leave(r Request) error {
 	if s.groups[r.Group].Member(r.ID) == nil {
 		return nil
 	}
-	if g := s.groups[r.Group]; g.Holder() != nil && len(g.Topics) == 0 { // nothing was ever committed
+	if g := s.groups[r.Group]; g.Holder() != nil && len(g.Topics) == 0 && g.Roster == nil { // nothing was ever committed
 		s.size -= g.size()
 		delete(s.groups, r.Group)
 		return nil
 	}
 	g := s.draft(r.Group)
 	g.Members = slices.DeleteFunc(slices.Clone(g.Members), func(m Member) bool { return m.ID == r.ID })
+	g.setRoster(g.Roster.WithoutClients())
 	return s.store(g, maxSize)
 }
 
@@ -228,7 +275,7 @@ func (s *State) commit(r Request) (fenced []uint32) {
 			continue
 		}
 		if slot.Position.Before(c.Position) {
-			slot.Position = c.Position
+			slot.move(c.Position, "")
 		}
 		if c.Release {
 			s.revise(g)
@@ -255,10 +302,13 @@ func (s *State) reset(r Request) error {
 	if err := g.idle(r.Revision); err != nil {
 		return err
 	}
+	if err := s.admitMetadata(r); err != nil {
+		return err
+	}
 	for _, t := range r.Topics {
 		g.setPositions(t)
 	}
-	return s.store(g, maxSize)
+	return s.storeUpTo(g, maxSize, r.Op.MaxTopics())
 }
 
 func (s *State) delete(r Request) error {

@@ -226,7 +226,7 @@ func TestFormat(t *testing.T) {
 }
 
 func FuzzFormat(f *testing.F) {
-	for _, b := range append(transcript(), forget(1).Encode(), summary.Encode()) {
+	for _, b := range append(slices.Concat(transcript(), annexTranscript()), forget(1).Encode(), summary.Encode()) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {

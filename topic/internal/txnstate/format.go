@@ -62,7 +62,7 @@ func DecodeRequest(b []byte) (Request, error) {
 	d.Version(version)
 	r := Request{
 		Op: Op(d.Byte()), Session: SessionID(d.Uvarint()), Sequence: d.Uvarint(), Nonce: d.Uvarint(),
-		Group: d.String(groupstate.MaxName), Name: d.String(groupstate.MaxName), Mark: relay.ReadMark(&d), Ranges: groupstate.ReadRanges(&d),
+		Group: d.String(groupstate.MaxGroupName), Name: d.String(groupstate.MaxName), Mark: relay.ReadMark(&d), Ranges: groupstate.ReadRanges(&d),
 	}
 	if r.Op < OpOpen || r.Op > OpWait {
 		d.Failf("operation %d", r.Op)
@@ -117,7 +117,7 @@ func Decode(b []byte) (ext.Machine, error) {
 	for i := range d.CountMax(maxSessions, 9) {
 		o := session{
 			id: SessionID(d.UvarintMax(uint64(s.opened))), nonce: d.Uvarint(), sequence: d.Uvarint(),
-			group: d.String(groupstate.MaxName), name: d.String(groupstate.MaxName),
+			group: d.String(groupstate.MaxGroupName), name: d.String(groupstate.MaxName),
 			fenced: d.Bool(), status: readStatus(&d), used: relay.ReadMark(&d),
 		}
 		if s.sessions = append(s.sessions, o); i > 0 && s.sessions[i-1].id >= o.id {
