@@ -20,7 +20,7 @@ func (s *Service) Internals() access.Groups[Consumer, Record] {
 
 func (s *Service) callExternal(ctx context.Context, r groupstate.Request) (groupstate.Response, error) {
 	c, err := s.client(ctx, r.Group, creates(r.Op))
-	if errors.Is(err, ErrNotFound) && (r.Op == groupstate.OpDescribe || r.Op == groupstate.OpLoad) {
+	if errors.Is(err, ErrNotFound) && r.Op.IsQuery() && r.Op != groupstate.OpHeartbeat {
 		return groupstate.Response{}, nil
 	} else if err != nil {
 		return groupstate.Response{}, err

@@ -62,7 +62,7 @@ func now() time.Time { return clock.System().Now() }
 // The system topic whose partitions hold the groups.
 const (
 	systemTopic      = groupstate.SystemTopic
-	systemPartitions = 16
+	systemPartitions = groupstate.SystemPartitions
 )
 
 // coordinators returns the system topic. It reports a missing one only after a

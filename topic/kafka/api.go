@@ -46,11 +46,11 @@ func init() {
 		kmsg.SASLAuthenticate: {0, 2, immediate((*call).saslAuthenticate)},
 
 		kmsg.FindCoordinator: {0, 3, bounded((*call).findCoordinator)},
-		kmsg.JoinGroup:       {0, 7, unbounded((*call).joinGroup)},
+		kmsg.JoinGroup:       {0, 9, unbounded((*call).joinGroup)},
 		kmsg.SyncGroup:       {0, 5, unbounded((*call).syncGroup)},
-		kmsg.Heartbeat:       {0, 4, bounded((*call).heartbeat)},
-		kmsg.LeaveGroup:      {0, 4, bounded((*call).leaveGroup)},
-		kmsg.OffsetCommit:    {0, 8, bounded((*call).offsetCommit)},
+		kmsg.Heartbeat:       {0, 4, immediate((*call).heartbeat)},
+		kmsg.LeaveGroup:      {0, 5, bounded((*call).leaveGroup)},
+		kmsg.OffsetCommit:    {0, 8, immediate((*call).offsetCommit)},
 		kmsg.OffsetFetch:     {0, 7, bounded((*call).offsetFetch)},
 		kmsg.OffsetDelete:    {0, 0, bounded((*call).offsetDelete)},
 		kmsg.DescribeGroups:  {0, 5, bounded((*call).describeGroups)},
@@ -146,6 +146,9 @@ func (c *call) start(frame []byte) error {
 	if n := entries(req); n > maxEntries {
 		return violation("%s request with %d entries, the limit is %d", key.Name(), n, maxEntries)
 	}
+	if !batchable(key) {
+		c.commits = nil // later ones must not overtake this request
+	}
 	return api.start(c, req)
 }
 
@@ -181,6 +184,8 @@ func entries(req kmsg.Request) (n int) {
 		for _, t := range req.Topics {
 			n += 1 + len(t.Partitions)
 		}
+	case *kmsg.LeaveGroupRequest:
+		n = len(req.Members)
 	case *kmsg.MetadataRequest:
 		n = len(req.Topics)
 	case *kmsg.DescribeGroupsRequest:

@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/tap"
@@ -17,52 +19,185 @@ import (
 // maxOffset bounds a stored offset.
 const maxOffset = 1 << 61
 
+// A commitBatch is a run of one member's commits that wait on a connection. They are
+// stored in one command, so that what follows them waits for one write and not for many.
+type commitBatch struct {
+	group string
+	who   identity
+
+	mu      sync.Mutex
+	begun   bool
+	commits []commit
+}
+
+type commit struct {
+	req  *kmsg.OffsetCommitRequest
+	resp *kmsg.OffsetCommitResponse
+}
+
+func (b *commitBatch) add(c commit) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.begun {
+		b.commits = append(b.commits, c)
+	}
+	return !b.begun
+}
+
+// begin closes the batch. Only the first call returns the commits.
+func (b *commitBatch) begin() (commits []commit) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	commits, b.commits, b.begun = b.commits, nil, true
+	return commits
+}
+
 // offsetCommit stores all valid offsets of the request atomically.
-func (c *call) offsetCommit(ctx context.Context, req *kmsg.OffsetCommitRequest, resp *kmsg.OffsetCommitResponse) {
-	holder, code := c.committer(ctx, req)
-	command := groupstate.Request{Op: groupstate.OpOverwrite, Group: req.Group, ID: holder}
+func (c *call) offsetCommit(req *kmsg.OffsetCommitRequest) {
+	one := commit{req, req.ResponseKind().(*kmsg.OffsetCommitResponse)}
+	b, who := c.commits, identityOf(req.MemberID, req.InstanceID, req.Generation)
+	if b == nil || b.group != req.Group || b.who != who || !b.add(one) {
+		b = &commitBatch{group: req.Group, who: who, commits: []commit{one}}
+		c.commits = b
+	}
+	c.finish = func() (kmsg.Response, error) {
+		if commits := b.begin(); commits != nil {
+			ctx, cancel := withTimeout(c.ctx, requestTimeout)
+			defer cancel()
+			c.commitAll(ctx, b, commits)
+		}
+		return one.resp, nil
+	}
+}
+
+func (c *call) commitAll(ctx context.Context, b *commitBatch, commits []commit) {
+	denied := c.checkGroup(ctx, Read, b.group)
+	var offsets offsetSet
 	var accepted []*int16
-	for _, in := range req.Topics {
-		partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(in.Partitions))
-		resp.Topics = append(resp.Topics, kmsg.OffsetCommitResponseTopic{Topic: in.Topic, Partitions: partitions})
-		var t *metastore.Topic
-		failed := code
-		if failed == 0 {
-			var err error
-			t, err = c.topic(ctx, Read, in.Topic)
-			failed = groupCodeOf(err)
-		}
-		var slots []groupstate.Slot
-		for i, p := range in.Partitions {
-			out := &partitions[i]
-			if out.Partition, out.ErrorCode = p.Partition, failed; failed != 0 {
-				continue
+	for _, one := range commits {
+		for _, in := range one.req.Topics {
+			partitions := make([]kmsg.OffsetCommitResponseTopicPartition, len(in.Partitions))
+			one.resp.Topics = append(one.resp.Topics, kmsg.OffsetCommitResponseTopic{Topic: in.Topic, Partitions: partitions})
+			var t *metastore.Topic
+			failed := denied
+			if failed == nil {
+				t, failed = c.topic(ctx, Read, in.Topic)
 			}
-			slot, err := c.slot(ctx, t, p)
-			if out.ErrorCode = groupCodeOf(err); err == nil {
-				slots, accepted = append(slots, slot), append(accepted, &out.ErrorCode)
+			for i, p := range in.Partitions {
+				var slot groupstate.Slot
+				out, err := &partitions[i], failed
+				if err == nil {
+					slot, err = c.slot(ctx, t, p)
+				}
+				if out.Partition, out.ErrorCode = p.Partition, groupCodeOf(err); err == nil {
+					offsets.put(t.Incarnation, slot)
+					accepted = append(accepted, &out.ErrorCode)
+				}
 			}
-		}
-		if len(slots) > 0 {
-			command.Topics = append(command.Topics, groupstate.Topic{Incarnation: t.Incarnation, Slots: slots})
 		}
 	}
 	if len(accepted) == 0 {
 		return
 	}
-	err := error(groupstate.ErrLimit)
-	if len(command.Topics) <= groupstate.MaxTopics {
-		_, err = c.coordinator.call(ctx, command)
-	}
+	code := c.coordinator.commit(ctx, b.group, b.who, offsets.topics)
 	for _, out := range accepted {
-		*out = commitCodeOf(err)
+		*out = code
+	}
+}
+
+// An offsetSet collects the last slot of each partition. The zero value is empty.
+type offsetSet struct {
+	topics  []groupstate.Topic
+	topicAt map[storage.Incarnation]int
+	slotAt  map[ext.Partition]int
+}
+
+func (s *offsetSet) put(topic storage.Incarnation, slot groupstate.Slot) {
+	if s.topics == nil {
+		s.topicAt, s.slotAt = map[storage.Incarnation]int{}, map[ext.Partition]int{}
+	}
+	if _, ok := s.topicAt[topic]; !ok {
+		s.topicAt[topic], s.topics = len(s.topics), append(s.topics, groupstate.Topic{Incarnation: topic})
+	}
+	t, p := &s.topics[s.topicAt[topic]], ext.Partition{Incarnation: topic, Index: slot.Index}
+	if i, ok := s.slotAt[p]; ok {
+		t.Slots[i] = slot
+		return
+	}
+	s.slotAt[p] = len(t.Slots)
+	t.Slots = append(t.Slots, slot)
+}
+
+// commit stores offsets for a member, or for a client outside the group, which may
+// commit only while the group has no members.
+func (k *coordinator) commit(ctx context.Context, name string, who identity, topics []groupstate.Topic) int16 {
+	r := groupstate.Request{Op: groupstate.OpOverwrite, Group: name, Topics: topics}
+	if k.atVersion5() {
+		r.Op = groupstate.OpStore
+	}
+	if len(topics) > r.Op.MaxTopics() {
+		return errInvalidCommitOffsetSize
+	}
+	if who.generation < 0 {
+		if _, err := k.call(ctx, r); !errors.Is(err, groupstate.ErrActive) || who.id == "" {
+			return commitCodeOf(err)
+		}
+	}
+	for {
+		if code, done := k.commitAs(ctx, who, r); done {
+			return code
+		}
+	}
+}
+
+// commitAs makes one attempt for a member. It is not done if the holder changed meanwhile,
+// which need not concern this member.
+func (k *coordinator) commitAs(ctx context.Context, who identity, r groupstate.Request) (code int16, done bool) {
+	var g *liveGroup
+	var m *member
+	var held <-chan struct{}
+	var vacant bool
+	code = k.with(ctx, r.Group, func(live *liveGroup) (code int16) {
+		g, vacant = live, len(live.members) == 0
+		if m, code = g.check(now(), who); code != 0 {
+			return code
+		}
+		if g.phase == assigning || g.phase == fencing {
+			return errRebalanceInProgress
+		}
+		m.commits++
+		r.ID, held = g.holder, g.held.Wait()
+		return 0
+	})
+	if vacant {
+		if stored, err := k.stored(ctx, r.Group); err == nil && stored == nil {
+			return errIllegalGeneration, true
+		}
+	}
+	if code != 0 {
+		return code, true
+	}
+	defer k.update(g, func() { m.commits, m.heard = m.commits-1, now() })
+	if r.ID != 0 {
+		if _, err := k.call(ctx, r); !errors.Is(err, groupstate.ErrNotMember) {
+			return commitCodeOf(err), true
+		}
+	}
+	k.update(g, func() {
+		if g.holder == r.ID && g.unsaved == nil { // another node has taken over
+			g.remove(now(), errNotCoordinator, everyone)
+		}
+	})
+	select {
+	case <-held:
+		return 0, false
+	case <-ctx.Done():
+		return errCoordinatorNotAvailable, true
 	}
 }
 
 func commitCodeOf(err error) int16 {
 	switch {
-	case errors.Is(err, groupstate.ErrNotMember):
-		return errIllegalGeneration
 	case errors.Is(err, groupstate.ErrActive):
 		return errUnknownMemberID
 	case errors.Is(err, groupstate.ErrLimit):
@@ -71,35 +206,22 @@ func commitCodeOf(err error) int16 {
 	return groupCodeOf(err)
 }
 
-// committer returns the holder under which a request commits. That is 0 for a client
-// outside the group, which may commit only while the group has no members.
-func (c *call) committer(ctx context.Context, req *kmsg.OffsetCommitRequest) (holder groupstate.MemberID, code int16) {
-	if req.Generation < 0 && req.MemberID == "" {
-		return 0, groupCodeOf(c.checkGroup(ctx, Read, req.Group))
-	}
-	code = c.asMember(ctx, req.Group, false, func(g *liveGroup) int16 {
-		_, code := g.check(now(), req.MemberID, req.Generation)
-		if holder = g.holder; holder == 0 || g.phase == assigning || g.phase == fencing {
-			return cmp.Or(code, errRebalanceInProgress)
-		}
-		return code
-	})
-	return holder, code
-}
-
 // slot converts an offset to a position, which also names the forced recoveries that
 // the partition has been through.
 func (c *call) slot(ctx context.Context, t *metastore.Topic, in kmsg.OffsetCommitRequestTopicPartition) (groupstate.Slot, error) {
 	p, err := partitionOf(t, in.Partition)
+	slot := groupstate.Slot{Index: p.Index, Position: tap.Oldest(), Metadata: *cmp.Or(in.Metadata, new(""))}
 	switch {
-	case err != nil || in.Offset < 0:
-		return groupstate.Slot{Index: p.Index, Position: tap.Oldest()}, err
+	case err != nil:
+	case len(slot.Metadata) > groupstate.MaxMetadata:
+		err = refuse(errOffsetMetadataTooLarge, "%d bytes of metadata, the limit is %d", len(slot.Metadata), groupstate.MaxMetadata)
 	case in.Offset > maxOffset:
-		return groupstate.Slot{}, refuse(errOffsetOutOfRange, "offset %d is too large", in.Offset)
+		err = refuse(errOffsetOutOfRange, "offset %d is too large", in.Offset)
+	case in.Offset >= 0:
+		slot.Position, err = fetch.Resume(ctx, c.host, p, tap.Position{})
+		slot.Position.Offset = storage.Offset(in.Offset)
 	}
-	at, err := fetch.Resume(ctx, c.host, p, tap.Position{})
-	at.Offset = storage.Offset(in.Offset)
-	return groupstate.Slot{Index: p.Index, Position: at}, err
+	return slot, err
 }
 
 // offsetFetch answers linearizably, and so on any node.
@@ -126,29 +248,31 @@ func (c *call) offsetFetch(ctx context.Context, req *kmsg.OffsetFetchRequest, re
 		}
 		out := kmsg.OffsetFetchResponseTopic{Topic: in.Topic}
 		for _, index := range in.Partitions {
-			at, failed := tap.Oldest(), failed
+			at, failed := groupstate.Slot{Position: tap.Oldest()}, failed
 			if failed == nil {
 				at, failed = c.committed(ctx, g, t, index)
 			}
-			if failed == errNoPartition { // as in Kafka, it merely has no offset
+			if failed == errNoPartition || failed == errOffsetsTopic { // as in Kafka, it merely has no offset
 				failed = nil
 			}
 			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition{
-				Partition: index, Offset: int64(at.Offset), LeaderEpoch: -1, Metadata: new(""), ErrorCode: groupCodeOf(failed),
+				Partition: index, Offset: int64(at.Position.Offset), LeaderEpoch: -1, Metadata: &at.Metadata, ErrorCode: groupCodeOf(failed),
 			})
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
 }
 
-// committed returns a group's position. Its offset is -1 if none is stored.
-func (c *call) committed(ctx context.Context, g *groupstate.Group, t *metastore.Topic, index int32) (tap.Position, error) {
+// committed returns a group's slot. Its offset is -1 if none is stored.
+func (c *call) committed(ctx context.Context, g *groupstate.Group, t *metastore.Topic, index int32) (groupstate.Slot, error) {
 	p, err := partitionOf(t, index)
 	stored := g.Topic(t.Incarnation)
 	if err != nil || stored == nil || int(index) >= len(stored.Slots) {
-		return tap.Oldest(), err
+		return groupstate.Slot{Position: tap.Oldest()}, err
 	}
-	return fetch.Resume(ctx, c.host, p, stored.Slots[index].Position)
+	slot := stored.Slots[index]
+	slot.Position, err = fetch.Resume(ctx, c.host, p, slot.Position)
+	return slot, err
 }
 
 // committedPartitions lists the partitions that have an offset and that the client may see.
@@ -160,7 +284,7 @@ func (c *call) committedPartitions(ctx context.Context, g *groupstate.Group) (to
 		}
 		out := kmsg.OffsetFetchRequestTopic{Topic: t.Name}
 		for _, s := range stored.Slots {
-			if !s.Position.IsOldest() {
+			if s.Committed() {
 				out.Partitions = append(out.Partitions, int32(s.Index))
 			}
 		}
@@ -171,50 +295,80 @@ func (c *call) committedPartitions(ctx context.Context, g *groupstate.Group) (to
 	return topics
 }
 
+var errSubscribed = refuse(errGroupSubscribedToTopic, "a member subscribes to the topic")
+
 // offsetDelete removes offsets in the topics that no member subscribes to.
 func (c *call) offsetDelete(ctx context.Context, req *kmsg.OffsetDeleteRequest, resp *kmsg.OffsetDeleteResponse) {
-	command := groupstate.Request{Op: groupstate.OpOverwrite, Group: req.Group}
-	subscribed, err := c.subscriptions(ctx, &command)
-	if resp.ErrorCode = groupCodeOf(err); err != nil {
-		return
-	}
-	for _, in := range req.Topics {
-		t, err := c.topic(ctx, Read, in.Topic)
-		if err == nil && subscribed(t) {
-			err = refuse(errGroupSubscribedToTopic, "a member subscribes to the topic")
-		}
-		out := kmsg.OffsetDeleteResponseTopic{Topic: in.Topic}
-		var slots []groupstate.Slot
-		for _, p := range in.Partitions {
-			failed := err
-			if failed == nil {
-				_, failed = partitionOf(t, p.Partition)
-			}
-			if failed == nil {
-				slots = append(slots, groupstate.Slot{Index: uint32(p.Partition), Position: tap.Oldest()})
-			}
-			out.Partitions = append(out.Partitions, kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: groupCodeOf(failed)})
-		}
-		if resp.Topics = append(resp.Topics, out); len(slots) > 0 {
-			command.Topics = append(command.Topics, groupstate.Topic{Incarnation: t.Incarnation, Slots: slots})
-		}
-	}
-	if len(command.Topics) > 0 {
-		_, err = c.coordinator.call(ctx, command)
+	err := c.checkGroup(ctx, Delete, req.Group)
+	for again := err == nil; again; again = errors.Is(err, groupstate.ErrChanged) {
+		resp.Topics, err = c.deleteOffsets(ctx, req)
 	}
 	if resp.ErrorCode = groupCodeOf(err); err != nil {
 		resp.Topics = nil
 	}
 }
 
-// subscriptions authorizes a deletion of offsets, and tells which topics it must spare.
-func (c *call) subscriptions(ctx context.Context, command *groupstate.Request) (func(*metastore.Topic) bool, error) {
-	if err := c.checkGroup(ctx, Delete, command.Group); err != nil {
+func (c *call) deleteOffsets(ctx context.Context, req *kmsg.OffsetDeleteRequest) (results []kmsg.OffsetDeleteResponseTopic, err error) {
+	g, err := c.coordinator.stored(ctx, req.Group)
+	if err != nil || g == nil {
+		return nil, cmp.Or(err, error(groupstate.ErrNotFound))
+	}
+	subscribed, err := c.coordinator.subscribed(ctx, g)
+	if err != nil {
 		return nil, err
 	}
-	g, err := c.coordinator.stored(ctx, command.Group)
-	if err == nil && g == nil {
-		err = groupstate.ErrNotFound
+	var offsets offsetSet
+	for _, in := range req.Topics {
+		t, failed := c.topic(ctx, Read, in.Topic)
+		if failed == nil && subscribed(t) {
+			failed = errSubscribed
+		}
+		out := kmsg.OffsetDeleteResponseTopic{Topic: in.Topic}
+		for _, p := range in.Partitions {
+			err := failed
+			if err == nil {
+				_, err = partitionOf(t, p.Partition)
+			}
+			if err == nil && g.Topic(t.Incarnation) != nil {
+				offsets.put(t.Incarnation, groupstate.Slot{Index: uint32(p.Partition), Position: tap.Oldest()})
+			}
+			out.Partitions = append(out.Partitions, kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: groupCodeOf(err)})
+		}
+		results = append(results, out)
 	}
-	return func(*metastore.Topic) bool { return len(g.Members) > 0 }, err
+	if len(offsets.topics) == 0 {
+		return results, nil
+	}
+	r := groupstate.Request{Op: groupstate.OpErase, Group: req.Group, Revision: g.Revision, Topics: offsets.topics}
+	if !c.atVersion5() {
+		if r.Op = groupstate.OpOverwrite; g.Holder() != nil {
+			r.ID = g.Holder().ID
+		}
+	}
+	_, err = c.coordinator.call(ctx, r)
+	return results, err
+}
+
+// subscribed returns a function that tells whether a member of g subscribes to a topic.
+func (k *coordinator) subscribed(ctx context.Context, g *groupstate.Group) (func(*metastore.Topic) bool, error) {
+	if g.Holder() == nil {
+		return func(t *metastore.Topic) bool { return len(g.Members) > 0 && !g.Unlisted(t.Incarnation) }, nil
+	}
+	var protocolType string
+	var clients []groupstate.Client
+	code := k.with(ctx, g.Name, func(live *liveGroup) int16 {
+		protocolType = live.protocolType
+		for _, m := range live.members {
+			clients = append(clients, m.Client)
+		}
+		return 0
+	})
+	if code != 0 {
+		return nil, refuse(code, "the members are unknown here")
+	}
+	topics, ok := subscriptions(protocolType, clients)
+	if !ok && len(clients) > 0 {
+		return nil, groupstate.ErrActive
+	}
+	return func(t *metastore.Topic) bool { return topics[t.Name] }, nil
 }

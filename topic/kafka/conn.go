@@ -10,26 +10,34 @@ import (
 	"io"
 	"net"
 	"os"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/zap"
+
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/topic/internal/local"
 )
 
 const (
 	// pipelineDepth bounds the requests of a connection that await their response.
-	pipelineDepth = 8
+	pipelineDepth = 10
+	// commitDepth takes its place for commits and heartbeats, while there is memory.
+	commitDepth = 256
+	// maxQueuedBytes bounds the memory of those requests, unless there is only one.
+	maxQueuedBytes = 4 << 20
 
 	// maxLoginBytes bounds a request before authentication.
 	maxLoginBytes = 16 << 10
 	// maxControlBytes bounds a request other than Produce.
 	maxControlBytes = 1 << 20
-	// freeBytes is the size up to which a request does not wait for memory, so that
-	// heartbeats pass while producers fill the budget.
-	freeBytes = 1 << 10
+	// freeBytes is the memory that a request or a response may use without asking, so
+	// that heartbeats and small sends pass while others fill the budgets.
+	freeBytes = 16 << 10
+	// maxStepBytes is how much of a large request must arrive before it gets all its memory.
+	maxStepBytes = 4 << 20
 	// decodedRatio estimates the memory of a decoded control request per byte sent.
 	decodedRatio = 16
 
@@ -48,10 +56,16 @@ type conn struct {
 
 	login    loginState // used by the reader
 	loginBy  time.Time
-	identity Access // constant once the client has logged in
+	identity Access       // constant once the client has logged in
+	commits  *commitBatch // used by the reader; the batch that the next commit may join
 
-	calls   chan *call
-	pending atomic.Int32 // calls not answered yet
+	reading, writing transfer
+	end              func(error) // closes the connection
+
+	calls    chan *call
+	pending  atomic.Int32  // calls not answered yet
+	queued   atomic.Int64  // the sum of their costs
+	answered chan struct{} // tells the reader that these have fallen
 
 	// Used by the writer.
 	fetches    int
@@ -61,13 +75,19 @@ type conn struct {
 // A call is a request in progress.
 type call struct {
 	*conn
-	correlation int32
-	clientID    string
-	finish      func() (kmsg.Response, error) // a nil response is not sent; an error closes the connection
-	charged     int64                         // against server.requests
-	reserved    int64                         // against server.responses
-	release     func()                        // if not nil, frees what the response refers to
-	caughtUp    *error                        // the result of catchUp, once it has run
+	correlation   int32
+	clientID      string
+	finish        func() (kmsg.Response, error) // a nil response is not sent; an error closes the connection
+	responseBytes int                           // an estimate, if the response is large
+	cost          int64                         // its part of conn.queued
+	charged       claim                         // on server.requests
+	reserved      claim                         // on server.responses
+	release       func()                        // if not nil, frees what the response refers to
+	caughtUp      *error                        // the result of catchUp, once it has run
+}
+
+func (c *conn) newCall() *call {
+	return &call{conn: c, charged: claim{on: c.requests, by: c}, reserved: claim{on: c.responses, by: c}}
 }
 
 // A protocolError is a violation by the client that closes its connection.
@@ -82,14 +102,15 @@ func (s *server) serveConn(socket net.Conn) {
 	defer closeSocket()
 	context.AfterFunc(ctx, func() { _ = closeSocket() })
 	c := &conn{
-		server: s, socket: socket, in: bufio.NewReader(socket), ctx: ctx, calls: make(chan *call, pipelineDepth),
-		loginBy: now().Add(loginTimeout), identity: Access{Addr: socket.RemoteAddr()},
+		server: s, socket: socket, in: bufio.NewReader(socket), ctx: ctx, calls: make(chan *call, commitDepth),
+		answered: make(chan struct{}, 1),
+		loginBy:  now().Add(loginTimeout), identity: Access{Addr: socket.RemoteAddr()},
 	}
 	if s.cfg.Authenticate == nil {
 		c.login = loggedIn
 	}
-	end := func(err error) {
-		if errors.As(err, new(protocolError)) {
+	c.end = func(err error) {
+		if errors.As(err, new(protocolError)) && ctx.Err() == nil {
 			s.log.Warn("closing a connection", zap.Stringer("client", c.identity.Addr), zap.Error(err))
 		}
 		cancel()
@@ -100,15 +121,17 @@ func (s *server) serveConn(socket net.Conn) {
 		for call := range c.calls {
 			if ctx.Err() == nil {
 				if err := s.handling.Do(call.respond); err != nil {
-					end(err)
+					c.end(err)
 				}
 			}
 			call.free()
+			c.queued.Add(-call.cost)
 			c.pending.Add(-1)
+			notify.Wake(c.answered)
 		}
 	})
 	defer close(c.calls)
-	end(s.handling.Do(c.readRequests))
+	c.end(s.handling.Do(c.readRequests))
 }
 
 func (c *conn) readRequests() error {
@@ -159,38 +182,34 @@ func (c *conn) readRequest() error {
 	limit, cost := min(maxControlBytes, c.cfg.MaxRequestBytes), size*decodedRatio
 	produce := key == kmsg.Produce && c.login == loggedIn
 	if produce {
-		limit, cost = c.cfg.MaxRequestBytes, size
+		limit, cost = c.cfg.MaxRequestBytes, 0
 	} else if c.login != loggedIn {
 		limit = maxLoginBytes
 	}
 	if size < 2 || size > limit {
 		return violation("request of %d bytes, the limit is %d", size, limit)
 	}
-	call := &call{conn: c}
+	call := c.newCall()
 	queued := false
 	defer func() {
 		if !queued {
 			call.free()
 		}
 	}()
-	if size > freeBytes && c.login == loggedIn {
-		if call.charged, err = c.requests.take(c.ctx, cost); err != nil {
+	if err := call.awaitTurn(key, cost); err != nil {
+		return err
+	}
+	buf, err := call.readFrame(size)
+	if err != nil {
+		return err
+	}
+	frame := buf.Bytes
+	if produce { // its records are copied before start returns
+		defer c.frames.put(buf)
+	} else if c.login == loggedIn {
+		if err := call.charged.grow(c.ctx, cost); err != nil {
 			return err
 		}
-	}
-	var frame []byte
-	if produce { // its records are copied before start returns
-		buf := c.buffers.Get()
-		defer c.buffers.Put(buf)
-		buf.Bytes = slices.Grow(buf.Bytes[:0], size)
-		frame = buf.Bytes[:size]
-	} else {
-		frame = make([]byte, size)
-	}
-	c.readWithin(transferTimeout)
-	_, _ = c.in.Discard(4) // buffered by peek
-	if _, err := io.ReadFull(c.in, frame); err != nil {
-		return err
 	}
 	if c.login == awaitingToken {
 		return c.acceptToken(frame)
@@ -205,9 +224,58 @@ func (c *conn) readRequest() error {
 		return call.respond()
 	}
 	queued = true
+	call.cost = int64(cost)
+	c.queued.Add(call.cost)
 	c.pending.Add(1)
 	c.calls <- call
 	return nil
+}
+
+// batchable reports whether requests of a kind may wait in a commitBatch, or between its
+// commits.
+func batchable(key kmsg.Key) bool { return key == kmsg.OffsetCommit || key == kmsg.Heartbeat }
+
+// awaitTurn waits until the connection may have one more request in progress.
+func (c *call) awaitTurn(key kmsg.Key, cost int) error {
+	for {
+		n, fits := c.pending.Load(), c.queued.Load()+int64(cost) <= maxQueuedBytes
+		if n == 0 || fits && (n < pipelineDepth || batchable(key) && n < commitDepth && c.charged.try(freeBytes+1<<10+cost)) {
+			return nil
+		}
+		select {
+		case <-c.answered:
+		case <-c.ctx.Done():
+			return c.ctx.Err()
+		}
+	}
+}
+
+// readFrame reads a request. It takes memory in steps, as the bytes arrive, so that a
+// client cannot hold much by only announcing it.
+func (c *call) readFrame(size int) (*local.Buffer, error) {
+	_, _ = c.in.Discard(4) // buffered by peek
+	buf, left := c.frames.get(0), transferTimeout
+	for len(buf.Bytes) < size {
+		have := len(buf.Bytes)
+		next := max(4*have, freeBytes)
+		if next >= size || have > 0 && 2*next >= size || have >= maxStepBytes {
+			next = size
+		}
+		if err := c.charged.grow(c.ctx, next); err != nil {
+			return nil, err
+		}
+		larger := c.frames.get(next)
+		larger.Bytes = append(larger.Bytes, buf.Bytes...)[:next]
+		c.frames.put(buf)
+		buf = larger
+		began := now() // waiting for memory does not count against the client
+		c.readWithin(left)
+		if err := c.reading.do(buf.Bytes[have:], func(b []byte) (int, error) { return io.ReadFull(c.in, b) }); err != nil {
+			return nil, err
+		}
+		left -= now().Sub(began)
+	}
+	return buf, nil
 }
 
 // respond completes the call and writes its response.
@@ -216,39 +284,31 @@ func (c *call) respond() error {
 	if response == nil {
 		return err
 	}
-	buf := c.buffers.Get()
-	defer c.buffers.Put(buf)
-	b := binary.BigEndian.AppendUint32(append(buf.Bytes[:0], 0, 0, 0, 0), uint32(c.correlation))
+	buf := c.frames.get(c.responseBytes)
+	defer c.frames.put(buf)
+	b := binary.BigEndian.AppendUint32(append(buf.Bytes, 0, 0, 0, 0), uint32(c.correlation))
 	if response.IsFlexible() && response.Key() != kmsg.ApiVersions.Int16() {
 		b = append(b, 0) // no tagged fields
 	}
 	buf.Bytes = response.AppendTo(b)
+	c.finish = nil // the client may be slow to read, and only the frame is needed
 	c.releaseRecords()
+	c.uncharge()
 	binary.BigEndian.PutUint32(buf.Bytes, uint32(len(buf.Bytes)-4))
+	if err := c.reserved.grow(c.ctx, len(buf.Bytes)); err != nil {
+		return err
+	}
+	c.reserved.shrink(len(buf.Bytes))
 	return errors.Join(err, c.write(buf.Bytes))
 }
 
 func (c *conn) write(frame []byte) error {
 	_ = c.socket.SetWriteDeadline(now().Add(transferTimeout))
-	_, err := c.socket.Write(frame)
-	return err
+	return c.writing.do(frame, c.socket.Write)
 }
 
 // uncharge returns the request's memory to the budget, before a long wait.
-func (c *call) uncharge() {
-	if c.charged > 0 {
-		c.requests.give(c.charged)
-		c.charged = 0
-	}
-}
-
-// unreserve returns all but keep bytes of the response's memory to the budget.
-func (c *call) unreserve(keep int) {
-	if excess := c.reserved - int64(keep); excess > 0 {
-		c.responses.give(excess)
-		c.reserved -= excess
-	}
-}
+func (c *call) uncharge() { c.charged.shrink(0) }
 
 func (c *call) releaseRecords() {
 	if c.release != nil {
@@ -259,6 +319,6 @@ func (c *call) releaseRecords() {
 
 func (c *call) free() {
 	c.uncharge()
-	c.unreserve(0)
+	c.reserved.shrink(0)
 	c.releaseRecords()
 }

@@ -3,6 +3,8 @@ package kafka
 import (
 	"context"
 	"errors"
+	"hash/maphash"
+	"maps"
 	"sync"
 	"time"
 
@@ -10,32 +12,45 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/group"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 )
 
 const (
 	// leaseTimeout is how long a group stays closed to native consumers after its
-	// coordinator has failed.
+	// coordinator has failed, unless a member's session is longer.
 	leaseTimeout = 15 * time.Second
 	leaseRenewal = leaseTimeout / 5
 	// holderName is the member that Node.DescribeGroup shows for all Kafka members.
 	holderName = "kafka"
+	// maxInvited bounds the member IDs that have been issued but not used yet.
+	maxInvited = 10_000
 )
 
 // A coordinator runs the rebalance protocol for the groups that have members here.
 //
-// Members are kept in memory; offsets are those of the native group of the same name.
-// The coordinator is that group's holder (see package groupstate) under a new ID for
-// each generation, so the replicated state fences the commits of earlier generations
-// and of a coordinator that has been replaced.
+// Offsets are those of the native group of the same name. The coordinator is that
+// group's holder (see package groupstate) under a new ID for each roster that it stores,
+// so the replicated state fences the commits of earlier generations and of a
+// coordinator that has been replaced. A successor continues from the stored roster.
 type coordinator struct {
 	*server
 	service *group.Service
+	seed    maphash.Seed
 
-	mu     sync.Mutex
-	groups map[string]*liveGroup
-	room   int64 // bytes left for members
+	mu      sync.Mutex
+	groups  map[string]*liveGroup
+	ending  map[string]*liveGroup // without members, but still held
+	invited map[uint64]time.Time  // when an unused member ID expires, by its hash
+	room    int64                 // bytes left for members
+}
+
+func newCoordinator(s *server, service *group.Service, room int64) *coordinator {
+	return &coordinator{
+		server: s, service: service, seed: maphash.MakeSeed(), room: room,
+		groups: map[string]*liveGroup{}, ending: map[string]*liveGroup{}, invited: map[uint64]time.Time{},
+	}
 }
 
 // A liveGroup is a group with members. Its fields are guarded by coordinator.mu.
@@ -45,6 +60,7 @@ type liveGroup struct {
 	holder groupstate.MemberID // 0 until the group is held
 	size   int64               // taken from coordinator.room
 	timer  clock.Stopper
+	held   notify.Signal // holder has changed, or the group has ended
 	wake   chan struct{} // tells keep to look at the group
 	done   chan struct{} // closed when keep has returned
 }
@@ -53,73 +69,138 @@ func (k *coordinator) call(ctx context.Context, r groupstate.Request) (groupstat
 	return k.service.Internals().Call(ctx, r)
 }
 
+// prepare creates the topic that holds the groups, unless it exists.
+func (k *coordinator) prepare(ctx context.Context) error {
+	if _, err := k.env.Meta.Topic(groupstate.SystemTopic); err == nil {
+		return nil
+	}
+	_, err := k.env.Meta.SystemTopic(ctx, groupstate.SystemTopic, groupstate.SystemPartitions)
+	return err
+}
+
 // stored returns a group's replicated state, or nil.
 func (k *coordinator) stored(ctx context.Context, name string) (*groupstate.Group, error) {
 	r, err := k.call(ctx, groupstate.Request{Op: groupstate.OpDescribe, Group: name})
 	return r.Group, err
 }
 
+// withClients reads g again, with the clients of its roster if it can have any. The
+// result may lack slots. g may be nil.
+func (k *coordinator) withClients(ctx context.Context, g *groupstate.Group) (*groupstate.Group, error) {
+	if g.Holder() == nil || g.Roster == nil {
+		return g, nil
+	}
+	r, err := k.call(ctx, groupstate.Request{Op: groupstate.OpLoad, Group: g.Name})
+	return r.Group, err
+}
+
 var errNoCoordinator = refuse(errCoordinatorNotAvailable, "no node can coordinate the group")
 
 // locate returns a group's coordinator: its holder while that is up, so that members
-// are not disturbed by nodes that come and go.
-func (k *coordinator) locate(ctx context.Context, name string) (*endpoint, error) {
+// are not disturbed by nodes that come and go. It also returns the stored group, or nil.
+func (k *coordinator) locate(ctx context.Context, name string) (*endpoint, *groupstate.Group, error) {
 	g, err := k.stored(ctx, name)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	v, err := k.directory.fresh(ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if holder := g.Holder(); holder != nil {
 		if e := find(v.brokers, holder.Node); e != nil {
-			return e, nil
+			return e, g, nil
 		}
 	}
 	if e := v.brokerOf(name); e != nil {
-		return e, nil
+		return e, g, nil
 	}
-	return nil, errNoCoordinator
+	return nil, nil, errNoCoordinator
 }
 
-// with calls f for a group that has members here. If there is none, it returns the
-// code that sends a member to the right place. With create, it starts the group if
-// this node is its coordinator.
-func (k *coordinator) with(ctx context.Context, name string, create bool, f func(*liveGroup) int16) int16 {
-	if code, ok := k.tryWith(name, false, f); ok {
+// with calls f for a group, which may have no members, if this node is its coordinator.
+// It takes the group over if necessary.
+func (k *coordinator) with(ctx context.Context, name string, f func(*liveGroup) int16) int16 {
+	if code, ok := k.withLive(name, f); ok {
 		return code
 	}
-	switch e, err := k.locate(ctx, name); {
-	case err != nil:
-		return groupCodeOf(err)
-	case e.node != k.env.Node:
+	k.awaitRelease(ctx, name) // or the members that have left would be restored
+	e, stored, err := k.locate(ctx, name)
+	if err == nil && e.node != k.env.Node {
 		return errNotCoordinator
 	}
-	if code, ok := k.tryWith(name, create, f); ok {
-		return code
+	if err == nil {
+		stored, err = k.withClients(ctx, stored)
 	}
-	return errUnknownMemberID
+	if err != nil {
+		return groupCodeOf(err)
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if g := k.groups[name]; g != nil {
+		defer k.settleLocked(g)
+		return f(g)
+	}
+	g := &liveGroup{name: name, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	if stored != nil {
+		g.membership = restore(now(), stored.Roster)
+	}
+	restored := len(g.members) > 0
+	code := f(g)
+	if restored || len(g.members) > 0 {
+		var previous groupstate.MemberID
+		if holder := stored.Holder(); holder != nil {
+			previous = holder.ID
+		}
+		k.groups[name] = g
+		k.settleLocked(g)
+		k.running.Go(func() { k.keep(g, previous) })
+	}
+	return code
 }
 
-func (k *coordinator) tryWith(name string, create bool, f func(*liveGroup) int16) (code int16, ok bool) {
+// withLive calls f if a group has members here, and reports whether it did.
+func (k *coordinator) withLive(name string, f func(*liveGroup) int16) (code int16, ok bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	g := k.groups[name]
-	if g != nil {
-		defer k.settleLocked(g)
-		return f(g), true
-	}
-	if !create {
+	if g == nil {
 		return 0, false
 	}
-	g = &liveGroup{name: name, wake: make(chan struct{}, 1), done: make(chan struct{})}
-	if code = f(g); len(g.members) > 0 {
-		k.groups[name] = g
-		k.settleLocked(g)
-		k.running.Go(func() { k.keep(g) })
+	defer k.settleLocked(g)
+	return f(g), true
+}
+
+// awaitRelease waits until a group that has lost its last member is no longer held.
+func (k *coordinator) awaitRelease(ctx context.Context, name string) {
+	k.mu.Lock()
+	g := k.ending[name]
+	k.mu.Unlock()
+	if g != nil {
+		select {
+		case <-g.done:
+		case <-ctx.Done():
+		}
 	}
-	return code, true
+}
+
+// inviteLocked remembers a new member ID until it expires. The member has not joined yet,
+// so that one that never learns its ID delays nobody.
+func (k *coordinator) inviteLocked(group, id string, expires time.Time) {
+	if len(k.invited) >= maxInvited {
+		at := now()
+		maps.DeleteFunc(k.invited, func(_ uint64, t time.Time) bool {
+			return t.Before(at) || len(k.invited) > maxInvited/2 // its client starts over
+		})
+	}
+	k.invited[maphash.Comparable(k.seed, [2]string{group, id})] = expires
+}
+
+// redeemLocked reports whether a member ID is invited, and forgets it.
+func (k *coordinator) redeemLocked(group, id string) bool {
+	key := maphash.Comparable(k.seed, [2]string{group, id})
+	defer delete(k.invited, key)
+	return now().Before(k.invited[key])
 }
 
 // update calls f unless g has ended, and reports whether it did.
@@ -147,39 +228,43 @@ func (k *coordinator) settleLocked(g *liveGroup) {
 	}
 	if len(g.members) == 0 {
 		delete(k.groups, g.name)
+		k.ending[g.name] = g
+		g.held.Broadcast()
 	} else {
 		g.timer = clock.System().AfterFunc(wait, func() { k.update(g, func() {}) })
 	}
-	if len(g.members) == 0 || g.phase == fencing {
+	if len(g.members) == 0 || g.unsaved != nil {
 		notify.Wake(g.wake)
 	}
 }
 
-// keep holds the stored group while g has members. If it cannot, they are told to
-// find their coordinator again.
-func (k *coordinator) keep(g *liveGroup) {
-	defer close(g.done)
-	var holder groupstate.MemberID
+// keep holds the stored group while g has members, in succession to holder, which may
+// be 0. If it cannot, they are told to find their coordinator again.
+func (k *coordinator) keep(g *liveGroup, holder groupstate.MemberID) {
+	defer func() {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		if close(g.done); k.ending[g.name] == g {
+			delete(k.ending, g.name)
+		}
+	}()
 	var err error
 	for renewed := now(); err == nil; {
-		var fence bool
-		var generation int32
-		if !k.update(g, func() { fence, generation = g.phase == fencing, g.generation }) {
+		var roster *groupstate.Roster
+		if !k.update(g, func() { roster = g.unsaved }) {
 			if holder != 0 { // if this fails, the lease expires
 				_ = k.callBefore(now().Add(leaseRenewal), groupstate.Request{Op: groupstate.OpLeave, Group: g.name, ID: holder})
 			}
 			return
 		}
 		switch began := now(); {
-		case holder == 0 || fence:
-			holder = groupstate.MemberID(k.env.Rand()>>12) + 1
-			member := groupstate.Member{ID: holder, Name: holderName, Timeout: leaseTimeout}
-			if err = k.callBefore(began.Add(leaseTimeout), groupstate.Request{Op: groupstate.OpHold, Group: g.name, Member: member}); err == nil {
+		case roster != nil:
+			if holder, err = k.publish(g.name, holder, roster); err == nil {
 				renewed = began
 				k.update(g, func() {
-					if g.holder = holder; fence {
-						g.fenced(generation)
-					}
+					g.holder = holder
+					g.saved(roster)
+					g.held.Broadcast()
 				})
 			}
 		case began.Sub(renewed) >= leaseRenewal:
@@ -196,15 +281,60 @@ func (k *coordinator) keep(g *liveGroup) {
 	case errors.Is(err, groupstate.ErrLimit):
 		code = errGroupMaxSizeReached
 	}
-	k.update(g, func() {
-		for _, m := range g.members {
-			m.interrupt(now(), code)
-		}
-		g.members = nil
-	})
+	k.update(g, func() { g.remove(now(), code, everyone) })
 	if k.life.Err() == nil {
 		k.log.Warn("cannot coordinate a consumer group", zap.String("group", g.name), zap.Error(err))
 	}
+}
+
+func everyone(*member) bool { return true }
+
+// publish replaces a group's holder with a new one, and stores its roster.
+func (k *coordinator) publish(name string, previous groupstate.MemberID, roster *groupstate.Roster) (groupstate.MemberID, error) {
+	ctx, cancel := withTimeout(k.life, leaseTimeout)
+	defer cancel()
+	id := groupstate.MemberID(k.env.Rand()>>12) + 1
+	r := groupstate.Request{Op: groupstate.OpHold, Group: name, Member: groupstate.Member{ID: id, Name: holderName, Timeout: leaseTimeout}}
+	if !k.atVersion5() {
+		_, err := k.call(ctx, r)
+		return id, err
+	}
+	r.Op, r.ID, r.Roster = groupstate.OpPublish, previous, roster
+	for _, c := range roster.Clients {
+		r.Member.Timeout = max(r.Member.Timeout, c.SessionTimeout)
+	}
+	var err error
+	if r.Unlisted, err = k.unlisted(ctx, name, roster); err != nil {
+		return 0, err
+	}
+	if err = groupstate.ErrLimit; roster.Size() <= groupstate.MaxRoster {
+		_, err = k.call(ctx, r)
+	}
+	if errors.Is(err, groupstate.ErrLimit) && len(roster.Clients) > 0 {
+		k.log.Warn("the members of a consumer group are too large to store, and must rejoin if this node fails",
+			zap.String("group", name), zap.Int("bytes", roster.Size()))
+		r.Roster = roster.WithoutClients()
+		_, err = k.call(ctx, r)
+	}
+	return id, err
+}
+
+// unlisted returns the topics in which a group has offsets, but no subscriber in roster.
+func (k *coordinator) unlisted(ctx context.Context, name string, roster *groupstate.Roster) (topics []storage.Incarnation, err error) {
+	subscribed, ok := subscriptions(roster.ProtocolType, roster.Clients)
+	if !ok || len(roster.Clients) == 0 {
+		return nil, nil
+	}
+	r, err := k.call(ctx, groupstate.Request{Op: groupstate.OpSummary, Group: name})
+	if err != nil || r.Group == nil {
+		return nil, err
+	}
+	for _, stored := range r.Group.Topics {
+		if t, err := k.env.Meta.TopicByIncarnation(stored.Incarnation); err == nil && !subscribed[t.Name] {
+			topics = append(topics, stored.Incarnation)
+		}
+	}
+	return topics, nil
 }
 
 func (k *coordinator) callBefore(deadline time.Time, r groupstate.Request) error {

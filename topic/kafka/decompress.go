@@ -45,6 +45,9 @@ func (d *decompressor) decompress(codec int, src []byte, limit int) (_ []byte, e
 	d.in.Reset(src)
 	defer d.in.Reset(nil)
 	d.out = d.out[:0]
+	if declaredSize(codec, src) > uint64(limit) {
+		return nil, errExpands
+	}
 	switch codec {
 	case codecNone:
 		if len(src) > limit {
@@ -77,6 +80,25 @@ func (d *decompressor) decompress(codec int, src []byte, limit int) (_ []byte, e
 		err = refuse(errUnsupportedCompressionType, "unknown compression type %d", codec)
 	}
 	return d.out, err
+}
+
+// declaredSize returns a lower bound on the decompressed size of valid data, so that most
+// oversized batches are refused without any work.
+func declaredSize(codec int, src []byte) uint64 {
+	const lz4HasSize = 0x08
+	var frame zstd.Header
+	switch {
+	case codec == codecGzip && len(src) >= 18 && string(src[:2]) == "\x1f\x8b":
+		// A truncated stream ends in other bytes. Deflate expands at most 1,032 times.
+		if n := uint64(binary.LittleEndian.Uint32(src[len(src)-4:])); n <= 1032*uint64(len(src)) {
+			return n
+		}
+	case codec == codecZstd && frame.Decode(src) == nil && frame.HasFCS:
+		return frame.FrameContentSize
+	case codec == codecLZ4 && len(src) >= 14 && string(src[:4]) == "\x04\x22\x4d\x18" && src[4]&lz4HasSize != 0:
+		return binary.LittleEndian.Uint64(src[6:])
+	}
+	return 0
 }
 
 func (d *decompressor) readAll(r io.Reader, limit int) error {

@@ -21,6 +21,10 @@ const (
 	maxFetchWait = 30 * time.Second
 	// refills is how often a fetch reads again while it has records, but too few.
 	refills = 4
+	// maxReads bounds the partitions that are being read here, and those at other nodes.
+	maxReads = 16
+	// framing estimates the bytes of a response for a partition, besides its records.
+	framing = 64
 )
 
 // A fetching is one partition of a Fetch request.
@@ -46,10 +50,11 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 	buf := c.buffers.Get()
 	c.release = func() { c.buffers.Put(buf) }
 	for {
-		urgent := c.readAll(ctx, parts, min(max(int(req.MaxBytes), 1), maxFetchBytes), &buf.Bytes)
+		urgent, need := c.readAll(ctx, parts, min(max(int(req.MaxBytes), 1), maxFetchBytes), &buf.Bytes)
 		size, left := len(buf.Bytes), deadline.Sub(now())
-		if failed || urgent || size >= int(req.MinBytes) || left <= 0 || ctx.Err() != nil {
-			c.unreserve(size)
+		urgent = urgent || failed || len(req.Topics) == 0 || c.charged.wanted()
+		if need == 0 && (urgent || size >= int(req.MinBytes) || left <= 0 || ctx.Err() != nil) {
+			c.responseBytes = size + framing*(1+len(parts))
 			for _, p := range parts {
 				if p.bytes[1] > p.bytes[0] {
 					p.out.RecordBatches = buf.Bytes[p.bytes[0]:p.bytes[1]]
@@ -59,13 +64,24 @@ func (c *call) fetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg.Fet
 		}
 		// A waiting fetch holds no records, so that any number of them can wait.
 		c.buffers.Put(buf)
-		c.unreserve(0)
-		if size > 0 {
+		if c.reserved.shrink(0); c.cost > freeBytes { // look at c.charged.wanted again
+			left = min(left, stallTimeout)
+		}
+		var err error
+		switch {
+		case need > 0:
+			err = c.reserved.grow(ctx, need)
+		case size > 0:
 			_ = clock.Sleep(ctx, clock.System(), min(left, wait/refills), nil)
-		} else {
+		default:
 			c.awaitRecords(ctx, parts, left)
 		}
-		buf = c.buffers.Get()
+		if buf = c.buffers.Get(); err != nil {
+			for _, p := range parts {
+				p.out.ErrorCode = codeOf(err, errNotLeader)
+			}
+			return
+		}
 	}
 }
 
@@ -81,6 +97,10 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 			out.Default()
 			// Some clients cannot decode null records.
 			out.Partition, out.HighWatermark, out.RecordBatches = in.Partitions[j].Partition, -1, []byte{}
+			if err == errOffsetsTopic {
+				out.HighWatermark, out.LastStableOffset, out.LogStartOffset = 0, 0, 0
+				continue
+			}
 			if out.ErrorCode = codeOf(err, errNotLeader); err != nil {
 				failed = true
 				continue
@@ -96,50 +116,60 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 	return append(parts[first:], parts[:first]...), failed
 }
 
-// readAll replaces *records with up to limit bytes from parts. It reports whether
-// waiting is pointless, because a partition failed or had more than fits.
-func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records *[]byte) (urgent bool) {
-	*records = (*records)[:0]
-	var err error
-	c.reserved, err = c.responses.take(ctx, limit)
-	conv, scratch := c.getConverter(), c.buffers.Get()
-	defer c.putConverter(conv)
-	defer c.buffers.Put(scratch)
+// readAll replaces *records with up to limit bytes from parts, or fewer if memory is
+// short. It reports whether waiting is pointless, because a partition failed or had more
+// than fits. If need is not 0, it has read nothing: the first record needs that much.
+func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records *[]byte) (urgent bool, need int) {
+	*records, limit = (*records)[:0], c.reserved.upTo(limit)
 	for i := range parts {
-		p, start, failed := &parts[i], len(*records), err
-		if failed == nil {
-			var full bool
-			room := max(min(int(p.in.PartitionMaxBytes), limit-start), 0)
-			if start == 0 {
-				room = max(room, 1)
-			}
-			if full, failed = c.read(ctx, p, conv, room, records, &scratch.Bytes); full && room >= limit-start {
-				limit = 0 // the other partitions report only their range
-			}
-			urgent = urgent || full
+		p, start := &parts[i], len(*records)
+		room := max(min(int(p.in.PartitionMaxBytes), limit-start), 0)
+		if start == 0 {
+			room = max(room, 1)
 		}
-		p.bytes = [2]int{start, len(*records)}
-		if p.out.ErrorCode = codeOf(failed, errNotLeader); failed != nil {
-			urgent = true
+		full, err := c.read(ctx, p, room, records)
+		if start == 0 && len(*records) > limit && !c.reserved.try(len(*records)) {
+			return false, len(*records)
 		}
+		if full && room >= limit-start {
+			limit = 0 // the other partitions report only their range
+		}
+		p.bytes, p.out.ErrorCode = [2]int{start, len(*records)}, codeOf(err, errNotLeader)
+		urgent = urgent || full || err != nil
 	}
-	return urgent
+	return urgent, 0
 }
 
 // read appends up to room bytes of one partition to *records, or one record of any
 // size if there are none yet.
-func (c *call) read(ctx context.Context, p *fetching, conv *converter, room int, records, scratch *[]byte) (full bool, err error) {
+func (c *call) read(ctx context.Context, p *fetching, room int, records *[]byte) (full bool, err error) {
 	if p.route, err = c.route(ctx, p.topic, p.in.Partition); err != nil {
 		return false, err
 	}
-	from := storage.Offset(p.in.FetchOffset)
-	if from < 0 {
-		return false, &topic.OutOfRangeError{Offset: from}
+	if p.in.FetchOffset < 0 {
+		return false, &topic.OutOfRangeError{Offset: storage.Offset(p.in.FetchOffset)}
 	}
-	f, err := c.host.Fetch(ctx, p.route.node, p.route.Partition, from, room, scratch)
-	if is[*topic.OutOfRangeError](err) {
+	if full, err = c.readRouted(ctx, p, room, records); is[*topic.OutOfRangeError](err) {
 		return false, c.confirmOutOfRange(ctx, p, err)
-	} else if err != nil {
+	}
+	return full, err
+}
+
+func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[]byte) (full bool, err error) {
+	reads, from := c.localReads, storage.Offset(p.in.FetchOffset)
+	if p.route.changed == nil {
+		reads = c.remoteReads
+	}
+	turn, err := reads.take(ctx, 1)
+	if err != nil {
+		return false, err
+	}
+	defer reads.give(turn)
+	conv, scratch := c.getConverter(), c.buffers.Get()
+	defer c.putConverter(conv)
+	defer c.buffers.Put(scratch)
+	f, err := c.host.Fetch(ctx, p.route.node, p.route.Partition, from, room, &scratch.Bytes)
+	if err != nil {
 		return false, err
 	}
 	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(f.End), int64(f.End), int64(f.Start)

@@ -89,10 +89,14 @@ func (f *fixture) serve(cfg Config, nodes ...int) {
 		f.t.Cleanup(func() {
 			served.Wait()
 			node.Abort()
-			for _, b := range []budget{s.requests, s.converters, s.appends, s.responses} {
+			for _, b := range []budget{s.converters, s.appends, s.localReads, s.remoteReads} {
 				require.True(f.t, b.sem.TryAcquire(b.size))
 			}
+			for _, m := range []*memory{s.requests, s.responses} {
+				require.Equal(f.t, []any{0, 0, (*claim)(nil)}, []any{m.used, len(m.claims), m.over})
+			}
 			require.Equal(f.t, cfg.MemoryBytes/8, s.coordinator.room)
+			require.Empty(f.t, s.coordinator.ending)
 		})
 	}
 	synctest.Wait()

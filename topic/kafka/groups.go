@@ -35,7 +35,7 @@ func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 			if req.IncludeAuthorizedOperations {
 				out.AuthorizedOperations = c.authorizedOperations(ctx, groupPermissions, "", out.Group)
 			}
-			remote, err = c.describeGroup(ctx, out)
+			remote, err = c.describeGroup(ctx, out, true)
 		}
 		if out.ErrorCode = groupCodeOf(err); remote {
 			out.ErrorCode = errNotCoordinator
@@ -43,37 +43,49 @@ func (c *call) describeGroups(ctx context.Context, req *kmsg.DescribeGroupsReque
 	})
 }
 
-// describeGroup fills in out. remote reports that only another node knows the members.
-func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup) (remote bool, err error) {
-	if _, ok := c.coordinator.tryWith(out.Group, false, func(g *liveGroup) int16 { g.describe(out); return 0 }); ok {
+// describeGroup fills in out, with the members of a Kafka group only if they are wanted.
+// remote reports that only another node knows them.
+func (c *call) describeGroup(ctx context.Context, out *kmsg.DescribeGroupsResponseGroup, members bool) (remote bool, err error) {
+	if _, ok := c.coordinator.withLive(out.Group, func(g *liveGroup) int16 { g.describe(out); return 0 }); ok {
 		return false, nil
 	}
 	g, err := c.coordinator.stored(ctx, out.Group)
+	if err == nil && members {
+		g, err = c.coordinator.withClients(ctx, g)
+	}
 	if err != nil || g == nil {
 		out.State = "Dead"
 		return false, err
 	}
-	out.ProtocolType, out.State = consumerProtocolType, "Empty"
-	if holder := g.Holder(); holder != nil {
-		v, err := c.directory.recent(ctx)
-		if remote = err == nil && holder.Node != c.env.Node && find(v.brokers, holder.Node) != nil; remote {
-			out.State = stable.String()
+	if out.ProtocolType, out.State = consumerProtocolType, "Empty"; g.Roster != nil {
+		out.ProtocolType = g.Roster.ProtocolType
+	}
+	holder := g.Holder()
+	if holder == nil {
+		for _, m := range g.Members {
+			out.Protocol, out.State = nativeProtocol, stable.String()
+			out.Members = append(out.Members, c.describeNative(g, m))
 		}
-		return remote, err
+		return false, nil
 	}
-	for _, m := range g.Members {
-		out.Protocol, out.State = nativeProtocol, stable.String()
-		out.Members = append(out.Members, c.describeNative(g, m))
+	// Exporters ask the broker that listed the group, which need not be its coordinator.
+	if stored := restore(now(), g.Roster); len(stored.members) > 0 {
+		stored.describe(out)
+		return false, nil
 	}
-	return false, nil
+	v, err := c.directory.recent(ctx)
+	if remote = err == nil && holder.Node != c.env.Node && find(v.brokers, holder.Node) != nil; remote || g.Roster != nil && !members {
+		out.State = stable.String()
+	}
+	return remote, err
 }
 
 func (g *membership) describe(out *kmsg.DescribeGroupsResponseGroup) {
 	out.State, out.ProtocolType = g.phase.String(), g.protocolType
 	for _, m := range g.members {
-		described := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.id, ClientID: m.clientID, ClientHost: m.host}
+		described := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.ID, InstanceID: m.instanceID(), ClientID: m.Name, ClientHost: "/" + m.Host}
 		if g.phase == stable {
-			out.Protocol, described.MemberAssignment = g.protocol, m.assignment
+			out.Protocol, described.MemberAssignment = g.protocol, m.Assignment
 			described.ProtocolMetadata, _ = m.metadata(g.protocol)
 		}
 		out.Members = append(out.Members, described)
@@ -119,14 +131,14 @@ func (c *call) listGroups(ctx context.Context, req *kmsg.ListGroupsRequest, resp
 	groups, errs := make([]kmsg.DescribeGroupsResponseGroup, len(names)), make([]error, len(names))
 	each(ctx, len(names), func(i int) {
 		groups[i].Group = names[i]
-		_, errs[i] = c.describeGroup(ctx, &groups[i])
+		_, errs[i] = c.describeGroup(ctx, &groups[i], false)
 	})
 	for i, g := range groups {
 		if errs[i] != nil {
 			resp.ErrorCode, resp.Groups = groupCodeOf(errs[i]), nil
 			return
 		}
-		if passes(req.StatesFilter, g.State) && passes(req.TypesFilter, classicGroup) {
+		if g.State != "Dead" && passes(req.StatesFilter, g.State) && passes(req.TypesFilter, classicGroup) {
 			resp.Groups = append(resp.Groups, kmsg.ListGroupsResponseGroup{Group: g.Group, ProtocolType: g.ProtocolType, GroupState: g.State, GroupType: classicGroup})
 		}
 	}

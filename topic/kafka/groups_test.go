@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
+	"github.com/stelelog/stele/topic/internal/groupstate"
 )
 
 // A consumer is a member of the group "g".
@@ -18,6 +19,7 @@ type consumer struct {
 	*client
 	id         string
 	generation int32
+	instance   *string
 }
 
 func (f *fixture) coordinator(via int) int {
@@ -29,8 +31,25 @@ func (f *fixture) coordinator(via int) int {
 func joinRequest(member string) *kmsg.JoinGroupRequest {
 	return &kmsg.JoinGroupRequest{
 		Group: "g", MemberID: member, SessionTimeoutMillis: 5000, RebalanceTimeoutMillis: 8000,
-		ProtocolType: "consumer", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range"}},
+		ProtocolType: "consumer", Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range", Metadata: subscription("t")}},
 	}
+}
+
+func subscription(topics ...string) []byte {
+	return (&kmsg.ConsumerMemberMetadata{Topics: topics}).AppendTo(nil)
+}
+
+func (c *consumer) joinRequest() *kmsg.JoinGroupRequest {
+	req := joinRequest(c.id)
+	req.InstanceID = c.instance
+	return req
+}
+
+// invite gets a member ID.
+func (c *consumer) invite() {
+	resp := c.do(joinRequest("")).(*kmsg.JoinGroupResponse)
+	require.Equal(c.t, errMemberIDRequired, resp.ErrorCode)
+	c.id = resp.MemberID
 }
 
 func commitRequest(member string, generation int32, offset int64) *kmsg.OffsetCommitRequest {
@@ -44,7 +63,10 @@ func form(t *testing.T, consumers ...*consumer) {
 	join := joinRequest("")
 	for i := range consumers { // newcomers first, or the others would finish without them
 		c := consumers[len(consumers)-1-i]
-		join = joinRequest(c.id)
+		if c.id == "" && c.instance == nil {
+			c.invite()
+		}
+		join = c.joinRequest()
 		c.send(join)
 		time.Sleep(time.Millisecond)
 	}
@@ -57,7 +79,7 @@ func form(t *testing.T, consumers ...*consumer) {
 		sync.GroupAssignment = append(sync.GroupAssignment, kmsg.SyncGroupRequestGroupAssignment{MemberID: c.id, MemberAssignment: []byte(c.id)})
 	}
 	for _, c := range consumers {
-		sync.MemberID, sync.Generation = c.id, c.generation
+		sync.MemberID, sync.InstanceID, sync.Generation = c.id, c.instance, c.generation
 		resp := c.do(sync).(*kmsg.SyncGroupResponse)
 		require.Zero(t, resp.ErrorCode)
 		require.Equal(t, c.id, string(resp.MemberAssignment))
@@ -65,11 +87,13 @@ func form(t *testing.T, consumers ...*consumer) {
 }
 
 func (c consumer) commit(offset int64) int16 {
-	return c.do(commitRequest(c.id, c.generation, offset)).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
+	req := commitRequest(c.id, c.generation, offset)
+	req.InstanceID = c.instance
+	return c.do(req).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 }
 
 func (c consumer) heartbeat() int16 {
-	return c.do(&kmsg.HeartbeatRequest{Group: "g", MemberID: c.id, Generation: c.generation}).(*kmsg.HeartbeatResponse).ErrorCode
+	return c.do(&kmsg.HeartbeatRequest{Group: "g", MemberID: c.id, InstanceID: c.instance, Generation: c.generation}).(*kmsg.HeartbeatResponse).ErrorCode
 }
 
 func (f *fixture) group(via int) stele.GroupInfo {
@@ -121,11 +145,10 @@ func TestCoordinatorFailure(t *testing.T) {
 		a.send(late)
 		next := f.coordinator(other)
 		require.NotEqual(t, old, next)
-		b := &consumer{client: f.dial(next)}
-		form(t, b)
+		b := &consumer{client: f.dial(next), id: a.id, generation: a.generation}
 		require.Zero(t, b.commit(2))
 		f.Heal()
-		require.Equal(t, errIllegalGeneration, a.receive(late).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
+		require.Equal(t, errNotCoordinator, a.receive(late).(*kmsg.OffsetCommitResponse).Topics[0].Partitions[0].ErrorCode)
 		require.EqualValues(t, 2, f.group(other).Partitions[0].Offset)
 		require.Equal(t, next, f.coordinator(old), "a returning node must not disturb the group")
 
@@ -146,6 +169,7 @@ func TestGroupMemoryIsBounded(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.serve(Config{MemoryBytes: 8 << 20}, 0)
 		join := joinRequest("")
+		join.Version = 3 // it joins without an ID
 		join.Protocols[0].Metadata = make([]byte, 600<<10)
 		first := f.dial(0)
 		first.send(join)
@@ -163,9 +187,13 @@ func TestRandomRebalances(t *testing.T) {
 	for seed := range uint64(longtest.Pick(30, 2000)) {
 		rng, at := rand.New(rand.NewPCG(seed, 0)), time.Unix(0, 0)
 		var g membership
+		var settling bool
 		var answered []func() int
 		tick := func() time.Duration {
-			if g.fenced(g.generation); len(g.members) == 0 {
+			if settling || rng.IntN(3) > 0 {
+				g.saved(g.unsaved)
+			}
+			if len(g.members) == 0 {
 				g = membership{}
 			}
 			wait := g.tick(at)
@@ -174,11 +202,19 @@ func TestRandomRebalances(t *testing.T) {
 		}
 		for range 200 {
 			id := fmt.Sprint(rng.IntN(4))
+			if m := g.find("", id); m != nil && rng.IntN(2) == 0 {
+				id = m.ID
+			}
 			switch rng.IntN(8) {
 			case 0, 1, 2:
-				m := &member{id: id, session: 3 * time.Second, rebalance: time.Duration(1+rng.IntN(5)) * time.Second, join: make(chan kmsg.JoinGroupResponse, 2)}
+				m := &member{join: make(chan kmsg.JoinGroupResponse, 2), Client: groupstate.Client{
+					ID: id, SessionTimeout: 3 * time.Second, RebalanceTimeout: time.Duration(1+rng.IntN(5)) * time.Second,
+				}}
+				if rng.IntN(4) == 0 {
+					m.Instance, m.ID = id, fmt.Sprint(id, "-", len(answered))
+				}
 				for range 2 {
-					m.protocols = append(m.protocols, kmsg.JoinGroupRequestProtocol{Name: fmt.Sprint(rng.IntN(3))})
+					m.Protocols = append(m.Protocols, groupstate.Protocol{Name: fmt.Sprint(rng.IntN(3))})
 				}
 				if reply := m.join; g.join(at, m, "consumer") == 0 {
 					answered = append(answered, func() int { return len(reply) })
@@ -191,12 +227,15 @@ func TestRandomRebalances(t *testing.T) {
 					answered = append(answered, func() int { return len(reply) })
 				}
 			case 6:
-				g.check(at, id, g.generation)
+				if g.check(at, identity{id, "", g.generation}); rng.IntN(4) == 0 {
+					g.leave(at, "", id)
+				}
 			default:
 				at = at.Add(min(tick(), time.Second).Abs())
 			}
 			tick()
 		}
+		settling = true
 		for steps := 0; len(g.members) > 0; steps++ {
 			require.Less(t, steps, 100, "seed %d", seed)
 			at = at.Add(tick())

@@ -32,6 +32,10 @@ func (c *call) listOffsets(ctx context.Context, req *kmsg.ListOffsetsRequest, re
 			out.Default()
 			if out.Partition, out.ErrorCode = p.Partition, codeOf(err, errNotLeader); err == nil {
 				lookups = append(lookups, func() { out.ErrorCode = codeOf(c.listOffset(ctx, t, p.Timestamp, &early, out), errNotLeader) })
+			} else if err == errOffsetsTopic {
+				if out.ErrorCode = 0; p.Timestamp == latestOffset || p.Timestamp == earliestOffset {
+					out.Offset = 0
+				}
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/groupstate"
 )
 
 const nameRule = "1 to 179 of A-Z a-z 0-9 . _ -"
@@ -25,8 +26,10 @@ func (c *call) checkTopic(ctx context.Context, op Operation, name string) error 
 
 func (c *call) checkGroup(ctx context.Context, op Operation, name string) error {
 	switch {
-	case storage.ValidateName(name) != nil:
-		return refuse(errInvalidGroupID, "group name %.80q: want %s", name, nameRule)
+	case !groupstate.ValidGroupName(name):
+		return refuse(errInvalidGroupID, "group name %.80q: want %s", name, groupstate.GroupNameRule)
+	case storage.ValidateName(name) != nil && !c.atVersion5():
+		return refuse(errInvalidGroupID, "group name %.80q: want %s until the upgrade is complete", name, nameRule)
 	case !c.allowed(ctx, op, "", name):
 		return errGroupDenied
 	}
@@ -59,10 +62,13 @@ func (c *call) topic(ctx context.Context, op Operation, name string) (*metastore
 		}
 		t, err = c.env.Meta.Topic(name)
 	}
-	if err != nil || t.State != metastore.TopicActive {
-		return nil, errNoPartition
+	switch {
+	case err == nil && t.State == metastore.TopicActive:
+		return &t, nil
+	case name == offsetsTopic:
+		return nil, errOffsetsTopic
 	}
-	return &t, nil
+	return nil, errNoPartition
 }
 
 func partitionOf(t *metastore.Topic, index int32) (ext.Partition, error) {

@@ -2,12 +2,17 @@ package kafka
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
+	"math"
 	"net"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/topic/internal/groupstate"
 )
 
 // This file handles the requests of a group's members.
@@ -22,8 +27,11 @@ func (c *call) findCoordinator(ctx context.Context, req *kmsg.FindCoordinatorReq
 		err = refuse(errTransactionalIDDenied, "%v", err)
 	}
 	var e *endpoint
+	if err == nil { // as in Kafka, this creates the topic that holds the groups
+		err = c.coordinator.prepare(ctx)
+	}
 	if err == nil {
-		e, err = c.coordinator.locate(ctx, req.CoordinatorKey)
+		e, _, err = c.coordinator.locate(ctx, req.CoordinatorKey)
 	}
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage, resp.NodeID, resp.Port = groupCodeOf(err), messageOf(err), -1, -1
@@ -33,18 +41,18 @@ func (c *call) findCoordinator(ctx context.Context, req *kmsg.FindCoordinatorReq
 }
 
 // asMember authorizes a member's request and calls f for its group.
-func (c *call) asMember(ctx context.Context, group string, create bool, f func(*liveGroup) int16) int16 {
+func (c *call) asMember(ctx context.Context, group string, f func(*liveGroup) int16) int16 {
 	ctx, cancel := withTimeout(ctx, requestTimeout)
 	defer cancel()
 	if err := c.checkGroup(ctx, Read, group); err != nil {
 		return groupCodeOf(err)
 	}
-	return c.coordinator.with(ctx, group, create, f)
+	return c.coordinator.with(ctx, group, f)
 }
 
 func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *kmsg.JoinGroupResponse) {
 	defer func() {
-		if resp.Version = req.Version; resp.ErrorCode != 0 {
+		if resp.Version = req.Version; resp.ErrorCode != 0 && resp.ErrorCode != errMemberIDRequired {
 			resp.MemberID = req.MemberID
 		}
 	}()
@@ -54,13 +62,24 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 	}
 	reply, k := m.join, c.coordinator
 	var group *liveGroup
-	resp.ErrorCode = c.asMember(ctx, req.Group, !m.known, func(g *liveGroup) int16 {
+	resp.ErrorCode = c.asMember(ctx, req.Group, func(g *liveGroup) int16 {
+		if m.known && m.Instance == "" && k.redeemLocked(req.Group, m.ID) {
+			m.known = false
+		}
+		old, code := g.admit(m, req.ProtocolType)
 		need := m.size()
-		if old := g.member(m.id); old != nil {
+		if old != nil {
 			need -= old.size()
 		}
-		if need > max(k.room, 0) {
+		switch {
+		case code != 0:
+			return code
+		case need > max(k.room, 0):
 			return errGroupMaxSizeReached
+		case req.MemberID == "" && m.Instance == "" && req.Version >= 4:
+			k.inviteLocked(req.Group, m.ID, now().Add(m.SessionTimeout))
+			resp.MemberID = m.ID
+			return errMemberIDRequired
 		}
 		group = g
 		return g.join(now(), m, req.ProtocolType)
@@ -79,29 +98,30 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 
 // newMember validates a join. The member does not refer to the request's memory.
 func (c *call) newMember(req *kmsg.JoinGroupRequest) (*member, int16) {
-	m := &member{
-		id: req.MemberID, known: req.MemberID != "", clientID: c.clientID, join: make(chan kmsg.JoinGroupResponse, 1),
-		session: millis(req.SessionTimeoutMillis), rebalance: millis(req.RebalanceTimeoutMillis),
-	}
+	m := &member{known: req.MemberID != "", canSkip: req.Version >= 9, join: make(chan kmsg.JoinGroupResponse, 1), Client: groupstate.Client{
+		ID: req.MemberID, Instance: identityOf("", req.InstanceID, 0).instance, Name: c.clientID,
+		SessionTimeout: millis(req.SessionTimeoutMillis), RebalanceTimeout: millis(req.RebalanceTimeoutMillis),
+	}}
+	long := func(p kmsg.JoinGroupRequestProtocol) bool { return len(p.Name) > groupstate.MaxProtocol }
 	switch {
-	case req.InstanceID != nil && *req.InstanceID != "": // static membership
-		return nil, errUnsupportedVersion
-	case m.session < minSession || m.session > maxSession:
+	case m.SessionTimeout < minSession || m.SessionTimeout > maxSession:
 		return nil, errInvalidSessionTimeout
-	case req.ProtocolType == "" || len(req.ProtocolType) > 255 || len(req.Protocols) > maxProtocols:
+	case len(m.Instance) > math.MaxInt16: // older versions of the responses could not hold it
+		return nil, errInvalidRequest
+	case req.ProtocolType == "" || len(req.ProtocolType) > groupstate.MaxProtocol || len(req.Protocols) > maxProtocols || slices.ContainsFunc(req.Protocols, long):
 		return nil, errInconsistentGroupProtocol
 	}
-	if m.rebalance <= 0 {
-		m.rebalance = m.session
+	if m.RebalanceTimeout <= 0 {
+		m.RebalanceTimeout = m.SessionTimeout
 	}
-	if !m.known {
-		m.id = fmt.Sprintf("%.64s-%s", c.clientID, rand.Text())
+	if !m.known { // leaders sort members by ID, and tools show it
+		m.ID = fmt.Sprintf("%.249s-%s", cmp.Or(m.Instance, c.clientID), rand.Text())
 	}
 	if addr := c.identity.Addr; addr != nil {
-		m.host, _, _ = net.SplitHostPort(addr.String())
+		m.Host, _, _ = net.SplitHostPort(addr.String())
 	}
 	for _, p := range req.Protocols {
-		m.protocols = append(m.protocols, kmsg.JoinGroupRequestProtocol{Name: p.Name, Metadata: bytes.Clone(p.Metadata)})
+		m.Protocols = append(m.Protocols, groupstate.Protocol{Name: p.Name, Metadata: bytes.Clone(p.Metadata)})
 	}
 	return m, 0
 }
@@ -112,7 +132,7 @@ func (c *call) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, resp *
 		need += int64(len(a.MemberAssignment))
 	}
 	reply := make(chan kmsg.SyncGroupResponse, 1)
-	resp.ErrorCode = c.asMember(ctx, req.Group, false, func(g *liveGroup) int16 {
+	resp.ErrorCode = c.asMember(ctx, req.Group, func(g *liveGroup) int16 {
 		if need > max(c.coordinator.room, 0) {
 			return errGroupMaxSizeReached
 		}
@@ -130,13 +150,28 @@ func (c *call) syncGroup(ctx context.Context, req *kmsg.SyncGroupRequest, resp *
 	}
 }
 
-func (c *call) heartbeat(ctx context.Context, req *kmsg.HeartbeatRequest, resp *kmsg.HeartbeatResponse) {
-	resp.ErrorCode = c.asMember(ctx, req.Group, false, func(g *liveGroup) int16 {
-		if _, code := g.check(now(), req.MemberID, req.Generation); code != 0 || g.phase != joining {
-			return code
-		}
-		return errRebalanceInProgress
-	})
+// heartbeat renews a session when the request arrives, although the response must wait
+// for those of earlier requests.
+func (c *call) heartbeat(req *kmsg.HeartbeatRequest) {
+	resp := req.ResponseKind().(*kmsg.HeartbeatResponse)
+	c.answer(resp, nil)
+	ctx, cancel := withTimeout(c.ctx, requestTimeout)
+	defer cancel()
+	if resp.ErrorCode = groupCodeOf(c.checkGroup(ctx, Read, req.Group)); resp.ErrorCode != 0 {
+		return
+	}
+	beat := func(g *liveGroup) int16 {
+		return g.heartbeat(now(), identityOf(req.MemberID, req.InstanceID, req.Generation))
+	}
+	if code, ok := c.coordinator.withLive(req.Group, beat); ok && code == 0 {
+		return
+	}
+	c.finish = func() (kmsg.Response, error) { // an earlier request may change the answer
+		ctx, cancel := withTimeout(c.ctx, requestTimeout)
+		defer cancel()
+		resp.ErrorCode = c.coordinator.with(ctx, req.Group, beat)
+		return resp, nil
+	}
 }
 
 // leaveGroup answers the last member once the group is open to native consumers.
@@ -144,37 +179,21 @@ func (c *call) leaveGroup(ctx context.Context, req *kmsg.LeaveGroupRequest, resp
 	if req.Version < 3 {
 		req.Members = []kmsg.LeaveGroupRequestMember{{MemberID: req.MemberID}}
 	}
-	leaving := map[string]int16{}
-	for _, m := range req.Members {
-		leaving[m.MemberID] = errUnknownMemberID
-	}
-	var released <-chan struct{}
-	resp.ErrorCode = c.asMember(ctx, req.Group, false, func(g *liveGroup) int16 {
-		g.remove(now(), errUnknownMemberID, func(m *member) bool {
-			_, ok := leaving[m.id]
-			if ok {
-				leaving[m.id] = 0
+	resp.ErrorCode = c.asMember(ctx, req.Group, func(g *liveGroup) int16 {
+		for _, m := range req.Members {
+			out := kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID}
+			if !c.coordinator.redeemLocked(req.Group, m.MemberID) {
+				out.ErrorCode = g.leave(now(), m.MemberID, identityOf("", m.InstanceID, 0).instance)
 			}
-			return ok
-		})
-		if len(g.members) == 0 {
-			released = g.done
+			resp.Members = append(resp.Members, out)
 		}
 		return 0
 	})
 	if resp.ErrorCode != 0 {
 		return
 	}
-	for _, m := range req.Members {
-		resp.Members = append(resp.Members, kmsg.LeaveGroupResponseMember{MemberID: m.MemberID, InstanceID: m.InstanceID, ErrorCode: leaving[m.MemberID]})
-	}
 	if req.Version < 3 {
-		resp.ErrorCode = leaving[req.MemberID]
+		resp.ErrorCode = resp.Members[0].ErrorCode
 	}
-	if released != nil {
-		select {
-		case <-released:
-		case <-ctx.Done():
-		}
-	}
+	c.coordinator.awaitRelease(ctx, req.Group)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/internal/groupstate"
 )
 
 const (
@@ -30,6 +31,9 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 		for _, t := range c.node.Topics() {
 			names = append(names, t.Name)
 		}
+		if _, err := c.env.Meta.Topic(groupstate.SystemTopic); err == nil {
+			names = append(names, offsetsTopic)
+		}
 	}
 	for _, t := range req.Topics {
 		names = append(names, *t.Topic) // not null in the supported versions
@@ -38,6 +42,10 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	notCreated := c.createMissing(ctx, req)
 	for _, name := range distinct(names) {
 		t, err := c.topic(ctx, Describe, name)
+		internal := err == errOffsetsTopic
+		if internal {
+			err = nil
+		}
 		if err != nil && all {
 			continue
 		}
@@ -45,7 +53,7 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 			err = cmp.Or(notCreated[name], err)
 		}
 		out := kmsg.NewMetadataResponseTopic()
-		out.Topic, out.ErrorCode = &name, codeOf(err, errLeaderNotAvailable)
+		out.Topic, out.IsInternal, out.ErrorCode = &name, internal, codeOf(err, errLeaderNotAvailable)
 		resp.Topics, topics = append(resp.Topics, out), append(topics, t)
 	}
 	v := c.awaitLeaders(ctx, topics)
@@ -56,6 +64,8 @@ func (c *call) metadata(ctx context.Context, req *kmsg.MetadataRequest, resp *km
 	for i, t := range topics {
 		if t != nil {
 			resp.Topics[i].Partitions = v.describe(t)
+		} else if resp.Topics[i].IsInternal {
+			resp.Topics[i].Partitions = v.describeOffsetsTopic()
 		}
 	}
 	c.addOperations(ctx, req, resp)

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"time"
 
@@ -11,13 +12,14 @@ import (
 )
 
 const (
-	// gatherDelay lets members that start together share a group's first generation.
+	// gatherDelay is how long a group without members waits after each arrival, so that
+	// members that start together share a generation.
 	gatherDelay = 500 * time.Millisecond
 
 	minSession   = time.Second
 	maxSession   = time.Hour
 	maxProtocols = 32
-	// memberOverhead estimates a member's memory besides its names and metadata.
+	// memberOverhead estimates a member's memory besides its groupstate.Client.
 	memberOverhead = 1 << 10
 )
 
@@ -27,7 +29,7 @@ type phase uint8
 const (
 	joining   phase = iota // waiting for all members to join
 	assigning              // waiting for the leader's assignment
-	fencing                // waiting until the previous generation can no longer commit
+	fencing                // waiting until it is stored, and the previous generation can no longer commit
 	stable
 )
 
@@ -44,24 +46,46 @@ type membership struct {
 	protocol     string
 	members      []*member // the first is the leader
 	notBefore    time.Time // joining does not end earlier
-	deadline     time.Time // of joining or assigning
+	deadline     time.Time // for all members to join, or to sync
+
+	// unsaved, if not nil, must be stored and passed to saved before any member
+	// learns its ID or assignment.
+	unsaved *groupstate.Roster
 }
 
 type member struct {
-	id, clientID, host string
-	session, rebalance time.Duration
-	protocols          []kmsg.JoinGroupRequestProtocol
-	assignment         []byte
-	heard              time.Time
-	known              bool // it has been told its ID
+	groupstate.Client // its slices are immutable
+	heard             time.Time
+	known             bool   // it has been in a generation; in a request, it claims to be in the group
+	synced            bool   // it has asked for its assignment in this generation
+	commits           int    // in progress; they keep its session alive
+	replaces          string // the ID of its instance's previous member, until it is told its own
+	canSkip           bool   // it understands JoinGroupResponse.SkipAssignment
 
 	// The response that the member waits for, if any. The channel has room for it.
 	join chan kmsg.JoinGroupResponse
 	sync chan kmsg.SyncGroupResponse
 }
 
+// An identity is who a request claims to come from. Only static members have an instance.
+type identity struct {
+	id, instance string
+	generation   int32
+}
+
+func identityOf(id string, instance *string, generation int32) identity {
+	return identity{id, *cmp.Or(instance, new("")), generation}
+}
+
+func (m *member) instanceID() *string {
+	if m.Instance == "" {
+		return nil
+	}
+	return new(m.Instance)
+}
+
 func (m *member) metadata(protocol string) (metadata []byte, ok bool) {
-	for _, p := range m.protocols {
+	for _, p := range m.Protocols {
 		if p.Name == protocol {
 			return p.Metadata, true
 		}
@@ -70,13 +94,10 @@ func (m *member) metadata(protocol string) (metadata []byte, ok bool) {
 }
 
 // size estimates the member's memory.
-func (m *member) size() int64 {
-	n := memberOverhead + len(m.clientID) + len(m.assignment)
-	for _, p := range m.protocols {
-		n += 64 + len(p.Name) + len(p.Metadata)
-	}
-	return int64(n)
-}
+func (m *member) size() int64 { return int64(memberOverhead + m.Size()) }
+
+// waiting reports whether the member's session is suspended, because it waits for us.
+func (m *member) waiting() bool { return m.join != nil || m.sync != nil || m.commits > 0 }
 
 // interrupt answers the member's waiting request with an error.
 func (m *member) interrupt(at time.Time, code int16) {
@@ -91,11 +112,63 @@ func (m *member) interrupt(at time.Time, code int16) {
 	}
 }
 
-func (g *membership) member(id string) *member {
-	if i := slices.IndexFunc(g.members, func(m *member) bool { return m.id == id }); i >= 0 {
-		return g.members[i]
+// restore continues from a stored roster, which may be nil. All sessions start anew.
+func restore(at time.Time, r *groupstate.Roster) (g membership) {
+	if r == nil {
+		return g
+	}
+	g.generation, g.protocolType, g.protocol = int32(r.Generation), r.ProtocolType, r.Protocol
+	for _, c := range r.Clients {
+		g.members = append(g.members, &member{Client: c, heard: at, known: true, synced: true})
+	}
+	if len(g.members) > 0 {
+		if g.deadline, g.unsaved = at.Add(g.patience()), r; r.Stable {
+			g.phase = stable
+		}
+	}
+	return g
+}
+
+// save asks for the current state to be stored.
+func (g *membership) save() {
+	g.unsaved = &groupstate.Roster{ProtocolType: g.protocolType, Generation: uint32(g.generation), Protocol: g.protocol, Stable: g.phase >= fencing}
+	for _, m := range g.members {
+		if m.known || m.Instance != "" {
+			g.unsaved.Clients = append(g.unsaved.Clients, m.Client)
+		}
+	}
+}
+
+// saved notes that r is stored, and that no earlier request can commit any more.
+func (g *membership) saved(r *groupstate.Roster) {
+	if r != g.unsaved {
+		return
+	}
+	if g.unsaved = nil; g.phase == fencing {
+		g.phase = stable
+	}
+}
+
+// find returns the member of an instance if one is named, or else of an ID, or nil.
+func (g *membership) find(id, instance string) *member {
+	for _, m := range g.members {
+		if instance == "" && m.ID == id || instance != "" && m.Instance == instance {
+			return m
+		}
 	}
 	return nil
+}
+
+// identify returns the member that a request comes from.
+func (g *membership) identify(id, instance string) (*member, int16) {
+	switch m := g.find(id, instance); {
+	case m == nil:
+		return nil, errUnknownMemberID
+	case m.ID != id:
+		return nil, errFencedInstanceID
+	default:
+		return m, 0
+	}
 }
 
 // supported reports whether all members but one support a protocol.
@@ -106,30 +179,85 @@ func (g *membership) supported(protocol string, except *member) bool {
 	})
 }
 
-// join adds m, or replaces the member of its ID, and starts a rebalance. Unless it
+// vote returns the protocol that most members prefer, of those that all support. admit
+// ensures that there is one. The leader's order breaks ties.
+func (g *membership) vote() (winner string) {
+	var candidates []string
+	for _, p := range g.members[0].Protocols {
+		if g.supported(p.Name, nil) {
+			candidates = append(candidates, p.Name)
+		}
+	}
+	votes := map[string]int{}
+	for _, m := range g.members {
+		if i := slices.IndexFunc(m.Protocols, func(p groupstate.Protocol) bool { return slices.Contains(candidates, p.Name) }); i >= 0 {
+			votes[m.Protocols[i].Name]++
+		}
+	}
+	return slices.MaxFunc(candidates, func(a, b string) int { return cmp.Compare(votes[a], votes[b]) })
+}
+
+// admit checks that m may join, and returns the member that it would replace, if any.
+func (g *membership) admit(m *member, protocolType string) (old *member, code int16) {
+	if old = g.find(m.ID, m.Instance); m.known {
+		old, code = g.identify(m.ID, m.Instance)
+	}
+	switch {
+	case code != 0:
+	case old == nil && len(g.members) >= groupstate.MaxMembers:
+		code = errGroupMaxSizeReached
+	case len(g.members) > 0 && protocolType != g.protocolType,
+		!slices.ContainsFunc(m.Protocols, func(p groupstate.Protocol) bool { return g.supported(p.Name, old) }):
+		code = errInconsistentGroupProtocol
+	}
+	return old, code
+}
+
+// join adds m, or puts it in the place of the member of its ID or instance. Unless it
 // returns an error code, m.join receives a response.
 func (g *membership) join(at time.Time, m *member, protocolType string) int16 {
-	old := g.member(m.id)
-	switch {
-	case m.known && old == nil:
-		return errUnknownMemberID
-	case old == nil && len(g.members) >= groupstate.MaxMembers:
-		return errGroupMaxSizeReached
-	case len(g.members) > 0 && protocolType != g.protocolType,
-		!slices.ContainsFunc(m.protocols, func(p kmsg.JoinGroupRequestProtocol) bool { return g.supported(p.Name, old) }):
-		return errInconsistentGroupProtocol
+	old, code := g.admit(m, protocolType)
+	if m.heard = at; code != 0 {
+		return code
 	}
-	if len(g.members) == 0 {
-		g.protocolType, g.notBefore, g.deadline = protocolType, at.Add(gatherDelay), at.Add(m.rebalance)
+	if old == nil {
+		g.add(at, m, protocolType)
+		return 0
 	}
-	if m.heard = at; old == nil {
-		g.members = append(g.members, m)
-	} else {
-		old.interrupt(at, errRebalanceInProgress)
-		*old = *m
+	m.Instance, m.Assignment, m.known, m.synced, m.commits = old.Instance, old.Assignment, old.known, old.synced, old.commits
+	if m.ID != old.ID { // a static member has restarted, and keeps its assignment
+		old.interrupt(at, errFencedInstanceID)
+		m.replaces = old.ID
+		if *old = *m; g.phase != stable || g.vote() != g.protocol {
+			g.rebalance(at)
+		}
+		g.save()
+		return 0
 	}
-	g.rebalance(at)
+	old.interrupt(at, errRebalanceInProgress)
+	unchanged := slices.EqualFunc(old.Protocols, m.Protocols, func(a, b groupstate.Protocol) bool {
+		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)
+	})
+	// An unchanged member has only missed a response, unless it is the leader of a
+	// stable group, which rejoins when topics have changed.
+	if *old = *m; !unchanged || g.phase == stable && old == g.members[0] {
+		g.rebalance(at)
+	}
 	return 0
+}
+
+func (g *membership) add(at time.Time, m *member, protocolType string) {
+	first := len(g.members) == 0
+	if g.members = append(g.members, m); first {
+		g.protocolType, g.deadline = protocolType, at.Add(m.RebalanceTimeout)
+	}
+	if first || at.Before(g.notBefore) {
+		g.notBefore = at.Add(min(gatherDelay, g.deadline.Sub(at)))
+	}
+	// If a successor knew an instance by an earlier ID, it would fence the member for good.
+	if g.rebalance(at); first || m.Instance != "" {
+		g.save()
+	}
 }
 
 // rebalance begins the joining phase, unless the group is in it.
@@ -148,7 +276,7 @@ func (g *membership) rebalance(at time.Time) {
 // patience is the longest rebalance timeout of any member.
 func (g *membership) patience() (d time.Duration) {
 	for _, m := range g.members {
-		d = max(d, m.rebalance)
+		d = max(d, m.RebalanceTimeout)
 	}
 	return d
 }
@@ -168,6 +296,18 @@ func (g *membership) remove(at time.Time, code int16, gone func(*member) bool) {
 	}
 }
 
+// leave removes a member. An administrator names a static one by its instance alone.
+func (g *membership) leave(at time.Time, id, instance string) int16 {
+	if m := g.find(id, instance); m != nil && id == "" {
+		id = m.ID
+	}
+	leaving, code := g.identify(id, instance)
+	if code == 0 {
+		g.remove(at, errUnknownMemberID, func(m *member) bool { return m == leaving })
+	}
+	return code
+}
+
 // abandon notes that the connection of a waiting join has closed.
 func (g *membership) abandon(at time.Time, join chan kmsg.JoinGroupResponse) {
 	g.remove(at, errUnknownMemberID, func(m *member) bool { return m.join == join && !m.known })
@@ -179,97 +319,148 @@ func (g *membership) abandon(at time.Time, join chan kmsg.JoinGroupResponse) {
 }
 
 // check renews the session of a member of the current generation.
-func (g *membership) check(at time.Time, id string, generation int32) (*member, int16) {
-	m := g.member(id)
+func (g *membership) check(at time.Time, who identity) (*member, int16) {
+	m, code := g.identify(who.id, who.instance)
 	switch {
-	case m == nil:
-		return nil, errUnknownMemberID
-	case generation != g.generation:
+	case code != 0:
+		return nil, code
+	case who.generation != g.generation:
 		return nil, errIllegalGeneration
 	}
 	m.heard = at
 	return m, 0
 }
 
+// heartbeat is check, but also tells the member when it must rejoin.
+func (g *membership) heartbeat(at time.Time, who identity) int16 {
+	if _, code := g.check(at, who); code != 0 || g.phase != joining {
+		return code
+	}
+	return errRebalanceInProgress
+}
+
 // sync takes the assignments if they come from the leader. Unless it returns an error
 // code, reply receives a response.
 func (g *membership) sync(at time.Time, req *kmsg.SyncGroupRequest, reply chan kmsg.SyncGroupResponse) int16 {
-	m, code := g.check(at, req.MemberID, req.Generation)
+	m, code := g.check(at, identityOf(req.MemberID, req.InstanceID, req.Generation))
 	switch {
 	case code != 0:
 		return code
-	case g.phase == joining:
-		return errRebalanceInProgress
 	case req.Protocol != nil && *req.Protocol != g.protocol, req.ProtocolType != nil && *req.ProtocolType != g.protocolType:
 		return errInconsistentGroupProtocol
+	case g.phase == joining:
+		return errRebalanceInProgress
 	}
 	m.interrupt(at, errRebalanceInProgress)
-	m.sync = reply
+	m.sync, m.synced = reply, true
 	if g.phase == assigning && m == g.members[0] {
 		assignments := make(map[string][]byte, len(g.members))
 		for _, a := range req.GroupAssignment {
 			assignments[a.MemberID] = a.MemberAssignment
 		}
 		for _, m := range g.members {
-			m.assignment = bytes.Clone(assignments[m.id])
+			m.Assignment = bytes.Clone(assignments[m.ID])
 		}
 		g.phase = fencing
+		g.save()
 	}
 	return 0
-}
-
-// fenced notes that no generation before the given one can commit any more.
-func (g *membership) fenced(generation int32) {
-	if g.phase == fencing && g.generation == generation {
-		g.phase = stable
-	}
 }
 
 // tick expires members, sends the responses that are due, and returns the time until
 // it must be called again.
 func (g *membership) tick(at time.Time) time.Duration {
-	late := g.phase <= assigning && !at.Before(g.deadline)
+	late := !at.Before(g.deadline)
 	g.remove(at, errUnknownMemberID, func(m *member) bool {
-		return m.join == nil && m.sync == nil && (late || at.Sub(m.heard) >= m.session)
+		switch {
+		case !m.waiting() && at.Sub(m.heard) >= m.SessionTimeout:
+			return true
+		case g.phase == joining: // a static member may miss a rebalance
+			return late && m.join == nil && m.Instance == ""
+		}
+		return late && !m.synced
 	})
-	absent := slices.ContainsFunc(g.members, func(m *member) bool { return m.join == nil })
-	if g.phase == joining && len(g.members) > 0 && !absent && !at.Before(g.notBefore) {
-		g.nextGeneration(at)
+	if g.phase == joining && g.unsaved == nil && !at.Before(g.notBefore) {
+		g.completeJoin(at)
 	}
 	wait := maxSession
-	if g.phase == joining && at.Before(g.notBefore) {
-		wait = g.notBefore.Sub(at)
-	} else if g.phase <= assigning {
-		wait = g.deadline.Sub(at)
+	for _, t := range [...]time.Time{g.notBefore, g.deadline} {
+		if at.Before(t) {
+			wait = min(wait, t.Sub(at))
+		}
 	}
 	for _, m := range g.members {
-		if g.phase == stable && m.sync != nil {
-			m.sync <- kmsg.SyncGroupResponse{ProtocolType: new(g.protocolType), Protocol: new(g.protocol), MemberAssignment: m.assignment}
-			m.sync, m.heard = nil, at
+		if g.phase != joining && g.unsaved == nil {
+			g.answer(at, m)
 		}
-		if m.join == nil && m.sync == nil {
-			wait = min(wait, m.session-at.Sub(m.heard))
+		if !m.waiting() {
+			wait = min(wait, m.SessionTimeout-at.Sub(m.heard))
 		}
 	}
 	return wait
 }
 
-// nextGeneration answers all joins. The protocol is the first in the leader's order
-// that all members support; join ensures that there is one.
-func (g *membership) nextGeneration(at time.Time) {
-	leader := g.members[0]
-	i := slices.IndexFunc(leader.protocols, func(p kmsg.JoinGroupRequestProtocol) bool { return g.supported(p.Name, nil) })
+// completeJoin starts the next generation, once all members have joined or time is up.
+func (g *membership) completeJoin(at time.Time) {
+	leader := slices.IndexFunc(g.members, func(m *member) bool { return m.join != nil })
+	absent := slices.ContainsFunc(g.members, func(m *member) bool { return m.join == nil })
+	if absent && at.Before(g.deadline) {
+		return
+	}
+	if g.deadline = at.Add(g.patience()); leader < 0 {
+		return
+	}
+	g.members[0], g.members[leader] = g.members[leader], g.members[0]
 	g.generation++
-	g.phase, g.protocol, g.deadline = assigning, leader.protocols[i].Name, at.Add(g.patience())
+	g.phase, g.protocol = assigning, g.vote()
 	for _, m := range g.members {
-		resp := kmsg.JoinGroupResponse{Generation: g.generation, ProtocolType: new(g.protocolType), Protocol: new(g.protocol), LeaderID: leader.id, MemberID: m.id}
-		if m == leader {
-			for _, other := range g.members {
-				metadata, _ := other.metadata(g.protocol)
-				resp.Members = append(resp.Members, kmsg.JoinGroupResponseMember{MemberID: other.id, ProtocolMetadata: metadata})
+		m.heard, m.known, m.synced, m.Assignment = at, true, false, nil
+	}
+}
+
+// answer tells a waiting member of the current generation, or of its assignment.
+func (g *membership) answer(at time.Time, m *member) {
+	if g.phase == stable && m.sync != nil {
+		m.sync <- kmsg.SyncGroupResponse{ProtocolType: new(g.protocolType), Protocol: new(g.protocol), MemberAssignment: m.Assignment}
+		m.sync, m.heard = nil, at
+	}
+	if m.join == nil {
+		return
+	}
+	leader := g.members[0]
+	resp := kmsg.JoinGroupResponse{Generation: g.generation, ProtocolType: new(g.protocolType), Protocol: new(g.protocol), LeaderID: leader.ID, MemberID: m.ID}
+	switch {
+	case m != leader:
+	case g.phase == stable && m.replaces != "" && !m.canSkip: // it must not assign, so it cannot know that it leads
+		resp.LeaderID = m.replaces
+	default:
+		resp.SkipAssignment = g.phase == stable
+		for _, other := range g.members {
+			metadata, _ := other.metadata(g.protocol)
+			resp.Members = append(resp.Members, kmsg.JoinGroupResponseMember{MemberID: other.ID, InstanceID: other.instanceID(), ProtocolMetadata: metadata})
+		}
+	}
+	m.join <- resp
+	m.join, m.heard, m.replaces = nil, at, ""
+}
+
+// subscriptions returns the topics that the clients subscribe to. It returns false if
+// they are not consumers.
+func subscriptions(protocolType string, clients []groupstate.Client) (topics map[string]bool, ok bool) {
+	topics = map[string]bool{}
+	for _, c := range clients {
+		for _, p := range c.Protocols {
+			d := newDecoder(p.Metadata)
+			d.int16() // all versions begin with the topics
+			for n := d.int32(); n > 0 && !d.Failed(); n-- {
+				if name := d.Take(uint64(max(d.int16(), 0))); !topics[string(name)] {
+					topics[string(name)] = true
+				}
+			}
+			if d.Failed() {
+				return nil, false
 			}
 		}
-		m.join <- resp
-		m.join, m.heard, m.known, m.assignment = nil, at, true, nil
 	}
+	return topics, protocolType == consumerProtocolType
 }

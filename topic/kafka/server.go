@@ -95,9 +95,13 @@ type server struct {
 
 	// A connection takes these in the order of their declaration, and gives each back
 	// without waiting for an earlier one.
-	requests, converters, appends, responses budget
+	requests                *memory
+	converters, appends     budget
+	responses               *memory
+	localReads, remoteReads budget // of partitions; each needs a batch or two of memory
 
 	times   timeIndex
+	frames  framePool
 	buffers local.Buffers
 	codecs  sync.Pool // of *converter
 
@@ -113,16 +117,18 @@ func newServer(node *stele.Node, parts adapter.Parts, cfg Config) *server {
 		log: log.WithOptions(zap.WrapCore(func(c zapcore.Core) zapcore.Core {
 			return zapcore.NewSamplerWithOptions(c, time.Minute, 10, 0)
 		})),
-		directory:  newDirectory(host),
-		producers:  newProducerIDs(host.Env().Meta, parts.Cluster),
-		requests:   newBudget(cfg.MemoryBytes / 8 * 3),
-		converters: newBudget(int64(runtime.GOMAXPROCS(0))),
-		appends:    newBudget(cfg.MemoryBytes / 4),
-		responses:  newBudget(cfg.MemoryBytes / 4),
-		buffers:    local.Buffers{MaxBytes: 2 * maxFetchBytes},
+		directory:   newDirectory(host),
+		producers:   newProducerIDs(host.Env().Meta, parts.Cluster),
+		requests:    newMemory(cfg.MemoryBytes / 8 * 3),
+		converters:  newBudget(int64(runtime.GOMAXPROCS(0))),
+		appends:     newBudget(cfg.MemoryBytes / 4),
+		responses:   newMemory(cfg.MemoryBytes / 4),
+		localReads:  newBudget(maxReads),
+		remoteReads: newBudget(maxReads),
+		buffers:     local.Buffers{MaxBytes: 2 * maxFetchBytes},
 	}
 	s.codecs.New = func() any { return new(converter) }
-	s.coordinator = &coordinator{server: s, service: parts.Groups, room: cfg.MemoryBytes / 8, groups: map[string]*liveGroup{}}
+	s.coordinator = newCoordinator(s, parts.Groups, cfg.MemoryBytes/8)
 	s.handling = hostcall.NewSite(s.log, "kafka.Serve")
 	s.authenticate = hostcall.NewSite(s.log, "kafka.Config.Authenticate")
 	s.authorize = hostcall.NewSite(s.log, "kafka.Config.Authorize")

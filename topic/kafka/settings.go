@@ -23,8 +23,9 @@ func (c *call) describeConfigs(ctx context.Context, req *kmsg.DescribeConfigsReq
 		var err error
 		switch in.ResourceType {
 		case kmsg.ConfigResourceTypeTopic:
-			t, err = c.topic(ctx, Describe, in.ResourceName)
-		case kmsg.ConfigResourceTypeBroker: // tools ask for it when they connect; it is empty
+			if t, err = c.topic(ctx, Describe, in.ResourceName); err == errOffsetsTopic {
+				t, err = &metastore.Topic{Config: metastore.TopicConfig{Compact: true}}, nil
+			}
 		default:
 			err = errNotTopic
 		}
@@ -56,7 +57,8 @@ func describeTopic(cfg metastore.TopicConfig, names []string, synonyms bool) (al
 	return all
 }
 
-// atVersion5 reports whether the cluster stores all configurations and resumes producers.
+// atVersion5 reports whether the cluster stores all configurations, rosters and commit metadata,
+// and resumes producers.
 func (s *server) atVersion5() bool { return s.env.Meta.ClusterVersion() >= ext.Version5 }
 
 // alter applies the entries of a request to a topic. If replace is set, other configurations

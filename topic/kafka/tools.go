@@ -77,6 +77,23 @@ func (c *call) addOperations(ctx context.Context, req *kmsg.MetadataRequest, res
 	}
 }
 
+// offsetsTopic is where Kafka keeps committed offsets, and clients expect to see it. Unless
+// there is a real topic of that name, it is internal and has one partition without records.
+const offsetsTopic = "__consumer_offsets"
+
+// errOffsetsTopic is the result of looking it up.
+var errOffsetsTopic = refuse(errInvalidTopic, "%s is an internal topic", offsetsTopic)
+
+// describeOffsetsTopic returns the partitions of offsetsTopic.
+func (v *view) describeOffsetsTopic() []kmsg.MetadataResponseTopicPartition {
+	p := kmsg.NewMetadataResponseTopicPartition()
+	p.Leader, p.ErrorCode = -1, errLeaderNotAvailable
+	if e := v.brokerOf(offsetsTopic); e != nil {
+		p.Leader, p.ErrorCode, p.Replicas, p.ISR = brokerID(e.node), 0, []int32{brokerID(e.node)}, []int32{brokerID(e.node)}
+	}
+	return []kmsg.MetadataResponseTopicPartition{p}
+}
+
 // logDir stands for the data directory, whose path clients need not know.
 const logDir = "/data"
 
@@ -224,6 +241,7 @@ func (s *server) brokerConfigs() (configs []kmsg.DescribeConfigsResponseResource
 	number("min.insync.replicas", replicas/2+1)
 	number("node.id", int64(brokerID(s.env.Node)))
 	number("num.partitions", int64(s.cfg.DefaultPartitions))
+	number("offset.metadata.max.bytes", groupstate.MaxMetadata)
 	number("offsets.retention.minutes", math.MaxInt32)
 	number("socket.request.max.bytes", int64(s.cfg.MaxRequestBytes))
 	flag("unclean.leader.election.enable", false)
