@@ -57,6 +57,8 @@ func init() {
 		kmsg.ListGroups:      {0, 5, bounded((*call).listGroups)},
 		kmsg.DeleteGroups:    {0, 2, bounded((*call).deleteGroups)},
 
+		kmsg.ConsumerGroupHeartbeat: {0, 1, bounded((*call).consumerHeartbeat)},
+
 		kmsg.CreateTopics:            {0, 6, bounded((*call).createTopics)},
 		kmsg.DeleteTopics:            {0, 5, bounded((*call).deleteTopics)},
 		kmsg.CreatePartitions:        {0, 3, bounded((*call).createPartitions)},
@@ -119,7 +121,7 @@ func (c *call) start(frame []byte) error {
 		return violation("request of %d bytes has no header", len(frame))
 	case !supported && key == kmsg.ApiVersions:
 		resp := kmsg.NewPtrApiVersionsResponse()
-		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, supportedVersions()
+		resp.ErrorCode, resp.ApiKeys = errUnsupportedVersion, supportedVersions(false)
 		c.answer(resp, nil)
 		return nil
 	case !supported:
@@ -203,11 +205,16 @@ func entries(req kmsg.Request) (n int) {
 func (c *call) apiVersions(_ context.Context, req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	software := req.ClientSoftwareName + " " + req.ClientSoftwareVersion
 	c.librdkafka = strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka")
-	resp.ApiKeys = supportedVersions()
+	resp.ApiKeys = supportedVersions(c.librdkafka)
 }
 
-func supportedVersions() (versions []kmsg.ApiVersionsResponseApiKey) {
+// supportedVersions leaves out the newer group protocol, so that clients report that or use
+// the classic one. librdkafka would wait for it in silence, and must be refused instead.
+func supportedVersions(librdkafka bool) (versions []kmsg.ApiVersionsResponseApiKey) {
 	for _, key := range slices.Sorted(maps.Keys(apis)) {
+		if key == kmsg.ConsumerGroupHeartbeat && !librdkafka {
+			continue
+		}
 		versions = append(versions, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MinVersion: apis[key].min, MaxVersion: apis[key].max})
 	}
 	return versions

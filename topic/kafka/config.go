@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"time"
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/metastore"
@@ -49,9 +50,14 @@ type Config struct {
 	MaxRequestBytes int
 
 	// MemoryBytes bounds the requests, records and group metadata that all
-	// connections hold together. Connections wait for room. A request or record
-	// larger than its share proceeds alone. It is 8 MiB or more. The default is 256 MiB.
+	// connections hold together. One request and one response at a time may exceed
+	// it. When it runs short, fetches return less, producers wait, and clients that have
+	// stalled while holding some are disconnected. It is 8 MiB or more. The default is 256 MiB.
 	MemoryBytes int64
+
+	// MinSessionTimeout is the shortest session that a group member may ask for. It is
+	// 1 s to 1 h. The default is 1 s; Kafka's is 6 s.
+	MinSessionTimeout time.Duration
 }
 
 // An Access is an operation that a client asks to perform on a topic or a group.
@@ -84,6 +90,7 @@ func (c *Config) complete(listener net.Addr, nodeAddr string) error {
 	c.MaxConnections = cmp.Or(c.MaxConnections, 1024)
 	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 100<<20)
 	c.MemoryBytes = cmp.Or(c.MemoryBytes, 256<<20)
+	c.MinSessionTimeout = cmp.Or(c.MinSessionTimeout, minSession)
 	if c.Advertise == "" {
 		c.Advertise = defaultAdvertise(listener.String(), nodeAddr)
 	}
@@ -98,6 +105,8 @@ func (c *Config) complete(listener net.Addr, nodeAddr string) error {
 		return invalid("Config.MaxRequestBytes", c.MaxRequestBytes, "1 KiB to 1 GiB")
 	case c.MemoryBytes < 8<<20:
 		return invalid("Config.MemoryBytes", c.MemoryBytes, "8 MiB or more")
+	case c.MinSessionTimeout < minSession || c.MinSessionTimeout > maxSession:
+		return invalid("Config.MinSessionTimeout", c.MinSessionTimeout, "1 s to 1 h")
 	}
 	return nil
 }

@@ -34,6 +34,7 @@ type fetching struct {
 	out   *kmsg.FetchResponseTopicPartition
 	route route
 	bytes [2]int // its records in the response's buffer
+	need  int    // the memory that it must wait for to send its first batch, or 0
 }
 
 // fetch answers without a fetch session, so clients list all partitions each time.
@@ -118,7 +119,7 @@ func (c *call) planFetch(ctx context.Context, req *kmsg.FetchRequest, resp *kmsg
 
 // readAll replaces *records with up to limit bytes from parts, or fewer if memory is
 // short. It reports whether waiting is pointless, because a partition failed or had more
-// than fits. If need is not 0, it has read nothing: the first record needs that much.
+// than fits. If need is not 0, it has read nothing: the first batch needs that much.
 func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records *[]byte) (urgent bool, need int) {
 	*records, limit = (*records)[:0], c.reserved.upTo(limit)
 	for i := range parts {
@@ -128,8 +129,8 @@ func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records
 			room = max(room, 1)
 		}
 		full, err := c.read(ctx, p, room, records)
-		if start == 0 && len(*records) > limit && !c.reserved.try(len(*records)) {
-			return false, len(*records)
+		if need, p.need = p.need, 0; need > 0 {
+			return false, need
 		}
 		if full && room >= limit-start {
 			limit = 0 // the other partitions report only their range
@@ -140,8 +141,8 @@ func (c *call) readAll(ctx context.Context, parts []fetching, limit int, records
 	return urgent, 0
 }
 
-// read appends up to room bytes of one partition to *records, or one record of any
-// size if there are none yet.
+// read appends up to room bytes of one partition to *records, or one batch of any
+// size if there are none yet and there is memory for it.
 func (c *call) read(ctx context.Context, p *fetching, room int, records *[]byte) (full bool, err error) {
 	if p.route, err = c.route(ctx, p.topic, p.in.Partition); err != nil {
 		return false, err
@@ -173,7 +174,14 @@ func (c *call) readRouted(ctx context.Context, p *fetching, room int, records *[
 		return false, err
 	}
 	p.out.HighWatermark, p.out.LastStableOffset, p.out.LogStartOffset = int64(f.End), int64(f.End), int64(f.Start)
-	if *records, full, err = conv.toKafka(*records, f.Batches, from, room, len(*records) == 0, usesAppendTimes(p.topic)); err != nil {
+	first := len(*records) == 0
+	*records, full, err = conv.toKafka(*records, f.Batches, from, room, first, usesAppendTimes(p.topic))
+	if n := len(*records); err == nil && first && !c.reserved.try(n) { // a part of the batch is better than waiting
+		if *records, full, err = conv.toKafka((*records)[:0], f.Batches, from, room, false, usesAppendTimes(p.topic)); len(*records) == 0 {
+			p.need = n
+		}
+	}
+	if err != nil {
 		return false, refuse(errStorage, "%v", err)
 	}
 	return full || room == 0 && from < f.End, nil

@@ -20,7 +20,8 @@ func FuzzRequest(f *testing.F) {
 	all := append(requests(), &kmsg.ApiVersionsRequest{}, &kmsg.InitProducerIDRequest{}, &kmsg.DescribeClusterRequest{},
 		&kmsg.ListGroupsRequest{}, &kmsg.SASLHandshakeRequest{Mechanism: mechanism}, &kmsg.SASLAuthenticateRequest{},
 		&kmsg.DescribeLogDirsRequest{}, &kmsg.ListPartitionReassignmentsRequest{}, &kmsg.DescribeACLsRequest{},
-		&kmsg.DescribeClientQuotasRequest{}, &kmsg.DescribeUserSCRAMCredentialsRequest{}, &kmsg.ListTransactionsRequest{})
+		&kmsg.DescribeClientQuotasRequest{}, &kmsg.DescribeUserSCRAMCredentialsRequest{}, &kmsg.ListTransactionsRequest{},
+		&kmsg.ConsumerGroupHeartbeatRequest{})
 	require.Len(f, all, len(apis))
 	for _, req := range all {
 		for api, v := apis[kmsg.Key(req.Key())], int16(0); v <= api.max; v++ {

@@ -56,13 +56,18 @@ func (c *call) joinGroup(ctx context.Context, req *kmsg.JoinGroupRequest, resp *
 			resp.MemberID = req.MemberID
 		}
 	}()
+	brief, cancel := withTimeout(ctx, requestTimeout)
+	defer cancel()
+	if resp.ErrorCode = groupCodeOf(c.checkGroup(brief, Read, req.Group)); resp.ErrorCode != 0 {
+		return
+	}
 	m, code := c.newMember(req)
 	if resp.ErrorCode = code; code != 0 {
 		return
 	}
 	reply, k := m.join, c.coordinator
 	var group *liveGroup
-	resp.ErrorCode = c.asMember(ctx, req.Group, func(g *liveGroup) int16 {
+	resp.ErrorCode = k.with(brief, req.Group, func(g *liveGroup) int16 {
 		if m.known && m.Instance == "" && k.redeemLocked(req.Group, m.ID) {
 			m.known = false
 		}
@@ -104,7 +109,7 @@ func (c *call) newMember(req *kmsg.JoinGroupRequest) (*member, int16) {
 	}}
 	long := func(p kmsg.JoinGroupRequestProtocol) bool { return len(p.Name) > groupstate.MaxProtocol }
 	switch {
-	case m.SessionTimeout < minSession || m.SessionTimeout > maxSession:
+	case m.SessionTimeout < c.cfg.MinSessionTimeout || m.SessionTimeout > maxSession:
 		return nil, errInvalidSessionTimeout
 	case len(m.Instance) > math.MaxInt16: // older versions of the responses could not hold it
 		return nil, errInvalidRequest
@@ -172,6 +177,11 @@ func (c *call) heartbeat(req *kmsg.HeartbeatRequest) {
 		resp.ErrorCode = c.coordinator.with(ctx, req.Group, beat)
 		return resp, nil
 	}
+}
+
+// consumerHeartbeat refuses the newer group protocol.
+func (c *call) consumerHeartbeat(_ context.Context, _ *kmsg.ConsumerGroupHeartbeatRequest, resp *kmsg.ConsumerGroupHeartbeatResponse) {
+	resp.ErrorCode, resp.ErrorMessage = errUnsupportedVersion, new("the consumer group protocol is not supported: set group.protocol=classic")
 }
 
 // leaveGroup answers the last member once the group is open to native consumers.

@@ -148,7 +148,12 @@ func TestMembersSurviveTheirCoordinator(t *testing.T) {
 
 func TestRejoining(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
-		f.serve(Config{}, 0)
+		f.serve(Config{MinSessionTimeout: 5 * time.Second}, 0)
+		for code, req := range map[int16]*kmsg.JoinGroupRequest{
+			errInvalidGroupID: {}, errInvalidSessionTimeout: {Group: "g", SessionTimeoutMillis: 4999}, errInconsistentGroupProtocol: {Group: "g", SessionTimeoutMillis: 5000},
+		} {
+			require.Equal(t, code, f.dial(0).do(req).(*kmsg.JoinGroupResponse).ErrorCode)
+		}
 		a, b := &consumer{client: f.dial(0)}, &consumer{client: f.dial(0), generation: 1}
 		require.Equal(t, errIllegalGeneration, b.commit(1))
 		require.Equal(t, errUnknownMemberID, a.do(joinRequest("made-up")).(*kmsg.JoinGroupResponse).ErrorCode)

@@ -43,6 +43,7 @@ func TestServe(t *testing.T) {
 		requireInvalid("Config.Advertise", Config{Advertise: "kafka"})
 		requireInvalid("Config.MaxConnections", Config{MaxConnections: -1})
 		requireInvalid("Config.MaxRequestBytes", Config{MaxRequestBytes: 1})
+		requireInvalid("Config.MinSessionTimeout", Config{MinSessionTimeout: 1})
 		requireInvalid("Config.MemoryBytes", Config{MemoryBytes: 1})
 
 		ctx, cancel := context.WithCancel(f.ctx)
@@ -71,7 +72,7 @@ func TestConnectionLimits(t *testing.T) {
 		c.send(future)
 		resp := c.receive(&kmsg.ApiVersionsRequest{}).(*kmsg.ApiVersionsResponse)
 		require.Equal(t, errUnsupportedVersion, resp.ErrorCode)
-		require.Len(t, resp.ApiKeys, len(apis))
+		require.Len(t, resp.ApiKeys, len(apis)-1)
 
 		many := produceRequest("t", 0, nil)
 		many.Topics[0].Partitions = slices.Repeat(many.Topics[0].Partitions, maxEntries)

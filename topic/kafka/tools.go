@@ -230,7 +230,7 @@ func (s *server) brokerConfigs() (configs []kmsg.DescribeConfigsResponseResource
 	number("group.initial.rebalance.delay.ms", gatherDelay.Milliseconds())
 	number("group.max.session.timeout.ms", maxSession.Milliseconds())
 	number("group.max.size", groupstate.MaxMembers)
-	number("group.min.session.timeout.ms", minSession.Milliseconds())
+	number("group.min.session.timeout.ms", s.cfg.MinSessionTimeout.Milliseconds())
 	text("log.cleanup.policy", "delete")
 	text("log.dirs", logDir)
 	text("log.message.timestamp.type", "CreateTime")

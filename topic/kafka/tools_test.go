@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -91,7 +92,7 @@ func TestReassignmentOf(t *testing.T) {
 	}, got)
 }
 
-func TestTransactionCoordinatorIsRefused(t *testing.T) {
+func TestUnsupportedFeaturesAreRefused(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.serve(Config{}, 0)
 		for software, code := range map[[2]string]int16{
@@ -100,7 +101,11 @@ func TestTransactionCoordinatorIsRefused(t *testing.T) {
 			{"confluent-kafka-python", "2.0.2-rdkafka-2.0.2"}: errTransactionalIDDenied,
 		} {
 			c := f.dial(0)
-			c.do(&kmsg.ApiVersionsRequest{ClientSoftwareName: software[0], ClientSoftwareVersion: software[1]})
+			versions := c.do(&kmsg.ApiVersionsRequest{ClientSoftwareName: software[0], ClientSoftwareVersion: software[1]}).(*kmsg.ApiVersionsResponse)
+			require.Equal(t, code == errTransactionalIDDenied, slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
+				return k.ApiKey == kmsg.ConsumerGroupHeartbeat.Int16()
+			}))
+			require.Equal(t, errUnsupportedVersion, c.do(&kmsg.ConsumerGroupHeartbeatRequest{}).(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode)
 			resp := c.do(&kmsg.FindCoordinatorRequest{CoordinatorKey: "tx", CoordinatorType: 1}).(*kmsg.FindCoordinatorResponse)
 			require.Equal(t, code, resp.ErrorCode, software)
 			require.Equal(t, "Kafka transactions are not supported", *resp.ErrorMessage)
