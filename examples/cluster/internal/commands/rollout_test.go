@@ -82,6 +82,57 @@ func (p *process) partitions() map[uint32]api.GroupAnswer {
 	return replicas
 }
 
+// A majorityWatch checks that a majority of the processes is running and has caught up.
+type majorityWatch struct {
+	t     *testing.T
+	nodes []*process
+
+	sync.Mutex           // held during a sample
+	history    [][]int64 // per sample and partition, the high watermark that a majority had
+	floor      int       // index of a sample that the majority must not fall below
+}
+
+// trail is the number of samples by which a replica that has caught up may lag.
+const trail = 50
+
+// sample reads the high watermarks of all processes.
+func (w *majorityWatch) sample(partitions int) {
+	w.Lock()
+	defer w.Unlock()
+	marks := make([][]int64, partitions)
+	for _, p := range w.nodes {
+		var status api.StatusAnswer
+		p.get("/status", &status) // a stopped process has no replicas
+		for _, g := range status.Groups {
+			if g.Topic == "lines" && g.Error == "" {
+				marks[g.Partition] = append(marks[g.Partition], g.HighWatermark)
+			}
+		}
+	}
+	now := make([]int64, partitions)
+	for k, m := range marks {
+		if slices.Sort(m); len(m) >= 2 {
+			now[k] = m[len(m)-2]
+		} else {
+			now[k] = -1
+		}
+	}
+	w.history = append(w.history, now)
+	w.floor = max(w.floor, len(w.history)-trail)
+	for k, want := range w.history[w.floor] {
+		if !w.t.Failed() && now[k] < max(want, 0) {
+			w.t.Errorf("sample %d: no majority of partition %d has offset %d: %v", len(w.history), k, want, marks[k])
+		}
+	}
+}
+
+// raiseFloor makes the latest sample the floor.
+func (w *majorityWatch) raiseFloor() {
+	w.Lock()
+	defer w.Unlock()
+	w.floor = max(len(w.history)-1, 0)
+}
+
 // TestRollout restarts three processes under load as Kubernetes would with the manifest:
 // it stops the next one as soon as the probes of the last have passed. The second loses
 // its volume.
@@ -141,9 +192,21 @@ func TestRollout(t *testing.T) {
 			time.Sleep(25 * time.Millisecond)
 		}
 	})
+	for _, p := range nodes {
+		for len(p.partitions()) < partitions {
+			time.Sleep(20 * time.Millisecond)
+		}
+	}
+	watch := &majorityWatch{t: t, nodes: nodes}
+	load.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
+			watch.sample(partitions)
+		}
+	})
 
 	for i, p := range slices.Backward(nodes) {
 		serve(p)
+		watch.sample(partitions) // so that none spans both the last start and this stop
 		require.Zero(t, p.end(syscall.SIGTERM))
 		if i == 1 {
 			require.NoError(t, os.RemoveAll(p.dir))
@@ -157,6 +220,8 @@ func TestRollout(t *testing.T) {
 			require.Contains(t, out, "lines/5\n")
 		}
 		missed := other.partitions()
+		watch.sample(partitions)
+		watch.raiseFloor()
 		p.start()
 		passProbes(p)
 		serve(nil)
@@ -183,7 +248,7 @@ func TestRollout(t *testing.T) {
 	require.Equal(t, "b can stop\n", mustRun(t, "", "can-stop", "-name", "b", "-http", *service.Load()))
 	lines := strings.Count(mustRun(t, "", "consume", "-topic", "lines", "-http", *service.Load()), "\n")
 	require.EqualValues(t, acked.Load(), lines, "every write is there once")
-	t.Logf("%d records", lines)
+	t.Logf("%d records, %d samples", lines, len(watch.history))
 	for _, p := range nodes {
 		require.Zero(t, p.end(syscall.SIGTERM))
 	}
