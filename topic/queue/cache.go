@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/flat"
 )
 
 const (
@@ -50,7 +51,7 @@ func (c *chunk) add(o storage.Offset, r *topic.Record, topicName string) {
 		}
 		c.only[o], r = queue, original
 	}
-	c.data = appendRecord(c.data, r)
+	c.data = flat.Append(c.data, r)
 	c.bounds = append(c.bounds, uint32(len(c.data)))
 }
 

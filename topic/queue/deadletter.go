@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/flat"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
 )
@@ -104,7 +105,7 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 				return span, nil, err
 			}
 		}
-		r := withOrigin(readRecord(newDecoder(read.record(f.Offset))), from, letters.Name, f)
+		r := withOrigin(flat.Read(newDecoder(read.record(f.Offset))), from, letters.Name, f)
 		if batch.Count() > 0 && batch.Size()+r.Size() > maxBytes {
 			break
 		}

@@ -1,14 +1,11 @@
 package queue
 
 import (
-	"encoding/binary"
 	"math"
 	"slices"
-	"time"
 
-	"github.com/stelelog/stele/internal/codec"
-	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/flat"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
 )
@@ -17,8 +14,7 @@ import (
 //
 //	request   format (byte), max messages, op
 //	receipt   version (byte: 1), incarnation (16 bytes), partition, offset, lease token
-//	record    timestamp in ms (varint), key, value, [name, value]; keys and values
-//	          start with their length plus 1, or 0 if nil
+//	record    see package flat
 //
 // The response has the request's format and depends on the op's kind:
 //
@@ -84,7 +80,7 @@ func decodeMessages(f lease.Format, from ext.Partition, b []byte) (messages []Me
 	messages = make([]Message, d.CountMax(lease.MaxUnsettled, 6))
 	for i := range messages {
 		m := &messages[i]
-		m.Partition, m.Offset, m.Attempt, m.Record = from.Index, lease.ReadOffset(d), int(d.UvarintMax(math.MaxInt32)), readRecord(d)
+		m.Partition, m.Offset, m.Attempt, m.Record = from.Index, lease.ReadOffset(d), int(d.UvarintMax(math.MaxInt32)), flat.Read(d)
 		m.Receipt = Receipt{from, lease.Item{Offset: m.Offset, Lease: token}}
 	}
 	if f >= lease.V2 {
@@ -108,35 +104,4 @@ func decodeReply(f lease.Format, from ext.Partition, b []byte, acks, limit int) 
 		r.messages, available, r.err = decodeMessages(f, from, b[acks:])
 	}
 	return r, available
-}
-
-func appendRecord(b []byte, r *topic.Record) []byte {
-	b = appendNullable(appendNullable(binary.AppendVarint(b, r.Timestamp.UnixMilli()), r.Key), r.Value)
-	b = binary.AppendUvarint(b, uint64(len(r.Headers)))
-	for _, h := range r.Headers {
-		b = appendNullable(codec.AppendBytes(b, h.Key), h.Value)
-	}
-	return b
-}
-
-func readRecord(d *codec.Decoder) topic.Record {
-	r := topic.Record{Timestamp: time.UnixMilli(d.Varint()), Key: readNullable(d), Value: readNullable(d)}
-	for range d.Count(2) {
-		r.Headers = append(r.Headers, topic.Header{Key: d.String(topic.MaxRecordSize), Value: readNullable(d)})
-	}
-	return r
-}
-
-func appendNullable(b, v []byte) []byte {
-	if v == nil {
-		return append(b, 0)
-	}
-	return append(binary.AppendUvarint(b, uint64(len(v))+1), v...)
-}
-
-func readNullable(d *codec.Decoder) []byte {
-	if n := d.Uvarint(); n > 0 {
-		return d.Take(n - 1)
-	}
-	return nil
 }

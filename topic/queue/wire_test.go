@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/flat"
 	"github.com/stelelog/stele/topic/internal/lease"
 )
 
@@ -19,7 +20,7 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the golden files")
 func samples(f lease.Format) [][]byte {
 	p, token := ext.Partition{Index: 2}, lease.Token{Epoch: 1, Sequence: 9}
 	items := []lease.Item{{Offset: 300, Lease: token}}
-	record := appendRecord(nil, &topic.Record{Value: []byte("v"), Headers: []topic.Header{{Key: "h"}}, Timestamp: time.UnixMilli(5)})
+	record := flat.Append(nil, &topic.Record{Value: []byte("v"), Headers: []topic.Header{{Key: "h"}}, Timestamp: time.UnixMilli(5)})
 	receipt, _ := Receipt{p, items[0]}.MarshalText()
 	return [][]byte{
 		newRequest(f, p, 7, lease.Op{Kind: lease.Nack, Queue: token, Wait: 50, Cause: "why", Items: items}).Body,

@@ -8,7 +8,9 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/scheduler"
 	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
 )
 
 // Config configures a Service.
@@ -27,7 +29,8 @@ type Service struct{ stores *stores.Service }
 
 // NewService starts the service of a manager.
 func NewService(m *topic.Manager, cfg Config) *Service {
-	kinds := []stores.Kind{}
+	memory := pebblestore.NewMemory(cfg.MemoryBytes)
+	kinds := []stores.Kind{scheduler.Kind(memory)}
 	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, Kinds: kinds})}
 }
 

@@ -101,7 +101,7 @@ func (t target) Next(maxBytes int) (r send.Request, err error) {
 func (t target) deliver(ctx context.Context, stream relay.Stream, batch []byte, marks []relay.Mark, counts []uint32) error {
 	span := relay.Span{Stream: stream, First: marks[0], Last: marks[len(marks)-1]}
 	last, err := relay.Send(ctx, t.Host, t.to, span, batch)
-	counter, dead := &t.Counters.Delivered, err != nil && t.provenDead(t.to)
+	counter, dead := &t.Counters.Delivered, err != nil && ProvenDead(t.Life, t.Host.Env().Meta, t.to)
 	if dead {
 		counter, last, err = &t.Counters.Discarded, span.Last, nil
 		t.log.Warn("discarding undelivered records of a deleted topic", zap.Int("bytes", len(batch)))
@@ -115,14 +115,13 @@ func (t target) deliver(ctx context.Context, stream relay.Stream, batch []byte, 
 	return err
 }
 
-// provenDead reports whether a majority of the metadata voters confirms that the topic was
+// ProvenDead reports whether a majority of the metadata voters confirms that the topic was
 // permanently deleted. A refusal by the target does not show that: the topic may be undeleted.
-func (d *Dispatcher) provenDead(to ext.Partition) bool {
-	meta := d.Host.Env().Meta
+func ProvenDead(ctx context.Context, meta *metastore.Store, to ext.Partition) bool {
 	if !errors.Is(CheckTargets(meta, to), topic.ErrTopicDeleted) {
 		return false
 	}
-	_, err := meta.Confirm(d.Life, metastore.IncarnationDead(to.Incarnation))
+	_, err := meta.Confirm(ctx, metastore.IncarnationDead(to.Incarnation))
 	return err == nil
 }
 

@@ -107,9 +107,16 @@ func (l *Log) append(ctx context.Context, k kind, p proposal, value []byte) (sto
 	if len(value) > MaxCommand {
 		return 0, &topic.TooLargeError{Record: -1, Size: len(value), Max: MaxCommand}
 	}
-	tag := binary.LittleEndian.Uint32(l.topic.Incarnation[:]) | 1
-	key := envelope{k, tag, uint32(l.env.Meta.Epoch()), p}.encode()
+	key := envelope{k, tagOf(l.topic.Incarnation), uint32(l.env.Meta.Epoch()), p}.encode()
 	return l.produce(ctx, l.producer, commands, topic.Record{Key: key, Value: value})
+}
+
+func tagOf(id storage.Incarnation) uint32 { return binary.LittleEndian.Uint32(id[:]) | 1 }
+
+// CommandRecord returns the record of a command, for a restore to load into partition 0 of a
+// topic. recovery is the cluster's recovery epoch.
+func CommandRecord(id storage.Incarnation, recovery uint32, command []byte) topic.Record {
+	return topic.Record{Key: envelope{kind: kindCommand, tag: tagOf(id), recovery: recovery}.encode(), Value: command}
 }
 
 func (l *Log) produce(ctx context.Context, p *topic.Producer, partition uint32, r topic.Record) (storage.Offset, error) {

@@ -1,0 +1,236 @@
+// Package schedule appends records to topics at a later time, unless they are canceled:
+//
+//	s, err := schedule.Open(ctx, node, "reminders", schedule.Config{})
+//	...
+//	err = s.Add(ctx, schedule.Item{ID: "order-17", Topic: "unpaid", After: time.Hour, Record: r})
+//	canceled, err := s.Cancel(ctx, "order-17")
+//
+// Each record is appended exactly once, and not before the clocks of a majority of the nodes
+// have reached its time. The cluster does that by itself: the caller need not keep running.
+//
+// A scheduler is stored in the topic "_stele.schedule.NAME", which is replicated, backed up
+// and deleted like any other. Its records are on disk, so they can exceed memory.
+package schedule
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/topic/internal/admit"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/outbox"
+	"github.com/stelelog/stele/topic/internal/scheduler"
+	"github.com/stelelog/stele/topic/internal/stores"
+)
+
+const (
+	// MaxDelay (3,660 days) is how far ahead a record can be scheduled.
+	MaxDelay = 3660 * 24 * time.Hour
+	// MaxIDSize is the longest ID, in bytes.
+	MaxIDSize = scheduler.MaxID
+	// MaxAddSize (14 MiB) bounds one call of Add. An item counts with the Size of its
+	// record, the length of its ID and 64 bytes.
+	MaxAddSize = 14 << 20
+
+	itemOverhead = 64
+)
+
+// Config configures [Open]. The zero value is valid.
+type Config struct {
+	// Replicas is the replication factor of a new scheduler's topic, as in stele.TopicConfig.
+	Replicas uint32
+}
+
+// An Item is a record with its destination and time.
+type Item struct {
+	// ID names the item for Cancel and Get, and in a later Add that replaces it. It may be empty.
+	ID string
+	// Topic receives the record. It must exist. The record's key chooses among the
+	// partitions that it has when the record is due.
+	Topic string
+	// Record is the record to append. A zero Timestamp becomes the time of delivery.
+	Record stele.Record
+
+	// At is when the record is due: from 1970 to MaxDelay ahead, rounded up to a millisecond.
+	// After is the same as a delay, from 0 to MaxDelay, that starts when the item is stored.
+	// Set at most one. Without either, or if At has passed, the record is due at once.
+	At    time.Time
+	After time.Duration
+}
+
+// A Scheduler is a handle on a set of scheduled records. It is safe for concurrent use and
+// needs no closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted.
+type Scheduler struct {
+	env    ext.Env
+	router *outbox.Router
+	store  *stores.Handle
+}
+
+// Open returns the scheduler with the given name, and creates it if it does not exist. The
+// name has 1 to 128 of A-Z a-z 0-9 . _ -. The node may be a client.
+//
+// Errors include *stele.InvalidError and *stele.ClusterVersionError.
+func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Scheduler, error) {
+	if node == nil {
+		return nil, &metastore.InvalidError{Field: "node", Value: "nil", Allowed: "an open node"}
+	}
+	parts, err := node.Internals().Await(ctx, "schedule.Open", ext.Version5)
+	if err != nil {
+		return nil, err
+	}
+	store, err := parts.States.Internals().Open(ctx, scheduler.Name, name, cfg.Replicas)
+	if err != nil {
+		return nil, err
+	}
+	return &Scheduler{parts.Topics.Internals().Env(), outbox.NewRouter(parts.Topics), store}, nil
+}
+
+// Topic returns the name of the scheduler's topic, for calls such as DeleteTopic and SetReplicas.
+func (s *Scheduler) Topic() string { return s.store.Topic() }
+
+// Add schedules all of the items or none, and returns when they are durable on a quorum. An
+// item replaces the waiting one with the same ID. Add does not retain the items. Records are
+// checked now, as Produce checks them, and not again on delivery.
+//
+// Errors include stele.ErrTopicNotFound, *stele.InvalidError, *stele.TooLargeError and
+// *stele.ValidationError. If the outcome is Unknown, the items may have been scheduled;
+// repeating the call adds no duplicate of an item that has an ID and is not yet due.
+func (s *Scheduler) Add(ctx context.Context, items ...Item) error {
+	if ctx == nil {
+		return &stele.NilContextError{Call: "Scheduler.Add"}
+	}
+	if len(items) == 0 {
+		return nil
+	}
+	now, majority := s.env.Clock.Now(), uint64(0)
+	if t, ok := s.env.MajorityTime(); ok {
+		now, majority = t, uint64(max(t.UnixMilli(), 0))
+	}
+	all, size := make([]scheduler.Item, len(items)), 0
+	var t metastore.Topic
+	for i, it := range items {
+		err := it.check(i, now)
+		if err == nil && (i == 0 || it.Topic != items[i-1].Topic) {
+			t, err = s.router.Topic(ctx, it.Topic)
+		}
+		if err == nil {
+			err = s.env.Admit.Check(ctx, &t, it.Record)
+		}
+		if err != nil {
+			return admit.At(i, err)
+		}
+		size += it.Record.Size() + len(it.ID) + itemOverhead
+		all[i] = it.stored(&t)
+	}
+	if size > MaxAddSize {
+		return &stele.TooLargeError{Record: -1, Size: size, Max: MaxAddSize}
+	}
+	_, err := s.propose(ctx, scheduler.Add(majority, all))
+	return err
+}
+
+// check validates the item at index i of a call.
+func (it *Item) check(i int, now time.Time) error {
+	invalid := func(field, value, allowed string) error {
+		return &metastore.InvalidError{Field: fmt.Sprintf("items[%d].%s", i, field), Value: value, Allowed: allowed}
+	}
+	switch {
+	case len(it.ID) > MaxIDSize:
+		return invalid("ID", fmt.Sprint(len(it.ID), " bytes"), fmt.Sprint("at most ", MaxIDSize, " bytes"))
+	case it.After < 0 || it.After > MaxDelay:
+		return invalid("After", it.After.String(), "0 to 3,660 days")
+	case it.At.IsZero():
+	case it.After != 0:
+		return invalid("After", it.After.String(), "0 if At is set")
+	case it.At.Unix() < 0 || it.At.After(now.Add(MaxDelay)):
+		return invalid("At", it.At.UTC().Format(time.RFC3339), "a time from 1970 to 3,660 days ahead")
+	}
+	return nil
+}
+
+func (it *Item) stored(t *metastore.Topic) scheduler.Item {
+	const roundUp = time.Millisecond - 1
+	return scheduler.Item{
+		ID: it.ID, Topic: scheduler.Topic{Incarnation: t.Incarnation, Partitions: uint32(len(t.Partitions))}, Record: it.Record,
+		At: uint64(max(it.At.Add(roundUp).UnixMilli(), 0)), Delay: uint64((it.After + roundUp).Milliseconds()),
+	}
+}
+
+func (s *Scheduler) propose(ctx context.Context, command []byte) (bool, error) {
+	result, err := s.store.Propose(ctx, command)
+	if err != nil {
+		return false, err
+	}
+	return scheduler.ReadResult(result)
+}
+
+func checkID(ctx context.Context, call, id string) error {
+	switch {
+	case ctx == nil:
+		return &stele.NilContextError{Call: call}
+	case id == "" || len(id) > MaxIDSize:
+		return &metastore.InvalidError{Field: "id", Value: fmt.Sprint(len(id), " bytes"), Allowed: fmt.Sprint("1 to ", MaxIDSize, " bytes")}
+	}
+	return nil
+}
+
+// Cancel removes the waiting item with an ID. If it returns true, the record will never be
+// appended. If it returns false, no such item was waiting: it was never added, was canceled
+// before, or has become due and is or will be appended.
+//
+// After an error with the outcome Unknown, the item may have been canceled.
+func (s *Scheduler) Cancel(ctx context.Context, id string) (bool, error) {
+	if err := checkID(ctx, "Scheduler.Cancel", id); err != nil {
+		return false, err
+	}
+	return s.propose(ctx, scheduler.Cancel(id))
+}
+
+// Get returns the waiting item with an ID, or false if there is none. The read is
+// linearizable. The item has At set, in UTC, even if it was added with After.
+func (s *Scheduler) Get(ctx context.Context, id string) (Item, bool, error) {
+	if err := checkID(ctx, "Scheduler.Get", id); err != nil {
+		return Item{}, false, err
+	}
+	response, err := s.store.Query(ctx, stores.Read{Request: []byte(id)})
+	if err != nil || len(response) == 0 {
+		return Item{}, false, err
+	}
+	it, err := scheduler.ReadItem(response)
+	if err != nil {
+		return Item{}, false, err
+	}
+	t, err := s.env.Meta.TopicByIncarnation(it.Topic.Incarnation)
+	if err != nil && s.env.Meta.Barrier(ctx) == nil {
+		t, _ = s.env.Meta.TopicByIncarnation(it.Topic.Incarnation) // a topic that was not restored has no name
+	}
+	if it.Record.Timestamp.IsZero() {
+		it.Record.Timestamp = time.Time{}
+	}
+	return Item{ID: id, Topic: t.Name, Record: it.Record, At: time.UnixMilli(int64(it.At)).UTC()}, true, nil
+}
+
+// Status counts a scheduler's records.
+type Status struct {
+	Waiting int64 // for their time; these can be canceled
+	Due     int64 // being appended, or waiting for an unavailable partition
+
+	// Totals since the scheduler was created. A replaced item counts in none.
+	Delivered int64
+	Canceled  int64
+	Discarded int64 // their topic no longer existed when they were due
+}
+
+// Status returns the counts. The read is linearizable. A record is in its topic shortly
+// before it counts as delivered.
+func (s *Scheduler) Status(ctx context.Context) (Status, error) {
+	response, err := s.store.Query(ctx, stores.Read{})
+	if err != nil {
+		return Status{}, err
+	}
+	t, err := scheduler.ReadTotals(response)
+	return Status{int64(t.Waiting), int64(t.Due), int64(t.Delivered), int64(t.Canceled), int64(t.Discarded)}, err
+}
