@@ -49,6 +49,9 @@ type detour struct {
 // Topic returns the name of the store's topic.
 func (h *Handle) Topic() string { return h.topic.Name }
 
+// Life returns a context that ends with the node. See ext.Ended.
+func (h *Handle) Life() context.Context { return h.service.env.Life }
+
 // Propose commits a command, once, and returns its result, which must not be modified. An
 // error has the outcome Unknown if the command was or may yet be applied.
 func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
@@ -59,7 +62,7 @@ func (h *Handle) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	for old := h.written.Load(); old <= int64(offset) && !h.written.CompareAndSwap(old, int64(offset)+1); {
 		old = h.written.Load()
 	}
-	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, 0)
+	result, err := h.call(ctx, request{op: opResult, next: offset + 1}, Read{})
 	if err != nil {
 		return nil, raftlog.Unknown(wire.WithoutOutcome(err))
 	}
@@ -74,6 +77,8 @@ type Read struct {
 	Stale bool
 	// Wait is how long Query may wait on purpose.
 	Wait time.Duration
+	// Patient makes a call without a deadline go on for as long as no replica responds.
+	Patient bool
 }
 
 // Query returns a replica's response. It may ask several. Errors have the outcome Retry
@@ -86,14 +91,15 @@ func (h *Handle) Query(ctx context.Context, r Read) ([]byte, error) {
 	if r.Stale {
 		q.op, q.next = opQuery, storage.Offset(h.written.Load())
 	}
-	response, err := h.call(ctx, q, r.Wait)
+	response, err := h.call(ctx, q, r)
 	return response, calls.ReadError(err)
 }
 
 // call tries the replicas in turn until one responds.
-func (h *Handle) call(ctx context.Context, q request, wait time.Duration) ([]byte, error) {
+func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 	env, began := &h.service.env, clock.System().Now()
-	_, patient := ctx.Deadline()
+	_, hasDeadline := ctx.Deadline()
+	wait, patient := r.Wait, r.Patient || hasDeadline
 	var pause backoff.Request
 	for timeout := firstAttempt; ; pause.Wait(ctx, env.Clock, nil) {
 		nodes, err := h.replicas()

@@ -1,0 +1,15 @@
+package stores
+
+import "github.com/stelelog/stele/storage"
+
+// offsetBits leaves room for a million commands a second during eight years.
+const offsetBits = 48
+
+// Revision numbers a command. Revisions are positive and rise with the log, also where a
+// forced recovery or a restore has reused offsets.
+func Revision(epoch uint32, offset storage.Offset) uint64 {
+	return uint64(epoch)<<offsetBits + uint64(offset) + 1
+}
+
+// EpochOf returns the epoch of a revision.
+func EpochOf(revision uint64) uint32 { return uint32(revision >> offsetBits) }
