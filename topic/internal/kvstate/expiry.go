@@ -1,0 +1,49 @@
+package kvstate
+
+import (
+	"context"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+)
+
+const (
+	// expiryPause is the least time between commands that leave nothing due.
+	expiryPause = 100 * time.Millisecond
+	// clockCheck bounds a wait, during which the clock may be set.
+	clockCheck = 10 * time.Second
+)
+
+// Run proposes the expiry of keys when one is due.
+func (s *store) Run(ctx context.Context) {
+	for ctx.Err() == nil { // which also covers the errors of Sleep
+		next := s.nextExpiry.Load()
+		if next == 0 {
+			select {
+			case <-s.expiryWake:
+			case <-ctx.Done():
+			}
+			continue
+		}
+		now, ok := s.env.MajorityTime()
+		if !ok {
+			now = s.env.Clock.Now()
+		}
+		switch late := now.Sub(time.UnixMilli(next)); {
+		case late < 0:
+			_ = clock.Sleep(ctx, s.env.Clock, min(-late, clockCheck), s.expiryWake)
+		case late < s.env.Standby() || !s.proposeExpiry(ctx):
+			_ = clock.Sleep(ctx, s.env.Clock, expiryPause, nil)
+		}
+	}
+}
+
+// proposeExpiry reports whether more keys are due. After an error, Run tries again.
+func (s *store) proposeExpiry(ctx context.Context) (more bool) {
+	result, err := s.env.Handle.Propose(ctx, Command{Type: CommandExpire}.Encode())
+	if err != nil {
+		return false
+	}
+	r, err := DecodeResponse(result)
+	return err == nil && r.Status == StatusMore
+}

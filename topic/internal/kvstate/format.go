@@ -1,0 +1,275 @@
+package kvstate
+
+import (
+	"encoding/binary"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+)
+
+// Integers are uvarints unless their size is given. Strings and lists begin with their length.
+// Times are Unix milliseconds, and durations are milliseconds.
+//
+//	command   version(1) | type(1) | history bytes | ops
+//	op        action(1) | conditional(1) | revision | TTL | key | value
+//	request   version(1) | type(1) | first | end | limit | after | wait
+//	response  status(1) | revision | index | items
+//	item      action(1) | revision | expiry | key | value
+//
+// A command's result is a response. The database has these keys:
+//
+//	'h' | revision(8)      the items of a change
+//	'k' | key              an item, without its key
+//	'm'                    version(1) | revision | keys | floor | next expiry |
+//	                       history bytes | unmarked bytes | marks | ends
+//	'x' | expiry(8) | key  nothing
+const version = 1
+
+// Limits of a command. They are part of the format.
+const (
+	MaxKey     = 4 << 10
+	MaxValue   = 1 << 20
+	MaxOps     = 1024
+	MaxBytes   = 4 << 20 // of all keys and values
+	MaxTTL     = 10 * 365 * 24 * time.Hour
+	MinHistory = 1 << 10
+	MaxHistory = 1 << 40
+)
+
+// Limits of a request.
+const (
+	MaxLimit = 10_000
+	MaxWait  = 5 * time.Second
+)
+
+var errMalformed = errors.New("kv: malformed data")
+
+// An Action is what an op does, or what a change did to a key.
+type Action uint8
+
+// The actions. An op cannot be ActionExpire, and a change cannot be ActionCheck.
+const (
+	ActionCheck Action = iota
+	ActionPut
+	ActionDelete
+	ActionExpire
+)
+
+// An Op is a part of an atomic change.
+type Op struct {
+	Action      Action
+	Conditional bool
+	Revision    uint64 // that the key must have, or 0 if it must be absent
+	TTL         int64  // ms, or 0
+	Key         string
+	Value       []byte
+}
+
+// A CommandType selects the effect of a Command.
+type CommandType uint8
+
+// The command types.
+const (
+	CommandCommit    CommandType = 1 // applies Ops if all their conditions hold
+	CommandExpire    CommandType = 2 // deletes keys that are due at the command's time
+	CommandConfigure CommandType = 3 // sets HistoryBytes
+)
+
+// A Command is an entry of a store's log.
+type Command struct {
+	Type         CommandType
+	HistoryBytes uint64
+	Ops          []Op
+}
+
+// Encode returns the command's bytes.
+func (c Command) Encode() []byte {
+	size := 16
+	for _, op := range c.Ops {
+		size += 24 + len(op.Key) + len(op.Value)
+	}
+	b := appendUvarints(append(make([]byte, 0, size), version, byte(c.Type)), c.HistoryBytes, uint64(len(c.Ops)))
+	for _, op := range c.Ops {
+		b = appendUvarints(codec.AppendBool(append(b, byte(op.Action)), op.Conditional), op.Revision, uint64(op.TTL))
+		b = codec.AppendBytes(codec.AppendBytes(b, op.Key), op.Value)
+	}
+	return b
+}
+
+func decodeCommand(b []byte) (Command, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	c := Command{Type: CommandType(d.Byte()), HistoryBytes: d.UvarintMax(MaxHistory)}
+	if c.Type < CommandCommit || c.Type > CommandConfigure || c.Type == CommandConfigure && c.HistoryBytes < MinHistory {
+		d.Failf("command %d with %d bytes of history", c.Type, c.HistoryBytes)
+	}
+	c.Ops = make([]Op, d.CountMax(MaxOps, 6))
+	for i := range c.Ops {
+		op := Op{Action(d.Byte()), d.Bool(), d.Uvarint(), int64(d.UvarintMax(uint64(MaxTTL.Milliseconds()))), d.String(MaxKey), d.Bytes(MaxValue)}
+		if c.Ops[i] = op; op.Action > ActionDelete || op.Key == "" {
+			d.Failf("op %d", i)
+		}
+	}
+	return c, d.End()
+}
+
+// A RequestType selects what a Request reads.
+type RequestType uint8
+
+// The request types.
+const (
+	RequestRevision RequestType = 1 // no items
+	RequestGet      RequestType = 2 // the key First
+	RequestList     RequestType = 3 // up to Limit keys
+	RequestWatch    RequestType = 4 // whole changes after a revision, waiting for up to Wait
+)
+
+// A Request reads the keys in [First, End). An empty End is no bound.
+type Request struct {
+	Type       RequestType
+	First, End string
+	Limit      int
+	After      uint64
+	Wait       time.Duration
+}
+
+// Encode returns the request's bytes.
+func (r Request) Encode() []byte {
+	b := codec.AppendBytes(codec.AppendBytes([]byte{version, byte(r.Type)}, r.First), r.End)
+	return appendUvarints(b, uint64(r.Limit), r.After, uint64(r.Wait.Milliseconds()))
+}
+
+func decodeRequest(b []byte) (Request, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	r := Request{
+		RequestType(d.Byte()), d.String(MaxKey + 1), d.String(MaxKey + 1), int(d.UvarintMax(MaxLimit)), d.Uvarint(),
+		time.Duration(d.UvarintMax(uint64(MaxWait.Milliseconds()))) * time.Millisecond,
+	}
+	if r.Type < RequestRevision || r.Type > RequestWatch {
+		d.Failf("request %d", r.Type)
+	}
+	return r, d.End()
+}
+
+func (r *Request) contains(key string) bool { return key >= r.First && (r.End == "" || key < r.End) }
+
+// A Status says how a command or request ended, and what the response's Revision is.
+type Status uint8
+
+// The statuses.
+const (
+	StatusOK        Status = iota // the store's, or the one to continue a watch after
+	StatusMore                    // likewise, and there are more keys to list or expire
+	StatusConflict                // that of the key of op Index
+	StatusCompacted               // the oldest that a watch can start after
+	StatusUnknown                 // the store's, which never had the requested one
+	StatusMalformed
+)
+
+// A Response answers a command or a request.
+type Response struct {
+	Status   Status
+	Revision uint64
+	Index    int
+	Items    []Item
+}
+
+// An Item is a key's value, or a change of it.
+type Item struct {
+	Action   Action
+	Revision uint64
+	Expiry   int64 // Unix ms, or 0
+	Key      string
+	Value    []byte
+}
+
+// size is about what an item adds to a response.
+func (it *Item) size() int { return 20 + len(it.Key) + len(it.Value) }
+
+func (r Response) encode() []byte {
+	return appendItems(appendUvarints(append(make([]byte, 0, 16), byte(r.Status)), r.Revision, uint64(r.Index)), r.Items)
+}
+
+// DecodeResponse decodes a response, whose values share b.
+func DecodeResponse(b []byte) (Response, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	r := Response{Status(d.Byte()), d.Uvarint(), int(d.UvarintMax(MaxOps - 1)), readItems(&d)}
+	if r.Status > StatusMalformed {
+		d.Failf("status %d", r.Status)
+	}
+	return r, d.End()
+}
+
+func appendItem(b []byte, it Item) []byte {
+	b = appendUvarints(append(b, byte(it.Action)), it.Revision, uint64(it.Expiry))
+	return codec.AppendBytes(codec.AppendBytes(b, it.Key), it.Value)
+}
+
+func appendItems(b []byte, items []Item) []byte {
+	b = binary.AppendUvarint(b, uint64(len(items)))
+	for _, it := range items {
+		b = appendItem(b, it)
+	}
+	return b
+}
+
+func readItem(d *codec.Decoder) Item {
+	return Item{Action(d.Byte()), d.Uvarint(), int64(d.UvarintMax(math.MaxInt64)), d.String(MaxKey), d.Bytes(MaxValue)}
+}
+
+func readItems(d *codec.Decoder) []Item {
+	items := make([]Item, d.Count(5))
+	for i := range items {
+		items[i] = readItem(d)
+	}
+	return items
+}
+
+// The tables of the database.
+const (
+	tableHistory = 'h'
+	tableKeys    = 'k'
+	tableMeta    = 'm'
+	tableExpiry  = 'x'
+)
+
+func itemKey(key string) []byte { return append([]byte{tableKeys}, key...) }
+
+func historyKey(revision uint64) []byte {
+	return binary.BigEndian.AppendUint64([]byte{tableHistory}, revision)
+}
+
+func expiryKey(expiry int64, key string) []byte {
+	return append(binary.BigEndian.AppendUint64([]byte{tableExpiry}, uint64(expiry)), key...)
+}
+
+func (m *meta) encode() []byte {
+	b := appendUvarints([]byte{version}, m.revision, m.keys, m.floor, uint64(m.nextExpiry), m.historyBytes, m.unmarked)
+	for _, list := range [][]uint64{m.marks, m.ends} {
+		b = appendUvarints(binary.AppendUvarint(b, uint64(len(list))), list...)
+	}
+	return b
+}
+
+func decodeMeta(b []byte) (meta, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	list := func() (all []uint64) {
+		for range d.Count(1) {
+			all = append(all, d.Uvarint())
+		}
+		return all
+	}
+	d.Version(version)
+	m := meta{d.Uvarint(), d.Uvarint(), d.Uvarint(), int64(d.UvarintMax(math.MaxInt64)), d.Uvarint(), d.Uvarint(), list(), list()}
+	return m, d.End()
+}
+
+func appendUvarints(b []byte, values ...uint64) []byte {
+	for _, v := range values {
+		b = binary.AppendUvarint(b, v)
+	}
+	return b
+}

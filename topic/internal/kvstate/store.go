@@ -1,0 +1,301 @@
+// Package kvstate is the state machine behind package topic/kv.
+//
+// A command that changes keys gives them its revision, and adds the change to a history of
+// bounded size, which watchers poll. Keys expire only through a command, by its append time.
+package kvstate
+
+import (
+	"encoding/binary"
+	"io"
+	"slices"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/notify"
+	"github.com/stelelog/stele/internal/status"
+	"github.com/stelelog/stele/topic/internal/rsm"
+	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
+)
+
+// KindName is the kind of key-value stores.
+const KindName = "kv"
+
+// These constants decide the effect of commands, so they are part of the format.
+const (
+	defaultHistory = 32 << 20
+	// historyParts is the number of parts in which the history is trimmed.
+	historyParts = 8
+	// maxExpired bounds the keys that one command expires.
+	maxExpired = 256
+)
+
+// meta is the replicated state beside the keys.
+type meta struct {
+	revision     uint64 // of the last change
+	keys         uint64
+	floor        uint64 // the history has all changes after it
+	nextExpiry   int64  // no key expires earlier; 0 if none expires
+	historyBytes uint64
+	unmarked     uint64   // bytes of history after the last mark
+	marks        []uint64 // the last revision of each complete part of the history
+	ends         []uint64 // the last revision of each earlier epoch
+}
+
+// knows reports whether a revision is in the store's past. One that a forced recovery or a
+// restore has lost is not.
+func (m *meta) knows(revision uint64) bool {
+	covers := func(end uint64) bool { return revision <= end && stores.EpochOf(revision) == stores.EpochOf(end) }
+	return revision == 0 || covers(m.revision) || slices.ContainsFunc(m.ends, covers)
+}
+
+// advance accounts for a change of size bytes. It may raise the floor.
+func (m *meta) advance(revision uint64, size int) {
+	if stores.EpochOf(revision) != stores.EpochOf(m.revision) {
+		m.ends = append(m.ends, m.revision)
+	}
+	m.revision = revision
+	if m.unmarked += uint64(size); m.unmarked >= m.historyBytes/historyParts {
+		m.marks, m.unmarked = append(m.marks, revision), 0
+	}
+	if len(m.marks) > historyParts {
+		m.floor, m.marks = m.marks[0], m.marks[1:]
+	}
+}
+
+func readMeta(r *pebblestore.Reader) (meta, error) {
+	b := r.Get([]byte{tableMeta})
+	if b == nil {
+		return meta{historyBytes: defaultHistory}, nil
+	}
+	m, err := decodeMeta(b)
+	return m, damaged(err)
+}
+
+func damaged(err error) error {
+	if err != nil {
+		return pebblestore.Damaged("%v", err)
+	}
+	return nil
+}
+
+// A store is a local copy.
+type store struct {
+	*pebblestore.DB
+	env stores.Env
+
+	// These fields include the commands since the last Commit.
+	meta    meta
+	changed []string
+	buf     []byte
+
+	watchers   watchers
+	nextExpiry atomic.Int64 // as committed
+	expiryWake chan struct{}
+	keys       atomic.Uint64 // as committed
+}
+
+// Kind returns the kind of key-value stores.
+func Kind(memory *pebblestore.Memory) stores.Kind {
+	return stores.Kind{Name: KindName, Open: func(env stores.Env) (stores.Store, error) {
+		db, err := pebblestore.Open(env, memory)
+		if err != nil {
+			return nil, err
+		}
+		s := &store{DB: db, env: env, expiryWake: make(chan struct{}, 1)}
+		if err := s.load(); err != nil {
+			_ = db.Close() // err is the cause
+			return nil, err
+		}
+		return s, nil
+	}}
+}
+
+func (s *store) load() (err error) {
+	if s.meta, err = pebblestore.View(s.DB, readMeta); err == nil {
+		s.publish()
+	}
+	return err
+}
+
+func (s *store) Restore(r io.Reader) error {
+	if err := s.DB.Restore(r); err != nil {
+		return err
+	}
+	return s.load()
+}
+
+func (s *store) Commit(position []byte) error {
+	_, err := pebblestore.Update(s.DB, func(b *pebblestore.Batch) (struct{}, error) {
+		b.Set([]byte{tableMeta}, s.meta.encode())
+		return struct{}{}, nil
+	})
+	if err == nil {
+		err = s.DB.Commit(position)
+	}
+	if err == nil {
+		s.publish()
+	}
+	return err
+}
+
+// publish wakes those who wait for what was committed.
+func (s *store) publish() {
+	s.watchers.publish(s.meta.revision, s.changed)
+	s.keys.Store(s.meta.keys)
+	s.changed = slices.Delete(s.changed, 0, len(s.changed))
+	if s.nextExpiry.Swap(s.meta.nextExpiry) != s.meta.nextExpiry {
+		notify.Wake(s.expiryWake)
+	}
+}
+
+func (s *store) Describe(m *status.Machine) { m.Items = s.keys.Load() }
+
+func (s *store) Apply(e rsm.Entry) ([]byte, error) {
+	c, err := decodeCommand(e.Command)
+	if err != nil {
+		return Response{Status: StatusMalformed}.encode(), nil
+	}
+	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
+		t := change{s: s, b: b, revision: stores.Revision(e.Epoch, e.Offset), now: e.Time.UnixMilli()}
+		var r Response
+		switch c.Type {
+		case CommandCommit:
+			if r = t.check(c.Ops); r.Status == StatusConflict {
+				return r.encode(), t.err
+			}
+			t.write(c.Ops)
+		case CommandExpire:
+			r.Status = t.expire()
+		case CommandConfigure:
+			s.meta.historyBytes = c.HistoryBytes
+		}
+		t.record()
+		r.Revision = s.meta.revision
+		return r.encode(), t.err
+	})
+}
+
+// A change is a command while it is applied.
+type change struct {
+	s        *store
+	b        *pebblestore.Batch
+	revision uint64
+	now      int64
+	items    []Item
+	err      error
+	last     Item // that lookup found, until the next write
+}
+
+// lookup returns a key's revision and expiry, which are 0 if it is absent.
+func (t *change) lookup(key string) (revision uint64, expiry int64) {
+	if t.last.Key == key {
+		return t.last.Revision, t.last.Expiry
+	}
+	t.b.Peek(itemKey(key), func(stored []byte) {
+		d := codec.NewDecoder(stored, errMalformed)
+		it := readItem(&d)
+		if revision, expiry = it.Revision, it.Expiry; d.End() != nil {
+			t.err = damaged(d.End())
+		}
+	})
+	t.last = Item{Key: key, Revision: revision, Expiry: expiry}
+	return revision, expiry
+}
+
+// check decides the conditions, by the state before the change.
+func (t *change) check(ops []Op) Response {
+	for i, op := range ops {
+		if !op.Conditional {
+			continue
+		}
+		if revision, _ := t.lookup(op.Key); revision != op.Revision {
+			return Response{Status: StatusConflict, Revision: revision, Index: i}
+		}
+	}
+	return Response{}
+}
+
+func (t *change) write(ops []Op) {
+	for _, op := range ops {
+		if op.Action == ActionCheck {
+			continue
+		}
+		revision, expiry := t.lookup(op.Key)
+		if t.last = (Item{}); expiry != 0 {
+			t.b.Delete(expiryKey(expiry, op.Key))
+		}
+		switch {
+		case op.Action == ActionPut:
+			if t.put(op); revision == 0 {
+				t.s.meta.keys++
+			}
+		case revision != 0:
+			t.remove(op.Key, ActionDelete)
+		}
+	}
+}
+
+func (t *change) put(op Op) {
+	it := Item{Action: ActionPut, Revision: t.revision, Value: op.Value}
+	if m := &t.s.meta; op.TTL > 0 {
+		it.Expiry = max(t.now, 0) + op.TTL
+		t.b.Set(expiryKey(it.Expiry, op.Key), nil)
+		if m.nextExpiry == 0 || it.Expiry < m.nextExpiry {
+			m.nextExpiry = it.Expiry
+		}
+	}
+	t.s.buf = appendItem(t.s.buf[:0], it)
+	t.b.Set(itemKey(op.Key), t.s.buf)
+	it.Key = op.Key
+	t.items = append(t.items, it)
+}
+
+func (t *change) remove(key string, why Action) {
+	t.b.Delete(itemKey(key))
+	t.s.meta.keys--
+	t.items = append(t.items, Item{Action: why, Revision: t.revision, Key: key})
+}
+
+// expire deletes the keys that are due, or some of them.
+func (t *change) expire() (result Status) {
+	m := &t.s.meta
+	first := expiryKey(m.nextExpiry, "")
+	m.nextExpiry = 0
+	t.b.Scan(first, []byte{tableExpiry + 1}, func(key, _ []byte) bool {
+		if len(key) <= len(first) {
+			t.err = damaged(errMalformed)
+			return false
+		}
+		expiry := int64(binary.BigEndian.Uint64(key[1:]))
+		if expiry > t.now || len(t.items) == maxExpired {
+			if m.nextExpiry = expiry; expiry <= t.now {
+				result = StatusMore
+			}
+			return false
+		}
+		t.b.Delete(key)
+		t.remove(string(key[len(first):]), ActionExpire)
+		return true
+	})
+	return result
+}
+
+// record adds the change to the history, unless it is empty.
+func (t *change) record() {
+	if len(t.items) == 0 {
+		return
+	}
+	s, floor, key := t.s, t.s.meta.floor, historyKey(t.revision)
+	s.buf = appendItems(s.buf[:0], t.items)
+	t.b.Set(key, s.buf)
+	if s.meta.advance(t.revision, len(key)+len(s.buf)); s.meta.floor != floor {
+		t.b.DeleteRange(historyKey(floor+1), historyKey(s.meta.floor+1))
+	}
+	for _, it := range t.items {
+		s.changed = append(s.changed, it.Key)
+	}
+	if cap(s.buf) > 64<<10 {
+		s.buf = nil
+	}
+}

@@ -1,0 +1,50 @@
+package kv
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/stelelog/stele/raftlog"
+)
+
+// The outcome of these errors is Refused.
+var (
+	// ErrNotFound means that a key does not exist.
+	ErrNotFound = raftlog.Refused(errors.New("kv: key not found"))
+	// ErrExists means that a key exists, although the write required it to be absent.
+	ErrExists = raftlog.Refused(errors.New("kv: key exists"))
+	// ErrConflict matches every *ConflictError.
+	ErrConflict = raftlog.Refused(errors.New("kv: key has another revision"))
+	// ErrCompacted means that changes that a watcher needs have left the history. List the
+	// keys again, and watch from there.
+	ErrCompacted = raftlog.Refused(errors.New("kv: the history no longer has the revision"))
+	// ErrUnknownRevision means that a watcher's revision is in the future, or was lost in a
+	// forced recovery or a restore. List the keys again, and watch from there.
+	ErrUnknownRevision = raftlog.Refused(errors.New("kv: unknown revision"))
+
+	errMalformed = raftlog.Refused(errors.New("kv: the replica does not understand the request"))
+)
+
+// A ConflictError reports the first condition of a write that did not hold. Nothing was
+// changed. It matches ErrConflict, and also ErrExists if Expected is 0, or ErrNotFound if
+// Actual is 0.
+type ConflictError struct {
+	Key              string // not part of the text
+	Expected, Actual Revision
+}
+
+func (e *ConflictError) Error() string {
+	switch {
+	case e.Expected == 0:
+		return fmt.Sprintf("%v with revision %d", ErrExists, e.Actual)
+	case e.Actual == 0:
+		return fmt.Sprintf("%v: want revision %d", ErrNotFound, e.Expected)
+	}
+	return fmt.Sprintf("kv: key has revision %d: want %d", e.Actual, e.Expected)
+}
+
+// Is reports whether target is one of the errors that e matches.
+func (e *ConflictError) Is(target error) bool {
+	return target == ErrConflict || target == raftlog.ErrRefused ||
+		target == ErrExists && e.Expected == 0 || target == ErrNotFound && e.Actual == 0
+}

@@ -1,0 +1,215 @@
+// Package kv is a replicated key-value store with revisions, atomic changes, expiry and
+// watches.
+//
+//	store, err := kv.Open(ctx, node, "config", kv.Config{})
+//	...
+//	_, err = store.Put(ctx, "limit", []byte("10"))
+//	e, err := store.Get(ctx, "limit")
+//	_, err = store.Update(ctx, "limit", []byte("20"), e.Revision) // fails if it has changed
+//
+// Reads and writes are linearizable. A store lives in the topic "_stele.kv.NAME", which is
+// replicated, repaired, backed up and deleted like any other. Each node with a replica of it
+// keeps the keys on disk, whether or not it calls Open. Any node or client can use the store.
+//
+// A write that returns nil is durable on a quorum. It is retried through leader changes and
+// takes effect once. Its errors are those of this package and of stele.Producer.Produce. If
+// their outcome is Unknown, as when ctx ends, the write may still take effect. Otherwise it
+// has changed nothing. Arguments outside their limits get a *stele.InvalidError.
+package kv
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/kvstate"
+	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
+)
+
+// Limits of a store.
+const (
+	MaxKeySize    = kvstate.MaxKey   // 4 KiB
+	MaxValueSize  = kvstate.MaxValue // 1 MiB
+	MaxOps        = kvstate.MaxOps   // 1,024 in one Commit
+	MaxCommitSize = kvstate.MaxBytes // 4 MiB of keys and values in one Commit
+	MaxTTL        = kvstate.MaxTTL   // ten years
+)
+
+// A Revision identifies a change of a store. Revisions rise, with gaps, also across a forced
+// recovery. A key has the revision of the change that last wrote it. Zero stands for an absent
+// key, and for the time before the first change.
+type Revision uint64
+
+// An Entry is a key with its value.
+type Entry struct {
+	Key      string
+	Value    []byte // belongs to the caller
+	Revision Revision
+	Expires  time.Time // by the cluster's clock; zero without a TTL
+}
+
+func entryOf(it kvstate.Item) Entry {
+	e := Entry{Key: it.Key, Revision: Revision(it.Revision)}
+	if it.Action == kvstate.ActionPut {
+		e.Value = append([]byte{}, it.Value...)
+	}
+	if it.Expiry != 0 {
+		e.Expires = time.UnixMilli(it.Expiry).UTC()
+	}
+	return e
+}
+
+// Config configures [Open]. The zero value is valid.
+type Config struct {
+	// Replicas is the replication factor of a new store's topic, as in stele.TopicConfig.
+	Replicas uint32
+	// HistoryBytes is how many bytes of recent changes the store keeps on disk for watchers,
+	// from 1 KiB to 1 TiB. It applies to all nodes. Zero keeps the store's setting, which is
+	// 32 MiB at first.
+	HistoryBytes int64
+	// StaleReads lets Get and List ask one replica instead of a quorum. They then see the
+	// writes of this node, and may miss recent ones of others.
+	StaleReads bool
+}
+
+// A Store is a key-value store. It is safe for concurrent use, and needs no closing. Once its
+// topic is deleted, its methods return stele.ErrTopicDeleted.
+type Store struct {
+	handle *stores.Handle
+	stale  bool
+}
+
+// Open returns the store with the given name, and creates it if it does not exist. The name
+// has 1 to 128 of A-Z a-z 0-9 . _ -. ctx bounds only the call.
+//
+// Errors include *stele.InvalidError, *stele.ClusterVersionError and those of CreateTopic.
+func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Store, error) {
+	switch h := cfg.HistoryBytes; {
+	case node == nil:
+		return nil, invalid("node", "nil", "an open node")
+	case h != 0 && (h < kvstate.MinHistory || h > kvstate.MaxHistory):
+		return nil, invalid("Config.HistoryBytes", h, "0, or 1 KiB to 1 TiB")
+	}
+	parts, err := node.Internals().Await(ctx, "kv.Open", ext.Version5)
+	if err != nil {
+		return nil, err
+	}
+	handle, err := parts.States.Internals().Open(ctx, kvstate.KindName, name, cfg.Replicas)
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{handle, cfg.StaleReads}
+	if cfg.HistoryBytes != 0 {
+		if _, err := s.propose(ctx, kvstate.Command{Type: kvstate.CommandConfigure, HistoryBytes: uint64(cfg.HistoryBytes)}); err != nil {
+			return nil, err
+		}
+	}
+	return s, nil
+}
+
+// Topic returns the name of the store's topic, for calls such as DeleteTopic and SetReplicas.
+func (s *Store) Topic() string { return s.handle.Topic() }
+
+// Get returns a key's entry. If there is none, it returns the zero Entry and [ErrNotFound].
+func (s *Store) Get(ctx context.Context, key string) (Entry, error) {
+	if err := checkKey("key", key, 1); err != nil {
+		return Entry{}, err
+	}
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestGet, First: key}, s.stale)
+	if err != nil {
+		return Entry{}, err
+	}
+	if len(r.Items) == 0 {
+		return Entry{}, ErrNotFound
+	}
+	return entryOf(r.Items[0]), nil
+}
+
+// Revision returns the revision of the store's last change.
+func (s *Store) Revision(ctx context.Context) (Revision, error) {
+	r, err := s.query(ctx, kvstate.Request{Type: kvstate.RequestRevision}, false)
+	return Revision(r.Revision), err
+}
+
+// ListConfig selects a page of [Store.List]. The zero value selects the first.
+type ListConfig struct {
+	// After skips the keys up to and including this one.
+	After string
+	// Limit is the most entries in the page: at most 10,000, by default 1,000. A page also
+	// ends after about 1 MiB.
+	Limit int
+}
+
+// A Page is a part of a listing, in the byte order of its keys.
+type Page struct {
+	Entries []Entry
+	// Next is ListConfig.After for the next page, or empty if this is the last.
+	Next string
+	// Revision is that of the store when the page was read. Later pages may be newer. A
+	// watch after the first page's revision reports every change that a listing missed.
+	Revision Revision
+}
+
+// List returns a page of the keys that begin with prefix, which may be empty.
+func (s *Store) List(ctx context.Context, prefix string, cfg ListConfig) (Page, error) {
+	if err := cmp.Or(checkKey("prefix", prefix, 0), checkKey("ListConfig.After", cfg.After, 0)); err != nil {
+		return Page{}, err
+	}
+	if cfg.Limit < 0 || cfg.Limit > kvstate.MaxLimit {
+		return Page{}, invalid("ListConfig.Limit", cfg.Limit, "0 to 10000")
+	}
+	q := kvstate.Request{Type: kvstate.RequestList, First: max(prefix, cfg.After+"\x00"), End: prefixEnd(prefix), Limit: cmp.Or(cfg.Limit, 1000)}
+	r, err := s.query(ctx, q, s.stale)
+	if err != nil {
+		return Page{}, err
+	}
+	page := Page{Entries: make([]Entry, len(r.Items)), Revision: Revision(r.Revision)}
+	for i, it := range r.Items {
+		if page.Entries[i] = entryOf(it); r.Status == kvstate.StatusMore {
+			page.Next = it.Key
+		}
+	}
+	return page, nil
+}
+
+func prefixEnd(prefix string) string { return string(pebblestore.PrefixEnd([]byte(prefix))) }
+
+func (s *Store) query(ctx context.Context, q kvstate.Request, stale bool) (kvstate.Response, error) {
+	return decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Stale: stale}))
+}
+
+func (s *Store) propose(ctx context.Context, c kvstate.Command) (kvstate.Response, error) {
+	return decode(s.handle.Propose(ctx, c.Encode()))
+}
+
+func decode(response []byte, err error) (kvstate.Response, error) {
+	if err != nil {
+		return kvstate.Response{}, err
+	}
+	r, err := kvstate.DecodeResponse(response)
+	switch {
+	case err != nil:
+		return kvstate.Response{}, raftlog.Unknown(err)
+	case r.Status == kvstate.StatusMalformed:
+		return kvstate.Response{}, errMalformed
+	}
+	return r, nil
+}
+
+// checkKey does not quote the key, which may be a secret.
+func checkKey(field, key string, least int) error {
+	if len(key) < least || len(key) > MaxKeySize {
+		return invalid(field, fmt.Sprint(len(key), " bytes"), fmt.Sprint(least, " to ", MaxKeySize, " bytes"))
+	}
+	return nil
+}
+
+func invalid(field string, value any, allowed string) error {
+	return &metastore.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
+}

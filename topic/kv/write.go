@@ -1,0 +1,109 @@
+package kv
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele/topic/internal/kvstate"
+)
+
+// Put sets a key's value, removes any TTL, and returns the key's new revision.
+func (s *Store) Put(ctx context.Context, key string, value []byte) (Revision, error) {
+	return s.Commit(ctx, Put(key, value))
+}
+
+// Create is like Put, but fails with [ErrExists] if the key exists.
+func (s *Store) Create(ctx context.Context, key string, value []byte) (Revision, error) {
+	return s.Commit(ctx, Put(key, value).If(0))
+}
+
+// Update is like Put, but fails with a *ConflictError unless the key has the given revision.
+// With revision 0, it is Create.
+func (s *Store) Update(ctx context.Context, key string, value []byte, revision Revision) (Revision, error) {
+	return s.Commit(ctx, Put(key, value).If(revision))
+}
+
+// Delete removes a key. It is no error if the key does not exist.
+func (s *Store) Delete(ctx context.Context, key string) error {
+	_, err := s.Commit(ctx, Delete(key))
+	return err
+}
+
+// DeleteIf is like Delete, but fails with a *ConflictError unless the key has the given revision.
+func (s *Store) DeleteIf(ctx context.Context, key string, revision Revision) error {
+	_, err := s.Commit(ctx, Delete(key).If(revision))
+	return err
+}
+
+// An Op is a part of [Store.Commit]. Make one with [Put], [Delete] or [Check].
+type Op struct {
+	op  kvstate.Op
+	ttl time.Duration
+}
+
+// Put returns an Op that sets a key's value and removes any TTL.
+func Put(key string, value []byte) Op {
+	return Op{op: kvstate.Op{Action: kvstate.ActionPut, Key: key, Value: value}}
+}
+
+// Delete returns an Op that removes a key, if it exists.
+func Delete(key string) Op { return Op{op: kvstate.Op{Action: kvstate.ActionDelete, Key: key}} }
+
+// Check returns an Op that changes nothing, with the condition of [Op.If].
+func Check(key string, revision Revision) Op { return Op{op: kvstate.Op{Key: key}}.If(revision) }
+
+// If returns o with the condition that its key has the given revision, or is absent if that is 0.
+func (o Op) If(revision Revision) Op {
+	o.op.Conditional, o.op.Revision = true, uint64(revision)
+	return o
+}
+
+// WithTTL returns a Put whose key expires after ttl, unless it is written again. ttl is at
+// most MaxTTL, and is rounded up to milliseconds. Zero means never.
+//
+// The key exists until the store commits its removal, which it does once the cluster's clock
+// has passed Entry.Expires.
+func (o Op) WithTTL(ttl time.Duration) Op {
+	o.ttl = ttl
+	return o
+}
+
+func (o Op) check() error {
+	switch {
+	case len(o.op.Value) > MaxValueSize:
+		return invalid("value", fmt.Sprint(len(o.op.Value), " bytes"), fmt.Sprint("at most ", MaxValueSize, " bytes"))
+	case o.ttl < 0 || o.ttl > MaxTTL:
+		return invalid("ttl", o.ttl, fmt.Sprint("0 to ", MaxTTL))
+	case o.ttl != 0 && o.op.Action != kvstate.ActionPut:
+		return invalid("ttl", o.ttl, "0 except in a Put")
+	}
+	return checkKey("key", o.op.Key, 1)
+}
+
+// Commit applies 1 to MaxOps ops atomically. If a condition does not hold before the first of
+// them, it changes nothing and returns a *ConflictError. Otherwise it applies them in order
+// and returns the store's revision, which all the keys that it wrote now have. It does not
+// retain the values.
+func (s *Store) Commit(ctx context.Context, ops ...Op) (Revision, error) {
+	if len(ops) == 0 || len(ops) > MaxOps {
+		return 0, invalid("the number of ops", len(ops), fmt.Sprint("1 to ", MaxOps))
+	}
+	c, size := kvstate.Command{Type: kvstate.CommandCommit, Ops: make([]kvstate.Op, len(ops))}, 0
+	for i, o := range ops {
+		if err := o.check(); err != nil {
+			return 0, err
+		}
+		o.op.TTL = (o.ttl + time.Millisecond - 1).Milliseconds()
+		c.Ops[i], size = o.op, size+len(o.op.Key)+len(o.op.Value)
+	}
+	if size > MaxCommitSize {
+		return 0, invalid("the size of ops", fmt.Sprint(size, " bytes"), fmt.Sprint("at most ", MaxCommitSize, " bytes"))
+	}
+	r, err := s.propose(ctx, c)
+	if r.Status != kvstate.StatusConflict {
+		return Revision(r.Revision), err
+	}
+	failed := c.Ops[min(r.Index, len(ops)-1)]
+	return 0, &ConflictError{failed.Key, Revision(failed.Revision), Revision(r.Revision)}
+}
