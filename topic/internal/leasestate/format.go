@@ -1,0 +1,167 @@
+package leasestate
+
+import (
+	"encoding/binary"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/codec"
+)
+
+// Integers are uvarints unless their size is given. Strings and lists begin with their length.
+// Durations are milliseconds.
+//
+//	command   version(1) | op(1) | name | lease
+//	request   version(1) | name | wait
+//	response  status(1) | token | value
+//	snapshot  version(1) | epoch bias | count | { name | lease }...
+//	lease     owner(16) | token | renewal | TTL | value
+//
+// A command's result is a response.
+const version = 1
+
+// These limits are part of the format.
+const (
+	MaxName   = 512
+	MaxValue  = 1 << 10
+	MinTTL    = time.Second
+	MaxTTL    = 24 * time.Hour
+	MaxToken  = 1 << 62 // of OpAdvance
+	MaxLeases = 100_000
+	MaxWait   = 3 * time.Second
+)
+
+var errMalformed = errors.New("lease: malformed data")
+
+// A Lease is the replicated state of a name that is held.
+type Lease struct {
+	Owner   [16]byte // random, so that an acquisition can be repeated
+	Token   uint64
+	Renewal uint64 // revision of the command that last granted or renewed it
+	TTL     time.Duration
+	Value   []byte
+}
+
+func appendLease(b []byte, name string, l Lease) []byte {
+	b = append(codec.AppendBytes(b, name), l.Owner[:]...)
+	for _, v := range []uint64{l.Token, l.Renewal, uint64(l.TTL.Milliseconds())} {
+		b = binary.AppendUvarint(b, v)
+	}
+	return codec.AppendBytes(b, l.Value)
+}
+
+func readLease(d *codec.Decoder) (name string, l Lease) {
+	name = d.String(MaxName)
+	d.Fill(l.Owner[:])
+	l.Token, l.Renewal, l.TTL, l.Value = d.Uvarint(), d.Uvarint(), readDuration(d, MaxTTL), []byte(d.String(MaxValue))
+	return name, l
+}
+
+func readDuration(d *codec.Decoder, limit time.Duration) time.Duration {
+	return time.Duration(d.UvarintMax(uint64(limit.Milliseconds()))) * time.Millisecond
+}
+
+// An Op selects the effect of a Command.
+type Op uint8
+
+// The operations, and the fields of Lease that they use.
+const (
+	OpAcquire Op = 1 // grants a free name to Owner with TTL and Value, or renews it if Owner has it
+	OpRenew   Op = 2 // renews the lease if it has Token
+	OpRelease Op = 3 // frees the name if Owner has it
+	OpExpire  Op = 4 // frees the name if it was last renewed at Renewal
+	OpAdvance Op = 5 // makes later tokens greater than Token
+)
+
+// A Command is an entry of a set's log.
+type Command struct {
+	Op   Op
+	Name string
+	Lease
+}
+
+// Encode returns the command's bytes.
+func (c Command) Encode() []byte { return appendLease([]byte{version, byte(c.Op)}, c.Name, c.Lease) }
+
+func decodeCommand(b []byte) (c Command, _ error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	c.Op = Op(d.Byte())
+	c.Name, c.Lease = readLease(&d)
+	if c.Op < OpAcquire || c.Op > OpAdvance || c.Op == OpAcquire && c.TTL < MinTTL || c.Op == OpAdvance && c.Token > MaxToken {
+		d.Failf("operation %d", c.Op)
+	}
+	return c, d.End()
+}
+
+// A Request asks who holds a name, after waiting for up to Wait for it to be freed.
+type Request struct {
+	Name string
+	Wait time.Duration
+}
+
+// Encode returns the request's bytes.
+func (r Request) Encode() []byte {
+	return binary.AppendUvarint(codec.AppendBytes([]byte{version}, r.Name), uint64(r.Wait.Milliseconds()))
+}
+
+func decodeRequest(b []byte) (Request, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	r := Request{d.String(MaxName), readDuration(&d, MaxWait)}
+	return r, d.End()
+}
+
+// A Status is the state of a name after a command or request.
+type Status uint8
+
+// The statuses.
+const (
+	StatusFree    Status = iota
+	StatusGranted        // to the proposer
+	StatusHeld
+	StatusFull // free, but the set has MaxLeases
+	StatusMalformed
+)
+
+// A Response describes a name and its holder.
+type Response struct {
+	Status Status
+	Token  uint64
+	Value  []byte
+}
+
+func (r Response) encode() []byte {
+	return codec.AppendBytes(binary.AppendUvarint([]byte{byte(r.Status)}, r.Token), r.Value)
+}
+
+// DecodeResponse decodes a response. One with StatusMalformed is an error.
+func DecodeResponse(b []byte) (Response, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	r := Response{Status(d.Byte()), d.Uvarint(), []byte(d.String(MaxValue))}
+	if r.Status >= StatusMalformed {
+		d.Failf("status %d", r.Status)
+	}
+	return r, d.End()
+}
+
+func (t *table) encode() []byte {
+	b := binary.AppendUvarint(binary.AppendUvarint([]byte{version}, uint64(t.bias)), uint64(len(t.leases)))
+	for _, name := range slices.Sorted(maps.Keys(t.leases)) {
+		b = appendLease(b, name, t.leases[name])
+	}
+	return b
+}
+
+func decodeTable(b []byte) (table, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	t := table{d.Uvarint32(), map[string]Lease{}}
+	for range d.CountMax(MaxLeases, 21) {
+		name, l := readLease(&d)
+		t.leases[name] = l
+	}
+	return t, d.End()
+}

@@ -1,0 +1,99 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/leasestate"
+)
+
+// releaseTime bounds a release that no caller has asked for. The lease expires if it fails.
+const releaseTime = 5 * time.Second
+
+// A Lease is held by this process until its context ends. It is safe for concurrent use.
+type Lease struct {
+	set   *Set
+	name  string
+	owner [16]byte
+	ttl   time.Duration
+	token Token
+
+	ctx context.Context
+	end context.CancelCauseFunc
+}
+
+// Token returns the lease's fencing token.
+func (l *Lease) Token() Token { return l.token }
+
+// Context returns a context that ends before the lease can pass on. Its cause is [ErrLost],
+// [ErrReleased], or the error that stopped the node, such as stele.ErrClosed.
+func (l *Lease) Context() context.Context { return l.ctx }
+
+// Release ends the lease's context and lets another holder acquire it at once. If it fails,
+// the lease expires instead. It is harmless on a lease that was lost or released.
+func (l *Lease) Release(ctx context.Context) error {
+	l.end(ErrReleased)
+	return l.free(ctx)
+}
+
+func (l *Lease) free(ctx context.Context) error {
+	_, err := l.set.propose(ctx, leasestate.Command{Op: leasestate.OpRelease, Name: l.name, Lease: leasestate.Lease{Owner: l.owner}})
+	return err
+}
+
+// abandon frees a lease that nothing uses, if that is possible soon.
+func (l *Lease) abandon() {
+	ctx, cancel := clock.WithTimeout(l.set.handle.Life(), monotonic, min(l.ttl, releaseTime))
+	defer cancel()
+	_ = l.free(ctx)
+}
+
+// begin starts to hold a lease that was granted by a command sent at the given time.
+func (l *Lease) begin(token Token, sent time.Time) {
+	l.token = token
+	l.ctx, l.end = context.WithCancelCause(context.Background())
+	life := l.set.handle.Life()
+	detach := context.AfterFunc(life, func() { l.end(ext.Ended(life)) })
+	go func() {
+		defer detach()
+		for l.ctx.Err() == nil {
+			sent = l.extend(sent)
+		}
+	}()
+}
+
+// extend renews a lease that was last renewed by a command sent at the given time, and returns
+// the time of the new one. If it cannot, it ends the lease.
+func (l *Lease) extend(last time.Time) (sent time.Time) {
+	until := func(d time.Duration) time.Duration { return last.Add(d).Sub(monotonic.Now()) }
+	// A timer of its own ends the lease on time, whatever the renewal waits for.
+	defer monotonic.AfterFunc(until(l.ttl-l.ttl/5), func() { l.end(ErrLost) }).Stop()
+	_ = clock.Sleep(l.ctx, monotonic, until(l.ttl/4), nil) // the loop checks l.ctx
+	renew := leasestate.Command{Op: leasestate.OpRenew, Name: l.name, Lease: leasestate.Lease{Token: uint64(l.token)}}
+	for pause := new(backoff.Request); l.ctx.Err() == nil; pause.Wait(l.ctx, monotonic, nil) {
+		sent = monotonic.Now()
+		switch r, err := l.set.propose(l.ctx, renew); {
+		case err == nil && r.Status == leasestate.StatusGranted:
+			return sent
+		case err == nil, errors.Is(err, stele.ErrTopicDeleted):
+			l.end(ErrLost)
+		}
+	}
+	return sent
+}
+
+// run calls f and releases the lease. It reports whether f must run again.
+func (l *Lease) run(ctx context.Context, f func(context.Context, Token) error) (again bool, _ error) {
+	defer l.abandon()
+	defer l.end(ErrReleased)
+	held, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })()
+	err := f(held, l.token)
+	return l.ctx.Err() != nil && ctx.Err() == nil, err
+}

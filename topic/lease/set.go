@@ -1,0 +1,257 @@
+// Package lease provides locks and elections that expire, with fencing tokens.
+//
+//	leases, err := lease.Open(ctx, node, "jobs", lease.Config{})
+//	...
+//	err = leases.Run(ctx, "billing", lease.Options{}, func(ctx context.Context, token lease.Token) error {
+//		return bill(ctx, token) // on one node at a time
+//	})
+//
+// A lease is renewed in the background. If that fails, its context is canceled a fifth of its
+// TTL before the lease can pass on. Both sides measure the TTL on monotonic clocks. A process
+// that is paused, or code that ignores the context, can still act too late: pass the [Token]
+// with each write, and let the receiver refuse any below the highest that it has seen.
+//
+// A set of leases lives in the topic "_stele.lease.NAME", which is replicated, repaired, backed
+// up and deleted like any other. Any node or client can use it. Arguments outside their limits
+// get a *stele.InvalidError. Other errors are those of this package and of
+// stele.Producer.Produce.
+package lease
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/backoff"
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/leasestate"
+	"github.com/stelelog/stele/topic/internal/stores"
+)
+
+// The outcome of these errors is Refused.
+var (
+	// ErrHeld means that the lease has another holder.
+	ErrHeld = raftlog.Refused(errors.New("lease: held by another"))
+	// ErrNotHeld means that the lease has no holder.
+	ErrNotHeld = raftlog.Refused(errors.New("lease: not held"))
+	// ErrTooMany means that 100,000 leases of the set are held.
+	ErrTooMany = raftlog.Refused(errors.New("lease: the set has too many leases"))
+	// ErrLost is the cause of a lease's context if it could not be renewed in time.
+	ErrLost = raftlog.Refused(errors.New("lease: lost"))
+	// ErrReleased is the cause of a lease's context after Release.
+	ErrReleased = raftlog.Refused(errors.New("lease: released"))
+)
+
+// monotonic is the clock of leases. The node's own may be set.
+var monotonic = clock.System()
+
+// A Token identifies one tenure of a lease. It is positive, fits an int64, and is greater
+// than all earlier tokens of its set, also after a forced recovery. After a restore, or if the
+// set was deleted, see [Set.Advance].
+type Token uint64
+
+// Config configures [Open]. The zero value is valid.
+type Config struct {
+	// Replicas is the replication factor of a new set's topic, as in stele.TopicConfig.
+	Replicas uint32
+}
+
+// Options describe a lease. The zero value is valid.
+type Options struct {
+	// TTL is how long the lease outlasts its last renewal: 1 s to 24 h, by default 10 s. It
+	// is renewed every quarter of that, and survives outages of about half.
+	TTL time.Duration
+	// Value describes the holder to others, in up to 1 KiB. See [Set.Holder].
+	Value []byte
+}
+
+// A Set holds leases with names of 1 to 512 bytes. It is safe for concurrent use, and needs no
+// closing. Once its topic is deleted, its methods return stele.ErrTopicDeleted.
+type Set struct{ handle *stores.Handle }
+
+// Open returns the set with the given name, and creates it if it does not exist. The name has
+// 1 to 128 of A-Z a-z 0-9 . _ -. ctx bounds only the call.
+//
+// Errors include *stele.InvalidError, *stele.ClusterVersionError and those of CreateTopic.
+func Open(ctx context.Context, node *stele.Node, name string, cfg Config) (*Set, error) {
+	if node == nil {
+		return nil, invalid("node", "nil", "an open node")
+	}
+	parts, err := node.Internals().Await(ctx, "lease.Open", ext.Version5)
+	if err != nil {
+		return nil, err
+	}
+	handle, err := parts.States.Internals().Open(ctx, leasestate.KindName, name, cfg.Replicas)
+	if err != nil {
+		return nil, err
+	}
+	return &Set{handle}, nil
+}
+
+// Topic returns the name of the set's topic, for calls such as DeleteTopic and SetReplicas.
+func (s *Set) Topic() string { return s.handle.Topic() }
+
+// Acquire waits until it holds a lease, through any outage. Waiters are served in no
+// particular order. ctx bounds only the call: the caller must release the lease.
+func (s *Set) Acquire(ctx context.Context, name string, opts Options) (*Lease, error) {
+	return s.acquire(ctx, name, opts, true)
+}
+
+// TryAcquire is like Acquire, but returns [ErrHeld] if the lease is held, and gives up in an
+// outage as a write does. After an error, the caller does not hold the lease.
+func (s *Set) TryAcquire(ctx context.Context, name string, opts Options) (*Lease, error) {
+	return s.acquire(ctx, name, opts, false)
+}
+
+func (s *Set) acquire(ctx context.Context, name string, opts Options, wait bool) (_ *Lease, err error) {
+	if err := cmp.Or(checkCall(ctx, name), opts.check()); err != nil {
+		return nil, err
+	}
+	c := leasestate.Command{Op: leasestate.OpAcquire, Name: name}
+	c.TTL, c.Value = cmp.Or(opts.TTL, 10*time.Second).Truncate(time.Millisecond), opts.Value
+	rand.Read(c.Owner[:])
+	l := &Lease{set: s, name: name, owner: c.Owner, ttl: c.TTL}
+	inDoubt := false
+	defer func() {
+		if err != nil && inDoubt { // others need not wait for the TTL
+			go l.abandon()
+		}
+	}()
+	for pause := new(backoff.Request); ; {
+		sent := monotonic.Now()
+		var r leasestate.Response
+		switch r, err = s.propose(ctx, c); {
+		case err != nil:
+			inDoubt = inDoubt || stele.OutcomeOf(err) == stele.OutcomeUnknown
+			if !wait || ctx.Err() != nil || s.isFinal(err) {
+				return nil, err
+			}
+			pause.Wait(ctx, monotonic, nil)
+		case r.Status == leasestate.StatusGranted:
+			if inDoubt = true; monotonic.Now().Sub(sent) < l.ttl/2 {
+				l.begin(Token(r.Token), sent)
+				return l, nil
+			}
+			// Little of it may be left. Repeating the command renews it.
+		case r.Status == leasestate.StatusFull:
+			return nil, ErrTooMany
+		case !wait:
+			return nil, ErrHeld
+		default:
+			if err := s.awaitFree(ctx, name); err != nil {
+				return nil, err
+			}
+		}
+	}
+}
+
+func (s *Set) awaitFree(ctx context.Context, name string) error {
+	q := leasestate.Request{Name: name, Wait: leasestate.MaxWait}
+	for {
+		r, err := decode(s.handle.Query(ctx, stores.Read{Request: q.Encode(), Wait: q.Wait, Patient: true}))
+		if err != nil || r.Status == leasestate.StatusFree {
+			return err
+		}
+	}
+}
+
+// Run calls f while it holds a lease, so that f runs on one node at a time. The context of f
+// ends with ctx or the lease. The lease is renewed until f returns, and then released.
+//
+// If the lease was lost, Run discards the result of f, waits for the lease and calls f again.
+// Otherwise it returns the result of f, or the error that ended the wait.
+func (s *Set) Run(ctx context.Context, name string, opts Options, f func(context.Context, Token) error) error {
+	if f == nil {
+		return invalid("f", "nil", "a function")
+	}
+	for {
+		l, err := s.Acquire(ctx, name, opts)
+		if err != nil {
+			return err
+		}
+		if again, err := l.run(ctx, f); !again {
+			return err
+		}
+	}
+}
+
+// A Holder describes who holds a lease.
+type Holder struct {
+	Token Token
+	Value []byte // Options.Value
+}
+
+// Holder returns the holder of a lease, or [ErrNotHeld]. The read is linearizable. A holder
+// that has died is reported until its lease expires.
+func (s *Set) Holder(ctx context.Context, name string) (Holder, error) {
+	if err := checkCall(ctx, name); err != nil {
+		return Holder{}, err
+	}
+	r, err := decode(s.handle.Query(ctx, stores.Read{Request: leasestate.Request{Name: name}.Encode()}))
+	if err == nil && r.Status == leasestate.StatusFree {
+		return Holder{}, ErrNotHeld
+	}
+	return Holder{Token(r.Token), r.Value}, err
+}
+
+// Advance makes the tokens of later acquisitions greater than past, which is at most 1<<62.
+// It can be repeated. After restoring or re-creating a set, call it with the highest token that
+// anything has seen, before the first acquisition.
+func (s *Set) Advance(ctx context.Context, past Token) error {
+	if past > leasestate.MaxToken {
+		return invalid("past", past, "at most 1<<62")
+	}
+	_, err := s.propose(ctx, leasestate.Command{Op: leasestate.OpAdvance, Lease: leasestate.Lease{Token: uint64(past)}})
+	return err
+}
+
+func (s *Set) propose(ctx context.Context, c leasestate.Command) (leasestate.Response, error) {
+	return decode(s.handle.Propose(ctx, c.Encode()))
+}
+
+// isFinal reports whether repeating a command that failed with err is useless.
+func (s *Set) isFinal(err error) bool {
+	return stele.OutcomeOf(err) == stele.OutcomeRefused || s.handle.Life().Err() != nil
+}
+
+func decode(response []byte, err error) (leasestate.Response, error) {
+	if err != nil {
+		return leasestate.Response{}, err
+	}
+	r, err := leasestate.DecodeResponse(response)
+	if err != nil {
+		return leasestate.Response{}, raftlog.Refused(err)
+	}
+	return r, nil
+}
+
+func checkCall(ctx context.Context, name string) error {
+	switch {
+	case ctx == nil:
+		return &stele.NilContextError{Call: "lease.Set"}
+	case name == "" || len(name) > leasestate.MaxName:
+		return invalid("name", fmt.Sprint(len(name), " bytes"), "1 to 512 bytes")
+	}
+	return nil
+}
+
+func (o Options) check() error {
+	switch {
+	case o.TTL != 0 && (o.TTL < leasestate.MinTTL || o.TTL > leasestate.MaxTTL):
+		return invalid("Options.TTL", o.TTL, "0, or 1s to 24h")
+	case len(o.Value) > leasestate.MaxValue:
+		return invalid("Options.Value", fmt.Sprint(len(o.Value), " bytes"), "at most 1024 bytes")
+	}
+	return nil
+}
+
+func invalid(field string, value any, allowed string) error {
+	return &metastore.InvalidError{Field: field, Value: fmt.Sprint(value), Allowed: allowed}
+}
