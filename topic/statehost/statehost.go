@@ -1,4 +1,4 @@
-// Package statehost runs the key-value stores and schedules that a node has replicas of.
+// Package statehost runs the key-value stores, leases and schedules that a node has replicas of.
 //
 // It is a building block of package stele. Applications use packages topic/state, topic/kv,
 // topic/lease and topic/schedule instead.
@@ -8,6 +8,8 @@ import (
 	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/kvstate"
+	"github.com/stelelog/stele/topic/internal/leasestate"
 	"github.com/stelelog/stele/topic/internal/scheduler"
 	"github.com/stelelog/stele/topic/internal/stores"
 	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
@@ -30,7 +32,7 @@ type Service struct{ stores *stores.Service }
 // NewService starts the service of a manager.
 func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
-	kinds := []stores.Kind{scheduler.Kind(memory)}
+	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), scheduler.Kind(memory)}
 	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, Kinds: kinds})}
 }
 
