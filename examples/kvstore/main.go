@@ -1,8 +1,7 @@
-// Kvstore is a replicated map with compare-and-set, built on a compacted topic.
-// The part to copy is store.go.
+// Kvstore keeps a counter in a replicated key-value store. The part to copy is counter.go.
 //
-// It runs three nodes. Two race to increment a counter while the third, the leader,
-// crashes. It then compacts the topic, restarts that node and checks the counter there.
+// It runs three nodes. Two race to increment the counter while the third, the leader, crashes.
+// That node then restarts, and a watch there checks that each increment happened once.
 //
 //	go run ./examples/kvstore
 package main
@@ -20,12 +19,10 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/kv"
 )
 
-const (
-	topic      = "kv"
-	increments = 200
-)
+const increments = 200
 
 func main() {
 	if err := run(); err != nil {
@@ -45,7 +42,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	nodes, stores := make([]*stele.Node, 3), make([]*Store, 3)
+	nodes, stores := make([]*stele.Node, 3), make([]*kv.Store, 3)
 	for i := range nodes {
 		if nodes[i], err = stele.Open(ctx, configs[i]); err != nil {
 			return err
@@ -53,50 +50,36 @@ func run() error {
 		defer nodes[i].Close(ctx)
 	}
 	for i := range stores {
-		if stores[i], err = OpenStore(ctx, nodes[i], topic); err != nil {
+		if stores[i], err = kv.Open(ctx, nodes[i], "counters", kv.Config{}); err != nil {
 			return err
 		}
 	}
+	if _, err := stores[0].Create(ctx, "visits", []byte("0")); err != nil {
+		return err
+	}
 
 	victim := max(slices.IndexFunc(nodes, leads), 0)
-	crashMidway := func(count int) {
-		if count == increments/2 {
-			nodes[victim].Abort()
-			fmt.Println("crashed the leader at", count)
-		}
-	}
-	stores = slices.Delete(stores, victim, victim+1)
-	done := make(chan error)
-	for _, s := range stores {
-		go func() { done <- increment(ctx, s, increments/2, crashMidway) }()
+	done := make(chan error, 2)
+	for _, store := range slices.Delete(stores, victim, victim+1) {
+		go func() {
+			for range increments / 2 {
+				n, err := increment(ctx, store, "visits")
+				if err != nil {
+					done <- err
+					return
+				}
+				if n == increments/2 {
+					nodes[victim].Abort()
+					fmt.Println("crashed the leader at", n)
+				}
+			}
+			done <- nil
+		}()
 	}
 	if err := errors.Join(<-done, <-done); err != nil {
 		return err
 	}
-	if err := stores[0].node.CompactTopic(ctx, topic); err != nil {
-		return err
-	}
 	return restartAndVerify(ctx, configs[victim])
-}
-
-// increment adds 1 to the counter n times, and reports each new value.
-func increment(ctx context.Context, s *Store, n int, report func(int)) error {
-	for n > 0 {
-		old, err := s.Get(ctx, "counter")
-		if err != nil {
-			return err
-		}
-		count, _ := strconv.Atoi(old) // 0 if absent
-		ok, err := s.CompareAndSet(ctx, "counter", old, strconv.Itoa(count+1))
-		if err != nil && !errors.Is(err, stele.ErrRetry) {
-			return err
-		}
-		if ok {
-			report(count + 1)
-			n--
-		}
-	}
-	return nil
 }
 
 func restartAndVerify(ctx context.Context, cfg stele.Config) error {
@@ -106,19 +89,30 @@ func restartAndVerify(ctx context.Context, cfg stele.Config) error {
 		return err
 	}
 	defer node.Close(ctx)
-	s, err := OpenStore(ctx, node, topic)
+	store, err := kv.Open(ctx, node, "counters", kv.Config{})
 	if err != nil {
 		return err
 	}
-	got, err := s.Get(ctx, "counter")
-	if err != nil {
-		return err
+	want := 0
+	for change, err := range store.WatchKey(ctx, "visits", 0) {
+		if err != nil {
+			return err
+		}
+		if got := string(change.Events[0].Value); got != strconv.Itoa(want) {
+			return fmt.Errorf("the counter became %s instead of %d", got, want)
+		}
+		if want++; want > increments {
+			break
+		}
 	}
-	if got != strconv.Itoa(increments) {
-		return fmt.Errorf("the counter is %q after %d increments", got, increments)
-	}
-	fmt.Printf("ok: the restarted node reads %s after %d increments\n", got, increments)
+	fmt.Printf("ok: the restarted node has seen each of %d increments once\n", increments)
 	return nil
+}
+
+// leads reports whether n leads the partition that holds the store's commands.
+func leads(n *stele.Node) bool {
+	partitions := n.Status().Partitions
+	return len(partitions) > 0 && partitions[0].Role.IsLeader()
 }
 
 // configure returns the configurations of three nodes on loopback ports.
@@ -137,9 +131,4 @@ func configure(dir string) ([]stele.Config, error) {
 		}
 	}
 	return configs, nil
-}
-
-func leads(n *stele.Node) bool {
-	partitions := n.Status().Partitions
-	return len(partitions) > 0 && partitions[0].Role.IsLeader()
 }

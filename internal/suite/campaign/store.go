@@ -23,7 +23,7 @@ const (
 )
 
 // A store is the clients and the history of a map with compare-and-set, kept in one
-// compacted partition as in examples/kvstore.
+// compacted partition as in package compactedmap.
 type store struct {
 	p                          *pipeline
 	clock                      atomic.Int64

@@ -1,4 +1,6 @@
-package main
+// Package compactedmap checks that compaction and conditional writes suffice for a
+// linearizable map.
+package compactedmap
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package main
+package compactedmap
 
 import (
 	"context"
@@ -16,14 +16,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
-	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/internal/testkit/virtual"
 	"github.com/stelelog/stele/topic/topictest"
 )
 
 var seeds = flag.Uint64("seeds", 1, "number of fault schedules")
 
-const keys = 4
+const (
+	topic = "kv"
+	keys  = 4
+)
 
 type verb int
 
@@ -183,9 +185,4 @@ func TestIdleStoreForgetsDeletedKeys(t *testing.T) {
 			require.Equal(t, want, got)
 		}
 	})
-}
-
-func TestRun(t *testing.T) {
-	longtest.Skip(t)
-	require.NoError(t, run())
 }

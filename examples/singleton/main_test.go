@@ -1,0 +1,14 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele/internal/testkit/longtest"
+)
+
+func TestRun(t *testing.T) {
+	longtest.Skip(t)
+	require.NoError(t, run())
+}
