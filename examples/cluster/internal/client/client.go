@@ -143,7 +143,8 @@ func (c *Client) Stream(ctx context.Context, addr, method, path string, query ur
 		left := max(time.Until(deadline)*3/4, time.Millisecond)
 		query.Set("timeout", min(left, api.MaxTimeout).String())
 	}
-	u := url.URL{Scheme: "http", Host: addr, Path: path, RawQuery: query.Encode()}
+	u := url.URL{Scheme: "http", Host: addr, RawPath: path, RawQuery: query.Encode()}
+	u.Path, _ = url.PathUnescape(path) // callers have escaped the names in it
 	if c.creds.TLS != nil {
 		u.Scheme = "https"
 	}

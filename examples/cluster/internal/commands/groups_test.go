@@ -30,4 +30,8 @@ func TestGroupAndScanCommands(t *testing.T) {
 	do("group delete -group g")
 	status, _ = l.do(t, "GET", "/groups/g", "")
 	require.Equal(t, 404, status)
+
+	do("group reset -group a/b?c%:d -topic t -to 1")
+	require.Equal(t, "a/b?c%:d\n", do("group list"))
+	do("group delete -group a/b?c%:d")
 }
