@@ -171,7 +171,8 @@ func (tx *Tx) start(ctx context.Context) (err error) {
 	r.Sequence = t.sequence
 	a.abandoned, a.abandon = context.WithCancel(context.Background())
 	started := t.service.host.Go(func() {
-		a.mark, a.err = t.decide(r.Encode(), a.targets, tx.input, a.abandoned)
+		request := r.Encode() // sorts the items, as the response numbers them
+		a.mark, a.err = t.decide(request, outbox.Targets(r.Items), tx.input, a.abandoned)
 		t.endTurn()
 		close(a.done)
 	})
