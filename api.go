@@ -36,8 +36,11 @@ type (
 	//	MaxBatchBytes   size of a stored batch, 1 KiB to 16 MiB; default 1 MiB
 	//	MaxRecordBytes  size of a record, up to 16 MiB (the default)
 	//	Retention       when old records are deleted; default never
-	//	Compact         keep only the latest record of each key; excludes Retention
+	//	Compact         keep only the latest record of each key
 	//	TombstoneAge    how long a compacted topic keeps a tombstone; default 24 h
+	//	MinCompactionLag  how long a new record is exempt from compaction; default 0
+	//	MaxCompactionLag  how long a new record waits at most for compaction; default TombstoneAge
+	//	Properties      up to 4 KiB of text, in which package topic/kafka keeps its configurations
 	//
 	// DeduplicationWindow is how long the message IDs of Producer.ProduceOnce are remembered:
 	// 1 s to 30 days. By default the topic takes none.
@@ -51,7 +54,7 @@ type (
 	// Partitions, each with its Replicas. Incarnation is a unique ID that distinguishes it from
 	// earlier topics of the same name. Do not modify its slices.
 	//
-	// Methods: [metastore.Topic.CheckWritable], [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
+	// Methods: [metastore.Topic.CheckWritable], [metastore.Topic.HasGaps], [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
 	Topic = metastore.Topic
 	// TopicState is the type of Topic.State, such as [TopicActive].
 	//
@@ -243,6 +246,21 @@ func (n *Node) UndeleteTopic(ctx context.Context, name string) (Topic, error) {
 		return Topic{}, err
 	}
 	return p.topics.UndeleteTopic(ctx, name)
+}
+
+// UpdateTopic changes a topic's configuration and returns the updated topic. When it returns
+// nil, the change is durable on a quorum. Other nodes apply it a moment later. Records that
+// are already stored are not checked against new limits.
+//
+// It calls change with the current configuration, and again if another change intervenes.
+// change may set any field but Partitions and Replicas; see [Node.AddPartitions] and
+// [Node.SetReplicas]. Zero selects a field's default. Clearing Compact also clears the fields
+// that require it, and restores no records.
+//
+// Errors include ErrTopicNotFound, *InvalidError and *ClusterVersionError. If ctx ends, the
+// outcome is Unknown.
+func (n *Node) UpdateTopic(ctx context.Context, name string, change func(*TopicConfig)) (Topic, error) {
+	return request(ctx, n, "Node.UpdateTopic", func(p *parts) (Topic, error) { return p.topics.UpdateTopic(ctx, name, change) })
 }
 
 // SetRetention changes a topic's retention and returns the updated topic. When it returns nil,

@@ -33,14 +33,16 @@ var (
 // whole segments. The call is idempotent.
 //
 // It fails with *OutOfRangeError if before is beyond the end, with ErrRecordsHeld,
-// and with *InvalidError if before is negative or the topic is compacted.
+// and with *InvalidError if before is negative or the topic is compacted and has no
+// retention.
 func (n *Node) DeleteRecords(ctx context.Context, tp TopicPartition, before Offset) error {
 	return n.perform(ctx, "Node.DeleteRecords", func(p *parts) error { return p.topics.DeleteRecords(ctx, tp, before) })
 }
 
 // CompactTopic compacts a topic now instead of waiting for automatic compaction.
 // It returns when no key has more than one record among those acknowledged before
-// the call. If ctx ends first, a pass that has begun continues.
+// the call and older than TopicConfig.MinCompactionLag. If ctx ends first, a pass that
+// has begun continues.
 //
 // It fails with *InvalidError unless the topic has TopicConfig.Compact.
 func (n *Node) CompactTopic(ctx context.Context, name string) error {

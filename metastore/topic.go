@@ -120,9 +120,10 @@ type TopicConfig struct {
 	// compaction nor supersedes another: up to 100 years, rounded up to milliseconds. It
 	// requires Compact and cluster version 5. Default 0.
 	MinCompactionLag time.Duration
-	// MaxCompactionLag is how long new records wait at most for a compaction pass to be due:
-	// MinCompactionLag to 100 years, rounded up to milliseconds. It requires Compact and
-	// cluster version 5. If it is zero or longer than TombstoneAge, that applies.
+	// MaxCompactionLag is how long new records wait at most for a compaction pass to be due,
+	// unless the log has more MiB than that has seconds: MinCompactionLag to 100 years, rounded
+	// up to milliseconds. It requires Compact and cluster version 5. If it is zero or longer
+	// than TombstoneAge, that applies.
 	MaxCompactionLag time.Duration
 	// Properties is up to 4 KiB of text that is stored with the topic. Package topic/kafka keeps
 	// Kafka's topic configurations in it, as lines of name=value. It requires cluster version 5.

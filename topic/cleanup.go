@@ -31,7 +31,8 @@ var ErrRecordsHeld = raftlog.Retry(errors.New("topic: the records are still need
 // on a quorum. It is idempotent.
 //
 // It fails with *OutOfRangeError if before is beyond the end, with ErrRecordsHeld,
-// and with *metastore.InvalidError if before is negative or the topic is compacted.
+// and with *metastore.InvalidError if before is negative or the topic is compacted and has no
+// retention.
 func (m *Manager) DeleteRecords(ctx context.Context, p TopicPartition, before storage.Offset) error {
 	return m.perform(ctx, func(ctx context.Context) error { return m.deleteRecords(ctx, p, before) }, "delete the records of %v before offset %d", p, before)
 }
@@ -43,8 +44,8 @@ func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before st
 		return err
 	case before < 0:
 		return &metastore.InvalidError{Field: "before", Value: fmt.Sprint(before), Allowed: "0 to the end of the partition"}
-	case t.Config.Compact:
-		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "true", Allowed: "false; write tombstones to a compacted topic"}
+	case t.Config.Compact && t.Config.Retention.IsZero():
+		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "true", Allowed: "false; write tombstones to a compacted topic without retention"}
 	}
 	a := address{Incarnation: t.Incarnation, Partition: p.Partition}
 	possible, err := m.requestCleanup(ctx, a, cleanupDelete, before)
@@ -62,8 +63,8 @@ func (m *Manager) deleteRecords(ctx context.Context, p TopicPartition, before st
 }
 
 // CompactTopic compacts a topic now. It returns when no key has more than one
-// record among those acknowledged before the call. If ctx ends first, a pass that
-// has begun continues.
+// record among those acknowledged before the call and older than MinCompactionLag.
+// If ctx ends first, a pass that has begun continues.
 //
 // It waits a few seconds for child topics, and fails with ErrRecordsHeld if a child or a
 // backup still needs some of the records. It fails with *metastore.InvalidError if the
@@ -77,15 +78,15 @@ func (m *Manager) compactTopic(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if !t.Config.Compact {
-		return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "false", Allowed: "true"}
-	}
 	var calls errgroup.Group // an error in one partition must not cancel the others
 	calls.SetLimit(32)
 	for _, p := range t.Partitions {
 		calls.Go(func() (err error) {
 			a := address{Incarnation: t.Incarnation, Partition: p.Index}
 			for target := storage.Offset(math.MaxInt64); target > 0; {
+				if now, err := m.cfg.Meta.TopicByIncarnation(t.Incarnation); err == nil && !isOver(now.State) && !now.Config.Compact {
+					return &metastore.InvalidError{Field: "TopicConfig.Compact", Value: "false", Allowed: "true"}
+				}
 				if target, err = m.requestCleanup(ctx, a, cleanupCompact, target); err != nil {
 					return err
 				}
@@ -154,7 +155,7 @@ func (m *Manager) requestCleanup(ctx context.Context, a address, op cleanupOp, a
 
 func (m *Manager) serveCleanup(ctx context.Context, r *replica, request []byte) ([]byte, error) {
 	op, serve := cleanupDelete, m.serveDelete
-	if r.compaction != nil {
+	if len(request) > 0 && cleanupOp(request[0]) == cleanupCompact {
 		op, serve = cleanupCompact, m.serveCompact
 	}
 	if len(request) != 9 || cleanupOp(request[0]) != op || wire.ReadOffset(request[1:]) < 0 {
@@ -201,15 +202,25 @@ func (m *Manager) serveDelete(ctx context.Context, r *replica, o offsets, before
 func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, target storage.Offset) (storage.Offset, error) {
 	ctx, cancel := clock.WithTimeout(ctx, m.cfg.Clock, min(m.cfg.CallTimeout/2, producer.FirstAttempt))
 	defer cancel()
-	first := target > o.End
-	for target = min(target, o.End); ; {
+	l, first := m.enableCompaction(r), target > o.End
+	policy, err := l.policy()
+	if err == nil && policy.Off && m.barrier(ctx) == nil { // the caller's metadata may be ahead
+		policy, err = l.policy()
+	}
+	if err != nil || policy.Off {
+		return target, request.ReadError(err)
+	}
+	if target, err = r.part.FirstYoung(policy.MinLag, min(target, o.End)); err != nil {
+		return 0, err
+	}
+	for {
 		changed := r.part.Changed()
 		var clean storage.Offset
 		var held ext.Hold
 		err := r.part.ViewState(func(s *partition.State) {
-			clean, held = s.Compaction().Current.Clean, s.Hold()
+			clean, held = max(s.Clean(), o.Start), s.Hold()
 			reach := min(target, held.Offset)
-			if wanted := &r.compaction.job.Wanted; wanted.Load() < int64(reach) && (reach == target || !first) {
+			if wanted := &l.job.Wanted; wanted.Load() < int64(reach) && (reach == target || !first) {
 				wanted.Store(int64(reach))
 				m.compactor.Wake.Broadcast()
 			}
@@ -226,7 +237,7 @@ func (m *Manager) serveCompact(ctx context.Context, r *replica, o offsets, targe
 			if held.Offset < target && !first {
 				return 0, m.heldRefusal(r, held)
 			}
-			return target, request.ReadError(r.compaction.failure())
+			return target, request.ReadError(l.failure())
 		}
 	}
 }

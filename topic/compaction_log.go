@@ -1,9 +1,9 @@
 package topic
 
 import (
+	"cmp"
 	"context"
 	"sync"
-	"time"
 
 	"github.com/stelelog/stele/internal/clock"
 	"github.com/stelelog/stele/storage"
@@ -19,19 +19,21 @@ type compactor struct {
 	started sync.Once
 }
 
-// compactedLog is a replica of a compacted topic. It implements compact.Log.
+// compactedLog is a replica of a topic that is or was compacted. It implements compact.Log.
 type compactedLog struct {
-	m            *Manager
-	r            *replica
-	job          compact.Job
-	tombstoneAge time.Duration
-	oldest       int64 // append time of the first record; 0 until the worker has read it
+	*partition.PassLog
+	m   *Manager
+	r   *replica
+	job compact.Job
 }
 
-// enableCompaction must be called before r's group is opened.
-func (m *Manager) enableCompaction(r *replica, tombstoneAge time.Duration) {
+// enableCompaction puts r in the worker's care, for as long as it is open.
+func (m *Manager) enableCompaction(r *replica) *compactedLog {
+	if l := r.compaction.Load(); l != nil {
+		return l
+	}
 	r.part.EnableCompaction()
-	r.compaction = &compactedLog{m: m, r: r, tombstoneAge: tombstoneAge}
+	r.compaction.CompareAndSwap(nil, &compactedLog{PassLog: r.part.PassLog(r.Leads), m: m, r: r})
 	w := &m.compactor
 	w.started.Do(func() {
 		w.Env, w.Partitions = m.env, m.compactedLeaders
@@ -39,11 +41,12 @@ func (m *Manager) enableCompaction(r *replica, tombstoneAge time.Duration) {
 		w.Sending = func() bool { return len(m.copySlots) > 0 }
 		extHost{m}.Go(w.Run)
 	})
+	return r.compaction.Load()
 }
 
 func (m *Manager) compactedLeaders() (all []compact.Partition) {
 	for _, r := range m.allReplicas() {
-		if l := r.compaction; l != nil && !r.shut.Load() {
+		if l := r.compaction.Load(); l != nil && !r.shut.Load() {
 			// A partition being restored may end with offsets without records, which compaction
 			// cannot handle.
 			if _, err := r.activeTerm(); err == nil && !m.isStaged(r) {
@@ -54,103 +57,46 @@ func (m *Manager) compactedLeaders() (all []compact.Partition) {
 	return all
 }
 
-func (l *compactedLog) Facts() (compact.Facts, error) {
-	p, log := l.r.part, l.r.Group.Log()
-	f := compact.Facts{Wanted: storage.Offset(l.job.Wanted.Load()), Now: l.m.stampClock.Now().UnixMilli(), TombstoneAge: l.tombstoneAge}
-	err := p.ViewState(func(s *partition.State) { f.State, f.End, f.Hold = *s.Compaction(), s.End(), s.HoldOffset() })
-	if err != nil {
-		return f, err
-	}
-	if f.Current.Begin == 0 {
-		if log.NextOffset() == 0 {
-			return compact.Facts{}, nil
-		}
-		if l.oldest == 0 {
-			if l.oldest, _, err = p.StampAt(0); err != nil {
-				return f, err
-			}
-		}
-		f.Oldest = l.oldest
-	}
-	segments, err := log.Segments()
-	for _, s := range segments {
-		if s.First >= f.Current.Begin {
-			f.LogBytes += s.Bytes
-		}
-	}
-	return f, err
+// policy returns the topic's settings, by the local metadata.
+func (l *compactedLog) policy() (compact.Policy, error) {
+	t, err := l.m.cfg.Meta.TopicByIncarnation(l.r.Incarnation)
+	c := &t.Config
+	return compact.Policy{Off: !c.Compact, TombstoneAge: c.TombstoneAge, MinLag: c.MinCompactionLag, MaxLag: c.MaxCompactionLag, RetainBytes: c.Retention.Bytes}, err
 }
 
-// walk calls visit for each batch that overlaps r, until it returns false or an error.
-func (l *compactedLog) walk(ctx context.Context, r compact.Range, visit func(batch.Batch, *batch.Records) (bool, error)) error {
-	records := l.m.builders.GetRecords()
-	defer l.m.builders.PutRecords(records)
-	for f := (partition.Fetched{Next: r.From, HighWatermark: l.r.Group.Log().NextOffset()}); f.Next < r.To; {
-		if ctx.Err() != nil || !l.r.Leads() {
-			return compact.ErrStale
-		}
-		if err := l.r.part.ReadGeneration(r.In, &f, readBytes); err != nil {
+func (l *compactedLog) Facts() (compact.Facts, error) {
+	policy, err := l.policy()
+	if err != nil || l.r.shut.Load() {
+		return compact.Facts{}, cmp.Or(err, compact.ErrStale)
+	}
+	return l.Gather(policy, storage.Offset(l.job.Wanted.Load()))
+}
+
+func (l *compactedLog) Expire(ctx context.Context, before storage.Offset) error {
+	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
+	defer cancel()
+	return l.m.commit(ctx, l.r, batch.NewExpire(l.r.Incarnation, before, false, l.m.stampClock.Now()))
+}
+
+// mayFinish makes sure that compaction was still on after the pass began, so that no record
+// written since it was turned off is removed.
+func (l *compactedLog) mayFinish(ctx context.Context) error {
+	if l.m.cfg.Meta.Require(ext.Version5) == nil {
+		if err := l.m.barrier(ctx); err != nil {
 			return err
 		}
-		for rest := f.Data; len(rest) > 0; {
-			var b batch.Batch
-			if b, rest = batch.Split(rest); b.BaseOffset() >= r.To {
-				return nil
-			}
-			records.Reset(b)
-			if more, err := visit(b, records); err != nil || !more {
-				return err
-			}
-		}
 	}
-	return nil
-}
-
-func (l *compactedLog) Scan(ctx context.Context, r compact.Range, visit func(compact.Record) bool) error {
-	return l.walk(ctx, r, func(_ batch.Batch, it *batch.Records) (bool, error) {
-		for it.NextIn(r) {
-			if !visit(it.Keyed()) {
-				return false, nil
-			}
-		}
-		return true, it.Err()
-	})
-}
-
-func (l *compactedLog) Filter(ctx context.Context, r compact.Range, o compact.Origin, keep func(compact.Record) bool, emit func([]byte, storage.Offset) error) error {
-	builder, origin := l.m.builders.Get(time.Time{}), o.Encode()
-	defer l.m.builders.Put(builder)
-	return l.walk(ctx, r, func(b batch.Batch, it *batch.Records) (bool, error) {
-		builder.Reset(time.Time{}) // a zero timestamp stays zero
-		var base storage.Offset
-		for it.NextIn(r) {
-			if !keep(it.Keyed()) {
-				continue
-			}
-			if builder.Count() == 0 {
-				base = it.Offset()
-			}
-			builder.SkipTo(uint32(it.Offset() - base))
-			builder.Append(it.Record())
-		}
-		if it.Err() != nil || builder.Count() == 0 {
-			return true, it.Err()
-		}
-		builder.SetStamp(b.Stamp())
-		out := batch.Of(builder.Build(batch.Info{Incarnation: b.Incarnation(), Codec: b.Codec()})).WithClause(batch.ClauseCompacted, origin)
-		out.SetBaseOffset(base)
-		if err := out.CheckHeader(); err != nil { // it is about to become the only copy
-			return false, err
-		}
-		return true, emit(out.Bytes(), out.End())
-	})
+	if policy, err := l.policy(); err != nil || policy.Off {
+		return cmp.Or(err, compact.ErrStale)
+	}
+	return l.m.saveBoundaries(ctx, l.r)
 }
 
 func (l *compactedLog) Propose(ctx context.Context, c compact.Command) error {
 	ctx, cancel := clock.WithTimeout(ctx, l.m.cfg.Clock, l.m.cfg.CallTimeout)
 	defer cancel()
 	if c.Op == compact.OpFinish {
-		if err := l.m.saveBoundaries(ctx, l.r); err != nil {
+		if err := l.mayFinish(ctx); err != nil {
 			return err
 		}
 	}

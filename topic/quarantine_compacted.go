@@ -17,11 +17,12 @@ import (
 // survivors reads the records that compaction kept from the trimmed part of a quarantined log.
 // They are in the Keep entries of a finished compaction pass, between newer records.
 type survivors struct {
-	from   storage.Offset // requested by the caller
-	pass   storage.Index  // index of the pass's Begin entry; 0 until located
-	cut    storage.Offset
-	keep   compact.Command // current Keep command, with the batches not read yet
-	damage error           // the last corruption that was skipped
+	from    storage.Offset // requested by the caller
+	pass    storage.Index  // index of the pass's Begin entry; 0 until located
+	cut     storage.Offset
+	keep    compact.Command // current Keep command, with the batches not read yet
+	leading bool            // a pass begins the log
+	damage  error           // the last corruption that was skipped
 }
 
 // detectCompaction prepares r to read compacted records if the log may have any. Each
@@ -32,11 +33,11 @@ func (r *QuarantineReader) detectCompaction(from storage.Offset) {
 		return
 	}
 	defer r.frames.Seek(NoOffset)
-	for more := true; more; more = r.frames.Skip() {
+	for more, leading := true, true; more; more, leading = r.frames.Skip(), false {
 		f, err := r.frames.Read()
 		begins := batch.CompactionOf(f.Payload).Op == compact.OpBegin
 		if begins || err != nil && err != io.EOF {
-			r.survivors = &survivors{from: max(from, 0), cut: start}
+			r.survivors = &survivors{from: max(from, 0), cut: start, leading: leading}
 		}
 		if begins {
 			r.next = r.survivors.from
@@ -79,7 +80,9 @@ func (r *QuarantineReader) locatePass(ctx context.Context) error {
 	for first := r.frames.Next(); s.pass == 0; {
 		switch c, err := r.nextCommand(ctx); {
 		case err == io.EOF:
-			s.pass = first
+			if s.pass = first; s.damage == nil && !s.leading { // retention trimmed the log, not a pass
+				r.next = s.cut
+			}
 		case err != nil:
 			return err
 		case c.Op == compact.OpFinish && c.Revision >= first:

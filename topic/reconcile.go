@@ -124,6 +124,9 @@ func (rc *reconciler) pass(ctx context.Context, all bool) (time.Duration, error)
 		r.Relocate(&a.Topic.Partitions[a.Partition.Index])
 		rc.m.mover.Check(&r.Replica)
 		r.follow(a.Topic.State)
+		if a.Topic.HasGaps() {
+			rc.m.enableCompaction(r)
+		}
 	}
 	for at := range rc.retries {
 		if s.unassigned(at.Incarnation) {
@@ -275,8 +278,8 @@ func (rc *reconciler) open(a metastore.NodeAssignment, dir string) error {
 		return err
 	}
 	r.part = part
-	if a.Topic.Config.Compact {
-		rc.m.enableCompaction(r, a.Topic.Config.TombstoneAge)
+	if a.Topic.HasGaps() {
+		rc.m.enableCompaction(r)
 	}
 	r.Place.Store(&a.Topic.Partitions[a.Partition.Index])
 	r.Lead.Store(&local.Leadership{})

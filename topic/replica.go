@@ -24,8 +24,8 @@ type replica struct {
 	local.Replica
 	m          *Manager
 	part       *partition.Partition
-	compaction *compactedLog // nil unless the topic is compacted
-	deliveries cut.Gate      // closed by a backup
+	compaction atomic.Pointer[compactedLog] // nil unless the topic is or was compacted
+	deliveries cut.Gate                     // closed by a backup
 
 	// shut is set while the topic is not active. The replica then serves no reads or writes,
 	// but otherwise runs normally.

@@ -37,6 +37,17 @@ func (m *Manager) SetRetention(ctx context.Context, name string, r metastore.Ret
 	return t, request.Explain(ctx, err, "set the retention of %q", name)
 }
 
+// UpdateTopic changes the configuration of the named topic; see [metastore.Store.UpdateTopic].
+func (m *Manager) UpdateTopic(ctx context.Context, name string, change func(*metastore.TopicConfig)) (t metastore.Topic, err error) {
+	err = m.perform(ctx, func(ctx context.Context) error {
+		if t, err = m.cleanupTarget(ctx, name); err == nil {
+			t, err = m.cfg.Meta.UpdateTopic(ctx, t.Incarnation, change)
+		}
+		return err
+	}, "update %q", name)
+	return t, err
+}
+
 // retention fills in the size and retention fields of s.
 func (r *replica) retention(s *PartitionStatus) {
 	segments, err := r.Group.Log().Segments()
@@ -49,7 +60,7 @@ func (r *replica) retention(s *PartitionStatus) {
 	if why := r.Retains.Load(); why != nil && r.Leads() {
 		s.RetentionWaits = *why
 	}
-	if err := r.compaction.failure(); err != nil {
+	if err := r.compaction.Load().failure(); err != nil {
 		s.RetentionWaits = "compaction: " + err.Error()
 	}
 }
@@ -87,6 +98,13 @@ func (p retained) Start() storage.Offset                        { return p.r.par
 func (p retained) StampBefore(end storage.Offset) (int64, bool) { return p.r.part.StampBefore(end) }
 
 func (p retained) Inspect() bool { return p.r.part.Inspect() }
+
+func (p retained) Compaction() (enabled, survivors bool) {
+	if survivors = p.r.part.HasSurvivors(); survivors { // a forced recovery may have lost the setting
+		p.m.enableCompaction(p.r)
+	}
+	return p.r.part.Compacted(), survivors
+}
 
 func (p retained) Queues() (storage.Offset, bool, error) { return p.r.part.QueueHold() }
 

@@ -113,6 +113,14 @@ func (m *Manager) serveLoad(ctx context.Context, r *replica, request []byte) err
 		return err
 	}
 	c := stage.Chunk{From: wire.ReadOffset(request), To: wire.ReadOffset(request[8:]), Batches: request[16:], MessageIDs: m.cfg.Meta.Require(ext.Version5) == nil}
+	if !r.part.Compacted() && partition.NeedsHoles(c) { // a later archive may just have turned compaction on
+		if err := m.barrier(ctx); err != nil {
+			return err
+		}
+		if t, _ := m.cfg.Meta.TopicByIncarnation(r.Incarnation); t.HasGaps() {
+			m.enableCompaction(r)
+		}
+	}
 	records := m.builders.GetRecords()
 	entries, err := partition.LoadEntries(c, r.Incarnation, r.part.Compacted(), m.stampClock.Now().UnixMilli(), records)
 	m.builders.PutRecords(records)

@@ -336,7 +336,7 @@ func (c *chain) readBatches(d *codec.Decoder) func() error {
 		if base < x.end || base > stage.MaxOffset-storage.Offset(b.Count()) {
 			d.Failf("a batch at offset %d follows offset %d", base, x.end)
 		}
-		if base > x.end && !c.header.topics[t].config.Compact {
+		if base > x.end && !c.header.topics[t].hasGaps() {
 			x.minStart = base
 		}
 		x.end = base + storage.Offset(b.Count())
@@ -359,7 +359,7 @@ func (c *chain) readEnd(d *codec.Decoder) {
 			if c.skim {
 				x.end = s.end.Offset
 			}
-			if s.start < x.minStart || s.end.Offset != max(x.end, s.start) || s.start > 0 && c.header.topics[i].config.Compact {
+			if s.start < x.minStart || s.end.Offset != max(x.end, s.start) {
 				d.Failf("%s/%d should hold offsets [%d, %d), and its batches end at %d", e.name, p, s.start, s.end.Offset, x.end)
 			}
 		}

@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/batch"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/tap"
@@ -124,6 +124,9 @@ func (p *partitionCopy) write(got tap.Read) error {
 	if got.Clean > p.target && p.w.holds != nil {
 		return fmt.Errorf("%w: the hold on %v expired, and it was compacted beyond offset %d", ErrGap, p, p.target)
 	}
+	if got.Clean > p.end.Offset && !p.w.topics[p.topic].HasGaps() {
+		return raftlog.Retry(fmt.Errorf("backup: compaction of %v was turned on as the backup began", p))
+	}
 	p.target = max(p.target, got.Clean)
 	batches, end, err := clip(got.Batches, p.end.Offset, p.target)
 	if err != nil {
@@ -156,20 +159,31 @@ func clip(data []byte, from, target storage.Offset) (batches []byte, end storage
 	return append(tail, batches[len(first.Bytes()):]...), end, err
 }
 
-// batchFrom returns a copy of b, which has no holes, without the records below from.
+// batchFrom returns a copy of b without the records below from.
 func batchFrom(b topic.Batch, from storage.Offset) ([]byte, error) {
-	var in topic.BatchRecords
-	var out topic.BatchBuilder
+	var in batch.Records
+	var out batch.Builder
+	source, base := batch.Of(b.Bytes()), from
 	out.Reset(time.UnixMilli(b.Stamp()))
-	for in.Reset(b); in.Next(); {
-		if in.Offset() >= from {
-			out.Append(in.Record())
+	for in.Reset(source); in.Next(); {
+		if in.Offset() < from {
+			continue
 		}
+		if source.IsCompacted() {
+			if out.Count() == 0 {
+				base = in.Offset()
+			}
+			out.SkipTo(uint32(in.Offset() - base))
+		}
+		out.Append(in.Record())
 	}
-	if in.Err() != nil || b.BaseOffset()+storage.Offset(b.Count()) != from+storage.Offset(out.Count()) {
+	if in.Err() != nil || source.End() != base+storage.Offset(out.Count()) {
 		return nil, fmt.Errorf("%w at offset %d", topic.ErrCorruptBatch, b.BaseOffset())
 	}
-	data := out.Build(topic.BatchInfo{Incarnation: b.Incarnation(), Codec: b.Codec()})
-	binary.LittleEndian.PutUint64(data, uint64(from)) // the base offset, which is outside the checksum
-	return data, nil
+	rest := batch.Of(out.Build(batch.Info{Incarnation: b.Incarnation(), Codec: b.Codec()}))
+	if source.IsCompacted() {
+		rest = rest.WithClause(batch.ClauseCompacted, source.Clause(batch.ClauseCompacted))
+	}
+	rest.SetBaseOffset(base)
+	return rest.Bytes(), nil
 }

@@ -36,7 +36,9 @@ import (
 //	    topic  name | incarnation (16) | replicas (0: default) | max batch bytes |
 //	           max record bytes | retention age | retention bytes | compact (1) |
 //	           tombstone age | list of each partition's end in the parent, or 0
-//	  setting  topic | key | value, not 0; key 16 is the deduplication window
+//	  setting  topic | key | value, not 0 or empty. The keys are 9 min compaction lag,
+//	           10 max compaction lag, 11 properties (a string), 12 was compacted (1),
+//	           16 deduplication window
 //	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record)
 //	3 batches  topic | partition | batches, as readers get them; see topic/internal/batch
 //	4 end      id (16) | list of topics
@@ -50,7 +52,7 @@ import (
 // Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5,
 // 6 and 9 are sorted by their leading fields. Only the state of a chain's last archive is
 // restored. The offsets of a partition's batches rise. Offsets are missing only in a
-// compacted topic or below the partition's start.
+// topic that is or was compacted, or below the partition's start.
 //
 // A Cursor is unpadded URL-safe base64 of: version (1) | end body | crc32c of both (4).
 const (
@@ -95,7 +97,12 @@ type topicHeader struct {
 	incarnation storage.Incarnation
 	config      metastore.TopicConfig
 	from        []storage.Offset // by partition
+
+	wasCompacted bool // and is not any more
 }
+
+// hasGaps reports whether offsets may be missing between the topic's records.
+func (h *topicHeader) hasGaps() bool { return h.config.Compact || h.wasCompacted }
 
 // groupOffsets are the offsets of one group in one topic.
 type groupOffsets struct {
@@ -187,9 +194,7 @@ func (h *header) encode() []byte {
 		b = appendNumbers(appendNumbers(b, c.TombstoneAge.Milliseconds(), int64(len(t.from))), t.from...)
 	}
 	for i, t := range h.topics {
-		if w := t.config.DeduplicationWindow; w != 0 {
-			b = appendNumbers(b, int64(i), settingDeduplication, w.Milliseconds())
-		}
+		b = t.appendSettings(b, i)
 	}
 	return b
 }
@@ -221,7 +226,32 @@ func readHeader(d *codec.Decoder) (h header) {
 }
 
 // The keys of the settings in a header.
-const settingDeduplication = 16
+const (
+	settingMinLag        = 9
+	settingMaxLag        = 10
+	settingProperties    = 11
+	settingWasCompacted  = 12
+	settingDeduplication = 16
+)
+
+// appendSettings appends the settings that version 1 lacks, of the topic with index i.
+func (h *topicHeader) appendSettings(b []byte, i int) []byte {
+	age := func(key int, d time.Duration) {
+		if d != 0 {
+			b = appendNumbers(appendNumbers(b, i, key), d.Milliseconds())
+		}
+	}
+	age(settingMinLag, h.config.MinCompactionLag)
+	age(settingMaxLag, h.config.MaxCompactionLag)
+	if h.config.Properties != "" {
+		b = codec.AppendBytes(appendNumbers(b, i, settingProperties), h.config.Properties)
+	}
+	if h.wasCompacted {
+		b = codec.AppendBool(appendNumbers(b, i, settingWasCompacted), true)
+	}
+	age(settingDeduplication, h.config.DeduplicationWindow)
+	return b
+}
 
 // readSettings reads the topic settings that version 1 lacks.
 func (h *header) readSettings(d *codec.Decoder) {
@@ -234,7 +264,18 @@ func (h *header) readSettings(d *codec.Decoder) {
 		last[0], last[1] = i, key
 		c := &h.topics[i].config
 		before := *c
-		if key == settingDeduplication {
+		switch key {
+		case settingMinLag:
+			c.MinCompactionLag = readAge(d)
+		case settingMaxLag:
+			c.MaxCompactionLag = readAge(d)
+		case settingProperties:
+			c.Properties = d.String(maxBody)
+		case settingWasCompacted:
+			if h.topics[i].wasCompacted = d.Bool(); h.topics[i].wasCompacted {
+				continue
+			}
+		case settingDeduplication:
 			c.DeduplicationWindow = readAge(d)
 		}
 		if *c == before {

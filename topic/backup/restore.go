@@ -134,7 +134,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	}
 	// Retention is set last, when the holds of queues and children are in place.
 	for _, step := range []func(context.Context) error{
-		r.finishPartitions, r.restoreUndelivered, r.restoreQueues, r.restoreRedrives, r.restoreAttachments, r.restoreGroups,
+		r.finishPartitions, r.restoreSettings, r.restoreUndelivered, r.restoreQueues, r.restoreRedrives, r.restoreAttachments, r.restoreGroups,
 	} {
 		if err := step(ctx); err != nil {
 			return err
@@ -219,21 +219,33 @@ func (r *restore) discard(t *stagedTopic) error {
 // stage creates a topic or adds partitions to it.
 func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	t := r.staged[h.name]
-	switch {
-	case t == nil:
-		config := h.config
-		config.DeduplicationWindow = 0 // see below
-		config.Replicas, config.Retention = cmp.Or(r.cfg.Replicas, config.Replicas), metastore.Retention{}
+	if t == nil {
+		c := h.config // the rest follows in restoreSettings and configure
+		config := metastore.TopicConfig{
+			Partitions: c.Partitions, Replicas: cmp.Or(r.cfg.Replicas, c.Replicas), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes,
+			Compact: h.hasGaps(), TombstoneAge: c.TombstoneAge,
+		}
 		created, err := r.loader.Create(ctx, r.nameOf(h.name), config)
 		if err != nil {
 			return err
 		}
 		t = &stagedTopic{Topic: created, replicas: config.Replicas}
 		r.staged[h.name] = t
-	case t.Config.Compact != h.config.Compact:
-		return fmt.Errorf("%w: the archives disagree on compaction", ErrChain)
-	case len(t.tails) < len(h.from):
-		grown, err := r.Meta.AddPartitions(ctx, t.Incarnation, h.config.Partitions)
+	}
+	// A topic must be compacted to take batches with gaps. No pass runs while it is staged.
+	if h.hasGaps() && !t.Config.Compact {
+		changed, err := r.Meta.UpdateTopic(ctx, t.Incarnation, func(c *metastore.TopicConfig) { c.Compact = true })
+		if err != nil {
+			return err
+		}
+		t.Topic = changed
+	}
+	if len(t.Partitions) < len(h.from) {
+		grow := r.Meta.AddPartitions
+		if t.Config.Compact {
+			grow = r.Meta.GrowTopic
+		}
+		grown, err := grow(ctx, t.Incarnation, h.config.Partitions)
 		if err != nil {
 			return err
 		}
@@ -328,7 +340,26 @@ func (r *restore) finishPartition(ctx context.Context, t *stagedTopic, p uint32,
 	return err
 }
 
-// configure applies the settings that can change between archives.
+// restoreSettings gives the topics the last archive's settings, except those of configure.
+func (r *restore) restoreSettings(ctx context.Context) error {
+	var steps []task
+	for _, h := range r.chain.header.topics {
+		t, want := r.staged[h.name], h.config
+		if t == nil {
+			continue
+		}
+		if want.Replicas, want.Retention = t.Config.Replicas, t.Config.Retention; want == t.Config {
+			continue
+		}
+		steps = append(steps, func(ctx context.Context) (err error) {
+			t.Topic, err = r.Meta.UpdateTopic(ctx, t.Incarnation, func(c *metastore.TopicConfig) { want.Replicas = c.Replicas; *c = want })
+			return wrap(err, "configure %q", r.nameOf(h.name))
+		})
+	}
+	return r.runAll(ctx, steps)
+}
+
+// configure sets a topic's replicas and retention.
 func (r *restore) configure(ctx context.Context, t *stagedTopic, config metastore.TopicConfig) (err error) {
 	if replicas := cmp.Or(r.cfg.Replicas, config.Replicas); replicas != t.replicas {
 		_, err = r.Meta.SetReplicas(ctx, t.Incarnation, replicas)

@@ -125,7 +125,7 @@ func (b *writer) plan(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		h := topicHeader{name: t.Name, incarnation: t.Incarnation, config: portable(t)}
+		h := topicHeader{name: t.Name, incarnation: t.Incarnation, config: portable(t), wasCompacted: t.HasGaps() && !t.Config.Compact}
 		for p := range spans {
 			h.from = append(h.from, spans[p].end.Offset)
 			b.copies = append(b.copies, &partitionCopy{

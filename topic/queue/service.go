@@ -94,8 +94,8 @@ func (s *Service) Create(ctx context.Context, topicName, name string, cfg Config
 	default:
 		return s.handle(t, found), nil
 	}
-	if t.Config.Compact {
-		return nil, invalid("topic", topicName, "a topic that is not compacted")
+	if t.HasGaps() && !found.Restored { // a queue's hold keeps gaps out of its unfinished records
+		return nil, invalid("topic", topicName, "a topic that has never been compacted")
 	}
 	if err := s.admit(ctx, settings); err != nil {
 		return nil, err
@@ -267,9 +267,6 @@ func (s *Service) awaitSynced(ctx context.Context, home ext.Partition) error {
 
 // cover waits until all partitions of t hold their records for its queues.
 func (s *Service) cover(ctx context.Context, t metastore.Topic) error {
-	if t.Config.Compact {
-		return nil
-	}
 	_, err := s.call(ctx, home(t), lease.Op{Kind: kindCover})
 	if errors.Is(err, topic.ErrLost) {
 		return nil // the catalog is lost too

@@ -179,6 +179,9 @@ func blockingCallsOf(t *testing.T, n *stele.Node) (idle, others blockingCalls) {
 		"Node.SetDeduplicationWindow": func(ctx context.Context) error {
 			return errOf(n.SetDeduplicationWindow(ctx, "orders", time.Minute))
 		},
+		"Node.UpdateTopic": func(ctx context.Context) error {
+			return errOf(n.UpdateTopic(ctx, "orders", func(c *stele.TopicConfig) { c.MaxRecordBytes = 1 << 20 }))
+		},
 		"Node.SetRetention": func(ctx context.Context) error {
 			return errOf(n.SetRetention(ctx, "orders", stele.Retention{Age: time.Hour}))
 		},

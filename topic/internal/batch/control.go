@@ -176,7 +176,7 @@ func IsEssential(entry []byte) bool {
 		if (Batch{entry}).Feature() == ext.Transactions {
 			return !txnstate.IsCommit(entry[offFeature+1:])
 		}
-		return Batch{entry}.Feature() != ext.Compaction || CompactionOf(entry).Op == compact.OpFinish
+		return Batch{entry}.Feature() != ext.Compaction || CompactionOf(entry).Op >= compact.OpFinish
 	}
 	return kind == record.KindSeal || kind == record.KindRetire || kind == record.KindLogStart || kind == record.KindExpire || kind == record.KindRewind
 }

@@ -17,6 +17,7 @@ import (
 //	1 begin    horizon
 //	2 keep     from | to | clean | tombstones | batches
 //	3 finish   cut | term
+//	4 drop       nothing; needs cluster version 5
 //
 // The state is:
 //
@@ -37,6 +38,7 @@ const (
 	OpBegin  Op = 1
 	OpKeep   Op = 2
 	OpFinish Op = 3
+	OpDrop   Op = 4
 )
 
 // A Command is a step of a pass.
@@ -75,6 +77,8 @@ func (c Command) Encode() []byte {
 		return appendOffsets(buf, c.Horizon)
 	case OpKeep:
 		return append(appendOffsets(buf, c.From, c.To, c.Clean, c.Tombstones), c.Batches...)
+	case OpDrop:
+		return buf
 	}
 	return binary.AppendUvarint(appendOffsets(buf, c.To), uint64(c.Term))
 }
@@ -93,6 +97,7 @@ func DecodeCommand(data []byte) (Command, error) {
 	case OpFinish:
 		readOffsets(&d, &c.To)
 		c.Term = storage.Term(d.Uvarint())
+	case OpDrop:
 	default:
 		d.Failf("op %d", c.Op)
 	}

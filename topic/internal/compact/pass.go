@@ -30,6 +30,8 @@ type Log interface {
 	Filter(ctx context.Context, r Range, o Origin, keep func(Record) bool, emit func(batch []byte, end storage.Offset) error) error
 	// Propose commits a command. It does not retain c.Batches.
 	Propose(ctx context.Context, c Command) error
+	// Expire commits the expiry of the records below an offset.
+	Expire(ctx context.Context, before storage.Offset) error
 }
 
 // Limits bound the memory of a pass.
@@ -57,26 +59,34 @@ func digestOf(key []byte) digest {
 func (l Limits) advance(ctx context.Context, log Log, f *Facts) (bool, error) {
 	p := &f.Pending
 	begin := Command{Op: OpBegin, Revision: f.Revision, Horizon: f.horizon()}
-	switch {
+	switch expiry := f.expiry(); {
+	case f.obsolete():
+		return true, log.Propose(ctx, Command{Op: OpDrop, Revision: f.Revision})
+	case expiry > 0:
+		return true, log.Expire(ctx, expiry)
+	case f.Off:
+		return false, nil
 	case p.Begin == 0 && f.due():
 		return true, log.Propose(ctx, begin)
-	case p.Covered() == p.Cut, f.Hold < p.Clean:
+	case p.Covered() == p.Cut, f.Hold < p.Clean, f.Unrecorded:
 		return false, nil
 	case len(p.Extents) >= maxExtents:
 		return false, errIndexFull
 	}
-	resumed, dirty := p.Covered() > 0, Range{&f.Current, f.Current.Clean, min(p.Cut, f.Hold)}
+	resumed, dirty := p.Covered() > 0, Range{&f.Current, max(f.Current.Clean, f.Start), min(p.Cut, f.limit())}
 	if resumed {
 		dirty.To = p.Clean
 	}
-	superseded, clean, err := l.findSuperseded(ctx, log, dirty, p.Covered())
+	dirty.From = min(dirty.From, dirty.To)
+	from := max(p.Covered(), f.Start)
+	superseded, clean, err := l.findSuperseded(ctx, log, dirty, from)
 	switch {
 	case err != nil:
 		return false, err
 	case resumed && clean != p.Clean: // the previous leader had more memory, so start the pass again
 		return true, log.Propose(ctx, begin)
 	}
-	return true, l.copySurvivors(ctx, log, &f.State, superseded, clean)
+	return true, l.copySurvivors(ctx, log, &f.State, from, superseded, clean)
 }
 
 // findSuperseded examines as much of dirty as the limits allow, and returns the end of
@@ -117,8 +127,9 @@ func (l Limits) latestOffsets(ctx context.Context, log Log, r Range) (map[digest
 	return latest, end, err
 }
 
-// copySurvivors proposes the Keep commands that the pending pass still lacks.
-func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, superseded func(Record) bool, clean storage.Offset) error {
+// copySurvivors proposes the Keep commands that the pending pass still lacks. It leaves out
+// the records below from, which have been copied or have expired.
+func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, from storage.Offset, superseded func(Record) bool, clean storage.Offset) error {
 	p := &s.Pending
 	c := Command{Op: OpKeep, Revision: p.Begin, From: p.Covered(), Clean: clean}
 	keep := func(r Record) bool {
@@ -142,7 +153,7 @@ func (l Limits) copySurvivors(ctx context.Context, log Log, s *State, superseded
 		c.To, c.Batches = end, append(c.Batches, batch...)
 		return nil
 	}
-	if err := log.Filter(ctx, Range{&s.Current, c.From, p.Cut}, Origin{clean, p.Horizon}, keep, emit); err != nil {
+	if err := log.Filter(ctx, Range{&s.Current, from, p.Cut}, Origin{clean, p.Horizon}, keep, emit); err != nil {
 		return err
 	}
 	return log.Propose(ctx, c)

@@ -35,7 +35,7 @@ type model struct {
 func (m *model) end() storage.Offset { return storage.Offset(len(m.written)) }
 
 func (m *model) Facts() (Facts, error) {
-	return Facts{State: m.state, End: m.end(), Hold: ext.NoHold, Wanted: m.end(), Now: m.now, TombstoneAge: modelAge * time.Millisecond}, nil
+	return Facts{State: m.state, End: m.end(), Hold: ext.NoHold, Wanted: m.end(), Now: m.now, Policy: Policy{TombstoneAge: modelAge * time.Millisecond}}, nil
 }
 
 func (m *model) records(r Range) (out []Record) {
@@ -206,7 +206,7 @@ func TestDue(t *testing.T) {
 		"old, clean":     {func(f *Facts) { f.Now, f.End = 2*day, 100 }, false},
 		"old tombstones": {func(f *Facts) { f.Now, f.End, f.Cohorts = 2*day, 100, []Cohort{{End: 50}} }, true},
 	} {
-		f := Facts{End: 200, Hold: ext.NoHold, LogBytes: 19 << 20, TombstoneAge: 24 * time.Hour}
+		f := Facts{End: 200, Hold: ext.NoHold, LogBytes: 19 << 20, Policy: Policy{TombstoneAge: 24 * time.Hour}}
 		f.Current.Clean, f.Current.CleanBytes = 100, 10<<20
 		c.change(&f)
 		require.Equal(t, c.due, f.due(), name)
@@ -224,3 +224,5 @@ func TestCohortsStayEvenlySpaced(t *testing.T) {
 		require.Less(t, c.Stamp-cohorts[i].Stamp, int64(passes/25))
 	}
 }
+
+func (m *model) Expire(context.Context, storage.Offset) error { return errors.ErrUnsupported }

@@ -1,6 +1,7 @@
 package compact
 
 import (
+	"sort"
 	"time"
 
 	"github.com/stelelog/stele/storage"
@@ -13,15 +14,78 @@ const (
 	idleBytesPerMs = 1 << 10
 )
 
-// Facts holds the inputs of the decision to start a compaction pass.
+// Facts holds the inputs of the decisions about a partition.
 type Facts struct {
 	State
-	End          storage.Offset // of the partition
-	Hold         storage.Offset // first offset that must not be removed
-	Wanted       storage.Offset // offset up to which a caller has requested compaction
-	LogBytes     int64          // size of the log from entry Current.Begin on
-	Now, Oldest  int64          // Unix ms; Oldest is the first record's append time if no pass has finished
-	TombstoneAge time.Duration
+	Policy
+	Active      bool                  // the partition has a State, which keeps its log from being trimmed
+	Start, End  storage.Offset        // of the partition
+	Unrecorded  bool                  // only the log knows Start; a pass would move the log's start
+	Hold        storage.Offset        // first offset that must not be removed
+	Young       storage.Offset        // number of offsets before End that are within MinLag
+	Wanted      storage.Offset        // offset up to which a caller has requested compaction
+	Segments    []storage.SegmentInfo // from Current.Begin on; see overBytes
+	LogBytes    int64                 // size of the log from entry Current.Begin on
+	Now, Oldest int64                 // Unix ms; Oldest is the first record's append time if no pass has finished
+}
+
+// A Policy holds the settings of a topic that govern compaction.
+type Policy struct {
+	Off                          bool // the topic is not compacted any more
+	TombstoneAge, MinLag, MaxLag time.Duration
+	RetainBytes                  int64 // 0 if there is no limit
+}
+
+// limit returns the offset up to which a pass may clean.
+func (f *Facts) limit() storage.Offset { return min(max(f.End-f.Young, f.Current.Clean), f.Hold) }
+
+// obsolete reports whether the state can be dropped, because no record that is served
+// depends on it. The log is then trimmed like any other, which copies nothing.
+func (f *Facts) obsolete() bool {
+	return f.Active && f.Start >= f.Current.Cut && (f.Off || f.Start > 0 && f.Start >= f.Pending.Cut)
+}
+
+// expiry returns the offset below which records must be expired now, or 0.
+func (f *Facts) expiry() storage.Offset {
+	if !f.Active {
+		return 0
+	}
+	if to := min(f.overBytes(), f.Hold); to > f.Start {
+		return to
+	}
+	if f.Unrecorded && f.Hold >= f.Start {
+		return f.Start
+	}
+	return 0
+}
+
+// overBytes returns the offset below which records lie in segments that RetainBytes does
+// not cover. Survivors precede the other records, in whichever segment they are. The sizes
+// of the segments must not include the copies of unfinished passes.
+func (f *Facts) overBytes() storage.Offset {
+	n := len(f.Segments)
+	for kept := int64(0); n > 0 && kept < f.RetainBytes; kept += f.Segments[n].Bytes {
+		n--
+	}
+	if n == 0 || f.RetainBytes == 0 {
+		return 0
+	}
+	kept, extents := f.Segments[n], f.Current.Extents
+	switch i := sort.Search(len(extents), func(i int) bool { return extents[i].Entry >= kept.First }); i {
+	case len(extents):
+		return kept.Offset
+	case 0:
+		return 0
+	default:
+		return extents[i-1].End
+	}
+}
+
+// expiredBytes estimates the size of the survivors that have expired.
+func (f *Facts) expiredBytes() int64 {
+	extents := f.Current.Extents
+	n := sort.Search(len(extents), func(i int) bool { return extents[i].End > f.Start })
+	return f.Current.CleanBytes / int64(max(len(extents), 1)) * int64(n)
 }
 
 // horizon returns the offset below which a pass begun now removes tombstones.
@@ -37,21 +101,28 @@ func (f *Facts) horizon() storage.Offset {
 
 // due reports whether a pass should begin: on request, when it could remove as
 // many bytes as it must copy, or when it has any work and the last one is
-// TombstoneAge old.
+// TombstoneAge old, or less for the sake of MaxLag.
 func (f *Facts) due() bool {
-	clean, limit := f.Current.Clean, min(f.End, f.Hold)
-	if limit == 0 || limit < clean {
+	clean, limit := max(f.Current.Clean, f.Start), f.limit()
+	if limit == 0 || limit < f.Current.Clean || f.Hold < f.Start || f.Start >= f.End {
 		return false
 	}
 	dirty := f.LogBytes - f.Current.CleanBytes
-	if limit < f.End {
+	if limit <= clean && limit < f.End {
+		dirty = 0
+	} else if limit < f.End {
 		dirty = int64(float64(dirty) * float64(limit-clean) / float64(f.End-clean))
 	}
+	dirty += f.expiredBytes()
 	if min(f.Wanted, limit) > clean || dirty >= max(f.LogBytes-dirty, minDirtyBytes) {
 		return true
 	}
-	// An append time in the future is from a wrong clock and must not delay compaction.
+	// A stamp in the future is from a wrong clock and must not hold passes up.
 	age := f.Now - max(f.Finished, f.Oldest)
-	rested := max(age, -age) > max(f.TombstoneAge.Milliseconds(), f.LogBytes/idleBytesPerMs)
+	wait := f.TombstoneAge
+	if f.MaxLag > 0 {
+		wait = min(wait, f.MaxLag-f.MinLag)
+	}
+	rested := max(age, -age) > max(wait.Milliseconds(), f.LogBytes/idleBytesPerMs)
 	return rested && (limit > clean || f.horizon() > f.Current.Horizon)
 }

@@ -3,6 +3,7 @@ package compact
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -101,3 +102,5 @@ func TestPassesBeyondTheBoundsOfASieve(t *testing.T) {
 	require.Len(t, m.records, 300)
 	require.EqualValues(t, 10, binary.BigEndian.Uint32(m.records[0].Key))
 }
+
+func (m *meter) Expire(context.Context, storage.Offset) error { return errors.ErrUnsupported }

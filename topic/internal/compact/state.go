@@ -17,6 +17,10 @@
 // exceeds the previous clean point, so a tombstone outlives the records it deletes.
 // The last record below the cut always survives, so a read below the end of a
 // partition always finds a record.
+//
+// Retention only raises the partition's start, and the next pass leaves out what lies
+// below. Once the start has passed all survivors, Drop removes the state, and the log can
+// be trimmed again. That is also how a topic ends being compacted.
 package compact
 
 import (
@@ -96,6 +100,8 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case c.Op == OpDrop: // the partition decides, and removes the state
+		return nil, ErrStale
 	case c.Revision != s.Revision, c.Op != OpBegin && s.Pending.Begin == 0:
 		return nil, ErrStale
 	case c.Op == OpBegin:

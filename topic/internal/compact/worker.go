@@ -81,7 +81,7 @@ func (w *Worker) compact(p Partition) (again time.Duration, err error) {
 		}
 	}
 	pass := &f.Pending
-	if pass.Begin == 0 || f.Hold < pass.Clean {
+	if pass.Begin == 0 || f.Hold < pass.Clean || f.Off || f.Unrecorded {
 		return checkEvery, nil
 	}
 	now := clock.System().Now()

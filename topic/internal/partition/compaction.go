@@ -18,7 +18,11 @@ func (s *State) Compaction() *compact.State {
 // applyCompaction is applyCommand plus the effects of a compaction pass on the log. Even a
 // refused Begin starts a segment, so that verdicts do not depend on the compaction state.
 func (s *State) applyCompaction(b batch.Batch) Decision {
-	op := batch.CompactionOf(b.Bytes()).Op
+	c := batch.CompactionOf(b.Bytes())
+	op := c.Op
+	if op == compact.OpDrop {
+		return s.dropCompaction(c.Revision)
+	}
 	if op == compact.OpFinish && s.HoldOffset() < s.Compaction().Pending.Clean {
 		return Decision{Verdict: storage.VerdictControl, Base: s.next, Err: compact.ErrStale}
 	}
@@ -31,6 +35,26 @@ func (s *State) applyCompaction(b batch.Batch) Decision {
 		s.noteGeneration()
 	}
 	return d
+}
+
+// dropCompaction removes the compaction state, unless a record that is served depends on it.
+// It starts a segment in any case, so that those of the last pass can be removed.
+func (s *State) dropCompaction(revision storage.Index) Decision {
+	d := Decision{Verdict: storage.VerdictBoundary, Base: s.next, Err: compact.ErrStale}
+	if state := s.Compaction(); state.Revision == revision && s.timeline.start >= state.Current.Cut {
+		s.machines[ext.Compaction], s.timeline.compacted = nil, nil
+		d.Err, d.snapshot = nil, true
+	}
+	return d
+}
+
+// Clean returns the offset below which no key has more than one record.
+func (s *State) Clean() storage.Offset { return max(s.Compaction().Current.Clean, s.timeline.start) }
+
+// HasSurvivors reports whether records are known to be in the output of a pass, without I/O.
+func (p *Partition) HasSurvivors() bool {
+	t := p.published.Load()
+	return t != nil && t.compacted != nil
 }
 
 // noteGeneration stores the output of the last compaction pass in the timeline, where readers
@@ -104,14 +128,15 @@ func (p *Partition) batchFrom(at storage.Offset) (batch.Batch, error) {
 	return b, nil
 }
 
-// searchCompacted is a runSearch over a range with holes.
-func (p *Partition) searchCompacted(stamp int64, start, end storage.Offset) (storage.Offset, error) {
-	found := end
+// searchCompacted is a runSearch over a range with holes. older follows the last record that
+// is before stamp; with an error it is a lower bound.
+func (p *Partition) searchCompacted(stamp int64, start, end storage.Offset) (older, found storage.Offset, err error) {
+	found = end
 	for start < end {
 		middle := start + (end-start)/2
 		switch b, err := p.batchFrom(middle); {
 		case err != nil:
-			return 0, p.fetchError(err, middle, end)
+			return start, 0, p.fetchError(err, middle, end)
 		case b.BaseOffset() >= end:
 			end = middle
 		case b.Stamp() < stamp:
@@ -121,5 +146,5 @@ func (p *Partition) searchCompacted(stamp int64, start, end storage.Offset) (sto
 			end = min(middle, found)
 		}
 	}
-	return found, nil
+	return min(start, found), found, nil
 }

@@ -141,6 +141,10 @@ func (p *Partition) firstUnexpired(cutoff, now int64, limit storage.Offset) (sto
 // searchFront is a runSearch for a result near start. It first advances by whole
 // segments, which also passes corrupt ones that precede an expired batch.
 func (p *Partition) searchFront(stamp int64, start, end storage.Offset) (storage.Offset, error) {
+	if p.Compacted() { // a reader in the hole after the last expired record has missed nothing
+		older, _, err := p.searchCompacted(stamp, start, end)
+		return older, err
+	}
 	segments, err := p.group.Log().Segments()
 	if err != nil {
 		return start, err

@@ -41,15 +41,27 @@ func (p *Partition) Fetch(req FetchRequest, buf []byte) (Fetched, error) {
 	case req.From == hw:
 		return f, nil
 	}
-	if p.compacted {
-		err = p.readCompacted(&f, req.MaxBytes)
-	} else {
-		err = p.readLog(&f, req.MaxBytes)
-	}
+	err = p.read(&f, req.MaxBytes)
 	if err != nil {
 		return f, p.fetchError(err, req.From, hw)
 	}
 	return f, nil
+}
+
+// read is readLog for a partition that may be compacted, or become so meanwhile.
+func (p *Partition) read(f *Fetched, maxBytes int) error {
+	from := f.Next
+	if !p.Compacted() {
+		if err := p.readLog(f, maxBytes); err == nil || !p.Compacted() {
+			return err
+		}
+	}
+	err := p.readCompacted(f, maxBytes)
+	if start := p.KnownStart(); from < start { // a pass may have left the records out
+		f.Data, f.Next = nil, from
+		return &storage.OutOfRangeError{Start: start}
+	}
+	return err
 }
 
 // readLog reads at least one batch from f.Next into f, and advances f.Next.

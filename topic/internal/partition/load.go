@@ -51,11 +51,21 @@ func LoadEntries(c stage.Chunk, to storage.Incarnation, compacted bool, now int6
 		skipTo(b.BaseOffset())
 		add(b.CopyFor(to, min(b.Stamp(), now)), compacted, restoredTerms(b, now))
 	}
-	if compacted && next < c.To {
+	if compacted && next < c.To && len(c.Batches) > 0 { // without any, the records have expired
 		return nil, batch.Corrupt("a chunk of a compacted partition ends with a hole")
 	}
 	skipTo(c.To)
 	return entries, nil
+}
+
+// NeedsHoles reports whether a chunk has a batch from a compaction pass.
+func NeedsHoles(c stage.Chunk) bool {
+	for b, rest, err := batch.Read(c.Batches); err == nil; b, rest, err = batch.Read(rest) {
+		if b.IsCompacted() {
+			return true
+		}
+	}
+	return false
 }
 
 // AppendLoaded proposes entries in order, pipelined up to the partition's limit, and waits for

@@ -88,7 +88,7 @@ type Partition struct {
 	applied applier
 	expiry  expiryState
 
-	compacted bool                     // records below the log's start are in Keep entries; set before Bind
+	compacted atomic.Bool              // see Compacted
 	published atomic.Pointer[timeline] // nil until applied or read from the log
 	heldIDs   atomic.Int64             // see MessageIDs
 
@@ -205,12 +205,12 @@ func (p *Partition) Seal(done func(error)) error {
 	return p.Enqueue(data, done)
 }
 
-// EnableCompaction makes the partition read records below the log's start from the output
-// of the last compaction pass. Call it before Bind.
-func (p *Partition) EnableCompaction() { p.compacted = true }
+// EnableCompaction declares that the partition's offsets may have holes.
+func (p *Partition) EnableCompaction() { p.compacted.Store(true) }
 
-// Compacted reports whether EnableCompaction was called.
-func (p *Partition) Compacted() bool { return p.compacted }
+// Compacted reports whether EnableCompaction was called or a pass is known to have finished.
+// The local metadata may learn of compaction after the log does.
+func (p *Partition) Compacted() bool { return p.compacted.Load() || p.HasSurvivors() }
 
 // Config returns the partition's configuration, with defaults filled in.
 func (p *Partition) Config() *Config { return &p.cfg }

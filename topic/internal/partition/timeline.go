@@ -126,33 +126,43 @@ func readTimeline(log *storage.Log, incarnation storage.Incarnation) (timeline, 
 // KnownStart returns the first offset that is served, as far as it is known
 // without I/O.
 func (p *Partition) KnownStart() storage.Offset {
-	if p.compacted {
+	logStart, t := p.group.Log().StartOffset(), p.published.Load()
+	switch {
+	case t != nil:
+		return t.first(logStart)
+	case p.compacted.Load():
 		return 0
 	}
-	start := p.group.Log().StartOffset()
-	if t := p.published.Load(); t != nil {
-		start = max(start, t.start)
+	return logStart
+}
+
+// first returns the first offset that is served. logStart must have been read before t,
+// because a pass is published before it trims the log.
+func (t timeline) first(logStart storage.Offset) storage.Offset {
+	if t.compacted != nil {
+		return t.start
 	}
-	return start
+	return max(t.start, logStart)
 }
 
 // firstOffset returns the first offset that is served. Corruption may hide the
 // latest expiry until it is repaired, but does not block reads of intact records.
 func (p *Partition) firstOffset() (storage.Offset, error) {
-	if p.compacted {
-		return 0, nil
-	}
-	t, err := p.timeline()
-	if err != nil && !errors.As(err, new(*storage.DamageError)) {
+	logStart := p.group.Log().StartOffset()
+	switch t, err := p.timeline(); {
+	case err != nil && !errors.As(err, new(*storage.DamageError)):
 		return 0, p.fetchError(err, 0, 0)
+	case err != nil && p.compacted.Load(): // it may also hide a pass
+		return t.start, nil
+	default:
+		return t.first(logStart), nil
 	}
-	return max(t.start, p.group.Log().StartOffset()), nil
 }
 
 // StampAt returns the stamp of the batch that contains an offset, and the offset
 // that follows the batch.
 func (p *Partition) StampAt(at storage.Offset) (stamp int64, next storage.Offset, err error) {
-	if p.compacted {
+	if p.Compacted() {
 		b, err := p.batchFrom(at)
 		if err != nil {
 			return 0, 0, err
@@ -199,8 +209,9 @@ func StampOf(t time.Time) int64 {
 // offsetSince returns the first offset in [start, end) appended at or after stamp, or end.
 // There is no time index to maintain: it is a binary search that reads one frame per step.
 func (p *Partition) offsetSince(stamp int64, start, end storage.Offset) (storage.Offset, error) {
-	if p.compacted {
-		return p.searchCompacted(stamp, start, end)
+	if p.Compacted() {
+		_, found, err := p.searchCompacted(stamp, start, end)
+		return found, err
 	}
 	var buf []byte
 	for start < end {

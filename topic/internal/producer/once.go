@@ -144,7 +144,7 @@ func (p *Producer) place(ctx context.Context, v *topicView, m *message) (record.
 
 // sendMessage makes one call for m, and sets m.status if that succeeds.
 func (p *Producer) sendMessage(ctx context.Context, q *queue, m *message, records []record.Record) (at record.Position, err error) {
-	_, size := fitting(records, q.limit)
+	_, size := fitting(records, q.limit())
 	c := p.calls.get(records, size)
 	c.message, at.Partition = m, q.Partition
 	if err = p.begin(ctx, q, c); err == nil {

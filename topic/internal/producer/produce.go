@@ -83,7 +83,7 @@ func (p *Producer) ProduceToAsync(ctx context.Context, topic string, partition u
 }
 
 func (p *Producer) beginAsync(ctx context.Context, q *queue, c *call) {
-	_, c.size = fitting(c.records, q.limit)
+	_, c.size = fitting(c.records, q.limit())
 	if err := p.reserveCallback(ctx, c.size); err != nil {
 		p.refuse(c, record.Position{Partition: q.Partition, Offset: record.NoOffset}, q.annotate(err))
 		return
@@ -112,8 +112,8 @@ func (p *Producer) ProduceIf(ctx context.Context, tp record.TopicPartition, next
 		err = &metastore.InvalidError{Field: "records", Value: "empty", Allowed: "at least one record"}
 	case next < 0:
 		err = &metastore.InvalidError{Field: "next", Value: fmt.Sprint(next), Allowed: "0 or more"}
-	case len(records) > 1 && size > q.limit:
-		err = &record.TooLargeError{Record: -1, Size: size, Max: q.limit}
+	case len(records) > 1 && size > q.limit():
+		err = &record.TooLargeError{Record: -1, Size: size, Max: q.limit()}
 	case p.env.Meta.ClusterVersion() < versionOfClauses:
 		err = p.awaitClauses(ctx)
 	}
@@ -301,7 +301,7 @@ func murmur2(key []byte) uint32 {
 
 // produce appends records to one partition, in pieces that fit a batch.
 func (p *Producer) produce(ctx context.Context, q *queue, records []record.Record) ([]record.Position, error) {
-	n, size := fitting(records, q.limit)
+	n, size := fitting(records, q.limit())
 	if n == len(records) {
 		c := p.calls.get(records, size)
 		if err := p.begin(ctx, q, c); err != nil {

@@ -41,15 +41,15 @@ type queue struct {
 	p     *Producer
 	topic string
 	place metastore.Partition
-	limit int // size limit of a batch's records
 	lane  lane
 
-	cleared  atomic.Uint32             // number of partitions for which probes are no longer needed
-	waiting  atomic.Int64              // bytes in mu.calls
-	failedAt atomic.Pointer[time.Time] // time of the last failure; nil after a success
-	over     atomic.Bool               // the queue is closed
-	running  callbackList              // owned by the callback goroutine
-	onTurn   func()                    // q.turn, bound once to avoid allocating
+	topicLimit atomic.Uint32             // TopicConfig.MaxBatchBytes
+	cleared    atomic.Uint32             // number of partitions for which probes are no longer needed
+	waiting    atomic.Int64              // bytes in mu.calls
+	failedAt   atomic.Pointer[time.Time] // time of the last failure; nil after a success
+	over       atomic.Bool               // the queue is closed
+	running    callbackList              // owned by the callback goroutine
+	onTurn     func()                    // q.turn, bound once to avoid allocating
 
 	mu struct {
 		sync.Mutex
@@ -85,11 +85,14 @@ func newQueue(p *Producer, v *topicView, partition uint32) *queue {
 	q := &queue{
 		Address: wire.Address{Incarnation: v.topic.Incarnation, Partition: partition}, p: p, topic: v.topic.Name,
 		place: v.topic.Partitions[partition],
-		limit: min(p.cfg.MaxBatchBytes, int(v.topic.Config.MaxBatchBytes)),
 	}
 	q.onTurn = q.turn
+	q.topicLimit.Store(v.topic.Config.MaxBatchBytes)
 	return q
 }
+
+// limit returns the size limit of a batch's records, in bytes. It may change at any time.
+func (q *queue) limit() int { return min(q.p.cfg.MaxBatchBytes, int(q.topicLimit.Load())) }
 
 // enqueue queues the pieces of a call that began at since, which already hold buffer space. An
 // asynchronous call is canceled when ctx ends.
@@ -244,7 +247,7 @@ func (q *queue) fullLocked() bool {
 const largeBatch = 64 << 10
 
 // hasLargeBatch reports whether the next batch would gain little by waiting.
-func (q *queue) hasLargeBatch() bool { return q.waiting.Load() >= min(largeBatch, int64(q.limit)) }
+func (q *queue) hasLargeBatch() bool { return q.waiting.Load() >= min(largeBatch, int64(q.limit())) }
 
 // unsentLocked returns the first pending batch that is not in flight, or nil.
 func (q *queue) unsentLocked() *pendingBatch {
@@ -265,7 +268,7 @@ func (q *queue) buildBatchLocked() *pendingBatch {
 	if size := q.inPlaceSizeLocked(); size > 0 {
 		builder.Reserve(size)
 	}
-	n, room := 0, min(len(q.mu.calls), 1024, q.limit/wire.RecordOverhead)
+	n, room := 0, min(len(q.mu.calls), 1024, q.limit()/wire.RecordOverhead)
 	b.values = q.p.life
 	b.calls, b.counts = make([]*call, 0, room), make([]int, 0, room)
 	var condition *storage.Offset
@@ -276,7 +279,7 @@ claiming:
 		case c.isMark():
 			c.state = callEnded
 			b.after = append(b.after, completion{call: c})
-		case b.size > 0 && (b.size+c.size > q.limit || c.condition != nil || condition != nil):
+		case b.size > 0 && (b.size+c.size > q.limit() || c.condition != nil || condition != nil):
 			break claiming
 		case b.size > 0 && c.message != nil && c.message.terms != b.terms:
 			break claiming
@@ -334,7 +337,7 @@ func (q *queue) inPlaceSizeLocked() int {
 		if c == nil {
 			continue
 		}
-		if c.condition != nil || size > 0 && size+c.size > q.limit {
+		if c.condition != nil || size > 0 && size+c.size > q.limit() {
 			break
 		}
 		size, count = size+c.size, count+len(c.records)

@@ -215,7 +215,7 @@ func requestLen(attempts []attempt) int {
 	size := 0
 	for i := range attempts {
 		size += len(attempts[i].data) + forward.BatchOverhead
-		if i > 0 && size > attempts[0].queue.limit || i == forward.MaxBatches {
+		if i > 0 && size > attempts[0].queue.limit() || i == forward.MaxBatches {
 			return i
 		}
 	}

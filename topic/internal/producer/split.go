@@ -81,7 +81,7 @@ func (p *Producer) produceSplit(ctx context.Context, q *queue, records []record.
 func (s *splitCall) cut(sh *share, records []record.Record) {
 	s.records += len(records)
 	for len(records) > 0 {
-		n, size := fitting(records, sh.queue.limit)
+		n, size := fitting(records, sh.queue.limit())
 		c := sh.queue.p.calls.get(records[:n], size)
 		if n < len(sh.indexes) {
 			c.share = sh

@@ -84,6 +84,13 @@ func (p *Producer) cacheTopic(found metastore.Topic) (*topicView, bool) {
 	v := &topicView{topic: t, stale: stale, current: new(atomic.Uint32)}
 	old := p.mu.views[t.Name]
 	if old != nil && old.topic.Incarnation == t.Incarnation {
+		if limit := t.Config.MaxBatchBytes; limit != old.topic.Config.MaxBatchBytes {
+			for _, q := range p.mu.queues {
+				if q.Incarnation == t.Incarnation {
+					q.topicLimit.Store(limit)
+				}
+			}
+		}
 		v.current, v.queues, old = old.current, old.queues, nil
 	} else {
 		v.current.Store(uint32(p.env.Rand())) // spreads short-lived producers
@@ -201,7 +208,7 @@ func (p *Producer) NewCopier(ctx context.Context, topic string) (*Copier, error)
 func (c *Copier) Incarnation() storage.Incarnation { return c.view.topic.Incarnation }
 
 // BatchBytes returns the size limit of a batch's records.
-func (c *Copier) BatchBytes(partition uint32) int { return c.p.queueFor(c.view, partition).limit }
+func (c *Copier) BatchBytes(partition uint32) int { return c.p.queueFor(c.view, partition).limit() }
 
 // Append is like ProduceTo.
 func (c *Copier) Append(ctx context.Context, partition uint32, records []record.Record) ([]record.Position, error) {

@@ -39,8 +39,12 @@ func (rt *Retainer) overBytes(part Partition, segments []storage.SegmentInfo, ke
 		return 0, ""
 	}
 	held, hasQueues, err := part.Queues()
-	if err != nil || !hasQueues {
+	compacted, _ := part.Compaction() // the copies of an abandoned pass are commands too
+	if err != nil || !hasQueues && !compacted {
 		return n, "" // corruption must not fill the disk
+	}
+	if !hasQueues {
+		held = 0
 	}
 	commands := make([]int64, len(segments))
 	for i, s := range slices.Backward(segments) {
@@ -51,7 +55,7 @@ func (rt *Retainer) overBytes(part Partition, segments []storage.SegmentInfo, ke
 		commands[i] = rt.commandBytes(part, s, end, p)
 	}
 	n, excess := splitBytes(segments, commands, keep, held)
-	if excess > 0 && p.scanned < scanPerPass {
+	if excess > 0 && hasQueues && p.scanned < scanPerPass {
 		why = fmt.Sprintf("the entries of queues exceed their limit by %d bytes, and the record at offset %d is still needed", excess, held)
 	}
 	return n, why

@@ -23,6 +23,9 @@ type Partition interface {
 	Replica() *local.Replica
 	// Start returns the first offset that is served, without I/O.
 	Start() storage.Offset
+	// Compaction reports whether the topic is or was compacted, and whether a pass wrote the
+	// start of the log. The compactor then enforces Retention.Bytes and frees the space.
+	Compaction() (enabled, survivors bool)
 	// StampBefore returns the append stamp of the record before end.
 	StampBefore(end storage.Offset) (stamp int64, known bool)
 	// Inspect loads the state of an idle partition and reports whether it had to.
@@ -162,7 +165,8 @@ func (rt *Retainer) entriesDue(ctx context.Context, part Partition, keep metasto
 	if p.expires {
 		keep.Age = 0 // segments are removed once their records have expired
 	}
-	if p.full && (!keep.IsZero() || part.Start() > part.Replica().Group.Log().StartOffset()) {
+	compacted, survivors := part.Compaction()
+	if p.full && !survivors && (!keep.IsZero() || compacted && part.Start() > 0 || part.Start() > part.Replica().Group.Log().StartOffset()) {
 		start, doubt, err := rt.due(ctx, part, keep, p)
 		why = cmp.Or(doubt, why)
 		if add(nil, err); err == nil && start.Index != 0 {
@@ -183,6 +187,11 @@ func (rt *Retainer) due(ctx context.Context, part Partition, keep metastore.Rete
 	}
 	n, why := rt.overBytes(part, segments, keep.Bytes, p)
 	n = max(n, expiredSegments(segments, part.Start()))
+	if compacted, _ := part.Compaction(); compacted && part.Start() > 0 {
+		for n+1 < len(segments) && segments[n+1].Offset == segments[n].Offset { // survivors that have expired
+			n++
+		}
+	}
 	if keep.Age > 0 {
 		now := rt.Env.Clock.Now()
 		old := passed(segments, now.Add(-keep.Age).UnixMilli(), func(i int) (int64, bool) {

@@ -1,0 +1,200 @@
+package partition
+
+import (
+	"context"
+	"time"
+
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic/internal/batch"
+	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/wire"
+)
+
+// passReadBytes is what a compaction pass reads at a time.
+const passReadBytes = 1 << 20
+
+// A PassLog is the reading half of a compact.Log. It is not safe for concurrent use.
+type PassLog struct {
+	p     *Partition
+	leads func() bool
+
+	commands map[storage.Index]commandSize // by the entry at which counting began
+
+	oldest struct { // the first record, before the first pass
+		offset storage.Offset
+		stamp  int64
+	}
+	young struct { // the last result of FirstYoung
+		offset storage.Offset
+		lag    time.Duration
+		at     int64
+	}
+}
+
+// A commandSize is the size of the commands in a segment before an entry.
+type commandSize struct {
+	next  storage.Index
+	bytes int64
+}
+
+// PassLog returns a log whose reads end when leads reports false.
+func (p *Partition) PassLog(leads func() bool) *PassLog { return &PassLog{p: p, leads: leads} }
+
+// FirstYoung returns the first offset below end that was appended less than lag ago, or end.
+func (p *Partition) FirstYoung(lag time.Duration, end storage.Offset) (storage.Offset, error) {
+	if lag == 0 {
+		return end, nil
+	}
+	start, err := p.firstOffset()
+	o := wire.Offsets{Start: min(start, end), End: end}
+	if err == nil {
+		err = p.Since(&o, p.cfg.Clock.Now().Add(-lag).UnixMilli())
+	}
+	return o.At, err
+}
+
+// Gather returns the facts of the partition under a policy.
+func (l *PassLog) Gather(policy compact.Policy, wanted storage.Offset) (compact.Facts, error) {
+	log := l.p.group.Log()
+	f := compact.Facts{Policy: policy, Wanted: wanted, Now: l.p.cfg.Clock.Now().UnixMilli()}
+	err := l.p.ViewState(func(s *State) {
+		f.State, f.Active, f.End, f.Hold = *s.Compaction(), s.machines[ext.Compaction] != nil, s.next, s.HoldOffset()
+		f.Start = s.timeline.first(log.StartOffset())
+		f.Unrecorded = f.Start > s.timeline.start
+	})
+	if err != nil {
+		return f, err
+	}
+	if err := l.addTimes(&f); err != nil {
+		return f, err
+	}
+	segments, err := log.Segments()
+	for _, s := range segments {
+		if s.First >= f.Current.Begin {
+			f.Segments, f.LogBytes = append(f.Segments, s), f.LogBytes+s.Bytes
+		}
+	}
+	if err == nil && f.Active && f.RetainBytes > 0 && f.LogBytes > f.RetainBytes {
+		err = l.discountCommands(&f)
+	}
+	return f, err
+}
+
+// discountCommands removes the commands after the last survivors from the sizes of f.Segments.
+// They include the copies of unfinished passes, which must not displace records.
+func (l *PassLog) discountCommands(f *compact.Facts) error {
+	var first storage.Index
+	if n := len(f.Current.Extents); n > 0 {
+		first = f.Current.Extents[n-1].Entry + 1
+	}
+	counted := map[storage.Index]commandSize{}
+	for i := range f.Segments {
+		from, to := max(f.Segments[i].First, first), l.p.group.Log().Position().LastIndex+1
+		if i+1 < len(f.Segments) {
+			to = f.Segments[i+1].First
+		}
+		size := l.commands[from]
+		bytes, err := l.p.CommandBytes(max(size.next, from), to)
+		if err != nil {
+			return err
+		}
+		counted[from] = commandSize{to, size.bytes + bytes}
+		f.Segments[i].Bytes = max(f.Segments[i].Bytes-counted[from].bytes, 0)
+	}
+	l.commands = counted
+	return nil
+}
+
+// addTimes fills in the facts that depend on append times, and reads them only if they may
+// have changed.
+func (l *PassLog) addTimes(f *compact.Facts) (err error) {
+	end := min(f.End, l.p.group.Log().NextOffset()) // the state runs ahead of the log
+	if f.Start >= end || f.Off {
+		f.Young = f.End - f.Start
+		return nil
+	}
+	if o := &l.oldest; f.Current.Begin == 0 {
+		if o.stamp == 0 || o.offset != f.Start {
+			o.offset = f.Start
+			o.stamp, _, err = l.p.StampAt(f.Start)
+		}
+		f.Oldest = o.stamp
+	}
+	if y := &l.young; err == nil && f.MinLag > 0 {
+		age := time.Duration(f.Now-y.at) * time.Millisecond
+		if y.lag != f.MinLag || y.offset < end && (y.offset < f.Wanted || age.Abs() >= min(f.MinLag/10, time.Minute)) {
+			y.lag, y.at = f.MinLag, f.Now
+			y.offset, err = l.p.FirstYoung(f.MinLag, end)
+		}
+		f.Young = f.End - y.offset
+	}
+	return err
+}
+
+// walk calls visit for each batch that overlaps r, until it returns false or an error.
+func (l *PassLog) walk(ctx context.Context, r compact.Range, visit func(batch.Batch, *batch.Records) (bool, error)) error {
+	records := l.p.cfg.Builders.GetRecords()
+	defer l.p.cfg.Builders.PutRecords(records)
+	for f := (Fetched{Next: r.From, HighWatermark: l.p.group.Log().NextOffset()}); f.Next < r.To; {
+		if ctx.Err() != nil || !l.leads() {
+			return compact.ErrStale
+		}
+		if err := l.p.ReadGeneration(r.In, &f, passReadBytes); err != nil {
+			return err
+		}
+		for rest := f.Data; len(rest) > 0; {
+			var b batch.Batch
+			if b, rest = batch.Split(rest); b.BaseOffset() >= r.To {
+				return nil
+			}
+			records.Reset(b)
+			if more, err := visit(b, records); err != nil || !more {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Scan implements compact.Log.
+func (l *PassLog) Scan(ctx context.Context, r compact.Range, visit func(compact.Record) bool) error {
+	return l.walk(ctx, r, func(_ batch.Batch, it *batch.Records) (bool, error) {
+		for it.NextIn(r) {
+			if !visit(it.Keyed()) {
+				return false, nil
+			}
+		}
+		return true, it.Err()
+	})
+}
+
+// Filter implements compact.Log.
+func (l *PassLog) Filter(ctx context.Context, r compact.Range, o compact.Origin, keep func(compact.Record) bool, emit func([]byte, storage.Offset) error) error {
+	builder, origin := l.p.cfg.Builders.Get(time.Time{}), o.Encode()
+	defer l.p.cfg.Builders.Put(builder)
+	return l.walk(ctx, r, func(b batch.Batch, it *batch.Records) (bool, error) {
+		builder.Reset(time.Time{}) // a zero timestamp stays zero
+		var base storage.Offset
+		for it.NextIn(r) {
+			if !keep(it.Keyed()) {
+				continue
+			}
+			if builder.Count() == 0 {
+				base = it.Offset()
+			}
+			builder.SkipTo(uint32(it.Offset() - base))
+			builder.Append(it.Record())
+		}
+		if it.Err() != nil || builder.Count() == 0 {
+			return true, it.Err()
+		}
+		builder.SetStamp(b.Stamp())
+		out := batch.Of(builder.Build(batch.Info{Incarnation: b.Incarnation(), Codec: b.Codec()})).WithClause(batch.ClauseCompacted, origin)
+		out.SetBaseOffset(base)
+		if err := out.CheckHeader(); err != nil { // it is about to become the only copy
+			return false, err
+		}
+		return true, emit(out.Bytes(), out.End())
+	})
+}
