@@ -76,14 +76,14 @@ func (f *fixture) create(name string, cfg stele.TopicConfig) {
 
 // serve starts listeners on the given nodes. At the end of the test, it checks that
 // they have given back all memory.
-func (f *fixture) serve(cfg Config, nodes ...int) {
+func (f *fixture) serve(cfg Config, nodes ...int) (last *server) {
 	for _, i := range nodes {
 		l, node, cfg := newPipeListener(i+1), f.Node(i), cfg
 		require.NoError(f.t, cfg.complete(l.Addr(), node.Addr()))
 		parts, err := awaitNode(f.ctx, node)
 		require.NoError(f.t, err)
 		s := newServer(node, parts, cfg)
-		f.listeners[i] = l
+		f.listeners[i], last = l, s
 		var served sync.WaitGroup
 		served.Go(func() { _ = s.serve(f.ctx, l, l.Close) })
 		f.t.Cleanup(func() {
@@ -100,6 +100,7 @@ func (f *fixture) serve(cfg Config, nodes ...int) {
 		})
 	}
 	synctest.Wait()
+	return last
 }
 
 // end returns the end of partition 0.

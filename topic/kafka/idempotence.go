@@ -3,7 +3,9 @@ package kafka
 import (
 	"context"
 	"math"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -16,6 +18,9 @@ import (
 // An idempotent Kafka producer is a native producer: its ID comes from the metadata,
 // and its epoch and sequence numbers go into the stored batch. The partition's
 // replicated state then recognizes a repeated batch, whichever node it reaches.
+//
+// Unlike a native producer, it cannot recover when a partition has forgotten it or its topic
+// was created again. From cluster version 5 its batches therefore ask to be accepted then.
 
 // producerIDs issues producer IDs and recognizes them.
 //
@@ -87,4 +92,70 @@ func unwrap(sequence int32, next topic.Sequence) topic.Sequence {
 		return next + ahead - sequenceSpan
 	}
 	return next + ahead
+}
+
+// A partition accepts any first batch of a producer, so one that was already on its way must
+// not overtake a batch that has just been refused.
+const (
+	refusalMemory = 10 * time.Second
+	maxRefusals   = 4096
+)
+
+var errOvertakes = refuse(errNotLeader, "an earlier batch of the producer must be repeated first")
+
+// A stream is the batches of one producer epoch for one partition.
+type stream struct {
+	topic     string
+	partition int32
+	producer  int64
+	epoch     int16
+}
+
+// refusals holds the first refused batch of each stream. The zero value is ready to use.
+type refusals struct {
+	mu    sync.Mutex
+	first map[stream]refused
+}
+
+type refused struct {
+	sequence int32
+	at       time.Time
+}
+
+// streamOf returns the stream and sequence number of a batch that may be invalid. ok is false
+// if its producer is not idempotent.
+func streamOf(topic string, in kmsg.ProduceRequestTopicPartition) (s stream, sequence int32, ok bool) {
+	if len(in.Records) < batchHeader || len(topic) > storage.MaxNameLength {
+		return s, 0, false
+	}
+	s.topic, s.partition = topic, in.Partition
+	s.producer, s.epoch, sequence = recordBatch(in.Records).producer()
+	return s, sequence, s.producer >= 0
+}
+
+// note records that a batch was refused.
+func (r *refusals) note(topic string, in kmsg.ProduceRequestTopicPartition) {
+	s, sequence, ok := streamOf(topic, in)
+	if !ok || r.overtakes(topic, in) {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.first == nil || len(r.first) >= maxRefusals {
+		r.first = map[stream]refused{}
+	}
+	r.first[s] = refused{sequence, now()}
+}
+
+// overtakes reports whether a batch follows one that was refused and has not been repeated.
+func (r *refusals) overtakes(topic string, in kmsg.ProduceRequestTopicPartition) bool {
+	s, sequence, _ := streamOf(topic, in)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	first, ok := r.first[s]
+	if ok && sequence > first.sequence && now().Sub(first.at) < refusalMemory {
+		return true
+	}
+	delete(r.first, s)
+	return false
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/admit"
+	entry "github.com/stelelog/stele/topic/internal/batch"
 )
 
 // Bounds on the timeout that a Produce request names.
@@ -87,6 +88,7 @@ func (c *call) produce(req *kmsg.ProduceRequest) {
 				failed = c.startAppend(ctx, t, p, &a, &forwards)
 			}
 			if failed != nil {
+				c.refusals.note(in.Topic, p)
 				a.done <- appended{err: failed}
 			}
 			started = append(started, a)
@@ -151,6 +153,9 @@ func (c *call) startAppend(ctx context.Context, t *destination, in kmsg.ProduceR
 			return err
 		}
 		next := c.host.NextSequence(to.Partition, uint64(producer.ID), uint32(epoch))
+		if next == 0 && c.refusals.overtakes(t.Name, in) {
+			return errOvertakes
+		}
 		producer.Epoch, producer.First = topic.ProducerEpoch(epoch), unwrap(sequence, topic.Sequence(next))
 	}
 	batch, taken, err := c.convert(ctx, t, b, producer)
@@ -169,6 +174,9 @@ func (c *call) startAppend(ctx context.Context, t *destination, in kmsg.ProduceR
 					base, err = c.forward(ctx, to, batch)
 					appends.give(taken)
 				}
+			}
+			if err != nil {
+				c.refusals.note(t.Name, in)
 			}
 			result <- appended{base, err}
 		})
@@ -206,6 +214,9 @@ func (c *call) convert(ctx context.Context, t *destination, b recordBatch, produ
 	})
 	if err != nil {
 		return nil, 0, err
+	}
+	if producer.ID != 0 && c.atVersion5() {
+		batch = entry.Of(batch).WithResume().Bytes()
 	}
 	taken, err = c.appends.take(ctx, len(batch))
 	return batch, taken, err
@@ -247,7 +258,8 @@ func (c *call) awaitAppend(ctx context.Context, a appending) error {
 	if r.err != nil {
 		a.out.BaseOffset = -1
 	}
-	if e, ok := errors.AsType[*topic.OutOfOrderError](r.err); ok && e.First+topic.Sequence(a.count) <= e.Next {
+	// Once a producer can resume at any sequence number, a low one is no proof of a duplicate.
+	if e, ok := errors.AsType[*topic.OutOfOrderError](r.err); ok && e.First+topic.Sequence(a.count) <= e.Next && !c.atVersion5() {
 		a.out.ErrorCode = errDuplicateSequence // appended too long ago for its offset to be known
 	}
 	if e, ok := errors.AsType[*recordError](r.err); ok && a.out.ErrorCode != errMessageTooLarge {

@@ -21,6 +21,8 @@ import (
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/partition"
 )
 
 func TestIdempotenceSurvivesTheLeader(t *testing.T) {
@@ -45,7 +47,7 @@ func TestIdempotenceSurvivesTheLeader(t *testing.T) {
 		for i := range int32(10) { // five are repeated
 			require.Equal(t, outcome{2 * int64(i), 0}, c.produce("t", sequenced(id, 0, 2*i, 2)))
 		}
-		require.Equal(t, outcome{-1, errDuplicateSequence}, c.produce("t", sequenced(id, 0, 0, 2)))
+		require.Equal(t, outcome{-1, errOutOfOrderSequence}, c.produce("t", sequenced(id, 0, 0, 2)))
 		require.Equal(t, outcome{-1, errOutOfOrderSequence}, c.produce("t", sequenced(id, 0, 21, 2)))
 		require.Equal(t, outcome{-1, errOutOfOrderSequence}, c.produce("t", sequenced(id, 0, 19, 2)))
 		require.Equal(t, outcome{20, 0}, c.produce("t", sequenced(id, 1, 0, 1)))
@@ -53,6 +55,55 @@ func TestIdempotenceSurvivesTheLeader(t *testing.T) {
 		require.Equal(t, outcome{-1, errInvalidRecord}, c.produce("t", sequenced(id^1<<40, 0, 0, 1)))
 		require.Equal(t, 21, f.end(leader, "t"))
 	})
+}
+
+func TestProducerOutlivesItsTopic(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		c := f.dial(0)
+		id := c.producerID()
+		require.Equal(t, outcome{0, 0}, c.produce("t", sequenced(id, 0, 0, 2)))
+		require.NoError(t, f.Node(0).DeleteTopic(f.ctx, "t"))
+		require.Equal(t, outcome{-1, errUnknownTopicOrPartition}, c.produce("t", sequenced(id, 0, 2, 2)))
+		f.create("t", stele.TopicConfig{})
+		require.Equal(t, outcome{-1, errNotLeader}, c.produce("t", sequenced(id, 0, 4, 2)), "it would overtake the refused batch")
+		for range 2 {
+			require.Equal(t, outcome{0, 0}, c.produce("t", sequenced(id, 0, 2, 2)))
+			require.Equal(t, outcome{2, 0}, c.produce("t", sequenced(id, 0, 4, 2)))
+		}
+		require.Equal(t, outcome{-1, errOutOfOrderSequence}, c.produce("t", sequenced(id, 0, 0, 2)), "it is not in this topic")
+		require.Equal(t, outcome{-1, errOutOfOrderSequence}, c.produce("t", sequenced(id, 0, 7, 2)))
+	})
+}
+
+// TestForgottenProducer makes other producers evict one.
+func TestForgottenProducer(t *testing.T) {
+	for _, version := range []uint64{4, 5} {
+		run(t, 1, func(t *testing.T, f *fixture) {
+			s := f.serve(Config{}, 0)
+			c := f.dial(0)
+			id, quiet := c.producerID(), c.producerID()
+			require.Equal(t, outcome{0, 0}, c.produce("t", sequenced(quiet, 0, 0, 2)))
+			info, err := f.Node(0).DescribeTopic(f.ctx, "t")
+			require.NoError(t, err)
+			var b topic.BatchBuilder
+			b.Reset(time.Now())
+			b.Append(&stele.Record{})
+			for i := range partition.MaxProducers {
+				other := b.Build(topic.BatchInfo{Incarnation: info.Incarnation, Producer: topic.ProducerBatch{ID: topic.ProducerID(1e6 + i)}})
+				require.NoError(t, s.host.Append(f.ctx, ext.Partition{Incarnation: info.Incarnation}, other, func(stele.Offset, error) {}))
+			}
+			const end = 2 + partition.MaxProducers
+			p := c.do(produceRequest("t", 0, sequenced(quiet, 0, 2, 1))).(*kmsg.ProduceResponse).Topics[0].Partitions[0]
+			if require.Zero(t, p.LogStartOffset); version == 4 {
+				require.Equal(t, errUnknownProducerID, p.ErrorCode)
+				return
+			}
+			require.Equal(t, outcome{end, 0}, outcome{p.BaseOffset, p.ErrorCode})
+			require.Equal(t, outcome{end, 0}, c.produce("t", sequenced(quiet, 0, 2, 1)))
+			require.Equal(t, outcome{end + 1, 0}, c.produce("t", sequenced(id, 0, 0, 1)), "an older ID writes here for the first time")
+		}, func(cfg *stele.Config) { cfg.MaxVersion = version })
+	}
 }
 
 func TestLeaderWithoutQuorumAcknowledgesNothing(t *testing.T) {

@@ -100,10 +100,12 @@ type server struct {
 	responses               *memory
 	localReads, remoteReads budget // of partitions; each needs a batch or two of memory
 
-	times   timeIndex
-	frames  framePool
-	buffers local.Buffers
-	codecs  sync.Pool // of *converter
+	deletions deletions
+	refusals  refusals
+	times     timeIndex
+	frames    framePool
+	buffers   local.Buffers
+	codecs    sync.Pool // of *converter
 
 	handling, authenticate, authorize *hostcall.Site
 }

@@ -103,7 +103,7 @@ func (c *call) alter(ctx context.Context, in kmsg.IncrementalAlterConfigsRequest
 		_, err = c.node.SetRetention(ctx, t.Name, cfg.Retention)
 		return err
 	}
-	_, failed := c.env.Meta.UpdateTopic(ctx, t.Incarnation, func(current *metastore.TopicConfig) {
+	_, failed := c.node.UpdateTopic(ctx, t.Name, func(current *metastore.TopicConfig) {
 		if cfg, err = configure(*current, int(current.Replicas), complete, edit); err == nil {
 			*current = cfg
 		}

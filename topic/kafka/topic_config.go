@@ -33,6 +33,8 @@ const (
 	minInSync        = "min.insync.replicas"
 	retentionBytes   = "retention.bytes"
 	retentionMillis  = "retention.ms"
+	segmentBytes     = "segment.bytes"
+	segmentMillis    = "segment.ms"
 
 	logAppendTime = "LogAppendTime"
 
@@ -80,6 +82,8 @@ var settings = map[string]setting{
 	minInSync:        intSetting(1, 1, math.MaxInt32),
 	retentionBytes:   longSetting(-1, math.MinInt64),
 	retentionMillis:  longSetting(-1, -1),
+	segmentBytes:     intSetting(1<<30, 14, math.MaxInt32),
+	segmentMillis:    longSetting(604_800_000, 1),
 
 	"remote.storage.enable": choice(kmsg.ConfigTypeBoolean, "false"),
 
@@ -101,10 +105,8 @@ var settings = map[string]setting{
 	"preallocate":                             off,
 	"remote.log.copy.disable":                 off,
 	"remote.log.delete.on.disable":            off,
-	"segment.bytes":                           intSetting(1<<30, 14, math.MaxInt32),
 	"segment.index.bytes":                     intSetting(10<<20, 4, math.MaxInt32),
 	"segment.jitter.ms":                       longSetting(0, 0),
-	"segment.ms":                              longSetting(604_800_000, 1),
 	"unclean.leader.election.enable":          off,
 }
 
@@ -249,6 +251,19 @@ func (o overrides) batchLimit(cfg metastore.TopicConfig) int64 {
 	return int64(max(cfg.MaxBatchBytes, cmp.Or(cfg.MaxRecordBytes, topic.MaxRecordSize)))
 }
 
+// rollTime returns how soon Kafka would close a segment, and could compact it, if the topic asks
+// for that to be early. Otherwise it returns forever.
+func (o overrides) rollTime() time.Duration {
+	const small, soon = 4 << 20, time.Second // larger segments fill no sooner than a pass is due
+	switch {
+	case o.number(segmentBytes) < small:
+		return min(soon, o.age(segmentMillis))
+	case o.age(segmentMillis) < o.age(tombstoneMillis) && o[segmentMillis] != "":
+		return o.age(segmentMillis)
+	}
+	return forever
+}
+
 // withCleanup returns c with the retention and compaction that o asks for. As in Kafka, the
 // policy decides which of the other configurations have an effect.
 func (o overrides) withCleanup(c metastore.TopicConfig) metastore.TopicConfig {
@@ -256,7 +271,7 @@ func (o overrides) withCleanup(c metastore.TopicConfig) metastore.TopicConfig {
 	c.Retention, c.TombstoneAge, c.MinCompactionLag, c.MaxCompactionLag = metastore.Retention{}, 0, 0, 0
 	if c.Compact = slices.Contains(policy, "compact"); c.Compact {
 		c.TombstoneAge, c.MinCompactionLag = max(o.age(tombstoneMillis), metastore.MinRetentionAge), o.age(minLagMillis)
-		if lag := o.age(maxLagMillis); lag < forever {
+		if lag := min(o.age(maxLagMillis), c.MinCompactionLag+o.rollTime()); lag < forever {
 			c.MaxCompactionLag = lag
 		}
 	}

@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -82,7 +85,7 @@ func (c *call) createMissing(ctx context.Context, req *kmsg.MetadataRequest) map
 	var missing []string
 	for _, in := range req.Topics {
 		if _, err := c.env.Meta.Topic(*in.Topic); err != nil {
-			if _, err := c.topic(ctx, Describe, *in.Topic); err == errNoPartition {
+			if _, err := c.topic(ctx, Describe, *in.Topic); err == errNoPartition && !c.deletions.recent(*in.Topic) {
 				missing = append(missing, *in.Topic)
 			}
 		}
@@ -125,6 +128,37 @@ func (s *server) topicConfig(in *kmsg.CreateTopicsRequestTopic, members int) (cf
 	})
 }
 
+// deletionMemory is how long a topic that this listener has deleted is not created
+// automatically, so that a client can see that it is gone.
+const deletionMemory = 2 * time.Second
+
+// deletions holds when topics were deleted. The zero value is ready to use.
+type deletions struct {
+	mu    sync.Mutex
+	at    map[string]time.Time
+	swept time.Time
+}
+
+func (d *deletions) note(name string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.at == nil {
+		d.at = map[string]time.Time{}
+	}
+	if now().Sub(d.swept) >= deletionMemory {
+		maps.DeleteFunc(d.at, func(_ string, at time.Time) bool { return now().Sub(at) >= deletionMemory })
+		d.swept = now()
+	}
+	d.at[name] = now()
+}
+
+func (d *deletions) recent(name string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	at, ok := d.at[name]
+	return ok && now().Sub(at) < deletionMemory
+}
+
 func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, resp *kmsg.DeleteTopicsResponse) {
 	_ = c.catchUp(ctx)
 	names := distinct(req.TopicNames)
@@ -133,6 +167,7 @@ func (c *call) deleteTopics(ctx context.Context, req *kmsg.DeleteTopicsRequest, 
 		_, err := c.topic(ctx, Delete, names[i])
 		if err == nil {
 			err = c.node.DeleteTopic(ctx, names[i])
+			c.deletions.note(names[i])
 		}
 		out := &resp.Topics[i]
 		out.Topic = &names[i]

@@ -88,6 +88,11 @@ func TestTopicsAppearOnFirstUse(t *testing.T) {
 		all, err := f.Node(0).ListTopics(f.ctx)
 		require.NoError(t, err)
 		require.Len(t, all, 3)
+
+		f.dial(0).do(&kmsg.DeleteTopicsRequest{TopicNames: []string{"new"}})
+		require.Equal(t, errUnknownTopicOrPartition, ask(0, 9, true, "new").ErrorCode)
+		time.Sleep(deletionMemory)
+		require.Len(t, ask(0, 9, true, "new").Partitions, 2)
 	})
 }
 
@@ -107,6 +112,7 @@ func TestTopicConfigurations(t *testing.T) {
 			{"retention.ms=100 retention.bytes=0 segment.ms=100 delete.retention.ms=5 min.compaction.lag.ms=7", stele.TopicConfig{Retention: stele.Retention{Age: time.Second, Bytes: 1}}},
 			{"retention.ms=9223372036854775807 retention.bytes=9223372036854775807 min.cleanable.dirty.ratio=0.01 max.message.bytes=100", stele.TopicConfig{}},
 			{"min.insync.replicas=2 compression.type=lz4 unclean.leader.election.enable=true max.message.bytes=1048576", stele.TopicConfig{}},
+			{"cleanup.policy=compact segment.bytes=200", stele.TopicConfig{Compact: true, TombstoneAge: day, MaxCompactionLag: time.Second}},
 		} {
 			name := itoa(int64(i))
 			require.Zero(t, c.createTopic(name, tc.configs), tc.configs)
@@ -128,7 +134,7 @@ func TestTopicConfigurations(t *testing.T) {
 		require.Zero(t, c.alterTopic("t", kmsg.IncrementalAlterConfigOpSet, "cleanup.policy=compact retention.ms=5000 segment.ms=9"))
 		require.Zero(t, f.cleanup("t").Retention)
 		require.Zero(t, c.alterTopic("t", kmsg.IncrementalAlterConfigOpAppend, "cleanup.policy=delete"))
-		require.Equal(t, stele.TopicConfig{Compact: true, TombstoneAge: day, Retention: stele.Retention{Age: 5 * time.Second}}, f.cleanup("t"))
+		require.Equal(t, stele.TopicConfig{Compact: true, TombstoneAge: day, MaxCompactionLag: 9 * time.Millisecond, Retention: stele.Retention{Age: 5 * time.Second}}, f.cleanup("t"))
 		_, err := f.Node(0).SetRetention(f.ctx, "t", stele.Retention{Bytes: 77})
 		require.NoError(t, err)
 		c.requireOverrides("t", "cleanup.policy=compact,delete retention.bytes=77 segment.ms=9")

@@ -30,6 +30,8 @@ import (
 //	                 restored topics, where it may have no records; see staged.go
 //	4 fan-out        a span; see package fanstate
 //	5 message IDs    the terms of package dedup; needs cluster version 5
+//	6 resume      1  zero. If the partition does not know the producer, any first sequence
+//	                 number is accepted, as in Kafka; needs cluster version 5
 //
 // An unknown type stops the replica, as an unknown kind does.
 const (
@@ -49,6 +51,7 @@ const (
 	ClauseCompacted  clauseType = 3
 	ClauseFanout     clauseType = 4
 	ClauseMessageIDs clauseType = 5
+	clauseResume     clauseType = 6
 )
 
 // sizes returns the range of a body's length, or zeros for an unknown type.
@@ -64,6 +67,8 @@ func (t clauseType) sizes() (least, most int) {
 		return 7, 58
 	case ClauseMessageIDs:
 		return dedup.TermsSize, dedup.TermsSize
+	case clauseResume:
+		return 1, 1
 	}
 	return 0, 0
 }
@@ -154,6 +159,13 @@ func (b Batch) Conflict(next storage.Offset) error {
 	}
 	return nil
 }
+
+// WithResume returns a copy of b that a partition accepts even if it has forgotten the
+// producer, or has never seen its earlier batches.
+func (b Batch) WithResume() Batch { return b.WithClause(clauseResume, []byte{0}) }
+
+// Resumes reports whether b is a result of WithResume.
+func (b Batch) Resumes() bool { return b.Clause(clauseResume) != nil }
 
 func (b Batch) IsCompacted() bool { return b.Clause(ClauseCompacted) != nil }
 

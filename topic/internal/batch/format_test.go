@@ -34,7 +34,17 @@ func TestClauseFormat(t *testing.T) {
 	require.ErrorIs(t, CheckKnown(b.data), record.ErrNewerEntry)
 }
 
+func TestResumeClauseFormat(t *testing.T) {
+	b := batchWithClauses().WithResume()
+	want, err := os.ReadFile("testdata/batch-resume.hex")
+	require.NoError(t, err)
+	require.Equal(t, strings.TrimSpace(string(want)), hex.EncodeToString(b.data))
+	require.NoError(t, b.CheckHeader())
+	require.True(t, b.Resumes())
+}
+
 func FuzzClauses(f *testing.F) {
+	f.Add(batchWithClauses().WithResume().data)
 	f.Add(batchWithClauses().data)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if len(data) < HeaderSize {

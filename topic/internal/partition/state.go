@@ -92,6 +92,9 @@ func (s *State) applyData(b batch.Batch) Decision {
 	latest := s.producers.now
 	s.producers.Advance(b.Stamp())
 	base, duplicate, err := s.producers.Check(b.Producer(), b.Count())
+	if err != nil && b.Resumes() && s.producers.byID[b.Producer().ID] == nil {
+		err = nil
+	}
 	switch {
 	case err != nil:
 		return s.refuse(err)

@@ -14,6 +14,7 @@ import (
 const (
 	compactionBegin = 1
 	compactionKeep  = 2
+	compactionDrop  = 4
 )
 
 var errCompaction = errors.New("malformed compaction command")

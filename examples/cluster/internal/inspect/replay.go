@@ -2,7 +2,9 @@ package inspect
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"math"
 
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -24,6 +26,7 @@ type replay struct {
 	sealed      bool
 	deletion    uint64 // the last with a grace; 0: none
 	restored    bool   // from it
+	compacted   bool   // there has been a compaction command
 }
 
 // closed reports whether no records are appended.
@@ -31,7 +34,8 @@ func (r *replay) closed() bool { return r.sealed || r.deletion > 0 && !r.restore
 
 // control decides about an entry that is for the partition itself.
 func (r *replay) control(b topic.Batch) storage.Verdict {
-	if op, _ := compactionOp(b.Bytes()); op == compactionBegin {
+	op, _ := compactionOp(b.Bytes())
+	if r.compacted = r.compacted || op != 0; op == compactionBegin || op == compactionDrop {
 		return storage.VerdictBoundary
 	}
 	if !r.closed() {
@@ -98,6 +102,9 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	r.latest = max(r.latest, b.Stamp())
 	r.producers.Advance(b.Stamp())
 	first, duplicate, err := r.producers.Check(b.Producer(), b.Count())
+	if err != nil && clause(data, clauseResume) != nil && !r.knows(b.Producer().ID) {
+		err = nil
+	}
 	switch {
 	case err != nil, duplicate && conflicts(b, first):
 		return storage.VerdictRefused, none, r.next
@@ -115,6 +122,18 @@ func (r *replay) apply(index storage.Index, kind storage.EntryKind, data []byte)
 	return storage.VerdictData, b, base
 }
 
+// clauseResume lets a producer that the partition does not know begin at any sequence number.
+const clauseResume = 6
+
+// knows reports whether a producer is remembered, by how an impossible batch is refused.
+func (r *replay) knows(id topic.ProducerID) bool {
+	_, _, err := r.producers.Check(topic.ProducerBatch{ID: id, First: math.MaxInt64}, 1)
+	if e, ok := errors.AsType[*topic.OutOfOrderError](err); ok {
+		return e.Next != 0
+	}
+	return !errors.Is(err, topic.ErrUnknownProducer)
+}
+
 // conflicts reports whether b has a condition that names another offset than next.
 // A condition is clause 1, and so the first after the header of format 2.
 func conflicts(b topic.Batch, next storage.Offset) bool {
@@ -126,6 +145,11 @@ func conflicts(b topic.Batch, next storage.Offset) bool {
 func (r *replay) check(f *storage.FrameView, verdict storage.Verdict, base storage.Offset) error {
 	if f.Verdict == verdict && (verdict != storage.VerdictData || f.BaseOffset == base && f.NextOffset() == r.next) {
 		return nil
+	}
+	if r.compacted && f.Verdict == storage.VerdictRefused { // the state of compaction, which is not replayed, refuses a log start
+		if b, _, err := topic.ReadBatch(f.Payload); err == nil && b.Kind() == topic.KindLogStart {
+			return nil
+		}
 	}
 	return fmt.Errorf("the log has verdict %d and offsets [%d, %d), by the entries before it they are %d and [%d, %d)",
 		f.Verdict, f.BaseOffset, f.NextOffset(), verdict, base, r.next)
