@@ -67,6 +67,19 @@ func OpenMirror(ctx context.Context, config Config) (*Store, error) {
 	if config = config.withDefaults(); config.Caller == nil {
 		return nil, invalid("Config.Caller", "", "not nil")
 	}
+	m := newMirror(config)
+	s := m.s
+	if err := m.load(ctx); err != nil {
+		s.stop(ErrClosed)
+		return nil, err
+	}
+	m.mu.loaded = true // no other goroutine has m yet
+	s.running.Go(m.follow)
+	return s, nil
+}
+
+// newMirror returns an empty mirror with its Store.
+func newMirror(config Config) *mirror {
 	s := &Store{config: config, machine: &machine{newest: config.Newest, log: config.Logger}, failed: make(chan struct{})}
 	s.machine.mu.catalog = &catalog{names: map[string]*Topic{}, topics: map[raftlog.Incarnation]*Topic{}}
 	s.lifetime, s.stop = context.WithCancelCause(context.Background())
@@ -75,13 +88,7 @@ func OpenMirror(ctx context.Context, config Config) (*Store, error) {
 	m := &mirror{s: s}
 	s.mirror = m
 	s.group.set(m)
-	if err := m.load(ctx); err != nil {
-		s.stop(ErrClosed)
-		return nil, err
-	}
-	m.mu.loaded = true // no other goroutine has m yet
-	s.running.Go(m.follow)
-	return s, nil
+	return m
 }
 
 // IsMirror reports whether s was opened with [OpenMirror].
