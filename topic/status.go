@@ -250,7 +250,7 @@ func (m *Manager) HasFailedReplicas() bool {
 	m.mu.RLock()
 	closed := len(m.mu.failures)
 	m.mu.RUnlock()
-	return closed > 0 || m.cfg.Host.Stats().GroupsFailed > 0
+	return closed > 0 || m.cfg.Host != nil && m.cfg.Host.Stats().GroupsFailed > 0
 }
 
 // ErrLost reports that a forced recovery left no replica of a partition, so its records are

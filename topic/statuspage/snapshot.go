@@ -21,6 +21,7 @@ type snapshot struct {
 	Chart         chart
 
 	Ready, InSync int // members and partitions
+	Clients       int // the most that a member reports; every client contacts all of them
 	Bytes         int64
 
 	Members    []*member
@@ -143,6 +144,7 @@ func summarize(in survey) *snapshot {
 	}
 	for _, r := range in.responses {
 		b.addMember(r)
+		s.Clients = max(s.Clients, r.Clients)
 	}
 	for _, t := range s.Topics {
 		for _, p := range t.partitions {

@@ -80,8 +80,8 @@ func TestCluster(t *testing.T) {
 		}
 	}
 	var want [][]byte
-	produce := func(via, count, size int) {
-		producer, err := nodes[via].NewProducer(stele.ProducerConfig{})
+	produce := func(via *stele.Node, count, size int) {
+		producer, err := via.NewProducer(stele.ProducerConfig{})
 		require.NoError(t, err)
 		defer producer.Close(ctx)
 		for range count {
@@ -92,8 +92,8 @@ func TestCluster(t *testing.T) {
 			want = append(want, value)
 		}
 	}
-	verify := func(via int) {
-		reader, err := nodes[via].NewReader(ctx, stele.TopicPartition{Topic: "events"}, stele.FromStart())
+	verify := func(via *stele.Node) {
+		reader, err := via.NewReader(ctx, stele.TopicPartition{Topic: "events"}, stele.FromStart())
 		require.NoError(t, err)
 		defer reader.Close()
 		var got [][]byte
@@ -108,13 +108,21 @@ func TestCluster(t *testing.T) {
 		require.True(t, slices.EqualFunc(want, got, bytes.Equal))
 	}
 
+	// A client needs only the dialer.
+	client, err := stele.Connect(ctx, stele.ClientConfig{
+		Addrs: []string{hosts[0].addr}, Secret: []byte("a secret for this test"), Dialer: grpctransport.Dialer(clientTLS, sendToken),
+	})
+	require.NoError(t, err)
+	t.Cleanup(client.Abort)
+
 	killed := leader()
 	survivor := (killed + 1) % 3
-	produce(survivor, 20, 100)
+	produce(nodes[survivor], 20, 100)
 	nodes[killed].Abort()
 	nodes[killed] = nil
-	produce(survivor, 20, 100)
-	produce(survivor, 1, 5<<20) // over gRPC's default message limit
+	produce(nodes[survivor], 20, 100)
+	produce(client, 5, 100)
+	produce(nodes[survivor], 1, 5<<20) // over gRPC's default message limit
 
 	// The host's own service does not depend on the node.
 	_, err = grpc_health_v1.NewHealthClient(hosts[killed].client(t, clientTLS)).Check(ctx, &grpc_health_v1.HealthCheckRequest{})
@@ -127,7 +135,8 @@ func TestCluster(t *testing.T) {
 	open(killed)
 	require.NoError(t, nodes[killed].WaitReady(ctx))
 	start(t, hosts[stopped].GracefulStop)()
-	produce(killed, 20, 100)
-	verify(killed)
-	verify(3 - killed - stopped)
+	produce(nodes[killed], 20, 100)
+	verify(nodes[killed])
+	verify(nodes[3-killed-stopped])
+	verify(client)
 }

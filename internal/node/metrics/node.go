@@ -69,6 +69,7 @@ var Links = Table[*peers.Network]{
 			emit(float64(one(l.Via != "")), l.Peer)
 		}
 	}, "peer"),
+	Gauge("clients", "Clients that have contacted the member in the last few seconds.", (*peers.Network).Clients),
 	Counter("relay_bytes_total", "Bytes passed on for other members.", func(n *peers.Network) uint64 { return n.Relayed().Bytes }),
 	Counter("relay_refused_total", "Calls and streams that the node was too busy to pass on.", func(n *peers.Network) uint64 { return n.Relayed().Refused }),
 }

@@ -249,7 +249,8 @@ func TestFrozenClientHoldsNothing(t *testing.T) {
 		for _, value := range produce(ctx, t, frozen, "orders", 0, 30) {
 			f.acked[value] = true
 		}
-		must(must(frozen.NewConsumer(ctx, stele.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})).Poll(ctx))
+		consumer := must(frozen.NewConsumer(ctx, stele.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}))
+		must(consumer.Poll(ctx))
 		must(must(frozen.OpenQueue(ctx, "orders", "mail")).Receive(ctx, 30))
 		tx := must(frozen.NewTransactor(ctx, stele.TransactorConfig{Name: "ledger"})).Begin()
 		require.NoError(t, tx.Produce(ctx, "orders", record("never")))
@@ -270,6 +271,7 @@ func TestFrozenClientHoldsNothing(t *testing.T) {
 
 		c.Heal()
 		require.ErrorIs(t, tx.Commit(ctx), stele.ErrTransactorFenced)
+		_ = consumer.Close(ctx) // or it would rejoin, and get partitions that nobody polls
 		f.awaitMore(ctx, t, frozen)
 		require.NotContains(t, readAll(ctx, t, other, "orders"), "never")
 		c.CutClient(frozen)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
@@ -31,6 +32,12 @@ func TestMetricsTable(t *testing.T) {
 		c.StartAll()
 		_, err := state.Open(c.T.Context(), c.Node(0), "m", stateless{}, state.Config{})
 		require.NoError(c.T, err)
+		client, err := stele.Connect(c.T.Context(), stele.ClientConfig{
+			Cluster: "test", Addrs: []string{c.Member(0).Addr}, Transport: c.Net.Transport("client:0"), Metrics: registry,
+		})
+		require.NoError(c.T, err)
+		defer client.Abort()
+		c.Sleep(time.Second) // for its first probe
 		families, err := registry.Gather()
 		require.NoError(c.T, err)
 		for _, f := range families {
@@ -38,7 +45,7 @@ func TestMetricsTable(t *testing.T) {
 			for _, m := range f.GetMetric() {
 				for _, l := range m.GetLabel() {
 					labels[l.GetName()] = true
-					if l.GetName() == "event" {
+					if l.GetName() == "event" && !slices.Contains(events, l.GetValue()) {
 						events = append(events, l.GetValue())
 					}
 				}

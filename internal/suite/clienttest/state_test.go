@@ -1,0 +1,68 @@
+package clienttest
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/state"
+	"github.com/stelelog/stele/topic/topictest"
+)
+
+func TestDeduplicationAcrossClients(t *testing.T) {
+	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
+		ids := []string{"a", "b", "c", "d", "e", "f"}
+		send := func(n *stele.Node, wantDuplicate bool) (positions []stele.Position) {
+			p := must(n.NewProducer(stele.ProducerConfig{}))
+			for _, id := range ids {
+				at, duplicate, err := p.ProduceOnce(ctx, "payments", id, record(id))
+				require.NoError(t, err)
+				require.Equal(t, wantDuplicate, duplicate, id)
+				positions = append(positions, at)
+			}
+			return positions
+		}
+		first, second := c.Connect(), c.Connect()
+		must(first.CreateTopic(ctx, "payments", stele.TopicConfig{Partitions: 2, DeduplicationWindow: time.Hour}))
+		want := send(first, false)
+		first.Abort()
+		must(second.AddPartitions(ctx, "payments", 5))
+		c.Kill(c.Leader("payments", 0))
+		require.Equal(t, want, send(second, true))
+		require.ElementsMatch(t, ids, readAll(ctx, t, second, "payments"))
+	})
+}
+
+// A text is a state machine that appends its commands.
+type text struct{ b []byte }
+
+func (m *text) Apply(e state.Entry) (int, error) {
+	m.b = append(m.b, e.Command...)
+	return len(m.b), nil
+}
+func (m *text) Snapshot() (io.WriterTo, error)  { return bytes.NewReader(bytes.Clone(m.b)), nil }
+func (m *text) Restore(r io.Reader) (err error) { m.b, err = io.ReadAll(r); return err }
+
+func TestStateMachineOnClients(t *testing.T) {
+	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
+		n := c.Connect()
+		first := must(state.Open(ctx, n, "text", new(text), state.Config{}))
+		for i, command := range []string{"a", "b", "c"} {
+			require.Equal(t, i+1, must(first.Propose(ctx, []byte(command))))
+			require.NoError(t, first.Snapshot(ctx))
+		}
+		n.Abort()
+
+		m := new(text)
+		second := must(state.Open(ctx, c.Connect(), "text", m, state.Config{}))
+		defer second.Close(ctx)
+		c.Kill(0)
+		require.Equal(t, 4, must(second.Propose(ctx, []byte("d"))))
+		require.NoError(t, second.Read(ctx, func() { require.Equal(t, "abcd", string(m.b)) }))
+	})
+}
