@@ -23,7 +23,7 @@ func ExampleServe() {
 
 	listener, err := net.Listen("tcp", "127.0.0.1:9092")
 	if err == nil {
-		err = kafka.Serve(ctx, node, listener, kafka.Config{})
+		err = kafka.Serve(ctx, node, listener, kafka.Config{AutoCreateTopics: true})
 	}
 	if err != nil {
 		log.Print(err)
