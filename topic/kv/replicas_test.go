@@ -137,3 +137,20 @@ func TestRevisionsRiseAcrossAForcedRecovery(t *testing.T) {
 		expect(t, pull(t, s.Watch(s.ctx, "", kept)), "a=4", "a=5")
 	})
 }
+
+func TestAnIdleCopyThatFailsIsRebuilt(t *testing.T) {
+	withDisks(t, 1, func(t *testing.T, c *testcluster.Cluster) {
+		opened := make(chan stores.Env, 2)
+		kind := stores.Kind{Name: "failing", Open: func(env stores.Env) (stores.Store, error) {
+			opened <- env
+			return kvstate.Kind(pebblestore.NewMemory(128 << 20)).Open(env)
+		}}
+		service := stores.NewService(c.Node(0).Internals().Topics, stores.Config{FS: simfs.New(1), Dir: "state", Kinds: []stores.Kind{kind}})
+		h, err := service.Open(t.Context(), kind.Name, "test", 0)
+		require.NoError(t, err)
+		put := kvstate.Command{Type: kvstate.CommandCommit, Ops: []kvstate.Op{{Action: kvstate.ActionPut, Key: "a"}}}
+		require.NoError(t, errOf(h.Propose(t.Context(), put.Encode())))
+		(<-opened).Fail(stores.ErrDamaged)
+		c.Eventually(func() bool { return len(opened) == 1 && service.Status()[0].Items == 1 }, "the copy is rebuilt")
+	})
+}
