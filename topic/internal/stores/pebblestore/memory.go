@@ -20,8 +20,9 @@ type Memory struct {
 	open, large int
 }
 
-// NewMemory returns the share of a budget, in bytes. It is a sixth.
-func NewMemory(budget int64) *Memory { return &Memory{budget: budget} }
+// NewMemory returns the share of a budget, in bytes. It is a sixth, and stops growing where
+// the node's other limits do.
+func NewMemory(budget int64) *Memory { return &Memory{budget: min(budget, 8<<30)} }
 
 // acquire returns the cache and the memtable size for a database. A memtable starts at 256 KiB
 // and grows only when it fills up; a busy database has two.
