@@ -130,7 +130,12 @@ func (r *restore) checkState(ctx context.Context, c *chain) error {
 	}
 	var names []string
 	for g := range r.groupsOf(c) {
-		names = append(names, g.group)
+		if names = append(names, g.group); g.metadata == nil && storage.ValidateName(g.group) == nil {
+			continue
+		}
+		if err := r.Meta.Require(ext.Version5); err != nil {
+			return wrap(err, "restore group %q (see RestoreConfig.NoGroups)", g.group)
+		}
 	}
 	restore := r.groups.Internals().Restore
 	return r.runAll(ctx, tasks(slices.Compact(names), func(ctx context.Context, name string) error {

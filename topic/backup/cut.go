@@ -353,8 +353,9 @@ func (c *cutter) writeGroups(ctx context.Context) error {
 			if views == nil {
 				continue
 			}
-			g := groupOffsets{name, views[0].topic, slices.Repeat([]storage.Offset{-1}, len(views))}
+			g := groupOffsets{name, views[0].topic, slices.Repeat([]storage.Offset{-1}, len(views)), nil}
 			for p, slot := range t.Slots[:min(len(t.Slots), len(views))] {
+				g.setMetadata(p, slot.Metadata)
 				var err error
 				if g.offsets[p], err = c.resume(ctx, views[p], slot.Position); err != nil {
 					return err

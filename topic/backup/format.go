@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/compact"
+	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
@@ -39,7 +40,8 @@ import (
 //	  setting  topic | key | value, not 0 or empty. The keys are 9 min compaction lag,
 //	           10 max compaction lag, 11 properties (a string), 12 was compacted (1),
 //	           16 deduplication window
-//	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record)
+//	2 group    name | topic | list of each partition's offset + 1 (0: the oldest record) |
+//	           each partition's commit metadata, unless all are empty; none in version 1
 //	3 batches  topic | partition | batches, as readers get them; see topic/internal/batch
 //	4 end      id (16) | list of topics
 //	    topic  name | incarnation (16) | list of start | end | epoch | guard
@@ -106,9 +108,10 @@ func (h *topicHeader) hasGaps() bool { return h.config.Compact || h.wasCompacted
 
 // groupOffsets are the offsets of one group in one topic.
 type groupOffsets struct {
-	group   string
-	topic   int
-	offsets []storage.Offset // by partition; -1 for the oldest record
+	group    string
+	topic    int
+	offsets  []storage.Offset // by partition; -1 for the oldest record
+	metadata []string         // by partition; nil if all are empty
 }
 
 // An attachment links two topics of an archive.
@@ -166,7 +169,7 @@ func readAge(d *codec.Decoder) time.Duration {
 	return time.Duration(d.UvarintMax(uint64(metastore.MaxRetentionAge.Milliseconds()))) * time.Millisecond
 }
 
-// readName reads the name of a topic or group, which must sort after previous.
+// readName reads the name of a topic, which must sort after previous.
 func readName(d *codec.Decoder, previous string) string {
 	name := d.String(storage.MaxNameLength)
 	if name <= previous || storage.ValidateName(name) != nil {
@@ -289,15 +292,40 @@ func (g *groupOffsets) encode() []byte {
 	for _, o := range g.offsets {
 		b = appendNumbers(b, o+1)
 	}
+	for _, m := range g.metadata {
+		b = codec.AppendBytes(b, m)
+	}
 	return b
 }
 
 func readGroup(d *codec.Decoder) groupOffsets {
-	g := groupOffsets{group: readName(d, ""), topic: readIndex(d)}
+	g := groupOffsets{group: d.String(groupstate.MaxGroupName), topic: readIndex(d)}
+	if !groupstate.ValidGroupName(g.group) {
+		d.Failf("group name %q is invalid", g.group)
+	}
 	for range d.CountMax(metastore.MaxPartitions, 1) {
 		g.offsets = append(g.offsets, readOffset(d)-1)
 	}
+	if d.Len() == 0 {
+		return g
+	}
+	for p := range g.offsets {
+		g.setMetadata(p, d.String(groupstate.MaxMetadata))
+	}
+	if g.metadata == nil {
+		d.Failf("all commit metadata are empty")
+	}
 	return g
+}
+
+func (g *groupOffsets) setMetadata(partition int, metadata string) {
+	if metadata == "" {
+		return
+	}
+	if g.metadata == nil {
+		g.metadata = make([]string, len(g.offsets))
+	}
+	g.metadata[partition] = metadata
 }
 
 func (a *attachment) encode() []byte {

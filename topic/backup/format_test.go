@@ -67,7 +67,7 @@ func goldenFrames() []frame {
 		{"log", storage.Incarnation{1}, stele.TopicConfig{Replicas: 1, MaxBatchBytes: 2048, MaxRecordBytes: 100, Retention: stele.Retention{Age: 50 * 8760 * time.Hour, Bytes: 1 << 30}}, []storage.Offset{0, 0}, false},
 		{"table", storage.Incarnation{2}, stele.TopicConfig{Compact: true, TombstoneAge: time.Hour}, []storage.Offset{0}, false},
 	}}
-	g := groupOffsets{"g", 0, []storage.Offset{far + 1, 2}}
+	g := groupOffsets{"g", 0, []storage.Offset{far + 1, 2}, nil}
 	end := trailer{archiveID{7}, []topicEnd{
 		{"log", storage.Incarnation{1}, []span{{far, at(far + 2)}, {5, at(5)}}},
 		{"table", storage.Incarnation{2}, []span{{0, at(far + 1)}}},
@@ -92,7 +92,7 @@ func stateFrames() []frame {
 		Settings: lease.Settings{Name: "work", Visibility: 30_000}, Starts: []ext.Mark{{Offset: 2}},
 	}}}
 	_, _ = queues.Apply(ext.Entry{Next: 3}, lease.Command{Ops: []lease.Op{create}}.Encode())
-	g, a := groupOffsets{"g", 1, []storage.Offset{2}}, attachment{0, 1, time.Second, []progress{{0, 1, 4}}}
+	g, a := groupOffsets{"g", 1, []storage.Offset{2}, nil}, attachment{0, 1, time.Second, []progress{{0, 1, 4}}}
 	return []frame{
 		{frameHeader, h.encode()}, {frameGroup, g.encode()}, {frameQueues, queues.Append(appendNumbers(nil, 1, 0))},
 		{frameRedrive, appendRedrives(appendNumbers(nil, 1, 0), []redrive{{0, 1 << 63, 1}})},
@@ -162,7 +162,7 @@ func TestVerifyKeepsNoGroups(t *testing.T) {
 	f := goldenFrames()
 	groups := make([]frame, longtest.Pick(100_000, 1_000_000))
 	for i := range groups {
-		g := groupOffsets{fmt.Sprintf("%07d", i), 0, []storage.Offset{1, 2}}
+		g := groupOffsets{fmt.Sprintf("%07d", i), 0, []storage.Offset{1, 2}, nil}
 		groups[i] = frame{frameGroup, g.encode()}
 	}
 	archive := encodeFrames(slices.Concat(f[:1], groups, f[2:]))
@@ -315,4 +315,13 @@ func FuzzArchive(f *testing.F) {
 			require.Equal(t, s.Cursor, end.cursor())
 		}
 	})
+}
+
+func TestGroupFrameWithMetadata(t *testing.T) {
+	const golden = "\x07my sink\x01\x02\x03\x00\x00\x04time"
+	want := groupOffsets{"my sink", 1, []storage.Offset{2, -1}, []string{"", "time"}}
+	require.Equal(t, golden, string(want.encode()))
+	d := codec.NewDecoder([]byte(golden), io.ErrUnexpectedEOF)
+	require.Equal(t, want, readGroup(&d))
+	require.NoError(t, d.End())
 }

@@ -220,6 +220,9 @@ func (r *restore) restoreGroup(ctx context.Context, all []groupOffsets) error {
 		slots := make([]groupstate.Slot, len(g.offsets))
 		for p, offset := range g.offsets {
 			slots[p] = groupstate.Slot{Index: uint32(p), Position: tap.Oldest()}
+			if g.metadata != nil {
+				slots[p].Metadata = g.metadata[p]
+			}
 			if s := r.chain.trailer.topics[g.topic].partitions[p]; offset >= s.start {
 				slots[p].Position = tap.Position{Mark: ext.Mark{Epoch: t.epochs[p], Offset: min(offset, s.end.Offset)}}
 			} else if offset >= 0 {

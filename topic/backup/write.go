@@ -196,7 +196,7 @@ func (b *writer) writeGroup(ctx context.Context, name string) error {
 			continue
 		}
 		if len(all) == 0 || all[len(all)-1].topic != i {
-			all = append(all, groupOffsets{name, i, slices.Repeat([]storage.Offset{-1}, len(b.topics[i].Partitions))})
+			all = append(all, groupOffsets{name, i, slices.Repeat([]storage.Offset{-1}, len(b.topics[i].Partitions)), nil})
 		}
 		all[len(all)-1].offsets[p.Partition] = max(p.Offset, -1)
 	}

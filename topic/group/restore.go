@@ -18,9 +18,11 @@ func (s *Service) restore(ctx context.Context, group string, topics []groupstate
 	case err != nil:
 		return err
 	case len(topics) > 0:
-		op := groupstate.OpReset
-		if s.env.Meta.ClusterVersion() >= ext.Version5 {
-			op = groupstate.OpRestore
+		op := groupstate.OpRestore
+		if err := s.env.Meta.Require(ext.Version5); err != nil {
+			if op = groupstate.OpReset; len(topics) > op.MaxTopics() { // the caller has ruled out metadata
+				return err
+			}
 		}
 		return c.update(ctx, func(g *groupstate.Group) (groupstate.Request, error) {
 			return groupstate.Request{Op: op, Topics: topics}, s.evictCrashed(ctx, c, g)

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"bytes"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -10,7 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/internal/groupstate"
+	"github.com/stelelog/stele/topic/topictest"
 )
 
 func (c *consumer) join(req *kmsg.JoinGroupRequest) *kmsg.JoinGroupResponse {
@@ -261,4 +264,28 @@ func TestGroupsAtVersion4(t *testing.T) {
 		require.Zero(t, a.deleteOffset("t"))
 		require.Empty(t, a.offsets("g"))
 	}, func(cfg *stele.Config) { cfg.MaxVersion = 4 })
+}
+
+func TestMetadataAndNamesAreRestored(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fixture) {
+		f.serve(Config{}, 0)
+		f.create("two", stele.TopicConfig{Partitions: 2})
+		c, name := &consumer{client: f.dial(0), generation: -1}, "my sink:"+strings.Repeat("é", 120)
+		require.Zero(t, c.produce("two", batchOf(valuesOf(3, 1)...)).code)
+		require.Zero(t, c.store(name, "two", 2, "stream time"))
+		require.Zero(t, c.store(name, "t", 0, ""))
+		var archive bytes.Buffer
+		_, err := backup.Write(f.ctx, f.Node(0), &archive, backup.Config{})
+		require.NoError(t, err)
+
+		old := topictest.Start(t, 1, func(cfg *stele.Config) { cfg.MaxVersion = 4 })
+		_, err = backup.Restore(f.ctx, old.Node(0), backup.RestoreConfig{}, bytes.NewReader(archive.Bytes()))
+		require.ErrorContains(t, err, "NoGroups")
+
+		target := &fixture{Cluster: topictest.Start(t, 1), t: t, ctx: f.ctx, listeners: map[int]*pipeListener{}}
+		_, err = backup.Restore(f.ctx, target.Node(0), backup.RestoreConfig{}, &archive)
+		require.NoError(t, err)
+		target.serve(Config{}, 0)
+		require.Equal(t, map[string][]any{"t": {0, ""}, "two": {2, "stream time"}}, target.dial(0).offsets(name))
+	})
 }
