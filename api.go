@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -54,7 +55,8 @@ type (
 	// Partitions, each with its Replicas. Incarnation is a unique ID that distinguishes it from
 	// earlier topics of the same name. Do not modify its slices.
 	//
-	// Methods: [metastore.Topic.CheckWritable], [metastore.Topic.HasGaps], [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
+	// Methods: [metastore.Topic.CheckWritable], [metastore.Topic.EarlierPartitions],
+	// [metastore.Topic.HasGaps], [metastore.Topic.IsSystem], [metastore.Topic.Refusal].
 	Topic = metastore.Topic
 	// TopicState is the type of Topic.State, such as [TopicActive].
 	//
@@ -75,7 +77,7 @@ type (
 	//
 	// Methods: [topic.Producer.Claim], [topic.Producer.Close], [topic.Producer.Flush],
 	// [topic.Producer.Produce], [topic.Producer.ProduceAsync], [topic.Producer.ProduceIf],
-	// [topic.Producer.ProduceTo], [topic.Producer.ProduceToAsync].
+	// [topic.Producer.ProduceOnce], [topic.Producer.ProduceTo], [topic.Producer.ProduceToAsync].
 	Producer = topic.Producer
 	// ProducerConfig configures a Producer. The zero value is an idempotent producer that waits
 	// for a quorum.
@@ -93,14 +95,14 @@ type (
 	// values and waits for new ones, and Fetch returns a [View]. Only Close and HighWatermark
 	// may be called concurrently with other methods.
 	//
-	// Methods: [topic.Reader.Close], [topic.Reader.Fetch], [topic.Reader.HighWatermark],
-	// [topic.Reader.Offset], [topic.Reader.Records].
+	// Methods: [topic.Reader.AppendTime], [topic.Reader.Close], [topic.Reader.Fetch],
+	// [topic.Reader.HighWatermark], [topic.Reader.Offset], [topic.Reader.Records].
 	Reader = topic.Reader
 	// View iterates over the records returned by Reader.Fetch without copying them.
 	// It is valid until the reader's next Fetch or Records call.
 	//
-	// Methods: [topic.View.Bytes], [topic.View.End], [topic.View.Err], [topic.View.Next],
-	// [topic.View.Offset], [topic.View.Record].
+	// Methods: [topic.View.AppendTime], [topic.View.Bytes], [topic.View.End], [topic.View.Err],
+	// [topic.View.Next], [topic.View.Offset], [topic.View.Record].
 	View = topic.View
 	// Start is the position at which reading begins: [FromStart] (the zero value), [FromEnd],
 	// [FromOffset] or [FromTime].
@@ -282,6 +284,9 @@ func (n *Node) SetRetention(ctx context.Context, name string, r Retention) (Topi
 // outcome is Unknown. The call is idempotent.
 func (n *Node) SetDeduplicationWindow(ctx context.Context, name string, window time.Duration) (Topic, error) {
 	return request(ctx, n, "Node.SetDeduplicationWindow", func(p *parts) (Topic, error) {
+		if reserved.Is(name) {
+			return Topic{}, &InvalidError{Field: "topic", Value: name, Allowed: reserved.Allowed}
+		}
 		t, err := p.meta.FindTopic(ctx, name)
 		if err != nil {
 			return Topic{}, err

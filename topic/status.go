@@ -197,6 +197,9 @@ func (m *Manager) reportLeader(s *PartitionStatus) status.Leader {
 	r := m.replica(address{Incarnation: s.Incarnation, Partition: s.Partition})
 	if r != nil {
 		r.reportProgress(&l)
+		if held, limit := r.part.MessageIDs(); held > 0 {
+			l.MessageIDs, l.MessageIDLimit = held, limit
+		}
 	}
 	for _, id := range [...]ext.ID{ext.Groups, ext.Queues} {
 		if running, ok := m.ext.running.Load(serverKey{r, s.Term, id}); ok {

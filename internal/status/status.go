@@ -45,6 +45,9 @@ type Leader struct {
 	Voters    [][]storage.NodeID `json:",omitempty"`
 	Queues    []Queue            `json:",omitempty"`
 	Consumers []ConsumerGroup    `json:",omitempty"`
+	// MessageIDs counts the IDs held for deduplication. If there are any, MessageIDLimit is
+	// their limit.
+	MessageIDs, MessageIDLimit int `json:",omitempty"`
 }
 
 // A Queue holds the counts of a work queue in one partition.

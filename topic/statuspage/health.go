@@ -166,6 +166,12 @@ func (s *snapshot) diagnose() {
 			s.Problems = append(s.Problems, problem{warning, fmt.Sprintf("Node %s: %s has stopped", m.Node, m.Topic), m.Failure, "#machines"})
 		}
 	}
+	for _, t := range s.Topics {
+		if t.Crowded > 0 {
+			detail := fmt.Sprintf("%s of %s partitions are above 90%% of their limit. Shorten the deduplication window or add partitions.", number(t.Crowded), number(len(t.Partitions)))
+			s.Problems = append(s.Problems, problem{warning, "Topic " + t.Name + ": little room for message IDs", detail, "#topics"})
+		}
+	}
 	for _, q := range s.Quarantine {
 		if q.Held() {
 			detail := fmt.Sprintf("%s of %s data needs a decision.", size(q.Bytes), q.Kind)

@@ -47,6 +47,8 @@ type topicRow struct {
 	Records    storage.Offset
 	Bytes      int64
 	Incomplete bool // some leader did not report
+	MessageIDs int  // held for deduplication
+	Crowded    int  // partitions that have used 90% of their limit for those
 	partitions []*partition
 }
 
@@ -239,6 +241,10 @@ func (t *topicRow) add(p *partition) {
 	}
 	t.Records += max(p.Report.End-p.Report.Start, 0)
 	t.Bytes += p.Report.Bytes
+	t.MessageIDs += p.Report.MessageIDs
+	if limit := p.Report.MessageIDLimit; limit > 0 && p.Report.MessageIDs >= limit-limit/10 {
+		t.Crowded++
+	}
 }
 
 func (b builder) addMove(p *partition) {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -40,6 +41,18 @@ func rendered(t *testing.T, s survey, q query) string {
 	var page strings.Builder
 	require.NoError(t, render(&page, summarize(s), q))
 	return page.String()
+}
+
+func TestMessageIDs(t *testing.T) {
+	s := healthySurvey(2)
+	s.topics[0].Config.DeduplicationWindow = time.Minute
+	l := &s.responses[0].Leaders[1]
+	l.MessageIDs, l.MessageIDLimit = 89, 100
+	page := rendered(t, s, query{})
+	require.Contains(t, page, "deduplicates for 1m0s: 89 IDs")
+	require.NotContains(t, page, "little room")
+	l.MessageIDs++
+	require.Contains(t, rendered(t, s, query{}), "Topic t: little room for message IDs")
 }
 
 func TestDiagnosis(t *testing.T) {
