@@ -102,6 +102,7 @@ func TestUnreadResponsesDelayNobody(t *testing.T) {
 		took := elapsed(func() { require.Equal(t, 1, countOf(fetched(c.do(fetchRequest("large", 0)))[0])) })
 		require.GreaterOrEqual(t, took, stallTimeout, "the limit was not enforced")
 		require.Less(t, took, 2*stallTimeout)
+		synctest.Wait()
 		require.Greater(t, countOf(fetched(c.do(fetchRequest("t", 0)))[0]), 200)
 	})
 }
