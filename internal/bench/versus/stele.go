@@ -23,7 +23,7 @@ type steleSubject struct {
 }
 
 func (s *steleSubject) Note(bool) string {
-	return "Stele with default settings at cluster version 4; one topic; an idempotent producer without compression " +
+	return "Stele with default settings; one topic; an idempotent producer without compression " +
 		"on each node, called in process; journal synced on a quorum before the ack; loopback TCP; " +
 		"keyed writes and the live consumer use a node that does not lead partition 0"
 }

@@ -40,6 +40,8 @@ var (
 	p50 = column{"p50 ms", result.P50}
 	p99 = column{"p99 ms", result.P99}
 	cpu = column{"CPU s/M", result.CPU}
+
+	peak = column{"Peak resident MiB", func(r result.Result) float64 { return r.PeakRSSMiB }}
 )
 
 func extra(heading, key string, scale float64) column {
@@ -53,6 +55,9 @@ func markdown(all []*workload) string {
 		keyedTable(all),
 		subjectTable("Writes with message IDs", inModes(all, "dedup"), column{"Records/s", result.Rate}, extra("Without IDs", "plain_ops_per_s", 1),
 			extra("Share", "share", 1), cpu, extra("CPU s/M without IDs", "plain_cpu_s_per_mop", 1)),
+		rateTable("State machines and keys, calls per second", inModes(all, "propose", "put", "cas"), p50, p99, cpu),
+		subjectTable("Large state", inModes(all, "keys", "snapshot"), column{"Seconds", func(r result.Result) float64 { return r.Seconds }}, peak),
+		subjectTable("Scheduled records", inModes(all, "schedule"), column{"Late, p50 ms", result.P50}, column{"Late, p99 ms", result.P99}, peak),
 		rateTable("Produce with a live consumer, records received per second", inModes(all, "live"), p50, p99, cpu),
 		subjectTable("Latency from producer to consumer", inModes(all, "latency"),
 			column{"Records/s", result.Rate}, p50, p99, column{"p99.9 ms", func(r result.Result) float64 { return r.P999us / 1e3 }}),
@@ -67,8 +72,7 @@ func markdown(all []*workload) string {
 			column{"Create and write to each, s", func(r result.Result) float64 { return r.Extra["create_s"] + r.Extra["touch_s"] }},
 			column{"Idle CPU, % of a core", func(r result.Result) float64 { return r.CPUPct }},
 			extra("Resident MiB", "rss_mib", 1), extra("Heap MiB", "heap_inuse_mib", 1)),
-		subjectTable("Restart", inModes(all, "restart"), extra("Close s", "close_s", 1), extra("Open until the first acknowledgement, s", "restart_first_ack_s", 1),
-			column{"Peak resident MiB", func(r result.Result) float64 { return r.PeakRSSMiB }}),
+		subjectTable("Restart", inModes(all, "restart"), extra("Close s", "close_s", 1), extra("Open until the first acknowledgement, s", "restart_first_ack_s", 1), peak),
 		settingsTable(all),
 		problemTable(all),
 	} {

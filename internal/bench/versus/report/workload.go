@@ -75,6 +75,14 @@ func (w *workload) String() string {
 		if w.Sync {
 			terms = append(terms, "blocking")
 		}
+	case "propose", "put", "cas":
+		terms = []string{w.Mode, size, count(w.Inflight, "writer")}
+	case "keys":
+		terms = []string{count(int(w.LoadBytes)/w.ValueSize, "key") + " with values of " + size}
+	case "snapshot":
+		terms = []string{"a snapshot of " + byteSize(w.LoadBytes)}
+	case "schedule":
+		terms = []string{thousands(int(w.LoadBytes)/w.ValueSize) + " waiting", size, thousands(w.Rate) + " due per second"}
 	case "latency":
 		terms = []string{size, partitions, thousands(w.Rate) + " records/s"}
 	case "group":

@@ -1,0 +1,67 @@
+package main
+
+import (
+	"context"
+	"errors"
+
+	"github.com/nats-io/nats.go/jetstream"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+func (s *hraftSubject) OpenMachine(context.Context) (func(context.Context, []byte) error, error) {
+	return func(_ context.Context, command []byte) error {
+		return s.replicas[0][s.leader(0)].Apply(command, 0).Error()
+	}, nil
+}
+
+type etcdKeys struct{ client *clientv3.Client }
+
+func (s *etcdSubject) OpenKeys(context.Context) (Keys, error) { return etcdKeys{s.client()}, nil }
+
+func (k etcdKeys) Put(ctx context.Context, key string, value []byte) (uint64, error) {
+	response, err := k.client.Put(ctx, key, string(value))
+	if err != nil {
+		return 0, err
+	}
+	return uint64(response.Header.Revision), nil
+}
+
+func (k etcdKeys) Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
+	unchanged := clientv3.Compare(clientv3.ModRevision(key), "=", int64(revision))
+	response, err := k.client.Txn(ctx).If(unchanged).Then(clientv3.OpPut(key, string(value))).Commit()
+	switch {
+	case err != nil:
+		return 0, err
+	case !response.Succeeded:
+		return 0, errors.New("the key has another revision")
+	}
+	return uint64(response.Header.Revision), nil
+}
+
+type natsKeys struct{ jetstream.KeyValue }
+
+func (s *natsSubject) OpenKeys(ctx context.Context) (keys Keys, err error) {
+	const bucket = "versus"
+	err = retry(ctx, natsTimeout, func(ctx context.Context) error {
+		config := jetstream.KeyValueConfig{Bucket: bucket, Storage: jetstream.FileStorage, Replicas: len(s.clients)}
+		if _, err := s.clients[0].CreateOrUpdateKeyValue(ctx, config); err != nil {
+			return err
+		}
+		stream, err := s.clients[0].Stream(ctx, "KV_"+bucket)
+		if err != nil {
+			return err
+		}
+		leader, err := s.leaderOf(stream.CachedInfo().Cluster)
+		if err != nil {
+			return err
+		}
+		store, err := s.clients[leader].KeyValue(ctx, bucket)
+		keys = natsKeys{store}
+		return err
+	})
+	return keys, err
+}
+
+func (k natsKeys) Swap(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
+	return k.Update(ctx, key, value, revision)
+}
