@@ -438,7 +438,7 @@ func (n *Node) assemble(ctx context.Context, state membership.State) error {
 
 // openServices opens the features that run on members and clients alike.
 func (n *Node) openServices(p *parts) {
-	states := statehost.Config{MemoryBytes: n.cfg.MemoryBytes}
+	states := statehost.Config{MemoryBytes: n.cfg.MemoryBytes, SegmentBytes: cmp.Or(n.cfg.SegmentBytes, defaultSegment)}
 	if n.store != nil {
 		states.FS, states.Dir = n.store.FS(), n.cfg.FS.PathJoin(n.store.Dir(), "state")
 	}

@@ -23,6 +23,9 @@ type Config struct {
 	Dir string
 	// MemoryBytes is the node's memory budget, of which the stores take a share.
 	MemoryBytes int64
+	// SegmentBytes is the size of the cluster's log segments. A store's log grows by an eighth
+	// of that between snapshots, but by 1 KiB to 8 MiB, or by the size of its last snapshot.
+	SegmentBytes int64
 }
 
 // A Service runs the stores of a node. It is safe for concurrent use, and ends with its
@@ -33,7 +36,8 @@ type Service struct{ stores *stores.Service }
 func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
 	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), scheduler.Kind(memory)}
-	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, Kinds: kinds})}
+	snapshotBytes := min(max(cfg.SegmentBytes/8, 1<<10), 8<<20)
+	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, SnapshotBytes: snapshotBytes, Kinds: kinds})}
 }
 
 // Status describes the state machines and stores that run on this node. It is reserved for
