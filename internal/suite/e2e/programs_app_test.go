@@ -36,9 +36,10 @@ const (
 func drawTopics(rng *rand.Rand, nodes int) map[string]stele.TopicConfig {
 	topics := map[string]stele.TopicConfig{
 		"orders": {Partitions: 8, Replicas: 3, DeduplicationWindow: programWindow}, "pairs": {Partitions: 12, Replicas: 2},
+		stateTopic: machineConfig, kvTopic: machineConfig, leaseTopic: machineConfig, scheduleTopic: machineConfig,
 	}
 	for _, name := range []string{
-		retiredTopic, "bookings", "credits", "debits", "events", "failed-tasks", "invoices", "mirror", "prices",
+		retiredTopic, "alarms", "bookings", "credits", "debits", "events", "failed-tasks", "invoices", "mirror", "prices",
 		"purchases", "reminders", "samples", "signups", "tasks",
 	} {
 		cfg := stele.TopicConfig{Partitions: 2, Replicas: uint32(min(nodes, drawFrom(rng, 1, 2, 3, 3, 3, 3, 3, 5)))}
@@ -85,10 +86,12 @@ func newApplication() *application {
 	return a
 }
 
-// install creates the application's queue and attachments.
+// install creates the application's queue, attachments, state machine and stores.
 func install(ctx context.Context, n *stele.Node) error {
 	_, err := n.CreateQueue(ctx, "tasks", "workers", stele.QueueConfig{Visibility: appVisibility, MaxAttempts: 3, DeadLetter: "failed-tasks"})
-	return errors.Join(err,
+	_, leaseErr := openLeases(ctx, n)
+	_, scheduleErr := openScheduler(ctx, n)
+	return errors.Join(err, leaseErr, scheduleErr, checkState(ctx, n, nil),
 		n.Attach(ctx, "bookings", "mirror", stele.AttachConfig{}),
 		n.Attach(ctx, "bookings", "reminders", stele.AttachConfig{Delay: childDelay}))
 }
@@ -276,7 +279,7 @@ func (a *application) transfer(ctx context.Context, t *stele.Transactor, partiti
 // transaction is repeated or torn.
 func (a *application) check(ctx context.Context, n *stele.Node, acked map[string][]string) error {
 	logs := map[string][]string{}
-	for _, topic := range []string{"orders", "signups", "events", "failed-tasks", "purchases", "invoices", "debits", "credits", "bookings", "mirror", "reminders"} {
+	for _, topic := range []string{"alarms", "orders", "signups", "events", "failed-tasks", "purchases", "invoices", "debits", "credits", "bookings", "mirror", "reminders"} {
 		records, err := readTopic(ctx, n, topic)
 		if err != nil {
 			return err
@@ -288,7 +291,7 @@ func (a *application) check(ctx context.Context, n *stele.Node, acked map[string
 			logs[topic] = append(logs[topic], string(r.Value))
 		}
 	}
-	var errs []error
+	errs := []error{checkState(ctx, n, acked)}
 	holds := func(topic string, values ...[]string) {
 		for _, v := range slices.Concat(values...) {
 			if !slices.Contains(logs[topic], v) {
@@ -297,7 +300,7 @@ func (a *application) check(ctx context.Context, n *stele.Node, acked map[string
 			}
 		}
 	}
-	for _, topic := range []string{"orders", "signups", "events"} {
+	for _, topic := range []string{"alarms", "orders", "signups", "events"} {
 		holds(topic, acked[topic])
 	}
 	holds("purchases", acked["purchases"], logs["invoices"])

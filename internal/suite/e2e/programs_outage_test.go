@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap/zaptest"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/internal/testkit/simfs"
 	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/storage"
@@ -291,6 +292,9 @@ func (o *outage) setUp() {
 	c.Sleep(5 * time.Second) // the cluster's version is raised
 	o.topics = drawTopics(o.rng, o.founders)
 	for _, name := range slices.Sorted(maps.Keys(o.topics)) {
+		if reserved.Is(name) {
+			continue // install creates it
+		}
 		o.must("create "+name, func(ctx context.Context) error {
 			_, err := c.Node(0).CreateTopic(ctx, name, o.topics[name])
 			return err

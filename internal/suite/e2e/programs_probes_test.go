@@ -29,6 +29,10 @@ var probes = map[string]func(*round){
 	"fanout":     (*round).probeFanout,
 	"compaction": (*round).probeCompaction,
 	"dedup":      (*round).probeDedup,
+	"state":      (*round).probeState,
+	"kv":         (*round).probeKV,
+	"lease":      (*round).probeLease,
+	"schedule":   (*round).probeSchedule,
 	"backup":     (*round).probeBackup,
 }
 

@@ -148,6 +148,7 @@ func (o *outage) startLoad() (stop func()) {
 		t, err = o.c.Node(0).NewTransactor(ctx, stele.TransactorConfig{Name: ledgerName(0)})
 		return err
 	})
+	repeat(func(int) { _ = o.app.schedule(ctx, o.c.Node(0), o.app.newValue(plainValue)) })
 	repeat(func(k int) { _, _ = o.app.transfer(ctx, t, uint32(k%2)) })
 	return func() {
 		cancel()

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/reserved"
 )
 
 var programsWorkloads = flag.String("programs.workloads", "", "comma-separated workloads to run instead of those that the seed draws")
@@ -46,6 +47,10 @@ var workloads = map[string]func(*trial) workload{
 	"fanout":     newFanoutWorkload,
 	"group":      newGroupWorkload,
 	"ingress":    newIngressWorkload,
+	"kv":         newKVWorkload,
+	"lease":      newLeaseWorkload,
+	"schedule":   newScheduleWorkload,
+	"state":      newStateWorkload,
 	"queue":      newQueueWorkload,
 	"transform":  newTransformWorkload,
 	"txn":        newTxnWorkload,
@@ -144,6 +149,9 @@ func (r *trial) advance(n *stele.Node) error {
 	}
 	if r.stage == trialCreating {
 		for _, t := range r.topics() {
+			if reserved.Is(t.name) {
+				continue // prepare creates it
+			}
 			if _, err := n.CreateTopic(ctx, t.name, t.cfg); err != nil && !errors.Is(err, stele.ErrTopicExists) {
 				return err
 			}
@@ -271,13 +279,7 @@ func (c *client) partition(topic string) uint32 {
 
 // catchUp waits until the node knows the trial's topics rather than their predecessors.
 func (c *client) catchUp() bool {
-	list := func(ctx context.Context) error { _, err := c.node.ListTopics(ctx); return err }
-	for c.call(list) != nil {
-		if !c.sleep(2 * time.Second) {
-			return false
-		}
-	}
-	return true
+	return c.open(func(ctx context.Context) error { _, err := c.node.ListTopics(ctx); return err })
 }
 
 // advanceTrials tries once to start the trials that do not run, and says why one does not.
@@ -338,7 +340,7 @@ func (p *program) resize() {
 		p.note("    %s to %d replicas, asked at %s", t.name, replicas, p.name(at))
 		p.resized[t.name] = true
 		_, err = p.c.Node(at).SetReplicas(ctx, t.name, replicas)
-	} else if !t.cfg.Compact {
+	} else if !t.cfg.Compact && !reserved.Is(t.name) {
 		total := t.cfg.Partitions + 1 + p.rng.Uint32N(2)
 		p.note("    %s to %d partitions, asked at %s", t.name, total, p.name(at))
 		_, err = p.c.Node(at).AddPartitions(ctx, t.name, total)
