@@ -153,7 +153,7 @@ func (c *call) startAppend(ctx context.Context, t *destination, in kmsg.ProduceR
 			return err
 		}
 		next := c.host.NextSequence(to.Partition, uint64(producer.ID), uint32(epoch))
-		if next == 0 && c.refusals.overtakes(t.Name, in) {
+		if c.refusals.overtakes(t.Name, in) && next == 0 { // in this order, a repetition always clears the refusal
 			return errOvertakes
 		}
 		producer.Epoch, producer.First = topic.ProducerEpoch(epoch), unwrap(sequence, topic.Sequence(next))
