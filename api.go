@@ -197,8 +197,11 @@ func (n *Node) ListTopics(ctx context.Context) ([]Topic, error) {
 	if err != nil {
 		return nil, err
 	}
-	return p.topics.ListTopics(ctx)
+	all, err := p.topics.ListTopics(ctx)
+	return slices.DeleteFunc(all, unlisted), err
 }
+
+func unlisted(t Topic) bool { return t.IsSystem() || reserved.IsHidden(t.Name) }
 
 // Topics returns the topics in this node's copy of the metadata, sorted by name. Unlike
 // [Node.ListTopics] it needs no quorum, and may be stale. The result is empty until the node
@@ -208,7 +211,7 @@ func (n *Node) Topics() []Topic {
 	if p == nil {
 		return nil
 	}
-	return slices.DeleteFunc(p.meta.Topics(), Topic.IsSystem)
+	return slices.DeleteFunc(p.meta.Topics(), unlisted)
 }
 
 // DeleteTopic deletes a topic. When it returns nil, nothing more is appended to the topic and

@@ -444,6 +444,7 @@ func (n *Node) openServices(p *parts) {
 	}
 	p.states = statehost.NewService(p.topics, states)
 	p.queues = queue.NewService(p.topics, n.cfg.limits().QueueCache)
+	p.queues.UseStores(p.states)
 	p.fanout = fanout.NewService(p.topics, n.cfg.limits().Fanout)
 	p.groups = group.NewService(p.topics)
 	p.txns = txn.NewService(p.topics, p.groups)

@@ -16,6 +16,16 @@ const Allowed = `a name that does not start with "` + Prefix + `"; such topics h
 // Is reports whether a topic's name is reserved.
 func Is(topic string) bool { return strings.HasPrefix(topic, Prefix) }
 
+// Postponed is the kind of store that holds the postponed tasks of a topic's queues, and
+// PostponedPrefix starts the name of its topic.
+const (
+	Postponed       = "postponed"
+	PostponedPrefix = Prefix + Postponed + "."
+)
+
+// IsHidden reports whether lists leave a topic out, because it is a part of another.
+func IsHidden(topic string) bool { return strings.HasPrefix(topic, PostponedPrefix) }
+
 type key struct{}
 
 // Permit returns a context whose calls may write to reserved topics.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
@@ -105,7 +106,9 @@ func (c *chain) summary() Summary {
 func summarize(h *header, t *trailer, incremental bool, bytes, lost int64) Summary {
 	s := Summary{Time: h.time, Incremental: incremental, Bytes: bytes, Cursor: t.cursor(), Lost: lost}
 	for _, t := range h.topics {
-		s.Topics = append(s.Topics, t.name)
+		if !reserved.IsHidden(t.name) {
+			s.Topics = append(s.Topics, t.name)
+		}
 	}
 	return s
 }
@@ -199,6 +202,12 @@ func (c *chain) readFrame(kind frameKind, d *codec.Decoder) (accept func() error
 		c.follow(d, frameKey{kind, "", t, p})
 		if slices.ContainsFunc(readRedrives(d), func(r redrive) bool { return r.topic >= len(c.seen) }) {
 			d.Failf("a dead-letter topic is not in the header")
+		}
+	case frameScheduled:
+		t, p := c.readPartition(d)
+		c.follow(d, frameKey{kind, "", t, p})
+		if slices.ContainsFunc(readScheduled(d), func(s scheduled) bool { return s.topic >= len(c.seen) }) {
+			d.Failf("a scheduler is not in the header")
 		}
 	case frameAttachment:
 		a := readAttachment(d)

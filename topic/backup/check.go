@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
@@ -69,7 +70,7 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 		return err
 	}
 	for name := range wanted {
-		if t, err := r.Meta.Topic(r.nameOf(name)); err == nil && t.State == metastore.TopicActive && !t.IsSystem() {
+		if t, err := r.Meta.Topic(r.nameOf(name)); err == nil && t.State == metastore.TopicActive && !t.IsSystem() && !reserved.IsHidden(name) {
 			return wrap(stele.ErrTopicExists, "create %q", t.Name)
 		}
 	}
@@ -79,6 +80,10 @@ func (r *restore) preview(ctx context.Context, archives []io.Reader) error {
 
 // wants reports whether a topic is to be restored.
 func (r *restore) wants(name string) bool {
+	if reserved.IsHidden(name) {
+		owner, ok := r.owners[name]
+		return ok && !r.cfg.NoQueues && r.wants(owner)
+	}
 	return (len(r.cfg.Topics) == 0 || slices.Contains(r.cfg.Topics, name)) && (r.last == nil || r.last.find(name) != nil)
 }
 
@@ -87,6 +92,7 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 	if c.incremental {
 		return nil, fmt.Errorf("%w: the first archive is an increment", ErrChain)
 	}
+	r.noteOwners(&c.header)
 	wanted, names := map[string]bool{}, map[string]bool{}
 	for _, t := range c.header.topics {
 		if !r.wants(t.name) {

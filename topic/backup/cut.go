@@ -11,6 +11,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/raftlog"
 	"github.com/stelelog/stele/storage"
@@ -20,7 +22,9 @@ import (
 	"github.com/stelelog/stele/topic/internal/fetch"
 	"github.com/stelelog/stele/topic/internal/groupstate"
 	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/postponed"
 	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/scheduler"
 	"github.com/stelelog/stele/topic/internal/tap"
 	"github.com/stelelog/stele/topic/internal/txnstate"
 )
@@ -30,12 +34,13 @@ import (
 //
 //  1. Queues and plain group offsets. The output of a finished task is read later.
 //  2. Transactions, each coordinator together with the offsets that they moved.
-//  3. The ends of children, each with its position in the parent.
+//  3. The ends of schedulers, which forget a record after it was delivered, and of children,
+//     each with its position in the parent.
 //  4. The ends of all other partitions.
 //
-// This leaves one case: a transaction or dead letter that is missing from step 1 or 2 and
-// was delivered before step 3 or 4. Its target shows that, because it stores the last mark
-// of each incoming stream. The cut is then repeated with deliveries paused.
+// This leaves one case: a transaction, dead letter or scheduled record that is missing from
+// its source and was delivered before its target was read. The target shows that, because it
+// stores the last mark of each incoming stream. The cut is then repeated with deliveries paused.
 const (
 	firstPause  = 900 * time.Millisecond
 	maxAttempts = 10
@@ -92,7 +97,7 @@ func (b *writer) beginAtCut(ctx context.Context) error {
 	if err := b.out.write(frameHeader, b.header.encode()); err != nil {
 		return err
 	}
-	for _, write := range []func(context.Context) error{c.writeGroups, c.writeQueues, c.writeRedrives, c.writeAttachments, c.writeUndelivered} {
+	for _, write := range []func(context.Context) error{c.writeGroups, c.writeQueues, c.writeRedrives, c.writeScheduled, c.writeAttachments, c.writeUndelivered} {
 		if err := write(ctx); err != nil {
 			return err
 		}
@@ -106,9 +111,13 @@ func (c *cutter) find(ctx context.Context) error {
 	}
 	var pause time.Duration
 	for attempt := range maxAttempts {
+		began := clock.System().Now()
 		if err := c.attempt(ctx, pause); err != nil {
 			return err
 		}
+		// A store of postponed tasks may have been trimmed past the queues of a slow attempt.
+		stale := clock.System().Now().Sub(began) >= postponed.TrimDelay &&
+			slices.ContainsFunc(c.topics, func(t metastore.Topic) bool { return reserved.IsHidden(t.Name) })
 		coordinators, err := c.findCoordinators(ctx)
 		switch {
 		case err != nil:
@@ -116,7 +125,7 @@ func (c *cutter) find(ctx context.Context) error {
 			if err = c.plan(ctx); err == nil {
 				err = c.acquire(ctx)
 			}
-		case len(coordinators) == len(c.coordinators) && c.consistent():
+		case len(coordinators) == len(c.coordinators) && !stale && c.consistent():
 			return nil
 		}
 		if err != nil {
@@ -176,11 +185,11 @@ func (c *cutter) findCoordinators(ctx context.Context) (all []*coordinator, err 
 	return all, err
 }
 
-// topicsChanged reports whether partitions or attachments have changed since acquire.
+// topicsChanged reports whether partitions, attachments or stores have changed since acquire.
 func (c *cutter) topicsChanged() bool {
 	for i, t := range c.topics {
 		now, _ := c.Meta.TopicByIncarnation(t.Incarnation)
-		if revision, _ := c.Meta.Attachments(t.Incarnation); revision != c.revisions[i] || len(now.Partitions) > len(t.Partitions) {
+		if revision, _ := c.Meta.Attachments(t.Incarnation); revision != c.revisions[i] || len(now.Partitions) > len(t.Partitions) || c.lacksStore(&t) {
 			return true
 		}
 	}
@@ -192,7 +201,7 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 	if c.coordinators, err = c.findCoordinators(ctx); err != nil {
 		return err
 	}
-	var paused, catalogs, queues, children, targets, others []*view
+	var paused, catalogs, queues, schedulers, children, targets, others []*view
 	for _, views := range c.byTopic {
 		if slices.ContainsFunc(views, func(v *view) bool { return v.hasQueues }) {
 			catalogs, queues = append(catalogs, views[0]), append(queues, views[1:]...)
@@ -204,6 +213,8 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 		switch _, all := c.Meta.Attachments(views[0].Incarnation); {
 		case len(all) == 1 && all[0].Child == views[0].Incarnation:
 			children = append(children, views...)
+		case views[0].schedules():
+			schedulers, others = append(schedulers, views[0]), append(others, views[1:]...)
 		case receives:
 			targets = append(targets, views...)
 		default:
@@ -221,6 +232,7 @@ func (c *cutter) attempt(ctx context.Context, pause time.Duration) (err error) {
 			return c.readCoordinator(ctx, o.Partition, &o.early)
 		})...),
 		tasks(c.coordinators, func(ctx context.Context, o *coordinator) error { return c.readCoordinator(ctx, o.Partition, &o.late) }),
+		tasks(schedulers, c.readEnd),
 		tasks(children, c.readEnd),
 		tasks(append(targets, others...), c.readEnd),
 	} {
@@ -311,6 +323,8 @@ func (c *cutter) sent(stream relay.Stream, mark relay.Mark) bool {
 		return o.late.transactions.Committed(stream.Channel, mark)
 	case from == nil:
 		return true
+	case from.schedules():
+		return scheduler.FiredAt(mark) < from.end
 	case isRedrive(stream):
 		return mark.Sequence <= uint64(from.end)
 	default:
@@ -388,7 +402,7 @@ func (c *cutter) writeQueues(context.Context) error {
 		}
 		for _, v := range views {
 			if v.queues != catalog {
-				v.queues.Follow(catalog, v.Index, ext.Entry{Term: v.term, Next: v.end})
+				v.queues.Follow(catalog, v.Index, v.start, ext.Entry{Term: v.term, Next: v.end})
 			}
 			if err := c.out.write(frameQueues, v.queues.Append(appendNumbers(nil, v.topic, int(v.Index)))); err != nil {
 				return err

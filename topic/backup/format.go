@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
-// An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 6 and 7, in
+// An archive is a preamble and frames: the header, the state (kinds 2, 5, 9, 10, 6 and 7, in
 // this order), the batches, the loss if there is any, and the end. Version 1, which is
 // written below cluster version 5, has only kinds 1 to 4. Fixed-size integers are
 // little-endian.
@@ -50,9 +50,10 @@ import (
 //	7 output   topic | partition | undelivered batches of transactions, without offsets
 //	8 loss     number of records
 //	9 redrive  topic | partition | list of dead-letter topic | channel | next offset there
+//	10 marks   topic | partition | list of scheduler's topic | epoch | sequence of its last record
 //
 // Topics are sorted by name, and other frames refer to them by index. Frames of kinds 2, 5,
-// 6 and 9 are sorted by their leading fields. Only the state of a chain's last archive is
+// 6, 9 and 10 are sorted by their leading fields. Only the state of a chain's last archive is
 // restored. The offsets of a partition's batches rise. Offsets are missing only in a
 // topic that is or was compacted, or below the partition's start.
 //
@@ -77,12 +78,13 @@ const (
 	frameUndelivered frameKind = 7
 	frameLost        frameKind = 8
 	frameRedrive     frameKind = 9
+	frameScheduled   frameKind = 10
 )
 
 // frameOrder lists the kinds of each version in the order in which they appear.
 var frameOrder = map[byte][]frameKind{
 	version1: {frameHeader, frameGroup, frameBatches, frameEnd},
-	version2: {frameHeader, frameGroup, frameQueues, frameRedrive, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd},
+	version2: {frameHeader, frameGroup, frameQueues, frameRedrive, frameScheduled, frameAttachment, frameUndelivered, frameBatches, frameLost, frameEnd},
 }
 
 // An archiveID is random and not zero.

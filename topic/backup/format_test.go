@@ -25,6 +25,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/relay"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
 
@@ -99,6 +100,19 @@ func stateFrames() []frame {
 		{frameAttachment, a.encode()}, {frameUndelivered, batchFrame(1, 0, "d").body},
 		batchFrame(0, 0, "a"), batchFrame(1, 0, "abc"), {frameLost, appendNumbers(nil, 7)}, {frameEnd, end.encode()},
 	}
+}
+
+// scheduledFrames adds the marks of a scheduler to stateFrames.
+func scheduledFrames(scheduler int) []frame {
+	body := appendScheduled(appendNumbers(nil, 1, 0), []scheduled{{scheduler, relay.Mark{Epoch: 1, Sequence: 300}}})
+	return slices.Insert(stateFrames(), 4, frame{frameScheduled, body})
+}
+
+func TestGoldenArchiveWithMarks(t *testing.T) {
+	_, err := Verify(bytes.NewReader(golden(t, "marks.v2", encodeVersion(version2, scheduledFrames(0)))))
+	require.NoError(t, err)
+	_, err = Verify(bytes.NewReader(encodeVersion(version2, scheduledFrames(2))))
+	require.ErrorIs(t, err, ErrCorrupt)
 }
 
 func TestGoldenArchiveWithState(t *testing.T) {
@@ -297,12 +311,12 @@ func FuzzArchive(f *testing.F) {
 	for i, x := range goldenFrames() {
 		f.Add(uint8(i), x.body)
 	}
-	for i, x := range stateFrames() {
+	for i, x := range scheduledFrames(0) {
 		f.Add(uint8(i), x.body)
 	}
 	f.Add(uint8(0), encodeFrames(goldenFrames()))
 	f.Fuzz(func(t *testing.T, i uint8, data []byte) {
-		frames, state := goldenFrames(), stateFrames()
+		frames, state := goldenFrames(), scheduledFrames(0)
 		frames[int(i)%len(frames)].body, state[int(i)%len(state)].body = data, data
 		for _, archive := range [][]byte{data, encodeFrames(frames), encodeVersion(version2, state)} {
 			s, err := Verify(bytes.NewReader(archive))

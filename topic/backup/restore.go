@@ -14,10 +14,12 @@ import (
 
 	"github.com/stelelog/stele"
 	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/reserved"
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/fetch"
+	"github.com/stelelog/stele/topic/internal/postponed"
 	"github.com/stelelog/stele/topic/internal/stage"
 	"github.com/stelelog/stele/topic/internal/tap"
 )
@@ -83,7 +85,9 @@ func Restore(ctx context.Context, node *stele.Node, cfg RestoreConfig, archives 
 	s := r.chain.summary()
 	s.Topics, s.Skipped = nil, r.skipped.Load()
 	for _, t := range r.staged {
-		s.Topics = append(s.Topics, t.Name)
+		if !reserved.IsHidden(t.Name) {
+			s.Topics = append(s.Topics, t.Name)
+		}
 	}
 	slices.Sort(s.Topics)
 	return s, nil
@@ -95,6 +99,7 @@ type restore struct {
 	cfg    RestoreConfig
 	chain  chain
 	staged map[string]*stagedTopic // by name in the archive
+	owners map[string]string       // the topic of each store of postponed tasks, by names in the archive
 	last   *trailer                // of the last archive, if that is known in advance
 
 	offsets, bytes int64 // given to loads so far
@@ -134,7 +139,7 @@ func (r *restore) fill(ctx context.Context, archives []io.Reader) error {
 	}
 	// Retention is set last, when the holds of queues and children are in place.
 	for _, step := range []func(context.Context) error{
-		r.finishPartitions, r.restoreSettings, r.restoreUndelivered, r.restoreQueues, r.restoreRedrives, r.restoreAttachments, r.restoreGroups,
+		r.finishPartitions, r.restoreSettings, r.restoreUndelivered, r.restoreQueues, r.rewindStores, r.restoreRedrives, r.restoreSchedulers, r.restoreAttachments, r.restoreGroups,
 	} {
 		if err := step(ctx); err != nil {
 			return err
@@ -181,7 +186,7 @@ func (r *restore) begin(h *header) error {
 		}
 		delete(r.staged, name)
 	}
-	for _, t := range h.topics {
+	for _, t := range storesLast(h.topics) {
 		if wanted[t.name] {
 			if err := r.bounded(r.loading, func(ctx context.Context) error { return r.stage(ctx, t) }); err != nil {
 				return wrap(err, "create %q", r.nameOf(t.name))
@@ -200,6 +205,9 @@ func (r *restore) state() error {
 }
 
 func (r *restore) nameOf(archived string) string {
+	if owner := r.staged[r.owners[archived]]; owner != nil {
+		return postponed.TopicOf(owner.Incarnation)
+	}
 	if name, ok := r.cfg.Rename[archived]; ok {
 		return name
 	}
@@ -220,6 +228,9 @@ func (r *restore) discard(t *stagedTopic) error {
 func (r *restore) stage(ctx context.Context, h topicHeader) error {
 	t := r.staged[h.name]
 	if t == nil {
+		if err := r.discardLeftStore(ctx, r.nameOf(h.name)); err != nil {
+			return err
+		}
 		c := h.config // the rest follows in restoreSettings and configure
 		config := metastore.TopicConfig{
 			Partitions: c.Partitions, Replicas: cmp.Or(r.cfg.Replicas, c.Replicas), MaxBatchBytes: c.MaxBatchBytes, MaxRecordBytes: c.MaxRecordBytes,

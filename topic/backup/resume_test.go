@@ -67,7 +67,9 @@ func TestQueueContinues(t *testing.T) {
 
 		require.NoError(t, target.restore(RestoreConfig{Rename: map[string]string{"jobs": "j", "dead": "d"}}, archive))
 		time.Sleep(time.Minute)
-		require.Equal(t, `queue "work"`, target.node().Status().Partitions[2].HeldBy)
+		all := target.node().Status().Partitions
+		i := slices.IndexFunc(all, func(p stele.PartitionStatus) bool { return p.Topic == "j" && p.Partition == 1 })
+		require.Equal(t, `queue "work"`, all[i].HeldBy)
 		q, err := target.node().OpenQueue(target.ctx, "j", "work")
 		require.NoError(t, err)
 		status := target.queueStatus(q)

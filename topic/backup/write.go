@@ -118,6 +118,7 @@ func (b *writer) plan(ctx context.Context) error {
 	if err := b.bounded(ctx, func(ctx context.Context) error { return b.list(ctx, b.cfg.Topics) }); err != nil {
 		return wrap(err, "list topics")
 	}
+	b.addStores()
 	b.copies, b.header.topics, b.trailer = nil, nil, trailer{id: b.header.id}
 	for i := range b.topics {
 		t := &b.topics[i]

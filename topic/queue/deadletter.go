@@ -100,12 +100,16 @@ func (s *server) buildLetters(letters deadLetters, target ext.Partition, maxByte
 	var batch topic.BatchBuilder
 	batch.Reset(s.env.Clock.Now())
 	for _, f := range letters.failures {
-		if read.record(f.Offset) == nil {
-			if read, err = s.readChunk(f.Offset, letterBytes); err != nil {
-				return span, nil, err
+		record := []byte(f.Body)
+		if f.Body == "" {
+			if read.record(f.Offset) == nil {
+				if read, err = s.readChunk(f.Offset, letterBytes); err != nil {
+					return span, nil, err
+				}
 			}
+			record = read.record(f.Offset)
 		}
-		r := withOrigin(flat.Read(newDecoder(read.record(f.Offset))), from, letters.Name, f)
+		r := withOrigin(flat.Read(newDecoder(record)), from, letters.Name, f)
 		if batch.Count() > 0 && batch.Size()+r.Size() > maxBytes {
 			break
 		}

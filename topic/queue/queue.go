@@ -48,7 +48,7 @@ type Status struct {
 	Leased    int64         // held by workers
 	Delayed   int64         // waiting after a Nack
 	Failed    int64         // waiting to be copied to the dead-letter topic
-	OldestAge time.Duration // since the oldest unsettled record was appended
+	OldestAge time.Duration // since the oldest record that the queue holds in the topic was appended
 
 	// Totals since the queue was created.
 	Acked        int64
@@ -122,9 +122,12 @@ func (q *Queue) SetConfig(ctx context.Context, cfg Config) (err error) {
 // Replay restarts the queue at a position in every partition. Records from there
 // on are delivered again from attempt 1, even if they were acknowledged; earlier
 // ones are skipped, so topic.FromEnd empties the queue. All leases end.
+//
+// Postponed tasks can outlive their records in the topic. Unless from is FromEnd, a
+// replay from a partition's first record keeps those, with their times and attempts.
 func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 	defer q.annotate(&err, "replay")
-	starts, err := q.service.resolve(ctx, metastore.Topic{Name: q.topic, Incarnation: q.home.Incarnation}, from)
+	starts, err := q.replayStarts(ctx, from)
 	if err != nil {
 		return err
 	}
@@ -133,4 +136,20 @@ func (q *Queue) Replay(ctx context.Context, from topic.Start) (err error) {
 		return err
 	}
 	return q.service.awaitSynced(ctx, q.home)
+}
+
+// replayStarts resolves from. Offset 0 stands for a partition's first record; see package lease.
+func (q *Queue) replayStarts(ctx context.Context, from topic.Start) ([]ext.Mark, error) {
+	t := metastore.Topic{Name: q.topic, Incarnation: q.home.Incarnation}
+	starts, err := q.service.resolve(ctx, t, from)
+	if err != nil || from == topic.FromEnd() || q.service.format() < lease.V2 {
+		return starts, err
+	}
+	first, err := q.service.resolve(ctx, t, topic.FromStart())
+	for p := range min(len(starts), len(first)) {
+		if starts[p].Offset <= first[p].Offset {
+			starts[p].Offset = 0
+		}
+	}
+	return starts, err
 }

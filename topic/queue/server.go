@@ -31,10 +31,11 @@ type server struct {
 	requests chan *request
 	watchers watchers
 
-	failed  notify.Signal // there are dead letters to relay
-	revised notify.Signal // the catalog changed
-	synced  notify.Signal // spread changed
-	spread  atomic.Pointer[coverage]
+	failed    notify.Signal // there are dead letters to relay
+	postponed notify.Signal // the parker may have work
+	revised   notify.Signal // the catalog changed
+	synced    notify.Signal // spread changed
+	spread    atomic.Pointer[coverage]
 }
 
 func (s *Service) newServer(l ext.Leader) ext.Server {
@@ -45,6 +46,7 @@ func (s *server) Run(ctx context.Context) {
 	var others sync.WaitGroup
 	others.Go(func() { s.relayFailures(ctx) })
 	others.Go(func() { s.wakeWatchers(ctx) })
+	others.Go(func() { (&parker{server: s}).run(ctx) })
 	if s.leader.Partition().Index == 0 {
 		others.Go(func() { s.spreadCatalog(ctx) })
 	}

@@ -193,6 +193,9 @@ func (c *committer) observe() (due lease.Millis) {
 			if depth += q.Counts(end).Depth; len(q.Failed) > 0 {
 				c.failed.Broadcast()
 			}
+			if needsParker(st, q) {
+				c.postponed.Broadcast()
+			}
 		}
 	})
 	c.setDepth(depth)
@@ -243,6 +246,9 @@ func (r *request) size() int {
 	for _, record := range r.records {
 		n += len(record)
 	}
+	for _, t := range r.op.Tasks {
+		n += 24 + len(t.Body)
+	}
 	for _, def := range r.op.Definitions {
 		n += 512 + 16*len(def.Starts)
 	}
@@ -279,14 +285,17 @@ func (c *committer) choose(r *request) error {
 		if next.Retry {
 			held = &retry
 		}
-		if (*held).record(next.Offset) == nil {
-			if *held, err = c.cache.get(c.server, cursor{def.Channel, next.Retry}, next.Offset); err != nil {
-				break
+		item, record := lease.Item{Offset: next.Offset}, []byte(next.Body)
+		if next.Body == "" {
+			if (*held).record(next.Offset) == nil {
+				if *held, err = c.cache.get(c.server, cursor{def.Channel, next.Retry}, next.Offset); err != nil {
+					break
+				}
 			}
-		}
-		item, record := lease.Item{Offset: next.Offset}, (*held).record(next.Offset)
-		if only, ok := (*held).only[next.Offset]; ok && only != def.Name && c.format >= lease.V2 {
-			item.Lease, record = lease.Skip, nil
+			record = (*held).record(next.Offset)
+			if only, ok := (*held).only[next.Offset]; ok && only != def.Name && c.format >= lease.V2 {
+				item.Lease, record = lease.Skip, nil
+			}
 		}
 		if data == nil {
 			data = make([]byte, 0, min(len(record), responseBytes/len(candidates))*len(candidates))

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/topic/internal/ext"
 	"github.com/stelelog/stele/topic/internal/lease"
 	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/stores"
 )
 
 const (
@@ -37,6 +38,7 @@ type Service struct {
 	env     ext.Env
 	handler *hostcall.Site
 	cache   cache
+	stores  atomic.Pointer[stores.Service] // nil before UseStores
 
 	mu     sync.Mutex
 	stats  Stats

@@ -1,8 +1,10 @@
 package schedule_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"testing"
@@ -14,7 +16,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/testcluster"
 	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/schedule"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -255,5 +259,83 @@ func TestChangedDestinations(t *testing.T) {
 		require.NoError(f, err)
 		f.await(s, drained)
 		require.Len(f, f.read(node, "undeleted"), 20)
+	})
+}
+
+func (f fixture) backup(cfg backup.Config) ([]byte, backup.Cursor) {
+	f.Helper()
+	var b bytes.Buffer
+	summary, err := backup.Write(f.ctx, f.Node(0), &b, cfg)
+	require.NoError(f, err)
+	return b.Bytes(), summary.Cursor
+}
+
+func TestRestoreDeliversEachRecordOnce(t *testing.T) {
+	withCluster(t, 3, func(f fixture) {
+		const n = 200
+		f.create("out", stele.TopicConfig{Partitions: 2})
+		s, first := f.open(f.Node(0), "s"), time.Now().Add(time.Second)
+		require.NoError(f, s.Add(f.ctx, items("out", n, first, 10*time.Millisecond)...))
+		var chain []byte
+		var chains [][]byte
+		var since backup.Cursor
+		for i := range 4 { // each at a moment when records are due
+			time.Sleep(time.Until(first.Add(time.Duration(i) * 400 * time.Millisecond)))
+			var archive []byte
+			archive, since = f.backup(backup.Config{Since: since})
+			chain = append(chain, archive...)
+			chains = append(chains, chain)
+		}
+		other := newFixture(f.T, 1)
+		for i, chain := range chains {
+			name := fmt.Sprint("copy", i)
+			rename := map[string]string{"out": name, s.Topic(): s.Topic() + name}
+			_, err := backup.Restore(f.ctx, other.Node(0), backup.RestoreConfig{Rename: rename}, bytes.NewReader(chain))
+			require.NoError(f, err)
+			require.Equal(f, schedule.Status{Delivered: n}, other.await(other.open(other.Node(0), "s"+name), drained))
+			require.Len(f, other.read(other.Node(0), name), n)
+		}
+
+		// A restored scheduler can be restored again, and counts the records of missing topics.
+		other.create("omitted", stele.TopicConfig{Partitions: 1})
+		restored, due := other.open(other.Node(0), "scopy0"), time.Now().Add(5*time.Second)
+		require.NoError(f, restored.Add(f.ctx, append(items("copy0", 3, due, 0), items("omitted", 2, due, 0)...)...))
+		archive, _ := other.backup(backup.Config{Topics: []string{"copy0", restored.Topic()}})
+		_, err := backup.Restore(f.ctx, f.Node(0), backup.RestoreConfig{}, bytes.NewReader(archive))
+		require.NoError(f, err)
+		require.Equal(f, schedule.Status{Delivered: n + 3, Discarded: 2}, f.await(f.open(f.Node(0), "scopy0"), drained))
+		require.Len(f, f.read(f.Node(0), "copy0"), n+3)
+	})
+}
+
+func TestForcedRecoveryKeepsWhatTheSurvivorHas(t *testing.T) {
+	testcluster.Run(t, testcluster.Options{}, func(c *testcluster.Cluster) {
+		c.StartAll()
+		f := fixture{T: c.T, ctx: c.T.Context()}
+		_, err := c.Node(1).CreateTopic(f.ctx, "out", stele.TopicConfig{Partitions: 1})
+		require.NoError(f, err)
+		s, all := f.open(c.Node(1), "s"), items("out", 7, time.Time{}, 0)
+		all[0].At = time.Now().Add(20 * time.Second)
+		require.NoError(f, s.Add(f.ctx, all[0]))
+		c.Sleep(time.Second)
+		c.Close(0)
+		for _, it := range all[1:6] {
+			require.NoError(f, s.Add(f.ctx, it))
+			f.await(s, func(s schedule.Status) bool { return s.Waiting+s.Due <= 1 })
+		}
+		c.Kill(1)
+		c.Kill(2)
+
+		survey, err := stele.SurveyDir(c.Config(0))
+		require.NoError(f, err)
+		plan, err := stele.PlanRecovery(survey)
+		require.NoError(f, err)
+		require.NoError(f, stele.ApplyRecovery(c.Config(0), plan))
+		c.Recovered(0)
+		c.Start(0)
+		s = f.open(c.Node(0), "s")
+		require.NoError(f, s.Add(f.ctx, all[6]))
+		require.Equal(f, schedule.Status{Delivered: 2}, f.await(s, drained))
+		require.ElementsMatch(f, []string{"out0", "out6"}, slices.Collect(maps.Keys(f.read(c.Node(0), "out"))))
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/kvstate"
 	"github.com/stelelog/stele/topic/internal/leasestate"
+	"github.com/stelelog/stele/topic/internal/postponed"
 	"github.com/stelelog/stele/topic/internal/scheduler"
 	"github.com/stelelog/stele/topic/internal/stores"
 	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
@@ -35,7 +36,7 @@ type Service struct{ stores *stores.Service }
 // NewService starts the service of a manager.
 func NewService(m *topic.Manager, cfg Config) *Service {
 	memory := pebblestore.NewMemory(cfg.MemoryBytes)
-	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), scheduler.Kind(memory)}
+	kinds := []stores.Kind{kvstate.Kind(memory), leasestate.Kind(), scheduler.Kind(memory), postponed.Kind(memory)}
 	snapshotBytes := min(max(cfg.SegmentBytes/8, 1<<10), 8<<20)
 	return &Service{stores.NewService(m, stores.Config{FS: cfg.FS, Dir: cfg.Dir, SnapshotBytes: snapshotBytes, Kinds: kinds})}
 }

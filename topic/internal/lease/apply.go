@@ -41,6 +41,10 @@ const (
 	// Operations added in format V2:
 	Update Kind = 12 // one Definition: Settings
 	GiveUp Kind = 13 // Items; rejects them, or discards them if there is no dead-letter topic
+	Park   Kind = 14 // Items, without leases
+	Parked Kind = 15 // Items, without leases; the store has them
+	Unpark Kind = 16 // Items, without leases
+	Resume Kind = 17 // Shelf, Tasks; Wait: when the task after them is due, or 0
 )
 
 // An Op is one operation of a command.
@@ -52,6 +56,8 @@ type Op struct {
 	Items       []Item
 	Definitions []Definition
 	Cause       string // from V2; recorded in the dead letters that the op causes
+	Shelf       uint64
+	Tasks       []Task
 }
 
 // Skip marks an item of a Lease whose record is meant for another queue.
@@ -91,6 +97,7 @@ type step struct {
 	*State
 	format Format // of the command
 	entry  ext.Entry
+	start  storage.Offset // of the log
 	result Result
 }
 
@@ -101,11 +108,11 @@ func (s *State) Apply(e ext.Entry, command []byte) (any, error) {
 		return nil, err
 	}
 	s.Format, s.Now, s.Wall = max(s.Format, c.Format), max(s.Now, c.Now), c.Wall
-	st := step{State: s, format: c.Format, entry: e, result: Result{Ops: make([]OpResult, len(c.Ops))}}
+	st := step{State: s, format: c.Format, entry: e, start: min(c.Start, e.Next), result: Result{Ops: make([]OpResult, len(c.Ops))}}
 	for _, q := range s.Queues {
 		q.prolong(c.Grace)
 		st.expire(q)
-		st.remove(q, min(c.Start, e.Next))
+		st.remove(q, st.start)
 	}
 	for i, op := range c.Ops {
 		st.result.Ops[i] = st.apply(op)
@@ -151,6 +158,14 @@ func (s *step) apply(op Op) (r OpResult) {
 		}
 	case Update:
 		s.update(q, op.Definitions[0].Settings)
+	case Park:
+		s.park(q, op.Items)
+	case Parked:
+		q.parked(op.Items)
+	case Unpark:
+		q.each(op.Items, parking, func(i int) { q.set(i, delayed) })
+	case Resume:
+		s.resume(q, &op)
 	case Confirm:
 		n := q.dropFailed(func(f Failure) bool { return f.Mark.Compare(op.Token) <= 0 })
 		q.DeadLettered += n
@@ -158,7 +173,7 @@ func (s *step) apply(op Op) (r OpResult) {
 	case Replay:
 		s.Revision = s.issue()
 		q.Generation, q.Starts = s.Revision, op.Definitions[0].Starts
-		s.restart(q)
+		s.replay(q)
 	case Delete:
 		s.Revision = s.issue()
 		s.Queues = slices.DeleteFunc(s.Queues, func(other *Queue) bool { return other == q })
@@ -196,7 +211,7 @@ func (s *step) lease(q *Queue, items []Item) OpResult {
 	result := OpResult{Token: s.issue(), Attempts: make([]uint32, len(items))}
 	for n, item := range items {
 		i := len(q.records)
-		if item.Offset == q.next && q.next < s.entry.Next && q.room() > 0 {
+		if item.Offset == q.next && q.next < s.entry.Next && q.roomForNew() > 0 {
 			q.records = append(q.records, record{offset: q.next})
 			q.counts[ready]++
 			q.next++
@@ -278,7 +293,7 @@ func (s *step) fail(q *Queue, i int, rejected bool, cause string) {
 	r := q.records[i]
 	q.set(i, settled)
 	q.causes += len(cause)
-	q.Failed = append(q.Failed, Failure{Offset: r.offset, Mark: s.issue(), Attempts: r.attempts, Rejected: rejected, Cause: cause})
+	q.Failed = append(q.Failed, Failure{Offset: r.offset, Mark: s.issue(), Attempts: r.attempts, Rejected: rejected, Cause: cause, Body: r.body})
 }
 
 // prolong makes the current leases last at least until a time.
@@ -297,7 +312,7 @@ func (s *step) expire(q *Queue) {
 	q.due = Never
 	for i := range q.records {
 		switch r := &q.records[i]; {
-		case r.status == ready:
+		case r.status == ready, r.status == parking:
 		case r.due > s.Now:
 			q.due = min(q.due, r.due)
 		case r.status == delayed:
@@ -311,15 +326,16 @@ func (s *step) expire(q *Queue) {
 	q.tidy()
 }
 
-// remove settles the records below start, except those that a worker may still ack.
+// remove settles the records below start, except those that have a body or that a worker
+// may still ack.
 func (s *step) remove(q *Queue, start storage.Offset) {
 	if !q.lost(start) {
 		return
 	}
-	n := q.dropFailed(func(f Failure) bool { return f.Offset < start }) + uint64(max(start-q.next, 0))
+	n := q.dropFailed(func(f Failure) bool { return f.Offset < start && f.Body == "" }) + uint64(max(start-q.next, 0))
 	q.next = max(q.next, start)
 	for i := range q.records {
-		if r := &q.records[i]; r.offset < start && r.status != leased {
+		if r := &q.records[i]; r.offset < start && r.status != leased && r.body == "" {
 			q.set(i, settled)
 			n++
 		}

@@ -23,10 +23,10 @@ func (s *State) ConfirmDelivered(channel uint64, last Token) {
 }
 
 // Follow copies the queue definitions of catalog, the state of partition 0, into s, the state
-// of another partition.
-func (s *State) Follow(catalog *State, partition uint32, e ext.Entry) {
+// of another partition, whose log begins at start.
+func (s *State) Follow(catalog *State, partition uint32, start storage.Offset, e ext.Entry) {
 	s.Format, s.Revision = V2, Token{}
-	_ = (&step{State: s, format: V2, entry: e}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
+	_ = (&step{State: s, format: V2, entry: e, start: start}).sync(catalog.Revision, catalog.Catalog(int(partition))) // cannot fail for a valid catalog
 }
 
 // Restore prepares s for a partition of a new topic in a recovery epoch. Tokens are issued

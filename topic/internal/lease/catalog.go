@@ -103,9 +103,12 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 			q.configure(def.Settings)
 			q.Restored = def.Restored
 		}
-		if err != nil || def.Generation.Compare(q.Generation) > 0 {
+		if err != nil {
 			q.Definition = def
 			s.restart(q)
+		} else if def.Generation.Compare(q.Generation) > 0 {
+			q.Definition = def
+			s.replay(q)
 		}
 		queues[i] = q
 	}
@@ -116,7 +119,7 @@ func (s *step) sync(revision Token, catalog []Definition) error {
 // restart moves q to its start. Failed records are still dead-lettered. A start
 // from before a forced recovery could skip new records, so it counts as 0.
 func (s *step) restart(q *Queue) {
-	q.next, q.records = 0, nil
+	q.next, q.records, q.Shelf = 0, nil, Shelf{}
 	if len(q.Starts) > 0 && q.Starts[0].Epoch == ext.EpochOf(s.entry.Term) {
 		q.next = min(q.Starts[0].Offset, s.entry.Next)
 	}

@@ -28,6 +28,13 @@ import (
 //	            discarded, former dead-letter topic
 //	record      offset, due, attempts, status, lease token | expired (byte)
 //	failure     offset, attempts, mark token, rejected (byte) | cause
+//
+// A Resume op continues with shelf ID, [task]. A state that has parked a record continues
+// with parks and, for each queue, a shelf and the body of each record and failure:
+//
+//	shelf       ID, cursor slot, count, next, lowest offset
+//	slot        due, offset
+//	task        slot, attempts, body
 type Format byte
 
 // The formats. The encoded byte is one higher.
@@ -99,6 +106,9 @@ func (op Op) Append(b []byte, f Format) []byte {
 	if b = AppendDefinitions(b, op.Definitions, f); f >= V2 {
 		b = codec.AppendBytes(b, op.Cause)
 	}
+	if f >= V2 && op.Kind == Resume {
+		b = AppendTasks(AppendUints(b, op.Shelf), op.Tasks)
+	}
 	return b
 }
 
@@ -114,7 +124,36 @@ func ReadOp(d *codec.Decoder, f Format) Op {
 	if op.Definitions = ReadDefinitions(d, f); f >= V2 {
 		op.Cause = d.String(MaxCause)
 	}
+	if f >= V2 && op.Kind == Resume {
+		op.Shelf, op.Tasks = d.Uvarint(), ReadTasks(d)
+	}
 	return op
+}
+
+// Append encodes s.
+func (s Slot) Append(b []byte) []byte { return AppendUints(b, uint64(s.Due), uint64(s.Offset)) }
+
+// ReadSlot decodes a Slot.
+func ReadSlot(d *codec.Decoder) Slot { return Slot{Millis(d.Uvarint()), ReadOffset(d)} }
+
+// AppendTasks encodes a list of tasks, which have bodies.
+func AppendTasks(b []byte, all []Task) []byte {
+	b = AppendUints(b, uint64(len(all)))
+	for _, t := range all {
+		b = codec.AppendBytes(AppendUints(t.Slot.Append(b), uint64(t.Attempts)), t.Body)
+	}
+	return b
+}
+
+// ReadTasks decodes a list of tasks.
+func ReadTasks(d *codec.Decoder) []Task {
+	all := make([]Task, d.CountMax(MaxUnsettled, 5))
+	for i := range all {
+		if all[i] = (Task{ReadSlot(d), d.Uvarint32(), d.String(MaxBody)}); all[i].Body == "" {
+			d.Failf("a task without a body")
+		}
+	}
+	return all
 }
 
 // AppendDefinitions encodes a list of definitions.
@@ -174,7 +213,35 @@ func (s *State) Append(b []byte) []byte {
 	if s.Format >= V2 {
 		b = AppendUints(b, uint64(s.Wall))
 	}
+	if s.Parks != 0 {
+		b = AppendUints(b, s.Parks)
+		for _, q := range s.Queues {
+			b = q.appendParked(b)
+		}
+	}
 	return b
+}
+
+func (q *Queue) appendParked(b []byte) []byte {
+	s := &q.Shelf
+	b = AppendUints(s.Cursor.Append(AppendUints(b, s.ID)), s.Count, uint64(s.Next), uint64(s.lowest))
+	for i := range q.records {
+		b = codec.AppendBytes(b, q.records[i].body)
+	}
+	for i := range q.Failed {
+		b = codec.AppendBytes(b, q.Failed[i].Body)
+	}
+	return b
+}
+
+func (q *Queue) readParked(d *codec.Decoder, parks uint64) {
+	q.Shelf = Shelf{d.UvarintMax(parks), ReadSlot(d), d.Uvarint(), Millis(d.Uvarint()), ReadOffset(d)}
+	for i := range q.records {
+		q.records[i].body = d.String(MaxBody)
+	}
+	for i := range q.Failed {
+		q.Failed[i].Body = d.String(MaxBody)
+	}
 }
 
 func (q *Queue) appendState(b []byte, format Format) []byte {
@@ -211,6 +278,14 @@ func Decode(data []byte) (ext.Machine, error) {
 	if s.Format >= V2 {
 		s.Wall = ReadMillis(&d)
 	}
+	if s.Format >= V2 && d.Len() > 0 {
+		if s.Parks = d.Uvarint(); s.Parks == 0 {
+			d.Failf("shelves without parks")
+		}
+		for _, q := range s.Queues {
+			q.readParked(&d, s.Parks)
+		}
+	}
 	return s, d.End()
 }
 
@@ -220,7 +295,7 @@ func readQueue(d *codec.Decoder, format Format) *Queue {
 	for i := range d.CountMax(q.room(), 6) {
 		r := record{
 			offset: ReadOffset(d), due: Millis(d.Uvarint()), attempts: d.Uvarint32(),
-			status: status(d.UvarintMax(uint64(delayed))), lease: relay.ReadMark(d),
+			status: status(d.UvarintMax(uint64(parking))), lease: relay.ReadMark(d),
 		}
 		r.expired = format >= V2 && d.Bool()
 		if r.offset >= q.next || i > 0 && r.offset <= q.records[i-1].offset {

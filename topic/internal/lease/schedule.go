@@ -22,25 +22,32 @@ type Schedule struct {
 type Candidate struct {
 	Offset storage.Offset
 	Retry  bool
+	Body   string // the encoded record, unless it is to be read from the log
 }
 
 // Peek returns the next n candidates in [start, end), or as many as there are.
 func (s *Schedule) Peek(q *Queue, start, end storage.Offset, n int) []Candidate {
 	first := max(q.next, start)
-	next, end := max(first, s.next), first+min(end-first, storage.Offset(q.room()))
+	next, end := max(first, s.next), first+min(end-first, storage.Offset(q.roomForNew()))
 	retries := s.retries(q, start, n)
 	all := make([]Candidate, min(n, len(retries)+int(max(end-next, 0))))
 	retry := s.retried
 	for i := range all {
 		if retry = len(retries) > 0 && (!retry || next >= end); retry {
-			all[i], retries = Candidate{retries[0], true}, retries[1:]
+			all[i], retries = Candidate{retries[0], true, q.body(retries[0])}, retries[1:]
 		} else {
-			all[i] = Candidate{next, false}
+			all[i] = Candidate{Offset: next}
 			next++
 		}
 	}
 	return all
 }
+
+func (r *record) deliverable(start storage.Offset) bool {
+	return r.status == ready && (r.offset >= start || r.body != "")
+}
+
+func (q *Queue) body(offset storage.Offset) string { return q.records[q.find(offset)].body }
 
 // retries returns the next n records to retry. If the current round has fewer, it adds the next
 // round.
@@ -48,7 +55,7 @@ func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offs
 	valid, seen := 0, 0
 	for ; seen < len(s.round) && valid < n; seen++ {
 		o := s.round[seen]
-		if i := q.find(o); i >= 0 && q.records[i].status == ready && o >= start {
+		if i := q.find(o); i >= 0 && q.records[i].deliverable(start) {
 			s.round[valid] = o
 			valid++
 		}
@@ -58,7 +65,7 @@ func (s *Schedule) retries(q *Queue, start storage.Offset, n int) []storage.Offs
 	if valid < n && q.counts[ready] > valid+len(s.taken) {
 		left := slices.Sorted(slices.Values(s.round))
 		for i := range q.records {
-			if r := &q.records[i]; r.status == ready && r.offset >= start && !s.taken[r.offset] {
+			if r := &q.records[i]; r.deliverable(start) && !s.taken[r.offset] {
 				if _, found := slices.BinarySearch(left, r.offset); !found {
 					s.round = append(s.round, r.offset)
 				}

@@ -9,6 +9,8 @@
 //	  +--- delayed <---+ +------------> failed
 //	                       last attempt
 //
+// Delayed records can leave the state for a store on disk; see park.go.
+//
 // Time is a counter in the state, which each command advances by what the leader's
 // monotonic clock measured, so clock changes do not matter while a leader lasts. A
 // command also notes the cluster's time, from which the next leader learns how long
@@ -55,6 +57,7 @@ type State struct {
 	Wall     Millis   // the cluster's Unix time at Now; 0 if unknown
 	Revision Token    // of the catalog
 	Queues   []*Queue // by rising ID
+	Parks    uint64   // rises with each Park; 0 before the first
 	issued   uint64   // sequence of the last token
 }
 
@@ -97,6 +100,7 @@ type Queue struct {
 	Definition
 	Totals
 	Failed []Failure // by rising mark
+	Shelf  Shelf
 
 	// formerDeadLetter receives Failed after Settings.DeadLetter was removed.
 	formerDeadLetter string
@@ -122,6 +126,7 @@ type Failure struct {
 	Attempts uint32
 	Rejected bool
 	Cause    string // of the last attempt, if a worker gave one
+	Body     string // the encoded record, if it was parked
 }
 
 type status uint8
@@ -130,6 +135,7 @@ const (
 	ready status = iota
 	leased
 	delayed
+	parking
 	settled // dropped at the end of the command
 )
 
@@ -139,7 +145,8 @@ type record struct {
 	due      Millis // unless ready
 	attempts uint32
 	status   status
-	expired  bool // ready because its lease ran out; the receipt is still accepted
+	expired  bool   // ready because its lease ran out; the receipt is still accepted
+	body     string // the encoded record, if it was parked; the log's copy is then not needed
 }
 
 // Holds implements ext.Machine.
@@ -177,6 +184,11 @@ func (s *State) Due(start storage.Offset) Millis {
 			return 0
 		}
 		due = min(due, q.due)
+		if q.Shelf.Next > s.Now {
+			due = min(due, q.Shelf.Next)
+		} else if q.Shelf.Next != 0 || q.counts[parking] > 0 {
+			due = min(due, Never-1) // the clock must run on
+		}
 	}
 	return due
 }
@@ -184,14 +196,16 @@ func (s *State) Due(start storage.Offset) Millis {
 // DeadLetterTopic returns the topic that is to receive q.Failed.
 func (q *Queue) DeadLetterTopic() string { return cmp.Or(q.DeadLetter, q.formerDeadLetter) }
 
-// Oldest returns the lowest offset that is not settled.
+// Oldest returns the lowest offset that q still needs in the log.
 func (q *Queue) Oldest() storage.Offset {
 	oldest := q.next
-	if len(q.records) > 0 {
-		oldest = q.records[0].offset
+	if i := slices.IndexFunc(q.records, func(r record) bool { return r.body == "" }); i >= 0 {
+		oldest = q.records[i].offset
 	}
 	for _, f := range q.Failed {
-		oldest = min(oldest, f.Offset)
+		if f.Body == "" {
+			oldest = min(oldest, f.Offset)
+		}
 	}
 	return oldest
 }
@@ -199,12 +213,12 @@ func (q *Queue) Oldest() storage.Offset {
 // lost reports whether q still needs to read a record below start.
 func (q *Queue) lost(start storage.Offset) bool {
 	for i := 0; i < len(q.records) && q.records[i].offset < start; i++ {
-		if q.records[i].status != leased {
+		if q.records[i].status != leased && q.records[i].body == "" {
 			return true
 		}
 	}
 	for _, f := range q.Failed {
-		if f.Offset < start {
+		if f.Offset < start && f.Body == "" {
 			return true
 		}
 	}
@@ -215,7 +229,7 @@ func (q *Queue) room() int { return MaxUnsettled - len(q.records) - len(q.Failed
 
 // Available returns how many records below end can be leased.
 func (q *Queue) Available(end storage.Offset) int {
-	return q.counts[ready] + int(min(max(end-q.next, 0), storage.Offset(q.room())))
+	return q.counts[ready] + int(min(max(end-q.next, 0), storage.Offset(q.roomForNew())))
 }
 
 // Counts are the numbers of unsettled records.
@@ -224,8 +238,8 @@ type Counts struct{ Depth, Leased, Delayed, Failed uint64 }
 // Counts returns the counts for a partition that ends at end.
 func (q *Queue) Counts(end storage.Offset) Counts {
 	return Counts{
-		Depth:  uint64(max(end-q.next, 0)) + uint64(len(q.records)+len(q.Failed)),
-		Leased: uint64(q.counts[leased]), Delayed: uint64(q.counts[delayed]), Failed: uint64(len(q.Failed)),
+		Depth:  uint64(max(end-q.next, 0)) + uint64(len(q.records)+len(q.Failed)) + q.Shelf.Count,
+		Leased: uint64(q.counts[leased]), Delayed: uint64(q.counts[delayed]+q.counts[parking]) + q.Shelf.Count, Failed: uint64(len(q.Failed)),
 	}
 }
 

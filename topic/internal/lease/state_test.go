@@ -287,14 +287,16 @@ func TestGolden(t *testing.T) {
 
 // Whatever a command holds, the resulting state can be restored.
 func FuzzApply(f *testing.F) {
-	for _, format := range []Format{V1, V2} {
-		state, command := sample(f, format)
+	add := func(state, command []byte) {
 		for i := range command {
 			damaged := slices.Clone(command)
 			damaged[i]++
 			f.Add(state, damaged)
 		}
 	}
+	add(sample(f, V1))
+	add(sample(f, V2))
+	add(parkedSample(f))
 	f.Fuzz(func(t *testing.T, state, command []byte) {
 		m, err := Decode(state)
 		if err != nil {

@@ -62,6 +62,7 @@ func (s *store) Run(ctx context.Context) {
 		h, err := view(s.DB, (*tables).header)
 		wait := poll
 		if err == nil {
+			s.totals.Store(&h.Totals)
 			err = c.wakeStreams(h, standby)
 		}
 		if err == nil && h.Waiting > 0 {

@@ -18,10 +18,12 @@ import (
 	"context"
 	"encoding/binary"
 	"strings"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/codec"
 	"github.com/stelelog/stele/internal/notify"
 	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/internal/status"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic"
 	"github.com/stelelog/stele/topic/internal/flat"
@@ -66,6 +68,14 @@ type store struct {
 	*pebblestore.DB
 	env       stores.Env
 	committed chan struct{}
+	totals    atomic.Pointer[Totals] // as of Run's last pass
+}
+
+// Describe implements rsm.Describer.
+func (s *store) Describe(m *status.Machine) {
+	if t := s.totals.Load(); t != nil {
+		m.Items, m.Lost = t.Waiting+t.Due, t.Discarded
+	}
 }
 
 func (s *store) Commit(position []byte) error {

@@ -1,0 +1,102 @@
+package backup
+
+import (
+	"context"
+	"encoding/binary"
+	"slices"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/relay"
+	"github.com/stelelog/stele/topic/internal/rsm"
+	"github.com/stelelog/stele/topic/internal/scheduler"
+	"github.com/stelelog/stele/topic/internal/stage"
+)
+
+// A scheduler's log is cut before its destinations, so it may list records as undelivered
+// that they hold. An archive therefore notes each partition's last mark from each scheduler,
+// and a restore ends the log with a command that applies them.
+
+// A scheduled says how far a partition has received the records of a scheduler.
+type scheduled struct {
+	topic   int // of the scheduler
+	through relay.Mark
+}
+
+func appendScheduled(b []byte, all []scheduled) []byte {
+	b = appendNumbers(b, len(all))
+	for _, s := range all {
+		b = s.through.Append(appendNumbers(b, s.topic))
+	}
+	return b
+}
+
+func readScheduled(d *codec.Decoder) (all []scheduled) {
+	for range d.Count(3) {
+		all = append(all, scheduled{readIndex(d), relay.ReadMark(d)})
+	}
+	return all
+}
+
+// schedules reports whether the partition holds the commands of a scheduler.
+func (p *partitionCopy) schedules() bool {
+	return p.Index == 0 && scheduler.Holds(p.w.topics[p.topic].Name)
+}
+
+func (c *cutter) writeScheduled(context.Context) error {
+	for _, v := range slices.Concat(c.byTopic...) {
+		var all []scheduled
+		for stream, mark := range v.delivered.Streams() {
+			if from := c.parts[stream.Source]; from != nil && from.schedules() {
+				all = append(all, scheduled{from.topic, mark})
+			}
+		}
+		if len(all) > 0 {
+			if err := c.out.write(frameScheduled, appendScheduled(appendNumbers(nil, v.topic, int(v.Index)), all)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// restoreSchedulers addresses the records of schedulers to the restored topics.
+func (r *restore) restoreSchedulers(ctx context.Context) error {
+	topics := r.chain.header.topics
+	delivered := map[int][]scheduler.Progress{} // by scheduler
+	for d := range r.chain.state.decoders(frameScheduled) {
+		to, p := readIndex(d), uint32(readIndex(d))
+		for _, s := range readScheduled(d) {
+			delivered[s.topic] = append(delivered[s.topic], scheduler.Progress{Incarnation: topics[to].incarnation, Partition: p, Through: s.through})
+		}
+	}
+	var moves []scheduler.Move
+	for i, h := range topics {
+		if t := r.stagedAt(i); t != nil {
+			moves = append(moves, scheduler.Move{From: h.incarnation, To: t.Incarnation})
+		}
+	}
+	for i, h := range topics {
+		if t := r.stagedAt(i); t != nil && scheduler.Holds(h.name) {
+			if err := r.appendCommands(ctx, t, scheduler.Rebind(delivered[i], moves)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// appendCommands appends commands to the log of a staged state machine.
+func (r *restore) appendCommands(ctx context.Context, t *stagedTopic, commands ...[]byte) error {
+	var b topic.BatchBuilder
+	b.Reset(r.Clock.Now())
+	for _, command := range commands {
+		b.Append(new(rsm.CommandRecord(t.Incarnation, uint32(r.Meta.Epoch()), command)))
+	}
+	end := t.tails[0].end
+	c := stage.Chunk{From: end, To: end + storage.Offset(b.Count()), Batches: b.Build(topic.BatchInfo{Incarnation: t.Incarnation})}
+	binary.LittleEndian.PutUint64(c.Batches, uint64(end)) // the base offset, which is outside the checksum
+	t.tails[0].end = c.To
+	return wrap(r.bounded(ctx, func(ctx context.Context) error { return r.loader.Load(ctx, t.partition(0), c) }), "restore %q", t.Name)
+}

@@ -1,0 +1,122 @@
+package postponed
+
+import (
+	"encoding/binary"
+	"errors"
+
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/metastore"
+	"github.com/stelelog/stele/raftlog"
+	"github.com/stelelog/stele/topic/internal/lease"
+)
+
+// Formats, from cluster version 5, in the notation of package lease. A size in parentheses
+// is in bytes, and such a number is big-endian. Commands have empty results.
+//
+//	command   version(1) | op(1) | partition | parks | fields
+//	1 put     shelf | [task]
+//	2 trim    [shelf | cursor], by rising shelf
+//	3 rewind  the same
+//	query     version(1) | partition | shelf | cursor | now | max tasks | max bytes
+//	response  [task] | due of the next, or 0
+//
+//	key       't' | partition(4) | shelf(8) | due(8) | offset(8)
+//	value     parks | attempts | body
+const version = 1
+
+var errMalformed = raftlog.Refused(errors.New("queue: malformed data of postponed tasks"))
+
+type op uint8
+
+const (
+	opPut    op = 1
+	opTrim   op = 2
+	opRewind op = 3
+)
+
+type command struct {
+	op        op
+	partition uint32
+	parks     uint64        // the partition's lease.State.Parks
+	shelves   []lease.Shelf // only ID and Cursor; a put has one
+	tasks     []lease.Task
+}
+
+func (c command) encode() []byte {
+	b := lease.AppendUints([]byte{version, byte(c.op)}, uint64(c.partition), c.parks)
+	if c.op == opPut {
+		return lease.AppendTasks(lease.AppendUints(b, c.shelves[0].ID), c.tasks)
+	}
+	b = lease.AppendUints(b, uint64(len(c.shelves)))
+	for _, s := range c.shelves {
+		b = s.Cursor.Append(lease.AppendUints(b, s.ID))
+	}
+	return b
+}
+
+func readPartition(d *codec.Decoder) uint32 { return uint32(d.UvarintMax(metastore.MaxPartitions)) }
+
+func decodeCommand(b []byte) (command, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	c := command{op: op(d.Byte()), partition: readPartition(&d), parks: d.UvarintMax(1 << 62)}
+	switch c.op {
+	case opPut:
+		c.shelves, c.tasks = []lease.Shelf{{ID: d.UvarintMax(c.parks)}}, lease.ReadTasks(&d)
+	case opTrim, opRewind:
+		for i := range d.CountMax(lease.MaxQueues, 3) {
+			c.shelves = append(c.shelves, lease.Shelf{ID: d.UvarintMax(c.parks), Cursor: lease.ReadSlot(&d)})
+			if i > 0 && c.shelves[i-1].ID >= c.shelves[i].ID {
+				d.Failf("shelves are out of order")
+			}
+		}
+	default:
+		d.Failf("operation %d", c.op)
+	}
+	return c, d.End()
+}
+
+// A Query asks for the tasks after a shelf's cursor that are due.
+type Query struct {
+	Partition    uint32
+	Shelf        lease.Shelf
+	Now          lease.Millis
+	Tasks, Bytes int // limits; a task counts with lease.BodyOverhead
+}
+
+// Encode returns the request.
+func (q Query) Encode() []byte {
+	b := q.Shelf.Cursor.Append(lease.AppendUints([]byte{version}, uint64(q.Partition), q.Shelf.ID))
+	return lease.AppendUints(b, uint64(q.Now), uint64(q.Tasks), uint64(q.Bytes))
+}
+
+func decodeQuery(b []byte) (Query, error) {
+	d := codec.NewDecoder(b, errMalformed)
+	d.Version(version)
+	q := Query{
+		readPartition(&d), lease.Shelf{ID: d.UvarintMax(1 << 62), Cursor: lease.ReadSlot(&d)}, lease.ReadMillis(&d),
+		int(d.UvarintMax(lease.MaxUnsettled)), int(d.UvarintMax(16 << 20)),
+	}
+	return q, d.End()
+}
+
+// ReadResponse decodes the response to a Query. next is when the task after them is due,
+// or 0 if there is none.
+func ReadResponse(b []byte) (tasks []lease.Task, next lease.Millis, _ error) {
+	d := codec.NewDecoder(b, errMalformed)
+	tasks, next = lease.ReadTasks(&d), lease.ReadMillis(&d)
+	return tasks, next, d.End()
+}
+
+func shelfKey(partition uint32, shelf uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32([]byte{'t'}, partition), shelf)
+}
+
+func taskKey(partition uint32, shelf uint64, s lease.Slot) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(shelfKey(partition, shelf), uint64(s.Due)), uint64(s.Offset))
+}
+
+// afterCursor returns the least key of the tasks that have not returned.
+func afterCursor(partition uint32, s lease.Shelf) []byte {
+	return append(taskKey(partition, s.ID, s.Cursor), 0)
+}

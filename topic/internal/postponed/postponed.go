@@ -1,0 +1,155 @@
+// Package postponed is the store in which a topic's queues park their delayed tasks.
+//
+// Like a scheduler, it keeps records on disk in the order of their times. But it delivers
+// nothing, because a task must not appear in its topic again: the leader of each partition
+// puts tasks and reads them back, and package lease records how far it has read.
+//
+// Each topic has its own store, which is created when it is first needed. It is hidden from
+// lists of topics, is backed up with its topic, and deletes itself after it.
+package postponed
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/hex"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/clock"
+	"github.com/stelelog/stele/internal/codec"
+	"github.com/stelelog/stele/internal/reserved"
+	"github.com/stelelog/stele/storage"
+	"github.com/stelelog/stele/topic"
+	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/lease"
+	"github.com/stelelog/stele/topic/internal/outbox"
+	"github.com/stelelog/stele/topic/internal/rsm"
+	"github.com/stelelog/stele/topic/internal/stores"
+	"github.com/stelelog/stele/topic/internal/stores/pebblestore"
+)
+
+const (
+	// TrimDelay is the least age of the state from which a trim is made. A backup reads the
+	// queues and then the store within that time, and so has every task that they lack.
+	TrimDelay = 5 * time.Minute
+	// checkOwner is the interval at which a store looks whether its topic still exists.
+	checkOwner = 10 * time.Second
+)
+
+// TopicOf returns the topic that holds the store of a topic.
+func TopicOf(owner storage.Incarnation) string {
+	return reserved.PostponedPrefix + hex.EncodeToString(owner[:])
+}
+
+// Put returns the command that stores tasks. It may be repeated.
+func Put(partition uint32, parks uint64, shelf lease.Shelf, tasks []lease.Task) []byte {
+	return command{opPut, partition, parks, []lease.Shelf{shelf}, tasks}.encode()
+}
+
+// Trim returns the command that removes the tasks that s has taken back or given up.
+func Trim(partition uint32, s *lease.State) []byte { return describe(opTrim, partition, s) }
+
+// Rewind is like Trim, and also removes what was parked after s. It ends a restored log.
+func Rewind(partition uint32, s *lease.State) []byte { return describe(opRewind, partition, s) }
+
+func describe(op op, partition uint32, s *lease.State) []byte {
+	c := command{op: op, partition: partition, parks: s.Parks}
+	for _, q := range s.Queues {
+		if q.Shelf.ID != 0 {
+			c.shelves = append(c.shelves, q.Shelf)
+		}
+	}
+	slices.SortFunc(c.shelves, func(a, b lease.Shelf) int { return cmp.Compare(a.ID, b.ID) })
+	return c.encode()
+}
+
+// Kind returns the kind of store.
+func Kind(memory *pebblestore.Memory) stores.Kind {
+	return stores.Kind{Name: reserved.Postponed, Open: func(env stores.Env) (stores.Store, error) {
+		db, err := pebblestore.Open(env, memory)
+		if err != nil {
+			return nil, err
+		}
+		return &store{db, env}, nil
+	}}
+}
+
+type store struct {
+	*pebblestore.DB
+	env stores.Env
+}
+
+func (s *store) Apply(e rsm.Entry) ([]byte, error) {
+	c, malformed := decodeCommand(e.Command)
+	if malformed != nil {
+		return nil, nil
+	}
+	return pebblestore.Update(s.DB, func(b *pebblestore.Batch) ([]byte, error) {
+		for _, t := range c.tasks {
+			b.Set(taskKey(c.partition, c.shelves[0].ID, t.Slot), append(lease.AppendUints(nil, c.parks, uint64(t.Attempts)), t.Body...))
+		}
+		if c.op != opPut {
+			trim(b, c)
+		}
+		if c.op == opRewind {
+			b.Scan(shelfKey(c.partition, 0), shelfKey(c.partition+1, 0), func(key, value []byte) bool {
+				if parks, _ := binary.Uvarint(value); parks > c.parks {
+					b.Delete(key)
+				}
+				return true
+			})
+		}
+		return nil, nil
+	})
+}
+
+// trim keeps the tasks after the cursors, and the shelves that are newer than c.
+func trim(b *pebblestore.Batch, c command) {
+	from := shelfKey(c.partition, 0)
+	for _, s := range c.shelves {
+		b.DeleteRange(from, afterCursor(c.partition, s))
+		from = shelfKey(c.partition, s.ID+1)
+	}
+	if end := shelfKey(c.partition, c.parks+1); !slices.Equal(from, end) {
+		b.DeleteRange(from, end)
+	}
+}
+
+func (s *store) Query(_ context.Context, request []byte) ([]byte, error) {
+	q, malformed := decodeQuery(request)
+	if malformed != nil {
+		return nil, nil
+	}
+	return pebblestore.View(s.DB, func(r *pebblestore.Reader) (_ []byte, err error) {
+		var tasks []lease.Task
+		var next lease.Millis
+		r.Scan(afterCursor(q.Partition, q.Shelf), shelfKey(q.Partition, q.Shelf.ID+1), func(key, value []byte) bool {
+			at := lease.Slot{Due: lease.Millis(binary.BigEndian.Uint64(key[13:])), Offset: storage.Offset(binary.BigEndian.Uint64(key[21:]))}
+			d := codec.NewDecoder(value, stores.ErrDamaged)
+			_, attempts, body := d.Uvarint(), d.Uvarint32(), d.Rest()
+			if q.Bytes -= len(body) + lease.BodyOverhead; at.Due > q.Now || len(tasks) == q.Tasks || q.Bytes < 0 {
+				next = at.Due
+				return false
+			}
+			tasks, err = append(tasks, lease.Task{Slot: at, Attempts: attempts, Body: string(body)}), d.End()
+			return err == nil
+		})
+		return lease.AppendUints(lease.AppendTasks(nil, tasks), uint64(next)), err
+	})
+}
+
+// Run deletes the store once its topic is gone for good.
+func (s *store) Run(ctx context.Context) {
+	var owner ext.Partition
+	id, err := hex.DecodeString(strings.TrimPrefix(s.env.Topic.Name, reserved.PostponedPrefix))
+	if err != nil || copy(owner.Incarnation[:], id) != len(owner.Incarnation) {
+		return
+	}
+	for clock.Sleep(ctx, s.env.Clock, checkOwner+s.env.Standby(), nil) == nil {
+		if outbox.ProvenDead(ctx, s.env.Meta, owner) {
+			_ = s.env.Topics.DeleteTopic(ctx, s.env.Topic.Name, topic.WithGrace(0)) // repeated if it has not begun
+		}
+	}
+}
