@@ -106,12 +106,12 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		lost, slow := 0, false
-		for i, node := range nodes {
+		lost, slow, avoid := 0, false, false
+		for _, node := range nodes {
 			var response []byte
 			switch response, err = h.attempt(ctx, node, q, timeout+wait); {
 			case err == nil:
-				if i > 0 {
+				if avoid {
 					h.detour.Store(&detour{node, clock.System().Now()})
 				}
 				return response, nil
@@ -124,6 +124,8 @@ func (h *Handle) call(ctx context.Context, q request, r Read) ([]byte, error) {
 			case errors.Is(err, context.DeadlineExceeded):
 				slow = true
 			}
+			// Asking a local copy that has not caught up costs nothing.
+			avoid = avoid || slow || node != env.Node
 		}
 		switch late := clock.System().Now().Sub(began) > patience+wait; {
 		case lost == len(nodes), lost > 0 && late:
