@@ -122,6 +122,7 @@ type outage struct {
 	seed   uint64
 	rng    *rand.Rand // for the test's goroutine
 	app    *application
+	client *stele.Node // runs the application too
 	topics map[string]stele.TopicConfig
 	ids    map[stele.NodeID]int
 	faults oracle
@@ -309,6 +310,7 @@ func (o *outage) setUp() {
 		o.app.start(i, c.Node(i))
 	}
 	o.app.follow(c.Node(o.follower), "orders")
+	o.startClient()
 	for range o.joiners {
 		o.faults.down = append(o.faults.down, c.Add())
 	}
@@ -328,6 +330,7 @@ func (o *outage) inject(f fault) {
 		c.PowerLoss(f.node)
 		if f.total {
 			c.Isolate(f.node)
+			c.Net.Cut(clientAddr, m.Addr)
 		}
 	case brokenLink:
 		c.Net.Cut(m.Addr, c.Member(f.peer).Addr)

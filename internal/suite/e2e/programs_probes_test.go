@@ -33,6 +33,7 @@ var probes = map[string]func(*round){
 	"kv":         (*round).probeKV,
 	"lease":      (*round).probeLease,
 	"schedule":   (*round).probeSchedule,
+	"client":     (*round).probeClient,
 	"backup":     (*round).probeBackup,
 }
 
