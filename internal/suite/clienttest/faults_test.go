@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/stelelog/stele"
+	"github.com/stelelog/stele/internal/testkit/longtest"
 	"github.com/stelelog/stele/topic/backup"
 	"github.com/stelelog/stele/topic/topictest"
 )
@@ -108,7 +109,7 @@ func (f *fleet) awaitMore(ctx context.Context, t *testing.T, n *stele.Node) {
 	f.check(ctx, t, n)
 }
 
-func TestFiftyClientsStartAndAreKilled(t *testing.T) {
+func TestManyClientsStartAndAreKilled(t *testing.T) {
 	simulate(t, func(ctx context.Context, t *testing.T, c *topictest.Cluster) {
 		member, rng := c.Node(0), rand.New(rand.NewPCG(1, 2))
 		f := newFleet(ctx, member)
@@ -118,7 +119,7 @@ func TestFiftyClientsStartAndAreKilled(t *testing.T) {
 		term := member.Status().Metadata.Term
 
 		var clients []*stele.Node
-		for range 50 {
+		for range longtest.Pick(15, 50) {
 			n := c.Connect()
 			f.produce(ctx, n)
 			f.consume(ctx, n)
@@ -128,6 +129,7 @@ func TestFiftyClientsStartAndAreKilled(t *testing.T) {
 		for i := range 3 { // the steps of a rolling upgrade wait for no client
 			eventually(ctx, t, "a member may stop", func() bool { return must(member.PlanStop(ctx, c.Node(i).Name())).Safe() })
 		}
+		eventually(ctx, t, "they are at work", func() bool { return f.count() >= len(clients) })
 		for i, k := range rng.Perm(len(clients)) {
 			time.Sleep(time.Duration(rng.IntN(60)) * time.Millisecond)
 			if i%2 == 0 { // its machine vanishes
@@ -135,7 +137,6 @@ func TestFiftyClientsStartAndAreKilled(t *testing.T) {
 			}
 			clients[k].Abort()
 		}
-		require.GreaterOrEqual(t, f.count(), 50)
 
 		eventually(ctx, t, "their sessions and leases end", func() bool {
 			return len(must(member.DescribeGroup(ctx, "billing")).Members) == 0 &&
