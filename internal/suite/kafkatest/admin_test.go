@@ -82,7 +82,8 @@ func TestTopicAdministration(t *testing.T) {
 	require.EqualValues(t, 1, offset(admin.ListStartOffsets(ctx, "orders")))
 	require.EqualValues(t, 4, offset(admin.ListEndOffsets(ctx, "orders")))
 	require.EqualValues(t, 1, offset(admin.ListOffsetsAfterMilli(ctx, 1000, "orders")))
-	require.EqualValues(t, 4, offset(admin.ListOffsetsAfterMilli(ctx, time.Now().Add(time.Hour).UnixMilli(), "orders")))
+	require.EqualValues(t, 2, offset(admin.ListOffsetsAfterMilli(ctx, samples[3].Timestamp.UnixMilli(), "orders")))
+	require.EqualValues(t, 4, offset(admin.ListOffsetsAfterMilli(ctx, samples[2].Timestamp.UnixMilli()+1, "orders")))
 
 	_, err = admin.DeleteTopic(ctx, "orders")
 	require.NoError(t, err)

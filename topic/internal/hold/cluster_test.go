@@ -124,7 +124,9 @@ func TestCompactTopicOfParent(t *testing.T) {
 // The log that shows where the recovery happened is removed while a child and a group are
 // stopped.
 func TestPositionsSurviveForcedRecovery(t *testing.T) {
-	for name, cfg := range map[string]stele.TopicConfig{"compaction": {Compact: true}, "retention": {}} {
+	for name, cfg := range map[string]stele.TopicConfig{
+		"compaction": {Compact: true}, "retention": {}, "both": {Compact: true, Retention: stele.Retention{Age: time.Hour}},
+	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				recovering := false
@@ -155,7 +157,8 @@ func TestPositionsSurviveForcedRecovery(t *testing.T) {
 				c.node = cluster.Node(0)
 				if cfg.Compact {
 					require.NoError(t, c.node.CompactTopic(ctx, "parent"))
-				} else {
+				}
+				if !cfg.Compact || !cfg.Retention.IsZero() {
 					require.NoError(t, c.node.DeleteRecords(ctx, stele.TopicPartition{Topic: "parent"}, 50))
 					time.Sleep(15 * time.Second)
 					require.Less(t, c.status("parent").LogBytes, int64(1000))
