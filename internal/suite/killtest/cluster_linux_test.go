@@ -1,0 +1,139 @@
+package killtest
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/rpc"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/stelelog/stele"
+)
+
+// patience bounds each wait, so that a hang is reported with the nodes' logs.
+const patience = 3 * time.Minute
+
+// A cluster is three child processes on loopback.
+type cluster struct {
+	t       *testing.T
+	dir     string
+	peers   []stele.Peer
+	sockets []*os.File // stay open while a node is dead, so that nothing takes its port
+	nodes   [3]*process
+	history history
+}
+
+type process struct {
+	*rpc.Client
+	cmd     *exec.Cmd
+	resumed bool
+	workers sync.WaitGroup
+}
+
+func newCluster(t *testing.T) *cluster {
+	c := &cluster{t: t, dir: t.TempDir(), history: history{began: time.Now()}}
+	for i := range c.nodes {
+		listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+		require.NoError(t, err)
+		socket, err := listener.File()
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = socket.Close() })
+		c.sockets = append(c.sockets, socket)
+		c.peers = append(c.peers, stele.Peer{Name: fmt.Sprint("node-", i), Addr: listener.Addr().String()})
+		require.NoError(t, listener.Close())
+	}
+	t.Cleanup(func() {
+		for i := 0; i < len(c.nodes) && t.Failed(); i++ {
+			text, _ := os.ReadFile(c.logPath(i)) // absent if the node never ran
+			t.Logf("the log of node %d ends:\n%s", i, text[max(0, len(text)-8<<10):])
+		}
+	})
+	t.Cleanup(func() { c.kill(0, 1, 2) })
+	return c
+}
+
+func (c *cluster) logPath(i int) string { return filepath.Join(c.dir, c.peers[i].Name+".log") }
+
+// start starts nodes, waits until they have caught up, and puts load on them.
+func (c *cluster) start(nodes ...int) {
+	var opens []*rpc.Call
+	for _, i := range nodes {
+		c.nodes[i] = c.spawn(i)
+		opens = append(opens, c.nodes[i].Go("Node.Open", true, &c.nodes[i].resumed, nil))
+	}
+	for _, open := range opens {
+		require.NoError(c.t, c.finish(open))
+	}
+	for _, i := range nodes {
+		p := c.nodes[i]
+		for _, topic := range registerTopics {
+			p.workers.Go(func() { c.history.load(p, topic) })
+		}
+	}
+}
+
+func (c *cluster) spawn(i int) *process {
+	program, err := os.Executable()
+	require.NoError(c.t, err)
+	text, err := json.Marshal(spec{i, c.dir, c.peers})
+	require.NoError(c.t, err)
+	log, err := os.OpenFile(c.logPath(i), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
+	require.NoError(c.t, err)
+	defer log.Close()
+	cmd := exec.Command(program)
+	cmd.Env = append(os.Environ(), specVariable+"="+string(text), "GORACE=halt_on_error=1")
+	cmd.Stderr, cmd.ExtraFiles = log, c.sockets[i:i+1]
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	in, err := cmd.StdinPipe()
+	require.NoError(c.t, err)
+	out, err := cmd.StdoutPipe()
+	require.NoError(c.t, err)
+	require.NoError(c.t, cmd.Start())
+	return &process{Client: rpc.NewClient(pipes{out, in}), cmd: cmd}
+}
+
+// kill sends SIGKILL to those of the nodes that run, and waits for them.
+func (c *cluster) kill(nodes ...int) {
+	for _, i := range nodes {
+		if p := c.nodes[i]; p != nil {
+			_ = p.cmd.Process.Kill() // its status is checked below
+		}
+	}
+	for _, i := range nodes {
+		if p := c.nodes[i]; p != nil {
+			if err := p.cmd.Wait(); p.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGKILL {
+				c.t.Errorf("node %d ended by itself: %v", i, err)
+			}
+			p.workers.Wait()
+			c.nodes[i] = nil
+		}
+	}
+}
+
+func (c *cluster) call(i int, method string, argument, result any) error {
+	return c.finish(c.nodes[i].Go("Node."+method, argument, result, nil))
+}
+
+func (c *cluster) finish(call *rpc.Call) error {
+	select {
+	case <-call.Done:
+	case <-time.After(patience):
+		c.t.Fatalf("%s does not return", call.ServiceMethod)
+	}
+	return call.Error
+}
+
+func (c *cluster) await(what string, done func() bool) {
+	c.t.Helper()
+	for began := time.Now(); !done(); time.Sleep(50 * time.Millisecond) {
+		require.Less(c.t, time.Since(began), patience, "waiting until %s", what)
+	}
+}
