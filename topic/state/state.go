@@ -211,18 +211,26 @@ func (r *Replica[R]) Propose(ctx context.Context, command []byte) (R, error) {
 
 // Read calls f once this node has applied every command that was committed before the call,
 // so that what f reads is linearizable. It needs a quorum, and waits for one until ctx ends.
-// Commands wait while f runs; other reads do not. f must not call r.
+// Commands wait while f runs; other reads do not. f must not call r. If f is nil, Read only
+// waits.
 func (r *Replica[R]) Read(ctx context.Context, f func()) error {
 	end, err := r.engine.End(ctx)
 	if err != nil {
 		return err
 	}
-	return r.engine.Read(ctx, end, f)
+	return r.read(ctx, end, f)
 }
 
 // ReadLocal is like Read, but asks no other node. f sees every command whose Propose on r has
 // returned, and may miss those of other nodes. It waits while a snapshot is restored.
-func (r *Replica[R]) ReadLocal(ctx context.Context, f func()) error { return r.engine.Read(ctx, 0, f) }
+func (r *Replica[R]) ReadLocal(ctx context.Context, f func()) error { return r.read(ctx, 0, f) }
+
+func (r *Replica[R]) read(ctx context.Context, next stele.Offset, f func()) error {
+	if f == nil {
+		f = func() {}
+	}
+	return r.engine.Read(ctx, next, f)
+}
 
 // Snapshot takes a snapshot now, and returns when it is durable on a quorum. It trims the log
 // to the snapshot before, unless a backup is running.

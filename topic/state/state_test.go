@@ -192,6 +192,17 @@ func TestReadWaitsForCommittedCommands(t *testing.T) {
 	})
 }
 
+func TestReadWithoutAFunctionIsABarrier(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		var l list
+		reader := f.open(0, &l, state.Config{})
+		f.add(f.open(0, new(list), state.Config{}), 1, 1)
+		require.NoError(f, reader.ReadLocal(f.ctx, nil))
+		require.NoError(f, reader.Read(f.ctx, nil))
+		require.NoError(f, reader.ReadLocal(f.ctx, func() { assert.Len(f, l.Items, 1) }))
+	})
+}
+
 func TestRejectionIsAResult(t *testing.T) {
 	withCluster(t, 1, func(f fixture) {
 		r := f.open(0, new(list), state.Config{})
@@ -347,6 +358,8 @@ func TestOnlyTheMachineChangesItsTopic(t *testing.T) {
 			"Accept":        errOf(n.Accept(f.ctx, r.Topic(), stele.Record{})),
 			"CreateTopic":   errOf(n.CreateTopic(f.ctx, "_stele.mine", stele.TopicConfig{})),
 			"SetRetention":  errOf(n.SetRetention(f.ctx, r.Topic(), stele.Retention{Age: time.Hour})),
+			"UpdateTopic":   errOf(n.UpdateTopic(f.ctx, r.Topic(), func(c *stele.TopicConfig) { c.Compact = true })),
+			"a window":      errOf(n.SetDeduplicationWindow(f.ctx, r.Topic(), time.Hour)),
 			"AddPartitions": errOf(n.AddPartitions(f.ctx, r.Topic(), 3)),
 			"DeleteRecords": n.DeleteRecords(f.ctx, stele.TopicPartition{Topic: r.Topic()}, 1),
 			"CreateQueue":   errOf(n.CreateQueue(f.ctx, r.Topic(), "q", stele.QueueConfig{})),
