@@ -16,6 +16,15 @@ const Allowed = `a name that does not start with "` + Prefix + `"; such topics h
 // Is reports whether a topic's name is reserved.
 func Is(topic string) bool { return strings.HasPrefix(topic, Prefix) }
 
+// Kind returns the start of a reserved name, such as "_stele.kv.", or "" for another name.
+func Kind(topic string) string {
+	rest, ok := strings.CutPrefix(topic, Prefix)
+	if !ok {
+		return ""
+	}
+	return topic[:len(Prefix)+strings.Index(rest, ".")+1]
+}
+
 // Postponed is the kind of store that holds the postponed tasks of a topic's queues, and
 // PostponedPrefix starts the name of its topic.
 const (

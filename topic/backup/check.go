@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/metastore"
 	"github.com/stelelog/stele/storage"
 	"github.com/stelelog/stele/topic/internal/ext"
+	"github.com/stelelog/stele/topic/internal/rsm"
 )
 
 // A log entry skips at most 2^32 offsets. To keep the cost of a restore proportional to its
@@ -98,6 +99,9 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 		if !r.wants(t.name) {
 			continue
 		}
+		if err := checkRename(t.name, r.nameOf(t.name)); err != nil {
+			return nil, err
+		}
 		name := strings.ToLower(r.nameOf(t.name))
 		if names[name] {
 			return nil, &metastore.InvalidError{Field: "RestoreConfig.Rename", Value: fmt.Sprintf("%.80q twice", name), Allowed: "distinct names"}
@@ -105,6 +109,18 @@ func (r *restore) selectTopics(c *chain) (map[string]bool, error) {
 		wanted[t.name], names[name] = true, true
 	}
 	return wanted, nil
+}
+
+// checkRename checks that a topic keeps its kind, since the name decides what applies its log.
+func checkRename(from, to string) error {
+	kind, allowed := reserved.Kind(from), reserved.Allowed
+	if to == from || reserved.Kind(to) == kind && (kind == "" || len(to) > len(kind) && len(to) <= len(kind)+rsm.MaxName) {
+		return nil
+	}
+	if kind != "" {
+		allowed = fmt.Sprintf("%q and 1 to %d more characters", kind, rsm.MaxName)
+	}
+	return &metastore.InvalidError{Field: fmt.Sprintf("RestoreConfig.Rename[%q]", from), Value: fmt.Sprintf("%.200q", to), Allowed: allowed}
 }
 
 // checkNames checks that the last archive has the topics that the configuration names.

@@ -33,7 +33,8 @@ type RestoreConfig struct {
 	// topics of the last archive are restored.
 	Topics []string
 	// Rename maps names in the archive to the names to create. It also applies to
-	// attachments and to the dead-letter topics of queues.
+	// attachments, to the dead-letter topics of queues and to scheduled records. The topic of a
+	// state machine or store must keep its prefix, such as "_stele.kv.", and no other may get one.
 	Rename map[string]string
 	// Replicas, if not zero, replaces the number of replicas of every topic.
 	Replicas uint32

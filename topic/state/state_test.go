@@ -373,6 +373,25 @@ func TestOnlyTheMachineChangesItsTopic(t *testing.T) {
 	})
 }
 
+func TestARestoreKeepsTheKindOfATopic(t *testing.T) {
+	withCluster(t, 1, func(f fixture) {
+		machine, n := f.open(0, new(list), state.Config{}).Topic(), f.Node(0)
+		require.NoError(f, errOf(n.CreateTopic(f.ctx, "plain", stele.TopicConfig{Partitions: 2})))
+		var archive bytes.Buffer
+		require.NoError(f, errOf(backup.Write(f.ctx, n, &archive, backup.Config{})))
+		rename := func(from, to string) error {
+			cfg := backup.RestoreConfig{Topics: []string{from}, Rename: map[string]string{from: to}}
+			return errOf(backup.Restore(f.ctx, n, cfg, bytes.NewReader(archive.Bytes())))
+		}
+		longest := "_stele.state." + string(bytes.Repeat([]byte{'x'}, 128))
+		for _, to := range []string{"copy", "_stele.kv.list", "_stele.state", "_stele.state.", longest + "x"} {
+			assert.ErrorAs(f, rename(machine, to), new(*stele.InvalidError), to)
+		}
+		assert.ErrorAs(f, rename("plain", "_stele.kv.plain"), new(*stele.InvalidError))
+		assert.NoError(f, rename(machine, longest))
+	})
+}
+
 func errOf[T any](_ T, err error) error { return err }
 
 func TestBackupsHoldAMatchingSnapshotAndLog(t *testing.T) {
