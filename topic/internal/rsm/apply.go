@@ -169,7 +169,7 @@ func (r *Replica[R]) applyFetched(c *cursor) (results []result[R], _ error) {
 			if err != nil {
 				return nil, err
 			}
-			at.noteSnapshot(m.extent())
+			at.noteSnapshot(m.extent(), m.bytes)
 			continue
 		}
 		value, err := r.machine.Apply(Entry{Command: record.Value, Offset: c.next - 1, Epoch: at.epoch, Time: time.UnixMilli(c.stamp).UTC()})

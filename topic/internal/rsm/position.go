@@ -20,7 +20,7 @@ type progress struct {
 	base  uint32 // what epoch adds to the recovery epoch
 	epoch uint32 // Entry.Epoch
 
-	bytes          int64 // of the entries after the last marker
+	bytes          int64 // of the entries after the last snapshot
 	last, previous extent
 }
 
@@ -47,9 +47,10 @@ func (p *progress) advance(offset storage.Offset, e envelope, size int) {
 
 // noteSnapshot accounts for a marker. It ignores one that a concurrent snapshot has
 // overtaken in either partition, so that no trim can reach a later snapshot.
-func (p *progress) noteSnapshot(s extent) {
+// covered is the value of p.bytes when the snapshot was taken.
+func (p *progress) noteSnapshot(s extent, covered int64) {
 	if p.last == (extent{}) || s.next > p.last.next && s.first > p.last.first {
-		p.previous, p.last, p.bytes = p.last, s, 0
+		p.previous, p.last, p.bytes = p.last, s, max(p.bytes-covered, 0)
 	}
 }
 

@@ -25,6 +25,16 @@ func TestEpochRisesAfterRecoveriesAndRestores(t *testing.T) {
 	require.EqualValues(t, 4, epochAfter(&restored, 3, 1), "the recovery lost all entries since the restore")
 }
 
+func TestCommandsDuringASnapshotCountTowardsTheNext(t *testing.T) {
+	var p progress
+	p.advance(0, envelope{tag: 1}, 2000)
+	taken := p
+	p.advance(1, envelope{tag: 1}, 3000)
+	p.noteSnapshot(extent{next: taken.next, size: 10}, taken.bytes)
+	require.True(t, p.snapshotDue(3000))
+	require.False(t, p.snapshotDue(4000))
+}
+
 // Writers overtake each other, crash and trim late. A snapshot that the log continues must remain.
 func TestTrimsAlwaysLeaveASnapshot(t *testing.T) {
 	for seed := range uint64(300) {
@@ -55,7 +65,7 @@ func TestTrimsAlwaysLeaveASnapshot(t *testing.T) {
 			case 3:
 				if e, ok := take(&writing); ok && rng.IntN(4) > 0 {
 					p.advance(p.next, envelope{tag: 1}, 1)
-					p.noteSnapshot(e)
+					p.noteSnapshot(e, 0)
 					committed, trims = append(committed, e), append(trims, p.previous)
 				}
 			default:
